@@ -316,10 +316,40 @@ int orbitkv_prefetch_start(struct orbitkv_client *client, const struct orbitkv_p
 int orbitkv_retain_start(struct orbitkv_client *client, const char *name,
                          const struct orbitkv_part *parts, size_t part_count, uint32_t ttl_ms,
                          struct orbitkv_op **ret, struct orbitkv_error *err);
-/* Ends a retention. Its blocks stay cached. *ret_blocks is the number of its keys, or 0 if there
- * was none. */
+/* Ends a retention, and soon afterwards on the other managers. Its blocks stay cached. *ret_blocks
+ * is the number of its keys on this manager. */
 int orbitkv_release_start(struct orbitkv_client *client, const char *name, struct orbitkv_op **ret,
                           struct orbitkv_error *err);
+
+/* ---- handoffs from one engine to another ---- */
+
+#define ORBITKV_MAX_NODE_ID_BYTES 128
+
+/* The writer chooses a random NAME without a slash, and passes "SOURCE/NAME" on to the reader. */
+enum orbitkv_handoff_step {
+    /* The writer, with NAME: keeps the keys in the pool for `time_ms`, also those that are saved
+     * later. Readers wait for the missing ones until the next step or the end of this client. */
+    ORBITKV_HANDOFF_SAVING,
+    /* The same, but its saves have ended. It need not repeat the keys. */
+    ORBITKV_HANDOFF_SAVED,
+    /* The reader, with SOURCE/NAME: ends when the keys can be leased, when no more of them can
+     * come, or after `time_ms`. ORBITKV_FAILED_PRECONDITION: the source is unknown, but its blocks
+     * may still arrive in the shared tier. */
+    ORBITKV_HANDOFF_AWAIT,
+    /* The reader, after its restore: lets the source evict the blocks. With NAME alone it reaches
+     * every manager. It needs no keys and no time. */
+    ORBITKV_HANDOFF_END
+};
+
+/* Writes the SOURCE for this client's manager: its node id, or "" if it is standalone. It never
+ * waits. ORBITKV_UNAVAILABLE: it is not connected. ORBITKV_UNIMPLEMENTED: the manager is too old.
+ */
+int orbitkv_handoff_source(struct orbitkv_client *client, char ret[ORBITKV_MAX_NODE_ID_BYTES + 1],
+                           struct orbitkv_error *err);
+/* The operation reports no blocks. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+int orbitkv_handoff_start(struct orbitkv_client *client, enum orbitkv_handoff_step step,
+                          const char *name, const struct orbitkv_part *parts, size_t part_count,
+                          uint32_t time_ms, struct orbitkv_op **ret, struct orbitkv_error *err);
 
 /* ---- KV events for routers ---- */
 

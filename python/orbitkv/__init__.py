@@ -10,6 +10,7 @@ from ._chains import Chain
 from ._client import (
     DEFAULT_SOCKET,
     Cache,
+    HandoffStep,
     Keys,
     Namespace,
     Operation,
@@ -29,6 +30,7 @@ __all__ = [
     "ClosedError",
     "Error",
     "Group",
+    "HandoffStep",
     "InvalidArgumentError",
     "Keys",
     "Layout",

@@ -188,6 +188,15 @@ class Source(enum.IntEnum):
     PEER = 3
 
 
+class HandoffStep(enum.IntEnum):
+    """See Cache.start_handoff."""
+
+    SAVING = 0
+    SAVED = 1
+    AWAIT = 2
+    END = 3
+
+
 class SetOperation(Operation):
     """A find or lease of a set of keys. poll() and wait() return the number of keys found."""
 
@@ -486,8 +495,33 @@ class Cache(_Resource):
         return self._start_set(lambda client, _parts, _n, *out: release(client, text, *out), [])
 
     def release(self, name: str) -> int:
-        """Ends a retention, and returns the number of its keys. The blocks stay cached."""
+        """Ends a retention everywhere, and returns how many keys it had here. They stay cached."""
         return _result(self.start_release(name))
+
+    def handoff_source(self) -> str | None:
+        """The manager's node id, or "" if it is standalone. None if it is away or too old."""
+        handle = self._open_handle()
+        node_id = ctypes.create_string_buffer(_native.MAX_NODE_ID_BYTES + 1)
+        if library().orbitkv_handoff_source(handle.pointer, node_id, Failure()) != OK:
+            return None
+        return node_id.value.decode()
+
+    def start_handoff(
+        self, step: HandoffStep, name: str, parts: Sequence[Keys] = (), seconds: float = 60
+    ) -> SetOperation:
+        """One step in passing blocks to another engine. The operation reports no blocks.
+
+        The writer chooses a random name. SAVING keeps the keys in its pool for so many `seconds`,
+        and SAVED says that its saves have ended. The reader uses the name "SOURCE/NAME", with the
+        writer's handoff_source(). AWAIT ends when the keys can be leased, when no more can come,
+        or after `seconds`. END lets the source evict them.
+        """
+        if not 0 < seconds <= _native.MAX_RETENTION_S:
+            raise InvalidArgumentError(f"seconds must be above 0 and at most 86400, not {seconds}")
+        start, text = library().orbitkv_handoff_start, _retention(name)
+        return self._start_set(
+            lambda client, *rest: start(client, step, text, *rest), parts, math.ceil(seconds * 1000)
+        )
 
     def _start_set(
         self, function: Callable[..., int], parts: Sequence[Keys], *options: int

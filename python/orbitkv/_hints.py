@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any, Literal, NamedTuple, Protocol
 
-from ._client import Cache, Keys, SetOperation
+from ._client import Cache, HandoffStep, Keys, SetOperation
 from ._errors import Error, RateLimitedLog
 
 Action = Literal["retain", "release", "prefetch"]
@@ -32,11 +32,13 @@ _log = RateLimitedLog()
 
 
 class Hint(NamedTuple):
-    action: Action
+    action: Action | HandoffStep
     name: str = ""
     ttl_s: float = 0
 
     def start(self, cache: Cache, parts: Sequence[Keys]) -> SetOperation:
+        if isinstance(self.action, HandoffStep):
+            return cache.start_handoff(self.action, self.name, parts, self.ttl_s)
         if self.action == "retain":
             return cache.start_retain(self.name, parts, self.ttl_s)
         if self.action == "release":

@@ -18,6 +18,7 @@ DEVICE_STAGED = 1
 LEASE_NO_WAIT = 2
 LEASE_SLIDING = 1
 MAX_HASH_BYTES = 255
+MAX_NODE_ID_BYTES = 128
 MAX_RETENTION_S = 86400
 PART_PREFIX = 1
 PART_UNLINKED = 2
@@ -132,6 +133,8 @@ def library() -> ctypes.CDLL:
         "prefetch_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
         "retain_start": [handle, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
         "release_start": [handle, c_char_p, ret],
+        "handoff_source": [handle, c_char_p],
+        "handoff_start": [handle, c_int, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
         "describe": [handle, keys, ctypes.POINTER(Description), count],
         "op_wait": [handle, c_int, count],
     }

@@ -20,6 +20,7 @@ TORCHRUN = "several ranks under torchrun (use another executor than external_lau
 _DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
+_HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
 
 
 class Options(_options.Options):
@@ -34,6 +35,7 @@ class Options(_options.Options):
             _DROP_ON_RESET: False,
             _SHARE_MULTIMODAL: False,
             _HANDOFF_TIMEOUT: 5000,
+            _HANDOFF_TTL: 60000,
         }
         given = config.kv_connector_extra_config
         super().__init__(engine, given, "kv_connector_extra_config", switches)
@@ -43,6 +45,7 @@ class Options(_options.Options):
         self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
+        self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
         # The next step would already compute on a failed load, and vLLM would keep its result.
         if self.layerwise_loads and (
             vllm_config.scheduler_config.async_scheduling

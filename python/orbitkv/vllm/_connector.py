@@ -28,7 +28,7 @@ from ._callers import recompute_failed_loads
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._engine import Engine, find_engine
 from ._geometry import geometries
-from ._handoff import announcement_in
+from ._handoff import announcement_in, asks_for_handoff
 from ._identity import model_identity, weights_on_host
 from ._kv_layout import preferred_layout
 from ._messages import EndedSaves, Plan, Rank, RankId
@@ -272,7 +272,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self, request: Request, block_ids: object
     ) -> tuple[bool, dict[str, Any] | None]:
         params = request.kv_transfer_params
-        asked = isinstance(params, dict) and params.get("do_remote_decode")
+        asked = asks_for_handoff(params)
         hands_off = asked or not self._kv_transfer_config.is_kv_consumer
         announcement = self._scheduler.announce(request.request_id) if hands_off else None
         self._scheduler.remove(request.request_id)

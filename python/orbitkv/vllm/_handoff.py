@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, NamedTuple
 
 from .._identity import digest
 from ._messages import Geometry
 from ._prompt import Prompt
 
+_PROMISE = re.compile(r"([A-Za-z0-9_.-]{0,128}/)?[0-9a-f]{32}")
+
 
 class Announcement(NamedTuple):
     tokens: int
     name: str  # a digest of the engine's identity and of the key at `tokens`
+    # "SOURCE/NAME" of Cache.start_handoff; only the name if the engine has several hosts; empty if
+    # the engine or its manager is older.
+    promise: str = ""
 
     def to_params(self) -> dict[str, Any]:
         return {"orbitkv": self._asdict()}
+
+
+def asks_for_handoff(params: object) -> bool:
+    return isinstance(params, dict) and bool(params.get("do_remote_decode"))
 
 
 def announcement_of(prompt: Prompt, geometry: Geometry, tokens: int) -> Announcement | None:
@@ -34,5 +44,8 @@ def announcement_in(params: object) -> Announcement | None:
     tokens, name = entry.get("tokens"), entry.get("name")
     # A proxy that uses protobuf's Struct turns every number into a float.
     if isinstance(tokens, (int, float)) and 1 <= tokens < 2**32 and isinstance(name, str):
-        return Announcement(int(tokens), name)
+        promise = entry.get("promise")
+        if not isinstance(promise, str) or not _PROMISE.fullmatch(promise):
+            promise = ""
+        return Announcement(int(tokens), name, promise)
     return None

@@ -49,6 +49,10 @@ class Saves:
     def __len__(self) -> int:
         return len(self._open)
 
+    def have_ended(self, last: int) -> bool:
+        """Whether all saves up to this number have. The open ones are in order."""
+        return next(iter(self._open), last + 1) > last
+
     def will_free_blocks(self) -> bool:
         """Whether saves hold the last references to enough blocks that vLLM should wait."""
         held = [block for save in self._open.values() for block in save.blocks]

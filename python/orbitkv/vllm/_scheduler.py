@@ -22,10 +22,11 @@ from .._hints import Hint, Retains, Sender
 from .._weights import UnseenEngine, Weights
 from ._adapters import Adapters
 from ._config import Options
-from ._handoff import Announcement, announcement_of
+from ._handoff import Announcement, announcement_of, asks_for_handoff
 from ._hosts import Host, Hosts
 from ._lost_prefixes import LostPrefixes
 from ._messages import MARKS, EndedSaves, Geometry, Plan, Question, Transfer
+from ._promises import Promises
 from ._prompt import Model, Prompt
 from ._release import skips_reading
 from ._rules import Rules
@@ -56,6 +57,7 @@ class _Request:
     start: int | None = None  # the token at which the latest search begins
     hit: Hit | None = None  # its result
     loaded: bool = False  # a load has been tried since the last preemption
+    announced: bool = False  # to a decode engine
 
 
 @dataclass
@@ -116,6 +118,9 @@ class Scheduler:
         self._passes = 0  # the plans so far that had a forward pass
         self._saves_fail = False
         self._retains, self._hints = Retains(), Sender()
+        self._promises = Promises(
+            self._host.cache, self._send, self.saves, options.handoff_ttl_s, host_count == 1
+        )
         # Steps do not overlap with layerwise loads: these are of the next and of the last plan.
         self._planned: dict[str, _Unproven] = {}
         self._unproven: dict[str, _Unproven] = {}
@@ -150,6 +155,10 @@ class Scheduler:
         state = self._requests.pop(request_id, None)
         if state and self._writes and request_id not in self._unproven:
             self._planner.finish(state.prompt, self.weights.epoch)
+        if state:
+            self._promises.finish(request_id, state.announced)
+            if state.loaded:
+                self._end_handoff(state)
         for hint in self._retains.end(request_id):
             self._send(hint, self._cached_keys(state) if state else {})
         self._release(request_id)
@@ -188,7 +197,8 @@ class Scheduler:
             return 0
         state.cached = computed_tokens
         if stand_back or not self.weights.is_verified:
-            state.announcement, state.start = None, None
+            self._end_handoff(state)
+            state.start = None
             self._release(request.request_id)
             return 0
         if state.prompt.adapter and not state.prompt.adapter.done():
@@ -241,7 +251,7 @@ class Scheduler:
             if state.hit is None:
                 return
             if failed := state.hit.tokens < awaited:
-                template = "only %d of %d announced tokens came within orbitkv.handoff_timeout_ms"
+                template = "only %d of %d announced tokens came; the rest is lost or late"
                 self._log.warn(template, state.hit.tokens, awaited)
             elif failed := search.timed_out:
                 template = "only %d tokens arrived within orbitkv.query_timeout_ms"
@@ -253,7 +263,7 @@ class Scheduler:
         self._record(time.monotonic() - search.started_s, failed)
 
     def _leases(self) -> int:
-        """A search that waits for a prefill engine holds nothing most of the time."""
+        """A search that polls for a handoff holds nothing most of the time."""
         return sum(search.holds_lease for search in self._searches.values())
 
     def sources(self, request_id: str, tokens: int) -> dict[int, int]:
@@ -275,7 +285,9 @@ class Scheduler:
         tables, load = blocks.get_block_ids(), state.prompt.new_transfer()
         if self._writes:
             self._planner.admit(state.prompt, tables, range(start, start + external_tokens))
+            self._promise_ahead(state.prompt)
         if external_tokens == 0:
+            self._end_handoff(state)
             self._release(request_id)
             return
         for number, group in self._rules.groups.items():
@@ -301,7 +313,23 @@ class Scheduler:
         prompt, rules = state.prompt, self._rules
         tokens = min(rules.reusable(prompt.request.num_prompt_tokens), rules.floor(prompt.saved))
         tokens = min(tokens, prompt.last_state) if rules.states else tokens
-        return announcement_of(prompt, self._geometry, tokens)
+        announcement = announcement_of(prompt, self._geometry, tokens)
+        if announcement is None:
+            return None
+        state.announced = True
+        return announcement._replace(promise=self._promises.make(prompt, tokens))
+
+    def _promise_ahead(self, prompt: Prompt) -> None:
+        request = prompt.request
+        if not self._reads or asks_for_handoff(getattr(request, "kv_transfer_params", None)):
+            tokens = min(self._rules.reusable(request.num_prompt_tokens), prompt.shareable())
+            self._promises.make(prompt, tokens)
+
+    def _end_handoff(self, state: _Request | None) -> None:
+        """The request has loaded the announced blocks, or goes on without them."""
+        if state and state.announcement:
+            self._promises.end(state.announcement.promise)
+            state.announcement = None
 
     def _handoff(self, state: _Request) -> Handoff:
         """A request waits only for blocks that it could use."""
@@ -309,10 +337,12 @@ class Scheduler:
         if announced is None:
             return Handoff(0, 0)
         tokens = min(announced.tokens, self._rules.reusable(prompt.request.num_tokens))
-        if announced != announcement_of(prompt, self._geometry, tokens):
+        if announced._replace(promise="") != announcement_of(prompt, self._geometry, tokens):
             self._log.warn("a handoff is ignored: %s", "its identity or prompt is not this one")
             return Handoff(0, 0)
-        return Handoff(tokens, time.monotonic() + self._options.handoff_timeout_s)
+        deadline_s = time.monotonic() + self._options.handoff_timeout_s
+        # Workers report a failed question as misses, which would end the wait too early.
+        return Handoff(tokens, deadline_s, "" if self._hosts else announced.promise)
 
     # Steps and saves.
 
@@ -332,6 +362,7 @@ class Scheduler:
             # By now the id may belong to a new request.
             state = self._requests.get(request_id)
             if state and state.loaded and request_id not in self._planned:
+                self._end_handoff(state)
                 self._release(request_id)
         self._loads, self._planned, self._unproven = {}, {}, self._planned
         for request_id in step.preempted_req_ids or ():
@@ -375,6 +406,7 @@ class Scheduler:
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
+            self._end_handoff(self._requests.get(request_id))
             self._release(request_id)
         for request_id, load in list(self._unproven.items()):
             if not load.block_ids.isdisjoint(output.invalid_block_ids):
@@ -388,6 +420,7 @@ class Scheduler:
                 self.saves.rank_computed(number, succeeded)
             if self._hosts:
                 self._hosts.receive(ended.answers)
+        self._promises.follow_saves()
 
     def _discard(self, request_id: str) -> None:
         """vLLM keeps these blocks in its prefix cache, even if it never computes them again."""

@@ -11,8 +11,10 @@ from collections.abc import Callable, Generator, Mapping
 from typing import NamedTuple, TypeVar
 
 from .._chains import Chain
+from .._client import HandoffStep
 from .._errors import Error
 from .._groups import longest_hit
+from .._hints import Hint
 from ._hosts import Answer
 from ._messages import Question
 from ._rules import Rules
@@ -41,6 +43,7 @@ class Handoff(NamedTuple):
 
     tokens: int
     deadline_s: float
+    promise: str = ""
 
 
 class Search:
@@ -83,6 +86,8 @@ class Search:
         self._release()
 
     def _run(self, handoff: Handoff) -> _Steps[Hit]:
+        if (yield from self._await_source(handoff)):
+            return (yield from self._lease_longest())
         pause_s = _FIRST_PAUSE_S
         while True:
             hit = yield from self._lease_longest()
@@ -93,6 +98,25 @@ class Search:
             pause_s = min(2 * pause_s, _MAX_PAUSE_S)
             while time.monotonic() < resume_s:
                 yield
+
+    def _await_source(self, handoff: Handoff) -> _Steps[bool]:
+        """Waits until no more blocks will come. False if the manager cannot tell."""
+        left_s = handoff.deadline_s - time.monotonic()
+        if "/" not in handoff.promise or handoff.tokens <= self._start or left_s <= 0:
+            return False
+        blocks = self._needed(self._rules.chains + self._rules.tails, handoff.tokens)
+        keys = {number: self._keys(number, some) for number, some in blocks.items()}
+        hint = Hint(HandoffStep.AWAIT, handoff.promise, left_s)
+        try:
+            answer = self._ask(Question(keys, lease=False, hint=hint))
+            self._answers.append(answer)
+            while answer.poll() is None and time.monotonic() < handoff.deadline_s:
+                yield
+        except Error:
+            return False  # If the manager is away, the search reports that.
+        finally:
+            self._release()
+        return True
 
     def _lease_longest(self) -> _Steps[Hit]:
         rules = self._rules

@@ -23,7 +23,10 @@ static size_t parent_count(const struct oc_kv_header *h) {
 }
 
 static size_t name_bytes(const struct oc_kv_header *h) {
-    return h->op == OC_KV_OP_RETAIN || h->op == OC_KV_OP_END_RETENTION ? h->name_bytes : 0;
+    bool named =
+        h->op == OC_KV_OP_RETAIN || h->op == OC_KV_OP_END_RETENTION || oc_kv_op_is_handoff(h->op);
+
+    return named ? h->name_bytes : 0;
 }
 
 static uint64_t used_bytes(const struct oc_kv_header *h) {

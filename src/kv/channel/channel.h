@@ -15,11 +15,13 @@
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
 #define OC_KV_CHANNEL_VERSION  1u
-#define OC_KV_CHANNEL_FEATURES (OC_KV_HAS_SETS | OC_KV_HAS_FINISH)
+#define OC_KV_CHANNEL_FEATURES (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS)
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
 /* Both ends know FINISH. */
 #define OC_KV_HAS_FINISH UINT64_C(2)
+/* The manager has the operations for handoffs, and its Welcome has its node id. */
+#define OC_KV_HAS_HANDOFFS UINT64_C(4)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
@@ -53,7 +55,15 @@ enum oc_kv_op {
     /* These have the name of a retention. RETAIN is also a LEASE with OC_KV_PREFETCH. */
     OC_KV_OP_RETAIN,
     OC_KV_OP_END_RETENTION,
+    /* These are sets with the name of a handoff, and report no keys. `id` is a time in ms. */
+    OC_KV_OP_PROMISE,
+    OC_KV_OP_AWAIT_HANDOFF,
+    OC_KV_OP_END_HANDOFF,
 };
+
+static inline bool oc_kv_op_is_handoff(unsigned op) {
+    return op >= OC_KV_OP_PROMISE && op <= OC_KV_OP_END_HANDOFF;
+}
 
 /* Request flag: the header has `drops`. */
 #define OC_KV_HAS_DROPS 1u
@@ -66,6 +76,8 @@ enum oc_kv_op {
 #define OC_KV_PREFETCH 16u
 /* Flag of a RETAIN: it has more keys of the one before it with the same lease id. */
 #define OC_KV_CONTINUES 32u
+/* Flag of a PROMISE: see ORBITKV_HANDOFF_SAVING. */
+#define OC_KV_SAVING 64u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 

@@ -347,6 +347,7 @@ struct purpose {
     struct oc_span retention;
     uint32_t ttl_ms;
     uint32_t limit_ms; /* of a sliding lease; 0: none */
+    enum oc_kv_op handoff;
 };
 
 /* One allocation holds the operation, its parts that have keys, its result, the keys and the name.
@@ -372,6 +373,7 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
     *ns = (struct orbitkv_namespace){.client = c};
     set = (void *)ns->slot_bytes;
     *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count),
+                                     .handoff = purpose.handoff,
                                      .ttl_ms = purpose.ttl_ms,
                                      .limit_ms = purpose.limit_ms};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
@@ -448,7 +450,7 @@ int orbitkv_prefetch_start(struct orbitkv_client *c, const struct orbitkv_part *
     return oc_kv_public_error(start_set(c, purpose, parts, part_count, ret, &err), &err, ret_err);
 }
 
-static int start_retention(struct orbitkv_client *c, const char *name, uint32_t ttl_ms,
+static int start_retention(struct orbitkv_client *c, const char *name, struct purpose purpose,
                            const struct orbitkv_part *parts, size_t part_count,
                            struct orbitkv_op **ret, struct oc_error *err) {
     size_t len = name != NULL ? strnlen(name, ORBITKV_MAX_RETENTION_NAME_BYTES + 1) : 0;
@@ -457,19 +459,19 @@ static int start_retention(struct orbitkv_client *c, const char *name, uint32_t 
         return oc_error_set(err, OC_E_INVALID, "the name of a retention must have 1 to %d bytes",
                             ORBITKV_MAX_RETENTION_NAME_BYTES);
     }
-    return start_set(
-        c,
-        (struct purpose){.kind = OC_KV_OP_LEASE, .retention = oc_span(name, len), .ttl_ms = ttl_ms},
-        parts, part_count, ret, err);
+    purpose.retention = oc_span(name, len);
+    return start_set(c, purpose, parts, part_count, ret, err);
 }
 
 int orbitkv_retain_start(struct orbitkv_client *c, const char *name,
                          const struct orbitkv_part *parts, size_t part_count, uint32_t ttl_ms,
                          struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
-    int r = ttl_ms == 0 || ttl_ms > ORBITKV_MAX_RETENTION_MS
-                ? oc_error_set(&err, OC_E_INVALID, "a retention must last 1 ms to 24 hours")
-                : start_retention(c, name, ttl_ms, parts, part_count, ret, &err);
+    int r =
+        ttl_ms == 0 || ttl_ms > ORBITKV_MAX_RETENTION_MS
+            ? oc_error_set(&err, OC_E_INVALID, "a retention must last 1 ms to 24 hours")
+            : start_retention(c, name, (struct purpose){.kind = OC_KV_OP_LEASE, .ttl_ms = ttl_ms},
+                              parts, part_count, ret, &err);
 
     return oc_kv_public_error(r, &err, ret_err);
 }
@@ -479,7 +481,58 @@ int orbitkv_release_start(struct orbitkv_client *c, const char *name, struct orb
     static const struct orbitkv_part none;
     struct oc_error err;
 
-    return oc_kv_public_error(start_retention(c, name, 0, &none, 0, ret, &err), &err, ret_err);
+    return oc_kv_public_error(
+        start_retention(c, name, (struct purpose){.kind = OC_KV_OP_LEASE}, &none, 0, ret, &err),
+        &err, ret_err);
+}
+
+int orbitkv_handoff_start(struct orbitkv_client *c, enum orbitkv_handoff_step step,
+                          const char *name, const struct orbitkv_part *parts, size_t part_count,
+                          uint32_t time_ms, struct orbitkv_op **ret,
+                          struct orbitkv_error *ret_err) {
+    static const struct orbitkv_part none;
+    static const struct purpose purposes[] = {
+        [ORBITKV_HANDOFF_SAVING] = {.handoff = OC_KV_OP_PROMISE, .flags = OC_KV_SAVING},
+        [ORBITKV_HANDOFF_SAVED] = {.handoff = OC_KV_OP_PROMISE},
+        [ORBITKV_HANDOFF_AWAIT] = {.handoff = OC_KV_OP_AWAIT_HANDOFF},
+        [ORBITKV_HANDOFF_END] = {.handoff = OC_KV_OP_END_HANDOFF},
+    };
+    struct oc_error err;
+    int r;
+
+    if ((size_t)step >= OC_ARRAY_LEN(purposes)) {
+        r = oc_error_set(&err, OC_E_INVALID, "a handoff has no step %d", (int)step);
+    } else if (step != ORBITKV_HANDOFF_END &&
+               (time_ms == 0 || time_ms > ORBITKV_MAX_RETENTION_MS)) {
+        r = oc_error_set(&err, OC_E_INVALID, "the time of a handoff must be 1 ms to 24 hours");
+    } else {
+        struct purpose purpose = purposes[step];
+
+        purpose.kind = OC_KV_OP_FIND; /* it has no lease */
+        purpose.limit_ms = time_ms;
+        r = start_retention(c, name, purpose, part_count > 0 ? parts : &none, part_count, ret,
+                            &err);
+    }
+    return oc_kv_public_error(r, &err, ret_err);
+}
+
+int orbitkv_handoff_source(struct orbitkv_client *c, char ret[ORBITKV_MAX_NODE_ID_BYTES + 1],
+                           struct orbitkv_error *ret_err) {
+    struct oc_kv_link *l = NULL;
+    struct oc_error err;
+
+    oc_kv_client_lock(c);
+    int r = oc_kv_client_link(c, oc_mono_ns(), &l, &err);
+    if (r == 0 && !l->welcomed) {
+        r = oc_error_set(&err, OC_E_UNAVAILABLE, "the manager has not answered yet");
+    } else if (r == 0 && (l->features & OC_KV_HAS_HANDOFFS) == 0) {
+        r = oc_error_set(&err, OC_E_UNIMPLEMENTED, "the manager is too old for handoffs");
+    } else if (r == 0) {
+        memcpy(ret, l->node_id, sizeof l->node_id);
+    }
+    oc_kv_link_unref(l);
+    oc_kv_client_unlock(c);
+    return oc_kv_public_error(r, &err, ret_err);
 }
 
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {

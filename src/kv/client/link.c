@@ -130,6 +130,7 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
         }
         l->welcomed = true;
         l->features = welcome->features;
+        memcpy(l->node_id, welcome->node_id, strnlen(welcome->node_id, sizeof l->node_id - 1));
         oc_kv_packet_done(&packet);
         if (r != 0) {
             return r;

@@ -6,6 +6,7 @@
 #include "io/shm.h"
 #include "kv/channel/channel.h"
 #include "kv/channel/socket.h"
+#include "orbitkv.h"
 
 /* A request that was sent. Its result is in its cell until it is collected. */
 struct oc_kv_receipt {
@@ -28,8 +29,9 @@ struct oc_kv_link {
     uint32_t controls;   /* messages sent */
     uint64_t checked_ns; /* when the manager last showed that it is connected */
     bool welcomed;
-    bool staging_unsent;        /* the latest Staging message did not fit into the socket */
-    uint64_t features;          /* the manager's, once it has welcomed us */
+    bool staging_unsent; /* the latest Staging message did not fit into the socket */
+    uint64_t features;   /* the manager's, once it has welcomed us */
+    char node_id[ORBITKV_MAX_NODE_ID_BYTES + 1]; /* likewise */
     bool ended;                 /* the manager has closed the socket, so its copies have stopped */
     uint64_t ended_ns;          /* when we saw that */
     bool exposed;               /* it failed while the manager may still write to our memory */

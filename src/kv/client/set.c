@@ -37,7 +37,7 @@ void oc_kv_set_begin(struct orbitkv_op *op) {
     oc_list_init(&op->set->link);
     if (op->set->ttl_ms > 0) {
         oc_list_push_back(retains, &op->set->link);
-    } else if (op->set->retention.len > 0) {
+    } else if (op->set->retention.len > 0 && op->set->handoff == 0) {
         oc_list_each_safe (it, tmp, retains) {
             if (oc_span_equal(OC_CONTAINER(it, struct oc_kv_client_set, link)->retention,
                               op->set->retention)) {
@@ -76,7 +76,10 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
     rq.header.id = set->limit_ms;
-    if (set->ttl_ms > 0 && oc_list_empty(&set->link)) {
+    if (set->handoff != 0) {
+        rq.header.op = (uint16_t)set->handoff;
+        rq.name = set->retention;
+    } else if (set->ttl_ms > 0 && oc_list_empty(&set->link)) {
         rq.header.flags |= OC_KV_PREFETCH;
     } else if (set->retention.len > 0) {
         rq.header.flags |= first > 0 ? OC_KV_CONTINUES : 0;
@@ -87,7 +90,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     if (has_sets(op)) {
         rq.header.part_count = count;
         part->answer.sources = set->sources + first;
-        part->answer.source_count = part->count;
+        part->answer.source_count = set->handoff == 0 ? part->count : 0;
     } else if (set->retention.len == 0) {
         rq.header.op = op->kind == OC_KV_OP_LEASE ? OC_KV_OP_QUERY : OC_KV_OP_LOOKUP;
         rq.header.id = set->parts[set->current].ns->id;

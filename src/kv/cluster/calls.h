@@ -20,6 +20,8 @@ struct oc_kv_services {
     struct oc_kv_source *source;
     struct oc_kv_fetcher *fetcher;
     struct oc_kv_pooler *pooler;
+    struct oc_kv_hints *hints;
+    struct oc_kv_notifier *notifier;
     struct oc_kv_manager *manager;
     const struct oc_kv_members *certified; /* with mutual TLS, else NULL; see oc_kv_serve */
 };

@@ -53,6 +53,9 @@ void oc_kv_catalog_use(struct oc_kv_catalog *c, const struct oc_kv_namespace *ns
 size_t oc_kv_catalog_candidates(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                                 struct oc_span hash,
                                 struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]);
+/* Puts a copy that its owner has reported into the candidate cache, before those that it has. */
+void oc_kv_catalog_learn(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                         struct oc_span hash, const struct oc_kv_candidate *candidate);
 /* Removes exactly this owner and sequence from the candidate cache. */
 void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                           struct oc_span hash, const struct oc_kv_candidate *candidate);

@@ -26,6 +26,20 @@ size_t oc_kv_catalog_candidates(struct oc_kv_catalog *c, const struct oc_kv_dige
     return live_candidates(c, oc_kv_id(oc_kv_id_seed(ns), hash), ret);
 }
 
+void oc_kv_catalog_learn(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
+                         struct oc_span hash, const struct oc_kv_candidate *candidate) {
+    struct oc_kv_candidate known[OC_KV_CANDIDATES_MAX], row[OC_KV_CANDIDATES_MAX] = {*candidate};
+    uint64_t id = oc_kv_id(oc_kv_id_seed(ns), hash);
+    size_t known_count = live_candidates(c, id, known), count = 1;
+
+    for (size_t i = 0; i < known_count && count < OC_KV_CANDIDATES_MAX; i++) {
+        if (!oc_kv_uuid_equal(&known[i].owner, &candidate->owner)) {
+            row[count++] = known[i];
+        }
+    }
+    oc_kv_candidates_put(&c->candidates, id, row, count, oc_kv_catalog_now(c));
+}
+
 void oc_kv_catalog_reject(struct oc_kv_catalog *c, const struct oc_kv_digest *ns,
                           struct oc_span hash, const struct oc_kv_candidate *candidate) {
     oc_kv_candidates_reject(&c->candidates, oc_kv_id(oc_kv_id_seed(ns), hash), candidate,

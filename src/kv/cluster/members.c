@@ -327,6 +327,13 @@ bool oc_kv_members_admits(const struct oc_kv_members *m) {
     return oc_kv_members_problem(m) == NULL;
 }
 
+bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span incarnation) {
+    struct oc_kv_uuid id;
+
+    return oc_kv_members_admits(m) && oc_kv_uuid_parse(incarnation, &id) &&
+           oc_kv_members_by_incarnation(m, &id) != NULL;
+}
+
 const char *oc_kv_members_problem(const struct oc_kv_members *m) {
     return oc_kv_membership_problem(&m->machine, oc_mono_ns());
 }

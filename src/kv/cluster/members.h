@@ -45,6 +45,8 @@ void oc_kv_members_free(struct oc_kv_members *m); /* after `stopped` */
 /* Whether new remote work is allowed now: we are registered and not fenced, the view is complete,
  * and less than half of the acknowledged TTL has passed. */
 bool oc_kv_members_admits(const struct oc_kv_members *m);
+/* Whether we admit, and these bytes are the incarnation of a member. */
+bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span incarnation);
 /* NULL while we admit; otherwise a short constant text for /ready that says why not. */
 const char *oc_kv_members_problem(const struct oc_kv_members *m);
 /* Why the last etcd call failed; empty if it did not. */

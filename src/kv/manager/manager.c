@@ -9,6 +9,7 @@
 #include "base/log.h"
 #include "io/host/cpus.h"
 #include "io/host/process.h"
+#include "kv/manager/handoff.h"
 #include "kv/manager/footprint.h"
 #include "kv/manager/http/http.h"
 #include "kv/manager/probe.h"
@@ -95,6 +96,7 @@ static void on_members_changed(void *arg) {
         oc_kv_catalog_members_changed(m->transfer.catalog);
         oc_kv_peers_survey(&m->fetcher.peers);
         oc_kv_pooler_members_changed(&m->pooler);
+        oc_kv_notifier_wake(&m->notifier);
         oc_kv_dropper_members_changed(&m->dropper);
         (void)oc_timer_start(&m->absent_timer, ABSENT_MS, 0); /* it only logs */
     }
@@ -118,13 +120,15 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     for (unsigned i = 0; i < m->tcp.thread_count; i++) {
         m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
     }
-    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 3, sizeof *m->methods)) == NULL) {
+    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 5, sizeof *m->methods)) == NULL) {
         return no_memory(err);
     }
     memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
     m->methods[count++] = oc_kv_probe_method;
     m->methods[count++] = oc_kv_drop_method;
     m->methods[count++] = oc_kv_offer_method;
+    m->methods[count++] = oc_kv_notify_method;
+    m->methods[count++] = oc_kv_handoff_method;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
     const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
                                       .recheck_clients = m->tcp.server_tls != NULL,
@@ -191,9 +195,12 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
                                           .source = &m->source,
                                           .fetcher = &m->fetcher,
                                           .pooler = &m->pooler,
+                                          .notifier = &m->notifier,
+                                          .hints = &m->cache.hints,
                                           .manager = m};
     m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
     oc_kv_calls_secure(t->calls, m->tcp.client_tls);
+    oc_kv_notifier_start(&m->notifier, &m->cache.hints, &m->fetcher, &m->engines.tenants);
     oc_kv_cache_add_peers(&m->cache, &m->fetcher);
     if (m->cfg.pooling) {
         if (start_pooling(m) != 0) {
@@ -444,7 +451,8 @@ static void hand_over(void *arg, unsigned index) {
     (void)index; /* there is one */
     m->stopping = true;
     if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0) {
-        oc_kv_retentions_clear(&m->cache.hints.retentions); /* so that their blocks move too */
+        oc_kv_retentions_release_all(
+            &m->cache.hints.retentions); /* so that their blocks move too */
         oc_kv_drain_start(&m->pooler, m->cfg.drain_ms, oc_workers_finished, m->control);
     } else {
         oc_workers_finished(m->control);
@@ -465,6 +473,7 @@ static void leave_cluster(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
+    oc_kv_notifier_stop(&m->notifier);
     oc_kv_pooler_stop(&m->pooler);
     if (m->transfer.catalog != NULL) {
         oc_kv_gaps_stop(&m->gaps);

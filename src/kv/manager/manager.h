@@ -7,6 +7,7 @@
 #include "kv/manager/cache/upkeep.h"
 #include "kv/manager/drop.h"
 #include "kv/manager/http/prefix.h"
+#include "kv/manager/notifier.h"
 #include "kv/manager/security.h"
 #include "kv/pool/pool.h"
 #include "kv/pooling/gaps.h"
@@ -81,6 +82,7 @@ struct oc_kv_manager {
     struct oc_kv_source source;
     struct oc_kv_fetcher fetcher;
     struct oc_kv_stage_queue stage;
+    struct oc_kv_notifier notifier;
     struct oc_kv_pooler pooler;
     struct oc_kv_gaps gaps;
 };

@@ -1,4 +1,5 @@
 /* Turns a session's requests into operations of the cache, after checking every id and range. */
+#include "kv/manager/handoff.h"
 #include "kv/manager/drop.h"
 #include "kv/manager/session.h"
 #include "kv/transfer/fetch.h"
@@ -219,6 +220,26 @@ static struct oc_kv_retention_name retention_of(const struct oc_kv_session *s,
         .continues = (rq->header.flags & OC_KV_CONTINUES) != 0};
 }
 
+static int start_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                         const struct oc_kv_set_part *parts, struct oc_error *err) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_cache *c = s->engines->cache;
+    const void *saver = (h->flags & OC_KV_SAVING) != 0 ? s : NULL;
+
+    if (h->op == OC_KV_OP_AWAIT_HANDOFF) {
+        oc_kv_handoff_await(c, rq->name, h->id, parts, h->part_count, &occupy(s, h)->waiter);
+        return 0;
+    }
+    if (h->op == OC_KV_OP_END_HANDOFF) {
+        oc_kv_handoff_end(c, s->tenant, rq->name);
+    } else if (oc_kv_hints_promise(&c->hints, retention_of(s, rq), h->id, parts, h->part_count,
+                                   saver, err) != 0) {
+        return err->code;
+    }
+    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, 0, 0, NULL);
+    return 0;
+}
+
 static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
                      struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
@@ -242,6 +263,9 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     if (key_count != rq->keys.count) {
         return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
+    }
+    if (oc_kv_op_is_handoff(h->op)) {
+        return start_handoff(s, rq, parts, err);
     }
     if (h->op != OC_KV_OP_FIND && oc_kv_session_lease(s, h, &lease, err) != 0) {
         return err->code;
@@ -274,7 +298,8 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
     int r = 0;
 
-    if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE || h->op == OC_KV_OP_RETAIN) &&
+    if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE || h->op == OC_KV_OP_RETAIN ||
+         oc_kv_op_is_handoff(h->op)) &&
         s->sets != NULL) {
         return start_set(s, rq, err);
     }

@@ -9,6 +9,7 @@
 
 #include "base/log.h"
 #include "orbitkv.h"
+#include "kv/manager/handoff.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
 /* More than a client allows itself: an opening can overtake a closing, and staging buffers count.
@@ -28,11 +29,15 @@ static void close_fd(int *fd) {
     *fd = -1;
 }
 
-static void send_welcome(int socket, uint64_t features, const struct oc_error *refusal) {
+static void send_welcome(int socket, uint64_t features, const char *node_id,
+                         const struct oc_error *refusal) {
     Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
 
     welcome.version = OC_KV_CHANNEL_VERSION;
     welcome.features = features;
+    if ((features & OC_KV_HAS_HANDOFFS) != 0) {
+        welcome.node_id = (char *)node_id;
+    }
     if (refusal != NULL) {
         welcome.code = (uint32_t)-refusal->code;
         welcome.message = (char *)refusal->msg;
@@ -41,7 +46,7 @@ static void send_welcome(int socket, uint64_t features, const struct oc_error *r
 }
 
 static void refuse(struct oc_kv_engines *e, int socket, pid_t pid, const struct oc_error *why) {
-    send_welcome(socket, 0, why);
+    send_welcome(socket, 0, "", why);
     oc_kv_count(e->cache->metrics, OC_KV_M_BAD_SESSIONS, 0, 1);
     oc_log_limited(OC_LOG_WARN, "closing an engine connection", OC_F_I64("pid", pid),
                    OC_F_STR("reason", why->msg));
@@ -276,7 +281,8 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     s->sets = has_sets ? (void *)s->memory.base : NULL;
     atomic_store(&s->channel->drops, s->drops);
     memcpy(s->instance, hello->instance.data, hello->instance.len);
-    send_welcome(s->socket, has_sets ? hello->features & OC_KV_CHANNEL_FEATURES : 0, NULL);
+    send_welcome(s->socket, has_sets ? hello->features & OC_KV_CHANNEL_FEATURES : 0,
+                 oc_kv_handoff_source(s->engines->cache), NULL);
     oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),
            OC_F_I64("pid", s->pid));
     return 0;
@@ -441,6 +447,7 @@ void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why) {
     for (size_t i = 0; i < OC_KV_CELLS; i++) {
         oc_kv_waiter_cancel(&s->slots[i].waiter);
     }
+    oc_kv_retentions_forget_saver(&s->engines->cache->hints.retentions, s->tenant, s);
     (void)oc_kv_session_expire(s, UINT64_MAX); /* these are not counted as expired */
     oc_map_done(&s->leases);
     drop_all(s, &s->namespaces);

@@ -16,6 +16,10 @@ struct oc_kv_peer {
     uint64_t pinged_ns;   /* when the last ping began */
     uint64_t measured_ns; /* when the ping began that last measured the round trip */
 
+    /* These belong to kv/manager/notifier.c. */
+    uint64_t notified;  /* its position in our log */
+    uint64_t notify_ns; /* no call begins before this time */
+
     /* These belong to kv/pooling. */
     bool unpooled; /* it is older, or has pooling off */
     unsigned failed_offers;

@@ -95,11 +95,12 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
     const struct oc_kv_wire_part parts[] = {{0, shape & 1u, first, shape},
                                             {0, shape >> 1 & 1u, (uint32_t)hashes.len - first, 0}};
 
-    if (op == OC_KV_OP_RETAIN || op == OC_KV_OP_END_RETENTION) {
+    if (op == OC_KV_OP_RETAIN || op == OC_KV_OP_END_RETENTION || oc_kv_op_is_handoff(op)) {
         rq.name = take_bytes(in, take_byte(in) % 3);
         rq.header.id = take_byte(in);
     }
-    if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE || op == OC_KV_OP_RETAIN) {
+    if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE || op == OC_KV_OP_RETAIN ||
+        oc_kv_op_is_handoff(op)) {
         rq.parts = parts;
         rq.header.part_count = OC_ARRAY_LEN(parts);
     }
@@ -107,7 +108,8 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
         rq.header.flags = OC_KV_HAS_PARENTS;
         rq.parents = (struct oc_kv_keys){parent_lengths, hashes.p, hashes.len};
     } else if (hashes.len > 0) {
-        rq.header.flags = hashes.p[0] & (OC_KV_SLIDING | OC_KV_NO_WAIT | OC_KV_PREFETCH);
+        rq.header.flags =
+            hashes.p[0] & (OC_KV_SLIDING | OC_KV_NO_WAIT | OC_KV_PREFETCH | OC_KV_SAVING);
     }
     oc_kv_request_measure(&rq);
     (void)oc_kv_channel_write(ch, e->head, &rq); /* the session is served without its doorbell */
@@ -135,6 +137,8 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
             send_request(e, &in, byte % 2 != 0 ? OC_KV_OP_LEASE : OC_KV_OP_FIND);
         } else if (byte >= 170) {
             send_request(e, &in, byte % 4 != 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION);
+        } else if (byte >= 140) {
+            send_request(e, &in, (uint16_t)(OC_KV_OP_PROMISE + byte % 3));
         } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
@@ -189,7 +193,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(s->budget.used == 0);
     oc_kv_session_free(s);
     oc_kv_engines_release(&engines, true);
-    OC_CHECK(oc_kv_store_stats(cache.store)->retained_bytes <= POOL_BYTES / 2);
+    OC_CHECK(oc_kv_store_stats(cache.store)->retained_bytes <= POOL_BYTES - POOL_BYTES / 4);
+    OC_CHECK(cache.hints.retentions.shares[0].retained_bytes <= POOL_BYTES / 2);
     oc_kv_hints_stop(&cache.hints);
     OC_CHECK(engines.leased.bytes.used[0] == 0 && engines.leased.entries.used[0] == 0 &&
              engines.request_bytes.used[0] == 0 && engines.mappings.count.used[0] == 0);

@@ -50,6 +50,7 @@ def test_no_announced_block_is_computed_again_in_200_handoffs(site):
     assert results == [(HIT, HIT)] * 200
     nbytes = 200 * HIT * TOKEN_BYTES
     assert site.b.metric(FETCHED) == nbytes
+    site.a.wait_metric("orbitkv_handoff_events_total", 200, event="released")
 
     decode = site.decode
     assert decode.metric("prompt_tokens_by_source_total", "local_compute") == 200 * (PROMPT - HIT)
@@ -60,16 +61,20 @@ def test_no_announced_block_is_computed_again_in_200_handoffs(site):
     assert decode.metric("prompt_tokens_cached_by_source_total", "p2p") == 200 * HIT
 
 
-def test_blocks_that_never_come_are_computed_at_the_deadline(site):
-    prompt = tokens("lost", 100)
+@pytest.mark.parametrize("promised", [True, False])
+def test_blocks_that_never_come_are_computed_at_once_or_at_the_deadline(site, promised):
+    prompt = tokens(f"lost {promised}", 100)
+    failures = site.decode.metric("orbitkv_failures_total", '"query"')
     first = site.prefill.complete(prompt, max_tokens=1)
+    if not promised:  # As from an older engine.
+        del first["handoff"]["orbitkv"]["promise"]
     site.a.sync()
     assert site.a.post("/cache/drop?namespace=all")[0] == 200
     started_s = time.monotonic()
     second = site.decode.complete(prompt, max_tokens=1, kv_transfer_params=first["handoff"])
-    assert time.monotonic() - started_s >= DEADLINE_MS / 1000
+    assert (time.monotonic() - started_s < DEADLINE_MS / 1000) == promised
     assert (second["cached"], second["tokens"]) == (0, first["tokens"])
-    assert site.decode.metric("orbitkv_failures_total", '"query"') == 1
+    assert site.decode.metric("orbitkv_failures_total", '"query"') == failures + 1
     assert "only 0 of 96 announced tokens came" in site.decode.log()
 
 

@@ -114,6 +114,8 @@ def test_a_ticket_works_only_with_the_certificate_of_its_requester(kv, pki):
         ("Catalog/SyncInventory", 4),
         ("Catalog/LocateBlocks", 4),
         ("Drops/ExchangeEpochs", 2),
+        ("Retentions/Notify", 1),
+        ("Retentions/FindHandoff", 1),
     ):
         message = bytes([field << 3 | 2, 16]) + incarnation(etcd, "b")
         reply = unary_call(a.grpc_port, f"/orbitkv.v1.{path}", message, other)

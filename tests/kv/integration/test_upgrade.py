@@ -1,6 +1,7 @@
 """Rolling upgrades: this build beside the last release, and the last build of peer version 1."""
 
 import fcntl
+import itertools
 import json
 import os
 import socket
@@ -10,13 +11,13 @@ import sys
 import pytest
 import test_pooling as pooling
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
-from kvpeers import KIB, LONG_LEASE, new_chain, restored, wait_idle
-from kvplacement import set_placement, wait_settled
+from kvpeers import KIB, LONG_LEASE, PATIENT, new_chain, read_new_chain, restored, wait_idle
+from kvplacement import placement_of, set_placement, wait_settled
 from kvshared import Node, hits, shared, wait_written
 from kvssd import empty_pool, ssd, tiers
 from test_cli import run
 
-from orbitkv import Keys
+from orbitkv import Error, HandoffStep, Keys
 
 OLDER = "orbitkv_membership_older_members"
 ENGINE = """
@@ -62,6 +63,12 @@ def start_as(manager, binary):
         assert manager.stop() == 0
     manager.command[0] = binary
     manager.start()
+
+
+def run_engine(older, script, manager):
+    env = {"PYTHONPATH": str(older / "python"), "OCACHE_BUILD": str(older / "build")}
+    command = [sys.executable, "-c", script, manager.socket]
+    subprocess.run(command, env={**os.environ, **env}, cwd=older, check=True, timeout=DEADLINE_S)
 
 
 def read_in_mixed_cluster(blocks, keys, data):
@@ -176,6 +183,37 @@ def test_new_managers_pool_their_memory_beside_a_released_one(kv, released):
 
 
 @pytest.mark.long
+def test_retentions_handoffs_and_drains_work_beside_a_release_without_them(kv, first_shared):
+    etcd = kv.etcd()
+    old = kv.member(etcd, "old", "a", *PATIENT, start=False)
+    start_as(old, older_binary(first_shared))
+    a, b = (kv.member(etcd, node, "a", *PATIENT, "--catalog-placement=auto") for node in "ab")
+    wait_settled([a, b, old])
+    for manager in a, old:
+        run_engine(first_shared, ENGINE + '    blocks.retain("chat", [b"old engine"])', manager)
+    run_engine(first_shared, ENGINE + '    cache.release("chat")', b)
+    a.wait_metric("orbitkv_retentions", 0)
+    assert old.metric("orbitkv_retentions") == 1
+
+    cache = old.connect()
+    assert cache.handoff_source() is None
+    part = Keys(cache.namespace("model", KIB), hashes(4))
+    with pytest.raises(Error, match="too old"):
+        cache.start_handoff(HandoffStep.AWAIT, "a/h", [part]).wait()
+
+    for drained in a, b:
+        assert run(drained, "drain").returncode == 0
+        wait_settled([a, b, old])
+        for source, reader in itertools.permutations([a, b, old], 2):
+            read_new_chain(source, reader)
+    assert [node["node_id"] for node in placement_of(old)["current"]["nodes"]] == ["old"]
+    assert old.metric("orbitkv_membership_registrations_total") == 1
+    start_as(old, older_binary(first_shared))
+    wait_settled([a, b, old])
+    read_new_chain(old, a)
+
+
+@pytest.mark.long
 def test_an_older_source_that_refuses_a_large_block_still_serves_small_ones(kv, previous):
     etcd = kv.etcd()
     limits = ["--peer-retry-ms=600", "--peer-progress-timeout-ms=1500", "--peer-stall-ms=5000"]
@@ -216,9 +254,7 @@ def test_new_features_wait_for_the_last_older_manager(kv, previous):
 
 @pytest.mark.long
 def test_engines_and_managers_of_both_releases_work_together(kv, older, manager):
-    env = {"PYTHONPATH": str(older / "python"), "OCACHE_BUILD": str(older / "build")}
-    command = [sys.executable, "-c", ENGINE, manager.socket]
-    subprocess.run(command, env={**os.environ, **env}, cwd=older, check=True, timeout=DEADLINE_S)
+    run_engine(older, ENGINE, manager)
 
     start_as(manager, older_binary(older))
     blocks, keys, data = manager.connect().namespace("model", KIB), hashes(4), payload(4 * KIB)

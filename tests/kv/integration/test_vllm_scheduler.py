@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from kvharness import ROOT, hashes, wait_for
+from kvpeers import PATIENT, join
 from kvssd import empty_pool, ssd
 from test_hints import envelope
 
@@ -29,7 +30,7 @@ def parts(monkeypatch):
     for module in (base, package):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     names = {}
-    for module in ("scheduler", "geometry", "hosts"):
+    for module in ("scheduler", "geometry", "handoff", "hosts"):
         names |= vars(importlib.import_module(f"orbitkv.vllm._{module}"))
     return SimpleNamespace(**names)
 
@@ -372,3 +373,37 @@ def test_a_fetch_hint_reads_the_prefix_before_the_request_is_scheduled(hybrid, d
     engine.request.kv_hints = envelope(("kv.fetch", {}))
     engine.side.add(engine.request)
     manager.wait_metric("orbitkv_prefetched_blocks_total", 19)
+
+
+@pytest.mark.parametrize("outcome", ["saved", "failed", "saved by an older engine"])
+def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome):
+    older = "older" in outcome
+    a, b = join(kv, kv.etcd(), "ab", ["a" if older else "absent"], *PATIENT)
+    prefill, decode = Hybrid(parts, [a]), Hybrid(parts, [b])
+    for engine in prefill, decode:
+        kv.callback(engine.side.close)
+    prefill.side.add(prefill.request)
+    saves = list(prefill.step(33, [(2, 47, 32)]).saves)
+    params = prefill.side.announce("r").to_params()
+    prefill.side.remove("r")
+    a.wait_metric("orbitkv_handoffs", 1)
+    if older:
+        del params["orbitkv"]["promise"]
+    decode.side.add(decode.request, parts.announcement_in(params))
+    assert not any(decode.poll() for _ in range(2000))
+
+    tokens = 0 if outcome == "failed" else 32
+    if tokens:
+        prefill.cache(0, 32, 32)
+    prefill.report(saves)
+    assert wait_for(decode.poll, "the search", timeout_s=30) == [tokens]
+    tables = [list(range(i, i + 20)) for i in (0, 20, 40)]
+    decode.side.allocated("r", SimpleNamespace(get_block_ids=lambda: tables), tokens)
+    decode.side.update(SimpleNamespace(finished_recving={"r"}, kv_connector_worker_meta=None))
+    a.wait_metric("orbitkv_handoffs", int(older))
+
+
+@pytest.mark.parametrize("promise", ["chat", "127.0.0.1:1/" + 32 * "0", "a/", 7, None])
+def test_a_malformed_promise_is_left_out_of_an_announcement(parts, promise):
+    params = {"orbitkv": {"tokens": 4, "name": "n", "promise": promise}}
+    assert parts.announcement_in(params) == (4, "n", "")

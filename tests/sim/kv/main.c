@@ -235,6 +235,7 @@ static bool find_planted(void) {
         {"a full budget is a miss", OC_PLANT_KV_BUDGET_MISSES, SIM_WAITS},
         {"a dead peer is taken for a slow one", OC_PLANT_KV_NEVER_STALLED, SIM_PROMPT},
         {"blocks are evicted without regard to chains", OC_PLANT_KV_NO_CHAINS, SIM_CHAINS},
+        {"a late release ends a newer retention", OC_PLANT_KV_LATE_RELEASE, SIM_RETAINED},
         {"one retention ends the others of a block", OC_PLANT_KV_RETAINED_ONCE, SIM_RETAINED},
         {"two managers yield a duplicate to each other", OC_PLANT_KV_BOTH_YIELD, SIM_KEPT},
         {"a surplus copy is promised", OC_PLANT_KV_SURPLUS_PROMISES, SIM_KEPT},

@@ -68,6 +68,7 @@ static void on_leave_due(struct sim_host *at, const struct sim_event *e) {
     struct sim_manager *m = e->arg;
 
     (void)at;
+    oc_kv_notifier_stop(&m->kv.notifier);
     oc_kv_pooler_stop(&m->kv.pooler);
     oc_kv_gaps_stop(&m->kv.gaps);
     oc_kv_fetcher_stop(&m->kv.fetcher);
@@ -108,6 +109,7 @@ static void on_members_changed(void *arg) {
     struct sim_manager *m = arg;
 
     oc_kv_catalog_members_changed(m->kv.transfer.catalog);
+    oc_kv_notifier_wake(&m->kv.notifier);
     oc_kv_pooler_members_changed(&m->kv.pooler);
     if (sim.streams) {
         oc_kv_peers_survey(&m->kv.fetcher.peers);
@@ -179,6 +181,8 @@ static void join_cluster(struct sim_manager *m) {
     m->kv.services = (struct oc_kv_services){.catalog = t->catalog,
                                              .source = &m->kv.source,
                                              .fetcher = &m->kv.fetcher,
+                                             .notifier = &m->kv.notifier,
+                                             .hints = &m->kv.cache.hints,
                                              .pooler = &m->kv.pooler};
     m->kv.pooler.tenants[0] = OC_KV_DEFAULT_TENANT;
     OC_CHECK(!sim.pooling || oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, SIM_FAST,
@@ -186,6 +190,8 @@ static void join_cluster(struct sim_manager *m) {
     if (sim.pooling) {
         oc_kv_requests_set_pooling(&m->kv.cache.requests, &m->kv.pooler.core);
     }
+    oc_kv_notifier_start(&m->kv.notifier, &m->kv.cache.hints, &m->kv.fetcher,
+                         &m->kv.engines.tenants);
     oc_kv_cache_add_peers(&m->kv.cache, &m->kv.fetcher);
     oc_kv_stage_init(&m->kv.stage, &m->kv.source);
 }

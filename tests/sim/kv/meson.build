@@ -7,7 +7,7 @@ sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
 test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 300)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
-foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/pooling/pooling', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
+foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/pooling/pooling', 'core/kv/lease/notices', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
                 'core/kv/catalog/choice', 'core/kv/catalog/finder', 'core/kv/catalog/publisher', 'core/kv/catalog/standing',
                 'core/kv/member/failover', 'core/kv/member/hosts', 'core/kv/member/machine', 'core/kv/ticket/spread', 'core/kv/ticket/windows',
                 'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',

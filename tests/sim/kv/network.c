@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "kv/cluster/catalog_wire.h"
+#include "kv/manager/handoff.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 #include "sim.h"
 
@@ -185,8 +186,13 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
 }
 
 static const struct oc_method *find_method(const char *path) {
-    if (strcmp(path, OC_KV_OFFER_PATH) == 0) {
-        return &oc_kv_offer_method;
+    const struct oc_method *const single[] = {&oc_kv_offer_method, &oc_kv_notify_method,
+                                              &oc_kv_handoff_method};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(single); i++) {
+        if (strcmp(single[i]->path, path) == 0) {
+            return single[i];
+        }
     }
     for (size_t i = 0; i < oc_kv_catalog_method_count; i++) {
         if (strcmp(oc_kv_catalog_methods[i].path, path) == 0) {

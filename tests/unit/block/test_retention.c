@@ -54,7 +54,7 @@ static int stop(void **state) {
     assert_int_equal(all.shares[0].retained_bytes + all.shares[1].retained_bytes + all.index.count,
                      0);
     assert_int_equal(store.stats.retained_bytes + store.stats.referenced_bytes, 0);
-    assert_int_equal(all.entries.used[0] + all.holdings.used[0], 0);
+    assert_int_equal(all.entries[OC_KV_ORDINARY].used[0] + all.holdings[OC_KV_ORDINARY].used[0], 0);
     oc_kv_namespace_unref(&store, small);
     oc_kv_namespace_unref(&store, large);
     oc_kv_namespace_unref(&store, tenants);
@@ -157,7 +157,7 @@ static void a_refusal_adds_nothing_but_prolongs(void **state) {
     assert_non_null(strstr(error.msg, "--retain-limit"));
     assert_int_equal(retain("a", small, 0, LIMIT + 1, 2000), OC_E_EXHAUSTED);
     pass(1500);
-    assert_int_equal(all.names.count, 1);
+    assert_int_equal(all.names[OC_KV_ORDINARY].count, 1);
     assert_int_equal(all.shares[0].retained_bytes, (LIMIT - 1) * PAGE);
     assert_int_equal(retain("b", small, 0, LIMIT, 1000), 0);
     assert_int_equal(retain("", small, 0, 1, 1000), OC_E_INVALID);
@@ -243,12 +243,12 @@ static void keys_and_names_are_limited_however_small_the_blocks(void **state) {
     do {
         (void)snprintf(name, sizeof name, "%u", count++);
     } while (retain(name, small, 0, 1, 1000) == 0);
-    assert_int_equal(all.names.count, 65536 / 4 * 3);
+    assert_int_equal(all.names[OC_KV_ORDINARY].count, 65536 / 4 * 3);
     assert_int_equal(retain("a", tenants, 0, 1, 1000), 0);
     assert_true(oc_kv_retentions_step(&all, now_ns + OC_NS_PER_S));
-    assert_true(all.names.count > count / 2); /* they expire in steps */
+    assert_true(all.names[OC_KV_ORDINARY].count > count / 2); /* they expire in steps */
     pass(1000);
-    assert_int_equal(all.names.count, 0);
+    assert_int_equal(all.names[OC_KV_ORDINARY].count, 0);
 }
 
 int main(void) {

@@ -5,6 +5,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/plant.h"
 
 /* These limit the memory, which does not depend on the size of a block. */
@@ -17,7 +18,7 @@
 struct mark {
     struct oc_kv_node node; /* only its code, its link, and the parent that was cut off */
     uint64_t bytes;
-    uint32_t holdings;
+    uint32_t holdings[OC_KV_RETENTION_KINDS];
     uint8_t share;
 };
 
@@ -28,6 +29,7 @@ struct holding {
     struct mark **marks;        /* in the order of their arrival */
     size_t count, capacity;
     size_t settled; /* leading marks that are not from the current series */
+    enum oc_kv_retention_kind kind;
     uint8_t share;
 };
 
@@ -74,17 +76,43 @@ static void restore_parent(struct oc_kv_store *s, const struct mark *m) {
     }
 }
 
+/* A key is charged once: to the ordinary retentions if one has it, and otherwise to the handoffs.
+ * NULL if nothing holds it. */
+static uint64_t *account_of(struct oc_kv_retentions *all, const struct mark *m) {
+    if (m->holdings[OC_KV_ORDINARY] > 0) {
+        return &all->shares[m->share].retained_bytes;
+    }
+    if (m->holdings[OC_KV_HANDOFF] > 0) {
+        return &all->shares[m->share].promised_bytes;
+    }
+    return NULL;
+}
+
+static void set_holdings(struct oc_kv_retentions *all, struct mark *m,
+                         enum oc_kv_retention_kind kind, uint32_t count) {
+    uint64_t *account = account_of(all, m);
+
+    if (account != NULL) {
+        *account -= m->bytes;
+    }
+    m->holdings[kind] = count;
+    if ((account = account_of(all, m)) != NULL) {
+        *account += m->bytes;
+    }
+}
+
 /* Lets go of the holding's last mark. */
 static void let_go(struct oc_kv_retentions *all, struct holding *h) {
     struct mark *m = h->marks[--h->count];
 
-    oc_kv_ration_give(&all->entries, h->share, 1);
-    if (--m->holdings == 0 || OC_PLANT(KV_RETAINED_ONCE)) {
+    oc_kv_ration_give(&all->entries[h->kind], h->share, 1);
+    set_holdings(all, m, h->kind, m->holdings[h->kind] - 1);
+    bool was_last = account_of(all, m) == NULL;
+    if (was_last || OC_PLANT(KV_RETAINED_ONCE)) {
         restore_parent(all->store, m);
         set_retained(all->store, m->node.code, false);
     }
-    if (m->holdings == 0) {
-        all->shares[m->share].retained_bytes -= m->bytes;
+    if (was_last) {
         oc_kv_index_remove(&all->index, &m->node);
         oc_list_remove(&m->node.link);
         free(m);
@@ -116,11 +144,10 @@ static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code)
             return false;
         }
         oc_list_push_front(&all->marks, &m->node.link);
-        all->shares[m->share].retained_bytes += m->bytes;
         set_retained(all->store, code, true);
     }
-    m->holdings++;
-    oc_kv_ration_take(&all->entries, h->share, 1);
+    set_holdings(all, m, h->kind, m->holdings[h->kind] + 1);
+    oc_kv_ration_take(&all->entries[h->kind], h->share, 1);
     h->marks[h->count++] = m;
     if (!oc_kv_index_add(&h->index, &m->node)) {
         let_go(all, h);
@@ -151,6 +178,18 @@ static void cut_unretained_parents(struct oc_kv_retentions *all) {
 
 /* ---- ending ---- */
 
+static void holding_free(struct oc_kv_retentions *all, struct holding *h) {
+    while (h->count > 0) {
+        let_go(all, h);
+    }
+    oc_kv_ration_give(&all->holdings[h->kind], h->share, 1);
+    oc_kv_namespace_unref(all->store, h->ns);
+    oc_kv_index_done(&h->index);
+    free(h->marks);
+    oc_list_remove(&h->link);
+    free(h);
+}
+
 /* True if some are left. */
 static bool let_go_some(struct oc_kv_retentions *all, size_t count) {
     for (; count > 0 && !oc_list_empty(&all->ending); count--) {
@@ -158,14 +197,9 @@ static bool let_go_some(struct oc_kv_retentions *all, size_t count) {
 
         if (h->count > 0) {
             let_go(all, h);
-            continue;
+        } else {
+            holding_free(all, h);
         }
-        oc_kv_ration_give(&all->holdings, h->share, 1);
-        oc_kv_namespace_unref(all->store, h->ns);
-        oc_kv_index_done(&h->index);
-        free(h->marks);
-        oc_list_remove(&h->link);
-        free(h);
     }
     return !oc_list_empty(&all->ending);
 }
@@ -183,16 +217,17 @@ static bool end(struct oc_kv_retentions *all, struct oc_kv_retention *r, bool wh
     oc_list_each_safe (it, tmp, &r->holdings) {
         struct holding *h = holding_at(it);
 
-        if (whole || h->ns->dropped || h->count == 0) {
+        if (whole || h->ns->dropped || (h->count == 0 && r->saver == NULL)) {
             end_holding(all, r, h);
         }
     }
     if (!oc_list_empty(&r->holdings)) {
         return false;
     }
-    OC_CHECK(oc_map_remove(&all->names, oc_span(r->key, r->key_bytes)) == r);
+    OC_CHECK(oc_map_remove(&all->names[r->kind], oc_span(r->key, r->key_bytes)) == r);
     all->cursor = all->cursor == &r->link ? r->link.next : all->cursor;
     oc_list_remove(&r->link);
+    oc_list_remove(&r->handoff_link);
     free(r);
     return true;
 }
@@ -208,10 +243,11 @@ static void end_due(struct oc_kv_retentions *all, uint64_t now_ns) {
     for (size_t i = 0; i < STEP_RETENTIONS && all->cursor != &all->all; i++) {
         struct oc_kv_retention *r = OC_CONTAINER(all->cursor, struct oc_kv_retention, link);
         bool expired = r->expires_ns <= now_ns;
+        uint64_t *events = all->events[r->kind];
 
         all->cursor = r->link.next;
         if (end(all, r, expired)) {
-            all->events[expired ? OC_KV_RETENTION_EXPIRED : OC_KV_RETENTION_DROPPED]++;
+            events[expired ? OC_KV_RETENTION_EXPIRED : OC_KV_RETENTION_DROPPED]++;
         } else if (r->expires_ns < all->next_expiry_ns) {
             all->next_expiry_ns = r->expires_ns;
         }
@@ -235,40 +271,49 @@ static struct oc_kv_retention *find(const struct oc_kv_retentions *all,
     ret->bytes[0] = name.share;
     memcpy(ret->bytes + 1, name.text.p, name.text.len);
     ret->len = 1 + name.text.len;
-    return oc_map_find(&all->names, oc_span(ret->bytes, ret->len));
+    return oc_map_find(&all->names[name.kind], oc_span(ret->bytes, ret->len));
 }
 
 static bool is_valid(struct oc_kv_retention_name name) {
     return name.text.len > 0 && name.text.len <= OC_KV_RETENTION_NAME_MAX;
 }
 
-uint64_t oc_kv_retention_release(struct oc_kv_retentions *all, struct oc_kv_retention_name name) {
+struct oc_kv_retention *oc_kv_retention_find(const struct oc_kv_retentions *all,
+                                             struct oc_kv_retention_name name) {
     struct key key;
-    struct oc_kv_retention *r = is_valid(name) ? find(all, name, &key) : NULL;
+
+    return is_valid(name) ? find(all, name, &key) : NULL;
+}
+
+uint64_t oc_kv_retention_release(struct oc_kv_retentions *all, struct oc_kv_retention_name name) {
+    struct oc_kv_retention *r = oc_kv_retention_find(all, name);
 
     if (r == NULL) {
         return 0;
     }
     uint64_t blocks = r->blocks;
-    all->events[OC_KV_RETENTION_RELEASED] += end(all, r, true);
+    all->events[name.kind][OC_KV_RETENTION_RELEASED] += end(all, r, true);
     (void)let_go_some(all, STEP_KEYS); /* the steps do the rest */
     return blocks;
 }
 
 /* ---- retaining ---- */
 
-static struct oc_kv_retention *retention_new(struct oc_kv_retentions *all, const struct key *key) {
+static struct oc_kv_retention *
+retention_new(struct oc_kv_retentions *all, enum oc_kv_retention_kind kind, const struct key *key) {
     struct oc_kv_retention *r = calloc(1, sizeof *r + key->len);
 
     if (r == NULL) {
         return NULL;
     }
     r->key_bytes = key->len;
-    if (oc_map_put(&all->names, oc_span(memcpy(r->key, key->bytes, key->len), key->len), r, NULL) !=
-        0) {
+    if (oc_map_put(&all->names[kind], oc_span(memcpy(r->key, key->bytes, key->len), key->len), r,
+                   NULL) != 0) {
         free(r);
         return NULL;
     }
+    r->kind = kind;
+    oc_list_init(&r->handoff_link);
     oc_list_init(&r->holdings);
     oc_list_push_back(&all->all, &r->link);
     return r;
@@ -286,17 +331,19 @@ static struct holding *holding_of(struct oc_kv_retentions *all, struct oc_kv_ret
         }
         count++;
     }
-    struct holding *h = count < NAMESPACES_MAX && oc_kv_ration_room(&all->holdings, share) > 0
-                            ? calloc(1, sizeof *h)
-                            : NULL;
+    struct holding *h =
+        count < NAMESPACES_MAX && oc_kv_ration_room(&all->holdings[r->kind], share) > 0
+            ? calloc(1, sizeof *h)
+            : NULL;
     if (h != NULL && !oc_kv_index_init(&h->index)) {
         free(OC_TAKE(h));
     }
     if (h != NULL) {
+        h->kind = r->kind;
         h->ns = ns;
         h->share = share;
         ns->refs++;
-        oc_kv_ration_take(&all->holdings, share, 1);
+        oc_kv_ration_take(&all->holdings[r->kind], share, 1);
         oc_list_push_back(&r->holdings, &h->link);
     }
     return h;
@@ -321,9 +368,12 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
 
         for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
             uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
+            const struct mark *m = find_mark(all, code);
 
             entries += oc_kv_index_find(&h->index, code) == NULL;
-            bytes += find_mark(all, code) == NULL ? oc_kv_pool_bytes(p->ns) : 0;
+            if (m == NULL || m->holdings[OC_KV_ORDINARY] == 0) {
+                bytes += oc_kv_pool_bytes(p->ns);
+            }
         }
         if (h == NULL || h->count + entries - before > OC_KV_RETENTION_KEYS) {
             return too_many(err);
@@ -335,7 +385,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                             " of at most %" PRIu64 " (release some, or raise --retain-limit)",
                             bytes, tenant->retained_bytes, tenant->retain_limit_bytes);
     }
-    return entries > oc_kv_ration_room(&all->entries, share) ? too_many(err) : 0;
+    return entries > oc_kv_ration_room(&all->entries[r->kind], share) ? too_many(err) : 0;
 }
 
 static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
@@ -394,20 +444,56 @@ static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
     return code;
 }
 
-int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
-                 const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
-                 struct oc_error *err) {
-    struct key key;
-
+static int check_request(struct oc_kv_retention_name name, uint64_t ttl_ms, struct oc_error *err) {
     if (!is_valid(name) || ttl_ms == 0 || ttl_ms > OC_KV_RETENTION_TTL_MAX_MS) {
         return oc_error_set(err, OC_E_INVALID,
                             "a retention needs a name of 1 to %u bytes, and a time above 0 and of "
                             "at most 24 hours",
                             OC_KV_RETENTION_NAME_MAX);
     }
+    return 0;
+}
+
+static void prolong(struct oc_kv_retentions *all, struct oc_kv_retention *r, uint64_t until_ns) {
+    r->expires_ns = oc_max(r->expires_ns, until_ns);
+    all->next_expiry_ns = oc_min(all->next_expiry_ns, r->expires_ns);
+}
+
+/* The last quarter of a quota is for the requests that run meanwhile. */
+static bool lacks_room(const struct oc_kv_retentions *all, uint8_t share, uint64_t bytes) {
+    const struct oc_kv_retention_share *tenant = &all->shares[share];
+
+    return tenant->retained_bytes + tenant->promised_bytes + bytes >
+           oc_kv_store_share(all->store, share)->quota_bytes / 4 * 3;
+}
+
+/* Ends the share's oldest handoff and frees its room at once. False if there is none. */
+static bool displace_handoff(struct oc_kv_retentions *all, uint8_t share) {
+    struct oc_list *handoffs = &all->shares[share].handoffs;
+
+    if (oc_list_empty(handoffs)) {
+        return false;
+    }
+    struct oc_kv_retention *r = OC_CONTAINER(handoffs->next, struct oc_kv_retention, handoff_link);
+    oc_list_each_safe (it, tmp, &r->holdings) {
+        holding_free(all, holding_at(it));
+    }
+    oc_list_init(&r->holdings);
+    all->events[OC_KV_HANDOFF][OC_KV_RETENTION_REFUSED]++;
+    return end(all, r, true);
+}
+
+int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                 const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
+                 struct oc_error *err) {
+    struct key key;
+
+    if (check_request(name, ttl_ms, err) != 0) {
+        return OC_E_INVALID;
+    }
     struct oc_kv_retention *r = find(all, name, &key);
     if (r != NULL && r->expires_ns <= now_ns) {
-        all->events[OC_KV_RETENTION_EXPIRED] += end(all, OC_TAKE(r), true);
+        all->events[OC_KV_ORDINARY][OC_KV_RETENTION_EXPIRED] += end(all, OC_TAKE(r), true);
     }
     if (all->dropped_version != oc_kv_store_dropped_version(all->store)) {
         end_due(all, now_ns);
@@ -417,36 +503,141 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
         return 0;
     }
     (void)let_go_some(all, STEP_KEYS); /* it only makes room */
-    r = r != NULL ? r : retention_new(all, &key);
+    r = r != NULL ? r : retention_new(all, OC_KV_ORDINARY, &key);
     int code = r != NULL ? add_parts(all, r, name, parts, part_count, err) : too_many(err);
-    all->events[code == 0 ? OC_KV_RETENTION_GRANTED : OC_KV_RETENTION_REFUSED] +=
+    all->events[OC_KV_ORDINARY][code == 0 ? OC_KV_RETENTION_GRANTED : OC_KV_RETENTION_REFUSED] +=
         code != 0 || !name.continues;
     if (r != NULL && !end(all, r, false)) {
-        uint64_t expires_ns = now_ns + ttl_ms * OC_NS_PER_MS;
-
-        r->expires_ns = expires_ns > r->expires_ns ? expires_ns : r->expires_ns;
-        all->next_expiry_ns =
-            r->expires_ns < all->next_expiry_ns ? r->expires_ns : all->next_expiry_ns;
+        prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
     }
     (void)let_go_some(all, NAMESPACES_MAX); /* the empty holdings of a refusal */
+    while (lacks_room(all, name.share, 0) && displace_handoff(all, name.share)) {
+    }
     return code;
 }
+
+/* ---- handoffs ---- */
+
+/* False if the key does not fit even without the other handoffs. */
+static bool make_room(struct oc_kv_retentions *all, const struct holding *h, uint64_t code) {
+    while (oc_kv_ration_room(&all->entries[OC_KV_HANDOFF], h->share) == 0 ||
+           (find_mark(all, code) == NULL && lacks_room(all, h->share, oc_kv_pool_bytes(h->ns)))) {
+        if (!displace_handoff(all, h->share)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* False if some keys were left out. */
+static bool promise_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                         const struct oc_kv_retention_part *p) {
+    struct holding *h = holding_of(all, r, p->ns);
+
+    for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
+        uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
+
+        if (oc_kv_index_find(&h->index, code) != NULL) {
+            continue;
+        }
+        if (h->count == OC_KV_RETENTION_KEYS || !make_room(all, h, code) || !hold(all, h, code)) {
+            return false;
+        }
+        r->blocks++;
+        r->bytes += oc_kv_pool_bytes(p->ns);
+    }
+    return h != NULL;
+}
+
+int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                  const struct oc_kv_retention_part *parts, size_t part_count, const void *saver,
+                  uint64_t now_ns, struct oc_error *err) {
+    uint64_t *events = all->events[OC_KV_HANDOFF];
+    struct key key;
+
+    OC_CHECK(name.kind == OC_KV_HANDOFF);
+    if (check_request(name, ttl_ms, err) != 0) {
+        return OC_E_INVALID;
+    }
+    (void)let_go_some(all, STEP_KEYS); /* it only makes room */
+    while (oc_kv_ration_room(&all->holdings[OC_KV_HANDOFF], name.share) < part_count &&
+           displace_handoff(all, name.share)) {
+    }
+    struct oc_kv_retention *r = find(all, name, &key);
+    if (r == NULL && part_count == 0) {
+        return 0; /* it has been read already */
+    }
+    if (r == NULL) {
+        if ((r = retention_new(all, OC_KV_HANDOFF, &key)) == NULL) {
+            return too_many(err);
+        }
+        events[OC_KV_RETENTION_GRANTED]++;
+    }
+    oc_list_remove(&r->handoff_link); /* so that it cannot displace itself */
+    for (size_t i = 0; i < part_count; i++) {
+        if (!promise_part(all, r, &parts[i])) {
+            events[OC_KV_RETENTION_REFUSED]++;
+            break;
+        }
+    }
+    oc_list_push_back(&all->shares[name.share].handoffs, &r->handoff_link);
+    r->saver = saver;
+    if (!end(all, r, false)) {
+        prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
+    }
+    return 0;
+}
+
+const struct oc_kv_retention *oc_kv_promise_find(const struct oc_kv_retentions *all,
+                                                 const struct oc_kv_namespace *ns,
+                                                 struct oc_span text) {
+    const struct oc_kv_retention_name name = {
+        .share = ns->share, .text = text, .kind = OC_KV_HANDOFF};
+
+    return ns->dropped ? NULL : oc_kv_retention_find(all, name);
+}
+
+void oc_kv_retentions_forget_saver(struct oc_kv_retentions *all, uint8_t share, const void *saver) {
+    oc_list_each (it, &all->shares[share].handoffs) {
+        struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, handoff_link);
+
+        if (r->saver == saver) {
+            r->saver = NULL;
+        }
+    }
+}
+
+/* ---- all of them ---- */
 
 void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
                            uint64_t limit_bytes) {
     *all = (struct oc_kv_retentions){.store = store, .cursor = &all->all};
-    oc_map_init(&all->names, HOLDINGS_MAX, oc_kv_store_seed(store));
     oc_list_init(&all->all);
     oc_list_init(&all->ending);
     oc_list_init(&all->marks);
     oc_kv_store_listen(store, OC_KV_ON_SEALED, &all->sealed, on_sealed, all);
-    oc_kv_ration_init(&all->holdings, HOLDINGS_MAX, oc_kv_store_share_count(store));
-    oc_kv_ration_init(&all->entries, ENTRIES_MAX, oc_kv_store_share_count(store));
+    for (size_t kind = 0; kind < OC_KV_RETENTION_KINDS; kind++) {
+        oc_map_init(&all->names[kind], HOLDINGS_MAX, oc_kv_store_seed(store));
+        oc_kv_ration_init(&all->holdings[kind], HOLDINGS_MAX, oc_kv_store_share_count(store));
+        oc_kv_ration_init(&all->entries[kind], ENTRIES_MAX, oc_kv_store_share_count(store));
+    }
     for (size_t i = 0; i < oc_kv_store_share_count(store); i++) {
+        oc_list_init(&all->shares[i].handoffs);
         all->shares[i].retain_limit_bytes =
             (uint64_t)((double)oc_kv_store_share(store, i)->quota_bytes /
                        (double)oc_kv_store_capacity(store) * (double)limit_bytes);
     }
+}
+
+void oc_kv_retentions_release_all(struct oc_kv_retentions *all) {
+    oc_list_each_safe (it, tmp, &all->all) {
+        struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
+
+        if (r->kind == OC_KV_ORDINARY) {
+            OC_CHECK(end(all, r, true));
+        }
+    }
+    OC_CHECK(!let_go_some(all, SIZE_MAX));
 }
 
 void oc_kv_retentions_clear(struct oc_kv_retentions *all) {
@@ -454,7 +645,8 @@ void oc_kv_retentions_clear(struct oc_kv_retentions *all) {
         OC_CHECK(end(all, OC_CONTAINER(it, struct oc_kv_retention, link), true));
     }
     OC_CHECK(!let_go_some(all, SIZE_MAX));
-    oc_map_done(&all->names);
+    oc_map_done(&all->names[OC_KV_ORDINARY]);
+    oc_map_done(&all->names[OC_KV_HANDOFF]);
     oc_kv_index_done(&all->index);
     all->index = (struct oc_kv_index){0};
 }

@@ -1,6 +1,10 @@
 /* Retentions: named sets of keys whose blocks are not evicted for a time. A key is retained whether
  * its block is in the pool or arrives later, and is charged from the start, once however many
- * retentions have it. So the limits hold without any later decision. */
+ * retentions have it. So the limits hold without any later decision.
+ *
+ * A handoff is a retention with names and limits of its own. It is never refused: the tenant's
+ * oldest handoffs end when those and its ordinary retentions would take more than three quarters of
+ * its quota. So handoffs that nobody reads cannot block newer ones. */
 #ifndef OC_CORE_KV_LEASE_RETENTION_H
 #define OC_CORE_KV_LEASE_RETENTION_H
 
@@ -12,13 +16,16 @@
 /* Of one retention in one namespace. */
 #define OC_KV_RETENTION_KEYS 131072u
 
-/* Each share has its own names. */
+enum oc_kv_retention_kind { OC_KV_ORDINARY, OC_KV_HANDOFF, OC_KV_RETENTION_KINDS };
+
+/* Each share has its own names of each kind. */
 struct oc_kv_retention_name {
     uint8_t share;
     struct oc_span text;
     /* A large set is retained by several calls with one `series`. All but the first continue it. */
     uint64_t series;
     bool continues;
+    enum oc_kv_retention_kind kind;
 };
 
 /* The keys of a set that are in one namespace. */
@@ -29,7 +36,7 @@ struct oc_kv_retention_part {
 
 enum oc_kv_retention_event {
     OC_KV_RETENTION_GRANTED,
-    OC_KV_RETENTION_REFUSED,
+    OC_KV_RETENTION_REFUSED, /* of a handoff: it was displaced, or did not fit whole */
     OC_KV_RETENTION_RELEASED,
     OC_KV_RETENTION_EXPIRED,
     OC_KV_RETENTION_DROPPED,
@@ -42,20 +49,26 @@ struct oc_kv_retentions {
     struct oc_kv_index index; /* of the marks; it is made for the first one */
     struct oc_kv_retention_share {
         uint64_t retain_limit_bytes, retained_bytes; /* of keys, whether or not the pool has them */
+        uint64_t promised_bytes;                     /* of the keys that only handoffs have */
+        struct oc_list handoffs;                     /* oldest first */
     } shares[OC_KV_SHARES_MAX];
-    struct oc_map names;
+    struct oc_map names[OC_KV_RETENTION_KINDS];
     struct oc_list all;     /* oldest first */
     struct oc_list ending;  /* holdings whose keys are let go in steps */
     struct oc_list marks;   /* the next one to check first */
     struct oc_list *cursor; /* in `all`, during a search for those that are due */
-    struct oc_kv_ration holdings, entries;
+    struct oc_kv_ration holdings[OC_KV_RETENTION_KINDS], entries[OC_KV_RETENTION_KINDS];
     uint64_t next_expiry_ns, dropped_version;
-    uint64_t events[OC_KV_RETENTION_EVENTS];
+    uint64_t events[OC_KV_RETENTION_KINDS][OC_KV_RETENTION_EVENTS];
 };
 
 struct oc_kv_retention {
     struct oc_list link;
     struct oc_list holdings; /* one for each namespace */
+    enum oc_kv_retention_kind kind;
+    struct oc_list handoff_link;
+    const void *saver;                /* of a handoff: who is still saving its blocks, or NULL */
+    uint64_t first_stamp, last_stamp; /* of its retains; see notices.h */
     uint64_t expires_ns;
     uint64_t series;        /* of the last call */
     uint64_t blocks, bytes; /* of its keys */
@@ -66,6 +79,8 @@ struct oc_kv_retention {
 /* Divides `limit_bytes` among the store's shares in proportion to their quotas. */
 void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
                            uint64_t limit_bytes);
+/* Ends the ordinary retentions at once. */
+void oc_kv_retentions_release_all(struct oc_kv_retentions *all);
 /* Ends all retentions at once. New ones may follow. */
 void oc_kv_retentions_clear(struct oc_kv_retentions *all);
 
@@ -76,11 +91,24 @@ void oc_kv_retentions_clear(struct oc_kv_retentions *all);
 int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
                  const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
                  struct oc_error *err);
+/* Begins or extends a handoff with the leading keys that fit. `saver` replaces the earlier one. */
+int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                  const struct oc_kv_retention_part *parts, size_t part_count, const void *saver,
+                  uint64_t now_ns, struct oc_error *err);
+/* The handoff of this name and of the namespace's tenant, or NULL. */
+const struct oc_kv_retention *oc_kv_promise_find(const struct oc_kv_retentions *all,
+                                                 const struct oc_kv_namespace *ns,
+                                                 struct oc_span text);
+/* No more blocks come for this saver's handoffs. */
+void oc_kv_retentions_forget_saver(struct oc_kv_retentions *all, uint8_t share, const void *saver);
+/* NULL if there is none. It may be overdue. */
+struct oc_kv_retention *oc_kv_retention_find(const struct oc_kv_retentions *all,
+                                             struct oc_kv_retention_name name);
 /* Returns how many keys the retention had: 0 if there is none. */
 uint64_t oc_kv_retention_release(struct oc_kv_retentions *all, struct oc_kv_retention_name name);
 
 /* Ends what has expired or was dropped, and works for about a millisecond. True: call it again at
- * once. Otherwise call it several times a second while `marks` is not empty. */
+ * once. Otherwise call it several times a second while `all` is not empty. */
 bool oc_kv_retentions_step(struct oc_kv_retentions *all, uint64_t now_ns);
 
 #endif

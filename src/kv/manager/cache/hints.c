@@ -32,7 +32,7 @@ static void on_step(struct oc_timer *timer) {
     struct oc_kv_hints *h = OC_CONTAINER(timer, struct oc_kv_hints, timer);
     bool more = oc_kv_retentions_step(&h->retentions, oc_loop_now(h->loop).mono_ns);
 
-    if (more || !oc_list_empty(&h->retentions.marks)) {
+    if (more || !oc_list_empty(&h->retentions.all)) {
         (void)OC_COUNT(oc_timer_start(timer, more ? 0 : STEP_MS, 0) == 0);
     }
 }
@@ -150,6 +150,8 @@ uint64_t oc_kv_hints_release(struct oc_kv_hints *h, struct oc_kv_retention_name 
             r->resident = false;
         }
     }
+    oc_kv_hints_post(h, (struct oc_kv_notice){
+                            .kind = OC_KV_NOTICE_RELEASED, .share = name.share, .name = name.text});
     return oc_kv_retention_release(&h->retentions, name);
 }
 
@@ -171,22 +173,55 @@ void oc_kv_hints_stop(struct oc_kv_hints *h) {
     oc_kv_retentions_clear(&h->retentions);
 }
 
+/* Converts the parts, and makes sure that the timer will end the retention. */
+static int prepare(struct oc_kv_hints *h, const struct oc_kv_set_part *parts, size_t part_count,
+                   struct oc_kv_retention_part ret[OC_KV_REQUEST_PARTS], struct oc_error *err) {
+    OC_CHECK(part_count <= OC_KV_REQUEST_PARTS);
+    for (size_t i = 0; i < part_count; i++) {
+        ret[i] = (struct oc_kv_retention_part){parts[i].ns, parts[i].keys};
+    }
+    if (!oc_timer_running(&h->timer) && oc_timer_start(&h->timer, 0, 0) != 0) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "the manager is out of memory");
+    }
+    return 0;
+}
+
+int oc_kv_hints_promise(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                        const struct oc_kv_set_part *parts, size_t part_count, const void *saver,
+                        struct oc_error *err) {
+    struct oc_kv_retention_part keys[OC_KV_REQUEST_PARTS];
+
+    if (prepare(h, parts, part_count, keys, err) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    name.kind = OC_KV_HANDOFF;
+    return oc_kv_promise(&h->retentions, name, ttl_ms, keys, part_count, saver,
+                         oc_loop_now(h->loop).mono_ns, err);
+}
+
 int oc_kv_hints_retain(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
                        const struct oc_kv_set_part *parts, size_t part_count,
                        struct oc_error *err) {
     struct oc_kv_retention_part keys[OC_KV_REQUEST_PARTS];
     bool resident = true;
 
-    OC_CHECK(part_count <= OC_ARRAY_LEN(keys));
-    if (!oc_timer_running(&h->timer) && oc_timer_start(&h->timer, 0, 0) != 0) {
-        return oc_error_set(err, OC_E_EXHAUSTED, "the manager is out of memory");
+    if (prepare(h, parts, part_count, keys, err) != 0) {
+        return OC_E_EXHAUSTED;
     }
     for (size_t i = 0; i < part_count; i++) {
-        keys[i] = (struct oc_kv_retention_part){parts[i].ns, parts[i].keys};
         resident = resident && oc_kv_store_prefix(h->retentions.store, keys[i].ns, keys[i].keys,
                                                   NULL) == keys[i].keys.count;
     }
     int r = oc_kv_retain(&h->retentions, name, ttl_ms, keys, part_count,
                          oc_loop_now(h->loop).mono_ns, err);
+    if (r != OC_E_INVALID && !name.continues) { /* a refusal prolongs too */
+        const struct oc_kv_notice notice = {.kind = OC_KV_NOTICE_RETAINED,
+                                            .share = name.share,
+                                            .name = name.text,
+                                            .expires_ns = oc_loop_now(h->loop).mono_ns +
+                                                          ttl_ms * OC_NS_PER_MS};
+
+        oc_kv_hints_post(h, notice);
+    }
     return r != 0 || resident ? r : OC_AGAIN;
 }

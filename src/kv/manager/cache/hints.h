@@ -3,7 +3,7 @@
 #ifndef OC_KV_MANAGER_CACHE_HINTS_H
 #define OC_KV_MANAGER_CACHE_HINTS_H
 
-#include "core/kv/lease/retention.h"
+#include "core/kv/lease/notices.h"
 #include "io/loop.h"
 
 struct oc_kv_cache;
@@ -13,6 +13,9 @@ struct oc_kv_waiter;
 
 struct oc_kv_hints {
     struct oc_kv_retentions retentions;
+    /* Gets what the other managers must hear of. NULL: standalone. */
+    void (*on_notice)(void *arg, struct oc_kv_notice notice);
+    void *on_notice_arg;
     struct oc_loop *loop;
     struct oc_timer timer;   /* runs only while keys are retained */
     struct oc_list requests; /* whose keys are being marked, in order */
@@ -24,6 +27,12 @@ void oc_kv_hints_start(struct oc_kv_hints *h, struct oc_kv_store *store, struct 
 /* Ends all retentions. */
 void oc_kv_hints_stop(struct oc_kv_hints *h);
 
+static inline void oc_kv_hints_post(const struct oc_kv_hints *h, struct oc_kv_notice notice) {
+    if (h->on_notice != NULL) {
+        h->on_notice(h->on_notice_arg, notice);
+    }
+}
+
 /* As oc_kv_retain, for at most OC_KV_REQUEST_PARTS parts. OC_AGAIN: the keys are retained, but some
  * are not in the pool. */
 int oc_kv_hints_retain(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
@@ -33,7 +42,11 @@ int oc_kv_hints_retain(struct oc_kv_hints *h, struct oc_kv_retention_name name, 
 void oc_kv_cache_retain(struct oc_kv_cache *c, struct oc_kv_retention_name name, uint64_t ttl_ms,
                         const struct oc_kv_set_part *parts, size_t part_count,
                         struct oc_kv_lease *lease, struct oc_kv_waiter *w);
-/* As oc_kv_retention_release. Earlier requests for the name mark nothing more. */
+/* As oc_kv_promise, for at most OC_KV_REQUEST_PARTS parts. */
+int oc_kv_hints_promise(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
+                        const struct oc_kv_set_part *parts, size_t part_count, const void *saver,
+                        struct oc_error *err);
+/* As oc_kv_retention_release, on every member. Earlier requests for the name mark nothing more. */
 uint64_t oc_kv_hints_release(struct oc_kv_hints *h, struct oc_kv_retention_name name);
 
 #endif

@@ -57,12 +57,16 @@ static void collect(struct oc_metrics *m, void *arg) {
     oc_kv_gauge(m, OC_KV_M_INFLIGHT_EXPIRED, oc_kv_store_stats(s)->partial_expired);
     oc_kv_gauge(m, OC_KV_M_QUERY_BYTES, c->query_budget.used);
     oc_kv_gauge(m, OC_KV_M_QUERY_WAITING, c->requests.admission.count);
-    oc_kv_gauge(m, OC_KV_M_RETENTIONS, c->hints.retentions.names.count);
+    oc_kv_gauge(m, OC_KV_M_RETENTIONS, c->hints.retentions.names[OC_KV_ORDINARY].count);
+    oc_kv_gauge(m, OC_KV_M_HANDOFFS, c->hints.retentions.names[OC_KV_HANDOFF].count);
     oc_kv_gauge(m, OC_KV_M_RETAINED, oc_kv_store_stats(s)->retained_bytes);
     for (unsigned i = 0; i < OC_KV_RETENTION_EVENTS; i++) {
         oc_metrics_set(m, OC_KV_M_RETENTION_EVENTS,
                        oc_metrics_series(m, OC_KV_M_RETENTION_EVENTS, i, 0, 0),
-                       (int64_t)c->hints.retentions.events[i]);
+                       (int64_t)c->hints.retentions.events[OC_KV_ORDINARY][i]);
+        oc_metrics_set(m, OC_KV_M_HANDOFF_EVENTS,
+                       oc_metrics_series(m, OC_KV_M_HANDOFF_EVENTS, i, 0, 0),
+                       (int64_t)c->hints.retentions.events[OC_KV_HANDOFF][i]);
     }
     collect_curve(m, &c->curve);
     size_t handles = 0;

@@ -69,9 +69,14 @@ enum oc_kv_tier_label {
       "Leases that an engine did not release in time.")                                            \
     X(GAUGE, RETENTIONS, "orbitkv_retentions", "Retentions that have not ended.")                  \
     X(GAUGE, RETAINED, "orbitkv_pool_retained_bytes",                                              \
-      "The part of the pinned bytes that retentions keep from eviction.")                          \
+      "The part of the pinned bytes that retentions and handoffs keep from eviction.")             \
     X(COUNTER, RETENTION_EVENTS, "orbitkv_retention_events_total",                                 \
       "Requests to retain keys that were granted or refused, and retentions that have ended.",     \
+      .labels = {&by_event})                                                                       \
+    X(GAUGE, HANDOFFS, "orbitkv_handoffs",                                                         \
+      "Handoffs whose blocks this manager keeps for a reader.")                                    \
+    X(COUNTER, HANDOFF_EVENTS, "orbitkv_handoff_events_total",                                     \
+      "Handoffs that have begun or ended. A refused one was displaced, or did not fit whole.",     \
       .labels = {&by_event})                                                                       \
     X(COUNTER, PREFETCHED, "orbitkv_prefetched_blocks_total",                                      \
       "Blocks that prefetches and retentions brought into the pool.")                              \

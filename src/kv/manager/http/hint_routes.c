@@ -169,11 +169,15 @@ json_t *oc_kv_retentions_page(const struct oc_kv_manager *m) {
     json_t *rows = json_array();
     size_t listed = 0;
 
-    for (const struct oc_list *it = all->all.next; it != &all->all && listed++ < LISTED;
+    for (const struct oc_list *it = all->all.next; it != &all->all && listed < LISTED;
          it = it->next) {
         const struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
         uint64_t left_ns = r->expires_ns > now_ns ? r->expires_ns - now_ns : 0;
 
+        if (r->kind != OC_KV_ORDINARY) {
+            continue;
+        }
+        listed++;
         (void)json_array_append_new(
             rows, json_pack("{s:o?,s:s,s:I,s:I,s:I}", "name",
                             json_stringn((const char *)r->key + 1, r->key_bytes - 1), "tenant",
@@ -181,5 +185,6 @@ json_t *oc_kv_retentions_page(const struct oc_kv_manager *m) {
                             (json_int_t)r->blocks, "bytes", (json_int_t)r->bytes, "ttl_s",
                             (json_int_t)((left_ns + OC_NS_PER_S - 1) / OC_NS_PER_S)));
     }
-    return json_pack("{s:I,s:o}", "count", (json_int_t)all->names.count, "retentions", rows);
+    return json_pack("{s:I,s:o}", "count", (json_int_t)all->names[OC_KV_ORDINARY].count,
+                     "retentions", rows);
 }
