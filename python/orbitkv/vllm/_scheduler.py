@@ -314,14 +314,17 @@ class Scheduler:
         tokens = min(rules.reusable(prompt.request.num_prompt_tokens), rules.floor(prompt.saved))
         tokens = min(tokens, prompt.last_state) if rules.states else tokens
         announcement = announcement_of(prompt, self._geometry, tokens)
-        if announcement is None:
-            return None
+        if announcement is None or not self._hands_off(prompt.request):
+            return announcement
         state.announced = True
         return announcement._replace(promise=self._promises.make(prompt, tokens))
 
+    def _hands_off(self, request: Request) -> bool:
+        return not self._reads or asks_for_handoff(getattr(request, "kv_transfer_params", None))
+
     def _promise_ahead(self, prompt: Prompt) -> None:
         request = prompt.request
-        if not self._reads or asks_for_handoff(getattr(request, "kv_transfer_params", None)):
+        if self._hands_off(request):
             tokens = min(self._rules.reusable(request.num_prompt_tokens), prompt.shareable())
             self._promises.make(prompt, tokens)
 

@@ -382,6 +382,7 @@ def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome)
     prefill, decode = Hybrid(parts, [a]), Hybrid(parts, [b])
     for engine in prefill, decode:
         kv.callback(engine.side.close)
+    prefill.request.kv_transfer_params = {"do_remote_decode": True}
     prefill.side.add(prefill.request)
     saves = list(prefill.step(33, [(2, 47, 32)]).saves)
     params = prefill.side.announce("r").to_params()

@@ -633,7 +633,7 @@ void oc_kv_retentions_release_all(struct oc_kv_retentions *all) {
     oc_list_each_safe (it, tmp, &all->all) {
         struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
 
-        if (r->kind == OC_KV_ORDINARY) {
+        if (r->saver == NULL) {
             OC_CHECK(end(all, r, true));
         }
     }

@@ -79,7 +79,7 @@ struct oc_kv_retention {
 /* Divides `limit_bytes` among the store's shares in proportion to their quotas. */
 void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
                            uint64_t limit_bytes);
-/* Ends the ordinary retentions at once. */
+/* Ends all at once, except the handoffs that are still being saved. */
 void oc_kv_retentions_release_all(struct oc_kv_retentions *all);
 /* Ends all retentions at once. New ones may follow. */
 void oc_kv_retentions_clear(struct oc_kv_retentions *all);
