@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 from ._client import Cache, Keys
 from ._hints import Hint, Sender
-from ._store_sets import GroupStore
+from ._store import Store
 
 _MAX_AWAITED_PAGES = 65536
 
@@ -21,7 +21,7 @@ class PageHints:
     SGLang chooses where it keeps such pages, so they are retained when they are saved or loaded.
     """
 
-    def __init__(self, cache: Cache, pools: Mapping[str, GroupStore], ranks: int) -> None:
+    def __init__(self, cache: Cache, pools: Mapping[str, Store], ranks: int) -> None:
         self.reaches: dict[str, int] = {}
         self._cache, self._pools, self._ranks = cache, pools, ranks
         self._sender, self._lock = Sender(), threading.Lock()

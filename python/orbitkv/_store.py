@@ -45,6 +45,15 @@ def or_else(call: Callable[[], _T], failed: _T) -> _T:
         return failed
 
 
+def find(cache: Cache, parts: Sequence[Keys]) -> list[list[bool]]:
+    """For each part, whether each key is cached. The client's timeout limits the wait."""
+    if not parts:
+        return []
+    with cache.start_find(parts) as operation:
+        operation.wait()
+        return [list(map(bool, sources)) for sources in operation.sources()]
+
+
 class Store:
     """Blocks of one identity and size. A number as a result is the length of a prefix.
 
@@ -73,6 +82,10 @@ class Store:
     def forget(self) -> None:
         """Makes all later keys private to this object, so that no earlier block is found."""
         self.use_suffix(os.urandom(16))
+
+    def part(self, keys: Sequence[bytes], prefix: bool) -> Keys:
+        """With `prefix`, all keys after the first miss are misses."""
+        return Keys(self._queries, self._named(keys), prefix)
 
     def lookup(self, keys: Sequence[bytes]) -> int:
         return self._queries.lookup(self._named(keys))

@@ -39,8 +39,7 @@ from ._options import Options
 from ._sglang_hints import PageHints
 from ._sglang_identity import engine_identity, pool_identity
 from ._sglang_weights import WEIGHTS
-from ._store import or_else, view_at
-from ._store_sets import GroupStore, find
+from ._store import Store, find, or_else, view_at
 
 __all__ = ["OrbitKVStorage", "install"]
 
@@ -159,7 +158,7 @@ def _pieces(name: str, pool: Any) -> list[Piece]:
     return pieces
 
 
-class _Pool(GroupStore):
+class _Pool(Store):
     """The stored pages of one host pool."""
 
     def __init__(

@@ -25,8 +25,7 @@ from .._hints import Hint, Retains, Sender
 from .._identity import digest, from_caller
 from .._layout import Layout, Piece
 from .._options import Options
-from .._store import Jobs, Lane
-from .._store_sets import GroupStore, find
+from .._store import Jobs, Lane, Store, find
 from .._weights import Checksums, UnseenEngine, Weights
 from ._config import TORCHRUN, has_scheduler_in_each_rank
 from ._engine import Engine, find_engine
@@ -135,7 +134,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             raise Error(f"OrbitKVTier does not support {TORCHRUN}")
         identity = _identity(vllm_config, kv_cache_config, config, options)
         self._cache = options.connect("tier")
-        self._store = GroupStore(self._cache, options, identity, self.block_size_bytes)
+        self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(self._primary_kv_view, self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
