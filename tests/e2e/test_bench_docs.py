@@ -68,8 +68,14 @@ def test_a_cold_restart_drops_only_its_own_files_from_the_page_cache(tmp_path):
     ours.parent.mkdir(parents=True)
     for path in ours, other:
         path.write_bytes(os.urandom(1 << 20))
+    control = tmp_path / "control"
+    control.write_bytes(os.urandom(1 << 20))
+    with control.open() as file:
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    on_disk = comes_from_disk(control)
     cold = runpy.run_path(str(Path(ROOT, "bench/run")))["drop_caches"](tmp_path / "data")
-    assert (comes_from_disk(ours), comes_from_disk(other)) == (cold, False)
+    assert (cold, comes_from_disk(ours), comes_from_disk(other)) == (on_disk, on_disk, False)
 
 
 @pytest.mark.cluster

@@ -46,16 +46,7 @@ class ColdLookups:
         owner.sync()
         self.namespace = reader.connect().namespace("cold", 1)
 
-    def misses(self, reason):
-        return self.reader.metric("orbitkv_remote_misses_total", reason=reason)
-
-    def _hit(self):
-        """A loaded machine can stall a healthy host, but no host may answer without the blocks."""
-        self.chains.append(self.chains.pop(0))
-        found = self.namespace.lookup(self.chains[-1])
-        assert self.misses("not_found") == 0
-        return found == self.LENGTH
-
     def expect_hits(self, count):
         for _ in range(count):
-            wait_for(self._hit, "a lookup that a host answers")
+            self.chains.append(self.chains.pop(0))
+            assert self.namespace.lookup(self.chains[-1]) == self.LENGTH

@@ -45,23 +45,14 @@ def warnings(manager):
     return {each["check"]: each["warning"] for each in json.loads(done.stdout)}
 
 
-def wait_problem(manager, check, text, well):
-    """The doctor also reports a process that stalls for seconds, so one run is not enough."""
-
-    def is_named():
-        found = problems(manager)
-        return text in (found.get(check) or "") and found[well] is None
-
-    wait_for(is_named, f"the doctor to report '{text}'")
+def assert_problem(manager, check, text, well):
+    found = problems(manager)
+    assert text in found[check] and found[well] is None, found
 
 
 def joined(kv, *node_ids, catalog_nodes):
     etcd = kv.etcd()
-    ttl = "--membership-ttl-secs=120"
-    managers = [kv.member(etcd, node_id, catalog_nodes, ttl) for node_id in node_ids]
-    for manager in managers:
-        manager.wait_metric("orbitkv_membership_members", len(node_ids))
-    return etcd, managers
+    return etcd, join(kv, etcd, node_ids, catalog_nodes, *PATIENT)
 
 
 def test_status_shows_every_member_and_where_hits_came_from(kv):
@@ -72,11 +63,7 @@ def test_status_shows_every_member_and_where_hits_came_from(kv):
     blocks = b.connect().namespace("model", 256)
     count_remote_hits(b, blocks, keys, 3)
 
-    def answered_by_all():
-        result = json.loads(run(a, "status", "--json").stdout)
-        return all("blocks" in member for member in result["members"]) and result
-
-    result = wait_for(answered_by_all, "every member to answer")
+    result = json.loads(run(a, "status", "--json").stdout)
     first, second = result["members"]
     assert result["shards"] == ["a"] * 16 and result["absent_catalog_nodes"] == []
     assert (first["node_id"], first["blocks"], first["pool_used_bytes"]) == ("a", 3, 768)
@@ -87,7 +74,8 @@ def test_status_shows_every_member_and_where_hits_came_from(kv):
     assert misses and misses == {
         r: b.metric("orbitkv_remote_misses_total", reason=r) for r in misses
     }
-    done = wait_for(lambda: (done := run(a, "status")).returncode == 0 and done, "a good status")
+    done = run(a, "status")
+    assert done.returncode == 0
     for text in (f"127.0.0.1:{b.grpc_port}", "768 B / 64.0 MiB", "0 1 2 3"):
         assert text in done.stdout
     local = run(b, "status", "--local").stdout
@@ -129,20 +117,23 @@ def test_doctor_reads_from_the_ssd(kv, tmp_path, policy):
 def test_doctor_reads_from_each_peer_and_names_what_is_wrong(kv):
     etcd, (a, b, c) = joined(kv, "a", "b", "c", catalog_nodes=["b"])
     healthy = dict.fromkeys(["ready", "DRAM", "catalog", "peer b", "peer c"])
-    wait_for(lambda: problems(a) == healthy, "every check to pass")
+    for manager in b, c:
+        manager.sync()
+    assert problems(a) == healthy
     assert a.metric("orbitkv_remote_fetch_bytes_total") >= 2 * (64 << 10)
 
     c.kill()
-    wait_problem(a, "peer c", "--addr does not answer", well="peer b")
+    assert_problem(a, "peer c", "--addr does not answer", well="peer b")
 
     assert b.stop() == 0
     a.wait_metric("orbitkv_membership_members", 2)
-    wait_problem(a, "catalog", "absent catalog nodes: b", well="ready")
+    assert_problem(a, "catalog", "absent catalog nodes: b", well="ready")
     done = run(a, "status", "--local")
     assert done.returncode == 1 and "absent" in done.stdout
 
     etcd.kill()
-    wait_problem(a, "ready", "etcd", well="DRAM")
+    wait_for(lambda: not a.is_ready(), "the manager to miss etcd")
+    assert_problem(a, "ready", "etcd", well="DRAM")
 
 
 def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
@@ -151,13 +142,8 @@ def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
     a.wait_metric("orbitkv_membership_members", 2)
     b.sync()
 
-    def is_refused():
-        """If the peer stalls, the probe names that instead."""
-        status, text = a.post("/cache/probe?node=b")
-        assert status == 502
-        return json.loads(text) == {"step": "transfer", "error": "source_budget"}
-
-    wait_for(is_refused, "the peer's refusal")
+    status, text = a.post("/cache/probe?node=b")
+    assert (status, json.loads(text)) == (502, {"step": "transfer", "error": "source_budget"})
     stored = b.metric("orbitkv_cache_resident_blocks")
     for query, expected in {"": 404, "?node=a": 404, "?node=x": 404, "?peer=b": 400}.items():
         assert a.post(f"/cache/probe{query}")[0] == expected
@@ -192,7 +178,8 @@ def test_a_change_of_the_placement_that_waits_for_an_absent_node_is_reported(kv)
     done = run(a, "placement", "set", "b", "--timeout=0.1")
     assert done.returncode == 1 and "waiting up to 0.1 s for the new nodes" in done.stderr
     etcd.call("lease/revoke", ID=registration(etcd, "b")["lease"])
-    wait_problem(a, "catalog", "waits for absent nodes: b", well="ready")
+    a.wait_metric("orbitkv_membership_members", 1)
+    assert_problem(a, "catalog", "waits for absent nodes: b", well="ready")
 
 
 def test_one_block_can_be_evicted(manager):

@@ -5,6 +5,7 @@ import subprocess
 
 import pytest
 from kvharness import DEADLINE_S, hashes, wait_for
+from kvpeers import NO_STALLS
 from kvplacement import ColdLookups, placement_of, set_placement, wait_settled
 from test_cli import run
 
@@ -14,7 +15,7 @@ COPIES = "orbitkv_catalog_block_owners"
 
 
 def join(kv, etcd, node_ids, hosts, *flags):
-    managers = [kv.member(etcd, node_id, hosts, LONG_LEASE, *flags) for node_id in node_ids]
+    managers = [kv.member(etcd, node_id, hosts, LONG_LEASE, NO_STALLS, *flags) for node_id in node_ids]
     wait_settled(managers)
     return managers
 
@@ -32,10 +33,8 @@ def test_lookups_survive_the_loss_of_the_host_that_they_use(kv, fault):
 
     getattr(victim, fault)()
     lookups.expect_hits(10)
-    # Without failover, 15 lookups would time out before the first call to a stopped host ends.
-    # So do some if the other host stalls too.
-    failovers = reader.metric("orbitkv_catalog_failovers_total")
-    assert fault == "kill" or failovers > 0 or lookups.misses("discovery_timeout") < 8
+    if fault == "pause":
+        assert reader.metric("orbitkv_catalog_failovers_total") > 0
     reader.wait_metric("orbitkv_catalog_replicas_available", 1)
     ColdLookups(owner, reader).expect_hits(3)  # A sync needs only the remaining replica.
     if fault == "pause":

@@ -9,7 +9,17 @@ import kvssd
 import pytest
 from kvharness import hashes, payload, wait_for
 from kvhosts import Lan, drop, limit, two_hosts
-from kvpeers import KIB, MIB, Code, Requester, empty_pool, new_chain, restored, wait_idle
+from kvpeers import (
+    KIB,
+    MIB,
+    Code,
+    Requester,
+    assert_readable,
+    empty_pool,
+    new_chain,
+    restored,
+    wait_idle,
+)
 from kvtls import Pki
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
@@ -111,7 +121,7 @@ def test_a_dead_holder_costs_the_stall_time_once(kv, fault):
     assert reader.metric("orbitkv_peer_stalls_total") == 1
     dead.resume()
     dead.place.run("nft flush ruleset")
-    wait_for(lambda: restored(blocks, lost) == data, "the holder to be used again")
+    assert_readable(dead, reader, lost, data)
 
 
 @needs_root
