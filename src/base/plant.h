@@ -97,7 +97,7 @@ enum oc_plant {
     OC_PLANT_KV_NO_SPARE_ROOM,
     OC_PLANT_KV_HOT_YIELDS,
     OC_PLANT_KV_WARM_DISPLACED,
-    /* Of its shared tier; tests/sim/kv/shared/main.c describes and finds these. */
+    /* Of its shared tier. */
     OC_PLANT_KV_SHARED_NO_ANCESTORS = 300,
     OC_PLANT_KV_SHARED_ONE_GENERATION,
     OC_PLANT_KV_SHARED_DROPS_UNREAD,

@@ -44,7 +44,7 @@ static bool load(struct staged *s, unsigned parts) {
     struct oc_kv_tier *ssd = &s->manager->cache.ssd.tier;
     struct oc_kv_keys keys = leading(s, parts);
 
-    return ssd->ops->read(ssd, s->ns, keys, keys.count, &s->waiter);
+    return oc_kv_tier_read(ssd, s->ns, keys, keys.count, &s->waiter);
 }
 
 static bool shares_read(const struct staged *a, const struct staged *b) {
@@ -103,7 +103,7 @@ static void staged_free(struct staged *s) {
 
     m->stage.count--;
     oc_list_remove(&s->link);
-    oc_list_remove(&s->waiter.link);
+    oc_kv_tier_cancel(&m->cache.ssd.tier, &s->waiter);
     oc_timer_done(&s->timer);
     oc_kv_namespace_unref(m->cache.store, s->ns);
     orbitkv__v1__authorize_transfer_request__free_unpacked(s->rq, NULL);

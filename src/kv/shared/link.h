@@ -77,7 +77,6 @@ bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lis
                          struct oc_kv_tier_waiter *w);
 bool oc_kv_shared_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                        uint64_t max_blocks, struct oc_kv_tier_waiter *w);
-void oc_kv_shared_on_resume(struct oc_timer *timer);
 /* Cancels the fetches that have stalled. Call it often while there are any. */
 void oc_kv_shared_watch(struct oc_kv_shared *s, uint64_t now_ns);
 

@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "base/stream_copy.h"
+#include "core/kv/request/fill.h"
 #include "kv/shared/survey.h"
 
 #define LOOKUPS_SENT     32u
@@ -39,7 +40,7 @@ struct fetch {
     struct oc_kv_shared *shared;
     struct oc_kv_shared_call call;
     struct fetch *before, *after; /* in the window that began it */
-    struct oc_kv_namespace *ns;
+    struct oc_kv_fill fill;
     struct oc_kv_object_key key;
     uint64_t generation, pack, bytes;
     uint64_t rival_bytes; /* the most that were being fetched at once in its time */
@@ -50,10 +51,8 @@ struct fetch {
     /* Where the next byte goes. The client's thread owns these and the blocks until it ends. */
     size_t block, slot;
     uint64_t offset;
-    struct item {
-        struct oc_kv_block *block;
-        uint64_t checksum;
-    } items[];
+    uint64_t *checksums; /* that the locators name; they follow the arrivals */
+    struct oc_kv_arrival arrivals[];
 };
 
 static struct oc_kv_shared *shared_of(struct oc_kv_tier *tier) {
@@ -164,11 +163,11 @@ bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lis
 
 static int on_piece(void *call, const void *data, size_t len) {
     struct fetch *f = OC_CONTAINER(call, struct fetch, call);
-    const uint64_t *offsets = f->ns->slot_offsets;
+    const uint64_t *offsets = f->fill.ns->slot_offsets;
 
     /* A range cannot end at byte 0, so one more byte than was wanted may come. */
     for (const uint8_t *from = data; len > 0 && f->block < f->count;) {
-        struct oc_kv_block *b = f->items[f->block].block;
+        struct oc_kv_block *b = f->arrivals[f->block].block;
         size_t left = offsets[f->slot + 1] - f->offset, n = len < left ? len : left;
 
         b->crcs[f->slot] = oc_stream_copy_crc32c(
@@ -177,7 +176,7 @@ static int on_piece(void *call, const void *data, size_t len) {
         len -= n;
         f->offset += n;
         f->slot += n == left;
-        if (f->slot == f->ns->slot_count) {
+        if (f->slot == f->fill.ns->slot_count) {
             f->block++;
             f->slot = f->offset = 0;
         }
@@ -205,7 +204,7 @@ void oc_kv_shared_watch(struct oc_kv_shared *s, uint64_t now_ns) {
     }
 }
 
-static bool has_room(const struct oc_kv_shared *s) {
+static bool has_free_fetch(const struct oc_kv_shared *s) {
     return s->fetch_count < FETCHES_MAX && s->fetching_bytes < FETCHING_BYTES;
 }
 
@@ -215,7 +214,7 @@ static void wake_starved(struct oc_kv_shared *s) {
 
     oc_list_insert_before(&s->starved, &due);
     oc_list_remove(&s->starved);
-    while (!oc_list_empty(&due) && (has_room(s) || !oc_kv_shared_usable(s))) {
+    while (!oc_list_empty(&due) && (has_free_fetch(s) || !oc_kv_shared_usable(s))) {
         struct oc_kv_tier_waiter *w =
             OC_CONTAINER(oc_list_pop_front(&due), struct oc_kv_tier_waiter, link);
 
@@ -230,10 +229,6 @@ static void wake_starved(struct oc_kv_shared *s) {
     }
 }
 
-void oc_kv_shared_on_resume(struct oc_timer *timer) {
-    wake_starved(OC_CONTAINER(timer, struct oc_kv_shared, resume));
-}
-
 static void on_deleted(struct oc_kv_shared_call *call) {
     free(call);
 }
@@ -245,7 +240,7 @@ static void delete_pack(const struct fetch *f) {
 
     oc_kv_count(s->metrics, OC_KV_H_DAMAGED, 0, 1);
     oc_log_limited(OC_LOG_WARN, "an object of the shared tier is damaged, and is deleted",
-                   OC_F_STR("namespace", oc_kv_digest_format(&f->ns->name).text));
+                   OC_F_STR("namespace", oc_kv_digest_format(&f->fill.ns->name).text));
     if (call != NULL) {
         oc_kv_shared_call_begin(s, call, OC_KV_SHARED_WRITE, on_deleted);
         oc_kv_shared_call_sent(call, ocache_delete_async(s->link->small, f->key.text, f->key.len,
@@ -259,27 +254,28 @@ static enum oc_kv_miss seal(struct fetch *f) {
     int code = f->call.error.code;
     size_t good = 0;
 
-    while (good < f->block &&
-           oc_kv_block_checksum(f->items[good].block) == f->items[good].checksum) {
+    while (good < f->block && oc_kv_block_checksum(f->arrivals[good].block) == f->checksums[good]) {
         good++;
     }
     bool damaged = good < f->block || (good < f->count && (code == 0 || code == OC_E_DATA_LOSS));
     for (size_t i = 0; (damaged || code == OC_E_NOT_FOUND) && i < f->count; i++) {
-        oc_kv_memo_learn(&s->backlog.memo, f->items[i].block->node.code, NULL, 0);
+        oc_kv_memo_learn(&s->backlog.memo, f->arrivals[i].block->node.code, NULL, 0);
     }
     if (damaged) {
         delete_pack(f);
     }
-    oc_kv_count(s->metrics, OC_KV_H_READ_BYTES, 0, (int64_t)(good * f->ns->block_bytes));
+    oc_kv_count(s->metrics, OC_KV_H_READ_BYTES, 0, (int64_t)(good * f->fill.ns->block_bytes));
     bool sealed = true;
-    for (size_t i = 0; i < good; i++) {
-        sealed &= (f->items[i].block = oc_kv_block_seal(s->store, f->items[i].block)) != NULL;
+    for (size_t i = 0; i < good && sealed; i++) {
+        sealed = oc_kv_arrival_seal(&f->arrivals[i]);
     }
-    return damaged                               ? OC_KV_MISS_CHECKSUM
-           : !sealed                             ? OC_KV_MISS_TRANSFER_FAILED
-           : code == 0 || code == OC_E_NOT_FOUND ? OC_KV_NO_MISS
-           : code == OC_E_DEADLINE               ? OC_KV_MISS_TRANSFER_TIMEOUT
-                                                 : OC_KV_MISS_TRANSFER_FAILED;
+    if (damaged) {
+        return OC_KV_MISS_CHECKSUM;
+    }
+    if (sealed && (code == 0 || code == OC_E_NOT_FOUND)) {
+        return OC_KV_NO_MISS;
+    }
+    return code == OC_E_DEADLINE ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_MISS_TRANSFER_FAILED;
 }
 
 static void fetch_end(struct fetch *f) {
@@ -287,16 +283,12 @@ static void fetch_end(struct fetch *f) {
     enum oc_kv_miss miss = f->generation == s->root.generation ? seal(f) : OC_KV_MISS_UNREACHABLE;
 
     oc_list_remove(&f->link);
+    oc_kv_fill_unlist(&f->fill);
     s->fetch_count--;
     s->fetching_bytes -= f->bytes;
     wake_starved(s); /* or this fetch's waiters would take its place for ever */
     oc_kv_tier_wake(&f->waiters, miss);
-    while (f->count-- > 0) {
-        if (f->items[f->count].block != NULL) {
-            oc_kv_block_unref(s->store, f->items[f->count].block);
-        }
-    }
-    oc_kv_namespace_unref(s->store, f->ns);
+    oc_kv_fill_end(&f->fill);
 }
 
 static void on_fetched(struct oc_kv_shared_call *call) {
@@ -334,18 +326,6 @@ struct window {
     struct fetch *open;         /* `last`, while it has not been sent */
 };
 
-static struct fetch *find_fetch(const struct window *win, const struct oc_kv_known *k) {
-    oc_list_each (it, &win->shared->fetches) {
-        struct fetch *f = OC_CONTAINER(it, struct fetch, link);
-
-        if (f->pack == k->pack && k->index >= f->first && k->index < f->first + f->count &&
-            f->items[k->index - f->first].block->node.code == k->code) {
-            return f;
-        }
-    }
-    return NULL;
-}
-
 static void send_open(struct window *win) {
     struct oc_kv_shared *s = win->shared;
     struct fetch *f = OC_TAKE(win->open);
@@ -353,12 +333,12 @@ static void send_open(struct window *win) {
     if (f == NULL) {
         return;
     }
-    uint64_t start = f->first * f->ns->block_bytes, end = start + f->bytes - 1;
+    uint64_t start = f->first * f->fill.ns->block_bytes, end = start + f->bytes - 1;
     const struct ocache_options opt = {.deadline_ms =
                                            OCACHE_NO_DEADLINE, /* see oc_kv_shared_watch */
                                        .start = (int64_t)start,
                                        .end = end > 0 ? (int64_t)end : 1};
-    oc_kv_folder_key(s->cfg.prefix, s->root.generation, f->ns, &f->key);
+    oc_kv_folder_key(s->cfg.prefix, s->root.generation, f->fill.ns, &f->key);
     oc_kv_pack_key(&f->key, f->pack);
     oc_kv_shared_call_begin(s, &f->call, OC_KV_SHARED_READ, on_fetched);
     f->generation = s->root.generation;
@@ -371,19 +351,41 @@ static void send_open(struct window *win) {
     }
 }
 
-/* False without memory. */
-static bool open_fetch(struct window *win, const struct oc_kv_known *k, size_t most) {
-    struct fetch *f = malloc(sizeof *f + most * sizeof *f->items);
+/* False if the block has no room. The fetch then takes no more. */
+static bool extend(struct window *win, struct fetch *f, struct oc_span hash, uint64_t checksum) {
+    struct oc_kv_arrival *a = oc_kv_fill_add(&f->fill, hash);
+
+    if (!oc_kv_arrival_allocate(a, hash, win->effort)) {
+        return false;
+    }
+    oc_kv_arrival_list(a);
+    f->checksums[f->count++] = checksum;
+    f->bytes += win->ns->block_bytes;
+    win->shared->fetching_bytes += win->ns->block_bytes;
+    return true;
+}
+
+/* False without memory, or without room for its first block. */
+static bool open_fetch(struct window *win, struct oc_span hash, struct oc_kv_known k, size_t most) {
+    struct fetch *f = malloc(sizeof *f + most * (sizeof *f->arrivals + sizeof *f->checksums));
 
     if (f == NULL) {
         return false;
     }
-    *f = (struct fetch){.shared = win->shared, .ns = win->ns, .pack = k->pack, .first = k->index};
+    *f = (struct fetch){.shared = win->shared,
+                        .pack = k.pack,
+                        .first = k.index,
+                        .checksums = (void *)(f->arrivals + most)};
+    oc_kv_fill_init(&f->fill, &win->shared->tier, win->ns, f->arrivals);
+    if (!extend(win, f, hash, k.checksum)) {
+        oc_kv_fill_end(&f->fill);
+        free(f);
+        return false;
+    }
     if (win->last != NULL && win->last->after == NULL) {
         f->before = win->last;
         win->last->after = f;
     }
-    f->ns->refs++;
     oc_list_init(&f->waiters);
     oc_list_push_back(&win->shared->fetches, &f->link);
     win->shared->fetch_count++;
@@ -396,31 +398,20 @@ static bool add(struct window *win, struct oc_span hash, struct oc_kv_known k, s
                 bool may_open) {
     struct fetch *f = win->open;
 
-    if (f == NULL || f->pack != k.pack || f->first + f->count != k.index) {
-        send_open(win);
-        if ((f = find_fetch(win, &k)) != NULL) {
-            win->last = f;
-            return true;
-        }
-        if (!may_open || !has_room(win->shared)) {
-            return false;
-        }
+    if (f != NULL && f->pack == k.pack && f->first + f->count == k.index) {
+        return extend(win, f, hash, k.checksum);
     }
-    struct oc_kv_block *b =
-        oc_kv_block_alloc(win->ns->store, win->ns, hash, OC_KV_CLAIM_ANY, win->effort);
-    if (b != NULL && f == NULL && !open_fetch(win, &k, most)) {
-        oc_kv_block_unref(win->shared->store, OC_TAKE(b));
+    send_open(win);
+    const struct oc_kv_arrival *a = oc_kv_arrival_find(&win->shared->tier, win->ns, hash);
+    if (a != NULL) {
+        win->last = OC_CONTAINER(a->fill, struct fetch, fill);
+        return true;
     }
-    if (b != NULL) {
-        win->open->items[win->open->count++] = (struct item){b, k.checksum};
-        win->open->bytes += win->ns->block_bytes;
-        win->shared->fetching_bytes += win->ns->block_bytes;
-    }
-    return b != NULL;
+    return may_open && has_free_fetch(win->shared) && open_fetch(win, hash, k, most);
 }
 
 /* The first key is present. A fetch that begins within the window may go beyond it. */
-static void fill(struct window *win, struct oc_kv_keys keys) {
+static void start_fetches(struct window *win, struct oc_kv_keys keys) {
     for (uint64_t bytes = 0; keys.count > 0; bytes += win->ns->block_bytes) {
         size_t most = keys.count;
         struct oc_span hash = oc_kv_keys_next(&keys);
@@ -439,7 +430,7 @@ static void fill(struct window *win, struct oc_kv_keys keys) {
 bool oc_kv_shared_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                        uint64_t max_blocks, struct oc_kv_tier_waiter *w) {
     struct oc_kv_shared *s = shared_of(tier);
-    struct window win = {.shared = s, .ns = ns, .effort = oc_kv_effort_resume(&w->effort)};
+    struct window win = {.shared = s, .ns = ns, .effort = &w->effort};
 
     if (oc_kv_is_failure(w->miss)) {
         return false;
@@ -458,10 +449,11 @@ bool oc_kv_shared_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, stru
         w->unlocated = keys.count;
         return oc_kv_shared_locate(tier, &(struct oc_kv_sought){ns, asked}, 1, w);
     }
-    fill(&win, oc_kv_keys_take(&keys, max_blocks < WINDOW_BLOCKS ? max_blocks : WINDOW_BLOCKS));
+    start_fetches(&win,
+                  oc_kv_keys_take(&keys, max_blocks < WINDOW_BLOCKS ? max_blocks : WINDOW_BLOCKS));
     if (win.first != NULL) {
         oc_list_push_back(&win.first->waiters, &w->link);
-    } else if (w->effort.paused ? oc_timer_start(&s->resume, 0, 0) == 0 : !has_room(s)) {
+    } else if (!has_free_fetch(s)) {
         oc_list_push_back(&s->starved, &w->link);
     } else {
         w->miss = OC_KV_MISS_POOL_FULL;

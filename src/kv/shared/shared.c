@@ -239,7 +239,6 @@ static void close_step(struct oc_kv_shared *s) {
         oc_log(OC_LOG_WARN, "stopping with blocks that were not written to the shared tier",
                OC_F_U64("blocks", oc_kv_shared_pending(s)));
     }
-    oc_timer_stop(&s->resume);
     OC_TAKE(s->stopped)(s->stopped_arg);
 }
 
@@ -252,7 +251,9 @@ static void on_work(struct oc_timer *timer) {
         oc_kv_listener_stop(&s->used);
         oc_kv_listener_stop(&s->computed);
         oc_kv_store_set_elsewhere(s->store, NULL, NULL);
-        oc_list_remove(&s->load.link);
+        if (s->loading) {
+            oc_kv_tier_cancel(s->ssd, &s->load);
+        }
     }
     if (s->phase == OC_KV_SHARED_CLOSING) {
         close_step(s);
@@ -347,7 +348,6 @@ int oc_kv_shared_open(struct oc_kv_shared *s, const struct oc_kv_shared_config *
     oc_list_init(&s->lookups);
     oc_list_init(&s->fetches);
     oc_list_init(&s->starved);
-    oc_list_init(&s->load.link);
     if (oc_kv_shared_metrics_new(s, &s->metrics) != 0) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
     }
@@ -367,7 +367,6 @@ void oc_kv_shared_start(struct oc_kv_shared *s, struct oc_loop *loop) {
     if (oc_kv_shared_on(s)) {
         s->loop = loop;
         oc_timer_init(&s->work, loop, on_work);
-        oc_timer_init(&s->resume, loop, oc_kv_shared_on_resume);
         oc_kv_store_listen(s->store, OC_KV_ON_USED, &s->used, on_use, s);
         oc_kv_store_listen(s->store, OC_KV_ON_COMPUTED, &s->computed, on_computed, &s->backlog);
         oc_kv_store_set_elsewhere(s->store, is_shared, s);

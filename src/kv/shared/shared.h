@@ -63,11 +63,10 @@ struct oc_kv_shared {
     /* read.c */
     struct oc_list lookups; /* that have not been sent */
     size_t lookups_sent, waiting_keys;
-    struct oc_list fetches, starved; /* starved: waiters for a fetch of their own, or for room */
+    struct oc_list fetches, starved; /* starved: waiters for a fetch of their own */
     size_t fetch_count;
     uint64_t fetching_bytes;
     _Atomic uint64_t progress_ns; /* when any fetch last received bytes */
-    struct oc_timer resume;
 
     /* write.c */
     struct oc_kv_backlog backlog;
@@ -76,6 +75,7 @@ struct oc_kv_shared {
     uint64_t writing_bytes;
     bool copying;
     struct oc_kv_tier_waiter load; /* of the next pack from SSD */
+    bool loading;
     unsigned load_waits;
     uint8_t *buffers[OC_KV_SPARE_BUFFERS];
     size_t buffer_count;

@@ -287,14 +287,17 @@ static void start_write(struct oc_kv_shared *s) {
 
 /* The blocks that were read are pinned during this call. */
 static void on_loaded(struct oc_kv_tier_waiter *w) {
-    oc_kv_shared_write(OC_CONTAINER(w, struct oc_kv_shared, load));
+    struct oc_kv_shared *s = OC_CONTAINER(w, struct oc_kv_shared, load);
+
+    s->loading = false;
+    oc_kv_shared_write(s);
 }
 
 /* True if the next pack waits for the SSD. */
 static bool load_pack(struct oc_kv_shared *s) {
     struct oc_kv_pack_keys pack;
 
-    if (!oc_list_empty(&s->load.link) || oc_kv_store_withholds_entries(s->store)) {
+    if (s->loading || oc_kv_store_withholds_entries(s->store)) {
         return true;
     }
     if (oc_kv_store_stats(s->store)->entries == 0 || s->load_waits == LOAD_WAITS) {
@@ -304,10 +307,11 @@ static bool load_pack(struct oc_kv_shared *s) {
         oc_kv_tier_waiter_init(&s->load, on_loaded);
     }
     oc_kv_backlog_peek(&s->backlog, &pack);
-    return pack.count > 0 &&
-           s->ssd->ops->read(s->ssd, pack.ns,
-                             (struct oc_kv_keys){pack.lengths, pack.hashes, pack.count}, pack.count,
-                             &s->load);
+    s->loading =
+        pack.count > 0 &&
+        oc_kv_tier_read(s->ssd, pack.ns, (struct oc_kv_keys){pack.lengths, pack.hashes, pack.count},
+                        pack.count, &s->load);
+    return s->loading;
 }
 
 void oc_kv_shared_write(struct oc_kv_shared *s) {

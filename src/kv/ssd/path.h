@@ -27,7 +27,7 @@ struct oc_kv_path {
     struct oc_kv_reader *readers;
     unsigned reader_count;
     uint64_t read_batch_bytes, read_batch_limit; /* the first follows the disk's speed */
-    struct oc_list batches; /* that wait for a reader; at most one of each load */
+    struct oc_list batches; /* that wait for a reader; at most one of each run */
     uint64_t progress;      /* of the files, at the last tick of the watchdog */
 
     uint64_t capacity_bytes; /* as configured; the volume has less while the disk lacks the space */
@@ -60,9 +60,8 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
 /* ---- read.c ---- */
 bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_tier_waiter *w);
-void oc_kv_ssd_on_resume(struct oc_timer *timer);
 void oc_kv_ssd_on_watchdog(struct oc_timer *timer);
-/* Ends the loads that need this directory, and drops the batches that no reader has. */
+/* Ends the runs that need this directory, and drops the batches that no reader has. */
 void oc_kv_path_give_up(struct oc_kv_path *p);
 
 #endif

@@ -1,15 +1,16 @@
-/* Reads. A load brings a run of blocks into the pool, in batches that each read one segment. A
- * batch owns its blocks, which stay private until they are verified. A timeout only ends the
- * waiting: the memory is reused when the kernel has let go of it, however long that takes.
+/* Reads. A run of blocks is one fill, in batches that each read one segment. A timeout only ends
+ * the waiting: the memory is reused when the kernel has let go of it, however long that takes.
  *
- * The loads take turns at each directory, one batch at a time. A load wakes its waiters whenever
- * its first batch ends, so a prefix grows in small steps. */
+ * The runs take turns at each directory, one batch at a time. A run wakes its waiters whenever its
+ * first batch ends, so a prefix grows in small steps. */
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
+#include "core/kv/request/fill.h"
 #include "kv/ssd/path.h"
 
-#define LOAD_BLOCKS 1024u
+#define RUN_BLOCKS 1024u
 /* Counting ticks, not time, keeps a pause of this process from being blamed on the disk. */
 #define TICKS_MAX 8u
 /* A read that gets nowhere has stalled after this many ticks, even if the directory does other
@@ -18,27 +19,25 @@
 /* A batch should take about this long. */
 #define BATCH_NS (25 * OC_NS_PER_MS)
 
-struct oc_kv_ssd_load {
-    struct oc_list link, waiters;
-    struct oc_kv_ssd *ssd;
+struct run {
+    struct oc_kv_fill fill;
+    struct oc_list waiters;
     struct oc_list batches; /* that have not ended */
     enum oc_kv_miss miss;
     uint64_t queued; /* a bit for each directory in whose queue it has a batch */
-    size_t count;
-    struct oc_kv_block *blocks[]; /* referenced and sealed, or NULL */
+    struct oc_kv_arrival arrivals[];
 };
 
 struct oc_kv_ssd_batch {
-    struct oc_list link, load_link;
-    struct oc_kv_ssd_load *load; /* NULL once that has ended */
+    struct oc_list link, run_link;
+    struct run *run;
     struct oc_kv_path *path;
     uint64_t segment_id;
     bool held; /* it is in no queue yet */
     struct oc_kv_io io;
     struct item {
-        struct oc_kv_block *block;
+        struct oc_kv_arrival *arrival;
         uint64_t checksum;
-        size_t place; /* in the load */
         bool verified;
     } items[OC_KV_BATCH_BLOCKS];
 };
@@ -48,7 +47,7 @@ struct oc_kv_ssd_batch {
 static void verify(struct oc_kv_io *io, size_t index) {
     struct item *item = &OC_CONTAINER(io, struct oc_kv_ssd_batch, io)->items[index];
     const uint8_t *bytes = io->memory[index].iov_base;
-    struct oc_kv_block *b = item->block;
+    struct oc_kv_block *b = item->arrival->block;
     const uint64_t *offsets = b->ns->slot_offsets;
 
     for (size_t i = 0; i < b->ns->slot_count; i++) {
@@ -65,8 +64,8 @@ static void run_batch(struct oc_job *job) {
 
 /* ---- endings ---- */
 
-static struct oc_kv_ssd_batch *batch_of(struct oc_list *load_link) {
-    return OC_CONTAINER(load_link, struct oc_kv_ssd_batch, load_link);
+static struct oc_kv_ssd_batch *batch_of(struct oc_list *run_link) {
+    return OC_CONTAINER(run_link, struct oc_kv_ssd_batch, run_link);
 }
 
 static uint64_t bit_of(const struct oc_kv_path *p) {
@@ -75,17 +74,17 @@ static uint64_t bit_of(const struct oc_kv_path *p) {
 
 static void enqueue(struct oc_kv_ssd_batch *batch) {
     batch->held = false;
-    batch->load->queued |= bit_of(batch->path);
+    batch->run->queued |= bit_of(batch->path);
     oc_list_push_back(&batch->path->batches, &batch->link);
 }
 
 /* No prefix reaches what was read after a damaged block. If a peer supplies that block, the
  * rest is read again. */
-static void discard_read_ahead(const struct oc_kv_ssd_load *load) {
+static void discard_read_ahead(const struct run *run) {
     bool cut = false;
 
-    for (size_t i = 0; i < load->count; i++) {
-        struct oc_kv_block *b = load->blocks[i];
+    for (size_t i = 0; i < run->fill.count; i++) {
+        struct oc_kv_block *b = oc_kv_arrival_sealed(&run->arrivals[i]);
 
         if (b == NULL) {
             cut = true;
@@ -96,31 +95,19 @@ static void discard_read_ahead(const struct oc_kv_ssd_load *load) {
     }
 }
 
-static void end_load(struct oc_kv_ssd_load *load) {
-    struct oc_list *link;
-
-    while ((link = oc_list_pop_front(&load->batches)) != NULL) {
-        if (batch_of(link)->held) {
-            enqueue(batch_of(link));
-        }
-        batch_of(link)->load = NULL;
+static void end_run(struct run *run) {
+    OC_CHECK(oc_list_empty(&run->batches));
+    oc_kv_tier_wake(&run->waiters, run->miss);
+    if (run->miss == OC_KV_MISS_CHECKSUM || run->miss == OC_KV_MISS_TRANSFER_FAILED) {
+        discard_read_ahead(run);
     }
-    oc_list_remove(&load->link);
-    oc_kv_tier_wake(&load->waiters, load->miss);
-    if (load->miss == OC_KV_MISS_CHECKSUM || load->miss == OC_KV_MISS_TRANSFER_FAILED) {
-        discard_read_ahead(load);
-    }
-    while (load->count-- > 0) {
-        if (load->blocks[load->count] != NULL) {
-            oc_kv_block_unref(load->ssd->store, load->blocks[load->count]);
-        }
-    }
-    free(load);
+    oc_kv_fill_end(&run->fill);
+    free(run);
 }
 
 /* The entry that an item reads, or NULL if it has been evicted, replaced or dropped since. */
 static struct oc_kv_entry *entry_of(const struct oc_kv_ssd_batch *batch, size_t index) {
-    const struct oc_kv_block *b = batch->items[index].block;
+    const struct oc_kv_block *b = batch->items[index].arrival->block;
     struct oc_kv_entry *e = oc_kv_entry_find(batch->path->ssd->store, b->ns, oc_kv_block_hash(b));
 
     return e != NULL && oc_kv_entry_segment(e)->volume == &batch->path->volume &&
@@ -150,52 +137,44 @@ static enum oc_kv_miss end_item(struct oc_kv_ssd_batch *batch, size_t index, boo
     struct oc_kv_ssd *ssd = batch->path->ssd;
     const struct item *item = &batch->items[index];
     struct oc_kv_entry *e = entry_of(batch, index);
-    struct oc_kv_block *b = item->block;
+    const struct oc_kv_fill *fill = &batch->run->fill;
 
-    if (e != NULL) {
-        e->reading = false;
-    }
     if (!item->verified) {
-        oc_kv_block_unref(ssd->store, b);
+        oc_kv_arrival_release(item->arrival);
         return was_read ? reject(batch, index, e) : OC_KV_MISS_TRANSFER_TIMEOUT;
     }
-    b->from_ssd = true;
-    if ((b = oc_kv_block_seal(ssd->store, b)) == NULL) {
+    if (!oc_kv_arrival_seal(item->arrival)) {
         (void)reject(batch, index, e); /* out of memory: keep queries from retrying */
         return OC_KV_MISS_NOT_FOUND;
     }
-    oc_kv_count(ssd->metrics, OC_KV_S_READ_BYTES, 0, (int64_t)b->ns->block_bytes);
-    if (batch->load != NULL) {
-        batch->load->blocks[item->place] = b;
-    } else {
-        oc_kv_block_unref(ssd->store, b);
+    oc_kv_count(ssd->metrics, OC_KV_S_READ_BYTES, 0, (int64_t)fill->ns->block_bytes);
+    if (fill->state == OC_KV_FILL_STALLED) {
+        oc_kv_arrival_release(item->arrival);
     }
     return OC_KV_NO_MISS;
 }
 
 static void end_batch(struct oc_kv_ssd_batch *batch, bool was_read) {
     struct oc_kv_ssd *ssd = batch->path->ssd;
-    struct oc_kv_ssd_load *load = batch->load;
+    struct run *run = batch->run;
 
     for (size_t i = batch->io.count; i-- > 0;) {
         enum oc_kv_miss miss = end_item(batch, i, was_read);
 
         if (miss != OC_KV_NO_MISS) {
             oc_kv_count(ssd->metrics, OC_KV_S_READ_FAILURES, oc_kv_storage_label(miss), 1);
-        }
-        if (miss != OC_KV_NO_MISS && load != NULL) {
-            load->miss = miss;
+            run->miss = miss;
         }
     }
     ssd->reading_blocks -= batch->io.count;
     ssd->read_blocks += was_read ? batch->io.count : 0;
-    bool was_first = load != NULL && load->batches.next == &batch->load_link;
-    oc_list_remove(&batch->load_link);
+    bool was_first = run->batches.next == &batch->run_link;
+    oc_list_remove(&batch->run_link);
     free(batch);
-    if (load != NULL && oc_list_empty(&load->batches)) {
-        end_load(load);
+    if (oc_list_empty(&run->batches)) {
+        end_run(run);
     } else if (was_first) {
-        oc_kv_tier_wake(&load->waiters, load->miss);
+        oc_kv_tier_wake(&run->waiters, run->miss);
     }
 }
 
@@ -203,19 +182,17 @@ static void end_batch(struct oc_kv_ssd_batch *batch, bool was_read) {
 
 static void on_batch_read(struct oc_job *job);
 
-/* The next batch of its load goes to the end of the queue. */
+/* The next batch of its run goes to the end of the queue. */
 static struct oc_kv_ssd_batch *dequeue(struct oc_kv_path *p) {
     struct oc_kv_ssd_batch *batch =
         OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_ssd_batch, link);
-    struct oc_kv_ssd_load *load = batch->load;
+    struct run *run = batch->run;
 
-    if (load != NULL) {
-        load->queued &= ~bit_of(p);
-        for (struct oc_list *it = batch->load_link.next; it != &load->batches; it = it->next) {
-            if (batch_of(it)->path == p && batch_of(it)->held) {
-                enqueue(batch_of(it));
-                break;
-            }
+    run->queued &= ~bit_of(p);
+    for (struct oc_list *it = batch->run_link.next; it != &run->batches; it = it->next) {
+        if (batch_of(it)->path == p && batch_of(it)->held) {
+            enqueue(batch_of(it));
+            break;
         }
     }
     return batch;
@@ -277,23 +254,27 @@ static void on_batch_read(struct oc_job *job) {
     }
 }
 
-static void time_out(struct oc_kv_ssd_batch *batch) {
-    if (batch != NULL && batch->load != NULL) {
-        batch->load->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
-        end_load(OC_TAKE(batch->load));
+/* Its waiters miss, and it keeps only the blocks that are still being read. */
+static void time_out(struct run *run) {
+    oc_kv_fill_stall(&run->fill);
+    oc_kv_tier_wake(&run->waiters, OC_KV_MISS_TRANSFER_TIMEOUT);
+    for (size_t i = run->fill.count; i-- > 0;) {
+        if (run->arrivals[i].arrived) {
+            oc_kv_arrival_release(&run->arrivals[i]);
+        }
     }
 }
 
 void oc_kv_path_give_up(struct oc_kv_path *p) {
-    struct oc_list *link;
-
     for (unsigned i = 0; i < p->reader_count; i++) {
-        time_out(p->readers[i].batch);
+        if (p->readers[i].batch != NULL) {
+            time_out(p->readers[i].batch->run);
+        }
     }
-    while ((link = oc_list_pop_front(&p->batches)) != NULL) {
-        struct oc_kv_ssd_batch *batch = OC_CONTAINER(link, struct oc_kv_ssd_batch, link);
+    while (!oc_list_empty(&p->batches)) {
+        struct oc_kv_ssd_batch *batch = dequeue(p);
 
-        time_out(batch);
+        time_out(batch->run);
         end_batch(batch, false);
     }
 }
@@ -333,7 +314,7 @@ void oc_kv_ssd_on_watchdog(struct oc_timer *timer) {
     }
 }
 
-/* ---- starting a load ---- */
+/* ---- starting a run ---- */
 
 static struct oc_kv_block *find_sealed(const struct oc_kv_namespace *ns, struct oc_span hash) {
     struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
@@ -341,31 +322,39 @@ static struct oc_kv_block *find_sealed(const struct oc_kv_namespace *ns, struct 
     return b != NULL && b->state == OC_KV_SEALED ? b : NULL;
 }
 
-/* The leading keys that are in the pool or can be read now. */
-struct run {
+/* The leading keys that are in the pool or can be read now, and what ends them. */
+struct readable {
     size_t count, reads;
-    const struct oc_kv_entry *obstacle; /* it ends the run: it is stalled or being read */
+    enum oc_kv_miss miss; /* for the next key */
+    struct run *other;    /* that reads the next key, or NULL */
 };
 
-static struct run measure(const struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
-    struct run run = {0};
+static struct readable measure(struct oc_kv_tier *tier, const struct oc_kv_namespace *ns,
+                               struct oc_kv_keys keys) {
+    struct readable r = {.miss = OC_KV_MISS_NOT_FOUND};
 
-    for (; keys.count > 0; run.count++) {
+    for (; keys.count > 0; r.count++) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
-        if (find_sealed(ns, hash) == NULL) {
-            const struct oc_kv_entry *e = oc_kv_store_withholds_entries(ns->store)
-                                              ? NULL
-                                              : oc_kv_entry_find(ns->store, ns, hash);
-
-            if (e == NULL || e->reading || oc_kv_entry_segment(e)->volume->stalled) {
-                run.obstacle = e;
-                break;
-            }
-            run.reads++;
+        if (find_sealed(ns, hash) != NULL) {
+            continue;
         }
+        enum oc_kv_miss miss = tier->ops->find(tier, ns, hash);
+        if (miss != OC_KV_NO_MISS) {
+            r.miss = miss;
+            break;
+        }
+        const struct oc_kv_arrival *a = oc_kv_arrival_find(tier, ns, hash);
+        if (a != NULL) {
+            r.miss = OC_KV_MISS_TRANSFER_TIMEOUT;
+            if (a->fill->state != OC_KV_FILL_STALLED) {
+                r.other = OC_CONTAINER(a->fill, struct run, fill);
+            }
+            break;
+        }
+        r.reads++;
     }
-    return run;
+    return r;
 }
 
 static bool batch_takes(const struct oc_kv_ssd_batch *batch, const struct oc_kv_entry *e) {
@@ -376,17 +365,13 @@ static bool batch_takes(const struct oc_kv_ssd_batch *batch, const struct oc_kv_
 }
 
 /* False if there is no room in the pool now, or no memory. */
-static bool add_read(struct oc_kv_ssd_load *load, struct oc_kv_effort *effort, size_t place,
-                     struct oc_kv_entry *e) {
+static bool add_read(struct run *run, struct oc_kv_arrival *a, struct oc_kv_entry *e,
+                     struct oc_kv_effort *effort) {
     struct oc_kv_path *p = OC_CONTAINER(oc_kv_entry_segment(e)->volume, struct oc_kv_path, volume);
-    struct oc_kv_block *b =
-        oc_kv_block_alloc(e->ns->store, e->ns, oc_kv_entry_hash(e), OC_KV_CLAIM_ANY, effort);
     struct oc_kv_ssd_batch *batch =
-        oc_list_empty(&load->batches)
-            ? NULL
-            : OC_CONTAINER(load->batches.prev, struct oc_kv_ssd_batch, load_link);
+        oc_list_empty(&run->batches) ? NULL : batch_of(run->batches.prev);
 
-    if (b == NULL) {
+    if (!oc_kv_arrival_allocate(a, oc_kv_entry_hash(e), effort)) {
         return false;
     }
     if (batch == NULL || !batch_takes(batch, e)) {
@@ -394,122 +379,86 @@ static bool add_read(struct oc_kv_ssd_load *load, struct oc_kv_effort *effort, s
             dispatch(batch->path); /* the disk works while the rest is allocated */
         }
         if ((batch = malloc(sizeof *batch)) == NULL) {
-            oc_kv_block_unref(load->ssd->store, b);
+            oc_kv_arrival_release(a);
             return false;
         }
-        *batch = (struct oc_kv_ssd_batch){.load = load,
+        *batch = (struct oc_kv_ssd_batch){.run = run,
                                           .path = p,
                                           .segment_id = oc_kv_entry_segment(e)->id,
                                           .held = true,
                                           .io = {.arrived = verify}};
-        oc_list_push_back(&load->batches, &batch->load_link);
-        if ((load->queued & bit_of(p)) == 0) {
+        oc_list_push_back(&run->batches, &batch->run_link);
+        if ((run->queued & bit_of(p)) == 0) {
             enqueue(batch);
         }
     }
     size_t i = batch->io.count++;
-    batch->io.memory[i] = (struct iovec){load->ssd->pool + b->extent.offset, b->extent.bytes};
+    batch->io.memory[i] =
+        (struct iovec){p->ssd->pool + a->block->extent.offset, a->block->extent.bytes};
     batch->io.offsets[i] = (uint64_t)e->page * OC_KV_PAGE_BYTES;
-    batch->items[i] = (struct item){.block = b, .checksum = e->checksum, .place = place};
-    e->reading = true;
-    oc_kv_entry_touch(load->ssd->store, e);
-    load->ssd->reading_blocks++;
+    batch->items[i] = (struct item){.arrival = a, .checksum = e->checksum};
+    oc_kv_arrival_list(a);
+    oc_kv_entry_touch(p->ssd->store, e);
+    p->ssd->reading_blocks++;
     return true;
 }
 
 /* NULL if not one block found room. */
-static struct oc_kv_ssd_load *start_load(struct oc_kv_ssd *ssd, const struct oc_kv_namespace *ns,
-                                         struct oc_kv_keys keys, struct oc_kv_effort *effort) {
-    struct oc_kv_ssd_load *load = calloc(1, sizeof *load + keys.count * sizeof(void *));
+static struct run *start_run(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns,
+                             struct oc_kv_keys keys, struct oc_kv_effort *effort) {
+    struct run *run = malloc(sizeof *run + keys.count * sizeof *run->arrivals);
 
-    if (load == NULL) {
+    if (run == NULL) {
         return NULL;
     }
-    *load = (struct oc_kv_ssd_load){.ssd = ssd, .miss = OC_KV_NO_MISS, .count = keys.count};
-    oc_list_init(&load->waiters);
-    oc_list_init(&load->batches);
-    oc_list_push_back(&ssd->loads, &load->link);
+    *run = (struct run){.miss = OC_KV_NO_MISS};
+    oc_list_init(&run->waiters);
+    oc_list_init(&run->batches);
+    oc_kv_fill_init(&run->fill, &ssd->tier, ns, run->arrivals);
     /* First pin what is in the pool, or making room for the rest could evict it. */
-    struct oc_kv_keys rest = keys;
-    for (size_t i = 0; i < keys.count; i++) {
-        if ((load->blocks[i] = find_sealed(ns, oc_kv_keys_next(&rest))) != NULL) {
-            oc_kv_block_ref(ssd->store, load->blocks[i]);
-        }
-    }
-    for (size_t i = 0; keys.count > 0; i++) {
-        struct oc_span hash = oc_kv_keys_next(&keys);
-        struct oc_kv_entry *e =
-            load->blocks[i] == NULL ? oc_kv_entry_find(ssd->store, ns, hash) : NULL;
+    for (struct oc_kv_keys rest = keys; rest.count > 0;) {
+        struct oc_span hash = oc_kv_keys_next(&rest);
 
-        if (e != NULL && !e->reading && !add_read(load, effort, i, e)) {
+        oc_kv_arrival_pin_resident(oc_kv_fill_add(&run->fill, hash), hash);
+    }
+    for (size_t i = 0; i < run->fill.count; i++) {
+        struct oc_span hash = oc_kv_keys_next(&keys);
+
+        if (run->arrivals[i].arrived || oc_kv_arrival_find(&ssd->tier, ns, hash) != NULL) {
+            continue; /* a key may occur twice */
+        }
+        struct oc_kv_entry *e = oc_kv_entry_find(ssd->store, ns, hash);
+        if (e != NULL && !add_read(run, &run->arrivals[i], e, effort)) {
             break;
         }
     }
-    if (oc_list_empty(&load->batches)) {
-        end_load(load);
+    if (oc_list_empty(&run->batches)) {
+        end_run(run);
         return NULL;
     }
-    dispatch(OC_CONTAINER(load->batches.prev, struct oc_kv_ssd_batch, load_link)->path);
-    return load;
-}
-
-/* The load that reads this entry, or NULL if that load has timed out. */
-static struct oc_kv_ssd_load *find_load(const struct oc_kv_ssd *ssd, const struct oc_kv_entry *e) {
-    uint64_t offset = (uint64_t)e->page * OC_KV_PAGE_BYTES;
-
-    oc_list_each (it, &ssd->loads) {
-        struct oc_kv_ssd_load *load = OC_CONTAINER(it, struct oc_kv_ssd_load, link);
-
-        oc_list_each (link, &load->batches) {
-            const struct oc_kv_ssd_batch *batch =
-                OC_CONTAINER(link, struct oc_kv_ssd_batch, load_link);
-            bool same = oc_kv_entry_segment(e)->volume == &batch->path->volume &&
-                        oc_kv_entry_segment(e)->id == batch->segment_id;
-
-            for (size_t i = 0; same && i < batch->io.count; i++) {
-                if (batch->io.offsets[i] == offset) {
-                    return load;
-                }
-            }
-        }
-    }
-    return NULL;
-}
-
-void oc_kv_ssd_on_resume(struct oc_timer *timer) {
-    oc_kv_tier_wake(&OC_CONTAINER(timer, struct oc_kv_ssd, resume)->paused, OC_KV_NO_MISS);
+    dispatch(batch_of(run->batches.prev)->path);
+    return run;
 }
 
 bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                     uint64_t max_blocks, struct oc_kv_tier_waiter *w) {
     struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
-    struct oc_kv_keys asked =
-        oc_kv_keys_take(&keys, max_blocks < LOAD_BLOCKS ? max_blocks : LOAD_BLOCKS);
-    const struct run run = measure(ns, asked);
-    struct oc_kv_ssd_load *load = NULL;
+    struct oc_kv_keys asked = oc_kv_keys_take(&keys, oc_min(max_blocks, RUN_BLOCKS));
+    const struct readable readable = measure(tier, ns, asked);
+    struct run *run = readable.other;
+    /* An entry that could not be read is gone, but that failure stays the reason. */
+    bool rejected = w->miss == OC_KV_MISS_CHECKSUM || w->miss == OC_KV_MISS_TRANSFER_FAILED;
 
-    if (run.reads > 0) {
-        load = start_load(ssd, ns, oc_kv_keys_take(&asked, run.count),
-                          oc_kv_effort_resume(&w->effort));
+    if (readable.reads > 0) {
+        run = start_run(ssd, ns, oc_kv_keys_take(&asked, readable.count), &w->effort);
         oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, w->effort.paused);
-        if (load == NULL && w->effort.paused && oc_timer_start(&ssd->resume, 0, 0) == 0) {
-            oc_list_push_back(&ssd->paused, &w->link);
-            return true;
-        }
-        /* When the other loads have the pool, wait for one of them. */
-        if (load == NULL && !oc_list_empty(&ssd->loads)) {
-            load = OC_CONTAINER(ssd->loads.next, struct oc_kv_ssd_load, link);
-        }
         w->miss = OC_KV_MISS_POOL_FULL;
-    } else if (run.obstacle != NULL) {
-        load = oc_kv_entry_segment(run.obstacle)->volume->stalled ? NULL
-                                                                  : find_load(ssd, run.obstacle);
-        w->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
-    } else if (w->miss != OC_KV_MISS_CHECKSUM && w->miss != OC_KV_MISS_TRANSFER_FAILED) {
-        w->miss = OC_KV_MISS_NOT_FOUND;
+    } else if (readable.miss != OC_KV_MISS_NOT_FOUND || !rejected) {
+        w->miss = readable.miss;
     }
-    if (load != NULL) {
-        oc_list_push_back(&load->waiters, &w->link);
+    if (run == NULL) {
+        return false;
     }
-    return load != NULL;
+    oc_list_push_back(&run->waiters, &w->link);
+    return true;
 }

@@ -215,7 +215,6 @@ static void on_work(struct oc_timer *timer) {
         ssd->index.on_work = NULL;
         oc_timer_stop(&ssd->work);
         oc_timer_stop(&ssd->watchdog);
-        oc_timer_stop(&ssd->resume);
         OC_TAKE(ssd->stopped)(ssd->stopped_arg);
     } else if (!again && (sweeping || paused > 0 || limited > 0)) {
         wake_in(ssd, sweeping ? 0 : PAUSE_MS);
@@ -311,8 +310,6 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
     ssd->store = store;
     ssd->pool = pool;
     oc_kv_ssd_index_init(&ssd->index, store);
-    oc_list_init(&ssd->loads);
-    oc_list_init(&ssd->paused);
     if (oc_kv_ssd_metrics_new(ssd, &ssd->metrics) != 0 ||
         (ssd->paths = calloc(count + 1, sizeof *ssd->paths)) == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
@@ -343,7 +340,6 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
     ssd->loop = loop;
     oc_timer_init(&ssd->work, loop, on_work);
     oc_timer_init(&ssd->watchdog, loop, oc_kv_ssd_on_watchdog);
-    oc_timer_init(&ssd->resume, loop, oc_kv_ssd_on_resume);
     ssd->index.on_work = oc_kv_ssd_wake;
     ssd->index.on_work_arg = ssd;
     oc_kv_ssd_announce(&ssd->index);

@@ -36,9 +36,7 @@ struct oc_kv_ssd {
     struct oc_metrics *metrics;
     struct oc_kv_path *paths;
     size_t path_count, next_path;
-    struct oc_timer work, watchdog, resume;
-    struct oc_list paused; /* waiters that go on making room when `resume` fires */
-    struct oc_list loads;  /* oldest first */
+    struct oc_timer work, watchdog;
     uint64_t reading_blocks;
     uint64_t read_blocks; /* so far, verified or not */
     uint64_t stop_ns;     /* 0, or when writing ends */

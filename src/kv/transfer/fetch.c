@@ -1,5 +1,4 @@
-/* The stages of a fetch. Fetched blocks stay private until their checksums have been verified, so a
- * stalled fetch never keeps an engine from saving the same blocks. */
+/* The stages of a fetch. */
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -44,13 +43,8 @@ static void fill_ticket(const struct oc_kv_fetch *f, Orbitkv__V1__Ticket *ret) {
 /* ---- closing the ticket ---- */
 
 static void release_blocks(struct oc_kv_fetch *f) {
-    for (size_t i = f->read.count; i-- > 0;) {
-        struct oc_kv_block *b = f->taken[i] ? f->sealed[i] : f->read.blocks[i];
-
-        if (b != NULL) {
-            oc_kv_block_unref(transfer_of(f)->store, b);
-        }
-    }
+    oc_kv_wait_cancel(&f->pause);
+    oc_kv_fill_end(&f->fill);
     free(OC_TAKE(f->checksums));
 }
 
@@ -60,10 +54,9 @@ void oc_kv_fetch_free(struct oc_kv_fetch *f) {
     if (f->call != NULL) {
         oc_kv_call_drop(f->call);
     }
-    if (f->ns != NULL) {
+    if (f->fill.ns != NULL) {
         release_blocks(f);
         oc_kv_fetch_retire(f);
-        oc_kv_namespace_unref(fetcher->transfer->store, f->ns);
     }
     oc_timer_done(&f->retry);
     oc_list_remove(&f->link);
@@ -161,8 +154,8 @@ static enum oc_kv_attempt report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     }
     oc_kv_fetch_account(f);
     if (status == OC_KV_FETCH_OK) {
-        oc_speed_fetched(&peer->speed, f->read.count * f->ns->block_bytes, now_ns(f) - f->start_ns,
-                         false);
+        oc_speed_fetched(&peer->speed, f->read.count * f->fill.ns->block_bytes,
+                         now_ns(f) - f->start_ns, false);
     }
     if (status == OC_KV_FETCH_REJECTED && (miss != OC_KV_MISS_SOURCE_BUDGET || f->referral.given)) {
         oc_pulse_progressed(&peer->pulse); /* it has done all that it could */
@@ -202,11 +195,11 @@ void oc_kv_fetch_set_overdue(struct oc_kv_fetch *f) {
     f->cut = OC_KV_CUT_STUCK;
     (void)report(f, OC_KV_MISS_TRANSFER_TIMEOUT); /* its waiters have their result */
     set_overdue(f, true);
+    oc_kv_fill_stall(&f->fill);
     move_to_closing(f);
 }
 
 void oc_kv_fetch_finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
-    struct oc_kv_store *store = transfer_of(f)->store;
     bool authorized = f->stage >= OC_KV_AUTHORIZATION;
     struct oc_list woken;
 
@@ -218,7 +211,6 @@ void oc_kv_fetch_finish(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     }
     release_blocks(f);
     move_to_closing(f);
-    oc_kv_namespace_unref(store, OC_TAKE(f->ns));
     enter(f, OC_KV_RELEASE);
     /* The close goes out first, so that a waiter's next fetch finds the source's budget free. */
     if (authorized) {
@@ -248,7 +240,7 @@ static void reject(const struct oc_kv_fetch *f, size_t first, size_t end) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
         if (i >= first) {
-            oc_kv_catalog_reject(transfer_of(f)->catalog, &f->ns->digest, hash, &candidate);
+            oc_kv_catalog_reject(transfer_of(f)->catalog, &f->fill.ns->digest, hash, &candidate);
         }
     }
 }
@@ -283,10 +275,10 @@ void oc_kv_fetch_seal(struct oc_kv_fetch *f, size_t verified, bool all) {
     int64_t bytes = 0;
 
     for (size_t i = 0; i < f->read.count; i++) {
-        if (!f->taken[i] && (i < verified || (all && atomic_load(&f->read.complete[i])))) {
-            f->sealed[i] = oc_kv_block_seal(t->store, f->read.blocks[i]);
-            f->taken[i] = true;
-            bytes += (int64_t)f->ns->block_bytes;
+        if (!f->arrivals[i].arrived &&
+            (i < verified || (all && atomic_load(&f->read.complete[i])))) {
+            (void)oc_kv_arrival_seal(&f->arrivals[i]); /* its waiters see whether it is there */
+            bytes += (int64_t)f->fill.ns->block_bytes;
         }
     }
     oc_kv_count(t->metrics, f->plan.guests ? OC_KV_T_GUEST_BYTES : OC_KV_T_FETCH_BYTES, 0, bytes);
@@ -309,8 +301,8 @@ static void on_read(struct oc_kv_read *read, size_t verified, int code) {
 
 static bool read_grant(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransferReply *reply) {
     if (reply->blocks == 0 || reply->blocks > f->plan.keys.count ||
-        reply->block_bytes != f->ns->block_bytes ||
-        reply->n_checksums != (size_t)reply->blocks * f->ns->slot_count) {
+        reply->block_bytes != f->fill.ns->block_bytes ||
+        reply->n_checksums != (size_t)reply->blocks * f->fill.ns->slot_count) {
         return false;
     }
     if (f->transport == OC_TRANSPORT_TCP) {
@@ -328,7 +320,7 @@ static void start_read(struct oc_kv_fetch *f) {
     struct oc_kv_transport *transport = transfer_of(f)->transports[f->transport];
     struct oc_kv_effort *effort = oc_kv_effort_resume(&f->effort);
     struct oc_kv_keys keys = f->plan.keys;
-    size_t slots = f->ns->slot_count;
+    size_t slots = f->fill.ns->slot_count;
 
     if (f->cut != OC_KV_UNCUT) {
         oc_kv_fetch_finish(f, oc_kv_fetch_timeout(f));
@@ -336,20 +328,19 @@ static void start_read(struct oc_kv_fetch *f) {
     }
     (void)oc_kv_keys_take(&keys, f->read.count); /* these have room */
     while (f->read.count < f->granted) {
-        struct oc_kv_block *b =
-            oc_kv_block_alloc(transfer_of(f)->store, f->ns, oc_kv_keys_next(&keys),
-                              f->plan.guests ? OC_KV_CLAIM_ENDS : OC_KV_CLAIM_ANY, effort);
+        struct oc_kv_arrival *a = &f->arrivals[f->read.count];
 
-        if (b == NULL) {
+        if (!oc_kv_arrival_allocate(a, oc_kv_keys_next(&keys), effort)) {
             break;
         }
-        b->guest = f->plan.guests;
+        struct oc_kv_block *b = a->block;
         memcpy(b->crcs, f->checksums + f->read.count * slots, slots * sizeof *b->crcs);
         f->read.blocks[f->read.count++] = b;
     }
     /* The source revokes a grant that is not read. Another fetch brings the rest. */
     bool late = f->read.count > 0 && now_ns(f) - f->call_ns > ROOM_NS;
-    if (effort->paused && !late && oc_timer_start(&f->retry, 0, 0) == 0) {
+    if (effort->paused && !late) {
+        oc_kv_wait_begin(f->fetcher->tier.requests, &f->pause, 0, OC_KV_NEXT_ITERATION);
         return;
     }
     if (f->read.count == 0) {
@@ -361,6 +352,10 @@ static void start_read(struct oc_kv_fetch *f) {
     f->read.series = f->plan.series;
     f->read.deadline_ns = now_ns(f) + transfer_of(f)->timeout_ns;
     transport->read(transport, &f->read);
+}
+
+void oc_kv_fetch_on_resume(struct oc_kv_wait *pause) {
+    start_read(OC_CONTAINER(pause, struct oc_kv_fetch, pause));
 }
 
 static void take_referral(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransferReply *reply) {
@@ -450,7 +445,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     rq.requester =
         oc_kv_field(&oc_kv_members_self(t->members)->incarnation, sizeof(struct oc_kv_uuid));
     rq.ticket = &ticket;
-    rq.namespace_digest = oc_kv_field(&f->ns->digest, sizeof f->ns->digest);
+    rq.namespace_digest = oc_kv_field(&f->fill.ns->digest, sizeof f->fill.ns->digest);
     rq.hash_lengths = oc_kv_field(f->plan.keys.lengths, f->plan.keys.count);
     rq.hashes = oc_kv_field(f->plan.keys.hashes, oc_kv_keys_bytes(f->plan.keys));
     rq.n_sequences = f->plan.keys.count;
@@ -564,10 +559,6 @@ void oc_kv_fetch_on_retry(struct oc_timer *timer) {
     if (f->stage == OC_KV_RELEASE) {
         oc_kv_count(transfer_of(f)->metrics, OC_KV_T_CLOSE_RETRIES, 0, 1);
         send_close(f);
-        return;
-    }
-    if (f->granted > 0) {
-        start_read(f);
         return;
     }
     f->ticket.generation = ++f->source->generations[f->ticket.slot];

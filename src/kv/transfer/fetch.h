@@ -5,7 +5,7 @@
 #define OC_KV_TRANSFER_FETCH_H
 
 #include "core/kv/catalog/choice.h"
-#include "core/kv/request/tier.h"
+#include "core/kv/request/fill.h"
 #include "core/kv/ticket/book.h"
 #include "kv/transfer/peers.h"
 
@@ -20,7 +20,6 @@ struct oc_kv_fetcher {
     struct oc_list fetches; /* running */
     struct oc_list closing; /* overdue, or ended and not yet acknowledged as closed */
     size_t queued_count;
-    struct oc_map arriving; /* the blocks of the fetches that can be joined */
     struct oc_timer tick, dequeue;
     struct oc_list discoveries;    /* that wait for their turn; see discovery.h */
     size_t discovery_keys;         /* of those that have it */
@@ -84,8 +83,6 @@ bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_u
 struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *f,
                                      const struct oc_kv_namespace *ns, struct oc_span hash,
                                      size_t *ret_index);
-/* The oldest fetch that has taken room in the pool and will end, or NULL. */
-struct oc_kv_fetch *oc_kv_fetch_reading(const struct oc_kv_fetcher *f);
 /* Copies the plan. Returns OC_KV_NO_MISS and the fetch, or why it could not start. */
 enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *f, struct oc_kv_namespace *ns,
                                   const struct oc_kv_plan *plan, struct oc_kv_fetch **ret);

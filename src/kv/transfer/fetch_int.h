@@ -8,13 +8,6 @@
 /* Why a fetch was given up before its end. */
 enum oc_kv_cut { OC_KV_UNCUT, OC_KV_CUT_NEEDLESS, OC_KV_CUT_STUCK };
 
-/* A block in the fetcher's `arriving`. Two blocks with one id only make a query wait for the wrong
- * fetch before it starts its own. */
-struct oc_kv_arrival {
-    uint64_t id;
-    struct oc_kv_fetch *fetch;
-};
-
 struct oc_kv_fetch {
     struct oc_list link, waiters;
     struct oc_kv_fetcher *fetcher;
@@ -22,7 +15,7 @@ struct oc_kv_fetch {
     struct oc_book_source *source; /* NULL while it waits for a ticket */
     struct oc_kv_member owner;
     struct oc_ticket ticket;
-    struct oc_kv_namespace *ns; /* NULL once it has ended */
+    struct oc_kv_fill fill;
     struct oc_kv_plan plan;
     enum oc_kv_stage stage;
     enum oc_transport transport; /* from the authorization on */
@@ -45,10 +38,8 @@ struct oc_kv_fetch {
     size_t granted;
     uint32_t *checksums;
     struct oc_kv_effort effort;
+    struct oc_kv_wait pause;
     struct oc_kv_read read;
-    /* Each has taken over the reference of the read's block. */
-    struct oc_kv_block *sealed[OC_TICKET_KEYS];
-    bool taken[OC_TICKET_KEYS];
     struct oc_kv_arrival arrivals[]; /* one for each key; their lengths and hashes follow */
 };
 
@@ -66,6 +57,7 @@ void oc_kv_fetch_seal(struct oc_kv_fetch *f, size_t verified, bool all);
 /* A Mooncake read cannot be stopped. When it is late the fetch becomes a miss, but keeps its blocks
  * and its ticket until the transport reports the end. */
 void oc_kv_fetch_set_overdue(struct oc_kv_fetch *f);
+void oc_kv_fetch_on_resume(struct oc_kv_wait *pause);
 void oc_kv_fetch_on_retry(struct oc_timer *timer);
 
 /* fetcher.c */

@@ -1,4 +1,4 @@
-/* All fetches together: the queue for tickets, the index of arriving blocks, and the tick that
+/* All fetches together: the queue for tickets, and the tick that
  * judges their peers. Waiters are woken only after a walk over the fetches, because they start
  * and leave others. */
 #include <stdlib.h>
@@ -13,50 +13,20 @@ static struct oc_kv_fetch *fetch_at(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_fetch, link);
 }
 
-/* ---- the index ---- */
-
-static struct oc_span key_of(const uint64_t *id) {
-    return oc_span(id, sizeof *id);
-}
-
-static void index_blocks(struct oc_kv_fetch *f) {
-    struct oc_kv_keys keys = f->plan.keys;
-
-    for (struct oc_kv_arrival *a = f->arrivals; keys.count > 0; a++) {
-        *a = (struct oc_kv_arrival){oc_kv_id(f->ns->seed, oc_kv_keys_next(&keys)), f};
-        (void)oc_map_put(&f->fetcher->arriving, key_of(&a->id), a, NULL); /* or it comes twice */
-    }
-}
-
-static void unindex_blocks(struct oc_kv_fetch *f) {
-    for (struct oc_kv_arrival *a = f->arrivals; a < f->arrivals + f->plan.keys.count; a++) {
-        if (a->fetch != NULL && oc_map_find(&f->fetcher->arriving, key_of(&a->id)) == a) {
-            (void)oc_map_remove(&f->fetcher->arriving, key_of(&a->id)); /* it is `a` */
-        }
-        a->fetch = NULL;
-    }
-}
-
 struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
                                      const struct oc_kv_namespace *ns, struct oc_span hash,
                                      size_t *ret_index) {
-    const uint64_t id = oc_kv_id(ns->seed, hash);
-    const struct oc_kv_arrival *a = oc_map_find(&fetcher->arriving, key_of(&id));
+    const struct oc_kv_arrival *a = oc_kv_arrival_find(&fetcher->tier, ns, hash);
 
-    if (a == NULL || a->fetch->ns != ns || oc_kv_peer_stalled(a->fetch->peer)) {
+    if (a == NULL) {
         return NULL;
     }
-    *ret_index = (size_t)(a - a->fetch->arrivals);
-    return a->fetch;
-}
-
-struct oc_kv_fetch *oc_kv_fetch_reading(const struct oc_kv_fetcher *fetcher) {
-    oc_list_each (it, &fetcher->fetches) {
-        if (fetch_at(it)->read.count > 0 && !oc_kv_peer_stalled(fetch_at(it)->peer)) {
-            return fetch_at(it);
-        }
+    struct oc_kv_fetch *f = OC_CONTAINER(a->fill, struct oc_kv_fetch, fill);
+    if (oc_kv_peer_stalled(f->peer)) {
+        return NULL;
     }
-    return NULL;
+    *ret_index = (size_t)(a - f->arrivals);
+    return f;
 }
 
 /* ---- measuring ---- */
@@ -80,7 +50,7 @@ void oc_kv_fetch_account(struct oc_kv_fetch *f) {
 }
 
 void oc_kv_fetch_retire(struct oc_kv_fetch *f) {
-    unindex_blocks(f);
+    oc_kv_fill_unlist(&f->fill);
     if (f->peer != NULL) {
         f->peer->pending_bytes -= f->pending_bytes;
         f->peer->polling -= f->polls;
@@ -92,9 +62,9 @@ struct oc_fetch_progress oc_kv_fetch_measure(const struct oc_kv_fetch *f) {
     size_t blocks = f->stage == OC_KV_READ ? f->read.count : f->plan.keys.count;
 
     return (struct oc_fetch_progress){
-        blocks * f->ns->block_bytes,
-        atomic_load_explicit(&f->read.received_bytes, memory_order_relaxed), f->ns->block_bytes,
-        oc_kv_fetcher_now(f->fetcher) - f->start_ns};
+        blocks * f->fill.ns->block_bytes,
+        atomic_load_explicit(&f->read.received_bytes, memory_order_relaxed),
+        f->fill.ns->block_bytes, oc_kv_fetcher_now(f->fetcher) - f->start_ns};
 }
 
 uint64_t oc_kv_fetch_progress(const struct oc_kv_fetch *f) {
@@ -160,8 +130,9 @@ void oc_kv_fetch_take_waiters(struct oc_kv_fetch *f, enum oc_kv_miss miss,
     while ((link = oc_list_pop_front(&f->waiters)) != NULL) {
         struct oc_kv_fetch_waiter *w = OC_CONTAINER(link, struct oc_kv_fetch_waiter, link);
 
-        while (w->arrived < w->count && f->sealed[w->first + w->arrived] != NULL) {
-            w->blocks[w->arrived] = f->sealed[w->first + w->arrived];
+        while (w->arrived < w->count &&
+               oc_kv_arrival_sealed(&f->arrivals[w->first + w->arrived]) != NULL) {
+            w->blocks[w->arrived] = f->arrivals[w->first + w->arrived].block;
             oc_kv_block_ref(f->fetcher->transfer->store, w->blocks[w->arrived++]);
         }
         w->fetch = NULL;
@@ -200,7 +171,7 @@ static void release_waiters(struct oc_kv_fetch *f, enum oc_kv_attempt attempt,
 static void cut(struct oc_kv_fetch *f, enum oc_kv_cut why, struct oc_list *woken) {
     f->cut = why;
     atomic_store(&f->read.cancelled, true);
-    unindex_blocks(f);
+    oc_kv_fill_unlist(&f->fill);
     release_waiters(f, why == OC_KV_CUT_STUCK ? OC_KV_ATTEMPT_FAILED : OC_KV_ATTEMPT_SLOW, woken);
 }
 
@@ -230,6 +201,9 @@ static void judge(struct oc_kv_fetch *f, struct oc_list *woken) {
 
     f->lonely_ticks += oc_list_empty(&f->waiters);
     f->idle_ticks += reads;
+    if (oc_kv_peer_stalled(f->peer)) {
+        oc_kv_fill_stall(&f->fill);
+    }
     if (reads && !cancellable &&
         (f->idle_ticks > limits->retry_ms / OC_PULSE_TICK_MS || now_ns > f->read.deadline_ns)) {
         oc_kv_fetch_take_waiters(f, OC_KV_MISS_TRANSFER_TIMEOUT, OC_KV_ATTEMPT_SLOW, woken);
@@ -337,8 +311,13 @@ static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv
     f->fetcher = fetcher;
     f->peer = peer;
     f->owner = peer->member;
-    f->ns = ns;
-    ns->refs++;
+    oc_kv_fill_init(&f->fill, &fetcher->tier, ns, f->arrivals);
+    f->fill.guests = plan->guests;
+    for (struct oc_kv_keys keys = plan->keys; keys.count > 0;) {
+        (void)oc_kv_fill_add(&f->fill,
+                             oc_kv_keys_next(&keys)); /* it is listed once it has started */
+    }
+    oc_kv_wait_init(&f->pause, oc_kv_fetch_on_resume);
     f->plan = *plan;
     f->plan.keys.lengths = memcpy(key_bytes, plan->keys.lengths, count);
     f->plan.keys.hashes = memcpy(key_bytes + count, plan->keys.hashes, hash_bytes);
@@ -381,8 +360,8 @@ enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *fetcher, struct oc_kv_na
         return miss;
     }
     oc_kv_count(t->metrics, OC_KV_T_TICKET_WAITS, 0, !begins);
-    if (!plan->trial) {
-        index_blocks(f);
+    for (size_t i = 0; !plan->trial && i < f->fill.count; i++) {
+        oc_kv_arrival_list(&f->arrivals[i]);
     }
     *ret = f;
     return OC_KV_NO_MISS;
@@ -394,7 +373,6 @@ void oc_kv_fetcher_init(struct oc_kv_fetcher *fetcher, const struct oc_kv_transf
     *fetcher = (struct oc_kv_fetcher){.transfer = transfer};
     oc_book_init(&fetcher->book, oc_random_seed());
     oc_kv_peers_init(&fetcher->peers, transfer);
-    oc_map_init(&fetcher->arriving, (size_t)OC_BOOK_RECORDS_MAX * OC_TICKET_KEYS, oc_random_seed());
     oc_list_init(&fetcher->queued);
     oc_list_init(&fetcher->fetches);
     oc_list_init(&fetcher->closing);
@@ -455,5 +433,4 @@ void oc_kv_fetcher_stop(struct oc_kv_fetcher *fetcher) {
 void oc_kv_fetcher_done(struct oc_kv_fetcher *fetcher) {
     oc_book_done(&fetcher->book);
     oc_kv_peers_done(&fetcher->peers);
-    oc_map_done(&fetcher->arriving);
 }

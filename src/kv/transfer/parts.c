@@ -63,15 +63,6 @@ static void insert(struct oc_kv_part *part, struct oc_kv_fetch *fetch, size_t pl
     part->parts->count++;
 }
 
-struct oc_kv_part *oc_kv_parts_await(struct oc_kv_parts *p, struct oc_kv_fetch *fetch) {
-    struct oc_kv_part *part = part_new(p, 0);
-
-    if (part != NULL) {
-        insert(part, fetch, SIZE_MAX, p->list.next);
-    }
-    return part;
-}
-
 void oc_kv_part_drop(struct oc_kv_part *part) {
     oc_kv_fetch_leave(part->parts->fetcher, &part->waiter);
     oc_list_remove(&part->link);

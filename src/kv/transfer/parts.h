@@ -35,8 +35,6 @@ void oc_kv_parts_init(struct oc_kv_parts *p, struct oc_kv_fetcher *fetcher,
  * their holders busy. Returns the running part of the first key, or NULL. */
 struct oc_kv_part *oc_kv_parts_plan(struct oc_kv_parts *p, struct oc_kv_namespace *ns,
                                     struct oc_kv_keys keys, uint64_t max_blocks);
-/* A part without blocks, to wait for the end of any fetch. NULL without memory. */
-struct oc_kv_part *oc_kv_parts_await(struct oc_kv_parts *p, struct oc_kv_fetch *fetch);
 /* Seals what has arrived of it, and stops keeping that in the pool. */
 void oc_kv_part_drop(struct oc_kv_part *part);
 void oc_kv_parts_clear(struct oc_kv_parts *p);

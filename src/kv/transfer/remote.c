@@ -88,16 +88,13 @@ static void on_tick(struct oc_timer *timer) {
     r->wake(r);
 }
 
-/* The first block has found no room. False if nothing is left that could free some. */
-static bool make_room(struct oc_kv_remote *r) {
+/* The first block has found no room. If the later parts had it, it is fetched again at once. */
+static void give_back_room(struct oc_kv_remote *r) {
     bool had_parts = r->parts.count > 0;
 
     oc_kv_parts_clear(&r->parts);
     r->parts.narrow = true;
-    struct oc_kv_fetch *other = oc_kv_fetch_reading(r->fetcher);
-    struct oc_kv_part *part = other != NULL ? oc_kv_parts_await(&r->parts, other) : NULL;
-    r->holder_count = 0;
-    return (part != NULL && begin_wait(r, part)) || had_parts;
+    r->lacks_room = !had_parts || oc_kv_fills_hold_room(&r->fetcher->tier);
 }
 
 /* Notes the result of our own fetch of the first key. Returns the pause before the next one. */
@@ -112,7 +109,8 @@ static uint64_t note_attempt(struct oc_kv_remote *r, const struct oc_kv_uuid *ow
         return oc_kv_choice_referred(choice, owner, &w->referral) ? OC_KV_CHOICE_POLL_MS : 0;
     }
     r->miss = w->miss == OC_KV_NO_MISS && undiscovered ? r->miss : w->miss;
-    if (w->attempt == OC_KV_ATTEMPT_HOPELESS && make_room(r)) {
+    if (w->attempt == OC_KV_ATTEMPT_HOPELESS) {
+        give_back_room(r);
         return 0;
     }
     if (w->miss == OC_KV_NO_MISS) {
@@ -152,13 +150,12 @@ static void on_part(struct oc_kv_fetch_waiter *w) {
     }
     if (first && own) {
         pause_ms = note_attempt(r, &owner, &result);
-    } else if (first && result.count > 0 && result.attempt == OC_KV_ATTEMPT_FAILED) {
+    } else if (first && result.attempt == OC_KV_ATTEMPT_FAILED) {
         r->miss = result.referral.given ? r->miss : result.miss;
     } else if (!first && result.attempt != OC_KV_ATTEMPT_OK) {
         r->parts.narrow |= result.attempt != OC_KV_ATTEMPT_SLOW;
     }
-    if (waits && r->awaited == NULL &&
-        (pause_ms == 0 || oc_timer_start(&r->timer, pause_ms, 0) != 0)) {
+    if (waits && (pause_ms == 0 || oc_timer_start(&r->timer, pause_ms, 0) != 0)) {
         r->wake(r);
     }
 }
@@ -214,6 +211,13 @@ bool oc_kv_remote_fetch(struct oc_kv_remote *r, struct oc_kv_namespace *ns, stru
     if (now_ns(r) > r->deadline_ns) {
         r->miss = OC_KV_MISS_TRANSFER_TIMEOUT;
         return give_up(r);
+    }
+    if (r->lacks_room) {
+        r->lacks_room = false;
+        return give_up(r);
+    }
+    if (r->miss == OC_KV_MISS_POOL_FULL) {
+        r->miss = OC_KV_NO_MISS; /* it tries again */
     }
     if (oc_kv_choice_exhausted(&r->parts.choice) || !is_admitted(r)) {
         return give_up(r);

@@ -25,8 +25,9 @@ struct oc_kv_remote {
     struct oc_kv_part *awaited;
     struct oc_kv_candidate holders[OC_KV_CANDIDATES_MAX]; /* of that part's first block */
     size_t holder_count;
-    bool outdated;  /* several cached candidates in a row were stale */
-    unsigned moves; /* to a faster holder, since a block last arrived */
+    bool outdated;   /* several cached candidates in a row were stale */
+    bool lacks_room; /* the next call reports that, and the one after it tries again */
+    unsigned moves;  /* to a faster holder, since a block last arrived */
     uint64_t deadline_ns;
 };
 

@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "input.h"
 #include "core/kv/block/private.h"
+#include "core/kv/request/requests.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/source.h"
 
@@ -442,6 +443,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct oc_span in = oc_span(data, size);
     struct oc_kv_fetcher fetcher;
     struct oc_kv_source source;
+    struct oc_kv_requests requests;
 
     oc_log_set_level(OC_LOG_ERROR);
     w = (struct world){.services = {.source = &source, .fetcher = &fetcher}};
@@ -450,6 +452,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     save_blocks(&owner);
     oc_kv_source_init(&source, &owner.transfer, POOL_BYTES - 512);
     oc_kv_fetcher_init(&fetcher, &requester.transfer);
+    /* The pool is too small for an allocation to pause, so nothing needs a driver. */
+    oc_kv_requests_init(&requests, NULL, &requester.store, (struct oc_kv_queue_config){0});
+    fetcher.tier.ops = &(struct oc_kv_tier_ops){.source = OC_KV_FROM_PEER};
+    oc_kv_requests_add_tier(&requests, &fetcher.tier);
     while (in.len > 0) {
         uint8_t op = take_byte(&in) % 8, arg = take_byte(&in);
 
@@ -490,6 +496,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     OC_CHECK(source.windows.hold_count == 0 && owner.store.stats.referenced_bytes == 0);
     oc_kv_source_done(&source);
     oc_kv_fetcher_done(&fetcher);
+    OC_CHECK(requests.running_fills == 0 && requests.arrivals.count == 0);
+    oc_kv_requests_done(&requests);
     side_close(&requester);
     side_close(&owner);
     return 0;

@@ -1,7 +1,7 @@
 fuzz_targets += [['kv_channel', files('fuzz_channel.c'), [kv_manager_dep]]]
 # It defines the loop, TCP and the calls itself, so it takes the transfer sources instead of their library.
 fuzz_targets += [['kv_transfer', [files('fuzz_transfer.c'), kv_transfer_sources],
-  [block_dep, ticket_dep, kv_proto_deps['orbitkv_transfer']]]]
+  [request_dep, ticket_dep, kv_proto_deps['orbitkv_transfer']]]]
 fuzz_targets += [['kv_ssd', files('fuzz_ssd.c'), [ssd_index_dep]]]
 fuzz_targets += [['kv_prefix', files('fuzz_prefix.c'), [kv_manager_dep]]]
 fuzz_targets += [['kv_zmtp', files('fuzz_zmtp.c'), [kvevents_dep]]]

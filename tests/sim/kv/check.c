@@ -202,10 +202,13 @@ static void check_budgets(const struct sim_manager *m) {
 }
 
 void sim_check_step(struct sim_host *host) {
-    const struct sim_manager *m = host->index < sim.count ? sim.managers[host->index] : NULL;
+    struct sim_manager *m = host->index < sim.count ? sim.managers[host->index] : NULL;
 
     if (m != NULL) {
         sim_host_enter(host);
+        for (size_t i = 0; i < SIM_NAMESPACES; i++) {
+            OC_CHECK(oc_kv_namespace_renew(&m->namespaces[i], NULL) == 0); /* as engines do */
+        }
         const char *broken = oc_kv_store_check(m->kv.cache.store);
         /* That bug must get as far as the check of chains. */
         if (broken != NULL && !OC_PLANT(KV_NO_CHAINS)) {
@@ -276,6 +279,7 @@ static void check_holds(const struct sim_manager *m) {
             sim_fail(SIM_HOLDS_END, "a hold is left");
         }
     }
+    OC_CHECK(m->kv.cache.requests.arrivals.count == 0 && m->kv.cache.requests.running_fills == 0);
     if (m->kv.fetcher.book.records > 0 ||
         m->kv.cache.store->stats.referenced_bytes > m->kv.source.windows.held_bytes) {
         sim_fail(SIM_HOLDS_END, "%zu tickets and %" PRIu64 " pinned bytes are left",

@@ -97,6 +97,7 @@ static void request_end(struct sim_request *r) {
     oc_timer_done(&r->deadline);
     oc_timer_done(&r->next);
     oc_list_remove(&r->link);
+    oc_kv_namespace_unref(m->kv.cache.store, r->ns);
     free(r);
 }
 
@@ -117,7 +118,7 @@ static void on_restored(struct oc_kv_waiter *w, struct oc_kv_result result) {
     for (size_t i = 0; i < result.blocks; i++) {
         sim_check_block(r->ns, k.hashes[i], r->buffer->region.shm.base + i * r->ns->block_bytes);
     }
-    if (result.blocks < r->prefix && r->query.kind != SIM_SLIDING) {
+    if (result.blocks < r->prefix && r->query.kind != SIM_SLIDING && !r->ns->dropped) {
         sim_fail(SIM_PINNED, "it restored %zu of %zu leased blocks", result.blocks, r->prefix);
     }
     r->restored = result.blocks;
@@ -174,7 +175,9 @@ static void on_answer(struct oc_kv_waiter *w, struct oc_kv_result result) {
         r->prefix++;
     }
     if (r->query.kind != SIM_LOOKUP) {
-        check_hits(r, result);
+        if (!r->ns->dropped) { /* then its leased blocks are misses */
+            check_hits(r, result);
+        }
         check_lease(r);
         sim.asked_blocks += r->asked;
         sim.hit_blocks += r->hits;
@@ -218,6 +221,7 @@ void sim_engine_ask(struct sim_manager *m, struct sim_query query) {
         .lease = {.manager = &m->kv.cache.query_budget, .instance = &m->instances[query.instance]},
         .start_ns = sim_world.now_ns,
         .asked = part_count * query.length};
+    r->ns->refs++;
     oc_list_push_back(&m->requests, &r->link);
     oc_timer_init(&r->deadline, m->kv.loop, on_deadline);
     oc_timer_init(&r->next, m->kv.loop, on_next);

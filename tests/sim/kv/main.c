@@ -37,6 +37,10 @@ static void set_up(uint64_t seed) {
         sim.pool_bytes *= 8; /* a block takes a page */
         sim.transfer_budget_bytes *= 8;
     }
+    if (seed % 11 < 5 && sim.count < 16) {
+        sim_objects.capacity_bytes = (64 + sim_below(256)) << 10;
+        sim_objects.failure_code = OCACHE_UNAVAILABLE;
+    }
     sim.journal_bytes = UINT64_C(256) << sim_below(8);
     for (uint32_t i = 0; i <= sim.count; i++) {
         sim_world.hosts[i].drift_percent = (int)sim_below(3) * 5 - 5; /* up to 10 % apart */
@@ -46,9 +50,10 @@ static void set_up(uint64_t seed) {
 
 static void heal(void) {
     sim_world.loss = sim_world.dup = sim.late = sim.corrupt = 0;
+    sim_objects.failure_percent = 0;
     for (uint32_t i = 0; i < sim.count; i++) {
         sim_world.hosts[i].group = 0;
-        sim.cut_from_etcd[i] = false;
+        sim.cut_from_etcd[i] = sim_objects.cut_off[i] = false;
         sim.links[i].bytes_per_s = 0;
         sim.ssds[i].bytes_per_s = SIM_FAST;
         sim_ssd_faults(i, 0);
@@ -56,7 +61,17 @@ static void heal(void) {
 }
 
 static const char *network_fault(void) {
-    switch (sim_below(7)) {
+    switch (sim_below(sim_objects.capacity_bytes > 0 ? 9 : 7)) {
+    case 7:
+        sim_objects.failure_percent = (unsigned)sim_below(5);
+        for (uint32_t i = 0; i < sim.count; i++) {
+            sim_objects.cut_off[i] = sim_chance(0.3);
+            sim_objects_damage();
+        }
+        return "failing and damaged shared tier";
+    case 8:
+        sim_objects_delete("sim/root");
+        return "loss of the shared tier's root";
     case 0:
         sim_world.one_way = sim_chance(0.3);
         for (uint32_t i = 0; i < sim.count; i++) {
@@ -156,6 +171,37 @@ static void check_sharing(void) {
     }
 }
 
+/* Only the shared tier has a chain of a manager that has lost its pool and its SSD. */
+static void check_shared_tier(void) {
+    struct sim_manager *writer = sim.managers[0], *reader = sim.managers[sim.count - 1];
+    struct oc_kv_store *store = writer->kv.cache.store;
+
+    for (size_t i = 0; i < sim.count; i++) {
+        sim_host_enter(&sim_world.hosts[i]);
+        oc_kv_store_clear(sim.managers[i]->kv.cache.store); /* so that nothing moves */
+        sim_host_leave();
+    }
+    sim_host_enter(writer->host);
+    sim_engine_save(writer, 502, 0, 6);
+    sim_host_leave();
+    sim_world_run(3000);
+    sim_host_enter(writer->host);
+    oc_kv_store_clear(store);
+    for (struct oc_kv_entry *e; (e = oc_kv_entry_after(store, NULL)) != NULL;) {
+        oc_kv_entry_remove(store, e);
+    }
+    sim_world.current = reader->host;
+    sim.leased_blocks = 0;
+    sim_engine_request(reader, 502, 6);
+    sim_host_leave();
+    sim_world_run(3000);
+    if (sim.leased_blocks != 6) {
+        sim_host_enter(reader->host);
+        sim_fail(SIM_SHARED, "it got %" PRIu64 " of 6 blocks from the shared tier",
+                 sim.leased_blocks);
+    }
+}
+
 static void run_faults(uint64_t seed) {
     set_up(seed);
     while (sim_world.now_ns < FAULTS_MS * OC_NS_PER_MS) {
@@ -181,6 +227,11 @@ static void run_faults(uint64_t seed) {
     }
     sim_world_run(CALM_MS);
     sim_check_at_rest();
+    if (sim_objects.capacity_bytes > 0) {
+        check_shared_tier();
+        /* From here on, it must not make up for the peers. */
+        sim_objects.failure_percent = 100;
+    }
     check_sharing();
     sim_drills();
 }
@@ -247,13 +298,22 @@ static bool find_planted(void) {
         {"a large save uses up all room", OC_PLANT_KV_NO_SPARE_ROOM, SIM_POOLED},
         {"a hot prefix becomes surplus", OC_PLANT_KV_HOT_YIELDS, SIM_POOLED},
         {"a move displaces warmer blocks", OC_PLANT_KV_WARM_DISPLACED, SIM_POOLED},
+        {"a block does not refresh its ancestors", OC_PLANT_KV_SHARED_NO_ANCESTORS,
+         SIM_BEGINNINGS_STAY},
+        {"a lost root starts no new generation", OC_PLANT_KV_SHARED_ONE_GENERATION, SIM_DROPS_HOLD},
+        {"the drops in the root are ignored", OC_PLANT_KV_SHARED_DROPS_UNREAD, SIM_DROPS_HOLD},
+        {"an absent manager puts a lost root back", OC_PLANT_KV_SHARED_ROOT_PUT_BACK,
+         SIM_DROPS_HOLD},
+        {"old blocks enter a new generation", OC_PLANT_KV_SHARED_KEEPS_OLD_BLOCKS, SIM_DROPS_HOLD},
+        {"a drop is confirmed at once", OC_PLANT_KV_SHARED_NO_HOLD, SIM_DROPS_HOLD},
     };
-    static void (*const scenarios[])(uint64_t seed) = {run_faults, sim_load, sim_hints,
-                                                       sim_pooling};
+    static void (*const scenarios[])(uint64_t seed) = {run_faults, sim_load, sim_hints, sim_pooling,
+                                                       sim_shared};
     bool all = true, passes[OC_ARRAY_LEN(scenarios)][PLANT_SEEDS + 1] = {0};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
-        size_t load = plants[i].promise >= SIM_KEPT       ? 3
+        size_t load = plants[i].promise >= SIM_DROPS_HOLD ? 4
+                      : plants[i].promise >= SIM_KEPT     ? 3
                       : plants[i].promise == SIM_RETAINED ? 2
                                                           : plants[i].promise >= SIM_WHOLE;
         void (*run)(uint64_t seed) = scenarios[load];
@@ -297,7 +357,7 @@ static int capacity(char **words) {
 
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 20;
-    bool faults = true, pooling = true, load = true;
+    bool faults = true, pooling = true, load = true, shared = true;
 
     if (argc == 6 && strcmp(argv[1], "--capacity") == 0) {
         return capacity(argv + 2);
@@ -312,29 +372,33 @@ int main(int argc, char **argv) {
             sim.verbose = true;
             (void)setvbuf(stdout, NULL, _IOLBF, 0); /* in order with the log */
         } else if (strcmp(argv[i], "--faults") == 0) {
-            load = false;
+            pooling = load = shared = false;
         } else if (strcmp(argv[i], "--load") == 0) {
-            faults = pooling = false;
+            faults = pooling = shared = false;
         } else if (strcmp(argv[i], "--packet-queues") == 0) {
             sim.counts_packets = true;
         } else if (strcmp(argv[i], "--pooling") == 0) {
-            faults = load = false;
+            faults = load = shared = false;
+        } else if (strcmp(argv[i], "--shared") == 0) {
+            faults = pooling = load = false;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
             first = value, i++;
         } else {
-            (void)fprintf(stderr,
-                          "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling] "
-                          "[--packet-queues] [--verbose] | --planted | "
-                          "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
-                          argv[0]);
+            (void)fprintf(
+                stderr,
+                "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling | --shared] "
+                "[--packet-queues] [--verbose] | --planted | "
+                "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
+                argv[0]);
             return 2;
         }
     }
     for (uint64_t seed = first; seed < first + count; seed++) {
         if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0)) ||
             (pooling && run_apart(sim_pooling, seed) != 0) ||
+            (shared && run_apart(sim_shared, seed) != 0) ||
             (load && run_apart(sim_load, seed) != 0)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;

@@ -27,6 +27,12 @@ int shared_metrics_new(const struct oc_metric *table, size_t count, struct oc_me
     return 0;
 }
 
+void keep_metrics(struct oc_metrics *m) __asm__("__wrap_oc_metrics_free");
+
+void keep_metrics(struct oc_metrics *m) {
+    (void)m;
+}
+
 static void on_restart(struct sim_host *at, const struct sim_event *e) {
     (void)e;
     sim_ssd_faults(at->index, 0); /* a manager that cannot read its state does not start */
@@ -70,6 +76,7 @@ static void on_leave_due(struct sim_host *at, const struct sim_event *e) {
     (void)at;
     oc_kv_notifier_stop(&m->kv.notifier);
     oc_kv_pooler_stop(&m->kv.pooler);
+    oc_kv_dropper_stop(&m->kv.dropper);
     oc_kv_gaps_stop(&m->kv.gaps);
     oc_kv_fetcher_stop(&m->kv.fetcher);
     oc_kv_catalog_stop(m->kv.transfer.catalog, on_withdrawn, m);
@@ -111,6 +118,7 @@ static void on_members_changed(void *arg) {
     oc_kv_catalog_members_changed(m->kv.transfer.catalog);
     oc_kv_notifier_wake(&m->kv.notifier);
     oc_kv_pooler_members_changed(&m->kv.pooler);
+    oc_kv_dropper_members_changed(&m->kv.dropper);
     if (sim.streams) {
         oc_kv_peers_survey(&m->kv.fetcher.peers);
     }
@@ -124,6 +132,22 @@ static void on_join_failed(void *arg, const struct oc_error *err) {
 
 static void move_in_pool(void *pool, uint64_t to, uint64_t from, uint64_t bytes) {
     memmove((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
+}
+
+static void open_shared_tier(struct sim_manager *m) {
+    const struct oc_kv_shared_config cfg = {
+        .client = {.addrs = &sim.node_ids[m->host->index],
+                   .addr_count = sim_objects.capacity_bytes > 0},
+        .prefix = "sim",
+        .pack_bytes = 4096,
+        .timeout_ms = 200,
+        .refresh_ms = 5000,
+        .lanes = 2,
+        .backlog_blocks = 2048};
+
+    OC_CHECK(oc_kv_shared_open(&m->kv.cache.shared, &cfg, m->kv.cache.store, m->kv.pool.base,
+                               NULL) == 0);
+    m->kv.cache.shared.ssd = &m->kv.cache.ssd.tier;
 }
 
 static void open_cache(struct sim_manager *m) {
@@ -140,6 +164,7 @@ static void open_cache(struct sim_manager *m) {
     c->copier.pool = m->kv.pool.base;
     c->copier.thread_count = 2;
     sim_ssd_open(m);
+    open_shared_tier(m);
     for (unsigned i = 0; i < SIM_NAMESPACES; i++) {
         OC_CHECK(oc_kv_namespace_ref(c->store, &(struct oc_kv_digest){{(uint8_t)(i + 1)}},
                                      sim.slot_bytes[i], 2 - i, &m->namespaces[i], NULL) == 0);
@@ -183,7 +208,8 @@ static void join_cluster(struct sim_manager *m) {
                                              .fetcher = &m->kv.fetcher,
                                              .notifier = &m->kv.notifier,
                                              .hints = &m->kv.cache.hints,
-                                             .pooler = &m->kv.pooler};
+                                             .pooler = &m->kv.pooler,
+                                             .manager = &m->kv};
     m->kv.pooler.tenants[0] = OC_KV_DEFAULT_TENANT;
     OC_CHECK(!sim.pooling || oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, SIM_FAST,
                                                 50 * sim_world.max_delay_ns / OC_NS_PER_MS) == 0);
@@ -225,6 +251,11 @@ void sim_manager_start(struct sim_host *host) {
     join_cluster(m);
     oc_kv_ssd_start(&m->kv.cache.ssd, t->loop);
     oc_kv_upkeep_start(&m->kv.upkeep, t->store, t->loop);
+    oc_kv_shared_start(&m->kv.cache.shared, t->loop);
+    m->kv.engines.cache = &m->kv.cache;
+    m->kv.engines.loop = t->loop;
+    oc_list_init(&m->kv.engines.sessions);
+    oc_kv_dropper_init(&m->kv.dropper, &m->kv.engines, t->members, t->calls);
     sim_engine_start(m);
 }
 

@@ -1,8 +1,9 @@
-# The simulator's definitions of the loop, TCP, peer calls and etcd take the place of those in the libraries.
+# The simulator's definitions of the loop, TCP, peer calls, etcd and libocache take the place of those in the libraries.
 kv_sim_sources = files('capacity.c', 'check.c', 'drills.c', 'engine.c', 'etcd.c', 'hints.c', 'link.c', 'load.c', 'main.c', 'manager.c',
-  'network.c', 'one_sided.c', 'pooling.c', 'ssd.c', 'ssd_files.c', 'tcp.c', '../sim_disk.c', '../sim_world.c')
+  'network.c', 'objects.c', 'one_sided.c', 'pooling.c', 'shared.c', 'ssd.c', 'ssd_files.c', 'tcp.c', '../sim_disk.c', '../sim_world.c')
 kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
-  'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit']}
+  'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit',
+    '-Wl,--wrap=oc_metrics_free,--wrap=oc_movers_free']}
 sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
 test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 300)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
@@ -14,9 +15,8 @@ foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/pooli
                 'core/kv/request/save', 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')
 endforeach
-executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
+executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, shared_core_sources, kv_shared_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
-subdir('shared')
 foreach case : [['saves after a gap do not overtake one that waits for room', '690483028'],
                 ['a prefix is on time on a slow link with a short queue', '690482267']]
   test('KV cache, ' + case[0], sim_kv, args: ['--first', case[1], '--seeds', '1', '--load'],

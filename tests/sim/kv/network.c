@@ -187,7 +187,7 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
 
 static const struct oc_method *find_method(const char *path) {
     const struct oc_method *const single[] = {&oc_kv_offer_method, &oc_kv_notify_method,
-                                              &oc_kv_handoff_method};
+                                              &oc_kv_handoff_method, &oc_kv_drop_method};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(single); i++) {
         if (strcmp(single[i]->path, path) == 0) {

@@ -6,10 +6,6 @@
 #include "../sim_disk.h"
 #include "../sim_world.h"
 
-/* The catalog's private headers have another struct of this name. */
-#define oc_kv_publisher oc_kv_event_publisher
-#include "kv/events/events.h"
-#undef oc_kv_publisher
 #include "core/kv/block/private.h"
 #include "kv/manager/manager.h"
 
@@ -42,6 +38,9 @@ enum sim_promise {
     SIM_CHAINS,
     SIM_KEPT,
     SIM_POOLED,
+    SIM_DROPS_HOLD,
+    SIM_BEGINNINGS_STAY,
+    SIM_SHARED,
 };
 
 /* A set also asks for the same keys in the other namespace, each by itself. */
@@ -226,6 +225,24 @@ void sim_check_catalog(void);
 
 /* capacity.c. `blocks` fit the pool of each manager. False if a lookup missed. */
 bool sim_capacity(uint64_t blocks);
+
+/* objects.c: libocache, and an object cache with exact LRU behind it. */
+struct sim_objects {
+    uint64_t capacity_bytes; /* 0: managers have no shared tier */
+    uint64_t evictions;
+    unsigned failure_percent; /* of calls; a failed write may take effect */
+    int failure_code;
+    /* A manager gives its node id as the address. Its calls then end at their deadlines. */
+    bool cut_off[SIM_MANAGERS_MAX];
+};
+extern struct sim_objects sim_objects;
+
+void sim_objects_delete(const char *key);
+/* Flips a bit of some pack or locator, or cuts it short. */
+void sim_objects_damage(void);
+
+/* shared.c */
+void sim_shared(uint64_t seed);
 
 /* hints.c */
 void sim_hints(uint64_t seed);

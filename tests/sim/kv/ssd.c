@@ -80,11 +80,16 @@ int new_threads(struct oc_movers **ret, unsigned threads, size_t max_queued,
                 struct oc_error *err) __asm__("__wrap_oc_movers_new");
 int submit(struct oc_movers *m, struct oc_loop *home,
            struct oc_job *job) __asm__("__wrap_oc_movers_submit");
+void free_threads(struct oc_movers *m) __asm__("__wrap_oc_movers_free");
 
 int new_threads(struct oc_movers **ret, unsigned threads, size_t max_queued, struct oc_error *err) {
     (void)threads, (void)max_queued, (void)err; /* the tier has a thread for each of its jobs */
     *ret = NULL;
     return 0;
+}
+
+void free_threads(struct oc_movers *m) {
+    OC_CHECK(m == NULL);
 }
 
 int submit(struct oc_movers *m, struct oc_loop *home, struct oc_job *job) {

@@ -7,6 +7,7 @@
 #include <cmocka.h>
 
 #include "core/kv/block/private.h"
+#include "core/kv/request/fill.h"
 #include "core/kv/request/save.h"
 #include "core/kv/request/slide.h"
 
@@ -30,7 +31,8 @@ static struct world {
     struct oc_kv_tier tier;
     enum oc_kv_miss tier_state, counted_miss;
     struct oc_list readers;
-    struct oc_kv_block *arriving;
+    struct oc_kv_fill fill;
+    struct oc_kv_arrival arrival;
 } w;
 
 static struct oc_kv_keys keys(size_t first, size_t count) {
@@ -81,9 +83,12 @@ static enum oc_kv_miss find(struct oc_kv_tier *t, const struct oc_kv_namespace *
 
 static bool read_first(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct oc_kv_keys wanted,
                        uint64_t max_blocks, struct oc_kv_tier_waiter *waiter) {
-    (void)t;
-    assert_true(max_blocks > 0 && w.arriving == NULL);
-    if ((w.arriving = oc_kv_block_new(&w.store, ns, oc_kv_keys_first(wanted))) == NULL) {
+    const struct oc_span hash = oc_kv_keys_first(wanted);
+
+    assert_true(max_blocks > 0 && w.fill.ns == NULL);
+    oc_kv_fill_init(&w.fill, t, ns, &w.arrival);
+    if (!oc_kv_arrival_allocate(oc_kv_fill_add(&w.fill, hash), hash, &waiter->effort)) {
+        oc_kv_fill_end(&w.fill);
         waiter->miss = OC_KV_MISS_POOL_FULL;
         return false;
     }
@@ -97,12 +102,11 @@ static void count_miss(struct oc_kv_tier *t, enum oc_kv_miss miss) {
 }
 
 static void complete_reads(void) {
-    while (w.arriving != NULL) {
+    while (w.fill.ns != NULL) {
         pass_ms(1000);
-        w.arriving->from_ssd = true;
-        struct oc_kv_block *b = oc_kv_block_seal(&w.store, OC_TAKE(w.arriving));
+        assert_true(oc_kv_arrival_seal(&w.arrival));
+        oc_kv_fill_end(&w.fill);
         oc_kv_tier_wake(&w.readers, OC_KV_NO_MISS);
-        oc_kv_block_unref(&w.store, b);
     }
 }
 
@@ -199,7 +203,7 @@ static void test_a_load_sleeps_until_a_block_is_unpinned(void **state) {
     assert_int_equal(w.steps, 0);
     assert_int_equal(oc_kv_lease_shrink(&others, &w.store, 1), 1);
     pass_ms(1);
-    assert_non_null(w.arriving);
+    assert_non_null(w.fill.ns);
     complete_reads();
     pass_ms(2999); /* the block has renewed its patience */
     assert_int_equal(w.answers, 0);

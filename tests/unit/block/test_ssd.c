@@ -103,6 +103,7 @@ static void stop(void) {
         oc_kv_volume_done(&world.ssd, &world.volumes[v]);
     }
     oc_kv_namespace_unref(&world.store, world.ns);
+    oc_kv_store_clear(&world.store);
     oc_kv_store_done(&world.store);
     assert_int_equal(world.store.stats.entries + world.store.stats.entry_bytes + world.ssd.queued +
                          world.store.stats.entry_namespaces,

@@ -9,6 +9,8 @@
 #define UNPIN_DELAY_NS OC_NS_PER_MS
 /* How often the limits on waiting for the budgets are checked. */
 #define ADMISSION_TICK_NS (20 * OC_NS_PER_MS)
+/* A block beyond these may be read twice. */
+#define ARRIVALS_MAX (1u << 18)
 
 /* ---- waits ---- */
 
@@ -139,6 +141,7 @@ void oc_kv_requests_init(struct oc_kv_requests *r, const struct oc_kv_requests_o
     *r = (struct oc_kv_requests){.ops = ops, .cfg = cfg, .store = store, .step_ns = UINT64_MAX};
     oc_kv_admission_init(&r->admission);
     oc_kv_wait_init(&r->next_admission, admit_next);
+    oc_map_init(&r->arrivals, ARRIVALS_MAX, oc_kv_store_seed(store));
     oc_list_init(&r->sliders);
     oc_list_init(&r->waiting_saves);
     oc_list_init(&r->waits);
@@ -148,6 +151,7 @@ void oc_kv_requests_init(struct oc_kv_requests *r, const struct oc_kv_requests_o
 void oc_kv_requests_done(struct oc_kv_requests *r) {
     oc_kv_listener_stop(&r->unpins);
     r->awaited = 0;
+    oc_map_done(&r->arrivals); /* a fill that ends later finds it empty */
 }
 
 void oc_kv_requests_add_tier(struct oc_kv_requests *r, struct oc_kv_tier *tier) {
@@ -160,6 +164,7 @@ void oc_kv_requests_add_tier(struct oc_kv_requests *r, struct oc_kv_tier *tier) 
         r->tiers[at] = r->tiers[at - 1];
     }
     r->tiers[at] = tier;
+    tier->requests = r;
 }
 
 void oc_kv_requests_set_pooling(struct oc_kv_requests *r, struct oc_kv_pooling *pooling) {

@@ -8,21 +8,6 @@
 #include "core/kv/pooling/pooling.h"
 #include "core/kv/request/tier.h"
 
-/* What a request can wait for. These are bits. */
-enum oc_kv_signal {
-    OC_KV_SIGNAL_UNPIN = 1, /* a block can be evicted again */
-    OC_KV_SIGNAL_MOVE = 2,  /* pooling has made room, or has found that it cannot */
-    OC_KV_SIGNAL_GAP = 4,   /* the catalog has answered about a gap, or is late */
-    OC_KV_SIGNAL_SAVE = 8,  /* a save has got its blocks, or has ended */
-};
-
-struct oc_kv_wait {
-    struct oc_list link;
-    void (*resume)(struct oc_kv_wait *w);
-    unsigned signals;
-    uint64_t deadline_ns;
-};
-
 /* A load's place in the queue for the query budgets. */
 struct oc_kv_queued {
     struct oc_kv_applicant applicant;
@@ -35,7 +20,6 @@ struct oc_kv_queue_config {
     uint64_t stall_ns, timeout_ns;
 };
 
-struct oc_kv_requests;
 struct oc_kv_tally;
 
 struct oc_kv_requests_ops {
@@ -58,6 +42,9 @@ struct oc_kv_requests {
     /* Kept by whoever asks the catalog about the store's gaps: its lookups that saves wait for. */
     size_t open_gaps;
     struct oc_kv_lag gap_lag;
+
+    struct oc_map arrivals; /* the table of reads in flight; see fill.h */
+    size_t running_fills;
 
     struct oc_kv_admission admission;
     struct oc_kv_wait next_admission;
@@ -85,24 +72,13 @@ void oc_kv_requests_budget_changed(struct oc_kv_requests *r);
 
 /* ---- for core/kv/request only ---- */
 
-#define OC_KV_NEXT_ITERATION 0u /* as a deadline */
-
 static inline uint64_t oc_kv_requests_now(struct oc_kv_requests *r) {
     return r->ops->now_ns(r);
 }
 
-void oc_kv_wait_init(struct oc_kv_wait *w, void (*resume)(struct oc_kv_wait *w));
-/* Resumes it once, after any of the signals or at the deadline. A signal does not prove that the
- * reason for the wait has gone. If `w` already waits, it keeps its place. */
-void oc_kv_wait_begin(struct oc_kv_requests *r, struct oc_kv_wait *w, unsigned signals,
-                      uint64_t deadline_ns);
 /* The wait of a request to which oc_kv_pooling_pace has given no blocks. */
 void oc_kv_wait_for_moves(struct oc_kv_requests *r, struct oc_kv_wait *w,
                           const struct oc_kv_pace *pace);
-
-static inline void oc_kv_wait_cancel(struct oc_kv_wait *w) {
-    oc_list_remove(&w->link);
-}
 
 /* True: `admitted` is called later. False: it has its reservation now. */
 bool oc_kv_queue_join(struct oc_kv_requests *r, struct oc_kv_queued *queued);

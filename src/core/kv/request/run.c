@@ -259,7 +259,8 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
         oc_kv_load_stop_reading(l); /* some of its own keys may move meanwhile */
         oc_kv_wait_for_moves(l->requests, &l->wait, &l->run.pace);
         next = LOAD_AWAITING_MOVES;
-    } else if (!ops->read(t->tier, l->current->given.ns, l->run.left.keys, max_blocks, &t->read)) {
+    } else if (!oc_kv_tier_read(t->tier, l->current->given.ns, l->run.left.keys, max_blocks,
+                                &t->read)) {
         return LOAD_LEASE;
     }
     if (!oc_kv_tier_is_local(t->tier)) {

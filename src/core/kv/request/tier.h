@@ -6,6 +6,7 @@
 
 #include "core/kv/block/store.h"
 #include "core/kv/request/miss.h"
+#include "core/kv/request/wait.h"
 
 #define OC_KV_TIERS_MAX (OC_KV_SOURCES - OC_KV_FROM_DRAM - 1)
 
@@ -15,6 +16,7 @@ struct oc_kv_tier_waiter {
     /* The blocks that were read cannot be evicted before this returns. */
     void (*wake)(struct oc_kv_tier_waiter *w);
     enum oc_kv_miss miss; /* the tier sets it, and a cancel resets it */
+    struct oc_kv_wait room;
 
     /* For the tier. */
     struct oc_list link;
@@ -52,7 +54,8 @@ struct oc_kv_tier_ops {
 
     /* Brings at most `max_blocks` leading keys into the pool. When the caller is woken, it looks
      * into the pool and may ask again. False: the tier can add nothing to the prefix that is in the
-     * pool, for the reason in w->miss. */
+     * pool, for the reason in w->miss. It gets its blocks from fill.h. If that has no room, the
+     * reason is OC_KV_MISS_POOL_FULL, and the tier may be asked again. */
     bool (*read)(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
                  uint64_t max_blocks, struct oc_kv_tier_waiter *w);
     bool waits_for_moves; /* its reads are paced; see oc_kv_pooling_pace */
@@ -72,6 +75,7 @@ struct oc_kv_tier_ops {
 
 struct oc_kv_tier {
     const struct oc_kv_tier_ops *ops; /* NULL: the tier is off */
+    struct oc_kv_requests *requests;  /* that it was added to */
 };
 
 static inline bool oc_kv_tier_is_local(const struct oc_kv_tier *t) {
@@ -85,6 +89,10 @@ static inline bool oc_kv_tier_durable(struct oc_kv_tier *t, uint64_t epochs_vers
 enum oc_kv_reason oc_kv_tier_reason(const struct oc_kv_tier *t, enum oc_kv_miss miss);
 
 void oc_kv_tier_waiter_init(struct oc_kv_tier_waiter *w, void (*wake)(struct oc_kv_tier_waiter *w));
+/* As the tier's `read`. Without room it also waits: for the next loop iteration if making room has
+ * paused, or for the end of a fill that has some. */
+bool oc_kv_tier_read(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct oc_kv_keys keys,
+                     uint64_t max_blocks, struct oc_kv_tier_waiter *w);
 /* Ends its wait, if any, and makes it new. I/O that has begun goes on, and keeps its memory. */
 void oc_kv_tier_cancel(struct oc_kv_tier *t, struct oc_kv_tier_waiter *w);
 /* Wakes the waiters of a list with this reason. Those that wait again stay for the next time. */

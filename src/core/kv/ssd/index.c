@@ -88,7 +88,6 @@ void oc_kv_segment_add(struct oc_kv_segment *g, struct oc_kv_entry *e, uint64_t 
     OC_CHECK(offset / OC_KV_PAGE_BYTES <= UINT32_MAX);
     oc_kv_entry_place(e, &g->group, e->group != NULL && g->id < oc_kv_entry_segment(e)->id);
     e->page = (uint32_t)(offset / OC_KV_PAGE_BYTES);
-    e->reading = false;
     g->live_bytes += oc_kv_entry_bytes(e);
     g->volume->live_bytes += oc_kv_entry_bytes(e);
     refile(g);

@@ -5,7 +5,7 @@
 #include "base/map.h"
 #include "sim.h"
 
-#define DELAY_NS   (10 * OC_NS_PER_MS)
+#define DELAY_MS   11u
 #define FOREVER_MS 50000u
 
 struct object {
@@ -93,14 +93,6 @@ static struct ocache_item get(const struct ocache_change *c, const struct ocache
     return (struct ocache_item){OCACHE_OK, o->version, o->bytes + start, end - start};
 }
 
-void sim_objects_clear(void) {
-    while (by_key.count > 0) {
-        erase(oldest());
-    }
-    oc_map_done(&by_key);
-    oc_map_init(&by_key, 1u << 20, 0);
-}
-
 void sim_objects_delete(const char *key) {
     erase(oc_map_find(&by_key, oc_span_str(key)));
 }
@@ -166,9 +158,10 @@ static void execute(struct call *c) {
     c->done(c->user, &result);
 }
 
-static void on_due(void *arg) {
-    struct call *c = arg;
+static void on_due(struct sim_host *at, const struct sim_event *e) {
+    struct call *c = e->arg;
 
+    (void)at;
     if (!c->ended) {
         execute(c);
     }
@@ -200,7 +193,7 @@ static uint64_t begin(struct ocache_client *client, struct call head,
     c->forced = sim_objects.cut_off[client->manager] ? OCACHE_DEADLINE_EXCEEDED : 0;
     uint64_t limit_ms = c->opt.deadline_ms != 0 ? c->opt.deadline_ms : client->stall_ms;
     limit_ms = limit_ms == OCACHE_NO_DEADLINE ? FOREVER_MS : limit_ms;
-    sim_after(c->forced != 0 ? limit_ms * OC_NS_PER_MS : sim_below(DELAY_NS), on_due, c);
+    sim_after(c->forced != 0 ? limit_ms : sim_below(DELAY_MS), on_due, c, 0);
     return c->number = ++numbers;
 }
 
@@ -212,7 +205,7 @@ const char *ocache_strerror(int code) {
 
 int ocache_client_new(const struct ocache_config *cfg, struct ocache_client **ret,
                       struct ocache_error *err) {
-    unsigned manager = (unsigned)(cfg->addrs[0][0] - '0');
+    unsigned manager = (unsigned)strtoul(cfg->addrs[0] + 1, NULL, 10);
 
     if (cfg->mode == OCACHE_MODE_CLUSTER && sim_objects.cut_off[manager]) {
         *err = (struct ocache_error){OCACHE_UNAVAILABLE, "simulated"};
