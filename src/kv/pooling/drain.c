@@ -1,5 +1,6 @@
 /* A drain's states, deadline and log. send.c moves the blocks. */
 #include "base/log.h"
+#include "base/minmax.h"
 #include "kv/pooling/pooler.h"
 
 #define PROGRESS_MS 1000u
@@ -10,12 +11,20 @@ const char *oc_kv_drain_state_name(enum oc_kv_drain_state state) {
     return names[state];
 }
 
+/* Most blocks of the pool are on SSD too, so the larger of the two stands for both. */
 uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
-    uint64_t bytes = oc_kv_store_stats(p->core.store)->bytes,
-             surplus = oc_kv_pooling_surplus_bytes(&p->core);
+    const struct oc_kv_store_stats *stats = oc_kv_store_stats(p->core.store);
+    uint64_t bytes =
+        oc_excess(stats->bytes, oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_POOL));
 
-    return (bytes > surplus ? bytes - surplus : 0) +
-           (p->errand.stage > OC_KV_PROBING ? p->offer.count * p->offer.ns->block_bytes : 0);
+    if (!p->drain.keeps_ssd) {
+        bytes = oc_max(bytes,
+                       stats->entry_bytes - oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_SSD));
+    }
+    if (p->errand.stage > OC_KV_PROBING) {
+        bytes += p->offer.count * p->offer.ns->block_bytes;
+    }
+    return bytes;
 }
 
 static void log_progress(const struct oc_kv_pooler *p) {
@@ -74,6 +83,7 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
     }
     p->move_ns = 0;
     d->state = OC_KV_DRAIN_RUNNING;
+    d->keeps_ssd = stopped != NULL;
     d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
     d->deadline_ns = oc_kv_pooler_now(p) + timeout_ms * OC_NS_PER_MS;
     d->search = (struct oc_kv_drain_search){.patience_ns =

@@ -3,6 +3,7 @@
 #ifndef OC_KV_POOLING_POOLER_H
 #define OC_KV_POOLING_POOLER_H
 
+#include "core/kv/pooling/reserve.h"
 #include "kv/pooling/wire.h"
 #include "kv/transfer/discovery.h"
 
@@ -24,6 +25,7 @@ struct oc_kv_drain {
     uint64_t deadline_ns;
     struct oc_kv_drain_search search;
     struct oc_timer timer;
+    bool keeps_ssd; /* the manager only stops, so what is on its SSD stays */
     void (*stopped)(void *arg);
     void *arg;
 };
@@ -37,9 +39,10 @@ struct oc_kv_errand {
         OC_KV_PROBING,
         OC_KV_LOCATING,
         OC_KV_ASKING,
-        OC_KV_MOVING
+        OC_KV_MOVING,  /* the target is asked to read the next part */
+        OC_KV_POLLING, /* for the end of that read */
     } stage;
-    size_t share;
+    struct oc_kv_area *area; /* of a move */
     struct oc_kv_errand_call {
         struct oc_kv_pooler *pooler;
         struct oc_kv_uuid peer;
@@ -50,8 +53,10 @@ struct oc_kv_errand {
     bool passed_stalled;  /* a peer was not called because it is stalled */
     struct oc_kv_bid bid; /* the best, which is from `target` */
     struct oc_kv_uuid target;
+    uint32_t coldest; /* the greatest of all bids */
+    uint64_t placed_bytes;
     uint64_t start_ns;
-    uint64_t move_ns; /* when OC_KV_MOVING began */
+    uint64_t move_ns; /* when the present part began */
 };
 
 struct oc_kv_pooler {
@@ -69,7 +74,10 @@ struct oc_kv_pooler {
     struct oc_kv_discovery discovery;
     struct oc_kv_question question;
     struct oc_kv_offer_keys question_keys;
-    struct oc_kv_uuid favourite;             /* the peer that last had room */
+    struct oc_kv_uuid favourite; /* the peer that last had room */
+    /* The block before those that moved last, and the peer that took those. */
+    uint64_t chain_code;
+    struct oc_kv_uuid chain_peer;
     size_t next_member, next_share, notices; /* notices: in a row */
     uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */
     bool revoking;                           /* a peer may have `revocations` left */
@@ -83,7 +91,7 @@ static inline bool oc_kv_pooler_on(const struct oc_kv_pooler *p) {
 }
 
 int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
-                       uint64_t bytes_per_s, uint64_t wait_ms);
+                       const struct oc_kv_ssd_index *ssd, uint64_t bytes_per_s, uint64_t wait_ms);
 /* These five may be called while it is off. Stop it before the fetcher and the catalog. */
 void oc_kv_pooler_stop(struct oc_kv_pooler *p);
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p);
@@ -93,7 +101,7 @@ bool oc_kv_pooler_busy(const struct oc_kv_pooler *p); /* an offer is under way o
 
 extern const struct oc_method oc_kv_offer_method;
 
-/* Hands the last copies in the pool to peers. It replaces an earlier drain. If `stopped` is not
+/* Hands the last copies to peers. It replaces an earlier drain. If `stopped` is not
  * NULL, the manager is stopping: blocks that are on its SSD stay, and that is called at the end. */
 void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopped)(void *arg),
                        void *arg);

@@ -2,6 +2,7 @@
  * the sender polls, and a notice leaves a question to its sender. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "kv/pooling/pooler.h"
 
 #define RECEIVED_MAX  16u
@@ -40,7 +41,7 @@ static void received_free(struct received *r) {
     }
     if (r->fetches) {
         oc_kv_fetch_leave(r->pooler->fetcher, &r->waiter);
-        oc_kv_pooling_adopt(&r->offer);
+        oc_kv_offer_adopt(&r->offer);
         r->pooler->fetch_count--;
     }
     r->pooler->received_count--;
@@ -117,6 +118,18 @@ static void trim(struct oc_kv_pooler *p, struct oc_kv_offer *o) {
     oc_kv_pooling_trim(&p->core, o, pending_bytes);
 }
 
+/* A part takes as long as one part of an engine's fetch, which is the most that it delays one. */
+static size_t part_blocks(const struct received *r) {
+    const struct oc_speed_holder holder = oc_kv_fetcher_holder(r->pooler->fetcher, &r->peer);
+    size_t blocks = 0;
+
+    if (r->offer.count > 0) {
+        (void)oc_speed_divide(&holder, 1, r->offer.ns->block_bytes, r->offer.count,
+                              &blocks); /* there is one holder */
+    }
+    return blocks;
+}
+
 static void fetch_missing(struct received *r) {
     struct oc_kv_pooler *p = r->pooler;
     struct oc_kv_offer_keys memory;
@@ -124,6 +137,7 @@ static void fetch_missing(struct received *r) {
 
     (void)oc_kv_offer_remove_promised(&r->offer); /* the sender counts them */
     trim(p, &r->offer);
+    r->offer.count = part_blocks(r);
     const struct oc_kv_plan plan = {
         .owner = r->peer, .keys = oc_kv_offer_keys(&r->offer, &memory), .guests = true};
     if (plan.keys.count > 0 && p->fetch_count < RECEIVED_MAX && !fetches_from(p, &r->peer) &&
@@ -135,42 +149,41 @@ static void fetch_missing(struct received *r) {
     }
 }
 
-/* A move takes as long as one part of an engine's fetch, which is the most that it delays one. */
 static void answer_probe(struct received *r, const Orbitkv__V1__OfferRequest *rq,
                          Orbitkv__V1__OfferReply *reply) {
     struct oc_kv_pooler *p = r->pooler;
     const struct oc_kv_bid bid = oc_kv_pooling_bid(
         &p->core, &r->offer,
         (struct oc_kv_need){rq->capacity_bytes, rq->room_bytes, rq->draining, rq->wanted_bytes});
-    const struct oc_speed_holder holder = oc_kv_fetcher_holder(p->fetcher, &r->peer);
-    uint64_t block_bytes = r->offer.ns->block_bytes;
-    size_t blocks = 0;
 
+    reply->coldest = bid.coldest;
     if (bid.accepted_bytes == 0) {
         return;
     }
     if (p->fetch_count < FETCHES_MAX && (rq->draining || !engines_fetch(p))) {
-        (void)oc_speed_divide(&holder, 1, block_bytes, bid.accepted_bytes / block_bytes,
-                              &blocks); /* there is one holder */
+        reply->accepted_bytes =
+            oc_min(bid.accepted_bytes,
+                   oc_kv_pooling_intake(&p->core, r->offer.ns) * r->offer.ns->block_bytes);
     }
-    reply->busy = blocks == 0;
-    reply->accepted_bytes = blocks * block_bytes;
+    reply->busy = reply->accepted_bytes == 0;
     reply->room_bytes = bid.room_bytes;
     reply->coldness = bid.coldness;
 }
 
-static void answer_keep(struct received *r, bool moves, Orbitkv__V1__OfferReply *reply) {
+static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
+                        Orbitkv__V1__OfferReply *reply) {
+    bool moves = rq->kind == OC_KV_OFFER(MOVE);
     struct oc_kv_pooler *p = r->pooler;
     const struct oc_kv_uuid *self = &oc_kv_members_self(p->transfer->members)->incarnation;
 
     if (moves) {
-        oc_kv_pooling_take_back(&r->offer);
+        oc_kv_offer_take_back(&r->offer);
     }
     oc_kv_pooling_promise(&p->core, &r->offer, moves || memcmp(self, &r->peer, sizeof *self) > 0);
     for (size_t i = 0; i < r->offer.count; i++) {
         reply->kept.data[reply->kept.len++] = r->offer.blocks[i].promised;
     }
-    if (moves) {
+    if (moves && (rq->draining || !rq->continues || !engines_fetch(p))) {
         fetch_missing(r);
     }
     reply->busy = fetches_from(p, &r->peer);
@@ -186,7 +199,7 @@ static void answer(struct received *r, const Orbitkv__V1__OfferRequest *rq,
         ask_back(r);
         reply->busy = r->question != NULL;
     } else {
-        answer_keep(r, rq->kind == OC_KV_OFFER(MOVE), reply);
+        answer_keep(r, rq, reply);
     }
 }
 

@@ -5,6 +5,7 @@
  * A stage starts its calls, and the timer `soon` begins the next one when they have ended. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "kv/pooling/pooler.h"
 #include "kv/transfer/source.h"
 
@@ -55,16 +56,20 @@ int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
         empty.kind = kind;
         return send_request(p, &empty, peer, fn, arg, ret);
     }
-    const struct oc_kv_need need = oc_kv_pooling_need(&p->core, o->ns->share, is_draining(p));
     Orbitkv__V1__OfferRequest *rq = oc_kv_offer_write(&p->core, o, p->tenants);
     if (rq == NULL) {
         return OC_E_UNAVAILABLE;
     }
     rq->kind = kind;
-    rq->capacity_bytes = need.capacity_bytes;
-    rq->room_bytes = need.room_bytes;
-    rq->draining = need.draining;
-    rq->wanted_bytes = need.wanted_bytes;
+    rq->draining = is_draining(p);
+    rq->continues = kind == OC_KV_OFFER(MOVE) && p->errand.placed_bytes > 0;
+    if (kind == OC_KV_OFFER(PROBE)) {
+        const struct oc_kv_need need = oc_kv_area_need(p->errand.area, is_draining(p));
+
+        rq->capacity_bytes = need.capacity_bytes;
+        rq->room_bytes = need.room_bytes;
+        rq->wanted_bytes = need.wanted_bytes;
+    }
     int r = send_request(p, rq, peer, fn, arg, ret);
     free(rq);
     return r;
@@ -92,6 +97,25 @@ static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, in
     }
 }
 
+static bool continues_chain(const struct oc_kv_pooler *p) {
+    return p->offer.blocks[0].code == p->chain_code;
+}
+
+static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
+                     const Orbitkv__V1__OfferReply *reply) {
+    struct oc_kv_errand *e = &p->errand;
+    const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness,
+                                  reply->coldest,
+                                  continues_chain(p) && oc_kv_uuid_equal(peer, &p->chain_peer)};
+
+    /* An older manager does not say, and may have room. */
+    e->coldest = bid.coldest == 0 ? UINT32_MAX : (uint32_t)oc_max(e->coldest, bid.coldest);
+    if (oc_kv_bid_beats(bid, e->bid)) {
+        e->bid = bid;
+        e->target = *peer;
+    }
+}
+
 static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__OfferReply *reply = (const void *)message;
     struct oc_kv_errand_call *c = arg;
@@ -107,22 +131,19 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     if (code != 0) {
         note_failure(p, &c->peer, code);
     } else if (e->stage != OC_KV_REVOKING) {
-        const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness};
-
         oc_kv_offer_read_reply(&p->core, reply, &p->offer);
         e->busy |= reply->busy != 0;
         if (e->purpose == OC_KV_ERRAND_NOTICE && reply->busy) {
             p->favourite = c->peer;
             oc_kv_pooling_retry(&p->core, p->offer.ns->share);
         }
-        if (e->stage == OC_KV_PROBING && oc_kv_bid_beats(bid, e->bid)) {
-            e->bid = bid;
-            e->target = c->peer;
+        if (e->stage == OC_KV_PROBING) {
+            note_bid(p, &c->peer, reply);
         }
     }
     if (--e->open_calls == 0) {
         /* The polls for the end of a move add at most an eighth to its time. */
-        step_in(p, e->stage == OC_KV_MOVING && e->busy
+        step_in(p, e->stage >= OC_KV_MOVING && e->busy
                        ? 1 + (oc_kv_pooler_now(p) - e->move_ns) / OC_NS_PER_MS / 8
                        : 0);
     }
@@ -190,8 +211,10 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
         }
     }
     oc_kv_discovery_stop(&p->discovery);
-    if (e->purpose != OC_KV_ERRAND_NOTICE && e->stage > OC_KV_PROBING) {
-        oc_kv_pooling_end(&p->core, &p->offer);
+    if (e->purpose == OC_KV_ERRAND_RECHECK) {
+        oc_kv_offer_take_back(&p->offer);
+    } else if (e->purpose == OC_KV_ERRAND_MOVE && e->stage > OC_KV_PROBING) {
+        oc_kv_pooling_end(&p->core, e->area, &p->offer);
     }
     oc_kv_offer_clear(&p->offer);
     *e = (struct oc_kv_errand){0};
@@ -245,14 +268,15 @@ static bool is_peer(const struct oc_kv_members *members, const struct oc_kv_memb
     return strcmp(m->node_id, oc_kv_members_self(members)->node_id) != 0;
 }
 
-/* Asks the peer that last had room, and the next few of all members. */
+/* Asks the peer that has the rest of the chain or last had room, and the next few of all members.
+ */
 static void probe(struct oc_kv_pooler *p) {
     const struct oc_kv_members *members = p->transfer->members;
     size_t most = is_draining(p) ? OC_KV_OFFER_PEERS : PROBES;
 
     p->errand.purpose = OC_KV_ERRAND_MOVE;
     p->errand.stage = OC_KV_PROBING;
-    add_peer(p, &p->favourite);
+    add_peer(p, continues_chain(p) ? &p->chain_peer : &p->favourite);
     for (size_t i = 0; i <= oc_kv_members_count(members) && p->errand.call_count < most; i++) {
         const struct oc_kv_member *m = oc_kv_members_next(members, &p->next_member);
 
@@ -281,6 +305,7 @@ static void after_probe(struct oc_kv_pooler *p) {
     struct oc_kv_errand *e = &p->errand;
     uint64_t bytes = e->bid.accepted_bytes, most = p->bytes_per_s / MOVES_PER_S;
 
+    oc_kv_reserve_note_peers(e->area, e->coldest);
     if ((bytes == 0 && (e->busy || e->failed)) || (is_draining(p) && drain_asks_again(p))) {
         count(p, OC_KV_T_POOLING_YIELDS, e->busy);
         p->move_ns = oc_kv_pooler_now(p) + (e->busy ? YIELD_MS : RETRY_MS) * OC_NS_PER_MS;
@@ -288,16 +313,29 @@ static void after_probe(struct oc_kv_pooler *p) {
     } else if (is_draining(p) && e->call_count == 0) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
-        oc_kv_pooling_take_warmest(&p->core, e->share, bytes > 0 ? bytes : UINT64_MAX,
-                                   p->drain.stopped == NULL, &p->offer);
+        oc_kv_area_take_warmest(e->area, bytes > 0 ? bytes : UINT64_MAX, p->drain.keeps_ssd,
+                                &p->offer);
+        if (p->offer.count == 0) { /* The SSD may have stalled. */
+            p->move_ns = oc_kv_pooler_now(p) + YIELD_MS * OC_NS_PER_MS;
+        }
         locate(p);
     } else if (bytes > 0) {
-        oc_kv_pooling_take_coldest(&p->core, e->share, bytes < most ? bytes : most, &p->offer);
+        oc_kv_pooling_take_coldest(&p->core, e->area, oc_min(bytes, most), &p->offer);
         locate(p);
     } else {
-        oc_kv_pooling_moved(&p->core, e->share, 0);
+        oc_kv_pooling_refused(&p->core, e->area);
         end_errand(p, e->call_count > 0);
     }
+}
+
+static void send_part(struct oc_kv_pooler *p) {
+    struct oc_kv_errand *e = &p->errand;
+
+    e->stage = OC_KV_MOVING;
+    e->move_ns = oc_kv_pooler_now(p);
+    e->call_count = 0;
+    add_peer(p, &e->target);
+    call_peers(p, OC_KV_OFFER(MOVE));
 }
 
 static void after_asking(struct oc_kv_pooler *p) {
@@ -313,53 +351,114 @@ static void after_asking(struct oc_kv_pooler *p) {
         end_errand(p, e->purpose == OC_KV_ERRAND_MOVE);
         return;
     }
-    e->stage = OC_KV_MOVING;
-    e->move_ns = oc_kv_pooler_now(p);
-    e->call_count = 0;
-    add_peer(p, &e->target);
-    call_peers(p, OC_KV_OFFER(MOVE));
+    oc_kv_pooling_moved(&p->core, e->area, promised_bytes, 0);
+    p->chain_code =
+        oc_kv_code(p->offer.ns, oc_span(p->offer.blocks->parent, p->offer.blocks->parent_len));
+    p->chain_peer = e->target;
+    send_part(p);
 }
 
+static void end_move(struct oc_kv_pooler *p) {
+    const struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_peer *peer = peer_of(p, &e->target);
+
+    if (e->placed_bytes == 0) {
+        oc_kv_pooling_refused(&p->core, e->area);
+        if (!e->failed && oc_kv_offer_intact(&p->offer)) {
+            note_failure(p, &e->target, OC_E_UNAVAILABLE);
+        }
+    } else if (peer != NULL) {
+        p->favourite = e->target;
+        peer->failed_offers = 0;
+    }
+    end_errand(p, e->placed_bytes > 0);
+}
+
+/* The target has promised the blocks that it still had as surplus. Those cost no transfer. */
 static void after_moving(struct oc_kv_pooler *p) {
     struct oc_kv_errand *e = &p->errand;
+    uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
 
-    if (e->busy && oc_kv_pooler_now(p) - e->move_ns < p->transfer->timeout_ns) {
+    e->placed_bytes += bytes;
+    oc_kv_pooling_moved(&p->core, e->area, bytes, 0);
+    if (is_draining(p)) {
+        p->drain.duplicate_bytes += bytes;
+    }
+    if (e->busy && p->offer.count > 0) {
+        e->stage = OC_KV_POLLING;
+        call_peers(p, OC_KV_OFFER(KEEP));
+    } else {
+        end_move(p);
+    }
+}
+
+/* Whether a peer is reading from us. An overdue hold may never end. */
+static bool serves_peers(const struct oc_kv_pooler *p) {
+    return p->source->windows.hold_count > p->source->windows.overdue_count;
+}
+
+static void after_polling(struct oc_kv_pooler *p) {
+    struct oc_kv_errand *e = &p->errand;
+    uint64_t now_ns = oc_kv_pooler_now(p);
+
+    if (e->busy && now_ns - e->move_ns < p->transfer->timeout_ns) {
         call_peers(p, OC_KV_OFFER(KEEP));
         return;
     }
     uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
-    struct oc_kv_peer *peer = peer_of(p, &e->target);
+    e->placed_bytes += bytes;
+    oc_kv_pooling_moved(&p->core, e->area, bytes, bytes);
     count(p, OC_KV_T_MOVED_BYTES, bytes);
-    p->drain.moved_bytes += is_draining(p) ? bytes : 0;
-    oc_kv_pooling_moved(&p->core, e->share, bytes);
-    if (!is_draining(p)) {
+    if (is_draining(p)) {
+        p->drain.moved_bytes += bytes;
+    } else {
         p->move_ns = e->move_ns + (uint64_t)((double)bytes / (double)p->bytes_per_s * OC_NS_PER_S);
     }
-    if (bytes > 0 && peer != NULL) {
-        p->favourite = e->target;
-        peer->failed_offers = 0;
-    } else if (!e->failed && oc_kv_offer_intact(&p->offer)) {
-        note_failure(p, &e->target, OC_E_UNAVAILABLE);
+    bool may_go_on = is_draining(p) || (now_ns >= p->move_ns && !serves_peers(p));
+    if (bytes == 0 || p->offer.count == 0 || !may_go_on) {
+        end_move(p);
+        return;
     }
-    end_errand(p, bytes > 0);
+    oc_kv_pooling_note_time(&p->core, now_ns - e->start_ns, true);
+    e->start_ns = now_ns;
+    send_part(p);
 }
 
 /* ---- the next errand ---- */
 
-/* The tenants take turns. */
-static bool sample(struct oc_kv_pooler *p) {
-    for (size_t i = 0; i < oc_kv_store_share_count(p->core.store); i++) {
-        p->errand.share = p->next_share++ % oc_kv_store_share_count(p->core.store);
-        if (oc_kv_pooling_sample(&p->core, p->errand.share, is_draining(p), &p->offer)) {
+static bool sample_level(struct oc_kv_pooler *p, enum oc_kv_level level) {
+    size_t shares = oc_kv_store_share_count(p->core.store);
+
+    for (size_t i = 0; i < shares; i++) { /* The tenants take turns. */
+        struct oc_kv_area *area = &p->core.areas[level][p->next_share++ % shares];
+
+        if (oc_kv_pooling_sample(&p->core, area, is_draining(p), &p->offer)) {
+            p->errand.area = area;
             return true;
         }
     }
     return false;
 }
 
-/* Whether a peer is reading from us. An overdue hold may never end. */
-static bool serves_peers(const struct oc_kv_pooler *p) {
-    return p->source->windows.hold_count > p->source->windows.overdue_count;
+/* The pool comes first: requests wait for its room, and it has the warmer blocks for a drain. */
+static bool sample(struct oc_kv_pooler *p) {
+    if (sample_level(p, OC_KV_LEVEL_POOL)) {
+        return true;
+    }
+    return !(is_draining(p) && p->drain.keeps_ssd) && sample_level(p, OC_KV_LEVEL_SSD);
+}
+
+/* The surplus on SSD can be vast, so its check takes turns with moves, except in a drain. */
+static bool take_unconfirmed(struct oc_kv_pooler *p) {
+    if (oc_kv_pooling_take_unconfirmed(&p->core, OC_KV_LEVEL_POOL, &p->offer)) {
+        return true;
+    }
+    bool is_due = is_draining(p) ? !p->drain.keeps_ssd : p->notices == 0;
+    if (is_due && oc_kv_pooling_take_unconfirmed(&p->core, OC_KV_LEVEL_SSD, &p->offer)) {
+        p->notices++;
+        return true;
+    }
+    return false;
 }
 
 static void begin_move(struct oc_kv_pooler *p) {
@@ -419,12 +518,13 @@ static void begin_errand(struct oc_kv_pooler *p) {
     if ((p->core.revoked || p->revoking) && revoke_promises(p)) {
         return;
     }
-    if (oc_kv_pooling_take_unconfirmed(&p->core, &p->offer)) {
+    if (take_unconfirmed(p)) {
         p->errand.purpose = OC_KV_ERRAND_RECHECK;
         locate(p);
     } else if (p->drain.state == OC_KV_DRAIN_NONE && p->notices < NOTICES_MAX &&
                oc_kv_pooling_take_used(&p->core, &p->offer)) {
-        p->notices++;
+        /* What is used from now on can wait for one move. */
+        p->notices = p->core.used_first == p->core.used_end ? NOTICES_MAX : p->notices + 1;
         locate(p);
     } else if (sample(p)) {
         p->notices = 0;
@@ -443,7 +543,8 @@ static void on_soon(struct oc_timer *timer) {
     static void (*const after[])(struct oc_kv_pooler * p) = {
         [OC_KV_ERRAND_NONE] = begin_errand, [OC_KV_REVOKING] = oc_kv_pooler_interrupt,
         [OC_KV_PROBING] = after_probe,      [OC_KV_LOCATING] = ask_holders,
-        [OC_KV_ASKING] = after_asking,      [OC_KV_MOVING] = after_moving};
+        [OC_KV_ASKING] = after_asking,      [OC_KV_MOVING] = after_moving,
+        [OC_KV_POLLING] = after_polling};
     struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, soon);
 
     after[p->errand.stage](p);
@@ -466,11 +567,11 @@ static void on_later(struct oc_timer *timer) {
 /* ---- the pooler ---- */
 
 int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
-                       uint64_t bytes_per_s, uint64_t wait_ms) {
+                       const struct oc_kv_ssd_index *ssd, uint64_t bytes_per_s, uint64_t wait_ms) {
     const struct oc_kv_transfer *t = services->fetcher->transfer;
 
     OC_CHECK(bytes_per_s > 0);
-    if (oc_kv_pooling_init(&p->core, t->store, on_work) != 0) {
+    if (oc_kv_pooling_init(&p->core, t->store, ssd, on_work) != 0) {
         return OC_E_EXHAUSTED;
     }
     p->core.patience_ns = wait_ms * OC_NS_PER_MS;
@@ -525,7 +626,8 @@ void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p) {
     if (oc_kv_pooler_on(p)) {
         struct oc_metrics *m = p->transfer->metrics;
 
-        oc_kv_gauge(m, OC_KV_T_SURPLUS_BYTES, oc_kv_pooling_surplus_bytes(&p->core));
+        oc_kv_gauge(m, OC_KV_T_SURPLUS_BYTES,
+                    oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_POOL));
         oc_kv_gauge(m, OC_KV_T_SURPLUS_EVICTED,
                     oc_kv_store_stats(p->core.store)->surplus_evicted_bytes);
         oc_kv_gauge(m, OC_KV_T_DRAINING, p->drain.state != OC_KV_DRAIN_NONE);

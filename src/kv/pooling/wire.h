@@ -2,7 +2,7 @@
 #ifndef OC_KV_POOLING_WIRE_H
 #define OC_KV_POOLING_WIRE_H
 
-#include "core/kv/pooling/pooling.h"
+#include "core/kv/pooling/moves.h"
 #include "proto/orbitkv_pooling.pb-c.h"
 
 #define OC_KV_OFFER_PATH  "/orbitkv.v1.Pooling/Offer"

@@ -26,7 +26,7 @@ static void side_open(struct side *s) {
     OC_CHECK(oc_kv_store_init(&s->store, POOL_BYTES, (uint64_t)(s - sides)) == 0);
     s->store.spans_hosts = true;
     oc_kv_store_add_share(&s->store, POOL_BYTES / 4);
-    OC_CHECK(oc_kv_pooling_init(&s->pooling, &s->store, on_work) == 0);
+    OC_CHECK(oc_kv_pooling_init(&s->pooling, &s->store, NULL, on_work) == 0);
     for (size_t i = 0; i < OC_ARRAY_LEN(tenants); i++) {
         OC_CHECK(oc_kv_namespace_ref(&s->store, &(struct oc_kv_digest){{(uint8_t)i}},
                                      (uint64_t[]){100, 200}, i + 1, &s->ns[i], NULL) == 0 &&
@@ -38,7 +38,8 @@ static void side_open(struct side *s) {
 static void side_close(struct side *s) {
     OC_CHECK(s->store.shares[1].used_bytes <= s->store.shares[1].quota_bytes);
     oc_kv_store_clear(&s->store);
-    OC_CHECK(oc_kv_pooling_surplus_bytes(&s->pooling) == 0 && s->store.tree.holes == 0);
+    OC_CHECK(oc_kv_pooling_surplus_bytes(&s->pooling, OC_KV_LEVEL_POOL) == 0 &&
+             s->store.tree.holes == 0);
     oc_kv_pooling_done(&s->pooling);
     for (size_t i = 0; i < OC_ARRAY_LEN(tenants); i++) {
         oc_kv_namespace_unref(&s->store, s->ns[i]);
@@ -83,11 +84,11 @@ static void receive(struct side *s, const Orbitkv__V1__OfferRequest *rq) {
         }
         oc_kv_pooling_yield(&s->pooling, o);
     } else if (rq->kind == OC_KV_OFFER(MOVE)) {
-        oc_kv_pooling_take_back(o);
+        oc_kv_offer_take_back(o);
         for (size_t i = 0; i < o->count; i++) {
             add_block(o->ns, oc_span(o->blocks[i].hash, o->blocks[i].hash_len), OC_SPAN_EMPTY);
         }
-        oc_kv_pooling_adopt(o);
+        oc_kv_offer_adopt(o);
     }
     oc_kv_pooling_promise(&s->pooling, o, s == sides);
 }
@@ -113,7 +114,7 @@ static void exchange(struct side *from, struct side *to, struct oc_span *in) {
         oc_kv_offer_read_reply(&from->pooling, reply, &from->offer);
     }
     OC_CHECK(oc_kv_offer_remove_promised(&from->offer) <= UINT64_C(128) * POOL_BYTES);
-    oc_kv_pooling_take_back(&from->offer);
+    oc_kv_offer_take_back(&from->offer);
     oc_kv_offer_clear(&to->offer);
     orbitkv__v1__offer_reply__free_unpacked(reply, NULL);
     orbitkv__v1__offer_request__free_unpacked(rq, NULL);
@@ -129,16 +130,18 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         uint8_t op = take_byte(&in), arg = take_byte(&in) % KEYS;
         size_t share = op / 2 % 2, kind = op / 4 % 8;
         struct side *s = &sides[op % 2];
+        struct oc_kv_area *area = &s->pooling.areas[OC_KV_LEVEL_POOL][share];
 
         if (kind == 0) {
             (void)oc_kv_pooling_take_used(&s->pooling, &s->offer); /* see its count */
         } else if (kind == 1) {
             oc_kv_pooling_recheck(&s->pooling);
-            (void)oc_kv_pooling_take_unconfirmed(&s->pooling, &s->offer); /* the same */
+            (void)oc_kv_pooling_take_unconfirmed(&s->pooling, OC_KV_LEVEL_POOL,
+                                                 &s->offer); /* the same */
         } else if (kind == 2) {
-            oc_kv_pooling_take_coldest(&s->pooling, share, arg * UINT64_C(100), &s->offer);
+            oc_kv_pooling_take_coldest(&s->pooling, area, arg * UINT64_C(100), &s->offer);
         } else if (kind == 3) {
-            oc_kv_pooling_take_warmest(&s->pooling, share, arg * UINT64_C(100), true, &s->offer);
+            oc_kv_area_take_warmest(area, arg * UINT64_C(100), false, &s->offer);
         } else {
             add_block(s->ns[share], oc_span(&arg, 1),
                       oc_span(&(uint8_t){take_byte(&in) % KEYS}, 1));

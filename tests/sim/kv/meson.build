@@ -8,14 +8,14 @@ sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
 test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 300)
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
-foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/pooling/pooling', 'core/kv/lease/notices', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
+foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/lease/notices', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
                 'core/kv/catalog/choice', 'core/kv/catalog/finder', 'core/kv/catalog/publisher', 'core/kv/catalog/standing',
                 'core/kv/member/failover', 'core/kv/member/hosts', 'core/kv/member/machine', 'core/kv/ticket/spread', 'core/kv/ticket/windows',
                 'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',
                 'core/kv/request/save', 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')
 endforeach
-executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, shared_core_sources, kv_shared_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
+executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources, shared_core_sources, kv_shared_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
 foreach case : [['saves after a gap do not overtake one that waits for room', '690483028'],
                 ['a prefix is on time on a slow link with a short queue', '690482267']]

@@ -309,7 +309,7 @@ static void test_the_saves_of_a_hold_share_one_wait_for_moves(void **state) {
 
     (void)state;
     w.store.spans_hosts = true;
-    assert_int_equal(oc_kv_pooling_init(&pooling, &w.store, on_work), 0);
+    assert_int_equal(oc_kv_pooling_init(&pooling, &w.store, NULL, on_work), 0);
     pooling.patience_ns = 50 * MS;
     oc_kv_requests_set_pooling(&w.requests, &pooling);
     fill_pool(&hold);
@@ -368,7 +368,7 @@ static void test_every_early_removal_revokes_a_promise(void **state) {
     struct oc_kv_pooling pooling;
 
     (void)state;
-    assert_int_equal(oc_kv_pooling_init(&pooling, &w.store, on_work), 0);
+    assert_int_equal(oc_kv_pooling_init(&pooling, &w.store, NULL, on_work), 0);
     fill_pool(&hold);
     for (unsigned why = 0; why < OC_ARRAY_LEN(revokes); why++) {
         pooling.revoked = false;

@@ -86,6 +86,12 @@ static void announce_again(struct oc_kv_store *s, struct oc_kv_entry *e, struct 
     }
 }
 
+static void count_admission(struct oc_kv_store *s, size_t share) {
+    if (!s->external_clock) {
+        s->ssd.orders[share].clock++;
+    }
+}
+
 void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool backward) {
     struct oc_kv_store *s = e->ns->store;
 
@@ -96,9 +102,8 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool 
         }
         s->stats.entry_bytes += oc_kv_entry_bytes(e);
         s->stats.entries++;
-        s->ssd.orders[e->node.share].clock++;
+        count_admission(s, e->node.share);
         s->shares[e->node.share].ssd_bytes += oc_kv_entry_bytes(e);
-        oc_kv_entry_touch(s, e);
     } else {
         leave_group(s, e);
         if (backward) {
@@ -112,6 +117,12 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool 
 
 void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
     OC_CHECK(e->group != NULL && b->state == OC_KV_SEALED && b->node.code == e->node.code);
+    if (b->guest) {
+        oc_kv_tree_release_at(&b->ns->store->ssd.tree, &e->node, b->node.idle_since);
+    } else {
+        oc_kv_entry_touch(b->ns->store, e);
+    }
+    oc_kv_entry_set_surplus(e, b->node.surplus);
     e->sequence = b->sequence;
     oc_kv_tree_set_backed(&b->ns->store->tree, &b->node, true);
     if (e->node.lost) {
@@ -130,6 +141,9 @@ void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
             oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
         }
         leave_group(s, e);
+        if (e->node.surplus) {
+            s->shares[e->node.share].ssd_surplus_bytes -= oc_kv_entry_bytes(e);
+        }
         s->stats.entries--;
         s->shares[e->node.share].ssd_bytes -= oc_kv_entry_bytes(e);
         s->stats.entry_bytes -= oc_kv_entry_bytes(e);
@@ -170,10 +184,36 @@ struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct 
     return NULL;
 }
 
+struct oc_kv_entry *oc_kv_entry_coldest(struct oc_kv_store *s, size_t share) {
+    struct oc_kv_node *n = oc_kv_tree_kept_victim(&s->ssd.orders[share], s->stats.entries);
+
+    return n != NULL ? oc_kv_entry_of(n) : NULL;
+}
+
+void oc_kv_entry_set_surplus(struct oc_kv_entry *e, bool surplus) {
+    struct oc_kv_store *s = e->ns->store;
+
+    OC_CHECK(e->group != NULL);
+    if (e->node.surplus == surplus) {
+        return;
+    }
+    oc_kv_tree_set_surplus(&s->ssd.tree, &e->node, surplus);
+    if (surplus) {
+        s->shares[e->node.share].ssd_surplus_bytes += oc_kv_entry_bytes(e);
+    } else {
+        s->shares[e->node.share].ssd_surplus_bytes -= oc_kv_entry_bytes(e);
+    }
+}
+
+void oc_kv_entry_set_last_use(struct oc_kv_entry *e, uint32_t idle_since) {
+    oc_kv_tree_place(&e->ns->store->ssd.tree, &e->node, idle_since);
+}
+
 void oc_kv_entry_follow_namespace(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    oc_kv_entry_set_surplus(e, false);
     s->shares[e->node.share].ssd_bytes -= oc_kv_entry_bytes(e);
     s->shares[e->ns->share].ssd_bytes += oc_kv_entry_bytes(e);
-    s->ssd.orders[e->ns->share].clock++;
+    count_admission(s, e->ns->share);
     oc_kv_tree_set_share(&s->ssd.tree, &e->node, e->ns->share);
 }
 
@@ -185,6 +225,7 @@ void oc_kv_entry_mark_recovered(struct oc_kv_entry *e) {
         e->node.lost = false;
     }
     oc_kv_reach_give_up(e->ns->store, e->node.parent); /* files name only parents that were here */
+    oc_kv_entry_touch(e->ns->store, e);
 }
 
 void oc_kv_store_announce_entries(struct oc_kv_store *s) {

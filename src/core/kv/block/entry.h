@@ -56,11 +56,12 @@ bool oc_kv_store_withholds_entries(const struct oc_kv_store *s);
 /* An entry without a group. NULL without memory, or if its code is taken. */
 struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,
                                     struct oc_span hash, uint64_t parent, uint64_t checksum);
-/* Gives it its first group, or another. `backward`: scans pass that one before its present one. */
+/* Gives it its first group, or another. `backward`: scans pass that one before its present one. A
+ * new entry stays pinned until one of the next two calls. */
 void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool backward);
 /* A placed entry has just been written from this sealed block. */
 void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b);
-/* A new entry was found in a file. Its parent may follow, and is on no peer if it does not. */
+/* A placed entry was found in a file. Its parent may follow, and is on no peer if it does not. */
 void oc_kv_entry_mark_recovered(struct oc_kv_entry *e);
 /* Ends the recovery with a record for each entry. */
 void oc_kv_store_announce_entries(struct oc_kv_store *s);
@@ -78,6 +79,11 @@ struct oc_kv_entry *oc_kv_entry_find_code(const struct oc_kv_store *s, uint64_t 
 struct oc_kv_entry *oc_kv_entry_after(const struct oc_kv_store *s, const struct oc_kv_entry *e);
 /* The share's least recently used end of a chain, or NULL. */
 struct oc_kv_entry *oc_kv_entry_victim(struct oc_kv_store *s, size_t share);
+/* The same after the lost and surplus entries. */
+struct oc_kv_entry *oc_kv_entry_coldest(struct oc_kv_store *s, size_t share);
+/* See oc_kv_tree_set_surplus and oc_kv_tree_place. */
+void oc_kv_entry_set_surplus(struct oc_kv_entry *e, bool surplus);
+void oc_kv_entry_set_last_use(struct oc_kv_entry *e, uint32_t idle_since);
 /* Moves it to the share of its namespace, as the newest there. */
 void oc_kv_entry_follow_namespace(struct oc_kv_store *s, struct oc_kv_entry *e);
 

@@ -24,12 +24,12 @@ enum oc_kv_store_event_kind {
     OC_KV_ON_USED,     /* a sealed block was saved or read for an engine */
     OC_KV_ON_SAVED,    /* it was sealed or saved again, or a prefix reaches it again */
     OC_KV_ON_HIT,      /* it was read for an engine or a peer */
-    OC_KV_ON_KEPT,     /* an engine has used it, so it is no longer surplus */
     OC_KV_ON_UNPINNED, /* its last reference has gone */
     OC_KV_ON_REMOVAL,  /* it is about to leave the pool, for the reason in `why` */
     /* Every `record`, in sequence. */
     OC_KV_ON_RECORD,
     /* These have `ns` and `hash`. */
+    OC_KV_ON_KEPT,      /* an engine has used a block that was surplus, or only on SSD */
     OC_KV_ON_CHANGE,    /* routers should now see it as `present`, or not */
     OC_KV_ON_GAP,       /* blocks here follow this one, which only another host may still have */
     OC_KV_ON_NAMESPACE, /* `ns` was dropped, or has moved to another share */

@@ -22,9 +22,12 @@ void oc_kv_order_init(struct oc_kv_order *o) {
 }
 
 void oc_kv_order_reset(struct oc_kv_order *o) {
+    uint32_t clock = o->clock;
+
     oc_ghost_done(&o->ghost);
     oc_ghost_done(&o->larger);
     oc_kv_order_init(o);
+    o->clock = clock;
 }
 
 /* The queue is kept in the lowest bit, which does not affect the choice of the ghost's set. */

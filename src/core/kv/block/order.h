@@ -51,13 +51,15 @@ struct oc_kv_order {
     struct oc_ghost larger; /* replaces it once all its sets are filled */
     size_t filled;
     bool remembers_surplus;
+    bool lost_first; /* in their queue, lost nodes come before surplus ones */
     double weight;
     double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
     size_t evictions;               /* since the weight was adjusted */
 };
 
 void oc_kv_order_init(struct oc_kv_order *o);
-/* Forgets the history. The lists must be empty, and the order can be used again. */
+/* Forgets the history, but not the clock. The lists must be empty, and the order can be used again.
+ */
 void oc_kv_order_reset(struct oc_kv_order *o);
 
 /* The oldest node in a place, or NULL. */

@@ -2,7 +2,7 @@
 #ifndef OC_CORE_KV_BLOCK_PRIVATE_H
 #define OC_CORE_KV_BLOCK_PRIVATE_H
 
-#include "core/kv/block/store.h"
+#include "core/kv/block/copies.h"
 
 struct oc_kv_census {
     enum oc_kv_census_cause running, due;

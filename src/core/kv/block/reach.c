@@ -195,9 +195,11 @@ static void leave_gap(struct oc_kv_store *s, const struct oc_kv_tree *t, struct 
         oc_kv_census_request(s, n->lost ? OC_KV_NO_CENSUS : OC_KV_MAY_BE_LOST);
     } else if (n->lost) {
         oc_kv_store_refuse(s, n->share, n->code); /* so that its children stay lost */
+    } else if (n->surplus) {
+        return; /* a peer keeps it */
     } else if (t != &s->tree) {
         report_gap(oc_kv_entry_of(n)->ns, oc_kv_entry_hash(oc_kv_entry_of(n)));
-    } else if (!n->surplus) {
+    } else {
         report_gap(oc_kv_block_of(n)->ns, oc_kv_block_hash(oc_kv_block_of(n)));
     }
 }
@@ -342,6 +344,9 @@ static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
 
     for (size_t i = 0; n == NULL && i < s->share_count; i++) {
         n = oc_kv_order_first(&s->ssd.orders[i], OC_KV_LOST);
+        if (n != NULL && !n->lost) {
+            n = NULL; /* only surplus entries follow */
+        }
     }
     if (n == NULL || s->unproven_gaps > 0) {
         c->running = OC_KV_NO_CENSUS;

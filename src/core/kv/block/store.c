@@ -4,6 +4,8 @@
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
+
 #define EXPIRE_BLOCKS 4096u  /* in one call */
 #define CLIMB_MAX     16384u /* links may form a cycle */
 
@@ -87,22 +89,53 @@ void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus) {
     }
 }
 
+struct oc_kv_copies oc_kv_store_copies(const struct oc_kv_store *s, uint64_t code) {
+    struct oc_kv_copies c = {.block = oc_kv_store_find_code(s, code)};
+
+    if (s->stats.entries > 0) {
+        c.entry = oc_kv_entry_find_code(s, code);
+    }
+    if (c.entry != NULL && c.entry->group == NULL) {
+        c.entry = NULL;
+    }
+    return c;
+}
+
+void oc_kv_copies_set_surplus(struct oc_kv_copies c, bool surplus) {
+    if (c.block != NULL && (!surplus || (c.block->leases == 0 && !c.block->retained))) {
+        oc_kv_block_set_surplus(c.block, surplus);
+    }
+    if (c.entry != NULL) {
+        oc_kv_entry_set_surplus(c.entry, surplus);
+    }
+}
+
+static void report_kept(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                        struct oc_span hash) {
+    oc_kv_store_notify(s, OC_KV_ON_KEPT, &(struct oc_kv_store_event){.ns = ns, .hash = hash});
+}
+
 void oc_kv_block_keep(struct oc_kv_block *b) {
+    const struct oc_kv_store *s = b->ns->store;
+    struct oc_kv_copies c = {.block = b};
+
     b->guest = false;
-    for (size_t i = 0; i < CLIMB_MAX && b->node.surplus; i++) {
-        oc_kv_block_set_surplus(b, false);
-        oc_kv_block_notify(b, OC_KV_ON_KEPT);
-        struct oc_kv_node *parent = oc_kv_tree_find(&b->ns->store->tree, b->node.parent);
-        if (parent == NULL) {
-            return;
-        }
-        b = oc_kv_block_of(parent);
+    if (b->node.backed) {
+        c.entry = oc_kv_entry_find_code(s, b->node.code);
+    }
+    if (b->from_ssd && !oc_kv_copies_surplus(c)) {
+        report_kept(s, b->ns, oc_kv_block_hash(b));
+    }
+    for (size_t i = 0; i < CLIMB_MAX && oc_kv_copies_surplus(c); i++) {
+        oc_kv_copies_set_surplus(c, false);
+        report_kept(s, b->ns, oc_kv_copies_hash(c));
+        c = oc_kv_store_copies(s, oc_kv_copies_node(c)->parent);
     }
 }
 
 void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool retained) {
     if (b->retained != retained) {
-        oc_kv_block_set_surplus(b, false);
+        oc_kv_copies_set_surplus(oc_kv_store_copies(s, b->node.code), false);
         b->retained = retained;
         s->stats.retained_bytes += retained ? b->extent.bytes : -b->extent.bytes;
         (retained ? oc_kv_block_ref : oc_kv_block_unref)(s, b);
@@ -269,6 +302,9 @@ uint64_t oc_kv_block_checksum(const struct oc_kv_block *b) {
 
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->refs++ == 0) {
+        if (b->restores > 0 && s->external_clock) {
+            b->restores = oc_kv_block_heat(b) & 7u; /* its idle time ends here */
+        }
         count_surplus(s, b, false);
         oc_kv_tree_pin(&s->tree, &b->node);
         count_surplus(s, b, true);
@@ -332,6 +368,26 @@ void oc_kv_block_begin_chain(struct oc_kv_block *b) {
     }
 }
 
+unsigned oc_kv_block_heat(const struct oc_kv_block *b) {
+    const struct oc_kv_store *s = b->ns->store;
+    uint64_t half_life = s->extents.capacity / b->extent.bytes / 2 + 1;
+    uint64_t halvings = (s->orders[b->node.share].clock - b->node.idle_since) / half_life;
+
+    return (unsigned)b->restores >> oc_min(halvings, OC_KV_HOT_RESTORES);
+}
+
+void oc_kv_block_count_restore(struct oc_kv_block *b) {
+    if (b->use == OC_KV_USE_COUNTED) {
+        return;
+    }
+    if (b->use == OC_KV_USE_LEASED) {
+        b->use = OC_KV_USE_COUNTED;
+    }
+    if (b->restores < OC_KV_HOT_RESTORES) {
+        b->restores++;
+    }
+}
+
 static void report_use(struct oc_kv_block *b) {
     if (b->state == OC_KV_SEALED && !b->guest) {
         oc_kv_block_notify(b, OC_KV_ON_USED);
@@ -358,11 +414,15 @@ void oc_kv_block_hit(struct oc_kv_block *b) {
 
 void oc_kv_store_set_external_clock(struct oc_kv_store *s, bool external) {
     s->external_clock = external;
+    for (size_t i = 0; i < s->share_count && s->stats.entries > 0; i++) {
+        s->orders[i].clock = s->ssd.orders[i].clock; /* which has counted the recovered entries */
+    }
 }
 
 void oc_kv_store_age(struct oc_kv_store *s, uint32_t ticks) {
     for (size_t i = 0; i < s->share_count; i++) {
         s->orders[i].clock += ticks;
+        s->ssd.orders[i].clock = s->orders[i].clock;
     }
 }
 
@@ -377,7 +437,11 @@ struct oc_kv_block *oc_kv_store_coldest(struct oc_kv_store *s, size_t share) {
 }
 
 void oc_kv_block_set_last_use(struct oc_kv_block *b, uint32_t idle_since) {
-    oc_kv_tree_place(&b->ns->store->tree, &b->node, idle_since);
+    if (b->write_due) {
+        b->node.idle_since = idle_since; /* for its entry; it must stay until it is written */
+    } else {
+        oc_kv_tree_place(&b->ns->store->tree, &b->node, idle_since);
+    }
 }
 
 void oc_kv_block_requeue(struct oc_kv_block *b) {
@@ -488,6 +552,7 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     s->tree.orders = s->orders;
     s->ssd.tree.orders = s->ssd.orders;
     oc_kv_order_init(&s->ssd.orders[0]);
+    s->ssd.orders[0].lost_first = true;
     oc_extents_init(&s->extents, capacity_bytes);
     oc_map_init(&s->namespaces, OC_KV_NAMESPACES_MAX, seed);
     oc_list_init(&s->scans);
@@ -525,6 +590,7 @@ void oc_kv_store_add_share(struct oc_kv_store *s, uint64_t quota_bytes) {
     s->shares[0].quota_bytes -= quota_bytes;
     s->shares[s->share_count].quota_bytes = quota_bytes;
     oc_kv_order_init(&s->ssd.orders[s->share_count]);
+    s->ssd.orders[s->share_count].lost_first = true;
     oc_kv_order_init(&s->orders[s->share_count++]);
 }
 

@@ -46,6 +46,9 @@ struct oc_kv_namespace {
 
 enum oc_kv_block_state { OC_KV_PRIVATE, OC_KV_PARTIAL, OC_KV_SEALED };
 
+/* All restores under one lease are one use, since several ranks may load the same bytes. */
+enum oc_kv_lease_use { OC_KV_USE_UNLEASED, OC_KV_USE_LEASED, OC_KV_USE_COUNTED };
+
 struct oc_kv_block {
     struct oc_extent extent;
     struct oc_kv_node node; /* `backed` if it is sealed and on SSD too */
@@ -54,7 +57,8 @@ struct oc_kv_block {
     uint64_t sequence;
     struct oc_list queue_link; /* in the write queue, or among the partial blocks */
     uint32_t refs;
-    uint32_t leases : 28;  /* of the references, those that query leases hold */
+    uint32_t leases : 26;  /* of the references, those that query leases hold */
+    uint32_t use : 2;      /* enum oc_kv_lease_use */
     uint32_t restores : 3; /* by engines since it arrived, up to OC_KV_HOT_RESTORES */
     uint32_t promised : 1; /* a peer may rely on this copy; see pooling.h */
     uint16_t slots_done;
@@ -231,6 +235,9 @@ void oc_kv_block_guess(struct oc_kv_block *b, const struct oc_kv_block *before);
 /* A restore begins with this block and has not been counted yet. A guessed parent is removed unless
  * it has been restored more often, as by an earlier part of the same request. */
 void oc_kv_block_begin_chain(struct oc_kv_block *b);
+void oc_kv_block_count_restore(struct oc_kv_block *b);
+/* Its restores, halved for each half of the pool that has been admitted since its last use. */
+unsigned oc_kv_block_heat(const struct oc_kv_block *b);
 /* Counts a read of a referenced block, for the eviction order and the SSD's write policy. */
 void oc_kv_block_hit(struct oc_kv_block *b);
 /* Counts a save of a sealed block that was here already, which keeps its copy on SSD. */

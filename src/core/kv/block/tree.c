@@ -18,7 +18,11 @@ static enum oc_kv_place queue_of(const struct oc_kv_node *n) {
 
 static void put(struct oc_kv_order *o, struct oc_kv_node *n, enum oc_kv_place place) {
     oc_list_remove(&n->link);
-    oc_list_push_back(&o->lists[place], &n->link);
+    if (place == OC_KV_LOST && n->lost && o->lost_first) {
+        oc_list_push_front(&o->lists[place], &n->link);
+    } else {
+        oc_list_push_back(&o->lists[place], &n->link);
+    }
     n->place = place & 7u;
 }
 
@@ -271,7 +275,7 @@ static struct oc_list *find_place(struct oc_kv_tree *t, const struct oc_kv_node 
 void oc_kv_tree_place(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_since) {
     struct oc_kv_node *p = parent_of(t, n);
 
-    if (n->place == OC_KV_PINNED || n->surplus) {
+    if (n->place == OC_KV_PINNED || n->surplus || n->lost) {
         return;
     }
     oc_list_remove(&n->link);
@@ -282,6 +286,11 @@ void oc_kv_tree_place(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_
     if (p != NULL && p->children > 0 && p->place == n->place && p->idle_since == idle_since) {
         put(&t->orders[p->share], p, p->backed ? OC_KV_SPARE : OC_KV_INNER);
     }
+}
+
+void oc_kv_tree_release_at(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_since) {
+    enqueue(&t->orders[n->share], n);
+    oc_kv_tree_place(t, n, idle_since);
 }
 
 /* ---- eviction ---- */

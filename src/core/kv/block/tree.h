@@ -48,9 +48,11 @@ void oc_kv_tree_set_share(struct oc_kv_tree *t, struct oc_kv_node *n, uint8_t sh
 /* A surplus node does not count as its parent's child, and is evicted first even if it has children
  * itself. One that stops being surplus becomes the most recently used. */
 void oc_kv_tree_set_surplus(struct oc_kv_tree *t, struct oc_kv_node *n, bool surplus);
-/* Queues it as if it had been last used at that time, unless it is pinned or surplus. In a long
- * queue the place may be inexact. */
+/* Queues it as if it had been last used at that time, unless it is pinned, surplus or lost. In a
+ * long queue the place may be inexact. */
 void oc_kv_tree_place(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_since);
+/* The same for a pinned node. It does not count as a use of its ancestors. */
+void oc_kv_tree_release_at(struct oc_kv_tree *t, struct oc_kv_node *n, uint32_t idle_since);
 
 /* The next victim, or NULL: the end of a chain, or else a node that is `backed`, or else with `cut`
  * any that is not pinned. See oc_kv_order_next for `blocks` and `keeps_lost`. */

@@ -47,6 +47,11 @@ const struct oc_kv_order *oc_kv_store_order(const struct oc_kv_store *s, size_t 
     return &s->orders[share];
 }
 
+const struct oc_kv_order *oc_kv_store_entry_order(const struct oc_kv_store *s, size_t share) {
+    OC_CHECK(share < s->share_count);
+    return &s->ssd.orders[share];
+}
+
 uint64_t oc_kv_store_seed(const struct oc_kv_store *s) {
     return s->seed;
 }

@@ -12,7 +12,7 @@
 struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
     uint64_t ssd_bytes; /* a full SSD evicts from the share with the most for its quota */
-    uint64_t surplus_bytes, pinned_surplus_bytes; /* see pooling.h */
+    uint64_t surplus_bytes, pinned_surplus_bytes, ssd_surplus_bytes; /* see pooling.h */
 };
 
 struct oc_kv_store_stats {
@@ -42,6 +42,7 @@ const struct oc_map *oc_kv_store_namespaces(const struct oc_kv_store *s);
 size_t oc_kv_store_share_count(const struct oc_kv_store *s);
 const struct oc_kv_share *oc_kv_store_share(const struct oc_kv_store *s, size_t share);
 const struct oc_kv_order *oc_kv_store_order(const struct oc_kv_store *s, size_t share);
+const struct oc_kv_order *oc_kv_store_entry_order(const struct oc_kv_store *s, size_t share);
 /* A random number, for hash tables. */
 uint64_t oc_kv_store_seed(const struct oc_kv_store *s);
 /* Of the last record. */

@@ -5,7 +5,7 @@
 #define OC_CORE_KV_REQUEST_REQUESTS_H
 
 #include "core/kv/lease/admission.h"
-#include "core/kv/pooling/pooling.h"
+#include "core/kv/pooling/reserve.h"
 #include "core/kv/request/tier.h"
 
 /* A load's place in the queue for the query budgets. */

@@ -129,6 +129,7 @@ enum oc_kv_where oc_kv_load_take(struct oc_kv_lease *lease, struct oc_kv_block *
     if (parent.len > 0) {
         oc_kv_block_follow(b, parent);
     }
+    b->use = OC_KV_USE_LEASED;
     oc_kv_block_keep(b);
     if (b->from_ssd) {
         b->from_ssd = false;
@@ -252,6 +253,7 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
     uint64_t sequence = oc_kv_store_sequence(l->requests->store);
     enum load_state next = LOAD_READING;
 
+    t->read.no_wait = l->waiter->no_wait;
     if (ops->waits_for_moves) {
         max_blocks = oc_min(max_blocks, paced_blocks(l, t->tier));
     }

@@ -162,6 +162,7 @@ static void link_resident(struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
         struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
 
         if (b != NULL) {
+            b->use = OC_KV_USE_LEASED;
             oc_kv_block_follow(b, parent);
         }
     }

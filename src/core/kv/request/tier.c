@@ -33,7 +33,7 @@ bool oc_kv_tier_read(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct oc
         oc_kv_wait_begin(r, &w->room, 0, OC_KV_NEXT_ITERATION);
         return true;
     }
-    if (r->running_fills == 0) {
+    if (w->no_wait || r->running_fills == 0) {
         return false;
     }
     /* Each fill ends or stalls within the limits of its tier. */

@@ -16,6 +16,7 @@ struct oc_kv_tier_waiter {
     /* The blocks that were read cannot be evicted before this returns. */
     void (*wake)(struct oc_kv_tier_waiter *w);
     enum oc_kv_miss miss; /* the tier sets it, and a cancel resets it */
+    bool no_wait;         /* for the room that other fills have; set it before a read */
     struct oc_kv_wait room;
 
     /* For the tier. */

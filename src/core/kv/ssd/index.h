@@ -86,6 +86,8 @@ int oc_kv_volume_recover(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, uint
 /* Ends the recovery and emits a record for each block, once the store has its listeners. */
 void oc_kv_ssd_announce(struct oc_kv_ssd_index *x);
 
+/* The bytes of entries that the volumes which take writes can keep, however they are spread. */
+uint64_t oc_kv_ssd_usable_bytes(const struct oc_kv_ssd_index *x);
 /* Removes a limited number of entries of dropped namespaces. Returns whether more are due. */
 bool oc_kv_ssd_sweep(struct oc_kv_ssd_index *x);
 

@@ -18,6 +18,19 @@ static bool fits(const struct oc_kv_volume *v, uint64_t bytes) {
     return v->ceiling == 0 && v->used + bytes <= v->capacity - oc_kv_segment_limit(v);
 }
 
+uint64_t oc_kv_ssd_usable_bytes(const struct oc_kv_ssd_index *x) {
+    uint64_t bytes = 0;
+
+    oc_list_each (it, &x->volumes) {
+        const struct oc_kv_volume *v = volume_of(it);
+
+        if (!v->paused && !v->stalled) {
+            bytes += v->capacity - oc_kv_segment_limit(v);
+        }
+    }
+    return bytes - bytes / DEAD_PART;
+}
+
 /* A volume can open with no room for moves. Only a write evicts to make that room. */
 static bool may_rest(const struct oc_kv_volume *v) {
     return v->ceiling == 0 && v->used <= v->capacity;

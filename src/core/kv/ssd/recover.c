@@ -36,8 +36,8 @@ static void recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g, st
         e = oc_kv_entry_new(x->store, ns, hash, parent,
                             oc_load64(f->checksums + i * sizeof(uint64_t)));
         if (e != NULL) {
-            oc_kv_entry_mark_recovered(e);
             oc_kv_segment_add(g, e, f->offset + i * bytes);
+            oc_kv_entry_mark_recovered(e);
         }
     }
     oc_kv_namespace_unref(x->store, ns);

@@ -347,6 +347,17 @@ static void commit_block(struct oc_kv_ssd_index *x, const struct oc_kv_write *w,
     oc_kv_entry_back(e, b);
 }
 
+/* A guest that is on SSD should not displace the blocks that engines here use. */
+static void release_block(struct oc_kv_block *b) {
+    bool is_old = b->guest && b->node.backed;
+    uint32_t idle_since = b->node.idle_since;
+
+    oc_kv_block_unref(b->ns->store, b);
+    if (is_old) {
+        oc_kv_block_set_last_use(b, idle_since);
+    }
+}
+
 void oc_kv_write_commit(struct oc_kv_ssd_index *x, struct oc_kv_write *w, bool written) {
     size_t blocks = w->from == NULL ? w->count : 0;
 
@@ -365,7 +376,7 @@ void oc_kv_write_commit(struct oc_kv_ssd_index *x, struct oc_kv_write *w, bool w
         if (written) {
             commit_block(x, w, i);
         }
-        oc_kv_block_unref(x->store, w->blocks[i]);
+        release_block(w->blocks[i]);
     }
     w->segment->volume->busy = false;
     w->segment = NULL;

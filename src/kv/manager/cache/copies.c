@@ -165,8 +165,8 @@ void oc_kv_restore_resident(struct oc_kv_cache *c, struct oc_kv_namespace *ns,
         }
         oc_kv_block_hit(b);
         oc_kv_block_keep(b);
-        if (to->first_slot == 0 && b->restores < OC_KV_HOT_RESTORES) {
-            b->restores++;
+        if (to->first_slot == 0) {
+            oc_kv_block_count_restore(b);
         }
         op->copy.items[op->copy.item_count++] = (struct oc_kv_item){b, ids[i], OC_KV_ITEM_DUE};
     }

@@ -1,0 +1,313 @@
+/* The two sides of a move. */
+#include "core/kv/pooling/moves.h"
+
+#include "base/minmax.h"
+#include "core/kv/pooling/reserve.h"
+
+#define CLIMB_MAX 16384u /* links may form a cycle */
+/* A chain stays with one peer unless another would evict blocks that are so many times as cold. */
+#define CHAIN_COLDER 1.25
+/* Guests arrive while less than this part of the pool waits for the SSD. */
+#define UNWRITTEN_PART 4u
+
+/* ---- the sender ---- */
+
+/* It asks before it needs any, which tells the peers to send their notices. */
+bool oc_kv_area_wants_room(const struct oc_kv_area *a) {
+    uint64_t capacity = oc_kv_area_capacity(a);
+
+    if (a->wanted_bytes > 0) {
+        return oc_kv_area_room(a) < a->wanted_bytes;
+    }
+    return oc_kv_area_room(a) < capacity / 2 &&
+           a->admitted_bytes >= oc_min(capacity, oc_kv_store_capacity(a->store)) / OC_KV_STEP_PART;
+}
+
+struct oc_kv_need oc_kv_area_need(const struct oc_kv_area *a, bool draining) {
+    return (struct oc_kv_need){oc_kv_area_capacity(a), oc_kv_area_room(a), draining,
+                               a->wanted_bytes > 0 ? a->wanted_bytes : oc_kv_reserve_bytes(a)};
+}
+
+/* A request that waits may borrow, since its own blocks repay that. */
+static uint64_t credit_of(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
+    int64_t credit = p->credit_bytes[a->share];
+
+    if (a->wanted_bytes > 0) {
+        credit += (int64_t)oc_kv_store_capacity(p->store);
+    }
+    return credit > 0 ? (uint64_t)credit : 0;
+}
+
+/* An entry that cannot be read for now has to stay. One that is dropped is only in the way. */
+static bool is_stuck(const struct oc_kv_area *a, struct oc_kv_copies c) {
+    return a->level == OC_KV_LEVEL_SSD && !oc_kv_copies_readable(c) &&
+           !oc_kv_copies_namespace(c)->dropped;
+}
+
+/* The coldest node if it is a last copy that can move, or NULL. */
+static struct oc_kv_node *next_to_move(const struct oc_kv_area *a) {
+    struct oc_kv_node *n = oc_kv_area_coldest(a);
+
+    if (!oc_kv_area_is_last_copy(a, n) || is_stuck(a, oc_kv_store_copies(a->store, n->code))) {
+        return NULL;
+    }
+    return n;
+}
+
+/* Where the SSD takes only some blocks, those hide the last copies after them. Evicting them a
+ * little early loses nothing. */
+static void evict_backed(const struct oc_kv_area *a) {
+    if (a->level != OC_KV_LEVEL_POOL || oc_kv_area_last_level(a) != OC_KV_LEVEL_POOL) {
+        return;
+    }
+    for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS; i++) {
+        struct oc_kv_node *n = oc_kv_area_coldest(a);
+
+        if (n == NULL || !n->backed ||
+            oc_kv_area_room(a) >= oc_kv_area_need(a, false).wanted_bytes) {
+            return;
+        }
+        oc_kv_block_remove(oc_kv_block_of(n), OC_KV_REMOVE_EVICTED);
+    }
+}
+
+bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool draining,
+                          struct oc_kv_offer *o) {
+    struct oc_kv_node *n;
+
+    if (draining) {
+        n = oc_kv_area_warmest(a);
+    } else if (oc_kv_area_wants_room(a)) {
+        evict_backed(a);
+        n = next_to_move(a);
+    } else {
+        if (a->wanted_bytes > 0) {
+            a->wanted_bytes = 0;
+            oc_kv_pooling_wake_requests(p);
+        }
+        return false;
+    }
+    if (n != NULL) {
+        const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
+
+        if (draining || credit_of(p, a) >= oc_kv_copies_namespace(c)->block_bytes) {
+            oc_kv_offer_add(o, c, n);
+            return true;
+        }
+    }
+    oc_kv_pooling_refused(p, a);
+    return false;
+}
+
+/* A host that fails cuts every chain of which it has a piece, so a chain should have few pieces. */
+static double merit_of(struct oc_kv_bid bid) {
+    return bid.has_chain ? bid.coldness * CHAIN_COLDER : bid.coldness;
+}
+
+bool oc_kv_bid_beats(struct oc_kv_bid a, struct oc_kv_bid b) {
+    if (a.accepted_bytes == 0 || b.accepted_bytes == 0) {
+        return a.accepted_bytes > 0;
+    }
+    if (merit_of(a) != merit_of(b)) {
+        return merit_of(a) > merit_of(b);
+    }
+    return a.room_bytes > b.room_bytes;
+}
+
+static bool takes(const struct oc_kv_offer *o, struct oc_kv_copies c, uint64_t bytes) {
+    return oc_kv_offer_fits(o, c) &&
+           (o->count == 0 || (o->count + 1) * o->ns->block_bytes <= bytes);
+}
+
+void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
+                                struct oc_kv_offer *o) {
+    const struct oc_kv_node *n;
+
+    bytes = oc_min(bytes, credit_of(p, a));
+    o->count = 0;
+    for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = next_to_move(a)) != NULL; i++) {
+        const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
+
+        if (!takes(o, c, bytes)) {
+            break;
+        }
+        if (oc_kv_copies_readable(c)) {
+            oc_kv_offer_add(o, c, n);
+        }
+        oc_kv_copies_set_surplus(c, true);
+        a->moving_bytes += oc_kv_pool_bytes(oc_kv_copies_namespace(c));
+    }
+    oc_kv_offer_reverse(o);
+}
+
+static bool may_drain(const struct oc_kv_area *a, struct oc_kv_node *n) {
+    if (n == NULL || n->surplus) {
+        return false;
+    }
+    return a->level == OC_KV_LEVEL_SSD ||
+           (oc_kv_block_of(n)->leases == 0 && !oc_kv_block_of(n)->retained);
+}
+
+void oc_kv_area_take_warmest(struct oc_kv_area *a, uint64_t bytes, bool returns,
+                             struct oc_kv_offer *o) {
+    struct oc_kv_node *path[OC_KV_OFFER_BLOCKS], *end;
+
+    o->count = 0;
+    for (size_t work = 0; work < CLIMB_MAX && (end = oc_kv_area_warmest(a)) != NULL;) {
+        size_t length = 0;
+
+        for (struct oc_kv_node *n = end; may_drain(a, n) && length < CLIMB_MAX;
+             n = oc_kv_area_parent(a, n)) {
+            path[length++ % OC_ARRAY_LEN(path)] = n;
+        }
+        work += length + 1;
+        for (size_t i = 1; i <= oc_min(length, OC_ARRAY_LEN(path)); i++) {
+            const struct oc_kv_node *n = path[(length - i) % OC_ARRAY_LEN(path)];
+            struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
+
+            if (returns && n->backed) {
+                c.entry = NULL;
+            } else if (oc_kv_copies_readable(c) && !n->surplus) {
+                if (!takes(o, c, bytes)) {
+                    return;
+                }
+                oc_kv_offer_add(o, c, end);
+            } else if (is_stuck(a, c)) {
+                return;
+            }
+            oc_kv_copies_set_surplus(c, true);
+        }
+    }
+}
+
+bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
+                            uint64_t now_ns) {
+    s->asked += round.asked;
+    if (round.has_bid) {
+        s->bid_ns = now_ns;
+    } else if (s->asked < round.peers ||
+               (round.passed_stalled && now_ns - s->bid_ns < s->patience_ns)) {
+        return true;
+    }
+    s->asked = 0;
+    return false;
+}
+
+void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t placed_bytes,
+                         uint64_t sent_bytes) {
+    p->credit_bytes[a->share] -= (int64_t)sent_bytes;
+    a->moving_bytes = oc_excess(a->moving_bytes, placed_bytes);
+    oc_kv_pooling_wake_requests(p);
+}
+
+void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const struct oc_kv_offer *o) {
+    oc_kv_offer_take_back(o);
+    a->moving_bytes = 0;
+    oc_kv_pooling_wake_requests(p);
+}
+
+void oc_kv_pooling_refused(struct oc_kv_pooling *p, struct oc_kv_area *a) {
+    if (a->wanted_bytes > 0) {
+        a->refused = true;
+    }
+    a->wanted_bytes = a->admitted_bytes = 0;
+    oc_kv_pooling_wake_requests(p);
+}
+
+void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share) {
+    for (size_t level = 0; level < OC_KV_LEVELS; level++) {
+        p->areas[level][share].admitted_bytes = oc_kv_store_capacity(p->store);
+        p->areas[level][share].peers_coldness = 0;
+    }
+    p->on_work(p, true);
+}
+
+/* ---- the receiver ---- */
+
+static const struct oc_kv_area *area_for_guests(const struct oc_kv_pooling *p,
+                                                const struct oc_kv_namespace *ns) {
+    return &p->areas[oc_kv_area_last_level(&p->areas[OC_KV_LEVEL_POOL][ns->share])][ns->share];
+}
+
+/* The open questions are answered before a move can arrive. */
+static uint64_t expected_room(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
+    uint64_t room = oc_excess(oc_kv_area_room(a), oc_kv_area_unready(a));
+
+    oc_list_each (it, &p->questions) {
+        const struct oc_kv_offer *o = OC_CONTAINER(it, struct oc_kv_offer, link);
+
+        if (o->ns->share == a->share) {
+            room += o->count * oc_kv_pool_bytes(o->ns);
+        }
+    }
+    return room;
+}
+
+/* What the sender lacks of the room that it needs, in whole blocks of one offer. */
+static uint64_t lack_of(struct oc_kv_need need, uint64_t block) {
+    uint64_t most = OC_KV_OFFER_BLOCKS * block, goal = need.wanted_bytes;
+
+    if (need.draining) {
+        return most;
+    }
+    if (goal == 0) {
+        goal = need.capacity_bytes / OC_KV_RESERVE_PART;
+    }
+    return (oc_min(oc_excess(goal, need.room_bytes), most) + block - 1) / block * block;
+}
+
+/* The bytes that would even out the room of the two, if that is worth a message. */
+static uint64_t evening_bytes(struct oc_kv_need need, uint64_t room_bytes, uint64_t block) {
+    uint64_t most = OC_KV_OFFER_BLOCKS * block;
+    uint64_t bytes = oc_min(oc_min(oc_excess(room_bytes, need.room_bytes) / 2, most),
+                            oc_excess(need.capacity_bytes / OC_KV_ROOM_PART, need.room_bytes));
+
+    return bytes >= oc_min(need.capacity_bytes / OC_KV_STEP_PART, most) ? bytes : 0;
+}
+
+struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct oc_kv_offer *o,
+                                   struct oc_kv_need need) {
+    const struct oc_kv_area *a = area_for_guests(p, o->ns);
+    uint64_t block = oc_kv_pool_bytes(o->ns), lack = lack_of(need, block);
+    double limit = oc_kv_area_coldness(a, o->blocks[0].idle_since, o->blocks[0].reused);
+    struct oc_kv_bid bid = {.room_bytes = expected_room(p, a), .coldest = UINT32_MAX};
+
+    if (!need.draining) {
+        bid.room_bytes = oc_excess(bid.room_bytes, oc_kv_reserve_bytes(a));
+        limit *= OC_KV_COLDER;
+    }
+    if (bid.room_bytes < oc_max(block, need.capacity_bytes / OC_KV_STEP_PART)) {
+        bid.coldest = oc_kv_area_colder(a, -1, 1).warmest;
+    }
+    /* Room that is there is used up before anything is evicted. */
+    if (bid.room_bytes >= block && bid.room_bytes >= lack / 4) {
+        lack = oc_min(lack, bid.room_bytes);
+    }
+    const struct oc_kv_colder colder = oc_kv_area_colder(a, limit, oc_excess(lack, bid.room_bytes));
+    uint64_t bytes = oc_max(oc_min(bid.room_bytes + colder.bytes, lack),
+                            evening_bytes(need, bid.room_bytes, block));
+
+    bid.coldness = colder.warmest;
+    bid.accepted_bytes = bytes / block * o->ns->block_bytes;
+    return bid;
+}
+
+void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
+                        uint64_t pending_bytes) {
+    const struct oc_kv_area *a = area_for_guests(p, o->ns);
+    uint64_t block = oc_kv_pool_bytes(o->ns), room = expected_room(p, a);
+    uint32_t limit = oc_kv_area_coldness(a, o->blocks[0].idle_since, o->blocks[0].reused);
+
+    room += oc_kv_area_colder(a, limit, oc_excess(o->count * block + pending_bytes, room)).bytes;
+    o->count = oc_min(o->count, oc_excess(room, pending_bytes) / block);
+}
+
+uint64_t oc_kv_pooling_intake(const struct oc_kv_pooling *p, const struct oc_kv_namespace *ns) {
+    const struct oc_kv_area *a = area_for_guests(p, ns);
+
+    if (a->level == OC_KV_LEVEL_POOL) {
+        return OC_KV_OFFER_BLOCKS;
+    }
+    uint64_t pool_bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][ns->share]);
+    return oc_excess(pool_bytes / UNWRITTEN_PART / oc_kv_pool_bytes(ns) + 1, a->ssd->queued);
+}

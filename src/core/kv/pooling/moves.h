@@ -1,0 +1,78 @@
+/* Which last copies move, and which peer takes them. An eviction cannot wait for the network, so
+ * blocks move ahead of it. Room that peers have anyway is divided freely. Peers evict only for an
+ * area's reserve, and only colder blocks. */
+#ifndef OC_CORE_KV_POOLING_MOVES_H
+#define OC_CORE_KV_POOLING_MOVES_H
+
+#include "core/kv/pooling/pooling.h"
+
+/* Of the area that wants to move blocks out. */
+struct oc_kv_need {
+    uint64_t capacity_bytes, room_bytes;
+    bool draining;
+    uint64_t wanted_bytes; /* the room that it needs; 0: the least reserve */
+};
+
+/* A peer's answer to that. */
+struct oc_kv_bid {
+    uint64_t accepted_bytes, room_bytes;
+    uint32_t coldness; /* of the warmest block that it would evict; UINT32_MAX: none */
+    uint32_t coldest;  /* of its next victim; UINT32_MAX: it has room; 0: unknown */
+    bool has_chain;    /* set by the sender: the peer took the blocks that follow these */
+};
+
+/* A drain's search for a peer that takes its next blocks. */
+struct oc_kv_drain_search {
+    uint64_t patience_ns; /* for a stalled peer, while there is no bid */
+    uint64_t bid_ns;      /* of the last bid, or of the drain's start */
+    size_t asked;         /* peers that have made none */
+};
+
+/* What one round of probes has found. */
+struct oc_kv_probes {
+    bool has_bid;
+    bool passed_stalled; /* a peer was not asked because it is stalled */
+    size_t asked;        /* peers whose turn it was */
+    size_t peers;        /* that could be asked, or more */
+};
+
+/* ---- the sender ---- */
+
+bool oc_kv_area_wants_room(const struct oc_kv_area *a);
+struct oc_kv_need oc_kv_area_need(const struct oc_kv_area *a, bool draining);
+/* If the area should move blocks out, puts the first of them into an empty offer. */
+bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool draining,
+                          struct oc_kv_offer *o);
+bool oc_kv_bid_beats(struct oc_kv_bid a, struct oc_kv_bid b);
+/* Replaces a sample with up to `bytes` of the coldest blocks, which become surplus. */
+void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
+                                struct oc_kv_offer *o);
+/* The same for a drain: the chains that were used last, each from its beginning. If the manager
+ * `returns`, blocks that are on SSD stay out of the offer, and are surplus only in the pool. */
+void oc_kv_area_take_warmest(struct oc_kv_area *a, uint64_t bytes, bool returns,
+                             struct oc_kv_offer *o);
+/* Whether a drain probes again. It gives blocks up only after every peer has had its chance. */
+bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
+                            uint64_t now_ns);
+/* A peer has promised `placed_bytes` of a move, and has had to read `sent_bytes` of those. */
+void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t placed_bytes,
+                         uint64_t sent_bytes);
+/* A move has ended. The blocks that are left in its offer are kept again. */
+void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const struct oc_kv_offer *o);
+/* Nothing can move now, so the area waits for further admissions. */
+void oc_kv_pooling_refused(struct oc_kv_pooling *p, struct oc_kv_area *a);
+/* A peer may have gained room for this share, which ends that wait. */
+void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share);
+
+/* ---- the receiver ---- */
+
+/* How much this host takes of blocks that are as old as the first of a peer's offer. */
+struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct oc_kv_offer *o,
+                                   struct oc_kv_need need);
+/* Shortens a move to what displaces no warmer block, after others of `pending_bytes`. */
+void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
+                        uint64_t pending_bytes);
+/* How many guests may arrive now. They reach the SSD through the pool, at the speed of the disk. */
+uint64_t oc_kv_pooling_intake(const struct oc_kv_pooling *p, const struct oc_kv_namespace *ns);
+
+#endif
