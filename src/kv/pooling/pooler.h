@@ -80,6 +80,7 @@ struct oc_kv_pooler {
     struct oc_kv_uuid chain_peer;
     size_t next_member, next_share, notices; /* notices: in a row */
     uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */
+    uint64_t contested_ns;                   /* until then its moves go in short parts */
     bool revoking;                           /* a peer may have `revocations` left */
 
     struct oc_list received; /* offers for which a fetch or a question is under way */

@@ -5,9 +5,10 @@
 #include "base/minmax.h"
 #include "kv/pooling/pooler.h"
 
-#define RECEIVED_MAX  16u
-#define FETCHES_MAX   4u
-#define REQUEST_BYTES (1u << 20)
+#define RECEIVED_MAX      16u
+#define FETCHES_MAX       4u
+#define UNCONTESTED_PARTS 4u
+#define REQUEST_BYTES     (1u << 20)
 
 static_assert(OC_KV_OFFER_BLOCKS <= OC_TICKET_KEYS, "one ticket reads an offer");
 
@@ -118,8 +119,9 @@ static void trim(struct oc_kv_pooler *p, struct oc_kv_offer *o) {
     oc_kv_pooling_trim(&p->core, o, pending_bytes);
 }
 
-/* A part takes as long as one part of an engine's fetch, which is the most that it delays one. */
-static size_t part_blocks(const struct received *r) {
+/* A part takes as long as one part of an engine's fetch, which is the most that it delays one. The
+ * link idles for a few round trips between parts, so they are longer while no engine wants it. */
+static size_t part_blocks(const struct received *r, bool uncontested) {
     const struct oc_speed_holder holder = oc_kv_fetcher_holder(r->pooler->fetcher, &r->peer);
     size_t blocks = 0;
 
@@ -127,17 +129,20 @@ static size_t part_blocks(const struct received *r) {
         (void)oc_speed_divide(&holder, 1, r->offer.ns->block_bytes, r->offer.count,
                               &blocks); /* there is one holder */
     }
+    if (uncontested) {
+        return oc_min(UNCONTESTED_PARTS * blocks, r->offer.count);
+    }
     return blocks;
 }
 
-static void fetch_missing(struct received *r) {
+static void fetch_missing(struct received *r, bool uncontested) {
     struct oc_kv_pooler *p = r->pooler;
     struct oc_kv_offer_keys memory;
     struct oc_kv_fetch *fetch;
 
     (void)oc_kv_offer_remove_promised(&r->offer); /* the sender counts them */
     trim(p, &r->offer);
-    r->offer.count = part_blocks(r);
+    r->offer.count = part_blocks(r, uncontested);
     const struct oc_kv_plan plan = {
         .owner = r->peer, .keys = oc_kv_offer_keys(&r->offer, &memory), .guests = true};
     if (plan.keys.count > 0 && p->fetch_count < RECEIVED_MAX && !fetches_from(p, &r->peer) &&
@@ -184,7 +189,7 @@ static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
         reply->kept.data[reply->kept.len++] = r->offer.blocks[i].promised;
     }
     if (moves && (rq->draining || !rq->continues || !engines_fetch(p))) {
-        fetch_missing(r);
+        fetch_missing(r, rq->uncontested);
     }
     reply->busy = fetches_from(p, &r->peer);
 }

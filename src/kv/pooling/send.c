@@ -16,6 +16,7 @@
 #define NOTICES_MAX  8u /* in a row, while a move is due */
 #define FAILURES_MAX 3u /* of a peer, before it gets no blocks for AVOID_NS */
 #define AVOID_NS     (2 * OC_NS_PER_S)
+#define CONTESTED_NS (10 * OC_NS_PER_S)
 #define MOVES_PER_S  20u /* at the rate limit */
 
 static bool is_draining(const struct oc_kv_pooler *p) {
@@ -24,6 +25,11 @@ static bool is_draining(const struct oc_kv_pooler *p) {
 
 static void count(const struct oc_kv_pooler *p, enum oc_kv_transfer_metric id, uint64_t n) {
     oc_kv_count(p->transfer->metrics, id, 0, (int64_t)n);
+}
+
+static void note_yield(struct oc_kv_pooler *p) {
+    count(p, OC_KV_T_POOLING_YIELDS, 1);
+    p->contested_ns = oc_kv_pooler_now(p) + CONTESTED_NS;
 }
 
 static void step_in(struct oc_kv_pooler *p, uint64_t ms) {
@@ -62,6 +68,7 @@ int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
     }
     rq->kind = kind;
     rq->draining = is_draining(p);
+    rq->uncontested = oc_kv_pooler_now(p) >= p->contested_ns;
     rq->continues = kind == OC_KV_OFFER(MOVE) && p->errand.placed_bytes > 0;
     if (kind == OC_KV_OFFER(PROBE)) {
         const struct oc_kv_need need = oc_kv_area_need(p->errand.area, is_draining(p));
@@ -307,7 +314,9 @@ static void after_probe(struct oc_kv_pooler *p) {
 
     oc_kv_reserve_note_peers(e->area, e->coldest);
     if ((bytes == 0 && (e->busy || e->failed)) || (is_draining(p) && drain_asks_again(p))) {
-        count(p, OC_KV_T_POOLING_YIELDS, e->busy);
+        if (e->busy) {
+            note_yield(p);
+        }
         p->move_ns = oc_kv_pooler_now(p) + (e->busy ? YIELD_MS : RETRY_MS) * OC_NS_PER_MS;
         end_errand(p, false);
     } else if (is_draining(p) && e->call_count == 0) {
@@ -473,7 +482,7 @@ static void begin_move(struct oc_kv_pooler *p) {
         }
         step_in(p, wait_ms < RETRY_MS ? wait_ms : RETRY_MS); /* notices go on */
     } else if (!is_draining(p) && serves_peers(p)) {
-        count(p, OC_KV_T_POOLING_YIELDS, 1);
+        note_yield(p);
         oc_kv_offer_clear(&p->offer);
         step_in(p, YIELD_MS);
     } else {

@@ -4,11 +4,13 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 
 /* Beyond either limit, a peer's new ping takes the place of its oldest. */
 #define PEER_PINGS_MAX 32u
 #define PINGS_MAX      256u
+#define TEST_PINGS     2u /* in each tick */
 #define SURVEY_MS      1000u
 #define SURVEY_NEW_MAX 32u /* members that one survey pings for the first time */
 
@@ -17,6 +19,7 @@ struct ping {
     struct oc_kv_peer *peer;
     struct oc_kv_ping *handle;
     uint64_t start_ns;
+    bool connected;
 };
 
 static struct oc_span key_of(const struct oc_kv_uuid *id) {
@@ -48,6 +51,10 @@ static void on_ping(void *arg, int code, uint64_t rtt_ns) {
     struct ping *ping = arg;
     struct oc_kv_peer *peer = ping->peer;
 
+    if (code == OC_AGAIN) {
+        ping->connected = true;
+        peer->alive_ns = oc_loop_now(peer->peers->transfer->loop).mono_ns;
+    }
     /* One that a later ping has overtaken was held up by an outage, not by distance. */
     if (code == OC_AGAIN && rtt_ns > 0 && ping->start_ns >= peer->measured_ns) {
         peer->measured_ns = ping->start_ns;
@@ -77,6 +84,7 @@ static void send_ping(struct oc_kv_peer *peer) {
         return;
     }
     ping->peer = peer;
+    ping->connected = false;
     ping->start_ns = peer->pinged_ns;
     oc_list_push_back(&peer->pings, &ping->link);
     peer->ping_count++;
@@ -138,11 +146,53 @@ struct oc_kv_peer *oc_kv_peer_add(struct oc_kv_peers *p, const struct oc_kv_memb
 void oc_kv_peer_watch(struct oc_kv_peer *peer) {
     peer->wanted = true;
     if (oc_list_empty(&peer->watch_link)) {
+        peer->pulse.heard = false; /* that was before this wait */
         oc_list_push_back(&peer->peers->watched, &peer->watch_link);
     }
 }
 
+static unsigned lost_pings(const struct oc_kv_peer *peer) {
+    unsigned count = 0;
+
+    oc_list_each (it, &peer->pings) {
+        const struct ping *ping = OC_CONTAINER(it, struct ping, link);
+
+        if (!ping->connected &&
+            oc_pulse_proves_loss(&peer->pulse, oc_excess(peer->alive_ns, ping->start_ns))) {
+            count++;
+        }
+    }
+    return count;
+}
+
+/* Our own link may be the full one. While a peer is silent, pings to one that sends us blocks show
+ * that. Returns the most that such a peer has lost. */
+static unsigned test_own_link(struct oc_kv_peers *p) {
+    uint64_t now_ns = oc_loop_now(p->transfer->loop).mono_ns;
+    struct oc_kv_peer *sender = NULL;
+    bool any_silent = false;
+    unsigned lost = 0;
+
+    oc_list_each (it, &p->watched) {
+        struct oc_kv_peer *peer = OC_CONTAINER(it, struct oc_kv_peer, watch_link);
+
+        if (!peer->pulse.heard) {
+            any_silent |= peer->wanted && peer->pulse.silent_ticks > 0 && !oc_kv_peer_stalled(peer);
+        } else if (peer->fetches > 0) {
+            peer->alive_ns = oc_max(peer->alive_ns, now_ns - OC_PULSE_TICK_MS * OC_NS_PER_MS);
+            lost = (unsigned)oc_max(lost, lost_pings(peer));
+            sender = peer;
+        }
+    }
+    for (unsigned i = 0; any_silent && sender != NULL && i < TEST_PINGS; i++) {
+        send_ping(sender);
+    }
+    return lost;
+}
+
 bool oc_kv_peers_tick(struct oc_kv_peers *p) {
+    unsigned lost_here = test_own_link(p);
+
     oc_list_each_safe (it, tmp, &p->watched) {
         struct oc_kv_peer *peer = OC_CONTAINER(it, struct oc_kv_peer, watch_link);
         bool was_stalled = oc_kv_peer_stalled(peer);
@@ -153,6 +203,8 @@ bool oc_kv_peers_tick(struct oc_kv_peers *p) {
             continue;
         }
         peer->wanted = false;
+        oc_pulse_note_losses(&peer->pulse, &p->transfer->limits,
+                             (unsigned)oc_max(lost_here, lost_pings(peer)));
         for (unsigned n =
                  oc_pulse_tick(&peer->pulse, &p->transfer->limits, peer->fetches > peer->polling);
              n > 0; n--) {

@@ -10,6 +10,7 @@ struct oc_kv_peer {
     struct oc_kv_peers *peers;
     struct oc_kv_member member;
     struct oc_pulse pulse;
+    uint64_t alive_ns;    /* when a packet of its host last arrived, or earlier */
     bool wanted;          /* somebody has waited for it since the last tick */
     struct oc_list pings; /* oldest first */
     unsigned ping_count;

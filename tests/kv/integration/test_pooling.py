@@ -417,15 +417,54 @@ def test_a_refused_turn_is_stored_once_a_peer_has_its_prefix(kv):
     wait_for(lambda: a.blocks.save(turn, bytes(CHAIN)) == LENGTH, "the turn to be stored")
 
 
-def test_blocks_on_ssd_move_only_in_a_drain_that_an_operator_asks_for(kv):
-    a, b = start(kv, ssd(kv.directory / "ssd"), [])
-    for seed in range(40):
-        save(a, [seed])
-        wait_idle(a)
+def write(manager, seeds):
+    for seed in seeds:
+        save(manager, [seed])
+        wait_idle(manager)
+
+
+def test_a_stop_leaves_the_blocks_on_ssd_and_a_drain_moves_them(kv):
+    a, b = start(kv, ssd(kv.directory / "ssd"), ["--pool-size=8mb"])
+    write(a, range(40))
     assert a.stop() == 0 and b.metric(RECEIVED) == 0
     connect(a.start(), b)
-    assert restores(a, 0) and run(a, "drain").returncode == 0
-    assert restores(b, 0) and b.metric(FETCHED) == 0
+    drain = json.loads(run(a, "drain", "--json").stdout)
+    assert (drain["state"], drain["moved_bytes"], drain["left_bytes"]) == ("done", 40 * CHAIN, 0)
+    assert all(restores(b, seed) for seed in range(40)) and b.metric(FETCHED) == 0
+
+
+@pytest.mark.parametrize("capacity", ["2mb", "8mb"])
+def test_last_copies_leave_a_host_with_a_full_ssd(kv, capacity):
+    a, server = start(kv, ssd(kv.directory / "ssd", capacity=capacity), ["--pool-size=32mb"])
+    write(a, range(3 * FULL))
+    settle(a, server)
+    assert a.metric("orbitkv_ssd_evictions_total") >= FULL * LENGTH
+    assert all(restores(server, seed) for seed in range(3 * FULL))
+
+
+def test_the_restores_of_one_lease_do_not_make_a_copy_hot(kv):
+    a, b = start(kv, [], [])
+    save(a, range(20))
+    layout = Layout([Piece(bytearray(CHAIN), BLOCK)])
+    with a.blocks.start_query(hashes(LENGTH, 19)) as query:
+        assert query.wait() == LENGTH
+        for _ in range(4):
+            with a.blocks.start_restore(hashes(LENGTH, 19), layout, range(LENGTH)) as restore:
+                assert restore.wait() == LENGTH
+    a.wait_metric("orbitkv_pool_pinned_bytes", 0)
+    a.sync()
+    assert restores(b, 19)
+    a.wait_metric(SURPLUS, CHAIN)
+
+
+def test_a_copy_that_is_no_longer_used_cools_down(kv):
+    a, b = start(kv, [], [])
+    save(a, [0])
+    assert all(restores(a, 0) for _ in range(4))
+    save(a, range(1, 20))
+    a.sync()
+    assert restores(b, 0)
+    a.wait_metric(SURPLUS, CHAIN)
 
 
 def test_bad_drain_requests_are_refused(manager):

@@ -340,10 +340,13 @@ void sim_check_catalog(void) {
             sim_check_bytes(m, b);
             check_listed(m, b->ns, oc_kv_block_hash(b), b->sequence);
         }
+        uint64_t surplus_bytes = 0;
         for (const struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(store, e)) != NULL;) {
+            surplus_bytes += e->node.surplus ? oc_kv_entry_bytes(e) : 0;
             owned += oc_kv_store_find(store, e->ns, oc_kv_entry_hash(e)) ? 0 : l->hosts.replicas;
             check_listed(m, e->ns, oc_kv_entry_hash(e), e->sequence);
         }
+        check_count("surplus on SSD", store->shares[0].ssd_surplus_bytes, surplus_bytes);
         for (size_t shard = 0; shard < OC_KV_SHARDS; shard++) {
             listed += l->directory.shards[shard].replicas;
         }

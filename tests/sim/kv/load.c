@@ -356,13 +356,15 @@ static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
         for (struct oc_kv_keys keys = sim_keys(&k, chain, 0, SIM_CHAIN_MAX); keys.count > 0;) {
             struct oc_span hash = oc_kv_keys_next(&keys);
             const struct oc_kv_block *b = oc_kv_store_find(store, ns, hash);
-            const bool has[2] = {b != NULL, oc_kv_entry_find(store, ns, hash) != NULL};
+            const struct oc_kv_entry *e = oc_kv_entry_find(store, ns, hash);
+            const bool has[2] = {b != NULL, e != NULL};
 
             for (size_t tier = 0; tier < 2; tier++) {
                 bytes[tier] += has[tier] ? ns->block_bytes : 0;
                 /* Surplus blocks are room. */
-                lost[tier] +=
-                    has[tier] && gap[tier] && (tier == 1 || !b->node.surplus) ? ns->block_bytes : 0;
+                lost[tier] += has[tier] && gap[tier] && !(tier == 0 ? b->node : e->node).surplus
+                                  ? ns->block_bytes
+                                  : 0;
             }
             if (sim.pooling && !has[1] && !gap[0] && is_elsewhere(m, chain, hash, keys)) {
                 continue;

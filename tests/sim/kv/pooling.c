@@ -15,33 +15,40 @@ static unsigned number_of(unsigned chain) {
     return chain * SIM_NAMESPACES + 1;
 }
 
-static struct oc_kv_block *block_at(size_t host, unsigned chain, size_t i) {
+/* A copy that is being offered is taken back if nobody promises it. */
+static bool is_kept(size_t host, const struct oc_kv_node *n) {
+    const struct oc_kv_pooler *p = &sim.managers[host]->kv.pooler;
+    bool kept = !oc_kv_copies_surplus(oc_kv_store_copies(p->core.store, n->code));
+
+    for (size_t i = 0; p->errand.purpose == OC_KV_ERRAND_MOVE && i < p->offer.count; i++) {
+        kept |= p->offer.blocks[i].code == n->code;
+    }
+    return kept;
+}
+
+static struct oc_kv_copies copies_at(size_t host, unsigned chain, size_t i) {
     const struct sim_manager *m = sim.managers[host];
     struct sim_keys k;
     struct oc_kv_keys keys = sim_keys(&k, number_of(chain), i, i + 1);
 
-    return m != NULL ? oc_kv_store_find(m->kv.cache.store, m->namespaces[1], oc_kv_keys_next(&keys))
-                     : NULL;
+    if (m == NULL) {
+        return (struct oc_kv_copies){0};
+    }
+    return oc_kv_store_copies(m->kv.cache.store,
+                              oc_kv_code(m->namespaces[1], oc_kv_keys_next(&keys)));
 }
 
-/* A copy that is being offered is taken back if nobody promises it. */
-static bool is_kept(size_t host, const struct oc_kv_block *b) {
-    const struct oc_kv_pooler *p = &sim.managers[host]->kv.pooler;
-    bool kept = !b->node.surplus;
-
-    for (size_t i = 0; p->errand.purpose == OC_KV_ERRAND_MOVE && i < p->offer.count; i++) {
-        kept |= p->offer.blocks[i].code == b->node.code;
-    }
-    return kept;
+static struct oc_kv_block *block_at(size_t host, unsigned chain, size_t i) {
+    return copies_at(host, chain, i).block;
 }
 
 static size_t copies(unsigned chain, size_t i, bool only_kept) {
     size_t count = 0;
 
     for (size_t host = 0; host < sim.count; host++) {
-        const struct oc_kv_block *b = block_at(host, chain, i);
+        const struct oc_kv_copies c = copies_at(host, chain, i);
 
-        count += b != NULL && (!only_kept || is_kept(host, b));
+        count += oc_kv_copies_exist(c) && (!only_kept || is_kept(host, oc_kv_copies_node(c)));
     }
     return count;
 }
@@ -122,7 +129,7 @@ static void act(size_t host, unsigned chain) {
         for (size_t i = 0; i < LENGTH; i++) {
             const struct oc_kv_block *b = block_at(host, chain, i);
 
-            if (b != NULL && !is_kept(host, b)) {
+            if (b != NULL && !is_kept(host, &b->node)) {
                 oc_kv_store_evict(m->kv.cache.store, oc_kv_block_hash(b));
             }
         }
@@ -188,7 +195,7 @@ static void share_chains(void) {
     request(1, other);
     for (size_t i = 0; i < LENGTH; i++) {
         expect(copies(hot, i, true) == 2, SIM_POOLED, "is not kept where it is hot", hot);
-        expect(copies(other, i, true) == 1 && is_kept(1, block_at(1, other, i)), SIM_POOLED,
+        expect(copies(other, i, true) == 1 && is_kept(1, &block_at(1, other, i)->node), SIM_POOLED,
                "is not kept by its last user alone", other);
     }
 }
@@ -279,6 +286,23 @@ static struct waits save_pairs(unsigned count) {
     return w;
 }
 
+/* Prompts of an eighth of a pool, which at first never return. */
+static void grow_reserve(void) {
+    const struct oc_kv_area *area = &sim.managers[0]->kv.pooler.core.areas[OC_KV_LEVEL_POOL][0];
+    unsigned first = next_chain, waits = 0;
+
+    for (unsigned i = 0; i < 8 * sim.count + 12; i++) {
+        waits = save_waits(next_chain++, 0, BLOCKS / 8) ? i : waits;
+    }
+    expect(waits < 8 * sim.count + 6, SIM_POOLED, "and later ones waited for moves", first);
+    for (unsigned chain = first; chain < next_chain; chain++) {
+        (void)save_waits(chain, 0, BLOCKS / 8); /* now they may */
+    }
+    expect(oc_kv_reserve_bytes(area) == sim.pool_bytes / 32, SIM_POOLED,
+           "was computed again, but the reserve stays large", first);
+    next_chain = first;
+}
+
 /* Every round trip is late, since a prompt one earns further waits. The limits are those of
  * docs/reference/kv/pooling.md. */
 static void slow_hosts(void) {
@@ -294,11 +318,7 @@ static void slow_hosts(void) {
     expect_whole(next_chain - 3, next_chain, "was evicted after the hosts had recovered");
 }
 
-void sim_pooling(uint64_t seed) {
-    void (*const parts[])(void) = {
-        small_save_after_large, clear_keepers,     race,      share_chains,
-        spill_and_restart,      drain_cold_blocks, slow_hosts};
-
+static void set_up(uint64_t seed) {
     sim.count = 2 + (uint32_t)(seed % 3);
     sim_init(seed);
     sim_world.max_delay_ns = (1 + sim_below(5)) * OC_NS_PER_MS;
@@ -314,6 +334,45 @@ void sim_pooling(uint64_t seed) {
     sim_start_all();
     sim_world_run(3000);
     next_chain = FEW;
+}
+
+/* ---- SSDs ---- */
+
+/* A block takes a page, so a pool has room for 32 and an SSD for 256. */
+static void pool_ssds(void) {
+    fill(0, 32);
+    race();
+    unsigned first = next_chain;
+    fill(0, (sim.count - 1) * 128);
+    for (size_t host = 1; host < sim.count; host++) {
+        for (unsigned chain = first; chain < next_chain; chain++) {
+            request(host, chain);
+        }
+        expect_whole(first, next_chain, "has left the SSDs before their duplicates");
+    }
+    struct sim_manager *last = sim.managers[sim.count - 1];
+    sim_host_enter(last->host);
+    oc_kv_drain_start(&last->kv.pooler, 20000, NULL, NULL);
+    sim_host_leave();
+    sim_world_run(20000);
+    expect(last->kv.pooler.drain.state == OC_KV_DRAIN_DONE &&
+               oc_kv_drain_left_bytes(&last->kv.pooler) == 0,
+           SIM_POOLED, "or another was left by a drain", first);
+    expect_whole(first, next_chain, "was not moved from a drained SSD");
+    sim_check_at_rest();
+}
+
+void sim_pooling(uint64_t seed) {
+    void (*const parts[])(void) = {
+        small_save_after_large, grow_reserve,      clear_keepers,     race,
+        share_chains,           spill_and_restart, drain_cold_blocks, slow_hosts};
+
+    sim.ssd_bytes = seed % 4 == 0 ? UINT64_C(1) << 20 : 0;
+    set_up(seed);
+    if (sim.ssd_bytes > 0) {
+        pool_ssds();
+        return;
+    }
     fill(0, BLOCKS); /* nothing is sent before a pool is half full */
     for (size_t i = 0; i < OC_ARRAY_LEN(parts); i++) {
         clear_pools();

@@ -60,6 +60,12 @@ struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespac
 }
 
 void oc_kv_entry_touch(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    if (!e->node.surplus) {
+        oc_kv_entry_requeue(s, e);
+    }
+}
+
+void oc_kv_entry_requeue(struct oc_kv_store *s, struct oc_kv_entry *e) {
     oc_kv_tree_release(&s->ssd.tree, &e->node);
 }
 

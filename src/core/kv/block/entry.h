@@ -69,8 +69,10 @@ void oc_kv_store_announce_entries(struct oc_kv_store *s);
 /* NULL also if it has no group yet. */
 struct oc_kv_entry *oc_kv_entry_find(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                                      struct oc_span hash);
-/* Counts a use of it, and so of the entries before it. */
+/* Counts a use of it, and so of the entries before it, unless it is surplus. */
 void oc_kv_entry_touch(struct oc_kv_store *s, struct oc_kv_entry *e);
+/* Moves it to the newest end of its queue. */
+void oc_kv_entry_requeue(struct oc_kv_store *s, struct oc_kv_entry *e);
 void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e); /* frees it */
 void oc_kv_entry_evict(struct oc_kv_store *s, struct oc_kv_entry *e);  /* and counts it */
 /* With or without a group. Or NULL. */

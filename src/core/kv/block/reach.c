@@ -153,6 +153,16 @@ bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent) 
     return evicted;
 }
 
+void oc_kv_store_check_gap(const struct oc_kv_namespace *ns, struct oc_span hash) {
+    const struct oc_kv_store *s = ns->store;
+    uint64_t code = oc_kv_code(ns, hash);
+
+    if (oc_kv_reach_find(s, code) == NULL &&
+        (has_children(&s->tree, code) || has_children(&s->ssd.tree, code))) {
+        report_gap(ns, hash);
+    }
+}
+
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
     uint64_t code = oc_kv_code(ns, hash);
 

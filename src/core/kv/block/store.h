@@ -202,6 +202,8 @@ void oc_kv_store_refuse(struct oc_kv_store *s, uint8_t share, uint64_t code);
 /* Emits OC_KV_ON_GAP for a save's parent if it was evicted. The claim then depends on the answer.
  */
 bool oc_kv_store_seek_parent(struct oc_kv_namespace *ns, struct oc_span parent);
+/* Emits it for any block that is not here, if blocks here follow it. */
+void oc_kv_store_check_gap(const struct oc_kv_namespace *ns, struct oc_span hash);
 /* No peer has a block that OC_KV_ON_GAP has reported, so the blocks after it are lost. */
 void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash);
 /* Another host has the block, so an earlier verdict that it is nowhere no longer holds. */

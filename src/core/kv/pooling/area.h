@@ -9,7 +9,8 @@
 #define OC_KV_COLDER              1.1
 #define OC_KV_POOLING_STEP_BLOCKS 1024u /* that one call passes */
 /* Parts of an area's capacity. */
-#define OC_KV_ROOM_PART    4u  /* the most room that it seeks */
+#define OC_KV_ROOM_PART                                                                            \
+    4u /* the room that it seeks where peers have more, and its largest reserve */
 #define OC_KV_RESERVE_PART 32u /* its least reserve; a request of this size never waits */
 #define OC_KV_STEP_PART    64u /* the least that is worth a message */
 

@@ -75,16 +75,16 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool dr
                           struct oc_kv_offer *o) {
     struct oc_kv_node *n;
 
+    if (a->wanted_bytes > 0 && !oc_kv_area_wants_room(a)) {
+        a->wanted_bytes = 0;
+        oc_kv_pooling_wake_requests(p);
+    }
     if (draining) {
         n = oc_kv_area_warmest(a);
     } else if (oc_kv_area_wants_room(a)) {
         evict_backed(a);
         n = next_to_move(a);
     } else {
-        if (a->wanted_bytes > 0) {
-            a->wanted_bytes = 0;
-            oc_kv_pooling_wake_requests(p);
-        }
         return false;
     }
     if (n != NULL) {
@@ -202,6 +202,9 @@ void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t
 
 void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const struct oc_kv_offer *o) {
     oc_kv_offer_take_back(o);
+    for (size_t i = 0; i < o->count; i++) { /* Some may have been evicted on their way. */
+        oc_kv_store_check_gap(o->ns, oc_span(o->blocks[i].hash, o->blocks[i].hash_len));
+    }
     a->moving_bytes = 0;
     oc_kv_pooling_wake_requests(p);
 }
@@ -259,9 +262,13 @@ static uint64_t lack_of(struct oc_kv_need need, uint64_t block) {
 /* The bytes that would even out the room of the two, if that is worth a message. */
 static uint64_t evening_bytes(struct oc_kv_need need, uint64_t room_bytes, uint64_t block) {
     uint64_t most = OC_KV_OFFER_BLOCKS * block;
-    uint64_t bytes = oc_min(oc_min(oc_excess(room_bytes, need.room_bytes) / 2, most),
-                            oc_excess(need.capacity_bytes / OC_KV_ROOM_PART, need.room_bytes));
+    uint64_t sought = need.capacity_bytes / OC_KV_ROOM_PART;
 
+    if (room_bytes > need.capacity_bytes) {
+        sought *= 2; /* a memory server would get these blocks anyway, so they go early */
+    }
+    uint64_t bytes = oc_min(oc_min(oc_excess(room_bytes, need.room_bytes) / 2, most),
+                            oc_excess(sought, need.room_bytes));
     return bytes >= oc_min(need.capacity_bytes / OC_KV_STEP_PART, most) ? bytes : 0;
 }
 

@@ -295,7 +295,7 @@ static void take_unconfirmed(struct oc_kv_area *a, struct oc_kv_offer *o) {
         if (a->level == OC_KV_LEVEL_POOL) {
             oc_kv_block_requeue(c.block);
         } else {
-            oc_kv_entry_touch(a->store, c.entry);
+            oc_kv_entry_requeue(a->store, c.entry);
         }
     }
     oc_kv_offer_reverse(o);

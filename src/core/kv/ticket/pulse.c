@@ -6,6 +6,8 @@
 
 /* Pings at this interval follow the round trip of a busy peer, and find a stalled one again. */
 #define CALM_TICKS 10u
+/* Fewer lost pings than these happen on any link. */
+#define CONGESTED_PINGS 2u
 
 /* Far away, the pings of the first half of the stall time must still be able to return. */
 static uint64_t patience_ticks(const struct oc_pulse *p, const struct oc_pulse_limits *limits) {
@@ -16,7 +18,8 @@ static uint64_t patience_ticks(const struct oc_pulse *p, const struct oc_pulse_l
 }
 
 bool oc_pulse_stalled(const struct oc_pulse *p, const struct oc_pulse_limits *limits) {
-    return p->silent_ticks > patience_ticks(p, limits) && !OC_PLANT(KV_NEVER_STALLED);
+    return p->silent_ticks > patience_ticks(p, limits) + p->excused_ticks &&
+           !OC_PLANT(KV_NEVER_STALLED);
 }
 
 bool oc_pulse_stuck(const struct oc_pulse *p, const struct oc_pulse_limits *limits) {
@@ -50,6 +53,7 @@ bool oc_pulse_excuses(const struct oc_pulse *p, const struct oc_pulse_limits *li
 }
 
 unsigned oc_pulse_tick(struct oc_pulse *p, const struct oc_pulse_limits *limits, bool working) {
+    p->heard = false;
     p->silent_ticks++;
     bool stalled = oc_pulse_stalled(p, limits), calm = stalled || p->silent_ticks == 1;
 
@@ -59,6 +63,17 @@ unsigned oc_pulse_tick(struct oc_pulse *p, const struct oc_pulse_limits *limits,
     }
     p->unpinged_ticks = 0;
     return calm || p->silent_ticks == 2 ? 1 : 2;
+}
+
+void oc_pulse_note_losses(struct oc_pulse *p, const struct oc_pulse_limits *limits, unsigned lost) {
+    if (lost >= CONGESTED_PINGS && !oc_pulse_stalled(p, limits) &&
+        p->silent_ticks < limits->retry_ms / OC_PULSE_TICK_MS) {
+        p->excused_ticks = p->silent_ticks;
+    }
+}
+
+bool oc_pulse_proves_loss(const struct oc_pulse *p, uint64_t later_ns) {
+    return later_ns > p->rtt_ns + OC_PULSE_TICK_MS * OC_NS_PER_MS / 2;
 }
 
 void oc_pulse_measured(struct oc_pulse *p, uint64_t rtt_ns) {
