@@ -44,6 +44,7 @@ byte served[3];       /* a row that the node lacks shows that the peer may have 
 byte age[9];  /* of a node's copy of a peer's row: 0 is the latest */
 byte hint[9]; /* its stamp */
 byte outages;
+bool decided; /* both writes are done, and no older value is left */
 hidden byte n, p, q, a, b, witnesses, doubts, trusted, served_alone, heirs_heard;
 
 #define WITNESSES(n) (OTHERS(n) & ~unheard[n] & ~overlapped[n])
@@ -220,11 +221,24 @@ inline grant_leases() {
     oc_layout_trusted_after(_pid); \
     WHEN(trusted, store(peer, stamp[_pid], 1))
 
+/* Not in the code. It clears what can no longer affect a read, so that such states coincide. */
+inline reduce() {
+    has_value = has_value & ~(leftover & (BUG_SEND_DOUBTED -> 0 : in_absent_seq));
+    in_absent_seq = in_absent_seq & has_value;
+    a = 0;
+    for (n : 0 .. 2) {
+        WHEN(HAS(leftover & ~has_value, n), stamp[n] = 0);
+        WHEN(HAS(leftover | ~has_value, n), in_doubt_seq[n] = 0);
+        WHEN(HAS(has_value, n) && stamp[n] < 3, a = 1)
+    }
+    decided = acknowledged == 3 && a == 0
+}
+
 #define NEXT ((_pid + 1) % 3)
 #define LAST ((_pid + 2) % 3)
 
-active [3] proctype member() {
-end: /* once the outages are used up */
+active [3] proctype member() provided (!decided) {
+end: /* once the outages are used up, or the run is decided */
     do
     /* The promise: a read may miss, but does not go back. */
     :: d_step { primary == _pid && FRESH(_pid) && HAS(has_value, _pid) ->
@@ -237,12 +251,12 @@ end: /* once the outages are used up */
             for (p : 0 .. 2) {
                 WHEN(HAS(parties & up, n) && HAS(parties & ~up, p), hint[AT(n, p)] = acknowledged)
             }
-        }; skip }
+        }; reduce() }
 
-    :: d_step { fill_deliver(NEXT) }
-    :: d_step { fill_deliver(LAST) }
-    :: d_step { offer(NEXT) }
-    :: d_step { offer(LAST) }
+    :: d_step { fill_deliver(NEXT); reduce() }
+    :: d_step { fill_deliver(LAST); reduce() }
+    :: d_step { offer(NEXT); reduce() }
+    :: d_step { offer(LAST); reduce() }
 
     /* Each of these ends in a new layout. */
     :: d_step {
@@ -267,7 +281,7 @@ end: /* once the outages are used up */
             show_served(~running);
             oc_self_changed(_pid)
         fi;
-        publish_layout(0); grant_leases(); skip }
+        publish_layout(0); grant_leases(); reduce() }
 
     /* OC_SELF_STOP, with hand_hint. */
     :: d_step { MAY_END && up == running ->
@@ -283,9 +297,9 @@ end: /* once the outages are used up */
         show_served(~running);
         oc_self_changed(_pid);
         end_process();
-        publish_layout(BIT(_pid)); grant_leases(); skip }
+        publish_layout(BIT(_pid)); grant_leases(); reduce() }
 
     /* A crash. */
-    :: d_step { MAY_END -> end_process() }
+    :: d_step { MAY_END -> end_process(); reduce() }
     od
 }
