@@ -330,6 +330,11 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
         if (!oc_is_up(peer)) {
             peer->next_hello_ns = 0;
         }
+        /* It has restarted between two of our hellos. Calls may not reach the new process. */
+        if (peer->row.presence == OC_PRESENCE_STOPPED && !peer->row.voter &&
+            row->presence != OC_PRESENCE_STOPPED && peer->liveness == OC_PEER_UP) {
+            peer->liveness = OC_PEER_UNKNOWN_YET;
+        }
         (void)oc_table_set_row(m, peer, &merged); /* on failure the row is sent again */
     }
     /* A member that answers us learns of its removal from the node that removed it, and rejoins. */
