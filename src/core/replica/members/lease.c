@@ -74,7 +74,6 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
             oc_merge_flags(m) | OC_HELLO_LENDS | (m->evicts ? OC_HELLO_EVICTS : 0) |
             (oc_pace_is_too_slow(to) ? OC_HELLO_TOO_SLOW : 0) | flags |
             (m->r->ticked_ns < m->split.apart_until_ns ? OC_HELLO_APART : 0) |
-            (to->hint_count > 0 ? OC_HELLO_OWES : 0) |
             (oc_was_drained(&to->row) ? OC_HELLO_DRAINED : 0) |
             (to->row.role == OC_ROLE_REMOVED && !oc_knows_own_side(m, to) ? OC_HELLO_UNSURE : 0) |
             (to->failed ? OC_HELLO_CUT_OFF : 0) | (to->missed ? OC_HELLO_MISSED : 0) |
@@ -84,6 +83,10 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
 
+    /* A held node delivers no hints, so the member would wait for them without end. */
+    if (to->hint_count > 0 && !oc_is_held(m)) {
+        h.flags |= OC_HELLO_OWES;
+    }
     if (m->r->layout == NULL) {
         h.flags |= OC_HELLO_STARTING;
     }
