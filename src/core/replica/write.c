@@ -178,7 +178,7 @@ static bool has_doubted_returned(const struct oc_layout *before, const struct oc
 
 static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
     /* That member's clock may be ahead of the purge's stamp. */
-    if (w->item.op == OC_ITEM_PURGE && has_doubted_returned(w->layout, l)) {
+    if (w->item.op == OC_ITEM_PURGE && w->layout != NULL && has_doubted_returned(w->layout, l)) {
         w->item.op = OC_ITEM_CLOCK;
     }
     free_targets(w);

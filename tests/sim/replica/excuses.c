@@ -213,13 +213,17 @@ void sim_note_going_back(const struct sim_node *n) {
 }
 
 bool sim_may_have_lost_clock(uint64_t since_ns) {
+    bool disturbed = false;
+
     sim_nodes_each (n) {
+        disturbed =
+            disturbed || n->host->skew_ns != 0 || n->host->drift_percent != 0 || n->went_back;
         if (n->state != SIM_OFF && n->state != SIM_CLOSING && n->started_ns < since_ns &&
             n->host->paused_until_ns < since_ns) {
             return false;
         }
     }
-    return !sim.rising && sim.misses_until_ns == UINT64_MAX;
+    return disturbed && !sim.rising && sim.misses_until_ns == UINT64_MAX;
 }
 
 void sim_note_fall(uint32_t key, uint64_t stamp, uint64_t floor) {

@@ -683,4 +683,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {replace_the_token_by_force, 1, 3, false},
     {replace_the_token_by_force, 2, 3, false},
     {replace_the_token_by_force, 3, 3, false},
+    {return_beside_a_held_node, 3, 3, false},
+    {hold_a_lone_node, 2, 3, false},
+    {restart_behind_a_firewall, 2, 3, false},
 };

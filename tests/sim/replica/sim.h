@@ -262,7 +262,8 @@ void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
 void sim_note_convergence(void);
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
 void sim_note_going_back(const struct sim_node *n);
-/* Whether outages overlap, and every node has been off or paused since this time. */
+/* Whether outages overlap, a clock or a disk has gone wrong, and every node has been off or paused
+ * since this time. */
 bool sim_may_have_lost_clock(uint64_t since_ns);
 /* A write with this stamp has replaced those with greater ones, up to `floor`. */
 void sim_note_fall(uint32_t key, uint64_t stamp, uint64_t floor);
@@ -273,7 +274,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 100u
+#define SIM_SCRIPTS 103u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -90,3 +90,41 @@ void replace_the_token_by_force(void) {
     sim.nodes[1].link = changed;
     start(&sim.nodes[1]);
 }
+
+/* Node 3 runs throughout node 1's absence, but has missed the writes too. */
+void return_beside_a_held_node(void) {
+    sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    stop(&sim.nodes[3]);
+    sim.nodes[3].link.name = SIM_NAME_WRONG;
+    start(&sim.nodes[3]);
+    sim_world_run(4000);
+    stop(&sim.nodes[1]);
+    sim_world_run(3000);
+    sim_node_kill(&sim.nodes[2]);
+    sim.nodes[3].link.name = SIM_NAME_RIGHT;
+    start(&sim.nodes[1]);
+    sim_world_run(sim.heartbeat_ms + 3000);
+}
+
+/* The cluster ignores its row, and must still call it back. */
+void hold_a_lone_node(void) {
+    merge_a_lone_node();
+    stop(&sim.nodes[0]);
+    heal();
+    start_out_of_touch_for(&sim.nodes[0], 8000);
+}
+
+/* Nodes 2 and 3 are a majority, and hear that node 1 serves. */
+void restart_behind_a_firewall(void) {
+    sim.misses_until_ns = ALWAYS;
+    for (uint32_t i = 2; i <= 3; i++) {
+        stop(&sim.nodes[i]);
+    }
+    sim_world_run(2000);
+    for (uint32_t i = 2; i <= 3; i++) {
+        sim.blocked[1][i] = true;
+        start(&sim.nodes[i]);
+    }
+    sim_world_run(15000);
+    expect_unready(&sim.nodes[2]);
+}

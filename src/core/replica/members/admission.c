@@ -48,8 +48,18 @@ static bool is_rejected_by_us(const struct peer *peer) {
            (peer->flags & OC_HELLO_REJECTED) != 0;
 }
 
-/* Whether it may be serving, and one of us rejects the other or may be about to. */
-static bool vetoes(const struct peer *peer, uint64_t now_ns) {
+static bool reaches_a_serving_node(const struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (passes(peer) && (peer->flags & OC_HELLO_STARTING) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Whether it may be serving, and one of us rejects the other or may be about to. Unless we are
+ * `attached` to some node that serves, it is enough that it cannot call us. */
+static bool vetoes(const struct peer *peer, bool attached, uint64_t now_ns) {
     if (peer->link.state == OC_LINK_REJECTS) {
         return !peer->waiting;
     }
@@ -57,7 +67,8 @@ static bool vetoes(const struct peer *peer, uint64_t now_ns) {
         (peer->flags & OC_HELLO_STARTING) != 0) {
         return false;
     }
-    return is_rejected_by_us(peer) || now_ns < peer->link.answers_since_ns + CALL_BACK_NS;
+    return !attached || is_rejected_by_us(peer) ||
+           now_ns < peer->link.answers_since_ns + CALL_BACK_NS;
 }
 
 struct verdict {
@@ -67,6 +78,7 @@ struct verdict {
 
 static struct verdict judge(const struct oc_members *m, uint64_t now_ns) {
     const struct peer *obstacle = NULL;
+    bool attached = reaches_a_serving_node(m);
     uint32_t passing = 1;
     uint32_t answering = 1;
 
@@ -76,7 +88,7 @@ static struct verdict judge(const struct oc_members *m, uint64_t now_ns) {
         if (peer == m->self || !(gossips || oc_is_member(peer))) {
             continue;
         }
-        if (vetoes(peer, now_ns)) {
+        if (vetoes(peer, attached, now_ns)) {
             return (struct verdict){false, peer};
         }
         if (passes(peer)) {
@@ -131,6 +143,11 @@ static void release(struct oc_members *m) {
             peer->liveness = OC_PEER_UNKNOWN_YET;
         }
         peer->silent_ns = peer->cut_off_ns = peer->disagreed_ns = 0;
+    }
+    /* Writes have skipped this node, so it is no witness of that time. */
+    if (oc_is_held(m)) {
+        oc_absence_end(m);
+        oc_self_changed(m);
     }
     oc_lease_greet_all(m);
 }

@@ -261,7 +261,10 @@ void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns) {
             continue;
         }
         oc_hints_clear(m, peer);
-        if (!peer->in_ring && !peer->waiting && !peer->asking) {
+        /* A held node is not in the ring, but waits for our call. */
+        bool awaits_call = (peer->flags & OC_HELLO_STARTING) != 0 && now_ns < peer->heard_until_ns;
+
+        if (!peer->in_ring && !peer->waiting && !awaits_call && !peer->asking) {
             oc_table_delete(m, peer);
         }
     }
@@ -387,6 +390,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
 
     check_pause(m, now_ns);
     if (peer != NULL && oc_is_forgotten(m, peer) && peer->forgotten_birth == h->birth) {
+        peer->link.calls_us = true;
         return OC_E_ABORTED;
     }
     oc_merge_compare_ages(m, h);

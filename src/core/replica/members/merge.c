@@ -155,6 +155,15 @@ uint64_t oc_merge_founded(const struct oc_members *m) {
     return birth;
 }
 
+static bool has_owners(const struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (oc_is_member(peer) && peer->row.role != OC_ROLE_JOINING) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool is_used_owner(const struct oc_members *m) {
     return m->self->row.role != OC_ROLE_JOINING && (oc_merge_flags(m) & OC_HELLO_USED) != 0;
 }
@@ -182,6 +191,9 @@ bool oc_merge_awaits_join(struct oc_members *m, const struct oc_row *row,
     }
     if ((h->flags & OC_HELLO_STRAY) != 0 && sender->row.birth >= h->birth) {
         return false; /* it is in our own group */
+    }
+    if ((h->flags & OC_HELLO_STRAY) != 0 && !has_owners(m)) {
+        return false; /* there is no cluster here that it could join */
     }
     return must_join(claim_of(h), own_claim(m, sender));
 }

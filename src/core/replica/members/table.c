@@ -343,7 +343,7 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
         oc_table_set_role(m, peer, (enum oc_role)row->role);
     } else if (!oc_is_up(peer) &&
                !(oc_has_changed_sides(m) && m->self->row.role == OC_ROLE_JOINING &&
-                 (h->flags & OC_HELLO_NO_OWNER) != 0)) {
+                 ((h->flags & OC_HELLO_NO_OWNER) != 0 || now_ns < peer->heard_until_ns))) {
         distrust_copies(m, peer);
         if (row->seq > peer->row.seq) { /* for oc_has_handed */
             peer->row.presence = row->presence;
