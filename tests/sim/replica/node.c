@@ -202,7 +202,7 @@ static void gossip(struct sim_node *n) {
         if (other != n && reaches(n, other)) {
             *seen_ns = other->state == SIM_RUNNING ? sim_world.now_ns : 0;
             n->seen_withdrawn =
-                other->withdrawn ? n->seen_withdrawn | bit : n->seen_withdrawn & ~bit;
+                other->replication.withdrawn ? n->seen_withdrawn | bit : n->seen_withdrawn & ~bit;
         }
         if (*seen_ns == 0 || sim_world.now_ns >= *seen_ns + sim.heartbeat_ms * SIM_MS) {
             continue;
@@ -253,7 +253,7 @@ static void on_tick(void *arg) {
     if (status.saved) {
         oc_objects_acknowledge_loss(n->store);
     }
-    n->withdrawn = status.withdrawn;
+    n->replication.withdrawn = status.withdrawn;
     n->rejoined = n->rejoined || status.rejoins > 0;
     if (status.resets > 0 && !n->went_back) {
         sim_fail(SIM_NO_MISS, "%s has dropped its values, but had lost no write", n->id);
@@ -334,7 +334,7 @@ void sim_node_start(struct sim_node *n) {
     };
 
     n->state = SIM_RUNNING;
-    n->ready = n->draining = n->woken = n->silent = n->checked = n->withdrawn = false;
+    n->ready = n->draining = n->woken = n->silent = n->checked = false;
     n->ticks = 0;
     n->started_ns = sim_world.now_ns;
     n->contacts = UINT32_MAX;

@@ -63,7 +63,6 @@ struct sim_node {
 
     enum sim_state state;
     bool ready, draining, woken;
-    bool withdrawn;          /* it shows as JOINING in the ring */
     uint32_t seen_withdrawn; /* nodes (bits), by gossip */
     bool checked; /* the invariants, since the lock that guards their state was last held */
     struct oc_clock clock;
