@@ -15,7 +15,9 @@ COPIES = "orbitkv_catalog_block_owners"
 
 
 def join(kv, etcd, node_ids, hosts, *flags):
-    managers = [kv.member(etcd, node_id, hosts, LONG_LEASE, NO_STALLS, *flags) for node_id in node_ids]
+    managers = [
+        kv.member(etcd, node_id, hosts, LONG_LEASE, NO_STALLS, *flags) for node_id in node_ids
+    ]
     wait_settled(managers)
     return managers
 

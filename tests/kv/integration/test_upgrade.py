@@ -213,6 +213,49 @@ def test_retentions_handoffs_and_drains_work_beside_a_release_without_them(kv, f
     read_new_chain(old, a)
 
 
+# One side of a handoff, with the connector of the package that is imported first. It takes the
+# announcement from a file, or writes it there.
+HANDOFF = """
+import json, pathlib, sys, types, orbitkv, pytest
+from kvharness import wait_for
+from test_vllm_scheduler import Hybrid, import_parts
+socket, path = sys.argv[1], pathlib.Path(sys.argv[2])
+parts = import_parts(pytest.MonkeyPatch())
+manager = types.SimpleNamespace(socket=socket, connect=lambda: orbitkv.connect(socket, timeout=30))
+engine = Hybrid(parts, [manager])
+engine.report = lambda *ended, **more: None  # The releases' workers report differently.
+if path.exists():
+    engine.side.add(engine.request, parts.announcement_in(json.loads(path.read_text())))
+    assert engine.side._requests["r"].announcement.tokens == 32
+    assert wait_for(engine.poll, "the handoff") == [32] and engine.failures == [False]
+else:
+    engine.request.kv_transfer_params = {"do_remote_decode": True}
+    engine.side.add(engine.request)
+    engine.step(33, [(2, 47, 32)])
+    path.write_text(json.dumps(engine.side.announce("r").to_params()))
+    engine.cache(0, 32, 32)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["engine", "manager"])
+@pytest.mark.parametrize("older_side", ["prefill", "decode"])
+def test_a_handoff_works_with_an_older_engine_or_manager(kv, first_shared, older_side, kind):
+    etcd, path = kv.etcd(), kv.directory / "announcement"
+    for side in "prefill", "decode":
+        manager = kv.member(etcd, side, ["prefill"], *PATIENT, start=False)
+        if side == older_side and kind == "manager":
+            manager.command[0] = older_binary(first_shared)
+        manager.start().sync()
+        tree, env = ROOT, dict(os.environ)
+        if side == older_side and kind == "engine":
+            tree, env["OCACHE_BUILD"] = first_shared, str(first_shared / "build")
+        env["PYTHONPATH"] = f"{tree}/python:{ROOT}/tests/kv:{ROOT}/tests/kv/integration"
+        command = [sys.executable, "-c", HANDOFF, manager.socket, path]
+        subprocess.run(command, env=env, cwd=tree, check=True, timeout=DEADLINE_S)
+    assert manager.metric("orbitkv_remote_fetch_bytes_total") == 19 * 8  # Blocks of three groups.
+
+
 @pytest.mark.long
 def test_an_older_source_that_refuses_a_large_block_still_serves_small_ones(kv, previous):
     etcd = kv.etcd()

@@ -8,11 +8,12 @@ import types
 from types import SimpleNamespace
 
 import pytest
-from kvharness import ROOT, hashes, wait_for
+from kvharness import hashes, wait_for
 from kvpeers import PATIENT, join
 from kvssd import empty_pool, ssd
 from test_hints import envelope
 
+import orbitkv
 from orbitkv import Group
 
 MIB = 1 << 20
@@ -21,12 +22,16 @@ BLOCKS = 6
 
 @pytest.fixture
 def parts(monkeypatch):
+    return import_parts(monkeypatch)
+
+
+def import_parts(monkeypatch):
     """The connector's modules that need neither vLLM nor torch."""
     base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
     for kind in ("", "Handshake", "Worker"):
         setattr(base, f"KVConnector{kind}Metadata", object)
     package = types.ModuleType("orbitkv.vllm")
-    package.__path__ = [str(ROOT / "python/orbitkv/vllm")]
+    package.__path__ = [f"{orbitkv.__path__[0]}/vllm"]
     for module in (base, package):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     names = {}
