@@ -321,6 +321,23 @@ int orbitkv_retain_start(struct orbitkv_client *client, const char *name,
 int orbitkv_release_start(struct orbitkv_client *client, const char *name, struct orbitkv_op **ret,
                           struct orbitkv_error *err);
 
+/* ---- reports about a prompt ---- */
+
+/* For a model with windows or states, after a prompt's saves have ended. Each part has all keys of
+ * one group for the same run of tokens, which ends where the prompt can now be resumed. needed[i]
+ * is how many of the last keys of part i that takes, or 0 for a group that needs the whole prefix.
+ *
+ * Those blocks are then evicted together. The other windows and states are evicted first, unless
+ * prompts branch there; *ret_blocks is their number. The keys must fit the limits of one query, in
+ * at most 256 parts. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+int orbitkv_resume_point_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                               size_t part_count, const uint32_t *needed, struct orbitkv_op **ret,
+                               struct orbitkv_error *err);
+/* For the manager's statistics: a request searched for so many tokens, and can use so many. It
+ * never waits, and does nothing if the manager is away or too old. */
+void orbitkv_count_prompt(struct orbitkv_client *client, uint32_t wanted_tokens,
+                          uint32_t usable_tokens);
+
 /* ---- handoffs from one engine to another ---- */
 
 #define ORBITKV_MAX_NODE_ID_BYTES 128

@@ -34,6 +34,7 @@ DEFAULT_SOCKET = "/tmp/orbitkv-50055.sock"
 
 # A long wait returns to Python this often, so that signals and close() can interrupt it.
 _WAIT_SLICE_S = 0.05
+_U32 = 2**32 - 1
 
 _Self = TypeVar("_Self", bound="_Resource")
 
@@ -498,6 +499,25 @@ class Cache(_Resource):
         """Ends a retention everywhere, and returns how many keys it had here. They stay cached."""
         return _result(self.start_release(name))
 
+    def start_resume_point(self, parts: Sequence[Keys], needed: Sequence[int]) -> SetOperation:
+        """Reports where a prompt with windows or states can be resumed, after its saves.
+
+        Each part has all keys of one group for the same run of tokens, which ends there. `needed`
+        says how many of each part's last keys that takes; 0 means the whole prefix. The result is
+        the number of earlier windows' and states' blocks that are now evicted first.
+        """
+        if len(needed) != len(parts):
+            raise InvalidArgumentError(f"{len(parts)} parts need as many numbers in needed")
+        counts = (ctypes.c_uint32 * len(parts))(*(integer(n, "needed", 0, _U32) for n in needed))
+        return self._start_set(library().orbitkv_resume_point_start, parts, counts)
+
+    def count_prompt(self, wanted_tokens: int, usable_tokens: int) -> None:
+        """Adds a request's search to the usable hits that `orbitkv status` shows."""
+        wanted = integer(wanted_tokens, "wanted_tokens", 0, _U32)
+        usable = integer(usable_tokens, "usable_tokens", 0, wanted)
+        handle = self._open_handle()
+        library().orbitkv_count_prompt(handle.pointer, wanted, usable)
+
     def handoff_source(self) -> str | None:
         """The manager's node id, or "" if it is standalone. None if it is away or too old."""
         handle = self._open_handle()
@@ -524,7 +544,7 @@ class Cache(_Resource):
         )
 
     def _start_set(
-        self, function: Callable[..., int], parts: Sequence[Keys], *options: int
+        self, function: Callable[..., int], parts: Sequence[Keys], *options: object
     ) -> SetOperation:
         handle = self._open_handle()
         native = (_native.Part * len(parts))()

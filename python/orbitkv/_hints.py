@@ -125,10 +125,12 @@ class Sender:
     def __bool__(self) -> bool:
         return bool(self._pending)
 
-    def send(self, hint: Hint, start: Callable[[], _Operation]) -> None:
+    def send(self, hint: Hint | None, start: Callable[[], _Operation]) -> None:
+        """`hint` is None for a report, which the manager answers at once."""
         with self._lock:
             try:
-                if len(self._pending) >= (_MAX_PENDING if hint.name else _MAX_PREFETCHES):
+                prefetches = hint is not None and hint.action == "prefetch"
+                if len(self._pending) >= (_MAX_PREFETCHES if prefetches else _MAX_PENDING):
                     raise Error("too many are under way")
                 self._pending.append(start())
             except Error as error:

@@ -135,11 +135,14 @@ def library() -> ctypes.CDLL:
         "release_start": [handle, c_char_p, ret],
         "handoff_source": [handle, c_char_p],
         "handoff_start": [handle, c_int, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
+        "resume_point_start": [handle, ctypes.POINTER(Part), c_size_t, c_void_p, ret],
         "describe": [handle, keys, ctypes.POINTER(Description), count],
         "op_wait": [handle, c_int, count],
     }
     for name, arguments in fallible.items():
         getattr(lib, f"orbitkv_{name}").argtypes = [*arguments, ctypes.POINTER(Failure)]
+    lib.orbitkv_count_prompt.argtypes = [handle, c_uint32, c_uint32]
+    lib.orbitkv_count_prompt.restype = None
     for name in (
         "close",
         "namespace_close",

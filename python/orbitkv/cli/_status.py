@@ -22,6 +22,8 @@ _GAUGES = {
     "ssd_capacity_bytes": "ssd_capacity_bytes",
     "blocks": "cache_resident_blocks",
     "engines": "engine_connections",
+    "wanted_tokens": "prompt_wanted_tokens_total",
+    "usable_tokens": "prompt_usable_tokens_total",
     "retentions": "retentions",
     "retained_bytes": "tenant_retained_bytes",
     "retain_limit_bytes": "tenant_retain_limit_bytes",
@@ -107,6 +109,13 @@ def _member_row(member: dict[str, Any], shown: list[str]) -> list[object]:
 
 
 def _print_pools(members: list[dict[str, Any]]) -> None:
+    if reporting := [member for member in members if member.get("wanted_tokens")]:
+        rows = [["NODE", "PROMPT TOKENS", "USABLE HITS"]]
+        for m in reporting:
+            wanted = m["wanted_tokens"]
+            rows.append([m["node_id"], wanted, percent(m["usable_tokens"], wanted)])
+        print()
+        print_table(rows)
     if curves := {m["node_id"]: c for m in members if (c := m.get("predicted_hit_ratio"))}:
         scales = list(next(iter(curves.values())))
         rows = [[name, *(percent(c.get(s, 0), 1) for s in scales)] for name, c in curves.items()]

@@ -51,6 +51,9 @@ class _LocalAnswer:
         parts = [Keys(host.namespaces[g], question.keys[g], question.lease) for g in self._groups]
         if question.hint:
             self._operation = question.hint.start(host.cache, parts)
+        elif question.needed:
+            needed = [question.needed[group] for group in self._groups]
+            self._operation = host.cache.start_resume_point(parts, needed)
         elif question.lease:
             self._operation = host.cache.start_lease(
                 parts, sliding=question.sliding, wait=question.wait, within=question.within_s

@@ -93,6 +93,7 @@ class Question(NamedTuple):
     wait: bool = True
     hint: Hint | None = None  # applied to the keys, in place of a lease
     within_s: float | None = None
+    needed: dict[int, int] | None = None  # makes it a report; see Cache.start_resume_point
 
 
 @dataclass

@@ -6,7 +6,6 @@ ones, and a decode engine never asks before its source knows of it.
 
 from __future__ import annotations
 
-import collections
 import secrets
 from collections.abc import Callable
 
@@ -29,8 +28,6 @@ class Promises:
         self._cache, self._send, self._saves = cache, send, saves
         self._ttl_s, self._one_host = max(ttl_s, 0.001), one_host
         self._names: dict[str, str] = {}  # by request id
-        # Of finished requests: the name, and the last save that may belong to it.
-        self._saving: collections.deque[tuple[str, int]] = collections.deque()
 
     def make(self, prompt: Prompt, tokens: int) -> str:
         """Begins or renews the promise of such a hit. Returns it as an announcement has it."""
@@ -43,19 +40,13 @@ class Promises:
         return f"{source}/{name}" if self._one_host else name
 
     def finish(self, request_id: str, announced: bool) -> None:
-        """The request starts no more saves."""
+        """The request starts no more saves, so what is missing after them will not come."""
         name = self._names.pop(request_id, "")
         if name and announced:
-            self._saving.append((name, self._saves.count))
-            self.follow_saves()
+            saved = Hint(HandoffStep.SAVED, name, self._ttl_s)
+            self._saves.afterwards(lambda: self._send(saved, {}))
         else:
             self.end(name)
-
-    def follow_saves(self) -> None:
-        """What is missing after the saves will not come, so decode engines stop waiting."""
-        while self._saving and self._saves.have_ended(self._saving[0][1]):
-            name, _ = self._saving.popleft()
-            self._send(Hint(HandoffStep.SAVED, name, self._ttl_s), {})
 
     def end(self, promise: str) -> None:
         """Nobody needs its blocks any more. It may be another engine's, or empty."""

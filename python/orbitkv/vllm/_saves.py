@@ -6,7 +6,7 @@ So they outlive a finished or preempted request, and a window that moves on.
 from __future__ import annotations
 
 import collections
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -44,14 +44,21 @@ class Saves:
         self._last_saves: dict[int, tuple[list[KVCacheBlock], int]] = {}
         # The ranks that have yet to confirm the step of each pending save.
         self._unconfirmed: dict[int, int] = {}
+        self._actions: collections.deque[tuple[int, Callable[[], None]]] = collections.deque()
         self.count = 0  # the number of the latest save
 
     def __len__(self) -> int:
         return len(self._open)
 
-    def have_ended(self, last: int) -> bool:
-        """Whether all saves up to this number have. The open ones are in order."""
-        return next(iter(self._open), last + 1) > last
+    def afterwards(self, action: Callable[[], None]) -> None:
+        """Runs it when the saves that have begun so far have ended, which may be now."""
+        self._actions.append((self.count, action))
+        self._run_actions()
+
+    def _run_actions(self) -> None:
+        oldest = next(iter(self._open), self.count + 1)
+        while self._actions and self._actions[0][0] < oldest:
+            self._actions.popleft()[1]()
 
     def will_free_blocks(self) -> bool:
         """Whether saves hold the last references to enough blocks that vLLM should wait."""
@@ -148,6 +155,7 @@ class Saves:
         self._unconfirmed.pop(number, None)
         if save := self._open.pop(number, None):
             self._block_manager.block_pool.free_blocks(reversed(save.blocks))
+            self._run_actions()
 
     def end_all(self) -> None:
         """Call it only when no worker will read these blocks any more."""

@@ -29,6 +29,7 @@ from ._messages import MARKS, EndedSaves, Geometry, Plan, Question, Transfer
 from ._promises import Promises
 from ._prompt import Model, Prompt
 from ._release import skips_reading
+from ._resume import resume_point
 from ._rules import Rules
 from ._save_planner import SavePlanner
 from ._saves import Saves
@@ -55,6 +56,7 @@ class _Request:
         None  # vLLM's own hit, from its latest question until it admits the request
     )
     start: int | None = None  # the token at which the latest search begins
+    end: int = 0  # and at which it ends
     hit: Hit | None = None  # its result
     loaded: bool = False  # a load has been tried since the last preemption
     announced: bool = False  # to a decode engine
@@ -162,8 +164,16 @@ class Scheduler:
         for hint in self._retains.end(request_id):
             self._send(hint, self._cached_keys(state) if state else {})
         self._release(request_id)
+        if state:
+            self._report_resume_point(state.prompt)
 
     # Hints.
+
+    def _report_resume_point(self, prompt: Prompt) -> None:
+        """A manager without handoffs takes no such reports either."""
+        report, ask = resume_point(prompt), (self._hosts or self._host).ask
+        if report and self._host.cache.handoff_source() is not None:
+            self.saves.afterwards(lambda: self._hints.send(None, lambda: ask(report)))
 
     def _cached_keys(self, state: _Request) -> dict[int, Chain]:
         """What the same prompt and a longer one need. Saves of these may still be under way."""
@@ -227,7 +237,7 @@ class Scheduler:
                 return nothing
             if len(self._searches) >= _MAX_LEASES and self._leases() >= _MAX_LEASES:
                 return None
-            state.start, state.hit = start, None
+            state.start, state.end, state.hit = start, end, None
             state.handoff = state.handoff or self._handoff(state)
             self._describe(state.prompt)
             self._searches[request.request_id] = Search(
@@ -277,6 +287,8 @@ class Scheduler:
         state = self._requests.get(request_id)
         if state is None:
             return
+        if state.start is not None and state.hit:
+            self._host.cache.count_prompt(state.end - state.start, state.hit.tokens - state.start)
         start, state.cached, state.start = state.cached, None, None
         if start is None:  # The request goes on after a load, or after more input.
             self._release(request_id)
@@ -286,6 +298,8 @@ class Scheduler:
         if self._writes:
             self._planner.admit(state.prompt, tables, range(start, start + external_tokens))
             self._promise_ahead(state.prompt)
+        elif external_tokens:
+            state.prompt.loaded = start + external_tokens
         if external_tokens == 0:
             self._end_handoff(state)
             self._release(request_id)
@@ -423,7 +437,6 @@ class Scheduler:
                 self.saves.rank_computed(number, succeeded)
             if self._hosts:
                 self._hosts.receive(ended.answers)
-        self._promises.follow_saves()
 
     def _discard(self, request_id: str) -> None:
         """vLLM keeps these blocks in its prefix cache, even if it never computes them again."""

@@ -14,14 +14,17 @@
 
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
-#define OC_KV_CHANNEL_VERSION  1u
-#define OC_KV_CHANNEL_FEATURES (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS)
+#define OC_KV_CHANNEL_VERSION 1u
+#define OC_KV_CHANNEL_FEATURES                                                                     \
+    (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS | OC_KV_HAS_REPORTS)
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
 /* Both ends know FINISH. */
 #define OC_KV_HAS_FINISH UINT64_C(2)
 /* The manager has the operations for handoffs, and its Welcome has its node id. */
 #define OC_KV_HAS_HANDOFFS UINT64_C(4)
+/* The manager has RESUME_POINT and COUNT_PROMPT. */
+#define OC_KV_HAS_REPORTS UINT64_C(8)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
@@ -59,6 +62,10 @@ enum oc_kv_op {
     OC_KV_OP_PROMISE,
     OC_KV_OP_AWAIT_HANDOFF,
     OC_KV_OP_END_HANDOFF,
+    /* A set that reports no keys. `beyond` of each part is `needed` of struct oc_kv_resume_part. */
+    OC_KV_OP_RESUME_POINT,
+    /* It uses no cell. `id` is the tokens that a prompt wanted, and `lease` those that it got. */
+    OC_KV_OP_COUNT_PROMPT,
 };
 
 static inline bool oc_kv_op_is_handoff(unsigned op) {

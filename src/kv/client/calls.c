@@ -347,7 +347,8 @@ struct purpose {
     struct oc_span retention;
     uint32_t ttl_ms;
     uint32_t limit_ms; /* of a sliding lease; 0: none */
-    enum oc_kv_op handoff;
+    enum oc_kv_op request;
+    const uint32_t *needed; /* for each part, or NULL */
 };
 
 /* One allocation holds the operation, its parts that have keys, its result, the keys and the name.
@@ -361,6 +362,13 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
     if (r != 0) {
         return r;
     }
+    if (purpose.request == OC_KV_OP_RESUME_POINT &&
+        (part_count > OC_KV_REQUEST_PARTS || count > OC_KV_REQUEST_KEYS ||
+         bytes > ORBITKV_MAX_QUERY_HASH_BYTES)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "a resume point takes at most %u parts, %u hashes and %d bytes of them",
+                            OC_KV_REQUEST_PARTS, OC_KV_REQUEST_KEYS, ORBITKV_MAX_QUERY_HASH_BYTES);
+    }
     struct oc_kv_client_set *set;
     OC_CLEANUP(oc_free_ptr)
     struct orbitkv_op *op =
@@ -373,7 +381,7 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
     *ns = (struct orbitkv_namespace){.client = c};
     set = (void *)ns->slot_bytes;
     *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count),
-                                     .handoff = purpose.handoff,
+                                     .request = purpose.request,
                                      .ttl_ms = purpose.ttl_ms,
                                      .limit_ms = purpose.limit_ms};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
@@ -391,7 +399,8 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
             op->keys.count += keys.count;
             set->parts[set->part_count++] = (struct oc_kv_client_part){
                 p->ns, op->keys.count, (p->flags & ORBITKV_PART_PREFIX) != 0,
-                (p->flags & ORBITKV_PART_UNLINKED) != 0};
+                (p->flags & ORBITKV_PART_UNLINKED) != 0,
+                purpose.needed != NULL ? purpose.needed[p - parts] : 0};
         }
     }
     set->retention =
@@ -492,10 +501,10 @@ int orbitkv_handoff_start(struct orbitkv_client *c, enum orbitkv_handoff_step st
                           struct orbitkv_error *ret_err) {
     static const struct orbitkv_part none;
     static const struct purpose purposes[] = {
-        [ORBITKV_HANDOFF_SAVING] = {.handoff = OC_KV_OP_PROMISE, .flags = OC_KV_SAVING},
-        [ORBITKV_HANDOFF_SAVED] = {.handoff = OC_KV_OP_PROMISE},
-        [ORBITKV_HANDOFF_AWAIT] = {.handoff = OC_KV_OP_AWAIT_HANDOFF},
-        [ORBITKV_HANDOFF_END] = {.handoff = OC_KV_OP_END_HANDOFF},
+        [ORBITKV_HANDOFF_SAVING] = {.request = OC_KV_OP_PROMISE, .flags = OC_KV_SAVING},
+        [ORBITKV_HANDOFF_SAVED] = {.request = OC_KV_OP_PROMISE},
+        [ORBITKV_HANDOFF_AWAIT] = {.request = OC_KV_OP_AWAIT_HANDOFF},
+        [ORBITKV_HANDOFF_END] = {.request = OC_KV_OP_END_HANDOFF},
     };
     struct oc_error err;
     int r;
@@ -533,6 +542,26 @@ int orbitkv_handoff_source(struct orbitkv_client *c, char ret[ORBITKV_MAX_NODE_I
     oc_kv_link_unref(l);
     oc_kv_client_unlock(c);
     return oc_kv_public_error(r, &err, ret_err);
+}
+
+int orbitkv_resume_point_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                               size_t part_count, const uint32_t *needed, struct orbitkv_op **ret,
+                               struct orbitkv_error *ret_err) {
+    const struct purpose purpose = {
+        .kind = OC_KV_OP_FIND, .request = OC_KV_OP_RESUME_POINT, .needed = needed};
+    struct oc_error err;
+
+    return oc_kv_public_error(start_set(c, purpose, parts, part_count, ret, &err), &err, ret_err);
+}
+
+void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,
+                          uint32_t usable_tokens) {
+    oc_kv_client_lock(c);
+    if (c->link != NULL && (c->link->features & OC_KV_HAS_REPORTS) != 0) {
+        oc_kv_client_notify(c, c->link->serial, OC_KV_OP_COUNT_PROMPT, wanted_tokens,
+                            usable_tokens);
+    }
+    oc_kv_client_unlock(c);
 }
 
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {

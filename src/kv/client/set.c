@@ -37,7 +37,7 @@ void oc_kv_set_begin(struct orbitkv_op *op) {
     oc_list_init(&op->set->link);
     if (op->set->ttl_ms > 0) {
         oc_list_push_back(retains, &op->set->link);
-    } else if (op->set->retention.len > 0 && op->set->handoff == 0) {
+    } else if (op->set->retention.len > 0 && op->set->request == 0) {
         oc_list_each_safe (it, tmp, retains) {
             if (oc_span_equal(OC_CONTAINER(it, struct oc_kv_client_set, link)->retention,
                               op->set->retention)) {
@@ -66,6 +66,9 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
         wire[count] = (struct oc_kv_wire_part){
             p->ns->id, (p->chain ? OC_KV_PART_CHAIN : 0) | (p->unlinked ? OC_KV_PART_UNLINKED : 0),
             (uint32_t)(end - at), (uint32_t)(p->end - end)};
+        if (set->request == OC_KV_OP_RESUME_POINT) {
+            wire[count].beyond = p->needed;
+        }
         at = end;
     }
     if (op->kind == OC_KV_OP_LEASE && op->lease == 0) {
@@ -76,8 +79,8 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
     rq.header.id = set->limit_ms;
-    if (set->handoff != 0) {
-        rq.header.op = (uint16_t)set->handoff;
+    if (set->request != 0) {
+        rq.header.op = (uint16_t)set->request;
         rq.name = set->retention;
     } else if (set->ttl_ms > 0 && oc_list_empty(&set->link)) {
         rq.header.flags |= OC_KV_PREFETCH;
@@ -90,8 +93,8 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     if (has_sets(op)) {
         rq.header.part_count = count;
         part->answer.sources = set->sources + first;
-        part->answer.source_count = set->handoff == 0 ? part->count : 0;
-    } else if (set->retention.len == 0) {
+        part->answer.source_count = set->request == 0 ? part->count : 0;
+    } else if (set->retention.len == 0 && set->request == 0) {
         rq.header.op = op->kind == OC_KV_OP_LEASE ? OC_KV_OP_QUERY : OC_KV_OP_LOOKUP;
         rq.header.id = set->parts[set->current].ns->id;
         rq.header.lease += set->lease_count;

@@ -1,6 +1,8 @@
 /* Turns a session's requests into operations of the cache, after checking every id and range. */
-#include "kv/manager/handoff.h"
+#include "base/minmax.h"
+#include "core/kv/request/resume.h"
 #include "kv/manager/drop.h"
+#include "kv/manager/handoff.h"
 #include "kv/manager/session.h"
 #include "kv/transfer/fetch.h"
 
@@ -240,6 +242,17 @@ static int start_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq
     return 0;
 }
 
+static void mark_resume_point(struct oc_kv_session *s, const struct oc_kv_header *h,
+                              const struct oc_kv_set_part *given) {
+    struct oc_kv_resume_part parts[OC_KV_REQUEST_PARTS] = {0};
+
+    for (size_t i = 0; i < h->part_count; i++) {
+        parts[i] = (struct oc_kv_resume_part){given[i].ns, given[i].keys, given[i].beyond};
+    }
+    size_t superseded = oc_kv_mark_resume_point(parts, h->part_count);
+    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, superseded, 0, NULL);
+}
+
 static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
                      struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
@@ -263,6 +276,10 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     if (key_count != rq->keys.count) {
         return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
+    }
+    if (h->op == OC_KV_OP_RESUME_POINT) {
+        mark_resume_point(s, h, parts);
+        return 0;
     }
     if (oc_kv_op_is_handoff(h->op)) {
         return start_handoff(s, rq, parts, err);
@@ -299,7 +316,7 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     int r = 0;
 
     if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE || h->op == OC_KV_OP_RETAIN ||
-         oc_kv_op_is_handoff(h->op)) &&
+         h->op == OC_KV_OP_RESUME_POINT || oc_kv_op_is_handoff(h->op)) &&
         s->sets != NULL) {
         return start_set(s, rq, err);
     }
@@ -366,6 +383,11 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
         return 0;
     case OC_KV_OP_UNREGISTER:
         oc_kv_session_drop(s, &s->regions, h->id);
+        return 0;
+    case OC_KV_OP_COUNT_PROMPT:
+        oc_kv_count(s->engines->cache->metrics, OC_KV_M_WANTED_TOKENS, 0, h->id);
+        oc_kv_count(s->engines->cache->metrics, OC_KV_M_USABLE_TOKENS, 0,
+                    (int64_t)oc_min(h->lease, h->id));
         return 0;
     case OC_KV_OP_FINISH:
         if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {

@@ -11,6 +11,7 @@ import pytest
 from kvharness import hashes, wait_for
 from kvpeers import PATIENT, join
 from kvssd import empty_pool, ssd
+from test_cli import run
 from test_hints import envelope
 
 import orbitkv
@@ -413,3 +414,27 @@ def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome)
 def test_a_malformed_promise_is_left_out_of_an_announcement(parts, promise):
     params = {"orbitkv": {"tokens": 4, "name": "n", "promise": promise}}
     assert parts.announcement_in(params) == (4, "n", "")
+
+
+def test_a_turn_reports_its_usable_hit_and_supersedes_what_it_resumed_from(hybrid):
+    engine, (manager,) = hybrid(1, "--pool-size=1mb")
+    filler = manager.connect().namespace("filler", 256)
+    assert filler.save(hashes(4000), bytes(4000 * 256)) == 4000
+    engine.cache(0, 16, 16)
+    assert engine.hit() == 16
+    engine.pool[43].block_hash = None
+    tables = [list(range(i, i + 20)) for i in (0, 20, 40)]
+    for block in engine.pool[0:2] + engine.pool[40:43]:
+        block.block_id, block.is_null = 0, True
+    engine.side.allocated("r", SimpleNamespace(get_block_ids=lambda: tables), 16)
+    engine.request.num_computed_tokens = 16
+    saves = list(engine.step(17, [(2, 47, 32)]).saves)
+    engine.side.remove("r")
+    engine.cache(0, 32, 32)
+    engine.report(saves)
+    wait_for(lambda: engine.step() and not engine.side.needs_steps, "the report")
+    assert "USABLE HITS local 32 50.0 %" in " ".join(run(manager, "status").stdout.split())
+
+    count = 4096 - 4000 - 19  # Only the old window and state have to make room.
+    assert filler.save(hashes(count, "new"), bytes(count * 256)) == count
+    assert (filler.lookup(hashes(4000)), engine.hit()) == (4000, 32)

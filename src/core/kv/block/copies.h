@@ -37,6 +37,17 @@ static inline struct oc_span oc_kv_copies_hash(struct oc_kv_copies c) {
     return c.block != NULL ? oc_kv_block_hash(c.block) : oc_kv_entry_hash(c.entry);
 }
 
+/* See resume.h. */
+static inline bool oc_kv_copies_superseded(struct oc_kv_copies c) {
+    const struct oc_kv_store *s = oc_kv_copies_namespace(c)->store;
+
+    if (c.block != NULL) {
+        return c.block->refs == 0 &&
+               oc_kv_order_superseded(oc_kv_store_order(s, c.block->node.share), &c.block->node);
+    }
+    return oc_kv_order_superseded(oc_kv_store_entry_order(s, c.entry->node.share), &c.entry->node);
+}
+
 /* Whether a peer could read the block now. */
 static inline bool oc_kv_copies_readable(struct oc_kv_copies c) {
     if (c.block != NULL && c.block->state == OC_KV_SEALED) {

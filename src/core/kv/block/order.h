@@ -62,6 +62,13 @@ void oc_kv_order_init(struct oc_kv_order *o);
  */
 void oc_kv_order_reset(struct oc_kv_order *o);
 
+/* The age of a block that no request is expected to use; see resume.h. Ages wrap far above it. */
+#define OC_KV_SUPERSEDED_AGE (UINT32_C(1) << 30)
+
+static inline bool oc_kv_order_superseded(const struct oc_kv_order *o, const struct oc_kv_node *n) {
+    return o->clock - n->idle_since >= OC_KV_SUPERSEDED_AGE;
+}
+
 /* The oldest node in a place, or NULL. */
 static inline struct oc_kv_node *oc_kv_order_first(const struct oc_kv_order *o,
                                                    enum oc_kv_place place) {

@@ -91,7 +91,8 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
                 oc_kv_order_remember_surplus(&s->orders[b->node.share], b->node.code,
                                              blocks_of(s, b->node.share));
             }
-        } else {
+        } else if (!oc_kv_order_superseded(&s->orders[b->node.share], &b->node)) {
+            /* Superseded ones never return, which would count against all new blocks. */
             oc_kv_order_remember(&s->orders[b->node.share], b->node.code, b->node.reused,
                                  blocks_of(s, b->node.share));
         }

@@ -71,10 +71,27 @@ static void evict_backed(const struct oc_kv_area *a) {
     }
 }
 
+/* Superseded blocks are not worth a move. As surplus ones, they count as room. */
+static void give_up_superseded(const struct oc_kv_area *a) {
+    const struct oc_kv_node *n;
+
+    for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = oc_kv_area_coldest(a)) != NULL; i++) {
+        const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
+
+        if (!oc_kv_copies_superseded(c)) {
+            return;
+        }
+        oc_kv_copies_set_surplus(c, true);
+    }
+}
+
 bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool draining,
                           struct oc_kv_offer *o) {
     struct oc_kv_node *n;
 
+    if (draining || oc_kv_area_wants_room(a)) {
+        give_up_superseded(a);
+    }
     if (a->wanted_bytes > 0 && !oc_kv_area_wants_room(a)) {
         a->wanted_bytes = 0;
         oc_kv_pooling_wake_requests(p);

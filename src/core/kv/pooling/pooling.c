@@ -144,6 +144,11 @@ uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_l
 
 /* ---- duplicates ---- */
 
+/* Whether the other copies may go. A superseded block needs none. */
+static bool stands_for_others(struct oc_kv_copies c) {
+    return !oc_kv_copies_surplus(c) || oc_kv_copies_superseded(c);
+}
+
 bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     uint64_t first = p->used_first, end = oc_min(p->used_end, first + OC_KV_POOLING_STEP_BLOCKS);
 
@@ -151,7 +156,7 @@ bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     for (uint64_t at = first; p->active && at < end && o->count < OC_KV_OFFER_BLOCKS; at++) {
         const struct oc_kv_copies c = oc_kv_store_copies(p->store, p->used[at % USED_MAX]);
 
-        if (oc_kv_copies_readable(c) && !oc_kv_copies_surplus(c)) {
+        if (oc_kv_copies_readable(c) && stands_for_others(c)) {
             if (!oc_kv_offer_fits(o, c)) {
                 continue;
             }
@@ -218,9 +223,9 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
         const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 
         e->promised = oc_kv_copies_readable(c) && !oc_kv_copies_node(c)->lost &&
-                      (!oc_kv_copies_surplus(c) || OC_PLANT(KV_SURPLUS_PROMISES)) &&
+                      (stands_for_others(c) || OC_PLANT(KV_SURPLUS_PROMISES)) &&
                       (OC_PLANT(KV_BOTH_YIELD) || void_questions(p, e->code, senior));
-        if (!e->promised) {
+        if (!e->promised || oc_kv_copies_superseded(c)) {
             continue;
         }
         if (c.block != NULL) {

@@ -67,6 +67,10 @@ enum oc_kv_tier_label {
       "Queries that a budget or a full pool cut short.")                                           \
     X(COUNTER, LEASES_EXPIRED, "orbitkv_query_leases_expired_total",                               \
       "Leases that an engine did not release in time.")                                            \
+    X(COUNTER, WANTED_TOKENS, "orbitkv_prompt_wanted_tokens_total",                                \
+      "Prompt tokens that engines lacked and searched for, as they report them.")                  \
+    X(COUNTER, USABLE_TOKENS, "orbitkv_prompt_usable_tokens_total",                                \
+      "The part of those for which every group of layers hit, so that they were not computed.")    \
     X(GAUGE, RETENTIONS, "orbitkv_retentions", "Retentions that have not ended.")                  \
     X(GAUGE, RETAINED, "orbitkv_pool_retained_bytes",                                              \
       "The part of the pinned bytes that retentions and handoffs keep from eviction.")             \

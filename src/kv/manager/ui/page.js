@@ -33,8 +33,10 @@
     const value = (name) => total(metrics, "orbitkv_" + name), asked = total(metrics, TIERS);
     const share = (blocks) => (asked > 0 ? percent(blocks / asked) : "–");
     const hits = metrics(TIERS).filter(([tier]) => tier !== "miss" && (shared || tier !== "shared"));
+    const wanted = value("prompt_wanted_tokens_total");
+    const usable = wanted > 0 ? [["Usable hits, of prompt tokens", percent(value("prompt_usable_tokens_total") / wanted)]] : [];
     facts($("figures"), [["Blocks queried", count(asked)], ["Hit ratio", share(sum(hits.map(([, blocks]) => blocks)))],
-      ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
+      ...usable, ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
     const ssdBytes = value("ssd_capacity_bytes");
     facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
       ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],

@@ -1,0 +1,22 @@
+/* A model with windows or states can use a chain only together with those at its end. When an
+ * engine reports where a prompt can now be resumed, these get one place in the eviction order of
+ * each tier, so they stay, move and go together. The prompt's earlier windows and states are
+ * superseded and go first, except where another prompt branches off. */
+#ifndef OC_CORE_KV_REQUEST_RESUME_H
+#define OC_CORE_KV_REQUEST_RESUME_H
+
+#include "core/kv/block/store.h"
+
+/* Every key of one group of layers, for a run of tokens that ends at the resume point. All parts
+ * cover the same tokens, and their blocks need not exist. */
+struct oc_kv_resume_part {
+    const struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys;
+    size_t needed; /* the last keys, from which it resumes; 0: it is a chain */
+};
+
+/* Returns how many blocks it has superseded. It does nothing if this host lacks the last block of
+ * a part, as after a failed save. */
+size_t oc_kv_mark_resume_point(const struct oc_kv_resume_part *parts, size_t part_count);
+
+#endif
