@@ -143,6 +143,9 @@ static enum oc_kv_miss end_item(struct oc_kv_ssd_batch *batch, size_t index, boo
         oc_kv_arrival_release(item->arrival);
         return was_read ? reject(batch, index, e) : OC_KV_MISS_TRANSFER_TIMEOUT;
     }
+    if (e != NULL) {
+        item->arrival->block->node.parent = e->node.parent; /* a query may have corrected it */
+    }
     if (!oc_kv_arrival_seal(item->arrival)) {
         (void)reject(batch, index, e); /* out of memory: keep queries from retrying */
         return OC_KV_MISS_NOT_FOUND;
@@ -397,6 +400,7 @@ static bool add_read(struct run *run, struct oc_kv_arrival *a, struct oc_kv_entr
         (struct iovec){p->ssd->pool + a->block->extent.offset, a->block->extent.bytes};
     batch->io.offsets[i] = (uint64_t)e->page * OC_KV_PAGE_BYTES;
     batch->items[i] = (struct item){.arrival = a, .checksum = e->checksum};
+    a->block->node.parent = e->node.parent; /* the entry may be evicted meanwhile */
     oc_kv_arrival_list(a);
     oc_kv_entry_touch(p->ssd->store, e);
     p->ssd->reading_blocks++;

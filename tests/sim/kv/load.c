@@ -342,6 +342,33 @@ static bool is_elsewhere(const struct sim_manager *m, unsigned chain, struct oc_
     return n != NULL && n->place == OC_KV_HOLE;
 }
 
+/* One line for each holder: B in the pool, E only on SSD, lower case if surplus, ! if lost. */
+static void draw_chain(unsigned chain) {
+    for (size_t i = 0; i < sim.count; i++) {
+        char line[SIM_CHAIN_MAX + 1] = "";
+        struct sim_keys k;
+        struct oc_kv_keys keys = sim_keys(&k, chain, 0, SIM_CHAIN_MAX);
+        int length = 0;
+
+        for (int at = 0; sim.managers[i] != NULL && keys.count > 0; at++) {
+            const struct oc_kv_namespace *ns = sim.managers[i]->namespaces[chain % SIM_NAMESPACES];
+            const struct oc_kv_copies c =
+                oc_kv_store_copies(ns->store, oc_kv_code(ns, oc_kv_keys_next(&keys)));
+
+            line[at] = '.';
+            if (oc_kv_copies_exist(c)) {
+                const char *letters = c.block != NULL ? "Bb!" : "Ee!";
+
+                line[at] = letters[oc_kv_copies_node(c)->lost ? 2 : oc_kv_copies_surplus(c)];
+                length = at + 1;
+            }
+        }
+        if (length > 0) {
+            printf("chain %3u on %s: %.*s\n", chain, sim.node_ids[i], length, line);
+        }
+    }
+}
+
 /* Of the bytes of these chains in the pool and on SSD, 5 % may lie after a block that is on neither
  * tier. Of those on SSD, 5 % may lie after one that is not there, and so be lost at a restart. */
 static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
@@ -375,6 +402,9 @@ static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
     }
     for (size_t tier = 0; tier < 2; tier++) {
         if (20 * lost[tier] > (tier == 0 ? sim.pool_bytes : sim.ssd_bytes)) {
+            for (unsigned chain = first; sim.verbose && chain < end; chain++) {
+                draw_chain(chain);
+            }
             sim_host_enter(m->host);
             sim_fail(SIM_CHAINS, "no prefix reaches %" PRIu64 " of %" PRIu64 " KiB %s",
                      lost[tier] / KIB, bytes[tier] / KIB, tier == 0 ? "in the pool" : "on SSD");

@@ -369,6 +369,9 @@ void oc_kv_block_begin_chain(struct oc_kv_block *b) {
 }
 
 unsigned oc_kv_block_heat(const struct oc_kv_block *b) {
+if (b->node.place == OC_KV_PINNED) {
+return b->restores; /* it was brought up to date with the first reference */
+}
     const struct oc_kv_store *s = b->ns->store;
     uint64_t half_life = s->extents.capacity / b->extent.bytes / 2 + 1;
     uint64_t halvings = (s->orders[b->node.share].clock - b->node.idle_since) / half_life;

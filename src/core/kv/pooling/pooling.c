@@ -64,7 +64,9 @@ static void on_sealed(void *pooling, const struct oc_kv_store_event *e) {
     oc_kv_store_age(p->store, 1);
     b->node.idle_since = oc_kv_store_order(p->store, b->node.share)->clock;
     if (b->from_ssd) { /* The read may be for a peer. An engine's use is an event of its own. */
-        oc_kv_copies_set_surplus(c, oc_kv_copies_surplus(c));
+        bool was_evicted = c.entry == NULL;
+
+        oc_kv_copies_set_surplus(c, was_evicted || oc_kv_copies_surplus(c));
         return;
     }
     if (!b->node.backed && *credit < (int64_t)oc_kv_store_capacity(p->store)) {
@@ -86,6 +88,13 @@ static void on_computed(void *pooling, const struct oc_kv_store_event *e) {
 
 static void on_kept(void *pooling, const struct oc_kv_store_event *e) {
     note_used(pooling, e->ns, oc_kv_code(e->ns, e->hash));
+}
+
+static void on_unpinned(void *pooling, const struct oc_kv_store_event *e) {
+    if (e->block->duplicate) {
+        e->block->duplicate = false;
+        note_used(pooling, e->block->ns, e->block->node.code);
+    }
 }
 
 /* A promise holds until the block's turn to be evicted. A drop removes the peers' copies too. */
@@ -118,6 +127,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
     oc_kv_store_listen(s, OC_KV_ON_SEALED, &p->sealed, on_sealed, p);
     oc_kv_store_listen(s, OC_KV_ON_COMPUTED, &p->computed, on_computed, p);
     oc_kv_store_listen(s, OC_KV_ON_KEPT, &p->kept, on_kept, p);
+oc_kv_store_listen(s, OC_KV_ON_UNPINNED, &p->unpinned, on_unpinned, p);
     oc_kv_store_listen(s, OC_KV_ON_REMOVAL, &p->removal, on_removal, p);
     return 0;
 }
@@ -128,6 +138,7 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     oc_kv_listener_stop(&p->sealed);
     oc_kv_listener_stop(&p->computed);
     oc_kv_listener_stop(&p->kept);
+oc_kv_listener_stop(&p->unpinned);
     oc_kv_listener_stop(&p->removal);
     p->alone = true;
     free(OC_TAKE(p->used));
@@ -167,14 +178,21 @@ bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     return p->used_first > first;
 }
 
+/* A copy that is held cannot yield. It sends a notice of its own when it is released. */
 static bool may_yield(struct oc_kv_copies c) {
-    const struct oc_kv_block *b = c.block;
+    struct oc_kv_block *b = c.block;
 
     if (!oc_kv_copies_readable(c) || oc_kv_copies_surplus(c)) {
         return false;
     }
-    return b == NULL || (b->leases == 0 && !b->retained &&
-                         (oc_kv_block_heat(b) < OC_KV_HOT_RESTORES || OC_PLANT(KV_HOT_YIELDS)));
+    if (b == NULL) {
+        return true;
+    }
+    if (oc_kv_block_heat(b) == OC_KV_HOT_RESTORES && !OC_PLANT(KV_HOT_YIELDS)) {
+        return false;
+    }
+    b->duplicate = b->leases > 0 || b->retained;
+    return !b->duplicate;
 }
 
 void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o) {

@@ -131,8 +131,8 @@ static bool claim_slots(struct oc_kv_save *s, struct oc_kv_item *item) {
     struct oc_kv_block *b = item->block;
 
     if (b->state == OC_KV_SEALED) {
-        oc_kv_block_resave(b);
         oc_kv_block_keep(b);
+        oc_kv_block_resave(b);
         return true;
     }
     if (!is_whole(s)) {
@@ -419,8 +419,8 @@ size_t oc_kv_save_probe(struct oc_kv_save_request request) {
         if (request.parents.count > 0) {
             oc_kv_block_follow(b, oc_kv_keys_next(&request.parents));
         }
-        oc_kv_block_resave(b);
         oc_kv_block_keep(b);
+        oc_kv_block_resave(b);
         add_to_hold(request.hold, b);
         oc_kv_block_unref(store, b);
     }

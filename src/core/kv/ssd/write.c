@@ -19,7 +19,8 @@ static void offer(struct oc_kv_ssd_index *x, struct oc_kv_block *b) {
         oc_kv_entry_touch(x->store, oc_kv_entry_find_code(x->store, b->node.code));
         return;
     }
-    if (x->policy == OC_KV_WRITE_NONE || b->write_due || b->state != OC_KV_SEALED) {
+    if (x->policy == OC_KV_WRITE_NONE || b->write_due || b->state != OC_KV_SEALED ||
+        b->node.surplus) {
         return;
     }
     if (oc_kv_node_has_parent(&b->node)) {

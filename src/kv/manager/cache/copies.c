@@ -163,8 +163,8 @@ void oc_kv_restore_resident(struct oc_kv_cache *c, struct oc_kv_namespace *ns,
         } else if (to->first_slot == 0) {
             oc_kv_block_begin_chain(b);
         }
-        oc_kv_block_hit(b);
         oc_kv_block_keep(b);
+        oc_kv_block_hit(b);
         if (to->first_slot == 0) {
             oc_kv_block_count_restore(b);
         }

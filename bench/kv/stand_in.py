@@ -1,0 +1,165 @@
+"""The vLLM connector's scheduler side, with stand-ins for vLLM and its workers."""
+
+import importlib
+import itertools
+import sys
+import time
+import types
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+ROOT = Path(__file__).resolve().parents[2]
+BLOCK_TOKENS = 16
+STUCK_S = 60
+_numbers = itertools.count()
+
+
+def connector(*names: str) -> tuple[Any, ...]:
+    """The connector's modules that need neither vLLM nor torch."""
+    base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
+    for kind in ("", "Handshake", "Worker"):
+        setattr(base, f"KVConnector{kind}Metadata", object)
+    package = types.ModuleType("orbitkv.vllm")
+    package.__path__ = [str(ROOT / "python/orbitkv/vllm")]
+    sys.modules |= {module.__name__: module for module in (base, package)}
+    return tuple(importlib.import_module(f"orbitkv.vllm.{name}") for name in names)
+
+
+class Model(NamedTuple):
+    groups: list[tuple[Any, int]]  # each orbitkv.Group, and the bytes of one of its blocks
+    readers: int = 1  # ranks that load the same bytes
+
+    def bytes_to_resume(self, blocks: int) -> int:
+        return sum(size * len(group.blocks(blocks * BLOCK_TOKENS)) for group, size in self.groups)
+
+
+class Served(NamedTuple):
+    hits: int  # blocks
+    announcement: Any
+
+
+class SerialEngine:
+    """It serves one prompt at a time, in one step, and has no prefix cache of its own.
+
+    Each block begins with its key, and every load is checked for that.
+    """
+
+    def __init__(self, manager: Any, model: Model, longest: int) -> None:
+        orbitkv = importlib.import_module("orbitkv")
+        options, messages, rules, scheduler = connector(
+            "_config", "_messages", "_rules", "_scheduler"
+        )
+        transfer = SimpleNamespace(is_kv_consumer=True, is_kv_producer=True, engine_id="bench")
+        transfer.kv_connector_extra_config = {"orbitkv.bootstrap_socket": manager.socket}
+        config = SimpleNamespace(
+            cache_config=SimpleNamespace(block_size=BLOCK_TOKENS),
+            model_config=SimpleNamespace(enable_sleep_mode=False),
+            kv_transfer_config=transfer,
+        )
+        ids = list(range(longest + 1))
+        table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
+        self._tables = SimpleNamespace(
+            blocks=[table] * len(model.groups), get_block_ids=lambda: [ids] * len(model.groups)
+        )
+        pool = SimpleNamespace(blocks=table, touch=len, free_blocks=list)
+        shapes = [
+            messages.Geometry(f"group {number}", {(0, 0): 0}, [size], number)
+            for number, (_, size) in enumerate(model.groups)
+        ]
+        groups = {number: group for number, (group, _) in enumerate(model.groups)}
+        self._model, self._rules = model, rules.Rules(groups, BLOCK_TOKENS, BLOCK_TOKENS)
+        self._scheduler = scheduler.Scheduler(
+            config,
+            options.Options(config),
+            shapes[0],
+            SimpleNamespace(get_blocks=lambda _: self._tables, block_pool=pool),
+            shapes[1:],
+            self._rules,
+        )
+        cache, sizes = manager.connect(), [size for _, size in model.groups]
+        self._memory = cache.allocate(len(ids) * max(sizes))
+        self._spaces = [cache.namespace(shape.identity, shape.slot_bytes) for shape in shapes]
+        self._layouts = [orbitkv.Layout([orbitkv.Piece(self._memory, size)]) for size in sizes]
+
+    def close(self) -> None:
+        self._scheduler.close()
+
+    def serve(self, hashes: list[bytes], hands_off: bool = False, announced: Any = None) -> Served:
+        name, tokens = str(next(_numbers)), len(hashes) * BLOCK_TOKENS + 1
+        request = SimpleNamespace(
+            request_id=name,
+            block_hashes=hashes,
+            num_tokens=tokens,
+            num_prompt_tokens=tokens,
+            num_computed_tokens=0,
+            num_in_flight_tokens=0,
+            shared_prefix_boundary=0,
+            mm_features=None,
+            lora_request=None,
+            kv_transfer_params={"do_remote_decode": hands_off},
+        )
+        deadline_s = time.monotonic() + STUCK_S
+        self._scheduler.add(request, announced)
+        while (hit := self._scheduler.match(request, 0)) is None:
+            _pause(deadline_s)
+        self._scheduler.allocated(name, self._tables, hit)
+        self._step({}, {})
+        request.num_computed_tokens = hit
+        states = [(group, len(hashes) - 1, tokens - 1) for group in self._rules.states]
+        self._step({name: tokens - hit}, {name: states})
+        request.num_computed_tokens = tokens
+        announcement = self._scheduler.announce(name)
+        self._scheduler.remove(name)
+        while self._scheduler.needs_steps:
+            self._step({}, {})
+            _pause(deadline_s)
+        return Served(hit // BLOCK_TOKENS, announcement)
+
+    def _step(self, scheduled: dict[str, int], states: dict[str, Any]) -> None:
+        plan = self._scheduler.plan(
+            SimpleNamespace(
+                preempted_req_ids=(),
+                num_scheduled_tokens=scheduled,
+                scheduled_spec_decode_tokens={},
+                kv_connector_block_state=SimpleNamespace(boundary_state_offloads=states),
+            )
+        )
+        for load in plan.loads.values():
+            for part in list(load.parts()) * self._model.readers:
+                self._load(*part)
+        for save in plan.saves.values():
+            for part in save.parts():
+                self._save(*part)
+        self._scheduler.update(
+            SimpleNamespace(
+                finished_recving=list(plan.loads),
+                invalid_block_ids=set(),
+                kv_connector_worker_meta=SimpleNamespace(numbers=list(plan.saves)),
+            )
+        )
+
+    def _heads(self, group: int, ids: list[int]) -> list[memoryview]:
+        size = self._model.groups[group][1]
+        return [self._memory[i * size : i * size + 16] for i in ids]
+
+    def _load(self, group: int, keys: list[bytes], ids: list[int]) -> None:
+        heads = self._heads(group, ids)
+        for head in heads:
+            head[:] = bytes(16)
+        with self._spaces[group].start_restore(keys, self._layouts[group], ids) as restore:
+            restore.wait()
+        if [bytes(head) for head in heads] != [key[:16] for key in keys]:
+            sys.exit("a load has failed, or has brought wrong bytes")
+
+    def _save(self, group: int, keys: list[bytes], ids: list[int]) -> None:
+        for head, key in zip(self._heads(group, ids), keys, strict=True):
+            head[:] = key[:16]
+        with self._spaces[group].start_save(keys, self._layouts[group], ids) as save:
+            save.wait()
+
+
+def _pause(deadline_s: float) -> None:
+    if time.monotonic() > deadline_s:
+        sys.exit(f"a request has not ended within {STUCK_S} s")
+    time.sleep(0.0005)
