@@ -65,7 +65,9 @@ def test_no_announced_block_is_computed_again_in_200_handoffs(site):
 def test_blocks_that_never_come_are_computed_at_once_or_at_the_deadline(site, promised):
     prompt = tokens(f"lost {promised}", 100)
     failures = site.decode.metric("orbitkv_failures_total", '"query"')
+    saved = site.a.metric("orbitkv_save_bytes_total")
     first = site.prefill.complete(prompt, max_tokens=1)
+    site.a.wait_metric("orbitkv_save_bytes_total", saved + 96 * TOKEN_BYTES)
     if not promised:  # As from an older engine.
         del first["handoff"]["orbitkv"]["promise"]
     site.a.sync()
