@@ -37,6 +37,7 @@ static uint32_t members_of(const struct oc_layout *l, bool only_up) {
 
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
     n->members = members_of(l, false);
+    n->owner = l->self != OC_NO_MEMBER && l->members[l->self].role != OC_ROLE_JOINING;
     n->ever_members |= n->members;
     n->in_touch = members_of(l, true);
     for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
@@ -58,8 +59,9 @@ static bool is_member(const struct sim_node *n) {
 static bool are_strangers(const struct sim_node *a, const struct sim_node *b) {
     uint32_t bit = 1u << a->index;
 
-    return (b->members & bit) == 0 &&
-           ((b->ever_members & bit) != 0 || (a->members >> b->index & 1) == 0);
+    /* Of two owners that started apart, only one may have heard of the other so far. */
+    return (b->members & bit) == 0 && ((b->ever_members & bit) != 0 ||
+                                       (a->members >> b->index & 1) == 0 || (a->owner && b->owner));
 }
 
 static bool is_link_broken(const struct sim_node *a, const struct sim_node *b) {
@@ -189,6 +191,12 @@ static uint64_t greatest_stored(uint32_t key) {
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp) {
     if (stamp > keys[key].stored[n->index]) {
         keys[key].stored[n->index] = stamp;
+    }
+}
+
+void sim_note_marker_dropped(const struct sim_node *n, uint32_t key, uint64_t stamp) {
+    if (keys[key].stored[n->index] == stamp) {
+        keys[key].stored[n->index] = 0;
     }
 }
 

@@ -56,6 +56,7 @@ struct sim_node {
     bool went_back;          /* it has lost power, a disk, or was restored */
     uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
+    bool owner;                               /* in its last layout */
     uint32_t members, in_touch, ever_members; /* nodes (bits) in its last layout, and in any */
     uint32_t seeds;                           /* nodes (bits); SIM_DEAD_SEED never answers */
     struct sim_link link;
@@ -260,6 +261,8 @@ void sim_watch_splits(void);
 void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
 void sim_note_convergence(void);
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
+/* The node has dropped or evicted a hint's marker, and so no longer knows of the write. */
+void sim_note_marker_dropped(const struct sim_node *n, uint32_t key, uint64_t stamp);
 void sim_note_going_back(const struct sim_node *n);
 /* Whether outages overlap, a clock or a disk has gone wrong, and every node has been off or paused
  * since this time. */
