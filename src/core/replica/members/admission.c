@@ -130,6 +130,11 @@ static void explain(struct oc_members *m, const struct peer *obstacle, uint64_t 
             *c = '?';
         }
     }
+    /* The first warning may have been about a slow answer. */
+    if (!a->was_rejected && obstacle != NULL && obstacle->link.state == OC_LINK_REJECTS) {
+        a->was_rejected = true;
+        a->next_warning_ns = 0;
+    }
     if (a->state == OC_ADMISSION_WITHDRAWN && now_ns >= a->next_warning_ns) {
         a->next_warning_ns = now_ns + WARNING_NS;
         oc_members_log(m, true, a->reason, obstacle != NULL ? obstacle->seat->id : OC_SPAN_EMPTY);

@@ -51,6 +51,7 @@ struct oc_admission {
     } state;
     uint32_t live; /* by gossip */
     uint64_t since_ns, next_warning_ns;
+    bool was_rejected;
     char reason[OC_REPLICA_REASON_MAX];
 };
 
