@@ -4,6 +4,7 @@ import json
 
 import pytest
 from certs import Certificates
+from cluster import LONG_LEASE
 from harness import wait_for
 from history import LONG, close_all, replicas
 from test_tls import curl
@@ -20,7 +21,8 @@ class Secrets:
         self.directory = directory
         self.pki = Certificates(directory)
         self.pki.issue("node")
-        self.nodes = replicas(directory, 3, "-workers", "1", "-replication-factor", str(factor))
+        args = ("-workers", "1", "-replication-factor", str(factor), *LONG_LEASE)
+        self.nodes = replicas(directory, 3, *args)
         self.plain = {node: list(node.args) for node in self.nodes}
         self.secret = {}
 
