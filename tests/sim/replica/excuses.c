@@ -106,6 +106,10 @@ static enum division divide(const struct sim_node *a, const struct sim_node *b) 
     if (!cut_off) {
         return UNITED;
     }
+    /* It was on the other side when it went off, and this side has forgotten it. */
+    if (are_strangers(b, a)) {
+        return BOTH_SERVE;
+    }
     /* With a new disk, it has started apart under a member's id. */
     if (b->ready && b->ever_members == 1u << b->index) {
         return BOTH_SERVE;
