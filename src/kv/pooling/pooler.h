@@ -81,6 +81,7 @@ struct oc_kv_pooler {
     size_t next_member, next_share, notices; /* notices: in a row */
     uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */
     uint64_t contested_ns;                   /* until then its moves go in short parts */
+    uint64_t busy_rounds;                    /* of probes, in a row */
     bool revoking;                           /* a peer may have `revocations` left */
 
     struct oc_list received; /* offers for which a fetch or a question is under way */

@@ -184,6 +184,9 @@ static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
     if (moves) {
         oc_kv_offer_take_back(&r->offer);
     }
+    if (moves || rq->draining) {
+        oc_kv_offer_revive(&r->offer);
+    }
     oc_kv_pooling_promise(&p->core, &r->offer, moves || memcmp(self, &r->peer, sizeof *self) > 0);
     for (size_t i = 0; i < r->offer.count; i++) {
         reply->kept.data[reply->kept.len++] = r->offer.blocks[i].promised;

@@ -308,16 +308,22 @@ static bool drain_asks_again(struct oc_kv_pooler *p) {
     return oc_kv_drain_asks_again(&p->drain.search, round, oc_kv_pooler_now(p));
 }
 
+/* It grows, because a peer whose disk hangs stays busy. */
+static uint64_t busy_pause_ms(const struct oc_kv_pooler *p) {
+    return oc_min(YIELD_MS + p->busy_rounds / 16, LATER_MS);
+}
+
 static void after_probe(struct oc_kv_pooler *p) {
     struct oc_kv_errand *e = &p->errand;
     uint64_t bytes = e->bid.accepted_bytes, most = p->bytes_per_s / MOVES_PER_S;
 
+    p->busy_rounds = bytes == 0 && e->busy ? p->busy_rounds + 1 : 0;
     oc_kv_reserve_note_peers(e->area, e->coldest);
     if ((bytes == 0 && (e->busy || e->failed)) || (is_draining(p) && drain_asks_again(p))) {
         if (e->busy) {
             note_yield(p);
         }
-        p->move_ns = oc_kv_pooler_now(p) + (e->busy ? YIELD_MS : RETRY_MS) * OC_NS_PER_MS;
+        p->move_ns = oc_kv_pooler_now(p) + (e->busy ? busy_pause_ms(p) : RETRY_MS) * OC_NS_PER_MS;
         end_errand(p, false);
     } else if (is_draining(p) && e->call_count == 0) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
@@ -517,6 +523,21 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
     return p->errand.call_count > 0;
 }
 
+/* The blocks of a write are pinned, and have no entry yet. */
+static bool writes_to_ssd(const struct oc_kv_pooler *p) {
+    oc_list_each (it, &p->core.areas[OC_KV_LEVEL_SSD][0].ssd->volumes) {
+        if (OC_CONTAINER(it, struct oc_kv_volume, link)->busy) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
+    return oc_kv_drain_left_bytes(p) > 0 &&
+           (serves_peers(p) || (!p->drain.keeps_ssd && writes_to_ssd(p)));
+}
+
 static void begin_errand(struct oc_kv_pooler *p) {
     p->errand = (struct oc_kv_errand){.start_ns = oc_kv_pooler_now(p)};
     oc_timer_stop(&p->later);
@@ -538,8 +559,8 @@ static void begin_errand(struct oc_kv_pooler *p) {
     } else if (sample(p)) {
         p->notices = 0;
         begin_move(p);
-    } else if (is_draining(p) && serves_peers(p) && oc_kv_drain_left_bytes(p) > 0) {
-        step_in(p, RETRY_MS); /* until those blocks are unpinned */
+    } else if (is_draining(p) && drain_awaits_unpin(p)) {
+        step_in(p, RETRY_MS);
     } else if (is_draining(p)) {
         oc_kv_drain_end(p, OC_KV_DRAIN_DONE);
     } else if (p->notices > 0) {

@@ -74,6 +74,22 @@ static void test_a_peer_that_only_answers_ends_as_stuck(void **state) {
     assert_int_equal(oc_pulse_pause_ms(&p, &OC_PULSE_DEFAULTS), 3000);
 }
 
+static void test_lost_pings_excuse_silence_up_to_the_retry_time(void **state) {
+    static const uint64_t stalled_ms[] = {225, 225, 3200};
+
+    (void)state;
+    for (unsigned lost = 0; lost < OC_ARRAY_LEN(stalled_ms); lost++) {
+        struct oc_pulse p = {0};
+        uint64_t ms = 0;
+
+        for (; !oc_pulse_stalled(&p, &OC_PULSE_DEFAULTS); ms += OC_PULSE_TICK_MS) {
+            oc_pulse_note_losses(&p, &OC_PULSE_DEFAULTS, lost);
+            (void)oc_pulse_tick(&p, &OC_PULSE_DEFAULTS, true);
+        }
+        assert_int_equal(ms, stalled_ms[lost]);
+    }
+}
+
 /* ---- speed ---- */
 
 static struct oc_speed_holder holder_at(uint64_t mib_per_s) {
@@ -233,6 +249,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_silent_peer_gets_many_pings_before_it_is_stalled),
         cmocka_unit_test(test_a_peer_that_only_answers_ends_as_stuck),
+        cmocka_unit_test(test_lost_pings_excuse_silence_up_to_the_retry_time),
         cmocka_unit_test(test_holders_end_together_whatever_their_speed),
         cmocka_unit_test(test_a_slow_holder_is_left_and_tried_again),
         cmocka_unit_test(test_only_large_fetches_on_a_fast_and_short_path_share_lanes),

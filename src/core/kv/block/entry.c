@@ -121,9 +121,13 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool 
     oc_list_push_back(&g->entries, &e->link);
 }
 
+bool oc_kv_block_keeps_age(const struct oc_kv_block *b) {
+    return b->guest || oc_kv_order_superseded(&b->ns->store->orders[b->node.share], &b->node);
+}
+
 void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
     OC_CHECK(e->group != NULL && b->state == OC_KV_SEALED && b->node.code == e->node.code);
-    if (b->guest) {
+    if (oc_kv_block_keeps_age(b)) {
         oc_kv_tree_release_at(&b->ns->store->ssd.tree, &e->node, b->node.idle_since);
     } else {
         oc_kv_entry_touch(b->ns->store, e);

@@ -42,7 +42,7 @@ struct oc_kv_store {
     struct oc_kv_store_stats stats;
     struct {
         struct oc_kv_tree tree;
-        struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* no entry counts as reused: plain LRU */
+        struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* only resume.h makes entries reused */
         struct oc_list groups;
         bool withheld;
     } ssd;

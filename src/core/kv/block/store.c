@@ -286,6 +286,7 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
     b->refs = 1;
     b->hash_len = (uint8_t)hash.len;
     b->node.code = oc_kv_code(ns, hash);
+    b->node.idle_since = s->orders[b->node.share].clock;
     oc_kv_order_recall(&s->orders[b->node.share], &b->node);
     memcpy(b->crcs + ns->slot_count, hash.p, hash.len);
     s->stats.referenced_bytes += b->extent.bytes;
@@ -369,9 +370,9 @@ void oc_kv_block_begin_chain(struct oc_kv_block *b) {
 }
 
 unsigned oc_kv_block_heat(const struct oc_kv_block *b) {
-if (b->node.place == OC_KV_PINNED) {
-return b->restores; /* it was brought up to date with the first reference */
-}
+    if (b->node.place == OC_KV_PINNED) {
+        return b->restores; /* it was brought up to date with the first reference */
+    }
     const struct oc_kv_store *s = b->ns->store;
     uint64_t half_life = s->extents.capacity / b->extent.bytes / 2 + 1;
     uint64_t halvings = (s->orders[b->node.share].clock - b->node.idle_since) / half_life;

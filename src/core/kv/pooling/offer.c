@@ -105,6 +105,17 @@ void oc_kv_offer_take_back(const struct oc_kv_offer *o) {
     }
 }
 
+void oc_kv_offer_revive(const struct oc_kv_offer *o) {
+    for (size_t i = 0; i < o->count; i++) {
+        const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
+
+        if (oc_kv_copies_exist(c) && oc_kv_copies_superseded(c)) {
+            oc_kv_copies_set_surplus(c, false);
+            oc_kv_offer_apply_age(o, i);
+        }
+    }
+}
+
 void oc_kv_offer_adopt(const struct oc_kv_offer *o) {
     for (size_t i = 0; i < o->count; i++) {
         struct oc_kv_block *b = oc_kv_offer_copies(o, i).block;

@@ -348,9 +348,9 @@ static void commit_block(struct oc_kv_ssd_index *x, const struct oc_kv_write *w,
     oc_kv_entry_back(e, b);
 }
 
-/* A guest that is on SSD should not displace the blocks that engines here use. */
+/* An old block that is on SSD should not displace the blocks that engines here use. */
 static void release_block(struct oc_kv_block *b) {
-    bool is_old = b->guest && b->node.backed;
+    bool is_old = b->node.backed && oc_kv_block_keeps_age(b);
     uint32_t idle_since = b->node.idle_since;
 
     oc_kv_block_unref(b->ns->store, b);
