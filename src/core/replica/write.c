@@ -157,8 +157,9 @@ static bool is_in_doubt(const struct oc_replica_write *w, const struct oc_layout
     const struct oc_replica_env *env = &w->io->replica->env;
     struct oc_copy own;
 
-    /* A node that has stopped only finishes the writes that it began with its leases. */
-    if (l->self == OC_NO_MEMBER || !l->members[l->self].up) {
+    /* A node that has stopped only finishes the writes that it began with its leases. But a member
+     * that is lost may have stood in meanwhile, and the next stand-in knows nothing of that. */
+    if ((l->self == OC_NO_MEMBER || !l->members[l->self].up) && l->cut_off == 0) {
         return false;
     }
     return w->plan.doubt_seq != 0 && w->item.kind == OC_COPY_VALUE &&
