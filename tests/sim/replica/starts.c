@@ -34,7 +34,7 @@ static void start_out_of_touch(struct sim_node *n) {
 }
 
 static void repair(struct sim_node *n) {
-    if (n->link.name == SIM_NAME_RIGHT && sim_chance(0.5)) {
+    if (n->state != SIM_OFF && n->link.name == SIM_NAME_RIGHT && sim_chance(0.5)) {
         stop(n);
     }
     sim_log("%s's calls pass again", n->id);
