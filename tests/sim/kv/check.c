@@ -118,7 +118,7 @@ static struct grant {
     uint32_t host, life;
 } * grants;
 
-void sim_check_grant(uint32_t host, uint32_t life) {
+void sim_check_grant(uint32_t host, uint32_t life, uint8_t family) {
     struct sim_manager *m = sim.managers[sim_world.current->index];
     struct grant *g = sim_alloc(sizeof *g);
 
@@ -127,7 +127,7 @@ void sim_check_grant(uint32_t host, uint32_t life) {
                         oc_kv_members_self(m->kv.transfer.members)->incarnation, host, life};
     grants = g;
     sim.grants++;
-    m->granted_bytes += g->hold->bytes;
+    m->granted_bytes[family] += g->hold->bytes;
 }
 
 static void check_budget(const char *name, uint64_t count, uint64_t real, uint64_t limit) {

@@ -146,7 +146,8 @@ static void want(size_t first, size_t end, unsigned chain) {
 
 static void spread_a_prefix(void) {
     size_t last = sim.count - 1, readers = last < 16 ? last : 16;
-    uint64_t before = owner->granted_bytes;
+    const uint64_t *granted = &owner->granted_bytes[(CHAIN + 2) / SIM_NAMESPACES];
+    uint64_t before = *granted;
     uint64_t chain_bytes = LENGTH * (uint64_t)(sim.ssd_bytes > 0 ? OC_KV_PAGE_BYTES : 512);
 
     sim.transfer_budget_bytes = 4 * sim.pool_bytes; /* or it would limit the sends by itself */
@@ -163,10 +164,10 @@ static void spread_a_prefix(void) {
     }
     want(last, sim.count, CHAIN + 2);
     want(0, readers, CHAIN + 2);
-    if (owner->granted_bytes - before > sim.fanout * chain_bytes) {
+    if (*granted - before > sim.fanout * chain_bytes) {
         sim_host_enter(owner->host);
         sim_fail(SIM_SPREADS, "it sent a prefix %" PRIu64 " times",
-                 (owner->granted_bytes - before) / chain_bytes);
+                 (*granted - before) / chain_bytes);
     }
     for (size_t i = 0; i < readers; i++) { /* the referrals now lead nowhere */
         sim_host_enter(&sim_world.hosts[i]);

@@ -26,6 +26,7 @@ struct oc_kv_call {
 struct oc_call {
     struct oc_kv_call *caller;
     void *user;
+    uint8_t family; /* of the first block that it asks to read */
 };
 
 struct oc_kv_ping {
@@ -168,7 +169,7 @@ void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
     if (strcmp(call->caller->path, OC_KV_AUTHORIZE_PATH) == 0 &&
         ((const Orbitkv__V1__AuthorizeTransferReply *)reply)->blocks > 0) {
-        sim_check_grant(call->caller->host, call->caller->life);
+        sim_check_grant(call->caller->host, call->caller->life, call->family);
     }
     answer(call, 0, reply);
 }
@@ -181,6 +182,9 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
         protobuf_c_message_unpack(request_type, NULL, message.len, message.p);
 
     OC_CHECK(request != NULL);
+    if (request_type == &orbitkv__v1__authorize_transfer_request__descriptor) {
+        call->family = ((const Orbitkv__V1__AuthorizeTransferRequest *)request)->hashes.data[0];
+    }
     handle(call, oc_rpc_worker_user(NULL), request);
     protobuf_c_message_free_unpacked(request, NULL);
 }

@@ -88,7 +88,7 @@ struct sim_manager {
     struct oc_timer work;
     struct oc_worker_slot acceptor;
     struct oc_kv_uuid revoked; /* an incarnation whose lease an operator has taken away */
-    uint64_t granted_bytes;
+    uint64_t granted_bytes[UINT8_MAX + 1]; /* by family: the first byte of a hash */
 };
 
 struct sim_link {
@@ -218,7 +218,7 @@ void sim_check_block(const struct oc_kv_namespace *ns, const uint8_t *hash, cons
 void sim_check_counts(void);
 void sim_check_bytes(const struct sim_manager *m, const struct oc_kv_block *b);
 /* The current manager has just granted a read to this life of a host. */
-void sim_check_grant(uint32_t host, uint32_t life);
+void sim_check_grant(uint32_t host, uint32_t life, uint8_t family);
 void sim_check_step(struct sim_host *host);
 void sim_check_at_rest(void);
 void sim_check_catalog(void);
