@@ -57,10 +57,10 @@ struct oc_kv_block {
     uint64_t sequence;
     struct oc_list queue_link; /* in the write queue, or among the partial blocks */
     uint32_t refs;
-    uint32_t leases : 25;  /* of the references, those that query leases hold */
-    uint32_t use : 2;      /* enum oc_kv_lease_use */
-    uint32_t restores : 3; /* by engines since it arrived, up to OC_KV_HOT_RESTORES */
-    uint32_t promised : 1; /* a peer may rely on this copy; see pooling.h */
+    uint32_t leases : 25;   /* of the references, those that query leases hold */
+    uint32_t use : 2;       /* enum oc_kv_lease_use */
+    uint32_t restores : 3;  /* by engines since it arrived, up to OC_KV_HOT_RESTORES */
+    uint32_t promised : 1;  /* a peer may rely on this copy; see pooling.h */
     uint32_t duplicate : 1; /* a peer's notice has found it leased or retained */
     uint16_t slots_done;
     uint8_t hash_len;

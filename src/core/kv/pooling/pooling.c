@@ -127,7 +127,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
     oc_kv_store_listen(s, OC_KV_ON_SEALED, &p->sealed, on_sealed, p);
     oc_kv_store_listen(s, OC_KV_ON_COMPUTED, &p->computed, on_computed, p);
     oc_kv_store_listen(s, OC_KV_ON_KEPT, &p->kept, on_kept, p);
-oc_kv_store_listen(s, OC_KV_ON_UNPINNED, &p->unpinned, on_unpinned, p);
+    oc_kv_store_listen(s, OC_KV_ON_UNPINNED, &p->unpinned, on_unpinned, p);
     oc_kv_store_listen(s, OC_KV_ON_REMOVAL, &p->removal, on_removal, p);
     return 0;
 }
@@ -138,7 +138,7 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     oc_kv_listener_stop(&p->sealed);
     oc_kv_listener_stop(&p->computed);
     oc_kv_listener_stop(&p->kept);
-oc_kv_listener_stop(&p->unpinned);
+    oc_kv_listener_stop(&p->unpinned);
     oc_kv_listener_stop(&p->removal);
     p->alone = true;
     free(OC_TAKE(p->used));
