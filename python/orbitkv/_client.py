@@ -39,12 +39,12 @@ _U32 = 2**32 - 1
 _Self = TypeVar("_Self", bound="_Resource")
 
 
-def _create(function: Callable[..., int], *arguments: object) -> ctypes.c_void_p:
-    pointer, failure = ctypes.c_void_p(), Failure()
-    code = function(*arguments, pointer, failure)
+def _create(owner: Handle, function: Callable[..., int], *arguments: object) -> None:
+    """The owner exists first, because a signal handler may raise as soon as the call returns."""
+    failure = Failure()
+    code = function(*arguments, owner.pointer, failure)
     if code != OK:
         raise error_for(code, str(failure))
-    return pointer
 
 
 def _check(code: int, failure: Failure, log: RateLimitedLog) -> None:
@@ -405,8 +405,8 @@ class Namespace(_Resource):
     ) -> Operation:
         handle = self._open_handle()
         registrations = self._cache._prepare_gpu(layout._gpu_regions if layout else ())
-        pointer = _create(function, handle.pointer, *arguments)
-        owner = Handle(pointer, library().orbitkv_op_free, handle, layout, registrations)
+        owner = Handle(library().orbitkv_op_free, handle, layout, registrations)
+        _create(owner, function, handle.pointer, *arguments)
         return Operation(owner, self)
 
 
@@ -432,7 +432,9 @@ class Cache(_Resource):
         slots = [integer(size, "block_bytes", 1) for size in sizes]
         name = identity.encode()
         handle = self._open_handle()
-        pointer = _create(
+        owner = Handle(library().orbitkv_namespace_close, handle)
+        _create(
+            owner,
             library().orbitkv_namespace_open,
             handle.pointer,
             name,
@@ -440,7 +442,6 @@ class Cache(_Resource):
             (ctypes.c_uint64 * len(slots))(*slots),
             len(slots),
         )
-        owner = Handle(pointer, library().orbitkv_namespace_close, handle)
         return Namespace(owner, self, sum(slots))
 
     def start_find(self, parts: Sequence[Keys]) -> SetOperation:
@@ -560,8 +561,8 @@ class Cache(_Resource):
             if isinstance(part.hashes, Chain) and part.hashes.parents[1:] != part.hashes[:-1]:
                 flags |= _native.PART_UNLINKED
             native[index] = _native.Part(handles[-1].pointer, keys, flags)
-        pointer = _create(function, handle.pointer, native, len(native), *options)
-        owner = Handle(pointer, library().orbitkv_op_free, handle, handles)
+        owner = Handle(library().orbitkv_op_free, handle, handles)
+        _create(owner, function, handle.pointer, native, len(native), *options)
         return SetOperation(owner, self, namespaces, counts)
 
     def allocate(self, nbytes: int) -> memoryview:
@@ -572,10 +573,10 @@ class Cache(_Resource):
         """
         nbytes = integer(nbytes, "nbytes", 1)
         handle = self._open_handle()
-        pointer = _create(library().orbitkv_memory_alloc, handle.pointer, nbytes)
-        free = functools.partial(library().orbitkv_memory_free, handle.pointer)
-        array = (ctypes.c_ubyte * nbytes).from_address(pointer.value or 0)
-        vars(array)["owner"] = Handle(pointer, free, handle)
+        owner = Handle(functools.partial(library().orbitkv_memory_free, handle.pointer), handle)
+        _create(owner, library().orbitkv_memory_alloc, handle.pointer, nbytes)
+        array = (ctypes.c_ubyte * nbytes).from_address(owner.pointer.value or 0)
+        vars(array)["owner"] = owner
         return memoryview(array).cast("B")
 
     def register(self, buffer: object) -> Registration:
@@ -594,8 +595,9 @@ class Cache(_Resource):
     def _register(self, region: Region, flags: int) -> Handle:
         handle = self._open_handle()
         arguments = (handle.pointer, region.address, region.nbytes, flags)
-        pointer = _create(library().orbitkv_device_register, *arguments)
-        return Handle(pointer, library().orbitkv_device_unregister, handle, region)
+        owner = Handle(library().orbitkv_device_unregister, handle, region)
+        _create(owner, library().orbitkv_device_register, *arguments)
+        return owner
 
     def _prepare_gpu(self, regions: Sequence[Region]) -> list[Handle]:
         """Sets this thread's stream, and returns a registration for each of these GPU regions."""
@@ -639,5 +641,6 @@ def connect(
         math.ceil(timeout * 1000),
         (_native.CONNECT_LAZY if lazy else 0) | (_native.CONNECT_PINNED if pinned else 0),
     )
-    pointer = _create(library().orbitkv_connect, config)
-    return Cache(Handle(pointer, library().orbitkv_close), None)
+    owner = Handle(library().orbitkv_close)
+    _create(owner, library().orbitkv_connect, config)
+    return Cache(owner, None)

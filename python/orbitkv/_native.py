@@ -169,13 +169,13 @@ class Handle:
     where the object still belongs to the parent.
     """
 
-    def __init__(self, pointer: c_void_p, free: Callable[[c_void_p], None], *needs: object) -> None:
-        self.pointer = pointer
+    def __init__(self, free: Callable[[c_void_p], None], *needs: object) -> None:
+        self.pointer = c_void_p()
         self.pid = os.getpid()
-        self.free = weakref.finalize(self, _free, self.pid, free, pointer, needs)
+        self.free = weakref.finalize(self, _free, self.pid, free, self.pointer, needs)
         self.free.atexit = False
 
 
 def _free(pid: int, free: Callable[[c_void_p], None], pointer: c_void_p, _needs: object) -> None:
-    if os.getpid() == pid:
+    if pointer and os.getpid() == pid:
         free(pointer)

@@ -293,6 +293,24 @@ def test_the_interpreter_exits_cleanly_with_calls_under_way(manager):
     run_script(manager, script)
 
 
+def test_a_signal_during_a_start_leaves_no_operation_that_outlives_its_memory(manager):
+    script = """
+        import contextlib, gc, signal
+        signal.signal(signal.SIGTERM, lambda *_: exit())
+        start = orbitkv._native.library().orbitkv_restore_start
+        start.errcheck = lambda *_: signal.raise_signal(signal.SIGTERM)  # as the call returns
+        assert blocks.save([b"key"], b"1234") == 1
+        layout = orbitkv.Layout([orbitkv.Piece(cache.allocate(4), 4)])
+        with contextlib.suppress(SystemExit):
+            blocks.start_restore([b"key"], layout, [0])
+            raise AssertionError("the handler did not run")
+        del layout
+        gc.collect()
+        assert blocks.lookup([b"key"]) == 1
+    """
+    run_script(manager, script)
+
+
 def test_a_forked_child_has_its_own_connection_and_leaves_the_parents_alone(manager):
     script = """
         import sys, urllib.request
