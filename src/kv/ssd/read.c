@@ -125,7 +125,7 @@ static enum oc_kv_miss reject(const struct oc_kv_ssd_batch *batch, size_t index,
     if (e == NULL) {
         return OC_KV_MISS_NOT_FOUND;
     }
-    oc_kv_entry_remove(batch->path->ssd->store, e);
+    oc_kv_entry_discard(batch->path->ssd->store, e);
     oc_log_limited(OC_LOG_WARN, "cannot read a block from the SSD cache",
                    OC_F_STR("path", batch->path->files.path),
                    OC_F_U64("segment", batch->segment_id),

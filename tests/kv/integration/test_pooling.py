@@ -12,6 +12,7 @@ from kvpeers import KIB, MIB, Requester, assert_readable, wait_members
 from kvssd import empty_pool, ssd, tiers, wait_idle
 from kvtls import Pki
 from test_cli import run
+from test_ssd import flip
 from test_tenants import engine, used
 
 from orbitkv import Chain, Layout, Piece
@@ -203,6 +204,19 @@ def test_a_copy_is_kept_again_after_a_cleanup_of_its_keeper(kv, everything):
     last = "".join(f"%{byte:02x}" for byte in hashes(LENGTH, 0)[-1])
     assert b.post("/cache/memory/cleanup" + ("" if everything else f"?hash={last}"))[0] == 200
     a.wait_metric(SURPLUS, 0 if everything else CHAIN - BLOCK)
+
+
+def test_a_copy_is_kept_again_after_its_keeper_finds_its_ssd_damaged(kv):
+    a, b = start(kv, ssd(kv.directory / "ssd"), [])
+    save(b, [0])
+    assert run(b, "drain").returncode == 0
+    empty_pool(a)
+    settle(a, b)
+    assert b.metric(SURPLUS) == CHAIN
+    flip(min((kv.directory / "ssd").glob("*.blocks")), CHAIN - 1)
+    reader = Requester(kv, a.etcd, a)  # An engine's read would fetch a new copy from b.
+    reader.authorize(reader.ticket(0, 1), hashes(LENGTH, 0), BLOCK)
+    b.wait_metric(SURPLUS, CHAIN - BLOCK)
 
 
 def test_a_drained_manager_hears_of_a_cleanup(kv):

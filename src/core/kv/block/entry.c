@@ -171,6 +171,11 @@ void oc_kv_entry_evict(struct oc_kv_store *s, struct oc_kv_entry *e) {
     oc_kv_entry_remove(s, e);
 }
 
+void oc_kv_entry_discard(struct oc_kv_store *s, struct oc_kv_entry *e) {
+    oc_kv_store_notify(s, OC_KV_ON_ENTRY_DAMAGED, &(struct oc_kv_store_event){.entry = e});
+    oc_kv_entry_remove(s, e);
+}
+
 struct oc_kv_entry *oc_kv_entry_victim(struct oc_kv_store *s, size_t share) {
     bool keeps_lost = oc_kv_census_urgency(&s->census) == OC_KV_MAY_BE_FOUND;
     struct oc_kv_node *n =

@@ -77,6 +77,8 @@ void oc_kv_entry_touch(struct oc_kv_store *s, struct oc_kv_entry *e);
 void oc_kv_entry_requeue(struct oc_kv_store *s, struct oc_kv_entry *e);
 void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e); /* frees it */
 void oc_kv_entry_evict(struct oc_kv_store *s, struct oc_kv_entry *e);  /* and counts it */
+/* Removes one whose bytes cannot be read or are wrong. */
+void oc_kv_entry_discard(struct oc_kv_store *s, struct oc_kv_entry *e);
 /* With or without a group. Or NULL. */
 struct oc_kv_entry *oc_kv_entry_find_code(const struct oc_kv_store *s, uint64_t code);
 /* The entry after `e` in a scan, or with NULL the first. */

@@ -109,6 +109,16 @@ static void on_removal(void *pooling, const struct oc_kv_store_event *e) {
     }
 }
 
+/* Entries do not record promises, so any that is not surplus may have been promised. */
+static void on_entry_damaged(void *pooling, const struct oc_kv_store_event *e) {
+    struct oc_kv_pooling *p = pooling;
+
+    if (p->active && !e->entry->node.surplus) {
+        p->revoked = true;
+        p->on_work(p, true);
+    }
+}
+
 int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
                        const struct oc_kv_ssd_index *ssd,
                        void (*on_work)(struct oc_kv_pooling *p, bool urgent)) {
@@ -129,6 +139,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
     oc_kv_store_listen(s, OC_KV_ON_KEPT, &p->kept, on_kept, p);
     oc_kv_store_listen(s, OC_KV_ON_UNPINNED, &p->unpinned, on_unpinned, p);
     oc_kv_store_listen(s, OC_KV_ON_REMOVAL, &p->removal, on_removal, p);
+    oc_kv_store_listen(s, OC_KV_ON_ENTRY_DAMAGED, &p->damaged, on_entry_damaged, p);
     return 0;
 }
 
@@ -140,6 +151,7 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     oc_kv_listener_stop(&p->kept);
     oc_kv_listener_stop(&p->unpinned);
     oc_kv_listener_stop(&p->removal);
+    oc_kv_listener_stop(&p->damaged);
     p->alone = true;
     free(OC_TAKE(p->used));
 }

@@ -24,7 +24,7 @@
 
 struct oc_kv_pooling {
     struct oc_kv_store *store;
-    struct oc_kv_listener sealed, computed, kept, unpinned, removal;
+    struct oc_kv_listener sealed, computed, kept, unpinned, removal, damaged;
     uint64_t clock;
     uint64_t patience_ns; /* the longest that one request waits for room, in all */
     struct oc_kv_lag lag; /* of offers, against that time */

@@ -325,8 +325,10 @@ static void commit_moves(struct oc_kv_ssd_index *x, const struct oc_kv_write *w)
         if (e == NULL || e->group != &w->from->group) {
             continue;
         }
-        if (w->moves[i].unreadable || e->ns->dropped) {
+        if (e->ns->dropped) {
             oc_kv_entry_remove(x->store, e);
+        } else if (w->moves[i].unreadable) {
+            oc_kv_entry_discard(x->store, e);
         } else {
             oc_kv_segment_add(w->segment, e, w->data_offset + i * w->block_bytes);
         }
