@@ -240,7 +240,7 @@ static void drop(struct manager *m) {
 
     scene.weights++;
     OC_CHECK(oc_kv_epochs_raise(epochs, sim_below(2) == 0 ? &m->ns->name : NULL,
-                                oc_kv_epochs_next(epochs, 0, oc_mono_ns())));
+                                oc_kv_epochs_next(epochs, 0, oc_loop_now(scene.loop).wall_ns)));
     on_dropped(m);
     scene.dropper = m;
     scene.drop_version = m->cache.store->epochs_version;
