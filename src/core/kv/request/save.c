@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/plant.h"
+#include "core/kv/block/copies.h"
 
 /* The most blocks that one hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
@@ -33,15 +34,26 @@ static void add_to_hold(struct oc_kv_lease *hold, struct oc_kv_block *b) {
 
 /* ---- chains ---- */
 
-static struct oc_kv_block *ref_parent(const struct oc_kv_namespace *ns, struct oc_span parent) {
-    struct oc_kv_block *b = parent.len > 0 ? oc_kv_store_find(ns->store, ns, parent) : NULL;
-
-    if (b == NULL || b->node.lost) {
-        return NULL;
+/* Until its own blocks are sealed, nothing else keeps the parent of a chain from eviction. */
+static void ref_parent(const struct oc_kv_namespace *ns, struct oc_kv_save_chain *chain) {
+    if (chain->parent != NULL || chain->parent_code == 0 || ns->dropped) {
+        return;
     }
-    oc_kv_block_ref(ns->store, b);
-    oc_kv_block_keep(b);
-    return b;
+    struct oc_kv_block *b = oc_kv_store_copies(ns->store, chain->parent_code).block;
+    if (b != NULL && b->ns == ns && !b->node.lost) {
+        oc_kv_block_ref(ns->store, b);
+        oc_kv_block_keep(b);
+        chain->parent = b;
+    }
+}
+
+/* A save that has just ended may have brought the block that a waiting one continues. */
+static void ref_awaited_parents(const struct oc_kv_requests *r) {
+    oc_list_each (it, &r->waiting_saves) {
+        struct oc_kv_save *s = OC_CONTAINER(it, struct oc_kv_save, link);
+
+        ref_parent(s->request.ns, s->chains);
+    }
 }
 
 /* Without parents the keys are one chain. */
@@ -51,8 +63,11 @@ static void begin_chains(struct oc_kv_save *s) {
     while (rest.keys.count > 0) {
         struct oc_kv_save_chain *chain = &s->chains[s->chain_count++];
 
-        *chain = (struct oc_kv_save_chain){.first = s->key_count - rest.keys.count,
-                                           .parent = ref_parent(rest.ns, next_parent(&rest))};
+        *chain = (struct oc_kv_save_chain){.first = s->key_count - rest.keys.count};
+        if (next_parent(&rest).len > 0) {
+            chain->parent_code = oc_kv_code(rest.ns, next_parent(&rest));
+            ref_parent(rest.ns, chain);
+        }
         struct oc_span last = pop_key(&rest);
         while (rest.keys.count > 0 &&
                (rest.parents.count == 0 || oc_span_equal(next_parent(&rest), last))) {
@@ -402,6 +417,7 @@ struct oc_kv_save_result oc_kv_save_end(struct oc_kv_save *s, bool revoked) {
             result.prefix++;
         }
     }
+    ref_awaited_parents(s->requests);
     end_chains(s);
     oc_kv_namespace_unref(s->requests->store, s->request.ns);
     oc_kv_requests_signal(s->requests, OC_KV_SIGNAL_SAVE);

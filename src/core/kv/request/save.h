@@ -43,6 +43,7 @@ struct oc_kv_save_chain {
     uint64_t last;     /* the code of its last key */
     /* Referenced, so that the save cannot evict its own chain; or NULL. */
     struct oc_kv_block *parent;
+    uint64_t parent_code; /* 0 if it names no parent */
     enum { OC_KV_PARENT_UNQUESTIONED, OC_KV_PARENT_SOUGHT, OC_KV_PARENT_SETTLED } search;
     enum oc_kv_claim claim;
     bool refused; /* it may use only free space, and that has run out */
