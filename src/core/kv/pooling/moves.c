@@ -143,13 +143,17 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, u
     bytes = oc_min(bytes, credit_of(p, a));
     o->count = 0;
     for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = next_to_move(a)) != NULL; i++) {
-        const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
+        struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
 
         if (!takes(o, c, bytes)) {
             break;
         }
         if (oc_kv_copies_readable(c)) {
             oc_kv_offer_add(o, c, n);
+        }
+        /* Its chain goes on in the pool, and would be cut if both copies left before the move. */
+        if (a->level == OC_KV_LEVEL_SSD && c.block != NULL && c.block->node.children > 0) {
+            c.block = NULL;
         }
         oc_kv_copies_set_surplus(c, true);
         a->moving_bytes += oc_kv_pool_bytes(oc_kv_copies_namespace(c));
