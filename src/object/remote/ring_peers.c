@@ -215,9 +215,11 @@ struct oc_peer *oc_ring_peers_in(struct oc_ring_peers *p, struct oc_layout *layo
 /* The gossip ring knows of a node before the layout does, and of new tokens too. */
 struct oc_peer *oc_ring_peers_for_hello(struct oc_ring_peers *p, const struct oc_seat *seat) {
     uint32_t member = p->view == NULL ? OC_RING_NOBODY : oc_ring_member_find(p->view, seat->id);
-    bool routed = member != OC_RING_NOBODY && p->view->members[member].routed;
+    uint32_t token = first_token(seat);
 
-    return peer_new(p, seat->id, seat->addr,
-                    routed ? p->view->members[member].first_token : first_token(seat), false,
-                    HELLO_SESSION);
+    /* A node that waits for admission is not routed, and may have no row here yet. */
+    if (member != OC_RING_NOBODY && (p->view->members[member].routed || seat->tokens.len == 0)) {
+        token = p->view->members[member].first_token;
+    }
+    return peer_new(p, seat->id, seat->addr, token, false, HELLO_SESSION);
 }
