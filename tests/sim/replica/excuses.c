@@ -36,6 +36,9 @@ static uint32_t members_of(const struct oc_layout *l, bool only_up) {
 }
 
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
+    if (n->admitted_ns == UINT64_MAX) {
+        n->admitted_ns = sim_world.now_ns;
+    }
     n->members = members_of(l, false);
     n->owner = l->self != OC_NO_MEMBER && l->members[l->self].role != OC_ROLE_JOINING;
     n->ever_members |= n->members;
@@ -230,7 +233,7 @@ bool sim_may_have_lost_clock(uint64_t since_ns) {
     sim_nodes_each (n) {
         disturbed =
             disturbed || n->host->skew_ns != 0 || n->host->drift_percent != 0 || n->went_back;
-        if (n->state != SIM_OFF && n->state != SIM_CLOSING && n->started_ns < since_ns &&
+        if (n->state != SIM_OFF && n->state != SIM_CLOSING && n->admitted_ns < since_ns &&
             n->host->paused_until_ns < since_ns) {
             return false;
         }

@@ -21,6 +21,9 @@ foreach case : [['stamps rise if a clock is set back between two nodes\' turns',
   test('replication, ' + case[0], sim_replica, args: ['--rising', '--seeds', '1', '--script', case[1]],
     suite: ['unit', 'slow'], should_fail: true)
 endforeach
+test('replication, stamps rise if a held node takes over from one with a fast clock', find_program('sh'),
+  args: [fails_with, 'was written through', sim_replica, '--rising', '--first', '3', '--seeds', '1', '--script', '99'],
+  suite: ['unit', 'slow'], should_fail: true)
 # The manual allows the first at factor 1. In the second, members yield to one that has lost writes.
 foreach case : [['the checker excuses a purged value on a restored volume', '567461044', 'at rest, n5 serves key'],
                 ['a cluster with a dead seed keeps its values', '567461272', 'missed through n2']]

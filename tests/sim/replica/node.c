@@ -342,6 +342,7 @@ void sim_node_start(struct sim_node *n) {
     n->ready = n->draining = n->woken = n->silent = n->checked = false;
     n->ticks = 0;
     n->started_ns = sim_world.now_ns;
+    n->admitted_ns = UINT64_MAX;
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);

@@ -76,6 +76,7 @@ struct sim_node {
     struct oc_svc_routes routes;
     struct oc_list tasks; /* requests.c */
     uint64_t started_ns;
+    uint64_t admitted_ns; /* of its first layout, or UINT64_MAX; a held node hears no clock */
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
 };
