@@ -295,7 +295,10 @@ def test_a_router_that_does_not_read_cannot_keep_old_batches(kv):
 
 def test_only_the_manager_can_reach_libzmq_directly(kv):
     manager = kv.manager(*ON)
-    files = {link.readlink().name for link in Path(f"/proc/{manager.pid}/fd").iterdir()}
+    files = set()
+    for link in Path(f"/proc/{manager.pid}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # such as the readiness probe's connection
+            files.add(link.readlink().name)
     rows = map(str.split, Path("/proc/net/unix").read_text().splitlines())
     names = [r[7] for r in rows if f"socket:[{r[6]}]" in files and "-events-" in r[-1]]
     assert len(names) == 2
