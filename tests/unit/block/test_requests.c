@@ -132,7 +132,7 @@ static int set_up(void **state) {
     (void)state;
     w = (struct world){.now_ns = OC_NS_PER_S,
                        .timer_ns = UINT64_MAX,
-                       .tier = {&tier},
+                       .tier = {.ops = &tier},
                        .tier_state = OC_KV_NO_MISS,
                        .counted_miss = OC_KV_NO_MISS,
                        .lease = {.manager = &w.manager, .instance = &w.instance},
