@@ -138,7 +138,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
         } else if (byte >= 170) {
             send_request(e, &in, byte % 4 != 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION);
         } else if (byte >= 140) {
-            send_request(e, &in, (uint16_t)(OC_KV_OP_PROMISE + byte % 5));
+            send_request(e, &in, (uint8_t)(OC_KV_OP_PROMISE + byte % 5));
         } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
