@@ -27,6 +27,9 @@
  * page fault costs 2 us on virtual machines (docs/design/dependencies.md), so large buffers stay
  * mapped. */
 void oc_mem_init(void);
+/* realloc for a buffer that a worker grows in steps. Beyond 8 MiB the buffer gets a mapping of its
+ * own, so that no later step copies it. */
+void *oc_mem_grow(void *p, size_t old_bytes, size_t bytes);
 
 /* Zeroed memory for a table, or NULL. The pages of a large one stay untouched until they are used,
  * whereas calloc clears up to the mmap threshold at once. It is freed with the same `bytes`. */

@@ -292,7 +292,7 @@ bool oc_resp_conn_reserve(struct oc_resp_conn *c, struct oc_buf *buf, size_t len
         }
         spare /= 4;
     }
-    uint8_t *data = realloc(buf->data, need + spare);
+    uint8_t *data = oc_mem_grow(buf->data, buf->cap, need + spare);
 
     if (data != NULL) {
         buf->data = data;
