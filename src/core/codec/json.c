@@ -6,10 +6,37 @@
 
 #include "core/codec/pb.h"
 
+#define EACH_BYTE UINT64_C(0x0101010101010101)
+
+static bool is_plain(uint8_t c) {
+    return c >= ' ' && c != '"' && c != '\\';
+}
+
+static bool has_byte_below(uint64_t word, uint8_t limit) {
+    return ((word - EACH_BYTE * limit) & ~word & EACH_BYTE * 0x80) != 0;
+}
+
+/* How many leading bytes need no escape. */
+static size_t plain_len(const uint8_t *text, size_t len) {
+    size_t at = 0;
+
+    for (uint64_t word; len - at >= sizeof word; at += sizeof word) {
+        memcpy(&word, text + at, sizeof word);
+        if (has_byte_below(word, ' ') || has_byte_below(word ^ EACH_BYTE * '"', 1) ||
+            has_byte_below(word ^ EACH_BYTE * '\\', 1)) {
+            break;
+        }
+    }
+    while (at < len && is_plain(text[at])) {
+        at++;
+    }
+    return at;
+}
+
 size_t oc_json_escaped_len(struct oc_span in) {
     size_t n = in.len;
 
-    for (size_t i = 0; i < in.len; i++) {
+    for (size_t i = plain_len(in.p, in.len); i < in.len; i++) {
         uint8_t c = in.p[i];
 
         n += c == '"' || c == '\\' || c == '\n' || c == '\r' || c == '\t' ? 1 : c < ' ' ? 5 : 0;
@@ -19,12 +46,13 @@ size_t oc_json_escaped_len(struct oc_span in) {
 
 size_t oc_json_escape(uint8_t *dst, struct oc_span in) {
     static const char digits[] = "0123456789abcdef";
-    uint8_t *at = dst;
+    size_t plain = plain_len(in.p, in.len);
+    uint8_t *at = plain > 0 ? mempcpy(dst, in.p, plain) : dst;
 
-    for (size_t i = 0; i < in.len; i++) {
+    for (size_t i = plain; i < in.len; i++) {
         uint8_t c = in.p[i];
 
-        if (c >= ' ' && c != '"' && c != '\\') {
+        if (is_plain(c)) {
             *at++ = c;
             continue;
         }
@@ -47,21 +75,19 @@ size_t oc_json_escape(uint8_t *dst, struct oc_span in) {
 #define NO_CODE UINT32_MAX
 
 /* The number in a \uXXXX at text[at]. */
-static uint32_t code_at(const uint8_t *text, size_t at, size_t len) {
-    uint32_t code = 0;
+static inline uint32_t code_at(const uint8_t *text, size_t at, size_t len) {
+    static const uint8_t digit_plus_one[256] = {
+        ['0'] = 1, 2,  3,  4,  5,  6,          7,  8,  9,  10, ['A'] = 11,
+        12,        13, 14, 15, 16, ['a'] = 11, 12, 13, 14, 15, 16};
 
     if (len - at < 6 || text[at] != '\\' || text[at + 1] != 'u') {
         return NO_CODE;
     }
-    for (size_t i = at + 2; i < at + 6; i++) {
-        uint32_t digit = (uint32_t)text[i] - '0', letter = (text[i] | 0x20u) - 'a';
-
-        if (digit > 9 && letter > 5) {
-            return NO_CODE;
-        }
-        code = code << 4 | (digit <= 9 ? digit : letter + 10);
-    }
-    return code;
+    /* Any other character sets the high bits. */
+    uint32_t code = (digit_plus_one[text[at + 2]] - 1u) << 12 |
+                    (digit_plus_one[text[at + 3]] - 1u) << 8 |
+                    (digit_plus_one[text[at + 4]] - 1u) << 4 | (digit_plus_one[text[at + 5]] - 1u);
+    return code <= 0xffff ? code : NO_CODE;
 }
 
 /* The character of the escape at text[*at], which moves past it. */
@@ -96,7 +122,7 @@ static size_t put_utf8(uint8_t *dst, uint32_t code) {
 }
 
 size_t oc_json_unescape(uint8_t *text, size_t len, struct oc_span *ret) {
-    size_t at = 0, n = 0;
+    size_t at = plain_len(text, len), n = at;
 
     while (at < len && text[at] != '"' && text[at] >= ' ') {
         if (text[at] != '\\') {

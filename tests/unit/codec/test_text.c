@@ -10,6 +10,7 @@
 #include "base/rng.h"
 #include "core/codec/base64.h"
 #include "core/codec/grpc_frame.h"
+#include "core/codec/json.h"
 #include "core/codec/percent.h"
 
 static void test_base64(void **state) {
@@ -252,12 +253,38 @@ static void test_timeout(void **state) {
     }
 }
 
+static void test_json_escapes_at_any_offset(void **state) {
+    uint8_t text[20], escaped[sizeof text + 6];
+    struct oc_span back;
+
+    (void)state;
+    for (size_t at = 0; at < sizeof text; at++) {
+        for (uint8_t c = 0; c < 0x80; c++) {
+            memset(text, 'x', sizeof text);
+            text[at] = c;
+            size_t len = oc_json_escape(escaped, oc_span(text, sizeof text));
+
+            assert_int_equal(len, oc_json_escaped_len(oc_span(text, sizeof text)));
+            assert_int_equal(len > sizeof text, c < ' ' || c == '"' || c == '\\');
+            escaped[len] = '"';
+            assert_int_equal(oc_json_unescape(escaped, len + 1, &back), len + 1);
+            assert_true(oc_span_equal(back, oc_span(text, sizeof text)));
+        }
+    }
+    for (size_t at = 2; at < 6; at++) {
+        uint8_t bad[] = "\\u00E9\"";
+
+        bad[at] = 'g';
+        assert_int_equal(oc_json_unescape(bad, sizeof bad - 1, &back), 0);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_base64),       cmocka_unit_test(test_percent),
         cmocka_unit_test(test_query),        cmocka_unit_test(test_frames_whole),
         cmocka_unit_test(test_frames_split), cmocka_unit_test(test_frames_refuse),
-        cmocka_unit_test(test_timeout),
+        cmocka_unit_test(test_timeout),      cmocka_unit_test(test_json_escapes_at_any_offset),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
