@@ -217,17 +217,20 @@ static bool anyone_needs_copies(const struct oc_layout *l) {
     return needs && l->count > 1;
 }
 
-/* Hints may need their values, and a member that is down would miss the offers. */
+/* Hints may need their values, and a member that is down would miss the offers. So would owners
+ * that we have yet to meet. If every node has given way to another, there are none to wait for. */
 static bool must_keep_leftovers(const struct oc_members *m) {
     bool has_owners = false;
+    bool has_outsiders = false;
 
     oc_table_each (peer, m) {
         has_owners = has_owners || (oc_is_member(peer) && peer->row.role != OC_ROLE_JOINING);
+        has_outsiders = has_outsiders || (peer->in_ring && !oc_is_member(peer));
         if (oc_is_up(peer) ? peer->hint_count > 0 : oc_is_member(peer) && m->leftover_op != 0) {
             return true;
         }
     }
-    return m->leftover_op != 0 && !has_owners;
+    return m->leftover_op != 0 && !has_owners && has_outsiders;
 }
 
 enum oc_duty oc_members_next_duty(struct oc_members *m, bool fresh) {
