@@ -230,8 +230,11 @@ void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struc
     if (m->footing != OC_FOOTING_STRAY || (h->flags & OC_HELLO_NO_OWNER) != 0) {
         return;
     }
-    /* It has our row, so it does not wait for us to join. */
-    if (h->to_birth >= own->birth || h->removed_birth >= own->birth) {
+    /* It has our row, so it does not wait for us to join. Or it was in our group, and has lost the
+     * row with its last writes. */
+    bool was_up = peer->acquaintance == OC_PEER_KNOWN && peer->session != 0;
+
+    if (was_up || h->to_birth >= own->birth || h->removed_birth >= own->birth) {
         if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED) {
             m->footing = OC_FOOTING_ESTABLISHED;
             m->layout_due = true; /* which saves it */
