@@ -8,7 +8,8 @@ static struct {
     uint64_t stored[SIM_NODES_MAX];    /* the greatest that each node has stored, and not lost */
     uint64_t in_short_split;           /* like `apart`, but no excuse yet */
     uint64_t lost_after, lost_through; /* all nodes have lost the writes in between */
-    bool forgotten;                    /* all nodes have lost its last write, at some time */
+    uint64_t went_back; /* the greatest that some node has lost with its disk or its power */
+    bool forgotten;     /* all nodes have lost its last write, at some time */
 } keys[SIM_KEYS_MAX];
 
 /* How the first node has lost the second. */
@@ -35,8 +36,40 @@ static uint32_t members_of(const struct oc_layout *l, bool only_up) {
     return bits;
 }
 
+static bool is_admitted(const struct sim_node *n) {
+    return n->admitted_ns != UINT64_MAX;
+}
+
+static bool loses_packets(const struct sim_node *a, const struct sim_node *b) {
+    return sim.loss > 0 || sim.late > 0 || sim.cut[a->index][b->index] ||
+           sim.blocked[a->index][b->index];
+}
+
+static bool refuses_calls(const struct sim_node *from, const struct sim_node *to) {
+    return to->link.name != SIM_NAME_RIGHT || from->link.shows != to->link.accepts;
+}
+
+/* Whether `other` serves, and the starting node can tell that the two cannot talk. */
+static bool objects(const struct sim_node *other, const struct sim_node *n) {
+    return other->state == SIM_RUNNING && other->ready && other->link.name == SIM_NAME_RIGHT &&
+           other->host->paused_until_ns <= sim_world.now_ns && !loses_packets(n, other) &&
+           !loses_packets(other, n) && (refuses_calls(n, other) || refuses_calls(other, n));
+}
+
+void sim_review_objectors(struct sim_node *n) {
+    sim_nodes_each (other) {
+        if (!objects(other, n)) {
+            n->objectors &= ~(1u << other->index);
+        }
+    }
+}
+
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
-    if (n->admitted_ns == UINT64_MAX) {
+    if (!is_admitted(n)) {
+        sim_review_objectors(n);
+        if (n->objectors != 0) {
+            sim_fail(SIM_NOT_OLDER, "%s serves beside nodes that it cannot talk to", n->id);
+        }
         n->admitted_ns = sim_world.now_ns;
     }
     n->members = members_of(l, false);
@@ -67,9 +100,21 @@ static bool are_strangers(const struct sim_node *a, const struct sim_node *b) {
                                        (a->members >> b->index & 1) == 0 || (a->owner && b->owner));
 }
 
+/* Names and tokens split only nodes that both serve. They must keep a starting node out. */
 static bool is_link_broken(const struct sim_node *a, const struct sim_node *b) {
-    return sim.loss > 0 || sim.late > 0 || sim.cut[a->index][b->index] ||
-           sim.blocked[a->index][b->index];
+    return loses_packets(a, b) || (refuses_calls(a, b) && is_admitted(a) && is_admitted(b));
+}
+
+bool sim_network_is_whole(void) {
+    sim_nodes_each (a) {
+        sim_nodes_each (b) {
+            if (a != b && a->disk != NULL && b->disk != NULL &&
+                (is_link_broken(a, b) || b->host->paused_until_ns > sim_world.now_ns)) {
+                return false;
+            }
+        }
+    }
+    return true;
 }
 
 static bool are_cut_off(const struct sim_node *a, const struct sim_node *b) {
@@ -143,6 +188,9 @@ void sim_watch_splits(void) {
 
     outlasted = false;
     sim_nodes_each (a) {
+        if (a->objectors != 0) {
+            sim_review_objectors(a);
+        }
         if (!sim.splits || !is_member(a)) {
             continue;
         }
@@ -211,6 +259,9 @@ void sim_note_going_back(const struct sim_node *n) {
     for (uint32_t key = 0; key < sim.keys; key++) {
         uint64_t lost = keys[key].stored[n->index];
 
+        if (lost > keys[key].went_back) {
+            keys[key].went_back = lost;
+        }
         /* At factor 1 the other nodes' copies are leftovers. */
         for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
             if (i == n->index || (sim.factor == 1 && keys[key].stored[i] <= lost)) {
@@ -261,5 +312,5 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp) {
     if (keys[key].lost_after < stamp && stamp <= keys[key].lost_through) {
         return true;
     }
-    return sim.forgets && greatest_stored(key) < stamp;
+    return sim.forgets && greatest_stored(key) < stamp && stamp <= keys[key].went_back;
 }

@@ -159,6 +159,27 @@ void start_with_calls_one_way(void) {
     }
 }
 
+/* Each node is forgotten by another, so that all may give way at once and no owner is left. */
+void forget_in_a_circle(void) {
+    excuse_all();
+    for (unsigned round = 0; round < 6; round++) {
+        cut_in_two(1u << 1);
+        cut_in_two(1u << 2);
+        sim_world_run(2000);
+        for (uint32_t i = 1; i <= 3; i++) {
+            struct oc_span next = oc_span_str(sim.nodes[i % 3 + 1].id);
+
+            OC_CHECK(oc_replica_forget(sim.nodes[i].replica, next) == 0);
+        }
+        sim_world_run(1000);
+        heal();
+        for (uint32_t i = 1; i <= 3; i++) {
+            pause_node(&sim.nodes[i], 600); /* their hellos then cross */
+        }
+        settle();
+    }
+}
+
 /* No value may be lost. */
 void merge_an_unused_node(void) {
     sim.idle = true;

@@ -24,18 +24,11 @@ endforeach
 test('replication, stamps rise if a held node takes over from one with a fast clock', find_program('sh'),
   args: [fails_with, 'was written through', sim_replica, '--rising', '--first', '3', '--seeds', '1', '--script', '99'],
   suite: ['unit', 'slow'], should_fail: true)
-# The manual allows the first at factor 1. In the second, members yield to one that has lost writes.
-foreach case : [['the checker excuses a purged value on a restored volume', '567461044', 'at rest, n5 serves key'],
-                ['a cluster with a dead seed keeps its values', '567461272', 'missed through n2']]
-  test('replication, ' + case[0], find_program('sh'),
-    args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
-    suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-endforeach
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
   '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253',
-  '974465126', '974465394', '974465889', '974466066', '567461064']
+  '974465126', '974465394', '974465889', '974466066', '567461064', '567461272']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach

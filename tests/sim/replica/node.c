@@ -343,6 +343,7 @@ void sim_node_start(struct sim_node *n) {
     n->ticks = 0;
     n->started_ns = sim_world.now_ns;
     n->admitted_ns = UINT64_MAX;
+    n->objectors = (1u << SIM_NODES_MAX) - 1;
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);
@@ -353,6 +354,7 @@ void sim_node_start(struct sim_node *n) {
     sim_io_init(n, &n->thread);
     sim_io_init(n, n->worker.replica);
     sim_later(n, SIM_MS + sim_below(20 * SIM_MS), on_tick, n);
+    sim_review_objectors(n);
 }
 
 static void end_process(struct sim_node *n, bool clean) {

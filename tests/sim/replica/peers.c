@@ -38,6 +38,15 @@ static struct served *served_new(struct sim_node *n, struct sim_caller caller,
     return s;
 }
 
+/* A node that was out of touch learns of a purge from a hint or a log. */
+static void note_purged(const struct sim_node *n, const struct oc_replica_item *purge) {
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        if (oc_span_equal(sim_prefix(key), purge->key)) {
+            sim_note_stored(n, key, purge->stamp);
+        }
+    }
+}
+
 static void send_reply(struct oc_ask *ask) {
     struct served *s = OC_CONTAINER(ask, struct served, ask);
     struct oc_buf out = encode(OC_WIRE_REPLY, &ask->reply);
@@ -46,6 +55,9 @@ static void send_reply(struct oc_ask *ask) {
         sim_log("  %s answers %lu to n%u: op %lu kind %lu stamp %lx, %zu skipped", s->node->id,
                 ask->reply.answer, s->caller.node, ask->item.op, ask->item.kind, ask->item.stamp,
                 ask->item.skipped.len / 8);
+    }
+    if (ask->item.op == OC_ITEM_PURGE && ask->reply.answer == OC_ANSWER_DONE) {
+        note_purged(s->node, &ask->item);
     }
     sim_reply(s->node, s->caller, 0, oc_buf_span(&out));
     oc_buf_done(&out);

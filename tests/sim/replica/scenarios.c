@@ -322,6 +322,9 @@ void heal(void) {
     memset(sim.cut, 0, sizeof sim.cut);
     memset(sim.blocked, 0, sizeof sim.blocked);
     sim.loss = sim.late = 0;
+    sim_nodes_each (n) {
+        n->link = (struct sim_link){0};
+    }
 }
 
 void cut_in_two(uint64_t side) {
@@ -415,10 +418,29 @@ static void wait_in_chaos(void) {
     }
 }
 
+static bool has_converged(void) {
+    return sim_network_is_whole() && count_in(SIM_OFF) == 0 && unrest() == NULL;
+}
+
+/* A split that has converged excuses nothing in the faults that follow. */
+static void end_excuses_at_rest(void) {
+    if (!has_converged()) {
+        return;
+    }
+    sim.idle = true;
+    sim_world_run(200);
+    if (has_converged()) { /* and no request from before is open */
+        sim_log("the cluster has converged");
+        sim_note_convergence();
+        sim_check_served();
+    }
+    sim.idle = false;
+}
+
 void chaos_step(void) {
     struct sim_node *n = pick(SIM_RUNNING, true);
     struct sim_node *off = pick(SIM_OFF, true);
-    uint64_t choice = sim_below(14);
+    uint64_t choice = sim_below(15);
 
     if (choice < 3) {
         break_network();
@@ -430,7 +452,12 @@ void chaos_step(void) {
         step_clock();
     } else if (choice == 7 && off != NULL) {
         forget(off);
+    } else if (choice == 14) {
+        break_link(&sim.nodes[sim_below(SIM_NODES_MAX)]); /* it may run, or join later */
     } else if (choice < 11 || n == NULL) {
+        if (off != NULL && sim_chance(0.3)) {
+            break_link(off);
+        }
         start(off);
     } else if (choice == 11) {
         pause_node(n, sim_below(sim_chance(0.8) ? 5000 : 40000));
@@ -446,6 +473,7 @@ void chaos_step(void) {
         sim_node_snapshot(n);
     }
     wait_in_chaos();
+    end_excuses_at_rest();
 }
 
 /* ---- one seed ---- */

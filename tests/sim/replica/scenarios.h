@@ -44,6 +44,7 @@ void merge_a_group_in_chaos(void);
 void replace_a_disk_apart(void);
 void replace_a_disk_at_factor_1(void);
 void start_with_calls_one_way(void);
+void forget_in_a_circle(void);
 void merge_an_unused_node(void);
 
 /* overlap.c */
@@ -56,6 +57,8 @@ void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 
 /* starts.c */
+/* Gives the node a name or token that keeps calls from passing, in one direction or in both. */
+void break_link(struct sim_node *n);
 /* Starts the node with a wrong name or token, and repairs that after this time. */
 void start_out_of_touch_for(struct sim_node *n, uint64_t ms);
 void scale_up_out_of_touch(void);

@@ -686,4 +686,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {return_beside_a_held_node, 3, 3, false},
     {hold_a_lone_node, 2, 3, false},
     {restart_behind_a_firewall, 2, 3, false},
+    {forget_in_a_circle, 2, 3, false},
 };

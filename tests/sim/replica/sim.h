@@ -77,6 +77,7 @@ struct sim_node {
     struct oc_list tasks; /* requests.c */
     uint64_t started_ns;
     uint64_t admitted_ns; /* of its first layout, or UINT64_MAX; a held node hears no clock */
+    uint32_t objectors;   /* nodes (bits) that have forbidden its admission since it started */
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
 };
@@ -256,8 +257,10 @@ void sim_check_served(void);
 void sim_check_replicas(void);
 
 /* excuses.c */
+void sim_review_objectors(struct sim_node *n);
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l);
 void sim_watch_splits(void);
+bool sim_network_is_whole(void); /* and no node is paused */
 /* For a write that began at this time. */
 void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
 void sim_note_convergence(void);
@@ -277,7 +280,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 103u
+#define SIM_SCRIPTS 104u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -15,8 +15,7 @@ static void expect_unready(const struct sim_node *n) {
     }
 }
 
-/* The node starts with a fault that keeps calls from passing, in one direction or in both. */
-static void start_out_of_touch(struct sim_node *n) {
+void break_link(struct sim_node *n) {
     uint64_t choice = sim_below(5);
 
     n->link = (struct sim_link){0};
@@ -30,7 +29,6 @@ static void start_out_of_touch(struct sim_node *n) {
     }
     sim_log("%s has name state %d, shows token %u and accepts %u", n->id, (int)n->link.name,
             n->link.shows, n->link.accepts);
-    start(n);
 }
 
 static void repair(struct sim_node *n) {
@@ -45,7 +43,8 @@ static void repair(struct sim_node *n) {
 }
 
 void start_out_of_touch_for(struct sim_node *n, uint64_t ms) {
-    start_out_of_touch(n);
+    break_link(n);
+    start(n);
     sim_world_run(ms);
     expect_unready(n);
     repair(n);
