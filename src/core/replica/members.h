@@ -85,6 +85,8 @@ void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hi
 /* Our entries up to this sequence number may be older than this member's hints, whatever their
  * stamps say: no member has kept the clock running through our absence. 0: stamps decide. */
 uint64_t oc_absence_unordered_seq(const struct oc_members *m, uint64_t member);
+/* A member has told us of a write. It may lose its own log before the split ends. */
+void oc_split_note_hinted(struct oc_members *m, const struct oc_replica_item *item);
 /* To be read only, and only under the lock; NULL if empty. */
 struct oc_index *oc_hints_of(const struct oc_members *m, uint64_t member);
 struct oc_index *oc_split_log(const struct oc_members *m);

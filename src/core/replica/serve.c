@@ -298,6 +298,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
 
     if (item->op == OC_ITEM_HINTED) {
         oc_pending_overtake(r, item->key, item->stamp);
+        oc_split_note_hinted(r->members, item);
     }
     oc_replica_unlock(r);
     bool news = since != OC_NOT_HELD && !keeps &&

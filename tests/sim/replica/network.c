@@ -140,6 +140,9 @@ static void on_packet(struct sim_host *at, const struct sim_event *e) {
             send_packet(e->from, at->index, &p, body, age_ns + 200 * SIM_MS); /* retransmitted */
         }
     } else if (!sim_chance(sim.loss)) {
+        if (age_ns >= OC_NS_PER_S) {
+            sim.late_packets++;
+        }
         deliver(&sim.nodes[at->index], e->from, &p, body);
     } else if (sim_chance(0.5)) { /* the connection is reset */
         struct sim_caller caller = {p.call, p.serve != NULL ? e->from : at->index};

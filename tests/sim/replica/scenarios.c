@@ -551,6 +551,21 @@ static uint64_t count_layouts(void) {
     return count;
 }
 
+/* Each node greets each other one four times a second; the rest is for repair. The cluster is not
+ * at rest while hints that a split has held up still arrive. */
+static void check_traffic(void) {
+    do {
+        uint64_t before = sim.messages;
+
+        sim.late_packets = 0;
+        sim_world_run(2000);
+        if (sim.messages - before <= 1500) {
+            return;
+        }
+    } while (sim.late_packets > 0);
+    sim_fail(SIM_TRAFFIC, "more than 1500 calls and wake-ups in 2 s at rest");
+}
+
 /* Everything is repaired. Then the replicas must agree, and all promises hold again. */
 static void check_recovery(void) {
     heal();
@@ -570,17 +585,12 @@ static void check_recovery(void) {
         allow_losses();
     }
     sim_check_replicas();
-    uint64_t before = sim.messages;
-
-    sim_world_run(2000);
-    /* Each node greets each other one four times a second; the rest is for repair. */
-    if (sim.messages - before > 1500) {
-        sim_fail(SIM_TRAFFIC, "%lu calls and wake-ups in 2 s at rest", sim.messages - before);
-    }
+    check_traffic();
     sim.splits = false;
     sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
     sim.idle = false;
-    before = count_layouts();
+    uint64_t before = count_layouts();
+
     sim_world_run(2000);
     if (count_layouts() != before) {
         sim_fail(SIM_TRAFFIC, "requests have changed a layout");

@@ -65,6 +65,7 @@ void scale_up_out_of_touch(void);
 void restart_out_of_touch_until_removed(void);
 void replace_the_token_by_force(void);
 void return_beside_a_held_node(void);
+void forget_while_held(void);
 void hold_a_lone_node(void);
 void restart_behind_a_firewall(void);
 

@@ -687,4 +687,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {hold_a_lone_node, 2, 3, false},
     {restart_behind_a_firewall, 2, 3, false},
     {forget_in_a_circle, 2, 3, false},
+    {forget_while_held, 1, 2, false},
 };

@@ -97,6 +97,7 @@ struct sim {
     bool blocked[SIM_NODES_MAX][SIM_NODES_MAX]; /* calls only; the other direction works */
     double loss, late;
     uint64_t messages;
+    uint64_t late_packets; /* that have arrived after a second or more */
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t misses_until_ns, errors_until_ns;
@@ -280,7 +281,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 104u
+#define SIM_SCRIPTS 105u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -105,6 +105,22 @@ void return_beside_a_held_node(void) {
     sim_world_run(sim.heartbeat_ms + 3000);
 }
 
+/* Node 2 has written alone, and is forgotten through node 1 while that is held. */
+void forget_while_held(void) {
+    sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    stop(&sim.nodes[2]);
+    stop(&sim.nodes[1]);
+    start(&sim.nodes[2]);
+    sim_world_run(5000);
+    sim.nodes[1].link = (struct sim_link){.shows = NEW_TOKEN, .accepts = NEW_TOKEN};
+    start(&sim.nodes[1]);
+    sim_world_run(4000);
+    OC_CHECK(oc_replica_forget(sim.nodes[1].replica, oc_span_str(sim.nodes[2].id)) == 0);
+    sim_node_kill(&sim.nodes[2]);
+    await(&sim.nodes[1], true);
+    sim_world_run(3000);
+}
+
 /* The cluster ignores its row, and must still call it back. */
 void hold_a_lone_node(void) {
     merge_a_lone_node();

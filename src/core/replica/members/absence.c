@@ -42,7 +42,10 @@ static void forget_overlaps(struct oc_members *m) {
 
 void oc_absence_note(struct oc_members *m) {
     oc_table_each (peer, m) {
-        peer->unheard = peer != m->self && oc_is_member(peer);
+        /* The doubt about a removed member must last until oc_absence_fold_all. */
+        if (oc_is_member(peer) || m->r->layout != NULL) {
+            peer->unheard = peer != m->self && oc_is_member(peer);
+        }
     }
     m->absent_seq = m->r->env.newest_seq(m->r->env.ctx);
     m->layout_due = true;

@@ -20,6 +20,14 @@ void oc_lease_greet_all(struct oc_members *m) {
     m->r->env.wake(m->r->env.ctx);
 }
 
+void oc_lease_note_missed(struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (peer->liveness == OC_PEER_DOWN && oc_is_member(peer)) {
+            peer->missed = true;
+        }
+    }
+}
+
 static void set_liveness(struct oc_members *m, struct peer *peer, enum oc_liveness liveness) {
     /* Writes that waited in our sockets during the pause are as old as those before it. */
     if (peer->recheck) {
@@ -39,7 +47,10 @@ static void set_liveness(struct oc_members *m, struct peer *peer, enum oc_livene
     if (liveness == OC_PEER_UP) {
         oc_split_reunite(m, peer);
     }
-    peer->missed = peer->missed || (liveness == OC_PEER_DOWN && oc_is_member(peer));
+    /* Until its first layout this node serves nothing, so it is no side of a split. */
+    if (liveness == OC_PEER_DOWN && oc_is_member(peer) && m->r->layout != NULL) {
+        peer->missed = true;
+    }
     peer->liveness = liveness;
     peer->session = liveness == OC_PEER_UP ? oc_clock_read(m->r) : peer->session;
     peer->acquaintance = liveness == OC_PEER_UP ? OC_PEER_KNOWN : peer->acquaintance;

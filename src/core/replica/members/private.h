@@ -295,6 +295,8 @@ bool oc_view_is_known(const struct oc_members *m);
 
 void oc_lease_tick(struct oc_replica_io *io, uint64_t now_ns);
 void oc_lease_greet_all(struct oc_members *m);
+/* At the first layout: this node begins to serve without the members that are down. */
+void oc_lease_note_missed(struct oc_members *m);
 
 /* ---- admission.c ---- */
 

@@ -86,6 +86,12 @@ void oc_split_note_stored(struct oc_members *m, const struct oc_replica_item *it
     }
 }
 
+void oc_split_note_hinted(struct oc_members *m, const struct oc_replica_item *item) {
+    if (m->split.logging && m->r->layout->cut_off != 0 && !is_full(m)) {
+        (void)log_hint(m, OC_HINT_KEY, item->key, item->stamp); /* it may be there already */
+    }
+}
+
 void oc_split_lose(struct oc_members *m, struct peer *peer) {
     if (peer->row.split == OC_SPLIT_NONE) {
         peer->row.split = OC_SPLIT_LOGGED;

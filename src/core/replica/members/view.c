@@ -311,6 +311,7 @@ static void publish_layout(struct oc_members *m, uint64_t now_ns) {
         m->r->layout == NULL && (!oc_admission_review(m, now_ns) || oc_view_has_unknown(m));
 
     if (m->r->layout == NULL && !waits) {
+        oc_lease_note_missed(m);
         oc_absence_fold_all(m);
         oc_progress_resume_clock(m);
     }
