@@ -64,12 +64,49 @@ void sim_review_objectors(struct sim_node *n) {
     }
 }
 
+static uint64_t greatest_among(uint32_t key, uint32_t nodes) {
+    uint64_t stamp = 0;
+
+    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
+        if ((nodes >> i & 1) != 0 && keys[key].stored[i] > stamp) {
+            stamp = keys[key].stored[i];
+        }
+    }
+    return stamp;
+}
+
+static uint64_t greatest_stored(uint32_t key) {
+    return greatest_among(key, UINT32_MAX);
+}
+
+/* A backup can be older than some members. If the node reaches none of those either, it has started
+ * apart from them, and so from the writes that only they have. */
+static void note_restored_start(const struct sim_node *n, uint32_t known) {
+    sim_nodes_each (other) {
+        if (other->state == SIM_RUNNING && other->host->paused_until_ns <= n->started_ns &&
+            !loses_packets(n, other) && !loses_packets(other, n)) {
+            known |= 1u << other->index;
+        }
+    }
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        uint64_t stamp = greatest_stored(key);
+
+        if (stamp > greatest_among(key, known) && stamp > keys[key].apart) {
+            keys[key].apart = stamp;
+        }
+    }
+}
+
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
     if (!is_admitted(n)) {
         sim_review_objectors(n);
         if (n->objectors != 0) {
             sim_fail(SIM_NOT_OLDER, "%s serves beside nodes that it cannot talk to", n->id);
         }
+        if (n->restored && sim.splits) {
+            note_restored_start(n, members_of(l, false));
+        }
+        n->restored = false;
         n->admitted_ns = sim_world.now_ns;
     }
     n->members = members_of(l, false);
@@ -232,15 +269,6 @@ void sim_note_convergence(void) {
         }
         keys[key].apart = keys[key].in_short_split = keys[key].lost_through = 0;
     }
-}
-
-static uint64_t greatest_stored(uint32_t key) {
-    uint64_t stamp = 0;
-
-    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
-        stamp = keys[key].stored[i] > stamp ? keys[key].stored[i] : stamp;
-    }
-    return stamp;
 }
 
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp) {

@@ -28,7 +28,8 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
   '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253',
-  '974465126', '974465394', '974465889', '974466066', '567461064', '567461272']
+  '974465126', '974465394', '974465889', '974466066', '567461064', '567461272', '76989327', '76990129',
+  '905180733']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -49,3 +50,5 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
 endforeach
 test('replication, stamps rise if a power loss sets all clocks back slightly', sim_replica,
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
+test('replication, writes wait for the lease of a drained node', sim_replica,
+  args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)

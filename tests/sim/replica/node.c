@@ -416,6 +416,7 @@ void sim_node_restore(struct sim_node *n) {
     oc_buf_done(&n->journal);
     n->disk = OC_TAKE(n->snapshot);
     n->journal = n->snapshot_journal;
+    n->restored = true;
     sim_note_going_back(n);
     n->went_back = true;
 }

@@ -581,6 +581,20 @@ static void restore_among_strangers(void) {
     expect_no_flush(1u << 1);
 }
 
+/* One node completes both drains. The other does not hear of it, and still has its leases. */
+static void miss_the_end_of_a_drain(void) {
+    sim.errors_until_ns = ALWAYS;
+    sim_world.max_delay_ns = 10 * SIM_MS;
+    OC_CHECK(sim_node_drain(&sim.nodes[1]) && sim_node_drain(&sim.nodes[2]));
+    for (unsigned ms = 0; ms < 10000 && sim.nodes[1].owner && sim.nodes[2].owner; ms++) {
+        sim_world_run(1);
+    }
+    cut_in_two(sim.nodes[1].owner ? 1u << 1 : 1u << 2);
+    sim.busy = true;
+    sim_world_run(1500);
+    sim.busy = false;
+}
+
 const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {NULL, 0, 0, false},
     {drain_while_joining, 2, 1, false},
@@ -688,4 +702,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {restart_behind_a_firewall, 2, 3, false},
     {forget_in_a_circle, 2, 3, false},
     {forget_while_held, 1, 2, false},
+    {miss_the_end_of_a_drain, 3, 5, false},
 };

@@ -54,6 +54,7 @@ struct sim_node {
     struct sim_disk *snapshot; /* an earlier state of the disk, or NULL */
     struct oc_buf snapshot_journal;
     bool went_back;          /* it has lost power, a disk, or was restored */
+    bool restored;           /* since its last layout */
     uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
     bool owner;                               /* in its last layout */
@@ -281,7 +282,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 105u
+#define SIM_SCRIPTS 106u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

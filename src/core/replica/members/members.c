@@ -69,9 +69,12 @@ int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg) {
 
     m->others_voted = true;
     oc_table_each (peer, m) {
+        if (peer == m->self || !oc_is_member(peer)) {
+            continue;
+        }
         /* The last run may have granted leases until just now. */
         peer->grant_ends_ns = r->ticked_ns + oc_lease_ns(m) / 4 * 5;
-        if (peer != m->self && oc_is_member(peer) && !peer->row.voter) {
+        if (!peer->row.voter) {
             m->others_voted = false;
         }
     }

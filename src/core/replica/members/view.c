@@ -257,6 +257,10 @@ static void publish_times(struct oc_members *m, uint64_t now_ns) {
     uint64_t barrier = 0;
 
     oc_table_each (peer, m) {
+        /* A node that was drained or removed may not know it yet, and use its lease. */
+        if (peer->grant_view != m->view && peer->row.presence != OC_PRESENCE_STOPPED) {
+            barrier = oc_greater(barrier, peer->grant_ends_ns);
+        }
         if (peer == m->self || !oc_is_member(peer)) {
             continue;
         }
@@ -265,9 +269,6 @@ static void publish_times(struct oc_members *m, uint64_t now_ns) {
         } else if (peer->recheck || is_about_to_clear_us(m, peer) ||
                    (peer->liveness != OC_PEER_DOWN && peer->row.presence != OC_PRESENCE_STOPPED)) {
             fresh = 0;
-        }
-        if (peer->grant_view != m->view && peer->row.presence != OC_PRESENCE_STOPPED) {
-            barrier = oc_greater(barrier, peer->grant_ends_ns);
         }
     }
     atomic_store(&m->r->barrier_ns, barrier);
