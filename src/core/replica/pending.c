@@ -15,6 +15,7 @@ struct pending {
     uint64_t first, last; /* the stamps in question */
     uint64_t stored;      /* the greatest of them that has no driver and was not withdrawn */
     uint64_t committed, awaited;
+    uint64_t hinted; /* the greatest stamp of a hint that has overtaken one of them */
     uint64_t due_ns;
     unsigned drivers;
     bool rivalled;  /* one of the writes may have a rival */
@@ -150,7 +151,14 @@ void oc_pending_overtake(struct oc_replica *r, struct oc_span key, uint64_t stam
 
     if (p != NULL && p->first < stamp) {
         p->rivalled = true;
+        p->hinted = oc_greater(p->hinted, stamp);
     }
+}
+
+bool oc_pending_is_overtaken(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    const struct pending *p = oc_map_find(&r->pending, key);
+
+    return p != NULL && p->hinted > stamp;
 }
 
 uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key) {

@@ -185,6 +185,8 @@ bool oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp
 void oc_pending_contest(struct oc_replica *r, struct oc_span key);
 /* For a hint. It stands for all missed writes up to `stamp`, any of which may be a rival. */
 void oc_pending_overtake(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* Whether such a hint is later than this write. */
+bool oc_pending_is_overtaken(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* The stamp whose commit a read must wait for, or 0. `stamp` 0 stands for a miss. Takes the lock
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);

@@ -81,6 +81,10 @@ static void finish(struct oc_replica_write *w, int code) {
     /* Before the commit, which may itself ask for a new layout. */
     bool current = oc_replica_is_current(r, w->generation);
 
+    /* There was another primary. Its rival may be hidden behind a still later write. */
+    if (w->contested && oc_pending_is_overtaken(r, w->item.key, w->item.stamp)) {
+        current = false;
+    }
     if (code == 0) {
         commit_here(w);
     }

@@ -109,6 +109,8 @@ void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
         n->restored = false;
         n->admitted_ns = sim_world.now_ns;
     }
+    bool removes = (n->members & ~members_of(l, false)) != 0;
+
     n->members = members_of(l, false);
     n->owner = l->self != OC_NO_MEMBER && l->members[l->self].role != OC_ROLE_JOINING;
     n->ever_members |= n->members;
@@ -121,6 +123,9 @@ void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
         } else if (loss->since_ns == 0) {
             loss->since_ns = sim_world.now_ns;
         }
+    }
+    if (removes) { /* a read may end before the next client looks */
+        sim_watch_splits();
     }
 }
 

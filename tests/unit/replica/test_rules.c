@@ -43,6 +43,8 @@ static void test_removal(void **state) {
         {{OC_SENDER_APART, .knows_own_side = true, {1, 1}, {2, 2}}, OC_REMOVAL_SPLIT_LOST},
         {{OC_SENDER_REMOVED, .knows_own_side = true, {2, 1}, {2, 2}}, OC_REMOVAL_SPLIT_WON},
         {{OC_SENDER_REMOVED, .knows_own_side = true, {2, 2}, {2, 1}}, OC_REMOVAL_SPLIT_LOST},
+        {{OC_SENDER_REMOVED, .knows_own_side = true, {2, 1}, {2, 2}, .had_yielded = true},
+         OC_REMOVAL_WE_WERE_AWAY},
     };
 
     (void)state;

@@ -150,6 +150,7 @@ void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc
         .own = oc_own_side(m, peer),
         .theirs = h->side,
         .side_knows_more = side_knows_more(m, peer),
+        .had_yielded = h->removed_birth > own->birth,
     };
 
     switch (oc_classify_removal(&facts)) {

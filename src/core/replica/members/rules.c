@@ -43,6 +43,10 @@ enum oc_removal oc_classify_removal(const struct oc_removal_facts *facts) {
     if (facts->drained) {
         return OC_REMOVAL_DRAIN_DONE;
     }
+    /* The sender ignores our present row, so it would never join us. */
+    if (facts->had_yielded) {
+        return OC_REMOVAL_WE_WERE_AWAY;
+    }
     if (facts->side_knows_more && !oc_side_is_smaller(facts->own, facts->theirs)) {
         return OC_REMOVAL_UNDECIDED;
     }

@@ -36,6 +36,7 @@ struct oc_removal_facts {
     bool knows_own_side;    /* each other owner is up or has timed out */
     struct oc_side own, theirs;
     bool side_knows_more; /* an owner on our side has seen a member time out, and we have not */
+    bool had_yielded;     /* it has removed a later birth of ours, which the journal has lost */
 };
 enum oc_removal {
     OC_REMOVAL_UNDECIDED,
