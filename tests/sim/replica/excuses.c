@@ -113,6 +113,7 @@ void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
 
     n->members = members_of(l, false);
     n->owner = l->self != OC_NO_MEMBER && l->members[l->self].role != OC_ROLE_JOINING;
+    n->lost_members &= ~n->members;
     n->ever_members |= n->members;
     n->in_touch = members_of(l, true);
     for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
@@ -180,6 +181,10 @@ static enum division divide(const struct sim_node *a, const struct sim_node *b) 
     struct loss *theirs = &losses[b->index][a->index];
 
     if (are_strangers(a, b)) {
+        return BOTH_SERVE;
+    }
+    /* It has started apart, from a backup that is older than `b`. */
+    if (is_admitted(a) && (a->lost_members >> b->index & 1) != 0) {
         return BOTH_SERVE;
     }
     bool cut_off = are_cut_off(a, b);

@@ -441,6 +441,11 @@ static uint64_t check_replica(struct sim_node *n, uint32_t key, bool *ret_owner)
     }
     /* A write that failed may have left nothing but a hint's marker. */
     raise_to(&keys[key].floor, obj.kind == OC_OBJECT_MISSING ? 0 : obj.version);
+    /* A marker that outranks two unordered writes has a stamp of its own, and stands for them. */
+    if (obj.kind != OC_OBJECT_VALUE && obj.version > keys[key].stamped &&
+        keys[key].lost >= keys[key].stamped) {
+        sim_note_loss(key, obj.version);
+    }
     return obj.kind == OC_OBJECT_VALUE ? obj.version : 0;
 }
 

@@ -406,6 +406,7 @@ void sim_node_snapshot(struct sim_node *n) {
     sim_log("%s's volume is copied", n->id);
     drop_snapshot(n);
     n->snapshot = sim_disk_copy(n->disk);
+    n->snapshot_members = n->members;
     oc_buf_init(&n->snapshot_journal, SIZE_MAX);
     OC_CHECK(oc_buf_append(&n->snapshot_journal, n->journal.data, n->journal.len) == 0);
 }
@@ -417,6 +418,7 @@ void sim_node_restore(struct sim_node *n) {
     n->disk = OC_TAKE(n->snapshot);
     n->journal = n->snapshot_journal;
     n->restored = true;
+    n->lost_members |= n->members & ~n->snapshot_members;
     sim_note_going_back(n);
     n->went_back = true;
 }
@@ -439,7 +441,7 @@ void sim_node_erase(struct sim_node *n) {
         sim_disk_free(OC_TAKE(n->disk));
         oc_buf_done(&n->journal);
         n->evicted = false;
-        n->members = n->in_touch = n->ever_members = 0;
+        n->members = n->in_touch = n->ever_members = n->lost_members = 0;
         sim_note_going_back(n);
     }
 }

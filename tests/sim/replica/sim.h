@@ -53,8 +53,10 @@ struct sim_node {
     struct oc_buf journal;
     struct sim_disk *snapshot; /* an earlier state of the disk, or NULL */
     struct oc_buf snapshot_journal;
-    bool went_back;          /* it has lost power, a disk, or was restored */
-    bool restored;           /* since its last layout */
+    uint32_t snapshot_members;
+    uint32_t lost_members; /* nodes (bits) that its backup lacked, and that it has not met since */
+    bool went_back;        /* it has lost power, a disk, or was restored */
+    bool restored;         /* since its last layout */
     uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
     bool owner;                               /* in its last layout */
