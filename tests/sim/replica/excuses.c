@@ -287,9 +287,14 @@ void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp) {
     }
 }
 
-void sim_note_marker_dropped(const struct sim_node *n, uint32_t key, uint64_t stamp) {
-    if (keys[key].stored[n->index] == stamp) {
+void sim_note_dropped(const struct sim_node *n, uint32_t key, const struct oc_object *entry) {
+    /* A hint's marker was all that it knew of the write. */
+    if (entry->kind == OC_OBJECT_MISSING && keys[key].stored[n->index] == entry->version) {
         keys[key].stored[n->index] = 0;
+    }
+    /* The drop stands for the later writes. At factor 1, a node that goes back may undo it. */
+    if (entry->kind == OC_OBJECT_VALUE && sim.factor == 1) {
+        sim_note_stored(n, key, greatest_stored(key));
     }
 }
 

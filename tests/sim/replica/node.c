@@ -144,9 +144,8 @@ int sim_store_put(struct sim_node *n, struct oc_write *w) {
     if (sim_is_dead(n)) {
         return OC_E_UNAVAILABLE;
     }
-    if (w->is_delete && oc_objects_peek(n->store, w->key, &old) == 0 && old.seq == w->only_seq &&
-        old.kind == OC_OBJECT_MISSING) {
-        sim_note_marker_dropped(n, sim_key_number(w->key), old.version);
+    if (w->is_delete && oc_objects_peek(n->store, w->key, &old) == 0 && old.seq == w->only_seq) {
+        sim_note_dropped(n, sim_key_number(w->key), &old);
     }
     oc_batch_init(&batch);
     oc_batch_add(&batch, w);

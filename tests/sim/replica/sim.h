@@ -269,8 +269,8 @@ bool sim_network_is_whole(void); /* and no node is paused */
 void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
 void sim_note_convergence(void);
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
-/* The node has dropped or evicted a hint's marker, and so no longer knows of the write. */
-void sim_note_marker_dropped(const struct sim_node *n, uint32_t key, uint64_t stamp);
+/* The node has dropped or evicted this entry. */
+void sim_note_dropped(const struct sim_node *n, uint32_t key, const struct oc_object *entry);
 void sim_note_going_back(const struct sim_node *n);
 /* Whether outages overlap, a clock or a disk has gone wrong, and every node has been off or paused
  * since this time. */
