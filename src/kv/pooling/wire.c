@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "core/kv/pooling/reserve.h"
 #include "kv/transfer/transfer.h"
 
 struct request {
@@ -64,6 +65,7 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
     rq->ages = r->ages;
     rq->reused = oc_kv_field(r->reused, o->count);
     rq->weight = order->weight;
+    rq->scarce = oc_kv_reserve_is_scarce(&p->areas[OC_KV_LEVEL_POOL][ns->share]);
     return rq;
 }
 
@@ -110,6 +112,9 @@ int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *r
     }
     const struct oc_kv_order *order = oc_kv_store_order(p->store, o->ns->share);
     oc_kv_store_blend_weight(p->store, o->ns->share, rq->weight);
+    if (rq->scarce) {
+        oc_kv_reserve_note_scarce_peer(&p->areas[OC_KV_LEVEL_POOL][o->ns->share]);
+    }
     for (size_t i = 0, at = 0; keys.count > 0; at += parents.lengths[i++]) {
         struct oc_kv_offered *e = &o->blocks[o->count++];
         struct oc_span hash = oc_kv_keys_next(&keys);

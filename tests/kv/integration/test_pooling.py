@@ -24,7 +24,7 @@ FULL = 32  # chains in a pool
 PATIENT = ["--peer-stall-ms=20000", "--drain-timeout-secs=50"]
 PATIENT += ["--peer-retry-ms=60000", "--peer-progress-timeout-ms=120000"]
 PATIENT += ["--membership-ttl-secs=300"]
-# For requests of more than 1/32 of a pool or a quota. Smaller ones never wait for moves.
+# For requests that outrun the reserve of a pool or a quota.
 AWAIT_MOVES = "--pooling-wait-ms=10000"
 MOVED, RECEIVED = "orbitkv_pooling_moved_bytes_total", "orbitkv_pooling_received_bytes_total"
 SURPLUS, FETCHED = "orbitkv_pooling_surplus_bytes", "orbitkv_remote_fetch_bytes_total"

@@ -12,7 +12,7 @@ foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/lease
                 'core/kv/catalog/choice', 'core/kv/catalog/finder', 'core/kv/catalog/publisher', 'core/kv/catalog/standing',
                 'core/kv/member/failover', 'core/kv/member/hosts', 'core/kv/member/machine', 'core/kv/ticket/spread', 'core/kv/ticket/windows',
                 'kv/cluster/catalog_layout', 'kv/cluster/catalog_publish',
-                'core/kv/request/save', 'kv/transfer/source', 'kv/transfer/tcp_receive']
+                'core/kv/request/resume', 'core/kv/request/save', 'kv/transfer/source', 'kv/transfer/tcp_receive']
   kv_planted_sources += files('../../../src' / name + '.c')
 endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources, shared_core_sources, kv_shared_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',

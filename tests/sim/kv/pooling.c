@@ -1,6 +1,7 @@
 /* The scenario of one pool. First all blocks fit every manager, so none may lose its last kept
  * copy, whatever happens to the messages. Then the network is sound, and the pools are too small.
  */
+#include "core/kv/request/resume.h"
 #include "sim.h"
 
 #define BLOCKS 128u /* of a pool */
@@ -232,6 +233,74 @@ static void small_save_after_large(void) {
     expect_whole(first, next_chain - 1, "was evicted by a small save after a large one");
 }
 
+/* They come faster than blocks can leave. */
+static void burst_of_small_saves(void) {
+    unsigned first = next_chain;
+
+    for (; next_chain < first + BLOCKS * 3 / 2 / LENGTH; next_chain++) {
+        for (size_t i = 0; i < LENGTH; i += 2) {
+            save(0, next_chain, i, i + 2);
+            do {
+                sim_world_run(1);
+            } while (has_paused_save(0));
+        }
+    }
+    sim_world_run(1000);
+    expect_whole(first, next_chain, "was evicted by small saves while a peer had room");
+    next_chain = first;
+}
+
+/* The first pool is half full, so each small save starts a probe for no room. The peers are full of
+ * colder blocks. */
+static void large_save_during_probe(void) {
+    const struct oc_kv_errand *errand = &sim.managers[0]->kv.pooler.errand;
+    unsigned start = next_chain;
+
+    for (size_t host = 0; host < sim.count; host++) {
+        fill(host, BLOCKS);
+    }
+    clear_pool(0);
+    unsigned first = next_chain;
+    fill(0, BLOCKS * 3 / 4);
+    save(0, next_chain++, 0, LENGTH);
+    for (unsigned ms = 0; ms < 500 && errand->stage != OC_KV_PROBING; ms++) {
+        sim_world_run(1);
+    }
+    save(0, next_chain++, 0, BLOCKS * 3 / 8);
+    sim_world_run(1000);
+    expect_whole(first, next_chain, "was evicted after a probe that had asked for no room");
+    next_chain = start;
+}
+
+/* Two other chains stand for the conversation's windows before and after the turn. */
+static void take_turn(size_t host, unsigned chain, unsigned old_window, unsigned new_window) {
+    const struct oc_kv_namespace *ns = sim.managers[host]->namespaces[1];
+    struct sim_keys prefix, windows, newest;
+    const struct oc_kv_resume_part parts[] = {
+        {ns, sim_keys(&prefix, number_of(chain), 0, LENGTH), 0},
+        {ns, sim_keys(&windows, number_of(old_window), 0, (size_t)2 * LENGTH), LENGTH}};
+
+    memcpy(windows.hashes[LENGTH], sim_keys(&newest, number_of(new_window), 0, LENGTH).hashes,
+           LENGTH * sizeof newest.hashes[0]);
+    request(host, chain);
+    request(host, old_window);
+    request(host, new_window);
+    sim_host_enter(&sim_world.hosts[host]);
+    (void)oc_kv_mark_resume_point(parts, OC_ARRAY_LEN(parts)); /* the caller checks the effect */
+    sim_host_leave();
+}
+
+/* One conversation rests, while the windows of another would fill all pools. */
+static void supersede_windows(void) {
+    unsigned resting = next_chain, active = resting + 3;
+
+    take_turn(0, resting, resting + 2, resting + 1);
+    for (unsigned turn = 1; turn <= sim.count * BLOCKS / LENGTH; turn++) {
+        take_turn(sim_below(sim.count), active, active + turn, active + turn + 1);
+    }
+    expect_whole(resting, resting + 2, "was evicted before superseded windows");
+}
+
 /* The pools are full, and every manager but the first has just used all its blocks. */
 static void drain_cold_blocks(void) {
     bool warm[(UINT8_MAX + 1) * LENGTH] = {0};
@@ -363,9 +432,17 @@ static void pool_ssds(void) {
 }
 
 void sim_pooling(uint64_t seed) {
-    void (*const parts[])(void) = {
-        small_save_after_large, grow_reserve,      clear_keepers,     race,
-        share_chains,           spill_and_restart, drain_cold_blocks, slow_hosts};
+    void (*const parts[])(void) = {small_save_after_large,
+                                   burst_of_small_saves,
+                                   large_save_during_probe,
+                                   supersede_windows,
+                                   grow_reserve,
+                                   clear_keepers,
+                                   race,
+                                   share_chains,
+                                   spill_and_restart,
+                                   drain_cold_blocks,
+                                   slow_hosts};
 
     sim.ssd_bytes = seed % 4 == 0 ? UINT64_C(1) << 20 : 0;
     set_up(seed);

@@ -64,6 +64,9 @@ static void add_block(const struct oc_kv_store *s, const struct oc_kv_block *b, 
     if (b->node.lost) {
         sums->lost_bytes += bytes;
     }
+    if (b->node.backed && !b->node.surplus) {
+        share->backed_bytes += bytes;
+    }
     sums->children += b->node.children;
     if (b->node.surplus) {
         share->surplus_bytes += bytes;
@@ -91,6 +94,7 @@ static const char *check_sums(const struct oc_kv_store *s, const struct sums *su
         REQUIRE(share->used_bytes == sum->used_bytes && share->blocks == sum->blocks);
         REQUIRE(share->surplus_bytes == sum->surplus_bytes);
         REQUIRE(share->pinned_surplus_bytes == sum->pinned_surplus_bytes);
+        REQUIRE(share->backed_bytes == sum->backed_bytes);
         REQUIRE(i == 0 || share->used_bytes <= share->quota_bytes);
     }
     return NULL;

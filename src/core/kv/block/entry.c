@@ -134,7 +134,7 @@ void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
     }
     oc_kv_entry_set_surplus(e, b->node.surplus);
     e->sequence = b->sequence;
-    oc_kv_tree_set_backed(&b->ns->store->tree, &b->node, true);
+    oc_kv_block_set_backed(b, true);
     if (e->node.lost) {
         oc_kv_census_request(b->ns->store, OC_KV_MAY_BE_LOST);
     }
@@ -146,7 +146,7 @@ void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
 
         if (b != NULL) {
             announce_again(s, e, b); /* a scan leaves a block that has an entry for later */
-            oc_kv_tree_set_backed(&s->tree, &b->node, false);
+            oc_kv_block_set_backed(b, false);
         } else {
             oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
         }

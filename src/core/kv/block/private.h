@@ -101,4 +101,6 @@ void oc_kv_scans_pass_entry(struct oc_kv_store *s, const struct oc_kv_entry *e);
 /* Whether a scan runs that needs new records for a block that it may miss. */
 bool oc_kv_scans_need_records(const struct oc_kv_store *s);
 
+void oc_kv_block_set_backed(struct oc_kv_block *b, bool backed);
+
 #endif

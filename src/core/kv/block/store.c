@@ -51,6 +51,27 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
     return true;
 }
 
+/* Removes a block from its share's counts before a change, or adds it afterwards. */
+static void count_block(struct oc_kv_store *s, const struct oc_kv_block *b, bool add) {
+    struct oc_kv_share *share = &s->shares[b->node.share];
+    uint64_t bytes = add ? b->extent.bytes : -b->extent.bytes;
+
+    if (b->node.surplus) {
+        share->surplus_bytes += bytes;
+        share->pinned_surplus_bytes += b->node.place == OC_KV_PINNED ? bytes : 0;
+    } else if (b->node.backed) {
+        share->backed_bytes += bytes;
+    }
+}
+
+void oc_kv_block_set_backed(struct oc_kv_block *b, bool backed) {
+    struct oc_kv_store *s = b->ns->store;
+
+    count_block(s, b, false);
+    oc_kv_tree_set_backed(&s->tree, &b->node, backed);
+    count_block(s, b, true);
+}
+
 static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     struct oc_kv_entry *e = oc_kv_entry_find(s, b->ns, oc_kv_block_hash(b));
 
@@ -59,7 +80,7 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
         oc_kv_entry_remove(s, OC_TAKE(e));
     }
     b->state = OC_KV_SEALED;
-    oc_kv_tree_set_backed(&s->tree, &b->node, e != NULL);
+    oc_kv_block_set_backed(b, e != NULL);
     b->ns->blocks++;
     s->stats.blocks++;
     s->stats.bytes += b->extent.bytes;
@@ -69,23 +90,13 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     oc_kv_block_resave(b);
 }
 
-/* Removes a surplus block from its share's counts before a change, or adds it afterwards. */
-static void count_surplus(struct oc_kv_store *s, const struct oc_kv_block *b, bool add) {
-    if (b->node.surplus) {
-        uint64_t bytes = add ? b->extent.bytes : -b->extent.bytes;
-
-        s->shares[b->node.share].surplus_bytes += bytes;
-        s->shares[b->node.share].pinned_surplus_bytes += b->node.place == OC_KV_PINNED ? bytes : 0;
-    }
-}
-
 void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus) {
     struct oc_kv_store *s = b->ns->store;
 
     if (b->node.surplus != surplus) {
-        count_surplus(s, b, false);
+        count_block(s, b, false);
         oc_kv_tree_set_surplus(&s->tree, &b->node, surplus);
-        count_surplus(s, b, true);
+        count_block(s, b, true);
     }
 }
 
@@ -146,7 +157,7 @@ static void make_private(struct oc_kv_store *s, struct oc_kv_block *b) {
     enum oc_kv_block_state state = b->state;
 
     oc_kv_block_set_retained(s, b, false);
-    count_surplus(s, b, false);
+    count_block(s, b, false);
     oc_kv_reach_remove(s, &s->tree, &b->node);
     b->node.surplus = false;
     b->state = OC_KV_PRIVATE;
@@ -306,9 +317,9 @@ void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
         if (b->restores > 0 && s->external_clock) {
             b->restores = oc_kv_block_heat(b) & 7u; /* its idle time ends here */
         }
-        count_surplus(s, b, false);
+        count_block(s, b, false);
         oc_kv_tree_pin(&s->tree, &b->node);
-        count_surplus(s, b, true);
+        count_block(s, b, true);
         s->stats.referenced_bytes += b->extent.bytes;
     }
 }
@@ -325,9 +336,9 @@ void oc_kv_block_unref(struct oc_kv_store *s, struct oc_kv_block *b) {
     } else if (b->state == OC_KV_PRIVATE) {
         block_free(s, b);
     } else {
-        count_surplus(s, b, false);
+        count_block(s, b, false);
         oc_kv_tree_release(&s->tree, &b->node);
-        count_surplus(s, b, true);
+        count_block(s, b, true);
     }
 }
 

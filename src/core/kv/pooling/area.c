@@ -39,10 +39,21 @@ uint64_t oc_kv_area_surplus(const struct oc_kv_area *a) {
     return on_ssd(a) ? share_of(a)->ssd_surplus_bytes : share_of(a)->surplus_bytes;
 }
 
-uint64_t oc_kv_area_room(const struct oc_kv_area *a) {
-    uint64_t used = on_ssd(a) ? share_of(a)->ssd_bytes : share_of(a)->used_bytes;
+/* An SSD that takes all blocks has to keep room for those that it has yet to write. */
+static uint64_t used_bytes(const struct oc_kv_area *a) {
+    const struct oc_kv_share *share = share_of(a);
 
-    return oc_excess(oc_kv_area_capacity(a) + oc_kv_area_surplus(a), used);
+    if (!on_ssd(a)) {
+        return share->used_bytes;
+    }
+    if (oc_kv_area_last_level(a) != OC_KV_LEVEL_SSD) {
+        return share->ssd_bytes;
+    }
+    return share->ssd_bytes + share->used_bytes - share->surplus_bytes - share->backed_bytes;
+}
+
+uint64_t oc_kv_area_room(const struct oc_kv_area *a) {
+    return oc_excess(oc_kv_area_capacity(a) + oc_kv_area_surplus(a), used_bytes(a));
 }
 
 uint64_t oc_kv_area_unready(const struct oc_kv_area *a) {

@@ -11,7 +11,7 @@
 /* Parts of an area's capacity. */
 #define OC_KV_ROOM_PART                                                                            \
     4u /* the room that it seeks where peers have more, and its largest reserve */
-#define OC_KV_RESERVE_PART 32u /* its least reserve; a request of this size never waits */
+#define OC_KV_RESERVE_PART 32u /* its least reserve */
 #define OC_KV_STEP_PART    64u /* the least that is worth a message */
 
 enum oc_kv_level { OC_KV_LEVEL_POOL, OC_KV_LEVEL_SSD, OC_KV_LEVELS };
@@ -26,14 +26,16 @@ struct oc_kv_area {
     uint64_t unconfirmed_bytes; /* surplus whose keeper may have gone */
     uint64_t moving_bytes;      /* surplus that has no keeper yet */
 
-    /* The rest is used only in the pool; see reserve.h. */
-    uint64_t wanted_bytes;   /* the room that a request waits for, or 0 */
-    bool refused;            /* that room was not to be had */
-    uint64_t extra_bytes;    /* of reserve, for large requests */
-    uint32_t large_clock;    /* at the last of those */
-    uint64_t scarcity_bytes; /* rises when evicted blocks are computed again */
-    uint64_t peers_coldness; /* of their coldest blocks, if none of them has room; or 0 */
-    uint32_t peers_clock;    /* when they said so */
+    /* The rest is used only at the last level; see reserve.h. */
+    uint64_t wanted_bytes;         /* the room that a request waits for, or 0 */
+    bool unasked;                  /* no probe has asked for that room yet */
+    bool refused;                  /* that room was not to be had */
+    uint64_t extra_bytes;          /* of reserve, for large requests */
+    uint32_t large_clock;          /* at the last of those */
+    uint64_t scarcity_bytes;       /* rises when evicted blocks are computed again */
+    uint64_t peers_scarcity_bytes; /* to admit until a peer's report of that is forgotten */
+    uint64_t peers_coldness;       /* of their coldest blocks, if none of them has room; or 0 */
+    uint32_t peers_clock;          /* when they said so */
 };
 
 const struct oc_kv_order *oc_kv_area_order(const struct oc_kv_area *a);

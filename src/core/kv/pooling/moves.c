@@ -2,6 +2,7 @@
 #include "core/kv/pooling/moves.h"
 
 #include "base/minmax.h"
+#include "base/plant.h"
 #include "core/kv/pooling/reserve.h"
 
 #define CLIMB_MAX 16384u /* links may form a cycle */
@@ -89,6 +90,7 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool dr
                           struct oc_kv_offer *o) {
     struct oc_kv_node *n;
 
+    a->unasked = false;
     if (draining || oc_kv_area_wants_room(a)) {
         give_up_superseded(a);
     }
@@ -231,6 +233,9 @@ void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const stru
 }
 
 void oc_kv_pooling_refused(struct oc_kv_pooling *p, struct oc_kv_area *a) {
+    if (a->unasked && !OC_PLANT(KV_EARLY_REFUSAL)) {
+        return; /* that answer was to a probe for less */
+    }
     if (a->wanted_bytes > 0) {
         a->refused = true;
     }

@@ -17,10 +17,18 @@ static uint32_t clock_of(const struct oc_kv_area *a) {
     return oc_kv_area_order(a)->clock;
 }
 
+bool oc_kv_reserve_is_scarce(const struct oc_kv_area *a) {
+    return a->scarcity_bytes > oc_kv_area_capacity(a);
+}
+
+void oc_kv_reserve_note_scarce_peer(struct oc_kv_area *a) {
+    a->peers_scarcity_bytes = EXTRA_POOLS * oc_kv_area_capacity(a);
+}
+
 static uint64_t extra_of(const struct oc_kv_area *a) {
     bool idle = clock_of(a) - a->large_clock > EXTRA_POOLS * oc_kv_store_stats(a->store)->blocks;
 
-    if (idle || a->scarcity_bytes > oc_kv_area_capacity(a)) {
+    if (idle || oc_kv_reserve_is_scarce(a) || a->peers_scarcity_bytes > 0) {
         return 0;
     }
     return a->extra_bytes;
@@ -34,6 +42,7 @@ uint64_t oc_kv_reserve_bytes(const struct oc_kv_area *a) {
 
 void oc_kv_reserve_note_admitted(struct oc_kv_area *a, uint64_t bytes) {
     a->scarcity_bytes = oc_excess(a->scarcity_bytes, bytes);
+    a->peers_scarcity_bytes = oc_excess(a->peers_scarcity_bytes, bytes);
 }
 
 void oc_kv_reserve_note_recomputed(struct oc_kv_area *a, uint64_t bytes) {
@@ -92,6 +101,12 @@ static bool is_patient(const struct oc_kv_pooling *p, const struct oc_kv_pace *p
     return pace->waited_ns < p->patience_ns && (!oc_kv_lags(&p->lag) || OC_PLANT(KV_ALWAYS_WAITS));
 }
 
+/* Peers that take nothing are not asked again for each small request. */
+static bool was_just_refused(const struct oc_kv_area *a) {
+    return a->refused && a->peers_coldness == 0 &&
+           a->admitted_bytes < oc_kv_area_capacity(a) / OC_KV_STEP_PART;
+}
+
 void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t left,
                         bool may_wait, uint64_t now_ns, struct oc_kv_pace *pace) {
     bool waited = pace->since_ns != 0;
@@ -103,19 +118,21 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
     if (waited) {
         end_wait(p, pace, now_ns);
     }
-    struct oc_kv_area *a = &p->areas[OC_KV_LEVEL_POOL][ns->share];
+    struct oc_kv_area *a =
+        &p->areas[oc_kv_area_last_level(&p->areas[OC_KV_LEVEL_POOL][ns->share])][ns->share];
     uint64_t block = oc_kv_pool_bytes(ns), capacity = oc_kv_area_capacity(a) / block;
     uint64_t small = capacity / OC_KV_RESERVE_PART + 1, unready = oc_kv_area_unready(a);
-    if (p->alone || (left <= small && !pace->stepped) ||
+    bool is_small = left <= small && !pace->stepped;
+    if (p->alone || (is_small && (was_just_refused(a) || OC_PLANT(KV_SMALL_NEVER_WAITS))) ||
         (unready == 0 && !oc_kv_area_is_last_copy(a, oc_kv_area_coldest(a)))) {
         return;
     }
-    /* A small request does not wait, so it would cut a warm chain if a large one left no room. */
-    uint64_t spare = OC_PLANT(KV_NO_SPARE_ROOM) ? 0 : small / 2;
+    /* Free bytes may lie scattered, and a fetch takes its first block without waiting. */
+    uint64_t spare = capacity / OC_KV_STEP_PART + 1;
     uint64_t room_bytes = oc_excess(oc_kv_area_room(a), unready);
     room_bytes += expendable_bytes(a, oc_excess((left + spare) * block, room_bytes));
     uint64_t room = oc_excess(room_bytes / block, spare);
-    if (!pace->stepped) {
+    if (!is_small && !pace->stepped && a->level == OC_KV_LEVEL_POOL) {
         note_large_request(a, left > room);
     }
     if (left <= room || !is_patient(p, pace)) {
@@ -130,7 +147,8 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
         pace->blocks = 0;
         pace->since_ns = now_ns;
         a->refused = false;
-        a->wanted_bytes = block * (spare + oc_min(left, capacity / WANTED_PART + 1));
+        a->unasked |= a->wanted_bytes == 0;
+        a->wanted_bytes = block * oc_max(small, spare + oc_min(left, capacity / WANTED_PART + 1));
         p->active = true;
         p->on_work(p, true);
     }
@@ -145,8 +163,10 @@ void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool dec
 
 void oc_kv_pooling_relent(struct oc_kv_pooling *p) {
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
-        p->areas[OC_KV_LEVEL_POOL][i].wanted_bytes = 0;
-        p->areas[OC_KV_LEVEL_POOL][i].refused = true;
+        for (size_t level = 0; level < OC_KV_LEVELS; level++) {
+            p->areas[level][i].wanted_bytes = 0;
+            p->areas[level][i].refused = true;
+        }
     }
     oc_kv_pooling_wake_requests(p);
 }

@@ -20,6 +20,10 @@ struct oc_kv_pace {
 uint64_t oc_kv_reserve_bytes(const struct oc_kv_area *a);
 void oc_kv_reserve_note_admitted(struct oc_kv_area *a, uint64_t bytes);
 void oc_kv_reserve_note_recomputed(struct oc_kv_area *a, uint64_t bytes);
+/* Whether this host's engines compute evicted blocks again. Offers pass that on, because a host
+ * that only decodes would never notice. */
+bool oc_kv_reserve_is_scarce(const struct oc_kv_area *a);
+void oc_kv_reserve_note_scarce_peer(struct oc_kv_area *a);
 /* A round of probes has ended. `coldest` is the greatest of that field in their bids. */
 void oc_kv_reserve_note_peers(struct oc_kv_area *a, uint32_t coldest);
 

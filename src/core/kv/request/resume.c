@@ -2,6 +2,7 @@
 #include "core/kv/request/resume.h"
 
 #include "base/minmax.h"
+#include "base/plant.h"
 #include "core/kv/block/copies.h"
 
 #define BRANCHES_MAX 16u
@@ -35,7 +36,6 @@ static void set_age(struct oc_kv_copies c, uint32_t age, bool reused) {
                                  oc_kv_store_order(store, c.block->node.share)->clock - age);
     }
     if (c.entry != NULL) {
-        c.entry->node.reused = reused;
         oc_kv_entry_set_last_use(c.entry,
                                  oc_kv_store_entry_order(store, c.entry->node.share)->clock - age);
     }
@@ -123,7 +123,7 @@ size_t oc_kv_mark_resume_point(const struct oc_kv_resume_part *parts, size_t par
     }
     /* Without a chain, as on some pipeline stages, the branches are unknown. */
     for (const struct oc_kv_resume_part *p = parts; branches.length > 0 && p < end; p++) {
-        if (p->needed > 0) {
+        if (p->needed > 0 && !OC_PLANT(KV_NONE_SUPERSEDED)) {
             superseded += supersede(p, &branches);
         }
     }

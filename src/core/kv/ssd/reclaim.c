@@ -3,6 +3,8 @@
  * of a segment of which a quarter is: so at most three bytes move for each byte that is freed. */
 #include "core/kv/ssd/index.h"
 
+#include "base/minmax.h"
+
 #define DEAD_PART      8u /* of the data */
 #define FILL_MAX       6u /* eighths */
 #define STEP_EVICTIONS 2048u
@@ -25,7 +27,7 @@ uint64_t oc_kv_ssd_usable_bytes(const struct oc_kv_ssd_index *x) {
         const struct oc_kv_volume *v = volume_of(it);
 
         if (!v->paused && !v->stalled) {
-            bytes += v->capacity - oc_kv_segment_limit(v);
+            bytes += oc_excess(v->capacity - oc_kv_segment_limit(v), v->used - v->data_bytes);
         }
     }
     return bytes - bytes / DEAD_PART;
