@@ -51,4 +51,4 @@ exe = executable('test_identity', 'test_identity.c', sim_cluster_sources, includ
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
 test('identity of nodes and clusters', exe, suite: 'unit', timeout: 240)
 test('membership, a node that is cut off ignores a clock step', sim_swim,
-  args: ['--seed', '690480631'], suite: 'unit', timeout: 240)
+  args: ['--seed', '690480631'], suite: ['unit', 'slow'], timeout: 240)

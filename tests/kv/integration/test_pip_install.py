@@ -11,6 +11,12 @@ from kvharness import ROOT
 from kvpeers import PATIENT, read_through
 
 INSTALL = ["install", "-v", "--no-index", "--find-links", ROOT / ".deps/build-backend"]
+FROM_GIT = pytest.param(
+    "git+file://{}",
+    marks=pytest.mark.skipif(
+        os.environ.get("OC_LONG") != "1", reason="a second build takes minutes: ./check --long"
+    ),
+)
 USE = """
 import importlib.metadata, importlib.resources, orbitkv, sys
 assert orbitkv.__file__.startswith(sys.prefix)
@@ -44,7 +50,7 @@ def copy_checkout(target):
     run("git", *author, "commit", "--no-gpg-sign", "--message=Copy", cwd=target)
 
 
-@pytest.mark.parametrize("source", [".[mooncake]", "git+file://{}"], ids=["folder", "git"])
+@pytest.mark.parametrize("source", [".[mooncake]", FROM_GIT], ids=["folder", "git"])
 def test_pip_install(kv, tmp_path, monkeypatch, source):
     checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
     copy_checkout(checkout)

@@ -20,9 +20,9 @@ executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources
 foreach case : [['saves after a gap do not overtake one that waits for room', '690483028'],
                 ['a prefix is on time on a slow link with a short queue', '690482267']]
   test('KV cache, ' + case[0], sim_kv, args: ['--first', case[1], '--seeds', '1', '--load'],
-    suite: ['unit', 'kv'], timeout: 120)
+    suite: ['unit', 'kv', 'slow'], timeout: 120)
 endforeach
 # Such a queue can drop every ping for the whole stall time.
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '61', '--seeds', '60', '--load', '--packet-queues'],
-  suite: ['unit', 'kv'], timeout: 120, should_fail: true)
+  suite: ['unit', 'kv', 'slow'], timeout: 120, should_fail: true)
