@@ -45,6 +45,10 @@ class Driver:
         for switch in switches:
             (self.folder / switch).touch()
 
+    def set_times(self, call_ns, copy_ns, bytes_per_s):
+        """A process reads them when it initializes the driver."""
+        (self.folder / "times").write_text(f"{call_ns} {copy_ns} {bytes_per_s}")
+
     def count(self, event):
         return self.counts()[event]
 
