@@ -122,7 +122,8 @@ void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
  * and the GPU's primary context is used, as by the CUDA runtime. A forked child cannot use it.
  *
  * A copy begins when the work that was queued on the caller's stream before the call has ended. An
- * asynchronous one needs orbitkv_op_wait to begin. After its end, any stream may use the blocks.
+ * asynchronous one begins in orbitkv_op_wait or orbitkv_op_send. After its end, any stream may use
+ * the blocks.
  *
  * A restore has no time limit while a write to GPU memory is under way, because that write cannot
  * be cancelled: it stays pending while the manager is stopped in it or the GPU hangs. Any other
@@ -131,6 +132,10 @@ void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
 
 /* Do not export the memory. This suits a buffer that is used once. */
 #define ORBITKV_DEVICE_STAGED 1u
+/* Avoid cuMemcpyBatchAsync for the allocation, in this process and in the manager. Managers of 0.2
+ * and before ignore it. ORBITKV_DISABLE_GPU_BATCH=true in the environment sets it for all memory.
+ */
+#define ORBITKV_DEVICE_NO_BATCH 2u
 
 /* Exports the allocation that holds the range by CUDA IPC, so that the manager copies directly
  * between it and the pool. If it cannot be exported, or the manager cannot open it, this process
@@ -227,6 +232,10 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
  * on failure. An operation on unregistered memory moves its data during this call. */
 int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
                     struct orbitkv_error *err);
+/* Advances it like orbitkv_op_wait, but returns ORBITKV_OK as soon as all of it has been sent to
+ * the manager, or else ORBITKV_PENDING. Sending GPU saves in their order before waiting for any
+ * lets them overlap. A staged copy runs to its end. orbitkv_op_wait reports the result. */
+int orbitkv_op_send(struct orbitkv_op *op, int timeout_ms);
 /* Makes a query, lease or find end now, with the blocks that have arrived. orbitkv_op_wait then
  * reports them. It never waits, and does nothing for other operations. */
 void orbitkv_op_finish(struct orbitkv_op *op);

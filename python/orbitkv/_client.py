@@ -129,6 +129,19 @@ class Operation(_Resource):
             if blocks is not None or left_s <= _WAIT_SLICE_S:
                 return blocks
 
+    def send(self) -> None:
+        """Waits only until the manager has the request, so that several GPU saves can overlap.
+
+        A staged copy runs to its end. wait() reports the result.
+        """
+        code = PENDING
+        while code == PENDING:
+            handle = self._own_handle()
+            with self._lock:
+                if not handle.free.alive:
+                    raise ClosedError("the operation is closed")
+                code = library().orbitkv_op_send(handle.pointer, math.ceil(_WAIT_SLICE_S * 1000))
+
     def finish(self) -> None:
         """Makes a query, lease or find end now. wait() then returns what has arrived."""
         handle = self._open_handle()
@@ -136,10 +149,14 @@ class Operation(_Resource):
             if handle.pid == os.getpid() and handle.free.alive:
                 library().orbitkv_op_finish(handle.pointer)
 
-    def _advance(self, timeout_ms: int) -> int | None:
+    def _own_handle(self) -> Handle:
         handle = self._open_handle()
         if handle.pid != os.getpid():
             raise ClosedError("the operation belongs to the parent process")
+        return handle
+
+    def _advance(self, timeout_ms: int) -> int | None:
+        handle = self._own_handle()
         blocks, failure = ctypes.c_size_t(), Failure()
         with self._lock:
             if not handle.free.alive:
@@ -579,16 +596,18 @@ class Cache(_Resource):
         vars(array)["owner"] = owner
         return memoryview(array).cast("B")
 
-    def register(self, buffer: object) -> Registration:
+    def register(self, buffer: object, *, batch: bool = True) -> Registration:
         """Exports a GPU tensor by CUDA IPC, so that the manager copies to and from it directly.
 
         This lasts until the result is closed or collected. Any other GPU tensor, and one that
         cannot be exported, works too: this process copies it through a staging buffer.
+        Without `batch`, copies avoid the driver's batch call.
         """
         region = region_of(buffer, "buffer")
         if region.stream is None:
             raise InvalidArgumentError("buffer is not on a GPU (use allocate() for host memory)")
-        registration = Registration(self._register(region, 0), self, region)
+        flags = 0 if batch else _native.DEVICE_NO_BATCH
+        registration = Registration(self._register(region, flags), self, region)
         self._registrations[id(registration)] = registration
         return registration
 

@@ -20,11 +20,16 @@ from ._buffers import region_of
 from ._client import Cache, Operation, connect
 from ._cuda import Gpu, GpuBuffer, gpu_count
 from ._errors import Error
-from ._gpu_report import describe_gpu, describe_host, describe_manager
+from ._gpu_report import copies_of_manager, describe_gpu, describe_host, describe_manager
+from ._gpu_sizing import Restore, size, socket_warnings
 from ._layout import Layout, Piece
 
 _MIB = 1 << 20
 _REPORT = "orbitkv-gpu-check.json"
+_BATCH_ADVICE = (
+    "Copies without the driver's batch call were correct, so try the manager with "
+    "--disable-gpu-batch, and engines and this check with ORBITKV_DISABLE_GPU_BATCH=true"
+)
 
 
 class _Shape(NamedTuple):
@@ -88,6 +93,21 @@ def _bus_rates(buffer: GpuBuffer, rounds: int) -> list[float]:
         return [copy(host.address, buffer.address), copy(buffer.address, host.address)]
 
 
+def _links_gb_s(buffers: Sequence[GpuBuffer], rounds: int) -> float:
+    """Plain copies to all GPUs at once, because several can share a PCIe switch."""
+    host = region_of(bytearray(buffers[0].nbytes), "host")
+
+    def run() -> None:
+        for buffer in buffers:
+            buffer.gpu.start_copy(buffer.address, host.address, host.nbytes)
+        for buffer in buffers:
+            buffer.gpu.synchronize()
+
+    with buffers[0].gpu.pinned(host.address, host.nbytes):
+        seconds = statistics.median(_seconds(run) for _ in range(rounds))
+    return len(buffers) * host.nbytes / 1e9 / seconds
+
+
 class _Trip:
     """Scattered blocks in the first `nbytes` of a buffer, which are restored to other places."""
 
@@ -145,9 +165,16 @@ class _Trip:
                     raise Error(f"WRONG BYTES in layer {layer} of block {target} on {name}")
 
 
-def _rates(trips: Sequence[_Trip], rounds: int) -> list[float]:
-    """Verifies the bytes. Returns the GB/s of saves and of restores, of all trips together."""
-    times = []
+class _Rates(NamedTuple):
+    gb_s: list[float]  # of saves and of restores
+    core_gb_s: float | None  # of restores, for each second of the manager's CPU time
+
+
+def _rates(
+    trips: Sequence[_Trip], rounds: int, status: Callable[[], dict[str, Any] | None]
+) -> _Rates:
+    """Verifies the bytes, and measures all trips together."""
+    times, cpu_times_us = [], []
     with ThreadPoolExecutor(len(trips)) as threads:
 
         def at_once(step: Callable[[_Trip], None]) -> float:
@@ -158,9 +185,14 @@ def _rates(trips: Sequence[_Trip], rounds: int) -> list[float]:
                 at_once(step)
             for trip in trips:  # One at a time, because each reads its buffer into host memory.
                 trip.compare()
-            times.append([at_once(step) for step in (_Trip.new_keys, _Trip.save, _Trip.restore)])
-    total = sum(trip.nbytes for trip in trips)
-    return [total / 1e9 / statistics.median(each[i] for each in times) for i in (1, 2)]
+            at_once(_Trip.new_keys)
+            save_s, before = at_once(_Trip.save), status()
+            times.append([save_s, at_once(_Trip.restore)])
+            if before and (after := status()) and after["cpu_us"] > before["cpu_us"]:
+                cpu_times_us.append(after["cpu_us"] - before["cpu_us"])
+    gb = sum(trip.nbytes for trip in trips) / 1e9
+    core_gb_s = gb * 1e6 / statistics.median(cpu_times_us) if cpu_times_us else None
+    return _Rates([gb / statistics.median(each[i] for each in times) for i in (0, 1)], core_gb_s)
 
 
 def _room_mib(cache: Cache, limit_mib: int) -> int:
@@ -184,7 +216,12 @@ class _Check:
         self._engines: dict[int, tuple[Cache, GpuBuffer]] = {}
         self._pattern = _Pattern(self._nbytes)
         self._bus: dict[int, list[float]] = {}
-        self.report: dict[str, list[Any]] = {"gpus": [], "results": [], "errors": []}
+        self._restores: list[Restore] = []
+        self._copies = copies_of_manager(args)
+        self.report: dict[str, Any] = {"gpus": [], "results": [], "warnings": [], "errors": []}
+
+    def _status(self) -> dict[str, Any] | None:
+        return self._copies and copies_of_manager(self._args)
 
     def fail(self, error: object) -> None:
         print(f"orbitkv gpu-check: {error}", file=sys.stderr, flush=True)
@@ -208,12 +245,12 @@ class _Check:
 
     def _measure(
         self, engines: Sequence[tuple[Cache, GpuBuffer]], shape: _Shape, mib: int
-    ) -> list[float]:
+    ) -> _Rates:
         with contextlib.ExitStack() as stack:
             trips = [_Trip(*engine, self._pattern, shape, mib * _MIB) for engine in engines]
             for trip in trips:
                 stack.enter_context(trip.blocks)
-            return _rates(trips, self._args.rounds)
+            return _rates(trips, self._args.rounds, self._status)
 
     def _require_ipc(self, buffer: GpuBuffer, cache: Cache) -> None:
         with cache.register(buffer) as registration:
@@ -228,17 +265,37 @@ class _Check:
             buffer = stack.enter_context(contextlib.closing(GpuBuffer(gpu, self._nbytes)))
             self._bus[ordinal] = _bus_rates(buffer, self._args.rounds)
             self._show("plain copy", [ordinal], mib, self._bus[ordinal])
-            with self._connect(ordinal) as cache:  # Closing it frees its staging buffers.
-                rates = self._measure([(cache, buffer)], _USUAL, mib)
-            self._show("staged", [ordinal], mib, rates, "bytes correct")
-            cache = stack.enter_context(self._connect(ordinal))
-            engine = cache, buffer
-            stack.enter_context(cache.register(buffer))
-            rates = self._measure([engine], _USUAL, mib)
-            self._require_ipc(buffer, cache)
-            self._show("CUDA IPC", [ordinal], mib, rates, "bytes correct")
-            self._engines[ordinal] = engine
+            works_without_batches = self._check_single_calls(ordinal, buffer)
+            try:
+                self._check_usual_calls(ordinal, buffer, stack)
+            except Error as error:
+                if not works_without_batches:
+                    raise
+                raise Error(f"{error}. {_BATCH_ADVICE}") from None
             self._stack.push(stack.pop_all())
+
+    def _check_single_calls(self, ordinal: int, buffer: GpuBuffer) -> bool:
+        """It comes first, because a driver's batch call may crash. False if copies are staged."""
+        with self._connect(ordinal) as cache, cache.register(buffer, batch=False) as registration:
+            rates = self._measure([(cache, buffer)], _USUAL, self._args.mib)
+            if registration.staging_reason:
+                return False
+        self._show("no batches", [ordinal], self._args.mib, rates.gb_s, "bytes correct")
+        return True
+
+    def _check_usual_calls(
+        self, ordinal: int, buffer: GpuBuffer, stack: contextlib.ExitStack
+    ) -> None:
+        mib = self._args.mib
+        with self._connect(ordinal) as cache:  # Closing it frees its staging buffers.
+            rates = self._measure([(cache, buffer)], _USUAL, mib)
+        self._show("staged", [ordinal], mib, rates.gb_s, "bytes correct")
+        cache = stack.enter_context(self._connect(ordinal))
+        stack.enter_context(cache.register(buffer))
+        rates = self._measure([(cache, buffer)], _USUAL, mib)
+        self._require_ipc(buffer, cache)
+        self._show("CUDA IPC", [ordinal], mib, rates.gb_s, "bytes correct")
+        self._engines[ordinal] = cache, buffer
 
     def check_shapes(self) -> None:
         """On the GPUs that have passed alone."""
@@ -258,7 +315,24 @@ class _Check:
                         self._require_ipc(buffer, cache)
                 except Error as error:
                     raise Error(f"{which}, pieces of {test}: {error}") from None
-                self._show(test, ordinals, mib, rates, shape.example)
+                self._show(test, ordinals, mib, rates.gb_s, shape.example)
+                if ordinals == passed:
+                    kib = shape.piece_kib * (shape.layers if shape.blocks_outermost else 1)
+                    self._restores.append(Restore(kib, rates.gb_s[1], rates.core_gb_s))
+
+    def advise(self) -> None:
+        if not self._restores:
+            return
+        buffers, copies = [buffer for _, buffer in self._engines.values()], self._copies
+        sizing = size(self._restores, _links_gb_s(buffers, self._args.rounds), len(buffers), copies)
+        warnings = socket_warnings(self.report["gpus"], copies["pool_nodes"] if copies else [])
+        if copies and not copies["gpu_batch"]:
+            warnings.append("the manager has --disable-gpu-batch, so it has made no batch call")
+        if self._args.manager and not copies:
+            cause = describe_manager(self._args).get("error", "it is of 0.2 or before")
+            warnings.append(f"the manager's status has no figures for copies: {cause}")
+        self.report.update(sizing=sizing._asdict(), warnings=warnings)
+        print(*sizing.text, *(f"WARNING: {warning}" for warning in warnings), sep="\n")
 
     def _mib_that_fit(self, engines: Sequence[tuple[Cache, GpuBuffer]]) -> int:
         """For each GPU. The size is chosen beforehand, so that any missing block is a failure.
@@ -297,7 +371,11 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         help="size of one layer of one block, up to 1024; default: those of common models",
     )
     add("--report", metavar="FILE", help=f"default: {_REPORT}; - is the standard output")
-    add("--manager", metavar="HOST:PORT", help="add this manager's status to the report")
+    add(
+        "--manager",
+        metavar="HOST:PORT",
+        help="its HTTP port, to check its CPUs and its pool's socket",
+    )
     for flag, variable in ("--token-file", "ORBITKV_HTTP_TOKEN_FILE"), ("--ca", "ORBITKV_HTTP_CA"):
         about = f"for --manager; default: ${variable}"
         add(flag, metavar="FILE", default=os.environ.get(variable), help=about)
@@ -336,6 +414,7 @@ def main(argv: Sequence[str] | None = None) -> int:
                 except Error as error:
                     check.fail(f"GPU {ordinal}: {error}")
             check.check_shapes()
+            check.advise()
         except Error as error:
             check.fail(error)
         manager = args.manager and describe_manager(args)

@@ -70,6 +70,16 @@ def describe_gpu(gpu: Gpu) -> dict[str, Any]:
     return {"name": gpu.name, "uuid": gpu.uuid, "bus_id": gpu.bus_id, **link}
 
 
+def copies_of_manager(args: argparse.Namespace) -> dict[str, Any] | None:
+    """Its CPUs, threads and CPU time. None without --manager, or if it is of 0.2 or away."""
+    from .cli._manager import Failure, Manager  # That package imports this module.
+
+    try:
+        return Manager.of(args).status().get("copies") if args.manager else None
+    except Failure:
+        return None  # describe_manager has the error.
+
+
 def describe_manager(args: argparse.Namespace) -> dict[str, Any]:
     from .cli._manager import Failure, Manager  # That package imports this module.
 
@@ -77,7 +87,9 @@ def describe_manager(args: argparse.Namespace) -> dict[str, Any]:
     try:
         manager = Manager.of(args)
         status = manager.status()
-        found = {key: status.get(key) for key in ("version", "problem", "gpus", "staging")}
+        found = {
+            key: status.get(key) for key in ("version", "problem", "gpus", "staging", "copies")
+        }
         metrics = manager.metrics()
     except Failure as failure:
         return {**found, "error": str(failure)}

@@ -15,6 +15,7 @@ from ._errors import Error
 CONNECT_LAZY = 1
 CONNECT_PINNED = 2
 DEVICE_STAGED = 1
+DEVICE_NO_BATCH = 2
 LEASE_NO_WAIT = 2
 LEASE_SLIDING = 1
 MAX_HASH_BYTES = 255
@@ -155,6 +156,7 @@ def library() -> ctypes.CDLL:
         function = getattr(lib, f"orbitkv_{name}")
         function.argtypes = [handle] * (2 if name == "memory_free" else 1)
         function.restype = None
+    lib.orbitkv_op_send.argtypes = [handle, c_int]
     lib.orbitkv_op_sources.argtypes = lib.orbitkv_op_limited.argtypes = [handle]
     lib.orbitkv_op_sources.restype = c_void_p
     return lib

@@ -21,7 +21,7 @@ class Options:
         where: str,
         switches: Mapping[str, int] | None = None,
     ) -> None:
-        """`switches` are the adapter's own options, with their defaults: bools or milliseconds."""
+        """`switches` are the adapter's own options, with their defaults: bools or integers."""
         self._engine = engine
         values: dict[str, Any] = {
             "orbitkv.bootstrap_socket": os.environ.get("ORBITKV_BOOTSTRAP_SOCKET") or None,

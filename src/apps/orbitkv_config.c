@@ -152,6 +152,7 @@ static int check_transport(struct orbitkv_options *v, struct oc_error *err) {
     const char *force_tcp = getenv("MC_FORCE_TCP");
 
     t->choice = (enum oc_kv_transport_choice)v->transport;
+    t->verify_threads = (unsigned)v->verify_threads;
     t->force_tcp = force_tcp != NULL && force_tcp[0] != '\0' && strcmp(force_tcp, "0") != 0;
     oc_kv_nics_find(&t->nics);
     if (v->nics.count == 0) {
@@ -343,21 +344,29 @@ static struct oc_kv_shared_config to_shared_config(const struct orbitkv_options 
                                         .backlog_blocks = SHARED_BLOCKS};
 }
 
+static struct oc_kv_ssd_config to_ssd_config(const struct orbitkv_options *v) {
+    return (struct oc_kv_ssd_config){.paths = v->ssd_paths.items,
+                                     .path_count = v->ssd_paths.count,
+                                     .capacity_bytes = v->ssd_capacity,
+                                     .free_percent = (unsigned)v->ssd_free_percent,
+                                     .policy = (enum oc_kv_write_policy)v->ssd_policy,
+                                     .backend = (enum oc_kv_ssd_backend)v->ssd_backend,
+                                     .write_batch_bytes = (uint64_t)v->ssd_write_queue << 20,
+                                     .write_depth = (unsigned)v->ssd_writes,
+                                     .read_depth = (unsigned)v->ssd_reads,
+                                     .read_batches = (unsigned)v->ssd_read_batches,
+                                     .read_timeout_ms = (uint64_t)v->ssd_read_timeout_ms};
+}
+
 static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
     return (struct oc_kv_manager_config){
         .pool = {v->pool_size, v->use_hugepages, !v->disable_numa},
         .devices = {v->devices.items, v->devices.count},
-        .ssd = {.paths = v->ssd_paths.items,
-                .path_count = v->ssd_paths.count,
-                .capacity_bytes = v->ssd_capacity,
-                .free_percent = (unsigned)v->ssd_free_percent,
-                .policy = (enum oc_kv_write_policy)v->ssd_policy,
-                .backend = (enum oc_kv_ssd_backend)v->ssd_backend,
-                .write_batch_bytes = (uint64_t)v->ssd_write_queue << 20,
-                .write_depth = (unsigned)v->ssd_writes,
-                .read_depth = (unsigned)v->ssd_reads,
-                .read_batches = (unsigned)v->ssd_read_batches,
-                .read_timeout_ms = (uint64_t)v->ssd_read_timeout_ms},
+        .gpu = {(unsigned)v->gpu_threads, v->disable_gpu_batch},
+        .copy_threads = (unsigned)v->copy_threads,
+        .transfer_threads = (unsigned)v->transfer_threads,
+        .unverified_percent = (unsigned)(100 - v->verify_percent),
+        .ssd = to_ssd_config(v),
         .shared = to_shared_config(v),
         .query_budget_bytes =
             v->query_budget != UINT64_MAX ? v->query_budget : v->pool_size / 4 * 3,

@@ -92,6 +92,20 @@
       "visible GPU that works. all is the same, but exits unless there is one and each works. "    \
       "none is no GPU.",                                                                           \
       .arg = "GPU,...")                                                                            \
+    X(BOOL, disable_gpu_batch, "disable-gpu-batch", "false",                                       \
+      "Do not use cuMemcpyBatchAsync, but one call of the driver for each copy.")                  \
+    X(INT64, gpu_threads, "gpu-threads", "0",                                                      \
+      "Threads of each GPU, for its copies and checksums. 0: two more than the usable CPUs for "   \
+      "each GPU, from 4 to 16.",                                                                   \
+      .min = 0, .max = OC_KV_GPU_THREADS_MAX)                                                      \
+    X(INT64, copy_threads, "copy-threads", "0",                                                    \
+      "Threads that copy to and from the engines' host memory. 0: the usable CPUs, up to 64.",     \
+      .min = 0, .max = OC_KV_COPY_THREADS_MAX)                                                     \
+    X(INT64, verify_percent, "verify-percent", "100",                                              \
+      "Part of the blocks whose checksums a restore from the pool verifies. Below 100, faulty "    \
+      "memory can give wrong tokens. Reads from a peer, an SSD or the shared tier are always "     \
+      "verified.",                                                                                 \
+      .min = 1, .max = 100)                                                                        \
     X(SIZE, query_budget, "query-budget", "auto",                                                  \
       "Bytes that all query leases may pin. auto is 75 % of the pool.", .words = "auto", .min = 1) \
     X(SIZE, instance_budget, "query-instance-budget", "auto",                                      \
@@ -166,6 +180,12 @@
     X(SIZE, transfer_budget, "transfer-budget", "auto",                                            \
       "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
       .min = 1)                                                                                    \
+    X(INT64, transfer_threads, "transfer-threads", "0",                                            \
+      "Threads that send, receive and verify blocks over TCP. 0: the usable CPUs, from 2 to 32.",  \
+      .min = 0, .max = OC_KV_LANES_MAX)                                                            \
+    X(INT64, verify_threads, "verify-threads", "0",                                                \
+      "Threads that verify blocks from RDMA or shared memory. 0: the usable CPUs, from 2 to 64.",  \
+      .min = 0, .max = OC_KV_VERIFY_THREADS_MAX)                                                   \
     X(INT64, transfer_fanout, "transfer-fanout", "0",                                              \
       "Managers to which this one sends a block within 10 s before it refers further requesters "  \
       "to them. 0: it never does.",                                                                \

@@ -7,6 +7,7 @@ on the model's stream: the kernels that fill a saved block, or that still use a 
 from __future__ import annotations
 
 import logging
+import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
@@ -33,6 +34,9 @@ if TYPE_CHECKING:
 _IDLE_WAIT_S = 0.002
 # A load may read a long prompt from a disk or a peer, which must not hold up the others.
 _LOAD_THREADS = 8
+# Transfers whose saves the manager has at once. Each takes one of the connection's 256 requests for
+# each group of layers, and loads need some too.
+_OVERLAPPING_SAVES = 8
 # Layers are saved together until they have this size. A GPU copies it in under a millisecond, and
 # each save costs the model's thread and the manager's control thread some time.
 _MIN_SAVE_BYTES = 16 << 20
@@ -97,6 +101,9 @@ class Worker:
         self._relay = Relay()
         threads = 1 if options.layerwise_loads else _LOAD_THREADS
         self._load_thread = ThreadPoolExecutor(threads, "orbitkv-load")
+        # Saves are sent in their order, because a block without its parent may be refused.
+        self._send_thread = ThreadPoolExecutor(1, "orbitkv-send")
+        self._save_permits = threading.Semaphore(_OVERLAPPING_SAVES)
         self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
         self._loads: dict[str, tuple[Future[int], list[int]]] = {}
         self._saves: dict[int, Future[int]] = {}
@@ -274,6 +281,7 @@ class Worker:
     def close(self) -> None:
         """Finishes the transfers that have started."""
         self._load_thread.shutdown()
+        self._send_thread.shutdown()
         self._save_thread.shutdown()
         self.unregister()
         self._cache.close()
@@ -300,8 +308,23 @@ class Worker:
         """The result is the number of leading blocks that need no more from this rank."""
         started_s, host = time.monotonic(), self._open(plan)
         copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
-        thread = self._load_thread if kind == "load" else self._save_thread
-        return thread.submit(self._finish, kind, copies, started_s)
+        if kind == "load":
+            return self._load_thread.submit(self._finish, kind, copies, started_s)
+        sent = self._send_thread.submit(self._send, copies)
+        return self._save_thread.submit(self._finish_save, sent, copies, started_s)
+
+    def _send(self, copies: list[_Copy]) -> None:
+        self._save_permits.acquire()
+        for copy in copies:
+            if copy.operation:
+                copy.operation.send()
+
+    def _finish_save(self, sent: Future[None], copies: list[_Copy], started_s: float) -> int:
+        try:
+            wait([sent])  # If that has failed, so does the wait for the operation.
+            return self._finish("save", copies, started_s)
+        finally:
+            self._save_permits.release()
 
     def _copy(
         self,

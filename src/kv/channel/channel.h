@@ -85,6 +85,8 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_CONTINUES 32u
 /* Flag of a PROMISE: see ORBITKV_HANDOFF_SAVING. */
 #define OC_KV_SAVING 64u
+/* Flag of a SAVE or RESTORE: see ORBITKV_DEVICE_NO_BATCH. */
+#define OC_KV_NO_BATCH 128u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 

@@ -572,12 +572,17 @@ int orbitkv_op_limited(const struct orbitkv_op *op) {
     return op->ended && op->limited;
 }
 
+static uint64_t deadline_after(int timeout_ms) {
+    return timeout_ms < 0 ? UINT64_MAX : oc_mono_ns() + (unsigned)timeout_ms * OC_NS_PER_MS;
+}
+
+int orbitkv_op_send(struct orbitkv_op *op, int timeout_ms) {
+    return oc_kv_op_send(op, deadline_after(timeout_ms)) ? ORBITKV_OK : ORBITKV_PENDING;
+}
+
 int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
                     struct orbitkv_error *err) {
-    uint64_t until_ns =
-        timeout_ms < 0 ? UINT64_MAX : oc_mono_ns() + (unsigned)timeout_ms * OC_NS_PER_MS;
-
-    if (!oc_kv_op_advance(op, until_ns)) {
+    if (!oc_kv_op_advance(op, deadline_after(timeout_ms))) {
         return ORBITKV_PENDING;
     }
     *ret_blocks = op->blocks;

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/parse.h"
 #include "io/loop.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
@@ -114,19 +115,33 @@ static int gpu_of(CUdeviceptr address, struct oc_cuda_gpu *ret, struct oc_error 
     return oc_cuda_gpu_find(ordinal, ret, err);
 }
 
+static int choose_calls(struct orbitkv_device_memory *m, uint32_t flags, struct oc_error *err) {
+    const char *text = getenv("ORBITKV_DISABLE_GPU_BATCH");
+    bool disabled = false;
+
+    if (text != NULL && text[0] != '\0' && oc_parse_bool(oc_span_str(text), &disabled) != 0) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "ORBITKV_DISABLE_GPU_BATCH must be true or false, not '%.100s'", text);
+    }
+    m->no_batch = disabled || (flags & ORBITKV_DEVICE_NO_BATCH) != 0;
+    return 0;
+}
+
 /* Fills in the GPU and the range. */
 static int inspect(struct orbitkv_device_memory *m, CUdeviceptr base, size_t bytes, uint32_t flags,
                    struct oc_error *err) {
     struct oc_cuda_gpu last;
 
-    if (bytes == 0 || base + bytes < base || (flags & ~ORBITKV_DEVICE_STAGED) != 0) {
+    if (bytes == 0 || base + bytes < base ||
+        (flags & ~(ORBITKV_DEVICE_STAGED | ORBITKV_DEVICE_NO_BATCH)) != 0) {
         return oc_error_set(err, OC_E_INVALID, "the size or the flags of the GPU memory are wrong");
     }
     if (oc_cuda_load(err) != 0) {
         return err->code = OC_E_PRECONDITION;
     }
     int r = gpu_of(base, &m->gpu, err);
-    if (r != 0 || (r = gpu_of(base + bytes - 1, &last, err)) != 0 ||
+    if (r != 0 || (r = choose_calls(m, flags, err)) != 0 ||
+        (r = gpu_of(base + bytes - 1, &last, err)) != 0 ||
         (r = oc_cuda_gpu_open(&m->gpu, err)) != 0) {
         return r;
     }
@@ -154,6 +169,7 @@ static int add(struct orbitkv_client *c, struct orbitkv_device_memory *m, const 
     }
     if (same != NULL && same->exported) {
         same->refs++;
+        same->no_batch = same->no_batch || m->no_batch;
         *ret = same;
         return 0;
     }
@@ -299,6 +315,7 @@ int oc_kv_device_op_new(struct orbitkv_client *c, const struct orbitkv_layout *l
     }
     for (; d->count < layout->piece_count; d->count++) {
         d->memories[d->count]->refs++;
+        d->no_batch = d->no_batch || d->memories[d->count]->no_batch;
     }
     *ret = OC_TAKE(d);
     return 0;

@@ -13,6 +13,7 @@ struct orbitkv_device_memory {
     struct oc_cuda_allocation range; /* the whole allocation if it is exported */
     bool exported;
     bool asked_staged; /* ORBITKV_DEVICE_STAGED */
+    bool no_batch;     /* ORBITKV_DEVICE_NO_BATCH */
     bool abandoned;    /* a copy by the manager has hung */
     uint32_t id;
     uint64_t announced; /* the serial of the link that knows it */
@@ -26,6 +27,7 @@ struct oc_kv_device_op {
     CUevent ready; /* follows the engine's earlier work; NULL once that has ended */
     uint64_t deadline_ns;
     struct oc_cuda_queue *queue; /* for staged copies */
+    bool no_batch;               /* as any of its memories */
     size_t count;
     struct orbitkv_device_memory *memories[]; /* of each piece */
 };

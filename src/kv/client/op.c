@@ -133,7 +133,7 @@ static int stage_device(const struct orbitkv_op *op, uint8_t *at, size_t first, 
                         struct oc_error *err) {
     struct oc_cuda_queue *q = op->device->queue;
 
-    oc_cuda_queue_begin(q, op->kind == OC_KV_OP_RESTORE);
+    oc_cuda_queue_begin(q, op->kind == OC_KV_OP_RESTORE, op->device->no_batch);
     for (size_t block = first; block < first + count; block++) {
         for (size_t i = 0; i < op->layout.piece_count; i++) {
             uint64_t bytes = op->layout.pieces[i].bytes;
@@ -266,6 +266,9 @@ static bool send_keys(struct orbitkv_op *op) {
         rq.header.first_slot = (uint32_t)op->layout.first_slot;
         rq.pieces = op->wire;
         rq.block_ids = op->block_ids + first;
+    }
+    if (op->device != NULL && op->device->no_batch) {
+        rq.header.flags |= OC_KV_NO_BATCH;
     }
     if (op->parents.count > 0) {
         struct oc_kv_keys parents = op->parents;
@@ -545,13 +548,18 @@ static bool is_exposed(struct orbitkv_op *op) {
     return exposed;
 }
 
-bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
+enum goal { GOAL_SENT, GOAL_ENDED };
+
+static bool advance(struct orbitkv_op *op, enum goal goal, uint64_t until_ns) {
     if (!await_stream(op, until_ns)) {
         return false;
     }
     while (!op->ended) {
         while (has_unsent(op) && op->sent - op->finished < (op->probing ? 1 : op->depth) &&
                send_part(op)) {
+        }
+        if (goal == GOAL_SENT && !op->staged && !has_unsent(op)) {
+            return true;
         }
         struct oc_kv_op_part *part = oldest_part(op);
         uint64_t now_ns = oc_mono_ns();
@@ -576,6 +584,14 @@ bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
         }
     }
     return op->ended;
+}
+
+bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns) {
+    return advance(op, GOAL_ENDED, until_ns);
+}
+
+bool oc_kv_op_send(struct orbitkv_op *op, uint64_t until_ns) {
+    return advance(op, GOAL_SENT, until_ns);
 }
 
 void oc_kv_op_finish(struct orbitkv_op *op) {

@@ -91,6 +91,8 @@ void oc_kv_set_release(struct orbitkv_op *op);
 void oc_kv_op_begin(struct orbitkv_op *op);
 /* Advances it until it ends or the monotonic clock passes `until_ns`. Returns op->ended. */
 bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns);
+/* The same, but only until the manager needs nothing more from us. Returns whether that is so. */
+bool oc_kv_op_send(struct orbitkv_op *op, uint64_t until_ns);
 /* See orbitkv_op_finish. */
 void oc_kv_op_finish(struct orbitkv_op *op);
 /* Stops it, waits for its copies, and releases its lease. */

@@ -10,7 +10,7 @@ struct oc_cuda_queue {
     const struct oc_cuda_gpu *gpu;
     CUstream stream;
     CUevent event;
-    bool to_device;
+    bool to_device, no_batch;
     bool single;      /* the driver has no batch call */
     CUresult failure; /* the batch's first */
     size_t count;
@@ -58,7 +58,8 @@ void oc_cuda_queue_free(struct oc_cuda_queue *q) {
     free(q);
 }
 
-void oc_cuda_queue_begin(struct oc_cuda_queue *q, bool to_device) {
+void oc_cuda_queue_begin(struct oc_cuda_queue *q, bool to_device, bool no_batch) {
+    q->no_batch = no_batch;
     q->to_device = to_device;
     q->failure = CUDA_SUCCESS;
     q->count = 0;
@@ -103,7 +104,7 @@ static CUresult start_copies(struct oc_cuda_queue *q, size_t count) {
     CUresult result = CUDA_SUCCESS;
     size_t first = 0, failed;
 
-    if (!q->single) {
+    if (!q->single && !q->no_batch) {
         result = oc_cuda.batch_13 != NULL
                      ? oc_cuda.batch_13(q->to, q->from, q->bytes, count, &how, &first, 1, q->stream)
                      : oc_cuda.batch_12(q->to, q->from, q->bytes, count, &how, &first, 1, &failed,

@@ -20,7 +20,8 @@ int oc_cuda_queue_new(const struct oc_cuda_gpu *gpu, struct oc_cuda_queue **ret,
 /* NULL is allowed. */
 void oc_cuda_queue_free(struct oc_cuda_queue *q);
 
-void oc_cuda_queue_begin(struct oc_cuda_queue *q, bool to_device);
+/* With `no_batch`, each copy is a call of its own even if the driver has a batch call. */
+void oc_cuda_queue_begin(struct oc_cuda_queue *q, bool to_device, bool no_batch);
 /* The copies of a batch run in any order, and may start at once. */
 void oc_cuda_queue_add(struct oc_cuda_queue *q, struct oc_cuda_range range);
 /* Starts the remaining copies, sorted by address and with neighbours merged. */

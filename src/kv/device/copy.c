@@ -2,6 +2,7 @@
  * quantum, so that one long copy does not hold up the others. */
 #include "kv/device/copy.h"
 
+#include "base/minmax.h"
 #include "base/stream_copy.h"
 #include "kv/channel/channel.h"
 #include "kv/device/gpu_copy.h"
@@ -11,6 +12,9 @@
 #define STREAM_BYTES  (UINT64_C(64) << 10)
 #define JOB_BYTES_MIN (UINT64_C(1) << 20)
 #define QUANTUM_BYTES (UINT64_C(32) << 20)
+/* A GPU's load runs so many batches in one job, unless another job waits. Eight full links would
+ * otherwise wake the control loop 50,000 times a second. */
+#define LOAD_BATCHES 8u
 /* The most that is written to an engine's memory between two looks at the revocation flag. */
 #define STEP_BYTES (UINT64_C(4) << 20)
 
@@ -18,25 +22,32 @@ static bool is_revoked(const struct oc_kv_copy *c) {
     return (atomic_load(c->target.writers) & OC_KV_REVOKED) != 0;
 }
 
-static uint32_t move(const struct oc_kv_copy *c, uint32_t crc, uint8_t *to, const uint8_t *from,
-                     size_t len) {
-    return c->streaming ? oc_stream_copy_crc32c(crc, to, from, len)
-                        : oc_crc32c_copy(crc, to, from, len);
+/* `crc` is NULL if no checksum is wanted. */
+static void move(const struct oc_kv_copy *c, uint32_t *crc, uint8_t *to, const uint8_t *from,
+                 size_t len) {
+    if (crc != NULL && c->streaming) {
+        *crc = oc_stream_copy_crc32c(*crc, to, from, len);
+    } else if (crc != NULL) {
+        *crc = oc_crc32c_copy(*crc, to, from, len);
+    } else if (c->streaming) {
+        oc_stream_copy(to, from, len);
+    } else {
+        memcpy(to, from, len);
+    }
 }
 
 /* False if the channel is revoked. */
 static bool copy_piece(const struct oc_kv_copy *c, uint8_t *pool, uint8_t *engine, uint64_t bytes,
                        uint32_t *crc) {
     if (c->save) {
-        *crc = move(c, *crc, pool, engine, bytes);
+        move(c, crc, pool, engine, bytes);
         return !is_revoked(c);
     }
     bool allowed = true;
     for (uint64_t at = 0; at < bytes && allowed; at += STEP_BYTES) {
         allowed = (atomic_fetch_add(c->target.writers, 1) & OC_KV_REVOKED) == 0;
         if (allowed) {
-            *crc = move(c, *crc, engine + at, pool + at,
-                        bytes - at < STEP_BYTES ? bytes - at : STEP_BYTES);
+            move(c, crc, engine + at, pool + at, bytes - at < STEP_BYTES ? bytes - at : STEP_BYTES);
         }
         atomic_fetch_sub(c->target.writers, 1);
     }
@@ -44,17 +55,19 @@ static bool copy_piece(const struct oc_kv_copy *c, uint8_t *pool, uint8_t *engin
 }
 
 /* Returns the bytes that it moved. */
-static uint64_t copy_item(const struct oc_kv_copy *c, struct oc_kv_item *item) {
+static uint64_t copy_item(struct oc_kv_copy *c, struct oc_kv_item *item) {
     struct oc_kv_block *b = item->block;
     const uint64_t *offsets = b->ns->slot_offsets;
     uint32_t slot = c->target.first_slot, crc = 0;
     uint64_t at = offsets[slot];
+    bool unverified = !c->save && item->unverified;
 
     for (size_t i = 0; i < c->target.piece_count; i++) {
         const struct oc_kv_piece *p = &c->target.pieces[i];
 
         if (!copy_piece(c, c->copier->pool + b->extent.offset + at,
-                        p->region->shm.base + p->offset + item->id * p->stride, p->bytes, &crc)) {
+                        p->region->shm.base + p->offset + item->id * p->stride, p->bytes,
+                        unverified ? NULL : &crc)) {
             return 0;
         }
         at += p->bytes;
@@ -63,7 +76,7 @@ static uint64_t copy_item(const struct oc_kv_copy *c, struct oc_kv_item *item) {
         }
         if (c->save) {
             b->crcs[slot] = crc;
-        } else if (b->crcs[slot] != crc) {
+        } else if (!unverified && b->crcs[slot] != crc) {
             item->state = OC_KV_ITEM_CORRUPT;
             return 0;
         }
@@ -71,7 +84,11 @@ static uint64_t copy_item(const struct oc_kv_copy *c, struct oc_kv_item *item) {
         crc = 0;
     }
     item->state = OC_KV_ITEM_COPIED;
-    return at - offsets[c->target.first_slot];
+    uint64_t bytes = at - offsets[c->target.first_slot];
+    if (!c->save && !unverified) {
+        atomic_fetch_add_explicit(&c->verified_bytes, bytes, memory_order_relaxed);
+    }
+    return bytes;
 }
 
 static void copy_items(struct oc_kv_copy *c, uint64_t limit_bytes) {
@@ -87,55 +104,159 @@ static void copy_items(struct oc_kv_copy *c, uint64_t limit_bytes) {
     }
 }
 
+/* A copy to host memory verifies the bytes as it moves them, so it has no check to share. */
+static void plan_checks(struct oc_kv_copy *c) {
+    struct oc_kv_checks *checks = &c->copier->checks;
+    uint64_t now_ns = oc_mono_ns();
+
+    for (struct oc_kv_item *item = c->items; item < c->items + c->item_count; item++) {
+        item->unverified = !oc_kv_checks_sample(checks, item->block, now_ns);
+        if (item->unverified || c->target.gpu == NULL) {
+            continue;
+        }
+        item->check =
+            oc_kv_check_join(checks, (struct oc_kv_slot_range){item->block, c->target.first_slot,
+                                                               c->target.slot_count});
+        if (item->check == NULL) {
+            item->state = OC_KV_ITEM_SKIP; /* a miss */
+        }
+    }
+}
+
 static void finish(struct oc_kv_copy *c) {
+    for (size_t i = 0; !c->save && i < c->item_count; i++) {
+        if (c->items[i].check != NULL) {
+            oc_kv_check_leave(&c->copier->checks, OC_TAKE(c->items[i].check));
+        }
+    }
     c->revoked = is_revoked(c);
     c->done(c);
 }
 
-static void run_job(struct oc_job *job) {
-    struct oc_kv_copy *c = OC_CONTAINER(job, struct oc_kv_copy_job, job)->copy;
+static bool keeps_thread(const struct oc_kv_copy_job *j) {
+    const struct oc_kv_copy *c = j->copy;
+    struct oc_movers_stats threads;
 
-    if (c->target.gpu != NULL) {
-        oc_kv_gpu_copy_batch(c);
-    } else {
-        copy_items(c, QUANTUM_BYTES);
+    if (c->save || j->batches == LOAD_BATCHES || atomic_load(&c->next) >= c->item_count) {
+        return false;
     }
+    oc_movers_stats(c->target.gpu->threads, &threads);
+    return threads.queued == 0;
 }
 
-static bool submit(const struct oc_kv_copy *c, struct oc_job *job) {
-    struct oc_movers *threads = c->target.gpu != NULL ? c->target.gpu->threads : c->copier->threads;
+static void run_job(struct oc_job *job) {
+    struct oc_kv_copy_job *j = OC_CONTAINER(job, struct oc_kv_copy_job, job);
 
-    return oc_movers_submit(threads, c->copier->loop, job) == 0;
-}
-
-static void job_done(struct oc_job *job) {
-    struct oc_kv_copy *c = OC_CONTAINER(job, struct oc_kv_copy_job, job)->copy;
-
-    if (atomic_load(&c->next) < c->item_count && submit(c, job)) {
+    if (j->copy->target.gpu == NULL) {
+        copy_items(j->copy, QUANTUM_BYTES);
         return;
+    }
+    j->batches = 0;
+    do {
+        oc_kv_gpu_copy_batch(j->copy);
+        j->batches++;
+    } while (keeps_thread(j));
+}
+
+static bool submit_to_gpu(struct oc_kv_copy_job *j) {
+    const struct oc_kv_copy *c = j->copy;
+
+    if (oc_movers_submit(c->target.gpu->threads, c->copier->loop, &j->job) != 0) {
+        return false;
+    }
+    oc_kv_priority_begin(&c->target.gpu->priority, c->save);
+    return true;
+}
+
+/* False if the queue is full. A GPU's save waits for admit_saves. */
+static bool submit(struct oc_kv_copy_job *j) {
+    const struct oc_kv_copy *c = j->copy;
+
+    if (c->target.gpu == NULL) {
+        return oc_movers_submit(c->copier->threads, c->copier->loop, &j->job) == 0;
+    }
+    if (!c->save) {
+        return submit_to_gpu(j);
+    }
+    oc_list_push_back(&c->target.gpu->waiting_saves, &j->link);
+    return true;
+}
+
+/* The copy's waiting jobs end with this one: they would find no item, or no room in the queue. */
+static void end_job(struct oc_kv_copy *c) {
+    for (struct oc_kv_copy_job *j = c->jobs; j < c->jobs + c->job_count; j++) {
+        if (!oc_list_empty(&j->link)) {
+            oc_list_remove(&j->link);
+            c->running--;
+        }
     }
     if (--c->running == 0) {
         finish(c);
     }
 }
 
-void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
-    bool gpu = c->target.gpu != NULL;
-    unsigned threads = gpu ? OC_KV_GPU_THREADS : c->copier->thread_count;
-    uint64_t job_bytes = gpu ? OC_KV_GPU_BATCH_BYTES : JOB_BYTES_MIN;
+static void admit_saves(struct oc_kv_gpu *gpu) {
+    while (!oc_list_empty(&gpu->waiting_saves) &&
+           oc_kv_priority_admits_save(&gpu->priority, gpu->thread_count)) {
+        struct oc_kv_copy_job *j =
+            OC_CONTAINER(oc_list_pop_front(&gpu->waiting_saves), struct oc_kv_copy_job, link);
 
+        if (!submit_to_gpu(j)) {
+            end_job(j->copy);
+        }
+    }
+}
+
+static void job_done(struct oc_job *job) {
+    struct oc_kv_copy_job *j = OC_CONTAINER(job, struct oc_kv_copy_job, job);
+    struct oc_kv_copy *c = j->copy;
+    struct oc_kv_gpu *gpu = c->target.gpu;
+
+    if (gpu != NULL) {
+        oc_kv_priority_end(&gpu->priority, c->save, j->batches);
+    }
+    if (atomic_load(&c->next) >= c->item_count || !submit(j)) {
+        end_job(c);
+    }
+    if (gpu != NULL) {
+        admit_saves(gpu);
+    }
+}
+
+static unsigned jobs_for(const struct oc_kv_copy *c, uint64_t bytes) {
+    uint64_t jobs = oc_min(c->item_count, OC_KV_COPY_JOBS_MAX);
+    uint64_t threads = c->copier->thread_count, job_bytes = JOB_BYTES_MIN;
+
+    if (c->target.gpu != NULL) {
+        threads = c->target.gpu->thread_count;
+        job_bytes = OC_KV_GPU_BATCH_BYTES;
+    }
+    return (unsigned)oc_min(oc_min(jobs, threads), oc_max(bytes / job_bytes, 1));
+}
+
+void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
+    struct oc_kv_gpu *gpu = c->target.gpu;
+
+    if (!c->save) {
+        plan_checks(c);
+    }
     c->streaming = bytes >= STREAM_BYTES;
-    if (bytes <= (gpu ? 0 : INLINE_BYTES)) {
+    if (bytes == 0 || (gpu == NULL && bytes <= INLINE_BYTES)) {
         copy_items(c, UINT64_MAX);
         finish(c);
         return;
     }
-    for (size_t i = 0; i < threads && i < c->item_count && (i == 0 || (i + 1) * job_bytes <= bytes);
-         i++) {
-        c->jobs[i] = (struct oc_kv_copy_job){{.run = run_job, .done = job_done}, c};
-        c->running += submit(c, &c->jobs[i].job);
+    c->job_count = jobs_for(c, bytes);
+    for (struct oc_kv_copy_job *j = c->jobs; j < c->jobs + c->job_count; j++) {
+        *j = (struct oc_kv_copy_job){.job = {.run = run_job, .done = job_done}, .copy = c};
+        oc_list_init(&j->link);
+        if (submit(j)) {
+            c->running++;
+        }
     }
     if (c->running == 0) {
         finish(c); /* the queue is full: every item is still due */
+    } else if (gpu != NULL) {
+        admit_saves(gpu);
     }
 }

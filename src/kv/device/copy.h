@@ -6,15 +6,19 @@
 #include <stdatomic.h>
 
 #include "core/kv/request/item.h"
+#include "kv/device/checks.h"
 #include "kv/device/region.h"
 
-#define OC_KV_COPY_THREADS_MAX 8u
+#define OC_KV_COPY_THREADS_MAX 64u
+/* The most threads that work on one copy. */
+#define OC_KV_COPY_JOBS_MAX 16u
 
 struct oc_kv_copier {
     struct oc_loop *loop;
     struct oc_movers *threads;
     unsigned thread_count;
     uint8_t *pool;
+    struct oc_kv_checks checks;
 };
 
 /* The part of block id `i` is at `offset + i * stride` in the region. */
@@ -29,16 +33,19 @@ struct oc_kv_target {
     size_t piece_count;
     uint32_t first_slot, slot_count;
     struct oc_kv_gpu *gpu;     /* of every piece; NULL: host memory */
+    bool no_batch;             /* the engine asks to avoid the driver's batch call */
     _Atomic uint32_t *writers; /* as in struct oc_kv_channel */
 };
 
 struct oc_kv_copy_job {
     struct oc_job job;
     struct oc_kv_copy *copy;
+    struct oc_list link; /* among its GPU's waiting saves */
+    unsigned batches;    /* of its last run on a GPU */
 };
 
 struct oc_kv_copy {
-    const struct oc_kv_copier *copier;
+    struct oc_kv_copier *copier;
     bool save;
     struct oc_kv_target target;
     struct oc_kv_item *items;
@@ -48,11 +55,12 @@ struct oc_kv_copy {
     bool revoked;
     _Atomic bool failed; /* the GPU's driver failed, as `error` says */
     struct oc_error error;
+    _Atomic uint64_t verified_bytes; /* that this restore has read for checksums */
 
     _Atomic size_t next;
     bool streaming;
-    unsigned running;
-    struct oc_kv_copy_job jobs[OC_KV_COPY_THREADS_MAX];
+    unsigned job_count, running;
+    struct oc_kv_copy_job jobs[OC_KV_COPY_JOBS_MAX];
 };
 
 /* Copies the items that are due. `bytes` is their total. */

@@ -9,8 +9,13 @@
 
 #include "base/check.h"
 #include "base/log.h"
+#include "base/minmax.h"
+#include "io/host/cpus.h"
 
 #define JOBS_MAX 65536u
+/* While some threads compute checksums, this many more keep the link busy. */
+#define LINK_THREADS 2u
+#define THREADS_MIN  4u
 
 static bool is_only(struct oc_kv_gpu_names names, const char *word) {
     return names.count == 1 && strcmp(names.items[0], word) == 0;
@@ -49,7 +54,7 @@ struct oc_cuda_queue *oc_kv_gpu_queue(struct oc_kv_gpu *gpu) {
     if (mine == NULL) {
         unsigned index = atomic_fetch_add(&gpu->queues_taken, 1);
 
-        OC_CHECK(index < OC_KV_GPU_THREADS);
+        OC_CHECK(index < gpu->thread_count);
         mine = gpu->queues[index];
     }
     return mine;
@@ -73,7 +78,7 @@ size_t oc_kv_gpus_lost(const struct oc_kv_gpus *gpus) {
 }
 
 static void close_gpu(struct oc_kv_gpu *gpu) {
-    for (size_t i = 0; i < OC_KV_GPU_THREADS; i++) {
+    for (size_t i = 0; i < gpu->thread_count; i++) {
         oc_cuda_queue_free(OC_TAKE(gpu->queues[i]));
     }
     oc_cuda_gpu_close(&gpu->cuda);
@@ -97,11 +102,14 @@ static int add_gpu(struct oc_kv_gpus *gpus, const struct oc_cuda_gpu *found, str
     }
     struct oc_kv_gpu *gpu = &gpus->items[gpus->count];
     gpu->cuda = *found;
+    gpu->thread_count = gpus->cfg.threads;
+    gpu->no_batch = gpus->cfg.no_batch;
+    oc_list_init(&gpu->waiting_saves);
     int r = oc_cuda_gpu_open(&gpu->cuda, err);
-    for (size_t i = 0; r == 0 && i < OC_KV_GPU_THREADS; i++) {
+    for (size_t i = 0; r == 0 && i < gpu->thread_count; i++) {
         r = oc_cuda_queue_new(&gpu->cuda, &gpu->queues[i], err);
     }
-    if (r != 0 || (r = oc_movers_new(&gpu->threads, OC_KV_GPU_THREADS, JOBS_MAX, err)) != 0) {
+    if (r != 0 || (r = oc_movers_new(&gpu->threads, gpu->thread_count, JOBS_MAX, err)) != 0) {
         close_gpu(gpu);
         return r;
     }
@@ -137,6 +145,12 @@ static void note_missing(struct oc_kv_gpus *gpus, const struct oc_error *why) {
     gpus->missing = *why;
 }
 
+static unsigned default_threads(size_t gpu_count) {
+    uint64_t threads = oc_cpus_usable() / oc_max(gpu_count, 1) + LINK_THREADS;
+
+    return (unsigned)oc_min(oc_max(threads, THREADS_MIN), OC_KV_GPU_THREADS_MAX);
+}
+
 static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struct oc_error *err) {
     int visible = 0, r = oc_cuda_load(err);
     bool lenient = is_only(names, "auto");
@@ -145,7 +159,11 @@ static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struc
         (r = oc_cuda_check(oc_cuda.cuDeviceGetCount(&visible), "count the GPUs", err)) != 0) {
         return r;
     }
-    if (!lenient && !is_only(names, "all")) {
+    bool named = !lenient && !is_only(names, "all");
+    if (gpus->cfg.threads == 0) {
+        gpus->cfg.threads = default_threads(named ? names.count : (size_t)visible);
+    }
+    if (named) {
         for (size_t i = 0; r == 0 && i < names.count; i++) {
             r = add_named(gpus, names.items[i], visible, err);
         }
@@ -194,9 +212,10 @@ static void note_no_gpus(struct oc_kv_gpus *gpus, int code, const struct oc_erro
 }
 
 int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
-                    const struct oc_shm *pool, struct oc_error *err) {
+                    struct oc_kv_gpu_config cfg, const struct oc_shm *pool, struct oc_error *err) {
     struct oc_error why;
 
+    gpus->cfg = cfg;
     gpus->disabled = names.count == 0 || is_only(names, "none");
     int r = gpus->disabled ? 0 : add_gpus(gpus, names, &why);
     if (r != 0 && !is_only(names, "auto")) {

@@ -5,27 +5,38 @@
 
 #include <stdatomic.h>
 
+#include "base/list.h"
+#include "core/kv/request/priority.h"
 #include "io/loop.h"
 #include "io/shm.h"
 #include "kv/cuda/queue.h"
 
-#define OC_KV_GPUS_MAX 64u
-/* While one thread computes checksums, the others keep the bus busy. */
-#define OC_KV_GPU_THREADS 4u
+#define OC_KV_GPUS_MAX        64u
+#define OC_KV_GPU_THREADS_MAX 16u
 
 struct oc_kv_gpu {
     struct oc_cuda_gpu cuda;
     struct oc_movers *threads;
-    struct oc_cuda_queue *queues[OC_KV_GPU_THREADS];
+    unsigned thread_count;
+    bool no_batch;
+    struct oc_kv_priority priority; /* this and the list belong to the control loop */
+    struct oc_list waiting_saves;   /* of struct oc_kv_copy_job */
+    struct oc_cuda_queue *queues[OC_KV_GPU_THREADS_MAX];
     _Atomic unsigned queues_taken;
     _Atomic size_t handles; /* open IPC handles */
     _Atomic bool lost;      /* its context, until the manager restarts */
+};
+
+struct oc_kv_gpu_config {
+    unsigned threads; /* of each GPU; 0: by the usable CPUs */
+    bool no_batch;    /* avoid the driver's batch call */
 };
 
 /* Zeroed, it has no GPU. */
 struct oc_kv_gpus {
     struct oc_kv_gpu items[OC_KV_GPUS_MAX];
     size_t count;
+    struct oc_kv_gpu_config cfg;
     bool disabled;               /* by --devices none */
     const struct oc_shm *pinned; /* the pool, or NULL */
     struct oc_error missing;     /* unless its code is 0: why an expected GPU is not among them */
@@ -43,7 +54,7 @@ int oc_kv_gpu_names_check(struct oc_kv_gpu_names names, struct oc_error *err);
 /* Opens the GPUs and pins the pool. With "auto", a GPU that cannot be used is logged and left out.
  * oc_kv_gpus_stop and oc_kv_gpus_done are due even if this fails. */
 int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
-                    const struct oc_shm *pool, struct oc_error *err);
+                    struct oc_kv_gpu_config cfg, const struct oc_shm *pool, struct oc_error *err);
 /* Finishes the threads' jobs, as oc_movers_free. */
 void oc_kv_gpus_stop(struct oc_kv_gpus *gpus);
 /* When no region is left. */

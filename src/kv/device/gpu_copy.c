@@ -2,7 +2,7 @@
  * save, and during it for a restore. An item counts as copied only after the batch's event. */
 #include "kv/device/gpu_copy.h"
 
-#include "base/hash.h"
+#include "base/minmax.h"
 #include "kv/channel/channel.h"
 
 static uint8_t *slot_at(const struct oc_kv_copy *c, const struct oc_kv_block *b, uint32_t slot) {
@@ -22,43 +22,42 @@ static void add_item(const struct oc_kv_copy *c, struct oc_cuda_queue *q,
     }
 }
 
-static void checksum_items(const struct oc_kv_copy *c, struct oc_kv_item *items, size_t count) {
-    for (struct oc_kv_item *item = items; item < items + count; item++) {
-        struct oc_kv_block *b = item->block;
+/* After its copy. */
+static enum oc_kv_item_state conclude(struct oc_kv_copy *c, const struct oc_kv_item *item) {
+    uint32_t first = c->target.first_slot;
 
-        for (uint32_t n = 0; n < c->target.slot_count && item->state == OC_KV_ITEM_DUE; n++) {
-            uint32_t slot = c->target.first_slot + n;
-            uint32_t crc = oc_crc32c(0, slot_at(c, b, slot),
-                                     b->ns->slot_offsets[slot + 1] - b->ns->slot_offsets[slot]);
-
-            if (c->save) {
-                b->crcs[slot] = crc;
-            } else if (b->crcs[slot] != crc) {
-                item->state = OC_KV_ITEM_CORRUPT;
-            }
+    if (c->save) {
+        for (uint32_t slot = first; slot < first + c->target.slot_count; slot++) {
+            item->block->crcs[slot] = oc_kv_slot_checksum(c->copier->pool, item->block, slot);
         }
+    } else if (!item->unverified &&
+               !oc_kv_check_passes(item->check, c->copier->pool, &c->verified_bytes)) {
+        return OC_KV_ITEM_CORRUPT;
     }
+    return OC_KV_ITEM_COPIED;
 }
 
-static int transfer(const struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
+static int transfer(struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
                     struct oc_error *err) {
     struct oc_cuda_queue *q = oc_kv_gpu_queue(c->target.gpu);
 
-    oc_cuda_queue_begin(q, !c->save);
+    oc_cuda_queue_begin(q, !c->save, c->target.no_batch || c->target.gpu->no_batch);
     for (size_t i = 0; i < count; i++) {
         if (items[i].state == OC_KV_ITEM_DUE) {
             add_item(c, q, &items[i]);
         }
     }
     oc_cuda_queue_submit(q);
-    if (!c->save) {
-        checksum_items(c, items, count);
+    for (size_t i = 0; !c->save && i < count; i++) {
+        if (items[i].check != NULL) {
+            oc_kv_check_try(items[i].check, c->copier->pool, &c->verified_bytes);
+        }
     }
     return oc_cuda_queue_wait(q, err);
 }
 
 /* OC_AGAIN if the channel is revoked. */
-static int copy_items(const struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
+static int copy_items(struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
                       struct oc_error *err) {
     uint32_t writer = !c->save;
     int r = 0;
@@ -75,11 +74,10 @@ static int copy_items(const struct oc_kv_copy *c, struct oc_kv_item *items, size
     if (r != 0) {
         return r;
     }
-    if (c->save) {
-        checksum_items(c, items, count);
-    }
     for (size_t i = 0; i < count; i++) {
-        items[i].state = items[i].state == OC_KV_ITEM_DUE ? OC_KV_ITEM_COPIED : items[i].state;
+        if (items[i].state == OC_KV_ITEM_DUE) {
+            items[i].state = conclude(c, &items[i]);
+        }
     }
     return 0;
 }
@@ -92,7 +90,7 @@ void oc_kv_gpu_copy_batch(struct oc_kv_copy *c) {
         item_bytes += c->target.pieces[i].bytes;
     }
     OC_CHECK(item_bytes > 0);
-    size_t count = item_bytes < OC_KV_GPU_BATCH_BYTES ? OC_KV_GPU_BATCH_BYTES / item_bytes : 1;
+    size_t count = oc_max((OC_KV_GPU_BATCH_BYTES + item_bytes / 2) / item_bytes, 1);
     size_t first = atomic_fetch_add(&c->next, count);
     if (first >= c->item_count) {
         return;

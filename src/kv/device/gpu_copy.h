@@ -4,7 +4,7 @@
 
 #include "kv/device/copy.h"
 
-/* A thread hands the driver this much at a time, or one block if that is larger. */
+/* A thread hands the driver about this much at a time, in whole blocks. */
 #define OC_KV_GPU_BATCH_BYTES (UINT64_C(8) << 20)
 
 /* Copies the next batch of items. After a failure or a revocation no item is left to take. */

@@ -264,6 +264,18 @@ static unsigned clamp(unsigned value, unsigned least, unsigned most) {
     return value < least ? least : value > most ? most : value;
 }
 
+static void choose_threads(struct oc_kv_manager_config *cfg, unsigned cpus) {
+    if (cfg->copy_threads == 0) {
+        cfg->copy_threads = clamp(cpus, 1, OC_KV_COPY_THREADS_MAX);
+    }
+    if (cfg->transfer_threads == 0) {
+        cfg->transfer_threads = clamp(cpus, 2, OC_KV_LANES_MAX);
+    }
+    if (cfg->transports.verify_threads == 0) {
+        cfg->transports.verify_threads = clamp(cpus, 2, OC_KV_VERIFY_THREADS_MAX);
+    }
+}
+
 static void move_in_pool(void *pool, uint64_t to, uint64_t from, uint64_t bytes) {
     memmove((uint8_t *)pool + to, (uint8_t *)pool + from, bytes);
 }
@@ -278,6 +290,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     if (r != 0) {
         return r;
     }
+    m->pool_nodes = oc_kv_pool_nodes(&m->pool);
     c->store = oc_kv_store_new(
         &(struct oc_kv_store_config){.capacity_bytes = m->pool.bytes,
                                      .seed = oc_random_seed(),
@@ -294,7 +307,8 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     }
     oc_kv_curve_init(&c->curve, c->store);
     c->copier.pool = m->pool.base;
-    c->copier.thread_count = clamp(cpus, 1, OC_KV_COPY_THREADS_MAX);
+    c->copier.thread_count = m->cfg.copy_threads;
+    oc_kv_checks_init(&c->copier.checks, m->cfg.unverified_percent, oc_random_seed());
     c->query_budget.limit = m->cfg.query_budget_bytes;
     if (oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
         oc_kv_transfer_metrics_new(&m->transfer.metrics) != 0) {
@@ -337,9 +351,11 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     int r = oc_process_fd_shares(&fds, err);
 
     m->cfg = *cfg;
+    m->cpus = cpus;
+    choose_threads(&m->cfg, cpus);
     if (r != 0 || (r = open_security(m, cfg, err)) != 0 || (r = open_events(m, &fds, err)) != 0 ||
         (r = open_cache(m, cpus, err)) != 0 ||
-        (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, &m->pool, err)) != 0 ||
+        (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, cfg->gpu, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
     }
@@ -352,7 +368,7 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     m->engines.dropper = &m->dropper;
     m->engines.instance_budget_bytes = cfg->instance_budget_bytes;
     if (cfg->members.etcd_endpoint_count > 0) {
-        m->tcp.thread_count = clamp(cpus, 2, OC_KV_LANES_MAX);
+        m->tcp.thread_count = m->cfg.transfer_threads;
         const struct oc_workers_config lanes = {.name = "kv-transfer",
                                                 .count = m->tcp.thread_count};
 
@@ -558,6 +574,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     if (m->cache.copier.pool != NULL) {
         oc_kv_shared_close(&m->cache.shared);
         oc_kv_ssd_close(&m->cache.ssd);
+        oc_kv_checks_done(&m->cache.copier.checks);
         oc_kv_curve_done(&m->cache.curve);
         oc_kv_store_free(m->cache.store);
     }

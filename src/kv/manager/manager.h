@@ -21,6 +21,9 @@
 struct oc_kv_manager_config {
     struct oc_kv_pool_config pool;
     struct oc_kv_gpu_names devices;
+    struct oc_kv_gpu_config gpu;
+    unsigned copy_threads, transfer_threads; /* 0: by the usable CPUs */
+    unsigned unverified_percent;             /* of the blocks that are restored from the pool */
     struct oc_kv_ssd_config ssd;
     struct oc_kv_shared_config shared; /* the manager fills in the lanes */
     uint64_t query_budget_bytes, instance_budget_bytes, retain_limit_bytes;
@@ -59,7 +62,9 @@ struct oc_kv_manager {
     struct oc_kv_manager_config cfg;
     unsigned max_connections; /* of each port */
     struct oc_kv_security security;
+    unsigned cpus; /* usable at start */
     struct oc_shm pool;
+    uint64_t pool_nodes; /* at start; see oc_kv_pool_nodes */
     struct oc_workers *control, *lanes;
     struct oc_loop *loop; /* the control thread's */
     struct oc_kv_cache cache;

@@ -93,6 +93,7 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
                                  .first_slot = h->first_slot,
                                  .slot_count = slot - h->first_slot,
                                  .gpu = gpu,
+                                 .no_batch = (h->flags & OC_KV_NO_BATCH) != 0,
                                  .writers = &s->channel->writers};
     return 0;
 }

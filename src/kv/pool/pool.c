@@ -13,6 +13,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
+#include "base/hash.h"
 #include "base/log.h"
 #include "io/host/cpus.h"
 #include "io/host/memory.h"
@@ -20,8 +21,9 @@
 /* A pool of this size can take seconds to allocate. */
 #define SLOW_START_BYTES (UINT64_C(2) << 30)
 
-#define NODES_MAX   1024u
-#define THREADS_MAX 16u
+#define NODES_MAX    1024u
+#define NODE_SAMPLES 64u
+#define THREADS_MAX  16u
 /* Each thread populates a multiple of this, which is also one of every huge page size. */
 #define SLICE_BYTES (UINT64_C(1) << 30)
 
@@ -85,6 +87,22 @@ static void interleave(const struct oc_shm *pool) {
     if (syscall(SYS_get_mempolicy, NULL, nodes, NODES_MAX + 1, NULL, MPOL_F_MEMS_ALLOWED) == 0) {
         (void)syscall(SYS_mbind, pool->base, pool->bytes, MPOL_INTERLEAVE, nodes, NODES_MAX + 1, 0);
     }
+}
+
+uint64_t oc_kv_pool_nodes(const struct oc_shm *pool) {
+    uint64_t nodes = 0;
+
+    for (unsigned i = 0; i < NODE_SAMPLES; i++) {
+        /* Equal steps could meet the same node of an interleaved pool each time. */
+        uint8_t *at = pool->base + oc_hash_seeded(oc_span(&i, sizeof i), 0) % pool->bytes;
+        int node = 0;
+
+        if (syscall(SYS_get_mempolicy, &node, NULL, 0UL, at, MPOL_F_NODE | MPOL_F_ADDR) == 0 &&
+            node < 64) {
+            nodes |= UINT64_C(1) << node;
+        }
+    }
+    return nodes;
 }
 
 struct slice {

@@ -14,5 +14,8 @@ struct oc_kv_pool_config {
 
 /* The errors name the figures and the flag. Close it with oc_shm_done. */
 int oc_kv_pool_open(const struct oc_kv_pool_config *cfg, struct oc_shm *ret, struct oc_error *err);
+/* The NUMA nodes below 64 that hold a sample of its pages, as bits. 0 if the kernel does not say.
+ */
+uint64_t oc_kv_pool_nodes(const struct oc_shm *pool);
 
 #endif

@@ -12,6 +12,8 @@
 
 #define PART_BYTES_MIN (UINT64_C(512) << 10)
 #define CHECK_MS       50u /* how soon a silent lane sees that its read is cancelled */
+/* Opened ahead of the first read. Only large reads need more, and open them. */
+#define PREPARED_LANES 8u
 #define IDLE_LANES_MAX 64u /* of one thread */
 
 struct lane {
@@ -391,11 +393,13 @@ uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const struct oc_kv_member *
                           const Orbitkv__V1__OpenTransferWindowReply *reply) {
     struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
 
-    for (unsigned i = 0; i < tcp->thread_count; i++) {
+    for (unsigned i = 0; i < tcp->thread_count && i < PREPARED_LANES; i++) {
         struct preparation *p = malloc(sizeof *p);
 
         if (p != NULL) {
-            *p = (struct preparation){.letter = {.fn = prepare}, .thread = &tcp->threads[i]};
+            *p = (struct preparation){
+                .letter = {.fn = prepare},
+                .thread = &tcp->threads[(tcp->next_thread + i) % tcp->thread_count]};
             oc_kv_addr_at_port(source->endpoint, (uint16_t)reply->tcp_port, p->addr);
             memcpy(p->node_id, source->node_id, sizeof p->node_id);
             oc_loop_post(p->thread->loop, &p->letter);

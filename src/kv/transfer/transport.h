@@ -13,7 +13,7 @@
 #include "kv/transfer/metrics.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
-#define OC_KV_LANES_MAX  8u
+#define OC_KV_LANES_MAX  32u
 #define OC_KV_ADDR_BYTES 80u
 
 /* One TCP lane's share of a read. */

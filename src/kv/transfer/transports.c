@@ -69,10 +69,10 @@ int oc_kv_transports_open(struct oc_kv_transports *t, struct oc_kv_transfer *tra
     int r = 0;
 
     transfer->transports[OC_TRANSPORT_TCP] = &transfer->tcp->transport;
-    t->verifier = (struct oc_kv_verifier){transfer->loop, NULL, tcp->thread_count, tcp->pool->base,
-                                          transfer->metrics};
+    t->verifier = (struct oc_kv_verifier){transfer->loop, NULL, t->cfg.verify_threads,
+                                          tcp->pool->base, transfer->metrics};
     if (shm || t->te.engine != NULL) {
-        r = oc_movers_new(&t->verifier.threads, tcp->thread_count, VERIFY_JOBS_MAX, err);
+        r = oc_movers_new(&t->verifier.threads, t->cfg.verify_threads, VERIFY_JOBS_MAX, err);
     }
     if (r == 0 && t->te.engine != NULL) {
         r = oc_kv_mooncake_new(&t->te, &t->verifier, &transfer->transports[OC_TRANSPORT_MOONCAKE],

@@ -20,6 +20,7 @@ struct oc_kv_transports_config {
     bool force_tcp;         /* MC_FORCE_TCP */
     bool guarded;           /* there is peer TLS, which Mooncake's ports would bypass */
     struct oc_kv_nics nics; /* the RDMA devices to use */
+    unsigned verify_threads;
 };
 
 struct oc_kv_transports {

@@ -68,7 +68,7 @@ void oc_kv_verify(struct oc_kv_verification *v) {
     const struct oc_kv_verifier *verifier = v->verifier;
     uint64_t worth = v->read->count * v->read->blocks[0]->ns->block_bytes / JOB_BYTES_MIN;
 
-    while (v->running < worth && v->running < v->read->count &&
+    while (v->running < worth && v->running < OC_KV_LANES_MAX && v->running < v->read->count &&
            v->running < verifier->thread_count && verifier->threads != NULL) {
         struct oc_kv_verify_job *j = &v->jobs[v->running];
 

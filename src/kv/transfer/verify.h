@@ -5,6 +5,8 @@
 
 #include "kv/transfer/transport.h"
 
+#define OC_KV_VERIFY_THREADS_MAX 64u
+
 struct oc_kv_verifier {
     struct oc_loop *control;
     struct oc_movers *threads; /* NULL after the manager has stopped them */

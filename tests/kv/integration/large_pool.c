@@ -22,7 +22,7 @@ static int round_trip(struct oc_cuda_queue *q, CUdeviceptr device, uint8_t *at,
         data[i] = (uint8_t)((i + (uintptr_t)at / GIB) % 251);
     }
     memcpy(at, data, sizeof data);
-    oc_cuda_queue_begin(q, true);
+    oc_cuda_queue_begin(q, true, false);
     oc_cuda_queue_add(q, (struct oc_cuda_range){device, at, sizeof data, NULL});
     oc_cuda_queue_submit(q);
     int r = oc_cuda_queue_wait(q, err);
@@ -30,7 +30,7 @@ static int round_trip(struct oc_cuda_queue *q, CUdeviceptr device, uint8_t *at,
         return r;
     }
     memset(at, 0, sizeof data);
-    oc_cuda_queue_begin(q, false);
+    oc_cuda_queue_begin(q, false, false);
     oc_cuda_queue_add(q, (struct oc_cuda_range){device, at, PIECE, NULL});
     oc_cuda_queue_add(q, (struct oc_cuda_range){device + PIECE, at + PIECE, PIECE, NULL});
     oc_cuda_queue_submit(q);

@@ -297,7 +297,7 @@ def test_closing_a_c_client_closes_its_handles(site):
     client, memory = ctypes.c_void_p(), ctypes.c_void_p()
     config = _native.Config(manager.socket.encode(), None, 30000)
     assert lib.orbitkv_connect(config, client, None) == 0
-    assert lib.orbitkv_device_register(client, pages.address, KIB, 2, memory, None) == 3
+    assert lib.orbitkv_device_register(client, pages.address, KIB, 4, memory, None) == 3
     assert lib.orbitkv_device_register(client, pages.address, KIB, 0, memory, None) == 0
     lib.orbitkv_close(client)
     assert manager.driver.counts() == {"open": 1, "close": 1}
@@ -796,9 +796,9 @@ def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
     status, report = gpu_check(manager, "--piece-kib=128")
     assert (status, {each["mib"] for each in report["results"]}) == (0, {2})
     out = capsys.readouterr().out
-    assert (out.count("Fake GPU"), out.count("CUDA IPC"), out.count("bytes correct")) == (2, 2, 4)
-    # Each GPU alone, and then the chosen size on one GPU and on both.
-    assert manager.metric(DIRECT) == (2 + 1 + 2) * 4 * 2 * MIB
+    assert (out.count("Fake GPU"), out.count("CUDA IPC"), out.count("bytes correct")) == (2, 2, 6)
+    # Each GPU alone with and without batches, and then the chosen size on one GPU and on both.
+    assert manager.metric(DIRECT) == (4 + 1 + 2) * 4 * 2 * MIB
     assert manager.driver.open_handles() == 0
 
 
@@ -840,8 +840,8 @@ def before_a_restore(monkeypatch, number, action):
 
 def test_gpu_check_fails_if_blocks_are_lost_once_in_a_pool_with_room(site, monkeypatch):
     manager = site.manager()
-    # A run has two restores. Five runs come before the one on both GPUs.
-    before_a_restore(monkeypatch, 11, lambda: manager.post("/cache/memory/cleanup"))
+    # A run has two restores. Seven runs come before the one on both GPUs.
+    before_a_restore(monkeypatch, 15, lambda: manager.post("/cache/memory/cleanup"))
     status, report = gpu_check(manager, "--piece-kib=128")
     assert status == 1
     assert "2 GPUs at once, 2 MiB a copy, pieces of 128 KiB: only 0 of 2" in report["errors"][0]

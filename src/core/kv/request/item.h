@@ -10,6 +10,9 @@ struct oc_kv_item {
     struct oc_kv_block *block; /* referenced; NULL if a save has no room for it */
     uint32_t id;               /* of the engine's block */
     enum oc_kv_item_state state;
+    /* Of a restore; see kv/device/checks.h. */
+    bool unverified;           /* it is not in the sample */
+    struct oc_kv_check *check; /* if it is verified for a GPU */
 };
 
 #endif

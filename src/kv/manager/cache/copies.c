@@ -139,6 +139,7 @@ static void on_restored(struct oc_kv_copy *copy) {
         prefix += prefix == i && item->state == OC_KV_ITEM_COPIED && !copy->revoked;
     }
     oc_kv_count(metrics, OC_KV_M_LOAD_BYTES, 0, (int64_t)(prefix * op->span_bytes));
+    oc_kv_count(metrics, OC_KV_M_VERIFIED_BYTES, 0, (int64_t)copy->verified_bytes);
     oc_kv_count(metrics, OC_KV_M_LOAD_FAILURES, 0, prefix < op->asked);
     operation_end(op, prefix);
 }
@@ -168,7 +169,8 @@ void oc_kv_restore_resident(struct oc_kv_cache *c, struct oc_kv_namespace *ns,
         if (to->first_slot == 0) {
             oc_kv_block_count_restore(b);
         }
-        op->copy.items[op->copy.item_count++] = (struct oc_kv_item){b, ids[i], OC_KV_ITEM_DUE};
+        op->copy.items[op->copy.item_count++] =
+            (struct oc_kv_item){.block = b, .id = ids[i], .state = OC_KV_ITEM_DUE};
     }
     op->copy.done = on_restored;
     oc_kv_copy_start(&op->copy, op->copy.item_count * op->span_bytes);

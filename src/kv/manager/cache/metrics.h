@@ -89,8 +89,9 @@ enum oc_kv_tier_label {
     X(COUNTER, SAVE_BYTES, "orbitkv_save_bytes_total", "Bytes copied from engines into the pool.") \
     X(HISTOGRAM, SAVE_TIME, "orbitkv_save_duration_seconds", "Time of a save request.",            \
       OC_KV_TIMED)                                                                                 \
-    X(COUNTER, LOAD_BYTES, "orbitkv_load_bytes_total",                                             \
-      "Verified bytes copied from the pool to engines.")                                           \
+    X(COUNTER, LOAD_BYTES, "orbitkv_load_bytes_total", "Bytes copied from the pool to engines.")   \
+    X(COUNTER, VERIFIED_BYTES, "orbitkv_load_verified_bytes_total",                                \
+      "Bytes that restores have checksummed. A check that ranks share counts once.")               \
     X(HISTOGRAM, LOAD_TIME, "orbitkv_load_duration_seconds", "Time of a restore request.",         \
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, LOAD_FAILURES, "orbitkv_load_failures_total",                                       \

@@ -1,6 +1,8 @@
 /* json_pack and json_array_append_new fail only without memory, and then free their arguments. */
 #include "kv/manager/http/status.h"
 
+#include <sys/resource.h>
+
 #include "kv/manager/http/placement.h"
 #include "kv/manager/session.h"
 #include "server/build_info.h"
@@ -119,6 +121,32 @@ static json_t *gpus_of(const struct oc_kv_gpus *gpus) {
                      (json_int_t)oc_kv_gpus_lost(gpus));
 }
 
+static json_int_t used_cpu_us(void) {
+    struct rusage used = {0};
+
+    (void)getrusage(RUSAGE_SELF, &used); /* cannot fail with these arguments */
+    return (json_int_t)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) * 1000000 +
+           used.ru_utime.tv_usec + used.ru_stime.tv_usec;
+}
+
+/* What decides the speed of its copies. */
+static json_t *copies_of(const struct oc_kv_manager *m) {
+    json_t *nodes = json_array();
+
+    for (int node = 0; node < 64; node++) {
+        if ((m->pool_nodes >> node & 1) != 0) {
+            (void)json_array_append_new(nodes, json_integer(node));
+        }
+    }
+    json_t *threads =
+        json_pack("{s:i,s:i,s:i,s:i}", "copy", (int)m->cache.copier.thread_count, "gpu",
+                  (int)m->cache.gpus.cfg.threads, "transfer", (int)m->tcp.thread_count, "verify",
+                  (int)m->transports.verifier.thread_count);
+    return json_pack("{s:i,s:I,s:o,s:i,s:b,s:o}", "cpus", (int)m->cpus, "cpu_us", used_cpu_us(),
+                     "threads", threads, "verify_percent", (int)(100 - m->cfg.unverified_percent),
+                     "gpu_batch", !m->cfg.gpu.no_batch, "pool_nodes", nodes);
+}
+
 /* NULL if it does not use RDMA and was not expected to. */
 static json_t *rdma_of(const struct oc_kv_transports *t) {
     bool used = t->te.engine != NULL && t->te.rdma;
@@ -206,11 +234,11 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?}", "version",
-                     oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
-                     json_string(m->engines.address.sun_path), "ssd",
-                     m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
-                     security_of(m), "events", events_of(&m->events), "gpus",
-                     gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
-                     staging_of(&m->engines), "shared", shared_of(&m->cache.shared));
+    return json_pack(
+        "{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o}", "version", oc_build_version,
+        "problem", oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path),
+        "ssd", m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
+        security_of(m), "events", events_of(&m->events), "gpus", gpus_of(&m->cache.gpus), "rdma",
+        rdma_of(&m->transports), "staging", staging_of(&m->engines), "shared",
+        shared_of(&m->cache.shared), "copies", copies_of(m));
 }
