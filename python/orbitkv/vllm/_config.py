@@ -21,6 +21,8 @@ _DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
 _HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
+_MIN_LOAD_TOKENS = "orbitkv.min_load_tokens"
+_SCHEDULER_WAIT = "orbitkv.scheduler_wait_ms"
 
 
 class Options(_options.Options):
@@ -36,6 +38,8 @@ class Options(_options.Options):
             _SHARE_MULTIMODAL: False,
             _HANDOFF_TIMEOUT: 5000,
             _HANDOFF_TTL: 60000,
+            _MIN_LOAD_TOKENS: 0,
+            _SCHEDULER_WAIT: 0,
         }
         given = config.kv_connector_extra_config
         super().__init__(engine, given, "kv_connector_extra_config", switches)
@@ -46,6 +50,8 @@ class Options(_options.Options):
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
         self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
+        self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]
+        self.scheduler_wait_s: float = self._switches[_SCHEDULER_WAIT] / 1000
         # The next step would already compute on a failed load, and vLLM would keep its result.
         if self.layerwise_loads and (
             vllm_config.scheduler_config.async_scheduling

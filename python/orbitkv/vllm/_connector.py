@@ -327,6 +327,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
         self._error_before_step = sys.exc_info()[1]  # The engine's caller may be handling one.
+        # start_load_kv follows the forward pass, so a load would wait for that pass. vLLM calls it
+        # at this point only if the step itself needs a load.
+        if not self._options.layerwise_loads:
+            self._worker.start_loads(self._plan)
 
     @property
     def _plan(self) -> Plan:
@@ -335,7 +339,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return plan
 
     def start_load_kv(self, forward_context: ForwardContext, **kwargs: Any) -> None:
-        self._worker.start_loads(self._plan)
+        if self._options.layerwise_loads:
+            self._worker.start_loads(self._plan)
 
     def wait_for_layer_load(self, layer_name: str) -> None:
         self._worker.wait_for_layer(layer_name)

@@ -1,4 +1,4 @@
-"""Asks the managers beside an engine's ranks which blocks they can supply. Nothing here waits.
+"""Asks the managers beside an engine's ranks which blocks they can supply.
 
 On one host the scheduler asks the manager itself. On several, the questions travel with the steps
 to one worker of each host, and a key is found if every host has found it.
@@ -6,7 +6,9 @@ to one worker of each host, and a key is found if every host has found it.
 
 from __future__ import annotations
 
+import contextlib
 import itertools
+import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
@@ -32,10 +34,20 @@ class Host:
 
     def __init__(self, cache: Cache, geometries: Sequence[Geometry]) -> None:
         self.cache = cache
+        self.patience_s = 0.0  # how long the scheduler may still wait in this step
         self.namespaces = {g.group: cache.namespace(g.identity, g.slot_bytes) for g in geometries}
 
     def ask(self, question: Question) -> Answer:
         return _LocalAnswer(self, question)
+
+    def ask_and_wait(self, question: Question) -> Answer:
+        """Uses up `patience_s`. A handoff is not waited for, because it takes much longer."""
+        answer = _LocalAnswer(self, question)
+        if self.patience_s > 0 and not question.hint:
+            start_s = time.monotonic()
+            answer.wait(self.patience_s)
+            self.patience_s -= time.monotonic() - start_s
+        return answer
 
     def drop(self) -> None:
         """All at once, because each waits over a second for a shared tier."""
@@ -60,6 +72,10 @@ class _LocalAnswer:
             )
         else:
             self._operation = host.cache.start_find(parts)
+
+    def wait(self, timeout_s: float) -> None:
+        with contextlib.suppress(Error):  # poll() raises it again.
+            self._operation.wait(timeout_s)
 
     def poll(self) -> list[bytes] | None:
         if self._operation.poll() is None:

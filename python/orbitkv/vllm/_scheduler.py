@@ -1,4 +1,4 @@
-"""The scheduler's side: decides what to load and save, and never waits for a manager.
+"""The scheduler's side: decides what to load and save, and by default never waits for a manager.
 
 A search brings the hit into the local pools and leases it until the workers have loaded it. What
 does not fit the query budget is read during the load. By default a load is asynchronous, so vLLM
@@ -102,6 +102,7 @@ class Scheduler:
         self._block_manager = blocks
         own = [g for g in self._geometries if g.host == geometry.host]
         self._host = Host(options.connect("scheduler"), own)
+        self._host.patience_s = options.scheduler_wait_s
         host_count = len({g.host for g in self._geometries})
         self._hosts = Hosts(host_count) if host_count > 1 else None
         self._adapters = Adapters()
@@ -233,7 +234,7 @@ class Scheduler:
             self._release(request.request_id)
             state.start = None
             end = min(self._rules.reusable(request.num_tokens), state.prompt.shareable())
-            if end <= start or start % self._rules.step:
+            if not self._is_worth_loading(state, end - start) or start % self._rules.step:
                 return nothing
             if len(self._searches) >= _MAX_LEASES and self._leases() >= _MAX_LEASES:
                 return None
@@ -241,7 +242,7 @@ class Scheduler:
             state.handoff = state.handoff or self._handoff(state)
             self._describe(state.prompt)
             self._searches[request.request_id] = Search(
-                (self._hosts or self._host).ask,
+                self._hosts.ask if self._hosts else self._host.ask_and_wait,
                 self._rules,
                 state.prompt.keys,
                 range(start, end),
@@ -252,7 +253,15 @@ class Scheduler:
             )
         if state.hit is None:
             self._poll(state, self._searches[request.request_id], nothing)
+        if state.hit and not self._is_worth_loading(state, state.hit.tokens - start):
+            state.hit = Hit(start, state.hit.seen_tokens)
         return state.hit
+
+    def _is_worth_loading(self, state: _Request, tokens: int) -> bool:
+        """A handoff always is: the decode engine may lack the images to compute it from."""
+        if state.announcement:
+            return tokens > 0
+        return tokens >= max(self._options.min_load_tokens, 1)
 
     def _poll(self, state: _Request, search: Search, nothing: Hit) -> None:
         awaited = state.handoff.tokens if state.handoff else 0
@@ -364,6 +373,7 @@ class Scheduler:
     # Steps and saves.
 
     def plan(self, step: SchedulerOutput) -> Plan:
+        self._host.patience_s = self._options.scheduler_wait_s
         if step.num_scheduled_tokens:
             self._follow_weights()
         if self._hints:

@@ -160,3 +160,15 @@ def test_several_ranks_under_torchrun_are_refused(kv, adapter):
         ranks.append(kv.own(Vllm(kv.directory / f"{rank}.log", transfer, env=env, **options)))
     assert all(rank.process.wait(DEADLINE_S) != 0 for rank in ranks)
     assert any("does not support several ranks under torchrun" in rank.log() for rank in ranks)
+
+
+def test_a_load_runs_during_the_forward_pass_of_its_step(kv):
+    transfer = config_of("connector", kv.manager())
+    transfer["kv_connector_extra_config"]["orbitkv.scheduler_wait_ms"] = 10000
+    engine, prompt = start_with(kv, transfer, env={"CPU_ASYNC_SCHEDULING": "1"}), tokens(1, 300)
+    cold = run(engine, prompt)
+    # vLLM schedules one more step before it reads the result of the one that loads.
+    assert engine.call("steps_before_running", prompt, 0.5) == 2
+    restored = engine.call("finish")[1]
+    assert (restored["cached"], restored["tokens"]) == (288, cold["tokens"])
+    assert engine.call("steps_before_running", tokens(2, 100), 0.5) == 0

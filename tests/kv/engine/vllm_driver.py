@@ -128,6 +128,31 @@ class Driver(Training):
         self.finish()
         return {"s": time.perf_counter() - start_s, "steps": scheduler.current_step - first_step}
 
+    def steps_before_running(self, prompt, pass_s):
+        """The steps that go by without a new request, beside one whose passes take that long.
+
+        A transfer takes a fifth of a pass.
+        """
+        from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+        worker = get_kv_transfer_group()._worker
+        wait = worker._wait
+        worker._wait = lambda operation: time.sleep(pass_s / 5) or wait(operation)
+        scheduler = self.engine.engine_core.engine_core.scheduler
+        self.add([1, 2, 3], 20)
+        while not any("tokens" in result for result in self.results.values()):
+            self.step()
+        (hook,) = self.llm.apply_model(
+            lambda model: model.register_forward_pre_hook(lambda *args: time.sleep(pass_s))
+        )
+        self.add(prompt)
+        first_step = scheduler.current_step
+        while len(scheduler.running) == 1:
+            self.step()
+        hook.remove()
+        del worker._wait
+        return scheduler.current_step - first_step - 1
+
     def groups(self):
         """The numbers of vLLM's groups of layers, and the tokens at whose multiples a hit ends."""
         scheduler = self.engine.engine_core.engine_core.scheduler

@@ -92,6 +92,44 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
         manager.wait_metric("orbitkv_query_reserved_bytes", 0)
 
 
+def with_options(kv, parts, **changes):
+    """A scheduler with these options, its manager, and a request with 6 of 9 tokens there."""
+    manager = kv.manager()
+    config, _ = configure(parts, manager)
+    config.kv_transfer_config.kv_connector_extra_config |= {
+        f"orbitkv.{name}": value for name, value in changes.items()
+    }
+    side = parts.Scheduler(config, parts.Options(config), parts.Geometry("model", {}, [8]), None)
+    kv.callback(side.close)
+    request = SimpleNamespace(request_id="r", num_tokens=10, block_hashes=hashes(9))
+    request.mm_features = request.lora_request = None
+    assert manager.connect().namespace("model", 8).save(hashes(6), bytes(48)) == 6
+    side.add(request)
+    return side, manager, request
+
+
+@pytest.mark.parametrize(
+    ("least", "computed", "hit"), [(6, 0, 6), (7, 0, 0), (6, 1, 0), (10, 0, 0)]
+)
+def test_a_short_hit_is_not_loaded(kv, parts, least, computed, hit):
+    side, manager, request = with_options(kv, parts, min_load_tokens=least, scheduler_wait_ms=60000)
+    assert side.match(request, computed) == hit
+    manager.wait_metric("orbitkv_query_reserved_bytes", 8 * hit)
+    assert (manager.metric("orbitkv_cache_block_hits_total") == 0) == (least == 10)
+
+
+def test_the_schedulers_wait_is_limited_for_the_whole_step(kv, parts):
+    side, manager, request = with_options(kv, parts, scheduler_wait_ms=200)
+    manager.pause()
+    start_s = time.monotonic()
+    for number in range(30):
+        other = SimpleNamespace(**{**vars(request), "request_id": str(number)})
+        side.add(other)
+        assert side.match(other, 0) is None
+    assert 0.2 <= time.monotonic() - start_s < 15 * 0.2
+    manager.resume()
+
+
 class Hybrid:
     """Full attention, a window of 6 tokens in blocks of 4, and a state; one rank for each manager.
 
