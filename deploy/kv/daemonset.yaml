@@ -106,7 +106,8 @@ spec:
             - {name: peers, containerPort: 50055}
             - {name: blocks, containerPort: 50056}
           resources:
-            requests: {cpu: "2", memory: 32Gi}
+            # CPUs: 2, and one for each 10 GB/s of copies. This is for eight GPUs at 10 GB/s each.
+            requests: {cpu: "10", memory: 32Gi}
             # Beside the pool: a CUDA context for each GPU, and page tables for the engines' memory.
             limits: {memory: 40Gi}
           securityContext:

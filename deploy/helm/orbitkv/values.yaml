@@ -47,8 +47,10 @@ ipv6: false
 
 # The limit must cover the pool, a CUDA context for each GPU, and 2 MiB for each GiB of the engines'
 # host memory (docs/reference/kv/capacity.md).
+# CPUs: 2, and one for each 10 GB/s of copies (docs/reference/kv/gpu.md). This is for eight GPUs at
+# 10 GB/s each. Without a CPU limit, bursts use idle cores.
 resources:
-  requests: {cpu: "2", memory: 32Gi}
+  requests: {cpu: "10", memory: 32Gi}
   limits: {memory: 40Gi}
 nodeSelector: {orbitkv: "true"}
 tolerations:
