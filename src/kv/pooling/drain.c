@@ -17,7 +17,7 @@ uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
     uint64_t bytes =
         oc_excess(stats->bytes, oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_POOL));
 
-    if (!p->drain.keeps_ssd) {
+    if (!p->core.keeps_ssd) {
         bytes = oc_max(bytes,
                        stats->entry_bytes - oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_SSD));
     }
@@ -83,7 +83,7 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
     }
     p->move_ns = 0;
     d->state = OC_KV_DRAIN_RUNNING;
-    d->keeps_ssd = stopped != NULL;
+    p->core.keeps_ssd = stopped != NULL;
     d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
     d->deadline_ns = oc_kv_pooler_now(p) + timeout_ms * OC_NS_PER_MS;
     d->search = (struct oc_kv_drain_search){.patience_ns =

@@ -25,7 +25,6 @@ struct oc_kv_drain {
     uint64_t deadline_ns;
     struct oc_kv_drain_search search;
     struct oc_timer timer;
-    bool keeps_ssd; /* the manager only stops, so what is on its SSD stays */
     void (*stopped)(void *arg);
     void *arg;
 };
@@ -77,6 +76,7 @@ struct oc_kv_pooler {
     struct oc_kv_uuid favourite; /* the peer that last had room */
     /* The block before those that moved last, and the peer that took those. */
     uint64_t chain_code;
+    uint32_t chain_idle_since; /* a chain and its windows have the same age */
     struct oc_kv_uuid chain_peer;
     size_t next_member, next_share, notices; /* notices: in a row */
     uint64_t bytes_per_s, move_ns;           /* no move begins before move_ns */

@@ -105,7 +105,8 @@ static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, in
 }
 
 static bool continues_chain(const struct oc_kv_pooler *p) {
-    return p->offer.blocks[0].code == p->chain_code;
+    return p->offer.blocks[0].code == p->chain_code ||
+           p->offer.blocks[0].idle_since == p->chain_idle_since;
 }
 
 static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
@@ -328,7 +329,7 @@ static void after_probe(struct oc_kv_pooler *p) {
     } else if (is_draining(p) && e->call_count == 0) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
-        oc_kv_area_take_warmest(e->area, bytes > 0 ? bytes : UINT64_MAX, p->drain.keeps_ssd,
+        oc_kv_area_take_warmest(e->area, bytes > 0 ? bytes : UINT64_MAX, p->core.keeps_ssd,
                                 &p->offer);
         if (p->offer.count == 0) { /* The SSD may have stalled. */
             p->move_ns = oc_kv_pooler_now(p) + YIELD_MS * OC_NS_PER_MS;
@@ -369,6 +370,7 @@ static void after_asking(struct oc_kv_pooler *p) {
     oc_kv_pooling_moved(&p->core, e->area, promised_bytes, 0);
     p->chain_code =
         oc_kv_code(p->offer.ns, oc_span(p->offer.blocks->parent, p->offer.blocks->parent_len));
+    p->chain_idle_since = p->offer.blocks[0].idle_since;
     p->chain_peer = e->target;
     send_part(p);
 }
@@ -460,7 +462,7 @@ static bool sample(struct oc_kv_pooler *p) {
     if (sample_level(p, OC_KV_LEVEL_POOL)) {
         return true;
     }
-    return !(is_draining(p) && p->drain.keeps_ssd) && sample_level(p, OC_KV_LEVEL_SSD);
+    return !(is_draining(p) && p->core.keeps_ssd) && sample_level(p, OC_KV_LEVEL_SSD);
 }
 
 /* The surplus on SSD can be vast, so its check takes turns with moves, except in a drain. */
@@ -468,7 +470,7 @@ static bool take_unconfirmed(struct oc_kv_pooler *p) {
     if (oc_kv_pooling_take_unconfirmed(&p->core, OC_KV_LEVEL_POOL, &p->offer)) {
         return true;
     }
-    bool is_due = is_draining(p) ? !p->drain.keeps_ssd : p->notices == 0;
+    bool is_due = is_draining(p) ? !p->core.keeps_ssd : p->notices == 0;
     if (is_due && oc_kv_pooling_take_unconfirmed(&p->core, OC_KV_LEVEL_SSD, &p->offer)) {
         p->notices++;
         return true;
@@ -535,13 +537,14 @@ static bool writes_to_ssd(const struct oc_kv_pooler *p) {
 
 static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
     return oc_kv_drain_left_bytes(p) > 0 &&
-           (serves_peers(p) || (!p->drain.keeps_ssd && writes_to_ssd(p)));
+           (serves_peers(p) || (!p->core.keeps_ssd && writes_to_ssd(p)));
 }
 
 static void begin_errand(struct oc_kv_pooler *p) {
     p->errand = (struct oc_kv_errand){.start_ns = oc_kv_pooler_now(p)};
     oc_timer_stop(&p->later);
     if (!is_draining(p) && !oc_kv_members_admits(p->transfer->members)) {
+        p->core.alone = true;
         oc_kv_pooling_relent(&p->core);
         return;
     }
@@ -634,6 +637,7 @@ void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
 
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
     if (oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE) {
+        p->core.alone = false;
         oc_kv_pooling_recheck(&p->core);
         for (size_t i = 0; i < oc_kv_store_share_count(p->core.store); i++) {
             oc_kv_pooling_retry(&p->core, i);

@@ -355,6 +355,19 @@ static struct waits save_pairs(unsigned count) {
     return w;
 }
 
+static void continue_conversation(void) {
+    const struct oc_kv_area *area = &sim.managers[0]->kv.pooler.core.areas[OC_KV_LEVEL_POOL][0];
+    unsigned chain = next_chain++;
+
+    request(0, chain);
+    request(0, chain);
+    save(0, chain, LENGTH, LENGTH + 2);
+    sim_world_run(500);
+    expect(block_at(0, chain, LENGTH + 1)->node.reused, SIM_POOLED,
+           "would lose its newest turn first", chain);
+    expect(!oc_kv_reserve_is_scarce(area), SIM_POOLED, "counts as computed again", chain);
+}
+
 /* Prompts of an eighth of a pool, which at first never return. */
 static void grow_reserve(void) {
     const struct oc_kv_area *area = &sim.managers[0]->kv.pooler.core.areas[OC_KV_LEVEL_POOL][0];
@@ -432,17 +445,12 @@ static void pool_ssds(void) {
 }
 
 void sim_pooling(uint64_t seed) {
-    void (*const parts[])(void) = {small_save_after_large,
-                                   burst_of_small_saves,
-                                   large_save_during_probe,
-                                   supersede_windows,
-                                   grow_reserve,
-                                   clear_keepers,
-                                   race,
-                                   share_chains,
-                                   spill_and_restart,
-                                   drain_cold_blocks,
-                                   slow_hosts};
+    void (*const parts[])(void) = {continue_conversation, small_save_after_large,
+                                   burst_of_small_saves,  large_save_during_probe,
+                                   supersede_windows,     grow_reserve,
+                                   clear_keepers,         race,
+                                   share_chains,          spill_and_restart,
+                                   drain_cold_blocks,     slow_hosts};
 
     sim.ssd_bytes = seed % 4 == 0 ? UINT64_C(1) << 20 : 0;
     set_up(seed);

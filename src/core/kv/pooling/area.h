@@ -26,7 +26,7 @@ struct oc_kv_area {
     uint64_t unconfirmed_bytes; /* surplus whose keeper may have gone */
     uint64_t moving_bytes;      /* surplus that has no keeper yet */
 
-    /* The rest is used only at the last level; see reserve.h. */
+    /* The rest is for reserve.h. Only the pool has an extra reserve, and measures scarcity. */
     uint64_t wanted_bytes;         /* the room that a request waits for, or 0 */
     bool unasked;                  /* no probe has asked for that room yet */
     bool refused;                  /* that room was not to be had */

@@ -29,7 +29,8 @@ struct oc_kv_pooling {
     uint64_t patience_ns; /* the longest that one request waits for room, in all */
     struct oc_kv_lag lag; /* of offers, against that time */
     bool revoked;         /* every peer must be notified; the driver resets it */
-    bool alone;           /* the last probe had no peer to ask */
+    bool alone;           /* there was no peer to ask at the last attempt */
+    bool keeps_ssd;       /* the manager is stopping, and its SSD outlives that */
     bool active;          /* this pool or a peer's has been half full; until then nothing is sent */
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
      */

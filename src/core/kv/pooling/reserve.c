@@ -118,8 +118,8 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
     if (waited) {
         end_wait(p, pace, now_ns);
     }
-    struct oc_kv_area *a =
-        &p->areas[oc_kv_area_last_level(&p->areas[OC_KV_LEVEL_POOL][ns->share])][ns->share];
+    struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][ns->share];
+    struct oc_kv_area *a = p->keeps_ssd ? pool : &p->areas[oc_kv_area_last_level(pool)][ns->share];
     uint64_t block = oc_kv_pool_bytes(ns), capacity = oc_kv_area_capacity(a) / block;
     uint64_t small = capacity / OC_KV_RESERVE_PART + 1, unready = oc_kv_area_unready(a);
     bool is_small = left <= small && !pace->stepped;
@@ -128,11 +128,11 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
         return;
     }
     /* Free bytes may lie scattered, and a fetch takes its first block without waiting. */
-    uint64_t spare = capacity / OC_KV_STEP_PART + 1;
-    uint64_t room_bytes = oc_excess(oc_kv_area_room(a), unready);
-    room_bytes += expendable_bytes(a, oc_excess((left + spare) * block, room_bytes));
-    uint64_t room = oc_excess(room_bytes / block, spare);
-    if (!is_small && !pace->stepped && a->level == OC_KV_LEVEL_POOL) {
+    uint64_t spare = oc_kv_area_capacity(pool) / OC_KV_STEP_PART / block + 1;
+    uint64_t room_bytes = oc_excess(oc_kv_area_room(a), unready + spare * block);
+    room_bytes += expendable_bytes(a, oc_excess(left * block, room_bytes));
+    uint64_t room = room_bytes / block;
+    if (!is_small && !pace->stepped && a == pool) {
         note_large_request(a, left > room);
     }
     if (left <= room || !is_patient(p, pace)) {

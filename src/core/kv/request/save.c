@@ -123,20 +123,6 @@ static void link_block(const struct oc_kv_save *s, struct oc_kv_block *b) {
     }
 }
 
-/* The only continuation of a reused block is a conversation's next turn, and is as likely to be
- * needed again. */
-static void inherit_reuse(const struct oc_kv_save *s, struct oc_kv_block *b) {
-    const struct oc_kv_block *parent = block_before(s);
-
-    if (s->item_count == s->chain->first && s->chain->parent != NULL) {
-        parent = s->chain->parent;
-    }
-    if (b->state == OC_KV_PRIVATE && parent != NULL && parent->node.code == b->node.parent &&
-        parent->node.reused && parent->node.children == 0) {
-        b->node.reused = true;
-    }
-}
-
 /* The block for the next key, referenced. NULL if there is no room, or the allocation has paused.
  */
 static struct oc_kv_block *find_or_allocate(struct oc_kv_save *s) {
@@ -187,7 +173,6 @@ static enum oc_kv_save_state add_item(struct oc_kv_save *s) {
     item->block = find_or_allocate(s);
     if (item->block != NULL) {
         link_block(s, item->block);
-        inherit_reuse(s, item->block);
         if (!claim_slots(s, item)) {
             oc_kv_block_unref(s->requests->store, item->block);
             return OC_KV_SAVE_COPYING;
@@ -390,6 +375,16 @@ void oc_kv_save_end_hold(struct oc_kv_requests *r, const struct oc_kv_lease *hol
 
 /* ---- sealing ---- */
 
+/* The only continuation of a reused block is a conversation's next turn, and is as likely to be
+ * needed again. */
+static void inherit_reuse(struct oc_kv_block *b) {
+    const struct oc_kv_block *parent = oc_kv_store_find_code(b->ns->store, b->node.parent);
+
+    if (parent != NULL && parent->node.reused && parent->node.children == 1) {
+        b->node.reused = true;
+    }
+}
+
 static enum oc_kv_save_outcome seal_item(struct oc_kv_save *s, struct oc_kv_item *item,
                                          bool revoked) {
     struct oc_kv_store *store = s->requests->store;
@@ -415,6 +410,7 @@ static enum oc_kv_save_outcome seal_item(struct oc_kv_save *s, struct oc_kv_item
     /* Otherwise slots are missing, or the store has kept the bytes of an earlier block. */
     if (oc_kv_store_stats(store)->insertions > insertions) {
         oc_kv_block_report_computed(item->block);
+        inherit_reuse(item->block); /* only now, or it would count as computed again */
     }
     return OC_KV_STORED;
 }
