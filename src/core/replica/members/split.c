@@ -227,8 +227,10 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
     }
     /* Only the smaller side needs its log. */
     bool wins = logged == removed && removed < oc_table_members(m);
+    /* Before the first layout the log does not grow, and all members still count as lost. */
+    bool overflows = is_full(m) && (m->r->layout != NULL || m->split.spoiled);
 
-    if (logged > 0 && (wins || is_full(m)) && !is_rejoining(m)) {
+    if (logged > 0 && (wins || overflows) && !is_rejoining(m)) {
         give_up(m);
         logged = 0;
         changed = true;
