@@ -81,6 +81,8 @@ uint64_t oc_hints_lease_end(const struct oc_members *m, struct oc_span members, 
 enum oc_owed { OC_OWED_DOWN, OC_OWED_UP, OC_OWED_UNTOLD /* and up */ };
 /* The first such member after `after` for which there are hints, or 0. */
 uint64_t oc_hints_next_member(const struct oc_members *m, uint64_t after, enum oc_owed which);
+/* Whether the member has missed a write, and does not know it yet. */
+bool oc_hints_are_untold(const struct oc_members *m, uint64_t member);
 void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hint, uint64_t stamp);
 /* Our entries up to this sequence number may be older than this member's hints, whatever their
  * stamps say: no member has kept the clock running through our absence. 0: stamps decide. */

@@ -105,6 +105,18 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
     return at == 0 ? UINT64_MAX : until_ns - now_ns;
 }
 
+/* Whether the write's condition may have missed a write that skipped its coordinator. */
+static bool may_have_missed_one(struct oc_replica *r, const struct oc_replica_item *item) {
+    if ((item->stamp & OC_STAMP_CONDITIONAL) == 0 || item->from == r->key) {
+        return false;
+    }
+    oc_replica_lock(r);
+    bool untold = oc_hints_are_untold(r->members, item->from);
+
+    oc_replica_unlock(r);
+    return untold;
+}
+
 /* See oc_reply.replaced_by. */
 static uint64_t replacement_of(struct oc_replica *r, const struct oc_replica_item *item) {
     struct oc_copy copy;
@@ -112,7 +124,10 @@ static uint64_t replacement_of(struct oc_replica *r, const struct oc_replica_ite
     if (!r->env.peek(r->env.ctx, item->key, &copy) || copy.stamp < item->stamp) {
         return OC_REPLACED_BY_NOTHING;
     }
-    return copy.stamp > item->stamp ? copy.stamp : 0;
+    if (copy.stamp > item->stamp) {
+        return copy.stamp;
+    }
+    return may_have_missed_one(r, item) ? OC_REPLACED_BY_NOTHING : 0;
 }
 
 /* The view is checked after the store has the write, so that a copy pass of a later view sees

@@ -81,7 +81,8 @@ struct oc_reply {
         uint64_t deleted;     /* PURGE: how many keys */
         uint64_t clock;       /* CLOCK */
         uint64_t replaced_by; /* WRITE: 0 if the key's entry is this write, else the entry's stamp
-                                 if that is greater, else OC_REPLACED_BY_NOTHING */
+                                 if that is greater, else OC_REPLACED_BY_NOTHING. That also marks
+                                 a conditional write whose sender has hints to be told. */
         uint64_t rival;       /* HINTED: the stamp of a pending rival write, or 0 */
     };
 };

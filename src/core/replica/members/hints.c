@@ -158,6 +158,12 @@ uint64_t oc_hints_next_member(const struct oc_members *m, uint64_t after, enum o
     return 0;
 }
 
+bool oc_hints_are_untold(const struct oc_members *m, uint64_t member) {
+    const struct peer *peer = oc_table_find(m, member);
+
+    return peer != NULL && !oc_hints_are_told(peer);
+}
+
 struct oc_index *oc_hints_of(const struct oc_members *m, uint64_t member) {
     const struct peer *peer = oc_table_find(m, member);
 
