@@ -189,6 +189,9 @@ bool oc_merge_awaits_join(struct oc_members *m, const struct oc_row *row,
     if ((h->flags & OC_HELLO_NO_OWNER) != 0) {
         return row->role == OC_ROLE_FULL && is_used_owner(m);
     }
+    if (h->removed_birth >= m->self->row.birth) {
+        return false; /* it has removed us, so the rules of a long split decide */
+    }
     if ((h->flags & OC_HELLO_STRAY) != 0 && sender->row.birth >= h->birth) {
         return false; /* it is in our own group */
     }
