@@ -187,6 +187,11 @@ static enum division divide(const struct sim_node *a, const struct sim_node *b) 
     if (is_admitted(a) && (a->lost_members >> b->index & 1) != 0) {
         return BOTH_SERVE;
     }
+    /* It has started apart while `b` was off. That `b` has its row from an earlier try is no help.
+     */
+    if (a->owner && b->owner && a->ever_members == 1u << a->index) {
+        return BOTH_SERVE;
+    }
     bool cut_off = are_cut_off(a, b);
 
     if (cut_off) {
