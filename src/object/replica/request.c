@@ -237,7 +237,10 @@ void oc_request_wait_for_commit(struct oc_replica_request *rq) {
 }
 
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
-    bool withdrawn = atomic_load(&rq->w->svc->replication->withdrawn);
+    char reason[OC_REPLICA_REASON_MAX];
+    /* The flag lasts until the tick after the admission, but members forward requests at once. */
+    bool withdrawn = atomic_load(&rq->w->svc->replication->withdrawn) &&
+                     oc_replica_is_held(rq->w->replica->replica, reason);
 
     if (!withdrawn && oc_request_wait(rq, way == OC_WAY_NO_QUORUM ? QUORUM_MAX_MS : WAIT_MAX_MS)) {
         return;
