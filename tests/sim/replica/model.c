@@ -266,11 +266,8 @@ static void check_order(const struct operation *o, struct outcome result,
         sim_excuse_if_apart(key, result.stamp > result.floor ? result.stamp : result.floor,
                             o->started_ns);
     }
-    sim_nodes_each (n) {
-        if (o->request.op == SIM_PURGE && n->state != SIM_OFF &&
-            (o->node->in_touch >> n->index & 1)) {
-            sim_note_stored(n, key, result.stamp);
-        }
+    if (o->request.op == SIM_PURGE) { /* the other nodes are noted as they answer */
+        sim_note_stored(o->node, key, result.stamp);
     }
     bool excusable = result.floor != 0 && sim_may_be_unknown(key, result.floor);
     uint64_t began_ns = found != NULL ? found->stamped_ns : o->started_ns;

@@ -38,7 +38,7 @@ static struct served *served_new(struct sim_node *n, struct sim_caller caller,
     return s;
 }
 
-/* A node that was out of touch learns of a purge from a hint or a log. */
+/* The purge may come from its coordinator, from a hint or from a log. */
 static void note_purged(const struct sim_node *n, const struct oc_replica_item *purge) {
     for (uint32_t key = 0; key < sim.keys; key++) {
         if (oc_span_equal(sim_prefix(key), purge->key)) {
