@@ -52,3 +52,7 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
+# In a short one-way split, the majority writes and then stops. The node that was cut off hears of the stops, and serves.
+test('replication, no old value after the majority of a split has stopped', find_program('sh'),
+  args: [fails_with, 'was read through n1', sim_replica, '--first', '338990414', '--seeds', '1'],
+  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
