@@ -201,6 +201,30 @@ static void share_chains(void) {
     }
 }
 
+static void keep_duplicates_after_a_late_read(void) {
+    unsigned shared = next_chain++, late = next_chain++;
+
+    fill(0, BLOCKS * 5 / 8);
+    clear_pools();
+    request(0, shared);
+    request(1, late);
+    sim.extra_delay_ns = 40 * OC_NS_PER_MS; /* a lookup ends in time, and the read does not */
+    sim_host_enter(&sim_world.hosts[0]);
+    sim_engine_ask(sim.managers[0], (struct sim_query){.kind = SIM_PREFIX,
+                                                       .chain = number_of(late),
+                                                       .length = LENGTH,
+                                                       .deadline_ms = 120});
+    sim_host_leave();
+    sim_world_run(1000);
+    sim.extra_delay_ns = 0;
+    request(1, shared);
+    expect(copies(shared, 0, true) == 2, SIM_POOLED, "was given up behind a slow link", shared);
+    fill(0, BLOCKS);
+    request(0, shared = next_chain++);
+    request(1, shared);
+    expect(copies(shared, 0, true) == 1, SIM_POOLED, "stays a duplicate for ever", shared);
+}
+
 static void spill_and_restart(void) {
     unsigned first = next_chain;
 
@@ -445,12 +469,19 @@ static void pool_ssds(void) {
 }
 
 void sim_pooling(uint64_t seed) {
-    void (*const parts[])(void) = {continue_conversation, small_save_after_large,
-                                   burst_of_small_saves,  large_save_during_probe,
-                                   supersede_windows,     grow_reserve,
-                                   clear_keepers,         race,
-                                   share_chains,          spill_and_restart,
-                                   drain_cold_blocks,     slow_hosts};
+    void (*const parts[])(void) = {continue_conversation,
+                                   small_save_after_large,
+                                   burst_of_small_saves,
+                                   large_save_during_probe,
+                                   supersede_windows,
+                                   grow_reserve,
+                                   clear_keepers,
+                                   race,
+                                   share_chains,
+                                   spill_and_restart,
+                                   drain_cold_blocks,
+                                   slow_hosts,
+                                   keep_duplicates_after_a_late_read};
 
     sim.ssd_bytes = seed % 4 == 0 ? UINT64_C(1) << 20 : 0;
     set_up(seed);

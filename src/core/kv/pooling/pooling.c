@@ -7,6 +7,8 @@
 #include "core/kv/pooling/reserve.h"
 
 #define USED_MAX 65536u
+/* The link is congested while more than one in so many admitted bytes comes too late. */
+#define LATE_PART 64u
 
 /* ---- events ---- */
 
@@ -40,6 +42,7 @@ static void note_used(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns,
     }
     p->used[p->used_end++ % USED_MAX] = code;
     p->used_bytes += bytes;
+    p->congested_bytes = oc_excess(p->congested_bytes, bytes);
     pool->admitted_bytes += bytes;
     p->areas[OC_KV_LEVEL_SSD][ns->share].admitted_bytes += bytes;
     oc_kv_reserve_note_admitted(pool, bytes);
@@ -207,8 +210,14 @@ static bool may_yield(struct oc_kv_copies c) {
     return !b->duplicate;
 }
 
+void oc_kv_pooling_note_late(struct oc_kv_pooling *p, uint64_t bytes) {
+    uint64_t held_bytes = oc_kv_store_capacity(p->store) + oc_kv_store_stats(p->store)->entry_bytes;
+
+    p->congested_bytes = oc_min(p->congested_bytes + LATE_PART * bytes, held_bytes);
+}
+
 void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
-    size_t count = o->count;
+    size_t count = p->congested_bytes > 0 ? 0 : o->count;
 
     o->count = 0;
     for (size_t i = 0; i < count; i++) {

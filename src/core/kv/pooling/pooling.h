@@ -35,6 +35,7 @@ struct oc_kv_pooling {
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
      */
     uint64_t *used, used_first, used_end, used_bytes;
+    uint64_t congested_bytes; /* that engines bring in before duplicates yield again */
     struct oc_list questions;
     int64_t
         credit_bytes[OC_KV_SHARES_MAX]; /* saved or fetched by engines, less what has moved out */
@@ -61,6 +62,9 @@ void oc_kv_pooling_wake_requests(const struct oc_kv_pooling *p);
 /* Fills an empty offer with the next blocks for a notice. False if none are waiting. Here and
  * below, the offer may stay empty although work was done. */
 bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o);
+/* A load has reached its deadline with so many bytes still on peers. The link then limits the hits,
+ * and not the room, so this host keeps its duplicates for a while. */
+void oc_kv_pooling_note_late(struct oc_kv_pooling *p, uint64_t bytes);
 /* Reduces a peer's notice to the copies that may become surplus, and opens it as a question. */
 void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 /* Makes the promised blocks of an open question surplus. */

@@ -102,6 +102,11 @@ static enum load_state end_run(struct oc_kv_load *l, enum oc_kv_reason why) {
     oc_kv_load_stop_reading(l);
     p->failures = l->run.leased > 0 ? 0 : p->failures + 1;
     if (l->ending != LOAD_UNINTERRUPTED) {
+        if (interruption_of(l) == OC_KV_DEADLINE && l->run.origin == OC_KV_FROM_PEER &&
+            l->requests->pooling != NULL) {
+            oc_kv_pooling_note_late(l->requests->pooling,
+                                    l->run.left.keys.count * p->given.ns->block_bytes);
+        }
         return end_part(l, interruption_of(l));
     }
     if (l->run.left.keys.count == 0) {
