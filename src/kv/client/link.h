@@ -25,9 +25,10 @@ struct oc_kv_link {
     int socket, doorbell;
     struct oc_shm memory;
     struct oc_kv_channel *channel;
-    uint64_t head, tail; /* the tail as it was last read */
-    uint32_t controls;   /* messages sent */
-    uint64_t checked_ns; /* when the manager last showed that it is connected */
+    uint64_t head, tail;  /* the tail as it was last read */
+    uint32_t controls;    /* messages sent */
+    uint64_t checked_ns;  /* when the manager last showed that it is connected */
+    uint64_t gpu_load_ns; /* when the manager last ended a copy to a GPU */
     bool welcomed;
     bool staging_unsent; /* the latest Staging message did not fit into the socket */
     uint64_t features;   /* the manager's, once it has welcomed us */

@@ -26,6 +26,8 @@
 /* A living manager gets this long, and this many of the client's timeouts, for one GPU copy. */
 #define GPU_NS       (10 * OC_NS_PER_S)
 #define GPU_TIMEOUTS 10u
+/* A save gives way to loads, so it gets this many times as long while those keep ending. */
+#define YIELDING_SAVE_FACTOR 10u
 
 static bool is_copy(const struct orbitkv_op *op) {
     return op->kind == OC_KV_OP_SAVE || op->kind == OC_KV_OP_RESTORE;
@@ -356,6 +358,9 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_op_part *part, uint6
     if (now_ns > op->link->checked_ns) {
         op->link->checked_ns = now_ns;
     }
+    if (op->kind == OC_KV_OP_RESTORE && op->device != NULL && !op->staged && answer->blocks > 0) {
+        op->link->gpu_load_ns = now_ns;
+    }
     oc_kv_client_unlock(op->ns->client);
     size_t blocks = oc_min(answer->blocks, part->count);
 
@@ -404,8 +409,15 @@ static void protect_destination(const struct orbitkv_op *op, const struct oc_kv_
 
 static bool gpu_hangs(const struct orbitkv_op *op, const struct oc_kv_op_part *part,
                       uint64_t now_ns) {
-    return part != NULL && op->device != NULL && !op->staged &&
-           now_ns > part->sent_ns + GPU_NS + GPU_TIMEOUTS * op->ns->client->timeout_ns;
+    uint64_t limit_ns = GPU_NS + GPU_TIMEOUTS * op->ns->client->timeout_ns;
+
+    if (part == NULL || op->device == NULL || op->staged) {
+        return false;
+    }
+    if (op->kind == OC_KV_OP_SAVE && now_ns <= op->link->gpu_load_ns + limit_ns) {
+        limit_ns *= YIELDING_SAVE_FACTOR;
+    }
+    return now_ns > part->sent_ns + limit_ns;
 }
 
 /* Looks for signs of life. False if the operation has to end without its results. */

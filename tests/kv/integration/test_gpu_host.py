@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -177,6 +178,22 @@ def test_saves_leave_a_thread_to_loads(site):
     assert (load.wait(), {save.wait() for save in saves}) == (2, {1})
 
 
+@pytest.mark.skipif(os.environ.get("OC_LONG") != "1", reason="waits for 25 s: ./check --long")
+def test_a_slow_save_is_not_taken_for_a_hung_gpu_while_loads_end(site):
+    manager = site.manager("--gpu-threads=1", "--pool-size=128mb", start=False)
+    manager.driver.set_times(0, 0, 32 * MIB)
+    engine = Engine(manager.start(), count=2, layers=1, piece=8 * MIB, timeout=1)
+    assert engine.save([b"a"], bytes(KIB)) == 1
+    loads = [send(engine, "restore", [b"a"]) for _ in range(4)]
+    began_s, save = time.monotonic(), engine.start("save", hashes(6), [1] * 6)
+    while save.poll() is None:
+        assert loads.pop(0).wait() == 1
+        loads.append(send(engine, "restore", [b"a"]))
+    assert time.monotonic() - began_s > 20  # the time for one copy at this timeout
+    assert (save.wait(), engine.registration.staging_reason) == (6, None)
+    assert [load.wait() for load in loads] == [1] * 4
+
+
 def test_a_save_gives_way_to_sixteen_batches_of_loads(site):
     manager = site.manager("--gpu-threads=1")  # The log then has the order of the batches.
     engine = Engine(manager, count=1, layers=1, piece=8 * MIB)
@@ -243,6 +260,7 @@ def test_gpu_check_finds_a_broken_batch_call(site):
     assert "--disable-gpu-batch" in report["errors"][0]
 
 
+@pytest.mark.alone
 def test_gpu_check_finds_the_limits_of_a_timed_driver(site):
     manager = site.manager(start=False)
     for driver in (site.driver, manager.driver):
