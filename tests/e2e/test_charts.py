@@ -273,6 +273,13 @@ def test_a_lower_memory_limit_lowers_the_request(chart, limit):
     assert pod["containers"][0]["resources"]["requests"]["memory"] == limit
 
 
+@pytest.mark.parametrize(("limit", "wanted"), [(4, 4), ("2500m", "2500m"), ("16", "10")])
+def test_the_cpu_request_stays_within_the_limit(limit, wanted):
+    objects = render("orbitkv", {"resources": {"limits": {"cpu": limit}}}).values()
+    [pod] = (o["spec"]["template"]["spec"] for o in objects if o["kind"].endswith("Set"))
+    assert pod["containers"][0]["resources"]["requests"]["cpu"] == wanted
+
+
 def test_probes_pass_any_list_of_allowed_hosts():
     files = [path for path in DEPLOY.rglob("*") if path.is_file()]
     probe = re.compile(rb"://([\w.]+):[^/\n]+/(?:health|ready)")

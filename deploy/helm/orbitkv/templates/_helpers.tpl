@@ -67,6 +67,10 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- end }}
 {{- end }}
 
+{{- define "orbitkv.cores" -}}
+{{- divf (toString . | trimSuffix "m" | float64) (toString . | hasSuffix "m" | ternary 1000 1) }}
+{{- end }}
+
 {{- /* Kubernetes rejects a request above the limit, so a lower limit also lowers the request. */}}
 {{- define "orbitkv.resources" -}}
 {{- $all := deepCopy (.Values.resources | default dict) }}
@@ -75,6 +79,11 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- $allowed := include "orbitkv.bytes" (list $limit 1000) | int64 }}
 {{- if and $allowed (gt (include "orbitkv.bytes" (list $request 1000) | int64) $allowed) }}
 {{- $_ := set $all.requests "memory" $limit }}
+{{- end }}
+{{- $cpus := get ($all.limits | default dict) "cpu" }}
+{{- $wanted := include "orbitkv.cores" (get ($all.requests | default dict) "cpu") | float64 }}
+{{- if and $cpus (gt $wanted (include "orbitkv.cores" $cpus | float64)) }}
+{{- $_ := set $all.requests "cpu" $cpus }}
 {{- end }}
 {{- toJson $all }}
 {{- end }}
