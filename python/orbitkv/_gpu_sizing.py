@@ -39,7 +39,7 @@ def size(
     """`copies` is that part of the manager's status."""
     best = max(restores, key=lambda restore: restore.gb_s)
     limit, verdict = _limit(best, link_gb_s, gpus, copies)
-    text = [f"Restores reach {best.gb_s:.2f} of the links' {link_gb_s:.2f} GB/s. {verdict}"]
+    text = [f"Restores reach {best.gb_s:.2f} GB/s, and the links {link_gb_s:.2f} GB/s. {verdict}"]
     small = (each for each in restores if each.piece_kib < best.piece_kib)
     slow = sorted({each.piece_kib for each in small if each.gb_s < _FULL * best.gb_s})
     if slow:
@@ -49,8 +49,8 @@ def size(
     cores = _BASE_CORES + math.ceil(link_gb_s / core_gb_s)
     origin = "measured" if best.core_gb_s else "assumed"
     text.append(
-        f"For full links the manager needs {cores} cores: {_BASE_CORES}, and one for each "
-        f"{core_gb_s:.1f} GB/s ({origin}).{_has(copies)}"
+        f"For restores at full links the manager needs {cores} cores: {_BASE_CORES}, and one "
+        f"for each {core_gb_s:.1f} GB/s ({origin}).{_has(copies)}"
     )
     return Sizing(limit, round(link_gb_s, 3), cores, slow, text)
 
@@ -72,7 +72,7 @@ def _limit(
         return "cpu", f"The CPU is the limit: {more}, or lower --verify-percent."
     if best.piece_kib < _LARGE_KIB:
         return "pieces", "The size of the pieces is the limit: use larger blocks."
-    return "unknown", "The manager has enough cores: stop other work, or try a larger --mib."
+    return "unknown", "No limit was found: stop other work, or try a larger --mib."
 
 
 def _socket_of(node: int | str | None) -> int | None:
