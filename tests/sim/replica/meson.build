@@ -56,3 +56,7 @@ test('replication, writes wait for the lease of a drained node', sim_replica,
 test('replication, no old value after the majority of a split has stopped', find_program('sh'),
   args: [fails_with, 'was read through n1', sim_replica, '--first', '338990414', '--seeds', '1'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+# At factor 1, a new node loses its member table with its power, and starts alone.
+test('replication, no old value from a node that has forgotten its cluster', find_program('sh'),
+  args: [fails_with, 'was read through n2', sim_replica, '--first', '338992524', '--seeds', '1'],
+  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
