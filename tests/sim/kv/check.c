@@ -336,6 +336,10 @@ void sim_check_catalog(void) {
         sim_check_counts();
         const struct oc_kv_layout *l = settled_layout(m);
         for (const struct oc_kv_block *b = next_block(m, NULL); b != NULL; b = next_block(m, b)) {
+            /* A hold that must stay keeps the memory of a dropped block; see check_holds. */
+            if (b->state == OC_KV_PRIVATE && b->ns->dropped) {
+                continue;
+            }
             owned += l->hosts.replicas;
             sim_check_bytes(m, b);
             check_listed(m, b->ns, oc_kv_block_hash(b), b->sequence);
