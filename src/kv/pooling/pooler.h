@@ -125,6 +125,7 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p);
 int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
                      Orbitkv__V1__OfferKind kind, const struct oc_kv_uuid *peer, oc_kv_reply_fn fn,
                      void *arg, struct oc_kv_call **ret);
+bool oc_kv_pooler_engines_fetch(const struct oc_kv_pooler *p);
 void oc_kv_pooler_drop_received(struct oc_kv_pooler *p);
 void oc_kv_drain_init(struct oc_kv_pooler *p);
 void oc_kv_drain_end(struct oc_kv_pooler *p, enum oc_kv_drain_state state);

@@ -81,7 +81,7 @@ static void ask_back(struct received *r) {
 
 /* ---- moves ---- */
 
-static bool engines_fetch(const struct oc_kv_pooler *p) {
+bool oc_kv_pooler_engines_fetch(const struct oc_kv_pooler *p) {
     size_t count = p->fetcher->queued_count;
 
     oc_list_each (it, &p->fetcher->fetches) {
@@ -165,7 +165,7 @@ static void answer_probe(struct received *r, const Orbitkv__V1__OfferRequest *rq
     if (bid.accepted_bytes == 0) {
         return;
     }
-    if (p->fetch_count < FETCHES_MAX && (rq->draining || !engines_fetch(p))) {
+    if (p->fetch_count < FETCHES_MAX && (rq->draining || !oc_kv_pooler_engines_fetch(p))) {
         reply->accepted_bytes =
             oc_min(bid.accepted_bytes,
                    oc_kv_pooling_intake(&p->core, r->offer.ns) * r->offer.ns->block_bytes);
@@ -191,7 +191,7 @@ static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
     for (size_t i = 0; i < r->offer.count; i++) {
         reply->kept.data[reply->kept.len++] = r->offer.blocks[i].promised;
     }
-    if (moves && (rq->draining || !rq->continues || !engines_fetch(p))) {
+    if (moves && (rq->draining || !rq->continues || !oc_kv_pooler_engines_fetch(p))) {
         fetch_missing(r, rq->uncontested);
     }
     reply->busy = fetches_from(p, &r->peer);

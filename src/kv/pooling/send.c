@@ -493,6 +493,10 @@ static void begin_move(struct oc_kv_pooler *p) {
         note_yield(p);
         oc_kv_offer_clear(&p->offer);
         step_in(p, YIELD_MS);
+    } else if (!is_draining(p) && oc_kv_pooling_postpones(&p->core, p->errand.area,
+                                                          oc_kv_pooler_engines_fetch(p), now_ns)) {
+        oc_kv_offer_clear(&p->offer);
+        step_in(p, YIELD_MS);
     } else {
         probe(p);
     }

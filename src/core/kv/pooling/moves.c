@@ -1,6 +1,7 @@
 /* The two sides of a move. */
 #include "core/kv/pooling/moves.h"
 
+#include "base/clock.h"
 #include "base/minmax.h"
 #include "base/plant.h"
 #include "core/kv/pooling/reserve.h"
@@ -10,6 +11,8 @@
 #define CHAIN_COLDER 1.25
 /* Guests arrive while less than this part of the pool waits for the SSD. */
 #define UNWRITTEN_PART 4u
+/* Reads that go on for longer are limited by the link, whose other direction is free for moves. */
+#define POSTPONE_NS (100 * OC_NS_PER_MS)
 
 /* ---- the sender ---- */
 
@@ -116,6 +119,21 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool dr
     }
     oc_kv_pooling_refused(p, a);
     return false;
+}
+
+bool oc_kv_pooling_postpones(struct oc_kv_pooling *p, const struct oc_kv_area *a, bool engines_read,
+                             uint64_t now_ns) {
+    if (!engines_read) {
+        p->postponed_until_ns = 0;
+        return false;
+    }
+    if (p->postponed_until_ns == 0) {
+        p->postponed_until_ns = now_ns + POSTPONE_NS;
+    }
+    if (a->wanted_bytes > 0 || oc_kv_reserve_is_scarce(a) || a->peers_scarcity_bytes > 0) {
+        return false;
+    }
+    return now_ns < p->postponed_until_ns;
 }
 
 /* A host that fails cuts every chain of which it has a piece, so a chain should have few pieces. */

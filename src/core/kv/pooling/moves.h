@@ -43,6 +43,10 @@ struct oc_kv_need oc_kv_area_need(const struct oc_kv_area *a, bool draining);
 /* If the area should move blocks out, puts the first of them into an empty offer. */
 bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool draining,
                           struct oc_kv_offer *o);
+/* Whether that move lets this host's engines finish reading from peers first. They need the same
+ * threads. Ask again shortly. */
+bool oc_kv_pooling_postpones(struct oc_kv_pooling *p, const struct oc_kv_area *a, bool engines_read,
+                             uint64_t now_ns);
 bool oc_kv_bid_beats(struct oc_kv_bid a, struct oc_kv_bid b);
 /* Replaces a sample with up to `bytes` of the coldest blocks, which become surplus. */
 void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,

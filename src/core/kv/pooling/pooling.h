@@ -35,7 +35,8 @@ struct oc_kv_pooling {
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
      */
     uint64_t *used, used_first, used_end, used_bytes;
-    uint64_t congested_bytes; /* that engines bring in before duplicates yield again */
+    uint64_t congested_bytes;    /* that engines bring in before duplicates yield again */
+    uint64_t postponed_until_ns; /* the limit for moves that wait for reads; 0: none has waited */
     struct oc_list questions;
     int64_t
         credit_bytes[OC_KV_SHARES_MAX]; /* saved or fetched by engines, less what has moved out */
