@@ -19,9 +19,6 @@ ENV = {
     "PYTHONPATH": str(ROOT / "tests/kv"),
     "VLLM_ENABLE_V1_MULTIPROCESSING": "0",
     "VLLM_LOGGING_LEVEL": "ERROR",
-    # Returning each tensor's memory to the kernel takes much of a tiny model's time.
-    "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
-    "MALLOC_TRIM_THRESHOLD_": str(1 << 30),
 }
 
 
