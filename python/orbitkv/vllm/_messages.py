@@ -47,6 +47,18 @@ class Geometry:
     slot_bytes: list[int]
     group: int = 0
     host: str = ""
+    parts: int = 1  # the stored blocks in one of vLLM's, whose key is theirs, joined
+    has_vllm_hashes: bool = True  # whether each stored key begins with vLLM's hash
+
+    def stored_keys(self, keys: Chain) -> Chain:
+        if self.parts == 1:
+            return keys
+        stored = Chain()
+        for key, parent in zip(keys, keys.parents, strict=True):
+            size = len(key) // self.parts
+            parts = (key[at : at + size] for at in range(0, len(key), size))
+            stored.add(Chain(parts, parent[len(parent) - len(parent) // self.parts :]))
+        return stored
 
     def is_saved_by(self, rank: RankId) -> bool:
         slot = self.first_slots[rank]
