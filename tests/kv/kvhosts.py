@@ -1,55 +1,22 @@
 """Hosts on one machine: network namespaces connected only to each other. Needs root."""
 
 import contextlib
-import ctypes
 import fcntl
 import os
 import queue
 import select
 import struct
-import subprocess
+import sys
 import threading
 import time
+from pathlib import Path
 
-CLONE_NEWNET = 0x40000000
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+
+from namespaces import Bridge, Host
+from namespaces import private_network as private_network
+
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x1, 0x1000
-
-
-def _checked(result):
-    if result != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
-
-class Host(contextlib.ExitStack):
-    """A network namespace, which ends when this is closed and its processes have ended."""
-
-    def __init__(self):
-        super().__init__()
-        self._libc = ctypes.CDLL(None, use_errno=True)
-        with self._returning():
-            _checked(self._libc.unshare(CLONE_NEWNET))
-            self.fd = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
-        self.callback(os.close, self.fd)
-        self.run("ip link set lo up")
-
-    @contextlib.contextmanager
-    def _returning(self):
-        with open("/proc/thread-self/ns/net") as home:
-            try:
-                yield
-            finally:
-                _checked(self._libc.setns(home.fileno(), CLONE_NEWNET))
-
-    @contextlib.contextmanager
-    def entered(self):
-        """Sockets and processes that this thread creates meanwhile belong to the host."""
-        with self._returning():
-            _checked(self._libc.setns(self.fd, CLONE_NEWNET))
-            yield
-
-    def run(self, command):
-        with self.entered():
-            subprocess.run(command.split(), check=True, timeout=60)
 
 
 def _delay_packets(stack, a, b, delay_s):
@@ -86,7 +53,7 @@ def two_hosts(stack, delay_s=0):
     if delay_s:
         _delay_packets(stack, a, b, delay_s)
     else:
-        a.run(f"ip link add wire type veth peer name wire netns /proc/{os.getpid()}/fd/{b.fd}")
+        a.run(f"ip link add wire type veth peer name wire netns {b.path}")
     for number, host in enumerate((a, b), 1):
         host.run(f"ip addr add 10.0.0.{number}/24 dev wire")
         host.run("ip link set wire up")
@@ -96,20 +63,12 @@ def two_hosts(stack, delay_s=0):
 def bridged_hosts(stack, count):
     """A hub at 10.0.0.254, and hosts from 10.0.0.1 on. The hub reaches host N through `wireN`."""
     hub = stack.enter_context(Host())
-    for command in (
-        "link add lan type bridge",
-        "addr add 10.0.0.254/24 dev lan",
-        "link set lan up",
-    ):
-        hub.run(f"ip {command}")
     hosts = [stack.enter_context(Host()) for _ in range(count)]
-    for number, host in enumerate(hosts, 1):
-        host.address, host.wire = f"10.0.0.{number}", f"wire{number}"
-        namespace = f"/proc/{os.getpid()}/fd/{host.fd}"
-        hub.run(f"ip link add {host.wire} type veth peer name wire netns {namespace}")
-        hub.run(f"ip link set {host.wire} master lan up")
-        host.run(f"ip addr add {host.address}/24 dev wire")
-        host.run("ip link set wire up")
+    with hub.entered():
+        bridge = Bridge("lan", "10.0.0.254")
+        for number, host in enumerate(hosts, 1):
+            host.address, host.wire = f"10.0.0.{number}", f"wire{number}"
+            bridge.connect(host.wire, host, "wire", host.address)
     return hub, hosts
 
 

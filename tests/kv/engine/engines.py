@@ -1,7 +1,6 @@
 """Starts real engines, from the environment of tools/engines, in a network namespace."""
 
 import contextlib
-import ctypes
 import fcntl
 import functools
 import hashlib
@@ -17,11 +16,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 from kvharness import ROOT, Process, request
+from kvhosts import private_network as private_network
 
 TOOL = ROOT / "tools/engines"
 # Its own script has the absolute path of Python, and so breaks when the checkout is moved.
 LMCACHE = [str(TOOL), "in", "lmcache", "python", "-m", "lmcache.cli.main"]
-CLONE_NEWNET = 0x40000000
 DEADLINE_S = 600
 # Even in eager mode, several ranks would compile a few functions at every start.
 NO_COMPILER = {"TORCHDYNAMO_DISABLE": "1"}
@@ -54,21 +53,6 @@ def tiny_model(kind):
 def tokens(seed, count):
     """A prompt for a tiny model."""
     return random.Random(seed).choices(range(3, 1000), k=count)
-
-
-@contextlib.contextmanager
-def private_network():
-    """Moves this thread, and so the processes that it starts, to a namespace with only loopback."""
-    libc = ctypes.CDLL(None, use_errno=True)
-    with open("/proc/thread-self/ns/net") as outer:
-        if libc.unshare(CLONE_NEWNET) != 0:
-            why = os.strerror(ctypes.get_errno())
-            raise RuntimeError(f"cannot make a network namespace: {why} (run as root)")
-        try:
-            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-            yield
-        finally:
-            assert libc.setns(outer.fileno(), CLONE_NEWNET) == 0
 
 
 class Driven(Process):
