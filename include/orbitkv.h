@@ -402,6 +402,30 @@ int orbitkv_describe(struct orbitkv_namespace *ns, const struct orbitkv_keys *ke
                      const struct orbitkv_description *description, size_t *ret_blocks,
                      struct orbitkv_error *err);
 
+/* A feed lets an engine publish its manager's blocks in its own events. It finds the blocks that
+ * the manager has, and from its first find on it reports every block of the namespace that leaves
+ * both the pool and the SSD. No call waits for the manager, and threads may share a feed.
+ *
+ * A feed ends when its connection does, or when more than ORBITKV_FEED_BYTES are unread. Its calls
+ * then fail with ORBITKV_UNAVAILABLE: treat all blocks as removed, and open another. */
+struct orbitkv_feed;
+
+#define ORBITKV_FEED_BYTES 4194304
+
+/* It counts towards ORBITKV_MAX_MEMORIES. Close it before its namespace. */
+int orbitkv_feed_open(struct orbitkv_namespace *ns, struct orbitkv_feed **ret,
+                      struct orbitkv_error *err);
+void orbitkv_feed_close(struct orbitkv_feed *feed); /* NULL is allowed */
+/* As orbitkv_find_start, but it asks no other manager and does not count as a use. The operation
+ * ends with ORBITKV_UNIMPLEMENTED if the manager is too old, and with ORBITKV_RESOURCE_EXHAUSTED if
+ * it has too many feeds. */
+int orbitkv_feed_find_start(struct orbitkv_feed *feed, const struct orbitkv_keys *keys,
+                            struct orbitkv_op **ret, struct orbitkv_error *err);
+/* Moves the oldest removals to `buffer`, as many as fit. Each is one byte with a length, and a hash
+ * of that length. `capacity` must exceed ORBITKV_MAX_HASH_BYTES. */
+int orbitkv_feed_read(struct orbitkv_feed *feed, void *buffer, size_t capacity, size_t *ret_bytes,
+                      struct orbitkv_error *err);
+
 #ifdef __cplusplus
 }
 #endif

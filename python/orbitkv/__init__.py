@@ -10,6 +10,7 @@ from ._chains import Chain
 from ._client import (
     DEFAULT_SOCKET,
     Cache,
+    Feed,
     HandoffStep,
     Keys,
     Namespace,
@@ -29,6 +30,7 @@ __all__ = [
     "Chain",
     "ClosedError",
     "Error",
+    "Feed",
     "Group",
     "HandoffStep",
     "InvalidArgumentError",

@@ -269,6 +269,48 @@ class Registration(_Resource):
         return None if code == OK else str(failure)
 
 
+class Feed(_Resource):
+    """Follows which blocks of a namespace this host's manager has. No call waits for the manager.
+
+    It ends when its connection does, or when 4 MiB of removals are unread. Its calls then raise
+    UnavailableError: treat all blocks as removed, and open another.
+    """
+
+    def __init__(self, handle: Handle, parent: Namespace) -> None:
+        self._cache = parent._cache
+        self._lock = threading.Lock()
+        self._buffer = ctypes.create_string_buffer(_native.FEED_BYTES)
+        super().__init__(handle, parent)
+
+    def start_find(self, hashes: Sequence[bytes]) -> SetOperation:
+        """Finds which blocks are in the pool or on the SSD. That does not count as a use.
+
+        Waiting raises Error if the manager is too old, or has too many feeds.
+        """
+        handle, keys = self._open_handle(), keys_of(hashes)
+        owner = Handle(library().orbitkv_op_free, handle)
+        _create(owner, library().orbitkv_feed_find_start, handle.pointer, keys)
+        operation = SetOperation(owner, self._cache, [], [keys.count])
+        operation._belong_to(self)
+        return operation
+
+    def read(self) -> list[bytes]:
+        """The blocks that have left both since the last call. The first find starts the reports."""
+        handle, buffer = self._open_handle(), self._buffer
+        size, failure = ctypes.c_size_t(), Failure()
+        with self._lock:
+            code = library().orbitkv_feed_read(handle.pointer, buffer, len(buffer), size, failure)
+            entries = ctypes.string_at(buffer, size.value)
+        if code != OK:
+            raise error_for(code, str(failure))
+        hashes, end = [], 0
+        while end < len(entries):
+            start = end + 1
+            end = start + entries[end]
+            hashes.append(entries[start:end])
+        return hashes
+
+
 class Namespace(_Resource):
     """Blocks of one identity and size.
 
@@ -357,6 +399,13 @@ class Namespace(_Resource):
         code = library().orbitkv_describe(handle.pointer, keys, description, blocks, failure)
         _check(code, failure, self._log)
         return blocks.value
+
+    def open_feed(self) -> Feed:
+        """For an engine's own KV events. Raises UnavailableError if no manager is running."""
+        handle = self._open_handle()
+        owner = Handle(library().orbitkv_feed_close, handle)
+        _create(owner, library().orbitkv_feed_open, handle.pointer)
+        return Feed(owner, self)
 
     def start_query(self, hashes: Sequence[bytes]) -> Operation:
         """Brings the longest cached prefix into the local pool and leases it.

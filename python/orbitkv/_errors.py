@@ -28,7 +28,7 @@ class InvalidArgumentError(Error, ValueError):
 
 
 class UnavailableError(Error, ConnectionError):
-    """No manager answers. Only connect() and drop() raise this; other calls report a miss."""
+    """No manager answers. Only connect(), drop() and feeds raise this; other calls miss."""
 
     code = UNAVAILABLE
 

@@ -18,6 +18,7 @@ DEVICE_STAGED = 1
 DEVICE_NO_BATCH = 2
 LEASE_NO_WAIT = 2
 LEASE_SLIDING = 1
+FEED_BYTES = 4 << 20
 MAX_HASH_BYTES = 255
 MAX_NODE_ID_BYTES = 128
 MAX_RETENTION_S = 86400
@@ -138,6 +139,9 @@ def library() -> ctypes.CDLL:
         "handoff_start": [handle, c_int, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
         "resume_point_start": [handle, ctypes.POINTER(Part), c_size_t, c_void_p, ret],
         "describe": [handle, keys, ctypes.POINTER(Description), count],
+        "feed_open": [handle, ret],
+        "feed_find_start": [handle, keys, ret],
+        "feed_read": [handle, c_void_p, c_size_t, count],
         "op_wait": [handle, c_int, count],
     }
     for name, arguments in fallible.items():
@@ -147,6 +151,7 @@ def library() -> ctypes.CDLL:
     for name in (
         "close",
         "namespace_close",
+        "feed_close",
         "memory_free",
         "op_finish",
         "op_free",

@@ -66,6 +66,9 @@ enum oc_kv_op {
     OC_KV_OP_RESUME_POINT,
     /* It uses no cell. `id` is the tokens that a prompt wanted, and `lease` those that it got. */
     OC_KV_OP_COUNT_PROMPT,
+    /* A set of one part, which is looked for on this manager only. `id` is a memory with a struct
+     * oc_kv_removals. From the first such request on, that receives the namespace's removals. */
+    OC_KV_OP_FEED_FIND,
 };
 
 static inline bool oc_kv_op_is_handoff(unsigned op) {

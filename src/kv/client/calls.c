@@ -348,6 +348,7 @@ struct purpose {
     uint32_t ttl_ms;
     uint32_t limit_ms; /* of a sliding lease; 0: none */
     enum oc_kv_op request;
+    uint32_t feed_id;
     const uint32_t *needed; /* for each part, or NULL */
 };
 
@@ -382,6 +383,7 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
     set = (void *)ns->slot_bytes;
     *set = (struct oc_kv_client_set){.sources = (uint8_t *)(set->parts + part_count),
                                      .request = purpose.request,
+                                     .feed_id = purpose.feed_id,
                                      .ttl_ms = purpose.ttl_ms,
                                      .limit_ms = purpose.limit_ms};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
@@ -552,6 +554,23 @@ int orbitkv_resume_point_start(struct orbitkv_client *c, const struct orbitkv_pa
     struct oc_error err;
 
     return oc_kv_public_error(start_set(c, purpose, parts, part_count, ret, &err), &err, ret_err);
+}
+
+int orbitkv_feed_find_start(struct orbitkv_feed *feed, const struct orbitkv_keys *keys,
+                            struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    const struct purpose purpose = {
+        .kind = OC_KV_OP_FIND, .request = OC_KV_OP_FEED_FIND, .feed_id = feed->memory->id};
+    const struct orbitkv_part part = {.ns = feed->ns, .keys = *keys};
+    struct orbitkv_client *c = feed->ns->client;
+    struct oc_error err;
+
+    oc_kv_client_lock(c);
+    int r = oc_kv_feed_check(feed, &err);
+    oc_kv_client_unlock(c);
+    if (r == 0) {
+        r = start_set(c, purpose, &part, 1, ret, &err);
+    }
+    return oc_kv_public_error(r, &err, ret_err);
 }
 
 void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,

@@ -35,6 +35,11 @@ struct orbitkv_namespace {
     uint64_t slot_bytes[];
 };
 
+struct orbitkv_feed {
+    struct orbitkv_namespace *ns;
+    const struct oc_kv_memory *memory; /* a struct oc_kv_removals */
+};
+
 struct orbitkv_client {
     pthread_mutex_t lock;
     char *given_path;                      /* NULL: one of the defaults */
@@ -81,6 +86,9 @@ void oc_kv_staging_give(struct orbitkv_client *c, struct oc_kv_memory *m, bool r
 void oc_kv_memory_free(struct orbitkv_client *c, struct oc_kv_memory *m);
 /* Makes every memory that a restore is writing private to this process. False if none is. */
 bool oc_kv_memory_detach(struct orbitkv_client *c);
+
+/* OC_E_UNAVAILABLE if the feed has ended. */
+int oc_kv_feed_check(const struct orbitkv_feed *feed, struct oc_error *err);
 
 /* Converts a result for the public interface. Needs no lock. */
 int oc_kv_public_error(int code, const struct oc_error *from, struct orbitkv_error *to);

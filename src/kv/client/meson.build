@@ -1,4 +1,4 @@
-kv_client_lib = static_library('oc_kv_client', files('calls.c', 'client.c', 'describe.c', 'device.c', 'link.c', 'memory.c', 'op.c', 'set.c'),
+kv_client_lib = static_library('oc_kv_client', files('calls.c', 'client.c', 'describe.c', 'device.c', 'feed.c', 'link.c', 'memory.c', 'op.c', 'set.c'),
   include_directories: inc, implicit_include_directories: false, dependencies: [kv_channel_dep, kv_cuda_dep, io_dep])
 kv_client_dep = declare_dependency(link_with: kv_client_lib, dependencies: [kv_channel_dep, kv_cuda_dep, io_dep])
 

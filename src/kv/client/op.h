@@ -62,7 +62,8 @@ struct oc_kv_client_set {
     size_t lease_count;         /* ids from op->lease on that hold blocks */
     unsigned restarts;          /* of the current part, for a manager without sets */
     struct oc_span retention;   /* the name, if it retains or releases */
-    enum oc_kv_op request;      /* 0, or what it sends in place of a FIND; that reports no keys */
+    enum oc_kv_op request;      /* 0, or what it sends in place of a FIND */
+    uint32_t feed_id;           /* of a FEED_FIND, the only such request that reports keys */
     uint32_t ttl_ms;            /* 0: it releases */
     uint32_t limit_ms;          /* of a sliding lease; 0: none */
     struct oc_list link;        /* in the client's `retains`, until a release overtakes it */

@@ -99,6 +99,11 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
         rq.header.id = set->parts[set->current].ns->id;
         rq.header.lease += set->lease_count;
     }
+    if (set->request == OC_KV_OP_FEED_FIND) {
+        rq.header.id = set->feed_id;
+        part->answer.sources = set->sources + first;
+        part->answer.source_count = part->count;
+    }
     return oc_kv_link_request(op->link, &rq, &part->answer);
 }
 
@@ -123,6 +128,12 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *pa
     size_t blocks = answer->blocks < part->count ? answer->blocks : part->count;
     size_t next = part->first + part->count;
 
+    if (answer->code == OC_E_UNIMPLEMENTED && set->request == OC_KV_OP_FEED_FIND) {
+        op->stopped = true;
+        (void)oc_error_set(&op->error, answer->code,
+                           "the manager is too old for feeds; upgrade it");
+        return;
+    }
     if (answer->code != 0) {
         op->stopped = true;
         (void)oc_error_set(&op->error, answer->code, "%.231s",

@@ -17,6 +17,7 @@ struct oc_kv_engines {
     struct oc_kv_cache *cache;
     struct oc_kv_dropper *dropper; /* may be NULL */
     struct oc_kv_events *events;
+    unsigned feed_count[OC_KV_SHARES_MAX];
     struct oc_movers *background;
     uint64_t instance_budget_bytes;
     unsigned max_sessions;

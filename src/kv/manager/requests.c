@@ -254,6 +254,27 @@ static void mark_resume_point(struct oc_kv_session *s, const struct oc_kv_header
     oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, superseded, 0, NULL);
 }
 
+static int find_for_feed(struct oc_kv_session *s, const struct oc_kv_header *h,
+                         const struct oc_kv_set_part *part, struct oc_error *err) {
+    struct oc_kv_handle *memory = find_handle(&s->regions, h->id, err);
+    uint8_t sources[OC_KV_REQUEST_KEYS];
+
+    if (memory == NULL) {
+        return err->code;
+    }
+    if (h->part_count != 1) {
+        return oc_error_set(err, OC_E_INVALID, "a feed has one namespace");
+    }
+    if (memory->feed == NULL &&
+        oc_kv_feed_new(s->engines, s->tenant, part->ns, memory->region, &memory->feed, err) != 0) {
+        return err->code;
+    }
+    size_t found = oc_kv_feed_find(memory->feed, part->ns, part->keys, sources);
+    oc_kv_sources_write(s->sets, h->cell, sources, part->keys.count);
+    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, found, 0, NULL);
+    return 0;
+}
+
 static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
                      struct oc_error *err) {
     const struct oc_kv_header *h = &rq->header;
@@ -281,6 +302,9 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     if (h->op == OC_KV_OP_RESUME_POINT) {
         mark_resume_point(s, h, parts);
         return 0;
+    }
+    if (h->op == OC_KV_OP_FEED_FIND) {
+        return find_for_feed(s, h, parts, err);
     }
     if (oc_kv_op_is_handoff(h->op)) {
         return start_handoff(s, rq, parts, err);
@@ -317,7 +341,8 @@ static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct
     int r = 0;
 
     if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE || h->op == OC_KV_OP_RETAIN ||
-         h->op == OC_KV_OP_RESUME_POINT || oc_kv_op_is_handoff(h->op)) &&
+         h->op == OC_KV_OP_RESUME_POINT || h->op == OC_KV_OP_FEED_FIND ||
+         oc_kv_op_is_handoff(h->op)) &&
         s->sets != NULL) {
         return start_set(s, rq, err);
     }

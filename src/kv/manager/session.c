@@ -60,6 +60,7 @@ void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_
     if (h == NULL) {
         return;
     }
+    oc_kv_feed_free(h->feed);
     if (h->ns != NULL) {
         oc_kv_namespace_unref(s->engines->cache->store, h->ns);
     }

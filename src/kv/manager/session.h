@@ -4,6 +4,7 @@
 #define OC_KV_MANAGER_SESSION_H
 
 #include "kv/manager/engines.h"
+#include "kv/manager/feed.h"
 
 /* A namespace or a region under the id that the engine gave it, or why it could not be opened. */
 struct oc_kv_handle {
@@ -12,6 +13,7 @@ struct oc_kv_handle {
     uint32_t drops; /* a save that began before the session's count reached this is too old */
     struct oc_kv_topic *topic;
     struct oc_kv_region *region;
+    struct oc_kv_feed *feed; /* that writes to the region, or NULL */
     struct oc_error *error;
 };
 

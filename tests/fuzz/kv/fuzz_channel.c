@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "input.h"
+#include "kv/channel/removals.h"
 #include "kv/manager/session.h"
 #include "orbitkv.h"
 #include "proto/orbitkv_channel.pb-c.h"
@@ -104,6 +105,12 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
         rq.parts = parts;
         rq.header.part_count = OC_ARRAY_LEN(parts);
     }
+    const struct oc_kv_wire_part whole = {.key_count = (uint32_t)hashes.len};
+    if (op == OC_KV_OP_FEED_FIND) {
+        rq.parts = &whole;
+        rq.header.part_count = 1;
+        (void)patch(in, e->memory.base, 256); /* the feed's positions */
+    }
     if (op == OC_KV_OP_SAVE && hashes.len > 1 && hashes.p[0] % 2 != 0) {
         rq.header.flags = OC_KV_HAS_PARENTS;
         rq.parents = (struct oc_kv_keys){parent_lengths, hashes.p, hashes.len};
@@ -138,7 +145,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
         } else if (byte >= 170) {
             send_request(e, &in, byte % 4 != 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION);
         } else if (byte >= 140) {
-            send_request(e, &in, (uint8_t)(OC_KV_OP_PROMISE + byte % 5));
+            send_request(e, &in, (uint8_t)(OC_KV_OP_PROMISE + byte % 6));
         } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {
@@ -184,13 +191,14 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     oc_kv_events_start(&events, engines.loop, cache.store);
     OC_CHECK(socketpair(AF_UNIX, SOCK_SEQPACKET, 0, sockets) == 0);
     OC_CHECK(oc_shm_create(&e.channel, "channel", sizeof(struct oc_kv_set_channel), 0, NULL) == 0);
-    OC_CHECK(oc_shm_create(&e.memory, "memory", 4096, 0, NULL) == 0);
+    size_t memory_bytes = size % 2 != 0 ? sizeof(struct oc_kv_removals) : 4096;
+    OC_CHECK(oc_shm_create(&e.memory, "memory", memory_bytes, 0, NULL) == 0);
     e.socket = sockets[0];
     oc_kv_session_open(&engines, sockets[1]);
     struct oc_kv_session *s = OC_CONTAINER(engines.sessions.next, struct oc_kv_session, link);
     run_engine(s, &e, oc_span(data, size));
     oc_kv_session_close(s, NULL);
-    OC_CHECK(s->budget.used == 0);
+    OC_CHECK(s->budget.used == 0 && engines.feed_count[0] == 0);
     oc_kv_session_free(s);
     oc_kv_engines_release(&engines, true);
     OC_CHECK(oc_kv_store_stats(cache.store)->retained_bytes <= POOL_BYTES - POOL_BYTES / 4);

@@ -100,6 +100,8 @@ enum oc_kv_tier_label {
     X(GAUGE, GPU_MISSING, "orbitkv_gpu_missing",                                                   \
       "1 if the manager could not use a GPU that it was expected to have.")                        \
     X(GAUGE, GPUS_LOST, "orbitkv_gpus_lost", "GPUs whose CUDA context is lost until a restart.")   \
+    X(GAUGE, FEEDS, "orbitkv_events_feeds",                                                        \
+      "Feeds of removals that engines follow for their KV events.")                                \
     X(GAUGE, STAGING, "orbitkv_gpu_staging_engines",                                               \
       "Engine processes that have fallen back to copying through host memory. 0 with --devices "   \
       "none.")                                                                                     \
