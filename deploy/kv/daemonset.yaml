@@ -23,7 +23,7 @@ data:
   # ORBITKV_PEER_TLS_KEY: /etc/orbitkv/tls.key
   # ORBITKV_PEER_TLS_CA: /etc/orbitkv/ca.crt
   # ORBITKV_HTTP_TOKEN_FILE: /etc/orbitkv/tokens
-  # Where a router such as llm-d listens for KV events.
+  # Where a router listens for the manager's own KV events. The vLLM connector does not need it.
   # ORBITKV_KV_EVENTS_CONNECT: llm-d-router:5557
 ---
 apiVersion: apps/v1

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from vllm.distributed.kv_transfer import get_kv_transfer_group
@@ -190,7 +190,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             config, options, first, blocks, others, rules, record, weights, may_save
         )
         if engine:
-            engine.watch(weights, functools.partial(self._finish_saves, engine))
+            engine.watch(weights, functools.partial(self._before_reset, engine))
             self._connectors = _children(engine.scheduler.connector)
         self._warn_of_embedding_inputs()
 
@@ -208,6 +208,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
                 "With a connector that loads, vLLM accepts embeddings in place of images "
                 "(--enable-mm-embeds). A malformed one can crash it, so admit only trusted clients"
             )
+
+    def _before_reset(self, engine: Engine) -> None:
+        self._finish_saves(engine)
+        self._scheduler.repeat_events()
 
     def _finish_saves(self, engine: Engine) -> None:
         """vLLM keeps its whole prefix cache, even of older weights, while a save holds a block."""
@@ -279,6 +283,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return False, announcement.to_params() if announcement else None
 
     request_finished_all_groups = request_finished
+
+    def take_events(self) -> Iterable[Any]:
+        return self._scheduler.take_events()
 
     def has_pending_block_frees(self) -> bool:
         return self._scheduler.saves.will_free_blocks()

@@ -53,6 +53,11 @@ ENGINE = {
         num_hash_lookahead_tokens num_prefill_lookahead_tokens parallel_config scheduler_config
         speculative_config
     """,
+    "vllm.distributed.kv_events:BlockRemoved": "block_hashes medium",
+    "vllm.distributed.kv_events:BlockStored": """
+        block_hashes block_size extra_keys lookahead_token_ids lora_id lora_name medium
+        parent_block_hash token_ids
+    """,
     "vllm.distributed.kv_transfer": "get_kv_transfer_group",
     f"{_CONNECTORS}.factory:KVConnectorFactory": "register_connector",
     f"{_CONNECTORS}.v1.base": """
@@ -67,7 +72,7 @@ ENGINE = {
         get_required_kvcache_layout get_transfer_results has_pending_block_frees
         has_pending_push_work on_new_request register_kv_caches request_finished
         requires_kv_delivery requires_piecewise_for_cudagraph reset_cache restore_kv_caches
-        save_kv_layer set_xfer_handshake_metadata_pp_aware shutdown start_load_kv
+        save_kv_layer set_xfer_handshake_metadata_pp_aware shutdown start_load_kv take_events
         unregister_kv_caches update_connector_output update_state_after_alloc wait_for_layer_load
         wait_for_save
     """,
@@ -87,14 +92,15 @@ ENGINE = {
     "vllm.multimodal.inputs:PlaceholderRange": "offset",
     "vllm.transformers_utils.config": "get_config",
     "vllm.v1.core.block_pool:BlockPool": """
-        blocks cached_block_hash_to_block free_blocks get_cached_block get_num_free_blocks
-        num_gpu_blocks touch
+        blocks cached_block_hash_to_block emit_cached_block_events free_blocks get_cached_block
+        get_num_free_blocks kv_event_queue num_gpu_blocks touch
     """,
     "vllm.v1.core.encoder_cache_manager:EncoderCacheManager": "cached",
     "vllm.v1.core.kv_cache_manager:KVCacheBlocks": "blocks get_block_ids",
     "vllm.v1.core.kv_cache_manager:KVCacheManager": """
         block_pool evict_blocks get_blocks kv_cache_config
     """,
+    "vllm.v1.core.kv_cache_utils": "maybe_convert_block_hash",
     "vllm.v1.core.kv_cache_utils:KVCacheBlock": """
         block_hash block_hash_num_tokens block_id is_null ref_cnt
     """,

@@ -10,10 +10,11 @@ then no other request may use that request's new blocks, and they are not saved.
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from .._chains import Chain
 from .._errors import Error, RateLimitedLog
@@ -41,6 +42,8 @@ if TYPE_CHECKING:
     from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
+
+    from ._events import Events
 
 # Without a limit, a long queue would lease the pool for requests that cannot run yet.
 _MAX_LEASES = 64
@@ -128,14 +131,17 @@ class Scheduler:
         self._planned: dict[str, _Unproven] = {}
         self._unproven: dict[str, _Unproven] = {}
         events = getattr(vllm_config, "kv_events_config", None)
-        self._topic: str = events.topic if events and events.enable_kv_cache_events else ""
-        if self._topic:
-            size = self._rules.groups[geometry.group].block_tokens
-            self._host.namespaces[geometry.group].describe([], [], size, topic=self._topic)
+        self._topic = ""  # on the manager's own stream
+        self._events: Events | None = None
+        self._in_prefill: dict[str, Prompt] = {}  # only with events
+        if events and events.enable_kv_cache_events:
+            self._start_events(events.topic)
 
     @property
     def needs_steps(self) -> bool:
         """Whether something must still go to the workers or come back from them."""
+        if self._events and self._events.needs_steps:
+            return True
         return bool(self.saves or self._hints or (self._hosts and self._hosts.has_news))
 
     def add(self, request: Request, announcement: Announcement | None = None) -> None:
@@ -156,6 +162,7 @@ class Scheduler:
     def remove(self, request_id: str) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
         state = self._requests.pop(request_id, None)
+        self._in_prefill.pop(request_id, None)
         if state and self._writes and request_id not in self._unproven:
             self._planner.finish(state.prompt, self.weights.epoch)
         if state:
@@ -167,6 +174,7 @@ class Scheduler:
         self._release(request_id)
         if state:
             self._report_resume_point(state.prompt)
+            self._publish(state.prompt)
 
     # Hints.
 
@@ -302,6 +310,8 @@ class Scheduler:
         if start is None:  # The request goes on after a load, or after more input.
             self._release(request_id)
             return
+        if self._events:
+            self._in_prefill[request_id] = state.prompt
         state.prompt.model = self._model(state.prompt.request)
         tables, load = blocks.get_block_ids(), state.prompt.new_transfer()
         if self._writes:
@@ -400,6 +410,8 @@ class Scheduler:
         plan.idle = not step.num_scheduled_tokens and len(self._searches) == len(self._requests)
         if self._writes:
             self._plan_saves(plan, step)
+        if self._in_prefill:
+            self._publish_prefilled(step)
         if plan.loads or plan.saves or plan.questions or plan.drop:
             plan.geometries = self._geometries
         return plan
@@ -458,6 +470,43 @@ class Scheduler:
         if state := self._requests.get(request_id):
             state.prompt.start_over()
 
+    # KV events.
+
+    def _start_events(self, topic: str) -> None:
+        from ._events import Events  # Unlike this module, it needs vLLM's classes for events.
+
+        geometry, pool = self._geometry, self._block_manager.block_pool
+        namespace = self._host.namespaces[geometry.group]
+        size = self._rules.groups[geometry.group].block_tokens
+        if topic and geometry.has_vllm_hashes:
+            self._topic = topic
+            namespace.describe([], [], size, topic=topic)
+        # A router should prefer this engine only for blocks that it would load.
+        if self._reads and geometry.group != MARKS:
+            self._events = Events(namespace, geometry, size, pool, self._generation)
+
+    def take_events(self) -> Sequence[Any]:
+        if self._events is None:
+            return ()
+        return self._events.take(busy=bool(self._requests))
+
+    def repeat_events(self) -> None:
+        """When vLLM resets its prefix cache, routers forget the manager's blocks too."""
+        if self._events:
+            self._events.end_period()
+
+    def _publish_prefilled(self, step: SchedulerOutput) -> None:
+        """Generated blocks wait for the end of their request. Until then vLLM has them anyway."""
+        for request_id, prompt in list(self._in_prefill.items()):
+            request, tokens = prompt.request, step.num_scheduled_tokens.get(request_id, 0)
+            if request.num_computed_tokens + tokens >= request.num_prompt_tokens:
+                del self._in_prefill[request_id]
+                self._publish(prompt)
+
+    def _publish(self, prompt: Prompt) -> None:
+        if self._events:
+            self.saves.afterwards(functools.partial(self._events.offer, prompt))
+
     # Weights.
 
     def reset(self) -> None:
@@ -475,6 +524,8 @@ class Scheduler:
         self.weights.verify()
         if self._generation != self.weights.suffix:
             self._generation = self.weights.suffix
+            if self._events:
+                self._events.follow_weights(self._generation)
             for request_id, state in self._requests.items():
                 state.prompt.generation = self._generation
                 state.prompt.saved = min(state.prompt.saved, state.prompt.loaded)

@@ -128,6 +128,11 @@ class Driver(Training):
         self.finish()
         return {"s": time.perf_counter() - start_s, "steps": scheduler.current_step - first_step}
 
+    def serve_with_events(self, requests, enabled):
+        import event_costs
+
+        return event_costs.serve(self, requests, enabled)
+
     def steps_before_running(self, prompt, pass_s):
         """The steps that go by without a new request, beside one whose passes take that long.
 

@@ -16,6 +16,7 @@ from kvplacement import placement_of, set_placement, wait_settled
 from kvshared import Node, hits, shared, wait_written
 from kvssd import empty_pool, ssd, tiers
 from test_cli import run
+from test_engine_events import Pod
 
 from orbitkv import Error, HandoffStep, Keys
 
@@ -303,6 +304,19 @@ def test_engines_and_managers_of_both_releases_work_together(kv, older, manager)
     blocks, keys, data = manager.connect().namespace("model", KIB), hashes(4), payload(4 * KIB)
     assert blocks.save(keys, data) == 4
     assert restored(blocks, keys) == data
+
+
+@pytest.mark.long
+def test_an_engine_with_events_works_with_a_manager_without_feeds(
+    kv, older, manager, monkeypatch, caplog
+):
+    start_as(manager, older_binary(older))
+    pod = Pod(kv, monkeypatch, manager)
+    assert pod.serve(hashes(8)) == 0
+    assert manager.metric("orbitkv_save_bytes_total") == 4 << 20
+    assert "too old for feeds" in caplog.text
+    start_as(manager, manager_binary())
+    assert pod.serve(hashes(8)) == 4
 
 
 @pytest.mark.long

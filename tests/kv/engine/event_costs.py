@@ -1,0 +1,37 @@
+"""Measures the connector's KV events inside an engine of one process, for bench/kv/vllm."""
+
+import time
+from contextlib import ExitStack
+from unittest import mock
+
+import msgspec
+
+HOOKS = ("take_events", "_describe", "_publish", "_publish_prefilled")
+
+
+def serve(driver, requests, enabled):
+    """As Driver.serve, with the CPU time of the hooks and of encoding what they return."""
+    side = driver.engine.engine_core.engine_core.scheduler.connector._scheduler
+    totals = {"events_s": 0, "blocks": 0}
+
+    def timed(hook):
+        def call(*args):
+            start_s = time.thread_time()
+            if events := hook(*args):
+                msgspec.msgpack.encode(events)  # as vLLM's publisher does on its own thread
+                stored = (event for event in events if hasattr(event, "token_ids"))
+                totals["blocks"] += sum(len(event.block_hashes) for event in stored)
+            totals["events_s"] += time.thread_time() - start_s
+            return events
+
+        return call
+
+    with ExitStack() as undo:
+        if not enabled:
+            undo.enter_context(mock.patch.multiple(side, _events=None, _topic=""))
+        for name in HOOKS:
+            undo.enter_context(mock.patch.object(side, name, timed(getattr(side, name))))
+        start_s = time.thread_time()
+        result = driver.serve(requests)
+        driver.drain()
+        return {**result, **totals, "cpu_s": time.thread_time() - start_s}
