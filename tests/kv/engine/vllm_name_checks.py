@@ -15,6 +15,7 @@ import pathlib
 import re
 import struct
 import sys
+import threading
 import types
 from unittest import mock
 
@@ -122,6 +123,7 @@ def check_that_the_lists_are_complete():
     others += [collections.deque, concurrent.futures.Future, concurrent.futures.ThreadPoolExecutor]
     others += [logging.getLogger(), logging.makeLogRecord({}), os.stat_result, pathlib.Path]
     others += [StopIteration, struct.Struct, dis.Instruction, numpy.ndarray]
+    others += [collections.OrderedDict, re.Pattern, threading.Semaphore]
     others += [torch.Tensor, torch.UntypedStorage, torch.device, transformers.PretrainedConfig]
     known |= {name for other in others for name in dir(other)}
     known |= {"inc", "labels", "__version__"}  # Prometheus's, and every package's
