@@ -30,10 +30,16 @@ class Certificates:
             f.write(f"subjectAltName = {', '.join(names)}\n")
         return self
 
-    def issue(self, name, ca="ca"):
-        self.openssl("req", *KEY, "-keyout", f"{name}.key", "-subj", f"/CN={name}", "-out", f"{name}.csr")
+    def issue(self, name, ca="ca", extensions=None, common_name=None):
+        """`extensions`, in the format of x509v3_config, take the place of the subjectAltNames."""
+        file = "names"
+        if extensions is not None:
+            file = f"{name}.ext"
+            with open(self.path(file), "w") as f:
+                f.write(extensions + "\n")
+        self.openssl("req", *KEY, "-keyout", f"{name}.key", "-subj", f"/CN={common_name or name}", "-out", f"{name}.csr")
         self.openssl("x509", "-req", "-in", f"{name}.csr", "-CA", f"{ca}.pem", "-CAkey", f"{ca}.key",
-                     "-CAcreateserial", "-days", "30", "-extfile", "names", "-out", f"{name}.pem")
+                     "-CAcreateserial", "-days", "30", "-extfile", file, "-out", f"{name}.pem")
         return self
 
     def issue_expired(self, name, ca="ca", end="20200102000000Z"):

@@ -21,25 +21,13 @@ import urllib.request
 import grpc
 import pytest
 
+sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
+
+from launch import Ocache, binary, program_env
+
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 MAX_MESSAGE = 128 << 20
 CHUNK = 256 << 10  # the server's chunk: larger values go to a file of their own
-
-
-def binary():
-    """$OCACHE_BIN, else the one in $OCACHE_BUILD, else build/."""
-    path = os.environ.get("OCACHE_BIN")
-    if not path:
-        build = os.environ.get("OCACHE_BUILD", os.path.join(ROOT, "build"))
-        path = os.path.join(build, "src", "apps", "ocache")
-    if not os.access(path, os.X_OK):
-        raise RuntimeError(f"no ocache binary at {path}: build it, or set OCACHE_BIN or OCACHE_BUILD")
-    return path
-
-
-def program_env(env=None):
-    """The environment without what tells the tests where the program is: that is none of its options."""
-    return {k: v for k, v in (env or os.environ).items() if k not in ("OCACHE_BIN", "OCACHE_BUILD")}
 
 
 _stubs = None
@@ -205,53 +193,24 @@ def error_of(call):
     raise AssertionError("the call succeeded")
 
 
-class Node:
+class Node(Ocache):
     """One ocache process on `directory`. `args` are further command line options."""
 
-    host = "127.0.0.1"  # where it listens
-    inside = ()  # a command that runs its arguments where the node is to be
-
     def __init__(self, directory, *args, env=None):
-        self.directory = str(directory)
-        self.args = list(args)
+        super().__init__(directory, tempfile.mkdtemp(prefix="oc-node-"), *args)
         self.env = env
-        self.work = tempfile.mkdtemp(prefix="oc-node-")
-        self.log_path = os.path.join(self.work, "log")
-        self.process = None
         self.grpc_port = self.http_port = None
 
-    def command(self):
-        self.ports_path = os.path.join(self.work, "ports")
-        return [binary(), "-disk", self.directory, "-listen-addr", f"{self.host}:0",
-                "-listen-http", f"{self.host}:0", "-ports-file", self.ports_path] + self.args
-
     def start(self, wait_ready=True, timeout_s=90.0):
-        assert self.process is None
-        command = self.command()
-        if os.path.exists(self.ports_path):
-            os.unlink(self.ports_path)
-        with open(self.log_path, "ab") as log:
-            # It dies with the thread that starts it: a test run that is killed leaves no node behind.
-            self.process = subprocess.Popen([*self.inside, "setpriv", "--pdeathsig", "KILL"] + command,
-                                            stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=program_env(self.env))
-
-        def bound():
-            if self.process.poll() is not None:
-                raise AssertionError(f"ocache ended with {self.process.returncode}:\n{self.log()}")
-            return os.path.exists(self.ports_path)
-        wait_for(bound, timeout_s, "the ports file")
-        with open(self.ports_path) as f:
-            ports = dict(line.split("=", 1) for line in f.read().split())
-        self.grpc_port, self.http_port = int(ports["grpc"]), int(ports["http"])
-        self.resp_port = int(ports["resp"]) if "resp" in ports else None
-        assert int(ports["pid"]) == self.process.pid
+        self.launch(timeout_s)
+        self.grpc_port, self.http_port = self.ports["grpc"], self.ports["http"]
+        self.resp_port = self.ports.get("resp")
         if wait_ready:
             wait_for(self.ready, timeout_s, "readiness")
         return self
 
     def ready(self):
-        if self.process.poll() is not None:
-            raise AssertionError(f"ocache ended with {self.process.returncode}:\n{self.log()}")
+        self.check_running("readiness")
         return http_get(self.url("/readyz"))[0] == 200
 
     def url(self, path, port=None):
@@ -259,10 +218,6 @@ class Node:
 
     def client(self, **kwargs):
         return Client(f"{self.host}:{self.grpc_port}", **kwargs)
-
-    def log(self):
-        with open(self.log_path, errors="replace") as f:
-            return f.read()
 
     def signal(self, number=signal.SIGTERM):
         self.process.send_signal(number)
@@ -277,9 +232,7 @@ class Node:
         return states == {"T"}
 
     def wait(self, timeout_s=90.0):
-        code = self.process.wait(timeout_s)
-        self.process = None
-        return code
+        return super().wait(timeout_s)
 
     def stop(self, timeout_s=90.0):
         """SIGTERM; returns the exit code."""
@@ -289,15 +242,9 @@ class Node:
             print(self.log())  # a sanitizer's report, for example
         return code
 
-    def kill(self):
-        self.process.kill()
-        self.process.wait()
-        self.process = None
-
     def close(self):
         """End the process whatever state it is in, and forget its files (the data directory stays)."""
-        if self.process is not None:
-            self.kill()
+        self.kill()
         for name in os.listdir(self.work):
             os.unlink(os.path.join(self.work, name))
         os.rmdir(self.work)
@@ -305,15 +252,6 @@ class Node:
     def rss_bytes(self):
         with open(f"/proc/{self.process.pid}/statm") as f:
             return int(f.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-
-    def cpu_seconds(self):
-        """Time on a CPU of all threads, to the nanosecond."""
-        total = 0
-        tasks = f"/proc/{self.process.pid}/task"
-        for task in os.listdir(tasks):
-            with open(f"{tasks}/{task}/schedstat") as f:
-                total += int(f.read().split()[0])
-        return total / 1e9
 
     def metrics(self):
         """{'name{label="x"}': value} as read from /metrics."""

@@ -114,19 +114,12 @@ def judge(ops, since=0.0):
 class Replica(Member):
     """A member that keeps its gRPC port across restarts, and may run another build's program."""
 
-    program = None
-
     def __init__(self, directory, node_id, gossip, seeds, *args):
         super().__init__(directory, node_id, gossip, seeds, *args)
         at = self.args.index("-join-timeout")  # the previous release has no such option
         del self.args[at : at + 2]
         self.port = free_ports(1)[0]
         pathlib.Path(self.log_path).touch()
-
-    def command(self):
-        words = super().command()
-        words[words.index("-listen-addr") + 1] = f"{self.host}:{self.port}"
-        return [self.program or words[0], *words[1:]]
 
     def keys(self):
         return int(self.metrics()["ocache_keys_total"])

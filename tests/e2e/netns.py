@@ -10,6 +10,7 @@ import pytest
 
 from cluster import Member
 from harness import ROOT, Node, http_get, wait_for
+import namespaces
 
 INSIDE = "OC_NETNS_INSIDE"  # set for a test that runs in its namespace
 NETWORK = "10.77.0."  # in the namespaces only
@@ -80,19 +81,12 @@ def run(*command, text=None):
 class Host:
     """Where one node runs, in a namespace: `address`, and `inside`, the command that runs its arguments there."""
 
-    def __init__(self, number):
+    def __init__(self, number, bridge):
         self.number, self.address, self.link = number, f"{NETWORK}{number}", f"oc-v{number}"
-        # It holds the namespace, and ends with its input, that is with us.
-        self.holder = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo ready; exec cat"],
-                                       stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        assert self.holder.stdout.readline() == b"ready\n"
-        self.inside = ["nsenter", "--net", f"--target={self.holder.pid}", "--"]
+        self.namespace = namespaces.Host()
+        self.inside = self.namespace.inside
         self.proxy = None
-        run("ip", "link", "add", self.link, "type", "veth", "peer", "name", "oc-eth", "netns", str(self.holder.pid))
-        run("ip", "link", "set", self.link, "master", "oc-bridge", "up")
-        self.run("ip", "link", "set", "lo", "up")
-        self.run("ip", "addr", "add", f"{self.address}/24", "dev", "oc-eth")
-        self.run("ip", "link", "set", "oc-eth", "up")
+        bridge.connect(self.link, self.namespace, "oc-eth", self.address)
 
     def run(self, *command, text=None):
         return run(*self.inside, *command, text=text)
@@ -124,9 +118,7 @@ class Host:
             self.proxy.kill()
             self.proxy.wait()
             self.proxy.stdout.close()
-        self.holder.stdin.close()
-        self.holder.wait(20)
-        self.holder.stdout.close()
+        self.namespace.close()
 
 
 class Network:
@@ -135,13 +127,11 @@ class Network:
     def __init__(self):
         self.hosts = {}
         run("ip", "link", "set", "lo", "up")
-        run("ip", "link", "add", "oc-bridge", "type", "bridge")
-        run("ip", "addr", "add", f"{NETWORK}254/24", "dev", "oc-bridge")
-        run("ip", "link", "set", "oc-bridge", "up")
+        self.bridge = namespaces.Bridge("oc-bridge", f"{NETWORK}254")
 
     def __getitem__(self, number):
         if number not in self.hosts:
-            self.hosts[number] = Host(number)
+            self.hosts[number] = Host(number, self.bridge)
         return self.hosts[number]
 
     def close(self):

@@ -22,7 +22,6 @@ class RingNode(Node):
         self.id, self.ring_path, self.workers = node_id, ring_path, workers
 
     def command(self):
-        self.ports_path = os.path.join(self.work, "ports")
         program = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(binary()))),
                                "tests", "cluster", "ring_node")
         return [program, self.id, self.directory, self.ports_path, self.ring_path, str(self.workers)]

@@ -82,11 +82,11 @@ def test_a_cold_restart_drops_only_its_own_files_from_the_page_cache(tmp_path):
 def test_a_cluster_that_is_interrupted_while_it_starts_ends_its_nodes(tmp_path):
     bench, started = runpy.run_path(str(Path(ROOT, "bench/replication"))), []
 
-    def interrupt(node):
+    def interrupt(node, _timeout_s):
         started.append(node.process)
         sys.exit(143)
 
-    bench["Node"].wait_until_ready = interrupt
+    bench["Node"].wait_ready = interrupt
     with pytest.raises(SystemExit):
         bench["Cluster"](bench["Run"](Path(binary()).resolve().parents[2], tmp_path, 0), 2, 1)
     assert started[0].poll() is not None

@@ -13,7 +13,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from certs import KEY, Certificates
+from certs import Certificates
 from cli import Cli, PyServer, clean_env
 from gossip_keys import key as gossip_key
 from gossip_keys import write_keys
@@ -179,17 +179,8 @@ def pki(tmp_path_factory):
     """ca signs the intermediate CAs issuer and sibling."""
     p = Certificates(tmp_path_factory.mktemp("pki"))
     for name in ("issuer", "sibling"):
-        issue(p, name, "ca", "basicConstraints=critical,CA:true\nkeyUsage=keyCertSign")
+        p.issue(name, "ca", "basicConstraints=critical,CA:true\nkeyUsage=keyCertSign")
     return p.issue("node", "issuer").issue("app", "issuer").issue("stranger", "sibling")
-
-
-def issue(p, name, ca, extensions, common_name=None):
-    Path(p.path("ext")).write_text(extensions + "\n")
-    p.openssl(
-        "req", *KEY, "-keyout", f"{name}.key", "-subj", f"/CN={common_name or name}", "-out", "csr"
-    )
-    sign = f"x509 -req -in csr -CA {ca}.pem -CAkey {ca}.key -days 30 -extfile ext -out {name}.pem"
-    p.openssl(*sign.split())
 
 
 @pytest.mark.parametrize(
@@ -356,7 +347,7 @@ def test_an_intermediate_ca_is_trusted_and_its_sibling_is_not(new_node, pki):
     ],
 )
 def test_server_names(new_node, pki, extension, accepted, refused):
-    issue(pki, "named", "ca", extension, "common.test")
+    pki.issue("named", "ca", extension, "common.test")
     n = start(new_node, pki, cert="named")
     cli = Cli(f"127.0.0.1:{n.grpc_port}")
     flags = ["list", "--mode", "simple", "--tls-ca", pki.path("ca.pem"), "--tls-server-name"]

@@ -14,7 +14,6 @@ failure. Start processes from the main thread: each is killed when the thread th
 
 import base64
 import contextlib
-import functools
 import hashlib
 import json
 import os
@@ -23,30 +22,23 @@ import re
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
-import time
-from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
-from kvhosts import Host
+sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
+
+from launch import DEADLINE_S as DEADLINE_S
+from launch import ROOT, Process, binary, request, wait_for
+from namespaces import private_network
 
 import orbitkv
 
-ROOT = Path(__file__).resolve().parents[2]
-DEADLINE_S = int(os.environ.get("KV_TEST_DEADLINE_S", "60"))
-POLL_S = 0.01 if DEADLINE_S <= 60 else 1  # In an emulated machine, polling takes the CPU.
 SANITIZER_REPORT = re.compile(r"(ERROR|WARNING|SUMMARY): \w+Sanitizer|: runtime error: ")
 
 
 def manager_binary():
-    build = Path(os.environ.get("OCACHE_BUILD") or ROOT / "build")
-    path = (
-        os.environ.get("ORBITKV_CACHE_MANAGER_BINARY") or build / "src/apps/orbitkv-cache-manager"
-    )
-    assert os.access(path, os.X_OK), f"{path} is missing: build it or set OCACHE_BUILD"
-    return str(path)
+    return binary("orbitkv-cache-manager", "ORBITKV_CACHE_MANAGER_BINARY")
 
 
 def etcd_binary():
@@ -65,15 +57,6 @@ def mooncake_env():
     }
 
 
-def wait_for(condition, what, timeout_s=DEADLINE_S):
-    """Returns the first true result of condition()."""
-    deadline_s = time.monotonic() + timeout_s
-    while not (result := condition()):
-        assert time.monotonic() < deadline_s, f"waited {timeout_s} s for {what}"
-        time.sleep(POLL_S)
-    return result
-
-
 def hashes(count, seed=""):
     """Chained hashes of 32 bytes. The same seed gives the same chain."""
     chain = [str(seed).encode()]
@@ -84,77 +67,6 @@ def hashes(count, seed=""):
 
 def payload(nbytes, seed=0):
     return random.Random(seed).randbytes(nbytes)
-
-
-def request(host, port, method, path, body=None, *, tls=None, token=None):
-    """Returns (status, text). `tls` is an ssl.SSLContext."""
-    kind = functools.partial(HTTPSConnection, context=tls) if tls else HTTPConnection
-    with contextlib.closing(kind(host, port, timeout=DEADLINE_S)) as conn:
-        conn.request(method, path, body, {"Authorization": f"Bearer {token}"} if token else {})
-        response = conn.getresponse()
-        return response.status, response.read().decode()
-
-
-class Process:
-    """A program with a log file. It can be started again after it has ended."""
-
-    def __init__(self, log_path, command, env=None):
-        self.log_path = log_path
-        self.command = [str(word) for word in command]
-        self.env = env or {}
-        self.process = None
-
-    @property
-    def pid(self):
-        return self.process.pid
-
-    def spawn(self, **streams):
-        assert self.process is None, "it is already running"
-        with open(self.log_path, "ab") as log:
-            self.process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", *self.command],
-                env={**os.environ, **self.env},
-                **{"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, **streams},
-            )
-
-    def log(self):
-        return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
-
-    def wait_until(self, condition, what, timeout_s=DEADLINE_S):
-        """Like wait_for, but fails at once if the process exits."""
-
-        def check():
-            code = self.process.poll()
-            assert code is None, f"exit status {code} before {what}:\n{self.log()[-4000:]}"
-            with contextlib.suppress(ConnectionError):
-                return condition()
-
-        return wait_for(check, what, timeout_s)
-
-    def pause(self):
-        """Sends SIGSTOP and returns once all threads have stopped."""
-        self.process.send_signal(signal.SIGSTOP)
-        os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-
-    def resume(self):
-        self.process.send_signal(signal.SIGCONT)
-
-    def wait(self, timeout_s=DEADLINE_S):
-        """Waits for an exit that the test expects, and returns the status."""
-        code = self.process.wait(timeout_s)
-        self.process = None
-        return code
-
-    def stop(self):
-        """Sends SIGTERM and returns the exit status."""
-        self.resume()  # A SIGCONT during the exit can hang LeakSanitizer, which stops the threads.
-        self.process.terminate()
-        return self.wait()
-
-    def kill(self):
-        if self.process is not None:
-            self.process.kill()
-            self.wait()
 
 
 class Etcd(Process):
@@ -228,18 +140,11 @@ class Manager(Process):
 
     def start(self, ready=True):
         """Returns once it listens and, unless `ready` is false, /ready answers 200."""
-        self.ports_file.unlink(missing_ok=True)
-        self.spawn()
-        ports = self.wait_until(self._ports, f"manager {self.name} to listen")
-        self.grpc_port, self.http_port = int(ports.get("grpc", 0)), int(ports["http"])
+        ports = self.spawn_and_read_ports(self.ports_file)
+        self.grpc_port, self.http_port = ports.get("grpc", 0), ports["http"]
         if ready:
             self.wait_until(self.is_ready, f"manager {self.name} to be ready")
         return self
-
-    def _ports(self):
-        text = self.ports_file.read_text() if self.ports_file.exists() else ""
-        ports = dict(re.findall(r"(\w+)=(\d+)\n", text))
-        return ports if {"http", "pid"} <= ports.keys() else None
 
     def is_ready(self):
         return self.get("/ready")[0] == 200
@@ -315,7 +220,7 @@ class Deployment(contextlib.ExitStack):
         if transport == "mooncake":
             self.transport_env = mooncake_env()
             if isolate:
-                self.enter_context(self.enter_context(Host()).entered())
+                self.enter_context(private_network())
 
     def own(self, process):
         """Kills the process with the test."""

@@ -1,8 +1,6 @@
 """Real object cache nodes as the shared tier of managers."""
 
 import json
-import os
-import re
 import shutil
 import socket
 import socketserver
@@ -14,27 +12,20 @@ from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import quote
 
-from kvharness import DEADLINE_S, ROOT, SANITIZER_REPORT, Process, request, wait_for
+from kvharness import DEADLINE_S, SANITIZER_REPORT, wait_for
+from launch import Ocache
+from launch import binary as ocache_binary
 
 TIERS = ("ram", "ssd", "remote", "shared", "miss")
 
 
-def ocache_binary():
-    build = Path(os.environ.get("OCACHE_BUILD") or ROOT / "build")
-    path = os.environ.get("OCACHE_BIN") or build / "src/apps/ocache"
-    assert os.access(path, os.X_OK), f"{path} is missing: build it or set OCACHE_BIN"
-    return str(path)
-
-
-class Node(Process):
+class Node(Ocache):
     """An ocache process. It keeps its data and its gRPC port over a restart."""
 
     def __init__(self, kv, name, *flags):
-        self.address, self.disk = f"127.0.0.1:{kv.reserve_port()}", kv.directory / name
-        self.ports_file, self.ports, self.credentials = kv.directory / f"{name}.ports", {}, {}
-        own = ["-disk", self.disk, "-listen-addr", self.address, "-listen-http", "127.0.0.1:0"]
-        own += ["-ports-file", self.ports_file, "-memory", "32MiB"]
-        super().__init__(kv.directory / f"{name}.log", [ocache_binary(), *own, *flags])
+        self.port, self.disk = kv.reserve_port(), kv.directory / name
+        self.address = f"{self.host}:{self.port}"
+        super().__init__(self.disk, kv.directory / f"{name}.run", "-memory", "32MiB", *flags)
         kv.callback(shutil.rmtree, self.disk, ignore_errors=True)
         kv.callback(self._check_log)
         kv.own(self)
@@ -43,26 +34,10 @@ class Node(Process):
         assert not SANITIZER_REPORT.search(self.log())
 
     def start(self, ready=True):
-        self.ports_file.unlink(missing_ok=True)
-        self.spawn()
-        self.ports = self.wait_until(self._ports, "the node to listen")
-        return self.wait_ready() if ready else self
-
-    def _ports(self):
-        text = self.ports_file.read_text() if self.ports_file.exists() else ""
-        ports = {name: int(port) for name, port in re.findall(r"(\w+)=(\d+)\n", text)}
-        return ports if {"http", "pid"} <= ports.keys() else None
-
-    def wait_ready(self):
-        self.wait_until(lambda: self.http("GET", "/ready")[0] == 200, "the node to be ready")
+        self.launch()
+        if ready:
+            self.wait_ready()
         return self
-
-    def http(self, method, path, body=None):
-        return request("127.0.0.1", self.ports["http"], method, path, body, **self.credentials)
-
-    def metric(self, name):
-        text = self.http("GET", "/metrics")[1]
-        return sum(map(float, re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.M)))
 
     def keys(self, part=""):
         """The keys that contain `part`."""
