@@ -7,6 +7,7 @@
 #include <cmocka.h>
 
 #include "core/kv/block/private.h"
+#include "core/kv/pooling/moves.h"
 #include "core/kv/request/fill.h"
 #include "core/kv/request/save.h"
 #include "core/kv/request/slide.h"
@@ -380,6 +381,49 @@ static void test_every_early_removal_revokes_a_promise(void **state) {
     oc_kv_pooling_done(&pooling);
 }
 
+static void test_a_move_waits_for_peer_reads_for_100_ms(void **state) {
+    struct oc_kv_pooling p;
+    const struct oc_kv_area *a = &p.areas[OC_KV_LEVEL_POOL][0];
+
+    (void)state;
+    assert_int_equal(oc_kv_pooling_init(&p, &w.store, NULL, on_work), 0);
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 0));
+    assert_true(oc_kv_pooling_postpones(&p, a, true, 500 * MS));
+    assert_true(oc_kv_pooling_postpones(&p, a, true, 599 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, true, 600 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, true, 601 * MS));
+
+    /* Only a pause in the reads starts the time again, and it ends a wait at once. */
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 602 * MS));
+    assert_true(oc_kv_pooling_postpones(&p, a, true, 603 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 604 * MS));
+    oc_kv_pooling_done(&p);
+}
+
+static void test_no_move_is_postponed_while_a_request_waits_or_memory_is_scarce(void **state) {
+    struct oc_kv_pooling p;
+    struct oc_kv_area *a = &p.areas[OC_KV_LEVEL_POOL][0];
+    const uint64_t long_ago_bytes = 64 * (POOL_BLOCKS * BLOCK);
+
+    (void)state;
+    assert_int_equal(oc_kv_pooling_init(&p, &w.store, NULL, on_work), 0);
+    a->wanted_bytes = BLOCK;
+    assert_false(oc_kv_pooling_postpones(&p, a, true, MS));
+    a->wanted_bytes = 0;
+    assert_true(oc_kv_pooling_postpones(&p, a, true, MS));
+
+    oc_kv_reserve_note_recomputed(a, BLOCK);
+    assert_false(oc_kv_pooling_postpones(&p, a, true, MS));
+    oc_kv_reserve_note_admitted(a, long_ago_bytes);
+    assert_true(oc_kv_pooling_postpones(&p, a, true, MS));
+
+    oc_kv_reserve_note_scarce_peer(a);
+    assert_false(oc_kv_pooling_postpones(&p, a, true, MS));
+    oc_kv_reserve_note_admitted(a, long_ago_bytes);
+    assert_true(oc_kv_pooling_postpones(&p, a, true, MS));
+    oc_kv_pooling_done(&p);
+}
+
 static void test_the_check_names_a_broken_invariant(void **state) {
     struct oc_kv_lease hold = {0};
 
@@ -404,6 +448,8 @@ int main(void) {
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
         TEST(test_every_early_removal_revokes_a_promise),
+        TEST(test_a_move_waits_for_peer_reads_for_100_ms),
+        TEST(test_no_move_is_postponed_while_a_request_waits_or_memory_is_scarce),
         TEST(test_the_check_names_a_broken_invariant),
     };
 
