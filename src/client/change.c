@@ -60,7 +60,7 @@ static size_t field_size(uint32_t number, size_t len) {
 }
 
 /* The header's fields after the key. */
-struct tail {
+struct header_tail {
     uint8_t bytes[5 * FIELD_BYTES + OCACHE_CONTENT_TYPE_BYTES];
     size_t len;
 };
@@ -71,7 +71,7 @@ static void put_choice(struct oc_pb_writer *w, uint32_t number, uint32_t choice,
     oc_pb_put_uint64(w, choice, value);
 }
 
-static void encode_tail(const struct ocache_change *c, struct tail *ret) {
+static void encode_tail(const struct ocache_change *c, struct header_tail *ret) {
     struct oc_pb_writer w = oc_pb_writer(ret->bytes, sizeof ret->bytes);
 
     if (c->condition != OCACHE_ALWAYS) { /* the enum has the field numbers of Condition */
@@ -90,7 +90,7 @@ static void encode_tail(const struct ocache_change *c, struct tail *ret) {
 static void add_change(struct cl_op *op, const struct ocache_change *c) {
     bool batch = op->kind == CL_CHANGE_BATCH;
     bool with_value = batch && c->action == OCACHE_PUT;
-    struct tail tail;
+    struct header_tail tail;
 
     op->refusal = op->refusal != NULL ? op->refusal : fault_of(c);
     if (op->refusal != NULL) {

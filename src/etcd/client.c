@@ -25,7 +25,7 @@
  * election. The caller's pauses make that about a second, which the shortest lease can spare. */
 #define LEADERLESS_MAX 5u
 
-struct slot {
+struct call_slot {
     struct oc_client_call *call; /* NULL: free, or waiting */
     bool waiting;                /* for the login */
     bool logged_in;              /* since this call began */
@@ -39,7 +39,7 @@ struct slot {
 
 struct oc_etcd {
     struct oc_etcd_config cfg;
-    struct slot slots[2];
+    struct call_slot slots[2];
     struct oc_channel *channel; /* to `current`; NULL until a call needs it */
     struct oc_client_call *login;
     struct oc_buf token; /* empty if etcd has authentication turned off */
@@ -206,7 +206,7 @@ void oc_etcd_free(struct oc_etcd *e, void (*freed)(void *arg), void *arg) {
 }
 
 /* NULL if the call was cancelled or has had its reply. */
-static struct slot *find_slot(struct oc_etcd *e, const struct oc_client_call *call) {
+static struct call_slot *find_slot(struct oc_etcd *e, const struct oc_client_call *call) {
     for (size_t i = 0; i < OC_ARRAY_LEN(e->slots); i++) {
         if (e->slots[i].call == call) {
             return &e->slots[i];
@@ -215,7 +215,8 @@ static struct slot *find_slot(struct oc_etcd *e, const struct oc_client_call *ca
     return NULL;
 }
 
-static void deliver(struct oc_etcd *e, const struct slot *slot, const struct oc_etcd_reply *reply) {
+static void deliver(struct oc_etcd *e, const struct call_slot *slot,
+                    const struct oc_etcd_reply *reply) {
     bool endpoint_works =
         reply->code == 0 || reply->code == OC_E_NOT_FOUND || reply->code == OC_E_RANGE;
 
@@ -235,7 +236,7 @@ static void deliver(struct oc_etcd *e, const struct slot *slot, const struct oc_
 
 static void on_message(struct oc_client_call *call, struct oc_span message) {
     struct oc_etcd *e = oc_client_call_user(call);
-    struct slot *slot = find_slot(e, call);
+    struct call_slot *slot = find_slot(e, call);
     struct oc_arena arena;
 
     if (slot == NULL) {
@@ -252,18 +253,18 @@ static void on_message(struct oc_client_call *call, struct oc_span message) {
     oc_arena_done(&arena);
 }
 
-static int start_call(struct oc_etcd *e, struct slot *slot);
+static int start_call(struct oc_etcd *e, struct call_slot *slot);
 
 /* etcd answers an expired token with the first, and a token from before a change of its users or
  * roles with one of the others. */
-static bool login_may_help(const struct oc_etcd *e, const struct slot *slot, int code) {
+static bool login_may_help(const struct oc_etcd *e, const struct call_slot *slot, int code) {
     return e->cfg.access->user != NULL && !slot->logged_in && !slot->orphaned &&
            (code == OC_E_UNAUTHENTICATED || code == OC_E_INVALID || code == OC_E_PERMISSION);
 }
 
 static void on_closed(struct oc_client_call *call, int code, struct oc_span message) {
     struct oc_etcd *e = oc_client_call_user(call);
-    struct slot *slot = find_slot(e, call);
+    struct call_slot *slot = find_slot(e, call);
     struct oc_etcd_reply reply = {.code = code, .cause = message};
 
     if (slot == NULL) {
@@ -316,7 +317,7 @@ static void on_login_closed(struct oc_client_call *call, int code, struct oc_spa
         waited[i] = e->slots[i].waiting;
     }
     for (size_t i = 0; i < OC_ARRAY_LEN(e->slots); i++) {
-        struct slot *slot = &e->slots[i];
+        struct call_slot *slot = &e->slots[i];
         struct oc_etcd_reply reply = {.code = code, .cause = message};
 
         if (!waited[i] || !slot->waiting) {
@@ -354,7 +355,7 @@ static int start_login(struct oc_etcd *e) {
     return rv;
 }
 
-static int start_call(struct oc_etcd *e, struct slot *slot) {
+static int start_call(struct oc_etcd *e, struct call_slot *slot) {
     static const struct oc_client_events events = {.message = on_message, .closed = on_closed};
     const struct oc_metadata token = {"token", oc_buf_span(&e->token)};
     bool watch = slot->method == OC_ETCD_WATCH;
@@ -385,7 +386,7 @@ static int start_call(struct oc_etcd *e, struct slot *slot) {
 }
 
 int oc_etcd_send(struct oc_etcd *e, const struct oc_etcd_request *request) {
-    struct slot *slot = &e->slots[oc_etcd_slot_of(request->method)];
+    struct call_slot *slot = &e->slots[oc_etcd_slot_of(request->method)];
 
     OC_CHECK(slot->call == NULL && !slot->waiting && e->freed == NULL);
     slot->method = request->method;

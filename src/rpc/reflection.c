@@ -120,18 +120,18 @@ static int put_extension_numbers(struct oc_buf *b, struct oc_span set, struct oc
     return put_inner(b, EXTENSION_NUMBERS, &inner, put_bytes(&inner, 1, type)); /* it has none */
 }
 
-struct request {
+struct reflection_request {
     struct oc_span host;
     uint32_t what; /* 0: nothing was asked */
     struct oc_span text;
 };
 
-static int decode(struct oc_span message, struct request *ret) {
+static int decode(struct oc_span message, struct reflection_request *ret) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
     int more, e = 0;
 
-    *ret = (struct request){.what = 0};
+    *ret = (struct reflection_request){.what = 0};
     while (e == 0 && (more = oc_pb_next(&r, &f)) != 0) {
         if (more < 0) {
             return OC_E_INVALID;
@@ -150,7 +150,7 @@ static int decode(struct oc_span message, struct request *ret) {
 int oc_reflection_answer(const struct oc_reflection *what, struct oc_span message,
                          struct oc_buf *ret) {
     struct oc_span set = what->descriptors, file;
-    struct request rq;
+    struct reflection_request rq;
     int r = decode(message, &rq);
 
     if (r == 0 && rq.host.len > 0) {

@@ -13,7 +13,7 @@
 #define FOREVER        UINT64_MAX
 #define WAIT_MAX_MS    (UINT64_C(1) << 42) /* more would overflow in nanoseconds */
 
-struct worker {
+struct worker_thread {
     struct oc_workers *set;
     unsigned index;
     struct oc_loop *loop;
@@ -37,7 +37,7 @@ struct oc_workers {
     pthread_mutex_t lock; /* a leaf */
     pthread_cond_t changed;
     size_t pending; /* under the lock */
-    struct worker workers[];
+    struct worker_thread workers[];
 };
 
 /* ---- waiting ---- */
@@ -76,7 +76,7 @@ static bool wait_reports(struct oc_workers *set, uint64_t timeout_ms) {
 /* ---- start ---- */
 
 static void *worker_main(void *arg) {
-    struct worker *w = arg;
+    struct worker_thread *w = arg;
     const struct oc_workers_config *cfg = &w->set->cfg;
     int r = cfg->init == NULL ? 0 : cfg->init(cfg->arg, w->index, w->loop, &w->init_error);
 
@@ -92,7 +92,7 @@ static void *worker_main(void *arg) {
 }
 
 static int worker_start(struct oc_workers *set, unsigned index, struct oc_error *err) {
-    struct worker *w = &set->workers[index];
+    struct worker_thread *w = &set->workers[index];
     char name[16]; /* the kernel's limit */
     int r = oc_loop_new(&w->loop, err);
 
@@ -116,7 +116,7 @@ static int worker_start(struct oc_workers *set, unsigned index, struct oc_error 
 
 int oc_workers_start(const struct oc_workers_config *cfg, struct oc_workers **ret,
                      struct oc_error *err) {
-    struct oc_workers *set = calloc(1, sizeof *set + cfg->count * sizeof(struct worker));
+    struct oc_workers *set = calloc(1, sizeof *set + cfg->count * sizeof(struct worker_thread));
     pthread_condattr_t attr;
     int r = 0;
 
@@ -134,7 +134,7 @@ int oc_workers_start(const struct oc_workers_config *cfg, struct oc_workers **re
     }
     OC_CHECK(wait_reports(set, FOREVER));
     for (unsigned i = 0; i < cfg->count && r == 0; i++) {
-        const struct worker *w = &set->workers[i];
+        const struct worker_thread *w = &set->workers[i];
 
         if (w->init_result != 0) {
             r = oc_error_set(err, w->init_result, "%s", w->init_error.msg);
@@ -156,7 +156,7 @@ struct oc_loop *oc_workers_loop(const struct oc_workers *set, unsigned index) {
 /* ---- requests ---- */
 
 /* It waits on a flag of its own, since reports of a wait that timed out may still be due. */
-struct run {
+struct worker_run {
     struct oc_letter letter;
     struct oc_workers *set;
     int (*fn)(void *arg, struct oc_error *err);
@@ -167,7 +167,7 @@ struct run {
 };
 
 static void on_run(struct oc_letter *letter) {
-    struct run *run = OC_CONTAINER(letter, struct run, letter);
+    struct worker_run *run = OC_CONTAINER(letter, struct worker_run, letter);
     struct oc_workers *set = run->set;
 
     run->result = run->fn(run->arg, run->err);
@@ -179,7 +179,8 @@ static void on_run(struct oc_letter *letter) {
 
 int oc_workers_run(struct oc_workers *set, unsigned index,
                    int (*fn)(void *arg, struct oc_error *err), void *arg, struct oc_error *err) {
-    struct run run = {.letter = {.fn = on_run}, .set = set, .fn = fn, .arg = arg, .err = err};
+    struct worker_run run = {
+        .letter = {.fn = on_run}, .set = set, .fn = fn, .arg = arg, .err = err};
 
     OC_CHECK(index < set->cfg.count && set->workers[index].started);
     oc_loop_post(set->workers[index].loop, &run.letter);
@@ -193,7 +194,7 @@ int oc_workers_run(struct oc_workers *set, unsigned index,
 
 /* A worker also reports that `begin` has returned. Only then may the request be replaced. */
 static void on_begin(struct oc_letter *letter) {
-    struct worker *w = OC_CONTAINER(letter, struct worker, letter);
+    struct worker_thread *w = OC_CONTAINER(letter, struct worker_thread, letter);
 
     w->set->begin(w->set->begin_arg, w->index);
     oc_workers_finished(w->set);
@@ -241,7 +242,7 @@ bool oc_workers_drain(struct oc_workers *set, struct oc_rpc_worker *const *rpc, 
 
 void oc_workers_stop(struct oc_workers *set) {
     for (unsigned i = 0; set != NULL && i < set->cfg.count; i++) {
-        struct worker *w = &set->workers[i];
+        struct worker_thread *w = &set->workers[i];
 
         if (w->started) {
             oc_loop_stop(w->loop);

@@ -66,14 +66,14 @@ static struct oc_span format_float(long double number, uint8_t dst[OC_RESP_FLOAT
 /* How a time is given. */
 enum form { NO_TIME, EX, PX, EXAT, PXAT, KEEPTTL, PERSIST };
 
-struct request {
+struct change_request {
     enum oc_resp_command command;
     struct oc_resp_args args;
     enum form form;
     struct oc_span time;
 };
 
-static int parse_time(const struct request *rq, uint64_t now_ms, bool positive,
+static int parse_time(const struct change_request *rq, uint64_t now_ms, bool positive,
                       struct oc_resp_expiry *ret, struct oc_error *err) {
     bool relative = rq->form == EX || rq->form == PX;
     int64_t number, ms, at_ms;
@@ -113,7 +113,8 @@ static enum form form_of(struct oc_span option, bool set) {
 }
 
 /* Of SET and GETEX. An option may be repeated. */
-static int parse_options(struct request *rq, struct oc_resp_change *change, struct oc_error *err) {
+static int parse_options(struct change_request *rq, struct oc_resp_change *change,
+                         struct oc_error *err) {
     bool set = rq->command == OC_RESP_SET;
 
     while (rq->args.left > 0) {
@@ -165,7 +166,8 @@ static int parse_conditions(struct oc_resp_args args, uint8_t *only, struct oc_e
     return 0;
 }
 
-static int parse_counter(struct request *rq, struct oc_resp_change *change, struct oc_error *err) {
+static int parse_counter(struct change_request *rq, struct oc_resp_change *change,
+                         struct oc_error *err) {
     bool down = rq->command == OC_RESP_DECR || rq->command == OC_RESP_DECRBY;
     struct oc_span by = rq->args.left > 0 ? oc_resp_next(&rq->args) : OC_SPAN_LIT("1");
 
@@ -184,7 +186,8 @@ static int parse_counter(struct request *rq, struct oc_resp_change *change, stru
 }
 
 /* All but the time. */
-static int parse_command(struct request *rq, struct oc_resp_change *change, struct oc_error *err) {
+static int parse_command(struct change_request *rq, struct oc_resp_change *change,
+                         struct oc_error *err) {
     switch (rq->command) {
     case OC_RESP_SET:
         return parse_options(rq, change, err);
@@ -229,7 +232,7 @@ static int parse_command(struct request *rq, struct oc_resp_change *change, stru
 
 int oc_resp_change_parse(enum oc_resp_command command, struct oc_resp_args args, uint64_t now_ms,
                          struct oc_resp_change *ret, struct oc_error *err) {
-    struct request rq = {.command = command, .args = args};
+    struct change_request rq = {.command = command, .args = args};
     struct oc_resp_change change = {0};
     int rc = parse_command(&rq, &change, err);
 

@@ -7,25 +7,25 @@
 
 #define SLOTS 7u
 
-struct slot {
+struct guard_slot {
     uint64_t stamp, seq;
     uint32_t print;
     uint32_t until_s; /* it is free from then on */
 };
 
-struct bucket {
-    struct slot slots[SLOTS];
-    struct slot overflow; /* counts for every key */
+struct guard_bucket {
+    struct guard_slot slots[SLOTS];
+    struct guard_slot overflow; /* counts for every key */
 };
 
 struct oc_guard {
     size_t count;
-    struct bucket buckets[];
+    struct guard_bucket buckets[];
 };
 
 struct oc_guard *oc_guard_new(size_t bytes) {
-    size_t count = bytes > sizeof(struct bucket) ? bytes / sizeof(struct bucket) : 1;
-    struct oc_guard *g = calloc(1, sizeof *g + count * sizeof(struct bucket));
+    size_t count = bytes > sizeof(struct guard_bucket) ? bytes / sizeof(struct guard_bucket) : 1;
+    struct oc_guard *g = calloc(1, sizeof *g + count * sizeof(struct guard_bucket));
 
     if (g != NULL) {
         g->count = count;
@@ -46,11 +46,11 @@ static uint32_t print_of(uint64_t hash) {
     return (uint32_t)(hash * UINT64_C(0x9e3779b97f4a7c15) >> 32);
 }
 
-static bool is_used(const struct slot *s, uint32_t now_s) {
+static bool is_used(const struct guard_slot *s, uint32_t now_s) {
     return now_s < s->until_s;
 }
 
-static void merge(struct slot *into, const struct slot *from, uint32_t now_s) {
+static void merge(struct guard_slot *into, const struct guard_slot *from, uint32_t now_s) {
     if (!is_used(into, now_s)) {
         *into = *from;
         return;
@@ -62,11 +62,11 @@ static void merge(struct slot *into, const struct slot *from, uint32_t now_s) {
 
 void oc_guard_note(struct oc_guard *g, uint64_t hash, uint64_t stamp, uint64_t seq,
                    uint32_t now_s) {
-    struct bucket *b = &g->buckets[bucket_of(g, hash)];
-    struct slot noted = {stamp, seq, print_of(hash), now_s + OC_GUARD_S + 1};
-    struct slot *least = &noted, *unused = NULL;
+    struct guard_bucket *b = &g->buckets[bucket_of(g, hash)];
+    struct guard_slot noted = {stamp, seq, print_of(hash), now_s + OC_GUARD_S + 1};
+    struct guard_slot *least = &noted, *unused = NULL;
 
-    for (struct slot *s = b->slots; s < b->slots + SLOTS; s++) {
+    for (struct guard_slot *s = b->slots; s < b->slots + SLOTS; s++) {
         if (!is_used(s, now_s)) {
             unused = s;
         } else if (s->print == noted.print) {
@@ -84,17 +84,17 @@ void oc_guard_note(struct oc_guard *g, uint64_t hash, uint64_t stamp, uint64_t s
     *least = noted;
 }
 
-static uint64_t stamp_of(const struct slot *s, uint64_t after_seq, uint32_t now_s) {
+static uint64_t stamp_of(const struct guard_slot *s, uint64_t after_seq, uint32_t now_s) {
     return is_used(s, now_s) && s->seq > after_seq ? s->stamp : 0;
 }
 
 uint64_t oc_guard_stamp(const struct oc_guard *g, uint64_t hash, uint64_t after_seq,
                         uint32_t now_s) {
-    const struct bucket *b = &g->buckets[bucket_of(g, hash)];
+    const struct guard_bucket *b = &g->buckets[bucket_of(g, hash)];
     uint64_t greatest = stamp_of(&b->overflow, after_seq, now_s);
     uint32_t print = print_of(hash);
 
-    for (const struct slot *s = b->slots; s < b->slots + SLOTS; s++) {
+    for (const struct guard_slot *s = b->slots; s < b->slots + SLOTS; s++) {
         if (s->print == print && stamp_of(s, after_seq, now_s) > greatest) {
             greatest = s->stamp;
         }

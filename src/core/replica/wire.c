@@ -11,7 +11,7 @@
 #define SKIPPED    SIZE_MAX /* as an offset */
 
 /* A field's number is its position plus one. `max` limits a number, or the length of bytes. */
-struct field {
+struct wire_field {
     size_t offset;
     bool bytes;
     uint64_t max;
@@ -22,7 +22,7 @@ struct field {
 #define BYTES(type, name, max)                                                                     \
     { offsetof(struct type, name), true, max }
 
-static const struct field item_fields[] = {
+static const struct wire_field item_fields[] = {
     NUMBER(oc_replica_item, op, OC_ITEM_LAST),
     BYTES(oc_replica_item, key, OC_KEY_MAX),
     NUMBER(oc_replica_item, stamp, OC_STAMP_MAX),
@@ -40,13 +40,13 @@ static const struct field item_fields[] = {
     NUMBER(oc_replica_item, reads, 3),
     NUMBER(oc_replica_item, len, UINT64_C(1) << 50),
 };
-static const struct field reply_fields[] = {
+static const struct wire_field reply_fields[] = {
     NUMBER(oc_reply, answer, OC_ANSWER_COMING),
     NUMBER(oc_reply, wait_ms, 60000),
     NUMBER(oc_reply, hinted_at, OC_STAMP_MAX),
     NUMBER(oc_reply, clock, OC_STAMP_MAX),
 };
-static const struct field row_fields[] = {
+static const struct wire_field row_fields[] = {
     BYTES(oc_row, id, OC_RING_TEXT_MAX),
     BYTES(oc_row, addr, OC_RING_TEXT_MAX),
     BYTES(oc_row, zone, OC_RING_TEXT_MAX),
@@ -69,7 +69,7 @@ static const struct field row_fields[] = {
     NUMBER(oc_row, run, UINT64_MAX),
     NUMBER(oc_row, overlapped, 1),
 };
-static const struct field hello_fields[] = {
+static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),
     NUMBER(oc_hello, to, UINT64_MAX),
     NUMBER(oc_hello, run, UINT64_MAX),
@@ -91,7 +91,7 @@ static const struct field hello_fields[] = {
     NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
     NUMBER(oc_hello, founded, OC_STAMP_MAX),
 };
-static const struct field record_fields[] = {
+static const struct wire_field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
     NUMBER(oc_journal_record, factor, OC_FACTOR_MAX),
     NUMBER(oc_journal_record, factor_epoch, OC_STAMP_MAX),
@@ -119,7 +119,7 @@ static const struct field record_fields[] = {
 };
 
 static const struct {
-    const struct field *fields;
+    const struct wire_field *fields;
     uint32_t count;
     size_t size;
 } types[] = {
@@ -177,7 +177,7 @@ int oc_wire_put(struct oc_buf *out, uint32_t field, enum oc_wire_type type, cons
 
 uint64_t oc_wire_hash(enum oc_wire_type type, const void *message, uint64_t seed) {
     for (uint32_t i = 0; i < types[type].count; i++) {
-        const struct field *field = &types[type].fields[i];
+        const struct wire_field *field = &types[type].fields[i];
 
         if (field->offset == SKIPPED) {
             continue;
@@ -222,7 +222,7 @@ int oc_wire_get(struct oc_span bytes, enum oc_wire_type type, void *ret) {
         if (f.number > types[type].count || types[type].fields[f.number - 1].offset == SKIPPED) {
             continue;
         }
-        const struct field *known = &types[type].fields[f.number - 1];
+        const struct wire_field *known = &types[type].fields[f.number - 1];
         void *at = (uint8_t *)ret + known->offset;
 
         if (f.wire != (known->bytes ? OC_PB_LEN : OC_PB_VARINT) ||

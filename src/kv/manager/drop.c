@@ -17,7 +17,7 @@
 #define RETRY_MS      50u                /* doubles up to 64 times */
 #define NAMES_MAX     200u               /* bytes of node ids in a message */
 
-struct peer {
+struct drop_peer {
     struct oc_list link;
     struct oc_kv_dropper *dropper;
     struct oc_kv_uuid incarnation;
@@ -129,7 +129,7 @@ const struct oc_method oc_kv_drop_method = {.path = EXCHANGE_PATH,
 
 static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__Epochs *reply = (const void *)message;
-    struct peer *p = arg;
+    struct drop_peer *p = arg;
     struct oc_kv_dropper *d = p->dropper;
     uint64_t pause_ms = RETRY_MS << (p->retries < 6 ? p->retries++ : 6);
 
@@ -156,7 +156,7 @@ static const struct oc_kv_member *caller(const struct oc_kv_dropper *d) {
     return self != NULL && oc_kv_members_admits(d->members) ? self : NULL;
 }
 
-static void exchange(struct peer *p, const struct oc_kv_member *self,
+static void exchange(struct drop_peer *p, const struct oc_kv_member *self,
                      const struct oc_kv_member *member) {
     struct oc_kv_dropper *d = p->dropper;
     Orbitkv__V1__Epochs request = ORBITKV__V1__EPOCHS__INIT;
@@ -175,7 +175,7 @@ static void exchange(struct peer *p, const struct oc_kv_member *self,
     }
 }
 
-static void peer_free(struct peer *p) {
+static void peer_free(struct drop_peer *p) {
     struct oc_kv_dropper *d = p->dropper;
 
     if (p->call != NULL) {
@@ -188,12 +188,12 @@ static void peer_free(struct peer *p) {
 }
 
 /* NULL without memory. */
-static struct peer *peer_of(struct oc_kv_dropper *d, const struct oc_kv_member *member) {
-    struct peer *p =
+static struct drop_peer *peer_of(struct oc_kv_dropper *d, const struct oc_kv_member *member) {
+    struct drop_peer *p =
         oc_map_find(&d->by_incarnation, oc_span(&member->incarnation, sizeof p->incarnation));
 
     if (p == NULL && (p = malloc(sizeof *p)) != NULL) {
-        *p = (struct peer){.dropper = d, .incarnation = member->incarnation};
+        *p = (struct drop_peer){.dropper = d, .incarnation = member->incarnation};
         if (oc_map_put(&d->by_incarnation, oc_span(&p->incarnation, sizeof p->incarnation), p,
                        NULL) != 0) {
             free(p);
@@ -227,7 +227,7 @@ static bool send_epochs(struct oc_kv_dropper *d, const struct oc_kv_member *self
         return false;
     }
     for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
-        struct peer *p = peer_of(d, member);
+        struct drop_peer *p = peer_of(d, member);
 
         if (p != NULL && p->confirmed < oc_kv_store_epochs_version(store) && p->call == NULL &&
             d->call_count < CALLS_MAX &&
@@ -246,7 +246,7 @@ static bool all_answered(struct oc_kv_dropper *d, uint64_t version, struct oc_bu
     bool answered = true;
 
     for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
-        const struct peer *p = peer_of(d, member);
+        const struct drop_peer *p = peer_of(d, member);
 
         if (p == NULL || p->confirmed < version) {
             answered &= p != NULL && p->failed >= version;
@@ -412,7 +412,7 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
 
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
     oc_list_each_safe (it, tmp, &d->peers) {
-        struct peer *p = OC_CONTAINER(it, struct peer, link);
+        struct drop_peer *p = OC_CONTAINER(it, struct drop_peer, link);
 
         if (oc_kv_members_by_incarnation(d->members, &p->incarnation) == NULL) {
             peer_free(p);
@@ -431,7 +431,7 @@ void oc_kv_dropper_stop(struct oc_kv_dropper *d) {
         end_drop(d, OC_CONTAINER(it, struct oc_kv_drop, link), &stopping);
     }
     oc_list_each_safe (it, tmp, &d->peers) {
-        peer_free(OC_CONTAINER(it, struct peer, link));
+        peer_free(OC_CONTAINER(it, struct drop_peer, link));
     }
     oc_map_done(&d->by_incarnation);
 }

@@ -19,7 +19,7 @@ struct address {
 };
 
 /* Its copies of the keys and of the name follow the parts. */
-struct wait {
+struct handoff_wait {
     struct oc_kv_cache *cache;
     struct oc_kv_waiter *waiter;
     struct address address;
@@ -90,7 +90,7 @@ const struct oc_method oc_kv_handoff_method = {
 
 /* ---- the reader ---- */
 
-static void finish(struct wait *w, const struct oc_error *error) {
+static void finish(struct handoff_wait *w, const struct oc_error *error) {
     struct oc_kv_waiter *waiter = w->waiter;
 
     if (w->call != NULL) {
@@ -106,7 +106,7 @@ static void finish(struct wait *w, const struct oc_error *error) {
 }
 
 /* Clusters, and standalone managers, can have a shared tier in common. */
-static void finish_without_source(struct wait *w) {
+static void finish_without_source(struct handoff_wait *w) {
     static const struct oc_error unknown = {
         OC_E_PRECONDITION,
         "the source of the handoff is unknown, but may write to the shared tier"};
@@ -119,20 +119,20 @@ static void interrupt(void *wait, enum oc_kv_reason why) {
     finish(wait, NULL);
 }
 
-static void wake_in(struct wait *w, uint64_t ms) {
+static void wake_in(struct handoff_wait *w, uint64_t ms) {
     if (oc_timer_start(&w->timer, ms, 0) != 0) {
         finish(w, NULL);
     }
 }
 
-static void pause_for_saves(struct wait *w) {
+static void pause_for_saves(struct handoff_wait *w) {
     w->pause_ms = oc_min(w->pause_ms + 1, PAUSE_MAX_MS);
     wake_in(w, w->pause_ms);
 }
 
 static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__FindHandoffReply *reply = (const void *)message;
-    struct wait *w = arg;
+    struct handoff_wait *w = arg;
     struct oc_kv_retention_part *p = &w->parts[w->current];
 
     w->call = NULL;
@@ -155,7 +155,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     wake_in(w, 0);
 }
 
-static void ask(struct wait *w, const struct oc_kv_member *source) {
+static void ask(struct handoff_wait *w, const struct oc_kv_member *source) {
     const struct oc_kv_transfer *t = w->cache->peers->transfer;
     const struct oc_kv_retention_part *p = &w->parts[w->current];
     Orbitkv__V1__FindHandoffRequest rq = ORBITKV__V1__FIND_HANDOFF_REQUEST__INIT;
@@ -181,7 +181,7 @@ static void ask(struct wait *w, const struct oc_kv_member *source) {
     }
 }
 
-static void await_peer(struct wait *w) {
+static void await_peer(struct handoff_wait *w) {
     struct oc_kv_fetcher *f = w->cache->peers;
     const struct oc_kv_member *source = NULL;
 
@@ -200,7 +200,7 @@ static void await_peer(struct wait *w) {
     }
 }
 
-static void await_own_engine(struct wait *w) {
+static void await_own_engine(struct handoff_wait *w) {
     const struct oc_kv_retention *promise =
         oc_kv_promise_find(&w->cache->hints.retentions, w->parts[w->current].ns, w->address.name);
 
@@ -213,7 +213,7 @@ static void await_own_engine(struct wait *w) {
     }
 }
 
-static void skip_local_keys(struct wait *w) {
+static void skip_local_keys(struct handoff_wait *w) {
     while (w->current < w->part_count) {
         struct oc_kv_retention_part *p = &w->parts[w->current];
 
@@ -228,7 +228,7 @@ static void skip_local_keys(struct wait *w) {
 }
 
 static void step(struct oc_timer *timer) {
-    struct wait *w = OC_CONTAINER(timer, struct wait, timer);
+    struct handoff_wait *w = OC_CONTAINER(timer, struct handoff_wait, timer);
 
     if (w->call == NULL) {
         skip_local_keys(w);
@@ -248,7 +248,7 @@ void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t
     static const struct oc_error invalid = {OC_E_INVALID,
                                             "the name of a handoff must have 1 to 1024 bytes"};
     static const struct oc_error no_memory = {OC_E_EXHAUSTED, "the manager is out of memory"};
-    size_t bytes = sizeof(struct wait) + handoff.len;
+    size_t bytes = sizeof(struct handoff_wait) + handoff.len;
 
     if (handoff.len == 0 || handoff.len > OC_KV_RETENTION_NAME_MAX) {
         waiter->done(waiter, (struct oc_kv_result){.error = &invalid});
@@ -257,15 +257,16 @@ void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t
     for (size_t i = 0; i < part_count; i++) {
         bytes += sizeof(struct oc_kv_retention_part) + oc_kv_keys_size(parts[i].keys);
     }
-    struct wait *w = malloc(bytes);
+    struct handoff_wait *w = malloc(bytes);
     if (w == NULL) {
         waiter->done(waiter, (struct oc_kv_result){.error = &no_memory});
         return;
     }
-    *w = (struct wait){.cache = c,
-                       .waiter = waiter,
-                       .deadline_ns = oc_loop_now(c->loop).mono_ns + limit_ms * OC_NS_PER_MS,
-                       .part_count = part_count};
+    *w =
+        (struct handoff_wait){.cache = c,
+                              .waiter = waiter,
+                              .deadline_ns = oc_loop_now(c->loop).mono_ns + limit_ms * OC_NS_PER_MS,
+                              .part_count = part_count};
     uint8_t *at = (uint8_t *)(w->parts + part_count);
     for (size_t i = 0; i < part_count; i++) {
         w->parts[i] =

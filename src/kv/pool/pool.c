@@ -105,7 +105,7 @@ uint64_t oc_kv_pool_nodes(const struct oc_shm *pool) {
     return nodes;
 }
 
-struct slice {
+struct pool_slice {
     struct oc_shm range;
     pthread_t thread;
     bool started;
@@ -113,7 +113,8 @@ struct slice {
 };
 
 static void *populate_slice(void *slice) {
-    ((struct slice *)slice)->code = oc_shm_allocate(&((struct slice *)slice)->range, NULL);
+    ((struct pool_slice *)slice)->code =
+        oc_shm_allocate(&((struct pool_slice *)slice)->range, NULL);
     return NULL;
 }
 
@@ -121,16 +122,16 @@ static void *populate_slice(void *slice) {
 static int populate(const struct oc_shm *pool, struct oc_error *err) {
     unsigned threads = oc_cpus_usable() < THREADS_MAX ? oc_cpus_usable() : THREADS_MAX;
     uint64_t step = ((pool->bytes - 1) / SLICE_BYTES / threads + 1) * SLICE_BYTES;
-    struct slice slices[THREADS_MAX], *end = slices;
+    struct pool_slice slices[THREADS_MAX], *end = slices;
     int r = 0;
 
     for (uint64_t at = 0; at < pool->bytes; at += step, end++) {
-        *end =
-            (struct slice){.range = {.base = pool->base + at,
-                                     .bytes = pool->bytes - at < step ? pool->bytes - at : step}};
+        *end = (struct pool_slice){
+            .range = {.base = pool->base + at,
+                      .bytes = pool->bytes - at < step ? pool->bytes - at : step}};
         end->started = at > 0 && pthread_create(&end->thread, NULL, populate_slice, end) == 0;
     }
-    for (struct slice *s = slices; s < end; s++) {
+    for (struct pool_slice *s = slices; s < end; s++) {
         if (s->started) {
             (void)pthread_join(s->thread, NULL); /* cannot fail for our own joinable thread */
         } else {

@@ -6,7 +6,7 @@
 #include "core/kv/pooling/reserve.h"
 #include "kv/transfer/transfer.h"
 
-struct request {
+struct offer_request {
     Orbitkv__V1__OfferRequest message;
     struct oc_kv_offer_keys keys, parents;
     uint32_t ages[OC_KV_OFFER_BLOCKS];
@@ -29,7 +29,7 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
                                              const char *const *tenants) {
     const struct oc_kv_namespace *ns = o->ns;
     const struct oc_kv_order *order = oc_kv_store_order(ns->store, ns->share);
-    struct request *r = malloc(sizeof *r + ns->slot_count * sizeof *r->slot_bytes);
+    struct offer_request *r = malloc(sizeof *r + ns->slot_count * sizeof *r->slot_bytes);
     size_t parent_bytes = 0;
 
     if (r == NULL) {

@@ -7,7 +7,7 @@
 #define READS_MAX  64u
 #define REWRITE_NS (5 * OC_NS_PER_S)
 
-struct put {
+struct layout_put {
     struct oc_kv_shared_call call;
     uint8_t value[];
 };
@@ -23,13 +23,13 @@ struct read {
 
 static void on_put(struct oc_kv_shared_call *call) {
     call->link->shared->writing_blocks--;
-    free(OC_CONTAINER(call, struct put, call));
+    free(OC_CONTAINER(call, struct layout_put, call));
 }
 
 void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns, uint64_t now_ns) {
     const struct ocache_options opt = {.deadline_ms = OC_KV_BACKGROUND_MS};
     size_t len = oc_kv_layout_bytes(ns->slot_count);
-    struct put *p = now_ns >= ns->layout_due_ns ? malloc(sizeof *p + len) : NULL;
+    struct layout_put *p = now_ns >= ns->layout_due_ns ? malloc(sizeof *p + len) : NULL;
     struct oc_kv_object_key key;
 
     if (p == NULL) {

@@ -35,11 +35,11 @@ struct lookup {
     struct oc_kv_survey survey;
 };
 
-struct fetch {
+struct pack_fetch {
     struct oc_list link, waiters;
     struct oc_kv_shared *shared;
     struct oc_kv_shared_call call;
-    struct fetch *before, *after; /* in the window that began it */
+    struct pack_fetch *before, *after; /* in the window that began it */
     struct oc_kv_fill fill;
     struct oc_kv_object_key key;
     uint64_t generation, pack, bytes;
@@ -162,7 +162,7 @@ bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lis
 /* ---- fetches, on a client's thread ---- */
 
 static int on_piece(void *call, const void *data, size_t len) {
-    struct fetch *f = OC_CONTAINER(call, struct fetch, call);
+    struct pack_fetch *f = OC_CONTAINER(call, struct pack_fetch, call);
     const uint64_t *offsets = f->fill.ns->slot_offsets;
 
     /* A range cannot end at byte 0, so one more byte than was wanted may come. */
@@ -193,7 +193,7 @@ void oc_kv_shared_watch(struct oc_kv_shared *s, uint64_t now_ns) {
     bool silent = now_ns > atomic_load_explicit(&s->progress_ns, memory_order_relaxed) + timeout_ns;
 
     oc_list_each (it, &s->fetches) {
-        struct fetch *f = OC_CONTAINER(it, struct fetch, link);
+        struct pack_fetch *f = OC_CONTAINER(it, struct pack_fetch, link);
 
         f->rival_bytes = s->fetching_bytes > f->rival_bytes ? s->fetching_bytes : f->rival_bytes;
         uint64_t timeouts = silent ? 1 : (f->rival_bytes / SLOW_BYTES + 1) * SLOW_TIMEOUTS;
@@ -234,7 +234,7 @@ static void on_deleted(struct oc_kv_shared_call *call) {
 }
 
 /* Otherwise every check would find it present, and nobody would write its blocks again. */
-static void delete_pack(const struct fetch *f) {
+static void delete_pack(const struct pack_fetch *f) {
     struct oc_kv_shared *s = f->shared;
     struct oc_kv_shared_call *call = s->link != NULL ? malloc(sizeof *call) : NULL;
 
@@ -249,7 +249,7 @@ static void delete_pack(const struct fetch *f) {
 }
 
 /* Seals the leading blocks that are intact. Returns why the next one is not. */
-static enum oc_kv_miss seal(struct fetch *f) {
+static enum oc_kv_miss seal(struct pack_fetch *f) {
     struct oc_kv_shared *s = f->shared;
     int code = f->call.error.code;
     size_t good = 0;
@@ -278,7 +278,7 @@ static enum oc_kv_miss seal(struct fetch *f) {
     return code == OC_E_DEADLINE ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_MISS_TRANSFER_FAILED;
 }
 
-static void fetch_end(struct fetch *f) {
+static void fetch_end(struct pack_fetch *f) {
     struct oc_kv_shared *s = f->shared;
     enum oc_kv_miss miss = f->generation == s->root.generation ? seal(f) : OC_KV_MISS_UNREACHABLE;
 
@@ -292,7 +292,7 @@ static void fetch_end(struct fetch *f) {
 }
 
 static void on_fetched(struct oc_kv_shared_call *call) {
-    struct fetch *f = OC_CONTAINER(call, struct fetch, call);
+    struct pack_fetch *f = OC_CONTAINER(call, struct pack_fetch, call);
     struct oc_kv_shared *s = f->shared;
     int code = call->error.code;
 
@@ -305,7 +305,7 @@ static void on_fetched(struct oc_kv_shared_call *call) {
     f->arrived = true;
     while (f != NULL && f->arrived && f->before == NULL) {
         fetch_end(f);
-        struct fetch *after = f->after;
+        struct pack_fetch *after = f->after;
         if (after != NULL) {
             after->before = NULL;
         }
@@ -322,13 +322,13 @@ struct window {
     struct oc_kv_shared *shared;
     struct oc_kv_namespace *ns;
     struct oc_kv_effort *effort;
-    struct fetch *first, *last; /* of those that bring its keys */
-    struct fetch *open;         /* `last`, while it has not been sent */
+    struct pack_fetch *first, *last; /* of those that bring its keys */
+    struct pack_fetch *open;         /* `last`, while it has not been sent */
 };
 
 static void send_open(struct window *win) {
     struct oc_kv_shared *s = win->shared;
-    struct fetch *f = OC_TAKE(win->open);
+    struct pack_fetch *f = OC_TAKE(win->open);
 
     if (f == NULL) {
         return;
@@ -352,7 +352,8 @@ static void send_open(struct window *win) {
 }
 
 /* False if the block has no room. The fetch then takes no more. */
-static bool extend(struct window *win, struct fetch *f, struct oc_span hash, uint64_t checksum) {
+static bool extend(struct window *win, struct pack_fetch *f, struct oc_span hash,
+                   uint64_t checksum) {
     struct oc_kv_arrival *a = oc_kv_fill_add(&f->fill, hash);
 
     if (!oc_kv_arrival_allocate(a, hash, win->effort)) {
@@ -367,15 +368,15 @@ static bool extend(struct window *win, struct fetch *f, struct oc_span hash, uin
 
 /* False without memory, or without room for its first block. */
 static bool open_fetch(struct window *win, struct oc_span hash, struct oc_kv_known k, size_t most) {
-    struct fetch *f = malloc(sizeof *f + most * (sizeof *f->arrivals + sizeof *f->checksums));
+    struct pack_fetch *f = malloc(sizeof *f + most * (sizeof *f->arrivals + sizeof *f->checksums));
 
     if (f == NULL) {
         return false;
     }
-    *f = (struct fetch){.shared = win->shared,
-                        .pack = k.pack,
-                        .first = k.index,
-                        .checksums = (void *)(f->arrivals + most)};
+    *f = (struct pack_fetch){.shared = win->shared,
+                             .pack = k.pack,
+                             .first = k.index,
+                             .checksums = (void *)(f->arrivals + most)};
     oc_kv_fill_init(&f->fill, &win->shared->tier, win->ns, f->arrivals);
     if (!extend(win, f, hash, k.checksum)) {
         oc_kv_fill_end(&f->fill);
@@ -396,7 +397,7 @@ static bool open_fetch(struct window *win, struct oc_span hash, struct oc_kv_kno
 /* Has a fetch bring this block. `most` are left, with this one. False if none can now. */
 static bool add(struct window *win, struct oc_span hash, struct oc_kv_known k, size_t most,
                 bool may_open) {
-    struct fetch *f = win->open;
+    struct pack_fetch *f = win->open;
 
     if (f != NULL && f->pack == k.pack && f->first + f->count == k.index) {
         return extend(win, f, hash, k.checksum);
@@ -404,7 +405,7 @@ static bool add(struct window *win, struct oc_span hash, struct oc_kv_known k, s
     send_open(win);
     const struct oc_kv_arrival *a = oc_kv_arrival_find(&win->shared->tier, win->ns, hash);
     if (a != NULL) {
-        win->last = OC_CONTAINER(a->fill, struct fetch, fill);
+        win->last = OC_CONTAINER(a->fill, struct pack_fetch, fill);
         return true;
     }
     return may_open && has_free_fetch(win->shared) && open_fetch(win, hash, k, most);

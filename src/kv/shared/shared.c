@@ -11,7 +11,7 @@
 /* The copy of a pack pins at most this part of the pool, or one block. */
 #define POOL_PART 8u
 
-struct poll {
+struct root_poll {
     struct oc_kv_shared_call call;
     bool found;
     uint64_t version;
@@ -74,7 +74,7 @@ void oc_kv_shared_connected(struct oc_kv_shared *s, const struct oc_error *err) 
 
 /* ---- the root ---- */
 
-static void poll_end(struct oc_kv_shared *s, struct poll *p) {
+static void poll_end(struct oc_kv_shared *s, struct root_poll *p) {
     s->polling = false;
     free(p);
     oc_kv_shared_wake(s);
@@ -95,10 +95,10 @@ static void on_root_put(struct oc_kv_shared_call *call) {
     } else if (!answered) {
         s->write_error = call->error;
     }
-    poll_end(s, OC_CONTAINER(call, struct poll, call));
+    poll_end(s, OC_CONTAINER(call, struct root_poll, call));
 }
 
-static void put_root(struct oc_kv_shared *s, struct poll *p, size_t len) {
+static void put_root(struct oc_kv_shared *s, struct root_poll *p, size_t len) {
     struct oc_kv_object_key key;
 
     oc_kv_root_key(s->cfg.prefix, &key);
@@ -153,7 +153,7 @@ static void apply(struct oc_kv_shared *s, struct oc_kv_root_step step) {
 }
 
 static void on_root_read(struct oc_kv_shared_call *call) {
-    struct poll *p = OC_CONTAINER(call, struct poll, call);
+    struct root_poll *p = OC_CONTAINER(call, struct root_poll, call);
     struct oc_kv_shared *s = call->link->shared;
     struct oc_kv_root_step step = {0};
 
@@ -175,7 +175,7 @@ static void on_root_read(struct oc_kv_shared_call *call) {
 
 /* On a client's thread. */
 static void copy_root(void *call, const struct ocache_result *result) {
-    struct poll *p = OC_CONTAINER(call, struct poll, call);
+    struct root_poll *p = OC_CONTAINER(call, struct root_poll, call);
 
     p->found = result->code == OCACHE_OK && result->items[0].code == OCACHE_OK;
     if (p->found && result->items[0].len > sizeof p->value) {
@@ -192,7 +192,7 @@ static void copy_root(void *call, const struct ocache_result *result) {
 /* Only a batch returns a value together with its version. */
 static void read_root(struct oc_kv_shared *s, uint64_t now_ns) {
     const struct ocache_options opt = {.deadline_ms = s->cfg.timeout_ms};
-    struct poll *p = calloc(1, sizeof *p);
+    struct root_poll *p = calloc(1, sizeof *p);
     struct oc_kv_object_key key;
 
     s->poll_ns = now_ns + OC_KV_ROOT_POLL_NS;

@@ -8,29 +8,29 @@
 #include <unistd.h>
 
 /* A run of blocks that lie one after another in the file, or a part of one large block. */
-struct request {
+struct io_request {
     size_t first, count; /* count 0: the request is not in use */
     uint64_t offset, bytes;
     const struct iovec *memory;
     struct iovec part;
 };
 
-struct cursor {
+struct io_cursor {
     struct oc_kv_io *io;
     size_t block;                      /* of the next request */
     uint64_t at;                       /* in that block */
     uint64_t done[OC_KV_BATCH_BLOCKS]; /* bytes of each block whose requests have ended */
 };
 
-static bool has_more(const struct cursor *c) {
+static bool has_more(const struct io_cursor *c) {
     return c->block < c->io->count;
 }
 
-static void next_request(struct cursor *c, struct request *rq) {
+static void next_request(struct io_cursor *c, struct io_request *rq) {
     const struct oc_kv_io *io = c->io;
     const struct iovec *block = &io->memory[c->block];
 
-    *rq = (struct request){
+    *rq = (struct io_request){
         .first = c->block, .count = 1, .offset = io->offsets[c->block] + c->at, .memory = block};
     if (block->iov_len > OC_KV_REQUEST_BYTES) {
         uint64_t left = block->iov_len - c->at;
@@ -70,7 +70,7 @@ static int transfer_whole(const struct oc_kv_io *io, const struct iovec *whole, 
 }
 
 /* After a failure it goes block by block, so that one bad sector costs one block. */
-static void end_request(struct cursor *c, struct request *rq, int64_t result) {
+static void end_request(struct io_cursor *c, struct io_request *rq, int64_t result) {
     struct oc_kv_io *io = c->io;
     uint64_t offset = rq->offset;
 
@@ -91,7 +91,7 @@ static void end_request(struct cursor *c, struct request *rq, int64_t result) {
     rq->count = 0;
 }
 
-static void run_request(struct cursor *c, struct request *rq) {
+static void run_request(struct io_cursor *c, struct io_request *rq) {
     end_request(c, rq, transfer(c->io, rq->memory, rq->count, rq->offset));
 }
 
@@ -124,7 +124,7 @@ void oc_kv_ring_free(struct oc_kv_ring *ring) {
     }
 }
 
-static void prepare(struct oc_kv_ring *ring, const struct oc_kv_io *io, struct request *rq) {
+static void prepare(struct oc_kv_ring *ring, const struct oc_kv_io *io, struct io_request *rq) {
     struct io_uring_sqe *sqe = io_uring_get_sqe(&ring->uring);
 
     OC_CHECK(sqe != NULL);
@@ -134,8 +134,8 @@ static void prepare(struct oc_kv_ring *ring, const struct oc_kv_io *io, struct r
 }
 
 /* False if the ring has failed. No request is under way then either. */
-static bool run_on_ring(struct oc_kv_ring *ring, struct cursor *c) {
-    struct request requests[OC_KV_BATCH_BLOCKS];
+static bool run_on_ring(struct oc_kv_ring *ring, struct io_cursor *c) {
+    struct io_request requests[OC_KV_BATCH_BLOCKS];
     size_t depth = ring->depth < OC_KV_BATCH_BLOCKS ? ring->depth : OC_KV_BATCH_BLOCKS, busy = 0;
     bool works = true;
 
@@ -144,7 +144,7 @@ static bool run_on_ring(struct oc_kv_ring *ring, struct cursor *c) {
         struct io_uring_cqe *cqe;
 
         if (works) {
-            for (struct request *rq = requests; busy < depth && has_more(c); rq++) {
+            for (struct io_request *rq = requests; busy < depth && has_more(c); rq++) {
                 if (rq->count == 0) {
                     next_request(c, rq);
                     prepare(ring, c->io, rq);
@@ -158,7 +158,7 @@ static bool run_on_ring(struct oc_kv_ring *ring, struct cursor *c) {
         }
         /* One at a time, so that the queue is refilled while the blocks are verified. */
         if (io_uring_peek_cqe(&ring->uring, &cqe) == 0) {
-            struct request *rq = io_uring_cqe_get_data(cqe);
+            struct io_request *rq = io_uring_cqe_get_data(cqe);
             int result = cqe->res;
 
             io_uring_cqe_seen(&ring->uring, cqe);
@@ -166,7 +166,7 @@ static bool run_on_ring(struct oc_kv_ring *ring, struct cursor *c) {
             busy--;
         }
     }
-    for (struct request *rq = requests; rq < requests + depth; rq++) {
+    for (struct io_request *rq = requests; rq < requests + depth; rq++) {
         if (rq->count > 0) {
             run_request(c, rq);
         }
@@ -191,13 +191,13 @@ void oc_kv_ring_free(struct oc_kv_ring *ring) {
 #endif
 
 void oc_kv_io_run(struct oc_kv_io *io, struct oc_kv_ring **ring) {
-    struct cursor c = {.io = io};
+    struct io_cursor c = {.io = io};
 
     memset(io->errors, 0, io->count * sizeof *io->errors);
     if (*ring != NULL && !run_on_ring(*ring, &c)) {
         oc_kv_ring_free(OC_TAKE(*ring));
     }
-    for (struct request rq; has_more(&c);) {
+    for (struct io_request rq; has_more(&c);) {
         next_request(&c, &rq);
         run_request(&c, &rq);
     }

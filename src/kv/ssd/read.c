@@ -19,7 +19,7 @@
 /* A batch should take about this long. */
 #define BATCH_NS (25 * OC_NS_PER_MS)
 
-struct run {
+struct read_run {
     struct oc_kv_fill fill;
     struct oc_list waiters;
     struct oc_list batches; /* that have not ended */
@@ -30,12 +30,12 @@ struct run {
 
 struct oc_kv_ssd_batch {
     struct oc_list link, run_link;
-    struct run *run;
+    struct read_run *run;
     struct oc_kv_path *path;
     uint64_t segment_id;
     bool held; /* it is in no queue yet */
     struct oc_kv_io io;
-    struct item {
+    struct read_item {
         struct oc_kv_arrival *arrival;
         uint64_t checksum;
         bool verified;
@@ -45,7 +45,7 @@ struct oc_kv_ssd_batch {
 /* ---- on I/O threads ---- */
 
 static void verify(struct oc_kv_io *io, size_t index) {
-    struct item *item = &OC_CONTAINER(io, struct oc_kv_ssd_batch, io)->items[index];
+    struct read_item *item = &OC_CONTAINER(io, struct oc_kv_ssd_batch, io)->items[index];
     const uint8_t *bytes = io->memory[index].iov_base;
     struct oc_kv_block *b = item->arrival->block;
     const uint64_t *offsets = b->ns->slot_offsets;
@@ -80,7 +80,7 @@ static void enqueue(struct oc_kv_ssd_batch *batch) {
 
 /* No prefix reaches what was read after a damaged block. If a peer supplies that block, the
  * rest is read again. */
-static void discard_read_ahead(const struct run *run) {
+static void discard_read_ahead(const struct read_run *run) {
     bool cut = false;
 
     for (size_t i = 0; i < run->fill.count; i++) {
@@ -95,7 +95,7 @@ static void discard_read_ahead(const struct run *run) {
     }
 }
 
-static void end_run(struct run *run) {
+static void end_run(struct read_run *run) {
     OC_CHECK(oc_list_empty(&run->batches));
     oc_kv_tier_wake(&run->waiters, run->miss);
     if (run->miss == OC_KV_MISS_CHECKSUM || run->miss == OC_KV_MISS_TRANSFER_FAILED) {
@@ -135,7 +135,7 @@ static enum oc_kv_miss reject(const struct oc_kv_ssd_batch *batch, size_t index,
 
 static enum oc_kv_miss end_item(struct oc_kv_ssd_batch *batch, size_t index, bool was_read) {
     struct oc_kv_ssd *ssd = batch->path->ssd;
-    const struct item *item = &batch->items[index];
+    const struct read_item *item = &batch->items[index];
     struct oc_kv_entry *e = entry_of(batch, index);
     const struct oc_kv_fill *fill = &batch->run->fill;
 
@@ -159,7 +159,7 @@ static enum oc_kv_miss end_item(struct oc_kv_ssd_batch *batch, size_t index, boo
 
 static void end_batch(struct oc_kv_ssd_batch *batch, bool was_read) {
     struct oc_kv_ssd *ssd = batch->path->ssd;
-    struct run *run = batch->run;
+    struct read_run *run = batch->run;
 
     for (size_t i = batch->io.count; i-- > 0;) {
         enum oc_kv_miss miss = end_item(batch, i, was_read);
@@ -189,7 +189,7 @@ static void on_batch_read(struct oc_job *job);
 static struct oc_kv_ssd_batch *dequeue(struct oc_kv_path *p) {
     struct oc_kv_ssd_batch *batch =
         OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_ssd_batch, link);
-    struct run *run = batch->run;
+    struct read_run *run = batch->run;
 
     run->queued &= ~bit_of(p);
     for (struct oc_list *it = batch->run_link.next; it != &run->batches; it = it->next) {
@@ -258,7 +258,7 @@ static void on_batch_read(struct oc_job *job) {
 }
 
 /* Its waiters miss, and it keeps only the blocks that are still being read. */
-static void time_out(struct run *run) {
+static void time_out(struct read_run *run) {
     oc_kv_fill_stall(&run->fill);
     oc_kv_tier_wake(&run->waiters, OC_KV_MISS_TRANSFER_TIMEOUT);
     for (size_t i = run->fill.count; i-- > 0;) {
@@ -328,8 +328,8 @@ static struct oc_kv_block *find_sealed(const struct oc_kv_namespace *ns, struct 
 /* The leading keys that are in the pool or can be read now, and what ends them. */
 struct readable {
     size_t count, reads;
-    enum oc_kv_miss miss; /* for the next key */
-    struct run *other;    /* that reads the next key, or NULL */
+    enum oc_kv_miss miss;   /* for the next key */
+    struct read_run *other; /* that reads the next key, or NULL */
 };
 
 static struct readable measure(struct oc_kv_tier *tier, const struct oc_kv_namespace *ns,
@@ -351,7 +351,7 @@ static struct readable measure(struct oc_kv_tier *tier, const struct oc_kv_names
         if (a != NULL) {
             r.miss = OC_KV_MISS_TRANSFER_TIMEOUT;
             if (a->fill->state != OC_KV_FILL_STALLED) {
-                r.other = OC_CONTAINER(a->fill, struct run, fill);
+                r.other = OC_CONTAINER(a->fill, struct read_run, fill);
             }
             break;
         }
@@ -368,7 +368,7 @@ static bool batch_takes(const struct oc_kv_ssd_batch *batch, const struct oc_kv_
 }
 
 /* False if there is no room in the pool now, or no memory. */
-static bool add_read(struct run *run, struct oc_kv_arrival *a, struct oc_kv_entry *e,
+static bool add_read(struct read_run *run, struct oc_kv_arrival *a, struct oc_kv_entry *e,
                      struct oc_kv_effort *effort) {
     struct oc_kv_path *p = OC_CONTAINER(oc_kv_entry_segment(e)->volume, struct oc_kv_path, volume);
     struct oc_kv_ssd_batch *batch =
@@ -399,7 +399,7 @@ static bool add_read(struct run *run, struct oc_kv_arrival *a, struct oc_kv_entr
     batch->io.memory[i] =
         (struct iovec){p->ssd->pool + a->block->extent.offset, a->block->extent.bytes};
     batch->io.offsets[i] = (uint64_t)e->page * OC_KV_PAGE_BYTES;
-    batch->items[i] = (struct item){.arrival = a, .checksum = e->checksum};
+    batch->items[i] = (struct read_item){.arrival = a, .checksum = e->checksum};
     a->block->node.parent = e->node.parent; /* the entry may be evicted meanwhile */
     oc_kv_arrival_list(a);
     oc_kv_entry_touch(p->ssd->store, e);
@@ -408,14 +408,14 @@ static bool add_read(struct run *run, struct oc_kv_arrival *a, struct oc_kv_entr
 }
 
 /* NULL if not one block found room. */
-static struct run *start_run(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns,
-                             struct oc_kv_keys keys, struct oc_kv_effort *effort) {
-    struct run *run = malloc(sizeof *run + keys.count * sizeof *run->arrivals);
+static struct read_run *start_run(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns,
+                                  struct oc_kv_keys keys, struct oc_kv_effort *effort) {
+    struct read_run *run = malloc(sizeof *run + keys.count * sizeof *run->arrivals);
 
     if (run == NULL) {
         return NULL;
     }
-    *run = (struct run){.miss = OC_KV_NO_MISS};
+    *run = (struct read_run){.miss = OC_KV_NO_MISS};
     oc_list_init(&run->waiters);
     oc_list_init(&run->batches);
     oc_kv_fill_init(&run->fill, &ssd->tier, ns, run->arrivals);
@@ -449,7 +449,7 @@ bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct 
     struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
     struct oc_kv_keys asked = oc_kv_keys_take(&keys, oc_min(max_blocks, RUN_BLOCKS));
     const struct readable readable = measure(tier, ns, asked);
-    struct run *run = readable.other;
+    struct read_run *run = readable.other;
     /* An entry that could not be read is gone, but that failure stays the reason. */
     bool rejected = w->miss == OC_KV_MISS_CHECKSUM || w->miss == OC_KV_MISS_TRANSFER_FAILED;
 

@@ -36,7 +36,7 @@ struct mooncake {
 };
 
 /* One incarnation of a source. A handle outlives its process and would reach the next one. */
-struct peer {
+struct source_segment {
     struct oc_list link;
     struct mooncake *m;
     struct oc_kv_uuid incarnation;
@@ -47,11 +47,11 @@ struct peer {
     size_t batches, tasks;
 };
 
-struct batch {
+struct transfer_batch {
     struct oc_list link;
     struct oc_letter letter;
     struct mooncake *m;
-    struct peer *peer;
+    struct source_segment *peer;
     struct oc_kv_verification verification;
     bool submitted;
     uint64_t id;
@@ -67,13 +67,13 @@ static void poll_batches(void *arg);
 static void on_verified(struct oc_kv_verification *v, size_t verified, int code) {
     struct oc_kv_read *read = v->read;
 
-    free(OC_CONTAINER(v, struct batch, verification));
+    free(OC_CONTAINER(v, struct transfer_batch, verification));
     read->done(read, verified, code);
 }
 
 /* On the control loop. COMPLETED does not say whose bytes came, so every block is checked. */
 static void report(struct oc_letter *letter) {
-    struct batch *b = OC_CONTAINER(letter, struct batch, letter);
+    struct transfer_batch *b = OC_CONTAINER(letter, struct transfer_batch, letter);
 
     if (b->code == 0) {
         oc_kv_verify(&b->verification);
@@ -82,7 +82,7 @@ static void report(struct oc_letter *letter) {
     }
 }
 
-static void batch_end(struct batch *b, int code) {
+static void batch_end(struct transfer_batch *b, int code) {
     if (b->peer != NULL) {
         b->peer->batches--;
         b->peer->tasks -= b->submitted ? b->verification.read->count : 0;
@@ -96,13 +96,13 @@ static void batch_end(struct batch *b, int code) {
 /* ---- peers ---- */
 
 static void open_segment(struct oc_job *job) {
-    struct peer *p = OC_CONTAINER(job, struct peer, open);
+    struct source_segment *p = OC_CONTAINER(job, struct source_segment, open);
 
     p->segment = p->m->te->api.openSegmentNoCache(p->m->te->engine, p->addr);
 }
 
 static void on_opened(struct oc_job *job) {
-    struct peer *p = OC_CONTAINER(job, struct peer, open);
+    struct source_segment *p = OC_CONTAINER(job, struct source_segment, open);
 
     p->state = p->segment >= 0 ? OPEN : CLOSED;
     if (p->state == CLOSED) {
@@ -112,11 +112,11 @@ static void on_opened(struct oc_job *job) {
     poll_batches(p->m);
 }
 
-static struct peer *peer_get(struct mooncake *m, const struct oc_kv_read *read) {
-    struct peer *found = NULL;
+static struct source_segment *peer_get(struct mooncake *m, const struct oc_kv_read *read) {
+    struct source_segment *found = NULL;
 
     oc_list_each_safe (it, tmp, &m->peers) {
-        struct peer *p = OC_CONTAINER(it, struct peer, link);
+        struct source_segment *p = OC_CONTAINER(it, struct source_segment, link);
 
         if (oc_kv_uuid_equal(&p->incarnation, &read->source)) {
             found = p;
@@ -141,7 +141,7 @@ static struct peer *peer_get(struct mooncake *m, const struct oc_kv_read *read) 
 
 /* ---- batches ---- */
 
-static void submit(struct batch *b) {
+static void submit(struct transfer_batch *b) {
     const struct oc_te *te = b->m->te;
     const struct oc_kv_read *read = b->verification.read;
     struct oc_te_request requests[OC_TICKET_KEYS];
@@ -167,7 +167,7 @@ static void submit(struct batch *b) {
     }
 }
 
-static void note_progress(struct batch *b, uint64_t bytes) {
+static void note_progress(struct transfer_batch *b, uint64_t bytes) {
     if (bytes > b->partial) {
         atomic_fetch_add_explicit(&b->verification.read->received_bytes, bytes - b->partial,
                                   memory_order_relaxed);
@@ -178,7 +178,7 @@ static void note_progress(struct batch *b, uint64_t bytes) {
     }
 }
 
-static void poll_tasks(struct batch *b) {
+static void poll_tasks(struct transfer_batch *b) {
     const struct oc_te *te = b->m->te;
     const struct oc_kv_read *read = b->verification.read;
     uint64_t block_bytes = read->blocks[0]->ns->block_bytes;
@@ -211,7 +211,7 @@ static void poll_batches(void *arg) {
     struct mooncake *m = arg;
 
     oc_list_each_safe (it, tmp, &m->batches) {
-        struct batch *b = OC_CONTAINER(it, struct batch, link);
+        struct transfer_batch *b = OC_CONTAINER(it, struct transfer_batch, link);
         const struct oc_kv_read *read = b->verification.read;
 
         if (b->submitted) {
@@ -231,9 +231,9 @@ static void poll_batches(void *arg) {
 }
 
 static void add_batch(struct oc_letter *letter) {
-    struct batch *b = OC_CONTAINER(letter, struct batch, letter);
+    struct transfer_batch *b = OC_CONTAINER(letter, struct transfer_batch, letter);
     struct mooncake *m = b->m;
-    struct peer *p = b->peer = peer_get(m, b->verification.read);
+    struct source_segment *p = b->peer = peer_get(m, b->verification.read);
 
     oc_list_push_back(&m->batches, &b->link);
     if (p == NULL) {
@@ -288,13 +288,13 @@ static uint16_t attach(struct oc_kv_transport *t, const struct oc_kv_member *sou
 
 static void start_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
     struct mooncake *m = mooncake_of(t);
-    struct batch *b = malloc(sizeof *b);
+    struct transfer_batch *b = malloc(sizeof *b);
 
     if (b == NULL) {
         oc_kv_read_refuse(m->verifier->control, read);
         return;
     }
-    *b = (struct batch){
+    *b = (struct transfer_batch){
         .letter = {.fn = add_batch},
         .m = m,
         .verification = {.verifier = m->verifier, .read = read, .done = on_verified}};

@@ -8,7 +8,7 @@
 #define SKIPS_MAX 1024u /* blocks that are here already, which one walk passes */
 
 /* What one walk works on. */
-struct walk {
+struct parts_walk {
     struct oc_kv_parts *parts;
     struct oc_kv_namespace *ns;
     struct oc_kv_keys keys; /* from its place on */
@@ -22,7 +22,7 @@ static struct oc_kv_part *part_at(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_part, link);
 }
 
-static bool is_local(const struct walk *w, struct oc_span hash) {
+static bool is_local(const struct parts_walk *w, struct oc_span hash) {
     return oc_kv_store_has(w->parts->fetcher->transfer->store, w->ns, hash);
 }
 
@@ -87,7 +87,8 @@ void oc_kv_parts_init(struct oc_kv_parts *p, struct oc_kv_fetcher *fetcher,
 /* ---- one new part ---- */
 
 /* Joins the fetch that brings the next key, at `index`, for as long as it has the next ones. */
-static struct oc_kv_part *join(const struct walk *w, struct oc_kv_fetch *fetch, size_t index) {
+static struct oc_kv_part *join(const struct parts_walk *w, struct oc_kv_fetch *fetch,
+                               size_t index) {
     struct oc_kv_keys keys = w->keys;
     size_t count = 0, at;
 
@@ -107,7 +108,7 @@ static struct oc_kv_part *join(const struct walk *w, struct oc_kv_fetch *fetch, 
 
 /* Adds the leading keys, up to `most`, that nobody brings yet and the plan's owner has. With `any`
  * we were referred to that owner, and ask for whatever copies it has. */
-static void fill_plan(const struct walk *w, size_t most, bool any, struct oc_kv_plan *plan) {
+static void fill_plan(const struct parts_walk *w, size_t most, bool any, struct oc_kv_plan *plan) {
     const struct oc_kv_fetcher *f = w->parts->fetcher;
     struct oc_kv_keys keys = w->keys;
 
@@ -155,8 +156,8 @@ static bool can_follow(const struct oc_kv_parts *p, const struct oc_kv_uuid *pee
 
 /* Measures the holders of the next key that get no work, in a read that is long enough to pay for
  * it. */
-static void start_trials(const struct walk *w, const struct oc_kv_candidate *found, size_t count,
-                         const struct oc_speed_holder *chosen) {
+static void start_trials(const struct parts_walk *w, const struct oc_kv_candidate *found,
+                         size_t count, const struct oc_speed_holder *chosen) {
     struct oc_kv_fetcher *f = w->parts->fetcher;
     uint64_t now_ns = oc_loop_now(f->transfer->loop).mono_ns;
     size_t blocks = (OC_SPEED_TRIAL_BYTES + w->ns->block_bytes - 1) / w->ns->block_bytes;
@@ -179,7 +180,7 @@ static void start_trials(const struct walk *w, const struct oc_kv_candidate *fou
 }
 
 /* Follows a referral, or chooses among the owners of the next key. */
-static void make_plan(const struct walk *w, struct oc_kv_plan *plan) {
+static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
     struct oc_kv_parts *p = w->parts;
     struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
     struct oc_kv_uuid owners[OC_KV_CANDIDATES_MAX] = {p->choice.referral.peer};
@@ -223,7 +224,7 @@ static void make_plan(const struct walk *w, struct oc_kv_plan *plan) {
     }
 }
 
-static struct oc_kv_part *add_part(const struct walk *w) {
+static struct oc_kv_part *add_part(const struct parts_walk *w) {
     struct oc_kv_parts *p = w->parts;
     struct oc_kv_plan plan = {0};
     size_t index;
@@ -278,7 +279,7 @@ struct oc_kv_part *oc_kv_parts_plan(struct oc_kv_parts *p, struct oc_kv_namespac
     unsigned skips = 0;
 
     p->miss = OC_KV_NO_MISS;
-    struct walk w = {.parts = p, .ns = ns, .keys = keys, .next = drop_passed(p, keys.count)};
+    struct parts_walk w = {.parts = p, .ns = ns, .keys = keys, .next = drop_passed(p, keys.count)};
     w.end = keys.count > max_blocks ? keys.count - max_blocks : 0;
     while (w.keys.count > w.end) {
         struct oc_kv_part *part = w.next != &p->list ? part_at(w.next) : NULL;

@@ -13,7 +13,7 @@
 
 #define LINKS_MAX 128u /* in both directions; further peers use TCP */
 
-struct link {
+struct shm_link {
     struct oc_list list;
     struct oc_kv_shm *shm;
     int fd;
@@ -27,9 +27,9 @@ struct link {
     struct oc_job unmap;
 };
 
-struct copy {
+struct shm_copy {
     struct oc_kv_verification verification;
-    struct link *link;
+    struct shm_link *link;
 };
 
 static socklen_t address_of(const struct oc_kv_uuid *name, struct sockaddr_un *ret) {
@@ -45,17 +45,17 @@ static socklen_t address_of(const struct oc_kv_uuid *name, struct sockaddr_un *r
 /* ---- links ---- */
 
 static void link_free(struct oc_job *job) {
-    struct link *l = OC_CONTAINER(job, struct link, unmap);
+    struct shm_link *l = OC_CONTAINER(job, struct shm_link, unmap);
 
     oc_shm_done(&l->pool);
     free(l);
 }
 
 static void unmap_pool(struct oc_job *job) {
-    oc_shm_done(&OC_CONTAINER(job, struct link, unmap)->pool);
+    oc_shm_done(&OC_CONTAINER(job, struct shm_link, unmap)->pool);
 }
 
-static void link_unref(struct link *l) {
+static void link_unref(struct shm_link *l) {
     struct oc_movers *threads = l->shm->verifier->threads;
 
     if (--l->refs > 0) {
@@ -71,15 +71,15 @@ static void link_unref(struct link *l) {
     }
 }
 
-static void link_end(struct link *l) {
+static void link_end(struct shm_link *l) {
     oc_fd_watch_free(l->watch);
     oc_list_remove(&l->list);
     link_unref(l);
 }
 
-static struct link *link_find(const struct oc_list *links, const struct oc_kv_uuid *window) {
+static struct shm_link *link_find(const struct oc_list *links, const struct oc_kv_uuid *window) {
     oc_list_each (it, links) {
-        struct link *l = OC_CONTAINER(it, struct link, list);
+        struct shm_link *l = OC_CONTAINER(it, struct shm_link, list);
 
         if (oc_kv_uuid_equal(&l->window, window)) {
             return l;
@@ -88,7 +88,7 @@ static struct link *link_find(const struct oc_list *links, const struct oc_kv_uu
     return NULL;
 }
 
-static bool map_pool(struct link *l, const struct oc_kv_packet *packet) {
+static bool map_pool(struct shm_link *l, const struct oc_kv_packet *packet) {
     const Orbitkv__V1__PoolLink *message = (const void *)packet->message;
     struct oc_error err;
     struct stat st;
@@ -103,7 +103,7 @@ static bool map_pool(struct link *l, const struct oc_kv_packet *packet) {
     }
     /* A source has one window for us at a time. */
     oc_list_each_safe (it, tmp, &l->shm->mapped) {
-        struct link *old = OC_CONTAINER(it, struct link, list);
+        struct shm_link *old = OC_CONTAINER(it, struct shm_link, list);
 
         if (old->inode == st.st_ino) {
             link_end(old);
@@ -116,7 +116,7 @@ static bool map_pool(struct link *l, const struct oc_kv_packet *packet) {
 }
 
 static void on_readable(void *arg) {
-    struct link *l = arg;
+    struct shm_link *l = arg;
     struct oc_kv_packet packet;
     int r = 0;
 
@@ -138,9 +138,9 @@ static void on_readable(void *arg) {
 }
 
 /* Takes the connected socket. NULL if the other end is another user's, or there is no room. */
-static struct link *link_new(struct oc_kv_shm *shm, struct oc_list *links, int fd) {
+static struct shm_link *link_new(struct oc_kv_shm *shm, struct oc_list *links, int fd) {
     bool allowed = shm->link_count < LINKS_MAX && oc_kv_socket_peer(fd).uid == geteuid();
-    struct link *l = allowed ? calloc(1, sizeof *l) : NULL;
+    struct shm_link *l = allowed ? calloc(1, sizeof *l) : NULL;
 
     if (l == NULL || oc_fd_watch_new(shm->verifier->control, fd, on_readable, l, &l->watch) != 0) {
         free(l);
@@ -184,7 +184,7 @@ static bool accept_window(struct oc_kv_transport *t,
         (void)close(fd); /* the requester is on another host, or in another namespace */
         return false;
     }
-    struct link *l = link_new(shm, &shm->served, fd);
+    struct shm_link *l = link_new(shm, &shm->served, fd);
     if (l == NULL) {
         return false;
     }
@@ -230,7 +230,7 @@ static uint16_t attach(struct oc_kv_transport *t, const struct oc_kv_member *sou
 
     accept_links(shm); /* the reply may have overtaken the link's events */
     oc_list_each_safe (it, tmp, &shm->accepted) {
-        on_readable(OC_CONTAINER(it, struct link, list));
+        on_readable(OC_CONTAINER(it, struct shm_link, list));
     }
     if (oc_kv_uuid_parse(oc_kv_field_span(reply->window), &window) &&
         link_find(&shm->mapped, &window) != NULL) {
@@ -246,7 +246,7 @@ static uint16_t attach(struct oc_kv_transport *t, const struct oc_kv_member *sou
 }
 
 static void on_copied(struct oc_kv_verification *v, size_t verified, int code) {
-    struct copy *c = OC_CONTAINER(v, struct copy, verification);
+    struct shm_copy *c = OC_CONTAINER(v, struct shm_copy, verification);
     struct oc_kv_read *read = v->read;
 
     link_unref(c->link);
@@ -267,15 +267,15 @@ static bool lies_within(const struct oc_kv_read *read, uint64_t pool_bytes) {
 
 static void start_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
     struct oc_kv_shm *shm = shm_of(t);
-    struct link *l = link_find(&shm->mapped, &read->window);
-    struct copy *c = l != NULL && lies_within(read, l->pool.bytes) ? malloc(sizeof *c) : NULL;
+    struct shm_link *l = link_find(&shm->mapped, &read->window);
+    struct shm_copy *c = l != NULL && lies_within(read, l->pool.bytes) ? malloc(sizeof *c) : NULL;
 
     if (c == NULL) {
         oc_kv_read_refuse(shm->verifier->control, read);
         return;
     }
     l->refs++;
-    *c = (struct copy){
+    *c = (struct shm_copy){
         {.verifier = shm->verifier, .read = read, .from = l->pool.base, .done = on_copied}, l};
     oc_kv_verify(&c->verification);
 }
@@ -311,7 +311,7 @@ int oc_kv_shm_open(struct oc_kv_shm *shm, struct oc_error *err) {
 
 static void end_links(struct oc_list *links) {
     oc_list_each_safe (it, tmp, links) {
-        link_end(OC_CONTAINER(it, struct link, list));
+        link_end(OC_CONTAINER(it, struct shm_link, list));
     }
 }
 

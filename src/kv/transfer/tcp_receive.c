@@ -16,7 +16,7 @@
 #define PREPARED_LANES 8u
 #define IDLE_LANES_MAX 64u /* of one thread */
 
-struct lane {
+struct receive_lane {
     struct oc_list link; /* in the thread's `idle` while it has no part */
     struct oc_list serial_link;
     struct oc_kv_tcp_thread *thread;
@@ -59,7 +59,7 @@ static void part_end(struct oc_kv_read_part *part, int code) {
 
 /* ---- lanes ---- */
 
-static void leave_idle(struct lane *l) {
+static void leave_idle(struct receive_lane *l) {
     if (!oc_list_empty(&l->link)) {
         oc_list_remove(&l->link);
         l->thread->idle_count--;
@@ -67,7 +67,7 @@ static void leave_idle(struct lane *l) {
 }
 
 /* Returns the parts that were waiting for the lane. */
-static struct oc_kv_read_part *end_lane_part(struct lane *l, int code) {
+static struct oc_kv_read_part *end_lane_part(struct receive_lane *l, int code) {
     struct oc_kv_read_part *next = l->part->next;
 
     oc_list_remove(&l->serial_link);
@@ -75,7 +75,7 @@ static struct oc_kv_read_part *end_lane_part(struct lane *l, int code) {
     return next;
 }
 
-static void detach(struct lane *l, int code) {
+static void detach(struct receive_lane *l, int code) {
     leave_idle(l);
     oc_timer_done(&l->timer);
     for (struct oc_kv_read_part *p = l->part != NULL ? end_lane_part(l, code) : NULL, *next;
@@ -85,7 +85,7 @@ static void detach(struct lane *l, int code) {
     }
 }
 
-static void fail(struct lane *l, int code) {
+static void fail(struct receive_lane *l, int code) {
     if (l->tcp != NULL) {
         oc_tcp_close(l->tcp, true); /* no byte is read after this */
         detach(l, code);
@@ -101,7 +101,7 @@ static void fail(struct lane *l, int code) {
 static void start_part(struct oc_letter *letter);
 
 /* Only the lane's current part is given up. Those that wait for it move to another lane. */
-static void abandon_part(struct lane *l) {
+static void abandon_part(struct receive_lane *l) {
     struct oc_kv_read_part *p = OC_TAKE(l->part->next);
 
     fail(l, OC_E_DEADLINE);
@@ -116,7 +116,7 @@ static void abandon_part(struct lane *l) {
 }
 
 static void on_timer(struct oc_timer *timer) {
-    struct lane *l = OC_CONTAINER(timer, struct lane, timer);
+    struct receive_lane *l = OC_CONTAINER(timer, struct receive_lane, timer);
 
     l->silent_ms += CHECK_MS;
     if (l->part == NULL || l->silent_ms > l->thread->tcp->retry_ms) {
@@ -127,11 +127,11 @@ static void on_timer(struct oc_timer *timer) {
     }
 }
 
-static void become_idle(struct lane *l) {
+static void become_idle(struct receive_lane *l) {
     struct oc_kv_tcp_thread *thread = l->thread;
 
     if (thread->idle_count == IDLE_LANES_MAX) {
-        fail(OC_CONTAINER(thread->idle.next, struct lane, link), 0);
+        fail(OC_CONTAINER(thread->idle.next, struct receive_lane, link), 0);
     }
     oc_list_push_back(&thread->idle, &l->link);
     thread->idle_count++;
@@ -140,7 +140,7 @@ static void become_idle(struct lane *l) {
     }
 }
 
-static void send_request(struct lane *l) {
+static void send_request(struct receive_lane *l) {
     struct oc_kv_read_request request = {.magic = OC_KV_READ_MAGIC,
                                          .version = OC_KV_PEER_VERSION,
                                          .features = OC_KV_PEER_FEATURES,
@@ -155,7 +155,7 @@ static void send_request(struct lane *l) {
     }
 }
 
-static void begin_part(struct lane *l, struct oc_kv_read_part *part) {
+static void begin_part(struct receive_lane *l, struct oc_kv_read_part *part) {
     l->part = part;
     l->silent_ms = 0;
     if (part->read->series != 0) {
@@ -169,7 +169,7 @@ static void begin_part(struct lane *l, struct oc_kv_read_part *part) {
 }
 
 /* Takes bytes up to the end of the current slot. False if that slot's checksum is wrong. */
-static bool consume(struct lane *l, struct oc_span *bytes) {
+static bool consume(struct receive_lane *l, struct oc_span *bytes) {
     const struct oc_kv_block *b = l->part->read->blocks[l->part->first + l->part->verified];
     uint8_t *to = l->thread->tcp->pool->base + b->extent.offset + l->at;
     uint64_t left = b->ns->slot_offsets[l->slot + 1] - l->at;
@@ -193,7 +193,7 @@ static bool consume(struct lane *l, struct oc_span *bytes) {
 }
 
 static void on_read(void *user, struct oc_span bytes) {
-    struct lane *l = user;
+    struct receive_lane *l = user;
 
     if (l->part == NULL) {
         fail(l, 0);
@@ -224,7 +224,7 @@ static void on_read(void *user, struct oc_span bytes) {
 }
 
 static void on_ended(void *user, int code) {
-    struct lane *l = user;
+    struct receive_lane *l = user;
     const char *why = l->thread->tcp->client_tls != NULL ? oc_tcp_tls_error(l->tcp) : NULL;
 
     (void)code; /* an orderly end in the middle of a read is a failure too */
@@ -236,7 +236,7 @@ static void on_ended(void *user, int code) {
 }
 
 static void on_ready(void *user) {
-    struct lane *l = user;
+    struct receive_lane *l = user;
 
     l->ready = true;
     if (l->part != NULL) {
@@ -252,7 +252,7 @@ static void on_closed(void *user) {
 static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *err) {
     static const struct oc_tcp_events events = {
         .read = on_read, .drained = on_ready, .ended = on_ended, .closed = on_closed};
-    struct lane *l = arg;
+    struct receive_lane *l = arg;
     struct oc_tls *tls = l->thread->tcp->client_tls;
 
     l->connect = NULL;
@@ -274,7 +274,7 @@ static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *e
 }
 
 /* A lane that may not be used stays idle until its timer closes it. */
-static bool leads_to(struct lane *l, const char *addr, const char *node_id) {
+static bool leads_to(struct receive_lane *l, const char *addr, const char *node_id) {
     const struct oc_kv_tcp *tcp = l->thread->tcp;
 
     return strcmp(l->addr, addr) == 0 &&
@@ -284,17 +284,17 @@ static bool leads_to(struct lane *l, const char *addr, const char *node_id) {
 }
 
 /* An idle lane to `addr`, or a new one that is connecting. NULL on failure. */
-static struct lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr,
-                              const char *node_id) {
+static struct receive_lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr,
+                                      const char *node_id) {
     for (struct oc_list *it = thread->idle.prev; it != &thread->idle; it = it->prev) {
-        struct lane *idle = OC_CONTAINER(it, struct lane, link);
+        struct receive_lane *idle = OC_CONTAINER(it, struct receive_lane, link);
 
         if (leads_to(idle, addr, node_id)) {
             leave_idle(idle);
             return idle;
         }
     }
-    struct lane *l = calloc(1, sizeof *l);
+    struct receive_lane *l = calloc(1, sizeof *l);
     if (l == NULL || oc_tcp_connect(thread->loop, addr, thread->tcp->retry_ms, on_connected, l,
                                     &l->connect) != 0) {
         free(l);
@@ -315,7 +315,7 @@ static bool follow_series(struct oc_kv_read_part *part) {
     const struct oc_kv_read *read = part->read;
 
     oc_list_each (it, &part->thread->serial) {
-        struct lane *l = OC_CONTAINER(it, struct lane, serial_link);
+        struct receive_lane *l = OC_CONTAINER(it, struct receive_lane, serial_link);
         struct oc_kv_read_part *last = l->part;
         bool wanted = !atomic_load(&last->read->cancelled);
 
@@ -340,7 +340,7 @@ static void start_part(struct oc_letter *letter) {
     if (part->read->series != 0 && follow_series(part)) {
         return;
     }
-    struct lane *l = take_lane(part->thread, part->read->addr, part->read->node_id);
+    struct receive_lane *l = take_lane(part->thread, part->read->addr, part->read->node_id);
     if (l == NULL) {
         part_end(part, OC_E_UNAVAILABLE);
     } else {
@@ -381,7 +381,7 @@ struct preparation {
 
 static void prepare(struct oc_letter *letter) {
     struct preparation *p = OC_CONTAINER(letter, struct preparation, letter);
-    struct lane *l = take_lane(p->thread, p->addr, p->node_id);
+    struct receive_lane *l = take_lane(p->thread, p->addr, p->node_id);
 
     if (l != NULL) {
         become_idle(l);

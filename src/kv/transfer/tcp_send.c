@@ -14,7 +14,7 @@
 #define NEAR_RTT_US       20u
 #define NEAR_BUFFER_BYTES (256 << 10)
 
-struct lane {
+struct send_lane {
     struct oc_kv_tcp *owner;
     struct oc_tcp *tcp;
     struct oc_timer timer;
@@ -68,7 +68,7 @@ static void report_released(struct oc_letter *letter) {
     e->released(e);
 }
 
-static void export_unref(struct lane *l) {
+static void export_unref(struct send_lane *l) {
     struct oc_kv_export *e = OC_TAKE(l->export);
 
     if (e != NULL && atomic_fetch_sub(&e->refs, 1) == 1) {
@@ -79,12 +79,12 @@ static void export_unref(struct lane *l) {
 
 /* ---- lanes ---- */
 
-static void abort_lane(struct lane *l) {
+static void abort_lane(struct send_lane *l) {
     export_unref(l);
     oc_tcp_close(l->tcp, true);
 }
 
-static void allow_ms(struct lane *l, uint64_t ms) {
+static void allow_ms(struct send_lane *l, uint64_t ms) {
     if (oc_timer_start(&l->timer, ms, 0) != 0) {
         abort_lane(l);
     }
@@ -92,7 +92,7 @@ static void allow_ms(struct lane *l, uint64_t ms) {
 
 /* Returns the bytes that the socket took, or a failure. The kernel copies them: sendfile would keep
  * referring to pages after the export is revoked, and is slower with 4 KiB pages. */
-static int64_t send_some(struct lane *l) {
+static int64_t send_some(struct send_lane *l) {
     const struct oc_shm *pool = l->owner->pool;
     uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
     struct iovec iov[OC_TICKET_KEYS];
@@ -107,7 +107,7 @@ static int64_t send_some(struct lane *l) {
 }
 
 static void pump(void *user) {
-    struct lane *l = user;
+    struct send_lane *l = user;
     uint64_t start = l->at;
     int64_t n = 1;
 
@@ -133,7 +133,7 @@ static void pump(void *user) {
     }
 }
 
-static bool accept_request(struct lane *l) {
+static bool accept_request(struct send_lane *l) {
     const struct oc_kv_read_request *rq = &l->request;
 
     if (rq->magic != OC_KV_READ_MAGIC || rq->version != OC_KV_PEER_VERSION ||
@@ -155,7 +155,7 @@ static bool accept_request(struct lane *l) {
 }
 
 static void on_read(void *user, struct oc_span bytes) {
-    struct lane *l = user;
+    struct send_lane *l = user;
 
     /* A requester sends its next request only after the last byte of the previous answer. */
     if (l->export == NULL && bytes.len <= sizeof l->request - l->request_bytes) {
@@ -175,7 +175,7 @@ static void on_read(void *user, struct oc_span bytes) {
 }
 
 static void on_ended(void *user, int code) {
-    struct lane *l = user;
+    struct send_lane *l = user;
     bool refused = l->owner->server_tls != NULL && oc_tcp_tls_error(l->tcp) != NULL;
 
     (void)code; /* the requester reports failures */
@@ -184,7 +184,7 @@ static void on_ended(void *user, int code) {
 }
 
 static void on_closed(void *user) {
-    struct lane *l = user;
+    struct send_lane *l = user;
 
     export_unref(l);
     oc_timer_done(&l->timer);
@@ -193,7 +193,7 @@ static void on_closed(void *user) {
 
 /* On a slow link a full socket takes no more for seconds, while its bytes are leaving. */
 static void on_timeout(struct oc_timer *timer) {
-    struct lane *l = OC_CONTAINER(timer, struct lane, timer);
+    struct send_lane *l = OC_CONTAINER(timer, struct send_lane, timer);
 
     if (l->export == NULL || atomic_load(&l->export->revoked) || ++l->silent_checks > CHECKS) {
         abort_lane(l);
@@ -211,7 +211,7 @@ static void on_timeout(struct oc_timer *timer) {
 static void on_accepted(void *user, struct oc_tcp *tcp) {
     static const struct oc_tcp_events events = {on_read, pump, on_ended, on_closed};
     struct oc_kv_tcp_thread *thread = user;
-    struct lane *l = calloc(1, sizeof *l);
+    struct send_lane *l = calloc(1, sizeof *l);
 
     if (l == NULL || (thread->tcp->server_tls != NULL &&
                       oc_tcp_secure(tcp, thread->tcp->server_tls, NULL) != 0)) {

@@ -36,7 +36,7 @@ const struct oc_ui_sample *oc_ui_history_at(const struct oc_ui_history *h, unsig
 
 /* ---- whose the ring is ---- */
 
-struct sums {
+struct ring_sums {
     uint64_t *owned;
     uint32_t *cells;
     uint64_t *in_cell; /* of each member, in the cell that is being filled */
@@ -47,7 +47,7 @@ static uint64_t cell_begin(uint32_t cell) {
     return (((uint64_t)cell << 32) + OC_UI_CELLS - 1) / OC_UI_CELLS;
 }
 
-static void close_cell(struct sums *s) {
+static void close_cell(struct ring_sums *s) {
     uint64_t most = 0;
 
     s->cells[s->cell] = OC_RING_NOBODY;
@@ -62,7 +62,7 @@ static void close_cell(struct sums *s) {
 }
 
 /* Ranges come in order and leave nothing out. */
-static void add_range(struct sums *s, uint32_t member, uint64_t begin, uint64_t end) {
+static void add_range(struct ring_sums *s, uint32_t member, uint64_t begin, uint64_t end) {
     s->owned[member] += end - begin;
     while (begin < end) {
         uint64_t limit = cell_begin(s->cell + 1);
@@ -78,7 +78,7 @@ static void add_range(struct sums *s, uint32_t member, uint64_t begin, uint64_t 
 
 int oc_ui_ring_sums(const struct oc_ring_snapshot *view, uint64_t *owned,
                     uint32_t cells[OC_UI_CELLS]) {
-    struct sums s = {.owned = owned, .cells = cells, .members = view->member_count};
+    struct ring_sums s = {.owned = owned, .cells = cells, .members = view->member_count};
     uint64_t begin = 0;
 
     for (unsigned i = 0; i < OC_UI_CELLS; i++) {

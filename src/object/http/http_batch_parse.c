@@ -13,7 +13,7 @@ enum member { KEY, VALUE, TTL, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH, MEMBERS };
 static const char *const member_names[MEMBERS] = {"key",         "value",   "ttl",
                                                   "contentType", "ifMatch", "ifNoneMatch"};
 
-struct reader {
+struct batch_reader {
     uint8_t *text;
     size_t at, len;
     struct oc_error *err;
@@ -22,12 +22,12 @@ struct reader {
 
 /* ---- JSON ---- */
 
-static int malformed(const struct reader *r, const char *problem) {
+static int malformed(const struct batch_reader *r, const char *problem) {
     return oc_error_set(r->err, OC_E_INVALID, "invalid JSON at byte %zu: %s", r->at, problem);
 }
 
 /* The next byte that is not white space; -1 at the end. */
-static int peek(struct reader *r) {
+static int peek(struct batch_reader *r) {
     for (; r->at < r->len; r->at++) {
         uint8_t c = r->text[r->at];
 
@@ -38,14 +38,14 @@ static int peek(struct reader *r) {
     return -1;
 }
 
-static bool take(struct reader *r, char c) {
+static bool take(struct batch_reader *r, char c) {
     bool found = peek(r) == c;
 
     r->at += found;
     return found;
 }
 
-static int take_string(struct reader *r, struct oc_span *ret) {
+static int take_string(struct batch_reader *r, struct oc_span *ret) {
     if (!take(r, '"')) {
         return malformed(r, "a string is expected");
     }
@@ -55,7 +55,7 @@ static int take_string(struct reader *r, struct oc_span *ret) {
     return used > 0 ? 0 : malformed(r, "a string has no end, a bad escape, or is not UTF-8");
 }
 
-static int take_name(struct reader *r, struct oc_span *ret) {
+static int take_name(struct batch_reader *r, struct oc_span *ret) {
     int rc = take_string(r, ret);
 
     return rc != 0 || take(r, ':') ? rc : malformed(r, "':' is expected");
@@ -63,19 +63,19 @@ static int take_name(struct reader *r, struct oc_span *ret) {
 
 /* ---- elements ---- */
 
-static int invalid(struct reader *r, enum member member, const char *problem) {
+static int invalid(struct batch_reader *r, enum member member, const char *problem) {
     return oc_error_set(r->err, OC_E_INVALID, "element %zu: \"%s\" %s", r->index,
                         member_names[member], problem);
 }
 
-static int take_text(struct reader *r, enum member member, struct oc_span *ret) {
+static int take_text(struct batch_reader *r, enum member member, struct oc_span *ret) {
     int c = peek(r);
 
     return c == '"' || c < 0 || c == ']' ? take_string(r, ret)
                                          : invalid(r, member, "must be a string");
 }
 
-static int take_ttl(struct reader *r, struct oc_op_meta *meta) {
+static int take_ttl(struct batch_reader *r, struct oc_op_meta *meta) {
     struct oc_span text = OC_SPAN_EMPTY;
     int rc = 0, first = peek(r);
 
@@ -97,7 +97,7 @@ static int take_ttl(struct reader *r, struct oc_op_meta *meta) {
 }
 
 /* An absent member has a NULL text. */
-static int take_condition(struct reader *r, struct oc_span match, struct oc_span none,
+static int take_condition(struct batch_reader *r, struct oc_span match, struct oc_span none,
                           struct oc_op_meta *meta) {
     if (none.p != NULL) {
         meta->condition = OC_IF_ABSENT;
@@ -116,7 +116,8 @@ static int take_condition(struct reader *r, struct oc_span match, struct oc_span
                : invalid(r, IF_MATCH, "must be \"*\", or an ETag with its quotes");
 }
 
-static int take_member(struct reader *r, struct oc_span texts[MEMBERS], struct oc_op_meta *meta) {
+static int take_member(struct batch_reader *r, struct oc_span texts[MEMBERS],
+                       struct oc_op_meta *meta) {
     struct oc_span name = OC_SPAN_EMPTY;
     int rc = take_name(r, &name);
 
@@ -136,7 +137,7 @@ static int take_member(struct reader *r, struct oc_span texts[MEMBERS], struct o
                               name.len <= 100 ? (int)name.len : 0, (const char *)name.p);
 }
 
-static int take_put(struct reader *r, struct oc_op_entry *e) {
+static int take_put(struct batch_reader *r, struct oc_op_entry *e) {
     struct oc_span texts[MEMBERS] = {0};
     int rc = 0;
 
@@ -166,13 +167,13 @@ static int take_put(struct reader *r, struct oc_op_entry *e) {
 
 /* ---- the list ---- */
 
-static int wrong_shape(const struct reader *r, const char *name) {
+static int wrong_shape(const struct batch_reader *r, const char *name) {
     return oc_error_set(r->err, OC_E_INVALID,
                         "the body must be {\"%s\": [...]}, with at most %u elements", name,
                         OC_OP_KEYS_MAX);
 }
 
-static int take_elements(struct reader *r, bool puts, struct oc_buf *entries) {
+static int take_elements(struct batch_reader *r, bool puts, struct oc_buf *entries) {
     int rc = 0;
 
     for (bool more = peek(r) != ']'; rc == 0 && more; more = take(r, ','), r->index++) {
@@ -190,7 +191,7 @@ static int take_elements(struct reader *r, bool puts, struct oc_buf *entries) {
     return rc != 0 || take(r, ']') ? rc : malformed(r, "',' or ']' is expected");
 }
 
-static int take_all(struct reader *r, bool puts, struct oc_buf *entries) {
+static int take_all(struct batch_reader *r, bool puts, struct oc_buf *entries) {
     const char *wanted = puts ? "objects" : "keys";
     struct oc_span name = OC_SPAN_EMPTY;
 
@@ -213,7 +214,7 @@ static int take_all(struct reader *r, bool puts, struct oc_buf *entries) {
 
 int oc_http_batch_parse(struct oc_buf *text, bool puts, struct oc_op_entry **ret, size_t *ret_count,
                         struct oc_error *err) {
-    struct reader r = {.text = text->data, .len = text->len, .err = err};
+    struct batch_reader r = {.text = text->data, .len = text->len, .err = err};
     struct oc_buf entries;
 
     oc_buf_init(&entries, OC_OP_KEYS_MAX * sizeof **ret);

@@ -25,7 +25,7 @@ enum step {
     P_DONE,
 };
 
-struct cursor {
+struct page_cursor {
     unsigned at;
     size_t offset;
     enum step step;
@@ -38,7 +38,7 @@ struct cursor {
 
 struct oc_svc_page {
     bool entries;
-    struct cursor c;
+    struct page_cursor c;
     unsigned count;
     struct oc_slice slices[];
 };
@@ -172,7 +172,7 @@ static void put_base64(struct sink *s, struct oc_span in) {
 }
 
 static bool copy_value(struct oc_svc_page *p, struct sink *s) {
-    struct cursor *c = &p->c;
+    struct page_cursor *c = &p->c;
 
     while (c->left > 0) {
         if (!room(s, 8)) {
@@ -224,7 +224,7 @@ static void members_until(struct oc_svc_page *p, struct sink *s, unsigned number
 }
 
 static void entry_step(struct oc_svc_page *p, struct sink *s) {
-    struct cursor *c = &p->c;
+    struct page_cursor *c = &p->c;
     uint64_t taken = 0;
 
     if (c->entry_left == 0) {
@@ -265,7 +265,7 @@ static void entry_step(struct oc_svc_page *p, struct sink *s) {
 /* ---- the message's own members ---- */
 
 static void field_step(struct oc_svc_page *p, struct sink *s) {
-    struct cursor *c = &p->c;
+    struct page_cursor *c = &p->c;
     uint64_t taken = 0;
 
     if (at_end(p)) {
@@ -300,7 +300,7 @@ static void field_step(struct oc_svc_page *p, struct sink *s) {
 
 /* False: no room, or the end. */
 static bool step(struct oc_svc_page *p, struct sink *s) {
-    struct cursor *c = &p->c;
+    struct page_cursor *c = &p->c;
 
     if (c->step == P_DONE || !room(s, STEP_ROOM)) {
         return false;
@@ -358,7 +358,7 @@ size_t oc_svc_page_next(struct oc_svc_page *page, uint8_t *dst, size_t cap) {
 
 uint64_t oc_svc_page_len(const struct oc_svc_page *page) {
     struct oc_svc_page *p = (struct oc_svc_page *)(uintptr_t)page; /* put back as it was */
-    struct cursor before = p->c;
+    struct page_cursor before = p->c;
     struct sink s = {NULL, 0, 0};
 
     while (step(p, &s)) {

@@ -10,14 +10,14 @@
 #define SLOTS       64u
 #define SLICE_BYTES ((size_t)2 << 20) /* of keys and values; then other requests go first */
 
-struct slot {
+struct batch_slot {
     struct oc_op op;
-    struct batch *batch;
+    struct op_batch *batch;
     struct oc_span rest; /* of the value */
     uint32_t index;
 };
 
-struct batch {
+struct op_batch {
     struct oc_list link;  /* first: oc_svc_free_later */
     struct oc_op *caller; /* NULL once it is over */
     struct oc_svc_charge charged;
@@ -28,13 +28,13 @@ struct batch {
     uint64_t busy; /* a bit for each slot */
     uint64_t hashes[SLOTS];
     bool starting; /* start_more is running */
-    struct slot slots[];
+    struct batch_slot slots[];
 };
 
-static void start_more(struct batch *b);
+static void start_more(struct op_batch *b);
 
 static void cancel(void *state) {
-    struct batch *b = state;
+    struct op_batch *b = state;
     struct oc_svc_worker *w = OC_TAKE(b->caller)->w;
 
     for (uint64_t left = b->busy; left != 0; left &= left - 1) {
@@ -46,7 +46,7 @@ static void cancel(void *state) {
 }
 
 static void feed(struct oc_op *op) {
-    struct slot *s = OC_CONTAINER(op, struct slot, op);
+    struct batch_slot *s = OC_CONTAINER(op, struct batch_slot, op);
     bool more = true;
 
     while (more && s->rest.len > 0 && !op->over) {
@@ -62,7 +62,7 @@ static void feed(struct oc_op *op) {
 }
 
 static void on_writable(struct oc_op *op) {
-    struct batch *b = OC_CONTAINER(op, struct slot, op)->batch;
+    struct op_batch *b = OC_CONTAINER(op, struct batch_slot, op)->batch;
     bool starting = b->starting;
 
     b->starting = true; /* the slot must not be used again meanwhile */
@@ -72,8 +72,8 @@ static void on_writable(struct oc_op *op) {
 }
 
 static void on_end(struct oc_op *op, const struct oc_op_result *result) {
-    struct slot *s = OC_CONTAINER(op, struct slot, op);
-    struct batch *b = s->batch;
+    struct batch_slot *s = OC_CONTAINER(op, struct batch_slot, op);
+    struct op_batch *b = s->batch;
 
     b->busy &= ~(UINT64_C(1) << (s - b->slots));
     b->caller->sink->written(b->caller, s->index, result);
@@ -81,20 +81,20 @@ static void on_end(struct oc_op *op, const struct oc_op_result *result) {
 }
 
 static void on_pause_over(struct oc_timer *timer) {
-    struct batch *b = OC_CONTAINER(timer, struct batch, pause);
+    struct op_batch *b = OC_CONTAINER(timer, struct op_batch, pause);
 
     b->slice_bytes = 0;
     start_more(b);
 }
 
 /* Without memory for the timer it goes on at once. */
-static bool pauses(struct batch *b) {
+static bool pauses(struct op_batch *b) {
     return b->slice_bytes >= SLICE_BYTES &&
            (oc_timer_running(&b->pause) || oc_timer_start(&b->pause, 0, 0) == 0);
 }
 
 /* False: it has to wait. */
-static bool start_next(struct batch *b) {
+static bool start_next(struct op_batch *b) {
     static const struct oc_op_sink sink = {.writable = on_writable, .end = on_end};
     const struct oc_op_entry *e = &b->entries[b->next];
     const struct oc_ops *ops = b->caller->w->svc->ops;
@@ -106,7 +106,7 @@ static bool start_next(struct batch *b) {
         }
     }
     unsigned i = (unsigned)__builtin_ctzll(~b->busy);
-    struct slot *s = &b->slots[i];
+    struct batch_slot *s = &b->slots[i];
 
     b->busy |= UINT64_C(1) << i;
     b->hashes[i] = hash;
@@ -126,7 +126,7 @@ static bool start_next(struct batch *b) {
     return true;
 }
 
-static void start_more(struct batch *b) {
+static void start_more(struct op_batch *b) {
     if (b->starting) {
         return;
     }
@@ -155,7 +155,8 @@ void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size
     struct oc_svc_account *account = &op->w->svc->forward;
     struct oc_svc_charge charged = {0};
     size_t slots = count < SLOTS ? count : SLOTS;
-    size_t bytes = sizeof(struct batch) + slots * sizeof(struct slot) + count * sizeof *entries;
+    size_t bytes =
+        sizeof(struct op_batch) + slots * sizeof(struct batch_slot) + count * sizeof *entries;
 
     for (size_t i = 0; i < count; i++) {
         bytes += entries[i].key.len + entries[i].value.len + entries[i].meta.content_type.len;
@@ -167,14 +168,14 @@ void oc_op_write_batch(struct oc_op *op, const struct oc_op_entry *entries, size
                          : oc_svc_no_memory);
         return;
     }
-    struct batch *b = malloc(bytes);
+    struct op_batch *b = malloc(bytes);
 
     if (b == NULL) {
         oc_svc_discharge(account, &charged);
         oc_op_refuse(op, OC_E_EXHAUSTED, oc_svc_no_memory);
         return;
     }
-    *b = (struct batch){.caller = op, .charged = charged, .count = count};
+    *b = (struct op_batch){.caller = op, .charged = charged, .count = count};
     oc_timer_init(&b->pause, op->w->loop, on_pause_over);
     b->entries = (struct oc_op_entry *)(void *)(b->slots + slots);
     uint8_t *at = (uint8_t *)(b->entries + count);

@@ -15,7 +15,7 @@ enum { DELETED = 1 };
 enum { LIST_KEYS = 1, LIST_TOKEN, LIST_MORE };
 
 /* Where the deletion stands on one Go node. */
-struct walk {
+struct prefix_walk {
     struct oc_forward_buffer *page; /* its last ListResponse */
     struct oc_pb_reader rest;       /* of that, after `key` */
     struct oc_span key;             /* the last one handled; empty: none of this page */
@@ -27,7 +27,7 @@ struct deletion {
     bool dry_run;
     uint64_t deleted;
     struct member {
-        struct walk walk;
+        struct prefix_walk walk;
         bool done;
     } members[]; /* by leg */
 };
@@ -48,7 +48,7 @@ static bool fail(struct oc_fan_leg *leg, int code, const char *why) {
     return true;
 }
 
-static bool ask_page(const struct deletion *d, struct oc_fan_leg *leg, struct walk *walk) {
+static bool ask_page(const struct deletion *d, struct oc_fan_leg *leg, struct prefix_walk *walk) {
     struct oc_cache_list_request m = {
         .prefix = d->prefix, .start_key = walk->key, .limit = PAGE_KEYS};
 
@@ -56,13 +56,13 @@ static bool ask_page(const struct deletion *d, struct oc_fan_leg *leg, struct wa
         return fail(leg, OC_E_EXHAUSTED, oc_forward_no_room);
     }
     oc_forward_buffer_put(OC_TAKE(walk->page));
-    *walk = (struct walk){.more = false};
+    *walk = (struct prefix_walk){.more = false};
     oc_fan_again(leg, &list_kind);
     return false;
 }
 
 /* Deletes the next key of the page, or asks for the next page. True: the member is done. */
-static bool walk_on(struct deletion *d, struct oc_fan_leg *leg, struct walk *walk) {
+static bool walk_on(struct deletion *d, struct oc_fan_leg *leg, struct prefix_walk *walk) {
     struct oc_pb_field f;
     int r;
 
@@ -95,7 +95,7 @@ static bool walk_on(struct deletion *d, struct oc_fan_leg *leg, struct walk *wal
 }
 
 /* The leg's call has ended. True: the member is done, well or with the leg's failure. */
-static bool leg_ended(struct deletion *d, struct oc_fan_leg *leg, struct walk *walk) {
+static bool leg_ended(struct deletion *d, struct oc_fan_leg *leg, struct prefix_walk *walk) {
     struct oc_span message = oc_fan_message(leg);
     struct oc_cache_result result = {0};
 

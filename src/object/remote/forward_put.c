@@ -22,7 +22,7 @@ enum { PUT_TTL = 2, PUT_DATA }; /* cache.PutRequest */
 #define GAP_BYTES   ((size_t)2 * (1 + OC_PB_VARINT_MAX) + OC_WIRE_META_MAX)
 #define LOCAL_BYTES (256u + GAP_BYTES)
 
-struct put {
+struct forwarded_put {
     struct oc_svc_worker *w;
     struct oc_op *caller;
     struct oc_peer_call *pc;
@@ -45,12 +45,12 @@ struct put {
 };
 
 size_t oc_svc_forward_put_bytes(void) {
-    return sizeof(struct put);
+    return sizeof(struct forwarded_put);
 }
 
 /* The owner's put is cancelled with it and keeps nothing. */
 static void put_free(void *state) {
-    struct put *op = (struct put *)state;
+    struct forwarded_put *op = (struct forwarded_put *)state;
     struct oc_svc_worker *w = op->w;
 
     if (op->pc != NULL) {
@@ -62,7 +62,7 @@ static void put_free(void *state) {
     w->routes->live--;
 }
 
-static void end(struct put *op, const struct oc_op_result *result) {
+static void end(struct forwarded_put *op, const struct oc_op_result *result) {
     struct oc_op *caller = op->caller;
 
     put_free(op);
@@ -70,7 +70,7 @@ static void end(struct put *op, const struct oc_op_result *result) {
 }
 
 /* Returns false, for the functions below: with them it means that the put has ended. */
-static bool fail(struct put *op, int code, const char *text) {
+static bool fail(struct forwarded_put *op, int code, const char *text) {
     end(op, &(struct oc_op_result){.code = code, .text = oc_span_str(text)});
     return false;
 }
@@ -78,7 +78,7 @@ static bool fail(struct put *op, int code, const char *text) {
 /* ---- from the owner ---- */
 
 static void headers(void *user, struct oc_peer_call *pc) {
-    struct put *op = (struct put *)user;
+    struct forwarded_put *op = (struct forwarded_put *)user;
 
     if (op->caller->want_version) {
         (void)oc_forward_number(pc, "x-object-version", &op->version); /* else it stays 0 */
@@ -86,7 +86,7 @@ static void headers(void *user, struct oc_peer_call *pc) {
 }
 
 static void answer(void *user, struct oc_span message) {
-    struct put *op = (struct put *)user;
+    struct forwarded_put *op = (struct forwarded_put *)user;
     struct oc_op *caller = op->caller;
     struct oc_cache_result m;
 
@@ -106,7 +106,7 @@ static void answer(void *user, struct oc_span message) {
 }
 
 static void closed(void *user, int code, struct oc_span text) {
-    struct put *op = (struct put *)user;
+    struct forwarded_put *op = (struct forwarded_put *)user;
     bool unstarted = code == OC_E_UNAVAILABLE && oc_peer_call_unstarted(op->pc);
 
     op->pc = NULL;
@@ -123,7 +123,7 @@ static void closed(void *user, int code, struct oc_span text) {
 }
 
 static void writable(void *user) {
-    struct put *op = (struct put *)user;
+    struct forwarded_put *op = (struct forwarded_put *)user;
 
     op->blocked = false;
     oc_peer_call_patient(op->pc, !op->finished);
@@ -143,7 +143,7 @@ static bool needs_own(const struct oc_op_meta *meta) {
 }
 
 /* The bytes in front of `len` bytes of the value. */
-static size_t value_head(const struct put *op, uint8_t dst[OC_OP_ROOM], size_t len) {
+static size_t value_head(const struct forwarded_put *op, uint8_t dst[OC_OP_ROOM], size_t len) {
     struct oc_pb_writer w = oc_pb_writer(dst, OC_OP_ROOM);
 
     if (len > 0) {
@@ -153,7 +153,7 @@ static size_t value_head(const struct put *op, uint8_t dst[OC_OP_ROOM], size_t l
 }
 
 /* Closes the gap in the first message. *ret_key is where the key then is. */
-static struct oc_span first_message(struct put *op, struct oc_span *ret_key) {
+static struct oc_span first_message(struct forwarded_put *op, struct oc_span *ret_key) {
     uint8_t rest[GAP_BYTES + OC_OP_ROOM];
     struct oc_pb_writer w = oc_pb_writer(rest, GAP_BYTES);
 
@@ -178,7 +178,7 @@ static struct oc_span first_message(struct put *op, struct oc_span *ret_key) {
 
 /* The ring may have changed since the put began: it is asked again. at_least: bytes that the value
  * is known to have. */
-static bool begin(struct put *op, const char *path, bool whole, uint64_t at_least) {
+static bool begin(struct forwarded_put *op, const char *path, bool whole, uint64_t at_least) {
     struct oc_peer_request rq = {
         .path = path, .events = &events, .user = op, .unary = whole, .whole = whole};
     uint64_t announced = op->meta.size_hint > at_least ? op->meta.size_hint : at_least;
@@ -226,14 +226,14 @@ static bool begin(struct put *op, const char *path, bool whole, uint64_t at_leas
     return true;
 }
 
-static bool begin_put(struct put *op, bool whole, uint64_t at_least) {
+static bool begin_put(struct forwarded_put *op, bool whole, uint64_t at_least) {
     op->own = needs_own(&op->meta);
     return begin(op, op->own ? "/ocache.v1.Objects/Put" : "/cache.CacheService/Put", whole,
                  at_least);
 }
 
 /* `coming`: bytes that are known to follow those of `fill`. */
-static bool flush(struct put *op, uint64_t coming) {
+static bool flush(struct forwarded_put *op, uint64_t coming) {
     uint8_t head[OC_FORWARD_ROOM];
 
     if (op->pc == NULL && !begin_put(op, false, op->first_value_len + op->fill->len + coming)) {
@@ -255,7 +255,8 @@ static bool flush(struct put *op, uint64_t coming) {
 /* ---- the value ---- */
 
 /* Replaces *b, which may be NULL, with a buffer of `cap` bytes that begins with `keep`. */
-static bool grow(struct put *op, struct oc_forward_buffer **b, size_t cap, struct oc_span keep) {
+static bool grow(struct forwarded_put *op, struct oc_forward_buffer **b, size_t cap,
+                 struct oc_span keep) {
     struct oc_forward_buffer *bigger = oc_forward_buffer_new(op->w->svc, op->caller, cap);
 
     if (bigger == NULL) {
@@ -271,7 +272,7 @@ static bool grow(struct put *op, struct oc_forward_buffer **b, size_t cap, struc
 }
 
 /* Room for `more` bytes after the `used` ones of the first message. */
-static bool first_room(struct put *op, size_t used, size_t more) {
+static bool first_room(struct forwarded_put *op, size_t used, size_t more) {
     if (used + more <= op->first_cap) {
         return true;
     }
@@ -285,7 +286,7 @@ static bool first_room(struct put *op, size_t used, size_t more) {
 
 /* After a buffer that is full, or the first. That one grows with the value, so that many puts of
  * middle size take little. */
-static bool make_room(struct put *op, uint64_t coming) {
+static bool make_room(struct forwarded_put *op, uint64_t coming) {
     if (op->fill != NULL && op->fill->cap == OC_FORWARD_BYTES && !flush(op, coming)) {
         return false;
     }
@@ -296,7 +297,7 @@ static bool make_room(struct put *op, uint64_t coming) {
 }
 
 static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
-    struct put *op = (struct put *)state;
+    struct forwarded_put *op = (struct forwarded_put *)state;
 
     if (bytes.len > 0 && op->pc == NULL && op->fill == NULL &&
         op->first_value_len + bytes.len + more <= FIRST_MAX) {
@@ -325,7 +326,7 @@ static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
 
 /* The bytes of one field of a request are all in the first message, or all after it. */
 static bool unwrite(void *state, uint64_t len) {
-    struct put *op = (struct put *)state;
+    struct forwarded_put *op = (struct forwarded_put *)state;
     size_t *have = op->fill != NULL ? &op->fill->len : &op->first_value_len;
 
     if (len > *have) {
@@ -336,7 +337,7 @@ static bool unwrite(void *state, uint64_t len) {
 }
 
 /* The last message: a second header, or else the TTL. */
-static bool send_last(struct put *op, bool header) {
+static bool send_last(struct forwarded_put *op, bool header) {
     if (!grow(op, &op->fill, GAP_BYTES, OC_SPAN_EMPTY)) {
         return false;
     }
@@ -356,7 +357,7 @@ static bool send_last(struct put *op, bool header) {
 }
 
 static void finish(void *state, const struct oc_op_meta *meta) {
-    struct put *op = (struct put *)state;
+    struct forwarded_put *op = (struct forwarded_put *)state;
     bool late = op->meta.late && op->pc != NULL;
 
     op->finished = true;
@@ -383,16 +384,17 @@ static const struct oc_op_driver put_driver = {
 static const struct oc_op_driver delete_driver = {.cancel = put_free};
 
 /* The key is field 1 of all requests and headers. NULL: refused. */
-static struct put *put_new(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta,
-                           const struct oc_op_driver *driver) {
+static struct forwarded_put *put_new(struct oc_op *caller, struct oc_span key,
+                                     const struct oc_op_meta *meta,
+                                     const struct oc_op_driver *driver) {
     struct oc_svc_worker *w = caller->w;
-    struct put *op = (struct put *)oc_pool_get_raw(&w->forward_puts);
+    struct forwarded_put *op = (struct forwarded_put *)oc_pool_get_raw(&w->forward_puts);
 
     if (op == NULL) {
         oc_op_refuse(caller, OC_E_EXHAUSTED, oc_forward_no_room);
         return NULL;
     }
-    memset(op, 0, offsetof(struct put, announced));
+    memset(op, 0, offsetof(struct forwarded_put, announced));
     op->w = w;
     op->caller = caller;
     op->meta = *meta;
@@ -416,7 +418,7 @@ void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op
         oc_op_refuse(caller, OC_E_UNAVAILABLE, oc_op_moved_text);
         return;
     }
-    struct put *op =
+    struct forwarded_put *op =
         oc_op_check_type(caller, meta) ? put_new(caller, key, meta, &put_driver) : NULL;
 
     if (op != NULL) {
@@ -426,7 +428,7 @@ void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op
 
 void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
     struct oc_op_meta sent = {.condition = meta->condition, .if_version = meta->if_version};
-    struct put *op = put_new(caller, key, &sent, &delete_driver);
+    struct forwarded_put *op = put_new(caller, key, &sent, &delete_driver);
 
     if (op != NULL) {
         op->own = needs_own(&sent);
@@ -436,7 +438,7 @@ void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc
 }
 
 void oc_forward_set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
-    struct put *op = put_new(caller, key, meta, &delete_driver);
+    struct forwarded_put *op = put_new(caller, key, meta, &delete_driver);
 
     if (op != NULL) {
         op->own = true;

@@ -22,7 +22,7 @@
 #define RETRY_MS     10u
 #define RETRYING_MAX 2u /* of a worker's at once, so that they do not fill them again */
 
-struct listing {
+struct cluster_listing {
     struct oc_fan *fan;
     struct oc_timer retry;
     uint64_t give_up_ns, page_bytes;
@@ -38,13 +38,13 @@ static void refuse(struct oc_fan *fan, int code, const char *text) {
     oc_fan_end(fan, code, oc_span_str(text));
 }
 
-static void set_retrying(struct listing *l, bool retrying) {
+static void set_retrying(struct cluster_listing *l, bool retrying) {
     l->fan->w->routes->lists_retrying += (unsigned)retrying - (unsigned)l->retrying;
     l->retrying = retrying;
 }
 
 /* Ends the fan if it has waited long enough. */
-static void retry_later(struct listing *l) {
+static void retry_later(struct cluster_listing *l) {
     struct oc_svc_worker *w = l->fan->w;
 
     if (oc_loop_now(w->loop).mono_ns >= l->give_up_ns ||
@@ -55,7 +55,7 @@ static void retry_later(struct listing *l) {
 }
 
 static void on_retry(struct oc_timer *timer) {
-    struct listing *l = OC_CONTAINER(timer, struct listing, retry);
+    struct cluster_listing *l = OC_CONTAINER(timer, struct cluster_listing, retry);
     struct oc_svc *s = l->fan->w->svc;
 
     if (l->fan->w->routes->lists_retrying >= RETRYING_MAX ||
@@ -68,7 +68,7 @@ static void on_retry(struct oc_timer *timer) {
 }
 
 static void wait_for_room(struct oc_fan *fan) {
-    struct listing *l = (struct listing *)fan->more;
+    struct cluster_listing *l = (struct cluster_listing *)fan->more;
 
     oc_svc_count(fan->w->svc, OC_SVC_X_buffer_waits, 1);
     oc_fan_stop(fan);
@@ -182,7 +182,7 @@ static void ask_again(struct oc_fan *fan, struct oc_span after) {
 }
 
 static void progress(struct oc_fan *fan) {
-    struct listing *l = (struct listing *)fan->more;
+    struct cluster_listing *l = (struct cluster_listing *)fan->more;
     size_t bad = 0;
 
     if (lacks_room(fan)) {
@@ -222,7 +222,7 @@ static void progress(struct oc_fan *fan) {
 }
 
 static void done(struct oc_fan *fan) {
-    struct listing *l = (struct listing *)fan->more;
+    struct cluster_listing *l = (struct cluster_listing *)fan->more;
 
     if (l != NULL) {
         set_retrying(l, false);
@@ -289,13 +289,13 @@ void oc_list_cluster(struct oc_op *caller, const struct oc_op_scan *scan) {
     if (fan == NULL) {
         return;
     }
-    struct listing *l = (struct listing *)malloc(sizeof *l);
+    struct cluster_listing *l = (struct cluster_listing *)malloc(sizeof *l);
     fan->more = l;
     if (l == NULL) {
         refuse(fan, OC_E_EXHAUSTED, oc_forward_no_room);
         return;
     }
-    memset(l, 0, offsetof(struct listing, items));
+    memset(l, 0, offsetof(struct cluster_listing, items));
     l->fan = fan;
     oc_timer_init(&l->retry, fan->w->loop, on_retry);
     l->give_up_ns = oc_loop_now(fan->w->loop).mono_ns + fan->w->svc->cfg.wait_ms * OC_NS_PER_MS;

@@ -5,7 +5,7 @@
 
 #include "object/replica/request.h"
 
-struct multi {
+struct multi_request {
     struct oc_replica_request rq;
     struct oc_span *keys; /* in rq.owned */
     uint32_t count;
@@ -18,7 +18,8 @@ struct multi {
     uint64_t hold;          /* the stamp whose commit `item` waits for */
     struct oc_op_item item; /* its first chunks are in rq.held */
 };
-static_assert(sizeof(struct multi) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
+static_assert(sizeof(struct multi_request) <= OC_REPLICA_REQUEST_BYTES,
+              "one pool for all requests");
 
 static void route_multi(struct oc_replica_request *rq);
 
@@ -26,7 +27,7 @@ static bool is_valid(struct oc_span key) {
     return key.len > 0 && key.len <= OC_KEY_MAX;
 }
 
-static enum oc_verdict check_item(struct multi *m, const struct oc_op_item *item) {
+static enum oc_verdict check_item(struct multi_request *m, const struct oc_op_item *item) {
     struct oc_replica_io *io = m->rq.w->replica;
     struct oc_span key = m->keys[m->due];
     struct oc_key_route route;
@@ -47,13 +48,13 @@ static enum oc_verdict check_item(struct multi *m, const struct oc_op_item *item
 }
 
 /* The time limits start anew for each key, but not that for values on their way. */
-static void next_key(struct multi *m) {
+static void next_key(struct multi_request *m) {
     m->sent = 0;
     m->due++;
     m->rq.wait = (struct oc_request_waits){0};
 }
 
-static void start_key_over(struct multi *m) {
+static void start_key_over(struct multi_request *m) {
     oc_op_cancel(&m->rq.inner);
     oc_request_drop_held(&m->rq);
     m->sent = 0;
@@ -61,7 +62,7 @@ static void start_key_over(struct multi *m) {
 }
 
 static void release_item(struct oc_replica_request *rq) {
-    struct multi *m = (struct multi *)rq;
+    struct multi_request *m = (struct multi_request *)rq;
     enum oc_verdict verdict =
         oc_replica_check_hold(rq->w->replica->replica, m->generation, m->keys[m->due], m->hold);
 
@@ -98,7 +99,7 @@ static void release_item(struct oc_replica_request *rq) {
 
 /* The read pauses within a large value and keeps this version open. If it started over, a key that
  * is written all the time could not be read. */
-static void hold_chunk(struct multi *m, const struct oc_op_item *item) {
+static void hold_chunk(struct multi_request *m, const struct oc_op_item *item) {
     m->sent += item->chunk.len;
     if (!oc_request_hold(&m->rq, &item->chunk, 1)) {
         start_key_over(m);
@@ -108,7 +109,7 @@ static void hold_chunk(struct multi *m, const struct oc_op_item *item) {
 }
 
 static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
-    struct multi *m = OC_CONTAINER(inner, struct multi, rq.inner);
+    struct multi_request *m = OC_CONTAINER(inner, struct multi_request, rq.inner);
     struct oc_op *caller = m->rq.caller;
     struct oc_op_item item = *got;
     bool first = m->sent == 0;
@@ -151,7 +152,7 @@ static bool on_item(struct oc_op *inner, const struct oc_op_item *got) {
 }
 
 static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
-    struct multi *m = OC_CONTAINER(inner, struct multi, rq.inner);
+    struct multi_request *m = OC_CONTAINER(inner, struct multi_request, rq.inner);
 
     if (m->due == m->count) {
         oc_request_end(&m->rq, &(struct oc_op_result){0});
@@ -162,7 +163,7 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
 }
 
 static void on_down(struct oc_watched *watched) {
-    struct multi *m = OC_CONTAINER(watched, struct multi, rq.watched);
+    struct multi_request *m = OC_CONTAINER(watched, struct multi_request, rq.watched);
 
     if (m->sent == 0 && m->due < m->count) {
         oc_op_cancel(&m->rq.inner);
@@ -171,7 +172,7 @@ static void on_down(struct oc_watched *watched) {
 }
 
 /* HERE if that holds for all keys; FORWARD if all have a primary. */
-static enum oc_way route_keys(struct multi *m) {
+static enum oc_way route_keys(struct multi_request *m) {
     enum oc_way all = OC_WAY_HERE;
 
     for (uint32_t i = m->due; i < m->count; i++) {
@@ -192,7 +193,7 @@ static enum oc_way route_keys(struct multi *m) {
 
 static void route_multi(struct oc_replica_request *rq) {
     static const struct oc_op_sink sink = {.item = on_item, .end = on_end};
-    struct multi *m = (struct multi *)rq;
+    struct multi_request *m = (struct multi_request *)rq;
     enum oc_way way = route_keys(m);
     const struct oc_ops *ops = way == OC_WAY_HERE      ? &oc_local_ops
                                : way == OC_WAY_FORWARD ? &oc_remote_ops
@@ -228,7 +229,8 @@ void oc_replica_multi_get(struct oc_op *caller, const struct oc_span *keys, size
         caller->w->svc->ring_ops->multi_get(caller, keys, count);
         return;
     }
-    struct multi *m = (struct multi *)oc_request_new(caller->w, caller, OC_SPAN_EMPTY, &driver);
+    struct multi_request *m =
+        (struct multi_request *)oc_request_new(caller->w, caller, OC_SPAN_EMPTY, &driver);
 
     if (m == NULL) {
         return;

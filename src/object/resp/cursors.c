@@ -14,26 +14,26 @@ struct position {
 };
 
 /* Of scans: a token, or `complete`. A token's is freed with its last scan. */
-struct owner {
+struct scan_owner {
     struct oc_list link;
     struct oc_list scans; /* the first is forgotten first */
     uint64_t id;
     size_t count, bytes;
 };
 
-struct scan {
+struct saved_scan {
     struct oc_list link;
-    struct owner *owner;
+    struct scan_owner *owner;
     struct position positions[2];
 };
 
 struct oc_resp_cursors {
     pthread_mutex_t lock; /* a leaf */
     struct oc_list owners, unused;
-    struct owner complete;
+    struct scan_owner complete;
     uint64_t seed, issued;
     size_t bytes;
-    struct scan scans[OC_RESP_SCANS_MAX];
+    struct saved_scan scans[OC_RESP_SCANS_MAX];
 };
 
 struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed) {
@@ -52,7 +52,7 @@ struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed) {
     return t;
 }
 
-static size_t bytes_of(const struct scan *scan) {
+static size_t bytes_of(const struct saved_scan *scan) {
     return scan->positions[0].len + scan->positions[1].len;
 }
 
@@ -62,15 +62,15 @@ static void clear(struct oc_resp_cursors *t, struct position *p) {
     *p = (struct position){0};
 }
 
-static void attach(struct scan *scan, struct owner *owner) {
+static void attach(struct saved_scan *scan, struct scan_owner *owner) {
     scan->owner = owner;
     owner->count++;
     owner->bytes += bytes_of(scan);
     oc_list_push_back(&owner->scans, &scan->link);
 }
 
-static void detach(struct oc_resp_cursors *t, struct scan *scan) {
-    struct owner *owner = OC_TAKE(scan->owner);
+static void detach(struct oc_resp_cursors *t, struct saved_scan *scan) {
+    struct scan_owner *owner = OC_TAKE(scan->owner);
 
     oc_list_remove(&scan->link);
     owner->bytes -= bytes_of(scan);
@@ -81,13 +81,13 @@ static void detach(struct oc_resp_cursors *t, struct scan *scan) {
 }
 
 /* NULL when out of memory. */
-static struct owner *owner_get(struct oc_resp_cursors *t, uint64_t id) {
+static struct scan_owner *owner_get(struct oc_resp_cursors *t, uint64_t id) {
     oc_list_each (link, &t->owners) {
-        if (OC_CONTAINER(link, struct owner, link)->id == id) {
-            return OC_CONTAINER(link, struct owner, link);
+        if (OC_CONTAINER(link, struct scan_owner, link)->id == id) {
+            return OC_CONTAINER(link, struct scan_owner, link);
         }
     }
-    struct owner *owner = calloc(1, sizeof *owner);
+    struct scan_owner *owner = calloc(1, sizeof *owner);
 
     if (owner != NULL) {
         owner->id = id;
@@ -98,17 +98,17 @@ static struct owner *owner_get(struct oc_resp_cursors *t, uint64_t id) {
 }
 
 static void forget_one(struct oc_resp_cursors *t, bool for_bytes) {
-    struct owner *most = &t->complete;
+    struct scan_owner *most = &t->complete;
 
     oc_list_each (link, &t->owners) {
-        struct owner *o = OC_CONTAINER(link, struct owner, link);
+        struct scan_owner *o = OC_CONTAINER(link, struct scan_owner, link);
 
         if (t->complete.count == 0 &&
             (for_bytes ? o->bytes > most->bytes : o->count > most->count)) {
             most = o;
         }
     }
-    struct scan *scan = OC_CONTAINER(most->scans.next, struct scan, link);
+    struct saved_scan *scan = OC_CONTAINER(most->scans.next, struct saved_scan, link);
 
     detach(t, scan);
     clear(t, &scan->positions[0]);
@@ -160,8 +160,8 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
     if (which < 0 && oc_list_empty(&t->unused)) {
         forget_one(t, false);
     }
-    struct scan *scan = which >= 0 ? &t->scans[cursor % OC_RESP_SCANS_MAX]
-                                   : OC_CONTAINER(t->unused.next, struct scan, link);
+    struct saved_scan *scan = which >= 0 ? &t->scans[cursor % OC_RESP_SCANS_MAX]
+                                         : OC_CONTAINER(t->unused.next, struct saved_scan, link);
     struct position *p = &scan->positions[which == 0];
 
     t->issued++;
@@ -176,7 +176,7 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
     clear(t, p);
     *p = (struct position){next, bytes, position.len};
     t->bytes += position.len;
-    struct owner *owner = owner_get(t, owner_id);
+    struct scan_owner *owner = owner_get(t, owner_id);
 
     attach(scan, owner != NULL ? owner : &t->complete);
     while (t->bytes > OC_RESP_SCANS_BYTES_MAX) {
@@ -187,7 +187,7 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
 }
 
 void oc_resp_cursors_end(struct oc_resp_cursors *t, uint64_t cursor) {
-    struct scan *scan = &t->scans[cursor % OC_RESP_SCANS_MAX];
+    struct saved_scan *scan = &t->scans[cursor % OC_RESP_SCANS_MAX];
 
     pthread_mutex_lock(&t->lock);
     if (position_of(t, cursor) >= 0) {

@@ -26,7 +26,7 @@ struct options {
     bool other_type; /* no key matches */
 };
 
-struct scan {
+struct scan_task {
     struct oc_resp_task task;
     struct options options;
     struct oc_span prefix; /* of the pattern */
@@ -76,7 +76,7 @@ bool oc_resp_list_page(struct oc_resp_task *task, const struct oc_op_page *page,
 /* ---- SCAN and KEYS ---- */
 
 struct matching {
-    struct scan *scan;
+    struct scan_task *scan;
     struct oc_resp_glob glob;
 };
 
@@ -93,14 +93,14 @@ static void match(void *arg, struct oc_span name) {
     }
 }
 
-static struct oc_span stored_prefix(const struct scan *scan) {
+static struct oc_span stored_prefix(const struct scan_task *scan) {
     const struct oc_resp_conn *c = scan->task.rq->conn;
 
     return oc_resp_key_prefix(c->db, scan->prefix, c->w->name_room);
 }
 
 static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
-    struct matching m = {.scan = (struct scan *)oc_resp_request_of(op)->task};
+    struct matching m = {.scan = (struct scan_task *)oc_resp_request_of(op)->task};
 
     oc_resp_glob_compile(m.scan->options.pattern, m.scan->prefix, &m.glob);
     m.scan->more = oc_resp_list_page(&m.scan->task, page, stored_prefix(m.scan), match, &m) &&
@@ -108,7 +108,7 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
     oc_resp_conn_dirty(m.scan->task.rq->conn); /* which charges the reply */
 }
 
-static void put_cursor(struct oc_resp_conn *c, const struct scan *scan) {
+static void put_cursor(struct oc_resp_conn *c, const struct scan_task *scan) {
     struct oc_resp_cursors *cursors = c->w->server->cursors;
     uint64_t next = 0;
     char text[24];
@@ -129,7 +129,7 @@ static void ask(struct oc_resp_task *task);
 
 static void scan_end(struct oc_op *op, const struct oc_op_result *result) {
     struct oc_resp_request *rq = oc_resp_request_of(op);
-    struct scan *scan = (struct scan *)rq->task;
+    struct scan_task *scan = (struct scan_task *)rq->task;
 
     if (result->code != 0) {
         oc_resp_fail(rq, result);
@@ -149,7 +149,7 @@ static void scan_end(struct oc_op *op, const struct oc_op_result *result) {
 
 static void ask(struct oc_resp_task *task) {
     static const struct oc_op_sink sink = {.page = scan_page, .end = scan_end};
-    struct scan *scan = (struct scan *)task;
+    struct scan_task *scan = (struct scan_task *)task;
     int64_t count = scan->options.count < OC_OP_KEYS_MAX ? scan->options.count : OC_OP_KEYS_MAX;
 
     scan->more = false;
@@ -174,7 +174,7 @@ static bool start_scan(struct oc_resp_conn *c, const struct options *o) {
     if (!oc_resp_check_prefix(c, prefix)) {
         return true;
     }
-    struct scan *scan =
+    struct scan_task *scan =
         oc_resp_task_alone(c, OC_RESP_REPLY_BYTES, sizeof *scan, 2 * o->pattern.len);
 
     if (scan == NULL) {

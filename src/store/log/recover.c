@@ -55,7 +55,7 @@ int oc_run_threads(unsigned threads, int (*fn)(void *arg, unsigned thread), void
 
 /* ---- what is there ---- */
 
-struct listing {
+struct file_listing {
     struct oc_foundvec found;
     struct oc_idvec empty;
     bool moved_new; /* a moved segment that never got its name */
@@ -81,7 +81,7 @@ static bool parse_name(const char *name, uint32_t *ret) {
 }
 
 static int list_one(void *arg, const char *name, uint64_t size_bytes) {
-    struct listing *l = arg;
+    struct file_listing *l = arg;
     struct oc_foundvec *f = &l->found;
     uint32_t id;
 
@@ -169,7 +169,7 @@ static void apply_limits(struct oc_foundvec *found) {
 }
 
 static int list_segments(struct oc_seglog *log, struct oc_foundvec *ret, struct oc_error *err) {
-    struct listing l = {0};
+    struct file_listing l = {0};
     int rc = log->disk->list_dir(log->disk->ctx, "seg", list_one, &l, err);
 
     *ret = l.found;
@@ -207,7 +207,7 @@ struct file_at {
     uint64_t file;
 };
 
-struct lane { /* what one thread gathers */
+struct recovery_lane { /* what one thread gathers */
     uint8_t *buffer;
     uint64_t newest, newest_stamp;
     struct oc_log_pos mark;
@@ -223,12 +223,12 @@ struct replay {
     struct oc_segment **segments; /* one per found */
     _Atomic size_t next;
     _Atomic int failed;
-    struct lane lanes[OC_THREADS_MAX];
+    struct recovery_lane lanes[OC_THREADS_MAX];
 };
 
 struct reading { /* one segment by one thread */
     struct replay *p;
-    struct lane *lane;
+    struct recovery_lane *lane;
     unsigned thread;
     struct oc_found *seg;
     struct oc_segment *table;
@@ -240,7 +240,7 @@ struct reading { /* one segment by one thread */
 };
 
 static int note_file(struct reading *g, uint64_t offset, uint64_t file) {
-    struct lane *lane = g->lane;
+    struct recovery_lane *lane = g->lane;
 
     if (lane->file_count == lane->file_cap) {
         size_t cap = lane->file_cap == 0 ? 64 : lane->file_cap * 2;

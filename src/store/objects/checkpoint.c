@@ -231,7 +231,7 @@ struct load {
     _Atomic uint64_t newest;
 };
 
-struct lane {
+struct load_lane {
     struct load *l;
     struct oc_index_loader *loader; /* of `shard`, when the shards are the same as ours */
     struct oc_shard *shard;
@@ -240,7 +240,7 @@ struct lane {
 };
 
 static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
-    struct lane *lane = arg;
+    struct load_lane *lane = arg;
     struct oc_objects *s = lane->l->s;
     struct oc_entry entry = {.version = e->version,
                              .stamp = e->stamp,
@@ -288,7 +288,7 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
     return rc < 0 ? rc : 0;
 }
 
-static int end_shard(struct lane *lane) {
+static int end_shard(struct load_lane *lane) {
     int rc = 0;
 
     if (lane->loader != NULL) {
@@ -298,7 +298,7 @@ static int end_shard(struct lane *lane) {
     return rc;
 }
 
-static int begin_shard(struct lane *lane, uint32_t shard) {
+static int begin_shard(struct load_lane *lane, uint32_t shard) {
     struct oc_objects *s = lane->l->s;
     int rc = end_shard(lane);
 
@@ -328,7 +328,7 @@ static int read_at(struct load *l, void *dst, size_t len, uint64_t offset) {
 }
 
 /* One block of ours, or the trailer. */
-static int load_block(struct load *l, struct lane *lane, uint8_t *block, size_t len,
+static int load_block(struct load *l, struct load_lane *lane, uint8_t *block, size_t len,
                       uint64_t offset, uint64_t index) {
     size_t used = 0, need = 0;
     uint32_t shard = 0;
@@ -349,7 +349,7 @@ static int load_block(struct load *l, struct lane *lane, uint8_t *block, size_t 
     return rc == OC_AGAIN || (rc == 0 && used != len) ? OC_E_DATA_LOSS : rc;
 }
 
-static int load_blocks(struct load *l, struct lane *lane, unsigned thread, uint8_t *block) {
+static int load_blocks(struct load *l, struct load_lane *lane, unsigned thread, uint8_t *block) {
     uint64_t offset = OC_CKPT_HEADER_BYTES, index = 0;
     uint32_t current = UINT32_MAX;
     bool last = false;
@@ -388,7 +388,7 @@ static int load_blocks(struct load *l, struct lane *lane, unsigned thread, uint8
 
 static int load_thread(void *arg, unsigned thread) {
     struct load *l = arg;
-    struct lane lane = {.l = l};
+    struct load_lane lane = {.l = l};
     uint8_t *block = malloc(OC_CKPT_BLOCK_MAX);
     int rc = block == NULL ? OC_E_EXHAUSTED : load_blocks(l, &lane, thread, block);
     int ended = end_shard(&lane);

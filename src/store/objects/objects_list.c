@@ -11,13 +11,13 @@
 #define FETCH_MAX   128u  /* entries per visit */
 #define VISIT_MAX   1024u /* entries looked at under one lock */
 
-struct item { /* in a buffer, at 8 bytes; the key follows */
+struct list_item { /* in a buffer, at 8 bytes; the key follows */
     struct oc_entry entry;
     uint32_t key_len;
     uint32_t total;
 };
 
-struct cursor {
+struct list_cursor {
     uint8_t *buffer;
     size_t cap, len, at;
     bool done;      /* nothing behind what the buffer has */
@@ -26,34 +26,34 @@ struct cursor {
     size_t last_len, last_cap;
 };
 
-struct listing {
+struct key_listing {
     struct oc_objects *s;
     struct oc_span prefix;
     uint32_t now_s;
     uint64_t floor;
     size_t fetch; /* entries to fetch per visit */
-    struct cursor *cursors;
+    struct list_cursor *cursors;
     unsigned *heap; /* cursors with a head, smallest first */
     unsigned heap_count;
 };
 
-struct visit {
-    struct listing *l;
-    struct cursor *c;
+struct list_visit {
+    struct key_listing *l;
+    struct list_cursor *c;
     size_t visited, fetched;
     bool stopped; /* before the end of the tree */
     int rc;
 };
 
-static struct item *head_of(const struct cursor *c) {
-    return (struct item *)(void *)(c->buffer + c->at);
+static struct list_item *head_of(const struct list_cursor *c) {
+    return (struct list_item *)(void *)(c->buffer + c->at);
 }
 
-static struct oc_span key_of(const struct item *i) {
+static struct oc_span key_of(const struct list_item *i) {
     return oc_span((const uint8_t *)(i + 1), i->key_len);
 }
 
-static int remember(struct cursor *c, struct oc_span key, bool exclusive) {
+static int remember(struct list_cursor *c, struct oc_span key, bool exclusive) {
     if (key.len > c->last_cap) {
         size_t cap = key.len < 256 ? 256 : key.len;
         uint8_t *grown = realloc(c->last, cap);
@@ -72,12 +72,12 @@ static int remember(struct cursor *c, struct oc_span key, bool exclusive) {
     return 0;
 }
 
-static bool is_live(const struct listing *l, const struct oc_entry *e) {
+static bool is_live(const struct key_listing *l, const struct oc_entry *e) {
     return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && e->marker == 0 &&
            (e->expires_at_s == 0 || l->now_s < e->expires_at_s) && e->version > l->floor;
 }
 
-static int grow(struct cursor *c, size_t need) {
+static int grow(struct list_cursor *c, size_t need) {
     size_t cap = need > FETCH_BYTES ? need : FETCH_BYTES;
     uint8_t *grown = realloc(c->buffer, cap);
 
@@ -90,9 +90,9 @@ static int grow(struct cursor *c, size_t need) {
 }
 
 static int fetch_one(void *arg, struct oc_span key, const struct oc_entry *e) {
-    struct visit *v = arg;
-    struct cursor *c = v->c;
-    size_t total = (sizeof(struct item) + key.len + 7) & ~(size_t)7;
+    struct list_visit *v = arg;
+    struct list_cursor *c = v->c;
+    size_t total = (sizeof(struct list_item) + key.len + 7) & ~(size_t)7;
 
     if (!oc_span_starts_with(key, v->l->prefix)) {
         c->done = true;
@@ -113,9 +113,10 @@ static int fetch_one(void *arg, struct oc_span key, const struct oc_entry *e) {
         return 1;
     }
     if (live) {
-        struct item *i = (struct item *)(void *)(c->buffer + c->len);
+        struct list_item *i = (struct list_item *)(void *)(c->buffer + c->len);
 
-        *i = (struct item){.entry = *e, .key_len = (uint32_t)key.len, .total = (uint32_t)total};
+        *i =
+            (struct list_item){.entry = *e, .key_len = (uint32_t)key.len, .total = (uint32_t)total};
         memcpy(i + 1, key.p, key.len);
         c->len += total;
         v->fetched++;
@@ -126,13 +127,13 @@ static int fetch_one(void *arg, struct oc_span key, const struct oc_entry *e) {
 }
 
 /* The next keys of a shard; more than one visit when what it finds is dead. */
-static int refill(struct listing *l, unsigned shard) {
-    struct cursor *c = &l->cursors[shard];
+static int refill(struct key_listing *l, unsigned shard) {
+    struct list_cursor *c = &l->cursors[shard];
 
     c->len = 0;
     c->at = 0;
     while (c->len == 0 && !c->done) {
-        struct visit v = {.l = l, .c = c};
+        struct list_visit v = {.l = l, .c = c};
         struct oc_shard *sh = &l->s->shards[shard];
         /* The walk's start must not be the memory that the walk writes to. */
         uint8_t small[256], *copy = small;
@@ -162,11 +163,11 @@ static int refill(struct listing *l, unsigned shard) {
 
 /* ---- a binary heap of shards by their head's key ---- */
 
-static bool less(const struct listing *l, unsigned a, unsigned b) {
+static bool less(const struct key_listing *l, unsigned a, unsigned b) {
     return oc_span_compare(key_of(head_of(&l->cursors[a])), key_of(head_of(&l->cursors[b]))) < 0;
 }
 
-static void sift_down(struct listing *l, unsigned at) {
+static void sift_down(struct key_listing *l, unsigned at) {
     for (;;) {
         unsigned child = 2 * at + 1;
 
@@ -187,9 +188,9 @@ static void sift_down(struct listing *l, unsigned at) {
 }
 
 /* Past the smallest head. */
-static int advance(struct listing *l) {
+static int advance(struct key_listing *l) {
     unsigned shard = l->heap[0];
-    struct cursor *c = &l->cursors[shard];
+    struct list_cursor *c = &l->cursors[shard];
 
     c->at += head_of(c)->total;
     if (c->at >= c->len) {
@@ -206,11 +207,11 @@ static int advance(struct listing *l) {
     return 0;
 }
 
-static int start(struct listing *l, struct oc_span after) {
+static int start(struct key_listing *l, struct oc_span after) {
     bool behind = oc_span_compare(after, l->prefix) >= 0 && after.len > 0;
 
     for (unsigned i = 0; i < l->s->shard_count; i++) {
-        struct cursor *c = &l->cursors[i];
+        struct list_cursor *c = &l->cursors[i];
         int rc = remember(c, behind ? after : l->prefix, behind);
 
         if (rc == 0) {
@@ -232,13 +233,13 @@ static int start(struct listing *l, struct oc_span after) {
     return 0;
 }
 
-static int merge(struct listing *l, size_t limit,
+static int merge(struct key_listing *l, size_t limit,
                  int (*each)(void *arg, struct oc_span key, const struct oc_object *obj), void *arg,
                  bool *more) {
     size_t count = 0;
 
     while (l->heap_count > 0) {
-        struct item *i = head_of(&l->cursors[l->heap[0]]);
+        struct list_item *i = head_of(&l->cursors[l->heap[0]]);
         struct oc_object obj;
 
         if (count >= limit) {
@@ -261,7 +262,7 @@ static int merge(struct listing *l, size_t limit,
 int oc_objects_list(struct oc_objects *s, struct oc_span prefix, struct oc_span after, size_t limit,
                     int (*each)(void *arg, struct oc_span key, const struct oc_object *obj),
                     void *arg, bool *more) {
-    struct listing l = {
+    struct key_listing l = {
         .s = s, .prefix = prefix, .now_s = oc_objects_time_s(s), .floor = atomic_load(&s->floor)};
     int rc = OC_E_EXHAUSTED;
 

@@ -16,13 +16,13 @@
 #define INDEX_BYTES_PER_THREAD (UINT64_C(64) << 20)
 #define VAL_DIRS               256u
 
-struct item { /* at 8 bytes; the key follows */
+struct load_item { /* at 8 bytes; the key follows */
     struct oc_entry entry;
     uint32_t key_len;
     uint32_t total;
 };
 
-struct bucket {
+struct load_bucket {
     uint8_t *bytes;
     size_t len;
 };
@@ -36,8 +36,8 @@ struct file { /* a value file as found */
 struct loader {
     struct oc_objects *s;
     unsigned threads;
-    struct bucket *buckets; /* threads * shards */
-    struct file *files;     /* ascending ids */
+    struct load_bucket *buckets; /* threads * shards */
+    struct file *files;          /* ascending ids */
     size_t file_count, file_cap;
     struct oc_idvec gone; /* ids of segments, ascending */
     int gone_rc;
@@ -46,14 +46,14 @@ struct loader {
 
 /* ---- applying ---- */
 
-static int apply_bucket(struct loader *l, unsigned shard_index, struct bucket *b) {
+static int apply_bucket(struct loader *l, unsigned shard_index, struct load_bucket *b) {
     struct oc_shard *shard = &l->s->shards[shard_index];
     uint64_t added = 0;
     int rc = 0;
 
     pthread_mutex_lock(&shard->mu);
     for (size_t at = 0; rc >= 0 && at < b->len;) {
-        const struct item *i = (const struct item *)(const void *)(b->bytes + at);
+        const struct load_item *i = (const struct load_item *)(const void *)(b->bytes + at);
         struct oc_span key = oc_span(i + 1, i->key_len);
         struct oc_entry e = i->entry, old;
         bool present = false;
@@ -80,15 +80,15 @@ static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t off
     struct loader *l = arg;
     struct oc_shard *shard = oc_shard_of(l->s, r->key);
     unsigned index = (unsigned)(shard - l->s->shards);
-    struct bucket *b = &l->buckets[thread * l->s->shard_count + index];
-    struct item item = {.entry = {.version = r->version,
-                                  .stamp = r->stamp,
-                                  .marker = r->marker,
-                                  .type_len = r->type_len,
-                                  .value_len = r->object_len,
-                                  .segment = segment,
-                                  .offset = (uint32_t)(offset / 8),
-                                  .expires_at_s = r->expires_at_s}};
+    struct load_bucket *b = &l->buckets[thread * l->s->shard_count + index];
+    struct load_item item = {.entry = {.version = r->version,
+                                       .stamp = r->stamp,
+                                       .marker = r->marker,
+                                       .type_len = r->type_len,
+                                       .value_len = r->object_len,
+                                       .segment = segment,
+                                       .offset = (uint32_t)(offset / 8),
+                                       .expires_at_s = r->expires_at_s}};
     struct oc_file_ref ref;
     int rc = 0;
 

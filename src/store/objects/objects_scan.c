@@ -9,7 +9,7 @@
 #define SLICE_BYTES (32u << 10)
 #define SLICE_MAX   256u /* entries looked at under one lock */
 
-struct item {
+struct scan_item {
     struct oc_object obj;
     struct oc_span key;
 };
@@ -20,7 +20,7 @@ struct oc_scan {
     bool expired;
     bool past_prefix;       /* in this shard */
     size_t count, keys_len; /* of the slice */
-    struct item items[SLICE_MAX];
+    struct scan_item items[SLICE_MAX];
     uint8_t keys[SLICE_BYTES + OC_KEY_MAX];
     struct oc_index_cursor cursor;
     size_t prefix_len;
@@ -57,7 +57,7 @@ void oc_scan_free(struct oc_scan *scan) {
 
 static int take(void *arg, struct oc_span key, const struct oc_entry *e) {
     struct oc_scan *scan = arg;
-    struct item *item = &scan->items[scan->count];
+    struct scan_item *item = &scan->items[scan->count];
 
     if (!oc_span_starts_with(key, prefix_of(scan))) {
         scan->past_prefix = true;

@@ -20,7 +20,7 @@ struct kept_file {
     uint8_t key[];
 };
 
-struct pass {
+struct reclaim_pass {
     struct oc_objects *s;
     unsigned queues;
     uint64_t until;      /* files with a later place stay */
@@ -83,7 +83,7 @@ static bool enqueue(struct oc_objects *s, struct oc_span key, uint64_t version, 
 
 enum verdict { UNJUDGED, KEPT, DROPPED };
 
-static enum verdict judge(struct pass *p, enum oc_evict_queue queue, struct oc_span key,
+static enum verdict judge(struct reclaim_pass *p, enum oc_evict_queue queue, struct oc_span key,
                           const struct oc_entry *e) {
     struct oc_objects *s = p->s;
     uint64_t bytes = oc_space_round(oc_valfile_bytes(e->value_len));
@@ -109,7 +109,7 @@ static enum verdict judge(struct pass *p, enum oc_evict_queue queue, struct oc_s
 }
 
 /* Judges the kept files whose place is at most `until`. */
-static void judge_kept(struct pass *p, uint64_t until) {
+static void judge_kept(struct reclaim_pass *p, uint64_t until) {
     struct oc_list *queue = &p->s->reclaim.kept_files;
 
     while ((p->queues & OC_FILES_KEPT) != 0 && !p->done && !oc_list_empty(queue)) {
@@ -139,7 +139,7 @@ static void judge_kept(struct pass *p, uint64_t until) {
 }
 
 /* Returns false if the cursor must stay in front of this commit record. */
-static bool judge_young(struct pass *p, const struct oc_record *rec) {
+static bool judge_young(struct reclaim_pass *p, const struct oc_record *rec) {
     struct oc_entry e;
 
     if (rec->version >= oc_seglog_horizon(&p->s->log)) {
@@ -160,7 +160,7 @@ static bool judge_young(struct pass *p, const struct oc_record *rec) {
 }
 
 static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) {
-    struct pass *p = arg;
+    struct reclaim_pass *p = arg;
 
     if (rec->kind == OC_REC_FILE && !judge_young(p, rec)) {
         return OC_WALK_STOP;
@@ -206,7 +206,7 @@ static struct oc_segment *next_segment(struct oc_objects *s, uint64_t *ret_versi
     return best;
 }
 
-static void walk(struct pass *p, uint64_t end) {
+static void walk(struct reclaim_pass *p, uint64_t end) {
     struct oc_seglog *log = &p->s->log;
     struct oc_walk w = {.arg = p, .record = each_record};
     struct oc_handle *h = NULL;
@@ -236,7 +236,7 @@ static void rewind_cursors(struct oc_objects *s) {
 }
 
 /* Writes the tombstones. Files that did not get one keep their place. Returns how many went. */
-static size_t drop_files(struct pass *p, uint64_t cursor, uint64_t cursor_version) {
+static size_t drop_files(struct reclaim_pass *p, uint64_t cursor, uint64_t cursor_version) {
     struct oc_reclaim *r = &p->s->reclaim;
     size_t count = oc_drops_count(r->drops);
     size_t written = oc_drops_run(p->s, &r->drops, &r->raced);
@@ -264,11 +264,11 @@ static size_t drop_files(struct pass *p, uint64_t cursor, uint64_t cursor_versio
 enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uint64_t until,
                                       uint64_t most_bytes) {
     struct oc_live *live = &s->log.live;
-    struct pass p = {.s = s,
-                     .queues = queues,
-                     .until = until,
-                     .most_bytes = most_bytes,
-                     .kept_left = KEPT_PER_STEP};
+    struct reclaim_pass p = {.s = s,
+                             .queues = queues,
+                             .until = until,
+                             .most_bytes = most_bytes,
+                             .kept_left = KEPT_PER_STEP};
     uint64_t version = UINT64_MAX, end = 0, cursor = 0, cursor_version = 0;
 
     oc_list_init(&p.dropped);

@@ -51,7 +51,7 @@ void oc_objects_prepare(struct oc_objects *s) {
 
 /* ---- expiry ---- */
 
-struct sweep {
+struct shard_sweep {
     struct oc_shard *shard;
     uint32_t now_s;
     uint32_t durable_s;
@@ -65,7 +65,7 @@ struct sweep {
 };
 
 /* With a tombstone always: the next process may have no floor, and must find what is newer. */
-static int sweep_floored(struct sweep *w, struct oc_span key, const struct oc_entry *e) {
+static int sweep_floored(struct shard_sweep *w, struct oc_span key, const struct oc_entry *e) {
     int rc = e->version >= w->horizon ? OC_AGAIN
                                       : oc_drops_add(w->s, &w->drops, key, e, OC_DROP_FLOORED);
 
@@ -74,7 +74,7 @@ static int sweep_floored(struct sweep *w, struct oc_span key, const struct oc_en
 }
 
 static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
-    struct sweep *w = arg;
+    struct shard_sweep *w = arg;
 
     if (e->version <= w->floor && (e->flags & OC_ENTRY_TOMBSTONE) == 0) {
         return sweep_floored(w, key, e);
@@ -109,7 +109,7 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
 
 /* The shard's sweep is over, or stopped at its batch: what lies below the floor is gone when every
  * shard was gone through without leaving anything. */
-static void floor_swept(struct oc_objects *s, const struct sweep *w, bool shard_done) {
+static void floor_swept(struct oc_objects *s, const struct shard_sweep *w, bool shard_done) {
     if (w->passed) {
         s->floor_left = s->shard_count + 1; /* this one again, too */
     } else if (shard_done && s->floor_left > 0) {
@@ -132,13 +132,13 @@ static void sweep_expired(struct oc_objects *s) {
     }
     for (unsigned visits = 0; visits < 2 * s->shard_count && budget > 0; visits++) {
         struct oc_shard *shard = &s->shards[s->sweep_shard];
-        struct sweep w = {.s = s,
-                          .shard = shard,
-                          .now_s = oc_objects_time_s(s),
-                          .durable_s = oc_vclock_durable_s(&s->log),
-                          .horizon = oc_seglog_horizon(&s->log),
-                          .floor = s->floor_swept,
-                          .files = {.v = files, .cap = SWEEP_SLICE}};
+        struct shard_sweep w = {.s = s,
+                                .shard = shard,
+                                .now_s = oc_objects_time_s(s),
+                                .durable_s = oc_vclock_durable_s(&s->log),
+                                .horizon = oc_seglog_horizon(&s->log),
+                                .floor = s->floor_swept,
+                                .files = {.v = files, .cap = SWEEP_SLICE}};
         struct oc_index_stats st;
 
         pthread_mutex_lock(&shard->mu);

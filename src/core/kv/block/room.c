@@ -22,7 +22,7 @@
 /* Other requests may refill the range that one clears. After so many pauses it goes on. */
 #define PAUSES_MAX 256u
 
-struct request {
+struct room_request {
     struct oc_kv_store *store;
     struct oc_kv_share *share;
     uint64_t bytes, work, max_work;
@@ -30,7 +30,7 @@ struct request {
     bool may_cut;
 };
 
-static bool must_pause(const struct request *rq) {
+static bool must_pause(const struct room_request *rq) {
     return rq->work >= rq->max_work;
 }
 
@@ -71,7 +71,7 @@ static struct oc_kv_block *victim_of_fullest(struct oc_kv_store *s, bool cut) {
 }
 
 /* If the pool lacks the bytes, and not only a gap, share 0 is the one that exceeds its quota. */
-static struct oc_kv_block *victim_for(const struct request *rq) {
+static struct oc_kv_block *victim_for(const struct room_request *rq) {
     struct oc_kv_store *s = rq->store;
 
     if (rq->bytes <= s->extents.capacity - s->extents.used) {
@@ -81,7 +81,7 @@ static struct oc_kv_block *victim_for(const struct request *rq) {
     return b != NULL ? b : victim_of(s, rq->share, rq->may_cut);
 }
 
-static bool evict_for(struct request *rq, struct oc_kv_block *b) {
+static bool evict_for(struct room_request *rq, struct oc_kv_block *b) {
     struct oc_kv_store *s = rq->store;
 
     if (b != NULL) {
@@ -103,13 +103,13 @@ static bool evict_for(struct request *rq, struct oc_kv_block *b) {
     return b != NULL;
 }
 
-static bool evict_next(struct request *rq) {
+static bool evict_next(struct room_request *rq) {
     return !must_pause(rq) && rq->freed / EVICTION_FACTOR < rq->bytes &&
            evict_for(rq, victim_for(rq));
 }
 
 /* The share's next end of a chain that is large enough by itself, or NULL. */
-static struct oc_kv_block *large_victim(const struct request *rq) {
+static struct oc_kv_block *large_victim(const struct room_request *rq) {
     const struct oc_kv_order *o = &rq->store->orders[rq->share - rq->store->shares];
     struct oc_kv_order_walk walk = oc_kv_order_walk(o, rq->share->blocks);
     struct oc_kv_node *n;
@@ -125,7 +125,7 @@ static struct oc_kv_block *large_victim(const struct request *rq) {
 /* ---- clearing a range ---- */
 
 /* Nothing reads the bytes of a block that only query leases and retentions hold. */
-static bool can_leave(const struct request *rq, const struct oc_kv_block *b) {
+static bool can_leave(const struct room_request *rq, const struct oc_kv_block *b) {
     return b->refs == 0 ||
            (b->refs == (uint32_t)b->leases + b->retained && rq->store->on_move != NULL);
 }
@@ -136,7 +136,7 @@ static uint64_t cost_of(const struct oc_extent *e, uint64_t largest_gap) {
 
 /* The extent after which the cheapest range begins, or NULL. The search goes on where the last one
  * ended. A range consists of the blocks after `first`, up to `last`, and the gaps around them. */
-static struct oc_extent *choose_range(const struct request *rq) {
+static struct oc_extent *choose_range(const struct room_request *rq) {
     struct oc_extents *a = &rq->store->extents;
     struct oc_extent *first = a->cursor, *last = first, *best = NULL;
     uint64_t largest = oc_extents_largest(a), cost = 0, least = UINT64_MAX;
@@ -170,13 +170,13 @@ static struct oc_extent *choose_range(const struct request *rq) {
     return best;
 }
 
-static void move_bytes(struct request *rq, const struct oc_extent *e, uint64_t from) {
+static void move_bytes(struct room_request *rq, const struct oc_extent *e, uint64_t from) {
     rq->store->on_move(rq->store->on_move_arg, e->offset, from, e->bytes);
     rq->store->stats.moved_bytes += e->bytes;
     rq->work += BLOCK_WORK + e->bytes;
 }
 
-static bool move(struct request *rq, struct oc_kv_block *b) {
+static bool move(struct room_request *rq, struct oc_kv_block *b) {
     struct oc_kv_store *s = rq->store;
     uint64_t from = b->extent.offset;
 
@@ -200,7 +200,7 @@ static bool move(struct request *rq, struct oc_kv_block *b) {
 }
 
 /* Victims may lie anywhere. One just before the range extends the gap at its beginning. */
-static bool has_room(const struct request *rq, const struct oc_extent *first_left) {
+static bool has_room(const struct room_request *rq, const struct oc_extent *first_left) {
     struct oc_extents *a = &rq->store->extents;
 
     return first_left->offset - a->cursor->offset - a->cursor->bytes >= rq->bytes ||
@@ -208,12 +208,12 @@ static bool has_room(const struct request *rq, const struct oc_extent *first_lef
 }
 
 /* Whether a block that cannot move may be evicted out of order. */
-static bool is_expendable(const struct request *rq, const struct oc_kv_block *b) {
+static bool is_expendable(const struct room_request *rq, const struct oc_kv_block *b) {
     return b->refs == 0 && (b->node.children == 0 || b->node.backed || b->node.lost ||
                             b->node.surplus || rq->may_cut || rq->store->on_move == NULL);
 }
 
-static bool clear_range(struct request *rq, struct oc_extent *after) {
+static bool clear_range(struct room_request *rq, struct oc_extent *after) {
     struct oc_kv_store *s = rq->store;
     struct oc_extent *e;
 
@@ -244,7 +244,7 @@ static uint64_t end_of(const struct oc_extent *e) {
 }
 
 /* The extent after which the fewest bytes must be pushed, near the largest gap; or NULL. */
-static struct oc_extent *choose_push(const struct request *rq) {
+static struct oc_extent *choose_push(const struct room_request *rq) {
     struct oc_extents *a = &rq->store->extents;
     const struct oc_extent *middle = oc_extents_before_largest(a);
     struct oc_extent *first = middle != &a->start ? before(middle) : &a->start, *best = NULL;
@@ -281,7 +281,7 @@ static struct oc_extent *choose_push(const struct request *rq) {
 }
 
 /* The blocks keep their order, so no scan misses one. False if there is no such place. */
-static bool push(struct request *rq) {
+static bool push(struct room_request *rq) {
     struct oc_kv_store *s = rq->store;
     struct oc_extent *e = s->on_move != NULL ? choose_push(rq) : NULL;
 
@@ -298,7 +298,7 @@ static bool push(struct request *rq) {
 
 /* ---- allocation ---- */
 
-static bool wants_more(const struct request *rq) {
+static bool wants_more(const struct room_request *rq) {
     const struct oc_extents *a = &rq->store->extents;
     uint64_t free_bytes = a->capacity - a->used;
 
@@ -306,7 +306,7 @@ static bool wants_more(const struct request *rq) {
                                       (rq->freed_before + rq->freed) / 2 < rq->bytes);
 }
 
-static void make_gap(struct request *rq) {
+static void make_gap(struct room_request *rq) {
     struct oc_kv_store *s = rq->store;
     struct oc_extents *a = &s->extents;
 
@@ -327,7 +327,7 @@ static void make_gap(struct request *rq) {
     }
 }
 
-static bool take(struct request *rq, enum oc_kv_claim claim, struct oc_extent *ret) {
+static bool take(struct room_request *rq, enum oc_kv_claim claim, struct oc_extent *ret) {
     struct oc_kv_store *s = rq->store;
 
     while (rq->share != s->shares && rq->share->used_bytes + rq->bytes > rq->share->quota_bytes) {
@@ -348,8 +348,8 @@ static bool take(struct request *rq, enum oc_kv_claim claim, struct oc_extent *r
 
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
                      struct oc_kv_effort *effort, struct oc_extent *ret) {
-    struct request rq = {s, &s->shares[share], bytes, .max_work = UINT64_MAX,
-                         .may_cut = claim == OC_KV_CLAIM_ANY};
+    struct room_request rq = {s, &s->shares[share], bytes, .max_work = UINT64_MAX,
+                              .may_cut = claim == OC_KV_CLAIM_ANY};
 
     if (effort == NULL) {
         return take(&rq, claim, ret);

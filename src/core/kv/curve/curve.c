@@ -34,7 +34,7 @@ struct oc_kv_sample {
 };
 
 /* Keys of which each continues the one before it. */
-struct run {
+struct key_run {
     enum oc_kv_use use;
     const uint64_t *codes;
     size_t count;
@@ -118,7 +118,7 @@ static uint64_t sampled_ancestor(const struct oc_kv_store *store, const struct s
 }
 
 /* The first sampled key from `at` on, or `end`. */
-static size_t next_sample(const struct sieve *s, const struct run *run, size_t at, size_t end) {
+static size_t next_sample(const struct sieve *s, const struct key_run *run, size_t at, size_t end) {
     while (at < end && !passes(s, run->codes[at])) {
         at++;
     }
@@ -132,8 +132,8 @@ static double span(const struct sieve *s, size_t first, size_t end) {
 }
 
 /* Adds the samples from `at` to `end` after `last`, which may be NULL. */
-static void extend(struct oc_kv_model *m, const struct sieve *s, const struct run *run, size_t at,
-                   size_t end, struct oc_kv_node *last) {
+static void extend(struct oc_kv_model *m, const struct sieve *s, const struct key_run *run,
+                   size_t at, size_t end, struct oc_kv_node *last) {
     if (last != NULL) {
         oc_kv_tree_pin(&m->tree, last);
     }
@@ -159,7 +159,7 @@ static void extend(struct oc_kv_model *m, const struct sieve *s, const struct ru
 }
 
 /* Returns the first sample that the model lacks, or the end, and gives the node before it. */
-static size_t follow(struct oc_kv_model *m, const struct sieve *s, const struct run *run,
+static size_t follow(struct oc_kv_model *m, const struct sieve *s, const struct key_run *run,
                      struct oc_kv_node **ret_last) {
     struct oc_kv_node *last = NULL, *n;
     size_t at = 0;
@@ -177,12 +177,12 @@ static size_t follow(struct oc_kv_model *m, const struct sieve *s, const struct 
     return at;
 }
 
-static bool asks(const struct run *run) {
+static bool asks(const struct key_run *run) {
     return run->use == OC_KV_USE_QUERY || run->use == OC_KV_USE_LOOKUP;
 }
 
 static void play(const struct oc_kv_store *store, struct oc_kv_model *m, const struct sieve *s,
-                 const struct run *run) {
+                 const struct key_run *run) {
     struct oc_kv_node *last;
     size_t at = follow(m, s, run, &last), end = run->count;
 
@@ -220,7 +220,7 @@ static bool is_resident(const struct oc_kv_store *store, uint64_t code, uint64_t
 }
 
 /* A chain loses its end first, so a binary search is right nearly always. */
-static size_t resident_prefix(const struct oc_kv_store *store, const struct run *run,
+static size_t resident_prefix(const struct oc_kv_store *store, const struct key_run *run,
                               uint64_t sequence) {
     size_t low = 1, high = run->count;
 
@@ -241,7 +241,7 @@ static size_t resident_prefix(const struct oc_kv_store *store, const struct run 
 
 /* Tags the keys after the resident ones for a lookup, and else untags them. Returns how many had no
  * tag. */
-static size_t retag(struct oc_kv_curve *c, const struct run *run) {
+static size_t retag(struct oc_kv_curve *c, const struct key_run *run) {
     size_t untagged = 0;
 
     for (size_t i = run->resident; i < run->count; i++) {
@@ -256,7 +256,8 @@ static size_t retag(struct oc_kv_curve *c, const struct run *run) {
 
 /* By chance the samples stand for too many or too few blocks, which would make the model act as a
  * smaller or larger pool. The blocks that enter the pool show by how much. */
-static void calibrate(struct oc_kv_curve *c, const struct sieve *sieves, const struct run *run) {
+static void calibrate(struct oc_kv_curve *c, const struct sieve *sieves,
+                      const struct key_run *run) {
     size_t first = resident_prefix(c->store, run, c->sequence), end = run->count;
     const double most = 1.0 / SLACK_PART;
 
@@ -274,7 +275,7 @@ static void calibrate(struct oc_kv_curve *c, const struct sieve *sieves, const s
     }
 }
 
-static void play_all(struct oc_kv_curve *c, const struct sieve *sieves, struct run *run) {
+static void play_all(struct oc_kv_curve *c, const struct sieve *sieves, struct key_run *run) {
     run->resident = asks(run) ? resident_prefix(c->store, run, UINT64_MAX) : 0;
     size_t misses = retag(c, run), hits = run->use == OC_KV_USE_QUERY ? run->resident : 0;
 
@@ -310,7 +311,7 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
                       struct oc_kv_keys keys, struct oc_kv_keys parents, bool linked) {
     uint64_t codes[OC_KV_CURVE_KEYS];
     struct sieve sieves[OC_KV_CURVE_POINTS];
-    struct run run = {.use = use, .codes = codes};
+    struct key_run run = {.use = use, .codes = codes};
     bool named = parents.count > 0;
     double asked = c->asked;
 

@@ -6,7 +6,7 @@
 #define KEY_BYTES_MAX  (sizeof(struct oc_kv_digest) + OC_KV_HASH_MAX)
 #define OVERHEAD_BYTES 96u /* of malloc and of the map */
 
-struct item {
+struct description_item {
     struct oc_list link;
     struct oc_kv_description what;
     struct oc_span key;
@@ -20,7 +20,7 @@ static struct oc_span make_key(uint8_t *to, const struct oc_kv_digest *name, str
     return oc_span(to, sizeof *name + hash.len);
 }
 
-static void forget(struct oc_kv_descriptions *d, struct item *item) {
+static void forget(struct oc_kv_descriptions *d, struct description_item *item) {
     oc_list_remove(&item->link);
     d->bytes -= item->bytes;
     free(oc_map_remove(&d->by_key, item->key));
@@ -28,7 +28,7 @@ static void forget(struct oc_kv_descriptions *d, struct item *item) {
 
 static void shrink_to(struct oc_kv_descriptions *d, size_t bytes) {
     while (d->bytes > bytes) {
-        forget(d, OC_CONTAINER(d->order.next, struct item, link));
+        forget(d, OC_CONTAINER(d->order.next, struct description_item, link));
     }
 }
 
@@ -46,8 +46,8 @@ void oc_kv_descriptions_done(struct oc_kv_descriptions *d) {
 void oc_kv_descriptions_put(struct oc_kv_descriptions *d, const struct oc_kv_digest *name,
                             struct oc_span hash, const struct oc_kv_description *what) {
     size_t token_bytes = what->token_count * sizeof *what->tokens;
-    size_t bytes = sizeof(struct item) + token_bytes + sizeof *name + hash.len;
-    struct item *item = malloc(bytes);
+    size_t bytes = sizeof(struct description_item) + token_bytes + sizeof *name + hash.len;
+    struct description_item *item = malloc(bytes);
     void *old = NULL;
 
     if (item == NULL) {
@@ -73,7 +73,7 @@ const struct oc_kv_description *oc_kv_descriptions_find(const struct oc_kv_descr
                                                         const struct oc_kv_digest *name,
                                                         struct oc_span hash) {
     uint8_t key[KEY_BYTES_MAX];
-    const struct item *item = oc_map_find(&d->by_key, make_key(key, name, hash));
+    const struct description_item *item = oc_map_find(&d->by_key, make_key(key, name, hash));
 
     return item != NULL ? &item->what : NULL;
 }

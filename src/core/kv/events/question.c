@@ -9,7 +9,7 @@
 #define DEPTH_MAX 2048u
 #define NOT_JSON  "send JSON such as {\"namespace\": NAME, \"hashes\": [HEX, ...]}"
 
-struct reader {
+struct question_reader {
     const uint8_t *at, *end;
     /* The last string. Only ASCII matters, so an escape beyond it becomes 0xff. */
     size_t len;
@@ -23,7 +23,7 @@ static int hex_value(uint8_t c) {
 }
 
 /* The next byte that is not blank, or 0. */
-static uint8_t peek(struct reader *r) {
+static uint8_t peek(struct question_reader *r) {
     while (r->at < r->end &&
            (*r->at == ' ' || *r->at == '\n' || *r->at == '\r' || *r->at == '\t')) {
         r->at++;
@@ -31,7 +31,7 @@ static uint8_t peek(struct reader *r) {
     return r->at < r->end ? *r->at : 0;
 }
 
-static bool take(struct reader *r, uint8_t c) {
+static bool take(struct question_reader *r, uint8_t c) {
     bool found = peek(r) == c;
 
     r->at += found;
@@ -39,7 +39,7 @@ static bool take(struct reader *r, uint8_t c) {
 }
 
 /* Takes the very next byte if it is one of these. */
-static bool take_any(struct reader *r, const char *set) {
+static bool take_any(struct question_reader *r, const char *set) {
     bool found = r->at < r->end && *r->at != 0 && strchr(set, *r->at) != NULL;
 
     r->at += found;
@@ -47,7 +47,7 @@ static bool take_any(struct reader *r, const char *set) {
 }
 
 /* After a backslash. Negative if it is malformed. */
-static int read_escape(struct reader *r) {
+static int read_escape(struct question_reader *r) {
     int value = 0;
 
     if (!take_any(r, "u")) {
@@ -64,7 +64,7 @@ static int read_escape(struct reader *r) {
     return value < 0x80 ? value : 0xff;
 }
 
-static bool read_string(struct reader *r) {
+static bool read_string(struct question_reader *r) {
     if (!take(r, '"')) {
         return false;
     }
@@ -84,7 +84,7 @@ static bool read_string(struct reader *r) {
     return false;
 }
 
-static bool skip_digits(struct reader *r) {
+static bool skip_digits(struct question_reader *r) {
     const uint8_t *start = r->at;
 
     while (r->at < r->end && *r->at >= '0' && *r->at <= '9') {
@@ -93,7 +93,7 @@ static bool skip_digits(struct reader *r) {
     return r->at > start;
 }
 
-static bool skip_scalar(struct reader *r) {
+static bool skip_scalar(struct question_reader *r) {
     static const char *const words[] = {"true", "false", "null"};
 
     if (peek(r) == '"') {
@@ -116,7 +116,7 @@ static bool skip_scalar(struct reader *r) {
     return skip_digits(r);
 }
 
-static bool skip_value(struct reader *r) {
+static bool skip_value(struct question_reader *r) {
     uint8_t closers[DEPTH_MAX];
     size_t depth = 0;
 
@@ -142,7 +142,7 @@ static bool skip_value(struct reader *r) {
 }
 
 /* After the opening bracket. Returns as oc_kv_prefix_parse. */
-static const char *read_hashes(struct reader *r, uint8_t *out, struct oc_kv_prefix *ret) {
+static const char *read_hashes(struct question_reader *r, uint8_t *out, struct oc_kv_prefix *ret) {
     static const char not_hex[] = "each hash must be a string of 1 to 255 bytes in hex";
 
     ret->keys = (struct oc_kv_keys){ret->lengths, out, 0};
@@ -176,7 +176,7 @@ const char *oc_kv_prefix_parse(uint8_t *body, size_t len, struct oc_kv_prefix *r
     if (text.len == 0) {
         return NOT_JSON;
     }
-    struct reader r = {.at = text.p, .end = text.p + text.len};
+    struct question_reader r = {.at = text.p, .end = text.p + text.len};
     ret->has_others = false;
     for (bool more = take(&r, '{'); more; more = take(&r, ',')) {
         if (!read_string(&r) || !take(&r, ':')) {

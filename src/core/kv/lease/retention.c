@@ -22,7 +22,7 @@ struct mark {
     uint8_t share;
 };
 
-struct holding {
+struct retained_set {
     struct oc_list link;
     struct oc_kv_namespace *ns; /* referenced */
     struct oc_kv_index index;   /* of `marks`, until it ends */
@@ -38,8 +38,8 @@ struct key {
     uint8_t bytes[1 + OC_KV_RETENTION_NAME_MAX];
 };
 
-static struct holding *holding_at(struct oc_list *link) {
-    return OC_CONTAINER(link, struct holding, link);
+static struct retained_set *holding_at(struct oc_list *link) {
+    return OC_CONTAINER(link, struct retained_set, link);
 }
 
 /* ---- marks ---- */
@@ -102,7 +102,7 @@ static void set_holdings(struct oc_kv_retentions *all, struct mark *m,
 }
 
 /* Lets go of the holding's last mark. */
-static void let_go(struct oc_kv_retentions *all, struct holding *h) {
+static void let_go(struct oc_kv_retentions *all, struct retained_set *h) {
     struct mark *m = h->marks[--h->count];
 
     oc_kv_ration_give(&all->entries[h->kind], h->share, 1);
@@ -120,7 +120,7 @@ static void let_go(struct oc_kv_retentions *all, struct holding *h) {
 }
 
 /* False without memory. */
-static bool hold(struct oc_kv_retentions *all, struct holding *h, uint64_t code) {
+static bool hold(struct oc_kv_retentions *all, struct retained_set *h, uint64_t code) {
     struct mark *m = find_mark(all, code);
 
     if (all->index.table.nodes == NULL && !oc_kv_index_init(&all->index)) {
@@ -178,7 +178,7 @@ static void cut_unretained_parents(struct oc_kv_retentions *all) {
 
 /* ---- ending ---- */
 
-static void holding_free(struct oc_kv_retentions *all, struct holding *h) {
+static void holding_free(struct oc_kv_retentions *all, struct retained_set *h) {
     while (h->count > 0) {
         let_go(all, h);
     }
@@ -193,7 +193,7 @@ static void holding_free(struct oc_kv_retentions *all, struct holding *h) {
 /* True if some are left. */
 static bool let_go_some(struct oc_kv_retentions *all, size_t count) {
     for (; count > 0 && !oc_list_empty(&all->ending); count--) {
-        struct holding *h = holding_at(all->ending.next);
+        struct retained_set *h = holding_at(all->ending.next);
 
         if (h->count > 0) {
             let_go(all, h);
@@ -205,7 +205,7 @@ static bool let_go_some(struct oc_kv_retentions *all, size_t count) {
 }
 
 static void end_holding(struct oc_kv_retentions *all, struct oc_kv_retention *r,
-                        struct holding *h) {
+                        struct retained_set *h) {
     r->blocks -= h->count;
     r->bytes -= h->count * oc_kv_pool_bytes(h->ns);
     oc_list_remove(&h->link);
@@ -215,7 +215,7 @@ static void end_holding(struct oc_kv_retentions *all, struct oc_kv_retention *r,
 /* Ends all of its holdings, or only the dropped and empty ones. True if that was its own end. */
 static bool end(struct oc_kv_retentions *all, struct oc_kv_retention *r, bool whole) {
     oc_list_each_safe (it, tmp, &r->holdings) {
-        struct holding *h = holding_at(it);
+        struct retained_set *h = holding_at(it);
 
         if (whole || h->ns->dropped || (h->count == 0 && r->saver == NULL)) {
             end_holding(all, r, h);
@@ -320,8 +320,8 @@ retention_new(struct oc_kv_retentions *all, enum oc_kv_retention_kind kind, cons
 }
 
 /* Finds or adds it. NULL at a limit. */
-static struct holding *holding_of(struct oc_kv_retentions *all, struct oc_kv_retention *r,
-                                  struct oc_kv_namespace *ns) {
+static struct retained_set *holding_of(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                                       struct oc_kv_namespace *ns) {
     uint8_t share = r->key[0];
     size_t count = 0;
 
@@ -331,7 +331,7 @@ static struct holding *holding_of(struct oc_kv_retentions *all, struct oc_kv_ret
         }
         count++;
     }
-    struct holding *h =
+    struct retained_set *h =
         count < NAMESPACES_MAX && oc_kv_ration_room(&all->holdings[r->kind], share) > 0
             ? calloc(1, sizeof *h)
             : NULL;
@@ -363,7 +363,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
     uint64_t entries = 0, bytes = 0;
 
     for (const struct oc_kv_retention_part *p = parts; p < parts + part_count; p++) {
-        const struct holding *h = holding_of(all, r, p->ns);
+        const struct retained_set *h = holding_of(all, r, p->ns);
         uint64_t before = entries;
 
         for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
@@ -390,7 +390,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
 
 static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                     const struct oc_kv_retention_part *p, struct oc_error *err) {
-    struct holding *h = holding_of(all, r, p->ns);
+    struct retained_set *h = holding_of(all, r, p->ns);
 
     OC_CHECK(h != NULL);
     for (struct oc_kv_keys keys = p->keys; keys.count > 0;) {
@@ -410,7 +410,7 @@ static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
 
 static void undo_series(struct oc_kv_retentions *all, struct oc_kv_retention *r) {
     oc_list_each_safe (it, tmp, &r->holdings) {
-        struct holding *h = holding_at(it);
+        struct retained_set *h = holding_at(it);
 
         if (h->settled == 0) {
             end_holding(all, r, h);
@@ -519,7 +519,7 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
 /* ---- handoffs ---- */
 
 /* False if the key does not fit even without the other handoffs. */
-static bool make_room(struct oc_kv_retentions *all, const struct holding *h, uint64_t code) {
+static bool make_room(struct oc_kv_retentions *all, const struct retained_set *h, uint64_t code) {
     while (oc_kv_ration_room(&all->entries[OC_KV_HANDOFF], h->share) == 0 ||
            (find_mark(all, code) == NULL && lacks_room(all, h->share, oc_kv_pool_bytes(h->ns)))) {
         if (!displace_handoff(all, h->share)) {
@@ -532,7 +532,7 @@ static bool make_room(struct oc_kv_retentions *all, const struct holding *h, uin
 /* False if some keys were left out. */
 static bool promise_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                          const struct oc_kv_retention_part *p) {
-    struct holding *h = holding_of(all, r, p->ns);
+    struct retained_set *h = holding_of(all, r, p->ns);
 
     for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
         uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));

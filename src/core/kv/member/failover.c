@@ -5,7 +5,7 @@
 #include "base/minmax.h"
 #include "base/plant.h"
 
-struct choice {
+struct host_choice {
     const char *leaving;
     const char *nodes[OC_KV_HOSTS_MAX];
     size_t count;
@@ -65,7 +65,7 @@ static struct oc_kv_placement_size goal_of(const struct oc_kv_placement_record *
     return (struct oc_kv_placement_size){hosts->count, hosts->replicas};
 }
 
-static bool may_add(const struct choice *c, const struct oc_kv_member *member) {
+static bool may_add(const struct host_choice *c, const struct oc_kv_member *member) {
     for (size_t i = 0; i < c->count; i++) {
         if (strcmp(c->nodes[i], member->node_id) == 0) {
             return false;
@@ -75,7 +75,7 @@ static bool may_add(const struct choice *c, const struct oc_kv_member *member) {
 }
 
 /* NULL if there is none. Hosts are often retired in the order of their names, so a hash decides. */
-static const char *find_spare(const struct choice *c, const struct oc_kv_member_view *view) {
+static const char *find_spare(const struct host_choice *c, const struct oc_kv_member_view *view) {
     const char *best = NULL;
     struct oc_span node_id;
     void *item;
@@ -97,7 +97,7 @@ bool oc_kv_failover_choose(const struct oc_kv_failover *f,
                            uint64_t now_ns, struct oc_kv_hosts *ret) {
     const struct oc_kv_hosts *hosts = newest_hosts(known);
     const struct oc_kv_placement_size goal = goal_of(known);
-    struct choice c = {.leaving = leaving};
+    struct host_choice c = {.leaving = leaving};
     const char *spare;
 
     for (size_t i = 0; i < hosts->count; i++) {

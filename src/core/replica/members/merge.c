@@ -107,20 +107,20 @@ uint64_t oc_merge_flags(const struct oc_members *m) {
 }
 
 /* What decides whether a node keeps its values in a merge. */
-struct claim {
+struct merge_claim {
     uint64_t flags, birth;
     struct oc_side side;
 };
 
-static struct claim claim_of(const struct oc_hello *h) {
-    return (struct claim){h->flags, h->birth, h->side};
+static struct merge_claim claim_of(const struct oc_hello *h) {
+    return (struct merge_claim){h->flags, h->birth, h->side};
 }
 
-static struct claim own_claim(struct oc_members *m, const struct peer *other) {
-    return (struct claim){oc_merge_flags(m), m->self->row.birth, oc_own_side(m, other)};
+static struct merge_claim own_claim(struct oc_members *m, const struct peer *other) {
+    return (struct merge_claim){oc_merge_flags(m), m->self->row.birth, oc_own_side(m, other)};
 }
 
-static bool must_join(struct claim node, struct claim other) {
+static bool must_join(struct merge_claim node, struct merge_claim other) {
     enum oc_footing footing = footing_of(node.flags);
 
     if (footing == OC_FOOTING_ESTABLISHED || (other.flags & OC_HELLO_USED) == 0) {

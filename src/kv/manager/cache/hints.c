@@ -11,7 +11,7 @@
 #define SLICE_KEYS 512u
 
 /* Its copies of the keys and of the name follow the parts. */
-struct request {
+struct hint_request {
     struct oc_list link;
     struct oc_kv_cache *cache;
     struct oc_kv_lease *lease;
@@ -38,7 +38,7 @@ static void on_step(struct oc_timer *timer) {
 }
 
 /* True if keys are left. */
-static bool mark_slice(struct request *r) {
+static bool mark_slice(struct hint_request *r) {
     struct oc_kv_set_part slice[OC_KV_REQUEST_PARTS];
     size_t skip = r->marked, room = SLICE_KEYS;
 
@@ -62,7 +62,7 @@ static bool mark_slice(struct request *r) {
 }
 
 /* Keys that are all in the pool need not wait for a budget. */
-static void conclude(struct request *r, enum oc_kv_reason interruption) {
+static void conclude(struct hint_request *r, enum oc_kv_reason interruption) {
     uint8_t sources[OC_KV_REQUEST_KEYS];
 
     oc_list_remove(&r->link);
@@ -94,8 +94,8 @@ static void on_mark(struct oc_timer *timer) {
     struct oc_list *requests = &OC_CONTAINER(timer, struct oc_kv_hints, marker)->requests;
 
     if (!oc_list_empty(requests) &&
-        !mark_slice(OC_CONTAINER(requests->next, struct request, link))) {
-        conclude(OC_CONTAINER(requests->next, struct request, link), OC_KV_NOT_CACHED);
+        !mark_slice(OC_CONTAINER(requests->next, struct hint_request, link))) {
+        conclude(OC_CONTAINER(requests->next, struct hint_request, link), OC_KV_NOT_CACHED);
     }
     if (!oc_list_empty(requests)) {
         (void)OC_COUNT(oc_timer_start(timer, 0, 0) == 0);
@@ -106,23 +106,23 @@ void oc_kv_cache_retain(struct oc_kv_cache *c, struct oc_kv_retention_name name,
                         const struct oc_kv_set_part *parts, size_t part_count,
                         struct oc_kv_lease *lease, struct oc_kv_waiter *w) {
     static const struct oc_error no_memory = {OC_E_EXHAUSTED, "the manager is out of memory"};
-    size_t bytes = sizeof(struct request) + name.text.len;
+    size_t bytes = sizeof(struct hint_request) + name.text.len;
 
     for (size_t i = 0; i < part_count; i++) {
         bytes += sizeof *parts + oc_kv_keys_size(parts[i].keys);
     }
-    struct request *r = malloc(bytes);
+    struct hint_request *r = malloc(bytes);
     if (r == NULL) {
         w->done(w, (struct oc_kv_result){.error = &no_memory});
         return;
     }
-    *r = (struct request){.cache = c,
-                          .lease = lease,
-                          .waiter = w,
-                          .name = name,
-                          .ttl_ms = ttl_ms,
-                          .resident = true,
-                          .part_count = part_count};
+    *r = (struct hint_request){.cache = c,
+                               .lease = lease,
+                               .waiter = w,
+                               .name = name,
+                               .ttl_ms = ttl_ms,
+                               .resident = true,
+                               .part_count = part_count};
     uint8_t *at = (uint8_t *)(r->parts + part_count);
     for (size_t i = 0; i < part_count; i++) {
         r->parts[i] = parts[i];
@@ -143,7 +143,7 @@ void oc_kv_cache_retain(struct oc_kv_cache *c, struct oc_kv_retention_name name,
 
 uint64_t oc_kv_hints_release(struct oc_kv_hints *h, struct oc_kv_retention_name name) {
     oc_list_each (it, &h->requests) {
-        struct request *r = OC_CONTAINER(it, struct request, link);
+        struct hint_request *r = OC_CONTAINER(it, struct hint_request, link);
 
         if (r->name.share == name.share && oc_span_equal(r->name.text, name.text)) {
             r->released = true;
@@ -166,7 +166,7 @@ void oc_kv_hints_start(struct oc_kv_hints *h, struct oc_kv_store *store, struct 
 
 void oc_kv_hints_stop(struct oc_kv_hints *h) {
     oc_list_each_safe (it, tmp, &h->requests) {
-        interrupt(OC_CONTAINER(it, struct request, link), OC_KV_CANCELLED);
+        interrupt(OC_CONTAINER(it, struct hint_request, link), OC_KV_CANCELLED);
     }
     oc_timer_done(&h->marker);
     oc_timer_done(&h->timer);
