@@ -55,6 +55,11 @@ def older(request):
     return request.getfixturevalue(request.param)
 
 
+EVERY_RELEASE = pytest.mark.parametrize(
+    "older", ["previous", "released", "first_shared"], indirect=True
+)
+
+
 def older_binary(previous):
     return str(previous / "build/src/apps/orbitkv-cache-manager")
 
@@ -96,6 +101,7 @@ def everyone_reads_everyone(managers):
 
 @pytest.mark.long
 @pytest.mark.parametrize("transport_name", ["tcp", "shm"])
+@EVERY_RELEASE
 def test_a_cluster_is_upgraded_and_rolled_back_one_manager_at_a_time(kv, older, transport_name):
     kv.use(transport_name)
     etcd = kv.etcd()
@@ -297,6 +303,7 @@ def test_new_features_wait_for_the_last_older_manager(kv, previous):
 
 
 @pytest.mark.long
+@EVERY_RELEASE
 def test_engines_and_managers_of_both_releases_work_together(kv, older, manager):
     run_engine(older, ENGINE, manager)
 
