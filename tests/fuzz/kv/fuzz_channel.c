@@ -197,6 +197,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     oc_kv_session_open(&engines, sockets[1]);
     struct oc_kv_session *s = OC_CONTAINER(engines.sessions.next, struct oc_kv_session, link);
     run_engine(s, &e, oc_span(data, size));
+    if (engines.feed_count[0] > 0) {
+        oc_kv_store_clear(cache.store); /* gives the feeds something to write */
+    }
     oc_kv_session_close(s, NULL);
     OC_CHECK(s->budget.used == 0 && engines.feed_count[0] == 0);
     oc_kv_session_free(s);
