@@ -128,13 +128,15 @@ def follow_restarts(site):
     assert site.engine.call("reset")
     turn(10, cached=9)
 
-    # The router restarts. It gets the branch before a repeat of the blocks that the branch follows.
+    # The router restarts.
     site.router.kill()
     site.router.start()
     site.wait_for_subscription()
     site.expect(chat, 0, 0)
     time.sleep(PERIOD_S)
     turn(11, cached=10)
+
+    # A repeat removes and stores the common beginning. The other branch must survive that.
     assert site.serve(branch) == 8
     time.sleep(PERIOD_S)
     turn(12, cached=11)
