@@ -347,6 +347,9 @@ void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop) {
 }
 
 void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg) {
+    if (ssd->path_count > 0) {
+        oc_log(OC_LOG_INFO, "flushing the SSD tier", OC_F_U64("queued_blocks", ssd->index.queued));
+    }
     ssd->stop_ns = oc_mono_ns() + STOP_FLUSH_NS;
     ssd->stopped = stopped;
     ssd->stopped_arg = arg;

@@ -53,10 +53,10 @@ def wait_for_idle_directories(manager):
 
 
 def stop_during(manager, faults):
-    """Ends the faults once the stop has begun. The stop must then succeed."""
+    """Ends the faults once the stop has reached the SSD tier. The stop must then succeed."""
     is_late = slower_than(2)  # A stop writes the queue for 5 s.
     manager.process.terminate()
-    wait_for(lambda: "stopping" in manager.log(), "the stop to begin")
+    wait_for(lambda: "flushing the SSD tier" in manager.log(), "the flush to begin")
     faults.off()
     if is_late():
         manager.kill()
@@ -182,6 +182,7 @@ def test_a_stop_writes_the_queue(kv, disk, faults):
     faults.wait_stalled()
     more_keys, more_data = saved(model(manager), 1, "queued")
     stop_during(manager, faults)
+    assert "queued_blocks=1" in manager.log()
     assert restored(model(manager.start()), keys + more_keys) == data + more_data
 
 
