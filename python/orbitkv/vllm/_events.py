@@ -25,6 +25,7 @@ from ._prompt import Prompt
 
 if TYPE_CHECKING:
     from vllm.v1.core.block_pool import BlockPool
+    from vllm.v1.core.kv_cache_utils import BlockHash
 
 _MEDIUM = "CPU"
 _PERIOD_S = 30.0
@@ -39,7 +40,7 @@ class _Run(NamedTuple):
     """The part of a prompt that is in a question."""
 
     prompt: Prompt
-    hashes: list[bytes]  # vLLM's, from the prompt's first block on
+    hashes: list[BlockHash]  # vLLM's, from the prompt's first block on
     first: int
     keys: list[bytes]  # the manager's, from the block `first` on
 
@@ -61,8 +62,8 @@ class Events:
         self._waiting: dict[int, Prompt] = {}  # by id()
         self._question: SetOperation | None = None
         self._runs: list[_Run] = []
-        self._announced: dict[bytes, bytes] = {}  # vLLM's hash for each key, the oldest first
-        self._in_period: set[bytes] = set()  # the hashes that this period has announced
+        self._announced: dict[bytes, BlockHash] = {}  # vLLM's hash for each key, the oldest first
+        self._in_period: set[BlockHash] = set()  # the hashes that this period has announced
         self._period_ends_s = self._batch_ends_s = -math.inf
         self._outbox: list[Any] = []
         self._log = RateLimitedLog()
@@ -153,14 +154,14 @@ class Events:
         keys = prompt.keys(self._geometry.group, range(first, len(hashes)))
         return _Run(prompt, hashes, first, self._geometry.stored_keys(keys))
 
-    def _hashes_of(self, prompt: Prompt) -> list[bytes]:
+    def _hashes_of(self, prompt: Prompt) -> list[BlockHash]:
         """vLLM names a block by the last hash in it."""
         step = self._block_tokens // prompt.rules.hash_tokens
         end = prompt.keyed() // prompt.rules.hash_tokens
-        hashes: list[bytes] = prompt.request.block_hashes[step - 1 : end : step]
+        hashes: list[BlockHash] = prompt.request.block_hashes[step - 1 : end : step]
         return hashes
 
-    def _first_due(self, hashes: list[bytes], start: int) -> int:
+    def _first_due(self, hashes: list[BlockHash], start: int) -> int:
         for index in range(start, len(hashes)):
             if hashes[index] not in self._in_period:
                 return index
@@ -221,7 +222,7 @@ class Events:
         if _hashes_more_than_tokens(run.prompt):
             # vLLM describes the rest. That is slower, and always begins with the first block.
             self._pool.emit_cached_block_events(request, end, size, self._geometry.group)
-            own = self._pool.kv_event_queue.pop()
+            own: Any = self._pool.kv_event_queue.pop()
             event.lora_id, event.lora_name = own.lora_id, own.lora_name
             if own.extra_keys:
                 event.extra_keys = own.extra_keys[first:]
