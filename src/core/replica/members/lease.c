@@ -94,12 +94,11 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
 
-    /* A held node delivers no hints, so the member would wait for them without end. */
-    if (to->hint_count > 0 && !oc_is_held(m)) {
-        h.flags |= OC_HELLO_OWES;
-    }
+    /* A starting node grants no lease, and may be held before it can deliver its hints. */
     if (m->r->layout == NULL) {
         h.flags |= OC_HELLO_STARTING;
+    } else if (to->hint_count > 0) {
+        h.flags |= OC_HELLO_OWES;
     }
     if (to->link.state == OC_LINK_REJECTS) {
         h.flags |= OC_HELLO_REJECTED;
