@@ -80,7 +80,8 @@ static uint64_t greatest_stored(uint32_t key) {
 }
 
 /* A backup can be older than some members. If the node reaches none of those either, it has started
- * apart from them, and so from the writes that only they have. */
+ * apart from them, and so from the writes that only they have. At factor 1 the same goes for a
+ * power loss, after which the node keeps its values. */
 static void note_restored_start(const struct sim_node *n, uint32_t known) {
     sim_nodes_each (other) {
         if (other->state == SIM_RUNNING && other->host->paused_until_ns <= n->started_ns &&
@@ -300,6 +301,15 @@ void sim_note_dropped(const struct sim_node *n, uint32_t key, const struct oc_ob
     /* The drop stands for the later writes. At factor 1, a node that goes back may undo it. */
     if (entry->kind == OC_OBJECT_VALUE && sim.factor == 1) {
         sim_note_stored(n, key, greatest_stored(key));
+    }
+}
+
+/* Two nodes that are absent in one split may be no witnesses for each other. Their outages overlap,
+ * so misses are only counted. */
+void sim_note_outage(const struct sim_node *n) {
+    sim.absent |= 1u << n->index;
+    if (sim.kind == SIM_PARTITIONS && __builtin_popcount(sim.absent) > 1) {
+        sim.misses_until_ns = UINT64_MAX;
     }
 }
 

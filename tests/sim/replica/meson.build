@@ -29,7 +29,8 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
   '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253',
   '974465126', '974465394', '974465889', '974466066', '567461064', '567461272', '76989327', '76990129',
-  '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895']
+  '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
+  '338991038', '338992524', '490654506']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -52,11 +53,3 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
-# In a short one-way split, the majority writes and then stops. The node that was cut off hears of the stops, and serves.
-test('replication, no old value after the majority of a split has stopped', find_program('sh'),
-  args: [fails_with, 'was read through n1', sim_replica, '--first', '338990414', '--seeds', '1'],
-  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-# At factor 1, a new node loses its member table with its power, and starts alone.
-test('replication, no old value from a node that has forgotten its cluster', find_program('sh'),
-  args: [fails_with, 'was read through n2', sim_replica, '--first', '338992524', '--seeds', '1'],
-  suite: ['unit', 'slow'], timeout: 240, should_fail: true)

@@ -57,6 +57,9 @@ static void event(void *ctx, bool warning, const char *what, struct oc_span memb
     sim.flushed = sim.flushed || strstr(what, "the other side will drop") != NULL;
     sim.dropped |= (uint32_t)(strstr(what, "dropping all") != NULL)
                    << ((struct sim_node *)ctx)->index;
+    if (strstr(what, "is passed over") != NULL) {
+        sim_note_outage(ctx);
+    }
     if (!sim_is_dead(ctx)) {
         sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
                 member.len > 0 ? (const char *)member.p : "");
@@ -429,6 +432,7 @@ void sim_node_lose_power(struct sim_node *n) {
         return;
     }
     n->journal.len -= sim_below(n->journal.len / (sim_chance(0.3) ? 1 : 8) + 1);
+    n->restored = n->restored || sim.factor == 1;
     sim_note_going_back(n);
     n->went_back = true;
 }

@@ -1,5 +1,5 @@
-/* The scripts in which the outages of several nodes overlap. No link or disk fails, so no read may
- * go back. */
+/* The scripts in which the outages of several nodes overlap. No disk fails and no minority may
+ * serve, so no read may go back. */
 #include "scenarios.h"
 
 static void stop(struct sim_node *n) {
@@ -91,6 +91,34 @@ void restart_beside_a_dead_node(void) {
         sim.idle = false;
         sim_world_run(1000);
     }
+}
+
+/* The majority of a short split writes and stops. The others then hear that those nodes no longer
+ * vote, and so become the majority of the voters. */
+void stop_the_majority_of_a_split(void) {
+    uint32_t majority = sim.factor / 2 + 1;
+
+    use_default_timers();
+    rolling_restart();
+    settle();
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    cut_in_two((2u << majority) - 1);
+    sim_world_run(3000);
+    for (uint32_t i = 1; i <= majority; i++) {
+        sim_node_stop(&sim.nodes[i]);
+        sim_world_run(sim_below(500));
+    }
+    for (uint32_t i = 1; i <= majority; i++) {
+        await(&sim.nodes[i], false);
+        for (uint32_t other = majority + 1; other <= sim.factor; other++) {
+            sim.cut[i][other] = false;
+        }
+        /* Its hellos get through, and no answer does. */
+        start(&sim.nodes[i]);
+        sim_world_run(sim_below(300));
+        sim_node_kill(&sim.nodes[i]);
+    }
+    sim_world_run(3000);
 }
 
 /* Nodes 1 and 2 each write while the other is off. */

@@ -365,8 +365,8 @@ static void break_network(void) {
 /* Several faults in a row, all within the heartbeat timeout. */
 static void partition_step(void) {
     uint64_t misses_until_ns = sim.misses_until_ns;
-    const struct sim_node *crashed = NULL;
 
+    sim.absent = 0;
     if (sim_chance(0.3)) {
         join_or_drain();
         sim_world_run(25 + sim_below(300)); /* a new node has reached its seeds */
@@ -377,12 +377,7 @@ static void partition_step(void) {
         break_network();
         sim_world_run(sim_below(sim.heartbeat_ms / 10));
         if (n != NULL && n->state == SIM_RUNNING && sim_chance(0.3)) {
-            /* Two nodes that restart in one split may be no witnesses for each other. Their
-             * outages overlap, so misses are only counted. */
-            if (crashed != NULL && crashed != n) {
-                sim.misses_until_ns = ALWAYS;
-            }
-            crashed = n;
+            sim_note_outage(n);
             crash(n);
             sim_world_run(sim_below(1000));
             start(n);

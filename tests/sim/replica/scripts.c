@@ -703,4 +703,6 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {forget_in_a_circle, 2, 3, false},
     {forget_while_held, 1, 2, false},
     {miss_the_end_of_a_drain, 3, 5, false},
+    {stop_the_majority_of_a_split, 3, 3, false},
+    {stop_the_majority_of_a_split, 5, 5, false},
 };

@@ -56,7 +56,7 @@ struct sim_node {
     uint32_t snapshot_members;
     uint32_t lost_members; /* nodes (bits) that its backup lacked, and that it has not met since */
     bool went_back;        /* it has lost power, a disk, or was restored */
-    bool restored;         /* since its last layout */
+    bool restored;         /* since its last layout; at factor 1 a power loss counts too */
     uint64_t store_delay_ns; /* of each copy that it writes */
     bool evicted, rejoined;
     bool owner;                               /* in its last layout */
@@ -112,6 +112,7 @@ struct sim {
     bool no_lists;              /* they show only what the primaries have */
     bool flushed;               /* a node has made all others drop their values */
     uint32_t dropped;           /* the nodes (bits) that have dropped theirs for lack of hints */
+    uint32_t absent;            /* the nodes (bits) that have had an outage in this partition */
     bool busy;                  /* clients send many requests, all for the hot keys */
     bool idle;                  /* clients send nothing */
     uint64_t reads, writes, misses, errors, falls;
@@ -271,6 +272,7 @@ void sim_note_convergence(void);
 void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
 /* The node has dropped or evicted this entry. */
 void sim_note_dropped(const struct sim_node *n, uint32_t key, const struct oc_object *entry);
+void sim_note_outage(const struct sim_node *n); /* it crashes or steps aside */
 void sim_note_going_back(const struct sim_node *n);
 /* Whether outages overlap, a clock or a disk has gone wrong, and every node has been off or paused
  * since this time. */
@@ -284,7 +286,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 106u
+#define SIM_SCRIPTS 108u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -92,7 +92,20 @@ void oc_absence_meet(struct oc_members *m, struct peer *peer) {
     }
 }
 
+/* A majority shares a member with the one that took a write, but only while the voters stay the
+ * same. If one leaves while we are out of touch with it, that time counts as an absence. Its hints
+ * may be with any member by now. */
+static void note_lost_voter(struct oc_members *m) {
+    oc_absence_note(m);
+    oc_table_each (peer, m) {
+        peer->may_owe = peer->may_owe || peer->unheard;
+    }
+}
+
 void oc_absence_see_row(struct oc_members *m, struct peer *peer, const struct oc_row *row) {
+    if (m->factor >= 3 && peer->missed && peer->row.voter && !row->voter) {
+        note_lost_voter(m);
+    }
     if (!may_have_run(m, peer)) {
         return;
     }
