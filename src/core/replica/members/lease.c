@@ -7,6 +7,7 @@
 #define DISAGREE_MAX_NS (5 * OC_NS_PER_S)
 #define PROBE_NS        (500 * OC_NS_PER_MS)
 #define RECENT_NS       (3 * OC_NS_PER_S) /* more than a hello that times out, and a pause */
+#define POLL_NS         (100 * OC_NS_PER_MS)
 #define RETRY_NS        (10 * OC_NS_PER_MS)
 #define CLOCK_STEP_US   100000u
 #define HELLO_MAX_BYTES (32u << 20)
@@ -124,6 +125,17 @@ static int put_rows(const struct oc_members *m, const struct peer *to, bool all,
     return rc;
 }
 
+static uint64_t hello_interval_ns(const struct oc_members *m, const struct peer *peer) {
+    if (peer->liveness == OC_PEER_DOWN) {
+        return PROBE_NS;
+    }
+    /* It takes no more calls, so only the answers bring new views to its last requests. */
+    if (oc_was_drained(&m->self->row)) {
+        return oc_lesser(POLL_NS, oc_lease_ns(m) / 4);
+    }
+    return oc_lease_ns(m) / 4;
+}
+
 static void send_hello(struct oc_replica_io *io, struct peer *peer, uint64_t now_ns) {
     struct oc_members *m = io->replica->members;
     struct oc_hello hello = make_hello(m, peer);
@@ -143,7 +155,7 @@ static void send_hello(struct oc_replica_io *io, struct peer *peer, uint64_t now
     peer->asked_ns = now_ns;
     peer->asked_view = m->view;
     peer->asked_changes = all || peer->disagrees ? m->changes : peer->acked_changes;
-    peer->next_hello_ns = now_ns + (peer->liveness == OC_PEER_DOWN ? PROBE_NS : oc_lease_ns(m) / 4);
+    peer->next_hello_ns = now_ns + hello_interval_ns(m, peer);
     m->r->stats.hellos++;
     oc_buf_done(&out);
 }
