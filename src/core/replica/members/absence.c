@@ -96,6 +96,16 @@ void oc_absence_meet(struct oc_members *m, struct peer *peer) {
  * same. If one leaves while we are out of touch with it, that time counts as an absence. Its hints
  * may be with any member by now. */
 static void note_lost_voter(struct oc_members *m) {
+    uint32_t missed = 0;
+
+    oc_table_each (peer, m) {
+        if (oc_is_member(peer) && peer->missed) {
+            missed++;
+        }
+    }
+    if (missed < 2) {
+        return; /* one member cannot outvote this node */
+    }
     oc_absence_note(m);
     oc_table_each (peer, m) {
         peer->may_owe = peer->may_owe || peer->unheard;
@@ -103,7 +113,7 @@ static void note_lost_voter(struct oc_members *m) {
 }
 
 void oc_absence_see_row(struct oc_members *m, struct peer *peer, const struct oc_row *row) {
-    if (m->factor >= 3 && peer->missed && peer->row.voter && !row->voter) {
+    if (m->factor >= 3 && peer->missed && peer->row.voter && !row->voter && !oc_was_drained(row)) {
         note_lost_voter(m);
     }
     if (!may_have_run(m, peer)) {
