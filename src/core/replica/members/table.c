@@ -138,11 +138,14 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
         m->split.spoiled = true;
         oc_merge_limit(m, 0);
     }
-    if (!oc_was_drained(&peer->row)) {
+    if (oc_was_drained(&peer->row)) {
+        peer->unheard = false; /* a new node may take its id */
+    } else {
         oc_absence_remove(m, peer);
     }
     m->fold_doubts = m->fold_doubts || peer->doubt_seq != 0;
-    if (m->r->layout != NULL) { /* else oc_absence_fold_all needs them */
+    if (m->r->layout != NULL ||
+        oc_was_drained(&peer->row)) { /* else oc_absence_fold_all needs them */
         peer->doubt_seq = 0;
         peer->may_owe = false;
     }
