@@ -59,6 +59,12 @@ static void set_liveness(struct oc_members *m, struct peer *peer, enum oc_livene
     m->layout_due = true;
 }
 
+/* A held node delivers no hints, so the member would wait for them without end. One that was reset
+ * may repeat old hints and then be held, which would put the only good copies in doubt. */
+static bool announces_hints(const struct oc_members *m) {
+    return !oc_is_held(m) && (m->r->layout != NULL || m->r->stats.resets == 0);
+}
+
 /* Our own wall clock counts only once another member has sent it back, so that a step of it cannot
  * put our stamps ahead of a stand-in's. */
 static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
@@ -95,11 +101,11 @@ static struct oc_hello make_hello(struct oc_members *m, const struct peer *to) {
         .removed_birth = to->row.role == OC_ROLE_REMOVED ? to->row.birth : 0,
     };
 
-    /* A starting node grants no lease, and may be held before it can deliver its hints. */
+    if (to->hint_count > 0 && announces_hints(m)) {
+        h.flags |= OC_HELLO_OWES;
+    }
     if (m->r->layout == NULL) {
         h.flags |= OC_HELLO_STARTING;
-    } else if (to->hint_count > 0) {
-        h.flags |= OC_HELLO_OWES;
     }
     if (to->link.state == OC_LINK_REJECTS) {
         h.flags |= OC_HELLO_REJECTED;
