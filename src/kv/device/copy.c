@@ -64,19 +64,20 @@ static uint64_t copy_item(struct oc_kv_copy *c, struct oc_kv_item *item) {
 
     for (size_t i = 0; i < c->target.piece_count; i++) {
         const struct oc_kv_piece *p = &c->target.pieces[i];
+        bool skips = oc_kv_item_skips(item, slot);
 
-        if (!copy_piece(c, c->copier->pool + b->extent.offset + at,
-                        p->region->shm.base + p->offset + item->id * p->stride, p->bytes,
-                        unverified ? NULL : &crc)) {
+        if (!skips && !copy_piece(c, c->copier->pool + b->extent.offset + at,
+                                  p->region->shm.base + p->offset + item->id * p->stride, p->bytes,
+                                  unverified ? NULL : &crc)) {
             return 0;
         }
         at += p->bytes;
         if (at < offsets[slot + 1]) {
             continue;
         }
-        if (c->save) {
+        if (c->save && !skips) {
             b->crcs[slot] = crc;
-        } else if (!unverified && b->crcs[slot] != crc) {
+        } else if (!c->save && !unverified && b->crcs[slot] != crc) {
             item->state = OC_KV_ITEM_CORRUPT;
             return 0;
         }

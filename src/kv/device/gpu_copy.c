@@ -11,14 +11,20 @@ static uint8_t *slot_at(const struct oc_kv_copy *c, const struct oc_kv_block *b,
 
 static void add_item(const struct oc_kv_copy *c, struct oc_cuda_queue *q,
                      const struct oc_kv_item *item) {
-    uint8_t *at = slot_at(c, item->block, c->target.first_slot);
+    uint32_t slot = c->target.first_slot;
+    uint8_t *at = slot_at(c, item->block, slot);
 
     for (size_t i = 0; i < c->target.piece_count; i++) {
         const struct oc_kv_piece *p = &c->target.pieces[i];
         CUdeviceptr device = p->region->allocation.base + p->offset + item->id * p->stride;
 
-        oc_cuda_queue_add(q, (struct oc_cuda_range){device, at, p->bytes, p->region});
+        if (!oc_kv_item_skips(item, slot)) {
+            oc_cuda_queue_add(q, (struct oc_cuda_range){device, at, p->bytes, p->region});
+        }
         at += p->bytes;
+        if (at == slot_at(c, item->block, slot + 1)) {
+            slot++;
+        }
     }
 }
 
@@ -28,7 +34,9 @@ static enum oc_kv_item_state conclude(struct oc_kv_copy *c, const struct oc_kv_i
 
     if (c->save) {
         for (uint32_t slot = first; slot < first + c->target.slot_count; slot++) {
-            item->block->crcs[slot] = oc_kv_slot_checksum(c->copier->pool, item->block, slot);
+            if (!oc_kv_item_skips(item, slot)) {
+                item->block->crcs[slot] = oc_kv_slot_checksum(c->copier->pool, item->block, slot);
+            }
         }
     } else if (!item->unverified &&
                !oc_kv_check_passes(item->check, c->copier->pool, &c->verified_bytes)) {

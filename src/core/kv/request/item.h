@@ -10,9 +10,15 @@ struct oc_kv_item {
     struct oc_kv_block *block; /* referenced; NULL if a save has no room for it */
     uint32_t id;               /* of the engine's block */
     enum oc_kv_item_state state;
+    /* Of a save: NULL, or for each slot of the block whether another save has taken it. */
+    bool *taken;
     /* Of a restore; see kv/device/checks.h. */
     bool unverified;           /* it is not in the sample */
     struct oc_kv_check *check; /* if it is verified for a GPU */
 };
+
+static inline bool oc_kv_item_skips(const struct oc_kv_item *item, uint32_t slot) {
+    return item->taken != NULL && item->taken[slot];
+}
 
 #endif

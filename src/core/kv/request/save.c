@@ -140,8 +140,19 @@ static struct oc_kv_block *find_or_allocate(struct oc_kv_save *s) {
     return oc_kv_block_alloc(ns->store, ns, hash, s->chain->claim, &s->effort);
 }
 
-/* Decides whether the item is copied. False if only some of its slots are free, or without memory.
- */
+/* Engines with different numbers of ranks save overlapping ranges. False without memory. */
+static bool claim_free_slots(const struct oc_kv_save *s, struct oc_kv_item *item) {
+    item->taken = calloc(item->block->ns->slot_count, sizeof *item->taken);
+    if (item->taken == NULL) {
+        return false;
+    }
+    for (uint32_t slot = s->first_slot; slot < s->first_slot + s->slot_count; slot++) {
+        item->taken[slot] = oc_kv_block_claim(item->block, slot, 1) > 0;
+    }
+    return true;
+}
+
+/* Decides whether the item is copied. False without memory. */
 static bool claim_slots(struct oc_kv_save *s, struct oc_kv_item *item) {
     struct oc_kv_block *b = item->block;
 
@@ -156,8 +167,11 @@ static bool claim_slots(struct oc_kv_save *s, struct oc_kv_item *item) {
             return false;
         }
         uint32_t taken = oc_kv_block_claim(b, s->first_slot, s->slot_count);
-        if (taken > 0) {
-            return taken == s->slot_count;
+        if (taken == s->slot_count) {
+            return true;
+        }
+        if (taken > 0 && !claim_free_slots(s, item)) {
+            return false;
         }
     }
     item->state = OC_KV_ITEM_DUE;
@@ -170,6 +184,7 @@ static enum oc_kv_save_state add_item(struct oc_kv_save *s) {
     struct oc_kv_item *item = &s->items[s->item_count];
 
     item->state = OC_KV_ITEM_SKIP;
+    item->taken = NULL;
     item->block = find_or_allocate(s);
     if (item->block != NULL) {
         link_block(s, item->block);
@@ -385,6 +400,21 @@ static void inherit_reuse(struct oc_kv_block *b) {
     }
 }
 
+static void commit_slots(const struct oc_kv_save *s, struct oc_kv_item *item, bool written) {
+    struct oc_kv_store *store = s->requests->store;
+
+    if (item->taken == NULL) {
+        oc_kv_block_commit(store, item->block, s->first_slot, s->slot_count, written);
+        return;
+    }
+    for (uint32_t slot = s->first_slot; slot < s->first_slot + s->slot_count; slot++) {
+        if (!item->taken[slot]) {
+            oc_kv_block_commit(store, item->block, slot, 1, written);
+        }
+    }
+    free(OC_TAKE(item->taken));
+}
+
 static enum oc_kv_save_outcome seal_item(struct oc_kv_save *s, struct oc_kv_item *item,
                                          bool revoked) {
     struct oc_kv_store *store = s->requests->store;
@@ -400,7 +430,7 @@ static enum oc_kv_save_outcome seal_item(struct oc_kv_save *s, struct oc_kv_item
         return OC_KV_DUPLICATE;
     }
     if (!is_whole(s)) {
-        oc_kv_block_commit(store, item->block, s->first_slot, s->slot_count, written);
+        commit_slots(s, item, written);
     } else if (written) {
         item->block = oc_kv_block_seal(store, item->block);
     }
