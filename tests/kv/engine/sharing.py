@@ -4,6 +4,7 @@ import contextlib
 
 from engines import TOKEN_BYTES, private_network
 from kvharness import Deployment
+from kvpeers import NO_STALLS
 
 PREFIX_TOKENS = 256
 PREFIX_BYTES = PREFIX_TOKENS * TOKEN_BYTES
@@ -17,7 +18,7 @@ LOADED = "orbitkv_load_bytes_total"
 def two_managers(directory, pool="--pool-size=128mb"):
     with private_network(), Deployment(directory) as kv:
         etcd = kv.etcd()
-        flags = [pool, "--membership-ttl-secs=120"]
+        flags = [pool, "--membership-ttl-secs=120", NO_STALLS]
         b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
         yield kv, a, b
 
@@ -36,24 +37,12 @@ def standalone_in_place_of(kv, manager):
 
 
 def share_through_a_peer(b, compute_on_a, run_on_b, extra_bytes=0):
-    """Checks that a prefix comes from B's peer and gives the same tokens; returns both.
-
-    A manager reports a miss if its peer stalls for 200 ms. Only then is another prompt needed.
-    """
-
-    def counters():
-        misses = b.metric(MISSES) - b.metric(MISSES, reason="not_found")
-        return misses, b.metric(FETCHED), b.metric(LOADED)
-
-    for seed in range(100, 110):
-        prompt, tokens = compute_on_a(seed)
-        before = counters()
-        result = run_on_b(prompt)
-        stalls, *moved = (new - old for new, old in zip(counters(), before, strict=True))
-        assert result["tokens"] == tokens
-        if stalls == 0:
-            assert result["cached"] == PREFIX_TOKENS
-            assert all(0 <= nbytes - PREFIX_BYTES <= extra_bytes for nbytes in moved), moved
-            b.wait_metric("orbitkv_query_reserved_bytes", 0)
-            return prompt, tokens
-    raise AssertionError("ten fetches from the peer failed")
+    """Checks that a prefix comes from B's peer and gives the same tokens; returns both."""
+    prompt, tokens = compute_on_a(100)
+    before = {name: b.metric(name) for name in (FETCHED, LOADED)}
+    result = run_on_b(prompt)
+    assert (result["cached"], result["tokens"]) == (PREFIX_TOKENS, tokens)
+    for name, nbytes in before.items():
+        assert 0 <= b.metric(name) - nbytes - PREFIX_BYTES <= extra_bytes, name
+    b.wait_metric("orbitkv_query_reserved_bytes", 0)
+    return prompt, tokens

@@ -19,6 +19,14 @@ def freeze_after_imports(phase, info):
         gc.freeze()
 
 
+def before_exit():
+    gc.callbacks.remove(freeze_after_imports)
+    if "triton" in sys.modules:  # It would report each object that is left as a leak.
+        gc.unfreeze()
+    else:
+        gc.freeze()
+
+
 gc.set_threshold(50_000)
 gc.callbacks.append(freeze_after_imports)
-atexit.register(gc.freeze)
+atexit.register(before_exit)

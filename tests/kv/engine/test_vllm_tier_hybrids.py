@@ -50,11 +50,9 @@ def check_restore_and_controls(site, groups):
     assert restored["cached"] == CACHED
     for group in groups:
         site.zeroed.write_text(str(group))
-        for other in (random_prompt(f"{group} {attempt}") for attempt in range(10)):
-            tokens = compute_on_a(site, other)
-            (control,) = site.engine_b.generate(other)
-            if control["cached"]:  # Otherwise the peer has stalled.
-                break
+        other = random_prompt(f"{group} 0")
+        tokens = compute_on_a(site, other)
+        (control,) = site.engine_b.generate(other)
         assert control["tokens"] != tokens, group
     site.zeroed.write_text("")
     return prompt, restored["tokens"]
