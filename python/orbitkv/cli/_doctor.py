@@ -16,7 +16,7 @@ from typing import Any
 
 from .._client import Namespace
 from .._errors import Error
-from . import _doctor_engines
+from . import _doctor_engines, _identities
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
 
 _BLOCK_BYTES = 64 << 10
@@ -178,6 +178,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
             yield name, functools.partial(_check_devices, status[key])
     if status.get("staging"):
         yield "staging", lambda: _check_staging(status["staging"])
+    if differences := _identities.differences(manager, status):
+        yield "engines", lambda: "; ".join(differences)
     yield "DRAM", lambda: _check_dram(blocks())
     if status["ssd"]:
         yield "SSD", lambda: _check_ssd(manager, blocks())

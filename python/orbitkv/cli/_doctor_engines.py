@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import os
 import random
@@ -10,7 +11,8 @@ import statistics
 import time
 
 from ._engine import OUTPUT_TOKENS, Completion, Engine
-from ._manager import Failure, printable
+from ._identities import differences
+from ._manager import Failure, Manager, printable
 
 # Saves and catalog updates run in the background, and no route of a server reports their end.
 _SAVE_WAIT_S = 2
@@ -98,6 +100,14 @@ def _hit_tokens(run: Completion, prompt_tokens: int) -> int | None:
     return None
 
 
+def _why_no_hit(args: argparse.Namespace) -> str:
+    with contextlib.suppress(Failure):  # This check also runs where no manager can be reached.
+        manager = Manager.of(args)
+        if found := differences(manager, manager.status()):
+            return f"{_NO_HIT} In the manager's cluster, {'; '.join(found)}"
+    return _NO_HIT
+
+
 def _print_run(title: str, url: str, hit_tokens: int | None, run: Completion) -> None:
     hit = "?" if hit_tokens is None else hit_tokens
     line = f"{title:9}{url}: {hit} tokens hit, first token after {1000 * run.first_token_s:.0f} ms"
@@ -129,7 +139,7 @@ def run(args: argparse.Namespace) -> int:
     if hits["cold"]:
         problem = "the cold run had a hit; does a proxy remove cache_salt from requests?"
     elif hits["second"] == 0:
-        problem = _NO_HIT
+        problem = _why_no_hit(args)
     elif second.loaded_tokens == 0:
         problem = _OWN_HIT
     elif difference > tolerance and _difference(first, cold) > tolerance:

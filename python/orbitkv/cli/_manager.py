@@ -95,6 +95,11 @@ class Manager:
         """Another one with the same credentials."""
         return replace(self, address=address, timeout_s=timeout_s)
 
+    def peer(self, member: dict[str, Any]) -> Manager:
+        """A member that its status lists."""
+        host = member["endpoint"].rpartition(":")[0]
+        return self.at(f"{host}:{member['http_port']}", timeout_s=3)
+
     def _connection(self) -> http.client.HTTPConnection:
         scheme = "https" if self.tls else "http"
         url = urlsplit(self.address if "://" in self.address else f"{scheme}://{self.address}")

@@ -59,9 +59,8 @@ def _figures(manager: Manager) -> dict[str, Any]:
 
 
 def _peer_figures(manager: Manager, member: dict[str, Any]) -> dict[str, Any]:
-    host = member["endpoint"].rpartition(":")[0]
     try:
-        return _figures(manager.at(f"{host}:{member['http_port']}", timeout_s=3))
+        return _figures(manager.peer(member))
     except Failure as failure:
         return {"error": str(failure)}
 

@@ -144,6 +144,16 @@ static int digest_namespace(const char *tenant, const Orbitkv__V1__OpenNamespace
     return ok ? 0 : oc_error_set(err, OC_E_INTERNAL, "OpenSSL cannot compute SHA-256");
 }
 
+/* The adapters log theirs. That of another program may be a secret, so it is not kept. */
+static void keep_identity(struct oc_kv_session *s, ProtobufCBinaryData identity) {
+    static const char start[] = "{\"engine\": ";
+
+    if (s->identity == NULL && identity.len >= sizeof start &&
+        memcmp(identity.data, start, sizeof start - 1) == 0) {
+        s->identity = strndup((const char *)identity.data, identity.len);
+    }
+}
+
 static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamespace *open,
                           struct oc_error *err) {
     struct oc_kv_handle *h = handle_new(&s->namespaces, open->id, "namespaces", err);
@@ -160,6 +170,9 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
     }
     if (r == 0 && (r = oc_kv_namespace_charge(h->ns, s->tenant, err)) != 0) {
         oc_kv_namespace_unref(s->engines->cache->store, OC_TAKE(h->ns));
+    }
+    if (r == 0) {
+        keep_identity(s, open->identity);
     }
     h->drops = r == 0 && h->ns->epoch != 0 ? s->drops : 0;
     return remember(h, r, err);
@@ -471,5 +484,6 @@ void oc_kv_session_free(struct oc_kv_session *s) {
     oc_list_remove(&s->link);
     oc_list_remove(&s->polled_link);
     oc_kv_gauge(s->engines->cache->metrics, OC_KV_M_SESSIONS, --s->engines->session_count);
+    free(s->identity);
     free(s);
 }

@@ -39,6 +39,7 @@ struct oc_kv_session {
     struct oc_kv_engines *engines;
     char instance[OC_KV_INSTANCE_MAX + 1];
     char staging[320]; /* why it has fallen back to staging, in ASCII; or empty */
+    char *identity;    /* the first that one of our engine adapters has opened, or NULL */
     pid_t pid;
     uint8_t tenant;
     uint64_t opened_ns;

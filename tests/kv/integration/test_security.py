@@ -224,7 +224,10 @@ def test_http_needs_a_token_and_speaks_tls(kv, pki, capsys):
 
     for path in ("/health", "/ready", "/ui", "/ui/page.js", "/ui/page.css"):
         assert status("GET", path, None) == 200
-    closed = [("GET", path) for path in ("/metrics", "/status", "/instances", "/namespaces")]
+    closed = [
+        ("GET", path)
+        for path in ("/metrics", "/status", "/instances", "/identities", "/namespaces")
+    ]
     closed += [("POST", path) for path in ("/cache/memory/cleanup", "/instances/cleanup")]
     for method, path in closed:
         assert [status(method, path, t) for t in (None, "firs", "first")] == [401, 401, 200]

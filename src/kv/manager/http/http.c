@@ -16,6 +16,8 @@
 #include "server/metrics.h"
 #include "server/ui.h"
 
+#define IDENTITIES_BYTES (128u << 10) /* in one reply; an adapter has less than 1 KiB */
+
 #define VALUE_MAX      (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
 #define DRAIN_S        600u
 #define CLEANUP_BLOCKS 4096u /* in one loop iteration */
@@ -119,6 +121,27 @@ static void instances(struct oc_http *req, void *service) {
         }
     }
     reply_page(req, 200, json_pack("{s:o}", "instances", list));
+}
+
+/* A row is left out if it is not UTF-8, or without memory. */
+static void identities(struct oc_http *req, void *service) {
+    const struct oc_kv_engines *e = &((const struct oc_kv_manager *)service)->engines;
+    json_t *list = json_array();
+    size_t bytes = 0;
+
+    oc_list_each (it, &e->sessions) {
+        const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+
+        if (is_connected(s) && s->identity != NULL && bytes < IDENTITIES_BYTES) {
+            json_t *row =
+                json_pack("{s:o,s:s,s:s}", "id", instance_name(s), "tenant",
+                          oc_kv_tenant_name(&e->tenants, s->tenant), "identity", s->identity);
+
+            (void)json_array_append_new(list, row); /* see above */
+            bytes += strlen(s->identity);
+        }
+    }
+    reply_page(req, 200, json_pack("{s:o}", "identities", list));
 }
 
 static void namespaces(struct oc_http *req, void *service) {
@@ -502,6 +525,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/cache/probe", .calls = &admin},
         {.path = "/instances", .handle = instances},
         {.path = "/instances/cleanup", .calls = &admin},
+        {.path = "/identities", .handle = identities},
         {.path = "/namespaces", .handle = namespaces},
         {.path = "/cache/drop", .calls = &admin},
         {.path = "/placement", .calls = &admin},
