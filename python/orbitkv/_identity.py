@@ -118,9 +118,14 @@ def weight_files(folder: Path) -> list[Path]:
     return [path for path in files if path.name.endswith(endings)]
 
 
-def weights_digest(folder: Path) -> str:
-    """A digest of the weights' contents. It does not depend on where the folder is."""
+def weights_digest(folder: Path, originals: bool = True) -> str:
+    """A digest of the weights' contents. It does not depend on where the folder is.
+
+    Without `originals` it leaves out the folder "original", which engines do not download or load.
+    """
     files = weight_files(folder)
+    if not originals:
+        files = [file for file in files if folder / "original" not in file.parents] or files
     with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
         contents = list(pool.map(file_digest, files))
     return digest([[str(path.relative_to(folder)) for path in files], contents])
@@ -132,6 +137,7 @@ def model_digest(
     download_dir: str | None,
     other_format: str | None,
     loaded_after_ns: int | None = None,
+    originals: bool = True,
 ) -> str:
     """The digest of a folder or of a downloaded Hugging Face model.
 
@@ -142,13 +148,11 @@ def model_digest(
     try:
         if other_format:
             raise Error(f"they are loaded from elsewhere (load format '{other_format}')")
+        folder = model_folder(model, revision, download_dir)
+        contents = weights_digest(folder, originals)
         if os.path.isdir(model):
-            folder = Path(model)
-            contents = weights_digest(folder)
             sources = _sources_of_folder(folder)
         else:
-            folder = _downloaded(model, revision, download_dir)
-            contents = weights_digest(folder)
             sources = _sources_of_snapshot(folder, revision)
         changed = first_change(sources, loaded_after_ns) if loaded_after_ns else None
     except (Error, OSError, ValueError) as error:
@@ -166,7 +170,9 @@ def model_digest(
     return f"unknown {os.urandom(16).hex()}"
 
 
-def _downloaded(model: str, revision: str | None, download_dir: str | None) -> Path:
+def model_folder(model: str, revision: str | None, download_dir: str | None) -> Path:
+    if os.path.isdir(model):
+        return Path(model)
     from huggingface_hub import snapshot_download
 
     return Path(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ._buffers import integer
 from ._client import Cache, connect
 from ._errors import InvalidArgumentError
+from ._portable import EXACT, SHARE
 
 
 class Options:
@@ -20,8 +21,12 @@ class Options:
         given: Mapping[str, Any],
         where: str,
         switches: Mapping[str, int] | None = None,
+        modes: Sequence[str] = (EXACT,),
     ) -> None:
-        """`switches` are the adapter's own options, with their defaults: bools or integers."""
+        """`switches` are the adapter's own options, with their defaults: bools or integers.
+
+        `modes` are the values of orbitkv.share that it supports.
+        """
         self._engine = engine
         values: dict[str, Any] = {
             "orbitkv.bootstrap_socket": os.environ.get("ORBITKV_BOOTSTRAP_SOCKET") or None,
@@ -29,6 +34,7 @@ class Options:
             "orbitkv.query_timeout_ms": 10000,
             "orbitkv.model_fingerprint": os.environ.get("ORBITKV_MODEL_FINGERPRINT"),
             "orbitkv.cache_scope": os.environ.get("ORBITKV_CACHE_SCOPE", ""),
+            SHARE: EXACT,
             **(switches or {}),
         }
         if unknown := sorted(given.keys() - values.keys()):
@@ -43,6 +49,10 @@ class Options:
         )
         self.model_fingerprint = values["orbitkv.model_fingerprint"]
         self.cache_scope = values["orbitkv.cache_scope"]
+        self.share: str = values[SHARE]
+        if self.share not in modes:
+            choices = " or ".join(map(repr, modes))
+            raise InvalidArgumentError(f"{SHARE} in {where} must be {choices}, not {self.share!r}")
         self._switches = {name: values[name] for name in switches or ()}
         for name, default in (switches or {}).items():
             if not isinstance(default, bool):

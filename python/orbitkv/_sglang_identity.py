@@ -19,6 +19,7 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from ._errors import Error
 from ._identity import digest, model_digest, portable_config, rope_depends_on_length
 from ._options import Options
+from ._portable import EXACT
 from ._sglang_settings import ARGUMENTS, ENVIRONMENT
 
 # Formats that read nothing but the weight files of the model's folder.
@@ -93,7 +94,12 @@ def _weights(
 ) -> str:
     other_format = None if load_format in _FILE_FORMATS else load_format
     return options.model_fingerprint or model_digest(
-        path, revision, runtime_context.get_model().download_dir, other_format, loaded_after_ns
+        path,
+        revision,
+        runtime_context.get_model().download_dir,
+        other_format,
+        loaded_after_ns,
+        originals=options.share == EXACT,
     )
 
 

@@ -65,7 +65,7 @@ class Store:
         cache: Cache,
         options: Options,
         identity: Mapping[str, object],
-        block_bytes: int,
+        block_bytes: int | Sequence[int],
         copier: Cache | None = None,
     ) -> None:
         self.identity = json.dumps({**identity, "scope": options.cache_scope}, default=str)
@@ -96,6 +96,19 @@ class Store:
 
     def restore(self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int]) -> int:
         """At the query timeout it restores what has arrived. See Keys for unlinked keys."""
+
+        def copy(names: Chain, ids: Sequence[int]) -> int:
+            with self._copies.start_restore(names, layout, ids) as restore:
+                return restore.wait() or 0
+
+        return self._restore(keys, block_ids, copy)
+
+    def _restore(
+        self,
+        keys: Sequence[bytes],
+        block_ids: Sequence[int],
+        copy: Callable[[Chain, Sequence[int]], int],
+    ) -> int:
         names, done = self._named(keys), 0
         while done < len(names):
             asked = names.cut(done, done + _QUERY_BLOCKS)
@@ -105,9 +118,7 @@ class Store:
                 count = leased or (self._queries.lookup(asked) if lease.limited else 0)
                 if count == 0:
                     break
-                ids = block_ids[done : done + count]
-                with self._copies.start_restore(asked[:count], layout, ids) as restore:
-                    copied = restore.wait() or 0
+                copied = copy(asked.cut(0, count), block_ids[done : done + count])
             done += copied
             if copied < (count if lease.limited else len(asked)):
                 break

@@ -36,8 +36,10 @@ from ._errors import Error, RateLimitedLog
 from ._hints import read_hints
 from ._layout import Layout, Piece
 from ._options import Options
+from ._portable import EXACT, MODES
 from ._sglang_hints import PageHints
 from ._sglang_identity import engine_identity, pool_identity
+from ._sglang_portable import PortablePool
 from ._sglang_weights import WEIGHTS
 from ._store import Store, find, or_else, view_at
 
@@ -55,7 +57,8 @@ _logger = logging.getLogger("orbitkv")
 def _options(extra_config: dict[str, Any]) -> Options:
     """The other entries are SGLang's own."""
     given = {name: value for name, value in extra_config.items() if name.startswith("orbitkv")}
-    return Options(f"sglang-{os.getpid()}", given, "--hicache-storage-backend-extra-config")
+    where = "--hicache-storage-backend-extra-config"
+    return Options(f"sglang-{os.getpid()}", given, where, modes=MODES)
 
 
 def _startup_config() -> dict[str, Any]:
@@ -82,7 +85,8 @@ class _Allocator(HostTensorAllocator):  # type: ignore[misc]
 
 def _choose_allocator(chosen: type, allocator_type: str) -> type:
     ours = allocator_type == "dynamic" and _startup_config().get("module_path") == __name__
-    return _Allocator if ours else chosen
+    # Portable blocks go through a staging buffer.
+    return _Allocator if ours and _options(_startup_config()).share == EXACT else chosen
 
 
 def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: object) -> Any:
@@ -172,7 +176,6 @@ class _Pool(Store):
         copier = pool.allocator.cache if isinstance(pool.allocator, _Allocator) else None
         super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
         self._layout, self._span = Layout(pieces), l3_page_span(pool)
-        WEIGHTS.add(self)
 
     def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
         pages = (slots[:: self._span] // self._span).tolist()
@@ -207,7 +210,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         config.extra_config["interface_v1"] = 1
         self._cache = self._options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
         self._log = RateLimitedLog()
-        self._pools: dict[str, _Pool] = {}
+        self._pools: dict[str, _Pool | PortablePool] = {}
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
 
     def register_mem_pool_host(self, pool: Any) -> None:
@@ -215,7 +218,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self._identity = engine_identity(self._config, pool, self._options, WEIGHTS.loaded_after_ns)
         WEIGHTS.attach(self._identity["weights"], bool(self._options.model_fingerprint))
         self._open(_FIRST_POOL, pool, {})
-        if not isinstance(pool.allocator, _Allocator):
+        if self._options.share == EXACT and not isinstance(pool.allocator, _Allocator):
             _logger.warning(
                 "the host pool is not registered memory, so each page is copied twice (install "
                 "orbitkv with pip, allow it in SGLANG_PLUGINS, and choose the backend at start-up)"
@@ -310,10 +313,14 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
     batch_set = set
 
     def _open(self, name: str, pool: Any, entries: dict[str, object]) -> None:
-        identity, pieces = {**self._identity, **entries}, _pieces(name, pool)
+        cache, options, identity = self._cache, self._options, {**self._identity, **entries}
         if name in self._pools:
             self._pools.pop(name).close()
-        self._pools[name] = _Pool(self._cache, self._options, identity, pool, pieces)
+        if options.share == EXACT:
+            self._pools[name] = _Pool(cache, options, identity, pool, _pieces(name, pool))
+        else:
+            self._pools[name] = PortablePool(cache, options, self._config, name, pool, identity)
+        WEIGHTS.add(self._pools[name])
 
     def _call(self, call: Callable[[], _T], failed: _T) -> _T:
         if not WEIGHTS.may_use():

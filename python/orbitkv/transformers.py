@@ -22,6 +22,10 @@ from ._buffers import integer
 from ._client import Cache
 from ._errors import Error, InvalidArgumentError
 from ._identity import digest, portable_config, rope_depends_on_length
+from ._options import Options
+from ._portable import BLOCK_TOKENS, ENGINES, EXACT, SHARE, Form, cells_of, first_parent, keys_after
+from ._portable_tensors import states_in
+from ._transformers_portable import identity_of
 
 
 class PrefixCache:
@@ -30,11 +34,26 @@ class PrefixCache:
     The identity covers the model's weights as they are now, which takes one pass over them. Make a
     new PrefixCache after changing them. `salt` separates users of the same model, and must name
     anything else that changes its output, such as the active adapter.
+
+    With `share="engines"`, vLLM and SGLang use the same blocks, and `salt` is their cache salt.
+    A block then has 64 tokens by default, and otherwise 128.
     """
 
-    def __init__(self, cache: Cache, model: Any, block_tokens: int = 128, salt: str = "") -> None:
-        self._model = model
+    def __init__(
+        self,
+        cache: Cache,
+        model: Any,
+        block_tokens: int | None = None,
+        salt: str = "",
+        *,
+        share: str = EXACT,
+    ) -> None:
+        options = Options("transformers", {SHARE: share}, "PrefixCache", modes=(EXACT, ENGINES))
+        self._model, self._salt, self._is_portable = model, salt, share == ENGINES
+        if block_tokens is None:
+            block_tokens = BLOCK_TOKENS if self._is_portable else 128
         self._block_tokens = integer(block_tokens, "block_tokens", 1)
+        common = identity_of(model, options, self._block_tokens) if self._is_portable else {}
         config = portable_config(model.config.to_dict())
         if rope_depends_on_length(config):
             raise Error("models whose rotary embedding depends on the length are not supported")
@@ -42,6 +61,13 @@ class PrefixCache:
         heads, _, head_size = probe.shape[1:]
         self._dtype = probe.dtype
         self._shape = (len(self._new_past().layers), 2, heads, self._block_tokens, head_size)
+        block_bytes = torch.Size(self._shape).numel() * probe.element_size()
+        if self._is_portable:
+            cells = cells_of(range(heads), range(self._shape[0]))
+            form = Form(share, dict.fromkeys(cells, block_bytes // len(cells)))
+            common |= {**form.identity, "scope": options.cache_scope}
+            self._blocks = cache.namespace(json.dumps(common), form.slot_bytes)
+            return
         identity = {
             "engine": f"transformers {transformers.__version__}",
             "weights": _state_digest(model),
@@ -52,20 +78,18 @@ class PrefixCache:
             "shape": self._shape,
             "salt": digest(salt),
         }
-        block_bytes = torch.Size(self._shape).numel() * probe.element_size()
         self._blocks = cache.namespace(json.dumps(identity), block_bytes)
 
     def restore(self, input_ids: Any) -> Any:
         """A DynamicCache with the longest cached prefix. It leaves one token or more to compute."""
         hashes = self._hashes(_tokens(input_ids)[:-1])
-        blocks = torch.empty((len(hashes), *self._shape), dtype=self._dtype)
+        blocks, halves = self._new_blocks(len(hashes))
         count = self._blocks.restore(hashes, blocks)
         past = self._new_past()
         for layer in range(self._shape[0] if count else 0):
-            # From (block, K or V, head, token, size) to (K or V, head, all tokens, size).
-            both = blocks[:count, layer].permute(1, 2, 0, 3, 4).flatten(2, 3)
-            keys, values = both.to(self._model.device).unsqueeze(1)
-            past.update(keys, values, layer)
+            # From (block, head, token, size) to (1, head, all tokens, size).
+            keys, values = (h[:count, layer].transpose(0, 1).flatten(1, 2)[None] for h in halves)
+            past.update(keys.to(self._model.device), values.to(self._model.device), layer)
         return past
 
     def save(self, input_ids: Any, past: Any) -> int:
@@ -75,12 +99,21 @@ class PrefixCache:
             return 0
         if len(past.layers) != self._shape[0] or past.layers[0].keys.shape[0] != 1:
             raise InvalidArgumentError("past must hold one sequence of this model")
-        blocks = torch.empty((len(hashes), *self._shape), dtype=self._dtype)
+        blocks, halves = self._new_blocks(len(hashes))
         for index, layer in enumerate(past.layers):
-            for half, states in enumerate((layer.keys, layer.values)):
+            for half, states in zip(halves, (layer.keys, layer.values), strict=True):
                 whole = states.detach()[0, :, : len(hashes) * self._block_tokens]
-                blocks[:, index, half] = whole.unflatten(1, (len(hashes), -1)).transpose(0, 1)
+                half[:, index] = whole.unflatten(1, (len(hashes), -1)).transpose(0, 1)
         return self._blocks.save(hashes, blocks) * self._block_tokens
+
+    def _new_blocks(self, count: int) -> tuple[Any, list[Any]]:
+        """Memory for stored blocks, and views of its K and V: (block, layer, head, token, size)."""
+        if not self._is_portable:
+            blocks = torch.empty((count, *self._shape), dtype=self._dtype)
+            return blocks, [blocks[:, :, 0], blocks[:, :, 1]]
+        layers, _, heads, tokens, size = self._shape
+        blocks = torch.empty((count, heads, layers, tokens, 2 * size), dtype=self._dtype)
+        return blocks, [state.transpose(1, 2) for state in states_in(blocks)]
 
     def _new_past(self) -> Any:
         return DynamicCache(config=self._model.config)
@@ -103,6 +136,8 @@ class PrefixCache:
         return states[0]
 
     def _hashes(self, tokens: list[int]) -> list[bytes]:
+        if self._is_portable:
+            return keys_after(first_parent(self._salt), tokens, self._block_tokens)
         chain, size = [b""], self._block_tokens
         for end in range(size, len(tokens) + 1, size):
             block = struct.pack(f"<{size}q", *tokens[end - size : end])

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NoReturn
 from .. import _options
 from .._errors import Error
 from .._groups import Group
+from .._portable import MODES
 from ._release import MANAGER_OF_SPEC, CacheGroup, block_tokens, cache_groups
 from ._rules import Rules
 
@@ -42,7 +43,7 @@ class Options(_options.Options):
             _SCHEDULER_WAIT: 0,
         }
         given = config.kv_connector_extra_config
-        super().__init__(engine, given, "kv_connector_extra_config", switches)
+        super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
         self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
         # A restart gives new weights a new digest, but they would keep their fingerprint.

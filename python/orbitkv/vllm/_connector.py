@@ -20,22 +20,25 @@ from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
 from .._errors import RateLimitedLog
-from .._identity import from_caller
+from .._identity import digest, from_caller
+from .._portable import ENGINES, EXACT, SHARE
 from .._weights import UnseenEngine, Weights
 from ._adapters import LoadedAdapters
 from ._allocator import HostAllocator
 from ._callers import recompute_failed_loads
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._engine import Engine, find_engine
-from ._geometry import geometries
+from ._geometry import geometries, portable_geometries
 from ._handoff import announcement_in, asks_for_handoff
 from ._identity import model_identity, weights_on_host
 from ._kv_layout import preferred_layout
-from ._messages import EndedSaves, Plan, Rank, RankId
+from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
 from ._names import WORKER
 from ._release import check_names, naming_the_releases
+from ._rules import Rules
 from ._scheduler import Scheduler
+from ._sharing import check_sharing, identity_among_engines, stored_parts
 from ._worker import Worker, connect
 
 if TYPE_CHECKING:
@@ -106,6 +109,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         super().__init__(vllm_config, role, kv_cache_config)
         check_supported(vllm_config, kv_cache_config)
         self._options = Options(vllm_config)
+        check_sharing(vllm_config, kv_cache_config, self._options)
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
         self._log = RateLimitedLog()
@@ -130,7 +134,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @classmethod
     def get_required_kvcache_layout(cls, vllm_config: VllmConfig) -> str | None:
-        return preferred_layout()
+        transfer = vllm_config.kv_transfer_config
+        assert transfer is not None
+        return preferred_layout(transfer.get_from_extra_config(SHARE, EXACT) != EXACT)
 
     @classmethod
     def requires_piecewise_for_cudagraph(cls, extra_config: dict[str, Any]) -> bool:
@@ -179,7 +185,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         identity = model_identity(config, options, media=options.share_multimodal)
         if engine and hosts > 1:
             identity.update(self._weights_of_hosts(engine, identity))
-        first, *others = geometries(identity, options.cache_scope, rules, ranks)
+        first, *others = self._geometries(identity, rules, ranks)
         _logger.info("OrbitKV blocks have %d bytes: %s", sum(first.slot_bytes), first.identity)
         if others:
             _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
@@ -193,6 +199,17 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             engine.watch(weights, functools.partial(self._before_reset, engine))
             self._connectors = _children(engine.scheduler.connector)
         self._warn_of_embedding_inputs()
+
+    def _geometries(
+        self, identity: dict[str, Any], rules: Rules, ranks: dict[RankId, Rank]
+    ) -> list[Geometry]:
+        mode, scope = self._options.share, self._options.cache_scope
+        if mode == EXACT:
+            return geometries(identity, scope, rules, ranks)
+        if mode == ENGINES:
+            rules.parts, rules.own_identity = stored_parts(mode, rules.step), digest(identity)
+            identity = identity_among_engines(self._vllm_config, identity)
+        return portable_geometries(identity, scope, rules, ranks, mode)
 
     def _weights_of_hosts(self, engine: Engine, identity: dict[str, Any]) -> dict[str, Any]:
         """An entry for the identity, unless every host has the files that this one has."""

@@ -32,7 +32,7 @@ def announcement_of(prompt: Prompt, geometry: Geometry, tokens: int) -> Announce
     if not 0 < tokens <= prompt.shareable() or tokens % prompt.rules.step:
         return None
     end = tokens // prompt.rules.groups[geometry.group].block_tokens
-    (key,) = prompt.keys(geometry.group, range(end - 1, end))
+    key = geometry.stored_keys(prompt.keys(geometry.group, range(end - 1, end)))[-1]
     return Announcement(tokens, digest([geometry.identity, key.hex()]))
 
 

@@ -35,6 +35,7 @@ class Host:
     def __init__(self, cache: Cache, geometries: Sequence[Geometry]) -> None:
         self.cache = cache
         self.patience_s = 0.0  # how long the scheduler may still wait in this step
+        self.geometries = {geometry.group: geometry for geometry in geometries}
         self.namespaces = {g.group: cache.namespace(g.identity, g.slot_bytes) for g in geometries}
 
     def ask(self, question: Question) -> Answer:
@@ -56,11 +57,22 @@ class Host:
                 drop.result()
 
 
+def _combined(sources: Sequence[bytes]) -> bytes:
+    """For blocks that need all of these: the farthest source, or a miss if there is one."""
+    if len(sources) == 1:
+        return sources[0]
+    return bytes(min(key) and max(key) for key in zip(*sources, strict=True))
+
+
 class _LocalAnswer:
     def __init__(self, host: Host, question: Question) -> None:
         self._question = question
         self._groups = [group for group in question.keys if group in host.namespaces]
-        parts = [Keys(host.namespaces[g], question.keys[g], question.lease) for g in self._groups]
+        self._geometries = [host.geometries[group] for group in self._groups]
+        parts = [
+            Keys(host.namespaces[g.group], g.stored_keys(question.keys[g.group]), question.lease)
+            for g in self._geometries
+        ]
         if question.hint:
             self._operation = question.hint.start(host.cache, parts)
         elif question.needed:
@@ -82,7 +94,10 @@ class _LocalAnswer:
             return None
         if self._operation.unavailable:
             raise Error("the manager is unavailable")
-        sources = dict(zip(self._groups, self._operation.sources(), strict=True))
+        sources = {
+            g.group: _combined([found[part :: g.parts] for part in range(g.parts)])
+            for g, found in zip(self._geometries, self._operation.sources(), strict=True)
+        }
         # A pipeline stage without layers of a group lacks nothing of it.
         return [
             sources.get(group, bytes([Source.DRAM]) * len(keys))
@@ -144,11 +159,7 @@ class _RelayedAnswer:
         answers = self._hosts.answers[self._number]
         if len(answers) < self._hosts.count:
             return None
-        # The farthest source, or a miss if any host has one.
-        return [
-            bytes(min(key) and max(key) for key in zip(*group, strict=True))
-            for group in zip(*answers, strict=True)
-        ]
+        return [_combined(group) for group in zip(*answers, strict=True)]
 
     def finish(self) -> None:
         self._hosts.finish(self._number)

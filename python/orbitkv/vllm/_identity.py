@@ -21,13 +21,12 @@ from .._identity import (
     portable_config,
     rope_depends_on_length,
 )
+from .._portable import EXACT
 from ._release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
-from ._settings import CONFIGS, ENVIRONMENT, SPECS
+from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS
 
 # Formats that read nothing but the weight files of the model's folder.
 _FILE_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
-# These propose tokens without a model, so they write nothing into a block.
-_DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
 # What vLLM reads for these variables when they are not set. For the others it is false or empty.
 _ENVIRONMENT_DEFAULTS = {
     "VLLM_FP8_MOE_REQUANT": "none",
@@ -51,7 +50,7 @@ def model_identity(
     context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
     conditions = {
         "context": context_ranks > 1,
-        "draft": draft is not None and draft.method not in _DRAFT_FREE_METHODS,
+        "draft": draft is not None and draft.method not in DRAFT_FREE_METHODS,
         "media": media and model.multimodal_config is not None,
         "remote_code": model.using_transformers_backend(),
         "state": model.is_hybrid or model.is_attention_free or model.has_inner_state,
@@ -132,6 +131,7 @@ def _weights(vllm_config: Any, model: Any, load: Any, options: _options.Options)
         load.download_dir,
         load.load_format if other_format else None,
         _configured_ns(vllm_config),
+        originals=options.share == EXACT,
     )
 
 

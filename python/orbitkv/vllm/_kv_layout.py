@@ -1,7 +1,7 @@
 """The order of vLLM's KV cache that keeps GPU copies large.
 
 With vLLM's default, each layer of each block is a copy of its own. With blocks outermost, a
-block's layers are neighbours and become one copy.
+block's layers are neighbours and become one copy. Portable blocks need each head in one piece.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _PLAIN_SPECS = (
 _WHOLE_BLOCK_TOKENS = (16, 32, 64)
 
 
-def preferred_layout() -> str | None:
+def preferred_layout(heads_apart: bool = False) -> str | None:
     """None leaves the choice to vLLM. Its hook passes too little, so this reads the callers."""
     # MultiConnector refuses to start if its children differ, and NIXL and others have a preference.
     transfers = (getattr(c, "kv_transfer_config", None) for c in of_callers("vllm_config"))
@@ -29,6 +29,16 @@ def preferred_layout() -> str | None:
         transfer and transfer.get_from_extra_config("connectors", None) for transfer in transfers
     ):
         return None
+    names = [layout.name for layout in next(of_callers("candidates"), ())] or ["BLHNC"]
+    merging = _merging_layout(names)
+    if not heads_apart:
+        return merging
+    if merging and "BLHNC" in names:
+        return "BLHNC"
+    return next((name for name in names if name.endswith("HNC")), None)
+
+
+def _merging_layout(names: list[str]) -> str | None:
     specs = next(of_callers("kv_cache_specs"), ())
     if len({spec.page_size_bytes for spec in specs}) > 1 or not all(
         type(spec).__name__ in _PLAIN_SPECS
@@ -37,6 +47,5 @@ def preferred_layout() -> str | None:
         for spec in specs
     ):
         return None
-    names = [layout.name for layout in next(of_callers("candidates"), ())] or ["BLHNC"]
     # The same order within a layer's block as vLLM's own choice keeps stored blocks usable.
     return next((name for name in (f"BL{names[0][2:]}", "BLHNC", "BLNHC") if name in names), None)

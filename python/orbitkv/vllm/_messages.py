@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -22,6 +22,16 @@ RankId = tuple[int, int]
 MARKS = -1
 
 
+class Layer(NamedTuple):
+    """What a rank has of one layer of portable blocks."""
+
+    group: int
+    number: int
+    heads: range
+    cell_bytes: int
+    contents: dict[str, Any]  # what else decides the bytes of a cell
+
+
 @dataclass
 class Rank(KVConnectorHandshakeMetadata):  # type: ignore[misc]
     """A worker describes its slots, once at start. `host` identifies its manager."""
@@ -33,13 +43,14 @@ class Rank(KVConnectorHandshakeMetadata):  # type: ignore[misc]
     slot_groups: list[int] = field(default_factory=list)
     # By group: how many consecutive tensor ranks hold the same bytes, if more than one.
     replicas: dict[int, int] = field(default_factory=dict)
+    layers: list[Layer] = field(default_factory=list)  # only for portable blocks
 
 
 @dataclass
 class Geometry:
-    """The namespace of one group on one host. Each of the host's ranks has consecutive slots.
+    """The namespace of one group on one host.
 
-    Ranks with the same first slot are replicas: the lowest saves, and all load.
+    Ranks with the same slots are replicas: the lowest saves, and all load.
     """
 
     identity: str
@@ -49,6 +60,8 @@ class Geometry:
     host: str = ""
     parts: int = 1  # the stored blocks in one of vLLM's, whose key is theirs, joined
     has_vllm_hashes: bool = True  # whether each stored key begins with vLLM's hash
+    # The slots of each rank in portable blocks. In others, a rank's slots are consecutive.
+    runs: dict[RankId, list[range]] = field(default_factory=dict)
 
     def stored_keys(self, keys: Chain) -> Chain:
         if self.parts == 1:
@@ -61,8 +74,14 @@ class Geometry:
         return stored
 
     def is_saved_by(self, rank: RankId) -> bool:
-        slot = self.first_slots[rank]
-        return rank == min(other for other, first in self.first_slots.items() if first == slot)
+        places: Mapping[RankId, object] = self.runs or self.first_slots
+        return rank == min(other for other, place in places.items() if place == places[rank])
+
+    def bytes_of(self, rank: RankId, slots: range) -> int:
+        """In one of vLLM's blocks. `slots` count from the rank's first."""
+        first = self.first_slots[rank]
+        runs = self.runs.get(rank, [range(first + slots.start, first + slots.stop)])
+        return self.parts * sum(sum(self.slot_bytes[run.start : run.stop]) for run in runs)
 
 
 class Adapter(NamedTuple):

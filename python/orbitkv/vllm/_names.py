@@ -116,7 +116,9 @@ ENGINE = {
         set_weight_version vllm_config wake_up
     """,
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",
-    "vllm.v1.kv_cache_interface:AttentionSpec": "block_size dtype kv_quant_mode page_size_bytes",
+    "vllm.v1.kv_cache_interface:AttentionSpec": """
+        block_size dtype head_size head_size_v kv_quant_mode num_kv_heads page_size_bytes
+    """,
     "vllm.v1.kv_cache_interface:KVCacheConfig": """
         has_mamba_layers hash_block_size host_group_ids kv_cache_groups num_blocks
         prefix_cache_retention_interval prefix_cacheable_group_ids

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import functools
 import itertools
 from concurrent.futures import Future
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from .._chains import Chain
 from .._client import Namespace
 from ._messages import Adapter, Transfer
 from ._rules import Rules
+from ._token_keys import TokenKeys
 
 if TYPE_CHECKING:
     from vllm.v1.request import Request
@@ -83,11 +85,20 @@ class Prompt:
         adapter = self.adapter.result() if self.adapter else b""
         assert adapter is not None
         suffix = adapter + self.generation
-        keys = self.rules.keys(self.request, group, blocks, suffix)
+        keys = self._keys(group, blocks, suffix)
         if group in self.rules.tails:
             return Chain.unlinked(keys)
         before = range(max(blocks.start - 1, 0), blocks.start)
-        return Chain(keys, b"".join(self.rules.keys(self.request, group, before, suffix)))
+        return Chain(keys, b"".join(self._keys(group, before, suffix)))
+
+    def _keys(self, group: int, blocks: range, suffix: bytes) -> list[bytes]:
+        if self.rules.own_identity:
+            return self._token_keys.keys(blocks, suffix)
+        return self.rules.keys(self.request, group, blocks, suffix)
+
+    @functools.cached_property
+    def _token_keys(self) -> TokenKeys:
+        return TokenKeys(self.request, self.rules)
 
     def keys_to_resume(self, stops: set[int], state_stops: set[int]) -> dict[int, Chain]:
         """The blocks for hits of so many tokens. States are kept at other points than windows."""

@@ -25,6 +25,9 @@ class Rules:
     # Besides the ends of prompts and the points where they branch, windows are kept at multiples
     # of this: nowhere else if it is 0, and everywhere if it is None.
     retention_tokens: int | None = 0
+    # In the mode "engines": see Geometry.parts; a digest of the identity among vLLM engines.
+    parts: int = 1
+    own_identity: str = ""
 
     chains: list[int] = field(init=False)  # the groups that need the whole prefix
     tails: list[int] = field(init=False)  # the others

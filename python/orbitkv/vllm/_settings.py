@@ -16,6 +16,9 @@ Moving a setting to or from the first two kinds changes the identity of the engi
 
 from .._identity import Settings
 
+# These propose tokens without a model, so they write nothing into a block.
+DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
+
 CONFIGS = {
     "VllmConfig": Settings(
         covered="""

@@ -14,7 +14,7 @@ from ._config import Options
 from ._identity import cache_identity
 from ._kv_layout import SMALL_COPY_BYTES
 from ._memory import Memory
-from ._messages import MARKS, Rank
+from ._messages import MARKS, Geometry, Rank, RankId
 from ._release import CacheGroup, cache_groups, max_shards
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ class Slots:
         vllm_config: VllmConfig,
         kv_caches: dict[str, torch.Tensor],
         kv_cache_config: KVCacheConfig,
+        by_layer: bool = True,
     ) -> None:
         self._cache, self._config, self._cache_config = cache, vllm_config, kv_cache_config
         self._groups = {n: g for n, g in cache_groups(kv_cache_config).items() if g.layers}
@@ -52,7 +53,7 @@ class Slots:
         self._memory: Memory | None = self._register()
         self._layouts: dict[tuple[int, range], Layout] = {}
 
-        divided = single and self._memory.on_gpu
+        divided = by_layer and single and self._memory.on_gpu
         self.count = min(len(self._tensors), _MAX_GPU_SLOTS) if divided else 1
         self.layers = [
             set(list(self._tensors)[self._span(0, range(slot, slot + 1))])
@@ -114,6 +115,15 @@ class Slots:
             else:
                 self._layouts[group, slots] = Layout([Piece(self._cache.allocate(1), 1)])
         return self._layouts.get((group, slots))
+
+    def layouts(self, geometry: Geometry, rank: RankId, slots: range) -> list[Layout]:
+        """One for each operation of a transfer."""
+        layout = self.layout(geometry.group, slots, geometry.first_slots[rank])
+        return [layout] if layout else []
+
+    def stored_ids(self, block_ids: list[int]) -> list[int]:
+        """The ids that go with Geometry.stored_keys."""
+        return block_ids
 
     def describe(self, options: Options) -> Rank:
         assert self._memory is not None

@@ -18,7 +18,9 @@ from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 from .._chains import Chain
 from .._client import Cache, Operation
 from .._errors import Error, RateLimitedLog
+from .._portable import EXACT
 from ._adapters import LoadedAdapters
+from ._cell_slots import CellSlots
 from ._config import Options, fails_by_block
 from ._hosts import Host, Relay
 from ._messages import EndedSaves, Geometry, Plan, RankId, Transfer
@@ -53,9 +55,10 @@ def connect(options: Options) -> Cache:
 
 
 class _Copy(NamedTuple):
-    operation: Operation | None  # None if it could not start
+    operations: list[Operation]  # none if it could not start
     blocks: int
     block_bytes: int  # 0 if the copy is left to other ranks
+    parts: int = 1  # see Geometry
 
 
 class _StepSaves:
@@ -93,7 +96,12 @@ class Worker:
         adapters: LoadedAdapters | None = None,
     ) -> None:
         self._rank, self._cache = _own_rank(), cache
-        self._slots = Slots(self._cache, vllm_config, kv_caches, kv_cache_config)
+        if options.share == EXACT:
+            self._slots = Slots(cache, vllm_config, kv_caches, kv_cache_config)
+        else:
+            self._slots = CellSlots(
+                cache, vllm_config, kv_caches, kv_cache_config, options.share, self._rank
+            )
         self.description = self._slots.describe(options)
         self._record, self._adapters = record, adapters
         self._geometries: dict[int, Geometry] = {}
@@ -316,8 +324,8 @@ class Worker:
     def _send(self, copies: list[_Copy]) -> None:
         self._save_permits.acquire()
         for copy in copies:
-            if copy.operation:
-                copy.operation.send()
+            for operation in copy.operations:
+                operation.send()
 
     def _finish_save(self, sent: Future[None], copies: list[_Copy], started_s: float) -> int:
         try:
@@ -335,29 +343,32 @@ class Worker:
         block_ids: list[int],
         slots: range,
     ) -> _Copy:
-        geometry, operation = self._geometries.get(group), None
+        geometry = self._geometries.get(group)
         if (
             geometry is None
             or self._rank not in geometry.first_slots
             or (kind == "save" and not geometry.is_saved_by(self._rank))
             or slots.start >= len(geometry.slot_bytes)  # MARKS has only one slot.
         ):
-            return _Copy(None, len(hashes), 0)
-        first = geometry.first_slots[self._rank]
+            return _Copy([], len(hashes), 0)
+        operations: list[Operation] = []
         try:
-            if host and (layout := self._slots.layout(group, slots, first)):
+            if host:
                 blocks = host.namespaces[group]
                 start = blocks.start_restore if kind == "load" else blocks.start_save
-                operation = start(hashes, layout, block_ids)
+                keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
+                for layout in self._slots.layouts(geometry, self._rank, slots):
+                    operations.append(start(keys, layout, ids))
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)
-        nbytes = sum(geometry.slot_bytes[first + slots.start : first + slots.stop])
-        return _Copy(operation, len(hashes), nbytes)
+            while operations:
+                operations.pop().close()
+        return _Copy(operations, len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
 
     def _finish(self, kind: str, copies: list[_Copy], started_s: float) -> int:
         leading, nbytes, whole = 0, 0, True
         for copy in copies:
-            done = self._wait(copy.operation) if copy.block_bytes else copy.blocks
+            done = self._wait(copy) if copy.block_bytes else copy.blocks
             leading += done if whole else 0
             whole &= done == copy.blocks
             nbytes += done * copy.block_bytes
@@ -365,13 +376,16 @@ class Worker:
             self._record(kind, nbytes, time.monotonic() - started_s, not whole)
         return leading
 
-    def _wait(self, operation: Operation | None) -> int:
+    def _wait(self, copy: _Copy) -> int:
         """The number of leading blocks that were copied."""
-        if operation is None:
-            return 0
         try:
-            with operation:
-                return operation.wait() or 0
+            if len(copy.operations) > 1:  # Otherwise a sliding lease would be read for each.
+                for operation in copy.operations:
+                    operation.send()
+            return min((each.wait() or 0 for each in copy.operations), default=0) // copy.parts
         except Error as error:
             self._log.warn("a transfer failed: %s", error)
             return 0
+        finally:
+            for operation in copy.operations:
+                operation.close()

@@ -29,6 +29,8 @@ def install():
     torch.ops._C.greedy_argmax = lambda logits: logits.argmax(-1)  # for the older model runner
 
     import cpu_layers
+    import gpu_order
+    import last_logits
     import vllm
     from vllm.model_executor.custom_op import CustomOp
 
@@ -38,10 +40,11 @@ def install():
         from vllm import _cpu_ops as operations
     except ImportError:
         from vllm import _custom_ops as operations
-    for function in KERNELS:
+    for function in KERNELS + (gpu_order.KERNELS if os.environ.get("CPU_GPU_ORDER") else []):
         assert older or hasattr(operations, function.__name__), f"no kernel {function.__name__}"
         setattr(operations, function.__name__, function)
     cpu_layers.install()
+    last_logits.install()
     if os.environ.get("TRITON_INTERPRET"):
         accept_integer_masks()
     if os.environ.get("CPU_ASYNC_SCHEDULING"):

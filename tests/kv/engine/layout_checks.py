@@ -72,6 +72,10 @@ def check_choice():
     for kind, specs in unchanged.items():
         assert resolved(specs) == "LBNHC", kind
 
+    portable = {**OURS, "kv_connector_extra_config": {"orbitkv.share": "ranks"}}
+    assert resolved([small], transfer=portable) == "BLHNC"
+    assert resolved([attention(heads=8)], transfer=portable) == "LBHNC"
+
     children = [OURS, {"kv_connector": "OffloadingConnector", "kv_role": "kv_both"}]
     multi = {"kv_connector": "MultiConnector", "kv_role": "kv_both"}
     multi["kv_connector_extra_config"] = {"connectors": children}

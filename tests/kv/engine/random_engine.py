@@ -6,12 +6,13 @@ import time
 from unittest import mock
 
 import cpu_kernels
+import gpu_order
 import kinds
 import random_models
 import torch
 from engines import connector_config
 from random_plan import MAX_TOKENS
-from vllm import SamplingParams
+from vllm import SamplingParams, _cpu_ops
 from vllm.platforms.cpu import CpuPlatform
 from vllm.v1.engine import core
 from vllm_driver import Driver
@@ -40,8 +41,11 @@ class MarkingEngine(Driver):
     def __init__(self, plan, options, socket):
         if plan.asynchronous:
             cpu_kernels.schedule_asynchronously(CpuPlatform)
+        for function in gpu_order.KERNELS if plan.share == "engines" else ():
+            setattr(_cpu_ops, function.__name__, function)
+        connector = connector_config(socket, **{"orbitkv.share": plan.share})
         with small_cache(plan.cache_requests):
-            super().__init__({**options, "kv_transfer_config": connector_config(socket)})
+            super().__init__({**options, "kv_transfer_config": connector})
         self.scheduler = self.engine.engine_core.engine_core.scheduler
         assert self.scheduler.scheduler_config.async_scheduling == plan.asynchronous
         (runner,) = self.llm.collective_rpc(lambda worker: worker.model_runner)

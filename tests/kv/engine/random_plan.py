@@ -12,6 +12,8 @@ SPECULATION = ("ngram", "eagle", "eagle_windows", "mtp", "own_draft")
 WEIGHTS = {kind: 1 if kind in SPECULATION else 8 for kind in kinds.KINDS} | {"dense": 32}
 del WEIGHTS["images"]
 WITH_ADAPTERS = ("dense", "only_windows", "gemma3")
+AMONG_ENGINES = ("dense",)
+AMONG_RANKS = ("mla", "gemma3", "gemma4", "gpt_oss", "only_windows", "chunked", "ngram")
 ADAPTERS = (None, "a", "b")
 # These can lose what the manager holds before it has been checked, so they are rarer.
 LOSSES = ("restart", "reset_connector")
@@ -58,9 +60,14 @@ class Plan:
         self.rounds = [self._round(first=True), self._round(first=False)]
         if rng.random() < 0.3:  # Most loads are in the second round, and each lasts only a moment.
             self.rounds[1].events.insert(0, (0, "restart_in_next_load", []))
+        self.share = "exact"
+        if self.kind in AMONG_ENGINES:
+            self.share = rng.choice(["exact", "ranks", "engines"])
+        elif self.kind in AMONG_RANKS:
+            self.share = rng.choice(["exact", "ranks"])
 
     def __str__(self):
-        names = ("kind", "asynchronous", "has_adapters", "cache_requests", "shortage_rate")
+        names = ("kind", "share", "asynchronous", "has_adapters", "cache_requests", "shortage_rate")
         settings = {name: getattr(self, name) for name in names} | self.scheduler
         return " ".join(f"{name}={value}" for name, value in settings.items())
 

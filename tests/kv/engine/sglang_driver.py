@@ -5,6 +5,7 @@ import os
 import tempfile
 from pathlib import Path
 
+import last_logits
 import sglang_on_cpu  # noqa: F401
 from driver import envelope, prompt, serve
 from safetensors.torch import load_file
@@ -79,10 +80,10 @@ class Driver:
     def prompt(self, seed, length):
         return prompt(self.engine.tokenizer_manager.tokenizer, seed, length)
 
-    def run(self, prompt, hint=None):
-        sampling = {"temperature": 0, "max_new_tokens": 12, "ignore_eos": True}
+    def run(self, prompt, hint=None, salt=None, max_tokens=12):
+        sampling = {"temperature": 0, "max_new_tokens": max_tokens, "ignore_eos": True}
         output = self.engine.generate(
-            input_ids=prompt, sampling_params=sampling, kv_hints=envelope(hint)
+            input_ids=prompt, sampling_params=sampling, kv_hints=envelope(hint), cache_salt=salt
         )
         details = output["meta_info"].get("cached_tokens_details") or {}
         return {"tokens": output["output_ids"], "cached": details.get("storage", 0)}
@@ -133,6 +134,7 @@ class Driver:
         return self.engine.loop.run_until_complete(call)
 
 
+last_logits.install()
 install_control()
 install_weight_faults()
 

@@ -64,7 +64,14 @@ def test_the_transformers_example_restores_from_a_peer(kv):
 
 @pytest.mark.parametrize(
     ("engine", "script"),
-    [("sglang", "sglang"), ("sglang", "sglang_hybrid"), ("vllm", "tier"), ("vllm-0.35.0", "tier")],
+    [
+        ("sglang", "sglang"),
+        ("sglang", "sglang_hybrid"),
+        ("sglang", "sglang_portable"),
+        ("triton", "gpu_order"),
+        ("vllm", "tier"),
+        ("vllm-0.35.0", "tier"),
+    ],
 )
 def test_an_adapter_without_a_model(manager, engine, script):
     path = Path(__file__).with_name(f"{script}_checks.py")

@@ -18,8 +18,8 @@ from sharing import (
 )
 
 
-def start_sglang(kv, manager, name=None, env=None, **changes):
-    backend = {"backend_name": "orbitkv", "module_path": "orbitkv.sglang"}
+def start_sglang(kv, manager, name=None, env=None, share="exact", **changes):
+    backend = {"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "orbitkv.share": share}
     backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
     options = {
         "model_path": model(),
@@ -34,6 +34,8 @@ def start_sglang(kv, manager, name=None, env=None, **changes):
         "context_length": 1024,
         "max_running_requests": 4,
         "watchdog_timeout": 1800,
+        "sleep_on_idle": True,
+        "hicache_storage_prefetch_retry_poll_interval": 0,
         "log_level": "info",
         "enable_hierarchical_cache": True,
         "hicache_io_backend": "direct",

@@ -70,6 +70,7 @@ def descriptions(events, medium):
         ("gemma3", {"environment": "vllm-0.33.0"}),
         ("eagle", {}),
         ("images", {"image_at": 80, "extra": {"orbitkv.share_multimodal": True}}),
+        ("dense", {"extra": {"orbitkv.share": "engines"}, "env": {"CPU_GPU_ORDER": "1"}}),
     ],
 )
 def test_the_connectors_events_match_the_engines(tmp_path, kind, options):

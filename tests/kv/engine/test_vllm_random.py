@@ -64,7 +64,11 @@ def test_random_seeds(run, pytestconfig):
         (
             "blocks_are_freed_at_once",
             "vllm-0.35.0",
-            lambda plan: plan.asynchronous and plan.scheduler["scheduling_policy"] == "priority",
+            lambda plan: (
+                plan.asynchronous
+                and plan.scheduler["scheduling_policy"] == "priority"
+                and plan.share != "engines"
+            ),
         ),
         ("failed_loads_count_as_done", "vllm", lambda plan: plan.has_event("restart_in_next_load")),
         ("keys_lack_the_adapters_contents", "vllm", lambda plan: plan.has_adapters),

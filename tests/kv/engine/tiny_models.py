@@ -30,6 +30,21 @@ BASE = {
 WINDOW, FULL, LINEAR = "sliding_attention", "full_attention", "linear_attention"
 KINDS = {
     "qwen3": ("Qwen3Config", {}),
+    "one_head": ("Qwen3Config", {"num_key_value_heads": 1}),
+    "llama3": (
+        "LlamaConfig",
+        {
+            "num_key_value_heads": 4,
+            "rope_parameters": {
+                "rope_type": "llama3",
+                "rope_theta": 500000.0,
+                "factor": 8.0,
+                "low_freq_factor": 1.0,
+                "high_freq_factor": 4.0,
+                "original_max_position_embeddings": 512,
+            },
+        },
+    ),
     "mistral_swa": ("MistralConfig", {"sliding_window": 96}),
     "gemma3": (
         "Gemma3TextConfig",

@@ -119,7 +119,19 @@ def check_that_the_lists_are_complete():
     known = {name for tree in trees.values() for name in defined_in(tree)}
     tables = [_names.ENGINE, _names.TIER, _names.WORKER, *_release._NAMES_BY_RELEASE.values()]
     known |= {name for table in tables for _, _, name in listed(table)}
-    others = [bytes, dict, list, range, set, str, type, types.FrameType, types.CodeType, re.Match]
+    others = [
+        bytes,
+        dict,
+        int,
+        list,
+        range,
+        set,
+        str,
+        type,
+        types.FrameType,
+        types.CodeType,
+        re.Match,
+    ]
     others += [collections.deque, concurrent.futures.Future, concurrent.futures.ThreadPoolExecutor]
     others += [logging.getLogger(), logging.makeLogRecord({}), os.stat_result, pathlib.Path]
     others += [StopIteration, struct.Struct, dis.Instruction, numpy.ndarray]
@@ -128,6 +140,15 @@ def check_that_the_lists_are_complete():
     known |= {name for other in others for name in dir(other)}
     known |= {"inc", "labels", "__version__"}  # Prometheus's, and every package's
     known.add("cpu_attn_reshape_and_cache")  # Only a CPU needs it, and reads it at its start.
+    # Only portable blocks need these of an attention layer, and read them at the start.
+    known |= {
+        "impl",
+        "do_kv_cache_update",
+        "_k_scale",
+        "_k_scale_float",
+        "_v_scale",
+        "_v_scale_float",
+    }
     unlisted = set()
     for path, tree in trees.items():
         imports = (node for node in ast.walk(tree) if isinstance(node, ast.Import))
