@@ -78,6 +78,8 @@ def in_child(function):
             results.close()  # If the driver is killed, sending must fail rather than block.
             faulthandler.dump_traceback_later(SEED_DEADLINE_S - 5)
             sender.send(function())
+        except Exception:
+            sender.send({"failure": traceback.format_exc()})
         finally:
             os._exit(0)
     sender.close()

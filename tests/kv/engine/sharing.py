@@ -4,7 +4,6 @@ import contextlib
 
 from engines import TOKEN_BYTES, private_network
 from kvharness import Deployment
-from kvpeers import NO_STALLS
 
 PREFIX_TOKENS = 256
 PREFIX_BYTES = PREFIX_TOKENS * TOKEN_BYTES
@@ -18,7 +17,7 @@ LOADED = "orbitkv_load_bytes_total"
 def two_managers(directory, pool="--pool-size=128mb"):
     with private_network(), Deployment(directory) as kv:
         etcd = kv.etcd()
-        flags = [pool, "--membership-ttl-secs=120", NO_STALLS]
+        flags = [pool, "--membership-ttl-secs=120", "--peer-stall-ms=30000"]
         b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
         yield kv, a, b
 
