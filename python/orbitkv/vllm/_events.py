@@ -64,21 +64,23 @@ class Events:
         self._runs: list[_Run] = []
         self._announced: dict[bytes, BlockHash] = {}  # vLLM's hash for each key, the oldest first
         self._in_period: set[BlockHash] = set()  # the hashes that this period has announced
-        self._period_ends_s = self._batch_ends_s = -math.inf
+        self._period_ends_s = self._batch_ends_s = self._retry_s = -math.inf
+        self._was_reset = False  # since the last step
         self._outbox: list[Any] = []
         self._log = RateLimitedLog()
 
     @property
     def needs_steps(self) -> bool:
-        return bool(self._waiting or self._question or self._outbox)
+        """A pause ends with a reset, and vLLM must have no work after it."""
+        return not self._was_reset and bool(self._waiting or self._question or self._outbox)
 
     def offer(self, prompt: Prompt) -> None:
         """Call it when the prompt's loads and saves have ended."""
-        if len(self._waiting) < _MAX_WAITING:
+        if len(self._waiting) < _MAX_WAITING and time.monotonic() >= self._retry_s:
             self._waiting[id(prompt)] = prompt
 
-    def end_period(self) -> None:
-        self._period_ends_s = -math.inf
+    def note_reset(self) -> None:
+        self._period_ends_s, self._was_reset = -math.inf, True
 
     def follow_weights(self, generation: bytes) -> None:
         """The manager keeps the blocks of earlier weights, but this engine cannot load them."""
@@ -87,7 +89,7 @@ class Events:
 
     def take(self, busy: bool) -> list[Any]:
         """The events of one step. An engine is `busy` if it will take more steps anyway."""
-        now_s = time.monotonic()
+        now_s, self._was_reset = time.monotonic(), False
         try:
             if self._question:
                 self._take_answer(self._question)
@@ -97,8 +99,10 @@ class Events:
                 self._ask(now_s)
         except Error as error:
             self._log.warn("KV events lack the manager's blocks: %s", error)
-            self._end_question()
+            self._close_feed()
             self._waiting.clear()
+            if not isinstance(error, UnavailableError):  # The manager has refused the feed.
+                self._retry_s = now_s + _PERIOD_S
         events, self._outbox = self._outbox, []
         return events
 
@@ -111,7 +115,11 @@ class Events:
             self._withdraw(self._feed.read())
         except UnavailableError as error:
             self._log.warn("KV events withdraw the manager's blocks: %s", error)
-            self._withdraw_all()
+            self._close_feed()
+
+    def _close_feed(self) -> None:
+        self._withdraw_all()
+        if self._feed:
             self._feed.close()
             self._feed = None
 
@@ -175,6 +183,7 @@ class Events:
         for run in self._runs:
             found, _, _ = sources[start : start + len(run.keys)].partition(bytes([Source.MISS]))
             self._announce(run, run.first + len(found) // self._geometry.parts)
+            self._withdraw(run.keys[len(found) :])  # A stalled SSD removes nothing.
             start += len(run.keys)
         self._end_question()
         if question.unavailable:

@@ -493,7 +493,7 @@ class Scheduler:
     def repeat_events(self) -> None:
         """When vLLM resets its prefix cache, routers forget the manager's blocks too."""
         if self._events:
-            self._events.end_period()
+            self._events.note_reset()
 
     def _publish_prefilled(self, step: SchedulerOutput) -> None:
         """Generated blocks wait for the end of their request. Until then vLLM has them anyway."""

@@ -224,3 +224,13 @@ def test_an_engine_without_events_or_loads_opens_no_feed(start, manager, off):
     assert start(manager, **{off: False}).serve(A) == 0
     assert manager.metric("orbitkv_save_bytes_total") == 12 << 20
     assert manager.metric("orbitkv_events_feeds") == 0
+
+
+def test_a_reset_leaves_the_engine_without_work(start, manager):
+    pod = start(manager)
+    assert pod.serve(A) == 12
+    pod.side.repeat_events()
+    pod.side.reset()
+    assert not pod.side.needs_steps
+    pod.step({})
+    assert not pod.router.counts

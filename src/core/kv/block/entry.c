@@ -84,8 +84,7 @@ static struct oc_kv_block *block_with(const struct oc_kv_store *s, const struct 
 /* Makes up for a scan that may miss this block. */
 static void announce_again(struct oc_kv_store *s, struct oc_kv_entry *e, struct oc_kv_block *b) {
     if (oc_kv_scans_need_records(s)) {
-        oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), false);
-        e->sequence = oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), true);
+        e->sequence = oc_kv_store_emit_again(s, e->ns, oc_kv_entry_hash(e));
         if (b != NULL) {
             b->sequence = e->sequence;
         }

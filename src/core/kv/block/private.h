@@ -78,6 +78,9 @@ static inline uint64_t oc_kv_refusal_code(const struct oc_kv_store *s, uint64_t 
 /* Emits the next record and returns its sequence. */
 uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                           struct oc_span hash, bool present);
+/* A new record for a block that has stayed, so routers are told nothing. */
+uint64_t oc_kv_store_emit_again(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                struct oc_span hash);
 /* Allocates a range for a share. False if there is no room. */
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
                      struct oc_kv_effort *effort, struct oc_extent *ret);

@@ -192,8 +192,7 @@ static bool move(struct room_request *rq, struct oc_kv_block *b) {
     if (b->state != OC_KV_PRIVATE && b->extent.offset < from) {
         oc_kv_reach_moved(s, &b->node);
         if (b->state == OC_KV_SEALED && !b->node.backed && oc_kv_scans_need_records(s)) {
-            oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), false);
-            b->sequence = oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
+            b->sequence = oc_kv_store_emit_again(s, b->ns, oc_kv_block_hash(b));
         }
     }
     return true;

@@ -13,13 +13,26 @@ enum slot_state { SLOT_EMPTY, SLOT_CLAIMED, SLOT_WRITTEN };
 
 /* ---- the index and its records ---- */
 
-uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
-                          struct oc_span hash, bool present) {
+static uint64_t emit_record(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                            struct oc_span hash, bool present) {
     const struct oc_kv_record record = {&ns->digest, hash, ++s->sequence, present, ns->share};
 
     oc_kv_store_notify(s, OC_KV_ON_RECORD, &(struct oc_kv_store_event){.record = &record});
-    oc_kv_store_report_change(s, ns, hash, present);
     return record.sequence;
+}
+
+uint64_t oc_kv_store_emit(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                          struct oc_span hash, bool present) {
+    uint64_t sequence = emit_record(s, ns, hash, present);
+
+    oc_kv_store_report_change(s, ns, hash, present);
+    return sequence;
+}
+
+uint64_t oc_kv_store_emit_again(struct oc_kv_store *s, const struct oc_kv_namespace *ns,
+                                struct oc_span hash) {
+    (void)emit_record(s, ns, hash, false); /* the next one replaces it */
+    return emit_record(s, ns, hash, true);
 }
 
 void oc_kv_store_report_change(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
