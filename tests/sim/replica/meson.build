@@ -18,7 +18,8 @@ endforeach
 # No old value is read in these scripts, but versions fall.
 foreach case : [['stamps rise if a clock is set back between two nodes\' turns', '82'],
                 ['stamps rise if a node starts alone after a power loss has set the clocks back', '83']]
-  test('replication, ' + case[0], sim_replica, args: ['--rising', '--seeds', '1', '--script', case[1]],
+  test('replication, ' + case[0], find_program('sh'),
+    args: [fails_with, 'was written through', sim_replica, '--rising', '--seeds', '1', '--script', case[1]],
     suite: ['unit', 'slow'], should_fail: true)
 endforeach
 test('replication, stamps rise if a held node takes over from one with a fast clock', find_program('sh'),
@@ -53,3 +54,7 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
+foreach seed : ['63', '571', '744']
+  test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
+    args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
+endforeach

@@ -121,6 +121,44 @@ void stop_the_majority_of_a_split(void) {
     sim_world_run(3000);
 }
 
+/* A real process ends soon after -handoff-timeout, even if it could not tell every member. */
+static void await_exit(struct sim_node *n) {
+    for (uint64_t end_ns = in_ms(25000); n->state != SIM_OFF && sim_world.now_ns < end_ns;) {
+        sim_world_run(20);
+    }
+    if (n->state != SIM_OFF) {
+        sim_node_kill(n);
+    }
+}
+
+/* The majority stops, but node 3 loses touch with node 2 only shortly before the stops, or not at
+ * all. */
+void stop_two_behind_one_cut_link(void) {
+    uint32_t first = 1 + (uint32_t)sim_below(2);
+
+    use_default_timers();
+    rolling_restart();
+    settle();
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    sim.cut[1][3] = sim.cut[3][1] = true;
+    sim_world_run(1000 + sim_below(3000));
+    sim.cut[2][3] = sim_chance(0.5);
+    sim_world_run(sim_below(300));
+    sim_node_stop(&sim.nodes[first]);
+    sim_world_run(sim_below(300));
+    sim_node_stop(&sim.nodes[3 - first]);
+    sim_world_run(sim_below(300));
+    sim.cut[2][3] = false;
+    sim.cut[1][3] = sim_chance(0.5);
+    await_exit(&sim.nodes[1]);
+    await_exit(&sim.nodes[2]);
+    sim.cut[1][3] = false;
+    start(&sim.nodes[1]);
+    sim_world_run(sim_below(300));
+    sim_node_kill(&sim.nodes[1]);
+    sim_world_run(3000);
+}
+
 /* Nodes 1 and 2 each write while the other is off. */
 static void take_turns(uint64_t back_ms) {
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;

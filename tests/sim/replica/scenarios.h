@@ -54,6 +54,7 @@ void return_before_the_last_writer(void);
 void write_between_two_stops(void);
 void restart_beside_a_dead_node(void);
 void stop_the_majority_of_a_split(void);
+void stop_two_behind_one_cut_link(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 

@@ -705,4 +705,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {miss_the_end_of_a_drain, 3, 5, false},
     {stop_the_majority_of_a_split, 3, 3, false},
     {stop_the_majority_of_a_split, 5, 5, false},
+    {stop_two_behind_one_cut_link, 3, 3, false},
 };

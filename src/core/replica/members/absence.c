@@ -92,18 +92,29 @@ void oc_absence_meet(struct oc_members *m, struct peer *peer) {
     }
 }
 
+/* One of us has seen the other as down, or it has hints for us that have not arrived. */
+static bool is_out_of_touch(const struct peer *peer) {
+    return peer->missed || peer->may_owe || peer->doubt_seq != 0 ||
+           (peer->flags & (OC_HELLO_OWES | OC_HELLO_MISSED)) != 0;
+}
+
 /* A majority shares a member with the one that took a write, but only while the voters stay the
  * same. If one leaves while we are out of touch with it, that time counts as an absence. Its hints
  * may be with any member by now. */
 static void note_lost_voter(struct oc_members *m) {
-    uint32_t missed = 0;
+    uint32_t out_of_touch = 0;
+    bool missed = false;
 
     oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->missed) {
-            missed++;
+        if (oc_is_member(peer) && is_out_of_touch(peer)) {
+            out_of_touch++;
+            missed = missed || peer->missed;
         }
     }
-    if (missed < 2) {
+    if (!missed) {
+        return; /* each of them can still tell us its hints */
+    }
+    if (out_of_touch < 2) {
         return; /* one member cannot outvote this node */
     }
     oc_absence_note(m);
@@ -113,7 +124,8 @@ static void note_lost_voter(struct oc_members *m) {
 }
 
 void oc_absence_see_row(struct oc_members *m, struct peer *peer, const struct oc_row *row) {
-    if (m->factor >= 3 && peer->missed && peer->row.voter && !row->voter && !oc_was_drained(row)) {
+    if (m->factor >= 3 && is_out_of_touch(peer) && peer->row.voter && !row->voter &&
+        !oc_was_drained(row)) {
         note_lost_voter(m);
     }
     if (!may_have_run(m, peer)) {
