@@ -381,7 +381,7 @@ static void test_every_early_removal_revokes_a_promise(void **state) {
     oc_kv_pooling_done(&pooling);
 }
 
-static void test_a_move_waits_for_peer_reads_for_100_ms(void **state) {
+static void test_a_move_waits_for_peer_reads_for_200_ms(void **state) {
     struct oc_kv_pooling p;
     const struct oc_kv_area *a = &p.areas[OC_KV_LEVEL_POOL][0];
 
@@ -389,14 +389,22 @@ static void test_a_move_waits_for_peer_reads_for_100_ms(void **state) {
     assert_int_equal(oc_kv_pooling_init(&p, &w.store, NULL, on_work), 0);
     assert_false(oc_kv_pooling_postpones(&p, a, false, 0));
     assert_true(oc_kv_pooling_postpones(&p, a, true, 500 * MS));
-    assert_true(oc_kv_pooling_postpones(&p, a, true, 599 * MS));
-    assert_false(oc_kv_pooling_postpones(&p, a, true, 600 * MS));
-    assert_false(oc_kv_pooling_postpones(&p, a, true, 601 * MS));
+    assert_true(oc_kv_pooling_postpones(&p, a, true, 699 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, true, 700 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, true, 701 * MS));
 
     /* Only a pause in the reads starts the time again, and it ends a wait at once. */
-    assert_false(oc_kv_pooling_postpones(&p, a, false, 602 * MS));
-    assert_true(oc_kv_pooling_postpones(&p, a, true, 603 * MS));
-    assert_false(oc_kv_pooling_postpones(&p, a, false, 604 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 702 * MS));
+    assert_true(oc_kv_pooling_postpones(&p, a, true, 703 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 704 * MS));
+
+    /* Pinned blocks prolong a wait, but do not begin one. */
+    struct oc_kv_block *pinned = oc_kv_block_new(&w.store, w.ns, oc_span("key", 3));
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 800 * MS));
+    assert_true(oc_kv_pooling_postpones(&p, a, true, 800 * MS));
+    assert_true(oc_kv_pooling_postpones(&p, a, false, 999 * MS));
+    assert_false(oc_kv_pooling_postpones(&p, a, false, 1000 * MS));
+    oc_kv_block_unref(&w.store, pinned);
     oc_kv_pooling_done(&p);
 }
 
@@ -448,7 +456,7 @@ int main(void) {
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
         TEST(test_every_early_removal_revokes_a_promise),
-        TEST(test_a_move_waits_for_peer_reads_for_100_ms),
+        TEST(test_a_move_waits_for_peer_reads_for_200_ms),
         TEST(test_no_move_is_postponed_while_a_request_waits_or_memory_is_scarce),
         TEST(test_the_check_names_a_broken_invariant),
     };

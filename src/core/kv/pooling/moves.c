@@ -12,7 +12,7 @@
 /* Guests arrive while less than this part of the pool waits for the SSD. */
 #define UNWRITTEN_PART 4u
 /* Reads that go on for longer are limited by the link, whose other direction is free for moves. */
-#define POSTPONE_NS (100 * OC_NS_PER_MS)
+#define POSTPONE_NS (200 * OC_NS_PER_MS)
 
 /* ---- the sender ---- */
 
@@ -123,7 +123,12 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool dr
 
 bool oc_kv_pooling_postpones(struct oc_kv_pooling *p, const struct oc_kv_area *a, bool engines_read,
                              uint64_t now_ns) {
-    if (!engines_read) {
+    const struct oc_kv_store_stats *stats = oc_kv_store_stats(p->store);
+    /* What they have read stays pinned until they have restored it. */
+    bool restoring =
+        now_ns < p->postponed_until_ns && stats->referenced_bytes > stats->retained_bytes;
+
+    if (!engines_read && !restoring) {
         p->postponed_until_ns = 0;
         return false;
     }
