@@ -648,13 +648,6 @@ static void test_no_save_is_refused_when_the_size_of_the_blocks_changes(void **s
     }
 }
 
-static void expect_only_new_blocks(void *arg, const struct oc_kv_store_event *change) {
-    const uint32_t newest = w.next_key - 1;
-
-    (void)arg;
-    assert_true(!change->present || oc_span_equal(change->hash, oc_span(&newest, sizeof newest)));
-}
-
 static void test_a_scan_misses_no_block_that_moves(void **state) {
     static bool seen[KEYS];
     struct oc_kv_record record;
@@ -663,8 +656,7 @@ static void test_a_scan_misses_no_block_that_moves(void **state) {
     (void)state;
     begin(POOL_MAX, 0, 0, 1);
     age_pool();
-    struct oc_kv_listener records, changes;
-    oc_kv_store_listen(&w.store, OC_KV_ON_CHANGE, &changes, expect_only_new_blocks, NULL);
+    struct oc_kv_listener records;
     oc_kv_store_listen(&w.store, OC_KV_ON_RECORD, &records, note_key, seen);
     oc_kv_scan_begin(&w.store, &scan);
     for (int i = 0; oc_kv_scan_next(&w.store, &scan, &record); i++) {

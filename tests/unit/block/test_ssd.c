@@ -292,6 +292,27 @@ static void watch_last(void *seen, const struct oc_kv_store_event *e) {
     }
 }
 
+static void count_changes(void *count, const struct oc_kv_store_event *e) {
+    (void)e;
+    (*(int *)count)++;
+}
+
+/* A scan is running, so the catalog gets a new record. */
+static void test_routers_keep_a_block_that_only_leaves_the_ssd(void **state) {
+    static int changes;
+    struct oc_kv_store *s = &world.store;
+
+    (void)state;
+    put(world.ns, 0, 0, false);
+    assert_true(oc_kv_write_plan(&world.ssd, &world.volumes[0], 2 * PAGE, &world.writes[0]));
+    oc_kv_write_commit(&world.ssd, &world.writes[0], true);
+    uint64_t sequence = world.sequences[0];
+    oc_kv_store_listen(s, OC_KV_ON_CHANGE, &change_listener, count_changes, &changes);
+    oc_kv_entry_remove(s, oc_kv_entry_find(s, world.ns, oc_span(&(uint32_t){0}, 4)));
+    assert_true(world.sequences[0] > sequence);
+    assert_int_equal(changes, 0);
+}
+
 /* The sweep that follows a drop has not yet reached the last blocks when these things happen. */
 static void test_a_write_and_a_save_during_the_sweep_of_a_drop(void **state) {
     struct oc_kv_store *s = &world.store;
@@ -393,6 +414,8 @@ int main(void) {
         TEST(test_namespaces_on_ssd_leave_room_for_new_ones),
         TEST(test_a_block_that_began_before_a_drop_is_not_sealed),
         TEST(test_any_damage_to_a_frame_is_found),
+        cmocka_unit_test_setup_teardown(test_routers_keep_a_block_that_only_leaves_the_ssd, set_up,
+                                        tear_down),
         cmocka_unit_test(test_a_write_and_a_save_during_the_sweep_of_a_drop),
         cmocka_unit_test(test_epochs_never_fall_and_tables_converge),
     };
