@@ -58,3 +58,6 @@ foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
+test('replication, no miss at factor 1 soon after a split, a join and a drain', find_program('sh'),
+  args: [fails_with, 'key 2 missed through n0', sim_replica, '--first', '820162264', '--seeds', '1'],
+  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
