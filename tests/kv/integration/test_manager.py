@@ -540,11 +540,12 @@ def test_an_operation_that_had_to_wait_for_room_gets_a_fresh_timeout(manager):
     assert saves[32].wait() == 1
 
 
-def test_a_save_of_partly_written_slots_is_not_reported_as_stored(manager):
+def test_a_save_of_partly_written_slots_stores_the_others(manager):
     blocks = manager.connect().namespace("model", [64] * 3)
-    pieces = [Piece(bytes(64), 64)] * 2
-    results = [blocks.start_save([b"h"], Layout(pieces, first), [0]).wait() for first in (0, 0, 1)]
-    assert results == [1, 1, 0]
+    for first, letter in (0, b"a"), (0, b"b"), (1, b"c"):
+        layout = Layout([Piece(letter * 64, 64)] * 2, first)
+        assert blocks.start_save([b"h"], layout, [0]).wait() == 1
+    assert restored(blocks, [b"h"]) == b"a" * 128 + b"c" * 64
 
 
 def test_the_limits_of_a_client_do_not_cost_it_the_connection(manager):
