@@ -58,6 +58,12 @@ foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
-test('replication, no miss at factor 1 soon after a split, a join and a drain', find_program('sh'),
-  args: [fails_with, 'key 2 missed through n0', sim_replica, '--first', '820162264', '--seeds', '1'],
-  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+foreach case : [['no miss at factor 1 soon after a split, a join and a drain', '820162264', 'key 2 missed through n0'],
+                ['no miss after a join beside a drained node that starts again', '820166447', 'key 2 missed through n6'],
+                ['no old value when a forgotten node returns beside one with a wrong token', '820168449', 'key 10 was read through n4'],
+                ['a put does not fail as if its key existed', '820168651', 'ALREADY_EXISTS'],
+                ['requests change no layout', '820169149', 'requests have changed a layout'],
+                ['all copies have the newest stamp after chaos', '820169979', 'key 28 has stamp']]
+  test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
+    suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+endforeach
