@@ -14,13 +14,12 @@ from typing import Any, NamedTuple, NoReturn
 from ._errors import Error, RateLimitedLog
 from ._identity import digest
 from ._layout import Layout, Piece
+from ._native import MAX_SLOTS
 
 FORMAT = 1
 BLOCK_TOKENS = 64
 SHARE = "orbitkv.share"
 EXACT, RANKS, ENGINES = MODES = ("exact", "ranks", "engines")
-
-_MAX_SLOTS = 2048
 
 _log = RateLimitedLog()
 
@@ -44,8 +43,8 @@ class Form:
     """The cells of one namespace's blocks, each with its size."""
 
     def __init__(self, mode: str, cell_bytes: Mapping[Cell, int]) -> None:
-        if len(cell_bytes) > _MAX_SLOTS:
-            refuse(mode, f"{len(cell_bytes)} KV heads over all layers, only {_MAX_SLOTS}")
+        if len(cell_bytes) > MAX_SLOTS:
+            refuse(mode, f"{len(cell_bytes)} KV heads over all layers, only {MAX_SLOTS}")
         self._slots = {cell: slot for slot, cell in enumerate(sorted(cell_bytes))}
         self.slot_bytes = [cell_bytes[cell] for cell in self._slots]
         self.identity = {"share": mode, "format": FORMAT, "part": digest(list(self._slots))[:32]}
@@ -75,34 +74,34 @@ def layer_number(module_name: str) -> int | None:
     return int(numbers[0]) if len(numbers) == 1 else None
 
 
-def stated_heads(model: Any, attention_name: str) -> int | None:
-    """The KV heads of all ranks together, if the module around that attention module says."""
+def total_kv_heads(model: Any, attention_name: str) -> int | None:
+    """The layer's KV head count over all ranks, or None if its modules do not declare one."""
     try:
-        around = model.get_submodule(attention_name.rpartition(".")[0])
+        parent = model.get_submodule(attention_name.rpartition(".")[0])
     except AttributeError:
         return None
-    counts = {getattr(module, "total_num_kv_heads", 0) for module in around.modules()} - {0}
+    counts = {getattr(module, "total_num_kv_heads", 0) for module in parent.modules()} - {0}
     return counts.pop() if len(counts) == 1 else None
 
 
 def heads_of_rank(
-    mode: str, own: int, stated: int | None, rank: int, ranks: int
+    mode: str, local_heads: int, model_heads: int | None, rank: int, ranks: int
 ) -> tuple[range, int]:
-    """The numbers of a tensor rank's `own` heads, and the count of all.
+    """The indexes of a tensor rank's heads, and the total number of heads.
 
-    Ranks count as replicas only if the model has `stated` fewer heads than there are ranks.
+    Ranks count as replicas only if the model declares fewer heads than there are ranks.
     """
-    if stated is None and own == 1 and ranks > 1:
+    if model_heads is None and local_heads == 1 and ranks > 1:
         _log.warn(
             "the model does not state its KV heads, so each rank stores its own; if it has "
             "fewer than %d, engines with other numbers of ranks share nothing",
             ranks,
         )
-    total = stated or own * ranks
-    if own * ranks != total and not (own == 1 and ranks % total == 0):
-        refuse(mode, f"{total} KV heads on {ranks} ranks that have {own} each")
+    total = model_heads or local_heads * ranks
+    if local_heads * ranks != total and not (local_heads == 1 and ranks % total == 0):
+        refuse(mode, f"{total} KV heads on {ranks} ranks that have {local_heads} each")
     first = rank * total // ranks
-    return range(first, first + own), total
+    return range(first, first + local_heads), total
 
 
 # The keys of the mode "engines". They equal the hashes of SGLang's pages, which sees no tokens.

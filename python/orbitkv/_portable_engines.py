@@ -1,6 +1,7 @@
 """What differing engines may share, and the identity that they have in common.
 
-tests/kv/engine/test_portable_engines.py runs each entry of these lists.
+tests/kv/engine/test_portable_engines.py runs each entry of these lists, except that it compares
+engines only with stored blocks of 64 tokens.
 """
 
 from __future__ import annotations

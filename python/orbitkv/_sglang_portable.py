@@ -15,7 +15,7 @@ from ._chains import Chain
 from ._client import Cache
 from ._identity import from_caller
 from ._options import Options
-from ._portable import ENGINES, Form, cells_of, heads_of_rank, refuse, stated_heads
+from ._portable import ENGINES, Form, cells_of, heads_of_rank, refuse, total_kv_heads
 from ._portable_engines import (
     BLOCK_SIZES,
     check_listed,
@@ -60,13 +60,13 @@ class PortablePool(StagedStore):
         attention = _attention_modules(model, layers)
         if len(attention) != pool.layer_num:
             refuse(mode, f"a pool of {pool.layer_num} layers for {len(attention)} of attention")
-        stated = {stated_heads(model, module) for module in attention.values()}
+        model_heads = {total_kv_heads(model, module) for module in attention.values()}
         if type(pool).__name__ == _MLA:
-            stated = {1}
-        if len(stated) != 1:
+            model_heads = {1}
+        if len(model_heads) != 1:
             refuse(mode, "layers with different numbers of KV heads in one pool")
         heads, total = heads_of_rank(
-            mode, states[0].shape[1], stated.pop(), config.tp_rank, config.tp_size
+            mode, states[0].shape[1], model_heads.pop(), config.tp_rank, config.tp_size
         )
         modules = [model.get_submodule(each) for each in attention.values()]
         _check_scales(mode, pool, modules)

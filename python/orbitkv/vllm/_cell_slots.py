@@ -8,15 +8,23 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from .._client import Cache
-from .._identity import fields_of, from_caller, portable
+from .._identity import from_caller
 from .._layout import Layout, Piece
-from .._portable import ENGINES, Cell, heads_of_rank, layer_number, layouts_of, refuse, stated_heads
+from .._portable import (
+    ENGINES,
+    Cell,
+    heads_of_rank,
+    layer_number,
+    layouts_of,
+    refuse,
+    total_kv_heads,
+)
 from .._portable_engines import refuse_for
 from .._portable_tensors import hold, sample_states
 from ._config import Options
 from ._messages import MARKS, Geometry, Layer, Rank, RankId
 from ._release import layer_specs
-from ._settings import SPECS
+from ._settings import spec_fields
 from ._sharing import stored_parts
 from ._slots import Slots
 
@@ -84,8 +92,9 @@ class CellSlots(Slots):
             return 1
         assert self._memory is not None
         pairs = zip(self._memory.pieces, self._layers, strict=True)
-        (count, rest), *others = {divmod(p.stride or 0, layer.cell_bytes) for p, layer in pairs}
-        if rest or others:
+        strides_in_cells = {divmod(piece.stride or 0, layer.cell_bytes) for piece, layer in pairs}
+        count, remainder = min(strides_in_cells)
+        if len(strides_in_cells) > 1 or remainder != 0:
             refuse(self._mode, "padded blocks of this size", "pass --block-size 64")
         return count
 
@@ -107,20 +116,21 @@ class CellSlots(Slots):
         if module is None or spec is None or number is None or not hasattr(module, "impl"):
             refuse(self._mode, f"the cache of '{name}'")
         kernel = type(module.impl).__name__
-        stated: int | None = 1
+        model_heads: int | None = 1
         if "MLA" not in type(spec).__name__:
             self._check_heads_are_apart(kernel, spec, tensor)
-            stated = stated_heads(self._model, name)
+            model_heads = total_kv_heads(self._model, name)
         if self._mode == ENGINES:
             prove_order(module, tensor)
         ranks = self._config.parallel_config.tensor_parallel_size
-        heads, total = heads_of_rank(self._mode, spec.num_kv_heads, stated, self._rank[1], ranks)
-        fields = {n: v for n, v, _ in fields_of(spec) if SPECS.matters(n, ["covered"])}
+        heads, total = heads_of_rank(
+            self._mode, spec.num_kv_heads, model_heads, self._rank[1], ranks
+        )
         contents = {
             "kernel": kernel,
             "device": self._memory.describe(),
             "heads": total,
-            "spec": portable({n: value for n, value in fields.items() if n not in _DIVISION}),
+            "spec": {n: value for n, value in spec_fields(spec).items() if n not in _DIVISION},
             "shape": tuple(tensor.shape[-2:]),
             "scales": self._scales(module) if tensor.element_size() == 1 else None,
         }

@@ -17,13 +17,12 @@ from .._identity import (
     digest,
     fields_of,
     model_digest,
-    portable,
     portable_config,
     rope_depends_on_length,
 )
 from .._portable import EXACT
 from ._release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
-from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS
+from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
 
 # Formats that read nothing but the weight files of the model's folder.
 _FILE_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
@@ -228,8 +227,7 @@ def _environment(conditions: list[str]) -> Iterator[tuple[str, Any, Any]]:
 
 
 def _describe(spec: Any) -> dict[str, Any]:
-    fields = {n: v for n, v, _ in fields_of(spec) if SPECS.matters(n, ["covered"])}
-    return {"class": type(spec).__name__, **portable(fields)}
+    return {"class": type(spec).__name__, **spec_fields(spec)}
 
 
 def _describe_manager(group: Any) -> list[Any] | None:

@@ -14,7 +14,9 @@ A setting that is missing here counts as `always`, and tests/kv/engine/test_iden
 Moving a setting to or from the first two kinds changes the identity of the engines that use it.
 """
 
-from .._identity import Settings
+from typing import Any
+
+from .._identity import Settings, fields_of, portable
 
 # These propose tokens without a model, so they write nothing into a block.
 DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")
@@ -365,3 +367,12 @@ SPECS = Settings(
         prefill_checkpoint_alignment prefill_chunk_alignment same_step_hits
     """,
 )
+
+
+def spec_fields(spec: Any) -> dict[str, Any]:
+    """The fields of a cache spec that decide the bytes of its blocks."""
+    return {
+        name: portable(value)
+        for name, value, _ in fields_of(spec)
+        if SPECS.matters(name, ["covered"])
+    }

@@ -85,8 +85,6 @@ def test_sglang(site, kind):
         model_path=make_olmo3(kv.directory) if kind == "olmo3" else tiny_model(kind),
         skip_tokenizer_init=True,
         max_total_tokens=4096,
-        sleep_on_idle=True,
-        hicache_storage_prefetch_retry_poll_interval=0,
         **({} if kind == "olmo3" else MAMBA),
     )
 

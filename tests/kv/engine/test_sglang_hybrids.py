@@ -34,8 +34,6 @@ def test_a_second_engine_restores_every_pool_through_a_peer(tmp_path, kind, pool
         "skip_tokenizer_init": True,
         "max_total_tokens": 4096,
         "tp_size": ranks,
-        "sleep_on_idle": True,
-        "hicache_storage_prefetch_retry_poll_interval": 0,
         **own,
     }
 

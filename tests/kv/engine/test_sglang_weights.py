@@ -15,8 +15,6 @@ PAGE = 64
 HIT = 5 * PAGE
 OPTIONS = {
     "skip_tokenizer_init": True,
-    "sleep_on_idle": True,
-    "hicache_storage_prefetch_retry_poll_interval": 0,
 }
 # Only the first layer's MLP changes, and only the half that the second of two ranks holds.
 TRAIN = """import shutil, sys, torch
