@@ -64,7 +64,8 @@ class Events:
         self._runs: list[_Run] = []
         self._announced: dict[bytes, BlockHash] = {}  # vLLM's hash for each key, the oldest first
         self._in_period: set[BlockHash] = set()  # the hashes that this period has announced
-        self._period_ends_s = self._batch_ends_s = self._retry_s = -math.inf
+        self._period_ends_s = self._batch_ends_s = -math.inf
+        self._feed_failed = False  # If so, the next period opens a new feed.
         self._was_reset = False  # since the last step
         self._outbox: list[Any] = []
         self._log = RateLimitedLog()
@@ -76,7 +77,7 @@ class Events:
 
     def offer(self, prompt: Prompt) -> None:
         """Call it when the prompt's loads and saves have ended."""
-        if len(self._waiting) < _MAX_WAITING and time.monotonic() >= self._retry_s:
+        if len(self._waiting) < _MAX_WAITING:
             self._waiting[id(prompt)] = prompt
 
     def note_reset(self) -> None:
@@ -99,10 +100,9 @@ class Events:
                 self._ask(now_s)
         except Error as error:
             self._log.warn("KV events lack the manager's blocks: %s", error)
-            self._close_feed()
+            self._end_question()
             self._waiting.clear()
-            if not isinstance(error, UnavailableError):  # The manager has refused the feed.
-                self._retry_s = now_s + _PERIOD_S
+            self._feed_failed = self._feed is not None
         events, self._outbox = self._outbox, []
         return events
 
@@ -118,6 +118,7 @@ class Events:
             self._close_feed()
 
     def _close_feed(self) -> None:
+        self._feed_failed = False
         self._withdraw_all()
         if self._feed:
             self._feed.close()
@@ -142,6 +143,8 @@ class Events:
         if now_s >= self._period_ends_s:
             self._period_ends_s = now_s + _PERIOD_S
             self._in_period.clear()
+            if self._feed_failed:
+                self._close_feed()
         keys: list[bytes] = []
         while self._waiting and len(keys) < _QUESTION_KEYS:
             if run := self._run_of(self._waiting.pop(next(iter(self._waiting)))):
