@@ -198,7 +198,7 @@ void oc_fetch_serve(struct oc_ask *ask, const struct oc_layout *l) {
     oc_layout_plan(l, oc_fnv1a32(ask->item.key), &plan);
     if (to != OC_NO_MEMBER && to != l->self && r->env.peek(r->env.ctx, ask->item.key, &own) &&
         own.kind == OC_COPY_VALUE && own.stamp >= ask->item.stamp &&
-        own.seq > oc_layout_trusted_after(l, &plan)) {
+        own.seq > oc_layout_trusted_after(l, &plan, OC_USE_SERVE)) {
         /* The same proof as for a read: leases from the members that the primary relies on. */
         bool current = ask->item.epoch == l->epoch && oc_plan_quorum(l, &plan, plan.up) &&
                        oc_replica_is_current(r, l->generation);

@@ -182,7 +182,7 @@ static bool complete_one(struct oc_replica_io *io) {
         copy.stamp < c->overdue.first || copy.seq <= oc_layout_since(l, plan.hash)) {
         /* A read may still return the value, so older copies must go even without it. */
         copy = (struct oc_copy){.stamp = c->overdue.awaited, .kind = OC_COPY_MISSING};
-    } else if (copy.seq <= oc_layout_trusted_after(l, &plan)) {
+    } else if (copy.seq <= oc_layout_trusted_after(l, &plan, OC_USE_SERVE)) {
         /* The members that bring a majority may also end the doubt. */
         if (!oc_plan_quorum(l, &plan, plan.up)) {
             on_completed(w, OC_E_UNAVAILABLE);

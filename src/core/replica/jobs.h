@@ -34,7 +34,8 @@ struct oc_replica_job {
     uint64_t member; /* the seat key of the member that it is for */
     uint32_t peer;   /* the same as an index into the layout, in a pass */
     uint64_t scanned;
-    enum oc_item_op leftover_op;
+    bool merges;           /* the pass over the leftovers ends a merge */
+    enum oc_entry_use use; /* of the entries that this pass offers */
     struct oc_purge *purge;
 };
 

@@ -541,29 +541,48 @@ void oc_layout_index_held(struct oc_layout *l) {
     }
 }
 
-uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p) {
-    return greater(oc_layout_since(l, p->hash), p->doubt_seq);
+uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p,
+                                 enum oc_entry_use use) {
+    uint64_t held = greater(oc_layout_since(l, p->hash), p->doubt_seq);
+
+    switch (use) {
+    case OC_USE_SERVE:
+        break;
+    case OC_USE_FINISH:
+        /* A node that has stopped only finishes the writes that it began with its leases. But a
+         * member that is lost may have stood in meanwhile, unknown to the next stand-in. */
+        if ((l->self == OC_NO_MEMBER || !l->members[l->self].up) && l->cut_off == 0) {
+            return 0;
+        }
+        return p->doubt_seq;
+    case OC_USE_RETURN:
+        /* At factor 1 a stand-in may have given the range back already. If it has run since the
+         * write and sees all members, the owner learns of any later write before it serves. */
+        if (l->factor == 1 && l->all_up && greater(l->distrust_seq, l->absent_seq) < held) {
+            return greater(l->distrust_seq, l->absent_seq);
+        }
+        break;
+    case OC_USE_MERGE:
+        /* Neither cluster has lost a write, so the receiver has any later one. */
+        return greater(l->distrust_seq, p->doubt_seq);
+    }
+    return held;
 }
 
 bool oc_layout_may_deliver(const struct oc_layout *l, uint32_t hash, uint64_t seq, uint32_t to) {
     struct oc_plan plan;
 
     oc_layout_plan(l, hash, &plan);
-    if (seq > oc_layout_trusted_after(l, &plan)) {
-        return true;
-    }
-    /* At factor 1 a stand-in may have given the range back already. If it has run since the write
-     * and sees all members, the owner learns of any later write before it serves. Another stand-in
-     * does not: the owner may have served alone meanwhile. */
-    return l->factor == 1 && l->all_up && seq > greater(l->distrust_seq, l->absent_seq) &&
-           (oc_plan_bit(&plan, to) & plan.owners) != 0;
+    bool to_owner = (oc_plan_bit(&plan, to) & plan.owners) != 0;
+
+    return seq > oc_layout_trusted_after(l, &plan, to_owner ? OC_USE_RETURN : OC_USE_SERVE);
 }
 
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq) {
     struct oc_plan plan;
 
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    return plan.primary == l->self && seq > oc_layout_trusted_after(l, &plan);
+    return plan.primary == l->self && seq > oc_layout_trusted_after(l, &plan, OC_USE_SERVE);
 }
 
 /* Whether the first owner serves the hashes below this slot's token, so that nobody stands in. */

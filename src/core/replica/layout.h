@@ -156,9 +156,18 @@ static inline uint64_t oc_layout_since(const struct oc_layout *l, uint32_t hash)
 
     return oc_held_since(l->held + at[0], at[1] - at[0] + 1, hash);
 }
+
+/* All uses but the first can outlast this node's part in the key's range. */
+enum oc_entry_use {
+    OC_USE_SERVE,  /* a read, or a copy for any member */
+    OC_USE_FINISH, /* a write that this node began in an earlier layout */
+    OC_USE_RETURN, /* the value of a hint, for an owner of the key */
+    OC_USE_MERGE,  /* a leftover, for its parties in a cluster that started apart */
+};
 /* The rule for trust: only an entry with a greater sequence number may be served, or have its value
  * sent to another node. The node must also be fresh. */
-uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p);
+uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p,
+                                 enum oc_entry_use use);
 /* Whether the value of our entry may follow a hint to this member. */
 bool oc_layout_may_deliver(const struct oc_layout *l, uint32_t hash, uint64_t seq, uint32_t to);
 /* Whether this node is the primary of `key`, and its entry with this sequence number is trusted. */

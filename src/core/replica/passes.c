@@ -14,7 +14,7 @@
 static bool plan_entry(const struct oc_replica_job *job, struct oc_span key,
                        const struct oc_copy *copy, struct oc_plan *ret) {
     oc_layout_plan(job->slice.layout, oc_fnv1a32(key), ret);
-    return copy->seq > oc_layout_trusted_after(job->slice.layout, ret);
+    return copy->seq > oc_layout_trusted_after(job->slice.layout, ret, OC_USE_SERVE);
 }
 
 static void offer(struct oc_replica_job *job, uint32_t member, enum oc_item_op op,
@@ -134,28 +134,47 @@ static bool end_copy(struct oc_replica_job *job, bool complete) {
 
 /* ---- leftovers ---- */
 
-static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *copy) {
-    struct oc_replica_job *job = arg;
+/* The key's other parties get the value if it is trusted. Otherwise they drop their older ones. */
+static void tell_parties(struct oc_replica_job *job, struct oc_span key,
+                         const struct oc_copy *copy) {
     const struct oc_layout *l = job->slice.layout;
+    enum oc_item_op op = OC_ITEM_OUTDATE;
     struct oc_plan plan;
 
-    if (copy->seq > oc_layout_since(l, oc_fnv1a32(key))) {
-        return;
+    oc_layout_plan(l, oc_fnv1a32(key), &plan);
+    if (copy->seq > oc_layout_trusted_after(l, &plan, job->use)) {
+        op = OC_ITEM_OFFER;
     }
-    if (job->phase == 1) {
+    for (uint32_t i = 0; i < plan.count; i++) {
+        if (plan.parties[i] != l->self && (plan.up & 1u << i) != 0) {
+            offer(job, plan.parties[i], op, key, copy);
+        }
+    }
+}
+
+/* In a merge the first phase covers the held entries too. It runs while all members are up, whereas
+ * a fill ends without those that are down. */
+static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *copy) {
+    struct oc_replica_job *job = arg;
+    bool leftover = copy->seq <= oc_layout_since(job->slice.layout, oc_fnv1a32(key));
+
+    if (job->phase == 0 && (leftover || job->merges)) {
+        tell_parties(job, key, copy);
+    } else if (leftover) {
         /* Its write may still have to push it from the store. The pass is then tried again. */
         job->slice.failed |=
             copy->len > OC_REPLICA_INLINE_MAX && oc_pending_hold(job->r, key, copy->stamp) != 0;
         drop(job, key, copy, true);
-        return;
     }
-    oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    for (uint32_t i = 0; i < plan.count; i++) {
-        if (plan.parties[i] != l->self && (plan.up & 1u << i) != 0) {
-            offer(job, plan.parties[i],
-                  copy->seq > l->distrust_seq ? job->leftover_op : OC_ITEM_OUTDATE, key, copy);
-        }
-    }
+}
+
+static void begin_leftovers(struct oc_replica_job *job) {
+    struct oc_members_phase phase = oc_members_phase(job->r->members);
+
+    job->r->leftovers = false;
+    job->phase = phase.leftover_op != 0 ? 0 : 1;
+    job->merges = phase.leftover_op == OC_ITEM_OFFER;
+    job->use = job->merges && phase.leftovers_current ? OC_USE_MERGE : OC_USE_SERVE;
 }
 
 static bool end_leftovers(struct oc_replica_job *job, bool complete) {
@@ -351,12 +370,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh)
         oc_index_cursor_reset(&r->jobs->split_cursor);
         return &replay;
     case OC_DUTY_LEFTOVERS:
-        r->leftovers = false;
-        job->leftover_op = oc_members_phase(r->members).leftover_op;
-        job->phase = job->leftover_op != 0 ? 0 : 1;
-        if (!oc_members_phase(r->members).leftovers_current) {
-            job->leftover_op = OC_ITEM_OUTDATE;
-        }
+        begin_leftovers(job);
         return l->held_count > 1 || l->held[0].since != 0 || job->phase == 0 ? &leftovers : NULL;
     case OC_DUTY_REPAIR:
         return choose_repair(job);

@@ -136,7 +136,7 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
         return OC_WAY_NO_QUORUM;
     }
     ret->since = oc_layout_since(l, plan->hash);
-    ret->trusted_after = oc_layout_trusted_after(l, plan);
+    ret->trusted_after = oc_layout_trusted_after(l, plan, OC_USE_SERVE);
     if (!write) {
         return atomic_load(&r->fresh_ns) != 0 || OC_PLANT(REPLICA_NO_LEASE) ? OC_WAY_HERE
                                                                             : OC_WAY_WAIT;

@@ -159,15 +159,11 @@ static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
 /* A member that is down may have replaced the value, and its receivers would trust it. */
 static bool is_in_doubt(const struct oc_replica_write *w, const struct oc_layout *l) {
     const struct oc_replica_env *env = &w->io->replica->env;
+    uint64_t trusted_after = oc_layout_trusted_after(l, &w->plan, OC_USE_FINISH);
     struct oc_copy own;
 
-    /* A node that has stopped only finishes the writes that it began with its leases. But a member
-     * that is lost may have stood in meanwhile, and the next stand-in knows nothing of that. */
-    if ((l->self == OC_NO_MEMBER || !l->members[l->self].up) && l->cut_off == 0) {
-        return false;
-    }
-    return w->plan.doubt_seq != 0 && w->item.kind == OC_COPY_VALUE &&
-           env->peek(env->ctx, w->item.key, &own) && own.seq <= w->plan.doubt_seq;
+    return trusted_after != 0 && w->item.kind == OC_COPY_VALUE &&
+           env->peek(env->ctx, w->item.key, &own) && own.seq <= trusted_after;
 }
 
 static bool has_doubted_returned(const struct oc_layout *before, const struct oc_layout *l) {

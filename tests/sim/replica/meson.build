@@ -31,7 +31,7 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253',
   '974465126', '974465394', '974465889', '974466066', '567461064', '567461272', '76989327', '76990129',
   '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
-  '338991038', '338992524', '490654506', '544184460', '987895451', '987896150']
+  '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -58,12 +58,8 @@ foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
-foreach case : [['no miss at factor 1 soon after a split, a join and a drain', '820162264', 'key 2 missed through n0'],
-                ['no miss after a join beside a drained node that starts again', '820166447', 'key 2 missed through n6'],
-                ['no old value when a forgotten node returns beside one with a wrong token', '820168449', 'key 10 was read through n4'],
-                ['a put does not fail as if its key existed', '820168651', 'ALREADY_EXISTS'],
-                ['requests change no layout', '820169149', 'requests have changed a layout'],
-                ['all copies have the newest stamp after chaos', '820169979', 'key 28 has stamp']]
+foreach case : [['a hint that a split has held up causes no miss at factor 1', '820162264', 'key 2 missed through n0'],
+                ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 endforeach

@@ -159,6 +159,27 @@ void stop_two_behind_one_cut_link(void) {
     sim_world_run(3000);
 }
 
+/* Node 3 serves alone before its join has ended, and forgets an owner that then returns. */
+void forget_an_owner_while_joining(void) {
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    stop(&sim.nodes[2]);
+    start(&sim.nodes[3]);
+    await(&sim.nodes[3], true);
+    crash(&sim.nodes[1]);
+    sim_world_run(sim.heartbeat_ms + 3000);
+    forget(&sim.nodes[1 + sim_below(2)]);
+    sim_world_run(sim_below(3000));
+    if (sim_chance(0.3)) {
+        crash(&sim.nodes[3]);
+        start(&sim.nodes[3]);
+    }
+    for (uint32_t i = 0; i < 2; i++) {
+        sim_world_run(sim_below(sim_chance(0.5) ? 100 : 5000));
+        start(pick(SIM_OFF, true));
+    }
+    sim_world_run(3000);
+}
+
 /* Nodes 1 and 2 each write while the other is off. */
 static void take_turns(uint64_t back_ms) {
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;

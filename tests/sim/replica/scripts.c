@@ -706,4 +706,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {stop_the_majority_of_a_split, 3, 3, false},
     {stop_the_majority_of_a_split, 5, 5, false},
     {stop_two_behind_one_cut_link, 3, 3, false},
+    {forget_an_owner_while_joining, 1, 2, false},
+    {forget_an_owner_while_joining, 2, 2, false},
+    {forget_an_owner_while_joining, 3, 2, false},
 };

@@ -202,7 +202,7 @@ static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
         peer->timed_out = !peer->timed_out;
         m->layout_due = true;
     }
-    if (peer->down_ns > m->r->cfg.remove_after_ms * OC_NS_PER_MS) {
+    if (peer->down_ns > oc_remove_after_ns(m) && oc_table_may_remove(m, peer)) {
         oc_members_log(m, true, "removing a replica that has not returned", peer->seat->id);
         oc_table_remove(m, peer);
     }

@@ -65,8 +65,13 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
              : peer == m->self || oc_is_up(peer) ? OC_E_PRECONDITION
                                                  : 0;
 
-    if (rc == 0) {
+    if (rc == 0 && oc_table_may_remove(m, peer)) {
         oc_table_remove(m, peer);
+    } else if (rc == 0) {
+        oc_members_log(
+            m, true, "this node is still joining: forget all owners here, or this one on an owner",
+            peer->seat->id);
+        peer->down_ns = oc_remove_after_ns(m) + 1;
     }
     unlock_and_wake(m);
     return rc;

@@ -242,6 +242,9 @@ static inline uint64_t oc_lease_ns(const struct oc_members *m) {
 
     return (m->r->cfg.lease_ms != 0 ? m->r->cfg.lease_ms : usual) * OC_NS_PER_MS;
 }
+static inline uint64_t oc_remove_after_ns(const struct oc_members *m) {
+    return m->r->cfg.remove_after_ms * OC_NS_PER_MS;
+}
 /* Every member is up and full, and has lately given us a lease. */
 static inline bool oc_is_at_rest(const struct oc_members *m, uint64_t now_ns) {
     return !m->layout_due && m->r->layout->steady && !m->self->row.newcomer &&
@@ -258,6 +261,8 @@ void oc_table_delete(struct oc_members *m, struct peer *peer);
 /* Replaces the row, copying its spans. */
 int oc_table_set_row(struct oc_members *m, struct peer *peer, const struct oc_row *row);
 void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role role);
+/* Whether this node may decide on the removal now. */
+bool oc_table_may_remove(const struct oc_members *m, const struct peer *peer);
 /* Without a drain. */
 void oc_table_remove(struct oc_members *m, struct peer *peer);
 /* Takes back a removal. */

@@ -126,8 +126,10 @@ bool oc_may_end_drain(const struct oc_members *m) {
 
 void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     const struct oc_row *own = &m->self->row;
-    /* The other side may not know of a node that is joining this one. */
-    bool unknown = own->role == OC_ROLE_JOINING && !oc_is_member(peer) && !oc_has_changed_sides(m);
+    /* The other side may not know of a node that is joining this one. A drained node is no side,
+     * even if it has lost the end of its drain. */
+    bool unknown = own->role == OC_ROLE_JOINING && !oc_is_member(peer) &&
+                   !oc_was_drained(&peer->row) && !oc_has_changed_sides(m);
 
     /* What a joining or drained node says of this does not count. */
     if ((h->flags & OC_HELLO_NO_OWNER) != 0 || own->role == OC_ROLE_REMOVED ||

@@ -165,6 +165,25 @@ static void distrust_copies(struct oc_members *m, const struct peer *peer) {
     }
 }
 
+/* An owner that returns accepts its removal only from another owner. So a joining node that has
+ * served without one keeps its hints, until it can remove all owners and take their place. */
+bool oc_table_may_remove(const struct oc_members *m, const struct peer *peer) {
+    bool ownerless = m->split.no_owner || m->split.ownerless_stamp != 0;
+
+    if (m->self->row.role != OC_ROLE_JOINING || peer->row.role == OC_ROLE_JOINING || !ownerless ||
+        oc_is_held(m)) {
+        return true;
+    }
+    oc_table_each (other, m) {
+        bool joins = oc_is_up(other) && other->row.role == OC_ROLE_JOINING;
+
+        if (oc_is_member(other) && !joins && other->down_ns <= oc_remove_after_ns(m)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 void oc_table_remove(struct oc_members *m, struct peer *peer) {
     m->split.suspected = true;
     oc_split_lose(m, peer);
