@@ -124,8 +124,9 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
                                 path, line);
         }
     }
-    if (t->doubtful_line == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN) &&
-        oc_grant_token_is_doubtful(token)) {
+    if (t->doubtful_line == 0 &&
+        (oc_grant_token_is_placeholder(token) ||
+         (oc_grant_has(&grant, OC_RIGHT_ADMIN) && oc_grant_token_is_doubtful(token)))) {
         t->doubtful_line = line;
     }
     if (t->own.len == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN)) {
@@ -236,11 +237,11 @@ bool oc_auth_warning(struct oc_auth *a, struct oc_error *ret) {
     (void)pthread_rwlock_rdlock(&a->lock);
     unsigned line = a->tokens->doubtful_line;
     (void)pthread_rwlock_unlock(&a->lock);
-    return line > 0 &&
-           oc_error_set(ret, OC_E_INVALID,
-                        "line %u of the token file '%s' is a token with all rights, but is short "
-                        "or ends in a scope: start headings with #, and put a space before a scope",
-                        line, a->path) != 0;
+    return line > 0 && oc_error_set(ret, OC_E_INVALID,
+                                    "line %u of the token file '%s' counts as a token, but does "
+                                    "not look random: expand variables, start headings with #, "
+                                    "leave out quotes and names, and put a space before a scope",
+                                    line, a->path) != 0;
 }
 
 /* ---- asking ---- */

@@ -367,6 +367,9 @@ def test_a_scope_without_a_token_is_refused(tmp_path, first):
 def test_a_line_that_may_be_no_token_gets_a_warning(tmp_path):
     token = "0123456789abcdef"
     doubtful = ["[tokens]", "tokens:", "metric", "<TOKEN>", f"{token},read", f"{token}:read"]
+    doubtful += ["${OCACHE_APP_TOKEN}", "$OCACHE_APP_TOKEN read", "app-{{.Values.token}} write"]
+    doubtful += ["[production-tokens]", "Production-tokens:", "ProductionTokens2025"]
+    doubtful += [f'"{token}"', f"TOKEN={token}", f"//{token}", f";{token}", f"{token},"]
     for line in [*doubtful, token, f"{token}==", "short read"]:
         tokens = token_file(tmp_path, f"first-{token}\n{line}\n")
         code, out, log = run(

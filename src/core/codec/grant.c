@@ -7,8 +7,10 @@
 #include "base/text.h"
 #include "core/codec/percent.h"
 
-#define PREFIX_WORD "prefix="
-#define SHORT_TOKEN 12u
+#define PREFIX_WORD   "prefix="
+#define SHORT_TOKEN   12u
+#define WORD_DIGITS   5u
+#define WORD_SWITCHES 2u
 
 /* Empty at the end. */
 static struct oc_span next_word(struct oc_span *rest) {
@@ -89,13 +91,61 @@ bool oc_grant_lacks_token(struct oc_span line) {
     return scope || uniform;
 }
 
+static bool contains(struct oc_span text, const char *part) {
+    return memmem(text.p, text.len, part, strlen(part)) != NULL;
+}
+
+bool oc_grant_token_is_placeholder(struct oc_span token) {
+    return strchr("$%<@{", token.p[0]) != NULL || contains(token, "${") || contains(token, "$(") ||
+           contains(token, "{{");
+}
+
+/* Brackets, quotes, another language's comment, a list or NAME=VALUE. Hex and Base64 have none. */
+static bool has_markup(struct oc_span token) {
+    while (token.len > 1 && token.p[token.len - 1] == '=') {
+        token.len--;
+    }
+    uint8_t first = token.p[0];
+    uint8_t last = token.p[token.len - 1];
+
+    return (!is_alphanumeric(first) && strchr("+/-_", first) == NULL) ||
+           (!is_alphanumeric(last) && strchr("+/-_", last) == NULL) ||
+           oc_span_starts_with(token, OC_SPAN_LIT("//")) ||
+           oc_span_starts_with(token, OC_SPAN_LIT("---")) || contains(token, "=") ||
+           contains(token, ",") || contains(token, ";");
+}
+
+/* Such as Production-tokens-2025 or CHANGE_ME_PLEASE. Random text switches often between digits and
+ * letters, and from lower to upper case. */
+static bool is_words(struct oc_span token) {
+    unsigned switches = 0;
+    unsigned digits = 0;
+
+    for (size_t i = 1; i < token.len; i++) {
+        uint8_t before = token.p[i - 1];
+        uint8_t c = token.p[i];
+
+        if (!is_alphanumeric(before) || !is_alphanumeric(c)) {
+            continue;
+        }
+        if ((before <= '9') != (c <= '9') || (before >= 'a' && c <= 'Z')) {
+            switches++;
+        }
+        if (c <= '9') {
+            digits++;
+        }
+    }
+    return digits <= WORD_DIGITS && switches <= WORD_SWITCHES;
+}
+
 bool oc_grant_token_is_doubtful(struct oc_span token) {
     size_t at = token.len;
 
     while (at > 0 && strchr(",:;=", token.p[at - 1]) == NULL) {
         at--;
     }
-    return token.len < SHORT_TOKEN || suggests_scope(oc_span_part(token, at, token.len - at));
+    return token.len < SHORT_TOKEN || has_markup(token) || is_words(token) ||
+           suggests_scope(oc_span_part(token, at, token.len - at));
 }
 
 /* Quotes, lists and wildcards would be taken literally, which nobody who writes them expects. */

@@ -41,6 +41,8 @@ int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *
 bool oc_grant_lacks_token(struct oc_span line);
 /* Whether a token may be a heading, a mistyped scope, or a token joined to its scope. */
 bool oc_grant_token_is_doubtful(struct oc_span token);
+/* Whether a token, which is not empty, may be a variable that was not expanded. */
+bool oc_grant_token_is_placeholder(struct oc_span token);
 
 /* Does it have all of these rights? Here and below, a NULL grant allows everything. */
 static inline bool oc_grant_has(const struct oc_grant *grant, unsigned rights) {
