@@ -165,7 +165,7 @@ struct oc_peer_events {
     void (*closed)(void *user, int code, struct oc_span text);
 };
 
-#define OC_PEER_METADATA 6u
+#define OC_PEER_METADATA 7u
 struct oc_peer_request {
     const char *path; /* outlives the call */
     const struct oc_peer_events *events;

@@ -149,7 +149,7 @@ def test_foreign_directory_is_refused_and_untouched(tmp_path):
 def test_newer_format_is_refused(tmp_path):
     (tmp_path / "FORMAT").write_text("ocache objects 99\n")
     line = start_fails(tmp_path)
-    assert "the data directory has format 99; this program reads formats 1 and 2" in line
+    assert "the data directory has format 99; this program reads formats 1 to 3" in line
     assert os.listdir(tmp_path) == ["FORMAT"] and (tmp_path / "FORMAT").read_text() == "ocache objects 99\n"
 
 

@@ -193,7 +193,7 @@ def pki(tmp_path_factory):
         ("-auth-token-file {tmp}/none", "cannot read the token file"),
         (" ".join(CLUSTER) + " -gossip-keys {tmp}/file", "line 1 is not a base64 key"),
         ("-disk {tmp}", "and no FORMAT"),
-        ("-disk {tmp}/newer", "has format 3"),
+        ("-disk {tmp}/newer", "has format 4"),
         ("-disk {tmp}/file", "Not a directory"),
         ("-disk {tmp}/file/below", "Not a directory"),
         ("-disk /proc/ocache", "data directory"),
@@ -204,7 +204,7 @@ def pki(tmp_path_factory):
 def test_check_config_refuses_what_a_start_refuses(pki, tmp_path, flags, says):
     write(tmp_path / "file", "text\n")
     (tmp_path / "newer").mkdir()
-    write(tmp_path / "newer" / "FORMAT", "ocache objects 3\n")
+    write(tmp_path / "newer" / "FORMAT", "ocache objects 4\n")
     args = [
         "-disk",
         str(tmp_path / "data"),

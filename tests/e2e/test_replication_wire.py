@@ -8,7 +8,7 @@ from harness import ROOT, stubs
 
 # Fields with a small range. All others get a value of their own.
 SMALL = {"op": 5, "kind": 2, "reads": 3, "answer": 4, "factor": 5, "role": 3, "presence": 4}
-SMALL |= {"wanted_factor": 5, "split": 2}
+SMALL |= {"wanted_factor": 5, "split": 2, "expiry_detail": 999}
 C_NAMES = {"side_owners": "side.owners", "side_least": "side.least", "number": "clock"}
 
 

@@ -40,12 +40,26 @@ void oc_index_free(struct oc_index *ix) {
 
 /* ---- items ---- */
 
+static uint64_t item_value_len(const struct oc_item *it) {
+    uint64_t high = it->value_len_high;
+
+    if ((high & OC_ITEM_HAS_DETAIL) != 0) {
+        high &= (1u << OC_ITEM_DETAIL_SHIFT) - 1;
+    }
+    return it->value_len_low | high << 32;
+}
+
 void oc_item_load(const struct oc_item *it, struct oc_entry *ret) {
     ret->version = it->version;
-    ret->value_len = it->value_len_low | (uint64_t)it->value_len_high << 32;
+    ret->value_len = item_value_len(it);
     ret->segment = it->segment;
     ret->offset = it->offset;
     ret->expires_at_s = it->expires_at_s;
+    ret->expiry_detail = 0;
+    if ((it->value_len_high & OC_ITEM_HAS_DETAIL) != 0) {
+        ret->expiry_detail =
+            (uint16_t)((it->value_len_high & ~OC_ITEM_HAS_DETAIL) >> OC_ITEM_DETAIL_SHIFT);
+    }
     ret->flags = it->flags;
     ret->marker = ret->value_len == 0 ? it->marker : 0;
     ret->type_len = ret->value_len == 0 ? 0 : it->marker;
@@ -56,6 +70,10 @@ static void item_store(struct oc_item *it, const struct oc_entry *e) {
     it->version = e->version;
     it->value_len_low = (uint32_t)e->value_len;
     it->value_len_high = (uint16_t)(e->value_len >> 32);
+    if (e->expiry_detail != 0 && it->value_len_high >> OC_ITEM_DETAIL_SHIFT == 0) {
+        it->value_len_high |=
+            (uint16_t)(OC_ITEM_HAS_DETAIL | (unsigned)e->expiry_detail << OC_ITEM_DETAIL_SHIFT);
+    }
     it->segment = e->segment;
     it->offset = e->offset;
     it->expires_at_s = e->expires_at_s;
@@ -210,7 +228,7 @@ bool oc_index_find(const struct oc_index *ix, struct oc_span key, struct oc_entr
 
 static void count_reads(struct oc_item *it, unsigned reads) {
     unsigned room = (OC_ENTRY_READS - (it->flags & OC_ENTRY_READS)) / OC_ENTRY_READ;
-    bool is_marker = it->marker != 0 && it->value_len_low == 0 && it->value_len_high == 0;
+    bool is_marker = it->marker != 0 && item_value_len(it) == 0;
 
     /* A full count costs no write, so what is read all the time stays clean in every cache. */
     if ((it->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && !is_marker && room > 0) {

@@ -31,15 +31,16 @@ enum oc_entry_flags {
 
 /* What the index knows of a key. A value type: copied in and out. */
 struct oc_entry {
-    uint64_t version;      /* hybrid logical clock, see core/seglog/format.h */
-    uint64_t stamp;        /* 0: the version */
-    uint64_t value_len;    /* bytes; < 2^48 */
-    uint32_t segment;      /* id of the segment with the record */
-    uint32_t offset;       /* of the record, in units of 8 bytes */
-    uint32_t expires_at_s; /* unix seconds; 0 = never */
-    uint8_t flags;         /* enum oc_entry_flags */
-    uint8_t marker;        /* 0: none; see core/seglog/format.h */
-    uint8_t type_len;      /* of value_len, the bytes of the content type; 0 for a marker */
+    uint64_t version;       /* hybrid logical clock, see core/seglog/format.h */
+    uint64_t stamp;         /* 0: the version */
+    uint64_t value_len;     /* bytes; < 2^47 */
+    uint32_t segment;       /* id of the segment with the record */
+    uint32_t offset;        /* of the record, in units of 8 bytes */
+    uint32_t expires_at_s;  /* unix seconds; 0 = never */
+    uint16_t expiry_detail; /* core/seglog/expiry.h */
+    uint8_t flags;          /* enum oc_entry_flags */
+    uint8_t marker;         /* 0: none; see core/seglog/format.h */
+    uint8_t type_len;       /* of value_len, the bytes of the content type; 0 for a marker */
 };
 
 static inline uint64_t oc_entry_stamp(const struct oc_entry *e) {

@@ -23,7 +23,7 @@
 #define OC_TREE_LEVELS                                                                             \
     16u /* inner levels; an inner node has at least two children: far from reached */
 #define OC_INDEX_MAGIC   0x6f637831u
-#define OC_VALUE_LEN_MAX ((1ull << 48) - 1)
+#define OC_VALUE_LEN_MAX ((1ull << 47) - 1)
 
 enum oc_node_kind {
     OC_NODE_LEAF = 1,
@@ -56,6 +56,11 @@ struct oc_inner {
 
 static_assert(sizeof(struct oc_leaf) == 512, "a leaf is eight cache lines");
 static_assert(sizeof(struct oc_inner) == 1600, "an inner node is 25 cache lines, 10 in a block");
+
+/* With this bit in value_len_high, the ten bits below it are the expiry detail, and five are left
+ * for the length. So a value of 128 GiB or more has no detail: it expires at the whole second. */
+#define OC_ITEM_HAS_DETAIL   0x8000u
+#define OC_ITEM_DETAIL_SHIFT 5u
 
 struct oc_item {
     uint64_t version;

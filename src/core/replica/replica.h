@@ -81,6 +81,7 @@ struct oc_ask {
     struct oc_local_write {
         enum oc_copy_kind kind;
         uint32_t expires_at_s;
+        uint16_t expiry_detail;
         uint64_t ignore_through; /* as in struct oc_write of the store */
         uint64_t drop_seq;       /* not 0: remove the entry with this sequence number instead */
         int code;                /* the result; a superseded write is a success */
@@ -300,7 +301,7 @@ void oc_replica_note_use(struct oc_replica_io *io, const struct oc_key_route *ro
 /* A write at its primary: route it, oc_replica_begin, store it locally with the stamp and with
  * `since` as ignore_through, then oc_replica_replicate or, on failure, oc_replica_abandon. */
 struct oc_replica_write {
-    struct oc_replica_item item; /* the caller sets key, kind, expires_at_s and value */
+    struct oc_replica_item item; /* the caller sets key, kind, expiry and value */
     bool push;                   /* the value is not in `item`: send it from the store */
     bool conditional;            /* it depends on the key's entry */
     uint64_t timeout_ms;         /* 0: the default */

@@ -75,6 +75,7 @@ static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
         .kind = kind,
         .expires_at_s = kind == OC_COPY_VALUE ? (uint32_t)ask->item.expires_at_s
                                               : env->time_s(env->ctx) + marker_s,
+        .expiry_detail = kind == OC_COPY_VALUE ? (uint16_t)ask->item.expiry_detail : 0,
         .ignore_through = since,
         .done = done,
     };

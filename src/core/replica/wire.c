@@ -39,6 +39,7 @@ static const struct wire_field item_fields[] = {
     NUMBER(oc_replica_item, epoch, UINT64_MAX),
     NUMBER(oc_replica_item, reads, 3),
     NUMBER(oc_replica_item, len, UINT64_C(1) << 50),
+    NUMBER(oc_replica_item, expiry_detail, OC_EXPIRY_DEFAULT),
 };
 static const struct wire_field reply_fields[] = {
     NUMBER(oc_reply, answer, OC_ANSWER_COMING),
@@ -198,6 +199,7 @@ static bool is_valid(enum oc_wire_type type, const void *message) {
     switch (type) {
     case OC_WIRE_ITEM:
         return item->op != 0 && item->skipped.len % 8 == 0 &&
+               oc_expiry_ok(item->expires_at_s, item->expiry_detail) &&
                (item->op < OC_ITEM_FETCH || item->key.len > 0) &&
                (item->op > OC_ITEM_HINT || (item->key.len > 0 && item->stamp != 0)) &&
                (item->op != OC_ITEM_WRITE || item->kind == OC_COPY_VALUE || item->value.len == 0);

@@ -56,6 +56,7 @@ struct oc_replica_item {
     struct oc_span content_type; /* WRITE: of `value` */
     uint64_t epoch;              /* FETCH: of the sender's layout */
     uint64_t reads, len;         /* TOUCH: as in struct oc_copy */
+    uint64_t expiry_detail;      /* WRITE: core/seglog/expiry.h */
 };
 
 static inline bool oc_item_has_reply(const struct oc_replica_item *item) {

@@ -52,7 +52,7 @@ static_assert(sizeof(struct trailer_payload) == 32, "disk layout");
 struct entry_base {
     uint64_t version;
     uint64_t segment;
-    uint64_t expires_at_s;
+    uint64_t expiry;
 };
 
 struct oc_ckpt_writer {
@@ -220,8 +220,7 @@ static uint8_t *entry_put(struct oc_ckpt_writer *w, uint8_t *to, const struct oc
     to = oc_varint_put(to, e->offset);
     if (e->expires_at_s != 0) {
         *control |= HAS_EXPIRY;
-        to = oc_varint_put(to, oc_zigzag(w->base.expires_at_s, e->expires_at_s));
-        w->base.expires_at_s = e->expires_at_s;
+        to = oc_expiry_put(to, &w->base.expiry, e->expires_at_s, e->expiry_detail);
     }
     if (e->stamp != 0) {
         *control |= HAS_STAMP;
@@ -339,7 +338,9 @@ int oc_ckpt_block_peek(struct oc_span bytes, size_t *block_bytes, uint32_t *shar
 
 static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_base *base,
                        struct oc_ckpt_entry *ret) {
-    uint64_t version, value_len, segment = base->segment, offset, expires = 0, stamp = 0;
+    uint64_t version, value_len, segment = base->segment, offset, stamp = 0;
+    uint32_t expires = 0;
+    uint16_t detail = 0;
     uint8_t control, high = 0;
 
     if (s->len < 2) {
@@ -369,15 +370,8 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
     if (!oc_varint_take(s, &offset) || segment > UINT32_MAX || offset > UINT32_MAX) {
         return false;
     }
-    if ((control & HAS_EXPIRY) != 0) {
-        if (!oc_varint_take(s, &expires)) {
-            return false;
-        }
-        expires = oc_unzigzag(base->expires_at_s, expires);
-        if (expires == 0 || expires > UINT32_MAX) {
-            return false;
-        }
-        base->expires_at_s = expires;
+    if ((control & HAS_EXPIRY) != 0 && !oc_expiry_take(s, &base->expiry, &expires, &detail)) {
+        return false;
     }
     base->version = oc_unzigzag(base->version, version);
     base->segment = segment;
@@ -393,7 +387,8 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
         .type_len = type_len,
         .segment = (uint32_t)segment,
         .offset = (uint32_t)offset,
-        .expires_at_s = (uint32_t)expires,
+        .expires_at_s = expires,
+        .expiry_detail = detail,
         .flags = (uint8_t)(((unsigned)control & FLAGS_MASK) | (high & HIGH_MAX) << HIGH_SHIFT)};
     return true;
 }

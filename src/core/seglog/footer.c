@@ -57,7 +57,7 @@ static_assert(sizeof(struct trailer) == TRAILER_BYTES, "disk layout");
 struct entry_base {
     uint64_t end; /* where the record before ended */
     uint64_t version;
-    uint64_t expires_at_s;
+    uint64_t expiry;
 };
 
 struct oc_footer_builder {
@@ -120,8 +120,7 @@ static void add_entry(struct oc_footer_builder *b, uint64_t offset, const struct
     }
     if (r->expires_at_s != 0) {
         control |= HAS_EXPIRY;
-        to = oc_varint_put(to, oc_zigzag(b->base.expires_at_s, r->expires_at_s));
-        b->base.expires_at_s = r->expires_at_s;
+        to = oc_expiry_put(to, &b->base.expiry, r->expires_at_s, r->expiry_detail);
     }
     to = oc_keydelta_put(&b->key, to, r->key);
     if (r->stamp != 0) {
@@ -313,7 +312,9 @@ int oc_footer_decode(struct oc_span tail, uint64_t file_bytes, uint64_t salt, ui
 /* Take one entry from the front of `s`; everything it says must be possible in this segment. */
 static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_base *base,
                        uint64_t data_end, uint64_t *offset, struct oc_record *ret) {
-    uint64_t gap = 0, version, object_len = 0, expires = 0, stamp = 0;
+    uint64_t gap = 0, version, object_len = 0, stamp = 0;
+    uint32_t expires = 0;
+    uint16_t detail = 0;
     uint8_t control;
 
     if (s->len == 0) {
@@ -331,15 +332,9 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
         (kind != OC_REC_TOMBSTONE && !oc_varint_take(s, &object_len))) {
         return false;
     }
-    if ((control & HAS_EXPIRY) != 0) {
-        if (!oc_varint_take(s, &expires)) {
-            return false;
-        }
-        expires = oc_unzigzag(base->expires_at_s, expires);
-        base->expires_at_s = expires;
-        if (expires == 0 || expires > UINT32_MAX || kind == OC_REC_TOMBSTONE) {
-            return false;
-        }
+    if ((control & HAS_EXPIRY) != 0 &&
+        (kind == OC_REC_TOMBSTONE || !oc_expiry_take(s, &base->expiry, &expires, &detail))) {
+        return false;
     }
     version = oc_unzigzag(base->version, version);
     if (!oc_keydelta_take(key, s, false) ||
@@ -365,7 +360,8 @@ static bool take_entry(struct oc_span *s, struct oc_keydelta *key, struct entry_
                               .stamp = stamp,
                               .marker = marker,
                               .type_len = type_len,
-                              .expires_at_s = (uint32_t)expires,
+                              .expires_at_s = expires,
+                              .expiry_detail = detail,
                               .total_len = total};
     return oc_rec_stamp_ok(ret);
 }

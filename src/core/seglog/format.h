@@ -11,6 +11,9 @@
  * version, and a `stamp` field of 0 means that it does not. Format 1 is format 2 without stamps,
  * markers and types.
  *
+ * Format 3 is format 2 with expiry details (expiry.h). A directory gets it just before its first
+ * record with a detail. Only FORMAT and CLOCK say so; the headers of other files still say 2.
+ *
  * Type: the first `type_len` bytes of an object are its content type, and the rest is what clients
  * see as the value. Lengths and checksums in this file cover both.
  *
@@ -36,12 +39,14 @@
 #include "base/err.h"
 #include "base/mem.h"
 #include "base/span.h"
+#include "core/seglog/expiry.h"
 
-#define OC_FORMAT_VERSION 2u                         /* what is written */
-#define OC_FORMAT_OLDEST  1u                         /* the oldest that is read */
-#define OC_SEG_MAGIC      UINT64_C(0x31474553434f)   /* "OCSEG1" */
-#define OC_FOOT_MAGIC     UINT64_C(0x31544f4f46434f) /* "OCFOOT1" */
-#define OC_CKPT_MAGIC     UINT64_C(0x3154504b43434f) /* "OCCKPT1" */
+#define OC_FORMAT_VERSION  2u                         /* what is written */
+#define OC_FORMAT_DETAILED 3u                         /* of a directory with expiry details */
+#define OC_FORMAT_OLDEST   1u                         /* the oldest that is read */
+#define OC_SEG_MAGIC       UINT64_C(0x31474553434f)   /* "OCSEG1" */
+#define OC_FOOT_MAGIC      UINT64_C(0x31544f4f46434f) /* "OCFOOT1" */
+#define OC_CKPT_MAGIC      UINT64_C(0x3154504b43434f) /* "OCCKPT1" */
 
 #define OC_SEG_HEADER_BYTES   64u
 #define OC_REC_HEADER_BYTES   32u
@@ -50,7 +55,7 @@
 #define OC_CHUNK_BYTES        262144u /* value bytes per chunk of a value file */
 #define OC_INLINE_MAX         262144u /* largest value stored as one record */
 #define OC_KEY_MAX            65535u
-#define OC_FILE_LEN_MAX       ((UINT64_C(1) << 48) - 1) /* what an index entry can tell of */
+#define OC_FILE_LEN_MAX       ((UINT64_C(1) << 48) - 1) /* what a record has bits for */
 #define OC_VALUE_CRC_MASK     0x6f637643u /* so that zeros are not the checksum of nothing */
 #define OC_REC_TOTAL_MAX                                                                           \
     (OC_REC_HEADER_BYTES + OC_REC_STAMP_BYTES + OC_KEY_MAX + OC_INLINE_MAX + 7u)
@@ -72,6 +77,9 @@ enum oc_rec_kind {
 #define OC_REC_STAMPED      1u
 #define OC_REC_MARKER_SHIFT 1u
 #define OC_REC_FLAGS_MAX    (OC_MARKER_MAX << OC_REC_MARKER_SHIFT | OC_REC_STAMPED)
+/* The low byte of an expiry detail is in oc_rec_header.object_len, and the rest in its flags. */
+#define OC_REC_DETAIL_LOW_SHIFT  48u
+#define OC_REC_DETAIL_HIGH_SHIFT 3u
 
 struct oc_seg_header {
     uint64_t magic;
@@ -160,8 +168,9 @@ struct oc_record {
     uint64_t stamp; /* of PUT and FILE; 0: the version */
     uint8_t marker, type_len;
     uint32_t expires_at_s; /* 0 = never */
-    uint32_t value_crc;    /* oc_crc32c(0, value) */
-    uint64_t total_len;    /* header + stamp + key + value + padding */
+    uint16_t expiry_detail;
+    uint32_t value_crc; /* oc_crc32c(0, value) */
+    uint64_t total_len; /* header + stamp + key + value + padding */
 };
 
 /* ---- records ---- */
@@ -207,7 +216,7 @@ static inline uint64_t oc_rec_value_len(enum oc_rec_kind kind, uint64_t object_l
  * and MARK, which never expire.
  *
  * Write all but the value to dst, which has oc_rec_head_len() bytes. Of
- * `r` kind, key, version, stamp, marker, type_len, object_len and expires_at_s count; value_crc for
+ * `r` kind, key, version, stamp, marker, type_len, object_len and the expiry count; value_crc for
  * PUT only: of the other kinds the value must be complete (a struct oc_file_ref, a struct oc_mark,
  * empty) and its checksum is computed here. A record against the rules above is a fault of the
  * caller and stops the process. */
@@ -305,6 +314,7 @@ struct oc_ckpt_entry {
     uint64_t version, value_len;
     uint64_t stamp; /* 0: the version */
     uint32_t segment, offset, expires_at_s;
+    uint16_t expiry_detail;
     uint8_t flags;            /* at most 127 */
     uint8_t marker, type_len; /* at most one is not 0 */
 };

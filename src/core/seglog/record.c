@@ -39,16 +39,19 @@ void oc_rec_encode(void *dst, uint64_t salt, uint64_t offset, const struct oc_re
     uint32_t value_crc = r->value_crc;
     struct oc_rec_header h = {
         .version = r->version,
-        .object_len = r->object_len | (uint64_t)r->type_len << OC_REC_TYPE_SHIFT,
+        .object_len = r->object_len | (uint64_t)r->type_len << OC_REC_TYPE_SHIFT |
+                      (uint64_t)(r->expiry_detail & 0xffu) << OC_REC_DETAIL_LOW_SHIFT,
         .expires_at_s = r->expires_at_s,
         .key_len = (uint16_t)r->key.len,
         .kind = (uint8_t)r->kind,
         .flags = (uint8_t)((unsigned)r->marker << OC_REC_MARKER_SHIFT |
+                           (unsigned)r->expiry_detail >> 8 << OC_REC_DETAIL_HIGH_SHIFT |
                            (r->stamp != 0 ? OC_REC_STAMPED : 0)),
     };
     size_t head_len = oc_rec_head_len(r);
 
     OC_CHECK(fields_ok(r->kind, r->key.len, r->object_len, r->expires_at_s) && oc_rec_stamp_ok(r));
+    OC_CHECK(oc_expiry_ok(r->expires_at_s, r->expiry_detail));
     OC_CHECK((offset & 7) == 0);
     if (r->kind != OC_REC_PUT) {
         OC_CHECK(r->value.len == oc_rec_value_len(r->kind, r->object_len));
@@ -79,9 +82,13 @@ int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t
     }
     memcpy(&h, bytes.p, sizeof h);
     uint8_t type_len = (uint8_t)(h.object_len >> OC_REC_TYPE_SHIFT);
+    uint16_t detail = (uint16_t)(h.flags >> OC_REC_DETAIL_HIGH_SHIFT << 8 |
+                                 (uint8_t)(h.object_len >> OC_REC_DETAIL_LOW_SHIFT));
 
-    h.object_len &= (UINT64_C(1) << OC_REC_TYPE_SHIFT) - 1;
-    if (h.flags > OC_REC_FLAGS_MAX || !fields_ok(h.kind, h.key_len, h.object_len, h.expires_at_s)) {
+    h.object_len &= (UINT64_C(1) << OC_REC_DETAIL_LOW_SHIFT) - 1;
+    h.flags &= (1u << OC_REC_DETAIL_HIGH_SHIFT) - 1;
+    if (h.flags > OC_REC_FLAGS_MAX || !oc_expiry_ok(h.expires_at_s, detail) ||
+        !fields_ok(h.kind, h.key_len, h.object_len, h.expires_at_s)) {
         return OC_E_DATA_LOSS;
     }
     enum oc_rec_kind kind = (enum oc_rec_kind)h.kind;
@@ -112,6 +119,7 @@ int oc_rec_decode(struct oc_span bytes, uint64_t salt, uint64_t offset, uint64_t
         .marker = h.flags >> OC_REC_MARKER_SHIFT,
         .type_len = type_len,
         .expires_at_s = h.expires_at_s,
+        .expiry_detail = detail,
         .value_crc = h.value_crc ^ OC_VALUE_CRC_MASK,
         .total_len = total_len,
     };

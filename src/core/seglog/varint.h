@@ -69,6 +69,44 @@ static inline bool oc_stamp_take(struct oc_span *s, uint64_t version, uint64_t *
     return *ret != 0;
 }
 
+/* An expiry is one number, written as its difference to *base, which it then replaces. Without a
+ * detail the number is the second. Otherwise its bits are this one, the second and the detail. */
+#define OC_EXPIRY_HAS_DETAIL (UINT64_C(1) << (32 + OC_EXPIRY_DETAIL_BITS))
+
+static inline uint8_t *oc_expiry_put(uint8_t *to, uint64_t *base, uint32_t at_s, uint16_t detail) {
+    uint64_t number = at_s;
+
+    if (detail != 0) {
+        number = OC_EXPIRY_HAS_DETAIL | number << OC_EXPIRY_DETAIL_BITS | detail;
+    }
+    to = oc_varint_put(to, oc_zigzag(*base, number));
+    *base = number;
+    return to;
+}
+
+static inline bool oc_expiry_take(struct oc_span *s, uint64_t *base, uint32_t *ret_at_s,
+                                  uint16_t *ret_detail) {
+    uint64_t difference;
+
+    if (!oc_varint_take(s, &difference)) {
+        return false;
+    }
+    *base = oc_unzigzag(*base, difference);
+    uint64_t at_s = *base;
+    uint64_t detail = 0;
+
+    if (*base >= OC_EXPIRY_HAS_DETAIL) {
+        at_s = (*base - OC_EXPIRY_HAS_DETAIL) >> OC_EXPIRY_DETAIL_BITS;
+        detail = *base & ((1u << OC_EXPIRY_DETAIL_BITS) - 1);
+        if (detail == 0) {
+            return false;
+        }
+    }
+    *ret_at_s = (uint32_t)at_s;
+    *ret_detail = (uint16_t)detail;
+    return at_s != 0 && oc_expiry_ok(at_s, detail);
+}
+
 /* How many leading bytes two keys share. */
 static inline size_t oc_shared_prefix(struct oc_span a, struct oc_span b) {
     size_t n = a.len < b.len ? a.len : b.len;

@@ -1,6 +1,7 @@
 /* Get, Stat, MultiGet and the lists. A message is built where its bytes lie: its few first bytes
  * are written into the room in front of them. */
 #include "object/grpc/call.h"
+#include "object/op/wire.h"
 
 /* Up to here an item is copied into the send queue, so that a few bytes do not keep a buffer. */
 #define COPY_MAX 4096u
@@ -33,10 +34,14 @@ static void get_found(struct oc_op *op, const struct oc_op_value *value) {
 
 static void get_found_with_details(struct oc_op *op, const struct oc_op_value *value) {
     struct oc_call *call = oc_grpc_of(op)->call;
+    uint16_t detail = oc_expiry_detail(value->expires_at_ms, value->default_expiry);
 
     get_found(op, value);
-    if (value->expires_at_s != 0) {
-        oc_grpc_tell(call, "x-object-expires", value->expires_at_s);
+    if (detail != 0) {
+        oc_grpc_tell(call, OC_OP_DETAIL_HEADER, detail);
+    }
+    if (value->expires_at_ms != 0) {
+        oc_grpc_tell(call, "x-object-expires", oc_expiry_seconds(value->expires_at_ms));
     }
     if (value->content_type.len > 0) {
         (void)OC_COUNT(oc_call_add_header(call, OC_OP_TYPE_HEADER, value->content_type) == 0);
@@ -108,14 +113,18 @@ void oc_grpc_get(struct oc_call *call, struct oc_span message) {
 /* ---- Stat ---- */
 
 static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
-    uint8_t reply[4 * (OC_PB_VARINT_MAX + 1) + OC_OP_TYPE_MAX];
+    uint8_t reply[5 * (OC_PB_VARINT_MAX + 1) + OC_OP_TYPE_MAX];
     struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
 
     oc_pb_put_int64_opt(&w, STAT_VALUE_LENGTH, (int64_t)value->len);
     oc_pb_put_int64_opt(&w, STAT_VERSION, (int64_t)value->version);
-    oc_pb_put_int64_opt(&w, STAT_EXPIRES, value->expires_at_s);
+    oc_pb_put_int64_opt(&w, STAT_EXPIRES, oc_expiry_seconds(value->expires_at_ms));
     if (value->content_type.len > 0) {
         oc_pb_put_bytes(&w, STAT_TYPE, value->content_type);
+    }
+    if (op->forwarded) {
+        oc_pb_put_int64_opt(&w, OC_WIRE_EXPIRY_DETAIL,
+                            oc_expiry_detail(value->expires_at_ms, value->default_expiry));
     }
     /* The only message. */
     (void)oc_call_send_copy(oc_grpc_of(op)->call, oc_span(reply, (size_t)(w.p - reply)));

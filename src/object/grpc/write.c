@@ -292,6 +292,10 @@ void oc_grpc_put_start(struct oc_call *call, void *service) {
     }
     if (c->op.forwarded) {
         c->put.meta.content_type = oc_call_header(call, OC_OP_TYPE_HEADER);
+        if (peer_asks(c, OC_OP_TTL_HEADER) &&
+            oc_parse_uint64(oc_call_header(call, OC_OP_TTL_HEADER), &c->put.meta.ttl_ms) == 0) {
+            c->put.meta.default_expiry = c->put.meta.ttl_ms == 0;
+        }
     }
     if (c->op.forwarded && peer_asks(c, OC_OP_COPY_HEADER) &&
         (c->op.w->replica == NULL ||

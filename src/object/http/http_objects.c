@@ -55,7 +55,7 @@ static void number_header(struct oc_svc_http *h, const char *name, uint32_t numb
 }
 
 void oc_svc_http_object_headers(struct oc_svc_http *h) {
-    uint32_t at_s = h->value.expires_at_s;
+    uint32_t at_s = oc_expiry_seconds(h->value.expires_at_ms);
 
     if (at_s != 0) {
         uint32_t now_s = oc_objects_time_s(h->svc->cfg.objects);

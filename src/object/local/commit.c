@@ -212,7 +212,11 @@ void oc_svc_commit_turn(struct oc_svc_worker *w) {
 }
 
 static void apply_meta(struct oc_svc_write *op) {
-    op->write.expires_at_s = op->write.is_delete ? 0 : oc_op_expiry_s(op->w, &op->meta);
+    struct oc_op_meta now = op->meta; /* if the write is retried, its TTL starts again */
+
+    oc_op_resolve_expiry(op->w, &now);
+    op->write.expires_at_s = oc_expiry_seconds(now.expires_at_ms);
+    op->write.expiry_detail = oc_op_expiry_detail(&now);
     op->write.condition = (enum oc_write_if)op->meta.condition;
     op->write.if_version = op->meta.if_version;
     op->write.stamp = op->meta.stamp;

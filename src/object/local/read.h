@@ -21,7 +21,9 @@ static inline struct oc_op_value oc_local_value(const struct oc_object *obj) {
     return (struct oc_op_value){.version = obj->version,
                                 .seq = obj->seq,
                                 .len = obj->len,
-                                .expires_at_s = obj->expires_at_s};
+                                .expires_at_ms =
+                                    oc_expiry_ms(obj->expires_at_s, obj->expiry_detail),
+                                .default_expiry = obj->expiry_detail == OC_EXPIRY_DEFAULT};
 }
 
 /* A get that does not wait for others. */

@@ -34,21 +34,41 @@ const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *
                                               : "the key does not have that version";
 }
 
-uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *meta) {
-    const struct oc_svc_config *cfg = &w->svc->cfg;
-
+static uint64_t expiry_ms(const struct oc_svc_config *cfg, const struct oc_op_meta *meta) {
     if (meta->never_expires) {
         return 0;
     }
-    if (meta->expires_at_s != 0 || meta->copy || (meta->ttl_s <= 0 && cfg->default_ttl_s == 0)) {
-        return meta->expires_at_s;
+    if (meta->expires_at_ms != 0 || meta->copy) {
+        return meta->expires_at_ms;
     }
-    return oc_svc_expiry_s(oc_objects_time_s(cfg->objects), meta->ttl_s, cfg->default_ttl_s);
+    if (meta->ttl_ms >= OC_EXPIRY_MAX_MS) {
+        return OC_EXPIRY_MAX_MS;
+    }
+    if (meta->ttl_ms != 0) {
+        return oc_objects_time_ms(cfg->objects) + meta->ttl_ms;
+    }
+    if (meta->ttl_s <= 0 && cfg->default_ttl_s == 0) {
+        return 0;
+    }
+    return oc_expiry_ms(
+        oc_svc_expiry_s(oc_objects_time_s(cfg->objects), meta->ttl_s, cfg->default_ttl_s), 0);
+}
+
+void oc_op_resolve_expiry(const struct oc_svc_worker *w, struct oc_op_meta *meta) {
+    uint64_t at_ms = expiry_ms(&w->svc->cfg, meta);
+    bool by_ttl = meta->expires_at_ms == 0 && oc_op_ttl_seconds(meta) > 0;
+
+    meta->default_expiry = meta->default_expiry && at_ms != 0 && !by_ttl;
+    meta->expires_at_ms =
+        oc_expiry_ms(oc_expiry_seconds(at_ms), oc_expiry_detail(at_ms, meta->default_expiry));
+    meta->ttl_ms = 0;
+    meta->ttl_s = 0;
 }
 
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]) {
-    int n = snprintf(dst, OC_OP_COPY_BYTES, "%" PRIu64 ",%" PRIu32 ",%" PRIu64 ",%d", meta->stamp,
-                     meta->expires_at_s, meta->pushed_at, meta->pending);
+    int n = snprintf(dst, OC_OP_COPY_BYTES, "%" PRIu64 ",%" PRIu32 ",%" PRIu64 ",%d,%d",
+                     meta->stamp, oc_expiry_seconds(meta->expires_at_ms), meta->pushed_at,
+                     meta->pending, oc_op_expiry_detail(meta));
 
     return oc_span(dst, (size_t)n);
 }
@@ -75,16 +95,20 @@ struct oc_op_sender oc_op_sender_parse(struct oc_span text) {
 }
 
 bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
-    uint64_t numbers[4];
+    uint64_t numbers[5];
 
-    if (!parse_numbers(text, numbers, OC_ARRAY_LEN(numbers))) {
-        return false;
+    if (!parse_numbers(text, numbers, 5)) {
+        numbers[4] = 0;
+        if (!parse_numbers(text, numbers, 4)) {
+            return false;
+        }
     }
     meta->stamp = numbers[0];
-    meta->expires_at_s = (uint32_t)numbers[1];
+    meta->expires_at_ms = oc_expiry_ms((uint32_t)numbers[1], numbers[4]);
+    meta->default_expiry = numbers[4] == OC_EXPIRY_DEFAULT;
     meta->pushed_at = numbers[2];
     meta->pending = numbers[3] != 0;
-    return numbers[0] != 0 && numbers[1] <= UINT32_MAX;
+    return numbers[0] != 0 && oc_expiry_ok(numbers[1], numbers[4]);
 }
 
 void oc_op_init(struct oc_op *op, struct oc_svc_worker *w, const struct oc_op_sink *sink) {

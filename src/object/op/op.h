@@ -27,6 +27,7 @@
 #include "base/mem.h"
 #include "base/share.h"
 #include "base/span.h"
+#include "core/seglog/expiry.h"
 #include "io/loop.h"
 #include "object/op/share.h"
 #include "object/op/want.h"
@@ -59,10 +60,16 @@ enum oc_op_if {
 
 /* Of a put or a delete. It reaches local/commit.c as the caller gave it. */
 struct oc_op_meta {
-    int64_t ttl_s;         /* from the commit on; 0 or less: the default of the node that stores */
-    uint32_t expires_at_s; /* unix time; not 0: used instead of ttl_s */
-    uint64_t size_hint;    /* the value has at least so many bytes; only used to refuse early */
-    bool never_expires;    /* instead of ttl_s and expires_at_s: no default TTL either */
+    /* The first of these four that is set counts. Without any, the default TTL of the node that
+     * stores the value applies. */
+    bool never_expires;
+    uint64_t expires_at_ms; /* unix time */
+    uint64_t ttl_ms;        /* from the commit on */
+    int64_t ttl_s;          /* from the start of the commit's second on; 0 or less: not set */
+    /* Marks the default TTL, or expires_at_ms, as an expiry that no client set. Like an expiry
+     * between two seconds, the mark gives the data directory format 3. */
+    bool default_expiry;
+    uint64_t size_hint; /* the value has at least so many bytes; only used to refuse early */
     enum oc_op_if condition;
     uint64_t if_version;
     /* rewrite.c: a put without bytes that keeps the value file of `if_version`. Not forwarded. */
@@ -87,8 +94,27 @@ bool oc_op_meets(const struct oc_op_meta *meta, uint64_t version);
 /* Counts a failed condition, and returns the text for OC_E_PRECONDITION. */
 const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *meta);
 extern const char oc_op_absent_text[]; /* that of OC_IF_PRESENT */
-/* When a value that is stored now expires, by the store's time; 0: never. */
-uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *meta);
+/* Sets expires_at_ms (0: never) and default_expiry to what a write would store now, by the store's
+ * time, and clears the TTLs. */
+void oc_op_resolve_expiry(const struct oc_svc_worker *w, struct oc_op_meta *meta);
+
+static inline uint16_t oc_op_expiry_detail(const struct oc_op_meta *meta) {
+    return oc_expiry_detail(meta->expires_at_ms, meta->default_expiry);
+}
+
+/* The TTL for a node that knows only seconds. Such a node counts from the start of the current
+ * second, so ttl_ms gets one more. */
+static inline int64_t oc_op_ttl_seconds(const struct oc_op_meta *meta) {
+    if (meta->ttl_ms != 0) {
+        return (int64_t)oc_expiry_seconds(meta->ttl_ms) + 1;
+    }
+    return meta->ttl_s;
+}
+
+/* In a forwarded cache.CacheService/Put: ttl_ms, or 0 for default_expiry. */
+#define OC_OP_TTL_HEADER "x-ttl-ms"
+/* In the response to a forwarded Get: the detail of x-object-expires. */
+#define OC_OP_DETAIL_HEADER "x-expiry-detail"
 
 /* Carries a content type between nodes, in a forwarded Put or the response to a forwarded Get. A Go
  * node ignores it and stores the bytes alone. */
@@ -97,7 +123,8 @@ uint32_t oc_op_expiry_s(const struct oc_svc_worker *w, const struct oc_op_meta *
 /* Marks a forwarded, `late` put. Its last message is a second PutHeader. */
 #define OC_OP_LATE_HEADER "x-header-last"
 
-/* The request header of a put with a stamp: stamp, expiry, pushed_at and pending, with commas. */
+/* The request header of a put with a stamp: stamp, expiry second, pushed_at, pending and expiry
+ * detail, with commas. Earlier releases omit and ignore the last. */
 #define OC_OP_COPY_HEADER "x-replica"
 #define OC_OP_COPY_BYTES  64u
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]);
@@ -141,7 +168,8 @@ struct oc_op_prefix {
 struct oc_op_value {
     uint64_t version;            /* 0: the peer did not tell */
     uint64_t len;                /* of the whole value, whatever range is read */
-    uint32_t expires_at_s;       /* 0: never. A peer tells it only for a stat, or with `details` */
+    uint64_t expires_at_ms;      /* 0: never. A peer tells it only for a stat, or with `details` */
+    bool default_expiry;         /* it was stored with that mark */
     uint64_t seq;                /* local only */
     struct oc_span content_type; /* of a get with want.details; valid during `found` */
     bool unsized;                /* the peer told nothing but that there is a value */

@@ -106,22 +106,27 @@ static void on_read(struct oc_op *get, const struct oc_op_result *result) {
 
 /* Then a conditional write that won the race would have found no key. */
 static bool ends_now(const struct rewrite *r) {
-    uint32_t expiry_s = oc_op_expiry_s(r->get.w, &r->meta);
+    struct oc_op_meta now = r->meta;
 
-    return expiry_s != 0 && expiry_s <= oc_objects_time_s(r->get.w->svc->cfg.objects);
+    oc_op_resolve_expiry(r->get.w, &now);
+    return now.expires_at_ms != 0 &&
+           now.expires_at_ms <= oc_objects_time_ms(r->get.w->svc->cfg.objects);
 }
 
 static void on_stat(struct oc_op *get, const struct oc_op_value *value) {
     struct rewrite *r = OC_CONTAINER(get, struct rewrite, get);
     bool last = r->attempts++ >= (value->len <= COUNTER_BYTES ? COUNTER_ATTEMPTS : ATTEMPTS);
+    struct oc_op_meta now = r->meta;
 
+    oc_op_resolve_expiry(get->w, &now);
     r->version = value->version;
     r->left = value->len;
     if (value->seq == 0) {
         refuse(r, OC_E_UNAVAILABLE, oc_op_moved_text);
     } else if (!oc_op_meets(&r->meta, value->version)) {
         refuse(r, OC_E_PRECONDITION, oc_op_unmet(get->w, &r->meta));
-    } else if (oc_op_expiry_s(get->w, &r->meta) == value->expires_at_s) {
+    } else if (now.expires_at_ms == value->expires_at_ms &&
+               now.default_expiry == value->default_expiry) {
         end(r, &(struct oc_op_result){.version = value->version});
     } else if (last && ends_now(r)) {
         refuse(r, OC_E_UNAVAILABLE, "the key is written all the time: try again");

@@ -44,11 +44,28 @@ static int take_expiry(const struct oc_pb_field *f, struct oc_op_meta *meta,
         return invalid(ret_text, "`ttl_seconds` and `at_seconds` must be positive");
     }
     meta->ttl_s = f->number == TTL_SECONDS ? (int64_t)f->value : 0;
-    meta->expires_at_s = f->number != AT_SECONDS ? 0
-                         : f->value < UINT32_MAX ? (uint32_t)f->value
-                                                 : UINT32_MAX;
+    meta->ttl_ms = 0;
+    meta->default_expiry = false;
+    meta->expires_at_ms = 0;
+    if (f->number == AT_SECONDS) {
+        meta->expires_at_ms = f->value < UINT32_MAX ? f->value * 1000 : OC_EXPIRY_MAX_MS;
+    }
     meta->never_expires = f->number == NEVER && f->value != 0;
     return 0;
+}
+
+/* A field that does not fit the kind of expiry before it has no effect. */
+static void refine_expiry(const struct oc_pb_field *f, struct oc_op_meta *meta) {
+    if (f->wire != OC_PB_VARINT || meta->never_expires) {
+        return;
+    }
+    if (f->number == OC_WIRE_TTL_MS && meta->ttl_s > 0) {
+        meta->ttl_ms = f->value;
+        meta->ttl_s = oc_op_ttl_seconds(meta);
+    } else if (f->number == OC_WIRE_EXPIRY_DETAIL && meta->ttl_s == 0) {
+        meta->expires_at_ms = oc_expiry_ms(oc_expiry_seconds(meta->expires_at_ms), f->value);
+        meta->default_expiry = f->value == OC_EXPIRY_DEFAULT;
+    }
 }
 
 static int merge_oneof(const struct oc_pb_field *outer, struct oc_op_meta *meta,
@@ -74,6 +91,9 @@ static int merge_header(struct oc_span message, struct oc_op_entry *e, const cha
             rc = oc_pb_as_string(&f, &e->key);
         } else if (f.number == CONDITION || f.number == EXPIRY) {
             rc = merge_oneof(&f, &e->meta, ret_text);
+        } else if (f.number == OC_WIRE_EXPIRY_DETAIL || f.number == OC_WIRE_TTL_MS) {
+            refine_expiry(&f, &e->meta);
+            rc = 0;
         } else {
             rc = f.number == CONTENT_TYPE ? oc_pb_as_string(&f, &e->meta.content_type) : 0;
         }
@@ -128,9 +148,15 @@ void oc_wire_put_meta(struct oc_pb_writer *w, const struct oc_op_meta *meta) {
     }
     if (meta->never_expires) {
         put_oneof(w, EXPIRY, NEVER, 1);
-    } else if (meta->expires_at_s != 0) {
-        put_oneof(w, EXPIRY, AT_SECONDS, meta->expires_at_s);
+    } else if (meta->expires_at_ms != 0) {
+        put_oneof(w, EXPIRY, AT_SECONDS, oc_expiry_seconds(meta->expires_at_ms));
+        oc_pb_put_int64_opt(w, OC_WIRE_EXPIRY_DETAIL, oc_op_expiry_detail(meta));
+    } else if (meta->ttl_ms != 0) {
+        put_oneof(w, EXPIRY, TTL_SECONDS, (uint64_t)oc_op_ttl_seconds(meta));
+        oc_pb_put_uint64(w, OC_WIRE_TTL_MS, meta->ttl_ms);
     } else if (meta->ttl_s > 0) {
         put_oneof(w, EXPIRY, TTL_SECONDS, (uint64_t)meta->ttl_s);
+    } else if (meta->default_expiry) {
+        oc_pb_put_uint64(w, OC_WIRE_EXPIRY_DETAIL, OC_EXPIRY_DEFAULT);
     }
 }

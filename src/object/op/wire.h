@@ -11,9 +11,12 @@
 
 enum { OC_WIRE_PUT_HEADER = 1, OC_WIRE_PUT_CHUNK }; /* PutRequest */
 enum { OC_WIRE_VERSION = 1 };                       /* WriteResponse */
+/* Between nodes, these fields follow an expiry in seconds and make it exact. Earlier releases skip
+ * them. A StatResponse may have the first. */
+enum { OC_WIRE_EXPIRY_DETAIL = 1000, OC_WIRE_TTL_MS };
 
 /* The most that oc_wire_put_meta writes. */
-#define OC_WIRE_META_MAX (32u + OC_OP_TYPE_MAX)
+#define OC_WIRE_META_MAX (48u + OC_OP_TYPE_MAX)
 
 /* PutHeader, DeleteRequest or SetTtlRequest, which have the same field numbers. */
 int oc_wire_decode_header(struct oc_span message, struct oc_op_entry *ret, const char **ret_text);

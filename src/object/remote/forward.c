@@ -182,10 +182,13 @@ static void get_headers(void *user, struct oc_peer_call *pc) {
     struct forward *op = (struct forward *)user;
     struct oc_op_value value = {0};
     uint64_t expires_at_s = 0;
+    uint64_t detail = 0;
 
     if (op->want.details) {
         (void)oc_forward_number(pc, "x-object-expires", &expires_at_s); /* else never */
-        value.expires_at_s = (uint32_t)expires_at_s;
+        (void)oc_forward_number(pc, OC_OP_DETAIL_HEADER, &detail);      /* else none */
+        value.expires_at_ms = oc_expiry_ms((uint32_t)expires_at_s, detail);
+        value.default_expiry = detail == OC_EXPIRY_DEFAULT;
         value.content_type = oc_peer_call_header(pc, OC_OP_TYPE_HEADER);
     }
     if (op->asked && !op->told && oc_forward_number(pc, "x-object-version", &value.version) &&

@@ -40,7 +40,7 @@ struct forwarded_put {
     uint64_t sent;
     size_t type_len;
     /* Not zeroed. */
-    char announced[24], sender[48], replica[OC_OP_COPY_BYTES];
+    char announced[24], ttl_ms[24], sender[48], replica[OC_OP_COPY_BYTES];
     uint8_t local[LOCAL_BYTES], type[OC_OP_TYPE_MAX];
 };
 
@@ -139,7 +139,7 @@ static const struct oc_peer_events events = {
 
 static bool needs_own(const struct oc_op_meta *meta) {
     return meta->stamp == 0 && (meta->condition != OC_IF_ALWAYS || meta->never_expires ||
-                                meta->expires_at_s != 0 || meta->late);
+                                meta->expires_at_ms != 0 || meta->late);
 }
 
 /* The bytes in front of `len` bytes of the value. */
@@ -185,10 +185,16 @@ static bool begin(struct forwarded_put *op, const char *path, bool whole, uint64
     char text[256];
     struct oc_span key;
 
-    op->ttl_seconds = op->meta.ttl_s;
+    op->ttl_seconds = oc_op_ttl_seconds(&op->meta);
     rq.first = first_message(op, &key);
     if (!whole && !op->own) {
         rq.metadata[rq.metadata_count++] = (struct oc_metadata){"x-ttl-last", OC_SPAN_LIT("1")};
+    }
+    if (!op->own && op->meta.stamp == 0 && (op->meta.ttl_ms != 0 || op->meta.default_expiry)) {
+        int n = snprintf(op->ttl_ms, sizeof op->ttl_ms, "%" PRIu64, op->meta.ttl_ms);
+
+        rq.metadata[rq.metadata_count++] =
+            (struct oc_metadata){OC_OP_TTL_HEADER, oc_span(op->ttl_ms, (size_t)n)};
     }
     if (op->meta.late) {
         rq.metadata[rq.metadata_count++] =
@@ -349,7 +355,8 @@ static bool send_last(struct forwarded_put *op, bool header) {
         oc_wire_put_meta(&inner, &op->meta);
         oc_pb_put_bytes(&w, OC_WIRE_PUT_HEADER, oc_span(fields, (size_t)(inner.p - fields)));
     } else {
-        oc_pb_put_uint64(&w, PUT_TTL, (uint64_t)op->meta.ttl_s); /* also when it is 0 */
+        oc_pb_put_uint64(&w, PUT_TTL,
+                         (uint64_t)oc_op_ttl_seconds(&op->meta)); /* also when it is 0 */
     }
     struct oc_slice slice = {at, (size_t)(w.p - at), &op->fill->ref};
     (void)oc_peer_call_send(op->pc, &slice, 1); /* the last one: nobody waits for room */
@@ -359,6 +366,7 @@ static bool send_last(struct forwarded_put *op, bool header) {
 static void finish(void *state, const struct oc_op_meta *meta) {
     struct forwarded_put *op = (struct forwarded_put *)state;
     bool late = op->meta.late && op->pc != NULL;
+    uint64_t first_ttl_ms = op->meta.ttl_ms;
 
     op->finished = true;
     if (meta != NULL) {
@@ -368,10 +376,12 @@ static void finish(void *state, const struct oc_op_meta *meta) {
     if (op->fill == NULL) { /* once a value is past the first message, its last bytes are here */
         (void)begin_put(op, true, 0); /* a failure was reported */
     } else if (op->pc != NULL && !late &&
-               (op->own ? op->meta.ttl_s != op->ttl_seconds : needs_own(&op->meta))) {
+               (op->meta.ttl_ms != first_ttl_ms ||
+                (op->own ? oc_op_ttl_seconds(&op->meta) != op->ttl_seconds
+                         : needs_own(&op->meta)))) {
         (void)fail(op, OC_E_INVALID, "the condition and the expiry must come before a large value");
-    } else if (flush(op, 0) &&
-               ((!late && op->meta.ttl_s == op->ttl_seconds) || send_last(op, late))) {
+    } else if (flush(op, 0) && ((!late && oc_op_ttl_seconds(&op->meta) == op->ttl_seconds) ||
+                                send_last(op, late))) {
         oc_peer_call_patient(op->pc, false);
         oc_peer_call_half_close(op->pc);
     }

@@ -1,5 +1,6 @@
 /* Stat of another node's key. A Go node does not have the method, but a list with values tells the
  * length: the key itself is the first one that has it as a prefix. Version and expiry stay 0. */
+#include "object/op/wire.h"
 #include "object/remote/fan.h"
 
 /* A key, and a value of up to 1 MiB. */
@@ -43,16 +44,19 @@ static void answer(struct oc_fan *fan, const struct oc_op_value *value) {
 }
 
 static void answer_from_stat(struct oc_fan *fan, struct oc_span message) {
-    struct oc_pb_field length, version, expires, type;
+    struct oc_pb_field length, version, expires, detail, type;
 
     if (find_field(message, STAT_VALUE_LENGTH, OC_PB_VARINT, &length) &&
         find_field(message, STAT_VERSION, OC_PB_VARINT, &version) &&
         find_field(message, STAT_EXPIRES, OC_PB_VARINT, &expires) &&
+        find_field(message, OC_WIRE_EXPIRY_DETAIL, OC_PB_VARINT, &detail) &&
         find_field(message, STAT_TYPE, OC_PB_LEN, &type)) {
         answer(fan, &(struct oc_op_value){.version = version.value,
                                           .len = length.value,
                                           .content_type = type.bytes,
-                                          .expires_at_s = (uint32_t)expires.value});
+                                          .expires_at_ms =
+                                              oc_expiry_ms((uint32_t)expires.value, detail.value),
+                                          .default_expiry = detail.value == OC_EXPIRY_DEFAULT});
     } else {
         oc_fan_end(fan, OC_E_INTERNAL, oc_span_str(oc_fan_malformed));
     }

@@ -51,7 +51,8 @@ static void on_found(struct oc_op *get, const struct oc_op_value *value) {
     struct oc_push_header header =
         oc_replica_push_header(get->w->replica->replica, p->rq.key, value->version);
     struct oc_op_meta meta = {
-        .expires_at_s = value->expires_at_s,
+        .expires_at_ms = value->expires_at_ms,
+        .default_expiry = value->default_expiry,
         .content_type = value->content_type,
         .size_hint = value->len,
         .stamp = value->version,

@@ -203,15 +203,18 @@ static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t sinc
     if (p->kind == KIND_DELETE) {
         meta->kind = OC_OBJECT_DELETED;
         meta->never_expires = false;
-        meta->expires_at_s = oc_objects_time_s(p->rq.w->svc->cfg.objects) + OC_REPLICA_MARKER_S;
+        meta->default_expiry = false;
+        meta->expires_at_ms =
+            oc_expiry_ms(oc_objects_time_s(p->rq.w->svc->cfg.objects) + OC_REPLICA_MARKER_S, 0);
     } else {
-        meta->expires_at_s = oc_op_expiry_s(p->rq.w, meta);
+        oc_op_resolve_expiry(p->rq.w, meta);
     }
     write->item = (struct oc_replica_item){
         .key = p->rq.key,
         .kind = meta->kind,
         .content_type = p->meta.content_type,
-        .expires_at_s = meta->expires_at_s,
+        .expires_at_s = oc_expiry_seconds(meta->expires_at_ms),
+        .expiry_detail = oc_op_expiry_detail(meta),
         .value = p->large ? OC_SPAN_EMPTY : oc_span(p->value, p->len),
     };
     write->push = p->large;

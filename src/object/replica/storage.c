@@ -225,7 +225,8 @@ void oc_replica_store(struct oc_replica_io *io, struct oc_ask *ask) {
     struct storing *s = oc_pool_get_raw(&rw->stores);
     /* Reads go to the primary, so a copy stays out of the memory tier. */
     struct oc_op_meta meta = {
-        .expires_at_s = ask->write.expires_at_s,
+        .expires_at_ms = oc_expiry_ms(ask->write.expires_at_s, ask->write.expiry_detail),
+        .default_expiry = ask->write.expiry_detail == OC_EXPIRY_DEFAULT,
         .content_type = ask->item.content_type,
         .stamp = ask->item.stamp,
         .ignore_through = ask->write.ignore_through,

@@ -209,12 +209,14 @@ static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
         rq->number = (int64_t)value->len;
     } else if (!asks_expiry(rq)) {
         rq->number = 1;
-    } else if (value->expires_at_s == 0) {
+    } else if (oc_expiry_seconds(value->expires_at_ms) == 0) {
         rq->number = -1;
     } else if (rq->command == OC_RESP_EXPIRETIME || rq->command == OC_RESP_PEXPIRETIME) {
-        rq->number = (int64_t)value->expires_at_s * (rq->command == OC_RESP_EXPIRETIME ? 1 : 1000);
+        rq->number = (int64_t)oc_expiry_seconds(value->expires_at_ms) *
+                     (rq->command == OC_RESP_EXPIRETIME ? 1 : 1000);
     } else {
-        int64_t left_ms = (int64_t)value->expires_at_s * 1000 - time_ms(rq->conn);
+        int64_t left_ms =
+            (int64_t)oc_expiry_seconds(value->expires_at_ms) * 1000 - time_ms(rq->conn);
 
         left_ms = left_ms > 0 ? left_ms : 0;
         rq->number = rq->command == OC_RESP_TTL ? left_ms / 1000 : left_ms;

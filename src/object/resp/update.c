@@ -238,7 +238,7 @@ static void on_found(struct oc_op *get, const struct oc_op_value *value) {
     struct update *u = OC_CONTAINER(get, struct update, get);
 
     u->found.present = true;
-    u->found.expires_at_s = value->expires_at_s;
+    u->found.expires_at_s = oc_expiry_seconds(value->expires_at_ms);
     u->found.len = value->len;
     u->version = value->version;
     u->local = value->seq != 0;

@@ -26,10 +26,10 @@ static bool needs_update(const struct oc_resp_change *set) {
 }
 
 struct oc_op_meta oc_resp_meta(struct oc_resp_expiry expiry) {
-    return (struct oc_op_meta){.ttl_s = expiry.kind == OC_RESP_EXPIRY_IN ? expiry.seconds : 0,
-                               .expires_at_s =
-                                   expiry.kind == OC_RESP_EXPIRY_AT ? (uint32_t)expiry.seconds : 0,
-                               .never_expires = expiry.kind == OC_RESP_EXPIRY_NEVER};
+    return (struct oc_op_meta){
+        .ttl_s = expiry.kind == OC_RESP_EXPIRY_IN ? expiry.seconds : 0,
+        .expires_at_ms = expiry.kind == OC_RESP_EXPIRY_AT ? (uint64_t)expiry.seconds * 1000 : 0,
+        .never_expires = expiry.kind == OC_RESP_EXPIRY_NEVER};
 }
 
 static struct oc_op_meta meta_of(const struct oc_resp_change *set) {

@@ -355,6 +355,7 @@ struct oc_seglog {
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
+    bool clock_detailed;            /* the directory has OC_FORMAT_DETAILED */
     uint32_t clock_damage;          /* a digest of the last damage that was reported */
 
     struct oc_salvage {
@@ -393,8 +394,9 @@ struct oc_append_record {
     struct oc_span key, value; /* stay where they are until end */
     uint64_t object_len;
     uint32_t expires_at_s;
-    uint32_t value_crc; /* of a PUT's value */
-    bool frees_space;   /* the tombstone of an eviction */
+    uint16_t expiry_detail; /* core/seglog/expiry.h */
+    uint32_t value_crc;     /* of a PUT's value */
+    bool frees_space;       /* the tombstone of an eviction */
     uint8_t marker, type_len;
     /* Of a PUT or FILE. In: 0 lets the log pick one above all others. Out: 0 if it is the version.
      */
@@ -524,6 +526,8 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
 void oc_vclock_settled(struct oc_seglog *log);
 /* The format that CLOCK says the directory has; 0 when it cannot tell. */
 uint32_t oc_vclock_format(const struct oc_disk *disk);
+/* Writes OC_FORMAT_DETAILED into both slots. BLOCKS. */
+int oc_vclock_set_detailed(struct oc_seglog *log);
 /* How far the log is durable, as CLOCK knows it; zero when it does not. */
 struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk);
 /* The log's cut_off as CLOCK has it; 0 if there is none. */
@@ -541,6 +545,7 @@ void oc_vclock_tick(struct oc_seglog *log);
 /* What expiry goes by, in whole seconds: the wall clock, but once that was set back, what it would
  * have shown. */
 uint32_t oc_vclock_time_s(struct oc_seglog *log, const struct oc_now *now);
+uint64_t oc_vclock_time_ms(struct oc_seglog *log, const struct oc_now *now);
 /* The part of it that every later start will know too. */
 uint32_t oc_vclock_durable_s(struct oc_seglog *log);
 /* Make the present time durable. BLOCKS. */

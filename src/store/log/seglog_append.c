@@ -399,6 +399,7 @@ static void stage_record(struct oc_seglog *log, struct oc_append_record *r, uint
                                    .marker = r->marker,
                                    .type_len = r->type_len,
                                    .expires_at_s = r->expires_at_s,
+                                   .expiry_detail = r->expiry_detail,
                                    .value_crc = r->value_crc,
                                    .total_len = total};
     oc_rec_encode(log->stage + log->stage_len, log->open->salt, offset, &p->record);

@@ -97,6 +97,10 @@ uint32_t oc_vclock_time_s(struct oc_seglog *log, const struct oc_now *now) {
     return whole_s(time_us(log, now));
 }
 
+uint64_t oc_vclock_time_ms(struct oc_seglog *log, const struct oc_now *now) {
+    return time_us(log, now) / 1000;
+}
+
 uint32_t oc_vclock_durable_s(struct oc_seglog *log) {
     return whole_s(atomic_load_explicit(&log->time_durable_us, memory_order_relaxed));
 }
@@ -124,7 +128,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     struct time_slot t = {.magic = TIME_MAGIC,
                           .sequence = slot.sequence,
                           .wall_us = time_us(log, &now),
-                          .format = OC_FORMAT_VERSION};
+                          .format = log->clock_detailed ? OC_FORMAT_DETAILED : OC_FORMAT_VERSION};
     struct mark_slot m = {.magic = MARK_MAGIC,
                           .sequence = slot.sequence,
                           .offset = mark.offset,
@@ -370,7 +374,7 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
         log->found_files = atomic_load(&log->next_file);
         uint64_t ceiling = oc_hlc_new_ceiling(&log->hlc, now.wall_ns);
         rc = write_clock(log, ceiling, log->durable, err);
-        if (rc == 0 && oc_n_get(&log->cut_off) != 0) {
+        if (rc == 0 && (oc_n_get(&log->cut_off) != 0 || log->clock_detailed)) {
             rc = write_clock(log, ceiling, log->durable, err); /* into both slots */
         }
         if (rc == 0) {
@@ -447,6 +451,13 @@ int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable) {
         oc_n_add(&log->n.write_failures, 1);
     }
     return rc;
+}
+
+int oc_vclock_set_detailed(struct oc_seglog *log) {
+    pthread_mutex_lock(&log->clock_mu);
+    log->clock_detailed = true;
+    pthread_mutex_unlock(&log->clock_mu);
+    return oc_vclock_mark_twice(log, (struct oc_log_pos){0, 0}); /* the mark stays */
 }
 
 void oc_vclock_tick(struct oc_seglog *log) {

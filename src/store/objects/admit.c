@@ -196,7 +196,8 @@ int oc_admit_condition(struct oc_objects *s, struct oc_batch *own, struct oc_wri
                 e = (struct oc_entry){.version = o->seq,
                                       .stamp = o->version,
                                       .marker = (uint8_t)o->kind,
-                                      .expires_at_s = o->expires_at_s};
+                                      .expires_at_s = o->expires_at_s,
+                                      .expiry_detail = o->expiry_detail};
                 uint64_t *slot = &newest[holds(s, w, !o->is_delete, &e)];
 
                 *slot = o->seq > *slot ? o->seq : *slot;

@@ -87,6 +87,7 @@ static int write_slice(struct oc_ckpt_writer *w, const struct slice *s) {
                                   .segment = i->entry.segment,
                                   .offset = i->entry.offset,
                                   .expires_at_s = i->entry.expires_at_s,
+                                  .expiry_detail = i->entry.expiry_detail,
                                   .flags = i->entry.flags};
 
         rc = oc_ckpt_writer_add(w, &e);
@@ -250,6 +251,7 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
                              .segment = e->segment,
                              .offset = e->offset,
                              .expires_at_s = e->expires_at_s,
+                             .expiry_detail = e->expiry_detail,
                              .flags = oc_reclaim_unqueued(s, e->flags)};
     struct oc_entry old;
     bool present = false;

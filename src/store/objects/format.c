@@ -8,11 +8,13 @@
 
 #define FORMAT_TEXT   "ocache objects 2\n"
 #define FORMAT_1_TEXT "ocache objects 1\n"
+#define FORMAT_3_TEXT "ocache objects 3\n"
 #define FORMAT_PREFIX "ocache objects "
 #define FORMAT_MAX    256u
 #define VAL_DIRS      256u
 
-static_assert(OC_FORMAT_VERSION == 2 && OC_FORMAT_OLDEST == 1, "the texts above name them");
+static_assert(OC_FORMAT_VERSION == 2 && OC_FORMAT_OLDEST == 1 && OC_FORMAT_DETAILED == 3,
+              "the texts above name them");
 
 struct search {
     const char *dir;
@@ -110,7 +112,7 @@ static int check_text(const char *text, size_t len, struct oc_error *err) {
     if (n > prefix && memcmp(line, FORMAT_PREFIX, prefix) == 0) {
         return oc_error_set(
             err, OC_E_UNIMPLEMENTED,
-            "the data directory has format %s; this program reads formats 1 and 2 (use a "
+            "the data directory has format %s; this program reads formats 1 to 3 (use a "
             "newer release or another directory)",
             line + prefix);
     }
@@ -159,9 +161,16 @@ static int make_dirs(const struct oc_disk *disk, struct oc_error *err) {
     return rc;
 }
 
-static int write_format(const struct oc_disk *disk, struct oc_error *err) {
+static int write_text(const struct oc_disk *disk, struct oc_file *f, uint32_t format,
+                      struct oc_error *err) {
     char text[] = FORMAT_TEXT;
     struct iovec iov = {text, sizeof text - 1};
+
+    text[sizeof FORMAT_PREFIX - 1] = (char)('0' + format);
+    return disk->pwritev(f, &iov, 1, 0, err);
+}
+
+static int write_format(const struct oc_disk *disk, uint32_t format, struct oc_error *err) {
     struct oc_file *f = NULL;
     int rc = disk->open(disk->ctx, "FORMAT.new", OC_OPEN_CREATE, &f, err);
 
@@ -170,7 +179,7 @@ static int write_format(const struct oc_disk *disk, struct oc_error *err) {
     }
     rc = disk->truncate(f, 0, err);
     if (rc == 0) {
-        rc = disk->pwritev(f, &iov, 1, 0, err);
+        rc = write_text(disk, f, format, err);
     }
     if (rc == 0) {
         rc = disk->sync(f, err);
@@ -182,20 +191,18 @@ static int write_format(const struct oc_disk *disk, struct oc_error *err) {
     return rc != 0 ? rc : disk->sync_dir(disk->ctx, "", err);
 }
 
-/* Everything that format 1 wrote is valid in format 2, so only FORMAT changes. On a full volume it
- * is overwritten in place, which changes one byte. */
-static int upgrade(const struct oc_disk *disk, struct oc_error *err) {
-    char text[] = FORMAT_TEXT;
-    struct iovec iov = {text, sizeof text - 1};
+/* Everything that one format wrote is valid in the next, so only FORMAT changes. On a full volume
+ * it is overwritten in place, which changes one byte. */
+static int upgrade(const struct oc_disk *disk, uint32_t format, struct oc_error *err) {
     struct oc_file *f = NULL;
-    int rc = write_format(disk, err);
+    int rc = write_format(disk, format, err);
 
     if (rc != OC_E_EXHAUSTED) {
         return rc;
     }
     rc = disk->open(disk->ctx, "FORMAT", OC_OPEN_WRITE, &f, err);
     if (rc == 0) {
-        rc = disk->pwritev(f, &iov, 1, 0, err);
+        rc = write_text(disk, f, format, err);
         rc = rc != 0 ? rc : disk->sync(f, err);
         disk->close(f);
     }
@@ -204,12 +211,14 @@ static int upgrade(const struct oc_disk *disk, struct oc_error *err) {
 
 enum format { FORMAT_GOOD, FORMAT_MISSING, FORMAT_DAMAGED, FORMAT_OLD };
 
-/* An enum format, or an error if the directory is not usable. */
-static int read_format(const struct oc_disk *disk, struct oc_error *err) {
+/* An enum format, or an error if the directory is not usable. *ret_format is the format that the
+ * directory has from now on. */
+static int read_format(const struct oc_disk *disk, uint32_t *ret_format, struct oc_error *err) {
     char text[FORMAT_MAX];
     struct oc_file *f = NULL;
     int rc = disk->open(disk->ctx, "FORMAT", OC_OPEN_READ, &f, err);
 
+    *ret_format = OC_FORMAT_VERSION;
     if (rc == OC_E_NOT_FOUND) {
         rc = check_empty(disk, err);
         return rc != 0 ? rc : FORMAT_MISSING;
@@ -223,6 +232,15 @@ static int read_format(const struct oc_disk *disk, struct oc_error *err) {
         return (int)n;
     }
     size_t len = (size_t)n;
+    if (is_text(text, len, FORMAT_3_TEXT)) {
+        *ret_format = OC_FORMAT_DETAILED;
+        return FORMAT_GOOD;
+    }
+    if (oc_vclock_format(disk) == OC_FORMAT_DETAILED &&
+        is_damaged(disk, text, len, FORMAT_3_TEXT, 3)) {
+        *ret_format = OC_FORMAT_DETAILED;
+        return FORMAT_DAMAGED;
+    }
     if (is_text(text, len, FORMAT_1_TEXT)) {
         return FORMAT_OLD;
     }
@@ -234,27 +252,47 @@ static int read_format(const struct oc_disk *disk, struct oc_error *err) {
 }
 
 int oc_objects_check_format(const struct oc_disk *disk, struct oc_error *err) {
-    int rc = read_format(disk, err);
+    uint32_t format;
+    int rc = read_format(disk, &format, err);
 
     return rc < 0 ? rc : 0;
 }
 
-int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err) {
-    int rc = read_format(disk, err);
+int oc_store_format_open(const struct oc_disk *disk, uint32_t *ret_format, struct oc_error *err) {
+    int rc = read_format(disk, ret_format, err);
 
     if (rc == FORMAT_MISSING) {
         rc = make_dirs(disk, err);
         if (rc == 0) {
             rc = disk->sync_dir(disk->ctx, "val", err);
         }
-        return rc != 0 ? rc : write_format(disk, err);
+        return rc != 0 ? rc : write_format(disk, *ret_format, err);
     }
     if (rc == FORMAT_DAMAGED) {
-        rc = write_format(disk, err);
+        rc = write_format(disk, *ret_format, err);
     } else if (rc == FORMAT_OLD) {
-        rc = upgrade(disk, err);
+        rc = upgrade(disk, *ret_format, err);
     }
     /* A creation that was interrupted behind FORMAT is not possible, but directories that somebody
      * removed are made again. */
     return rc != 0 ? rc : make_dirs(disk, err);
+}
+
+int oc_store_format_allow_details(struct oc_objects *s) {
+    if (s->format == OC_FORMAT_DETAILED) {
+        return 0;
+    }
+    int rc = upgrade(s->cfg.disk, OC_FORMAT_DETAILED, NULL);
+
+    if (rc != 0) {
+        oc_n_add(&s->log.n.write_failures, 1);
+        return rc;
+    }
+    /* A release of format 2 takes the 3 for a flipped bit unless CLOCK confirms it. It would then
+     * skip the new records as damage. */
+    rc = oc_vclock_set_detailed(&s->log);
+    if (rc == 0) {
+        s->format = OC_FORMAT_DETAILED;
+    }
+    return rc;
 }

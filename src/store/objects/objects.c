@@ -113,7 +113,7 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
         rc = oc_error_set(err, OC_E_INVALID, "%u shards: must be a power of two up to %u",
                           s->cfg.shards, OC_SHARDS_MAX);
     } else {
-        rc = oc_store_format_open(cfg->disk, err);
+        rc = oc_store_format_open(cfg->disk, &s->format, err);
     }
     if (oc_reclaim_init(s) != 0 && rc == 0) {
         rc = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for reclaiming space");
@@ -137,6 +137,7 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
                                        .reclaim = cfg->reclaim};
 
         rc = oc_seglog_init(&s->log, &log, err);
+        s->log.clock_detailed = s->format == OC_FORMAT_DETAILED;
     }
     if (rc != 0) {
         store_free(s);
@@ -222,6 +223,7 @@ static void add_shard(struct oc_shard *shard, struct oc_objects_stats *ret,
     pthread_mutex_unlock(&shard->mu);
     ret->keys += st.keys - st.tombstones - st.markers;
     ret->markers += st.markers;
+    ret->with_expiry += st.with_expiry;
     ret->tombstones += st.tombstones;
     ret->value_bytes += st.value_bytes;
     ret->key_bytes += st.key_bytes;

@@ -152,6 +152,7 @@ struct oc_write {
     struct oc_slice value;    /* at most OC_INLINE_MAX bytes; borrowed until commit returns */
     uint8_t type_len;         /* the first bytes of `value` or `upload` are the content type */
     uint32_t expires_at_s;    /* 0 = never */
+    uint16_t expiry_detail;   /* core/seglog/expiry.h */
     struct oc_upload *upload; /* non-NULL: commit this finished upload instead of `value` */
     /* After commit: 0 or OC_E_…. OC_AGAIN: there is no space now, but reclaim will make some, or
      * the write that beat this one failed or is gone; the write may be given to the store once
@@ -238,6 +239,7 @@ struct oc_object {
     uint64_t seq;
     uint64_t len; /* value bytes, without the type */
     uint32_t expires_at_s;
+    uint16_t expiry_detail; /* core/seglog/expiry.h */
     enum oc_object_kind kind;
     uint8_t type_len; /* see oc_object_type */
     uint8_t reads;    /* from peek and scan: recent reads, 0 to 3 */
@@ -254,6 +256,7 @@ static inline struct oc_span oc_object_type(const struct oc_object *obj, const u
 /* The time that expiry compares with, in whole seconds: the wall clock, or the highest seen so far
  * (also by earlier processes) when that is greater. */
 uint32_t oc_objects_time_s(struct oc_objects *s);
+uint64_t oc_objects_time_ms(struct oc_objects *s);
 /* Memory only. OC_E_NOT_FOUND when absent, expired or unreadable. */
 int oc_objects_find(struct oc_objects *s, struct oc_span key, struct oc_object *ret);
 /* The same, but it finds markers too and counts no use. */
@@ -354,6 +357,7 @@ void oc_scan_free(struct oc_scan *scan);
 /* ---- figures ---- */
 struct oc_objects_stats {
     uint64_t keys, markers, tombstones, value_bytes, key_bytes, index_bytes, index_limit_bytes;
+    uint64_t with_expiry; /* keys and markers */
     uint64_t physical_bytes, cap_bytes, segments, value_files;
     uint64_t appended_bytes, appended_records, synced_bytes, syncs, sync_failures, write_failures;
     uint64_t corrupt_records, lost_entries, quarantined_segments;

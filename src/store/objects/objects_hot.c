@@ -26,8 +26,8 @@ void oc_hot_publish(struct oc_shard *shard, const struct oc_write *w) {
         oc_index_add_reads(shard->index, w->key, oc_tier_take_reads(shard->hot, hash, w->key));
         oc_tier_remove(shard->hot, hash, w->key);
     } else {
-        oc_tier_put(shard->hot, hash, w->key, w->seq, w->version, w->expires_at_s, w->type_len,
-                    oc_span(w->value.p, w->value.len));
+        oc_tier_put(shard->hot, hash, w->key, w->seq, w->version, w->expires_at_s, w->expiry_detail,
+                    w->type_len, oc_span(w->value.p, w->value.len));
     }
 }
 
@@ -67,7 +67,7 @@ static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_t
         }
     }
     pthread_mutex_unlock(&shard->mu);
-    if ((hit->expires_at_s != 0 && oc_objects_time_s(s) >= hit->expires_at_s) ||
+    if (oc_objects_expired(s, hit->expires_at_s, hit->expiry_detail) ||
         oc_objects_below_floor(s, hit->version)) {
         oc_hot_done(hot);
         return OC_E_NOT_FOUND;
@@ -77,6 +77,7 @@ static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_t
                               .len = hit->len - hit->type_len,
                               .type_len = hit->type_len,
                               .expires_at_s = hit->expires_at_s,
+                              .expiry_detail = hit->expiry_detail,
                               .flags = hit->len > OC_INLINE_MAX ? OC_ENTRY_FILE : 0};
     return 0;
 }
@@ -207,7 +208,7 @@ static void body_end(struct oc_objects *s, struct oc_span key, const struct oc_o
     pthread_mutex_lock(&shard->mu);
     if (still_named(shard, key, obj->seq)) {
         oc_tier_put_body(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s,
-                         obj->type_len, OC_TAKE(body));
+                         obj->expiry_detail, obj->type_len, OC_TAKE(body));
     }
     pthread_mutex_unlock(&shard->mu);
     if (body != NULL) {
@@ -235,8 +236,8 @@ void oc_hot_admit(struct oc_objects *s, struct oc_span key, const struct oc_obje
 
     pthread_mutex_lock(&shard->mu);
     if (still_named(shard, key, obj->seq)) {
-        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s, obj->type_len,
-                    value);
+        oc_tier_put(shard->hot, hash, key, obj->seq, obj->version, obj->expires_at_s,
+                    obj->expiry_detail, obj->type_len, value);
     }
     pthread_mutex_unlock(&shard->mu);
 }

@@ -29,7 +29,7 @@ struct list_cursor {
 struct key_listing {
     struct oc_objects *s;
     struct oc_span prefix;
-    uint32_t now_s;
+    uint64_t now_ms;
     uint64_t floor;
     size_t fetch; /* entries to fetch per visit */
     struct list_cursor *cursors;
@@ -74,7 +74,8 @@ static int remember(struct list_cursor *c, struct oc_span key, bool exclusive) {
 
 static bool is_live(const struct key_listing *l, const struct oc_entry *e) {
     return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && e->marker == 0 &&
-           (e->expires_at_s == 0 || l->now_s < e->expires_at_s) && e->version > l->floor;
+           (e->expires_at_s == 0 || l->now_ms < oc_expiry_ms(e->expires_at_s, e->expiry_detail)) &&
+           e->version > l->floor;
 }
 
 static int grow(struct list_cursor *c, size_t need) {
@@ -263,7 +264,7 @@ int oc_objects_list(struct oc_objects *s, struct oc_span prefix, struct oc_span 
                     int (*each)(void *arg, struct oc_span key, const struct oc_object *obj),
                     void *arg, bool *more) {
     struct key_listing l = {
-        .s = s, .prefix = prefix, .now_s = oc_objects_time_s(s), .floor = atomic_load(&s->floor)};
+        .s = s, .prefix = prefix, .now_ms = oc_objects_time_ms(s), .floor = atomic_load(&s->floor)};
     int rc = OC_E_EXHAUSTED;
 
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);

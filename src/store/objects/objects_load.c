@@ -88,7 +88,8 @@ static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t off
                                        .value_len = r->object_len,
                                        .segment = segment,
                                        .offset = (uint32_t)(offset / 8),
-                                       .expires_at_s = r->expires_at_s}};
+                                       .expires_at_s = r->expires_at_s,
+                                       .expiry_detail = r->expiry_detail}};
     struct oc_file_ref ref;
     int rc = 0;
 

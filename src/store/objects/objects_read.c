@@ -18,9 +18,16 @@ void oc_object_of(const struct oc_entry *e, struct oc_object *ret) {
                               .len = e->value_len - e->type_len,
                               .type_len = e->type_len,
                               .expires_at_s = e->expires_at_s,
+                              .expiry_detail = e->expiry_detail,
                               .segment = e->segment,
                               .offset = e->offset,
                               .flags = e->flags};
+}
+
+uint64_t oc_objects_time_ms(struct oc_objects *s) {
+    struct oc_now now = oc_clock_now(s->cfg.clock);
+
+    return oc_vclock_time_ms(&s->log, &now);
 }
 
 uint32_t oc_objects_time_s(struct oc_objects *s) {
@@ -59,7 +66,7 @@ void oc_objects_set_floor(struct oc_objects *s, uint64_t seq, bool for_good) {
 
 static bool is_live(struct oc_objects *s, const struct oc_entry *e) {
     return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 &&
-           (e->expires_at_s == 0 || oc_objects_time_s(s) < e->expires_at_s) &&
+           !oc_objects_expired(s, e->expires_at_s, e->expiry_detail) &&
            !oc_objects_below_floor(s, e->version);
 }
 

@@ -65,8 +65,9 @@ static int take(void *arg, struct oc_span key, const struct oc_entry *e) {
     }
     struct oc_entry seen = *e;
 
-    if (scan->expired && e->expires_at_s != 0 && e->expires_at_s <= oc_objects_time_s(scan->s)) {
+    if (scan->expired && oc_objects_expired(scan->s, e->expires_at_s, e->expiry_detail)) {
         seen.expires_at_s = 0;
+        seen.expiry_detail = 0;
         seen.marker = OC_OBJECT_MISSING;
     }
     if (oc_objects_peeked(scan->s, &scan->s->shards[scan->shard], key, &seen, &item->obj) == 0) {

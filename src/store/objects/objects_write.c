@@ -89,7 +89,8 @@ static bool is_newest(struct oc_objects *s, struct oc_batch *b, struct oc_write 
 static int check_write(const struct oc_write *w) {
     uint64_t len = w->is_delete ? 0 : w->upload != NULL ? oc_upload_len(w->upload) : w->value.len;
 
-    if (w->key.len == 0 || w->key.len > OC_KEY_MAX || w->type_len > len) {
+    if (w->key.len == 0 || w->key.len > OC_KEY_MAX || w->type_len > len ||
+        !oc_expiry_ok(w->expires_at_s, w->expiry_detail)) {
         return OC_E_INVALID;
     }
     if (w->is_delete) {
@@ -188,6 +189,7 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
     }
     struct oc_append_record r = {.key = w->key,
                                  .expires_at_s = w->expires_at_s,
+                                 .expiry_detail = w->expiry_detail,
                                  .type_len = w->type_len,
                                  .marker = (uint8_t)w->kind,
                                  .stamp = w->stamp};
@@ -196,6 +198,7 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
         r.kind = OC_REC_TOMBSTONE;
         r.frees_space = is_conditional(w);
         r.expires_at_s = 0;
+        r.expiry_detail = 0;
     } else if (w->upload != NULL) {
         r.kind = OC_REC_FILE;
         r.value = oc_span(&w->upload->ref, sizeof w->upload->ref);
@@ -218,6 +221,10 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
         /* Deleted from memory only, by a version that the log never sees. */
         w->result = oc_vclock_next(&s->log, &w->seq);
         w->version = w->seq;
+        return;
+    }
+    if (r.expiry_detail != 0 && oc_store_format_allow_details(s) != 0) {
+        w->result = OC_E_UNAVAILABLE;
         return;
     }
     w->result = oc_seglog_add(&s->log, &r, w);
@@ -286,6 +293,7 @@ static struct oc_entry entry_of(const struct oc_write *w) {
         return e;
     }
     e.expires_at_s = w->expires_at_s;
+    e.expiry_detail = w->expiry_detail;
     e.type_len = w->type_len;
     e.value_len = w->value.len;
     if (w->upload != NULL) {

@@ -61,6 +61,7 @@ struct oc_objects {
     struct oc_ages ages;
     /* By hash, a stamp that no entry or write in flight exceeds. Under append_mu. */
     uint64_t stamp_ceilings[1024];
+    uint32_t format;       /* of the directory. Under append_mu */
     _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
@@ -84,6 +85,10 @@ struct oc_objects {
     struct oc_index_cursor *sweep;
     struct oc_index_cursor *dump;
 };
+
+static inline bool oc_objects_expired(struct oc_objects *s, uint32_t at_s, uint16_t detail) {
+    return at_s != 0 && oc_objects_time_ms(s) >= oc_expiry_ms(at_s, detail);
+}
 
 static inline struct oc_shard *oc_shard_at(struct oc_objects *s, uint64_t hash) {
     return &s->shards[hash >> 32 & (s->shard_count - 1)];
@@ -225,6 +230,9 @@ int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects 
 int oc_checkpoint_load(struct oc_objects *s, struct oc_recovery *rec, struct oc_error *err);
 
 /* format.c: the directory itself */
-int oc_store_format_open(const struct oc_disk *disk, struct oc_error *err);
+int oc_store_format_open(const struct oc_disk *disk, uint32_t *ret_format, struct oc_error *err);
+/* append_mu held. Call it before a record with an expiry detail is appended. BLOCKS once in the
+ * life of a directory. */
+int oc_store_format_allow_details(struct oc_objects *s);
 
 #endif

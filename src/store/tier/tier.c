@@ -282,7 +282,8 @@ static void fill_hit(const struct tier_record *r, struct oc_tier_hit *ret) {
                                 .stamp = r->stamp,
                                 .len = r->len,
                                 .type_len = r->type_len,
-                                .expires_at_s = r->expires_at_s};
+                                .expires_at_s = r->expires_at_s,
+                                .expiry_detail = r->expiry_detail};
     if ((r->state & TIER_BODY) != 0) {
         ret->body = body_of(r);
     } else {
@@ -379,11 +380,12 @@ static struct tier_record *append_new(struct oc_tier_part *p, size_t bytes, uint
 
 static void record_fill(struct oc_tier_part *p, struct tier_record *r, uint64_t hash,
                         struct oc_span key, uint64_t version, uint64_t stamp, uint32_t expires_at_s,
-                        uint8_t type_len, size_t len) {
+                        uint16_t expiry_detail, uint8_t type_len, size_t len) {
     r->version = version;
     r->stamp = stamp;
     r->hash = hash;
     r->expires_at_s = expires_at_s;
+    r->expiry_detail = expiry_detail;
     r->len = len & LEN_MASK;
     r->type_len = type_len;
     r->key_len = (uint16_t)key.len;
@@ -403,7 +405,8 @@ static uint8_t succeed(struct oc_tier_part *p, struct tier_record *old, uint64_t
 }
 
 void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                 uint64_t stamp, uint32_t expires_at_s, uint8_t type_len, struct oc_span value) {
+                 uint64_t stamp, uint32_t expires_at_s, uint16_t expiry_detail, uint8_t type_len,
+                 struct oc_span value) {
     struct tier_record *old = tier_table_find(p, hash, key);
     size_t bytes = record_bytes(key.len, value.len);
 
@@ -412,6 +415,7 @@ void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint
         old->version = version;
         old->stamp = stamp;
         old->expires_at_s = expires_at_s;
+        old->expiry_detail = expiry_detail;
         old->len = value.len & LEN_MASK;
         old->type_len = type_len;
         if (value.len > 0) {
@@ -428,7 +432,7 @@ void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint
     if (value.len > 0) {
         memcpy(r->data + key.len, value.p, value.len);
     }
-    record_fill(p, r, hash, key, version, stamp, expires_at_s, type_len, value.len);
+    record_fill(p, r, hash, key, version, stamp, expires_at_s, expiry_detail, type_len, value.len);
 }
 
 bool oc_tier_wants(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t len) {
@@ -460,8 +464,8 @@ struct oc_tier_body *oc_tier_reserve(struct oc_tier_part *p, uint64_t len) {
 }
 
 void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                      uint64_t stamp, uint32_t expires_at_s, uint8_t type_len,
-                      struct oc_tier_body *body) {
+                      uint64_t stamp, uint32_t expires_at_s, uint16_t expiry_detail,
+                      uint8_t type_len, struct oc_tier_body *body) {
     struct tier_record *old = tier_table_find(p, hash, key);
     uint8_t recency = succeed(p, old, hash);
     struct tier_record *r = key.len <= OC_TIER_KEY_MAX
@@ -476,7 +480,7 @@ void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key,
     }
     r->state |= TIER_BODY;
     memcpy(r->data + key.len, &body, sizeof body);
-    record_fill(p, r, hash, key, version, stamp, expires_at_s, type_len, body->len);
+    record_fill(p, r, hash, key, version, stamp, expires_at_s, expiry_detail, type_len, body->len);
 }
 
 /* ---- the whole ---- */

@@ -62,6 +62,7 @@ struct oc_tier_part *oc_tier_part_at(struct oc_tier *t, unsigned i);
 struct oc_tier_hit {
     uint64_t version, stamp, len;
     uint32_t expires_at_s;
+    uint16_t expiry_detail;    /* core/seglog/expiry.h */
     uint8_t type_len;          /* as it was put; the tier gives it no meaning */
     struct oc_span value;      /* valid while the mutex is held; empty when there is a body */
     struct oc_tier_body *body; /* take a reference to keep it longer; NULL: it is in `value` */
@@ -86,7 +87,8 @@ void oc_tier_prefetch_record(const struct oc_tier_part *p, uint64_t hash);
 /* A value of at most OC_TIER_COPY_MAX bytes becomes the key's entry; whatever was there is gone
  * even when the new one is refused (no memory, key too long). */
 void oc_tier_put(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                 uint64_t stamp, uint32_t expires_at_s, uint8_t type_len, struct oc_span value);
+                 uint64_t stamp, uint32_t expires_at_s, uint16_t expiry_detail, uint8_t type_len,
+                 struct oc_span value);
 /* Whether a value of this size has a place, and was asked for a short while ago. If not, the key is
  * remembered for the next time. */
 bool oc_tier_wants(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t len);
@@ -94,8 +96,8 @@ bool oc_tier_wants(struct oc_tier_part *p, uint64_t hash, struct oc_span key, ui
 struct oc_tier_body *oc_tier_reserve(struct oc_tier_part *p, uint64_t len);
 /* A filled body becomes the key's entry, or is dropped: the reference passes. */
 void oc_tier_put_body(struct oc_tier_part *p, uint64_t hash, struct oc_span key, uint64_t version,
-                      uint64_t stamp, uint32_t expires_at_s, uint8_t type_len,
-                      struct oc_tier_body *body);
+                      uint64_t stamp, uint32_t expires_at_s, uint16_t expiry_detail,
+                      uint8_t type_len, struct oc_tier_body *body);
 void oc_tier_remove(struct oc_tier_part *p, uint64_t hash, struct oc_span key);
 
 /* Debug: OC_CHECK-fails when table, logs and counts disagree. */

@@ -25,6 +25,7 @@ struct tier_record {
     uint32_t expires_at_s;
     uint32_t len : 24; /* of the value, its type included */
     uint32_t type_len : 8;
+    uint16_t expiry_detail;
     uint16_t key_len;
     uint8_t recency; /* policy.h */
     uint8_t state;

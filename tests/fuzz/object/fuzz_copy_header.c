@@ -14,8 +14,9 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
 
         OC_CHECK(meta.stamp != 0 && written.len < sizeof text);
         OC_CHECK(oc_op_copy_parse(written, &again));
-        OC_CHECK(again.stamp == meta.stamp && again.expires_at_s == meta.expires_at_s &&
-                 again.pushed_at == meta.pushed_at && again.pending == meta.pending);
+        OC_CHECK(again.stamp == meta.stamp && again.expires_at_ms == meta.expires_at_ms &&
+                 again.default_expiry == meta.default_expiry && again.pushed_at == meta.pushed_at &&
+                 again.pending == meta.pending);
     }
     return 0;
 }

@@ -22,7 +22,9 @@ static void check(const struct oc_op_entry *e, struct oc_span message) {
     OC_CHECK(oc_wire_decode_header(oc_span(bytes, (size_t)(w.p - bytes)), &again, &text) == 0);
     OC_CHECK(again.meta.condition == e->meta.condition &&
              again.meta.if_version == e->meta.if_version && again.meta.ttl_s == e->meta.ttl_s &&
-             again.meta.expires_at_s == e->meta.expires_at_s &&
+             again.meta.expires_at_ms == e->meta.expires_at_ms &&
+             again.meta.ttl_ms == e->meta.ttl_ms &&
+             again.meta.default_expiry == e->meta.default_expiry &&
              again.meta.never_expires == e->meta.never_expires);
 }
 

@@ -139,7 +139,7 @@ static void write_store(void *arg) {
         .stamp = in->meta.stamp,
         .ignore_through = in->meta.ignore_through,
         .value = {.p = in->bytes.data, .len = in->bytes.len},
-        .expires_at_s = in->meta.expires_at_s,
+        .expires_at_s = oc_expiry_seconds(in->meta.expires_at_ms),
         .condition = (enum oc_write_if)in->meta.condition,
         .if_version = in->meta.if_version,
     };
@@ -157,7 +157,7 @@ static void write_store(void *arg) {
 static void run(struct sim_inner *in) {
     if (is_write(in)) {
         sim_note_write(&in->request, in->meta.stamp,
-                       in->request.op == SIM_PUT ? in->meta.expires_at_s : 0);
+                       in->request.op == SIM_PUT ? oc_expiry_seconds(in->meta.expires_at_ms) : 0);
     }
     if (is_write(in) && in->node->store_delay_ns > 0) {
         sim_later(in->node, in->node->store_delay_ns, write_store, in);

@@ -102,7 +102,8 @@ void model_remove_at(struct model *m, size_t i) {
 
 bool entry_equal(const struct oc_entry *a, const struct oc_entry *b) {
     return a->version == b->version && a->value_len == b->value_len && a->segment == b->segment &&
-           a->offset == b->offset && a->expires_at_s == b->expires_at_s && a->flags == b->flags;
+           a->offset == b->offset && a->expires_at_s == b->expires_at_s &&
+           a->expiry_detail == b->expiry_detail && a->flags == b->flags;
 }
 
 struct compare {
@@ -217,7 +218,7 @@ struct oc_span key_make(struct oc_rng *rng, enum key_shape shape, uint8_t *buf) 
 struct oc_entry entry_make(struct oc_rng *rng, uint64_t versions) {
     struct oc_entry e = {
         .version = oc_rng_below(rng, versions),
-        .value_len = oc_rng_next(rng) >> 16,
+        .value_len = oc_rng_next(rng) >> 17,
         .segment = (uint32_t)oc_rng_next(rng),
         .offset = (uint32_t)oc_rng_next(rng),
         .flags = (uint8_t)oc_rng_below(rng, 128),
@@ -225,6 +226,10 @@ struct oc_entry entry_make(struct oc_rng *rng, uint64_t versions) {
 
     if (oc_rng_below(rng, 2) == 0) {
         e.expires_at_s = (uint32_t)oc_rng_next(rng);
+        if (e.expires_at_s % 2 != 0) {
+            e.value_len %= UINT64_C(1) << 37;
+            e.expiry_detail = (uint16_t)(e.expires_at_s % 1001);
+        }
     }
     return e;
 }

@@ -64,14 +64,14 @@ static void test_bounds_refused(void **state) {
     (void)state;
     assert_int_equal(oc_index_apply(ix, oc_span(key, sizeof key), &e, NULL, NULL), OC_E_INVALID);
     assert_int_equal(oc_index_loader_add(l, oc_span(key, sizeof key), &e), OC_E_INVALID);
-    e.value_len = 1ull << 48;
+    e.value_len = 1ull << 47;
     assert_int_equal(oc_index_apply(ix, oc_span(key, 3), &e, NULL, NULL), OC_E_INVALID);
-    e.value_len = (1ull << 48) - 1;
+    e.value_len = (1ull << 47) - 1;
     assert_int_equal(oc_index_apply(ix, oc_span(key, 3), &e, NULL, NULL), 1);
     e.value_len = 0;
     assert_int_equal(oc_index_apply(ix, oc_span(key, OC_INDEX_KEY_MAX), &e, NULL, NULL), 1);
     assert_true(oc_index_find(ix, oc_span(key, 3), &e));
-    assert_int_equal(e.value_len, (1ull << 48) - 1);
+    assert_int_equal(e.value_len, (1ull << 47) - 1);
     assert_false(oc_index_find(ix, oc_span(key, sizeof key), &e));
     assert_false(oc_index_remove(ix, oc_span(key, sizeof key), 1));
     assert_int_equal(oc_index_loader_done(l), 0);

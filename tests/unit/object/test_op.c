@@ -200,9 +200,11 @@ static void test_a_value_of_each_size(void **state) {
 static void test_absolute_expiry(void **state) {
     uint32_t at_s = oc_objects_time_s(svc->cfg.objects) + 100000;
 
-    assert_int_equal(RUN(put, .key = "e", .len = 3, .meta.expires_at_s = at_s)->result.code, 0);
+    assert_int_equal(RUN(put, .key = "e", .len = 3, .meta.expires_at_ms = at_s * UINT64_C(1000) - 1)
+                         ->result.code,
+                     0);
     struct job *j = RUN(get, .key = "e", .read.stat = true);
-    assert_int_equal(j->value.expires_at_s, at_s);
+    assert_int_equal(j->value.expires_at_ms, at_s * UINT64_C(1000) - 1);
     assert_int_equal(j->received, 0);
 }
 

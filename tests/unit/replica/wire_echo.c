@@ -15,6 +15,7 @@ static void echo_item(struct oc_span in, struct oc_buf *out) {
     NUMBER(stamp);
     NUMBER(kind);
     NUMBER(expires_at_s);
+    NUMBER(expiry_detail);
     NUMBER(view);
     NUMBER(hinted_at);
     NUMBER(primary);

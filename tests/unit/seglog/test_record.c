@@ -312,7 +312,10 @@ static void test_field_rules(void **state) {
         {OC_REC_PUT, 0, 1, UINT64_MAX, 0, OC_E_DATA_LOSS},
         {OC_REC_FILE, 0, 1, 0, 9, 0},
         {OC_REC_FILE, 0, 1, OC_FILE_LEN_MAX, 9, 0},
-        {OC_REC_FILE, 0, 1, OC_FILE_LEN_MAX + 1, 9, OC_E_DATA_LOSS},
+        {OC_REC_FILE, 0, 1, OC_FILE_LEN_MAX + 1, 0, OC_E_DATA_LOSS},
+        {OC_REC_PUT, 24, 1, UINT64_C(232) << 48, 9, 0}, /* the expiry details 1000 and 1001 */
+        {OC_REC_PUT, 24, 1, UINT64_C(233) << 48, 9, OC_E_DATA_LOSS},
+        {OC_REC_PUT, 32, 1, 0, 9, OC_E_DATA_LOSS},
         {OC_REC_FILE, 0, 0, 5, 0, OC_E_DATA_LOSS},
         {OC_REC_TOMBSTONE, 0, 1, 0, 0, 0},
         {OC_REC_TOMBSTONE, 0, 1, 1, 0, OC_E_DATA_LOSS},

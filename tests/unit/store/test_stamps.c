@@ -426,10 +426,15 @@ static const struct {
     uint8_t type_len;
     size_t stored;
 } typed[] = {{"a", 1, 1}, {"b", 2, 100}, {"c", 255, 20000}, {"d", 255, LARGE}};
+#define TYPED_EXPIRY_S 4000000000u
+static const uint16_t details[] = {1, 0, OC_EXPIRY_DEFAULT, 999};
 
 static void put_typed(void) {
     for (size_t i = 0; i < OC_ARRAY_LEN(typed); i++) {
-        struct oc_write w = {.key = oc_span_str(typed[i].key), .type_len = typed[i].type_len};
+        struct oc_write w = {.key = oc_span_str(typed[i].key),
+                             .type_len = typed[i].type_len,
+                             .expires_at_s = TYPED_EXPIRY_S,
+                             .expiry_detail = details[i]};
 
         assert_int_equal(rig_write(r, &w, 7, typed[i].stored), 0);
     }
@@ -445,6 +450,8 @@ static void expect_types(void) {
 
         value_fill(7, stored, typed[i].stored);
         assert_int_equal(oc_objects_find(r->s, key, &obj), 0);
+        assert_int_equal(obj.expires_at_s, TYPED_EXPIRY_S);
+        assert_int_equal(obj.expiry_detail, details[i]);
         assert_int_equal(obj.len, typed[i].stored - typed[i].type_len);
         if (oc_object_is_small(&obj)) {
             assert_int_equal(oc_objects_read(r->s, key, &obj, dst, false, &first), 0);
@@ -461,7 +468,7 @@ static void expect_types(void) {
     assert_true(rig_stats(r).markers == 0 && oc_objects_verify(r->s));
 }
 
-static void test_types_survive(void **state) {
+static void test_types_and_expiry_details_survive(void **state) {
     (void)state;
     r->cfg.reclaim = true;
     r->cfg.sync = OC_SYNC_INTERVAL;
@@ -670,8 +677,26 @@ static void be_full(struct oc_disk *disk) {
     disk->open = open_when_full;
 }
 
-static void test_upgrade_on_a_full_volume(void **state) {
+static void expect_format(const char *want) {
     char path[512], text[32] = "";
+
+    rig_path(r, "FORMAT", path);
+    FILE *f = fopen(path, "r");
+    assert_non_null(f);
+    assert_int_equal(fread(text, 1, sizeof text, f), 17);
+    assert_int_equal(fclose(f), 0);
+    assert_string_equal(text, want);
+}
+
+static int put_with_detail(uint16_t detail, size_t len) {
+    struct oc_write w = {
+        .key = K, .expires_at_s = oc_objects_time_s(r->s) + 2, .expiry_detail = detail};
+
+    return rig_write(r, &w, 7, len);
+}
+
+static void test_upgrade_on_a_full_volume(void **state) {
+    char path[512];
 
     (void)state;
     rig_open(r);
@@ -680,11 +705,53 @@ static void test_upgrade_on_a_full_volume(void **state) {
     rig_write_file(path, "ocache objects 1\n", 17);
     r->change = be_full;
     rig_open(r);
-    FILE *f = fopen(path, "r");
-    assert_non_null(f);
-    assert_int_equal(fread(text, 1, sizeof text, f), 17);
-    assert_int_equal(fclose(f), 0);
-    assert_string_equal(text, "ocache objects 2\n");
+    expect_format("ocache objects 2\n");
+    assert_int_equal(put_with_detail(1, 10), 0);
+    expect_format("ocache objects 3\n");
+}
+
+static void test_only_an_expiry_detail_brings_format_3(void **state) {
+    char path[512];
+
+    (void)state;
+    rig_open(r);
+    assert_int_equal(put_with_detail(0, 10), 0);
+    assert_int_equal(put_with_detail(OC_EXPIRY_DEFAULT + 1, 11), OC_E_INVALID);
+    syncs_fail = true;
+    assert_int_equal(put_with_detail(1, 12), OC_E_UNAVAILABLE);
+    syncs_fail = false;
+    rig_reopen(r, false);
+    rig_expect(r, "k", 7, 10);
+    expect_format("ocache objects 2\n");
+    assert_int_equal(put_with_detail(1, 13), 0);
+    rig_path(r, "FORMAT", path);
+    for (unsigned bit = 0; bit < 8; bit++) { /* the first two make a 2 and a 1 of the 3 */
+        rig_close(r, false);
+        rig_flip(path, 15, (uint8_t)(1u << bit));
+        rig_open(r);
+        expect_format("ocache objects 3\n");
+        rig_expect(r, "k", 7, 13);
+    }
+}
+
+static void test_a_value_expires_at_its_millisecond(void **state) {
+    static uint8_t dst[OC_HOT_COPY_MAX];
+    struct oc_object obj;
+    struct oc_hot hot;
+
+    (void)state;
+    rig_open(r);
+    assert_int_equal(put_with_detail(300, 10), 0);
+    rig_pass_ms(r, 1699 - oc_objects_time_ms(r->s) % 1000);
+    assert_true(is_there("k"));
+    assert_int_equal(oc_objects_find_hot(r->s, K, dst, &obj, &hot), 0);
+    assert_int_equal(obj.expiry_detail, 300);
+    oc_hot_done(&hot);
+    rig_pass_ms(r, 1);
+    assert_false(is_there("k"));
+    assert_int_equal(oc_objects_find_hot(r->s, K, dst, &obj, &hot), OC_E_NOT_FOUND);
+    assert_int_equal(
+        rig_write(r, &(struct oc_write){.key = K, .condition = OC_WRITE_IF_ABSENT}, 8, 1), 0);
 }
 
 int main(void) {
@@ -707,13 +774,16 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_a_file_that_is_taken_over_and_replaced_goes_once,
                                         setup, teardown),
         cmocka_unit_test_setup_teardown(test_stamps_and_markers_survive, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_types_survive, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_types_and_expiry_details_survive, setup, teardown),
         cmocka_unit_test_setup_teardown(test_quiet_reads_and_writes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_guard_after_expiry, setup, teardown),
         cmocka_unit_test_setup_teardown(test_guard_after_eviction, setup, teardown),
         cmocka_unit_test_setup_teardown(test_scan, setup, teardown),
         cmocka_unit_test_setup_teardown(test_lost_writes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_upgrade_on_a_full_volume, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_only_an_expiry_detail_brings_format_3, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_value_expires_at_its_millisecond, setup, teardown),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -71,7 +71,7 @@ static void put_small(struct oc_tier_part *p, unsigned n, uint64_t version, size
     static uint8_t bytes[OC_TIER_COPY_MAX];
 
     value_fill(version, bytes, len);
-    oc_tier_put(p, k.hash, span_of(&k), version, ~version, 7, 0, oc_span(bytes, len));
+    oc_tier_put(p, k.hash, span_of(&k), version, ~version, 7, 0, 0, oc_span(bytes, len));
 }
 
 static bool put_large(struct oc_tier_part *p, unsigned n, uint64_t version, size_t len) {
@@ -86,7 +86,7 @@ static bool put_large(struct oc_tier_part *p, unsigned n, uint64_t version, size
         for (size_t at = 0; at < len; at += 5000) {
             oc_tier_body_write(b, at, oc_span(bytes + at, len - at < 5000 ? len - at : 5000));
         }
-        oc_tier_put_body(p, k.hash, span_of(&k), version, ~version, 7, 0, b);
+        oc_tier_put_body(p, k.hash, span_of(&k), version, ~version, 7, 0, 0, b);
     }
     free(bytes);
     return b != NULL;
@@ -262,10 +262,10 @@ static void what_is_too_large_is_refused(void **state) {
     struct oc_span key = oc_span(memset(long_key, 'k', sizeof long_key), sizeof long_key);
     struct oc_tier_hit hit;
 
-    oc_tier_put(p, 5, key, 1, 1, 0, 0, OC_SPAN_LIT("v"));
+    oc_tier_put(p, 5, key, 1, 1, 0, 0, 0, OC_SPAN_LIT("v"));
     assert_false(oc_tier_peek(p, 5, key, &hit));
     key.len = OC_TIER_KEY_MAX;
-    oc_tier_put(p, 5, key, 1, 1, 0, 0, OC_SPAN_LIT("v"));
+    oc_tier_put(p, 5, key, 1, 1, 0, 0, 0, OC_SPAN_LIT("v"));
     assert_true(oc_tier_peek(p, 5, key, &hit));
     struct key k = key_of(1);
     for (int i = 0; i < 3; i++) {
