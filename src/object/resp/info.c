@@ -34,7 +34,9 @@ static void write_identity(const struct oc_resp_conn *c, struct oc_resp_args arg
             oc_build_version, (uint64_t)((oc_mono_ns() - c->w->server->started_ns) / OC_NS_PER_S));
     SECTION("Persistence", "loading:%d\r\n", oc_svc_get_phase(c->svc) == OC_SVC_LOADING);
     SECTION("Replication", "role:master\r\n");
-    SECTION("Cluster", "cluster_enabled:0\r\nocache_cluster_enabled:%d\r\n", c->svc->cluster);
+    /* Tools search the whole text for "cluster_enabled:1", so our own field has a leading zero. */
+    SECTION("Cluster", "cluster_enabled:0\r\nocache_cluster_enabled:%s\r\n",
+            c->svc->cluster ? "01" : "0");
 }
 
 static void write_figures(const struct oc_resp_conn *c, struct oc_resp_args args,
@@ -60,7 +62,9 @@ static void write_figures(const struct oc_resp_conn *c, struct oc_resp_args args
             "expired_keys:%" PRIu64 "\r\nevicted_keys:%" PRIu64 "\r\n",
             atomic_load(&c->w->server->last_id), commands, oc_metrics_value(m, OC_SVC_X_hits, 0),
             oc_metrics_value(m, OC_SVC_X_misses, 0), store.expired, store.evicted);
-    SECTION("Keyspace", "db0:keys=%" PRIu64 "\r\n", store.keys);
+    /* Every marker expires. Parsers need all three fields; an avg_ttl of 0 means unknown. */
+    SECTION("Keyspace", "db0:keys=%" PRIu64 ",expires=%" PRIu64 ",avg_ttl=0\r\n", store.keys,
+            store.with_expiry > store.markers ? store.with_expiry - store.markers : 0);
 }
 
 bool oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
