@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import enum
 import hashlib
-import inspect
 import json
 import logging
 import os
@@ -56,16 +55,6 @@ def fields_of(config: Any) -> Iterator[tuple[str, Any, Any]]:
         source: Any = field.default if hasattr(field.default, "default_factory") else field
         default = source.default_factory() if callable(source.default_factory) else source.default
         yield field.name, getattr(config, field.name, default), default
-
-
-def from_caller(class_name: str) -> Any:
-    """The nearest caller's variable of that class, or None. Engines tell a plug-in too little."""
-    frame = inspect.currentframe()
-    while frame := frame and frame.f_back:
-        for value in list(frame.f_locals.values()):
-            if any(base.__name__ == class_name for base in type(value).__mro__):
-                return value
-    return None
 
 
 class Settings:

@@ -11,9 +11,9 @@ import torch
 from sglang.srt import runtime_context
 from sglang.srt.environ import envs
 
+from ._callers import from_caller
 from ._chains import Chain
 from ._client import Cache
-from ._identity import from_caller
 from ._options import Options
 from ._portable import ENGINES, Form, cells_of, heads_of_rank, refuse, total_kv_heads
 from ._portable_engines import (

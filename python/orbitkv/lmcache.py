@@ -21,9 +21,10 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from ._buffers import region_of
+from ._callers import from_caller
 from ._chains import Chain
 from ._errors import InvalidArgumentError
-from ._identity import Settings, fields_of, from_caller
+from ._identity import Settings, fields_of
 from ._layout import Layout, Piece
 from ._options import Options
 from ._store import Jobs, Lane, Store, view_at

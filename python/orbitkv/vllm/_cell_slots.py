@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
+from .._callers import from_caller
 from .._client import Cache
-from .._identity import from_caller
 from .._layout import Layout, Piece
 from .._portable import (
     ENGINES,

@@ -19,19 +19,20 @@ from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
+from .._callers import from_caller
 from .._errors import RateLimitedLog
-from .._identity import digest, from_caller
+from .._identity import digest
 from .._portable import ENGINES, EXACT, SHARE
 from .._weights import UnseenEngine, Weights
 from ._adapters import LoadedAdapters
 from ._allocator import HostAllocator
-from ._callers import recompute_failed_loads
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._engine import Engine, find_engine
 from ._geometry import geometries, portable_geometries
 from ._handoff import announcement_in, asks_for_handoff
 from ._identity import model_identity, weights_on_host
 from ._kv_layout import preferred_layout
+from ._load_failures import recompute_failed_loads
 from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
 from ._names import WORKER

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from .._identity import from_caller
+from .._callers import from_caller
 from .._weight_checksum import checksum, covers_all_weights
 from .._weights import Checksums, Weights
 from ._names import WORKER

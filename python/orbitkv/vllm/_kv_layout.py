@@ -6,7 +6,7 @@ block's layers are neighbours and become one copy. Portable blocks need each hea
 
 from __future__ import annotations
 
-from ._callers import of_callers
+from .._callers import of_callers
 
 # Below this, batched copies were measured at a fifth of the bus's speed on an H100.
 SMALL_COPY_BYTES = 28 << 10
@@ -29,7 +29,7 @@ def preferred_layout(heads_apart: bool = False) -> str | None:
         transfer and transfer.get_from_extra_config("connectors", None) for transfer in transfers
     ):
         return None
-    names = [layout.name for layout in next(of_callers("candidates"), ())] or ["BLHNC"]
+    names = [layout.name for layout in next(iter(of_callers("candidates")), ())] or ["BLHNC"]
     merging = _merging_layout(names)
     if not heads_apart:
         return merging
@@ -39,7 +39,7 @@ def preferred_layout(heads_apart: bool = False) -> str | None:
 
 
 def _merging_layout(names: list[str]) -> str | None:
-    specs = next(of_callers("kv_cache_specs"), ())
+    specs = next(iter(of_callers("kv_cache_specs")), ())
     if len({spec.page_size_bytes for spec in specs}) > 1 or not all(
         type(spec).__name__ in _PLAIN_SPECS
         and spec.block_size in _WHOLE_BLOCK_TOKENS

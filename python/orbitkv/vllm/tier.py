@@ -18,11 +18,12 @@ from typing import Any
 
 import torch
 
+from .._callers import from_caller
 from .._chains import Chain
 from .._client import Keys
 from .._errors import Error
 from .._hints import Hint, Retains, Sender
-from .._identity import digest, from_caller
+from .._identity import digest
 from .._layout import Layout, Piece
 from .._options import Options
 from .._store import Jobs, Lane, Store, find

@@ -1,25 +1,14 @@
-"""A setting of vLLM's scheduler that no hook reaches. It is found in the callers' frames.
-
-If vLLM's code no longer matches, nothing is changed, and the engine tests fail.
-"""
+"""Makes vLLM compute the blocks of a load that has failed."""
 
 from __future__ import annotations
 
-import inspect
 import logging
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
+
+from .._callers import of_callers
 
 if TYPE_CHECKING:
     from vllm.config import KVTransferConfig
-
-
-def of_callers(name: str) -> Iterator[Any]:
-    """The values of the variables of this name, from the innermost frame outwards."""
-    frame = inspect.currentframe()
-    while frame := frame and frame.f_back:
-        if name in frame.f_locals:
-            yield frame.f_locals[name]
 
 
 def recompute_failed_loads(own: KVTransferConfig) -> None:
