@@ -5,7 +5,11 @@ kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit',
     '-Wl,--wrap=oc_metrics_free,--wrap=oc_movers_free']}
 sim_kv = executable('sim_kv', kv_sim_sources, kwargs: kv_sim)
-test('simulator of the KV cache', sim_kv, args: ['--seeds', '4'], suite: ['unit', 'kv'], timeout: 300)
+# Under ASan these are the longest tests, so they start first.
+foreach seed : ['1', '2', '3', '4']
+  test('simulator of the KV cache, seed ' + seed, sim_kv, args: ['--first', seed, '--seeds', '1'],
+    suite: ['unit', 'kv'], timeout: 300, priority: 1)
+endforeach
 test('KV capacity simulation', sim_kv, args: ['--capacity', '24', '4', '2', '1024'], suite: ['unit', 'kv'], timeout: 120)
 kv_planted_sources = []
 foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/lease/notices', 'core/kv/lease/retention', 'core/kv/block/tree', 'core/kv/ticket/pulse', 'kv/transfer/peers',
