@@ -173,6 +173,16 @@ void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask) {
     acknowledge(ask);
 }
 
+/* A newer write may have been among the entries and hints that were dropped. At factor 1 no other
+ * owner has that one, so the marker must also refuse the value when it is offered later. */
+static enum oc_copy_kind kind_to_store(struct oc_replica *r, const struct oc_layout *l,
+                                       const struct oc_replica_item *item) {
+    if (item->kind == OC_COPY_DELETED || item->stamp >= atomic_load(&r->dirty_stamp)) {
+        return (enum oc_copy_kind)item->kind;
+    }
+    return l->factor == 1 ? OC_COPY_DELETED : OC_COPY_MISSING;
+}
+
 static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_replica *r = ask->io->replica;
     const struct oc_replica_item *item = &ask->item;
@@ -197,10 +207,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
                                                           .stamp = item->stamp});
     oc_replica_unlock(r);
     if (rc == 0) {
-        /* A newer write may have been among the entries and hints that were dropped. */
-        bool doubtful = item->kind == OC_COPY_VALUE && item->stamp < atomic_load(&r->dirty_stamp);
-
-        store(ask, doubtful ? OC_COPY_MISSING : (enum oc_copy_kind)item->kind, since, write_stored);
+        store(ask, kind_to_store(r, l, item), since, write_stored);
         return;
     }
     /* The purge may not have come to the key yet, and the older value must go now. */

@@ -119,8 +119,11 @@ static void step_aside(struct oc_members *m, const struct peer *accuser) {
     uint64_t longest_ns = m->r->cfg.remove_after_ms * OC_NS_PER_MS / 5; /* it must not be removed */
     bool relapse = m->r->ticked_ns < m->pace.until_ns + longest_ns;
 
-    m->pace.rest_ns =
-        oc_greater(relapse ? oc_lesser(2 * m->pace.rest_ns, longest_ns) : 0, REST_MIN_NS);
+    /* A time aside that was cut short, because this node was needed, does not double. */
+    if (m->r->ticked_ns >= m->pace.until_ns) {
+        m->pace.rest_ns =
+            oc_greater(relapse ? oc_lesser(2 * m->pace.rest_ns, longest_ns) : 0, REST_MIN_NS);
+    }
     m->pace.until_ns = m->r->ticked_ns + m->pace.rest_ns;
     m->pace.aside = true;
     m->r->stats.times_aside++;

@@ -154,14 +154,34 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
     limit_removed(m);
 }
 
+static bool is_another_owner_up(const struct oc_members *m, const struct peer *peer) {
+    oc_table_each (other, m) {
+        if (other != peer && oc_is_up(other) && other->row.role != OC_ROLE_JOINING) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* An owner that has given us copies was removed or has joined again. It may have been on the other
  * side of a split, where the members that we now join had no hints for us. */
 static void distrust_copies(struct oc_members *m, const struct peer *peer) {
-    if (m->self->row.role == OC_ROLE_JOINING && oc_is_member(peer) &&
-        peer->row.role != OC_ROLE_JOINING &&
-        (peer->session > 0 || peer->may_owe || peer->doubt_seq != 0) && m->leftover_op == 0) {
-        m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
-        oc_self_step(m, OC_SELF_LOST_RANGES);
+    struct oc_row *own = &m->self->row;
+    bool was_in_touch = peer->session > 0 || peer->may_owe || peer->doubt_seq != 0;
+
+    if (own->role != OC_ROLE_JOINING || !oc_is_member(peer) || peer->row.role == OC_ROLE_JOINING ||
+        !was_in_touch) {
+        return;
+    }
+    if (own->newcomer && m->leftover_op != 0) {
+        return; /* it has taken no copies since it dropped its values */
+    }
+    m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
+    oc_self_step(m, OC_SELF_LOST_RANGES);
+    /* They may still not know of us, so we must not serve in their place. */
+    if (!own->newcomer && !is_another_owner_up(m, peer)) {
+        own->newcomer = true;
+        oc_self_changed(m);
     }
 }
 
