@@ -25,7 +25,7 @@ static struct world {
     struct oc_kv_lease lease;
     struct oc_kv_waiter waiter;
     uint8_t lengths[KEYS], hashes[KEYS];
-    uint64_t now_ns, timer_ns;
+    uint64_t now_ns, timer_ns, spent_ns;
     unsigned steps, answers, copies, wakes, locates;
     struct oc_kv_tally tally;
 
@@ -87,6 +87,7 @@ static bool read_first(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct 
     const struct oc_span hash = oc_kv_keys_first(wanted);
 
     assert_true(max_blocks > 0 && w.fill.ns == NULL);
+    w.spent_ns = waiter->spent_ns;
     oc_kv_fill_init(&w.fill, t, ns, &w.arrival);
     if (!oc_kv_arrival_allocate(oc_kv_fill_add(&w.fill, hash), hash, &waiter->effort)) {
         oc_kv_fill_end(&w.fill);
@@ -192,6 +193,35 @@ static void test_a_stalled_tier_is_the_reason_for_every_kind_of_load(void **stat
         assert_int_equal(w.tally.misses[OC_KV_SSD_FAILED], 5);
         assert_int_equal(w.counted_miss, OC_KV_MISS_TRANSFER_TIMEOUT);
     }
+}
+
+static void test_a_late_set_leases_the_blocks_behind_a_missing_one(void **state) {
+    const struct oc_kv_set_part part = {.ns = w.ns, .keys = keys(0, 4)};
+
+    (void)state;
+    w.waiter.kind = OC_KV_LOAD_LEASE;
+    oc_kv_load_start(&w.requests, &part, 1, &w.lease, &w.waiter);
+    for (size_t i = 1; i < 4; i += 2) {
+        struct oc_kv_block *b = oc_kv_block_new(&w.store, w.ns, oc_kv_keys_first(keys(i, 1)));
+
+        oc_kv_block_unref(&w.store, oc_kv_block_seal(&w.store, b));
+    }
+    oc_kv_waiter_interrupt(&w.waiter, OC_KV_DEADLINE);
+    assert_int_equal(w.tally.hits[OC_KV_FROM_DRAM], 2);
+    assert_int_equal(w.tally.misses[OC_KV_DEADLINE], 2);
+    complete_reads();
+}
+
+static void test_the_time_of_a_tier_does_not_restart_with_each_part(void **state) {
+    const struct oc_kv_set_part parts[] = {{.ns = w.ns, .keys = keys(0, 2)},
+                                           {.ns = w.ns, .keys = keys(2, 1)}};
+
+    (void)state;
+    w.waiter.kind = OC_KV_LOAD_LEASE;
+    oc_kv_load_start(&w.requests, parts, 2, &w.lease, &w.waiter);
+    complete_reads();
+    assert_int_equal(w.lease.count, 3);
+    assert_int_equal(w.spent_ns, 2000 * MS);
 }
 
 static void test_a_load_sleeps_until_a_block_is_unpinned(void **state) {
@@ -449,6 +479,8 @@ static void test_the_check_names_a_broken_invariant(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_a_stalled_tier_is_the_reason_for_every_kind_of_load),
+        TEST(test_a_late_set_leases_the_blocks_behind_a_missing_one),
+        TEST(test_the_time_of_a_tier_does_not_restart_with_each_part),
         TEST(test_a_load_sleeps_until_a_block_is_unpinned),
         TEST(test_a_sliding_lease_without_a_limit_promises_everything),
         TEST(test_a_time_limit_shortens_the_promise),

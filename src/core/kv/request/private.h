@@ -76,7 +76,8 @@ struct oc_kv_load {
     enum oc_kv_load_kind kind;
     enum load_state state;
     enum load_ending ending;
-    uint64_t wait_began_ns; /* 0 before its first wait */
+    uint64_t wait_began_ns;  /* 0 before its first wait */
+    uint64_t reads_began_ns; /* 0 before its first read */
 
     struct load_tier tiers[OC_KV_TIERS_MAX];
     size_t tier_count, open_locates;

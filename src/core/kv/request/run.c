@@ -45,12 +45,14 @@ static bool shares_holder(struct oc_kv_load *l, enum oc_kv_where source, struct 
     return true;
 }
 
-/* A chain is one run. Any other part has one for each tier, nearest first, and for each holder. */
+/* A chain is one run, and so is a part that will read no more. Any other has one for each tier,
+ * nearest first, and for each holder. */
 static struct load_list choose_run(struct oc_kv_load *l) {
     const struct load_part *p = l->current;
     struct oc_kv_keys keys = p->given.keys;
     uint64_t nearest = nearest_source(p);
     struct oc_kv_uuid holder = {0};
+    bool whole = p->given.chain || l->ending != LOAD_UNINTERRUPTED;
 
     lists_clear(l);
     struct load_list list = list_begin(l);
@@ -59,7 +61,7 @@ static struct load_list choose_run(struct oc_kv_load *l) {
         enum oc_kv_where found = p->keys[i].found;
 
         if (found != OC_KV_NOWHERE &&
-            (p->given.chain || (found == nearest && shares_holder(l, found, hash, &holder)))) {
+            (whole || (found == nearest && shares_holder(l, found, hash, &holder)))) {
             list_add(l, &list, i, hash);
         }
     }
@@ -95,6 +97,26 @@ void oc_kv_load_stop_reading(struct oc_kv_load *l) {
     }
 }
 
+static bool lease_resident(struct oc_kv_load *l);
+
+/* Only a chain ends at the first key that has not arrived by the deadline. */
+static enum load_state end_late_part(struct oc_kv_load *l) {
+    const struct load_part *p = l->current;
+
+    if (l->ending == LOAD_LATE && l->run.origin == OC_KV_FROM_PEER &&
+        l->requests->pooling != NULL) {
+        oc_kv_pooling_note_late(l->requests->pooling,
+                                l->run.left.keys.count * p->given.ns->block_bytes);
+    }
+    if (!p->given.chain) {
+        l->run.left = choose_run(l);
+        while (lease_resident(l) && l->run.left.keys.count > 0) {
+            (void)list_next(&l->run.left); /* end_part gives it its reason */
+        }
+    }
+    return end_part(l, interruption_of(l));
+}
+
 /* `why` is the reason for the first key that is left. */
 static enum load_state end_run(struct oc_kv_load *l, enum oc_kv_reason why) {
     struct load_part *p = l->current;
@@ -102,12 +124,7 @@ static enum load_state end_run(struct oc_kv_load *l, enum oc_kv_reason why) {
     oc_kv_load_stop_reading(l);
     p->failures = l->run.leased > 0 ? 0 : p->failures + 1;
     if (l->ending != LOAD_UNINTERRUPTED) {
-        if (interruption_of(l) == OC_KV_DEADLINE && l->run.origin == OC_KV_FROM_PEER &&
-            l->requests->pooling != NULL) {
-            oc_kv_pooling_note_late(l->requests->pooling,
-                                    l->run.left.keys.count * p->given.ns->block_bytes);
-        }
-        return end_part(l, interruption_of(l));
+        return end_late_part(l);
     }
     if (l->run.left.keys.count == 0) {
         return LOAD_PLAN;
@@ -258,6 +275,10 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
     uint64_t sequence = oc_kv_store_sequence(l->requests->store);
     enum load_state next = LOAD_READING;
 
+    if (l->reads_began_ns == 0) {
+        l->reads_began_ns = oc_kv_requests_now(l->requests);
+    }
+    t->read.spent_ns = oc_kv_requests_now(l->requests) - l->reads_began_ns;
     t->read.no_wait = l->waiter->no_wait;
     if (ops->waits_for_moves) {
         max_blocks = oc_min(max_blocks, paced_blocks(l, t->tier));

@@ -17,6 +17,7 @@ struct oc_kv_tier_waiter {
     void (*wake)(struct oc_kv_tier_waiter *w);
     enum oc_kv_miss miss; /* the tier sets it, and a cancel resets it */
     bool no_wait;         /* for the room that other fills have; set it before a read */
+    uint64_t spent_ns;    /* of the tier's time for a whole load; likewise */
     struct oc_kv_wait room;
 
     /* For the tier. */
