@@ -1,4 +1,5 @@
 # Each part is a library of its own, so that a test links only what it drives.
+subdir('update')
 subdir('codec')
 subdir('evict')
 subdir('index')

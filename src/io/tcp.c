@@ -132,6 +132,23 @@ static void read_some(struct oc_tcp *t) {
     }
 }
 
+/* Nothing more arrives, so the socket's buffer limits this loop. */
+static void end_after_input(struct oc_tcp *t, int code) {
+    size_t most = t->tls == NULL ? OC_LOOP_READ_BYTES : OC_TLS_READ_BYTES;
+
+    while (t->keeps_input && !t->ended) {
+        ssize_t n = recv(t->fd, t->loop->read_buffer, most, 0);
+
+        if (n <= 0) {
+            break;
+        }
+        if (!deliver(t, oc_span(t->loop->read_buffer, (size_t)n)) || t->closing) {
+            return;
+        }
+    }
+    end(t, code);
+}
+
 /* The connection broke while the user was not reading. */
 static void report_failure(struct oc_tcp *t) {
     int errnum = 0;
@@ -141,7 +158,7 @@ static void report_failure(struct oc_tcp *t) {
     if (getsockopt(t->fd, SOL_SOCKET, SO_ERROR, &errnum, &len) != 0 || errnum == 0) {
         errnum = ECONNRESET; /* a write has fetched it already */
     }
-    end(t, read_errno(errnum));
+    end_after_input(t, read_errno(errnum));
 }
 
 static void serve(struct oc_tcp *t) {
@@ -152,7 +169,7 @@ static void serve(struct oc_tcp *t) {
         int code = oc_tls_flush(t);
 
         if (code < 0) {
-            end(t, code);
+            end_after_input(t, code);
         } else if (t->shut_due && !has_pending(t)) {
             t->shut_due = false;
             (void)shutdown(t->fd, SHUT_WR); /* fails when the peer is gone: as good */
@@ -364,6 +381,11 @@ void oc_tcp_read_start(struct oc_tcp *t) {
             make_ready(t);
         }
     }
+}
+
+void oc_tcp_keep_input(struct oc_tcp *t) {
+    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
+    t->keeps_input = true;
 }
 
 void oc_tcp_read_stop(struct oc_tcp *t) {

@@ -34,6 +34,9 @@ void oc_tcp_read_stop(struct oc_tcp *tcp);
 /* Send as much as the kernel takes at once. Returns bytes taken (0 when the socket is full or
  * earlier bytes are still queued) or a negative OC_E_…; nothing is kept. */
 int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_count);
+/* When the connection fails, `read` first gets all that the kernel has received, even if reading
+ * was stopped. */
+void oc_tcp_keep_input(struct oc_tcp *tcp);
 /* Call `drained` once when the socket accepts bytes again. */
 void oc_tcp_want_write(struct oc_tcp *tcp);
 /* Nothing more will be sent: the peer sees the end behind what was taken so far. Reading goes on,

@@ -39,13 +39,14 @@ struct oc_tcp {
     struct oc_loop *loop;
     const struct oc_tcp_events *events;
     void *user;
-    bool reading;    /* the user wants bytes */
-    bool readable;   /* there may be some */
-    bool hangup;     /* the peer's end is among what may be read */
-    bool writable;   /* the kernel may take some */
-    bool want_write; /* `drained` is owed */
-    bool failed;     /* the kernel reported an error: tell even when not reading */
-    bool ended;      /* told */
+    bool reading;     /* the user wants bytes */
+    bool readable;    /* there may be some */
+    bool keeps_input; /* oc_tcp_keep_input */
+    bool hangup;      /* the peer's end is among what may be read */
+    bool writable;    /* the kernel may take some */
+    bool want_write;  /* `drained` is owed */
+    bool failed;      /* the kernel reported an error: tell even when not reading */
+    bool ended;       /* told */
     bool closing;
     bool shut_due;             /* oc_tcp_shutdown waits for encrypted bytes to go out */
     bool flushing;             /* closing, but encrypted bytes are still on their way out */

@@ -298,7 +298,10 @@ enum oc_tls_input oc_tls_input(struct oc_tcp *t, struct oc_span bytes) {
     c->in = bytes;
     enum oc_tls_input r = decrypt(t, &len);
     c->in = OC_SPAN_EMPTY;
-    if (out_send(t) < 0 && r == OC_TLS_MORE) { /* an alert is good will only */
+    int sent = out_send(t);
+    bool reads_on = sent == OC_E_UNAVAILABLE && t->keeps_input; /* the peer has closed */
+
+    if (sent < 0 && r == OC_TLS_MORE && !reads_on) { /* an alert is good will only */
         c->broken = true;
         r = OC_TLS_BROKEN;
     }

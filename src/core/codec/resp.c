@@ -32,6 +32,37 @@ enum oc_resp_command oc_resp_command_find(struct oc_span name) {
     return OC_RESP_UNKNOWN;
 }
 
+bool oc_resp_command_is_unsupported(struct oc_span name) {
+    static const char names[] =
+        "append bitcount bitfield bitfield_ro bitop bitpos blmove blmpop blpop brpop brpoplpush "
+        "bzmpop bzpopmax bzpopmin copy dump eval_ro evalsha_ro fcall fcall_ro function geoadd "
+        "geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro "
+        "geosearch geosearchstore getbit hdel hexists hexpire hexpireat hexpiretime hget hgetall "
+        "hgetdel hgetex hincrby hincrbyfloat hkeys hlen hmget hmset hpersist hpexpire hpexpireat "
+        "hpexpiretime hpttl hrandfield hscan hset hsetex hsetnx hstrlen httl hvals lcs lindex "
+        "linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim migrate move "
+        "msetex msetnx object pfadd pfcount pfmerge psubscribe publish randomkey rename renamenx "
+        "restore rpop rpoplpush rpush rpushx sadd scard sdiff sdiffstore setbit setrange sinter "
+        "sintercard sinterstore sismember smembers smismember smove sort sort_ro spop spublish "
+        "srandmember srem sscan ssubscribe subscribe substr sunion sunionstore swapdb wait "
+        "waitaof xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread "
+        "xreadgroup xrevrange xsetid xtrim zadd zcard zcount zdiff zdiffstore zincrby zinter "
+        "zintercard zinterstore zlexcount zmpop zmscore zpopmax zpopmin zrandmember zrange "
+        "zrangebylex zrangebyscore zrangestore zrank zrem zremrangebylex zremrangebyrank "
+        "zremrangebyscore zrevrange zrevrangebylex zrevrangebyscore zrevrank zscan zscore zunion "
+        "zunionstore ";
+
+    for (const char *p = names; *p != '\0';) {
+        size_t len = strcspn(p, " ");
+
+        if (oc_text_is(name, oc_span(p, len))) {
+            return true;
+        }
+        p += len + 1;
+    }
+    return false;
+}
+
 const char *oc_resp_command_name(enum oc_resp_command command) {
     return commands[command].name;
 }
@@ -44,6 +75,18 @@ unsigned oc_resp_command_step(enum oc_resp_command command) {
     return command == OC_RESP_MSET ? 2
                                    : command < OC_RESP_SCAN && commands[command].arity == -2 &&
                                          command != OC_RESP_GETEX;
+}
+
+struct oc_resp_args oc_resp_after_key(enum oc_resp_command command, struct oc_resp_args args) {
+    unsigned step = oc_resp_command_step(command);
+
+    if (step == 0) {
+        args.left = 0;
+    }
+    for (unsigned i = 0; i < step; i++) {
+        (void)oc_resp_next(&args); /* skips it */
+    }
+    return args;
 }
 
 /* ---- arrays ---- */
@@ -264,26 +307,6 @@ enum oc_resp_status oc_resp_parse(struct oc_resp_parser *p, struct oc_span input
 }
 
 /* ---- arguments ---- */
-
-bool oc_resp_integer(struct oc_span text, int64_t *ret) {
-    bool negative = text.len > 0 && text.p[0] == '-';
-    int64_t value = 0; /* counted downwards, which reaches INT64_MIN */
-
-    if (text.len == (size_t)negative || (text.p[negative] == '0' && text.len > 1)) {
-        return false;
-    }
-    for (size_t i = negative; i < text.len; i++) {
-        if (text.p[i] < '0' || text.p[i] > '9' || __builtin_mul_overflow(value, 10, &value) ||
-            __builtin_sub_overflow(value, text.p[i] - '0', &value)) {
-            return false;
-        }
-    }
-    if (!negative && value == INT64_MIN) {
-        return false;
-    }
-    *ret = negative ? value : -value;
-    return true;
-}
 
 static uint64_t position(int64_t index, uint64_t len) {
     uint64_t back = 0 - (uint64_t)index;

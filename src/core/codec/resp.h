@@ -1,5 +1,5 @@
 /* Requests of the Redis protocol, which are the same in RESP2 and RESP3: an array of bulk strings,
- * or an inline command (one line of words). Also its integers and glob patterns. */
+ * or an inline command (one line of words). Also its glob patterns. */
 #ifndef OC_CODEC_RESP_H
 #define OC_CODEC_RESP_H
 
@@ -44,12 +44,16 @@
     X(PEXPIREAT, "pexpireat", -3)                                                                  \
     X(EXPIRETIME, "expiretime", 2)                                                                 \
     X(PEXPIRETIME, "pexpiretime", 2)                                                               \
+    X(DELIFEQ, "delifeq", 3)                                                                       \
+    X(WATCH, "watch", -2)                                                                          \
     X(SCAN, "scan", -2)                                                                            \
     X(DBSIZE, "dbsize", 1)                                                                         \
     X(KEYS, "keys", 2)                                                                             \
     X(FLUSHDB, "flushdb", -1)                                                                      \
     X(FLUSHALL, "flushall", -1)                                                                    \
     X(EVAL, "eval", -3)                                                                            \
+    X(EVALSHA, "evalsha", -3)                                                                      \
+    X(SCRIPT, "script", -2)                                                                        \
     X(PING, "ping", -1)                                                                            \
     X(HELLO, "hello", -1)                                                                          \
     X(AUTH, "auth", -2)                                                                            \
@@ -60,6 +64,7 @@
     X(COMMAND, "command", -1)                                                                      \
     X(CONFIG, "config", -2)                                                                        \
     X(QUIT, "quit", -1)                                                                            \
+    X(UNWATCH, "unwatch", 1)                                                                       \
     X(MULTI, "multi", 1)                                                                           \
     X(EXEC, "exec", 1)                                                                             \
     X(DISCARD, "discard", 1)
@@ -68,6 +73,8 @@
 enum oc_resp_command { OC_RESP_COMMANDS(OC_RESP_COMMAND_ID) OC_RESP_UNKNOWN };
 
 enum oc_resp_command oc_resp_command_find(struct oc_span name); /* in any case */
+/* Whether Valkey has such a command on data, and a node does not. */
+bool oc_resp_command_is_unsupported(struct oc_span name);
 const char *oc_resp_command_name(enum oc_resp_command command);
 int oc_resp_command_arity(enum oc_resp_command command);
 /* For a command with a list of keys, the number of arguments for each; else 0. */
@@ -96,6 +103,9 @@ static inline struct oc_span oc_resp_next(struct oc_resp_args *args) {
     return oc_span(p + 2, len);
 }
 
+/* The arguments from a command's next key on; none unless it takes a list of keys. */
+struct oc_resp_args oc_resp_after_key(enum oc_resp_command command, struct oc_resp_args args);
+
 /* How far one request was checked. All zero before each request. */
 struct oc_resp_parser {
     size_t at, args_at;
@@ -122,9 +132,6 @@ enum oc_resp_status oc_resp_parse(struct oc_resp_parser *p, struct oc_span input
 /* After PARTIAL with open_len: the caller consumes frame.len bytes and that argument itself. The
  * next input begins after them, and the frame then has only the arguments that follow. */
 void oc_resp_skip(struct oc_resp_parser *p);
-
-/* A decimal integer without a plus sign, blanks or leading zeros. */
-bool oc_resp_integer(struct oc_span text, int64_t *ret);
 
 /* The bytes [*ret_begin, *ret_end) that GETRANGE selects from a value of `len` bytes. */
 void oc_resp_range(int64_t start, int64_t end, uint64_t len, uint64_t *ret_begin,

@@ -1,65 +1,12 @@
-/* Options, expiry times and counters of the Redis commands that change one key. */
+/* The arguments of the Redis commands on one key. Errors are those of Valkey. */
 #include "core/codec/resp_change.h"
 
-#include <errno.h>
-#include <inttypes.h>
-#include <locale.h>
-#include <math.h>
-#include <stdio.h>
-#include <stdlib.h>
-
 #include "base/check.h"
-#include "base/hash.h"
 #include "base/text.h"
+#include "core/codec/resp_script.h"
 
-#define NOT_FLOAT     "ERR value is not a valid float"
-#define IS(arg, word) oc_text_is(arg, OC_SPAN_LIT(word))
-
-/* ---- floating point, with a dot in the locale of any program that embeds a node ---- */
-
-static locale_t enter_c_locale(void) {
-    locale_t c = newlocale(LC_ALL_MASK, "C", (locale_t)0);
-
-    OC_CHECK(c != (locale_t)0); /* this one needs no memory */
-    return uselocale(c);
-}
-
-static void leave_c_locale(locale_t before) {
-    freelocale(uselocale(before));
-}
-
-static bool parse_float(struct oc_span text, long double *ret) {
-    char copy[OC_RESP_FLOAT_BYTES], *end;
-
-    if (text.len == 0 || text.len >= sizeof copy || text.p[0] <= ' ') {
-        return false;
-    }
-    memcpy(copy, text.p, text.len);
-    copy[text.len] = '\0';
-    locale_t before = enter_c_locale();
-
-    errno = 0;
-    *ret = strtold(copy, &end);
-    bool lost = errno == ERANGE && (isinf(*ret) || fpclassify(*ret) == FP_ZERO);
-
-    leave_c_locale(before);
-    return end == copy + text.len && !lost && !isnan(*ret);
-}
-
-/* With 17 decimals, less the zeros at the end. */
-static struct oc_span format_float(long double number, uint8_t dst[OC_RESP_FLOAT_BYTES]) {
-    locale_t before = enter_c_locale();
-    int len = snprintf((char *)dst, OC_RESP_FLOAT_BYTES, "%.17Lf", number);
-
-    leave_c_locale(before);
-    OC_CHECK(len > 0 && len < (int)OC_RESP_FLOAT_BYTES);
-    while (dst[len - 1] == '0') {
-        len--;
-    }
-    struct oc_span text = oc_span(dst, (size_t)len - (dst[len - 1] == '.'));
-
-    return oc_span_equal(text, OC_SPAN_LIT("-0")) ? oc_span(dst + 1, 1) : text;
-}
+#define OTHER_ARGUMENTS "UNSUPPORTED OCache runs this script only with its framework's arguments"
+#define IS(arg, word)   oc_text_is(arg, OC_SPAN_LIT(word))
 
 /* ---- arguments ---- */
 
@@ -74,11 +21,11 @@ struct change_request {
 };
 
 static int parse_time(const struct change_request *rq, uint64_t now_ms, bool positive,
-                      struct oc_resp_expiry *ret, struct oc_error *err) {
+                      struct oc_lifetime *ret, struct oc_error *err) {
     bool relative = rq->form == EX || rq->form == PX;
     int64_t number, ms, at_ms;
 
-    if (!oc_resp_integer(rq->time, &number)) {
+    if (!oc_number_parse_integer(rq->time, &number)) {
         return oc_error_set(err, OC_E_INVALID, OC_RESP_NOT_INTEGER);
     }
     if ((positive && number <= 0) ||
@@ -87,15 +34,7 @@ static int parse_time(const struct change_request *rq, uint64_t now_ms, bool pos
         return oc_error_set(err, OC_E_INVALID, "ERR invalid expire time in '%s' command",
                             oc_resp_command_name(rq->command));
     }
-    if (at_ms <= (int64_t)now_ms) {
-        *ret = (struct oc_resp_expiry){OC_RESP_EXPIRY_PAST, 0};
-        return 0;
-    }
-    int64_t seconds = (ms - 1) / 1000 + 1;
-
-    *ret = relative ? (struct oc_resp_expiry){OC_RESP_EXPIRY_IN, seconds + 1}
-                    : (struct oc_resp_expiry){OC_RESP_EXPIRY_AT,
-                                              seconds < UINT32_MAX ? seconds : UINT32_MAX};
+    *ret = (struct oc_lifetime){relative ? OC_LIFETIME_FOR : OC_LIFETIME_UNTIL, ms};
     return 0;
 }
 
@@ -113,7 +52,7 @@ static enum form form_of(struct oc_span option, bool set) {
 }
 
 /* Of SET and GETEX. An option may be repeated. */
-static int parse_options(struct change_request *rq, struct oc_resp_change *change,
+static int parse_options(struct change_request *rq, struct oc_change *change,
                          struct oc_error *err) {
     bool set = rq->command == OC_RESP_SET;
 
@@ -125,10 +64,13 @@ static int parse_options(struct change_request *rq, struct oc_resp_change *chang
             (form >= KEEPTTL || rq->args.left > 0)) {
             rq->form = form;
             rq->time = form < KEEPTTL ? oc_resp_next(&rq->args) : OC_SPAN_EMPTY;
-        } else if (set && IS(option, "nx") && change->only != OC_RESP_XX) {
-            change->only = OC_RESP_NX;
-        } else if (set && IS(option, "xx") && change->only != OC_RESP_NX) {
-            change->only = OC_RESP_XX;
+        } else if (set && IS(option, "nx") && (change->only & ~OC_ONLY_NX) == 0) {
+            change->only = OC_ONLY_NX;
+        } else if (set && IS(option, "xx") && (change->only & ~OC_ONLY_XX) == 0) {
+            change->only = OC_ONLY_XX;
+        } else if (set && IS(option, "ifeq") && change->only == 0 && rq->args.left > 0) {
+            change->only = OC_ONLY_EQ;
+            change->equals = oc_resp_next(&rq->args);
         } else if (set && IS(option, "get")) {
             change->get = true;
         } else {
@@ -155,29 +97,31 @@ static int parse_conditions(struct oc_resp_args args, uint8_t *only, struct oc_e
         }
         *only |= (uint8_t)(1u << i);
     }
-    if ((*only & OC_RESP_NX) != 0 && *only != OC_RESP_NX) {
+    if ((*only & OC_ONLY_NX) != 0 && *only != OC_ONLY_NX) {
         return oc_error_set(err, OC_E_INVALID,
                             "ERR NX and XX, GT or LT options at the same time are not compatible");
     }
-    if ((*only & OC_RESP_GT) != 0 && (*only & OC_RESP_LT) != 0) {
+    if ((*only & OC_ONLY_GT) != 0 && (*only & OC_ONLY_LT) != 0) {
         return oc_error_set(err, OC_E_INVALID,
                             "ERR GT and LT options at the same time are not compatible");
     }
     return 0;
 }
 
-static int parse_counter(struct change_request *rq, struct oc_resp_change *change,
+static int parse_counter(struct change_request *rq, struct oc_change *change,
                          struct oc_error *err) {
     bool down = rq->command == OC_RESP_DECR || rq->command == OC_RESP_DECRBY;
     struct oc_span by = rq->args.left > 0 ? oc_resp_next(&rq->args) : OC_SPAN_LIT("1");
 
     rq->form = KEEPTTL;
     if (rq->command == OC_RESP_INCRBYFLOAT) {
-        change->action = OC_RESP_DO_ADD_FLOAT;
-        return parse_float(by, &change->by_float) ? 0 : oc_error_set(err, OC_E_INVALID, NOT_FLOAT);
+        change->action = OC_CHANGE_ADD_FLOAT;
+        return oc_number_parse_float(by, &change->by_float)
+                   ? 0
+                   : oc_error_set(err, OC_E_INVALID, OC_NOT_FLOAT);
     }
-    change->action = OC_RESP_DO_ADD;
-    if (!oc_resp_integer(by, &change->by)) {
+    change->action = OC_CHANGE_ADD;
+    if (!oc_number_parse_integer(by, &change->by)) {
         return oc_error_set(err, OC_E_INVALID, OC_RESP_NOT_INTEGER);
     }
     return down && __builtin_sub_overflow(0, change->by, &change->by)
@@ -186,13 +130,24 @@ static int parse_counter(struct change_request *rq, struct oc_resp_change *chang
 }
 
 /* All but the time. */
-static int parse_command(struct change_request *rq, struct oc_resp_change *change,
+static int parse_command(struct change_request *rq, struct oc_change *change,
                          struct oc_error *err) {
     switch (rq->command) {
     case OC_RESP_SET:
         return parse_options(rq, change, err);
+    case OC_RESP_MSET:
+        return 0;
+    case OC_RESP_DEL:
+    case OC_RESP_UNLINK:
+        change->action = OC_CHANGE_DELETE;
+        return 0;
+    case OC_RESP_DELIFEQ:
+        change->action = OC_CHANGE_DELETE;
+        change->only = OC_ONLY_EQ;
+        change->equals = oc_resp_next(&rq->args);
+        return 0;
     case OC_RESP_SETNX:
-        change->only = OC_RESP_NX;
+        change->only = OC_ONLY_NX;
         return 0;
     case OC_RESP_SETEX:
     case OC_RESP_PSETEX:
@@ -201,17 +156,15 @@ static int parse_command(struct change_request *rq, struct oc_resp_change *chang
         return 0;
     case OC_RESP_GETSET:
     case OC_RESP_GETDEL:
-        change->action = rq->command == OC_RESP_GETSET ? OC_RESP_DO_PUT : OC_RESP_DO_DELETE;
+        change->action = rq->command == OC_RESP_GETSET ? OC_CHANGE_PUT : OC_CHANGE_DELETE;
         change->get = true;
         return 0;
     case OC_RESP_GETEX:
-        change->action = OC_RESP_DO_EXPIRE;
+        change->action = rq->args.left > 0 ? OC_CHANGE_EXPIRE : OC_CHANGE_READ;
         change->get = true;
-        rq->form = rq->args.left == 0 ? KEEPTTL : NO_TIME;
         return parse_options(rq, change, err);
     case OC_RESP_PERSIST:
-        change->action = OC_RESP_DO_EXPIRE;
-        change->only = OC_RESP_XX;
+        change->action = OC_CHANGE_EXPIRE;
         rq->form = PERSIST;
         return 0;
     case OC_RESP_EXPIRE:
@@ -225,131 +178,214 @@ static int parse_command(struct change_request *rq, struct oc_resp_change *chang
     default:
         return parse_counter(rq, change, err);
     }
-    change->action = OC_RESP_DO_EXPIRE;
+    change->action = OC_CHANGE_EXPIRE;
     rq->time = oc_resp_next(&rq->args);
     return parse_conditions(rq->args, &change->only, err);
 }
 
-int oc_resp_change_parse(enum oc_resp_command command, struct oc_resp_args args, uint64_t now_ms,
-                         struct oc_resp_change *ret, struct oc_error *err) {
-    struct change_request rq = {.command = command, .args = args};
-    struct oc_resp_change change = {0};
+static enum oc_resp_form reply_form(enum oc_resp_command command, const struct oc_change *change) {
+    if (change->get) {
+        return OC_RESP_OLD_VALUE;
+    }
+    if (command == OC_RESP_PERSIST) {
+        return OC_RESP_OLD_STAT;
+    }
+    switch (change->action) {
+    case OC_CHANGE_PUT:
+        return command == OC_RESP_SETNX ? OC_RESP_ONE_OR_ZERO : OC_RESP_OK_OR_NULL;
+    case OC_CHANGE_ADD:
+        return OC_RESP_NUMBER_OR_NULL;
+    case OC_CHANGE_ADD_FLOAT:
+        return OC_RESP_NEW_VALUE;
+    default:
+        return OC_RESP_ONE_OR_ZERO;
+    }
+}
+
+static int parse_write(struct change_request rq, uint64_t now_ms, struct oc_resp_change *ret,
+                       struct oc_error *err) {
+    struct oc_change change = {0};
     int rc = parse_command(&rq, &change, err);
 
     if (rq.form >= KEEPTTL) {
-        change.expiry.kind = rq.form == KEEPTTL ? OC_RESP_EXPIRY_KEEP : OC_RESP_EXPIRY_NEVER;
+        change.lifetime.kind = rq.form == KEEPTTL ? OC_LIFETIME_KEEP : OC_LIFETIME_NEVER;
     } else if (rc == 0 && rq.form != NO_TIME) {
-        rc = parse_time(&rq, now_ms, change.action == OC_RESP_DO_PUT || change.get, &change.expiry,
+        rc = parse_time(&rq, now_ms, change.action == OC_CHANGE_PUT || change.get, &change.lifetime,
                         err);
     }
     if (rc == 0) {
-        *ret = change;
+        *ret = (struct oc_resp_change){.change = change, .form = reply_form(rq.command, &change)};
     }
     return rc;
 }
 
-int oc_resp_change_parse_script(struct oc_resp_args args, struct oc_span *ret_key,
-                                struct oc_resp_change *ret, struct oc_error *err) {
-    /* Each text is the same from django-redis 4.12 to 7.0. */
-    static const struct {
-        size_t len;
-        uint64_t hash;
-        uint8_t only;
-    } scripts[] = {{240, 0xbf989812af933aba, OC_RESP_XX}, {87, 0x4093b4d61d59d9a6, 0}};
-    struct oc_span text = oc_resp_next(&args), key_count = oc_resp_next(&args);
+int oc_resp_change_parse_options(enum oc_resp_command command, struct oc_resp_args args,
+                                 uint64_t now_ms, struct oc_resp_change *ret,
+                                 struct oc_error *err) {
+    struct oc_resp_change read = {.change.action = OC_CHANGE_READ, .form = OC_RESP_OLD_STAT};
 
-    for (size_t i = 0; i < OC_ARRAY_LEN(scripts); i++) {
-        if (text.len == scripts[i].len && oc_hash_key(text) == scripts[i].hash &&
-            IS(key_count, "1") && args.left == 2) {
-            struct oc_span key = oc_resp_next(&args);
-            int rc = oc_resp_change_parse(OC_RESP_INCRBY, args, 0, ret, err);
-
-            if (rc == 0) {
-                *ret_key = key;
-                ret->only = scripts[i].only;
-            }
-            return rc;
+    switch (command) {
+    case OC_RESP_GET:
+    case OC_RESP_MGET:
+        read.change.get = true;
+        read.form = OC_RESP_OLD_VALUE;
+        break;
+    case OC_RESP_GETRANGE:
+        if (!oc_number_parse_integer(oc_resp_next(&args), &read.start) ||
+            !oc_number_parse_integer(oc_resp_next(&args), &read.end)) {
+            return oc_error_set(err, OC_E_INVALID, OC_RESP_NOT_INTEGER);
         }
+        read.change.get = true;
+        read.form = OC_RESP_OLD_RANGE;
+        break;
+    case OC_RESP_TYPE:
+        read.form = OC_RESP_OLD_TYPE;
+        break;
+    case OC_RESP_EXPIRETIME:
+    case OC_RESP_PEXPIRETIME:
+        read.change.action = OC_CHANGE_READ_END;
+        break;
+    case OC_RESP_EXISTS:
+    case OC_RESP_TOUCH:
+    case OC_RESP_STRLEN:
+    case OC_RESP_TTL:
+    case OC_RESP_PTTL:
+        break;
+    default:
+        return parse_write((struct change_request){.command = command, .args = args}, now_ms, ret,
+                           err);
     }
-    return oc_error_set(
-        err, OC_E_INVALID,
-        "ERR OCache runs no Lua: EVAL takes only the scripts of django-redis's incr");
+    *ret = read;
+    return 0;
 }
 
-/* ---- plans ---- */
+/* ---- scripts ---- */
 
-size_t oc_resp_change_room(const struct oc_resp_change *change) {
-    return change->action == OC_RESP_DO_ADD         ? OC_RESP_INTEGER_BYTES
-           : change->action == OC_RESP_DO_ADD_FLOAT ? OC_RESP_FLOAT_BYTES
-                                                    : 0;
-}
+/* `args` are those after the key. */
+static int parse_script_arguments(enum oc_resp_script_kind kind, struct oc_resp_args args,
+                                  uint64_t now_ms, struct oc_resp_change *to,
+                                  struct oc_error *err) {
+    struct oc_span value = OC_SPAN_EMPTY;
+    int rc;
 
-static const char *add(const struct oc_resp_change *change, const struct oc_resp_found *found,
-                       struct oc_resp_plan *plan) {
-    struct oc_span old = !found->present ? OC_SPAN_LIT("0")
-                         : found->len < oc_resp_change_room(change)
-                             ? oc_span(found->text, found->len)
-                             : OC_SPAN_EMPTY;
-    long double real;
+    if (kind == OC_SCRIPT_DELIFEQ && args.left == 1) {
+        rc = oc_resp_change_parse_options(OC_RESP_DELIFEQ, args, now_ms, to, err);
+    } else if (kind == OC_SCRIPT_INCRBY && args.left == 1) {
+        rc = oc_resp_change_parse_options(OC_RESP_INCRBY, args, now_ms, to, err);
+    } else if (kind == OC_SCRIPT_INCRBY_IF_PRESENT && args.left == 1) {
+        rc = oc_resp_change_parse_options(OC_RESP_INCRBY, args, now_ms, to, err);
+        to->change.only = OC_ONLY_XX;
+    } else if (kind == OC_SCRIPT_SETEX_IF_ABSENT && args.left == 2) {
+        value = oc_resp_next(&args);
+        rc = oc_resp_change_parse_options(OC_RESP_SETEX, args, now_ms, to, err);
+        to->change.only = OC_ONLY_NX;
+    } else if (kind == OC_SCRIPT_SET_IFEQ && (args.left == 2 || args.left == 4)) {
+        value = oc_resp_next(&args);
+        struct oc_span expected = oc_resp_next(&args);
 
-    plan->action = OC_RESP_DO_PUT;
-    if (change->action == OC_RESP_DO_ADD_FLOAT) {
-        if (!parse_float(old, &real)) {
-            return NOT_FLOAT;
+        rc = oc_resp_change_parse_options(OC_RESP_SET, args, now_ms, to, err);
+        if (to->change.only != 0 || to->change.get) {
+            return oc_error_set(err, OC_E_UNIMPLEMENTED, OTHER_ARGUMENTS);
         }
-        if (!isfinite(real + change->by_float)) {
-            return "ERR increment would produce NaN or Infinity";
-        }
-        plan->text = format_float(real + change->by_float, found->text);
-        return NULL;
+        to->change.only = OC_ONLY_EQ;
+        to->change.equals = expected;
+        to->form = OC_RESP_OK_OR_ZERO;
+    } else {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED, OTHER_ARGUMENTS);
     }
-    if (!oc_resp_integer(old, &plan->number)) {
-        return OC_RESP_NOT_INTEGER;
-    }
-    if (__builtin_add_overflow(plan->number, change->by, &plan->number)) {
-        return "ERR increment or decrement would overflow";
-    }
-    int len = snprintf((char *)found->text, OC_RESP_INTEGER_BYTES, "%" PRId64, plan->number);
-
-    plan->text = oc_span(found->text, (size_t)len);
-    return NULL;
+    to->change.value = value;
+    return rc;
 }
 
-/* A unix time for comparisons, in which "never" is the latest. */
-static int64_t moment(struct oc_resp_expiry expiry, uint32_t now_s) {
-    int64_t at = expiry.seconds + (expiry.kind == OC_RESP_EXPIRY_IN ? now_s : 0);
+static int parse_script(enum oc_resp_command command, struct oc_resp_args args, uint64_t now_ms,
+                        struct oc_resp_change *ret, struct oc_error *err) {
+    struct oc_span name = oc_resp_next(&args);
+    struct oc_span key_count = oc_resp_next(&args);
+    struct oc_span key = oc_resp_next(&args);
+    const struct oc_resp_script *script =
+        command == OC_RESP_EVAL ? oc_resp_script_find_text(name) : oc_resp_script_find(name);
+    struct oc_resp_change parsed = {0};
 
-    return expiry.kind == OC_RESP_EXPIRY_NEVER ? INT64_MAX : at < UINT32_MAX ? at : UINT32_MAX;
+    if (script == NULL) {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED, OC_RESP_UNKNOWN_SCRIPT);
+    }
+    if (!IS(key_count, "1")) {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED, OTHER_ARGUMENTS);
+    }
+    int rc = parse_script_arguments(script->kind, args, now_ms, &parsed, err);
+
+    if (rc == 0) {
+        *ret = parsed;
+        ret->key = key;
+    }
+    return rc;
 }
 
-const char *oc_resp_change_plan(const struct oc_resp_change *change,
-                                const struct oc_resp_found *found, uint32_t now_s,
-                                struct oc_resp_plan *ret) {
-    struct oc_resp_expiry old = {!found->present            ? OC_RESP_EXPIRY_DEFAULT
-                                 : found->expires_at_s == 0 ? OC_RESP_EXPIRY_NEVER
-                                                            : OC_RESP_EXPIRY_AT,
-                                 found->expires_at_s};
-    bool put = change->action == OC_RESP_DO_PUT;
+/* ---- commands ---- */
 
-    *ret = (struct oc_resp_plan){
-        .action = change->action,
-        .expiry = change->expiry.kind == OC_RESP_EXPIRY_KEEP ? old : change->expiry,
-        .number = 1,
-    };
-    if (oc_resp_change_room(change) > 0 && (found->present || change->only == 0)) {
-        return add(change, found, ret);
-    }
-    int64_t before = moment(old, now_s), after = moment(ret->expiry, now_s);
-    unsigned holds = (put ? found->present : found->expires_at_s != 0) ? OC_RESP_XX : OC_RESP_NX;
+bool oc_resp_is_change(enum oc_resp_command command) {
+    return command < OC_RESP_WATCH || command == OC_RESP_EVAL || command == OC_RESP_EVALSHA;
+}
 
-    holds |= after > before ? OC_RESP_GT : after < before ? OC_RESP_LT : 0;
-    if ((change->only & ~holds) != 0 || (!put && !found->present)) {
-        *ret = (struct oc_resp_plan){.action = OC_RESP_DO_NOTHING};
-    } else if (ret->expiry.kind == OC_RESP_EXPIRY_PAST) {
-        ret->action = found->present ? OC_RESP_DO_DELETE : OC_RESP_DO_NOTHING;
-        ret->expiry.kind = OC_RESP_EXPIRY_DEFAULT;
-    } else if (change->action == OC_RESP_DO_EXPIRE && after == before) {
-        ret->action = OC_RESP_DO_NOTHING;
+int oc_resp_change_parse(enum oc_resp_command command, struct oc_resp_args args, uint64_t now_ms,
+                         struct oc_resp_change *ret, struct oc_error *err) {
+    if (command == OC_RESP_EVAL || command == OC_RESP_EVALSHA) {
+        return parse_script(command, args, now_ms, ret, err);
     }
-    return NULL;
+    struct oc_span key = oc_resp_next(&args), value = OC_SPAN_EMPTY;
+
+    if (command == OC_RESP_SETEX || command == OC_RESP_PSETEX) {
+        struct oc_resp_args rest = args;
+
+        (void)oc_resp_next(&rest); /* the time, which stays in `args` */
+        value = oc_resp_next(&rest);
+    } else if (command == OC_RESP_SET || command == OC_RESP_SETNX || command == OC_RESP_GETSET ||
+               command == OC_RESP_MSET) {
+        value = oc_resp_next(&args);
+    }
+    int rc = oc_resp_change_parse_options(command, args, now_ms, ret, err);
+
+    if (rc == 0) {
+        ret->key = key;
+        ret->change.value = value;
+    }
+    return rc;
+}
+
+/* ---- replies ---- */
+
+static int64_t time_reply(const struct oc_key_state *key, int64_t end_ms, uint64_t since_ms,
+                          int64_t unit_ms) {
+    if (key->version == 0) {
+        return -2;
+    }
+    if (end_ms == OC_LIFETIME_NO_END) {
+        return -1;
+    }
+    if (end_ms <= (int64_t)since_ms) { /* it has expired since it was read */
+        return 0;
+    }
+    return (end_ms - (int64_t)since_ms + unit_ms / 2) / unit_ms;
+}
+
+int64_t oc_resp_stat_number(enum oc_resp_command command, const struct oc_key_state *key,
+                            uint64_t now_ms) {
+    int64_t end_ms = oc_lifetime_end_ms(key->lifetime, now_ms);
+
+    switch (command) {
+    case OC_RESP_STRLEN:
+        return (int64_t)key->value.len;
+    case OC_RESP_TTL:
+        return time_reply(key, end_ms, now_ms, 1000);
+    case OC_RESP_PTTL:
+        return time_reply(key, end_ms, now_ms, 1);
+    case OC_RESP_EXPIRETIME:
+        return time_reply(key, end_ms, 0, 1000);
+    case OC_RESP_PEXPIRETIME:
+        return time_reply(key, end_ms, 0, 1);
+    case OC_RESP_PERSIST:
+        return end_ms != OC_LIFETIME_NO_END;
+    default:
+        return key->version != 0;
+    }
 }

@@ -29,6 +29,8 @@ void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m);
 /* Which part this node has in a cluster; isolated: no other is there though some are expected. */
 enum oc_svc_part { OC_SVC_ALONE, OC_SVC_MEMBER, OC_SVC_NO_MEMBER };
 enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated);
+/* Whether /ready/traffic succeeds. Any thread. */
+bool oc_svc_takes_traffic(void *service);
 /* Loaded, writable and, in a cluster, ACTIVE and serving. Any thread, like the next two. */
 bool oc_svc_ready(void *service);
 void oc_svc_set_writable(struct oc_svc *s, bool writable);

@@ -30,13 +30,20 @@ void oc_svc_set_writable(struct oc_svc *s, bool writable) {
     pthread_mutex_unlock(&s->attached);
 }
 
-bool oc_svc_ready(void *service) {
-    struct oc_svc *s = (struct oc_svc *)service;
+static bool passes(struct oc_svc *s, enum oc_probe probe) {
     bool isolated;
 
     return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
            oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER &&
-           oc_replication_probe_failure(s, OC_PROBE_READY) == NULL;
+           oc_replication_probe_failure(s, probe) == NULL;
+}
+
+bool oc_svc_ready(void *service) {
+    return passes(service, OC_PROBE_READY);
+}
+
+bool oc_svc_takes_traffic(void *service) {
+    return passes(service, OC_PROBE_TRAFFIC);
 }
 
 enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {

@@ -1,10 +1,10 @@
 /* The table of the local operations. */
 #include "object/local/local.h"
 
-#include "object/op/rewrite.h"
+#include "object/op/set_ttl.h"
 
 static void set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
-    oc_op_rewrite(caller, &oc_local_ops, key, meta);
+    oc_op_set_ttl(caller, &oc_local_ops, &oc_local_ops, key, meta);
 }
 
 const struct oc_ops oc_local_ops = {

@@ -296,6 +296,7 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
                                       .handshake_ms = rpc.handshake_ms,
                                       .stall_ms = rpc.stall_ms,
                                       .pressed = rpc.pressed,
+                                      .takes_traffic = oc_svc_takes_traffic,
                                       .pressed_stall_ms = rpc.pressed_stall_ms};
 
         n->resp_server = oc_resp_server_new(n->svc, &resp);

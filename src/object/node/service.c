@@ -9,6 +9,7 @@
 #include "object/local/local.h"
 #include "object/node/service.h"
 #include "object/op/guard.h"
+#include "object/op/update.h"
 #include "object/replica/replica.h"
 #include "object/route/route.h"
 #include "rpc/reflection.h"
@@ -257,8 +258,11 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
     w->index = index;
     w->loop = loop;
     w->scratch = (uint8_t *)malloc(OC_SVC_SMALL_BLOCK);
-    if (w->scratch == NULL || oc_svc_early_init(w) != 0 || oc_svc_commit_init(w) != 0) {
+    w->updates = oc_updates_new();
+    if (w->scratch == NULL || w->updates == NULL || oc_svc_early_init(w) != 0 ||
+        oc_svc_commit_init(w) != 0) {
         oc_svc_early_done(w);
+        oc_updates_free(w->updates);
         free(w->scratch);
         free(w);
         return OC_E_EXHAUSTED;
@@ -276,6 +280,7 @@ int oc_svc_worker_new(struct oc_svc *s, unsigned index, struct oc_loop *loop,
         oc_svc_routes_free(w);
         oc_svc_commit_done(w);
         oc_svc_early_done(w);
+        oc_updates_free(w->updates);
         free(w->scratch);
         free(w);
         return OC_E_EXHAUSTED;
@@ -320,6 +325,7 @@ void oc_svc_worker_free(struct oc_svc_worker *w) {
         oc_replica_worker_free(w);
     }
     oc_svc_routes_free(w);
+    oc_updates_free(w->updates);
     free(w->scratch);
     free(w);
 }

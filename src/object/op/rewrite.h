@@ -1,4 +1,4 @@
-/* A change of expiry, made of a read and a conditional put. */
+/* The write of an update that changes only the expiry. */
 #ifndef OC_OBJECT_OP_REWRITE_H
 #define OC_OBJECT_OP_REWRITE_H
 
@@ -6,8 +6,9 @@
 
 extern const char oc_op_moved_text[];
 
-/* As oc_ops.set_ttl, for a key that `ops` serves from this node's store. */
-void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *ops, struct oc_span key,
-                   const struct oc_op_meta *meta);
+/* Puts the value that this node's `store` has into `ops` again. `meta` has OC_IF_VERSION, and that
+ * version's length as size_hint. */
+void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *store, const struct oc_ops *ops,
+                   struct oc_span key, const struct oc_op_meta *meta);
 
 #endif

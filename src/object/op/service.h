@@ -187,6 +187,7 @@ struct oc_svc_worker {
     struct oc_pool lists;          /* struct oc_svc_list */
     struct oc_svc_routes *routes;  /* remote.h; NULL: no cluster */
     struct oc_replica_io *replica; /* replica/; NULL: no replication */
+    struct oc_updates *updates;    /* update.h */
     struct oc_pool forwards;       /* forward.c */
     struct oc_pool forward_puts;   /* forward_put.c */
     struct oc_pool calls;          /* grpc/ */

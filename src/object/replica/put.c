@@ -6,7 +6,7 @@
  * The primary checks a condition twice: as a read before it takes a stamp, and in the store. A
  * write that the store refuses starts over, and so does one that a conditional write has overtaken.
  */
-#include "object/op/rewrite.h"
+#include "object/op/set_ttl.h"
 #include "object/replica/request.h"
 
 #define SHORT_VALUE 384u
@@ -298,7 +298,8 @@ static void route_put(struct oc_replica_request *rq) {
     }
     if (way == OC_WAY_HERE && p->kind == KIND_SET_TTL) {
         p->state = PUT_REMOTE;
-        oc_op_rewrite(oc_request_inner(rq, &inner_sink), &oc_replica_ops, rq->key, &p->meta);
+        oc_op_set_ttl(oc_request_inner(rq, &inner_sink), &oc_local_ops, &oc_replica_ops, rq->key,
+                      &p->meta);
         return;
     }
     if (way == OC_WAY_HERE && p->finished) {

@@ -6,9 +6,12 @@
 #include "base/text.h"
 #include "core/codec/resp_change.h"
 #include "core/codec/resp_key.h"
+#include "object/op/update.h"
 #include "object/resp/conn.h"
 
 typedef bool oc_resp_handler(struct oc_resp_conn *c, struct oc_resp_args args);
+
+#define OC_RESP_NO_MEMORY "ERR too many requests at once: -receive-memory is used up"
 
 #define oc_resp_is(arg, word) oc_text_is(arg, OC_SPAN_LIT(word))
 /* For "%.*s": the start of an argument in an error. */
@@ -30,6 +33,9 @@ bool oc_resp_take_key(struct oc_resp_conn *c, struct oc_span *key);
 bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args);
 /* For a command on all keys with this prefix. False: it was refused. */
 bool oc_resp_check_prefix(struct oc_resp_conn *c, struct oc_span prefix);
+/* False: no value of this length can be stored, and the command was refused. */
+bool oc_resp_check_value(struct oc_resp_conn *c, uint64_t len);
+bool oc_resp_value_fits(const struct oc_resp_conn *c, uint64_t len);
 /* The stored name of a key that was checked; empty if it has none. */
 static inline struct oc_span oc_resp_name(const struct oc_resp_conn *c, struct oc_span key) {
     return c->db == 0 && oc_resp_key_is_ascii(key)
@@ -45,17 +51,17 @@ bool oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
 oc_resp_handler oc_resp_get, oc_resp_mget, oc_resp_getrange, oc_resp_stat;
 
 /* ---- write.c ---- */
-oc_resp_handler oc_resp_set, oc_resp_mset, oc_resp_del;
-/* Of the commands that take a key but no value. */
-oc_resp_handler oc_resp_modify, oc_resp_eval;
-/* Neither PAST nor KEEP. */
-struct oc_op_meta oc_resp_meta(struct oc_resp_expiry expiry);
+oc_resp_handler oc_resp_write, oc_resp_mset, oc_resp_del;
+/* Ends a request with the result of its write. It counts 1 if that took place. */
+void oc_resp_write_end(struct oc_op *op, const struct oc_op_result *result);
 /* Whether the incomplete argument of `frame` is a value that is to be passed on as it arrives. */
 bool oc_resp_streams_next(const struct oc_resp_conn *c, const struct oc_resp_frame *frame);
 /* Then: starts that command. False: try again later. */
 bool oc_resp_stream_begin(struct oc_resp_conn *c, const struct oc_resp_frame *frame);
 /* Passes on bytes of the value, or discards them if the command has failed. Returns how many. */
 size_t oc_resp_stream_write(struct oc_resp_conn *c, struct oc_span bytes, uint64_t more);
+/* If its put has failed, replies now instead of after the rest of the value. */
+void oc_resp_stream_report(struct oc_resp_conn *c);
 /* With the arguments that follow the value. */
 void oc_resp_stream_end(struct oc_resp_conn *c, struct oc_resp_args options);
 /* The value will not be completed. */
@@ -64,14 +70,20 @@ void oc_resp_stream_abort(struct oc_resp_conn *c);
 /* ---- update.c ---- */
 /* Starts a change that depends on what the key holds. False: try again later. */
 bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
-                    const struct oc_resp_change *change, struct oc_span value);
+                    const struct oc_resp_change *asked);
 /* Goes on with the copy of the value, after oc_resp_update has yielded and set c->resume_left. */
-bool oc_resp_update_resume(struct oc_resp_conn *c, struct oc_span value);
+bool oc_resp_update_resume(struct oc_resp_conn *c, const struct oc_change *change);
 /* The same for a request that has kept its key, and whose put has the whole value. */
-void oc_resp_update_streamed(struct oc_resp_request *rq, const struct oc_resp_change *change);
+void oc_resp_update_streamed(struct oc_resp_request *rq, const struct oc_resp_change *asked);
+enum oc_resp_reply oc_resp_reply_kind(enum oc_resp_form form);
+/* Applies the next change of a successful update to u->key, and ends the request with its reply. */
+void oc_resp_answer(struct oc_resp_request *rq, const struct oc_resp_change *asked,
+                    struct oc_update *u);
 
 /* ---- scan.c ---- */
 oc_resp_handler oc_resp_scan, oc_resp_keys, oc_resp_dbsize;
+/* The limits and the scope of one of these. False: it was refused. */
+bool oc_resp_check_scan(struct oc_resp_conn *c, struct oc_resp_args args);
 /* Sets task->after. False: out of memory, and the connection closes when the request is done. */
 bool oc_resp_list_from(struct oc_resp_task *task, struct oc_span name);
 /* Calls `each` for the names in a page of the list with this prefix, and moves task->after past
@@ -87,14 +99,55 @@ oc_resp_handler oc_resp_flush;
 oc_resp_handler oc_resp_multi;
 /* Takes the place of oc_resp_execute from MULTI to the end of EXEC. */
 oc_resp_handler oc_resp_transact;
+/* Frees the transaction and the watch. */
+void oc_resp_transaction_end(struct oc_resp_conn *c);
+
+/* ---- groups.c ---- */
+/* Adds a step of the current command, whose `args` are in the queue. False: there is no memory. */
+bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
+                        const struct oc_resp_change *asked);
+/* No group spans this point. */
+void oc_resp_groups_split(struct oc_resp_conn *c);
+/* Runs all steps, which are on the watched key. OC_AGAIN: call it again later. OC_E_PRECONDITION:
+ * the key has changed. Any other error comes with a reply, which lasts as long as the transaction.
+ */
+int oc_resp_groups_run_watched(struct oc_resp_conn *c, const char **ret_error);
+enum oc_resp_grouping { OC_RESP_UNGROUPED, OC_RESP_GROUP_WAITS, OC_RESP_GROUP_ANSWERED };
+/* While the transaction runs: serves the key at `args` if it belongs to a group. */
+enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_args args,
+                                          bool last);
+void oc_resp_groups_cancel(struct oc_resp_conn *c);
+void oc_resp_groups_done(struct oc_resp_conn *c);
+
+/* ---- watch.c ---- */
+oc_resp_handler oc_resp_watch, oc_resp_unwatch;
+void oc_resp_watch_clear(struct oc_resp_conn *c);
+bool oc_resp_is_watched(const struct oc_resp_conn *c, unsigned db, struct oc_span key);
+/* A request has found or left its key with this version. An absent key has no version that would
+ * show at EXEC that it existed meanwhile, so this notes it if the client could know. */
+static inline void oc_resp_watch_saw(const struct oc_resp_request *rq, uint64_t version) {
+    struct oc_resp_watch *watch = &rq->conn->watch;
+
+    if (watch->state == OC_RESP_WATCH_SET && watch->hash == rq->hash && watch->version != version) {
+        watch->state = OC_RESP_WATCH_CHANGED;
+    }
+}
 
 /* ---- session.c ---- */
 oc_resp_handler oc_resp_hello, oc_resp_auth, oc_resp_client, oc_resp_select, oc_resp_ping,
     oc_resp_echo, oc_resp_quit;
+#define OC_RESP_NAME_MAX 256u /* bytes of a client's name */
 /* After a reload of the token file, takes over the new scope of the token or logs the client out.
  */
 void oc_resp_check_login(struct oc_resp_conn *c);
 void oc_resp_logout(struct oc_resp_conn *c);
+
+/* ---- subcommands.c ---- */
+/* The name, arity and limits of the current command's subcommand, if it has any. False: refused. */
+bool oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args);
+
+/* ---- script.c ---- */
+oc_resp_handler oc_resp_script;
 
 /* ---- info.c ---- */
 oc_resp_handler oc_resp_info, oc_resp_command, oc_resp_config;

@@ -69,6 +69,7 @@ void oc_resp_conn_close(struct oc_resp_conn *c, bool reset) {
         c->state = OC_RESP_CLOSED;
         oc_list_remove(&c->dirty);
         oc_resp_cancel_all(c);
+        oc_resp_groups_cancel(c);
         oc_tcp_close(c->tcp, reset);
     }
 }
@@ -80,16 +81,32 @@ static bool is_half_done(const struct oc_resp_conn *c) {
         (c->command == OC_RESP_MSET || c->command == OC_RESP_DEL || c->command == OC_RESP_UNLINK);
 
     return !c->out.failed && (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys ||
-                              (c->writes > 0 && !c->streaming) || c->barrier != NULL);
+                              (c->writes > 0 && !c->streaming) || c->barrier != NULL ||
+                              c->transaction.running != NULL);
+}
+
+static void discard_replies(struct oc_resp_conn *c) {
+    c->socket_full = false;
+    oc_resp_out_done(&c->out);
 }
 
 void oc_resp_conn_abandon(struct oc_resp_conn *c, bool reset) {
     if (is_half_done(c)) {
-        c->abandoned = c->input_ended = true;
-        c->socket_full = false;
-        oc_resp_out_done(&c->out);
+        c->client = OC_RESP_CLIENT_ABANDONED;
+        c->input_ended = true;
+        discard_replies(c);
     } else {
         oc_resp_conn_close(c, reset);
+    }
+}
+
+/* No reply can be sent any more. */
+static void lose_client(struct oc_resp_conn *c, bool reset) {
+    if (c->state != OC_RESP_OPEN || c->out.failed || c->client == OC_RESP_CLIENT_ABANDONED) {
+        oc_resp_conn_abandon(c, reset);
+    } else {
+        c->client = OC_RESP_CLIENT_GONE;
+        discard_replies(c);
     }
 }
 
@@ -105,7 +122,7 @@ static void on_closed(void *user) {
     oc_list_remove(&c->dirty);
     oc_list_remove(&c->link);
     oc_buf_done(&c->in);
-    oc_buf_done(&c->transaction.queue);
+    oc_resp_transaction_end(c);
     oc_share_give(&w->server->shares, &w->server->memory, c->holder, c->charged);
     oc_svc_count(c->svc, OC_SVC_X_resp_connections, -1);
     free(c->name);
@@ -117,7 +134,8 @@ static void on_closed(void *user) {
 static void give_up(struct oc_resp_conn *c, enum oc_svc_resp_close reason, const char *why) {
     oc_resp_count_close(c, reason);
     if (c->resume_left > 0 || (c->upload != NULL && !c->streaming) ||
-        c->transaction.state == OC_RESP_TX_RUNNING) { /* a command is half done */
+        c->transaction.state == OC_RESP_TX_RUNNING ||
+        (c->admitted && c->command == OC_RESP_EXEC)) { /* a command is half done */
         oc_resp_conn_close(c, true);
         return;
     }
@@ -208,8 +226,8 @@ static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
 }
 
 static bool starts_commands(struct oc_resp_conn *c) {
-    if ((c->w->draining || c->abandoned) && c->state == OC_RESP_OPEN && !c->admitted &&
-        !c->streaming && c->transaction.state != OC_RESP_TX_RUNNING) {
+    if ((c->w->draining || c->client == OC_RESP_CLIENT_ABANDONED) && c->state == OC_RESP_OPEN &&
+        !c->admitted && !c->streaming && c->transaction.state != OC_RESP_TX_RUNNING) {
         c->state = OC_RESP_FINISHING;
     }
     return c->state == OC_RESP_OPEN && !c->out.failed;
@@ -262,7 +280,9 @@ static void run_backlog(struct oc_resp_conn *c) {
 static bool charge(struct oc_resp_conn *c, size_t more) {
     struct oc_budget *memory = &c->w->server->memory;
     struct oc_shares *shares = &c->w->server->shares;
-    uint64_t held = c->in.cap + c->transaction.queue.cap + more + oc_resp_out_bytes(&c->out) +
+    const struct oc_resp_transaction *t = &c->transaction;
+    uint64_t held = c->in.cap + t->queue.cap + t->steps.cap + t->groups.cap + t->slots.cap +
+                    c->watch.name.cap + c->held + more + oc_resp_out_bytes(&c->out) +
                     oc_resp_request_bytes(c);
     uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
     /* Only a single request may exceed its token's share. */
@@ -277,6 +297,20 @@ static bool charge(struct oc_resp_conn *c, size_t more) {
     }
     c->charged = due;
     return true;
+}
+
+bool oc_resp_hold(struct oc_resp_conn *c, size_t *held, size_t bytes) {
+    if (!charge(c, bytes)) {
+        return false;
+    }
+    c->held += bytes;
+    *held += bytes;
+    return true;
+}
+
+void oc_resp_release(struct oc_resp_conn *c, size_t *held) {
+    c->held -= *held;
+    *held = 0;
 }
 
 /* The buffer grows by a quarter, or by less if memory is short. */
@@ -345,7 +379,7 @@ static void on_ended(void *user, int code) {
 
     c->input_ended = true;
     if (code != 0 || c->state == OC_RESP_LINGERING) {
-        oc_resp_conn_abandon(c, false);
+        lose_client(c, false);
     }
     oc_resp_conn_dirty(c);
 }
@@ -360,10 +394,11 @@ static void on_drained(void *user) {
 }
 
 static void send_replies(struct oc_resp_conn *c) {
-    int64_t n = c->abandoned ? OC_E_UNAVAILABLE : oc_resp_out_send(&c->out, c->tcp);
+    int64_t n =
+        c->client != OC_RESP_CLIENT_READING ? OC_E_UNAVAILABLE : oc_resp_out_send(&c->out, c->tcp);
 
     if (n < 0) {
-        oc_resp_conn_abandon(c, true);
+        lose_client(c, true);
         return;
     }
     c->sent += (uint64_t)n;
@@ -384,7 +419,11 @@ void oc_resp_conn_turn(struct oc_resp_conn *c) {
     } else if (c->blocked) {
         run_backlog(c);
     }
-    if (c->state != OC_RESP_CLOSED && (c->out.len > 0 || c->out.failed || c->abandoned)) {
+    if (c->streaming) {
+        oc_resp_stream_report(c);
+    }
+    if (c->state != OC_RESP_CLOSED &&
+        (c->out.len > 0 || c->out.failed || c->client != OC_RESP_CLIENT_READING)) {
         was_full = was_full || c->out.len >= OC_RESP_SEND_AHEAD;
         send_replies(c);
     }
@@ -439,6 +478,7 @@ void oc_resp_conn_new(struct oc_resp_worker *w, struct oc_tcp *tcp) {
     oc_list_push_back(&w->conns, &c->link);
     oc_svc_count(svc, OC_SVC_X_resp_connections, 1);
     oc_tcp_set_user(tcp, &events, c);
+    oc_tcp_keep_input(tcp);
     oc_tcp_read_start(tcp);
     if (c->handshaking) {
         oc_tcp_want_write(tcp);

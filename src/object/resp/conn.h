@@ -6,7 +6,6 @@
 #define OC_OBJECT_RESP_CONN_H
 
 #include "base/share.h"
-#include "base/rng.h"
 #include "core/codec/resp.h"
 #include "object/resp/cursors.h"
 #include "object/resp/output.h"
@@ -16,8 +15,9 @@
 #define OC_RESP_DEPTH     256u /* requests of one connection in progress */
 #define OC_RESP_READS_MAX 128u /* gets among them */
 /* No get starts while more than this waits to be sent. */
-#define OC_RESP_SEND_AHEAD ((uint64_t)256 << 10)
-#define OC_RESP_BUCKETS    256u
+#define OC_RESP_SEND_AHEAD  ((uint64_t)256 << 10)
+#define OC_RESP_BUCKETS     256u
+#define OC_RESP_ERROR_BYTES 448u
 
 struct oc_resp_server {
     struct oc_svc *svc;
@@ -27,12 +27,6 @@ struct oc_resp_server {
     struct oc_resp_cursors *cursors;
     uint64_t started_ns, hash_seed;
     _Atomic uint64_t last_id;
-};
-
-/* The updates of the keys that share a bucket, oldest first. */
-struct oc_resp_lane {
-    struct oc_list updates;
-    uint64_t local_hash, local_ns; /* of the last one that wrote a key of this node */
 };
 
 struct oc_resp_worker {
@@ -48,8 +42,6 @@ struct oc_resp_worker {
     uint64_t drain_deadline_ns;
     void (*drained)(void *arg);
     void *drained_arg;
-    struct oc_rng rng;
-    struct oc_resp_lane lanes[OC_RESP_BUCKETS];
     uint8_t key_room[OC_KEY_MAX], name_room[OC_KEY_MAX]; /* for core/codec/resp_key.h */
 };
 
@@ -88,6 +80,7 @@ struct oc_resp_request {
     bool begun;       /* a get whose value was found */
     bool unsized;     /* ... but whose length is only known at its end */
     bool replaceable; /* a finished, unconditional put with a key in short_key */
+    bool if_absent;   /* a put with NX */
     int code;
     int64_t number;
     int64_t start, end;               /* of a get, as in GETRANGE */
@@ -126,6 +119,35 @@ struct oc_resp_transaction {
     uint32_t count;
     size_t at; /* in the queue: where to copy or run next */
     struct oc_buf queue;
+    unsigned db;                /* after the queued commands */
+    struct oc_resp_args unseen; /* of the last one: keys that are no steps yet */
+
+    /* groups.c: */
+    struct oc_buf steps, groups;
+    struct oc_buf slots; /* a hash table of each key's last step */
+    uint32_t part_start; /* earlier steps are not in that table */
+    uint32_t step;       /* the next to run */
+    struct oc_resp_run *running;
+    struct oc_op parent;
+};
+
+struct oc_resp_watch {
+    enum oc_resp_watch_state {
+        OC_RESP_WATCH_NONE,
+        OC_RESP_WATCH_SET,
+        OC_RESP_WATCH_CHANGED, /* the connection itself has written the key or seen it change */
+        OC_RESP_WATCH_REFUSED,
+    } state;
+    uint64_t hash;
+    uint64_t version; /* 0: the key was absent */
+    struct oc_buf name;
+};
+
+/* Unless it is READING, replies are discarded. */
+enum oc_resp_client {
+    OC_RESP_CLIENT_READING,
+    OC_RESP_CLIENT_GONE,      /* the commands that have arrived still run */
+    OC_RESP_CLIENT_ABANDONED, /* see oc_resp_conn_abandon */
 };
 
 struct oc_resp_conn {
@@ -138,7 +160,7 @@ struct oc_resp_conn {
     bool resp3;
     bool handshaking; /* TLS */
     bool input_ended;
-    bool abandoned;              /* see oc_resp_conn_abandon */
+    enum oc_resp_client client;
     bool blocked;                /* a command in `in` could not start or go on */
     bool socket_full;            /* `drained` is awaited */
     struct oc_resp_login *login; /* NULL: not authenticated */
@@ -148,6 +170,8 @@ struct oc_resp_conn {
     struct oc_resp_parser parser;
     struct oc_resp_out out;
     struct oc_resp_transaction transaction;
+    struct oc_resp_watch watch;
+    size_t held;             /* oc_resp_hold */
     uint64_t charged;        /* to the server's memory */
     struct oc_holder holder; /* its first token, whose share pays for that */
 
@@ -221,6 +245,10 @@ void oc_resp_conn_abandon(struct oc_resp_conn *c, bool reset);
 bool oc_resp_has_room(const struct oc_resp_conn *c, uint64_t bytes);
 /* Makes room for `len` more bytes in its input or its transaction. False: there is no memory. */
 bool oc_resp_conn_reserve(struct oc_resp_conn *c, struct oc_buf *buf, size_t len);
+/* Charges it for more bytes that are allocated elsewhere, and adds them to *held. False: no room.
+ */
+bool oc_resp_hold(struct oc_resp_conn *c, size_t *held, size_t bytes);
+void oc_resp_release(struct oc_resp_conn *c, size_t *held);
 /* Half of the memory for requests and replies is in use. */
 bool oc_resp_memory_short(const struct oc_resp_server *s);
 /* Whether it may hold much of that memory while its client does not read. */
@@ -240,6 +268,7 @@ struct oc_resp_request *oc_resp_request_for(struct oc_resp_conn *c, enum oc_resp
                                             const struct oc_op_sink *sink, struct oc_span key,
                                             enum oc_resp_access access, bool replaces);
 bool oc_resp_may_start(const struct oc_resp_conn *c);
+void oc_resp_op_init(struct oc_resp_conn *c, struct oc_op *op, const struct oc_op_sink *sink);
 /* Prepares the operation of a request for a second step. */
 void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *sink);
 /* False: out of memory, and the request is done. */
@@ -255,6 +284,9 @@ void oc_resp_task_later(struct oc_resp_task *task, void (*step)(struct oc_resp_t
                         uint64_t delay_ms);
 /* Also cancels the request's operation. */
 void oc_resp_task_stop(struct oc_resp_task *task);
+/* The error reply for a failed operation, which begins with the word `prefix`. */
+void oc_resp_format_failure(char dst[OC_RESP_ERROR_BYTES], const char *prefix,
+                            const struct oc_op_result *result);
 /* These four end a request, which may be freed by them. */
 void oc_resp_done(struct oc_resp_request *rq, int64_t number);
 void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result);
@@ -275,6 +307,11 @@ bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...)
 
 static inline struct oc_resp_request *oc_resp_request_of(struct oc_op *op) {
     return OC_CONTAINER(op, struct oc_resp_request, op);
+}
+
+/* Whether a whole value may be copied into the replies now. */
+static inline bool oc_resp_may_copy_value(const struct oc_resp_conn *c) {
+    return c->first == NULL && c->out.len < OC_RESP_SEND_AHEAD;
 }
 
 /* Where a request of the kind REPLY_BYTES writes. */

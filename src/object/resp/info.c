@@ -106,17 +106,15 @@ static void put_description(struct oc_resp_out *out, enum oc_resp_command comman
 }
 
 bool oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (!oc_resp_check_subcommand(c, args)) {
+        return true;
+    }
     bool describe = args.left == 0;
     struct oc_span what = oc_resp_next(&args);
 
-    if (oc_resp_is(what, "count") && args.left == 0) {
+    if (oc_resp_is(what, "count")) {
         oc_resp_put_number(oc_resp_reply(c), ':', OC_RESP_UNKNOWN);
         return true;
-    }
-    /* After this error for DOCS, valkey-cli uses its own help texts. */
-    if (!describe && (!oc_resp_is(what, "list") || args.left > 0)) {
-        return oc_resp_refuse(c, "ERR unknown subcommand '%.*s': COMMAND takes COUNT and LIST",
-                              OC_RESP_QUOTE(what));
     }
     struct oc_resp_out *out = oc_resp_reply(c);
 
@@ -139,16 +137,13 @@ bool oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
     bool wanted[OC_ARRAY_LEN(settings)] = {0};
     unsigned count = 0;
 
-    if (!oc_resp_is(oc_resp_next(&args), "get") || args.left == 0) {
-        return oc_resp_refuse(c, "ERR only CONFIG GET is supported, with at least one name");
+    if (!oc_resp_check_subcommand(c, args)) {
+        return true;
     }
+    (void)oc_resp_next(&args); /* GET */
     while (args.left > 0) {
         struct oc_span pattern = oc_resp_next(&args);
 
-        if (pattern.len > OC_RESP_GLOB_MAX) {
-            return oc_resp_refuse(c, "ERR the pattern is too long: at most %u bytes",
-                                  OC_RESP_GLOB_MAX);
-        }
         for (size_t i = 0; i < OC_ARRAY_LEN(settings); i++) {
             if (!wanted[i] && oc_resp_glob_match(pattern, oc_span_str(settings[i][0]))) {
                 wanted[i] = true;

@@ -23,6 +23,7 @@ static void value_found(struct oc_op *op, const struct oc_op_value *value) {
     uint64_t begin = 0, end = value->len;
 
     rq->begun = true;
+    oc_resp_watch_saw(rq, value->version);
     if (value->unsized) {
         rq->unsized = true;
         rq->left = rq->start == 0 && rq->end == 0 ? 1 : UINT64_MAX;
@@ -170,8 +171,8 @@ bool oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span key = oc_resp_next(&args);
     int64_t start, end;
 
-    if (!oc_resp_integer(oc_resp_next(&args), &start) ||
-        !oc_resp_integer(oc_resp_next(&args), &end)) {
+    if (!oc_number_parse_integer(oc_resp_next(&args), &start) ||
+        !oc_number_parse_integer(oc_resp_next(&args), &end)) {
         return oc_resp_refuse(c, OC_RESP_NOT_INTEGER);
     }
     if (!oc_resp_take_key(c, &key)) {
@@ -189,38 +190,16 @@ bool oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
 
 /* ---- EXISTS, TOUCH, STRLEN, TYPE, and TTL and its variants ---- */
 
-/* The unix time that expiry compares with, rounded up. */
-static int64_t time_ms(const struct oc_resp_conn *c) {
-    int64_t store_ms = (int64_t)oc_objects_time_s(c->svc->cfg.objects) * 1000;
-    int64_t wall_ms = (int64_t)(oc_clock_now(oc_clock_real()).wall_ns / OC_NS_PER_MS);
-
-    return (wall_ms > store_ms ? wall_ms : store_ms) + 1;
-}
-
-static bool asks_expiry(const struct oc_resp_request *rq) {
-    return rq->command == OC_RESP_TTL || rq->command == OC_RESP_PTTL ||
-           rq->command == OC_RESP_EXPIRETIME || rq->command == OC_RESP_PEXPIRETIME;
-}
-
 static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
     struct oc_resp_request *rq = oc_resp_request_of(op);
+    const struct oc_key_state key = {
+        .version = OC_VERSION_UNSTORED, /* present, also on a node that tells no version */
+        .value.len = value->len,
+        .lifetime = oc_lifetime_stored(value->expires_at_ms, value->default_expiry)};
 
-    if (rq->command == OC_RESP_STRLEN) {
-        rq->number = (int64_t)value->len;
-    } else if (!asks_expiry(rq)) {
-        rq->number = 1;
-    } else if (oc_expiry_seconds(value->expires_at_ms) == 0) {
-        rq->number = -1;
-    } else if (rq->command == OC_RESP_EXPIRETIME || rq->command == OC_RESP_PEXPIRETIME) {
-        rq->number = (int64_t)oc_expiry_seconds(value->expires_at_ms) *
-                     (rq->command == OC_RESP_EXPIRETIME ? 1 : 1000);
-    } else {
-        int64_t left_ms =
-            (int64_t)oc_expiry_seconds(value->expires_at_ms) * 1000 - time_ms(rq->conn);
-
-        left_ms = left_ms > 0 ? left_ms : 0;
-        rq->number = rq->command == OC_RESP_TTL ? left_ms / 1000 : left_ms;
-    }
+    oc_resp_watch_saw(rq, value->version);
+    rq->number =
+        oc_resp_stat_number(rq->command, &key, oc_objects_time_ms(rq->conn->svc->cfg.objects));
 }
 
 static void stat_end(struct oc_op *op, const struct oc_op_result *result) {
@@ -235,7 +214,7 @@ static void stat_end(struct oc_op *op, const struct oc_op_result *result) {
     } else if (found) {
         oc_resp_done(rq, rq->number);
     } else {
-        oc_resp_done(rq, asks_expiry(rq) ? -2 : 0);
+        oc_resp_done(rq, oc_resp_stat_number(rq->command, &(struct oc_key_state){0}, 0));
     }
 }
 

@@ -24,12 +24,14 @@ bool oc_resp_may_start(const struct oc_resp_conn *c) {
            (c->out.len < REPLY_BYTES_MAX && oc_resp_may_buffer(c));
 }
 
-void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *sink) {
-    struct oc_resp_conn *c = rq->conn;
+void oc_resp_op_init(struct oc_resp_conn *c, struct oc_op *op, const struct oc_op_sink *sink) {
+    oc_op_init(op, c->w->svc, sink);
+    op->waiting = &c->waiting;
+    op->holder = c->holder;
+}
 
-    oc_op_init(&rq->op, c->w->svc, sink);
-    rq->op.waiting = &c->waiting;
-    rq->op.holder = c->holder;
+void oc_resp_request_again(struct oc_resp_request *rq, const struct oc_op_sink *sink) {
+    oc_resp_op_init(rq->conn, &rq->op, sink);
 }
 
 struct oc_resp_request *oc_resp_request_new(struct oc_resp_conn *c, enum oc_resp_reply reply,
@@ -270,16 +272,23 @@ void oc_resp_done(struct oc_resp_request *rq, int64_t number) {
     oc_resp_settle(c);
 }
 
-void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result) {
+void oc_resp_format_failure(char dst[OC_RESP_ERROR_BYTES], const char *prefix,
+                            const struct oc_op_result *result) {
     int shown = result->text.len < 400 ? (int)result->text.len : 400;
     const char *text = shown > 0 ? (const char *)result->text.p : "";
-    char line[448];
 
     if (result->code == OC_E_PERMISSION) {
-        (void)snprintf(line, sizeof line, "NOPERM %.*s", shown, text);
+        (void)snprintf(dst, OC_RESP_ERROR_BYTES, "NOPERM %.*s", shown, text);
     } else {
-        (void)snprintf(line, sizeof line, "ERR %s: %.*s", oc_err_name(result->code), shown, text);
+        (void)snprintf(dst, OC_RESP_ERROR_BYTES, "%s %s: %.*s", prefix, oc_err_name(result->code),
+                       shown, text);
     }
+}
+
+void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result) {
+    char line[OC_RESP_ERROR_BYTES];
+
+    oc_resp_format_failure(line, "ERR", result);
     oc_resp_reject(rq, result->code, line);
 }
 
@@ -311,7 +320,7 @@ struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c) {
 }
 
 bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
-    char line[448];
+    char line[OC_RESP_ERROR_BYTES];
     va_list args;
 
     va_start(args, format);

@@ -12,6 +12,7 @@ struct oc_resp_config {
     uint64_t memory_bytes; /* of requests and replies that wait, over all connections */
     uint64_t idle_ms, handshake_ms, stall_ms, pressed_stall_ms;
     bool (*pressed)(void *service);
+    bool (*takes_traffic)(void *service); /* for PING */
 };
 
 /* NULL when out of memory. */

@@ -161,17 +161,24 @@ static void ask(struct oc_resp_task *task) {
                                                         .page_bytes = PAGE_BYTES});
 }
 
-static bool start_scan(struct oc_resp_conn *c, const struct options *o) {
-    if (o->pattern.len > OC_KEY_MAX) {
-        return oc_resp_refuse(c, TOO_LONG);
+/* False: the command was refused. */
+static bool check_pattern(struct oc_resp_conn *c, struct oc_span pattern,
+                          struct oc_span *ret_prefix) {
+    if (pattern.len > OC_KEY_MAX) {
+        (void)oc_resp_refuse(c, TOO_LONG); /* always true */
+        return false;
     }
-    struct oc_span prefix =
-        oc_span(c->w->key_room, oc_resp_glob_prefix(o->pattern, c->w->key_room));
+    *ret_prefix = oc_span(c->w->key_room, oc_resp_glob_prefix(pattern, c->w->key_room));
+    if (pattern.len - ret_prefix->len > OC_RESP_GLOB_MAX) {
+        return !oc_resp_refuse(c, TOO_LONG);
+    }
+    return oc_resp_check_prefix(c, *ret_prefix);
+}
 
-    if (o->pattern.len - prefix.len > OC_RESP_GLOB_MAX) {
-        return oc_resp_refuse(c, TOO_LONG);
-    }
-    if (!oc_resp_check_prefix(c, prefix)) {
+static bool start_scan(struct oc_resp_conn *c, const struct options *o) {
+    struct oc_span prefix;
+
+    if (!check_pattern(c, o->pattern, &prefix)) {
         return true;
     }
     struct scan_task *scan =
@@ -213,11 +220,21 @@ static const char *parse_options(struct oc_resp_args args, struct options *ret) 
             ret->other_type = !oc_resp_is(value, "string");
         } else if (!oc_resp_is(name, "count")) {
             return OC_RESP_SYNTAX;
-        } else if (!oc_resp_integer(value, &ret->count)) {
+        } else if (!oc_number_parse_integer(value, &ret->count)) {
             return OC_RESP_NOT_INTEGER;
         }
     }
     return args.left > 0 || ret->count < 1 ? OC_RESP_SYNTAX : NULL;
+}
+
+bool oc_resp_check_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_span prefix;
+    struct options o;
+
+    if (c->command == OC_RESP_SCAN) { /* Valkey reports a bad option only when the command runs */
+        return parse_options(args, &o) != NULL || check_pattern(c, o.pattern, &prefix);
+    }
+    return check_pattern(c, oc_resp_next(&args), &prefix);
 }
 
 bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {

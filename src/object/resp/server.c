@@ -160,10 +160,6 @@ struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_sv
     }
     oc_list_init(&w->conns);
     oc_list_init(&w->dirty);
-    for (size_t i = 0; i < OC_ARRAY_LEN(w->lanes); i++) {
-        oc_list_init(&w->lanes[i].updates);
-    }
-    oc_rng_init(&w->rng, oc_random_seed());
     oc_pool_init(&w->requests, sizeof(struct oc_resp_request), 0, REQUESTS_KEPT);
     w->hook.fn = on_turn;
     oc_loop_hook_add(svc->loop, &w->hook); /* after the service's, whose results it sends */

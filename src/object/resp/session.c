@@ -3,7 +3,6 @@
 
 #include "object/resp/commands.h"
 
-#define NAME_MAX_BYTES   256u
 #define ECHO_PIECE_BYTES ((size_t)128 << 10)
 
 static bool reply_ok(struct oc_resp_conn *c) {
@@ -28,9 +27,17 @@ void oc_resp_check_login(struct oc_resp_conn *c) {
     if (login == NULL || login->generation == generation) {
         return;
     }
+    struct oc_grant before = login->grant;
+
     login->generation = generation;
     if (!oc_auth_grant(c->svc->cfg.auth, oc_span(login->token, login->token_len), &login->grant)) {
         oc_resp_logout(c);
+        return;
+    }
+    before.token_count = login->grant.token_count;
+    if (c->transaction.state == OC_RESP_TX_OPEN &&
+        memcmp(&before, &login->grant, sizeof before) != 0) {
+        c->transaction.state = OC_RESP_TX_FAILED; /* it was checked against the old scope */
     }
 }
 
@@ -80,14 +87,14 @@ bool oc_resp_auth(struct oc_resp_conn *c, struct oc_resp_args args) {
 
 /* False: the command was refused. */
 static bool set_name(struct oc_resp_conn *c, struct oc_span name) {
-    for (size_t i = 0; i < name.len && i < NAME_MAX_BYTES; i++) {
+    for (size_t i = 0; i < name.len && i < OC_RESP_NAME_MAX; i++) {
         if (name.p[i] <= ' ' || name.p[i] > '~') {
             return !oc_resp_refuse(
                 c, "ERR Client names cannot contain spaces, newlines or special characters.");
         }
     }
-    if (name.len > NAME_MAX_BYTES) {
-        return !oc_resp_refuse(c, "ERR a client name has at most %u bytes", NAME_MAX_BYTES);
+    if (name.len > OC_RESP_NAME_MAX) {
+        return !oc_resp_refuse(c, "ERR a client name has at most %u bytes", OC_RESP_NAME_MAX);
     }
     free(c->name);
     c->name = name.len > 0 ? strndup((const char *)name.p, name.len) : NULL;
@@ -119,7 +126,7 @@ bool oc_resp_hello(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span token = OC_SPAN_EMPTY, name = OC_SPAN_EMPTY;
     int64_t version = c->resp3 ? 3 : 2;
 
-    if (args.left > 0 && !oc_resp_integer(oc_resp_next(&args), &version)) {
+    if (args.left > 0 && !oc_number_parse_integer(oc_resp_next(&args), &version)) {
         return oc_resp_refuse(c, "ERR Protocol version is not an integer or out of range");
     }
     if (version != 2 && version != 3) {
@@ -153,21 +160,19 @@ bool oc_resp_hello(struct oc_resp_conn *c, struct oc_resp_args args) {
 }
 
 bool oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (!oc_resp_check_subcommand(c, args)) {
+        return true;
+    }
     struct oc_span what = oc_resp_next(&args);
 
-    if (oc_resp_is(what, "setinfo") && args.left == 2) {
+    if (oc_resp_is(what, "setinfo")) {
         return reply_ok(c);
     }
-    if (oc_resp_is(what, "setname") && args.left == 1) {
+    if (oc_resp_is(what, "setname")) {
         return !set_name(c, oc_resp_next(&args)) || reply_ok(c);
     }
-    if (oc_resp_is(what, "id") && args.left == 0) {
+    if (oc_resp_is(what, "id")) {
         oc_resp_put_number(oc_resp_reply(c), ':', (int64_t)c->id);
-    } else if (!oc_resp_is(what, "getname") || args.left != 0) {
-        return oc_resp_refuse(c,
-                              "ERR unknown subcommand or wrong number of arguments for '%.*s': "
-                              "CLIENT takes ID, GETNAME, SETNAME and SETINFO",
-                              OC_RESP_QUOTE(what));
     } else if (c->name != NULL) {
         oc_resp_put_bulk(oc_resp_reply(c), oc_span_str(c->name));
     } else {
@@ -181,7 +186,7 @@ bool oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
 bool oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
     int64_t index;
 
-    if (!oc_resp_integer(oc_resp_next(&args), &index)) {
+    if (!oc_number_parse_integer(oc_resp_next(&args), &index)) {
         return oc_resp_refuse(c, OC_RESP_NOT_INTEGER);
     }
     if (index < 0 || index >= OC_RESP_DATABASES) {
@@ -214,6 +219,11 @@ bool oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
 }
 
 bool oc_resp_ping(struct oc_resp_conn *c, struct oc_resp_args args) {
+    bool begun = c->resume_left > 0 || c->transaction.state == OC_RESP_TX_RUNNING;
+
+    if (!begun && !c->w->server->cfg.takes_traffic(c->svc)) {
+        return oc_resp_refuse(c, "LOADING this node is not ready: /ready/traffic has the reason");
+    }
     if (args.left > 0) {
         return args.left == 1 ? oc_resp_echo(c, args) : oc_resp_refuse_arity(c);
     }

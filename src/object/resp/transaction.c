@@ -1,9 +1,11 @@
 /* MULTI, EXEC and DISCARD. Commands are checked and copied into a queue. EXEC stays at the start of
- * the input while they run, each after the one before has taken effect. */
+ * the input while they run, each after the one before has taken effect. Commands that share a key
+ * take effect together: see groups.c. */
 #include "object/resp/commands.h"
 
 #define QUEUE_MAX   ((size_t)64 << 20)
 #define PIECE_BYTES ((size_t)128 << 10) /* copied at once */
+#define OTHER_KEY   "UNSUPPORTED after WATCH, a transaction can use only the watched key"
 
 /* In the queue, before a command's arguments. */
 struct header {
@@ -11,14 +13,21 @@ struct header {
 };
 
 static void reset(struct oc_resp_conn *c, enum oc_resp_transaction_state state) {
+    oc_resp_groups_done(c);
     oc_buf_done(&c->transaction.queue);
-    c->transaction = (struct oc_resp_transaction){.state = state};
+    c->transaction = (struct oc_resp_transaction){.state = state, .db = c->db};
+}
+
+void oc_resp_transaction_end(struct oc_resp_conn *c) {
+    reset(c, OC_RESP_TX_NONE);
+    oc_resp_watch_clear(c);
 }
 
 /* ---- queueing ---- */
 
 /* Adds the header and makes room for the arguments. False: the command was refused. */
-static bool reserve(struct oc_resp_conn *c, struct oc_resp_args args) {
+static bool reserve(struct oc_resp_conn *c, struct oc_resp_args args,
+                    struct oc_resp_args after_name) {
     struct oc_resp_transaction *t = &c->transaction;
     struct oc_resp_args end = args;
 
@@ -33,12 +42,17 @@ static bool reserve(struct oc_resp_conn *c, struct oc_resp_args args) {
                                OC_RESP_ARGS_MAX);
     }
     if (!oc_resp_conn_reserve(c, &t->queue, sizeof header + bytes)) {
-        return !oc_resp_refuse(c, "ERR too many requests at once: -receive-memory is used up");
+        return !oc_resp_refuse(c, OC_RESP_NO_MEMORY);
     }
     memcpy(t->queue.data + t->queue.len, &header, sizeof header);
     t->at = t->queue.len + sizeof header;
     t->queue.len = t->at + bytes;
     t->count++;
+    /* As in Valkey, an MSET that lacks a value fails only when it runs. */
+    if (oc_resp_is_change(c->command) && (c->command != OC_RESP_MSET || after_name.left % 2 == 0)) {
+        t->unseen =
+            (struct oc_resp_args){t->queue.data + t->at + (after_name.p - args.p), after_name.left};
+    }
     c->resume_at = 0;
     c->resume_left = 1;
     return true;
@@ -59,36 +73,71 @@ static bool copy(struct oc_resp_conn *c, struct oc_resp_args args) {
 }
 
 /* False: the command was refused. */
-static bool check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args) {
-    struct oc_span what = args.left > 0 ? oc_resp_next(&args) : OC_SPAN_LIT("list");
-    bool known = true;
+static bool add_step(struct oc_resp_conn *c, struct oc_resp_args args) {
+    uint64_t now_ms = oc_objects_time_ms(c->svc->cfg.objects);
+    struct oc_resp_change asked;
+    struct oc_error err;
+    int rc = oc_resp_change_parse(c->command, args, now_ms, &asked, &err);
 
-    if (c->command == OC_RESP_CONFIG) {
-        known = oc_resp_is(what, "get");
-    } else if (c->command == OC_RESP_COMMAND) {
-        known = oc_resp_is(what, "count") || oc_resp_is(what, "list");
-    } else if (c->command == OC_RESP_CLIENT) {
-        known = oc_resp_is(what, "id") || oc_resp_is(what, "getname") ||
-                oc_resp_is(what, "setname") || oc_resp_is(what, "setinfo");
+    if (rc != 0) { /* as in Valkey, a bad argument is reported when the command runs */
+        return rc == OC_E_INVALID || !oc_resp_refuse(c, "%s", err.msg);
     }
-    return known || !oc_resp_refuse(c, "ERR unknown subcommand '%.*s'", OC_RESP_QUOTE(what));
+    struct oc_span name = asked.key;
+
+    if (!oc_resp_take_key(c, &name) || !oc_resp_check_value(c, asked.change.value.len)) {
+        return false;
+    }
+    if (c->watch.state != OC_RESP_WATCH_NONE &&
+        !oc_resp_is_watched(c, c->transaction.db, asked.key)) {
+        return !oc_resp_refuse(c, OTHER_KEY);
+    }
+    return oc_resp_groups_add(c, args, &asked) || !oc_resp_refuse(c, OC_RESP_NO_MEMORY);
+}
+
+/* False: the command was refused, or it has yielded. */
+static bool add_steps(struct oc_resp_conn *c, struct oc_resp_args args) {
+    struct oc_resp_transaction *t = &c->transaction;
+    int64_t db;
+
+    for (; t->unseen.left > 0; t->unseen = oc_resp_after_key(c->command, t->unseen)) {
+        if (oc_resp_must_yield(c) || !add_step(c, t->unseen)) {
+            return false;
+        }
+    }
+    if (c->command == OC_RESP_SELECT && oc_number_parse_integer(oc_resp_next(&args), &db) &&
+        db >= 0 && db < OC_RESP_DATABASES) {
+        t->db = (unsigned)db;
+    }
+    bool lists =
+        c->command == OC_RESP_SCAN || c->command == OC_RESP_KEYS || c->command == OC_RESP_DBSIZE;
+
+    if (!lists && c->command != OC_RESP_FLUSHDB && c->command != OC_RESP_FLUSHALL) {
+        return true;
+    }
+    if (c->watch.state != OC_RESP_WATCH_NONE) {
+        return !oc_resp_refuse(c, OTHER_KEY);
+    }
+    oc_resp_groups_split(c); /* it must see the commands before it, and none after it */
+    return !lists || oc_resp_check_scan(c, args);
 }
 
 static bool enqueue(struct oc_resp_conn *c, struct oc_resp_args all, struct oc_resp_args args) {
-    bool open = c->transaction.state == OC_RESP_TX_OPEN;
+    unsigned selected = c->db;
 
-    if (!check_subcommand(c, args) || !oc_resp_check_keys(c, args) ||
-        (open && c->resume_left == 0 && !reserve(c, all))) {
-        if (!c->yielded) {
-            reset(c, OC_RESP_TX_FAILED);
-        }
-        return !c->yielded;
+    c->db = c->transaction.db; /* the limit of a key's length depends on it */
+    bool queued = oc_resp_check_subcommand(c, args) && oc_resp_check_keys(c, args);
+
+    if (queued && c->transaction.state == OC_RESP_TX_OPEN) {
+        queued =
+            (c->resume_left > 0 || reserve(c, all, args)) && copy(c, all) && add_steps(c, args);
     }
-    if (open && !copy(c, all)) {
-        return false;
+    c->db = selected;
+    if (queued) {
+        oc_resp_put(oc_resp_reply(c), "+QUEUED\r\n");
+    } else if (!c->yielded) {
+        reset(c, OC_RESP_TX_FAILED);
     }
-    oc_resp_put(oc_resp_reply(c), "+QUEUED\r\n");
-    return true;
+    return !c->yielded;
 }
 
 /* ---- running ---- */
@@ -101,8 +150,10 @@ static bool run_queue(struct oc_resp_conn *c) {
         struct header header;
 
         memcpy(&header, p, sizeof header);
-        if (c->state != OC_RESP_OPEN || c->out.failed || (!c->admitted && c->first != NULL) ||
-            oc_resp_must_yield(c) ||
+        /* A node that stops runs different keys concurrently, so that it finishes in time. */
+        bool waits = !c->admitted && c->first != NULL && !c->w->draining;
+
+        if (c->state != OC_RESP_OPEN || c->out.failed || waits || oc_resp_must_yield(c) ||
             !oc_resp_execute(c, (struct oc_resp_args){p + sizeof header, header.count})) {
             return false;
         }
@@ -124,7 +175,11 @@ bool oc_resp_transact(struct oc_resp_conn *c, struct oc_resp_args all) {
         return false;
     }
     if (!c->admitted && !oc_resp_admit(c, name, all.left)) {
-        reset(c, c->command == OC_RESP_EXEC ? OC_RESP_TX_NONE : OC_RESP_TX_FAILED);
+        if (c->command == OC_RESP_EXEC) {
+            oc_resp_transaction_end(c);
+        } else {
+            reset(c, OC_RESP_TX_FAILED);
+        }
         return true;
     }
     if (c->command == OC_RESP_MULTI) {
@@ -136,26 +191,53 @@ bool oc_resp_transact(struct oc_resp_conn *c, struct oc_resp_args all) {
                : enqueue(c, all, args);
 }
 
-bool oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
-    enum oc_resp_transaction_state state = c->transaction.state;
+static bool exec(struct oc_resp_conn *c) {
+    const char *error = "";
+    int rc = 0;
 
+    if (c->watch.state != OC_RESP_WATCH_NONE && c->first != NULL) {
+        return false; /* earlier commands may still change the key */
+    }
+    if (c->watch.state == OC_RESP_WATCH_SET) {
+        rc = oc_resp_groups_run_watched(c, &error);
+    } else if (c->watch.state == OC_RESP_WATCH_CHANGED) {
+        rc = OC_E_PRECONDITION;
+    }
+    if (rc == OC_AGAIN) {
+        return false;
+    }
+    if (rc == 0) {
+        oc_resp_watch_clear(c);
+        oc_resp_put_number(oc_resp_reply(c), '*', c->transaction.count);
+        c->transaction.state = OC_RESP_TX_RUNNING;
+        c->transaction.at = 0;
+        oc_resp_next_command(c);
+        return run_queue(c);
+    }
+    if (rc == OC_E_PRECONDITION) {
+        oc_resp_put_bytes(oc_resp_reply(c), oc_span_str(c->resp3 ? "_\r\n" : "*-1\r\n"));
+    } else {
+        (void)oc_resp_refuse(c, "%s", error); /* always true */
+    }
+    oc_resp_transaction_end(c);
+    return true;
+}
+
+bool oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
     (void)args; /* there are none */
-    if (c->command != OC_RESP_MULTI && state == OC_RESP_TX_NONE) {
+    if (c->command == OC_RESP_MULTI) {
+        reset(c, c->watch.state == OC_RESP_WATCH_REFUSED ? OC_RESP_TX_FAILED : OC_RESP_TX_OPEN);
+    } else if (c->transaction.state == OC_RESP_TX_NONE) {
         return oc_resp_refuse(c, "ERR %s without MULTI",
                               c->command == OC_RESP_EXEC ? "EXEC" : "DISCARD");
-    }
-    if (c->command != OC_RESP_EXEC) {
-        reset(c, c->command == OC_RESP_MULTI ? OC_RESP_TX_OPEN : OC_RESP_TX_NONE);
-        oc_resp_put(oc_resp_reply(c), "+OK\r\n");
-        return true;
-    }
-    if (state == OC_RESP_TX_FAILED) {
-        reset(c, OC_RESP_TX_NONE);
+    } else if (c->command == OC_RESP_DISCARD) {
+        oc_resp_transaction_end(c);
+    } else if (c->transaction.state == OC_RESP_TX_FAILED) {
+        oc_resp_transaction_end(c);
         return oc_resp_refuse(c, "EXECABORT Transaction discarded because of previous errors.");
+    } else {
+        return exec(c);
     }
-    oc_resp_put_number(oc_resp_reply(c), '*', c->transaction.count);
-    c->transaction.state = OC_RESP_TX_RUNNING;
-    c->transaction.at = 0;
-    oc_resp_next_command(c);
-    return run_queue(c);
+    oc_resp_put(oc_resp_reply(c), "+OK\r\n");
+    return true;
 }

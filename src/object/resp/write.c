@@ -1,4 +1,4 @@
-/* SET and its variants, MSET and DEL. What needs to read the key first goes on in update.c. */
+/* The commands that write. What needs to read the key first goes on in update.c. */
 #include "object/resp/commands.h"
 
 #define PIECE_BYTES ((size_t)256 << 10)  /* given to a put at once */
@@ -7,46 +7,43 @@
 
 /* ---- arguments ---- */
 
-/* False: the command was refused. */
-static bool parse(struct oc_resp_conn *c, struct oc_resp_args args, struct oc_resp_change *ret) {
-    uint64_t now_ms = oc_loop_now(c->w->svc->loop).wall_ns / OC_NS_PER_MS;
-    struct oc_error err;
-
-    return oc_resp_change_parse(c->command, args, now_ms, ret, &err) == 0 ||
-           !oc_resp_refuse(c, "%s", err.msg);
+static uint64_t now_ms(const struct oc_resp_conn *c) {
+    return oc_objects_time_ms(c->svc->cfg.objects);
 }
 
 static bool has_ttl_first(enum oc_resp_command command) {
     return command == OC_RESP_SETEX || command == OC_RESP_PSETEX;
 }
 
-static bool needs_update(const struct oc_resp_change *set) {
-    return set->get || set->expiry.kind == OC_RESP_EXPIRY_KEEP ||
-           set->expiry.kind == OC_RESP_EXPIRY_PAST;
+static bool is_over(struct oc_lifetime lifetime, uint64_t at_ms) {
+    return oc_lifetime_end_ms(lifetime, at_ms) <= (int64_t)at_ms;
 }
 
-struct oc_op_meta oc_resp_meta(struct oc_resp_expiry expiry) {
-    return (struct oc_op_meta){
-        .ttl_s = expiry.kind == OC_RESP_EXPIRY_IN ? expiry.seconds : 0,
-        .expires_at_ms = expiry.kind == OC_RESP_EXPIRY_AT ? (uint64_t)expiry.seconds * 1000 : 0,
-        .never_expires = expiry.kind == OC_RESP_EXPIRY_NEVER};
+/* Whether a put does it without a read. */
+static bool is_put(const struct oc_change *change, uint64_t at_ms) {
+    return change->action == OC_CHANGE_PUT && !change->get && change->only != OC_ONLY_EQ &&
+           change->lifetime.kind != OC_LIFETIME_KEEP && !is_over(change->lifetime, at_ms);
 }
 
-static struct oc_op_meta meta_of(const struct oc_resp_change *set) {
-    struct oc_op_meta meta = oc_resp_meta(set->expiry);
+static struct oc_op_meta meta_of(const struct oc_change *set) {
+    struct oc_op_meta meta = oc_update_meta(set->lifetime);
 
-    meta.condition = set->only == 0            ? OC_IF_ALWAYS
-                     : set->only == OC_RESP_NX ? OC_IF_ABSENT
-                                               : OC_IF_PRESENT;
+    if (set->only != 0) {
+        meta.condition = set->only == OC_ONLY_NX ? OC_IF_ABSENT : OC_IF_PRESENT;
+    }
     return meta;
 }
 
 /* ---- puts ---- */
 
-/* Counts 1 for a write that took place. */
-static void write_end(struct oc_op *op, const struct oc_op_result *result) {
+void oc_resp_write_end(struct oc_op *op, const struct oc_op_result *result) {
     struct oc_resp_request *rq = oc_resp_request_of(op);
 
+    /* A put with NX that fails has seen a value, too. */
+    if (result->code == 0 ||
+        (result->code == OC_E_PRECONDITION && rq->if_absent && rq->conn->watch.version == 0)) {
+        oc_resp_watch_saw(rq, OC_VERSION_UNSTORED);
+    }
     if (result->code == 0 || result->code == OC_E_PRECONDITION || result->code == OC_E_NOT_FOUND) {
         oc_resp_done(rq, result->code == 0);
     } else {
@@ -65,7 +62,7 @@ static void put_writable(struct oc_op *op) {
  * checked. False: not yet. */
 static bool put_begin(struct oc_resp_conn *c, struct oc_span name, const struct oc_op_meta *meta,
                       bool whole) {
-    static const struct oc_op_sink sink = {.writable = put_writable, .end = write_end};
+    static const struct oc_op_sink sink = {.writable = put_writable, .end = oc_resp_write_end};
     enum oc_resp_reply reply = c->command == OC_RESP_SETNX ? OC_RESP_REPLY_SUM : OC_RESP_REPLY_OK;
     uint64_t limit = c->svc->cfg.max_value_bytes, len = meta->size_hint;
     /* An earlier put that it replaces shares its result, so it must not be one that is refused. */
@@ -77,6 +74,7 @@ static bool put_begin(struct oc_resp_conn *c, struct oc_span name, const struct 
         return false;
     }
     rq->replaceable = plain && name.len <= sizeof rq->short_key && oc_resp_keep_key(rq, name);
+    rq->if_absent = meta->condition == OC_IF_ABSENT;
     rq->weight = rq->left = len;
     rq->held = true;
     c->write_bytes += len;
@@ -121,7 +119,7 @@ static void put_finish(struct oc_resp_conn *c, const struct oc_op_meta *meta) {
     }
 }
 
-static bool put_whole(struct oc_resp_conn *c, struct oc_span name, const struct oc_resp_change *set,
+static bool put_whole(struct oc_resp_conn *c, struct oc_span name, const struct oc_change *set,
                       struct oc_span value, bool last) {
     struct oc_op_meta meta = meta_of(set);
 
@@ -142,34 +140,7 @@ static bool put_whole(struct oc_resp_conn *c, struct oc_span name, const struct 
     return true;
 }
 
-static const struct oc_resp_change plain_set;
-
-bool oc_resp_set(struct oc_resp_conn *c, struct oc_resp_args args) {
-    struct oc_span key = oc_resp_next(&args), value;
-    struct oc_resp_args options = args;
-    struct oc_resp_change set;
-
-    if (has_ttl_first(c->command)) {
-        (void)oc_resp_next(&args); /* it stays in `options` */
-        value = oc_resp_next(&args);
-    } else {
-        value = oc_resp_next(&options);
-    }
-    if (c->upload != NULL) { /* it has begun, so its time must not be judged again */
-        return put_whole(c, key, &plain_set, value, true);
-    }
-    if (c->resume_left > 0) {
-        return oc_resp_update_resume(c, value);
-    }
-    if (!oc_resp_take_key(c, &key)) {
-        return true;
-    }
-    if (c->command == OC_RESP_SET && options.left == 0) {
-        return put_whole(c, key, &plain_set, value, true);
-    }
-    return !parse(c, options, &set) || (needs_update(&set) ? oc_resp_update(c, key, &set, value)
-                                                           : put_whole(c, key, &set, value, true));
-}
+static const struct oc_change plain_set;
 
 static bool start_pair(struct oc_resp_conn *c, struct oc_resp_args *args) {
     struct oc_span name = oc_resp_name(c, oc_resp_next(args));
@@ -199,7 +170,7 @@ bool oc_resp_streams_next(const struct oc_resp_conn *c, const struct oc_resp_fra
 
     if (c->transaction.state != OC_RESP_TX_NONE ||
         (is_late(c, frame) && frame->open_len <= COLLECT_MAX &&
-         oc_resp_has_room(c, frame->open_len))) {
+         oc_resp_has_room(c, frame->open_len) && oc_resp_value_fits(c, frame->open_len))) {
         return false;
     }
     return has_ttl_first(command)
@@ -212,6 +183,7 @@ bool oc_resp_stream_begin(struct oc_resp_conn *c, const struct oc_resp_frame *fr
     struct oc_span name = oc_resp_next(&args);
     struct oc_span key = oc_resp_next(&args);
     struct oc_resp_change set;
+    struct oc_error err;
 
     if (!c->admitted) {
         if (!oc_resp_may_start(c)) {
@@ -221,14 +193,23 @@ bool oc_resp_stream_begin(struct oc_resp_conn *c, const struct oc_resp_frame *fr
             return true;
         }
     }
-    if (!oc_resp_take_key(c, &key) || !parse(c, args, &set)) {
+    if (!oc_resp_take_key(c, &key) || !oc_resp_check_value(c, frame->open_len)) {
         return true;
     }
-    struct oc_op_meta meta = meta_of(&set);
+    if (oc_resp_change_parse_options(c->command, args, now_ms(c), &set, &err) != 0) {
+        return oc_resp_refuse(c, "%s", err.msg);
+    }
+    struct oc_op_meta meta = meta_of(&set.change);
 
     meta.size_hint = frame->open_len;
     meta.late = is_late(c, frame);
     return put_begin(c, key, &meta, false);
+}
+
+void oc_resp_stream_report(struct oc_resp_conn *c) {
+    if (c->upload != NULL && c->upload->done) {
+        put_finish(c, NULL);
+    }
 }
 
 void oc_resp_stream_abort(struct oc_resp_conn *c) {
@@ -244,7 +225,6 @@ void oc_resp_stream_abort(struct oc_resp_conn *c) {
 }
 
 void oc_resp_stream_end(struct oc_resp_conn *c, struct oc_resp_args options) {
-    uint64_t now_ms = oc_loop_now(c->w->svc->loop).wall_ns / OC_NS_PER_MS;
     struct oc_resp_request *rq = c->upload;
     struct oc_resp_change set;
     struct oc_error err;
@@ -254,17 +234,18 @@ void oc_resp_stream_end(struct oc_resp_conn *c, struct oc_resp_args options) {
     }
     if (options.left == 0) {
         put_finish(c, NULL);
-    } else if (oc_resp_change_parse(c->command, options, now_ms, &set, &err) != 0) {
+    } else if (oc_resp_change_parse_options(c->command, options, now_ms(c), &set, &err) != 0) {
         oc_resp_stream_abort(c);
         (void)oc_resp_refuse(c, "%s", err.msg);
-    } else if (needs_update(&set) && !rq->done) {
+    } else if (!is_put(&set.change, now_ms(c)) && !rq->done) {
         c->upload = NULL;
         c->barrier = rq;
         rq->held = false;
         oc_resp_update_streamed(rq, &set);
     } else {
-        struct oc_op_meta meta = meta_of(&set);
+        struct oc_op_meta meta = meta_of(&set.change);
 
+        rq->if_absent = meta.condition == OC_IF_ABSENT;
         put_finish(c, &meta);
     }
 }
@@ -272,14 +253,14 @@ void oc_resp_stream_end(struct oc_resp_conn *c, struct oc_resp_args options) {
 /* ---- DEL ---- */
 
 static void delete_end(struct oc_op *op, const struct oc_op_result *result) {
-    static const struct oc_op_sink sink = {.end = write_end};
+    static const struct oc_op_sink sink = {.end = oc_resp_write_end};
     struct oc_resp_request *rq = oc_resp_request_of(op);
 
     if (result->code == OC_E_UNIMPLEMENTED && rq->key.len > 0) { /* a Go node has no conditions */
         oc_resp_request_again(rq, &sink);
         rq->conn->svc->ops->del(op, rq->key, &(struct oc_op_meta){0});
     } else {
-        write_end(op, result);
+        oc_resp_write_end(op, result);
     }
 }
 
@@ -308,31 +289,41 @@ bool oc_resp_del(struct oc_resp_conn *c, struct oc_resp_args args) {
     return !oc_resp_check_keys(c, args) || oc_resp_each_key(c, args, start_next_delete);
 }
 
-/* ---- counters, expiry, GETEX and GETDEL ---- */
+/* ---- the commands on one key ---- */
 
-bool oc_resp_modify(struct oc_resp_conn *c, struct oc_resp_args args) {
-    struct oc_resp_args all = args;
-    struct oc_span key = oc_resp_next(&args);
-    struct oc_resp_change change;
+bool oc_resp_write(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (c->command == OC_RESP_SET && args.left == 2) {
+        struct oc_span key = oc_resp_next(&args);
 
-    if (!oc_resp_take_key(c, &key) || !parse(c, args, &change)) {
-        return true;
+        return !oc_resp_take_key(c, &key) ||
+               put_whole(c, key, &plain_set, oc_resp_next(&args), true);
     }
-    if (c->command == OC_RESP_GETEX && args.left == 0) {
-        return oc_resp_get(c, all);
-    }
-    return change.expiry.kind == OC_RESP_EXPIRY_PAST && change.only == 0 && !change.get
-               ? start_delete(c, key, true)
-               : oc_resp_update(c, key, &change, OC_SPAN_EMPTY);
-}
-
-bool oc_resp_eval(struct oc_resp_conn *c, struct oc_resp_args args) {
-    struct oc_resp_change change;
+    /* Once it has begun, its time must not be judged again. */
+    uint64_t at_ms = c->upload != NULL || c->resume_left > 0 ? 0 : now_ms(c);
+    struct oc_resp_change asked;
+    const struct oc_change *change = &asked.change;
     struct oc_error err;
-    struct oc_span key;
 
-    if (oc_resp_change_parse_script(args, &key, &change, &err) != 0) {
+    if (oc_resp_change_parse(c->command, args, at_ms, &asked, &err) != 0) {
         return oc_resp_refuse(c, "%s", err.msg);
     }
-    return !oc_resp_take_key(c, &key) || oc_resp_update(c, key, &change, OC_SPAN_EMPTY);
+    if (c->resume_left > 0) {
+        return oc_resp_update_resume(c, change);
+    }
+    struct oc_span name = asked.key;
+
+    if (!oc_resp_take_key(c, &name)) {
+        return true;
+    }
+    if (is_put(change, at_ms)) {
+        return put_whole(c, name, change, change->value, true);
+    }
+    if (change->action == OC_CHANGE_READ) { /* GETEX without options */
+        return oc_resp_get(c, args);
+    }
+    if (change->action == OC_CHANGE_EXPIRE && change->only == 0 && !change->get &&
+        is_over(change->lifetime, at_ms)) {
+        return start_delete(c, name, true);
+    }
+    return !oc_resp_check_value(c, change->value.len) || oc_resp_update(c, name, &asked);
 }

@@ -10,6 +10,7 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
+#define NOW_MS      INT64_C(1800000000000)
 #define PATTERN_MAX OC_RESP_GLOB_MAX
 
 static uint8_t scratch[OC_RESP_SCRATCH_BYTES], other_scratch[OC_RESP_SCRATCH_BYTES];
@@ -40,34 +41,51 @@ static void check_key(struct oc_span key, unsigned db, size_t cut) {
     }
 }
 
-/* The key is also what it holds. */
-static void check_change(struct oc_resp_args args) {
-    static uint8_t text[OC_RESP_FLOAT_BYTES];
-    enum oc_resp_command command = oc_resp_command_find(oc_resp_next(&args));
-    struct oc_resp_args all = args;
-    struct oc_span key = oc_resp_next(&args);
-    const uint32_t now_s = 1800000000;
-    struct oc_resp_change change;
-    struct oc_resp_plan plan;
+/* The key's name is also what it holds. Bytes that a change does not ask for are withheld, and its
+ * room is no larger than it asks for. */
+static void check_apply(enum oc_resp_command command, const struct oc_resp_change *asked,
+                        struct oc_key_state read) {
+    struct oc_change_needs needs = {0};
 
-    if (key.p == NULL ||
-        (command == OC_RESP_EVAL
-             ? oc_resp_change_parse_script(all, &key, &change, NULL)
-             : oc_resp_change_parse(command, args, (uint64_t)now_s * 1000, &change, NULL)) != 0) {
+    oc_change_needs_add(&needs, &asked->change);
+    if (read.version != 0) {
+        read.value =
+            oc_span(asked->key.len <= needs.read_bytes ? asked->key.p : NULL, asked->key.len);
+    }
+    uint8_t *room = needs.room_bytes > 0 ? malloc(needs.room_bytes) : NULL;
+    struct oc_key_state key = read;
+    struct oc_change_result result = oc_change_apply(&asked->change, &key, NOW_MS, room);
+    enum oc_key_write write = oc_change_write(&read, &key);
+
+    OC_CHECK(result.error == NULL || !result.applied);
+    OC_CHECK(result.applied || write == OC_KEY_UNCHANGED ||
+             (write == OC_KEY_DELETE && read.version == 0));
+    OC_CHECK(write != OC_KEY_SET_TTL || read.version != 0);
+    OC_CHECK(!needs.blind || key.replaced);
+    OC_CHECK(oc_lifetime_end_ms(key.lifetime, NOW_MS) > NOW_MS);
+    OC_CHECK(oc_resp_stat_number(command, &key, NOW_MS) >= -2);
+    free(room);
+}
+
+static void check_change(struct oc_resp_args args) {
+    static const struct oc_key_state states[] = {
+        {0},
+        {.version = 1, .lifetime = {OC_LIFETIME_NEVER, 0}},
+        {.version = 1, .lifetime = {OC_LIFETIME_UNTIL, NOW_MS + 100}},
+        {.version = 1, .lifetime = {OC_LIFETIME_DEFAULT, NOW_MS + 100}},
+    };
+    struct oc_span name = oc_resp_next(&args);
+    enum oc_resp_command command = oc_resp_command_find(name);
+    struct oc_resp_change asked;
+
+    OC_CHECK(!oc_resp_command_is_unsupported(name) || command == OC_RESP_UNKNOWN);
+    if (!oc_resp_is_change(command) ||
+        oc_resp_change_parse(command, args, NOW_MS, &asked, NULL) != 0) {
         return;
     }
-    for (uint32_t i = 0; i < 3; i++) {
-        struct oc_resp_found found = {i > 0, i > 1 ? now_s + 100 : 0, key.len, text};
-
-        memcpy(text, key.p, key.len < sizeof text ? key.len : sizeof text);
-        if (oc_resp_change_plan(&change, &found, now_s, &plan) == NULL) {
-            OC_CHECK(plan.expiry.kind <= OC_RESP_EXPIRY_NEVER);
-            OC_CHECK(plan.expiry.kind != OC_RESP_EXPIRY_AT ||
-                     (plan.expiry.seconds > now_s && plan.expiry.seconds <= UINT32_MAX));
-            OC_CHECK(found.present || plan.action == OC_RESP_DO_PUT ||
-                     plan.action == OC_RESP_DO_NOTHING);
-            OC_CHECK(plan.text.len == 0 || plan.text.len < oc_resp_change_room(&change));
-        }
+    OC_CHECK(oc_resp_change_parse(command, args, 0, &asked, NULL) == 0); /* groups.c relies on it */
+    for (size_t i = 0; i < OC_ARRAY_LEN(states); i++) {
+        check_apply(command, &asked, states[i]);
     }
 }
 
@@ -83,7 +101,7 @@ static void use_arguments(struct oc_resp_args args) {
         uint64_t from, to;
 
         OC_CHECK(oc_resp_command_name(oc_resp_command_find(arg)) != NULL);
-        if (oc_resp_integer(before, &start) && oc_resp_integer(arg, &end)) {
+        if (oc_number_parse_integer(before, &start) && oc_number_parse_integer(arg, &end)) {
             oc_resp_range(start, end, args.left, &from, &to);
             OC_CHECK(from <= to && to <= args.left);
         }

@@ -83,11 +83,11 @@ static void test_integers(void **state) {
 
     (void)state;
     for (size_t i = 0; i < OC_ARRAY_LEN(bad); i++) {
-        assert_false(oc_resp_integer(oc_span_str(bad[i]), &n));
+        assert_false(oc_number_parse_integer(oc_span_str(bad[i]), &n));
     }
-    assert_true(oc_resp_integer(OC_SPAN_LIT("0"), &n) && n == 0);
-    assert_true(oc_resp_integer(OC_SPAN_LIT("9223372036854775807"), &n) && n == INT64_MAX);
-    assert_true(oc_resp_integer(OC_SPAN_LIT("-9223372036854775808"), &n) && n == INT64_MIN);
+    assert_true(oc_number_parse_integer(OC_SPAN_LIT("0"), &n) && n == 0);
+    assert_true(oc_number_parse_integer(OC_SPAN_LIT("9223372036854775807"), &n) && n == INT64_MAX);
+    assert_true(oc_number_parse_integer(OC_SPAN_LIT("-9223372036854775808"), &n) && n == INT64_MIN);
 }
 
 /* A recursive matcher would not finish. */

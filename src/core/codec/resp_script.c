@@ -1,0 +1,47 @@
+/* The table of scripts. tests/e2e/test_frameworks.py checks it against the frameworks. */
+#include "core/codec/resp_script.h"
+
+#include "base/check.h"
+#include "base/text.h"
+#include "core/codec/digest.h"
+
+#define TEXT_MAX 1024u /* no known script is longer */
+
+static const struct oc_resp_script scripts[] = {
+    /* django-redis: incr and decr. After an error it would silently get and set instead. */
+    {"f4a7da3e5d8ea3b46642af08427151cae0190400", OC_SCRIPT_INCRBY_IF_PRESENT},
+    {"4d15273b16b10c15e1d9202cbe93c959ab7d250b", OC_SCRIPT_INCRBY},
+    /* redis-py: Lock.release, which django-redis and dogpile.cache use too */
+    {"c3f8721cbb97f72bc19e972846bd7aaf91901658", OC_SCRIPT_DELIFEQ},
+    /* aiocache: RedLock and OptimisticLock */
+    {"ae3671744a5dbb24ea37ef607b8b10ac7856d43e", OC_SCRIPT_DELIFEQ},
+    {"782e993d12091daacc7a3164ddf5c4624fe56042", OC_SCRIPT_SET_IFEQ},
+    /* Laravel: the release of a lock, and add */
+    {"647c65a442733a1aa440f99908d249d13b4d6c4a", OC_SCRIPT_DELIFEQ},
+    {"a08c9c69b7c07ae2485190873b90d128a23e502d", OC_SCRIPT_SETEX_IF_ABSENT},
+};
+
+const struct oc_resp_script *oc_resp_script_find(struct oc_span digest) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(scripts); i++) {
+        if (oc_text_is(digest, oc_span_str(scripts[i].digest))) {
+            return &scripts[i];
+        }
+    }
+    return NULL;
+}
+
+const struct oc_resp_script *oc_resp_script_find_text(struct oc_span text) {
+    static const char digits[] = "0123456789abcdef";
+    uint8_t digest[OC_SHA1_BYTES];
+    char hex[2 * OC_SHA1_BYTES];
+
+    if (text.len > TEXT_MAX) {
+        return NULL;
+    }
+    oc_sha1(text, digest);
+    for (size_t i = 0; i < sizeof digest; i++) {
+        hex[2 * i] = digits[digest[i] >> 4];
+        hex[2 * i + 1] = digits[digest[i] & 15];
+    }
+    return oc_resp_script_find(oc_span(hex, sizeof hex));
+}

@@ -1,0 +1,364 @@
+/* The keys of a transaction. Each use of a key is a step, and several steps on one key form a
+ * group. When the transaction reaches a group's first step, all its steps run as one update. Each
+ * step is then applied again at its own turn, to what the update read, which gives its reply. So no
+ * results are kept, and replies wait for the client like any others.
+ *
+ * A key that is used once needs no group, unless it is watched. */
+#include <stdlib.h>
+
+#include "base/hash.h"
+#include "object/resp/commands.h"
+
+#define NONE          UINT32_MAX
+#define FIRST_SLOTS   16u
+#define OLD_VALUE_MAX ((uint64_t)64 << 20)
+
+struct step {
+    uint32_t at, count; /* its arguments in the queue */
+    uint32_t next;      /* in its group */
+    uint32_t group;
+    uint32_t hash;
+    uint8_t command, db;
+};
+
+struct group {
+    struct oc_change_needs needs;
+    uint32_t first;
+    uint32_t last_reader; /* no later step needs the old value's bytes */
+    struct oc_resp_run *run;
+};
+
+/* A group, from the start of its update to its last reply. */
+struct oc_resp_run {
+    struct oc_update update;
+    struct oc_resp_conn *conn;
+    uint32_t first;
+    int code;
+    char *error; /* the reply after a failure; NULL without memory */
+    size_t held, value_held;
+    uint8_t room[];
+};
+
+static struct step *step_at(const struct oc_resp_transaction *t, uint32_t index) {
+    return (struct step *)t->steps.data + index;
+}
+
+static uint32_t step_count(const struct oc_resp_transaction *t) {
+    return (uint32_t)(t->steps.len / sizeof(struct step));
+}
+
+static struct group *group_at(const struct oc_resp_transaction *t, uint32_t index) {
+    return (struct group *)t->groups.data + index;
+}
+
+static uint32_t group_count(const struct oc_resp_transaction *t) {
+    return (uint32_t)(t->groups.len / sizeof(struct group));
+}
+
+static struct oc_resp_change parse(const struct oc_resp_transaction *t, uint32_t index) {
+    const struct step *s = step_at(t, index);
+    struct oc_resp_args args = {t->queue.data + s->at, s->count};
+    struct oc_resp_change asked;
+
+    /* It was valid when it was queued, and at the time 0 nothing more overflows. */
+    OC_CHECK(oc_resp_change_parse(s->command, args, 0, &asked, NULL) == 0);
+    return asked;
+}
+
+/* ---- queueing ---- */
+
+/* The slot with the last step on this key, or an empty one. */
+static uint32_t *find_slot(const struct oc_resp_transaction *t, uint32_t hash, struct oc_span key) {
+    uint32_t *slots = (uint32_t *)t->slots.data;
+    size_t mask = t->slots.len / sizeof *slots - 1, i = hash & mask;
+
+    for (; slots[i] != NONE; i = (i + 1) & mask) {
+        const struct step *s = step_at(t, slots[i]);
+
+        if (s->hash == hash && s->db == t->db && oc_span_equal(parse(t, slots[i]).key, key)) {
+            break;
+        }
+    }
+    return &slots[i];
+}
+
+/* Keeps the table at most half full. */
+static bool reserve_slot(struct oc_resp_conn *c) {
+    struct oc_resp_transaction *t = &c->transaction;
+    size_t count = t->slots.len / sizeof(uint32_t);
+
+    if (step_count(t) - t->part_start < count / 2) {
+        return true;
+    }
+    count = count == 0 ? FIRST_SLOTS : 2 * count;
+    t->slots.len = 0;
+    if (!oc_resp_conn_reserve(c, &t->slots, count * sizeof(uint32_t))) {
+        return false;
+    }
+    t->slots.len = count * sizeof(uint32_t);
+    uint32_t *slots = memset(t->slots.data, 0xff, t->slots.len);
+
+    for (uint32_t index = t->part_start; index < step_count(t); index++) {
+        size_t i = step_at(t, index)->hash & (count - 1);
+
+        if (step_at(t, index)->next != NONE) {
+            continue;
+        }
+        while (slots[i] != NONE) {
+            i = (i + 1) & (count - 1);
+        }
+        slots[i] = index;
+    }
+    return true;
+}
+
+static void join(struct oc_resp_transaction *t, uint32_t group, uint32_t index,
+                 const struct oc_change *change) {
+    struct oc_change_needs own = {0};
+
+    step_at(t, index)->group = group;
+    oc_change_needs_add(&group_at(t, group)->needs, change);
+    oc_change_needs_add(&own, change);
+    if (own.get || own.read_bytes > 0) {
+        group_at(t, group)->last_reader = index;
+    }
+}
+
+/* `first` may be NONE. */
+static bool add_group(struct oc_resp_conn *c, uint32_t first) {
+    struct oc_resp_transaction *t = &c->transaction;
+    uint32_t group = group_count(t);
+
+    if (!oc_resp_conn_reserve(c, &t->groups, sizeof(struct group))) {
+        return false;
+    }
+    t->groups.len += sizeof(struct group);
+    *group_at(t, group) = (struct group){.first = first};
+    if (first != NONE) {
+        struct oc_resp_change asked = parse(t, first);
+
+        join(t, group, first, &asked.change);
+    }
+    return true;
+}
+
+bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
+                        const struct oc_resp_change *asked) {
+    struct oc_resp_transaction *t = &c->transaction;
+    uint32_t hash = (uint32_t)oc_hash_seeded(asked->key, c->w->server->hash_seed);
+    uint32_t index = step_count(t);
+
+    if (!reserve_slot(c) || !oc_resp_conn_reserve(c, &t->steps, sizeof(struct step))) {
+        return false;
+    }
+    uint32_t *slot = find_slot(t, hash, asked->key);
+    uint32_t before = *slot;
+
+    *slot = index;
+    t->steps.len += sizeof(struct step);
+    *step_at(t, index) = (struct step){.at = (uint32_t)(args.p - t->queue.data),
+                                       .count = args.left,
+                                       .next = NONE,
+                                       .group = NONE,
+                                       .hash = hash,
+                                       .command = (uint8_t)c->command,
+                                       .db = (uint8_t)t->db};
+    if (before == NONE) {
+        return true;
+    }
+    if (step_at(t, before)->group == NONE && !add_group(c, before)) {
+        return false;
+    }
+    step_at(t, before)->next = index;
+    join(t, step_at(t, before)->group, index, &asked->change);
+    return true;
+}
+
+void oc_resp_groups_split(struct oc_resp_conn *c) {
+    c->transaction.part_start = step_count(&c->transaction);
+    c->transaction.slots.len = 0;
+}
+
+/* ---- a group's update ---- */
+
+static struct oc_resp_run *run_of(struct oc_update *u) {
+    return OC_CONTAINER(u, struct oc_resp_run, update);
+}
+
+static void next_change(struct oc_update *u, uint32_t *cursor, struct oc_change *ret) {
+    const struct oc_resp_transaction *t = &run_of(u)->conn->transaction;
+    uint32_t index = *cursor == 0 ? run_of(u)->first : *cursor;
+
+    *ret = parse(t, index).change;
+    *cursor = step_at(t, index)->next;
+}
+
+static bool charge(struct oc_update *u, size_t bytes) {
+    return oc_resp_hold(run_of(u)->conn, &run_of(u)->value_held, bytes);
+}
+
+static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
+    struct oc_resp_run *run = run_of(u);
+    char line[OC_RESP_ERROR_BYTES];
+
+    run->code = result->code;
+    if (result->code != 0) {
+        oc_resp_format_failure(line, "ERR", result);
+        if (oc_resp_hold(run->conn, &run->held, strlen(line))) {
+            run->error = strdup(line);
+        }
+    }
+    run->conn->transaction.running = NULL;
+    oc_resp_conn_dirty(run->conn);
+}
+
+static const char *error_of(const struct oc_resp_run *run) {
+    return run->error != NULL ? run->error : "ERR UNAVAILABLE: the update has failed";
+}
+
+/* Without memory, the connection closes. */
+static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span name) {
+    static const struct oc_update_source source = {
+        .next = next_change, .charge = charge, .end = on_updated};
+    struct oc_resp_transaction *t = &c->transaction;
+    size_t held = 0, bytes = sizeof *g->run + g->needs.room_bytes;
+    struct oc_resp_run *run = oc_resp_hold(c, &held, bytes) ? malloc(bytes) : NULL;
+
+    if (run == NULL) {
+        oc_resp_count_close(c, OC_SVC_RESP_MEMORY);
+        c->out.failed = true;
+        return;
+    }
+    oc_resp_op_init(c, &t->parent, NULL);
+    *run = (struct oc_resp_run){.conn = c, .first = g->first, .held = held};
+    run->update = (struct oc_update){.source = &source,
+                                     .parent = &t->parent,
+                                     .ops = c->svc->ops,
+                                     .needs = g->needs,
+                                     .get_max_bytes = OLD_VALUE_MAX,
+                                     .room = run->room};
+    if (c->watch.state == OC_RESP_WATCH_SET) {
+        run->update.condition = c->watch.version != 0 ? OC_IF_VERSION : OC_IF_ABSENT;
+        run->update.if_version = c->watch.version;
+    }
+    t->running = g->run = run;
+    oc_update_start(&run->update, name);
+}
+
+static void drop_value(struct oc_resp_run *run) {
+    oc_update_done(&run->update);
+    oc_resp_release(run->conn, &run->value_held);
+}
+
+static void run_free(struct oc_resp_run *run) {
+    if (run != NULL) {
+        drop_value(run);
+        oc_resp_release(run->conn, &run->held);
+        free(run->error);
+        free(run);
+    }
+}
+
+int oc_resp_groups_run_watched(struct oc_resp_conn *c, const char **ret_error) {
+    struct oc_resp_transaction *t = &c->transaction;
+
+    if (group_count(t) == 0 && !add_group(c, step_count(t) > 0 ? 0 : NONE)) {
+        *ret_error = OC_RESP_NO_MEMORY;
+        return OC_E_EXHAUSTED;
+    }
+    struct group *g = group_at(t, 0);
+
+    OC_CHECK(group_count(t) == 1 && g->needs.count == step_count(t));
+    if (g->run == NULL) {
+        start_run(c, g, oc_buf_span(&c->watch.name));
+    }
+    if (g->run == NULL || t->running != NULL) {
+        return OC_AGAIN;
+    }
+    *ret_error = error_of(g->run);
+    return g->run->code;
+}
+
+/* ---- replies ---- */
+
+/* Its steps run one by one, as a Go node allows no more. */
+static void dissolve(struct oc_resp_transaction *t, struct group *g) {
+    for (uint32_t index = g->first; index != NONE; index = step_at(t, index)->next) {
+        step_at(t, index)->group = NONE;
+    }
+    run_free(OC_TAKE(g->run));
+}
+
+static bool answer(struct oc_resp_conn *c, struct group *g, const struct oc_resp_change *asked,
+                   bool last) {
+    struct oc_resp_transaction *t = &c->transaction;
+
+    if (!oc_resp_may_start(c) || (asked->change.get && !oc_resp_may_copy_value(c))) {
+        return false;
+    }
+    struct oc_resp_request *rq = oc_resp_request_new(c, oc_resp_reply_kind(asked->form), NULL);
+
+    if (rq == NULL) {
+        return false;
+    }
+    rq->last = last;
+    if (g->run->code == 0) {
+        oc_resp_answer(rq, asked, &g->run->update);
+    } else {
+        oc_resp_reject(rq, g->run->code, error_of(g->run));
+    }
+    if (step_at(t, t->step)->next == NONE) {
+        run_free(OC_TAKE(g->run));
+    } else if (t->step == g->last_reader) {
+        drop_value(g->run);
+    }
+    return true;
+}
+
+enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_args args,
+                                          bool last) {
+    struct oc_resp_transaction *t = &c->transaction;
+    size_t at = (size_t)(args.p - t->queue.data);
+
+    while (t->step < step_count(t) && step_at(t, t->step)->at < at) {
+        t->step++;
+    }
+    if (t->step == step_count(t) || step_at(t, t->step)->at != at ||
+        step_at(t, t->step)->group == NONE) {
+        return OC_RESP_UNGROUPED;
+    }
+    struct group *g = group_at(t, step_at(t, t->step)->group);
+    struct oc_resp_change asked = parse(t, t->step);
+
+    if (g->run == NULL && c->first == NULL) {
+        OC_CHECK(g->first == t->step && step_at(t, t->step)->db == c->db);
+        start_run(c, g, oc_resp_name(c, asked.key));
+    }
+    if (g->run == NULL || t->running != NULL) {
+        return OC_RESP_GROUP_WAITS;
+    }
+    if (g->run->code == OC_E_UNIMPLEMENTED) {
+        dissolve(t, g);
+        return OC_RESP_UNGROUPED;
+    }
+    return answer(c, g, &asked, last) ? OC_RESP_GROUP_ANSWERED : OC_RESP_GROUP_WAITS;
+}
+
+/* ---- the end ---- */
+
+void oc_resp_groups_cancel(struct oc_resp_conn *c) {
+    if (c->transaction.running != NULL) {
+        drop_value(c->transaction.running);
+    }
+}
+
+void oc_resp_groups_done(struct oc_resp_conn *c) {
+    struct oc_resp_transaction *t = &c->transaction;
+
+    for (uint32_t i = 0; i < group_count(t); i++) {
+        run_free(group_at(t, i)->run);
+    }
+    oc_buf_done(&t->groups);
+    oc_buf_done(&t->steps);
+    oc_buf_done(&t->slots);
+}
