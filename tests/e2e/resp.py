@@ -1,9 +1,11 @@
 """A Redis client that shows replies as they are, and the paths of Valkey's programs."""
 
+import fcntl
 import os
 import socket
+import termios
 
-from harness import ROOT
+from harness import ROOT, wait_for
 
 PORT = ("-listen-resp", "127.0.0.1:0")
 TIMEOUT_S = 120
@@ -47,6 +49,13 @@ class Conn:
     def send(self, data):
         self.socket.sendall(data)
 
+    def send_and_wait(self, data):
+        """Until the server's kernel has all of it: closing may discard what is still unsent."""
+        self.send(data)
+        wait_for(
+            lambda: fcntl.ioctl(self.socket, termios.TIOCOUTQ, bytes(4)) == bytes(4), TIMEOUT_S
+        )
+
     def pipeline(self, commands):
         """Sends everything before it reads anything, as most clients do."""
         self.send(b"".join(encode(*c) for c in commands))
@@ -58,7 +67,7 @@ class Conn:
         kind, text = chr(line[0]), line[1:-2].decode()
         if kind in "+-":
             return text if kind == "+" else Error(text)
-        if kind == "_" or (kind, text) == ("$", "-1"):
+        if kind == "_" or (kind in "$*" and text == "-1"):
             return None
         if kind in "$=":
             value = self.file.read(int(text))

@@ -4,6 +4,7 @@ import contextlib
 import json
 import random
 import subprocess
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import quote
@@ -16,7 +17,7 @@ from harness import ROOT, Node, http_get, pattern, wait_for
 from history import LONG
 from resp import MARK, PORT, TIMEOUT_S, Conn, Error, encode, valkey
 from test_http_types import ask
-from writes import is_steady
+from writes import Writer, is_steady
 
 CLUSTERS = {"ring": ("-rejoin", "keep"), "replicas": ("-replication-factor", "2")}
 
@@ -492,7 +493,7 @@ def test_options_after_a_huge_value(nodes, key):
             assert replies == [len(value), 4 * 10**9, 1]
 
 
-def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
+def test_a_value_expires_neither_early_nor_late(c, key):
     began = time.time()
     assert c.pipeline(
         [("SET", key, 1, "PX", 700), ("SET", key + "b", 1), ("PEXPIRE", key + "b", 700)]
@@ -502,9 +503,9 @@ def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
     def gone():
         asked = time.time()
         left = [c("PTTL", k) for k in (key, key + "b")]
-        assert -2 not in left or time.time() >= began + 0.7
-        assert left == [-2, -2] or asked < stored + 2
-        assert max(left) < 2000 and -1 not in left
+        assert -2 not in left or time.time() >= began + 0.699
+        assert left == [-2, -2] or asked < stored + 0.75
+        assert max(left) <= 700 and -1 not in left
         return left == [-2, -2]
 
     wait_for(gone, what="the expiry")
@@ -514,10 +515,10 @@ def test_a_value_expires_neither_early_nor_two_seconds_late(c, key):
 def test_what_is_not_supported_changes_nothing(c, key):
     commands = [("SET", key, pattern(600_000)), ("EVAL", "return 1", 0), ("SET", key, 1)]
     replies = c.pipeline([("MULTI",), *commands, ("EXEC",)])
-    assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "ERR", "QUEUED", "EXECABORT"]
-    for command in (("WATCH", key), ("MSETNX", key, 1), ("HSET", key, 1, 1)):
-        assert c(*command).startswith(f"ERR unknown command '{command[0]}'")
-    assert c("EVAL", "return redis.call('INCR', KEYS[1])", 1, key).startswith("ERR OCache runs no")
+    assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "UNSUPPORTED", "QUEUED", "EXECABORT"]
+    for command in (("FCALL", "f", 0), ("MSETNX", key, 1), ("HSET", key, 1, 1)):
+        assert c(*command).startswith(f"UNSUPPORTED unknown command '{command[0]}'")
+    assert c("EVAL", "return redis.call('INCR', KEYS[1])", 1, key).startswith("UNSUPPORTED ")
     for refused in (("MULTI",), ("SET", "k" * 65536, 1)):
         replies = c.pipeline([("MULTI",), ("SET", key, 1), refused, ("EXEC",)])
         assert [r.split()[0] for r in replies] == ["OK", "QUEUED", "ERR", "EXECABORT"]
@@ -697,6 +698,122 @@ def test_a_transaction_takes_effect_in_order(nodes, c, key):
     assert c.read() == ["OK", "OK"]
 
 
+def transact(conn, *commands):
+    return conn.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+
+
+def test_a_key_does_not_expire_within_a_transaction(nodes, c, key):
+    def work(conn, i):
+        k = f"{key}{i // 2}"
+        limiter = [("SET", k, 0, "NX", "PX", 2), ("INCR", key), ("INCR", k), ("PTTL", k)]
+        return [transact(conn, *limiter)[-1] for _ in range(60)]
+
+    assert set(on_clients(nodes, 6, work)) <= {0, 1, 2}
+    assert c("MSET", *(x for i in range(3) for x in (f"{key}{i}", 1))) == "OK"  # no sweep is due
+
+
+@pytest.mark.parametrize("options", [("KEEPTTL",), ()], ids=["updates", "puts"])
+def test_a_ttl_change_of_a_busy_key_is_made(nodes, c, key, options):
+    done, write = threading.Event(), ("SET", key, bytes(1000), *options)
+
+    def work(conn, _):
+        while not done.is_set():
+            assert conn.pipeline([write] * 20) == ["OK"] * 20
+        return []
+
+    assert c(*write) == "OK"
+    with ThreadPoolExecutor(1) as pool, Writer(nodes[-1]) as w:
+        load = pool.submit(on_clients, nodes, 6, work)
+        try:
+            for at in range(4 * 10**9, 4 * 10**9 + 20):
+                assert w.set_ttl(key, {"at_seconds": at}) > 0
+                if options:
+                    assert c("EXPIRETIME", key) == at
+        finally:
+            done.set()
+        load.result()
+
+
+def test_a_transaction_on_a_large_value(c, key):
+    value, other = pattern(17 << 20), pattern(400_000)
+    assert c("SET", key, value) == "OK"
+    commands = [("GET", key), ("EXPIREAT", key, 4 * 10**9), ("GETRANGE", key, -2, -1)]
+    assert transact(c, *commands, ("STRLEN", key)) == [value, 1, value[-2:], len(value)]
+    assert transact(c, ("SET", key, other, "KEEPTTL"), ("EXPIRETIME", key)) == ["OK", 4 * 10**9]
+    assert c("SET", key, other[1:], "IFEQ", other[::-1]) is None
+    assert c("SET", key, other[1:], "IFEQ", other) == "OK"
+    assert c("DELIFEQ", key, other[1:]) == 1
+
+
+def test_a_long_transaction_with_many_keys(c, theirs, key):
+    commands = [("INCRBYFLOAT", f"{key}{max(i % 200, 150)}", 0.5) for i in range(10_000)]
+    assert transact(c, *commands) == transact(theirs, *commands)
+
+
+def test_a_watch_sees_other_clients_and_expiry(nodes, c, key):
+    with Conn(nodes[-1].resp_port) as other:
+        for change in ("SET 1", "SET 1", "INCR", "EXPIRE 9000", "PERSIST", "DEL"):
+            name, *args = change.split()
+            assert c("WATCH", key) == "OK" and other(name, key, *args)
+            assert transact(c, ("SET", key, "lost")) is None
+        # The key is absent again, but the client has read it meanwhile.
+        assert c("WATCH", key) == other("SET", key, 1) == "OK"
+        assert c("GET", key) == other("GETDEL", key) == b"1"
+        assert transact(c, ("SET", key, "lost")) is None
+
+        watch = [("UNWATCH",), ("SET", key, 1, "PX", 100), ("WATCH", key), ("EXISTS", key)]
+        wait_for(lambda: c.pipeline(watch)[-1] == 1, what="a watch of the live key")
+        wait_for(lambda: other("EXISTS", key) == 0, what="the expiry")
+        assert transact(c) is None
+    assert transact(c, ("INCR", key)) == [1]
+
+
+def test_a_watch_that_cannot_hold_fails_its_transaction(c, key):
+    other, write = key + "b", ("SET", key, 1)
+    for watches, error in (
+        ([("WATCH", key, other)], "UNSUPPORTED "),
+        ([("WATCH", key), ("WATCH", other)], "UNSUPPORTED "),
+        ([("WATCH", "k" * 65536)], "NOWATCH "),
+        ([("WATCH",)], "ERR "),
+    ):
+        assert c.pipeline(watches)[-1].startswith(error)
+        assert transact(c, write).startswith("EXECABORT")
+    for rest in ([("GET", other)], [("DEL", key, other)], [("FLUSHDB",)], [("SELECT", 1), write]):
+        *_, refused, end = c.pipeline([("WATCH", key), ("MULTI",), write, *rest, ("EXEC",)])
+        assert refused.startswith("UNSUPPORTED ") and end.startswith("EXECABORT")
+    assert c("WATCH", key, other).startswith("UNSUPPORTED ") and c("UNWATCH") == "OK"
+    assert transact(c, ("INCR", key)) == [1]
+
+
+def test_scripts(c, key):
+    """test_frameworks.py has the others, with their texts."""
+    release, add = redis.lock.Lock.LUA_RELEASE_SCRIPT, "a08c9c69b7c07ae2485190873b90d128a23e502d"
+    digest = c("SCRIPT", "LOAD", release)
+    assert c("SCRIPT", "EXISTS", digest, add.upper(), "0" * 40) == [1, 1, 0]
+    commands = [("EVALSHA", add, 1, key, owner, 9000) for owner in "ab"]
+    commands += [("EVALSHA", digest, 1, key, "b"), ("EVAL", release, 1, key, "a"), ("GET", key)]
+    assert c.pipeline(commands) == transact(c, *commands) == ["OK", None, 0, 1, None]
+    for command in (
+        ("EVAL", release + " ", 1, key, "a"),
+        ("EVAL", release, 2, key, key),
+        ("EVALSHA", digest, 1),
+        ("EVALSHA", "0" * 40, 0),
+        ("EVAL_RO", "return 1", 0),
+        ("SCRIPT", "LOAD", "return 1"),
+    ):
+        assert c(*command).startswith("UNSUPPORTED ")
+        assert transact(c, command).startswith("EXECABORT")
+
+
+@pytest.mark.parametrize("count", [2, 300])
+def test_commands_that_have_arrived_run_after_the_client_has_closed(nodes, c, key, count):
+    commands = [("PING",), *[("INCR", key), ("GET", key)] * count]
+    commands += [("WATCH", key), ("MULTI",), ("INCR", key), ("EXEC",)]
+    with Conn(nodes[-1].resp_port) as gone:
+        gone.send_and_wait(b"".join(encode(*x) for x in commands) + encode("DEL", key)[:-1])
+    wait_for(lambda: c("GET", key) == b"%d" % (count + 1), TIMEOUT_S, "the last whole command")
+
+
 # ---- real clients ----
 
 
@@ -715,6 +832,9 @@ def test_redis_py(nodes, key, protocol):
                 True,
                 [b"1", None],
             ]
+        for _ in range(2):
+            with r.lock(key + "lock", blocking=False):
+                assert r.exists(key + "lock")
         with r.pipeline() as p:
             assert p.set(key + "tx", 1).incr(key + "tx").execute() == [True, 2]
         assert list(r.scan_iter(key + "?", count=1)) == [key.encode() + b"a", key.encode() + b"b"]
@@ -776,4 +896,4 @@ def test_go_redis(nodes, goredis):
     done = subprocess.run(
         [goredis, f"127.0.0.1:{nodes[0].resp_port}"], capture_output=True, text=True, timeout=300
     )
-    assert (done.returncode, done.stdout) == (0, "Watch\n" * 2), done.stderr
+    assert (done.returncode, done.stdout) == (0, ""), done.stderr

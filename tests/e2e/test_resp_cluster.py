@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 from cluster import LONGEST_LEASE, all_joined, free_ports
-from harness import ROOT, wait_for
+from harness import ROOT, http_get, wait_for
 from history import LONG, Replica
 from resp import PORT, Conn, Error
 from test_resp import on_clients
@@ -54,6 +54,24 @@ def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
         for db, count in enumerate((0, 0, len(keys))):
             assert c("SELECT", db) == "OK"
             assert answered(c, "EXISTS", *keys) == answered(c, "DBSIZE") == count
+
+
+@pytest.mark.skipif(not LONG, reason="waits for leases to end: ./check --long")
+def test_ping_and_watch_fail_on_a_node_without_a_majority(cluster):
+    first, *others = cluster("-replication-factor", "3")
+    with Conn(first.resp_port) as c:
+        assert c("PING") == "PONG"
+        for n in others:
+            n.kill()
+        wait_for(lambda: http_get(first.url("/ready/traffic"))[0] == 503, 90, "the probe to fail")
+        replies = c.pipeline([("PING",), ("PING", "x"), ("WATCH", "k"), ("MULTI",), ("EXEC",)])
+        assert [r.split()[0] for r in replies] == [
+            "LOADING",
+            "LOADING",
+            "NOWATCH",
+            "OK",
+            "EXECABORT",
+        ]
 
 
 def test_large_values_with_options_need_no_room_in_memory(cluster):

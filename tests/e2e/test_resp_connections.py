@@ -214,6 +214,57 @@ def test_limits_of_a_transaction(new_node):
         assert n.stop() == 0
 
 
+def test_a_command_past_a_limit_fails_its_transaction(new_node):
+    n, large = new_node(*PORT, "-max-value-size", "1KiB"), bytes(1025)
+    with Conn(n.resp_port) as c:
+        for command in (
+            *((name, "k", large) for name in ("SET", "SETNX", "GETSET", "MSET")),
+            ("SETEX", "k", 1, large),
+            ("GET", "k" * 65535),  # too long only in database 1
+            ("KEYS", "?" * 300),
+            ("SCAN", 0, "MATCH", "?" * 300),
+            ("CONFIG", "GET", "?" * 300),
+            ("CONFIG", "GET"),
+            ("CLIENT", "SETNAME", "n" * 300),
+            ("CLIENT", "ID", 1),
+            ("COMMAND", "COUNT", 1),
+        ):
+            replies = c.pipeline([("MULTI",), ("SET", "k", 1), ("SELECT", 1), command, ("EXEC",)])
+            assert [r.split()[0] for r in replies[3:]] == ["ERR", "EXECABORT"], command[0]
+        assert c("EXISTS", "k") == 0
+
+
+@pytest.mark.parametrize("limit", ["-max-value-size", "-max-disk-usage"])
+def test_a_value_that_cannot_fit_is_refused_before_it_arrives(new_node, limit):
+    with Conn(new_node(*PORT, limit, "1GiB").resp_port) as c:
+        c.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$2000000000\r\n")
+        assert c.read().startswith("ERR RESOURCE_EXHAUSTED: ")
+
+
+def test_updates_of_a_busy_key_share_their_writes(new_node):
+    n = new_node(*PORT, "-sync", "always", "-workers", "1")
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(Conn(n.resp_port)) for _ in range(32)]
+        before = n.metrics()["ocache_log_syncs_total"]
+        n.signal(signal.SIGSTOP)  # so that all clients start together
+        for c in clients:
+            c.send(encode("INCR", "k") * 10)
+        n.signal(signal.SIGCONT)
+        assert sorted(c.read() for c in clients for _ in range(10)) == [*range(1, 321)]
+    assert n.metrics()["ocache_log_syncs_total"] - before < 320 / 4
+
+
+def leave_unread_input(gone, watcher, key):
+    """The node is busy with the first increments, and has stopped reading, when the reset comes."""
+    with gone:
+        gone.send_and_wait(encode("INCR", key) * 20_000)
+    wait_for(lambda: watcher("GET", key) == b"20000", 120, "all increments")
+
+
+def test_commands_in_the_kernels_buffer_run_after_a_reset(node, c):
+    leave_unread_input(Conn(node.resp_port), c, "unread")
+
+
 def test_a_client_that_leaves_gives_up_its_turn_on_a_key(node, c, key):
     for _ in range(20):
         with Conn(node.resp_port) as other:
@@ -257,6 +308,8 @@ def test_tokens(new_node, tmp_path):
     tokens.write_text("full\nreader read\nteam write prefix=a/\n")
     n = new_node(*PORT, "-auth-token-file", str(tokens), "-handshake-timeout", "10m")
 
+    script = "EVALSHA c3f8721cbb97f72bc19e972846bd7aaf91901658 1"  # releases a lock
+
     def codes(c, *lines):
         return " ".join(
             r.split()[0] if isinstance(r, Error) else "ok"
@@ -296,6 +349,8 @@ def test_tokens(new_node, tmp_path):
             "KEYS *",
             "TOUCH a/1 b",
             "INCR b",
+            "DELIFEQ b 1",
+            f"{script} b 1",
             "SET b 2 KEEPTTL",
             "FLUSHDB",
             "FLUSHALL",
@@ -307,7 +362,15 @@ def test_tokens(new_node, tmp_path):
             for key in (b"", b"\xff", MARK + b"#01a/1"):
                 assert team("GET", key).startswith("NOPERM")
                 assert team("SET", key, bytes(MIB)).startswith("NOPERM")
-        for refused in ("DEL a/1 b", "GETEX b", "FLUSHDB"):
+        for refused in (
+            "DEL a/1 b",
+            "GETEX b",
+            "FLUSHDB",
+            "KEYS *",
+            "SCAN 0",
+            "DBSIZE",
+            f"{script} b 1",
+        ):
             assert codes(team, "MULTI", "SET a/1 2", refused, "EXEC") == "ok ok NOPERM EXECABORT"
         assert full("MGET", "a/1", "b") == [b"1", b"1"]
         nobody.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$20000\r\n")
@@ -319,9 +382,12 @@ def test_tokens(new_node, tmp_path):
             late.send(bytes(9000) + b"\r\n$20000\r\n")
             assert late.read() == "ERR Protocol error: unauthenticated bulk length"
 
+        assert codes(team, "WATCH b", "MULTI", "EXEC") == "NOPERM ok EXECABORT"
+        assert codes(team, "MULTI", "SET a/1 3") == codes(full, "MULTI", "SET c 3") == "ok ok"
         tokens.write_text("full\nteam read\n")
         n.signal(signal.SIGHUP)
         wait_for(lambda: codes(reader, "GET b") == "NOAUTH", what="the reload")
+        assert (codes(team, "EXEC"), codes(full, "EXEC")) == ("EXECABORT", "ok")
         assert codes(team, "GET b", "SET a/1 3") == "ok NOPERM"
         assert codes(full, "SET b 3") == "ok"
     assert n.stop() == 0
@@ -361,6 +427,8 @@ def test_tls(new_node, tmp_path):
         ]
         commands = [("MULTI",), ("SELECT", 1), ("SET", "k", value), ("GETDEL", "k"), ("EXEC",)]
         assert c.pipeline(commands)[-1] == ["OK", "OK", value]
+        assert c("SELECT", 0) == "OK"
+        leave_unread_input(connect(), c, "unread")
     command = [
         valkey("cli"),
         "--tls",

@@ -1,5 +1,4 @@
 // Drives a node's Redis port with go-redis, over RESP2 and RESP3: goredis ADDRESS.
-// It prints the calls that were refused.
 package main
 
 import (
@@ -90,6 +89,20 @@ func batches(c *redis.Client, p string) {
 	must(err == nil && commands["mset"].StepCount == 2, "command", err)
 }
 
+func watch(c *redis.Client, key string) {
+	for _, want := range []error{nil, redis.TxFailedErr} {
+		err := c.Watch(ctx, func(tx *redis.Tx) error {
+			if want != nil {
+				expect(c.Incr(ctx, key), 2)
+			}
+			_, err := tx.TxPipelined(ctx, func(p redis.Pipeliner) error { return p.Set(ctx, key, 1, 0).Err() })
+			return err
+		}, key)
+		must(err == want, "watch")
+	}
+	expect(c.GetDel(ctx, key), "2")
+}
+
 func main() {
 	for _, protocol := range []int{2, 3} {
 		c := redis.NewClient(&redis.Options{Addr: os.Args[1], Protocol: protocol, ClientName: "test", DB: 7,
@@ -98,9 +111,7 @@ func main() {
 		expect(c.ClientGetName(ctx), "test")
 		values(c, prefix)
 		batches(c, prefix)
-		if c.Watch(ctx, func(*redis.Tx) error { return nil }, prefix) != nil {
-			fmt.Println("Watch")
-		}
+		watch(c, prefix+"watched")
 		must(c.Close() == nil, "close")
 	}
 }

@@ -8,7 +8,8 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "core/codec/resp.h"
+#include "core/codec/digest.h"
+#include "core/codec/resp_change.h"
 
 static uint8_t scratch[OC_RESP_SCRATCH_BYTES];
 
@@ -104,12 +105,72 @@ static void test_many_stars(void **state) {
     assert_false(oc_resp_glob_match(oc_span(pattern, sizeof pattern), oc_span(text, sizeof text)));
 }
 
+/* The first two test vectors of RFC 3174; the second pads into another block. */
+static void test_sha1(void **state) {
+    uint8_t digest[OC_SHA1_BYTES];
+
+    (void)state;
+    oc_sha1(OC_SPAN_LIT("abc"), digest);
+    assert_memory_equal(digest, "\xa9\x99\x3e\x36\x47\x06\x81\x6a", 8);
+    oc_sha1(OC_SPAN_LIT("abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq"), digest);
+    assert_memory_equal(digest + 12, "\xf9\x51\x29\xe5\xe5\x46\x70\xf1", 8);
+}
+
+/* The key holds 5 and has a stored expiry at 1001. The time is 1000. */
+static void test_a_list_of_changes_makes_one_write(void **state) {
+    static const struct {
+        const char *commands[2];
+        bool is_default, blind;
+        enum oc_key_write write;
+        struct oc_lifetime lifetime;
+    } cases[] = {
+        {{"SET k 0 NX EX 9\n", "INCR k\n"}, false, false, OC_KEY_PUT, {OC_LIFETIME_UNTIL, 1001}},
+        {{"INCR k\n", "EXPIRE k 9 NX\n"}, false, false, OC_KEY_PUT, {OC_LIFETIME_UNTIL, 1001}},
+        {{"INCR k\n", "EXPIRE k 9 NX\n"}, true, false, OC_KEY_PUT, {OC_LIFETIME_FOR, 9000}},
+        {{"INCR k\n", "EXPIRE k 9 XX\n"}, true, false, OC_KEY_PUT, {OC_LIFETIME_DEFAULT, 1001}},
+        {{"SET k 0 PX 9\n", "EXPIRETIME k\n"}, false, true, OC_KEY_PUT, {OC_LIFETIME_UNTIL, 1009}},
+        {{"DEL k\n", "INCR k\n"}, true, false, OC_KEY_PUT, {OC_LIFETIME_DEFAULT, 0}},
+        {{"GET k\n", "PERSIST k\n"}, true, false, OC_KEY_SET_TTL, {OC_LIFETIME_NEVER, 0}},
+        {{"DELIFEQ k 6\n", "TTL k\n"}, false, false, OC_KEY_UNCHANGED, {OC_LIFETIME_UNTIL, 1001}},
+        {{"INCR k\n", "DELIFEQ k 6\n"}, false, false, OC_KEY_DELETE, {OC_LIFETIME_DEFAULT, 0}},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        const struct oc_key_state read = {.version = 1,
+                                          .value = OC_SPAN_LIT("5"),
+                                          .lifetime =
+                                              oc_lifetime_stored(1001, cases[i].is_default)};
+        struct oc_key_state key = read;
+        struct oc_change_needs needs = {0};
+        uint8_t room[OC_INTEGER_BYTES];
+
+        for (size_t n = 0; n < OC_ARRAY_LEN(cases[i].commands); n++) {
+            struct oc_resp_frame frame;
+            struct oc_resp_change asked;
+
+            assert_int_equal(parse(oc_span_str(cases[i].commands[n]), &frame), OC_RESP_WHOLE);
+            enum oc_resp_command command = oc_resp_command_find(oc_resp_next(&frame.args));
+
+            assert_int_equal(oc_resp_change_parse(command, frame.args, 1000, &asked, NULL), 0);
+            oc_change_needs_add(&needs, &asked.change);
+            assert_null(oc_change_apply(&asked.change, &key, 1000, room).error);
+        }
+        assert_int_equal(needs.blind, cases[i].blind);
+        assert_int_equal(oc_change_write(&read, &key), cases[i].write);
+        assert_int_equal(key.lifetime.kind, cases[i].lifetime.kind);
+        assert_int_equal(key.lifetime.ms, cases[i].lifetime.ms);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_framing),
         cmocka_unit_test(test_the_longest_inline_command_fits_the_scratch),
         cmocka_unit_test(test_integers),
         cmocka_unit_test(test_many_stars),
+        cmocka_unit_test(test_sha1),
+        cmocka_unit_test(test_a_list_of_changes_makes_one_write),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
