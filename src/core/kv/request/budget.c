@@ -123,7 +123,6 @@ bool oc_kv_load_renews_budget(struct oc_kv_load *l) {
     }
     if (l->kind == OC_KV_LOAD_PREFETCH && l->lease->count > 0 && prefetch_room(l) >= block_bytes) {
         advance_prefetch(l);
-        l->reads_began_ns = 0; /* its caller may allow more time than a tier gives to a query */
         return true;
     }
     const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(l->lease);

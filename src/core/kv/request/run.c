@@ -103,16 +103,22 @@ static bool lease_resident(struct oc_kv_load *l);
 static enum load_state end_late_part(struct oc_kv_load *l) {
     const struct load_part *p = l->current;
 
-    if (l->ending == LOAD_LATE && l->run.origin == OC_KV_FROM_PEER &&
-        l->requests->pooling != NULL) {
-        oc_kv_pooling_note_late(l->requests->pooling,
-                                l->run.left.keys.count * p->given.ns->block_bytes);
-    }
     if (!p->given.chain) {
         l->run.left = choose_run(l);
         while (lease_resident(l) && l->run.left.keys.count > 0) {
             (void)list_next(&l->run.left); /* end_part gives it its reason */
         }
+    }
+    if (l->ending == LOAD_LATE && l->run.origin == OC_KV_FROM_PEER &&
+        l->requests->pooling != NULL) {
+        uint64_t late = 0;
+
+        for (size_t i = 0; i < p->given.keys.count; i++) {
+            if (p->keys[i].found != OC_KV_NOWHERE) {
+                late++;
+            }
+        }
+        oc_kv_pooling_note_late(l->requests->pooling, late * p->given.ns->block_bytes);
     }
     return end_part(l, interruption_of(l));
 }
@@ -275,7 +281,8 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
     uint64_t sequence = oc_kv_store_sequence(l->requests->store);
     enum load_state next = LOAD_READING;
 
-    if (l->reads_began_ns == 0) {
+    /* The caller of a prefetch may allow more time than a tier gives to a query. */
+    if (l->reads_began_ns == 0 || l->kind == OC_KV_LOAD_PREFETCH) {
         l->reads_began_ns = oc_kv_requests_now(l->requests);
     }
     t->read.spent_ns = oc_kv_requests_now(l->requests) - l->reads_began_ns;
