@@ -177,10 +177,15 @@ void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask) {
  * owner has that one, so the marker must also refuse the value when it is offered later. */
 static enum oc_copy_kind kind_to_store(struct oc_replica *r, const struct oc_layout *l,
                                        const struct oc_replica_item *item) {
+    struct oc_plan plan;
+
     if (item->kind == OC_COPY_DELETED || item->stamp >= atomic_load(&r->dirty_stamp)) {
         return (enum oc_copy_kind)item->kind;
     }
-    return l->factor == 1 ? OC_COPY_DELETED : OC_COPY_MISSING;
+    oc_layout_plan(l, oc_fnv1a32(item->key), &plan);
+    bool awaits_copy = (oc_plan_bit(&plan, l->self) & plan.future & ~plan.owners) != 0;
+
+    return l->factor == 1 && !awaits_copy ? OC_COPY_DELETED : OC_COPY_MISSING;
 }
 
 static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {

@@ -69,7 +69,8 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
         oc_table_remove(m, peer);
     } else if (rc == 0) {
         oc_members_log(
-            m, true, "this node is still joining: forget all owners here, or this one on an owner",
+            m, true,
+            "this node is still joining: forget all absent members here, or this one on an owner",
             peer->seat->id);
         peer->down_ns = oc_remove_after_ns(m) + 1;
     }

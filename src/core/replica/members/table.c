@@ -188,7 +188,7 @@ static void distrust_copies(struct oc_members *m, const struct peer *peer) {
 /* An owner that returns accepts its removal only from another owner. So a joining node that has
  * served without one keeps its hints, until it can remove all owners and take their place. */
 bool oc_table_may_remove(const struct oc_members *m, const struct peer *peer) {
-    bool ownerless = m->split.no_owner || m->split.ownerless_stamp != 0;
+    bool ownerless = (m->split.no_owner && !m->self->row.newcomer) || m->split.ownerless_stamp != 0;
 
     if (m->self->row.role != OC_ROLE_JOINING || peer->row.role == OC_ROLE_JOINING || !ownerless ||
         oc_is_held(m)) {
