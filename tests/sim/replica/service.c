@@ -79,6 +79,10 @@ void oc_replica_host_stop(struct oc_replication *rep) {
 void oc_replica_take_push(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta) {
     abort();
 }
+void oc_op_set_ttl(struct oc_op *caller, const struct oc_ops *store, const struct oc_ops *ops,
+                   struct oc_span key, const struct oc_op_meta *meta) {
+    abort();
+}
 void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *store, const struct oc_ops *ops,
                    struct oc_span key, const struct oc_op_meta *meta) {
     abort();
