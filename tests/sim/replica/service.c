@@ -1,7 +1,7 @@
 /* The part of the object service that the shipping request code needs around it. */
 #include <stdlib.h>
 
-#include "object/op/rewrite.h"
+#include "object/op/set_ttl.h"
 #include "sim.h"
 
 const char oc_svc_no_memory[] = "out of memory";
@@ -80,10 +80,6 @@ void oc_replica_take_push(struct oc_op *caller, struct oc_span key, const struct
     abort();
 }
 void oc_op_set_ttl(struct oc_op *caller, const struct oc_ops *store, const struct oc_ops *ops,
-                   struct oc_span key, const struct oc_op_meta *meta) {
-    abort();
-}
-void oc_op_rewrite(struct oc_op *caller, const struct oc_ops *store, const struct oc_ops *ops,
                    struct oc_span key, const struct oc_op_meta *meta) {
     abort();
 }
