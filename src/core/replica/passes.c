@@ -211,7 +211,7 @@ static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e
     }
     /* Its completion brings the value; a marker ahead of that would be a miss. */
     if (oc_members_phase(job->r->members).leftover_op == 0 &&
-        oc_pending_has(job->r, oc_hint_key(hint), e->version)) {
+        oc_pending_rely_on(job->r, oc_hint_key(hint), e->version)) {
         return OC_SWEEP_NEXT;
     }
     oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);

@@ -115,6 +115,16 @@ bool oc_pending_has(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     return is_open(oc_map_find(&r->pending, key), stamp);
 }
 
+bool oc_pending_rely_on(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    struct pending *p = oc_map_find(&r->pending, key);
+
+    if (!is_open(p, stamp)) {
+        return false;
+    }
+    p->awaited = oc_greater(p->awaited, stamp);
+    return true;
+}
+
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     uint64_t recover_from = atomic_load(&r->recover_from);
 

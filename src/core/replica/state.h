@@ -191,6 +191,8 @@ bool oc_pending_is_overtaken(struct oc_replica *r, struct oc_span key, uint64_t 
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 bool oc_pending_has(struct oc_replica *r, struct oc_span key, uint64_t stamp);
+/* The same. If so, its completion replaces older copies even if the entry has gone by then. */
+bool oc_pending_rely_on(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* The greatest stamp in question, or 0. */
 uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key);
 /* Notes that a read will return this value once it is committed. False: it is not pending, or not
