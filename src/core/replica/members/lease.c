@@ -183,6 +183,10 @@ static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
         (peer->flags & OC_HELLO_CUT_OFF) != 0 && !peer->failed && !oc_has_left(m->self)
             ? peer->cut_off_ns + step_ns
             : 0;
+    /* An earlier call no longer counts for our admission. A held node fails calls on purpose. */
+    if (is_one_way(peer) && !oc_is_held(m)) {
+        peer->link.calls_us = false;
+    }
     if (peer->silent_ns >= oc_lease_ns(m) / 2 || peer->disagreed_ns >= DISAGREE_MAX_NS ||
         is_one_way(peer)) {
         set_liveness(m, peer, OC_PEER_DOWN);
