@@ -50,17 +50,21 @@ def expected():
     return {key: None if ttl == 1 else data for life in (0, 1) for key, data, ttl in writes(life)}
 
 
+def write(client, life):
+    for key, data, ttl in writes(life):
+        if data is None:
+            client.delete(key)
+        else:
+            client.put(key, data, ttl)
+
+
 def make(ending):
     with tempfile.TemporaryDirectory() as directory:
         node = Node(directory, *ARGS)
         try:
             for life in (0, 1):
                 with node.start().client() as c:
-                    for key, data, ttl in writes(life):
-                        if data is None:
-                            c.delete(key)
-                        else:
-                            c.put(key, data, ttl)
+                    write(c, life)
                 wait_for(lambda: settled(node), 120, "expiry and a compaction")
                 if life == 1 and ending == "killed":
                     node.kill()

@@ -1,10 +1,13 @@
-"""Data directories that the first release wrote keep opening with every value and its ETag."""
+"""Data directories that earlier releases wrote keep opening with every value, ETag and TTL."""
 
 import json
 
 import pytest
 import released_data
+from harness import Node, wait_for
+from history import LONG
 from test_multi import Objects
+from test_replication_load import FIRST, RELEASES, build_release
 from writes import Code, Writer, code_of
 
 
@@ -61,3 +64,29 @@ def test_a_condition_takes_the_version_of_a_released_value(new_node, tmp_path):
             new = w.set_ttl(key, {"ttl_seconds": 9999}, {"version": old})
             assert w.get(key) == (values[key], new) and new > old
             assert code_of(w.delete, key, {"version": old}) == Code.FAILED_PRECONDITION
+
+
+def expiries(node):
+    with node.client() as c:
+        return {key: Objects(c).stat(key).expires_at_seconds for key in c.list_all()}
+
+
+@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("ending", ["stop", "kill"])
+@pytest.mark.parametrize("release", FIRST | RELEASES)
+def test_the_data_of_each_release_opens_with_its_ttls(tmp_path, release, ending):
+    n = Node(tmp_path / "data", *released_data.ARGS)
+    n.program = build_release(release)
+    try:
+        for life in (0, 1):
+            with n.start().client() as c:
+                released_data.write(c, life)
+                wait_for(lambda c=c: not c.list_all("expired/"), 30, "expiry")
+            etags, before = released_data.etags(n), expiries(n)
+            getattr(n, ending)()
+        n.program = None
+        check(n.start(), released_data.expected(), etags)
+        assert expiries(n) == before
+    finally:
+        n.close()

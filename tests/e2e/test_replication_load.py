@@ -214,11 +214,12 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
 
 # Those that replicate: the argument of tools/build-previous, and its folder.
 RELEASES = {"released": "released", "replica": "previous-replica"}
+FIRST = {"object": "previous-object"}
 
 
 def build_release(name):
     subprocess.run([os.path.join(ROOT, "tools", "build-previous"), name], check=True, timeout=3000)
-    return os.path.join(ROOT, ".deps", RELEASES[name], "build", "src", "apps", "ocache")
+    return os.path.join(ROOT, ".deps", (RELEASES | FIRST)[name], "build", "src", "apps", "ocache")
 
 
 @pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
