@@ -1,0 +1,183 @@
+"""Expiry in milliseconds and the mark of the default TTL: on other nodes, after a restart, and
+beside the release that knows only seconds."""
+
+import collections
+import itertools
+import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from cluster import LONGEST_LEASE, all_joined
+from harness import wait_for
+from history import LONG
+from resp import PORT, Conn, Error
+from test_multi import Objects
+from test_replication_load import build_release
+from test_resp_cluster import cluster  # noqa: F401
+
+AT_MS = 4_000_000_000_123
+DAY = ("-ttl", "86400")
+with_release = pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+
+
+def now_ms():
+    return time.time_ns() // 10**6
+
+
+def format_of(node):
+    return int(Path(node.directory, "FORMAT").read_text().split()[-1])
+
+
+def write_every_kind(node, late_ms=0):
+    """Returns the PEXPIRETIME of each key. A large value takes other paths between nodes."""
+    expected = {}
+    with Conn(node.resp_port) as c:
+        for i, (size, only) in enumerate([*itertools.product((1, 300_000), ((), ("NX",)))] * 4):
+            assert c("SET", f"at{i}", bytes(size), "PXAT", AT_MS, *only) == "OK"
+            assert c("SET", f"at{i}", bytes(size), "KEEPTTL") == "OK"
+            assert AT_MS <= c("PEXPIRETIME", f"at{i}") <= AT_MS + late_ms
+            start = now_ms()
+            assert c("SET", f"in{i}", bytes(size), "PX", 999_999, *only) == "OK"
+            assert start <= c("PEXPIRETIME", f"in{i}") - 999_999 <= now_ms() + 1 + late_ms
+            assert c("SET", f"default{i}", bytes(size), *only) == "OK"
+            assert c.pipeline([("INCR", f"default-counter{i}")] * 2) == [1, 2]
+            expected |= {key: c("PEXPIRETIME", key) for key in (f"at{i}", f"in{i}")}
+            expected |= {f"default{i}": -1, f"default-counter{i}": -1}
+    return expected
+
+
+def check(node, expected):
+    with Conn(node.resp_port) as c, node.client() as grpc:
+        assert {key: c("PEXPIRETIME", key) for key in expected} == expected
+        for key, at_ms in expected.items():
+            at_s = Objects(grpc).stat(key).expires_at_seconds
+            if at_ms == -1:
+                assert 85000 < at_s - time.time() <= 86400
+            else:
+                assert at_s == (at_ms + 999) // 1000
+
+
+def test_a_restart_keeps_every_expiry(new_node):
+    n = new_node(*PORT, *DAY)
+    with n.client() as c:
+        c.put("default", b"1")
+        c.put("seconds", b"1", 100)
+    assert format_of(n) == 2
+    expected = write_every_kind(n)
+    assert format_of(n) == 3
+    for end in (n.kill, n.stop):
+        end()
+        check(n.start(), expected)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("factor", [1, 2] if LONG else [2])
+def test_copies_and_handed_over_values_keep_every_expiry(cluster, factor):  # noqa: F811
+    nodes = cluster("-replication-factor", str(factor), "-workers", "1", *DAY, *LONGEST_LEASE)
+    expected = write_every_kind(nodes[0])
+    check(nodes[1], expected)
+    assert nodes[2].stop() == 0
+    check(nodes[1], expected)
+
+
+@with_release
+def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
+    old, n = build_release("replica"), new_node(*PORT)
+    with n.client() as grpc, Conn(n.resp_port) as c:
+        grpc.put("seconds", b"1", 999)
+        assert c("SET", "plain", 2) == "OK"
+    for program in (old, None):
+        assert n.stop() == 0
+        n.program = program
+        with Conn(n.start().resp_port) as c:
+            assert c("MGET", "seconds", "plain") == [b"1", b"2"]
+    with Conn(n.resp_port) as c:
+        assert c("PEXPIREAT", "plain", AT_MS) == 1
+    n.kill()
+    refused = subprocess.run([old, *n.command()[1:]], capture_output=True, text=True, timeout=60)
+    assert refused.returncode != 0 and "has format 3" in refused.stderr
+    check(n.start(), {"plain": AT_MS})
+
+
+@with_release
+@pytest.mark.cluster
+@pytest.mark.parametrize("factor", [1, 2])
+def test_no_value_expires_early_beside_an_earlier_release(cluster, factor):  # noqa: F811
+    programs = (None, None, build_release("replica"))
+    nodes = cluster("-replication-factor", str(factor), *LONGEST_LEASE, programs=programs)
+    expected = write_every_kind(nodes[0], late_ms=2000)
+    assert nodes[1].stop() == 0
+    for node in (nodes[0], nodes[2]):
+        with Conn(node.resp_port) as c:
+            for key, at_ms in expected.items():
+                assert at_ms <= c("PEXPIRETIME", key) < at_ms + 1000
+
+
+class Writers:
+    """Clients that increment shared counters and write new values, through the nodes in `up`."""
+
+    COUNTERS = tuple(f"counter{i}" for i in range(12))
+
+    def __init__(self, nodes):
+        self.up, self.done = list(nodes), threading.Event()
+        self.counts, self.values, self.unknown = [], [], []
+
+    def run(self, client):
+        for i in itertools.count(client):
+            if self.done.wait(0.005):
+                return
+            up, counter, key = self.up, self.COUNTERS[i % 12], f"value{client}/{i}"
+            try:
+                with Conn(up[i // 12 % len(up)].resp_port) as c:
+                    count, stored = c.pipeline([("INCR", counter), ("SET", key, key, "EX", 9999)])
+            except (OSError, AssertionError):  # the node has just stopped
+                count = stored = Error()
+            if isinstance(count, Error):
+                self.unknown.append(counter)
+            else:
+                self.counts.append((counter, count))
+            if stored == "OK":
+                self.values.append(key)
+
+    def wait(self):
+        goal = len(self.counts) + 500
+        wait_for(lambda: len(self.counts) > goal, 120, "more increments")
+
+
+@with_release
+@pytest.mark.cluster
+@pytest.mark.parametrize("factor", [1, 2, 3])
+def test_a_rolling_upgrade_loses_no_value_and_no_increment(cluster, factor):  # noqa: F811
+    nodes = cluster("-replication-factor", str(factor), programs=[build_release("replica")] * 3)
+    load = Writers(nodes)
+    with Conn(nodes[0].resp_port) as c:
+        assert {c("SET", key, 0, "EXAT", AT_MS // 1000) for key in load.COUNTERS} == {"OK"}
+    with ThreadPoolExecutor(6) as pool:
+        clients = [pool.submit(load.run, i) for i in range(6)]
+        try:
+            for node in nodes:
+                load.wait()
+                load.up = [n for n in nodes if n is not node]
+                assert node.stop() == 0
+                load.wait()
+                node.program = None
+                node.start()
+                load.up = nodes
+                all_joined(nodes)
+            load.wait()
+        finally:
+            load.done.set()
+        for client in clients:
+            client.result()
+    print(f"{len(load.counts)} increments, {len(load.unknown)} unknown, {len(load.values)} values")
+    assert len(set(load.counts)) == len(load.counts)
+    assert len(load.unknown) < len(load.counts) / 100
+    with Conn(nodes[0].resp_port) as c:
+        for key, count in collections.Counter(key for key, _ in load.counts).items():
+            assert count <= int(c("GET", key)) <= count + load.unknown.count(key)
+            assert c("EXPIRETIME", key) == AT_MS // 1000
+        assert c("MGET", *load.values) == [key.encode() for key in load.values]
+        assert all(9000 < s <= 10_001 for s in c.pipeline([("TTL", key) for key in load.values]))
