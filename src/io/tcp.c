@@ -421,7 +421,11 @@ int64_t oc_tcp_raw_writev(struct oc_tcp *t, const struct iovec *iov, int iov_cou
     msg.msg_iov = (struct iovec *)(uintptr_t)iov; /* sendmsg does not change it */
     msg.msg_iovlen = (size_t)count;
     do {
-        n = sendmsg(t->fd, &msg, MSG_NOSIGNAL | MSG_DONTWAIT);
+        if (count == 1) { /* the kernel then copies no header and no vector */
+            n = send(t->fd, iov->iov_base, iov->iov_len, MSG_NOSIGNAL | MSG_DONTWAIT);
+        } else {
+            n = sendmsg(t->fd, &msg, MSG_NOSIGNAL | MSG_DONTWAIT);
+        }
     } while (n < 0 && errno == EINTR);
     if (n >= 0) {
         /* Cut short: the kernel is full and raises an event when it is not. */

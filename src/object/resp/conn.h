@@ -7,6 +7,7 @@
 
 #include "base/share.h"
 #include "core/codec/resp.h"
+#include "core/route/spare.h"
 #include "object/resp/cursors.h"
 #include "object/resp/output.h"
 #include "object/resp/resp.h"
@@ -25,6 +26,10 @@ struct oc_resp_server {
     struct oc_budget memory;
     struct oc_shares shares; /* of `memory` */
     struct oc_resp_cursors *cursors;
+    struct oc_resp_worker **workers;
+    struct oc_spare spare; /* this and `moved` belong to the spare worker */
+    unsigned moved;
+    _Atomic bool spare_in_use;
     uint64_t started_ns, hash_seed;
     _Atomic uint64_t last_id;
 };
@@ -32,6 +37,7 @@ struct oc_resp_server {
 struct oc_resp_worker {
     struct oc_resp_server *server;
     struct oc_svc_worker *svc;
+    bool is_spare;
     struct oc_list conns, dirty;
     struct oc_turn_hook hook;
     uint64_t hook_ns; /* the loop's time when the hook last ran */
@@ -206,6 +212,9 @@ struct oc_resp_conn {
     uint64_t stall_ns, stall_moved; /* since when it waits for the client; 0: it does not */
     uint64_t commands, stall_commands;
 
+    struct oc_letter move;
+    bool from_spare; /* it returns when that worker is in use */
+
     uint64_t id;
     char *name;                       /* CLIENT SETNAME; may be NULL */
     uint16_t in_use[OC_RESP_BUCKETS]; /* requests with a key that are not done, by hash */
@@ -257,6 +266,11 @@ void oc_resp_count_close(struct oc_resp_conn *c, enum oc_svc_resp_close reason);
 
 /* ---- server.c ---- */
 void oc_resp_worker_conn_gone(struct oc_resp_worker *w);
+
+/* ---- balance.c ---- */
+void oc_resp_balance_tick(struct oc_resp_worker *w);
+/* After a connection's turn. It may belong to another thread when this returns. */
+void oc_resp_balance(struct oc_resp_conn *c);
 
 /* ---- request.c ---- */
 /* Appends a request for the current command. NULL: out of memory, and the connection will close. */
