@@ -24,7 +24,8 @@ struct tokens {
     bool open; /* everybody can read the file */
     unsigned count;
     unsigned doubtful_line; /* the first whose token may be a mistake, or 0 */
-    struct oc_span own;     /* the first with full rights; may be empty */
+    unsigned doubtful_count;
+    struct oc_span own; /* the first with full rights; may be empty */
     struct oc_span list[TOKENS_MAX];
     struct oc_grant grants[TOKENS_MAX];
     uint8_t text[FILE_BYTES_MAX + 1];
@@ -124,10 +125,11 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
                                 path, line);
         }
     }
-    if (t->doubtful_line == 0 &&
-        (oc_grant_token_is_placeholder(token) ||
-         (oc_grant_has(&grant, OC_RIGHT_ADMIN) && oc_grant_token_is_doubtful(token)))) {
-        t->doubtful_line = line;
+    if (oc_grant_token_is_placeholder(token) ||
+        (oc_grant_has(&grant, OC_RIGHT_ADMIN) && oc_grant_token_is_doubtful(token))) {
+        if (t->doubtful_count++ == 0) {
+            t->doubtful_line = line;
+        }
     }
     if (t->own.len == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN)) {
         t->own = token;
@@ -236,12 +238,13 @@ bool oc_auth_file_is_open(struct oc_auth *a) {
 bool oc_auth_warning(struct oc_auth *a, struct oc_error *ret) {
     (void)pthread_rwlock_rdlock(&a->lock);
     unsigned line = a->tokens->doubtful_line;
+    unsigned count = a->tokens->doubtful_count;
     (void)pthread_rwlock_unlock(&a->lock);
     return line > 0 && oc_error_set(ret, OC_E_INVALID,
                                     "line %u of the token file '%s' counts as a token, but does "
-                                    "not look random: expand variables, start headings with #, "
-                                    "leave out quotes and names, and put a space before a scope",
-                                    line, a->path) != 0;
+                                    "not look random (such lines: %u): expand variables, start "
+                                    "headings with #, drop quotes, and put a space before a scope",
+                                    line, a->path, count) != 0;
 }
 
 /* ---- asking ---- */

@@ -370,6 +370,7 @@ def test_a_line_that_may_be_no_token_gets_a_warning(tmp_path):
     doubtful += ["${OCACHE_APP_TOKEN}", "$OCACHE_APP_TOKEN read", "app-{{.Values.token}} write"]
     doubtful += ["[production-tokens]", "Production-tokens:", "ProductionTokens2025"]
     doubtful += [f'"{token}"', f"TOKEN={token}", f"//{token}", f";{token}", f"{token},"]
+    doubtful += ["PutYourSecretTokenHere", "k8s-prod-tokens-v2", "tokens-20250115"]
     for line in [*doubtful, token, f"{token}==", "short read"]:
         tokens = token_file(tmp_path, f"first-{token}\n{line}\n")
         code, out, log = run(

@@ -9,8 +9,8 @@
 
 #define PREFIX_WORD   "prefix="
 #define SHORT_TOKEN   12u
-#define WORD_DIGITS   5u
-#define WORD_SWITCHES 2u
+#define WORD_DIGITS   8u /* a date */
+#define WORD_SWITCHES 3u
 
 /* Empty at the end. */
 static struct oc_span next_word(struct oc_span *rest) {
@@ -115,6 +115,11 @@ static bool has_markup(struct oc_span token) {
            contains(token, ",") || contains(token, ";");
 }
 
+/* Whether two lower-case letters follow the capital at `at`. */
+static bool starts_word(struct oc_span token, size_t at) {
+    return at + 2 < token.len && token.p[at + 1] >= 'a' && token.p[at + 2] >= 'a';
+}
+
 /* Such as Production-tokens-2025 or CHANGE_ME_PLEASE. Random text switches often between digits and
  * letters, and from lower to upper case. */
 static bool is_words(struct oc_span token) {
@@ -128,7 +133,8 @@ static bool is_words(struct oc_span token) {
         if (!is_alphanumeric(before) || !is_alphanumeric(c)) {
             continue;
         }
-        if ((before <= '9') != (c <= '9') || (before >= 'a' && c <= 'Z')) {
+        if ((before <= '9') != (c <= '9') ||
+            (before >= 'a' && c <= 'Z' && !starts_word(token, i))) {
             switches++;
         }
         if (c <= '9') {
