@@ -65,9 +65,12 @@ def test_a_restart_keeps_every_expiry(new_node):
     with n.client() as c:
         c.put("default", b"1")
         c.put("seconds", b"1", 100)
+    with Conn(n.resp_port) as c:
+        assert c("SET", "marked", 1) == "OK"
     assert format_of(n) == 2
-    expected = write_every_kind(n)
+    expected = write_every_kind(n) | {"marked": -1}
     assert format_of(n) == 3
+    wait_for(lambda: "now has format 3" in n.log(), 30, "the log line")
     for end in (n.kill, n.stop):
         end()
         check(n.start(), expected)
@@ -85,7 +88,7 @@ def test_copies_and_handed_over_values_keep_every_expiry(cluster, factor):  # no
 
 @with_release
 def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
-    old, n = build_release("replica"), new_node(*PORT)
+    old, n = build_release("replica"), new_node(*PORT, *DAY)
     with n.client() as grpc, Conn(n.resp_port) as c:
         grpc.put("seconds", b"1", 999)
         assert c("SET", "plain", 2) == "OK"
@@ -94,6 +97,10 @@ def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
         n.program = program
         with Conn(n.start().resp_port) as c:
             assert c("MGET", "seconds", "plain") == [b"1", b"2"]
+            # One batch has versions of both parities, and none of them is a mark.
+            c.pipeline([("SET", i, 1, "EXAT", AT_MS // 1000, "NX") for i in range(20)])
+            assert {c("EXPIRETIME", i) for i in range(20)} == {AT_MS // 1000}
+        assert n.metrics()["ocache_corrupt_records_total"] == 0
     with Conn(n.resp_port) as c:
         assert c("PEXPIREAT", "plain", AT_MS) == 1
     n.kill()

@@ -35,6 +35,11 @@ static inline uint16_t oc_expiry_detail(uint64_t at_ms, bool by_default) {
     return (uint16_t)(oc_expiry_seconds(at_ms) * UINT64_C(1000) - at_ms);
 }
 
+/* What records and checkpoints hold of a detail. The version tells the default TTL. */
+static inline uint16_t oc_expiry_stored(uint16_t detail) {
+    return detail == OC_EXPIRY_DEFAULT ? 0 : detail;
+}
+
 /* The first Unix millisecond at which the value is gone; 0: never. */
 static inline uint64_t oc_expiry_ms(uint32_t at_s, uint64_t detail) {
     if (at_s == 0 || detail >= OC_EXPIRY_DEFAULT) {

@@ -11,8 +11,9 @@
  * version, and a `stamp` field of 0 means that it does not. Format 1 is format 2 without stamps,
  * markers and types.
  *
- * Format 3 is format 2 with expiry details (expiry.h). A directory gets it just before its first
- * record with a detail. Only FORMAT and CLOCK say so; the headers of other files still say 2.
+ * Format 3 is format 2 with the expiry details 1 to 999 (expiry.h). A directory gets it just before
+ * its first record with a detail. Only FORMAT and CLOCK say so; the headers of other files still
+ * say 2.
  *
  * Type: the first `type_len` bytes of an object are its content type, and the rest is what clients
  * see as the value. Lengths and checksums in this file cover both.

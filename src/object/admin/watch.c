@@ -31,6 +31,8 @@ static const struct row {
     {offsetof(struct oc_watch_figures, connections_refused),
      "connections were refused: too many are open",
      "raise -max-connections, or the limit on open files"},
+    {STORE(format_changes), "the data directory now has format 3, for expiry in milliseconds",
+     "a rollback to 0.2.0 or earlier needs an empty directory"},
     {STORE(checkpoints), "checkpoints written", NULL},
     {STORE(syncs), "log fsyncs", NULL},
     {STORE(compactions), "segments compacted", NULL},

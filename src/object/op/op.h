@@ -66,8 +66,7 @@ struct oc_op_meta {
     uint64_t expires_at_ms; /* unix time */
     uint64_t ttl_ms;        /* from the commit on */
     int64_t ttl_s;          /* from the start of the commit's second on; 0 or less: not set */
-    /* Marks the default TTL, or expires_at_ms, as an expiry that no client set. Like an expiry
-     * between two seconds, the mark gives the data directory format 3. */
+    /* Marks the default TTL, or expires_at_ms, as an expiry that no client set. */
     bool default_expiry;
     uint64_t size_hint; /* the value has at least so many bytes; only used to refuse early */
     enum oc_op_if condition;

@@ -347,6 +347,9 @@ struct oc_seglog {
      * runs backwards nor stands still, whatever is done to the wall clock. */
     _Atomic int64_t time_ahead_us;
     _Atomic uint64_t time_durable_us; /* … as CLOCK has it */
+    /* From this version on, a record with an expiry has an odd version exactly if its detail is
+     * OC_EXPIRY_DEFAULT. So that detail needs no new format. 0: no record has had it. */
+    _Atomic uint64_t odd_from;
     pthread_mutex_t clock_mu;
     /* -- under clock_mu -- */
     struct oc_file *clock_file;
@@ -539,6 +542,12 @@ void oc_vclock_note_damage(struct oc_seglog *log, uint32_t segment, uint64_t off
 void oc_vclock_close(struct oc_seglog *log, bool clean);
 /* append_mu held. OC_E_UNAVAILABLE: the ceiling cannot be raised. */
 int oc_vclock_next(struct oc_seglog *log, uint64_t *ret);
+/* The same for a record with an expiry; see odd_from. BLOCKS for the first one `by_default`. */
+int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *ret);
+/* The log's odd_from as CLOCK has it. */
+uint64_t oc_vclock_odd_from(const struct oc_disk *disk);
+/* The expiry detail of a record or a checkpoint's entry that has the detail `stored`. */
+uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t stored);
 /* Raise the ceiling before it is needed, and write down how far the log is durable (the tick).
  * BLOCKS. */
 void oc_vclock_tick(struct oc_seglog *log);

@@ -399,7 +399,7 @@ static void stage_record(struct oc_seglog *log, struct oc_append_record *r, uint
                                    .marker = r->marker,
                                    .type_len = r->type_len,
                                    .expires_at_s = r->expires_at_s,
-                                   .expiry_detail = r->expiry_detail,
+                                   .expiry_detail = oc_expiry_stored(r->expiry_detail),
                                    .value_crc = r->value_crc,
                                    .total_len = total};
     oc_rec_encode(log->stage + log->stage_len, log->open->salt, offset, &p->record);
@@ -483,7 +483,9 @@ int oc_seglog_add(struct oc_seglog *log, struct oc_append_record *r, void *cooki
     if (rc == 0 && log->mark_due) {
         rc = stage_mark(log);
     }
-    if (rc == 0) {
+    if (rc == 0 && r->expires_at_s != 0) {
+        rc = oc_vclock_next_expiring(log, r->expiry_detail == OC_EXPIRY_DEFAULT, &r->version);
+    } else if (rc == 0) {
         rc = oc_vclock_next(log, &r->version);
     }
     if (rc == 0 && has_value) {

@@ -28,6 +28,7 @@
 #define CUT_AT     128u
 #define RUN_MAGIC  UINT64_C(0x314e5552434f) /* "OCRUN1" */
 #define RUN_AT     160u
+#define ODD_MAGIC  UINT64_C(0x3144444f434f) /* "OCODD1" */
 #define MARK_EVERY (5 * OC_NS_PER_S)
 
 struct time_slot {
@@ -71,7 +72,19 @@ static_assert(sizeof(struct run_slot) == 48, "disk layout");
 #define RUN_DAMAGE_SHIFT 2u /* the other bits are oc_seglog.clock_damage */
 
 #define SLOT_BYTES (RUN_AT + sizeof(struct run_slot))
-#define FILE_BYTES (OC_CLOCK_STRIDE + SLOT_BYTES)
+
+/* It follows the others once oc_seglog.odd_from is set. An earlier release gives versions of any
+ * parity, but it also leaves `sequence` behind, which voids the slot. */
+struct odd_slot {
+    uint64_t magic;
+    uint64_t sequence;
+    uint64_t version;
+    uint32_t zero;
+    uint32_t crc;
+};
+static_assert(sizeof(struct odd_slot) == 32, "disk layout");
+
+#define FILE_BYTES (OC_CLOCK_STRIDE + SLOT_BYTES + sizeof(struct odd_slot))
 
 static void time_seen(struct oc_seglog *log, const struct oc_now *now, uint64_t wall_us) {
     int64_t ahead_us = (int64_t)(wall_us - now->mono_ns / OC_NS_PER_US);
@@ -123,7 +136,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                        struct oc_error *err) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
     struct oc_log_pos mark = oc_log_pos_max(durable, log->clock_marked);
-    uint8_t bytes[SLOT_BYTES] = {0};
+    uint8_t bytes[SLOT_BYTES + sizeof(struct odd_slot)] = {0};
     struct oc_clock_slot slot = {.sequence = log->clock_sequence + 1, .ceiling = ceiling};
     struct time_slot t = {.magic = TIME_MAGIC,
                           .sequence = slot.sequence,
@@ -134,6 +147,8 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                           .offset = mark.offset,
                           .segment = mark.segment};
     struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
+    struct odd_slot o = {
+        .magic = ODD_MAGIC, .sequence = slot.sequence, .version = oc_n_get(&log->odd_from)};
     struct iovec iov = {bytes, SLOT_BYTES};
 
     oc_clock_slot_encode(bytes, &slot);
@@ -146,6 +161,11 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         memcpy(bytes + CUT_AT, &c, sizeof c);
     }
     encode_run(log, slot.sequence, bytes + RUN_AT);
+    if (o.version != 0) {
+        o.crc = oc_crc32c(0, &o, offsetof(struct odd_slot, crc));
+        memcpy(bytes + SLOT_BYTES, &o, sizeof o);
+        iov.iov_len += sizeof o;
+    }
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -216,6 +236,24 @@ uint32_t oc_vclock_format(const struct oc_disk *disk) {
     uint8_t bytes[FILE_BYTES];
 
     return read_time(read_file(disk, bytes)).format;
+}
+
+uint64_t oc_vclock_odd_from(const struct oc_disk *disk) {
+    uint8_t bytes[FILE_BYTES];
+    struct oc_span file = read_file(disk, bytes);
+    uint64_t sequence = read_time(file).sequence;
+    uint64_t at = oc_clock_slot_offset(sequence) + SLOT_BYTES;
+    struct odd_slot o;
+
+    if (file.len < at + sizeof o) {
+        return 0;
+    }
+    memcpy(&o, file.p + at, sizeof o);
+    if (o.magic != ODD_MAGIC || o.sequence != sequence ||
+        o.crc != oc_crc32c(0, &o, offsetof(struct odd_slot, crc))) {
+        return 0;
+    }
+    return o.version;
 }
 
 struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk) {
@@ -430,6 +468,28 @@ int oc_vclock_next(struct oc_seglog *log, uint64_t *ret) {
     oc_hlc_raise(&log->hlc, ceiling);
     rc = oc_hlc_next(&log->hlc, log->now.wall_ns, ret);
     return OC_COUNT(rc == 0) ? 0 : OC_E_INTERNAL;
+}
+
+int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *ret) {
+    int rc = oc_vclock_next(log, ret);
+
+    if (rc == 0 && by_default && oc_n_get(&log->odd_from) == 0) {
+        atomic_store(&log->odd_from, *ret);
+        (void)oc_vclock_mark_twice(log, (struct oc_log_pos){0, 0}); /* or with the next ceiling */
+    }
+    while (rc == 0 && oc_n_get(&log->odd_from) != 0 && (*ret % 2 == 1) != by_default) {
+        rc = oc_vclock_next(log, ret); /* it adds 1, except after a new ceiling */
+    }
+    return rc;
+}
+
+uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t stored) {
+    uint64_t from = oc_n_get(&log->odd_from);
+
+    if (at_s != 0 && from != 0 && version >= from && version % 2 == 1) {
+        return OC_EXPIRY_DEFAULT;
+    }
+    return stored;
 }
 
 int oc_vclock_persist(struct oc_seglog *log) {

@@ -87,7 +87,7 @@ static int write_slice(struct oc_ckpt_writer *w, const struct slice *s) {
                                   .segment = i->entry.segment,
                                   .offset = i->entry.offset,
                                   .expires_at_s = i->entry.expires_at_s,
-                                  .expiry_detail = i->entry.expiry_detail,
+                                  .expiry_detail = oc_expiry_stored(i->entry.expiry_detail),
                                   .flags = i->entry.flags};
 
         rc = oc_ckpt_writer_add(w, &e);
@@ -243,16 +243,17 @@ struct load_lane {
 static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
     struct load_lane *lane = arg;
     struct oc_objects *s = lane->l->s;
-    struct oc_entry entry = {.version = e->version,
-                             .stamp = e->stamp,
-                             .marker = e->marker,
-                             .type_len = e->type_len,
-                             .value_len = e->value_len,
-                             .segment = e->segment,
-                             .offset = e->offset,
-                             .expires_at_s = e->expires_at_s,
-                             .expiry_detail = e->expiry_detail,
-                             .flags = oc_reclaim_unqueued(s, e->flags)};
+    struct oc_entry entry = {
+        .version = e->version,
+        .stamp = e->stamp,
+        .marker = e->marker,
+        .type_len = e->type_len,
+        .value_len = e->value_len,
+        .segment = e->segment,
+        .offset = e->offset,
+        .expires_at_s = e->expires_at_s,
+        .expiry_detail = oc_vclock_detail(&s->log, e->version, e->expires_at_s, e->expiry_detail),
+        .flags = oc_reclaim_unqueued(s, e->flags)};
     struct oc_entry old;
     bool present = false;
 

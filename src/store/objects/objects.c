@@ -310,6 +310,7 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
         .checkpoints = oc_n_get(&s->checkpoints),
         .checkpoint_bytes = oc_n_get(&s->checkpoint_bytes),
         .expired = oc_n_get(&s->expired),
+        .format_changes = oc_n_get(&s->format_changes),
         .open_files = oc_n_get(&log->files.open),
         .recovered_records = oc_n_get(&log->n.recovered_records),
         .recovered_bytes = oc_n_get(&log->n.recovered_bytes),

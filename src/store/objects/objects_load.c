@@ -81,6 +81,7 @@ static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t off
     struct oc_shard *shard = oc_shard_of(l->s, r->key);
     unsigned index = (unsigned)(shard - l->s->shards);
     struct load_bucket *b = &l->buckets[thread * l->s->shard_count + index];
+    uint16_t detail = oc_vclock_detail(&l->s->log, r->version, r->expires_at_s, r->expiry_detail);
     struct load_item item = {.entry = {.version = r->version,
                                        .stamp = r->stamp,
                                        .marker = r->marker,
@@ -89,7 +90,7 @@ static int add_record(void *arg, unsigned thread, uint32_t segment, uint64_t off
                                        .segment = segment,
                                        .offset = (uint32_t)(offset / 8),
                                        .expires_at_s = r->expires_at_s,
-                                       .expiry_detail = r->expiry_detail}};
+                                       .expiry_detail = detail}};
     struct oc_file_ref ref;
     int rc = 0;
 
@@ -367,6 +368,7 @@ static int load(struct loader *l, struct oc_error *err) {
     struct oc_recovery rec = {.threads = l->threads};
 
     atomic_store(&s->log.cut_off, oc_vclock_cut_off(s->log.disk));
+    atomic_store(&s->log.odd_from, oc_vclock_odd_from(s->cfg.disk));
     int rc = oc_checkpoint_load(s, &rec, err);
     if (rc == 0) {
         rc = replay_log(l, &rec, err);

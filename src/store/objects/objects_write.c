@@ -223,7 +223,7 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
         w->version = w->seq;
         return;
     }
-    if (r.expiry_detail != 0 && oc_store_format_allow_details(s) != 0) {
+    if (oc_expiry_stored(r.expiry_detail) != 0 && oc_store_format_allow_details(s) != 0) {
         w->result = OC_E_UNAVAILABLE;
         return;
     }

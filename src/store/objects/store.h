@@ -65,6 +65,7 @@ struct oc_objects {
     _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
+    _Atomic uint64_t format_changes;
     _Atomic uint64_t floor, floor_for_good; /* oc_objects_set_floor */
     struct {
         _Atomic uint64_t index_bytes; /* by oc_key_cost, tombstones included */
@@ -231,7 +232,7 @@ int oc_checkpoint_load(struct oc_objects *s, struct oc_recovery *rec, struct oc_
 
 /* format.c: the directory itself */
 int oc_store_format_open(const struct oc_disk *disk, uint32_t *ret_format, struct oc_error *err);
-/* append_mu held. Call it before a record with an expiry detail is appended. BLOCKS once in the
+/* append_mu held. Call it before a record that stores a detail is appended. BLOCKS once in the
  * life of a directory. */
 int oc_store_format_allow_details(struct oc_objects *s);
 
