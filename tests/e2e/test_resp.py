@@ -725,7 +725,7 @@ def test_a_ttl_change_of_a_busy_key_is_made(nodes, c, key, options):
     with ThreadPoolExecutor(1) as pool, Writer(nodes[-1]) as w:
         load = pool.submit(on_clients, nodes, 6, work)
         try:
-            for at in range(4 * 10**9, 4 * 10**9 + 20):
+            for at in range(4 * 10**9, 4 * 10**9 + (50 if LONG else 5)):
                 assert w.set_ttl(key, {"at_seconds": at}) > 0
                 if options:
                     assert c("EXPIRETIME", key) == at
@@ -812,6 +812,16 @@ def test_commands_that_have_arrived_run_after_the_client_has_closed(nodes, c, ke
     with Conn(nodes[-1].resp_port) as gone:
         gone.send_and_wait(b"".join(encode(*x) for x in commands) + encode("DEL", key)[:-1])
     wait_for(lambda: c("GET", key) == b"%d" % (count + 1), TIMEOUT_S, "the last whole command")
+
+
+def test_a_value_that_is_cut_off_cancels_no_earlier_command(nodes, c, key):
+    keys = [f"{key}{i}" for i in range(30)]
+    for k in keys:
+        with Conn(nodes[-1].resp_port) as gone:
+            whole = encode("PING") + encode("INCR", k) * 3
+            gone.send_and_wait(whole + encode("SET", key, bytes(20_000))[:1000])
+    wait_for(lambda: c("MGET", *keys) == [b"3"] * len(keys), TIMEOUT_S, "the increments")
+    assert c("EXISTS", key) == 0
 
 
 # ---- real clients ----

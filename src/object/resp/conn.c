@@ -76,13 +76,14 @@ void oc_resp_conn_close(struct oc_resp_conn *c, bool reset) {
 
 /* A transaction or a write has arrived whole, and may have had only a part of its effect. */
 static bool is_half_done(const struct oc_resp_conn *c) {
+    bool has_whole_writes = c->writes > 0 && !(c->streaming && c->upload != NULL);
     bool has_more_keys =
         c->resume_left > 0 && c->transaction.state == OC_RESP_TX_NONE &&
         (c->command == OC_RESP_MSET || c->command == OC_RESP_DEL || c->command == OC_RESP_UNLINK);
 
-    return !c->out.failed && (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys ||
-                              (c->writes > 0 && !c->streaming) || c->barrier != NULL ||
-                              c->transaction.running != NULL);
+    return !c->out.failed &&
+           (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys || has_whole_writes ||
+            c->barrier != NULL || c->transaction.running != NULL);
 }
 
 static void discard_replies(struct oc_resp_conn *c) {

@@ -13,7 +13,7 @@
 #define FIRST_SLOTS   16u
 #define OLD_VALUE_MAX ((uint64_t)64 << 20)
 
-struct step {
+struct key_step {
     uint32_t at, count; /* its arguments in the queue */
     uint32_t next;      /* in its group */
     uint32_t group;
@@ -39,12 +39,12 @@ struct oc_resp_run {
     uint8_t room[];
 };
 
-static struct step *step_at(const struct oc_resp_transaction *t, uint32_t index) {
-    return (struct step *)t->steps.data + index;
+static struct key_step *step_at(const struct oc_resp_transaction *t, uint32_t index) {
+    return (struct key_step *)t->steps.data + index;
 }
 
 static uint32_t step_count(const struct oc_resp_transaction *t) {
-    return (uint32_t)(t->steps.len / sizeof(struct step));
+    return (uint32_t)(t->steps.len / sizeof(struct key_step));
 }
 
 static struct group *group_at(const struct oc_resp_transaction *t, uint32_t index) {
@@ -56,7 +56,7 @@ static uint32_t group_count(const struct oc_resp_transaction *t) {
 }
 
 static struct oc_resp_change parse(const struct oc_resp_transaction *t, uint32_t index) {
-    const struct step *s = step_at(t, index);
+    const struct key_step *s = step_at(t, index);
     struct oc_resp_args args = {t->queue.data + s->at, s->count};
     struct oc_resp_change asked;
 
@@ -73,7 +73,7 @@ static uint32_t *find_slot(const struct oc_resp_transaction *t, uint32_t hash, s
     size_t mask = t->slots.len / sizeof *slots - 1, i = hash & mask;
 
     for (; slots[i] != NONE; i = (i + 1) & mask) {
-        const struct step *s = step_at(t, slots[i]);
+        const struct key_step *s = step_at(t, slots[i]);
 
         if (s->hash == hash && s->db == t->db && oc_span_equal(parse(t, slots[i]).key, key)) {
             break;
@@ -148,21 +148,21 @@ bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
     uint32_t hash = (uint32_t)oc_hash_seeded(asked->key, c->w->server->hash_seed);
     uint32_t index = step_count(t);
 
-    if (!reserve_slot(c) || !oc_resp_conn_reserve(c, &t->steps, sizeof(struct step))) {
+    if (!reserve_slot(c) || !oc_resp_conn_reserve(c, &t->steps, sizeof(struct key_step))) {
         return false;
     }
     uint32_t *slot = find_slot(t, hash, asked->key);
     uint32_t before = *slot;
 
     *slot = index;
-    t->steps.len += sizeof(struct step);
-    *step_at(t, index) = (struct step){.at = (uint32_t)(args.p - t->queue.data),
-                                       .count = args.left,
-                                       .next = NONE,
-                                       .group = NONE,
-                                       .hash = hash,
-                                       .command = (uint8_t)c->command,
-                                       .db = (uint8_t)t->db};
+    t->steps.len += sizeof(struct key_step);
+    *step_at(t, index) = (struct key_step){.at = (uint32_t)(args.p - t->queue.data),
+                                           .count = args.left,
+                                           .next = NONE,
+                                           .group = NONE,
+                                           .hash = hash,
+                                           .command = (uint8_t)c->command,
+                                           .db = (uint8_t)t->db};
     if (before == NONE) {
         return true;
     }

@@ -4,7 +4,7 @@
 #define OLD_VALUE_MAX ((uint64_t)16 << 20) /* it is held until the write has succeeded */
 #define PIECE_BYTES   ((size_t)256 << 10)  /* copied at once */
 
-struct command {
+struct update_task {
     struct oc_resp_task task;
     struct oc_resp_change asked;
     struct oc_update update;
@@ -12,8 +12,8 @@ struct command {
     uint8_t bytes[]; /* the expected value, the new one, and the update's room */
 };
 
-static struct command *command_of(struct oc_op *op) {
-    return (struct command *)oc_resp_request_of(op)->task;
+static struct update_task *command_of(struct oc_op *op) {
+    return (struct update_task *)oc_resp_request_of(op)->task;
 }
 
 /* ---- replies ---- */
@@ -94,25 +94,25 @@ void oc_resp_answer(struct oc_resp_request *rq, const struct oc_resp_change *ask
 /* ---- the update ---- */
 
 static void next_change(struct oc_update *u, uint32_t *cursor, struct oc_change *ret) {
-    *ret = OC_CONTAINER(u, struct command, update)->asked.change;
+    *ret = OC_CONTAINER(u, struct update_task, update)->asked.change;
     ++*cursor;
 }
 
 static bool charge(struct oc_update *u, size_t bytes) {
-    struct command *cmd = OC_CONTAINER(u, struct command, update);
+    struct update_task *cmd = OC_CONTAINER(u, struct update_task, update);
 
     return oc_resp_hold(cmd->task.rq->conn, &cmd->held, bytes);
 }
 
 static void stop(struct oc_resp_task *task) {
-    struct command *cmd = (struct command *)task;
+    struct update_task *cmd = (struct update_task *)task;
 
     oc_update_done(&cmd->update);
     oc_resp_release(task->rq->conn, &cmd->held);
 }
 
 static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
-    struct command *cmd = OC_CONTAINER(u, struct command, update);
+    struct update_task *cmd = OC_CONTAINER(u, struct update_task, update);
     struct oc_resp_request *rq = cmd->task.rq;
 
     rq->held = true;
@@ -140,7 +140,7 @@ static void on_ttl_set(struct oc_op *op, const struct oc_op_result *result) {
     }
 }
 
-static void begin(struct command *cmd) {
+static void begin(struct update_task *cmd) {
     static const struct oc_op_sink sink = {.end = on_ttl_set};
     const struct oc_change *change = &cmd->asked.change;
     struct oc_resp_request *rq = cmd->task.rq;
@@ -159,14 +159,15 @@ static void begin(struct command *cmd) {
 /* ---- the start ---- */
 
 /* The bytes of `asked` are still to be copied. NULL: out of memory, and the request is done. */
-static struct command *command_new(struct oc_resp_request *rq, const struct oc_resp_change *asked) {
+static struct update_task *command_new(struct oc_resp_request *rq,
+                                       const struct oc_resp_change *asked) {
     static const struct oc_update_source source = {
         .next = next_change, .charge = charge, .end = on_updated};
     size_t copied = asked->change.equals.len + asked->change.value.len;
     struct oc_change_needs needs = {0};
 
     oc_change_needs_add(&needs, &asked->change);
-    struct command *cmd = oc_resp_task_new(rq, sizeof *cmd, copied + needs.room_bytes);
+    struct update_task *cmd = oc_resp_task_new(rq, sizeof *cmd, copied + needs.room_bytes);
 
     if (cmd == NULL) {
         return NULL;
@@ -189,7 +190,7 @@ static struct command *command_new(struct oc_resp_request *rq, const struct oc_r
 }
 
 /* Copies what is left of a part that begins at `offset` of cmd->bytes. False: it has yielded. */
-static bool copy_part(struct oc_resp_conn *c, struct command *cmd, size_t offset,
+static bool copy_part(struct oc_resp_conn *c, struct update_task *cmd, size_t offset,
                       struct oc_span part) {
     while (c->resume_at < offset + part.len) {
         size_t at = c->resume_at - offset;
@@ -206,7 +207,7 @@ static bool copy_part(struct oc_resp_conn *c, struct command *cmd, size_t offset
 }
 
 bool oc_resp_update_resume(struct oc_resp_conn *c, const struct oc_change *change) {
-    struct command *cmd = (struct command *)c->last->task;
+    struct update_task *cmd = (struct update_task *)c->last->task;
 
     if (!copy_part(c, cmd, 0, change->equals) ||
         !copy_part(c, cmd, change->equals.len, change->value)) {
@@ -250,7 +251,7 @@ static void on_upload_end(struct oc_op *op, const struct oc_op_result *result) {
 void oc_resp_update_streamed(struct oc_resp_request *rq, const struct oc_resp_change *asked) {
     static const struct oc_op_sink sink = {
         .writable = on_upload_writable, .keep = on_upload_unstored, .end = on_upload_end};
-    struct command *cmd = command_new(rq, asked);
+    struct update_task *cmd = command_new(rq, asked);
 
     if (cmd == NULL) {
         return;
