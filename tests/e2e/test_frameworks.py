@@ -19,13 +19,18 @@ NODE = ("node", SOURCES / "node_caches.js")
 # Each one's program, and the calls that raise here.
 FRAMEWORKS = {
     "Django": ((*PYTHON, "django"), []),
-    "django-redis": ((*PYTHON, "django_redis"), ["lock", "sadd"]),
+    "django-redis": ((*PYTHON, "django_redis"), ["sadd"]),
     "Flask-Caching": ((*PYTHON, "flask_caching"), []),
-    "dogpile": ((*PYTHON, "dogpile"), ["distributed_lock"]),
-    "aiocache": ((*PYTHON, "aiocache"), ["RedLock", "OptimisticLock"]),
-    "redis-py": ((*PYTHON, "redis_py"), ["lock", "transaction", "msetnx", "hset"]),
+    "dogpile": ((*PYTHON, "dogpile"), []),
+    "aiocache": ((*PYTHON, "aiocache"), []),
+    "redis-py": ((*PYTHON, "redis_py"), ["extend", "msetnx", "hset"]),
     "ioredis": ((*NODE, "ioredis"), ["defineCommand", "hset"]),
     "keyv": ((*NODE, "keyv"), []),
+    "Laravel": (
+        ("php", SOURCES / "laravel_cache.php"),
+        ["eval", "evalSha", "script", "watch_many", "watch_other", "tags"],
+    ),
+    "Rails": (("ruby", SOURCES / "rails_cache.rb"), []),
     "Spring": (
         ("java", "-ea", "-cp", HOME / "jars/*", SOURCES / "SpringCache.java"),
         ["opsForHash"],
@@ -75,8 +80,8 @@ def test_a_call_has_its_effect_or_raises(tmp_path, nodes, name, db):  # noqa: F8
 
 
 def test_go_redis(tmp_path, nodes, valkey_port, goredis):  # noqa: F811
-    for port, refused in ((valkey_port, ""), (nodes[0].resp_port, "Watch\n" * 2)):
-        assert run(tmp_path, goredis, f"127.0.0.1:{port}") == refused
+    for port in (valkey_port, nodes[0].resp_port):
+        assert run(tmp_path, goredis, f"127.0.0.1:{port}") == ""
 
 
 # ---- build caches ----

@@ -81,8 +81,9 @@ def django_redis(url):
     cache.set_many({f"page{i}": i for i in range(300)})
     assert len(cache.keys("page*")) == len(set(cache.iter_keys("page*"))) == 300
     assert cache.delete_pattern("page*") == 300 and cache.keys("page*") == []
-    with may_be_refused("lock"), cache.lock("lock", timeout=HOUR):
-        pass
+    with cache.lock("lock", timeout=HOUR):
+        assert cache.has_key("lock")
+    assert not cache.has_key("lock")
     with may_be_refused("sadd"):
         assert cache.sadd("set", 1) == 1
     cache.clear()
@@ -136,13 +137,12 @@ def dogpile(url):
         assert region.get_multi(["a", "b", "c", "d"]) == [NO_VALUE] * 4
     options = {"url": url, "distributed_lock": True, "thread_local_lock": False}
     region = make_region().configure("dogpile.cache.redis", arguments=options)
-    with may_be_refused("distributed_lock"):
-        assert region.get_or_create("locked", lambda: 1) == 1
+    assert region.get_or_create("locked", lambda: 1) == 1
 
 
 async def use_aiocache(url):
     from aiocache import Cache
-    from aiocache.lock import OptimisticLock, RedLock
+    from aiocache.lock import OptimisticLock, OptimisticLockError, RedLock
 
     async with Cache.from_url(url) as cache:
         cache.timeout = 120
@@ -157,12 +157,15 @@ async def use_aiocache(url):
         assert sorted(sums) == [*range(1, 51)]
         assert await cache.set("e", 5, namespace="space:") and await cache.clear(namespace="space")
         assert await cache.get("e", namespace="space:") is None and await cache.delete("a") == 1
-        with may_be_refused("RedLock"):
-            async with RedLock(cache, "b", lease=HOUR):
-                pass
-        with may_be_refused("OptimisticLock"):
-            async with OptimisticLock(cache, "b") as lock:
-                assert await lock.cas(7)
+        async with RedLock(cache, "b", lease=HOUR):
+            assert await cache.exists("b-lock")
+        assert not await cache.exists("b-lock")
+        async with OptimisticLock(cache, "b") as lock:
+            assert await lock.cas(7, ttl=HOUR)
+            with contextlib.suppress(OptimisticLockError):
+                await lock.cas(8)
+                raise AssertionError("a changed value was replaced")
+        assert await cache.get("b") == 7 and is_an_hour(await cache.raw("ttl", "b"))
         assert await cache.clear() and not await cache.exists("d")
 
 
@@ -179,10 +182,10 @@ def redis_py(url):
     assert r.getex("a", persist=True) == b"201.5" and r.ttl("a") == -1
     assert r.mset({b"\xff": 1, "": 2}) and r.getdel(b"\xff") == b"1"
     assert sorted(r.keys()) == sorted(r.scan_iter()) == [b"", b"a", b"n"]
-    with may_be_refused("lock"), r.lock("lock", timeout=HOUR):
-        pass
-    with may_be_refused("transaction"):
-        assert r.transaction(lambda p: (p.multi(), p.incr("n")), "n") == [2]
+    with r.lock("lock", timeout=HOUR) as lock, may_be_refused("extend"):
+        assert lock.extend(HOUR) and r.ttl("lock") > HOUR
+    assert not r.exists("lock")
+    assert r.transaction(lambda p: (p.multi(), p.incr("n")), "n") == [2]
     with may_be_refused("msetnx"):
         assert r.msetnx({"x": 1, "y": 2})
     with may_be_refused("hset"):
