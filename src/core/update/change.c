@@ -44,6 +44,13 @@ static size_t room_for(const struct oc_change *change) {
     }
 }
 
+bool oc_change_writes_value(const struct oc_change *change, uint64_t now_ms) {
+    if (change->action == OC_CHANGE_EXPIRE) {
+        return oc_lifetime_end_ms(change->lifetime, now_ms) <= (int64_t)now_ms;
+    }
+    return change->action != OC_CHANGE_READ && change->action != OC_CHANGE_READ_END;
+}
+
 static size_t larger(size_t a, size_t b) {
     return a > b ? a : b;
 }
@@ -58,6 +65,9 @@ void oc_change_needs_add(struct oc_change_needs *needs, const struct oc_change *
         needs->get = needs->get || change->get;
         needs->read_bytes = larger(needs->read_bytes, larger(room_for(change), change->equals.len));
         needs->replaced = always_puts || (change->action == OC_CHANGE_DELETE && change->only == 0);
+        if (!needs->replaced || change->get || change->lifetime.kind == OC_LIFETIME_KEEP) {
+            needs->inspects = true;
+        }
     }
     needs->room_bytes = larger(needs->room_bytes, room_for(change));
     needs->put_bytes = larger(needs->put_bytes, change->value.len);

@@ -51,12 +51,16 @@ struct oc_change {
     };
 };
 
+/* Whether it can put or remove the value, and not only read it or move its expiry. */
+bool oc_change_writes_value(const struct oc_change *change, uint64_t now_ms);
+
 /* What a list of changes needs. All zero for an empty list. */
 struct oc_change_needs {
     uint32_t count;
     bool blind;          /* the first one replaces the key, so nothing needs to be read */
     bool replaced;       /* one of them does, so later ones need nothing of what was stored */
-    bool get;            /* the bytes of the stored value, however long it is */
+    bool inspects; /* before that, one depends on more than whether the key exists */
+    bool get; /* the bytes of the stored value, however long it is */
     uint64_t read_bytes; /* ... or only if it has at most so many */
     size_t room_bytes;   /* for the text of a counter */
     size_t put_bytes;    /* of the longest value */

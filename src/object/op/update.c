@@ -26,7 +26,7 @@
 #define RECENT_NS (100 * OC_NS_PER_MS)
 
 const char oc_update_aborted_text[] =
-    "the key is written all the time; nothing was changed: try again";
+    "the key is too busy; nothing was changed: try again";
 
 struct bucket {
     struct oc_list lanes;
@@ -129,7 +129,7 @@ static void end_update(struct oc_update *u, struct oc_op_result result) {
     if (result.code == 0 && u->code == OC_E_PRECONDITION) {
         result = failure(u->code, "the key has changed");
     } else if (result.code == 0 && u->code != 0) {
-        bool too_long = u->needs.get && u->key.value.len > u->get_max_bytes;
+        bool too_long = oc_update_is_too_long(u);
 
         result =
             failure(u->code, too_long ? "a write returns an old value of at most 16 MiB, and a "
@@ -244,6 +244,23 @@ static void on_writable(struct oc_op *write) {
     }
 }
 
+/* A batch that begins with a plain delete has learned only that the key exists, so it need not race
+ * with puts. */
+static enum oc_op_if write_condition(const struct oc_update_lane *l, enum oc_key_write kind) {
+    const struct oc_update *u = leader(l);
+
+    if (l->basis == BASIS_NONE) {
+        return OC_IF_ALWAYS;
+    }
+    if (l->read.version == 0) {
+        return OC_IF_ABSENT;
+    }
+    if (kind == OC_KEY_PUT && u->needs.replaced && !u->needs.inspects && u->condition == OC_IF_ALWAYS) {
+        return OC_IF_PRESENT;
+    }
+    return OC_IF_VERSION;
+}
+
 static void start_write(struct oc_update_lane *l, enum oc_key_write kind) {
     static const struct oc_op_sink sink = {.writable = on_writable, .end = on_written};
     struct oc_update *u = leader(l);
@@ -252,8 +269,8 @@ static void start_write(struct oc_update_lane *l, enum oc_key_write kind) {
     if (kind != OC_KEY_DELETE) {
         meta = oc_update_meta(l->changed.lifetime);
     }
-    if (l->basis != BASIS_NONE) {
-        meta.condition = l->read.version != 0 ? OC_IF_VERSION : OC_IF_ABSENT;
+    meta.condition = write_condition(l, kind);
+    if (meta.condition == OC_IF_VERSION) {
         meta.if_version = l->read.version;
     }
     l->state = LANE_WRITING;
@@ -493,13 +510,13 @@ static void start_read(struct oc_update_lane *l) {
 
 /* ---- the start of an attempt ---- */
 
-static bool is_small(const struct oc_update *u) {
-    return u->upload == NULL && u->needs.put_bytes <= SHARED_BYTES;
+static bool is_shareable(const struct oc_update *u) {
+    return u->upload == NULL && !u->own_version && u->needs.put_bytes <= SHARED_BYTES;
 }
 
 /* One write must be routed and checked in the same way for both. */
 static bool may_share(const struct oc_update *a, const struct oc_update *b) {
-    return is_small(a) && is_small(b) && a->ops == b->ops && a->store == b->store &&
+    return is_shareable(a) && is_shareable(b) && a->ops == b->ops && a->store == b->store &&
            a->parent->forwarded == b->parent->forwarded && a->parent->hops == b->parent->hops &&
            a->parent->sender.key == b->parent->sender.key &&
            a->parent->sender.session == b->parent->sender.session;

@@ -38,6 +38,7 @@ struct oc_update {
     uint8_t *room;          /* of needs.room_bytes */
     enum oc_op_if condition;
     uint64_t if_version;
+    bool own_version; /* the version in its result must be that of its own changes */
     /* Optional: an unfinished put that holds the value of the only change. Its sink calls the two
      * oc_update_upload functions, and the caller cancels it after `end`. */
     struct oc_op *upload;
@@ -69,6 +70,11 @@ void oc_update_start(struct oc_update *u, struct oc_span key);
 void oc_update_done(struct oc_update *u);
 /* Whether an update that started now would wait for others, and share a write with them. */
 bool oc_update_is_busy(const struct oc_svc_worker *w, struct oc_span key);
+
+/* After OC_E_EXHAUSTED: whether the cause is get_max_bytes. */
+static inline bool oc_update_is_too_long(const struct oc_update *u) {
+    return u->needs.get && u->key.value.len > u->get_max_bytes;
+}
 
 /* For `keep` and `end` of the upload's sink. */
 bool oc_update_upload_keep(struct oc_update *u, bool unmet);

@@ -83,7 +83,7 @@ static bool is_half_done(const struct oc_resp_conn *c) {
 
     return !c->out.failed &&
            (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys || has_whole_writes ||
-            c->barrier != NULL || c->transaction.running != NULL);
+            c->barrier != NULL || c->transaction.running > 0);
 }
 
 static void discard_replies(struct oc_resp_conn *c) {

@@ -1,29 +1,38 @@
 /* The keys of a transaction. Each use of a key is a step, and several steps on one key form a
- * group. When the transaction reaches a group's first step, all its steps run as one update. Each
- * step is then applied again at its own turn, to what the update read, which gives its reply. So no
- * results are kept, and replies wait for the client like any others.
+ * group, which runs as one update. Each step is then applied again at its own turn, to what the
+ * update read, which gives its reply. So no results are kept, and replies wait for the client like
+ * any others.
  *
- * A key that is used once needs no group, unless it is watched. */
+ * A group takes effect at the place of its last write, so that a flag or an unlock at the end does
+ * not overtake the other keys. Its first reply is due earlier, so updates run ahead of the replies.
+ * A key that is used once needs a group only if it is passed in that way, or is watched. */
 #include <stdlib.h>
 
 #include "base/hash.h"
 #include "object/resp/commands.h"
 
 #define NONE          UINT32_MAX
+#define DISSOLVED (UINT32_MAX - 1)
+#define AHEAD_MAX 256u /* updates in progress, and steps that run before they are due */
 #define FIRST_SLOTS   16u
 #define OLD_VALUE_MAX ((uint64_t)64 << 20)
+
+/* What a step is the first of. */
+enum opens { OPENS_NOTHING, OPENS_COMMAND, OPENS_PART };
 
 struct key_step {
     uint32_t at, count; /* its arguments in the queue */
     uint32_t next;      /* in its group */
     uint32_t group;
     uint32_t hash;
-    uint8_t command, db;
+    uint8_t command, db, opens;
 };
 
 struct group {
     struct oc_change_needs needs;
     uint32_t first;
+    uint32_t place; /* the last step that writes the value, else the expiry, else the first */
+    bool writes_value;
     uint32_t last_reader; /* no later step needs the old value's bytes */
     struct oc_resp_run *run;
 };
@@ -33,7 +42,7 @@ struct oc_resp_run {
     struct oc_update update;
     struct oc_resp_conn *conn;
     uint32_t first;
-    int code;
+    int code; /* OC_AGAIN until it has ended */
     char *error; /* the reply after a failure; NULL without memory */
     size_t held, value_held;
     uint8_t room[];
@@ -112,15 +121,21 @@ static bool reserve_slot(struct oc_resp_conn *c) {
     return true;
 }
 
-static void join(struct oc_resp_transaction *t, uint32_t group, uint32_t index,
-                 const struct oc_change *change) {
+static void join(struct oc_resp_conn *c, uint32_t group, uint32_t index, const struct oc_change *change) {
+    struct group *g = group_at(&c->transaction, group);
     struct oc_change_needs own = {0};
 
-    step_at(t, index)->group = group;
-    oc_change_needs_add(&group_at(t, group)->needs, change);
+    step_at(&c->transaction, index)->group = group;
+    oc_change_needs_add(&g->needs, change);
     oc_change_needs_add(&own, change);
     if (own.get || own.read_bytes > 0) {
-        group_at(t, group)->last_reader = index;
+        g->last_reader = index;
+    }
+    if (oc_change_writes_value(change, oc_objects_time_ms(c->svc->cfg.objects))) {
+        g->place = index;
+        g->writes_value = true;
+    } else if (change->action == OC_CHANGE_EXPIRE && !g->writes_value) {
+        g->place = index;
     }
 }
 
@@ -133,11 +148,11 @@ static bool add_group(struct oc_resp_conn *c, uint32_t first) {
         return false;
     }
     t->groups.len += sizeof(struct group);
-    *group_at(t, group) = (struct group){.first = first};
+    *group_at(t, group) = (struct group){.first = first, .place = first};
     if (first != NONE) {
         struct oc_resp_change asked = parse(t, first);
 
-        join(t, group, first, &asked.change);
+        join(c, group, first, &asked.change);
     }
     return true;
 }
@@ -163,6 +178,12 @@ bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
                                            .hash = hash,
                                            .command = (uint8_t)c->command,
                                            .db = (uint8_t)t->db};
+    if (index == t->part_start) {
+        step_at(t, index)->opens = OPENS_PART;
+    } else if (t->last_command != t->count) {
+        step_at(t, index)->opens = OPENS_COMMAND;
+    }
+    t->last_command = t->count;
     if (before == NONE) {
         return true;
     }
@@ -170,7 +191,7 @@ bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
         return false;
     }
     step_at(t, before)->next = index;
-    join(t, step_at(t, before)->group, index, &asked->change);
+    join(c, step_at(t, before)->group, index, &asked->change);
     return true;
 }
 
@@ -208,7 +229,7 @@ static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
             run->error = strdup(line);
         }
     }
-    run->conn->transaction.running = NULL;
+    run->conn->transaction.running--;
     oc_resp_conn_dirty(run->conn);
 }
 
@@ -216,7 +237,11 @@ static const char *error_of(const struct oc_resp_run *run) {
     return run->error != NULL ? run->error : "ERR UNAVAILABLE: the update has failed";
 }
 
-/* Without memory, the connection closes. */
+static void close_for_memory(struct oc_resp_conn *c) {
+    oc_resp_count_close(c, OC_SVC_RESP_MEMORY);
+    c->out.failed = true;
+}
+
 static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span name) {
     static const struct oc_update_source source = {
         .next = next_change, .charge = charge, .end = on_updated};
@@ -225,8 +250,7 @@ static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span na
     struct oc_resp_run *run = oc_resp_hold(c, &held, bytes) ? malloc(bytes) : NULL;
 
     if (run == NULL) {
-        oc_resp_count_close(c, OC_SVC_RESP_MEMORY);
-        c->out.failed = true;
+        close_for_memory(c);
         return;
     }
     oc_resp_op_init(c, &t->parent, NULL);
@@ -241,7 +265,9 @@ static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span na
         run->update.condition = c->watch.version != 0 ? OC_IF_VERSION : OC_IF_ABSENT;
         run->update.if_version = c->watch.version;
     }
-    t->running = g->run = run;
+    g->run = run;
+    g->run->code = OC_AGAIN;
+    t->running++;
     oc_update_start(&run->update, name);
 }
 
@@ -272,19 +298,67 @@ int oc_resp_groups_run_watched(struct oc_resp_conn *c, const char **ret_error) {
     if (g->run == NULL) {
         start_run(c, g, oc_buf_span(&c->watch.name));
     }
-    if (g->run == NULL || t->running != NULL) {
+    if (g->run == NULL) {
         return OC_AGAIN;
     }
     *ret_error = error_of(g->run);
     return g->run->code;
 }
 
+/* ---- the order of updates ---- */
+
+/* The keys of one command run concurrently, and so do all on a node that has to stop in time. */
+static bool may_overlap(const struct oc_resp_conn *c, const struct key_step *s) {
+    return s->opens == OPENS_NOTHING || (s->opens == OPENS_COMMAND && c->w->draining);
+}
+
+/* Before its result is needed. */
+static bool may_run_early(const struct oc_resp_conn *c, const struct key_step *s) {
+    if (!may_overlap(c, s) || oc_resp_memory_short(c->w->server)) {
+        return false;
+    }
+    return c->w->draining || (s->group < DISSOLVED && !group_at(&c->transaction, s->group)->needs.get);
+}
+
+/* Starts updates in order, as far as it can without waiting. Those up to the step `due` are needed. */
+static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
+    struct oc_resp_transaction *t = &c->transaction;
+
+    if (t->ahead < t->step) {
+        t->ahead = t->step;
+    }
+    for (; t->ahead < step_count(t) && t->ahead < due + AHEAD_MAX; t->ahead++) {
+        const struct key_step *s = step_at(t, t->ahead);
+        bool busy = t->running > 0 || c->first != NULL;
+
+        if ((t->ahead > due && !may_run_early(c, s)) || (busy && !may_overlap(c, s))) {
+            return;
+        }
+        if (t->running == AHEAD_MAX || c->barrier != NULL || c->out.failed || oc_resp_must_yield(c)) {
+            return;
+        }
+        if (s->group == NONE && !c->w->draining && !add_group(c, t->ahead)) {
+            close_for_memory(c);
+        }
+        struct group *g = s->group < DISSOLVED ? group_at(t, s->group) : NULL;
+
+        if (g != NULL && g->place == t->ahead && g->run == NULL) {
+            start_run(c, g, oc_resp_key_encode(s->db, parse(t, t->ahead).key, c->w->name_room));
+        }
+    }
+}
+
 /* ---- replies ---- */
 
-/* Its steps run one by one, as a Go node allows no more. */
+/* A Go node owns the key, or its value is too long to hold. Nothing has changed. */
+static bool is_impossible(const struct oc_resp_run *run) {
+    return run->code == OC_E_UNIMPLEMENTED || (run->code == OC_E_EXHAUSTED && oc_update_is_too_long(&run->update));
+}
+
+/* Its steps run one by one. */
 static void dissolve(struct oc_resp_transaction *t, struct group *g) {
     for (uint32_t index = g->first; index != NONE; index = step_at(t, index)->next) {
-        step_at(t, index)->group = NONE;
+        step_at(t, index)->group = DISSOLVED;
     }
     run_free(OC_TAKE(g->run));
 }
@@ -324,20 +398,17 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
         t->step++;
     }
     if (t->step == step_count(t) || step_at(t, t->step)->at != at ||
-        step_at(t, t->step)->group == NONE) {
+        step_at(t, t->step)->group >= DISSOLVED) {
         return OC_RESP_UNGROUPED;
     }
+    run_ahead(c, group_at(t, step_at(t, t->step)->group)->place); /* which may move the groups */
     struct group *g = group_at(t, step_at(t, t->step)->group);
     struct oc_resp_change asked = parse(t, t->step);
 
-    if (g->run == NULL && c->first == NULL) {
-        OC_CHECK(g->first == t->step && step_at(t, t->step)->db == c->db);
-        start_run(c, g, oc_resp_name(c, asked.key));
-    }
-    if (g->run == NULL || t->running != NULL) {
+    if (c->yielded || g->run == NULL || g->run->code == OC_AGAIN) {
         return OC_RESP_GROUP_WAITS;
     }
-    if (g->run->code == OC_E_UNIMPLEMENTED) {
+    if (is_impossible(g->run)) {
         dissolve(t, g);
         return OC_RESP_UNGROUPED;
     }
@@ -347,8 +418,12 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
 /* ---- the end ---- */
 
 void oc_resp_groups_cancel(struct oc_resp_conn *c) {
-    if (c->transaction.running != NULL) {
-        drop_value(c->transaction.running);
+    const struct oc_resp_transaction *t = &c->transaction;
+
+    for (uint32_t i = 0; t->running > 0 && i < group_count(t); i++) {
+        if (group_at(t, i)->run != NULL && group_at(t, i)->run->code == OC_AGAIN) {
+            drop_value(group_at(t, i)->run);
+        }
     }
 }
 

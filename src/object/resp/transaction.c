@@ -151,7 +151,7 @@ static bool run_queue(struct oc_resp_conn *c) {
 
         memcpy(&header, p, sizeof header);
         /* A node that stops runs different keys concurrently, so that it finishes in time. */
-        bool waits = !c->admitted && c->first != NULL && !c->w->draining;
+        bool waits = !c->admitted && c->first != NULL && (t->at == 0 || !c->w->draining);
 
         if (c->state != OC_RESP_OPEN || c->out.failed || waits || oc_resp_must_yield(c) ||
             !oc_resp_execute(c, (struct oc_resp_args){p + sizeof header, header.count})) {
