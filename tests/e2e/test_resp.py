@@ -734,6 +734,25 @@ def test_a_ttl_change_of_a_busy_key_is_made(nodes, c, key, options):
         load.result()
 
 
+@pytest.mark.parametrize(
+    "script", ["DEL flag;SET data;SET flag", "GET flag;SET data;SET flag;PERSIST data"]
+)
+def test_a_key_takes_effect_at_its_last_write(nodes, c, key, script):
+    values = {"flag": 1, "data": pattern(3 << 20)}
+    commands = [
+        (name, key + k, *([values[k]] if name == "SET" else []))
+        for name, k in map(str.split, script.split(";"))
+    ]
+    c.pipeline([("MULTI",), *commands])
+    with Conn(nodes[-1].resp_port) as other:
+        c.send(encode("EXEC"))
+        deadline = time.monotonic() + TIMEOUT_S
+        while not other("EXISTS", key + "flag"):
+            assert time.monotonic() < deadline
+        assert other("STRLEN", key + "data") == len(values["data"])
+    assert c.read()[1:3] == ["OK", "OK"]
+
+
 def test_a_transaction_on_a_large_value(c, key):
     value, other = pattern(17 << 20), pattern(400_000)
     assert c("SET", key, value) == "OK"

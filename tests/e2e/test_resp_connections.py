@@ -214,6 +214,13 @@ def test_limits_of_a_transaction(new_node):
         assert n.stop() == 0
 
 
+def test_a_transaction_reads_a_value_that_is_too_long_to_hold(c, key):
+    commands = [("MULTI",), ("GETRANGE", key, 0, 1), ("DEL", key), ("EXEC",)]
+    assert c("SET", key, bytes(65 * MIB)) == "OK"
+    assert c.pipeline([("WATCH", key), *commands])[-1].startswith("ERR RESOURCE_EXHAUSTED: ")
+    assert c.pipeline(commands)[-1] == [bytes(2), 1]
+
+
 def test_a_command_past_a_limit_fails_its_transaction(new_node):
     n, large = new_node(*PORT, "-max-value-size", "1KiB"), bytes(1025)
     with Conn(n.resp_port) as c:
@@ -516,6 +523,23 @@ def test_a_stop_completes_a_transaction_that_runs(new_node):
         assert idle.rest() == b""
         assert [c.read(), c.read()] == [value, 1]
     assert n.wait() == 0
+
+
+def test_a_stop_completes_a_long_transaction_whose_client_has_gone(new_node):
+    """The large reply holds it up until the node is stopping."""
+    n = new_node(*PORT, "-drain-timeout", "5m", "-workers", "1")
+    keys = range(1000)
+    part = [x for k in keys for x in (("INCR", k), ("SET", f"once{k}", 1), ("INCR", k))]
+    with Conn(n.resp_port) as idle, Conn(n.resp_port) as c:
+        assert idle("SET", "k", bytes(32 * MIB)) == "OK"
+        c.pipeline([("MULTI",), ("GET", "k"), *part, ("FLUSHALL",), *part])
+        c.send(encode("EXEC"))
+        assert c.file.readline().startswith(b"*")
+        n.signal()
+        assert idle.rest() == b""
+    assert n.wait() == 0
+    with Conn(n.start().resp_port) as c:
+        assert c("MGET", *keys) == [b"2"] * len(keys) and c("DBSIZE") == 2 * len(keys)
 
 
 def test_a_stop_does_not_wait_for_a_stalled_client(new_node):

@@ -23,7 +23,8 @@ VALUES = [0, 1, 2, -1, "", "a", "1.5", "01", 2**63 - 1, "b" * 30, "c" * 9000]
 class Sequence:
     """No reply depends on the clock: times are past or far away, and no two TTLs are close."""
 
-    def __init__(self, seed, prefix):
+    def __init__(self, seed, prefix, default_ttl):
+        self.default_ttl = default_ttl
         self.seed, self.rng = seed, random.Random(seed)
         self.keys = [b"%b%d/%b" % (prefix.encode(), seed, end) for end in (b"a", b"b", b"\xff")]
         self.ttls = self.rng.sample(range(10_000, 1_000_000, 10_000), 99)
@@ -85,6 +86,8 @@ class Sequence:
         before = self.some(self.keys[:2], 2) + self.rng.choice(
             [[]] * 8 + [[("UNWATCH",)], [("WATCH", *keys)]]
         )
+        if self.default_ttl:  # removing it is a write, which Valkey has no reason to make
+            before = [command for command in before if "PERSIST" not in command]
         return [("WATCH", *keys), *before, ("MULTI",), *self.some(keys, 4), self.end()]
 
     def final_reads(self):
@@ -118,11 +121,11 @@ def compare(conn, control, scripts):
                 )
 
 
-def run_sequences(servers, control, prefix):
+def run_sequences(servers, control, prefix, default_ttl=False):
     if isinstance(control("DELIFEQ", prefix, 1), Error):
         pytest.skip("needs Valkey 9")
     for turn, first in enumerate(range(0, SEQUENCES, SEQUENCES_AT_ONCE)):
-        sequences = [Sequence(first + i, prefix) for i in range(SEQUENCES_AT_ONCE)]
+        sequences = [Sequence(first + i, prefix, default_ttl) for i in range(SEQUENCES_AT_ONCE)]
         with Conn(servers[turn % len(servers)].resp_port) as conn:
             compare(conn, control, {s.seed: s.commands for s in sequences})
         with Conn(servers[(turn + 1) % len(servers)].resp_port) as conn:
@@ -137,7 +140,7 @@ def test_sequences_have_valkeys_replies_and_final_state(nodes, theirs, key):  # 
 
 @pytest.mark.timeout(900)
 def test_a_default_ttl_changes_no_reply(new_node, theirs, key):  # noqa: F811
-    run_sequences([new_node(*PORT, "-ttl", "5000")], theirs, key)
+    run_sequences([new_node(*PORT, "-ttl", "5000")], theirs, key, default_ttl=True)
 
 
 # ---- concurrent histories ----

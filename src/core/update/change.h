@@ -59,8 +59,8 @@ struct oc_change_needs {
     uint32_t count;
     bool blind;          /* the first one replaces the key, so nothing needs to be read */
     bool replaced;       /* one of them does, so later ones need nothing of what was stored */
-    bool inspects; /* before that, one depends on more than whether the key exists */
-    bool get; /* the bytes of the stored value, however long it is */
+    bool inspects;       /* before that, one depends on more than whether the key exists */
+    bool get;            /* the bytes of the stored value, however long it is */
     uint64_t read_bytes; /* ... or only if it has at most so many */
     size_t room_bytes;   /* for the text of a counter */
     size_t put_bytes;    /* of the longest value */

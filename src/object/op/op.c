@@ -26,7 +26,7 @@ bool oc_op_meets(const struct oc_op_meta *meta, uint64_t version) {
 const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *meta) {
     oc_svc_count(w->svc, OC_SVC_X_conditions_failed, 1);
     if (meta->condition == OC_IF_VERSION) {
-        atomic_store_explicit(&w->svc->race_lost_ns, oc_loop_now(w->loop).mono_ns,
+        atomic_store_explicit(&w->svc->races.lost_ns, oc_loop_now(w->loop).mono_ns,
                               memory_order_relaxed);
     }
     return meta->condition == OC_IF_ABSENT    ? "the key exists"

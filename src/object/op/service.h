@@ -18,6 +18,7 @@
 #include "object/op/buffers.h"
 #include "object/op/metrics.h"
 #include "object/op/op.h"
+#include "object/op/races.h"
 #include "rpc/peers.h"
 #include "rpc/server.h"
 #include "store/objects/objects.h"
@@ -132,7 +133,7 @@ struct oc_svc {
     _Atomic int load;              /* enum oc_svc_load */
     _Atomic uint64_t stale_before; /* values up to this version may be out of date: counted */
     _Atomic bool unwritable;       /* the data directory */
-    _Atomic uint64_t race_lost_ns; /* when a write last found another version than it required */
+    struct oc_races races;
     /* Ours, then those of the health service and of reflection, then those of the cluster. */
     struct oc_method methods[OC_SVC_METHODS_MAX];
     size_t method_count;

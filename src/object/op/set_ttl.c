@@ -76,7 +76,7 @@ void oc_op_set_ttl(struct oc_op *caller, const struct oc_ops *store, const struc
                                    .ops = ops,
                                    .store = store,
                                    .needs.count = 1,
-.own_version = meta->ttl_ms == 0, /* else it is from Redis */
+                                   .own_version = meta->ttl_ms == 0, /* else it is from Redis */
                                    .condition = meta->condition,
                                    .if_version = meta->if_version};
     oc_op_attach(caller, &driver, s);

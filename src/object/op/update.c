@@ -18,15 +18,10 @@
 #define SLICE_NS      (5 * OC_NS_PER_MS)  /* of applying, before other work goes first */
 #define CLOCK_CHANGES 64u                 /* between two looks at the clock */
 #define QUICK_RETRIES 2u
-#define BACKOFF_MS    2u /* at most, after those */
-/* See pause_ms. */
-#define PERIOD_MS 32u
-#define PAUSE_MS  6u
-#define BUSY_NS   (2 * OC_NS_PER_MS)
-#define RECENT_NS (100 * OC_NS_PER_MS)
+#define BACKOFF_MS    2u                 /* at most, after those */
+#define BUSY_NS       (2 * OC_NS_PER_MS) /* see pause_ms */
 
-const char oc_update_aborted_text[] =
-    "the key is too busy; nothing was changed: try again";
+const char oc_update_aborted_text[] = "the key is too busy; nothing was changed: try again";
 
 struct bucket {
     struct oc_list lanes;
@@ -255,7 +250,8 @@ static enum oc_op_if write_condition(const struct oc_update_lane *l, enum oc_key
     if (l->read.version == 0) {
         return OC_IF_ABSENT;
     }
-    if (kind == OC_KEY_PUT && u->needs.replaced && !u->needs.inspects && u->condition == OC_IF_ALWAYS) {
+    if (kind == OC_KEY_PUT && u->needs.replaced && !u->needs.inspects &&
+        u->condition == OC_IF_ALWAYS) {
         return OC_IF_PRESENT;
     }
     return OC_IF_VERSION;
@@ -542,17 +538,13 @@ static void take_batch(struct oc_update_lane *l) {
     }
 }
 
-/* The owner of a key needs no round trip between its read and its write, so on a busy key it would
- * beat other nodes every time. While writes lose such races, it leaves them a part of each period.
- * All workers pause at the same time. */
+/* The owner's updates of a busy key take part in the pause of races.h. */
 static uint64_t pause_ms(const struct oc_update_lane *l) {
     const struct bucket *bucket = bucket_of(l->w, l->hash);
-    uint64_t now_ns = mono_ns(l), phase_ms = now_ns / OC_NS_PER_MS % PERIOD_MS;
-    uint64_t lost_ns = atomic_load_explicit(&l->w->svc->race_lost_ns, memory_order_relaxed);
-    bool busy = bucket->local_hash == l->hash && now_ns - bucket->local_ns < BUSY_NS;
 
-    if (l->w->svc->cluster && busy && phase_ms < PAUSE_MS && lost_ns + RECENT_NS > now_ns) {
-        return PAUSE_MS - phase_ms;
+    if (l->w->svc->cluster && bucket->local_hash == l->hash &&
+        mono_ns(l) - bucket->local_ns < BUSY_NS) {
+        return oc_races_pause_ms(&l->w->svc->races, mono_ns(l));
     }
     return 0;
 }

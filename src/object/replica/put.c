@@ -47,6 +47,20 @@ static struct put *put_of(struct oc_op *inner) {
     return OC_CONTAINER(inner, struct put, rq.inner);
 }
 
+static void note_unmet(const struct put *p) {
+    if (p->meta.condition == OC_IF_VERSION) {
+        oc_races_note_loss(&p->rq.w->svc->races, p->rq.key, oc_loop_now(p->rq.w->loop).mono_ns);
+    }
+}
+
+/* True: a write that needs no version waits, so that those that do can succeed. */
+static bool gives_way(struct put *p) {
+    return p->meta.condition != OC_IF_VERSION && p->meta.condition != OC_IF_ABSENT &&
+           oc_races_key_pauses(&p->rq.w->svc->races, p->rq.key,
+                               oc_loop_now(p->rq.w->loop).mono_ns) &&
+           oc_request_wait(&p->rq, OC_RACES_PAUSE_MS);
+}
+
 static void on_replicated(struct oc_replica_write *write, int code) {
     struct put *p = OC_CONTAINER(write, struct put, write);
 
@@ -73,6 +87,9 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     }
     if (p->state == PUT_STAMPED) {
         oc_replica_abandon(&p->write);
+    }
+    if (p->kind == KIND_SET_TTL && result->code == OC_E_PRECONDITION) {
+        note_unmet(p);
     }
     /* The primary may have stopped while the write was on its way. */
     if (result->unstarted && inner->by_layout && !p->large && p->rq.caller->hops == 0 &&
@@ -185,6 +202,7 @@ static bool check_condition(struct put *p, const struct oc_key_route *route) {
         (p->kind == KIND_DELETE && p->meta.condition == OC_IF_PRESENT)) {
         return true;
     }
+    note_unmet(p);
     p->generation = route->generation;
     refuse_when_committed(rq);
     return false;
@@ -305,7 +323,7 @@ static void route_put(struct oc_replica_request *rq) {
     if (way == OC_WAY_HERE && p->finished) {
         struct oc_op_meta meta;
 
-        if (!stamp(p, &route, route.since, &meta)) {
+        if (gives_way(p) || !stamp(p, &route, route.since, &meta)) {
             return;
         }
         more = start_inner(p, &oc_local_ops, PUT_STAMPED, &meta);

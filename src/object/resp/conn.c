@@ -81,9 +81,8 @@ static bool is_half_done(const struct oc_resp_conn *c) {
         c->resume_left > 0 && c->transaction.state == OC_RESP_TX_NONE &&
         (c->command == OC_RESP_MSET || c->command == OC_RESP_DEL || c->command == OC_RESP_UNLINK);
 
-    return !c->out.failed &&
-           (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys || has_whole_writes ||
-            c->barrier != NULL || c->transaction.running > 0);
+    return !c->out.failed && (c->transaction.state == OC_RESP_TX_RUNNING || has_more_keys ||
+                              has_whole_writes || c->barrier != NULL || c->transaction.running > 0);
 }
 
 static void discard_replies(struct oc_resp_conn *c) {

@@ -130,11 +130,11 @@ struct oc_resp_transaction {
 
     /* groups.c: */
     struct oc_buf steps, groups;
-    struct oc_buf slots; /* a hash table of each key's last step */
-    uint32_t part_start; /* earlier steps are not in that table */
-    uint32_t step;       /* the next to reply */
-    uint32_t ahead; /* the next to take effect */
-    uint32_t running; /* updates */
+    struct oc_buf slots;   /* a hash table of each key's last step */
+    uint32_t part_start;   /* earlier steps are not in that table */
+    uint32_t step;         /* the next to reply */
+    uint32_t ahead;        /* the next to take effect */
+    uint32_t running;      /* updates */
     uint32_t last_command; /* `count` when the last step was added */
     struct oc_op parent;
 };

@@ -12,8 +12,8 @@
 #include "object/resp/commands.h"
 
 #define NONE          UINT32_MAX
-#define DISSOLVED (UINT32_MAX - 1)
-#define AHEAD_MAX 256u /* updates in progress, and steps that run before they are due */
+#define DISSOLVED     (UINT32_MAX - 1)
+#define AHEAD_MAX     256u /* updates in progress, and steps that run before they are due */
 #define FIRST_SLOTS   16u
 #define OLD_VALUE_MAX ((uint64_t)64 << 20)
 
@@ -42,7 +42,7 @@ struct oc_resp_run {
     struct oc_update update;
     struct oc_resp_conn *conn;
     uint32_t first;
-    int code; /* OC_AGAIN until it has ended */
+    int code;    /* OC_AGAIN until it has ended */
     char *error; /* the reply after a failure; NULL without memory */
     size_t held, value_held;
     uint8_t room[];
@@ -121,7 +121,8 @@ static bool reserve_slot(struct oc_resp_conn *c) {
     return true;
 }
 
-static void join(struct oc_resp_conn *c, uint32_t group, uint32_t index, const struct oc_change *change) {
+static void join(struct oc_resp_conn *c, uint32_t group, uint32_t index,
+                 const struct oc_change *change) {
     struct group *g = group_at(&c->transaction, group);
     struct oc_change_needs own = {0};
 
@@ -317,10 +318,12 @@ static bool may_run_early(const struct oc_resp_conn *c, const struct key_step *s
     if (!may_overlap(c, s) || oc_resp_memory_short(c->w->server)) {
         return false;
     }
-    return c->w->draining || (s->group < DISSOLVED && !group_at(&c->transaction, s->group)->needs.get);
+    return c->w->draining ||
+           (s->group < DISSOLVED && !group_at(&c->transaction, s->group)->needs.get);
 }
 
-/* Starts updates in order, as far as it can without waiting. Those up to the step `due` are needed. */
+/* Starts updates in order, as far as it can without waiting. Those up to the step `due` are needed.
+ */
 static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
     struct oc_resp_transaction *t = &c->transaction;
 
@@ -334,7 +337,8 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
         if ((t->ahead > due && !may_run_early(c, s)) || (busy && !may_overlap(c, s))) {
             return;
         }
-        if (t->running == AHEAD_MAX || c->barrier != NULL || c->out.failed || oc_resp_must_yield(c)) {
+        if (t->running == AHEAD_MAX || c->barrier != NULL || c->out.failed ||
+            oc_resp_must_yield(c)) {
             return;
         }
         if (s->group == NONE && !c->w->draining && !add_group(c, t->ahead)) {
@@ -352,7 +356,8 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
 
 /* A Go node owns the key, or its value is too long to hold. Nothing has changed. */
 static bool is_impossible(const struct oc_resp_run *run) {
-    return run->code == OC_E_UNIMPLEMENTED || (run->code == OC_E_EXHAUSTED && oc_update_is_too_long(&run->update));
+    return run->code == OC_E_UNIMPLEMENTED ||
+           (run->code == OC_E_EXHAUSTED && oc_update_is_too_long(&run->update));
 }
 
 /* Its steps run one by one. */

@@ -39,7 +39,7 @@ public class SpringCache {
         try {
             call.run();
         } catch (DataAccessException e) {
-            assert e.getMostSpecificCause().getMessage().startsWith("ERR ") : e;
+            assert e.getMostSpecificCause().getMessage().startsWith("UNSUPPORTED ") : e;
             System.out.println(name);
         }
     }

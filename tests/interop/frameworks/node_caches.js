@@ -9,7 +9,7 @@ async function mayBeRefused(name, call) {
   try {
     await call();
   } catch (error) {
-    ok(/^(ERR|EXECABORT) /.test(error.message), error);
+    ok(/^(ERR|UNSUPPORTED|EXECABORT) /.test(error.message), error);
     console.log(name);
   }
 }
