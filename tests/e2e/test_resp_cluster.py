@@ -6,7 +6,7 @@ import pytest
 from cluster import LONGEST_LEASE, all_joined, free_ports
 from harness import ROOT, http_get, wait_for
 from history import LONG, Replica
-from resp import PORT, Conn, Error
+from resp import PORT, Conn, Error, encode
 from test_resp import on_clients
 
 pytestmark = pytest.mark.cluster
@@ -72,6 +72,22 @@ def test_ping_and_watch_fail_on_a_node_without_a_majority(cluster):
             "OK",
             "EXECABORT",
         ]
+
+
+def test_a_stopping_node_still_reaches_the_others_for_a_transaction(cluster):
+    """The large reply holds it up until the node is stopping."""
+    first, second, _ = cluster("-replication-factor", "2", "-drain-timeout", "5m", *LONGEST_LEASE)
+    keys = range(300)
+    with Conn(first.resp_port) as idle, Conn(first.resp_port) as c:
+        c.pipeline([("MULTI",), ("ECHO", bytes(32 << 20)), *[("INCR", k) for k in keys] * 2])
+        c.send(encode("EXEC"))
+        assert c.file.readline() == b"*601\r\n"
+        first.signal()
+        assert idle.rest() == b""
+        assert [c.read() for _ in range(601)][1:] == [1] * 300 + [2] * 300
+    assert first.wait() == 0
+    with Conn(second.resp_port) as c:
+        assert c("MGET", *keys) == [b"2"] * 300
 
 
 def test_large_values_with_options_need_no_room_in_memory(cluster):

@@ -181,6 +181,7 @@ struct oc_svc_worker {
     struct oc_timer full_timer;   /* runs while some do */
     struct oc_svc_commit *commit; /* the batch on a mover; only under sync ALWAYS */
     bool commit_runs;
+    bool needs_peers; /* also while draining: Redis commands may start further operations */
 
     struct oc_svc_write *free_writes; /* kept for reuse, by next_free */
     size_t free_write_count;

@@ -173,6 +173,7 @@ struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_sv
     oc_list_init(&w->conns);
     oc_list_init(&w->dirty);
     oc_pool_init(&w->requests, sizeof(struct oc_resp_request), 0, REQUESTS_KEPT);
+    svc->needs_peers = true;
     w->hook.fn = on_turn;
     oc_loop_hook_add(svc->loop, &w->hook); /* after the service's, whose results it sends */
     s->workers[index] = w;
@@ -202,6 +203,7 @@ void oc_resp_worker_accept(void *worker, struct oc_tcp *tcp) {
 
 void oc_resp_worker_drain(struct oc_resp_worker *w, uint64_t timeout_ms) {
     w->draining = true;
+    w->svc->needs_peers = !oc_list_empty(&w->conns);
     w->drain_deadline_ns = oc_resp_now_ns(w) + timeout_ms * OC_NS_PER_MS;
     (void)oc_timer_start(&w->tick, TICK_MIN_MS, TICK_MIN_MS); /* it runs, so this needs no memory */
     oc_list_each (link, &w->conns) {
@@ -218,6 +220,9 @@ void oc_resp_worker_await(struct oc_resp_worker *w, void (*done)(void *arg), voi
 void oc_resp_worker_conn_gone(struct oc_resp_worker *w) {
     void (*done)(void *arg) = w->drained;
 
+    if (w->draining && oc_list_empty(&w->conns)) {
+        w->svc->needs_peers = false;
+    }
     if (done != NULL && oc_list_empty(&w->conns)) {
         w->drained = NULL;
         done(w->drained_arg);

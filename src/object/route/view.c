@@ -148,7 +148,8 @@ void oc_svc_routes_turn(struct oc_svc_worker *w) {
     if (r->behind) {
         take_news(w);
     }
-    if (oc_svc_get_phase(w->svc) == OC_SVC_DRAINING && !r->peers.pool.closed && r->live == 0) {
+    if (oc_svc_get_phase(w->svc) == OC_SVC_DRAINING && !r->peers.pool.closed && r->live == 0 &&
+        !w->needs_peers) {
         oc_peers_close(&r->peers.pool);
     }
 }
