@@ -14,7 +14,7 @@ libocache_shared = shared_library('ocache',
   link_depends: files('libocache.map'),
   version: meson.project_version(), soversion: '0', install: true)
 libocache_static = static_library('ocache',
-  link_whole: [client_lib, rpc_client_lib, rpc_mem_lib, io_lib, codec_lib, route_lib, proto_lib, base_lib],
+  link_whole: [client_lib, rpc_client_lib, rpc_mem_lib, io_lib, codec_lib, update_lib, route_lib, proto_lib, base_lib],
   install: true)
 libocache_dep = declare_dependency(link_with: libocache_shared,
   include_directories: include_directories('../../include'))
