@@ -426,6 +426,23 @@ uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key) {
     return plan.primary;
 }
 
+static bool most_voters_are_up(const struct oc_layout *l) {
+    uint32_t up = 0;
+    uint32_t down = 0;
+
+    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+        if (!m->voter || m->role == OC_ROLE_JOINING) {
+            continue;
+        }
+        if (m->up) {
+            up++;
+        } else {
+            down++;
+        }
+    }
+    return down == 0 || up > down;
+}
+
 static bool majority_of(const struct oc_layout *l, const struct oc_plan *p, uint32_t set,
                         uint32_t parties) {
     uint32_t voters = 0;
@@ -437,7 +454,10 @@ static bool majority_of(const struct oc_layout *l, const struct oc_plan *p, uint
             votes += (parties & 1u << i) != 0;
         }
     }
-    return voters == 0 || votes > voters / 2;
+    if (voters == 0) {
+        return most_voters_are_up(l); /* otherwise both sides of a split would stand in */
+    }
+    return votes > voters / 2;
 }
 
 bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties) {

@@ -66,7 +66,10 @@ struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_replica_item
 void oc_purge_restore(struct oc_replica *r, struct oc_span prefix, uint64_t stamp) {
     struct oc_purge *p = oc_purge_add(r, &(struct oc_replica_item){.key = prefix, .stamp = stamp});
 
-    if (p != NULL) {
+    /* A node that keeps its values after a power loss may have lost the deletions. */
+    bool repeats = r->cfg.lost_writes && (r->cfg.factor == 1 || r->cfg.keep_doubted);
+
+    if (p != NULL && !repeats) {
         p->done_ns = r->ticked_ns + 1;
     }
 }
