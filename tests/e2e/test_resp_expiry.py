@@ -141,8 +141,9 @@ class Writers:
                 with Conn(up[i // 12 % len(up)].resp_port) as c:
                     count, stored = c.pipeline([("INCR", counter), ("SET", key, key, "EX", 9999)])
             except (OSError, AssertionError):  # the node has just stopped
-                count = stored = Error()
+                count = stored = Error("no reply")
             if isinstance(count, Error):
+                print(counter, count)
                 self.unknown.append(counter)
             else:
                 self.counts.append((counter, count))
