@@ -22,7 +22,11 @@ uint64_t oc_boot_ns(void) {
 }
 
 struct oc_now oc_now_real(void) {
-    return (struct oc_now){read_ns(CLOCK_MONOTONIC), read_ns(CLOCK_REALTIME)};
+    /* In this order. The store keeps the greatest lead of the wall clock that it has seen, so a
+     * pause between the two readings must not add to that lead. */
+    uint64_t wall_ns = read_ns(CLOCK_REALTIME);
+
+    return (struct oc_now){read_ns(CLOCK_MONOTONIC), wall_ns};
 }
 
 static struct oc_now real_now(void *ctx) {

@@ -7,3 +7,5 @@ foreach name : ['disk', 'loop', 'movers', 'net', 'tcp', 'tls']
     dependencies: [io_dep, cmocka_dep])
   test('io_' + name, exe, suite: ['unit', 'io'], timeout: 120)
 endforeach
+test('io_clock', executable('test_io_clock', 'test_clock.c', include_directories: inc, c_args: conf_args,
+  link_args: '-Wl,--wrap=clock_gettime', dependencies: [io_dep, cmocka_dep]), suite: ['unit', 'io'])
