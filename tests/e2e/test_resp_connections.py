@@ -525,6 +525,30 @@ def test_a_stop_completes_a_transaction_that_runs(new_node):
     assert n.wait() == 0
 
 
+def test_a_flag_does_not_overtake_a_value_that_is_too_long_to_hold(node, c, key):
+    """The client reads no reply, which holds the transaction up before it writes the data."""
+    flag = key + "flag"
+    assert c("SET", key, bytes(65 * MIB)) == "OK"
+    c.pipeline([("MULTI",), ("DEL", flag), ("GET", key), ("SET", key, 1), ("SET", flag, 1)])
+    c.send(encode("EXEC"))
+    assert [c.file.readline(), c.read()] == [b"*4\r\n", 0]
+    with Conn(node.resp_port) as other:
+        assert not other("EXISTS", flag) or other("STRLEN", key) == 1
+    assert [len(c.read()), c.read(), c.read()] == [65 * MIB, "OK", "OK"]
+
+
+def test_the_commands_under_a_lock_may_exceed_the_memory(new_node):
+    n = new_node(*PORT, "-receive-memory", str(32 * MIB))
+    keys, value = range(48), pattern(MIB)
+    counters = [("INCRBYFLOAT", f"n{i}", 1) for i in range(8000)]
+    with Conn(n.resp_port) as c:
+        assert all(c("SET", k, value) == "OK" for k in keys)
+        for part, replies in ([("MGET", *keys)], [[value] * 48]), (counters, [b"1"] * 8000):
+            got = c.pipeline([("MULTI",), ("SET", "lock", 1), *part, ("DEL", "lock"), ("EXEC",)])
+            same = got[-1] == ["OK", *replies, 1]
+            assert same, [x for x in got[-1] if isinstance(x, Error)][:1]
+
+
 def test_a_stop_completes_a_long_transaction_whose_client_has_gone(new_node):
     """The large reply holds it up until the node is stopping."""
     n = new_node(*PORT, "-drain-timeout", "5m", "-workers", "1")

@@ -9,12 +9,14 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 
 #define NONE          UINT32_MAX
 #define DISSOLVED     (UINT32_MAX - 1)
 #define AHEAD_MAX     256u /* updates in progress, and steps that run before they are due */
 #define FIRST_SLOTS   16u
+#define AHEAD_PART    4u /* of -receive-memory, for results whose replies are not due */
 #define OLD_VALUE_MAX ((uint64_t)64 << 20)
 
 /* What a step is the first of. */
@@ -219,8 +221,15 @@ static bool charge(struct oc_update *u, size_t bytes) {
     return oc_resp_hold(run_of(u)->conn, &run_of(u)->value_held, bytes);
 }
 
+/* A Go node owns the key, or its value is too long to hold. Nothing has changed. */
+static bool is_impossible(const struct oc_resp_run *run) {
+    return run->code == OC_E_UNIMPLEMENTED ||
+           (run->code == OC_E_EXHAUSTED && oc_update_is_too_long(&run->update));
+}
+
 static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
     struct oc_resp_run *run = run_of(u);
+    struct oc_resp_transaction *t = &run->conn->transaction;
     char line[OC_RESP_ERROR_BYTES];
 
     run->code = result->code;
@@ -230,7 +239,11 @@ static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
             run->error = strdup(line);
         }
     }
-    run->conn->transaction.running--;
+    if (is_impossible(run) && run->first != NONE) {
+        t->unpassable =
+            (uint32_t)oc_max(t->unpassable, group_at(t, step_at(t, run->first)->group)->place);
+    }
+    t->running--;
     oc_resp_conn_dirty(run->conn);
 }
 
@@ -322,6 +335,22 @@ static bool may_run_early(const struct oc_resp_conn *c, const struct key_step *s
            (s->group < DISSOLVED && !group_at(&c->transaction, s->group)->needs.get);
 }
 
+/* Whether the next update must wait for the replies before it: it would overtake steps that run one
+ * by one, or too many results are held. A node that stops keeps no order. */
+static bool is_blocked(const struct oc_resp_conn *c) {
+    const struct oc_resp_transaction *t = &c->transaction;
+    uint32_t group = step_at(t, t->ahead)->group;
+
+    if (c->w->draining) {
+        return false;
+    }
+    if (group == DISSOLVED || (t->step < t->unpassable && t->unpassable < t->ahead)) {
+        return true;
+    }
+    return group != step_at(t, t->step)->group &&
+           c->charged > t->queued_bytes + c->w->server->memory.limit / AHEAD_PART;
+}
+
 /* Starts updates in order, as far as it can without waiting. Those up to the step `due` are needed.
  */
 static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
@@ -337,7 +366,7 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
         if ((t->ahead > due && !may_run_early(c, s)) || (busy && !may_overlap(c, s))) {
             return;
         }
-        if (t->running == AHEAD_MAX || c->barrier != NULL || c->out.failed ||
+        if (t->running == AHEAD_MAX || is_blocked(c) || c->barrier != NULL || c->out.failed ||
             oc_resp_must_yield(c)) {
             return;
         }
@@ -347,18 +376,15 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
         struct group *g = s->group < DISSOLVED ? group_at(t, s->group) : NULL;
 
         if (g != NULL && g->place == t->ahead && g->run == NULL) {
+            if (g->needs.get && t->running > 0 && !c->w->draining) {
+                return; /* the size of each value must be known before the next is read */
+            }
             start_run(c, g, oc_resp_key_encode(s->db, parse(t, t->ahead).key, c->w->name_room));
         }
     }
 }
 
 /* ---- replies ---- */
-
-/* A Go node owns the key, or its value is too long to hold. Nothing has changed. */
-static bool is_impossible(const struct oc_resp_run *run) {
-    return run->code == OC_E_UNIMPLEMENTED ||
-           (run->code == OC_E_EXHAUSTED && oc_update_is_too_long(&run->update));
-}
 
 /* Its steps run one by one. */
 static void dissolve(struct oc_resp_transaction *t, struct group *g) {
@@ -410,6 +436,10 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
     struct group *g = group_at(t, step_at(t, t->step)->group);
     struct oc_resp_change asked = parse(t, t->step);
 
+    if (!c->yielded && !c->out.failed && g->run == NULL && t->running == 0 && is_blocked(c)) {
+        dissolve(t, g);
+        return OC_RESP_UNGROUPED;
+    }
     if (c->yielded || g->run == NULL || g->run->code == OC_AGAIN) {
         return OC_RESP_GROUP_WAITS;
     }
