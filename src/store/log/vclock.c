@@ -238,9 +238,7 @@ uint32_t oc_vclock_format(const struct oc_disk *disk) {
     return read_time(read_file(disk, bytes)).format;
 }
 
-uint64_t oc_vclock_odd_from(const struct oc_disk *disk) {
-    uint8_t bytes[FILE_BYTES];
-    struct oc_span file = read_file(disk, bytes);
+static uint64_t read_odd_from(struct oc_span file) {
     uint64_t sequence = read_time(file).sequence;
     uint64_t at = oc_clock_slot_offset(sequence) + SLOT_BYTES;
     struct odd_slot o;
@@ -254,6 +252,12 @@ uint64_t oc_vclock_odd_from(const struct oc_disk *disk) {
         return 0;
     }
     return o.version;
+}
+
+uint64_t oc_vclock_odd_from(const struct oc_disk *disk) {
+    uint8_t bytes[FILE_BYTES];
+
+    return read_odd_from(read_file(disk, bytes));
 }
 
 struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk) {
@@ -368,7 +372,8 @@ static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct 
     if (n < 0) {
         return (int)n;
     }
-    if (read_cut_off(oc_span(bytes, (size_t)n)) > oc_n_get(&log->cut_off)) {
+    if (read_cut_off(oc_span(bytes, (size_t)n)) > oc_n_get(&log->cut_off) ||
+        read_odd_from(oc_span(bytes, (size_t)n)) > oc_n_get(&log->odd_from)) {
         return oc_error_set(err, OC_E_UNAVAILABLE, "a read of CLOCK failed (see the kernel log)");
     }
     *slot = (struct oc_clock_slot){0};
