@@ -106,7 +106,8 @@ static struct verdict judge(const struct oc_members *m, uint64_t now_ns) {
 
 static const char *cause_of(const struct peer *peer) {
     if (is_rejected_by_us(peer)) {
-        return "this node rejects its token or TLS handshake";
+        return "this node rejects its token or TLS handshake, or it rejects this node's "
+               "certificate";
     }
     if (peer->link.state == OC_LINK_ANSWERS) {
         return "it cannot call this node: check DNS and -advertise-addr";
