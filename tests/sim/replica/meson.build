@@ -61,6 +61,7 @@ foreach seed : ['63', '571', '744']
 endforeach
 foreach case : [['a hint that a split has held up causes no miss at factor 1', '820162264', 'key 2 missed through n0'],
                 ['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
+                ['a node stays out if its tokens change just before its admission', '803353249', 'n5 serves beside'],
                 ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
