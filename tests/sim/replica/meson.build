@@ -62,6 +62,7 @@ endforeach
 foreach case : [['a hint that a split has held up causes no miss at factor 1', '820162264', 'key 2 missed through n0'],
                 ['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
                 ['a node stays out if its tokens change just before its admission', '803353249', 'n5 serves beside'],
+                ['no miss while calls are lost and a node has stepped aside', '803356158', 'key 30 missed through n4'],
                 ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
