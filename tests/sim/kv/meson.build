@@ -30,3 +30,8 @@ endforeach
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '61', '--seeds', '60', '--load', '--packet-queues'],
   suite: ['unit', 'kv', 'slow'], timeout: 120, should_fail: true)
+foreach case : [['a small shared tier keeps a new chain after faults', '718313365', 'of 6 blocks from the shared tier'],
+                ['a chain that is saved in chunks to a full SSD has no gap', '718313463', 'no prefix reaches']]
+  test('KV cache, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_kv, '--first', case[1], '--seeds', '1'],
+    suite: ['unit', 'kv', 'slow'], timeout: 300, should_fail: true)
+endforeach
