@@ -100,7 +100,12 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     s->stats.insertions++;
     b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
     oc_kv_block_notify(b, OC_KV_ON_SEALED);
-    oc_kv_block_resave(b);
+    if (b->from_ssd) {
+        /* It may have been read only to move away. Its first hit reports a use. */
+        oc_kv_block_notify(b, OC_KV_ON_SAVED);
+    } else {
+        oc_kv_block_resave(b);
+    }
 }
 
 void oc_kv_block_set_surplus(struct oc_kv_block *b, bool surplus) {
