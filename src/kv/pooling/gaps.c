@@ -1,14 +1,18 @@
-/* One lookup for each gap. If it fails, no query could find the block either, so the blocks after
- * it make room first. But that proves nothing: none is deleted, and the lookup is retried. */
+/* One lookup for each gap. If it fails or hangs, no query could find the block either, so the
+ * blocks after it make room first. But that proves nothing: none is deleted, and the search goes
+ * on. */
 #include "kv/pooling/gaps.h"
 
 #include <stdlib.h>
 
+#include "core/kv/request/save.h"
 #include "kv/transfer/discovery.h"
 
 #define GAPS_MAX    256u /* the blocks after further ones leave by their age */
 #define RETRY_MS    1000u
 #define RETRIES_MAX 600u
+/* So that the saves which wait for a lookup get a verdict before they go on. */
+#define HANG_NS (OC_KV_CATALOG_WAIT_NS - 2 * OC_NS_PER_MS * OC_PULSE_TICK_MS)
 
 struct gap {
     struct oc_list link;
@@ -18,10 +22,10 @@ struct gap {
     struct oc_kv_question question;
     struct oc_kv_namespace *ns;
     unsigned retries;
+    bool presumed; /* it counts as a gap without proof, and no save waits for it */
     uint8_t hash_len, hash[];
 };
 
-/* The first lookup of a gap has ended. */
 static void release_saves(struct oc_kv_gaps *g) {
     OC_CHECK(g->requests->open_gaps > 0);
     if (--g->requests->open_gaps == 0) {
@@ -42,10 +46,10 @@ static void note_lag(const struct gap *gap, int code) {
 static void gap_free(struct gap *gap) {
     oc_kv_discovery_stop(&gap->discovery);
     oc_timer_done(&gap->timer);
-    if (gap->retries == 0) {
-        release_saves(gap->gaps);
-    } else {
+    if (gap->presumed) {
         oc_kv_store_end_unproven_gap(gap->ns->store);
+    } else {
+        release_saves(gap->gaps);
     }
     oc_kv_namespace_unref(gap->ns->store, gap->ns);
     oc_list_remove(&gap->link);
@@ -65,19 +69,24 @@ static bool is_retried_by_another(const struct gap *gap) {
     return false;
 }
 
-/* No save waits for the retries. False at a limit. */
-static bool retry(struct gap *gap) {
+static void presume(struct gap *gap) {
     struct oc_kv_store *s = gap->ns->store;
 
-    if (gap->retries == 0 ? oc_kv_store_unproven_gaps(s) >= GAPS_MAX
-                          : gap->retries == RETRIES_MAX) {
-        return false;
-    }
-    if (gap->retries++ == 0) {
+    if (!gap->presumed && oc_kv_store_unproven_gaps(s) < GAPS_MAX) {
+        gap->presumed = true;
         release_saves(gap->gaps);
         oc_kv_store_begin_unproven_gap(s);
         oc_kv_store_confirm_gap(gap->ns, oc_span(gap->hash, gap->hash_len));
     }
+}
+
+/* False at a limit. */
+static bool retry(struct gap *gap) {
+    presume(gap);
+    if (!gap->presumed || gap->retries == RETRIES_MAX) {
+        return false;
+    }
+    gap->retries++;
     return oc_timer_start(&gap->timer, RETRY_MS, OC_PULSE_TICK_MS) == 0;
 }
 
@@ -104,6 +113,9 @@ static void on_tick(struct oc_timer *timer) {
 
     if (oc_kv_discovery_running(&gap->discovery)) {
         note_lag(gap, OC_AGAIN);
+        if (oc_kv_requests_now(gap->gaps->requests) - gap->discovery.start_ns >= HANG_NS) {
+            presume(gap);
+        }
     } else if (!oc_kv_discovery_start(&gap->discovery, &gap->question, 1)) {
         judge(&gap->discovery);
     }

@@ -21,17 +21,14 @@ foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/lease
 endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources, shared_core_sources, kv_shared_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
   build_by_default: build_planted)
-foreach case : [['saves after a gap do not overtake one that waits for room', '690483028'],
-                ['a prefix is on time on a slow link with a short queue', '690482267']]
-  test('KV cache, ' + case[0], sim_kv, args: ['--first', case[1], '--seeds', '1', '--load'],
+foreach case : [['saves after a gap do not overtake one that waits for room', '690483028', '--load'],
+                ['saves after a gap displace nothing while the catalog hangs', '718313463', '--load'],
+                ['blocks that move from SSD are not written to the shared tier', '718313365', '--faults'],
+                ['a prefix is on time on a slow link with a short queue', '690482267', '--load']]
+  test('KV cache, ' + case[0], sim_kv, args: ['--first', case[1], '--seeds', '1', case[2]],
     suite: ['unit', 'kv', 'slow'], timeout: 120)
 endforeach
 # Such a queue can drop every ping for the whole stall time.
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '61', '--seeds', '60', '--load', '--packet-queues'],
   suite: ['unit', 'kv', 'slow'], timeout: 120, should_fail: true)
-foreach case : [['a small shared tier keeps a new chain after faults', '718313365', 'of 6 blocks from the shared tier'],
-                ['a chain that is saved in chunks to a full SSD has no gap', '718313463', 'no prefix reaches']]
-  test('KV cache, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_kv, '--first', case[1], '--seeds', '1'],
-    suite: ['unit', 'kv', 'slow'], timeout: 300, should_fail: true)
-endforeach

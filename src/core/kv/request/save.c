@@ -9,7 +9,6 @@
 
 /* The most blocks that one hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
-#define CATALOG_WAIT_NS (300 * OC_NS_PER_MS)
 
 static bool is_whole(const struct oc_kv_save *s) {
     return s->slot_count == s->request.ns->slot_count;
@@ -227,7 +226,8 @@ static bool awaits_catalog(struct oc_kv_save *s) {
         return false;
     }
     bool prompt = !oc_kv_lags(&r->gap_lag) || OC_PLANT(KV_ALWAYS_LOOKS_UP);
-    if ((follows_save || r->open_gaps > 0) && prompt && s->catalog_waited_ns < CATALOG_WAIT_NS) {
+    if ((follows_save || r->open_gaps > 0) && prompt &&
+        s->catalog_waited_ns < OC_KV_CATALOG_WAIT_NS) {
         chain->search = OC_KV_PARENT_SOUGHT;
         return true;
     }
@@ -324,7 +324,7 @@ static void begin_wait(struct oc_kv_save *s) {
     s->wait_began_ns = oc_kv_requests_now(r);
     if (s->state == OC_KV_SAVE_AWAITING_CATALOG) {
         oc_kv_wait_begin(r, &s->wait, OC_KV_SIGNAL_GAP | OC_KV_SIGNAL_SAVE,
-                         s->wait_began_ns + CATALOG_WAIT_NS - s->catalog_waited_ns);
+                         s->wait_began_ns + OC_KV_CATALOG_WAIT_NS - s->catalog_waited_ns);
     } else if (s->state == OC_KV_SAVE_AWAITING_MOVES) {
         oc_kv_wait_for_moves(r, &s->wait, &s->pace);
     } else if (s->state == OC_KV_SAVE_PAUSED) {

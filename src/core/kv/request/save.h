@@ -6,6 +6,9 @@
 #include "core/kv/request/item.h"
 #include "core/kv/request/requests.h"
 
+/* The most that one save spends in OC_KV_SAVE_AWAITING_CATALOG. */
+#define OC_KV_CATALOG_WAIT_NS (300 * OC_NS_PER_MS)
+
 enum oc_kv_save_state {
     OC_KV_SAVE_ALLOCATING,
     /* These wait, and then it allocates again. */
