@@ -38,7 +38,8 @@
       .group = "Output flags")                                                                     \
     X(BOOL, version, "version", "false", "Print the version and exit.", .flag_only = true)         \
     X(INT64, ttl_s, "ttl", "0",                                                                    \
-      "Time to live, in seconds or as a duration such as 1h. 0 means the server's default.",       \
+      "Time to live, in seconds or as a duration such as 1h. For put and cp, 0 means the "         \
+      "server's default.",                                                                         \
       .commands = "put cp expire", .arg = "SECONDS", .seconds = true)                              \
     X(BOOL, no_expiry, "no-expiry", "false",                                                       \
       "Do not let the value expire, whatever the server's default.", .commands = "put cp expire",  \
@@ -75,7 +76,8 @@
       .commands = "list ls")                                                                       \
     X(BOOL, allow_partial, "allow-partial", "false",                                               \
       "If some cluster nodes do not answer, list the keys of the others and name the missing "     \
-      "nodes on standard error.",                                                                  \
+      "nodes on standard error. Nodes that are marked down are always skipped, and are not "       \
+      "named.",                                                                                    \
       .commands = "list ls")                                                                       \
     X(UINT64, count, "count", "0",                                                                 \
       "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \
