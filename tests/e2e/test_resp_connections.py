@@ -549,6 +549,23 @@ def test_the_commands_under_a_lock_may_exceed_the_memory(new_node):
             assert same, [x for x in got[-1] if isinstance(x, Error)][:1]
 
 
+def puts(node):
+    series = 'ocache_storage_operations_total{operation="put"'
+    return sum(count for name, count in node.metrics().items() if name.startswith(series))
+
+
+@pytest.mark.parametrize("readers", [["GET", "DEL"], ["GETDEL"]], ids="-".join)
+def test_a_large_earlier_reply_does_not_split_the_write_of_a_key(new_node, readers):
+    n = new_node(*PORT, "-receive-memory", str(32 * MIB))
+    counting = [("INCR", "count"), ("SET", "other", 1), ("INCR", "count")]
+    with Conn(n.resp_port) as c:
+        assert c("SET", "large", bytes(10 * MIB)) == "OK"
+        before = puts(n)
+        got = c.pipeline([("MULTI",), *((r, "large") for r in readers), *counting, ("EXEC",)])
+        assert got[-1][-3:] == [1, "OK", 2]
+    assert puts(n) - before == 2
+
+
 def test_a_stop_completes_a_long_transaction_whose_client_has_gone(new_node):
     """The large reply holds it up until the node is stopping."""
     n = new_node(*PORT, "-drain-timeout", "5m", "-workers", "1")

@@ -138,7 +138,6 @@ struct oc_resp_transaction {
     uint32_t last_command; /* `count` when the last step was added */
     struct oc_op parent;
     uint32_t unpassable; /* the last place of a group whose update was impossible */
-    size_t queued_bytes; /* that the connection held at EXEC */
 };
 
 struct oc_resp_watch {

@@ -326,6 +326,10 @@ static bool may_overlap(const struct oc_resp_conn *c, const struct key_step *s) 
     return s->opens == OPENS_NOTHING || (s->opens == OPENS_COMMAND && c->w->draining);
 }
 
+static bool is_busy(const struct oc_resp_conn *c) {
+    return c->transaction.running > 0 || c->first != NULL;
+}
+
 /* Before its result is needed. */
 static bool may_run_early(const struct oc_resp_conn *c, const struct key_step *s) {
     if (!may_overlap(c, s) || oc_resp_memory_short(c->w->server)) {
@@ -347,8 +351,7 @@ static bool is_blocked(const struct oc_resp_conn *c) {
     if (group == DISSOLVED || (t->step < t->unpassable && t->unpassable < t->ahead)) {
         return true;
     }
-    return group != step_at(t, t->step)->group &&
-           c->charged > t->queued_bytes + c->w->server->memory.limit / AHEAD_PART;
+    return group != step_at(t, t->step)->group && c->held > c->w->server->memory.limit / AHEAD_PART;
 }
 
 /* Starts updates in order, as far as it can without waiting. Those up to the step `due` are needed.
@@ -361,9 +364,8 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
     }
     for (; t->ahead < step_count(t) && t->ahead < due + AHEAD_MAX; t->ahead++) {
         const struct key_step *s = step_at(t, t->ahead);
-        bool busy = t->running > 0 || c->first != NULL;
 
-        if ((t->ahead > due && !may_run_early(c, s)) || (busy && !may_overlap(c, s))) {
+        if ((t->ahead > due && !may_run_early(c, s)) || (is_busy(c) && !may_overlap(c, s))) {
             return;
         }
         if (t->running == AHEAD_MAX || is_blocked(c) || c->barrier != NULL || c->out.failed ||
@@ -436,7 +438,7 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
     struct group *g = group_at(t, step_at(t, t->step)->group);
     struct oc_resp_change asked = parse(t, t->step);
 
-    if (!c->yielded && !c->out.failed && g->run == NULL && t->running == 0 && is_blocked(c)) {
+    if (!c->yielded && !c->out.failed && g->run == NULL && !is_busy(c) && is_blocked(c)) {
         dissolve(t, g);
         return OC_RESP_UNGROUPED;
     }

@@ -211,7 +211,6 @@ static bool exec(struct oc_resp_conn *c) {
         oc_resp_put_number(oc_resp_reply(c), '*', c->transaction.count);
         c->transaction.state = OC_RESP_TX_RUNNING;
         c->transaction.at = 0;
-        c->transaction.queued_bytes = c->charged;
         oc_resp_next_command(c);
         return run_queue(c);
     }
