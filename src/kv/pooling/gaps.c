@@ -1,6 +1,5 @@
-/* One lookup for each gap. If it fails or hangs, no query could find the block either, so the
- * blocks after it make room first. But that proves nothing: none is deleted, and the search goes
- * on. */
+/* One lookup for each gap. If it fails or hangs, queries fare no better, so the blocks after the
+ * gap make room first. But that proves nothing: none is deleted, and the search goes on. */
 #include "kv/pooling/gaps.h"
 
 #include <stdlib.h>
@@ -108,12 +107,19 @@ static void judge(struct oc_kv_discovery *d) {
     gap_free(gap);
 }
 
+/* A catalog that is always this slow is given its time, since no save waits for it. */
+static bool hangs(const struct gap *gap) {
+    struct oc_kv_requests *r = gap->gaps->requests;
+
+    return !oc_kv_lags(&r->gap_lag) && oc_kv_requests_now(r) - gap->discovery.start_ns >= HANG_NS;
+}
+
 static void on_tick(struct oc_timer *timer) {
     struct gap *gap = OC_CONTAINER(timer, struct gap, timer);
 
     if (oc_kv_discovery_running(&gap->discovery)) {
         note_lag(gap, OC_AGAIN);
-        if (oc_kv_requests_now(gap->gaps->requests) - gap->discovery.start_ns >= HANG_NS) {
+        if (hangs(gap)) {
             presume(gap);
         }
     } else if (!oc_kv_discovery_start(&gap->discovery, &gap->question, 1)) {

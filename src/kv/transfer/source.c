@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "base/plant.h"
+#include "core/kv/block/copies.h"
 #include "kv/transfer/fetch.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
@@ -232,7 +233,8 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     }
     for (size_t i = 0; i < count; i++) {
         oc_kv_block_ref(g->store, blocks[i]);
-        if (!blocks[i]->node.surplus) { /* a move to a peer is not a use */
+        /* A move to a peer is not a use. */
+        if (!oc_kv_copies_surplus(oc_kv_store_copies(g->store, blocks[i]->node.code))) {
             oc_kv_block_hit(blocks[i]);
         }
         if (OC_PLANT(KV_UNPINNED)) {

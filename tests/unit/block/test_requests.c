@@ -390,6 +390,43 @@ static void test_a_save_sleeps_until_the_catalog_answers_or_is_late(void **state
 
 /* ---- the store ---- */
 
+static void count_event(void *count, const struct oc_kv_store_event *e) {
+    (void)e;
+    ++*(unsigned *)count;
+}
+
+static void test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it(void **state) {
+    struct oc_kv_listener listener;
+    unsigned uses = 0;
+
+    (void)state;
+    oc_kv_store_listen(&w.store, OC_KV_ON_USED, &listener, count_event, &uses);
+    load(OC_KV_LOAD_LEASE, 1);
+    assert_true(oc_kv_arrival_seal(&w.arrival));
+    assert_int_equal(uses, 0);
+    oc_kv_fill_end(&w.fill);
+    oc_kv_tier_wake(&w.readers, OC_KV_NO_MISS);
+    assert_int_equal(uses, 1);
+    oc_kv_listener_stop(&listener);
+}
+
+static void test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal(void **state) {
+    const struct oc_span parent = oc_kv_keys_first(keys(0, 1)), last = oc_kv_keys_first(keys(8, 1));
+    struct save s;
+
+    (void)state;
+    w.store.spans_hosts = true;
+    oc_kv_store_confirm_gap(w.ns, parent);
+    save(&s, 1, NULL);
+    oc_kv_store_close_gap(w.ns, parent);
+    assert_int_equal(oc_kv_census_step(&w.store), OC_KV_NO_CENSUS);
+    save(&s, 9, NULL);
+
+    oc_kv_block_set_surplus(oc_kv_store_find(&w.store, w.ns, last), true);
+    oc_kv_store_evict(&w.store, last);
+    assert_int_equal(oc_kv_store_claim(&w.store, w.ns, last), OC_KV_CLAIM_ENDS);
+}
+
 static void test_every_early_removal_revokes_a_promise(void **state) {
     static const bool revokes[] = {[OC_KV_REMOVE_EVICTED] = false,
                                    [OC_KV_REMOVE_CLEARED] = true,
@@ -487,6 +524,8 @@ int main(void) {
         TEST(test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again),
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
+        TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
+        TEST(test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal),
         TEST(test_every_early_removal_revokes_a_promise),
         TEST(test_a_move_waits_for_peer_reads_for_200_ms),
         TEST(test_no_move_is_postponed_while_a_request_waits_or_memory_is_scarce),

@@ -206,7 +206,8 @@ static void leave_gap(struct oc_kv_store *s, const struct oc_kv_tree *t, struct 
     } else if (n->lost) {
         oc_kv_store_refuse(s, n->share, n->code); /* so that its children stay lost */
     } else if (n->surplus) {
-        return; /* a peer keeps it */
+        /* A peer keeps it, even if it was saved after a gap that has closed since. */
+        oc_kv_order_forget(&s->orders[n->share], oc_kv_refusal_code(s, n->code));
     } else if (t != &s->tree) {
         report_gap(oc_kv_entry_of(n)->ns, oc_kv_entry_hash(oc_kv_entry_of(n)));
     } else {

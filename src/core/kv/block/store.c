@@ -101,7 +101,7 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     b->sequence = e != NULL ? e->sequence : oc_kv_store_emit(s, b->ns, oc_kv_block_hash(b), true);
     oc_kv_block_notify(b, OC_KV_ON_SEALED);
     if (b->from_ssd) {
-        /* It may have been read only to move away. Its first hit reports a use. */
+        /* It may have been read only to move away. A lease or a hit reports its use. */
         oc_kv_block_notify(b, OC_KV_ON_SAVED);
     } else {
         oc_kv_block_resave(b);
@@ -139,6 +139,12 @@ void oc_kv_copies_set_surplus(struct oc_kv_copies c, bool surplus) {
     }
 }
 
+static void report_use(struct oc_kv_block *b) {
+    if (b->state == OC_KV_SEALED && !b->guest) {
+        oc_kv_block_notify(b, OC_KV_ON_USED);
+    }
+}
+
 static void report_kept(const struct oc_kv_store *s, const struct oc_kv_namespace *ns,
                         struct oc_span hash) {
     oc_kv_store_notify(s, OC_KV_ON_KEPT, &(struct oc_kv_store_event){.ns = ns, .hash = hash});
@@ -149,6 +155,9 @@ void oc_kv_block_keep(struct oc_kv_block *b) {
     struct oc_kv_copies c = {.block = b};
 
     b->guest = false;
+    if (b->from_ssd) {
+        report_use(b);
+    }
     if (b->node.backed) {
         c.entry = oc_kv_entry_find_code(s, b->node.code);
     }
@@ -418,12 +427,6 @@ void oc_kv_block_count_restore(struct oc_kv_block *b) {
     }
     if (b->restores < OC_KV_HOT_RESTORES) {
         b->restores++;
-    }
-}
-
-static void report_use(struct oc_kv_block *b) {
-    if (b->state == OC_KV_SEALED && !b->guest) {
-        oc_kv_block_notify(b, OC_KV_ON_USED);
     }
 }
 
