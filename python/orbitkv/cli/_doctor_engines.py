@@ -24,7 +24,8 @@ _MIN_PROMPT_TOKENS = 40
 _NO_HIT = (
     "no token hit. Check that both servers have the connector and log the same identity "
     "('OrbitKV blocks have'), that the first saves and the second loads (kv_role), and that "
-    "`orbitkv doctor` passes on both hosts. A model with large blocks needs more --prompt-tokens."
+    "`orbitkv doctor` passes on both hosts. A model with large blocks needs more --prompt-tokens. "
+    "After a weight update, both need the same weights and the same weight version."
 )
 _OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
 _UNKNOWN_HIT = (
