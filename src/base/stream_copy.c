@@ -1,6 +1,6 @@
-/* Non-temporal copies. With VPCLMULQDQ the checksum is folded from the registers that carry the
- * copy, so it hides behind the wait for memory. Otherwise it follows in steps that fit the
- * first-level cache. */
+/* Non-temporal copies. With carry-less multiplication the checksum is folded from the registers
+ * that carry the copy, so it hides behind the wait for memory. Otherwise it follows in steps that
+ * fit the first-level cache. */
 #include "base/stream_copy.h"
 
 #include "base/hash.h"
@@ -12,6 +12,9 @@
 #define FOLD     ((size_t)128)
 #define STEP     ((size_t)8192)
 #define PREFETCH ((size_t)2048)
+/* x^(1024 + 31) and x^(1024 - 33) modulo the CRC32C polynomial, bit-reflected. */
+#define FOLD_LOW  0x6992cea2
+#define FOLD_HIGH 0x0d3b6092
 
 static size_t to_line(const void *dst, size_t len) {
     size_t n = -(uintptr_t)dst % LINE;
@@ -46,9 +49,8 @@ static void stream(uint8_t *to, const uint8_t *from, size_t len) {
 /* Folds the data into FOLD bytes that have the same CRC (Gopal et al., "Fast CRC Computation for
  * Generic Polynomials Using PCLMULQDQ Instruction"). `len` is a positive multiple of FOLD. */
 __attribute__((target("avx2,vpclmulqdq"))) static uint32_t
-stream_and_fold(uint32_t crc, uint8_t *to, const uint8_t *from, size_t len) {
-    /* x^(1024 + 31) and x^(1024 - 33) modulo the CRC32C polynomial, bit-reflected. */
-    const __m256i k = _mm256_setr_epi64x(0x6992cea2, 0x0d3b6092, 0x6992cea2, 0x0d3b6092);
+stream_and_fold_wide(uint32_t crc, uint8_t *to, const uint8_t *from, size_t len) {
+    const __m256i k = _mm256_setr_epi64x(FOLD_LOW, FOLD_HIGH, FOLD_LOW, FOLD_HIGH);
     __m256i sums[FOLD / sizeof(__m256i)];
 
     for (size_t j = 0; j < FOLD / sizeof(__m256i); j++) {
@@ -73,6 +75,35 @@ stream_and_fold(uint32_t crc, uint8_t *to, const uint8_t *from, size_t len) {
     return oc_crc32c(UINT32_MAX, folded, sizeof folded);
 }
 
+/* The same in registers of half the width, for CPUs before Ice Lake and Zen 3. */
+__attribute__((target("avx,pclmul"))) static uint32_t
+stream_and_fold(uint32_t crc, uint8_t *to, const uint8_t *from, size_t len) {
+    const __m128i k = _mm_set_epi64x(FOLD_HIGH, FOLD_LOW);
+    __m128i sums[FOLD / sizeof(__m128i)];
+
+    for (size_t j = 0; j < FOLD / sizeof(__m128i); j++) {
+        sums[j] = _mm_loadu_si128((const void *)(from + j * sizeof(__m128i)));
+        _mm_stream_si128((__m128i *)(void *)to + j, sums[j]);
+    }
+    sums[0] ^= _mm_set_epi64x(0, ~crc);
+    for (size_t i = FOLD; i < len; i += FOLD) {
+        const uint8_t *ahead = from + i + (len - i > PREFETCH ? PREFETCH : 0);
+
+        __builtin_prefetch(ahead);
+        __builtin_prefetch(ahead + LINE);
+        for (size_t j = 0; j < FOLD / sizeof(__m128i); j++) {
+            __m128i data = _mm_loadu_si128((const void *)(from + i + j * sizeof(__m128i)));
+
+            _mm_stream_si128((__m128i *)(void *)(to + i) + j, data);
+            sums[j] = _mm_clmulepi64_si128(sums[j], k, 0x00) ^
+                      _mm_clmulepi64_si128(sums[j], k, 0x11) ^ data;
+        }
+    }
+    const __m128i folded[] = {sums[0], sums[1], sums[2], sums[3],
+                              sums[4], sums[5], sums[6], sums[7]};
+    return oc_crc32c(UINT32_MAX, folded, sizeof folded);
+}
+
 void oc_stream_copy(void *dst, const void *src, size_t len) {
     size_t head = to_line(dst, len), end = len - (len - head) % LINE;
 
@@ -92,6 +123,9 @@ uint32_t oc_stream_copy_crc32c(uint32_t crc, void *dst, const void *src, size_t 
     }
     crc = oc_crc32c_copy(crc, to, from, at);
     if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("vpclmulqdq")) {
+        crc = stream_and_fold_wide(crc, to + at, from + at, folded);
+        at += folded;
+    } else if (__builtin_cpu_supports("avx2") && __builtin_cpu_supports("pclmul")) {
         crc = stream_and_fold(crc, to + at, from + at, folded);
         at += folded;
     }
