@@ -100,6 +100,17 @@ def nothing_moves(manager):
     assert [manager.metric(name) for name in (SAVED, LOADED)] == before
 
 
+def test_a_rollout_during_the_start_shares_nothing(tmp_path, steps):
+    """It runs before a pair holds memory, because SGLang starts only with 10 GiB to spare."""
+    link = tmp_path / "current"
+    link.symlink_to(steps[1])
+    with deployment(tmp_path) as (kv, manager):
+        old = start(kv, manager, "old", str(link), env={"ROLL_OUT": steps[2]})
+        new = start(kv, manager, "new", str(link))
+        assert_apart(old, new)
+        assert ["changed while" in engine.log() for engine in (old, new)] == [True, False]
+
+
 def test_unchanged_weights_stay_shared(pair):
     assert pair.a.call("clear")
     assert_shared(pair.a, pair.b)
@@ -177,13 +188,3 @@ def test_weights_that_one_rank_loses_in_a_release_are_not_shared(pair):
     with nothing_moves(pair.manager):
         compute(pair.a, prompt)
         compute(pair.a, new_prompt())
-
-
-def test_a_rollout_during_the_start_shares_nothing(tmp_path, steps):
-    link = tmp_path / "current"
-    link.symlink_to(steps[1])
-    with deployment(tmp_path) as (kv, manager):
-        old = start(kv, manager, "old", str(link), env={"ROLL_OUT": steps[2]})
-        new = start(kv, manager, "new", str(link))
-        assert_apart(old, new)
-        assert ["changed while" in engine.log() for engine in (old, new)] == [True, False]
