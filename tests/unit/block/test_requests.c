@@ -427,6 +427,28 @@ static void test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal(void **
     assert_int_equal(oc_kv_store_claim(&w.store, w.ns, last), OC_KV_CLAIM_ENDS);
 }
 
+static void test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest(void **state) {
+    struct oc_kv_block *guest = NULL;
+
+    (void)state;
+    for (size_t i = 0; i <= POOL_BLOCKS; i++) {
+        struct oc_kv_block *b = oc_kv_block_new(&w.store, w.ns, oc_kv_keys_first(keys(i, 1)));
+
+        assert_ptr_equal(oc_kv_block_seal(&w.store, b), b);
+        if (i == 0) {
+            guest = b;
+            b->guest = b->write_due = true;
+        } else if (i == 9) {
+            oc_kv_block_hit(b);
+            oc_kv_block_set_backed(b, true);
+        }
+        oc_kv_block_unref(&w.store, b);
+    }
+    assert_null(oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(9, 1))));
+    assert_ptr_equal(oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(0, 1))), guest);
+    guest->write_due = false;
+}
+
 static void test_every_early_removal_revokes_a_promise(void **state) {
     static const bool revokes[] = {[OC_KV_REMOVE_EVICTED] = false,
                                    [OC_KV_REMOVE_CLEARED] = true,
@@ -526,6 +548,7 @@ int main(void) {
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
         TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
         TEST(test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal),
+        TEST(test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest),
         TEST(test_every_early_removal_revokes_a_promise),
         TEST(test_a_move_waits_for_peer_reads_for_200_ms),
         TEST(test_no_move_is_postponed_while_a_request_waits_or_memory_is_scarce),

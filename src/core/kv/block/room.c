@@ -44,6 +44,32 @@ static size_t blocks_of(const struct oc_kv_store *s, size_t share) {
     return s->share_count > 1 ? s->shares[share].blocks : s->stats.blocks + s->stats.partial_blocks;
 }
 
+/* Its age from the peer can put it first in the order, although the SSD has room for it. */
+static bool is_unwritten_guest(const struct oc_kv_block *b) {
+    return b->guest && b->write_due && !b->node.surplus && !b->node.lost;
+}
+
+/* An old block that is on SSD too, or NULL. */
+static struct oc_kv_block *backed_victim(const struct oc_kv_order *o) {
+    static const enum oc_kv_place places[] = {OC_KV_FRESH, OC_KV_REUSED, OC_KV_SPARE};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(places); i++) {
+        size_t passed = 0;
+
+        oc_list_each (it, &o->lists[places[i]]) {
+            struct oc_kv_node *n = OC_CONTAINER(it, struct oc_kv_node, link);
+
+            if (n->backed) {
+                return oc_kv_block_of(n);
+            }
+            if (++passed == CHOICE_BLOCKS) {
+                break;
+            }
+        }
+    }
+    return NULL;
+}
+
 static struct oc_kv_block *victim_of(struct oc_kv_store *s, const struct oc_kv_share *share,
                                      bool cut) {
     size_t i = (size_t)(share - s->shares);
@@ -51,7 +77,12 @@ static struct oc_kv_block *victim_of(struct oc_kv_store *s, const struct oc_kv_s
         oc_kv_tree_victim(&s->orders[i], blocks_of(s, i),
                           oc_kv_census_urgency(&s->census) == OC_KV_MAY_BE_FOUND, cut);
 
-    return n != NULL ? oc_kv_block_of(n) : NULL;
+    if (n == NULL) {
+        return NULL;
+    }
+    struct oc_kv_block *b = oc_kv_block_of(n);
+    struct oc_kv_block *instead = is_unwritten_guest(b) ? backed_victim(&s->orders[i]) : NULL;
+    return instead != NULL ? instead : b;
 }
 
 static struct oc_kv_block *victim_of_fullest(struct oc_kv_store *s, bool cut) {
