@@ -3,6 +3,8 @@
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
+
 #define PROBES_OPEN 32u
 
 /* The look at one pack. */
@@ -81,7 +83,8 @@ static void send_probe(struct oc_kv_survey *v, struct oc_kv_survey_probe *p) {
         fail(v, OC_E_DEADLINE, "the object cache did not answer in time");
         return;
     }
-    const struct ocache_options opt = {.deadline_ms = (v->deadline_ns - now_ns) / OC_NS_PER_MS + 1,
+    uint64_t left_ms = (v->deadline_ns - now_ns) / OC_NS_PER_MS + 1;
+    const struct ocache_options opt = {.deadline_ms = oc_min(left_ms, OC_KV_BACKGROUND_MS),
                                        .end = 1};
     memcpy(key.text, v->roster.text.data + p->first->key_at, key.folder_len);
     oc_kv_pack_key(&key, p->first->locator.pack);
