@@ -99,6 +99,28 @@ void merge_a_group_into_one_node(void) {
     }
 }
 
+/* The group is stopped to get the right seeds. One member may have joined before the next starts,
+ * and the hellos that it sent as a stray may arrive after its new row. */
+void restart_a_group_into_the_cluster(void) {
+    struct sim_node *group[] = {&sim.nodes[0], &sim.nodes[7], &sim.nodes[6]};
+    uint32_t size = 0;
+
+    merge_a_stray_group();
+    while (size < OC_ARRAY_LEN(group) && group[size]->state == SIM_RUNNING) {
+        sim_node_stop(group[size]);
+        await(group[size], false);
+        size++;
+    }
+    heal();
+    sim_world.max_delay_ns = (1 + sim_below(80)) * SIM_MS;
+    uint64_t first = sim_below(size);
+
+    for (uint32_t i = 0; i < size; i++) {
+        start(group[(first + i) % size]);
+        sim_world_run(sim_below(sim_chance(0.8) ? 500 : 40000));
+    }
+}
+
 /* A new node reaches the group, or the cluster, at most a moment before the other. */
 void join_during_a_merge(void) {
     merge_a_stray_group();

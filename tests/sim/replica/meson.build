@@ -42,6 +42,7 @@ replica_rest = executable('sim_replica_rest', 'rest.c', include_directories: inc
 test('replication, a change of presence journals no tokens', replica_rest, args: ['8'], suite: 'unit')
 foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a late hello from a lone node keeps the factor', '690480513', '56'],
+                ['a late hello from a stray node does not bring in its group', '44', '114'],
                 ['a node that restarts in a long split stays on the larger side', '690480544', '10'],
                 ['a delayed write does not outlive the eviction of a later one', '412000184', '59'],
                 ['a new hint does not wait for the values of older ones', '412000328', '55'],

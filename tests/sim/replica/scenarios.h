@@ -39,6 +39,7 @@ void merge_without_gaps(void);
 void merge_a_lone_node(void);
 void merge_a_stray_group(void);
 void merge_a_group_into_one_node(void);
+void restart_a_group_into_the_cluster(void);
 void join_during_a_merge(void);
 void merge_a_group_in_chaos(void);
 void replace_a_disk_apart(void);

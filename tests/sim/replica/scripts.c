@@ -709,4 +709,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {forget_an_owner_while_joining, 1, 2, false},
     {forget_an_owner_while_joining, 2, 2, false},
     {forget_an_owner_while_joining, 3, 2, false},
+    {restart_a_group_into_the_cluster, 1, 2, false},
+    {restart_a_group_into_the_cluster, 2, 3, false},
+    {restart_a_group_into_the_cluster, 3, 4, false},
 };

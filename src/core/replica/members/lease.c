@@ -436,11 +436,10 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     hear(m, peer, h);
     bool rival = h->removed_birth >= m->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
 
-    /* The step that ends its drain also changes other rows, and perhaps the factor. */
-    if ((was_member || oc_is_member(peer)) && !rival && h->birth <= peer->row.birth) {
-        if (h->birth == peer->row.birth) { /* before it joined, it may have had another factor */
-            adopt_factor(m, h);
-        }
+    /* The step that ends its drain also changes other rows, and perhaps the factor. With another
+     * birth, as in a late hello from before it joined, it speaks for another cluster. */
+    if ((was_member || oc_is_member(peer)) && !rival && h->birth == peer->row.birth) {
+        adopt_factor(m, h);
         (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
     }
     settle_after_hello(m, now_ns);
@@ -542,7 +541,8 @@ void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct 
         check_pause(m, now_ns);
         oc_admission_note_call(peer, code, response, now_ns);
         if (code == 0 && oc_wire_get(response, OC_WIRE_HELLO, &h) == 0 && h.from == key) {
-            if (oc_has_left(m->self) && oc_is_member(peer)) { /* a bad row ends the merge */
+            if (oc_has_left(m->self) && oc_is_member(peer) && h.birth >= peer->row.birth) {
+                /* A bad row ends the merge. */
                 (void)merge_rows(m, response, &h, true, now_ns);
                 (void)merge_rows(m, response, &h, false, now_ns);
             }
