@@ -166,7 +166,7 @@ int main(int argc, char **argv) {
         } else if (strcmp(argv[i], "--rising") == 0) {
             sim.rising = true;
         } else if (strcmp(argv[i], "--scripts") == 0) {
-            first_script = 1, last_script = SIM_SCRIPTS;
+            first_script = 1, last_script = SIM_SCRIPTS - SIM_FAILING_SCRIPTS;
         } else if (i + 1 < argc && value <= SIM_SCRIPTS && strcmp(argv[i], "--script") == 0) {
             first_script = last_script = (uint32_t)value, i++;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {

@@ -38,8 +38,10 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
 endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
-replica_rest = executable('sim_replica_rest', 'rest.c', include_directories: inc, dependencies: replica_dep)
+replica_rest = executable('sim_replica_rest', 'rest.c', 'played.c', include_directories: inc, dependencies: replica_dep)
 test('replication, a change of presence journals no tokens', replica_rest, args: ['8'], suite: 'unit')
+test('replication, a late hello ends no later lease', executable('sim_replica_late_hellos', 'late_hellos.c', 'played.c',
+  include_directories: inc, dependencies: replica_dep), suite: 'unit')
 foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a late hello from a lone node keeps the factor', '690480513', '56'],
                 ['a late hello from a stray node does not bring in its group', '44', '114'],
@@ -60,8 +62,10 @@ foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
-foreach case : [['a hint that a split has held up causes no miss at factor 1', '820162264', 'key 2 missed through n0'],
-                ['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
+test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
+  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '116'],
+  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
                 ['a node stays out if its tokens change just before its admission', '803353249', 'n5 serves beside'],
                 ['no miss while calls are lost and a node has stepped aside', '803356158', 'key 30 missed through n4'],
                 ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]

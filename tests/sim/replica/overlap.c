@@ -203,3 +203,24 @@ void take_turns_with_a_slow_clock(void) {
 void take_turns_with_a_clock_set_back(void) {
     take_turns(60000);
 }
+
+/* A cut holds up the hints that a stopping node hands over, until the cluster is at rest again. */
+void hold_up_a_hint(void) {
+    excuse_all();
+    sim.busy = true;
+    cut_in_two(1u << 1);
+    sim_world_run(6000);
+    sim_node_stop(&sim.nodes[2]);
+    sim_world_run(sim_below(60));
+    cut_in_two(1u << 2);
+    sim_world_run(7000);
+    heal();
+    await(&sim.nodes[2], false);
+    start(&sim.nodes[2]);
+    settle();
+    sim_note_convergence();
+    sim.splits = false;
+    allow_losses();
+    sim.misses_until_ns = in_ms(1000);
+    sim_world_run(7000);
+}

@@ -57,6 +57,7 @@ void restart_beside_a_dead_node(void);
 void stop_the_majority_of_a_split(void);
 void stop_two_behind_one_cut_link(void);
 void forget_an_owner_while_joining(void);
+void hold_up_a_hint(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 

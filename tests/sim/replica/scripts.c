@@ -712,4 +712,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {restart_a_group_into_the_cluster, 1, 2, false},
     {restart_a_group_into_the_cluster, 2, 3, false},
     {restart_a_group_into_the_cluster, 3, 4, false},
+    {hold_up_a_hint, 1, 3, false},
 };

@@ -353,6 +353,13 @@ static void adopt_factor(struct oc_members *m, const struct oc_hello *h) {
     }
 }
 
+/* A member drops its leases when its view changes. A late message from an earlier run, or one from
+ * an older process with the same id, says nothing of the present lease. */
+static bool has_dropped_lease(const struct peer *peer, const struct oc_hello *h) {
+    return h->view != peer->grant_view && h->clock >= peer->grant_clock &&
+           h->birth >= peer->row.birth;
+}
+
 static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     if (oc_clock_see(m->r, h->clock) > CLOCK_STEP_US) {
         oc_lease_greet_all(m);
@@ -378,8 +385,8 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     peer->flags = h->flags;
     peer->side = h->side;
     peer->heard_until_ns = m->r->ticked_ns + RECENT_NS;
-    if (h->view != peer->grant_view) {
-        peer->grant_ends_ns = 0; /* it dropped its leases with that view */
+    if (has_dropped_lease(peer, h)) {
+        peer->grant_ends_ns = 0;
     }
     if (oc_is_member(peer)) {
         oc_split_hear(m, peer);
@@ -456,6 +463,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
         reply.lease_ms = oc_lease_ns(m) / OC_NS_PER_MS;
         peer->grant_ends_ns = oc_greater(peer->grant_ends_ns, now_ns + oc_lease_ns(m) / 4 * 5);
         peer->grant_view = m->view;
+        peer->grant_clock = oc_greater(peer->grant_clock, h->clock);
     }
     if (peer->disagrees ? is_new_disagreement(peer) : peer->liveness != OC_PEER_UP) {
         peer->next_hello_ns = oc_lesser(peer->next_hello_ns, peer->asked_ns + RETRY_NS);

@@ -95,6 +95,7 @@ struct peer {
     uint64_t run, heard_clock, heard_view, heard_session, removed_birth, flags;
     uint64_t heard_until_ns; /* until then it counts as recent, even if the member is not up */
     uint64_t grant_ends_ns, grant_view; /* the lease that we gave it */
+    uint64_t grant_clock;               /* of the latest hello that got one */
 
     struct oc_side side;
     uint64_t apart_ns; /* for how long we have heard it although it is down */
