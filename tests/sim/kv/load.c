@@ -412,6 +412,34 @@ static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
     }
 }
 
+/* The waiting save whose last block is the one before `end`, or NULL. */
+static const struct oc_kv_save *waiting_save(struct sim_manager *m, unsigned chain, size_t end) {
+    struct sim_keys k;
+    uint64_t last = oc_kv_code(m->namespaces[chain % SIM_NAMESPACES],
+                               oc_kv_keys_first(sim_keys(&k, chain, end - 1, end)));
+
+    oc_list_each (it, &m->kv.cache.requests.waiting_saves) {
+        const struct oc_kv_save *s = OC_CONTAINER(it, struct oc_kv_save, link);
+
+        if (s->chains[0].last == last) {
+            return s;
+        }
+    }
+    return NULL;
+}
+
+static void save_new_chunk(struct sim_manager *m, unsigned chain, size_t first, size_t end) {
+    save(m->host->index, chain, first, end);
+    const struct oc_kv_save *before = first > 0 ? waiting_save(m, chain, first) : NULL;
+
+    if (before != NULL && before->state == OC_KV_SAVE_AWAITING_MOVES &&
+        waiting_save(m, chain, end) == NULL) {
+        sim_host_enter(m->host);
+        sim_fail(SIM_CHAINS, "a chunk of chain %u took room before the one that it continues",
+                 chain);
+    }
+}
+
 /* Four prompts at a time are saved in chunks, and earlier ones are read again. */
 static void overfill(void) {
     struct sim_manager *m = sim.managers[sim.count - 1];
@@ -431,7 +459,7 @@ static void overfill(void) {
         }
         size_t end = p->saved + 1 + sim_below(256 * KIB / block_bytes(p->chain));
         end = end < p->length ? end : p->length;
-        save(m->host->index, p->chain, p->saved, end);
+        save_new_chunk(m, p->chain, p->saved, end);
         bytes += (end - p->saved) * block_bytes(p->chain);
         p->saved = end;
         if (sim_chance(0.1)) {

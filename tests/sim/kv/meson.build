@@ -24,6 +24,7 @@ executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources
 foreach case : [['saves after a gap do not overtake one that waits for room', '690483028', '--load'],
                 ['saves after a gap displace nothing while the catalog hangs', '718313463', '--load'],
                 ['blocks that move from SSD are not written to the shared tier', '718313365', '--faults'],
+                ['the chunks of a prompt get room in their order', '67528764', '--load'],
                 ['a prefix is on time on a slow link with a short queue', '690482267', '--load']]
   test('KV cache, ' + case[0], sim_kv, args: ['--first', case[1], '--seeds', '1', case[2]],
     suite: ['unit', 'kv', 'slow'], timeout: 120)

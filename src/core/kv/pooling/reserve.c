@@ -154,6 +154,13 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
     }
 }
 
+void oc_kv_pooling_defer(const struct oc_kv_pooling *p, uint64_t now_ns, struct oc_kv_pace *pace) {
+    if (pace->waited_ns < p->patience_ns) {
+        pace->blocks = 0;
+        pace->since_ns = now_ns;
+    }
+}
+
 void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive) {
     if (decisive || took_ns > p->patience_ns) {
         oc_kv_lag_note_offer(&p->lag, took_ns > p->patience_ns);

@@ -32,6 +32,8 @@ void oc_kv_reserve_note_peers(struct oc_kv_area *a, uint32_t coldest);
  * again after `on_room` or an unpin, or when its patience ends. `p` is NULL if pooling is off. */
 void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t left,
                         bool may_wait, uint64_t now_ns, struct oc_kv_pace *pace);
+/* Makes a request that has just got room wait all the same, unless its patience has ended. */
+void oc_kv_pooling_defer(const struct oc_kv_pooling *p, uint64_t now_ns, struct oc_kv_pace *pace);
 /* An offer has ended after this time. It is `decisive` if it has settled whether there is room. */
 void oc_kv_pooling_note_time(struct oc_kv_pooling *p, uint64_t took_ns, bool decisive);
 /* No move will come soon, so the waiting requests go on. */

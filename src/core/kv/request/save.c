@@ -235,6 +235,22 @@ static bool awaits_catalog(struct oc_kv_save *s) {
     return false;
 }
 
+/* Whether an earlier save that waits for moves brings the parent of the current chain. */
+static bool parent_awaits_moves(const struct oc_kv_save *s) {
+    oc_list_each (it, &s->requests->waiting_saves) {
+        const struct oc_kv_save *earlier = OC_CONTAINER(it, struct oc_kv_save, link);
+
+        if (earlier == s) {
+            break;
+        }
+        if (earlier->state == OC_KV_SAVE_AWAITING_MOVES &&
+            earlier->chain->last == s->chain->parent_code) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static bool awaits_moves(struct oc_kv_save *s) {
     struct oc_kv_requests *r = s->requests;
     const struct oc_kv_save_request *rq = &s->request;
@@ -244,6 +260,10 @@ static bool awaits_moves(struct oc_kv_save *s) {
         return false;
     }
     oc_kv_pooling_pace(r->pooling, rq->ns, rq->keys.count, true, oc_kv_requests_now(r), &s->pace);
+    /* Blocks that overtake their parent take its room, and can be evicted before it arrives. */
+    if (s->pace.blocks > 0 && parent_awaits_moves(s)) {
+        oc_kv_pooling_defer(r->pooling, oc_kv_requests_now(r), &s->pace);
+    }
     return s->pace.blocks == 0;
 }
 
@@ -327,6 +347,9 @@ static void begin_wait(struct oc_kv_save *s) {
                          s->wait_began_ns + OC_KV_CATALOG_WAIT_NS - s->catalog_waited_ns);
     } else if (s->state == OC_KV_SAVE_AWAITING_MOVES) {
         oc_kv_wait_for_moves(r, &s->wait, &s->pace);
+        if (parent_awaits_moves(s)) {
+            oc_kv_wait_begin(r, &s->wait, s->wait.signals | OC_KV_SIGNAL_SAVE, s->wait.deadline_ns);
+        }
     } else if (s->state == OC_KV_SAVE_PAUSED) {
         oc_kv_wait_begin(r, &s->wait, 0, OC_KV_NEXT_ITERATION);
     } else {
