@@ -14,6 +14,7 @@
 
 /* Letters that post letters after the end: so many rounds and it is a cycle. */
 #define LAST_MAIL_ROUNDS 10000
+#define CALLERS_WAIT_MS  5000
 
 static _Thread_local struct oc_loop *current_loop;
 
@@ -117,6 +118,7 @@ static void wake(struct oc_loop *loop) {
 
 void oc_loop_post(struct oc_loop *loop, struct oc_letter *letter) {
     OC_MAGIC_CHECK(loop, OC_LOOP_MAGIC);
+    atomic_fetch_add(&loop->callers, 1);
     struct oc_letter *head = atomic_load_explicit(&loop->mail, memory_order_relaxed);
     do {
         letter->next = head;
@@ -126,6 +128,7 @@ void oc_loop_post(struct oc_loop *loop, struct oc_letter *letter) {
     if (loop != current_loop && atomic_load(&loop->asleep)) {
         wake(loop);
     }
+    atomic_fetch_sub(&loop->callers, 1);
 }
 
 static bool has_mail(struct oc_loop *loop) {
@@ -292,8 +295,22 @@ void oc_loop_run(struct oc_loop *loop) {
 
 void oc_loop_stop(struct oc_loop *loop) {
     OC_MAGIC_CHECK(loop, OC_LOOP_MAGIC);
+    atomic_fetch_add(&loop->callers, 1);
     atomic_store(&loop->stop, true);
     wake(loop);
+    atomic_fetch_sub(&loop->callers, 1);
+}
+
+/* A letter or a stop can end the loop before the thread that sent it has finished waking it. False
+ * at the deadline, and the loop must then stay allocated. */
+static bool await_callers(struct oc_loop *loop) {
+    for (int ms = 0; ms < CALLERS_WAIT_MS; ms++) {
+        if (atomic_load(&loop->callers) == 0) {
+            return true;
+        }
+        (void)usleep(1000); /* a signal only shortens the wait */
+    }
+    return false;
 }
 
 void oc_loop_free(struct oc_loop *loop) {
@@ -311,7 +328,9 @@ void oc_loop_free(struct oc_loop *loop) {
         deliver_mail(loop);
         run_deferred(loop);
     }
-    close_descriptors(loop);
+    if (await_callers(loop)) {
+        close_descriptors(loop);
+    }
 }
 
 struct oc_now oc_loop_now(struct oc_loop *loop) {

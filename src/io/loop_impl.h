@@ -43,6 +43,7 @@ struct oc_loop {
     _Atomic bool stop;
     _Atomic bool asleep;              /* set before sleeping; who clears it owes the wake-up */
     _Atomic(struct oc_letter *) mail; /* newest first */
+    _Atomic unsigned callers;         /* threads inside oc_loop_post or oc_loop_stop */
 
     struct oc_list hooks;
     struct oc_list deferred;

@@ -483,8 +483,40 @@ static void test_seeds_differ(void **state) {
     assert_true(oc_random_seed() != oc_random_seed());
 }
 
+static struct oc_loop *loop_to_stop;
+
+static void stop_own_loop(struct oc_letter *letter) {
+    (void)letter;
+    oc_loop_stop(loop_to_stop);
+}
+
+static void *post_last_letter(void *loop) {
+    static struct oc_letter letter = {.fn = stop_own_loop};
+
+    loop_to_stop = loop;
+    oc_loop_post(loop, &letter);
+    return NULL;
+}
+
+/* TSan reports a use of the loop that is not ordered before its free. */
+static void test_a_loop_outlives_the_post_that_ends_it(void **state) {
+    (void)state;
+    for (int i = 0; i < 100; i++) {
+        struct oc_loop *loop;
+        struct oc_error err;
+        pthread_t poster;
+
+        assert_int_equal(oc_loop_new(&loop, &err), 0);
+        assert_int_equal(pthread_create(&poster, NULL, post_last_letter, loop), 0);
+        oc_loop_run(loop);
+        oc_loop_free(loop);
+        assert_int_equal(pthread_join(poster, NULL), 0);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_loop_outlives_the_post_that_ends_it),
         cmocka_unit_test(test_letters_arrive_in_order_from_four_threads),
         cmocka_unit_test(test_no_wakeup_is_lost_between_two_loops),
         cmocka_unit_test(test_no_wakeup_is_lost_while_falling_asleep),
