@@ -16,6 +16,12 @@ static uint64_t now_of(const struct oc_kv_notifier *n) {
     return oc_loop_now(n->timer.loop).mono_ns;
 }
 
+/* The loop's time is from the start of its iteration, which can be before an engine's request was
+ * sent. A stamp of that time could precede what the engine has already done on another manager. */
+static uint64_t stamp_time(void) {
+    return oc_mono_ns();
+}
+
 static void wake_at(struct oc_kv_notifier *n, uint64_t due_ns) {
     uint64_t wait_ns = oc_excess(oc_max(due_ns, n->round_ns), now_of(n));
 
@@ -35,7 +41,7 @@ static void post(void *notifier, struct oc_kv_notice notice) {
     struct oc_kv_notifier *n = notifier;
 
     if (n->fetcher != NULL) {
-        oc_kv_notices_post(&n->notices, notice, now_of(n));
+        oc_kv_notices_post(&n->notices, notice, stamp_time());
         oc_kv_notifier_wake(n);
     }
 }
@@ -57,7 +63,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
         peer->notify_ns = now_of(n) + RETRY_NS;
         return;
     }
-    oc_kv_notices_hear(&n->notices, reply->clock, now_of(n));
+    oc_kv_notices_hear(&n->notices, reply->clock, stamp_time());
     peer->notified = reply->idle ? c->log_end : c->position;
     peer->notify_ns = 0;
 }
@@ -97,7 +103,7 @@ static void send_batch(struct oc_kv_notifier *n, struct oc_kv_peer *peer,
     }
     rq.notices = list;
     rq.requester = oc_kv_field(&oc_kv_members_self(t->members)->incarnation, sizeof c->peer);
-    rq.clock = oc_kv_notices_stamp(&n->notices, now_of(n));
+    rq.clock = oc_kv_notices_stamp(&n->notices, stamp_time());
     peer->notify_ns = NEVER;
     if (rq.n_notices < OC_KV_BATCH_NOTICES) { /* a pause would not make a full batch larger */
         n->round_ns = oc_max(n->round_ns, now_of(n)) + CALL_PAUSE_NS;
@@ -161,7 +167,7 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_refuse(call, OC_E_PRECONDITION, "the requester or this manager is not a member");
         return;
     }
-    if (!oc_kv_answer_notify(&n->notices, n->tenants, rq, now_of(n), &reply)) {
+    if (!oc_kv_answer_notify(&n->notices, n->tenants, rq, stamp_time(), &reply)) {
         oc_kv_refuse(call, OC_E_INVALID, "the request has too many notices");
         return;
     }
@@ -183,13 +189,13 @@ const struct oc_method oc_kv_notify_method = {
 void oc_kv_notifier_start(struct oc_kv_notifier *n, struct oc_kv_hints *hints,
                           struct oc_kv_fetcher *fetcher, const struct oc_kv_tenants *tenants) {
     struct oc_loop *loop = fetcher->transfer->loop;
+    struct oc_now now = oc_loop_now(loop);
 
     *n = (struct oc_kv_notifier){.fetcher = fetcher, .tenants = tenants};
     oc_timer_init(&n->timer, loop, on_round);
     hints->on_notice = post;
     hints->on_notice_arg = n;
-    oc_kv_notices_init(&n->notices, &hints->retentions, now_of(n),
-                       (uint64_t)oc_loop_now(loop).wall_ns);
+    oc_kv_notices_init(&n->notices, &hints->retentions, now.mono_ns, (uint64_t)now.wall_ns);
 }
 
 void oc_kv_notifier_stop(struct oc_kv_notifier *n) {

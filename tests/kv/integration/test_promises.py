@@ -60,6 +60,30 @@ def test_prolongations_and_releases_reach_every_manager(kv):
     wait_for(lambda: list(seconds_left(b)) == ["kept"], "the releases that it has missed")
 
 
+def test_a_release_in_a_long_loop_iteration_ends_a_retain_that_preceded_it(kv):
+    a, b = join(kv, kv.etcd(), "ab", "a", *PATIENT)
+    on_a, on_b = Engine(a), [Engine(b) for _ in range(24)]
+    keys = [b"%04x" % n for n in range(16000)]
+    for engine in on_b:
+        engine.blocks = engine.cache.namespace("small", 1)
+        assert engine.blocks.save(keys, bytes(len(keys))) == len(keys)
+    on_a.blocks.retain("kept", hashes(1))
+    for name in "12345":
+        b.pause()  # One iteration will serve all these connections in turn.
+        operations = [e.cache.start_find([Keys(e.blocks, keys)]) for e in on_b[:-1]]
+        operations.append(on_b[-1].blocks.start_query(keys[:1]))
+        b.resume()
+        assert operations[0].wait(20) == len(keys)
+        b.pause()
+        on_a.blocks.retain(name, hashes(1))
+        operations.append(on_b[-1].cache.start_release(name))
+        b.resume()
+        for operation in operations:
+            with operation:
+                assert operation.wait(20) is not None
+    wait_for(lambda: list(seconds_left(a)) == ["kept"], "the releases")
+
+
 def test_a_handoff_needs_no_catalog_and_outlasts_the_cache_until_it_is_read(kv):
     a, b = join(kv, kv.etcd(), "ab", ["absent"], SIZE, *PATIENT)
     writer, reader = Engine(a), Engine(b)
