@@ -560,6 +560,19 @@ static bool is_exposed(struct orbitkv_op *op) {
     return exposed;
 }
 
+static bool is_sent(struct orbitkv_op *op) {
+    const struct oc_kv_op_part *part = oldest_part(op);
+
+    if (op->staged) {
+        return false;
+    }
+    if (!has_unsent(op)) {
+        return true;
+    }
+    /* The keys of a set count as unsent until their answer has said where to go on. */
+    return op->set != NULL && part != NULL && oc_kv_set_is_last(op, part);
+}
+
 enum goal { GOAL_SENT, GOAL_ENDED };
 
 static bool advance(struct orbitkv_op *op, enum goal goal, uint64_t until_ns) {
@@ -570,7 +583,7 @@ static bool advance(struct orbitkv_op *op, enum goal goal, uint64_t until_ns) {
         while (has_unsent(op) && op->sent - op->finished < (op->probing ? 1 : op->depth) &&
                send_part(op)) {
         }
-        if (goal == GOAL_SENT && !op->staged && !has_unsent(op)) {
+        if (goal == GOAL_SENT && is_sent(op)) {
             return true;
         }
         struct oc_kv_op_part *part = oldest_part(op);

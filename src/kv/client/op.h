@@ -82,6 +82,8 @@ struct oc_kv_client_set {
 void oc_kv_set_begin(struct orbitkv_op *op);
 /* Sends the next request, with the lock. Returns as oc_kv_link_request. */
 int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part);
+/* Whether no request can follow this one, whatever its answer is. */
+bool oc_kv_set_is_last(const struct orbitkv_op *op, const struct oc_kv_op_part *part);
 void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *part);
 /* Releases its leases, with the lock. */
 void oc_kv_set_release(struct orbitkv_op *op);

@@ -107,6 +107,10 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     return oc_kv_link_request(op->link, &rq, &part->answer);
 }
 
+bool oc_kv_set_is_last(const struct orbitkv_op *op, const struct oc_kv_op_part *part) {
+    return has_sets(op) && part->first + part->count == op->keys.count;
+}
+
 /* Returns the key at which a manager without sets is asked next. */
 static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_op_part *part, size_t blocks) {
     struct oc_kv_client_set *set = op->set;

@@ -272,6 +272,17 @@ def test_a_stopped_manager_blocks_nobody_and_a_dead_one_is_all_misses(manager):
     assert result(cache.start_find([Keys(blocks, keys[:2])])) == [MISS + DRAM]
 
 
+def test_sending_a_set_does_not_wait_for_its_answer(manager):
+    cache, keys = manager.connect(timeout=5), hashes(4)
+    blocks = cache.namespace("model", KIB)
+    save(blocks, keys[:1])
+    manager.pause()
+    operation = cache.start_find([Keys(blocks, keys)])
+    operation.send()
+    manager.resume()
+    assert result(operation) == [DRAM + 3 * MISS]
+
+
 def test_bad_parts_are_refused_and_a_namespace_closes_its_sets(manager):
     cache = manager.connect()
     blocks, foreign = cache.namespace("model", KIB), manager.connect().namespace("model", KIB)
