@@ -31,6 +31,16 @@ void oc_loop_stop(struct oc_loop *loop); /* any thread; also before the run */
 struct oc_now oc_loop_now(struct oc_loop *loop);
 uint64_t oc_mono_ns(void); /* the monotonic clock, read now */
 uint64_t oc_boot_ns(void); /* the same, but it also runs while the machine is suspended */
+/* The time of this moment. Use it to order events across processes: a request can be sent after the
+ * start of the iteration that serves it, so oc_loop_now may be earlier than the request's cause. */
+static inline struct oc_now oc_loop_now_exact(struct oc_loop *loop) {
+    struct oc_now now = oc_loop_now(loop);
+    uint64_t elapsed_ns = oc_mono_ns() - now.mono_ns;
+
+    now.mono_ns += elapsed_ns;
+    now.wall_ns += elapsed_ns;
+    return now;
+}
 /* The real clock, as a table; reads the time at every call. */
 const struct oc_clock *oc_clock_real(void);
 /* 64 bits of randomness from the system, to seed a generator with. */

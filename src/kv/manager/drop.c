@@ -266,7 +266,7 @@ static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
     struct oc_kv_store *store = store_of(d);
 
     drop->epoch = oc_kv_epochs_next(oc_kv_store_epochs(store), tag_of(d, drop->tenant),
-                                    oc_loop_now(d->timer.loop).wall_ns);
+                                    oc_loop_now_exact(d->timer.loop).wall_ns);
     OC_CHECK(oc_kv_epochs_raise(oc_kv_store_edit_epochs(store), drop->name, drop->epoch));
     epochs_changed(d);
     drop->version = oc_kv_store_epochs_version(store);

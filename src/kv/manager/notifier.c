@@ -13,13 +13,7 @@
 #define NEVER         UINT64_MAX
 
 static uint64_t now_of(const struct oc_kv_notifier *n) {
-    return oc_loop_now(n->timer.loop).mono_ns;
-}
-
-/* The loop's time is from the start of its iteration, which can be before an engine's request was
- * sent. A stamp of that time could precede what the engine has already done on another manager. */
-static uint64_t stamp_time(void) {
-    return oc_mono_ns();
+    return oc_loop_now_exact(n->timer.loop).mono_ns;
 }
 
 static void wake_at(struct oc_kv_notifier *n, uint64_t due_ns) {
@@ -41,7 +35,7 @@ static void post(void *notifier, struct oc_kv_notice notice) {
     struct oc_kv_notifier *n = notifier;
 
     if (n->fetcher != NULL) {
-        oc_kv_notices_post(&n->notices, notice, stamp_time());
+        oc_kv_notices_post(&n->notices, notice, now_of(n));
         oc_kv_notifier_wake(n);
     }
 }
@@ -63,7 +57,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
         peer->notify_ns = now_of(n) + RETRY_NS;
         return;
     }
-    oc_kv_notices_hear(&n->notices, reply->clock, stamp_time());
+    oc_kv_notices_hear(&n->notices, reply->clock, now_of(n));
     peer->notified = reply->idle ? c->log_end : c->position;
     peer->notify_ns = 0;
 }
@@ -103,7 +97,7 @@ static void send_batch(struct oc_kv_notifier *n, struct oc_kv_peer *peer,
     }
     rq.notices = list;
     rq.requester = oc_kv_field(&oc_kv_members_self(t->members)->incarnation, sizeof c->peer);
-    rq.clock = oc_kv_notices_stamp(&n->notices, stamp_time());
+    rq.clock = oc_kv_notices_stamp(&n->notices, now_of(n));
     peer->notify_ns = NEVER;
     if (rq.n_notices < OC_KV_BATCH_NOTICES) { /* a pause would not make a full batch larger */
         n->round_ns = oc_max(n->round_ns, now_of(n)) + CALL_PAUSE_NS;
@@ -167,7 +161,7 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_refuse(call, OC_E_PRECONDITION, "the requester or this manager is not a member");
         return;
     }
-    if (!oc_kv_answer_notify(&n->notices, n->tenants, rq, stamp_time(), &reply)) {
+    if (!oc_kv_answer_notify(&n->notices, n->tenants, rq, now_of(n), &reply)) {
         oc_kv_refuse(call, OC_E_INVALID, "the request has too many notices");
         return;
     }
