@@ -312,21 +312,34 @@ static void copy(struct oc_kv_save *s) {
     for (size_t i = 0; i < s->item_count; i++) {
         s->items[i].state = OC_KV_ITEM_COPIED;
     }
-    assert_int_equal(oc_kv_save_end(s, false).prefix, 8);
+    assert_int_equal(oc_kv_save_end(s, false).prefix, s->key_count);
     for (size_t i = s->item_count; i-- > 0;) {
         oc_kv_block_unref(&w.store, s->items[i].block);
     }
     w.copies++;
 }
 
+static void start_save(struct save *s, struct oc_kv_save_request request) {
+    s->machine = (struct oc_kv_save){
+        .request = request, .slot_count = 1, .items = s->items, .chains = s->chains, .copy = copy};
+    oc_kv_save_start(&w.requests, &s->machine);
+}
+
 /* Eight keys, each after the one before it. */
 static void save(struct save *s, size_t first, struct oc_kv_lease *hold) {
-    s->machine = (struct oc_kv_save){.request = {w.ns, keys(first, 8), keys(first - 1, 8), hold},
-                                     .slot_count = 1,
-                                     .items = s->items,
-                                     .chains = s->chains,
-                                     .copy = copy};
-    oc_kv_save_start(&w.requests, &s->machine);
+    start_save(s, (struct oc_kv_save_request){w.ns, keys(first, 8), keys(first - 1, 8), hold});
+}
+
+/* At most eight keys of any chains. The parent of each is the number below it. */
+static void save_keys(struct save *s, const uint8_t *hashes, size_t count) {
+    uint8_t parents[8];
+
+    for (size_t i = 0; i < count; i++) {
+        parents[i] = (uint8_t)(hashes[i] - 1);
+    }
+    start_save(s, (struct oc_kv_save_request){.ns = w.ns,
+                                              .keys = {w.lengths, hashes, count},
+                                              .parents = {w.lengths, parents, count}});
 }
 
 static void on_work(struct oc_kv_pooling *p, bool urgent) {
@@ -362,6 +375,71 @@ static void test_the_saves_of_a_hold_share_one_wait_for_moves(void **state) {
     pass_ms(50);
     assert_int_equal(w.copies, 3);
     oc_kv_lease_release(&hold, &w.store);
+    oc_kv_pooling_done(&pooling);
+}
+
+/* Two blocks stay free, of which pooling counts one as room. A larger save waits for moves. */
+static void nearly_fill_pool(struct oc_kv_pooling *pooling) {
+    w.store.spans_hosts = true;
+    assert_int_equal(oc_kv_pooling_init(pooling, &w.store, NULL, on_work), 0);
+    pooling->patience_ns = 50 * MS;
+    oc_kv_requests_set_pooling(&w.requests, pooling);
+    for (size_t i = KEYS - POOL_BLOCKS + 2; i < KEYS; i++) {
+        struct oc_kv_block *b = oc_kv_block_new(&w.store, w.ns, oc_kv_keys_first(keys(i, 1)));
+
+        oc_kv_block_unref(&w.store, oc_kv_block_seal(&w.store, b));
+    }
+}
+
+static void test_a_save_waits_behind_any_chain_of_an_earlier_one(void **state) {
+    struct oc_kv_pooling pooling;
+    struct save merged, next, unrelated;
+
+    (void)state;
+    nearly_fill_pool(&pooling);
+    save_keys(&merged, (const uint8_t[]){1, 2, 3, 4, 21, 22, 23, 24}, 8);
+    save_keys(&next, (const uint8_t[]){25}, 1);
+    assert_int_equal(merged.machine.state, OC_KV_SAVE_AWAITING_MOVES);
+    assert_int_equal(next.machine.state, OC_KV_SAVE_AWAITING_MOVES);
+    save_keys(&unrelated, (const uint8_t[]){41}, 1);
+    assert_int_equal(w.copies, 1);
+    pass_ms(50);
+    assert_int_equal(w.copies, 3);
+    oc_kv_pooling_done(&pooling);
+}
+
+static void test_a_save_waits_behind_a_queued_one(void **state) {
+    struct oc_kv_lease hold = {0};
+    struct oc_kv_pooling pooling;
+    struct save first, second, next;
+
+    (void)state;
+    nearly_fill_pool(&pooling);
+    save(&first, 1, &hold);
+    save(&second, 9, &hold);
+    save_keys(&next, (const uint8_t[]){17}, 1);
+    assert_int_equal(second.machine.state, OC_KV_SAVE_QUEUED);
+    assert_int_equal(next.machine.state, OC_KV_SAVE_AWAITING_MOVES);
+    pass_ms(50);
+    assert_int_equal(w.copies, 3);
+    oc_kv_lease_release(&hold, &w.store);
+    oc_kv_pooling_done(&pooling);
+}
+
+static void test_a_later_chain_of_a_save_waits_behind_its_parent(void **state) {
+    struct oc_kv_pooling pooling;
+    struct save first, merged;
+
+    (void)state;
+    nearly_fill_pool(&pooling);
+    save(&first, 1, NULL);
+    oc_kv_block_remove(oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(KEYS - 1, 1))),
+                       OC_KV_REMOVE_CLEARED);
+    save_keys(&merged, (const uint8_t[]){41, 9}, 2);
+    assert_int_equal(merged.machine.state, OC_KV_SAVE_AWAITING_MOVES);
+    assert_int_equal(merged.machine.item_count, 1);
+    pass_ms(50);
+    assert_int_equal(w.copies, 2);
     oc_kv_pooling_done(&pooling);
 }
 
@@ -545,6 +623,9 @@ int main(void) {
         TEST(test_a_time_limit_shortens_the_promise),
         TEST(test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again),
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
+        TEST(test_a_save_waits_behind_any_chain_of_an_earlier_one),
+        TEST(test_a_save_waits_behind_a_queued_one),
+        TEST(test_a_later_chain_of_a_save_waits_behind_its_parent),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
         TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
         TEST(test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal),

@@ -235,16 +235,30 @@ static bool awaits_catalog(struct oc_kv_save *s) {
     return false;
 }
 
-/* Whether an earlier save that waits for moves brings the parent of the current chain. */
-static bool parent_awaits_moves(const struct oc_kv_save *s) {
+/* Whether this waiting save has yet to get room for a chain that ends in that block. */
+static bool lacks_room_for(const struct oc_kv_save *s, uint64_t code) {
+    for (const struct oc_kv_save_chain *c = s->chain; c < s->chains + s->chain_count; c++) {
+        if (c->last == code && c->end > s->item_count) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Whether an earlier save still waits for room for the parent of the current chain. */
+static bool parent_awaits_room(const struct oc_kv_save *s) {
+    if (s->chain->parent_code == 0) {
+        return false;
+    }
     oc_list_each (it, &s->requests->waiting_saves) {
         const struct oc_kv_save *earlier = OC_CONTAINER(it, struct oc_kv_save, link);
 
         if (earlier == s) {
             break;
         }
-        if (earlier->state == OC_KV_SAVE_AWAITING_MOVES &&
-            earlier->chain->last == s->chain->parent_code) {
+        /* A wait for the catalog has its own limit, and says nothing about the speed of moves. */
+        if (earlier->state != OC_KV_SAVE_AWAITING_CATALOG &&
+            lacks_room_for(earlier, s->chain->parent_code)) {
             return true;
         }
     }
@@ -255,13 +269,19 @@ static bool awaits_moves(struct oc_kv_save *s) {
     struct oc_kv_requests *r = s->requests;
     const struct oc_kv_save_request *rq = &s->request;
 
-    if (s->pace.blocks > 0 || r->pooling == NULL || s->chain->claim == OC_KV_CLAIM_FREE ||
+    if (s->pace.blocks > 0 && s->item_count != s->chain->first) {
+        return false;
+    }
+    if (r->pooling == NULL || s->chain->claim == OC_KV_CLAIM_FREE ||
         oc_kv_store_find(r->store, rq->ns, oc_kv_keys_first(rq->keys)) != NULL) {
         return false;
     }
-    oc_kv_pooling_pace(r->pooling, rq->ns, rq->keys.count, true, oc_kv_requests_now(r), &s->pace);
+    if (s->pace.blocks == 0) {
+        oc_kv_pooling_pace(r->pooling, rq->ns, rq->keys.count, true, oc_kv_requests_now(r),
+                           &s->pace);
+    }
     /* Blocks that overtake their parent take its room, and can be evicted before it arrives. */
-    if (s->pace.blocks > 0 && parent_awaits_moves(s)) {
+    if (s->pace.blocks > 0 && parent_awaits_room(s)) {
         oc_kv_pooling_defer(r->pooling, oc_kv_requests_now(r), &s->pace);
     }
     return s->pace.blocks == 0;
@@ -347,7 +367,7 @@ static void begin_wait(struct oc_kv_save *s) {
                          s->wait_began_ns + OC_KV_CATALOG_WAIT_NS - s->catalog_waited_ns);
     } else if (s->state == OC_KV_SAVE_AWAITING_MOVES) {
         oc_kv_wait_for_moves(r, &s->wait, &s->pace);
-        if (parent_awaits_moves(s)) {
+        if (parent_awaits_room(s)) {
             oc_kv_wait_begin(r, &s->wait, s->wait.signals | OC_KV_SIGNAL_SAVE, s->wait.deadline_ns);
         }
     } else if (s->state == OC_KV_SAVE_PAUSED) {
