@@ -273,7 +273,7 @@ def test_a_stopped_manager_blocks_nobody_and_a_dead_one_is_all_misses(manager):
 
 
 def test_sending_a_set_does_not_wait_for_its_answer(manager):
-    cache, keys = manager.connect(timeout=5), hashes(4)
+    cache, keys = manager.connect(), hashes(4)
     blocks = cache.namespace("model", KIB)
     save(blocks, keys[:1])
     manager.pause()
