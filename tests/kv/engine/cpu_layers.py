@@ -12,8 +12,9 @@ def install():
     from vllm.model_executor.layers.mamba import checkpoint, mamba_mixer2
     from vllm.model_executor.layers.mamba.ops.cpu import gdn_attention
 
-    # Otherwise convolution weights are repacked for a compiled kernel.
+    # Otherwise convolution weights, and small 16-bit matrices, are repacked for compiled kernels.
     torch.cpu._is_avx512_bf16_supported = lambda: False
+    torch.cpu._is_amx_tile_supported = torch.cpu._is_amx_fp16_supported = lambda: False
     mamba_mixer2.mamba_chunk_scan_combined_varlen = mamba_scan
     checkpoint.MambaPrefillCheckpointExporter.export = export_checkpoint
     # The compiled delta rule takes only bfloat16, in which results depend on the division into
