@@ -328,7 +328,7 @@ void oc_loop_free(struct oc_loop *loop) {
         deliver_mail(loop);
         run_deferred(loop);
     }
-    if (await_callers(loop)) {
+    if (OC_COUNT(await_callers(loop))) {
         close_descriptors(loop);
     }
 }
