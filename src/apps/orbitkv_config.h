@@ -172,7 +172,7 @@
       .min = 1 << 10)                                                                              \
     X(INT64, pooling_wait_ms, "pooling-wait-ms", "50",                                             \
       "Longest time that a save or a query waits for last copies to move out, if it would "        \
-      "evict them.",                                                                               \
+      "evict them. A save that continues a waiting save has the same limit.",                      \
       .min = 0, .max = 10000)                                                                      \
     X(INT64, drain_timeout_s, "drain-timeout-secs", "20",                                          \
       "Longest time for handing last copies to peers after SIGTERM. 0 skips that.", .min = 0,      \
