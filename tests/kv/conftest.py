@@ -16,7 +16,7 @@ from kvssd import Faults, build_fault_library  # noqa: E402
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "integration: starts managers or etcd")
-    config.addinivalue_line("markers", "alone: measures time or memory; no test runs beside it")
+    config.addinivalue_line("markers", "alone: needs an idle machine or most of its memory")
     config.addinivalue_line("markers", "long: runs only with OC_LONG=1, as in ./check --long")
     config.addinivalue_line("markers", "browser: needs Chromium")
     config.addinivalue_line("markers", "engine: needs the environment that tools/engines installs")

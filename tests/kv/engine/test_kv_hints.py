@@ -76,6 +76,7 @@ def test_the_vllm_tier(site):
     manager.wait_metric("orbitkv_retentions", 0)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("kind", ["olmo3", "nemotron_h"])
 def test_sglang(site, kind):
     kv, manager = site

@@ -23,6 +23,7 @@ def site(tmp_path):
         yield started
 
 
+@pytest.mark.alone
 def test_smollm2(site):
     kv, a, b = site
     three = Vllm(kv, a, "engines", model(), tp=3, block_size=128)
@@ -39,6 +40,7 @@ def test_smollm2_in_bfloat16(site):
     check_all_pairs(three, Transformers(kv, b).load(model(), "bfloat16"), tolerance=2)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize(
     ("kind", "ranks", "dtype", "tolerance"),
     [("qwen3", 2, "float32", 1e-3), ("llama3", 1, "float16", 0.1)],

@@ -8,6 +8,7 @@ import signal
 import subprocess
 import tempfile
 
+import pytest
 from engines import DEADLINE_S
 from kvharness import ROOT, Process
 from sharing import FETCHED, PREFIX_BYTES, PREFIX_TOKENS, saving, two_managers
@@ -34,6 +35,7 @@ def reply_to(command):
     return json.loads(subprocess.check_output(["bash", "-c", command], timeout=DEADLINE_S))
 
 
+@pytest.mark.alone
 def test_sglang_continues_what_three_ranks_of_vllm_have_computed(tmp_path):
     page = (ROOT / "docs/how-to/kv/differing-engines.md").read_text()
     start_a, start_b, ask_a, ask_b = re.findall(r"^```sh\n(.*?)^```", page, re.M | re.S)

@@ -91,6 +91,7 @@ def test_recurrent_states_are_refused(site):
         Vllm(kv, a, "ranks", tiny_model("nemotron_h")).run(new_prompt())
 
 
+@pytest.mark.alone
 def test_sglang_with_windows(site):
     kv, a, b = site
     model = make_olmo3(kv.directory)

@@ -17,8 +17,11 @@ from sharing import (
     two_managers,
 )
 
+pytestmark = pytest.mark.alone
+
 
 def start_sglang(kv, manager, name=None, env=None, share="exact", **changes):
+    """Mark its tests `alone`: SGLang refuses to start unless 10 GiB of memory stay free."""
     backend = {"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "orbitkv.share": share}
     backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
     options = {

@@ -10,6 +10,8 @@ from kvharness import wait_for
 from sharing import two_managers
 from test_sglang import start_sglang
 
+pytestmark = pytest.mark.alone
+
 # SGLang's name for Nemotron-H's n_groups.
 MAMBA = {"max_mamba_cache_size": 32, "json_model_override_args": json.dumps({"mamba_n_groups": 2})}
 MAKE_OLMO3 = """import sys, tiny_models as tiny

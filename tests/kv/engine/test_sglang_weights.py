@@ -11,6 +11,8 @@ from kvharness import Deployment, wait_for
 from sharing import LOADED, SAVED
 from test_sglang import start_sglang
 
+pytestmark = pytest.mark.alone
+
 PAGE = 64
 HIT = 5 * PAGE
 OPTIONS = {
