@@ -1,5 +1,8 @@
 """A real vLLM engine saves only blocks that it has computed, in steps that succeeded."""
 
+import uuid
+from pathlib import Path
+
 import kinds
 import pytest
 from engines import DEADLINE_S, Vllm, connector_config, private_network, tokens
@@ -148,9 +151,19 @@ def test_the_next_turn_resumes_at_the_last_generated_state(kv, kind, asynchronou
     assert own["cached"] > len(prompt)
 
 
+@pytest.fixture
+def engine_id():
+    """vLLM's offloading leaves its memory in a file of this name when the start fails."""
+    name = str(uuid.uuid4())
+    yield name
+    for path in Path("/dev/shm").glob(f"vllm_offload_{name}*"):
+        path.unlink()
+
+
 @pytest.mark.parametrize("adapter", ["connector", "tier"])
-def test_several_ranks_under_torchrun_are_refused(kv, adapter):
-    port, transfer = kv.reserve_port(), config_of(adapter, kv.manager())
+def test_several_ranks_under_torchrun_are_refused(engine_id, kv, adapter):
+    port = kv.reserve_port()
+    transfer = {**config_of(adapter, kv.manager()), "engine_id": engine_id}
     options = {**kinds.options_of("dense"), "tensor_parallel_size": 2, "seed": 0}
     options["distributed_executor_backend"] = "external_launcher"
     ranks = []
