@@ -98,6 +98,7 @@ def test_F14_slow_readers_hold_little_memory(new_node):
     assert n.stop() == 0
 
 
+@pytest.mark.alone  # the node gives up uploads that pause for 5 s while others wait
 def test_F14_slow_writers_hold_little_memory(new_node):
     """240 MiB in uploads that stop half a chunk before their end."""
     n = new_node(*LITTLE)
