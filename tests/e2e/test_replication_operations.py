@@ -297,6 +297,29 @@ def test_a_node_that_started_alone_is_ready_only_with_the_writes_that_it_missed(
     assert local_values(a) == wanted
 
 
+def test_a_majority_that_starts_gives_the_last_node_a_moment_before_it_is_ready(cluster):
+    """The third node may be starting too, and only it may know of writes that the first missed."""
+    a, b, c = form(cluster(3, 3, "-join-timeout", "1s", "-heartbeat-timeout", "10m"))
+    for node in (a, b, c):
+        node.kill()
+    a.start(wait_ready=False)
+    wait_for(lambda: probe_failure(a) == "most nodes are out of reach", 90, "a start alone")
+    without_majority = time.monotonic()
+    b.start(wait_ready=False)
+
+    def has_majority():
+        nonlocal without_majority
+        asked = time.monotonic()
+        if probe_failure(a, "/ready/traffic") is None:
+            return True
+        without_majority = asked
+        return False
+
+    wait_for(has_majority, 90, "a majority")
+    wait_for(a.ready, 90, "readiness without the third node")
+    assert time.monotonic() - without_majority >= 3
+
+
 def test_a_new_node_replaces_one_that_was_stopped(cluster):
     a, b, c, new = cluster(4, 2, "-heartbeat-timeout", "5s")
     wanted = write(form([a, b, c])[0], values("kept"))

@@ -220,6 +220,14 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
 
 /* ---- ticks ---- */
 
+/* A majority can form just before another node that starts with it is up. While this node doubts
+ * that one, it may not have heard of all the writes that it missed. A node that is alone has waited
+ * for the others already. */
+static bool awaits_doubted(const struct oc_replication *rep, const struct oc_layout *l,
+                           uint32_t up) {
+    return l->doubts && up > 1 && oc_mono_ns() < rep->serving_ns + PEERS_WAIT_MS * OC_NS_PER_MS;
+}
+
 static void publish_probes(struct oc_replication *rep, const struct oc_layout *l,
                            const struct oc_replica_status *status) {
     uint32_t up = 0;
@@ -240,11 +248,17 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
     } else if (!oc_layout_covers_any(l)) {
         why = "no key has a majority of its owners";
     }
+    if (why != NULL) {
+        rep->serving_ns = 0;
+    } else if (rep->serving_ns == 0) {
+        rep->serving_ns = oc_mono_ns();
+    }
+    /* A node that starts out of the others' reach does not know yet what it lacks. */
+    bool complete =
+        why == NULL && status->ready && !status->refilling && !awaits_doubted(rep, l, up);
 
-    /* After a removal all members fill at once. They must not all leave the load balancer. A node
-     * that starts out of their reach does not know yet what it lacks. */
-    rep->filled = !status->aside && ((rep->filled && rep->ready) ||
-                                     (why == NULL && status->ready && !status->refilling));
+    /* After a removal all members fill at once. They must not all leave the load balancer. */
+    rep->filled = !status->aside && ((rep->filled && rep->ready) || complete);
     rep->probe_failures[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
     why = why == NULL && !rep->filled ? "receiving copies" : why;
     rep->probe_failures[OC_PROBE_READY] = l->fallback ? NULL : why;
