@@ -300,6 +300,7 @@ def test_a_node_that_started_alone_is_ready_only_with_the_writes_that_it_missed(
 def test_a_majority_that_starts_gives_the_last_node_a_moment_before_it_is_ready(cluster):
     """The third node may be starting too, and only it may know of writes that the first missed."""
     a, b, c = form(cluster(3, 3, "-join-timeout", "1s", "-heartbeat-timeout", "10m"))
+    write(a, values("kept"))  # an empty node would also wait to be filled
     for node in (a, b, c):
         node.kill()
     a.start(wait_ready=False)
