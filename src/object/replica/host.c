@@ -221,11 +221,9 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
 /* ---- ticks ---- */
 
 /* A majority can form just before another node that starts with it is up. While this node doubts
- * that one, it may not have heard of all the writes that it missed. A node that is alone has waited
- * for the others already. */
-static bool awaits_doubted(const struct oc_replication *rep, const struct oc_layout *l,
-                           uint32_t up) {
-    return l->doubts && up > 1 && oc_mono_ns() < rep->serving_ns + PEERS_WAIT_MS * OC_NS_PER_MS;
+ * that one, it may not have heard of all the writes that it missed. */
+static bool awaits_doubted(const struct oc_replication *rep, const struct oc_layout *l) {
+    return l->doubts && oc_mono_ns() < rep->serving_ns + PEERS_WAIT_MS * OC_NS_PER_MS;
 }
 
 static void publish_probes(struct oc_replication *rep, const struct oc_layout *l,
@@ -254,8 +252,7 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
         rep->serving_ns = oc_mono_ns();
     }
     /* A node that starts out of the others' reach does not know yet what it lacks. */
-    bool complete =
-        why == NULL && status->ready && !status->refilling && !awaits_doubted(rep, l, up);
+    bool complete = why == NULL && status->ready && !status->refilling && !awaits_doubted(rep, l);
 
     /* After a removal all members fill at once. They must not all leave the load balancer. */
     rep->filled = !status->aside && ((rep->filled && rep->ready) || complete);
