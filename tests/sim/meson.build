@@ -52,3 +52,5 @@ exe = executable('test_identity', 'test_identity.c', sim_cluster_sources, includ
 test('identity of nodes and clusters', exe, suite: 'unit', timeout: 240)
 test('membership, a node that is cut off ignores a clock step', sim_swim,
   args: ['--seed', '690480631'], suite: ['unit', 'slow'], timeout: 240)
+test('membership, a node takes its token back from a forgotten one', sim_swim,
+  args: ['--seed', '221173058'], suite: ['unit', 'slow'], timeout: 240)

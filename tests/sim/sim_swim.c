@@ -16,6 +16,7 @@
 #define LONG_S      1500u
 #define CALM_MS     300000u
 #define RINGS_S     90u /* after members agree, rings do */
+#define FORGOTTEN_S 30u /* ... and after a dead node is forgotten */
 #define QUIET_S     60u /* then traffic is looked at */
 #define TOKEN_SPACE 2000u
 #define AWAY_S      100u /* so long gone, whatever its clock says, others had its keys */
@@ -224,6 +225,30 @@ static void check_traffic(struct run *r) {
     }
 }
 
+static uint64_t count_forgotten(void) {
+    uint64_t count = 0;
+
+    for (uint32_t i = 0; i < sim_cluster.count; i++) {
+        count += sim_runs(i) ? sim_cluster.nodes[i].m->ring.stats.forgotten : 0;
+    }
+    return count;
+}
+
+/* A node that died before the calm may be forgotten during it. That changes the ring, and so does
+ * a node that then takes back a token that it had lost to the dead one. */
+static void wait_for_rings(struct run *r) {
+    uint32_t until_s = RINGS_S;
+
+    for (uint32_t s = 0; s < until_s && !r->failed; s++) {
+        uint64_t forgotten = count_forgotten();
+
+        sim_second(r);
+        if (count_forgotten() != forgotten && s + FORGOTTEN_S > until_s) {
+            until_s = s + FORGOTTEN_S;
+        }
+    }
+}
+
 static void calm(struct run *r) {
     r->lossy_ns = sim_world.loss > 0 ? sim_world.now_ns : 0;
     sim_world.loss = 0;
@@ -241,9 +266,7 @@ static void calm(struct run *r) {
     if (sim_cluster_until(sim_members_agree, NULL, CALM_MS) == UINT64_MAX) {
         sim_fail(r, "members do not agree after the calm", 0, 0);
     }
-    for (uint32_t i = 0; i < RINGS_S && !r->failed; i++) {
-        sim_second(r);
-    }
+    wait_for_rings(r);
     if (!r->failed) {
         sim_check_equal(r);
         sim_check_left(r);
