@@ -110,7 +110,8 @@ bool sim_routes(uint32_t i) {
 struct oc_ring_snapshot *sim_whole_picture(uint32_t i) {
     const struct oc_membership *m = sim_cluster.nodes[i].m;
     struct oc_ring_snapshot_config cfg = {.self = m->life.cfg.id,
-                                          .replication = m->snapshot->replication};
+                                          .replication = m->snapshot->replication,
+                                          .inactive = m->snapshot->inactive};
 
     if (sim_routes(i)) {
         oc_ring_snapshot_ref(m->snapshot);

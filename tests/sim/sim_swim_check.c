@@ -190,12 +190,15 @@ static void check_own(struct run *r, uint32_t i) {
     const struct oc_membership *m = sim_cluster.nodes[i].m;
     const struct oc_ring_node *own =
         m->life.phase == OC_LIFE_IDLE ? NULL : oc_ring_find(&m->ring, m->life.cfg.id);
+    const struct sim_node *node = &sim_cluster.nodes[i];
+    const struct oc_ring_snapshot *s = m->snapshot;
 
+    if (!node->loaded && s != NULL && s->self != OC_RING_NOBODY && s->members[s->self].routed) {
+        sim_fail(r, "a node owns keys before its store is loaded", i, i);
+    }
     if (own == NULL) {
         return;
     }
-    const struct sim_node *node = &sim_cluster.nodes[i];
-
     if (own->state == OC_RING_ACTIVE && !node->loaded) {
         sim_fail(r, "a node is ACTIVE before its store is loaded", i, i);
     }

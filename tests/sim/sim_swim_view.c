@@ -28,8 +28,15 @@ static bool fresh(uint32_t i, const struct oc_ring_node *n) {
     return is_self(i, n) || oc_ring_fresh(&m->ring, n, oc_membership_now(m));
 }
 
+/* A node does not believe others that it is ACTIVE. */
+static enum oc_ring_state state_of(uint32_t i, const struct oc_ring_node *n) {
+    bool inactive = is_self(i, n) && sim_cluster.nodes[i].m->life.phase != OC_LIFE_ACTIVE;
+
+    return n->state == OC_RING_ACTIVE && inactive ? OC_RING_JOINING : n->state;
+}
+
 static bool owns(uint32_t i, const struct oc_ring_node *n) {
-    return n->state == OC_RING_ACTIVE && n->addr.len > 0 && fresh(i, n);
+    return state_of(i, n) == OC_RING_ACTIVE && n->addr.len > 0 && fresh(i, n);
 }
 
 /* What clients and nodes route by, as the entries have it. */
@@ -39,7 +46,7 @@ static uint64_t view_of(uint32_t i) {
 
     for (uint32_t k = 0; k < ring->count; k++) {
         const struct oc_ring_node *n = ring->nodes[k];
-        int64_t facts[] = {(int64_t)n->state, n->registered_s};
+        int64_t facts[] = {(int64_t)state_of(i, n), n->registered_s};
 
         if (n->state != OC_RING_LEFT && fresh(i, n)) {
             h = oc_hash_seeded(n->id, h);

@@ -190,6 +190,42 @@ static void test_minority_waits_for_the_timeout(void **state) {
     }
 }
 
+static unsigned heard_of_earlier_run;
+
+static void owns_nothing_while_loading(uint32_t i) {
+    if (!sim_runs(i) || sim_cluster.nodes[i].loaded || node(i)->snapshot == NULL) {
+        return;
+    }
+    const struct oc_ring_snapshot *s = node(i)->snapshot;
+
+    if (s->self != OC_RING_NOBODY) {
+        heard_of_earlier_run += entry(i, i)->state == OC_RING_ACTIVE;
+        assert_false(s->members[s->self].routed);
+    }
+}
+
+/* After a crash the others still gossip its ACTIVE entry. That may arrive before it registers. */
+static void test_entry_of_an_earlier_run_makes_no_owner(void **state) {
+    (void)state;
+    for (uint64_t seed = 0; seed < 40; seed++) {
+        cluster(5, 4, seed);
+        sim_world.max_delay_ns = 50 * OC_NS_PER_MS;
+        start(4, "node00:7000");
+        while (!active(4)) {
+            sim_world_run(10);
+        }
+        sim_cluster.load_ms = 10000;
+        sim_cluster.step = owns_nothing_while_loading;
+        sim_world_run(seed * 25);
+        sim_node_kill(4, false);
+        start(4, "node00:7000");
+        sim_world_run(15000);
+        assert_true(active(4) && routed(4) == 5);
+        sim_cluster_done();
+    }
+    assert_true(heard_of_earlier_run > 0);
+}
+
 /* ---- clocks ---- */
 
 static void set_clock(uint32_t i, int64_t skew_s) {
@@ -407,6 +443,7 @@ int main(void) {
         cmocka_unit_test(test_first_node_with_a_new_disk_is_claimed),
         cmocka_unit_test(test_renamed_first_node_is_claimed),
         cmocka_unit_test(test_minority_waits_for_the_timeout),
+        cmocka_unit_test(test_entry_of_an_earlier_run_makes_no_owner),
         cmocka_unit_test(test_clock_steps_change_no_routes),
         cmocka_unit_test(test_cluster_time_follows_a_step_of_all_clocks),
         cmocka_unit_test(test_node_that_starts_with_a_wrong_clock_takes_the_clusters),

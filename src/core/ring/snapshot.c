@@ -28,13 +28,21 @@ static bool is_fresh(const struct oc_ring *r, const struct oc_ring_node *n, stru
     return OC_PLANT(RING_STALE_ROUTED) || oc_ring_fresh(r, n, now) || oc_span_equal(n->id, self);
 }
 
+static enum oc_ring_state state_of(const struct oc_ring_node *n,
+                                   const struct oc_ring_snapshot_config *cfg) {
+    if (n->state == OC_RING_ACTIVE && cfg->inactive && oc_span_equal(n->id, cfg->self)) {
+        return OC_RING_JOINING;
+    }
+    return n->state;
+}
+
 /* Equal version means equal nodes: only who is fresh may differ. */
 static bool still_valid(const struct oc_ring *r, const struct oc_ring_snapshot_config *cfg,
                         const struct oc_ring_snapshot *prev, struct oc_now now) {
     uint32_t at = 0;
 
     if (prev == NULL || prev->version != r->version || prev->replication != cfg->replication ||
-        prev->compat != cfg->epoch_compat) {
+        prev->compat != cfg->epoch_compat || prev->inactive != cfg->inactive) {
         return false;
     }
     for (uint32_t i = 0; i < r->count; i++) {
@@ -87,7 +95,7 @@ static bool add_members(struct oc_ring_snapshot *s, const struct oc_ring *r,
             .id = keep_text(&p, n->id),
             .addr = keep_text(&p, n->addr),
             .registered_s = n->registered_s,
-            .state = n->state,
+            .state = state_of(n, cfg),
             .fresh = is_fresh(r, n, cfg->self, now),
             .token_count = n->token_count,
             .first_token = n->token_count > 0 ? n->tokens[0] : 0,
@@ -340,6 +348,7 @@ struct oc_ring_snapshot *oc_ring_snapshot(const struct oc_ring *r,
     oc_ref_init(&s->ref, release);
     s->version = r->version;
     s->compat = cfg->epoch_compat;
+    s->inactive = cfg->inactive;
     s->replication = cfg->replication;
     s->self = OC_RING_NOBODY;
     if (!add_members(s, r, cfg, now) || !add_slots(s, r) || !add_replies(s, r)) {

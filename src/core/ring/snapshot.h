@@ -33,6 +33,7 @@ struct oc_ring_snapshot {
     uint64_t version; /* of the ring it was built from */
     uint64_t epoch;   /* what replies carry; 0 only for an empty ring in compat mode */
     bool compat;
+    bool inactive;        /* as in its configuration */
     uint32_t replication; /* the replication factor announced */
     uint32_t member_count;
     struct oc_ring_member *members; /* every node that is not LEFT, by id */
@@ -53,6 +54,9 @@ struct oc_ring_snapshot_config {
     struct oc_span self;  /* our id: never stale to ourselves */
     uint32_t replication; /* 1 to OC_RING_OWNERS_MAX */
     bool epoch_compat;    /* the epoch of Go's nodes instead of ours */
+    /* This process is not ACTIVE. An entry of ours that says so is from an earlier run, and is
+     * shown as JOINING. */
+    bool inactive;
 };
 
 /* A picture of the ring now, with one reference; the same as `prev` (may be NULL; then one more

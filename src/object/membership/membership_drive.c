@@ -316,6 +316,7 @@ static void count_changes(struct oc_membership *m, const struct oc_ring_snapshot
 static void picture(struct oc_membership *m) {
     struct oc_ring_snapshot_config cfg = {
         .self = oc_span_str(m->cfg.options.node_id),
+        .inactive = m->life.phase != OC_LIFE_ACTIVE,
         .replication = (uint32_t)m->cfg.options.replication_factor,
         .epoch_compat = m->cfg.options.epoch_compat,
     };

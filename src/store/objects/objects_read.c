@@ -48,6 +48,7 @@ uint64_t oc_objects_newest_stamp(struct oc_objects *s) {
 }
 
 bool oc_objects_lost_writes(struct oc_objects *s) {
+    OC_CHECK(s->loaded);
     return s->log.lost_writes;
 }
 
