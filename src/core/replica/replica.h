@@ -230,8 +230,9 @@ struct oc_push_header oc_replica_push_header(struct oc_replica *r, struct oc_spa
 bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header *header);
 /* A pushed value is complete. 0: store it with *ret_ignore_through, then call oc_replica_received
  * with *ret_ticket. OC_E_EXISTS: discard it and report success. OC_E_UNAVAILABLE: refuse it. */
-int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp, bool pending,
-                       uint64_t *ret_ignore_through, unsigned *ret_ticket);
+int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp,
+                       const struct oc_push_header *header, uint64_t *ret_ignore_through,
+                       unsigned *ret_ticket);
 void oc_replica_received(struct oc_replica *r, unsigned ticket);
 
 /* ---- requests of clients ---- */

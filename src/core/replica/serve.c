@@ -368,8 +368,9 @@ bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header
     return oc_clock_peek(r) >> 8 <= (header->sent_at >> 8) + OC_COPY_AGE_MAX_US;
 }
 
-int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp, bool pending,
-                       uint64_t *ret_ignore_through, unsigned *ret_ticket) {
+int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp,
+                       const struct oc_push_header *header, uint64_t *ret_ignore_through,
+                       unsigned *ret_ticket) {
     struct oc_replica *r = io->replica;
     const struct oc_layout *l = oc_replica_layout(io);
 
@@ -381,11 +382,19 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
 
     (void)oc_clock_see(r, stamp); /* hellos spread a step of the clock */
     oc_replica_lock(r);
+    uint64_t dirty_stamp = atomic_load(&r->dirty_stamp);
     /* As in serve_write; the write's marker follows. */
-    bool doubtful =
-        (pending && stamp < atomic_load(&r->dirty_stamp)) || keeps_later(r, key, stamp, since);
-    int rc = since == OC_NOT_HELD || doubtful ? OC_E_EXISTS : admit(r, key, stamp, pending);
+    bool doubtful = (header->pending && stamp < dirty_stamp) || keeps_later(r, key, stamp, since);
+    int rc;
 
+    if (since == OC_NOT_HELD || doubtful) {
+        rc = OC_E_EXISTS;
+    } else if (header->sent_at < dirty_stamp) {
+        /* A later write may have overtaken it, and been among the entries that were invalidated. */
+        rc = OC_E_UNAVAILABLE;
+    } else {
+        rc = admit(r, key, stamp, header->pending);
+    }
     /* The claim outlasts the write to the store. */
     claim_of(r, oc_hash_key(key))->ends_ns = r->ticked_ns + 1;
     oc_replica_unlock(r);

@@ -156,13 +156,14 @@ static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
     }
 }
 
-/* A member that is down may have replaced the value, and its receivers would trust it. */
+/* A member that is down may have replaced the value, and its receivers would trust it. It may also
+ * have taken a conditional write that did not see this one, so a delete must not succeed either. */
 static bool is_in_doubt(const struct oc_replica_write *w, const struct oc_layout *l) {
     const struct oc_replica_env *env = &w->io->replica->env;
     uint64_t trusted_after = oc_layout_trusted_after(l, &w->plan, OC_USE_FINISH);
     struct oc_copy own;
 
-    return trusted_after != 0 && w->item.kind == OC_COPY_VALUE &&
+    return trusted_after != 0 && w->item.kind != OC_COPY_MISSING &&
            env->peek(env->ctx, w->item.key, &own) && own.seq <= trusted_after;
 }
 

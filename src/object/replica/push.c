@@ -170,7 +170,8 @@ static void take_end(void *state, const struct oc_op_meta *meta) {
     if (refuse_if_stalled(in)) {
         return;
     }
-    int rc = oc_replica_receive(in->rq.w->replica, in->rq.key, in->meta.stamp, in->meta.pending,
+    struct oc_push_header header = {in->meta.pushed_at, in->meta.pending};
+    int rc = oc_replica_receive(in->rq.w->replica, in->rq.key, in->meta.stamp, &header,
                                 &in->meta.ignore_through, &in->ticket);
 
     (void)meta; /* the header has said it all */

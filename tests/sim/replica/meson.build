@@ -48,6 +48,8 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a node that restarts in a long split stays on the larger side', '690480544', '10'],
                 ['a delayed write does not outlive the eviction of a later one', '412000184', '59'],
                 ['a new hint does not wait for the values of older ones', '412000328', '55'],
+                ['a late copy does not replace a write that was invalidated', '804229468', '0'],
+                ['a delete fails if a majority that has stopped may have written past it', '804226227', '108'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
                 ['stamps rise with a lead that has grown', '412000008', '37'],
                 ['the primary of most writes is passed over if its disk is slow', '690480539', '44']]

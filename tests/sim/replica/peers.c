@@ -162,8 +162,8 @@ static void serve_push(struct sim_node *n, struct sim_caller caller, struct oc_s
     ask->write.done = push_stored;
     int rc = !oc_replica_push_is_recent(n->replica, &header)
                  ? OC_E_UNAVAILABLE
-                 : oc_replica_receive(n->worker.replica, ask->item.key, ask->item.stamp,
-                                      header.pending, &ask->write.ignore_through, &ask->ticket);
+                 : oc_replica_receive(n->worker.replica, ask->item.key, ask->item.stamp, &header,
+                                      &ask->write.ignore_through, &ask->ticket);
 
     if (rc == 0) {
         oc_replica_store(n->worker.replica, ask);
