@@ -8,7 +8,6 @@
 #define JOURNAL_MAX   (UINT64_C(1) << 33)
 #define ANNOUNCE_MS   2000u /* after a handover, for the other members to hear of it */
 #define LINGER_MS     200u
-#define PEERS_WAIT_MS 3000u
 #define STATS_EVERY   20u /* ticks between two looks at the store's counters */
 
 /* ---- the machine's environment ---- */
@@ -220,52 +219,6 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
 
 /* ---- ticks ---- */
 
-/* A majority can form just before another node that starts with it is up. While this node doubts
- * that one, it may not have heard of all the writes that it missed. */
-static bool awaits_doubted(const struct oc_replication *rep, const struct oc_layout *l) {
-    return l->doubts && oc_mono_ns() < rep->serving_ns + PEERS_WAIT_MS * OC_NS_PER_MS;
-}
-
-static void publish_probes(struct oc_replication *rep, const struct oc_layout *l,
-                           const struct oc_replica_status *status) {
-    uint32_t up = 0;
-    uint32_t lost = 0;
-
-    for (uint32_t i = 0; i < l->count; i++) {
-        up += l->members[i].up;
-        lost += !l->members[i].up && l->members[i].voter;
-    }
-    const char *why = NULL;
-
-    if (l->refusal != NULL) {
-        why = l->refusal;
-    } else if (status->aside) {
-        why = "this node cannot keep up with writes";
-    } else if (l->factor >= 3 && up < lost) {
-        why = "most nodes are out of reach";
-    } else if (!oc_layout_covers_any(l)) {
-        why = "no key has a majority of its owners";
-    }
-    if (why != NULL) {
-        rep->serving_ns = 0;
-    } else if (rep->serving_ns == 0) {
-        rep->serving_ns = oc_mono_ns();
-    }
-    /* A node that starts out of the others' reach does not know yet what it lacks. */
-    bool complete = why == NULL && status->ready && !status->refilling && !awaits_doubted(rep, l);
-
-    /* After a removal all members fill at once. They must not all leave the load balancer. */
-    rep->filled = !status->aside && ((rep->filled && rep->ready) || complete);
-    rep->probe_failures[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
-    why = why == NULL && !rep->filled ? "receiving copies" : why;
-    rep->probe_failures[OC_PROBE_READY] = l->fallback ? NULL : why;
-    why =
-        why == NULL && (!l->steady || status->hints > 0) ? "a member is down or lacks copies" : why;
-    rep->probe_failures[OC_PROBE_RESTART] = l->fallback ? NULL : why;
-    rep->alone =
-        !l->fallback && l->cut_off != 0 && up == 1 && status->presence != OC_PRESENCE_STOPPED;
-}
-
 static struct oc_membership_stats gossip_stats(struct oc_replication *rep) {
     struct oc_membership_stats stats = {0};
 
@@ -289,13 +242,16 @@ static void show_withdrawal(struct oc_replication *rep, bool withdrawn) {
     pthread_mutex_unlock(&rep->svc->attached);
 }
 
-/* A majority is enough to serve. The other nodes that start together get a moment to join it. */
-static bool awaits_peers(struct oc_replication *rep, const struct oc_layout *l) {
-    rep->first_ready_ns = rep->first_ready_ns != 0 ? rep->first_ready_ns : oc_mono_ns();
-    if (l->fallback || oc_mono_ns() > rep->first_ready_ns + PEERS_WAIT_MS * OC_NS_PER_MS) {
-        return false;
+static void publish_probes(struct oc_replication *rep, const struct oc_layout *l,
+                           const struct oc_replica_status *status) {
+    uint32_t live = rep->probes.ready ? 0 : (uint32_t)gossip_stats(rep).live;
+
+    oc_probes_update(&rep->probes, l, status, live, oc_mono_ns());
+    for (size_t i = 0; i < OC_PROBES; i++) {
+        atomic_store(&rep->probe_failures[i], rep->probes.failures[i]);
     }
-    return gossip_stats(rep).live > l->count;
+    atomic_store(&rep->alone, rep->probes.alone);
+    atomic_store(&rep->ready, rep->probes.ready);
 }
 
 /* Gossip finds a seed before the member tables merge. */
@@ -325,11 +281,8 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
         oc_objects_acknowledge_loss(cfg->objects);
     }
     if (l != NULL) {
-        publish_probes(rep, l, &status);
         check_seeds(rep, io->replica, l);
-    }
-    if (l != NULL && status.ready && !atomic_load(&rep->ready) && !awaits_peers(rep, l)) {
-        atomic_store(&rep->ready, true);
+        publish_probes(rep, l, &status);
     }
     if (l != NULL && l->generation != rep->told_generation) {
         rep->told_generation = l->generation;

@@ -5,6 +5,7 @@
 #ifndef OC_OBJECT_REPLICA_REPLICA_H
 #define OC_OBJECT_REPLICA_REPLICA_H
 
+#include "core/replica/probes.h"
 #include "core/replica/replica.h"
 #include "object/op/service.h"
 
@@ -30,13 +31,6 @@ int oc_replication_remove_journal(const struct oc_disk *disk, struct oc_error *e
 struct oc_replica *oc_svc_replica(const struct oc_svc *s);
 /* False until the node has caught up once; true without replication. */
 bool oc_replication_is_ready(const struct oc_svc *s);
-/* Each includes the one before it. */
-enum oc_probe {
-    OC_PROBE_TRAFFIC, /* it can answer requests */
-    OC_PROBE_READY,   /* ... and has received its copies since it started */
-    OC_PROBE_RESTART, /* ... and every member is up and has its copies */
-    OC_PROBES,
-};
 /* Why the probe fails, as a literal; NULL if it passes. */
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe);
 /* Whether it reaches no other member, although some may be running. */

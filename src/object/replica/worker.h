@@ -30,11 +30,9 @@ struct oc_replication {
     struct oc_timer tick;
     struct oc_ring_snapshot *seen; /* a reference */
     uint64_t told_generation, stopped_ns;
-    uint64_t first_ready_ns; /* when the machine was first ready */
-    uint64_t serving_ns;     /* since when the layout lets it take traffic; 0: it does not */
+    struct oc_probes probes;
     unsigned ticks;
     bool unwritable, start_failed, found_seeds;
-    bool filled; /* it has had all its copies since it started or was passed over */
 };
 
 /* Work for another member, to be given up when that member is down or this node closes. */
