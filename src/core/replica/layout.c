@@ -569,9 +569,13 @@ uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan
     case OC_USE_SERVE:
         break;
     case OC_USE_FINISH:
+        /* A drained node hears of no later write or purge, which a new party may lack too. */
+        if (l->self == OC_NO_MEMBER) {
+            return greater(l->absent_seq, p->doubt_seq);
+        }
         /* A node that has stopped only finishes the writes that it began with its leases. But a
          * member that is lost may have stood in meanwhile, unknown to the next stand-in. */
-        if ((l->self == OC_NO_MEMBER || !l->members[l->self].up) && l->cut_off == 0) {
+        if (!l->members[l->self].up && l->cut_off == 0) {
             return 0;
         }
         return p->doubt_seq;

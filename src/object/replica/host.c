@@ -5,10 +5,10 @@
 #include "object/membership/membership.h"
 #include "object/replica/worker.h"
 
-#define JOURNAL_MAX   (UINT64_C(1) << 33)
-#define ANNOUNCE_MS   2000u /* after a handover, for the other members to hear of it */
-#define LINGER_MS     200u
-#define STATS_EVERY   20u /* ticks between two looks at the store's counters */
+#define JOURNAL_MAX (UINT64_C(1) << 33)
+#define ANNOUNCE_MS 2000u /* after a handover, for the other members to hear of it */
+#define LINGER_MS   200u
+#define STATS_EVERY 20u /* ticks between two looks at the store's counters */
 
 /* ---- the machine's environment ---- */
 

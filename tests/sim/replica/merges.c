@@ -143,6 +143,20 @@ void merge_a_group_in_chaos(void) {
     }
 }
 
+/* Node 0 may first hear of the larger side as members that the smaller side has removed. */
+void merge_with_a_split_cluster(void) {
+    sim.expires = true;
+    start_apart(true);
+    sim_node_kill(&sim.nodes[7]);
+    cut_in_two(1u << 1);
+    sim.idle = false;
+    sim_world_run(sim.remove_ms + 5000);
+    sim.idle = true;
+    sim_world_run(12000);
+    heal();
+    start(&sim.nodes[7]);
+}
+
 /* The others know its id, but not that it serves. */
 void replace_a_disk_apart(void) {
     excuse_all();

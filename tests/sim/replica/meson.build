@@ -32,7 +32,8 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '974465126', '974465394', '974465889', '974466066', '567461064', '567461272', '76989327', '76990129',
   '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
   '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
-  '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044']
+  '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
+  '5000139']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -50,6 +51,12 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a new hint does not wait for the values of older ones', '412000328', '55'],
                 ['a late copy does not replace a write that was invalidated', '804229468', '0'],
                 ['a delete fails if a majority that has stopped may have written past it', '804226227', '108'],
+                ['a drained node that was cut off gives no value to a new one', '1005', '106'],
+                ['a drained node that was cut off does not empty the cache', '737', '106'],
+                ['an admitted node does not forward to one that is still held', '205', '99'],
+                ['a hello that times out in a pause does not make its member down', '804226352', '84'],
+                ['a separate cluster outdates the larger side of a split', '45', '116'],
+                ['the end of a stray group needs no layout', '804226510', '112'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
                 ['stamps rise with a lead that has grown', '412000008', '37'],
                 ['the primary of most writes is passed over if its disk is slow', '690480539', '44']]
@@ -60,14 +67,17 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
+test('replication, nodes that stopped together start into a split', sim_replica,
+  args: ['--seeds', '10', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
 foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '116'],
+  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '118'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
+                ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['a node stays out if its tokens change just before its admission', '803353249', 'n5 serves beside'],
                 ['no miss while calls are lost and a node has stepped aside', '803356158', 'key 30 missed through n4'],
                 ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]

@@ -159,6 +159,27 @@ void stop_two_behind_one_cut_link(void) {
     sim_world_run(3000);
 }
 
+/* Each may hear that the others have stopped, or that one has started again. None may take itself
+ * for the last to have served. */
+void restart_all_into_a_split(void) {
+    use_default_timers();
+    rolling_restart();
+    settle();
+    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    for (uint32_t i = 1; i <= 3; i++) {
+        sim_node_stop(&sim.nodes[i]);
+        sim_world_run(sim_below(sim_chance(0.7) ? 3 : 200));
+    }
+    for (uint32_t i = 1; i <= 3; i++) {
+        await_exit(&sim.nodes[i]);
+    }
+    cut_in_two(1u << (1 + sim_below(3)));
+    for (uint32_t i = 1; i <= 3; i++) {
+        start(&sim.nodes[i]);
+    }
+    sim_world_run(8000);
+}
+
 /* Node 3 serves alone before its join has ended, and forgets an owner that then returns. */
 void forget_an_owner_while_joining(void) {
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;

@@ -561,6 +561,20 @@ static void check_traffic(void) {
     sim_fail(SIM_TRAFFIC, "more than 1500 calls and wake-ups in 2 s at rest");
 }
 
+/* A hint that a split has held up makes its receiver catch up, so that time does not count. */
+static void check_layouts(void) {
+    do {
+        uint64_t before = count_layouts();
+
+        sim.late_packets = 0;
+        sim_world_run(2000);
+        if (count_layouts() == before) {
+            return;
+        }
+    } while (sim.late_packets > 0);
+    sim_fail(SIM_TRAFFIC, "requests have changed a layout");
+}
+
 /* Everything is repaired. Then the replicas must agree, and all promises hold again. */
 static void check_recovery(void) {
     heal();
@@ -584,12 +598,7 @@ static void check_recovery(void) {
     sim.splits = false;
     sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
     sim.idle = false;
-    uint64_t before = count_layouts();
-
-    sim_world_run(2000);
-    if (count_layouts() != before) {
-        sim_fail(SIM_TRAFFIC, "requests have changed a layout");
-    }
+    check_layouts();
 }
 
 void sim_run(uint64_t seed, uint32_t script) {

@@ -712,5 +712,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {restart_a_group_into_the_cluster, 1, 2, false},
     {restart_a_group_into_the_cluster, 2, 3, false},
     {restart_a_group_into_the_cluster, 3, 4, false},
+    {merge_with_a_split_cluster, 2, 3, true},
+    {restart_all_into_a_split, 3, 3, false},
     {hold_up_a_hint, 1, 3, false},
 };

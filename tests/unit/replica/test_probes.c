@@ -16,7 +16,8 @@ static const struct oc_replica_status caught_up = {.ready = true};
 /* Three members at factor 3, of which the first `up` are up. The others are doubted. */
 static void set_up_members(struct oc_layout *l, uint32_t up) {
     for (uint32_t i = 0; i < l->count; i++) {
-        l->members[i] = (struct oc_layout_member){.role = OC_ROLE_FULL, .up = i < up, .voter = true};
+        l->members[i] =
+            (struct oc_layout_member){.role = OC_ROLE_FULL, .up = i < up, .voter = true};
     }
     l->steady = up == l->count;
     l->doubts = !l->steady;

@@ -30,6 +30,15 @@ static bool has_unheard(const struct oc_members *m) {
     return false;
 }
 
+static bool has_missed(const struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (oc_is_member(peer) && peer->missed) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Once every member is heard, earlier absences no longer matter. */
 static void forget_overlaps(struct oc_members *m) {
     if (has_unheard(m)) {
@@ -196,6 +205,10 @@ void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t new
     bool witnessed = has_witness(m) || OC_PLANT(REPLICA_TRUST_STOPPED);
     bool heirs_heard = has_heard_heirs(m);
 
+    /* A drained node gets no hints, so it cannot make up for a time out of touch. */
+    if (!oc_is_member(m->self) && has_missed(m)) {
+        m->absent_seq = newest_seq;
+    }
     l->absent_seq = m->absent_seq;
     for (struct oc_layout_member *member = l->members; member < l->members + l->count; member++) {
         struct peer *peer = oc_table_find(m, member->seat->key);

@@ -145,7 +145,9 @@ static void explain(struct oc_members *m, const struct peer *obstacle, uint64_t 
 /* Which nodes are down is found out anew, or the first layout would leave out some that serve. */
 static void release(struct oc_members *m) {
     oc_table_each (peer, m) {
-        if (peer->liveness == OC_PEER_DOWN) {
+        /* Calls pass between held nodes, so one that is still held may count as up. */
+        if (peer->liveness == OC_PEER_DOWN ||
+            (oc_is_held(m) && (peer->flags & OC_HELLO_STARTING) != 0)) {
             peer->liveness = OC_PEER_UNKNOWN_YET;
         }
         peer->silent_ns = peer->cut_off_ns = peer->disagreed_ns = 0;

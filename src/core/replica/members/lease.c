@@ -500,6 +500,10 @@ static void hello_failed(struct oc_members *m, struct peer *peer, int code, uint
     peer->legacy = peer->legacy || code == OC_E_UNIMPLEMENTED;
     peer->acked_changes = code == OC_E_ABORTED ? 0 : peer->acked_changes;
     peer->disagrees = false;
+    /* Our own pause may have made it time out, and says nothing of the member. */
+    if (peer->asked_ns < m->resumed_ns) {
+        return;
+    }
     if (peer->failed || peer->legacy || peer->liveness == OC_PEER_DOWN) {
         set_liveness(m, peer, OC_PEER_DOWN);
     } else {

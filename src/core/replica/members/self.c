@@ -14,6 +14,8 @@ struct poll {
     uint32_t takers;             /* ... and of them are not stopping */
     bool complete;               /* every member is up, and none is stopping or catching up */
     bool accounted;              /* every member is up, stopped or timed out */
+    bool all_heard;              /* every member is up or timed out */
+    bool voter_up;               /* another member is up and a voter */
     bool all_vote;               /* every other member is a voter */
     bool owed;                   /* we have hints for one of them */
     bool stays;                  /* some member is not draining */
@@ -24,7 +26,7 @@ struct poll {
 static struct poll take_poll(const struct oc_members *m) {
     struct poll p = {.known = true, .all = UINT64_MAX, .complete = true, .accounted = true};
 
-    p.first = p.first_returning = p.all_vote = true;
+    p.first = p.first_returning = p.all_vote = p.all_heard = true;
     oc_table_each (peer, m) {
         p.stays = p.stays || (oc_is_member(peer) && peer->row.role != OC_ROLE_DRAINING);
         if (peer == m->self || !oc_is_member(peer)) {
@@ -39,8 +41,10 @@ static struct poll take_poll(const struct oc_members *m) {
             p.complete = false;
             p.accounted =
                 p.accounted && (peer->timed_out || peer->row.presence == OC_PRESENCE_STOPPED);
+            p.all_heard = p.all_heard && peer->timed_out;
             continue;
         }
+        p.voter_up = p.voter_up || peer->row.voter;
         p.known = p.known && peer->heard_view == m->view;
         p.all &= peer->flags;
         p.others++;
@@ -125,14 +129,24 @@ static void begin_change(struct oc_members *m, const struct poll *p) {
     oc_self_changed(m);
 }
 
+static bool may_vote_again(const struct oc_members *m, const struct poll *p) {
+    if (m->r->layout->next_factor + m->factor < 4) {
+        return true; /* no majority is needed */
+    }
+    /* If only this node has lacked its vote, those that are down need not hear of it: a majority of
+     * the other owners shares a member with any majority of all. */
+    if (p->all_vote && m->others_voted) {
+        return true;
+    }
+    /* Members that return vote again one at a time, so that they never form a majority that the
+     * voters have not heard of. Only a voter can tell that a stopped member has not done so. */
+    return p->first_returning && (p->voter_up ? p->accounted : p->all_heard);
+}
+
 static void catch_up(struct oc_members *m, const struct poll *p) {
     struct oc_row *row = &m->self->row;
 
-    /* Members that return vote again one at a time, so that they never form a majority that the
-     * voters have not heard of. If only this node has lacked its vote, those that are down need
-     * not hear of it: a majority of the other owners shares a member with any majority of all. */
-    if (!row->voter && ((p->all_vote && m->others_voted) || (p->accounted && p->first_returning) ||
-                        m->r->layout->next_factor + m->factor < 4)) {
+    if (!row->voter && may_vote_again(m, p)) {
         row->voter = true;
         oc_self_changed(m);
     }
@@ -166,7 +180,7 @@ static void stop_or_resume(struct oc_members *m, const struct poll *p, uint64_t 
     bool done = (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
 
     if (presence == OC_PRESENCE_STOPPED) {
-        if (m->self->row.voter) { /* it had only stepped aside */
+        if (m->self->row.voter && !oc_self_is_last_voter(m)) { /* it had only stepped aside */
             m->self->row.voter = false;
             oc_self_changed(m);
         }

@@ -100,6 +100,15 @@ int oc_table_set_row(struct oc_members *m, struct peer *peer, const struct oc_ro
     return 0;
 }
 
+static bool logs_for_a_removed_member(const struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (peer->row.split == OC_SPLIT_LOGGED && !oc_is_member(peer)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* A removed member's row stays, so that an old copy of the table cannot bring it back. */
 static void limit_removed(struct oc_members *m) {
     struct peer *oldest = NULL;
@@ -132,10 +141,11 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
     if (role != OC_ROLE_REMOVED || peer == m->self) {
         return;
     }
-    /* A member that was drained takes the record of its writes with it. */
+    /* A member that was drained takes the record of its writes with it. Its drain has waited until
+     * no member needed that record, but not for those that were removed. */
     if (oc_was_drained(&peer->row) && m->r->layout != NULL &&
         oc_layout_find(m->r->layout, peer->seat->key) != OC_NO_MEMBER) {
-        m->split.spoiled = true;
+        m->split.spoiled = m->split.spoiled || logs_for_a_removed_member(m);
         oc_merge_limit(m, 0);
     }
     if (oc_was_drained(&peer->row)) {
@@ -223,6 +233,15 @@ void oc_self_changed(struct oc_members *m) {
     row_changed(m, m->self);
 }
 
+bool oc_self_is_last_voter(const struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (peer != m->self && oc_is_member(peer) && (peer->row.voter || oc_is_up(peer))) {
+            return false;
+        }
+    }
+    return true;
+}
+
 void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     struct oc_row *row = &m->self->row;
     enum oc_presence_state presence =
@@ -241,7 +260,9 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     row->presence = presence;
     row->served += presence == OC_PRESENCE_READY;
     /* A node that steps aside keeps its vote, so that it can restore a majority at once. */
-    row->voter = row->voter && (presence != OC_PRESENCE_STOPPED || m->pace.aside);
+    if (presence == OC_PRESENCE_STOPPED && !m->pace.aside && !oc_self_is_last_voter(m)) {
+        row->voter = false;
+    }
     row->handed = false;
     row->replaces = row->replaces && presence != OC_PRESENCE_READY;
     oc_self_changed(m);
@@ -311,6 +332,11 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
     distrust_copies(m, peer);
     living.role = row->role == OC_ROLE_REMOVED ? OC_ROLE_DRAINING : row->role;
     living.split = row->role == OC_ROLE_REMOVED ? row->split : OC_SPLIT_NONE;
+    /* The sender's log lacks what we wrote as an owner that had never heard of this member. */
+    if (living.split == OC_SPLIT_LOGGED && peer->row.birth == 0 &&
+        m->self->row.role != OC_ROLE_JOINING && m->stored_until_s != OC_NO_WRITES) {
+        living.split = OC_SPLIT_UNLOGGED;
+    }
     if (oc_table_set_row(m, peer, &living) != 0) {
         return;
     }

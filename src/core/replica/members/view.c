@@ -183,6 +183,31 @@ static void describe_member(struct oc_members *m, struct peer *peer,
     member->lease_ends_ns = peer->grant_ends_ns;
 }
 
+/* Without any voter, the nodes on both sides of a split would serve. */
+static bool lacks_voters(const struct oc_layout *l) {
+    for (uint32_t i = 0; i < l->count; i++) {
+        if (l->members[i].voter) {
+            return false;
+        }
+    }
+    return (l->factor >= 3 || l->next_factor >= 3) && l->self != OC_NO_MEMBER &&
+           l->members[l->self].up;
+}
+
+static const char *find_refusal(const struct oc_members *m, const struct oc_layout *l,
+                                uint32_t up) {
+    if (up < m->r->cfg.min_members) {
+        return "fewer nodes are up than -min-members";
+    }
+    if (m->usurper_birth > m->self->row.birth) {
+        return "another process has this -node-id";
+    }
+    if (m->shut_out) {
+        return "this node is cut off from the others";
+    }
+    return lacks_voters(l) ? "not all nodes are back after a stop of the cluster" : NULL;
+}
+
 static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     struct oc_layout *l = oc_layout_new(oc_table_members(m));
     struct holding h = {.m = m, .l = l, .newest_seq = m->r->env.newest_seq(m->r->env.ctx)};
@@ -207,10 +232,7 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     l->fallback = m->fallback;
     l->distrust_seq = m->distrust_seq;
     l->ready_seq = m->ready_seq;
-    l->refusal = up < m->r->cfg.min_members              ? "fewer nodes are up than -min-members"
-                 : m->usurper_birth > m->self->row.birth ? "another process has this -node-id"
-                 : m->shut_out                           ? "this node is cut off from the others"
-                                                         : NULL;
+    l->refusal = find_refusal(m, l, up);
     if (oc_layout_finish(l, m->r->layout) != 0 || compute_held(&h, l) != 0) {
         oc_ref_put(&l->ref);
         return NULL;
