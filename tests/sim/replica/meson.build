@@ -53,7 +53,7 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a delete fails if a majority that has stopped may have written past it', '804226227', '108'],
                 ['a drained node that was cut off gives no value to a new one', '1005', '106'],
                 ['a drained node that was cut off does not empty the cache', '737', '106'],
-                ['an admitted node does not forward to one that is still held', '205', '99'],
+                ['an admitted node does not forward to a held one that rejects it', '205', '99'],
                 ['a hello that times out in a pause does not make its member down', '804226352', '84'],
                 ['a separate cluster outdates the larger side of a split', '45', '116'],
                 ['the end of a stray group needs no layout', '804226510', '112'],
@@ -68,7 +68,7 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, nodes that stopped together start into a split', sim_replica,
-  args: ['--seeds', '10', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
+  args: ['--seeds', '30', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
 foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)

@@ -166,9 +166,14 @@ void restart_all_into_a_split(void) {
     rolling_restart();
     settle();
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    if (sim_chance(0.3)) { /* a joining node has a vote too */
+        start(&sim.nodes[0]);
+        await(&sim.nodes[0], true);
+        sim_node_kill(&sim.nodes[0]);
+    }
     for (uint32_t i = 1; i <= 3; i++) {
         sim_node_stop(&sim.nodes[i]);
-        sim_world_run(sim_below(sim_chance(0.7) ? 3 : 200));
+        sim_world_run(sim_below(sim_chance(0.7) ? 3 : 2000));
     }
     for (uint32_t i = 1; i <= 3; i++) {
         await_exit(&sim.nodes[i]);
@@ -176,6 +181,7 @@ void restart_all_into_a_split(void) {
     cut_in_two(1u << (1 + sim_below(3)));
     for (uint32_t i = 1; i <= 3; i++) {
         start(&sim.nodes[i]);
+        sim_world_run(sim_below(2) * 2000);
     }
     sim_world_run(8000);
 }

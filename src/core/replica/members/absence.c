@@ -32,7 +32,7 @@ static bool has_unheard(const struct oc_members *m) {
 
 static bool has_missed(const struct oc_members *m) {
     oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->missed) {
+        if (oc_is_member(peer) && peer->missed && !oc_has_left(peer)) {
             return true;
         }
     }

@@ -173,8 +173,10 @@ static bool is_one_way(const struct peer *peer) {
 
 static void watch(struct oc_members *m, struct peer *peer, uint64_t step_ns) {
     uint64_t was_disagreeing = peer->disagreed_ns;
+    /* It may have started during our pause, which only a later hello can show. */
+    bool unasked = peer->recheck && peer->asked_ns < m->resumed_ns;
 
-    peer->silent_ns += peer->asking || peer->failed ? step_ns : 0;
+    peer->silent_ns += (peer->asking || peer->failed) && !unasked ? step_ns : 0;
     peer->disagreed_ns = peer->disagrees ? peer->disagreed_ns + step_ns : 0;
     if (peer->disagreed_ns / RESEND_ROWS_NS != was_disagreeing / RESEND_ROWS_NS) {
         peer->acked_changes = peer->asked_changes = 0;

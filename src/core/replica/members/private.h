@@ -273,7 +273,7 @@ void oc_table_merge(struct oc_members *m, const struct oc_row *row, const struct
                     uint64_t now_ns);
 /* Call it after changing m->self->row. */
 void oc_self_changed(struct oc_members *m);
-/* All others have stopped or are starting. It then keeps its vote, and may start again alone. */
+/* No other member is up or a voter. It then keeps its vote, and may start again alone. */
 bool oc_self_is_last_voter(const struct oc_members *m);
 void oc_self_step(struct oc_members *m, enum oc_presence_event event);
 /* The next layout invalidates entries, which may have replaced writes that are under way. */

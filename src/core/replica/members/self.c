@@ -13,7 +13,7 @@ struct poll {
     uint32_t others;             /* how many they are */
     uint32_t takers;             /* ... and of them are not stopping */
     bool complete;               /* every member is up, and none is stopping or catching up */
-    bool accounted;              /* every member is up, stopped or timed out */
+    bool accounted;              /* every member is up, timed out, or stopped without its vote */
     bool all_heard;              /* every member is up or timed out */
     bool voter_up;               /* another member is up and a voter */
     bool all_vote;               /* every other member is a voter */
@@ -38,9 +38,10 @@ static struct poll take_poll(const struct oc_members *m) {
         p.owners = p.owners || peer->row.role != OC_ROLE_JOINING;
         p.owners_up = p.owners_up || (peer->row.role != OC_ROLE_JOINING && oc_is_up(peer));
         if (!oc_is_up(peer)) {
+            bool abstains = peer->row.presence == OC_PRESENCE_STOPPED && !peer->row.voter;
+
             p.complete = false;
-            p.accounted =
-                p.accounted && (peer->timed_out || peer->row.presence == OC_PRESENCE_STOPPED);
+            p.accounted = p.accounted && (peer->timed_out || abstains);
             p.all_heard = p.all_heard && peer->timed_out;
             continue;
         }
@@ -139,7 +140,8 @@ static bool may_vote_again(const struct oc_members *m, const struct poll *p) {
         return true;
     }
     /* Members that return vote again one at a time, so that they never form a majority that the
-     * voters have not heard of. Only a voter can tell that a stopped member has not done so. */
+     * voters have not heard of. Without a voter, those that have stopped may be doing the same on
+     * the other side of a split. */
     return p->first_returning && (p->voter_up ? p->accounted : p->all_heard);
 }
 

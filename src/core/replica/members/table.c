@@ -252,7 +252,7 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
         !(presence == OC_PRESENCE_FILLING && event == OC_SELF_LOST_RANGES)) {
         return;
     }
-    if (presence == OC_PRESENCE_STOPPED) {
+    if (presence == OC_PRESENCE_STOPPED && oc_is_member(m->self)) {
         oc_absence_note(m);
     } else if (row->presence == OC_PRESENCE_STOPPED) {
         oc_absence_end(m);
@@ -285,7 +285,7 @@ void oc_self_rejoin(struct oc_members *m) {
     m->self->row.role = OC_ROLE_JOINING;
     m->self->row.newcomer = true;
     m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
-    m->r->dirty_generation = m->r->generation + 1; /* the writes that it coordinates end */
+    oc_self_doubt_writes(m);
     m->leftover_op = OC_ITEM_OUTDATE;
     m->split.replayed = false;
     m->r->stats.rejoins++;

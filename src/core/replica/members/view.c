@@ -186,7 +186,8 @@ static void describe_member(struct oc_members *m, struct peer *peer,
 /* Without any voter, the nodes on both sides of a split would serve. */
 static bool lacks_voters(const struct oc_layout *l) {
     for (uint32_t i = 0; i < l->count; i++) {
-        if (l->members[i].voter) {
+        /* A joining member that is down counts for no majority. */
+        if (l->members[i].voter && (l->members[i].up || l->members[i].role != OC_ROLE_JOINING)) {
             return false;
         }
     }
