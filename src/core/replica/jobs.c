@@ -202,6 +202,7 @@ static bool complete_one(struct oc_replica_io *io) {
     w->item.stamp = copy.stamp;
     w->item.kind = copy.kind;
     w->push = copy.kind == OC_COPY_VALUE;
+    w->after_seq = copy.kind == OC_COPY_MISSING ? UINT64_MAX : copy.seq - 1;
     oc_write_complete(io, w);
     return true;
 }

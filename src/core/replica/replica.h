@@ -316,6 +316,7 @@ struct oc_replica_write {
     struct oc_write_target *targets;
     uint64_t *skipped;
     uint64_t generation, deadline_ns, wait_ms;
+    uint64_t after_seq; /* doubts about entries up to here are older than this write */
     uint32_t count, skipped_count, waiting, rounds;
     unsigned ticket;
     uint32_t weight; /* of the write to our store, from oc_pace_begin; or 0 */

@@ -157,14 +157,9 @@ static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
 }
 
 /* A member that is down may have replaced the value, and its receivers would trust it. It may also
- * have taken a conditional write that did not see this one, so a delete must not succeed either. */
+ * have taken a conditional write that did not see this one, so not even a marker may succeed. */
 static bool is_in_doubt(const struct oc_replica_write *w, const struct oc_layout *l) {
-    const struct oc_replica_env *env = &w->io->replica->env;
-    uint64_t trusted_after = oc_layout_trusted_after(l, &w->plan, OC_USE_FINISH);
-    struct oc_copy own;
-
-    return trusted_after != 0 && w->item.kind != OC_COPY_MISSING &&
-           env->peek(env->ctx, w->item.key, &own) && own.seq <= trusted_after;
+    return oc_layout_trusted_after(l, &w->plan, OC_USE_FINISH) > w->after_seq;
 }
 
 static bool has_doubted_returned(const struct oc_layout *before, const struct oc_layout *l) {
@@ -454,6 +449,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     oc_merge_note_write(r->members, w->item.expires_at_s != 0 ? w->item.expires_at_s : UINT32_MAX);
     w->io = io;
     w->generation = route->generation;
+    w->after_seq = oc_greater(route->plan.doubt_seq, io->layout->absent_seq);
     w->unordered = route->plan.doubt_seq != 0;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
     w->origin = route->plan.primary == io->layout->self ? OC_WRITE_AT_PRIMARY : OC_WRITE_ELSEWHERE;

@@ -33,7 +33,7 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
   '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
   '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
-  '5000139']
+  '5000139', '5001804']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -51,12 +51,14 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a new hint does not wait for the values of older ones', '412000328', '55'],
                 ['a late copy does not replace a write that was invalidated', '804229468', '0'],
                 ['a delete fails if a majority that has stopped may have written past it', '804226227', '108'],
+                ['a put fails in the same way if its entry was evicted', '7000039', '108'],
                 ['a drained node that was cut off gives no value to a new one', '1005', '106'],
                 ['a drained node that was cut off does not empty the cache', '737', '106'],
                 ['an admitted node does not forward to a held one that rejects it', '205', '99'],
                 ['a hello that times out in a pause does not make its member down', '804226352', '84'],
                 ['a separate cluster outdates the larger side of a split', '45', '116'],
-                ['the end of a stray group needs no layout', '804226510', '112'],
+                ['layouts rest after a stray group has given up its log', '804226510', '112'],
+                ['layouts rest after a late hint', '804226272', '78'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
                 ['stamps rise with a lead that has grown', '412000008', '37'],
                 ['the primary of most writes is passed over if its disk is slow', '690480539', '44']]
@@ -76,9 +78,11 @@ endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
   args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '118'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
+  args: [fails_with, 'n0 serves beside', sim_replica, '--seeds', '20', '--script', '119'],
+  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
-                ['a node stays out if its tokens change just before its admission', '803353249', 'n5 serves beside'],
                 ['no miss while calls are lost and a node has stepped aside', '803356158', 'key 30 missed through n4'],
                 ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],

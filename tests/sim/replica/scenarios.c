@@ -561,18 +561,47 @@ static void check_traffic(void) {
     sim_fail(SIM_TRAFFIC, "more than 1500 calls and wake-ups in 2 s at rest");
 }
 
-/* A hint that a split has held up makes its receiver catch up, so that time does not count. */
+static bool has_strays(void) {
+    uint64_t flags = 0;
+
+    sim_nodes_each (a) {
+        sim_nodes_each (b) {
+            if (a->state != SIM_OFF && b->state != SIM_OFF) {
+                flags |= oc_replica_member_flags(a->replica, oc_replica_key(b->replica));
+            }
+        }
+    }
+    return (flags & OC_HELLO_STRAY) != 0;
+}
+
+/* A time does not count if a hint that a split has held up arrives in it, or if a stray group gives
+ * up its full log. Each causes one layout. */
 static void check_layouts(void) {
+    bool had_strays;
+
     do {
         uint64_t before = count_layouts();
 
+        had_strays = has_strays();
         sim.late_packets = 0;
         sim_world_run(2000);
         if (count_layouts() == before) {
             return;
         }
-    } while (sim.late_packets > 0);
+    } while (sim.late_packets > 0 || (had_strays && !has_strays()));
     sim_fail(SIM_TRAFFIC, "requests have changed a layout");
+}
+
+/* Time to remove leftovers. It begins anew if a hint that a split has held up ends the rest. */
+static void await_cleanup(void) {
+    for (;;) {
+        sim.late_packets = 0;
+        sim_world_run(3000);
+        if (sim.late_packets == 0 || unrest() == NULL) {
+            return;
+        }
+        settle();
+    }
 }
 
 /* Everything is repaired. Then the replicas must agree, and all promises hold again. */
@@ -589,7 +618,7 @@ static void check_recovery(void) {
     settle();
     sim_note_convergence();
     sim_check_served();
-    sim_world_run(3000);
+    await_cleanup();
     if (sim.misses_until_ns == ALWAYS) {
         allow_losses();
     }

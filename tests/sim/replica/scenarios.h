@@ -71,6 +71,7 @@ void start_out_of_touch_for(struct sim_node *n, uint64_t ms);
 void scale_up_out_of_touch(void);
 void restart_out_of_touch_until_removed(void);
 void replace_the_token_by_force(void);
+void change_the_token_before_admission(void);
 void return_beside_a_held_node(void);
 void forget_while_held(void);
 void hold_a_lone_node(void);

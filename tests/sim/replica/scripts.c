@@ -715,4 +715,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {merge_with_a_split_cluster, 2, 3, true},
     {restart_all_into_a_split, 3, 3, false},
     {hold_up_a_hint, 1, 3, false},
+    {change_the_token_before_admission, 2, 3, false},
 };

@@ -90,6 +90,16 @@ void replace_the_token_by_force(void) {
     start(&sim.nodes[1]);
 }
 
+/* Calls between the nodes 0 and 1 pass one way, and then only the other way. */
+void change_the_token_before_admission(void) {
+    excuse_all();
+    sim.nodes[1].link.shows = NEW_TOKEN;
+    start(&sim.nodes[0]);
+    sim_world_run(50 + sim_below(300));
+    sim.nodes[0].link = (struct sim_link){.shows = NEW_TOKEN, .accepts = NEW_TOKEN};
+    sim_world_run(2000);
+}
+
 /* Node 3 runs throughout node 1's absence, but has missed the writes too. */
 void return_beside_a_held_node(void) {
     sim.misses_until_ns = sim.errors_until_ns = ALWAYS;

@@ -9,16 +9,12 @@
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
-static void save_state(struct oc_members *m) {
-    if (!m->layout_due) { /* else the next layout saves it */
-        oc_journal_save_state(m);
-    }
-}
-
 void oc_merge_limit(struct oc_members *m, uint64_t until_s) {
     if (until_s < m->stored_until_s) {
         m->stored_until_s = until_s;
-        save_state(m);
+        if (!m->layout_due) { /* else the next layout saves it */
+            oc_journal_save_state(m);
+        }
     }
 }
 
@@ -244,7 +240,7 @@ void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struc
     if (was_up || h->to_birth >= own->birth || h->removed_birth >= own->birth) {
         if (footing_of(h->flags) == OC_FOOTING_ESTABLISHED) {
             m->footing = OC_FOOTING_ESTABLISHED;
-            save_state(m);
+            m->layout_due = true; /* which saves it */
         }
         return;
     }
