@@ -33,7 +33,7 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
   '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
   '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
-  '5000139', '5001804']
+  '5000139', '5001804', '5004639', '803353249', '803356158']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -79,11 +79,13 @@ test('replication, a hint that a split has held up causes no miss at factor 1', 
   args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '118'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--seeds', '20', '--script', '119'],
+  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '119'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
-                ['no miss while calls are lost and a node has stepped aside', '803356158', 'key 30 missed through n4'],
+                ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
+                ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6'],
+                ['no old value if the only node with a write drops it and is removed in a split', '5002889', 'serves key 221'],
                 ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)

@@ -22,6 +22,10 @@ void oc_admission_note_call(struct peer *peer, int code, struct oc_span cause, u
         if (link->state != OC_LINK_ANSWERS) {
             link->answers_since_ns = now_ns;
         }
+        /* Someone's secrets have changed, so an earlier call says nothing of the next. */
+        if (link->state == OC_LINK_REJECTS) {
+            link->calls_us = false;
+        }
         link->state = OC_LINK_ANSWERS;
         return;
     }

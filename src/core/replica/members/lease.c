@@ -441,7 +441,8 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     if (rc != 0 || peer == NULL) {
         return rc != 0 ? rc : OC_E_ABORTED; /* it sends all rows next time */
     }
-    peer->link.calls_us = true;
+    /* After a change of secrets, our own next call must first show that it still passes. */
+    peer->link.calls_us = (h->flags & OC_HELLO_REJECTED) == 0;
     hear(m, peer, h);
     bool rival = h->removed_birth >= m->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
 
