@@ -109,7 +109,7 @@ static bool find_planted(void) {
         {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 0, 6},
         {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 0, 2},
         {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 2},
-        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 163},
+        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 167},
         {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 171},
         {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES, 9, 7},
         {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},

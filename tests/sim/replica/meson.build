@@ -33,7 +33,7 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
   '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
   '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
-  '5000139', '5001804', '5004639', '803353249', '803356158']
+  '5000139', '5001804', '5004639', '803353249', '803356158', '804229468', '820168651']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -43,20 +43,21 @@ replica_rest = executable('sim_replica_rest', 'rest.c', 'played.c', include_dire
 test('replication, a change of presence journals no tokens', replica_rest, args: ['8'], suite: 'unit')
 test('replication, a late hello ends no later lease', executable('sim_replica_late_hellos', 'late_hellos.c', 'played.c',
   include_directories: inc, dependencies: replica_dep), suite: 'unit')
+test('replication, a late copy does not replace an invalidated write', executable('sim_replica_late_copies', 'late_copies.c',
+  'played.c', include_directories: inc, dependencies: replica_dep), suite: 'unit')
 foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a late hello from a lone node keeps the factor', '690480513', '56'],
                 ['a late hello from a stray node does not bring in its group', '44', '114'],
                 ['a node that restarts in a long split stays on the larger side', '690480544', '10'],
                 ['a delayed write does not outlive the eviction of a later one', '412000184', '59'],
                 ['a new hint does not wait for the values of older ones', '412000328', '55'],
-                ['a late copy does not replace a write that was invalidated', '804229468', '0'],
                 ['a delete fails if a majority that has stopped may have written past it', '804226227', '108'],
                 ['a put fails in the same way if its entry was evicted', '7000039', '108'],
-                ['a drained node that was cut off gives no value to a new one', '1005', '106'],
-                ['a drained node that was cut off does not empty the cache', '737', '106'],
-                ['an admitted node does not forward to a held one that rejects it', '205', '99'],
+                ['a drained node that was cut off gives no value to a new one', '410', '106'],
+                ['a drained node that was cut off does not empty the cache', '804226307', '106'],
+                ['an admitted node does not forward to a held one that rejects it', '1637', '99'],
                 ['a hello that times out in a pause does not make its member down', '804226352', '84'],
-                ['a separate cluster outdates the larger side of a split', '45', '116'],
+                ['a separate cluster outdates the larger side of a split', '804226291', '78'],
                 ['layouts rest after a stray group has given up its log', '804226510', '112'],
                 ['layouts rest after a late hint', '804226272', '78'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
@@ -70,7 +71,7 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, nodes that stopped together start into a split', sim_replica,
-  args: ['--seeds', '30', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
+  args: ['--first', '26', '--seeds', '30', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
 foreach seed : ['63', '571', '744']
   test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
@@ -85,8 +86,7 @@ foreach case : [['no miss after one node has crashed three times in a split', '8
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
                 ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6'],
-                ['no old value if the only node with a write drops it and is removed in a split', '5002889', 'serves key 221'],
-                ['two racing puts succeed just after their primary has restarted', '820168651', 'ALREADY_EXISTS']]
+                ['no old value if the only node with a write drops it and is removed in a split', '5002889', 'serves key 221']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 endforeach
