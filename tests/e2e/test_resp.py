@@ -567,6 +567,7 @@ def test_no_two_keys_collide(nodes, c):
 def test_a_flush_deletes_one_database(nodes, c, db):
     last = MARK[:4]
     keys = [b"", b"\0", b"a", b"ab", "é".encode(), b"\xff", last, last * 3, MARK[:9], MARK + b"#"]
+    assert c("FLUSHALL") == "OK"  # the nodes have the keys of earlier tests
     for each in (0, 1, 11, db):
         assert c("SELECT", each) == c("MSET", *(x for k in keys for x in (k, 1))) == "OK"
     assert c("FLUSHDB") == "OK"
