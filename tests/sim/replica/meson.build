@@ -82,6 +82,12 @@ test('replication, a hint that a split has held up causes no miss at factor 1', 
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
   args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '119'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+foreach case : [['no miss if a node crashes while another has stepped aside', '984497281', '7', 'key 3 missed through n3'],
+                ['a cluster keeps its values when a restarted group meets it', '984497283', '113', 'not on its owner n7']]
+  test('replication, ' + case[0], find_program('sh'),
+    args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
+    suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+endforeach
 foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
