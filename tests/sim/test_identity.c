@@ -211,7 +211,8 @@ static void test_entry_of_an_earlier_run_makes_no_owner(void **state) {
         cluster(5, 4, seed);
         sim_world.max_delay_ns = 50 * OC_NS_PER_MS;
         start(4, "node00:7000");
-        while (!active(4)) {
+        for (unsigned ms = 0; !active(4); ms += 10) {
+            assert_true(ms < 60000);
             sim_world_run(10);
         }
         sim_cluster.load_ms = 10000;
