@@ -510,7 +510,7 @@ class Scheduler:
     # Weights.
 
     def reset(self) -> None:
-        """A pause, a sleep and a weight update all reset the connector."""
+        """By default, a pause and a sleep reset the connector. A weight update alone does not."""
         self._may_drop = False
         self.weights.replaced()
         self._follow_weights()
