@@ -192,6 +192,10 @@ class Peers(ManagerListener):
         ("Transfer/AuthorizeTransfer", 128 * KIB),
         ("Transfer/CloseTransfer", 128 * KIB),
         ("Drops/ExchangeEpochs", 41 * KIB + 24),
+        ("Pooling/Offer", MIB),
+        ("Retentions/Notify", 128 * KIB),
+        ("Retentions/FindHandoff", 68 * KIB),
+        ("Diagnosis/StoreProbe", KIB),
     )
 
     def call(self, method, body):
