@@ -209,23 +209,12 @@ static int write_file(void *user, const void *data, size_t len) {
     return cli_output_write(&c->out, data, len);
 }
 
-/* A private file stays private when it is replaced. */
-static void keep_permissions(const struct cli_output *out) {
-    struct stat st;
-
-    if (out->temporary != NULL && fstatat(out->dir, out->path, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
-        S_ISREG(st.st_mode)) {
-        (void)fchmod(out->fd, st.st_mode & 0777); /* some file systems have no permissions */
-    }
-}
-
 /* Into c->out, which is open. */
 static void download(struct copy *c, const char *key) {
     struct ocache_options opt = cli_operation(c->cli);
     struct ocache_object_info info;
     struct ocache_error err = {0};
 
-    keep_permissions(&c->out);
     if (c->bar && ocache_stat(c->cli->client, key, strlen(key), &opt, &info, NULL) == 0) {
         c->file_size = info.value_length;
     }

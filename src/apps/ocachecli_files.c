@@ -74,16 +74,23 @@ int cli_output_write(void *output, const void *data, size_t len) {
     return 0;
 }
 
-static int open_temporary(struct cli_output *out, const char *stem) {
+/* `existing` describes the target, or is NULL. A private file stays private when it is replaced. */
+static int open_temporary(struct cli_output *out, const char *stem, const struct stat *existing) {
+    bool replaces = existing != NULL && S_ISREG(existing->st_mode);
+    mode_t mode = replaces ? existing->st_mode & 0777 : 0666;
+
     if (asprintf(&out->temporary, "%s.%ld.part", stem, (long)getpid()) < 0) {
         out->errnum = ENOMEM;
         return -1;
     }
-    out->fd = openat(out->dir, out->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
+    out->fd = openat(out->dir, out->temporary, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, mode);
     if (out->fd < 0) {
         out->errnum = errno;
         free(out->temporary);
         return -1;
+    }
+    if (replaces) {
+        (void)fchmod(out->fd, mode); /* undoes the umask; some file systems have no permissions */
     }
     return 0;
 }
@@ -96,8 +103,11 @@ int cli_output_open(struct cli_output *out, const char *path) {
         return 0;
     }
     out->path = path;
-    if (stat(path, &st) != 0 || S_ISREG(st.st_mode)) {
-        return open_temporary(out, path);
+    if (stat(path, &st) != 0) {
+        return open_temporary(out, path, NULL);
+    }
+    if (S_ISREG(st.st_mode)) {
+        return open_temporary(out, path, &st);
     }
     out->fd = open(path, O_WRONLY | O_CLOEXEC);
     out->errnum = out->fd < 0 ? errno : 0;
@@ -105,8 +115,12 @@ int cli_output_open(struct cli_output *out, const char *path) {
 }
 
 int cli_output_open_at(struct cli_output *out, int dir, const char *name) {
+    struct stat st;
+    bool exists = fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) == 0;
+
     *out = (struct cli_output){.dir = dir, .path = name};
-    return open_temporary(out, ".ocachecli"); /* `name` may be too long for a suffix */
+    /* `name` may be too long for a suffix. */
+    return open_temporary(out, ".ocachecli", exists ? &st : NULL);
 }
 
 void cli_output_close(struct cli_output *out, bool keep) {

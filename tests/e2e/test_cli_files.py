@@ -119,14 +119,19 @@ def test_a_failed_download_leaves_the_old_file(cli, client, key, tmp_path):
         assert files_in(tmp_path) == {"file": b"old"}
 
 
-def test_a_replaced_file_keeps_its_permissions(cli, client, key, tmp_path):
+@pytest.mark.parametrize("mode", [0o700, 0o666])
+def test_a_replaced_file_keeps_its_permissions(cli, client, key, tmp_path, mode):
     client.put(key + "file", b"new")
     file = tmp_path / "file"
-    for args in (["-r", f"ocache:{key}", tmp_path], [f"ocache:{key}file", file]):
+    for args in (
+        ["cp", "-r", f"ocache:{key}", tmp_path],
+        ["cp", f"ocache:{key}file", file],
+        ["get", f"{key}file", "--output", file],
+    ):
         file.write_bytes(b"old")
-        file.chmod(0o700)
-        cli.ok("cp", *args)
-        assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"new", 0o700)
+        file.chmod(mode)
+        cli.ok(*args)
+        assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"new", mode)
 
 
 def test_ctrl_c_stores_nothing(cli, client, key, tmp_path):
