@@ -223,6 +223,26 @@ def test_a_rolling_replacement_that_waits_for_ready_loses_nothing(cluster):
     wait_for(lambda: probe_failure(nodes[0], "/ready/restart") is None, 60, "all copies")
 
 
+def test_the_restart_probe_sees_a_dead_member_while_replication_is_off(cluster):
+    nodes = replicating, plain, victim = cluster(3, 1, "-heartbeat-timeout", "5s")
+    plain.args += ["-rejoin", "keep"]
+    start_together(nodes)
+    wait_for(lambda: count(replicating, "fallback") == 1, 60, "the fallback")
+
+    def check_probes(active, failure):
+        for node in (replicating, plain):
+            name = 'ocache_cluster_nodes{status="active"}'
+            wait_for(lambda n=node, name=name: n.metrics()[name] == active, 60, "the ring")
+            assert probe_failure(node, "/ready/restart") == failure
+            assert probe_failure(node) is None
+
+    check_probes(3, None)
+    victim.kill()
+    check_probes(2, "a member is down or lacks copies")
+    victim.start()
+    check_probes(3, None)
+
+
 def test_a_node_that_is_being_filled_takes_traffic(cluster):
     a, b = cluster(2, 2, "-migration-bytes-per-second", "1KiB", "-join-timeout", "1s")
     wanted = write(a.start(), values("kept"))

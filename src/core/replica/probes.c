@@ -64,7 +64,7 @@ void oc_probes_update(struct oc_probes *p, const struct oc_layout *l,
     }
     p->failures[OC_PROBE_READY] = l->fallback ? NULL : why;
     if (why == NULL && (!l->steady || status->hints > 0)) {
-        why = "a member is down or lacks copies";
+        why = OC_PROBE_MEMBER_DOWN;
     }
     p->failures[OC_PROBE_RESTART] = l->fallback ? NULL : why;
     p->alone =

@@ -15,6 +15,8 @@ enum oc_probe {
     OC_PROBES,
 };
 
+#define OC_PROBE_MEMBER_DOWN "a member is down or lacks copies"
+
 /* All zero at the start. */
 struct oc_probes {
     bool ready;                      /* it has caught up once */

@@ -2,6 +2,7 @@
 #ifndef OC_OBJECT_ADMIN_H
 #define OC_OBJECT_ADMIN_H
 
+#include "core/replica/probes.h"
 #include "object/op/service.h"
 
 #define OC_SVC_ADMIN_METHODS 4u
@@ -31,6 +32,8 @@ enum oc_svc_part { OC_SVC_ALONE, OC_SVC_MEMBER, OC_SVC_NO_MEMBER };
 enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated);
 /* Whether /ready/traffic succeeds. Any thread. */
 bool oc_svc_takes_traffic(void *service);
+/* Why the probe fails on a member of a cluster, as a literal; NULL if it passes. */
+const char *oc_svc_probe_failure(struct oc_svc *s, enum oc_probe probe);
 /* Loaded, writable and, in a cluster, ACTIVE and serving. Any thread, like the next two. */
 bool oc_svc_ready(void *service);
 void oc_svc_set_writable(struct oc_svc *s, bool writable);

@@ -37,7 +37,7 @@ void oc_ui_script(struct oc_http *req, void *service) {
 /* ---- the data ---- */
 
 static const char *phase_of(struct oc_svc *s, enum oc_svc_part part) {
-    const char *refusal = oc_replication_probe_failure(s, OC_PROBE_READY);
+    const char *refusal = oc_svc_probe_failure(s, OC_PROBE_READY);
 
     switch (oc_svc_get_phase(s)) {
     case OC_SVC_READY:

@@ -46,7 +46,7 @@ static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe
         answer_no_member(req, s);
         return;
     case OC_SVC_MEMBER:
-        refusal = oc_replication_probe_failure(s, probe);
+        refusal = oc_svc_probe_failure(s, probe);
         if (refusal != NULL) {
             (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
                            refusal);

@@ -1,5 +1,6 @@
 /* Readiness, and what the service shows of its membership. */
 #include "object/admin/admin.h"
+#include "object/admin/replication.h"
 #include "object/membership/membership.h"
 #include "object/replica/replica.h"
 
@@ -10,7 +11,7 @@ void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m) {
     pthread_mutex_unlock(&s->attached);
 }
 
-uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
+static struct oc_membership_stats membership_stats(struct oc_svc *s) {
     struct oc_membership_stats stats = {0};
 
     pthread_mutex_lock(&s->attached);
@@ -18,7 +19,24 @@ uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
         oc_membership_stats(s->membership, &stats);
     }
     pthread_mutex_unlock(&s->attached);
-    return stats.file_failures;
+    return stats;
+}
+
+uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
+    return membership_stats(s).file_failures;
+}
+
+const char *oc_svc_probe_failure(struct oc_svc *s, enum oc_probe probe) {
+    const char *failure = oc_replication_probe_failure(s, probe);
+
+    if (failure != NULL || probe != OC_PROBE_RESTART || oc_report_mode(s) == OC_REPORT_ON) {
+        return failure;
+    }
+    /* Without replication, only the ring knows every member. */
+    if (membership_stats(s).nodes[OC_MEMBERS_DOWN] > 0) {
+        return OC_PROBE_MEMBER_DOWN;
+    }
+    return NULL;
 }
 
 void oc_svc_set_writable(struct oc_svc *s, bool writable) {
@@ -34,8 +52,7 @@ static bool passes(struct oc_svc *s, enum oc_probe probe) {
     bool isolated;
 
     return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
-           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER &&
-           oc_replication_probe_failure(s, probe) == NULL;
+           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER && oc_svc_probe_failure(s, probe) == NULL;
 }
 
 bool oc_svc_ready(void *service) {
