@@ -23,7 +23,8 @@ ENV PATH=/opt/orbitkv/bin:$PATH ORBITKV_BOOTSTRAP_SOCKET=/run/orbitkv/manager.so
 # There is no USER: the manager must have the engines' uid, which is 0 in most of their images.
 # For others, pass --user, and give /run/orbitkv to that uid.
 EXPOSE 9091 50055
-HEALTHCHECK --interval=30s --timeout=5s --start-period=120s \
+# A start touches the whole pool, which can take minutes. The chart allows the same time.
+HEALTHCHECK --interval=30s --timeout=5s --start-period=20m \
     CMD ["python3", "-c", "import http.client as h; c = h.HTTPConnection('127.0.0.1', 9091); c.request('GET', '/health'); assert c.getresponse().status == 200"]
 STOPSIGNAL SIGTERM
 ENTRYPOINT ["orbitkv-cache-manager"]
