@@ -74,10 +74,12 @@ int cli_output_write(void *output, const void *data, size_t len) {
     return 0;
 }
 
-/* `existing` describes the target, or is NULL. A private file stays private when it is replaced. */
-static int open_temporary(struct cli_output *out, const char *stem, const struct stat *existing) {
-    bool replaces = existing != NULL && S_ISREG(existing->st_mode);
-    mode_t mode = replaces ? existing->st_mode & 0777 : 0666;
+/* A private file stays private when it is replaced. */
+static int open_temporary(struct cli_output *out, const char *stem) {
+    struct stat st;
+    bool replaces =
+        fstatat(out->dir, out->path, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(st.st_mode);
+    mode_t mode = replaces ? st.st_mode & 0777 : 0666;
 
     if (asprintf(&out->temporary, "%s.%ld.part", stem, (long)getpid()) < 0) {
         out->errnum = ENOMEM;
@@ -103,11 +105,8 @@ int cli_output_open(struct cli_output *out, const char *path) {
         return 0;
     }
     out->path = path;
-    if (stat(path, &st) != 0) {
-        return open_temporary(out, path, NULL);
-    }
-    if (S_ISREG(st.st_mode)) {
-        return open_temporary(out, path, &st);
+    if (stat(path, &st) != 0 || S_ISREG(st.st_mode)) {
+        return open_temporary(out, path);
     }
     out->fd = open(path, O_WRONLY | O_CLOEXEC);
     out->errnum = out->fd < 0 ? errno : 0;
@@ -115,12 +114,8 @@ int cli_output_open(struct cli_output *out, const char *path) {
 }
 
 int cli_output_open_at(struct cli_output *out, int dir, const char *name) {
-    struct stat st;
-    bool exists = fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) == 0;
-
     *out = (struct cli_output){.dir = dir, .path = name};
-    /* `name` may be too long for a suffix. */
-    return open_temporary(out, ".ocachecli", exists ? &st : NULL);
+    return open_temporary(out, ".ocachecli"); /* `name` may be too long for a suffix */
 }
 
 void cli_output_close(struct cli_output *out, bool keep) {

@@ -134,6 +134,17 @@ def test_a_replaced_file_keeps_its_permissions(cli, client, key, tmp_path, mode)
         assert (file.read_bytes(), file.stat().st_mode & 0o777) == (b"new", mode)
 
 
+def test_a_replaced_link_gives_no_permissions(cli, client, key, tmp_path):
+    client.put(key, b"new")
+    target, link, fresh = (tmp_path / name for name in ("target", "link", "fresh"))
+    target.touch()
+    target.chmod(0o777)
+    link.symlink_to(target)
+    for path in (link, fresh):
+        cli.ok("get", key, "--output", path)
+    assert link.lstat().st_mode == fresh.lstat().st_mode
+
+
 def test_ctrl_c_stores_nothing(cli, client, key, tmp_path):
     os.mkfifo(tmp_path / "pipe")
     with cli.start("cp", tmp_path / "pipe", f"ocache:{key}k", stdout=subprocess.PIPE) as process:
