@@ -223,16 +223,22 @@ def test_a_rolling_replacement_that_waits_for_ready_loses_nothing(cluster):
     wait_for(lambda: probe_failure(nodes[0], "/ready/restart") is None, 60, "all copies")
 
 
-def test_the_restart_probe_sees_a_dead_member_while_replication_is_off(cluster):
-    nodes = replicating, plain, victim = cluster(3, 1, "-heartbeat-timeout", "5s")
+@pytest.mark.parametrize("heartbeat_timeout", ["5s", "10m"])
+def test_the_restart_probe_sees_a_dead_member_while_replication_is_off(cluster, heartbeat_timeout):
+    """With the short timeout the ring notices first, and with the long one gossip does."""
+    nodes = replicating, plain, victim = cluster(3, 1, "-heartbeat-timeout", heartbeat_timeout)
     plain.args += ["-rejoin", "keep"]
     start_together(nodes)
     wait_for(lambda: count(replicating, "fallback") == 1, 60, "the fallback")
 
-    def check_probes(active, failure):
+    def seen_by(node):
+        metrics = node.metrics()
+        active = metrics['ocache_cluster_nodes{status="active"}']
+        return min(active, metrics["ocache_cluster_gossip_members"])
+
+    def check_probes(up, failure):
         for node in (replicating, plain):
-            name = 'ocache_cluster_nodes{status="active"}'
-            wait_for(lambda n=node, name=name: n.metrics()[name] == active, 60, "the ring")
+            wait_for(lambda n=node: seen_by(n) == up, 90, f"{up} members")
             assert probe_failure(node, "/ready/restart") == failure
             assert probe_failure(node) is None
 

@@ -32,8 +32,12 @@ const char *oc_svc_probe_failure(struct oc_svc *s, enum oc_probe probe) {
     if (failure != NULL || probe != OC_PROBE_RESTART || oc_report_mode(s) == OC_REPORT_ON) {
         return failure;
     }
-    /* Without replication, only the ring knows every member. */
-    if (membership_stats(s).nodes[OC_MEMBERS_DOWN] > 0) {
+    /* Without replication, only the ring knows every member. Gossip notices a crash before the
+     * ring's heartbeat times out. */
+    struct oc_membership_stats stats = membership_stats(s);
+    uint64_t members = stats.nodes[OC_MEMBERS_TOTAL];
+
+    if (stats.nodes[OC_MEMBERS_ACTIVE] < members || stats.live < members) {
         return OC_PROBE_MEMBER_DOWN;
     }
     return NULL;
