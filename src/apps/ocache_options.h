@@ -158,7 +158,7 @@
       "(bring them up to date), keep (serve them, though they may be stale) or drop (treat them "  \
       "as misses). At factor 1, keep and drop turn off handover and migration.",                   \
       .words = "keep|drop|sync")                                                                   \
-    X(STRING, zone, "zone", "", "Failure domain of this node. Copies go to different zones.")      \
+    X(STRING, zone, "zone", "", "Failure domain of this node. Copies are spread over the zones.")  \
     X(UINT64, min_members, "min-members", "0",                                                     \
       "Refuse requests while fewer nodes than this are up, so that the small side of a partition " \
       "stops serving.",                                                                            \
