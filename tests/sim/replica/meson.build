@@ -83,6 +83,7 @@ test('replication, a node stays out if its tokens change just before its admissi
   args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '119'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss if a node crashes while another has stepped aside', '984497281', '7', 'key 3 missed through n3'],
+                ['a restore is noticed if it loses only a write that was in flight', '833428688', '35', 'key 3 missed through n1'],
                 ['a cluster keeps its values when a restarted group meets it', '984497283', '113', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
