@@ -10,6 +10,9 @@ from harness import ROOT, stubs
 SMALL = {"op": 5, "kind": 2, "reads": 3, "answer": 4, "factor": 5, "role": 3, "presence": 4}
 SMALL |= {"wanted_factor": 5, "split": 2, "expiry_detail": 999}
 C_NAMES = {"side_owners": "side.owners", "side_least": "side.least", "number": "clock"}
+C_NAMES |= {"progress": "progress.stamp", "put_seq": "progress.put_seq"}
+C_NAMES |= {"to_progress": "to_progress.stamp", "to_put_seq": "to_progress.put_seq"}
+C_NAMES |= {"from_progress": "from_progress.stamp", "from_put_seq": "from_progress.put_seq"}
 
 
 def filled(name, flag=None):

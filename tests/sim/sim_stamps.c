@@ -132,7 +132,8 @@ void sim_stamps_check(struct sim *s, const struct model_key *k, const struct oc_
         const struct stamp_write *w = &ks->ever[i];
 
         if (w->seq == obj->seq && w->stamp == obj->version && w->kind == obj->kind &&
-            w->stamp <= oc_objects_newest_stamp(s->store)) {
+            w->stamp <= oc_objects_newest_stamp(s->store) &&
+            w->seq <= oc_objects_newest_put(s->store)) {
             return;
         }
     }

@@ -20,9 +20,8 @@ enum oc_members_event_type {
     OC_MEMBERS_MISSED_WRITES,    /* a member has told us a hint */
     OC_MEMBERS_HINTS_OVERFLOWED, /* `member` has dropped its hints for us, at `stamp` */
     OC_MEMBERS_RIVAL_COMMITTED,  /* reads in progress must start over */
-    OC_MEMBERS_STORED,           /* `member` has a write or purge with `stamp` */
+    OC_MEMBERS_STORED,           /* `member` has shown `progress` */
     OC_MEMBERS_PURGED,           /* `purge` is done on this node */
-    OC_MEMBERS_PURGE_COMMITTED,  /* one that we coordinated is done everywhere */
     OC_MEMBERS_HINTS_TOLD,       /* `member` knows of all hints from before `stamp` */
     OC_MEMBERS_HINTS_HANDED,     /* at a stop, other members have taken our hints */
     OC_MEMBERS_HINTS_REFUSED,    /* ... or have not */
@@ -33,10 +32,14 @@ enum oc_members_event_type {
 struct oc_members_event {
     enum oc_members_event_type type;
     uint64_t member, stamp;
+    struct oc_progress progress;
     const struct oc_layout *layout;
     const struct oc_purge *purge;
 };
 void oc_members_step(struct oc_members *m, struct oc_members_event event);
+
+/* Our progress for the reply to this item, or zeros if its sender may not be shown it yet. */
+struct oc_progress oc_progress_for(const struct oc_members *m, const struct oc_replica_item *item);
 
 /* What changes between two layouts. */
 struct oc_members_phase {

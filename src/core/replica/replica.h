@@ -65,6 +65,8 @@ struct oc_replica_env {
     int (*journal)(void *ctx, struct oc_span bytes, enum oc_journal_mode mode);
     /* Counts a read of the key for eviction. */
     void (*touch)(void *ctx, struct oc_span key);
+    /* As oc_objects_newest_put of the store. It must not wait. */
+    uint64_t (*newest_put)(void *ctx);
 };
 
 /* One item for one member, and its reply. */

@@ -154,6 +154,9 @@ static void acknowledge(struct oc_ask *ask) {
     if (ask->item.op == OC_ITEM_WRITE && ask->reply.replaced_by == 0) {
         oc_progress_advance(r, ask->item.stamp);
     }
+    if (ask->item.op == OC_ITEM_WRITE) {
+        ask->reply.progress.put_seq = oc_progress_own(r).put_seq;
+    }
     ask->reply.wait_ms = oc_lesser(wait_ns / OC_NS_PER_MS, 50);
     answer(ask, fresh && agreed && wait_ns == 0 ? OC_ANSWER_DONE : OC_ANSWER_LATER);
 }
@@ -207,9 +210,10 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     bool takes = since != OC_NOT_HELD && !keeps_later(r, item->key, item->stamp, since);
     int rc = takes ? admit(r, item->key, item->stamp, true) : OC_E_EXISTS;
 
-    oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_STORED,
-                                                          .member = item->from,
-                                                          .stamp = item->stamp});
+    oc_members_step(r->members, (struct oc_members_event){
+                                    .type = OC_MEMBERS_STORED,
+                                    .member = item->from,
+                                    .progress = {item->stamp, item->from_progress.put_seq}});
     oc_replica_unlock(r);
     if (rc == 0) {
         store(ask, kind_to_store(r, l, item), since, write_stored);
@@ -231,6 +235,16 @@ static struct oc_claim *claim_of(struct oc_replica *r, uint64_t hash) {
     return &r->claims[hash % OC_CLAIMS];
 }
 
+/* The sender may now drop its hint or its log, so it must know if our marker is lost. */
+static void answer_offer(struct oc_ask *ask, enum oc_answer what) {
+    struct oc_replica *r = ask->io->replica;
+
+    oc_replica_lock(r);
+    ask->reply.progress = oc_progress_for(r->members, &ask->item);
+    oc_replica_unlock(r);
+    answer(ask, what);
+}
+
 /* Every holder offers a value; only the first is asked to send it. */
 static void want(struct oc_ask *ask) {
     struct oc_replica *r = ask->io->replica;
@@ -239,7 +253,7 @@ static void want(struct oc_ask *ask) {
 
     /* The node that lost its hints for us may have some for the sender, and be unable to say so. */
     if (ask->item.unreachable.len > 0 && ask->item.stamp < atomic_load(&r->overflow_stamp)) {
-        answer(ask, OC_ANSWER_DONE);
+        answer_offer(ask, OC_ANSWER_DONE);
         return;
     }
     oc_replica_lock(r);
@@ -250,7 +264,7 @@ static void want(struct oc_ask *ask) {
         *claim = (struct oc_claim){ask->item.from, r->ticked_ns + CLAIM_NS};
     }
     oc_replica_unlock(r);
-    answer(ask, taken ? OC_ANSWER_LATER : OC_ANSWER_WANT);
+    answer_offer(ask, taken ? OC_ANSWER_LATER : OC_ANSWER_WANT);
 }
 
 static void marker_stored(struct oc_ask *ask) {
@@ -260,7 +274,7 @@ static void marker_stored(struct oc_ask *ask) {
     } else if (ask->item.kind == OC_COPY_VALUE && ask->item.op == OC_ITEM_HINTED) {
         want(ask);
     } else {
-        answer(ask, OC_ANSWER_DONE);
+        answer_offer(ask, OC_ANSWER_DONE);
     }
 }
 
@@ -355,7 +369,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
                (item->op != OC_ITEM_REPAIR || have || !r->env.has_evicted(r->env.ctx))) {
         want(ask);
     } else {
-        answer(ask, OC_ANSWER_DONE);
+        answer_offer(ask, OC_ANSWER_DONE);
     }
 }
 
@@ -409,7 +423,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
 
 /* ---- purges ---- */
 
-static void serve_purge(struct oc_ask *ask) {
+static void serve_purge(struct oc_ask *ask, const struct oc_layout *l) {
     struct oc_replica *r = ask->io->replica;
 
     (void)oc_clock_see(r, ask->item.stamp); /* hellos spread a step of the clock */
@@ -420,7 +434,13 @@ static void serve_purge(struct oc_ask *ask) {
     if (!done) {
         r->env.wake(r->env.ctx);
     }
+    if (ask->item.view == l->view) {
+        oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_STORED,
+                                                              .member = ask->item.from,
+                                                              .progress = ask->item.from_progress});
+    }
     ask->reply.deleted = done ? p->deleted : 0;
+    ask->reply.progress = oc_progress_for(r->members, &ask->item);
     oc_replica_unlock(r);
     if (done) {
         acknowledge(ask);
@@ -490,7 +510,7 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
         serve_offer(ask, l);
         break;
     case OC_ITEM_PURGE:
-        serve_purge(ask);
+        serve_purge(ask, l);
         break;
     case OC_ITEM_DIRTY:
         report(r, OC_MEMBERS_HINTS_OVERFLOWED, &ask->item);

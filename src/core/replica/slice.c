@@ -96,6 +96,7 @@ static void on_reply(struct oc_ask *ask) {
     struct oc_task *t = OC_CONTAINER(ask, struct oc_task, ask);
     uint64_t answer = ask->reply.answer;
 
+    t->progress = ask->reply.progress;
     /* A member that has dropped all its values discards an older one that is still pending. */
     if (answer == OC_ANSWER_WANT && ask->item.op == OC_ITEM_OFFER &&
         t->slice->layout->members[t->member].presence == OC_PRESENCE_FILLING &&

@@ -34,6 +34,7 @@ struct oc_replica {
     struct oc_replica_env env;
     struct oc_replica_config cfg; /* without its spans */
     uint64_t key;                 /* of our seat */
+    uint64_t journal_put_seq;     /* at the start; the store may have removed that entry */
 
     /* Without the lock: */
     _Atomic uint64_t generation;      /* of `layout` */
@@ -153,6 +154,13 @@ void oc_heat_serve(struct oc_replica_io *io, const struct oc_replica_item *item)
 /* The store or the journal has something with this stamp. */
 static inline void oc_progress_advance(struct oc_replica *r, uint64_t stamp) {
     (void)oc_raise_to(&r->progress, stamp); /* by how much does not matter */
+}
+
+static inline struct oc_progress oc_progress_own(const struct oc_replica *r) {
+    return (struct oc_progress){
+        .stamp = atomic_load(&r->progress),
+        .put_seq = oc_greater(r->env.newest_put(r->env.ctx), r->journal_put_seq),
+    };
 }
 
 /* jobs.c */

@@ -40,12 +40,13 @@ static const struct wire_field item_fields[] = {
     NUMBER(oc_replica_item, reads, 3),
     NUMBER(oc_replica_item, len, UINT64_C(1) << 50),
     NUMBER(oc_replica_item, expiry_detail, OC_EXPIRY_DEFAULT),
+    NUMBER(oc_replica_item, from_progress.stamp, OC_STAMP_MAX),
+    NUMBER(oc_replica_item, from_progress.put_seq, UINT64_MAX),
 };
 static const struct wire_field reply_fields[] = {
-    NUMBER(oc_reply, answer, OC_ANSWER_COMING),
-    NUMBER(oc_reply, wait_ms, 60000),
-    NUMBER(oc_reply, hinted_at, OC_STAMP_MAX),
-    NUMBER(oc_reply, clock, OC_STAMP_MAX),
+    NUMBER(oc_reply, answer, OC_ANSWER_COMING),     NUMBER(oc_reply, wait_ms, 60000),
+    NUMBER(oc_reply, hinted_at, OC_STAMP_MAX),      NUMBER(oc_reply, clock, OC_STAMP_MAX),
+    NUMBER(oc_reply, progress.stamp, OC_STAMP_MAX), NUMBER(oc_reply, progress.put_seq, UINT64_MAX),
 };
 static const struct wire_field row_fields[] = {
     BYTES(oc_row, id, OC_RING_TEXT_MAX),
@@ -87,10 +88,12 @@ static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, birth, OC_STAMP_MAX),
     {.offset = SKIPPED}, /* OC_ROWS_FIELD */
     NUMBER(oc_hello, session, OC_STAMP_MAX),
-    NUMBER(oc_hello, progress, OC_STAMP_MAX),
-    NUMBER(oc_hello, to_progress, OC_STAMP_MAX),
+    NUMBER(oc_hello, progress.stamp, OC_STAMP_MAX),
+    NUMBER(oc_hello, to_progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
     NUMBER(oc_hello, founded, OC_STAMP_MAX),
+    NUMBER(oc_hello, progress.put_seq, UINT64_MAX),
+    NUMBER(oc_hello, to_progress.put_seq, UINT64_MAX),
 };
 static const struct wire_field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
@@ -105,7 +108,7 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, split, 1),
     NUMBER(oc_journal_record, disputed, 1),
-    NUMBER(oc_journal_record, progress, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, reset_at, OC_STAMP_MAX),
     {.offset = SKIPPED}, /* OC_ROWS_FIELD */
     BYTES(oc_journal_record, witnessed, UINT32_MAX),
@@ -117,6 +120,8 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, stray, 1),
     NUMBER(oc_journal_record, update, 1),
     NUMBER(oc_journal_record, found_seeds, 1),
+    NUMBER(oc_journal_record, progress.put_seq, UINT64_MAX),
+    BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
 };
 
 static const struct {

@@ -12,6 +12,13 @@
 /* This bit is set in the stamp of a conditional write. */
 #define OC_STAMP_CONDITIONAL 0x80u
 
+/* How far a node's data directory has come; see members/progress.c. A part that is 0 is not told.
+ */
+struct oc_progress {
+    uint64_t stamp;   /* the greatest stamp or clock reading in its store and its journal */
+    uint64_t put_seq; /* the store's sequence number of the last value or marker */
+};
+
 enum oc_item_op {
     OC_ITEM_WRITE = 1, /* store it, and record a hint for each member in `skipped` */
     OC_ITEM_COMMIT,    /* every party has this write or a hint of it */
@@ -53,10 +60,11 @@ struct oc_replica_item {
     uint64_t primary;   /* WRITE: acknowledge only with all read leases */
     uint64_t age_us;    /* how far `stamp` was behind the sender's clock when it was sent */
     uint64_t from;      /* the sender's seat key; of a WRITE, only if the sender has stored it */
-    struct oc_span content_type; /* WRITE: of `value` */
-    uint64_t epoch;              /* FETCH: of the sender's layout */
-    uint64_t reads, len;         /* TOUCH: as in struct oc_copy */
-    uint64_t expiry_detail;      /* WRITE: core/seglog/expiry.h */
+    struct oc_span content_type;      /* WRITE: of `value` */
+    uint64_t epoch;                   /* FETCH: of the sender's layout */
+    uint64_t reads, len;              /* TOUCH: as in struct oc_copy */
+    uint64_t expiry_detail;           /* WRITE: core/seglog/expiry.h */
+    struct oc_progress from_progress; /* WRITE, PURGE: the sender's, once it has made the change */
 };
 
 static inline bool oc_item_has_reply(const struct oc_replica_item *item) {
@@ -86,6 +94,7 @@ struct oc_reply {
                                  a conditional write whose sender has hints to be told. */
         uint64_t rival;       /* HINTED: the stamp of a pending rival write, or 0 */
     };
+    struct oc_progress progress; /* the member's, once it has what the item changes */
 };
 
 /* Whether a node has lost touch with a member, and has every write since then in its split log. */
@@ -134,8 +143,8 @@ struct oc_hello {
     uint64_t birth;         /* the sender's */
     uint64_t session;       /* the sender has given up the calls of earlier sessions */
     /* See progress.c: */
-    uint64_t progress;    /* the sender's; 0: not told this time */
-    uint64_t to_progress; /* the greatest that the sender has seen of the receiver */
+    struct oc_progress progress;    /* the sender's */
+    struct oc_progress to_progress; /* the greatest that the sender has seen of the receiver */
     uint64_t reset_at; /* the sender's progress when it last lost its data; 0: it does not track its
                           progress */
     uint64_t founded;  /* of a stray node: the earliest birth in its group */
@@ -181,9 +190,10 @@ struct oc_journal_record {
     uint64_t apart_stamp; /* state: as in struct oc_members; OC_STAMP_MAX while it grows */
     uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
     uint64_t disputed;    /* state: as in struct oc_members */
-    uint64_t progress;
-    uint64_t reset_at;        /* state */
-    struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */
+    struct oc_progress progress;
+    uint64_t reset_at; /* state */
+    struct oc_span witnessed,
+        witnessed_seqs;       /* with the state and `settled`: see oc_progress_save */
     uint64_t distrust_seq;    /* state */
     uint64_t stored_until_s;  /* state: as in struct oc_members */
     uint64_t lone, stray;     /* state: as the hello flags */

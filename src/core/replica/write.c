@@ -21,6 +21,7 @@ struct oc_write_target {
     bool deferred;   /* likewise; see must_defer */
     uint32_t weight; /* from oc_pace_begin; 0 for this node */
     uint64_t hinted_at;
+    uint64_t deleted; /* by a purge; a member that is asked again may have forgotten it */
 };
 
 static void start_round(struct oc_replica_write *w);
@@ -42,18 +43,19 @@ static void commit_here(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
 
     for (const struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
-        if (t->state == TARGET_ACKED && t->member != w->layout->self &&
-            (is_purge(w) || t->ask.reply.replaced_by == 0)) {
-            uint64_t member = w->layout->members[t->member].seat->key;
-
-            oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_STORED,
-                                                                  .member = member,
-                                                                  .stamp = w->item.stamp});
+        if (t->state != TARGET_ACKED || t->member == w->layout->self) {
+            continue;
         }
+        struct oc_members_event stored = {.type = OC_MEMBERS_STORED,
+                                          .member = w->layout->members[t->member].seat->key,
+                                          .progress = t->ask.reply.progress};
+
+        if (is_purge(w) || t->ask.reply.replaced_by == 0) {
+            stored.progress.stamp = oc_greater(stored.progress.stamp, w->item.stamp);
+        }
+        oc_members_step(r->members, stored);
     }
-    if (is_purge(w)) {
-        oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_PURGE_COMMITTED});
-    } else {
+    if (!is_purge(w)) {
         oc_pending_commit(r, w->item.key, w->item.stamp);
     }
 }
@@ -72,7 +74,7 @@ static void finish(struct oc_replica_write *w, int code) {
         const struct oc_write_target *t = &w->targets[i];
 
         if (t->state == TARGET_ACKED && is_purge(w)) {
-            w->deleted += t->ask.reply.deleted;
+            w->deleted += t->deleted;
         } else if (t->state == TARGET_ACKED && t->member != w->layout->self) {
             w->io->tell(w->io, &w->layout->members[t->member], &commit);
         }
@@ -179,7 +181,9 @@ static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
         w->item.op = OC_ITEM_CLOCK;
     }
     free_targets(w);
-    if (!is_purge(w)) {
+    if (is_purge(w)) {
+        w->item.from = 0; /* until show_progress */
+    } else {
         oc_layout_plan(l, oc_fnv1a32(w->item.key), &w->plan);
     }
     if (!is_purge(w) && l->generation != w->generation) {
@@ -201,6 +205,7 @@ static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
     for (uint32_t i = 0; i < count; i++) {
         w->targets[i].w = w;
         w->targets[i].member = is_purge(w) ? i : w->plan.parties[i];
+        w->targets[i].deleted = 0;
         w->targets[i].pushed = w->targets[i].member == l->self;
     }
     reset_targets(w, true);
@@ -235,6 +240,20 @@ static bool must_defer(const struct oc_replica_write *w, const struct oc_write_t
     return !oc_plan_quorum(w->layout, &w->plan, stored);
 }
 
+/* A write is stored here before it is sent, but a purge runs on all members at once. So one more
+ * round must tell the others that this node has done it, or they would not notice a restore. */
+static void show_progress(struct oc_replica_write *w) {
+    w->item.from = w->io->replica->key;
+    w->item.from_progress = (struct oc_progress){0};
+    for (struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
+        if (t->state == TARGET_ACKED && t->member == w->layout->self) {
+            w->item.from_progress = t->ask.reply.progress;
+        } else if (t->state == TARGET_ACKED) {
+            t->state = TARGET_TO_ASK;
+        }
+    }
+}
+
 static void end_round(struct oc_replica_write *w) {
     bool failed = false;
     bool acked = true;
@@ -263,6 +282,9 @@ static void end_round(struct oc_replica_write *w) {
         w->item.stamp = oc_clock_read(w->io->replica);
         reset_targets(w, false);
         w->rounds = 0;
+        start_round(w);
+    } else if (w->item.op == OC_ITEM_PURGE && w->item.from == 0) {
+        show_progress(w);
         start_round(w);
     } else {
         finish(w, 0);
@@ -293,6 +315,9 @@ static void on_reply(struct oc_ask *ask) {
     }
     if (t->state == TARGET_ACKED && w->unordered && ask->reply.replaced_by > w->item.stamp) {
         w->contested = true;
+    }
+    if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_PURGE) {
+        t->deleted = oc_greater(t->deleted, ask->reply.deleted);
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
         (void)oc_clock_see(w->io->replica, ask->reply.clock); /* the purge spreads a step */
@@ -483,6 +508,7 @@ void oc_replica_replicate(struct oc_replica_write *w) {
     oc_split_note_stored(r->members, &w->item);
     oc_progress_advance(r, w->item.stamp);
     w->item.from = r->key;
+    w->item.from_progress.put_seq = oc_progress_own(r).put_seq;
     if (!w->tracked && oc_replica_is_current(r, w->generation)) {
         w->done(w, 0);
         return;

@@ -47,6 +47,10 @@ static uint64_t newest_seq(void *ctx) {
     return oc_objects_newest_version(store_of(ctx));
 }
 
+static uint64_t newest_put(void *ctx) {
+    return oc_objects_newest_put(store_of(ctx));
+}
+
 static uint32_t time_s(void *ctx) {
     return oc_objects_time_s(store_of(ctx));
 }
@@ -181,6 +185,7 @@ void oc_replica_storage_env(struct oc_replica_env *env) {
     env->peek = peek;
     env->touch = touch;
     env->newest_seq = newest_seq;
+    env->newest_put = newest_put;
     env->time_s = time_s;
     env->has_evicted = has_evicted;
     env->scan_new = scan_new;

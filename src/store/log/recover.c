@@ -209,7 +209,7 @@ struct file_at {
 
 struct recovery_lane { /* what one thread gathers */
     uint8_t *buffer;
-    uint64_t newest, newest_stamp;
+    uint64_t newest, newest_stamp, newest_put;
     struct oc_log_pos mark;
     struct file_at *files; /* value files committed under the running kernel: maybe not synced */
     size_t file_count, file_cap;
@@ -281,6 +281,9 @@ static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) 
     uint64_t stamp = r->stamp != 0 ? r->stamp : r->version;
     if (r->kind != OC_REC_TOMBSTONE && stamp > g->lane->newest_stamp) {
         g->lane->newest_stamp = stamp;
+    }
+    if (r->kind != OC_REC_TOMBSTONE && r->version > g->lane->newest_put) {
+        g->lane->newest_put = r->version;
     }
     if (offset < g->from) {
         return 0;
@@ -570,6 +573,7 @@ static int set_end(struct replay *p, struct oc_recovery *rec) {
     for (unsigned t = 0; t < rec->threads; t++) {
         mark = oc_log_pos_max(mark, p->lanes[t].mark);
         oc_n_raise(&log->newest_stamp, p->lanes[t].newest_stamp);
+        oc_n_raise(&log->newest_put, p->lanes[t].newest_put);
         if (p->lanes[t].newest > rec->newest_version) {
             rec->newest_version = p->lanes[t].newest;
         }

@@ -280,6 +280,7 @@ struct oc_seglog {
     _Atomic uint32_t doubt;
     _Atomic uint64_t cut_off;      /* no start loads records up to this version; kept in CLOCK */
     _Atomic uint64_t newest_stamp; /* no PUT or FILE has a greater one; raised under append_mu */
+    _Atomic uint64_t newest_put;   /* the version of the last PUT or FILE that was published */
     bool same_boot;            /* the start found the log's end written under the running kernel */
     bool lost_writes;          /* the start found that acknowledged writes may be missing */
     _Atomic bool loss_pending; /* CLOCK passes lost_writes on to the next start */

@@ -47,6 +47,10 @@ uint64_t oc_objects_newest_stamp(struct oc_objects *s) {
     return oc_n_get(&s->log.newest_stamp);
 }
 
+uint64_t oc_objects_newest_put(struct oc_objects *s) {
+    return atomic_load(&s->log.newest_put);
+}
+
 bool oc_objects_lost_writes(struct oc_objects *s) {
     OC_CHECK(s->loaded);
     return s->log.lost_writes;

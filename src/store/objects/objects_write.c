@@ -464,10 +464,25 @@ static void confirm_superseded(struct oc_objects *s, struct oc_write *w) {
     w->result = w->superseded ? 0 : OC_AGAIN;
 }
 
+/* It comes before the entries, so that whoever finds one of them gets at least its number. */
+static void raise_newest_put(struct oc_objects *s, struct oc_batch *b) {
+    uint64_t newest = 0;
+
+    oc_list_each (l, &b->writes) {
+        struct oc_write *w = write_of(l);
+
+        if (is_written(w) && !w->is_delete) {
+            newest = w->seq; /* they were appended in this order */
+        }
+    }
+    oc_n_raise(&s->log.newest_put, newest);
+}
+
 static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
     size_t failed = 0;
     bool deleted = false;
 
+    raise_newest_put(s, b);
     unsigned ahead = 0;
     oc_list_each (l, &b->writes) {
         struct oc_write *w = write_of(l);

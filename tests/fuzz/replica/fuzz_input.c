@@ -181,7 +181,7 @@ static bool next_step(struct oc_span *rest, uint8_t *ret_type, struct oc_span *r
 static void run_node(struct oc_span input) {
     struct oc_replica_env env = {NULL,      now_ns,  now_ns,  nothing, nothing,     nothing,
                                  event,     peek,    now_ns,  time_s,  has_evicted, scan_new,
-                                 scan_next, nothing, journal, touch};
+                                 scan_next, nothing, journal, touch,   now_ns};
     struct oc_replica_io io = {NULL, NULL, ask, tell, ask, store, after, hello};
     struct oc_replica_config cfg = {.id = oc_span_str("a"),
                                     .addr = oc_span_str("a"),

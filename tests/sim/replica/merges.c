@@ -121,6 +121,15 @@ void restart_a_group_into_the_cluster(void) {
     }
 }
 
+/* If the cluster lacks a seed too, it gets a third node, so that the group is the smaller one. */
+void restart_a_smaller_group(void) {
+    if (sim.dead_seed) {
+        start(&sim.nodes[3]);
+        settle();
+    }
+    restart_a_group_into_the_cluster();
+}
+
 /* A new node reaches the group, or the cluster, at most a moment before the other. */
 void join_during_a_merge(void) {
     merge_a_stray_group();

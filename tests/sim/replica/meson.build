@@ -23,7 +23,7 @@ foreach case : [['stamps rise if a clock is set back between two nodes\' turns',
     suite: ['unit', 'slow'], should_fail: true)
 endforeach
 test('replication, stamps rise if a held node takes over from one with a fast clock', find_program('sh'),
-  args: [fails_with, 'was written through', sim_replica, '--rising', '--first', '3', '--seeds', '1', '--script', '99'],
+  args: [fails_with, 'was written through', sim_replica, '--rising', '--first', '228', '--seeds', '1', '--script', '99'],
   suite: ['unit', 'slow'], should_fail: true)
 foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
@@ -70,6 +70,10 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
+foreach case : [['writes that were overtaken', '118', '40'], ['the markers of hints', '119', '5'], ['a purge', '120', '60']]
+  test('replication, a restore is noticed if it loses only ' + case[0], sim_replica,
+    args: ['--seeds', case[2], '--script', case[1]], suite: ['unit', 'slow'], timeout: 240)
+endforeach
 test('replication, nodes that stopped together start into a split', sim_replica,
   args: ['--first', '26', '--seeds', '30', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
 foreach seed : ['63', '571', '744']
@@ -77,14 +81,14 @@ foreach seed : ['63', '571', '744']
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '118'],
+  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '121'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '119'],
+  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '122'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-foreach case : [['no miss if a node crashes while another has stepped aside', '984497281', '7', 'key 3 missed through n3'],
-                ['a restore is noticed if it loses only a write that was in flight', '833428688', '35', 'key 3 missed through n1'],
-                ['a cluster keeps its values when a restarted group meets it', '984497283', '113', 'not on its owner n7']]
+foreach case : [['no miss if a node crashes while another has stepped aside', '49', '124', 'key 6 missed through n1'],
+                ['no old value if the only node with a write drops it and is removed in a split', '7', '125', 'serves key 27'],
+                ['a cluster keeps its values when a restarted group meets it', '2989', '123', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
@@ -92,8 +96,7 @@ endforeach
 foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
-                ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6'],
-                ['no old value if the only node with a write drops it and is removed in a split', '5002889', 'serves key 221']]
+                ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 endforeach

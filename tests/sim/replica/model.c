@@ -378,6 +378,36 @@ static struct sim_request choose_request(void) {
     return q;
 }
 
+static void send_request(struct sim_node *n, struct sim_request request, sim_result_fn *done) {
+    struct operation *o = sim_alloc(sizeof *o);
+
+    *o = (struct operation){request, n, sim_world.now_ns, {0}, {0}};
+    for (uint32_t i = 0; i < o->request.count; i++) {
+        o->floors[i] = keys[o->request.keys[i]].floor;
+        o->floors_ns[i] = keys[o->request.keys[i]].floor_ns;
+    }
+    in_flight++;
+    sim_request(n, &o->request, done, o);
+}
+
+static void (*after_purge)(void);
+
+static void on_own_purge(void *arg, struct sim_result result, struct oc_span entries) {
+    on_result(arg, result, entries);
+    after_purge();
+}
+
+void sim_send_purge(struct sim_node *n, uint32_t key, void (*ended)(void)) {
+    struct sim_request q = {.op = SIM_PURGE,
+                            .id = ++last_id,
+                            .keys = {key},
+                            .deadline_ns = sim_world.now_ns + SIM_DEADLINE_MS * SIM_MS};
+
+    sim_cover_prefix(&q);
+    after_purge = ended;
+    send_request(n, q, on_own_purge);
+}
+
 static void on_client(struct sim_host *at, const struct sim_event *e) {
     struct sim_node *n = &sim.nodes[sim_below(SIM_NODES_MAX)];
 
@@ -387,15 +417,7 @@ static void on_client(struct sim_host *at, const struct sim_event *e) {
     }
     if (n->ready && n->state != SIM_CLOSING && !sim.idle && in_flight < IN_FLIGHT_MAX &&
         (n->host->paused_until_ns < sim_world.now_ns + 100 * SIM_MS)) {
-        struct operation *o = sim_alloc(sizeof *o);
-
-        *o = (struct operation){choose_request(), n, sim_world.now_ns, {0}, {0}};
-        for (uint32_t i = 0; i < o->request.count; i++) {
-            o->floors[i] = keys[o->request.keys[i]].floor;
-            o->floors_ns[i] = keys[o->request.keys[i]].floor_ns;
-        }
-        in_flight++;
-        sim_request(n, &o->request, on_result, o);
+        send_request(n, choose_request(), on_result);
     }
     uint64_t wait_ns = sim_below(sim.busy || sim_chance(0.5) ? SIM_MS : 30 * SIM_MS);
 

@@ -93,6 +93,10 @@ static void touch(void *ctx, struct oc_span key) {
     (void)oc_objects_find(((struct sim_node *)ctx)->store, key, &obj); /* it may have gone */
 }
 
+static uint64_t newest_put(void *ctx) {
+    return oc_objects_newest_put(((struct sim_node *)ctx)->store);
+}
+
 static uint64_t newest_seq(void *ctx) {
     return oc_objects_newest_version(((struct sim_node *)ctx)->store);
 }
@@ -312,7 +316,7 @@ static void choose_seeds(struct sim_node *n) {
 void sim_node_start(struct sim_node *n) {
     struct oc_replica_env env = {n,         now_ns,    wall_ns,    lock,   unlock,      wake,
                                  event,     peek,      newest_seq, time_s, has_evicted, scan_new,
-                                 scan_next, scan_free, journal,    touch};
+                                 scan_next, scan_free, journal,    touch,  newest_put};
     struct oc_objects_stats stats;
 
     sim_log("%s starts%s at factor %u", n->id, n->disk == NULL ? " empty" : "", n->factor);

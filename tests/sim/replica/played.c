@@ -133,6 +133,7 @@ void start_node(struct oc_replica_io *io, unsigned members) {
                                  nothing,
                                  event,
                                  .newest_seq = no_entries,
+                                 .newest_put = no_entries,
                                  .scan_new = scan_new,
                                  .scan_next = scan_next,
                                  .scan_free = nothing,

@@ -20,6 +20,98 @@ void restore_a_volume(void) {
     }
 }
 
+static uint64_t count_hints(void) {
+    uint64_t hints = 0;
+
+    sim_nodes_each (n) {
+        struct oc_replica_status status;
+
+        if (n->state != SIM_OFF) {
+            oc_replica_status(n->replica, &status);
+            hints += status.hints;
+        }
+    }
+    return hints;
+}
+
+/* No later write may hide what the backup lacks. */
+static void restore_and_check(struct sim_node *n) {
+    sim_node_kill(n);
+    heal();
+    sim_node_restore(n);
+    start(n);
+    settle();
+    sim_check_served();
+    sim.idle = false;
+}
+
+/* The backup lacks only writes that were on their way, and that later ones have overtaken. */
+void restore_without_late_writes(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.errors_until_ns = ALWAYS;
+    sim_world.max_delay_ns = 20 * SIM_MS;
+    for (unsigned i = 0; i < 8; i++) {
+        sim.busy = true;
+        sim_world_run(50);
+        sim.busy = false;
+        sim.idle = true;
+        sim_world_run(sim_below(30));
+        sim_node_snapshot(n);
+        sim_world_run(sim_below(100));
+        restore_and_check(n);
+    }
+}
+
+/* The backup lacks only the markers of hints, which the others have dropped by the time. */
+void restore_during_a_catch_up(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 4; i++) {
+        sim_node_kill(n);
+        sim_world_run(3000);
+        sim.idle = true;
+        sim_world_run(500);
+        start(n);
+        n->store_delay_ns = 100 * SIM_MS;
+        sim_world_run(sim_below(150));
+        sim_node_snapshot(n);
+        n->store_delay_ns = 0;
+        for (unsigned ms = 0; ms < 5000 && count_hints() > 0; ms++) {
+            sim_world_run(1);
+        }
+        restore_and_check(n);
+    }
+}
+
+static void cut_off_node_1(void) {
+    cut_in_two(1u << 1);
+}
+
+/* The backup lacks only a purge, and the node falls silent as that is acknowledged. It has
+ * coordinated the purge, or later writes may have overtaken it. */
+void restore_without_a_purge(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.errors_until_ns = ALWAYS;
+    sim_world.max_delay_ns = 20 * SIM_MS;
+    for (uint32_t key = 0; key < 4; key++) {
+        sim_world_run(1000);
+        sim.busy = true;
+        sim_send_purge(&sim.nodes[1 + key % 2], key, cut_off_node_1);
+        sim_world_run(sim_below(40));
+        sim.busy = false;
+        sim.idle = true;
+        sim_world_run(sim_below(40));
+        sim_node_snapshot(n);
+        while (!sim.cut[1][2]) {
+            sim_world_run(1);
+        }
+        restore_and_check(n);
+    }
+}
+
 /* Node 2 loses its hints for node 1. */
 void lose_power_with_hints(void) {
     sim.errors_until_ns = sim.misses_until_ns = ALWAYS;

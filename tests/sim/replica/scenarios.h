@@ -40,6 +40,7 @@ void merge_a_lone_node(void);
 void merge_a_stray_group(void);
 void merge_a_group_into_one_node(void);
 void restart_a_group_into_the_cluster(void);
+void restart_a_smaller_group(void);
 void join_during_a_merge(void);
 void merge_a_group_in_chaos(void);
 void merge_with_a_split_cluster(void);
@@ -60,6 +61,7 @@ void stop_two_behind_one_cut_link(void);
 void restart_all_into_a_split(void);
 void forget_an_owner_while_joining(void);
 void hold_up_a_hint(void);
+void remove_the_only_writer(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 
@@ -79,6 +81,9 @@ void restart_behind_a_firewall(void);
 
 /* power.c */
 void restore_a_volume(void);
+void restore_without_late_writes(void);
+void restore_during_a_catch_up(void);
+void restore_without_a_purge(void);
 void lose_power_with_hints(void);
 void lose_power_everywhere(void);
 void lose_power_with_syncs(void);

@@ -452,6 +452,20 @@ static void slow_down_a_disk(void) {
     }
 }
 
+/* Node 1 has stepped aside, and may return before the node that has crashed. */
+static void crash_beside_a_slow_node(void) {
+    sim.errors_until_ns = ALWAYS;
+    sim.nodes[1].store_delay_ns = 600 * SIM_MS;
+    sim_world_run(14000);
+    sim.nodes[1].store_delay_ns = 0;
+    sim.late = 0.1;
+    sim_world_run(sim_below(700));
+    sim_node_kill(&sim.nodes[2]);
+    start(&sim.nodes[2]);
+    heal();
+    sim_world_run(3000);
+}
+
 static void replace_a_stopped_node(void) {
     stop(3);
     sim_node_erase(&sim.nodes[3]);
@@ -709,11 +723,17 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {forget_an_owner_while_joining, 1, 2, false},
     {forget_an_owner_while_joining, 2, 2, false},
     {forget_an_owner_while_joining, 3, 2, false},
-    {restart_a_group_into_the_cluster, 1, 2, false},
+    {restart_a_smaller_group, 1, 2, false},
     {restart_a_group_into_the_cluster, 2, 3, false},
     {restart_a_group_into_the_cluster, 3, 4, false},
     {merge_with_a_split_cluster, 2, 3, true},
     {restart_all_into_a_split, 3, 3, false},
+    {restore_without_late_writes, 2, 3, false},
+    {restore_during_a_catch_up, 2, 2, false},
+    {restore_without_a_purge, 2, 2, false},
     {hold_up_a_hint, 1, 3, false},
     {change_the_token_before_admission, 2, 3, false},
+    {restart_a_group_into_the_cluster, 1, 2, false},
+    {crash_beside_a_slow_node, 3, 3, false},
+    {remove_the_only_writer, 2, 3, true},
 };

@@ -259,6 +259,8 @@ void sim_note_loss(uint32_t key, uint64_t stamp);
 void sim_order_by_stamps(uint32_t key);
 /* No node would serve an old value. */
 void sim_check_served(void);
+/* Deletes the key's prefix through this node, as a client. One at a time. */
+void sim_send_purge(struct sim_node *n, uint32_t key, void (*ended)(void));
 void sim_check_replicas(void);
 
 /* excuses.c */
@@ -286,9 +288,9 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 119u
+#define SIM_SCRIPTS 125u
 /* The last ones show faults that are not fixed, so --scripts leaves them out. */
-#define SIM_FAILING_SCRIPTS 2u
+#define SIM_FAILING_SCRIPTS 5u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif

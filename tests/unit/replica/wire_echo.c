@@ -24,6 +24,8 @@ static void echo_item(struct oc_span in, struct oc_buf *out) {
     NUMBER(epoch);
     NUMBER(reads);
     NUMBER(len);
+    NUMBER(from_progress.stamp);
+    NUMBER(from_progress.put_seq);
     BYTES(key);
     BYTES(value);
     BYTES(skipped);
@@ -39,6 +41,8 @@ static void echo_reply(struct oc_span in, struct oc_buf *out) {
     NUMBER(wait_ms);
     NUMBER(hinted_at);
     NUMBER(clock);
+    NUMBER(progress.stamp);
+    NUMBER(progress.put_seq);
 }
 
 static void echo_row(struct oc_span in, struct oc_buf *out) {
@@ -83,8 +87,10 @@ static void echo_hello(struct oc_span in, struct oc_buf *out) {
     NUMBER(to_birth);
     NUMBER(birth);
     NUMBER(session);
-    NUMBER(progress);
-    NUMBER(to_progress);
+    NUMBER(progress.stamp);
+    NUMBER(progress.put_seq);
+    NUMBER(to_progress.stamp);
+    NUMBER(to_progress.put_seq);
     NUMBER(reset_at);
     NUMBER(founded);
     for (struct oc_row row; oc_wire_next(&in, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0;) {

@@ -66,22 +66,26 @@ static int put_record(struct oc_members *m, struct oc_buf *out,
                       const struct oc_journal_record *record, enum rows rows) {
     struct oc_journal_record full = *record;
     struct oc_buf witnessed;
+    struct oc_buf witnessed_seqs;
     size_t start = out->len;
     /* While a layout is due, what we have heard has not yet changed the held ranges. */
     bool with_members = (rows != ROWS_NONE || record->settled != 0) && !m->layout_due;
 
     oc_buf_init(&witnessed, SIZE_MAX);
-    int rc = with_members ? oc_progress_save(m, &witnessed) : 0;
+    oc_buf_init(&witnessed_seqs, SIZE_MAX);
+    int rc = with_members ? oc_progress_save(m, &witnessed, &witnessed_seqs) : 0;
 
-    if (record->progress != 0) {
+    if (record->progress.stamp != 0) {
         uint64_t wall = oc_clock_wall(m->r);
 
         full.lead = oc_greater(oc_clock_peek(m->r), wall) - wall;
     }
     full.witnessed = oc_buf_span(&witnessed);
+    full.witnessed_seqs = oc_buf_span(&witnessed_seqs);
     rc = rc != 0 ? rc : oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES);
     rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_RECORD, &full);
     oc_buf_done(&witnessed);
+    oc_buf_done(&witnessed_seqs);
     if (rc != 0 || (rows != ROWS_NONE && put_rows(m, out, rows) != 0)) {
         return OC_E_EXHAUSTED;
     }
@@ -102,7 +106,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .settled = m->settled,
         .self = m->r->key,
         .distrust_seq = m->r->layout->distrust_seq,
-        .progress = m->r->progress,
+        .progress = oc_progress_own(m->r),
         .reset_at = m->progress.reset_at,
         .stored_until_s = m->stored_until_s,
         .lone = m->footing == OC_FOOTING_LONE,
@@ -119,7 +123,8 @@ static struct oc_journal_record state_record(struct oc_members *m) {
 
 /* Equal as long as the last base will do. Never 0. */
 static uint64_t hash_base(const struct oc_members *m, struct oc_journal_record state) {
-    state.settled = state.progress = 0;
+    state.settled = 0;
+    state.progress = (struct oc_progress){0};
     uint64_t hash = oc_wire_hash(OC_WIRE_RECORD, &state, 0);
 
     oc_table_each (peer, m) {
@@ -194,8 +199,9 @@ static struct oc_journal_record purge_record(const struct oc_members *m, const s
 int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p) {
     struct oc_journal_record record = purge_record(m, p);
 
-    oc_progress_advance(m->r, p->stamp);
-    record.progress = m->r->progress;
+    /* Its own stamp would not raise the progress if a later write has overtaken it. */
+    oc_progress_advance(m->r, oc_greater(oc_clock_read(m->r), p->stamp));
+    record.progress = oc_progress_own(m->r);
     return oc_journal_append(m, &record);
 }
 
@@ -281,8 +287,8 @@ void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
         m->settled_seq = seq;
         m->settled = oc_lesser(oc_clock_peek(m->r) - SETTLE_MARGIN, oc_pending_oldest_stamp(m->r));
         /* A failure is noted, and an earlier value only costs time. */
-        (void)oc_journal_append(
-            m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
+        (void)oc_journal_append(m, &(struct oc_journal_record){.settled = m->settled,
+                                                               .progress = oc_progress_own(m->r)});
     }
     uint64_t hint_bytes = m->r->stats.hint_bytes + m->split.bytes;
     uint64_t needed = oc_greater(hint_bytes, hint_bytes > 0 ? m->journal_base : 0) +
@@ -414,6 +420,7 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
     struct oc_journal_record record;
     struct oc_span state = OC_SPAN_EMPTY;
     struct oc_span witnessed = OC_SPAN_EMPTY;
+    struct oc_span witnessed_seqs = OC_SPAN_EMPTY;
     struct oc_span update = OC_SPAN_EMPTY;
     struct oc_span one;
     bool disputed = false;
@@ -428,13 +435,17 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
             update = one;
         }
         m->settled = record.settled != 0 ? record.settled : m->settled;
-        witnessed = record.witnessed.len > 0 ? record.witnessed : witnessed;
-        m->progress.lead = record.progress != 0 ? record.lead : m->progress.lead;
-        oc_progress_advance(m->r, record.progress);
+        if (record.witnessed.len > 0) {
+            witnessed = record.witnessed;
+            witnessed_seqs = record.witnessed_seqs;
+        }
+        m->progress.lead = record.progress.stamp != 0 ? record.lead : m->progress.lead;
+        oc_progress_advance(m->r, record.progress.stamp);
+        m->r->journal_put_seq = oc_greater(m->r->journal_put_seq, record.progress.put_seq);
     }
     if (state.len > 0) {
         load_state(m, state, update);
-        oc_progress_load(m, witnessed);
+        oc_progress_load(m, witnessed, witnessed_seqs);
     }
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         load_hint(m, &record);

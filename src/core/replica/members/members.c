@@ -86,8 +86,8 @@ void oc_members_close(struct oc_members *m) {
     if (m->r->layout != NULL && atomic_load(&m->r->recover_from) == 0) {
         m->settled = oc_lesser(oc_clock_read(m->r), oc_pending_oldest_stamp(m->r));
         /* Without this record the next start checks a few more writes. */
-        (void)oc_journal_append(
-            m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
+        (void)oc_journal_append(m, &(struct oc_journal_record){.settled = m->settled,
+                                                               .progress = oc_progress_own(m->r)});
     }
 }
 
@@ -131,7 +131,7 @@ static void fall_behind(struct oc_members *m, bool overflowed) {
 
 /* A journal that went back in time repeats an old overflow, just when our copies are needed. */
 static bool is_new_overflow(struct peer *peer, uint64_t stamp) {
-    if (peer == NULL || peer->progress.seen == 0) {
+    if (peer == NULL || peer->progress.seen.stamp == 0) {
         return true;
     }
     uint64_t last = peer->progress.overflow;
@@ -158,15 +158,12 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event) {
         m->r->env.wake(m->r->env.ctx);
         break;
     case OC_MEMBERS_STORED:
-        if (peer != NULL && peer->progress.seen != 0) {
-            peer->progress.seen = oc_greater(peer->progress.seen, event.stamp);
+        if (peer != NULL && peer->progress.seen.stamp != 0) {
+            oc_progress_witness(peer, event.progress);
         }
         break;
     case OC_MEMBERS_PURGED:
         (void)oc_journal_save_purge(m, event.purge); /* after a failure it is rewritten */
-        break;
-    case OC_MEMBERS_PURGE_COMMITTED:
-        oc_lease_greet_all(m); /* nobody has witnessed our own progress yet */
         break;
     case OC_MEMBERS_HINTS_TOLD:
         if (peer != NULL) {

@@ -101,11 +101,12 @@ struct peer {
     uint64_t apart_ns; /* for how long we have heard it although it is down */
 
     struct {
-        uint64_t seen;        /* the greatest progress that it has shown; 0: unknown */
-        uint64_t unconfirmed; /* our own at a start, until it has told what it saw; then 0 */
-        uint64_t reset_at;    /* of its last reset that we have acted on */
-        uint64_t overflow;    /* the stamp of the last overflow of its hints that it has told us */
-        bool knew_us;         /* it saw progress that our data directory has lost */
+        struct oc_progress seen;        /* the greatest that it has shown; 0: unknown */
+        struct oc_progress unconfirmed; /* our own at a start, until it has told what it saw */
+        uint64_t echo;                  /* the stamp of ours that it last said it had seen */
+        uint64_t reset_at;              /* of its last reset that we have acted on */
+        uint64_t overflow; /* the stamp of the last overflow of its hints that it has told us */
+        bool knew_us;      /* it saw progress that our data directory has lost */
         uint64_t witness_birth; /* its own, when it showed as an owner that we went back */
         bool was_reset;         /* since the held ranges were computed */
         bool lost_hints;        /* ... while it may have had hints for us */
@@ -193,7 +194,7 @@ struct oc_members {
     unsigned settled_due;
 
     struct {
-        uint64_t at_start; /* 0 once a member has witnessed more */
+        struct oc_progress at_start; /* 0 once a member has witnessed more */
         uint64_t reset_at;
         uint64_t lead;       /* from the journal */
         uint64_t lost_until; /* no write that was lost before this run has a later stamp */
@@ -347,12 +348,14 @@ void oc_progress_start(struct oc_members *m, bool known);
 void oc_progress_resume_clock(struct oc_members *m);
 void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h);
 void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+void oc_progress_witness(struct peer *peer, struct oc_progress shown);
 /* Whether a member that was reset may have had the only hints for our entries in this range. */
 bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *l,
                             const struct oc_plan *plan);
-/* For each member four numbers of 64 bits: its seat key, `seen`, `unconfirmed`, `overflow`. */
-int oc_progress_save(const struct oc_members *m, struct oc_buf *out);
-void oc_progress_load(struct oc_members *m, struct oc_span witnessed);
+/* Numbers of 64 bits for each member. `stamps` gets its seat key, the stamps of `seen` and
+ * `unconfirmed`, and `overflow`. `seqs`, which earlier releases skip, gets the two put_seq. */
+int oc_progress_save(const struct oc_members *m, struct oc_buf *stamps, struct oc_buf *seqs);
+void oc_progress_load(struct oc_members *m, struct oc_span stamps, struct oc_span seqs);
 
 /* ---- pace.c ---- */
 

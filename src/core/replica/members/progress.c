@@ -1,9 +1,14 @@
 /* Finds a node whose data directory has gone back in time, after a power loss or a restore.
  *
- * A node's progress is the greatest stamp or clock reading in its store and its journal. The other
- * members witness it in hellos and in writes. A node that starts with less progress than a member
- * has witnessed cannot tell which of its entries were replaced, so it is reset: it invalidates all
- * of them and is refilled. Its hints are lost too, which each other member checks for itself. */
+ * A node's progress has two parts. One is the greatest stamp or clock reading in its store and its
+ * journal. Writes arrive in any order, so the other is the store's sequence number of the last one.
+ * The other members witness both in hellos, items and replies. A node that starts with less of
+ * either than a member has witnessed cannot tell which of its entries were replaced, so it is
+ * reset: it invalidates all of them and is refilled. Its hints are lost too, which each other
+ * member checks for itself.
+ *
+ * A reset moves the stamp past all that was lost. Sequence numbers go on from the backup, so those
+ * from before a reset are not compared with later ones. */
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
@@ -48,15 +53,18 @@ static void reset(struct oc_members *m, uint64_t factor, struct oc_span witness)
 }
 
 void oc_progress_start(struct oc_members *m, bool known) {
-    m->progress.at_start = oc_greater(oc_greater(m->r->progress, m->r->started_stamp), 1);
+    struct oc_progress *at_start = &m->progress.at_start;
+
+    *at_start = oc_progress_own(m->r);
+    at_start->stamp = oc_greater(oc_greater(at_start->stamp, m->r->started_stamp), 1);
     m->progress.reset_at = oc_greater(m->progress.reset_at, 1);
     /* Stamps may have run ahead of the wall clock, and no member may remember the lost ones. The
      * limit is for a wall clock that the reboot has moved far in either direction. */
     if (m->r->cfg.lost_writes) {
         uint64_t ahead =
             oc_clock_wall(m->r) + m->progress.lead + oc_lesser(m->progress.lead, LEAD_GROWTH);
-        uint64_t limit = m->progress.at_start + WRITEBACK;
-        bool plausible = ahead + WRITEBACK > m->progress.at_start && ahead < limit;
+        uint64_t limit = at_start->stamp + WRITEBACK;
+        bool plausible = ahead + WRITEBACK > at_start->stamp && ahead < limit;
 
         /* The lost writes may have followed a long time without any progress. */
         m->progress.lost_until = oc_greater(limit, add_lead(m, m->r->cfg.wall_limit));
@@ -64,23 +72,23 @@ void oc_progress_start(struct oc_members *m, bool known) {
     }
     if (!known && m->r->cfg.empty) {
         mark_reset(m); /* it may replace a lost disk */
-        m->progress.at_start = m->progress.reset_at;
+        at_start->stamp = m->progress.reset_at;
     } else if (m->r->cfg.lost_writes) {
         /* If the journal is lost too, only the setting tells of other copies. */
         reset(m, known ? m->factor : m->r->cfg.factor, OC_SPAN_EMPTY);
         /* With neither a row nor a valid entry, it joins like an empty node. */
         m->self->row.newcomer |= !known && m->r->stats.resets > 0;
     }
-    oc_progress_advance(m->r, m->progress.at_start);
+    oc_progress_advance(m->r, at_start->stamp);
     oc_table_each (peer, m) {
         /* The journal may have lost a rise of the factor. Claim no progress, so that the first
          * witness makes us decide again. */
         if (m->r->cfg.lost_writes && m->factor == 1) {
-            peer->progress.unconfirmed = 1;
+            peer->progress.unconfirmed = (struct oc_progress){.stamp = 1};
         }
         /* An earlier start may not have heard this member. */
-        if (peer->progress.unconfirmed == 0) {
-            peer->progress.unconfirmed = m->progress.at_start;
+        if (peer->progress.unconfirmed.stamp == 0) {
+            peer->progress.unconfirmed = *at_start;
         }
     }
 }
@@ -105,11 +113,29 @@ void oc_progress_resume_clock(struct oc_members *m) {
     (void)oc_clock_see(m->r, stamp); /* the first layout greets all members */
 }
 
-void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h) {
-    /* New progress replaces the member's evidence, so our verdict must be in the journal first. */
-    bool saved = to->progress.unconfirmed == 0 && !m->layout_due && !m->journal_broken;
+/* New progress replaces the member's evidence, so our verdict must be in the journal first. */
+static bool may_show(const struct oc_members *m, const struct peer *to) {
+    return to->progress.unconfirmed.stamp == 0 && !m->layout_due && !m->journal_broken;
+}
 
-    h->progress = saved ? atomic_load(&m->r->progress) : 0;
+struct oc_progress oc_progress_for(const struct oc_members *m, const struct oc_replica_item *item) {
+    /* Such an item is acknowledged only in the sender's view, on which hellos have agreed. */
+    if (item->view != 0 && !m->journal_broken) {
+        return oc_progress_own(m->r);
+    }
+    const struct peer *peer = oc_table_find(m, item->from);
+
+    /* A member learns of a reset only from a hello that is ahead of all that it has witnessed. */
+    if (peer == NULL || !may_show(m, peer) || peer->progress.echo < m->progress.reset_at) {
+        return (struct oc_progress){0};
+    }
+    return oc_progress_own(m->r);
+}
+
+void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h) {
+    if (may_show(m, to)) {
+        h->progress = oc_progress_own(m->r);
+    }
     h->to_progress = to->progress.seen;
     h->reset_at = m->progress.reset_at;
 }
@@ -121,29 +147,55 @@ static uint64_t factor_in_effect(const struct oc_members *m, const struct oc_hel
     return h->factor_epoch > m->factor_epoch ? h->factor : m->factor;
 }
 
+static bool has_gone_back(const struct oc_members *m, const struct peer *peer,
+                          struct oc_progress witnessed) {
+    struct oc_progress found = peer->progress.unconfirmed;
+
+    if (found.stamp == 0) {
+        return witnessed.stamp > m->r->progress;
+    }
+    if (witnessed.stamp > found.stamp) {
+        return true;
+    }
+    return witnessed.stamp >= m->progress.reset_at && witnessed.put_seq > found.put_seq &&
+           !OC_PLANT(REPLICA_STAMPS_ONLY);
+}
+
 static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
-    uint64_t unconfirmed = peer->progress.unconfirmed;
-    bool went_back = h->to_progress > (unconfirmed != 0 ? unconfirmed : m->r->progress);
+    bool unconfirmed = peer->progress.unconfirmed.stamp != 0;
+    bool went_back = has_gone_back(m, peer, h->to_progress);
 
     /* A power loss can take the end of the journal and leave the store's last writes. Within a
      * lease of what the member saw, we cannot have served without it. */
     uint64_t lease = oc_lease_ns(m) / OC_NS_PER_US << 8;
 
     peer->progress.knew_us |=
-        went_back || (m->r->cfg.lost_writes && unconfirmed != 0 && h->to_progress != 0 &&
-                      m->r->started_stamp < h->to_progress + lease);
-    peer->progress.unconfirmed = 0;
-    m->layout_due = m->layout_due || unconfirmed != 0; /* which saves it */
+        went_back || (m->r->cfg.lost_writes && unconfirmed && h->to_progress.stamp != 0 &&
+                      m->r->started_stamp < h->to_progress.stamp + lease);
+    peer->progress.unconfirmed = (struct oc_progress){0};
+    peer->progress.echo = h->to_progress.stamp;
+    m->layout_due = m->layout_due || unconfirmed; /* which saves it */
     if (!went_back) {
         return;
     }
     peer->progress.witness_birth = (h->flags & OC_HELLO_NO_OWNER) == 0 ? h->birth : 0;
-    (void)oc_clock_see(m->r, h->to_progress); /* hellos spread a step of the clock */
+    (void)oc_clock_see(m->r, h->to_progress.stamp); /* hellos spread a step of the clock */
     reset(m, factor_in_effect(m, h), peer->seat->id);
-    m->progress.at_start = 0;
+    m->progress.at_start = (struct oc_progress){0};
     oc_table_each (other, m) {
-        other->progress.unconfirmed = 0;
+        other->progress.unconfirmed = (struct oc_progress){0};
     }
+}
+
+void oc_progress_witness(struct peer *peer, struct oc_progress shown) {
+    struct oc_progress *seen = &peer->progress.seen;
+
+    /* This is the first evidence from after its reset. */
+    if (seen->stamp < peer->progress.reset_at && shown.stamp >= peer->progress.reset_at) {
+        seen->put_seq = 0;
+    }
+    seen->stamp = oc_greater(seen->stamp, shown.stamp);
+    seen->put_seq = oc_greater(seen->put_seq, shown.put_seq);
 }
 
 void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
@@ -154,14 +206,21 @@ void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_h
     if (h->birth < peer->row.birth) {
         return;
     }
-    if (peer->progress.seen != 0 && h->reset_at > peer->progress.seen &&
+    if (peer->progress.seen.stamp != 0 && h->reset_at > peer->progress.seen.stamp &&
         h->reset_at > peer->progress.reset_at) {
         peer->progress.reset_at = h->reset_at;
         peer->progress.was_reset = m->layout_due = true;
         /* Its next lease ends our doubt, and may come before the next layout. */
         peer->progress.lost_hints |= oc_absence_doubts(m, peer);
     }
-    peer->progress.seen = h->reset_at == 0 ? 0 : oc_greater(peer->progress.seen, h->progress);
+    if (h->reset_at == 0) {
+        peer->progress.seen = (struct oc_progress){0};
+    } else if (h->reset_at >= peer->progress.reset_at) {
+        oc_progress_witness(peer, h->progress);
+    } else {
+        /* A late hello, or one from a backup that is older than the last reset. */
+        oc_progress_witness(peer, (struct oc_progress){.stamp = h->progress.stamp});
+    }
 }
 
 bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *l,
@@ -188,28 +247,36 @@ bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *
     return l->factor < 3 ? away : !majority && (away || (owners & cut_off & ~lost) != 0);
 }
 
-int oc_progress_save(const struct oc_members *m, struct oc_buf *out) {
+int oc_progress_save(const struct oc_members *m, struct oc_buf *stamps, struct oc_buf *seqs) {
     oc_table_each (peer, m) {
-        uint64_t row[] = {peer->seat->key, peer->progress.seen, peer->progress.unconfirmed,
-                          peer->progress.overflow};
+        uint64_t row[] = {peer->seat->key, peer->progress.seen.stamp,
+                          peer->progress.unconfirmed.stamp, peer->progress.overflow};
+        uint64_t pair[] = {peer->progress.seen.put_seq, peer->progress.unconfirmed.put_seq};
 
-        if (oc_is_member(peer) && oc_buf_append(out, row, sizeof row) != 0) {
+        if (oc_is_member(peer) && (oc_buf_append(stamps, row, sizeof row) != 0 ||
+                                   oc_buf_append(seqs, pair, sizeof pair) != 0)) {
             return OC_E_EXHAUSTED;
         }
     }
     return 0;
 }
 
-void oc_progress_load(struct oc_members *m, struct oc_span witnessed) {
+void oc_progress_load(struct oc_members *m, struct oc_span stamps, struct oc_span seqs) {
     uint64_t row[4];
 
-    for (size_t at = 0; at + sizeof row <= witnessed.len; at += sizeof row) {
-        memcpy(row, witnessed.p + at, sizeof row);
+    for (size_t i = 0; i < stamps.len / sizeof row; i++) {
+        /* An earlier release saves no sequence numbers, so the one that we have now must do. */
+        uint64_t pair[] = {0, oc_progress_own(m->r).put_seq};
+
+        memcpy(row, stamps.p + i * sizeof row, sizeof row);
+        if (i < seqs.len / sizeof pair) {
+            memcpy(pair, seqs.p + i * sizeof pair, sizeof pair);
+        }
         struct peer *peer = oc_table_find(m, row[0]);
 
         if (peer != NULL) {
-            peer->progress.seen = oc_lesser(row[1], OC_STAMP_MAX);
-            peer->progress.unconfirmed = row[2];
+            peer->progress.seen = (struct oc_progress){oc_lesser(row[1], OC_STAMP_MAX), pair[0]};
+            peer->progress.unconfirmed = (struct oc_progress){row[2], pair[1]};
             peer->progress.overflow = row[3];
         }
     }

@@ -138,7 +138,7 @@ void oc_resolve_removal(struct oc_members *m, struct peer *peer, const struct oc
     }
     /* A data directory that has gone back in time may have lost the sender's row. */
     bool known = peer->acquaintance == OC_PEER_KNOWN ||
-                 (peer->acquaintance == OC_PEER_EARLY_STRANGER && m->progress.at_start == 0);
+                 (peer->acquaintance == OC_PEER_EARLY_STRANGER && m->progress.at_start.stamp == 0);
     struct oc_removal_facts facts = {
         .standing = !oc_is_member(peer) ? OC_SENDER_REMOVED
                     : peer->acquaintance == OC_PEER_EARLY_STRANGER && peer->down_ns > TURN_UP_NS

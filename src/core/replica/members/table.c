@@ -45,7 +45,9 @@ struct peer *oc_table_add(struct oc_members *m, struct oc_span id, struct oc_spa
         free(peer);
         return NULL;
     }
-    peer->progress.unconfirmed = m->r->layout == NULL ? m->progress.at_start : 0;
+    if (m->r->layout == NULL) {
+        peer->progress.unconfirmed = m->progress.at_start;
+    }
     uint32_t at = position(m, key);
 
     for (uint32_t i = m->peer_count++; i > at; i--) {
