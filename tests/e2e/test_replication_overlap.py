@@ -9,10 +9,12 @@ import threading
 
 import grpc
 import pytest
-from harness import wait_for
+from cluster import all_joined
+from harness import stubs, wait_for
 from history import LONG, wait_for_verdicts
+from test_replication import objects
 from test_replication_load import RELEASES, build_release
-from test_replication_operations import form, in_mount_namespace, probe_failure
+from test_replication_operations import count, form, in_mount_namespace, probe_failure
 from test_replication_recovery import (
     KEYS,
     answer,
@@ -144,3 +146,28 @@ def test_a_rollback_after_a_crash_of_all_nodes_keeps_values_and_hints(cluster, r
     for node in form(nodes):
         wait_for(lambda n=node: n.metrics()["ocache_replication_hints"] == 0, 60, "the hints")
     assert read(nodes[2], wanted) == wanted
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("rollback", [None, *RELEASES])
+def test_a_restart_is_not_taken_for_a_restore_if_the_last_value_is_gone(cluster, rollback):
+    """The other node has seen that value's sequence number, which the store no longer has."""
+    if rollback and not LONG:
+        pytest.skip("builds the previous release: ./check --long")
+    a, b = form(cluster(2, 2))
+    programs = [b.program]
+    if rollback:
+        programs.insert(0, build_release(rollback))
+    wanted = write(a, values("kept"))
+    write(a, {"gone": b"last"})
+    with a.client() as c:
+        request = stubs().ocache_pb2.DeletePrefixRequest(prefix="gone")
+        assert objects(c).DeletePrefix(request, timeout=60).deleted == 1
+    # The second start of this release reads the journal that the first has written.
+    for program in [*programs, programs[-1]]:
+        assert b.stop() == 0
+        b.program = program
+        all_joined([a, b.start()])
+        assert read(b, wanted) == wanted
+        assert "may have lost writes" not in b.log()
+    assert count(b, "resets_total") == 0

@@ -235,8 +235,8 @@ static struct oc_claim *claim_of(struct oc_replica *r, uint64_t hash) {
     return &r->claims[hash % OC_CLAIMS];
 }
 
-/* The sender may now drop its hint or its log, so it must know if our marker is lost. */
-static void answer_offer(struct oc_ask *ask, enum oc_answer what) {
+/* The sender may now drop its hint or its log, so it must notice if we lose their effect. */
+static void answer_with_progress(struct oc_ask *ask, enum oc_answer what) {
     struct oc_replica *r = ask->io->replica;
 
     oc_replica_lock(r);
@@ -253,7 +253,7 @@ static void want(struct oc_ask *ask) {
 
     /* The node that lost its hints for us may have some for the sender, and be unable to say so. */
     if (ask->item.unreachable.len > 0 && ask->item.stamp < atomic_load(&r->overflow_stamp)) {
-        answer_offer(ask, OC_ANSWER_DONE);
+        answer_with_progress(ask, OC_ANSWER_DONE);
         return;
     }
     oc_replica_lock(r);
@@ -264,7 +264,7 @@ static void want(struct oc_ask *ask) {
         *claim = (struct oc_claim){ask->item.from, r->ticked_ns + CLAIM_NS};
     }
     oc_replica_unlock(r);
-    answer_offer(ask, taken ? OC_ANSWER_LATER : OC_ANSWER_WANT);
+    answer_with_progress(ask, taken ? OC_ANSWER_LATER : OC_ANSWER_WANT);
 }
 
 static void marker_stored(struct oc_ask *ask) {
@@ -274,7 +274,7 @@ static void marker_stored(struct oc_ask *ask) {
     } else if (ask->item.kind == OC_COPY_VALUE && ask->item.op == OC_ITEM_HINTED) {
         want(ask);
     } else {
-        answer_offer(ask, OC_ANSWER_DONE);
+        answer_with_progress(ask, OC_ANSWER_DONE);
     }
 }
 
@@ -369,7 +369,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
                (item->op != OC_ITEM_REPAIR || have || !r->env.has_evicted(r->env.ctx))) {
         want(ask);
     } else {
-        answer_offer(ask, OC_ANSWER_DONE);
+        answer_with_progress(ask, OC_ANSWER_DONE);
     }
 }
 
@@ -514,7 +514,7 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
         break;
     case OC_ITEM_DIRTY:
         report(r, OC_MEMBERS_HINTS_OVERFLOWED, &ask->item);
-        answer(ask, OC_ANSWER_DONE);
+        answer_with_progress(ask, OC_ANSWER_DONE);
         break;
     case OC_ITEM_FETCH:
     case OC_ITEM_AWAIT:

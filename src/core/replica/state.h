@@ -34,7 +34,7 @@ struct oc_replica {
     struct oc_replica_env env;
     struct oc_replica_config cfg; /* without its spans */
     uint64_t key;                 /* of our seat */
-    uint64_t journal_put_seq;     /* at the start; the store may have removed that entry */
+    uint64_t journal_put_seq;     /* at least 1; the store may have removed that entry */
 
     /* Without the lock: */
     _Atomic uint64_t generation;      /* of `layout` */

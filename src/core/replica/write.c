@@ -73,7 +73,7 @@ static void finish(struct oc_replica_write *w, int code) {
     for (uint32_t i = 0; code == 0 && i < w->count; i++) {
         const struct oc_write_target *t = &w->targets[i];
 
-        if (t->state == TARGET_ACKED && is_purge(w)) {
+        if (is_purge(w)) {
             w->deleted += t->deleted;
         } else if (t->state == TARGET_ACKED && t->member != w->layout->self) {
             w->io->tell(w->io, &w->layout->members[t->member], &commit);

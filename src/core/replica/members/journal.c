@@ -425,6 +425,7 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
     struct oc_span one;
     bool disputed = false;
     uint64_t logged = 0;
+    uint64_t put_seq = 1;
 
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         if (record.held.len > 0) {
@@ -441,8 +442,15 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
         }
         m->progress.lead = record.progress.stamp != 0 ? record.lead : m->progress.lead;
         oc_progress_advance(m->r, record.progress.stamp);
-        m->r->journal_put_seq = oc_greater(m->r->journal_put_seq, record.progress.put_seq);
+        if (record.progress.stamp != 0) {
+            put_seq = record.progress.put_seq;
+        }
     }
+    /* An earlier release has dropped it, but the members may remember one from before that. */
+    if (put_seq == 0) {
+        put_seq = m->r->env.newest_seq(m->r->env.ctx);
+    }
+    m->r->journal_put_seq = oc_greater(put_seq, 1);
     if (state.len > 0) {
         load_state(m, state, update);
         oc_progress_load(m, witnessed, witnessed_seqs);
