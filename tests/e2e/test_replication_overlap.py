@@ -154,15 +154,16 @@ def test_a_restart_is_not_taken_for_a_restore_if_the_last_value_is_gone(cluster,
     """The other node has seen that value's sequence number, which the store no longer has."""
     if rollback and not LONG:
         pytest.skip("builds the previous release: ./check --long")
-    a, b = form(cluster(2, 2))
+    a, b = form(cluster(2, 2, "-segment-size", "1MiB"))
     programs = [b.program]
     if rollback:
         programs.insert(0, build_release(rollback))
     wanted = write(a, values("kept"))
-    write(a, {"gone": b"last"})
+    # Their tombstones fill a segment, so a start replays none that has a value.
+    gone = write(a, {f"gone/{i:0995}": b"last" for i in range(1200)})
     with a.client() as c:
         request = stubs().ocache_pb2.DeletePrefixRequest(prefix="gone")
-        assert objects(c).DeletePrefix(request, timeout=60).deleted == 1
+        assert objects(c).DeletePrefix(request, timeout=60).deleted == len(gone)
     # The second start of this release reads the journal that the first has written.
     for program in [*programs, programs[-1]]:
         assert b.stop() == 0
