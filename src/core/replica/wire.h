@@ -12,8 +12,7 @@
 /* This bit is set in the stamp of a conditional write. */
 #define OC_STAMP_CONDITIONAL 0x80u
 
-/* How far a node's data directory has come; see members/progress.c. A part that is 0 is not told.
- */
+/* How far a node's data directory has come; see members/progress.c. 0: that part is not sent. */
 struct oc_progress {
     uint64_t stamp;   /* the greatest stamp or clock reading in its store and its journal */
     uint64_t put_seq; /* the store's sequence number of the last value or marker */
@@ -191,16 +190,16 @@ struct oc_journal_record {
     uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
     uint64_t disputed;    /* state: as in struct oc_members */
     struct oc_progress progress;
-    uint64_t reset_at; /* state */
-    struct oc_span witnessed,
-        witnessed_seqs;       /* with the state and `settled`: see oc_progress_save */
-    uint64_t distrust_seq;    /* state */
-    uint64_t stored_until_s;  /* state: as in struct oc_members */
-    uint64_t lone, stray;     /* state: as the hello flags */
-    uint64_t ownerless_stamp; /* like apart_stamp */
-    uint64_t lead;            /* with `progress`: of stamps over the wall clock */
-    uint64_t update;          /* its rows replace those of the last state, except for the tokens */
-    uint64_t found_seeds;     /* state, if `lone` */
+    uint64_t reset_at;             /* state */
+    struct oc_span witnessed;      /* with the state and `settled`: see oc_progress_save */
+    struct oc_span witnessed_seqs; /* likewise */
+    uint64_t distrust_seq;         /* state */
+    uint64_t stored_until_s;       /* state: as in struct oc_members */
+    uint64_t lone, stray;          /* state: as the hello flags */
+    uint64_t ownerless_stamp;      /* like apart_stamp */
+    uint64_t lead;                 /* with `progress`: of stamps over the wall clock */
+    uint64_t update;      /* its rows replace those of the last state, except for the tokens */
+    uint64_t found_seeds; /* state, if `lone` */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

@@ -2,8 +2,8 @@
 store_rig = static_library('store_rig', files('rig.c'),
   include_directories: inc, implicit_include_directories: false, dependencies: [store_dep, cmocka_dep])
 # These have no second thread but at a start, which is what `recovery` tests.
-one_thread = ['evict', 'heal', 'limits', 'list', 'objects', 'space', 'reclaim', 'reclaim_faults', 'reclaim_moves']
-foreach name : ['evict', 'heal', 'hot', 'limits', 'list', 'objects', 'recovery', 'space', 'reclaim', 'reclaim_start', 'reclaim_faults', 'reclaim_moves', 'stamps', 'threads', 'tier']
+one_thread = ['evict', 'heal', 'limits', 'list', 'newest_put', 'objects', 'space', 'reclaim', 'reclaim_faults', 'reclaim_moves']
+foreach name : ['evict', 'heal', 'hot', 'limits', 'list', 'newest_put', 'objects', 'recovery', 'space', 'reclaim', 'reclaim_start', 'reclaim_faults', 'reclaim_moves', 'stamps', 'threads', 'tier']
   exe = executable('test_store_' + name, files('test_' + name + '.c'),
     link_args: name == 'recovery' ? ['-Wl,--wrap=pthread_create'] : [],
     include_directories: inc, link_with: [store_rig, value_lib], dependencies: [store_dep, cmocka_dep])

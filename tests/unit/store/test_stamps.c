@@ -615,27 +615,6 @@ static void test_scan(void **state) {
     assert_int_equal(peek("b/0").reads, 0);
 }
 
-/* A start writes marks and checkpoints of its own, and must not hide what a backup lacks. */
-static void test_only_puts_raise_the_newest_put(void **state) {
-    (void)state;
-    rig_open(r);
-    assert_int_equal(oc_objects_newest_put(r->s), 0);
-    assert_true(put("early", 9, 10) && put("large", 8, LARGE));
-    assert_true(oc_objects_newest_put(r->s) == peek("large").seq);
-    assert_true(mark("late", 7, OC_OBJECT_MISSING));
-    uint64_t newest = peek("late").seq;
-
-    assert_false(put("early", 6, 10));
-    for (unsigned i = 0; i < 4; i++) {
-        assert_true(oc_objects_newest_put(r->s) == newest);
-        rig_reopen(r, i == 2);
-        assert_int_equal(rig_delete(r, "early"), 0);
-        pass_s(10);
-    }
-    assert_true(oc_objects_newest_put(r->s) == newest);
-    assert_true(oc_objects_newest_version(r->s) > newest);
-}
-
 static bool lost_after(bool clean, bool reboot) {
     assert_int_equal(rig_put(r, "k", 1, 100), 0);
     rig_close(r, clean);
@@ -800,7 +779,6 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_guard_after_expiry, setup, teardown),
         cmocka_unit_test_setup_teardown(test_guard_after_eviction, setup, teardown),
         cmocka_unit_test_setup_teardown(test_scan, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_only_puts_raise_the_newest_put, setup, teardown),
         cmocka_unit_test_setup_teardown(test_lost_writes, setup, teardown),
         cmocka_unit_test_setup_teardown(test_upgrade_on_a_full_volume, setup, teardown),
         cmocka_unit_test_setup_teardown(test_only_an_expiry_detail_brings_format_3, setup,
