@@ -164,7 +164,7 @@ def test_a_restart_is_not_taken_for_a_restore_if_the_last_value_is_gone(cluster,
     with a.client() as c:
         request = stubs().ocache_pb2.DeletePrefixRequest(prefix="gone")
         assert objects(c).DeletePrefix(request, timeout=60).deleted == len(gone)
-    # The second start of this release reads the journal that the first has written.
+    # The second start of this release reads what the first has saved.
     for program in [*programs, programs[-1]]:
         assert b.stop() == 0
         b.program = program

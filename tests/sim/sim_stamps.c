@@ -115,6 +115,9 @@ void sim_stamps_published(struct sim *s, const struct writer *w, size_t i) {
     struct key_stamps *ks = stamps_of(s, w->keys[i]);
     struct oc_object obj;
 
+    if (!o->is_delete && o->seq > s->acked_put) {
+        s->acked_put = o->seq;
+    }
     if (o->seq > ks->acked.seq) {
         ks->acked = written(s, o);
         ks->acked.at_ns = w->appended_ns;
@@ -185,6 +188,10 @@ void sim_stamps_restarted(struct sim *s, enum sim_ending end) {
     if (oc_objects_newest_stamp(s->store) > greatest) {
         model_fault(&s->model, "the newest stamp is one that no write had");
     }
+    if (!oc_objects_lost_writes(s->store) && oc_objects_newest_put(s->store) < s->acked_put) {
+        model_fault(&s->model, "the newest put has gone back, and no loss is reported");
+    }
+    s->acked_put = 0;
     if (end == SIM_POWER && s->cfg.sync != OC_SYNC_ALWAYS && !oc_objects_lost_writes(s->store)) {
         model_fault(&s->model, "a power loss is not reported");
     }

@@ -69,6 +69,7 @@ struct sim {
     struct oc_objects_config cfg;
     uint64_t mono_ns;
     uint64_t acked_seq;         /* newest acknowledged write */
+    uint64_t acked_put;         /* newest acknowledged put of this life */
     uint64_t tick_ns, tick_seq; /* an earlier tick and what was acknowledged before it */
     uint64_t floor_seq;         /* what the sync mode promises to survive a power loss */
     uint64_t evicted;           /* values that the store said it evicted, in earlier lives */

@@ -34,7 +34,6 @@ struct oc_replica {
     struct oc_replica_env env;
     struct oc_replica_config cfg; /* without its spans */
     uint64_t key;                 /* of our seat */
-    uint64_t journal_put_seq;     /* at least 1; the store may have removed that entry */
 
     /* Without the lock: */
     _Atomic uint64_t generation;      /* of `layout` */
@@ -159,7 +158,7 @@ static inline void oc_progress_advance(struct oc_replica *r, uint64_t stamp) {
 static inline struct oc_progress oc_progress_own(const struct oc_replica *r) {
     return (struct oc_progress){
         .stamp = atomic_load(&r->progress),
-        .put_seq = oc_greater(r->env.newest_put(r->env.ctx), r->journal_put_seq),
+        .put_seq = r->env.newest_put(r->env.ctx),
     };
 }
 

@@ -108,7 +108,7 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, split, 1),
     NUMBER(oc_journal_record, disputed, 1),
-    NUMBER(oc_journal_record, progress.stamp, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, progress, OC_STAMP_MAX),
     NUMBER(oc_journal_record, reset_at, OC_STAMP_MAX),
     {.offset = SKIPPED}, /* OC_ROWS_FIELD */
     BYTES(oc_journal_record, witnessed, UINT32_MAX),
@@ -120,7 +120,6 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, stray, 1),
     NUMBER(oc_journal_record, update, 1),
     NUMBER(oc_journal_record, found_seeds, 1),
-    NUMBER(oc_journal_record, progress.put_seq, UINT64_MAX),
     BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
 };
 

@@ -184,14 +184,14 @@ struct oc_journal_record {
     uint64_t hint_for;
     struct oc_span hint; /* a type byte and a key; empty with hint_for: all were delivered */
     uint64_t stamp;
-    uint64_t self;        /* state: the seat key of the node that wrote it */
-    uint64_t leftover_op; /* state: how leftovers are still to be offered */
-    uint64_t apart_stamp; /* state: as in struct oc_members; OC_STAMP_MAX while it grows */
-    uint64_t split;       /* `hint` is an entry of the split log; empty: the log has ended */
-    uint64_t disputed;    /* state: as in struct oc_members */
-    struct oc_progress progress;
-    uint64_t reset_at;             /* state */
-    struct oc_span witnessed;      /* with the state and `settled`: see oc_progress_save */
+    uint64_t self;            /* state: the seat key of the node that wrote it */
+    uint64_t leftover_op;     /* state: how leftovers are still to be offered */
+    uint64_t apart_stamp;     /* state: as in struct oc_members; OC_STAMP_MAX while it grows */
+    uint64_t split;           /* `hint` is an entry of the split log; empty: the log has ended */
+    uint64_t disputed;        /* state: as in struct oc_members */
+    uint64_t progress;        /* its stamp; the store keeps the other part */
+    uint64_t reset_at;        /* state */
+    struct oc_span witnessed; /* with the state and `settled`: see oc_progress_save */
     struct oc_span witnessed_seqs; /* likewise */
     uint64_t distrust_seq;         /* state */
     uint64_t stored_until_s;       /* state: as in struct oc_members */

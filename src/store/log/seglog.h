@@ -280,7 +280,7 @@ struct oc_seglog {
     _Atomic uint32_t doubt;
     _Atomic uint64_t cut_off;      /* no start loads records up to this version; kept in CLOCK */
     _Atomic uint64_t newest_stamp; /* no PUT or FILE has a greater one; raised under append_mu */
-    _Atomic uint64_t newest_put;   /* the version of the last PUT or FILE that was published */
+    _Atomic uint64_t newest_put;   /* the version of the last published PUT or FILE; in CLOCK */
     bool same_boot;            /* the start found the log's end written under the running kernel */
     bool lost_writes;          /* the start found that acknowledged writes may be missing */
     _Atomic bool loss_pending; /* CLOCK passes lost_writes on to the next start */
@@ -356,6 +356,7 @@ struct oc_seglog {
     struct oc_file *clock_file;
     uint64_t clock_sequence;
     uint64_t clock_ceiling;         /* the last one written */
+    uint64_t clock_put;             /* newest_put, as last written */
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
@@ -560,6 +561,9 @@ uint64_t oc_vclock_time_ms(struct oc_seglog *log, const struct oc_now *now);
 uint32_t oc_vclock_durable_s(struct oc_seglog *log);
 /* Make the present time durable. BLOCKS. */
 int oc_vclock_persist(struct oc_seglog *log);
+/* A start is about to lose sight of records with versions up to `through`. If the newest put is
+ * among them, CLOCK gets its version first. BLOCKS. */
+int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through);
 /* Let both slots say that the log is durable up to there. BLOCKS. */
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable);
 

@@ -12,7 +12,8 @@
  * last records, and only where there is space for one more: a clean end writes it here, and so does
  * the tick, a few seconds after the last sync at the latest.
  *
- * Last come the newest stamp, and what tells the next start whether writes may have been lost. */
+ * Last come the newest stamp, the version of the newest put, and what tells the next start whether
+ * writes may have been lost. */
 #include <string.h>
 
 #include "base/check.h"
@@ -29,6 +30,7 @@
 #define RUN_MAGIC  UINT64_C(0x314e5552434f) /* "OCRUN1" */
 #define RUN_AT     160u
 #define ODD_MAGIC  UINT64_C(0x3144444f434f) /* "OCODD1" */
+#define PUT_MAGIC  UINT64_C(0x31545550434f) /* "OCPUT1" */
 #define MARK_EVERY (5 * OC_NS_PER_S)
 
 struct time_slot {
@@ -73,18 +75,21 @@ static_assert(sizeof(struct run_slot) == 48, "disk layout");
 
 #define SLOT_BYTES (RUN_AT + sizeof(struct run_slot))
 
-/* It follows the others once oc_seglog.odd_from is set. An earlier release gives versions of any
- * parity, but it also leaves `sequence` behind, which voids the slot. */
-struct odd_slot {
+/* Two of these follow the others: oc_seglog.odd_from once it is set, and oc_seglog.newest_put. An
+ * earlier release keeps to neither, but it also leaves `sequence` behind, which voids the slot. */
+struct version_slot {
     uint64_t magic;
     uint64_t sequence;
     uint64_t version;
     uint32_t zero;
     uint32_t crc;
 };
-static_assert(sizeof(struct odd_slot) == 32, "disk layout");
+static_assert(sizeof(struct version_slot) == 32, "disk layout");
 
-#define FILE_BYTES (OC_CLOCK_STRIDE + SLOT_BYTES + sizeof(struct odd_slot))
+#define ODD_AT      SLOT_BYTES
+#define PUT_AT      (ODD_AT + sizeof(struct version_slot))
+#define WRITE_BYTES (PUT_AT + sizeof(struct version_slot))
+#define FILE_BYTES  (OC_CLOCK_STRIDE + WRITE_BYTES)
 
 static void time_seen(struct oc_seglog *log, const struct oc_now *now, uint64_t wall_us) {
     int64_t ahead_us = (int64_t)(wall_us - now->mono_ns / OC_NS_PER_US);
@@ -131,12 +136,19 @@ static void encode_run(struct oc_seglog *log, uint64_t sequence, uint8_t *to) {
     memcpy(to, &r, sizeof r);
 }
 
+static void encode_version(uint64_t magic, uint64_t sequence, uint64_t version, uint8_t *to) {
+    struct version_slot v = {.magic = magic, .sequence = sequence, .version = version};
+
+    v.crc = oc_crc32c(0, &v, offsetof(struct version_slot, crc));
+    memcpy(to, &v, sizeof v);
+}
+
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
 static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
                        struct oc_error *err) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
     struct oc_log_pos mark = oc_log_pos_max(durable, log->clock_marked);
-    uint8_t bytes[SLOT_BYTES + sizeof(struct odd_slot)] = {0};
+    uint8_t bytes[WRITE_BYTES] = {0};
     struct oc_clock_slot slot = {.sequence = log->clock_sequence + 1, .ceiling = ceiling};
     struct time_slot t = {.magic = TIME_MAGIC,
                           .sequence = slot.sequence,
@@ -147,9 +159,9 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
                           .offset = mark.offset,
                           .segment = mark.segment};
     struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
-    struct odd_slot o = {
-        .magic = ODD_MAGIC, .sequence = slot.sequence, .version = oc_n_get(&log->odd_from)};
-    struct iovec iov = {bytes, SLOT_BYTES};
+    uint64_t odd_from = oc_n_get(&log->odd_from);
+    uint64_t newest_put = atomic_load(&log->newest_put);
+    struct iovec iov = {bytes, sizeof bytes};
 
     oc_clock_slot_encode(bytes, &slot);
     t.crc = oc_crc32c(0, &t, offsetof(struct time_slot, crc));
@@ -161,11 +173,10 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         memcpy(bytes + CUT_AT, &c, sizeof c);
     }
     encode_run(log, slot.sequence, bytes + RUN_AT);
-    if (o.version != 0) {
-        o.crc = oc_crc32c(0, &o, offsetof(struct odd_slot, crc));
-        memcpy(bytes + SLOT_BYTES, &o, sizeof o);
-        iov.iov_len += sizeof o;
+    if (odd_from != 0) {
+        encode_version(ODD_MAGIC, slot.sequence, odd_from, bytes + ODD_AT);
     }
+    encode_version(PUT_MAGIC, slot.sequence, newest_put, bytes + PUT_AT);
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -175,6 +186,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         log->clock_sequence = slot.sequence;
         log->clock_ceiling = ceiling;
         log->clock_marked = mark;
+        log->clock_put = newest_put;
         atomic_store(&log->time_durable_us, t.wall_us);
     }
     return rc;
@@ -238,20 +250,26 @@ uint32_t oc_vclock_format(const struct oc_disk *disk) {
     return read_time(read_file(disk, bytes)).format;
 }
 
-static uint64_t read_odd_from(struct oc_span file) {
+/* From beside the newest time slot; `otherwise` if it is missing or void. */
+static uint64_t read_version(struct oc_span file, uint64_t magic, uint64_t offset,
+                             uint64_t otherwise) {
     uint64_t sequence = read_time(file).sequence;
-    uint64_t at = oc_clock_slot_offset(sequence) + SLOT_BYTES;
-    struct odd_slot o;
+    uint64_t at = oc_clock_slot_offset(sequence) + offset;
+    struct version_slot v;
 
-    if (file.len < at + sizeof o) {
-        return 0;
+    if (file.len < at + sizeof v) {
+        return otherwise;
     }
-    memcpy(&o, file.p + at, sizeof o);
-    if (o.magic != ODD_MAGIC || o.sequence != sequence ||
-        o.crc != oc_crc32c(0, &o, offsetof(struct odd_slot, crc))) {
-        return 0;
+    memcpy(&v, file.p + at, sizeof v);
+    if (v.magic != magic || v.sequence != sequence ||
+        v.crc != oc_crc32c(0, &v, offsetof(struct version_slot, crc))) {
+        return otherwise;
     }
-    return o.version;
+    return v.version;
+}
+
+static uint64_t read_odd_from(struct oc_span file) {
+    return read_version(file, ODD_MAGIC, ODD_AT, 0);
 }
 
 uint64_t oc_vclock_odd_from(const struct oc_disk *disk) {
@@ -383,6 +401,9 @@ static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct 
     }
     *t = read_time(oc_span(bytes, (size_t)n));
     resume_run(log, oc_span(bytes, (size_t)n));
+    /* An earlier release may have removed the newest put. Only the ceiling is sure to cover it. */
+    oc_n_raise(&log->newest_put,
+               read_version(oc_span(bytes, (size_t)n), PUT_MAGIC, PUT_AT, slot->ceiling));
     return 0;
 }
 
@@ -505,6 +526,15 @@ int oc_vclock_persist(struct oc_seglog *log) {
         oc_n_add(&log->n.write_failures, 1);
     }
     return rc;
+}
+
+int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through) {
+    uint64_t newest = atomic_load(&log->newest_put);
+
+    pthread_mutex_lock(&log->clock_mu);
+    bool kept = newest > through || newest <= log->clock_put;
+    pthread_mutex_unlock(&log->clock_mu);
+    return kept ? 0 : oc_vclock_persist(log);
 }
 
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable) {

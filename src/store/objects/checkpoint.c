@@ -160,6 +160,9 @@ static int give_name(struct oc_objects *s, const struct oc_ckpt_header *h, struc
 static int publish(struct oc_objects *s, const struct oc_ckpt_header *h, struct oc_error *err) {
     int rc = OC_PLANT(CHECKPOINT_AHEAD) ? 0 : oc_seglog_sync(&s->log, err);
 
+    if (rc == 0 && oc_vclock_keep_newest_put(&s->log, UINT64_MAX) != 0) {
+        rc = oc_error_set(err, OC_E_UNAVAILABLE, "cannot write CLOCK (see the kernel log)");
+    }
     if (rc == 0) {
         pthread_mutex_lock(&s->reclaim.mu);
         rc = give_name(s, h, err);
@@ -236,7 +239,7 @@ struct load_lane {
     struct load *l;
     struct oc_index_loader *loader; /* of `shard`, when the shards are the same as ours */
     struct oc_shard *shard;
-    uint64_t entries, newest, newest_stamp, newest_put;
+    uint64_t entries, newest, newest_stamp;
     uint64_t added; /* index bytes of the current block */
 };
 
@@ -264,9 +267,6 @@ static int put_entry(void *arg, uint32_t shard, const struct oc_ckpt_entry *e) {
     lane->newest = e->version > lane->newest ? e->version : lane->newest;
     if ((e->flags & OC_ENTRY_TOMBSTONE) == 0 && oc_entry_stamp(&entry) > lane->newest_stamp) {
         lane->newest_stamp = oc_entry_stamp(&entry);
-    }
-    if ((e->flags & OC_ENTRY_TOMBSTONE) == 0 && e->version > lane->newest_put) {
-        lane->newest_put = e->version;
     }
     if (lane->loader != NULL && oc_load_skips(s, &entry)) {
         return 0;
@@ -403,7 +403,6 @@ static int load_thread(void *arg, unsigned thread) {
     atomic_fetch_add(&l->entries, lane.entries);
     oc_n_raise(&l->newest, lane.newest);
     oc_n_raise(&l->s->log.newest_stamp, lane.newest_stamp);
-    oc_n_raise(&l->s->log.newest_put, lane.newest_put);
     return rc != 0 ? rc : ended;
 }
 

@@ -113,9 +113,9 @@ bool oc_objects_reclaim_wanted(struct oc_objects *s);
 uint64_t oc_objects_newest_version(struct oc_objects *s);
 /* No stamp in the store is greater, and some write had this one; 0: none had any. No lock. */
 uint64_t oc_objects_newest_stamp(struct oc_objects *s);
-/* The greatest sequence number of a published value or marker; 0: there is none. After a load it is
- * the greatest that was found, which can be less than before if that entry has been removed. Only
- * puts raise it, so it tells whether a copy of the directory lacks one. No lock. */
+/* The greatest sequence number of a value or marker that was ever published; 0: none was. Only
+ * puts raise it, and it falls only if they are lost. So it tells whether a copy of the directory
+ * lacks one. It can be too great after a run of an earlier release. No lock. */
 uint64_t oc_objects_newest_put(struct oc_objects *s);
 /* After load: acknowledged writes may be missing, because the last process did not stop cleanly
  * before a reboot and ran without OC_SYNC_ALWAYS, or because the log is damaged. A stamped store

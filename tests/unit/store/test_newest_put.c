@@ -1,5 +1,9 @@
 /* oc_objects_newest_put, by which replication tells that a directory has gone back in time. */
+#include <stdio.h>
+
 #include "rig.h"
+
+#define KEYS 1200u
 
 static struct rig rig;
 static struct rig *const r = &rig;
@@ -58,11 +62,32 @@ static void test_restarts_and_deletes_leave_it(void **state) {
     assert_true(oc_objects_newest_version(r->s) > last);
 }
 
+/* The tombstones fill a segment, so the checkpoint leaves no put to replay. */
+static void test_it_outlasts_its_record(void **state) {
+    char key[1000];
+    uint64_t last = 0;
+
+    (void)state;
+    r->cfg.segment_bytes = 1u << 20;
+    rig_open(r);
+    for (unsigned i = 0; i < KEYS; i++) {
+        (void)snprintf(key, sizeof key, "%0999u", i);
+        last = put(key, 1, OC_OBJECT_VALUE, 1);
+    }
+    for (unsigned i = 0; i < KEYS; i++) {
+        (void)snprintf(key, sizeof key, "%0999u", i);
+        assert_int_equal(rig_delete(r, key), 0);
+    }
+    rig_reopen(r, true);
+    assert_int_equal(oc_objects_newest_put(r->s), last);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_every_put_raises_it_whatever_its_stamp, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_restarts_and_deletes_leave_it, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_it_outlasts_its_record, setup, teardown),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -75,7 +75,7 @@ static int put_record(struct oc_members *m, struct oc_buf *out,
     oc_buf_init(&witnessed_seqs, SIZE_MAX);
     int rc = with_members ? oc_progress_save(m, &witnessed, &witnessed_seqs) : 0;
 
-    if (record->progress.stamp != 0) {
+    if (record->progress != 0) {
         uint64_t wall = oc_clock_wall(m->r);
 
         full.lead = oc_greater(oc_clock_peek(m->r), wall) - wall;
@@ -106,7 +106,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .settled = m->settled,
         .self = m->r->key,
         .distrust_seq = m->r->layout->distrust_seq,
-        .progress = oc_progress_own(m->r),
+        .progress = m->r->progress,
         .reset_at = m->progress.reset_at,
         .stored_until_s = m->stored_until_s,
         .lone = m->footing == OC_FOOTING_LONE,
@@ -123,8 +123,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
 
 /* Equal as long as the last base will do. Never 0. */
 static uint64_t hash_base(const struct oc_members *m, struct oc_journal_record state) {
-    state.settled = 0;
-    state.progress = (struct oc_progress){0};
+    state.settled = state.progress = 0;
     uint64_t hash = oc_wire_hash(OC_WIRE_RECORD, &state, 0);
 
     oc_table_each (peer, m) {
@@ -201,7 +200,7 @@ int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p) {
 
     /* Its own stamp would not raise the progress if a later write has overtaken it. */
     oc_progress_advance(m->r, oc_greater(oc_clock_read(m->r), p->stamp));
-    record.progress = oc_progress_own(m->r);
+    record.progress = m->r->progress;
     return oc_journal_append(m, &record);
 }
 
@@ -287,8 +286,8 @@ void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
         m->settled_seq = seq;
         m->settled = oc_lesser(oc_clock_peek(m->r) - SETTLE_MARGIN, oc_pending_oldest_stamp(m->r));
         /* A failure is noted, and an earlier value only costs time. */
-        (void)oc_journal_append(m, &(struct oc_journal_record){.settled = m->settled,
-                                                               .progress = oc_progress_own(m->r)});
+        (void)oc_journal_append(
+            m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
     }
     uint64_t hint_bytes = m->r->stats.hint_bytes + m->split.bytes;
     uint64_t needed = oc_greater(hint_bytes, hint_bytes > 0 ? m->journal_base : 0) +
@@ -425,7 +424,6 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
     struct oc_span one;
     bool disputed = false;
     uint64_t logged = 0;
-    uint64_t put_seq = 1;
 
     for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
         if (record.held.len > 0) {
@@ -440,17 +438,9 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
             witnessed = record.witnessed;
             witnessed_seqs = record.witnessed_seqs;
         }
-        m->progress.lead = record.progress.stamp != 0 ? record.lead : m->progress.lead;
-        oc_progress_advance(m->r, record.progress.stamp);
-        if (record.progress.stamp != 0) {
-            put_seq = record.progress.put_seq;
-        }
+        m->progress.lead = record.progress != 0 ? record.lead : m->progress.lead;
+        oc_progress_advance(m->r, record.progress);
     }
-    /* An earlier release has dropped it, but the members may remember one from before that. */
-    if (put_seq == 0) {
-        put_seq = m->r->env.newest_seq(m->r->env.ctx);
-    }
-    m->r->journal_put_seq = oc_greater(put_seq, 1);
     if (state.len > 0) {
         load_state(m, state, update);
         oc_progress_load(m, witnessed, witnessed_seqs);

@@ -86,8 +86,8 @@ void oc_members_close(struct oc_members *m) {
     if (m->r->layout != NULL && atomic_load(&m->r->recover_from) == 0) {
         m->settled = oc_lesser(oc_clock_read(m->r), oc_pending_oldest_stamp(m->r));
         /* Without this record the next start checks a few more writes. */
-        (void)oc_journal_append(m, &(struct oc_journal_record){.settled = m->settled,
-                                                               .progress = oc_progress_own(m->r)});
+        (void)oc_journal_append(
+            m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
     }
 }
 
