@@ -33,7 +33,8 @@ foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '7721
   '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
   '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
   '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
-  '5000139', '5001804', '5004639', '803353249', '803356158', '804229468', '820168651']
+  '5000139', '5001804', '5004639', '803353249', '803356158', '804229468', '820168651',
+  '833429792', '833430257']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -93,7 +94,7 @@ foreach case : [['no miss if a node crashes while another has stepped aside', '4
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 endforeach
-foreach case : [['no miss after one node has crashed three times in a split', '803354238', 'key 22 missed through n2'],
+foreach case : [['no miss after several crashes in a split', '833431378', 'key 260 missed through n3'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
                 ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]

@@ -2,6 +2,7 @@
 #include <stdio.h>
 
 #include "rig.h"
+#include "store/objects/store.h"
 
 #define KEYS 1200u
 
@@ -62,12 +63,11 @@ static void test_restarts_and_deletes_leave_it(void **state) {
     assert_true(oc_objects_newest_version(r->s) > last);
 }
 
-/* The tombstones fill a segment, so the checkpoint leaves no put to replay. */
-static void test_it_outlasts_its_record(void **state) {
+/* Returns the last put. The tombstones fill a segment, so it is not in the open one. */
+static uint64_t put_and_delete(void) {
     char key[1000];
     uint64_t last = 0;
 
-    (void)state;
     r->cfg.segment_bytes = 1u << 20;
     rig_open(r);
     for (unsigned i = 0; i < KEYS; i++) {
@@ -78,7 +78,34 @@ static void test_it_outlasts_its_record(void **state) {
         (void)snprintf(key, sizeof key, "%0999u", i);
         assert_int_equal(rig_delete(r, key), 0);
     }
-    rig_reopen(r, true);
+    return last;
+}
+
+static void test_it_outlasts_a_checkpoint_and_a_crash(void **state) {
+    uint64_t last = put_and_delete();
+
+    (void)state;
+    assert_int_equal(oc_checkpoint_write(r->s, NULL, NULL), 0);
+    rig_reopen(r, false);
+    assert_int_equal(oc_objects_newest_put(r->s), last);
+}
+
+static void test_it_outlasts_its_segment_and_a_crash(void **state) {
+    (void)state;
+    r->cfg.reclaim = true;
+    uint64_t last = put_and_delete();
+
+    assert_int_equal(oc_seglog_sync(&r->s->log, NULL), 0);
+    assert_int_equal(oc_seglog_mark(&r->s->log), 0);
+    assert_int_equal(oc_seglog_sync(&r->s->log, NULL), 0);
+    /* Less time than until CLOCK is due anyway. */
+    for (unsigned step = 0; step < 400; step++) {
+        oc_objects_tick(r->s);
+        (void)oc_objects_reclaim(r->s); /* it may have more to do after a pause */
+        rig_pass_ms(r, 10);
+    }
+    assert_true(rig_stats(r).reclaimed_segments >= 2);
+    rig_reopen(r, false);
     assert_int_equal(oc_objects_newest_put(r->s), last);
 }
 
@@ -87,7 +114,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_every_put_raises_it_whatever_its_stamp, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(test_restarts_and_deletes_leave_it, setup, teardown),
-        cmocka_unit_test_setup_teardown(test_it_outlasts_its_record, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_it_outlasts_a_checkpoint_and_a_crash, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_it_outlasts_its_segment_and_a_crash, setup, teardown),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
