@@ -61,6 +61,8 @@ enum oc_plant {
     OC_PLANT_REPLICA_TRUST_STOPPED,     /* assume that a member that was down has not run */
     OC_PLANT_REPLICA_TRUST_STAMPS, /* let stamps order writes although no clock has kept running */
     OC_PLANT_REPLICA_ADMIT_ALL,    /* serve after a start, whoever can be reached */
+    OC_PLANT_REPLICA_NO_FENCE,     /* a value on its way to the store escapes an invalidation */
+    OC_PLANT_REPLICA_EARLY_REFILL, /* take copies from a member that has yet to drop them */
     OC_PLANT_REPLICA_STAMPS_ONLY,  /* notice a restore only if it loses the greatest stamp */
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,

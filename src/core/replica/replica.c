@@ -23,6 +23,7 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
         cfg->replace_after_ms != 0 ? cfg->replace_after_ms : cfg->heartbeat_timeout_ms;
     r->key = oc_seat_key(cfg->id);
     r->ticked_ns = oc_replica_now_ns(r);
+    r->fence = 1;
     r->started_stamp = cfg->newest_stamp;
     (void)oc_clock_see(
         r, oc_greater(oc_clock_wall(r), cfg->newest_stamp)); /* there is nobody to tell yet */

@@ -67,6 +67,7 @@ struct oc_replica_env {
     void (*touch)(void *ctx, struct oc_span key);
     /* As oc_objects_newest_put of the store. It must not wait. */
     uint64_t (*newest_put)(void *ctx);
+    void (*raise_fence)(void *ctx, uint64_t fence); /* as oc_objects_raise_fence */
 };
 
 /* One item for one member, and its reply. */
@@ -84,9 +85,9 @@ struct oc_ask {
         enum oc_copy_kind kind;
         uint32_t expires_at_s;
         uint16_t expiry_detail;
-        uint64_t ignore_through; /* as in struct oc_write of the store */
-        uint64_t drop_seq;       /* not 0: remove the entry with this sequence number instead */
-        int code;                /* the result; a superseded write is a success */
+        uint64_t ignore_through, fence; /* as in struct oc_write of the store */
+        uint64_t drop_seq; /* not 0: remove the entry with this sequence number instead */
+        int code;          /* the result; a superseded write is a success */
         void (*done)(struct oc_ask *ask);
     } write;
 };
@@ -230,11 +231,12 @@ struct oc_push_header oc_replica_push_header(struct oc_replica *r, struct oc_spa
                                              uint64_t stamp);
 /* Whether a push that arrives now is recent enough. */
 bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header *header);
-/* A pushed value is complete. 0: store it with *ret_ignore_through, then call oc_replica_received
- * with *ret_ticket. OC_E_EXISTS: discard it and report success. OC_E_UNAVAILABLE: refuse it. */
+/* A pushed value is complete. 0: store it with *ret_ignore_through and *ret_fence, then call
+ * oc_replica_received with *ret_ticket. OC_E_EXISTS: discard it and report success.
+ * OC_E_UNAVAILABLE: refuse it. */
 int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp,
                        const struct oc_push_header *header, uint64_t *ret_ignore_through,
-                       unsigned *ret_ticket);
+                       uint64_t *ret_fence, unsigned *ret_ticket);
 void oc_replica_received(struct oc_replica *r, unsigned ticket);
 
 /* ---- requests of clients ---- */

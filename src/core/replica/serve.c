@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
+#include "base/plant.h"
 #include "core/replica/members.h"
 
 #define CLAIM_NS (2 * OC_NS_PER_S)
@@ -65,7 +66,7 @@ static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp
            own.seq <= since && own.stamp > stamp;
 }
 
-static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
+static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since, uint64_t fence,
                   void (*done)(struct oc_ask *ask)) {
     const struct oc_replica_env *env = &ask->io->replica->env;
     uint32_t marker_s =
@@ -77,6 +78,7 @@ static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since,
                                               : env->time_s(env->ctx) + marker_s,
         .expiry_detail = kind == OC_COPY_VALUE ? (uint16_t)ask->item.expiry_detail : 0,
         .ignore_through = since,
+        .fence = kind == OC_COPY_VALUE ? fence : 0,
         .done = done,
     };
     ask->io->store(ask->io, ask);
@@ -163,7 +165,9 @@ static void acknowledge(struct oc_ask *ask) {
 
 static void write_stored(struct oc_ask *ask) {
     oc_replica_received(ask->io->replica, ask->ticket);
-    if (ask->write.code != 0) {
+    if (ask->write.code == OC_E_ABORTED) {
+        answer(ask, OC_ANSWER_LATER); /* the fence has passed it, so it must be admitted anew */
+    } else if (ask->write.code != 0) {
         fail(ask, ask->write.code);
     } else {
         acknowledge(ask);
@@ -209,6 +213,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     oc_replica_lock(r);
     bool takes = since != OC_NOT_HELD && !keeps_later(r, item->key, item->stamp, since);
     int rc = takes ? admit(r, item->key, item->stamp, true) : OC_E_EXISTS;
+    uint64_t fence = r->fence;
 
     oc_members_step(r->members, (struct oc_members_event){
                                     .type = OC_MEMBERS_STORED,
@@ -216,13 +221,13 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
                                     .progress = {item->stamp, item->from_progress.put_seq}});
     oc_replica_unlock(r);
     if (rc == 0) {
-        store(ask, kind_to_store(r, l, item), since, write_stored);
+        store(ask, kind_to_store(r, l, item), since, fence, write_stored);
         return;
     }
     /* The purge may not have come to the key yet, and the older value must go now. */
     if (rc == OC_E_EXISTS && takes) {
         ask->reply.replaced_by = OC_REPLACED_BY_NOTHING;
-        store(ask, OC_COPY_DELETED, since, write_stored);
+        store(ask, OC_COPY_DELETED, since, 0, write_stored);
         return;
     }
     ask->write.code = rc == OC_E_EXISTS ? 0 : rc;
@@ -363,7 +368,7 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
                 ask->item.kind = OC_COPY_DELETED; /* which refuses the value */
             }
         }
-        store(ask, item->kind == OC_COPY_DELETED ? OC_COPY_DELETED : OC_COPY_MISSING, since,
+        store(ask, item->kind == OC_COPY_DELETED ? OC_COPY_DELETED : OC_COPY_MISSING, since, 0,
               marker_stored);
     } else if (news && !outdates &&
                (item->op != OC_ITEM_REPAIR || have || !r->env.has_evicted(r->env.ctx))) {
@@ -382,9 +387,21 @@ bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header
     return oc_clock_peek(r) >> 8 <= (header->sent_at >> 8) + OC_COPY_AGE_MAX_US;
 }
 
+/* With the lock. */
+static bool was_sent_too_early(struct oc_replica *r, uint64_t stamp, uint64_t sent_at) {
+    uint64_t dirty_stamp = atomic_load(&r->dirty_stamp);
+
+    /* A later write may have overtaken it, and been among the entries that were invalidated. */
+    if (sent_at < dirty_stamp) {
+        return true;
+    }
+    /* It may come from a range that its sender was about to drop. */
+    return stamp < dirty_stamp && sent_at < r->agreed_stamp && !OC_PLANT(REPLICA_EARLY_REFILL);
+}
+
 int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp,
                        const struct oc_push_header *header, uint64_t *ret_ignore_through,
-                       unsigned *ret_ticket) {
+                       uint64_t *ret_fence, unsigned *ret_ticket) {
     struct oc_replica *r = io->replica;
     const struct oc_layout *l = oc_replica_layout(io);
 
@@ -397,14 +414,14 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
     (void)oc_clock_see(r, stamp); /* hellos spread a step of the clock */
     oc_replica_lock(r);
     uint64_t dirty_stamp = atomic_load(&r->dirty_stamp);
+    uint64_t fence = r->fence;
     /* As in serve_write; the write's marker follows. */
     bool doubtful = (header->pending && stamp < dirty_stamp) || keeps_later(r, key, stamp, since);
     int rc;
 
     if (since == OC_NOT_HELD || doubtful) {
         rc = OC_E_EXISTS;
-    } else if (header->sent_at < dirty_stamp) {
-        /* A later write may have overtaken it, and been among the entries that were invalidated. */
+    } else if (was_sent_too_early(r, stamp, header->sent_at)) {
         rc = OC_E_UNAVAILABLE;
     } else {
         rc = admit(r, key, stamp, header->pending);
@@ -417,6 +434,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
         return rc;
     }
     *ret_ignore_through = since;
+    *ret_fence = fence;
     *ret_ticket = ticket;
     return 0;
 }

@@ -57,6 +57,10 @@ struct oc_replica {
     struct oc_members *members;
     struct oc_layout *layout; /* the last that `members` has published */
     uint64_t ticked_ns;
+    uint64_t fence; /* for the values that are admitted now; see oc_self_fence */
+    /* After ranges were dropped: from this clock reading on, every sender has heard of the cause
+     * and dropped its own. UINT64_MAX until that is so. */
+    uint64_t agreed_stamp;
 
     struct oc_map pending;       /* pending.c */
     struct oc_list pending_list; /* oldest first */

@@ -127,6 +127,10 @@ static void answer(struct oc_svc_write *op) {
         oc_svc_write_fail(op, OC_E_PRECONDITION, oc_op_unmet(w, &op->meta));
         return;
     }
+    if (r == OC_E_ABORTED && op->meta.fence != 0) { /* no fault of the store either */
+        oc_svc_write_fail(op, r, "this node has invalidated its entries since the copy arrived");
+        return;
+    }
     bytes = op->meta.same_value ? 0 : bytes - op->write.type_len;
     oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
     if (caller == NULL || r != 0) {
@@ -221,6 +225,7 @@ static void apply_meta(struct oc_svc_write *op) {
     op->write.if_version = op->meta.if_version;
     op->write.stamp = op->meta.stamp;
     op->write.ignore_through = op->meta.ignore_through;
+    op->write.fence = op->meta.fence;
     op->write.only_seq = op->meta.only_seq;
     op->write.kind = op->meta.kind;
     op->write.quiet = op->meta.copy;

@@ -80,7 +80,7 @@ struct oc_op_meta {
     struct oc_span content_type;
 
     /* Replication; as in struct oc_write. A delete with a `kind` stores that marker. */
-    uint64_t stamp, ignore_through, only_seq;
+    uint64_t stamp, ignore_through, only_seq, fence;
     enum oc_object_kind kind;
     bool copy; /* of another node's value: no default TTL, and not into the memory tier */
     /* A put with a stamp that goes to another node, or comes from one (struct oc_push_header): */

@@ -172,7 +172,7 @@ static void take_end(void *state, const struct oc_op_meta *meta) {
     }
     struct oc_push_header header = {in->meta.pushed_at, in->meta.pending};
     int rc = oc_replica_receive(in->rq.w->replica, in->rq.key, in->meta.stamp, &header,
-                                &in->meta.ignore_through, &in->ticket);
+                                &in->meta.ignore_through, &in->meta.fence, &in->ticket);
 
     (void)meta; /* the header has said it all */
     if (rc == OC_E_EXISTS) {

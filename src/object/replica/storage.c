@@ -51,6 +51,10 @@ static uint64_t newest_put(void *ctx) {
     return oc_objects_newest_put(store_of(ctx));
 }
 
+static void raise_fence(void *ctx, uint64_t fence) {
+    oc_objects_raise_fence(store_of(ctx), fence);
+}
+
 static uint32_t time_s(void *ctx) {
     return oc_objects_time_s(store_of(ctx));
 }
@@ -186,6 +190,7 @@ void oc_replica_storage_env(struct oc_replica_env *env) {
     env->touch = touch;
     env->newest_seq = newest_seq;
     env->newest_put = newest_put;
+    env->raise_fence = raise_fence;
     env->time_s = time_s;
     env->has_evicted = has_evicted;
     env->scan_new = scan_new;
@@ -235,6 +240,7 @@ void oc_replica_store(struct oc_replica_io *io, struct oc_ask *ask) {
         .content_type = ask->item.content_type,
         .stamp = ask->item.stamp,
         .ignore_through = ask->write.ignore_through,
+        .fence = ask->write.fence,
         .only_seq = ask->write.drop_seq,
         .kind = (enum oc_object_kind)ask->write.kind,
         .copy = true,

@@ -128,6 +128,9 @@ void oc_objects_acknowledge_loss(struct oc_objects *s);
  * well (by the tick, with tombstones); any other floor may be lowered again. 0, the initial one,
  * hides nothing. */
 void oc_objects_set_floor(struct oc_objects *s, uint64_t seq, bool for_good);
+/* Writes with a lower `fence` are refused from now on. Each that got through has a sequence number
+ * up to the next result of oc_objects_newest_version. No lock. */
+void oc_objects_raise_fence(struct oc_objects *s, uint64_t fence);
 
 /* All but VALUE are markers: empty entries that are stored, expired and evicted like values. Only
  * oc_objects_peek and oc_scan_next show them. */
@@ -152,6 +155,7 @@ struct oc_write {
      * unreadable or floored entry, unless the write is a MISSING marker itself. */
     uint64_t stamp;
     uint64_t ignore_through;  /* entries up to this sequence number refuse no stamp */
+    uint64_t fence;           /* not 0: OC_E_ABORTED if oc_objects_raise_fence has passed it */
     struct oc_span key;       /* valid until commit returns */
     struct oc_slice value;    /* at most OC_INLINE_MAX bytes; borrowed until commit returns */
     uint8_t type_len;         /* the first bytes of `value` or `upload` are the content type */

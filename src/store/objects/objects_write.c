@@ -182,8 +182,16 @@ static bool meets_condition(struct oc_objects *s, struct oc_batch *b, struct oc_
     return w->result == 0;
 }
 
+void oc_objects_raise_fence(struct oc_objects *s, uint64_t fence) {
+    oc_n_raise(&s->fence, fence);
+}
+
 static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write *w,
                        uint64_t *bytes) {
+    if (w->fence != 0 && w->fence < atomic_load(&s->fence)) {
+        w->result = OC_E_ABORTED;
+        return;
+    }
     if (!meets_condition(s, b, w)) {
         return;
     }

@@ -67,6 +67,7 @@ struct oc_objects {
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
     _Atomic uint64_t format_changes;
     _Atomic uint64_t floor, floor_for_good; /* oc_objects_set_floor */
+    _Atomic uint64_t fence;                 /* oc_objects_raise_fence */
     struct {
         _Atomic uint64_t index_bytes; /* by oc_key_cost, tombstones included */
         _Atomic bool trimmed;         /* this load raised the cut-off */

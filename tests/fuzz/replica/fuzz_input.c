@@ -29,6 +29,10 @@ static void nothing(void *ctx) {
     (void)ctx;
 }
 
+static void raise_fence(void *ctx, uint64_t fence) {
+    (void)ctx, (void)fence;
+}
+
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)ctx, (void)warning, (void)what, (void)member;
 }
@@ -181,7 +185,7 @@ static bool next_step(struct oc_span *rest, uint8_t *ret_type, struct oc_span *r
 static void run_node(struct oc_span input) {
     struct oc_replica_env env = {NULL,      now_ns,  now_ns,  nothing, nothing,     nothing,
                                  event,     peek,    now_ns,  time_s,  has_evicted, scan_new,
-                                 scan_next, nothing, journal, touch,   now_ns};
+                                 scan_next, nothing, journal, touch,   now_ns,      raise_fence};
     struct oc_replica_io io = {NULL, NULL, ask, tell, ask, store, after, hello};
     struct oc_replica_config cfg = {.id = oc_span_str("a"),
                                     .addr = oc_span_str("a"),

@@ -23,8 +23,9 @@ static struct oc_push_header send_copy(struct oc_replica_io *io) {
 
 static int receive(struct oc_replica_io *io, struct oc_push_header header) {
     uint64_t ignore_through;
+    uint64_t fence;
     unsigned ticket;
-    int rc = oc_replica_receive(io, oc_span_str(key), 1, &header, &ignore_through, &ticket);
+    int rc = oc_replica_receive(io, oc_span_str(key), 1, &header, &ignore_through, &fence, &ticket);
 
     if (rc == 0) {
         oc_replica_received(io->replica, ticket);

@@ -60,6 +60,8 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a hello that times out in a pause does not make its member down', '804226352', '84'],
                 ['a separate cluster outdates the larger side of a split', '804226291', '78'],
                 ['layouts rest after a stray group has given up its log', '804226510', '112'],
+                ['a copy on its way to the store does not escape a drop', '97', '121'],
+                ['no copy comes from a range that is about to be dropped', '128', '121'],
                 ['layouts rest after a late hint', '804226272', '78'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
                 ['stamps rise with a lead that has grown', '412000008', '37'],
@@ -82,14 +84,14 @@ foreach seed : ['63', '571', '744']
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '121'],
+  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '122'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '122'],
+  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '123'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-foreach case : [['no miss if a node crashes while another has stepped aside', '49', '124', 'key 6 missed through n1'],
-                ['no old value if the only node with a write drops it and is removed in a split', '7', '125', 'serves key 27'],
-                ['a cluster keeps its values when a restarted group meets it', '2989', '123', 'not on its owner n7']]
+foreach case : [['no miss if a node crashes while another has stepped aside', '49', '125', 'key 6 missed through n1'],
+                ['no old value if the only node with a write drops it and is removed in a split', '7', '126', 'serves key 27'],
+                ['a cluster keeps its values when a restarted group meets it', '2989', '124', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)

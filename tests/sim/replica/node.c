@@ -97,6 +97,10 @@ static uint64_t newest_put(void *ctx) {
     return oc_objects_newest_put(((struct sim_node *)ctx)->store);
 }
 
+static void raise_fence(void *ctx, uint64_t fence) {
+    oc_objects_raise_fence(((struct sim_node *)ctx)->store, fence);
+}
+
 static uint64_t newest_seq(void *ctx) {
     return oc_objects_newest_version(((struct sim_node *)ctx)->store);
 }
@@ -314,9 +318,10 @@ static void choose_seeds(struct sim_node *n) {
 }
 
 void sim_node_start(struct sim_node *n) {
-    struct oc_replica_env env = {n,         now_ns,    wall_ns,    lock,   unlock,      wake,
-                                 event,     peek,      newest_seq, time_s, has_evicted, scan_new,
-                                 scan_next, scan_free, journal,    touch,  newest_put};
+    struct oc_replica_env env = {n,           now_ns,     wall_ns,    lock,       unlock,
+                                 wake,        event,      peek,       newest_seq, time_s,
+                                 has_evicted, scan_new,   scan_next,  scan_free,  journal,
+                                 touch,       newest_put, raise_fence};
     struct oc_objects_stats stats;
 
     sim_log("%s starts%s at factor %u", n->id, n->disk == NULL ? " empty" : "", n->factor);

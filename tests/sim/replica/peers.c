@@ -118,6 +118,7 @@ static void write_local(void *arg) {
             .kind = (enum oc_object_kind)ask->write.kind,
             .stamp = ask->item.stamp,
             .ignore_through = ask->write.ignore_through,
+            .fence = ask->write.fence,
             .value = {.p = ask->item.value.p, .len = value ? ask->item.value.len : 0},
             .expires_at_s = ask->write.expires_at_s,
         };
@@ -163,7 +164,7 @@ static void serve_push(struct sim_node *n, struct sim_caller caller, struct oc_s
     int rc = !oc_replica_push_is_recent(n->replica, &header)
                  ? OC_E_UNAVAILABLE
                  : oc_replica_receive(n->worker.replica, ask->item.key, ask->item.stamp, &header,
-                                      &ask->write.ignore_through, &ask->ticket);
+                                      &ask->write.ignore_through, &ask->write.fence, &ask->ticket);
 
     if (rc == 0) {
         oc_replica_store(n->worker.replica, ask);

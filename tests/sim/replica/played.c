@@ -20,6 +20,10 @@ static void nothing(void *ctx) {
     (void)ctx;
 }
 
+static void raise_fence(void *ctx, uint64_t fence) {
+    (void)ctx, (void)fence;
+}
+
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)ctx, (void)warning, (void)what, (void)member;
 }
@@ -134,6 +138,7 @@ void start_node(struct oc_replica_io *io, unsigned members) {
                                  event,
                                  .newest_seq = no_entries,
                                  .newest_put = no_entries,
+                                 .raise_fence = raise_fence,
                                  .scan_new = scan_new,
                                  .scan_next = scan_next,
                                  .scan_free = nothing,

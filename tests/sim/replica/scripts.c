@@ -474,7 +474,7 @@ static void replace_a_stopped_node(void) {
 }
 
 /* Both sides drop their values, while a joining node takes copies from each and passes them on. */
-static void overflow_during_a_change(void) {
+static void overflow_and_cut_one_link(void) {
     sim.hint_bytes = 1500;
 
     excuse_all();
@@ -488,8 +488,36 @@ static void overflow_during_a_change(void) {
     sim.idle = true;
     heal();
     sim.cut[1][2] = sim.cut[2][1] = true;
+}
+
+static void overflow_during_a_change(void) {
+    overflow_and_cut_one_link();
     sim.nodes[3].store_delay_ns = sim_below(800) * SIM_MS; /* it is the last to be refilled */
     sim_world_run(5000);
+    sim.nodes[3].store_delay_ns = 0;
+}
+
+/* Old values are still on their way to node 3, or to its store, when it drops its ranges. */
+static void refill_slowly_after_an_overflow(void) {
+    sim.bytes_per_second = 400u << 10;
+    overflow_and_cut_one_link();
+    sim.nodes[3].store_delay_ns = (sim_chance(0.5) ? 700 : 30) * SIM_MS;
+    sim_world.max_delay_ns = (1 + sim_below(40)) * SIM_MS;
+    sim_world_run(500 + sim_below(2500));
+    heal();
+    /* Node 0 is the last to hear of the lapse, and goes on sending copies. */
+    const struct oc_layout *l = oc_replica_layout(sim.nodes[1].worker.replica);
+
+    for (unsigned ms = 0; ms < 3000 && !l->all_up; ms++) {
+        sim_world_run(1);
+        l = oc_replica_layout(sim.nodes[1].worker.replica);
+    }
+    for (uint32_t from = 1; from <= 3; from++) {
+        sim.blocked[from][0] = true;
+    }
+    sim_world_run(400);
+    heal();
+    sim_world_run(1000 + sim_below(1000));
     sim.nodes[3].store_delay_ns = 0;
 }
 
@@ -731,6 +759,7 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {restore_without_late_writes, 2, 3, false},
     {restore_during_a_catch_up, 2, 2, false},
     {restore_without_a_purge, 2, 2, false},
+    {refill_slowly_after_an_overflow, 5, 3, false},
     {hold_up_a_hint, 1, 3, false},
     {change_the_token_before_admission, 2, 3, false},
     {restart_a_group_into_the_cluster, 1, 2, false},

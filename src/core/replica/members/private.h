@@ -277,6 +277,9 @@ void oc_self_changed(struct oc_members *m);
 /* No other member is up or a voter. It then keeps its vote, and may start again alone. */
 bool oc_self_is_last_voter(const struct oc_members *m);
 void oc_self_step(struct oc_members *m, enum oc_presence_event event);
+/* The sequence number up to which entries are to be invalidated. A value that was admitted before
+ * and is still on its way to the store would escape that, so the store now refuses it. */
+uint64_t oc_self_fence(struct oc_members *m);
 /* The next layout invalidates entries, which may have replaced writes that are under way. */
 void oc_self_doubt_writes(struct oc_members *m);
 /* Every entry so far is invalid. Other owners send theirs. */

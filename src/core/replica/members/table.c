@@ -2,6 +2,7 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
+#include "base/plant.h"
 #include "core/replica/members/private.h"
 
 #define REMOVED_MAX 1024u
@@ -188,7 +189,7 @@ static void distrust_copies(struct oc_members *m, const struct peer *peer) {
     if (own->newcomer && m->leftover_op != 0) {
         return; /* it has taken no copies since it dropped its values */
     }
-    m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
+    m->distrust_seq = oc_self_fence(m);
     oc_self_step(m, OC_SELF_LOST_RANGES);
     /* They may still not know of us, so we must not serve in their place. */
     if (!own->newcomer && !is_another_owner_up(m, peer)) {
@@ -270,13 +271,21 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     oc_self_changed(m);
 }
 
+uint64_t oc_self_fence(struct oc_members *m) {
+    m->r->fence++;
+    if (!OC_PLANT(REPLICA_NO_FENCE)) {
+        m->r->env.raise_fence(m->r->env.ctx, m->r->fence);
+    }
+    return m->r->env.newest_seq(m->r->env.ctx);
+}
+
 void oc_self_doubt_writes(struct oc_members *m) {
     m->r->dirty_stamp = oc_clock_read(m->r);
     m->r->dirty_generation = m->r->generation + 1; /* the writes that it coordinates end */
 }
 
 void oc_self_invalidate(struct oc_members *m) {
-    m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
+    m->distrust_seq = oc_self_fence(m);
     oc_self_doubt_writes(m);
     m->layout_due = true;
     oc_self_step(m, m->factor > 1 ? OC_SELF_LOST_RANGES : OC_SELF_MISSED_WRITES);
@@ -286,7 +295,7 @@ void oc_self_rejoin(struct oc_members *m) {
     m->self->row.birth = oc_clock_read(m->r);
     m->self->row.role = OC_ROLE_JOINING;
     m->self->row.newcomer = true;
-    m->distrust_seq = m->r->env.newest_seq(m->r->env.ctx);
+    m->distrust_seq = oc_self_fence(m);
     oc_self_doubt_writes(m);
     m->leftover_op = OC_ITEM_OUTDATE;
     m->split.replayed = false;

@@ -211,7 +211,7 @@ static const char *find_refusal(const struct oc_members *m, const struct oc_layo
 
 static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     struct oc_layout *l = oc_layout_new(oc_table_members(m));
-    struct holding h = {.m = m, .l = l, .newest_seq = m->r->env.newest_seq(m->r->env.ctx)};
+    struct holding h = {.m = m, .l = l};
     uint32_t up = 0;
 
     if (l == NULL) {
@@ -224,6 +224,11 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
             h.any_reset = h.any_reset || peer->progress.was_reset;
             describe_member(m, peer, &l->members[l->count++]);
         }
+    }
+    if (h.any_reset || (m->drop_tentative && m->tentative)) {
+        h.newest_seq = oc_self_fence(m); /* ranges may be dropped */
+    } else {
+        h.newest_seq = m->r->env.newest_seq(m->r->env.ctx);
     }
     oc_absence_describe(m, l, h.newest_seq);
     l->generation = atomic_load(&m->r->generation) + 1;
@@ -240,6 +245,7 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     }
     if (h.dropped || h.unhinted) {
         oc_self_doubt_writes(m);
+        m->r->agreed_stamp = UINT64_MAX;
     }
     if (h.dropped) {
         oc_members_log(m, true,
@@ -293,6 +299,10 @@ static void publish_times(struct oc_members *m, uint64_t now_ns) {
                    (peer->liveness != OC_PEER_DOWN && peer->row.presence != OC_PRESENCE_STOPPED)) {
             fresh = 0;
         }
+    }
+    /* A member sends copies only while it has our lease, so none is left in an older view. */
+    if (m->r->agreed_stamp == UINT64_MAX && barrier <= now_ns) {
+        m->r->agreed_stamp = oc_clock_read(m->r);
     }
     atomic_store(&m->r->barrier_ns, barrier);
     atomic_store(&m->r->fresh_ns, fresh > now_ns ? fresh : 0);
