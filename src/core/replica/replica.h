@@ -224,7 +224,7 @@ int oc_replica_hello(struct oc_replica *r, struct oc_span request, struct oc_buf
 void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask);
 
 struct oc_push_header {
-    uint64_t sent_at; /* the sender's clock */
+    uint64_t sent_at; /* the sender's clock before it looked the value up */
     bool pending;     /* the write is not known to be committed */
 };
 struct oc_push_header oc_replica_push_header(struct oc_replica *r, struct oc_span key,

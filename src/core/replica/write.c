@@ -372,6 +372,10 @@ static void on_pushed(struct oc_ask *ask) {
         t->pushed = true;
         send_item(t);
     } else {
+        /* The member's fence has refused the value, and it will take it in the next round. */
+        if (ask->reply.answer == OC_ANSWER_FAILED && ask->reply.error == (uint64_t)-OC_E_ABORTED) {
+            ask->reply = (struct oc_reply){.answer = OC_ANSWER_LATER};
+        }
         on_reply(ask);
     }
 }

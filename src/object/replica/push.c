@@ -15,6 +15,7 @@ struct push {
     struct oc_seat *to;
     uint64_t left; /* bytes of the value */
     uint64_t stamp, began_ns;
+    uint64_t sent_at; /* as in struct oc_push_header */
 };
 static_assert(sizeof(struct push) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
 
@@ -56,7 +57,7 @@ static void on_found(struct oc_op *get, const struct oc_op_value *value) {
         .content_type = value->content_type,
         .size_hint = value->len,
         .stamp = value->version,
-        .pushed_at = header.sent_at,
+        .pushed_at = p->sent_at,
         .pending = header.pending,
     };
 
@@ -111,6 +112,8 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
     p->put.over = true;
     p->ask = ask;
     p->began_ns = oc_boot_ns();
+    /* The caller has just checked its leases. After a slow read the value may be invalid. */
+    p->sent_at = oc_replica_push_header(io->replica, ask->item.key, ask->item.stamp).sent_at;
     p->to = to->seat;
     oc_ref_get(&p->to->ref);
     p->rq.watched.down = on_down;

@@ -563,15 +563,13 @@ static int unlink_victim(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
     const struct oc_disk *disk = s->log.disk;
     char path[OC_PATH_BYTES];
-    int rc = oc_vclock_keep_newest_put(&s->log, oc_n_get(&r->victim->newest));
 
-    if (rc != 0) {
-        return rc;
-    }
+    /* On a full volume CLOCK may need this very space. A failure risks only a needless reset. */
+    (void)oc_vclock_keep_newest_put(&s->log, oc_n_get(&r->victim->newest));
     oc_file_path(path, OC_KIND_SEGMENT, r->victim->id);
     oc_files_forget(&s->log.files, OC_KIND_SEGMENT, r->victim->id);
     oc_event(OC_EV_UNLINK, r->victim->id, r->victim->end);
-    rc = disk->unlink(disk->ctx, path, NULL);
+    int rc = disk->unlink(disk->ctx, path, NULL);
     if (rc == 0 || rc == OC_E_NOT_FOUND) {
         /* None may be back after a power loss while a later one is gone. */
         rc = OC_PLANT(UNORDERED_UNLINK) ? 0 : disk->sync_dir(disk->ctx, "seg", NULL);

@@ -212,6 +212,7 @@ static const char *find_refusal(const struct oc_members *m, const struct oc_layo
 static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
     struct oc_layout *l = oc_layout_new(oc_table_members(m));
     struct holding h = {.m = m, .l = l};
+    bool may_drop = m->drop_tentative && m->tentative;
     uint32_t up = 0;
 
     if (l == NULL) {
@@ -222,11 +223,12 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
             l->self = peer == m->self ? l->count : l->self;
             up += oc_is_up(peer);
             h.any_reset = h.any_reset || peer->progress.was_reset;
+            may_drop = may_drop || peer->progress.was_reset || peer->served_alone;
             describe_member(m, peer, &l->members[l->count++]);
         }
     }
-    if (h.any_reset || (m->drop_tentative && m->tentative)) {
-        h.newest_seq = oc_self_fence(m); /* ranges may be dropped */
+    if (may_drop) {
+        h.newest_seq = oc_self_fence(m);
     } else {
         h.newest_seq = m->r->env.newest_seq(m->r->env.ctx);
     }
