@@ -98,6 +98,7 @@ foreach case : [['no miss if a node crashes while another has stepped aside', '4
 endforeach
 foreach case : [['no miss after several crashes in a split', '833431378', 'key 260 missed through n3'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
+                ['no write fails when a returning node counts a second lapse', '12', 'put of key 24'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
                 ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
