@@ -91,6 +91,7 @@ test('replication, a node stays out if its tokens change just before its admissi
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss if a node crashes while another has stepped aside', '49', '125', 'key 6 missed through n1'],
                 ['no old value if the only node with a write drops it and is removed in a split', '7', '126', 'serves key 27'],
+                ['a purge through a node that has just changed sides reaches all owners', '833428679', '13', 'key 51 has stamp'],
                 ['a cluster keeps its values when a restarted group meets it', '2989', '124', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
