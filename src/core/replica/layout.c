@@ -489,7 +489,22 @@ static bool all_have_majority(const struct oc_layout *l, uint32_t factor, enum o
            2 * missing + abstain < (count < factor ? count : factor);
 }
 
+/* A newcomer is never a primary. It may not know all owners yet, and they may not know of it. */
+static uint32_t count_possible_primaries(const struct oc_layout *l) {
+    uint32_t count = 0;
+
+    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
+        if (m->up && !m->newcomer) {
+            count++;
+        }
+    }
+    return count;
+}
+
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
+    if (count_possible_primaries(l) <= failed) {
+        return false;
+    }
     return l->refusal == NULL && all_have_majority(l, l->factor, OC_ROLE_JOINING, failed) &&
            all_have_majority(l, l->next_factor, OC_ROLE_DRAINING, failed);
 }
@@ -499,6 +514,9 @@ bool oc_layout_covers_any(const struct oc_layout *l) {
     uint32_t missing = 0;
     uint32_t abstain = 0;
 
+    if (count_possible_primaries(l) == 0) {
+        return false;
+    }
     for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
         if (m->role == OC_ROLE_JOINING) {
             continue;

@@ -222,7 +222,7 @@ static bool has_quorum(const struct oc_replica_write *w) {
         bits |= !skipped && i < OC_PARTIES_MAX ? 1u << i : 0;
         failed += skipped && w->layout->members[w->targets[i].member].up;
     }
-    return is_purge(w) ? w->skipped_count < w->count && oc_layout_covers_all(w->layout, failed)
+    return is_purge(w) ? oc_layout_covers_all(w->layout, failed)
                        : oc_plan_quorum(w->layout, &w->plan, bits);
 }
 

@@ -197,6 +197,32 @@ static void a_newcomer_displaces_no_future_owner(void **state) {
     oc_ref_put(&l->ref);
 }
 
+/* Member a is the newcomer. */
+static void a_newcomer_covers_no_key(void **state) {
+    static const struct {
+        const char *states;
+        uint32_t factor, failed;
+        bool all, any;
+    } cases[] = {
+        {"JD", 1, 0, false, false}, {"JD", 2, 0, false, false}, {"JV", 3, 0, false, false},
+        {"JR", 2, 0, true, true},   {"JR", 2, 1, false, true},  {"JRR", 2, 1, true, true},
+        {"JJD", 2, 0, true, true},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_layout *l = make(cases[i].factor, cases[i].states, "");
+        struct oc_plan plan;
+
+        l->members[0].newcomer = true;
+        oc_layout_plan(l, 50, &plan);
+        assert_int_equal(plan.primary != OC_NO_MEMBER, cases[i].any);
+        assert_int_equal(oc_layout_covers_any(l), cases[i].any);
+        assert_int_equal(oc_layout_covers_all(l, cases[i].failed), cases[i].all);
+        oc_ref_put(&l->ref);
+    }
+}
+
 static void some_key_has_a_majority(void **state) {
     static const struct {
         const char *states;
@@ -276,6 +302,7 @@ int main(void) {
         cmocka_unit_test(held_ranges),
         cmocka_unit_test(an_old_owner_serves_after_a_removal),
         cmocka_unit_test(a_newcomer_displaces_no_future_owner),
+        cmocka_unit_test(a_newcomer_covers_no_key),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
