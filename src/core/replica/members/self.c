@@ -155,6 +155,10 @@ static void catch_up(struct oc_members *m, const struct poll *p) {
     if (p->behind || atomic_load(&m->r->recover_from) != 0) {
         return;
     }
+    /* The lapse will drop what it has received, and fail the writes that it coordinates then. */
+    if (row->presence == OC_PRESENCE_FILLING && m->split.lapse_due && m->tentative) {
+        return;
+    }
     if (row->presence == OC_PRESENCE_CATCHING_UP ||
         (row->presence == OC_PRESENCE_FILLING &&
          ((p->all & OC_HELLO_COPIED) != 0 || OC_PLANT(REPLICA_EARLY_JOIN)))) {
