@@ -1,6 +1,6 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
 replica_sim_sources = files('excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
-  'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'requests.c', 'scenarios.c',
+  'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'rejoins.c', 'requests.c', 'scenarios.c',
   'scripts.c', 'starts.c', '../sim_disk.c', '../sim_world.c')
 foreach name : ['op/op', 'op/races', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
   'replica/scan', 'replica/worker']
@@ -25,7 +25,7 @@ endforeach
 test('replication, stamps rise if a held node takes over from one with a fast clock', find_program('sh'),
   args: [fails_with, 'was written through', sim_replica, '--rising', '--first', '228', '--seeds', '1', '--script', '99'],
   suite: ['unit', 'slow'], should_fail: true)
-foreach seed : ['35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
+foreach seed : ['12', '35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
   '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
   '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
   '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253',
@@ -62,6 +62,11 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['layouts rest after a stray group has given up its log', '804226510', '112'],
                 ['a copy on its way to the store does not escape a drop', '97', '121'],
                 ['no copy comes from a range that is about to be dropped', '128', '121'],
+                ['a node that has just changed sides does not purge alone', '833428679', '13'],
+                ['a node that is cut off as it changes sides does not purge alone', '6', '122'],
+                ['a removed writer that has dropped its values outdates older ones', '7', '123'],
+                ['a removed writer flushes the cache if its hints have overflowed', '1', '124'],
+                ['a removed writer replays its hints to new owners', '15', '125'],
                 ['layouts rest after a late hint', '804226272', '78'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
                 ['stamps rise with a lead that has grown', '412000008', '37'],
@@ -84,22 +89,19 @@ foreach seed : ['63', '571', '744']
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '122'],
+  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '126'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '123'],
+  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '127'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-foreach case : [['no miss if a node crashes while another has stepped aside', '49', '125', 'key 6 missed through n1'],
-                ['no old value if the only node with a write drops it and is removed in a split', '7', '126', 'serves key 27'],
-                ['a purge through a node that has just changed sides reaches all owners', '833428679', '13', 'key 51 has stamp'],
-                ['a cluster keeps its values when a restarted group meets it', '2989', '124', 'not on its owner n7']]
+foreach case : [['no miss if a node crashes while another has stepped aside', '49', '129', 'key 6 missed through n1'],
+                ['a cluster keeps its values when a restarted group meets it', '2989', '128', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 endforeach
 foreach case : [['no miss after several crashes in a split', '833431378', 'key 260 missed through n3'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
-                ['no write fails when a returning node counts a second lapse', '12', 'put of key 24'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
                 ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],

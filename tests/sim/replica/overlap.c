@@ -251,25 +251,3 @@ void hold_up_a_hint(void) {
     sim.misses_until_ns = in_ms(1000);
     sim_world_run(7000);
 }
-
-/* Node 1 writes past node 2, drops its values because the hints for it overflow, and is removed. */
-void remove_the_only_writer(void) {
-    sim.hint_bytes = 1500;
-    excuse_all();
-    for (uint32_t i = 1; i <= 3; i++) {
-        restart(&sim.nodes[i]);
-    }
-    settle();
-    sim.cut[1][2] = sim.cut[2][1] = true;
-    sim_world_run(10000);
-    sim_node_kill(&sim.nodes[1]);
-    sim_world_run(5000);
-    sim.idle = true;
-    start(&sim.nodes[1]);
-    sim_world_run(3000);
-    pause_node(&sim.nodes[1], 8000);
-    sim_world_run(3000);
-    heal();
-    forget(&sim.nodes[1]);
-    sim_world_run(8000);
-}

@@ -61,9 +61,14 @@ void stop_two_behind_one_cut_link(void);
 void restart_all_into_a_split(void);
 void forget_an_owner_while_joining(void);
 void hold_up_a_hint(void);
-void remove_the_only_writer(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
+
+/* rejoins.c */
+void purge_while_changing_sides(void);
+void remove_the_only_writer(void);
+void rejoin_with_overflowed_hints(void);
+void rejoin_with_hints_of_keys(void);
 
 /* starts.c */
 /* Gives the node a name or token that keeps calls from passing, in one direction or in both. */

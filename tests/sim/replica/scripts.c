@@ -760,9 +760,12 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {restore_during_a_catch_up, 2, 2, false},
     {restore_without_a_purge, 2, 2, false},
     {refill_slowly_after_an_overflow, 5, 3, false},
+    {purge_while_changing_sides, 2, 3, true},
+    {remove_the_only_writer, 2, 3, true},
+    {rejoin_with_overflowed_hints, 2, 3, true},
+    {rejoin_with_hints_of_keys, 2, 3, true},
     {hold_up_a_hint, 1, 3, false},
     {change_the_token_before_admission, 2, 3, false},
     {restart_a_group_into_the_cluster, 1, 2, false},
     {crash_beside_a_slow_node, 3, 3, false},
-    {remove_the_only_writer, 2, 3, true},
 };

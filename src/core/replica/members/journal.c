@@ -260,6 +260,11 @@ void oc_journal_save_state(struct oc_members *m) {
     }
 }
 
+void oc_journal_request_rewrite(struct oc_members *m) {
+    m->journal_base = 0;
+    m->layout_due = true;
+}
+
 void oc_journal_save_whole(struct oc_members *m) {
     if (m->layout_due || !may_append(m)) {
         return;

@@ -8,6 +8,9 @@ static int start_self(struct oc_members *m, const struct oc_replica_config *cfg)
     struct oc_row row = m->self->row;
     bool known = row.birth != 0;
 
+    if (oc_has_handed(m->self)) {
+        m->handed_stamp = m->r->progress;
+    }
     row.id = cfg->id;
     row.addr = cfg->addr;
     row.zone = cfg->zone;

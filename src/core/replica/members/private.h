@@ -157,7 +157,8 @@ struct oc_members {
     uint64_t stop_by_ns, reasserted_ns;
     uint64_t copied_generation; /* the layout for which the copy pass is complete */
     enum { OC_HAND_DUE, OC_HAND_DONE, OC_HAND_FAILED } hand; /* of our hints, at a stop */
-    uint64_t hello_flags; /* COPIED and QUIET, as last announced */
+    uint64_t handed_stamp; /* the last run has handed over the hints from before this; or 0 */
+    uint64_t hello_flags;  /* COPIED and QUIET, as last announced */
 
     struct {
         _Atomic bool open; /* writes go to oc_split_note; read without the lock */
@@ -443,7 +444,7 @@ void oc_split_yield(struct oc_members *m, const struct peer *peer, uint64_t owne
 void oc_split_yield_joining(struct oc_members *m, const struct peer *peer);
 /* As oc_split_yield, once all of that side is known, since nodes may have joined it. */
 void oc_split_survey(struct oc_members *m);
-/* A member that we had removed and marked UNLOGGED is on that side. */
+/* A member that we knew is on that side. If it was UNLOGGED, this completes the log. */
 void oc_split_meet(struct oc_members *m, const struct peer *peer);
 /* Updates the marks, and returns whether they have changed. Save them before oc_split_trim. */
 bool oc_split_review(struct oc_members *m, uint64_t now_ns);
@@ -456,6 +457,8 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes);
 int oc_journal_append(struct oc_members *m, const struct oc_journal_record *record);
 int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p);
 void oc_journal_save_state(struct oc_members *m);
+/* The next layout replaces the journal with what is in memory. Appends fail until then. */
+void oc_journal_request_rewrite(struct oc_members *m);
 /* At a stop, so that earlier releases can read all of it. */
 void oc_journal_save_whole(struct oc_members *m);
 void oc_journal_tick(struct oc_members *m, uint64_t now_ns);

@@ -1,0 +1,92 @@
+/* Scripts in which node 1 is removed, and joins again without a complete split log. */
+#include "scenarios.h"
+
+static void restart_with_hint_bytes(uint64_t bytes) {
+    sim.hint_bytes = bytes;
+    excuse_all();
+    for (uint32_t i = 1; i <= 3; i++) {
+        restart(&sim.nodes[i]);
+    }
+    settle();
+}
+
+static void await_rejoin(void) {
+    for (uint64_t end_ns = in_ms(30000); !sim.nodes[1].rejoined; sim_world_run(1)) {
+        if (sim_world.now_ns > end_ns) {
+            sim_fail(SIM_SETTLES, "n1 does not join again");
+        }
+    }
+}
+
+static void log_end_of_purge(void) {
+    sim_log("the purge has ended");
+}
+
+/* Node 1 is cut off again just after it has dropped its table, so it knows only one owner. */
+void purge_while_changing_sides(void) {
+    restart_with_hint_bytes(1500);
+    cut_in_two(1u << 1);
+    sim_world_run(sim.remove_ms + 5000);
+    heal();
+    await_rejoin();
+    cut_in_two(1u << 1);
+    sim_world_run(3000);
+    sim.idle = true;
+    for (uint32_t key = 0; key < SIM_PREFIXES; key++) {
+        sim_send_purge(&sim.nodes[1], key, log_end_of_purge);
+    }
+    sim_world_run(2000);
+}
+
+/* Node 1 writes past node 2, drops its values because the hints for it overflow, and is removed. */
+void remove_the_only_writer(void) {
+    restart_with_hint_bytes(1500);
+    sim.cut[1][2] = sim.cut[2][1] = true;
+    sim_world_run(10000);
+    sim_node_kill(&sim.nodes[1]);
+    sim_world_run(5000);
+    sim.idle = true;
+    start(&sim.nodes[1]);
+    sim_world_run(3000);
+    pause_node(&sim.nodes[1], 8000);
+    sim_world_run(3000);
+    heal();
+    forget(&sim.nodes[1]);
+    sim_world_run(8000);
+}
+
+/* Node 1 writes past node 2 until it gives up its log. Only its hints remain of those writes, and
+ * node 2 copies its old values to node 3. */
+static void evict_and_remove_the_writer(void) {
+    sim.purges = false;
+    sim.cut[1][2] = sim.cut[2][1] = true;
+    sim_world_run(2000);
+    sim.busy = true;
+    sim_world_run(12000);
+    sim.busy = false;
+    sim.idle = true;
+    sim_world_run(2000);
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        sim_note_loss(key, sim_node_evict(&sim.nodes[1], key));
+    }
+    pause_node(&sim.nodes[1], 6000);
+    sim_world_run(3000);
+    heal();
+    forget(&sim.nodes[1]);
+    await_rejoin();
+}
+
+void rejoin_with_overflowed_hints(void) {
+    restart_with_hint_bytes(500);
+    evict_and_remove_the_writer();
+}
+
+/* The hints of all keys fit, so the log is given up only for its turnover. */
+void rejoin_with_hints_of_keys(void) {
+    restart_with_hint_bytes(sim.keys * UINT64_C(80));
+    evict_and_remove_the_writer();
+    settle();
+    if (sim.flushed) {
+        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
+    }
+}
