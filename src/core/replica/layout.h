@@ -139,7 +139,8 @@ uint32_t oc_plan_lenders(const struct oc_layout *l, const struct oc_plan *p);
 /* Whether these parties (bits) may acknowledge a write, or vouch for a read. */
 bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties);
 
-/* Whether every key has a primary and a quorum, although `failed` more members take no part. */
+/* Whether every key has a primary and a quorum, although `failed` more members take no part.
+ * Newcomers must not be counted in that. */
 bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed);
 
 /* Whether some key may have a primary and a quorum. */

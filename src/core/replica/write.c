@@ -217,10 +217,13 @@ static bool has_quorum(const struct oc_replica_write *w) {
     uint32_t failed = 0;
 
     for (uint32_t i = 0; i < w->count; i++) {
+        const struct oc_layout_member *member = &w->layout->members[w->targets[i].member];
         bool skipped = w->targets[i].state == TARGET_SKIPPED;
 
         bits |= !skipped && i < OC_PARTIES_MAX ? 1u << i : 0;
-        failed += skipped && w->layout->members[w->targets[i].member].up;
+        if (skipped && member->up && !member->newcomer) {
+            failed++;
+        }
     }
     return is_purge(w) ? oc_layout_covers_all(w->layout, failed)
                        : oc_plan_quorum(w->layout, &w->plan, bits);

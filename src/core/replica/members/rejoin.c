@@ -54,7 +54,7 @@ static void forget_table(struct oc_members *m, struct peer *to, bool was_owner) 
         peer->forgotten_birth = peer->row.birth;
         peer->foreign = false;
         peer->former = was_owner ? former_of(peer) : OC_FORMER_NONE;
-        if (peer == to) {
+        if (peer == to && peer->former == OC_FORMER_REMOVED) {
             oc_split_meet(m, peer);
         }
         if (peer == to && !oc_is_member(peer)) {

@@ -175,38 +175,9 @@ void oc_split_survey(struct oc_members *m) {
     }
 }
 
-struct hint_walk {
-    struct oc_members *m;
-    const struct peer *peer;
-};
-
-static int log_undelivered(void *arg, struct oc_span hint, const struct oc_entry *e) {
-    struct hint_walk *walk = arg;
-
-    if (e->version < walk->m->handed_stamp) {
-        return 0;
-    }
-    if (hint.p[0] == OC_HINT_DIRTY) {
-        outdate_all(walk->m, walk->peer, e->version);
-    } else if (oc_split_add(walk->m, hint, e->version)) {
-        walk->m->split.replayed = false;
-        oc_journal_request_rewrite(walk->m); /* an append for each would hold the lock too long */
-    }
-    return 0;
-}
-
 void oc_split_meet(struct oc_members *m, const struct peer *peer) {
-    if (!is_rejoining(m)) {
-        return;
-    }
-    if (peer->former == OC_FORMER_REMOVED) {
+    if (is_rejoining(m)) {
         outdate_all(m, peer, m->self->row.birth);
-    }
-    /* After our removal it has copied its old values to the keys' new owners. Hints reach only the
-     * member itself, so they must be replayed to all parties. */
-    if (peer->former == OC_FORMER_UNLOGGED && peer->hints != NULL) {
-        oc_index_walk(peer->hints, OC_SPAN_EMPTY, false, log_undelivered,
-                      &(struct hint_walk){m, peer});
     }
 }
 

@@ -360,14 +360,13 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
     if (row->role != OC_ROLE_REMOVED) {
         oc_absence_meet(m, peer);
     }
-    /* Before the role is set, because that deletes the hints for a drained member. */
-    if (peer->forgotten_birth == row->birth &&
-        (row->role != OC_ROLE_REMOVED || oc_was_drained(row))) {
-        oc_split_meet(m, peer);
-    }
     oc_table_set_role(m, peer, (enum oc_role)row->role);
     if (was_member || peer->forgotten_birth != row->birth) {
         oc_hints_clear(m, peer); /* it has no older values, and may have had newer ones */
+    }
+    if (peer->former == OC_FORMER_REMOVED && peer->forgotten_birth == row->birth &&
+        (oc_is_member(peer) || oc_was_drained(row))) {
+        oc_split_meet(m, peer);
     }
     /* It became an owner without us: two clusters merge, and each has keys of the other. */
     if (oc_is_member(peer) && row->role != OC_ROLE_JOINING) {
