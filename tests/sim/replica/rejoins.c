@@ -69,11 +69,30 @@ static void evict_and_remove_the_writer(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
         sim_note_loss(key, sim_node_evict(&sim.nodes[1], key));
     }
-    pause_node(&sim.nodes[1], 6000);
+    if (sim_chance(0.5)) {
+        pause_node(&sim.nodes[1], 10000);
+    } else {
+        sim_node_kill(&sim.nodes[1]);
+    }
     sim_world_run(3000);
     heal();
     forget(&sim.nodes[1]);
+    sim_world_run(2000);
+    if (sim_chance(0.5)) { /* the old values outlast the member that the hints are for */
+        sim_node_kill(&sim.nodes[2]);
+        sim_world_run(3000);
+        forget(&sim.nodes[2]);
+        sim_node_erase(&sim.nodes[2]);
+    }
+    if (sim.nodes[1].state == SIM_OFF) {
+        start(&sim.nodes[1]);
+    }
     await_rejoin();
+    if (sim_chance(0.5)) { /* before or after the journal has the rejoin */
+        sim_world_run(sim_below(10));
+        sim_node_kill(&sim.nodes[1]);
+        start(&sim.nodes[1]);
+    }
 }
 
 void rejoin_with_overflowed_hints(void) {

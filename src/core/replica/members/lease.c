@@ -418,6 +418,20 @@ static int merge_rows(struct oc_members *m, struct oc_span rest, const struct oc
     return rc;
 }
 
+/* The sender knows a later birth of ours. We must join again before its other rows remove members,
+ * because that deletes the hints that our log needs. */
+static void merge_lost_birth(struct oc_members *m, struct oc_span rest, const struct oc_hello *h,
+                             uint64_t now_ns) {
+    struct oc_row row;
+
+    while (h->to_birth > m->self->row.birth &&
+           oc_wire_next(&rest, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
+        if (oc_seat_key(row.id) == m->r->key) {
+            oc_table_merge(m, &row, h, now_ns);
+        }
+    }
+}
+
 /* Retry at once only while the disagreement is new; a lasting one would cause a hello storm. */
 static bool is_new_disagreement(const struct peer *peer) {
     return peer->disagreed_ns < 2 * RESEND_ROWS_NS;
@@ -450,6 +464,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
      * birth, as in a late hello from before it joined, it speaks for another cluster. */
     if ((was_member || oc_is_member(peer)) && !rival && h->birth == peer->row.birth) {
         adopt_factor(m, h);
+        merge_lost_birth(m, request, h, now_ns);
         (void)merge_rows(m, request, h, false, now_ns); /* they were valid above */
     }
     settle_after_hello(m, now_ns);

@@ -157,7 +157,7 @@ struct oc_members {
     uint64_t stop_by_ns, reasserted_ns;
     uint64_t copied_generation; /* the layout for which the copy pass is complete */
     enum { OC_HAND_DUE, OC_HAND_DONE, OC_HAND_FAILED } hand; /* of our hints, at a stop */
-    uint64_t handed_stamp; /* the last run has handed over the hints from before this; or 0 */
+    uint64_t handed_stamp; /* the last run has handed over the overflows before this; or 0 */
     uint64_t hello_flags;  /* COPIED and QUIET, as last announced */
 
     struct {
@@ -438,13 +438,15 @@ void oc_split_hear(struct oc_members *m, const struct peer *peer);
 void oc_split_reunite(struct oc_members *m, const struct peer *peer);
 /* The member may miss writes from now on. */
 void oc_split_lose(struct oc_members *m, struct peer *peer);
+/* An owner joins again: its hints for UNLOGGED members are all that it knows of those writes. */
+void oc_split_log_hints(struct oc_members *m);
 /* This node is about to join the side of `peer`, which has this many owners. */
 void oc_split_yield(struct oc_members *m, const struct peer *peer, uint64_t owners);
 /* The same for a node that was joining. Its writes matter only if no owner has seen them. */
 void oc_split_yield_joining(struct oc_members *m, const struct peer *peer);
 /* As oc_split_yield, once all of that side is known, since nodes may have joined it. */
 void oc_split_survey(struct oc_members *m);
-/* A member that we knew is on that side. If it was UNLOGGED, this completes the log. */
+/* A member that we had removed and marked UNLOGGED is on that side. */
 void oc_split_meet(struct oc_members *m, const struct peer *peer);
 /* Updates the marks, and returns whether they have changed. Save them before oc_split_trim. */
 bool oc_split_review(struct oc_members *m, uint64_t now_ns);

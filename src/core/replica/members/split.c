@@ -138,6 +138,35 @@ void oc_split_yield_joining(struct oc_members *m, const struct peer *peer) {
     }
 }
 
+struct hint_walk {
+    struct oc_members *m;
+    const struct peer *peer;
+};
+
+static int log_undelivered(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    const struct hint_walk *walk = arg;
+    struct oc_members *m = walk->m;
+
+    if (hint.p[0] != OC_HINT_DIRTY) {
+        (void)oc_split_add(m, hint, e->version); /* it may be there already */
+    } else if (e->version >= m->handed_stamp) {
+        outdate_all(m, walk->peer, e->version);
+    }
+    return 0;
+}
+
+/* Since our removal, a member that missed our writes may have copied its old values to the keys'
+ * new owners. Hints would reach only that member, whereas the log goes to all parties. */
+void oc_split_log_hints(struct oc_members *m) {
+    oc_table_each (peer, m) {
+        if (peer->row.split == OC_SPLIT_UNLOGGED && peer->hints != NULL) {
+            oc_journal_request_rewrite(m); /* an append for each would hold the lock too long */
+            oc_index_walk(peer->hints, OC_SPAN_EMPTY, false, log_undelivered,
+                          &(struct hint_walk){m, peer});
+        }
+    }
+}
+
 void oc_split_yield(struct oc_members *m, const struct peer *peer, uint64_t owners) {
     /* A side with more owners than we had lost includes some that saw our writes. */
     if (oc_is_member(peer) && peer->row.split == OC_SPLIT_UNLOGGED && m->split.unlogged >= owners) {

@@ -292,6 +292,9 @@ void oc_self_invalidate(struct oc_members *m) {
 }
 
 void oc_self_rejoin(struct oc_members *m) {
+    if (m->self->row.role == OC_ROLE_FULL || m->self->row.role == OC_ROLE_DRAINING) {
+        oc_split_log_hints(m);
+    }
     m->self->row.birth = oc_clock_read(m->r);
     m->self->row.role = OC_ROLE_JOINING;
     m->self->row.newcomer = true;
