@@ -97,6 +97,7 @@ test('replication, a node stays out if its tokens change just before its admissi
   args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '127'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss if a node crashes while another has stepped aside', '49', '129', 'key 6 missed through n1'],
+                ['no old value if a removed writer first hears that the skipped node has a new disk', '1', '130', 'serves key 3'],
                 ['a cluster keeps its values when a restarted group meets it', '2989', '128', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],

@@ -78,6 +78,9 @@ static void evict_and_remove_the_writer(void) {
     heal();
     forget(&sim.nodes[1]);
     sim_world_run(2000);
+}
+
+static void bring_back_the_writer(void) {
     if (sim_chance(0.5)) { /* the old values outlast the member that the hints are for */
         sim_node_kill(&sim.nodes[2]);
         sim_world_run(3000);
@@ -98,14 +101,30 @@ static void evict_and_remove_the_writer(void) {
 void rejoin_with_overflowed_hints(void) {
     restart_with_hint_bytes(500);
     evict_and_remove_the_writer();
+    bring_back_the_writer();
 }
 
 /* The hints of all keys fit, so the log is given up only for its turnover. */
 void rejoin_with_hints_of_keys(void) {
     restart_with_hint_bytes(sim.keys * UINT64_C(80));
     evict_and_remove_the_writer();
+    bring_back_the_writer();
     settle();
     if (sim.flushed) {
         sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
     }
+}
+
+/* Node 1 may hear of node 2's new disk, which deletes its hints, before it hears of its removal. */
+void rejoin_beside_a_new_disk(void) {
+    restart_with_hint_bytes(500);
+    evict_and_remove_the_writer();
+    sim_node_kill(&sim.nodes[2]);
+    sim_node_erase(&sim.nodes[2]);
+    start(&sim.nodes[2]);
+    sim_world_run(3000);
+    if (sim.nodes[1].state == SIM_OFF) {
+        start(&sim.nodes[1]);
+    }
+    await_rejoin();
 }

@@ -69,6 +69,7 @@ void purge_while_changing_sides(void);
 void remove_the_only_writer(void);
 void rejoin_with_overflowed_hints(void);
 void rejoin_with_hints_of_keys(void);
+void rejoin_beside_a_new_disk(void);
 
 /* starts.c */
 /* Gives the node a name or token that keeps calls from passing, in one direction or in both. */

@@ -768,4 +768,5 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {change_the_token_before_admission, 2, 3, false},
     {restart_a_group_into_the_cluster, 1, 2, false},
     {crash_beside_a_slow_node, 3, 3, false},
+    {rejoin_beside_a_new_disk, 2, 3, true},
 };

@@ -288,9 +288,9 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 129u
+#define SIM_SCRIPTS 130u
 /* The last ones show faults that are not fixed, so --scripts leaves them out. */
-#define SIM_FAILING_SCRIPTS 4u
+#define SIM_FAILING_SCRIPTS 5u
 void sim_run(uint64_t seed, uint32_t script);
 
 #endif
