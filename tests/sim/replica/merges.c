@@ -166,6 +166,25 @@ void merge_with_a_split_cluster(void) {
     start(&sim.nodes[7]);
 }
 
+/* The cluster hears node 0 but cannot call it. So node 0 gets no rows, and goes on writing. */
+void merge_one_way(void) {
+    sim.hint_bytes = 1500; /* the new nodes give up their logs */
+    sim.expires = true;
+    start_apart(true);
+    heal();
+    sim.nodes[0].link.name = SIM_NAME_WRONG;
+    if (sim_chance(0.5)) {
+        start(&sim.nodes[6]);
+    }
+    sim.idle = false;
+    sim_world_run(2000 + sim_below(6000));
+    sim.idle = true;
+    sim_world_run(1000);
+    for (uint32_t key = 0; key < sim.keys; key++) {
+        sim_note_loss(key, sim_node_evict(&sim.nodes[0], key));
+    }
+}
+
 /* The others know its id, but not that it serves. */
 void replace_a_disk_apart(void) {
     excuse_all();

@@ -588,6 +588,10 @@ static void check_layouts(void) {
         if (count_layouts() == before) {
             return;
         }
+        if (had_strays && sim.late_packets == 0) {
+            sim_world_run(1000); /* has_strays reads hellos, which are 750 ms apart at factor 1 */
+            sim.late_packets = 0;
+        }
     } while (sim.late_packets > 0 || (had_strays && !has_strays()));
     sim_fail(SIM_TRAFFIC, "requests have changed a layout");
 }

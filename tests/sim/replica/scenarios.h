@@ -44,6 +44,7 @@ void restart_a_smaller_group(void);
 void join_during_a_merge(void);
 void merge_a_group_in_chaos(void);
 void merge_with_a_split_cluster(void);
+void merge_one_way(void);
 void replace_a_disk_apart(void);
 void replace_a_disk_at_factor_1(void);
 void start_with_calls_one_way(void);

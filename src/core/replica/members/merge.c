@@ -215,7 +215,13 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
     bool has_copies = !own->newcomer && m->progress.reset_at > 1;
 
     peer->foreign = own->role != OC_ROLE_JOINING || has_copies;
-    if (own->role != OC_ROLE_JOINING && m->leftover_op == 0 && h->removed_birth < own->birth) {
+    bool merges = own->role != OC_ROLE_JOINING && h->removed_birth < own->birth;
+
+    /* Its cluster may have stood in for us already, and no log has our writes of that time. */
+    if (merges && (oc_merge_flags(m) & OC_HELLO_GAPS) != 0) {
+        m->apart_stamp = oc_clock_read(m->r);
+    }
+    if (merges && m->leftover_op == 0) {
         oc_members_log(m, false, "merging with nodes that started apart", peer->seat->id);
         m->leftover_op = OC_ITEM_OFFER;
         m->leftovers_current = true;
@@ -259,6 +265,10 @@ void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hell
     m->cluster_flags |= h->flags & (OC_HELLO_USED | OC_HELLO_ANY_GAPS);
     /* If it has removed us, this is a long split, and one side will join the other. */
     if (!peer->foreign || h->removed_birth >= m->self->row.birth) {
+        return;
+    }
+    /* Until it has our row, it goes on writing without hints or a log for us. */
+    if (h->to_birth < m->self->row.birth) {
         return;
     }
     peer->foreign = false;

@@ -74,7 +74,7 @@ struct peer {
     uint64_t down_ns;                 /* ... and without the member being up */
     bool disagrees, failed, timed_out;
     bool missed;  /* it has been down since it last gave us a lease */
-    bool foreign; /* it became an owner without us, and we have not heard it since */
+    bool foreign; /* it became an owner without us, and has not shown that it knows us */
     bool recheck; /* it was down before we were paused, and may be up now */
 
     /* Our hellos: */
