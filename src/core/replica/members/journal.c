@@ -40,7 +40,7 @@ static struct oc_row row_to_save(const struct oc_members *m, const struct peer *
     row.doubted =
         peer == m->self ? m->incomplete : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
     row.missed = peer->missed;
-    row.foreign = peer->foreign;
+    row.foreign = peer->foreign != OC_FOREIGN_NO;
     row.run = peer->run;
     row.overlapped = peer->overlapped;
     if (rows == ROWS_UPDATE) {
@@ -357,7 +357,7 @@ static void load_rows(struct oc_members *m, struct oc_span bytes) {
         }
         peer->may_owe = row.doubted != 0 && peer != m->self;
         peer->missed = row.missed != 0;
-        peer->foreign = row.foreign != 0;
+        peer->foreign = row.foreign != 0 ? OC_FOREIGN_UNHEARD : OC_FOREIGN_NO;
         peer->run = row.run;
         peer->overlapped = row.overlapped != 0;
         m->incomplete = peer == m->self ? row.doubted != 0 : m->incomplete;

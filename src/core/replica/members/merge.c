@@ -214,12 +214,16 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
     /* A node that brings values from before replication has never been reset. */
     bool has_copies = !own->newcomer && m->progress.reset_at > 1;
 
-    peer->foreign = own->role != OC_ROLE_JOINING || has_copies;
+    if (own->role != OC_ROLE_JOINING || has_copies) {
+        peer->foreign = OC_FOREIGN_UNHEARD;
+    }
     bool merges = own->role != OC_ROLE_JOINING && h->removed_birth < own->birth;
 
     /* Its cluster may have stood in for us already, and no log has our writes of that time. */
     if (merges && (oc_merge_flags(m) & OC_HELLO_GAPS) != 0) {
-        m->apart_stamp = oc_clock_read(m->r);
+        uint64_t last_write = m->has_written ? oc_clock_read(m->r) : m->r->started_stamp;
+
+        m->apart_stamp = oc_greater(m->apart_stamp, last_write);
     }
     if (merges && m->leftover_op == 0) {
         oc_members_log(m, false, "merging with nodes that started apart", peer->seat->id);
@@ -264,14 +268,17 @@ void oc_merge_hear_as_stray(struct oc_members *m, struct peer *peer, const struc
 void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
     m->cluster_flags |= h->flags & (OC_HELLO_USED | OC_HELLO_ANY_GAPS);
     /* If it has removed us, this is a long split, and one side will join the other. */
-    if (!peer->foreign || h->removed_birth >= m->self->row.birth) {
+    if (peer->foreign == OC_FOREIGN_NO || h->removed_birth >= m->self->row.birth) {
         return;
     }
-    /* Until it has our row, it goes on writing without hints or a log for us. */
-    if (h->to_birth < m->self->row.birth) {
+    /* Its gaps count at its first hello, and again for the writes until it got our row. */
+    bool knows_us = h->to_birth >= m->self->row.birth;
+    bool heard_before = peer->foreign == OC_FOREIGN_UNAWARE;
+
+    if (heard_before && !knows_us) {
         return;
     }
-    peer->foreign = false;
+    peer->foreign = knows_us ? OC_FOREIGN_NO : OC_FOREIGN_UNAWARE;
     m->layout_due = true; /* which saves it */
     /* A node that has gone back in time meets owners anew too, but has just been reset. It stores
      * nothing before its first layout, although expiry and eviction use up sequence numbers. */
@@ -284,7 +291,7 @@ void oc_merge_hear(struct oc_members *m, struct peer *peer, const struct oc_hell
                        peer->seat->id);
         oc_self_invalidate(m);
         /* Other members may have copies of them, or older leftovers. */
-        m->split.lapse_due |= m->leftover_op != OC_ITEM_OUTDATE;
+        m->split.lapse_due |= heard_before || m->leftover_op != OC_ITEM_OUTDATE;
         m->leftover_op = OC_ITEM_OUTDATE;
         m->r->stats.range_drops++;
     }

@@ -16,6 +16,13 @@ enum oc_acquaintance {
     OC_PEER_EARLY_STRANGER, /* ... and it was an owner already, before we suspected any split */
 };
 
+/* A member that became an owner without us keeps no hints or log for us until it has our row. */
+enum oc_foreign {
+    OC_FOREIGN_NO,
+    OC_FOREIGN_UNHEARD,
+    OC_FOREIGN_UNAWARE, /* we have heard it, but it did not have our row then */
+};
+
 /* Whether a member could know of our writes. */
 enum oc_former {
     OC_FORMER_NONE,
@@ -74,7 +81,6 @@ struct peer {
     uint64_t down_ns;                 /* ... and without the member being up */
     bool disagrees, failed, timed_out;
     bool missed;  /* it has been down since it last gave us a lease */
-    bool foreign; /* it became an owner without us, and has not shown that it knows us */
     bool recheck; /* it was down before we were paused, and may be up now */
 
     /* Our hellos: */
@@ -89,6 +95,7 @@ struct peer {
     bool overlapped;          /* it may have been absent at the same time as this node */
     uint64_t forgotten_birth; /* of the row that we dropped when we changed sides */
     enum oc_acquaintance acquaintance;
+    enum oc_foreign foreign;
     enum oc_former former; /* when we last changed sides as an owner */
 
     /* Its last word: */
@@ -180,7 +187,7 @@ struct oc_members {
     enum oc_footing footing;
     bool found_seeds;
     bool was_complete;    /* it had found its seeds as a lone node, in this run or an earlier one */
-    uint64_t apart_stamp; /* of our last write during a split that the log does not have */
+    uint64_t apart_stamp; /* of our last write in a split or before a merge that no log has */
     /* Until this time of the store, every write that this node has coordinated is on its owners, or
      * a later one is. */
     _Atomic uint64_t stored_until_s;

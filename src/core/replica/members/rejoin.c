@@ -52,7 +52,7 @@ static void forget_table(struct oc_members *m, struct peer *to, bool was_owner) 
             continue;
         }
         peer->forgotten_birth = peer->row.birth;
-        peer->foreign = false;
+        peer->foreign = OC_FOREIGN_NO;
         peer->former = was_owner ? former_of(peer) : OC_FORMER_NONE;
         if (peer == to && peer->former == OC_FORMER_REMOVED) {
             oc_split_meet(m, peer);

@@ -355,7 +355,8 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         return;
     }
     peer->down_ns = 0;
-    peer->timed_out = peer->foreign = false;
+    peer->timed_out = false;
+    peer->foreign = OC_FOREIGN_NO;
     peer->acquaintance = !m->split.suspected && row->role != OC_ROLE_JOINING
                              ? OC_PEER_EARLY_STRANGER
                              : OC_PEER_STRANGER;
