@@ -121,6 +121,7 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, update, 1),
     NUMBER(oc_journal_record, found_seeds, 1),
     BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
+    NUMBER(oc_journal_record, purged_stamp, OC_STAMP_MAX),
 };
 
 static const struct {

@@ -198,8 +198,9 @@ struct oc_journal_record {
     uint64_t lone, stray;          /* state: as the hello flags */
     uint64_t ownerless_stamp;      /* like apart_stamp */
     uint64_t lead;                 /* with `progress`: of stamps over the wall clock */
-    uint64_t update;      /* its rows replace those of the last state, except for the tokens */
-    uint64_t found_seeds; /* state, if `lone` */
+    uint64_t update;       /* its rows replace those of the last state, except for the tokens */
+    uint64_t found_seeds;  /* state, if `lone` */
+    uint64_t purged_stamp; /* state: as in struct oc_replica; later purges have their own records */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

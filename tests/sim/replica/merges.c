@@ -185,6 +185,32 @@ void merge_one_way(void) {
     }
 }
 
+/* Node 0's last writes are purges, which leave no entry. It restarts before it can be called. */
+void purge_and_restart_in_a_one_way_merge(void) {
+    sim.hint_bytes = 1500; /* the new nodes give up their logs */
+    sim.expires = true;
+    start_apart(true);
+    heal();
+    sim.nodes[0].link.name = SIM_NAME_WRONG;
+    sim_world_run(sim_below(3000));
+    sim.hint_bytes = 1u << 20;
+    start(&sim.nodes[6]);
+    sim_world_run(2000);
+    sim.idle = false;
+    sim_world_run(2000 + sim_below(4000));
+    sim.idle = true;
+    sim_world_run(1000);
+    purge_every_prefix(&sim.nodes[0]);
+    sim_world_run(65000); /* until it has forgotten the purges themselves */
+    sim_node_kill(&sim.nodes[0]);
+    start(&sim.nodes[0]);
+    if (sim_chance(0.5)) { /* again, from a rewritten journal */
+        sim_world_run(1000);
+        sim_node_kill(&sim.nodes[0]);
+        start(&sim.nodes[0]);
+    }
+}
+
 /* The others know its id, but not that it serves. */
 void replace_a_disk_apart(void) {
     excuse_all();

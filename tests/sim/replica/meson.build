@@ -71,6 +71,8 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['a removed writer replays its hints to new owners, also after a crash', '5', '125'],
                 ['a merge drops values again once the other owner knows this node', '8', '126'],
                 ['an owner refuses values that the other cluster took before the merge', '172380753', '126'],
+                ['a purge counts as the last write after two restarts', '32', '128'],
+                ['a joining stand-in drops its values at a lapse', '21', '129'],
                 ['a group in chaos merges with calls one way', '172380636', '77'],
                 ['layouts rest after a late hint', '804226272', '78'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
@@ -94,14 +96,14 @@ foreach seed : ['63', '571', '744']
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '128'],
+  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '130'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '129'],
+  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '131'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-foreach case : [['no miss if a node crashes while another has stepped aside', '49', '131', 'key 6 missed through n1'],
-                ['no old value if a removed writer first hears that the skipped node has a new disk', '1', '132', 'serves key 3'],
-                ['a cluster keeps its values when a restarted group meets it', '2989', '130', 'not on its owner n7']]
+foreach case : [['no miss if a node crashes while another has stepped aside', '49', '133', 'key 6 missed through n1'],
+                ['no old value if a removed writer first hears that the skipped node has a new disk', '1', '134', 'serves key 3'],
+                ['a cluster keeps its values when a restarted group meets it', '2989', '132', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)

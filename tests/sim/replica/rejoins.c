@@ -22,6 +22,12 @@ static void log_end_of_purge(void) {
     sim_log("the purge has ended");
 }
 
+void purge_every_prefix(struct sim_node *n) {
+    for (uint32_t key = 0; key < SIM_PREFIXES; key++) {
+        sim_send_purge(n, key, log_end_of_purge);
+    }
+}
+
 /* Node 1 is cut off again just after it has dropped its table, so it knows only one owner. */
 void purge_while_changing_sides(void) {
     restart_with_hint_bytes(1500);
@@ -32,9 +38,7 @@ void purge_while_changing_sides(void) {
     cut_in_two(1u << 1);
     sim_world_run(3000);
     sim.idle = true;
-    for (uint32_t key = 0; key < SIM_PREFIXES; key++) {
-        sim_send_purge(&sim.nodes[1], key, log_end_of_purge);
-    }
+    purge_every_prefix(&sim.nodes[1]);
     sim_world_run(2000);
 }
 

@@ -45,6 +45,7 @@ void join_during_a_merge(void);
 void merge_a_group_in_chaos(void);
 void merge_with_a_split_cluster(void);
 void merge_one_way(void);
+void purge_and_restart_in_a_one_way_merge(void);
 void replace_a_disk_apart(void);
 void replace_a_disk_at_factor_1(void);
 void start_with_calls_one_way(void);
@@ -66,6 +67,7 @@ void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 
 /* rejoins.c */
+void purge_every_prefix(struct sim_node *n);
 void purge_while_changing_sides(void);
 void remove_the_only_writer(void);
 void rejoin_with_overflowed_hints(void);

@@ -766,6 +766,8 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {rejoin_with_hints_of_keys, 2, 3, true},
     {merge_one_way, 1, 2, true},
     {merge_one_way, 2, 3, true},
+    {purge_and_restart_in_a_one_way_merge, 1, 2, true},
+    {purge_and_restart_in_a_one_way_merge, 1, 2, false},
     {hold_up_a_hint, 1, 3, false},
     {change_the_token_before_admission, 2, 3, false},
     {restart_a_group_into_the_cluster, 1, 2, false},

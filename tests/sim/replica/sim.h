@@ -288,7 +288,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 132u
+#define SIM_SCRIPTS 134u
 /* The last ones show faults that are not fixed, so --scripts leaves them out. */
 #define SIM_FAILING_SCRIPTS 5u
 void sim_run(uint64_t seed, uint32_t script);

@@ -107,6 +107,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .self = m->r->key,
         .distrust_seq = m->r->layout->distrust_seq,
         .progress = m->r->progress,
+        .purged_stamp = m->r->purged_stamp,
         .reset_at = m->progress.reset_at,
         .stored_until_s = m->stored_until_s,
         .lone = m->footing == OC_FOOTING_LONE,
@@ -123,7 +124,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
 
 /* Equal as long as the last base will do. Never 0. */
 static uint64_t hash_base(const struct oc_members *m, struct oc_journal_record state) {
-    state.settled = state.progress = 0;
+    state.settled = state.progress = state.purged_stamp = 0;
     uint64_t hash = oc_wire_hash(OC_WIRE_RECORD, &state, 0);
 
     oc_table_each (peer, m) {
@@ -385,8 +386,8 @@ static void load_state(struct oc_members *m, struct oc_span bytes, struct oc_spa
     m->distrust_seq = state.distrust_seq;
     m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
     m->factor_epoch = state.factor_epoch;
-    m->apart_stamp = oc_lesser(state.apart_stamp, m->r->started_stamp);
-    m->split.ownerless_stamp = oc_lesser(state.ownerless_stamp, m->r->started_stamp);
+    m->apart_stamp = oc_lesser(state.apart_stamp, m->earlier_write_stamp);
+    m->split.ownerless_stamp = oc_lesser(state.ownerless_stamp, m->earlier_write_stamp);
     if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
         m->leftover_op = (enum oc_item_op)state.leftover_op;
     }
@@ -445,7 +446,11 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
         }
         m->progress.lead = record.progress != 0 ? record.lead : m->progress.lead;
         oc_progress_advance(m->r, record.progress);
+        uint64_t purged = record.hint_for == m->r->key ? record.stamp : record.purged_stamp;
+
+        m->r->purged_stamp = oc_greater(m->r->purged_stamp, purged);
     }
+    m->earlier_write_stamp = oc_greater(m->r->started_stamp, m->r->purged_stamp);
     if (state.len > 0) {
         load_state(m, state, update);
         oc_progress_load(m, witnessed, witnessed_seqs);

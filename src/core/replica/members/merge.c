@@ -221,7 +221,7 @@ void oc_merge_meet(struct oc_members *m, struct peer *peer, const struct oc_hell
 
     /* Its cluster may have stood in for us already, and no log has our writes of that time. */
     if (merges && (oc_merge_flags(m) & OC_HELLO_GAPS) != 0) {
-        uint64_t last_write = m->has_written ? oc_clock_read(m->r) : m->r->started_stamp;
+        uint64_t last_write = m->has_written ? oc_clock_read(m->r) : m->earlier_write_stamp;
 
         m->apart_stamp = oc_greater(m->apart_stamp, last_write);
     }

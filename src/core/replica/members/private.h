@@ -192,6 +192,7 @@ struct oc_members {
      * a later one is. */
     _Atomic uint64_t stored_until_s;
     _Atomic bool has_written;       /* in this run */
+    uint64_t earlier_write_stamp;   /* of the last entry or purge from before this run */
     uint64_t cluster_flags;         /* OC_HELLO_USED and OC_HELLO_ANY_GAPS, from any member */
     uint8_t hint[OC_INDEX_KEY_MAX]; /* for oc_hint_make */
 

@@ -200,7 +200,7 @@ void oc_split_survey(struct oc_members *m) {
     /* We have kept no log for a side of which we knew nobody. */
     if (stranger != NULL && !related && is_rejoining(m) &&
         (oc_merge_flags(m) & OC_HELLO_GAPS) != 0) {
-        outdate_all(m, stranger, m->has_written ? m->self->row.birth : m->r->started_stamp + 1);
+        outdate_all(m, stranger, m->has_written ? m->self->row.birth : m->earlier_write_stamp + 1);
     }
 }
 

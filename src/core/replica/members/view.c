@@ -57,10 +57,11 @@ static void hold_since(void *arg, const struct oc_plan *plan, struct oc_held_ran
     struct holding *h = arg;
     uint32_t bit = oc_plan_bit(plan, h->l->self);
     bool stands_in = (bit & (plan->owners | plan->future)) == 0;
-    /* A newcomer is passed like a stand-in, but keeps the range when it becomes a future owner. */
-    bool will_own = !stands_in || (bit != 0 && h->l->members[h->l->self].newcomer);
+    /* The other side of a split knows a stand-in, except perhaps one that is still joining. */
+    bool may_be_unknown =
+        !stands_in || (bit != 0 && h->l->members[h->l->self].role == OC_ROLE_JOINING);
     bool dropped =
-        range->tentative && h->m->drop_tentative && will_own && !OC_PLANT(REPLICA_KEEP_GAINS);
+        range->tentative && h->m->drop_tentative && may_be_unknown && !OC_PLANT(REPLICA_KEEP_GAINS);
 
     if (OC_PLANT(REPLICA_KEEP_LEFTOVERS)) {
         range->since = 0;
