@@ -111,6 +111,7 @@ endforeach
 foreach case : [['no miss after several crashes in a split', '833431378', 'key 260 missed through n3'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
+                ['no miss if a cut follows lost calls', '113512198', 'key 32 missed through n6'],
                 ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
