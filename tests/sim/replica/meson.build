@@ -103,6 +103,7 @@ test('replication, a node stays out if its tokens change just before its admissi
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 foreach case : [['no miss if a node crashes while another has stepped aside', '49', '133', 'key 6 missed through n1'],
                 ['no old value if a removed writer first hears that the skipped node has a new disk', '1', '134', 'serves key 3'],
+                ['no old value if a replica is restored while a write is still open', '113512233', '118', 'on n1 instead of'],
                 ['no miss if a key changes its owner during a slow put', '113511980', '20', 'key 3 missed through n1'],
                 ['a cluster keeps its values when a restarted group meets it', '2989', '132', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
