@@ -235,6 +235,19 @@ class Peers(ManagerListener):
 
         return make
 
+    def costly_packed_list(self):
+        def make():
+            assert self.call("Pooling/Offer", field(8, bytes(MIB - 4))) != 8
+
+        return make
+
+    def oversized_field_count(self):
+        """Unknown fields are skipped up to the limit."""
+        usual = self.call("Pooling/Offer", b"")
+        assert usual != 3
+        assert self.call("Pooling/Offer", field(100, 0) * 65536) == usual
+        assert self.call("Pooling/Offer", field(100, 0) * 65537) == 3
+
 
 class Transfer(ManagerListener):
     row, port_name, in_cluster = "Transfer", "transfer", True

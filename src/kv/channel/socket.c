@@ -8,7 +8,9 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "kv/channel/unpack.h"
 
+/* protobuf-c merges the occurrences of a submessage in quadratic time. */
 #define FIELDS_MAX 32u
 
 union fd_control {
@@ -67,32 +69,6 @@ int oc_kv_socket_send(int fd, const ProtobufCMessage *message, const int *fds, s
     return errno == EAGAIN ? OC_AGAIN : OC_E_UNAVAILABLE;
 }
 
-static uint64_t take_varint(const uint8_t *bytes, size_t len, size_t *at) {
-    uint64_t value = 0;
-
-    for (unsigned shift = 0; *at < len && shift < 64; shift += 7) {
-        value |= (uint64_t)(bytes[*at] & 127) << shift;
-        if (bytes[(*at)++] < 128) {
-            break;
-        }
-    }
-    return value;
-}
-
-/* protobuf-c merges the occurrences of a submessage in quadratic time. Our messages have only a few
- * fields at the top level. Whatever else is wrong is left to the decoder. */
-static bool has_few_fields(const uint8_t *bytes, size_t len) {
-    size_t at = 0;
-
-    for (unsigned fields = 0; at < len && fields < FIELDS_MAX; fields++) {
-        uint64_t type = take_varint(bytes, len, &at) & 7;
-        uint64_t value = type == 0 || type == 2 ? take_varint(bytes, len, &at) : type == 1 ? 8 : 4;
-
-        at += type == 0 ? 0 : value < len ? value : len;
-    }
-    return at == len;
-}
-
 int oc_kv_socket_receive(int fd, const ProtobufCMessageDescriptor *type, struct oc_kv_packet *ret) {
     OC_CLEANUP(oc_free_ptr) uint8_t *bytes = malloc(OC_KV_PACKET_MAX);
     union fd_control control = {0};
@@ -118,8 +94,8 @@ int oc_kv_socket_receive(int fd, const ProtobufCMessageDescriptor *type, struct 
         OC_CHECK(control.header.cmsg_len <= CMSG_LEN(sizeof ret->fds));
         memcpy(ret->fds, control.bytes + CMSG_LEN(0), control.header.cmsg_len - CMSG_LEN(0));
     }
-    if (n > 0 && (msg.msg_flags & MSG_TRUNC) == 0 && has_few_fields(bytes, (size_t)n)) {
-        ret->message = protobuf_c_message_unpack(type, NULL, (size_t)n, bytes);
+    if (n > 0 && (msg.msg_flags & MSG_TRUNC) == 0) {
+        ret->message = oc_kv_unpack(type, oc_span(bytes, (size_t)n), FIELDS_MAX);
     }
     if (ret->message == NULL) {
         oc_kv_packet_done(ret);

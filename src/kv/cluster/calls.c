@@ -6,9 +6,12 @@
 
 #include "base/log.h"
 #include "io/tcp.h"
+#include "kv/channel/unpack.h"
 #include "rpc/peers.h"
 
 #define MESSAGE_BYTES_MAX (4u << 20)
+/* As many as fit in 128 KiB, which is the limit of all requests but an offer. */
+#define FIELDS_MAX 65536u
 /* A connection that stays silent for both is replaced. After a network partition this is quicker
  * than waiting for TCP's retransmission timer. */
 #define KEEPALIVE_MS         10000u
@@ -45,7 +48,7 @@ static uint8_t *encode(const ProtobufCMessage *message, size_t *ret_len) {
 }
 
 static ProtobufCMessage *decode(const ProtobufCMessageDescriptor *type, struct oc_span bytes) {
-    return protobuf_c_message_unpack(type, NULL, bytes.len, bytes.p);
+    return oc_kv_unpack(type, bytes, FIELDS_MAX);
 }
 
 /* ---- the caller ---- */
