@@ -176,7 +176,11 @@ static void lazy_step(struct oc_turn_hook *hook) {
     oc_list_each_safe (link, next, &w->lazy) {
         struct counter *c = OC_CONTAINER(link, struct counter, link);
         uint64_t n = c->unconsumed < 16384 ? c->unconsumed : 16384;
+        uint64_t pause_at = atomic_load(&w->svc->pause_at);
 
+        if (pause_at != 0 && c->bytes - c->unconsumed >= pause_at) {
+            continue;
+        }
         if (n > 0) {
             c->unconsumed -= n;
             atomic_fetch_sub(&w->svc->unconsumed, n);

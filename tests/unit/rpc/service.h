@@ -18,6 +18,7 @@
 struct service {
     _Atomic bool closed_for_calls;
     _Atomic bool open_gate;
+    _Atomic uint64_t pause_at;  /* Lazy consumes about this much of a call; 0: all */
     _Atomic uint64_t total_max; /* of Down; 0: any */
     _Atomic uint64_t started, closed, half_closed, messages, pieces, piece_bytes, writable;
     _Atomic uint64_t observed;

@@ -112,11 +112,13 @@ static void slow_service_bounds_the_window(void **state) {
     /* 256 MiB of budget give a first window of 256 KiB; the message's head is in it. */
     assert_int_equal(atomic_load(&rig->svc.unconsumed), (256 << 10) - 5);
     assert_int_equal(rig_stats(rig).receive_used, (256 << 10) - 5);
+    /* The window grows while the service consumes. A pause lets even a slow client fill it. */
+    atomic_store(&rig->svc.pause_at, 4 << 20);
     atomic_store(&rig->svc.open_gate, true);
+    h2c_wait(&h, atomic_load(&rig->svc.max_unconsumed) > (1 << 20));
+    atomic_store(&rig->svc.pause_at, 0);
     h2c_wait(&h, st->closed);
     assert_counted(st, 10000000);
-    /* It grew while the service was quick. */
-    assert_true(atomic_load(&rig->svc.max_unconsumed) > (256 << 10));
     assert_true(atomic_load(&rig->svc.max_unconsumed) <= (4 << 20));
     h2c_close(&h);
     wait_for(rig_stats(rig).receive_used == 0);
