@@ -3,10 +3,12 @@
 A row is a subclass of Listener. Those of the KV cache manager are in kv_listeners.py.
 """
 
+import base64
 import contextlib
 import hashlib
 import http.client
 import json
+import os
 import select
 import socket
 
@@ -327,7 +329,8 @@ class Http(NodeListener):
         return make
 
     def costly_batch_of_values(self):
-        puts = [{"key": str(i), "value": "A" * 4000} for i in range(1000)]
+        values = [base64.b64encode(os.urandom(3000)).decode() for _ in range(1000)]
+        puts = [{"key": str(i), "value": value} for i, value in enumerate(values)]
         return self.request("/v1/batch/put", json.dumps({"objects": puts}).encode())
 
     def costly_batch_of_one_value(self):

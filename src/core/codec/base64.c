@@ -29,33 +29,25 @@ size_t oc_base64_encode(void *dst, struct oc_span in) {
     return oc_base64_encoded_size(in.len);
 }
 
-#define BAD      0x80u /* no character of either alphabet */
-#define STANDARD 0x40u /* the + or / of the standard alphabet */
-#define URL_SAFE 0xc0u /* the - or _ of the URL-safe one */
+#define STANDARD 0x40u
+#define URL_SAFE 0x80u
+#define BOTH     (STANDARD | URL_SAFE)
 
-/* The value in the low six bits, and marks for the characters in which the alphabets differ. */
-static uint8_t value_of(uint8_t c) {
-    if (c >= 'A' && c <= 'Z') {
-        return (uint8_t)(c - 'A');
-    }
-    if (c >= 'a' && c <= 'z') {
-        return (uint8_t)(c - 'a' + 26);
-    }
-    if (c >= '0' && c <= '9') {
-        return (uint8_t)(c - '0' + 52);
-    }
-    switch (c) {
-    case '+':
-        return STANDARD | 62;
-    case '/':
-        return STANDARD | 63;
-    case '-':
-        return URL_SAFE | 62;
-    case '_':
-        return URL_SAFE | 63;
-    default:
-        return BAD;
-    }
+#define TWO(c, v)   [c] = BOTH | (v), [(c) + 1] = BOTH | ((v) + 1)
+#define EIGHT(c, v) TWO(c, v), TWO((c) + 2, (v) + 2), TWO((c) + 4, (v) + 4), TWO((c) + 6, (v) + 6)
+
+/* A character's value in the low six bits, and above them the alphabets that have it. */
+static const uint8_t values[256] = {
+    EIGHT('A', 0),         EIGHT('I', 8),         EIGHT('Q', 16),        TWO('Y', 24),
+    EIGHT('a', 26),        EIGHT('i', 34),        EIGHT('q', 42),        TWO('y', 50),
+    EIGHT('0', 52),        TWO('8', 60),          ['+'] = STANDARD | 62, ['/'] = STANDARD | 63,
+    ['-'] = URL_SAFE | 62, ['_'] = URL_SAFE | 63,
+};
+
+/* Removes the alphabets that lack the character. */
+static uint32_t value_of(uint8_t c, unsigned *alphabets) {
+    *alphabets &= values[c];
+    return values[c] & 63u;
 }
 
 int oc_base64_decode(void *dst, struct oc_span in, size_t *ret_len) {
@@ -63,7 +55,8 @@ int oc_base64_decode(void *dst, struct oc_span in, size_t *ret_len) {
     size_t n = in.len;
     size_t len = 0;
     uint32_t bits = 0;
-    uint8_t alphabet = 0;
+    unsigned alphabets = BOTH;
+    size_t i = 0;
 
     if (n % 4 == 0 && n > 0 && in.p[n - 1] == '=') {
         n -= in.p[n - 2] == '=' ? 2 : 1;
@@ -71,21 +64,18 @@ int oc_base64_decode(void *dst, struct oc_span in, size_t *ret_len) {
     if (n % 4 == 1) {
         return OC_E_INVALID;
     }
-    for (size_t i = 0; i < n; i++) {
-        uint8_t v = value_of(in.p[i]);
-        uint8_t mark = v & URL_SAFE;
+    for (; n - i >= 4; i += 4) {
+        uint32_t group = value_of(in.p[i], &alphabets) << 18;
 
-        if (mark == BAD || (mark != 0 && alphabet != 0 && mark != alphabet)) {
-            return OC_E_INVALID;
-        }
-        alphabet = mark != 0 ? mark : alphabet;
-        bits = bits << 6 | (v & 63u);
-        if (i % 4 == 3) {
-            out[len++] = (uint8_t)(bits >> 16);
-            out[len++] = (uint8_t)(bits >> 8);
-            out[len++] = (uint8_t)bits;
-            bits = 0;
-        }
+        group |= value_of(in.p[i + 1], &alphabets) << 12;
+        group |= value_of(in.p[i + 2], &alphabets) << 6;
+        group |= value_of(in.p[i + 3], &alphabets);
+        out[len++] = (uint8_t)(group >> 16);
+        out[len++] = (uint8_t)(group >> 8);
+        out[len++] = (uint8_t)group;
+    }
+    for (; i < n; i++) {
+        bits = bits << 6 | value_of(in.p[i], &alphabets);
     }
     if (n % 4 == 2) {
         out[len++] = (uint8_t)(bits >> 4);
@@ -95,7 +85,7 @@ int oc_base64_decode(void *dst, struct oc_span in, size_t *ret_len) {
         out[len++] = (uint8_t)(bits >> 2);
         bits &= 3;
     }
-    if (bits != 0) {
+    if (bits != 0 || alphabets == 0) {
         return OC_E_INVALID;
     }
     *ret_len = len;

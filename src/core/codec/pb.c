@@ -139,47 +139,64 @@ int oc_pb_as_string(const struct oc_pb_field *f, struct oc_span *ret) {
     return OC_OK;
 }
 
-/* Well-formed UTF-8 (Unicode 15, table 3-7) as an automaton without branches. A state is the place
- * of its successor in a byte's row, and 0 is the error, which no byte leaves. */
-enum {
-    WHOLE = 6,
-    NEEDS_1 = 12,
-    NEEDS_2 = 18,
-    NEEDS_3 = 24,
-    AFTER_E0 = 30, /* shorter forms exist below U+0800 */
-    AFTER_ED = 36, /* surrogates */
-    AFTER_F0 = 42,
-    AFTER_F4 = 48,
-};
-#define GO(from, to) ((uint64_t)(to) << (from))
-#define TAIL         (GO(NEEDS_1, WHOLE) | GO(NEEDS_2, NEEDS_1) | GO(NEEDS_3, NEEDS_2))
+typedef uint8_t utf8_block __attribute__((vector_size(16)));
+#define UTF8_BEHIND 3u /* whether a byte is allowed depends on this many before it */
 
-static const uint64_t utf8_rows[256] = {
-    [0x00 ... 0x7f] = GO(WHOLE, WHOLE),
-    [0x80 ... 0x8f] = TAIL | GO(AFTER_ED, NEEDS_1) | GO(AFTER_F4, NEEDS_2),
-    [0x90 ... 0x9f] = TAIL | GO(AFTER_ED, NEEDS_1) | GO(AFTER_F0, NEEDS_2),
-    [0xa0 ... 0xbf] = TAIL | GO(AFTER_E0, NEEDS_1) | GO(AFTER_F0, NEEDS_2),
-    [0xc2 ... 0xdf] = GO(WHOLE, NEEDS_1),
-    [0xe0] = GO(WHOLE, AFTER_E0),
-    [0xe1 ... 0xec] = GO(WHOLE, NEEDS_2),
-    [0xed] = GO(WHOLE, AFTER_ED),
-    [0xee ... 0xef] = GO(WHOLE, NEEDS_2),
-    [0xf0] = GO(WHOLE, AFTER_F0),
-    [0xf1 ... 0xf3] = GO(WHOLE, NEEDS_3),
-    [0xf4] = GO(WHOLE, AFTER_F4),
-};
+static utf8_block load_block(const uint8_t *p) {
+    utf8_block block;
+
+    memcpy(&block, p, sizeof block);
+    return block;
+}
+
+/* Checks 16 bytes at once against Unicode 15, table 3-7. It also reads UTF8_BEHIND before them. */
+static inline bool is_utf8_block(const uint8_t *p) {
+    utf8_block byte = load_block(p);
+    utf8_block last = load_block(p - 1);
+    __auto_type must_continue =
+        (last >= 0xc0) | (load_block(p - 2) >= 0xe0) | (load_block(p - 3) >= 0xf0);
+    __auto_type continues = (byte & 0xc0) == 0x80;
+    __auto_type overlong = ((byte & 0xfe) == 0xc0) | ((last == 0xe0) & (byte < 0xa0)) |
+                           ((last == 0xf0) & (byte < 0x90));
+    __auto_type surrogate = (last == 0xed) & (byte >= 0xa0);
+    __auto_type too_large = (byte > 0xf4) | ((last == 0xf4) & (byte >= 0x90));
+    __auto_type wrong = (must_continue ^ continues) | overlong | surrogate | too_large;
+    uint64_t halves[2];
+
+    memcpy(halves, &wrong, sizeof halves);
+    return (halves[0] | halves[1]) == 0;
+}
+
+/* For the first and the last block. Zeros stand for the bytes around the text. */
+static bool is_utf8_edge(struct oc_span s, size_t at) {
+    uint8_t padded[UTF8_BEHIND + sizeof(utf8_block)] = {0};
+    size_t behind = at < UTF8_BEHIND ? at : UTF8_BEHIND;
+    size_t ahead = s.len - at < sizeof(utf8_block) ? s.len - at : sizeof(utf8_block);
+
+    memcpy(padded + UTF8_BEHIND - behind, s.p + at - behind, behind + ahead);
+    return is_utf8_block(padded + UTF8_BEHIND);
+}
 
 bool oc_utf8_valid(struct oc_span s) {
-    uint64_t state = WHOLE;
-    size_t i = 0;
+    size_t at = 0;
 
-    while (s.len - i >= 8 && (oc_load64(s.p + i) & 0x8080808080808080ull) == 0) {
-        i += 8;
+    while (s.len - at >= 8 && (oc_load64(s.p + at) & 0x8080808080808080ull) == 0) {
+        at += 8;
     }
-    for (; i < s.len; i++) {
-        state = utf8_rows[s.p[i]] >> (state & 63);
+    while (at < s.len && s.p[at] < 0x80) {
+        at++;
     }
-    return (state & 63) == WHOLE;
+    if (at == s.len) {
+        return true;
+    }
+    for (; s.len - at >= sizeof(utf8_block); at += sizeof(utf8_block)) {
+        bool valid = at < UTF8_BEHIND ? is_utf8_edge(s, at) : is_utf8_block(s.p + at);
+
+        if (!valid) {
+            return false;
+        }
+    }
+    return is_utf8_edge(s, at); /* its first zero shows a sequence that is cut short */
 }
 
 size_t oc_pb_varint_size(uint64_t v) {

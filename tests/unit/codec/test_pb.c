@@ -157,6 +157,21 @@ static void test_sizes(void **state) {
     assert_int_equal(oc_pb_tag_size(OC_PB_FIELD_MAX), 5);
 }
 
+/* From the first byte that is not ASCII, text is checked in blocks of 16 bytes. */
+static void assert_utf8_at_each_place(const char *sample, bool valid) {
+    char text[256];
+
+    for (int before = 0; before < 40; before++) {
+        for (int after = 0; after < 20; after++) {
+            int len =
+                snprintf(text, sizeof text, "\xc3\xa9%*s%s%*s", before, "", sample, after, "");
+
+            assert_int_equal(oc_utf8_valid(oc_span(text, (size_t)len)), valid);
+            assert_int_equal(oc_utf8_valid(oc_span(text + 2, (size_t)len - 2)), valid);
+        }
+    }
+}
+
 static void test_utf8(void **state) {
     static const char *const good[] = {
         "",
@@ -194,9 +209,11 @@ static void test_utf8(void **state) {
     (void)state;
     for (size_t i = 0; i < OC_ARRAY_LEN(good); i++) {
         assert_true(oc_utf8_valid(oc_span_str(good[i])));
+        assert_utf8_at_each_place(good[i], true);
     }
     for (size_t i = 0; i < OC_ARRAY_LEN(bad); i++) {
         assert_false(oc_utf8_valid(oc_span_str(bad[i])));
+        assert_utf8_at_each_place(bad[i], false);
     }
     assert_true(oc_utf8_valid(oc_span("a\0b", 3)));
 }
