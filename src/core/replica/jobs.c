@@ -68,20 +68,6 @@ static void step(struct oc_replica_job *job) {
     oc_slice_run(&job->slice, job->urgent || job->slice.open > 0 || job->last ? 0 : 1);
 }
 
-/* With the lock, and before the job drops what these members have acknowledged. */
-static void witness_replies(struct oc_replica_job *job) {
-    const struct oc_layout *l = job->slice.layout;
-
-    for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
-        if (t->progress.stamp != 0 && t->member != l->self) {
-            oc_members_step(job->r->members,
-                            (struct oc_members_event){.type = OC_MEMBERS_STORED,
-                                                      .member = l->members[t->member].seat->key,
-                                                      .progress = t->progress});
-        }
-    }
-}
-
 static void on_slice(struct oc_job_slice *s, bool complete) {
     struct oc_replica_job *job = OC_CONTAINER(s, struct oc_replica_job, slice);
     struct oc_replica *r = job->r;
@@ -91,7 +77,6 @@ static void on_slice(struct oc_job_slice *s, bool complete) {
         r->env.scan_free(OC_TAKE(job->scan));
     }
     oc_replica_lock(r);
-    witness_replies(job);
     if (job->kind->reap != NULL) {
         job->kind->reap(job);
     }

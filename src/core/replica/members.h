@@ -20,7 +20,7 @@ enum oc_members_event_type {
     OC_MEMBERS_MISSED_WRITES,    /* a member has told us a hint */
     OC_MEMBERS_HINTS_OVERFLOWED, /* `member` has dropped its hints for us, at `stamp` */
     OC_MEMBERS_RIVAL_COMMITTED,  /* reads in progress must start over */
-    OC_MEMBERS_STORED,           /* `member` has shown `progress` */
+    OC_MEMBERS_STORED,           /* `member` has shown `progress` in an item */
     OC_MEMBERS_PURGED,           /* `purge` is done on this node */
     OC_MEMBERS_HINTS_TOLD,       /* `member` knows of all hints from before `stamp` */
     OC_MEMBERS_HINTS_HANDED,     /* at a stop, other members have taken our hints */
@@ -40,6 +40,10 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event);
 
 /* Our progress for the reply to this item, or zeros if its sender may not be shown it yet. */
 struct oc_progress oc_progress_for(const struct oc_members *m, const struct oc_replica_item *item);
+/* Notes the progress in a member's reply to an item that was sent at `asked_ns`. False: the member
+ * has restarted, so the reply does not count and the item must be sent again. */
+bool oc_progress_take_reply(struct oc_members *m, uint64_t member, uint64_t asked_ns,
+                            struct oc_progress shown);
 
 /* What changes between two layouts. */
 struct oc_members_phase {

@@ -161,9 +161,9 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
     if (job->phase == 0 && (leftover || job->merges)) {
         tell_parties(job, key, copy);
     } else if (leftover) {
-        /* Its write may still have to push it from the store. The pass is then tried again. */
-        job->slice.failed |=
-            copy->len > OC_REPLICA_INLINE_MAX && oc_pending_hold(job->r, key, copy->stamp) != 0;
+        /* An open write needs its entry to push the value, and to see that nothing has replaced it.
+         * The pass is then tried again. */
+        job->slice.failed |= oc_pending_hold(job->r, key, copy->stamp) != 0;
         drop(job, key, copy, true);
     }
 }

@@ -92,11 +92,25 @@ static void task_ended(struct oc_task *t, enum oc_task_state state) {
     pump(s);
 }
 
+static bool take_reply(const struct oc_task *t) {
+    const struct oc_layout *l = t->slice->layout;
+    struct oc_replica *r = t->slice->io->replica;
+
+    if (t->member == l->self) {
+        return true;
+    }
+    oc_replica_lock(r);
+    bool counts = oc_progress_take_reply(r->members, l->members[t->member].seat->key, t->asked_ns,
+                                         t->ask.reply.progress);
+
+    oc_replica_unlock(r);
+    return counts;
+}
+
 static void on_reply(struct oc_ask *ask) {
     struct oc_task *t = OC_CONTAINER(ask, struct oc_task, ask);
-    uint64_t answer = ask->reply.answer;
+    uint64_t answer = take_reply(t) ? ask->reply.answer : OC_ANSWER_LATER;
 
-    t->progress = ask->reply.progress;
     /* A member that has dropped all its values discards an older one that is still pending. */
     if (answer == OC_ANSWER_WANT && ask->item.op == OC_ITEM_OFFER &&
         t->slice->layout->members[t->member].presence == OC_PRESENCE_FILLING &&
@@ -146,6 +160,7 @@ static void ask_task(struct oc_job_slice *s, struct oc_task *t) {
         return;
     }
     charge(s, t->ask.item.key.len + OFFER_COST);
+    t->asked_ns = oc_replica_now_ns(s->io->replica);
     t->ask.done = on_reply;
     oc_ask_member(s->io, s->layout, t->member, &t->ask);
 }

@@ -14,8 +14,8 @@ struct oc_task {
     enum oc_task_state state;
     uint32_t member;   /* in the slice's layout; OC_NO_MEMBER: drop the entry with `seq` */
     uint64_t seq, len; /* of the local entry */
-    struct oc_progress progress; /* from the member's last reply to the item itself */
-    bool counted;                /* the job's own */
+    uint64_t asked_ns;
+    bool counted; /* the job's own */
 };
 
 struct oc_job_slice {

@@ -94,6 +94,7 @@ static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, founded, OC_STAMP_MAX),
     NUMBER(oc_hello, progress.put_seq, UINT64_MAX),
     NUMBER(oc_hello, to_progress.put_seq, UINT64_MAX),
+    NUMBER(oc_hello, to_run, UINT64_MAX),
 };
 static const struct wire_field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
@@ -122,6 +123,7 @@ static const struct wire_field record_fields[] = {
     NUMBER(oc_journal_record, found_seeds, 1),
     BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
     NUMBER(oc_journal_record, purged_stamp, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, discarded_stamp, OC_STAMP_MAX),
 };
 
 static const struct {

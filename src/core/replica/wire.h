@@ -147,6 +147,7 @@ struct oc_hello {
     uint64_t reset_at; /* the sender's progress when it last lost its data; 0: it does not track its
                           progress */
     uint64_t founded;  /* of a stray node: the earliest birth in its group */
+    uint64_t to_run;   /* the receiver's, as last heard, or 1; 0: the sender ignores COMPARING */
 };
 
 enum oc_hello_flags {
@@ -171,12 +172,13 @@ enum oc_hello_flags {
     OC_HELLO_APART = 131072,   /* one of its members has timed out */
     OC_HELLO_STRAY = 262144,   /* like LONE, in a group that has never reached all its seeds */
     OC_HELLO_SEEKS = 524288,   /* it is lone or stray, and has not reached all its own seeds */
-    OC_HELLO_STARTING = 1048576, /* it has no layout yet, so it serves nothing */
-    OC_HELLO_REJECTED = 2097152, /* the receiver rejects its token or TLS handshake */
+    OC_HELLO_STARTING = 1048576,  /* it has no layout yet, so it serves nothing */
+    OC_HELLO_REJECTED = 2097152,  /* the receiver rejects its token or TLS handshake */
+    OC_HELLO_COMPARING = 4194304, /* it has yet to learn what the receiver saw before its start */
 };
 
 /* A journal record holds one of: the state with its rows; an update; `settled`; one hint; a
- * finished purge, as a hint for the node itself with the prefix alone. */
+ * finished purge, as a hint for the node itself with the prefix alone; `discarded_stamp`. */
 struct oc_journal_record {
     struct oc_span held; /* struct oc_held_range; not empty: this is the state */
     uint64_t factor, factor_epoch;
@@ -201,6 +203,7 @@ struct oc_journal_record {
     uint64_t update;       /* its rows replace those of the last state, except for the tokens */
     uint64_t found_seeds;  /* state, if `lone` */
     uint64_t purged_stamp; /* state: as in struct oc_replica; later purges have their own records */
+    uint64_t discarded_stamp; /* state, or alone: as in struct oc_members */
 };
 
 enum oc_wire_type { OC_WIRE_ITEM, OC_WIRE_REPLY, OC_WIRE_ROW, OC_WIRE_HELLO, OC_WIRE_RECORD };

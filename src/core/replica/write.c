@@ -21,7 +21,8 @@ struct oc_write_target {
     bool deferred;   /* likewise; see must_defer */
     uint32_t weight; /* from oc_pace_begin; 0 for this node */
     uint64_t hinted_at;
-    uint64_t deleted; /* by a purge; a member that is asked again may have forgotten it */
+    uint64_t asked_ns; /* the start of the last round that asked it */
+    uint64_t deleted;  /* by a purge; a member that is asked again may have forgotten it */
 };
 
 static void start_round(struct oc_replica_write *w);
@@ -38,26 +39,31 @@ static void free_targets(struct oc_replica_write *w) {
     w->count = 0;
 }
 
-/* With the lock. */
-static void commit_here(struct oc_replica_write *w) {
+/* Returns whether all acknowledgements count. The other targets are to be asked again. */
+static bool take_replies(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
+    bool all = true;
 
-    for (const struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
+    oc_replica_lock(r);
+    for (struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
         if (t->state != TARGET_ACKED || t->member == w->layout->self) {
             continue;
         }
-        struct oc_members_event stored = {.type = OC_MEMBERS_STORED,
-                                          .member = w->layout->members[t->member].seat->key,
-                                          .progress = t->ask.reply.progress};
+        struct oc_progress shown = t->ask.reply.progress;
 
         if (is_purge(w) || t->ask.reply.replaced_by == 0) {
-            stored.progress.stamp = oc_greater(stored.progress.stamp, w->item.stamp);
+            shown.stamp = oc_greater(shown.stamp, w->item.stamp);
         }
-        oc_members_step(r->members, stored);
+        if (!oc_progress_take_reply(r->members, w->layout->members[t->member].seat->key,
+                                    t->asked_ns, shown)) {
+            t->state = TARGET_TO_ASK;
+            t->pushed = false;
+            t->hinted_at = 0;
+            all = false;
+        }
     }
-    if (!is_purge(w)) {
-        oc_pending_commit(r, w->item.key, w->item.stamp);
-    }
+    oc_replica_unlock(r);
+    return all;
 }
 
 static void finish(struct oc_replica_write *w, int code) {
@@ -87,8 +93,8 @@ static void finish(struct oc_replica_write *w, int code) {
     if (w->contested && oc_pending_is_overtaken(r, w->item.key, w->item.stamp)) {
         current = false;
     }
-    if (code == 0) {
-        commit_here(w);
+    if (code == 0 && !is_purge(w)) {
+        oc_pending_commit(r, w->item.key, w->item.stamp);
     }
     if (w->tracked && oc_pending_release(r, w->item.key, w->item.stamp)) {
         w->contested = true;
@@ -289,8 +295,10 @@ static void end_round(struct oc_replica_write *w) {
     } else if (w->item.op == OC_ITEM_PURGE && w->item.from == 0) {
         show_progress(w);
         start_round(w);
-    } else {
+    } else if (take_replies(w)) {
         finish(w, 0);
+    } else {
+        pause_round(w);
     }
 }
 
@@ -416,12 +424,12 @@ static bool all_have_stopped(const struct oc_layout *l) {
 static void start_round(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
     struct oc_layout *l = oc_replica_layout(w->io);
+    uint64_t now_ns = oc_replica_now_ns(r);
 
     /* Once entries here are invalid, nothing tells whether a newer write has replaced it. */
     bool doubtful = !is_purge(w) && w->generation < atomic_load(&r->dirty_generation);
 
-    if (r->closed || l->fallback || doubtful || all_have_stopped(l) ||
-        oc_replica_now_ns(r) >= w->deadline_ns) {
+    if (r->closed || l->fallback || doubtful || all_have_stopped(l) || now_ns >= w->deadline_ns) {
         finish(w, OC_E_UNAVAILABLE);
         return;
     }
@@ -444,6 +452,7 @@ static void start_round(struct oc_replica_write *w) {
         t->deferred = t->state == TARGET_TO_ASK && must_defer(w, t);
         if (t->state == TARGET_TO_ASK && !t->deferred) {
             w->waiting++;
+            t->asked_ns = now_ns;
             send_to(t);
         }
     }

@@ -1,5 +1,5 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
-replica_sim_sources = files('excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
+replica_sim_sources = files('drains.c', 'excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
   'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'rejoins.c', 'requests.c', 'scenarios.c',
   'scripts.c', 'starts.c', '../sim_disk.c', '../sim_world.c')
 foreach name : ['op/op', 'op/races', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
@@ -34,7 +34,7 @@ foreach seed : ['12', '35819', '6118421', '772158295', '772162594', '772164199',
   '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
   '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
   '5000139', '5001804', '5004639', '803353249', '803356158', '804229468', '820168651',
-  '833429792', '833430257']
+  '833429792', '833430257', '113511938', '833431378', '113512198']
   test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
@@ -73,6 +73,9 @@ foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
                 ['an owner refuses values that the other cluster took before the merge', '172380753', '126'],
                 ['a purge counts as the last write after two restarts', '32', '128'],
                 ['a joining stand-in drops its values at a lapse', '21', '129'],
+                ['a put outlasts a change of its key\'s owner', '113511980', '20'],
+                ['a restore is noticed if its last reply arrives between two hellos', '118', '133'],
+                ['a writer keeps its log until the members know of a removal', '3', '136'],
                 ['a group in chaos merges with calls one way', '172380636', '77'],
                 ['layouts rest after a late hint', '804226272', '78'],
                 ['stamps rise after all nodes lose power', '690480567', '37'],
@@ -85,9 +88,15 @@ test('replication, stamps rise if a power loss sets all clocks back slightly', s
   args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
 test('replication, writes wait for the lease of a drained node', sim_replica,
   args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
-foreach case : [['writes that were overtaken', '118', '40'], ['the markers of hints', '119', '5'], ['a purge', '120', '60']]
+foreach case : [['writes that were overtaken', '118', '40'], ['the markers of hints', '119', '5'], ['a purge', '120', '60'],
+                ['writes whose replies are late', '133', '10']]
   test('replication, a restore is noticed if it loses only ' + case[0], sim_replica,
     args: ['--seeds', case[2], '--script', case[1]], suite: ['unit', 'slow'], timeout: 240)
+endforeach
+foreach case : [['a removed writer first hears that the skipped node has a new disk', '130'],
+                ['a key leaves its owner and returns during a small put', '135']]
+  test('replication, ' + case[0], sim_replica, args: ['--seeds', '16', '--script', case[1]],
+    suite: ['unit', 'slow'], timeout: 240)
 endforeach
 test('replication, nodes that stopped together start into a split', sim_replica,
   args: ['--first', '26', '--seeds', '30', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
@@ -96,24 +105,21 @@ foreach seed : ['63', '571', '744']
     args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
 endforeach
 test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '25', '--seeds', '3', '--script', '130'],
+  args: [fails_with, 'missed through', sim_replica, '--first', '15', '--seeds', '1', '--script', '139'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '131'],
+  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '140'],
   suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-foreach case : [['no miss if a node crashes while another has stepped aside', '49', '133', 'key 6 missed through n1'],
-                ['no old value if a removed writer first hears that the skipped node has a new disk', '1', '134', 'serves key 3'],
-                ['no old value if a replica is restored while a write is still open', '113512233', '118', 'on n1 instead of'],
-                ['no miss if a key changes its owner during a slow put', '113511980', '20', 'key 3 missed through n1'],
-                ['a cluster keeps its values when a restarted group meets it', '2989', '132', 'not on its owner n7']]
+foreach case : [['no miss if a node crashes while another has stepped aside', '49', '142', 'key 6 missed through n1'],
+                ['no miss if a key leaves its owner and returns during a large put', '177', '143', 'is not on its owner'],
+                ['a cluster keeps its values when a restarted group meets it', '2989', '141', 'not on its owner n7']]
   test('replication, ' + case[0], find_program('sh'),
     args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)
 endforeach
-foreach case : [['no miss after several crashes in a split', '833431378', 'key 260 missed through n3'],
+foreach case : [['no miss if the only owner falls behind long after a split', '113513664', 'key 1 missed through n0'],
                 ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
                 ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
-                ['no miss if a cut follows lost calls', '113512198', 'key 32 missed through n6'],
                 ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]
   test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
     suite: ['unit', 'slow'], timeout: 240, should_fail: true)

@@ -371,7 +371,8 @@ static struct sim_request choose_request(void) {
     if (q.op == SIM_PURGE) {
         sim_cover_prefix(&q);
     } else if (q.op == SIM_PUT) {
-        q.len = (uint32_t)(sim_chance(0.02) ? OC_REPLICA_INLINE_MAX + 1 : 9 + sim_below(50));
+        q.len = (uint32_t)(sim_chance(0.02) && !sim.small_values ? OC_REPLICA_INLINE_MAX + 1
+                                                                 : 9 + sim_below(50));
         q.if_stamp = sim_chance(0.3) ? keys[q.keys[0]].floor : 0;
         q.ttl_s = (uint32_t)(sim.expires && sim_chance(0.2) ? 1 + sim_below(10) : 0);
     }

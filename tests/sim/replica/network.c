@@ -97,7 +97,9 @@ static void send_reply(uint32_t from, struct sim_caller caller, int code, struct
     struct packet p = {.call = caller.call, .sent_ns = sim_world.now_ns, .code = code};
 
     if (caller.call != 0) {
-        send_packet(from, caller.node, &p, body, 0);
+        uint64_t most_ns = sim.nodes[from].reply_delay_ns;
+
+        send_packet(from, caller.node, &p, body, most_ns > 0 ? sim_below(most_ns) : 0);
     }
 }
 

@@ -63,6 +63,91 @@ void restore_without_late_writes(void) {
     }
 }
 
+/* Returns when node 1 has answered about one write, and its reply is still on the way. */
+static void write_with_late_replies(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim_world.max_delay_ns = 2 * SIM_MS;
+    n->reply_delay_ns = (10 + sim_below(100)) * SIM_MS;
+    sim.idle = false;
+    sim_world_run(15);
+    sim.idle = true;
+    sim_world_run(3);
+    n->reply_delay_ns = 0;
+}
+
+/* The backup lacks only writes whose replies arrive after the restart. */
+void restore_before_replies_arrive(void) {
+    sim.errors_until_ns = ALWAYS;
+    for (unsigned i = 0; i < 16; i++) {
+        sim.idle = true;
+        sim_world_run(200);
+        sim_node_snapshot(&sim.nodes[1]);
+        write_with_late_replies();
+        restore_and_check(&sim.nodes[1]);
+        sim.idle = true;
+        sim_world_run(3000); /* leftovers are removed */
+        sim_check_replicas();
+    }
+}
+
+/* Node 2 repeats its open writes before node 1 can ask what it has seen. That must cause no reset.
+ */
+void restart_before_replies_arrive(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    excuse_all();
+    for (unsigned i = 0; i < 8; i++) {
+        write_with_late_replies();
+        sim_node_kill(n);
+        sim.blocked[1][2] = true;
+        start(n);
+        sim_world_run(sim_below(2000));
+        heal();
+        settle();
+        sim.idle = false;
+    }
+}
+
+/* Node 1 has stopped and answers no hello, but still has a request to finish. */
+void restart_beside_a_closing_node(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.idle = true;
+    sim_world_run(2000);
+    n->requests++;
+    sim_node_stop(n);
+    while (n->state != SIM_CLOSING) {
+        sim_world_run(10);
+    }
+    restart(&sim.nodes[2]);
+    sim_world_run(4000);
+    purge_every_prefix(n);
+    sim_world_run(SIM_DEADLINE_MS + 1000);
+    n->requests--;
+    await(n, false);
+    start(n);
+}
+
+/* No node adopts such a reading, so later hellos stay below it. */
+void restart_after_an_absurd_clock(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    sim.idle = true;
+    sim_world_run(2000);
+    sim_node_stop(n);
+    await(n, false);
+    n->host->skew_ns = (int64_t)(OC_NS_PER_S * 86400 * 365 * 200);
+    start(n);
+    sim_world_run(300);
+    sim_node_kill(n);
+    n->host->skew_ns = 0;
+    start(n);
+    settle();
+    purge_every_prefix(&sim.nodes[2]);
+    sim_world_run(SIM_DEADLINE_MS + 1000);
+}
+
 /* The backup lacks only the markers of hints, which the others have dropped by the time. */
 void restore_during_a_catch_up(void) {
     struct sim_node *n = &sim.nodes[1];

@@ -59,9 +59,7 @@ void remove_the_only_writer(void) {
     sim_world_run(8000);
 }
 
-/* Node 1 writes past node 2 until it gives up its log. Only its hints remain of those writes, and
- * node 2 copies its old values to node 3. */
-static void evict_and_remove_the_writer(void) {
+static void write_past_node_2_and_evict(void) {
     sim.purges = false;
     sim.cut[1][2] = sim.cut[2][1] = true;
     sim_world_run(2000);
@@ -73,6 +71,12 @@ static void evict_and_remove_the_writer(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
         sim_note_loss(key, sim_node_evict(&sim.nodes[1], key));
     }
+}
+
+/* Node 1 writes past node 2 until it gives up its log. Only its hints remain of those writes, and
+ * node 2 copies its old values to node 3. */
+static void evict_and_remove_the_writer(void) {
+    write_past_node_2_and_evict();
     if (sim_chance(0.5)) {
         pause_node(&sim.nodes[1], 10000);
     } else {
@@ -130,5 +134,78 @@ void rejoin_beside_a_new_disk(void) {
     if (sim.nodes[1].state == SIM_OFF) {
         start(&sim.nodes[1]);
     }
+    await_rejoin();
+}
+
+/* Node 1 removes node 2, and may crash, before it hears of its own removal. */
+void rejoin_after_forgetting_a_node(void) {
+    struct sim_node *n = &sim.nodes[1];
+
+    restart_with_hint_bytes(500);
+    evict_and_remove_the_writer();
+    sim_node_kill(n);
+    sim_node_kill(&sim.nodes[2]);
+    sim_world_run(3000);
+    forget(&sim.nodes[2]);
+    cut_in_two(1u << 1);
+    start(n);
+    sim_world_run(5000);
+    OC_CHECK(oc_replica_forget(n->replica, oc_span_str(sim.nodes[2].id)) == 0);
+    sim_node_erase(&sim.nodes[2]);
+    if (sim_chance(0.5)) {
+        sim_node_kill(n);
+        start(n);
+    }
+    heal();
+    await_rejoin();
+}
+
+/* Node 1 has deleted its hints while it was a member, so its later removal needs no flush. */
+void rejoin_long_after_a_new_disk(void) {
+    restart_with_hint_bytes(500);
+    sim_node_kill(&sim.nodes[2]);
+    sim.busy = true;
+    sim_world_run(8000);
+    sim.busy = false;
+    sim_node_erase(&sim.nodes[2]);
+    start(&sim.nodes[2]);
+    settle();
+    sim.idle = true;
+    sim_world_run(2000);
+    sim_node_kill(&sim.nodes[1]);
+    sim_world_run(3000);
+    forget(&sim.nodes[1]);
+    sim.flushed = false;
+    start(&sim.nodes[1]);
+    await_rejoin();
+    settle();
+    if (sim.flushed) {
+        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
+    }
+}
+
+/* Node 1 removes node 2 while it still has node 3's lease, and crashes before node 3 hears of it.
+ */
+void rejoin_after_an_unheard_removal(void) {
+    struct sim_node *writer = &sim.nodes[1];
+    struct sim_node *skipped = &sim.nodes[2];
+
+    restart_with_hint_bytes(sim_chance(0.5) ? 500 : 1u << 20);
+    write_past_node_2_and_evict();
+    cut_in_two(1u << 1);
+    OC_CHECK(oc_replica_forget(writer->replica, oc_span_str(skipped->id)) == 0);
+    sim_world_run(50);
+    sim_node_kill(writer);
+    sim_world_run(16000); /* its last hello is given up */
+    heal();
+    forget(writer);
+    sim_world_run(2000);
+    sim_node_kill(skipped);
+    sim_world_run(3000);
+    forget(skipped);
+    sim_node_erase(skipped);
+    start(skipped);
+    sim_world_run(3000);
+    start(writer);
     await_rejoin();
 }

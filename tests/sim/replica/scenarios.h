@@ -33,6 +33,13 @@ void use_default_timers(void); /* for the nodes that start from now on */
 /* scripts.c. Old values are excused only while the nodes are apart. */
 void excuse_all(void);
 
+/* drains.c */
+void drain_while_joining(void);
+void join_while_draining(void);
+void drain_after_drain(void);
+void drain_as_a_join_ends(void);
+void drain_as_a_join_ends_with_small_values(void);
+
 /* merges.c */
 void merge_after_expiry(void);
 void merge_without_gaps(void);
@@ -73,6 +80,9 @@ void remove_the_only_writer(void);
 void rejoin_with_overflowed_hints(void);
 void rejoin_with_hints_of_keys(void);
 void rejoin_beside_a_new_disk(void);
+void rejoin_after_forgetting_a_node(void);
+void rejoin_after_an_unheard_removal(void);
+void rejoin_long_after_a_new_disk(void);
 
 /* starts.c */
 /* Gives the node a name or token that keeps calls from passing, in one direction or in both. */
@@ -91,6 +101,10 @@ void restart_behind_a_firewall(void);
 /* power.c */
 void restore_a_volume(void);
 void restore_without_late_writes(void);
+void restore_before_replies_arrive(void);
+void restart_before_replies_arrive(void);
+void restart_beside_a_closing_node(void);
+void restart_after_an_absurd_clock(void);
 void restore_during_a_catch_up(void);
 void restore_without_a_purge(void);
 void lose_power_with_hints(void);

@@ -11,18 +11,6 @@ static void stop(uint32_t node) {
     await(&sim.nodes[node], false);
 }
 
-static void drain_while_joining(void) {
-    start(&sim.nodes[0]);
-    await(&sim.nodes[0], true);
-    OC_CHECK(sim_node_drain(&sim.nodes[0]));
-}
-
-static void join_while_draining(void) {
-    start(&sim.nodes[0]);
-    OC_CHECK(sim_node_drain(&sim.nodes[1]));
-    await(&sim.nodes[1], false);
-}
-
 static void join_while_an_owner_is_stopped(void) {
     stop(1);
     start(&sim.nodes[0]);
@@ -262,27 +250,6 @@ static void return_during_a_restart(void) {
     start(&sim.nodes[3]);
     start(&sim.nodes[2]);
     expect_no_flush(1u << 2);
-}
-
-/* The second begins at about the moment at which the first ends. */
-static void drain_after_drain(void) {
-    for (unsigned i = 0; i < 10; i++) {
-        const struct oc_layout *l = oc_replica_layout(sim.nodes[1].worker.replica);
-
-        OC_CHECK(sim_node_drain(&sim.nodes[1]));
-        while (sim.nodes[1].state == SIM_LEAVING && l->self != OC_NO_MEMBER) {
-            sim_world_run(1);
-            l = sim.nodes[1].state == SIM_LEAVING ? oc_replica_layout(sim.nodes[1].worker.replica)
-                                                  : l;
-        }
-        OC_CHECK(sim_node_drain(&sim.nodes[2]));
-        for (uint32_t node = 1; node <= 2; node++) {
-            await(&sim.nodes[node], false);
-        }
-        start(&sim.nodes[1]);
-        start(&sim.nodes[2]);
-        settle();
-    }
 }
 
 /* The new node first hears only the one that has missed the writes and purges. */
@@ -768,9 +735,18 @@ const struct script sim_scripts[SIM_SCRIPTS + 1] = {
     {merge_one_way, 2, 3, true},
     {purge_and_restart_in_a_one_way_merge, 1, 2, true},
     {purge_and_restart_in_a_one_way_merge, 1, 2, false},
+    {rejoin_beside_a_new_disk, 2, 3, true},
+    {rejoin_after_forgetting_a_node, 2, 3, true},
+    {rejoin_long_after_a_new_disk, 2, 3, true},
+    {restore_before_replies_arrive, 2, 3, false},
+    {restart_before_replies_arrive, 2, 3, false},
+    {drain_as_a_join_ends_with_small_values, 1, 2, false},
+    {rejoin_after_an_unheard_removal, 2, 3, true},
+    {restart_beside_a_closing_node, 2, 3, false},
+    {restart_after_an_absurd_clock, 2, 3, false},
     {hold_up_a_hint, 1, 3, false},
     {change_the_token_before_admission, 2, 3, false},
     {restart_a_group_into_the_cluster, 1, 2, false},
     {crash_beside_a_slow_node, 3, 3, false},
-    {rejoin_beside_a_new_disk, 2, 3, true},
+    {drain_as_a_join_ends, 1, 2, false},
 };

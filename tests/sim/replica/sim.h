@@ -58,6 +58,7 @@ struct sim_node {
     bool went_back;        /* it has lost power, a disk, or was restored */
     bool restored;         /* since its last layout; at factor 1 a power loss counts too */
     uint64_t store_delay_ns; /* of each copy that it writes */
+    uint64_t reply_delay_ns; /* the most that each of its replies is held up on the way */
     bool evicted, rejoined;
     bool owner;                               /* in its last layout */
     uint32_t members, in_touch, ever_members; /* nodes (bits) in its last layout, and in any */
@@ -114,6 +115,7 @@ struct sim {
     uint32_t dropped;           /* the nodes (bits) that have dropped theirs for lack of hints */
     uint32_t absent;            /* the nodes (bits) that have had an outage in this partition */
     bool busy;                  /* clients send many requests, all for the hot keys */
+    bool small_values;          /* none is large enough to be pushed */
     bool idle;                  /* clients send nothing */
     uint64_t reads, writes, misses, errors, falls;
     uint64_t excusable, excused; /* reads that were allowed to be old, and that were */
@@ -288,7 +290,7 @@ bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
 
 /* scenarios.c */
 /* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 134u
+#define SIM_SCRIPTS 143u
 /* The last ones show faults that are not fixed, so --scripts leaves them out. */
 #define SIM_FAILING_SCRIPTS 5u
 void sim_run(uint64_t seed, uint32_t script);

@@ -115,6 +115,7 @@ static struct oc_journal_record state_record(struct oc_members *m) {
         .stray = m->footing == OC_FOOTING_STRAY,
         .leftover_op = m->leftover_op,
         .disputed = m->split.disputed,
+        .discarded_stamp = m->split.discarded_stamp,
         .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
         .ownerless_stamp = m->split.no_owner && m->self->row.role == OC_ROLE_JOINING
                                ? OC_STAMP_MAX
@@ -438,6 +439,9 @@ void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
             disputed = record.disputed != 0;
         } else if (record.update != 0) {
             update = one;
+        }
+        if (record.held.len > 0 || record.discarded_stamp != 0) {
+            m->split.discarded_stamp = record.discarded_stamp;
         }
         m->settled = record.settled != 0 ? record.settled : m->settled;
         if (record.witnessed.len > 0) {

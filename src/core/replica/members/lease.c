@@ -362,7 +362,8 @@ static bool has_dropped_lease(const struct peer *peer, const struct oc_hello *h)
            h->birth >= peer->row.birth;
 }
 
-static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
+                 bool is_response) {
     if (oc_clock_see(m->r, h->clock) > CLOCK_STEP_US) {
         oc_lease_greet_all(m);
     }
@@ -373,7 +374,7 @@ static void hear(struct oc_members *m, struct peer *peer, const struct oc_hello 
     }
     peer->legacy = false;
     resolve_twin(m, peer, h);
-    oc_progress_hear(m, peer, h);
+    oc_progress_hear(m, peer, h, is_response);
     oc_resolve_removal(m, peer, h);
     if (h->clock < peer->heard_clock) {
         return; /* overtaken by a later message */
@@ -457,7 +458,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
     }
     /* After a change of secrets, our own next call must first show that it still passes. */
     peer->link.calls_us = (h->flags & OC_HELLO_REJECTED) == 0;
-    hear(m, peer, h);
+    hear(m, peer, h, false);
     bool rival = h->removed_birth >= m->self->row.birth && (h->flags & OC_HELLO_DRAINED) == 0;
 
     /* The step that ends its drain also changes other rows, and perhaps the factor. With another
@@ -536,7 +537,7 @@ static void hello_answered(struct oc_members *m, struct peer *peer, const struct
     peer->silent_ns = 0;
     oc_pace_greeted(peer, now_ns - peer->asked_ns);
     peer->acked_changes = peer->asked_changes;
-    hear(m, peer, h);
+    hear(m, peer, h, true);
     settle_after_hello(m, now_ns);
     /* It is up only once we agree, so that we know the state in which it returns. */
     peer->disagrees = h->view != m->view;

@@ -109,14 +109,16 @@ struct peer {
 
     struct {
         struct oc_progress seen;        /* the greatest that it has shown; 0: unknown */
-        struct oc_progress unconfirmed; /* our own at a start, until it has told what it saw */
+        struct oc_progress unconfirmed; /* our own at a start, while we compare it */
         uint64_t echo;                  /* the stamp of ours that it last said it had seen */
         uint64_t reset_at;              /* of its last reset that we have acted on */
-        uint64_t overflow; /* the stamp of the last overflow of its hints that it has told us */
-        bool knew_us;      /* it saw progress that our data directory has lost */
-        uint64_t witness_birth; /* its own, when it showed as an owner that we went back */
-        bool was_reset;         /* since the held ranges were computed */
-        bool lost_hints;        /* ... while it may have had hints for us */
+        uint64_t overflow;    /* the stamp of the last overflow of its hints that it has told us */
+        uint64_t compared_ns; /* when it last ceased to say COMPARING; UINT64_MAX: it has not */
+        uint64_t comparing_clock; /* of its last such hello */
+        bool knew_us;             /* it saw progress that our data directory has lost */
+        uint64_t witness_birth;   /* its own, when it showed as an owner that we went back */
+        bool was_reset;           /* since the held ranges were computed */
+        bool lost_hints;          /* ... while it may have had hints for us */
     } progress;
     struct oc_pace {
         uint64_t best_rtt_ns; /* of a hello; 0: none was answered */
@@ -181,6 +183,9 @@ struct oc_members {
         bool lapse_due;           /* it is to be counted in our row, from next_lapse_ns on */
         uint64_t next_lapse_ns;
         uint32_t unlogged; /* members that are marked UNLOGGED */
+        /* Writes before this stamp are in neither the log nor a hint. 0 once all members have
+         * shown that they have not removed this node. */
+        uint64_t discarded_stamp;
         struct oc_index *log;
         uint64_t count, bytes, turnover; /* turnover: bytes, with replaced entries */
     } split;
@@ -359,7 +364,8 @@ void oc_progress_start(struct oc_members *m, bool known);
 /* Before the first layout: moves the clock past the stamps that no running member knows. */
 void oc_progress_resume_clock(struct oc_members *m);
 void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hello *h);
-void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h);
+void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
+                      bool is_response);
 void oc_progress_witness(struct peer *peer, struct oc_progress shown);
 /* Whether a member that was reset may have had the only hints for our entries in this range. */
 bool oc_progress_lost_hints(const struct oc_members *m, const struct oc_layout *l,
@@ -446,6 +452,8 @@ void oc_split_hear(struct oc_members *m, const struct peer *peer);
 void oc_split_reunite(struct oc_members *m, const struct peer *peer);
 /* The member may miss writes from now on. */
 void oc_split_lose(struct oc_members *m, struct peer *peer);
+/* Before the hints for a member are deleted because it was removed or has a new birth. */
+void oc_split_note_discard(struct oc_members *m, const struct peer *peer);
 /* An owner joins again: its hints for UNLOGGED members are all that it knows of those writes. */
 void oc_split_log_hints(struct oc_members *m);
 /* This node is about to join the side of `peer`, which has this many owners. */

@@ -7,6 +7,9 @@
  * reset: it invalidates all of them and is refilled. Its hints are lost too, which each other
  * member checks for itself.
  *
+ * A reply from before the restart may reach a member late. So the node compares until the member
+ * has heard one of its hellos, and that hello makes the member discard such replies.
+ *
  * A reset moves the stamp past all that was lost. Sequence numbers go on from the backup, so those
  * from before a reset are not compared with later ones. */
 #include "base/plant.h"
@@ -136,6 +139,10 @@ void oc_progress_tell(struct oc_members *m, const struct peer *to, struct oc_hel
     if (may_show(m, to)) {
         h->progress = oc_progress_own(m->r);
     }
+    if (to->progress.unconfirmed.stamp != 0) {
+        h->flags |= OC_HELLO_COMPARING;
+    }
+    h->to_run = oc_greater(to->run, 1);
     h->to_progress = to->progress.seen;
     h->reset_at = m->progress.reset_at;
 }
@@ -161,7 +168,8 @@ static bool has_gone_back(const struct oc_members *m, const struct peer *peer,
            !OC_PLANT(REPLICA_STAMPS_ONLY);
 }
 
-static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+static void check_own(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
+                      bool is_response) {
     bool unconfirmed = peer->progress.unconfirmed.stamp != 0;
     bool went_back = has_gone_back(m, peer, h->to_progress);
 
@@ -172,9 +180,13 @@ static void check_own(struct oc_members *m, struct peer *peer, const struct oc_h
     peer->progress.knew_us |=
         went_back || (m->r->cfg.lost_writes && unconfirmed && h->to_progress.stamp != 0 &&
                       m->r->started_stamp < h->to_progress.stamp + lease);
-    peer->progress.unconfirmed = (struct oc_progress){0};
     peer->progress.echo = h->to_progress.stamp;
-    m->layout_due = m->layout_due || unconfirmed; /* which saves it */
+    /* A member that has left answers no hello. One of an earlier release goes on to witness this
+     * run, which would look like a loss. */
+    if (unconfirmed && (is_response || h->to_run == m->run || h->to_run == 0)) {
+        peer->progress.unconfirmed = (struct oc_progress){0};
+        m->layout_due = true; /* which saves it */
+    }
     if (!went_back) {
         return;
     }
@@ -198,14 +210,49 @@ void oc_progress_witness(struct peer *peer, struct oc_progress shown) {
     seen->put_seq = oc_greater(seen->put_seq, shown.put_seq);
 }
 
-void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+bool oc_progress_take_reply(struct oc_members *m, uint64_t member, uint64_t asked_ns,
+                            struct oc_progress shown) {
+    struct peer *peer = oc_table_find(m, member);
+
+    if (peer == NULL || peer->progress.seen.stamp == 0) {
+        return true;
+    }
+    /* It may be from the earlier process, whose loss would go unnoticed. Or it is from the new one,
+     * which would mistake that progress for a loss. */
+    if (asked_ns < peer->progress.compared_ns) {
+        return false;
+    }
+    oc_progress_witness(peer, shown);
+    return true;
+}
+
+/* A late hello from an earlier run must not end the comparison. */
+static void note_comparison(struct oc_members *m, struct peer *peer, const struct oc_hello *h) {
+    if (h->clock < peer->heard_clock) {
+        return; /* overtaken by a later message */
+    }
+    if ((h->flags & OC_HELLO_COMPARING) != 0) {
+        /* The member adopts our clock, but neither of us adopts an absurd reading. */
+        uint64_t clock = oc_lesser(h->clock, oc_clock_peek(m->r));
+
+        peer->progress.compared_ns = UINT64_MAX;
+        peer->progress.comparing_clock = oc_greater(peer->progress.comparing_clock, clock);
+    } else if (peer->progress.compared_ns == UINT64_MAX &&
+               h->clock >= peer->progress.comparing_clock) {
+        peer->progress.compared_ns = oc_replica_now_ns(m->r);
+    }
+}
+
+void oc_progress_hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
+                      bool is_response) {
     /* With a later birth, the numbers are those of another process with the same id. */
     if (h->to_birth <= m->self->row.birth) {
-        check_own(m, peer, h);
+        check_own(m, peer, h, is_response);
     }
     if (h->birth < peer->row.birth) {
         return;
     }
+    note_comparison(m, peer, h);
     if (peer->progress.seen.stamp != 0 && h->reset_at > peer->progress.seen.stamp &&
         h->reset_at > peer->progress.reset_at) {
         peer->progress.reset_at = h->reset_at;

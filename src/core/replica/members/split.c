@@ -155,6 +155,30 @@ static int log_undelivered(void *arg, struct oc_span hint, const struct oc_entry
     return 0;
 }
 
+static int find_last_stamp(void *arg, struct oc_span hint, const struct oc_entry *e) {
+    uint64_t *last = arg;
+
+    (void)hint;
+    *last = oc_greater(*last, e->version);
+    return 0;
+}
+
+void oc_split_note_discard(struct oc_members *m, const struct peer *peer) {
+    bool is_owner = m->self->row.role == OC_ROLE_FULL || m->self->row.role == OC_ROLE_DRAINING;
+    uint64_t last = 0;
+
+    if (!is_owner || peer->row.split != OC_SPLIT_UNLOGGED || peer->hint_count == 0) {
+        return;
+    }
+    oc_index_walk(peer->hints, OC_SPAN_EMPTY, false, find_last_stamp, &last);
+    if (last >= m->handed_stamp && last >= m->split.discarded_stamp) {
+        m->split.discarded_stamp = oc_lesser(last + 1, OC_STAMP_MAX);
+        /* After a failure the journal keeps the hints until it is rewritten. */
+        (void)oc_journal_append(
+            m, &(struct oc_journal_record){.discarded_stamp = m->split.discarded_stamp});
+    }
+}
+
 /* Since our removal, a member that missed our writes may have copied its old values to the keys'
  * new owners. Hints would reach only that member, whereas the log goes to all parties. */
 void oc_split_log_hints(struct oc_members *m) {
@@ -164,6 +188,10 @@ void oc_split_log_hints(struct oc_members *m) {
             oc_index_walk(peer->hints, OC_SPAN_EMPTY, false, log_undelivered,
                           &(struct hint_walk){m, peer});
         }
+    }
+    if (m->split.discarded_stamp != 0) {
+        outdate_all(m, m->self, m->split.discarded_stamp);
+        m->split.discarded_stamp = 0;
     }
 }
 
@@ -216,6 +244,11 @@ static bool is_reunited(const struct oc_members *m, const struct peer *peer, uin
            now_ns < atomic_load(&m->r->fresh_ns);
 }
 
+/* Until the members have given us leases in our view, they may be removing this node instead. */
+static bool is_view_confirmed(const struct oc_members *m, uint64_t now_ns) {
+    return !m->layout_due && now_ns < atomic_load(&m->r->fresh_ns);
+}
+
 static void give_up(struct oc_members *m) {
     oc_table_each (peer, m) {
         if (peer->row.split == OC_SPLIT_LOGGED && oc_is_member(peer)) {
@@ -255,7 +288,7 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
         m->split.unlogged += peer->row.split == OC_SPLIT_UNLOGGED && oc_is_member(peer);
     }
     /* Only the smaller side needs its log. */
-    bool wins = logged == removed && removed < oc_table_members(m);
+    bool wins = logged == removed && removed < oc_table_members(m) && is_view_confirmed(m, now_ns);
     /* Before the first layout the log does not grow, and all members still count as lost. */
     bool overflows = is_full(m) && (m->r->layout != NULL || m->split.spoiled);
 
@@ -281,6 +314,10 @@ bool oc_split_review(struct oc_members *m, uint64_t now_ns) {
     m->split.logging = logged > 0 || footing != OC_FOOTING_ESTABLISHED;
     m->split.open = m->split.logging || m->split.unlogged > 0;
     m->split.ownerless_stamp = m->split.open || m->split.no_owner ? m->split.ownerless_stamp : 0;
+    if (m->split.discarded_stamp != 0 && !m->split.open && is_view_confirmed(m, now_ns)) {
+        m->split.discarded_stamp = 0;
+        changed = true;
+    }
     return changed;
 }
 

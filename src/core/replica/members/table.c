@@ -163,6 +163,7 @@ void oc_table_set_role(struct oc_members *m, struct peer *peer, enum oc_role rol
         peer->may_owe = false;
     }
     peer->row.tokens = OC_SPAN_EMPTY;
+    oc_split_note_discard(m, peer);
     oc_hints_clear(m, peer);
     limit_removed(m);
 }
@@ -344,6 +345,7 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         oc_ref_get(&peer->seat->ref);
     }
     distrust_copies(m, peer);
+    oc_split_note_discard(m, peer);
     living.role = row->role == OC_ROLE_REMOVED ? OC_ROLE_DRAINING : row->role;
     living.split = row->role == OC_ROLE_REMOVED ? row->split : OC_SPLIT_NONE;
     /* The sender's log lacks what we wrote as an owner that had never heard of this member. */
