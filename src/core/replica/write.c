@@ -263,6 +263,14 @@ static void show_progress(struct oc_replica_write *w) {
     }
 }
 
+static void finish_or_repeat(struct oc_replica_write *w) {
+    if (take_replies(w)) {
+        finish(w, 0);
+    } else {
+        pause_round(w);
+    }
+}
+
 static void end_round(struct oc_replica_write *w) {
     bool failed = false;
     bool acked = true;
@@ -295,10 +303,8 @@ static void end_round(struct oc_replica_write *w) {
     } else if (w->item.op == OC_ITEM_PURGE && w->item.from == 0) {
         show_progress(w);
         start_round(w);
-    } else if (take_replies(w)) {
-        finish(w, 0);
     } else {
-        pause_round(w);
+        finish_or_repeat(w);
     }
 }
 
