@@ -2,8 +2,7 @@
 fails_with = ['-c', '! "$@" 2>&1 | grep -F "$0"']
 
 # The simulator; see README.md. The first links the objects that ship; the second the same sources built
-# with planted bugs, which nobody runs under a sanitizer.
-build_planted = get_option('b_sanitize') == 'none'
+# with planted bugs, which only ./check --long builds.
 if is_variable('store_lib')
 sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_stamps.c', 'sim_upgrade.c',
   'sim_disk.c', 'model.c')
@@ -11,15 +10,11 @@ sim_store = executable('sim_store', sim_sources, include_directories: inc,
   link_with: value_lib, dependencies: [store_dep, index_dep, seglog_dep, base_dep])
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [store_planted_lib, value_lib], dependencies: [index_dep, base_dep],
-  build_by_default: build_planted)
+  build_by_default: false)
 test('simulator', sim_store, args: ['--seeds', '8'], suite: 'unit', priority: 1, timeout: 120)
 test('store, a failed write stays absent after a power loss', sim_store, args: ['--seed', '690489596'], suite: 'unit')
 test('store, a checkpoint that a start has loaded outlasts a power loss', sim_store, args: ['--seed', '792926140'], suite: 'unit')
 test('store, a failed write that a start has loaded outlasts a power loss', sim_store, args: ['--seed', '880615846'], suite: 'unit')
-if build_planted
-  test('planted bugs, a verdict needs a violation', find_program('planted_verdicts.sh'),
-    args: [sim_store_planted], suite: 'unit', timeout: 120)
-endif
 endif
 
 subdir('kv')
@@ -42,7 +37,7 @@ sim_swim = executable('sim_swim', sim_swim_sources, include_directories: inc, ob
   link_with: [membership_lib, route_choice_lib], dependencies: [swim_dep, ring_dep, base_dep])
 executable('sim_swim_planted', sim_swim_sources, include_directories: inc, objects: sim_objects, link_args: sim_wraps,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [membership_planted_lib, route_choice_planted_lib, swim_planted_lib],
-  dependencies: [codec_dep, route_dep, m_dep], build_by_default: build_planted)
+  dependencies: [codec_dep, route_dep, m_dep], build_by_default: false)
 test('simulator of membership', sim_swim, args: ['--seeds', '4'], suite: 'unit', timeout: 120)
 exe = executable('test_cluster', 'test_cluster.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])

@@ -20,7 +20,7 @@ foreach name : ['core/kv/lease/admission', 'core/kv/lease/lease', 'core/kv/lease
   kv_planted_sources += files('../../../src' / name + '.c')
 endforeach
 executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources, shared_core_sources, kv_shared_sources, kwargs: kv_sim, c_args: '-DOC_PLANTED_BUGS',
-  build_by_default: build_planted)
+  build_by_default: false)
 foreach case : [['saves after a gap do not overtake one that waits for room', '690483028', '--load'],
                 ['saves after a gap displace nothing while the catalog hangs', '718313463', '--load'],
                 ['blocks that move from SSD are not written to the shared tier', '718313365', '--faults'],

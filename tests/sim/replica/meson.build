@@ -39,7 +39,7 @@ foreach seed : ['12', '35819', '6118421', '772158295', '772162594', '772164199',
     suite: ['unit', 'slow'], timeout: 240)
 endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
-  c_args: '-DOC_PLANTED_BUGS', build_by_default: build_planted)
+  c_args: '-DOC_PLANTED_BUGS', build_by_default: false)
 replica_rest = executable('sim_replica_rest', 'rest.c', 'played.c', include_directories: inc, dependencies: replica_dep)
 test('replication, a change of presence journals no tokens', replica_rest, args: ['8'], suite: 'unit')
 test('replication, a late hello ends no later lease', executable('sim_replica_late_hellos', 'late_hellos.c', 'played.c',
