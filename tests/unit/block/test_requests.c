@@ -244,6 +244,40 @@ static void test_a_load_sleeps_until_a_block_is_unpinned(void **state) {
     oc_kv_lease_release(&others, &w.store);
 }
 
+static void test_the_end_of_a_fill_wakes_a_load_that_lacks_room(void **state) {
+    struct oc_kv_arrival arrivals[POOL_BLOCKS];
+    struct oc_kv_fill other;
+
+    (void)state;
+    oc_kv_fill_init(&other, &w.tier, w.ns, arrivals);
+    for (size_t i = KEYS - POOL_BLOCKS; i < KEYS; i++) {
+        const struct oc_span hash = oc_kv_keys_first(keys(i, 1));
+
+        assert_true(oc_kv_arrival_allocate(oc_kv_fill_add(&other, hash), hash, NULL));
+    }
+    load(OC_KV_LOAD_LEASE, 1);
+    assert_int_equal(w.answers, 0);
+    oc_kv_fill_end(&other);
+    pass_ms(1);
+    complete_reads();
+    assert_int_equal(w.tally.hits[OC_KV_FROM_SSD], 1);
+}
+
+static void test_a_chain_that_is_read_in_several_runs_keeps_its_links(void **state) {
+    const size_t count = 20; /* a run ends with the budget, which is for eight */
+
+    (void)state;
+    load(OC_KV_LOAD_PREFETCH, count);
+    complete_reads();
+    assert_int_equal(w.tally.hits[OC_KV_FROM_SSD], count);
+    for (size_t i = 1; i < count; i++) {
+        const struct oc_kv_block *b =
+            oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(i, 1)));
+
+        assert_int_equal(b->node.parent, oc_kv_code(w.ns, oc_kv_keys_first(keys(i - 1, 1))));
+    }
+}
+
 static void test_a_sliding_lease_without_a_limit_promises_everything(void **state) {
     (void)state;
     load(OC_KV_LOAD_SLIDING, 30);
@@ -466,6 +500,65 @@ static void test_a_save_sleeps_until_the_catalog_answers_or_is_late(void **state
     assert_int_equal(w.copies, 2);
 }
 
+/* ---- saves from several ranks ---- */
+
+static void use_three_slots(void) {
+    static const uint64_t slot_bytes[] = {BLOCK, BLOCK, BLOCK};
+
+    oc_kv_namespace_unref(&w.store, w.ns);
+    assert_int_equal(
+        oc_kv_namespace_ref(&w.store, &(struct oc_kv_digest){{2}}, slot_bytes, 3, &w.ns, NULL), 0);
+}
+
+static void copy_without_ending(struct oc_kv_save *s) {
+    assert_int_equal(s->due_count, 1);
+    s->items[0].state = OC_KV_ITEM_COPIED;
+}
+
+/* Saves some slots of the first key. */
+static void start_rank(struct save *s, uint32_t first_slot, uint32_t slot_count) {
+    s->machine = (struct oc_kv_save){.request = {.ns = w.ns, .keys = keys(0, 1)},
+                                     .first_slot = first_slot,
+                                     .slot_count = slot_count,
+                                     .items = s->items,
+                                     .chains = s->chains,
+                                     .copy = copy_without_ending};
+    oc_kv_save_start(&w.requests, &s->machine);
+}
+
+/* Returns whether readers find the block afterwards. */
+static bool end_rank(struct save *s, enum oc_kv_save_outcome outcome) {
+    assert_int_equal(oc_kv_save_end(&s->machine, outcome == OC_KV_ABORTED).outcomes[outcome], 1);
+    oc_kv_block_unref(&w.store, s->items[0].block);
+    return oc_kv_store_prefix(&w.store, w.ns, keys(0, 1), NULL) == 1;
+}
+
+static void test_the_aborted_save_of_one_rank_completes_no_block(void **state) {
+    struct save s;
+
+    (void)state;
+    use_three_slots();
+    start_rank(&s, 0, 2);
+    assert_false(end_rank(&s, OC_KV_STORED));
+    start_rank(&s, 2, 1);
+    assert_false(end_rank(&s, OC_KV_ABORTED));
+    start_rank(&s, 2, 1);
+    assert_true(end_rank(&s, OC_KV_STORED));
+}
+
+static void test_a_rank_does_not_commit_a_slot_that_another_is_writing(void **state) {
+    struct save slow, overlapping, last;
+
+    (void)state;
+    use_three_slots();
+    start_rank(&slow, 0, 1);
+    start_rank(&overlapping, 0, 2);
+    start_rank(&last, 2, 1);
+    assert_false(end_rank(&overlapping, OC_KV_STORED));
+    assert_false(end_rank(&last, OC_KV_STORED));
+    assert_true(end_rank(&slow, OC_KV_STORED));
+}
+
 /* ---- the store ---- */
 
 static void count_event(void *count, const struct oc_kv_store_event *e) {
@@ -619,6 +712,8 @@ int main(void) {
         TEST(test_a_late_set_leases_the_blocks_behind_a_missing_one),
         TEST(test_the_time_of_a_tier_does_not_restart_with_each_part),
         TEST(test_a_load_sleeps_until_a_block_is_unpinned),
+        TEST(test_the_end_of_a_fill_wakes_a_load_that_lacks_room),
+        TEST(test_a_chain_that_is_read_in_several_runs_keeps_its_links),
         TEST(test_a_sliding_lease_without_a_limit_promises_everything),
         TEST(test_a_time_limit_shortens_the_promise),
         TEST(test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again),
@@ -627,6 +722,8 @@ int main(void) {
         TEST(test_a_save_waits_behind_a_queued_one),
         TEST(test_a_later_chain_of_a_save_waits_behind_its_parent),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
+        TEST(test_the_aborted_save_of_one_rank_completes_no_block),
+        TEST(test_a_rank_does_not_commit_a_slot_that_another_is_writing),
         TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
         TEST(test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal),
         TEST(test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest),
