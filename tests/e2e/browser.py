@@ -47,7 +47,7 @@ def result_of(script, name, rebind_to=None):
     """Runs the body of an async function in a page of the host `name`, and returns its result. With `rebind_to`, the page's
     own requests reach that port unchanged, as after DNS rebinding."""
     if program() is None:
-        pytest.skip("no browser is installed: tools/deps browser")
+        pytest.fail("no browser is installed: tools/deps browser")
     page = f"<body><script>(async () => {{{script}}})().then(text => document.title = text)</script>".encode()
 
     class Site(socketserver.BaseRequestHandler):

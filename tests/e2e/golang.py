@@ -22,7 +22,7 @@ def go():
             version = out.stdout.strip().removeprefix("go").split(".")
             if out.returncode == 0 and len(version) > 1 and (int(version[0]), int(version[1])) >= (1, 23):
                 return path
-    return pytest.skip("go 1.23 or newer is not installed")
+    return pytest.fail("go 1.23 or newer is not installed")
 
 
 def go_install(package, into, cwd=None):

@@ -306,7 +306,7 @@ def private_mounts():
     """The command that runs another one with mounts of its own, or None where that is forbidden."""
     for flags in (["-m"], ["-rm"]):
         command = ["unshare", *flags, "--"]
-        if shutil.which("unshare") and subprocess.run([*command, "true"], capture_output=True).returncode == 0:
+        if subprocess.run([*command, "true"], capture_output=True).returncode == 0:
             return command
     return None
 

@@ -3,6 +3,7 @@ are slow. The test runs in a namespace of its own with the bridge in it; all goe
 
 import functools
 import os
+import shutil
 import subprocess
 import sys
 
@@ -38,10 +39,9 @@ def way():
     if os.geteuid() != 0:
         return None, "network namespaces need root"
     command = ["unshare", "--net", "--mount", "--"]
-    try:
-        done = subprocess.run([*command, "sh", "-c", TRIAL], capture_output=True, text=True, timeout=30)
-    except (OSError, subprocess.TimeoutExpired) as e:
-        return None, f"no network namespaces here: {e}"
+    for program in ("unshare", "ip", "nft"):
+        assert shutil.which(program), f"{program} is not installed"
+    done = subprocess.run([*command, "sh", "-c", TRIAL], capture_output=True, text=True, timeout=60)
     if done.returncode != 0:
         first = (done.stderr.strip().splitlines() or [f"exit {done.returncode}"])[0]
         return None, f"no network namespaces here: unshare --net, ip or nft: {first}"

@@ -51,7 +51,7 @@ def script(program, shell):
 def need(shell):
     path = shutil.which(shell)
     if path is None:
-        pytest.skip(f"no {shell}")
+        pytest.fail(f"no {shell}")
     return path
 
 

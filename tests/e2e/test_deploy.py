@@ -33,7 +33,7 @@ def read(*path):
 def need(name):
     path = shutil.which(name) or shutil.which(name, path=os.path.dirname(sys.executable))
     if path is None:
-        pytest.skip(f"{name} is not installed")
+        pytest.fail(f"{name} is not installed")
     return path
 
 

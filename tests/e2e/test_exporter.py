@@ -12,10 +12,12 @@ from test_resp import nodes  # noqa: F401
 
 EXPORTER = Path(ROOT, ".deps", "bin", "prometheus-redis-exporter")
 
-pytestmark = [
-    pytest.mark.frameworks,
-    pytest.mark.skipif(not EXPORTER.exists(), reason="needs tools/deps frameworks"),
-]
+pytestmark = pytest.mark.frameworks
+
+
+@pytest.fixture(scope="module", autouse=True)
+def installed():
+    assert EXPORTER.exists(), "run tools/deps frameworks"
 
 
 def fetch(url):

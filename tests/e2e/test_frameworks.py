@@ -37,10 +37,12 @@ FRAMEWORKS = {
     ),
 }
 
-pytestmark = [
-    pytest.mark.frameworks,
-    pytest.mark.skipif(not (HOME / "installed").exists(), reason="needs tools/deps frameworks"),
-]
+pytestmark = pytest.mark.frameworks
+
+
+@pytest.fixture(scope="module", autouse=True)
+def installed():
+    assert (HOME / "installed").exists(), "run tools/deps frameworks"
 
 
 def run(directory, *command):

@@ -224,7 +224,7 @@ def test_a_stored_page_is_sandboxed_and_stored_code_is_not_served_to_our_pages(a
 @pytest.mark.browser
 def test_a_browser_runs_no_stored_script(node, tmp_path):
     if browser.program() is None:
-        pytest.skip("no browser is installed: tools/deps browser")
+        pytest.fail("no browser is installed: tools/deps browser")
     api = Objects(node, node.http_port, "1.1")
     script = "<script>document.documentElement.setAttribute('id', 'has' + 'run')</script>"
     pages = {

@@ -47,7 +47,7 @@ class Installed:
 
     def compile(self, out, compiler, source, flags):
         if shutil.which(COMPILERS[compiler][0]) is None:
-            pytest.skip(f"no {compiler}")
+            pytest.fail(f"no {compiler}")
         run(*COMPILERS[compiler], *WARNINGS, os.path.join(ROOT, "examples", source), "-x", "none", "-o", str(out),
             *flags)
 
@@ -169,7 +169,7 @@ def test_deployment_guide(installed):
 def test_systemd_takes_the_unit(installed, tmp_path):
     """… as it is, and with the changes that docs/how-to/object/deploy.md makes."""
     if shutil.which("systemd-analyze") is None:
-        pytest.skip("systemd-analyze is not installed")
+        pytest.fail("systemd-analyze is not installed")
     text, command = unit(installed)
     with open(os.path.join(ROOT, "docs", "how-to", "object", "deploy.md"), encoding="utf-8") as f:
         changes = re.findall(r"^```ini\n(.*?)^```", f.read(), re.M | re.S)

@@ -31,7 +31,7 @@ class Confined(Node):
 @pytest.fixture
 def confined(tmp_path):
     if shutil.which("prlimit") is None:
-        pytest.skip("prlimit is not installed")
+        pytest.fail("prlimit is not installed")
     nodes = []
 
     def make(files, *args):

@@ -314,7 +314,7 @@ def test_refused_directory_is_left_as_it_was(tmp_path):
 
 def test_manuals_are_well_formed():
     if shutil.which("groff") is None:
-        pytest.skip("no groff")
+        pytest.fail("no groff")
     for page in ("ocache.1", "ocachecli.1"):
         r = subprocess.run(["groff", "-man", "-Tutf8", "-ww", "-z", os.path.join(ROOT, "deploy", "man", page)],
                            capture_output=True, text=True, timeout=30)

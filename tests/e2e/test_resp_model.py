@@ -123,7 +123,7 @@ def compare(conn, control, scripts):
 
 def run_sequences(servers, control, prefix, default_ttl=False):
     if isinstance(control("DELIFEQ", prefix, 1), Error):
-        pytest.skip("needs Valkey 9")
+        pytest.fail("needs Valkey 9, which tools/deps valkey installs with micromamba")
     for turn, first in enumerate(range(0, SEQUENCES, SEQUENCES_AT_ONCE)):
         sequences = [Sequence(first + i, prefix, default_ttl) for i in range(SEQUENCES_AT_ONCE)]
         with Conn(servers[turn % len(servers)].resp_port) as conn:

@@ -23,7 +23,7 @@ def near(shown, expected):
 def test_blocks(new_node):
     for program in ("curl", "jq"):
         if shutil.which(program) is None:
-            pytest.skip(f"{program} is not installed")
+            pytest.fail(f"{program} is not installed")
     node = new_node("-memory", "64MiB")
     env = clean_env(OCACHECLI_ADDR=f"127.0.0.1:{node.grpc_port}")
     env["PATH"] = os.path.dirname(tool("ocachecli")) + os.pathsep + env["PATH"]

@@ -197,7 +197,7 @@ class SteppedClock:
     def __init__(self, folder):
         found = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
         if not found:
-            pytest.skip("faketime is not installed")
+            pytest.fail("faketime is not installed")
         self.path = str(folder / "step")
         self.step(0)
         # With its "fix" for the monotonic clock every timed wait returns at once, and an idle node takes a whole CPU.

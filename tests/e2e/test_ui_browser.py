@@ -22,7 +22,7 @@ SIZES = {"phone": (390, 844), "desk": (1280, 800)}
 @pytest.fixture(scope="module", autouse=True)
 def there_is_one():
     if browser.program() is None:
-        pytest.skip("no browser is installed: tools/deps browser")
+        pytest.fail("no browser is installed: tools/deps browser")
 
 
 @pytest.fixture(scope="module")
