@@ -31,6 +31,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 from launch import DEADLINE_S as DEADLINE_S
 from launch import ROOT, Process, binary, request, wait_for
 from namespaces import private_network
+from slow_clock import SlowClock
 
 import orbitkv
 
@@ -124,7 +125,7 @@ class Manager(Process):
     def __init__(self, directory, name, socket_path, flags, *, host="127.0.0.1", env=None, wrap=()):
         self.name, self.socket, self.host = name, str(socket_path), host
         self.ports_file = directory / f"{name}.ports"
-        self.node_id = self.grpc_port = self.http_port = None
+        self.node_id = self.grpc_port = self.http_port = self.clock = None
         self.clients = []
         self.credentials = {}  # For request().
         defaults = {
@@ -209,6 +210,11 @@ class Deployment(contextlib.ExitStack):
         self.sockets = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="kv")))
         self._count = 0
         self.transport, self.transport_env = None, {}
+        self.clock = None
+
+    def control_clock(self):
+        """Later managers share `clock`, whose slowed() lengthens all their timers."""
+        self.clock = SlowClock(self.directory)
 
     def use(self, transport, isolate=True):
         """Later members run with this --transport, unless their flags name one.
@@ -260,7 +266,10 @@ class Deployment(contextlib.ExitStack):
         Options: `host` to listen on, `env` to add, and `wrap`, a command to run it with.
         """
         name = self._name("manager")
+        if self.clock:
+            options["env"] = self.clock.env(options.get("env") or {})
         manager = self.own(Manager(self.directory, name, self.sockets / name, flags, **options))
+        manager.clock = self.clock
         self.callback(manager.finish)
         return manager.start() if start else manager
 

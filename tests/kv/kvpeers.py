@@ -1,6 +1,5 @@
 """For tests of peers: a requester that speaks the protocol itself, and waits that they share."""
 
-import contextlib
 import functools
 import hashlib
 import importlib.util
@@ -16,7 +15,6 @@ from pathlib import Path
 import grpc
 import h2.connection
 import h2.events
-import pytest
 from kvharness import ROOT, hashes, payload, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -29,6 +27,9 @@ NO_RETRIES = "--peer-retry-ms=30000"
 # For tests of hits. A process that a busy machine pauses for some seconds then causes no miss,
 # repeats no call, and moves no Mooncake read to TCP.
 PATIENT = (NO_STALLS, NO_RETRIES, LONG_LEASE)
+NO_PROGRESS_LIMIT = "--peer-progress-timeout-ms=600000"
+# Only the stall time can end a wait for a peer before the test's own deadline.
+ONLY_STALLS = ("--peer-retry-ms=600000", NO_PROGRESS_LIMIT)
 
 
 @functools.cache
@@ -199,36 +200,15 @@ def wait_readable(source, requester, transport=None):
     wait_for(probe_uses_transport if transport else probe, f"a probe of {source.node_id}")
 
 
-@contextlib.contextmanager
-def skipped_if(disturbed, reason):
-    """Reports a failed assertion as a skip if disturbed() is true.
-
-    It is only for a time limit of the manager that the test needs, or that no option raises.
-    """
-    try:
-        yield
-    except AssertionError:
-        if disturbed():
-            pytest.skip(f"the machine is too busy: {reason}")
-        raise
-
-
-def slower_than(seconds):
-    """A condition that is true once this time has passed."""
-    deadline_s = time.monotonic() + seconds
-    return lambda: time.monotonic() > deadline_s
-
-
 def assert_readable(source, requester, keys, data):
-    """Restores once, for a requester that keeps the default stall time because a test needs it."""
+    """Restores once, for a requester that keeps a short time limit because the test needs it.
+
+    The test must have called control_clock().
+    """
     blocks = requester.connect().namespace("model", len(data) // len(keys))
-    stalls = functools.partial(requester.metric, "orbitkv_peer_stalls_total")
-    before = stalls()
     wait_readable(source, requester)
-    got = restored(blocks, keys)
-    assert data.startswith(got)
-    with skipped_if(lambda: stalls() > before, "a healthy peer stalled"):
-        assert len(got) == len(data)
+    with requester.clock.slowed():
+        assert restored(blocks, keys) == data
 
 
 def empty_pool(manager):

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import kvpeers
 import pytest
 from kvharness import hashes, payload, wait_for
+from kvpeers import LONG_LEASE, NO_STALLS
 from kvssd import empty_pool, ssd, tiers, wait_idle
 
 import orbitkv
@@ -195,7 +196,8 @@ def test_two_ranks_restore_a_prompt_that_is_larger_than_the_pool(kv, disk, sourc
         owner = manager = kv.manager(*ssd(disk), small)
     else:
         etcd = kv.etcd()
-        owner, manager = kv.member(etcd, "a", ["a"]), kv.member(etcd, "b", ["a"], small)
+        owner = kv.member(etcd, "a", ["a"], LONG_LEASE)
+        manager = kv.member(etcd, "b", ["a"], small, LONG_LEASE, NO_STALLS)
     keys, data = store(owner, 1500, "long", slots)
     if source == "ssd":
         empty_pool(owner)

@@ -8,11 +8,10 @@ from pathlib import Path
 
 import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
-from kvpeers import NO_STALLS, registration, restored, skipped_if, wait_members, wait_readable
+from kvpeers import NO_STALLS, registration, restored, wait_members, wait_readable
 
 BLOCK_BYTES = 256 << 10
 STEPS = ["connected", "saving", "saved", "querying", "leased", "restoring", "restored"]
-STALLS = "orbitkv_peer_stalls_total"
 GAUGES = [
     "orbitkv_engine_connections",
     "orbitkv_inflight_bytes",
@@ -69,15 +68,12 @@ def wait_at_rest(*managers):
 def assert_shared(a, b, seed):
     keys, data = hashes(2, seed), payload(2 * BLOCK_BYTES, seed)
     wait_members(a, b)
-    stalls = b.metric(STALLS)
     wait_readable(a, b)
     with a.connect() as near, b.connect() as far:
         assert near.namespace("check", BLOCK_BYTES).save(keys, data) == 2
         a.sync()
-        got = restored(far.namespace("check", BLOCK_BYTES), keys)
-    assert data.startswith(got)
-    with skipped_if(lambda: b.metric(STALLS) > stalls, "a healthy peer stalled"):
-        assert got == data
+        with b.clock.slowed():
+            assert restored(far.namespace("check", BLOCK_BYTES), keys) == data
 
 
 @pytest.mark.parametrize(
@@ -85,6 +81,7 @@ def assert_shared(a, b, seed):
 )
 @pytest.mark.parametrize("victim", ["engine", "source", "requester", "etcd"])
 def test_a_fault_at_any_step_gives_no_wrong_byte_and_leaves_nothing(kv, victim, fault, transport):
+    kv.control_clock()
     etcd = kv.etcd()
     flags = [f"--transport={transport}", "--membership-ttl-secs=120"]
     a, b = kv.cluster("a", "b", etcd=etcd, flags=flags)
@@ -117,6 +114,7 @@ def test_a_fault_at_any_step_gives_no_wrong_byte_and_leaves_nothing(kv, victim, 
 
 
 def test_a_fully_pinned_pool_is_a_miss_and_recovers(kv):
+    kv.control_clock()
     etcd = kv.etcd()
     a = kv.member(etcd, "a", ["a"], NO_STALLS)
     b = kv.member(etcd, "b", ["a"], "--pool-size=4mb", "--query-budget=4mb", NO_STALLS)

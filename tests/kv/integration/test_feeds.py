@@ -2,7 +2,7 @@
 
 import pytest
 from kvharness import hashes, wait_for
-from kvpeers import empty_pool
+from kvpeers import PATIENT, empty_pool
 from kvssd import ssd, wait_idle
 
 from orbitkv import ClosedError, Error, Source, UnavailableError
@@ -61,7 +61,7 @@ def test_a_block_on_ssd_stays_until_a_drop_and_the_feed_outlasts_that(kv, disk):
 
 
 def test_a_peers_block_is_found_only_after_it_was_fetched(kv):
-    a, b = kv.cluster("a", "b")
+    a, b = kv.cluster("a", "b", flags=PATIENT)
     save(a.connect().namespace("model", 8), hashes(2))
     a.sync()
     blocks = b.connect().namespace("model", 8)

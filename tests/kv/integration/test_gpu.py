@@ -10,7 +10,6 @@ import select
 import signal
 import subprocess
 import sys
-import time
 import tracemalloc
 from pathlib import Path
 from types import SimpleNamespace
@@ -490,19 +489,14 @@ def test_the_handles_of_a_killed_engine_are_closed(site, action):
         assert blocks.lookup([b"save"]) == 0
 
 
-@pytest.mark.alone
-def test_handles_are_closed_within_a_second_of_the_kill(site):
+def test_the_handles_of_a_killed_engine_are_closed_without_a_sweep(kv, site):
+    kv.control_clock()
     manager = site.manager()
-
-    def seconds_to_close():
-        engine = site.script("gpu_engine.py", manager.socket, "idle")
-        manager.wait_metric(HANDLES, 1)
+    engine = site.script("gpu_engine.py", manager.socket, "idle")
+    manager.wait_metric(HANDLES, 1)
+    with kv.clock.slowed(DEADLINE_S):  # The wait below gives it one second of its own time.
         engine.kill()
-        start_s = time.monotonic()
         manager.wait_metric(HANDLES, 0)
-        return time.monotonic() - start_s
-
-    assert min(seconds_to_close() for _ in range(3)) < 1
 
 
 @pytest.mark.parametrize("ending", ["resume", "kill"])

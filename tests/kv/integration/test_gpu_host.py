@@ -260,7 +260,6 @@ def test_gpu_check_finds_a_broken_batch_call(site):
     assert "--disable-gpu-batch" in report["errors"][0]
 
 
-@pytest.mark.alone
 def test_gpu_check_finds_the_limits_of_a_timed_driver(site):
     manager = site.manager(start=False)
     for driver in (site.driver, manager.driver):

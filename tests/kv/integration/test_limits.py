@@ -20,8 +20,6 @@ from kvpeers import (
     new_chain,
     read_new_chain,
     restored,
-    skipped_if,
-    slower_than,
     wait_idle,
     wait_members,
     wait_readable,
@@ -110,14 +108,13 @@ def test_a_fenced_manager_keeps_its_ssd_and_a_new_cluster_name_replaces_the_plac
 
 @pytest.mark.parametrize("fault", ["absent", "stopped"])
 def test_cached_candidates_need_no_catalog_host(kv, fault):
+    kv.control_clock()
     host, owner, reader = members(kv, kv.etcd(), ["host", "owner", "reader"], ["host"])
     blocks = model(reader)
     (keys, data), (cold, _) = new_chain(owner), new_chain(owner)
-    is_late = slower_than(2)  # Candidates are cached for 5 s.
-    assert blocks.lookup(keys) == len(keys)
-    host.stop() if fault == "absent" else host.pause()
-    late = is_late()
-    with skipped_if(lambda: late, "the candidates expired"):
+    with kv.clock.slowed(10):  # Candidates are cached for 5 s.
+        assert blocks.lookup(keys) == len(keys)
+        host.stop() if fault == "absent" else host.pause()
         assert restored(blocks, keys) == data
     if fault == "absent":
         assert restored(blocks, cold) == b""
@@ -202,6 +199,7 @@ def test_fetches_reserve_their_tickets_and_then_share_one_window(kv):
 
 
 def test_a_source_with_64_open_tickets_holds_up_nobody_else(kv):
+    kv.control_clock()
     b, a, c = join(kv, kv.etcd(), "bac", ["b"], LONG_LEASE)
     blocks = model(b)
     wait_readable(a, b)  # It opens the window.

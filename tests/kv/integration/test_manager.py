@@ -1,6 +1,7 @@
 """One manager and its engines: blocks, eviction, leases, and what happens when either side dies."""
 
 import ctypes
+import errno
 import fcntl
 import json
 import mmap
@@ -16,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from kvharness import ROOT, hashes, manager_binary, payload, wait_for
+from kvpeers import PATIENT
 
 import orbitkv
 from orbitkv import Layout, Piece
@@ -125,14 +127,14 @@ def test_a_pool_of_several_slices_is_allocated_whole_at_start(kv):
     assert f"{1030 * 1024} kB" in next(line for line in status.splitlines() if "RssShmem" in line)
 
 
-@pytest.mark.alone
 def test_the_memory_of_an_engine_costs_the_manager_few_page_tables(manager):
     probe = mmap.mmap(-1, 4 * MIB, flags=mmap.MAP_PRIVATE)
     probe.write(b"x" * 4 * MIB)
     try:
         probe.madvise(25)  # MADV_COLLAPSE
     except OSError as error:
-        pytest.skip(f"the kernel gives no transparent huge pages: {error}")
+        if error.errno == errno.EINVAL:
+            pytest.skip(f"the kernel gives no transparent huge pages: {error}")
 
     def status_kib(name):
         return int(Path(f"/proc/{manager.pid}/status").read_text().split(name)[1].split()[0])
@@ -249,14 +251,12 @@ def test_a_killed_engine_releases_all_that_it_held(manager):
 
 @pytest.mark.parametrize("ending", ["kill", "stop"])
 def test_a_dead_manager_is_a_miss_and_the_client_reconnects(manager, ending):
-    cache = manager.connect()
+    cache = manager.connect(timeout=86400)  # A call that waits for it hangs the test.
     blocks, memory = cache.namespace("model", KIB), cache.allocate(2 * KIB)
     keys, memory[:] = hashes(2), payload(2 * KIB)
     blocks.save(keys, memory)
     getattr(manager, ending)()
-    started = time.monotonic()
     assert (blocks.lookup(keys), blocks.save(keys, memory), restored(blocks, keys)) == (0, 0, b"")
-    assert time.monotonic() - started < 15, "the calls must not wait for the timeout of 30 s"
     manager.start()
     assert blocks.lookup(keys) == 0
     assert blocks.save(keys, memory) == 2
@@ -348,7 +348,7 @@ def flip_a_pool_byte(manager, pattern):
 
 
 def test_a_damaged_block_is_a_miss_here_and_at_a_peer(kv):
-    a, b = kv.cluster("a", "b")
+    a, b = kv.cluster("a", "b", flags=PATIENT)
     here, there = (m.connect().namespace("model", 64 * KIB) for m in (a, b))
     keys, data = hashes(4), payload(256 * KIB)
     here.save(keys, data)

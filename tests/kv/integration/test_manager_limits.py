@@ -118,7 +118,6 @@ def test_the_page_of_namespaces_has_a_limit(manager):
 # ---- long work on the control thread ----
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize("how", ["drop", "cleanup", "release", "save"])
 def test_a_million_blocks_are_freed_in_steps(kv, how):
     manager, count = kv.manager("--pool-size=256mb"), 1000000
@@ -203,7 +202,6 @@ def test_the_leases_of_a_connection_have_a_limited_number_of_entries(manager):
             assert other.wait() == 1
 
 
-@pytest.mark.alone
 def test_waiting_requests_hold_limited_memory_and_are_all_answered(kv):
     etcd = kv.etcd()
     a, b = (kv.member(etcd, name, ["a"], "--membership-ttl-secs=600") for name in "ab")

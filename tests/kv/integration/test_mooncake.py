@@ -46,6 +46,7 @@ def mooncake_port(manager):
 
 @pytest.mark.parametrize("fault", ["killed", "stopped"])
 def test_a_source_fails_in_mid_read(kv, fault):
+    kv.control_clock()
     kv.use("mooncake", isolate=False)
     here, there = two_hosts(kv)
     with there.entered():

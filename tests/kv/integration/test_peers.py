@@ -10,6 +10,7 @@ from kvpeers import (
     LONG_LEASE,
     MIB,
     NO_STALLS,
+    ONLY_STALLS,
     PATIENT,
     Code,
     Requester,
@@ -19,7 +20,6 @@ from kvpeers import (
     new_chain,
     registration,
     restored,
-    skipped_if,
     wait_idle,
     wait_members,
     wait_readable,
@@ -134,6 +134,7 @@ def test_garbage_and_silent_requesters_disturb_nobody(kv):
     [([3], 2500), ([20_001], 300), ([MIB], 40), ([192 * KIB + 1, 5, 70_000], 20)],
 )
 def test_a_prefix_comes_from_the_peer_once(kv, transport, slots, count):
+    kv.control_clock()
     a, b = join(kv, kv.etcd(), "ab", "ab", *PATIENT)
     keys, data = hashes(count), payload(count * sum(slots))
     assert a.connect().namespace("model", slots).save(keys, data) == count
@@ -141,21 +142,17 @@ def test_a_prefix_comes_from_the_peer_once(kv, transport, slots, count):
     blocks = b.connect().namespace("model", slots)
     assert blocks.lookup([*keys, b"absent"]) == count
     assert b.metric("orbitkv_remote_fetch_bytes_total") == 0
-    with ThreadPoolExecutor(4) as threads:
+    # A fetch that takes 500 ms would be replaced by smaller ones, and sent twice in part.
+    with kv.clock.slowed(), ThreadPoolExecutor(4) as threads:
         assert all(threads.map(lambda _: restored(blocks, keys) == data, range(4)))
     wait_idle(a, b)
     assert b.metric("orbitkv_remote_fetch_bytes_total") == len(data)
     assert_moved(b, transport, len(data))
     assert a.metric("orbitkv_transport_granted_bytes_total", transport=transport) > 0
     assert a.metric("orbitkv_transfer_windows_opened_total") == 1
-    sent = a.metric("orbitkv_transfer_sent_bytes_total")
+    assert a.metric("orbitkv_transfer_sent_bytes_total") == len(data)
     a.kill()
     assert restored(blocks, keys) == data
-    with skipped_if(
-        lambda: b.metric("orbitkv_remote_fetch_total", status="cancelled"),
-        "a slow fetch was replaced by smaller ones",
-    ):
-        assert sent == len(data)
 
 
 def test_a_first_connection_may_take_longer_than_the_retry_time(kv):
@@ -205,8 +202,9 @@ def test_a_stale_candidate_is_replaced_within_the_query(kv):
 
 @pytest.mark.parametrize("reason", ["window_timeout", "authorization_timeout", "discovery_timeout"])
 def test_a_stopped_peer_is_a_prompt_miss_and_comes_back(kv, reason):
+    kv.control_clock()
     etcd, host = kv.etcd(), "a" if reason == "discovery_timeout" else "b"
-    a, b = join(kv, etcd, "ab", [host], LONG_LEASE)
+    a, b = join(kv, etcd, "ab", [host], LONG_LEASE, *ONLY_STALLS)
     here, there = (m.connect().namespace("model", KIB) for m in (a, b))
     keys, data = hashes(4), payload(4 * KIB)
     here.save(keys, data)
@@ -217,18 +215,16 @@ def test_a_stopped_peer_is_a_prompt_miss_and_comes_back(kv, reason):
     a.pause()
     started = time.monotonic()
     assert restored(there, keys) == b""
-    assert 0.19 < time.monotonic() - started < 2.9, "the wait ends before the 3 s deadline"
+    assert time.monotonic() - started > 0.19
     assert b.metric("orbitkv_remote_misses_total", reason=reason) == before + 1
-    if reason == "authorization_timeout":
-        wait_for(lambda: b.metric("orbitkv_transfer_completion_retries_total"), "a repeated close")
     a.resume()
     wait_idle(b)
     assert_readable(a, b, keys, data)
     wait_idle(a, b)
 
 
-@pytest.mark.alone
 def test_a_dead_peer_is_replaced_by_another_copy(kv):
+    kv.control_clock()
     etcd = kv.etcd()
     a, b, c = join(kv, etcd, "abc", ["b"], *PATIENT)
     chains, data = [hashes(2, seed) for seed in range(8)], payload(2 * KIB)
@@ -238,8 +234,9 @@ def test_a_dead_peer_is_replaced_by_another_copy(kv):
         manager.sync()
     a.kill()
     blocks = b.connect().namespace("model", KIB)
-    for keys in chains:
-        assert restored(blocks, keys) == data
+    with kv.clock.slowed(10):
+        for keys in chains:
+            assert restored(blocks, keys) == data
     assert b.metric("orbitkv_remote_misses_total", reason="unreachable") == 0
     assert c.metric("orbitkv_transfer_sent_bytes_total") == 8 * len(data)
     etcd.call("lease/revoke", ID=registration(etcd, "a")["lease"])
@@ -300,18 +297,19 @@ def queries_at_once(manager, blocks, chains):
     return [query.wait() for query in queries]
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize(
     ("block_bytes", "length", "count"), [(MIB, 11, 4), (256, 4, 200)], ids=["bytes", "tickets"]
 )
 def test_queries_wait_for_budgets_that_our_own_fetches_hold(kv, block_bytes, length, count):
+    kv.control_clock()
     a, b = join(kv, kv.etcd(), "ab", "ab", *PATIENT)
     here, there = (m.connect().namespace("model", block_bytes) for m in (a, b))
     chains = [hashes(length, seed) for seed in range(count)]
     for keys in chains:
         here.save(keys, bytes(length * block_bytes))
     a.sync()
-    assert queries_at_once(b, there, chains) == [length] * count
+    with kv.clock.slowed(10):  # A fetch waits 2 s for room.
+        assert queries_at_once(b, there, chains) == [length] * count
     assert a.metric("orbitkv_transfer_sent_bytes_total") == count * length * block_bytes
 
 

@@ -22,15 +22,17 @@ def join(kv, etcd, node_ids, hosts, *flags):
     return managers
 
 
-@pytest.mark.parametrize("fault", ["kill", pytest.param("pause", marks=pytest.mark.alone)])
+@pytest.mark.parametrize("fault", ["kill", "pause"])
 def test_lookups_survive_the_loss_of_the_host_that_they_use(kv, fault):
+    kv.control_clock()
     a, b, owner, reader = join(
         kv, kv.etcd(), ["a", "b", "owner", "reader"], "ab", "--catalog-replicas=2"
     )
     lookups = ColdLookups(owner, reader)
     for host in (a, b):
         host.wait_metric(COPIES, lookups.blocks)
-    lookups.expect_hits(3)
+    with kv.clock.slowed():  # After 50 ms, a lookup would also go to the other host.
+        lookups.expect_hits(3)
     victim = max((a, b), key=lambda host: host.metrics().get(ColdLookups.SERVED, 0))
 
     getattr(victim, fault)()

@@ -238,6 +238,7 @@ def test_a_manager_is_busy_until_its_smallest_notice_is_sent(kv):
 
 
 def test_the_blocks_after_a_gap_outlast_a_stall_of_the_catalog(kv, disk):
+    kv.control_clock()
     a, b = start(kv, ["--pooling=off", "--peer-stall-ms=200", *ssd(disk)], [], catalog="b")
     save(a, [0])
     assert b.blocks.save(hashes(1, 0), payload(CHAIN, 0)[:BLOCK]) == 1

@@ -2,7 +2,7 @@
 
 import pytest
 from kvharness import hashes, payload, wait_for
-from kvpeers import KIB, PATIENT, join, skipped_if, slower_than, wait_members
+from kvpeers import KIB, PATIENT, join, wait_members
 from kvssd import empty_pool, ssd, tiers, wait_idle
 
 import orbitkv
@@ -79,11 +79,6 @@ def cluster(kv, *flags, names="ab"):
     return managers
 
 
-def unless_asked_again():
-    """For counts of discovery from now on. The manager trusts a catalog's answer for 1 s."""
-    return skipped_if(slower_than(1), "the catalog was asked again")
-
-
 def growth(manager, name, **labels):
     before = manager.metric(name, **labels)
     return lambda: manager.metric(name, **labels) - before
@@ -91,6 +86,7 @@ def growth(manager, name, **labels):
 
 @pytest.mark.parametrize("call", ["start_find", "start_lease"])
 def test_a_cold_prompt_costs_one_round_of_discovery(kv, call):
+    kv.control_clock()
     a, b = cluster(kv)
     cache = b.connect()
     groups = [cache.namespace(f"group {i}", KIB) for i in range(6)]
@@ -99,10 +95,9 @@ def test_a_cold_prompt_costs_one_round_of_discovery(kv, call):
     rounds = growth(b, ROUNDS, stage="discovery_rpc")
     misses = growth(b, "orbitkv_remote_misses_total")
     asked = growth(b, "orbitkv_candidate_lookup_keys_total")
-    counting = unless_asked_again()
-    assert result(getattr(cache, call)(parts)) == 6 * [2048 * MISS]
-    with counting:
-        assert (rounds(), misses(), asked()) == (1, 1, 1024 + 5 * 2048)
+    with kv.clock.slowed():  # The manager trusts a catalog's answer for 1 s.
+        assert result(getattr(cache, call)(parts)) == 6 * [2048 * MISS]
+    assert (rounds(), misses(), asked()) == (1, 1, 1024 + 5 * 2048)
 
     # No miss is remembered.
     save(a.connect().namespace("group 3", KIB), keys[-4:])
@@ -207,22 +202,24 @@ def test_a_set_may_have_any_number_of_keys_and_parts(kv, call):
     manager.wait_metric("orbitkv_pool_pinned_bytes", 0)
 
 
-@pytest.mark.alone
 def test_many_large_sets_at_once_lose_no_hit(kv):
     """Together they have more keys than the catalog's queues and the candidate cache can hold."""
+    kv.control_clock()
     a, b = cluster(kv)
     keys, caches = hashes(16000), [b.connect() for _ in range(32)]
     for index in range(len(caches)):
         save(a.connect().namespace(f"group {index}", 4), keys[::100])
     a.sync()
     parts = [Keys(cache.namespace(f"group {i}", 4), keys) for i, cache in enumerate(caches)]
-    finds = [cache.start_find([part]) for cache, part in zip(caches, parts, strict=True)]
-    found = [find.wait() for find in finds]
+    with kv.clock.slowed(10):  # A call to the catalog ends after 3 s.
+        finds = [cache.start_find([part]) for cache, part in zip(caches, parts, strict=True)]
+        found = [find.wait() for find in finds]
     assert found == 32 * [160]
     assert b.metric("orbitkv_remote_misses_total", reason="discovery_failed") == 0
 
 
 def test_a_long_chain_on_a_peer_takes_few_rounds(kv):
+    kv.control_clock()
     a, b = cluster(kv)
     cache = b.connect()
     keys = hashes(40000)
@@ -231,11 +228,10 @@ def test_a_long_chain_on_a_peer_takes_few_rounds(kv):
     rounds = growth(b, ROUNDS, stage="discovery_rpc")
     asked = growth(b, "orbitkv_candidate_lookup_keys_total")
     part = Keys(cache.namespace("model", 4), keys, prefix=True)
-    counting = unless_asked_again()
-    assert result(cache.start_lease([part])) == [5000 * PEER + 35000 * MISS]
-    with counting:
-        assert asked() <= 8192 + 1024
-        assert rounds() <= 5
+    with kv.clock.slowed():  # The manager trusts a catalog's answer for 1 s.
+        assert result(cache.start_lease([part])) == [5000 * PEER + 35000 * MISS]
+    assert asked() <= 8192 + 1024
+    assert rounds() <= 5
 
 
 def test_a_silent_catalog_leaves_the_local_hits_and_a_close_cancels(kv):
@@ -303,6 +299,7 @@ def test_bad_parts_are_refused_and_a_namespace_closes_its_sets(manager):
 
 @pytest.mark.parametrize("budget", ["4kb", "1mb"])
 def test_the_adapters_do_not_ask_key_by_key(kv, budget):
+    kv.control_clock()
     a, b = cluster(kv, f"--query-budget={budget}")
     there, here = (Store(m.connect(), Options("test", {}, "a test"), {}, KIB) for m in (a, b))
     keys, out = hashes(2000), bytearray(2000 * KIB)
@@ -310,14 +307,12 @@ def test_the_adapters_do_not_ask_key_by_key(kv, budget):
     there.save(saved, Layout([Piece(content(saved, KIB), KIB)]), range(20))
     a.sync()
     expected, rounds = [key in saved for key in keys], growth(b, ROUNDS, stage="discovery_rpc")
-    counting = unless_asked_again()
-    assert here.find(keys, len(keys)) == expected
-    first_rounds = rounds()
-    assert here.find(keys[7:], 1) == [True] + 1992 * [False]
-    misses = growth(b, "orbitkv_cache_block_misses_total")
-    assert here.restore_each(keys, Layout([Piece(out, KIB)]), range(2000), 4) == expected
+    with kv.clock.slowed():  # The manager trusts a catalog's answer for 1 s.
+        assert here.find(keys, len(keys)) == expected
+        assert rounds() == 1
+        assert here.find(keys[7:], 1) == [True] + 1992 * [False]
+        misses = growth(b, "orbitkv_cache_block_misses_total")
+        assert here.restore_each(keys, Layout([Piece(out, KIB)]), range(2000), 4) == expected
     assert out == b"".join(payload(KIB, key) if key in saved else bytes(KIB) for key in keys)
     assert misses() == 1980
-    with counting:
-        assert first_rounds == 1
-        assert rounds() < 10
+    assert rounds() < 10

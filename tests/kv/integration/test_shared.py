@@ -6,12 +6,11 @@ import os
 import re
 import shutil
 import struct
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import ROOT, hashes, payload, wait_for
-from kvpeers import PATIENT, restored, skipped_if, wait_members
+from kvpeers import PATIENT, restored, wait_members
 from kvshared import Node, SlowLink, calls, hits, object_cluster, shared, wait_written
 from kvssd import empty_pool, record, ssd, wait_idle
 from kvtls import Pki
@@ -22,7 +21,6 @@ from orbitkv import Chain, Keys, Source, cli
 
 KIB, MIB = 1 << 10, 1 << 20
 BLOCK = 4 * KIB
-DROP_DEADLINE_S = 10
 READ, WRITTEN = "orbitkv_shared_read_bytes_total", "orbitkv_shared_write_bytes_total"
 FAILING = "orbitkv_shared_failing"
 LOST_DROP = "may have lost a drop"
@@ -440,6 +438,7 @@ def test_prefixes_keep_deployments_apart_and_a_newer_format_is_left_alone(kv, no
 
 
 def test_a_stopped_object_cache_costs_one_timeout_and_delays_no_save(kv, node):
+    kv.control_clock()
     keys, data = store(kv.manager(*shared(node)), 8)
     b = kv.manager(*shared(node, timeout_ms=1000), "--pool-size=8mb")
     blocks = model(b)
@@ -460,10 +459,8 @@ def test_a_stopped_object_cache_costs_one_timeout_and_delays_no_save(kv, node):
     assert b.metric(WRITTEN) / BLOCK + b.metric("orbitkv_shared_write_skips_total") == 16 * 512
     assert b.metric(WRITTEN) == 8 * MIB
     wait_for(lambda: blocks.lookup(keys) == 8, "the tier to be used again")
-    got = restored(blocks, keys)
-    assert data.startswith(got)
-    with skipped_if(lambda: b.metric(REASONS, reason="shared_failed") > 160, "another timeout"):
-        assert got == data
+    with kv.clock.slowed():
+        assert restored(blocks, keys) == data
 
 
 def test_a_stop_gives_up_on_a_stopped_object_cache(kv, node):
@@ -478,6 +475,7 @@ def test_a_stop_gives_up_on_a_stopped_object_cache(kv, node):
 
 
 def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, node, capsys):
+    kv.control_clock()
     first = kv.manager(*shared(node))
     old, _ = store(first, 4, name="old")
     name = json.loads(first.get("/namespaces")[1])["namespaces"][0]["name"]
@@ -488,15 +486,13 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
     keys, data = hashes(4, 1), payload(4 * BLOCK)
     assert model(b).save(keys, data) == 4
     with ThreadPoolExecutor(1) as thread:
-        began_s = time.monotonic()
-        drop = thread.submit(b.post, f"/cache/drop?namespace={name}")
-        wait_for(lambda: "dropping blocks" in b.log(), "the drop to begin")
-        assert not drop.done()
-        node.start()
+        with kv.clock.slowed():  # A drop gives up after 10 s.
+            drop = thread.submit(b.post, f"/cache/drop?namespace={name}")
+            wait_for(lambda: "dropping blocks" in b.log(), "the drop to begin")
+            assert not drop.done()
+            node.start()
         b.wait_metric(FAILING, 0)
-        late = time.monotonic() - began_s > DROP_DEADLINE_S / 2
-        with skipped_if(lambda: late, "the object cache started too late for the drop"):
-            assert drop.result()[0] == 200
+        assert drop.result()[0] == 200
     assert b.stop() == 0
     c = kv.manager(*shared(node))
     assert (restored(model(c), keys), restored(model(c, name="old"), old)) == (data, b"")

@@ -14,22 +14,20 @@ from kvhosts import bridged_hosts
 from kvpeers import KIB, registration, restored, wait_idle
 from kvplacement import wait_settled
 
-pytestmark = [
-    pytest.mark.alone,
-    pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root"),
-]
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
 LENGTH, STOCK, TICK_S, SETTLED_S = 8, 600, 0.05, 0.5
 RECOVERY_S = 5
 FAULTS = ("kill", "stop", "cut")
 NODES = ("a", "b", "c", "d")
-FLAGS = ("--catalog-replicas=2", "--membership-ttl-secs=30", "--http-remote-admin")
+FLAGS = ("--catalog-replicas=2", "--http-remote-admin")
 
 
 class Cluster:
     """The test runs on the hub."""
 
-    def __init__(self, kv):
+    def __init__(self, kv, lease_s):
+        flags = (*FLAGS, f"--membership-ttl-secs={lease_s}")
         self.hub, hosts = bridged_hosts(kv, 7)
         kv.enter_context(self.hub.entered())
         urls = {f"etcd{i}": f"http://{host.address}:2380" for i, host in enumerate(hosts[:3])}
@@ -44,7 +42,7 @@ class Cluster:
             etcd.wait_ready()
         for i, (node_id, host) in enumerate(zip(NODES, hosts[3:], strict=True)):
             etcds = self.etcds[i % 3 :] + self.etcds[: i % 3]  # Each member has a client.
-            manager = kv.member(etcds, node_id, NODES, *FLAGS, host=host.address, start=False)
+            manager = kv.member(etcds, node_id, NODES, *flags, host=host.address, start=False)
             self.managers.append(manager)
             self.hosts[manager] = host
             self.start(manager)
@@ -166,8 +164,8 @@ class Load:
 
 
 @contextlib.contextmanager
-def under_fault(kv, kind, name):
-    cluster = Cluster(kv)
+def under_fault(kv, kind, name, lease_s=30):
+    cluster = Cluster(kv, lease_s)
     victim = cluster.find(name)
     load = Load(cluster.managers, victim)
     with load.running():
@@ -179,14 +177,15 @@ def under_fault(kv, kind, name):
     wait_idle(*cluster.managers)
 
 
-@pytest.mark.parametrize(("kind", "name"), [("stop", "b"), ("kill", "leader")])
-def test_a_single_fault(kv, kind, name):
-    """A stall of another process would be a second fault, so this allows most of the lease."""
-    with under_fault(kv, kind, name) as load:
-        wait_for(lambda: load.hit_ratio(time.monotonic(), 2) >= 0.9, "hits", timeout_s=20)
+@pytest.mark.parametrize(("kind", "name", "lease_s"), [("stop", "b", 600), ("kill", "leader", 30)])
+def test_a_single_fault(kv, kind, name, lease_s):
+    """The hits return while the stopped manager is still a member."""
+    with under_fault(kv, kind, name, lease_s) as load:
+        wait_for(lambda: load.hit_ratio(time.monotonic(), 2) >= 0.9, "hits")
 
 
 @pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.parametrize(
     ("kind", "name"),
     [*itertools.product(FAULTS, (*NODES, "leader", "follower1", "follower2")), ("move", "leader")],

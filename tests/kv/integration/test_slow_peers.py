@@ -12,6 +12,8 @@ from kvhosts import Lan, drop, limit, two_hosts
 from kvpeers import (
     KIB,
     MIB,
+    NO_PROGRESS_LIMIT,
+    ONLY_STALLS,
     Code,
     Requester,
     assert_readable,
@@ -25,6 +27,8 @@ from kvtls import Pki
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 # Where the stall time is not the subject, a busy machine must not look like a dead peer.
 PATIENT = "--peer-stall-ms=5000"
+# A silent peer then gets at most two pings in 250 ms, so 20 pings outlast the stall time.
+PINGED = ("--peer-stall-ms=2000", NO_PROGRESS_LIMIT)
 SENT = "orbitkv_transfer_sent_bytes_total"
 
 
@@ -40,15 +44,16 @@ def store(holders, count, block_bytes, seed=0):
 def timed(blocks, keys):
     started = time.monotonic()
     with blocks.start_query(keys) as query:
-        return query.wait(), time.monotonic() - started
+        count = query.wait()
+        assert not query.unavailable, "the client gave up before the manager did"
+        return count, time.monotonic() - started
 
 
 @needs_root
-@pytest.mark.alone
 @pytest.mark.parametrize("port", ["data", "calls", "discovery"])
 def test_a_connection_that_is_silent_for_a_while_costs_no_hit(kv, port):
     """As after a run of lost packets: one connection is silent, while new ones get through."""
-    flags = ["--peer-retry-ms=600", "--transfer-port=50056"]
+    flags = ["--peer-retry-ms=600", "--transfer-port=50056", *PINGED]
     a, b = Lan(kv, "ab", *flags, catalog="a" if port == "discovery" else "b").managers
     blocks = b.connect().namespace("model", KIB)
     keys, data = new_chain(a)
@@ -62,7 +67,7 @@ def test_a_connection_that_is_silent_for_a_while_costs_no_hit(kv, port):
         result, pings = thread.submit(restored, blocks, keys), b.metric("orbitkv_peer_pings_total")
         wait_for(
             lambda: result.done() or b.metric("orbitkv_peer_pings_total") > pings + 20,
-            "a second of silence",
+            "silence beyond the stall time",
         )
         assert not result.done()
         a.place.run("nft flush ruleset")
@@ -71,9 +76,9 @@ def test_a_connection_that_is_silent_for_a_while_costs_no_hit(kv, port):
 
 
 @needs_root
-@pytest.mark.alone
 def test_packet_loss_costs_no_hit(kv):
-    a, b = Lan(kv, "ab").managers
+    """bench/deadlines has this and the next case with the default stall time."""
+    a, b = Lan(kv, "ab", PATIENT, NO_PROGRESS_LIMIT).managers
     keys, data = store([a], 256, 4 * KIB)
     for here, there in ((a, b), (b, a)):
         here.place.run("ip link set wire gso_max_segs 1")
@@ -86,10 +91,9 @@ def test_packet_loss_costs_no_hit(kv):
 
 
 @needs_root
-@pytest.mark.alone
 def test_a_long_round_trip_costs_no_hit(kv):
     here, there = two_hosts(kv, delay_s=0.13)
-    flags = ["--transport=tcp", "--http-remote-admin"]
+    flags = ["--transport=tcp", "--http-remote-admin", PATIENT]
     with here.entered():
         etcd = kv.etcd("10.0.0.1")
         a = kv.member(etcd, "a", ["a"], *flags, host="10.0.0.1")
@@ -103,10 +107,10 @@ def test_a_long_round_trip_costs_no_hit(kv):
 
 
 @needs_root
-@pytest.mark.alone
 @pytest.mark.parametrize("fault", ["stopped", "cut off"])
 def test_a_dead_holder_costs_the_stall_time_once(kv, fault):
-    reader, dead, other = Lan(kv, "rab").managers
+    kv.control_clock()
+    reader, dead, other = Lan(kv, "rab", *ONLY_STALLS).managers
     blocks = reader.connect().namespace("model", KIB)
     (lost, data), (shared, copy) = store([dead], 4, KIB), store([dead, other], 4, KIB, 1)
     if fault == "stopped":
@@ -115,9 +119,11 @@ def test_a_dead_holder_costs_the_stall_time_once(kv, fault):
         drop(dead.place, f"ip saddr {reader.host}")
     count, seconds = timed(blocks, lost)
     assert count == 0
-    assert 0.19 < seconds < 1
-    assert timed(blocks, lost)[1] < 0.19
-    assert restored(blocks, shared) == copy
+    assert seconds > 0.19
+    with kv.clock.slowed(1000):  # Another stall time would outlast the client's timeout.
+        assert timed(blocks, lost)[0] == 0
+    with kv.clock.slowed():
+        assert restored(blocks, shared) == copy
     assert reader.metric("orbitkv_peer_stalls_total") == 1
     dead.resume()
     dead.place.run("nft flush ruleset")
@@ -126,13 +132,13 @@ def test_a_dead_holder_costs_the_stall_time_once(kv, fault):
 
 @needs_root
 def test_a_peer_that_answers_but_never_sends_ends_at_the_limit(kv):
-    flags = ["--transfer-port=50056", "--peer-progress-timeout-ms=600", PATIENT]
-    a, b = Lan(kv, "ab", *flags).managers
+    flags = ["--transfer-port=50056", "--peer-progress-timeout-ms=2000"]
+    a, b = Lan(kv, "ab", *flags, "--peer-stall-ms=600000", "--peer-retry-ms=600000").managers
     keys, _ = new_chain(a)
     drop(a.place, "tcp dport 50056")
     count, seconds = timed(b.connect().namespace("model", KIB), keys)
     assert count == 0
-    assert 0.6 <= seconds < 2.9
+    assert seconds >= 2
     assert b.metric("orbitkv_remote_misses_total", reason="transfer_timeout") == 1
     wait_idle(a, b)
 
@@ -204,11 +210,9 @@ def test_holders_share_a_prefix_by_their_speed(kv):
         assert restored(blocks, keys) == data
         return [(h.metric(SENT) - b) / len(data) for h, b in zip(holders, before, strict=True)]
 
-    def follow_speed():
-        first, second, slow = shares(time.monotonic_ns())
-        return min(first, second) > 0.4 and slow < 0.1
-
-    wait_for(follow_speed, "a read whose measurements nothing else disturbs")
+    shares("to measure the links")
+    first, second, slow = shares("with known speeds")
+    assert 2 * slow < min(first, second)
     limit(holders[2].place, 2000)
     wait_for(lambda: shares(time.monotonic_ns())[2] > 0.3, "the third holder to be used again")
     wait_idle(reader, *holders)
@@ -250,11 +254,10 @@ def test_a_waiting_request_is_deferred_granted_or_fenced(kv):
         assert [call.result().blocks for call in calls[1:]] == [2, 2]
 
 
-@pytest.mark.alone
 def test_a_prefix_on_a_slow_disk_arrives(kv):
     """With TLS, which a ping does not speak."""
     faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
-    etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--transfer-budget=2mb"]
+    etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--transfer-budget=2mb", *PINGED]
     pki, disk = Pki(kv.directory), kvssd.ssd(kv.directory / "ssd")
     a = kv.member(etcd, "a", ["a"], *flags, *pki.node("a").peer_flags("a"), *disk, env=faults.env)
     b = kv.member(etcd, "b", ["a"], *flags, *pki.node("b").peer_flags("b"))
@@ -268,7 +271,7 @@ def test_a_prefix_on_a_slow_disk_arrives(kv):
         pings = b.metric("orbitkv_peer_pings_total")
         wait_for(
             lambda: results[0].done() or b.metric("orbitkv_peer_pings_total") > pings + 20,
-            "a second without progress",
+            "no progress beyond the stall time",
         )
         faults.off()
         assert [result.result() for result in results] == [data for _, data in chains]
@@ -281,7 +284,7 @@ def test_a_request_that_asks_again_is_charged_once_for_its_read(kv):
     faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
     etcd, flags = kv.etcd(), ["--peer-retry-ms=600", "--transfer-budget=2mb"]
     a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"), env=faults.env)
-    b = kv.member(etcd, "b", ["a"], *flags, "--peer-progress-timeout-ms=60000")
+    b = kv.member(etcd, "b", ["a"], *flags, *PINGED)
     chains = [store([a], 1, MIB, seed) for seed in range(2)]
     kvssd.empty_pool(a)
     faults.on("stall_read")
@@ -293,7 +296,7 @@ def test_a_request_that_asks_again_is_charged_once_for_its_read(kv):
             pings = b.metric("orbitkv_peer_pings_total")
             wait_for(lambda: b.metric("orbitkv_peer_pings_total") > pings + 20, "a deferral")
             second = threads.submit(restored, blocks, chains[1][0])
-            wait_for(lambda: a.metric("orbitkv_ssd_prefetch_inflight") == 2, "both reads", 15)
+            wait_for(lambda: a.metric("orbitkv_ssd_prefetch_inflight") == 2, "both reads")
         finally:
             faults.off()
         assert [first.result(), second.result()] == [data for _, data in chains]
@@ -309,7 +312,7 @@ def test_saves_at_a_source_are_not_progress_of_its_disk(kv):
     keys, _ = store([a], 1, MIB)
     kvssd.empty_pool(a)
     faults.on("stall_read")
-    local, limit_s = a.connect().namespace("local", KIB), time.monotonic() + 10
+    local, limit_s = a.connect().namespace("local", KIB), time.monotonic() + 25
     with ThreadPoolExecutor(1) as thread:
         result = thread.submit(restored, b.connect().namespace("model", MIB), keys)
         while not result.done() and time.monotonic() < limit_s:

@@ -180,6 +180,7 @@ def test_a_damaged_block_is_not_taken_from_a_peer(kv, transport):
 
 def test_equal_managers_release_every_grant_after_a_fault_at_each_step(kv, transport):
     """Managers booted from one image have the same addresses, sequences, slots and generations."""
+    kv.control_clock()
     etcd, same_addresses = kv.etcd(), ["setarch", "--addr-no-randomize"]
     a, b, c = (kv.member(etcd, node, ["b"], LONG_LEASE, wrap=same_addresses) for node in "abc")
     readers = {manager: manager.connect().namespace("model", KIB) for manager in (b, c)}

@@ -4,13 +4,12 @@ import os
 import re
 import shlex
 import threading
-import time
 from pathlib import Path
 
 import pytest
 from kvharness import ROOT, Etcd, Manager, hashes, manager_binary, payload, request, wait_for
 from kvhosts import two_hosts
-from kvpeers import assert_readable, skipped_if
+from kvpeers import assert_readable
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 MIB = 1 << 20
@@ -26,6 +25,7 @@ def printed_commands():
 @pytest.fixture
 def hosts(kv):
     """Both managers. They share a /tmp of their own, so their default sockets collide."""
+    kv.control_clock()
     hosts = two_hosts(kv)
     hosts[0].run("ip addr add 10.0.0.101/24 dev wire")
     with hosts[0].entered():
@@ -37,7 +37,8 @@ def hosts(kv):
     names = ("orbitkv-50055.sock", "orbitkv-50055-cache-b.sock")
     managers = []
     for host, flags, name in zip(hosts, printed_commands(), names, strict=True):
-        manager = kv.own(Manager(kv.directory, name, kv.sockets / name, []))
+        manager = kv.own(Manager(kv.directory, name, kv.sockets / name, [], env=kv.clock.env()))
+        manager.clock = kv.clock
         kv.callback(manager.finish)
         manager.command, manager.http_port, manager.place = [*wrap, *flags], 9091, host
         manager.node_id = flags[flags.index("--node-id") + 1]
@@ -65,7 +66,7 @@ def test_a_prefix_crosses_the_network(hosts):
     keys, data, out = hashes(16), payload(16 * MIB), bytearray(16 * MIB)
     save_at(a, keys, data)
     blocks = b.connect().namespace("model", MIB)
-    with skipped_if(lambda: metric(b, "orbitkv_peer_stalls_total"), "a healthy peer stalled"):
+    with b.clock.slowed():
         assert blocks.restore(keys, out) == 16
     assert out == data
     assert metric(b, "orbitkv_remote_fetch_bytes_total") == len(data)
@@ -90,17 +91,18 @@ def test_a_fault_in_mid_transfer_is_a_miss_and_leaves_nothing_pinned(hosts, faul
     a.place.run("tc qdisc add dev wire root tbf rate 16mbit burst 64kb latency 20ms")
     blocks, found = b.connect().namespace("model", MIB), []
     reader = threading.Thread(target=lambda: found.append(blocks.restore(keys, out)))
-    reader.start()
     try:
-        wait_for(lambda: metric(b, "orbitkv_transfer_received_bytes_total") > 0, "the transfer")
+        with b.clock.slowed():
+            reader.start()
+            wait_for(lambda: metric(b, "orbitkv_transfer_received_bytes_total") > 0, "the transfer")
         if fault == "link down":
             a.place.run("ip link set wire down")
         else:
             (a if fault == "source killed" else b).kill()
-        started = time.monotonic()
     finally:
         reader.join()
-    assert fault != "link down" or time.monotonic() - started < 2.9
+    if fault == "link down":
+        assert metric(b, "orbitkv_peer_stalls_total") > 0
     assert found[0] < 24
     assert out == data[: found[0] * MIB].ljust(len(out), b"\0")
     for manager in (m for m in hosts if m.process is not None):

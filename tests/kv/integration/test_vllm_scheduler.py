@@ -118,15 +118,21 @@ def test_a_short_hit_is_not_loaded(kv, parts, least, computed, hit):
     assert (manager.metric("orbitkv_cache_block_hits_total") == 0) == (least == 10)
 
 
-def test_the_schedulers_wait_is_limited_for_the_whole_step(kv, parts):
+def test_the_schedulers_wait_is_limited_for_the_whole_step(kv, parts, monkeypatch):
     side, manager, request = with_options(kv, parts, scheduler_wait_ms=200)
+    waits_s, wait = [], orbitkv.Operation.wait
+
+    def recorded_wait(operation, timeout=None):
+        waits_s.append(timeout)
+        return wait(operation, timeout)
+
+    monkeypatch.setattr(orbitkv.Operation, "wait", recorded_wait)
     manager.pause()
-    start_s = time.monotonic()
     for number in range(30):
         other = SimpleNamespace(**{**vars(request), "request_id": str(number)})
         side.add(other)
         assert side.match(other, 0) is None
-    assert 0.2 <= time.monotonic() - start_s < 15 * 0.2
+    assert sum(waits_s) == pytest.approx(0.2)
     manager.resume()
 
 
