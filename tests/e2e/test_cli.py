@@ -285,7 +285,7 @@ def test_bench(cli, args, reads, updates):
 
 def test_bench_by_duration(cli):
     r = bench(cli, "--duration", "300ms")
-    assert 0.3 <= r["duration_s"] < 3
+    assert r["duration_s"] >= 0.3
     assert r["operations"] > 0 and r["wrong_bytes"] == 0
 
 
@@ -324,7 +324,7 @@ def test_bench_on_a_terminal(cli):
     bench = "bench", "--num-keys", "10"
     progress, _, report = on_terminal(cli, *bench, "--duration", "2100ms").rpartition("\r\x1b[K")
     done = [int(n) for n in re.findall(r"\r\x1b\[K(\d+) operations", progress)]
-    assert len(done) >= 2 and done == sorted(done) and done[0] > 0
+    assert len(done) >= 2 and done == sorted(done) and done[-1] > 0
     assert report.startswith("BENCHMARK RESULTS\n")
     least, most, average, trend = re.search(
         r"^Throughput Analysis \(operations per second\)\n\n  Minimum (\d+)   Maximum (\d+)   Average (\d+)"

@@ -109,14 +109,13 @@ def test_every_node_answers_for_every_key(members, rejoin):
 
 
 def test_a_graceful_leave_is_seen_at_once(members):
-    one, two, three = members(3)
+    one, two, three = members(3, "-heartbeat-timeout", "1h", "-drain-timeout", "10m")
     all_see([one, two, three], active=3)
     # A call in progress holds LEAVING up, so that it can be seen.
     hold = socket.create_connection(("127.0.0.1", three.http_port), timeout=30)
     hold.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
                  b"Content-Length: 10\r\n\r\n12345")
     wait_for(lambda: three.metrics()["ocache_streams_active"] > 0, 30, "the call")
-    began = time.monotonic()
     three.signal()
     all_see([one, two], active=2, leaving=1)
     assert one.states() == {"node1": "ACTIVE", "node2": "ACTIVE", "node3": "LEAVING"}
@@ -124,7 +123,6 @@ def test_a_graceful_leave_is_seen_at_once(members):
     assert three.wait() == 0, three.log()
     hold.close()
     all_see([one, two], active=2)
-    assert time.monotonic() - began < 55  # it is not the heartbeat timeout that tells
     assert wait_for(lambda: one.metrics()["ocache_cluster_gossip_members"] == 2, 30)
     assert one.metrics()["ocache_cluster_nodes_marked_down_total"] == 0
 

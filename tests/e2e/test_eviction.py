@@ -5,11 +5,18 @@ import socket
 import grpc
 import pytest
 
-from harness import CHUNK, error_of, pattern, run, wait_for
+from harness import CHUNK, error_of, pattern, run, tmpfs, wait_for
 from libocache import SIMPLE, library
 
 Code = grpc.StatusCode
 KIB, MIB = 1 << 10, 1 << 20
+
+
+@pytest.fixture
+def in_memory(tmp_path):
+    """A data directory. While syncs take seconds, as on a busy disk, a cap of a few dozen values may cost one that is new."""
+    with tmpfs(tmp_path, "size=8g") as volume:
+        yield volume / "data"
 
 
 def used_bytes(node):
@@ -31,13 +38,12 @@ def put_many(c, prefix, count, size):
         assert all(call.result().success for call in calls)
 
 
-@pytest.mark.alone  # while syncs take seconds, a cap of a few dozen values may cost one that is new
 @pytest.mark.parametrize("policy", ["lru", "fifo", "s3fifo"])
 @pytest.mark.parametrize("size", [30 * KIB, 700 * KIB])
-def test_E1_no_put_is_refused_and_the_cap_holds(new_node, policy, size):
+def test_E1_no_put_is_refused_and_the_cap_holds(new_node, in_memory, policy, size):
     """Twice the cap is written: every put succeeds, new values are there, bytes stay below the cap, and not far below."""
     cap = 24 * MIB
-    n = new_node("-max-disk-usage", str(cap), "-eviction-policy", policy, "-memory", "0")
+    n = new_node("-max-disk-usage", str(cap), "-eviction-policy", policy, "-memory", "0", directory=in_memory)
     count = 2 * cap // size
     with n.client() as c:
         for i in range(count):
@@ -56,12 +62,11 @@ def test_E1_no_put_is_refused_and_the_cap_holds(new_node, policy, size):
     assert n.stop() == 0
 
 
-@pytest.mark.alone
 @pytest.mark.parametrize("policy", ["lru", "fifo", "s3fifo"])
-def test_E1_it_evicts_down_to_nine_tenths(new_node, policy):
+def test_E1_it_evicts_down_to_nine_tenths(new_node, in_memory, policy):
     """Once the cap was reached, nine tenths of it are in use at every moment, nearly all by values that are there."""
     cap = 96 * MIB
-    n = new_node("-max-disk-usage", str(cap), "-eviction-policy", policy, "-memory", "0")
+    n = new_node("-max-disk-usage", str(cap), "-eviction-policy", policy, "-memory", "0", directory=in_memory)
     sizes = [(700 if i % 8 == 0 else 100) * KIB for i in range(800)]  # 137 MiB
     written = 0
     with n.client() as c:
@@ -159,11 +164,10 @@ def test_nothing_is_evicted_for_what_libocache_knows_to_be_too_long(new_node):
         assert len(c.list_all()) == 12
 
 
-@pytest.mark.alone  # as above
 @pytest.mark.parametrize("policy", ["lru", "fifo", "s3fifo"])
-def test_E9_a_value_just_put_is_there(new_node, policy):
+def test_E9_a_value_just_put_is_there(new_node, in_memory, policy):
     """On a full volume of value files that are read all the time, the newest is not the first to go."""
-    n = new_node("-max-disk-usage", "48MiB", "-eviction-policy", policy, "-memory", "0")
+    n = new_node("-max-disk-usage", "48MiB", "-eviction-policy", policy, "-memory", "0", directory=in_memory)
     size = 2 * MIB
     with n.client() as c:
         for i in range(60):

@@ -16,10 +16,7 @@ from cli import PyServer
 from h2raw import DATA, END_STREAM, Peer, field, frame, grpc_message
 from harness import error_of, http_get, pattern, raw_connection, stubs, wait_for
 from ring import Ring
-
-# Seconds that a call for a healthy node may take while another is dead: less than the 3 of an attempt to connect and the 5
-# after which a silent node is given up.
-SOON = 2
+from slow_clock import SlowClock
 
 
 @pytest.fixture(scope="module")
@@ -136,10 +133,11 @@ def test_a_value_in_front_of_its_key(ring, size):
             with via.client() as c:
                 raw = [lambda b: b, c.pb.PutResponse.FromString]
                 unary = c.channel.unary_unary("/cache.CacheService/PutObject", *raw)
-                assert unary(data_first(key, value, ttl=100), timeout=30).success
+                before = int(time.time())
+                assert unary(data_first(key, value, ttl=1000), timeout=30).success
                 assert c.get(key) == value
                 stat = stubs().ocache_pb2_grpc.ObjectsStub(c.channel).Stat(stubs().ocache_pb2.StatRequest(key=key))
-                assert 90 <= stat.expires_at_seconds - time.time() <= 101
+                assert before + 999 <= stat.expires_at_seconds <= time.time() + 1001
                 # More messages follow the first.
                 stream = c.channel.stream_unary("/cache.CacheService/Put", *raw)
                 more = c.pb.PutRequest(data=b"and more").SerializeToString()
@@ -562,7 +560,7 @@ def test_killed_node_fails_only_its_keys(new_ring):
         for _ in range(8):
             lost = c.stub.PutObject.future(stubs().cache_pb2.PutRequest(key=keys["n2"], data=b"other"), timeout=60)
             for healthy in keys["n0"], keys["n1"]:
-                assert c.get(healthy, timeout=SOON) == b"value"
+                assert c.get(healthy) == b"value"
             assert lost.exception().code() == grpc.StatusCode.UNAVAILABLE
             code, text = error_of(lambda: c.get(keys["n2"]))
             assert code == grpc.StatusCode.UNAVAILABLE and "'n2'" in text
@@ -601,11 +599,14 @@ def test_killed_in_the_middle_of_a_stream(new_ring):
             for _ in stream:
                 pass
         assert e.value.code() == grpc.StatusCode.UNAVAILABLE and "'n1'" in e.value.details()
-        assert c.get(other, timeout=SOON) == b"other"
+        assert c.get(other) == b"other"
 
 
-def test_stopped_node_ends_in_time_and_disturbs_nobody(new_ring):
-    ring = new_ring
+def test_stopped_node_ends_in_time_and_disturbs_nobody(request, tmp_path):
+    clock = SlowClock(tmp_path)
+    ring = Ring(tmp_path, env=clock.env())
+    request.addfinalizer(ring.close)
+    ring.start()
     owner = ring.nodes[1]
     key, other = ring.key_of(owner, "stop"), ring.key_of(ring.nodes[2], "stop")
     with ring.nodes[0].client() as c:
@@ -613,11 +614,13 @@ def test_stopped_node_ends_in_time_and_disturbs_nobody(new_ring):
         c.put(other, b"other")
         owner.signal(signal.SIGSTOP)
         try:
-            waiting = c.stub.PutObject.future(
-                stubs().cache_pb2.PutRequest(key=key, data=b"y"), timeout=60)
-            assert error_of(lambda: c.get(key, timeout=1))[0] == grpc.StatusCode.DEADLINE_EXCEEDED
+            with clock.slowed():  # a silent node is given up after 5 s
+                waiting = c.stub.PutObject.future(
+                    stubs().cache_pb2.PutRequest(key=key, data=b"y"), timeout=60)
+                assert error_of(lambda: c.get(key, timeout=1))[0] == grpc.StatusCode.DEADLINE_EXCEEDED
+                assert c.get(other) == b"other" and not waiting.done()
             while not waiting.done():  # also in the moment when the node is given up
-                assert c.get(other, timeout=SOON) == b"other"
+                assert c.get(other) == b"other"
                 time.sleep(0.002)
             assert waiting.exception().code() == grpc.StatusCode.UNAVAILABLE
             assert "'n1'" in waiting.exception().details()

@@ -112,18 +112,19 @@ def test_every_cut_has_the_answer_of_a_single_node(node, nodes, fields, status):
                 assert c.find("odd") == (b"value" if status == 0 else None)
 
 
-def test_many_fields_byte_by_byte_cost_in_proportion(nodes):
-    """Looked at again for every byte they would be 64 million fields a put; once, 8,000."""
-    def cpu_s(fields):
-        body = b"".join(frame(DATA, 0, 1, bytes([byte])) for byte in grpc_message(fields))
-        before = nodes[0].cpu_seconds()
-        with Peer(nodes[0].grpc_port) as p:
-            p.call(1, PUT, raw=b"", end=False)
-            p.send(body + frame(DATA, END_STREAM, 1))
-            assert p.answer(1).status == 0
-        return nodes[0].cpu_seconds() - before
-    key, many = field(1, b"many"), field(9, 0) * 8000
-    assert min(cpu_s(many + key) for _ in range(3)) < 20 * cpu_s(key + many)
+def put_byte_by_byte(node, fields):
+    body = b"".join(frame(DATA, 0, 1, bytes([byte])) for byte in grpc_message(fields))
+    with Peer(node.grpc_port) as p:
+        p.call(1, PUT, raw=b"", end=False)
+        p.send(body + frame(DATA, END_STREAM, 1))
+        assert p.answer(1).status == 0
+
+
+def test_many_fields_byte_by_byte(nodes):
+    """bench/deadlines checks that they are not parsed again for every byte."""
+    put_byte_by_byte(nodes[0], field(9, 0) * 8000 + field(1, b"many") + field(3, b"v"))
+    with nodes[1].client() as c:
+        assert c.get("many") == b"v"
 
 
 @pytest.mark.parametrize("sizes", [(250_000, 20_000, 300_000), (262_100, 262_144)])

@@ -202,7 +202,7 @@ SLOW = {
 @pytest.mark.parametrize("name", SLOW)
 def test_slow_heads(new_node, name):
     """A head that comes byte by byte: 408 when the handshake time has passed, however busy the drip."""
-    n = new_node("-handshake-timeout", "600ms", "-stall-timeout", "600ms")
+    n = new_node("-handshake-timeout", "2s", "-stall-timeout", "2s")
     with Siege(n, connections=50) as s:
         peers = [s.keep(raw_connection(n.http_port)) for _ in range(50)]
         text, open_ = SLOW[name], list(peers)
@@ -222,7 +222,7 @@ def test_slow_heads(new_node, name):
 
 @pytest.mark.parametrize("drip", [False, True], ids=["silent", "dripping"])
 def test_slow_bodies(new_node, drip):
-    n = new_node("-handshake-timeout", "10s", "-stall-timeout", "500ms")
+    n = new_node("-handshake-timeout", "10s", "-stall-timeout", "2s")
     with Siege(n, connections=20) as s:
         peers = [s.keep(raw_connection(n.http_port)) for _ in range(20)]
         for i, c in enumerate(peers):
@@ -244,7 +244,7 @@ def test_slow_bodies(new_node, drip):
 
 def test_idle_connections_go(new_node):
     """Between requests, before the first and with nothing but empty lines: the stall time."""
-    n = new_node("-stall-timeout", "500ms", "-handshake-timeout", "500ms")
+    n = new_node("-stall-timeout", "2s", "-handshake-timeout", "2s")
     with Siege(n, connections=60) as s:
         for text in (b"", b"\r\n" * 10, b"GET /health HTTP/1.1\r\n" + HOST + b"\r\n", b"PRI * HTTP/1.1\r\n\r\n"):
             for _ in range(15):

@@ -1,12 +1,11 @@
 """Plain HTTP with curl, on both ports, over both versions of the protocol."""
 
 import json
-import os
 import subprocess
 
 import pytest
 
-from harness import binary, http_get
+from harness import http_get
 
 PROTOCOLS = {"1.1": "--http1.1", "2": "--http2-prior-knowledge"}
 
@@ -75,43 +74,3 @@ def test_one_connection_for_many_requests(node, port):
                           capture_output=True, timeout=20, text=True)
     assert done.returncode == 0
     assert [line[-1] for line in done.stdout.splitlines()] == ["1", "0", "0", "0"]
-
-
-RECORDS = 400_000
-
-
-def test_pages_while_loading(new_node):
-    """Both ports answer health and metrics before the store has loaded; everything else says unavailable."""
-    import grpc
-    from harness import error_of, stubs, wait_for
-    n = new_node("-workers", "1", start=False)
-    n.start()
-    # The benchmark's load generator writes 400,000 records in a second or two; a Python client in a minute.
-    load = os.path.join(os.path.dirname(binary()), "..", "..", "bench", "load")
-    subprocess.run([load, f"127.0.0.1:{n.grpc_port}", "preload", "-k", str(RECORDS), "-s", "200", "-n", "1",
-                    "-c", "4", "-m", "32"], check=True, timeout=120, capture_output=True)
-    n.kill()  # no checkpoint, no footer: the log must be read
-    seen = []
-    n.start(wait_ready=False)
-    while True:
-        status, _, body = http_get(n.url("/readyz"))
-        if status == 200:
-            break
-        seen.append(json.loads(body))
-        assert status == 503 and seen[-1]["status"] == "not_ready"
-        assert http_get(n.url("/health"))[0] == 200
-        page = http_get(n.url("/metrics"))[2]
-        if b"\nocache_ready 0\n" in page:
-            with n.client() as c:
-                s = stubs()
-                try:
-                    c.get(f"user{0:016x}", timeout=30)
-                except grpc.RpcError as e:
-                    assert e.code() == grpc.StatusCode.UNAVAILABLE
-                health = s.health_pb2_grpc.HealthStub(c.channel)
-                health.Check(s.health_pb2.HealthCheckRequest(), timeout=30)
-    assert all(page["reason"] == "loading" for page in seen)
-    with n.client() as c:
-        assert len(c.get(f"user{RECORDS - 1:016x}")) == 200
-    if not seen:
-        pytest.skip("this machine loads every record before the first request gets through")

@@ -542,13 +542,15 @@ def test_raw_misses(api, name):
 
 
 def test_T1_raw_time_to_live(api, name):
+    began = time.monotonic()
     for i, (path, headers) in enumerate([("?ttl_seconds=2", {}), ("?ttlSeconds=2", {}), ("", {"X-Ttl-Seconds": "2"}),
                                          ("?ttl_seconds=2", {"X-Ttl-Seconds": "99"})]):
         assert api.raw(f"{name}-{i}", b"x", path, **headers).status == 200
-    assert api.get_raw(f"{name}-3").status == 200
     assert api.put(f"{name}-4", b"x", ttlSeconds=2).status == 200
     assert api.put(f"{name}-5", b"x", ttl_seconds="2").status == 200
     with api.node.client() as c:
+        wait_for(lambda: api.get_raw(f"{name}-3").status == 404, 60, "expiry")
+        assert time.monotonic() - began > 1
         for i in range(6):
             wait_for(lambda: c.find(f"{name}-{i}") is None, 60, "expiry")
             assert api.get_raw(f"{name}-{i}").status == 404

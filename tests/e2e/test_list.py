@@ -91,8 +91,9 @@ def test_F10_expired_and_deleted_are_skipped(client, key, tree):
 
 def test_F10_has_more_does_not_count_the_expired(client, key):
     client.put(key + "1", b"v")
-    client.put(key + "2", b"v", ttl=3)  # whole seconds: 1 may be over at once
+    client.put(key + "2", b"v", ttl=3600)
     assert client.list_page(key, 1).has_more
+    client.put(key + "2", b"v", ttl=1)
     wait_for(lambda: client.find(key + "2") is None, 60, "expiry")
     page = client.list_page(key, 1)
     assert list(page.keys) == [key + "1"] and not page.has_more

@@ -16,7 +16,6 @@ import kv_listeners
 import listeners
 
 ROWS = listeners.ROWS + kv_listeners.ROWS
-HOLD_MS = 50
 
 
 def check_connections(listener, _):
@@ -43,15 +42,6 @@ def resident_bytes(pid, name):
     return int(re.search(rf"{name}:\s+(\d+) kB", status)[1]) << 10
 
 
-def thread_times_ms(listener):
-    tasks = Path(f"/proc/{listener.pid}/task").iterdir()
-    files = [
-        t / "schedstat" for t in tasks if (t / "comm").read_text().startswith(listener.threads)
-    ]
-    assert files, f"no thread is named {listener.threads}"
-    return lambda: sum(int(file.read_text().split()[0]) for file in files) / 1e6
-
-
 def check_hog(listener, open_one):
     listener.with_little_memory()
     ask = listener.client()
@@ -71,26 +61,14 @@ def check_oversized(listener, send):
     listener.client()()
 
 
-def longest_hold_ms(listener, request):
-    """The most CPU time that the daemon's threads used while another client waited for them."""
-    ask, used_ms, longest = listener.client(), thread_times_ms(listener), 0
-    with ThreadPoolExecutor(1) as pool:
-        running, before = pool.submit(request), used_ms()
-        while not running.done():
-            ask()
-            now = used_ms()
-            longest, before = max(longest, now - before), now
-        running.result()
-    return longest
-
-
 def check_costly(listener, prepare):
-    """A busy machine can only add to a measurement, so the least of a few counts."""
-    request, times = prepare(), []
-    while len(times) < 5 and min(times, default=HOLD_MS + 1) > HOLD_MS:
-        times.append(longest_hold_ms(listener, request))
-    print(f"held for {times} ms")
-    assert min(times) <= HOLD_MS
+    """bench/deadlines measures for how long the request holds up the other client."""
+    request, ask = prepare(), listener.client()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(request)
+        ask()
+        running.result()
+    listener.client()()
 
 
 def check_share(_, run):
@@ -111,10 +89,7 @@ def cases():
         yield pytest.param(row, check_connections, None, id=f"{row.row}-connections", marks=marks)
         for name in dir(row):
             if (kind := name.partition("_")[0]) in CHECKS:
-                alone = [pytest.mark.alone] * (kind == "costly")
-                yield pytest.param(
-                    row, CHECKS[kind], name, id=f"{row.row}-{name}", marks=marks + alone
-                )
+                yield pytest.param(row, CHECKS[kind], name, id=f"{row.row}-{name}", marks=marks)
 
 
 @pytest.mark.parametrize(("row", "check", "case"), list(cases()))

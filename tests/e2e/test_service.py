@@ -15,6 +15,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from harness import CHUNK, ROOT, Client, error_of, http_get, pattern, run, stubs, wait_for
+from slow_clock import SlowClock
 from siege import peak_rss, reset_peak
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -98,31 +99,33 @@ def test_F14_slow_readers_hold_little_memory(new_node):
     assert n.stop() == 0
 
 
-@pytest.mark.alone  # the node gives up uploads that pause for 5 s while others wait
-def test_F14_slow_writers_hold_little_memory(new_node):
+def test_F14_slow_writers_hold_little_memory(new_node, tmp_path):
     """240 MiB in uploads that stop half a chunk before their end."""
-    n = new_node(*LITTLE)
+    clock = SlowClock(tmp_path)
+    n = new_node(*LITTLE, env=clock.env())
     base = n.rss_bytes()
     reset_peak(n)
     stop = threading.Event()
     clients = [n.client() for _ in range(8)]
     calls = []
     begin = pattern(MIB + 200 * KIB)
-    for i, c in enumerate(clients):
-        for k in range(25):
-            def messages(c=c, i=i, k=k):
-                yield c.pb.PutRequest(key=f"k{i}-{k}", data=begin)
-                stop.wait(60)
-                yield c.pb.PutRequest(data=b"end")
-            calls.append((c, f"k{i}-{k}", c.stub.Put.future(messages())))
-    # 200 uploads that hold half a chunk each need more than there are large buffers.
-    wait_for(lambda: n.metrics()["ocache_buffer_waiting"] > 0, 60, "uploads to wait for a buffer")
-    m = n.metrics()
-    assert m["ocache_rpc_receive_used_bytes"] > 0 and m['ocache_buffer_mapped_bytes{size="bulk"}'] > 0
-    with n.client() as c:
-        c.put("small", b"still served")
-        assert c.get("small") == b"still served"
-    stop.set()
+    with clock.slowed(10):  # the node gives up uploads that pause for 5 s while others wait
+        for i, c in enumerate(clients):
+            for k in range(25):
+                def messages(c=c, i=i, k=k):
+                    yield c.pb.PutRequest(key=f"k{i}-{k}", data=begin)
+                    stop.wait(60)
+                    yield c.pb.PutRequest(data=b"end")
+                calls.append((c, f"k{i}-{k}", c.stub.Put.future(messages())))
+        # 200 uploads that hold half a chunk each need more than there are large buffers.
+        wait_for(lambda: n.metrics()["ocache_buffer_waiting"] > 0, 60, "uploads to wait for a buffer")
+        m = n.metrics()
+        assert m["ocache_rpc_receive_used_bytes"] > 0 and m['ocache_buffer_mapped_bytes{size="bulk"}'] > 0
+        with n.client() as c:
+            c.put("small", b"still served")
+            assert c.get("small") == b"still served"
+        stop.set()
+        wait_for(lambda: all(call.done() for _, _, call in calls), 120, "the uploads to end")
     done = refused = 0
     for c, k, call in calls:
         try:
@@ -385,19 +388,13 @@ def test_metrics_are_well_formed_and_count(new_node):
     assert m['ocache_rpc_duration_ms_bucket{method="Get",le="+Inf"}'] == 3
 
 
-@pytest.mark.alone
-def test_idle_costs_little(new_node):
+def test_idle_costs_little_memory(new_node):
+    """bench/deadlines measures its CPU time."""
     n = new_node()
     with n.client() as c:
         c.put("k", b"v")
         c.get("k")
     assert n.rss_bytes() < 16 * MIB
-    def used_in(seconds):
-        before = n.cpu_seconds()
-        time.sleep(seconds)  # what is measured is a stretch of doing nothing
-        return n.cpu_seconds() - before
-    # The best of three: what a busy machine adds is not ours.
-    assert any(used_in(2) / 2 < 0.003 for _ in range(3))
 
 
 def test_log_says_what_matters(new_node):

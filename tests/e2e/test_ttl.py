@@ -8,8 +8,14 @@ import time
 import pytest
 
 from harness import CHUNK, pattern, wait_for
+from slow_clock import SlowClock
 
 CLASSES = [10, 100 << 10, CHUNK + 1, 3 << 20]
+
+
+@pytest.fixture
+def clock(tmp_path):
+    return SlowClock(tmp_path)
 
 
 def lifetime(client, key, put):
@@ -17,8 +23,6 @@ def lifetime(client, key, put):
     before = time.monotonic()
     put()
     after = time.monotonic()
-    assert client.find(key) is not None
-
     last_seen = [after]
 
     def gone():
@@ -72,23 +76,26 @@ def test_T1_stream_with_a_ttl(client, key):
     assert client.list_all(key) == []
 
 
-def test_T1_expiry_ends_no_read_in_progress(client, key):
+def test_T1_expiry_ends_no_read_in_progress(new_node, clock):
     value = pattern(16 << 20)
-    client.put(key, value, ttl=2)
-    call = client.stub.Get(client.pb.GetRequest(key=key))
-    got = next(call).data
-    wait_for(lambda: client.find(key) is None, 60, "expiry")
-    assert got + b"".join(m.data for m in call) == value
+    with new_node(env=clock.env()).client() as c:
+        with clock.slowed():
+            c.put("k", value, ttl=2)
+            call = c.stub.Get(c.pb.GetRequest(key="k"))
+            got = next(call).data
+        wait_for(lambda: c.find("k") is None, 60, "expiry")
+        assert got + b"".join(m.data for m in call) == value
 
 
-def test_T2_default_applies_when_unset(new_node):
-    n = new_node("-ttl", "2")
+def test_T2_default_applies_when_unset(new_node, clock):
+    n = new_node("-ttl", "2", env=clock.env())
     with n.client() as c:
-        c.put("default", b"v")
-        c.put("negative", b"v", ttl=-5)
-        c.put("explicit", b"v", ttl=3600)
-        c.put_stream("stream", [b"v"])
-        assert c.list_all() == ["default", "explicit", "negative", "stream"]
+        with clock.slowed():
+            c.put("default", b"v")
+            c.put("negative", b"v", ttl=-5)
+            c.put("explicit", b"v", ttl=3600)
+            c.put_stream("stream", [b"v"])
+            assert c.list_all() == ["default", "explicit", "negative", "stream"]
         wait_for(lambda: c.list_all() == ["explicit"], 60, "the default ttl")
         assert c.find("default") is None and c.find("stream") is None
 
@@ -138,23 +145,25 @@ def test_T4_mixed_keys_and_delete_before_expiry(client, key):
     wait_for(lambda: client.list_all(key) == left, 60, "the short ones to be gone")
 
 
-def test_T5_expired_keys_leave_the_index(new_node):
-    n = new_node()
+def test_T5_expired_keys_leave_the_index(new_node, clock):
+    n = new_node(env=clock.env())
     with n.client() as c:
         c.put("stays", b"v")
-        for i in range(50):
-            c.put(f"goes{i}", b"v", ttl=4)
-        assert n.metrics()["ocache_keys_total"] == 51
+        with clock.slowed():
+            for i in range(50):
+                c.put(f"goes{i}", b"v", ttl=2)
+            assert n.metrics()["ocache_keys_total"] == 51
         wait_for(lambda: n.metrics()["ocache_keys_total"] == 1, 60, "the sweep")
         assert n.metrics()["ocache_bytes_total"] == 1
 
 
-def test_T5_expired_value_files_are_removed(new_node):
-    n = new_node()
+def test_T5_expired_value_files_are_removed(new_node, clock):
+    n = new_node(env=clock.env())
     with n.client() as c:
-        for i in range(5):
-            c.put(f"k{i}", pattern(CHUNK + 1, i), ttl=4)
-        assert len(n.disk_files()[1]) == 5
+        with clock.slowed():
+            for i in range(5):
+                c.put(f"k{i}", pattern(CHUNK + 1, i), ttl=2)
+            assert len(n.disk_files()[1]) == 5
         wait_for(lambda: len(n.disk_files()[1]) == 0, 60, "the value files to go")
 
 

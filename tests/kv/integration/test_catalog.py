@@ -225,6 +225,7 @@ def test_a_stopped_host_holds_up_only_its_own_lookups(kv):
 
 
 def test_cold_lookups_are_batched_and_warm_ones_need_no_call(kv):
+    kv.control_clock()
     etcd = kv.etcd()
     host, owner, reader = (kv.member(etcd, n, ["a"], LONG_LEASE) for n in ("a", "owner", "reader"))
     keys = [key.ljust(255, b"x") for key in hashes(257)]  # the longest hashes
@@ -234,16 +235,12 @@ def test_cold_lookups_are_batched_and_warm_ones_need_no_call(kv):
     reader.sync()  # it now knows the host, and so the owner, which registered before itself
 
     blocks = blocks_of(reader)
-    blocks.lookup(keys)
-    reader.wait_metric(LOOKUP_RPCS, 3, result="ok")
+    with kv.clock.slowed():  # Candidates are cached for 5 s.
+        for _ in ("cold", "warm"):
+            assert blocks.lookup(keys) == 257
+            assert reader.metric(LOOKUP_RPCS) == reader.metric(LOOKUP_RPCS, result="ok") == 3
     assert reader.metric("orbitkv_candidate_lookup_keys_total") == 257
     assert host.metric("orbitkv_catalog_rpc_requests_total", method="LocateBlocks") == 3
-
-    def warm():
-        calls = reader.metric(LOOKUP_RPCS)
-        return blocks.lookup(keys) == 257 and reader.metric(LOOKUP_RPCS) == calls
-
-    wait_for(warm, "a lookup from the candidate cache")
 
 
 def test_a_full_host_keeps_new_and_used_prefixes_and_is_repaired_when_it_has_room(kv):

@@ -268,9 +268,15 @@ def test_gpu_check_finds_the_limits_of_a_timed_driver(site):
     flags = ["--device=0", "--mib=2", "--piece-kib=8", "--piece-kib=1024"]
     status, report = gpu_check(manager, *flags, f"--manager={manager.host}:{manager.http_port}")
     sizing = report["sizing"]
-    assert (status, sizing["slow_pieces_kib"], sizing["cores"]) == (0, [8], 3)
+    assert status == 0
+    assert min(each["restore_gb_s"] for each in report["results"]) <= 0.007  # 8 KiB in 1.2 ms
     assert 0 < sizing["link_gb_s"] <= 0.04
     assert "(measured)" in sizing["text"][-1]
+
+
+def test_the_sizing_names_pieces_that_are_too_small():
+    sizing = _gpu_sizing.size([Restore(8, 0.007, 1), Restore(1024, 0.039, 1)], 0.04, 1, None)
+    assert (sizing.slow_pieces_kib, sizing.cores) == ([8], 3)
 
 
 @pytest.mark.parametrize(
