@@ -172,8 +172,9 @@ def test_delay(trio):
         for key in load.well[:3]:
             c.find(key.name)
     busy(load, 4)
+    load.until(lambda: min(load.counts["ill_written"], load.counts["ill_read"]) > 5, 60, "calls through node3")
     load.stop()
-    assert load.errors == [] and load.counts["ill_written"] > 5 and load.counts["ill_read"] > 5
+    assert load.errors == []
     assert all(n.sees(active=3) for n in nodes)
     assert all(n.metrics()["ocache_cluster_nodes_marked_down_total"] == 0 for n in nodes)
     old, _ = load.verdict([one])  # through node 3 all would be slow

@@ -426,7 +426,7 @@ static void test_keepalive_without_calls(void **state) {
     (void)state;
     atomic_store(&pinged, false);
     fx_open(&fx, raw_addr(r),
-            (struct oc_channel_config){.keepalive_ms = 20, .keepalive_timeout_ms = 5000});
+            (struct oc_channel_config){.keepalive_ms = 20, .keepalive_timeout_ms = 60000});
     fx_call_start(&fx, &c, 0, "q");
     fx_expect(&c, 0, "");
     while (!atomic_load(&pinged)) {

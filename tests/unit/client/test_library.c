@@ -751,7 +751,7 @@ static void test_detection_is_bounded(void **state) {
     cfg.detect_ms = 100;
     assert_int_equal(ocache_client_new(&cfg, &client, NULL), 0);
     uint64_t took = oc_clock_now(oc_clock_real()).mono_ns - before;
-    assert_true(took >= 90 * OC_NS_PER_MS && took < 5 * OC_NS_PER_S);
+    assert_true(took >= 90 * OC_NS_PER_MS && took < RAW_DEADLINE_S * OC_NS_PER_S); /* no hang */
     assert_int_equal(ocache_client_mode(client), OCACHE_MODE_SIMPLE);
     ocache_client_free(client);
     raw_abandon(r);

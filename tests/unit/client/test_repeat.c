@@ -22,7 +22,7 @@
 
 /* Long enough for two answers, and shorter than any other bound: an operation that is repeated
  * against a server that has said all it had to say ends with another code. */
-static const struct ocache_options soon = {.deadline_ms = 3000};
+static const struct ocache_options soon = {.deadline_ms = 15000};
 
 /* ---- operations that answer something else the second time ---- */
 

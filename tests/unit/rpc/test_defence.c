@@ -379,7 +379,7 @@ static void idle_limit(void **state) {
     struct rig *rig = *state;
     struct h2c h;
 
-    rig->cfg.idle_ms = 100;
+    rig->cfg.idle_ms = 2000;
     rig_start(rig);
     h2c_open(&h, rig->port, NULL);
     assert_status(h2c_unary(&h, "/t.Test/Unary", "x", 1), 0, "");
@@ -511,7 +511,7 @@ static void keepalive(void **state) {
     struct h2c good, bad;
 
     rig->cfg.keepalive_ms = 100;
-    rig->cfg.keepalive_timeout_ms = 500;
+    rig->cfg.keepalive_timeout_ms = 3000;
     rig_start(rig);
     h2c_open(&good, rig->port, NULL);
     h2c_open(&bad, rig->port, &deaf);

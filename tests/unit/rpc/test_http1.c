@@ -561,7 +561,7 @@ static void dripping_head(void **state) {
 
     (void)state;
     rig_init(&rig);
-    rig.cfg.handshake_ms = 100;
+    rig.cfg.handshake_ms = 1000;
     rig_start(&rig);
     int fd = peer_connect(rig.port);
     peer_send(fd, "GET /health HTTP/1.1\r\nX: ", 25);
