@@ -120,10 +120,7 @@ static void fall_behind(struct oc_members *m, bool overflowed) {
     if (overflowed) {
         oc_members_log(m, true, "dropping all values: another node lost its hints for them",
                        OC_SPAN_EMPTY);
-        oc_self_invalidate(m);
-        m->r->overflow_stamp = m->r->dirty_stamp;
-        /* The lost hints may be later than those of another stand-in. */
-        m->apart_stamp = m->factor == 1 ? m->r->dirty_stamp : m->apart_stamp;
+        oc_self_lose_hints(m);
     } else {
         oc_self_step(m, OC_SELF_MISSED_WRITES);
     }

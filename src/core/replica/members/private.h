@@ -298,6 +298,8 @@ uint64_t oc_self_fence(struct oc_members *m);
 void oc_self_doubt_writes(struct oc_members *m);
 /* Every entry so far is invalid. Other owners send theirs. */
 void oc_self_invalidate(struct oc_members *m);
+/* Invalidates every entry because a member no longer has its hints for this node. */
+void oc_self_lose_hints(struct oc_members *m);
 /* Starts over as a new member that trusts none of its entries. */
 void oc_self_rejoin(struct oc_members *m);
 uint32_t oc_table_members(const struct oc_members *m);

@@ -292,6 +292,14 @@ void oc_self_invalidate(struct oc_members *m) {
     oc_self_step(m, m->factor > 1 ? OC_SELF_LOST_RANGES : OC_SELF_MISSED_WRITES);
 }
 
+void oc_self_lose_hints(struct oc_members *m) {
+    oc_self_invalidate(m);
+    m->r->overflow_stamp = m->r->dirty_stamp;
+    if (m->factor == 1) { /* The lost hints may be later than those of another stand-in. */
+        m->apart_stamp = m->r->dirty_stamp;
+    }
+}
+
 void oc_self_rejoin(struct oc_members *m) {
     if (m->self->row.role == OC_ROLE_FULL || m->self->row.role == OC_ROLE_DRAINING) {
         oc_split_log_hints(m);
@@ -343,6 +351,15 @@ static void merge_new_birth(struct oc_members *m, struct peer *peer, const struc
         oc_ref_put(peer->former_seat != NULL ? &peer->former_seat->ref : NULL);
         peer->former_seat = peer->seat;
         oc_ref_get(&peer->seat->ref);
+    }
+    /* Its hints for us may be gone, which is the same as if they had overflowed. */
+    if (was_member && oc_absence_doubts(m, peer) && !m->r->cfg.keep_doubted) {
+        oc_members_log(m, true,
+                       "dropping all values: a node that may have replaced them has returned as a "
+                       "new member",
+                       peer->seat->id);
+        m->r->stats.range_drops++;
+        oc_self_lose_hints(m);
     }
     distrust_copies(m, peer);
     oc_split_note_discard(m, peer);
