@@ -107,6 +107,7 @@ static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t coun
     m->sought_count = count;
     memcpy(m->sought, list, count * sizeof list[0]);
     oc_join_seeds_found(m);
+    oc_join_check_seeds(m);
     oc_swim_seeds(m->swim, list, count, now);
     oc_membership_settle(m, fx);
 }
@@ -540,6 +541,9 @@ void oc_membership_tick(struct oc_membership *m) {
         fx |= look_around(m);
         fx |= oc_away_check_disk(m);
         oc_away_meet(m);
+        if (m->seed_count == 0) {
+            oc_join_check_seeds(m);
+        }
     }
     oc_away_silent(m);
     fx |= oc_lifecycle_tick(&m->life, &m->ring, now);

@@ -72,6 +72,7 @@ struct oc_join {
     struct oc_identity file; /* its peers stay those of the start */
     bool upgraded;           /* it had peers that it cannot call: upgraded or renamed */
     bool ring_outdated;      /* the clock jumped, and no peer's state has come since */
+    bool warned_of_seeds;
     /* With complete seeds: */
     bool listed, expected_peers; /* as in struct oc_seed_facts */
     uint64_t timeout_ns;
@@ -181,6 +182,9 @@ void oc_join_configure(struct oc_membership *m, struct oc_swim_config *swim);
 void oc_join_recall(struct oc_membership *m);
 /* By the seeds, or by the members of the last run. */
 bool oc_join_expects_peers(const struct oc_membership *m);
+/* Warns once if the node has members, but no seed other than itself. If it has seeds, call this
+ * only after a lookup: an earlier result may be older than the members. */
+void oc_join_check_seeds(struct oc_membership *m);
 /* A lookup of the seeds has filled `sought`. */
 void oc_join_seeds_found(struct oc_membership *m);
 /* True once the wait for the cluster is over. */

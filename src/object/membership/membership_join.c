@@ -97,6 +97,21 @@ static bool found_cluster(const struct oc_membership *m) {
            oc_identity_found_cluster(&m->ring, m->swim, m->life.cfg.id, oc_membership_now(m));
 }
 
+void oc_join_check_seeds(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    bool has_members = j->expected_peers || oc_swim_live(m->swim) > 1;
+
+    if (!has_members || m->others_expected || m->cfg.options.seeds_complete || j->warned_of_seeds) {
+        return;
+    }
+    j->warned_of_seeds = true;
+    oc_membership_event(m, true,
+                        "-seeds names no other node: with a new disk, this node would serve as a "
+                        "cluster of its own, and reads would return old values (add other members "
+                        "to -seeds)",
+                        OC_SPAN_EMPTY, "");
+}
+
 void oc_join_seeds_found(struct oc_membership *m) {
     struct oc_join *j = &m->join;
     bool listed = m->sought_count == OC_LOOKUP_ADDRS_MAX; /* ours may have been cut off */
