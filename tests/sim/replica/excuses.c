@@ -310,6 +310,7 @@ void sim_note_outage(const struct sim_node *n) {
     sim.absent |= 1u << n->index;
     if (sim.kind == SIM_PARTITIONS && __builtin_popcount(sim.absent) > 1) {
         sim.misses_until_ns = UINT64_MAX;
+        sim.overlap = true;
     }
 }
 

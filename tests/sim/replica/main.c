@@ -9,7 +9,7 @@
 
 #include "base/log.h"
 #include "base/plant.h"
-#include "sim.h"
+#include "scenarios.h"
 
 #define PLANT_SEEDS 200u
 #define SEED_S      300u /* of CPU time, against endless loops */
@@ -17,8 +17,13 @@
 struct sim sim = {.traced_key = -1};
 enum oc_plant oc_planted;
 
+static const struct script random_faults = {.name = "random"};
+
 /* Of the seeds that passed. Their processes share it. */
-static struct totals { uint64_t reads, excusable, excused, misses, falls; } * totals;
+static struct totals {
+    uint64_t reads, excusable, excused, misses, falls;
+    uint64_t overlap_misses, overlap_errors;
+} * totals;
 
 void sim_add_totals(void) {
     totals->reads += sim.reads;
@@ -26,6 +31,8 @@ void sim_add_totals(void) {
     totals->excused += sim.excused;
     totals->misses += sim.misses;
     totals->falls += sim.falls;
+    totals->overlap_misses += sim.overlap_misses;
+    totals->overlap_errors += sim.overlap_errors;
 }
 
 static void print_totals(void) {
@@ -36,6 +43,8 @@ static void print_totals(void) {
            (double)totals->excused * percent);
     printf("%lu allowed misses of values that were not deleted, expired or evicted\n",
            totals->misses);
+    printf("%lu misses and %lu failed requests came after overlapping faults\n",
+           totals->overlap_misses, totals->overlap_errors);
     printf("%lu writes had a lower stamp than the one that they replaced\n", totals->falls);
 }
 
@@ -75,7 +84,7 @@ void sim_fail(enum sim_promise promise, const char *format, ...) {
 }
 
 /* 0, the promise that was broken, or another number for a crash or a leak. */
-static int run_apart(uint64_t seed, uint32_t script) {
+static int run_apart(uint64_t seed, const struct script *script) {
     int status;
 
     (void)fflush(stdout);
@@ -91,55 +100,90 @@ static int run_apart(uint64_t seed, uint32_t script) {
     return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
+static const struct script *find_script(const char *name) {
+    if (strcmp(name, random_faults.name) == 0) {
+        return &random_faults;
+    }
+    for (size_t i = 0; i < sim_script_count; i++) {
+        if (strcmp(name, sim_scripts[i].name) == 0) {
+            return &sim_scripts[i];
+        }
+    }
+    return NULL;
+}
+
+static void list_scripts(void) {
+    for (size_t i = 0; i < sim_script_count; i++) {
+        printf("%s\n", sim_scripts[i].name);
+    }
+}
+
+static const struct {
+    const char *name;
+    enum oc_plant plant;
+    enum sim_promise promise;
+    const char *script;
+    uint64_t first; /* the seed that found it last */
+} plants[] = {
+    {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, "random", 93},
+    {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, "random", 247},
+    {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER,
+     "write_past_a_member/3", 6},
+    {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, "random", 1},
+    {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, "random",
+     214},
+    {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, "random", 1},
+    {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, "random", 6},
+    {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, "random", 2},
+    {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, "split_for_long/2", 4},
+    {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC,
+     "race_on_two_primaries/3", 192},
+    {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES,
+     "change_during_a_split/2", 220},
+    {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES,
+     "evict_during_a_split/1", 8},
+    {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, "restore_a_volume/2",
+     3},
+    {"only stamps show a restore", OC_PLANT_REPLICA_STAMPS_ONLY, SIM_CONVERGES,
+     "restore_during_a_catch_up/2", 2},
+    {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER,
+     "lose_power_with_hints/2", 1},
+    {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES,
+     "overflow_during_a_change/5", 36},
+    {"a copy on its way to the store escapes a drop", OC_PLANT_REPLICA_NO_FENCE, SIM_CONVERGES,
+     "refill_slowly_after_an_overflow/5", 97},
+    {"a copy comes from a range that is about to be dropped", OC_PLANT_REPLICA_EARLY_REFILL,
+     SIM_CONVERGES, "refill_slowly_after_an_overflow/5", 147},
+    {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES,
+     "merge_after_expiry/1", 12},
+    {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES,
+     "replace_a_disk_apart/1", 1},
+    {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER,
+     "return_before_the_last_writer/3", 5},
+    {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER,
+     "write_between_two_stops/1", 1},
+    {"stamps order all writes", OC_PLANT_REPLICA_TRUST_STAMPS, SIM_CONVERGES,
+     "take_turns_with_a_clock_set_back/2", 1},
+    {"a rejected node serves", OC_PLANT_REPLICA_ADMIT_ALL, SIM_NOT_OLDER,
+     "replace_the_token_by_force/2", 1},
+};
+
 /* A bug counts as found only if it breaks its own promise, in a seed that passes without it. */
 static bool find_planted(void) {
-    static const struct {
-        const char *name;
-        enum oc_plant plant;
-        enum sim_promise promise;
-        uint32_t script;
-        uint64_t first; /* the seed that found it last */
-    } plants[] = {
-        {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, 0, 93},
-        {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, 0, 247},
-        {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER, 24, 6},
-        {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, 0, 1},
-        {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, 0, 214},
-        {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, 0, 1},
-        {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, 0, 6},
-        {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, 0, 2},
-        {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 11, 4},
-        {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC, 15, 192},
-        {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES, 26, 220},
-        {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES, 9, 8},
-        {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, 35, 3},
-        {"only stamps show a restore", OC_PLANT_REPLICA_STAMPS_ONLY, SIM_CONVERGES, 119, 2},
-        {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER, 36, 1},
-        {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES, 42,
-         36},
-        {"a copy on its way to the store escapes a drop", OC_PLANT_REPLICA_NO_FENCE, SIM_CONVERGES,
-         121, 97},
-        {"a copy comes from a range that is about to be dropped", OC_PLANT_REPLICA_EARLY_REFILL,
-         SIM_CONVERGES, 121, 128},
-        {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES, 45, 12},
-        {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, 53, 1},
-        {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER, 67, 5},
-        {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER, 68, 1},
-        {"stamps order all writes", OC_PLANT_REPLICA_TRUST_STAMPS, SIM_CONVERGES, 82, 1},
-        {"a rejected node serves", OC_PLANT_REPLICA_ADMIT_ALL, SIM_NOT_OLDER, 99, 1},
-    };
     bool all = true;
 
     for (size_t i = 0; i < OC_ARRAY_LEN(plants); i++) {
         uint64_t seed = plants[i].first;
         uint64_t end = seed + PLANT_SEEDS;
+        const struct script *script = find_script(plants[i].script);
 
+        OC_CHECK(script != NULL);
         oc_planted = plants[i].plant;
-        while (seed < end && run_apart(seed, plants[i].script) != (int)plants[i].promise) {
+        while (seed < end && run_apart(seed, script) != (int)plants[i].promise) {
             seed++;
         }
         oc_planted = OC_PLANT_NONE;
-        if (seed < end && run_apart(seed, plants[i].script) == 0) {
+        if (seed < end && run_apart(seed, script) == 0) {
             printf("planted: %s: found by seed %lu\n", plants[i].name, seed);
         } else {
             printf("planted: %s: NOT FOUND within %u seeds\n", plants[i].name, PLANT_SEEDS);
@@ -149,13 +193,35 @@ static bool find_planted(void) {
     return all;
 }
 
+/* Returns the number of runs that failed. */
+static uint64_t run_script(const char *program, uint64_t seed, const struct script *script) {
+    if (run_apart(seed, script) == 0) {
+        return 0;
+    }
+    printf("seed %lu, script %s failed\n", seed, script->name);
+    printf("replay: %s --first %lu --seeds 1 --verbose --script %s\n", program, seed, script->name);
+    return 1;
+}
+
+static uint64_t run_all_scripts(const char *program, uint64_t seed) {
+    uint64_t failed = 0;
+
+    for (const struct script *s = sim_scripts; s < sim_scripts + sim_script_count; s++) {
+        OC_CHECK(find_script(s->name) == s); /* No other script has its name. */
+        if ((s->traits & UNFIXED) == 0) {
+            failed += run_script(program, seed, s);
+        }
+    }
+    return failed;
+}
+
 int main(int argc, char **argv) {
     uint64_t first = 1;
     uint64_t count = 20;
     uint64_t step = 1;
     uint64_t failed = 0;
-    uint32_t first_script = 0;
-    uint32_t last_script = 0;
+    const struct script *script = &random_faults;
+    bool all_scripts = false;
 
     oc_log_set_level(OC_LOG_ERROR);
     totals = mmap(NULL, sizeof *totals, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
@@ -166,14 +232,18 @@ int main(int argc, char **argv) {
         if (strcmp(argv[i], "--planted") == 0) {
             return find_planted() ? 0 : 1;
         }
+        if (strcmp(argv[i], "--list") == 0) {
+            list_scripts();
+            return 0;
+        }
         if (strcmp(argv[i], "--verbose") == 0) {
             sim.verbose = true;
         } else if (strcmp(argv[i], "--rising") == 0) {
             sim.rising = true;
         } else if (strcmp(argv[i], "--scripts") == 0) {
-            first_script = 1, last_script = SIM_SCRIPTS - SIM_FAILING_SCRIPTS;
-        } else if (i + 1 < argc && value <= SIM_SCRIPTS && strcmp(argv[i], "--script") == 0) {
-            first_script = last_script = (uint32_t)value, i++;
+            all_scripts = true;
+        } else if (i + 1 < argc && strcmp(argv[i], "--script") == 0) {
+            script = find_script(argv[++i]);
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
@@ -184,21 +254,22 @@ int main(int argc, char **argv) {
             sim.traced_key = (int)value, i++;
         } else {
             (void)fprintf(stderr,
-                          "usage: %s [--first S] [--seeds N] [--step N] [--scripts | --script N] "
-                          "[--rising] [--verbose [--key K]] | "
-                          "--planted\n",
+                          "usage: %s [--first S] [--seeds N] [--step N] "
+                          "[--scripts | --script NAME] [--rising] [--verbose [--key K]] | "
+                          "--list | --planted\n",
                           argv[0]);
             return 2;
         }
     }
+    if (script == NULL) {
+        (void)fprintf(stderr, "no script has this name; --list prints the names\n");
+        return 2;
+    }
     for (uint64_t seed = first; seed < first + count * step; seed += step) {
-        for (uint32_t script = first_script; script <= last_script; script++) {
-            if (run_apart(seed, script) != 0) {
-                printf("seed %lu, script %u failed\n", seed, script);
-                printf("replay: %s --first %lu --seeds 1 --verbose --script %u\n", argv[0], seed,
-                       script);
-                failed++;
-            }
+        if (all_scripts) {
+            failed += run_all_scripts(argv[0], seed);
+        } else {
+            failed += run_script(argv[0], seed, script);
         }
     }
     print_totals();

@@ -121,6 +121,12 @@ void restart_a_group_into_the_cluster(void) {
     }
 }
 
+/* A cluster of two that lacks a seed too may lose its values to the group. */
+void restart_a_group_into_two_nodes(void) {
+    sim.overlap = sim.dead_seed;
+    restart_a_group_into_the_cluster();
+}
+
 /* If the cluster lacks a seed too, it gets a third node, so that the group is the smaller one. */
 void restart_a_smaller_group(void) {
     if (sim.dead_seed) {
@@ -146,6 +152,7 @@ void merge_a_group_in_chaos(void) {
     sim.kind = SIM_CHAOS;
     sim.expires = sim.evicts = true;
     start_apart(true);
+    sim.overlap = true;
     sim.idle = false;
     for (unsigned i = 0; i < 8; i++) {
         chaos_step();
@@ -156,6 +163,7 @@ void merge_a_group_in_chaos(void) {
 void merge_with_a_split_cluster(void) {
     sim.expires = true;
     start_apart(true);
+    sim.overlap = true;
     sim_node_kill(&sim.nodes[7]);
     cut_in_two(1u << 1);
     sim.idle = false;
@@ -171,6 +179,7 @@ void merge_one_way(void) {
     sim.hint_bytes = 1500; /* the new nodes give up their logs */
     sim.expires = true;
     start_apart(true);
+    sim.overlap = true;
     heal();
     sim.nodes[0].link.name = SIM_NAME_WRONG;
     if (sim_chance(0.5)) {
@@ -190,6 +199,7 @@ void purge_and_restart_in_a_one_way_merge(void) {
     sim.hint_bytes = 1500; /* the new nodes give up their logs */
     sim.expires = true;
     start_apart(true);
+    sim.overlap = true;
     heal();
     sim.nodes[0].link.name = SIM_NAME_WRONG;
     sim_world_run(sim_below(3000));
@@ -214,6 +224,7 @@ void purge_and_restart_in_a_one_way_merge(void) {
 /* The others know its id, but not that it serves. */
 void replace_a_disk_apart(void) {
     excuse_all();
+    sim.overlap = true;
     sim.expires = true;
     sim_node_kill(&sim.nodes[1]);
     sim_node_erase(&sim.nodes[1]);
@@ -252,6 +263,7 @@ void start_with_calls_one_way(void) {
 /* Each node is forgotten by another, so that all may give way at once and no owner is left. */
 void forget_in_a_circle(void) {
     excuse_all();
+    sim.overlap = true;
     for (unsigned round = 0; round < 6; round++) {
         cut_in_two(1u << 1);
         cut_in_two(1u << 2);

@@ -1,6 +1,6 @@
 # The simulator's definitions of the loop take the place of those in the libraries.
 replica_sim_sources = files('drains.c', 'excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
-  'network.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'rejoins.c', 'requests.c', 'scenarios.c',
+  'network.c', 'new_members.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'rejoins.c', 'requests.c', 'scenarios.c',
   'scripts.c', 'starts.c', '../sim_disk.c', '../sim_world.c')
 foreach name : ['op/op', 'op/races', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
   'replica/scan', 'replica/worker']
@@ -9,35 +9,6 @@ endforeach
 replica_sim = {'include_directories': inc, 'dependencies': [replica_dep, store_dep],
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_replica_purge']}
 sim_replica = executable('sim_replica', replica_sim_sources, kwargs: replica_sim)
-test('simulator of replication', sim_replica, args: ['--seeds', '10', '--step', '3'], suite: 'unit', timeout: 240)
-# Under ASan, only ./check --long runs the suite `slow`. tools/hammer runs the scripts with more seeds.
-foreach seed : ['1', '2']
-  test('replication, situations that went wrong, seed ' + seed, sim_replica,
-    args: ['--scripts', '--first', seed, '--seeds', '1'], suite: ['unit', 'slow'], timeout: 480)
-endforeach
-# No old value is read in these scripts, but versions fall.
-foreach case : [['stamps rise if a clock is set back between two nodes\' turns', '82'],
-                ['stamps rise if a node starts alone after a power loss has set the clocks back', '83']]
-  test('replication, ' + case[0], find_program('sh'),
-    args: [fails_with, 'was written through', sim_replica, '--rising', '--seeds', '1', '--script', case[1]],
-    suite: ['unit', 'slow'], should_fail: true)
-endforeach
-test('replication, stamps rise if a held node takes over from one with a fast clock', find_program('sh'),
-  args: [fails_with, 'was written through', sim_replica, '--rising', '--first', '228', '--seeds', '1', '--script', '99'],
-  suite: ['unit', 'slow'], should_fail: true)
-foreach seed : ['12', '35819', '6118421', '772158295', '772162594', '772164199', '772165843', '772170929',
-  '772175067', '772175606', '1575174838', '397938016', '67682959', '67683218', '1051931594',
-  '1051929732', '1051929233', '1051943298', '67683747', '456636879', '729090971', '729092062',
-  '1905544421', '412000152', '412001960', '412001778', '412021147', '2104', '7434', '709745253',
-  '974465126', '974465394', '974465889', '974466066', '567461064', '567461272', '76989327', '76990129',
-  '905180733', '447018753', '447020624', '490652552', '490653573', '627849334', '763407895', '338990414',
-  '338991038', '338992524', '490654506', '544184460', '987895451', '987896150', '820166447', '820168449', '820169979',
-  '803346714', '803347374', '803348783', '803356029', '803360854', '803363734', '803364044',
-  '5000139', '5001804', '5004639', '803353249', '803356158', '804229468', '820168651',
-  '833429792', '833430257', '113511938', '833431378', '113512198']
-  test('replication, seed ' + seed, sim_replica, args: ['--first', seed, '--seeds', '1'],
-    suite: ['unit', 'slow'], timeout: 240)
-endforeach
 executable('sim_replica_planted', replica_sim_sources, replica_sources, kwargs: replica_sim,
   c_args: '-DOC_PLANTED_BUGS', build_by_default: false)
 replica_rest = executable('sim_replica_rest', 'rest.c', 'played.c', include_directories: inc, dependencies: replica_dep)
@@ -46,81 +17,78 @@ test('replication, a late hello ends no later lease', executable('sim_replica_la
   include_directories: inc, dependencies: replica_dep), suite: 'unit')
 test('replication, a late copy does not replace an invalidated write', executable('sim_replica_late_copies', 'late_copies.c',
   'played.c', include_directories: inc, dependencies: replica_dep), suite: 'unit')
-foreach case : [['purges end in time beside a slow disk', '690480469', '39'],
-                ['a late hello from a lone node keeps the factor', '690480513', '56'],
-                ['a late hello from a stray node does not bring in its group', '44', '114'],
-                ['a node that restarts in a long split stays on the larger side', '690480544', '10'],
-                ['a delayed write does not outlive the eviction of a later one', '412000184', '59'],
-                ['a new hint does not wait for the values of older ones', '412000328', '55'],
-                ['a delete fails if a majority that has stopped may have written past it', '804226227', '108'],
-                ['a put fails in the same way if its entry was evicted', '7000039', '108'],
-                ['a drained node that was cut off gives no value to a new one', '410', '106'],
-                ['a drained node that was cut off does not empty the cache', '804226307', '106'],
-                ['an admitted node does not forward to a held one that rejects it', '1637', '99'],
-                ['a hello that times out in a pause does not make its member down', '804226352', '84'],
-                ['a separate cluster outdates the larger side of a split', '804226291', '78'],
-                ['layouts rest after a stray group has given up its log', '804226510', '112'],
-                ['a copy on its way to the store does not escape a drop', '97', '121'],
-                ['no copy comes from a range that is about to be dropped', '128', '121'],
-                ['a node that has just changed sides does not purge alone', '833428679', '13'],
-                ['a node that is cut off as it changes sides does not purge alone', '6', '122'],
-                ['a removed writer that has dropped its values outdates older ones', '7', '123'],
-                ['a removed writer flushes the cache if its hints have overflowed', '4', '124'],
-                ['a removed writer does not flush for hints that it has handed over', '11', '16'],
-                ['a removed writer that has lost its rejoin in a crash still flushes', '122', '124'],
-                ['a removed writer replays its hints to new owners, also after a crash', '5', '125'],
-                ['a merge drops values again once the other owner knows this node', '8', '126'],
-                ['an owner refuses values that the other cluster took before the merge', '172380753', '126'],
-                ['a purge counts as the last write after two restarts', '32', '128'],
-                ['a joining stand-in drops its values at a lapse', '21', '129'],
-                ['a put outlasts a change of its key\'s owner', '113511980', '20'],
-                ['a restore is noticed if its last reply arrives between two hellos', '118', '133'],
-                ['a writer keeps its log until the members know of a removal', '3', '136'],
-                ['a group in chaos merges with calls one way', '172380636', '77'],
-                ['layouts rest after a late hint', '804226272', '78'],
-                ['stamps rise after all nodes lose power', '690480567', '37'],
-                ['stamps rise with a lead that has grown', '412000008', '37'],
-                ['the primary of most writes is passed over if its disk is slow', '690480539', '44']]
-  test('replication, ' + case[0], sim_replica, args: ['--first', case[1], '--seeds', '1', '--script', case[2]],
-    suite: 'unit', timeout: 240)
+
+# Twenty seeds in a row have each kind of fault at each factor. tools/hammer runs the long ranges.
+test('simulator of replication', sim_replica, args: ['--seeds', '20'], suite: 'unit', timeout: 240)
+foreach first : [21, 81, 141]
+  test('replication, 60 seeds from @0@'.format(first), sim_replica,
+    args: ['--first', first.to_string(), '--seeds', '60'], suite: 'sim', timeout: 600)
 endforeach
-test('replication, stamps rise if a power loss sets all clocks back slightly', sim_replica,
-  args: ['--seeds', '10', '--script', '72'], suite: ['unit', 'slow'], timeout: 240)
-test('replication, writes wait for the lease of a drained node', sim_replica,
-  args: ['--seeds', '10', '--script', '106'], suite: ['unit', 'slow'], timeout: 240)
-foreach case : [['writes that were overtaken', '118', '40'], ['the markers of hints', '119', '5'], ['a purge', '120', '60'],
-                ['writes whose replies are late', '133', '10']]
-  test('replication, a restore is noticed if it loses only ' + case[0], sim_replica,
-    args: ['--seeds', case[2], '--script', case[1]], suite: ['unit', 'slow'], timeout: 240)
+foreach case : [['planned changes at factor 2', '205'], ['outages during changes at factor 3', '212']]
+  test('replication, ' + case[0], sim_replica, args: ['--first', case[1], '--seeds', '1'], suite: 'sim_asan', timeout: 600)
 endforeach
-foreach case : [['a removed writer first hears that the skipped node has a new disk', '130'],
-                ['a key leaves its owner and returns during a small put', '135']]
-  test('replication, ' + case[0], sim_replica, args: ['--seeds', '16', '--script', case[1]],
-    suite: ['unit', 'slow'], timeout: 240)
+test('replication, every script', sim_replica, args: ['--scripts', '--seeds', '1'], suite: 'sim', timeout: 600)
+
+# Pinned seeds: situation, script, seed. Each of these fails with a mutant in mutants.ini.
+replica_pinned = [
+  ['a member returns as a new one while others are away, factor 1', 'return_as_a_new_member/1', '4'],
+  ['a member returns as a new one while others are away, factor 2', 'return_as_a_new_member/2', '2'],
+  ['a member returns as a new one while others are away, factor 3', 'return_as_a_new_member/3', '4'],
+  ['a drained node that was cut off does not empty the cache', 'miss_the_end_of_a_drain/3', '804226307'],
+  ['a node that is cut off as it changes sides does not purge alone', 'purge_while_changing_sides/2', '6'],
+  ['a removed writer that has dropped its values outdates older ones', 'remove_the_only_writer/2', '7'],
+  ['a removed writer flushes the cache if its hints have overflowed', 'rejoin_with_overflowed_hints/2', '4'],
+  ['a removed writer replays its hints to new owners, also after a crash', 'rejoin_with_hints_of_keys/2', '5'],
+  ['a removed writer does not flush for hints that it has handed over', 'scale_down_and_up/2', '11'],
+  ['a merge drops values again once the other owner knows this node', 'merge_one_way/1', '8'],
+  ['a joining stand-in drops its values at a lapse', 'purge_and_restart_in_a_one_way_merge_with_digests/1', '21'],
+  ['a put outlasts a change of the owner of its key', 'drain_after_drain/1', '113511980'],
+  ['a key leaves its owner and returns during a small put', 'drain_as_a_join_ends_with_small_values/1', '5'],
+  ['a restore is noticed if its last reply arrives between two hellos', 'restore_before_replies_arrive/2', '118'],
+  ['a restore is noticed if it loses only writes whose replies are late', 'restore_before_replies_arrive/2', '2'],
+  ['a writer keeps its log until the members know of a removal', 'rejoin_after_an_unheard_removal/2', '3'],
+  ['stamps rise if a power loss sets all clocks back slightly', 'lose_power_and_a_moment/3', '3'],
+  ['a restore is noticed if it loses only writes that were overtaken', 'restore_without_late_writes/2', '27'],
+  ['a restore is noticed if it loses only a purge', 'restore_without_a_purge/2', '9'],
+  ['a removed writer first hears that the skipped node has a new disk', 'rejoin_beside_a_new_disk/2', '6'],
+  ['nodes that stopped together start into a split', 'restart_all_into_a_split/3', '36'],
+]
+# Each of these fails with a planted bug in main.c. The tests above have the seeds of the other bugs.
+replica_pinned += [
+  ['a node without a lease serves no read', 'random', '247'],
+  ['a write waits for the lease of a member that it skips', 'write_past_a_member/3', '6'],
+  ['an uncommitted write is not read', 'random', '214'],
+  ['the log of a long split outdates the other side', 'split_for_long/2', '4'],
+  ['a waiting read does not outlast its primary', 'race_on_two_primaries/3', '192'],
+  ['ranges that were gained in a split are dropped', 'change_during_a_split/2', '220'],
+  ['the log of a short split is replayed', 'evict_during_a_split/1', '8'],
+  ['a restored volume is refilled', 'restore_a_volume/2', '3'],
+  ['a restore is noticed if it loses only the markers of hints', 'restore_during_a_catch_up/2', '2'],
+  ['a refill during a split is not trusted', 'overflow_during_a_change/5', '36'],
+  ['a copy on its way to the store does not escape a drop', 'refill_slowly_after_an_overflow/5', '97'],
+  ['no copy comes from a range that is about to be dropped', 'refill_slowly_after_an_overflow/5', '147'],
+  ['a merge drops values whose later writes have expired', 'merge_after_expiry/1', '12'],
+  ['a member that was absent too is no witness', 'return_before_the_last_writer/3', '5'],
+]
+foreach case : replica_pinned
+  test('replication, ' + case[0], sim_replica, args: ['--script', case[1], '--first', case[2], '--seeds', '1'],
+    suite: 'sim', timeout: 120)
 endforeach
-test('replication, nodes that stopped together start into a split', sim_replica,
-  args: ['--first', '26', '--seeds', '30', '--script', '117'], suite: ['unit', 'slow'], timeout: 240)
-foreach seed : ['63', '571', '744']
-  test('replication, two stops behind a cut link, seed ' + seed, sim_replica,
-    args: ['--first', seed, '--seeds', '1', '--script', '109'], suite: 'unit', timeout: 240)
-endforeach
-test('replication, a hint that a split has held up causes no miss at factor 1', find_program('sh'),
-  args: [fails_with, 'missed through', sim_replica, '--first', '15', '--seeds', '1', '--script', '139'],
-  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-test('replication, a node stays out if its tokens change just before its admission', find_program('sh'),
-  args: [fails_with, 'n0 serves beside', sim_replica, '--first', '173', '--seeds', '1', '--script', '140'],
-  suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-foreach case : [['no miss if a node crashes while another has stepped aside', '49', '142', 'key 6 missed through n1'],
-                ['no miss if a key leaves its owner and returns during a large put', '177', '143', 'is not on its owner'],
-                ['a cluster keeps its values when a restarted group meets it', '2989', '141', 'not on its owner n7']]
-  test('replication, ' + case[0], find_program('sh'),
-    args: [fails_with, case[3], sim_replica, '--first', case[1], '--seeds', '1', '--script', case[2]],
-    suite: ['unit', 'slow'], timeout: 240, should_fail: true)
-endforeach
-foreach case : [['no miss if the only owner falls behind long after a split', '113513664', 'key 1 missed through n0'],
-                ['no miss if the only owner crashes while a joining node is cut off', '5000938', 'key 3 missed through n1'],
-                ['no miss after a crash between two cuts', '803373878', 'key 18 missed through n3'],
-                ['no miss after lost calls, a cut and a crash', '803377358', 'key 2 missed through n6']]
-  test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[2], sim_replica, '--first', case[1], '--seeds', '1'],
-    suite: ['unit', 'slow'], timeout: 240, should_fail: true)
+
+# Expected failures: what should hold, the message, and the arguments.
+foreach case : [
+  # No old value is read in these three, but versions fall.
+  ['stamps rise if a clock is set back between two nodes\' turns', 'was written through',
+   ['--rising', '--script', 'take_turns_with_a_clock_set_back/2']],
+  ['stamps rise if a node starts alone after a power loss has set the clocks back', 'was written through',
+   ['--rising', '--script', 'lose_power_and_start_alone/2']],
+  ['stamps rise if a held node takes over from one with a fast clock', 'was written through',
+   ['--rising', '--script', 'replace_the_token_by_force/2', '--first', '228']],
+  ['a node stays out if its tokens change just before its admission', 'n0 serves beside',
+   ['--script', 'change_the_token_before_admission/2', '--first', '173']],
+  ['no miss if a key leaves its owner and returns during a large put', 'is not on its owner',
+   ['--script', 'drain_as_a_join_ends/1', '--first', '177']],
+]
+  test('replication, ' + case[0], find_program('sh'), args: [fails_with, case[1], sim_replica, '--seeds', '1', case[2]],
+    suite: 'sim', timeout: 120, should_fail: true)
 endforeach

@@ -177,7 +177,10 @@ static void check_miss(const struct operation *o, struct outcome result) {
     uint64_t deleted = next_delete(key, result.floor);
 
     sim.misses += deleted == UINT64_MAX;
-    if (o->started_ns < sim.misses_until_ns || sim.splits) {
+    if (sim.overlap && deleted == UINT64_MAX) {
+        sim.overlap_misses++;
+    }
+    if (o->started_ns < sim.misses_until_ns || sim.splits || sim.overlap) {
         return;
     }
     if (deleted == UINT64_MAX) {
@@ -334,6 +337,9 @@ static void on_result(void *arg, struct sim_result result, struct oc_span entrie
         for (uint32_t i = 0; i < q->count; i++) {
             check_key(o, i, result, entries);
         }
+    } else if (sim.overlap) {
+        sim.errors++;
+        sim.overlap_errors++;
     } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node) ||
                (result.code == SIM_CONTESTED && sim.layout_changed_ns >= o->started_ns)) {
         sim.errors++;

@@ -17,7 +17,7 @@ static void overlap(bool clocks_step) {
         rolling_restart();
         settle();
     }
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     for (uint64_t end_ns = in_ms(40000); sim_world.now_ns < end_ns;) {
         struct sim_node *n = pick(SIM_RUNNING, true);
 
@@ -50,7 +50,7 @@ void overlap_with_clock_steps(void) {
 
 /* Node 3 writes alone, and is off when the others return. It may be forgotten before one has. */
 void return_before_the_last_writer(void) {
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     stop(&sim.nodes[1]);
     stop(&sim.nodes[2]);
     sim_world_run(3000);
@@ -66,7 +66,7 @@ void return_before_the_last_writer(void) {
 
 /* Node 3 had stopped before the others, and writes while they are off. */
 void write_between_two_stops(void) {
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     for (uint32_t i = 3; i > 0; i--) {
         stop(&sim.nodes[i]);
     }
@@ -101,7 +101,7 @@ void stop_the_majority_of_a_split(void) {
     use_default_timers();
     rolling_restart();
     settle();
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     cut_in_two((2u << majority) - 1);
     sim_world_run(3000);
     for (uint32_t i = 1; i <= majority; i++) {
@@ -139,7 +139,7 @@ void stop_two_behind_one_cut_link(void) {
     use_default_timers();
     rolling_restart();
     settle();
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     sim.cut[1][3] = sim.cut[3][1] = true;
     sim_world_run(1000 + sim_below(3000));
     sim.cut[2][3] = sim_chance(0.5);
@@ -165,7 +165,7 @@ void restart_all_into_a_split(void) {
     use_default_timers();
     rolling_restart();
     settle();
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     if (sim_chance(0.3)) { /* a joining node has a vote too */
         start(&sim.nodes[0]);
         await(&sim.nodes[0], true);
@@ -188,7 +188,7 @@ void restart_all_into_a_split(void) {
 
 /* Node 3 serves alone before its join has ended, and forgets an owner that then returns. */
 void forget_an_owner_while_joining(void) {
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     stop(&sim.nodes[2]);
     start(&sim.nodes[3]);
     await(&sim.nodes[3], true);
@@ -209,7 +209,7 @@ void forget_an_owner_while_joining(void) {
 
 /* Nodes 1 and 2 each write while the other is off. */
 static void take_turns(uint64_t back_ms) {
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     stop(&sim.nodes[2]);
     sim_world_run(6000);
     stop(&sim.nodes[1]);
@@ -234,6 +234,7 @@ void take_turns_with_a_clock_set_back(void) {
 /* A cut holds up the hints that a stopping node hands over, until the cluster is at rest again. */
 void hold_up_a_hint(void) {
     excuse_all();
+    sim.overlap = true;
     sim.busy = true;
     cut_in_two(1u << 1);
     sim_world_run(6000);

@@ -97,6 +97,7 @@ void restart_before_replies_arrive(void) {
     struct sim_node *n = &sim.nodes[1];
 
     excuse_all();
+    sim.overlap = true;
     for (unsigned i = 0; i < 8; i++) {
         write_with_late_replies();
         sim_node_kill(n);
@@ -199,7 +200,7 @@ void restore_without_a_purge(void) {
 
 /* Node 2 loses its hints for node 1. */
 void lose_power_with_hints(void) {
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     sim_node_kill(&sim.nodes[1]);
     sim_world_run(4000);
     sim_node_kill(&sim.nodes[2]);
@@ -221,7 +222,7 @@ void lose_power_with_hints(void) {
 
 void lose_power_everywhere(void) {
     sim.rising = true;
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     for (uint32_t i = 1; i <= 4; i++) {
         sim_node_kill(&sim.nodes[i]);
         sim_node_lose_power(&sim.nodes[i]);
@@ -280,7 +281,7 @@ void lose_power_after_a_pause(void) {
 
 /* Node 1 cannot tell this from a split, in which its clock must not jump. */
 void lose_power_and_start_alone(void) {
-    sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+    begin_overlap();
     sim_node_snapshot(&sim.nodes[1]);
     sim_world_run(10000);
     sim_node_kill(&sim.nodes[1]);

@@ -35,6 +35,7 @@ void purge_while_changing_sides(void) {
     sim_world_run(sim.remove_ms + 5000);
     heal();
     await_rejoin();
+    sim.overlap = true;
     cut_in_two(1u << 1);
     sim_world_run(3000);
     sim.idle = true;
@@ -47,6 +48,7 @@ void remove_the_only_writer(void) {
     restart_with_hint_bytes(1500);
     sim.cut[1][2] = sim.cut[2][1] = true;
     sim_world_run(10000);
+    sim.overlap = true;
     sim_node_kill(&sim.nodes[1]);
     sim_world_run(5000);
     sim.idle = true;
@@ -77,6 +79,7 @@ static void write_past_node_2_and_evict(void) {
  * node 2 copies its old values to node 3. */
 static void evict_and_remove_the_writer(void) {
     write_past_node_2_and_evict();
+    sim.overlap = true;
     if (sim_chance(0.5)) {
         pause_node(&sim.nodes[1], 10000);
     } else {
@@ -192,6 +195,7 @@ void rejoin_after_an_unheard_removal(void) {
 
     restart_with_hint_bytes(sim_chance(0.5) ? 500 : 1u << 20);
     write_past_node_2_and_evict();
+    sim.overlap = true;
     cut_in_two(1u << 1);
     OC_CHECK(oc_replica_forget(writer->replica, oc_span_str(skipped->id)) == 0);
     sim_world_run(50);

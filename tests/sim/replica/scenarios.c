@@ -362,8 +362,18 @@ static void break_network(void) {
     }
 }
 
+/* The cluster is at rest, so the next fault is a single one again. */
+static void end_overlap(void) {
+    if (sim.overlap && sim.misses_until_ns != ALWAYS) {
+        sim.misses_until_ns = in_ms(0);
+        allow_losses();
+    }
+    sim.overlap = false;
+}
+
 /* Several faults in a row, all within the heartbeat timeout. */
 static void partition_step(void) {
+    end_overlap();
     uint64_t misses_until_ns = sim.misses_until_ns;
 
     sim.absent = 0;
@@ -377,6 +387,7 @@ static void partition_step(void) {
         break_network();
         sim_world_run(sim_below(sim.heartbeat_ms / 10));
         if (n != NULL && n->state == SIM_RUNNING && sim_chance(0.3)) {
+            sim.overlap = true;
             sim_note_outage(n);
             crash(n);
             sim_world_run(sim_below(1000));
@@ -387,6 +398,9 @@ static void partition_step(void) {
         sim_world_run(sim_below(sim.heartbeat_ms / 10));
         if (i == 1 || sim_chance(0.7)) {
             heal();
+        }
+        if (i > 1) { /* The next fault leaves no time to recover. */
+            sim.overlap = true;
         }
     }
     settle();
@@ -480,6 +494,7 @@ void use_default_timers(void) {
 
 static void set_up(uint64_t seed, const struct script *script) {
     static const uint32_t factors[] = {1, 2, 3, 5};
+    bool removes = (script->traits & REMOVES) != 0;
 
     sim_world_init(SIM_NODES_MAX + 1, seed);
     sim_world.step = sim_node_step;
@@ -490,8 +505,8 @@ static void set_up(uint64_t seed, const struct script *script) {
     sim.zones = sim_chance(0.5) ? 0 : 2 + (uint32_t)sim_below(2);
     sim.keys = (uint32_t)(sim_chance(0.7) ? 20 + sim_below(80) : SIM_KEYS_MAX);
     sim.heartbeat_ms = sim.kind == SIM_PARTITIONS ? 30000 : 10000;
-    sim.remove_ms = sim.kind == SIM_CHAOS || script->removes ? 30000 : 120000;
-    sim.repair_ms = sim.kind == SIM_CHAOS ? 60000 : script->removes ? 0 : 20000;
+    sim.remove_ms = sim.kind == SIM_CHAOS || removes ? 30000 : 120000;
+    sim.repair_ms = sim.kind == SIM_CHAOS ? 60000 : removes ? 0 : 20000;
     sim.replace_ms = 25000; /* longer than a restart or an outage */
     /* The other half has short timers, which bring many more removals. */
     if (sim.kind == SIM_CHAOS && seed / (SIM_KINDS * OC_ARRAY_LEN(factors)) % 2 == 0) {
@@ -499,9 +514,7 @@ static void set_up(uint64_t seed, const struct script *script) {
     }
     sim.dead_seed = seed % 7 == 0;
     sim.hint_bytes =
-        (sim.kind != SIM_GRACEFUL || script->removes) && sim_chance(script->removes ? 0.4 : 0.2)
-            ? 1500
-            : 1u << 20;
+        (sim.kind != SIM_GRACEFUL || removes) && sim_chance(removes ? 0.4 : 0.2) ? 1500 : 1u << 20;
     sim.bytes_per_second = sim_chance(0.5) ? 0 : 2u << 20;
     sim.evicts = sim_chance(0.3);
     sim.expires = sim_chance(0.5);
@@ -608,6 +621,21 @@ static void await_cleanup(void) {
     }
 }
 
+/* Misses and failed requests may outlast overlapping faults, but a cluster in which they never end
+ * is stuck. `counted` is their number when the clients resumed. */
+static void check_service(uint64_t counted) {
+    uint64_t end_ns = in_ms(SETTLE_MS);
+
+    while (sim.overlap_misses + sim.overlap_errors > counted) {
+        if (sim_world.now_ns > end_ns) {
+            sim_fail(SIM_SETTLES, "requests keep failing, or new values keep missing");
+        }
+        counted = sim.overlap_misses + sim.overlap_errors;
+        allow_losses();
+        sim_world_run(SIM_DEADLINE_MS);
+    }
+}
+
 /* Everything is repaired. Then the replicas must agree, and all promises hold again. */
 static void check_recovery(void) {
     heal();
@@ -623,7 +651,7 @@ static void check_recovery(void) {
     sim_note_convergence();
     sim_check_served();
     await_cleanup();
-    if (sim.misses_until_ns == ALWAYS) {
+    if (sim.misses_until_ns == ALWAYS || sim.overlap) {
         allow_losses();
     }
     sim_check_replicas();
@@ -631,14 +659,17 @@ static void check_recovery(void) {
     sim.splits = false;
     sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
     sim.idle = false;
+    uint64_t counted = sim.overlap_misses + sim.overlap_errors;
+
     check_layouts();
+    check_service(counted);
 }
 
-void sim_run(uint64_t seed, uint32_t script) {
+void sim_run(uint64_t seed, const struct script *script) {
     static void (*const steps[])(void) = {graceful_step, outage_step, outage_step, partition_step,
                                           chaos_step};
 
-    set_up(seed, &sim_scripts[script]);
+    set_up(seed, script);
     sim_log("kind %d, %u zones, %u keys", (int)sim.kind, sim.zones, sim.keys);
     settle();
     sim_world_run(2000);
@@ -650,13 +681,14 @@ void sim_run(uint64_t seed, uint32_t script) {
         sim.splits = !holds;
         sim.forgets = sim.kind == SIM_CHAOS && sim_chance(0.5);
     }
-    if (script != 0) {
-        sim_scripts[script].run();
+    sim.overlap = sim.kind == SIM_CHAOS;
+    if (script->run != NULL) {
+        script->run();
     }
     uint64_t end_ns = in_ms(FAULTS_MS);
     uint32_t least = sim.remove_ms == DEFAULT_REMOVE_MS ? CHAOS_STEPS : 0;
 
-    for (uint32_t i = 0; script == 0 && (sim_world.now_ns < end_ns || i < least); i++) {
+    for (uint32_t i = 0; script->run == NULL && (sim_world.now_ns < end_ns || i < least); i++) {
         steps[sim.kind]();
     }
     check_recovery();

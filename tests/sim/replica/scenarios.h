@@ -6,12 +6,23 @@
 
 #define ALWAYS UINT64_MAX
 
-struct script {
-    void (*run)(void);
-    uint32_t factor, nodes;
-    bool removes; /* soon, and without the digests, which would hide a lack of hints */
+enum script_trait {
+    /* Members are removed soon, and no digests hide a lack of hints. */
+    REMOVES = 1,
+    /* It shows a fault that is not fixed, so --scripts leaves it out. */
+    UNFIXED = 2,
 };
-extern const struct script sim_scripts[SIM_SCRIPTS + 1];
+
+struct script {
+    const char *name;  /* "situation/factor" */
+    void (*run)(void); /* NULL: the seed chooses the faults, the factor and the nodes */
+    uint32_t factor, nodes;
+    unsigned traits;
+};
+extern const struct script sim_scripts[]; /* in any order */
+extern const size_t sim_script_count;
+
+void sim_run(uint64_t seed, const struct script *script);
 
 uint64_t in_ms(uint64_t ms);
 struct sim_node *pick(enum sim_state state, bool member);
@@ -32,6 +43,8 @@ void use_default_timers(void); /* for the nodes that start from now on */
 
 /* scripts.c. Old values are excused only while the nodes are apart. */
 void excuse_all(void);
+/* Sets sim.overlap, for outages in which every node may be away. Stamps may then fall. */
+void begin_overlap(void);
 
 /* drains.c */
 void drain_while_joining(void);
@@ -47,6 +60,7 @@ void merge_a_lone_node(void);
 void merge_a_stray_group(void);
 void merge_a_group_into_one_node(void);
 void restart_a_group_into_the_cluster(void);
+void restart_a_group_into_two_nodes(void);
 void restart_a_smaller_group(void);
 void join_during_a_merge(void);
 void merge_a_group_in_chaos(void);
@@ -58,6 +72,10 @@ void replace_a_disk_at_factor_1(void);
 void start_with_calls_one_way(void);
 void forget_in_a_circle(void);
 void merge_an_unused_node(void);
+
+/* new_members.c */
+void return_as_a_new_member(void);
+void operate_at_random(void);
 
 /* overlap.c */
 void overlap_at_random(void);

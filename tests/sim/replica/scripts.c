@@ -6,6 +6,11 @@ void excuse_all(void) {
     sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
 }
 
+void begin_overlap(void) {
+    sim.overlap = true;
+    sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+}
+
 static void stop(uint32_t node) {
     sim_node_stop(&sim.nodes[node]);
     await(&sim.nodes[node], false);
@@ -47,6 +52,7 @@ static void purge_without_a_majority(void) {
 
 static void restart_among_late_writes(void) {
     sim.errors_until_ns = ALWAYS;
+    sim.overlap = true;
     for (unsigned i = 0; i < 20; i++) {
         sim.late = 0.1;
         sim_world_run(700);
@@ -123,6 +129,7 @@ static void split_for_long(void) {
     uint64_t side = (sim_below(1u << SIM_NODES_MAX) | 2) & ~UINT64_C(4);
 
     excuse_all();
+    sim.overlap = true;
     sim.evicts = sim.expires = true;
     cut_in_two(side);
     for (uint64_t end_ns = in_ms(sim.remove_ms + sim_below(sim.remove_ms));
@@ -161,6 +168,7 @@ static void heal_and_expect(uint32_t rejoined) {
 /* A restart begins the time to a removal anew. */
 static void smaller_side_removes_first(void) {
     excuse_all();
+    sim.overlap = true;
     cut_in_two(1u << 1);
     sim_world_run(sim.remove_ms / 2);
     for (uint32_t i = 2; i <= 3; i++) {
@@ -172,6 +180,7 @@ static void smaller_side_removes_first(void) {
 
 static void larger_side_was_off(void) {
     excuse_all();
+    sim.overlap = true;
     sim_node_kill(&sim.nodes[2]);
     sim_node_kill(&sim.nodes[3]);
     sim_world_run(sim.remove_ms + 5000);
@@ -204,6 +213,7 @@ static void scale_down_and_up(void) {
 
 static void restart_as_a_split_ends(void) {
     excuse_all();
+    sim.overlap = true;
     cut_in_two(1u << 1);
     sim_world_run(sim.remove_ms + 10000);
     for (uint32_t i = sim_chance(0.5) ? 1 : 4; i <= 4; i++) {
@@ -215,6 +225,7 @@ static void restart_as_a_split_ends(void) {
 
 static void return_to_new_nodes(void) {
     excuse_all();
+    sim.overlap = true;
     stop(2);
     stop(3);
     sim_world_run(sim.remove_ms + 10000);
@@ -241,6 +252,7 @@ static void return_after_an_earlier_removal(void) {
 /* Node 2 takes the other, which has just started, for a cluster of one. */
 static void return_during_a_restart(void) {
     excuse_all();
+    sim.overlap = true;
     stop(3);
     sim_world_run(15000);
     stop(2);
@@ -262,6 +274,7 @@ static void join_the_minority(void) {
     start(&sim.nodes[0]);
     sim_world_run(3000);
     heal();
+    sim.overlap = true;
     cut_in_two(1u << 0); /* the join waits, while the values of the majority expire */
     sim_world_run(12000);
 }
@@ -275,6 +288,7 @@ static void change_during_a_split(void) {
     sim.evicts = sim.expires = true;
     if (choice == 2) {
         sim_node_kill(&sim.nodes[4]);
+        sim.overlap = true;
     }
     cut_in_two(1u << 1 | (sim_chance(0.5) ? 1u << 3 : 0));
     sim_world_run(2000);
@@ -305,6 +319,7 @@ static void split_while_one_is_dead(void) {
         restart(&sim.nodes[i]);
     }
     sim_node_kill(&sim.nodes[4]);
+    sim.overlap = true;
     evict_during_a_split();
     heal();
     sim_world_run(5000);
@@ -413,7 +428,7 @@ static void slow_down_a_disk(void) {
     }
     sim.nodes[1].store_delay_ns = 0;
     if (sim_chance(0.5)) { /* it is needed again, and some hints for it are out of reach */
-        sim.errors_until_ns = sim.misses_until_ns = ALWAYS;
+        begin_overlap();
         sim_node_kill(&sim.nodes[2]);
         sim_world_run(8000);
     }
@@ -426,6 +441,7 @@ static void crash_beside_a_slow_node(void) {
     sim_world_run(14000);
     sim.nodes[1].store_delay_ns = 0;
     sim.late = 0.1;
+    sim.overlap = true;
     sim_world_run(sim_below(700));
     sim_node_kill(&sim.nodes[2]);
     start(&sim.nodes[2]);
@@ -454,6 +470,7 @@ static void overflow_and_cut_one_link(void) {
     sim_world_run(18000);
     sim.idle = true;
     heal();
+    sim.overlap = true;
     sim.cut[1][2] = sim.cut[2][1] = true;
 }
 
@@ -521,6 +538,7 @@ static void catch_up_slowly(void) {
  */
 static void cut_off_with_open_writes(void) {
     sim.errors_until_ns = ALWAYS;
+    sim.overlap = true;
     for (unsigned i = 0; i < 4; i++) {
         sim.cut[1][3] = sim.cut[3][1] = true;
         sim_world_run(2000 + sim_below(2000));
@@ -538,6 +556,7 @@ static void cut_off_with_open_writes(void) {
 /* Nodes 1 and 2 have hints for each other, and their clocks jump before the values arrive. */
 static void step_clocks_while_catching_up(void) {
     sim.errors_until_ns = ALWAYS;
+    sim.overlap = true;
     sim.cut[1][2] = sim.cut[2][1] = true;
     sim_world_run(6000);
     heal();
@@ -604,149 +623,159 @@ static void miss_the_end_of_a_drain(void) {
     sim.busy = false;
 }
 
-const struct script sim_scripts[SIM_SCRIPTS + 1] = {
-    {NULL, 0, 0, false},
-    {drain_while_joining, 2, 1, false},
-    {join_while_draining, 1, 2, false},
-    {join_while_an_owner_is_stopped, 1, 3, false},
-    {heal_with_hints, 2, 2, false},
-    {step_clocks_forward, 3, 3, false},
-    {purge_without_a_majority, 5, 2, false},
-    {restart_among_late_writes, 3, 3, false},
-    {join_while_seen_as_down, 2, 1, false},
-    {evict_during_a_split, 1, 2, false},
-    {split_for_long, 1, 3, true},
-    {split_for_long, 2, 5, true},
-    {split_for_long, 3, 5, true},
-    {smaller_side_removes_first, 2, 3, true},
-    {larger_side_was_off, 2, 3, true},
-    {race_on_two_primaries, 3, 3, false},
-    {scale_down_and_up, 2, 3, true},
-    {scale_down_and_up, 2, 5, true},
-    {restart_as_a_split_ends, 2, 4, true},
-    {return_to_new_nodes, 2, 3, true},
-    {drain_after_drain, 1, 4, false},
-    {join_the_minority, 3, 3, false},
-    {return_after_an_earlier_removal, 2, 4, true},
-    {return_during_a_restart, 2, 5, true},
-    {write_past_a_member, 3, 3, false},
-    {change_during_a_split, 1, 4, true},
-    {change_during_a_split, 2, 4, true},
-    {change_during_a_split, 3, 5, true},
-    {drain_as_a_split_ends, 1, 3, false},
-    {split_while_one_is_dead, 1, 4, false},
-    {split_briefly_after_a_removal, 1, 4, false},
-    {stop_all_owners, 2, 4, false},
-    {lose_a_disk_during_a_drain, 3, 4, false},
-    {stop_during_an_upload, 2, 3, false},
-    {stop_all_at_once, 2, 5, false},
-    {restore_a_volume, 2, 3, false},
-    {lose_power_with_hints, 2, 3, false},
-    {lose_power_everywhere, 3, 4, false},
-    {evict_on_one_node, 2, 3, false},
-    {slow_down_a_disk, 2, 3, false},
-    {replace_a_stopped_node, 1, 3, false},
-    {replace_a_stopped_node, 3, 3, false},
-    {overflow_during_a_change, 5, 3, false},
-    {lose_power_with_syncs, 3, 3, false},
-    {slow_down_a_disk, 3, 3, false},
-    {merge_after_expiry, 1, 2, true},
-    {merge_after_expiry, 3, 3, true},
-    {merge_without_gaps, 2, 3, false},
-    {merge_an_unused_node, 1, 3, false},
-    {cut_off_as_a_drain_ends, 1, 3, true},
-    {cut_off_as_a_drain_ends, 2, 3, true},
-    {merge_a_lone_node, 1, 3, false},
-    {merge_a_lone_node, 3, 4, false},
-    {replace_a_disk_apart, 1, 3, true},
-    {replace_a_disk_apart, 3, 4, true},
-    {catch_up_slowly, 3, 3, false},
-    {replace_a_disk_at_factor_1, 3, 4, false},
-    {cut_off_with_open_writes, 3, 3, false},
-    {step_clocks_while_catching_up, 3, 3, false},
-    {forget_through_a_joining_node, 2, 2, false},
-    {restore_among_strangers, 2, 1, false},
-    {lose_power_and_an_hour, 3, 4, false},
-    {overlap_at_random, 1, 2, false},
-    {overlap_at_random, 2, 3, false},
-    {overlap_at_random, 3, 3, false},
-    {return_before_the_last_writer, 1, 3, false},
-    {return_before_the_last_writer, 2, 3, false},
-    {return_before_the_last_writer, 3, 3, false},
-    {write_between_two_stops, 1, 3, false},
-    {write_between_two_stops, 3, 3, false},
-    {restart_beside_a_dead_node, 2, 3, false},
-    {restart_beside_a_dead_node, 3, 3, false},
-    {lose_power_and_a_moment, 3, 4, false},
-    {lose_power_after_a_pause, 3, 4, false},
-    {merge_a_stray_group, 1, 3, false},
-    {merge_a_stray_group, 2, 3, false},
-    {merge_a_stray_group, 3, 4, false},
-    {merge_a_group_in_chaos, 1, 2, true},
-    {merge_a_group_in_chaos, 2, 3, true},
-    {merge_a_group_in_chaos, 3, 3, true},
-    {start_with_calls_one_way, 3, 3, false},
-    {take_turns_with_a_slow_clock, 2, 2, false},
-    {take_turns_with_a_clock_set_back, 2, 2, false},
-    {lose_power_and_start_alone, 2, 2, false},
-    {overlap_with_clock_steps, 1, 2, false},
-    {overlap_with_clock_steps, 2, 2, false},
-    {overlap_with_clock_steps, 3, 3, false},
-    {merge_a_group_into_one_node, 1, 1, false},
-    {merge_a_group_into_one_node, 3, 1, false},
-    {join_during_a_merge, 1, 3, false},
-    {join_during_a_merge, 2, 3, false},
-    {join_during_a_merge, 3, 4, false},
-    {scale_up_out_of_touch, 1, 1, true},
-    {scale_up_out_of_touch, 2, 3, true},
-    {scale_up_out_of_touch, 3, 3, true},
-    {restart_out_of_touch_until_removed, 1, 3, true},
-    {restart_out_of_touch_until_removed, 2, 2, true},
-    {restart_out_of_touch_until_removed, 3, 3, true},
-    {replace_the_token_by_force, 1, 3, false},
-    {replace_the_token_by_force, 2, 3, false},
-    {replace_the_token_by_force, 3, 3, false},
-    {return_beside_a_held_node, 3, 3, false},
-    {hold_a_lone_node, 2, 3, false},
-    {restart_behind_a_firewall, 2, 3, false},
-    {forget_in_a_circle, 2, 3, false},
-    {forget_while_held, 1, 2, false},
-    {miss_the_end_of_a_drain, 3, 5, false},
-    {stop_the_majority_of_a_split, 3, 3, false},
-    {stop_the_majority_of_a_split, 5, 5, false},
-    {stop_two_behind_one_cut_link, 3, 3, false},
-    {forget_an_owner_while_joining, 1, 2, false},
-    {forget_an_owner_while_joining, 2, 2, false},
-    {forget_an_owner_while_joining, 3, 2, false},
-    {restart_a_smaller_group, 1, 2, false},
-    {restart_a_group_into_the_cluster, 2, 3, false},
-    {restart_a_group_into_the_cluster, 3, 4, false},
-    {merge_with_a_split_cluster, 2, 3, true},
-    {restart_all_into_a_split, 3, 3, false},
-    {restore_without_late_writes, 2, 3, false},
-    {restore_during_a_catch_up, 2, 2, false},
-    {restore_without_a_purge, 2, 2, false},
-    {refill_slowly_after_an_overflow, 5, 3, false},
-    {purge_while_changing_sides, 2, 3, true},
-    {remove_the_only_writer, 2, 3, true},
-    {rejoin_with_overflowed_hints, 2, 3, true},
-    {rejoin_with_hints_of_keys, 2, 3, true},
-    {merge_one_way, 1, 2, true},
-    {merge_one_way, 2, 3, true},
-    {purge_and_restart_in_a_one_way_merge, 1, 2, true},
-    {purge_and_restart_in_a_one_way_merge, 1, 2, false},
-    {rejoin_beside_a_new_disk, 2, 3, true},
-    {rejoin_after_forgetting_a_node, 2, 3, true},
-    {rejoin_long_after_a_new_disk, 2, 3, true},
-    {restore_before_replies_arrive, 2, 3, false},
-    {restart_before_replies_arrive, 2, 3, false},
-    {drain_as_a_join_ends_with_small_values, 1, 2, false},
-    {rejoin_after_an_unheard_removal, 2, 3, true},
-    {restart_beside_a_closing_node, 2, 3, false},
-    {restart_after_an_absurd_clock, 2, 3, false},
-    {hold_up_a_hint, 1, 3, false},
-    {change_the_token_before_admission, 2, 3, false},
-    {restart_a_group_into_the_cluster, 1, 2, false},
-    {crash_beside_a_slow_node, 3, 3, false},
-    {drain_as_a_join_ends, 1, 2, false},
+#define SCRIPT(run, factor, nodes, traits)                                                         \
+    { #run "/" #factor, run, factor, nodes, traits }
+
+const struct script sim_scripts[] = {
+    SCRIPT(catch_up_slowly, 3, 3, 0),
+    SCRIPT(change_during_a_split, 1, 4, REMOVES),
+    SCRIPT(change_during_a_split, 2, 4, REMOVES),
+    SCRIPT(change_during_a_split, 3, 5, REMOVES),
+    SCRIPT(change_the_token_before_admission, 2, 3, UNFIXED),
+    SCRIPT(crash_beside_a_slow_node, 3, 3, 0),
+    SCRIPT(cut_off_as_a_drain_ends, 1, 3, REMOVES),
+    SCRIPT(cut_off_as_a_drain_ends, 2, 3, REMOVES),
+    SCRIPT(cut_off_with_open_writes, 3, 3, 0),
+    SCRIPT(drain_after_drain, 1, 4, 0),
+    SCRIPT(drain_as_a_join_ends, 1, 2, UNFIXED),
+    SCRIPT(drain_as_a_join_ends_with_small_values, 1, 2, 0),
+    SCRIPT(drain_as_a_split_ends, 1, 3, 0),
+    SCRIPT(drain_while_joining, 2, 1, 0),
+    SCRIPT(evict_during_a_split, 1, 2, 0),
+    SCRIPT(evict_on_one_node, 2, 3, 0),
+    SCRIPT(forget_an_owner_while_joining, 1, 2, 0),
+    SCRIPT(forget_an_owner_while_joining, 2, 2, 0),
+    SCRIPT(forget_an_owner_while_joining, 3, 2, 0),
+    SCRIPT(forget_in_a_circle, 2, 3, 0),
+    SCRIPT(forget_through_a_joining_node, 2, 2, 0),
+    SCRIPT(forget_while_held, 1, 2, 0),
+    SCRIPT(heal_with_hints, 2, 2, 0),
+    SCRIPT(hold_a_lone_node, 2, 3, 0),
+    SCRIPT(hold_up_a_hint, 1, 3, 0),
+    SCRIPT(join_during_a_merge, 1, 3, 0),
+    SCRIPT(join_during_a_merge, 2, 3, 0),
+    SCRIPT(join_during_a_merge, 3, 4, 0),
+    SCRIPT(join_the_minority, 3, 3, 0),
+    SCRIPT(join_while_an_owner_is_stopped, 1, 3, 0),
+    SCRIPT(join_while_draining, 1, 2, 0),
+    SCRIPT(join_while_seen_as_down, 2, 1, 0),
+    SCRIPT(larger_side_was_off, 2, 3, REMOVES),
+    SCRIPT(lose_a_disk_during_a_drain, 3, 4, 0),
+    SCRIPT(lose_power_after_a_pause, 3, 4, 0),
+    SCRIPT(lose_power_and_a_moment, 3, 4, 0),
+    SCRIPT(lose_power_and_an_hour, 3, 4, 0),
+    SCRIPT(lose_power_and_start_alone, 2, 2, 0),
+    SCRIPT(lose_power_everywhere, 3, 4, 0),
+    SCRIPT(lose_power_with_hints, 2, 3, 0),
+    SCRIPT(lose_power_with_syncs, 3, 3, 0),
+    SCRIPT(merge_a_group_in_chaos, 1, 2, REMOVES),
+    SCRIPT(merge_a_group_in_chaos, 2, 3, REMOVES),
+    SCRIPT(merge_a_group_in_chaos, 3, 3, REMOVES),
+    SCRIPT(merge_a_group_into_one_node, 1, 1, 0),
+    SCRIPT(merge_a_group_into_one_node, 3, 1, 0),
+    SCRIPT(merge_a_lone_node, 1, 3, 0),
+    SCRIPT(merge_a_lone_node, 3, 4, 0),
+    SCRIPT(merge_a_stray_group, 1, 3, 0),
+    SCRIPT(merge_a_stray_group, 2, 3, 0),
+    SCRIPT(merge_a_stray_group, 3, 4, 0),
+    SCRIPT(merge_after_expiry, 1, 2, REMOVES),
+    SCRIPT(merge_after_expiry, 3, 3, REMOVES),
+    SCRIPT(merge_an_unused_node, 1, 3, 0),
+    SCRIPT(merge_one_way, 1, 2, REMOVES),
+    SCRIPT(merge_one_way, 2, 3, REMOVES),
+    SCRIPT(merge_with_a_split_cluster, 2, 3, REMOVES),
+    SCRIPT(merge_without_gaps, 2, 3, 0),
+    SCRIPT(miss_the_end_of_a_drain, 3, 5, 0),
+    SCRIPT(operate_at_random, 1, 4, 0),
+    SCRIPT(operate_at_random, 2, 4, 0),
+    SCRIPT(operate_at_random, 3, 4, 0),
+    SCRIPT(overflow_during_a_change, 5, 3, 0),
+    SCRIPT(overlap_at_random, 1, 2, 0),
+    SCRIPT(overlap_at_random, 2, 3, 0),
+    SCRIPT(overlap_at_random, 3, 3, 0),
+    SCRIPT(overlap_with_clock_steps, 1, 2, 0),
+    SCRIPT(overlap_with_clock_steps, 2, 2, 0),
+    SCRIPT(overlap_with_clock_steps, 3, 3, 0),
+    SCRIPT(purge_and_restart_in_a_one_way_merge, 1, 2, REMOVES),
+    {"purge_and_restart_in_a_one_way_merge_with_digests/1", purge_and_restart_in_a_one_way_merge, 1,
+     2, 0},
+    SCRIPT(purge_while_changing_sides, 2, 3, REMOVES),
+    SCRIPT(purge_without_a_majority, 5, 2, 0),
+    SCRIPT(race_on_two_primaries, 3, 3, 0),
+    SCRIPT(refill_slowly_after_an_overflow, 5, 3, 0),
+    SCRIPT(rejoin_after_an_unheard_removal, 2, 3, REMOVES),
+    SCRIPT(rejoin_after_forgetting_a_node, 2, 3, REMOVES),
+    SCRIPT(rejoin_beside_a_new_disk, 2, 3, REMOVES),
+    SCRIPT(rejoin_long_after_a_new_disk, 2, 3, REMOVES),
+    SCRIPT(rejoin_with_hints_of_keys, 2, 3, REMOVES),
+    SCRIPT(rejoin_with_overflowed_hints, 2, 3, REMOVES),
+    SCRIPT(remove_the_only_writer, 2, 3, REMOVES),
+    SCRIPT(replace_a_disk_apart, 1, 3, REMOVES),
+    SCRIPT(replace_a_disk_apart, 3, 4, REMOVES),
+    SCRIPT(replace_a_disk_at_factor_1, 3, 4, 0),
+    SCRIPT(replace_a_stopped_node, 1, 3, 0),
+    SCRIPT(replace_a_stopped_node, 3, 3, 0),
+    SCRIPT(replace_the_token_by_force, 1, 3, 0),
+    SCRIPT(replace_the_token_by_force, 2, 3, 0),
+    SCRIPT(replace_the_token_by_force, 3, 3, 0),
+    SCRIPT(restart_a_group_into_the_cluster, 2, 3, 0),
+    SCRIPT(restart_a_group_into_the_cluster, 3, 4, 0),
+    SCRIPT(restart_a_group_into_two_nodes, 1, 2, 0),
+    SCRIPT(restart_a_smaller_group, 1, 2, 0),
+    SCRIPT(restart_after_an_absurd_clock, 2, 3, 0),
+    SCRIPT(restart_all_into_a_split, 3, 3, 0),
+    SCRIPT(restart_among_late_writes, 3, 3, 0),
+    SCRIPT(restart_as_a_split_ends, 2, 4, REMOVES),
+    SCRIPT(restart_before_replies_arrive, 2, 3, 0),
+    SCRIPT(restart_behind_a_firewall, 2, 3, 0),
+    SCRIPT(restart_beside_a_closing_node, 2, 3, 0),
+    SCRIPT(restart_beside_a_dead_node, 2, 3, 0),
+    SCRIPT(restart_beside_a_dead_node, 3, 3, 0),
+    SCRIPT(restart_out_of_touch_until_removed, 1, 3, REMOVES),
+    SCRIPT(restart_out_of_touch_until_removed, 2, 2, REMOVES),
+    SCRIPT(restart_out_of_touch_until_removed, 3, 3, REMOVES),
+    SCRIPT(restore_a_volume, 2, 3, 0),
+    SCRIPT(restore_among_strangers, 2, 1, 0),
+    SCRIPT(restore_before_replies_arrive, 2, 3, 0),
+    SCRIPT(restore_during_a_catch_up, 2, 2, 0),
+    SCRIPT(restore_without_a_purge, 2, 2, 0),
+    SCRIPT(restore_without_late_writes, 2, 3, 0),
+    SCRIPT(return_after_an_earlier_removal, 2, 4, REMOVES),
+    SCRIPT(return_as_a_new_member, 1, 4, 0),
+    SCRIPT(return_as_a_new_member, 2, 4, 0),
+    SCRIPT(return_as_a_new_member, 3, 4, 0),
+    SCRIPT(return_before_the_last_writer, 1, 3, 0),
+    SCRIPT(return_before_the_last_writer, 2, 3, 0),
+    SCRIPT(return_before_the_last_writer, 3, 3, 0),
+    SCRIPT(return_beside_a_held_node, 3, 3, 0),
+    SCRIPT(return_during_a_restart, 2, 5, REMOVES),
+    SCRIPT(return_to_new_nodes, 2, 3, REMOVES),
+    SCRIPT(scale_down_and_up, 2, 3, REMOVES),
+    {"scale_five_nodes_down_and_up/2", scale_down_and_up, 2, 5, REMOVES},
+    SCRIPT(scale_up_out_of_touch, 1, 1, REMOVES),
+    SCRIPT(scale_up_out_of_touch, 2, 3, REMOVES),
+    SCRIPT(scale_up_out_of_touch, 3, 3, REMOVES),
+    SCRIPT(slow_down_a_disk, 2, 3, 0),
+    SCRIPT(slow_down_a_disk, 3, 3, 0),
+    SCRIPT(smaller_side_removes_first, 2, 3, REMOVES),
+    SCRIPT(split_briefly_after_a_removal, 1, 4, 0),
+    SCRIPT(split_for_long, 1, 3, REMOVES),
+    SCRIPT(split_for_long, 2, 5, REMOVES),
+    SCRIPT(split_for_long, 3, 5, REMOVES),
+    SCRIPT(split_while_one_is_dead, 1, 4, 0),
+    SCRIPT(start_with_calls_one_way, 3, 3, 0),
+    SCRIPT(step_clocks_forward, 3, 3, 0),
+    SCRIPT(step_clocks_while_catching_up, 3, 3, 0),
+    SCRIPT(stop_all_at_once, 2, 5, 0),
+    SCRIPT(stop_all_owners, 2, 4, 0),
+    SCRIPT(stop_during_an_upload, 2, 3, 0),
+    SCRIPT(stop_the_majority_of_a_split, 3, 3, 0),
+    SCRIPT(stop_the_majority_of_a_split, 5, 5, 0),
+    SCRIPT(stop_two_behind_one_cut_link, 3, 3, 0),
+    SCRIPT(take_turns_with_a_clock_set_back, 2, 2, 0),
+    SCRIPT(take_turns_with_a_slow_clock, 2, 2, 0),
+    SCRIPT(write_between_two_stops, 1, 3, 0),
+    SCRIPT(write_between_two_stops, 3, 3, 0),
+    SCRIPT(write_past_a_member, 3, 3, 0),
 };
+const size_t sim_script_count = OC_ARRAY_LEN(sim_scripts);

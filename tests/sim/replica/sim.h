@@ -119,6 +119,11 @@ struct sim {
     bool idle;                  /* clients send nothing */
     uint64_t reads, writes, misses, errors, falls;
     uint64_t excusable, excused; /* reads that were allowed to be old, and that were */
+
+    /* A fault has begun before the cluster recovered from another. Misses and failed requests are
+     * then only counted. This excuses no old value. */
+    bool overlap;
+    uint64_t overlap_misses, overlap_errors;
 };
 extern struct sim sim;
 
@@ -287,12 +292,5 @@ void sim_note_fall(uint32_t key, uint64_t stamp, uint64_t floor);
 bool sim_has_forked(uint32_t key);
 /* Whether a node may serve the key without knowing of this write. */
 bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
-
-/* scenarios.c */
-/* `script` is 0 for random faults, or 1 to SIM_SCRIPTS for a situation that once went wrong. */
-#define SIM_SCRIPTS 143u
-/* The last ones show faults that are not fixed, so --scripts leaves them out. */
-#define SIM_FAILING_SCRIPTS 5u
-void sim_run(uint64_t seed, uint32_t script);
 
 #endif

@@ -84,6 +84,7 @@ void replace_the_token_by_force(void) {
         return;
     }
     sim.errors_until_ns = ALWAYS;
+    sim.overlap = true;
     stop(&sim.nodes[1]);
     await(&sim.nodes[2], true);
     sim.nodes[1].link = changed;
@@ -102,7 +103,7 @@ void change_the_token_before_admission(void) {
 
 /* Node 3 runs throughout node 1's absence, but has missed the writes too. */
 void return_beside_a_held_node(void) {
-    sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    begin_overlap();
     stop(&sim.nodes[3]);
     sim.nodes[3].link.name = SIM_NAME_WRONG;
     start(&sim.nodes[3]);
@@ -117,7 +118,7 @@ void return_beside_a_held_node(void) {
 
 /* Node 2 has written alone, and is forgotten through node 1 while that is held. */
 void forget_while_held(void) {
-    sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
+    begin_overlap();
     stop(&sim.nodes[2]);
     stop(&sim.nodes[1]);
     start(&sim.nodes[2]);
@@ -146,6 +147,7 @@ void restart_behind_a_firewall(void) {
         stop(&sim.nodes[i]);
     }
     sim_world_run(2000);
+    sim.overlap = true;
     for (uint32_t i = 2; i <= 3; i++) {
         sim.blocked[1][i] = true;
         start(&sim.nodes[i]);
