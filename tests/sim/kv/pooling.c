@@ -424,6 +424,27 @@ static void slow_hosts(void) {
     expect_whole(next_chain - 3, next_chain, "was evicted after the hosts had recovered");
 }
 
+/* A save continues an evicted block, and the catalog answers later than a save may wait. */
+static void save_after_a_gap_while_the_catalog_hangs(void) {
+    const struct oc_kv_namespace *ns = sim.managers[0]->namespaces[1];
+    unsigned chain = next_chain++;
+    struct sim_keys k;
+    const struct oc_span parent = oc_kv_keys_first(sim_keys(&k, number_of(chain), 0, 1));
+
+    /* No save waits for a catalog that has been slow before. */
+    sim.managers[0]->kv.cache.requests.gap_lag = (struct oc_kv_lag){0};
+    /* This is all that an eviction leaves of a block. */
+    oc_kv_order_remember(&ns->store->orders[0], oc_kv_code(ns, parent), false, BLOCKS);
+    sim.extra_delay_ns = OC_KV_CATALOG_WAIT_NS * 2 / 3; /* each way */
+    save(0, chain, 1, LENGTH);
+    while (has_paused_save(0)) {
+        sim_world_run(1);
+    }
+    expect(oc_kv_store_claim(ns->store, ns, parent) == OC_KV_CLAIM_FREE, SIM_POOLED,
+           "may displace blocks after its gap, because the catalog hangs", chain);
+    sim.extra_delay_ns = 0;
+}
+
 static void set_up(uint64_t seed) {
     sim.count = 2 + (uint32_t)(seed % 3);
     sim_init(seed);
@@ -481,7 +502,8 @@ void sim_pooling(uint64_t seed) {
                                    spill_and_restart,
                                    drain_cold_blocks,
                                    slow_hosts,
-                                   keep_duplicates_after_a_late_read};
+                                   keep_duplicates_after_a_late_read,
+                                   save_after_a_gap_while_the_catalog_hangs};
 
     sim.ssd_bytes = seed % 4 == 0 ? UINT64_C(1) << 20 : 0;
     set_up(seed);

@@ -500,6 +500,25 @@ static void test_a_save_sleeps_until_the_catalog_answers_or_is_late(void **state
     assert_int_equal(w.copies, 2);
 }
 
+/* Otherwise the saves that continue it would not know of the gap while it waits for room. */
+static void test_a_save_looks_up_its_evicted_parent_before_it_waits_for_room(void **state) {
+    struct oc_kv_pooling pooling;
+    struct save s;
+
+    (void)state;
+    nearly_fill_pool(&pooling);
+    w.requests.open_gaps = 1;
+    oc_kv_order_remember(&w.store.orders[0], oc_kv_code(w.ns, oc_kv_keys_first(keys(0, 1))), false,
+                         POOL_BLOCKS);
+    save(&s, 1, NULL);
+    assert_int_equal(s.machine.state, OC_KV_SAVE_AWAITING_CATALOG);
+    pass_ms(OC_KV_CATALOG_WAIT_NS / MS);
+    assert_int_equal(s.machine.state, OC_KV_SAVE_AWAITING_MOVES);
+    pass_ms(50);
+    assert_int_equal(w.copies, 1);
+    oc_kv_pooling_done(&pooling);
+}
+
 /* ---- saves from several ranks ---- */
 
 static void use_three_slots(void) {
@@ -722,6 +741,7 @@ int main(void) {
         TEST(test_a_save_waits_behind_a_queued_one),
         TEST(test_a_later_chain_of_a_save_waits_behind_its_parent),
         TEST(test_a_save_sleeps_until_the_catalog_answers_or_is_late),
+        TEST(test_a_save_looks_up_its_evicted_parent_before_it_waits_for_room),
         TEST(test_the_aborted_save_of_one_rank_completes_no_block),
         TEST(test_a_rank_does_not_commit_a_slot_that_another_is_writing),
         TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
