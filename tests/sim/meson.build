@@ -11,10 +11,12 @@ sim_store = executable('sim_store', sim_sources, include_directories: inc,
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [store_planted_lib, value_lib], dependencies: [index_dep, base_dep],
   build_by_default: false)
-test('simulator', sim_store, args: ['--seeds', '8'], suite: 'unit', priority: 1, timeout: 120)
-test('store, a failed write stays absent after a power loss', sim_store, args: ['--seed', '690489596'], suite: 'unit')
-test('store, a checkpoint that a start has loaded outlasts a power loss', sim_store, args: ['--seed', '792926140'], suite: 'unit')
-test('store, a failed write that a start has loaded outlasts a power loss', sim_store, args: ['--seed', '880615846'], suite: 'unit')
+foreach first : ['1', '46']
+  test('store simulator, seeds from ' + first, sim_store, args: ['--first', first, '--seeds', '45'], suite: 'sim', timeout: 300)
+endforeach
+test('store simulator, seeds from 101', sim_store, args: ['--first', '101', '--seeds', '2'], suite: 'sim_asan', timeout: 300)
+# A pinned seed needs a mutant in mutants.ini that fails it.
+test('store, a failed write stays absent after a power loss', sim_store, args: ['--seed', '690489596'], suite: 'sim', timeout: 120)
 endif
 
 subdir('kv')
@@ -38,7 +40,14 @@ sim_swim = executable('sim_swim', sim_swim_sources, include_directories: inc, ob
 executable('sim_swim_planted', sim_swim_sources, include_directories: inc, objects: sim_objects, link_args: sim_wraps,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [membership_planted_lib, route_choice_planted_lib, swim_planted_lib],
   dependencies: [codec_dep, route_dep, m_dep], build_by_default: false)
-test('simulator of membership', sim_swim, args: ['--seeds', '4'], suite: 'unit', timeout: 120)
+foreach first : ['1', '11']
+  test('membership simulator, seeds from ' + first, sim_swim, args: ['--first', first, '--seeds', '10'], suite: 'sim', timeout: 400)
+endforeach
+test('membership simulator, 100 nodes', sim_swim, args: ['--scale', '100', '--heartbeat', '15'], suite: 'sim', timeout: 400)
+# Above 100 nodes the simulator samples in another way.
+test('membership simulator, 101 nodes', sim_swim, args: ['--scale', '101', '--tokens', '128', '--heartbeat', '15'],
+  suite: 'sim', timeout: 400)
+test('membership simulator, seed 102', sim_swim, args: ['--seed', '102'], suite: 'sim_asan', timeout: 400)
 exe = executable('test_cluster', 'test_cluster.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
 test('membership of clusters', exe, suite: 'unit', timeout: 240)
@@ -46,6 +55,4 @@ exe = executable('test_identity', 'test_identity.c', sim_cluster_sources, includ
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
 test('identity of nodes and clusters', exe, suite: 'unit', timeout: 240)
 test('membership, a node that is cut off ignores a clock step', sim_swim,
-  args: ['--seed', '690480631'], suite: ['unit', 'slow'], timeout: 240)
-test('membership, a node takes its token back from a forgotten one', sim_swim,
-  args: ['--seed', '221173058'], suite: ['unit', 'slow'], timeout: 240)
+  args: ['--seed', '690480631'], suite: 'sim', timeout: 240)

@@ -201,6 +201,18 @@ static void check_budgets(const struct sim_manager *m) {
                  OC_BOOK_RECORDS_MAX);
 }
 
+/* This wait has no deadline of its own. An engine's deadline would hide that it never ends. */
+static void check_waits_for_fills(const struct oc_kv_requests *r) {
+    if (r->running_fills > 0 || (r->signalled & OC_KV_SIGNAL_FILL) != 0) {
+        return;
+    }
+    oc_list_each (it, &r->waits) {
+        if (OC_CONTAINER(it, struct oc_kv_wait, link)->signals == OC_KV_SIGNAL_FILL) {
+            sim_fail(SIM_WAITS, "a read waits for the room of other reads, but none is running");
+        }
+    }
+}
+
 void sim_check_step(struct sim_host *host) {
     struct sim_manager *m = host->index < sim.count ? sim.managers[host->index] : NULL;
 
@@ -215,6 +227,7 @@ void sim_check_step(struct sim_host *host) {
             sim_fail(SIM_STORE, "this does not hold in its store: %s", broken);
         }
         check_budgets(m);
+        check_waits_for_fills(&m->kv.cache.requests);
         if (oc_kv_members_admits(m->kv.transfer.members)) {
             check_registered(m, "admitted remote work");
         }
@@ -340,6 +353,9 @@ void sim_check_catalog(void) {
             if (b->state == OC_KV_PRIVATE && b->ns->dropped) {
                 continue;
             }
+            if (b->state == OC_KV_PARTIAL) {
+                continue; /* it waits for an aborted rank until it expires, and is not listed */
+            }
             owned += l->hosts.replicas;
             sim_check_bytes(m, b);
             check_listed(m, b->ns, oc_kv_block_hash(b), b->sequence);
@@ -347,7 +363,10 @@ void sim_check_catalog(void) {
         uint64_t surplus_bytes = 0;
         for (const struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(store, e)) != NULL;) {
             surplus_bytes += e->node.surplus ? oc_kv_entry_bytes(e) : 0;
-            owned += oc_kv_store_find(store, e->ns, oc_kv_entry_hash(e)) ? 0 : l->hosts.replicas;
+            const struct oc_kv_block *b = oc_kv_store_find(store, e->ns, oc_kv_entry_hash(e));
+            if (b == NULL || b->state != OC_KV_SEALED) {
+                owned += l->hosts.replicas;
+            }
             check_listed(m, e->ns, oc_kv_entry_hash(e), e->sequence);
         }
         check_count("surplus on SSD", store->shares[0].ssd_surplus_bytes, surplus_bytes);

@@ -4,7 +4,8 @@
 
 #include "sim.h"
 
-#define RESTORE_MS 500u /* for a restore that begins after the deadline */
+#define RESTORE_MS  500u /* for a restore that begins after the deadline */
+#define LONG_CHAINS 400u /* the first of the chains that nobody asks for */
 
 /* An engine's memory for some blocks of a chain. */
 struct sim_buffer {
@@ -30,7 +31,8 @@ static struct sim_buffer *buffer_new(const struct oc_kv_namespace *ns, size_t co
     struct sim_buffer *b = sim_alloc(sizeof *b);
 
     b->region.refs = 1;
-    b->region.shm.base = malloc(count * ns->block_bytes);
+    b->region.shm.bytes = count * ns->block_bytes;
+    b->region.shm.base = malloc(b->region.shm.bytes);
     OC_CHECK(b->region.shm.base != NULL);
     for (uint32_t i = 0; i < ns->slot_count; i++) {
         b->pieces[i] =
@@ -57,7 +59,9 @@ static void on_saved(struct oc_kv_waiter *w, struct oc_kv_result result) {
     buffer_free(OC_CONTAINER(w, struct sim_buffer, waiter));
 }
 
-void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t end) {
+void sim_engine_save_slots(struct sim_manager *m, struct sim_save save) {
+    const unsigned chain = save.chain;
+    const size_t first = save.first, end = save.end;
     struct oc_kv_namespace *ns = m->namespaces[chain % SIM_NAMESPACES];
     struct sim_buffer *b = buffer_new(ns, end - first);
     struct sim_keys k;
@@ -68,6 +72,9 @@ void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t
         sim_fill(ns, k.hashes[i], b->region.shm.base + (i - first) * ns->block_bytes);
         lengths[i] = i > 0 ? 2 : 0;
     }
+    b->target.pieces += save.first_slot;
+    b->target.first_slot = save.first_slot;
+    b->target.piece_count = b->target.slot_count = save.slot_count;
     b->waiter.done = on_saved;
     oc_kv_cache_save(
         &m->kv.cache,
@@ -75,6 +82,17 @@ void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t
             ns, sim_keys(&k, chain, first, end),
             (struct oc_kv_keys){lengths + first, k.hashes[first - (first > 0)], end - first}, NULL},
         &b->target, b->ids, &b->waiter);
+}
+
+void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t end) {
+    uint32_t slots = m->namespaces[chain % SIM_NAMESPACES]->slot_count;
+
+    /* The last saves before a stop must reach the manager before it leaves. */
+    if (sim.ranks && !m->kv.stopping) {
+        sim_ranks_save(m, chain, first, end);
+    } else {
+        sim_engine_save_slots(m, (struct sim_save){chain, first, end, .slot_count = slots});
+    }
 }
 
 /* ---- requests ---- */
@@ -239,6 +257,14 @@ void sim_engine_request(struct sim_manager *m, unsigned chain, size_t length) {
                           .chain = chain, .length = length, .deadline_ms = 2000, .saves = true});
 }
 
+/* Its copy pins nearly all of the pool, so reads compete for the rest. */
+static void save_long_prompt(struct sim_manager *m) {
+    unsigned chain = LONG_CHAINS + (unsigned)sim_below(8);
+    uint64_t fit = sim.pool_bytes / oc_kv_pool_bytes(m->namespaces[chain % SIM_NAMESPACES]);
+
+    sim_engine_save(m, chain, 0, fit - sim_below(fit / 4));
+}
+
 static void work(struct oc_timer *timer) {
     struct sim_manager *m = OC_CONTAINER(timer, struct sim_manager, work);
 
@@ -248,7 +274,11 @@ static void work(struct oc_timer *timer) {
     if (sim_chance(0.02)) {
         oc_kv_store_clear(m->kv.cache.store);
     }
-    for (unsigned burst = sim_chance(0.05) ? 12 : 1; burst > 0; burst--) {
+    unsigned queries = sim_chance(0.05) ? 12 : 1;
+    if (sim.ranks && queries > 1 && sim_chance(0.3)) {
+        save_long_prompt(m);
+    }
+    for (unsigned burst = queries; burst > 0; burst--) {
         struct sim_query q = {.saves = true};
 
         q.chain = (unsigned)sim_below(16 + 2 * (uint64_t)sim.count);

@@ -17,8 +17,12 @@ struct sim sim;
 enum oc_plant oc_planted;
 
 static void set_up(uint64_t seed) {
+    static const uint64_t slot_bytes[SIM_SLOTS_MAX] = {80, 120, 140, 160};
+
     sim.count = (uint32_t)(seed % 16 == 0 ? 64 : seed % 4 == 0 ? 7 + seed % 23 : 2 + seed % 5);
     sim_init(seed);
+    memcpy(sim.slot_bytes[0], slot_bytes, sizeof slot_bytes);
+    sim.ranks = true;
     sim_world.max_delay_ns = (1 + sim_below(15)) * OC_NS_PER_MS;
     sim.catalog_nodes = 1 + sim_below(sim.count < OC_KV_HOSTS_MAX ? sim.count : OC_KV_HOSTS_MAX);
     sim.catalog_replicas = 1 + (unsigned)sim_below(sim.catalog_nodes < 3 ? sim.catalog_nodes : 3);
@@ -220,6 +224,7 @@ static void run_faults(uint64_t seed) {
     heal();
     sim_cancel_drains();
     sim.idle = true;
+    sim.ranks = false;
     for (uint32_t i = 0; i < sim.count; i++) {
         while (sim.ssds[i].free_ns > sim_world.now_ns + OC_NS_PER_S) {
             sim_world_run(1000); /* a disk is still at requests from its slow time */

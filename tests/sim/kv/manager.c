@@ -166,8 +166,13 @@ static void open_cache(struct sim_manager *m) {
     sim_ssd_open(m);
     open_shared_tier(m);
     for (unsigned i = 0; i < SIM_NAMESPACES; i++) {
+        uint32_t slots = 1;
+
+        while (slots < SIM_SLOTS_MAX && sim.slot_bytes[i][slots] > 0) {
+            slots++;
+        }
         OC_CHECK(oc_kv_namespace_ref(c->store, &(struct oc_kv_digest){{(uint8_t)(i + 1)}},
-                                     sim.slot_bytes[i], 2 - i, &m->namespaces[i], NULL) == 0);
+                                     sim.slot_bytes[i], slots, &m->namespaces[i], NULL) == 0);
     }
     c->query_budget.limit = sim.query_budget_bytes;
     for (unsigned i = 0; i < SIM_INSTANCES; i++) {

@@ -11,7 +11,7 @@
 
 #define SIM_MANAGERS_MAX  1000u
 #define SIM_NAMESPACES    2u
-#define SIM_SLOTS_MAX     2u
+#define SIM_SLOTS_MAX     4u
 #define SIM_INSTANCES     2u /* engine connections of a manager */
 #define SIM_CHAIN_MAX     255u
 #define SIM_FAST          (UINT64_C(1) << 30) /* bytes a second */
@@ -73,6 +73,13 @@ struct sim_request {
     enum oc_kv_reason miss;
 };
 
+/* Some slots of the blocks of a chain, from `first` up to `end`. */
+struct sim_save {
+    unsigned chain;
+    size_t first, end;
+    uint32_t first_slot, slot_count;
+};
+
 struct sim_keys {
     uint8_t lengths[SIM_CHAIN_MAX], hashes[SIM_CHAIN_MAX][2];
 };
@@ -122,7 +129,7 @@ struct sim {
     unsigned catalog_replicas, fanout, ttl_s, failover_s;
     uint64_t pool_bytes, transfer_budget_bytes, journal_bytes;
     uint64_t query_budget_bytes, instance_budget_bytes, transfer_timeout_ns;
-    uint64_t slot_bytes[SIM_NAMESPACES][SIM_SLOTS_MAX]; /* the second namespace has one slot */
+    uint64_t slot_bytes[SIM_NAMESPACES][SIM_SLOTS_MAX]; /* 0 after the last slot */
     uint64_t ssd_bytes;                                 /* 0: no SSD */
     bool rings;   /* the SSD tier is set up as with io_uring */
     bool streams; /* calls travel on flows, and so are never lost, repeated or reordered */
@@ -140,6 +147,7 @@ struct sim {
     uint64_t extra_delay_ns;  /* of every message */
     uint64_t slow_updates_ms; /* the last manager's inventory updates take this much longer */
     uint64_t slow_watch_ms;   /* and the first manager's Watch events */
+    bool ranks;               /* saves come from several ranks, take time and may be aborted */
     bool idle;                /* engines make no requests */
 
     uint64_t asked_blocks, hit_blocks, leased_blocks, grants;
@@ -204,9 +212,13 @@ struct oc_kv_keys sim_keys(struct sim_keys *k, unsigned chain, size_t first, siz
 void sim_engine_start(struct sim_manager *m);
 void sim_engine_stop(struct sim_manager *m);
 void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t end);
+void sim_engine_save_slots(struct sim_manager *m, struct sim_save save);
 void sim_engine_ask(struct sim_manager *m, struct sim_query query);
 /* Asks for a prefix with a deadline of 2 s, and then saves what was missing. */
 void sim_engine_request(struct sim_manager *m, unsigned chain, size_t length);
+
+/* ranks.c. This runs on the manager's host. */
+void sim_ranks_save(const struct sim_manager *m, unsigned chain, size_t first, size_t end);
 
 /* check.c */
 __attribute__((noreturn, format(printf, 2, 3))) void sim_fail(enum sim_promise promise,
