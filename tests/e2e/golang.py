@@ -15,7 +15,7 @@ ENV = {"CGO_ENABLED": "0", "GOGC": "400"}
 
 
 def go():
-    """A Go that is new enough: the system's, else the one in .venv. Without one the test is skipped."""
+    """A Go that is new enough: the system's, else the one in .venv. Without one the test fails."""
     for path in (shutil.which("go"), os.path.join(ROOT, ".venv", "bin", "go")):
         if path and os.access(path, os.X_OK):
             out = subprocess.run([path, "env", "GOVERSION"], capture_output=True, text=True)

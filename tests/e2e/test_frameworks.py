@@ -81,6 +81,7 @@ def test_a_call_has_its_effect_or_raises(tmp_path, nodes, name, db):  # noqa: F8
     assert refused_calls(tmp_path, name, nodes[-db].resp_port, db) == FRAMEWORKS[name][1]
 
 
+@pytest.mark.timeout(1100)  # It may wait for the Go compiler.
 def test_go_redis(tmp_path, nodes, valkey_port, goredis):  # noqa: F811
     for port in (valkey_port, nodes[0].resp_port):
         assert run(tmp_path, goredis, f"127.0.0.1:{port}") == ""

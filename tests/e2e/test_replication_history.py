@@ -194,6 +194,7 @@ SECOND = 10**9
         ("put 1 1 2, put 2 3 4, get 1 6 7", ("-evicting-from=5",), 1),
     ],
 )
+@pytest.mark.timeout(1100)  # It may wait for the Go compiler.
 def test_the_model(tmp_path, checker, history, options, code):
     """Each operation is: kind, value, start, end."""
     (tmp_path / "history").write_text(

@@ -922,6 +922,7 @@ def goredis(tmp_path_factory):
     return folder / "goredis"
 
 
+@pytest.mark.timeout(1100)  # It may wait for the Go compiler.
 def test_go_redis(nodes, goredis):
     done = subprocess.run(
         [goredis, f"127.0.0.1:{nodes[0].resp_port}"], capture_output=True, text=True, timeout=300

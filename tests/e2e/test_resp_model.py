@@ -201,6 +201,7 @@ def record(conn, name, seed, count):
     return history
 
 
+@pytest.mark.timeout(1100)  # It may wait for the Go compiler.
 def test_the_history_of_one_key_is_linearizable(nodes, key, is_linearizable):  # noqa: F811
     history = on_clients(nodes, 9, lambda conn, i: record(conn, key, i, 2000 if LONG else 80))
     assert is_linearizable(history)
