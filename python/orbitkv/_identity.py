@@ -17,6 +17,7 @@ from typing import Any
 from ._errors import Error
 from ._file_changes import first_change
 from ._file_digests import file_digest
+from ._named_files import NamedFiles
 
 _WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
 _IRRELEVANT_CONFIG_KEYS = ("_name_or_path", "_commit_hash", "transformers_version")
@@ -62,9 +63,13 @@ class Settings:
 
     `covered` and `irrelevant` settings never enter the identity. The others, and those that are not
     listed, enter it when they differ from their defaults, so that most identities have none.
+
+    A file that a setting names enters by its contents. `paths` is not a kind: it lists the settings
+    that are known to be paths, for which a folder and a missing file are noticed too.
     """
 
-    def __init__(self, **names: str) -> None:
+    def __init__(self, *, paths: str = "", **names: str) -> None:
+        self.paths = set(paths.split())
         self.kinds = {name: kind for kind, text in names.items() for name in text.split()}
 
     def matters(self, name: str, conditions: Collection[str] = ()) -> bool:
@@ -72,14 +77,22 @@ class Settings:
         return self.kinds.get(name, "always") in ("always", *conditions)
 
     def changed(
-        self, fields: Iterable[tuple[str, Any, Any]], conditions: Collection[str] = ()
+        self,
+        fields: Iterable[tuple[str, Any, Any]],
+        conditions: Collection[str] = (),
+        files: NamedFiles | None = None,
     ) -> dict[str, str]:
         """Takes names, values and defaults. Gives digests, because identities are logged."""
         return {
-            name: digest(portable(value))[:32]
+            name: digest(self._describe(name, portable(value), files or NamedFiles()))[:32]
             for name, value, default in fields
             if self.matters(name, conditions) and portable(value) != portable(default)
         }
+
+    def _describe(self, name: str, value: Any, files: NamedFiles) -> object:
+        if name in self.paths and value:
+            return files.contents_of(value)
+        return files.replace_paths(value)
 
 
 def portable_config(config: Any) -> Any:

@@ -18,6 +18,7 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 
 from ._errors import Error
 from ._identity import digest, model_digest, portable_config, rope_depends_on_length
+from ._named_files import NamedFiles
 from ._options import Options
 from ._portable import EXACT
 from ._sglang_settings import ARGUMENTS, ENVIRONMENT
@@ -39,6 +40,8 @@ def engine_identity(
     weights = _weights(
         model.model_path, model.revision, model.load_format, options, loaded_after_ns
     )
+    files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
+    scales = model.quantization_param_path
     settings = portable_config(runtime_context.process_model_config().hf_config.to_dict())
     # The pool holds all 8-bit types as uint8. The real one ends the model's name.
     logical_dtype = str(config.model_name).rpartition("dtype_")[2]
@@ -49,7 +52,7 @@ def engine_identity(
         "max_tokens": model.context_length if rope_depends_on_length(settings) else None,
         "implementation": [model.model_impl, runtime_context.get_device().device],
         "dtype": [model.dtype, model.kv_cache_dtype, pool.dtype, logical_dtype],
-        "quantization": [model.quantization, model.quantization_param_path],
+        "quantization": [model.quantization, scales and files.contents_of(scales)],
         "attention": [
             kernel.attention_backend,
             kernel.prefill_attention_backend,
@@ -63,16 +66,19 @@ def engine_identity(
         "pipeline_rank": [config.pp_rank, config.pp_size],
         "context_rank": [config.attn_cp_rank, config.attn_cp_size],
     }
-    if changed := _changed_settings():
+    if changed := _changed_settings(files):
         identity["settings"] = changed
     return identity
 
 
-def pool_identity(config: Any, name: str, pool: Any) -> dict[str, object]:
+def pool_identity(
+    config: Any, name: str, pool: Any, options: Options, loaded_after_ns: int | None
+) -> dict[str, object]:
     """The entries that each pool of an engine with several adds to engine_identity()."""
+    files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
     entries: dict[str, object] = {
         "pool": [name, *_layout(pool), pool.dtype],
-        "settings": _changed_settings("pools"),
+        "settings": _changed_settings(files, "pools"),
         # A pool's count of layers does not tell which ones its stage has.
         "stages": os.environ.get("SGLANG_PP_LAYER_PARTITION") if config.pp_size > 1 else None,
     }
@@ -83,6 +89,13 @@ def pool_identity(config: Any, name: str, pool: Any) -> dict[str, object]:
     if name == "mamba" or (name.startswith("draft") and isinstance(pool, MHATokenToKVPoolHost)):
         entries["tensor_rank"] = [config.tp_rank, config.tp_size]
     return entries
+
+
+def loaded_files(identity: dict[str, Any]) -> list[object]:
+    """The entries that name files. A rank's pages depend on those of all ranks."""
+    settings = identity.get("settings", {})
+    named = {name: value for name, value in settings.items() if name in ARGUMENTS.paths}
+    return [identity["weights"], identity["quantization"], named]
 
 
 def _layout(pool: Any) -> list[object]:
@@ -123,13 +136,14 @@ def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
     return entry
 
 
-def _changed_settings(*conditions: str) -> dict[str, str]:
+def _changed_settings(files: NamedFiles, *conditions: str) -> dict[str, str]:
     if runtime_context.get_spec().speculative_algorithm not in (None, "NGRAM"):
         conditions += ("draft",)
     if runtime_context.get_mm().trust_mm_content_hashes:
         conditions += ("media",)
-    changed = ARGUMENTS.changed(_arguments(conditions), conditions)
-    return dict(sorted({**changed, **ENVIRONMENT.changed(_environment(), conditions)}.items()))
+    changed = ARGUMENTS.changed(_arguments(conditions), conditions, files)
+    changed |= ENVIRONMENT.changed(_environment(), conditions, files)
+    return dict(sorted(changed.items()))
 
 
 def _arguments(conditions: tuple[str, ...]) -> Iterator[tuple[str, Any, Any]]:

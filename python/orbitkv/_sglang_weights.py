@@ -40,7 +40,7 @@ _logger = logging.getLogger("orbitkv")
 
 def _unsupported(names: Sequence[str]) -> Error:
     return Error(
-        f"OrbitKVStorage cannot follow weight updates, because this SGLang lacks {', '.join(names)}"
+        f"OrbitKVStorage could store wrong pages, because this SGLang lacks {', '.join(names)}"
         " (it supports SGLang 1.0.1)"
     )
 
@@ -117,8 +117,12 @@ class Weights:
         ]
         hooks += [(f"{_UPDATER}.{name}", self._settle, HookType.AFTER) for name in _UPDATES]
         for target, hook, when in hooks:
-            HookRegistry.register(target, hook, when)
-            self._targets.add(target)
+            self.add_safeguard(target, hook, when)
+
+    def add_safeguard(self, target: str, hook: Callable[..., object], when: Any) -> None:
+        """Registers a hook without which attach() refuses the backend."""
+        HookRegistry.register(target, hook, when)
+        self._targets.add(target)
 
     def _before_loading(self, *_args: object, **_kwargs: object) -> None:
         self.loaded_after_ns = time.time_ns()

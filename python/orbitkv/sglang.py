@@ -38,7 +38,7 @@ from ._layout import Layout, Piece
 from ._options import Options
 from ._portable import EXACT, MODES
 from ._sglang_hints import PageHints
-from ._sglang_identity import engine_identity, pool_identity
+from ._sglang_identity import engine_identity, loaded_files, pool_identity
 from ._sglang_portable import PortablePool
 from ._sglang_weights import WEIGHTS
 from ._store import Store, find, or_else, view_at
@@ -111,6 +111,19 @@ def _pass_hints(
         backend.apply_hints(kv_hints, prefix_keys or [], [])
 
 
+def _offload_if_cacheable(offload: Callable[..., bool], manager: Any, req: Any) -> bool:
+    """SGLang keeps a request out of its own cache if its tokens do not determine its KV.
+
+    Its decode offloading would still store that request's pages under the hashes of the tokens.
+    """
+    backend = getattr(manager.cache_controller, "storage_backend", None)
+    # A prompt of embeddings has placeholders for tokens.
+    is_cacheable = not req.skip_radix_cache_insert and req.input_embeds is None
+    if isinstance(backend, OrbitKVStorage) and not is_cacheable:
+        return False
+    return offload(manager, req)
+
+
 def install() -> None:
     """The entry point in the group sglang.srt.plugins."""
     pools = "sglang.srt.mem_cache.pool_host.common"
@@ -122,6 +135,8 @@ def install() -> None:
         f"{pools}._get_allocator_class_from_storage", _choose_allocator, HookType.AFTER
     )
     WEIGHTS.install()
+    decoder = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVCacheOffloadManager"
+    WEIGHTS.add_safeguard(f"{decoder}.offload_kv_cache", _offload_if_cacheable, HookType.AROUND)
     tree = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
     HookRegistry.register(f"{tree}.prefetch_from_storage", _pass_hints, HookType.BEFORE)
 
@@ -216,7 +231,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
         self._identity = engine_identity(self._config, pool, self._options, WEIGHTS.loaded_after_ns)
-        WEIGHTS.attach(self._identity["weights"], bool(self._options.model_fingerprint))
+        WEIGHTS.attach(loaded_files(self._identity), bool(self._options.model_fingerprint))
         self._open(_FIRST_POOL, pool, {})
         if self._options.share == EXACT and not isinstance(pool.allocator, _Allocator):
             _logger.warning(
@@ -238,7 +253,8 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         if len(self._pools) == 1:
             pools[_FIRST_POOL] = self.mem_pool_host
         for name, pool in pools.items():
-            self._open(name, pool, pool_identity(self._config, name, pool))
+            own = pool_identity(self._config, name, pool, self._options, WEIGHTS.loaded_after_ns)
+            self._open(name, pool, own)
 
     def on_host_pools_registered(self) -> None:
         for pool in self._pools.values():

@@ -22,6 +22,7 @@ from orbitkv._identity import (
     rope_depends_on_length,
     weights_digest,
 )
+from orbitkv._named_files import NamedFiles
 
 LARGE = 8 << 20
 
@@ -80,6 +81,55 @@ def test_only_changed_settings_that_matter_enter_an_identity():
     assert settings.changed(fields_of(config()), ["mamba"]) == {}
     assert list(settings.changed(fields_of(changed))) == ["layout", "new"]
     assert list(settings.changed(fields_of(changed), ["mamba"])) == ["layout", "state", "new"]
+
+
+def entry_for(name, value, **files):
+    settings = Settings(paths="scales", always="scales serde")
+    return settings.changed([(name, value, None)], files=NamedFiles(**files))[name]
+
+
+@pytest.mark.parametrize(
+    ("name", "value_for"),
+    [
+        ("scales", str),
+        ("scales", lambda path: path.parent),
+        ("serde", lambda path: {"kwargs": [{"key_path": str(path)}]}),
+        ("not_classified", Path),
+    ],
+    ids=["file", "folder", "nested", "new_setting"],
+)
+def test_a_setting_that_names_a_file_enters_by_its_contents(tmp_path, name, value_for):
+    folder_with(tmp_path, {"a/file": b"1", "copy/file": b"1", "copy/.cache/lock": b""})
+    first = entry_for(name, value_for(tmp_path / "a/file"))
+    assert entry_for(name, value_for(tmp_path / "copy/file")) == first
+    (tmp_path / "a/file").write_bytes(b"2")
+    assert entry_for(name, value_for(tmp_path / "a/file")) != first
+
+
+def test_a_named_file_that_changed_or_left_during_the_start_matches_nothing(tmp_path, caplog):
+    path = folder_with(tmp_path, {"file": b"1"}) / "file"
+    written_ns = path.stat().st_ctime_ns
+    assert entry_for("scales", path, read_after_ns=written_ns + 1) == entry_for("scales", path)
+    assert len({entry_for("scales", path, read_after_ns=written_ns) for _ in "12"}) == 2
+    assert "has changed since the engine began to start" in caplog.text
+    path.unlink()
+    assert len({entry_for("scales", path) for _ in "12"}) == 2
+    assert f"{str(path)!r}, which is not a local file" in caplog.text
+
+
+def test_a_fingerprint_stands_for_a_folder_of_weights_but_not_for_a_file(tmp_path):
+    def entries(contents):
+        folder_with(tmp_path, {"file": contents})
+        return [entry_for("scales", p, has_fingerprint=True) for p in (tmp_path, tmp_path / "file")]
+
+    old, new = entries(b"1"), entries(b"2")
+    assert old[0] == new[0]
+    assert old[1] != new[1]
+
+
+@pytest.mark.parametrize("text", ["fp8", ".", "", pytest.param("x" * 5000, id="long")])
+def test_a_setting_that_names_no_file_keeps_its_released_entry(text):
+    assert entry_for("serde", text) == hashlib.sha256(f'"{text}"'.encode()).hexdigest()[:32]
 
 
 def test_a_setting_has_the_same_form_in_every_process():

@@ -20,6 +20,7 @@ from .._identity import (
     portable_config,
     rope_depends_on_length,
 )
+from .._named_files import NamedFiles
 from .._portable import EXACT
 from ._release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
@@ -123,25 +124,28 @@ def _weights(vllm_config: Any, model: Any, load: Any, options: _options.Options)
     if options.model_fingerprint:
         fingerprint: str = options.model_fingerprint
         return fingerprint
+    configured_ns = _configured_ns(vllm_config)
+    if configured_ns is None:
+        raise Error(
+            "cannot tell when vLLM loaded the weights, because VllmConfig.instance_id is not a "
+            "time (set orbitkv.model_fingerprint to a name that changes whenever they do)"
+        )
     other_format = load.load_format not in _FILE_FORMATS or model.model_weights
     return model_digest(
         model.model,
         model.revision,
         load.download_dir,
         load.load_format if other_format else None,
-        _configured_ns(vllm_config),
+        configured_ns,
         originals=options.share == EXACT,
     )
 
 
-def _configured_ns(vllm_config: Any) -> int:
+def _configured_ns(vllm_config: Any) -> int | None:
     """When vLLM completed its configuration, which is before it loaded any weights."""
     if nanoseconds := re.match(r"\d{19}", vllm_config.instance_id):
         return int(nanoseconds.group())
-    raise Error(
-        "cannot tell when vLLM loaded the weights, because VllmConfig.instance_id is not a time "
-        "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
-    )
+    return None
 
 
 def _common_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
@@ -206,12 +210,13 @@ def _conv_layout() -> str:
 
 
 def _changed_settings(vllm_config: Any, conditions: list[str]) -> dict[str, str]:
-    changed = ENVIRONMENT.changed(_environment(conditions), conditions)
+    files = NamedFiles(_configured_ns(vllm_config))
+    changed = ENVIRONMENT.changed(_environment(conditions), conditions, files)
     sections = [value for _, value, _ in fields_of(vllm_config)]
     for config in (vllm_config, *sections, vllm_config.model_config.multimodal_config):
         # A platform may have put a subclass in its place.
         if name := next((c.__name__ for c in type(config).__mro__ if c.__name__ in CONFIGS), None):
-            fields = CONFIGS[name].changed(fields_of(config), conditions)
+            fields = CONFIGS[name].changed(fields_of(config), conditions, files)
             changed.update({f"{name}.{field}": value for field, value in fields.items()})
     return dict(sorted(changed.items()))
 

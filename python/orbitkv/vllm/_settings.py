@@ -170,6 +170,7 @@ CONFIGS = {
         """,
     ),
     "MultiModalConfig": Settings(
+        paths="mm_encoder_fp8_scale_path",
         media="""
             media_io_kwargs mm_encoder_attn_dtype mm_encoder_fp8_scale_path mm_processor_kwargs
             video_pruning_method video_pruning_rate

@@ -1,12 +1,19 @@
 """Checks the SGLang backend on real host pools, without a model. usage: MODEL SOCKET"""
 
 import pkgutil
+import tempfile
+from array import array
+from pathlib import Path
+from unittest import mock
 
 import torch
-from sglang_pools import attach, pages, refused, slots
+from sglang_pools import PAGE, attach, pages, refused, slots
 
 # isort: split
+from sglang.srt.disaggregation.decode_kvcache_offload_manager import DecodeKVCacheOffloadManager
+from sglang.srt.managers.req import Req
 from sglang.srt.plugins.hook_registry import HookRegistry
+from sglang.srt.sampling.sampling_params import SamplingParams
 
 from orbitkv._sglang_keys import WeightKeys
 from orbitkv._sglang_weights import WEIGHTS
@@ -77,6 +84,28 @@ for option in ("orbitkv.model_fingerprint", "orbitkv.cache_scope"):
 round_trip(attention_backend="intel_amx")
 round_trip(quantization="fp8")
 round_trip(weight_version="2")
+with tempfile.NamedTemporaryFile("w") as scales:
+    for calibration in "12":
+        Path(scales.name).write_text(calibration)
+        round_trip(dtype=torch.float8_e4m3fn, quantization_param_path=scales.name)
+
+
+def offloads_output(backend, **request):
+    """Whether SGLang's decode offloading begins to copy a page of this request's output."""
+    manager = mock.MagicMock(offload_stride=PAGE, offloaded_state={})
+    manager.cache_controller.storage_backend = backend
+    manager._prefill_offloaded_len.return_value = PAGE
+    manager._resolve_offload_transfers.return_value = slots(1), []
+    req = Req("id", "", array("q", range(PAGE)), SamplingParams(), **request)
+    req.output_ids.extend(range(PAGE + 1))
+    DecodeKVCacheOffloadManager.offload_kv_cache(manager, req)
+    return manager.cache_controller.write.called
+
+
+assert offloads_output(attach())
+assert not offloads_output(attach(), positional_embed_overrides=object())
+assert not offloads_output(attach(), input_embeds=[[0.5]] * PAGE)
+assert offloads_output("another backend", positional_embed_overrides=object())
 
 backend = attach()
 assert backend.batch_get_v1(KEYS, slots(0, 99)) == [False, False]

@@ -73,4 +73,17 @@ with mock.patch.dict(ARGUMENTS.kinds), mock.patch.dict(ENVIRONMENT.kinds):
     distinct += [identities(port=1)[0], identities({"SGLANG_LOG_GC": "1"})[0]]
 assert len(set(distinct)) == len(distinct), distinct
 assert eagle("elsewhere") == eagle("head")
+
+
+def with_file(setting, name, contents):
+    path = Path(sys.argv[3], name)
+    path.write_text(contents)
+    return eagle("head", **{setting: str(path)})
+
+
+assert ARGUMENTS.paths.issubset(ServerArgs.__struct_fields__)
+for setting in ("quantization_param_path", *ARGUMENTS.paths):
+    first = with_file(setting, "named.json", '{"scale": 1}')
+    assert with_file(setting, "named.json", '{"scale": 2}') != first, setting
+    assert with_file(setting, "copy.json", '{"scale": 1}') == first, setting
 print("passed")

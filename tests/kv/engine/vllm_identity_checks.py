@@ -148,6 +148,16 @@ def check_media():
     assert identity(plain) == identity(resized, media=False) == released
     check_distinct(identity(plain), identity(resized))
 
+    def with_scales(name, text):
+        (FOLDER / name).write_text(text)
+        path = str(FOLDER / name)
+        return configure(model, mm_encoder_attn_dtype="fp8", mm_encoder_fp8_scale_path=path)
+
+    running = with_scales("scales.json", "1")
+    first = identity(running)
+    assert identity(with_scales("copy.json", "1")) == first
+    check_distinct(first, identity(with_scales("scales.json", "2")), identity(running))
+
 
 check_that_every_setting_is_classified()
 check_dense()
