@@ -18,7 +18,7 @@ CLUSTER_MODULES = ("test_absence", "test_cli_cluster", "test_cli_ring", "test_cl
 
 def pytest_configure(config):
     config.addinivalue_line("markers", "cluster: of gossip, ring or routing; ./check --no-cluster leaves it out")
-    config.addinivalue_line("markers", "alone: measures time or memory; no other test runs beside it in ./check")
+    config.addinivalue_line("markers", "alone: a long test that needs an idle machine")
     config.addinivalue_line("markers", "browser: needs a browser, which only ./check --long installs")
     config.addinivalue_line("markers", "kubernetes: needs an API server, which only ./check --long installs")
     config.addinivalue_line("markers", "frameworks: needs the clients that only ./check --long installs")

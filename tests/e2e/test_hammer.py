@@ -13,7 +13,7 @@ echo "simulator: $4 seeds"
 """
 
 
-def test_a_long_run_goes_on_after_a_failure_and_repeats_only_that_piece(tmp_path):
+def test_a_long_run_goes_on_after_a_failure_and_resumes_with_only_that_piece(tmp_path):
     folder = tmp_path / "gcc/tests/sim/kv"
     folder.mkdir(parents=True)
     for name, text in (("sim_kv", SIMULATOR), ("sim_kv_planted", "#!/bin/sh\n")):
@@ -29,9 +29,9 @@ def test_a_long_run_goes_on_after_a_failure_and_repeats_only_that_piece(tmp_path
         [*git, "commit", "-q", "--no-gpg-sign", "--allow-empty", "-m", "Start"], check=True
     )
 
-    def run():
+    def run(*more):
         (folder / "sim_kv.ran").write_text("")
-        options = ["--out", tmp_path, "--long", "--plane=kv", "--first=1", "--seeds=3000", "sim"]
+        options = ["--out", tmp_path, *more, "--plane=kv", "--first=1", "--seeds=3000", "sim"]
         done = subprocess.run(
             [sys.executable, repository / "tools/hammer", *options], timeout=120, check=False
         )
@@ -42,5 +42,7 @@ def test_a_long_run_goes_on_after_a_failure_and_repeats_only_that_piece(tmp_path
     assert "| 900 seeds (1 pieces are missing) |" in (tmp_path / "long.md").read_text()
 
     (folder / "sim_kv.fixed").touch()
-    assert run() == (0, [1])
+    assert run("--resume") == (0, [1])
     assert "| 1,000 seeds |" in (tmp_path / "long.md").read_text()
+
+    assert run() == (0, list(range(1, 1001, 100)))

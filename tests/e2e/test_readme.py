@@ -42,8 +42,8 @@ def place(tmp_path):
     return tmp_path
 
 
-@pytest.mark.parametrize("membership", [False, pytest.param(True, marks=pytest.mark.cluster)])
-def test_commands_of_the_documents(place, new_node, membership):
+@pytest.mark.parametrize("simulators", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_commands_of_the_documents(place, new_node, simulators):
     node = new_node(directory=place / "data")
     env = clean_env(OCACHECLI_ADDR=f"127.0.0.1:{node.grpc_port}")
     stages = re.findall(r"^(\w+) +(?:short|all|long) ", shell("./check --help", place, env), re.M)
@@ -51,7 +51,7 @@ def test_commands_of_the_documents(place, new_node, membership):
     assert {path for path, _ in seen} >= {"README.md", "docs/reference/object/performance.md", "tests/sim/README.md"}
     for path, command in seen:
         words = command.split()
-        if words[0].startswith(("build/tests/sim/sim_swim", "build/tests/sim/replica/")) != membership:
+        if words[0].startswith("build/tests/sim/") != simulators:
             continue
         if words[0] == "curl" or words[0] == "build/src/apps/ocachecli":
             small = re.sub(r"--num-ops \d+", "--num-ops 500", command.replace(":9001", f":{node.http_port}"))
@@ -59,9 +59,9 @@ def test_commands_of_the_documents(place, new_node, membership):
             assert shown or "-X PUT" in command, command
         elif words[0].startswith("build/tests/sim/"):
             command = command.replace("--capacity 1000", "--capacity 32")
-            seeds = 1 if "--scripts" in words else 3  # each seed runs every script; the stage sim runs three
+            seeds = 1 if "--scripts" in words else 3  # each seed runs every script
             shell(re.sub(r"--seeds \d+", f"--seeds {seeds}", command) if "--planted" not in command else
-                  f"test -x {words[0]}", place, env)  # the search takes a while: it is run by ./check sim
+                  f"test -x {words[0]}", place, env)  # the search takes a while: it is run by ./check --long sim
         elif words[0] == "build/bench/index/index_bench":
             shell(re.sub(r"-n \d+", "-n 1000", command), place, env)
         elif words[0] in ("bench/run", "bench/versus"):

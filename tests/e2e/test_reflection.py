@@ -191,7 +191,7 @@ def test_streams_are_few_and_the_oldest_makes_room(new_node):
         assert n.wait(20) == 0
 
 
-@pytest.mark.skipif(os.environ.get("OC_LONG") != "1", reason="a minute of CPU to compile the tool: ./check --long")
+@pytest.mark.long
 @pytest.mark.timeout(1100)
 def test_grpcurl_lists_describes_and_calls(node, client, key, tmp_path):
     go_install("github.com/fullstorydev/grpcurl/cmd/grpcurl@v1.9.3", tmp_path)

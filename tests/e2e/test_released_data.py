@@ -5,7 +5,6 @@ import json
 import pytest
 import released_data
 from harness import Node, wait_for
-from history import LONG
 from test_multi import Objects
 from test_replication_load import FIRST, RELEASES, build_release
 from writes import Code, Writer, code_of
@@ -71,7 +70,7 @@ def expiries(node):
         return {key: Objects(c).stat(key).expires_at_seconds for key in c.list_all()}
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("ending", ["stop", "kill"])
 @pytest.mark.parametrize("release", FIRST | RELEASES)

@@ -181,7 +181,7 @@ def test_changes_under_load(tmp_path, capsys, factor):
         s.join_overwrite_leave()
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.timeout(3600)
 def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
@@ -222,7 +222,7 @@ def build_release(name):
     return os.path.join(ROOT, ".deps", (RELEASES | FIRST)[name], "build", "src", "apps", "ocache")
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("release", RELEASES)

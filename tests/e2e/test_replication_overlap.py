@@ -128,7 +128,7 @@ def test_rejoin_keep_keeps_the_values_when_all_nodes_lose_power(cluster, tmp_pat
         wait_for(lambda: "may be lost" in nodes[0].log(), 30, "the warning")
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("factor", [1, 3])
 @pytest.mark.parametrize("release", RELEASES)
@@ -149,11 +149,11 @@ def test_a_rollback_after_a_crash_of_all_nodes_keeps_values_and_hints(cluster, r
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("rollback", [None, *RELEASES])
+@pytest.mark.parametrize(
+    "rollback", [None, *(pytest.param(r, marks=pytest.mark.long) for r in RELEASES)]
+)
 def test_a_restart_is_not_taken_for_a_restore_if_the_last_value_is_gone(cluster, rollback):
     """The other node has seen that value's sequence number, which the store no longer has."""
-    if rollback and not LONG:
-        pytest.skip("builds the previous release: ./check --long")
     a, b = form(cluster(2, 2, "-segment-size", "1MiB"))
     programs = [b.program]
     if rollback:

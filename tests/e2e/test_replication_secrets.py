@@ -6,12 +6,11 @@ import pytest
 from certs import Certificates
 from cluster import LONG_LEASE
 from harness import wait_for
-from history import LONG, close_all, replicas
+from history import close_all, replicas
 from test_tls import curl
 
 OLD, NEW = "old-0123456789abcdef", "new-0123456789abcdef"
 KEYS = [f"{i}/key" for i in range(12)]
-long_only = pytest.mark.skipif(not LONG, reason="./check --long")
 
 
 class Secrets:
@@ -85,11 +84,13 @@ def secrets(tmp_path, factor):
     ("factor", "before", "after", "cause"),
     [
         (1, OLD, NEW, "it rejects this node's token"),
-        pytest.param(3, OLD, NEW, "it rejects this node's token", marks=long_only),
-        pytest.param(2, None, NEW, "this node rejects its token", marks=long_only),
-        pytest.param(2, None, "tls", "does not speak TLS", marks=long_only),
-        pytest.param(2, "tls", None, "requires TLS", marks=long_only),
-        pytest.param(2, "tls", "tls without ca", "certificate is not accepted", marks=long_only),
+        pytest.param(3, OLD, NEW, "it rejects this node's token", marks=pytest.mark.long),
+        pytest.param(2, None, NEW, "this node rejects its token", marks=pytest.mark.long),
+        pytest.param(2, None, "tls", "does not speak TLS", marks=pytest.mark.long),
+        pytest.param(2, "tls", None, "requires TLS", marks=pytest.mark.long),
+        pytest.param(
+            2, "tls", "tls without ca", "certificate is not accepted", marks=pytest.mark.long
+        ),
     ],
 )
 def test_a_changed_secret_stops_the_rollout_until_it_is_undone(secrets, before, after, cause):
@@ -109,7 +110,7 @@ def test_a_changed_secret_stops_the_rollout_until_it_is_undone(secrets, before, 
     assert {body for status, body in secrets.read(c) if status != 404} == {"second"}
 
 
-@long_only
+@pytest.mark.long
 @pytest.mark.parametrize("factor", [2])
 def test_held_nodes_serve_once_the_last_old_node_has_stopped(secrets):
     a, b, c = secrets.nodes

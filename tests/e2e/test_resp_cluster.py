@@ -56,7 +56,7 @@ def test_a_node_that_missed_a_flush_brings_no_key_back(cluster, factor):
             assert answered(c, "EXISTS", *keys) == answered(c, "DBSIZE") == count
 
 
-@pytest.mark.skipif(not LONG, reason="waits for leases to end: ./check --long")
+@pytest.mark.long
 def test_ping_and_watch_fail_on_a_node_without_a_majority(cluster):
     first, *others = cluster("-replication-factor", "3")
     with Conn(first.resp_port) as c:
@@ -101,7 +101,7 @@ def test_large_values_with_options_need_no_room_in_memory(cluster):
     on_clients(nodes[:1], 3, work)
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 @pytest.mark.parametrize("factor", [1, 2, 3])
 def test_a_half_upgraded_cluster_loses_no_increment(cluster, factor):
     subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
@@ -129,7 +129,7 @@ def test_a_half_upgraded_cluster_loses_no_increment(cluster, factor):
         assert new("SELECT", 1) == "OK" and new("MGET", *keys) == [b"48"] * len(keys)
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 def test_a_flush_reaches_the_replicas_on_an_earlier_node(cluster):
     subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
     old = f"{ROOT}/.deps/released/build/src/apps/ocache"
@@ -140,7 +140,7 @@ def test_a_flush_reaches_the_replicas_on_an_earlier_node(cluster):
     wait_for(lambda: nodes[2].keys() == 0, 30, "the earlier node to be empty")
 
 
-@pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
+@pytest.mark.long
 def test_a_node_that_missed_a_flush_brings_no_key_back_after_a_rollback(cluster):
     subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
     nodes = cluster("-replication-factor", "2", *LONGEST_LEASE)

@@ -20,7 +20,6 @@ from test_resp_cluster import cluster  # noqa: F401
 
 AT_MS = 4_000_000_000_123
 DAY = ("-ttl", "86400")
-with_release = pytest.mark.skipif(not LONG, reason="builds the previous release: ./check --long")
 
 
 def now_ms():
@@ -86,7 +85,7 @@ def test_copies_and_handed_over_values_keep_every_expiry(cluster, factor):  # no
     check(nodes[1], expected)
 
 
-@with_release
+@pytest.mark.long
 def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
     old, n = build_release("replica"), new_node(*PORT, *DAY)
     with n.client() as grpc, Conn(n.resp_port) as c:
@@ -109,7 +108,7 @@ def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
     check(n.start(), {"plain": AT_MS})
 
 
-@with_release
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.parametrize("factor", [1, 2])
 def test_no_value_expires_early_beside_an_earlier_release(cluster, factor):  # noqa: F811
@@ -155,7 +154,7 @@ class Writers:
         wait_for(lambda: len(self.counts) > goal, 120, "more increments")
 
 
-@with_release
+@pytest.mark.long
 @pytest.mark.cluster
 @pytest.mark.parametrize("factor", [1, 2, 3])
 def test_a_rolling_upgrade_loses_no_value_and_no_increment(cluster, factor):  # noqa: F811

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 from harness import wait_for
-from history import LONG
 from resp import PORT, Conn, valkey
 
 CORES = sorted(os.sched_getaffinity(0))
@@ -53,7 +52,7 @@ def test_a_connection_keeps_its_state_when_it_moves(two_workers):
         assert two_workers.stop() == 0
 
 
-@pytest.mark.skipif(not LONG, reason="needs a whole core for seconds: ./check --long")
+@pytest.mark.long
 @pytest.mark.alone
 def test_connections_return_under_load(two_workers):
     with contextlib.ExitStack() as stack:

@@ -17,15 +17,8 @@ from kvssd import Faults, build_fault_library  # noqa: E402
 def pytest_configure(config):
     config.addinivalue_line("markers", "integration: starts managers or etcd")
     config.addinivalue_line("markers", "alone: needs an idle machine or most of its memory")
-    config.addinivalue_line("markers", "long: runs only with OC_LONG=1, as in ./check --long")
     config.addinivalue_line("markers", "browser: needs Chromium")
     config.addinivalue_line("markers", "engine: needs the environment that tools/engines installs")
-
-
-def pytest_collection_modifyitems(config, items):
-    if os.environ.get("OC_LONG") != "1":
-        config.hook.pytest_deselected(items=[i for i in items if i.get_closest_marker("long")])
-        items[:] = [item for item in items if not item.get_closest_marker("long")]
 
 
 def pytest_itemcollected(item):

@@ -178,7 +178,7 @@ def test_saves_leave_a_thread_to_loads(site):
     assert (load.wait(), {save.wait() for save in saves}) == (2, {1})
 
 
-@pytest.mark.skipif(os.environ.get("OC_LONG") != "1", reason="waits for 25 s: ./check --long")
+@pytest.mark.long
 def test_a_slow_save_is_not_taken_for_a_hung_gpu_while_loads_end(site):
     manager = site.manager("--gpu-threads=1", "--pool-size=128mb", start=False)
     manager.driver.set_times(0, 0, 32 * MIB)

@@ -5,18 +5,15 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from pathlib import Path
 
 import pytest
+import tomllib
 from kvharness import ROOT
 from kvpeers import PATIENT, read_through
+from launch import binary
 
 INSTALL = ["install", "-v", "--no-index", "--find-links", ROOT / ".deps/build-backend"]
-FROM_GIT = pytest.param(
-    "git+file://{}",
-    marks=pytest.mark.skipif(
-        os.environ.get("OC_LONG") != "1", reason="a second build takes minutes: ./check --long"
-    ),
-)
 USE = """
 import importlib.metadata, importlib.resources, orbitkv, sys
 assert orbitkv.__file__.startswith(sys.prefix)
@@ -50,8 +47,29 @@ def copy_checkout(target):
     run("git", *author, "commit", "--no-gpg-sign", "--message=Copy", cwd=target)
 
 
-@pytest.mark.parametrize("source", [".[mooncake]", FROM_GIT], ids=["folder", "git"])
-def test_pip_install(kv, tmp_path, monkeypatch, source):
+def copy_built_parts(target):
+    """What the build hook would compile, from the build under test."""
+    build = Path(binary()).parents[2]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    hook = project["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]
+    for folder in ("package", "scripts"):
+        (target / folder).mkdir(parents=True)
+        for path in hook[folder]:
+            shutil.copy(build / path, target / folder)
+    return target
+
+
+@pytest.mark.parametrize(
+    ("source", "compiles"),
+    [
+        pytest.param(".[mooncake]", False, id="built"),
+        pytest.param(".[mooncake]", True, id="folder", marks=pytest.mark.long),
+        pytest.param("git+file://{}", True, id="git", marks=pytest.mark.long),
+    ],
+)
+def test_pip_install(kv, tmp_path, monkeypatch, source, compiles):
+    if not compiles:
+        monkeypatch.setenv("OC_WHEEL_FILES", str(copy_built_parts(tmp_path / "built")))
     checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
     copy_checkout(checkout)
     run(sys.executable, "-m", "venv", programs.parent, cwd=tmp_path)
@@ -60,7 +78,7 @@ def test_pip_install(kv, tmp_path, monkeypatch, source):
         (packages / "tests.pth").write_text(sysconfig.get_path("platlib"))
     log = run(programs / "pip", *INSTALL, source.format(checkout), cwd=checkout)
     compiled = [line for line in log.splitlines() if "Compiling C object" in line]
-    assert compiled
+    assert bool(compiled) == compiles
     assert not [c for c in compiled if any(x in c for x in (" tests/", " bench/", " src/object/"))]
     assert run("git", "status", "--porcelain", cwd=checkout) == ""
     shutil.rmtree(checkout)
