@@ -64,12 +64,14 @@ class Settings:
     `covered` and `irrelevant` settings never enter the identity. The others, and those that are not
     listed, enter it when they differ from their defaults, so that most identities have none.
 
-    A file that a setting names enters by its contents. `paths` is not a kind: it lists the settings
-    that are known to be paths, for which a folder and a missing file are noticed too.
+    A file that a setting names enters by its contents. `paths` and `weights` are not kinds. They
+    list the settings that are known to be paths, for which a folder and a missing file are noticed
+    too. A fingerprint stands for those of `weights`.
     """
 
-    def __init__(self, *, paths: str = "", **names: str) -> None:
-        self.paths = set(paths.split())
+    def __init__(self, *, paths: str = "", weights: str = "", **names: str) -> None:
+        self.weights = set(weights.split())
+        self.paths = self.weights | set(paths.split())
         self.kinds = {name: kind for kind, text in names.items() for name in text.split()}
 
     def matters(self, name: str, conditions: Collection[str] = ()) -> bool:
@@ -90,6 +92,8 @@ class Settings:
         }
 
     def _describe(self, name: str, value: Any, files: NamedFiles) -> object:
+        if name in self.weights and value:
+            return files.weights_at(value)
         if name in self.paths and value:
             return files.contents_of(value)
         return files.replace_paths(value)

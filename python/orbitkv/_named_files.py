@@ -8,6 +8,7 @@ from __future__ import annotations
 import dataclasses
 import logging
 import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,6 @@ from ._file_digests import file_digest
 class NamedFiles:
     # A wall-clock time before the engine began to read the files, if one is known.
     read_after_ns: int | None = None
-    # A fingerprint stands for folders, which hold weights.
     has_fingerprint: bool = False
 
     def contents_of(self, name: str) -> object:
@@ -29,11 +29,9 @@ class NamedFiles:
             if path.is_file():
                 sources = [path]
                 contents: object = file_digest(path)
-            elif self.has_fingerprint and path.is_dir():
-                return name
             elif path.is_dir():
-                files = _files_below(path)
-                sources = [path, *files, *{file.parent for file in files}]
+                sources = list(_tree(path))
+                files = filter(Path.is_file, sources)
                 contents = {str(file.relative_to(path)): file_digest(file) for file in files}
             else:
                 return _unknown(name, "is not a local file or folder")
@@ -42,6 +40,10 @@ class NamedFiles:
         except OSError as error:
             return _unknown(name, f"cannot be read ({error.strerror})")
         return {"contents": contents}
+
+    def weights_at(self, name: str) -> object:
+        """A fingerprint stands for all weights, also for those that are named by a hub's id."""
+        return name if self.has_fingerprint else self.contents_of(name)
 
     def replace_paths(self, value: Any) -> Any:
         """Replaces each text within a JSON value that is the path of a regular file."""
@@ -54,13 +56,14 @@ class NamedFiles:
         return value
 
 
-def _files_below(folder: Path) -> list[Path]:
-    """Hidden entries, such as .git and a downloader's locks, differ between equal copies."""
-    return sorted(
-        path
-        for path in folder.rglob("*")
-        if path.is_file() and not any(p.startswith(".") for p in path.relative_to(folder).parts)
-    )
+def _tree(path: Path, above: tuple[Path, ...] = ()) -> Iterator[Path]:
+    """The path and all below it, also through links, but not around a loop of them."""
+    yield path
+    if path.is_dir() and path.resolve() not in above:
+        for entry in sorted(path.iterdir()):
+            # Hidden entries, such as .git and a downloader's locks, differ between equal copies.
+            if not entry.name.startswith("."):
+                yield from _tree(entry, (*above, path.resolve()))
 
 
 def _unknown(name: str, reason: str) -> str:

@@ -133,6 +133,11 @@ def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
         entry[1] = [_weights(path, revision, load_format, options, loaded_after_ns), source]
     if path and quantization not in (None, model.quantization):
         entry.append(quantization)
+    other_config = runtime_context.get_context().config_leaf("decrypted_draft_config_file")
+    if path and other_config and other_config.strip():
+        # transformers looks for a relative name in the draft's folder.
+        name = os.path.join(path, other_config.strip())
+        entry.append(NamedFiles(loaded_after_ns).contents_of(name))
     return entry
 
 

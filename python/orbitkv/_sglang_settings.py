@@ -14,13 +14,11 @@ Moving a setting to or from the first two kinds changes the identity of the engi
 from ._identity import Settings
 
 ARGUMENTS = Settings(
-    paths="""
-        decrypted_draft_config_file dllm_algorithm_config kt_weight_path
-        modelopt_checkpoint_restore_path rl_quant_profile uno_lora_path
-    """,
+    paths="dllm_algorithm_config rl_quant_profile",
+    weights="kt_weight_path modelopt_checkpoint_restore_path uno_lora_path",
     covered="""
         attention_backend attn_cp_size attn_dp_size context_length dcp_size decode_attention_backend
-        decrypted_config_file device disable_hybrid_swa_memory
+        decrypted_config_file decrypted_draft_config_file device disable_hybrid_swa_memory
         download_dir dtype enable_lora hicache_mem_layout json_model_override_args kv_cache_dtype
         load_format lora_paths lora_target_modules mamba_ssm_dtype model_config_parser model_impl
         model_loader_extra_config model_path page_size pp_size prefill_attention_backend
@@ -36,7 +34,6 @@ ARGUMENTS = Settings(
         rl_quant_profile training_free_loop uocr_doc_page_window uocr_doc_split uocr_max_page_tokens
     """,
     draft="""
-        decrypted_draft_config_file
         enable_multi_layer_eagle speculative_dflash_draft_kv_ring
         speculative_draft_attention_backend speculative_draft_kv_cache_dtype
         speculative_draft_sink_size speculative_draft_window_size uno_lora_path

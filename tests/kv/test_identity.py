@@ -84,7 +84,7 @@ def test_only_changed_settings_that_matter_enter_an_identity():
 
 
 def entry_for(name, value, **files):
-    settings = Settings(paths="scales", always="scales serde")
+    settings = Settings(paths="scales", weights="experts", always="experts scales serde")
     return settings.changed([(name, value, None)], files=NamedFiles(**files))[name]
 
 
@@ -92,7 +92,7 @@ def entry_for(name, value, **files):
     ("name", "value_for"),
     [
         ("scales", str),
-        ("scales", lambda path: path.parent),
+        ("experts", lambda path: path.parent),
         ("serde", lambda path: {"kwargs": [{"key_path": str(path)}]}),
         ("not_classified", Path),
     ],
@@ -117,14 +117,23 @@ def test_a_named_file_that_changed_or_left_during_the_start_matches_nothing(tmp_
     assert f"{str(path)!r}, which is not a local file" in caplog.text
 
 
-def test_a_fingerprint_stands_for_a_folder_of_weights_but_not_for_a_file(tmp_path):
-    def entries(contents):
-        folder_with(tmp_path, {"file": contents})
-        return [entry_for("scales", p, has_fingerprint=True) for p in (tmp_path, tmp_path / "file")]
+def test_a_named_folder_is_read_through_its_links(tmp_path):
+    folder_with(tmp_path, {"named/notes": b"", "elsewhere/file": b"1"})
+    (tmp_path / "named/shards").symlink_to("../elsewhere")
+    (tmp_path / "elsewhere/loop").symlink_to("../named")
+    first = entry_for("experts", tmp_path / "named")
+    assert entry_for("experts", tmp_path / "named") == first
+    (tmp_path / "elsewhere/file").write_bytes(b"2")
+    assert entry_for("experts", tmp_path / "named") != first
 
-    old, new = entries(b"1"), entries(b"2")
-    assert old[0] == new[0]
-    assert old[1] != new[1]
+
+def test_a_fingerprint_stands_for_weights_but_not_for_other_files(tmp_path):
+    released = hashlib.sha256(b'"owner/adapter"').hexdigest()[:32]
+    assert entry_for("experts", "owner/adapter", has_fingerprint=True) == released
+    path = folder_with(tmp_path, {"file": b"1"}) / "file"
+    first = entry_for("scales", path, has_fingerprint=True)
+    path.write_bytes(b"2")
+    assert entry_for("scales", path, has_fingerprint=True) != first
 
 
 @pytest.mark.parametrize("text", ["fp8", ".", "", pytest.param("x" * 5000, id="long")])

@@ -82,7 +82,7 @@ def with_file(setting, name, contents):
 
 
 assert ARGUMENTS.paths.issubset(ServerArgs.__struct_fields__)
-for setting in ("quantization_param_path", *ARGUMENTS.paths):
+for setting in ("quantization_param_path", "decrypted_draft_config_file", *ARGUMENTS.paths):
     first = with_file(setting, "named.json", '{"scale": 1}')
     assert with_file(setting, "named.json", '{"scale": 2}') != first, setting
     assert with_file(setting, "copy.json", '{"scale": 1}') == first, setting
