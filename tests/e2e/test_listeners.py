@@ -66,7 +66,8 @@ def check_costly(listener, prepare):
     request, ask = prepare(), listener.client()
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(request)
-        ask()
+        while not running.done():
+            ask()
         running.result()
     listener.client()()
 

@@ -127,8 +127,9 @@ def test_T3_overwrite_replaces_the_ttl(client, key):
 
 
 def test_T3_reading_does_not_extend(client, key):
-    seen, _ = lifetime(client, key, lambda: client.put(key, b"v", ttl=2))
+    seen, gone = lifetime(client, key, lambda: client.put(key, b"v", ttl=2))
     assert seen <= 2
+    assert gone > 1
 
 
 def test_T4_mixed_keys_and_delete_before_expiry(client, key):

@@ -50,9 +50,9 @@ test('membership simulator, 101 nodes', sim_swim, args: ['--scale', '101', '--to
 test('membership simulator, seed 102', sim_swim, args: ['--seed', '102'], suite: 'sim_asan', timeout: 400)
 exe = executable('test_cluster', 'test_cluster.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
-test('membership of clusters', exe, suite: 'unit', timeout: 240)
+test('membership of clusters', exe, suite: ['unit', 'slow'], timeout: 240)
 exe = executable('test_identity', 'test_identity.c', sim_cluster_sources, include_directories: inc, objects: sim_objects,
   link_args: sim_wraps, link_with: membership_lib, dependencies: [swim_dep, ring_dep, base_dep, cmocka_dep])
-test('identity of nodes and clusters', exe, suite: 'unit', timeout: 240)
+test('identity of nodes and clusters', exe, suite: ['unit', 'slow'], timeout: 240)
 test('membership, a node that is cut off ignores a clock step', sim_swim,
   args: ['--seed', '690480631'], suite: 'sim', timeout: 240)

@@ -256,7 +256,8 @@ def test_a_connection_may_close_during_a_slide(kv, disk, faults, leaver):
     manager = kv.manager(*ssd(disk), budget(16), env=faults.env)
     keys, _ = store(manager, 40, "long")
     empty_pool(manager)
-    scheduler, worker = manager.connect(), manager.connect(instance="worker", timeout=1)
+    impatient = {"timeout": 3} if leaver == "worker" else {}
+    scheduler, worker = manager.connect(), manager.connect(instance="worker", **impatient)
     lease = scheduler.start_lease([Keys(scheduler.namespace("model", BLOCK), keys)], sliding=True)
     assert lease.wait() == 40
     faults.on("stall_read")

@@ -127,6 +127,9 @@ def test_a_pool_of_several_slices_is_allocated_whole_at_start(kv):
     assert f"{1030 * 1024} kB" in next(line for line in status.splitlines() if "RssShmem" in line)
 
 
+# Beside other tests, the kernel may have no huge pages free.
+@pytest.mark.long
+@pytest.mark.alone
 def test_the_memory_of_an_engine_costs_the_manager_few_page_tables(manager):
     probe = mmap.mmap(-1, 4 * MIB, flags=mmap.MAP_PRIVATE)
     probe.write(b"x" * 4 * MIB)

@@ -19,7 +19,7 @@ test('replication, a late copy does not replace an invalidated write', executabl
   'played.c', include_directories: inc, dependencies: replica_dep), suite: 'unit')
 
 # Twenty seeds in a row have each kind of fault at each factor. tools/hammer runs the long ranges.
-test('simulator of replication', sim_replica, args: ['--seeds', '20'], suite: 'unit', timeout: 240)
+test('simulator of replication', sim_replica, args: ['--seeds', '20'], suite: 'sim', timeout: 240)
 foreach first : [21, 81, 141]
   test('replication, 60 seeds from @0@'.format(first), sim_replica,
     args: ['--first', first.to_string(), '--seeds', '60'], suite: 'sim', timeout: 600)

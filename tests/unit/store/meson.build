@@ -9,6 +9,7 @@ foreach name : ['evict', 'heal', 'hot', 'limits', 'list', 'newest_put', 'objects
     include_directories: inc, link_with: [store_rig, value_lib], dependencies: [store_dep, cmocka_dep])
   # Gigabytes through the store. They begin first, or they would end alone.
   heavy = name in ['evict', 'reclaim']
-  test('store_' + name, exe, suite: ['unit', 'store'] + (name in one_thread ? ['one_thread'] : []),
+  test('store_' + name, exe, suite: ['unit', 'store'] + (name in one_thread ? ['one_thread'] : []) +
+    (heavy or name == 'limits' ? ['slow'] : []),
     priority: heavy ? 1 : 0, timeout: name == 'limits' ? 600 : 240)
 endforeach
