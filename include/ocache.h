@@ -224,8 +224,9 @@ struct ocache_list {
     bool has_more;
     const char *token; /* continue here; token_len bytes; empty unless has_more */
     size_t token_len;
-    /* With allow_partial: the ids of the nodes whose keys this page lacks, separated by commas (as
-     * many as a node says: a kilobyte of them); never NULL, empty when nothing is missing. */
+    /* The ids of the nodes whose keys this page lacks, separated by commas (as many as a node says:
+     * a kilobyte of them); never NULL, empty when nothing is missing. Nodes that the cluster has
+     * marked down can appear without allow_partial. */
     const char *missing;
 };
 

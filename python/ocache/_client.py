@@ -10,6 +10,7 @@ import datetime
 import math
 import os
 import time
+import warnings
 import weakref
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeVar
@@ -69,11 +70,12 @@ def _stat(result: native.Result) -> Stat:
     return Stat(result.value_length, result.version, expires_at, content_type)
 
 
-def _page(result: native.Result) -> tuple[list[str], bytes | None]:
-    """The keys, and the token of the next page if there is one."""
+def _page(result: native.Result) -> tuple[list[str], bytes | None, str]:
+    """The keys, the token of the next page if there is one, and the missing nodes."""
     page = result.list.contents
     keys = [native.bytes_at(e.key, e.key_len).decode() for e in page.entries[: page.count]]
-    return keys, native.bytes_at(page.token, page.token_len) if page.has_more else None
+    token = native.bytes_at(page.token, page.token_len) if page.has_more else None
+    return keys, token, page.missing.decode(errors="replace")
 
 
 def _items(count: int) -> Callable[[native.Result], list[_Item]]:
@@ -449,7 +451,10 @@ class AsyncClient:
         while token is not None:
             query = native.ListQuery(name, len(name), start, len(start), token, len(token))
             args, previous = [ctypes.byref(query)], token
-            keys, token = await self._call("ocache_list_page_async", args, _page, timeout)
+            keys, token, missing = await self._call("ocache_list_page_async", args, _page, timeout)
+            if missing:
+                text = f"the list is incomplete; these nodes did not answer: {missing}"
+                warnings.warn(text, RuntimeWarning, stacklevel=2)
             if token in (previous, b""):
                 raise Error("the server's list makes no progress from page to page")
             for key in keys:

@@ -36,6 +36,7 @@ struct copy {
     const char *folder;
     int folder_fd;
     size_t prefix_len;
+    char incomplete[512]; /* not empty: why the list lacks keys */
 };
 
 /* ---- progress and failures ---- */
@@ -301,6 +302,13 @@ static int download_key(void *user, const struct ocache_entry *entry) {
     return c->stopped || cli_interrupted();
 }
 
+static void note_missing(void *user, const char *missing) {
+    struct copy *c = user;
+
+    (void)snprintf(c->incomplete, sizeof c->incomplete,
+                   "the copy is incomplete; these nodes did not answer: %s", missing);
+}
+
 static void download_all(struct copy *c, const char *under) {
     OC_CLEANUP(oc_free_ptr) void *prefix = join(under, "");
     struct ocache_options opt = cli_operation(c->cli);
@@ -318,9 +326,12 @@ static void download_all(struct copy *c, const char *under) {
     struct ocache_list_query query = {.prefix = prefix, .prefix_len = c->prefix_len};
     int rv = c->bar ? ocache_list_all(c->cli->client, &query, count_key, c, &opt, &err) : 0;
 
+    query.partial = note_missing;
     rv = rv == 0 ? ocache_list_all(c->cli->client, &query, download_key, c, &opt, &err) : rv;
     if (rv != 0 && !c->stopped && !cli_interrupted()) {
         fail(c, prefix, OC_SHOWN(err.message));
+    } else if (c->incomplete[0] != 0) {
+        fail(c, prefix, OC_SHOWN(c->incomplete));
     } else if (rv == 0 && c->files + c->failed == 0) {
         fail(c, prefix, "no key has this prefix");
     }

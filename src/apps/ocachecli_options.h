@@ -76,8 +76,8 @@
       .commands = "list ls")                                                                       \
     X(BOOL, allow_partial, "allow-partial", "false",                                               \
       "If some cluster nodes do not answer, list the keys of the others and name the missing "     \
-      "nodes on standard error. Nodes that are marked down are always skipped, and are not "       \
-      "named.",                                                                                    \
+      "nodes on standard error. Nodes that are marked down are always skipped, and are named "     \
+      "if keys may be missing.",                                                                   \
       .commands = "list ls")                                                                       \
     X(UINT64, count, "count", "0",                                                                 \
       "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \

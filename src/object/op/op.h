@@ -201,7 +201,7 @@ struct oc_op_item {
 struct oc_op_page {
     const struct oc_slice *slices; /* each has an owner; none for an empty page */
     unsigned count;
-    struct oc_span missing; /* with `partial`: ids of members that were left out, with commas */
+    struct oc_span missing; /* ids of members whose keys the page lacks, with commas */
 };
 
 struct oc_op_result {

@@ -266,6 +266,9 @@ static void leg_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
     struct oc_fan *fan = leg->fan;
 
     if (first) {
+        if (leg->kind->headers != NULL) {
+            leg->kind->headers(leg);
+        }
         if (message_len > leg->kind->max_message_bytes) {
             give_up(leg, OC_E_EXHAUSTED, "its response is too large");
             return;

@@ -37,6 +37,8 @@ struct oc_fan_kind {
     bool patient; /* a member may be silent for as long as the caller waits */
     /* A message came, or a leg ended. May end the fan. */
     void (*progress)(struct oc_fan *fan);
+    /* A message begins, so the response headers of `leg->pc` can be read. May be NULL. */
+    void (*headers)(struct oc_fan_leg *leg);
     /* What the kind holds by itself. */
     void (*done)(struct oc_fan *fan);
 };

@@ -1,6 +1,7 @@
 /* List and ListWithValues of all members: each is asked for what follows one cursor, the last key
  * returned, and the pages are merged. A member that cannot answer fails the page, as an incomplete
  * list that says that it is complete is a lie; who wants what there is says x-allow-partial.
+ * A member that is known to be down is not asked. The page names it if its keys can return.
  *
  * Only the entry of a key's owner counts: other nodes may still have an older value. Our nodes
  * leave such entries out themselves; those of Go nodes are dropped here. */
@@ -10,13 +11,13 @@
 
 #include "core/route/route_choice.h"
 #include "object/remote/fan.h"
+#include "object/remote/missing.h"
 #include "core/route/list_merge.h"
 
 #define PAGE_BYTES    ((uint64_t)8 << 20)
 #define LEG_BYTES_MIN ((uint64_t)256 << 10)
 #define MESSAGE_MAX   ((uint64_t)12 << 20)
-#define ROUNDS_MAX    64u   /* of asking again because no entry of a page counted */
-#define PARTIAL_MAX   1024u /* bytes of the header that names who is missing */
+#define ROUNDS_MAX    64u /* of asking again because no entry of a page counted */
 
 /* A list that finds the forwarding buffers full gives back what it has and starts again later. */
 #define RETRY_MS     10u
@@ -31,6 +32,7 @@ struct cluster_listing {
     size_t limit;
     char bytes[24], epoch[24];
     unsigned rounds;
+    struct oc_missing missing;
     struct oc_span items[OC_OP_KEYS_MAX]; /* last: not zeroed */
 };
 
@@ -98,21 +100,27 @@ static bool tolerate(struct oc_fan *fan) {
     return true;
 }
 
-static struct oc_span name_missing(const struct oc_fan *fan, char missing[PARTIAL_MAX]) {
-    size_t at = 0;
+/* Only a member itself knows whether it hides values. */
+static void read_headers(struct oc_fan_leg *leg) {
+    struct cluster_listing *l = (struct cluster_listing *)leg->fan->more;
+
+    oc_missing_add(&l->missing, oc_peer_call_header(leg->pc, "x-partial"));
+}
+
+static struct oc_span name_missing(const struct oc_fan *fan) {
+    struct cluster_listing *l = (struct cluster_listing *)fan->more;
 
     for (uint32_t i = 0; i < fan->leg_count; i++) {
-        struct oc_fan_leg *leg = &fan->legs[i];
-
-        if (leg->code == 0) {
-            continue;
-        }
-        int n = snprintf(missing + at, PARTIAL_MAX - at, "%s%s", at > 0 ? "," : "", oc_fan_id(leg));
-        if (n > 0 && (size_t)n < PARTIAL_MAX - at) {
-            at += (size_t)n;
+        if (fan->legs[i].code != 0) {
+            oc_missing_add(&l->missing, oc_span_str(oc_fan_id(&fan->legs[i])));
         }
     }
-    return oc_span(missing, at);
+    if (fan->layout != NULL) {
+        oc_missing_add_layout(&l->missing, fan->layout);
+    } else if (fan->only == OC_RING_NOBODY && !fan->w->svc->cfg.drop_stale) {
+        oc_missing_add_ring(&l->missing, fan->view);
+    }
+    return oc_missing_ids(&l->missing);
 }
 
 /* The chosen entries and the tail as one message. */
@@ -132,8 +140,7 @@ static void send_page(struct oc_fan *fan, const struct oc_merge *m, struct oc_sp
     }
     (void)oc_cache_list_tail_encode(at, tail, token, m->more);
     struct oc_slice slice = {oc_forward_bytes(b), len, &b->ref};
-    char missing[PARTIAL_MAX];
-    struct oc_op_page page = {&slice, len > 0, name_missing(fan, missing)};
+    struct oc_op_page page = {&slice, len > 0, name_missing(fan)};
     fan->caller->sink->page(fan->caller, &page);
     oc_forward_buffer_put(b);
     oc_fan_end(fan, 0, OC_SPAN_EMPTY);
@@ -236,12 +243,14 @@ static const struct oc_fan_kind keys_kind = {.path = "/cache.CacheService/ListLo
                                              .at_once = OC_FAN_AT_ONCE,
                                              .unary = true,
                                              .progress = progress,
+                                             .headers = read_headers,
                                              .done = done};
 static const struct oc_fan_kind entries_kind = {.path = "/cache.CacheService/ListLocalWithValues",
                                                 .max_message_bytes = MESSAGE_MAX,
                                                 .at_once = OC_FAN_AT_ONCE,
                                                 .unary = true,
                                                 .progress = progress,
+                                                .headers = read_headers,
                                                 .done = done};
 
 /* Between two characters, since members take only UTF-8. */

@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "object/remote/missing.h"
 #include "object/replica/request.h"
 #include "core/replica/purge.h"
 
@@ -28,6 +29,16 @@ static struct scan *scan_of(struct oc_op *inner) {
     return OC_CONTAINER(inner, struct scan, rq.inner);
 }
 
+/* The layout in which the page was read must still be current. */
+static void send_own_page(struct oc_replica_request *rq, const struct oc_slice *slices,
+                          unsigned count) {
+    struct oc_missing missing = {0};
+
+    oc_missing_add_layout(&missing, rq->w->replica->layout);
+    rq->caller->sink->page(rq->caller,
+                           &(struct oc_op_page){slices, count, oc_missing_ids(&missing)});
+}
+
 static void release_page(struct oc_replica_request *rq) {
     struct scan *s = (struct scan *)rq;
     struct oc_replica *r = rq->w->replica->replica;
@@ -42,8 +53,7 @@ static void release_page(struct oc_replica_request *rq) {
         oc_request_wait_for_commit(rq);
         return;
     }
-    rq->caller->sink->page(rq->caller,
-                           &(struct oc_op_page){.slices = rq->held, .count = rq->held_count});
+    send_own_page(rq, rq->held, rq->held_count);
     oc_request_end(rq, &(struct oc_op_result){0});
 }
 
@@ -60,6 +70,8 @@ static void on_page(struct oc_op *inner, const struct oc_op_page *page) {
         oc_op_cancel(inner);
         s->rq.step = release_page;
         oc_request_wait_for_commit(&s->rq);
+    } else if (s->local) {
+        send_own_page(&s->rq, page->slices, page->count);
     } else {
         s->rq.caller->sink->page(s->rq.caller, page);
     }

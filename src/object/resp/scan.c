@@ -13,6 +13,7 @@
 #define DEFAULT_COUNT 100
 #define PAGE_BYTES    ((uint64_t)256 << 10) /* it is matched on the worker */
 #define CURSOR_DIGITS 32u
+#define ERROR_BYTES   256u
 #define KEYS_BYTES    ((uint64_t)16 << 20) /* of the reply to KEYS */
 #define KEYS_MAX      1000000              /* so that one DEL takes them */
 
@@ -32,7 +33,8 @@ struct scan_task {
     struct oc_span prefix; /* of the pattern */
     int64_t matches;       /* in the request's reply */
     bool more;
-    uint8_t bytes[]; /* the pattern, and then its prefix */
+    char incomplete[ERROR_BYTES]; /* not empty: why the command fails */
+    uint8_t bytes[];              /* the pattern, and then its prefix */
 };
 
 /* ---- positions ---- */
@@ -102,6 +104,13 @@ static struct oc_span stored_prefix(const struct scan_task *scan) {
 static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
     struct matching m = {.scan = (struct scan_task *)oc_resp_request_of(op)->task};
 
+    /* A reply cannot say that it is partial, and a client that deletes what it finds must know. */
+    if (page->missing.len > 0) {
+        (void)snprintf(m.scan->incomplete, sizeof m.scan->incomplete,
+                       "keys are missing until these nodes return or are forgotten: %.*s",
+                       (int)page->missing.len, (const char *)page->missing.p);
+        return;
+    }
     oc_resp_glob_compile(m.scan->options.pattern, m.scan->prefix, &m.glob);
     m.scan->more = oc_resp_list_page(&m.scan->task, page, stored_prefix(m.scan), match, &m) &&
                    !m.scan->options.other_type;
@@ -133,6 +142,8 @@ static void scan_end(struct oc_op *op, const struct oc_op_result *result) {
 
     if (result->code != 0) {
         oc_resp_fail(rq, result);
+    } else if (scan->incomplete[0] != '\0') {
+        oc_resp_fail_text(rq, OC_E_UNAVAILABLE, scan->incomplete);
     } else if (rq->out.len > KEYS_BYTES || scan->matches > KEYS_MAX) {
         oc_resp_fail_text(rq, OC_E_EXHAUSTED,
                           "KEYS returns at most 1000000 keys and 16 MiB: use SCAN");
@@ -153,6 +164,7 @@ static void ask(struct oc_resp_task *task) {
     int64_t count = scan->options.count < OC_OP_KEYS_MAX ? scan->options.count : OC_OP_KEYS_MAX;
 
     scan->more = false;
+    scan->incomplete[0] = '\0';
     oc_resp_request_again(task->rq, &sink);
     task->rq->conn->svc->ops->scan(&task->rq->op,
                                    &(struct oc_op_scan){.prefix = stored_prefix(scan),

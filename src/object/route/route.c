@@ -5,6 +5,7 @@
 
 #include "core/route/route_choice.h"
 #include "object/local/local.h"
+#include "object/remote/missing.h"
 #include "core/replica/purge.h"
 
 static void refuse_hops(struct oc_op *op) {
@@ -113,6 +114,15 @@ static void route_set_ttl(struct oc_op *op, struct oc_span key, const struct oc_
     }
 }
 
+static bool lacks_members(const struct oc_svc_worker *w) {
+    struct oc_missing missing = {0};
+
+    if (oc_svc_view(w) != NULL && !w->svc->cfg.drop_stale) {
+        oc_missing_add_ring(&missing, oc_svc_view(w));
+    }
+    return missing.len > 0;
+}
+
 static void route_scan(struct oc_op *op, const struct oc_op_scan *scan) {
     bool here = scan->local && op->hops <= OC_ROUTE_HOPS_MAX;
     const struct oc_ops *ops = here ? &oc_local_ops : by_ring(op);
@@ -120,6 +130,10 @@ static void route_scan(struct oc_op *op, const struct oc_op_scan *scan) {
 
     if (ops == NULL) {
         return;
+    }
+    /* The merge names the missing members, so the last node that is left needs it too. */
+    if (!here && !op->forwarded && op->hops == 0 && lacks_members(op->w)) {
+        ops = &oc_remote_ops;
     }
     /* A node that merges by another ring gets all keys, and picks by its own. */
     if (scan->epoch.len == 0 || oc_span_equal(scan->epoch, oc_span_str(op->w->routes->epoch))) {

@@ -1,0 +1,111 @@
+"""A list that lacks keys which can return names the node that is missing."""
+
+import pytest
+from cli import Cli
+from cluster import LONG_LEASE, all_see
+from harness import http_get, wait_for
+from history import replicas, start_together
+from resp import PORT, Conn
+from test_cluster_python import ocache
+from writes import is_steady
+
+KEYS = sorted(b"page/%d/html" % i for i in range(30))
+REFUSAL = "ERR UNAVAILABLE: keys are missing until these nodes return or are forgotten: "
+
+
+@pytest.fixture
+def cluster(tmp_path):
+    nodes = []
+
+    def start(count, *args):
+        nodes.extend(replicas(tmp_path, count, *PORT, *LONG_LEASE, "-workers", "1", *args))
+        start_together(nodes)
+        return nodes
+
+    yield start
+    for n in nodes:
+        n.close()
+
+
+def settle(nodes):
+    wait_for(lambda: all(is_steady(n, len(nodes)) for n in nodes), 90, "all nodes to be ready")
+
+
+def fill(nodes):
+    settle(nodes)
+    with Conn(nodes[0].resp_port) as c:
+        assert c.pipeline([("SET", key, 1) for key in KEYS]) == ["OK"] * len(KEYS)
+    # A list waits for open commits, which a crash would delay by a whole lease.
+    pending = "ocache_replication_pending_writes"
+    wait_for(lambda: not any(n.metrics().get(pending) for n in nodes), 90, "the commits")
+
+
+def only_up(*nodes):
+    series = 'ocache_replication_members{health="up"}'
+    wait_for(lambda: all(n.metrics().get(series) == len(nodes) for n in nodes), 90, "the failover")
+
+
+def missing(node):
+    status, headers, body = http_get(node.url("/v1/objects?prefix=page/"))
+    assert status == 200, body
+    return {name.lower(): value for name, value in headers.items()}.get("grpc-metadata-x-partial")
+
+
+def keys(node):
+    with Conn(node.resp_port) as c:
+        return c("KEYS", "page/*")
+
+
+def test_every_kind_of_list_names_a_crashed_owner(cluster, tmp_path):
+    a, b, crashed = nodes = cluster(3)
+    fill(nodes)
+    crashed.kill()
+    only_up(a, b)
+    assert missing(a) == "node2"
+    with Conn(a.resp_port) as c:
+        assert c("SCAN", 0) == c("KEYS", "*") == REFUSAL + "node2"
+    cli = Cli(f"{a.host}:{a.port}")
+    listed = cli("ls")
+    assert listed.returncode == 0
+    assert listed.stderr == "The list is incomplete; these nodes did not answer: node2\n"
+    assert "did not answer: node2" in cli.fails("cp", "-r", "ocache:page/", str(tmp_path / "copy"))
+    with ocache.Client(cli.address) as cache, pytest.warns(RuntimeWarning, match="node2"):
+        assert list(cache.keys()) == listed.stdout.decode().split()
+    crashed.start()
+    settle(nodes)
+    assert (missing(a), keys(a)) == (None, KEYS)
+
+
+def test_a_stopped_owner_is_named_until_it_is_forgotten(cluster):
+    a, stopped = nodes = cluster(2)
+    fill(nodes)
+    stopped.signal()
+    assert stopped.wait() == 0
+    only_up(a)
+    assert keys(a) == REFUSAL + "node1"
+    assert Cli(f"{a.host}:{a.port}")("cluster", "forget", "node1").returncode == 0
+    settle([a])
+    assert missing(a) is None
+
+
+def test_a_second_copy_keeps_a_list_complete_unless_it_is_hidden(cluster):
+    a, b, crashed = nodes = cluster(3, "-replication-factor", "2")
+    fill(nodes)
+    crashed.kill()
+    only_up(a, b)
+    assert (missing(a), keys(a)) == (None, KEYS)
+    a.kill()
+    b.kill()
+    start_together([a, b])  # neither can know whether the third has run meanwhile
+    only_up(a, b)
+    assert keys(a) == keys(b) == REFUSAL + "node2"
+
+
+@pytest.mark.parametrize(("rejoin", "named"), [("keep", "node1"), ("drop", None)])
+def test_without_replication_a_dead_node_is_named_if_it_keeps_values(cluster, rejoin, named):
+    timers = ("-heartbeat-timeout", "3s")
+    a, crashed = nodes = cluster(2, "-rejoin", rejoin, *timers)
+    all_see(nodes, active=2)
+    crashed.kill()
+    all_see([a], active=1, down=1)
+    assert missing(a) == named
