@@ -334,6 +334,11 @@ def test_patterns_match_as_in_valkey(c, theirs, key):
 SEEDS = range(16, 46 if LONG else 17)
 
 
+def with_lists_last(commands):
+    """Unlike Valkey, we refuse a list between a transaction's commands on a written key."""
+    return sorted(commands, key=lambda command: command[0] == "KEYS")
+
+
 def compare(c, theirs, commands):
     for n, (ours, expected) in enumerate(
         zip(c.pipeline(commands), theirs.pipeline(commands), strict=True)
@@ -405,7 +410,9 @@ def test_a_random_pipeline_has_the_effect_of_its_order(c, theirs, key, seed):
     while len(commands) < 2000:
         group = [command(len(commands) + i) for i in range(rng.randrange(8))]
         ending = rng.choice([["EXEC"]] * 6 + [["DISCARD"], ["GET", "EXEC"]])
-        commands += [("MULTI",), *group, *zip(ending)] if rng.random() < 0.2 else group
+        if rng.random() < 0.2:
+            group = [("MULTI",), *with_lists_last(group), *zip(ending)]
+        commands += group
     compare(c, theirs, commands)
 
 
@@ -752,6 +759,25 @@ def test_a_key_takes_effect_at_its_last_write(nodes, c, key, script):
             assert time.monotonic() < deadline
         assert other("STRLEN", key + "data") == len(values["data"])
     assert c.read()[1:3] == ["OK", "OK"]
+
+
+def test_a_list_cannot_split_the_commands_on_a_written_key(c, key):
+    read, write = ("GET", key), ("DEL", key)
+    many = ("MGET", *(f"{key}{i}" for i in range(40)))  # the table of keys grows
+    assert c("SET", key, 1) == "OK"
+    for listing in (("DBSIZE",), ("KEYS", key), ("SCAN", 0)):
+        for commands in (
+            [read, listing, write],
+            [write, listing, read],
+            [read, listing, read, many, ("EXPIRE", key, 9000)],
+            [write, read, many, listing, ("FLUSHDB",), ("MGET", "other", key)],
+        ):
+            replies = c.pipeline([("MULTI",), *commands, ("EXEC",)])
+            assert [r.split()[0] for r in replies[-3:]] == ["QUEUED", "UNSUPPORTED", "EXECABORT"]
+    listing, found = ("KEYS", key), [key.encode()]
+    assert transact(c, read, listing, read, ("TTL", key)) == [b"1", found, b"1", -1]
+    assert transact(c, listing, read, write, listing) == [found, b"1", 1, []]
+    assert transact(c, write, listing, ("SELECT", 1), write) == [0, [], "OK", 0]
 
 
 def test_a_transaction_on_a_large_value(c, key):

@@ -214,11 +214,14 @@ def test_limits_of_a_transaction(new_node):
         assert n.stop() == 0
 
 
-def test_a_transaction_reads_a_value_that_is_too_long_to_hold(c, key):
+def test_a_transaction_reads_a_value_that_is_too_long_to_hold(node, c, key):
+    before = node.metrics().get("ocache_resp_unisolated_keys_total", 0)
     commands = [("MULTI",), ("GETRANGE", key, 0, 1), ("DEL", key), ("EXEC",)]
     assert c("SET", key, bytes(65 * MIB)) == "OK"
     assert c.pipeline([("WATCH", key), *commands])[-1].startswith("ERR RESOURCE_EXHAUSTED: ")
     assert c.pipeline(commands)[-1] == [bytes(2), 1]
+    assert node.metrics()["ocache_resp_unisolated_keys_total"] == before + 1
+    wait_for(lambda: "transactions were not isolated" in node.log(), 60, "the warning")
 
 
 def test_a_command_past_a_limit_fails_its_transaction(new_node):

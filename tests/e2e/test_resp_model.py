@@ -10,7 +10,7 @@ from golang import go_install
 from harness import ROOT
 from history import LONG
 from resp import PORT, Conn, Error
-from test_resp import key, nodes, on_clients, theirs, valkey_port  # noqa: F401
+from test_resp import key, nodes, on_clients, theirs, valkey_port, with_lists_last  # noqa: F401
 
 SEQUENCES = 10_000 if LONG else 200
 SEQUENCES_AT_ONCE = 50
@@ -79,7 +79,7 @@ class Sequence:
         return ("DISCARD",) if self.rng.random() < 0.1 else ("EXEC",)
 
     def transaction(self):
-        return [("MULTI",), *self.plain(), self.end()]
+        return [("MULTI",), *with_lists_last(self.plain()), self.end()]
 
     def watched(self):
         keys = [self.rng.choice(self.keys[:2])]

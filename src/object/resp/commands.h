@@ -103,11 +103,12 @@ oc_resp_handler oc_resp_transact;
 void oc_resp_transaction_end(struct oc_resp_conn *c);
 
 /* ---- groups.c ---- */
-/* Adds a step of the current command, whose `args` are in the queue. False: there is no memory. */
-bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
-                        const struct oc_resp_change *asked);
-/* No group spans this point. */
-void oc_resp_groups_split(struct oc_resp_conn *c);
+/* Adds a step of the current command, whose `args` are in the queue. OC_E_EXHAUSTED: there is no
+ * memory. OC_E_UNIMPLEMENTED: its key is written, and has steps on both sides of a list. */
+int oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
+                       const struct oc_resp_change *asked);
+/* No group spans this point, which is a list (SCAN, KEYS or DBSIZE) or a flush. */
+void oc_resp_groups_split(struct oc_resp_conn *c, bool lists);
 /* Runs all steps, which are on the watched key. OC_AGAIN: call it again later. OC_E_PRECONDITION:
  * the key has changed. Any other error comes with a reply, which lasts as long as the transaction.
  */

@@ -131,7 +131,8 @@ struct oc_resp_transaction {
     /* groups.c: */
     struct oc_buf steps, groups;
     struct oc_buf slots;   /* a hash table of each key's last step */
-    uint32_t part_start;   /* earlier steps are not in that table */
+    uint32_t part_start;   /* the first step after the last list or flush */
+    uint32_t after_list;   /* the first step after the last list */
     uint32_t step;         /* the next to reply */
     uint32_t ahead;        /* the next to take effect */
     uint32_t running;      /* updates */

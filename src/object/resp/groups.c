@@ -28,6 +28,9 @@ struct key_step {
     uint32_t group;
     uint32_t hash;
     uint8_t command, db, opens;
+    bool superseded : 1; /* a later step has the same key */
+    bool written : 1;    /* this or an earlier step can change the key */
+    bool spans_list : 1; /* there is a list between two of those steps */
 };
 
 struct group {
@@ -98,7 +101,7 @@ static bool reserve_slot(struct oc_resp_conn *c) {
     struct oc_resp_transaction *t = &c->transaction;
     size_t count = t->slots.len / sizeof(uint32_t);
 
-    if (step_count(t) - t->part_start < count / 2) {
+    if (step_count(t) < count / 2) {
         return true;
     }
     count = count == 0 ? FIRST_SLOTS : 2 * count;
@@ -109,10 +112,10 @@ static bool reserve_slot(struct oc_resp_conn *c) {
     t->slots.len = count * sizeof(uint32_t);
     uint32_t *slots = memset(t->slots.data, 0xff, t->slots.len);
 
-    for (uint32_t index = t->part_start; index < step_count(t); index++) {
+    for (uint32_t index = 0; index < step_count(t); index++) {
         size_t i = step_at(t, index)->hash & (count - 1);
 
-        if (step_at(t, index)->next != NONE) {
+        if (step_at(t, index)->superseded) {
             continue;
         }
         while (slots[i] != NONE) {
@@ -160,14 +163,25 @@ static bool add_group(struct oc_resp_conn *c, uint32_t first) {
     return true;
 }
 
-bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
-                        const struct oc_resp_change *asked) {
+/* False: the key is written, and a list splits its steps, so they cannot be one update. */
+static bool follow(struct oc_resp_transaction *t, uint32_t before, uint32_t index) {
+    struct key_step *earlier = step_at(t, before);
+    struct key_step *s = step_at(t, index);
+
+    earlier->superseded = true;
+    s->written = s->written || earlier->written;
+    s->spans_list = earlier->spans_list || before < t->after_list;
+    return !(s->written && s->spans_list);
+}
+
+int oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
+                       const struct oc_resp_change *asked) {
     struct oc_resp_transaction *t = &c->transaction;
     uint32_t hash = (uint32_t)oc_hash_seeded(asked->key, c->w->server->hash_seed);
     uint32_t index = step_count(t);
 
     if (!reserve_slot(c) || !oc_resp_conn_reserve(c, &t->steps, sizeof(struct key_step))) {
-        return false;
+        return OC_E_EXHAUSTED;
     }
     uint32_t *slot = find_slot(t, hash, asked->key);
     uint32_t before = *slot;
@@ -181,26 +195,33 @@ bool oc_resp_groups_add(struct oc_resp_conn *c, struct oc_resp_args args,
                                            .hash = hash,
                                            .command = (uint8_t)c->command,
                                            .db = (uint8_t)t->db};
+    step_at(t, index)->written =
+        asked->change.action != OC_CHANGE_READ && asked->change.action != OC_CHANGE_READ_END;
     if (index == t->part_start) {
         step_at(t, index)->opens = OPENS_PART;
     } else if (t->last_command != t->count) {
         step_at(t, index)->opens = OPENS_COMMAND;
     }
     t->last_command = t->count;
-    if (before == NONE) {
-        return true;
+    if (before != NONE && !follow(t, before, index)) {
+        return OC_E_UNIMPLEMENTED;
+    }
+    if (before == NONE || before < t->part_start) {
+        return 0;
     }
     if (step_at(t, before)->group == NONE && !add_group(c, before)) {
-        return false;
+        return OC_E_EXHAUSTED;
     }
     step_at(t, before)->next = index;
     join(c, step_at(t, before)->group, index, &asked->change);
-    return true;
+    return 0;
 }
 
-void oc_resp_groups_split(struct oc_resp_conn *c) {
+void oc_resp_groups_split(struct oc_resp_conn *c, bool lists) {
     c->transaction.part_start = step_count(&c->transaction);
-    c->transaction.slots.len = 0;
+    if (lists) {
+        c->transaction.after_list = c->transaction.part_start;
+    }
 }
 
 /* ---- a group's update ---- */
@@ -389,7 +410,12 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
 /* ---- replies ---- */
 
 /* Its steps run one by one. */
-static void dissolve(struct oc_resp_transaction *t, struct group *g) {
+static void dissolve(struct oc_resp_conn *c, struct group *g) {
+    struct oc_resp_transaction *t = &c->transaction;
+
+    if (g->needs.count > 1) {
+        oc_svc_count(c->svc, OC_SVC_X_resp_unisolated, 1);
+    }
     for (uint32_t index = g->first; index != NONE; index = step_at(t, index)->next) {
         step_at(t, index)->group = DISSOLVED;
     }
@@ -439,14 +465,14 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
     struct oc_resp_change asked = parse(t, t->step);
 
     if (!c->yielded && !c->out.failed && g->run == NULL && !is_busy(c) && is_blocked(c)) {
-        dissolve(t, g);
+        dissolve(c, g);
         return OC_RESP_UNGROUPED;
     }
     if (c->yielded || g->run == NULL || g->run->code == OC_AGAIN) {
         return OC_RESP_GROUP_WAITS;
     }
     if (is_impossible(g->run)) {
-        dissolve(t, g);
+        dissolve(c, g);
         return OC_RESP_UNGROUPED;
     }
     return answer(c, g, &asked, last) ? OC_RESP_GROUP_ANSWERED : OC_RESP_GROUP_WAITS;

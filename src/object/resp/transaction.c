@@ -91,7 +91,12 @@ static bool add_step(struct oc_resp_conn *c, struct oc_resp_args args) {
         !oc_resp_is_watched(c, c->transaction.db, asked.key)) {
         return !oc_resp_refuse(c, OTHER_KEY);
     }
-    return oc_resp_groups_add(c, args, &asked) || !oc_resp_refuse(c, OC_RESP_NO_MEMORY);
+    rc = oc_resp_groups_add(c, args, &asked);
+    if (rc == OC_E_UNIMPLEMENTED) {
+        return !oc_resp_refuse(c, "UNSUPPORTED a transaction cannot use a key that it writes both "
+                                  "before and after SCAN, KEYS or DBSIZE");
+    }
+    return rc == 0 || !oc_resp_refuse(c, OC_RESP_NO_MEMORY);
 }
 
 /* False: the command was refused, or it has yielded. */
@@ -117,7 +122,7 @@ static bool add_steps(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (c->watch.state != OC_RESP_WATCH_NONE) {
         return !oc_resp_refuse(c, OTHER_KEY);
     }
-    oc_resp_groups_split(c); /* it must see the commands before it, and none after it */
+    oc_resp_groups_split(c, lists); /* it must see the commands before it, and none after it */
     return !lists || oc_resp_check_scan(c, args);
 }
 
