@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
@@ -25,7 +26,8 @@ struct tokens {
     unsigned count;
     unsigned doubtful_line; /* the first whose token may be a mistake, or 0 */
     unsigned doubtful_count;
-    struct oc_span own; /* the first with full rights; may be empty */
+    unsigned template_line; /* the first that was skipped as a variable or heading, or 0 */
+    struct oc_span own;     /* the first with full rights; may be empty */
     struct oc_span list[TOKENS_MAX];
     struct oc_grant grants[TOKENS_MAX];
     uint8_t text[FILE_BYTES_MAX + 1];
@@ -113,6 +115,12 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
                             "the token file '%s' has no valid token in line %u: %s", path, line,
                             why.msg);
     }
+    if (oc_grant_token_is_template(token)) {
+        if (t->template_line == 0) {
+            t->template_line = line;
+        }
+        return 0;
+    }
     grant.token_id = (uint32_t)oc_hash_seeded(token, 0);
     if (t->count == TOKENS_MAX) {
         return oc_error_set(err, OC_E_INVALID, "the token file '%s' holds more than %u tokens",
@@ -148,7 +156,7 @@ static int parse(const char *path, struct tokens *t, size_t len, struct oc_error
             return OC_E_INVALID;
         }
     }
-    return t->count > 0
+    return t->count > 0 || t->template_line > 0
                ? 0
                : oc_error_set(err, OC_E_INVALID, "the token file '%s' holds no token", path);
 }
@@ -158,8 +166,8 @@ static int check_own(const struct oc_auth *a, const struct tokens *t, struct oc_
         return oc_error_set(
             err, OC_E_INVALID,
             "the token file '%s' has no token with the scope admin, which the nodes "
-            "of a cluster need to call each other",
-            a->path);
+            "of a cluster need to call each other%s",
+            a->path, t->template_line > 0 ? "; a variable or a heading is no token" : "");
     }
     return 0;
 }
@@ -235,7 +243,30 @@ bool oc_auth_file_is_open(struct oc_auth *a) {
     return open;
 }
 
+int oc_auth_check(struct oc_auth *a, struct oc_error *err) {
+    (void)pthread_rwlock_rdlock(&a->lock);
+    unsigned line = a->tokens->template_line;
+    unsigned doubtful_line = a->tokens->doubtful_line;
+    (void)pthread_rwlock_unlock(&a->lock);
+    char also[80] = "";
+
+    if (line == 0) {
+        return 0;
+    }
+    if (doubtful_line > 0) {
+        (void)snprintf(also, sizeof also, "; line %u counts as a token, but does not look random",
+                       doubtful_line);
+    }
+    return oc_error_set(err, OC_E_INVALID,
+                        "line %u of the token file '%s' grants nothing: expand variables, and "
+                        "start headings with #%s",
+                        line, a->path, also);
+}
+
 bool oc_auth_warning(struct oc_auth *a, struct oc_error *ret) {
+    if (oc_auth_check(a, ret) != 0) {
+        return true;
+    }
     (void)pthread_rwlock_rdlock(&a->lock);
     unsigned line = a->tokens->doubtful_line;
     unsigned count = a->tokens->doubtful_count;

@@ -20,7 +20,10 @@ void oc_auth_free(struct oc_auth *a); /* NULL is fine */
 int oc_auth_reload(struct oc_auth *a, struct oc_error *err);
 /* Changes with every reload that succeeds. Any thread. */
 uint64_t oc_auth_generation(const struct oc_auth *a);
-/* Whether a line looks like a mistake, although it is a valid token. */
+/* Fails if a line is an unexpanded variable or a heading. Such a line grants nothing, and a file
+ * with no others refuses everybody. */
+int oc_auth_check(struct oc_auth *a, struct oc_error *err);
+/* Whether there is such a line, or a valid token that looks like a mistake. */
 bool oc_auth_warning(struct oc_auth *a, struct oc_error *ret);
 /* Everybody can read the file. */
 bool oc_auth_file_is_open(struct oc_auth *a);

@@ -366,9 +366,9 @@ def test_a_scope_without_a_token_is_refused(tmp_path, first):
 
 def test_a_line_that_may_be_no_token_gets_a_warning(tmp_path):
     token = "0123456789abcdef"
-    doubtful = ["[tokens]", "tokens:", "metric", "<TOKEN>", f"{token},read", f"{token}:read"]
-    doubtful += ["${OCACHE_APP_TOKEN}", "$OCACHE_APP_TOKEN read", "app-{{.Values.token}} write"]
-    doubtful += ["[production-tokens]", "Production-tokens:", "ProductionTokens2025"]
+    doubtful = ["[tokens", "tokens:", "metric", "<TOKEN>", f"{token},read", f"{token}:read"]
+    doubtful += ["${A}secret${B}", "$OCACHE_APP_TOKEN read", "app-{{.Values.token}} write"]
+    doubtful += ["[production]tokens", "Production-tokens:", "ProductionTokens2025"]
     doubtful += [f'"{token}"', f"TOKEN={token}", f"//{token}", f";{token}", f"{token},"]
     doubtful += ["PutYourSecretTokenHere", "k8s-prod-tokens-v2", "tokens-20250115"]
     for line in [*doubtful, token, f"{token}==", "short read"]:
@@ -377,6 +377,24 @@ def test_a_line_that_may_be_no_token_gets_a_warning(tmp_path):
             "-disk", str(tmp_path / "d"), "-auth-token-file", tokens, "-check-config"
         )
         assert code == 0 and ("line 2 of the token file" in out + log) == (line in doubtful), line
+
+
+def test_a_variable_or_heading_grants_nothing(new_node, tmp_path):
+    forms = ["${TOKEN}", "$(TOKEN)", "{{.Values.token}}", "[tokens]", "${A:-${B}}", "${{env.A}}"]
+    for line in [*forms, "${TOKEN} read"]:
+        tokens = token_file(tmp_path, f"secret0\n{line}\n")
+        code, _, log = run(
+            "-disk", str(tmp_path / "d"), "-auth-token-file", tokens, "-check-config"
+        )
+        assert code == 2 and f"line 2 of the token file '{tokens}' grants nothing" in log, line
+        assert "line 1 counts as a token" in log
+    n = new_node("-auth-token-file", token_file(tmp_path, "\n".join(forms)))
+    assert {ask(n, token, "DELETE", "/v1/cache/k")[0] for token in [*forms, "secret0"]} == {401}
+    token_file(tmp_path, "\n".join(["secret0", *forms]))
+    n.signal(signal.SIGHUP)
+    wait_for(lambda: "line 2 of the token file" in n.log(), 60, "the reload")
+    assert {ask(n, token, "DELETE", "/v1/cache/k")[0] for token in forms} == {401}
+    assert ask(n, "secret0", "DELETE", "/v1/cache/k")[0] == 200
 
 
 def test_a_reload_does_not_make_a_scope_a_token(new_node, tmp_path):

@@ -100,6 +100,22 @@ bool oc_grant_token_is_placeholder(struct oc_span token) {
            contains(token, "{{");
 }
 
+/* Brackets may be nested, as in ${A:-${B}}. But ${A}text${B} may have a secret in the middle. */
+static bool is_enclosed(struct oc_span token, const char *opening, uint8_t closing) {
+    size_t len = token.len;
+
+    while (len > 0 && token.p[len - 1] == closing) {
+        len--;
+    }
+    return len < token.len && oc_span_starts_with(token, oc_span_str(opening)) &&
+           memchr(token.p, closing, len) == NULL;
+}
+
+bool oc_grant_token_is_template(struct oc_span token) {
+    return is_enclosed(token, "${", '}') || is_enclosed(token, "$(", ')') ||
+           is_enclosed(token, "{{", '}') || is_enclosed(token, "[", ']');
+}
+
 /* Brackets, quotes, another language's comment, a list or NAME=VALUE. Hex and Base64 have none. */
 static bool has_markup(struct oc_span token) {
     while (token.len > 1 && token.p[token.len - 1] == '=') {

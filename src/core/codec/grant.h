@@ -43,6 +43,8 @@ bool oc_grant_lacks_token(struct oc_span line);
 bool oc_grant_token_is_doubtful(struct oc_span token);
 /* Whether a token, which is not empty, may be a variable that was not expanded. */
 bool oc_grant_token_is_placeholder(struct oc_span token);
+/* Whether all of a token is ${NAME}, $(NAME), {{NAME}} or [heading], and so no secret. */
+bool oc_grant_token_is_template(struct oc_span token);
 
 /* Does it have all of these rights? Here and below, a NULL grant allows everything. */
 static inline bool oc_grant_has(const struct oc_grant *grant, unsigned rights) {

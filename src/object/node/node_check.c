@@ -63,6 +63,9 @@ int oc_node_check(const struct ocache_node_config *cfg, struct oc_error *err) {
     r = r == 0 ? check_addresses(cfg, err) : r;
     r = r == 0 ? oc_security_open(cfg, &security, err) : r;
     if (r == 0) {
+        if (security.auth != NULL) {
+            r = oc_auth_check(security.auth, err);
+        }
         oc_security_close(&security);
     }
     return r;
