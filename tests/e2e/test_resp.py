@@ -831,6 +831,14 @@ def test_a_watch_that_cannot_hold_fails_its_transaction(c, key):
     assert transact(c, ("INCR", key)) == [1]
 
 
+def test_a_cluster_is_reported_but_not_as_a_redis_cluster(nodes, c, theirs):
+    ours = b"ocache_cluster_enabled:%d" % (len(nodes) > 1)
+    assert c("INFO", "cluster").split()[2:] == [b"cluster_enabled:0", ours]
+    compare(c, theirs, [("CLUSTER", what) for what in ("INFO", "SLOTS", "NODES", "SHARDS")])
+    assert c("CLIENT", "SETNAME", "redis_exporter") == "OK"
+    assert c("CLUSTER", "INFO") == b""
+
+
 def test_scripts(c, key):
     """test_frameworks.py has the others, with their texts."""
     release, add = redis.lock.Lock.LUA_RELEASE_SCRIPT, "a08c9c69b7c07ae2485190873b90d128a23e502d"

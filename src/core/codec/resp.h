@@ -63,6 +63,7 @@
     X(ECHO, "echo", 2)                                                                             \
     X(COMMAND, "command", -1)                                                                      \
     X(CONFIG, "config", -2)                                                                        \
+    X(CLUSTER, "cluster", -2)                                                                      \
     X(QUIT, "quit", -1)                                                                            \
     X(UNWATCH, "unwatch", 1)                                                                       \
     X(MULTI, "multi", 1)                                                                           \

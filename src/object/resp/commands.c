@@ -69,6 +69,7 @@ static const struct {
     [OC_RESP_INFO] = {oc_resp_info, NEEDS_LOGIN, true},
     [OC_RESP_COMMAND] = {oc_resp_command, NEEDS_LOGIN, false},
     [OC_RESP_CONFIG] = {oc_resp_config, NEEDS_LOGIN, false},
+    [OC_RESP_CLUSTER] = {oc_resp_cluster, NEEDS_LOGIN, false},
     [OC_RESP_MULTI] = {oc_resp_multi, NEEDS_LOGIN, false},
     [OC_RESP_EXEC] = {oc_resp_multi, NEEDS_LOGIN, false},
     [OC_RESP_DISCARD] = {oc_resp_multi, NEEDS_LOGIN, false},

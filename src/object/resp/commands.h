@@ -151,7 +151,7 @@ bool oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args);
 oc_resp_handler oc_resp_script;
 
 /* ---- info.c ---- */
-oc_resp_handler oc_resp_info, oc_resp_command, oc_resp_config;
+oc_resp_handler oc_resp_info, oc_resp_cluster, oc_resp_command, oc_resp_config;
 /* Clients choose commands and options by this version. */
 #define OC_RESP_REDIS_VERSION "7.0.0"
 

@@ -1,4 +1,4 @@
-/* INFO, COMMAND and CONFIG GET: what clients and tools ask about the server. */
+/* INFO, CLUSTER INFO, COMMAND and CONFIG GET: what clients and tools ask about the server. */
 #include <inttypes.h>
 
 #include "object/resp/commands.h"
@@ -34,9 +34,7 @@ static void write_identity(const struct oc_resp_conn *c, struct oc_resp_args arg
             oc_build_version, (uint64_t)((oc_mono_ns() - c->w->server->started_ns) / OC_NS_PER_S));
     SECTION("Persistence", "loading:%d\r\n", oc_svc_get_phase(c->svc) == OC_SVC_LOADING);
     SECTION("Replication", "role:master\r\n");
-    /* Tools search the whole text for "cluster_enabled:1", so our own field has a leading zero. */
-    SECTION("Cluster", "cluster_enabled:0\r\nocache_cluster_enabled:%s\r\n",
-            c->svc->cluster ? "01" : "0");
+    SECTION("Cluster", "cluster_enabled:0\r\nocache_cluster_enabled:%d\r\n", c->svc->cluster);
 }
 
 static void write_figures(const struct oc_resp_conn *c, struct oc_resp_args args,
@@ -85,6 +83,20 @@ bool oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
         oc_resp_put_bulk(out, oc_buf_span(&text));
     }
     oc_buf_done(&text);
+    return true;
+}
+
+/* ---- CLUSTER INFO ---- */
+
+/* redis_exporter finds "cluster_enabled:1" in our own field of INFO, and then needs a reply. Other
+ * clients get Valkey's error, since they may take any success as the sign of a Redis Cluster. */
+bool oc_resp_cluster(struct oc_resp_conn *c, struct oc_resp_args args) {
+    bool is_exporter = c->name != NULL && strcmp(c->name, "redis_exporter") == 0;
+
+    if (!is_exporter || args.left != 1 || !oc_resp_is(oc_resp_next(&args), "info")) {
+        return oc_resp_refuse(c, "ERR This instance has cluster support disabled");
+    }
+    oc_resp_put_bulk(oc_resp_reply(c), OC_SPAN_EMPTY);
     return true;
 }
 
