@@ -839,6 +839,15 @@ def test_a_cluster_is_reported_but_not_as_a_redis_cluster(nodes, c, theirs):
     assert c("CLUSTER", "INFO") == b""
 
 
+def test_the_lock_of_a_php_session_is_released(c, theirs, key):
+    release = (  # as phpredis 5.3 sends it
+        'if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) '
+        "else return 0 end"
+    )
+    commands = [("SET", key, "a"), *(("EVAL", release, 1, key, who) for who in "ba"), ("GET", key)]
+    assert c.pipeline(commands) == theirs.pipeline(commands) == ["OK", 0, 1, None]
+
+
 def test_scripts(c, key):
     """test_frameworks.py has the others, with their texts."""
     release, add = redis.lock.Lock.LUA_RELEASE_SCRIPT, "a08c9c69b7c07ae2485190873b90d128a23e502d"

@@ -19,6 +19,8 @@ static const struct oc_resp_script scripts[] = {
     /* Laravel: the release of a lock, and add */
     {"647c65a442733a1aa440f99908d249d13b4d6c4a", OC_SCRIPT_DELIFEQ},
     {"a08c9c69b7c07ae2485190873b90d128a23e502d", OC_SCRIPT_SETEX_IF_ABSENT},
+    /* phpredis: the release of a session's lock */
+    {"b70c2384248f88e6b75b9f89241a180f856ad852", OC_SCRIPT_DELIFEQ},
 };
 
 const struct oc_resp_script *oc_resp_script_find(struct oc_span digest) {
