@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/event.h"
 #include "rpc/server_internal.h"
 
@@ -232,6 +233,9 @@ static void conn_linger(struct server_conn *conn) {
         return;
     }
     bool h1_done = conn->proto == PROTO_H1 && http1_idle(conn->h1);
+    if (conn->proto == PROTO_H1 && http1_body_since_ns(conn->h1) != UINT64_MAX) {
+        conn->discard_until_ns = conn->w->now_ns + 2 * conn->w->s->cfg.stall_ms * OC_NS_PER_MS;
+    }
     conn_strip(conn);
     if (conn->peer_ended || h1_done) {
         conn_close(conn, false);
@@ -404,8 +408,24 @@ static void protocol_input(struct server_conn *conn, struct oc_span bytes) {
     }
 }
 
+/* Many clients send their whole body before they read. A close would give them a broken pipe
+ * instead of the status, so it waits while the body makes progress. */
+static void discard_body(struct server_conn *conn, size_t len_bytes) {
+    uint64_t now_ns = server_worker_now(conn->w);
+
+    conn->discarded += len_bytes;
+    if (conn->discarded >= SERVER_DRIP_BYTES && now_ns < conn->discard_until_ns &&
+        !conn->w->draining) {
+        conn->discarded = 0;
+        conn->linger_ns = now_ns + SERVER_DISCARD_MS * OC_NS_PER_MS;
+    }
+}
+
 void server_conn_input(struct server_conn *conn, struct oc_span bytes) {
     OC_MAGIC_CHECK(conn, SERVER_CONN_MAGIC);
+    if (conn->lingering) {
+        discard_body(conn, bytes.len);
+    }
     if (conn->closing || conn->lingering || conn->dead || conn->ending) {
         return; /* read and dropped */
     }
@@ -444,6 +464,10 @@ void server_conn_writable(struct server_conn *conn) {
 }
 
 void server_conn_drain(struct server_conn *conn) {
+    if (conn->lingering) { /* a refused body must not delay the stop */
+        conn->linger_ns =
+            oc_min(conn->linger_ns, server_worker_now(conn->w) + SERVER_LINGER_MS * OC_NS_PER_MS);
+    }
     if (conn->closing || conn->lingering || conn->ending) {
         return;
     }

@@ -61,6 +61,7 @@
 #define SERVER_DRIP_BYTES     16384u       /* the least that moves in a stall time */
 #define SERVER_GOAWAY_MAX     1024u        /* a peer's GOAWAY with its debug data */
 #define SERVER_LINGER_MS      1000u /* a closed connection waits so long for the peer's end */
+#define SERVER_DISCARD_MS     5000u /* ... or for the next SERVER_DRIP_BYTES of a refused body */
 #define SERVER_WATCHERS_MAX   1024u /* health watches of one worker */
 #define SERVER_MESSAGE_MAX    (128ull << 20)
 #define SERVER_STATES_MIN     (64u << 20)  /* of the budget for streams */
@@ -238,6 +239,9 @@ struct server_conn {
     uint8_t sniffed_len;
 
     uint64_t opened_ns, read_ns, ping_ns, head_ns, linger_ns, active_ns, drain_ns;
+    /* A refused HTTP/1.1 body prolongs the lingering until then at most. 0: there is none. */
+    uint64_t discard_until_ns;
+    size_t discarded; /* bytes since it last did */
     /* Output waits for the socket: at taken_ns the peer had taken so much. 0: it does not. */
     uint64_t taken_ns, taken;
     uint64_t ping_taken; /* the same at ping_ns */

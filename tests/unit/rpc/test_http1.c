@@ -499,6 +499,46 @@ static size_t recv_until(int fd, uint8_t *got, size_t cap, const char *text) {
     return n;
 }
 
+static void refused_body_is_read_while_it_moves(void **state) {
+    static const char put[] = "POST /call/early HTTP/1.1\r\n" H "Content-Length: 5000000\r\n\r\n";
+    static const uint8_t body[SERVER_DRIP_BYTES];
+    static const struct {
+        const char *request;
+        size_t bytes_per_s;
+        unsigned sends_s, closed_at_s; /* the first tick after the limit */
+    } rows[] = {
+        {put, sizeof body, 8, 13},  /* 5 s after the last bytes, at second 7 */
+        {put, sizeof body, 99, 25}, /* the last that count come before twice the stall time */
+        {put, 1, 99, 2},
+        {"GET / HTTP/1.1\r\nno header\r\n", sizeof body, 99, 2},
+    };
+    struct mem_server s;
+
+    (void)state;
+    mem_server_init(&s);
+    s.cfg.stall_ms = 10000;
+    mem_server_start(&s);
+    for (size_t i = 0; i < OC_ARRAY_LEN(rows); i++) {
+        struct mem_peer p;
+        unsigned second = 0;
+
+        mem_peer_open(&p, &s);
+        mem_peer_feed(&p, rows[i].request, strlen(rows[i].request), 0);
+        assert_true(p.shut);
+        for (; p.conn != NULL && second < 99; second++) {
+            if (second < rows[i].sends_s) {
+                server_conn_input(p.conn, oc_span(body, rows[i].bytes_per_s));
+            }
+            s.now.mono_ns += OC_NS_PER_S;
+            server_tick(&s.w->tick);
+            mem_peer_settle(&p);
+        }
+        assert_int_equal(second, rows[i].closed_at_s);
+        mem_peer_close(&p);
+    }
+    mem_server_stop(&s);
+}
+
 static void half_closed_peer_is_answered(void **state) {
     static const char in[] = "GET /big HTTP/1.1\r\n" H "\r\nGET /big HTTP/1.1\r\n" H "\r\n";
     struct rig rig;
@@ -621,6 +661,7 @@ int main(void) {
         cmocka_unit_test(ended_behind_calls),
         cmocka_unit_test(drained_behind_an_answer),
         cmocka_unit_test(deadline_of_a_call),
+        cmocka_unit_test(refused_body_is_read_while_it_moves),
         cmocka_unit_test(half_closed_peer_is_answered),
         cmocka_unit_test(timeouts),
         cmocka_unit_test(dripping_head),
