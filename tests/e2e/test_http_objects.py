@@ -237,3 +237,20 @@ def test_a_browser_runs_no_stored_script(node, tmp_path):
         api.ask("PUT", key, page.encode(), Content_Type=kind)
         shown = browser.text_of(node.url(f"/v1/objects/{key}"))
         assert "shown" in shown and "hasrun" not in shown
+
+
+def test_turborepo_may_name_its_team(api, name):
+    key = f"{name}/v8/artifacts/0123"
+    assert api.ask("PUT", f"{key}?teamId=team_a&slug=a", b"built").status == 204
+    assert api.value(f"{key}?teamId=team_a&slug=a") == b"built"
+    assert api.ask("PUT", f"{key}?slug=a&tll=1", b"other").status == 400
+    assert api.ask("PUT", f"{name}?slug=a", b"other").status == 400
+
+
+def test_nx_may_have_a_key_prefix(api, name):
+    key = f"{name}/v1/cache/0123"
+    raw = dict.fromkeys(("Content-Type", "Accept"), "application/octet-stream")
+    assert api("GET", f"/v1/cache/{key}", headers=raw).status == 404
+    assert api("PUT", f"/v1/cache/{key}", data=b"built", headers=raw).status == 200
+    assert api("GET", f"/v1/cache/{key}", headers=raw).body == api.value(key) == b"built"
+    assert api("PUT", f"/v1/cache/{name}/0123", data=b"built", headers=raw).status == 404

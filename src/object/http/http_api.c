@@ -224,8 +224,15 @@ bool oc_svc_http_read_key(struct oc_svc_http *h, struct oc_span encoded) {
     return true;
 }
 
+/* A key is one segment. The exception is for Nx, which appends /v1/cache/HASH to its URL, and fails
+ * on the 204 of /v1/objects. */
+static bool is_key_path(struct oc_span path) {
+    return path.len == 0 || memchr(path.p, '/', path.len) == NULL ||
+           memmem(path.p, path.len, CACHE_PREFIX, strlen(CACHE_PREFIX)) != NULL;
+}
+
 static void key_route(struct oc_svc_http *h, struct oc_span segment) {
-    if (segment.len > 0 && memchr(segment.p, '/', segment.len) != NULL) {
+    if (!is_key_path(segment)) {
         oc_svc_http_refuse(h, OC_E_NOT_FOUND, "Not Found");
     } else if (!oc_svc_http_read_key(h, segment)) {
         return;

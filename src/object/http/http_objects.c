@@ -8,6 +8,7 @@
 #include "object/op/guard.h"
 
 #define KEY_METHODS "GET, HEAD, PUT, PATCH, DELETE"
+#define TURBO_PATH  "v8/artifacts/"
 
 static struct oc_svc_http *http_of(struct oc_op *op) {
     return OC_CONTAINER(op, struct oc_svc_http, op);
@@ -98,10 +99,17 @@ static void get(struct oc_svc_http *h) {
 
 /* False: refused. */
 static bool read_ttl(struct oc_svc_http *h) {
-    struct oc_http_param p[] = {{"ttl", "ttl_seconds", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY}};
+    struct oc_http_param p[] = {{"ttl", "ttl_seconds", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
+                                {"slug", "slug", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY},
+                                {"teamId", "teamId", OC_HTTP_STRING, false, 0, OC_SPAN_EMPTY}};
     struct oc_span field = oc_call_header(h->call, "x-ttl-seconds");
+    unsigned known = 1;
 
-    if (!oc_svc_http_strict_query(h, p, OC_ARRAY_LEN(p))) {
+    /* Turborepo always names its team, which has no effect here. */
+    if (memmem(h->key.p, h->key.len, TURBO_PATH, strlen(TURBO_PATH)) != NULL) {
+        known = OC_ARRAY_LEN(p);
+    }
+    if (!oc_svc_http_strict_query(h, p, known)) {
         return false;
     }
     field = field.len > 0 ? field : oc_call_header(h->call, "x-ttl");
