@@ -2,7 +2,7 @@
 replica_sim_sources = files('drains.c', 'excuses.c', 'local.c', 'main.c', 'merges.c', 'model.c', 'remote.c', 'service.c',
   'network.c', 'new_members.c', 'node.c', 'overlap.c', 'peers.c', 'power.c', 'rejoins.c', 'requests.c', 'scenarios.c',
   'scripts.c', 'starts.c', '../sim_disk.c', '../sim_world.c')
-foreach name : ['op/op', 'op/races', 'op/rules', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
+foreach name : ['op/op', 'op/races', 'op/rules', 'remote/missing', 'replica/get', 'replica/multi', 'replica/put', 'replica/request',
   'replica/scan', 'replica/worker']
   replica_sim_sources += files('../../../src/object' / name + '.c')
 endforeach
