@@ -25,7 +25,9 @@ static int check(const struct orbitkv_keys *keys, const struct orbitkv_descripti
     }
     bool fit = d->hash_bytes <= OC_KV_HASH_MAX && d->parent_bytes <= OC_KV_HASH_MAX;
     for (size_t i = 0; i < keys->count; i++) {
-        fit &= length_of(keys, i) > 0 && length_of(keys, i) <= OC_KV_HASH_MAX;
+        if (length_of(keys, i) == 0 || length_of(keys, i) > OC_KV_HASH_MAX) {
+            fit = false;
+        }
     }
     return fit ? 0
                : oc_error_set(err, OC_E_INVALID, "a hash must have 1 to %u bytes", OC_KV_HASH_MAX);

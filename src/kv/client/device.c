@@ -82,7 +82,9 @@ static void unlist(struct orbitkv_device_memory *m) {
     struct orbitkv_client *c = m->client;
 
     oc_list_remove(&m->link);
-    c->memory_count -= m->exported;
+    if (m->exported) {
+        c->memory_count--;
+    }
     if (c->link != NULL && m->reported == c->link->serial) {
         send_staging(c, c->link);
     }

@@ -172,9 +172,11 @@ bool oc_kv_link_may_write(struct oc_kv_link *l) {
 }
 
 int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, int fd_or_none) {
-    int r = oc_kv_socket_send(l->socket, message, &fd_or_none, fd_or_none >= 0);
+    int r = oc_kv_socket_send(l->socket, message, &fd_or_none, fd_or_none >= 0 ? 1 : 0);
 
-    l->controls += r == 0;
+    if (r == 0) {
+        l->controls++;
+    }
     return r < 0 ? OC_E_UNAVAILABLE : r;
 }
 

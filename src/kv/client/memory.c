@@ -35,13 +35,17 @@ static int memory_new(size_t bytes, struct oc_kv_memory **ret, struct oc_error *
 
 static void memory_add(struct orbitkv_client *c, struct oc_kv_memory *m) {
     m->id = ++c->last_id;
-    c->memory_count += !m->staging;
+    if (!m->staging) {
+        c->memory_count++;
+    }
     oc_list_push_back(&c->memories, &m->link);
 }
 
 void oc_kv_memory_free(struct orbitkv_client *c, struct oc_kv_memory *m) {
     oc_list_remove(&m->link);
-    c->memory_count -= !m->staging;
+    if (!m->staging) {
+        c->memory_count--;
+    }
     oc_kv_client_notify(c, m->announced, OC_KV_OP_UNREGISTER, m->id, 0);
     oc_kv_staging_unpin(c, m);
     oc_shm_done(&m->shm);
@@ -135,7 +139,9 @@ static size_t count_staging(struct orbitkv_client *c, bool busy) {
     oc_list_each (it, &c->memories) {
         const struct oc_kv_memory *m = OC_CONTAINER(it, struct oc_kv_memory, link);
 
-        count += m->staging && m->busy == busy;
+        if (m->staging && m->busy == busy) {
+            count++;
+        }
     }
     return count;
 }

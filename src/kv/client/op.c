@@ -246,8 +246,10 @@ static bool send_set(struct orbitkv_op *op) {
     bool sent = op->link == c->link && !c->suspect && op->link->welcomed &&
                 oc_kv_set_send(op, &op->parts[op->sent % OC_KV_PARTS]) == 0;
     oc_kv_client_unlock(c);
-    op->sent += sent;
-    op->heard_ns = sent ? 0 : op->heard_ns;
+    if (sent) {
+        op->sent++;
+        op->heard_ns = 0;
+    }
     return sent;
 }
 

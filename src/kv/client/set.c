@@ -117,7 +117,9 @@ static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_op_part *par
     const struct oc_kv_client_part *p = &set->parts[set->current];
 
     memset(set->sources + part->first, OC_KV_FROM_DRAM, blocks);
-    set->lease_count += op->kind == OC_KV_OP_LEASE && blocks > 0;
+    if (op->kind == OC_KV_OP_LEASE && blocks > 0) {
+        set->lease_count++;
+    }
     if (blocks == part->count) {
         return part->first + blocks;
     }
@@ -151,9 +153,11 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *pa
         return;
     }
     op->blocks += blocks;
-    op->limited |= (answer->flags & OC_KV_LIMITED) != 0;
+    if ((answer->flags & OC_KV_LIMITED) != 0) {
+        op->limited = true;
+    }
     if (has_sets(op)) {
-        set->lease_count = op->blocks > 0;
+        set->lease_count = op->blocks > 0 ? 1 : 0;
         while (set->parts[set->current].end < next) {
             set->current++;
         }
@@ -172,9 +176,11 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *pa
 }
 
 void oc_kv_set_release(struct orbitkv_op *op) {
-    /* The request that is under way may be filling one more. */
-    size_t count = op->set->lease_count + (op->finished < op->sent);
+    size_t count = op->set->lease_count;
 
+    if (op->finished < op->sent) {
+        count++; /* the request that is under way may be filling one more */
+    }
     oc_list_remove(&op->set->link);
     while (count-- > 0) {
         oc_kv_client_notify(op->ns->client, op->link->serial, OC_KV_OP_RELEASE, 0,

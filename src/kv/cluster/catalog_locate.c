@@ -203,7 +203,9 @@ static int triage(void *arg, uint64_t id) {
         c->cache_hits++;
         return OC_OK;
     }
-    c->cache_misses += !t->refresh;
+    if (!t->refresh) {
+        c->cache_misses++;
+    }
     if (host == OC_KV_NO_HOST || !t->layout->links[host].local) {
         return OC_AGAIN;
     }
@@ -239,7 +241,9 @@ size_t oc_kv_locate_hosts(const struct oc_kv_locate *locate,
         const struct oc_kv_layout *l = OC_CONTAINER(finder, struct oc_kv_layout, finder);
 
         ret[count] = oc_kv_link_member(&l->links[__builtin_ctz(set)]);
-        count += ret[count] != NULL;
+        if (ret[count] != NULL) {
+            count++;
+        }
     }
     return count;
 }

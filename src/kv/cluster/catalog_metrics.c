@@ -89,8 +89,10 @@ static unsigned available_hosts(const struct oc_kv_layout *l, unsigned s) {
     unsigned count = 0;
 
     for (size_t i = 0; i < l->hosts.count; i++) {
-        count += (l->placement.shards_of[i] & 1u << s) != 0 &&
-                 !l->finder.standings.hosts[i].absent && !l->links[i].unreachable;
+        if ((l->placement.shards_of[i] & 1u << s) != 0 && !l->finder.standings.hosts[i].absent &&
+            !l->links[i].unreachable) {
+            count++;
+        }
     }
     return count;
 }

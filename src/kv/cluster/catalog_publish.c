@@ -79,10 +79,13 @@ static void set_heartbeat(struct oc_kv_host_link *link) {
     const struct oc_kv_layout *l = link->layout;
     bool matters = l->role == OC_KV_NEXT || l->hosts.replicas > 1;
 
-    link->publisher.heartbeat_ns =
-        l->role == OC_KV_NEXT && l->directory.hosted != 0            ? SWITCH_POLL_NS
-        : matters && !oc_kv_standing_good(oc_kv_link_standing(link)) ? POLL_NS
-                                                                     : OC_KV_HEARTBEAT_NS;
+    if (l->role == OC_KV_NEXT && l->directory.hosted != 0) {
+        link->publisher.heartbeat_ns = SWITCH_POLL_NS;
+    } else if (matters && !oc_kv_standing_good(oc_kv_link_standing(link))) {
+        link->publisher.heartbeat_ns = POLL_NS;
+    } else {
+        link->publisher.heartbeat_ns = OC_KV_HEARTBEAT_NS;
+    }
 }
 
 static void update_ended(struct oc_kv_host_link *link, int code, struct oc_kv_ack ack) {
@@ -361,7 +364,9 @@ static void on_withdrawn(void *arg, int code, const ProtobufCMessage *reply) {
 
     (void)reply;
     link->call = NULL;
-    oc_kv_catalog_count(link->layout->catalog, OC_KV_CM_UNREGISTER_FAILURES, 0, code < 0);
+    if (code < 0) {
+        oc_kv_catalog_count(link->layout->catalog, OC_KV_CM_UNREGISTER_FAILURES, 0, 1);
+    }
     stop_when_withdrawn(link->layout->catalog);
 }
 
@@ -377,7 +382,9 @@ static void withdraw(struct oc_kv_host_link *link) {
                                                     update, &ack, NULL)
                             : call_host(link, host, update, on_withdrawn);
 
-        oc_kv_catalog_count(c, OC_KV_CM_UNREGISTER_FAILURES, 0, r < 0);
+        if (r < 0) {
+            oc_kv_catalog_count(c, OC_KV_CM_UNREGISTER_FAILURES, 0, 1);
+        }
     }
 }
 
@@ -402,7 +409,9 @@ void oc_kv_catalog_on_stop(struct oc_timer *timer) {
 
     oc_kv_each_layout (l, c) {
         for (size_t i = 0; i < l->hosts.count; i++) {
-            oc_kv_catalog_count(c, OC_KV_CM_UNREGISTER_FAILURES, 0, l->links[i].call != NULL);
+            if (l->links[i].call != NULL) {
+                oc_kv_catalog_count(c, OC_KV_CM_UNREGISTER_FAILURES, 0, 1);
+            }
             drop_call(&l->links[i]);
         }
     }

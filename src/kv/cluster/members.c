@@ -148,7 +148,9 @@ static void run(struct oc_kv_members *m, enum oc_kv_membership_event event,
 
     while (unsent.code != 0) { /* ends, because the machine backs off */
         unsent.code = step(m, event_of(fx.request.method), &unsent, &fx);
-        changed |= fx.changed;
+        if (fx.changed) {
+            changed = true;
+        }
     }
     /* The callbacks come last, because they may call oc_kv_members_stop. */
     if (changed && m->stopped == NULL) {
@@ -218,7 +220,9 @@ static size_t older_members(const struct oc_kv_members *m) {
     size_t count = 0;
 
     for (size_t at = 0; (member = oc_kv_members_next(m, &at)) != NULL;) {
-        count += oc_kv_member_version(member) < OC_KV_PEER_VERSION_MAX;
+        if (oc_kv_member_version(member) < OC_KV_PEER_VERSION_MAX) {
+            count++;
+        }
     }
     return count;
 }

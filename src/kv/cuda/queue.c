@@ -68,7 +68,10 @@ void oc_cuda_queue_begin(struct oc_cuda_queue *q, bool to_device, bool no_batch)
 static int compare_ranges(const void *a, const void *b) {
     const struct oc_cuda_range *x = a, *y = b;
 
-    return (x->device > y->device) - (x->device < y->device);
+    if (x->device < y->device) {
+        return -1;
+    }
+    return x->device > y->device ? 1 : 0;
 }
 
 static bool continues(const struct oc_cuda_range *first, const struct oc_cuda_range *next) {

@@ -67,7 +67,7 @@ static int transfer(struct oc_kv_copy *c, struct oc_kv_item *items, size_t count
 /* OC_AGAIN if the channel is revoked. */
 static int copy_items(struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
                       struct oc_error *err) {
-    uint32_t writer = !c->save;
+    uint32_t writer = c->save ? 0 : 1; /* only a restore writes to the engine's memory */
     int r = 0;
 
     for (size_t i = 0; r == 0 && i < c->target.piece_count; i++) {

@@ -129,10 +129,12 @@ int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd
 int oc_kv_region_import(struct oc_kv_region *r, struct oc_error *err) {
     OC_CHECK(pthread_mutex_lock(&r->lock) == 0);
     if (r->import == OC_KV_IMPORT_DUE) {
-        bool open = oc_cuda_import(&r->gpu->cuda, &r->allocation, &r->error) == 0;
-
-        r->import = open ? OC_KV_IMPORT_OPEN : OC_KV_IMPORT_FAILED;
-        r->gpu->handles += open;
+        if (oc_cuda_import(&r->gpu->cuda, &r->allocation, &r->error) == 0) {
+            r->import = OC_KV_IMPORT_OPEN;
+            r->gpu->handles++;
+        } else {
+            r->import = OC_KV_IMPORT_FAILED;
+        }
     }
     bool failed = r->import == OC_KV_IMPORT_FAILED;
     OC_CHECK(pthread_mutex_unlock(&r->lock) == 0);
@@ -158,7 +160,9 @@ int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu, const CUi
                                .gpu = gpu,
                                .allocation = {.bytes = bytes, .handle = *handle}};
     OC_CHECK(pthread_mutex_init(&r->lock, NULL) == 0);
-    r->refs += oc_movers_submit(gpu->threads, loop, &r->job) == 0;
+    if (oc_movers_submit(gpu->threads, loop, &r->job) == 0) {
+        r->refs++;
+    }
     *ret = r;
     return 0;
 }

@@ -81,10 +81,13 @@ static void on_change(void *events, const struct oc_kv_store_event *change) {
     const struct oc_kv_namespace *ns = change->ns;
     const struct oc_span hash = change->hash;
     bool present = change->present;
-    const struct oc_kv_description *what =
-        present ? oc_kv_descriptions_find(&e->descriptions[ns->share], &ns->name, hash) : NULL;
-    unsigned kind = !present ? REMOVED : what != NULL ? WITH_TOKENS : WITHOUT_TOKENS;
+    const struct oc_kv_description *what = NULL;
+    unsigned kind = REMOVED;
 
+    if (present) {
+        what = oc_kv_descriptions_find(&e->descriptions[ns->share], &ns->name, hash);
+        kind = what != NULL ? WITH_TOKENS : WITHOUT_TOKENS;
+    }
     oc_metrics_inc(e->metrics, M_BLOCKS, oc_metrics_series(e->metrics, M_BLOCKS, kind, 0, 0));
     oc_list_each (it, &e->topics) {
         struct oc_kv_topic *t = OC_CONTAINER(it, struct oc_kv_topic, link);
@@ -112,7 +115,9 @@ static struct oc_kv_topic *topic_ref(struct oc_kv_events *e, const char *text,
             t->refs++;
             return t;
         }
-        is_new &= strcmp(t->text, text) != 0;
+        if (strcmp(t->text, text) == 0) {
+            is_new = false;
+        }
     }
     struct oc_kv_topic *t = e->topic_count[share] < TOPICS_MAX / oc_kv_store_share_count(e->store)
                                 ? calloc(1, sizeof *t)

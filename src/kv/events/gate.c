@@ -238,6 +238,17 @@ static void resolve_interface(char *host, socklen_t size) {
     freeifaddrs(all);
 }
 
+/* Translates ZeroMQ's names for all interfaces and for loopback. */
+static const char *listener_host(const char *host) {
+    if (strcmp(host, "*") == 0) {
+        return "";
+    }
+    if (strcmp(host, "localhost") == 0) {
+        return "127.0.0.1";
+    }
+    return host;
+}
+
 int oc_kv_gate_listen(struct oc_kv_gate *g, const char *addr, const char *flag,
                       struct oc_error *err) {
     struct oc_worker_slot slot = {g->loop, on_accepted, g};
@@ -251,10 +262,7 @@ int oc_kv_gate_listen(struct oc_kv_gate *g, const char *addr, const char *flag,
     }
     resolve_interface(host, sizeof host);
     (void)snprintf(resolved, sizeof resolved, addr[0] == '[' ? "[%s]:%u" : "%s:%u",
-                   strcmp(host, "*") == 0           ? ""
-                   : strcmp(host, "localhost") == 0 ? "127.0.0.1"
-                                                    : host,
-                   port);
+                   listener_host(host), port);
     const struct oc_listener_config cfg = {resolved, flag, g->max_connections, &slot, 1};
     r = oc_listener_open(g->loop, &cfg, &listener, err);
     g->port = r == 0 ? oc_listener_port(listener) : 0;

@@ -346,7 +346,8 @@ static int open_sockets(void *arg, unsigned index, struct oc_loop *loop, struct 
                                           .subscribers = i == OC_KV_SOCKET_LIVE};
         oc_kv_gate_init(&p->gates[i]);
     }
-    for (unsigned i = p->cfg.tokens == NULL; r == 0 && i < OC_KV_SOCKETS; i++) {
+    unsigned first = p->cfg.tokens != NULL ? OC_KV_SOCKET_LOGIN : OC_KV_SOCKET_LIVE;
+    for (unsigned i = first; r == 0 && i < OC_KV_SOCKETS; i++) {
         r = open_socket(p, i, loop, err);
         if (r == 0 && addrs[i] != NULL && addrs[i][0] != '\0') {
             r = attach(p, i, addrs[i], true, err);

@@ -50,10 +50,13 @@ static struct oc_kv_shared *shared_of(const struct oc_kv_dropper *d) {
 
 /* Which lower tier has yet to record this version of the epochs, or NULL. */
 static const char *unrecorded(const struct oc_kv_dropper *d, uint64_t version) {
-    return !oc_kv_tier_durable(&d->engines->cache->ssd.tier, version)
-               ? "each of its SSD directories"
-           : !oc_kv_tier_durable(&shared_of(d)->tier, version) ? "the shared tier"
-                                                               : NULL;
+    if (!oc_kv_tier_durable(&d->engines->cache->ssd.tier, version)) {
+        return "each of its SSD directories";
+    }
+    if (!oc_kv_tier_durable(&shared_of(d)->tier, version)) {
+        return "the shared tier";
+    }
+    return NULL;
 }
 
 static void wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {
@@ -234,7 +237,9 @@ static bool send_epochs(struct oc_kv_dropper *d, const struct oc_kv_member *self
             (p->sent < oc_kv_store_epochs_version(store) || now_ns >= p->retry_ns)) {
             exchange(p, self, member);
         }
-        unconfirmed |= p == NULL || p->confirmed < oc_kv_store_epochs_version(store);
+        if (p == NULL || p->confirmed < oc_kv_store_epochs_version(store)) {
+            unconfirmed = true;
+        }
     }
     return unconfirmed;
 }
@@ -249,7 +254,9 @@ static bool all_answered(struct oc_kv_dropper *d, uint64_t version, struct oc_bu
         const struct drop_peer *p = peer_of(d, member);
 
         if (p == NULL || p->confirmed < version) {
-            answered &= p != NULL && p->failed >= version;
+            if (p == NULL || p->failed < version) {
+                answered = false;
+            }
             (void)oc_buf_printf(names, " %s", member->node_id); /* the rest is left out */
         }
     }
@@ -296,11 +303,12 @@ static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, ui
         return oc_error_set(err, OC_E_PRECONDITION,
                             "dropped on this manager, but not yet recorded in %s", lagging);
     }
-    return answered && names.len == 0
-               ? 0
-               : oc_error_set(err, OC_E_PRECONDITION,
-                              "dropped on this manager, but not yet confirmed by:%.*s",
-                              (int)names.len, names.len > 0 ? (const char *)names.data : "");
+    if (answered && names.len == 0) {
+        return 0;
+    }
+    return oc_error_set(err, OC_E_PRECONDITION,
+                        "dropped on this manager, but not yet confirmed by:%.*s", (int)names.len,
+                        names.len > 0 ? (const char *)names.data : "");
 }
 
 static void end_drop(struct oc_kv_dropper *d, struct oc_kv_drop *drop, const struct oc_error *err) {

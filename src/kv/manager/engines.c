@@ -43,7 +43,9 @@ static bool serve_polled(struct oc_kv_engines *e) {
             atomic_store(&ch->polled, 1);
         }
         if ((oc_kv_session_serve(s) || woken) && ch != NULL) {
-            expect_more |= !oc_kv_shares_cpu(&ch->manager_cpu, &ch->engine_cpu);
+            if (!oc_kv_shares_cpu(&ch->manager_cpu, &ch->engine_cpu)) {
+                expect_more = true;
+            }
         }
         if (s->closing) {
             oc_list_remove(it);

@@ -261,7 +261,10 @@ static void control_done(void *arg, unsigned index) {
 /* ---- start, on the caller's thread ---- */
 
 static unsigned clamp(unsigned value, unsigned least, unsigned most) {
-    return value < least ? least : value > most ? most : value;
+    if (value < least) {
+        return least;
+    }
+    return value > most ? most : value;
 }
 
 static void choose_threads(struct oc_kv_manager_config *cfg, unsigned cpus) {

@@ -205,12 +205,18 @@ void oc_kv_security_reload(struct oc_kv_security *s) {
     struct oc_error why;
     bool any = s->tokens != NULL && failed(oc_auth_reload(s->tokens, &why), &why);
 
-    any |= s->event_tokens != NULL && failed(oc_auth_reload(s->event_tokens, &why), &why);
-    any |= s->etcd.user != NULL && failed(read_password(s, &why), &why);
+    if (s->event_tokens != NULL && failed(oc_auth_reload(s->event_tokens, &why), &why)) {
+        any = true;
+    }
+    if (s->etcd.user != NULL && failed(read_password(s, &why), &why)) {
+        any = true;
+    }
     s->secrets_failed = any;
     oc_tls_watch_reset(&s->tls_files);
     oc_tls_watch_reset(&s->shared_files);
-    any |= !reload_tls(s);
+    if (!reload_tls(s)) {
+        any = true;
+    }
     if (!any) {
         oc_log(OC_LOG_INFO, "reloaded the credentials");
     }

@@ -230,17 +230,20 @@ static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterM
 
 /* An empty reason ends the state. With --devices none, staging is intended and raises no alert. */
 static void note_staging(struct oc_kv_session *s, ProtobufCBinaryData reason) {
-    int change = (reason.len > 0) - (s->staging[0] != '\0');
+    bool was_staging = s->staging[0] != '\0', is_staging = reason.len > 0;
 
     memset(s->staging, 0, sizeof s->staging);
     for (size_t i = 0; i < reason.len && i + 1 < sizeof s->staging; i++) {
         s->staging[i] =
             (char)(reason.data[i] >= ' ' && reason.data[i] <= '~' ? reason.data[i] : '?');
     }
-    if (!s->engines->cache->gpus.disabled) {
-        oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, change);
+    if (is_staging == was_staging) {
+        return;
     }
-    if (change > 0) {
+    if (!s->engines->cache->gpus.disabled) {
+        oc_kv_count(s->engines->cache->metrics, OC_KV_M_STAGING, 0, is_staging ? 1 : -1);
+    }
+    if (is_staging) {
         oc_log_limited(OC_LOG_WARN, "an engine copies through host memory, which is slower",
                        OC_F_STR("instance", s->instance), OC_F_STR("reason", s->staging));
     }
@@ -379,8 +382,10 @@ bool oc_kv_session_serve(struct oc_kv_session *s) {
     unsigned served = 0;
 
     for (unsigned n = 1; n > 0 && !s->closing && served < TURN_MESSAGES; served += n) {
-        n = s->readable && read_control(s);
-        if (n == 0 && !s->closing && s->channel != NULL && !oc_kv_session_is_full(s)) {
+        n = 0;
+        if (s->readable && read_control(s)) {
+            n = 1;
+        } else if (!s->closing && s->channel != NULL && !oc_kv_session_is_full(s)) {
             n = read_request(s);
         }
     }

@@ -27,10 +27,15 @@ static bool find_id(const char *who, bool is_group, uint32_t *ret) {
         *ret = (uint32_t)number;
         return number < UINT32_MAX;
     }
-    const struct group *group = is_group ? getgrnam(who) : NULL;
-    const struct passwd *user = is_group ? NULL : getpwnam(who);
-    *ret = group != NULL ? group->gr_gid : user != NULL ? user->pw_uid : 0;
-    return group != NULL || user != NULL;
+    if (is_group) {
+        const struct group *group = getgrnam(who);
+
+        *ret = group != NULL ? group->gr_gid : 0;
+        return group != NULL;
+    }
+    const struct passwd *user = getpwnam(who);
+    *ret = user != NULL ? user->pw_uid : 0;
+    return user != NULL;
 }
 
 static int parse(const char *text, struct oc_kv_tenant *ret, struct oc_error *err) {
@@ -107,7 +112,9 @@ static uint8_t find_by_group(const struct oc_kv_tenants *t, int socket, gid_t pr
         bool member = t->items[i].id == primary;
 
         for (size_t k = 0; k < len / sizeof *groups; k++) {
-            member |= t->items[i].id == groups[k];
+            if (t->items[i].id == groups[k]) {
+                member = true;
+            }
         }
         if (member && t->items[i].is_group) {
             return i;

@@ -93,9 +93,13 @@ static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, in
     struct oc_kv_peer *peer = peer_of(p, id);
 
     p->errand.failed = true;
-    count(p, OC_KV_T_POOLING_FAILURES, code != OC_E_UNIMPLEMENTED && code != OC_E_PRECONDITION);
+    if (code != OC_E_UNIMPLEMENTED && code != OC_E_PRECONDITION) {
+        count(p, OC_KV_T_POOLING_FAILURES, 1);
+    }
     if (peer != NULL) {
-        peer->unpooled |= code == OC_E_UNIMPLEMENTED;
+        if (code == OC_E_UNIMPLEMENTED) {
+            peer->unpooled = true;
+        }
         /* A drain has its own limit for stalls. */
         if (!(is_draining(p) && oc_kv_peer_stalled(peer)) &&
             ++peer->failed_offers >= FAILURES_MAX) {
@@ -140,7 +144,9 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
         note_failure(p, &c->peer, code);
     } else if (e->stage != OC_KV_REVOKING) {
         oc_kv_offer_read_reply(&p->core, reply, &p->offer);
-        e->busy |= reply->busy != 0;
+        if (reply->busy != 0) {
+            e->busy = true;
+        }
         if (e->purpose == OC_KV_ERRAND_NOTICE && reply->busy) {
             p->favourite = c->peer;
             oc_kv_pooling_retry(&p->core, p->offer.ns->share);
@@ -166,7 +172,9 @@ static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
         }
     }
     const struct oc_kv_peer *peer = peer_of(p, id);
-    e->passed_stalled |= peer != NULL && !peer->unpooled && oc_kv_peer_stalled(peer);
+    if (peer != NULL && !peer->unpooled && oc_kv_peer_stalled(peer)) {
+        e->passed_stalled = true;
+    }
     if (e->call_count < OC_KV_OFFER_PEERS && peer != NULL && !peer->unpooled &&
         !oc_kv_peer_stalled(peer) &&
         (e->stage != OC_KV_PROBING || oc_kv_pooler_now(p) >= peer->offer_ns)) {

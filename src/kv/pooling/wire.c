@@ -136,6 +136,8 @@ void oc_kv_offer_read_reply(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRep
                             struct oc_kv_offer *o) {
     oc_kv_pooling_hear(p, reply->clock);
     for (size_t i = 0; reply->kept.len == o->count && i < o->count; i++) {
-        o->blocks[i].promised |= reply->kept.data[i] != 0;
+        if (reply->kept.data[i] != 0) {
+            o->blocks[i].promised = true;
+        }
     }
 }

@@ -141,9 +141,10 @@ static void on_returned(struct oc_letter *letter) {
     }
     int code = call->error.code;
     oc_kv_observe(metrics, OC_KV_H_CALL_TIME, call->op, oc_mono_ns() - call->began_ns);
-    oc_kv_count(metrics, OC_KV_H_FAILURES, call->op,
-                code != 0 && code != OC_E_NOT_FOUND && code != OC_E_PRECONDITION &&
-                    code != OC_E_CANCELLED);
+    if (code != 0 && code != OC_E_NOT_FOUND && code != OC_E_PRECONDITION &&
+        code != OC_E_CANCELLED) {
+        oc_kv_count(metrics, OC_KV_H_FAILURES, call->op, 1);
+    }
     call->done(call);
     unref(link);
 }

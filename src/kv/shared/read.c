@@ -175,7 +175,9 @@ static int on_piece(void *call, const void *data, size_t len) {
         from += n;
         len -= n;
         f->offset += n;
-        f->slot += n == left;
+        if (n == left) {
+            f->slot++;
+        }
         if (f->slot == f->fill.ns->slot_count) {
             f->block++;
             f->slot = f->offset = 0;

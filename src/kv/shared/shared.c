@@ -48,9 +48,13 @@ enum oc_kv_miss oc_kv_shared_trip(struct oc_kv_shared *s, const struct oc_error 
 }
 
 const char *oc_kv_shared_problem(const struct oc_kv_shared *s) {
-    return !oc_kv_shared_on(s) || oc_kv_shared_usable(s) ? NULL
-           : s->read_error.code != 0                     ? s->read_error.msg
-                                                         : "the object cache has not answered yet";
+    if (!oc_kv_shared_on(s) || oc_kv_shared_usable(s)) {
+        return NULL;
+    }
+    if (s->read_error.code != 0) {
+        return s->read_error.msg;
+    }
+    return "the object cache has not answered yet";
 }
 
 static void note_absence(struct oc_kv_shared *s, const struct oc_error *err) {

@@ -137,7 +137,9 @@ static void on_locators(void *user, const struct ocache_result *result) {
         item->present = value->code == OCACHE_OK &&
                         oc_kv_locator_parse(oc_span(value->data, value->len),
                                             oc_kv_roster_key(&v->roster, i), &item->locator);
-        v->damaged += value->code == OCACHE_OK && !item->present;
+        if (value->code == OCACHE_OK && !item->present) {
+            v->damaged++;
+        }
         if (item->present && probe_of(v, item->locator.pack) == NULL) {
             v->probes[v->probe_count++] = (struct oc_kv_survey_probe){.survey = v, .first = item};
         }

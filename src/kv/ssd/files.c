@@ -208,7 +208,9 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct
         uint64_t id = strtoull(entries[i]->d_name + strlen(PREFIX), NULL, 16);
 
         if (id >= v->next_id) {
-            *damaged += !recover_segment(f, x, v, id);
+            if (!recover_segment(f, x, v, id)) {
+                (*damaged)++;
+            }
         }
         free(entries[i]);
     }

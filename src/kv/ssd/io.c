@@ -38,8 +38,12 @@ static void next_request(struct io_cursor *c, struct io_request *rq) {
         rq->bytes = left < OC_KV_REQUEST_BYTES ? left : OC_KV_REQUEST_BYTES;
         rq->part = (struct iovec){(uint8_t *)block->iov_base + c->at, rq->bytes};
         rq->memory = &rq->part;
-        c->at = rq->bytes < left ? c->at + rq->bytes : 0;
-        c->block += c->at == 0;
+        if (rq->bytes < left) {
+            c->at += rq->bytes;
+        } else {
+            c->at = 0;
+            c->block++;
+        }
         return;
     }
     rq->bytes = block->iov_len;

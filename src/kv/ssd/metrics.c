@@ -23,8 +23,10 @@ static void collect(struct oc_metrics *m, void *arg) {
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         capacity += p->volume.capacity;
         used += p->volume.used;
-        failing += p->failing || p->volume.stalled ||
-                   (p->writing && oc_mono_ns() - p->start_ns > STALLED_WRITE_NS);
+        if (p->failing || p->volume.stalled ||
+            (p->writing && oc_mono_ns() - p->start_ns > STALLED_WRITE_NS)) {
+            failing++;
+        }
         writing += p->write.count;
     }
     oc_kv_gauge(m, OC_KV_S_CAPACITY, capacity);

@@ -293,8 +293,16 @@ static void count_ticks(struct oc_kv_path *p) {
         bool waits = r->batch != NULL && own == r->progress;
 
         r->progress = own;
-        r->ticks = waits && !works ? r->ticks + (r->ticks <= TICKS_MAX) : 0;
-        r->own_ticks = waits ? r->own_ticks + (r->own_ticks <= OWN_TICKS_MAX) : 0;
+        if (!waits || works) {
+            r->ticks = 0;
+        } else if (r->ticks <= TICKS_MAX) {
+            r->ticks++;
+        }
+        if (!waits) {
+            r->own_ticks = 0;
+        } else if (r->own_ticks <= OWN_TICKS_MAX) {
+            r->own_ticks++;
+        }
     }
     p->volume.stalled = p->volume.stalled && has_stalled_reader(p);
 }
@@ -455,7 +463,9 @@ bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct 
 
     if (readable.reads > 0) {
         run = start_run(ssd, ns, oc_kv_keys_take(&asked, readable.count), &w->effort);
-        oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, w->effort.paused);
+        if (w->effort.paused) {
+            oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, 1);
+        }
         w->miss = OC_KV_MISS_POOL_FULL;
     } else if (readable.miss != OC_KV_MISS_NOT_FOUND || !rejected) {
         w->miss = readable.miss;

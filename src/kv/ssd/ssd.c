@@ -23,9 +23,12 @@ void oc_kv_ssd_wake(void *ssd) {
 }
 
 void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_ring *ring) {
-    oc_kv_count(p->ssd->metrics, OC_KV_S_FALLBACKS, OC_KV_NO_URING, ring == NULL);
-    oc_kv_count(p->ssd->metrics, OC_KV_S_FALLBACKS, OC_KV_NO_DIRECT_IO,
-                atomic_load(&p->files.buffered));
+    if (ring == NULL) {
+        oc_kv_count(p->ssd->metrics, OC_KV_S_FALLBACKS, OC_KV_NO_URING, 1);
+    }
+    if (atomic_load(&p->files.buffered)) {
+        oc_kv_count(p->ssd->metrics, OC_KV_S_FALLBACKS, OC_KV_NO_DIRECT_IO, 1);
+    }
 }
 
 /* ---- capacity ---- */
@@ -194,8 +197,12 @@ static void on_work(struct oc_timer *timer) {
 
     for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         p->volume.paused = now_ns < p->resume_ns || (ssd->stop_ns != 0 && now_ns > ssd->stop_ns);
-        paused += p->volume.paused;
-        limited += watches_free_space(p);
+        if (p->volume.paused) {
+            paused++;
+        }
+        if (watches_free_space(p)) {
+            limited++;
+        }
     }
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_kv_path *p = &ssd->paths[(first + i) % ssd->path_count];
@@ -204,7 +211,9 @@ static void on_work(struct oc_timer *timer) {
             start_write(p, now_ns);
             ssd->next_path = p->write.count > 0 ? (size_t)(p - ssd->paths) + 1 : ssd->next_path;
         }
-        writing += p->writing;
+        if (p->writing) {
+            writing++;
+        }
     }
     if (paused == ssd->path_count) {
         oc_kv_write_skip_all(&ssd->index);

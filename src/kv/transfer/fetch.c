@@ -96,7 +96,10 @@ static const struct oc_kv_member *close_target(struct oc_kv_fetch *f) {
     }
     f->absent_ns = f->absent_ns != 0 ? f->absent_ns : now_ns(f);
     to = oc_kv_members_by_node(t->members, f->owner.node_id);
-    return to != NULL ? to : now_ns(f) - f->absent_ns < t->timeout_ns ? &f->owner : NULL;
+    if (to == NULL && now_ns(f) - f->absent_ns < t->timeout_ns) {
+        return &f->owner;
+    }
+    return to;
 }
 
 static void send_close(struct oc_kv_fetch *f) {
@@ -171,15 +174,26 @@ static enum oc_kv_attempt report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
         !oc_transport_cancellable(f->transport)) {
         f->source->tcp_until_ns = now_ns(f) + FALLBACK_NS;
     }
-    return miss == OC_KV_NO_MISS                     ? OC_KV_ATTEMPT_OK
-           : miss == OC_KV_MISS_POOL_FULL            ? OC_KV_ATTEMPT_HOPELESS
-           : slow || status == OC_KV_FETCH_CANCELLED ? OC_KV_ATTEMPT_SLOW
-                                                     : OC_KV_ATTEMPT_FAILED;
+    if (miss == OC_KV_NO_MISS) {
+        return OC_KV_ATTEMPT_OK;
+    }
+    if (miss == OC_KV_MISS_POOL_FULL) {
+        return OC_KV_ATTEMPT_HOPELESS;
+    }
+    if (slow || status == OC_KV_FETCH_CANCELLED) {
+        return OC_KV_ATTEMPT_SLOW;
+    }
+    return OC_KV_ATTEMPT_FAILED;
 }
 
 static void set_overdue(struct oc_kv_fetch *f, bool overdue) {
-    f->source->overdue = f->source->overdue - f->overdue + overdue;
-    f->fetcher->overdue = f->fetcher->overdue - f->overdue + overdue;
+    if (overdue && !f->overdue) {
+        f->source->overdue++;
+        f->fetcher->overdue++;
+    } else if (!overdue && f->overdue) {
+        f->source->overdue--;
+        f->fetcher->overdue--;
+    }
     f->overdue = overdue;
     oc_kv_gauge(transfer_of(f)->metrics, OC_KV_T_OVERDUE_READS, f->fetcher->overdue);
 }
@@ -226,9 +240,10 @@ enum oc_kv_miss oc_kv_fetch_timeout(const struct oc_kv_fetch *f) {
         return f->deferrals > 0 && !oc_kv_peer_stalled(f->peer) ? OC_KV_MISS_SOURCE_BUDGET
                                                                 : OC_KV_MISS_AUTHORIZATION_TIMEOUT;
     }
-    return f->source == NULL          ? OC_KV_MISS_TICKET_BUDGET
-           : f->stage == OC_KV_WINDOW ? OC_KV_MISS_WINDOW_TIMEOUT
-                                      : OC_KV_MISS_TRANSFER_TIMEOUT;
+    if (f->source == NULL) {
+        return OC_KV_MISS_TICKET_BUDGET;
+    }
+    return f->stage == OC_KV_WINDOW ? OC_KV_MISS_WINDOW_TIMEOUT : OC_KV_MISS_TRANSFER_TIMEOUT;
 }
 
 /* Forgets the candidates from `first` up to `end`. */
@@ -285,12 +300,22 @@ void oc_kv_fetch_seal(struct oc_kv_fetch *f, size_t verified, bool all) {
     oc_kv_count(t->metrics, OC_KV_T_READ_BY, f->transport, bytes);
 }
 
+static enum oc_kv_miss miss_of_read(int code) {
+    switch (code) {
+    case 0:
+        return OC_KV_NO_MISS;
+    case OC_E_DATA_LOSS:
+        return OC_KV_MISS_CHECKSUM;
+    case OC_E_DEADLINE:
+        return OC_KV_MISS_TRANSFER_TIMEOUT;
+    default:
+        return OC_KV_MISS_TRANSFER_FAILED;
+    }
+}
+
 static void on_read(struct oc_kv_read *read, size_t verified, int code) {
     struct oc_kv_fetch *f = OC_CONTAINER(read, struct oc_kv_fetch, read);
-    enum oc_kv_miss miss = code == 0                ? OC_KV_NO_MISS
-                           : code == OC_E_DATA_LOSS ? OC_KV_MISS_CHECKSUM
-                           : code == OC_E_DEADLINE  ? OC_KV_MISS_TRANSFER_TIMEOUT
-                                                    : OC_KV_MISS_TRANSFER_FAILED;
+    enum oc_kv_miss miss = miss_of_read(code);
 
     if (miss == OC_KV_MISS_CHECKSUM) {
         reject(f, verified, verified + 1);
@@ -382,9 +407,15 @@ static void ask_again(struct oc_kv_fetch *f, const Orbitkv__V1__AuthorizeTransfe
 }
 
 static void note_answer(struct oc_kv_fetch *f, int code) {
+    bool polls = code == OC_E_EXHAUSTED;
+
     f->call = NULL;
-    f->peer->polling = f->peer->polling - f->polls + (code == OC_E_EXHAUSTED);
-    f->polls = code == OC_E_EXHAUSTED;
+    if (polls && !f->polls) {
+        f->peer->polling++;
+    } else if (!polls && f->polls) {
+        f->peer->polling--;
+    }
+    f->polls = polls;
     if (code != OC_E_DEADLINE && code != OC_E_UNAVAILABLE && code != OC_E_CANCELLED) {
         oc_pulse_heard(&f->peer->pulse);
     }

@@ -53,7 +53,9 @@ void oc_kv_fetch_retire(struct oc_kv_fetch *f) {
     oc_kv_fill_unlist(&f->fill);
     if (f->peer != NULL) {
         f->peer->pending_bytes -= f->pending_bytes;
-        f->peer->polling -= f->polls;
+        if (f->polls) {
+            f->peer->polling--;
+        }
         OC_TAKE(f->peer)->fetches--;
     }
 }
@@ -199,8 +201,12 @@ static void judge(struct oc_kv_fetch *f, struct oc_list *woken) {
     uint64_t now_ns = oc_kv_fetcher_now(f->fetcher);
     bool reads = f->stage == OC_KV_READ, cancellable = oc_transport_cancellable(f->transport);
 
-    f->lonely_ticks += oc_list_empty(&f->waiters);
-    f->idle_ticks += reads;
+    if (oc_list_empty(&f->waiters)) {
+        f->lonely_ticks++;
+    }
+    if (reads) {
+        f->idle_ticks++;
+    }
     if (oc_kv_peer_stalled(f->peer)) {
         oc_kv_fill_stall(&f->fill);
     }
@@ -359,7 +365,9 @@ enum oc_kv_miss oc_kv_fetch_start(struct oc_kv_fetcher *fetcher, struct oc_kv_na
         oc_kv_fetch_free(f);
         return miss;
     }
-    oc_kv_count(t->metrics, OC_KV_T_TICKET_WAITS, 0, !begins);
+    if (!begins) {
+        oc_kv_count(t->metrics, OC_KV_T_TICKET_WAITS, 0, 1);
+    }
     for (size_t i = 0; !plan->trial && i < f->fill.count; i++) {
         oc_kv_arrival_list(&f->arrivals[i]);
     }

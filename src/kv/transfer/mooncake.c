@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "server/workers.h"
 
 #define PEER_TASKS_MAX 1024u /* Mooncake fails the requests beyond this */
@@ -225,7 +226,7 @@ static void poll_batches(void *arg) {
         }
     }
     uint64_t ns = (oc_mono_ns() - m->progress_ns) / 8;
-    ns = ns < POLL_NS_MIN ? POLL_NS_MIN : ns > POLL_NS_MAX ? POLL_NS_MAX : ns;
+    ns = oc_min(oc_max(ns, POLL_NS_MIN), POLL_NS_MAX);
     const struct itimerspec next = {.it_value.tv_nsec = oc_list_empty(&m->batches) ? 0 : (long)ns};
     OC_CHECK(timerfd_settime(m->timer, 0, &next, NULL) == 0); /* also clears the last expiry */
 }

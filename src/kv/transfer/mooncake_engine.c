@@ -188,7 +188,9 @@ static int confine_ports(const struct listeners *earlier, const char *host, stru
         bool is_new = true;
 
         for (size_t j = 0; j < earlier->count; j++) {
-            is_new &= now.fds[i] != earlier->fds[j];
+            if (now.fds[i] == earlier->fds[j]) {
+                is_new = false;
+            }
         }
         if (is_new && (fcntl(now.fds[i], F_SETFD, FD_CLOEXEC) != 0 ||
                        filter_destination(now.fds[i], host) != 0)) {

@@ -101,7 +101,9 @@ static struct oc_kv_part *join(const struct parts_walk *w, struct oc_kv_fetch *f
     if (part != NULL) {
         part->waiter.first = index;
         insert(part, fetch, w->keys.count, w->next);
-        oc_kv_count(w->parts->fetcher->transfer->metrics, OC_KV_T_COALESCED, 0, w->first);
+        if (w->first) {
+            oc_kv_count(w->parts->fetcher->transfer->metrics, OC_KV_T_COALESCED, 0, 1);
+        }
     }
     return part;
 }
@@ -139,7 +141,9 @@ static struct oc_speed_holder holder_of(const struct oc_kv_parts *p,
         const struct oc_kv_part *part = part_at(it);
 
         if (part->waiter.fetch != NULL && oc_kv_uuid_equal(&part->owner, owner)) {
-            h.own_fetches += h.own_fetches < h.fetches;
+            if (h.own_fetches < h.fetches) {
+                h.own_fetches++;
+            }
             h.own_bytes += part->bytes;
         }
     }
@@ -197,7 +201,9 @@ static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
         usable = oc_kv_usable_candidates(p->fetcher, w->ns, oc_kv_keys_first(w->keys), found, &any);
         p->miss = w->first && any && usable == 0 ? OC_KV_MISS_UNREACHABLE : p->miss;
         for (size_t i = 0; i < usable; i++) {
-            suspects |= (unsigned)oc_kv_fetcher_suspects(p->fetcher, &found[i].owner) << i;
+            if (oc_kv_fetcher_suspects(p->fetcher, &found[i].owner)) {
+                suspects |= 1u << i;
+            }
         }
         count = oc_kv_choice_order(&p->choice, found, usable, suspects, owners);
     }

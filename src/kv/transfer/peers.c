@@ -177,7 +177,9 @@ static unsigned test_own_link(struct oc_kv_peers *p) {
         struct oc_kv_peer *peer = OC_CONTAINER(it, struct oc_kv_peer, watch_link);
 
         if (!peer->pulse.heard) {
-            any_silent |= peer->wanted && peer->pulse.silent_ticks > 0 && !oc_kv_peer_stalled(peer);
+            if (peer->wanted && peer->pulse.silent_ticks > 0 && !oc_kv_peer_stalled(peer)) {
+                any_silent = true;
+            }
         } else if (peer->fetches > 0) {
             peer->alive_ns = oc_max(peer->alive_ns, now_ns - OC_PULSE_TICK_MS * OC_NS_PER_MS);
             lost = (unsigned)oc_max(lost, lost_pings(peer));

@@ -115,7 +115,9 @@ static uint64_t note_attempt(struct oc_kv_remote *r, const struct oc_kv_uuid *ow
     }
     if (w->miss == OC_KV_NO_MISS) {
         r->moves = 0;
-        r->parts.narrow &= choice->mode != OC_KV_CHOICE_OWNERS;
+        if (choice->mode == OC_KV_CHOICE_OWNERS) {
+            r->parts.narrow = false;
+        }
     }
     oc_kv_choice_ended(choice, w->attempt);
     r->outdated = w->miss == OC_KV_MISS_STALE && choice->failures > 1;
@@ -153,7 +155,9 @@ static void on_part(struct oc_kv_fetch_waiter *w) {
     } else if (first && result.attempt == OC_KV_ATTEMPT_FAILED) {
         r->miss = result.referral.given ? r->miss : result.miss;
     } else if (!first && result.attempt != OC_KV_ATTEMPT_OK) {
-        r->parts.narrow |= result.attempt != OC_KV_ATTEMPT_SLOW;
+        if (result.attempt != OC_KV_ATTEMPT_SLOW) {
+            r->parts.narrow = true;
+        }
     }
     if (waits && (pause_ms == 0 || oc_timer_start(&r->timer, pause_ms, 0) != 0)) {
         r->wake(r);

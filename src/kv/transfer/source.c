@@ -6,6 +6,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "core/kv/block/copies.h"
 #include "kv/transfer/fetch.h"
@@ -103,8 +104,12 @@ static void sweep(struct oc_timer *timer) {
         enum oc_hold_verdict verdict =
             oc_windows_judge(&s->windows, &g->hold, now_ns, active_ns, s->transfer->timeout_ns);
 
-        s->progress += active_ns + SWEEP_MS * OC_NS_PER_MS > now_ns;
-        oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, verdict != OC_HOLD_KEEP);
+        if (active_ns + SWEEP_MS * OC_NS_PER_MS > now_ns) {
+            s->progress++;
+        }
+        if (verdict != OC_HOLD_KEEP) {
+            oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, 1);
+        }
         if (verdict == OC_HOLD_REVOKE) {
             oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
                            OC_F_U64("bytes", g->hold.bytes));
@@ -334,7 +339,9 @@ static void note_readers(struct oc_kv_source *s, const Orbitkv__V1__AuthorizeTra
     uint64_t now_ns = oc_loop_now(s->transfer->loop).mono_ns;
 
     if (rq->version >= OC_KV_REFERRAL_VERSION) { /* an older reader could not serve a referral */
-        oc_kv_count(s->transfer->metrics, OC_KV_T_RETURNS, 0, !rq->accepts_referral);
+        if (!rq->accepts_referral) {
+            oc_kv_count(s->transfer->metrics, OC_KV_T_RETURNS, 0, 1);
+        }
         for (size_t i = 0; i < count; i++) {
             oc_spread_granted(&s->spread, blocks[i]->sequence, requester, now_ns);
         }
@@ -430,9 +437,10 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
 
 uint64_t oc_kv_source_wait_ms(const struct oc_kv_source *s,
                               const Orbitkv__V1__AuthorizeTransferRequest *rq) {
-    uint64_t most_ms = s->transfer->limits.retry_ms;
-
-    return rq->wait_ms == 0 ? SHORT_WAIT_MS : rq->wait_ms < most_ms ? rq->wait_ms : most_ms;
+    if (rq->wait_ms == 0) {
+        return SHORT_WAIT_MS; /* the requester does not know deferrals */
+    }
+    return oc_min(rq->wait_ms, s->transfer->limits.retry_ms);
 }
 
 static void leave_queue(struct waiting *w) {
@@ -523,7 +531,9 @@ static bool park(struct oc_call *call, const struct oc_kv_services *services,
         return false;
     }
     oc_call_set_user(call, &w->parked);
-    oc_kv_count(s->transfer->metrics, OC_KV_T_GRANT_WAITS, 0, rq->waited_ms == 0);
+    if (rq->waited_ms == 0) {
+        oc_kv_count(s->transfer->metrics, OC_KV_T_GRANT_WAITS, 0, 1);
+    }
     update_gauges(s);
     dispatch_soon(s);
     return true;
@@ -553,12 +563,17 @@ static void close_ticket(struct oc_call *call, const struct oc_kv_services *serv
     Orbitkv__V1__CloseTransferReply reply = ORBITKV__V1__CLOSE_TRANSFER_REPLY__INIT;
     struct oc_hold *hold = NULL;
     struct oc_ticket ticket;
-    int r = !oc_kv_version_spoken(rq->version)  ? OC_E_UNIMPLEMENTED
-            : !read_ticket(rq->ticket, &ticket) ? OC_E_INVALID
-            : !may_close(call, services->source, &ticket)
-                ? OC_E_PERMISSION
-                : oc_windows_close(&services->source->windows, &ticket, &hold);
+    int r;
 
+    if (!oc_kv_version_spoken(rq->version)) {
+        r = OC_E_UNIMPLEMENTED;
+    } else if (!read_ticket(rq->ticket, &ticket)) {
+        r = OC_E_INVALID;
+    } else if (!may_close(call, services->source, &ticket)) {
+        r = OC_E_PERMISSION;
+    } else {
+        r = oc_windows_close(&services->source->windows, &ticket, &hold);
+    }
     if (r != 0) {
         oc_kv_refuse(call, r,
                      r == OC_E_PERMISSION

@@ -5,6 +5,7 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "base/stream_copy.h"
 #include "core/kv/member/member.h"
@@ -355,7 +356,7 @@ void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
     uint64_t worth = read->count * read->blocks[0]->ns->block_bytes / PART_BYTES_MIN;
     unsigned parts = tcp->thread_count < read->count ? tcp->thread_count : (unsigned)read->count;
 
-    parts = worth >= parts ? parts : worth > 0 ? (unsigned)worth : 1;
+    parts = (unsigned)oc_min(parts, oc_max(worth, 1));
     read->part_count = parts;
     atomic_init(&read->running, parts);
     for (unsigned i = 0; i < parts; i++) {

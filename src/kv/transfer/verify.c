@@ -54,10 +54,11 @@ static void job_done(struct oc_job *job) {
     while (verified < v->read->count && v->good[verified]) {
         verified++;
     }
-    v->done(v, verified,
-            verified == v->read->count ? 0
-            : atomic_load(&v->corrupt) ? OC_E_DATA_LOSS
-                                       : OC_E_DEADLINE);
+    int code = 0;
+    if (verified < v->read->count) {
+        code = atomic_load(&v->corrupt) ? OC_E_DATA_LOSS : OC_E_DEADLINE;
+    }
+    v->done(v, verified, code);
 }
 
 static void inline_done(struct oc_letter *letter) {

@@ -78,7 +78,9 @@ bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other
     bool changed = raise_floor(t, other->floor);
 
     for (size_t i = 0; i < other->count; i++) {
-        changed |= oc_kv_epochs_raise(t, &other->items[i].name, other->items[i].epoch);
+        if (oc_kv_epochs_raise(t, &other->items[i].name, other->items[i].epoch)) {
+            changed = true;
+        }
     }
     return changed;
 }
@@ -102,7 +104,9 @@ bool oc_kv_epochs_admit(const struct oc_kv_epochs *t, const struct oc_kv_digest 
         return true;
     }
     for (size_t i = 0; i < t->count; i++) {
-        own += (uint16_t)t->items[i].epoch == tag;
+        if ((uint16_t)t->items[i].epoch == tag) {
+            own++;
+        }
     }
     return t->count < OC_KV_EPOCHS_MAX - SPARE_NAMES &&
            own < (OC_KV_EPOCHS_MAX / 2 - SPARE_NAMES) / tenant_count;

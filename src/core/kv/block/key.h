@@ -46,7 +46,9 @@ static inline bool oc_kv_keys_parse(struct oc_span lengths, struct oc_span hashe
 
     for (size_t i = 0; i < lengths.len; i++) {
         total += lengths.p[i];
-        empty |= lengths.p[i] == 0;
+        if (lengths.p[i] == 0) {
+            empty = true;
+        }
     }
     *ret = (struct oc_kv_keys){lengths.p, hashes.p, lengths.len};
     return !empty && total == hashes.len;

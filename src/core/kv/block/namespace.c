@@ -146,7 +146,9 @@ void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
     OC_CHECK(ns->refs > 0);
     if (--ns->refs == 0) {
         OC_CHECK(ns->dropped || oc_map_remove(&s->namespaces, digest_span(&ns->digest)) == ns);
-        s->shares[ns->share].namespaces -= ns->share != 0;
+        if (ns->share != 0) {
+            s->shares[ns->share].namespaces--;
+        }
         free(ns);
     }
 }
@@ -167,7 +169,9 @@ int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
     int r = oc_kv_namespace_ref(old->store, &old->name, slot_bytes, old->slot_count, ns, err);
     free(slot_bytes);
     if (r == 0) {
-        (*ns)->charged |= old->charged;
+        if (old->charged) {
+            (*ns)->charged = true;
+        }
         if (old->share != 0) {
             move_to_share(*ns, old->share);
         }

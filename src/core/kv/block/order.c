@@ -32,7 +32,7 @@ void oc_kv_order_reset(struct oc_kv_order *o) {
 
 /* The queue is kept in the lowest bit, which does not affect the choice of the ghost's set. */
 static uint64_t ghost_key(uint64_t code, bool reused) {
-    return code ^ reused;
+    return reused ? code ^ 1 : code;
 }
 
 static uint64_t surplus_key(uint64_t code) {
@@ -55,7 +55,9 @@ static bool take(struct oc_kv_order *o, uint64_t key) {
 }
 
 void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n) {
-    n->reused |= o->remembers_surplus && take(o, surplus_key(n->code));
+    if (o->remembers_surplus && take(o, surplus_key(n->code))) {
+        n->reused = true;
+    }
     for (unsigned from = 0; from < 2 && o->ghost.set_count > 0; from++) {
         if (take(o, ghost_key(n->code, from))) {
             o->returned[from]++;
@@ -73,7 +75,12 @@ static void adjust(struct oc_kv_order *o) {
     double weight =
         return_rate(o, true) > return_rate(o, false) ? o->weight * STEP : o->weight / STEP;
 
-    o->weight = weight < 1 ? 1 : weight > WEIGHT_MAX ? WEIGHT_MAX : weight;
+    if (weight < 1) {
+        weight = 1;
+    } else if (weight > WEIGHT_MAX) {
+        weight = WEIGHT_MAX;
+    }
+    o->weight = weight;
     o->evictions = 0;
     for (unsigned i = 0; i < 2; i++) {
         o->evicted[i] *= DECAY;
@@ -176,8 +183,11 @@ struct oc_kv_node *oc_kv_order_step(struct oc_kv_order_walk *w) {
                        ? OC_CONTAINER(w->next[i], struct oc_kv_node, link)
                        : NULL;
     }
-    size_t i =
-        heads[0] == NULL || (heads[1] != NULL && outlives(w->order, heads[0], heads[1], w->blocks));
+    size_t i = 0;
+    if (heads[0] == NULL ||
+        (heads[1] != NULL && outlives(w->order, heads[0], heads[1], w->blocks))) {
+        i = 1;
+    }
     if (heads[i] != NULL) {
         w->next[i] = w->next[i]->next;
     }

@@ -27,7 +27,13 @@ struct oc_kv_node *oc_kv_reach_find(const struct oc_kv_store *s, uint64_t code) 
         return n;
     }
     struct oc_kv_node *on_ssd = oc_kv_tree_find(&s->ssd.tree, code);
-    return on_ssd != NULL ? on_ssd : n != NULL && n->expected > 0 ? n : NULL;
+    if (on_ssd != NULL) {
+        return on_ssd;
+    }
+    if (n != NULL && n->expected > 0) {
+        return n; /* a save is about to fill this hole */
+    }
+    return NULL;
 }
 
 /* Of a block that is on no local tier. */
@@ -98,7 +104,10 @@ static void set_verdict(struct oc_kv_store *s, uint64_t code, bool lost, bool se
 
 /* A block that has children has got a parent or has arrived. */
 static enum oc_kv_census_cause cause_after(bool verdict_changes, bool lost) {
-    return !verdict_changes ? OC_KV_MAY_CYCLE : lost ? OC_KV_MAY_BE_LOST : OC_KV_MAY_BE_FOUND;
+    if (!verdict_changes) {
+        return OC_KV_MAY_CYCLE;
+    }
+    return lost ? OC_KV_MAY_BE_LOST : OC_KV_MAY_BE_FOUND;
 }
 
 bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n) {

@@ -155,10 +155,14 @@ static struct oc_kv_block *large_victim(const struct room_request *rq) {
 
 /* ---- clearing a range ---- */
 
+/* All retentions of a block share one reference. */
+static uint32_t retention_refs(const struct oc_kv_block *b) {
+    return b->retained ? 1 : 0;
+}
+
 /* Nothing reads the bytes of a block that only query leases and retentions hold. */
 static bool can_leave(const struct room_request *rq, const struct oc_kv_block *b) {
-    return b->refs == 0 ||
-           (b->refs == (uint32_t)b->leases + b->retained && rq->store->on_move != NULL);
+    return b->refs == 0 || (b->refs == b->leases + retention_refs(b) && rq->store->on_move != NULL);
 }
 
 static uint64_t cost_of(const struct oc_extent *e, uint64_t largest_gap) {
@@ -193,7 +197,9 @@ static struct oc_extent *choose_range(const struct room_request *rq) {
             break;
         } else {
             first = last = next != NULL ? next : &a->start;
-            laps += next == NULL;
+            if (next == NULL) {
+                laps++;
+            }
             cost = 0;
         }
     }
@@ -251,7 +257,7 @@ static bool clear_range(struct room_request *rq, struct oc_extent *after) {
     while ((e = oc_extents_fenced(&s->extents)) != NULL && !has_room(rq, e) && !must_pause(rq)) {
         struct oc_kv_block *b = block_at(e);
 
-        if (b->refs == b->retained && b->ns->dropped) {
+        if (b->refs == retention_refs(b) && b->ns->dropped) {
             oc_kv_block_remove(b, OC_KV_REMOVE_EVICTED);
             rq->work += BLOCK_WORK;
         } else if (!move(rq, b) && (s->on_move == NULL || !evict_next(rq)) &&

@@ -312,7 +312,9 @@ struct oc_kv_block *oc_kv_block_alloc(struct oc_kv_store *s, struct oc_kv_namesp
         effort->paused = false;
     }
     if (b == NULL || !oc_kv_room_take(s, ns->share, bytes, claim, effort, &b->extent)) {
-        s->stats.alloc_failures += effort == NULL || !effort->paused;
+        if (effort == NULL || !effort->paused) {
+            s->stats.alloc_failures++;
+        }
         oc_kv_namespace_unref(s, ns);
         free(b);
         return NULL;
@@ -378,8 +380,13 @@ static void set_parent(struct oc_kv_block *b, uint64_t parent) {
 }
 
 void oc_kv_block_follow(struct oc_kv_block *b, struct oc_span parent) {
-    b->guessed &= parent.len == 0;
-    set_parent(b, parent.len > 0 ? oc_kv_code(b->ns, parent) : 0);
+    uint64_t code = 0;
+
+    if (parent.len > 0) {
+        code = oc_kv_code(b->ns, parent);
+        b->guessed = false;
+    }
+    set_parent(b, code);
 }
 
 void oc_kv_block_unlink(struct oc_kv_block *b) {
@@ -528,7 +535,9 @@ uint32_t oc_kv_block_claim(struct oc_kv_block *b, uint32_t first_slot, uint32_t 
 
     OC_CHECK(b->state == OC_KV_PARTIAL && first_slot + slot_count <= b->ns->slot_count);
     for (uint32_t i = 0; i < slot_count; i++) {
-        taken += states[i] != SLOT_EMPTY;
+        if (states[i] != SLOT_EMPTY) {
+            taken++;
+        }
     }
     if (taken == 0) {
         memset(states, SLOT_CLAIMED, slot_count);

@@ -13,7 +13,10 @@ static bool is_queued(const struct oc_kv_node *n) {
 }
 
 static enum oc_kv_place queue_of(const struct oc_kv_node *n) {
-    return n->lost || n->surplus ? OC_KV_LOST : n->reused ? OC_KV_REUSED : OC_KV_FRESH;
+    if (n->lost || n->surplus) {
+        return OC_KV_LOST;
+    }
+    return n->reused ? OC_KV_REUSED : OC_KV_FRESH;
 }
 
 static void put(struct oc_kv_order *o, struct oc_kv_node *n, enum oc_kv_place place) {
@@ -191,7 +194,9 @@ void oc_kv_tree_pin(struct oc_kv_tree *t, struct oc_kv_node *n) {
 static void settle(struct oc_kv_tree *t, struct oc_kv_node *n, enum oc_kv_place queue) {
     struct oc_kv_order *o = &t->orders[n->share];
 
-    n->reused |= queue == OC_KV_REUSED;
+    if (queue == OC_KV_REUSED) {
+        n->reused = true;
+    }
     if (queue_of(n) == queue) {
         n->idle_since = o->clock;
         put(o, n, n->backed ? OC_KV_SPARE : OC_KV_INNER);

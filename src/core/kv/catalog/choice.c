@@ -47,8 +47,11 @@ bool oc_kv_choice_referred(struct oc_kv_choice *c, const struct oc_kv_uuid *from
         c->referral = *referral;
         c->idle_polls = 0;
     }
-    c->hops += !waits;
-    c->idle_polls += waits;
+    if (waits) {
+        c->idle_polls++;
+    } else {
+        c->hops++;
+    }
     c->mode = c->hops > OC_KV_CHOICE_HOPS || c->idle_polls > OC_KV_CHOICE_POLLS
                   ? OC_KV_CHOICE_INSISTS
                   : OC_KV_CHOICE_REFERRED;

@@ -122,7 +122,9 @@ struct arrival {
 static struct oc_kv_age next_use(struct part *part, uint32_t n) {
     const struct oc_kv_ages *used = &part->ages[true];
 
-    part->uses += used->count == 0 || part->uses - oc_kv_age_at(used, 0)->tick < USES_APART;
+    if (used->count == 0 || part->uses - oc_kv_age_at(used, 0)->tick < USES_APART) {
+        part->uses++;
+    }
     return (struct oc_kv_age){part->uses, n};
 }
 
@@ -152,7 +154,9 @@ static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, stru
     oc_kv_ages_add(&part->ages[a.used], &d->records,
                    a.used ? next_use(part, n) : (struct oc_kv_age){a.tick, n});
     shard->bytes += OC_KV_REPLICA_BYTES;
-    shard->replicas += view->shown;
+    if (view->shown) {
+        shard->replicas++;
+    }
     return true;
 }
 
@@ -171,7 +175,9 @@ static void replica_free(struct oc_kv_directory *d, uint32_t n) {
     oc_kv_table_remove(&r->view->table, n);
     oc_kv_ages_remove(&part_of(r->view, r->share)->ages[r->used], &d->records, r->position);
     shard->bytes -= OC_KV_REPLICA_BYTES;
-    shard->replicas -= r->view->shown;
+    if (r->view->shown) {
+        shard->replicas--;
+    }
     oc_kv_records_put(&d->records, n);
 }
 
@@ -192,7 +198,11 @@ static void replica_use(struct oc_kv_directory *d, uint32_t n) {
 }
 
 static void set_whole(struct oc_kv_directory *d, struct owner *o, bool whole) {
-    d->whole_owners = d->whole_owners - o->whole + whole;
+    if (whole && !o->whole) {
+        d->whole_owners++;
+    } else if (!whole && o->whole) {
+        d->whole_owners--;
+    }
     o->whole = whole;
 }
 
@@ -228,7 +238,9 @@ static void reap_one(struct oc_kv_directory *d, struct oc_kv_shard *shard) {
         uint32_t n = oc_kv_age_at(ages, ages->count - 1)->replica;
 
         d->reaped_replicas++;
-        d->reaped_keys += at(d, n)->ring_next == n;
+        if (at(d, n)->ring_next == n) {
+            d->reaped_keys++;
+        }
         replica_free(d, n);
     } else {
         oc_list_remove(&view->link);
@@ -389,7 +401,9 @@ static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id
         return;
     }
     /* During a snapshot, a removal may instead be of a block that the scan has not reached. */
-    inventory->missing[s] -= (used || (sequence == 0 && !o->staging)) && inventory->missing[s] > 0;
+    if ((used || (sequence == 0 && !o->staging)) && inventory->missing[s] > 0) {
+        inventory->missing[s]--;
+    }
     const struct arrival a = {id, sequence, oc_kv_tick(used ? o->newest : sequence), used, share};
     if (sequence != 0 && !insert(d, o, a)) {
         inventory->missing[s]++;
@@ -485,9 +499,12 @@ static struct oc_kv_ack ack_for(const struct oc_kv_directory *d, struct owner *o
             free_bytes < d->shard_budget_bytes / 4 + OC_KV_VIEW_BYTES + OC_KV_REPLICA_BYTES;
 
         ack.missing += missing;
-        ack.wants_uses |= tight;
-        blocked |=
-            missing > 0 && tight && free_bytes < missing * OC_KV_REPLICA_BYTES + OC_KV_VIEW_BYTES;
+        if (tight) {
+            ack.wants_uses = true;
+        }
+        if (missing > 0 && tight && free_bytes < missing * OC_KV_REPLICA_BYTES + OC_KV_VIEW_BYTES) {
+            blocked = true;
+        }
     }
     ack.has_room = ack.missing > 0 && !blocked;
     return ack;
@@ -552,7 +569,9 @@ int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *ow
     }
     *ret = ack_for(d, o);
     set_whole(d, o, !o->staging && ret->missing == 0);
-    d->complete |= d->whole_owners == d->members;
+    if (d->whole_owners == d->members) {
+        d->complete = true;
+    }
     ret->complete = d->complete;
     return OC_OK;
 }
@@ -615,7 +634,9 @@ size_t oc_kv_directory_locate(struct oc_kv_directory *d, uint64_t id,
         }
         best[place].rank = rank;
         best[place].replica = n;
-        count += count < OC_KV_CANDIDATES_MAX;
+        if (count < OC_KV_CANDIDATES_MAX) {
+            count++;
+        }
         considered++;
     }
     for (size_t i = 0; i < count; i++) {

@@ -154,9 +154,14 @@ static struct waiter *submit(struct oc_kv_finder *f, struct oc_kv_locate *locate
     if (w != NULL) {
         h->bytes += WAITER_BYTES;
         b = oc_map_find(&h->batches, oc_span(draft->ids, draft->count * sizeof draft->ids[0]));
-        f->coalesced += b != NULL;
-        b = b != NULL ? b : batch_new(f, host, ns, draft, now_ns);
-        h->bytes -= b == NULL ? WAITER_BYTES : 0;
+        if (b != NULL) {
+            f->coalesced++;
+        } else {
+            b = batch_new(f, host, ns, draft, now_ns);
+        }
+        if (b == NULL) {
+            h->bytes -= WAITER_BYTES;
+        }
     }
     draft->count = 0;
     if (b == NULL) {
@@ -283,7 +288,9 @@ static void fail_over(struct waiter *w, uint64_t now_ns) {
         }
     }
     w->failed_over = true;
-    f->failovers += asked;
+    if (asked) {
+        f->failovers++;
+    }
 }
 
 /* Frees the waiter. An answer ends the others' need for its shards. A failure counts only if no
@@ -409,7 +416,9 @@ static struct oc_kv_finder_host *next_host(struct oc_kv_finder *f) {
     for (size_t i = 0; i < f->placement->host_count; i++) {
         struct oc_kv_finder_host *h = &f->hosts[i];
 
-        active += h->calls > 0;
+        if (h->calls > 0) {
+            active++;
+        }
         if (waits_for_turn(h)) {
             waiting = waiting == NULL || goes_before(h, waiting) ? h : waiting;
         } else if (h->calls < OC_KV_FINDER_HOST_CALLS && !oc_list_empty(&h->queued)) {
@@ -454,7 +463,9 @@ static struct oc_kv_batch *blocking_batch(struct oc_kv_finder *f, uint64_t *ret_
     for (size_t i = 0; i < f->placement->host_count; i++) {
         const struct oc_kv_finder_host *h = &f->hosts[i];
 
-        blocked |= waits_for_turn(h) && !h->hung;
+        if (waits_for_turn(h) && !h->hung) {
+            blocked = true;
+        }
         if (h->calls == 0) {
             continue;
         }

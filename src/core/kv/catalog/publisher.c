@@ -239,8 +239,9 @@ void oc_kv_publisher_failed(struct oc_kv_publisher *p, int code, uint64_t now_ns
     p->update_state = OC_KV_UPDATE_FAILED;
     p->retry_ns = now_ns + backoff_ns(p, ++p->failures);
     p->stats.failures++;
-    p->stats.heartbeat_failures +=
-        p->phase == OC_KV_STREAM_LIVE && p->update.count == 0 && !p->update.commit;
+    if (p->phase == OC_KV_STREAM_LIVE && p->update.count == 0 && !p->update.commit) {
+        p->stats.heartbeat_failures++;
+    }
     if (code == OC_E_ABORTED || code == OC_E_INVALID) {
         abandon(p, OC_KV_STREAM_RESTART);
         p->shown = (struct oc_kv_mark){0};

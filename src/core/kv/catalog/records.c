@@ -30,7 +30,9 @@ uint32_t oc_kv_records_get(struct oc_kv_records *all) {
                ((all->last + 1) / OC_KV_CHUNK_RECORDS < all->chunk_count || add_chunk(all))) {
         n = ++all->last;
     }
-    all->live += n != 0;
+    if (n != 0) {
+        all->live++;
+    }
     return n;
 }
 

@@ -13,7 +13,9 @@ void oc_kv_standings_init(struct oc_kv_standings *s, const struct oc_kv_placemen
 
     *s = (struct oc_kv_standings){.placement = placement, .seed = seed};
     for (size_t i = 0; i < placement->host_count; i++) {
-        s->replicated |= (seen & placement->shards_of[i]) != 0;
+        if ((seen & placement->shards_of[i]) != 0) {
+            s->replicated = true;
+        }
         seen |= placement->shards_of[i];
     }
 }

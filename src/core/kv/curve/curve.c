@@ -59,12 +59,21 @@ static bool passes(const struct sieve *s, uint64_t code) {
     return code * UINT64_C(0x9e3779b97f4a7c15) >> 32 < s->threshold;
 }
 
+static double clamp(double value, double least, double most) {
+    if (value < least) {
+        return least;
+    }
+    return value < most ? value : most;
+}
+
 static struct sieve sieve_of(const struct oc_kv_model *m, const struct oc_kv_namespace *ns) {
     double nodes = (double)oc_kv_pool_bytes(ns) / m->node_bytes; /* for one block */
     double stride = (double)m->capacity / UNIT / nodes / ENOUGH_NODES;
 
-    stride = stride < 1 ? 1 : stride < CHEAP_STRIDE ? stride : CHEAP_STRIDE;
-    stride = stride * nodes < 1 ? 1 / nodes : stride;
+    stride = clamp(stride, 1, CHEAP_STRIDE);
+    if (stride * nodes < 1) {
+        stride = 1 / nodes;
+    }
     return (struct sieve){stride, (uint64_t)(0x1p32 / stride), nodes * UNIT};
 }
 
@@ -248,8 +257,14 @@ static size_t retag(struct oc_kv_curve *c, const struct key_run *run) {
         uint8_t *at = &c->tags[(run->codes[i] >> 32) * c->tag_count >> 32];
         uint8_t tag = (uint8_t)(run->codes[i] % UINT8_MAX + 1);
 
-        untagged += *at != tag;
-        *at = run->use == OC_KV_USE_LOOKUP ? tag : *at == tag ? 0 : *at;
+        if (*at != tag) {
+            untagged++;
+        }
+        if (run->use == OC_KV_USE_LOOKUP) {
+            *at = tag; /* so that this miss counts only once */
+        } else if (*at == tag) {
+            *at = 0;
+        }
     }
     return untagged;
 }
@@ -269,7 +284,7 @@ static void calibrate(struct oc_kv_curve *c, const struct sieve *sieves,
             m->entered += (double)(end - first) * s->weight;
             m->entered_samples += span(s, next_sample(s, run, first, end), end) * s->weight;
             double excess = (m->entered_samples - m->entered) / (m->entered + EVIDENCE_MIN * UNIT);
-            excess = excess > most ? most : excess < -most ? -most : excess;
+            excess = clamp(excess, -most, most);
             m->limit = (uint64_t)((double)m->capacity * (1 + excess));
         }
     }
@@ -337,7 +352,9 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
             run.count = 0;
         }
     }
-    c->queries += c->asked > asked;
+    if (c->asked > asked) {
+        c->queries++;
+    }
     c->sequence = oc_kv_store_sequence(c->store);
 }
 

@@ -27,8 +27,12 @@ void oc_kv_holders_add(struct oc_kv_holders *h, const struct oc_kv_candidate *li
             holder->blocks = h->blocks;
         }
     }
-    h->closed |= count < OC_KV_CANDIDATES_MAX;
+    if (count < OC_KV_CANDIDATES_MAX) {
+        h->closed = true;
+    }
     for (size_t i = 0; count < OC_KV_CANDIDATES_MAX && i < h->count; i++) {
-        h->items[i].ended |= h->items[i].blocks < h->blocks;
+        if (h->items[i].blocks < h->blocks) {
+            h->items[i].ended = true;
+        }
     }
 }

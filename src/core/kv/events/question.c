@@ -17,9 +17,16 @@ struct question_reader {
 };
 
 static int hex_value(uint8_t c) {
-    return c >= '0' && c <= '9'                     ? c - '0'
-           : (c | 0x20) >= 'a' && (c | 0x20) <= 'f' ? (c | 0x20) - 'a' + 10
-                                                    : -1;
+    if (c >= '0' && c <= '9') {
+        return c - '0';
+    }
+    if (c >= 'a' && c <= 'f') {
+        return c - 'a' + 10;
+    }
+    if (c >= 'A' && c <= 'F') {
+        return c - 'A' + 10;
+    }
+    return -1;
 }
 
 /* The next byte that is not blank, or 0. */
@@ -34,15 +41,30 @@ static uint8_t peek(struct question_reader *r) {
 static bool take(struct question_reader *r, uint8_t c) {
     bool found = peek(r) == c;
 
-    r->at += found;
+    if (found) {
+        r->at++;
+    }
     return found;
+}
+
+/* Takes the start of an array or an object, and returns the byte that will close it. Or 0. */
+static uint8_t take_opener(struct question_reader *r) {
+    if (take(r, '[')) {
+        return ']';
+    }
+    if (take(r, '{')) {
+        return '}';
+    }
+    return 0;
 }
 
 /* Takes the very next byte if it is one of these. */
 static bool take_any(struct question_reader *r, const char *set) {
     bool found = r->at < r->end && *r->at != 0 && strchr(set, *r->at) != NULL;
 
-    r->at += found;
+    if (found) {
+        r->at++;
+    }
     return found;
 }
 
@@ -124,7 +146,7 @@ static bool skip_value(struct question_reader *r) {
         if (depth > 0 && closers[depth - 1] == '}' && !(read_string(r) && take(r, ':'))) {
             return false;
         }
-        uint8_t closer = take(r, '[') ? ']' : take(r, '{') ? '}' : 0;
+        uint8_t closer = take_opener(r);
         if (closer != 0 && depth < DEPTH_MAX && !take(r, closer)) {
             closers[depth++] = closer;
             continue;

@@ -74,10 +74,13 @@ const char *oc_zmtp_read(struct oc_zmtp *z, struct oc_span bytes) {
             z->bytes[z->have] = bytes.p[i];
         }
         z->have++;
-        problem = z->state == OC_ZMTP_GREETING ? read_greeting(z)
-                  : z->state == OC_ZMTP_HEADER ? read_header(z)
-                  : z->have == z->body_len     ? end_frame(z)
-                                               : NULL;
+        if (z->state == OC_ZMTP_GREETING) {
+            problem = read_greeting(z);
+        } else if (z->state == OC_ZMTP_HEADER) {
+            problem = read_header(z);
+        } else if (z->have == z->body_len) {
+            problem = end_frame(z);
+        }
     }
     return problem;
 }

@@ -40,7 +40,9 @@ void oc_kv_admission_fill(struct oc_kv_admission *q, struct oc_kv_applicant *a) 
     a->filling = true;
     q->filling++;
     oc_list_each (it, &q->waiting) {
-        applicant_of(it)->older_filling += applicant_of(it)->awaited >= a->number;
+        if (applicant_of(it)->awaited >= a->number) {
+            applicant_of(it)->older_filling++;
+        }
     }
 }
 

@@ -292,7 +292,8 @@ uint64_t oc_kv_retention_release(struct oc_kv_retentions *all, struct oc_kv_rete
         return 0;
     }
     uint64_t blocks = r->blocks;
-    all->events[name.kind][OC_KV_RETENTION_RELEASED] += end(all, r, true);
+    OC_CHECK(end(all, r, true));
+    all->events[name.kind][OC_KV_RETENTION_RELEASED]++;
     (void)let_go_some(all, STEP_KEYS); /* the steps do the rest */
     return blocks;
 }
@@ -370,7 +371,9 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
             uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
             const struct mark *m = find_mark(all, code);
 
-            entries += oc_kv_index_find(&h->index, code) == NULL;
+            if (oc_kv_index_find(&h->index, code) == NULL) {
+                entries++;
+            }
             if (m == NULL || m->holdings[OC_KV_ORDINARY] == 0) {
                 bytes += oc_kv_pool_bytes(p->ns);
             }
@@ -493,7 +496,9 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
     }
     struct oc_kv_retention *r = find(all, name, &key);
     if (r != NULL && r->expires_ns <= now_ns) {
-        all->events[OC_KV_ORDINARY][OC_KV_RETENTION_EXPIRED] += end(all, OC_TAKE(r), true);
+        OC_CHECK(end(all, r, true));
+        r = NULL;
+        all->events[OC_KV_ORDINARY][OC_KV_RETENTION_EXPIRED]++;
     }
     if (all->dropped_version != oc_kv_store_dropped_version(all->store)) {
         end_due(all, now_ns);
@@ -505,8 +510,11 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
     (void)let_go_some(all, STEP_KEYS); /* it only makes room */
     r = r != NULL ? r : retention_new(all, OC_KV_ORDINARY, &key);
     int code = r != NULL ? add_parts(all, r, name, parts, part_count, err) : too_many(err);
-    all->events[OC_KV_ORDINARY][code == 0 ? OC_KV_RETENTION_GRANTED : OC_KV_RETENTION_REFUSED] +=
-        code != 0 || !name.continues;
+    if (code != 0) {
+        all->events[OC_KV_ORDINARY][OC_KV_RETENTION_REFUSED]++;
+    } else if (!name.continues) {
+        all->events[OC_KV_ORDINARY][OC_KV_RETENTION_GRANTED]++;
+    }
     if (r != NULL && !end(all, r, false)) {
         prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
     }

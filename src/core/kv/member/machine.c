@@ -93,7 +93,9 @@ static void abandon(const struct step *s, enum oc_kv_membership_phase next, cons
 }
 
 static void fence(const struct step *s, enum oc_kv_fence why) {
-    s->m->stats.fences[why] += is_registered(s->m);
+    if (is_registered(s->m)) {
+        s->m->stats.fences[why]++;
+    }
     oc_error_set(&s->fx->notice, OC_E_ABORTED, "%s", fence_texts[why]);
     abandon(s, OC_KV_PHASE_READ, fence_texts[why]);
 }
@@ -134,7 +136,9 @@ static bool accept_configuration(const struct step *s, const struct oc_etcd_kv *
     if (!oc_kv_placement_decode(kv->value, m->cfg.cluster_name, &found) || !may_adopt(s, &found)) {
         return false;
     }
-    s->fx->changed |= !oc_kv_placement_equal(&found, &m->placement);
+    if (!oc_kv_placement_equal(&found, &m->placement)) {
+        s->fx->changed = true;
+    }
     m->revisions[OC_KV_KEY_PLACEMENT] = kv->mod_revision;
     set_placement(m, &found);
     return true;
@@ -170,7 +174,9 @@ static void repair_view(const struct step *s, const char *problem) {
 }
 
 static void view_interrupted(const struct step *s, int code) {
-    s->m->stats.compactions += code == OC_E_RANGE;
+    if (code == OC_E_RANGE) {
+        s->m->stats.compactions++;
+    }
     repair_view(s, "the member view is incomplete; reading it again from etcd");
 }
 
@@ -371,7 +377,9 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
         return true;
     }
     struct oc_span node_id = oc_span_part(kv->key, prefix.len, kv->key.len - prefix.len);
-    s->fx->changed |= view == &m->view;
+    if (view == &m->view) {
+        s->fx->changed = true;
+    }
     oc_kv_member_view_remove(view, node_id);
 
     int rv = kv->deleted ? 0 : add_member(m, view, node_id, kv);
@@ -385,8 +393,11 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
     if (rv != 0) {
         bool unsupported = rv == OC_E_UNIMPLEMENTED;
 
-        m->stats.unsupported_records += unsupported;
-        m->stats.malformed_records += !unsupported;
+        if (unsupported) {
+            m->stats.unsupported_records++;
+        } else {
+            m->stats.malformed_records++;
+        }
         oc_error_set(&s->fx->notice, rv, "ignoring member '%s': %s", excerpt(node_id).text,
                      unsupported ? "its peer version is not supported" : "its record is malformed");
     }
@@ -723,7 +734,9 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
         ret->stopped = true;
     }
     send_next(&s);
-    ret->changed |= admitted != (m->phase == OC_KV_PHASE_WATCH);
+    if (admitted != (m->phase == OC_KV_PHASE_WATCH)) {
+        ret->changed = true;
+    }
     ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
                           oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
                                  m->deadline_ns != 0 ? m->deadline_ns : NEVER));

@@ -35,9 +35,13 @@ static inline bool oc_kv_version_spoken(uint32_t version) {
 
 /* The version of our requests to this member. */
 static inline uint32_t oc_kv_member_version(const struct oc_kv_member *member) {
-    return member->max_version < OC_KV_PEER_VERSION       ? OC_KV_PEER_VERSION
-           : member->max_version > OC_KV_PEER_VERSION_MAX ? OC_KV_PEER_VERSION_MAX
-                                                          : member->max_version;
+    if (member->max_version < OC_KV_PEER_VERSION) {
+        return OC_KV_PEER_VERSION;
+    }
+    if (member->max_version > OC_KV_PEER_VERSION_MAX) {
+        return OC_KV_PEER_VERSION_MAX;
+    }
+    return member->max_version;
 }
 
 /* Node ids and cluster names: 1 to 128 letters, digits, '_', '.' and '-'. */

@@ -24,7 +24,11 @@ struct oc_kv_lag {
 };
 
 static inline void oc_kv_lag_add(struct oc_kv_lag *l, unsigned cost) {
-    l->debt = cost > 0 ? l->debt + cost : l->debt - (l->debt > 0);
+    if (cost > 0) {
+        l->debt += cost;
+    } else if (l->debt > 0) {
+        l->debt--;
+    }
     l->debt = l->debt < OC_KV_LAG_MAX ? l->debt : OC_KV_LAG_MAX;
 }
 

@@ -86,7 +86,9 @@ void oc_kv_offer_apply_age(const struct oc_kv_offer *o, size_t i) {
     const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 
     if (c.block != NULL) {
-        c.block->node.reused |= o->blocks[i].reused;
+        if (o->blocks[i].reused) {
+            c.block->node.reused = true;
+        }
         oc_kv_block_set_last_use(c.block, o->blocks[i].idle_since);
     }
     if (c.entry != NULL) {

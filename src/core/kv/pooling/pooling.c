@@ -250,7 +250,9 @@ static bool void_questions(struct oc_kv_pooling *p, uint64_t code, bool senior) 
             if (e->code == code && !e->voided && !senior) {
                 return false;
             }
-            e->voided |= e->code == code;
+            if (e->code == code) {
+                e->voided = true;
+            }
         }
     }
     return true;

@@ -147,7 +147,9 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
         pace->blocks = 0;
         pace->since_ns = now_ns;
         a->refused = false;
-        a->unasked |= a->wanted_bytes == 0;
+        if (a->wanted_bytes == 0) {
+            a->unasked = true;
+        }
         a->wanted_bytes = block * oc_max(small, spare + oc_min(left, capacity / WANTED_PART + 1));
         p->active = true;
         p->on_work(p, true);

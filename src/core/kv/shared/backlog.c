@@ -86,7 +86,9 @@ static bool leave(struct oc_kv_backlog *b, uint64_t code) {
 }
 
 static void skip(struct oc_kv_backlog *b, uint64_t code, enum oc_kv_unwritten why) {
-    b->skips[why] += !leave(b, code);
+    if (!leave(b, code)) {
+        b->skips[why]++;
+    }
 }
 
 /* Skips a block that the tier is known to lack. No prefix could reach its descendants there. */
@@ -285,7 +287,9 @@ void oc_kv_backlog_retry(struct oc_kv_backlog *b, uint64_t code, bool refused) {
     struct oc_kv_known *k = oc_kv_memo_get(&b->memo, code);
 
     k->queued = true;
-    k->failures = (uint8_t)(k->failures + refused);
+    if (refused) {
+        k->failures++;
+    }
     if (k->failures >= OC_KV_WRITE_TRIES || b->growing_blocks == b->capacity) {
         give_up(b, code, OC_KV_UNWRITTEN_FAILED);
         return;

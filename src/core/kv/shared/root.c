@@ -1,6 +1,7 @@
 /* The merge of the root with this manager's drops, and the pauses after failures. */
 #include "core/kv/shared/root.h"
 
+#include "base/minmax.h"
 #include "base/plant.h"
 
 /* After this long without a failure, the next pause is the shortest again. */
@@ -17,9 +18,11 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     if (now_ns < p->until_ns) {
         return; /* the calls that were under way fail together */
     }
-    p->length_ns = p->length_ns == 0 || now_ns - p->until_ns > CALM_NS ? OC_KV_PAUSE_MIN_NS
-                   : p->length_ns < OC_KV_PAUSE_MAX_NS                 ? 2 * p->length_ns
-                                                                       : OC_KV_PAUSE_MAX_NS;
+    if (p->length_ns == 0 || now_ns - p->until_ns > CALM_NS) {
+        p->length_ns = OC_KV_PAUSE_MIN_NS;
+    } else {
+        p->length_ns = oc_min(2 * p->length_ns, OC_KV_PAUSE_MAX_NS);
+    }
     p->until_ns = now_ns + p->length_ns;
 }
 
@@ -154,14 +157,19 @@ static struct oc_kv_root_step adopt(struct oc_kv_root *r, struct oc_kv_epochs *t
         r->dropped_all = false;
     }
     r->generation = generation;
-    step.raised |= mark(t, generation); /* before the merge can fill the table */
+    /* The mark comes first, because the merge can fill the table. */
+    if (mark(t, generation)) {
+        step.raised = true;
+    }
     /* A higher floor in the root removes the old blocks together with their marks. */
     step.dropped = !OC_PLANT(KV_SHARED_DROPS_UNREAD) && oc_kv_epochs_merge(t, stored);
     if (may_have_lost_drop(r, t)) {
         step.dropped_all = drop_all(t, generation, fresh);
         r->dropped_all = true;
     }
-    step.raised |= mark(t, generation) || step.dropped || step.dropped_all;
+    if (mark(t, generation) || step.dropped || step.dropped_all) {
+        step.raised = true;
+    }
     return step;
 }
 
@@ -199,7 +207,12 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         r->stored_version = r->holding_version = r->held_version; /* the hold begins again */
     }
     if (!lacks) {
-        hold(r, oc_kv_store_epochs_version(store) + step.raised, began_ns, now_ns);
+        uint64_t version = oc_kv_store_epochs_version(store);
+
+        if (step.raised) {
+            version++; /* the caller is about to apply the epochs */
+        }
+        hold(r, version, began_ns, now_ns);
     }
     if (lacks || (r->wrote_blocks && began_ns >= r->rewrite_ns)) {
         step.to_put = oc_kv_root_encode(generation, &drops, put);

@@ -117,7 +117,10 @@ static double namespaces_of(const struct oc_kv_ssd_index *x, size_t share) {
     for (size_t i = 1; share == 0 && i < oc_kv_store_share_count(x->store); i++) {
         rest -= (double)oc_kv_store_share(x->store, i)->namespaces;
     }
-    return share > 0 ? (double)oc_kv_store_share(x->store, share)->namespaces : rest > 0 ? rest : 0;
+    if (share > 0) {
+        return (double)oc_kv_store_share(x->store, share)->namespaces;
+    }
+    return rest > 0 ? rest : 0;
 }
 
 /* Of the share that has the most by this measure. */

@@ -73,7 +73,10 @@ static double share_before(const void *at) {
 }
 
 static int by_age(const void *a, const void *b) {
-    return (share_before(a) > share_before(b)) - (share_before(a) < share_before(b));
+    if (share_before(a) < share_before(b)) {
+        return -1;
+    }
+    return share_before(a) > share_before(b) ? 1 : 0;
 }
 
 /* The volumes were read one after another, but written side by side. The order decides what is

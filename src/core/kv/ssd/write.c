@@ -58,7 +58,9 @@ static void put_first(struct oc_kv_ssd_index *x, struct oc_kv_block *b) {
 
 static void skip_first(struct oc_kv_ssd_index *x, enum oc_kv_skip why) {
     first_queued(x)->unfit = why == OC_KV_SKIP_TOO_LARGE;
-    x->skips[why] += withdraw(x, first_queued(x));
+    if (withdraw(x, first_queued(x))) {
+        x->skips[why]++;
+    }
 }
 
 void oc_kv_write_skip_all(struct oc_kv_ssd_index *x) {

@@ -33,7 +33,9 @@ uint64_t oc_pulse_pause_ms(const struct oc_pulse *p, const struct oc_pulse_limit
 void oc_pulse_resume(struct oc_pulse *p, const struct oc_pulse_limits *limits) {
     if (oc_pulse_stuck(p, limits)) {
         p->idle_ticks = 0;
-        p->setbacks += p->setbacks < 3;
+        if (p->setbacks < 3) {
+            p->setbacks++;
+        }
     }
 }
 
@@ -57,7 +59,9 @@ unsigned oc_pulse_tick(struct oc_pulse *p, const struct oc_pulse_limits *limits,
     p->silent_ticks++;
     bool stalled = oc_pulse_stalled(p, limits), calm = stalled || p->silent_ticks == 1;
 
-    p->idle_ticks += working && !stalled;
+    if (working && !stalled) {
+        p->idle_ticks++;
+    }
     if (++p->unpinged_ticks < (calm ? CALM_TICKS : patience_ticks(p, limits) / 8)) {
         return 0;
     }

@@ -160,7 +160,9 @@ void oc_windows_release(struct oc_windows *w, struct oc_hold *hold) {
     }
     oc_list_remove(&hold->link);
     w->hold_count--;
-    w->overdue_count -= hold->overdue;
+    if (hold->overdue) {
+        w->overdue_count--;
+    }
     w->held_bytes -= hold->bytes;
 }
 

@@ -136,11 +136,15 @@ static void on_restored(struct oc_kv_copy *copy) {
             oc_kv_count(metrics, OC_KV_M_CORRUPT, 0, 1);
             oc_kv_block_remove(item->block, OC_KV_REMOVE_DAMAGED);
         }
-        prefix += prefix == i && item->state == OC_KV_ITEM_COPIED && !copy->revoked;
+        if (prefix == i && item->state == OC_KV_ITEM_COPIED && !copy->revoked) {
+            prefix++;
+        }
     }
     oc_kv_count(metrics, OC_KV_M_LOAD_BYTES, 0, (int64_t)(prefix * op->span_bytes));
     oc_kv_count(metrics, OC_KV_M_VERIFIED_BYTES, 0, (int64_t)copy->verified_bytes);
-    oc_kv_count(metrics, OC_KV_M_LOAD_FAILURES, 0, prefix < op->asked);
+    if (prefix < op->asked) {
+        oc_kv_count(metrics, OC_KV_M_LOAD_FAILURES, 0, 1);
+    }
     operation_end(op, prefix);
 }
 

@@ -56,7 +56,9 @@ static bool mark_slice(struct hint_request *r) {
     int code =
         oc_kv_hints_retain(&r->cache->hints, r->name, r->ttl_ms, slice, r->part_count, &r->error);
     r->marked += SLICE_KEYS - room;
-    r->resident &= code == 0;
+    if (code != 0) {
+        r->resident = false;
+    }
     r->name.continues = true;
     return code >= 0 && r->marked < r->key_count;
 }

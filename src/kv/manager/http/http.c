@@ -356,12 +356,12 @@ static void set_placement(struct oc_call *call, struct oc_kv_manager *m) {
 
     if (r == 0 || r == OC_E_EXISTS) {
         oc_kv_http_reply(call, r == 0 ? 202 : 200, oc_kv_placement_page(m));
+    } else if (r == OC_E_INVALID) {
+        oc_kv_http_error(call, 400, err.msg);
+    } else if (r == OC_E_UNAVAILABLE) {
+        oc_kv_http_error(call, 503, err.msg);
     } else {
-        oc_kv_http_error(call,
-                         r == OC_E_INVALID       ? 400
-                         : r == OC_E_UNAVAILABLE ? 503
-                                                 : 409,
-                         err.msg);
+        oc_kv_http_error(call, 409, err.msg);
     }
 }
 
@@ -504,7 +504,10 @@ static int authorize(void *service, struct oc_span path, struct oc_span authoriz
     }
     bool scrape = oc_span_equal(path, OC_SPAN_LIT("/metrics"));
 
-    return oc_grant_has(ret, scrape ? OC_RIGHT_METRICS : OC_RIGHT_ADMIN) ? 0 : OC_E_PERMISSION;
+    if (!oc_grant_has(ret, scrape ? OC_RIGHT_METRICS : OC_RIGHT_ADMIN)) {
+        return OC_E_PERMISSION;
+    }
+    return 0;
 }
 
 struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {

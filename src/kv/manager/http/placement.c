@@ -14,7 +14,10 @@ static const char *state_name(const struct oc_kv_standing *s, unsigned shards, b
     if (s == NULL || s->absent) {
         return "absent";
     }
-    return s->failing ? "failing" : s->complete || !is_polled ? "ready" : "filling";
+    if (s->failing) {
+        return "failing";
+    }
+    return s->complete || !is_polled ? "ready" : "filling";
 }
 
 /* Managers ask whether a host is complete only where they have a choice. */
