@@ -76,7 +76,7 @@ static uint64_t copy_item(struct oc_kv_copy *c, struct oc_kv_item *item) {
             continue;
         }
         if (c->save && !skips) {
-            b->crcs[slot] = crc;
+            oc_kv_block_set_crc(b, slot, crc);
         } else if (!c->save && !unverified && b->crcs[slot] != crc) {
             item->state = OC_KV_ITEM_CORRUPT;
             return 0;

@@ -35,7 +35,8 @@ static enum oc_kv_item_state conclude(struct oc_kv_copy *c, const struct oc_kv_i
     if (c->save) {
         for (uint32_t slot = first; slot < first + c->target.slot_count; slot++) {
             if (!oc_kv_item_skips(item, slot)) {
-                item->block->crcs[slot] = oc_kv_slot_checksum(c->copier->pool, item->block, slot);
+                oc_kv_block_set_crc(item->block, slot,
+                                    oc_kv_slot_checksum(c->copier->pool, item->block, slot));
             }
         }
     } else if (!item->unverified &&

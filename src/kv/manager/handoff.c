@@ -272,7 +272,7 @@ void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t
         w->parts[i] =
             (struct oc_kv_retention_part){parts[i].ns, oc_kv_keys_copy(at, parts[i].keys)};
         at += oc_kv_keys_size(parts[i].keys);
-        parts[i].ns->refs++;
+        oc_kv_namespace_add_ref(parts[i].ns);
     }
     w->address = address_of(oc_span(memcpy(at, handoff.p, handoff.len), handoff.len));
     oc_timer_init(&w->timer, c->loop, step);

@@ -51,7 +51,7 @@ static bool store_block(struct oc_kv_manager *m, uint64_t name) {
     for (size_t at = 0; at < BLOCK_BYTES; at += 8) {
         oc_store64(bytes + at, oc_rng_next(&rng));
     }
-    b->crcs[0] = oc_crc32c(0, bytes, BLOCK_BYTES);
+    oc_kv_block_set_crc(b, 0, oc_crc32c(0, bytes, BLOCK_BYTES));
     if ((b = oc_kv_block_seal(store, b)) != NULL) {
         oc_kv_block_unref(store, b);
     }

@@ -142,7 +142,7 @@ static void on_gap(void *arg, const struct oc_kv_store_event *e) {
     gap->question = (struct oc_kv_question){
         .ns = &ns->digest, .keys = {&gap->hash_len, gap->hash, 1}, .refresh = true};
     oc_kv_discovery_init(&gap->discovery, g->fetcher, judge);
-    ns->refs++;
+    oc_kv_namespace_add_ref(ns);
     g->requests->open_gaps++;
     oc_list_push_back(&g->open, &gap->link);
     oc_timer_init(&gap->timer, g->fetcher->transfer->loop, on_tick);

@@ -35,7 +35,7 @@ void oc_kv_shared_put_layout(struct oc_kv_shared *s, struct oc_kv_namespace *ns,
     if (p == NULL) {
         return;
     }
-    ns->layout_due_ns = now_ns + REWRITE_NS;
+    oc_kv_namespace_set_layout_due(ns, now_ns + REWRITE_NS);
     s->writing_blocks++; /* so a stop waits for it */
     oc_kv_layout_key(s->cfg.prefix, &ns->name, &key);
     oc_kv_layout_encode(ns, oc_span(key.text, key.len), p->value);

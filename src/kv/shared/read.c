@@ -170,8 +170,8 @@ static int on_piece(void *call, const void *data, size_t len) {
         struct oc_kv_block *b = f->arrivals[f->block].block;
         size_t left = offsets[f->slot + 1] - f->offset, n = len < left ? len : left;
 
-        b->crcs[f->slot] = oc_stream_copy_crc32c(
-            b->crcs[f->slot], f->shared->pool + b->extent.offset + f->offset, from, n);
+        uint8_t *to = f->shared->pool + b->extent.offset + f->offset;
+        oc_kv_block_set_crc(b, f->slot, oc_stream_copy_crc32c(b->crcs[f->slot], to, from, n));
         from += n;
         len -= n;
         f->offset += n;

@@ -51,7 +51,7 @@ static void verify(struct oc_kv_io *io, size_t index) {
     const uint64_t *offsets = b->ns->slot_offsets;
 
     for (size_t i = 0; i < b->ns->slot_count; i++) {
-        b->crcs[i] = oc_crc32c(0, bytes + offsets[i], offsets[i + 1] - offsets[i]);
+        oc_kv_block_set_crc(b, i, oc_crc32c(0, bytes + offsets[i], offsets[i + 1] - offsets[i]));
     }
     item->verified = oc_kv_block_checksum(b) == item->checksum;
 }
@@ -144,7 +144,7 @@ static enum oc_kv_miss end_item(struct oc_kv_ssd_batch *batch, size_t index, boo
         return was_read ? reject(batch, index, e) : OC_KV_MISS_TRANSFER_TIMEOUT;
     }
     if (e != NULL) {
-        item->arrival->block->node.parent = e->node.parent; /* a query may have corrected it */
+        oc_kv_block_inherit_parent(item->arrival->block, e); /* a query may have corrected it */
     }
     if (!oc_kv_arrival_seal(item->arrival)) {
         (void)reject(batch, index, e); /* out of memory: keep queries from retrying */
@@ -408,7 +408,7 @@ static bool add_read(struct read_run *run, struct oc_kv_arrival *a, struct oc_kv
         (struct iovec){p->ssd->pool + a->block->extent.offset, a->block->extent.bytes};
     batch->io.offsets[i] = (uint64_t)e->page * OC_KV_PAGE_BYTES;
     batch->items[i] = (struct read_item){.arrival = a, .checksum = e->checksum};
-    a->block->node.parent = e->node.parent; /* the entry may be evicted meanwhile */
+    oc_kv_block_inherit_parent(a->block, e); /* the entry may be evicted meanwhile */
     oc_kv_arrival_list(a);
     oc_kv_entry_touch(p->ssd->store, e);
     p->ssd->reading_blocks++;

@@ -359,7 +359,9 @@ static void start_read(struct oc_kv_fetch *f) {
             break;
         }
         struct oc_kv_block *b = a->block;
-        memcpy(b->crcs, f->checksums + f->read.count * slots, slots * sizeof *b->crcs);
+        for (size_t slot = 0; slot < slots; slot++) {
+            oc_kv_block_set_crc(b, slot, f->checksums[f->read.count * slots + slot]);
+        }
         f->read.blocks[f->read.count++] = b;
     }
     /* The source revokes a grant that is not read. Another fetch brings the rest. */

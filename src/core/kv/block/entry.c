@@ -97,7 +97,8 @@ static void count_admission(struct oc_kv_store *s, size_t share) {
     }
 }
 
-void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool backward) {
+void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, uint32_t page,
+                       bool backward) {
     struct oc_kv_store *s = e->ns->store;
 
     OC_CHECK(!e->ns->dropped);
@@ -117,6 +118,7 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool 
         }
     }
     e->group = g;
+    e->page = page;
     oc_list_push_back(&g->entries, &e->link);
 }
 

@@ -29,7 +29,7 @@ struct oc_kv_entry {
     struct oc_kv_namespace *ns;
     struct oc_kv_entry_group *group; /* NULL while it is first written: only its children see it */
     uint64_t sequence, checksum;
-    uint32_t page; /* in the group's file; the SSD tier sets it */
+    uint32_t page; /* in the group's file */
     uint8_t hash_len;
     uint8_t hash[];
 };
@@ -58,7 +58,8 @@ struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespac
                                     struct oc_span hash, uint64_t parent, uint64_t checksum);
 /* Gives it its first group, or another. `backward`: scans pass that one before its present one. A
  * new entry stays pinned until one of the next two calls. */
-void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, bool backward);
+void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, uint32_t page,
+                       bool backward);
 /* A placed entry has just been written from this sealed block. */
 void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b);
 /* Whether its write is no use of it, as for a guest or a superseded block. */

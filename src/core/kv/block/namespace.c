@@ -142,6 +142,15 @@ int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_
     return 0;
 }
 
+void oc_kv_namespace_add_ref(struct oc_kv_namespace *ns) {
+    OC_CHECK(ns->refs > 0);
+    ns->refs++;
+}
+
+void oc_kv_namespace_set_layout_due(struct oc_kv_namespace *ns, uint64_t due_ns) {
+    ns->layout_due_ns = due_ns;
+}
+
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
     OC_CHECK(ns->refs > 0);
     if (--ns->refs == 0) {

@@ -5,7 +5,10 @@
  * block whose slots arrive separately is partial in between: other writers find it, readers do
  * not. A block with a reference is never evicted or reused. An allocation may move a block that has
  * none, or only those of query leases and retentions, so take a reference of your own before using
- * its offset. */
+ * its offset.
+ *
+ * Other modules read the fields of blocks, entries and namespaces, but change them only through
+ * the functions of this folder. */
 #ifndef OC_CORE_KV_BLOCK_STORE_H
 #define OC_CORE_KV_BLOCK_STORE_H
 
@@ -80,6 +83,11 @@ static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
     return oc_span(b->crcs + b->ns->slot_count, b->hash_len);
 }
 
+/* For whoever writes the slot's bytes, on any thread, before the block is sealed. */
+static inline void oc_kv_block_set_crc(struct oc_kv_block *b, size_t slot, uint32_t crc) {
+    b->crcs[slot] = crc;
+}
+
 static inline struct oc_kv_block *oc_kv_block_of(struct oc_kv_node *n) {
     return OC_CONTAINER(n, struct oc_kv_block, node);
 }
@@ -134,11 +142,14 @@ int oc_kv_namespace_ref(struct oc_kv_store *s, const struct oc_kv_digest *name,
  * namespaces already, or a block would not fit its quota. Also for share 0, if the namespace is new
  * and takes what is reserved for the others. */
 int oc_kv_namespace_charge(struct oc_kv_namespace *ns, uint8_t share, struct oc_error *err);
+/* Takes one more reference. */
+void oc_kv_namespace_add_ref(struct oc_kv_namespace *ns);
 void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns);
 struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);
 /* If *ns has been dropped, moves the caller's reference to the current namespace of its name. */
 int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err);
+void oc_kv_namespace_set_layout_due(struct oc_kv_namespace *ns, uint64_t due_ns);
 struct oc_kv_epochs *oc_kv_store_edit_epochs(struct oc_kv_store *s);
 /* Call it after editing the epochs. Drops each namespace whose epoch has risen, which hides its
  * blocks and entries, and takes the first step of a sweep. The entries are left to oc_kv_ssd_sweep.
@@ -254,6 +265,26 @@ void oc_kv_block_set_retained(struct oc_kv_store *s, struct oc_kv_block *b, bool
 /* The only way for a block to leave the pool. It becomes private, so it is freed with its last
  * reference, or now if it has none. */
 void oc_kv_block_remove(struct oc_kv_block *b, enum oc_kv_removal why);
+
+/* A query lease holds one of its references, or no longer does. */
+void oc_kv_block_add_lease(struct oc_kv_block *b);
+void oc_kv_block_remove_lease(struct oc_kv_block *b);
+/* A query has hit it. The restores that follow count as one use. */
+void oc_kv_block_begin_use(struct oc_kv_block *b);
+/* Records which tier fills a private block, and whether a peer is moving it here. */
+void oc_kv_block_set_origin(struct oc_kv_block *b, enum oc_kv_where source, bool guest);
+/* OC_KV_FROM_SSD for the first hit after a read from there, and otherwise OC_KV_FROM_DRAM. */
+enum oc_kv_where oc_kv_block_take_source(struct oc_kv_block *b);
+/* Gives a private block the parent of the entry that it is read from. */
+void oc_kv_block_inherit_parent(struct oc_kv_block *b, const struct oc_kv_entry *e);
+/* Chooses the eviction queue that it enters when it is next released or placed. */
+void oc_kv_block_set_reused(struct oc_kv_block *b, bool reused);
+/* For pooling. The struct explains these fields. */
+void oc_kv_block_mark_promised(struct oc_kv_block *b);
+void oc_kv_block_set_duplicate(struct oc_kv_block *b, bool duplicate);
+/* For the SSD's write queue, which may use `queue_link` while a write is due. */
+void oc_kv_block_set_write_due(struct oc_kv_block *b, bool due);
+void oc_kv_block_set_unfit(struct oc_kv_block *b, bool unfit);
 
 /* Ages count admitted blocks. With an external clock, only oc_kv_store_age advances them. */
 void oc_kv_store_set_external_clock(struct oc_kv_store *s, bool external);

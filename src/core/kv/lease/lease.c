@@ -124,7 +124,7 @@ bool oc_kv_lease_add(struct oc_kv_lease *l, struct oc_kv_store *s, struct oc_kv_
         l->reserved.manager -= first_bytes;
         l->reserved.instance -= bytes;
         l->bytes += bytes;
-        b->leases++;
+        oc_kv_block_add_lease(b);
     }
     OC_CHECK(oc_kv_lease_take_entries(l, 1));
     oc_kv_block_ref(s, b);
@@ -141,9 +141,11 @@ size_t oc_kv_lease_shrink(struct oc_kv_lease *l, struct oc_kv_store *s, size_t c
         struct oc_kv_block *b = l->blocks[--l->count];
 
         if (l->manager != NULL) {
-            OC_CHECK(b->leases > 0);
+            oc_kv_block_remove_lease(b);
             freed.instance += b->ns->block_bytes;
-            freed.manager += --b->leases == 0 ? b->ns->block_bytes : 0;
+            if (b->leases == 0) {
+                freed.manager += b->ns->block_bytes;
+            }
         }
         oc_kv_block_unref(s, b);
     }

@@ -343,7 +343,7 @@ static struct retained_set *holding_of(struct oc_kv_retentions *all, struct oc_k
         h->kind = r->kind;
         h->ns = ns;
         h->share = share;
-        ns->refs++;
+        oc_kv_namespace_add_ref(ns);
         oc_kv_ration_take(&all->holdings[r->kind], share, 1);
         oc_list_push_back(&r->holdings, &h->link);
     }

@@ -49,7 +49,7 @@ void oc_kv_offer_add(struct oc_kv_offer *o, struct oc_kv_copies c, const struct 
 
     if (o->ns == NULL) {
         o->ns = oc_kv_copies_namespace(c);
-        o->ns->refs++;
+        oc_kv_namespace_add_ref(o->ns);
     }
     e->code = n->code;
     e->idle_since = dated->idle_since;
@@ -87,7 +87,7 @@ void oc_kv_offer_apply_age(const struct oc_kv_offer *o, size_t i) {
 
     if (c.block != NULL) {
         if (o->blocks[i].reused) {
-            c.block->node.reused = true;
+            oc_kv_block_set_reused(c.block, true);
         }
         oc_kv_block_set_last_use(c.block, o->blocks[i].idle_since);
     }
@@ -127,7 +127,8 @@ void oc_kv_offer_adopt(const struct oc_kv_offer *o) {
 
             oc_kv_store_close_gap(o->ns, parent);
             oc_kv_block_follow(b, parent);
-            b->node.reused = false; /* only the offer counts, or it could outlive its parent */
+            oc_kv_block_set_reused(
+                b, false); /* only the offer counts, or it could outlive its parent */
             oc_kv_offer_apply_age(o, i);
         }
     }

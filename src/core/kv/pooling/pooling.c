@@ -95,7 +95,7 @@ static void on_kept(void *pooling, const struct oc_kv_store_event *e) {
 
 static void on_unpinned(void *pooling, const struct oc_kv_store_event *e) {
     if (e->block->duplicate) {
-        e->block->duplicate = false;
+        oc_kv_block_set_duplicate(e->block, false);
         note_used(pooling, e->block->ns, e->block->node.code);
     }
 }
@@ -206,7 +206,7 @@ static bool may_yield(struct oc_kv_copies c) {
     if (oc_kv_block_heat(b) == OC_KV_HOT_RESTORES && !OC_PLANT(KV_HOT_YIELDS)) {
         return false;
     }
-    b->duplicate = b->leases > 0 || b->retained;
+    oc_kv_block_set_duplicate(b, b->leases > 0 || b->retained);
     return !b->duplicate;
 }
 
@@ -270,7 +270,7 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
             continue;
         }
         if (c.block != NULL) {
-            c.block->promised = true;
+            oc_kv_block_mark_promised(c.block);
         }
         if ((int32_t)(e->idle_since - oc_kv_copies_node(c)->idle_since) > 0) {
             oc_kv_offer_apply_age(o, i); /* it stands for both copies now */

@@ -67,8 +67,7 @@ bool oc_kv_arrival_allocate(struct oc_kv_arrival *a, struct oc_span hash,
     if (a->block == NULL) {
         return false;
     }
-    a->block->guest = f->guests;
-    a->block->from_ssd = f->tier->ops->source == OC_KV_FROM_SSD;
+    oc_kv_block_set_origin(a->block, f->tier->ops->source, f->guests);
     if (f->state == OC_KV_FILL_PLANNED) {
         f->state = OC_KV_FILL_RUNNING;
         f->tier->requests->running_fills++;
@@ -97,7 +96,7 @@ void oc_kv_fill_init(struct oc_kv_fill *f, struct oc_kv_tier *tier, struct oc_kv
                      struct oc_kv_arrival *arrivals) {
     OC_CHECK(tier->requests != NULL);
     *f = (struct oc_kv_fill){.tier = tier, .ns = ns, .arrivals = arrivals};
-    ns->refs++;
+    oc_kv_namespace_add_ref(ns);
 }
 
 struct oc_kv_arrival *oc_kv_fill_add(struct oc_kv_fill *f, struct oc_span hash) {

@@ -161,7 +161,7 @@ static struct oc_kv_load *load_new(const struct oc_kv_set_part *parts, size_t pa
         l->parts[i] =
             (struct load_part){.given = parts[i], .keys = l->keys + first, .hits = l->hits + first};
         l->parts[i].given.keys = oc_kv_keys_copy(carve(&at, oc_kv_keys_size(given)), given);
-        parts[i].ns->refs++;
+        oc_kv_namespace_add_ref(parts[i].ns);
         first += given.count;
     }
     return l;

@@ -28,7 +28,7 @@ static void set_age(struct oc_kv_copies c, uint32_t age, bool reused) {
     const struct oc_kv_store *store = oc_kv_copies_namespace(c)->store;
 
     if (c.block != NULL && c.block->state == OC_KV_SEALED) {
-        c.block->node.reused = reused;
+        oc_kv_block_set_reused(c.block, reused);
         if (c.block->write_due && c.block->refs == 0) {
             oc_kv_block_requeue(c.block); /* the age below is then only for its entry */
         }

@@ -157,13 +157,9 @@ enum oc_kv_where oc_kv_load_take(struct oc_kv_lease *lease, struct oc_kv_block *
     if (parent.len > 0) {
         oc_kv_block_follow(b, parent);
     }
-    b->use = OC_KV_USE_LEASED;
+    oc_kv_block_begin_use(b);
     oc_kv_block_keep(b);
-    if (b->from_ssd) {
-        b->from_ssd = false;
-        return OC_KV_FROM_SSD;
-    }
-    return OC_KV_FROM_DRAM;
+    return oc_kv_block_take_source(b);
 }
 
 /* Leases the run's leading keys that are in the pool. False if the lease has no room for one. */

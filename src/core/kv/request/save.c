@@ -408,7 +408,7 @@ void oc_kv_save_start(struct oc_kv_requests *r, struct oc_kv_save *s) {
     OC_CHECK(s->slot_count > 0 && s->first_slot + s->slot_count <= s->request.ns->slot_count);
     s->requests = r;
     s->key_count = s->request.keys.count;
-    s->request.ns->refs++;
+    oc_kv_namespace_add_ref(s->request.ns);
     oc_kv_wait_init(&s->wait, resume);
     begin_chains(s);
     if (first_waiting(r, s->request.hold) != NULL) {
@@ -439,7 +439,7 @@ static void inherit_reuse(struct oc_kv_block *b) {
     const struct oc_kv_block *parent = oc_kv_store_find_code(b->ns->store, b->node.parent);
 
     if (parent != NULL && parent->node.reused && parent->node.children == 1) {
-        b->node.reused = true;
+        oc_kv_block_set_reused(b, true);
     }
 }
 

@@ -162,7 +162,7 @@ static void link_resident(struct oc_kv_namespace *ns, struct oc_kv_keys keys) {
         struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
 
         if (b != NULL) {
-            b->use = OC_KV_USE_LEASED;
+            oc_kv_block_begin_use(b);
             oc_kv_block_follow(b, parent);
         }
     }
@@ -186,7 +186,7 @@ bool oc_kv_slider_record(struct oc_kv_requests *r, struct oc_kv_lease *lease,
                                             .keys = oc_kv_keys_copy(record->key_bytes, keys),
                                             .chain = true,
                                             .unlinked = !linked};
-    ns->refs++;
+    oc_kv_namespace_add_ref(ns);
     oc_list_push_back(&lease->slider->records, &record->link);
     if (linked) {
         link_resident(ns, keys);

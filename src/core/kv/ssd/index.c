@@ -86,8 +86,8 @@ void oc_kv_segment_free(struct oc_kv_ssd_index *x, struct oc_kv_segment *g) {
 
 void oc_kv_segment_add(struct oc_kv_segment *g, struct oc_kv_entry *e, uint64_t offset) {
     OC_CHECK(offset / OC_KV_PAGE_BYTES <= UINT32_MAX);
-    oc_kv_entry_place(e, &g->group, e->group != NULL && g->id < oc_kv_entry_segment(e)->id);
-    e->page = (uint32_t)(offset / OC_KV_PAGE_BYTES);
+    oc_kv_entry_place(e, &g->group, (uint32_t)(offset / OC_KV_PAGE_BYTES),
+                      e->group != NULL && g->id < oc_kv_entry_segment(e)->id);
     g->live_bytes += oc_kv_entry_bytes(e);
     g->volume->live_bytes += oc_kv_entry_bytes(e);
     refile(g);

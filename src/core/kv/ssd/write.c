@@ -30,8 +30,8 @@ static void offer(struct oc_kv_ssd_index *x, struct oc_kv_block *b) {
             oc_kv_entry_touch(x->store, parent);
         }
     }
-    b->write_due = true;
-    b->unfit = false;
+    oc_kv_block_set_write_due(b, true);
+    oc_kv_block_set_unfit(b, false);
     oc_list_push_back(&x->queue, &b->queue_link);
     if (x->queued++ == 0) {
         oc_kv_ssd_notify(x);
@@ -44,20 +44,20 @@ static bool withdraw(struct oc_kv_ssd_index *x, struct oc_kv_block *b) {
         return false;
     }
     oc_list_remove(&b->queue_link);
-    b->write_due = false;
+    oc_kv_block_set_write_due(b, false);
     x->queued--;
     return true;
 }
 
 static void put_first(struct oc_kv_ssd_index *x, struct oc_kv_block *b) {
     (void)withdraw(x, b); /* either way */
-    b->write_due = true;
+    oc_kv_block_set_write_due(b, true);
     oc_list_push_front(&x->queue, &b->queue_link);
     x->queued++;
 }
 
 static void skip_first(struct oc_kv_ssd_index *x, enum oc_kv_skip why) {
-    first_queued(x)->unfit = why == OC_KV_SKIP_TOO_LARGE;
+    oc_kv_block_set_unfit(first_queued(x), why == OC_KV_SKIP_TOO_LARGE);
     if (withdraw(x, first_queued(x))) {
         x->skips[why]++;
     }
@@ -171,7 +171,7 @@ static void take_first(struct oc_kv_ssd_index *x, struct oc_kv_write *w) {
 
     if (e == NULL) {
         skip_first(x, OC_KV_SKIP_UNAVAILABLE);
-        b->unfit = true; /* or its child would queue it again */
+        oc_kv_block_set_unfit(b, true); /* or its child would queue it again */
         return;
     }
     oc_list_remove(&b->queue_link);
@@ -342,7 +342,7 @@ static void commit_block(struct oc_kv_ssd_index *x, const struct oc_kv_write *w,
     struct oc_kv_block *b = w->blocks[i];
     struct oc_kv_entry *e = w->entries[i];
 
-    b->write_due = false;
+    oc_kv_block_set_write_due(b, false);
     /* A dropped block stays sealed until the sweep reaches it. */
     if (b->state != OC_KV_SEALED || b->ns->dropped) {
         oc_kv_entry_remove(x->store, e);

@@ -131,7 +131,7 @@ void oc_kv_cache_retain(struct oc_kv_cache *c, struct oc_kv_retention_name name,
         r->parts[i].keys = oc_kv_keys_copy(at, parts[i].keys);
         r->key_count += parts[i].keys.count;
         at += oc_kv_keys_size(parts[i].keys);
-        parts[i].ns->refs++;
+        oc_kv_namespace_add_ref(parts[i].ns);
     }
     OC_CHECK(r->key_count <= OC_KV_REQUEST_KEYS && part_count <= OC_KV_REQUEST_PARTS);
     r->name.text.p = name.text.len > 0 ? memcpy(at, name.text.p, name.text.len) : at;

@@ -110,6 +110,6 @@ void oc_kv_cache_restore(struct oc_kv_cache *c, struct oc_kv_namespace *ns, stru
     for (size_t i = 0; i < to->piece_count; i++) {
         to->pieces[i].region->refs++;
     }
-    ns->refs++;
+    oc_kv_namespace_add_ref(ns);
     restore_step(r);
 }
