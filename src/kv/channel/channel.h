@@ -58,13 +58,13 @@ enum oc_kv_op {
     /* These have the name of a retention. RETAIN is also a LEASE with OC_KV_PREFETCH. */
     OC_KV_OP_RETAIN,
     OC_KV_OP_END_RETENTION,
-    /* These are sets with the name of a handoff, and report no keys. `id` is a time in ms. */
+    /* These are sets with the name of a handoff, and report no keys. */
     OC_KV_OP_PROMISE,
     OC_KV_OP_AWAIT_HANDOFF,
     OC_KV_OP_END_HANDOFF,
     /* A set that reports no keys. `beyond` of each part is `needed` of struct oc_kv_resume_part. */
     OC_KV_OP_RESUME_POINT,
-    /* It uses no cell. `id` is the tokens that a prompt wanted, and `lease` those that it got. */
+    /* It reports the tokens that a prompt wanted and those that it got, and uses no cell. */
     OC_KV_OP_COUNT_PROMPT,
     /* A set of one part, which is looked for on this manager only. `id` is a memory with a struct
      * oc_kv_removals. From the first such request on, that receives the namespace's removals. */
@@ -101,10 +101,18 @@ struct oc_kv_header {
     uint16_t op, flags;
     uint32_t cell, tag;
     uint32_t controls; /* how many control messages were sent before it */
-    /* Of the namespace, or for UNREGISTER of the memory. For RETAIN it is the time in ms, and for
-     * LEASE the time limit in ms or 0. */
-    uint32_t id;
-    uint64_t lease; /* chosen by the engine; 0: none */
+    union {
+        /* Of the namespace, or for UNREGISTER, CLOSE_MEMORY and FEED_FIND of the memory. */
+        uint32_t id;
+        /* How long a RETAIN or PROMISE lasts. The limit of an AWAIT_HANDOFF, or of a LEASE unless
+         * 0. */
+        uint32_t time_ms;
+        uint32_t wanted_tokens; /* COUNT_PROMPT */
+    };
+    union {
+        uint64_t lease;         /* chosen by the engine; 0: none */
+        uint64_t usable_tokens; /* COUNT_PROMPT */
+    };
     uint32_t key_count, hash_bytes;
     uint32_t piece_count, first_slot;
     uint32_t drops; /* the channel's, when the operation began */

@@ -577,8 +577,10 @@ void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,
                           uint32_t usable_tokens) {
     oc_kv_client_lock(c);
     if (c->link != NULL && (c->link->features & OC_KV_HAS_REPORTS) != 0) {
-        oc_kv_client_notify(c, c->link->serial, OC_KV_OP_COUNT_PROMPT, wanted_tokens,
-                            usable_tokens);
+        oc_kv_client_notify(c, c->link->serial,
+                            (struct oc_kv_header){.op = OC_KV_OP_COUNT_PROMPT,
+                                                  .wanted_tokens = wanted_tokens,
+                                                  .usable_tokens = usable_tokens});
     }
     oc_kv_client_unlock(c);
 }

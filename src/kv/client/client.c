@@ -115,12 +115,10 @@ int oc_kv_client_link(struct orbitkv_client *c, uint64_t now_ns, struct oc_kv_li
     return 0;
 }
 
-void oc_kv_client_notify(struct orbitkv_client *c, uint64_t serial, enum oc_kv_op op, uint32_t id,
-                         uint64_t lease) {
+void oc_kv_client_notify(struct orbitkv_client *c, uint64_t serial, struct oc_kv_header header) {
     static const struct oc_error full = {OC_E_UNAVAILABLE, "the manager is not reading requests"};
 
-    if (c->link != NULL && c->link->serial == serial &&
-        oc_kv_link_notify(c->link, op, id, lease) != 0) {
+    if (c->link != NULL && c->link->serial == serial && oc_kv_link_notify(c->link, header) != 0) {
         oc_kv_client_fail(c, c->link, &full); /* which releases everything */
     }
 }
@@ -201,7 +199,8 @@ int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client *
 }
 
 static void namespace_free(struct orbitkv_namespace *ns) {
-    oc_kv_client_notify(ns->client, ns->announced, OC_KV_OP_CLOSE_NAMESPACE, ns->id, 0);
+    oc_kv_client_notify(ns->client, ns->announced,
+                        (struct oc_kv_header){.op = OC_KV_OP_CLOSE_NAMESPACE, .id = ns->id});
     oc_list_remove(&ns->link);
     ns->client->namespace_count--;
     free(ns);

@@ -69,8 +69,7 @@ void oc_kv_client_check(struct orbitkv_client *c, struct oc_kv_link *l);
 /* Fails the link, unless it has failed before. */
 void oc_kv_client_fail(struct orbitkv_client *c, struct oc_kv_link *l, const struct oc_error *why);
 /* Sends a request without a result, if the link with that serial is still current. */
-void oc_kv_client_notify(struct orbitkv_client *c, uint64_t serial, enum oc_kv_op op, uint32_t id,
-                         uint64_t lease);
+void oc_kv_client_notify(struct orbitkv_client *c, uint64_t serial, struct oc_kv_header header);
 
 /* These do nothing the second time, and return as oc_kv_link_control. */
 int oc_kv_namespace_announce(struct orbitkv_namespace *ns, struct oc_kv_link *l);

@@ -236,7 +236,8 @@ static void await_close(struct orbitkv_client *c, uint32_t id) {
 
     l->refs++;
     if (oc_kv_link_request(l, &rq, &answer) != 0) {
-        oc_kv_client_notify(c, l->serial, OC_KV_OP_UNREGISTER, id, 0);
+        oc_kv_client_notify(c, l->serial,
+                            (struct oc_kv_header){.op = OC_KV_OP_UNREGISTER, .id = id});
         return;
     }
     while (l == c->link && !oc_kv_link_answered(l, &answer) && oc_mono_ns() < deadline_ns) {
@@ -341,7 +342,8 @@ void oc_kv_device_op_free(struct oc_kv_device_op *d) {
 
         if (--m->refs == 0) {
             unlist(m);
-            oc_kv_client_notify(m->client, m->announced, OC_KV_OP_UNREGISTER, m->id, 0);
+            oc_kv_client_notify(m->client, m->announced,
+                                (struct oc_kv_header){.op = OC_KV_OP_UNREGISTER, .id = m->id});
             destroy(m);
         }
     }

@@ -248,8 +248,8 @@ int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq,
     return r;
 }
 
-int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint64_t lease) {
-    struct oc_kv_request rq = {.header = {.op = (uint16_t)op, .id = id, .lease = lease}};
+int oc_kv_link_notify(struct oc_kv_link *l, struct oc_kv_header header) {
+    struct oc_kv_request rq = {.header = header};
 
     return write_request(l, &rq, 0);
 }

@@ -61,7 +61,7 @@ int oc_kv_link_control(struct oc_kv_link *l, const ProtobufCMessage *message, in
 int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq,
                        struct oc_kv_receipt *answer);
 /* A request that has no result. It may use room that the others leave free. */
-int oc_kv_link_notify(struct oc_kv_link *l, enum oc_kv_op op, uint32_t id, uint64_t lease);
+int oc_kv_link_notify(struct oc_kv_link *l, struct oc_kv_header header);
 /* Asks for the request's result now. OC_E_UNIMPLEMENTED if the manager cannot do that. */
 int oc_kv_link_finish(struct oc_kv_link *l, const struct oc_kv_receipt *answer);
 

@@ -46,7 +46,8 @@ void oc_kv_memory_free(struct orbitkv_client *c, struct oc_kv_memory *m) {
     if (!m->staging) {
         c->memory_count--;
     }
-    oc_kv_client_notify(c, m->announced, OC_KV_OP_UNREGISTER, m->id, 0);
+    oc_kv_client_notify(c, m->announced,
+                        (struct oc_kv_header){.op = OC_KV_OP_UNREGISTER, .id = m->id});
     oc_kv_staging_unpin(c, m);
     oc_shm_done(&m->shm);
     free(m);

@@ -526,7 +526,8 @@ static void end(struct orbitkv_op *op) {
         oc_kv_staging_give(op->ns->client, OC_TAKE(op->staging), op->finished == op->sent);
     }
     if (op->lease != 0 && op->sent > 0) {
-        oc_kv_client_notify(op->ns->client, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);
+        oc_kv_client_notify(op->ns->client, op->link->serial,
+                            (struct oc_kv_header){.op = OC_KV_OP_RELEASE, .lease = op->lease});
     }
     oc_kv_client_unlock(op->ns->client);
 }
@@ -653,7 +654,8 @@ void oc_kv_op_done(struct orbitkv_op *op) {
         oc_kv_set_release(op);
     }
     if (op->kind == OC_KV_OP_QUERY && op->sent > 0 && (op->blocks > 0 || op->finished < op->sent)) {
-        oc_kv_client_notify(c, op->link->serial, OC_KV_OP_RELEASE, 0, op->lease);
+        oc_kv_client_notify(c, op->link->serial,
+                            (struct oc_kv_header){.op = OC_KV_OP_RELEASE, .lease = op->lease});
     }
     if (op->device != NULL) {
         oc_kv_device_op_free(op->device);

@@ -78,7 +78,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     *part = (struct oc_kv_op_part){.first = first, .count = at - first};
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
-    rq.header.id = set->limit_ms;
+    rq.header.time_ms = set->limit_ms;
     if (set->request != 0) {
         rq.header.op = (uint16_t)set->request;
         rq.name = set->retention;
@@ -87,7 +87,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     } else if (set->retention.len > 0) {
         rq.header.flags |= first > 0 ? OC_KV_CONTINUES : 0;
         rq.header.op = set->ttl_ms > 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION;
-        rq.header.id = set->ttl_ms;
+        rq.header.time_ms = set->ttl_ms;
         rq.name = set->retention;
     }
     if (has_sets(op)) {
@@ -183,7 +183,8 @@ void oc_kv_set_release(struct orbitkv_op *op) {
     }
     oc_list_remove(&op->set->link);
     while (count-- > 0) {
-        oc_kv_client_notify(op->ns->client, op->link->serial, OC_KV_OP_RELEASE, 0,
-                            op->lease + count);
+        oc_kv_client_notify(
+            op->ns->client, op->link->serial,
+            (struct oc_kv_header){.op = OC_KV_OP_RELEASE, .lease = op->lease + count});
     }
 }

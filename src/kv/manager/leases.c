@@ -98,7 +98,7 @@ int oc_kv_session_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
         l->lease.instance = &s->budget;
     }
     if (h->op == OC_KV_OP_LEASE) {
-        l->lease.time.limit_ns = h->id * OC_NS_PER_MS;
+        l->lease.time.limit_ns = h->time_ms * OC_NS_PER_MS;
     }
     l->lease.rations = &s->engines->leased;
     l->lease.share = s->tenant;

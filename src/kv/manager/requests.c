@@ -230,12 +230,12 @@ static int start_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq
     const void *saver = (h->flags & OC_KV_SAVING) != 0 ? s : NULL;
 
     if (h->op == OC_KV_OP_AWAIT_HANDOFF) {
-        oc_kv_handoff_await(c, rq->name, h->id, parts, h->part_count, &occupy(s, h)->waiter);
+        oc_kv_handoff_await(c, rq->name, h->time_ms, parts, h->part_count, &occupy(s, h)->waiter);
         return 0;
     }
     if (h->op == OC_KV_OP_END_HANDOFF) {
         oc_kv_handoff_end(c, s->tenant, rq->name);
-    } else if (oc_kv_hints_promise(&c->hints, retention_of(s, rq), h->id, parts, h->part_count,
+    } else if (oc_kv_hints_promise(&c->hints, retention_of(s, rq), h->time_ms, parts, h->part_count,
                                    saver, err) != 0) {
         return err->code;
     }
@@ -318,7 +318,7 @@ static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     fill(slot, lease);
     if (h->op == OC_KV_OP_RETAIN) {
-        oc_kv_cache_retain(s->engines->cache, retention_of(s, rq), h->id, parts, count,
+        oc_kv_cache_retain(s->engines->cache, retention_of(s, rq), h->time_ms, parts, count,
                            &lease->lease, &slot->waiter);
         return 0;
     }
@@ -411,9 +411,9 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
         oc_kv_session_drop(s, &s->regions, h->id);
         return 0;
     case OC_KV_OP_COUNT_PROMPT:
-        oc_kv_count(s->engines->cache->metrics, OC_KV_M_WANTED_TOKENS, 0, h->id);
+        oc_kv_count(s->engines->cache->metrics, OC_KV_M_WANTED_TOKENS, 0, h->wanted_tokens);
         oc_kv_count(s->engines->cache->metrics, OC_KV_M_USABLE_TOKENS, 0,
-                    (int64_t)oc_min(h->lease, h->id));
+                    (int64_t)oc_min(h->usable_tokens, h->wanted_tokens));
         return 0;
     case OC_KV_OP_FINISH:
         if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {
