@@ -98,6 +98,29 @@ static int read_target(struct oc_kv_session *s, const struct oc_kv_request *rq,
     return 0;
 }
 
+static int read_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                    struct oc_kv_set_part ret[OC_KV_REQUEST_PARTS], struct oc_error *err) {
+    struct oc_kv_keys rest = rq->keys;
+    uint64_t key_count = 0;
+
+    for (size_t i = 0; i < rq->header.part_count; i++) {
+        const struct oc_kv_wire_part *p = &rq->parts[i];
+        const struct oc_kv_handle *handle = find_namespace(s, p->id, err);
+
+        if (handle == NULL) {
+            return err->code;
+        }
+        ret[i] = (struct oc_kv_set_part){handle->ns, oc_kv_keys_take(&rest, p->key_count),
+                                         (p->flags & OC_KV_PART_CHAIN) != 0,
+                                         (p->flags & OC_KV_PART_UNLINKED) != 0, p->beyond};
+        key_count += p->key_count;
+    }
+    if (key_count != rq->keys.count) {
+        return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
+    }
+    return 0;
+}
+
 /* ---- running ---- */
 
 static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
@@ -130,23 +153,12 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     oc_kv_engines_wake(s->engines, &s->polled_link);
 }
 
-static enum oc_kv_load_kind load_kind(const struct oc_kv_header *h) {
-    if (h->op == OC_KV_OP_LOOKUP || h->op == OC_KV_OP_FIND) {
-        return OC_KV_LOAD_LOOKUP;
-    }
-    if (h->op == OC_KV_OP_RETAIN || (h->op == OC_KV_OP_LEASE && (h->flags & OC_KV_PREFETCH) != 0)) {
-        return OC_KV_LOAD_PREFETCH;
-    }
-    return (h->flags & OC_KV_SLIDING) != 0 ? OC_KV_LOAD_SLIDING : OC_KV_LOAD_LEASE;
-}
-
 static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_header *h) {
     uint32_t bytes =
         REQUEST_BYTES + 2 * h->bytes + KEY_BYTES * h->key_count + PART_BYTES * h->part_count;
 
     s->slots[h->cell] = (struct oc_kv_slot){
         .waiter = {.done = on_done,
-                   .kind = load_kind(h),
                    .no_wait = (h->flags & OC_KV_NO_WAIT) != 0 || oc_kv_session_is_crowded(s)},
         .session = s,
         .tag = h->tag,
@@ -158,44 +170,40 @@ static struct oc_kv_slot *occupy(struct oc_kv_session *s, const struct oc_kv_hea
     return &s->slots[h->cell];
 }
 
-static void on_closed(void *waiter) {
-    on_done(waiter, (struct oc_kv_result){0});
-}
+/* Unless `lease` is NULL, the slot's load becomes the one that adds to it. */
+static struct oc_kv_waiter *occupy_for_load(struct oc_kv_session *s, const struct oc_kv_header *h,
+                                            enum oc_kv_load_kind kind,
+                                            struct oc_kv_session_lease *lease) {
+    struct oc_kv_slot *slot = occupy(s, h);
 
-static void close_memory(struct oc_kv_session *s, const struct oc_kv_header *h) {
-    const struct oc_kv_handle *memory = oc_map_find(&s->regions, oc_span(&h->id, sizeof h->id));
-    struct oc_kv_waiter *w = &occupy(s, h)->waiter;
-
-    if (memory != NULL && memory->region != NULL) {
-        memory->region->closed = on_closed;
-        memory->region->closed_arg = w;
-    } else {
-        on_closed(w);
-    }
-    oc_kv_session_drop(s, &s->regions, h->id);
-}
-
-static void on_dropped(void *waiter, const struct oc_error *err) {
-    on_done(waiter, (struct oc_kv_result){.error = err});
-}
-
-static void drop(struct oc_kv_session *s, const struct oc_kv_namespace *ns,
-                 struct oc_kv_waiter *w) {
-    struct oc_error err;
-
-    if (oc_kv_drop_start(s->engines->dropper, &ns->name, s->tenant, on_dropped, w, NULL, &err) !=
-        0) {
-        on_dropped(w, &err);
-    }
-}
-
-/* Makes the slot's operation the one that adds to the lease. */
-static void fill(struct oc_kv_slot *slot, struct oc_kv_session_lease *lease) {
+    slot->waiter.kind = kind;
     if (lease != NULL) {
         lease->filling = slot;
         slot->lease = lease;
         slot->extends = lease->lease.count > 0 || lease->lease.slider != NULL;
     }
+    return &slot->waiter;
+}
+
+static enum oc_kv_load_kind lease_kind(const struct oc_kv_header *h) {
+    return (h->flags & OC_KV_SLIDING) != 0 ? OC_KV_LOAD_SLIDING : OC_KV_LOAD_LEASE;
+}
+
+/* Completes a request that occupies no slot. */
+static void answer(struct oc_kv_session *s, const struct oc_kv_header *h, uint64_t blocks) {
+    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, blocks, 0, NULL);
+}
+
+static void refuse(struct oc_kv_session *s, const struct oc_kv_header *h,
+                   const struct oc_error *err) {
+    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, err->code, 0, 0, err->msg);
+}
+
+static void refuse_unknown(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    struct oc_error err;
+
+    (void)oc_error_set(&err, OC_E_UNIMPLEMENTED, "the manager has no operation %u", h->op);
+    refuse(s, h, &err);
 }
 
 static void note_use(struct oc_kv_cache *c, const struct oc_kv_namespace *ns,
@@ -223,217 +231,372 @@ static struct oc_kv_retention_name retention_of(const struct oc_kv_session *s,
         .continues = (rq->header.flags & OC_KV_CONTINUES) != 0};
 }
 
-static int start_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq,
-                         const struct oc_kv_set_part *parts, struct oc_error *err) {
-    const struct oc_kv_header *h = &rq->header;
-    struct oc_kv_cache *c = s->engines->cache;
-    const void *saver = (h->flags & OC_KV_SAVING) != 0 ? s : NULL;
+/* ---- operations without a result ---- */
 
-    if (h->op == OC_KV_OP_AWAIT_HANDOFF) {
-        oc_kv_handoff_await(c, rq->name, h->time_ms, parts, h->part_count, &occupy(s, h)->waiter);
-        return 0;
-    }
-    if (h->op == OC_KV_OP_END_HANDOFF) {
-        oc_kv_handoff_end(c, s->tenant, rq->name);
-    } else if (oc_kv_hints_promise(&c->hints, retention_of(s, rq), h->time_ms, parts, h->part_count,
-                                   saver, err) != 0) {
-        return err->code;
-    }
-    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, 0, 0, NULL);
-    return 0;
+static void release(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    oc_kv_session_release(s, h->lease);
 }
 
-static void mark_resume_point(struct oc_kv_session *s, const struct oc_kv_header *h,
-                              const struct oc_kv_set_part *given) {
-    struct oc_kv_resume_part parts[OC_KV_REQUEST_PARTS] = {0};
+static void close_namespace(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    oc_kv_session_drop(s, &s->namespaces, h->id);
+}
+
+static void unregister(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    oc_kv_session_drop(s, &s->regions, h->id);
+}
+
+static void count_prompt(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    oc_kv_count(s->engines->cache->metrics, OC_KV_M_WANTED_TOKENS, 0, h->wanted_tokens);
+    oc_kv_count(s->engines->cache->metrics, OC_KV_M_USABLE_TOKENS, 0,
+                (int64_t)oc_min(h->usable_tokens, h->wanted_tokens));
+}
+
+static void finish(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {
+        oc_kv_waiter_interrupt(&s->slots[h->cell].waiter, OC_KV_DEADLINE);
+    }
+}
+
+/* ---- operations on the session ---- */
+
+static void on_closed(void *waiter) {
+    on_done(waiter, (struct oc_kv_result){0});
+}
+
+static void close_memory(struct oc_kv_session *s, const struct oc_kv_request *rq) {
+    const struct oc_kv_header *h = &rq->header;
+    const struct oc_kv_handle *memory = oc_map_find(&s->regions, oc_span(&h->id, sizeof h->id));
+    struct oc_kv_waiter *w = &occupy(s, h)->waiter;
+
+    if (memory != NULL && memory->region != NULL) {
+        memory->region->closed = on_closed;
+        memory->region->closed_arg = w;
+    } else {
+        on_closed(w);
+    }
+    oc_kv_session_drop(s, &s->regions, h->id);
+}
+
+static void end_retention(struct oc_kv_session *s, const struct oc_kv_request *rq) {
+    answer(s, &rq->header, oc_kv_hints_release(&s->engines->cache->hints, retention_of(s, rq)));
+}
+
+/* ---- operations on one namespace ---- */
+
+static void lookup(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                   const struct oc_kv_handle *handle) {
+    struct oc_kv_waiter *w = occupy_for_load(s, &rq->header, OC_KV_LOAD_LOOKUP, NULL);
+
+    note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
+    oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, NULL, w);
+    predict(s, OC_KV_USE_LOOKUP, handle->ns, rq->keys, rq->parents, true);
+}
+
+static void query(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                  const struct oc_kv_handle *handle) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_session_lease *lease;
+    struct oc_error err;
+
+    if (oc_kv_session_lease(s, h, &lease, &err) != 0) {
+        refuse(s, h, &err);
+        return;
+    }
+    struct oc_kv_waiter *w = occupy_for_load(s, h, lease_kind(h), lease);
+    note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
+    oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, &lease->lease, w);
+    predict(s, OC_KV_USE_QUERY, handle->ns, rq->keys, rq->parents, true);
+}
+
+/* Every rank copies its own slots of the same blocks, which is one use of them. */
+static bool counts_as_use(const struct oc_kv_target *target) {
+    return target->first_slot == 0;
+}
+
+static void save(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                 const struct oc_kv_handle *handle) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_cache *cache = s->engines->cache;
+    struct oc_kv_session_lease *hold = NULL;
+    struct oc_kv_target target = {0};
+    struct oc_error err;
+
+    if (read_target(s, rq, handle->ns, &target, &err) != 0 ||
+        (h->lease != 0 && oc_kv_session_lease(s, h, &hold, &err) != 0)) {
+        refuse(s, h, &err);
+        return;
+    }
+    struct oc_kv_waiter *w = &occupy(s, h)->waiter;
+    if (counts_as_use(&target)) {
+        note_use(cache, handle->ns, rq->keys, rq->parents);
+    }
+    if ((h->flags & OC_KV_HAS_DROPS) != 0 && h->drops < handle->drops) {
+        /* The engine began this save before the namespace was dropped. */
+        oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
+        on_done(w, (struct oc_kv_result){0});
+    } else {
+        const struct oc_kv_save_request request = {handle->ns, rq->keys, rq->parents,
+                                                   hold != NULL ? &hold->lease : NULL};
+
+        oc_kv_cache_save(cache, request, &target, rq->block_ids, w);
+    }
+    if (counts_as_use(&target)) {
+        predict(s, OC_KV_USE_SAVE, handle->ns, rq->keys, rq->parents, true);
+    }
+}
+
+static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                    const struct oc_kv_handle *handle) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_target target = {0};
+    struct oc_error err;
+
+    if (read_target(s, rq, handle->ns, &target, &err) != 0) {
+        refuse(s, h, &err);
+        return;
+    }
+    struct oc_kv_waiter *w = &occupy(s, h)->waiter;
+    if (counts_as_use(&target)) {
+        note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
+    }
+    oc_kv_cache_restore(s->engines->cache, handle->ns, rq->keys, &target, rq->block_ids,
+                        &s->channel->reading, w);
+    if (counts_as_use(&target)) {
+        predict(s, OC_KV_USE_RESTORE, handle->ns, rq->keys, rq->parents, true);
+    }
+}
+
+static void on_dropped(void *waiter, const struct oc_error *err) {
+    on_done(waiter, (struct oc_kv_result){.error = err});
+}
+
+static void drop(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                 const struct oc_kv_handle *handle) {
+    struct oc_kv_dropper *dropper = s->engines->dropper;
+    struct oc_error err;
+
+    if (dropper == NULL) {
+        refuse_unknown(s, &rq->header);
+        return;
+    }
+    struct oc_kv_waiter *w = &occupy(s, &rq->header)->waiter;
+    if (oc_kv_drop_start(dropper, &handle->ns->name, s->tenant, on_dropped, w, NULL, &err) != 0) {
+        on_dropped(w, &err);
+    }
+}
+
+/* ---- operations on a set ---- */
+
+static void note_set_use(struct oc_kv_cache *c, const struct oc_kv_set_part *parts, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        note_use(c, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0});
+    }
+}
+
+static void predict_set(struct oc_kv_session *s, enum oc_kv_use use,
+                        const struct oc_kv_set_part *parts, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        predict(s, use, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0},
+                parts[i].chain && !parts[i].unlinked);
+    }
+}
+
+static void find_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                     const struct oc_kv_set_part *parts) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_waiter *w = occupy_for_load(s, h, OC_KV_LOAD_LOOKUP, NULL);
+
+    note_set_use(s->engines->cache, parts, h->part_count);
+    oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, NULL, w);
+    predict_set(s, OC_KV_USE_LOOKUP, parts, h->part_count);
+}
+
+static void lease_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                      const struct oc_kv_set_part *parts) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_session_lease *lease;
+    struct oc_error err;
+
+    if (oc_kv_session_lease(s, h, &lease, &err) != 0) {
+        refuse(s, h, &err);
+        return;
+    }
+    enum oc_kv_load_kind kind = lease_kind(h);
+    if ((h->flags & OC_KV_PREFETCH) != 0) {
+        kind = OC_KV_LOAD_PREFETCH;
+    }
+    struct oc_kv_waiter *w = occupy_for_load(s, h, kind, lease);
+    note_set_use(s->engines->cache, parts, h->part_count);
+    oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, &lease->lease, w);
+    if (kind != OC_KV_LOAD_PREFETCH) {
+        predict_set(s, OC_KV_USE_QUERY, parts, h->part_count);
+    }
+}
+
+static void retain(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                   const struct oc_kv_set_part *parts) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_session_lease *lease;
+    struct oc_error err;
+
+    if (oc_kv_session_lease(s, h, &lease, &err) != 0) {
+        refuse(s, h, &err);
+        return;
+    }
+    struct oc_kv_waiter *w = occupy_for_load(s, h, OC_KV_LOAD_PREFETCH, lease);
+    note_set_use(s->engines->cache, parts, h->part_count);
+    oc_kv_cache_retain(s->engines->cache, retention_of(s, rq), h->time_ms, parts, h->part_count,
+                       &lease->lease, w);
+}
+
+static void promise(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                    const struct oc_kv_set_part *parts) {
+    const struct oc_kv_header *h = &rq->header;
+    const void *saver = (h->flags & OC_KV_SAVING) != 0 ? s : NULL;
+    struct oc_error err;
+
+    if (oc_kv_hints_promise(&s->engines->cache->hints, retention_of(s, rq), h->time_ms, parts,
+                            h->part_count, saver, &err) != 0) {
+        refuse(s, h, &err);
+        return;
+    }
+    answer(s, h, 0);
+}
+
+static void await_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                          const struct oc_kv_set_part *parts) {
+    const struct oc_kv_header *h = &rq->header;
+
+    oc_kv_handoff_await(s->engines->cache, rq->name, h->time_ms, parts, h->part_count,
+                        &occupy(s, h)->waiter);
+}
+
+static void end_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                        const struct oc_kv_set_part *parts) {
+    (void)parts; /* a handoff ends as a whole */
+    oc_kv_handoff_end(s->engines->cache, s->tenant, rq->name);
+    answer(s, &rq->header, 0);
+}
+
+static void mark_resume_point(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                              const struct oc_kv_set_part *parts) {
+    const struct oc_kv_header *h = &rq->header;
+    struct oc_kv_resume_part point[OC_KV_REQUEST_PARTS] = {0};
 
     for (size_t i = 0; i < h->part_count; i++) {
-        parts[i] = (struct oc_kv_resume_part){given[i].ns, given[i].keys, given[i].beyond};
+        point[i] = (struct oc_kv_resume_part){parts[i].ns, parts[i].keys, parts[i].beyond};
     }
-    size_t superseded = oc_kv_mark_resume_point(parts, h->part_count);
-    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, superseded, 0, NULL);
+    size_t superseded = oc_kv_mark_resume_point(point, h->part_count);
+    answer(s, h, superseded);
 }
 
-static int find_for_feed(struct oc_kv_session *s, const struct oc_kv_header *h,
-                         const struct oc_kv_set_part *part, struct oc_error *err) {
-    struct oc_kv_handle *memory = find_handle(&s->regions, h->id, err);
+static void find_for_feed(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                          const struct oc_kv_set_part *part) {
+    static const struct oc_error not_one = {OC_E_INVALID, "a feed has one namespace"};
+    const struct oc_kv_header *h = &rq->header;
     uint8_t sources[OC_KV_REQUEST_KEYS];
+    struct oc_error err;
 
+    struct oc_kv_handle *memory = find_handle(&s->regions, h->id, &err);
     if (memory == NULL) {
-        return err->code;
+        refuse(s, h, &err);
+        return;
     }
     if (h->part_count != 1) {
-        return oc_error_set(err, OC_E_INVALID, "a feed has one namespace");
+        refuse(s, h, &not_one);
+        return;
     }
     if (memory->feed == NULL &&
-        oc_kv_feed_new(s->engines, s->tenant, part->ns, memory->region, &memory->feed, err) != 0) {
-        return err->code;
+        oc_kv_feed_new(s->engines, s->tenant, part->ns, memory->region, &memory->feed, &err) != 0) {
+        refuse(s, h, &err);
+        return;
     }
     size_t found = oc_kv_feed_find(memory->feed, part->ns, part->keys, sources);
     oc_kv_sources_write(s->sets, h->cell, sources, part->keys.count);
-    oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0, found, 0, NULL);
-    return 0;
+    answer(s, h, found);
 }
 
-static int start_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
-                     struct oc_error *err) {
-    const struct oc_kv_header *h = &rq->header;
-    struct oc_kv_set_part parts[OC_KV_REQUEST_PARTS];
-    struct oc_kv_session_lease *lease = NULL;
-    struct oc_kv_keys rest = rq->keys;
-    uint64_t key_count = 0;
-    size_t count = h->part_count;
+/* ---- dispatch ---- */
 
-    for (size_t i = 0; i < count; i++) {
-        const struct oc_kv_wire_part *p = &rq->parts[i];
-        const struct oc_kv_handle *handle = find_namespace(s, p->id, err);
+/* An operation has one of these functions, which says what is checked before it runs. All but the
+ * first get a free result cell, and must answer, refuse or occupy it. */
+struct op_handler {
+    void (*without_result)(struct oc_kv_session *s, const struct oc_kv_header *h);
+    void (*on_session)(struct oc_kv_session *s, const struct oc_kv_request *rq);
+    void (*on_namespace)(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                         const struct oc_kv_handle *handle);
+    void (*on_set)(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                   const struct oc_kv_set_part *parts);
+};
 
-        if (handle == NULL) {
-            return err->code;
-        }
-        parts[i] = (struct oc_kv_set_part){handle->ns, oc_kv_keys_take(&rest, p->key_count),
-                                           (p->flags & OC_KV_PART_CHAIN) != 0,
-                                           (p->flags & OC_KV_PART_UNLINKED) != 0, p->beyond};
-        key_count += p->key_count;
-    }
-    if (key_count != rq->keys.count) {
-        return oc_error_set(err, OC_E_INVALID, "the parts of a set do not add up to its keys");
-    }
-    if (h->op == OC_KV_OP_RESUME_POINT) {
-        mark_resume_point(s, h, parts);
-        return 0;
-    }
-    if (h->op == OC_KV_OP_FEED_FIND) {
-        return find_for_feed(s, h, parts, err);
-    }
-    if (oc_kv_op_is_handoff(h->op)) {
-        return start_handoff(s, rq, parts, err);
-    }
-    if (h->op != OC_KV_OP_FIND && oc_kv_session_lease(s, h, &lease, err) != 0) {
-        return err->code;
-    }
-    struct oc_kv_slot *slot = occupy(s, h);
-    for (size_t i = 0; i < count; i++) {
-        note_use(s->engines->cache, parts[i].ns, parts[i].keys, (struct oc_kv_keys){0});
-    }
-    fill(slot, lease);
-    if (h->op == OC_KV_OP_RETAIN) {
-        oc_kv_cache_retain(s->engines->cache, retention_of(s, rq), h->time_ms, parts, count,
-                           &lease->lease, &slot->waiter);
-        return 0;
-    }
-    bool counts = slot->waiter.kind != OC_KV_LOAD_PREFETCH;
-    oc_kv_load_start(&s->engines->cache->requests, parts, count,
-                     lease != NULL ? &lease->lease : NULL, &slot->waiter);
-    for (size_t i = 0; counts && i < count; i++) {
-        predict(s, h->op == OC_KV_OP_FIND ? OC_KV_USE_LOOKUP : OC_KV_USE_QUERY, parts[i].ns,
-                parts[i].keys, (struct oc_kv_keys){0}, parts[i].chain && !parts[i].unlinked);
-    }
-    return 0;
-}
+static const struct op_handler operations[] = {
+    [OC_KV_OP_RELEASE] = {.without_result = release},
+    [OC_KV_OP_CLOSE_NAMESPACE] = {.without_result = close_namespace},
+    [OC_KV_OP_UNREGISTER] = {.without_result = unregister},
+    [OC_KV_OP_COUNT_PROMPT] = {.without_result = count_prompt},
+    [OC_KV_OP_FINISH] = {.without_result = finish},
+    [OC_KV_OP_CLOSE_MEMORY] = {.on_session = close_memory},
+    [OC_KV_OP_END_RETENTION] = {.on_session = end_retention},
+    [OC_KV_OP_LOOKUP] = {.on_namespace = lookup},
+    [OC_KV_OP_QUERY] = {.on_namespace = query},
+    [OC_KV_OP_SAVE] = {.on_namespace = save},
+    [OC_KV_OP_RESTORE] = {.on_namespace = restore},
+    [OC_KV_OP_DROP] = {.on_namespace = drop},
+    [OC_KV_OP_FIND] = {.on_set = find_set},
+    [OC_KV_OP_LEASE] = {.on_set = lease_set},
+    [OC_KV_OP_RETAIN] = {.on_set = retain},
+    [OC_KV_OP_PROMISE] = {.on_set = promise},
+    [OC_KV_OP_AWAIT_HANDOFF] = {.on_set = await_handoff},
+    [OC_KV_OP_END_HANDOFF] = {.on_set = end_handoff},
+    [OC_KV_OP_RESUME_POINT] = {.on_set = mark_resume_point},
+    [OC_KV_OP_FEED_FIND] = {.on_set = find_for_feed},
+};
 
-static int start(struct oc_kv_session *s, const struct oc_kv_request *rq, struct oc_error *err) {
-    const struct oc_kv_header *h = &rq->header;
-    struct oc_kv_cache *cache = s->engines->cache;
-    struct oc_kv_session_lease *lease = NULL;
-    struct oc_kv_target target = {0};
-    bool copies = h->op == OC_KV_OP_SAVE || h->op == OC_KV_OP_RESTORE;
-    int r = 0;
+static void run_on_namespace(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                             const struct op_handler *op) {
+    struct oc_error err;
+    const struct oc_kv_handle *handle = find_namespace(s, rq->header.id, &err);
 
-    if ((h->op == OC_KV_OP_FIND || h->op == OC_KV_OP_LEASE || h->op == OC_KV_OP_RETAIN ||
-         h->op == OC_KV_OP_RESUME_POINT || h->op == OC_KV_OP_FEED_FIND ||
-         oc_kv_op_is_handoff(h->op)) &&
-        s->sets != NULL) {
-        return start_set(s, rq, err);
-    }
-    if (!copies && h->op != OC_KV_OP_LOOKUP && h->op != OC_KV_OP_QUERY &&
-        (h->op != OC_KV_OP_DROP || s->engines->dropper == NULL)) {
-        return oc_error_set(err, OC_E_UNIMPLEMENTED, "the manager has no operation %u", h->op);
-    }
-    const struct oc_kv_handle *handle = find_namespace(s, h->id, err);
     if (handle == NULL) {
-        return err->code;
+        refuse(s, &rq->header, &err);
+        return;
     }
-    if (copies) {
-        r = read_target(s, rq, handle->ns, &target, err);
+    op->on_namespace(s, rq, handle);
+}
+
+static void run_on_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                       const struct op_handler *op) {
+    struct oc_kv_set_part parts[OC_KV_REQUEST_PARTS];
+    struct oc_error err;
+
+    if (read_set(s, rq, parts, &err) != 0) {
+        refuse(s, &rq->header, &err);
+        return;
     }
-    if (r == 0 && (h->op == OC_KV_OP_QUERY || (h->op == OC_KV_OP_SAVE && h->lease != 0))) {
-        r = oc_kv_session_lease(s, h, &lease, err);
-    }
-    if (r != 0) {
-        return r;
-    }
-    struct oc_kv_lease *held = lease != NULL ? &lease->lease : NULL;
-    struct oc_kv_slot *slot = occupy(s, h);
-    if (!copies || target.first_slot == 0) {
-        note_use(cache, handle->ns, rq->keys, rq->parents);
-    }
-    if (h->op == OC_KV_OP_DROP) {
-        drop(s, handle->ns, &slot->waiter);
-    } else if (h->op == OC_KV_OP_SAVE && (h->flags & OC_KV_HAS_DROPS) != 0 &&
-               h->drops < handle->drops) {
-        oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
-        on_done(&slot->waiter, (struct oc_kv_result){0});
-    } else if (h->op == OC_KV_OP_SAVE) {
-        oc_kv_cache_save(cache,
-                         (struct oc_kv_save_request){handle->ns, rq->keys, rq->parents, held},
-                         &target, rq->block_ids, &slot->waiter);
-    } else if (h->op == OC_KV_OP_RESTORE) {
-        oc_kv_cache_restore(cache, handle->ns, rq->keys, &target, rq->block_ids,
-                            &s->channel->reading, &slot->waiter);
-    } else {
-        fill(slot, lease);
-        oc_kv_load_prefix(&cache->requests, handle->ns, rq->keys, held, &slot->waiter);
-    }
-    if (h->op != OC_KV_OP_DROP && target.first_slot == 0) {
-        predict(s,
-                h->op == OC_KV_OP_LOOKUP ? OC_KV_USE_LOOKUP
-                : !copies                ? OC_KV_USE_QUERY
-                : h->op == OC_KV_OP_SAVE ? OC_KV_USE_SAVE
-                                         : OC_KV_USE_RESTORE,
-                handle->ns, rq->keys, rq->parents, true);
-    }
-    return 0;
+    op->on_set(s, rq, parts);
 }
 
 int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *rq,
                           struct oc_error *err) {
+    static const struct op_handler unknown = {0};
     const struct oc_kv_header *h = &rq->header;
+    const struct op_handler *op = h->op < OC_ARRAY_LEN(operations) ? &operations[h->op] : &unknown;
 
-    switch (h->op) {
-    case OC_KV_OP_RELEASE:
-        oc_kv_session_release(s, h->lease);
+    if (op->without_result != NULL) {
+        op->without_result(s, h);
         return 0;
-    case OC_KV_OP_CLOSE_NAMESPACE:
-        oc_kv_session_drop(s, &s->namespaces, h->id);
-        return 0;
-    case OC_KV_OP_UNREGISTER:
-        oc_kv_session_drop(s, &s->regions, h->id);
-        return 0;
-    case OC_KV_OP_COUNT_PROMPT:
-        oc_kv_count(s->engines->cache->metrics, OC_KV_M_WANTED_TOKENS, 0, h->wanted_tokens);
-        oc_kv_count(s->engines->cache->metrics, OC_KV_M_USABLE_TOKENS, 0,
-                    (int64_t)oc_min(h->usable_tokens, h->wanted_tokens));
-        return 0;
-    case OC_KV_OP_FINISH:
-        if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {
-            oc_kv_waiter_interrupt(&s->slots[h->cell].waiter, OC_KV_DEADLINE);
-        }
-        return 0;
-    default:
-        break;
     }
     if (s->slots[h->cell].session != NULL) {
         return oc_error_set(err, OC_E_INVALID, "a request uses a result cell that is still in use");
     }
-    if (h->op == OC_KV_OP_CLOSE_MEMORY) {
-        close_memory(s, h);
-    } else if (h->op == OC_KV_OP_END_RETENTION) {
-        oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, 0,
-                            oc_kv_hints_release(&s->engines->cache->hints, retention_of(s, rq)), 0,
-                            NULL);
-    } else if (start(s, rq, err) != 0) {
-        oc_kv_cell_complete(&s->channel->cells[h->cell], h->tag, err->code, 0, 0, err->msg);
+    if (op->on_session != NULL) {
+        op->on_session(s, rq);
+    } else if (op->on_namespace != NULL) {
+        run_on_namespace(s, rq, op);
+    } else if (op->on_set != NULL && s->sets != NULL) {
+        run_on_set(s, rq, op);
+    } else {
+        refuse_unknown(s, h);
     }
     return 0;
 }
