@@ -47,7 +47,7 @@ static uint8_t *encode(const ProtobufCMessage *message, size_t *ret_len) {
     return bytes;
 }
 
-static ProtobufCMessage *decode(const ProtobufCMessageDescriptor *type, struct oc_span bytes) {
+ProtobufCMessage *oc_kv_decode(const ProtobufCMessageDescriptor *type, struct oc_span bytes) {
     return oc_kv_unpack(type, bytes, FIELDS_MAX);
 }
 
@@ -126,7 +126,7 @@ static void on_message(void *user, struct oc_span message) {
     struct oc_kv_call *call = user;
 
     if (call->messages++ == 0) {
-        call->reply = decode(call->reply_type, message);
+        call->reply = oc_kv_decode(call->reply_type, message);
     }
 }
 
@@ -332,7 +332,7 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
                                 const ProtobufCMessage *request)) {
-    ProtobufCMessage *request = decode(request_type, message);
+    ProtobufCMessage *request = oc_kv_decode(request_type, message);
 
     if (request == NULL) {
         struct oc_error err;

@@ -59,6 +59,9 @@ int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv
                      void *arg, struct oc_kv_ping **ret);
 void oc_kv_ping_drop(struct oc_kv_ping *ping); /* not inside `fn` */
 
+/* As oc_kv_unpack, with the field limit for messages between managers. */
+ProtobufCMessage *oc_kv_decode(const ProtobufCMessageDescriptor *type, struct oc_span bytes);
+
 /* Serves a unary method, from its `message` callback: decodes the request and passes it to
  * `handle`, which ends the call with oc_kv_reply or oc_kv_refuse. A request that cannot be decoded
  * gets INVALID_ARGUMENT. With mutual TLS, a bytes field named `requester` or `owner` must be the

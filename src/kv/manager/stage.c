@@ -236,7 +236,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
         return;
     }
     *s = (struct staged){.parked = {on_closed}, .manager = m, .call = call, .len = message.len};
-    s->rq = orbitkv__v1__authorize_transfer_request__unpack(NULL, message.len, message.p);
+    s->rq = (void *)oc_kv_decode(&orbitkv__v1__authorize_transfer_request__descriptor, message);
     oc_timer_init(&s->timer, m->loop, on_timeout);
     if (s->rq == NULL || !needs_ssd(s)) {
         oc_kv_source_authorize(call, message);
