@@ -113,7 +113,9 @@ enum oc_kv_where {
     OC_KV_FROM_SSD,
     OC_KV_FROM_PEER,
     OC_KV_FROM_SHARED,
-    OC_KV_SOURCES
+    OC_KV_SOURCES,
+    /* Only inside a load: the key should exist, but no tier has been asked where. */
+    OC_KV_UNLOCATED
 };
 
 /* A sealed block entered or left a manager (its pool and SSD together). Each such event takes the

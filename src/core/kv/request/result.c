@@ -122,6 +122,7 @@ static size_t tally_part(struct load_part *p, struct oc_kv_tally *t) {
         if (p->hits[i] == OC_KV_NOWHERE) {
             t->misses[p->keys[i].why]++;
         } else {
+            OC_CHECK(p->hits[i] < OC_KV_SOURCES);
             t->hits[p->hits[i]]++;
             p->hits[i] = (uint8_t)oc_min(p->hits[i], OC_KV_FROM_PEER);
             hits++;

@@ -21,13 +21,15 @@ static enum load_state end_part(struct oc_kv_load *l, enum oc_kv_reason why) {
     return LOAD_PLAN;
 }
 
-/* OC_KV_SOURCES if no key is left. */
-static uint64_t nearest_source(const struct load_part *p) {
-    uint64_t nearest = OC_KV_SOURCES;
+/* OC_KV_NOWHERE if no key is left. */
+static enum oc_kv_where nearest_source(const struct load_part *p) {
+    enum oc_kv_where nearest = OC_KV_NOWHERE;
 
     for (size_t i = 0; i < p->given.keys.count; i++) {
-        if (p->keys[i].found != OC_KV_NOWHERE) {
-            nearest = oc_min(nearest, p->keys[i].found);
+        enum oc_kv_where found = p->keys[i].found;
+
+        if (found != OC_KV_NOWHERE && (nearest == OC_KV_NOWHERE || found < nearest)) {
+            nearest = found;
         }
     }
     return nearest;
@@ -50,13 +52,13 @@ static bool shares_holder(struct oc_kv_load *l, enum oc_kv_where source, struct 
 static struct load_list choose_run(struct oc_kv_load *l) {
     const struct load_part *p = l->current;
     struct oc_kv_keys keys = p->given.keys;
-    uint64_t nearest = nearest_source(p);
+    enum oc_kv_where nearest = nearest_source(p);
     struct oc_kv_uuid holder = {0};
     bool whole = p->given.chain || l->ending != LOAD_UNINTERRUPTED;
 
     lists_clear(l);
     struct load_list list = list_begin(l);
-    for (size_t i = 0; nearest != OC_KV_SOURCES && keys.count > 0; i++) {
+    for (size_t i = 0; nearest != OC_KV_NOWHERE && keys.count > 0; i++) {
         struct oc_span hash = oc_kv_keys_next(&keys);
         enum oc_kv_where found = p->keys[i].found;
 

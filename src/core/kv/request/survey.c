@@ -189,7 +189,7 @@ enum load_state oc_kv_load_survey(struct oc_kv_load *l) {
     OC_CHECK(l->open_locates == 0);
     if (l->kind == OC_KV_LOAD_SLIDE) { /* Its keys exist, and the run finds out where. */
         for (size_t i = 0; i < l->key_count; i++) {
-            l->keys[i].found = OC_KV_FROM_DRAM;
+            l->keys[i].found = OC_KV_UNLOCATED;
         }
         return LOAD_PLAN;
     }
