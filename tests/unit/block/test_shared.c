@@ -375,6 +375,26 @@ static void a_drop_of_all_names_does_not_cover_a_root_that_is_lost_later(void **
     assert_true(drops_all(&(struct oc_kv_root){0}, 30, 0));
 }
 
+static bool has_mark(uint64_t number) {
+    struct oc_kv_digest mark = {"shared tier's generation"};
+
+    oc_store64(mark.bytes + sizeof mark.bytes - sizeof number, number);
+    return oc_kv_epochs_get(&store.epochs, &mark) == store.epochs.floor + 1;
+}
+
+/* SSDs and peers of earlier releases have these entries. */
+static void marks_keep_their_stored_form(void **state) {
+    struct oc_kv_root root = {0};
+
+    (void)state;
+    assert_false(drops_all(&root, 10, 0));
+    assert_true(has_mark(generation_at(10)));
+    assert_true(oc_kv_epochs_raise(&store.epochs, NULL, 15 * OC_NS_PER_S));
+    assert_true(oc_kv_root_await(&root, &store, true, 16 * OC_NS_PER_S));
+    assert_true(has_mark((UINT64_C(15000) << 22) + 2));
+    assert_true(drops_all(&root, 15, 0)); /* the same millisecond proves no order */
+}
+
 /* One table stands for those of two members, which exchange them. */
 static void members_with_different_roots_drop_once_each(void **state) {
     struct oc_kv_root a = {0}, b = {0};
@@ -486,6 +506,7 @@ int main(void) {
         TEST(a_lost_root_is_put_back_only_after_a_recent_read),
         TEST(each_change_of_the_generation_drops_all_names_once),
         TEST(a_restart_drops_all_names_only_in_another_generation),
+        TEST(marks_keep_their_stored_form),
         TEST(the_drop_of_another_manager_is_not_repeated),
         TEST(a_drop_of_all_names_does_not_cover_a_root_that_is_lost_later),
         TEST(members_with_different_roots_drop_once_each),

@@ -6,13 +6,10 @@
 
 /* After this long without a failure, the next pause is the shortest again. */
 #define CALM_NS (10 * OC_NS_PER_S)
-/* A mark's name is this text and a generation, which is odd, or a time, which is even and not 0. */
-#define MARK_TEXT  "shared tier's generation"
-#define MARK_BYTES (sizeof MARK_TEXT - 1)
 /* Above any clock, and below what a stored table may hold. */
 #define FLOOR_MAX (UINT64_C(1) << 62)
-/* 128 ms, so that managers which get their first blocks together make few marks. */
-#define UNSEEN_STEP oc_kv_generation(128 * OC_NS_PER_MS, 0)
+/* Times are rounded down, so managers that get their first blocks together make few marks. */
+#define EARLY_BLOCKS_STEP_MS 128u
 
 void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     if (now_ns < p->until_ns) {
@@ -26,8 +23,59 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns) {
     p->until_ns = now_ns + p->length_ns;
 }
 
+/* ---- marks ---- */
+
+/* Says since when blocks may exist here: since a generation began, or since a time at which the
+ * generation was unknown. */
+struct root_mark {
+    enum { MARK_GENERATION, MARK_TIME } kind;
+    union {
+        uint64_t generation;
+        uint64_t wall_ms;
+    };
+};
+
+static struct root_mark generation_mark(uint64_t generation) {
+    return (struct root_mark){.kind = MARK_GENERATION, .generation = generation};
+}
+
+static struct root_mark time_mark(uint64_t wall_ms) {
+    return (struct root_mark){.kind = MARK_TIME, .wall_ms = wall_ms};
+}
+
+static uint64_t generation_ms(uint64_t generation) {
+    return generation >> OC_KV_GENERATION_RANDOM_BITS;
+}
+
+/* SSDs and peers get a mark as an entry in the table of epochs. In place of a namespace's name it
+ * has this text and a number. An odd number is a generation. An even one is a time in the layout of
+ * a generation, with TIME_TAG for the random bits. Only the next three functions know this. */
+#define MARK_TEXT  "shared tier's generation"
+#define MARK_BYTES (sizeof MARK_TEXT - 1)
+#define TIME_TAG   2u
+
 static bool is_mark(const struct oc_kv_epoch *e) {
     return memcmp(e->name.bytes, MARK_TEXT, MARK_BYTES) == 0;
+}
+
+static struct oc_kv_digest encode_mark(struct root_mark m) {
+    struct oc_kv_digest name = {MARK_TEXT};
+
+    if (m.kind == MARK_GENERATION) {
+        oc_store64(name.bytes + MARK_BYTES, m.generation);
+    } else {
+        oc_store64(name.bytes + MARK_BYTES, m.wall_ms << OC_KV_GENERATION_RANDOM_BITS | TIME_TAG);
+    }
+    return name;
+}
+
+static struct root_mark decode_mark(const struct oc_kv_epoch *e) {
+    uint64_t number = oc_load64(e->name.bytes + MARK_BYTES);
+
+    if (number % 2 == 1) {
+        return generation_mark(number);
+    }
+    return time_mark(generation_ms(number));
 }
 
 static void copy_drops(struct oc_kv_epochs *to, const struct oc_kv_epochs *from) {
@@ -40,66 +88,76 @@ static void copy_drops(struct oc_kv_epochs *to, const struct oc_kv_epochs *from)
     }
 }
 
-/* Counts the other generations, and finds the earliest other mark of either kind. */
-static size_t other_marks(const struct oc_kv_epochs *t, uint64_t generation, uint64_t *earliest) {
-    size_t count = 0;
+struct other_marks {
+    size_t generations;
+    uint64_t earliest_ms; /* of either kind; UINT64_MAX if there is none */
+};
 
-    *earliest = UINT64_MAX;
+static struct other_marks marks_other_than(const struct oc_kv_epochs *t, struct root_mark own) {
+    const struct oc_kv_digest own_name = encode_mark(own);
+    struct other_marks others = {.earliest_ms = UINT64_MAX};
+
     for (const struct oc_kv_epoch *e = t->items; e < t->items + t->count; e++) {
-        uint64_t marked = oc_load64(e->name.bytes + MARK_BYTES);
-
-        if (is_mark(e) && marked != generation) {
-            count += marked % 2;
-            *earliest = marked < *earliest ? marked : *earliest;
+        if (!is_mark(e) || memcmp(&e->name, &own_name, sizeof own_name) == 0) {
+            continue;
+        }
+        const struct root_mark m = decode_mark(e);
+        if (m.kind == MARK_GENERATION) {
+            others.generations++;
+            others.earliest_ms = oc_min(others.earliest_ms, generation_ms(m.generation));
+        } else {
+            others.earliest_ms = oc_min(others.earliest_ms, m.wall_ms);
         }
     }
-    return count;
+    return others;
 }
 
-static struct oc_kv_digest mark_name(uint64_t generation) {
-    struct oc_kv_digest name = {MARK_TEXT};
-
-    oc_store64(name.bytes + MARK_BYTES, generation);
-    return name;
-}
-
-/* Returns whether the mark is new. None is made that would change nothing: one of two generations
- * differs from that of any root, and an earlier mark covers a time. */
-static bool mark(struct oc_kv_epochs *t, uint64_t generation) {
-    const struct oc_kv_digest name = mark_name(generation);
-    uint64_t earliest;
-
-    return generation != 0 && t->count < OC_KV_EPOCHS_MAX && t->floor < FLOOR_MAX &&
-           other_marks(t, generation, &earliest) < 2 &&
-           (generation % 2 == 1 || generation < earliest) &&
-           oc_kv_epochs_raise(t, &name, t->floor + 1);
+/* Returns whether the table has changed. Marks take entries that drops need, and serve only
+ * may_have_lost_drop. So a mark is left out if it could not change that answer for any root. */
+static bool add_mark(struct oc_kv_epochs *t, struct root_mark m) {
+    if (t->count >= OC_KV_EPOCHS_MAX || t->floor >= FLOOR_MAX) {
+        return false;
+    }
+    const struct other_marks others = marks_other_than(t, m);
+    /* Whichever generation a root has, one of two marked generations differs from it. */
+    if (others.generations >= 2) {
+        return false;
+    }
+    /* A time matters to the roots that began after it. Those also began after any earlier mark. */
+    if (m.kind == MARK_TIME && others.earliest_ms < m.wall_ms) {
+        return false;
+    }
+    /* It lies just above the floor, so the next drop of all names removes it with its blocks. */
+    const struct oc_kv_digest name = encode_mark(m);
+    return oc_kv_epochs_raise(t, &name, t->floor + 1);
 }
 
 /* Marks the time of a drop of all names that has removed the mark of the last known generation. */
 static bool mark_floor(const struct oc_kv_root *r, struct oc_kv_epochs *t) {
-    const struct oc_kv_digest name = mark_name(r->generation);
+    const struct oc_kv_digest name = encode_mark(generation_mark(r->generation));
 
     if (r->generation == 0 || oc_kv_epochs_get(t, &name) > t->floor) {
         return false;
     }
-    return mark(t, oc_kv_generation(t->floor, 0) + 2);
+    return add_mark(t, time_mark(t->floor / OC_NS_PER_MS));
 }
 
 /* Whether blocks here may be from the time of another generation, whose drops are unknown. */
 static bool may_have_lost_drop(const struct oc_kv_root *r, const struct oc_kv_epochs *t) {
-    uint64_t earliest;
-
     if (r->generation == 0 || r->dropped_all || OC_PLANT(KV_SHARED_KEEPS_OLD_BLOCKS)) {
         return false;
     }
-    return other_marks(t, r->generation, &earliest) > 0 || earliest < r->generation;
+    const struct other_marks others = marks_other_than(t, generation_mark(r->generation));
+    return others.generations > 0 || others.earliest_ms <= generation_ms(r->generation);
 }
+
+/* ---- the root ---- */
 
 /* The drop is dated after the start of the generation even if this clock is late, so that a mark of
  * its time causes no second drop. False if the epochs, which must be forged, cannot rise. */
 static bool drop_all(struct oc_kv_epochs *t, uint64_t generation, uint64_t fresh) {
-    uint64_t wall_ms = fresh >> OC_KV_GENERATION_RANDOM_BITS;
-    uint64_t began_ms = generation >> OC_KV_GENERATION_RANDOM_BITS;
+    uint64_t wall_ms = generation_ms(fresh);
+    uint64_t began_ms = generation_ms(generation);
 
     if (oc_kv_epochs_get(t, NULL) >= FLOOR_MAX) {
         return false;
@@ -126,11 +184,14 @@ bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outa
     }
     /* The floor is the wall time of the last drop of all names, which left no block. */
     uint64_t floor = oc_kv_store_epochs(store)->floor;
-    uint64_t since = oc_kv_generation(r->first_block != 0 && floor < wall_ns ? floor : wall_ns, 0);
+    uint64_t since_ms = wall_ns / OC_NS_PER_MS;
 
-    since = since / UNSEEN_STEP * UNSEEN_STEP + 2;
-    r->first_block = since > r->first_block ? since : r->first_block;
-    return outage && mark(oc_kv_store_edit_epochs(store), r->first_block);
+    if (r->has_early_blocks) {
+        since_ms = oc_min(since_ms, floor / OC_NS_PER_MS);
+    }
+    r->has_early_blocks = true;
+    r->early_blocks_ms = oc_max(r->early_blocks_ms, since_ms - since_ms % EARLY_BLOCKS_STEP_MS);
+    return outage && add_mark(oc_kv_store_edit_epochs(store), time_mark(r->early_blocks_ms));
 }
 
 /* A read has found that the root covers this version. */
@@ -158,7 +219,7 @@ static struct oc_kv_root_step adopt(struct oc_kv_root *r, struct oc_kv_epochs *t
     }
     r->generation = generation;
     /* The mark comes first, because the merge can fill the table. */
-    if (mark(t, generation)) {
+    if (add_mark(t, generation_mark(generation))) {
         step.raised = true;
     }
     /* A higher floor in the root removes the old blocks together with their marks. */
@@ -167,7 +228,7 @@ static struct oc_kv_root_step adopt(struct oc_kv_root *r, struct oc_kv_epochs *t
         step.dropped_all = drop_all(t, generation, fresh);
         r->dropped_all = true;
     }
-    if (mark(t, generation) || step.dropped || step.dropped_all) {
+    if (add_mark(t, generation_mark(generation)) || step.dropped || step.dropped_all) {
         step.raised = true;
     }
     return step;
@@ -192,7 +253,7 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
     } else if (r->generation != 0 &&
                (now_ns < r->seen_ns + OC_KV_ROOT_HOLD_NS || OC_PLANT(KV_SHARED_ROOT_PUT_BACK))) {
         step.restored = true;
-        step.raised = mark(oc_kv_store_edit_epochs(store), r->generation);
+        step.raised = add_mark(oc_kv_store_edit_epochs(store), generation_mark(r->generation));
         generation = r->generation;
     } else {
         step.raised = mark_floor(r, oc_kv_store_edit_epochs(store));

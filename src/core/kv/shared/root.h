@@ -39,15 +39,17 @@ void oc_kv_pause_begin(struct oc_kv_pause *p, uint64_t now_ns);
 
 /* Zeroed but for `timeout_ns`, it has not read the root. */
 struct oc_kv_root {
-    uint64_t timeout_ns;  /* of a read */
-    uint64_t first_block; /* its mark, if that came before the root; else 0 */
-    uint64_t generation;  /* 0: none is known */
-    uint64_t seen_ns;     /* when the last read that found it was sent */
+    uint64_t timeout_ns; /* of a read */
+    uint64_t generation; /* 0: none is known */
+    uint64_t seen_ns;    /* when the last read that found it was sent */
     uint64_t valid_until_ns;
     uint64_t stored_version; /* of the store's epochs: the last that the root was seen to cover */
     /* The last that it has covered for OC_KV_ROOT_HOLD_NS, and the next one with its due time. */
     uint64_t held_version, holding_version, holding_until_ns;
     uint64_t rewrite_ns;
+    /* Whether it had blocks before it knew a generation, and the wall time to mark for them. */
+    bool has_early_blocks;
+    uint64_t early_blocks_ms;
     /* It has dropped all names since it first read this generation. Later marks are of blocks that
      * are newer than that drop. They are ignored, or members that use different roots during a move
      * would drop in turn without end. */
