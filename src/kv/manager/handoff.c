@@ -1,6 +1,7 @@
-/* A wait works through its keys in order, with one call at a time. While the source is still
- * saving, it pauses at the first missing key and asks again from there. The source keeps no state
- * for it. */
+/* A wait works through its keys in order. If the source is this manager, it sleeps until blocks
+ * arrive or the handoff changes. A peer keeps no state for it, and is asked with one call at a
+ * time: while that is still saving, the wait pauses at the first missing key and asks again from
+ * there. */
 #include "kv/manager/handoff.h"
 
 #include <stdlib.h>
@@ -23,7 +24,8 @@ struct handoff_wait {
     struct oc_kv_cache *cache;
     struct oc_kv_waiter *waiter;
     struct address address;
-    struct oc_timer timer; /* a pause, or the ticks of a call */
+    struct oc_kv_wait local; /* for an engine of this manager */
+    struct oc_timer timer;   /* for a peer: a pause, or the ticks of a call */
     uint64_t deadline_ns, pause_ms;
     struct oc_kv_call *call;
     struct oc_kv_uuid callee;
@@ -96,6 +98,7 @@ static void finish(struct handoff_wait *w, const struct oc_error *error) {
     if (w->call != NULL) {
         oc_kv_call_drop(w->call);
     }
+    oc_kv_wait_cancel(&w->local);
     oc_timer_done(&w->timer);
     for (size_t i = 0; i < w->part_count; i++) {
         oc_kv_namespace_unref(w->cache->store, w->parts[i].ns);
@@ -207,7 +210,9 @@ static void await_own_engine(struct handoff_wait *w) {
     if (promise == NULL) {
         finish_without_source(w);
     } else if (promise->saver != NULL) {
-        pause_for_saves(w);
+        oc_kv_wait_begin(&w->cache->requests, &w->local,
+                         OC_KV_SIGNAL_SAVE | OC_KV_SIGNAL_FILL | OC_KV_SIGNAL_HANDOFF,
+                         w->deadline_ns);
     } else {
         finish(w, NULL);
     }
@@ -227,19 +232,25 @@ static void skip_local_keys(struct handoff_wait *w) {
     }
 }
 
-static void step(struct oc_timer *timer) {
-    struct handoff_wait *w = OC_CONTAINER(timer, struct handoff_wait, timer);
-
+static void step(struct handoff_wait *w) {
     if (w->call == NULL) {
         skip_local_keys(w);
     }
-    if (w->current == w->part_count || oc_loop_now(timer->loop).mono_ns >= w->deadline_ns) {
+    if (w->current == w->part_count || oc_loop_now(w->cache->loop).mono_ns >= w->deadline_ns) {
         finish(w, NULL);
     } else if (strcmp(w->address.source, oc_kv_handoff_source(w->cache)) == 0) {
         await_own_engine(w);
     } else {
         await_peer(w);
     }
+}
+
+static void on_timer(struct oc_timer *timer) {
+    step(OC_CONTAINER(timer, struct handoff_wait, timer));
+}
+
+static void on_woken(struct oc_kv_wait *wait) {
+    step(OC_CONTAINER(wait, struct handoff_wait, local));
 }
 
 void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t limit_ms,
@@ -275,8 +286,9 @@ void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t
         oc_kv_namespace_add_ref(parts[i].ns);
     }
     w->address = address_of(oc_span(memcpy(at, handoff.p, handoff.len), handoff.len));
-    oc_timer_init(&w->timer, c->loop, step);
+    oc_timer_init(&w->timer, c->loop, on_timer);
+    oc_kv_wait_init(&w->local, on_woken);
     waiter->interrupt = interrupt;
     waiter->operation = w;
-    step(&w->timer);
+    step(w);
 }

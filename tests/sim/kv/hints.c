@@ -203,6 +203,52 @@ static void hand_off(unsigned chain) {
     }
 }
 
+enum ending { BLOCKS_SAVED, SAVER_DONE, SAVER_GONE, RELEASED, EXPIRED, LATE, DROPPED, ENDINGS };
+
+/* A reader on the source's own manager sleeps, and each way for its wait to end wakes it. */
+static void hand_off_locally(unsigned chain, enum ending ending) {
+    struct sim_manager *m = sim.managers[1];
+    struct oc_kv_cache *c = &m->kv.cache;
+    const struct oc_kv_retention_name name = {.text = OC_SPAN_LIT("h"), .kind = OC_KV_HANDOFF};
+    const struct oc_span handoff = OC_SPAN_LIT("n001/h");
+    struct oc_kv_waiter waiter = {.done = on_awaited};
+    struct sim_keys k;
+    const struct oc_kv_set_part part = {.ns = m->namespaces[chain % SIM_NAMESPACES],
+                                        .keys = sim_keys(&k, chain, 0, LENGTH)};
+    uint64_t ttl_ms = ending == EXPIRED ? 550 : 60000, limit_ms = ending == LATE ? 550 : 60000;
+
+    sim_host_enter(m->host);
+    (void)oc_kv_retention_release(&c->hints.retentions, name); /* the last round's, if any */
+    OC_CHECK(oc_kv_hints_promise(&c->hints, name, ttl_ms, &part, 1, m, NULL) == 0);
+    oc_kv_handoff_await(c, handoff, limit_ms, &part, 1, &waiter);
+    sim_host_leave();
+    sim_world_run(500);
+    sim_host_enter(m->host);
+    if (waiter.done == NULL || (c->requests.awaited & OC_KV_SIGNAL_HANDOFF) == 0) {
+        sim_fail(SIM_WAITS, "the reader of a local handoff does not sleep");
+    }
+    if (ending == BLOCKS_SAVED) {
+        sim_engine_save(m, chain, 0, LENGTH);
+    } else if (ending == SAVER_DONE) {
+        OC_CHECK(oc_kv_hints_promise(&c->hints, name, ttl_ms, &part, 1, NULL, NULL) == 0);
+    } else if (ending == SAVER_GONE) {
+        oc_kv_retentions_forget_saver(&c->hints.retentions, 0, m);
+    } else if (ending == RELEASED) {
+        oc_kv_handoff_end(c, 0, handoff);
+    } else if (ending == DROPPED) {
+        OC_CHECK(oc_kv_epochs_raise(oc_kv_store_edit_epochs(c->store), &part.ns->name,
+                                    part.ns->epoch + 1));
+        oc_kv_store_apply_epochs(c->store);
+    }
+    sim_host_leave();
+    bool takes_time = ending == BLOCKS_SAVED || ending == EXPIRED || ending == LATE;
+    sim_world_run(takes_time ? 1000 : 2);
+    if (waiter.done != NULL) {
+        sim_host_enter(m->host);
+        sim_fail(SIM_WAITS, "ending %u has not woken the reader of a local handoff", ending);
+    }
+}
+
 void sim_hints(uint64_t seed) {
     sim.count = MANAGERS;
     sim_init(seed);
@@ -233,5 +279,8 @@ void sim_hints(uint64_t seed) {
     sim_world.hosts[0].group = 1; /* nobody reaches the catalog */
     for (unsigned round = 0; round < 6; round++) {
         hand_off(200 + round);
+    }
+    for (unsigned ending = 0; ending < ENDINGS; ending++) {
+        hand_off_locally(210 + ending, ending);
     }
 }

@@ -178,6 +178,25 @@ static void cut_unretained_parents(struct oc_kv_retentions *all) {
 
 /* ---- ending ---- */
 
+static void report_handoff_change(struct oc_kv_retentions *all) {
+    if (all->on_handoff_change != NULL) {
+        all->on_handoff_change(all);
+    }
+}
+
+static void set_saver(struct oc_kv_retentions *all, struct oc_kv_retention *r, const void *saver) {
+    if (r->saver != NULL && saver == NULL) {
+        report_handoff_change(all);
+    }
+    r->saver = saver;
+}
+
+/* A namespace that is dropped, or moves to another tenant, no longer leads to its handoffs. */
+static void on_namespace(void *retentions, const struct oc_kv_store_event *e) {
+    (void)e; /* each reader checks its own */
+    report_handoff_change(retentions);
+}
+
 static void holding_free(struct oc_kv_retentions *all, struct retained_set *h) {
     while (h->count > 0) {
         let_go(all, h);
@@ -224,6 +243,7 @@ static bool end(struct oc_kv_retentions *all, struct oc_kv_retention *r, bool wh
     if (!oc_list_empty(&r->holdings)) {
         return false;
     }
+    set_saver(all, r, NULL);
     OC_CHECK(oc_map_remove(&all->names[r->kind], oc_span(r->key, r->key_bytes)) == r);
     all->cursor = all->cursor == &r->link ? r->link.next : all->cursor;
     oc_list_remove(&r->link);
@@ -589,7 +609,7 @@ int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name
         }
     }
     oc_list_push_back(&all->shares[name.share].handoffs, &r->handoff_link);
-    r->saver = saver;
+    set_saver(all, r, saver);
     if (!end(all, r, false)) {
         prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
     }
@@ -610,7 +630,7 @@ void oc_kv_retentions_forget_saver(struct oc_kv_retentions *all, uint8_t share, 
         struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, handoff_link);
 
         if (r->saver == saver) {
-            r->saver = NULL;
+            set_saver(all, r, NULL);
         }
     }
 }
@@ -624,6 +644,7 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
     oc_list_init(&all->ending);
     oc_list_init(&all->marks);
     oc_kv_store_listen(store, OC_KV_ON_SEALED, &all->sealed, on_sealed, all);
+    oc_kv_store_listen(store, OC_KV_ON_NAMESPACE, &all->namespaces, on_namespace, all);
     for (size_t kind = 0; kind < OC_KV_RETENTION_KINDS; kind++) {
         oc_map_init(&all->names[kind], HOLDINGS_MAX, oc_kv_store_seed(store));
         oc_kv_ration_init(&all->holdings[kind], HOLDINGS_MAX, oc_kv_store_share_count(store));

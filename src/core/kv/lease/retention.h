@@ -45,7 +45,10 @@ enum oc_kv_retention_event {
 
 struct oc_kv_retentions {
     struct oc_kv_store *store;
-    struct oc_kv_listener sealed;
+    struct oc_kv_listener sealed, namespaces;
+    /* Called when oc_kv_promise_find may no longer give a handoff with a saver where it did. It
+     * must not use the retentions or the store. May be NULL. */
+    void (*on_handoff_change)(struct oc_kv_retentions *all);
     struct oc_kv_index index; /* of the marks; it is made for the first one */
     struct oc_kv_retention_share {
         uint64_t retain_limit_bytes, retained_bytes; /* of keys, whether or not the pool has them */

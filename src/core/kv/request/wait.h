@@ -12,11 +12,12 @@ struct oc_kv_requests;
 
 /* What a request can wait for. These are bits. */
 enum oc_kv_signal {
-    OC_KV_SIGNAL_UNPIN = 1, /* a block can be evicted again */
-    OC_KV_SIGNAL_MOVE = 2,  /* pooling has made room, or has found that it cannot */
-    OC_KV_SIGNAL_GAP = 4,   /* the catalog has answered about a gap, or is late */
-    OC_KV_SIGNAL_SAVE = 8,  /* a save has got its blocks, or has ended */
-    OC_KV_SIGNAL_FILL = 16, /* a fill that had room has ended or stalled */
+    OC_KV_SIGNAL_UNPIN = 1,    /* a block can be evicted again */
+    OC_KV_SIGNAL_MOVE = 2,     /* pooling has made room, or has found that it cannot */
+    OC_KV_SIGNAL_GAP = 4,      /* the catalog has answered about a gap, or is late */
+    OC_KV_SIGNAL_SAVE = 8,     /* a save has got its blocks, or has ended */
+    OC_KV_SIGNAL_FILL = 16,    /* a fill that had room has ended or stalled */
+    OC_KV_SIGNAL_HANDOFF = 32, /* a handoff may have ended, or its engine has stopped saving */
 };
 
 struct oc_kv_wait {

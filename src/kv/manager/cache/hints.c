@@ -157,10 +157,17 @@ uint64_t oc_kv_hints_release(struct oc_kv_hints *h, struct oc_kv_retention_name 
     return oc_kv_retention_release(&h->retentions, name);
 }
 
+static void on_handoff_change(struct oc_kv_retentions *all) {
+    struct oc_kv_cache *c = OC_CONTAINER(all, struct oc_kv_cache, hints.retentions);
+
+    oc_kv_requests_signal(&c->requests, OC_KV_SIGNAL_HANDOFF);
+}
+
 void oc_kv_hints_start(struct oc_kv_hints *h, struct oc_kv_store *store, struct oc_loop *loop,
                        uint64_t limit_bytes) {
     h->loop = loop;
     oc_kv_retentions_init(&h->retentions, store, limit_bytes);
+    h->retentions.on_handoff_change = on_handoff_change;
     oc_timer_init(&h->timer, loop, on_step);
     oc_list_init(&h->requests);
     oc_timer_init(&h->marker, loop, on_mark);

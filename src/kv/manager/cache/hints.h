@@ -22,6 +22,7 @@ struct oc_kv_hints {
     struct oc_timer marker;
 };
 
+/* `h` must be the member of a struct oc_kv_cache. */
 void oc_kv_hints_start(struct oc_kv_hints *h, struct oc_kv_store *store, struct oc_loop *loop,
                        uint64_t limit_bytes);
 /* Ends all retentions. */
