@@ -1,7 +1,13 @@
 /* Each call of oc_kv_admission_next is one pass over the queue, from the oldest query on. */
 #include "core/kv/lease/admission.h"
 
+#include "base/clock.h"
+#include "base/minmax.h"
 #include "base/plant.h"
+
+/* The end of one query makes all later ones stale. This pause between their measurements keeps a
+ * long queue from taking over the thread. */
+#define MEASURE_PAUSE_NS (20 * OC_NS_PER_MS)
 
 /* What the older queries of a pass are waiting for. */
 struct pass {
@@ -114,10 +120,15 @@ static bool may_go(const struct pass *p, const struct oc_kv_applicant *a) {
     return fits(a) && (!is_behind(p, a) || may_pass(a));
 }
 
+static uint64_t give_up_ns(const struct oc_kv_applicant *a) {
+    if (a->older_filling > 0) {
+        return a->deadline_ns; /* the queue has not stalled while an older query reads */
+    }
+    return oc_min(a->deadline_ns, a->moved_ns + a->stall_ns);
+}
+
 static bool has_waited_enough(const struct oc_kv_applicant *a, uint64_t now_ns) {
-    return now_ns >= a->deadline_ns ||
-           (a->older_filling == 0 && now_ns - a->moved_ns >= a->stall_ns) ||
-           OC_PLANT(KV_BUDGET_MISSES);
+    return now_ns >= give_up_ns(a) || OC_PLANT(KV_BUDGET_MISSES);
 }
 
 static void block_later_ones(struct pass *p, const struct oc_kv_applicant *a) {
@@ -191,6 +202,20 @@ struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t
         block_later_ones(&p, a);
     }
     return NULL;
+}
+
+uint64_t oc_kv_admission_due_ns(struct oc_kv_admission *q, uint64_t now_ns) {
+    uint64_t due_ns = UINT64_MAX;
+
+    oc_list_each (it, &q->waiting) {
+        const struct oc_kv_applicant *a = applicant_of(it);
+
+        due_ns = oc_min(due_ns, give_up_ns(a));
+        if (a->stale) {
+            due_ns = oc_min(due_ns, now_ns + MEASURE_PAUSE_NS);
+        }
+    }
+    return due_ns;
 }
 
 void oc_kv_admission_end(struct oc_kv_admission *q, struct oc_kv_applicant *a, uint64_t now_ns) {

@@ -50,6 +50,9 @@ void oc_kv_admission_join(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                           struct oc_kv_charge need, uint64_t now_ns);
 /* Removes and returns a query that has got its reservation or has given up, or NULL. */
 struct oc_kv_applicant *oc_kv_admission_next(struct oc_kv_admission *q, uint64_t now_ns);
+/* After that has returned NULL: when to call it again, unless a query joins or ends or the budget
+ * gets room before then. UINT64_MAX if nobody waits. */
+uint64_t oc_kv_admission_due_ns(struct oc_kv_admission *q, uint64_t now_ns);
 /* Counts a read for a lease that was admitted earlier, and whose number `a` has, until its end. */
 void oc_kv_admission_fill(struct oc_kv_admission *q, struct oc_kv_applicant *a);
 /* The query has stopped waiting or reading. It may be in any state, also zeroed. */

@@ -44,6 +44,12 @@ void oc_kv_lease_reserve(struct oc_kv_lease *l, struct oc_kv_charge total) {
     }
 }
 
+static void report_room(struct oc_kv_budget *b) {
+    if (b->on_room != NULL) {
+        b->on_room(b);
+    }
+}
+
 static void refund(struct oc_kv_lease *l, struct oc_kv_charge amount) {
     if (l->manager == NULL || (amount.manager | amount.instance) == 0) {
         return;
@@ -60,9 +66,7 @@ static void refund(struct oc_kv_lease *l, struct oc_kv_charge amount) {
     if (!l->gave_up && (l->manager->oldest_refund == 0 || l->number < l->manager->oldest_refund)) {
         l->manager->oldest_refund = l->number;
     }
-    if (l->manager->on_room != NULL) {
-        l->manager->on_room(l->manager);
-    }
+    report_room(l->manager);
 }
 
 void oc_kv_lease_unreserve(struct oc_kv_lease *l) {
@@ -156,9 +160,10 @@ size_t oc_kv_lease_shrink(struct oc_kv_lease *l, struct oc_kv_store *s, size_t c
         free(OC_TAKE(l->blocks));
         l->capacity = 0;
     }
-    if (l->count == 0 && l->manager != NULL) {
+    if (l->count == 0 && l->manager != NULL && l->passed > 0) {
         l->manager->passed -= l->passed;
         l->passed = 0;
+        report_room(l->manager); /* another small query may pass now */
     }
     return count;
 }

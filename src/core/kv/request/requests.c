@@ -7,8 +7,6 @@
 /* An attempt to find room may itself pin and unpin blocks. Without this delay, two requests that
  * find none would keep waking each other. */
 #define UNPIN_DELAY_NS OC_NS_PER_MS
-/* How often the limits on waiting for the budgets are checked. */
-#define ADMISSION_TICK_NS (20 * OC_NS_PER_MS)
 /* A block beyond these may be read twice. */
 #define ARRIVALS_MAX (1u << 18)
 
@@ -98,13 +96,15 @@ static void admit_next(struct oc_kv_wait *w) {
         oc_kv_requests_budget_changed(r);
         queued->admitted(queued);
     } else if (r->admission.count > 0) {
-        oc_kv_wait_begin(r, w, 0, now_ns + ADMISSION_TICK_NS);
+        oc_kv_wait_begin(r, w, 0, oc_kv_admission_due_ns(&r->admission, now_ns));
     }
 }
 
 void oc_kv_requests_budget_changed(struct oc_kv_requests *r) {
     if (r->admission.count > 0) {
         oc_kv_wait_begin(r, &r->next_admission, 0, OC_KV_NEXT_ITERATION);
+    } else {
+        oc_kv_wait_cancel(&r->next_admission);
     }
 }
 
