@@ -1,5 +1,5 @@
 replica_sources = files('clock.c', 'fetch.c', 'handoff.c', 'heat.c', 'jobs.c', 'layout.c', 'passes.c',
-  'pending.c', 'probes.c', 'purges.c', 'replica.c', 'serve.c', 'slice.c', 'wire.c', 'write.c', 'members/absence.c',
+  'pending.c', 'probes.c', 'purges.c', 'replica.c', 'room.c', 'serve.c', 'slice.c', 'wire.c', 'write.c', 'members/absence.c',
   'members/admission.c', 'members/check.c',
   'members/hints.c', 'members/journal.c', 'members/lease.c', 'members/members.c', 'members/merge.c', 'members/operator.c',
   'members/pace.c', 'members/progress.c', 'members/rejoin.c', 'members/rules.c', 'members/self.c',

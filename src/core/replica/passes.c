@@ -17,8 +17,9 @@ static bool plan_entry(const struct oc_replica_job *job, struct oc_span key,
     return copy->seq > oc_layout_trusted_after(job->slice.layout, ret, OC_USE_SERVE);
 }
 
-static void offer(struct oc_replica_job *job, uint32_t member, enum oc_item_op op,
-                  struct oc_span key, const struct oc_copy *copy) {
+/* NULL: the slice has failed. */
+static struct oc_task *offer(struct oc_replica_job *job, uint32_t member, enum oc_item_op op,
+                             struct oc_span key, const struct oc_copy *copy) {
     struct oc_replica_item item = {.op = op,
                                    .key = key,
                                    .stamp = copy->stamp,
@@ -30,6 +31,7 @@ static void offer(struct oc_replica_job *job, uint32_t member, enum oc_item_op o
         t->len = copy->len;
         oc_task_adapt_purge(t);
     }
+    return t;
 }
 
 static void drop(struct oc_replica_job *job, struct oc_span key, const struct oc_copy *copy,
@@ -118,8 +120,14 @@ static void visit_copy(void *arg, struct oc_span key, const struct oc_copy *copy
         return;
     }
     for (uint32_t i = 0; i < plan.count; i++) {
-        if (needs_copy(job->slice.layout, &plan, i)) {
-            offer(job, plan.parties[i], OC_ITEM_OFFER, key, copy);
+        if (!needs_copy(job->slice.layout, &plan, i)) {
+            continue;
+        }
+        struct oc_task *t = offer(job, plan.parties[i], OC_ITEM_OFFER, key, copy);
+
+        if (t != NULL) { /* A full member decides by these whether it takes the value. */
+            t->ask.item.len = key.len + copy->len;
+            t->ask.item.reads = copy->reads;
         }
     }
 }

@@ -62,6 +62,7 @@ void oc_replica_free(struct oc_replica *r) {
         oc_ref_put(&r->layout->ref);
     }
     oc_pending_free(r);
+    oc_room_reset(r);
     free(r->digest.sums);
     free(r->heat);
     free(r);

@@ -34,6 +34,11 @@ struct oc_copy {
 
 typedef void oc_copy_fn(void *arg, struct oc_span key, const struct oc_copy *copy);
 
+/* As oc_objects_room and oc_objects_favored_bytes of the store. */
+struct oc_store_space {
+    uint64_t free_bytes, favored_bytes;
+};
+
 enum oc_journal_mode {
     OC_JOURNAL_APPEND,
     OC_JOURNAL_NOTE, /* an append that need not survive a power loss, whatever -sync says */
@@ -68,6 +73,7 @@ struct oc_replica_env {
     /* As oc_objects_newest_put of the store. It must not wait. */
     uint64_t (*newest_put)(void *ctx);
     void (*raise_fence)(void *ctx, uint64_t fence); /* as oc_objects_raise_fence */
+    struct oc_store_space (*space)(void *ctx); /* NULL: the store has no limit */
 };
 
 /* One item for one member, and its reply. */

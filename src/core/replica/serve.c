@@ -66,6 +66,15 @@ static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp
            own.seq <= since && own.stamp > stamp;
 }
 
+static struct oc_claim *claim_of(struct oc_replica *r, uint64_t hash) {
+    return &r->claims[hash % OC_CLAIMS];
+}
+
+/* With the lock. A copy that found no room has left no entry that would refuse an earlier write. */
+static bool may_have_declined_later(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
+    return stamp < claim_of(r, oc_hash_key(key))->declined_stamp;
+}
+
 static void store(struct oc_ask *ask, enum oc_copy_kind kind, uint64_t since, uint64_t fence,
                   void (*done)(struct oc_ask *ask)) {
     const struct oc_replica_env *env = &ask->io->replica->env;
@@ -214,6 +223,8 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     bool takes = since != OC_NOT_HELD && !keeps_later(r, item->key, item->stamp, since);
     int rc = takes ? admit(r, item->key, item->stamp, true) : OC_E_EXISTS;
     uint64_t fence = r->fence;
+    bool outdated =
+        item->kind == OC_COPY_VALUE && may_have_declined_later(r, item->key, item->stamp);
 
     oc_members_step(r->members, (struct oc_members_event){
                                     .type = OC_MEMBERS_STORED,
@@ -221,7 +232,12 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
                                     .progress = {item->stamp, item->from_progress.put_seq}});
     oc_replica_unlock(r);
     if (rc == 0) {
-        store(ask, kind_to_store(r, l, item), since, fence, write_stored);
+        enum oc_copy_kind kind = kind_to_store(r, l, item);
+
+        if (outdated && kind == OC_COPY_VALUE) {
+            kind = OC_COPY_MISSING;
+        }
+        store(ask, kind, since, fence, write_stored);
         return;
     }
     /* The purge may not have come to the key yet, and the older value must go now. */
@@ -235,10 +251,6 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
 }
 
 /* ---- offers and pushes ---- */
-
-static struct oc_claim *claim_of(struct oc_replica *r, uint64_t hash) {
-    return &r->claims[hash % OC_CLAIMS];
-}
 
 /* The sender may now drop its hint or its log, so it must notice if we lose their effect. */
 static void answer_with_progress(struct oc_ask *ask, enum oc_answer what) {
@@ -264,12 +276,15 @@ static void want(struct oc_ask *ask) {
     oc_replica_lock(r);
     bool taken =
         r->ticked_ns < claim->ends_ns && ask->item.from != 0 && claim->from != ask->item.from;
+    enum oc_answer what = taken ? OC_ANSWER_LATER : oc_room_admit(r, &ask->item, claim);
 
-    if (!taken) {
-        *claim = (struct oc_claim){ask->item.from, r->ticked_ns + CLAIM_NS};
+    if (what == OC_ANSWER_WANT) {
+        claim->from = ask->item.from;
+        claim->ends_ns = r->ticked_ns + CLAIM_NS;
+        claim->hash = hash;
     }
     oc_replica_unlock(r);
-    answer_with_progress(ask, taken ? OC_ANSWER_LATER : OC_ANSWER_WANT);
+    answer_with_progress(ask, what);
 }
 
 static void marker_stored(struct oc_ask *ask) {
@@ -415,8 +430,9 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
     oc_replica_lock(r);
     uint64_t dirty_stamp = atomic_load(&r->dirty_stamp);
     uint64_t fence = r->fence;
+    bool outdated = stamp < dirty_stamp || may_have_declined_later(r, key, stamp);
     /* As in serve_write; the write's marker follows. */
-    bool doubtful = (header->pending && stamp < dirty_stamp) || keeps_later(r, key, stamp, since);
+    bool doubtful = (header->pending && outdated) || keeps_later(r, key, stamp, since);
     int rc;
 
     if (since == OC_NOT_HELD || doubtful) {
@@ -427,7 +443,10 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
         rc = admit(r, key, stamp, header->pending);
     }
     /* The claim outlasts the write to the store. */
-    claim_of(r, oc_hash_key(key))->ends_ns = r->ticked_ns + 1;
+    struct oc_claim *claim = claim_of(r, oc_hash_key(key));
+
+    claim->ends_ns = r->ticked_ns + 1;
+    oc_room_release(r, claim);
     oc_replica_unlock(r);
     if (rc != 0) {
         oc_replica_received(r, ticket);

@@ -75,7 +75,19 @@ struct oc_replica {
     /* Keys that we have just asked one sender for, so that a second one waits. */
     struct oc_claim {
         uint64_t from, ends_ns;
+        uint64_t hash;           /* of the last such key */
+        uint64_t bytes;          /* its part of room.promised_bytes */
+        uint64_t declined_stamp; /* the greatest of the copies that found no room */
     } claims[OC_CLAIMS];
+
+    struct oc_room { /* for the copies of one layout */
+        uint64_t generation;
+        uint64_t before_seq;                  /* the newest entry before the first of them */
+        uint64_t promised_bytes;              /* asked for, and not received yet */
+        uint64_t invalid_bytes, unread_bytes; /* of our entries, which they may still displace */
+        void *scan;                           /* which counts those */
+        bool counted, logged;
+    } room;
 
     struct { /* what a member sent, until the comparison is over */
         uint64_t *sums;
@@ -218,5 +230,14 @@ struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns,
                                        struct oc_overdue *ret);
 uint64_t oc_pending_oldest_stamp(const struct oc_replica *r); /* or UINT64_MAX */
 void oc_pending_free(struct oc_replica *r);
+
+/* ---- room.c, with the lock ---- */
+
+/* For an offered value that this node lacks: WANT, LATER, or DONE to decline it. */
+enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item *item,
+                             struct oc_claim *claim);
+/* The value has arrived. */
+void oc_room_release(struct oc_replica *r, struct oc_claim *claim);
+void oc_room_reset(struct oc_replica *r);
 
 #endif

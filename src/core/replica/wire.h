@@ -59,10 +59,10 @@ struct oc_replica_item {
     uint64_t primary;   /* WRITE: acknowledge only with all read leases */
     uint64_t age_us;    /* how far `stamp` was behind the sender's clock when it was sent */
     uint64_t from;      /* the sender's seat key; of a WRITE, only if the sender has stored it */
-    struct oc_span content_type;      /* WRITE: of `value` */
-    uint64_t epoch;                   /* FETCH: of the sender's layout */
-    uint64_t reads, len;              /* TOUCH: as in struct oc_copy */
-    uint64_t expiry_detail;           /* WRITE: core/seglog/expiry.h */
+    struct oc_span content_type; /* WRITE: of `value` */
+    uint64_t epoch;              /* FETCH: of the sender's layout */
+    uint64_t reads, len;         /* TOUCH: as in struct oc_copy; OFFER: `len` has the key too */
+    uint64_t expiry_detail;      /* WRITE: core/seglog/expiry.h */
     struct oc_progress from_progress; /* WRITE, PURGE: the sender's, once it has made the change */
 };
 

@@ -63,6 +63,11 @@ static bool has_evicted(void *ctx) {
     return atomic_load(&((struct oc_replication *)ctx)->evicted);
 }
 
+static struct oc_store_space space(void *ctx) {
+    return (struct oc_store_space){.free_bytes = oc_objects_room(store_of(ctx)),
+                                   .favored_bytes = oc_objects_favored_bytes(store_of(ctx))};
+}
+
 static void *scan_new(void *ctx, struct oc_span prefix) {
     return oc_scan_new(store_of(ctx), prefix, true);
 }
@@ -193,6 +198,7 @@ void oc_replica_storage_env(struct oc_replica_env *env) {
     env->raise_fence = raise_fence;
     env->time_s = time_s;
     env->has_evicted = has_evicted;
+    env->space = space;
     env->scan_new = scan_new;
     env->scan_next = scan_next;
     env->scan_free = scan_free;

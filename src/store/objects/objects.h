@@ -109,6 +109,11 @@ bool oc_objects_reclaim(struct oc_objects *s);
  * lock. */
 bool oc_objects_reclaim_wanted(struct oc_objects *s);
 
+/* About how many bytes can be written before a value is evicted; rather too few. No lock. */
+uint64_t oc_objects_room(struct oc_objects *s);
+/* How many bytes of unread values the policy may keep while it evicts read ones. No lock. */
+uint64_t oc_objects_favored_bytes(struct oc_objects *s);
+
 /* No sequence number given so far is greater, and all that follow are. Waits for an append. */
 uint64_t oc_objects_newest_version(struct oc_objects *s);
 /* No stamp in the store is greater, and some write had this one; 0: none had any. No lock. */

@@ -93,6 +93,22 @@ bool oc_objects_reclaim_wanted(struct oc_objects *s) {
     return s->cfg.reclaim && (atomic_load(&s->reclaim.wanted) || oc_reclaim_short(s));
 }
 
+uint64_t oc_objects_room(struct oc_objects *s) {
+    struct oc_seglog *log = &s->log;
+    uint64_t cap = oc_n_get(&log->space.cap), used = oc_n_get(&log->space.used);
+    /* Garbage is compacted before a value is evicted. Footers and the open segments remain. */
+    uint64_t compacted = (uint64_t)((double)oc_n_get(&log->live.total) / (1 - GARBAGE_MIN_SHARE)) +
+                         oc_n_get(&log->live.files) + 2 * oc_n_get(&log->live.key_cost) +
+                         (OC_STREAMS + 2) * log->segment_bytes;
+    /* Any write may reserve the next segment. */
+    uint64_t taken = (compacted < used ? compacted : used) + headroom(s, cap) + log->segment_bytes;
+
+    if (taken >= cap || (s->cfg.index_bytes != 0 && !oc_reclaim_index_has_room(s))) {
+        return 0;
+    }
+    return cap - taken;
+}
+
 int oc_reclaim_refused(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
 

@@ -21,6 +21,10 @@ uint64_t oc_reclaim_capacity(struct oc_objects *s) {
     return live < cap / 2 ? live : cap;
 }
 
+uint64_t oc_objects_favored_bytes(struct oc_objects *s) {
+    return s->cfg.policy == OC_EVICT_FIFO ? UINT64_MAX : live_bytes(s) / RECENT_SHARE;
+}
+
 void oc_reclaim_note_write(struct oc_objects *s, uint64_t version, uint64_t bytes) {
     oc_recent_note(&s->reclaim.recent, version, bytes, live_bytes(s) / RECENT_SHARE);
 }

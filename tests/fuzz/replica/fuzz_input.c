@@ -51,6 +51,11 @@ static uint32_t time_s(void *ctx) {
     return (uint32_t)(now_ns(ctx) / OC_NS_PER_S);
 }
 
+static struct oc_store_space space(void *ctx) {
+    (void)ctx;
+    return (struct oc_store_space){.free_bytes = 4096};
+}
+
 static bool has_evicted(void *ctx) {
     return time_s(ctx) % 2 == 0;
 }
@@ -183,9 +188,9 @@ static bool next_step(struct oc_span *rest, uint8_t *ret_type, struct oc_span *r
 }
 
 static void run_node(struct oc_span input) {
-    struct oc_replica_env env = {NULL,      now_ns,  now_ns,  nothing, nothing,     nothing,
-                                 event,     peek,    now_ns,  time_s,  has_evicted, scan_new,
-                                 scan_next, nothing, journal, touch,   now_ns,      raise_fence};
+    struct oc_replica_env env = {NULL,    now_ns, now_ns, nothing,     nothing,  nothing,   event,
+                                 peek,    now_ns, time_s, has_evicted, scan_new, scan_next, nothing,
+                                 journal, touch,  now_ns, raise_fence, space};
     struct oc_replica_io io = {NULL, NULL, ask, tell, ask, store, after, hello};
     struct oc_replica_config cfg = {.id = oc_span_str("a"),
                                     .addr = oc_span_str("a"),

@@ -62,3 +62,17 @@ void drain_as_a_join_ends_with_small_values(void) {
     sim.small_values = true;
     drain_as_a_join_ends();
 }
+
+/* Nodes decline most copies. Keys may miss, but no read may go back. */
+void change_a_full_cache(void) {
+    sim.full = sim.overlap = true;
+    rolling_restart();
+    for (uint32_t i = 1; i <= 3; i++) {
+        settle();
+        OC_CHECK(sim_node_drain(&sim.nodes[i]));
+        await(&sim.nodes[i], false);
+        start(&sim.nodes[i]);
+    }
+    settle();
+    sim.full = false;
+}

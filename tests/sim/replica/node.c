@@ -109,6 +109,12 @@ static uint32_t time_s(void *ctx) {
     return oc_objects_time_s(((struct sim_node *)ctx)->store);
 }
 
+/* Room comes and goes, so that an older copy can find some after a later one has not. */
+static struct oc_store_space space(void *ctx) {
+    (void)ctx;
+    return (struct oc_store_space){.free_bytes = sim.full && sim_chance(0.7) ? 0 : UINT64_MAX};
+}
+
 static bool has_evicted(void *ctx) {
     return ((struct sim_node *)ctx)->evicted;
 }
@@ -318,10 +324,10 @@ static void choose_seeds(struct sim_node *n) {
 }
 
 void sim_node_start(struct sim_node *n) {
-    struct oc_replica_env env = {n,           now_ns,     wall_ns,    lock,       unlock,
-                                 wake,        event,      peek,       newest_seq, time_s,
-                                 has_evicted, scan_new,   scan_next,  scan_free,  journal,
-                                 touch,       newest_put, raise_fence};
+    struct oc_replica_env env = {n,           now_ns,     wall_ns,     lock,       unlock,
+                                 wake,        event,      peek,        newest_seq, time_s,
+                                 has_evicted, scan_new,   scan_next,   scan_free,  journal,
+                                 touch,       newest_put, raise_fence, space};
     struct oc_objects_stats stats;
 
     sim_log("%s starts%s at factor %u", n->id, n->disk == NULL ? " empty" : "", n->factor);

@@ -50,6 +50,7 @@ void begin_overlap(void);
 void drain_while_joining(void);
 void join_while_draining(void);
 void drain_after_drain(void);
+void change_a_full_cache(void);
 void drain_as_a_join_ends(void);
 void drain_as_a_join_ends_with_small_values(void);
 

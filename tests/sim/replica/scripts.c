@@ -628,6 +628,9 @@ static void miss_the_end_of_a_drain(void) {
 
 const struct script sim_scripts[] = {
     SCRIPT(catch_up_slowly, 3, 3, 0),
+    SCRIPT(change_a_full_cache, 1, 4, 0),
+    SCRIPT(change_a_full_cache, 2, 4, 0),
+    SCRIPT(change_a_full_cache, 3, 4, 0),
     SCRIPT(change_during_a_split, 1, 4, REMOVES),
     SCRIPT(change_during_a_split, 2, 4, REMOVES),
     SCRIPT(change_during_a_split, 3, 5, REMOVES),

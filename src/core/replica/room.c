@@ -1,0 +1,146 @@
+/* Which copies a full node takes. To decline one has the same effect as if its sender had evicted
+ * it, whereas to take it may evict a value of this node.
+ *
+ * A copy is taken if it fits without eviction. Beyond that, an owner takes copies in exchange for
+ * its invalid entries, and copies that were read in exchange for its unread values. A stand-in
+ * exchanges nothing, because it drops the copies when their owner returns. */
+#include "base/hash.h"
+#include "core/replica/members.h"
+
+#define ENTRY_BYTES   128u  /* about what the store adds to a key and its value */
+#define COUNT_ENTRIES 1024u /* for each offer, since the lock is held */
+
+void oc_room_reset(struct oc_replica *r) {
+    if (r->room.scan != NULL) {
+        r->env.scan_free(r->room.scan);
+    }
+    r->room = (struct oc_room){0};
+    for (uint32_t i = 0; i < OC_CLAIMS; i++) {
+        r->claims[i].bytes = 0;
+    }
+}
+
+void oc_room_release(struct oc_replica *r, struct oc_claim *claim) {
+    r->room.promised_bytes -= claim->bytes;
+    claim->bytes = 0;
+}
+
+static void count_entry(void *arg, struct oc_span key, const struct oc_copy *copy) {
+    struct oc_replica *r = arg;
+    uint64_t bytes = key.len + copy->len + ENTRY_BYTES;
+
+    if (copy->seq <= oc_layout_since(r->layout, oc_fnv1a32(key))) {
+        r->room.invalid_bytes += bytes;
+    } else if (copy->reads == 0 && copy->seq <= r->room.before_seq) {
+        r->room.unread_bytes += bytes;
+    }
+}
+
+/* Returns whether the count is complete. */
+static bool count_entries(struct oc_replica *r, uint64_t favored_bytes) {
+    struct oc_room *room = &r->room;
+
+    if (room->counted) {
+        return true;
+    }
+    if (room->scan == NULL) {
+        room->scan = r->env.scan_new(r->env.ctx, OC_SPAN_EMPTY);
+    }
+    if (room->scan == NULL || r->env.scan_next(room->scan, COUNT_ENTRIES, count_entry, r)) {
+        return false;
+    }
+    r->env.scan_free(OC_TAKE(room->scan));
+    room->unread_bytes -= oc_lesser(room->unread_bytes, favored_bytes);
+    room->counted = true;
+    return true;
+}
+
+static bool spend(uint64_t *budget, uint64_t bytes) {
+    if (*budget < bytes) {
+        return false;
+    }
+    *budget -= bytes;
+    return true;
+}
+
+static bool is_stand_in(const struct oc_layout *l, struct oc_span key) {
+    struct oc_plan plan;
+
+    oc_layout_plan(l, oc_fnv1a32(key), &plan);
+    return (oc_plan_bit(&plan, l->self) & (plan.owners | plan.future)) == 0;
+}
+
+/* Only the copy pass states a length. That of release 0.3 does not, but a stop shows it too. */
+static bool is_from_copy_pass(const struct oc_layout *l, const struct oc_replica_item *item) {
+    if (item->op != OC_ITEM_OFFER) {
+        return false;
+    }
+    uint32_t from = oc_layout_find(l, item->from);
+
+    return item->len != 0 ||
+           (from != OC_NO_MEMBER && l->members[from].presence == OC_PRESENCE_STOPPING &&
+            is_stand_in(l, item->key));
+}
+
+/* An older value must be replaced, whether it is in the store or on its way there. */
+static bool may_decline(struct oc_replica *r, struct oc_span key, const struct oc_claim *claim) {
+    struct oc_copy own;
+
+    if (oc_members_phase(r->members).leftover_op == OC_ITEM_OFFER || oc_pending_last(r, key) != 0) {
+        return false;
+    }
+    if (claim->hash == oc_hash_key(key) && r->ticked_ns < claim->ends_ns) {
+        return false;
+    }
+    return !r->env.peek(r->env.ctx, key, &own) ||
+           own.seq <= oc_layout_since(r->layout, oc_fnv1a32(key));
+}
+
+static enum oc_answer exchange(struct oc_replica *r, const struct oc_replica_item *item,
+                               uint64_t bytes, uint64_t favored_bytes) {
+    if (is_stand_in(r->layout, item->key)) {
+        return OC_ANSWER_DONE;
+    }
+    if (!count_entries(r, favored_bytes)) {
+        return OC_ANSWER_LATER;
+    }
+    if (spend(&r->room.invalid_bytes, bytes) ||
+        (item->reads > 0 && spend(&r->room.unread_bytes, bytes))) {
+        return OC_ANSWER_WANT;
+    }
+    return OC_ANSWER_DONE;
+}
+
+enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item *item,
+                             struct oc_claim *claim) {
+    if (r->env.space == NULL || !is_from_copy_pass(r->layout, item)) {
+        return OC_ANSWER_WANT;
+    }
+    if (r->room.generation != r->layout->generation) {
+        oc_room_reset(r);
+        r->room.generation = r->layout->generation;
+        r->room.before_seq = r->env.newest_seq(r->env.ctx);
+    }
+    if (claim->bytes != 0 && claim->hash == oc_hash_key(item->key)) {
+        return OC_ANSWER_WANT; /* it has its room already */
+    }
+    struct oc_store_space space = r->env.space(r->env.ctx);
+    uint64_t bytes = item->len + ENTRY_BYTES;
+    enum oc_answer answer = OC_ANSWER_WANT;
+
+    if (r->room.promised_bytes + bytes > space.free_bytes && may_decline(r, item->key, claim)) {
+        answer = exchange(r, item, bytes, space.favored_bytes);
+    }
+    if (answer == OC_ANSWER_WANT) {
+        claim->bytes += bytes;
+        r->room.promised_bytes += bytes;
+    } else if (answer == OC_ANSWER_DONE) {
+        claim->declined_stamp = oc_greater(claim->declined_stamp, item->stamp);
+        if (!r->room.logged) {
+            r->env.event(r->env.ctx, false, "this node is full, and declines copies from others",
+                         OC_SPAN_EMPTY);
+        }
+        r->room.logged = true;
+    }
+    return answer;
+}
