@@ -5,7 +5,10 @@ import contextlib
 import itertools
 import os
 import random
+import shutil
+import signal
 import threading
+import time
 
 import grpc
 import pytest
@@ -13,6 +16,7 @@ from cluster import all_joined
 from harness import stubs, wait_for
 from history import LONG, wait_for_verdicts
 from test_replication import objects
+from test_replication_admin import cli_of, settled
 from test_replication_load import RELEASES, build_release
 from test_replication_operations import count, form, in_mount_namespace, probe_failure
 from test_replication_recovery import (
@@ -34,17 +38,21 @@ SHORT_SEED = 96  # two nodes stop, the third writes and is killed, and the other
 class Versions:
     """Writes rising numbers, and checks that no read is below the last that was acknowledged."""
 
-    def __init__(self):
+    def __init__(self, excuses_failed=False):
+        self.excuses_failed = excuses_failed
         self.numbers = itertools.count(1)
         self.acknowledged = dict.fromkeys(KEYS + BUSY_KEYS, 0)
+        self.failed = set()  # Such a write may take effect at any later time.
         self.hits = 0
 
     def write(self, client, key):
         number = next(self.numbers)
+        self.failed.add(number)
         if number % 5 == 0:
             client.delete(key, timeout=10)
         else:
             client.put(key, b"%d" % number, timeout=10)
+        self.failed.remove(number)
         self.acknowledged[key] = number
 
     def check(self, client, key):
@@ -52,6 +60,8 @@ class Versions:
         value = client.find(key, timeout=10)
         if value is not None:
             self.hits += 1
+            if self.excuses_failed and int(value) in self.failed:
+                return
             assert int(value) >= least, f"{key} is old"
 
 
@@ -99,6 +109,93 @@ def test_no_order_of_stops_and_starts_returns_an_old_value(cluster, factor):
             done.set()
         writer.result()
     assert versions.hits > len(KEYS)
+
+
+class Operator:
+    """Stops, kills and pauses nodes, replaces their disks and forgets them. One node keeps running
+    in each round, so that no new or removed node serves alone."""
+
+    def __init__(self, nodes, seed):
+        self.nodes, self.rng, self.paused = nodes, random.Random(seed), set()
+
+    def bring_back(self, node):
+        if node in self.paused:
+            node.signal(signal.SIGCONT)
+            self.paused.remove(node)
+        elif node.process is None:
+            node.start(wait_ready=False)
+
+    def step(self, node, keeper):
+        if node in self.paused:
+            what = "wake"
+        elif node.process is None:
+            what = self.rng.choice(["start", "erase", "forget"])
+        else:
+            what = self.rng.choice(["stop", "kill", "pause"])
+        print(what, node.node_id)
+        if what == "stop":
+            assert node.stop() == 0
+        elif what == "kill":
+            node.kill()
+        elif what == "pause":
+            self.paused.add(node)
+            node.signal(signal.SIGSTOP)
+        else:
+            if what == "erase":
+                shutil.rmtree(node.directory)
+            elif what == "forget":  # It is refused until the node counts as down.
+                print(cli_of(keeper)("cluster", "forget", node.node_id))
+            self.bring_back(node)
+
+    def run_round(self):
+        keeper, *others = self.rng.sample(self.nodes, len(self.nodes))
+        for _ in range(10):
+            self.step(self.rng.choice(others), keeper)
+            time.sleep(self.rng.choice([0.3, 2, 5, 8]))  # The length of an outage is an input.
+        for node in others:
+            self.bring_back(node)
+        settled(self.nodes)
+
+
+def use_ready_nodes(operator, versions, keys, done):
+    """Writes are rare, so that an old value lasts until it is read."""
+    while not done.wait(0.2):
+        node = random.choice(operator.nodes)
+        if node.process is None or node in operator.paused:
+            continue
+        with contextlib.suppress(grpc.RpcError, OSError), node.client() as client:
+            if probe_failure(node, "/ready/traffic") is None:
+                for key in random.sample(keys, 8):
+                    versions.check(client, key)
+                versions.write(client, random.choice(keys))
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("factor", [1, 2, 3])
+def test_new_disks_and_forgotten_members_return_no_old_value(cluster, factor):
+    """A round takes about 45 s; OC_ROUNDS=14 runs for ten minutes."""
+    seed = int(os.environ.get("OC_SEED", random.randrange(10**9)))
+    print(f"OC_SEED={seed}")
+    nodes = form(cluster(4, factor, "-lease-duration", "2s", "-join-timeout", "5m"))
+    operator, versions = Operator(nodes, seed), Versions(excuses_failed=True)
+    for _ in range(int(os.environ.get("OC_ROUNDS", "3"))):
+        check_and_overwrite(nodes[0], versions, KEYS)
+        done = threading.Event()
+        with concurrent.futures.ThreadPoolExecutor(2) as pool:
+            clients = [
+                pool.submit(use_ready_nodes, operator, versions, keys, done)
+                for keys in (KEYS[::2], KEYS[1::2])
+            ]
+            try:
+                operator.run_round()
+            finally:
+                done.set()
+            for client in clients:
+                client.result()
+    check_and_overwrite(nodes[0], versions, [])
+    print(f"{versions.hits} hits")
+    assert versions.hits > 0
 
 
 def test_a_restart_beside_a_dead_node_keeps_the_majority_and_the_values(cluster):
