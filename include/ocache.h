@@ -418,6 +418,12 @@ int ocache_cluster_forget(struct ocache_client *client, const char *node_id,
  * the client's addresses. */
 int ocache_cluster_forget_at(struct ocache_client *client, const char *address, const char *node_id,
                              const struct ocache_options *opt, struct ocache_error *err);
+/* The node at `address` (as for ocache_replication_get, but not NULL) serves the values again that
+ * it hides because `node_id` is down, and keeps them when that member is forgotten. They are old if
+ * the member took writes while the node was away. OCACHE_UNIMPLEMENTED from an earlier release. */
+int ocache_cluster_keep_values(struct ocache_client *client, const char *address,
+                               const char *node_id, const struct ocache_options *opt,
+                               struct ocache_error *err);
 /* The node at the client's only address leaves the cluster and stops; on return it has begun to.
  * OCACHE_FAILED_PRECONDITION when the client has several addresses. */
 int ocache_cluster_leave(struct ocache_client *client, const struct ocache_options *opt,
@@ -470,6 +476,12 @@ struct ocache_member {
     uint64_t hints;                   /* that the answering node holds for this member */
 };
 
+/* Zeros unless the member is down, and from a node of release 0.3 or earlier. */
+struct ocache_absence {
+    int hides_values;       /* the answering node hides values that the member may have replaced */
+    uint64_t removal_in_ms; /* until it removes the member, and drops those values */
+};
+
 /* What one node knows. */
 struct ocache_replication {
     const char *node_id;
@@ -483,6 +495,8 @@ struct ocache_replication {
     uint64_t values_sent, bytes_sent; /* in the background, since it started */
     const struct ocache_member *members;
     size_t member_count;
+    const struct ocache_absence *absences; /* one for each of `members` */
+    uint32_t ownerless_ppm;                /* millionths of the ring whose owners are all down */
 };
 
 /* Asks the node at `address`, which is one of the client's addresses or of an active node of its

@@ -37,12 +37,15 @@ static const char *status_name(int status) {
     return status >= 0 && status < (int)OC_ARRAY_LEN(names) ? names[status] : "UNKNOWN";
 }
 
-/* RFC 3339 in local time. */
+/* RFC 3339 in local time. A node that has left the ring has no time. */
 static const char *time_text(uint64_t unix_s, char dst[TIME_BYTES]) {
     time_t t = (time_t)unix_s;
     struct tm tm;
     size_t n = 0;
 
+    if (unix_s == 0) {
+        return "-";
+    }
     if (unix_s > INT64_MAX || localtime_r(&t, &tm) == NULL ||
         (n = strftime(dst, TIME_BYTES - 8, "%Y-%m-%dT%H:%M:%S", &tm)) == 0) {
         (void)snprintf(dst, TIME_BYTES, "%" PRIu64, unix_s);
@@ -450,27 +453,6 @@ static int watch(struct cli *cli, struct ocache_topology *before) {
 
 /* ---- what an operator says ---- */
 
-static int forget(struct cli *cli) {
-    struct ocache_options opt = cli_operation(cli);
-    struct ocache_topology *t = NULL;
-    struct ocache_error err = {0};
-    int rv = cli_topology(cli, &t, &err); /* finds the node */
-
-    ocache_topology_free(t);
-    if (rv != 0 ||
-        ocache_cluster_forget_at(cli->client, cli->node, cli->args[1], &opt, &err) != 0) {
-        return cli_failed("Forget", &err);
-    }
-    if (cli->opt->json) {
-        printf("{\n  \"forgotten\": ");
-        print_string(cli->args[1]);
-        printf("\n}\n");
-    } else {
-        puts("OK");
-    }
-    return cli_flush();
-}
-
 static int leave(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
     struct ocache_error err = {0};
@@ -505,7 +487,7 @@ static const struct {
     {"epoch", 1, print_epoch, NULL},
     {"owner", 2, print_owner, NULL},
     {"watch", 1, NULL, NULL},
-    {"forget", 2, NULL, forget},
+    {"forget", 2, NULL, cli_forget},
     {"leave", 1, NULL, leave},
     {"drain", 1, NULL, cli_drain},
 };

@@ -83,6 +83,10 @@
       "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \
     X(DURATION, interval_ns, "interval", "1s",                                                     \
       "Polling interval of 'cluster watch' and 'cluster drain'.", .commands = "cluster")           \
+    X(BOOL, keep_values, "keep-values", "false",                                                   \
+      "With 'cluster forget', keep the values that nodes hide because that member is absent. Old " \
+      "values return if it ran while another node was away. Name all absent members, as in a,b.",  \
+      .commands = "cluster")                                                                       \
     X(INT64, connection_pool_size, "connection-pool-size", "4",                                    \
       "Number of connections per address.", .commands = "bench", .min = 1, .max = 64)              \
     X(INT64, num_keys, "num-keys", "1000",                                                         \

@@ -61,6 +61,16 @@ static size_t index_of(const struct cli_survey *s, const char *id) {
     return at;
 }
 
+static void add_absence(struct cli_member *m, const struct ocache_absence *absence) {
+    if (absence->hides_values) {
+        m->hiding_nodes++;
+    }
+    if (absence->removal_in_ms != 0 &&
+        (m->removal_in_ms == 0 || absence->removal_in_ms < m->removal_in_ms)) {
+        m->removal_in_ms = absence->removal_in_ms;
+    }
+}
+
 static void add_report(struct cli_survey *s, const struct ocache_replication *report) {
     size_t count = s->report->member_count;
     size_t self = index_of(s, report->node_id);
@@ -70,19 +80,25 @@ static void add_report(struct cli_survey *s, const struct ocache_replication *re
         s->members[self].copy_total = report->copy_total;
     }
     for (size_t i = 0; i < report->member_count; i++) {
-        size_t at = report->members[i].hints > 0 ? index_of(s, report->members[i].id) : count;
+        size_t at = count;
 
+        if (report->members[i].hints > 0 || report->absences[i].removal_in_ms > 0) {
+            at = index_of(s, report->members[i].id);
+        }
         if (at < count) {
             s->members[at].hints += report->members[i].hints;
+            add_absence(&s->members[at], &report->absences[i]);
         }
     }
 }
 
 struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t) {
-    struct cli_survey s = {.report = ask(cli, cli->node)};
+    const char *first = cli->node;
+    struct cli_survey s = {.report = ask(cli, first)};
 
     for (size_t i = 0; i < t->node_count && i < FIRST_MAX && s.report == NULL; i++) {
-        s.report = ask(cli, t->nodes[i].listen_address);
+        first = t->nodes[i].listen_address;
+        s.report = ask(cli, first);
     }
     s.members = s.report != NULL ? calloc(s.report->member_count, sizeof *s.members) : NULL;
     if (s.members == NULL) {
@@ -98,13 +114,22 @@ struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_top
         s.members[i].seen = m;
         if (report != NULL) {
             add_report(&s, report);
+            s.members[i].report = report;
+            s.members[i].asked_at = m->address;
+        } else if (strcmp(m->id, s.report->node_id) == 0) {
+            s.members[i].report = s.report;
+            s.members[i].asked_at = first;
         }
-        ocache_replication_free(report);
     }
     return s;
 }
 
 void cli_survey_done(struct cli_survey *s) {
+    for (size_t i = 0; s->report != NULL && i < s->report->member_count; i++) {
+        if (s->members[i].report != s->report) {
+            ocache_replication_free(s->members[i].report);
+        }
+    }
     ocache_replication_free(s->report);
     free(s->members);
 }
@@ -119,6 +144,22 @@ const struct cli_member *cli_survey_find(const struct cli_survey *s, const char 
 }
 
 /* ---- text ---- */
+
+/* What a member announced before it crashed says nothing about it now. */
+static const char *presence_text(const struct ocache_member *m) {
+    if (m->health == OCACHE_HEALTH_DOWN && m->presence != OCACHE_PRESENCE_STOPPED) {
+        return "unknown";
+    }
+    return NAME_IN(presences, m->presence);
+}
+
+static void print_hidden(const struct cli_member *m) {
+    if (m->hiding_nodes > 0) {
+        printf("  Hidden: values that %s may have replaced, on %u node(s). They are dropped in "
+               "%" PRIu64 " s: start it, or see 'cluster forget --keep-values'\n",
+               OC_SHOWN(m->seen->id), m->hiding_nodes, m->removal_in_ms / 1000);
+    }
+}
 
 static void print_progress(const struct cli_member *m) {
     if (m->copy_total == 0) {
@@ -153,17 +194,17 @@ static void print_members(const struct cli_survey *s) {
         print_cell(m->id, id_width);
         print_cell(m->zone[0] != 0 ? m->zone : "-", zone_width);
         printf("  %-7s  %-8s  %-11s  %-12" PRIu64 "  ", NAME_IN(healths, m->health),
-               NAME_IN(roles, m->role), NAME_IN(presences, m->presence), s->members[i].hints);
+               NAME_IN(roles, m->role), presence_text(m), s->members[i].hints);
         print_progress(&s->members[i]);
     }
 }
 
 /* Rounded up, so that only nothing shows as 0. */
-static void print_share(const char *name, uint32_t ppm, bool filling) {
+static void print_share(const char *name, uint32_t ppm, const char *before, const char *after) {
     uint64_t tenths = ((uint64_t)ppm + 999) / 1000;
 
-    printf("  %s: %s%" PRIu64 ".%" PRIu64 "%% of the ring%s\n", name, filling ? "at most " : "",
-           tenths / 10, tenths % 10, filling ? ", while members are filling" : "");
+    printf("  %s: %s%" PRIu64 ".%" PRIu64 "%% of the ring%s\n", name, before, tenths / 10,
+           tenths % 10, after);
 }
 
 /* A member that is filling counts as having no copies, although it may lack only some ranges. */
@@ -174,6 +215,22 @@ static bool any_filling(const struct ocache_replication *r) {
         }
     }
     return false;
+}
+
+static void print_shares(const struct ocache_replication *r) {
+    if (any_filling(r)) {
+        print_share("Under-replicated", r->under_replicated_ppm, "at most ",
+                    ", while members are filling");
+    } else {
+        print_share("Under-replicated", r->under_replicated_ppm, "", "");
+    }
+    if (r->ownerless_ppm == 0) {
+        print_share("Unavailable", r->unavailable_ppm, "", "");
+        return;
+    }
+    print_share("No owner up", r->ownerless_ppm, "",
+                "; its keys miss unless they were handed over or written since");
+    print_share("Unavailable", r->unavailable_ppm, "", " (errors, not misses)");
 }
 
 void cli_survey_print(const struct cli_survey *s) {
@@ -190,10 +247,10 @@ void cli_survey_print(const struct cli_survey *s) {
         puts(", because a node of the ring does not replicate");
     } else {
         putchar('\n');
-        print_share("Under-replicated", r->under_replicated_ppm, any_filling(r));
-        print_share("Unavailable", r->unavailable_ppm, false);
+        print_shares(r);
     }
     for (size_t i = 0; i < r->member_count; i++) {
+        print_hidden(&s->members[i]);
         if (r->members[i].wait != OCACHE_WAIT_NONE) {
             printf("  Waiting for %s, which %s\n", OC_SHOWN(r->members[i].id),
                    cli_wait_reason(r->members[i].wait));
@@ -209,7 +266,7 @@ void cli_member_print(const struct cli_member *m) {
     }
     printf("Zone: %s\nHealth: %s\nRole: %s\nPresence: %s\nHints For It: %" PRIu64 "\nCopying: ",
            OC_SHOWN(m->seen->zone[0] != 0 ? m->seen->zone : "-"), NAME_IN(healths, m->seen->health),
-           NAME_IN(roles, m->seen->role), NAME_IN(presences, m->seen->presence), m->hints);
+           NAME_IN(roles, m->seen->role), presence_text(m->seen), m->hints);
     print_progress(m);
 }
 
@@ -224,6 +281,8 @@ void cli_member_print_json(const struct cli_member *m) {
     printf(", \"health\": \"%s\", \"role\": \"%s\", \"presence\": \"%s\", \"wait\": \"%s\"",
            NAME_IN(healths, seen->health), NAME_IN(roles, seen->role),
            NAME_IN(presences, seen->presence), cli_wait_name(seen->wait));
+    printf(", \"hiding_nodes\": %u, \"removal_in_ms\": %" PRIu64, m->hiding_nodes,
+           m->removal_in_ms);
     printf(", \"hints\": %" PRIu64 ", \"copy_done\": %" PRIu64 ", \"copy_total\": %" PRIu64 "}",
            m->hints, m->copy_done, m->copy_total);
 }
@@ -234,6 +293,7 @@ void cli_survey_print_json(const struct cli_survey *s) {
     cli_print_json_text("{\n    \"node_id\": ", r->node_id);
     printf(",\n    \"mode\": \"%s\",\n    \"factor\": %" PRIu32 ",\n    \"next_factor\": %" PRIu32,
            NAME_IN(modes, r->mode), r->factor, r->next_factor);
+    printf(",\n    \"ownerless\": %g", r->ownerless_ppm / 1e6);
     printf(",\n    \"under_replicated\": %g,\n    \"unavailable\": %g,\n    \"members\": [",
            r->under_replicated_ppm / 1e6, r->unavailable_ppm / 1e6);
     for (size_t i = 0; i < r->member_count; i++) {

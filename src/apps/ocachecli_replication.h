@@ -5,9 +5,13 @@
 #include "apps/ocachecli.h"
 
 struct cli_member {
-    const struct ocache_member *seen; /* as the first node reports it */
-    uint64_t hints;                   /* that all nodes which answered hold for it */
-    uint64_t copy_done, copy_total;   /* as it reports itself */
+    const struct ocache_member *seen;  /* as the first node reports it */
+    uint64_t hints;                    /* that all nodes which answered hold for it */
+    uint64_t copy_done, copy_total;    /* as it reports itself */
+    unsigned hiding_nodes;             /* that hide values because it is absent */
+    uint64_t removal_in_ms;            /* the least that a node reports; 0: none does */
+    struct ocache_replication *report; /* its own; NULL if it is down or has not answered */
+    const char *asked_at;              /* the address that gave it; may point into the topology */
 };
 
 /* One node's report, with the hints and the progress of every member that is up. */
@@ -19,6 +23,8 @@ struct cli_survey {
 struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t);
 void cli_survey_done(struct cli_survey *s);
 const struct cli_member *cli_survey_find(const struct cli_survey *s, const char *id);
+
+int cli_forget(struct cli *cli);
 
 /* The two that print text print nothing without a report or a member. */
 void cli_survey_print(const struct cli_survey *s);

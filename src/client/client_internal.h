@@ -50,6 +50,7 @@ enum cl_kind {
     CL_DRAIN,
     CL_REPLICATION, /* key: a node's address, or nothing */
     CL_INFO,        /* likewise */
+    CL_KEEP_VALUES, /* key: a node's address; value: the request, encoded */
     CL_CHANGE,      /* a deletion or a TTL change of ocache.v1; its puts are CL_PUT[_STREAM] */
     CL_CHANGE_BATCH,
     CL_GET_BATCH,

@@ -123,6 +123,7 @@ struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op
     case CL_TOPOLOGY:
     case CL_REPLICATION:
     case CL_INFO:
+    case CL_KEEP_VALUES:
         return op->key.len > 0 ? at_address(c, op->key) : next_in_turn(c, op);
     case CL_LIST:
     case CL_LIST_VALUES:

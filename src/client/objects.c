@@ -430,6 +430,35 @@ int ocache_cluster_forget_at(struct ocache_client *client, const char *address, 
     return rv != 0 ? rv : tell(client, CL_FORGET, oc_span_str(node_id), addr, opt, err);
 }
 
+int ocache_cluster_keep_values(struct ocache_client *client, const char *address,
+                               const char *node_id, const struct ocache_options *opt,
+                               struct ocache_error *err) {
+    uint8_t request[1024]; /* the most that a node accepts */
+    struct oc_pb_writer pb = oc_pb_writer(request, sizeof request);
+    size_t addr = find_address(client, address);
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv != 0) {
+        return rv;
+    }
+    if (address == NULL || address[0] == 0 ||
+        (addr == SIZE_MAX && ocache_client_mode(client) != OCACHE_MODE_CLUSTER) ||
+        oc_pb_bytes_opt_size(1, oc_span_str(node_id)) > sizeof request) {
+        return cl_error_set(err, OCACHE_INVALID_ARGUMENT, "the address or the node id is invalid");
+    }
+    oc_pb_put_bytes_opt(&pb, 1, oc_span_str(node_id));
+    struct cl_waiter w = CL_WAITER_INIT;
+    struct cl_op *op = cl_op_new(client, CL_KEEP_VALUES, opt, oc_span_str(address), OC_SPAN_EMPTY,
+                                 OC_SPAN_EMPTY, oc_span(request, (size_t)(pb.p - request)));
+
+    if (op != NULL) {
+        op->addr = addr;
+    }
+    rv = ask(op, &w, err);
+    cl_waiter_done(&w);
+    return rv;
+}
+
 int ocache_cluster_leave(struct ocache_client *client, const struct ocache_options *opt,
                          struct ocache_error *err) {
     int rv = cl_refuse_on_loop(client, err);

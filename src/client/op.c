@@ -36,6 +36,8 @@ static const char *path_of(const struct cl_op *op) {
         return "/ocache.v1.Objects/Stat";
     case CL_FORGET:
         return "/ocache.v1.Cluster/Forget";
+    case CL_KEEP_VALUES:
+        return "/ocache.v1.Cluster/KeepValues";
     case CL_LEAVE:
         return "/ocache.v1.Cluster/Leave";
     case CL_DRAIN:
@@ -196,7 +198,8 @@ static void finish_later(struct cl_op *op, int code, const char *text) {
 /* Two, or one for each node of a cluster. An operation for one certain node has two. */
 static size_t tries_of(const struct cl_op *op) {
     size_t nodes = op->client->cluster.node_count;
-    bool by_address = op->kind == CL_TOPOLOGY || op->kind == CL_REPLICATION || op->kind == CL_INFO;
+    bool by_address = op->kind == CL_TOPOLOGY || op->kind == CL_REPLICATION ||
+                      op->kind == CL_INFO || op->kind == CL_KEEP_VALUES;
     bool pinned = op->addr != SIZE_MAX || (by_address && op->key.len > 0);
 
     return pinned || nodes < 2 ? 2 : nodes < CL_TRIES ? nodes : CL_TRIES;

@@ -1,10 +1,10 @@
-/* Parses ocache.v1.Replication into one allocation: the struct, its members, then their texts. */
+/* Parses ocache.v1.Replication into one allocation: the struct, its members, then the rest. */
 #include <stdlib.h>
 
 #include "client/client_internal.h"
 
 #define MEMBERS_FIELD 12u
-#define FIELDS        12u /* field numbers of both messages that are not repeated are below this */
+#define FIELDS        14u /* field numbers of both messages that are not repeated are below this */
 
 /* A message whose first fields are texts and whose others are numbers. */
 struct fields {
@@ -27,7 +27,9 @@ static int read_fields(struct oc_span message, uint32_t texts, uint32_t last, ch
         struct oc_span text = OC_SPAN_EMPTY;
 
         if (f.number > texts) {
-            rc = f.number <= last ? oc_pb_as_uint64(&f, &ret->numbers[f.number]) : 0;
+            rc = f.number <= last && f.number != MEMBERS_FIELD
+                     ? oc_pb_as_uint64(&f, &ret->numbers[f.number])
+                     : 0;
             continue;
         }
         rc = oc_pb_as_string(&f, &text);
@@ -41,9 +43,10 @@ static int as_enum(uint64_t number) {
     return number > INT32_MAX ? INT32_MAX : (int)number;
 }
 
-static int read_member(struct oc_span message, char **at, struct ocache_member *ret) {
+static int read_member(struct oc_span message, char **at, struct ocache_member *ret,
+                       struct ocache_absence *ret_absence) {
     struct fields f;
-    int rc = read_fields(message, 3, 8, at, &f);
+    int rc = read_fields(message, 3, 10, at, &f);
 
     *ret = (struct ocache_member){
         .id = f.texts[1],
@@ -55,6 +58,8 @@ static int read_member(struct oc_span message, char **at, struct ocache_member *
         .wait = as_enum(f.numbers[7]),
         .hints = f.numbers[8],
     };
+    *ret_absence =
+        (struct ocache_absence){.hides_values = f.numbers[9] != 0, .removal_in_ms = f.numbers[10]};
     return rc;
 }
 
@@ -74,13 +79,16 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
     struct ocache_replication *report = NULL;
 
     if (count <= CL_TOPOLOGY_NODES && message.len <= CL_TOPOLOGY_BYTES) {
-        report = calloc(1, sizeof *report + count * sizeof *report->members + message.len);
+        report = calloc(1, sizeof *report +
+                               count * (sizeof *report->members + sizeof *report->absences) +
+                               message.len);
     }
     if (report == NULL) {
         return NULL;
     }
     struct ocache_member *members = (struct ocache_member *)(report + 1);
-    char *at = (char *)(members + count);
+    struct ocache_absence *absences = (struct ocache_absence *)(members + count);
+    char *at = (char *)(absences + count);
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field field;
     struct fields f;
@@ -99,11 +107,13 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
         .values_sent = f.numbers[10],
         .bytes_sent = f.numbers[11],
         .members = members,
+        .absences = absences,
+        .ownerless_ppm = (uint32_t)f.numbers[13],
     };
     while (rc == 0 && oc_pb_next(&r, &field) == 1) {
         if (field.number == MEMBERS_FIELD) {
             rc = field.wire == OC_PB_LEN
-                     ? read_member(field.bytes, &at, &members[report->member_count++])
+                     ? read_member(field.bytes, &at, &members[report->member_count++], absences++)
                      : OC_E_INVALID;
         }
     }

@@ -185,6 +185,7 @@ void cl_on_message(struct oc_client_call *call, struct oc_span message) {
     case CL_DELETE_PREFIX:
     case CL_STAT:
     case CL_FORGET:
+    case CL_KEEP_VALUES:
     case CL_LEAVE:
     case CL_DRAIN:
     case CL_INFO:

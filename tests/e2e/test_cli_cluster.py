@@ -63,7 +63,7 @@ def test_topology_texts_and_json():
             f"{'NODE ID':16}  STATUS   {'LISTEN ADDRESS':{width}}  {'CLUSTER ADDRESS':{width}}  JOINED AT\n"
             f"{'-------':16}  ------   {'--------------':{width}}  {'---------------':{width}}  ---------\n"
             f"{'node1':16}  ACTIVE   {address:{width}}  {address:{width}}  2023-11-14T22:13:20Z\n"
-            f"{'a-long-node-name':16}  JOINING  {'h:1':{width}}  {'h:1':{width}}  1970-01-01T00:00:00Z\n")
+            f"{'a-long-node-name':16}  JOINING  {'h:1':{width}}  {'h:1':{width}}  -\n")
         text = cli.ok("cluster", "topology", "--json").decode()
         want = {"epoch": (1 << 63) + 5,
                 "nodes": [{"id": "node1", "address": address, "joined_at": 1700000000,

@@ -109,7 +109,7 @@ def test_every_method(node, port):
     for method, said in seen.items():
         if method.startswith(IN_CLUSTER) and not node.other:
             assert said[0] == grpc.StatusCode.UNIMPLEMENTED, method
-        elif method.endswith("/Forget"):
+        elif method.endswith(("/Forget", "/KeepValues")):
             assert said == (grpc.StatusCode.INVALID_ARGUMENT, "node_id is empty or invalid")
         elif method.endswith("/Hello"):
             assert said == (grpc.StatusCode.UNAVAILABLE, "replication has not started")

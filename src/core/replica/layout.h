@@ -98,6 +98,7 @@ struct oc_layout {
     bool all_up;
     bool same_owners;      /* every key has the owners and future owners of the layout before */
     bool doubts;           /* some member has a doubt_seq */
+    bool hides;            /* ... and that covers entries which this node holds */
     const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
     uint64_t cut_off;      /* the seat key of a member that is down and may be serving; 0: none */
     uint64_t distrust_seq; /* the values of entries up to here must reach no other node */

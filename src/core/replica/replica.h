@@ -73,7 +73,7 @@ struct oc_replica_env {
     /* As oc_objects_newest_put of the store. It must not wait. */
     uint64_t (*newest_put)(void *ctx);
     void (*raise_fence)(void *ctx, uint64_t fence); /* as oc_objects_raise_fence */
-    struct oc_store_space (*space)(void *ctx); /* NULL: the store has no limit */
+    struct oc_store_space (*space)(void *ctx);      /* NULL: the store has no limit */
 };
 
 /* One item for one member, and its reply. */
@@ -184,6 +184,10 @@ bool oc_replica_is_held(struct oc_replica *r, char ret_reason[OC_REPLICA_REASON_
 void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span tokens);
 /* Removes a member that is down. OC_E_NOT_FOUND; OC_E_PRECONDITION while it is up. */
 int oc_replica_forget(struct oc_replica *r, struct oc_span id);
+/* The operator knows that this member, which is down, has taken no write that this node missed. So
+ * the values that were hidden for it are served again, and outlast its removal. OC_E_NOT_FOUND;
+ * OC_E_PRECONDITION if it is up or has announced such writes; OC_E_UNAVAILABLE: try again. */
+int oc_replica_keep_values(struct oc_replica *r, struct oc_span id);
 /* Moves everything to other members; then the role is REMOVED. OC_E_PRECONDITION without any. */
 int oc_replica_drain(struct oc_replica *r);
 /* Hands keys and hints over for at most `timeout_ms`; then the status says `stopped`. The node
@@ -217,6 +221,8 @@ struct oc_replica_status {
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret);
 /* The number of hints that wait for this member, and whether it has missed a hello. */
 uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_suspect);
+/* The time until this node removes a member that stays down; at least 1. */
+uint64_t oc_replica_removal_in_ms(struct oc_replica *r, uint64_t key);
 /* What this member last announced in the current view (enum oc_hello_flags). */
 uint64_t oc_replica_member_flags(struct oc_replica *r, uint64_t key);
 /* A reference to the current layout; NULL until every member has answered or is down. */

@@ -95,7 +95,8 @@ static bool submit(struct oc_svc *s, struct oc_membership_ask *ask) {
     return there;
 }
 
-static void forget_message(struct oc_call *call, struct oc_span message) {
+/* False: the call was refused. */
+static bool take_node_id(struct oc_call *call, struct oc_span message, struct oc_span *ret) {
     struct oc_svc_worker *w = oc_svc_worker_of(call);
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_span id = OC_SPAN_EMPTY;
@@ -107,13 +108,24 @@ static void forget_message(struct oc_call *call, struct oc_span message) {
     }
     if (e != 0) {
         oc_svc_malformed(w, call);
-        return;
+        return false;
     }
     if (!may(call)) {
-        return;
+        return false;
     }
     if (!oc_ring_id_ok(id)) {
         oc_call_finish(call, OC_E_INVALID, OC_SPAN_LIT("node_id is empty or invalid"));
+        return false;
+    }
+    *ret = id;
+    return true;
+}
+
+static void forget_message(struct oc_call *call, struct oc_span message) {
+    struct oc_svc_worker *w = oc_svc_worker_of(call);
+    struct oc_span id;
+
+    if (!take_node_id(call, message, &id)) {
         return;
     }
     struct forget *f = (struct forget *)calloc(1, sizeof *f);
@@ -142,6 +154,28 @@ static void forget_closed(struct oc_call *call, int code) {
     if (f != NULL) {
         f->call = NULL;
     }
+}
+
+/* ---- KeepValues ---- */
+
+static void keep_values_message(struct oc_call *call, struct oc_span message) {
+    struct oc_replica *replica = oc_svc_replica(oc_svc_worker_of(call)->svc);
+    const char *why = "";
+    struct oc_span id;
+
+    if (!take_node_id(call, message, &id)) {
+        return;
+    }
+    int code = replica != NULL ? oc_replica_keep_values(replica, id) : OC_E_UNAVAILABLE;
+
+    if (code == OC_E_NOT_FOUND) {
+        why = "no replica has this id";
+    } else if (code == OC_E_PRECONDITION) {
+        why = "the node is alive, or has reported writes that this node missed";
+    } else if (code != 0) {
+        why = "replication has not started";
+    }
+    answer(call, code, oc_span_str(why));
 }
 
 /* ---- Leave ---- */
@@ -253,6 +287,11 @@ const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS] = {
      .max_message_bytes = REQUEST_MAX,
      .message = forget_message,
      .closed = forget_closed},
+    {.path = "/ocache.v1.Cluster/KeepValues",
+     .always = true,
+     .max_message_bytes = REQUEST_MAX,
+     .message = keep_values_message,
+     .closed = leave_closed},
     {.path = "/ocache.v1.Cluster/Leave",
      .always = true,
      .max_message_bytes = REQUEST_MAX,

@@ -5,7 +5,7 @@
 #include "core/replica/probes.h"
 #include "object/op/service.h"
 
-#define OC_SVC_ADMIN_METHODS 4u
+#define OC_SVC_ADMIN_METHODS 5u
 extern const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS];
 /* ocache.v1.Objects/Info, which a node outside a cluster has too. */
 extern const struct oc_method oc_svc_info_method;

@@ -45,6 +45,25 @@ static uint64_t to_ppm(uint64_t hashes) {
     return (hashes * 1000000 + RING_SIZE - 1) / RING_SIZE;
 }
 
+static uint64_t range_end(const struct oc_token_table *t, uint32_t i) {
+    return i + 1 < t->count ? t->slots[i + 1].token : RING_SIZE + t->slots[0].token;
+}
+
+/* The share whose owners are all down. */
+static uint64_t measure_ownerless(const struct oc_layout *l) {
+    uint64_t hashes = 0;
+
+    for (uint32_t i = 0; !l->all_up && i < l->tokens->count; i++) {
+        struct oc_plan plan;
+
+        oc_layout_plan(l, l->tokens->slots[i].token, &plan);
+        if ((plan.owners & plan.up) == 0) {
+            hashes += range_end(l->tokens, i) - plan.hash;
+        }
+    }
+    return to_ppm(hashes);
+}
+
 /* The under-replicated share, and the unavailable one above it. */
 static uint64_t measure_shares(const struct oc_layout *l) {
     const struct oc_token_table *t = l->tokens;
@@ -53,7 +72,7 @@ static uint64_t measure_shares(const struct oc_layout *l) {
 
     for (uint32_t i = 0; i < t->count; i++) {
         uint32_t first = t->slots[i].token;
-        uint64_t end = i + 1 < t->count ? t->slots[i + 1].token : RING_SIZE + t->slots[0].token;
+        uint64_t end = range_end(t, i);
         struct oc_plan plan;
 
         oc_layout_plan(l, first, &plan);
@@ -131,6 +150,8 @@ static int take_members(struct oc_replica *replica, struct oc_report *report) {
             /* The others cannot finish while a member is down, so only that one is named. */
             .wait = pending && (l->all_up || !m->up) ? wait_of(replica, m) : OC_WAIT_NONE,
             .hints = hints,
+            .hides_values = l->hides && m->doubt_seq != 0,
+            .removal_in_ms = m->up ? 0 : oc_replica_removal_in_ms(replica, m->seat->key),
         };
     }
     report->count = l->count;
@@ -180,7 +201,8 @@ void oc_report_done(struct oc_report *report) {
 
 /* ---- ocache.v1.Replication: both messages have their texts first, then their numbers ---- */
 
-enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 5, REPORT_NUMBERS = 10, MEMBERS_FIELD = 12 };
+enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 7, REPORT_NUMBERS = 10 };
+enum { MEMBERS_FIELD = 12, OWNERLESS_FIELD = 13 };
 
 /* Texts come from other nodes, and a parser refuses a whole message for one that is not UTF-8. */
 static struct oc_span as_string(struct oc_span text) {
@@ -191,7 +213,8 @@ static struct oc_span as_string(struct oc_span text) {
 static size_t put_member(struct oc_pb_writer *w, const struct oc_report_member *m) {
     const struct oc_span texts[MEMBER_TEXTS] = {as_string(m->seat->id), as_string(m->seat->addr),
                                                 as_string(m->seat->zone)};
-    const uint64_t numbers[MEMBER_NUMBERS] = {m->role, m->presence, m->health, m->wait, m->hints};
+    const uint64_t numbers[MEMBER_NUMBERS] = {m->role,  m->presence,     m->health,       m->wait,
+                                              m->hints, m->hides_values, m->removal_in_ms};
     size_t size = 0;
 
     for (uint32_t i = 0; i < MEMBER_TEXTS; i++) {
@@ -222,7 +245,7 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
         report->status.values_pushed,
         report->status.bytes_pushed,
     };
-    size_t size = report->node_id.len + (1 + REPORT_NUMBERS) * NUMBER_BYTES;
+    size_t size = report->node_id.len + (2 + REPORT_NUMBERS) * NUMBER_BYTES;
 
     for (uint32_t i = 0; i < report->count; i++) {
         size += NUMBER_BYTES + put_member(NULL, &report->members[i]);
@@ -241,6 +264,9 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
     for (uint32_t i = 0; i < report->count; i++) {
         oc_pb_put_len(&w, MEMBERS_FIELD, put_member(NULL, &report->members[i]));
         (void)put_member(&w, &report->members[i]); /* the size is known */
+    }
+    if (report->mode == OC_REPORT_ON) {
+        oc_pb_put_uint64(&w, OWNERLESS_FIELD, measure_ownerless(report->layout));
     }
     *ret_len = (size_t)(w.p - bytes);
     return bytes;

@@ -17,7 +17,9 @@ struct oc_report_member {
     enum oc_presence_state presence;
     enum oc_health health;
     enum oc_wait wait;
-    uint64_t hints; /* that this node holds for it */
+    uint64_t hints;         /* that this node holds for it */
+    bool hides_values;      /* this node does, because the member may have replaced them */
+    uint64_t removal_in_ms; /* 0 unless it is down */
 };
 
 struct oc_report {

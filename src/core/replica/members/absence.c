@@ -5,6 +5,9 @@
  * A member that has granted one and was not absent at the same time is a witness. Its table shows
  * which of the unheard members have run, and it has a hint for every write that reached it.
  * oc_layout_trusted_after turns the result into a decision for each key. */
+#include <inttypes.h>
+#include <stdio.h>
+
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
@@ -86,6 +89,13 @@ void oc_absence_take_lease(struct oc_members *m, struct peer *peer) {
     if (was_doubted && m->r->layout != NULL && !m->r->layout->all_up) {
         m->layout_due = true;
     }
+}
+
+void oc_absence_clear(struct oc_members *m, struct peer *peer) {
+    peer->unheard = peer->may_owe = false;
+    peer->doubt_seq = 0;
+    peer->overlapped = true; /* It is no witness for other members that are down. */
+    m->layout_due = true;
 }
 
 /* A witness grants its lease in our view, so later news is not from our absence. */
@@ -227,5 +237,47 @@ void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t new
         }
         member->witness = is_witness(m, peer) && member->doubt_seq == 0;
         l->doubts = l->doubts || member->doubt_seq != 0;
+    }
+}
+
+static bool hides_entries(const struct oc_layout *l) {
+    for (uint32_t i = 0; l->doubts && i < l->tokens->count; i++) {
+        struct oc_plan plan;
+
+        oc_layout_plan(l, l->tokens->slots[i].token, &plan);
+        if (plan.doubt_seq > oc_layout_since(l, plan.hash)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static bool hides_for(const struct oc_layout *l, const struct peer *peer) {
+    if (l == NULL || !l->hides) {
+        return false;
+    }
+    uint32_t member = oc_layout_find(l, peer->seat->key);
+
+    return member != OC_NO_MEMBER && l->members[member].doubt_seq != 0;
+}
+
+void oc_absence_report(struct oc_members *m, struct oc_layout *l) {
+    /* A node that has stopped serves nothing anyway. */
+    l->hides = oc_is_up(m->self) && !l->fallback && hides_entries(l);
+    oc_table_each (peer, m) {
+        bool hid = hides_for(m->r->layout, peer);
+        char text[256];
+
+        if (hid && m->fold_doubts) {
+            oc_members_log(m, true,
+                           "a removal drops the values that an absent node may have replaced",
+                           peer->seat->id);
+        } else if (!hid && hides_for(l, peer)) {
+            (void)snprintf(text, sizeof text,
+                           "hiding values that an absent node may have replaced; they are dropped "
+                           "in %" PRIu64 " s: start it, or see 'cluster forget --keep-values'",
+                           (uint64_t)(oc_removal_in_ns(m, peer) / OC_NS_PER_S));
+            oc_members_log(m, true, text, peer->seat->id);
+        }
     }
 }

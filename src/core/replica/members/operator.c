@@ -78,6 +78,33 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
     return rc;
 }
 
+static int keep_values(struct oc_members *m, struct peer *peer) {
+    if (peer == NULL || !oc_is_member(peer)) {
+        return OC_E_NOT_FOUND;
+    }
+    if (peer == m->self || oc_is_up(peer) ||
+        ((peer->flags & OC_HELLO_OWES) != 0 && !oc_has_handed(peer))) {
+        return OC_E_PRECONDITION;
+    }
+    if (m->r->layout == NULL) {
+        return OC_E_UNAVAILABLE;
+    }
+    oc_members_log(m, true, "an operator keeps the values that an absent node may have replaced",
+                   peer->seat->id);
+    oc_absence_clear(m, peer);
+    /* A removal drops what the published layout doubts, and may come before the next tick. */
+    oc_view_publish(m, oc_replica_now_ns(m->r));
+    return m->layout_due ? OC_E_UNAVAILABLE : 0;
+}
+
+int oc_replica_keep_values(struct oc_replica *r, struct oc_span id) {
+    oc_replica_lock(r);
+    int rc = keep_values(r->members, oc_table_find(r->members, oc_seat_key(id)));
+
+    unlock_and_wake(r->members);
+    return rc;
+}
+
 int oc_replica_drain(struct oc_replica *r) {
     struct oc_members *m = r->members;
     int rc = OC_E_PRECONDITION;
@@ -209,6 +236,15 @@ uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_
         peer != NULL && oc_is_up(peer) && (peer->failed || peer->silent_ns >= oc_lease_ns(m) / 4);
     oc_replica_unlock(m->r);
     return hints;
+}
+
+uint64_t oc_replica_removal_in_ms(struct oc_replica *r, uint64_t key) {
+    oc_replica_lock(r);
+    const struct peer *peer = oc_table_find(r->members, key);
+    uint64_t left_ns = peer != NULL ? oc_removal_in_ns(r->members, peer) : 0;
+
+    oc_replica_unlock(r);
+    return oc_greater(left_ns / OC_NS_PER_MS, 1);
 }
 
 uint64_t oc_replica_member_flags(struct oc_replica *r, uint64_t key) {

@@ -261,6 +261,9 @@ static inline uint64_t oc_lease_ns(const struct oc_members *m) {
 static inline uint64_t oc_remove_after_ns(const struct oc_members *m) {
     return m->r->cfg.remove_after_ms * OC_NS_PER_MS;
 }
+static inline uint64_t oc_removal_in_ns(const struct oc_members *m, const struct peer *peer) {
+    return oc_remove_after_ns(m) - oc_lesser(peer->down_ns, oc_remove_after_ns(m));
+}
 /* Every member is up and full, and has lately given us a lease. */
 static inline bool oc_is_at_rest(const struct oc_members *m, uint64_t now_ns) {
     return !m->layout_due && m->r->layout->steady && !m->self->row.newcomer &&
@@ -358,6 +361,10 @@ bool oc_absence_doubts(const struct oc_members *m, const struct peer *peer);
 void oc_absence_fold_all(struct oc_members *m);
 /* Sets the doubts and the witnesses of a layout that has its members. */
 void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t newest_seq);
+/* Sets `hides` in a finished layout, and logs what has changed since the published one. */
+void oc_absence_report(struct oc_members *m, struct oc_layout *l);
+/* The operator's word takes the place of this member's. */
+void oc_absence_clear(struct oc_members *m, struct peer *peer);
 
 /* ---- progress.c ---- */
 

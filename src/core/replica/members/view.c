@@ -246,6 +246,7 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
         oc_ref_put(&l->ref);
         return NULL;
     }
+    oc_absence_report(m, l);
     if (h.dropped || h.unhinted) {
         oc_self_doubt_writes(m);
         m->r->agreed_stamp = UINT64_MAX;
