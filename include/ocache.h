@@ -479,6 +479,7 @@ struct ocache_member {
 /* Zeros unless the member is down, and from a node of release 0.3 or earlier. */
 struct ocache_absence {
     int hides_values;       /* the answering node hides values that the member may have replaced */
+    int missed_writes;      /* the member has reported writes that the node missed */
     uint64_t removal_in_ms; /* until it removes the member, and drops those values */
 };
 

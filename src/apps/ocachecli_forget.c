@@ -57,6 +57,9 @@ static bool check_node(const struct cli_survey *s, const char *ids, const struct
         if (down && r->absences[i].removal_in_ms == 0) {
             return refuse(r->node_id, "runs a release without --keep-values");
         }
+        if (r->absences[i].missed_writes) {
+            return refuse(m->id, "has reported writes that another node missed");
+        }
     }
     return true;
 }
@@ -78,6 +81,10 @@ static bool check_all(const struct cli_survey *s, const char *ids) {
     return down == count_ids(s, ids) || refuse(ids, "must name only replicas that are down");
 }
 
+static void print_kept(const char *node, const char *absent) {
+    fprintf(stderr, "%s no longer hides values because of %s.\n", OC_SHOWN(node), OC_SHOWN(absent));
+}
+
 /* A node that hides nothing is not asked. So where admin requests need loopback, the command can be
  * run on one node after the other. */
 static bool keep_on(const struct cli *cli, const struct cli_member *node) {
@@ -87,14 +94,18 @@ static bool keep_on(const struct cli *cli, const struct cli_member *node) {
         struct ocache_options opt = cli_operation(cli);
         struct ocache_error err = {0};
 
-        if (!r->absences[i].hides_values ||
-            ocache_cluster_keep_values(cli->client, node->asked_at, r->members[i].id, &opt, &err) ==
-                0) {
+        if (!r->absences[i].hides_values) {
+            continue;
+        }
+        if (ocache_cluster_keep_values(cli->client, node->asked_at, r->members[i].id, &opt, &err) ==
+            0) {
+            print_kept(r->node_id, r->members[i].id); /* a later failure does not undo it */
             continue;
         }
         (void)cli_failed("KeepValues", &err); /* the caller fails */
         if (err.code == OCACHE_PERMISSION_DENIED) {
-            return refuse(r->node_id, "refuses: use an admin token, or run this command there too");
+            return refuse(r->node_id,
+                          "refuses: use an admin token, or run this command there next");
         }
         return refuse(r->node_id, "still hides values");
     }
@@ -119,7 +130,7 @@ static int keep_and_remove(const struct cli *cli, const struct cli_survey *s, co
     }
     for (size_t i = 0; i < s->report->member_count; i++) {
         if (!keep_on(cli, &s->members[i])) {
-            rc = CLI_FAILED;
+            return CLI_FAILED;
         }
     }
     for (size_t i = 0; rc == 0 && i < s->report->member_count; i++) {

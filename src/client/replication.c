@@ -46,7 +46,7 @@ static int as_enum(uint64_t number) {
 static int read_member(struct oc_span message, char **at, struct ocache_member *ret,
                        struct ocache_absence *ret_absence) {
     struct fields f;
-    int rc = read_fields(message, 3, 10, at, &f);
+    int rc = read_fields(message, 3, 11, at, &f);
 
     *ret = (struct ocache_member){
         .id = f.texts[1],
@@ -58,8 +58,9 @@ static int read_member(struct oc_span message, char **at, struct ocache_member *
         .wait = as_enum(f.numbers[7]),
         .hints = f.numbers[8],
     };
-    *ret_absence =
-        (struct ocache_absence){.hides_values = f.numbers[9] != 0, .removal_in_ms = f.numbers[10]};
+    *ret_absence = (struct ocache_absence){.hides_values = f.numbers[9] != 0,
+                                           .missed_writes = f.numbers[11] != 0,
+                                           .removal_in_ms = f.numbers[10]};
     return rc;
 }
 

@@ -65,7 +65,9 @@ def test_an_operator_keeps_the_values(cluster, factor):
     # One member's word does not stand for the other's.
     call(a, "KeepValues", node_id="node2")
     assert (len(members(a)), read(a, wanted)) == (4, dict.fromkeys(wanted))
-    assert cli.ok(*KEEP, "node2,node3") == b"OK\n"
+    done = cli(*KEEP, "node2,node3")
+    assert (done.returncode, done.stdout) == (0, b"OK\n")
+    assert "node1 no longer hides values because of node3" in done.stderr
     settled([a, b])
     assert read(b, wanted) == wanted
 

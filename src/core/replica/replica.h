@@ -188,6 +188,8 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id);
  * the values that were hidden for it are served again, and outlast its removal. OC_E_NOT_FOUND;
  * OC_E_PRECONDITION if it is up or has announced such writes; OC_E_UNAVAILABLE: try again. */
 int oc_replica_keep_values(struct oc_replica *r, struct oc_span id);
+/* Whether this member has announced such writes. */
+bool oc_replica_missed_writes_of(struct oc_replica *r, uint64_t key);
 /* Moves everything to other members; then the role is REMOVED. OC_E_PRECONDITION without any. */
 int oc_replica_drain(struct oc_replica *r);
 /* Hands keys and hints over for at most `timeout_ms`; then the status says `stopped`. The node

@@ -151,6 +151,7 @@ static int take_members(struct oc_replica *replica, struct oc_report *report) {
             .wait = pending && (l->all_up || !m->up) ? wait_of(replica, m) : OC_WAIT_NONE,
             .hints = hints,
             .hides_values = l->hides && m->doubt_seq != 0,
+            .missed_writes = !m->up && oc_replica_missed_writes_of(replica, m->seat->key),
             .removal_in_ms = m->up ? 0 : oc_replica_removal_in_ms(replica, m->seat->key),
         };
     }
@@ -201,7 +202,7 @@ void oc_report_done(struct oc_report *report) {
 
 /* ---- ocache.v1.Replication: both messages have their texts first, then their numbers ---- */
 
-enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 7, REPORT_NUMBERS = 10 };
+enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 8, REPORT_NUMBERS = 10 };
 enum { MEMBERS_FIELD = 12, OWNERLESS_FIELD = 13 };
 
 /* Texts come from other nodes, and a parser refuses a whole message for one that is not UTF-8. */
@@ -213,8 +214,9 @@ static struct oc_span as_string(struct oc_span text) {
 static size_t put_member(struct oc_pb_writer *w, const struct oc_report_member *m) {
     const struct oc_span texts[MEMBER_TEXTS] = {as_string(m->seat->id), as_string(m->seat->addr),
                                                 as_string(m->seat->zone)};
-    const uint64_t numbers[MEMBER_NUMBERS] = {m->role,  m->presence,     m->health,       m->wait,
-                                              m->hints, m->hides_values, m->removal_in_ms};
+    const uint64_t numbers[MEMBER_NUMBERS] = {m->role,          m->presence,     m->health,
+                                              m->wait,          m->hints,        m->hides_values,
+                                              m->removal_in_ms, m->missed_writes};
     size_t size = 0;
 
     for (uint32_t i = 0; i < MEMBER_TEXTS; i++) {

@@ -19,6 +19,7 @@ struct oc_report_member {
     enum oc_wait wait;
     uint64_t hints;         /* that this node holds for it */
     bool hides_values;      /* this node does, because the member may have replaced them */
+    bool missed_writes;     /* it is down, and has reported writes that this node missed */
     uint64_t removal_in_ms; /* 0 unless it is down */
 };
 

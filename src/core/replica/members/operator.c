@@ -78,12 +78,24 @@ int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
     return rc;
 }
 
+static bool has_reported_hints(const struct peer *peer) {
+    return (peer->flags & OC_HELLO_OWES) != 0 && !oc_has_handed(peer);
+}
+
+bool oc_replica_missed_writes_of(struct oc_replica *r, uint64_t key) {
+    oc_replica_lock(r);
+    const struct peer *peer = oc_table_find(r->members, key);
+    bool missed = peer != NULL && has_reported_hints(peer);
+
+    oc_replica_unlock(r);
+    return missed;
+}
+
 static int keep_values(struct oc_members *m, struct peer *peer) {
     if (peer == NULL || !oc_is_member(peer)) {
         return OC_E_NOT_FOUND;
     }
-    if (peer == m->self || oc_is_up(peer) ||
-        ((peer->flags & OC_HELLO_OWES) != 0 && !oc_has_handed(peer))) {
+    if (peer == m->self || oc_is_up(peer) || has_reported_hints(peer)) {
         return OC_E_PRECONDITION;
     }
     if (m->r->layout == NULL) {
