@@ -10,7 +10,7 @@ from test_cluster_python import ocache
 from writes import is_steady
 
 KEYS = sorted(b"page/%d/html" % i for i in range(30))
-REFUSAL = "ERR UNAVAILABLE: keys are missing until these nodes return or are forgotten: "
+REFUSAL = "ERR UNAVAILABLE: keys are missing until these nodes return (see 'cluster topology'): "
 
 
 @pytest.fixture
@@ -83,6 +83,7 @@ def test_a_stopped_owner_is_named_until_it_is_forgotten(cluster):
     assert stopped.wait() == 0
     only_up(a)
     assert keys(a) == REFUSAL + "node1"
+    wait_for(lambda: a.sees(active=1), 60, "the node to leave the ring")
     assert Cli(f"{a.host}:{a.port}")("cluster", "forget", "node1").returncode == 0
     settle([a])
     assert missing(a) is None

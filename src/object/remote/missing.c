@@ -74,7 +74,7 @@ void oc_missing_add_layout(struct oc_missing *m, const struct oc_layout *l) {
         }
         oc_layout_plan(l, slot->token - 1, &plan); /* a token owns the hashes below it */
         add_owners(m, l, &plan);
-        if (plan.primary == l->self && plan.doubt_seq != 0) {
+        if (plan.primary == l->self && plan.doubt_seq > oc_layout_since(l, plan.hash)) {
             hides_values = true;
         }
     }

@@ -107,7 +107,7 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
     /* A reply cannot say that it is partial, and a client that deletes what it finds must know. */
     if (page->missing.len > 0) {
         (void)snprintf(m.scan->incomplete, sizeof m.scan->incomplete,
-                       "keys are missing until these nodes return or are forgotten: %.*s",
+                       "keys are missing until these nodes return (see 'cluster topology'): %.*s",
                        (int)page->missing.len, (const char *)page->missing.p);
         return;
     }
