@@ -82,6 +82,7 @@ void oc_replica_tick(struct oc_replica_io *io) {
     oc_replica_lock(r);
     if (!r->closed) {
         oc_members_tick(r->members, io);
+        oc_room_tick(r);
     }
     oc_replica_unlock(r);
     oc_heat_tick(r->heat, oc_replica_now_ns(r));

@@ -8,7 +8,7 @@
 #include "core/replica/members.h"
 
 #define ENTRY_BYTES   128u  /* about what the store adds to a key and its value */
-#define COUNT_ENTRIES 1024u /* for each offer, since the lock is held */
+#define COUNT_ENTRIES 8192u /* for each tick, since the lock is held */
 
 void oc_room_reset(struct oc_replica *r) {
     if (r->room.scan != NULL) {
@@ -36,23 +36,19 @@ static void count_entry(void *arg, struct oc_span key, const struct oc_copy *cop
     }
 }
 
-/* Returns whether the count is complete. */
-static bool count_entries(struct oc_replica *r, uint64_t favored_bytes) {
+void oc_room_tick(struct oc_replica *r) {
     struct oc_room *room = &r->room;
 
-    if (room->counted) {
-        return true;
-    }
     if (room->scan == NULL) {
-        room->scan = r->env.scan_new(r->env.ctx, OC_SPAN_EMPTY);
+        return;
     }
-    if (room->scan == NULL || r->env.scan_next(room->scan, COUNT_ENTRIES, count_entry, r)) {
-        return false;
+    if (room->generation != r->layout->generation) {
+        oc_room_reset(r);
+    } else if (!r->env.scan_next(room->scan, COUNT_ENTRIES, count_entry, r)) {
+        r->env.scan_free(OC_TAKE(room->scan));
+        room->unread_bytes -= oc_lesser(room->unread_bytes, r->env.space(r->env.ctx).favored_bytes);
+        room->counted = true;
     }
-    r->env.scan_free(OC_TAKE(room->scan));
-    room->unread_bytes -= oc_lesser(room->unread_bytes, favored_bytes);
-    room->counted = true;
-    return true;
 }
 
 static bool spend(uint64_t *budget, uint64_t bytes) {
@@ -82,14 +78,15 @@ static bool is_from_copy_pass(const struct oc_layout *l, const struct oc_replica
             is_stand_in(l, item->key));
 }
 
-/* An older value must be replaced, whether it is in the store or on its way there. */
+/* An older value must be replaced, whether it is in the store or on its way there. A claim may be
+ * for any key of its group. A push that outlasts its claim is refused when it arrives. */
 static bool may_decline(struct oc_replica *r, struct oc_span key, const struct oc_claim *claim) {
     struct oc_copy own;
 
     if (oc_members_phase(r->members).leftover_op == OC_ITEM_OFFER || oc_pending_last(r, key) != 0) {
         return false;
     }
-    if (claim->hash == oc_hash_key(key) && r->ticked_ns < claim->ends_ns) {
+    if (r->ticked_ns < claim->ends_ns) {
         return false;
     }
     return !r->env.peek(r->env.ctx, key, &own) ||
@@ -97,11 +94,14 @@ static bool may_decline(struct oc_replica *r, struct oc_span key, const struct o
 }
 
 static enum oc_answer exchange(struct oc_replica *r, const struct oc_replica_item *item,
-                               uint64_t bytes, uint64_t favored_bytes) {
+                               uint64_t bytes) {
     if (is_stand_in(r->layout, item->key)) {
         return OC_ANSWER_DONE;
     }
-    if (!count_entries(r, favored_bytes)) {
+    if (!r->room.counted) {
+        if (r->room.scan == NULL) {
+            r->room.scan = r->env.scan_new(r->env.ctx, OC_SPAN_EMPTY);
+        }
         return OC_ANSWER_LATER;
     }
     if (spend(&r->room.invalid_bytes, bytes) ||
@@ -111,8 +111,24 @@ static enum oc_answer exchange(struct oc_replica *r, const struct oc_replica_ite
     return OC_ANSWER_DONE;
 }
 
+static void note_decline(struct oc_replica *r, struct oc_claim *claim, uint64_t stamp) {
+    claim->declined_stamp = oc_greater(claim->declined_stamp, stamp);
+    claim->declined_at = oc_clock_peek(r);
+    oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_DECLINED});
+    if (!r->room.logged) {
+        r->env.event(r->env.ctx, false, "this node is full, and declines copies from others",
+                     OC_SPAN_EMPTY);
+    }
+    r->room.logged = true;
+}
+
 enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item *item,
                              struct oc_claim *claim) {
+    /* As after an eviction, a repair does not bring back what found no room. */
+    if (item->op == OC_ITEM_REPAIR && item->stamp <= claim->declined_stamp &&
+        may_decline(r, item->key, claim)) {
+        return OC_ANSWER_DONE;
+    }
     if (r->env.space == NULL || !is_from_copy_pass(r->layout, item)) {
         return OC_ANSWER_WANT;
     }
@@ -129,18 +145,16 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
     enum oc_answer answer = OC_ANSWER_WANT;
 
     if (r->room.promised_bytes + bytes > space.free_bytes && may_decline(r, item->key, claim)) {
-        answer = exchange(r, item, bytes, space.favored_bytes);
+        answer = exchange(r, item, bytes);
+    } else {
+        /* The free room may be that of invalid entries which were removed after the count. */
+        r->room.invalid_bytes -= oc_lesser(r->room.invalid_bytes, bytes);
     }
     if (answer == OC_ANSWER_WANT) {
         claim->bytes += bytes;
         r->room.promised_bytes += bytes;
     } else if (answer == OC_ANSWER_DONE) {
-        claim->declined_stamp = oc_greater(claim->declined_stamp, item->stamp);
-        if (!r->room.logged) {
-            r->env.event(r->env.ctx, false, "this node is full, and declines copies from others",
-                         OC_SPAN_EMPTY);
-        }
-        r->room.logged = true;
+        note_decline(r, claim, item->stamp);
     }
     return answer;
 }

@@ -403,11 +403,17 @@ bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header
 }
 
 /* With the lock. */
-static bool was_sent_too_early(struct oc_replica *r, uint64_t stamp, uint64_t sent_at) {
+static bool was_sent_too_early(struct oc_replica *r, struct oc_span key, uint64_t stamp,
+                               uint64_t sent_at) {
     uint64_t dirty_stamp = atomic_load(&r->dirty_stamp);
 
     /* A later write may have overtaken it, and been among the entries that were invalidated. */
     if (sent_at < dirty_stamp) {
+        return true;
+    }
+    /* Or a later copy has overtaken it, and was declined. */
+    if (may_have_declined_later(r, key, stamp) &&
+        sent_at <= claim_of(r, oc_hash_key(key))->declined_at) {
         return true;
     }
     /* It may come from a range that its sender was about to drop. */
@@ -437,7 +443,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
 
     if (since == OC_NOT_HELD || doubtful) {
         rc = OC_E_EXISTS;
-    } else if (was_sent_too_early(r, stamp, header->sent_at)) {
+    } else if (was_sent_too_early(r, key, stamp, header->sent_at)) {
         rc = OC_E_UNAVAILABLE;
     } else {
         rc = admit(r, key, stamp, header->pending);

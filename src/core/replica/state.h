@@ -78,6 +78,7 @@ struct oc_replica {
         uint64_t hash;           /* of the last such key */
         uint64_t bytes;          /* its part of room.promised_bytes */
         uint64_t declined_stamp; /* the greatest of the copies that found no room */
+        uint64_t declined_at;    /* the clock when the last of them was declined */
     } claims[OC_CLAIMS];
 
     struct oc_room { /* for the copies of one layout */
@@ -239,5 +240,7 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
 /* The value has arrived. */
 void oc_room_release(struct oc_replica *r, struct oc_claim *claim);
 void oc_room_reset(struct oc_replica *r);
+/* Continues the count of entries that an offer has started. */
+void oc_room_tick(struct oc_replica *r);
 
 #endif

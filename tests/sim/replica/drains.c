@@ -65,14 +65,19 @@ void drain_as_a_join_ends_with_small_values(void) {
 
 /* Nodes decline most copies. Keys may miss, but no read may go back. */
 void change_a_full_cache(void) {
+    sim.declines = 0;
     sim.full = sim.overlap = true;
     rolling_restart();
-    for (uint32_t i = 1; i <= 3; i++) {
+    /* Clients may write every key before its copy is offered, so a round can lack declines. */
+    for (uint32_t i = 0; i < 3 || (sim.declines == 0 && i < 60); i++) {
+        struct sim_node *n = &sim.nodes[1 + i % 3];
+
         settle();
-        OC_CHECK(sim_node_drain(&sim.nodes[i]));
-        await(&sim.nodes[i], false);
-        start(&sim.nodes[i]);
+        OC_CHECK(sim_node_drain(n));
+        await(n, false);
+        start(n);
     }
     settle();
+    OC_CHECK(sim.declines > 0);
     sim.full = false;
 }

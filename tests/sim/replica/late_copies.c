@@ -1,4 +1,6 @@
-/* A node that has invalidated its entries refuses the copies that were sent before that. */
+/* A node that has invalidated its entries, or declined a later copy, refuses the copies that were
+ * sent before that. */
+#include "core/replica/members/private.h"
 #include "played.h"
 
 static const char key[] = "key";
@@ -33,6 +35,56 @@ static int receive(struct oc_replica_io *io, struct oc_push_header header) {
     return rc;
 }
 
+static struct oc_store_space no_space(void *ctx) {
+    (void)ctx;
+    return (struct oc_store_space){0};
+}
+
+static bool no_entry(void *ctx, struct oc_span name, struct oc_copy *ret) {
+    (void)ctx;
+    (void)name;
+    (void)ret;
+    return false;
+}
+
+static bool never(void *ctx) {
+    (void)ctx;
+    return false;
+}
+
+static void ignore_answer(struct oc_ask *ask) {
+    (void)ask;
+}
+
+static uint64_t offer_later_copy(struct oc_replica_io *io, enum oc_item_op op) {
+    struct oc_ask ask = {
+        .item = {.op = op, .key = oc_span_str(key), .kind = OC_COPY_VALUE, .stamp = 2, .len = 9},
+        .done = ignore_answer,
+    };
+
+    oc_replica_serve(io, &ask);
+    return ask.reply.answer;
+}
+
+static void check_decline(void) {
+    struct oc_replica_io io;
+
+    start_node(&io, 2);
+    io.replica->env.space = no_space;
+    io.replica->env.peek = no_entry;
+    io.replica->env.has_evicted = never;
+    struct oc_push_header early = send_copy(&io);
+
+    OC_CHECK(offer_later_copy(&io, OC_ITEM_OFFER) == OC_ANSWER_LATER);
+    oc_replica_tick(&io); /* counts the entries */
+    OC_CHECK(offer_later_copy(&io, OC_ITEM_OFFER) == OC_ANSWER_DONE);
+    OC_CHECK(io.replica->members->stored_until_s == 0);
+    OC_CHECK(offer_later_copy(&io, OC_ITEM_REPAIR) == OC_ANSWER_DONE);
+    OC_CHECK(receive(&io, early) == OC_E_UNAVAILABLE);
+    OC_CHECK(receive(&io, send_copy(&io)) == 0);
+    stop_node(&io);
+}
+
 int main(void) {
     struct oc_replica_io io;
 
@@ -45,5 +97,6 @@ int main(void) {
     OC_CHECK(receive(&io, early) == OC_E_UNAVAILABLE);
     OC_CHECK(receive(&io, send_copy(&io)) == 0);
     stop_node(&io);
+    check_decline();
     return 0;
 }

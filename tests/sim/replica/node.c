@@ -57,6 +57,9 @@ static void event(void *ctx, bool warning, const char *what, struct oc_span memb
     sim.flushed = sim.flushed || strstr(what, "the other side will drop") != NULL;
     sim.dropped |= (uint32_t)(strstr(what, "dropping all") != NULL)
                    << ((struct sim_node *)ctx)->index;
+    if (strstr(what, "declines copies") != NULL) {
+        sim.declines++;
+    }
     if (strstr(what, "is passed over") != NULL) {
         sim_note_outage(ctx);
     }

@@ -95,7 +95,8 @@ struct sim {
     uint32_t factor, zones, keys;
     uint64_t heartbeat_ms, remove_ms, replace_ms, repair_ms, hint_bytes, bytes_per_second;
     bool evicts, expires, purges;
-    bool full; /* the stores often have no room for copies */
+    bool full;         /* the stores often have no room for copies */
+    uint32_t declines; /* layouts in which a node has declined one */
 
     /* The network: */
     bool cut[SIM_NODES_MAX][SIM_NODES_MAX];     /* packets from the first to the second */

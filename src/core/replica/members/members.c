@@ -165,6 +165,11 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event) {
     case OC_MEMBERS_PURGED:
         (void)oc_journal_save_purge(m, event.purge); /* after a failure it is rewritten */
         break;
+    case OC_MEMBERS_DECLINED:
+        /* It may have been the last copy, and its coordinator may leave before it hears of that. */
+        m->evicts = true;
+        oc_merge_limit(m, 0);
+        break;
     case OC_MEMBERS_HINTS_TOLD:
         if (peer != NULL) {
             peer->told_at = event.stamp;
