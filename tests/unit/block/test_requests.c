@@ -263,6 +263,31 @@ static void test_the_end_of_a_fill_wakes_a_load_that_lacks_room(void **state) {
     assert_int_equal(w.tally.hits[OC_KV_FROM_SSD], 1);
 }
 
+static void count_wake(struct oc_kv_wait *wait) {
+    (void)wait;
+    w.answers++;
+}
+
+static void test_a_block_from_a_stalled_fill_wakes_a_handoff(void **state) {
+    const struct oc_span hash = oc_kv_keys_first(keys(0, 1));
+    struct oc_kv_arrival arrival;
+    struct oc_kv_fill fill;
+    struct oc_kv_wait handoff;
+
+    (void)state;
+    oc_kv_fill_init(&fill, &w.tier, w.ns, &arrival);
+    assert_true(oc_kv_arrival_allocate(oc_kv_fill_add(&fill, hash), hash, NULL));
+    oc_kv_fill_stall(&fill);
+    oc_kv_wait_init(&handoff, count_wake);
+    oc_kv_wait_begin(&w.requests, &handoff, OC_KV_SIGNAL_HANDOFF, UINT64_MAX);
+    pass_ms(1);
+    assert_int_equal(w.answers, 0);
+    assert_true(oc_kv_arrival_seal(&arrival));
+    pass_ms(1);
+    assert_int_equal(w.answers, 1);
+    oc_kv_fill_end(&fill);
+}
+
 static void test_a_chain_that_is_read_in_several_runs_keeps_its_links(void **state) {
     const size_t count = 20; /* a run ends with the budget, which is for eight */
 
@@ -732,6 +757,7 @@ int main(void) {
         TEST(test_the_time_of_a_tier_does_not_restart_with_each_part),
         TEST(test_a_load_sleeps_until_a_block_is_unpinned),
         TEST(test_the_end_of_a_fill_wakes_a_load_that_lacks_room),
+        TEST(test_a_block_from_a_stalled_fill_wakes_a_handoff),
         TEST(test_a_chain_that_is_read_in_several_runs_keeps_its_links),
         TEST(test_a_sliding_lease_without_a_limit_promises_everything),
         TEST(test_a_time_limit_shortens_the_promise),

@@ -17,7 +17,7 @@ enum oc_kv_signal {
     OC_KV_SIGNAL_GAP = 4,      /* the catalog has answered about a gap, or is late */
     OC_KV_SIGNAL_SAVE = 8,     /* a save has got its blocks, or has ended */
     OC_KV_SIGNAL_FILL = 16,    /* a fill that had room has ended or stalled */
-    OC_KV_SIGNAL_HANDOFF = 32, /* a handoff may have ended, or its engine has stopped saving */
+    OC_KV_SIGNAL_HANDOFF = 32, /* a handoff may have ended, lost its saver or gained a read block */
 };
 
 struct oc_kv_wait {
