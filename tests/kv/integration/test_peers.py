@@ -156,13 +156,16 @@ def test_a_prefix_comes_from_the_peer_once(kv, transport, slots, count):
 
 
 def test_a_first_connection_may_take_longer_than_the_retry_time(kv):
+    kv.control_clock()
     etcd = kv.etcd()
     b = kv.member(etcd, "b", ["b"], NO_STALLS, LONG_LEASE, "--peer-retry-ms=1000")
     a = kv.member(etcd, "a", ["b"], *PATIENT)
     wait_members(a, b)
     keys, data = new_chain(a)
     a.pause()
-    with b.connect().namespace("model", KIB).start_query(keys) as query:
+    blocks = b.connect().namespace("model", KIB)
+    # The retry is refused if the TCP connection came over 30 ms after the call began.
+    with kv.clock.slowed(20), blocks.start_query(keys) as query:
         wait_for(lambda: b.metric("orbitkv_remote_fetch_total", status="error"), "a call to fail")
         a.resume()
         assert query.wait() == len(keys)
