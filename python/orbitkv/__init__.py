@@ -6,8 +6,7 @@ blocks.save(hashes, data)
 n = blocks.restore(hashes, out)
 """
 
-from ._chains import Chain
-from ._client import (
+from ._client.cache import (
     DEFAULT_SOCKET,
     Cache,
     Feed,
@@ -20,9 +19,10 @@ from ._client import (
     Source,
     connect,
 )
-from ._errors import ClosedError, Error, InvalidArgumentError, UnavailableError
-from ._groups import Group, longest_hit
-from ._layout import Layout, Piece
+from ._client.chains import Chain
+from ._client.errors import ClosedError, Error, InvalidArgumentError, UnavailableError
+from ._client.groups import Group, longest_hit
+from ._client.layout import Layout, Piece
 
 __all__ = [
     "DEFAULT_SOCKET",

@@ -11,9 +11,9 @@ import pytest
 from kvharness import wait_for
 
 import orbitkv
-from orbitkv import _file_digests
-from orbitkv._file_digests import file_digest
-from orbitkv._identity import (
+from orbitkv._identity import file_digests
+from orbitkv._identity.file_digests import file_digest
+from orbitkv._identity.model import (
     Settings,
     fields_of,
     model_digest,
@@ -22,7 +22,7 @@ from orbitkv._identity import (
     rope_depends_on_length,
     weights_digest,
 )
-from orbitkv._named_files import NamedFiles
+from orbitkv._identity.named_files import NamedFiles
 
 LARGE = 8 << 20
 
@@ -208,7 +208,7 @@ def test_a_bad_cache_of_digests_is_not_used(tmp_path, entries, fault):
 
 
 def test_the_cache_of_digests_has_a_limit(tmp_path, entries, monkeypatch):
-    monkeypatch.setattr(_file_digests, "_MAX_ENTRIES", 4)
+    monkeypatch.setattr(file_digests, "_MAX_ENTRIES", 4)
     for index in range(7):
         expected = large_file(tmp_path / str(index))
         file_digest(tmp_path / str(index))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from orbitkv._weights import Checksums, UnseenEngine, Weights
+from orbitkv._identity.weights import Checksums, UnseenEngine, Weights
 
 
 class Engine:

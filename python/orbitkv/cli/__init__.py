@@ -8,9 +8,8 @@ import os
 import sys
 from collections.abc import Sequence
 
-from .. import _gpu_check
-from .._errors import Error
-from . import _bench, _doctor, _drain, _drop, _placement, _status
+from .._client.errors import Error
+from . import _bench, _doctor, _drain, _drop, _gpu_check, _placement, _status
 from ._manager import DEFAULT_ADDRESS, Failure, printable
 
 

@@ -15,7 +15,7 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from .._client import Cache, Namespace
+from .._client.cache import Cache, Namespace
 from ._manager import Failure, Manager, add_socket_argument, percent, print_table, size
 from ._trace import read_trace
 

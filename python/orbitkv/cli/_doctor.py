@@ -14,8 +14,8 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .._client import Namespace
-from .._errors import Error
+from .._client.cache import Namespace
+from .._client.errors import Error
 from . import _doctor_engines, _identities
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
 

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
-from .._client import Cache, connect
-from .._errors import UnavailableError
+from .._client.cache import Cache, connect
+from .._client.errors import UnavailableError
 
 DEFAULT_ADDRESS = "127.0.0.1:9091"
 _REPLY_BYTES = 16 << 20

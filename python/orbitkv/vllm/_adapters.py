@@ -11,8 +11,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from .._errors import Error, RateLimitedLog
-from .._identity import weight_files, weights_digest
+from .._client.errors import Error, RateLimitedLog
+from .._identity.model import weight_files, weights_digest
 from ._messages import Adapter
 
 _MAX_ADAPTERS = 65536

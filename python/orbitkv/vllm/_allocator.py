@@ -11,7 +11,7 @@ from typing import Any
 import torch
 from torch.overrides import TorchFunctionMode
 
-from .._client import Cache
+from .._client.cache import Cache
 
 
 class HostAllocator(TorchFunctionMode):  # type: ignore[misc]

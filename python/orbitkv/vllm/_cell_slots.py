@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from .._callers import from_caller
-from .._client import Cache
-from .._layout import Layout, Piece
-from .._portable import (
+from .._adapter.frames import from_caller
+from .._client.cache import Cache
+from .._client.layout import Layout, Piece
+from .._portable.engines import refuse_for
+from .._portable.format import (
     ENGINES,
     Cell,
     heads_of_rank,
@@ -19,8 +20,7 @@ from .._portable import (
     refuse,
     total_kv_heads,
 )
-from .._portable_engines import refuse_for
-from .._portable_tensors import hold, sample_states
+from .._portable.tensors import hold, sample_states
 from ._config import Options
 from ._messages import MARKS, Geometry, Layer, Rank, RankId
 from ._release import layer_specs

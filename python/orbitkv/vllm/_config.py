@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, NoReturn
 
-from .. import _options
-from .._errors import Error
-from .._groups import Group
-from .._portable import MODES
+from .._adapter.options import Options as CommonOptions
+from .._client.errors import Error
+from .._client.groups import Group
+from .._portable.format import MODES
 from ._release import MANAGER_OF_SPEC, CacheGroup, block_tokens, cache_groups
 from ._rules import Rules
 
@@ -26,7 +26,7 @@ _MIN_LOAD_TOKENS = "orbitkv.min_load_tokens"
 _SCHEDULER_WAIT = "orbitkv.scheduler_wait_ms"
 
 
-class Options(_options.Options):
+class Options(CommonOptions):
     """The entries of kv_connector_extra_config."""
 
     def __init__(self, vllm_config: VllmConfig) -> None:

@@ -19,11 +19,11 @@ from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
-from .._callers import from_caller
-from .._errors import RateLimitedLog
-from .._identity import digest
-from .._portable import ENGINES, EXACT, SHARE
-from .._weights import UnseenEngine, Weights
+from .._adapter.frames import from_caller
+from .._client.errors import RateLimitedLog
+from .._identity.model import digest
+from .._identity.weights import UnseenEngine, Weights
+from .._portable.format import ENGINES, EXACT, SHARE
 from ._adapters import LoadedAdapters
 from ._allocator import HostAllocator
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of

@@ -11,9 +11,9 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from .._callers import from_caller
-from .._weight_checksum import checksum, covers_all_weights
-from .._weights import Checksums, Weights
+from .._adapter.frames import from_caller
+from .._identity.weight_checksum import checksum, covers_all_weights
+from .._identity.weights import Checksums, Weights
 from ._names import WORKER
 from ._release import check_names
 

@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from vllm.distributed.kv_events import BlockRemoved, BlockStored
 from vllm.v1.core.kv_cache_utils import maybe_convert_block_hash
 
-from .._client import Feed, Namespace, SetOperation, Source
-from .._errors import Error, RateLimitedLog, UnavailableError
+from .._client.cache import Feed, Namespace, SetOperation, Source
+from .._client.errors import Error, RateLimitedLog, UnavailableError
 from ._messages import Geometry
 from ._prompt import Prompt
 

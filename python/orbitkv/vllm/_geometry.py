@@ -6,8 +6,8 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from .._identity import digest
-from .._portable import RANKS, Cell, Form, refuse
+from .._identity.model import digest
+from .._portable.format import RANKS, Cell, Form, refuse
 from ._messages import MARKS, Geometry, Rank, RankId
 from ._rules import Rules
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any, NamedTuple
 
-from .._identity import digest
+from .._identity.model import digest
 from ._messages import Geometry
 from ._prompt import Prompt
 

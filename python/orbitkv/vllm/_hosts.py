@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
 from .. import Cache, Error, Keys, Source
-from .._errors import RateLimitedLog
+from .._client.errors import RateLimitedLog
 from ._messages import Geometry, Plan, Question
 
 

@@ -11,17 +11,17 @@ import re
 from collections.abc import Iterator
 from typing import Any
 
-from .. import _options
-from .._errors import Error
-from .._identity import (
+from .._adapter.options import Options
+from .._client.errors import Error
+from .._identity.model import (
     digest,
     fields_of,
     model_digest,
     portable_config,
     rope_depends_on_length,
 )
-from .._named_files import NamedFiles
-from .._portable import EXACT
+from .._identity.named_files import NamedFiles
+from .._portable.format import EXACT
 from ._release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
 
@@ -38,7 +38,7 @@ _ENVIRONMENT_DEFAULTS = {
 
 
 def model_identity(
-    vllm_config: Any, options: _options.Options, *, media: bool = True, sees_workers: bool = True
+    vllm_config: Any, options: Options, *, media: bool = True, sees_workers: bool = True
 ) -> dict[str, Any]:
     """What the scheduler's process knows about the contents of a block.
 
@@ -111,7 +111,7 @@ def stored_config(model: Any) -> Any:
     return portable_config(config.to_dict())
 
 
-def weights_on_host(worker: Any, options: _options.Options, has_draft: bool) -> list[str] | None:
+def weights_on_host(worker: Any, options: Options, has_draft: bool) -> list[str] | None:
     """Runs in a worker. Another host may have other files under the same path."""
     if worker.local_rank != 0:
         return None
@@ -120,7 +120,7 @@ def weights_on_host(worker: Any, options: _options.Options, has_draft: bool) -> 
     return [*found, _draft_weights(config, options)] if has_draft else found
 
 
-def _weights(vllm_config: Any, model: Any, load: Any, options: _options.Options) -> str:
+def _weights(vllm_config: Any, model: Any, load: Any, options: Options) -> str:
     if options.model_fingerprint:
         fingerprint: str = options.model_fingerprint
         return fingerprint
@@ -148,7 +148,7 @@ def _configured_ns(vllm_config: Any) -> int | None:
     return None
 
 
-def _common_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
+def _common_entries(vllm_config: Any, options: Options) -> dict[str, Any]:
     model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
     config = model.hf_config.to_dict()
     return {
@@ -171,7 +171,7 @@ def _common_entries(vllm_config: Any, options: _options.Options) -> dict[str, An
     }
 
 
-def _draft_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any]:
+def _draft_entries(vllm_config: Any, options: Options) -> dict[str, Any]:
     """The draft's layers are part of each block."""
     target, speculation = vllm_config.model_config, vllm_config.speculative_config
     draft = speculation.draft_model_config or target
@@ -196,7 +196,7 @@ def _draft_entries(vllm_config: Any, options: _options.Options) -> dict[str, Any
     return entries
 
 
-def _draft_weights(vllm_config: Any, options: _options.Options) -> str:
+def _draft_weights(vllm_config: Any, options: Options) -> str:
     speculation = vllm_config.speculative_config
     draft = speculation.draft_model_config or vllm_config.model_config
     load = speculation.draft_load_config or vllm_config.load_config

@@ -6,7 +6,7 @@ block's layers are neighbours and become one copy. Portable blocks need each hea
 
 from __future__ import annotations
 
-from .._callers import of_callers
+from .._adapter.frames import of_callers
 
 # Below this, batched copies were measured at a fifth of the bus's speed on an H100.
 SMALL_COPY_BYTES = 28 << 10

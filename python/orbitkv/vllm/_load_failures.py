@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
-from .._callers import of_callers
+from .._adapter.frames import of_callers
 
 if TYPE_CHECKING:
     from vllm.config import KVTransferConfig

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from .._errors import Error, RateLimitedLog
+from .._client.errors import Error, RateLimitedLog
 from ._hosts import Answer
 from ._messages import Question
 from ._prompt import Prompt

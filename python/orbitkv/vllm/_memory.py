@@ -6,8 +6,8 @@ import platform
 
 import torch
 
-from .._client import Cache, Registration
-from .._layout import Piece
+from .._client.cache import Cache, Registration
+from .._client.layout import Piece
 from ._config import refuse
 from ._release import cpu_kernels
 

@@ -12,8 +12,8 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorWorkerMetadata,
 )
 
-from .._chains import Chain
-from .._hints import Hint
+from .._adapter.hints import Hint
+from .._client.chains import Chain
 
 # (pipeline rank, tensor rank)
 RankId = tuple[int, int]

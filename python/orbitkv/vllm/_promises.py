@@ -9,9 +9,9 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 
-from .._chains import Chain
-from .._client import Cache, HandoffStep
-from .._hints import Hint
+from .._adapter.hints import Hint
+from .._client.cache import Cache, HandoffStep
+from .._client.chains import Chain
 from ._prompt import Prompt
 from ._saves import Saves
 

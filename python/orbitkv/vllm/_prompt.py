@@ -9,8 +9,8 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
-from .._chains import Chain
-from .._client import Namespace
+from .._client.cache import Namespace
+from .._client.chains import Chain
 from ._messages import Adapter, Transfer
 from ._rules import Rules
 from ._token_keys import TokenKeys

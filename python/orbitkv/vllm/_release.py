@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .._errors import Error
+from .._client.errors import Error
 from ._names import ENGINE, missing_from
 
 if TYPE_CHECKING:

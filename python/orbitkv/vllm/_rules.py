@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from .._groups import Group
+from .._client.groups import Group
 from ._messages import MARKS
 
 if TYPE_CHECKING:

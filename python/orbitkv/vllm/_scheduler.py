@@ -16,11 +16,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from .._chains import Chain
-from .._errors import Error, RateLimitedLog
-from .._groups import Group
-from .._hints import Hint, Retains, Sender
-from .._weights import UnseenEngine, Weights
+from .._adapter.hints import Hint, Retains, Sender
+from .._client.chains import Chain
+from .._client.errors import Error, RateLimitedLog
+from .._client.groups import Group
+from .._identity.weights import UnseenEngine, Weights
 from ._adapters import Adapters
 from ._config import Options
 from ._handoff import Announcement, announcement_of, asks_for_handoff

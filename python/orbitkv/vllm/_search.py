@@ -10,11 +10,11 @@ import time
 from collections.abc import Callable, Generator, Mapping
 from typing import NamedTuple, TypeVar
 
-from .._chains import Chain
-from .._client import HandoffStep
-from .._errors import Error
-from .._groups import longest_hit
-from .._hints import Hint
+from .._adapter.hints import Hint
+from .._client.cache import HandoffStep
+from .._client.chains import Chain
+from .._client.errors import Error
+from .._client.groups import longest_hit
 from ._hosts import Answer
 from ._messages import Question
 from ._rules import Rules

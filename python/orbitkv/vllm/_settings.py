@@ -16,7 +16,7 @@ Moving a setting to or from the first two kinds changes the identity of the engi
 
 from typing import Any
 
-from .._identity import Settings, fields_of, portable
+from .._identity.model import Settings, fields_of, portable
 
 # These propose tokens without a model, so they write nothing into a block.
 DRAFT_FREE_METHODS = ("ngram", "ngram_gpu", "suffix")

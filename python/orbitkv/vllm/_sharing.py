@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from .._portable import BLOCK_TOKENS, ENGINES, EXACT, refuse
-from .._portable_engines import (
+from .._portable.engines import (
     BLOCK_SIZES,
     check_model,
     check_release,
@@ -14,6 +13,7 @@ from .._portable_engines import (
     refuse_for,
     stored_config,
 )
+from .._portable.format import BLOCK_TOKENS, ENGINES, EXACT, refuse
 from ._config import LAYERWISE_LOADS, Options
 from ._release import cache_groups
 from ._settings import DRAFT_FREE_METHODS

@@ -7,9 +7,9 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from .._client import Cache
-from .._identity import digest, portable_config
-from .._layout import Layout, Piece
+from .._client.cache import Cache
+from .._client.layout import Layout, Piece
+from .._identity.model import digest, portable_config
 from ._config import Options
 from ._identity import cache_identity
 from ._kv_layout import SMALL_COPY_BYTES

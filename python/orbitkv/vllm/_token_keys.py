@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING
 
-from .._portable import first_parent, keys_after
+from .._portable.format import first_parent, keys_after
 from ._rules import Rules
 
 if TYPE_CHECKING:

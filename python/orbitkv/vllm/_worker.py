@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 
-from .._chains import Chain
-from .._client import Cache, Operation
-from .._errors import Error, RateLimitedLog
-from .._portable import EXACT
+from .._client.cache import Cache, Operation
+from .._client.chains import Chain
+from .._client.errors import Error, RateLimitedLog
+from .._portable.format import EXACT
 from ._adapters import LoadedAdapters
 from ._cell_slots import CellSlots
 from ._config import Options, fails_by_block

@@ -18,16 +18,16 @@ from typing import Any
 
 import torch
 
-from .._callers import from_caller
-from .._chains import Chain
-from .._client import Keys
-from .._errors import Error
-from .._hints import Hint, Retains, Sender
-from .._identity import digest
-from .._layout import Layout, Piece
-from .._options import Options
-from .._store import Jobs, Lane, Store, find
-from .._weights import Checksums, UnseenEngine, Weights
+from .._adapter.frames import from_caller
+from .._adapter.hints import Hint, Retains, Sender
+from .._adapter.options import Options
+from .._adapter.store import Jobs, Lane, Store, find
+from .._client.cache import Keys
+from .._client.chains import Chain
+from .._client.errors import Error
+from .._client.layout import Layout, Piece
+from .._identity.model import digest
+from .._identity.weights import Checksums, UnseenEngine, Weights
 from ._config import TORCHRUN, has_scheduler_in_each_rank
 from ._engine import Engine, find_engine
 from ._identity import cache_identity, has_only_attention, model_identity, stored_config

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import torch
 from vllm.distributed.parallel_state import get_tp_group
 
-from orbitkv._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer
 from orbitkv.vllm import OrbitKVConnector, _worker
 
 _worker._MIN_SAVE_BYTES = 0  # The model is tiny.

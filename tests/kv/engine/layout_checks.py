@@ -20,7 +20,7 @@ from vllm.v1.core.single_type_kv_cache_manager import FullAttentionManager
 from vllm.v1.kv_cache_layout import KVCacheLayout
 
 import orbitkv
-from orbitkv._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer
 from orbitkv.vllm._config import Options, rules_of
 from orbitkv.vllm._geometry import geometries
 from orbitkv.vllm._slots import Slots

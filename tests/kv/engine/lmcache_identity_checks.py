@@ -8,7 +8,7 @@ from lmcache.v1.distributed.api import ObjectKeyIdentity
 from lmcache.v1.distributed.l2_adapters import config, create_l2_adapter
 from lmcache.v1.multiprocess.config import MPServerConfig
 
-from orbitkv.lmcache import _SETTINGS
+from orbitkv.lmcache._plugin import _SETTINGS
 
 
 def adapter_config(package="orbitkv", **entries):
@@ -34,7 +34,7 @@ def identity(server, **entries):
 
 names = {field.name for field in dataclasses.fields(MPServerConfig)} | set(vars(adapter_config()))
 missing = names - set(_SETTINGS.kinds)
-assert not missing, f"classify these in orbitkv/lmcache.py: {missing}"
+assert not missing, f"classify these in orbitkv/lmcache/_plugin.py: {missing}"
 # The text of a key has these, and the plug-in splits it accordingly.
 in_keys = {"chunk_hash", "model_name", "kv_rank", "object_group_id", "cache_salt"}
 assert {field.name for field in dataclasses.fields(ObjectKeyIdentity)} == in_keys

@@ -15,8 +15,8 @@ from sglang.srt.managers.req import Req
 from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.sampling.sampling_params import SamplingParams
 
-from orbitkv._sglang_keys import WeightKeys
-from orbitkv._sglang_weights import WEIGHTS
+from orbitkv.sglang._keys import WeightKeys
+from orbitkv.sglang._weights import WEIGHTS
 
 KEYS = ["aa", "bb"]
 

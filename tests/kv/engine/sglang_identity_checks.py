@@ -16,8 +16,8 @@ from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.device_pool_info import MambaStateBufferInfo
 from sglang.srt.server_args import ServerArgs
 
-from orbitkv._sglang_identity import engine_identity
-from orbitkv._sglang_settings import ARGUMENTS, ENVIRONMENT
+from orbitkv.sglang._identity import engine_identity
+from orbitkv.sglang._settings import ARGUMENTS, ENVIRONMENT
 
 
 def identities(env=None, **settings):
@@ -41,7 +41,7 @@ def eagle(name, weights=b"weights", config="{}", **settings):
 variables = {name for name, field in vars(type(envs)).items() if isinstance(field, EnvField)}
 missing = set(ServerArgs.__struct_fields__) - set(ARGUMENTS.kinds)
 missing |= {name.removeprefix("SGLANG_") for name in variables} - set(ENVIRONMENT.kinds)
-assert variables and not missing, f"classify these in orbitkv/_sglang_settings.py: {missing}"
+assert variables and not missing, f"classify these in orbitkv/sglang/_settings.py: {missing}"
 assert MambaStateBufferInfo.__struct_fields__ == ("temporal", "conv", "extra_checkpoint_buffers")
 
 for settings in (

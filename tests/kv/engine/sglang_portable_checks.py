@@ -12,7 +12,7 @@ from types import SimpleNamespace
 import torch
 from sglang_pools import PAGE, attach, refused, slots
 
-from orbitkv._sglang_portable import _KERNELS, states_of
+from orbitkv.sglang._portable import _KERNELS, states_of
 
 LAYERS, HEADS, SIZE = 30, 4, 8  # SmolLM2 has as many layers.
 

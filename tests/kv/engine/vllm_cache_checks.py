@@ -11,7 +11,7 @@ from vllm.config import KVTransferConfig
 from vllm.distributed.kv_transfer.kv_connector.v1.offloading.config import build_offloading_config
 from vllm.plugins import load_general_plugins
 
-from orbitkv._options import Options
+from orbitkv._adapter.options import Options
 from orbitkv.vllm._identity import cache_identity, has_only_attention
 
 # The release served no other version.

@@ -16,7 +16,7 @@ from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
 from vllm.v1 import kv_cache_interface
 from vllm.v1.core import single_type_kv_cache_manager
 
-from orbitkv._options import Options
+from orbitkv._adapter.options import Options
 from orbitkv.vllm._identity import model_identity
 from orbitkv.vllm._settings import CONFIGS, ENVIRONMENT, SPECS
 

@@ -5,7 +5,7 @@ import signal
 import sys
 
 import orbitkv
-from orbitkv._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer
 
 BLOCK_BYTES = 4096
 

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 
 from kvharness import ROOT, payload, wait_for
 
-from orbitkv._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer
 
 BLOCKS, PAGE = 64, 512
 SOCKET, RANK, LAYERS = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])

@@ -7,8 +7,9 @@ import pytest
 from kvharness import DEADLINE_S, hashes, payload, wait_for
 
 import orbitkv
-from orbitkv import Layout, Piece, _store
-from orbitkv._options import Options
+from orbitkv import Layout, Piece
+from orbitkv._adapter import store as _store
+from orbitkv._adapter.options import Options
 from orbitkv.lmcache import OrbitKVPlugin
 
 KIB = 1 << 10

@@ -11,8 +11,8 @@ from kvssd import empty_pool, ssd, tiers, wait_idle
 
 import orbitkv
 from orbitkv import Chain, Keys, Layout, Piece
-from orbitkv._options import Options
-from orbitkv._store import Store
+from orbitkv._adapter.options import Options
+from orbitkv._adapter.store import Store
 
 KIB = 1 << 10
 BLOCK = 16 * KIB

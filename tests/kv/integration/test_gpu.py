@@ -22,8 +22,9 @@ from test_cli import problems, run, warnings
 from test_manager import flip_a_pool_byte
 
 import orbitkv
-from orbitkv import _native, cli
-from orbitkv._cuda import Gpu, GpuBuffer
+from orbitkv import cli
+from orbitkv._client import native
+from orbitkv.cli._cuda import Gpu, GpuBuffer
 
 KIB, MIB = 1 << 10, 1 << 20
 UUID_1 = "GPU-a1a1a1a1-a1a1-a1a1-a1a1-a1a1a1a1a1a1"
@@ -292,9 +293,9 @@ def test_tensors_of_one_allocation_share_its_handle(site):
 
 
 def test_closing_a_c_client_closes_its_handles(site):
-    manager, lib, pages = site.manager(), _native.library(), GpuBuffer(Gpu(0), KIB)
+    manager, lib, pages = site.manager(), native.library(), GpuBuffer(Gpu(0), KIB)
     client, memory = ctypes.c_void_p(), ctypes.c_void_p()
-    config = _native.Config(manager.socket.encode(), None, 30000)
+    config = native.Config(manager.socket.encode(), None, 30000)
     assert lib.orbitkv_connect(config, client, None) == 0
     assert lib.orbitkv_device_register(client, pages.address, KIB, 4, memory, None) == 3
     assert lib.orbitkv_device_register(client, pages.address, KIB, 0, memory, None) == 0

@@ -23,8 +23,8 @@ from test_gpu import site as gpu_site
 from test_manager import flip_a_pool_byte
 
 import orbitkv
-from orbitkv import _gpu_check, _gpu_sizing
-from orbitkv._gpu_sizing import Restore
+from orbitkv.cli import _gpu_check, _gpu_sizing
+from orbitkv.cli._gpu_sizing import Restore
 
 site = gpu_site
 VERIFIED = "orbitkv_load_verified_bytes_total"

@@ -18,7 +18,7 @@ from test_tenants import engine
 
 import orbitkv
 from orbitkv import Chain, Keys
-from orbitkv._hints import Retains, read_hints
+from orbitkv._adapter.hints import Retains, read_hints
 
 BLOCK, POOL = 4096, 256  # bytes, blocks
 SIZE = f"--pool-size={POOL * BLOCK}"

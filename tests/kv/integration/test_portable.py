@@ -11,9 +11,8 @@ from test_gpu import DIRECT, library, site  # noqa: F401
 from test_vllm_scheduler import import_parts
 
 import orbitkv
-from orbitkv._cuda import Gpu, GpuBuffer
-from orbitkv._options import Options
-from orbitkv._portable import (
+from orbitkv._adapter.options import Options
+from orbitkv._portable.format import (
     MODES,
     Form,
     cells_of,
@@ -22,6 +21,7 @@ from orbitkv._portable import (
     keys_after,
     layouts_of,
 )
+from orbitkv.cli._cuda import Gpu, GpuBuffer
 
 HEADS, LAYERS, CELL = 4, 6, 256
 CELLS = cells_of(range(HEADS), range(LAYERS))

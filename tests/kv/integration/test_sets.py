@@ -7,8 +7,8 @@ from kvssd import empty_pool, ssd, tiers, wait_idle
 
 import orbitkv
 from orbitkv import Keys, Layout, Piece, Source
-from orbitkv._options import Options
-from orbitkv._store import Store
+from orbitkv._adapter.options import Options
+from orbitkv._adapter.store import Store
 
 MISS, DRAM, SSD, PEER = (bytes([source]) for source in Source)
 ROUNDS = "orbitkv_remote_stage_duration_seconds_count"

@@ -1,0 +1,1 @@
+"""What the adapters of all engines share: options, hints, and blocking calls on a namespace."""

@@ -1,0 +1,67 @@
+"""The options that every engine adapter takes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from .._client.buffers import integer
+from .._client.cache import Cache, connect
+from .._client.errors import InvalidArgumentError
+from .._portable.format import EXACT, SHARE
+
+
+class Options:
+    """`engine` begins the names in /instances. `where` names the place of `given` in errors."""
+
+    def __init__(
+        self,
+        engine: str,
+        given: Mapping[str, Any],
+        where: str,
+        switches: Mapping[str, int] | None = None,
+        modes: Sequence[str] = (EXACT,),
+    ) -> None:
+        """`switches` are the adapter's own options, with their defaults: bools or integers.
+
+        `modes` are the values of orbitkv.share that it supports.
+        """
+        self._engine = engine
+        values: dict[str, Any] = {
+            "orbitkv.bootstrap_socket": os.environ.get("ORBITKV_BOOTSTRAP_SOCKET") or None,
+            "orbitkv.timeout_ms": 2000,
+            "orbitkv.query_timeout_ms": 10000,
+            "orbitkv.model_fingerprint": os.environ.get("ORBITKV_MODEL_FINGERPRINT"),
+            "orbitkv.cache_scope": os.environ.get("ORBITKV_CACHE_SCOPE", ""),
+            SHARE: EXACT,
+            **(switches or {}),
+        }
+        if unknown := sorted(given.keys() - values.keys()):
+            raise InvalidArgumentError(
+                f"unknown option {unknown[0]!r} in {where}; the options are {', '.join(values)}"
+            )
+        values.update(given)
+        self.socket = values["orbitkv.bootstrap_socket"]
+        self._timeout_s, self.query_timeout_s = (
+            integer(values[name], name, 1, 86_400_000) / 1000
+            for name in ("orbitkv.timeout_ms", "orbitkv.query_timeout_ms")
+        )
+        self.model_fingerprint = values["orbitkv.model_fingerprint"]
+        self.cache_scope = values["orbitkv.cache_scope"]
+        self.share: str = values[SHARE]
+        if self.share not in modes:
+            choices = " or ".join(map(repr, modes))
+            raise InvalidArgumentError(f"{SHARE} in {where} must be {choices}, not {self.share!r}")
+        self._switches = {name: values[name] for name in switches or ()}
+        for name, default in (switches or {}).items():
+            if not isinstance(default, bool):
+                integer(values[name], name, 0, 86_400_000)
+            elif not isinstance(value := values[name], bool):
+                raise InvalidArgumentError(f"{name} must be true or false, not {value!r}")
+
+    def connect(self, role: str, pinned: bool = False) -> Cache:
+        instance = f"{self._engine}-{role}"
+        return connect(
+            self.socket, instance=instance, timeout=self._timeout_s, lazy=True, pinned=pinned
+        )

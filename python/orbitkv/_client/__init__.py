@@ -1,0 +1,1 @@
+"""The binding of liborbitkv. The package orbitkv exports its public names."""

@@ -1,0 +1,207 @@
+"""Parts of a namespace's identity that mean the same on every host."""
+
+from __future__ import annotations
+
+import dataclasses
+import enum
+import hashlib
+import json
+import logging
+import os
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+from .._client.errors import Error
+from .file_changes import first_change
+from .file_digests import file_digest
+from .named_files import NamedFiles
+
+_WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
+_IRRELEVANT_CONFIG_KEYS = ("_name_or_path", "_commit_hash", "transformers_version")
+
+
+def digest(value: object) -> str:
+    """SHA-256 of a value that JSON can describe."""
+    return hashlib.sha256(json.dumps(value, sort_keys=True, default=str).encode()).hexdigest()
+
+
+def portable(value: Any) -> Any:
+    """A form of a setting that JSON can describe, and that is the same in every process.
+
+    An unknown object is described by its text. If that has an address, no other process matches it.
+    """
+    if isinstance(value, enum.Enum):
+        return value.name
+    if value is None or isinstance(value, (bool, int, float, str)):
+        return value
+    if isinstance(value, type):
+        return f"{value.__module__}.{value.__qualname__}"
+    if dataclasses.is_dataclass(value):
+        return {name: portable(field) for name, field, _ in fields_of(value)}
+    if isinstance(value, Mapping):
+        return {str(key): portable(item) for key, item in value.items()}
+    if isinstance(value, (set, frozenset)):
+        return sorted(map(portable, value), key=digest)
+    if isinstance(value, (list, tuple)):
+        return [portable(item) for item in value]
+    return str(value)
+
+
+def fields_of(config: Any) -> Iterator[tuple[str, Any, Any]]:
+    """The name, value and default of each field of a dataclass, which may be pydantic's."""
+    for field in dataclasses.fields(config):
+        source: Any = field.default if hasattr(field.default, "default_factory") else field
+        default = source.default_factory() if callable(source.default_factory) else source.default
+        yield field.name, getattr(config, field.name, default), default
+
+
+class Settings:
+    """The kind of each of an engine's settings. Each keyword is a kind, and lists names.
+
+    `covered` and `irrelevant` settings never enter the identity. The others, and those that are not
+    listed, enter it when they differ from their defaults, so that most identities have none.
+
+    A file that a setting names enters by its contents. `paths` and `weights` are not kinds. They
+    list the settings that are known to be paths, for which a folder and a missing file are noticed
+    too. A fingerprint stands for those of `weights`.
+    """
+
+    def __init__(self, *, paths: str = "", weights: str = "", **names: str) -> None:
+        self.weights = set(weights.split())
+        self.paths = self.weights | set(paths.split())
+        self.kinds = {name: kind for kind, text in names.items() for name in text.split()}
+
+    def matters(self, name: str, conditions: Collection[str] = ()) -> bool:
+        """`conditions` has the kinds, other than `always`, that apply to this engine."""
+        return self.kinds.get(name, "always") in ("always", *conditions)
+
+    def changed(
+        self,
+        fields: Iterable[tuple[str, Any, Any]],
+        conditions: Collection[str] = (),
+        files: NamedFiles | None = None,
+    ) -> dict[str, str]:
+        """Takes names, values and defaults. Gives digests, because identities are logged."""
+        return {
+            name: digest(self._describe(name, portable(value), files or NamedFiles()))[:32]
+            for name, value, default in fields
+            if self.matters(name, conditions) and portable(value) != portable(default)
+        }
+
+    def _describe(self, name: str, value: Any, files: NamedFiles) -> object:
+        if name in self.weights and value:
+            return files.weights_at(value)
+        if name in self.paths and value:
+            return files.contents_of(value)
+        return files.replace_paths(value)
+
+
+def portable_config(config: Any) -> Any:
+    """A model's configuration without the entries that say where it was loaded from."""
+    if not isinstance(config, dict):
+        return config
+    return {
+        str(key): portable_config(value)
+        for key, value in config.items()
+        if key not in _IRRELEVANT_CONFIG_KEYS
+    }
+
+
+def rope_depends_on_length(config: object) -> bool:
+    """Whether the model's rotary embedding, and so its keys, change with the sequence length."""
+    return bool(re.search(r'type": "(dynamic|longrope|su)"', json.dumps(config, default=str)))
+
+
+def weight_files(folder: Path) -> list[Path]:
+    """The weights below a folder, and the files that say how to apply them."""
+    files = sorted(path for path in folder.rglob("*") if path.is_file())
+    if not any(path.suffix in _WEIGHT_SUFFIXES for path in files):
+        raise Error(f"there are no weight files in {folder}")
+    endings = (*_WEIGHT_SUFFIXES, ".index.json", "adapter_config.json")
+    return [path for path in files if path.name.endswith(endings)]
+
+
+def weights_digest(folder: Path, originals: bool = True) -> str:
+    """A digest of the weights' contents. It does not depend on where the folder is.
+
+    Without `originals` it leaves out the folder "original", which engines do not download or load.
+    """
+    files = weight_files(folder)
+    if not originals:
+        files = [file for file in files if folder / "original" not in file.parents] or files
+    with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
+        contents = list(pool.map(file_digest, files))
+    return digest([[str(path.relative_to(folder)) for path in files], contents])
+
+
+def model_digest(
+    model: str,
+    revision: str | None,
+    download_dir: str | None,
+    other_format: str | None,
+    loaded_after_ns: int | None = None,
+    originals: bool = True,
+) -> str:
+    """The digest of a folder or of a downloaded Hugging Face model.
+
+    `other_format` names the engine's load format if that does not read the model's weight files.
+    `loaded_after_ns` is a wall-clock time before the engine began to load them. If they may have
+    changed since, this warns and returns a random name, so that the engine shares nothing.
+    """
+    try:
+        if other_format:
+            raise Error(f"they are loaded from elsewhere (load format '{other_format}')")
+        folder = model_folder(model, revision, download_dir)
+        contents = weights_digest(folder, originals)
+        if os.path.isdir(model):
+            sources = _sources_of_folder(folder)
+        else:
+            sources = _sources_of_snapshot(folder, revision)
+        changed = first_change(sources, loaded_after_ns) if loaded_after_ns else None
+    except (Error, OSError, ValueError) as error:
+        raise Error(
+            f"cannot identify the weights of {model}: {error} "
+            "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
+        ) from None
+    if changed is None:
+        return contents
+    logging.getLogger("orbitkv").warning(
+        "%r has changed while the engine was starting, so the weights that it has loaded are "
+        "unknown and it shares no blocks with other engines (restart it)",
+        str(changed),
+    )
+    return f"unknown {os.urandom(16).hex()}"
+
+
+def model_folder(model: str, revision: str | None, download_dir: str | None) -> Path:
+    if os.path.isdir(model):
+        return Path(model)
+    from huggingface_hub import snapshot_download
+
+    return Path(
+        snapshot_download(
+            model,
+            revision=revision,
+            cache_dir=download_dir,
+            local_files_only=True,
+            ignore_patterns="*",
+        )
+    )
+
+
+def _sources_of_folder(folder: Path) -> list[Path]:
+    """A folder's own time shows that a file was removed from it."""
+    files = [*weight_files(folder), *folder.glob("config.json")]
+    return list(dict.fromkeys([*files, *(file.parent for file in files)]))
+
+
+def _sources_of_snapshot(snapshot: Path, revision: str | None) -> list[Path]:
+    """The engine may have downloaded the files itself. Only the commit of a branch can change."""
+    # vLLM resolves a branch once, and then uses that commit.
+    if getattr(revision, "resolved", None) or len(list(snapshot.parent.iterdir())) == 1:
+        return []
+    branch = snapshot.parent.parent / "refs" / (revision or "main")
+    return [branch] if branch.exists() else []

@@ -1,0 +1,168 @@
+"""Which weights an engine has while it runs, and so how its keys end.
+
+The weights that it started with need no suffix, because the namespace names them. A named version
+has a suffix that every engine with that name and those weights derives alike. Anything else gets
+a suffix that no other engine has.
+
+No call of an engine says whether it changed the weights, so their checksums decide.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+import os
+import struct
+from collections.abc import Sequence
+from typing import NamedTuple, Protocol
+
+from .model import digest
+
+_logger = logging.getLogger("orbitkv")
+
+
+class Checksums(NamedTuple):
+    ranks: tuple[bytes, ...]
+    complete: bool  # if not, equal checksums do not prove that the weights are equal
+
+
+class Engine(Protocol):
+    def checksums(self) -> Checksums | None:
+        """None while the weights are not in memory."""
+
+    def holds_kv(self) -> bool:
+        """Whether a request or a cache of the engine has anything that the weights computed."""
+
+
+class UnseenEngine:
+    """An engine that cannot be asked. It goes private at its first reset."""
+
+    def checksums(self) -> Checksums:
+        return Checksums((), complete=False)
+
+    def holds_kv(self) -> bool:
+        return False
+
+
+class _State(enum.IntEnum):
+    VERIFIED = enum.auto()
+    TOUCHED = enum.auto()  # by a call that seldom changes the weights
+    REPLACED = enum.auto()  # by a call that is meant for that
+    UPDATING = enum.auto()  # between the first and the last call of an update
+
+
+class Weights:
+    """Report each call that may have changed the weights when it has returned or raised.
+
+    Call verify() before the engine loads or computes anything. All calls come from one thread.
+    """
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._state = _State.VERIFIED
+        self._checksums = engine.checksums()
+        # The latest weights that other engines can have too, and their suffix.
+        self._shared_checksums, self._shared_suffix = self._checksums, b""
+        self._version: str | None = None  # a name for the weights that the next check finds
+        self._secret = os.urandom(16)
+        # The reported calls are counted. These are the counts at two events.
+        self._calls = 0
+        self._last_empty = 0  # when the engine held no KV
+        self.epoch = 0  # when the weights changed; KV of two epochs must not be mixed
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether the properties below describe the weights as they are now."""
+        return self._state in (_State.VERIFIED, _State.UPDATING)
+
+    @property
+    def is_named(self) -> bool:
+        if self._state == _State.UPDATING or self._shared_checksums is None:
+            return False
+        return self._checksums == self._shared_checksums
+
+    @property
+    def holds_older_kv(self) -> bool:
+        return self._last_empty < self.epoch
+
+    @property
+    def suffix(self) -> bytes:
+        if self.is_named and not self.holds_older_kv:
+            return self._shared_suffix
+        return self._secret + struct.pack("<Q?", self.epoch, self.holds_older_kv)
+
+    def touched(self) -> None:
+        """A call that could change the weights, but is not known to."""
+        self._report(_State.TOUCHED)
+
+    def replaced(self) -> None:
+        """A whole update, or a reset that the engine asks of its caches after one."""
+        self._report(_State.REPLACED)
+
+    def begin_update(self) -> None:
+        _logger.info("a weight update has begun, so no block is shared")
+        self._version = None
+        self._report(_State.UPDATING)
+
+    def end_update(self) -> None:
+        self.replaced()
+        self._state = _State.REPLACED
+
+    def name(self, version: str) -> None:
+        self._version = version
+        self.touched()
+
+    def verify(self) -> None:
+        """Waits for the workers if a call was reported since the last time."""
+        if self.holds_older_kv or not self.is_verified:
+            self._note_if_empty()
+        if self.is_verified or (found := self._engine.checksums()) is None:
+            return
+        before = self.suffix
+        unproven = self._state == _State.REPLACED and not found.complete
+        if found != self._checksums or unproven:
+            self.epoch = self._calls
+        if self._version is not None and found.complete:
+            self._shared_checksums = found
+            self._shared_suffix = version_suffix(self._version, found.ranks)
+        elif unproven or self._version is not None:
+            self._shared_checksums = None
+        self._state, self._checksums = _State.VERIFIED, found
+        version, self._version = self._version, None
+        if self.suffix != before:
+            self._log(version, found)
+
+    def _report(self, state: _State) -> None:
+        self._calls += 1
+        self._state = max(self._state, state)
+        if self._state == _State.UPDATING:
+            self.epoch = self._calls
+        self._note_if_empty()
+
+    def _note_if_empty(self) -> None:
+        if not self._engine.holds_kv():
+            self._last_empty = self._calls
+
+    def _log(self, version: str | None, found: Checksums) -> None:
+        if not found.complete:
+            _logger.warning(
+                "the weights may have changed, and the workers cannot compare them, so this "
+                "engine shares no blocks until it restarts"
+            )
+        elif not self.is_named:
+            _logger.info("the weights have changed; no block is shared until they have a version")
+        elif self.holds_older_kv:
+            _logger.warning(
+                "no block is shared until the engine's caches of older weights are reset"
+            )
+        else:
+            name = repr(version) if version else "as before"
+            _logger.info("blocks are shared for the weights %s (%s)", name, self.suffix.hex())
+
+
+def version_suffix(version: str, checksums: Sequence[bytes]) -> bytes:
+    """Ends the keys of a named version. `checksums` has one entry for each rank.
+
+    Two training runs may use the same names, but their checksums differ.
+    """
+    return bytes.fromhex(digest([version, [each.hex() for each in checksums]]))[:16]

@@ -1,0 +1,9 @@
+"""The HiCache storage backend for SGLang. Pass --hicache-storage-backend dynamic, and this to
+--hicache-storage-backend-extra-config:
+
+{"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "class_name": "OrbitKVStorage"}
+"""
+
+from ._storage import OrbitKVStorage, install
+
+__all__ = ["OrbitKVStorage", "install"]

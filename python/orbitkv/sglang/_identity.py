@@ -1,0 +1,165 @@
+"""What the bytes of an SGLang engine's pages depend on.
+
+SGLang's page hashes add the tokens, the cache salt and the id of the LoRA adapter. An entry that
+most engines do not need is left out for them, so that their stored pages stay valid.
+"""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from sglang.srt import runtime_context
+from sglang.srt.environ import EnvField, envs
+from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
+
+from .._adapter.options import Options
+from .._client.errors import Error
+from .._identity.model import digest, model_digest, portable_config, rope_depends_on_length
+from .._identity.named_files import NamedFiles
+from .._portable.format import EXACT
+from ._settings import ARGUMENTS, ENVIRONMENT
+
+# Formats that read nothing but the weight files of the model's folder.
+_FILE_FORMATS = ("auto", "safetensors", "fastsafetensors", "mistral", "pt")
+
+
+def engine_identity(
+    config: Any, pool: Any, options: Options, loaded_after_ns: int | None = None
+) -> dict[str, object]:
+    """The identity of the first host pool, if it is the only one. See also model_digest()."""
+    model, kernel = runtime_context.get_model(), runtime_context.get_exec().kernel
+    if runtime_context.get_lora().enable_lora and not options.model_fingerprint:
+        raise Error(
+            "OrbitKVStorage does not support LoRA unless orbitkv.model_fingerprint names the "
+            "weights and all adapters"
+        )
+    weights = _weights(
+        model.model_path, model.revision, model.load_format, options, loaded_after_ns
+    )
+    files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
+    scales = model.quantization_param_path
+    settings = portable_config(runtime_context.process_model_config().hf_config.to_dict())
+    # The pool holds all 8-bit types as uint8. The real one ends the model's name.
+    logical_dtype = str(config.model_name).rpartition("dtype_")[2]
+    identity: dict[str, object] = {
+        "engine": f"sglang {importlib.metadata.version('sglang')}",
+        "weights": [weights, runtime_context.get_serving().weight_version],
+        "config": digest(settings),
+        "max_tokens": model.context_length if rope_depends_on_length(settings) else None,
+        "implementation": [model.model_impl, runtime_context.get_device().device],
+        "dtype": [model.dtype, model.kv_cache_dtype, pool.dtype, logical_dtype],
+        "quantization": [model.quantization, scales and files.contents_of(scales)],
+        "attention": [
+            kernel.attention_backend,
+            kernel.prefill_attention_backend,
+            kernel.decode_attention_backend,
+        ],
+        "draft": _draft(options, loaded_after_ns),
+        "layout": _layout(pool),
+        "layers": [pool.start_layer, pool.layer_num],
+        # Where all ranks hold the same bytes, only the first one saves them.
+        "tensor_rank": None if config.is_rank_replicated else [config.tp_rank, config.tp_size],
+        "pipeline_rank": [config.pp_rank, config.pp_size],
+        "context_rank": [config.attn_cp_rank, config.attn_cp_size],
+    }
+    if changed := _changed_settings(files):
+        identity["settings"] = changed
+    return identity
+
+
+def pool_identity(
+    config: Any, name: str, pool: Any, options: Options, loaded_after_ns: int | None
+) -> dict[str, object]:
+    """The entries that each pool of an engine with several adds to engine_identity()."""
+    files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
+    entries: dict[str, object] = {
+        "pool": [name, *_layout(pool), pool.dtype],
+        "settings": _changed_settings(files, "pools"),
+        # A pool's count of layers does not tell which ones its stage has.
+        "stages": os.environ.get("SGLANG_PP_LAYER_PARTITION") if config.pp_size > 1 else None,
+    }
+    if name == "mamba":
+        state = pool.buffer_info
+        entries["state"] = [[t.dtype, t.shape[2:]] for t in (state.temporal, *state.conv)]
+    # Every rank has its own part of these and saves it, even beside a pool that is replicated.
+    if name == "mamba" or (name.startswith("draft") and isinstance(pool, MHATokenToKVPoolHost)):
+        entries["tensor_rank"] = [config.tp_rank, config.tp_size]
+    return entries
+
+
+def loaded_files(identity: dict[str, Any]) -> list[object]:
+    """The entries that name files. A rank's pages depend on those of all ranks."""
+    settings = identity.get("settings", {})
+    named = {name: value for name, value in settings.items() if name in ARGUMENTS.paths}
+    return [identity["weights"], identity["quantization"], named]
+
+
+def _layout(pool: Any) -> list[object]:
+    return [type(pool).__name__, pool.layout, pool.storage_format_tag, pool.page_size]
+
+
+def _weights(
+    path: str, revision: str | None, load_format: str, options: Options, loaded_after_ns: int | None
+) -> str:
+    other_format = None if load_format in _FILE_FORMATS else load_format
+    return options.model_fingerprint or model_digest(
+        path,
+        revision,
+        runtime_context.get_model().download_dir,
+        other_format,
+        loaded_after_ns,
+        originals=options.share == EXACT,
+    )
+
+
+def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
+    model, draft = runtime_context.get_model(), runtime_context.get_spec()
+    path, quantization = (
+        draft.speculative_draft_model_path,
+        draft.speculative_draft_model_quantization,
+    )
+    entry: list[object] = [draft.speculative_algorithm, path]
+    # An MTP head is in the target's files, so the target's entries describe it.
+    if draft.speculative_algorithm and path not in (None, model.model_path):
+        revision = draft.speculative_draft_model_revision
+        load_format = draft.speculative_draft_load_format or model.load_format
+        # A downloaded model is told by its name and revision, and a folder by its contents.
+        config = Path(path, "config.json")
+        source = digest(config.read_text()) if config.is_file() else [path, revision]
+        entry[1] = [_weights(path, revision, load_format, options, loaded_after_ns), source]
+    if path and quantization not in (None, model.quantization):
+        entry.append(quantization)
+    other_config = runtime_context.get_context().config_leaf("decrypted_draft_config_file")
+    if path and other_config and other_config.strip():
+        # transformers looks for a relative name in the draft's folder.
+        name = os.path.join(path, other_config.strip())
+        entry.append(NamedFiles(loaded_after_ns).contents_of(name))
+    return entry
+
+
+def _changed_settings(files: NamedFiles, *conditions: str) -> dict[str, str]:
+    if runtime_context.get_spec().speculative_algorithm not in (None, "NGRAM"):
+        conditions += ("draft",)
+    if runtime_context.get_mm().trust_mm_content_hashes:
+        conditions += ("media",)
+    changed = ARGUMENTS.changed(_arguments(conditions), conditions, files)
+    changed |= ENVIRONMENT.changed(_environment(), conditions, files)
+    return dict(sorted(changed.items()))
+
+
+def _arguments(conditions: tuple[str, ...]) -> Iterator[tuple[str, Any, Any]]:
+    """The values are those that SGLang has resolved."""
+    defaults = type(runtime_context.get_server_args())(model_path="")
+    for name in defaults.__struct_fields__:
+        if ARGUMENTS.matters(name, conditions):
+            yield name, runtime_context.get_context().config_leaf(name), getattr(defaults, name)
+
+
+def _environment() -> Iterator[tuple[str, Any, Any]]:
+    for name, field in vars(type(envs)).items():
+        if isinstance(field, EnvField) and field.is_set():
+            yield name.removeprefix("SGLANG_"), field.get(), field.default
