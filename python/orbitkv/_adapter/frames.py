@@ -1,6 +1,6 @@
 """Finds an engine's objects in the callers' frames, because its hooks tell a plug-in too little.
 
-If an engine's code no longer matches, nothing is found, and the engine tests fail.
+Only the `_internals` of an engine's package may import this; tools/tidy-engines checks that.
 """
 
 from __future__ import annotations

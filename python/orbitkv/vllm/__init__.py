@@ -4,7 +4,7 @@
  "kv_role": "kv_both", "kv_connector_extra_config": {"orbitkv.bootstrap_socket": "/path"}}
 """
 
-from . import _release
+from ._internals import release as _release
 
 _release.join_vllms_log()
 _release.check_version()

@@ -13,6 +13,7 @@ from typing import Any
 
 from .._client.errors import Error, RateLimitedLog
 from .._identity.model import weight_files, weights_digest
+from ._internals.lora import Load
 from ._messages import Adapter
 
 _MAX_ADAPTERS = 65536
@@ -87,13 +88,11 @@ class Adapters:
 
 
 class LoadedAdapters:
-    """The adapters that a worker's LoRA manager has loaded. No hook reports a load."""
+    """The adapters that a worker has loaded. Each load must pass through load_and_identify()."""
 
-    def __init__(self, manager: Any) -> None:
+    def __init__(self) -> None:
         self._digests = _Digests()
-        self._load = manager._load_adapter
         self._log = RateLimitedLog()
-        manager._load_adapter = self._load_and_identify
 
     def agree_with(self, adapter: Adapter, may_come_later: bool) -> bool:
         """vLLM loads an adapter for a request's first step, which follows a load of its blocks."""
@@ -108,7 +107,7 @@ class LoadedAdapters:
         )
         return False
 
-    def _load_and_identify(self, lora: Any) -> Any:
+    def load_and_identify(self, load: Load, lora: Any) -> Any:
         try:
             # Training frameworks pass tensors in a subclass.
             if type(lora).__name__ != "LoRARequest":
@@ -116,7 +115,7 @@ class LoadedAdapters:
             version = _version(lora)
         except (Error, OSError, ValueError) as error:
             self._digests.give_up(lora, error)
-            return self._load(lora)
-        loaded = self._load(lora)
+            return load(lora)
+        loaded = load(lora)
         self._digests.read(lora, version)
         return loaded

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 import torch
 
-from .._adapter.frames import from_caller
 from .._client.cache import Cache
 from .._client.layout import Layout, Piece
 from .._portable.engines import refuse_for
@@ -22,8 +21,10 @@ from .._portable.format import (
 )
 from .._portable.tensors import hold, sample_states
 from ._config import Options
+from ._internals.callers import model_of_worker
+from ._internals.kernels import kv_scales
+from ._internals.release import layer_specs
 from ._messages import MARKS, Geometry, Layer, Rank, RankId
-from ._release import layer_specs
 from ._settings import spec_fields
 from ._sharing import stored_parts
 from ._slots import Slots
@@ -54,8 +55,7 @@ class CellSlots(Slots):
         self._mode, self._rank = mode, rank
         self._parts = stored_parts(mode, vllm_config.cache_config.block_size)
         self._cell_layouts: dict[int, list[Layout]] = {}
-        worker = from_caller("WorkerBase")
-        self._model = worker.get_model() if worker else None
+        self._model = model_of_worker()
         self._layers = [
             self._describe_layer(group, index)
             for group, indexes in self._group_layers.items()
@@ -150,10 +150,10 @@ class CellSlots(Slots):
 
     def _scales(self, module: Any) -> list[float]:
         """They lie outside the blocks."""
-        scales = [module._k_scale, module._v_scale]
-        if any(scale.numel() != 1 for scale in scales):
+        scales = kv_scales(module)
+        if scales is None:
             refuse(self._mode, "a scale for each head")
-        return [*map(float, scales), module._k_scale_float, module._v_scale_float]
+        return scales
 
 
 def prove_order(module: Any, tensor: torch.Tensor) -> None:

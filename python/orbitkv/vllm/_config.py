@@ -9,7 +9,7 @@ from .._adapter.options import Options as CommonOptions
 from .._client.errors import Error
 from .._client.groups import Group
 from .._portable.format import MODES
-from ._release import MANAGER_OF_SPEC, CacheGroup, block_tokens, cache_groups
+from ._internals.release import MANAGER_OF_SPEC, CacheGroup, block_tokens, cache_groups
 from ._rules import Rules
 
 if TYPE_CHECKING:

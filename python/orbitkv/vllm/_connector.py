@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import sys
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -19,24 +18,25 @@ from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
-from .._adapter.frames import from_caller
 from .._client.errors import RateLimitedLog
 from .._identity.model import digest
 from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
 from ._adapters import LoadedAdapters
-from ._allocator import HostAllocator
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
-from ._engine import Engine, find_engine
 from ._geometry import geometries, portable_geometries
 from ._handoff import announcement_in, asks_for_handoff
 from ._identity import model_identity, weights_on_host
+from ._internals.allocator import HostAllocator
+from ._internals.engine import Engine, find_engine
+from ._internals.failed_steps import StepWatch
+from ._internals.load_failures import recompute_failed_loads
+from ._internals.lora import wrap_adapter_loads
+from ._internals.names import WORKER
+from ._internals.release import check_names, naming_the_releases
 from ._kv_layout import preferred_layout
-from ._load_failures import recompute_failed_loads
 from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
-from ._names import WORKER
-from ._release import check_names, naming_the_releases
 from ._rules import Rules
 from ._scheduler import Scheduler
 from ._sharing import check_sharing, identity_among_engines, stored_parts
@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     )
     from vllm.forward_context import ForwardContext
     from vllm.v1.attention.backend import AttentionMetadata
-    from vllm.v1.core.kv_cache_manager import KVCacheBlocks
+    from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
     from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
@@ -83,6 +83,14 @@ def _children(connector: Any) -> list[Any]:
     return [child for each in connector.sub_connectors for child in _children(each)]
 
 
+def _watch_adapters() -> LoadedAdapters | None:
+    adapters = LoadedAdapters()
+    if wrap_adapter_loads(adapters.load_and_identify):
+        return adapters
+    _logger.warning("LoRA adapters bypass OrbitKV, which cannot find vLLM's model runner")
+    return None
+
+
 def _is_sound_in_worker(_worker: object, place: int, plan: Plan) -> bool:
     worker: Worker = _children(get_kv_transfer_group())[place]._worker
     return worker.is_sound(plan)
@@ -98,6 +106,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     _scheduler: Scheduler
     _worker: Worker
+    _step_watch: StepWatch
+    _bound_plan: Plan | None = None  # of the step that a worker is in
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -108,15 +118,17 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
     ) -> None:
         super().__init__(vllm_config, role, kv_cache_config)
+        assert vllm_config.kv_transfer_config is not None
+        self._config, self._cache_config = vllm_config, kv_cache_config
+        self._transfer_config = vllm_config.kv_transfer_config
         check_supported(vllm_config, kv_cache_config)
         self._options = Options(vllm_config)
         check_sharing(vllm_config, kv_cache_config, self._options)
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
         self._log = RateLimitedLog()
-        self._error_before_step: BaseException | None = None
         self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
-        recompute_failed_loads(self._kv_transfer_config)
+        recompute_failed_loads(self._transfer_config)
 
     @property
     def requires_kv_delivery(self) -> bool:
@@ -167,6 +179,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     # The scheduler's hooks.
 
+    def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
+        super().bind_kv_cache_manager(kv_cache_manager)
+        self._block_manager = kv_cache_manager
+
     @naming_the_releases()
     def set_xfer_handshake_metadata_pp_aware(
         self, metadata: Mapping[RankId, KVConnectorHandshakeMetadata]
@@ -176,13 +192,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         ranks = {rank: entry for rank, entry in metadata.items() if isinstance(entry, Rank)}
         if len(ranks) < len(metadata):
             refuse("running beside another connector that has a handshake")
-        config, options, blocks = self._vllm_config, self._options, self._kv_cache_manager
-        assert blocks is not None
-        rules = rules_of(config, self._kv_cache_config, options)
-        engine, hosts = (
-            find_engine(options.share_multimodal),
-            len({rank.host for rank in ranks.values()}),
-        )
+        config, options, blocks = self._config, self._options, self._block_manager
+        rules = rules_of(config, self._cache_config, options)
+        engine = find_engine(options.share_multimodal)
+        hosts = len({rank.host for rank in ranks.values()})
         identity = model_identity(config, options, media=options.share_multimodal)
         if engine and hosts > 1:
             identity.update(self._weights_of_hosts(engine, identity))
@@ -192,7 +205,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
-        may_save = engine.can_save() if engine else True
+        may_save = engine is not None and engine.can_save()
         self._side = self._scheduler = Scheduler(
             config, options, first, blocks, others, rules, record, weights, may_save
         )
@@ -209,7 +222,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             return geometries(identity, scope, rules, ranks)
         if mode == ENGINES:
             rules.parts, rules.own_identity = stored_parts(mode, rules.step), digest(identity)
-            identity = identity_among_engines(self._vllm_config, identity)
+            identity = identity_among_engines(self._config, identity)
         return portable_geometries(identity, scope, rules, ranks, mode)
 
     def _weights_of_hosts(self, engine: Engine, identity: dict[str, Any]) -> dict[str, Any]:
@@ -220,8 +233,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
 
     def _warn_of_embedding_inputs(self) -> None:
-        media = self._vllm_config.model_config.multimodal_config
-        if media and media.enable_mm_embeds and self._kv_transfer_config.is_kv_consumer:
+        media = self._config.model_config.multimodal_config
+        if media and media.enable_mm_embeds and self._transfer_config.is_kv_consumer:
             _logger.warning(
                 "With a connector that loads, vLLM accepts embeddings in place of images "
                 "(--enable-mm-embeds). A malformed one can crash it, so admit only trusted clients"
@@ -252,7 +265,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._scheduler.add(request, announcement)
 
     def may_load_async(self, request: Request) -> bool:
-        return self._kv_transfer_config.is_kv_consumer and not self._options.layerwise_loads
+        return self._transfer_config.is_kv_consumer and not self._options.layerwise_loads
 
     def get_num_new_matched_tokens(
         self, request: Request, num_computed_tokens: int
@@ -295,7 +308,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     ) -> tuple[bool, dict[str, Any] | None]:
         params = request.kv_transfer_params
         asked = asks_for_handoff(params)
-        hands_off = asked or not self._kv_transfer_config.is_kv_consumer
+        hands_off = asked or not self._transfer_config.is_kv_consumer
         announcement = self._scheduler.announce(request.request_id) if hands_off else None
         self._scheduler.remove(request.request_id)
         return False, announcement.to_params() if announcement else None
@@ -322,17 +335,14 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return connect(self._options)
 
     def get_mem_pool_context(self) -> HostAllocator | None:
-        on_cpu = self._vllm_config.device_config.device_type == "cpu"
+        on_cpu = self._config.device_config.device_type == "cpu"
         return HostAllocator(self._cache) if on_cpu else None
 
     @naming_the_releases()
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
         check_names(WORKER)
-        config, layout, record = self._vllm_config, self._kv_cache_config, self._recorder.record
-        runner = from_caller("LoRAModelRunnerMixin") if config.lora_config else None
-        adapters = LoadedAdapters(runner.lora_manager) if runner else None
-        if config.lora_config and not runner:
-            _logger.warning("LoRA adapters bypass OrbitKV, which cannot find vLLM's model runner")
+        config, layout, record = self._config, self._cache_config, self._recorder.record
+        adapters = _watch_adapters() if config.lora_config else None
         self._worker = Worker(
             self._cache, config, self._options, kv_caches, layout, record, adapters
         )
@@ -351,17 +361,21 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
-        self._error_before_step = sys.exc_info()[1]  # The engine's caller may be handling one.
+        assert isinstance(connector_metadata, Plan)
+        self._bound_plan, self._step_watch = connector_metadata, StepWatch()
         # start_load_kv follows the forward pass, so a load would wait for that pass. vLLM calls it
         # at this point only if the step itself needs a load.
         if not self._options.layerwise_loads:
             self._worker.start_loads(self._plan)
 
+    def clear_connector_metadata(self) -> None:
+        super().clear_connector_metadata()
+        self._bound_plan = None
+
     @property
     def _plan(self) -> Plan:
-        plan = self._get_connector_metadata()
-        assert isinstance(plan, Plan)
-        return plan
+        assert self._bound_plan is not None
+        return self._bound_plan
 
     def start_load_kv(self, forward_context: ForwardContext, **kwargs: Any) -> None:
         if self._options.layerwise_loads:
@@ -377,10 +391,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def wait_for_save(self) -> None:
         self._worker.finish_layer_loads()
-        # One of vLLM's model runners calls this also while a forward pass is raising an error.
-        error = sys.exc_info()[1]
-        failed = error is not None and error is not self._error_before_step
-        self._worker.start_saves(self._plan, failed)
+        self._worker.start_saves(self._plan, self._step_watch.has_failed())
 
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:
         ended, failed = self._worker.take_ended_loads()

@@ -20,6 +20,7 @@ from vllm.v1.core.kv_cache_utils import maybe_convert_block_hash
 
 from .._client.cache import Feed, Namespace, SetOperation, Source
 from .._client.errors import Error, RateLimitedLog, UnavailableError
+from ._internals.scheduling import stored_event
 from ._messages import Geometry
 from ._prompt import Prompt
 
@@ -233,8 +234,7 @@ class Events:
         )
         if _hashes_more_than_tokens(run.prompt):
             # vLLM describes the rest. That is slower, and always begins with the first block.
-            self._pool.emit_cached_block_events(request, end, size, self._geometry.group)
-            own: Any = self._pool.kv_event_queue.pop()
+            own = stored_event(self._pool, request, end, size, self._geometry.group)
             event.lora_id, event.lora_name = own.lora_id, own.lora_name
             if own.extra_keys:
                 event.extra_keys = own.extra_keys[first:]

@@ -22,7 +22,7 @@ from .._identity.model import (
 )
 from .._identity.named_files import NamedFiles
 from .._portable.format import EXACT
-from ._release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
+from ._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
 
 # Formats that read nothing but the weight files of the model's folder.

@@ -6,7 +6,9 @@ block's layers are neighbours and become one copy. Portable blocks need each hea
 
 from __future__ import annotations
 
-from .._adapter.frames import of_callers
+from typing import Any
+
+from ._internals.callers import layout_choice
 
 # Below this, batched copies were measured at a fifth of the bus's speed on an H100.
 SMALL_COPY_BYTES = 28 << 10
@@ -22,15 +24,13 @@ _WHOLE_BLOCK_TOKENS = (16, 32, 64)
 
 
 def preferred_layout(heads_apart: bool = False) -> str | None:
-    """None leaves the choice to vLLM. Its hook passes too little, so this reads the callers."""
+    """None leaves the choice to vLLM."""
+    choice = layout_choice()
     # MultiConnector refuses to start if its children differ, and NIXL and others have a preference.
-    transfers = (getattr(c, "kv_transfer_config", None) for c in of_callers("vllm_config"))
-    if any(
-        transfer and transfer.get_from_extra_config("connectors", None) for transfer in transfers
-    ):
+    if choice.has_other_connectors:
         return None
-    names = [layout.name for layout in next(iter(of_callers("candidates")), ())] or ["BLHNC"]
-    merging = _merging_layout(names)
+    names = choice.candidates or ["BLHNC"]
+    merging = _merging_layout(names, choice.specs)
     if not heads_apart:
         return merging
     if merging and "BLHNC" in names:
@@ -38,8 +38,8 @@ def preferred_layout(heads_apart: bool = False) -> str | None:
     return next((name for name in names if name.endswith("HNC")), None)
 
 
-def _merging_layout(names: list[str]) -> str | None:
-    specs = next(iter(of_callers("kv_cache_specs")), ())
+def _merging_layout(names: list[str], specs: list[Any]) -> str | None:
+    """A layout with blocks outermost, if all layers have equal, small pages of plain attention."""
     if len({spec.page_size_bytes for spec in specs}) > 1 or not all(
         type(spec).__name__ in _PLAIN_SPECS
         and spec.block_size in _WHOLE_BLOCK_TOKENS

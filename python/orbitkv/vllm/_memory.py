@@ -9,7 +9,7 @@ import torch
 from .._client.cache import Cache, Registration
 from .._client.layout import Piece
 from ._config import refuse
-from ._release import cpu_kernels
+from ._internals.kernels import cpu_kernel
 
 
 def _piece(buffer: object, tensor: torch.Tensor, block_count: int) -> Piece:
@@ -48,13 +48,8 @@ class Memory:
     def describe(self) -> list[object]:
         if self.on_gpu:
             return ["cuda", torch.cuda.get_device_capability(self._device)]
-        return [
-            # Kernels order the bytes within a block differently, although the shape is the same.
-            cpu_kernels().cpu_attn_reshape_and_cache.__module__,
-            platform.machine(),
-            torch.backends.cpu.get_cpu_capability(),
-            torch.cpu._is_amx_tile_supported(),
-        ]
+        kernel = cpu_kernel()
+        return [kernel.module, platform.machine(), kernel.instruction_set, kernel.has_amx]
 
     def staging_reason(self) -> str | None:
         return next(filter(None, (r.staging_reason for r in self._registrations)), None)

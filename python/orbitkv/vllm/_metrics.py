@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 from typing import Any
 
+from prometheus_client import Counter, Histogram
 from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
     KVConnectorPromMetrics,
     KVConnectorStats,
@@ -65,10 +66,17 @@ class Recorder:
 
 
 class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
-    def __init__(self, *args: Any) -> None:
-        super().__init__(*args)
-        labels = [*self._labelnames, "operation"]
-        histogram: Any = self._histogram_cls
+    def __init__(
+        self,
+        vllm_config: Any,
+        metric_types: dict[Any, Any],
+        labelnames: list[str],
+        per_engine_labelvalues: dict[int, list[object]],
+    ) -> None:
+        super().__init__(vllm_config, metric_types, labelnames, per_engine_labelvalues)
+        labels = [*labelnames, "operation"]
+        # Under Ray, vLLM has other classes in place of these.
+        counter, histogram = metric_types[Counter], metric_types[Histogram]
         families: list[Any] = [
             histogram(
                 name="vllm:orbitkv_operation_seconds",
@@ -76,12 +84,12 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
                 buckets=_BUCKETS_S,
                 labelnames=labels,
             ),
-            self._counter_cls(
+            counter(
                 name="vllm:orbitkv_bytes",
                 documentation="Bytes loaded, and bytes saved or already held by the manager.",
                 labelnames=labels,
             ),
-            self._counter_cls(
+            counter(
                 name="vllm:orbitkv_failures",
                 documentation="Queries that failed, and loads and saves that missed a block.",
                 labelnames=labels,
@@ -89,7 +97,7 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
         ]
         self._series = {
             (engine, operation): [family.labels(*values, operation) for family in families]
-            for engine, values in self.per_engine_labelvalues.items()
+            for engine, values in per_engine_labelvalues.items()
             for operation in _OPERATIONS
         }
 

@@ -25,11 +25,12 @@ from ._adapters import Adapters
 from ._config import Options
 from ._handoff import Announcement, announcement_of, asks_for_handoff
 from ._hosts import Host, Hosts
+from ._internals.release import skips_reading
+from ._internals.scheduling import keep_state_at
 from ._lost_prefixes import LostPrefixes
 from ._messages import MARKS, EndedSaves, Geometry, Plan, Question, Transfer
 from ._promises import Promises
 from ._prompt import Model, Prompt
-from ._release import skips_reading
 from ._resume import resume_point
 from ._rules import Rules
 from ._save_planner import SavePlanner
@@ -575,5 +576,5 @@ def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
     elif point == hit.tokens and rules.states and rules.hash_tokens < rules.step:
         # With finer hashes, vLLM would keep only a state inside a block.
         point = rules.reusable(request.num_prompt_tokens)
-    if point > max(hit.tokens, request.shared_prefix_boundary):
-        request.shared_prefix_boundary = point
+    if point > hit.tokens:
+        keep_state_at(request, point)

@@ -15,7 +15,7 @@ from .._portable.engines import (
 )
 from .._portable.format import BLOCK_TOKENS, ENGINES, EXACT, refuse
 from ._config import LAYERWISE_LOADS, Options
-from ._release import cache_groups
+from ._internals.release import cache_groups
 from ._settings import DRAFT_FREE_METHODS
 
 

@@ -12,10 +12,10 @@ from .._client.layout import Layout, Piece
 from .._identity.model import digest, portable_config
 from ._config import Options
 from ._identity import cache_identity
+from ._internals.release import CacheGroup, cache_groups, max_shards
 from ._kv_layout import SMALL_COPY_BYTES
 from ._memory import Memory
 from ._messages import MARKS, Geometry, Rank, RankId
-from ._release import CacheGroup, cache_groups, max_shards
 
 if TYPE_CHECKING:
     import torch

@@ -9,7 +9,7 @@ from typing import Any
 from vllm.v1.kv_offload.base import OffloadKey, get_offload_group_idx
 
 from .._client.chains import Chain
-from ._release import chunk_ends
+from ._internals.release import chunk_ends
 
 
 @dataclass

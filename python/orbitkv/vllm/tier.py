@@ -16,9 +16,6 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Any
 
-import torch
-
-from .._adapter.frames import from_caller
 from .._adapter.hints import Hint, Retains, Sender
 from .._adapter.options import Options
 from .._adapter.store import Jobs, Lane, Store, find
@@ -29,18 +26,20 @@ from .._client.layout import Layout, Piece
 from .._identity.model import digest
 from .._identity.weights import Checksums, UnseenEngine, Weights
 from ._config import TORCHRUN, has_scheduler_in_each_rank
-from ._engine import Engine, find_engine
 from ._identity import cache_identity, has_only_attention, model_identity, stored_config
-from ._names import TIER
-from ._origins import evict_uncomputed
-from ._release import (
+from ._internals.callers import configs_of_tier
+from ._internals.engine import Engine, find_engine
+from ._internals.kernels import cpu_kernel
+from ._internals.names import TIER
+from ._internals.release import (
     PRIMARY_TIER_KEYWORDS,
     allocate_chunks,
     check_names,
     chunk_ends,
-    cpu_kernels,
     naming_the_releases,
+    primary_memory,
 )
+from ._origins import evict_uncomputed
 
 check_names(TIER)
 
@@ -65,11 +64,7 @@ _BASE_OPTIONS = ("tier_type", "backpressure_detector", "access_mode", *PRIMARY_T
 def _device() -> object:
     if not current_platform.is_cpu():
         return current_platform.get_device_name()
-    return [
-        cpu_kernels().cpu_attn_reshape_and_cache.__module__,
-        torch.backends.cpu.get_cpu_capability(),
-        torch.cpu._is_amx_tile_supported(),
-    ]
+    return list(cpu_kernel())
 
 
 def _identity(
@@ -127,8 +122,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         super().__init__(offloading_spec, *args, **base)
         config = offloading_spec.config
         options = Options(f"vllm-{config.engine_id:.64}", given, "secondary_tiers")
-        # A tier is given no more than the model's name.
-        vllm_config, kv_cache_config = from_caller("VllmConfig"), from_caller("KVCacheConfig")
+        vllm_config, kv_cache_config = configs_of_tier()
         if vllm_config is None:
             raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
         if has_scheduler_in_each_rank(vllm_config):
@@ -136,7 +130,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         identity = _identity(vllm_config, kv_cache_config, config, options)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
-        self._layout = Layout([Piece(self._primary_kv_view, self.block_size_bytes)])
+        self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
         self._retains, self._hints = Retains(), Sender()
@@ -148,7 +142,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._loaded: collections.OrderedDict[bytes, None] = collections.OrderedDict()
         self._skipped: list[Any] = []  # the results of jobs that copy nothing
         self._engine = find_engine(shares_media=True)
-        self._saves = self._engine.can_save() if self._engine else True
+        self._saves = self._engine is not None and self._engine.can_save()
         self._holder = _OffloadingEngine(self._engine or UnseenEngine())
         self._weights = Weights(self._holder)
         self._suffix = self._weights.suffix

@@ -46,7 +46,10 @@ def attach(options=None, changes=None, **engine):
     primary = memoryview(chunks)
     if hasattr(base, "ParentContext"):  # from vLLM 0.36 on
         primary = base.ParentContext(threading.Lock(), primary)
-    return SecondaryTierFactory.create_secondary_tier(tier, primary, spec), chunks
+    made = SecondaryTierFactory.create_secondary_tier(tier, primary, spec)
+    assert not made._saves, "without an EngineCore, the tier cannot see weight updates"
+    made._saves = True
+    return made, chunks
 
 
 def step_until(tier, condition):

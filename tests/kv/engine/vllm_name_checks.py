@@ -24,20 +24,21 @@ import torch
 import transformers
 
 import orbitkv
-from orbitkv.vllm import _engine, _names, _release
+from orbitkv.vllm._internals import engine, release
+from orbitkv.vllm._internals.names import ENGINE, TIER, WORKER
 
 PACKAGE = pathlib.Path(orbitkv.__file__).parent
-TABLES = {"connector": _release.engine_names(), "tier": [_names.TIER], "worker": [_names.WORKER]}
+TABLES = {"connector": release.engine_names(), "tier": [TIER], "worker": [WORKER]}
 
 
 def start(part):
     """Returns the message with which it stops, or None."""
     try:
         if part == "worker":
-            _engine._check_worker(None)
+            engine._check_worker(None)
         else:
             name = {"connector": "orbitkv.vllm", "tier": "orbitkv.vllm.tier"}[part]
-            with mock.patch.object(_release, "join_vllms_log"):
+            with mock.patch.object(release, "join_vllms_log"):
                 importlib.reload(importlib.import_module(name))
     except orbitkv.Error as error:
         return str(error)
@@ -52,6 +53,8 @@ def without(module, class_name, name):
         if isinstance(owner, enum.EnumMeta):
             members = [other for other in owner.__members__ if other != name]
             undo.enter_context(mock.patch.object(module, class_name, enum.Enum("Fewer", members)))
+        elif inspect.isfunction(owner):
+            rename_variable(inspect.unwrap(owner), name, undo)
         elif not class_name:
             undo.enter_context(mock.patch.dict(vars(module)))
             vars(module).pop(name, None)
@@ -60,6 +63,16 @@ def without(module, class_name, name):
             for base in owner.__mro__:
                 remove_from_class(base, name, undo)
         yield
+
+
+def rename_variable(function, name, undo):
+    code = function.__code__
+    undo.callback(setattr, function, "__code__", code)
+    renamed = {
+        kind: tuple("renamed" if other == name else other for other in getattr(code, kind))
+        for kind in ("co_varnames", "co_cellvars")
+    }
+    function.__code__ = code.replace(**renamed)
 
 
 def remove_from_class(base, name, undo):
@@ -117,7 +130,7 @@ def check_that_the_lists_are_complete():
     """Every attribute that the adapters read is ours, or another library's, or in a list."""
     trees = {path: ast.parse(path.read_text()) for path in PACKAGE.rglob("*.py")}
     known = {name for tree in trees.values() for name in defined_in(tree)}
-    tables = [_names.ENGINE, _names.TIER, _names.WORKER, *_release._NAMES_BY_RELEASE.values()]
+    tables = [ENGINE, TIER, WORKER, *release._NAMES_BY_RELEASE.values()]
     known |= {name for table in tables for _, _, name in listed(table)}
     others = [
         bytes,
@@ -130,6 +143,7 @@ def check_that_the_lists_are_complete():
         type,
         types.FrameType,
         types.CodeType,
+        types.FunctionType,
         re.Match,
     ]
     others += [collections.deque, concurrent.futures.Future, concurrent.futures.ThreadPoolExecutor]
@@ -153,10 +167,10 @@ def check_that_the_lists_are_complete():
     for path, tree in trees.items():
         imports = (node for node in ast.walk(tree) if isinstance(node, ast.Import))
         modules = {alias.name.split(".")[0] for node in imports for alias in node.names}
-        for node in ast.walk(tree) if path.parent.name == "vllm" else ():
+        for node in ast.walk(tree) if path.is_relative_to(PACKAGE / "vllm") else ():
             if isinstance(node, ast.Attribute) and ast.unparse(node).split(".")[0] not in modules:
                 unlisted |= {node.attr} - known
-    assert not unlisted, f"add these to orbitkv/vllm/_names.py: {sorted(unlisted)}"
+    assert not unlisted, f"add these to orbitkv/vllm/_internals/names.py: {sorted(unlisted)}"
 
 
 check_that_the_lists_are_complete()

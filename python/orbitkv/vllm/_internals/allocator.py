@@ -1,6 +1,7 @@
 """Makes vLLM allocate a KV cache in host memory that the manager can map.
 
 The cache cannot be moved there afterwards, because vLLM and other connectors keep its addresses.
+So this intercepts torch.zeros. Missing hook: a memory pool for the CPU, as vLLM has for GPUs.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from typing import Any
 import torch
 from torch.overrides import TorchFunctionMode
 
-from .._client.cache import Cache
+from ..._client.cache import Cache
 
 
 class HostAllocator(TorchFunctionMode):  # type: ignore[misc]

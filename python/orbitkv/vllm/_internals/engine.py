@@ -1,7 +1,9 @@
 """What no hook of vLLM reports: its calls that can change the weights, and its workers' weights.
 
 Every such call passes through a method of EngineCore, in the scheduler's process and between two
-steps. Those methods are wrapped on the one instance.
+steps. Those methods are wrapped on the one instance, which is found in the callers' frames.
+Missing hooks: a call of the connector after each weight update and before each reset, and a way
+for its scheduler side to call the workers between two steps.
 """
 
 from __future__ import annotations
@@ -11,11 +13,11 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from .._adapter.frames import from_caller
-from .._identity.weight_checksum import checksum, covers_all_weights
-from .._identity.weights import Checksums, Weights
-from ._names import WORKER
-from ._release import check_names
+from ..._adapter.frames import from_caller
+from ..._identity.weight_checksum import checksum, covers_all_weights
+from ..._identity.weights import Checksums, Weights
+from .names import WORKER
+from .release import check_names
 
 # A worker's methods by what they do to the weights. Any other method or function may change them.
 _BEGIN_UPDATE = ("start_weight_update", "start_draft_weight_update")
@@ -42,8 +44,8 @@ def find_engine(shares_media: bool) -> Engine | None:
     if core := from_caller("EngineCore"):
         return Engine(core, shares_media)
     _logger.warning(
-        "OrbitKV was not started by vLLM's EngineCore, so it cannot see weight updates; "
-        "reset the connector after each"
+        "OrbitKV was not started by vLLM's EngineCore, so it cannot see weight updates and "
+        "saves no blocks; reset the connector after each update"
     )
     return None
 

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import contextlib
 import importlib
-import importlib.util
 import logging
 import re
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from .._client.errors import Error
-from ._names import ENGINE, missing_from
+from ..._client.errors import Error
+from .names import ENGINE, missing_from
 
 if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import KVCacheConfig
@@ -38,7 +37,7 @@ PRIMARY_TIER_KEYWORDS = ("primary_kv_view", "parent_ctx")
 
 _CONNECTOR = "vllm.distributed.kv_transfer.kv_connector.v1.base:KVConnectorBase_V1"
 _GROUPS, _MANAGERS = "vllm.v1.kv_cache_interface", "vllm.v1.core.single_type_kv_cache_manager"
-# The first and the last release from which we need these names. See _names.py.
+# The first and the last release from which we need these names. See names.py.
 _NAMES_BY_RELEASE = {
     ((0, 33), (0, 33)): {"vllm.v1.request:Request": "skip_reading_prefix_cache"},
     ((0, 33), (0, 34)): {
@@ -212,19 +211,20 @@ def has_lora_embeddings(lora_config: Any) -> bool:
     return bool(getattr(lora_config, "enable_embedding_modules", False))
 
 
-def cpu_kernels() -> Any:
-    """0.33 keeps the CPU's kernels with the GPU's."""
-    name = "vllm._cpu_ops" if importlib.util.find_spec("vllm._cpu_ops") else "vllm._custom_ops"
-    return importlib.import_module(name)
-
-
 def chunk_ends(context: Any) -> dict[Any, int]:
     """The last token of each key of a tier's request. Each group's first chunk comes first."""
     if hasattr(context, "get_prefix_keys"):  # 0.36
         return {key: context.get_offload_key_position(key) for key in context.get_prefix_keys(None)}
+    # Earlier releases have no public way to list the keys.
     return dict(context._offload_key_positions)
 
 
 def allocate_chunks(job: Any) -> bool:
     """Whether a tier's load has room in the primary tier. Before 0.36 it comes with that room."""
     return not hasattr(job, "materialize") or bool(job.materialize())
+
+
+def primary_memory(tier: Any) -> memoryview:
+    """The chunks of the primary tier, which the manager copies. Missing hook: a public property."""
+    view: memoryview = tier._primary_kv_view
+    return view

@@ -1,6 +1,7 @@
 """Everything that the adapters use of vLLM in every supported release, and a way to look for it.
 
-A key is a module, or a class in one. Names that only some releases have are in _release.py.
+A key is a module, or a class or function in one. A function's names are its local variables.
+Names that only some releases have are in release.py.
 A missing hook matters as much as a missing attribute, because vLLM would no longer call it.
 """
 
@@ -64,9 +65,9 @@ ENGINE = {
         KVConnectorHandshakeMetadata KVConnectorMetadata KVConnectorWorkerMetadata
     """,
     f"{_CONNECTORS}.v1.base:KVConnectorBase_V1": """
-        _get_connector_metadata _kv_cache_config _kv_cache_manager _kv_transfer_config _vllm_config
         bind_connector_metadata bind_kv_cache_manager build_connector_meta
         build_connector_worker_meta build_kv_connector_stats build_prom_metrics
+        clear_connector_metadata
         get_block_ids_with_load_errors get_external_cache_hit_sources get_handshake_metadata
         get_kv_connector_stats get_mem_pool_context get_num_new_matched_tokens
         get_required_kvcache_layout get_transfer_results has_pending_block_frees
@@ -78,11 +79,10 @@ ENGINE = {
     """,
     f"{_CONNECTORS}.v1.base:KVConnectorTransferResults": "failed_recving finished_recving",
     f"{_CONNECTORS}.v1.base:SupportsHMA": "request_finished_all_groups",
-    f"{_CONNECTORS}.v1.metrics:KVConnectorPromMetrics": """
-        _counter_cls _histogram_cls _labelnames observe per_engine_labelvalues
-    """,
+    f"{_CONNECTORS}.v1.metrics:KVConnectorPromMetrics": "observe",
     f"{_CONNECTORS}.v1.metrics:KVConnectorStats": "aggregate data is_empty reduce reset",
     f"{_CONNECTORS}.v1.multi_connector:MultiConnector": "sub_connectors",
+    f"{_CONNECTORS}.v1.multi_connector:MultiConnector.__init__": "vllm_config",
     "vllm.distributed.parallel_state": "get_pp_group get_tp_group",
     "vllm.distributed.parallel_state:GroupCoordinator": "rank_in_group",
     "vllm.envs": "environment_variables",
@@ -91,6 +91,9 @@ ENGINE = {
     "vllm.multimodal.inputs:MultiModalFeatureSpec": "mm_position",
     "vllm.multimodal.inputs:PlaceholderRange": "offset",
     "vllm.transformers_utils.config": "get_config",
+    "vllm.v1.attention.backends.utils:resolve_kv_cache_layout": """
+        candidates kv_cache_specs vllm_config
+    """,
     "vllm.v1.core.block_pool:BlockPool": """
         blocks cached_block_hash_to_block emit_cached_block_events free_blocks get_cached_block
         get_num_free_blocks kv_event_queue num_gpu_blocks touch
@@ -144,6 +147,7 @@ WORKER = {
         start_weight_update vllm_config
     """,
     "vllm.v1.worker.lora_model_runner_mixin:LoRAModelRunnerMixin": "lora_manager",
+    "vllm.v1.worker.worker_base": "WorkerBase",
 }
 
 TIER = {
@@ -192,6 +196,9 @@ def missing_from(table: Mapping[str, str]) -> list[str]:
 
 def _has(owner: object, name: str) -> bool:
     """A class also has the fields that it declares, and the attributes that its methods set."""
+    if inspect.isfunction(owner):
+        code = inspect.unwrap(owner).__code__
+        return name in code.co_varnames or name in code.co_cellvars
     if hasattr(owner, name):
         return True
     for base in getattr(owner, "__mro__", ()):

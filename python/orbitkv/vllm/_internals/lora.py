@@ -1,0 +1,24 @@
+"""Sees a worker load a LoRA adapter, so that no block is keyed by other files than the loaded ones.
+
+Missing hook: a call of the connector with each adapter that is loaded.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+from ..._adapter.frames import from_caller
+
+Load = Callable[[Any], Any]  # takes a LoRARequest, and returns the adapter
+
+
+def wrap_adapter_loads(wrapper: Callable[[Load, Any], Any]) -> bool:
+    """`wrapper` gets vLLM's function and its argument. False if no model runner is calling."""
+    runner = from_caller("LoRAModelRunnerMixin")
+    if runner is None:
+        return False
+    manager = runner.lora_manager
+    manager._load_adapter = functools.partial(wrapper, manager._load_adapter)
+    return True

@@ -1,0 +1,24 @@
+"""Reads and changes state of vLLM's scheduler that is not meant for connectors."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+def keep_state_at(request: Any, tokens: int) -> None:
+    """Makes vLLM end a step after so many tokens, and keep the windows and states there.
+
+    vLLM does that only where its own cache shows a branch, but the managers know more prompts.
+    Missing hook: a branch point in the result of get_num_new_matched_tokens().
+    """
+    request.shared_prefix_boundary = max(request.shared_prefix_boundary, tokens)
+
+
+def stored_event(pool: Any, request: Any, blocks: int, block_tokens: int, group: int) -> Any:
+    """vLLM's BlockStored for a request's first blocks, which names its adapter, salt and images.
+
+    The event is taken back out of vLLM's queue, where it would announce blocks on the GPU.
+    Missing hook: a function that returns the event.
+    """
+    pool.emit_cached_block_events(request, blocks, block_tokens, group)
+    return pool.kv_event_queue.pop()
