@@ -44,6 +44,8 @@ class Options(CommonOptions):
         }
         given = config.kv_connector_extra_config
         super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)
+        self.is_consumer: bool = config.is_kv_consumer
+        self.is_producer: bool = config.is_kv_producer
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
         self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
         # A restart gives new weights a new digest, but they would keep their fingerprint.

@@ -23,9 +23,9 @@ from .._identity.model import digest
 from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
 from ._adapters import LoadedAdapters
+from ._announcement import announcement_in, asks_for_handoff
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._geometry import geometries, portable_geometries
-from ._handoff import announcement_in, asks_for_handoff
 from ._identity import model_identity, weights_on_host
 from ._internals.allocator import HostAllocator
 from ._internals.engine import Engine, find_engine
@@ -242,7 +242,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def _before_reset(self, engine: Engine) -> None:
         self._finish_saves(engine)
-        self._scheduler.repeat_events()
+        self._scheduler.routers.note_reset()
 
     def _finish_saves(self, engine: Engine) -> None:
         """vLLM keeps its whole prefix cache, even of older weights, while a save holds a block."""

@@ -61,7 +61,8 @@ def _combined(sources: Sequence[bytes]) -> bytes:
     """For blocks that need all of these: the farthest source, or a miss if there is one."""
     if len(sources) == 1:
         return sources[0]
-    return bytes(min(key) and max(key) for key in zip(*sources, strict=True))
+    by_key = zip(*sources, strict=True)
+    return bytes(Source.MISS if Source.MISS in found else max(found) for found in by_key)
 
 
 class _LocalAnswer:

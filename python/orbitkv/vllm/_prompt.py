@@ -59,6 +59,11 @@ class Prompt:
         self.examined = self.saved = 0
         self.basis = Basis.UNCHECKED
 
+    def change_generation(self, generation: bytes) -> None:
+        """The managers lack its computed blocks under the new keys."""
+        self.generation = generation
+        self.saved = min(self.saved, self.loaded)
+
     def new_transfer(self) -> Transfer:
         digest = self.adapter.result() if self.adapter and self.adapter.done() else None
         return Transfer(adapter=Adapter(self.model.adapter, digest) if digest else None)

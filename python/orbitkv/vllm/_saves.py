@@ -46,6 +46,7 @@ class Saves:
         self._unconfirmed: dict[int, int] = {}
         self._actions: collections.deque[tuple[int, Callable[[], None]]] = collections.deque()
         self.count = 0  # the number of the latest save
+        self.are_failing = False  # whether the last one that ended has stored nothing
 
     def __len__(self) -> int:
         return len(self._open)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Mapping
 from typing import NamedTuple, TypeVar
 
 from .._adapter.hints import Hint
-from .._client.cache import HandoffStep
+from .._client.cache import HandoffStep, Source
 from .._client.chains import Chain
 from .._client.errors import Error
 from .._client.groups import longest_hit
@@ -43,7 +43,10 @@ class Handoff(NamedTuple):
 
     tokens: int
     deadline_s: float
-    promise: str = ""
+    name: str = ""  # as Announcement.promise
+
+
+NO_HANDOFF = Handoff(0, 0)
 
 
 class Search:
@@ -59,6 +62,7 @@ class Search:
         handoff: Handoff,
         sliding: bool,
     ) -> None:
+        self.tokens = tokens
         self.timed_out = False
         self.started_s = time.monotonic()
         self._ask, self._rules, self._keys = ask, rules, keys
@@ -102,11 +106,11 @@ class Search:
     def _await_source(self, handoff: Handoff) -> _Steps[bool]:
         """Waits until no more blocks will come. False if the manager cannot tell."""
         left_s = handoff.deadline_s - time.monotonic()
-        if "/" not in handoff.promise or handoff.tokens <= self._start or left_s <= 0:
+        if "/" not in handoff.name or handoff.tokens <= self._start or left_s <= 0:
             return False
         blocks = self._needed(self._rules.chains + self._rules.tails, handoff.tokens)
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
-        hint = Hint(HandoffStep.AWAIT, handoff.promise, left_s)
+        hint = Hint(HandoffStep.AWAIT, handoff.name, left_s)
         try:
             answer = self._ask(Question(keys, lease=False, hint=hint))
             self._answers.append(answer)
@@ -124,7 +128,7 @@ class Search:
         tokens = seen = self._longest(rules.chains, found)
         if rules.tails and tokens > self._start:
             leased = yield from self._question(self._needed(rules.tails, tokens))
-            if any(0 in sources for sources in leased):
+            if any(Source.MISS in sources for sources in leased):
                 tokens = yield from self._lease_shorter(tokens - rules.step)
         return Hit(tokens, seen, found[0])
 
@@ -140,7 +144,7 @@ class Search:
                 break
             self._release()
             leased = yield from self._question(self._needed(rules.tails + rules.chains, tokens))
-            if not any(0 in sources for sources in leased):
+            if not any(Source.MISS in sources for sources in leased):
                 return tokens
             prefix = self._longest(rules.chains, leased[len(rules.tails) :])
             tokens = min(prefix, tokens - rules.step)

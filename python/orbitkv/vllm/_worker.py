@@ -118,9 +118,8 @@ class Worker:
         self._step: _StepSaves | None = None
         self._good_passes = 0  # the forward passes before the first that failed
         self._verdicts: list[tuple[int, bool]] = []
-        self._last_released = (
-            -1
-        )  # The scheduler no longer holds the blocks of saves up to this one.
+        # The scheduler no longer holds the blocks of saves up to this one.
+        self._last_released = -1
         self._loads_layers = options.layerwise_loads
         # The loads of this step that the model has not waited for, by slot.
         self._layer_loads: dict[int, list[tuple[Future[int], list[int]]]] = {}
@@ -284,7 +283,8 @@ class Worker:
         answers, verdicts, self._verdicts = self._relay.take_answers(), self._verdicts, []
         if not (ended or answers or verdicts):
             return None
-        return EndedSaves(ended, 0 in stored[-1:], answers, verdicts)
+        last_stored_nothing = bool(stored) and stored[-1] == 0
+        return EndedSaves(ended, last_stored_nothing, answers, verdicts)
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
@@ -369,8 +369,10 @@ class Worker:
         leading, nbytes, whole = 0, 0, True
         for copy in copies:
             done = self._wait(copy) if copy.block_bytes else copy.blocks
-            leading += done if whole else 0
-            whole &= done == copy.blocks
+            if whole:
+                leading += done
+            if done < copy.blocks:
+                whole = False
             nbytes += done * copy.block_bytes
         if any(copy.block_bytes for copy in copies):
             self._record(kind, nbytes, time.monotonic() - started_s, not whole)

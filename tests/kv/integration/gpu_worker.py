@@ -111,7 +111,12 @@ class Rank:
         layers = {name: SimpleNamespace(kv_cache=t, impl=self) for name, t in self.tensors.items()}
         extra = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 60000, **EXTRA}
         config = SimpleNamespace(
-            kv_transfer_config=SimpleNamespace(engine_id="e", kv_connector_extra_config=extra),
+            kv_transfer_config=SimpleNamespace(
+                engine_id="e",
+                is_kv_consumer=True,
+                is_kv_producer=True,
+                kv_connector_extra_config=extra,
+            ),
             compilation_config=SimpleNamespace(static_forward_context=layers),
             parallel_config=SimpleNamespace(
                 use_ubatching=False, pipeline_parallel_size=1, tensor_parallel_size=1

@@ -53,7 +53,7 @@ class Pod:
         self.module = importlib.import_module("orbitkv.vllm._events")
         monkeypatch.setattr(self.module, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         config, options = configure(parts, manager, writes=True)
-        config.kv_transfer_config.is_kv_consumer = reads
+        options.is_consumer = reads
         config.kv_events_config = SimpleNamespace(enable_kv_cache_events=enabled, topic="")
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in range(13)]
         self.tables = SimpleNamespace(blocks=[table], get_block_ids=lambda: [list(range(13))])
@@ -131,7 +131,7 @@ def test_a_new_router_learns_a_whole_chain_within_a_period(start, manager):
     pod.now_s = 30
     assert pod.serve(A) == 12
     pod.router = Router()
-    pod.side.repeat_events()
+    pod.side.routers.note_reset()
     assert pod.serve(A) == 12
 
 
@@ -171,7 +171,7 @@ def test_only_blocks_that_the_manager_has_completely_are_seen(kv, start, parts):
 def test_an_eviction_between_the_answer_and_its_step_is_not_missed(start, manager):
     pod = start(manager)
     pod.prefill(A)
-    assert pod.side._events._question.wait() == 12
+    assert pod.side.routers._events._question.wait() == 12
     empty_pool(manager)
     pod.side.remove("r")
     pod.drain()
@@ -229,7 +229,7 @@ def test_an_engine_without_events_or_loads_opens_no_feed(start, manager, off):
 def test_a_reset_leaves_the_engine_without_work(start, manager):
     pod = start(manager)
     assert pod.serve(A) == 12
-    pod.side.repeat_events()
+    pod.side.routers.note_reset()
     pod.side.reset()
     assert not pod.side.needs_steps
     pod.step({})

@@ -36,7 +36,7 @@ def import_parts(monkeypatch):
     for module in (base, package):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     names = {}
-    for module in ("scheduler", "geometry", "handoff", "hosts"):
+    for module in ("scheduler", "geometry", "announcement", "hosts"):
         names |= vars(importlib.import_module(f"orbitkv.vllm._{module}"))
     return SimpleNamespace(**names)
 

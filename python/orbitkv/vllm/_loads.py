@@ -1,0 +1,250 @@
+"""Takes each request through its states: answers vLLM's question for a hit, and plans the load.
+
+A search brings the hit into the local pools and leases it until the workers have loaded it. What
+does not fit the query budget is read during the load. By default a load is asynchronous, so vLLM
+learns of a failure before it computes from those blocks.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from .._client.errors import Error, RateLimitedLog
+from ._config import Options
+from ._handoffs import Handoffs
+from ._internals.release import skips_reading
+from ._internals.scheduling import keep_state_at
+from ._managers import Managers
+from ._messages import MARKS, Transfer
+from ._prompt import Prompt
+from ._request import State, TrackedRequest
+from ._routers import Routers
+from ._search import NO_HANDOFF, Hit, Search
+
+# Without a limit, a long queue would lease the pool for requests that cannot run yet.
+_MAX_LEASES = 64
+
+
+class Loads:
+    """`record` takes the time of each search and whether it failed."""
+
+    def __init__(
+        self,
+        options: Options,
+        managers: Managers,
+        handoffs: Handoffs,
+        routers: Routers,
+        record: Callable[[float, bool], None],
+    ) -> None:
+        self._options, self._managers, self._record = options, managers, record
+        self._handoffs, self._routers = handoffs, routers
+        self._open_searches: set[Search] = set()
+        self._running: set[TrackedRequest] = set()
+        self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
+        self._log = RateLimitedLog()
+
+    @property
+    def has_running_requests(self) -> bool:
+        return bool(self._running)
+
+    # vLLM's question. It repeats it in each step until it admits the request.
+
+    def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
+        """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
+        self._note_question(request, own_hit)
+        if request.state is State.QUEUED:
+            self._leave_queue(request)
+        if request.state is State.SEARCHING:
+            self._poll(request)
+        if request.state in (State.QUEUED, State.SEARCHING):
+            return None
+
+        hit = request.hit if request.search and request.hit else Hit(own_hit, own_hit)
+        if not self._is_worth_loading(request, hit.tokens - own_hit):
+            hit = request.hit = Hit(own_hit, hit.seen_tokens)
+            self._release_leases(request)
+        if request.prompt.rules.sparse:
+            _keep_branch_point(request.prompt, hit)
+        return hit.tokens - own_hit
+
+    def decline(self, request: TrackedRequest, own_hit: int) -> None:
+        """The answer is that nothing can be loaded, whatever the managers have."""
+        self._note_question(request, own_hit)
+        self._handoffs.release(request)
+        self._end_search(request)
+        if request.state is not State.LOAD_FAILED:
+            self._enter(request, State.ANSWERED)
+
+    def _note_question(self, request: TrackedRequest, own_hit: int) -> None:
+        """vLLM asks only about a request that has no blocks."""
+        request.own_hit = own_hit
+        if request.state in (State.LOADING, State.LOADED, State.LOAD_FAILED):
+            self._enter(request, State.LOAD_FAILED)  # Another try might fail for ever.
+        elif request.search is None or request.search.tokens.start != own_hit:
+            self._enter(request, State.QUEUED)
+
+    def _leave_queue(self, request: TrackedRequest) -> None:
+        """Starts a search, or finds that none is needed. Otherwise the request stays QUEUED."""
+        adapter = request.prompt.adapter
+        if adapter and not adapter.done():
+            if time.monotonic() < request.adapter_deadline_s:
+                return
+            self._log.warn("a request loads nothing: %s", "its adapter is still being read")
+        tokens = self._wanted_tokens(request, request.own_hit)
+        if not tokens:
+            self._enter(request, State.ANSWERED)
+        elif self._may_lease():
+            self._start_search(request, tokens)
+
+    def _wanted_tokens(self, request: TrackedRequest, start: int) -> range:
+        """Those that the request would load if vLLM had the tokens before `start`."""
+        prompt, rules = request.prompt, request.prompt.rules
+        if not self._options.is_consumer or skips_reading(prompt.request) or start % rules.step:
+            return range(0)
+        end = min(rules.reusable(prompt.request.num_tokens), prompt.shareable())
+        if not self._is_worth_loading(request, end - start):
+            return range(0)
+        return range(start, end)
+
+    def _is_worth_loading(self, request: TrackedRequest, tokens: int) -> bool:
+        """A handoff always is: the decode engine may lack the images to compute it from."""
+        if request.announcement:
+            return tokens > 0
+        return tokens >= max(self._options.min_load_tokens, 1)
+
+    def _may_lease(self) -> bool:
+        if len(self._open_searches) < _MAX_LEASES:
+            return True
+        # A search that polls for a handoff holds nothing most of the time.
+        leases = [search for search in self._open_searches if search.holds_lease]
+        return len(leases) < _MAX_LEASES
+
+    def _start_search(self, request: TrackedRequest, tokens: range) -> None:
+        if request.handoff is None:
+            request.handoff = self._handoffs.awaited_by(request)
+        self._routers.describe(request.prompt)
+        request.hit = None
+        request.search = Search(
+            self._managers.ask_urgently,
+            request.prompt.rules,
+            request.prompt.keys,
+            tokens,
+            self._options.query_timeout_s,
+            request.handoff,
+            # With a sliding lease, each layer would read the whole prefix again.
+            sliding=not self._options.layerwise_loads,
+        )
+        self._open_searches.add(request.search)
+        self._enter(request, State.SEARCHING)
+
+    def _poll(self, request: TrackedRequest) -> None:
+        search = request.search
+        assert search is not None and request.handoff is not None
+        try:
+            hit = search.poll()
+            if hit is None:
+                return
+            failed = self._warn_if_short(search, hit, request.handoff.tokens)
+        except Error as error:
+            self._log.warn("a query failed, so the prefix is computed: %s", error)
+            hit, failed = Hit(search.tokens.start, search.tokens.start), True
+        self._record(time.monotonic() - search.started_s, failed)
+        request.hit = hit
+        request.handoff = NO_HANDOFF  # A later search does not wait again.
+        self._enter(request, State.ANSWERED)
+
+    def _warn_if_short(self, search: Search, hit: Hit, announced_tokens: int) -> bool:
+        if hit.tokens < announced_tokens:
+            template = "only %d of %d announced tokens came; the rest is lost or late"
+            self._log.warn(template, hit.tokens, announced_tokens)
+            return True
+        if search.timed_out:
+            self._log.warn("only %d tokens arrived within orbitkv.query_timeout_ms", hit.tokens)
+            return True
+        return False
+
+    # The other events.
+
+    def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
+        """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
+        if request.search and request.hit:
+            wanted = request.search.tokens
+            self._managers.local.cache.count_prompt(len(wanted), request.hit.tokens - wanted.start)
+        if not tokens:
+            self.run(request)
+            return
+        prompt, load = request.prompt, request.prompt.new_transfer()
+        for number, group in prompt.rules.groups.items():
+            if number != MARKS:
+                needed = group.blocks(tokens.stop, tokens.start)
+                block_ids = tables[number][needed.start : needed.stop]
+                load.add(number, prompt.keys(number, needed), block_ids)
+        self._transfers[request.id] = load
+        self._enter(request, State.LOADING)
+
+    def take_transfers(self) -> dict[str, Transfer]:
+        transfers, self._transfers = self._transfers, {}
+        return transfers
+
+    def end_load(self, request: TrackedRequest) -> None:
+        """Every rank has ended it. Only vLLM's next call shows whether it has discarded it."""
+        if request.state is not State.LOADING:
+            return
+        self._handoffs.release(request)
+        self._enter(request, State.RUNNING if self._options.layerwise_loads else State.LOADED)
+
+    def run(self, request: TrackedRequest) -> None:
+        self._handoffs.release(request)
+        self._enter(request, State.RUNNING)
+
+    def preempt(self, request: TrackedRequest) -> None:
+        """After a reset, vLLM reports this late, and may have asked about the request since."""
+        if request.state is State.RUNNING:
+            self._enter(request, State.QUEUED)
+
+    def change_keys(self, request: TrackedRequest) -> None:
+        """The weights have changed. A load that is under way keeps its lease."""
+        request.handoff = None
+        if request.state in (State.SEARCHING, State.ANSWERED):
+            self._enter(request, State.QUEUED)
+
+    def remove(self, request: TrackedRequest) -> None:
+        """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
+        if request.state is State.LOADING:  # Earlier, a retry may still want the handoff.
+            self._handoffs.release(request)
+        self._enter(request, State.ENDED)
+
+    def _enter(self, request: TrackedRequest, state: State) -> None:
+        request.state = state
+        if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
+            self._end_search(request)
+        if state is State.RUNNING:
+            self._running.add(request)
+        else:
+            self._running.discard(request)
+
+    def _end_search(self, request: TrackedRequest) -> None:
+        self._release_leases(request)
+        request.search = None
+
+    def _release_leases(self, request: TrackedRequest) -> None:
+        if request.search:
+            request.search.close()
+            self._open_searches.discard(request.search)
+
+
+def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
+    """Has vLLM keep its windows and states where the next such prompt can resume."""
+    rules = prompt.rules
+    if hit.seen_tokens > hit.tokens:  # An earlier prompt was the same up to there.
+        point = hit.seen_tokens
+    elif prompt.is_cut_short():
+        point = prompt.shareable()
+    elif rules.states and rules.hash_tokens < rules.step:
+        # With finer hashes, vLLM would keep only a state inside a block.
+        point = rules.reusable(prompt.request.num_prompt_tokens)
+    else:
+        return
+    if point > hit.tokens:
+        keep_state_at(prompt.request, point)

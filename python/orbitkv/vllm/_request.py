@@ -1,0 +1,36 @@
+"""A request on its way from vLLM's queue to its batch. docs/design/kv.md has a diagram."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+from ._announcement import Announcement
+from ._prompt import Prompt
+from ._search import Handoff, Hit, Search
+
+
+class State(enum.Enum):
+    """Only _loads.py changes it."""
+
+    QUEUED = enum.auto()  # It has no search and no answer.
+    SEARCHING = enum.auto()  # The managers are finding and leasing its hit.
+    ANSWERED = enum.auto()  # Its hit is known, and may be empty. vLLM has not admitted it.
+    LOADING = enum.auto()  # The workers are copying the hit into vLLM's blocks.
+    LOADED = enum.auto()  # That has ended, and it waits for its first step.
+    LOAD_FAILED = enum.auto()  # vLLM has discarded the load. It will compute the prompt instead.
+    RUNNING = enum.auto()
+    ENDED = enum.auto()
+
+
+@dataclass(eq=False)
+class TrackedRequest:
+    id: str
+    prompt: Prompt
+    adapter_deadline_s: float  # for reading the files of its LoRA adapter
+    announcement: Announcement | None  # of a prefill engine, until the handoff has ended
+    state: State = State.QUEUED
+    own_hit: int = 0  # the tokens that vLLM had in its own cache when it last asked
+    search: Search | None = None  # It holds the leases, until the load has ended.
+    hit: Hit | None = None  # the result of the latest search
+    handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
