@@ -1,0 +1,28 @@
+"""tools/tidy-engines keeps frame searches, patches and private names in one package."""
+
+import subprocess
+
+import pytest
+from kvharness import ROOT
+
+
+@pytest.mark.parametrize(
+    ("code", "fault"),
+    [
+        ("from .._adapter.frames import of_callers as find", "searches stack frames"),
+        ("sys._getframe(1)", "searches stack frames"),
+        ("inspect.stack()[1].frame.f_locals", "searches stack frames"),
+        ("setattr(core, 'step', step)", "patches the engine"),
+        ("manager._load_adapter = load", "is a private name"),
+        ("print(self._vllm_config)", "is a private name"),
+    ],
+)
+def test_only_internals_reach_into_an_engine(tmp_path, code, fault):
+    command = [ROOT / "tools/tidy-engines", tmp_path]
+    (tmp_path / "vllm/_internals").mkdir(parents=True)
+    (tmp_path / "vllm/_internals/hook.py").write_text(code)
+    subprocess.run(command, check=True)
+    (tmp_path / "vllm/_hook.py").write_text(code)
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "vllm/_hook.py:1:" in done.stdout and fault in done.stdout
