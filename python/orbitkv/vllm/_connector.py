@@ -24,6 +24,7 @@ from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
 from ._adapters import LoadedAdapters
 from ._announcement import announcement_in, asks_for_handoff
+from ._batching import batching_of
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._geometry import geometries, portable_geometries
 from ._identity import model_identity, weights_on_host
@@ -135,6 +136,11 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return False
 
     @property
+    def has_unordered_loads(self) -> bool:
+        """Every copy waits for the work that is queued on the model's stream; see _worker.py."""
+        return False
+
+    @property
     def supports_transfer_polling(self) -> bool:
         return not self._options.layerwise_loads
 
@@ -206,8 +212,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
         may_save = engine is not None and engine.can_save()
+        batching = batching_of(config, blocks)
         self._side = self._scheduler = Scheduler(
-            config, options, first, blocks, others, rules, record, weights, may_save
+            config, options, first, blocks, others, rules, record, weights, may_save, batching
         )
         if engine:
             engine.watch(weights, functools.partial(self._before_reset, engine))

@@ -11,19 +11,26 @@ import time
 from collections.abc import Callable, Sequence
 
 from .._client.errors import Error, RateLimitedLog
+from ._admission import Admission
+from ._batching import Batching
 from ._config import Options
 from ._handoffs import Handoffs
 from ._internals.release import skips_reading
 from ._internals.scheduling import keep_state_at
 from ._managers import Managers
 from ._messages import MARKS, Transfer
+from ._own_hits import OwnHits
+from ._prefetches import Prefetches
 from ._prompt import Prompt
 from ._request import State, TrackedRequest
 from ._routers import Routers
 from ._search import NO_HANDOFF, Hit, Search
+from ._shared_loads import SharedLoads
 
 # Without a limit, a long queue would lease the pool for requests that cannot run yet.
 _MAX_LEASES = 64
+# vLLM's own hit can shrink in every step. After so many searches, the next covers the whole prompt.
+_MAX_PARTIAL_SEARCHES = 2
 
 
 class Loads:
@@ -32,6 +39,7 @@ class Loads:
     def __init__(
         self,
         options: Options,
+        batching: Batching,
         managers: Managers,
         handoffs: Handoffs,
         routers: Routers,
@@ -40,13 +48,25 @@ class Loads:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers = handoffs, routers
         self._open_searches: set[Search] = set()
-        self._running: set[TrackedRequest] = set()
+        # A layerwise load runs at once, in its request's own place.
+        self._admission = Admission(None if options.layerwise_loads else batching.step_size)
+        self._shares_loads = batching.caches_prefixes and not options.layerwise_loads
+        self._shared_loads = SharedLoads(options.query_timeout_s)
+        self._prefetches = Prefetches(
+            managers, batching, options.query_timeout_s, self._wanted_tokens
+        )
+        self._own_hits = OwnHits(managers)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
 
     @property
     def has_running_requests(self) -> bool:
-        return bool(self._running)
+        return self._admission.has_running_requests
+
+    def add(self, request: TrackedRequest) -> None:
+        # The blocks of a handoff are pinned at their source, and may not all be saved yet.
+        if self._options.is_consumer and request.announcement is None:
+            self._prefetches.add(request)
 
     # vLLM's question. It repeats it in each step until it admits the request.
 
@@ -55,18 +75,37 @@ class Loads:
         self._note_question(request, own_hit)
         if request.state is State.QUEUED:
             self._leave_queue(request)
+        if request.state is State.QUEUED:
+            return None
         if request.state is State.SEARCHING:
             self._poll(request)
-        if request.state in (State.QUEUED, State.SEARCHING):
+        if request.state is State.SEARCHING:
+            self._admission.pass_over(request)
             return None
 
-        hit = request.hit if request.search and request.hit else Hit(own_hit, own_hit)
-        if not self._is_worth_loading(request, hit.tokens - own_hit):
-            hit = request.hit = Hit(own_hit, hit.seen_tokens)
-            self._release_leases(request)
+        hit = self._usable_hit(request)
+        if not self._is_its_turn(request, range(own_hit, hit.tokens)):
+            return None
         if request.prompt.rules.sparse:
             _keep_branch_point(request.prompt, hit)
         return hit.tokens - own_hit
+
+    def _usable_hit(self, request: TrackedRequest) -> Hit:
+        """The search's result, for vLLM's own hit as it is now."""
+        own_hit, hit = request.own_hit, request.hit
+        if request.search is None or hit is None:
+            return _nothing_after(own_hit)
+        if self._is_worth_loading(request, hit.tokens - own_hit):
+            return hit
+        return Hit(own_hit, own_hit, max(hit.seen_tokens, own_hit))
+
+    def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
+        if not load:
+            return self._admission.admit_miss()
+        if self._shares_loads and self._shared_loads.should_wait(request, load):
+            self._admission.pass_over(request)
+            return False
+        return self._admission.admit_load()
 
     def decline(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that nothing can be loaded, whatever the managers have."""
@@ -81,8 +120,14 @@ class Loads:
         request.own_hit = own_hit
         if request.state in (State.LOADING, State.LOADED, State.LOAD_FAILED):
             self._enter(request, State.LOAD_FAILED)  # Another try might fail for ever.
-        elif request.search is None or request.search.tokens.start != own_hit:
+        elif request.state is not State.QUEUED and not self._has_usable_search(request):
             self._enter(request, State.QUEUED)
+
+    def _has_usable_search(self, request: TrackedRequest) -> bool:
+        """A search also answers for any own hit that ends inside it."""
+        if request.search is None or request.own_hit % request.prompt.rules.step:
+            return False
+        return request.own_hit in request.search.tokens
 
     def _leave_queue(self, request: TrackedRequest) -> None:
         """Starts a search, or finds that none is needed. Otherwise the request stays QUEUED."""
@@ -94,7 +139,7 @@ class Loads:
         tokens = self._wanted_tokens(request, request.own_hit)
         if not tokens:
             self._enter(request, State.ANSWERED)
-        elif self._may_lease():
+        elif self._admission.may_search() and self._may_lease():
             self._start_search(request, tokens)
 
     def _wanted_tokens(self, request: TrackedRequest, start: int) -> range:
@@ -124,6 +169,16 @@ class Loads:
         if request.handoff is None:
             request.handoff = self._handoffs.awaited_by(request)
         self._routers.describe(request.prompt)
+        if request.searches >= _MAX_PARTIAL_SEARCHES:
+            tokens = range(tokens.stop)
+        request.searches += 1
+        # A handoff needs all of its blocks in the pool, so it offers them all.
+        if (
+            request.own_hit
+            and self._options.is_producer
+            and not self._handoffs.is_wanted_for(request.prompt)
+        ):
+            self._own_hits.ask(request)
         request.hit = None
         request.search = Search(
             self._managers.ask_urgently,
@@ -136,7 +191,9 @@ class Loads:
             sliding=not self._options.layerwise_loads,
         )
         self._open_searches.add(request.search)
-        self._enter(request, State.SEARCHING)
+        self._poll(request)  # This sends the question, before the new state ends the prefetch.
+        if request.hit is None:
+            self._enter(request, State.SEARCHING)
 
     def _poll(self, request: TrackedRequest) -> None:
         search = request.search
@@ -148,8 +205,10 @@ class Loads:
             failed = self._warn_if_short(search, hit, request.handoff.tokens)
         except Error as error:
             self._log.warn("a query failed, so the prefix is computed: %s", error)
-            hit, failed = Hit(search.tokens.start, search.tokens.start), True
+            hit, failed = _nothing_after(search.tokens.start), True
         self._record(time.monotonic() - search.started_s, failed)
+        if not self._is_worth_loading(request, hit.tokens - hit.start):
+            self._release_leases(request)
         request.hit = hit
         request.handoff = NO_HANDOFF  # A later search does not wait again.
         self._enter(request, State.ANSWERED)
@@ -169,8 +228,10 @@ class Loads:
     def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
         if request.search and request.hit:
-            wanted = request.search.tokens
-            self._managers.local.cache.count_prompt(len(wanted), request.hit.tokens - wanted.start)
+            wanted = request.search.tokens.stop - request.own_hit
+            usable = self._usable_hit(request).tokens - request.own_hit
+            self._managers.local.cache.count_prompt(wanted, usable)
+        request.load = tokens
         if not tokens:
             self.run(request)
             return
@@ -183,7 +244,10 @@ class Loads:
         self._transfers[request.id] = load
         self._enter(request, State.LOADING)
 
-    def take_transfers(self) -> dict[str, Transfer]:
+    def end_step(self) -> dict[str, Transfer]:
+        """vLLM has asked its last question of this step. Returns the new loads."""
+        self._admission.end_step()
+        self._prefetches.step()
         transfers, self._transfers = self._transfers, {}
         return transfers
 
@@ -219,10 +283,15 @@ class Loads:
         request.state = state
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
             self._end_search(request)
+        if state is State.QUEUED:
+            request.prompt.stored = 0
         if state is State.RUNNING:
-            self._running.add(request)
-        else:
-            self._running.discard(request)
+            request.searches = request.slow_steps = 0
+            request.shared_load_deadline_s = None
+        self._admission.follow(request)
+        self._shared_loads.follow(request)
+        self._prefetches.follow(request)
+        self._own_hits.follow(request)
 
     def _end_search(self, request: TrackedRequest) -> None:
         self._release_leases(request)
@@ -232,6 +301,10 @@ class Loads:
         if request.search:
             request.search.close()
             self._open_searches.discard(request.search)
+
+
+def _nothing_after(tokens: int) -> Hit:
+    return Hit(tokens, tokens, tokens)
 
 
 def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:

@@ -49,6 +49,8 @@ class Prompt:
     cached: int = 0  # leading tokens that vLLM had when it admitted the request
     loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
+    examine_at: int = 0  # a step that ends before this token completes no further block
+    stored: int = 0  # leading tokens of vLLM's own hit whose blocks the managers have too
     saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
     last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
@@ -56,12 +58,12 @@ class Prompt:
 
     def start_over(self) -> None:
         """The request is computed again, so its blocks are offered again."""
-        self.examined = self.saved = 0
+        self.examined = self.examine_at = self.saved = 0
         self.basis = Basis.UNCHECKED
 
     def change_generation(self, generation: bytes) -> None:
         """The managers lack its computed blocks under the new keys."""
-        self.generation = generation
+        self.generation, self.stored = generation, 0
         self.saved = min(self.saved, self.loaded)
 
     def new_transfer(self) -> Transfer:

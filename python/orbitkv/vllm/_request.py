@@ -34,3 +34,9 @@ class TrackedRequest:
     search: Search | None = None  # It holds the leases, until the load has ended.
     hit: Hit | None = None  # the result of the latest search
     handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
+    prefetched: Hit | None = None  # what was read into the pools while it was queued
+    load: range = range(0)  # the tokens of its latest load
+    # These start over whenever it has run.
+    searches: int = 0
+    slow_steps: int = 0  # in which vLLM passed it over; see _admission.py
+    shared_load_deadline_s: float | None = None  # for all its waits for the loads of others

@@ -45,11 +45,11 @@ class SavePlanner:
             prompt.basis = Basis.UNKNOWN
         first = request.num_computed_tokens
         computed = first + tokens if tokens else 0
-        # Most steps of a request complete no block.
         if not offers and computed < prompt.examined + rules.hash_tokens:
             return {}
         whole = computed - computed % rules.hash_tokens
         prompt.examined = max(prompt.examined, min(whole, rules.hashed(request)))
+        prompt.examine_at = prompt.examined + rules.hash_tokens
         model = prompt.model if prompt.basis is Basis.KNOWN else None
         states = [block_id for _, block_id, end in offers if end > prompt.loaded]
         self._origins.compute(request, model, range(first, first + tokens), states)
@@ -74,5 +74,6 @@ class SavePlanner:
         own = min(prompt.loaded, computed)
         prompt.basis = Basis.KNOWN
         prompt.saved = prompt.loaded = max([own, *loaded.values()])
-        if inherited := {block_id for block_id, end in loaded.items() if end <= prompt.cached}:
+        inherited = {block_id for block_id, end in loaded.items() if end <= prompt.cached}
+        if inherited and prompt.stored < prompt.cached:
             self._lost_prefixes.check(prompt, inherited)

@@ -71,7 +71,7 @@ class Saves:
     def start(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> dict[int, Transfer]:
         """The save, if any, for a step after which so many of the request's tokens are computed.
 
-        Blocks that an earlier request computed are offered too: the manager may have lost them.
+        Blocks that an earlier request computed are offered too, if the manager may lack them.
         """
         save, rules = _Save(self._ranks, prompt.new_transfer()), self._rules
         computed -= computed % rules.hash_tokens
@@ -85,12 +85,29 @@ class Saves:
         if end > first:
             prompt.saved = end
             for group in rules.groups:
-                for run in rules.kept(group, first, end, stops):
+                start = first
+                if first < prompt.cached and group in rules.chains:
+                    start = max(first, self._skipped_tokens(prompt, group, tables))
+                for run in rules.kept(group, start, end, stops):
                     self._add_blocks(save, prompt, group, run, tables)
         self._add_states(save, prompt, offers)
         if not save.transfer.hashes:
             return {}
         return {self._hold(save): save.transfer}
+
+    def _skipped_tokens(
+        self, prompt: Prompt, group: int, tables: Sequence[Sequence[KVCacheBlock]]
+    ) -> int:
+        """The part of vLLM's own hit that the managers have, or are getting from another save.
+
+        Its last block is offered all the same. That counts as a use of every block before it.
+        """
+        size, stored = self._rules.groups[group].block_tokens, min(prompt.stored, prompt.cached)
+        if stored < prompt.cached and group != MARKS and prompt.cached >= size:
+            last = tables[group][prompt.cached // size - 1].block_id
+            if any(last in save.transfer.block_ids for save in self._open.values()):
+                stored = prompt.cached
+        return max(stored - size, 0)
 
     def finish(self, prompt: Prompt) -> None:
         """Saves a finished request's generated blocks, if vLLM has kept the state at their end."""

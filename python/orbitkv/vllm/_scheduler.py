@@ -18,6 +18,7 @@ from .._client.groups import Group
 from .._identity.weights import UnseenEngine, Weights
 from ._adapters import Adapters
 from ._announcement import Announcement
+from ._batching import Batching
 from ._config import Options
 from ._handoffs import Handoffs
 from ._internals.release import skips_reading
@@ -60,6 +61,7 @@ class Scheduler:
         record: Callable[[float, bool], None] = lambda seconds, failed: None,
         weights: Weights | None = None,
         may_save: bool = True,
+        batching: Batching | None = None,
     ) -> None:
         size = vllm_config.cache_config.block_size
         self._rules = rules = rules or Rules({0: Group(size)}, size, size)
@@ -82,7 +84,9 @@ class Scheduler:
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
-        self._loads = Loads(options, managers, self._handoffs, self.routers, record)
+        self._loads = Loads(
+            options, batching or Batching(), managers, self._handoffs, self.routers, record
+        )
         self._layerwise = LayerwiseLoads(rules.step, blocks, self.saves)
 
         events = getattr(vllm_config, "kv_events_config", None)
@@ -105,6 +109,7 @@ class Scheduler:
         deadline_s = time.monotonic() + self._options.query_timeout_s
         tracked = TrackedRequest(request.request_id, prompt, deadline_s, announcement)
         self._requests[tracked.id] = tracked
+        self._loads.add(tracked)
         for hint in self._retains.arrive(tracked.id, getattr(request, "kv_hints", None)):
             if hint.action == "release":
                 self._managers.send_hint(hint, {})
@@ -154,7 +159,13 @@ class Scheduler:
         if request is None or request.hit is None:
             return {}
         size = self._rules.groups[self._rules.chains[0]].block_tokens
-        sources = request.hit.sources[: tokens // size]
+        hit, prefetched = request.hit, request.prefetched
+        # By the number of the block in the prompt.
+        sources = bytearray(hit.start // size) + hit.sources
+        if prefetched:  # The search has found these in the pool.
+            first, end = prefetched.start // size, prefetched.tokens // size
+            sources[first:end] = prefetched.sources[: end - first]
+        sources = sources[request.load.start // size :][: tokens // size]
         return {source: sources.count(source) * size for source in set(sources)}
 
     def announce(self, request_id: str) -> Announcement | None:
@@ -192,8 +203,9 @@ class Scheduler:
         if scheduled:
             self._follow_weights()
         self._lost_prefixes.poll()
+        loads = self._loads.end_step()
         plan = self._managers.new_plan()
-        plan.loads = self._loads.take_transfers()
+        plan.loads = loads
         plan.earlier_passes, plan.has_pass = self._passes, bool(scheduled)
         if plan.has_pass:
             self._passes += 1
@@ -220,7 +232,7 @@ class Scheduler:
         if self._rules.states and step.kv_connector_block_state:
             offers = step.kv_connector_block_state.boundary_state_offloads
         scheduled, saved_tokens = step.num_scheduled_tokens, 0
-        for request_id in {**scheduled, **offers}:
+        for request_id in dict.fromkeys([*self._filling_a_block(scheduled), *offers]):
             if request_id not in self._requests:
                 continue
             prompt = self._requests[request_id].prompt
@@ -241,6 +253,16 @@ class Scheduler:
         plan.fresh = bool(plan.saves) and saved_tokens <= 2 * sum(scheduled.values())
         plan.saves.update(self.saves.take_last_saves())
         self.saves.await_their_step(plan)
+
+    def _filling_a_block(self, scheduled: dict[str, int]) -> list[str]:
+        """Also those in their first step. This is all that a step costs for any other request."""
+        found, requests = [], self._requests
+        for request_id, tokens in scheduled.items():
+            if request_id in requests:
+                prompt = requests[request_id].prompt
+                if prompt.request.num_computed_tokens + tokens >= prompt.examine_at:
+                    found.append(request_id)
+        return found
 
     def plan_waiting_saves(self) -> Plan:
         """The saves that later steps would start, for a reset that cannot wait for those."""

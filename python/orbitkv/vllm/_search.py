@@ -33,9 +33,10 @@ _Steps = Generator[None, None, _T]
 
 
 class Hit(NamedTuple):
+    start: int  # the engine has the tokens before this one
     tokens: int  # counted from the start of the prompt
     seen_tokens: int  # the hit of the groups that need the whole prefix
-    sources: bytes = b""  # of the first such group's blocks
+    sources: bytes = b""  # of the first such group's blocks, from `start` on
 
 
 class Handoff(NamedTuple):
@@ -130,7 +131,7 @@ class Search:
             leased = yield from self._question(self._needed(rules.tails, tokens))
             if any(Source.MISS in sources for sources in leased):
                 tokens = yield from self._lease_shorter(tokens - rules.step)
-        return Hit(tokens, seen, found[0])
+        return Hit(self._start, tokens, seen, found[0])
 
     def _lease_shorter(self, tokens: int) -> _Steps[int]:
         """The tails come first in these leases, so a full budget shortens the prefix instead."""

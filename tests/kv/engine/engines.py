@@ -24,6 +24,13 @@ LMCACHE = [str(TOOL), "in", "lmcache", "python", "-m", "lmcache.cli.main"]
 DEADLINE_S = 600
 # Even in eager mode, several ranks would compile a few functions at every start.
 NO_COMPILER = {"TORCHDYNAMO_DISABLE": "1"}
+# For a driver that forks an engine of one process for each case.
+FORKING = {
+    **NO_COMPILER,
+    "PYTHONPATH": str(ROOT / "tests/kv"),
+    "VLLM_ENABLE_V1_MULTIPROCESSING": "0",
+    "VLLM_LOGGING_LEVEL": "ERROR",
+}
 # SmolLM2-135M in float32: 30 layers, K and V, 3 heads of 64 numbers.
 TOKEN_BYTES = 30 * 2 * 3 * 64 * 4
 

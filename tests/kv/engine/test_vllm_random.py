@@ -9,17 +9,10 @@ import os
 import random
 
 import pytest
-from engines import NO_COMPILER, Driven, private_network
-from kvharness import ROOT
+from engines import FORKING, Driven, private_network
 from random_plan import Plan
 
 SEEDS = 200
-ENV = {
-    **NO_COMPILER,
-    "PYTHONPATH": str(ROOT / "tests/kv"),
-    "VLLM_ENABLE_V1_MULTIPROCESSING": "0",
-    "VLLM_LOGGING_LEVEL": "ERROR",
-}
 
 
 @pytest.fixture(scope="module")
@@ -32,7 +25,7 @@ def run(tmp_path_factory):
             environment = "triton"
         if environment not in drivers:
             log, options = folder / f"{environment}.log", {"triton": plan.speculates}
-            drivers[environment] = Driven(log, environment, "random_driver.py", options, ENV)
+            drivers[environment] = Driven(log, environment, "random_driver.py", options, FORKING)
             stack.callback(drivers[environment].kill)
         return drivers[environment].call("run", plan.seed, bug)
 

@@ -44,7 +44,10 @@ ENGINE = {
         decode_context_parallel_size distributed_executor_backend enable_fault_tolerance
         pipeline_parallel_size prefill_context_parallel_size tensor_parallel_size use_ubatching
     """,
-    "vllm.config:SchedulerConfig": "async_scheduling policy scheduler_cls",
+    "vllm.config:SchedulerConfig": """
+        async_scheduling max_num_batched_tokens max_num_scheduled_tokens max_num_seqs policy
+        scheduler_cls
+    """,
     "vllm.config:SpeculativeConfig": """
         draft_load_config draft_model_config draft_tensor_parallel_size method quantization revision
     """,
@@ -132,8 +135,8 @@ ENGINE = {
     """,
     "vllm.v1.request:Request": """
         all_token_ids block_hashes cache_salt kv_hints kv_transfer_params lora_request mm_features
-        num_computed_tokens num_in_flight_tokens num_prompt_tokens num_tokens prompt_embeds
-        prompt_token_ids request_id shared_prefix_boundary
+        num_computed_tokens num_in_flight_tokens num_prompt_tokens num_tokens priority
+        prompt_embeds prompt_token_ids request_id shared_prefix_boundary
     """,
 }
 

@@ -39,7 +39,11 @@ _CONNECTOR = "vllm.distributed.kv_transfer.kv_connector.v1.base:KVConnectorBase_
 _GROUPS, _MANAGERS = "vllm.v1.kv_cache_interface", "vllm.v1.core.single_type_kv_cache_manager"
 # The first and the last release from which we need these names. See names.py.
 _NAMES_BY_RELEASE = {
-    ((0, 33), (0, 33)): {"vllm.v1.request:Request": "skip_reading_prefix_cache"},
+    ((0, 33), (0, 33)): {
+        "vllm.v1.core.kv_cache_coordinator:KVCacheCoordinator": "find_longest_cache_hit",
+        "vllm.v1.core.kv_cache_manager:KVCacheManager": "coordinator",
+        "vllm.v1.request:Request": "skip_reading_prefix_cache",
+    },
     ((0, 33), (0, 34)): {
         f"{_GROUPS}:FullAttentionSpec": "non_causal",
         f"{_GROUPS}:KVCacheGroupSpec": "kv_cache_spec layer_names",
@@ -50,6 +54,7 @@ _NAMES_BY_RELEASE = {
     ((0, 34), _NEWEST): {
         "vllm.config.kv_transfer:KVCacheAccess": "LEGACY_IPC",
         _CONNECTOR: "kv_cache_access may_load_async",
+        "vllm.v1.core.kv_cache_manager:KVCacheManager": "get_num_cached_tokens",
         "vllm.v1.request:Request": "skip_reading_external_kv",
     },
     ((0, 35), (0, 35)): {f"{_GROUPS}:KVCacheGroup": "distinct_specs"},
@@ -228,3 +233,22 @@ def primary_memory(tier: Any) -> memoryview:
     """The chunks of the primary tier, which the manager copies. Missing hook: a public property."""
     view: memoryview = tier._primary_kv_view
     return view
+
+
+def has_load_limit(scheduler_config: Any) -> bool:
+    """The setting came with 0.34."""
+    return bool(getattr(scheduler_config, "max_num_inflight_kv_loads", None))
+
+
+def max_running_requests(scheduler_config: Any) -> int:
+    """Only later releases have the first setting."""
+    lower_limit = getattr(scheduler_config, "max_num_active_seqs", None)
+    return int(lower_limit or scheduler_config.max_num_seqs)
+
+
+def own_hit_of(block_manager: Any, request: Request) -> int:
+    """The tokens that vLLM's prefix cache has now. It takes no references."""
+    if hasattr(block_manager, "get_num_cached_tokens"):  # 0.34
+        return int(block_manager.get_num_cached_tokens(request))
+    find = block_manager.coordinator.find_longest_cache_hit
+    return int(find(request.block_hashes, request.num_tokens - 1)[1])

@@ -1,0 +1,112 @@
+"""Reads the hits of queued requests into the pools, in the order in which vLLM will ask for them.
+
+A prefetch pins nothing. So that its blocks are still there when they are needed, only a limited
+number of bytes is read ahead.
+"""
+
+from __future__ import annotations
+
+import heapq
+import itertools
+from collections.abc import Callable
+
+from .._adapter.hints import Hint
+from .._client.errors import Error, RateLimitedLog
+from ._batching import Batching
+from ._hosts import Answer
+from ._managers import Managers
+from ._messages import Question
+from ._request import State, TrackedRequest
+from ._rules import Rules
+from ._search import NO_HANDOFF, Search
+
+_MAX_OPEN = 8
+_MAX_BYTES_AHEAD = 1 << 30
+
+
+class Prefetches:
+    """`wanted` gives the tokens that a request would load after an own hit of so many."""
+
+    def __init__(
+        self,
+        managers: Managers,
+        batching: Batching,
+        timeout_s: float,
+        wanted: Callable[[TrackedRequest, int], range],
+    ) -> None:
+        self._managers, self._batching = managers, batching
+        self._timeout_s, self._wanted = timeout_s, wanted
+        self._arrivals = itertools.count()
+        self._waiting: dict[TrackedRequest, tuple[int, int]] = {}  # with its place in the order
+        self._open: dict[TrackedRequest, Search] = {}
+        self._bytes_ahead: dict[TrackedRequest, int] = {}  # of open and of ended prefetches
+        self._log = RateLimitedLog()
+
+    def add(self, request: TrackedRequest) -> None:
+        priority = request.prompt.request.priority if self._batching.by_priority else 0
+        self._waiting[request] = priority, next(self._arrivals)
+
+    def follow(self, request: TrackedRequest) -> None:
+        """The request has entered another state. Its search, if any, has joined the reads."""
+        if request.state is not State.QUEUED:
+            self._waiting.pop(request, None)
+            self._bytes_ahead.pop(request, None)
+            if search := self._open.pop(request, None):
+                search.close()
+
+    def step(self) -> None:
+        for request in list(self._open):
+            self._poll(request)
+        count = _MAX_OPEN - len(self._open)
+        if not self._waiting or count == 0 or not self._has_room():
+            return
+        for request in heapq.nsmallest(count, self._waiting, key=self._waiting.__getitem__):
+            adapter = request.prompt.adapter
+            has_keys = adapter is None or adapter.done()
+            if has_keys and self._has_room():
+                self._start(request)
+
+    def _has_room(self) -> bool:
+        """The last prefetch that starts may exceed the limit."""
+        return sum(self._bytes_ahead.values()) < _MAX_BYTES_AHEAD
+
+    def _start(self, request: TrackedRequest) -> None:
+        del self._waiting[request]
+        prompt, rules = request.prompt, request.prompt.rules
+        tokens = self._wanted(request, rules.floor(self._batching.own_hit_of(prompt.request)))
+        if not tokens:
+            return
+        self._open[request] = Search(
+            self._ask, rules, prompt.keys, tokens, self._timeout_s, NO_HANDOFF, sliding=False
+        )
+        self._bytes_ahead[request] = self._bytes_of(rules, tokens)
+        self._poll(request)
+
+    def _ask(self, question: Question) -> Answer:
+        """A search finds a hybrid model's windows and states. Its leases become prefetches."""
+        if question.lease:
+            question = question._replace(hint=Hint("prefetch"))
+        return self._managers.ask(question)
+
+    def _poll(self, request: TrackedRequest) -> None:
+        try:
+            hit = self._open[request].poll()
+            if hit is None:
+                return
+        except Error as error:
+            self._log.warn("a prefetch failed: %s", error)
+            hit = None
+        self._open.pop(request).close()
+        del self._bytes_ahead[request]
+        if hit and hit.tokens > hit.start:
+            request.prefetched = hit
+            tokens = range(hit.start, hit.tokens)
+            self._bytes_ahead[request] = self._bytes_of(request.prompt.rules, tokens)
+
+    def _bytes_of(self, rules: Rules, tokens: range) -> int:
+        """In the pool of this host."""
+        total = 0
+        for number, geometry in self._managers.local.geometries.items():
+            blocks = rules.groups[number].blocks(tokens.stop, tokens.start)
+            total += len(blocks) * geometry.parts * sum(geometry.slot_bytes)
+        return total

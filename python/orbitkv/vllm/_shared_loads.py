@@ -1,0 +1,65 @@
+"""Lets a request wait for another's load of the same blocks, so that they enter the engine once.
+
+vLLM adds loaded blocks to its prefix cache just before their request's first step. The waiting
+request then finds them in its own hit.
+"""
+
+from __future__ import annotations
+
+import time
+
+from ._internals.scheduling import keep_state_at
+from ._prompt import Prompt
+from ._request import State, TrackedRequest
+
+
+def _hash_at(prompt: Prompt, tokens: int) -> bytes:
+    """It covers all tokens up to there, the adapter and the salt."""
+    found: bytes = prompt.request.block_hashes[tokens // prompt.rules.hash_tokens - 1]
+    return found
+
+
+class SharedLoads:
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        # The requests with a load that have not run yet, by the hash of its first block.
+        self._loaders: dict[bytes, list[TrackedRequest]] = {}
+        self._first_hashes: dict[TrackedRequest, bytes] = {}
+
+    def follow(self, request: TrackedRequest) -> None:
+        """The request has entered another state."""
+        if request.state is State.LOADING:
+            first = _hash_at(request.prompt, request.load.start + request.prompt.rules.step)
+            self._first_hashes[request] = first
+            self._loaders.setdefault(first, []).append(request)
+        elif request.state is not State.LOADED and request in self._first_hashes:
+            first = self._first_hashes.pop(request)
+            self._loaders[first].remove(request)
+            if not self._loaders[first]:
+                del self._loaders[first]
+
+    def should_wait(self, request: TrackedRequest, tokens: range) -> bool:
+        """Whether another load brings the first of the tokens that this request would load."""
+        prompt = request.prompt
+        loaders = self._loaders.get(_hash_at(prompt, tokens.start + prompt.rules.step), ())
+        loader = next((each for each in loaders if _supplies(each, prompt, tokens)), None)
+        if loader is None:
+            return False
+        if prompt.rules.sparse:  # Otherwise vLLM would not cache the loaded windows and states.
+            keep_state_at(loader.prompt.request, loader.load.stop)
+        if request.shared_load_deadline_s is None:
+            request.shared_load_deadline_s = time.monotonic() + self._timeout_s
+        return time.monotonic() < request.shared_load_deadline_s
+
+
+def _supplies(loader: TrackedRequest, prompt: Prompt, tokens: range) -> bool:
+    """Whether vLLM's own hit for the prompt will grow, given that both begin with equal blocks."""
+    if not prompt.rules.tails:
+        return True
+    # A load has the windows and states of its end only, so an earlier branch cannot resume.
+    end = loader.load.stop
+    if end > tokens.stop or _hash_at(prompt, end) != _hash_at(loader.prompt, end):
+        return False
+    # vLLM keeps them at one branch point of each request, and a later one is worth more.
+    branch_point = prompt.rules.floor(loader.prompt.request.shared_prefix_boundary)
+    return not prompt.rules.sparse or branch_point <= end

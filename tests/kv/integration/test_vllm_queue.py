@@ -1,0 +1,181 @@
+"""The connector's rules for a queue of requests, with a real manager. The test plays vLLM."""
+
+import importlib
+from types import SimpleNamespace
+
+import pytest
+from kvharness import hashes, wait_for
+from kvssd import empty_pool, ssd
+from test_vllm_scheduler import configure, import_parts
+
+from orbitkv import Source
+
+BLOCK_BYTES = 4096
+
+
+class Engine:
+    """Blocks have one token. Unless `patient` is off, the scheduler waits for each search."""
+
+    def __init__(self, kv, parts, manager, places=None, tokens=1000, patient=True, **batching):
+        config, options = configure(parts, manager, writes=True)
+        options.scheduler_wait_s = 60 if patient else 0
+        module = importlib.import_module("orbitkv.vllm._batching")
+        size = places and module.StepSize(places, tokens)
+        table = [SimpleNamespace(block_id=i, is_null=False) for i in range(1, 100)]
+        self.tables = SimpleNamespace(blocks=[table], get_block_ids=lambda: [list(range(1, 100))])
+        pool = SimpleNamespace(touch=len, free_blocks=list)
+        self.side = parts.Scheduler(
+            config,
+            options,
+            parts.Geometry("model", {(0, 0): 0}, [BLOCK_BYTES]),
+            SimpleNamespace(get_blocks=lambda _: self.tables, block_pool=pool),
+            batching=module.Batching(size, **batching),
+        )
+        kv.callback(self.side.close)
+        self.manager, self.blocks = manager, manager.connect().namespace("model", BLOCK_BYTES)
+
+    def cache(self, keys):
+        assert self.blocks.save(keys, bytes(len(keys) * BLOCK_BYTES)) == len(keys)
+        return keys
+
+    def add(self, name, keys, priority=0):
+        request = SimpleNamespace(request_id=name, block_hashes=keys, num_tokens=len(keys) + 1)
+        vars(request).update(mm_features=None, lora_request=None, priority=priority)
+        self.side.add(request)
+        return request
+
+    def admit(self, request, own_hit=0):
+        tokens = self.side.match(request, own_hit)
+        if tokens is not None:
+            self.side.allocated(request.request_id, self.tables, tokens)
+            request.num_computed_tokens = own_hit + tokens
+        return tokens
+
+    def step(self, **scheduled):
+        return self.side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens=scheduled))
+
+    def report(self, loads=(), saves=()):
+        ended = SimpleNamespace(numbers=list(saves))
+        self.side.update(SimpleNamespace(finished_recving=loads, kv_connector_worker_meta=ended))
+
+
+@pytest.fixture
+def start(kv, monkeypatch):
+    parts = import_parts(monkeypatch)
+    return lambda *flags, **options: Engine(kv, parts, kv.manager(*flags), **options)
+
+
+@pytest.mark.parametrize("end", ["runs", "is aborted", "fails", "hangs"])
+def test_a_request_waits_for_a_load_of_the_same_blocks(start, end):
+    engine = start(caches_prefixes=True)
+    keys = engine.cache(hashes(10))
+    first, second = engine.add("first", keys[:6]), engine.add("second", keys)
+    other = engine.add("other", engine.cache(hashes(3, "other")))
+    assert [engine.admit(request) for request in (first, second, other)] == [6, None, 3]
+    engine.step()
+    own_hit = 0
+    if end == "is aborted":
+        engine.side.remove("first")
+    elif end == "hangs":
+        engine.side._requests["second"].shared_load_deadline_s -= 60
+    else:
+        engine.report(["first"])
+        assert engine.admit(second) is None
+        if end == "fails":
+            assert engine.admit(first) == 0
+        else:
+            engine.side.allocated("first", engine.tables, 0)
+            own_hit = 6
+    engine.manager.pause()  # The answer needs no second search.
+    assert engine.admit(second, own_hit) == 10 - own_hit
+    assert engine.step().loads["second"].hashes == keys[own_hit:]
+    engine.manager.resume()
+
+
+def test_an_own_hit_that_shrinks_in_every_step_does_not_prevent_the_answer(start):
+    engine = start(patient=False)
+    request = engine.add("r", engine.cache(hashes(40)))
+    engine.manager.pause()
+    assert [engine.admit(request, own_hit) for own_hit in (30, 29, 28)] == [None] * 3
+    engine.manager.resume()
+    assert wait_for(lambda: engine.side.match(request, 28), "the search") == 12
+    engine.manager.pause()
+    assert [engine.side.match(request, own_hit) for own_hit in (27, 5, 35)] == [13, 35, 5]
+    engine.manager.resume()
+
+
+@pytest.mark.parametrize(("places", "tokens", "loads"), [(3, 1000, 5), (30, 30, 3), (None, 1, 20)])
+def test_loads_start_only_for_the_next_steps(start, places, tokens, loads):
+    """Each hit leaves 21 tokens to compute."""
+    engine = start(places=places, tokens=tokens)
+    queue = [engine.add(str(n), engine.cache(hashes(4, n)) + hashes(20, -1 - n)) for n in range(20)]
+    assert [engine.admit(request) for request in queue] == [4] * loads + [None] * (20 - loads)
+
+
+def test_a_miss_waits_behind_hits_until_their_loads_prove_slow(start):
+    engine = start(places=1)
+    hits = [engine.add(str(n), engine.cache(hashes(4, n))) for n in range(4)]
+    miss = engine.add("miss", hashes(4, "miss"))
+    assert [engine.admit(request) for request in hits[:3]] == [4] * 3
+    answers = []
+    for _ in range(10):
+        assert engine.admit(hits[3]) is None
+        answers.append(engine.admit(miss))
+        engine.step()
+    assert answers == [None] * 9 + [0]
+
+
+def test_a_deep_queue_leases_only_for_its_first_requests(start):
+    engine = start(places=1)
+    for n in range(40):
+        engine.admit(engine.add(str(n), engine.cache(hashes(1, n))))
+    # 3 loads, and searches for the free place and 8 more
+    assert engine.manager.metric("orbitkv_query_reserved_bytes") == 12 * BLOCK_BYTES
+
+
+def test_what_the_engine_lacks_is_read_during_the_time_in_the_queue(start, disk):
+    engine = start(*ssd(disk), by_priority=True, own_hit_of=lambda request: 2)
+    prompts = [engine.cache(hashes(6, n)) for n in range(12)]
+    empty_pool(engine.manager)
+    queue = [engine.add(str(n), keys, priority=-n) for n, keys in enumerate(prompts)]
+    engine.manager.pause()
+    engine.step()
+    engine.manager.resume()
+    engine.manager.wait_metric("orbitkv_prefetched_blocks_total", 8 * 4)
+    assert [request.id for request in engine.side._loads._prefetches._waiting] == list("0123")
+
+    last = engine.side._requests["0"]
+    wait_for(lambda: engine.step() and last.prefetched, "the last prefetch")
+    engine.manager.wait_metric("orbitkv_prefetched_blocks_total", 12 * 4)
+    engine.manager.wait_metric("orbitkv_query_reserved_bytes", 0)
+    assert engine.admit(queue[0], 2) == 4
+    assert last.hit.sources == bytes([Source.DRAM] * 4)
+    assert engine.side.sources("0", 4) == {Source.SSD: 4}
+
+
+@pytest.mark.parametrize(("stored", "first_offered"), [(20, 19), (8, 7), (0, 0), ("saving", 19)])
+def test_of_an_own_hit_only_what_the_manager_lacks_is_saved(start, stored, first_offered):
+    engine, keys = start(), hashes(24)
+    assert engine.admit(engine.add("first", keys[:20])) == 0
+    saves = engine.step(first=21).saves
+    if stored != "saving":
+        engine.report(saves=saves)
+        engine.cache(keys[:stored])
+    assert engine.admit(engine.add("second", keys), 20) == 0
+    (save,) = engine.step(second=5).saves.values()
+    assert save.hashes == keys[first_offered:]
+    assert save.hashes.parents[0] == (keys[first_offered - 1] if first_offered else b"")
+
+
+def test_an_own_hit_keeps_the_managers_copy_warm(start):
+    engine, keys = start("--pool-size=1mb"), hashes(40)
+    for turn, length in enumerate(range(20, 40)):
+        own_hit = length - 1 if turn else 0
+        assert engine.admit(engine.add("turn", keys[:length]), own_hit) == 0
+        saves = engine.step(turn=length + 1 - own_hit).saves
+        (save,) = saves.values()
+        assert len(engine.cache(save.hashes)) == (2 if turn else 20)
+        engine.report(saves=saves)
+        engine.side.remove("turn")
+        engine.cache(hashes(100, ("other", turn)))  # The pool has 256 blocks.
+    assert engine.blocks.lookup(keys) == 39
