@@ -15,15 +15,26 @@ STUCK_S = 60
 _numbers = itertools.count()
 
 
-def connector(*names: str) -> tuple[Any, ...]:
+def connector(*names: str, package: str = "orbitkv") -> tuple[Any, ...]:
     """The connector's modules that need neither vLLM nor torch."""
     base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
     for kind in ("", "Handshake", "Worker"):
         setattr(base, f"KVConnector{kind}Metadata", object)
-    package = types.ModuleType("orbitkv.vllm")
-    package.__path__ = [str(ROOT / "python/orbitkv/vllm")]
-    sys.modules |= {module.__name__: module for module in (base, package)}
-    return tuple(importlib.import_module(f"orbitkv.vllm.{name}") for name in names)
+    adapter = types.ModuleType(f"{package}.vllm")
+    adapter.__path__ = [f"{importlib.import_module(package).__path__[0]}/vllm"]
+    sys.modules |= {module.__name__: module for module in (base, adapter)}
+    return tuple(importlib.import_module(f"{package}.vllm.{name}") for name in names)
+
+
+def config_of(manager: Any) -> Any:
+    """What the scheduler's side reads of a VllmConfig."""
+    transfer = SimpleNamespace(is_kv_consumer=True, is_kv_producer=True, engine_id="bench")
+    transfer.kv_connector_extra_config = {"orbitkv.bootstrap_socket": manager.socket}
+    return SimpleNamespace(
+        cache_config=SimpleNamespace(block_size=BLOCK_TOKENS),
+        model_config=SimpleNamespace(enable_sleep_mode=False),
+        kv_transfer_config=transfer,
+    )
 
 
 class Model(NamedTuple):
@@ -50,13 +61,7 @@ class SerialEngine:
         options, messages, rules, scheduler = connector(
             "_config", "_messages", "_rules", "_scheduler"
         )
-        transfer = SimpleNamespace(is_kv_consumer=True, is_kv_producer=True, engine_id="bench")
-        transfer.kv_connector_extra_config = {"orbitkv.bootstrap_socket": manager.socket}
-        config = SimpleNamespace(
-            cache_config=SimpleNamespace(block_size=BLOCK_TOKENS),
-            model_config=SimpleNamespace(enable_sleep_mode=False),
-            kv_transfer_config=transfer,
-        )
+        config = config_of(manager)
         ids = list(range(longest + 1))
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
         self._tables = SimpleNamespace(

@@ -109,15 +109,16 @@ class Driven(Process):
 class Server(Process):
     """`vllm serve`. The options are those of vLLM's Python class."""
 
-    def __init__(self, kv, name, connector, environment="vllm", **options):
+    def __init__(self, kv, name, connector, environment="vllm", env=None, **options):
         self.port = kv.reserve_port()
         options = {
             "dtype": "float32",
             "enforce_eager": True,
             "max_num_seqs": 4,
-            "kv_transfer_config": connector,
             **options,
         }
+        if connector:
+            options["kv_transfer_config"] = connector
         if not options.get("headless"):
             options |= {"host": "127.0.0.1", "port": self.port, "served_model_name": "model"}
             options |= {"enable_prompt_tokens_details": True, "generation_config": "vllm"}
@@ -127,7 +128,8 @@ class Server(Process):
             if value is not True:
                 command.append(json.dumps(value) if isinstance(value, dict) else value)
         scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
-        super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": scratch, **NO_COMPILER})
+        env = {"TMPDIR": scratch, **NO_COMPILER, **(env or {})}
+        super().__init__(kv.directory / f"{name}.log", command, env)
         kv.own(self).spawn(start_new_session=True)
 
     def get(self, path):
@@ -249,20 +251,22 @@ class LmcacheServer(Process):
             "shm-name": "",
             "eviction-policy": "LRU",
             "l2-prefetch-policy": "retain",
-            "l2-adapter": json.dumps(adapter),
         }
+        if adapter:
+            flags["l2-adapter"] = json.dumps(adapter)
         command = [*LMCACHE, "server", "--no-l1-use-lazy"]
         command += ["--disable-observability", *(f"--{k}={v}" for k, v in flags.items())]
         self.directory, self.name = kv.directory, name
         super().__init__(kv.directory / f"{name}.log", command, {"TMPDIR": str(kv.sockets)})
         kv.own(self).spawn()
 
-    def start_vllm(self, kv):
-        """It must run as several processes: in one, LMCache's connector fails at start."""
+    def connector(self):
+        """vLLM's kv_transfer_config, once the server is ready."""
         self.wait_until(
             lambda: self.request("GET", "/healthcheck")[0] == 200, "LMCache", DEADLINE_S
         )
-        connector = {
+        return {
+            "kv_role": "kv_both",
             "kv_connector": "LMCacheMPConnector",
             "kv_connector_module_path": "lmcache.integration.vllm.lmcache_mp_connector",
             "kv_connector_extra_config": {
@@ -270,7 +274,11 @@ class LmcacheServer(Process):
                 "lmcache.mp.port": self.port,
             },
         }
-        return kv.own(Vllm(self.directory / f"{self.name}-vllm.log", connector, True, "lmcache"))
+
+    def start_vllm(self, kv):
+        """It must run as several processes: in one, LMCache's connector fails at start."""
+        log = self.directory / f"{self.name}-vllm.log"
+        return kv.own(Vllm(log, self.connector(), True, "lmcache"))
 
     def request(self, method, path):
         return request("127.0.0.1", self.http_port, method, path)

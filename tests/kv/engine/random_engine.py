@@ -84,6 +84,15 @@ class MarkingEngine(Driver):
             assert time.monotonic() < deadline_s, f"the engine is stuck: {self._describe()}"
             self.step()
 
+    def loading(self):
+        """The names of the requests whose loads are under way."""
+        states = self.engine.output_processor.request_states
+        return [
+            states[name].external_req_id
+            for name, request in self.scheduler.requests.items()
+            if request.status.name == "WAITING_FOR_REMOTE_KVS"
+        ]
+
     def _describe(self):
         requests = [
             f"{name} {r.status.name} {r.num_computed_tokens}/{r.num_tokens} tokens, "

@@ -65,6 +65,8 @@ class Plan:
             self.share = rng.choice(["exact", "ranks", "engines"])
         elif self.kind in AMONG_RANKS:
             self.share = rng.choice(["exact", "ranks"])
+        if rng.random() < 0.5:
+            self.rounds.append(self._burst())
 
     def __str__(self):
         names = ("kind", "share", "asynchronous", "has_adapters", "cache_requests", "shortage_rate")
@@ -90,6 +92,25 @@ class Plan:
             place = rng.randrange(1, len(result.events))
             result.events.insert(place, (rng.randint(0, 4), name, [rng.random()]))
         return result
+
+    def _burst(self):
+        """Requests with a common prefix arrive together, and only a manager has that prefix."""
+        rng, earlier = self._rng, self._request(LONG)
+        on_peer = rng.random() < 0.4
+        events = [(0, "add", [earlier]), (0, "forget", [])]
+        if on_peer:
+            events = [(0, "join_cluster", []), *events, (0, "move_to_dying_peer", [])]
+        for _ in range(2 if self.speculates else rng.randint(3, 4)):
+            whole = len(earlier.prompt)
+            prompt = earlier.prompt[: rng.choice([whole, whole, rng.randrange(32, whole)])]
+            prompt += rng.choices(range(3, 1000), k=rng.choice([0, 5, 40]))
+            request = Request(prompt[:300], rng.choice([1, 3]), rng.randrange(20), earlier.adapter)
+            events.append((0, "add", [request]))
+        for name in rng.choices(
+            ["abort_loader", "abort_loader", "reset_running"], k=rng.randint(0, 2)
+        ):
+            events.append((1 if name == "reset_running" else 0, name, [rng.random()]))
+        return Round(None, events)
 
     def _request(self, lengths):
         rng = self._rng

@@ -15,7 +15,7 @@ from random_plan import ADAPTERS
 from sharing import SAVED
 from vllm.lora.request import LoRARequest
 
-from orbitkv import Namespace
+from orbitkv import Keys, Namespace
 
 # In standard deviations of the logits. Another division into steps moves them by about 0.00001.
 TOLERANCE = 0.002
@@ -27,7 +27,7 @@ class WrongResult(Exception):
 
 class Run:
     def __init__(self, plan, options, kv):
-        self.plan, self._folder = plan, kv.directory
+        self.plan, self._kv, self._folder = plan, kv, kv.directory
         self.manager = kv.manager()
         self.engine = MarkingEngine(plan, options, self.manager.socket)
         self._sent = []  # (name, request, result) of this round
@@ -37,6 +37,7 @@ class Run:
         self._adapters = {None: None}
         self._adapter_versions = 0
         self._counts = {"saved_bytes": 0, "restored_tokens": 0, "deviation": 0}
+        self._counts |= {"aborted_loads": 0, "dead_peers": 0}
 
     def play(self):
         """Returns what was saved and restored, and the largest deviation."""
@@ -56,10 +57,13 @@ class Run:
             self._patches.close()
             self._counts["saved_bytes"] += self.manager.metric(SAVED) - self._saved_before
             self._check_round()
+        self.engine.forget()
+        self.manager.wait_metric("orbitkv_query_reserved_bytes", 0)
         assert self._counts["saved_bytes"] > 0, "the run saved nothing"
         assert self._counts["restored_tokens"] > 0, "the run restored nothing"
         preemptions = self.engine.metric("num_preemptions")
-        return {**self._counts, "preemptions": preemptions}
+        failed_loads = self.engine.metric("orbitkv_failures", operation="load")
+        return {**self._counts, "preemptions": preemptions, "failed_loads": failed_loads}
 
     def _step(self):
         if not self._stall_steps:
@@ -87,6 +91,56 @@ class Run:
         live = [name for name, r, result in self._sent if len(result["tokens"]) < r.max_tokens]
         if live:
             self.engine.engine.abort_request([live[int(chance * len(live))]])
+
+    def abort_loader(self, chance):
+        self.engine.settle(until=self.engine.loading)
+        if loading := self.engine.loading():
+            self.engine.engine.abort_request([loading[int(chance * len(loading))]])
+            self._counts["aborted_loads"] += 1
+
+    def forget(self):
+        self.engine.forget()
+
+    def join_cluster(self):
+        """The manager returns with a peer, and a budget so small that loads must read from it."""
+        self.engine.forget()
+        assert self.manager.stop() == 0
+        etcd, socket = self._kv.etcd(), self.manager.socket
+        flags = [f"--bootstrap-socket={socket}", "--query-budget=128kb"]
+        self.manager = self._kv.member(etcd, "own", ["own"], *flags)
+        self.manager.socket, self._saved_before = socket, 0
+        self._peer, self._saved_keys = self._kv.member(etcd, "peer", ["own"]), []
+        save = Namespace.start_save
+
+        def record_and_save(namespace, keys, *args):
+            self._saved_keys += keys
+            return save(namespace, keys, *args)
+
+        self._patches.enter_context(mock.patch.object(Namespace, "start_save", record_and_save))
+
+    def move_to_dying_peer(self):
+        """Only the peer has the blocks that were saved in the cluster. It dies in the next load."""
+        self.manager.sync()
+        cache, keys = self._peer.connect(), list(dict.fromkeys(self._saved_keys))
+        for geometry in self.engine.scheduler.connector._scheduler._managers.geometries:
+            blocks = cache.namespace(geometry.identity, geometry.slot_bytes)
+            with cache.start_prefetch([Keys(blocks, keys)]) as prefetch:
+                prefetch.wait()
+        self._peer.sync()
+        assert self.manager.post("/cache/memory/cleanup")[0] == 200
+        self.manager.sync()
+        start_load = Namespace.start_restore
+
+        def start_and_kill(*args):
+            self._patches.close()
+            self._peer.pause()
+            try:
+                return start_load(*args)
+            finally:
+                self._peer.kill()
+                self._counts["dead_peers"] += 1
+
+        self._patches.enter_context(mock.patch.object(Namespace, "start_restore", start_and_kill))
 
     def stall(self, chance):
         """The manager stops for some steps, so transfers end late."""

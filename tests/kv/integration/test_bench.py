@@ -47,7 +47,7 @@ def test_capacity_says_how_to_build_the_simulator(tmp_path):
 
 
 def test_too_few_rounds_are_refused_before_an_engine_starts():
-    command = [sys.executable, ROOT / "bench/kv/vllm", "throughput", "--rounds=1"]
+    command = [sys.executable, ROOT / "bench/kv/vllm", "events", "--rounds=1"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     assert done.returncode == 2
     assert "needs --rounds 2 or more" in done.stderr
