@@ -235,7 +235,7 @@ class Loads:
         if not tokens:
             self.run(request)
             return
-        prompt, load = request.prompt, request.prompt.new_transfer()
+        prompt, load = request.prompt, Transfer(adapter=request.prompt.named_adapter())
         for number, group in prompt.rules.groups.items():
             if number != MARKS:
                 needed = group.blocks(tokens.stop, tokens.start)

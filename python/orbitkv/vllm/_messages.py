@@ -102,10 +102,14 @@ class Transfer:
             self.hashes = Chain.unlinked(self.hashes)
 
     def add(self, group: int, hashes: Chain, block_ids: list[int]) -> None:
-        if hashes:
-            self.hashes.add(hashes)
-            self.block_ids += block_ids
-            self.runs.append((group, len(hashes)))
+        if not hashes:
+            return
+        self.hashes.add(hashes)
+        self.block_ids += block_ids
+        count = len(hashes)
+        if self.runs and self.runs[-1][0] == group:
+            count += self.runs.pop()[1]
+        self.runs.append((group, count))
 
     def parts(self) -> Iterator[tuple[int, Chain, list[int]]]:
         first = 0

@@ -47,16 +47,18 @@ class Origins:
 
         Otherwise the end of each block that this request or an earlier one has loaded, by its id.
         """
-        loaded = {}
-        for group in self._sizes:
-            for end, block_id in self._inherited(prompt.request, group):
-                if block_id is None:
-                    return None
+        loaded, computed_here = {}, _Origin(prompt.model, loaded=False)
+        for group, size in self._sizes.items():
+            block_ids = self._inherited(prompt.request, group)
+            if block_ids is None:
+                return None
+            for index, block_id in enumerate(block_ids):
                 origin = self._by_block_id.get(block_id)
+                if origin == computed_here or block_id == _NULL_BLOCK:
+                    continue
                 if origin is None or origin.model != prompt.model:
                     return None
-                if origin.loaded:
-                    loaded[block_id] = end
+                loaded[block_id] = min((index + 1) * size, prompt.request.num_computed_tokens)
         return loaded
 
     def compute(
@@ -70,18 +72,15 @@ class Origins:
             self._set([block.block_id for block in blocks], origin)
         self._set(others, origin)
 
-    def _inherited(self, request: Request, group: int) -> list[tuple[int, int | None]]:
-        """The end and the id of each block that the request's first step reads."""
-        tokens, size = request.num_computed_tokens, self._sizes[group]
+    def _inherited(self, request: Request, group: int) -> list[int] | None:
+        """The blocks that the request's first step reads, or None if the last one is unknown."""
+        whole, rest = divmod(request.num_computed_tokens, self._sizes[group])
         table = self._block_manager.get_blocks(request.request_id).blocks[group]
-        blocks: list[tuple[int, int | None]] = [
-            ((index + 1) * size, block.block_id)
-            for index, block in enumerate(table[: tokens // size])
-            if block.block_id != _NULL_BLOCK
-        ]
-        if tokens % size:
-            blocks.append((tokens, self._source_of_tail(request, group)))
-        return blocks
+        block_ids = [block.block_id for block in table[:whole]]
+        if rest == 0:
+            return block_ids
+        tail = self._source_of_tail(request, group)
+        return None if tail is None else [*block_ids, tail]
 
     def _source_of_tail(self, request: Request, group: int) -> int | None:
         """vLLM's own hit can end inside a block, at a hash, and is then copied from another block.

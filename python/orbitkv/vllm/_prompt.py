@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from .._client.cache import Namespace
 from .._client.chains import Chain
-from ._messages import Adapter, Transfer
+from ._messages import Adapter
 from ._rules import Rules
 from ._token_keys import TokenKeys
 
@@ -66,9 +66,11 @@ class Prompt:
         self.generation, self.stored = generation, 0
         self.saved = min(self.saved, self.loaded)
 
-    def new_transfer(self) -> Transfer:
-        digest = self.adapter.result() if self.adapter and self.adapter.done() else None
-        return Transfer(adapter=Adapter(self.model.adapter, digest) if digest else None)
+    def named_adapter(self) -> Adapter | None:
+        """The LoRA adapter that its keys name."""
+        if self.adapter and self.adapter.done() and (digest := self.adapter.result()):
+            return Adapter(self.model.adapter, digest)
+        return None
 
     def shareable(self) -> int:
         """The longest hit whose keys other engines can trust."""
@@ -92,11 +94,12 @@ class Prompt:
         adapter = self.adapter.result() if self.adapter else b""
         assert adapter is not None
         suffix = adapter + self.generation
-        keys = self._keys(group, blocks, suffix)
         if group in self.rules.tails:
-            return Chain.unlinked(keys)
-        before = range(max(blocks.start - 1, 0), blocks.start)
-        return Chain(keys, b"".join(self._keys(group, before, suffix)))
+            return Chain.unlinked(self._keys(group, blocks, suffix))
+        if blocks.start == 0 or not blocks:
+            return Chain(self._keys(group, blocks, suffix))
+        with_parent = self._keys(group, range(blocks.start - 1, blocks.stop), suffix)
+        return Chain(with_parent[1:], b"".join(with_parent[:1]))
 
     def _keys(self, group: int, blocks: range, suffix: bytes) -> list[bytes]:
         if self.rules.own_identity:

@@ -59,7 +59,7 @@ class Rules:
         size = self.groups[group].block_tokens
         hashes = size // self.hash_tokens
         ends = request.block_hashes[(blocks.start + 1) * hashes - 1 : blocks.stop * hashes : hashes]
-        keys: list[bytes] = [block_hash + suffix for block_hash in ends]
+        keys: list[bytes] = [each + suffix for each in ends] if suffix else [*ends]
         if self.lookahead and not self.hashes_look_ahead:
             pack = struct.Struct(f"<{self.lookahead}I").pack
             for index, block in enumerate(blocks):

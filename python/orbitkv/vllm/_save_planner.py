@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from ._lost_prefixes import LostPrefixes
-from ._messages import Transfer
 from ._origins import Origins, evict_uncomputed
 from ._prompt import Basis, Prompt
 from ._rules import Rules
@@ -32,28 +31,28 @@ class SavePlanner:
         prompt.cached, prompt.loaded = load.start, load.stop if load else 0
         self._origins.admit(prompt.model, tables, load)
 
-    def step(
-        self, prompt: Prompt, epoch: int, tokens: int, offers: Sequence[Offer]
-    ) -> dict[int, Transfer]:
-        """The save, if any, for a step that computes so many of the request's tokens."""
+    def step(self, prompt: Prompt, epoch: int, tokens: int, offers: Sequence[Offer]) -> None:
+        """Adds to the saves of a step that computes so many of the request's tokens."""
         request, rules = prompt.request, self._rules
         if prompt.basis is Basis.UNCHECKED:
             if tokens == 0:  # vLLM offers the state that it has just loaded.
-                return {}
+                return
             self._check_basis(prompt)
+            prompt.examine_at = rules.hash_tokens
         if prompt.model.epoch != epoch:
             prompt.basis = Basis.UNKNOWN
         first = request.num_computed_tokens
         computed = first + tokens if tokens else 0
-        if not offers and computed < prompt.examined + rules.hash_tokens:
-            return {}
+        if not offers and computed < prompt.examine_at:
+            return
         whole = computed - computed % rules.hash_tokens
         prompt.examined = max(prompt.examined, min(whole, rules.hashed(request)))
         prompt.examine_at = prompt.examined + rules.hash_tokens
         model = prompt.model if prompt.basis is Basis.KNOWN else None
         states = [block_id for _, block_id, end in offers if end > prompt.loaded]
         self._origins.compute(request, model, range(first, first + tokens), states)
-        return self._saves.start(prompt, computed, offers) if model else {}
+        if model:
+            self._saves.add(prompt, computed, offers)
 
     def preempt(self, prompt: Prompt) -> None:
         hashes = prompt.examined // self._rules.hash_tokens

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from ._messages import MARKS, Plan, Transfer
+from ._messages import MARKS, Adapter, Plan, Transfer
 from ._prompt import Prompt
 from ._rules import Rules
 
@@ -39,6 +39,8 @@ class _Save:
 class Saves:
     def __init__(self, rules: Rules, block_manager: KVCacheManager, ranks: int) -> None:
         self._rules, self._block_manager, self._ranks = rules, block_manager, ranks
+        # A step's requests share one save, except that a worker may refuse an adapter's.
+        self._new: dict[Adapter | None, _Save] = {}
         self._open: dict[int, _Save] = {}
         # Saves of finished requests that are in no plan yet, each with its states and their tokens.
         self._last_saves: dict[int, tuple[list[KVCacheBlock], int]] = {}
@@ -68,12 +70,15 @@ class Saves:
         last = {block.block_id for block in held if block.ref_cnt == counts[block.block_id]}
         return len(last) >= _BLOCKS_WORTH_A_STALL
 
-    def start(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> dict[int, Transfer]:
-        """The save, if any, for a step after which so many of the request's tokens are computed.
+    def add(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> None:
+        """Chooses the blocks of a step after which so many of the request's tokens are computed.
 
         Blocks that an earlier request computed are offered too, if the manager may lack them.
         """
-        save, rules = _Save(self._ranks, prompt.new_transfer()), self._rules
+        adapter, rules = prompt.named_adapter(), self._rules
+        if adapter not in self._new:
+            self._new[adapter] = _Save(self._ranks, Transfer(adapter=adapter))
+        save = self._new[adapter]
         computed -= computed % rules.hash_tokens
         first, end = prompt.saved, min(computed, prompt.keyed())
         stops = self._resume_points(prompt) if rules.sparse else []
@@ -90,10 +95,13 @@ class Saves:
                     start = max(first, self._skipped_tokens(prompt, group, tables))
                 for run in rules.kept(group, start, end, stops):
                     self._add_blocks(save, prompt, group, run, tables)
-        self._add_states(save, prompt, offers)
-        if not save.transfer.hashes:
-            return {}
-        return {self._hold(save): save.transfer}
+        if offers:
+            self._add_states(save, prompt, offers)
+
+    def take_new(self) -> dict[int, Transfer]:
+        """Holds the blocks that were added. Call it in the same step."""
+        new, self._new = self._new.values(), {}
+        return {self._hold(save): save.transfer for save in new if save.transfer.hashes}
 
     def _skipped_tokens(
         self, prompt: Prompt, group: int, tables: Sequence[Sequence[KVCacheBlock]]
@@ -105,7 +113,8 @@ class Saves:
         size, stored = self._rules.groups[group].block_tokens, min(prompt.stored, prompt.cached)
         if stored < prompt.cached and group != MARKS and prompt.cached >= size:
             last = tables[group][prompt.cached // size - 1].block_id
-            if any(last in save.transfer.block_ids for save in self._open.values()):
+            saves = [*self._new.values(), *self._open.values()]
+            if any(last in save.transfer.block_ids for save in saves):
                 stored = prompt.cached
         return max(stored - size, 0)
 
@@ -121,7 +130,7 @@ class Saves:
         tails = {group: rules.groups[group].blocks(end) for group in rules.tails}
         if any(tables[group][index].is_null for group, run in tails.items() for index in run):
             return
-        save = _Save(self._ranks, prompt.new_transfer())
+        save = _Save(self._ranks, Transfer(adapter=prompt.named_adapter()))
         for group in rules.groups:
             for run in rules.kept(group, prompt.saved, end, [end]):
                 self._add_blocks(save, prompt, group, run, tables)

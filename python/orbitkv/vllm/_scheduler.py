@@ -241,15 +241,16 @@ class Scheduler:
                 # Such a state is put in place after sampling, on early stages steps later.
                 offered = [o for o in offered if o[2] <= prompt.request.num_computed_tokens]
             tokens = scheduled.get(request_id, 0)
-            saves = self._planner.step(prompt, self.weights.epoch, tokens, offered)
-            if not saves:
-                continue
-            if self._layerwise.may_still_fail(request_id):
-                self._layerwise.postpone(request_id, saves)
+            if self._layerwise.may_still_fail(request_id):  # It needs a save of its own.
+                plan.saves.update(self.saves.take_new())
+                self._planner.step(prompt, self.weights.epoch, tokens, offered)
+                self._layerwise.postpone(request_id, self.saves.take_new())
             else:
-                plan.saves.update(saves)
-            saved_tokens += prompt.saved - max(before, prompt.loaded)
-            self.routers.describe(prompt)
+                self._planner.step(prompt, self.weights.epoch, tokens, offered)
+            if prompt.saved > before:
+                saved_tokens += max(prompt.saved - max(before, prompt.loaded, prompt.stored), 0)
+                self.routers.describe(prompt)
+        plan.saves.update(self.saves.take_new())
         plan.fresh = bool(plan.saves) and saved_tokens <= 2 * sum(scheduled.values())
         plan.saves.update(self.saves.take_last_saves())
         self.saves.await_their_step(plan)
