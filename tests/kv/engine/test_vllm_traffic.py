@@ -36,7 +36,7 @@ def test_without_a_prefix_cache_no_request_waits_for_another(run):
 
 @pytest.mark.parametrize(("kind", "at_once"), [("dense", 1), ("gemma3", 4), ("mamba", 4)])
 def test_a_hybrid_prompt_that_branches_before_the_loaded_state_does_not_wait(run, kind, at_once):
-    assert run("branches", kind, {"max_num_seqs": 8}) == {"at_once": at_once, "cached": [736] * 4}
+    assert run("branches", kind, {"max_num_seqs": 8}) == {"at_once": at_once, "cached": [704] * 4}
 
 
 def test_only_two_queued_hits_precede_an_urgent_request(run):

@@ -74,7 +74,7 @@ class Engine(Driver):
 
     def branches(self):
         """Four conversations with one system prompt have their states at their own ends."""
-        prompts = [PREFIX + tokens(10 + n, 97) for n in range(4)]
+        prompts = [PREFIX + tokens(10 + n, 65) for n in range(4)]
         self.leave_to_manager(prompts)
         for prompt in prompts:
             self.add(prompt, 2)
