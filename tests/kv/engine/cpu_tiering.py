@@ -4,6 +4,7 @@ Only the copy between device and host is replaced. It takes one block per chunk.
 """
 
 import ctypes
+import time
 
 from vllm.v1.kv_offload.base import OffloadingWorker, TransferResult
 from vllm.v1.kv_offload.cpu.shared_offload_region import REGION_SEGMENTS, SharedOffloadRegion
@@ -18,6 +19,7 @@ class CopyWorker(OffloadingWorker):
         self.layers = [region.create_next_worker_view(t.page_size_bytes) for t in kv_caches.tensors]
 
     def copy(self, job_id, device, host, load):
+        start_s = time.perf_counter()
         chunks, pieces = host.block_ids.tolist(), []
         for refs, count in zip(self.groups, device.group_block_counts, strict=True):
             mine, chunks = chunks[:count], chunks[count:]
@@ -26,7 +28,8 @@ class CopyWorker(OffloadingWorker):
             device.ptrs.tolist(), device.sizes.tolist(), pieces, strict=True
         ):
             ctypes.memmove(*((block, piece) if load else (piece, block)), size)
-        self.results.append(TransferResult(job_id, True))
+        seconds = time.perf_counter() - start_s
+        self.results.append(TransferResult(job_id, True, int(device.sizes.sum()), seconds))
         return True
 
     def submit_store(self, job_id, src, dst):

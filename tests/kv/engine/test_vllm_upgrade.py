@@ -1,4 +1,4 @@
-"""Blocks that the last release stored on SSD and in the shared tier hit for the same engine."""
+"""Blocks that earlier releases stored on SSD and in the shared tier hit for the same engine."""
 
 import subprocess
 
@@ -7,7 +7,7 @@ import pytest
 from engines import Vllm, private_network, tokens
 from kvharness import ROOT, Deployment
 from kvshared import Node, hits, shared, wait_written
-from kvssd import ssd
+from kvssd import empty_pool, ssd, tiers
 
 RELEASE = "7203f61"
 # The newest that it supported.
@@ -69,3 +69,42 @@ def test_stored_blocks_still_hit(kv, released_manager, adapter, kind, has_lora):
         assert all(cached >= 256 for cached, _ in restored)
         assert set(hits(reader)) - {"miss", "ram"} == {tier}
         assert reader.stop() == 0
+
+
+@pytest.fixture(scope="module")
+def release_0_3():
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.3"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.3"
+
+
+@pytest.mark.parametrize("kind", ["dense", "mamba"])
+def test_connectors_and_managers_of_0_3_mix_with_these(release_0_3, kv, kind):
+    (kv.directory / "python/earlier").symlink_to(release_0_3 / "python/orbitkv")
+    manager = kv.manager(*ssd(kv.directory / "ssd"), start=False)
+    binaries = [release_0_3 / "build/src/apps/orbitkv-cache-manager", manager.command[0]]
+    library = release_0_3 / "build/src/kv/client/liborbitkv.so"
+    env = {"PYTHONPATH": str(kv.directory / "python"), "ORBITKV_LIBRARY": str(library)}
+    connector = ("earlier.vllm", "OrbitKVConnector")
+    old = kinds.start(kv, kind, manager, "old", connector=connector, env=env)
+    new = kinds.start(kv, kind, manager, "new")
+
+    def run(engine, prompt):
+        (result,) = engine.generate(prompt)
+        engine.call("drain")
+        assert engine.call("reset")
+        return result["cached"], result["tokens"]
+
+    stored = []
+    for binary in binaries:
+        manager.command[0] = binary
+        manager.start()
+        for engine in old, new:
+            run(engine, tokens(str(binary), 100))  # Both of its sides connect.
+        for writer, reader in (old, new), (new, old):
+            prompt = tokens(len(stored), 270)
+            stored.append((reader, prompt, run(writer, prompt)[1]))
+        empty_pool(manager)
+        for reader, prompt, answer in stored:
+            assert run(reader, prompt) == (256, answer)
+        assert tiers(manager)["ssd"] > 0
+        assert manager.stop() == 0

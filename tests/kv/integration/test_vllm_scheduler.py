@@ -1,6 +1,6 @@
 """The vLLM connector's scheduler side, with a real manager. vLLM's few names are stand-ins."""
 
-import importlib
+import importlib.util
 import itertools
 import sys
 import time
@@ -36,7 +36,9 @@ def import_parts(monkeypatch):
     for module in (base, package):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     names = {}
-    for module in ("scheduler", "geometry", "announcement", "hosts"):
+    # The upgrade tests pass earlier releases, in which one module has another name.
+    is_earlier = importlib.util.find_spec("orbitkv.vllm._handoff")
+    for module in ("scheduler", "geometry", "handoff" if is_earlier else "announcement", "hosts"):
         names |= vars(importlib.import_module(f"orbitkv.vllm._{module}"))
     return SimpleNamespace(**names)
 
