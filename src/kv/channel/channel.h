@@ -59,7 +59,7 @@ enum oc_kv_op {
     OC_KV_OP_RETAIN,
     OC_KV_OP_END_RETENTION,
     /* These are sets with the name of a handoff, and report no keys. */
-    OC_KV_OP_PROMISE,
+    OC_KV_OP_BEGIN_HANDOFF,
     OC_KV_OP_AWAIT_HANDOFF,
     OC_KV_OP_END_HANDOFF,
     /* A set that reports no keys. `beyond` of each part is `needed` of struct oc_kv_resume_part. */
@@ -72,7 +72,7 @@ enum oc_kv_op {
 };
 
 static inline bool oc_kv_op_is_handoff(unsigned op) {
-    return op >= OC_KV_OP_PROMISE && op <= OC_KV_OP_END_HANDOFF;
+    return op >= OC_KV_OP_BEGIN_HANDOFF && op <= OC_KV_OP_END_HANDOFF;
 }
 
 /* Request flag: the header has `drops`. */
@@ -86,7 +86,7 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_PREFETCH 16u
 /* Flag of a RETAIN: it has more keys of the one before it with the same lease id. */
 #define OC_KV_CONTINUES 32u
-/* Flag of a PROMISE: see ORBITKV_HANDOFF_SAVING. */
+/* Flag of a BEGIN_HANDOFF: see ORBITKV_HANDOFF_SAVING. */
 #define OC_KV_SAVING 64u
 /* Flag of a SAVE or RESTORE: see ORBITKV_DEVICE_NO_BATCH. */
 #define OC_KV_NO_BATCH 128u
@@ -104,8 +104,8 @@ struct oc_kv_header {
     union {
         /* Of the namespace, or for UNREGISTER, CLOSE_MEMORY and FEED_FIND of the memory. */
         uint32_t id;
-        /* How long a RETAIN or PROMISE lasts. The limit of an AWAIT_HANDOFF, or of a LEASE unless
-         * 0. */
+        /* How long a RETAIN or BEGIN_HANDOFF lasts. The limit of an AWAIT_HANDOFF, or of a LEASE
+         * unless 0. */
         uint32_t time_ms;
         uint32_t wanted_tokens; /* COUNT_PROMPT */
     };

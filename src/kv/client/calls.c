@@ -503,8 +503,8 @@ int orbitkv_handoff_start(struct orbitkv_client *c, enum orbitkv_handoff_step st
                           struct orbitkv_error *ret_err) {
     static const struct orbitkv_part none;
     static const struct purpose purposes[] = {
-        [ORBITKV_HANDOFF_SAVING] = {.request = OC_KV_OP_PROMISE, .flags = OC_KV_SAVING},
-        [ORBITKV_HANDOFF_SAVED] = {.request = OC_KV_OP_PROMISE},
+        [ORBITKV_HANDOFF_SAVING] = {.request = OC_KV_OP_BEGIN_HANDOFF, .flags = OC_KV_SAVING},
+        [ORBITKV_HANDOFF_SAVED] = {.request = OC_KV_OP_BEGIN_HANDOFF},
         [ORBITKV_HANDOFF_AWAIT] = {.request = OC_KV_OP_AWAIT_HANDOFF},
         [ORBITKV_HANDOFF_END] = {.request = OC_KV_OP_END_HANDOFF},
     };

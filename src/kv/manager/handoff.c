@@ -204,12 +204,12 @@ static void await_peer(struct handoff_wait *w) {
 }
 
 static void await_own_engine(struct handoff_wait *w) {
-    const struct oc_kv_retention *promise =
-        oc_kv_promise_find(&w->cache->hints.retentions, w->parts[w->current].ns, w->address.name);
+    const struct oc_kv_retention *handoff =
+        oc_kv_handoff_find(&w->cache->hints.retentions, w->parts[w->current].ns, w->address.name);
 
-    if (promise == NULL) {
+    if (handoff == NULL) {
         finish_without_source(w);
-    } else if (promise->saver != NULL) {
+    } else if (handoff->saver != NULL) {
         oc_kv_wait_begin(&w->cache->requests, &w->local,
                          OC_KV_SIGNAL_SAVE | OC_KV_SIGNAL_FILL | OC_KV_SIGNAL_HANDOFF,
                          w->deadline_ns);

@@ -1,4 +1,4 @@
-/* The reader's side of a handoff, and the source's answers to it. The promise itself is a
+/* The reader's side of a handoff, and the source's answers to it. The handoff itself is a
  * retention (hints.h).
  *
  * A reader names a handoff as "SOURCE/NAME". That text has passed through clients, so the source is
@@ -19,7 +19,7 @@ const char *oc_kv_handoff_source(const struct oc_kv_cache *c);
 void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t limit_ms,
                          const struct oc_kv_set_part *parts, size_t part_count,
                          struct oc_kv_waiter *w);
-/* Ends the promise here and at its source. A NAME alone ends it on every member. */
+/* Ends the handoff here and at its source. A NAME alone ends it on every member. */
 void oc_kv_handoff_end(struct oc_kv_cache *c, uint8_t share, struct oc_span handoff);
 
 extern const struct oc_method oc_kv_handoff_method;

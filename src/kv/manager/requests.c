@@ -449,14 +449,14 @@ static void retain(struct oc_kv_session *s, const struct oc_kv_request *rq,
                        &lease->lease, w);
 }
 
-static void promise(struct oc_kv_session *s, const struct oc_kv_request *rq,
-                    const struct oc_kv_set_part *parts) {
+static void begin_handoff(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                          const struct oc_kv_set_part *parts) {
     const struct oc_kv_header *h = &rq->header;
     const void *saver = (h->flags & OC_KV_SAVING) != 0 ? s : NULL;
     struct oc_error err;
 
-    if (oc_kv_hints_promise(&s->engines->cache->hints, retention_of(s, rq), h->time_ms, parts,
-                            h->part_count, saver, &err) != 0) {
+    if (oc_kv_hints_begin_handoff(&s->engines->cache->hints, retention_of(s, rq), h->time_ms, parts,
+                                  h->part_count, saver, &err) != 0) {
         refuse(s, h, &err);
         return;
     }
@@ -545,7 +545,7 @@ static const struct op_handler operations[] = {
     [OC_KV_OP_FIND] = {.on_set = find_set},
     [OC_KV_OP_LEASE] = {.on_set = lease_set},
     [OC_KV_OP_RETAIN] = {.on_set = retain},
-    [OC_KV_OP_PROMISE] = {.on_set = promise},
+    [OC_KV_OP_BEGIN_HANDOFF] = {.on_set = begin_handoff},
     [OC_KV_OP_AWAIT_HANDOFF] = {.on_set = await_handoff},
     [OC_KV_OP_END_HANDOFF] = {.on_set = end_handoff},
     [OC_KV_OP_RESUME_POINT] = {.on_set = mark_resume_point},

@@ -67,8 +67,8 @@ bool oc_kv_answer_handoff(const struct oc_kv_retentions *all,
     if (ns == NULL) {
         return true;
     }
-    const struct oc_kv_retention *promise = oc_kv_promise_find(all, ns, oc_kv_field_span(rq->name));
-    ret->saving = promise != NULL && promise->saver != NULL;
+    const struct oc_kv_retention *handoff = oc_kv_handoff_find(all, ns, oc_kv_field_span(rq->name));
+    ret->saving = handoff != NULL && handoff->saver != NULL;
     for (size_t i = 0; keys.count > 0; i++) {
         sequences[i] = sequence_of(ns, oc_kv_keys_next(&keys));
     }

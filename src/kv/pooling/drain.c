@@ -21,7 +21,7 @@ uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
         bytes = oc_max(bytes,
                        stats->entry_bytes - oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_SSD));
     }
-    if (p->errand.stage > OC_KV_PROBING) {
+    if (p->job.stage > OC_KV_PROBING) {
         bytes += p->offer.count * p->offer.ns->block_bytes;
     }
     return bytes;

@@ -30,10 +30,10 @@ struct oc_kv_drain {
 };
 
 /* The offer that is being sent, and how far it has got. */
-struct oc_kv_errand {
-    enum { OC_KV_ERRAND_NOTICE, OC_KV_ERRAND_RECHECK, OC_KV_ERRAND_MOVE } purpose;
+struct oc_kv_job {
+    enum { OC_KV_JOB_NOTICE, OC_KV_JOB_RECHECK, OC_KV_JOB_MOVE } purpose;
     enum {
-        OC_KV_ERRAND_NONE,
+        OC_KV_JOB_NONE,
         OC_KV_REVOKING,
         OC_KV_PROBING,
         OC_KV_LOCATING,
@@ -42,7 +42,7 @@ struct oc_kv_errand {
         OC_KV_POLLING, /* for the end of that read */
     } stage;
     struct oc_kv_area *area; /* of a move */
-    struct oc_kv_errand_call {
+    struct oc_kv_job_call {
         struct oc_kv_pooler *pooler;
         struct oc_kv_uuid peer;
         struct oc_kv_call *call; /* NULL once it has ended */
@@ -67,7 +67,7 @@ struct oc_kv_pooler {
     struct oc_kv_drain drain;
 
     struct oc_timer soon, later, watch;
-    struct oc_kv_errand errand;
+    struct oc_kv_job job;
     struct oc_kv_offer offer;
     /* For the other holders of the offer's blocks. */
     struct oc_kv_discovery discovery;
@@ -119,7 +119,7 @@ static inline uint64_t oc_kv_pooler_now(const struct oc_kv_pooler *p) {
     return oc_loop_now(p->transfer->loop).mono_ns;
 }
 
-/* Ends the errand, takes its blocks back, and looks for the next one. */
+/* Ends the job, takes its blocks back, and looks for the next one. */
 void oc_kv_pooler_interrupt(struct oc_kv_pooler *p);
 /* As oc_kv_call_start. */
 int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,

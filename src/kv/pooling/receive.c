@@ -144,7 +144,7 @@ static void fetch_missing(struct received *r, bool uncontested) {
     trim(p, &r->offer);
     r->offer.count = part_blocks(r, uncontested);
     const struct oc_kv_plan plan = {
-        .owner = r->peer, .keys = oc_kv_offer_keys(&r->offer, &memory), .guests = true};
+        .owner = r->peer, .keys = oc_kv_offer_keys(&r->offer, &memory), .moved_in = true};
     if (plan.keys.count > 0 && p->fetch_count < RECEIVED_MAX && !fetches_from(p, &r->peer) &&
         oc_kv_fetch_start(p->fetcher, r->offer.ns, &plan, &fetch) == OC_KV_NO_MISS) {
         r->fetches = true;

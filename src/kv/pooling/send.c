@@ -1,4 +1,4 @@
-/* This manager's offers, one errand at a time. Every errand looks up the other holders of its
+/* This manager's offers, one job at a time. Every job looks up the other holders of its
  * blocks and sends them the offer. A move first probes a few peers for a target, and at the end
  * gives that the blocks which no holder has promised.
  *
@@ -69,9 +69,9 @@ int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
     rq->kind = kind;
     rq->draining = is_draining(p);
     rq->uncontested = oc_kv_pooler_now(p) >= p->contested_ns;
-    rq->continues = kind == OC_KV_OFFER(MOVE) && p->errand.placed_bytes > 0;
+    rq->continues = kind == OC_KV_OFFER(MOVE) && p->job.placed_bytes > 0;
     if (kind == OC_KV_OFFER(PROBE)) {
-        const struct oc_kv_need need = oc_kv_area_need(p->errand.area, is_draining(p));
+        const struct oc_kv_need need = oc_kv_area_need(p->job.area, is_draining(p));
 
         rq->capacity_bytes = need.capacity_bytes;
         rq->room_bytes = need.room_bytes;
@@ -92,7 +92,7 @@ static struct oc_kv_peer *peer_of(struct oc_kv_pooler *p, const struct oc_kv_uui
 static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, int code) {
     struct oc_kv_peer *peer = peer_of(p, id);
 
-    p->errand.failed = true;
+    p->job.failed = true;
     if (code != OC_E_UNIMPLEMENTED && code != OC_E_PRECONDITION) {
         count(p, OC_KV_T_POOLING_FAILURES, 1);
     }
@@ -115,7 +115,7 @@ static bool continues_chain(const struct oc_kv_pooler *p) {
 
 static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
                      const Orbitkv__V1__OfferReply *reply) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
     const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness,
                                   reply->coldest,
                                   continues_chain(p) && oc_kv_uuid_equal(peer, &p->chain_peer)};
@@ -130,9 +130,9 @@ static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
 
 static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     const Orbitkv__V1__OfferReply *reply = (const void *)message;
-    struct oc_kv_errand_call *c = arg;
+    struct oc_kv_job_call *c = arg;
     struct oc_kv_pooler *p = c->pooler;
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
     struct oc_kv_peer *told = e->stage == OC_KV_REVOKING ? peer_of(p, &c->peer) : NULL;
 
     c->call = NULL;
@@ -147,7 +147,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
         if (reply->busy != 0) {
             e->busy = true;
         }
-        if (e->purpose == OC_KV_ERRAND_NOTICE && reply->busy) {
+        if (e->purpose == OC_KV_JOB_NOTICE && reply->busy) {
             p->favourite = c->peer;
             oc_kv_pooling_retry(&p->core, p->offer.ns->share);
         }
@@ -164,7 +164,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
 }
 
 static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
 
     for (size_t i = 0; i < e->call_count; i++) {
         if (oc_kv_uuid_equal(&e->calls[i].peer, id)) {
@@ -178,16 +178,16 @@ static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
     if (e->call_count < OC_KV_OFFER_PEERS && peer != NULL && !peer->unpooled &&
         !oc_kv_peer_stalled(peer) &&
         (e->stage != OC_KV_PROBING || oc_kv_pooler_now(p) >= peer->offer_ns)) {
-        e->calls[e->call_count++] = (struct oc_kv_errand_call){.pooler = p, .peer = *id};
+        e->calls[e->call_count++] = (struct oc_kv_job_call){.pooler = p, .peer = *id};
     }
 }
 
 static void call_peers(struct oc_kv_pooler *p, Orbitkv__V1__OfferKind kind) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
 
     e->busy = e->failed = false;
     e->open_calls = e->call_count;
-    for (struct oc_kv_errand_call *c = e->calls; c < e->calls + e->call_count; c++) {
+    for (struct oc_kv_job_call *c = e->calls; c < e->calls + e->call_count; c++) {
         int r = oc_kv_offer_send(p, &p->offer, kind, &c->peer, on_reply, c, &c->call);
 
         if (r != 0) {
@@ -200,12 +200,12 @@ static void call_peers(struct oc_kv_pooler *p, Orbitkv__V1__OfferKind kind) {
     (void)OC_COUNT(oc_timer_start(&p->watch, OC_PULSE_TICK_MS, OC_PULSE_TICK_MS) == 0);
 }
 
-/* A stalled peer must not hold up every errand until the deadline of its call. */
+/* A stalled peer must not hold up every job until the deadline of its call. */
 static void on_watch(struct oc_timer *timer) {
     struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, watch);
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
 
-    for (struct oc_kv_errand_call *c = e->calls; c < e->calls + e->call_count; c++) {
+    for (struct oc_kv_job_call *c = e->calls; c < e->calls + e->call_count; c++) {
         const struct oc_kv_member *to =
             oc_kv_members_by_incarnation(p->transfer->members, &c->peer);
 
@@ -219,7 +219,7 @@ static void on_watch(struct oc_timer *timer) {
 /* ---- the stages ---- */
 
 void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
 
     for (size_t i = 0; i < e->call_count; i++) {
         if (e->calls[i].call != NULL) {
@@ -227,19 +227,19 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
         }
     }
     oc_kv_discovery_stop(&p->discovery);
-    if (e->purpose == OC_KV_ERRAND_RECHECK) {
+    if (e->purpose == OC_KV_JOB_RECHECK) {
         oc_kv_offer_take_back(&p->offer);
-    } else if (e->purpose == OC_KV_ERRAND_MOVE && e->stage > OC_KV_PROBING) {
+    } else if (e->purpose == OC_KV_JOB_MOVE && e->stage > OC_KV_PROBING) {
         oc_kv_pooling_end(&p->core, e->area, &p->offer);
     }
     oc_kv_offer_clear(&p->offer);
-    *e = (struct oc_kv_errand){0};
+    *e = (struct oc_kv_job){0};
     oc_timer_stop(&p->watch);
     step_in(p, 0);
 }
 
-static void end_errand(struct oc_kv_pooler *p, bool decisive) {
-    oc_kv_pooling_note_time(&p->core, oc_kv_pooler_now(p) - p->errand.start_ns, decisive);
+static void end_job(struct oc_kv_pooler *p, bool decisive) {
+    oc_kv_pooling_note_time(&p->core, oc_kv_pooler_now(p) - p->job.start_ns, decisive);
     oc_kv_pooler_interrupt(p);
 }
 
@@ -249,7 +249,7 @@ static void on_located(struct oc_kv_discovery *d) {
 
 /* A block whose lookup fails counts as a last copy. */
 static void locate(struct oc_kv_pooler *p) {
-    p->errand.stage = OC_KV_LOCATING;
+    p->job.stage = OC_KV_LOCATING;
     if (p->offer.count == 0) {
         oc_kv_pooler_interrupt(p);
         return;
@@ -265,8 +265,8 @@ static void locate(struct oc_kv_pooler *p) {
 static void ask_holders(struct oc_kv_pooler *p) {
     const struct oc_kv_offer *o = &p->offer;
 
-    p->errand.stage = OC_KV_ASKING;
-    p->errand.call_count = 0;
+    p->job.stage = OC_KV_ASKING;
+    p->job.call_count = 0;
     for (const struct oc_kv_offered *b = o->blocks; b < o->blocks + o->count; b++) {
         struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
         size_t n = oc_kv_catalog_candidates(p->transfer->catalog, &o->ns->digest,
@@ -276,8 +276,7 @@ static void ask_holders(struct oc_kv_pooler *p) {
             add_peer(p, &found[--n].owner);
         }
     }
-    call_peers(p,
-               p->errand.purpose == OC_KV_ERRAND_NOTICE ? OC_KV_OFFER(NOTICE) : OC_KV_OFFER(KEEP));
+    call_peers(p, p->job.purpose == OC_KV_JOB_NOTICE ? OC_KV_OFFER(NOTICE) : OC_KV_OFFER(KEEP));
 }
 
 static bool is_peer(const struct oc_kv_members *members, const struct oc_kv_member *m) {
@@ -290,10 +289,10 @@ static void probe(struct oc_kv_pooler *p) {
     const struct oc_kv_members *members = p->transfer->members;
     size_t most = is_draining(p) ? OC_KV_OFFER_PEERS : PROBES;
 
-    p->errand.purpose = OC_KV_ERRAND_MOVE;
-    p->errand.stage = OC_KV_PROBING;
+    p->job.purpose = OC_KV_JOB_MOVE;
+    p->job.stage = OC_KV_PROBING;
     add_peer(p, continues_chain(p) ? &p->chain_peer : &p->favourite);
-    for (size_t i = 0; i <= oc_kv_members_count(members) && p->errand.call_count < most; i++) {
+    for (size_t i = 0; i <= oc_kv_members_count(members) && p->job.call_count < most; i++) {
         const struct oc_kv_member *m = oc_kv_members_next(members, &p->next_member);
 
         if (m == NULL) {
@@ -302,13 +301,13 @@ static void probe(struct oc_kv_pooler *p) {
             add_peer(p, &m->incarnation);
         }
     }
-    p->core.alone = p->errand.call_count == 0;
+    p->core.alone = p->job.call_count == 0;
     call_peers(p, OC_KV_OFFER(PROBE));
 }
 
 /* A round that is not full has reached every peer. One call may have gone to the favourite. */
 static bool drain_asks_again(struct oc_kv_pooler *p) {
-    const struct oc_kv_errand *e = &p->errand;
+    const struct oc_kv_job *e = &p->job;
     size_t peers = oc_kv_members_count(p->transfer->members);
     const struct oc_kv_probes round = {
         e->bid.accepted_bytes > 0, e->passed_stalled,
@@ -323,7 +322,7 @@ static uint64_t busy_pause_ms(const struct oc_kv_pooler *p) {
 }
 
 static void after_probe(struct oc_kv_pooler *p) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
     uint64_t bytes = e->bid.accepted_bytes, most = p->bytes_per_s / MOVES_PER_S;
 
     p->busy_rounds = bytes == 0 && e->busy ? p->busy_rounds + 1 : 0;
@@ -333,7 +332,7 @@ static void after_probe(struct oc_kv_pooler *p) {
             note_yield(p);
         }
         p->move_ns = oc_kv_pooler_now(p) + (e->busy ? busy_pause_ms(p) : RETRY_MS) * OC_NS_PER_MS;
-        end_errand(p, false);
+        end_job(p, false);
     } else if (is_draining(p) && e->call_count == 0) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
@@ -348,12 +347,12 @@ static void after_probe(struct oc_kv_pooler *p) {
         locate(p);
     } else {
         oc_kv_pooling_refused(&p->core, e->area);
-        end_errand(p, e->call_count > 0);
+        end_job(p, e->call_count > 0);
     }
 }
 
 static void send_part(struct oc_kv_pooler *p) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
 
     e->stage = OC_KV_MOVING;
     e->move_ns = oc_kv_pooler_now(p);
@@ -363,16 +362,16 @@ static void send_part(struct oc_kv_pooler *p) {
 }
 
 static void after_asking(struct oc_kv_pooler *p) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
     uint64_t promised_bytes = oc_kv_offer_remove_promised(&p->offer);
 
     p->drain.duplicate_bytes += is_draining(p) ? promised_bytes : 0;
-    if (e->purpose == OC_KV_ERRAND_MOVE && e->bid.accepted_bytes == 0) {
+    if (e->purpose == OC_KV_JOB_MOVE && e->bid.accepted_bytes == 0) {
         p->drain.refused_bytes += p->offer.count * p->offer.ns->block_bytes;
         p->offer.count = 0; /* they stay surplus, so that the drain gets past them */
     }
-    if (e->purpose != OC_KV_ERRAND_MOVE || p->offer.count == 0) {
-        end_errand(p, e->purpose == OC_KV_ERRAND_MOVE);
+    if (e->purpose != OC_KV_JOB_MOVE || p->offer.count == 0) {
+        end_job(p, e->purpose == OC_KV_JOB_MOVE);
         return;
     }
     oc_kv_pooling_moved(&p->core, e->area, promised_bytes, 0);
@@ -384,7 +383,7 @@ static void after_asking(struct oc_kv_pooler *p) {
 }
 
 static void end_move(struct oc_kv_pooler *p) {
-    const struct oc_kv_errand *e = &p->errand;
+    const struct oc_kv_job *e = &p->job;
     struct oc_kv_peer *peer = peer_of(p, &e->target);
 
     if (e->placed_bytes == 0) {
@@ -396,12 +395,12 @@ static void end_move(struct oc_kv_pooler *p) {
         p->favourite = e->target;
         peer->failed_offers = 0;
     }
-    end_errand(p, e->placed_bytes > 0);
+    end_job(p, e->placed_bytes > 0);
 }
 
 /* The target has promised the blocks that it still had as surplus. Those cost no transfer. */
 static void after_moving(struct oc_kv_pooler *p) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
     uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
 
     e->placed_bytes += bytes;
@@ -423,7 +422,7 @@ static bool serves_peers(const struct oc_kv_pooler *p) {
 }
 
 static void after_polling(struct oc_kv_pooler *p) {
-    struct oc_kv_errand *e = &p->errand;
+    struct oc_kv_job *e = &p->job;
     uint64_t now_ns = oc_kv_pooler_now(p);
 
     if (e->busy && now_ns - e->move_ns < p->transfer->timeout_ns) {
@@ -449,7 +448,7 @@ static void after_polling(struct oc_kv_pooler *p) {
     send_part(p);
 }
 
-/* ---- the next errand ---- */
+/* ---- the next job ---- */
 
 static bool sample_level(struct oc_kv_pooler *p, enum oc_kv_level level) {
     size_t shares = oc_kv_store_share_count(p->core.store);
@@ -458,7 +457,7 @@ static bool sample_level(struct oc_kv_pooler *p, enum oc_kv_level level) {
         struct oc_kv_area *area = &p->core.areas[level][p->next_share++ % shares];
 
         if (oc_kv_pooling_sample(&p->core, area, is_draining(p), &p->offer)) {
-            p->errand.area = area;
+            p->job.area = area;
             return true;
         }
     }
@@ -501,7 +500,7 @@ static void begin_move(struct oc_kv_pooler *p) {
         note_yield(p);
         oc_kv_offer_clear(&p->offer);
         step_in(p, YIELD_MS);
-    } else if (!is_draining(p) && oc_kv_pooling_postpones(&p->core, p->errand.area,
+    } else if (!is_draining(p) && oc_kv_pooling_postpones(&p->core, p->job.area,
                                                           oc_kv_pooler_engines_fetch(p), now_ns)) {
         oc_kv_offer_clear(&p->offer);
         step_in(p, YIELD_MS);
@@ -528,13 +527,13 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
         }
     }
     p->core.revoked = false;
-    if (p->errand.call_count > 0) {
-        p->errand.stage = OC_KV_REVOKING;
+    if (p->job.call_count > 0) {
+        p->job.stage = OC_KV_REVOKING;
         call_peers(p, OC_KV_OFFER(REVOKE));
     } else if (p->revoking) {
         (void)OC_COUNT(oc_timer_start(&p->later, LATER_MS, 0) == 0); /* none can be told now */
     }
-    return p->errand.call_count > 0;
+    return p->job.call_count > 0;
 }
 
 /* The blocks of a write are pinned, and have no entry yet. */
@@ -552,8 +551,8 @@ static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
            (serves_peers(p) || (!p->core.keeps_ssd && writes_to_ssd(p)));
 }
 
-static void begin_errand(struct oc_kv_pooler *p) {
-    p->errand = (struct oc_kv_errand){.start_ns = oc_kv_pooler_now(p)};
+static void begin_job(struct oc_kv_pooler *p) {
+    p->job = (struct oc_kv_job){.start_ns = oc_kv_pooler_now(p)};
     oc_timer_stop(&p->later);
     if (!is_draining(p) && !oc_kv_members_admits(p->transfer->members)) {
         p->core.alone = true;
@@ -564,7 +563,7 @@ static void begin_errand(struct oc_kv_pooler *p) {
         return;
     }
     if (take_unconfirmed(p)) {
-        p->errand.purpose = OC_KV_ERRAND_RECHECK;
+        p->job.purpose = OC_KV_JOB_RECHECK;
         locate(p);
     } else if (p->drain.state == OC_KV_DRAIN_NONE && p->notices < NOTICES_MAX &&
                oc_kv_pooling_take_used(&p->core, &p->offer)) {
@@ -586,13 +585,13 @@ static void begin_errand(struct oc_kv_pooler *p) {
 
 static void on_soon(struct oc_timer *timer) {
     static void (*const after[])(struct oc_kv_pooler * p) = {
-        [OC_KV_ERRAND_NONE] = begin_errand, [OC_KV_REVOKING] = oc_kv_pooler_interrupt,
-        [OC_KV_PROBING] = after_probe,      [OC_KV_LOCATING] = ask_holders,
-        [OC_KV_ASKING] = after_asking,      [OC_KV_MOVING] = after_moving,
+        [OC_KV_JOB_NONE] = begin_job,   [OC_KV_REVOKING] = oc_kv_pooler_interrupt,
+        [OC_KV_PROBING] = after_probe,  [OC_KV_LOCATING] = ask_holders,
+        [OC_KV_ASKING] = after_asking,  [OC_KV_MOVING] = after_moving,
         [OC_KV_POLLING] = after_polling};
     struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, soon);
 
-    after[p->errand.stage](p);
+    after[p->job.stage](p);
 }
 
 /* The millisecond lets the request that has caused the work finish first. */
@@ -600,7 +599,7 @@ static void on_work(struct oc_kv_pooling *core, bool urgent) {
     struct oc_kv_pooler *p = OC_CONTAINER(core, struct oc_kv_pooler, core);
     struct oc_timer *timer = urgent ? &p->soon : &p->later;
 
-    if (p->errand.stage == OC_KV_ERRAND_NONE && !oc_timer_running(timer)) {
+    if (p->job.stage == OC_KV_JOB_NONE && !oc_timer_running(timer)) {
         (void)OC_COUNT(oc_timer_start(timer, urgent ? 1 : LATER_MS, 0) == 0);
     }
 }
@@ -658,13 +657,13 @@ void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
 }
 
 void oc_kv_pooler_flush(struct oc_kv_pooler *p) {
-    if (oc_timer_running(&p->later) && p->errand.stage == OC_KV_ERRAND_NONE) {
+    if (oc_timer_running(&p->later) && p->job.stage == OC_KV_JOB_NONE) {
         step_in(p, 0);
     }
 }
 
 bool oc_kv_pooler_busy(const struct oc_kv_pooler *p) {
-    return p->errand.stage != OC_KV_ERRAND_NONE || oc_timer_running(&p->soon) ||
+    return p->job.stage != OC_KV_JOB_NONE || oc_timer_running(&p->soon) ||
            oc_timer_running(&p->later) || p->received_count > 0;
 }
 

@@ -220,7 +220,7 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct
 
 /* ---- on I/O threads ---- */
 
-static uint64_t promised_free_bytes(const struct oc_kv_files *f, const struct statvfs *fs) {
+static uint64_t min_free_bytes(const struct oc_kv_files *f, const struct statvfs *fs) {
     return fs->f_blocks * fs->f_frsize / 100 * f->free_percent;
 }
 
@@ -230,7 +230,7 @@ uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f) {
     if (f->free_percent == 0 || fstatvfs(f->fd, &fs) != 0) {
         return 0;
     }
-    return oc_excess(promised_free_bytes(f, &fs), fs.f_bavail * fs.f_frsize);
+    return oc_excess(min_free_bytes(f, &fs), fs.f_bavail * fs.f_frsize);
 }
 
 uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
@@ -242,7 +242,7 @@ uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
     uint64_t available = fs.f_bavail * fs.f_frsize;
     uint64_t reserve = fs.f_blocks * fs.f_frsize / RESERVE_PART;
     reserve = reserve < RESERVE_BYTES_MAX ? reserve : RESERVE_BYTES_MAX;
-    return oc_excess(available, reserve + promised_free_bytes(f, &fs));
+    return oc_excess(available, reserve + min_free_bytes(f, &fs));
 }
 
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {

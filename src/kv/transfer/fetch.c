@@ -296,7 +296,8 @@ void oc_kv_fetch_seal(struct oc_kv_fetch *f, size_t verified, bool all) {
             bytes += (int64_t)f->fill.ns->block_bytes;
         }
     }
-    oc_kv_count(t->metrics, f->plan.guests ? OC_KV_T_GUEST_BYTES : OC_KV_T_FETCH_BYTES, 0, bytes);
+    oc_kv_count(t->metrics, f->plan.moved_in ? OC_KV_T_MOVED_IN_BYTES : OC_KV_T_FETCH_BYTES, 0,
+                bytes);
     oc_kv_count(t->metrics, OC_KV_T_READ_BY, f->transport, bytes);
 }
 

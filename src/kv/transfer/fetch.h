@@ -40,7 +40,7 @@ struct oc_kv_plan {
     uint64_t series; /* see struct oc_kv_read */
     bool insists;    /* it accepts no referral */
     bool trial;      /* it only measures the peer, so nobody finds or joins it */
-    bool guests;     /* the peer moves these blocks here; no engine has asked for them */
+    bool moved_in;   /* the peer moves these blocks here; no engine has asked for them */
 };
 
 /* It waits for `count` blocks of a fetch, from the one at `first` on. */

@@ -318,7 +318,7 @@ static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv
     f->peer = peer;
     f->owner = peer->member;
     oc_kv_fill_init(&f->fill, &fetcher->tier, ns, f->arrivals);
-    f->fill.guests = plan->guests;
+    f->fill.moved_in = plan->moved_in;
     for (struct oc_kv_keys keys = plan->keys; keys.count > 0;) {
         (void)oc_kv_fill_add(&f->fill,
                              oc_kv_keys_next(&keys)); /* it is listed once it has started */

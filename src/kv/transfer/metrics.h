@@ -70,7 +70,7 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
       "Grants that were revoked or became overdue.")                                               \
     X(COUNTER, REJECTIONS, "orbitkv_transfer_lock_rejections_total",                               \
       "Authorizations refused by a budget.", .labels = {&by_rejection})                            \
-    X(COUNTER, GUEST_BYTES, "orbitkv_pooling_received_bytes_total",                                \
+    X(COUNTER, MOVED_IN_BYTES, "orbitkv_pooling_received_bytes_total",                             \
       "Verified bytes of last copies that peers have moved here.")                                 \
     X(COUNTER, MOVED_BYTES, "orbitkv_pooling_moved_bytes_total",                                   \
       "Bytes of last copies that peers have taken over.")                                          \

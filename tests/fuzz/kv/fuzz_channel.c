@@ -101,7 +101,7 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
         rq.header.id = take_byte(in);
     }
     if (op == OC_KV_OP_FIND || op == OC_KV_OP_LEASE || op == OC_KV_OP_RETAIN ||
-        op >= OC_KV_OP_PROMISE) {
+        op >= OC_KV_OP_BEGIN_HANDOFF) {
         rq.parts = parts;
         rq.header.part_count = OC_ARRAY_LEN(parts);
     }
@@ -145,7 +145,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
         } else if (byte >= 170) {
             send_request(e, &in, byte % 4 != 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION);
         } else if (byte >= 140) {
-            send_request(e, &in, (uint8_t)(OC_KV_OP_PROMISE + byte % 6));
+            send_request(e, &in, (uint8_t)(OC_KV_OP_BEGIN_HANDOFF + byte % 6));
         } else if (op == 0) {
             send_opening(e, &in, take_byte(&in));
         } else {

@@ -47,12 +47,12 @@ static void side_close(struct side *s) {
     oc_kv_store_done(&s->store); /* checks that no reference is left */
 }
 
-/* A block without a parent is a guest. */
+/* A block without a parent is a moved-in block. */
 static void add_block(struct oc_kv_namespace *ns, struct oc_span hash, struct oc_span parent) {
     struct oc_kv_block *b = oc_kv_block_new(ns->store, ns, hash);
 
     if (b != NULL) {
-        b->guest = parent.len == 0;
+        b->moved_in = parent.len == 0;
         b = oc_kv_block_seal(ns->store, b);
         OC_CHECK(b != NULL);
         if (parent.len > 0) {

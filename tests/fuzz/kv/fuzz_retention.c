@@ -50,10 +50,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
                       oc_kv_block_seal(store, oc_kv_block_new(store, part.ns, oc_span(&one, 1))));
     OC_CHECK(oc_kv_retain(&all, name, 1000, &part, 1, 0, NULL) == 0);
     name.kind = OC_KV_HANDOFF;
-    OC_CHECK(oc_kv_promise(&all, name, 1000, &part, 1, &all, 0, NULL) == 0);
+    OC_CHECK(oc_kv_handoff_begin(&all, name, 1000, &part, 1, &all, 0, NULL) == 0);
     find(&all, oc_span(data, size));
     notify(&all, oc_span(data, size));
-    OC_CHECK(all.shares[0].retained_bytes + all.shares[0].promised_bytes ==
+    OC_CHECK(all.shares[0].retained_bytes + all.shares[0].handoff_bytes ==
              oc_kv_store_stats(store)->referenced_bytes);
     oc_kv_retentions_clear(&all);
     oc_kv_namespace_unref(store, part.ns);

@@ -38,7 +38,7 @@ static void recover(struct oc_span index) {
     oc_kv_volume_init(&ssd, &volume, DATA_BYTES);
     (void)oc_kv_volume_recover(&ssd, &volume, 0, DATA_BYTES, index.len, index); /* may fail */
     oc_kv_ssd_announce(&ssd);
-    while (oc_kv_census_step(&store) != OC_KV_NO_CENSUS) {
+    while (oc_kv_gc_step(&store) != OC_KV_NO_GC) {
     }
     for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(&store, e)) != NULL;) {
         OC_CHECK((uint64_t)e->page * OC_KV_PAGE_BYTES + e->ns->block_bytes <= DATA_BYTES &&

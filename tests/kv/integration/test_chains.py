@@ -116,9 +116,9 @@ def test_the_gauge_follows_a_block_that_leaves_and_returns(kv):
     prefill(blocks, keys, 10)
     assert manager.post(f"/cache/memory/cleanup?hash={quote(keys[29])}")[0] == 200
     assert (blocks.lookup(keys), present(blocks, keys)) == (29, 99)
-    wait_for(lambda: unreachable(manager) == [70 * BLOCK, 0], "the census")
+    wait_for(lambda: unreachable(manager) == [70 * BLOCK, 0], "the GC pass")
     assert blocks.save(Chain(keys[29:30], parent=keys[28]), bytes(BLOCK)) == 1
-    wait_for(lambda: unreachable(manager) == [0, 0], "the next census")
+    wait_for(lambda: unreachable(manager) == [0, 0], "the next GC pass")
 
 
 def test_large_blocks_move_leased_small_ones_and_change_no_byte(kv):

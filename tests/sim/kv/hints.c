@@ -169,7 +169,7 @@ static void hand_off(unsigned chain) {
                                   .keys = sim_keys(&k, chain, 0, LENGTH)};
 
     sim_host_enter(source->host);
-    OC_CHECK(oc_kv_hints_promise(hints, name, 60000, &part, 1, source, NULL) == 0);
+    OC_CHECK(oc_kv_hints_begin_handoff(hints, name, 60000, &part, 1, source, NULL) == 0);
     sim_host_leave();
     sim_host_enter(reader->host);
     part.ns = reader->namespaces[chain % SIM_NAMESPACES];
@@ -191,13 +191,13 @@ static void hand_off(unsigned chain) {
     sim_world_run(2500);
     sim_host_enter(reader->host);
     if (sim.leased_blocks != saved) {
-        sim_fail(SIM_RETAINED, "it got %" PRIu64 " of %zu promised blocks", sim.leased_blocks,
+        sim_fail(SIM_RETAINED, "it got %" PRIu64 " of %zu handed-off blocks", sim.leased_blocks,
                  saved);
     }
     oc_kv_handoff_end(&reader->kv.cache, 0, handoff);
     sim_host_leave();
     sim_world_run(200);
-    if (hints->retentions.shares[0].promised_bytes > 0) {
+    if (hints->retentions.shares[0].handoff_bytes > 0) {
         sim_host_enter(source->host);
         sim_fail(SIM_RETAINED, "it keeps a handoff that was read");
     }
@@ -219,7 +219,7 @@ static void hand_off_locally(unsigned chain, enum ending ending) {
 
     sim_host_enter(m->host);
     (void)oc_kv_retention_release(&c->hints.retentions, name); /* the last round's, if any */
-    OC_CHECK(oc_kv_hints_promise(&c->hints, name, ttl_ms, &part, 1, m, NULL) == 0);
+    OC_CHECK(oc_kv_hints_begin_handoff(&c->hints, name, ttl_ms, &part, 1, m, NULL) == 0);
     oc_kv_handoff_await(c, handoff, limit_ms, &part, 1, &waiter);
     sim_host_leave();
     sim_world_run(500);
@@ -230,7 +230,7 @@ static void hand_off_locally(unsigned chain, enum ending ending) {
     if (ending == BLOCKS_SAVED) {
         sim_engine_save(m, chain, 0, LENGTH);
     } else if (ending == SAVER_DONE) {
-        OC_CHECK(oc_kv_hints_promise(&c->hints, name, ttl_ms, &part, 1, NULL, NULL) == 0);
+        OC_CHECK(oc_kv_hints_begin_handoff(&c->hints, name, ttl_ms, &part, 1, NULL, NULL) == 0);
     } else if (ending == SAVER_GONE) {
         oc_kv_retentions_forget_saver(&c->hints.retentions, 0, m);
     } else if (ending == RELEASED) {

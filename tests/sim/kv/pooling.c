@@ -21,7 +21,7 @@ static bool is_kept(size_t host, const struct oc_kv_node *n) {
     const struct oc_kv_pooler *p = &sim.managers[host]->kv.pooler;
     bool kept = !oc_kv_copies_surplus(oc_kv_store_copies(p->core.store, n->code));
 
-    for (size_t i = 0; p->errand.purpose == OC_KV_ERRAND_MOVE && i < p->offer.count; i++) {
+    for (size_t i = 0; p->job.purpose == OC_KV_JOB_MOVE && i < p->offer.count; i++) {
         kept |= p->offer.blocks[i].code == n->code;
     }
     return kept;
@@ -277,7 +277,7 @@ static void burst_of_small_saves(void) {
 /* The first pool is half full, so each small save starts a probe for no room. The peers are full of
  * colder blocks. */
 static void large_save_during_probe(void) {
-    const struct oc_kv_errand *errand = &sim.managers[0]->kv.pooler.errand;
+    const struct oc_kv_job *job = &sim.managers[0]->kv.pooler.job;
     unsigned start = next_chain;
 
     for (size_t host = 0; host < sim.count; host++) {
@@ -287,7 +287,7 @@ static void large_save_during_probe(void) {
     unsigned first = next_chain;
     fill(0, BLOCKS * 3 / 4);
     save(0, next_chain++, 0, LENGTH);
-    for (unsigned ms = 0; ms < 500 && errand->stage != OC_KV_PROBING; ms++) {
+    for (unsigned ms = 0; ms < 500 && job->stage != OC_KV_PROBING; ms++) {
         sim_world_run(1);
     }
     save(0, next_chain++, 0, BLOCKS * 3 / 8);

@@ -65,7 +65,7 @@ static void move_pages(void *arg, uint64_t to, uint64_t from, uint64_t bytes) {
 }
 
 static void settle(void) {
-    for (int steps = 0; oc_kv_census_step(&w.store) != OC_KV_NO_CENSUS; steps++) {
+    for (int steps = 0; oc_kv_gc_step(&w.store) != OC_KV_NO_GC; steps++) {
         assert_true(steps < 1000);
     }
 }
@@ -362,7 +362,7 @@ static void test_no_order_of_use_cuts_a_chain_in_the_pool(void **state) {
         }
     }
     assert_true(w.store.stats.evictions > 20000);
-    assert_int_equal(oc_kv_census_urgency(&w.store.census), OC_KV_NO_CENSUS);
+    assert_int_equal(oc_kv_gc_urgency(&w.store.gc), OC_KV_NO_GC);
     unpin(pins, OC_ARRAY_LEN(pins));
     end();
 }
@@ -411,7 +411,7 @@ static void test_the_gauge_is_exact_after_any_damage(void **state) {
             } else if (i % 7 == 0 && key != NOT_A_KEY) {
                 save_in(w.small, key, 1); /* a parent that arrives late */
             } else if (i % 11 == 0) {
-                oc_kv_census_step(&w.store);
+                oc_kv_gc_step(&w.store);
             }
             if (i % 200 == 0) {
                 settle();
@@ -538,7 +538,7 @@ static void test_the_rest_of_an_evicted_chain_displaces_nothing_in_any_later_sav
     end();
 }
 
-static void test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_census(void **state) {
+static void test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_gc(void **state) {
     (void)state;
     begin(64, 1, 512, 1);
     uint32_t first = new_keys(NOT_A_KEY, 8);
@@ -749,7 +749,7 @@ static void test_blocks_of_similar_sizes_cut_no_chain_in_a_small_pool(void **sta
     end();
 }
 
-static void test_a_cycle_does_not_stall_the_writes_until_the_census(void **state) {
+static void test_a_cycle_does_not_stall_the_writes_until_the_gc(void **state) {
     static const uint32_t lengths[] = {2, 3, 12, 3000};
 
     (void)state;
@@ -783,7 +783,7 @@ int main(void) {
         cmocka_unit_test(test_cycles_are_cut_and_evicted),
         cmocka_unit_test(test_a_save_may_end_before_the_one_that_it_continues),
         cmocka_unit_test(test_the_rest_of_an_evicted_chain_displaces_nothing_in_any_later_save),
-        cmocka_unit_test(test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_census),
+        cmocka_unit_test(test_queued_blocks_after_a_lost_one_are_skipped_once_before_the_gc),
         cmocka_unit_test(test_a_large_block_evicts_its_size_and_cuts_no_chain),
         cmocka_unit_test(test_large_blocks_are_pushed_together_to_join_the_gaps_between_them),
         cmocka_unit_test(test_no_save_is_refused_when_the_size_of_the_blocks_changes),
@@ -792,7 +792,7 @@ int main(void) {
         cmocka_unit_test(test_after_a_restart_new_chains_have_the_highest_sequences),
         cmocka_unit_test(test_a_volume_that_opens_full_evicts_nothing_before_a_write),
         cmocka_unit_test(test_blocks_of_similar_sizes_cut_no_chain_in_a_small_pool),
-        cmocka_unit_test(test_a_cycle_does_not_stall_the_writes_until_the_census),
+        cmocka_unit_test(test_a_cycle_does_not_stall_the_writes_until_the_gc),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -303,7 +303,7 @@ static void test_a_chain_that_is_read_in_several_runs_keeps_its_links(void **sta
     }
 }
 
-static void test_a_sliding_lease_without_a_limit_promises_everything(void **state) {
+static void test_a_sliding_lease_without_a_limit_defers_all_hits(void **state) {
     (void)state;
     load(OC_KV_LOAD_SLIDING, 30);
     complete_reads();
@@ -316,7 +316,7 @@ static void on_slid(struct oc_kv_slide_waiter *waiter) {
     w.wakes++;
 }
 
-static void test_a_time_limit_shortens_the_promise(void **state) {
+static void test_a_time_limit_limits_the_deferred_hits(void **state) {
     struct oc_kv_slide_waiter restore = {
         .ns = w.ns, .hash = oc_kv_keys_first(keys(4, 1)), .wake = on_slid};
 
@@ -328,7 +328,7 @@ static void test_a_time_limit_shortens_the_promise(void **state) {
     assert_int_equal(w.tally.misses[OC_KV_DEADLINE], 20);
 
     assert_true(oc_kv_slide_await(&w.requests, &restore));
-    pass_ms(20000); /* the tier hangs, but a promise is kept */
+    pass_ms(20000); /* the tier hangs, but a deferred hit stays one */
     complete_reads();
     assert_int_equal(w.wakes, 1);
     assert_int_equal(oc_kv_store_prefix(&w.store, w.ns, keys(4, 6), NULL), 4);
@@ -634,7 +634,7 @@ static void test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal(void **
     oc_kv_store_confirm_gap(w.ns, parent);
     save(&s, 1, NULL);
     oc_kv_store_close_gap(w.ns, parent);
-    assert_int_equal(oc_kv_census_step(&w.store), OC_KV_NO_CENSUS);
+    assert_int_equal(oc_kv_gc_step(&w.store), OC_KV_NO_GC);
     save(&s, 9, NULL);
 
     oc_kv_block_set_surplus(oc_kv_store_find(&w.store, w.ns, last), true);
@@ -642,8 +642,8 @@ static void test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal(void **
     assert_int_equal(oc_kv_store_claim(&w.store, w.ns, last), OC_KV_CLAIM_ENDS);
 }
 
-static void test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest(void **state) {
-    struct oc_kv_block *guest = NULL;
+static void test_a_block_on_ssd_is_evicted_before_an_older_unwritten_moved_in_one(void **state) {
+    struct oc_kv_block *moved_in = NULL;
 
     (void)state;
     for (size_t i = 0; i <= POOL_BLOCKS; i++) {
@@ -651,8 +651,8 @@ static void test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest(void 
 
         assert_ptr_equal(oc_kv_block_seal(&w.store, b), b);
         if (i == 0) {
-            guest = b;
-            b->guest = b->write_due = true;
+            moved_in = b;
+            b->moved_in = b->write_due = true;
         } else if (i == 9) {
             oc_kv_block_hit(b);
             oc_kv_block_set_backed(b, true);
@@ -660,8 +660,8 @@ static void test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest(void 
         oc_kv_block_unref(&w.store, b);
     }
     assert_null(oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(9, 1))));
-    assert_ptr_equal(oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(0, 1))), guest);
-    guest->write_due = false;
+    assert_ptr_equal(oc_kv_store_find(&w.store, w.ns, oc_kv_keys_first(keys(0, 1))), moved_in);
+    moved_in->write_due = false;
 }
 
 static void test_every_early_removal_revokes_a_promise(void **state) {
@@ -759,8 +759,8 @@ int main(void) {
         TEST(test_the_end_of_a_fill_wakes_a_load_that_lacks_room),
         TEST(test_a_block_from_a_stalled_fill_wakes_a_handoff),
         TEST(test_a_chain_that_is_read_in_several_runs_keeps_its_links),
-        TEST(test_a_sliding_lease_without_a_limit_promises_everything),
-        TEST(test_a_time_limit_shortens_the_promise),
+        TEST(test_a_sliding_lease_without_a_limit_defers_all_hits),
+        TEST(test_a_time_limit_limits_the_deferred_hits),
         TEST(test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again),
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
         TEST(test_a_save_waits_behind_any_chain_of_an_earlier_one),
@@ -772,7 +772,7 @@ int main(void) {
         TEST(test_a_rank_does_not_commit_a_slot_that_another_is_writing),
         TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
         TEST(test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal),
-        TEST(test_a_block_on_ssd_is_evicted_before_an_older_unwritten_guest),
+        TEST(test_a_block_on_ssd_is_evicted_before_an_older_unwritten_moved_in_one),
         TEST(test_every_early_removal_revokes_a_promise),
         TEST(test_a_move_waits_for_peer_reads_for_200_ms),
         TEST(test_no_move_is_postponed_while_a_request_waits_or_memory_is_scarce),

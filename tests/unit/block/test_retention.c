@@ -124,7 +124,7 @@ static uint64_t release(const char *name, uint8_t share) {
 
 static void pass(uint64_t ms) {
     now_ns += ms * OC_NS_PER_MS;
-    while (oc_kv_retentions_step(&all, now_ns) || oc_kv_census_step(&store) != OC_KV_NO_CENSUS) {
+    while (oc_kv_retentions_step(&all, now_ns) || oc_kv_gc_step(&store) != OC_KV_NO_GC) {
     }
 }
 

@@ -123,7 +123,7 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, uint3
 }
 
 bool oc_kv_block_keeps_age(const struct oc_kv_block *b) {
-    return b->guest || oc_kv_order_superseded(&b->ns->store->orders[b->node.share], &b->node);
+    return b->moved_in || oc_kv_order_superseded(&b->ns->store->orders[b->node.share], &b->node);
 }
 
 void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
@@ -137,7 +137,7 @@ void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
     e->sequence = b->sequence;
     oc_kv_block_set_backed(b, true);
     if (e->node.lost) {
-        oc_kv_census_request(b->ns->store, OC_KV_MAY_BE_LOST);
+        oc_kv_gc_request(b->ns->store, OC_KV_MAY_BE_LOST);
     }
 }
 
@@ -178,7 +178,7 @@ void oc_kv_entry_discard(struct oc_kv_store *s, struct oc_kv_entry *e) {
 }
 
 struct oc_kv_entry *oc_kv_entry_victim(struct oc_kv_store *s, size_t share) {
-    bool keeps_lost = oc_kv_census_urgency(&s->census) == OC_KV_MAY_BE_FOUND;
+    bool keeps_lost = oc_kv_gc_urgency(&s->gc) == OC_KV_MAY_BE_FOUND;
     struct oc_kv_node *n =
         oc_kv_tree_victim(&s->ssd.orders[share], s->stats.entries, keeps_lost, false);
 
@@ -248,6 +248,6 @@ void oc_kv_store_announce_entries(struct oc_kv_store *s) {
     for (struct oc_kv_entry *e = NULL; (e = oc_kv_entry_after(s, e)) != NULL;) {
         e->sequence = oc_kv_store_emit(s, e->ns, oc_kv_entry_hash(e), true);
     }
-    s->census.due = OC_KV_NO_CENSUS;
-    oc_kv_census_request(s, s->ssd.tree.holes > 0 ? OC_KV_MAY_BE_LOST : OC_KV_MAY_CYCLE);
+    s->gc.due = OC_KV_NO_GC;
+    oc_kv_gc_request(s, s->ssd.tree.holes > 0 ? OC_KV_MAY_BE_LOST : OC_KV_MAY_CYCLE);
 }

@@ -15,10 +15,10 @@ void oc_kv_block_begin_use(struct oc_kv_block *b) {
     b->use = OC_KV_USE_LEASED;
 }
 
-void oc_kv_block_set_origin(struct oc_kv_block *b, enum oc_kv_where source, bool guest) {
+void oc_kv_block_set_origin(struct oc_kv_block *b, enum oc_kv_where source, bool moved_in) {
     OC_CHECK(b->state == OC_KV_PRIVATE);
     b->from_ssd = source == OC_KV_FROM_SSD;
-    b->guest = guest;
+    b->moved_in = moved_in;
 }
 
 enum oc_kv_where oc_kv_block_take_source(struct oc_kv_block *b) {

@@ -38,7 +38,7 @@ enum oc_kv_store_event_kind {
     /* These have no fields. */
     OC_KV_ON_EPOCHS,     /* their version has risen */
     OC_KV_ON_SAVE_ENDED, /* a block is no longer expected */
-    OC_KV_ON_CENSUS_DUE, /* its urgency may have risen */
+    OC_KV_ON_GC_DUE,     /* its urgency may have risen */
     OC_KV_STORE_EVENT_KINDS
 };
 

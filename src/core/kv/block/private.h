@@ -4,9 +4,9 @@
 
 #include "core/kv/block/copies.h"
 
-struct oc_kv_census {
-    enum oc_kv_census_cause running, due;
-    bool seen; /* the value of that bit in the nodes that this census has judged */
+struct oc_kv_gc {
+    enum oc_kv_gc_cause running, due;
+    bool seen; /* the value of that bit in the nodes that this GC pass has judged */
     enum { OC_KV_VISITING, OC_KV_CLIMBING, OC_KV_MARKING, OC_KV_DROPPING } phase;
     struct oc_kv_scan scan;
     /* The climb from `start` to a node with a verdict. It has a cycle if it returns to `anchor`. */
@@ -14,7 +14,7 @@ struct oc_kv_census {
     bool lost;
 };
 
-static inline enum oc_kv_census_cause oc_kv_census_urgency(const struct oc_kv_census *c) {
+static inline enum oc_kv_gc_cause oc_kv_gc_urgency(const struct oc_kv_gc *c) {
     return c->running > c->due ? c->running : c->due;
 }
 
@@ -25,7 +25,7 @@ struct oc_kv_store {
     struct oc_map namespaces;
     struct oc_kv_order orders[OC_KV_SHARES_MAX];
     struct oc_kv_tree tree; /* of the sealed and partial blocks */
-    struct oc_kv_census census;
+    struct oc_kv_gc gc;
     struct oc_list partials; /* oldest first */
     uint64_t align_bytes;    /* of every block's range */
     uint64_t seed;
@@ -87,7 +87,7 @@ bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum 
 
 /* ---- reach.c ---- */
 
-void oc_kv_census_request(struct oc_kv_store *s, enum oc_kv_census_cause cause);
+void oc_kv_gc_request(struct oc_kv_store *s, enum oc_kv_gc_cause cause);
 /* As oc_kv_tree_add and oc_kv_tree_remove. The two copies of a block share link and verdict. */
 bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n);
 void oc_kv_reach_remove(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_node *n);

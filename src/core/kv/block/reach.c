@@ -1,13 +1,13 @@
-/* The census keeps codes, not pointers, so the store may change between its steps. A census that
+/* The GC pass keeps codes, not pointers, so the store may change between its steps. A GC pass that
  * changes a verdict is followed by another, since new blocks may have copied the old one. */
 #include "core/kv/block/private.h"
 
-#define CENSUS_STEPS 4096u
+#define GC_STEPS 4096u
 
-void oc_kv_census_request(struct oc_kv_store *s, enum oc_kv_census_cause cause) {
-    if (cause > s->census.due) {
-        s->census.due = cause;
-        oc_kv_store_notify(s, OC_KV_ON_CENSUS_DUE, &(struct oc_kv_store_event){0});
+void oc_kv_gc_request(struct oc_kv_store *s, enum oc_kv_gc_cause cause) {
+    if (cause > s->gc.due) {
+        s->gc.due = cause;
+        oc_kv_store_notify(s, OC_KV_ON_GC_DUE, &(struct oc_kv_store_event){0});
     }
 }
 
@@ -103,7 +103,7 @@ static void set_verdict(struct oc_kv_store *s, uint64_t code, bool lost, bool se
 /* ---- changes ---- */
 
 /* A block that has children has got a parent or has arrived. */
-static enum oc_kv_census_cause cause_after(bool verdict_changes, bool lost) {
+static enum oc_kv_gc_cause cause_after(bool verdict_changes, bool lost) {
     if (!verdict_changes) {
         return OC_KV_MAY_CYCLE;
     }
@@ -118,7 +118,7 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
 
     n->parent = twin != NULL ? twin->parent : named;
     n->lost = twin != NULL ? twin->lost : inherits_loss(s, n);
-    n->seen = twin != NULL ? twin->seen : s->census.seen;
+    n->seen = twin != NULL ? twin->seen : s->gc.seen;
     if (!oc_kv_tree_add(t, n)) {
         return false;
     }
@@ -129,7 +129,7 @@ bool oc_kv_reach_add(struct oc_kv_store *s, struct oc_kv_tree *t, struct oc_kv_n
     if (twin != NULL) {
         oc_kv_reach_follow(s, n, named);
     } else if (n->children > 0 || has_children(other_tier(s, t), n->code)) {
-        oc_kv_census_request(s, cause_after(was_lost != n->lost, n->lost));
+        oc_kv_gc_request(s, cause_after(was_lost != n->lost, n->lost));
     }
     return true;
 }
@@ -178,7 +178,7 @@ void oc_kv_store_confirm_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
     if (oc_kv_reach_find(ns->store, code) == NULL && !is_elsewhere(ns->store, code)) {
         oc_kv_reach_give_up(ns->store, code);
         oc_kv_store_refuse(ns->store, ns->share, code);
-        oc_kv_census_request(ns->store, OC_KV_MAY_BE_LOST);
+        oc_kv_gc_request(ns->store, OC_KV_MAY_BE_LOST);
     }
 }
 
@@ -193,7 +193,7 @@ void oc_kv_store_close_gap(struct oc_kv_namespace *ns, struct oc_span hash) {
             hole->lost = false;
         }
         oc_kv_order_forget(&s->orders[ns->share], oc_kv_refusal_code(s, code));
-        oc_kv_census_request(s, OC_KV_MAY_BE_FOUND);
+        oc_kv_gc_request(s, OC_KV_MAY_BE_FOUND);
     }
 }
 
@@ -204,14 +204,14 @@ void oc_kv_store_begin_unproven_gap(struct oc_kv_store *s) {
 void oc_kv_store_end_unproven_gap(struct oc_kv_store *s) {
     OC_CHECK(s->unproven_gaps > 0);
     if (--s->unproven_gaps == 0) {
-        oc_kv_census_request(s, OC_KV_MAY_BE_LOST); /* the last one has kept the lost entries */
+        oc_kv_gc_request(s, OC_KV_MAY_BE_LOST); /* the last one has kept the lost entries */
     }
 }
 
 /* The last local copy of a block that has children is leaving. */
 static void leave_gap(struct oc_kv_store *s, const struct oc_kv_tree *t, struct oc_kv_node *n) {
     if (!s->spans_hosts) {
-        oc_kv_census_request(s, n->lost ? OC_KV_NO_CENSUS : OC_KV_MAY_BE_LOST);
+        oc_kv_gc_request(s, n->lost ? OC_KV_NO_GC : OC_KV_MAY_BE_LOST);
     } else if (n->lost) {
         oc_kv_store_refuse(s, n->share, n->code); /* so that its children stay lost */
     } else if (n->surplus) {
@@ -260,24 +260,24 @@ void oc_kv_reach_follow(struct oc_kv_store *s, struct oc_kv_node *n, uint64_t pa
         set_verdict(s, n->code, lost, n->seen);
     }
     if (links && (has_children(&s->tree, n->code) || has_children(&s->ssd.tree, n->code))) {
-        oc_kv_census_request(s, cause_after(changes, lost));
+        oc_kv_gc_request(s, cause_after(changes, lost));
     } else if (changes && lost && oc_kv_tree_find(&s->ssd.tree, n->code) != NULL) {
-        oc_kv_census_request(s, OC_KV_MAY_BE_LOST); /* which removes it */
+        oc_kv_gc_request(s, OC_KV_MAY_BE_LOST); /* which removes it */
     }
 }
 
 bool oc_kv_reach_judge(struct oc_kv_store *s, struct oc_kv_node *n) {
     if (!n->lost && inherits_loss(s, n)) {
         set_verdict(s, n->code, true, n->seen);
-        oc_kv_census_request(s, OC_KV_MAY_BE_LOST);
+        oc_kv_gc_request(s, OC_KV_MAY_BE_LOST);
     }
     return n->lost;
 }
 
 void oc_kv_reach_moved(struct oc_kv_store *s, struct oc_kv_node *n) {
-    if (n->seen != s->census.seen) {
-        set_verdict(s, n->code, n->lost, s->census.seen);
-        oc_kv_census_request(s, s->census.running);
+    if (n->seen != s->gc.seen) {
+        set_verdict(s, n->code, n->lost, s->gc.seen);
+        oc_kv_gc_request(s, s->gc.running);
     }
 }
 
@@ -285,7 +285,7 @@ void oc_kv_store_expect(struct oc_kv_store *s, uint64_t code) {
     const struct oc_kv_node *hole = oc_kv_index_find(&s->tree.index, code);
 
     if (hole != NULL && oc_kv_reach_find(s, code) == NULL && is_nowhere(s, code)) {
-        oc_kv_census_request(s, OC_KV_MAY_BE_FOUND);
+        oc_kv_gc_request(s, OC_KV_MAY_BE_FOUND);
     }
     oc_kv_tree_expect(&s->tree, code);
 }
@@ -294,7 +294,7 @@ void oc_kv_store_unexpect(struct oc_kv_store *s, uint64_t code) {
     oc_kv_tree_unexpect(&s->tree, code);
     if (oc_kv_reach_find(s, code) == NULL &&
         (has_children(&s->tree, code) || has_children(&s->ssd.tree, code))) {
-        oc_kv_census_request(s, OC_KV_MAY_BE_LOST);
+        oc_kv_gc_request(s, OC_KV_MAY_BE_LOST);
     }
     oc_kv_store_notify(s, OC_KV_ON_SAVE_ENDED, &(struct oc_kv_store_event){0});
 }
@@ -305,13 +305,13 @@ bool oc_kv_store_expects(const struct oc_kv_namespace *ns, struct oc_span hash) 
     return n != NULL && n->place == OC_KV_HOLE;
 }
 
-/* ---- the census ---- */
+/* ---- the GC pass ---- */
 
-static bool is_judged(const struct oc_kv_census *c, const struct oc_kv_node *n) {
+static bool is_judged(const struct oc_kv_gc *c, const struct oc_kv_node *n) {
     return n == NULL || n->place == OC_KV_HOLE || n->seen == c->seen;
 }
 
-static void visit(struct oc_kv_store *s, struct oc_kv_census *c) {
+static void visit(struct oc_kv_store *s, struct oc_kv_gc *c) {
     struct oc_kv_block *b = oc_kv_scan_block(s, &c->scan);
     struct oc_kv_entry *e = b == NULL ? oc_kv_scan_entry(s, &c->scan) : NULL;
 
@@ -328,7 +328,7 @@ static void visit(struct oc_kv_store *s, struct oc_kv_census *c) {
 }
 
 /* The anchor moves at each power of two, which finds any cycle (Brent's algorithm). */
-static void climb(struct oc_kv_store *s, struct oc_kv_census *c) {
+static void climb(struct oc_kv_store *s, struct oc_kv_gc *c) {
     const struct oc_kv_node *n = oc_kv_reach_find(s, c->at);
 
     if (!is_judged(c, n) && n->parent == c->anchor) {
@@ -345,7 +345,7 @@ static void climb(struct oc_kv_store *s, struct oc_kv_census *c) {
     c->anchor = (c->steps & (c->steps - 1)) == 0 ? c->at : c->anchor;
 }
 
-static void mark(struct oc_kv_store *s, struct oc_kv_census *c) {
+static void mark(struct oc_kv_store *s, struct oc_kv_gc *c) {
     const struct oc_kv_node *n = oc_kv_reach_find(s, c->at);
 
     if (is_judged(c, n)) {
@@ -353,13 +353,13 @@ static void mark(struct oc_kv_store *s, struct oc_kv_census *c) {
         return;
     }
     if (n->lost != c->lost) {
-        oc_kv_census_request(s, c->lost ? OC_KV_MAY_BE_LOST : OC_KV_MAY_BE_FOUND);
+        oc_kv_gc_request(s, c->lost ? OC_KV_MAY_BE_LOST : OC_KV_MAY_BE_FOUND);
     }
     set_verdict(s, n->code, c->lost, c->seen);
     c->at = oc_kv_node_has_parent(n) ? n->parent : n->code;
 }
 
-static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
+static void drop(struct oc_kv_store *s, struct oc_kv_gc *c) {
     struct oc_kv_node *n = NULL;
 
     for (size_t i = 0; n == NULL && i < s->share_count; i++) {
@@ -369,7 +369,7 @@ static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
         }
     }
     if (n == NULL || s->unproven_gaps > 0) {
-        c->running = OC_KV_NO_CENSUS;
+        c->running = OC_KV_NO_GC;
     } else if (!inherits_loss(s, n)) {
         set_verdict(s, n->code, false, n->seen);
     } else {
@@ -377,14 +377,13 @@ static void drop(struct oc_kv_store *s, struct oc_kv_census *c) {
     }
 }
 
-enum oc_kv_census_cause oc_kv_census_step(struct oc_kv_store *s) {
-    struct oc_kv_census *c = &s->census;
+enum oc_kv_gc_cause oc_kv_gc_step(struct oc_kv_store *s) {
+    struct oc_kv_gc *c = &s->gc;
 
-    for (size_t work = 0; work < CENSUS_STEPS && oc_kv_census_urgency(c) != OC_KV_NO_CENSUS;
-         work++) {
-        if (c->running == OC_KV_NO_CENSUS) {
+    for (size_t work = 0; work < GC_STEPS && oc_kv_gc_urgency(c) != OC_KV_NO_GC; work++) {
+        if (c->running == OC_KV_NO_GC) {
             c->running = c->due;
-            c->due = OC_KV_NO_CENSUS;
+            c->due = OC_KV_NO_GC;
             c->seen = !c->seen;
             c->phase = OC_KV_VISITING;
             oc_kv_scan_begin(s, &c->scan);
@@ -400,5 +399,5 @@ enum oc_kv_census_cause oc_kv_census_step(struct oc_kv_store *s) {
             work += 3; /* a removal costs that much more */
         }
     }
-    return oc_kv_census_urgency(c);
+    return oc_kv_gc_urgency(c);
 }

@@ -45,8 +45,8 @@ static size_t blocks_of(const struct oc_kv_store *s, size_t share) {
 }
 
 /* Its age from the peer can put it first in the order, although the SSD has room for it. */
-static bool is_unwritten_guest(const struct oc_kv_block *b) {
-    return b->guest && b->write_due && !b->node.surplus && !b->node.lost;
+static bool is_moved_in_and_unwritten(const struct oc_kv_block *b) {
+    return b->moved_in && b->write_due && !b->node.surplus && !b->node.lost;
 }
 
 /* An old block that is on SSD too, or NULL. */
@@ -73,15 +73,15 @@ static struct oc_kv_block *backed_victim(const struct oc_kv_order *o) {
 static struct oc_kv_block *victim_of(struct oc_kv_store *s, const struct oc_kv_share *share,
                                      bool cut) {
     size_t i = (size_t)(share - s->shares);
-    struct oc_kv_node *n =
-        oc_kv_tree_victim(&s->orders[i], blocks_of(s, i),
-                          oc_kv_census_urgency(&s->census) == OC_KV_MAY_BE_FOUND, cut);
+    struct oc_kv_node *n = oc_kv_tree_victim(&s->orders[i], blocks_of(s, i),
+                                             oc_kv_gc_urgency(&s->gc) == OC_KV_MAY_BE_FOUND, cut);
 
     if (n == NULL) {
         return NULL;
     }
     struct oc_kv_block *b = oc_kv_block_of(n);
-    struct oc_kv_block *instead = is_unwritten_guest(b) ? backed_victim(&s->orders[i]) : NULL;
+    struct oc_kv_block *instead =
+        is_moved_in_and_unwritten(b) ? backed_victim(&s->orders[i]) : NULL;
     return instead != NULL ? instead : b;
 }
 
@@ -118,7 +118,7 @@ static bool evict_for(struct room_request *rq, struct oc_kv_block *b) {
     if (b != NULL) {
         if (b->node.surplus) {
             s->stats.surplus_evicted_bytes += b->extent.bytes;
-            if (!b->guest) {
+            if (!b->moved_in) {
                 oc_kv_order_remember_surplus(&s->orders[b->node.share], b->node.code,
                                              blocks_of(s, b->node.share));
             }

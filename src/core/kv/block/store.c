@@ -140,7 +140,7 @@ void oc_kv_copies_set_surplus(struct oc_kv_copies c, bool surplus) {
 }
 
 static void report_use(struct oc_kv_block *b) {
-    if (b->state == OC_KV_SEALED && !b->guest) {
+    if (b->state == OC_KV_SEALED && !b->moved_in) {
         oc_kv_block_notify(b, OC_KV_ON_USED);
     }
 }
@@ -154,7 +154,7 @@ void oc_kv_block_keep(struct oc_kv_block *b) {
     const struct oc_kv_store *s = b->ns->store;
     struct oc_kv_copies c = {.block = b};
 
-    b->guest = false;
+    b->moved_in = false;
     if (b->from_ssd) {
         report_use(b);
     }

@@ -73,7 +73,7 @@ struct oc_kv_block {
     bool unfit : 1;     /* the SSD has no room for it, and so none for its children */
     bool retained : 1;  /* one of its references is that of retention.h */
     bool guessed : 1;   /* its parent is; see oc_kv_block_guess */
-    bool guest : 1;     /* a peer has moved it here, and no engine has used it since */
+    bool moved_in : 1;  /* a peer has moved it here, and no engine has used it since */
     uint32_t crcs[];    /* CRC32C of each slot. The hash and the slots' states follow. */
 };
 /* With one slot and a hash of 32 bytes, malloc then takes 176 bytes. The index adds up to 24. */
@@ -272,7 +272,7 @@ void oc_kv_block_remove_lease(struct oc_kv_block *b);
 /* A query has hit it. The restores that follow count as one use. */
 void oc_kv_block_begin_use(struct oc_kv_block *b);
 /* Records which tier fills a private block, and whether a peer is moving it here. */
-void oc_kv_block_set_origin(struct oc_kv_block *b, enum oc_kv_where source, bool guest);
+void oc_kv_block_set_origin(struct oc_kv_block *b, enum oc_kv_where source, bool moved_in);
 /* OC_KV_FROM_SSD for the first hit after a read from there, and otherwise OC_KV_FROM_DRAM. */
 enum oc_kv_where oc_kv_block_take_source(struct oc_kv_block *b);
 /* Gives a private block the parent of the entry that it is read from. */

@@ -64,8 +64,8 @@ size_t oc_kv_store_unproven_gaps(const struct oc_kv_store *s) {
     return s->unproven_gaps;
 }
 
-enum oc_kv_census_cause oc_kv_store_census_urgency(const struct oc_kv_store *s) {
-    return oc_kv_census_urgency(&s->census);
+enum oc_kv_gc_cause oc_kv_store_gc_urgency(const struct oc_kv_store *s) {
+    return oc_kv_gc_urgency(&s->gc);
 }
 
 uint64_t oc_kv_store_epochs_version(const struct oc_kv_store *s) {

@@ -49,7 +49,7 @@ uint64_t oc_kv_store_seed(const struct oc_kv_store *s);
 /* Of the last record. */
 uint64_t oc_kv_store_sequence(const struct oc_kv_store *s);
 size_t oc_kv_store_unproven_gaps(const struct oc_kv_store *s);
-enum oc_kv_census_cause oc_kv_store_census_urgency(const struct oc_kv_store *s);
+enum oc_kv_gc_cause oc_kv_store_gc_urgency(const struct oc_kv_store *s);
 /* It counts the changes of the epochs. */
 uint64_t oc_kv_store_epochs_version(const struct oc_kv_store *s);
 /* The last such version that dropped a namespace. */

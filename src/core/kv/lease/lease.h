@@ -31,7 +31,7 @@ struct oc_kv_lease_rations {
 /* The time that an engine gives a sliding lease, and how fast its blocks have come. */
 struct oc_kv_lease_time {
     uint64_t limit_ns; /* 0: none */
-    uint64_t spent_ns; /* in waits, and expected for the blocks that it has promised */
+    uint64_t spent_ns; /* in waits, and expected for its deferred hits */
     uint64_t read_ns, read_bytes;
 };
 

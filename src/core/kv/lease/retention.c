@@ -83,7 +83,7 @@ static uint64_t *account_of(struct oc_kv_retentions *all, const struct mark *m) 
         return &all->shares[m->share].retained_bytes;
     }
     if (m->holdings[OC_KV_HANDOFF] > 0) {
-        return &all->shares[m->share].promised_bytes;
+        return &all->shares[m->share].handoff_bytes;
     }
     return NULL;
 }
@@ -486,7 +486,7 @@ static void prolong(struct oc_kv_retentions *all, struct oc_kv_retention *r, uin
 static bool lacks_room(const struct oc_kv_retentions *all, uint8_t share, uint64_t bytes) {
     const struct oc_kv_retention_share *tenant = &all->shares[share];
 
-    return tenant->retained_bytes + tenant->promised_bytes + bytes >
+    return tenant->retained_bytes + tenant->handoff_bytes + bytes >
            oc_kv_store_share(all->store, share)->quota_bytes / 4 * 3;
 }
 
@@ -558,8 +558,8 @@ static bool make_room(struct oc_kv_retentions *all, const struct retained_set *h
 }
 
 /* False if some keys were left out. */
-static bool promise_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
-                         const struct oc_kv_retention_part *p) {
+static bool add_handoff_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                             const struct oc_kv_retention_part *p) {
     struct retained_set *h = holding_of(all, r, p->ns);
 
     for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
@@ -577,9 +577,10 @@ static bool promise_part(struct oc_kv_retentions *all, struct oc_kv_retention *r
     return h != NULL;
 }
 
-int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
-                  const struct oc_kv_retention_part *parts, size_t part_count, const void *saver,
-                  uint64_t now_ns, struct oc_error *err) {
+int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
+                        uint64_t ttl_ms, const struct oc_kv_retention_part *parts,
+                        size_t part_count, const void *saver, uint64_t now_ns,
+                        struct oc_error *err) {
     uint64_t *events = all->events[OC_KV_HANDOFF];
     struct key key;
 
@@ -603,7 +604,7 @@ int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name
     }
     oc_list_remove(&r->handoff_link); /* so that it cannot displace itself */
     for (size_t i = 0; i < part_count; i++) {
-        if (!promise_part(all, r, &parts[i])) {
+        if (!add_handoff_part(all, r, &parts[i])) {
             events[OC_KV_RETENTION_REFUSED]++;
             break;
         }
@@ -616,7 +617,7 @@ int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name
     return 0;
 }
 
-const struct oc_kv_retention *oc_kv_promise_find(const struct oc_kv_retentions *all,
+const struct oc_kv_retention *oc_kv_handoff_find(const struct oc_kv_retentions *all,
                                                  const struct oc_kv_namespace *ns,
                                                  struct oc_span text) {
     const struct oc_kv_retention_name name = {

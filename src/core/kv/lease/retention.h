@@ -46,13 +46,13 @@ enum oc_kv_retention_event {
 struct oc_kv_retentions {
     struct oc_kv_store *store;
     struct oc_kv_listener sealed, namespaces;
-    /* Called when oc_kv_promise_find may no longer give a handoff with a saver where it did. It
+    /* Called when oc_kv_handoff_find may no longer give a handoff with a saver where it did. It
      * must not use the retentions or the store. May be NULL. */
     void (*on_handoff_change)(struct oc_kv_retentions *all);
     struct oc_kv_index index; /* of the marks; it is made for the first one */
     struct oc_kv_retention_share {
         uint64_t retain_limit_bytes, retained_bytes; /* of keys, whether or not the pool has them */
-        uint64_t promised_bytes;                     /* of the keys that only handoffs have */
+        uint64_t handoff_bytes;                      /* of the keys that only handoffs have */
         struct oc_list handoffs;                     /* oldest first */
     } shares[OC_KV_SHARES_MAX];
     struct oc_map names[OC_KV_RETENTION_KINDS];
@@ -95,11 +95,12 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
                  const struct oc_kv_retention_part *parts, size_t part_count, uint64_t now_ns,
                  struct oc_error *err);
 /* Begins or extends a handoff with the leading keys that fit. `saver` replaces the earlier one. */
-int oc_kv_promise(struct oc_kv_retentions *all, struct oc_kv_retention_name name, uint64_t ttl_ms,
-                  const struct oc_kv_retention_part *parts, size_t part_count, const void *saver,
-                  uint64_t now_ns, struct oc_error *err);
+int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
+                        uint64_t ttl_ms, const struct oc_kv_retention_part *parts,
+                        size_t part_count, const void *saver, uint64_t now_ns,
+                        struct oc_error *err);
 /* The handoff of this name and of the namespace's tenant, or NULL. */
-const struct oc_kv_retention *oc_kv_promise_find(const struct oc_kv_retentions *all,
+const struct oc_kv_retention *oc_kv_handoff_find(const struct oc_kv_retentions *all,
                                                  const struct oc_kv_namespace *ns,
                                                  struct oc_span text);
 /* No more blocks come for this saver's handoffs. */

@@ -9,7 +9,7 @@
 #define CLIMB_MAX 16384u /* links may form a cycle */
 /* A chain stays with one peer unless another would evict blocks that are so many times as cold. */
 #define CHAIN_COLDER 1.25
-/* Guests arrive while less than this part of the pool waits for the SSD. */
+/* Blocks move in while less than this part of the pool waits for the SSD. */
 #define UNWRITTEN_PART 4u
 /* Reads that go on for longer are limited by the link, whose other direction is free for moves. */
 #define POSTPONE_NS (200 * OC_NS_PER_MS)
@@ -276,8 +276,8 @@ void oc_kv_pooling_retry(struct oc_kv_pooling *p, size_t share) {
 
 /* ---- the receiver ---- */
 
-static const struct oc_kv_area *area_for_guests(const struct oc_kv_pooling *p,
-                                                const struct oc_kv_namespace *ns) {
+static const struct oc_kv_area *area_for_moves_in(const struct oc_kv_pooling *p,
+                                                  const struct oc_kv_namespace *ns) {
     return &p->areas[oc_kv_area_last_level(&p->areas[OC_KV_LEVEL_POOL][ns->share])][ns->share];
 }
 
@@ -323,7 +323,7 @@ static uint64_t evening_bytes(struct oc_kv_need need, uint64_t room_bytes, uint6
 
 struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct oc_kv_offer *o,
                                    struct oc_kv_need need) {
-    const struct oc_kv_area *a = area_for_guests(p, o->ns);
+    const struct oc_kv_area *a = area_for_moves_in(p, o->ns);
     uint64_t block = oc_kv_pool_bytes(o->ns), lack = lack_of(need, block);
     double limit = oc_kv_area_coldness(a, o->blocks[0].idle_since, o->blocks[0].reused);
     struct oc_kv_bid bid = {.room_bytes = expected_room(p, a), .coldest = UINT32_MAX};
@@ -350,7 +350,7 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
 
 void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
                         uint64_t pending_bytes) {
-    const struct oc_kv_area *a = area_for_guests(p, o->ns);
+    const struct oc_kv_area *a = area_for_moves_in(p, o->ns);
     uint64_t block = oc_kv_pool_bytes(o->ns), room = expected_room(p, a);
     uint32_t limit = oc_kv_area_coldness(a, o->blocks[0].idle_since, o->blocks[0].reused);
 
@@ -359,7 +359,7 @@ void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
 }
 
 uint64_t oc_kv_pooling_intake(const struct oc_kv_pooling *p, const struct oc_kv_namespace *ns) {
-    const struct oc_kv_area *a = area_for_guests(p, ns);
+    const struct oc_kv_area *a = area_for_moves_in(p, ns);
 
     if (a->level == OC_KV_LEVEL_POOL) {
         return OC_KV_OFFER_BLOCKS;

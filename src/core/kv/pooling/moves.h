@@ -76,7 +76,8 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
 /* Shortens a move to what displaces no warmer block, after others of `pending_bytes`. */
 void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
                         uint64_t pending_bytes);
-/* How many guests may arrive now. They reach the SSD through the pool, at the speed of the disk. */
+/* How many blocks may move in now. They reach the SSD through the pool, at the speed of the disk.
+ */
 uint64_t oc_kv_pooling_intake(const struct oc_kv_pooling *p, const struct oc_kv_namespace *ns);
 
 #endif

@@ -122,7 +122,7 @@ void oc_kv_offer_adopt(const struct oc_kv_offer *o) {
     for (size_t i = 0; i < o->count; i++) {
         struct oc_kv_block *b = oc_kv_offer_copies(o, i).block;
 
-        if (b != NULL && b->guest) {
+        if (b != NULL && b->moved_in) {
             struct oc_span parent = oc_span(o->blocks[i].parent, o->blocks[i].parent_len);
 
             oc_kv_store_close_gap(o->ns, parent);

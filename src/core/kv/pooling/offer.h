@@ -44,7 +44,7 @@ void oc_kv_offer_apply_age(const struct oc_kv_offer *o, size_t i);
 void oc_kv_offer_take_back(const struct oc_kv_offer *o);
 /* The same for those that are superseded here. Its sender may have a prompt that ends there. */
 void oc_kv_offer_revive(const struct oc_kv_offer *o);
-/* Gives the guests that have arrived for a peer's offer their parents and ages. */
+/* Gives the blocks that have arrived for a peer's offer their parents and ages. */
 void oc_kv_offer_adopt(const struct oc_kv_offer *o);
 
 #endif

@@ -60,7 +60,7 @@ static void on_sealed(void *pooling, const struct oc_kv_store_event *e) {
     const struct oc_kv_copies c = oc_kv_store_copies(p->store, b->node.code);
     int64_t *credit = &p->credit_bytes[b->node.share];
 
-    if (b->guest) {
+    if (b->moved_in) {
         return;
     }
     p->clock++;

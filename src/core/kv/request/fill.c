@@ -59,15 +59,15 @@ void oc_kv_arrival_pin_resident(struct oc_kv_arrival *a, struct oc_span hash) {
 bool oc_kv_arrival_allocate(struct oc_kv_arrival *a, struct oc_span hash,
                             struct oc_kv_effort *effort) {
     struct oc_kv_fill *f = a->fill;
-    /* Nobody waits for a guest, so it is not worth cutting a chain. */
-    enum oc_kv_claim claim = f->guests ? OC_KV_CLAIM_ENDS : OC_KV_CLAIM_ANY;
+    /* Nobody waits for a moved-in block, so it is not worth cutting a chain. */
+    enum oc_kv_claim claim = f->moved_in ? OC_KV_CLAIM_ENDS : OC_KV_CLAIM_ANY;
 
     OC_CHECK(a->block == NULL && !a->arrived);
     a->block = oc_kv_block_alloc(f->ns->store, f->ns, hash, claim, effort);
     if (a->block == NULL) {
         return false;
     }
-    oc_kv_block_set_origin(a->block, f->tier->ops->source, f->guests);
+    oc_kv_block_set_origin(a->block, f->tier->ops->source, f->moved_in);
     if (f->state == OC_KV_FILL_PLANNED) {
         f->state = OC_KV_FILL_RUNNING;
         f->tier->requests->running_fills++;

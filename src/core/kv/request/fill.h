@@ -28,7 +28,7 @@ struct oc_kv_fill {
     struct oc_kv_tier *tier;
     struct oc_kv_namespace *ns; /* referenced; NULL after the end */
     enum oc_kv_fill_state state;
-    bool guests; /* the tier sets it if a peer moves the blocks here */
+    bool moved_in; /* the tier sets it if a peer moves the blocks here */
     struct oc_kv_arrival *arrivals;
     size_t count;
 };

@@ -14,9 +14,9 @@ static bool charge_read(struct oc_kv_lease_time *t, uint64_t block_bytes) {
     return t->spent_ns <= t->limit_ns;
 }
 
-/* Whether a key that was not leased can be promised, because a slide will bring it in time. */
-static bool promise_key(struct oc_kv_load *l, const struct oc_kv_namespace *ns,
-                        struct load_key *key, struct oc_span hash) {
+/* Whether a key that was not leased is a deferred hit: a slide will bring it in time. */
+static bool defer_key(struct oc_kv_load *l, const struct oc_kv_namespace *ns, struct load_key *key,
+                      struct oc_span hash) {
     if (key->found == OC_KV_NOWHERE || (!oc_kv_is_limit(key->why) && key->why != OC_KV_DEADLINE)) {
         return false;
     }
@@ -51,7 +51,7 @@ static void record_part(struct oc_kv_load *l, struct load_part *p) {
     for (size_t i = 0; keys.count > 0; i++) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
-        if (p->hits[i] != OC_KV_NOWHERE || promise_key(l, p->given.ns, &p->keys[i], hash)) {
+        if (p->hits[i] != OC_KV_NOWHERE || defer_key(l, p->given.ns, &p->keys[i], hash)) {
             list_add(l, &list, i, hash);
         } else if (p->given.chain) {
             end_chain(p, i);

@@ -177,12 +177,15 @@ void oc_kv_root_epochs_changed(struct oc_kv_root *r, const struct oc_kv_epochs *
 bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outage,
                       uint64_t wall_ns) {
     if (r->generation != 0) {
+        /* The mark of the known generation dates its blocks, unless a drop has removed it. */
         return outage && mark_floor(r, oc_kv_store_edit_epochs(store));
     }
     if (oc_kv_store_sequence(store) == 0) {
-        return false;
+        return false; /* it has never had a block */
     }
-    /* The floor is the wall time of the last drop of all names, which left no block. */
+    /* It has blocks but knows no generation, so a time must date them. The first call takes the
+     * present. Later calls advance that only to the floor, which is the wall time of the last drop
+     * of all names: no older block is left. */
     uint64_t floor = oc_kv_store_epochs(store)->floor;
     uint64_t since_ms = wall_ns / OC_NS_PER_MS;
 
@@ -194,7 +197,9 @@ bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outa
     return outage && add_mark(oc_kv_store_edit_epochs(store), time_mark(r->early_blocks_ms));
 }
 
-/* A read has found that the root covers this version. */
+/* A read has found that the root covers this version. One version is timed at once: it counts as
+ * held when a read that began after its due time still finds it. Only then does the newest version
+ * take its place, so a stream of drops cannot keep postponing the first one. */
 static void hold(struct oc_kv_root *r, uint64_t version, uint64_t began_ns, uint64_t now_ns) {
     r->stored_version = version;
     if (began_ns >= r->holding_until_ns) {
@@ -204,7 +209,9 @@ static void hold(struct oc_kv_root *r, uint64_t version, uint64_t began_ns, uint
         r->holding_version = version;
         r->holding_until_ns = now_ns + OC_KV_ROOT_HOLD_NS;
     }
-    r->held_version = OC_PLANT(KV_SHARED_NO_HOLD) ? version : r->held_version;
+    if (OC_PLANT(KV_SHARED_NO_HOLD)) {
+        r->held_version = version;
+    }
 }
 
 /* Takes over the generation and the drops of a root that has been read. */
@@ -228,6 +235,7 @@ static struct oc_kv_root_step adopt(struct oc_kv_root *r, struct oc_kv_epochs *t
         step.dropped_all = drop_all(t, generation, fresh);
         r->dropped_all = true;
     }
+    /* Mark it again: a floor that the merge or the drop has raised removes the first mark. */
     if (add_mark(t, generation_mark(generation)) || step.dropped || step.dropped_all) {
         step.raised = true;
     }
@@ -252,10 +260,14 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
         r->valid_until_ns = began_ns + 2 * (OC_KV_ROOT_POLL_NS + r->timeout_ns);
     } else if (r->generation != 0 &&
                (now_ns < r->seen_ns + OC_KV_ROOT_HOLD_NS || OC_PLANT(KV_SHARED_ROOT_PUT_BACK))) {
+        /* The root is missing or damaged. No drop can have been made and confirmed since the last
+         * read, so this manager knows them all, and the stored objects stay valid. */
         step.restored = true;
         step.raised = add_mark(oc_kv_store_edit_epochs(store), generation_mark(r->generation));
         generation = r->generation;
     } else {
+        /* A confirmed drop may have been lost with the root, so propose a new generation. Another
+         * manager's may win, so the tier stays unused until a read shows the result. */
         step.raised = mark_floor(r, oc_kv_store_edit_epochs(store));
         generation = OC_PLANT(KV_SHARED_ONE_GENERATION) ? 1 : fresh | 1;
         oc_kv_root_lost(r);
@@ -263,6 +275,8 @@ struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store 
     copy_drops(&drops, oc_kv_store_epochs(store));
     bool lacks = code != 0 || oc_kv_epochs_merge(&stored, &drops);
 
+    /* The root is gone, is another, or lacks drops that it had. Drops that are not confirmed yet
+     * were then not held without a break. */
     if (code != 0 || step.renewed ||
         (lacks && r->stored_version == oc_kv_store_epochs_version(store))) {
         r->stored_version = r->holding_version = r->held_version; /* the hold begins again */

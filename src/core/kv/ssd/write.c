@@ -146,7 +146,7 @@ static struct oc_kv_node *unwritten_parent(const struct oc_kv_ssd_index *x,
 }
 
 /* Puts a block's parent before it. If the climb returns to its anchor, the links form a cycle,
- * which is cut here. The anchor moves at each power of two, as in the census. */
+ * which is cut here. The anchor moves at each power of two, as in the GC pass. */
 static void climb(struct oc_kv_ssd_index *x, struct oc_kv_node *n, struct oc_kv_node *parent) {
     struct oc_kv_climb *c = &x->climb;
 

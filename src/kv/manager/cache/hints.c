@@ -195,17 +195,17 @@ static int prepare(struct oc_kv_hints *h, const struct oc_kv_set_part *parts, si
     return 0;
 }
 
-int oc_kv_hints_promise(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
-                        const struct oc_kv_set_part *parts, size_t part_count, const void *saver,
-                        struct oc_error *err) {
+int oc_kv_hints_begin_handoff(struct oc_kv_hints *h, struct oc_kv_retention_name name,
+                              uint64_t ttl_ms, const struct oc_kv_set_part *parts,
+                              size_t part_count, const void *saver, struct oc_error *err) {
     struct oc_kv_retention_part keys[OC_KV_REQUEST_PARTS];
 
     if (prepare(h, parts, part_count, keys, err) != 0) {
         return OC_E_EXHAUSTED;
     }
     name.kind = OC_KV_HANDOFF;
-    return oc_kv_promise(&h->retentions, name, ttl_ms, keys, part_count, saver,
-                         oc_loop_now(h->loop).mono_ns, err);
+    return oc_kv_handoff_begin(&h->retentions, name, ttl_ms, keys, part_count, saver,
+                               oc_loop_now(h->loop).mono_ns, err);
 }
 
 int oc_kv_hints_retain(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,

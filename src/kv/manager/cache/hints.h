@@ -43,10 +43,10 @@ int oc_kv_hints_retain(struct oc_kv_hints *h, struct oc_kv_retention_name name, 
 void oc_kv_cache_retain(struct oc_kv_cache *c, struct oc_kv_retention_name name, uint64_t ttl_ms,
                         const struct oc_kv_set_part *parts, size_t part_count,
                         struct oc_kv_lease *lease, struct oc_kv_waiter *w);
-/* As oc_kv_promise, for at most OC_KV_REQUEST_PARTS parts. */
-int oc_kv_hints_promise(struct oc_kv_hints *h, struct oc_kv_retention_name name, uint64_t ttl_ms,
-                        const struct oc_kv_set_part *parts, size_t part_count, const void *saver,
-                        struct oc_error *err);
+/* As oc_kv_handoff_begin, for at most OC_KV_REQUEST_PARTS parts. */
+int oc_kv_hints_begin_handoff(struct oc_kv_hints *h, struct oc_kv_retention_name name,
+                              uint64_t ttl_ms, const struct oc_kv_set_part *parts,
+                              size_t part_count, const void *saver, struct oc_error *err);
 /* As oc_kv_retention_release, on every member. Earlier requests for the name mark nothing more. */
 uint64_t oc_kv_hints_release(struct oc_kv_hints *h, struct oc_kv_retention_name name);
 

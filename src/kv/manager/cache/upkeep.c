@@ -1,34 +1,34 @@
 /* Two timers, each of which calls one step of the store until that has nothing left to do. */
 #include "kv/manager/cache/upkeep.h"
 
-/* Between two steps of a census. One that only looks for cycles need not hurry. */
-#define CENSUS_MS      10u
-#define SLOW_CENSUS_MS 200u
-#define EXPIRY_MS      60000u
-#define INCOMPLETE_NS  (300 * OC_NS_PER_S) /* how long a block may wait for its other slots */
+/* Between two steps of a GC pass. One that only looks for cycles need not hurry. */
+#define GC_MS         10u
+#define SLOW_GC_MS    200u
+#define EXPIRY_MS     60000u
+#define INCOMPLETE_NS (300 * OC_NS_PER_S) /* how long a block may wait for its other slots */
 
 static void start(struct oc_timer *timer, uint64_t timeout_ms) {
     (void)OC_COUNT(oc_timer_start(timer, timeout_ms, 0) == 0);
 }
 
-static void schedule_census(struct oc_kv_upkeep *u) {
-    enum oc_kv_census_cause cause = oc_kv_store_census_urgency(u->store);
+static void schedule_gc(struct oc_kv_upkeep *u) {
+    enum oc_kv_gc_cause cause = oc_kv_store_gc_urgency(u->store);
 
-    if (cause != OC_KV_NO_CENSUS) {
-        start(&u->census, cause == OC_KV_MAY_CYCLE ? SLOW_CENSUS_MS : CENSUS_MS);
+    if (cause != OC_KV_NO_GC) {
+        start(&u->gc, cause == OC_KV_MAY_CYCLE ? SLOW_GC_MS : GC_MS);
     }
 }
 
-static void on_census_due(void *upkeep, const struct oc_kv_store_event *e) {
+static void on_gc_due(void *upkeep, const struct oc_kv_store_event *e) {
     (void)e; /* it has no fields */
-    schedule_census(upkeep);
+    schedule_gc(upkeep);
 }
 
-static void on_census(struct oc_timer *timer) {
-    struct oc_kv_upkeep *u = OC_CONTAINER(timer, struct oc_kv_upkeep, census);
+static void on_gc(struct oc_timer *timer) {
+    struct oc_kv_upkeep *u = OC_CONTAINER(timer, struct oc_kv_upkeep, gc);
 
-    if (oc_kv_census_step(u->store) != OC_KV_NO_CENSUS) {
-        schedule_census(u);
+    if (oc_kv_gc_step(u->store) != OC_KV_NO_GC) {
+        schedule_gc(u);
     }
 }
 
@@ -42,15 +42,15 @@ static void on_expiry(struct oc_timer *timer) {
 
 void oc_kv_upkeep_start(struct oc_kv_upkeep *u, struct oc_kv_store *store, struct oc_loop *loop) {
     u->store = store;
-    oc_timer_init(&u->census, loop, on_census);
+    oc_timer_init(&u->gc, loop, on_gc);
     oc_timer_init(&u->expiry, loop, on_expiry);
-    oc_kv_store_listen(store, OC_KV_ON_CENSUS_DUE, &u->census_due, on_census_due, u);
-    schedule_census(u);
+    oc_kv_store_listen(store, OC_KV_ON_GC_DUE, &u->gc_due, on_gc_due, u);
+    schedule_gc(u);
     start(&u->expiry, EXPIRY_MS);
 }
 
 void oc_kv_upkeep_stop(struct oc_kv_upkeep *u) {
-    oc_kv_listener_stop(&u->census_due);
-    oc_timer_done(&u->census);
+    oc_kv_listener_stop(&u->gc_due);
+    oc_timer_done(&u->gc);
     oc_timer_done(&u->expiry);
 }

@@ -1,4 +1,4 @@
-/* The block store's background work, in short steps on the control loop: the census of unreachable
+/* The block store's background work, in short steps on the control loop: the GC of unreachable
  * blocks, and the expiry of blocks whose slots never all arrive. */
 #ifndef OC_KV_MANAGER_CACHE_UPKEEP_H
 #define OC_KV_MANAGER_CACHE_UPKEEP_H
@@ -8,8 +8,8 @@
 
 struct oc_kv_upkeep {
     struct oc_kv_store *store;
-    struct oc_kv_listener census_due;
-    struct oc_timer census, expiry;
+    struct oc_kv_listener gc_due;
+    struct oc_timer gc, expiry;
 };
 
 void oc_kv_upkeep_start(struct oc_kv_upkeep *u, struct oc_kv_store *store, struct oc_loop *loop);
