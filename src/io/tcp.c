@@ -486,19 +486,6 @@ uint64_t oc_tcp_rtt_ns(struct oc_tcp *t) {
                : 0;
 }
 
-bool oc_tcp_limit_if_near(struct oc_tcp *t, unsigned rtt_us, int bytes) {
-    struct { /* the kernel's tcp_info, which is longer than the C library's */
-        uint8_t earlier_fields[148];
-        uint32_t tcpi_min_rtt;
-    } info = {.tcpi_min_rtt = UINT32_MAX};
-    socklen_t len = sizeof info;
-
-    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
-    return !t->closing && getsockopt(t->fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0 &&
-           info.tcpi_min_rtt <= rtt_us &&
-           setsockopt(t->fd, SOL_SOCKET, SO_SNDBUF, &bytes, sizeof bytes) == 0;
-}
-
 uint64_t oc_tcp_untaken(struct oc_tcp *t) {
     int bytes = 0;
 

@@ -59,9 +59,6 @@ void oc_tcp_stall_limit(struct oc_tcp *tcp, uint64_t ms);
 void oc_tcp_keep_alive(struct oc_tcp *tcp);
 /* The kernel's estimate of the round trip; 0 if it has none. */
 uint64_t oc_tcp_rtt_ns(struct oc_tcp *tcp);
-/* Limits the send buffer to about twice `bytes` if the shortest round trip so far took at most
- * `rtt_us`, and then returns true. Advice only. */
-bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes);
 
 /* Counts an accepted connection for one of `holders`, such as tokens, until it closes; later calls
  * change nothing. Up to an eighth of the listener's connections is kept for holders that have few.

@@ -5,9 +5,7 @@
 #include <sched.h>
 #include <stdint.h>
 #include <stdio.h>
-#include <time.h>
 
-#include "base/clock.h"
 #include "io/host/cgroup.h"
 
 static unsigned ceil_cpus(uint64_t quota_us, uint64_t period_us) {
@@ -40,25 +38,12 @@ unsigned oc_cpus_quota(const char *membership, const char *root) {
     return (unsigned)oc_cgroup_least(membership, root, "cpu", quota_at);
 }
 
-unsigned oc_cpus_allowed(void) {
-    unsigned n = 1;
+unsigned oc_cpus_usable(void) {
+    unsigned quota = oc_cpus_quota(OC_CGROUP_MEMBERSHIP, OC_CGROUP_ROOT), n = 1;
     cpu_set_t set;
 
     if (sched_getaffinity(0, sizeof set, &set) == 0 && CPU_COUNT(&set) > 0) {
         n = (unsigned)CPU_COUNT(&set);
     }
-    return n;
-}
-
-unsigned oc_cpus_usable(void) {
-    unsigned quota = oc_cpus_quota(OC_CGROUP_MEMBERSHIP, OC_CGROUP_ROOT), n = oc_cpus_allowed();
-
     return quota > 0 && quota < n ? quota : n;
-}
-
-uint64_t oc_cpus_used_ns(void) {
-    struct timespec ts = {0};
-
-    (void)clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &ts); /* cannot fail */
-    return (uint64_t)ts.tv_sec * OC_NS_PER_S + (uint64_t)ts.tv_nsec;
 }

@@ -9,10 +9,6 @@
 
 #define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
 #define CHECKS     6u                  /* of a full socket within the retry time */
-/* On a short path a small send buffer is faster, because its pages stay in the CPU cache. This one
- * allows 25 GB/s at that round trip. Longer paths keep the kernel's own sizing. */
-#define NEAR_RTT_US       20u
-#define NEAR_BUFFER_BYTES (256 << 10)
 
 struct send_lane {
     struct oc_kv_tcp *owner;
@@ -24,7 +20,6 @@ struct send_lane {
     uint64_t at, end;            /* positions in the export's blocks, laid end to end */
     uint64_t untaken;            /* in the socket at the last check; 0 after a write */
     unsigned silent_checks;
-    bool near; /* its send buffer is limited */
 };
 
 static struct oc_span token_span(const struct oc_kv_uuid *token) {
@@ -165,7 +160,6 @@ static void on_read(void *user, struct oc_span bytes) {
             return;
         }
         if (accept_request(l)) {
-            l->near = l->near || oc_tcp_limit_if_near(l->tcp, NEAR_RTT_US, NEAR_BUFFER_BYTES);
             pump(l);
             return;
         }

@@ -9,7 +9,6 @@
 #include "io/host/memory.h"
 #include "io/disk.h"
 #include "io/path.h"
-#include "io/host/cpus.h"
 #include "object/admin/admin.h"
 #include "object/node/node_int.h"
 #include "object/resp/resp.h"
@@ -90,7 +89,7 @@ static int worker_init(void *arg, unsigned index, struct oc_loop *loop, struct o
         r = oc_rpc_worker_new(n->rpc, loop, w->svc, &n->rpc_workers[index]);
     }
     if (r == 0 && index < n->worker_count && n->resp_server != NULL) {
-        w->resp = oc_resp_worker_new(n->resp_server, w->svc, index);
+        w->resp = oc_resp_worker_new(n->resp_server, w->svc);
         r = w->resp == NULL ? OC_E_EXHAUSTED : 0;
     }
     if (r != 0) {
@@ -298,10 +297,6 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
                                       .stall_ms = rpc.stall_ms,
                                       .pressed = rpc.pressed,
                                       .takes_traffic = oc_svc_takes_traffic,
-                                      .workers = n->worker_count,
-                                      .has_spare = n->worker_count > 1 &&
-                                                   n->worker_count == oc_cpus_allowed() &&
-                                                   n->svc->cfg.tls == NULL,
                                       .pressed_stall_ms = rpc.pressed_stall_ms};
 
         n->resp_server = oc_resp_server_new(n->svc, &resp);

@@ -7,7 +7,6 @@
 
 #include "base/share.h"
 #include "core/codec/resp.h"
-#include "core/route/spare.h"
 #include "object/resp/cursors.h"
 #include "object/resp/output.h"
 #include "object/resp/resp.h"
@@ -26,10 +25,6 @@ struct oc_resp_server {
     struct oc_budget memory;
     struct oc_shares shares; /* of `memory` */
     struct oc_resp_cursors *cursors;
-    struct oc_resp_worker **workers;
-    struct oc_spare spare; /* this and `moved` belong to the spare worker */
-    unsigned moved;
-    _Atomic bool spare_in_use;
     uint64_t started_ns, hash_seed;
     _Atomic uint64_t last_id;
 };
@@ -37,7 +32,6 @@ struct oc_resp_server {
 struct oc_resp_worker {
     struct oc_resp_server *server;
     struct oc_svc_worker *svc;
-    bool is_spare;
     struct oc_list conns, dirty;
     struct oc_turn_hook hook;
     uint64_t hook_ns; /* the loop's time when the hook last ran */
@@ -82,19 +76,17 @@ struct oc_resp_request {
     bool held; /* it is not freed yet, even if it is done */
     bool is_get;
     bool resp3;
-    bool paused;      /* a get that waits for oc_op_resume, or a put that waits for `writable` */
-    bool begun;       /* a get whose value was found */
-    bool unsized;     /* ... but whose length is only known at its end */
-    bool replaceable; /* a finished, unconditional put with a key in short_key */
-    bool if_absent;   /* a put with NX */
+    bool paused;    /* a get that waits for oc_op_resume, or a put that waits for `writable` */
+    bool begun;     /* a get whose value was found */
+    bool unsized;   /* ... but whose length is only known at its end */
+    bool if_absent; /* a put with NX */
     int code;
     int64_t number;
-    int64_t start, end;               /* of a get, as in GETRANGE */
-    uint64_t left;                    /* bytes of a get's value still to be replied */
-    uint64_t hash, weight, began_ns;  /* weight: bytes of a put */
-    struct oc_resp_request *replaced; /* a cancelled put that gets this one's result */
-    struct oc_span key;               /* after oc_resp_keep_key, until it is done */
-    struct oc_resp_out out;           /* what it has replied before its turn */
+    int64_t start, end;              /* of a get, as in GETRANGE */
+    uint64_t left;                   /* bytes of a get's value still to be replied */
+    uint64_t hash, weight, began_ns; /* weight: bytes of a put */
+    struct oc_span key;              /* after oc_resp_keep_key, until it is done */
+    struct oc_resp_out out;          /* what it has replied before its turn */
     struct oc_resp_task *task;
     /* From here on a new request is not zeroed. */
     struct oc_op op;
@@ -216,9 +208,6 @@ struct oc_resp_conn {
     uint64_t stall_ns, stall_moved; /* since when it waits for the client; 0: it does not */
     uint64_t commands, stall_commands;
 
-    struct oc_letter move;
-    bool from_spare; /* it returns when that worker is in use */
-
     uint64_t id;
     char *name;                       /* CLIENT SETNAME; may be NULL */
     uint16_t in_use[OC_RESP_BUCKETS]; /* requests with a key that are not done, by hash */
@@ -271,20 +260,14 @@ void oc_resp_count_close(struct oc_resp_conn *c, enum oc_svc_resp_close reason);
 /* ---- server.c ---- */
 void oc_resp_worker_conn_gone(struct oc_resp_worker *w);
 
-/* ---- balance.c ---- */
-void oc_resp_balance_tick(struct oc_resp_worker *w);
-/* After a connection's turn. It may belong to another thread when this returns. */
-void oc_resp_balance(struct oc_resp_conn *c);
-
 /* ---- request.c ---- */
 /* Appends a request for the current command. NULL: out of memory, and the connection will close. */
 struct oc_resp_request *oc_resp_request_new(struct oc_resp_conn *c, enum oc_resp_reply reply,
                                             const struct oc_op_sink *sink);
-/* The same, for an operation on `key`. NULL: also when it must wait for earlier ones. A write may
- * cancel an earlier put of its key if it is an unconditional put itself (`replaces`). */
+/* The same, for an operation on `key`. NULL: also when it must wait for earlier ones. */
 struct oc_resp_request *oc_resp_request_for(struct oc_resp_conn *c, enum oc_resp_reply reply,
                                             const struct oc_op_sink *sink, struct oc_span key,
-                                            enum oc_resp_access access, bool replaces);
+                                            enum oc_resp_access access);
 bool oc_resp_may_start(const struct oc_resp_conn *c);
 void oc_resp_op_init(struct oc_resp_conn *c, struct oc_op *op, const struct oc_op_sink *sink);
 /* Prepares the operation of a request for a second step. */

@@ -114,7 +114,7 @@ static struct oc_resp_request *get_new(struct oc_resp_conn *c, struct oc_span ke
         return NULL;
     }
     struct oc_resp_request *rq =
-        oc_resp_request_for(c, OC_RESP_REPLY_BYTES, &sink, key, OC_RESP_READ, false);
+        oc_resp_request_for(c, OC_RESP_REPLY_BYTES, &sink, key, OC_RESP_READ);
 
     if (rq != NULL) {
         rq->op.want_version = true;
@@ -223,7 +223,7 @@ static bool start_stat(struct oc_resp_conn *c, struct oc_resp_args *args) {
     static const struct oc_op_read stat = {.stat = true};
     enum oc_resp_reply reply = c->command == OC_RESP_TYPE ? OC_RESP_REPLY_BYTES : OC_RESP_REPLY_SUM;
     struct oc_span key = oc_resp_name(c, oc_resp_next(args));
-    struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, key, OC_RESP_READ, false);
+    struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, key, OC_RESP_READ);
 
     if (rq != NULL) {
         rq->last = args->left == 0;

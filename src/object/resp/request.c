@@ -74,45 +74,35 @@ static void release_key(struct oc_resp_request *rq) {
     }
 }
 
-/* A request that must be done first. If it is a write, it is the only one on that key. */
-static struct oc_resp_request *find_conflict(const struct oc_resp_conn *c, uint64_t hash,
-                                             enum oc_resp_access access) {
+/* Whether an earlier request on this key must be done first. */
+static bool has_conflict(const struct oc_resp_conn *c, uint64_t hash, enum oc_resp_access access) {
     if ((access == OC_RESP_READ && c->writes == 0) || c->in_use[hash % OC_RESP_BUCKETS] == 0) {
-        return NULL;
+        return false;
     }
     for (struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
         if (rq->hash == hash && rq->access != OC_RESP_NO_KEY &&
             (access == OC_RESP_WRITE || rq->access == OC_RESP_WRITE)) {
-            return rq;
+            return true;
         }
     }
-    return NULL;
+    return false;
 }
 
 struct oc_resp_request *oc_resp_request_for(struct oc_resp_conn *c, enum oc_resp_reply reply,
                                             const struct oc_op_sink *sink, struct oc_span key,
-                                            enum oc_resp_access access, bool replaces) {
+                                            enum oc_resp_access access) {
     if (!oc_resp_may_start(c)) {
         return NULL;
     }
     uint64_t hash = oc_hash_seeded(key, c->w->server->hash_seed);
-    struct oc_resp_request *earlier = find_conflict(c, hash, access);
 
-    /* A cancelled local put is dropped or is in an earlier commit. One that was sent to another
-     * node could arrive after its successor. */
-    if (earlier != NULL && !(replaces && earlier->replaceable && !c->svc->cluster &&
-                             oc_span_equal(earlier->key, key))) {
+    if (has_conflict(c, hash, access)) {
         return NULL;
     }
     struct oc_resp_request *rq = oc_resp_request_new(c, reply, sink);
 
     if (rq == NULL) {
         return NULL;
-    }
-    if (earlier != NULL) {
-        oc_op_cancel(&earlier->op);
-        release_key(earlier);
-        rq->replaced = earlier;
     }
     rq->hash = hash;
     rq->access = access;
@@ -261,15 +251,11 @@ void oc_resp_settle(struct oc_resp_conn *c) {
 }
 
 void oc_resp_done(struct oc_resp_request *rq, int64_t number) {
-    struct oc_resp_conn *c = rq->conn;
-
-    for (struct oc_resp_request *each = rq; each != NULL; each = each->replaced) {
-        release_key(each);
-        each->number = number;
-        each->paused = false;
-        each->done = true;
-    }
-    oc_resp_settle(c);
+    release_key(rq);
+    rq->number = number;
+    rq->paused = false;
+    rq->done = true;
+    oc_resp_settle(rq->conn);
 }
 
 void oc_resp_format_failure(char dst[OC_RESP_ERROR_BYTES], const char *prefix,
@@ -293,13 +279,9 @@ void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result)
 }
 
 void oc_resp_reject(struct oc_resp_request *rq, int code, const char *line) {
-    struct oc_resp_request *each = rq;
-
-    do {
-        oc_resp_out_done(&each->out);
-        oc_resp_put_error(&each->out, oc_span_str(line));
-        each->code = code;
-    } while ((each = each->replaced) != NULL);
+    oc_resp_out_done(&rq->out);
+    oc_resp_put_error(&rq->out, oc_span_str(line));
+    rq->code = code;
     oc_resp_done(rq, 0);
 }
 

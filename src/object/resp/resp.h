@@ -13,8 +13,6 @@ struct oc_resp_config {
     uint64_t idle_ms, handshake_ms, stall_ms, pressed_stall_ms;
     bool (*pressed)(void *service);
     bool (*takes_traffic)(void *service); /* for PING */
-    unsigned workers;
-    bool has_spare; /* see core/route/spare.h; needs two workers, and no TLS */
 };
 
 /* NULL when out of memory. */
@@ -22,8 +20,7 @@ struct oc_resp_server *oc_resp_server_new(struct oc_svc *svc, const struct oc_re
 void oc_resp_server_free(struct oc_resp_server *s); /* its workers are gone; NULL is fine */
 
 /* All of these run on the worker's thread. NULL when out of memory. */
-struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_svc_worker *svc,
-                                          unsigned index);
+struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_svc_worker *svc);
 /* For struct oc_worker_slot. */
 void oc_resp_worker_accept(void *worker, struct oc_tcp *tcp);
 /* Connections finish the commands that have begun and close; after timeout_ms they are reset. */

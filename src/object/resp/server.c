@@ -29,11 +29,6 @@ struct oc_resp_server *oc_resp_server_new(struct oc_svc *svc, const struct oc_re
     s->started_ns = oc_mono_ns();
     s->hash_seed = oc_random_seed();
     oc_budget_init(&s->memory, or_default(cfg->memory_bytes, (uint64_t)256 << 20));
-    s->workers = calloc(cfg->workers, sizeof(struct oc_resp_worker *));
-    if (s->workers == NULL) {
-        oc_resp_server_free(s);
-        return NULL;
-    }
     return s;
 }
 
@@ -41,7 +36,6 @@ void oc_resp_server_free(struct oc_resp_server *s) {
     if (s != NULL) {
         OC_CHECK(atomic_load(&s->memory.used) == 0);
         oc_resp_cursors_free(s->cursors);
-        free(s->workers);
         free(s);
     }
 }
@@ -109,7 +103,6 @@ static void on_tick(struct oc_timer *timer) {
     uint64_t now_ns = oc_resp_now_ns(w);
     bool pressed = s->cfg.pressed(s->svc) || oc_resp_memory_short(s);
 
-    oc_resp_balance_tick(w);
     oc_list_each (link, &w->conns) {
         struct oc_resp_conn *c = OC_CONTAINER(link, struct oc_resp_conn, link);
 
@@ -146,15 +139,11 @@ static void on_turn(struct oc_turn_hook *hook) {
     oc_list_insert_before(&w->dirty, &batch);
     oc_list_remove(&w->dirty); /* `batch` now heads the ring */
     while ((link = oc_list_pop_front(&batch)) != NULL) {
-        struct oc_resp_conn *c = OC_CONTAINER(link, struct oc_resp_conn, dirty);
-
-        oc_resp_conn_turn(c);
-        oc_resp_balance(c);
+        oc_resp_conn_turn(OC_CONTAINER(link, struct oc_resp_conn, dirty));
     }
 }
 
-struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_svc_worker *svc,
-                                          unsigned index) {
+struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_svc_worker *svc) {
     struct oc_resp_worker *w = calloc(1, sizeof *w);
 
     if (w == NULL) {
@@ -162,7 +151,6 @@ struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_sv
     }
     w->server = s;
     w->svc = svc;
-    w->is_spare = s->cfg.has_spare && index == s->cfg.workers - 1;
     w->scratch = malloc(OC_RESP_SCRATCH_BYTES);
     oc_timer_init(&w->tick, svc->loop, on_tick);
     if (w->scratch == NULL || oc_timer_start(&w->tick, tick_ms(&s->cfg), tick_ms(&s->cfg)) != 0) {
@@ -176,7 +164,6 @@ struct oc_resp_worker *oc_resp_worker_new(struct oc_resp_server *s, struct oc_sv
     svc->needs_peers = true;
     w->hook.fn = on_turn;
     oc_loop_hook_add(svc->loop, &w->hook); /* after the service's, whose results it sends */
-    s->workers[index] = w;
     return w;
 }
 

@@ -223,7 +223,7 @@ bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
         return false;
     }
     struct oc_resp_request *rq =
-        oc_resp_request_for(c, OC_RESP_REPLY_BYTES, NULL, name, OC_RESP_WRITE, false);
+        oc_resp_request_for(c, OC_RESP_REPLY_BYTES, NULL, name, OC_RESP_WRITE);
 
     if (rq != NULL && oc_resp_keep_key(rq, name)) {
         rq->weight = asked->change.value.len + asked->change.equals.len;

@@ -80,7 +80,7 @@ bool oc_resp_watch(struct oc_resp_conn *c, struct oc_resp_args args) {
     }
     struct oc_span name = oc_buf_span(&c->watch.name);
     struct oc_resp_request *rq =
-        oc_resp_request_for(c, OC_RESP_REPLY_OK, &sink, name, OC_RESP_READ, false);
+        oc_resp_request_for(c, OC_RESP_REPLY_OK, &sink, name, OC_RESP_READ);
 
     if (rq == NULL) { /* memory has just become short */
         oc_resp_watch_clear(c);

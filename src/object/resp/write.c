@@ -2,7 +2,6 @@
 #include "object/resp/commands.h"
 
 #define PIECE_BYTES ((size_t)256 << 10)  /* given to a put at once */
-#define REPLACE_MAX 16384u               /* bytes of a value that may replace a put in progress */
 #define COLLECT_MAX ((uint64_t)32 << 20) /* see is_late */
 
 /* ---- arguments ---- */
@@ -64,16 +63,12 @@ static bool put_begin(struct oc_resp_conn *c, struct oc_span name, const struct 
                       bool whole) {
     static const struct oc_op_sink sink = {.writable = put_writable, .end = oc_resp_write_end};
     enum oc_resp_reply reply = c->command == OC_RESP_SETNX ? OC_RESP_REPLY_SUM : OC_RESP_REPLY_OK;
-    uint64_t limit = c->svc->cfg.max_value_bytes, len = meta->size_hint;
-    /* An earlier put that it replaces shares its result, so it must not be one that is refused. */
-    bool plain = whole && meta->condition == OC_IF_ALWAYS && len <= REPLACE_MAX &&
-                 (limit == 0 || len <= limit);
-    struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, name, OC_RESP_WRITE, plain);
+    uint64_t len = meta->size_hint;
+    struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, name, OC_RESP_WRITE);
 
     if (rq == NULL) {
         return false;
     }
-    rq->replaceable = plain && name.len <= sizeof rq->short_key && oc_resp_keep_key(rq, name);
     rq->if_absent = meta->condition == OC_IF_ABSENT;
     rq->weight = rq->left = len;
     rq->held = true;
@@ -267,7 +262,7 @@ static void delete_end(struct oc_op *op, const struct oc_op_result *result) {
 static bool start_delete(struct oc_resp_conn *c, struct oc_span key, bool last) {
     static const struct oc_op_sink sink = {.end = delete_end};
     struct oc_resp_request *rq =
-        oc_resp_request_for(c, OC_RESP_REPLY_SUM, &sink, key, OC_RESP_WRITE, false);
+        oc_resp_request_for(c, OC_RESP_REPLY_SUM, &sink, key, OC_RESP_WRITE);
 
     if (rq == NULL) {
         return false;

@@ -294,10 +294,6 @@ void oc_tcp_set_user(struct oc_tcp *tcp, const struct oc_tcp_events *events, voi
 void oc_tcp_read_start(struct oc_tcp *tcp) {
     (void)tcp;
 }
-bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
-    (void)tcp, (void)rtt_us, (void)bytes;
-    return false;
-}
 uint64_t oc_tcp_untaken(struct oc_tcp *tcp) {
     return tcp->sent_len;
 }

@@ -98,11 +98,6 @@ void oc_tcp_read_start(struct oc_tcp *tcp) {
     (void)tcp;
 }
 
-bool oc_tcp_limit_if_near(struct oc_tcp *tcp, unsigned rtt_us, int bytes) {
-    (void)tcp, (void)rtt_us, (void)bytes;
-    return false;
-}
-
 uint64_t oc_tcp_untaken(struct oc_tcp *tcp) {
     return tcp->unread;
 }

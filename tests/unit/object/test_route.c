@@ -16,7 +16,6 @@
 #include "core/codec/cache_pb.h"
 #include "core/route/list_merge.h"
 #include "core/route/route_choice.h"
-#include "core/route/spare.h"
 #include "object/route/route.h"
 
 #define AT_S 1000
@@ -354,39 +353,11 @@ static void test_tokens(void **state) {
     }
 }
 
-static void test_the_spare_worker_is_used_while_it_helps(void **state) {
-    static const struct {
-        uint64_t ms, percent;
-        bool in_use;
-    } periods[] = {
-        {1000, 250, false}, {100, 300, false}, /* too short to judge */
-        {900, 260, true},   {1000, 330, true},
-        {1000, 10, false}, /* the load has ended, so the next one need not wait */
-        {1000, 300, true},  {1000, 320, false}, /* no gain */
-        {9000, 300, false}, {1000, 300, true},
-    };
-    struct oc_spare spare = {0};
-    uint64_t now_ns = 0;
-    uint64_t cpu_ns = 0;
-
-    (void)state;
-    for (size_t i = 0; i < OC_ARRAY_LEN(periods); i++) {
-        now_ns += periods[i].ms * 1000000;
-        cpu_ns += periods[i].ms * periods[i].percent * 10000;
-        oc_spare_step(&spare, 3, now_ns, cpu_ns);
-        assert_int_equal(spare.in_use, periods[i].in_use);
-    }
-}
-
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_the_spare_worker_is_used_while_it_helps),
-        cmocka_unit_test(test_decision),
-        cmocka_unit_test(test_counts_by_member),
-        cmocka_unit_test(test_breaker),
-        cmocka_unit_test(test_merge_against_a_model),
-        cmocka_unit_test(test_bad_pages),
-        cmocka_unit_test(test_tokens),
+        cmocka_unit_test(test_decision),  cmocka_unit_test(test_counts_by_member),
+        cmocka_unit_test(test_breaker),   cmocka_unit_test(test_merge_against_a_model),
+        cmocka_unit_test(test_bad_pages), cmocka_unit_test(test_tokens),
         cmocka_unit_test(test_target),
     };
 
