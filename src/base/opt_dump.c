@@ -3,32 +3,7 @@
 #include <string.h>
 
 #include "base/opt_int.h"
-
-/* The length of the well-formed UTF-8 character at p, or 0; its code point in *ret. */
-static size_t utf8_char(const uint8_t *p, size_t len, uint32_t *ret) {
-    static const uint32_t least[] = {0, 0, 0x80, 0x800, 0x10000};
-    size_t n = p[0] < 0x80                    ? 1
-               : p[0] >= 0xc2 && p[0] <= 0xdf ? 2
-               : (p[0] & 0xf0u) == 0xe0       ? 3
-               : p[0] >= 0xf0 && p[0] <= 0xf4 ? 4
-                                              : 0;
-    uint32_t c = n == 1 ? p[0] : p[0] & (0x7fu >> n);
-
-    if (n == 0 || n > len) {
-        return 0;
-    }
-    for (size_t i = 1; i < n; i++) {
-        if ((p[i] & 0xc0u) != 0x80) {
-            return 0;
-        }
-        c = c << 6 | (p[i] & 0x3fu);
-    }
-    if (c < least[n] || c > 0x10ffff || (c >= 0xd800 && c <= 0xdfff)) {
-        return 0;
-    }
-    *ret = c;
-    return n;
-}
+#include "base/utf8.h"
 
 /* What YAML does not let stand in a text as it is, and what could be taken for the end of a line.
  */
@@ -44,7 +19,7 @@ static int quote(const char *text, struct oc_buf *out) {
 
     while (len > 0 && r == OC_OK) {
         uint32_t c = 0;
-        size_t n = utf8_char(p, len, &c);
+        size_t n = oc_utf8_read(p, len, &c);
 
         if (n == 0) {
             return OC_E_INVALID;

@@ -3,6 +3,7 @@
 
 #include <stdio.h>
 
+#include "base/utf8.h"
 #include "base/check.h"
 
 static size_t invisible_at_edge(struct oc_span s, bool end) {
@@ -82,25 +83,12 @@ bool oc_text_is(struct oc_span s, struct oc_span word) {
 }
 
 size_t oc_text_printable(const uint8_t *p, size_t left) {
-    size_t n = p[0] < 0x80 ? 1 : p[0] >= 0xf0 ? 4 : p[0] >= 0xe0 ? 3 : 2;
+    uint32_t code = 0;
+    size_t n = oc_utf8_read(p, left, &code);
+    bool is_control = code < 0x20 || (code >= 0x7f && code < 0xa0);
+    bool is_separator = code == 0x2028 || code == 0x2029; /* of lines and paragraphs */
 
-    if (p[0] < 0x20 || p[0] == 0x7f || (p[0] >= 0x80 && p[0] < 0xc2) || p[0] > 0xf4 || n > left) {
-        return 0;
-    }
-    for (size_t i = 1; i < n; i++) {
-        if ((p[i] & 0xc0) != 0x80) {
-            return 0;
-        }
-    }
-    /* Overlong forms, surrogates, what is above U+10FFFF, and the control characters U+0080 to
-     * U+009F. */
-    if ((p[0] == 0xe0 && p[1] < 0xa0) || (p[0] == 0xed && p[1] > 0x9f) ||
-        (p[0] == 0xf0 && p[1] < 0x90) || (p[0] == 0xf4 && p[1] > 0x8f) ||
-        (p[0] == 0xc2 && p[1] < 0xa0)) {
-        return 0;
-    }
-    /* Line and paragraph separator. */
-    if (p[0] == 0xe2 && p[1] == 0x80 && (p[2] == 0xa8 || p[2] == 0xa9)) {
+    if (is_control || is_separator) {
         return 0;
     }
     return n;

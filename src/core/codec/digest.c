@@ -87,81 +87,25 @@ static void md5_block(uint32_t state[4], const uint8_t block[64]) {
     state[3] += d;
 }
 
-/* MD5 and SHA-1 pad alike, but for the byte order of the length in `bits`. */
-static void digest_blocks(uint32_t *state, struct oc_span data, uint64_t bits,
-                          void (*add_block)(uint32_t *state, const uint8_t *block)) {
+void oc_md5(struct oc_span data, uint8_t ret[OC_MD5_BYTES]) {
+    uint32_t state[4] = {0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476};
     uint8_t tail[128] = {0};
     size_t whole = data.len / 64 * 64;
     size_t rest = data.len - whole;
     size_t tail_len = rest < 56 ? 64 : 128;
 
     for (size_t i = 0; i < whole; i += 64) {
-        add_block(state, data.p + i);
+        md5_block(state, data.p + i);
     }
     if (rest > 0) {
         memcpy(tail, data.p + whole, rest);
     }
     tail[rest] = 0x80;
-    oc_store64(tail + tail_len - 8, bits);
+    oc_store64(tail + tail_len - 8, (uint64_t)data.len * 8);
     for (size_t i = 0; i < tail_len; i += 64) {
-        add_block(state, tail + i);
+        md5_block(state, tail + i);
     }
-}
-
-void oc_md5(struct oc_span data, uint8_t ret[OC_MD5_BYTES]) {
-    uint32_t state[4] = {0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476};
-
-    digest_blocks(state, data, (uint64_t)data.len * 8, md5_block);
     for (size_t i = 0; i < 4; i++) {
         oc_store32(ret + 4 * i, state[i]);
-    }
-}
-
-static uint32_t rotate(uint32_t word, unsigned bits) {
-    return word << bits | word >> (32 - bits);
-}
-
-static uint32_t sha1_mix(size_t round, uint32_t b, uint32_t c, uint32_t d) {
-    switch (round) {
-    case 0:
-        return ((b & c) | (~b & d)) + 0x5a827999;
-    case 1:
-        return (b ^ c ^ d) + 0x6ed9eba1;
-    case 2:
-        return ((b & c) | (b & d) | (c & d)) + 0x8f1bbcdc;
-    default:
-        return (b ^ c ^ d) + 0xca62c1d6;
-    }
-}
-
-static void sha1_block(uint32_t state[5], const uint8_t block[64]) {
-    uint32_t words[80], v[5];
-
-    memcpy(v, state, sizeof v);
-    for (size_t i = 0; i < 80; i++) {
-        if (i < 16) {
-            words[i] = __builtin_bswap32(oc_load32(block + 4 * i));
-        } else {
-            words[i] = rotate(words[i - 3] ^ words[i - 8] ^ words[i - 14] ^ words[i - 16], 1);
-        }
-        uint32_t sum = rotate(v[0], 5) + sha1_mix(i / 20, v[1], v[2], v[3]) + v[4] + words[i];
-
-        v[4] = v[3];
-        v[3] = v[2];
-        v[2] = rotate(v[1], 30);
-        v[1] = v[0];
-        v[0] = sum;
-    }
-    for (size_t i = 0; i < 5; i++) {
-        state[i] += v[i];
-    }
-}
-
-void oc_sha1(struct oc_span data, uint8_t ret[OC_SHA1_BYTES]) {
-    uint32_t state[5] = {0x67452301, 0xefcdab89, 0x98badcfe, 0x10325476, 0xc3d2e1f0};
-
-    digest_blocks(state, data, __builtin_bswap64((uint64_t)data.len * 8), sha1_block);
-    for (size_t i = 0; i < 5; i++) {
-        oc_store32(ret + 4 * i, __builtin_bswap32(state[i]));
     }
 }

@@ -13,9 +13,4 @@ uint32_t oc_crc32_ieee(struct oc_span data);
 /* RFC 1321: md5("") = d41d8cd98f00b204e9800998ecf8427e. */
 void oc_md5(struct oc_span data, uint8_t ret[OC_MD5_BYTES]);
 
-#define OC_SHA1_BYTES 20
-
-/* RFC 3174, for the names of Redis scripts. */
-void oc_sha1(struct oc_span data, uint8_t ret[OC_SHA1_BYTES]);
-
 #endif

@@ -4,5 +4,5 @@ codec_lib = static_library('oc_codec',
     'memberlist.c', 'memberlist_scan.c', 'msgpack.c', 'pb.c', 'pb_stream.c', 'percent.c', 'resp.c',
     'resp_change.c', 'resp_key.c', 'resp_script.c', 'snappy.c'),
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
-  dependencies: [base_dep, update_dep, snappy_dep, isal_dep])
+  dependencies: [base_dep, update_dep, snappy_dep, isal_dep, ssl_dep])
 codec_dep = declare_dependency(link_with: codec_lib, dependencies: [base_dep, update_dep, snappy_dep])

@@ -1,10 +1,11 @@
 /* The reader and writer of whole messages; the streaming parser is in pb_stream.c. */
 #include "core/codec/pb.h"
 
+#include "base/varint.h"
+
 /* 1: read, 0: at the end, negative: cut short or beyond 64 bits. */
 int oc_pb_next_varint(struct oc_pb_reader *r, uint64_t *ret) {
     const uint8_t *p = r->p;
-    uint64_t v = 0;
 
     if (p == r->end) {
         return 0;
@@ -14,20 +15,13 @@ int oc_pb_next_varint(struct oc_pb_reader *r, uint64_t *ret) {
         r->p = p + 1;
         return 1;
     }
-    for (unsigned shift = 0; shift < 70 && p < r->end; shift += 7) {
-        uint8_t b = *p++;
+    size_t n = oc_varint_read(p, (size_t)(r->end - p), ret);
 
-        if (shift == 63 && b > 1) {
-            return OC_E_INVALID;
-        }
-        v |= (uint64_t)(b & 0x7f) << shift;
-        if (b < 0x80) {
-            *ret = v;
-            r->p = p;
-            return 1;
-        }
+    if (n == 0) {
+        return OC_E_INVALID;
     }
-    return OC_E_INVALID;
+    r->p = p + n;
+    return 1;
 }
 
 static bool tag_ok(uint64_t tag) {

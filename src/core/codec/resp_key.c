@@ -1,6 +1,7 @@
 /* Redis keys as stored names, and back. */
 #include "core/codec/resp_key.h"
 
+#include "base/utf8.h"
 #include "core/codec/pb.h"
 
 #define CHAR_MAX_BYTES 4u
@@ -13,10 +14,6 @@ static size_t before_mark(struct oc_span text) {
     return mark != NULL ? (size_t)(mark - text.p) : text.len;
 }
 
-static size_t char_len(uint8_t first) {
-    return first < 0x80 ? 1 : first < 0xe0 ? 2 : first < 0xf0 ? 3 : 4;
-}
-
 static size_t head_len(struct oc_span key) {
     size_t at = 0;
 
@@ -24,9 +21,14 @@ static size_t head_len(struct oc_span key) {
     if (oc_utf8_valid(key)) {
         return key.len;
     }
-    while (char_len(key.p[at]) <= key.len - at &&
-           oc_utf8_valid(oc_span(key.p + at, char_len(key.p[at])))) {
-        at += char_len(key.p[at]);
+    while (at < key.len) {
+        uint32_t code;
+        size_t n = oc_utf8_read(key.p + at, key.len - at, &code);
+
+        if (n == 0) {
+            break;
+        }
+        at += n;
     }
     return at;
 }
@@ -123,7 +125,7 @@ struct oc_span oc_resp_key_apart(struct oc_span name) {
     const struct oc_span others = OC_SPAN_LIT(OC_RESP_OTHERS);
 
     for (size_t len = 0; len < name.len && len < others.len;) {
-        len += char_len(name.p[len]);
+        len += oc_utf8_len(name.p[len]);
         if (len <= name.len && !oc_span_starts_with(others, oc_span(name.p, len))) {
             return oc_span(name.p, len);
         }

@@ -1,9 +1,13 @@
 /* The table of scripts. tests/e2e/test_frameworks.py checks it against the frameworks. */
 #include "core/codec/resp_script.h"
 
+/* SHA1_Init and its kin only compute. Their successor, EVP, reads a configuration file, which core
+ * must not do. It also allocates, and a queued script must be recognized again without fail. */
+#define OPENSSL_SUPPRESS_DEPRECATED
+#include <openssl/sha.h>
+
 #include "base/check.h"
 #include "base/text.h"
-#include "core/codec/digest.h"
 
 #define TEXT_MAX 1024u /* no known script is longer */
 
@@ -34,13 +38,16 @@ const struct oc_resp_script *oc_resp_script_find(struct oc_span digest) {
 
 const struct oc_resp_script *oc_resp_script_find_text(struct oc_span text) {
     static const char digits[] = "0123456789abcdef";
-    uint8_t digest[OC_SHA1_BYTES];
-    char hex[2 * OC_SHA1_BYTES];
+    uint8_t digest[SHA_DIGEST_LENGTH];
+    char hex[2 * SHA_DIGEST_LENGTH];
+    SHA_CTX sha;
 
     if (text.len > TEXT_MAX) {
         return NULL;
     }
-    oc_sha1(text, digest);
+    OC_CHECK(SHA1_Init(&sha) == 1);
+    OC_CHECK(SHA1_Update(&sha, text.p, text.len) == 1);
+    OC_CHECK(SHA1_Final(digest, &sha) == 1);
     for (size_t i = 0; i < sizeof digest; i++) {
         hex[2 * i] = digits[digest[i] >> 4];
         hex[2 * i + 1] = digits[digest[i] & 15];

@@ -9,9 +9,8 @@
 #include <stdint.h>
 
 #include "base/span.h"
+#include "base/varint.h"
 #include "core/seglog/format.h"
-
-#define OC_VARINT_MAX 10u /* bytes */
 
 /* Returns the byte behind what was written. */
 static inline uint8_t *oc_varint_put(uint8_t *to, uint64_t v) {
@@ -27,25 +26,15 @@ static inline uint8_t *oc_varint_put(uint8_t *to, uint64_t v) {
  */
 static inline bool oc_varint_take(struct oc_span *s, uint64_t *ret) {
     uint64_t v = 0;
+    size_t n = oc_varint_read(s->p, s->len, &v);
 
-    for (unsigned i = 0; i < OC_VARINT_MAX && i < s->len; i++) {
-        uint8_t byte = s->p[i];
-
-        if (i == OC_VARINT_MAX - 1 && byte > 1) {
-            return false;
-        }
-        v |= (uint64_t)(byte & 0x7f) << (7 * i);
-        if (byte < 0x80) {
-            if (byte == 0 && i > 0) {
-                return false;
-            }
-            s->p += i + 1;
-            s->len -= i + 1;
-            *ret = v;
-            return true;
-        }
+    if (n == 0 || (n > 1 && s->p[n - 1] == 0)) {
+        return false;
     }
-    return false;
+    s->p += n;
+    s->len -= n;
+    *ret = v;
+    return true;
 }
 
 /* Differences of either sign, small ones short; exact for any two values because it wraps. */

@@ -4,16 +4,36 @@
 
 #include <stdbool.h>
 
-static uint64_t take_varint(const uint8_t *bytes, size_t len, size_t *at) {
-    uint64_t value = 0;
+#include "base/varint.h"
 
-    for (unsigned shift = 0; *at < len && shift < 64; shift += 7) {
-        value |= (uint64_t)(bytes[*at] & 127) << shift;
-        if (bytes[(*at)++] < 128) {
-            break;
-        }
+/* The length of the field at p, which may exceed `len`; 0 if it is malformed. */
+static size_t field_len(const uint8_t *p, size_t len) {
+    uint64_t tag = 0, value = 0;
+    size_t tag_len = oc_varint_read(p, len, &tag);
+
+    if (tag_len == 0) {
+        return 0;
     }
-    return value;
+    uint64_t type = tag & 7;
+
+    if (type == PROTOBUF_C_WIRE_TYPE_64BIT) {
+        return tag_len + 8;
+    }
+    if (type == PROTOBUF_C_WIRE_TYPE_32BIT) {
+        return tag_len + 4;
+    }
+    size_t value_len = oc_varint_read(p + tag_len, len - tag_len, &value);
+
+    if (value_len == 0) {
+        return 0;
+    }
+    if (type == PROTOBUF_C_WIRE_TYPE_VARINT) {
+        return tag_len + value_len;
+    }
+    if (type == PROTOBUF_C_WIRE_TYPE_LENGTH_PREFIXED && value < len) {
+        return tag_len + value_len + value;
+    }
+    return 0;
 }
 
 /* Whatever else is wrong is left to the decoder. */
@@ -21,22 +41,12 @@ static bool has_few_fields(const uint8_t *bytes, size_t len, unsigned fields_max
     size_t at = 0;
 
     for (unsigned fields = 0; at < len && fields < fields_max; fields++) {
-        uint64_t value = 0;
+        size_t n = field_len(bytes + at, len - at);
 
-        switch (take_varint(bytes, len, &at) & 7) {
-        case PROTOBUF_C_WIRE_TYPE_VARINT:
-            (void)take_varint(bytes, len, &at); /* only its end matters */
-            break;
-        case PROTOBUF_C_WIRE_TYPE_LENGTH_PREFIXED:
-            value = take_varint(bytes, len, &at);
-            at += value < len ? value : len;
-            break;
-        case PROTOBUF_C_WIRE_TYPE_64BIT:
-            at += 8;
-            break;
-        default:
-            at += 4;
+        if (n == 0) {
+            return false;
         }
+        at += n;
     }
     return at == len;
 }

@@ -8,7 +8,6 @@
 #include <cmocka.h>
 
 #include "base/check.h"
-#include "core/codec/digest.h"
 #include "core/codec/resp_change.h"
 
 static uint8_t scratch[OC_RESP_SCRATCH_BYTES];
@@ -105,17 +104,6 @@ static void test_many_stars(void **state) {
     assert_false(oc_resp_glob_match(oc_span(pattern, sizeof pattern), oc_span(text, sizeof text)));
 }
 
-/* The first two test vectors of RFC 3174; the second pads into another block. */
-static void test_sha1(void **state) {
-    uint8_t digest[OC_SHA1_BYTES];
-
-    (void)state;
-    oc_sha1(OC_SPAN_LIT("abc"), digest);
-    assert_memory_equal(digest, "\xa9\x99\x3e\x36\x47\x06\x81\x6a", 8);
-    oc_sha1(OC_SPAN_LIT("abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq"), digest);
-    assert_memory_equal(digest + 12, "\xf9\x51\x29\xe5\xe5\x46\x70\xf1", 8);
-}
-
 /* The key holds 5 and has a stored expiry at 1001. The time is 1000. */
 static void test_a_list_of_changes_makes_one_write(void **state) {
     static const struct {
@@ -169,7 +157,6 @@ int main(void) {
         cmocka_unit_test(test_the_longest_inline_command_fits_the_scratch),
         cmocka_unit_test(test_integers),
         cmocka_unit_test(test_many_stars),
-        cmocka_unit_test(test_sha1),
         cmocka_unit_test(test_a_list_of_changes_makes_one_write),
     };
 
