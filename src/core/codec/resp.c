@@ -1,6 +1,7 @@
 /* The Redis protocol's requests (https://valkey.io/topics/protocol/). */
 #include "core/codec/resp.h"
 
+#include "base/minmax.h"
 #include "base/text.h"
 
 #define DIGITS_MAX    18u /* of a length, so that sums of lengths cannot overflow */
@@ -8,12 +9,13 @@
 
 /* ---- commands ---- */
 
-#define COMMAND_ROW(id, name, arity) {name, sizeof(name) - 1, arity},
+#define COMMAND_ROW(id, name, arity, keys) {name, sizeof(name) - 1, arity, OC_RESP_KEYS_##keys},
 static const struct {
     const char *name;
     size_t len;
     int arity;
-} commands[] = {OC_RESP_COMMANDS(COMMAND_ROW){"unknown", 0, -1}};
+    enum oc_resp_key_layout keys;
+} commands[] = {OC_RESP_COMMANDS(COMMAND_ROW){"unknown", 0, -1, OC_RESP_KEYS_NONE}};
 
 enum oc_resp_command oc_resp_command_find(struct oc_span name) {
     for (unsigned i = 0; i < OC_RESP_UNKNOWN; i++) {
@@ -71,10 +73,19 @@ int oc_resp_command_arity(enum oc_resp_command command) {
     return commands[command].arity;
 }
 
+enum oc_resp_key_layout oc_resp_command_keys(enum oc_resp_command command) {
+    return commands[command].keys;
+}
+
 unsigned oc_resp_command_step(enum oc_resp_command command) {
-    return command == OC_RESP_MSET ? 2
-                                   : command < OC_RESP_SCAN && commands[command].arity == -2 &&
-                                         command != OC_RESP_GETEX;
+    switch (commands[command].keys) {
+    case OC_RESP_KEYS_ALL:
+        return 1;
+    case OC_RESP_KEYS_PAIRS:
+        return 2;
+    default:
+        return 0;
+    }
 }
 
 struct oc_resp_args oc_resp_after_key(enum oc_resp_command command, struct oc_resp_args args) {
@@ -136,8 +147,11 @@ static enum oc_resp_status read_arguments(struct oc_resp_parser *p, struct oc_sp
         }
         enum oc_resp_status status = read_length(in, &at, &len);
 
-        if (status != OC_RESP_WHOLE) {
-            return status == OC_RESP_BAD ? bad(ret, "invalid bulk length") : status;
+        if (status == OC_RESP_BAD) {
+            return bad(ret, "invalid bulk length");
+        }
+        if (status == OC_RESP_PARTIAL) {
+            return status;
         }
         if (len + 2 > in.len - at) {
             ret->len = at;
@@ -201,7 +215,12 @@ static int hex_value(uint8_t c) {
     if (c >= '0' && c <= '9') {
         return c - '0';
     }
-    return (c | 0x20) >= 'a' && (c | 0x20) <= 'f' ? (c | 0x20) - 'a' + 10 : -1;
+    int lower = c | 0x20;
+
+    if (lower >= 'a' && lower <= 'f') {
+        return lower - 'a' + 10;
+    }
+    return -1;
 }
 
 /* Within double quotes; *at is after the backslash and before the end. */
@@ -260,12 +279,15 @@ static bool is_http(struct oc_span line) {
 
 static enum oc_resp_status parse_inline(struct oc_resp_parser *p, struct oc_span in,
                                         uint8_t *scratch, struct oc_resp_frame *ret) {
-    size_t most = in.len < OC_RESP_INLINE_MAX ? in.len : OC_RESP_INLINE_MAX;
+    size_t most = oc_min(in.len, OC_RESP_INLINE_MAX);
     const uint8_t *end = memchr(in.p + p->at, '\n', most - p->at);
 
     if (end == NULL) {
         p->at = most;
-        return most == OC_RESP_INLINE_MAX ? bad(ret, "too big inline request") : OC_RESP_PARTIAL;
+        if (most == OC_RESP_INLINE_MAX) {
+            return bad(ret, "too big inline request");
+        }
+        return OC_RESP_PARTIAL;
     }
     struct oc_span line = oc_span(in.p, (size_t)(end - in.p));
 
@@ -302,8 +324,10 @@ enum oc_resp_status oc_resp_parse(struct oc_resp_parser *p, struct oc_span input
     if (input.len == 0) {
         return OC_RESP_PARTIAL;
     }
-    return p->counted || input.p[0] == '*' ? parse_array(p, input, ret)
-                                           : parse_inline(p, input, scratch, ret);
+    if (p->counted || input.p[0] == '*') {
+        return parse_array(p, input, ret);
+    }
+    return parse_inline(p, input, scratch, ret);
 }
 
 /* ---- arguments ---- */
@@ -314,7 +338,7 @@ static uint64_t position(int64_t index, uint64_t len) {
     if (index >= 0) {
         return (uint64_t)index;
     }
-    return back < len ? len - back : 0;
+    return oc_excess(len, back);
 }
 
 void oc_resp_range(int64_t start, int64_t end, uint64_t len, uint64_t *ret_begin,
@@ -322,8 +346,12 @@ void oc_resp_range(int64_t start, int64_t end, uint64_t len, uint64_t *ret_begin
     uint64_t first = position(start, len), last = position(end, len);
     bool empty = (start < 0 && end < 0 && start > end) || first > last || first >= len;
 
-    *ret_begin = empty ? 0 : first;
-    *ret_end = empty ? 0 : last < len ? last + 1 : len;
+    if (empty) {
+        *ret_begin = *ret_end = 0;
+        return;
+    }
+    *ret_begin = first;
+    *ret_end = oc_min(last, len - 1) + 1;
 }
 
 /* ---- glob patterns ---- */
@@ -332,8 +360,11 @@ void oc_resp_range(int64_t start, int64_t end, uint64_t len, uint64_t *ret_begin
 static bool class_matches(struct oc_span pattern, size_t *at, uint8_t c) {
     bool negated = *at < pattern.len && pattern.p[*at] == '^';
     bool found = false;
-    size_t i = *at + negated;
+    size_t i = *at;
 
+    if (negated) {
+        i++;
+    }
     for (; i < pattern.len && pattern.p[i] != ']'; i++) {
         uint8_t from = pattern.p[i], to = from;
 
@@ -345,7 +376,7 @@ static bool class_matches(struct oc_span pattern, size_t *at, uint8_t c) {
         }
         found = found || (c >= from && c <= to) || (c >= to && c <= from);
     }
-    *at = i + (i < pattern.len);
+    *at = oc_min(i + 1, pattern.len);
     return found != negated;
 }
 
@@ -407,7 +438,9 @@ void oc_resp_glob_compile(struct oc_span pattern, struct oc_span prefix, struct 
         }
         for (unsigned c = 0; c < 256; c++) {
             at = start;
-            ret->accepts[c][word] |= element_matches(pattern, &at, (uint8_t)c) ? bit : 0;
+            if (element_matches(pattern, &at, (uint8_t)c)) {
+                ret->accepts[c][word] |= bit;
+            }
         }
         ret->count++;
     }
@@ -445,7 +478,10 @@ size_t oc_resp_glob_prefix(struct oc_span pattern, uint8_t *dst) {
         if (c == '*' || c == '?' || c == '[') {
             break;
         }
-        dst[n++] = c == '\\' && i + 1 < pattern.len ? pattern.p[++i] : c;
+        if (c == '\\' && i + 1 < pattern.len) {
+            c = pattern.p[++i];
+        }
+        dst[n++] = c;
     }
     return n;
 }

@@ -10,67 +10,75 @@
 /* An inline command is rewritten as bulk strings: at worst 2 bytes become 11. */
 #define OC_RESP_SCRATCH_BYTES (6 * OC_RESP_INLINE_MAX)
 
-/* The commands that a node knows: identifier, name, and arity as COMMAND reports it. The arity
- * counts the name, and a negative one is a minimum. Those that take keys come before SCAN. */
-#define OC_RESP_COMMANDS(X)                                                                        \
-    X(GET, "get", 2)                                                                               \
-    X(SET, "set", -3)                                                                              \
-    X(MGET, "mget", -2)                                                                            \
-    X(DEL, "del", -2)                                                                              \
-    X(SETEX, "setex", 4)                                                                           \
-    X(EXISTS, "exists", -2)                                                                        \
-    X(EXPIRE, "expire", -3)                                                                        \
-    X(MSET, "mset", -3)                                                                            \
-    X(SETNX, "setnx", 3)                                                                           \
-    X(PSETEX, "psetex", 4)                                                                         \
-    X(UNLINK, "unlink", -2)                                                                        \
-    X(TTL, "ttl", 2)                                                                               \
-    X(PTTL, "pttl", 2)                                                                             \
-    X(PEXPIRE, "pexpire", -3)                                                                      \
-    X(PERSIST, "persist", 2)                                                                       \
-    X(GETRANGE, "getrange", 4)                                                                     \
-    X(STRLEN, "strlen", 2)                                                                         \
-    X(TYPE, "type", 2)                                                                             \
-    X(INCR, "incr", 2)                                                                             \
-    X(INCRBY, "incrby", 3)                                                                         \
-    X(DECR, "decr", 2)                                                                             \
-    X(DECRBY, "decrby", 3)                                                                         \
-    X(INCRBYFLOAT, "incrbyfloat", 3)                                                               \
-    X(GETEX, "getex", -2)                                                                          \
-    X(GETDEL, "getdel", 2)                                                                         \
-    X(GETSET, "getset", 3)                                                                         \
-    X(TOUCH, "touch", -2)                                                                          \
-    X(EXPIREAT, "expireat", -3)                                                                    \
-    X(PEXPIREAT, "pexpireat", -3)                                                                  \
-    X(EXPIRETIME, "expiretime", 2)                                                                 \
-    X(PEXPIRETIME, "pexpiretime", 2)                                                               \
-    X(DELIFEQ, "delifeq", 3)                                                                       \
-    X(WATCH, "watch", -2)                                                                          \
-    X(SCAN, "scan", -2)                                                                            \
-    X(DBSIZE, "dbsize", 1)                                                                         \
-    X(KEYS, "keys", 2)                                                                             \
-    X(FLUSHDB, "flushdb", -1)                                                                      \
-    X(FLUSHALL, "flushall", -1)                                                                    \
-    X(EVAL, "eval", -3)                                                                            \
-    X(EVALSHA, "evalsha", -3)                                                                      \
-    X(SCRIPT, "script", -2)                                                                        \
-    X(PING, "ping", -1)                                                                            \
-    X(HELLO, "hello", -1)                                                                          \
-    X(AUTH, "auth", -2)                                                                            \
-    X(CLIENT, "client", -2)                                                                        \
-    X(SELECT, "select", 2)                                                                         \
-    X(INFO, "info", -1)                                                                            \
-    X(ECHO, "echo", 2)                                                                             \
-    X(COMMAND, "command", -1)                                                                      \
-    X(CONFIG, "config", -2)                                                                        \
-    X(CLUSTER, "cluster", -2)                                                                      \
-    X(QUIT, "quit", -1)                                                                            \
-    X(UNWATCH, "unwatch", 1)                                                                       \
-    X(MULTI, "multi", 1)                                                                           \
-    X(EXEC, "exec", 1)                                                                             \
-    X(DISCARD, "discard", 1)
+/* Which arguments of a command are keys. */
+enum oc_resp_key_layout {
+    OC_RESP_KEYS_NONE, /* also of a script, whose arguments say where its keys are */
+    OC_RESP_KEYS_FIRST,
+    OC_RESP_KEYS_ALL,
+    OC_RESP_KEYS_PAIRS, /* each key is followed by its value */
+};
 
-#define OC_RESP_COMMAND_ID(id, name, arity) OC_RESP_##id,
+/* The commands that a node knows: identifier, name, arity as COMMAND reports it, and key layout.
+ * The arity counts the name, and a negative one is a minimum. */
+#define OC_RESP_COMMANDS(X)                                                                        \
+    X(GET, "get", 2, FIRST)                                                                        \
+    X(SET, "set", -3, FIRST)                                                                       \
+    X(MGET, "mget", -2, ALL)                                                                       \
+    X(DEL, "del", -2, ALL)                                                                         \
+    X(SETEX, "setex", 4, FIRST)                                                                    \
+    X(EXISTS, "exists", -2, ALL)                                                                   \
+    X(EXPIRE, "expire", -3, FIRST)                                                                 \
+    X(MSET, "mset", -3, PAIRS)                                                                     \
+    X(SETNX, "setnx", 3, FIRST)                                                                    \
+    X(PSETEX, "psetex", 4, FIRST)                                                                  \
+    X(UNLINK, "unlink", -2, ALL)                                                                   \
+    X(TTL, "ttl", 2, FIRST)                                                                        \
+    X(PTTL, "pttl", 2, FIRST)                                                                      \
+    X(PEXPIRE, "pexpire", -3, FIRST)                                                               \
+    X(PERSIST, "persist", 2, FIRST)                                                                \
+    X(GETRANGE, "getrange", 4, FIRST)                                                              \
+    X(STRLEN, "strlen", 2, FIRST)                                                                  \
+    X(TYPE, "type", 2, FIRST)                                                                      \
+    X(INCR, "incr", 2, FIRST)                                                                      \
+    X(INCRBY, "incrby", 3, FIRST)                                                                  \
+    X(DECR, "decr", 2, FIRST)                                                                      \
+    X(DECRBY, "decrby", 3, FIRST)                                                                  \
+    X(INCRBYFLOAT, "incrbyfloat", 3, FIRST)                                                        \
+    X(GETEX, "getex", -2, FIRST)                                                                   \
+    X(GETDEL, "getdel", 2, FIRST)                                                                  \
+    X(GETSET, "getset", 3, FIRST)                                                                  \
+    X(TOUCH, "touch", -2, ALL)                                                                     \
+    X(EXPIREAT, "expireat", -3, FIRST)                                                             \
+    X(PEXPIREAT, "pexpireat", -3, FIRST)                                                           \
+    X(EXPIRETIME, "expiretime", 2, FIRST)                                                          \
+    X(PEXPIRETIME, "pexpiretime", 2, FIRST)                                                        \
+    X(DELIFEQ, "delifeq", 3, FIRST)                                                                \
+    X(WATCH, "watch", -2, ALL)                                                                     \
+    X(SCAN, "scan", -2, NONE)                                                                      \
+    X(DBSIZE, "dbsize", 1, NONE)                                                                   \
+    X(KEYS, "keys", 2, NONE)                                                                       \
+    X(FLUSHDB, "flushdb", -1, NONE)                                                                \
+    X(FLUSHALL, "flushall", -1, NONE)                                                              \
+    X(EVAL, "eval", -3, NONE)                                                                      \
+    X(EVALSHA, "evalsha", -3, NONE)                                                                \
+    X(SCRIPT, "script", -2, NONE)                                                                  \
+    X(PING, "ping", -1, NONE)                                                                      \
+    X(HELLO, "hello", -1, NONE)                                                                    \
+    X(AUTH, "auth", -2, NONE)                                                                      \
+    X(CLIENT, "client", -2, NONE)                                                                  \
+    X(SELECT, "select", 2, NONE)                                                                   \
+    X(INFO, "info", -1, NONE)                                                                      \
+    X(ECHO, "echo", 2, NONE)                                                                       \
+    X(COMMAND, "command", -1, NONE)                                                                \
+    X(CONFIG, "config", -2, NONE)                                                                  \
+    X(CLUSTER, "cluster", -2, NONE)                                                                \
+    X(QUIT, "quit", -1, NONE)                                                                      \
+    X(UNWATCH, "unwatch", 1, NONE)                                                                 \
+    X(MULTI, "multi", 1, NONE)                                                                     \
+    X(EXEC, "exec", 1, NONE)                                                                       \
+    X(DISCARD, "discard", 1, NONE)
+
+#define OC_RESP_COMMAND_ID(id, name, arity, keys) OC_RESP_##id,
 enum oc_resp_command { OC_RESP_COMMANDS(OC_RESP_COMMAND_ID) OC_RESP_UNKNOWN };
 
 enum oc_resp_command oc_resp_command_find(struct oc_span name); /* in any case */
@@ -78,6 +86,7 @@ enum oc_resp_command oc_resp_command_find(struct oc_span name); /* in any case *
 bool oc_resp_command_is_unsupported(struct oc_span name);
 const char *oc_resp_command_name(enum oc_resp_command command);
 int oc_resp_command_arity(enum oc_resp_command command);
+enum oc_resp_key_layout oc_resp_command_keys(enum oc_resp_command command);
 /* For a command with a list of keys, the number of arguments for each; else 0. */
 unsigned oc_resp_command_step(enum oc_resp_command command);
 

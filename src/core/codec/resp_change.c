@@ -20,16 +20,20 @@ struct change_request {
     struct oc_span time;
 };
 
+static bool takes_time(enum form form) {
+    return form == EX || form == PX || form == EXAT || form == PXAT;
+}
+
 static int parse_time(const struct change_request *rq, uint64_t now_ms, bool positive,
                       struct oc_lifetime *ret, struct oc_error *err) {
     bool relative = rq->form == EX || rq->form == PX;
+    bool in_seconds = rq->form == EX || rq->form == EXAT;
     int64_t number, ms, at_ms;
 
     if (!oc_number_parse_integer(rq->time, &number)) {
         return oc_error_set(err, OC_E_INVALID, OC_RESP_NOT_INTEGER);
     }
-    if ((positive && number <= 0) ||
-        __builtin_mul_overflow(number, rq->form == EX || rq->form == EXAT ? 1000 : 1, &ms) ||
+    if ((positive && number <= 0) || __builtin_mul_overflow(number, in_seconds ? 1000 : 1, &ms) ||
         __builtin_add_overflow(ms, relative ? now_ms : 0, &at_ms)) {
         return oc_error_set(err, OC_E_INVALID, "ERR invalid expire time in '%s' command",
                             oc_resp_command_name(rq->command));
@@ -39,16 +43,25 @@ static int parse_time(const struct change_request *rq, uint64_t now_ms, bool pos
 }
 
 static enum form form_of(struct oc_span option, bool set) {
-    if (IS(option, "ex") || IS(option, "px")) {
-        return (option.p[0] | 0x20) == 'e' ? EX : PX;
+    if (IS(option, "ex")) {
+        return EX;
     }
-    if (IS(option, "exat") || IS(option, "pxat")) {
-        return (option.p[0] | 0x20) == 'e' ? EXAT : PXAT;
+    if (IS(option, "px")) {
+        return PX;
     }
-    if (set) {
-        return IS(option, "keepttl") ? KEEPTTL : NO_TIME;
+    if (IS(option, "exat")) {
+        return EXAT;
     }
-    return IS(option, "persist") ? PERSIST : NO_TIME;
+    if (IS(option, "pxat")) {
+        return PXAT;
+    }
+    if (set && IS(option, "keepttl")) {
+        return KEEPTTL;
+    }
+    if (!set && IS(option, "persist")) {
+        return PERSIST;
+    }
+    return NO_TIME;
 }
 
 /* Of SET and GETEX. An option may be repeated. */
@@ -61,9 +74,11 @@ static int parse_options(struct change_request *rq, struct oc_change *change,
         enum form form = form_of(option, set);
 
         if (form != NO_TIME && (rq->form == NO_TIME || rq->form == form) &&
-            (form >= KEEPTTL || rq->args.left > 0)) {
+            (!takes_time(form) || rq->args.left > 0)) {
             rq->form = form;
-            rq->time = form < KEEPTTL ? oc_resp_next(&rq->args) : OC_SPAN_EMPTY;
+            if (takes_time(form)) {
+                rq->time = oc_resp_next(&rq->args);
+            }
         } else if (set && IS(option, "nx") && (change->only & ~OC_ONLY_NX) == 0) {
             change->only = OC_ONLY_NX;
         } else if (set && IS(option, "xx") && (change->only & ~OC_ONLY_XX) == 0) {
@@ -82,20 +97,25 @@ static int parse_options(struct change_request *rq, struct oc_change *change,
 
 /* Of EXPIRE and its variants. */
 static int parse_conditions(struct oc_resp_args args, uint8_t *only, struct oc_error *err) {
-    static const char *const names[] = {"nx", "xx", "gt", "lt"};
+    static const struct {
+        const char *name;
+        uint8_t flag;
+    } conditions[] = {
+        {"nx", OC_ONLY_NX}, {"xx", OC_ONLY_XX}, {"gt", OC_ONLY_GT}, {"lt", OC_ONLY_LT}};
 
     while (args.left > 0) {
         struct oc_span option = oc_resp_next(&args);
         unsigned i = 0;
 
-        while (i < OC_ARRAY_LEN(names) && !oc_text_is(option, oc_span_str(names[i]))) {
+        while (i < OC_ARRAY_LEN(conditions) &&
+               !oc_text_is(option, oc_span_str(conditions[i].name))) {
             i++;
         }
-        if (i == OC_ARRAY_LEN(names)) {
+        if (i == OC_ARRAY_LEN(conditions)) {
             return oc_error_set(err, OC_E_INVALID, "ERR Unsupported option %.*s",
                                 option.len < 64 ? (int)option.len : 64, (const char *)option.p);
         }
-        *only |= (uint8_t)(1u << i);
+        *only |= conditions[i].flag;
     }
     if ((*only & OC_ONLY_NX) != 0 && *only != OC_ONLY_NX) {
         return oc_error_set(err, OC_E_INVALID,
@@ -116,17 +136,19 @@ static int parse_counter(struct change_request *rq, struct oc_change *change,
     rq->form = KEEPTTL;
     if (rq->command == OC_RESP_INCRBYFLOAT) {
         change->action = OC_CHANGE_ADD_FLOAT;
-        return oc_number_parse_float(by, &change->by_float)
-                   ? 0
-                   : oc_error_set(err, OC_E_INVALID, OC_NOT_FLOAT);
+        if (!oc_number_parse_float(by, &change->by_float)) {
+            return oc_error_set(err, OC_E_INVALID, OC_NOT_FLOAT);
+        }
+        return 0;
     }
     change->action = OC_CHANGE_ADD;
     if (!oc_number_parse_integer(by, &change->by)) {
         return oc_error_set(err, OC_E_INVALID, OC_RESP_NOT_INTEGER);
     }
-    return down && __builtin_sub_overflow(0, change->by, &change->by)
-               ? oc_error_set(err, OC_E_INVALID, "ERR decrement would overflow")
-               : 0;
+    if (down && __builtin_sub_overflow(0, change->by, &change->by)) {
+        return oc_error_set(err, OC_E_INVALID, "ERR decrement would overflow");
+    }
+    return 0;
 }
 
 /* All but the time. */
@@ -207,8 +229,10 @@ static int parse_write(struct change_request rq, uint64_t now_ms, struct oc_resp
     struct oc_change change = {0};
     int rc = parse_command(&rq, &change, err);
 
-    if (rq.form >= KEEPTTL) {
-        change.lifetime.kind = rq.form == KEEPTTL ? OC_LIFETIME_KEEP : OC_LIFETIME_NEVER;
+    if (rq.form == KEEPTTL) {
+        change.lifetime.kind = OC_LIFETIME_KEEP;
+    } else if (rq.form == PERSIST) {
+        change.lifetime.kind = OC_LIFETIME_NEVER;
     } else if (rc == 0 && rq.form != NO_TIME) {
         rc = parse_time(&rq, now_ms, change.action == OC_CHANGE_PUT || change.get, &change.lifetime,
                         err);
@@ -324,7 +348,10 @@ static int parse_script(enum oc_resp_command command, struct oc_resp_args args, 
 /* ---- commands ---- */
 
 bool oc_resp_is_change(enum oc_resp_command command) {
-    return command < OC_RESP_WATCH || command == OC_RESP_EVAL || command == OC_RESP_EVALSHA;
+    if (command == OC_RESP_EVAL || command == OC_RESP_EVALSHA) {
+        return true;
+    }
+    return command != OC_RESP_WATCH && oc_resp_command_keys(command) != OC_RESP_KEYS_NONE;
 }
 
 int oc_resp_change_parse(enum oc_resp_command command, struct oc_resp_args args, uint64_t now_ms,
@@ -384,8 +411,8 @@ int64_t oc_resp_stat_number(enum oc_resp_command command, const struct oc_key_st
     case OC_RESP_PEXPIRETIME:
         return time_reply(key, end_ms, 0, 1);
     case OC_RESP_PERSIST:
-        return end_ms != OC_LIFETIME_NO_END;
+        return end_ms != OC_LIFETIME_NO_END ? 1 : 0;
     default:
-        return key->version != 0;
+        return key->version != 0 ? 1 : 0;
     }
 }

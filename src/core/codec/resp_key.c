@@ -1,6 +1,7 @@
 /* Redis keys as stored names, and back. */
 #include "core/codec/resp_key.h"
 
+#include "base/minmax.h"
 #include "base/utf8.h"
 #include "core/codec/pb.h"
 
@@ -8,8 +9,10 @@
 #define DB_BYTES       (sizeof OC_RESP_OTHERS - 1 + 2)
 
 static size_t before_mark(struct oc_span text) {
-    const uint8_t *mark =
-        text.len > 0 ? memmem(text.p, text.len, OC_RESP_MARK, sizeof OC_RESP_MARK - 1) : NULL;
+    if (text.len == 0) {
+        return 0;
+    }
+    const uint8_t *mark = memmem(text.p, text.len, OC_RESP_MARK, sizeof OC_RESP_MARK - 1);
 
     return mark != NULL ? (size_t)(mark - text.p) : text.len;
 }
@@ -34,7 +37,10 @@ static size_t head_len(struct oc_span key) {
 }
 
 static uint8_t *put(uint8_t *dst, struct oc_span bytes) {
-    return bytes.len > 0 ? (uint8_t *)memcpy(dst, bytes.p, bytes.len) + bytes.len : dst;
+    if (bytes.len > 0) {
+        memcpy(dst, bytes.p, bytes.len);
+    }
+    return dst + bytes.len;
 }
 
 static uint8_t *put_database(uint8_t *dst, unsigned db) {
@@ -52,25 +58,37 @@ struct oc_span oc_resp_key_encode(unsigned db, struct oc_span key, uint8_t *room
     }
     size_t head = head_len(key);
     bool escaped = head < key.len || key.len == 0;
-    size_t len = (db > 0 ? DB_BYTES : 0) + key.len + (escaped ? sizeof OC_RESP_ESCAPE - 1 : 0);
+    size_t len = key.len;
 
     if (db == 0 && !escaped) {
         return key;
     }
+    if (db > 0) {
+        len += DB_BYTES;
+    }
+    if (escaped) {
+        len += sizeof OC_RESP_ESCAPE - 1;
+    }
     for (size_t i = head; i < key.len; i++) {
-        len += key.p[i] >= 0x80;
+        if (key.p[i] >= 0x80) {
+            len++; /* it becomes a character of two bytes */
+        }
     }
     if (len > OC_KEY_MAX) {
         return OC_SPAN_EMPTY;
     }
     uint8_t *p = put(put_database(room, db), oc_span(key.p, head));
 
-    p = escaped ? put(p, OC_SPAN_LIT(OC_RESP_ESCAPE)) : p;
+    if (escaped) {
+        p = put(p, OC_SPAN_LIT(OC_RESP_ESCAPE));
+    }
     for (size_t i = head; i < key.len; i++) {
         if (key.p[i] >= 0x80) {
             *p++ = (uint8_t)(0xc0 | key.p[i] >> 6);
+            *p++ = (uint8_t)(0x80 | (key.p[i] & 0x3f));
+        } else {
+            *p++ = key.p[i];
         }
-        *p++ = (uint8_t)(key.p[i] & (key.p[i] >= 0x80 ? 0xbf : 0x7f));
     }
     return oc_span(room, len);
 }
@@ -97,10 +115,14 @@ bool oc_resp_key_decode(unsigned db, struct oc_span name, uint8_t *room, struct 
     for (size_t i = head + sizeof OC_RESP_ESCAPE - 1; i < name.len; i++) {
         uint8_t c = name.p[i];
 
-        if (c >= 0x80 && (c > 0xc3 || ++i == name.len)) {
-            return false;
+        if (c >= 0x80) {
+            i++;
+            if (c > 0xc3 || i == name.len) {
+                return false;
+            }
+            c = (uint8_t)(c << 6 | (name.p[i] & 0x3f));
         }
-        *p++ = c < 0x80 ? c : (uint8_t)(c << 6 | (name.p[i] & 0x3f));
+        *p++ = c;
     }
     struct oc_span key = oc_span(room, (size_t)(p - room));
 
@@ -112,7 +134,7 @@ bool oc_resp_key_decode(unsigned db, struct oc_span name, uint8_t *room, struct 
 }
 
 struct oc_span oc_resp_key_prefix(unsigned db, struct oc_span prefix, uint8_t *room) {
-    prefix.len = prefix.len < OC_RESP_KEY_FITS ? prefix.len : OC_RESP_KEY_FITS;
+    prefix.len = oc_min(prefix.len, OC_RESP_KEY_FITS);
     size_t head = head_len(prefix);
 
     if (prefix.len - head >= CHAR_MAX_BYTES) { /* no further byte can make the head longer */

@@ -49,7 +49,7 @@ LABEL(by_health, "health", "up", "suspect", "down");
 LABEL(by_role, "role", "joining", "full", "draining");
 LABEL(by_presence, "presence", "ready", "catching_up", "filling", "stopping", "stopped");
 LABEL(by_wait, "reason", "down", "restart", "copies", "hints");
-#define COMMAND_NAME(id, name, arity) name,
+#define COMMAND_NAME(id, name, arity, keys) name,
 LABEL(by_command, "command", OC_RESP_COMMANDS(COMMAND_NAME) "unknown");
 /* Order of enum oc_svc_resp_close. */
 LABEL(by_close, "reason", "protocol", "handshake", "stalled", "idle", "memory", "read_failed");

@@ -75,15 +75,22 @@ static const struct {
     [OC_RESP_DISCARD] = {oc_resp_multi, NEEDS_LOGIN, false},
 };
 
-bool oc_resp_refuse_arity(struct oc_resp_conn *c) {
+enum oc_resp_outcome oc_resp_refuse_arity(struct oc_resp_conn *c) {
     return oc_resp_refuse(c, "ERR wrong number of arguments for '%s' command",
                           oc_resp_command_name(c->command));
 }
 
-/* True: the command was refused. */
-static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
-    int arity = oc_resp_command_arity(c->command);
+static bool fits_arity(enum oc_resp_command command, uint32_t count) {
+    int arity = oc_resp_command_arity(command);
 
+    if (arity < 0) {
+        return count >= (uint32_t)-arity;
+    }
+    return count == (uint32_t)arity;
+}
+
+static enum oc_resp_outcome check_command(struct oc_resp_conn *c, struct oc_span name,
+                                          uint32_t count) {
     if (c->command == OC_RESP_UNKNOWN) {
         /* phpredis turns a reply that begins with ERR into `false`, which looks like a miss. */
         return oc_resp_refuse(c, "%s unknown command '%.*s', see COMMAND LIST for what OCache has",
@@ -92,7 +99,7 @@ static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) 
     }
     enum needs needs = commands[c->command].needs;
 
-    if (arity > 0 ? count != (uint32_t)arity : count < (uint32_t)-arity) {
+    if (!fits_arity(c->command, count)) {
         return oc_resp_refuse_arity(c);
     }
     if (count > OPTIONS_MAX && oc_resp_command_step(c->command) == 0) {
@@ -108,27 +115,37 @@ static bool refuse(struct oc_resp_conn *c, struct oc_span name, uint32_t count) 
     if (c->command == OC_RESP_WATCH && c->transaction.state != OC_RESP_TX_NONE) {
         return oc_resp_refuse(c, "ERR Command 'watch' not allowed inside a transaction");
     }
-    const char *closed = needs >= NEEDS_STORE ? oc_svc_closed_for_calls(c->svc) : NULL;
+    if (needs != NEEDS_STORE && needs != NEEDS_WRITE) {
+        return OC_RESP_PASSED;
+    }
+    const char *closed = oc_svc_closed_for_calls(c->svc);
 
-    return closed != NULL &&
-           oc_resp_refuse(c, "%s %s",
-                          oc_svc_get_phase(c->svc) == OC_SVC_LOADING ? "LOADING" : "ERR", closed);
+    if (closed == NULL) {
+        return OC_RESP_PASSED;
+    }
+    if (oc_svc_get_phase(c->svc) == OC_SVC_LOADING) {
+        return oc_resp_refuse(c, "LOADING %s", closed);
+    }
+    return oc_resp_refuse(c, "ERR %s", closed);
 }
 
-bool oc_resp_admit(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
+enum oc_resp_outcome oc_resp_admit(struct oc_resp_conn *c, struct oc_span name, uint32_t count) {
     c->command = oc_resp_command_find(name);
     /* A queued command was counted and checked. It runs also while the node stops. */
     if (c->transaction.state == OC_RESP_TX_RUNNING) {
         c->admitted = true;
-        return true;
+        return OC_RESP_PASSED;
     }
     oc_metrics_inc(c->svc->metrics, OC_SVC_X_resp_commands, c->command);
     oc_resp_check_login(c);
-    c->admitted = !refuse(c, name, count);
-    if (!c->admitted && c->command == OC_RESP_WATCH) {
-        c->watch.state = OC_RESP_WATCH_REFUSED;
+    if (check_command(c, name, count) == OC_RESP_REFUSED) {
+        if (c->command == OC_RESP_WATCH) {
+            c->watch.state = OC_RESP_WATCH_REFUSED;
+        }
+        return OC_RESP_REFUSED;
     }
-    return c->admitted;
+    c->admitted = true;
+    return OC_RESP_PASSED;
 }
 
 /* A read whose reply nobody will get. */
@@ -137,58 +154,67 @@ static bool is_pointless(const struct oc_resp_conn *c) {
            c->command != OC_RESP_WATCH && c->transaction.state == OC_RESP_TX_NONE;
 }
 
-bool oc_resp_execute(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_execute(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span name = oc_resp_next(&args);
 
     if (!c->admitted) {
         if (!oc_resp_may_start(c)) {
-            return false;
+            return OC_RESP_WAITS;
         }
-        if (!oc_resp_admit(c, name, args.left + 1) || is_pointless(c)) {
-            return true;
+        if (oc_resp_admit(c, name, args.left + 1) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
+        }
+        if (is_pointless(c)) {
+            return OC_RESP_SERVED;
         }
     }
     if (c->transaction.state == OC_RESP_TX_RUNNING && oc_resp_command_step(c->command) == 0) {
-        enum oc_resp_grouping grouping = oc_resp_groups_step(c, args, true);
+        enum oc_resp_outcome outcome = oc_resp_groups_step(c, args, true);
 
-        if (grouping != OC_RESP_UNGROUPED) {
-            return grouping == OC_RESP_GROUP_ANSWERED;
+        if (outcome != OC_RESP_PASSED) {
+            return outcome;
         }
     }
-    return !(commands[c->command].alone && c->first != NULL) && commands[c->command].run(c, args) &&
-           !c->yielded;
+    if (commands[c->command].alone && c->first != NULL) {
+        return OC_RESP_WAITS;
+    }
+    return commands[c->command].run(c, args);
 }
 
 /* ---- keys ---- */
 
-/* False: the command was refused. */
-static bool check_scope(struct oc_resp_conn *c, struct oc_span key, const char *what) {
+static enum oc_resp_outcome check_scope(struct oc_resp_conn *c, struct oc_span key,
+                                        const char *what) {
     const struct oc_grant *grant = oc_resp_grant(c);
-    bool writes = grant != NULL && commands[c->command].needs == NEEDS_WRITE;
 
-    if (grant == NULL || c->transaction.state == OC_RESP_TX_RUNNING ||
-        (oc_grant_has(grant, writes ? OC_RIGHT_WRITE : OC_RIGHT_READ) &&
-         oc_grant_covers(grant, key))) {
-        return true;
+    if (grant == NULL || c->transaction.state == OC_RESP_TX_RUNNING) {
+        return OC_RESP_PASSED;
+    }
+    bool writes = commands[c->command].needs == NEEDS_WRITE;
+
+    if (oc_grant_has(grant, writes ? OC_RIGHT_WRITE : OC_RIGHT_READ) &&
+        oc_grant_covers(grant, key)) {
+        return OC_RESP_PASSED;
     }
     oc_svc_count(c->svc, OC_SVC_X_auth_denied, 1);
-    return !oc_resp_refuse(c, "NOPERM this token may not %s %s '%.*s'", writes ? "write" : "read",
-                           what, OC_RESP_QUOTE(key));
+    return oc_resp_refuse(c, "NOPERM this token may not %s %s '%.*s'", writes ? "write" : "read",
+                          what, OC_RESP_QUOTE(key));
 }
 
-bool oc_resp_check_prefix(struct oc_resp_conn *c, struct oc_span prefix) {
+enum oc_resp_outcome oc_resp_check_prefix(struct oc_resp_conn *c, struct oc_span prefix) {
     return check_scope(c, prefix.len > 0 ? prefix : OC_SPAN_LIT(""), "all keys that begin with");
 }
 
-bool oc_resp_take_key(struct oc_resp_conn *c, struct oc_span *key) {
-    if (c->login != NULL && !check_scope(c, *key, "the key")) {
-        return false;
+enum oc_resp_outcome oc_resp_take_key(struct oc_resp_conn *c, struct oc_span *key) {
+    if (c->login != NULL && check_scope(c, *key, "the key") == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     *key = oc_resp_name(c, *key);
-    return key->len > 0 ||
-           !oc_resp_refuse(c,
-                           "ERR the key is too long: at most 65535 bytes of UTF-8 in database 0, "
-                           "65516 in the others, or 32000 of any kind");
+    if (key->len > 0) {
+        return OC_RESP_PASSED;
+    }
+    return oc_resp_refuse(c, "ERR the key is too long: at most 65535 bytes of UTF-8 in database 0, "
+                             "65516 in the others, or 32000 of any kind");
 }
 
 static bool is_over_limit(const struct oc_resp_conn *c, uint64_t len) {
@@ -201,79 +227,97 @@ bool oc_resp_value_fits(const struct oc_resp_conn *c, uint64_t len) {
            (len <= OC_CHUNK_BYTES || c->svc->cluster || oc_objects_fits(c->svc->cfg.objects, len));
 }
 
-bool oc_resp_check_value(struct oc_resp_conn *c, uint64_t len) {
+enum oc_resp_outcome oc_resp_check_value(struct oc_resp_conn *c, uint64_t len) {
     if (is_over_limit(c, len)) {
-        return !oc_resp_refuse(c,
-                               "ERR RESOURCE_EXHAUSTED: " OC_SVC_TOO_LARGE " (%" PRIu64 " bytes)",
-                               c->svc->cfg.max_value_bytes);
+        return oc_resp_refuse(c, "ERR RESOURCE_EXHAUSTED: " OC_SVC_TOO_LARGE " (%" PRIu64 " bytes)",
+                              c->svc->cfg.max_value_bytes);
     }
-    return oc_resp_value_fits(c, len) ||
-           !oc_resp_refuse(c, "ERR RESOURCE_EXHAUSTED: the value is larger than the disk limit");
+    if (oc_resp_value_fits(c, len)) {
+        return OC_RESP_PASSED;
+    }
+    return oc_resp_refuse(c, "ERR RESOURCE_EXHAUSTED: the value is larger than the disk limit");
 }
 
 /* Where an earlier call has stopped. */
 static struct oc_resp_args resumed(const struct oc_resp_conn *c, struct oc_resp_args args) {
-    return c->resume_left > 0 ? (struct oc_resp_args){args.p + c->resume_at, c->resume_left} : args;
+    if (c->resume_left == 0) {
+        return args;
+    }
+    return (struct oc_resp_args){args.p + c->resume_at, c->resume_left};
 }
 
-bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args all) {
-    unsigned step = oc_resp_command_step(c->command);
+static enum oc_resp_outcome check_key(struct oc_resp_conn *c, struct oc_span key) {
+    if (key.len > OC_RESP_KEY_FITS) { /* only its stored name shows whether it is too long */
+        return oc_resp_take_key(c, &key);
+    }
+    return check_scope(c, key, "the key");
+}
+
+enum oc_resp_outcome oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args all) {
+    enum oc_resp_key_layout keys = oc_resp_command_keys(c->command);
     bool flush = c->command == OC_RESP_FLUSHDB || c->command == OC_RESP_FLUSHALL;
 
     if (c->checked || c->transaction.state == OC_RESP_TX_RUNNING) {
         c->checked = true;
-        return true;
+        return OC_RESP_PASSED;
     }
-    if (flush && !oc_resp_check_prefix(c, OC_SPAN_EMPTY)) {
-        return false;
+    if (flush && oc_resp_check_prefix(c, OC_SPAN_EMPTY) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
-    all.left = step > 0 ? all.left : c->command < OC_RESP_SCAN;
+    if (keys == OC_RESP_KEYS_NONE) {
+        all.left = 0;
+    } else if (keys == OC_RESP_KEYS_FIRST) {
+        all.left = 1;
+    }
     for (struct oc_resp_args args = resumed(c, all); args.left > 0;) {
         if (oc_resp_must_yield(c)) {
             c->resume_at = (size_t)(args.p - all.p);
             c->resume_left = args.left;
-            return false;
+            return OC_RESP_WAITS;
         }
         struct oc_span key = oc_resp_next(&args);
 
-        if (c->command == OC_RESP_MSET && !oc_resp_check_value(c, oc_resp_next(&args).len)) {
-            return false;
+        if (c->command == OC_RESP_MSET &&
+            oc_resp_check_value(c, oc_resp_next(&args).len) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
         }
-        if (key.len > OC_RESP_KEY_FITS ? !oc_resp_take_key(c, &key)
-                                       : !check_scope(c, key, "the key")) {
-            return false;
+        if (check_key(c, key) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
         }
     }
     c->checked = true;
     c->resume_left = 0;
-    return true;
+    return OC_RESP_PASSED;
 }
 
-static bool start_key(struct oc_resp_conn *c, struct oc_resp_args *args,
-                      bool (*start)(struct oc_resp_conn *c, struct oc_resp_args *args)) {
+static enum oc_resp_outcome start_key(struct oc_resp_conn *c, struct oc_resp_args *args,
+                                      oc_resp_key_handler *start) {
     if (c->transaction.state != OC_RESP_TX_RUNNING) {
         return start(c, args);
     }
     struct oc_resp_args rest = oc_resp_after_key(c->command, *args);
-    enum oc_resp_grouping grouping = oc_resp_groups_step(c, *args, rest.left == 0);
+    enum oc_resp_outcome outcome = oc_resp_groups_step(c, *args, rest.left == 0);
 
-    if (grouping == OC_RESP_UNGROUPED) {
+    if (outcome == OC_RESP_PASSED) {
         return start(c, args);
     }
     *args = rest;
-    return grouping == OC_RESP_GROUP_ANSWERED;
+    return outcome;
 }
 
-bool oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
-                      bool (*start)(struct oc_resp_conn *c, struct oc_resp_args *args)) {
+enum oc_resp_outcome oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
+                                      oc_resp_key_handler *start) {
     const uint8_t *first = args.p;
 
     for (args = resumed(c, args); args.left > 0;) {
         c->resume_at = (size_t)(args.p - first);
         c->resume_left = args.left;
-        if (c->state == OC_RESP_CLOSED || oc_resp_must_yield(c) || !start_key(c, &args, start)) {
-            return false;
+        if (c->state == OC_RESP_CLOSED || oc_resp_must_yield(c)) {
+            return OC_RESP_WAITS;
+        }
+        if (start_key(c, &args, start) == OC_RESP_WAITS) {
+            return OC_RESP_WAITS;
         }
     }
-    return true;
+    return OC_RESP_SERVED;
 }

@@ -1,5 +1,5 @@
-/* The commands. Each gets its arguments without the name, and returns true once it has started all
- * its requests or replied. After false it is called again later with the same arguments. */
+/* The commands and their checks. A handler gets the arguments without the name. A check passes or
+ * refuses, and waits only where that is stated. */
 #ifndef OC_OBJECT_RESP_COMMANDS_H
 #define OC_OBJECT_RESP_COMMANDS_H
 
@@ -9,7 +9,9 @@
 #include "object/op/update.h"
 #include "object/resp/conn.h"
 
-typedef bool oc_resp_handler(struct oc_resp_conn *c, struct oc_resp_args args);
+typedef enum oc_resp_outcome oc_resp_handler(struct oc_resp_conn *c, struct oc_resp_args args);
+/* Takes one key's arguments off *args. The key is the last one if none is left then. */
+typedef enum oc_resp_outcome oc_resp_key_handler(struct oc_resp_conn *c, struct oc_resp_args *args);
 
 #define OC_RESP_NO_MEMORY "ERR too many requests at once: -receive-memory is used up"
 
@@ -20,32 +22,31 @@ typedef bool oc_resp_handler(struct oc_resp_conn *c, struct oc_resp_args args);
 /* ---- commands.c ---- */
 /* With the name as the first argument. */
 oc_resp_handler oc_resp_execute;
-/* Checks a command of `count` arguments. False: it was refused. */
-bool oc_resp_admit(struct oc_resp_conn *c, struct oc_span name, uint32_t count);
-bool oc_resp_refuse_arity(struct oc_resp_conn *c);
+/* Checks a command of `count` arguments. */
+enum oc_resp_outcome oc_resp_admit(struct oc_resp_conn *c, struct oc_span name, uint32_t count);
+enum oc_resp_outcome oc_resp_refuse_arity(struct oc_resp_conn *c);
 /* A token's scope covers the keys that the client sends, in every database, and not their stored
  * names. So it is checked by the next three functions, and operations carry no grant. */
-/* Replaces *key with its stored name, which is valid until the next is made. False: the command was
- * refused, because the token may not do this to the key, or it is too long. */
-bool oc_resp_take_key(struct oc_resp_conn *c, struct oc_span *key);
-/* Checks all keys of a command once, so that a bad one changes nothing. False: the command was
- * refused, or has yielded and is called again whatever its handler returns. */
-bool oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args);
-/* For a command on all keys with this prefix. False: it was refused. */
-bool oc_resp_check_prefix(struct oc_resp_conn *c, struct oc_span prefix);
-/* False: no value of this length can be stored, and the command was refused. */
-bool oc_resp_check_value(struct oc_resp_conn *c, uint64_t len);
+/* Replaces *key with its stored name, which is valid until the next is made. Refuses
+ * if the token may not do this to the key, or it is too long. */
+enum oc_resp_outcome oc_resp_take_key(struct oc_resp_conn *c, struct oc_span *key);
+/* Checks all keys of a command once, so that a bad one changes nothing. It may wait. */
+enum oc_resp_outcome oc_resp_check_keys(struct oc_resp_conn *c, struct oc_resp_args args);
+/* For a command on all keys with this prefix. */
+enum oc_resp_outcome oc_resp_check_prefix(struct oc_resp_conn *c, struct oc_span prefix);
+/* Refuses if no value of this length can be stored. */
+enum oc_resp_outcome oc_resp_check_value(struct oc_resp_conn *c, uint64_t len);
 bool oc_resp_value_fits(const struct oc_resp_conn *c, uint64_t len);
 /* The stored name of a key that was checked; empty if it has none. */
 static inline struct oc_span oc_resp_name(const struct oc_resp_conn *c, struct oc_span key) {
-    return c->db == 0 && oc_resp_key_is_ascii(key)
-               ? key
-               : oc_resp_key_encode(c->db, key, c->w->name_room);
+    if (c->db == 0 && oc_resp_key_is_ascii(key)) {
+        return key;
+    }
+    return oc_resp_key_encode(c->db, key, c->w->name_room);
 }
-/* Calls `start` for each key that was not started yet, until it returns false. It takes the key's
- * arguments, and the key is the last one if none is left then. */
-bool oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
-                      bool (*start)(struct oc_resp_conn *c, struct oc_resp_args *args));
+/* Calls `start` for each key that was not started yet, until one waits. */
+enum oc_resp_outcome oc_resp_each_key(struct oc_resp_conn *c, struct oc_resp_args args,
+                                      oc_resp_key_handler *start);
 
 /* ---- read.c ---- */
 oc_resp_handler oc_resp_get, oc_resp_mget, oc_resp_getrange, oc_resp_stat;
@@ -56,8 +57,9 @@ oc_resp_handler oc_resp_write, oc_resp_mset, oc_resp_del;
 void oc_resp_write_end(struct oc_op *op, const struct oc_op_result *result);
 /* Whether the incomplete argument of `frame` is a value that is to be passed on as it arrives. */
 bool oc_resp_streams_next(const struct oc_resp_conn *c, const struct oc_resp_frame *frame);
-/* Then: starts that command. False: try again later. */
-bool oc_resp_stream_begin(struct oc_resp_conn *c, const struct oc_resp_frame *frame);
+/* Then: starts that command. */
+enum oc_resp_outcome oc_resp_stream_begin(struct oc_resp_conn *c,
+                                          const struct oc_resp_frame *frame);
 /* Passes on bytes of the value, or discards them if the command has failed. Returns how many. */
 size_t oc_resp_stream_write(struct oc_resp_conn *c, struct oc_span bytes, uint64_t more);
 /* If its put has failed, replies now instead of after the rest of the value. */
@@ -68,11 +70,11 @@ void oc_resp_stream_end(struct oc_resp_conn *c, struct oc_resp_args options);
 void oc_resp_stream_abort(struct oc_resp_conn *c);
 
 /* ---- update.c ---- */
-/* Starts a change that depends on what the key holds. False: try again later. */
-bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
-                    const struct oc_resp_change *asked);
+/* Starts a change that depends on what the key holds. */
+enum oc_resp_outcome oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
+                                    const struct oc_resp_change *asked);
 /* Goes on with the copy of the value, after oc_resp_update has yielded and set c->resume_left. */
-bool oc_resp_update_resume(struct oc_resp_conn *c, const struct oc_change *change);
+enum oc_resp_outcome oc_resp_update_resume(struct oc_resp_conn *c, const struct oc_change *change);
 /* The same for a request that has kept its key, and whose put has the whole value. */
 void oc_resp_update_streamed(struct oc_resp_request *rq, const struct oc_resp_change *asked);
 enum oc_resp_reply oc_resp_reply_kind(enum oc_resp_form form);
@@ -82,8 +84,8 @@ void oc_resp_answer(struct oc_resp_request *rq, const struct oc_resp_change *ask
 
 /* ---- scan.c ---- */
 oc_resp_handler oc_resp_scan, oc_resp_keys, oc_resp_dbsize;
-/* The limits and the scope of one of these. False: it was refused. */
-bool oc_resp_check_scan(struct oc_resp_conn *c, struct oc_resp_args args);
+/* The limits and the scope of one of these. */
+enum oc_resp_outcome oc_resp_check_scan(struct oc_resp_conn *c, struct oc_resp_args args);
 /* Sets task->after. False: out of memory, and the connection closes when the request is done. */
 bool oc_resp_list_from(struct oc_resp_task *task, struct oc_span name);
 /* Calls `each` for the names in a page of the list with this prefix, and moves task->after past
@@ -113,10 +115,10 @@ void oc_resp_groups_split(struct oc_resp_conn *c, bool lists);
  * the key has changed. Any other error comes with a reply, which lasts as long as the transaction.
  */
 int oc_resp_groups_run_watched(struct oc_resp_conn *c, const char **ret_error);
-enum oc_resp_grouping { OC_RESP_UNGROUPED, OC_RESP_GROUP_WAITS, OC_RESP_GROUP_ANSWERED };
-/* While the transaction runs: serves the key at `args` if it belongs to a group. */
-enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_args args,
-                                          bool last);
+/* While the transaction runs: serves the key at `args` if it belongs to a group. Any other key
+ * passes, and is left to its handler. */
+enum oc_resp_outcome oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_args args,
+                                         bool last);
 void oc_resp_groups_cancel(struct oc_resp_conn *c);
 void oc_resp_groups_done(struct oc_resp_conn *c);
 
@@ -144,8 +146,8 @@ void oc_resp_check_login(struct oc_resp_conn *c);
 void oc_resp_logout(struct oc_resp_conn *c);
 
 /* ---- subcommands.c ---- */
-/* The name, arity and limits of the current command's subcommand, if it has any. False: refused. */
-bool oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args);
+/* The name, arity and limits of the current command's subcommand, if it has any. */
+enum oc_resp_outcome oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args);
 
 /* ---- script.c ---- */
 oc_resp_handler oc_resp_script;

@@ -2,6 +2,7 @@
  * buffer; only what cannot run yet is copied. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 
 /* Of one command without a streamed value, and of the input that waits behind unread replies. */
@@ -35,7 +36,9 @@ bool oc_resp_must_yield(struct oc_resp_conn *c) {
     }
     uint64_t now_ns = oc_mono_ns();
 
-    c->slice_ns = c->steps == CLOCK_STEPS ? now_ns : c->slice_ns;
+    if (c->steps == CLOCK_STEPS) { /* the first look at the clock begins the slice */
+        c->slice_ns = now_ns;
+    }
     c->yielded = now_ns - c->slice_ns >= SLICE_NS;
     if (c->yielded) {
         oc_resp_conn_dirty(c);
@@ -167,7 +170,7 @@ static void consume(struct oc_span *in, size_t len) {
 }
 
 static enum step step_value(struct oc_resp_conn *c, struct oc_span *in) {
-    size_t len = in->len < c->value_left ? in->len : (size_t)c->value_left;
+    size_t len = oc_min(in->len, c->value_left);
     size_t taken = oc_resp_stream_write(c, oc_span(in->p, len), c->value_left - len);
 
     c->value_left -= taken;
@@ -182,7 +185,7 @@ static enum step step_partial(struct oc_resp_conn *c, struct oc_span *in,
     if (!oc_resp_authenticated(c) && needed > INPUT_SMALL) {
         give_up(c, OC_SVC_RESP_PROTOCOL, "unauthenticated bulk length");
     } else if (frame->open_len > STREAM_MIN && !c->streaming && oc_resp_streams_next(c, frame)) {
-        if (!oc_resp_stream_begin(c, frame)) {
+        if (oc_resp_stream_begin(c, frame) == OC_RESP_WAITS) {
             return STEP_BLOCKED;
         }
         c->streaming = true;
@@ -194,6 +197,13 @@ static enum step step_partial(struct oc_resp_conn *c, struct oc_span *in,
         give_up(c, OC_SVC_RESP_PROTOCOL, "a command is longer than 64 MiB, which only SET may be");
     }
     return STEP_NEEDS_INPUT;
+}
+
+static enum oc_resp_outcome dispatch(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (c->transaction.state == OC_RESP_TX_NONE) {
+        return oc_resp_execute(c, args);
+    }
+    return oc_resp_transact(c, args);
 }
 
 static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
@@ -213,9 +223,7 @@ static enum step step(struct oc_resp_conn *c, struct oc_span *in) {
     }
     if (c->streaming) {
         oc_resp_stream_end(c, frame.args);
-    } else if (frame.args.left > 0 &&
-               !(c->transaction.state == OC_RESP_TX_NONE ? oc_resp_execute(c, frame.args)
-                                                         : oc_resp_transact(c, frame.args))) {
+    } else if (frame.args.left > 0 && dispatch(c, frame.args) == OC_RESP_WAITS) {
         return STEP_BLOCKED;
     }
     oc_resp_next_command(c);
@@ -241,7 +249,11 @@ static struct oc_span run(struct oc_resp_conn *c, struct oc_span in) {
     c->steps = 0;
     c->yielded = false;
     while (last == STEP_TAKEN && in.len > 0 && starts_commands(c)) {
-        last = oc_resp_must_yield(c) ? STEP_BLOCKED : step(c, &in);
+        if (oc_resp_must_yield(c)) {
+            last = STEP_BLOCKED;
+        } else {
+            last = step(c, &in);
+        }
     }
     c->blocked = last == STEP_BLOCKED;
     return c->state == OC_RESP_OPEN ? in : OC_SPAN_EMPTY;
@@ -284,11 +296,12 @@ static bool charge(struct oc_resp_conn *c, size_t more) {
     uint64_t held = c->in.cap + t->queue.cap + t->steps.cap + t->groups.cap + t->slots.cap +
                     c->watch.name.cap + c->held + more + oc_resp_out_bytes(&c->out) +
                     oc_resp_request_bytes(c);
-    uint64_t due = held > UNCHARGED ? held - UNCHARGED : 0;
-    /* Only a single request may exceed its token's share. */
-    uint64_t own =
-        c->transaction.state == OC_RESP_TX_OPEN && c->transaction.count > 0 ? 0 : c->charged;
+    uint64_t due = oc_excess(held, UNCHARGED);
+    uint64_t own = c->charged;
 
+    if (t->state == OC_RESP_TX_OPEN && t->count > 0) {
+        own = 0; /* only a single request may exceed its token's share */
+    }
     if (due > c->charged && !oc_share_take(shares, memory, c->holder, own, due - c->charged)) {
         return false;
     }
@@ -349,7 +362,10 @@ static bool wants_input(const struct oc_resp_conn *c) {
     if (!c->blocked) {
         return true;
     }
-    return backlog(c) < (c->socket_full && oc_resp_may_buffer(c) ? INPUT_MAX : INPUT_SMALL);
+    if (c->socket_full && oc_resp_may_buffer(c)) {
+        return backlog(c) < INPUT_MAX;
+    }
+    return backlog(c) < INPUT_SMALL;
 }
 
 static void on_read(void *user, struct oc_span bytes) {
@@ -394,8 +410,11 @@ static void on_drained(void *user) {
 }
 
 static void send_replies(struct oc_resp_conn *c) {
-    int64_t n =
-        c->client != OC_RESP_CLIENT_READING ? OC_E_UNAVAILABLE : oc_resp_out_send(&c->out, c->tcp);
+    if (c->client != OC_RESP_CLIENT_READING) {
+        lose_client(c, true);
+        return;
+    }
+    int64_t n = oc_resp_out_send(&c->out, c->tcp);
 
     if (n < 0) {
         lose_client(c, true);

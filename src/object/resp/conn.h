@@ -45,6 +45,14 @@ struct oc_resp_worker {
     uint8_t key_room[OC_KEY_MAX], name_room[OC_KEY_MAX]; /* for core/codec/resp_key.h */
 };
 
+/* What a check or a handler has done with the current command. */
+enum oc_resp_outcome {
+    OC_RESP_PASSED,  /* from a check: the command goes on */
+    OC_RESP_SERVED,  /* from a handler: it has replied, or started all its requests */
+    OC_RESP_REFUSED, /* it has got an error reply, and is over */
+    OC_RESP_WAITS,   /* it cannot go on now; call again later with the same arguments */
+};
+
 /* What a command's requests add up to. */
 enum oc_resp_reply {
     OC_RESP_REPLY_BYTES, /* each writes its own part of the reply */
@@ -302,8 +310,8 @@ void oc_resp_cancel_all(struct oc_resp_conn *c);
 void oc_resp_free_all(struct oc_resp_conn *c);
 /* Where to write a reply that is complete before the current command returns. */
 struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c);
-/* Replies to the current command with an error, and returns true. */
-bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...)
+/* Replies to the current command with an error, and returns OC_RESP_REFUSED. */
+enum oc_resp_outcome oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
 
 static inline struct oc_resp_request *oc_resp_request_of(struct oc_op *op) {

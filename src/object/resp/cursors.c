@@ -97,14 +97,20 @@ static struct scan_owner *owner_get(struct oc_resp_cursors *t, uint64_t id) {
     return owner;
 }
 
+static bool holds_more(const struct scan_owner *a, const struct scan_owner *b, bool in_bytes) {
+    if (in_bytes) {
+        return a->bytes > b->bytes;
+    }
+    return a->count > b->count;
+}
+
 static void forget_one(struct oc_resp_cursors *t, bool for_bytes) {
     struct scan_owner *most = &t->complete;
 
     oc_list_each (link, &t->owners) {
         struct scan_owner *o = OC_CONTAINER(link, struct scan_owner, link);
 
-        if (t->complete.count == 0 &&
-            (for_bytes ? o->bytes > most->bytes : o->count > most->count)) {
+        if (t->complete.count == 0 && holds_more(o, most, for_bytes)) {
             most = o;
         }
     }
@@ -128,7 +134,15 @@ void oc_resp_cursors_free(struct oc_resp_cursors *t) {
 static int position_of(const struct oc_resp_cursors *t, uint64_t cursor) {
     const struct position *p = t->scans[cursor % OC_RESP_SCANS_MAX].positions;
 
-    return cursor == 0 ? -1 : p[0].cursor == cursor ? 0 : p[1].cursor == cursor ? 1 : -1;
+    if (cursor == 0) {
+        return -1;
+    }
+    for (int i = 0; i < 2; i++) {
+        if (p[i].cursor == cursor) {
+            return i;
+        }
+    }
+    return -1;
 }
 
 int oc_resp_cursors_find(struct oc_resp_cursors *t, uint64_t cursor, struct oc_buf *ret) {
@@ -160,9 +174,13 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
     if (which < 0 && oc_list_empty(&t->unused)) {
         forget_one(t, false);
     }
-    struct saved_scan *scan = which >= 0 ? &t->scans[cursor % OC_RESP_SCANS_MAX]
-                                         : OC_CONTAINER(t->unused.next, struct saved_scan, link);
-    struct position *p = &scan->positions[which == 0];
+    struct saved_scan *scan = &t->scans[cursor % OC_RESP_SCANS_MAX];
+
+    if (which < 0) {
+        scan = OC_CONTAINER(t->unused.next, struct saved_scan, link);
+    }
+    /* The given cursor keeps its position, so that the client can retry with it. */
+    struct position *p = &scan->positions[which == 0 ? 1 : 0];
 
     t->issued++;
     uint64_t high = oc_hash_seeded(oc_span(&t->issued, sizeof t->issued), t->seed) >> 26;

@@ -120,18 +120,19 @@ static void step(struct oc_resp_task *task) {
                              &(struct oc_op_scan){.after = oc_buf_span(&task->after), .limit = 1});
 }
 
-bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span mode = args.left > 0 ? oc_resp_next(&args) : OC_SPAN_LIT("sync");
 
     if (args.left > 0 || (!oc_resp_is(mode, "sync") && !oc_resp_is(mode, "async"))) {
         return oc_resp_refuse(c, OC_RESP_SYNTAX);
     }
-    struct flush *f = oc_resp_check_prefix(c, OC_SPAN_EMPTY)
-                          ? oc_resp_task_alone(c, OC_RESP_REPLY_OK, sizeof *f, 0)
-                          : NULL;
+    if (oc_resp_check_prefix(c, OC_SPAN_EMPTY) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    struct flush *f = oc_resp_task_alone(c, OC_RESP_REPLY_OK, sizeof *f, 0);
 
     if (f == NULL) {
-        return true;
+        return OC_RESP_SERVED;
     }
     struct oc_resp_request *rq = f->task.rq;
 
@@ -144,5 +145,5 @@ bool oc_resp_flush(struct oc_resp_conn *c, struct oc_resp_args args) {
     } else {
         step(&f->task);
     }
-    return true;
+    return OC_RESP_SERVED;
 }

@@ -57,6 +57,10 @@ static struct key_step *step_at(const struct oc_resp_transaction *t, uint32_t in
     return (struct key_step *)t->steps.data + index;
 }
 
+static bool has_group(const struct key_step *s) {
+    return s->group != NONE && s->group != DISSOLVED;
+}
+
 static uint32_t step_count(const struct oc_resp_transaction *t) {
     return (uint32_t)(t->steps.len / sizeof(struct key_step));
 }
@@ -282,8 +286,11 @@ static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span na
         .next = next_change, .charge = charge, .end = on_updated};
     struct oc_resp_transaction *t = &c->transaction;
     size_t held = 0, bytes = sizeof *g->run + g->needs.room_bytes;
-    struct oc_resp_run *run = oc_resp_hold(c, &held, bytes) ? malloc(bytes) : NULL;
+    struct oc_resp_run *run = NULL;
 
+    if (oc_resp_hold(c, &held, bytes)) {
+        run = malloc(bytes);
+    }
     if (run == NULL) {
         close_for_memory(c);
         return;
@@ -356,8 +363,7 @@ static bool may_run_early(const struct oc_resp_conn *c, const struct key_step *s
     if (!may_overlap(c, s) || oc_resp_memory_short(c->w->server)) {
         return false;
     }
-    return c->w->draining ||
-           (s->group < DISSOLVED && !group_at(&c->transaction, s->group)->needs.get);
+    return c->w->draining || (has_group(s) && !group_at(&c->transaction, s->group)->needs.get);
 }
 
 /* Whether the next update must wait for the replies before it: it would overtake steps that run one
@@ -396,9 +402,12 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
         if (s->group == NONE && !c->w->draining && !add_group(c, t->ahead)) {
             close_for_memory(c);
         }
-        struct group *g = s->group < DISSOLVED ? group_at(t, s->group) : NULL;
+        if (!has_group(s)) {
+            continue;
+        }
+        struct group *g = group_at(t, s->group);
 
-        if (g != NULL && g->place == t->ahead && g->run == NULL) {
+        if (g->place == t->ahead && g->run == NULL) {
             if (g->needs.get && t->running > 0 && !c->w->draining) {
                 return; /* the size of each value must be known before the next is read */
             }
@@ -422,17 +431,17 @@ static void dissolve(struct oc_resp_conn *c, struct group *g) {
     run_free(OC_TAKE(g->run));
 }
 
-static bool answer(struct oc_resp_conn *c, struct group *g, const struct oc_resp_change *asked,
-                   bool last) {
+static enum oc_resp_outcome answer(struct oc_resp_conn *c, struct group *g,
+                                   const struct oc_resp_change *asked, bool last) {
     struct oc_resp_transaction *t = &c->transaction;
 
     if (!oc_resp_may_start(c) || (asked->change.get && !oc_resp_may_copy_value(c))) {
-        return false;
+        return OC_RESP_WAITS;
     }
     struct oc_resp_request *rq = oc_resp_request_new(c, oc_resp_reply_kind(asked->form), NULL);
 
     if (rq == NULL) {
-        return false;
+        return OC_RESP_WAITS;
     }
     rq->last = last;
     if (g->run->code == 0) {
@@ -445,11 +454,11 @@ static bool answer(struct oc_resp_conn *c, struct group *g, const struct oc_resp
     } else if (t->step == g->last_reader) {
         drop_value(g->run);
     }
-    return true;
+    return OC_RESP_SERVED;
 }
 
-enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_args args,
-                                          bool last) {
+enum oc_resp_outcome oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_args args,
+                                         bool last) {
     struct oc_resp_transaction *t = &c->transaction;
     size_t at = (size_t)(args.p - t->queue.data);
 
@@ -457,8 +466,8 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
         t->step++;
     }
     if (t->step == step_count(t) || step_at(t, t->step)->at != at ||
-        step_at(t, t->step)->group >= DISSOLVED) {
-        return OC_RESP_UNGROUPED;
+        !has_group(step_at(t, t->step))) {
+        return OC_RESP_PASSED;
     }
     run_ahead(c, group_at(t, step_at(t, t->step)->group)->place); /* which may move the groups */
     struct group *g = group_at(t, step_at(t, t->step)->group);
@@ -466,16 +475,16 @@ enum oc_resp_grouping oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp
 
     if (!c->yielded && !c->out.failed && g->run == NULL && !is_busy(c) && is_blocked(c)) {
         dissolve(c, g);
-        return OC_RESP_UNGROUPED;
+        return OC_RESP_PASSED;
     }
     if (c->yielded || g->run == NULL || g->run->code == OC_AGAIN) {
-        return OC_RESP_GROUP_WAITS;
+        return OC_RESP_WAITS;
     }
     if (is_impossible(g->run)) {
         dissolve(c, g);
-        return OC_RESP_UNGROUPED;
+        return OC_RESP_PASSED;
     }
-    return answer(c, g, &asked, last) ? OC_RESP_GROUP_ANSWERED : OC_RESP_GROUP_WAITS;
+    return answer(c, g, &asked, last);
 }
 
 /* ---- the end ---- */

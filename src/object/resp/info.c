@@ -1,6 +1,7 @@
 /* INFO, CLUSTER INFO, COMMAND and CONFIG GET: what clients and tools ask about the server. */
 #include <inttypes.h>
 
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 #include "server/build_info.h"
 
@@ -22,9 +23,12 @@ static bool is_wanted(struct oc_resp_args args, struct oc_span section) {
 
 /* Appends a section if it was asked for. All of them together fit in INFO_MAX. */
 #define SECTION(name, format, ...)                                                                 \
-    (void)(is_wanted(args, OC_SPAN_LIT(name)) &&                                                   \
-           oc_buf_printf(text, "%s# " name "\r\n" format, text->len > 0 ? "\r\n" : "",             \
-                         ##__VA_ARGS__))
+    do {                                                                                           \
+        if (is_wanted(args, OC_SPAN_LIT(name))) {                                                  \
+            (void)oc_buf_printf(text, "%s# " name "\r\n" format, text->len > 0 ? "\r\n" : "",      \
+                                ##__VA_ARGS__);                                                    \
+        }                                                                                          \
+    } while (0)
 
 static void write_identity(const struct oc_resp_conn *c, struct oc_resp_args args,
                            struct oc_buf *text) {
@@ -62,10 +66,10 @@ static void write_figures(const struct oc_resp_conn *c, struct oc_resp_args args
             oc_metrics_value(m, OC_SVC_X_misses, 0), store.expired, store.evicted);
     /* Every marker expires. Parsers need all three fields; an avg_ttl of 0 means unknown. */
     SECTION("Keyspace", "db0:keys=%" PRIu64 ",expires=%" PRIu64 ",avg_ttl=0\r\n", store.keys,
-            store.with_expiry > store.markers ? store.with_expiry - store.markers : 0);
+            oc_excess(store.with_expiry, store.markers));
 }
 
-bool oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_resp_out *out = oc_resp_reply(c);
     struct oc_buf text;
 
@@ -83,50 +87,57 @@ bool oc_resp_info(struct oc_resp_conn *c, struct oc_resp_args args) {
         oc_resp_put_bulk(out, oc_buf_span(&text));
     }
     oc_buf_done(&text);
-    return true;
+    return OC_RESP_SERVED;
 }
 
 /* ---- CLUSTER INFO ---- */
 
 /* redis_exporter finds "cluster_enabled:1" in our own field of INFO, and then needs a reply. Other
  * clients get Valkey's error, since they may take any success as the sign of a Redis Cluster. */
-bool oc_resp_cluster(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_cluster(struct oc_resp_conn *c, struct oc_resp_args args) {
     bool is_exporter = c->name != NULL && strcmp(c->name, "redis_exporter") == 0;
 
     if (!is_exporter || args.left != 1 || !oc_resp_is(oc_resp_next(&args), "info")) {
         return oc_resp_refuse(c, "ERR This instance has cluster support disabled");
     }
     oc_resp_put_bulk(oc_resp_reply(c), OC_SPAN_EMPTY);
-    return true;
+    return OC_RESP_SERVED;
 }
 
 /* ---- COMMAND ---- */
 
 /* Name, arity, flags, first key, last key, and the step between keys. */
 static void put_description(struct oc_resp_out *out, enum oc_resp_command command) {
-    bool keyed = command < OC_RESP_SCAN;
+    static const struct {
+        int first, last, step;
+    } positions[] = {
+        [OC_RESP_KEYS_NONE] = {0, 0, 0},
+        [OC_RESP_KEYS_FIRST] = {1, 1, 1},
+        [OC_RESP_KEYS_ALL] = {1, -1, 1},
+        [OC_RESP_KEYS_PAIRS] = {1, -1, 2},
+    };
     int arity = oc_resp_command_arity(command);
-    unsigned step = oc_resp_command_step(command);
+    enum oc_resp_key_layout keys = oc_resp_command_keys(command);
 
     oc_resp_put_number(out, '*', 6);
     oc_resp_put_bulk(out, oc_span_str(oc_resp_command_name(command)));
     oc_resp_put_number(out, ':', arity);
     oc_resp_put_number(out, '*', 0);
-    oc_resp_put_number(out, ':', keyed);
-    oc_resp_put_number(out, ':', step > 0 ? -1 : keyed);
-    oc_resp_put_number(out, ':', step > 0 ? step : keyed);
+    oc_resp_put_number(out, ':', positions[keys].first);
+    oc_resp_put_number(out, ':', positions[keys].last);
+    oc_resp_put_number(out, ':', positions[keys].step);
 }
 
-bool oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
-    if (!oc_resp_check_subcommand(c, args)) {
-        return true;
+enum oc_resp_outcome oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (oc_resp_check_subcommand(c, args) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     bool describe = args.left == 0;
     struct oc_span what = oc_resp_next(&args);
 
     if (oc_resp_is(what, "count")) {
         oc_resp_put_number(oc_resp_reply(c), ':', OC_RESP_UNKNOWN);
-        return true;
+        return OC_RESP_SERVED;
     }
     struct oc_resp_out *out = oc_resp_reply(c);
 
@@ -138,19 +149,19 @@ bool oc_resp_command(struct oc_resp_conn *c, struct oc_resp_args args) {
             oc_resp_put_bulk(out, oc_span_str(oc_resp_command_name(command)));
         }
     }
-    return true;
+    return OC_RESP_SERVED;
 }
 
 /* ---- CONFIG GET ---- */
 
-bool oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
     static const char *const settings[][2] = {
         {"save", ""}, {"appendonly", "yes"}, {"databases", "16"}};
     bool wanted[OC_ARRAY_LEN(settings)] = {0};
     unsigned count = 0;
 
-    if (!oc_resp_check_subcommand(c, args)) {
-        return true;
+    if (oc_resp_check_subcommand(c, args) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     (void)oc_resp_next(&args); /* GET */
     while (args.left > 0) {
@@ -172,5 +183,5 @@ bool oc_resp_config(struct oc_resp_conn *c, struct oc_resp_args args) {
             oc_resp_put_bulk(out, oc_span_str(settings[i][1]));
         }
     }
-    return true;
+    return OC_RESP_SERVED;
 }

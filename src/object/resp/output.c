@@ -3,6 +3,7 @@
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/text.h"
 
 #define COPY_MAX    16384u /* so that a short value does not keep a pooled buffer */
@@ -43,13 +44,21 @@ static bool resize(struct oc_resp_out *o, size_t cap) {
 }
 
 static bool grow(struct oc_resp_out *o, size_t len) {
-    /* Capacity is charged, so a large buffer has little to spare. */
-    size_t step = o->cap < KEPT_BYTES ? o->cap : o->cap / 4;
-    size_t cap = o->cap == 0 ? FIRST_BYTES : o->cap + step;
-    bool grown = resize(o, cap < o->used + len ? o->used + len + NUMBER_MAX : cap);
+    size_t cap = 2 * o->cap;
 
-    o->failed = o->failed || !grown;
-    return grown;
+    if (o->cap == 0) {
+        cap = FIRST_BYTES;
+    } else if (o->cap >= KEPT_BYTES) {
+        cap = o->cap + o->cap / 4; /* capacity is charged, so a large buffer has little to spare */
+    }
+    if (cap < o->used + len) {
+        cap = o->used + len + NUMBER_MAX;
+    }
+    if (!resize(o, cap)) {
+        o->failed = true;
+        return false;
+    }
+    return true;
 }
 
 static inline bool reserve(struct oc_resp_out *o, size_t len) {
@@ -138,7 +147,11 @@ void oc_resp_put_null(struct oc_resp_out *o, bool resp3) {
 }
 
 void oc_resp_put_map(struct oc_resp_out *o, bool resp3, unsigned pairs) {
-    oc_resp_put_number(o, resp3 ? '%' : '*', resp3 ? pairs : 2 * (int64_t)pairs);
+    if (resp3) {
+        oc_resp_put_number(o, '%', pairs);
+    } else {
+        oc_resp_put_number(o, '*', 2 * (int64_t)pairs);
+    }
 }
 
 void oc_resp_put_error(struct oc_resp_out *o, struct oc_span text) {
@@ -146,8 +159,13 @@ void oc_resp_put_error(struct oc_resp_out *o, struct oc_span text) {
     for (size_t at = 0; at < text.len;) {
         size_t n = oc_text_printable(text.p + at, text.len - at);
 
-        oc_resp_put_bytes(o, n > 0 ? oc_span(text.p + at, n) : OC_SPAN_LIT(" "));
-        at += n > 0 ? n : 1;
+        if (n > 0) {
+            oc_resp_put_bytes(o, oc_span(text.p + at, n));
+            at += n;
+        } else {
+            oc_resp_put(o, " ");
+            at++;
+        }
     }
     oc_resp_put(o, "\r\n");
 }
@@ -209,7 +227,7 @@ static void compact(struct oc_resp_out *o) {
         }
         o->sent = 0;
         if (o->cap > KEPT_BYTES) { /* if it fails, it stays charged */
-            (void)resize(o, o->used > KEPT_BYTES ? o->used : KEPT_BYTES);
+            (void)resize(o, oc_max(o->used, KEPT_BYTES));
         }
     }
 }

@@ -1,4 +1,5 @@
 /* GET, MGET and GETRANGE, and the commands that read only a key's metadata. */
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 
 /* What the gets of a connection may have read before their turn, judging by the last value. */
@@ -11,8 +12,7 @@
 
 static void adapt_window(struct oc_resp_conn *c, uint64_t len) {
     if (len > WINDOW_BYTES / OC_RESP_READS_MAX && len > WINDOW_BYTES / c->get_window) {
-        c->get_window =
-            WINDOW_BYTES / len > WINDOW_MIN ? (unsigned)(WINDOW_BYTES / len) : WINDOW_MIN;
+        c->get_window = (unsigned)oc_max(WINDOW_BYTES / len, WINDOW_MIN);
     } else if (c->get_window < OC_RESP_READS_MAX) {
         c->get_window++;
     }
@@ -26,7 +26,10 @@ static void value_found(struct oc_op *op, const struct oc_op_value *value) {
     oc_resp_watch_saw(rq, value->version);
     if (value->unsized) {
         rq->unsized = true;
-        rq->left = rq->start == 0 && rq->end == 0 ? 1 : UINT64_MAX;
+        rq->left = UINT64_MAX;
+        if (rq->start == 0 && rq->end == 0) {
+            rq->left = 1; /* want_of has had to ask for two bytes */
+        }
         return;
     }
     if (rq->command == OC_RESP_GETRANGE) {
@@ -44,7 +47,7 @@ static bool value_data(struct oc_op *op, const struct oc_op_data *data) {
     for (unsigned i = 0; i < data->count; i++) {
         struct oc_slice slice = data->slices[i];
 
-        slice.len = slice.len < rq->left ? slice.len : (size_t)rq->left;
+        slice.len = oc_min(slice.len, rq->left);
         rq->left -= slice.len;
         oc_resp_put_slice(out, slice);
         if (rq->unsized && out->len > UNSIZED_MAX) {
@@ -125,33 +128,39 @@ static struct oc_resp_request *get_new(struct oc_resp_conn *c, struct oc_span ke
     return rq;
 }
 
-static bool start_get(struct oc_resp_conn *c, struct oc_span key, bool last) {
+static enum oc_resp_outcome start_get(struct oc_resp_conn *c, struct oc_span key, bool last) {
     static const struct oc_op_read whole;
     struct oc_resp_request *rq = get_new(c, key);
 
-    if (rq != NULL) {
-        rq->last = last;
-        c->svc->ops->get(&rq->op, key, &whole);
+    if (rq == NULL) {
+        return OC_RESP_WAITS;
     }
-    return rq != NULL;
+    rq->last = last;
+    c->svc->ops->get(&rq->op, key, &whole);
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_get(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_get(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span key = oc_resp_next(&args);
 
-    return !oc_resp_take_key(c, &key) || start_get(c, key, true);
+    if (oc_resp_take_key(c, &key) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    return start_get(c, key, true);
 }
 
-static bool start_element(struct oc_resp_conn *c, struct oc_resp_args *args) {
+static enum oc_resp_outcome start_element(struct oc_resp_conn *c, struct oc_resp_args *args) {
     struct oc_span key = oc_resp_name(c, oc_resp_next(args));
 
     return start_get(c, key, args->left == 0);
 }
 
-bool oc_resp_mget(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_mget(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (!c->checked) {
-        if (!oc_resp_check_keys(c, args)) {
-            return true;
+        enum oc_resp_outcome outcome = oc_resp_check_keys(c, args);
+
+        if (outcome != OC_RESP_PASSED) {
+            return outcome;
         }
         oc_resp_put_number(oc_resp_reply(c), '*', args.left);
     }
@@ -163,11 +172,16 @@ static struct oc_svc_want want_of(int64_t start, int64_t end) {
     if (start < 0) {
         return (struct oc_svc_want){.kind = OC_SVC_WANT_SUFFIX, .first = 0 - (uint64_t)start};
     }
-    /* Here an end of 0 would mean the end of the value. */
-    return (struct oc_svc_want){.start = start, .end = end < 0 ? 0 : end > 0 ? end : 1};
+    /* In the result, an end of 0 means the end of the value. */
+    if (end < 0) {
+        end = 0;
+    } else if (end == 0) {
+        end = 1;
+    }
+    return (struct oc_svc_want){.start = start, .end = end};
 }
 
-bool oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span key = oc_resp_next(&args);
     int64_t start, end;
 
@@ -175,17 +189,18 @@ bool oc_resp_getrange(struct oc_resp_conn *c, struct oc_resp_args args) {
         !oc_number_parse_integer(oc_resp_next(&args), &end)) {
         return oc_resp_refuse(c, OC_RESP_NOT_INTEGER);
     }
-    if (!oc_resp_take_key(c, &key)) {
-        return true;
+    if (oc_resp_take_key(c, &key) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     struct oc_resp_request *rq = get_new(c, key);
 
-    if (rq != NULL) {
-        rq->start = start;
-        rq->end = end;
-        c->svc->ops->get(&rq->op, key, &(struct oc_op_read){.want = want_of(start, end)});
+    if (rq == NULL) {
+        return OC_RESP_WAITS;
     }
-    return rq != NULL;
+    rq->start = start;
+    rq->end = end;
+    c->svc->ops->get(&rq->op, key, &(struct oc_op_read){.want = want_of(start, end)});
+    return OC_RESP_SERVED;
 }
 
 /* ---- EXISTS, TOUCH, STRLEN, TYPE, and TTL and its variants ---- */
@@ -218,20 +233,26 @@ static void stat_end(struct oc_op *op, const struct oc_op_result *result) {
     }
 }
 
-static bool start_stat(struct oc_resp_conn *c, struct oc_resp_args *args) {
+static enum oc_resp_outcome start_stat(struct oc_resp_conn *c, struct oc_resp_args *args) {
     static const struct oc_op_sink sink = {.found = stat_found, .end = stat_end};
     static const struct oc_op_read stat = {.stat = true};
     enum oc_resp_reply reply = c->command == OC_RESP_TYPE ? OC_RESP_REPLY_BYTES : OC_RESP_REPLY_SUM;
     struct oc_span key = oc_resp_name(c, oc_resp_next(args));
     struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, key, OC_RESP_READ);
 
-    if (rq != NULL) {
-        rq->last = args->left == 0;
-        c->svc->ops->get(&rq->op, key, &stat);
+    if (rq == NULL) {
+        return OC_RESP_WAITS;
     }
-    return rq != NULL;
+    rq->last = args->left == 0;
+    c->svc->ops->get(&rq->op, key, &stat);
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_stat(struct oc_resp_conn *c, struct oc_resp_args args) {
-    return !oc_resp_check_keys(c, args) || oc_resp_each_key(c, args, start_stat);
+enum oc_resp_outcome oc_resp_stat(struct oc_resp_conn *c, struct oc_resp_args args) {
+    enum oc_resp_outcome outcome = oc_resp_check_keys(c, args);
+
+    if (outcome != OC_RESP_PASSED) {
+        return outcome;
+    }
+    return oc_resp_each_key(c, args, start_stat);
 }

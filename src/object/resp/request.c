@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/hash.h"
 #include "object/resp/conn.h"
 
@@ -50,7 +51,11 @@ struct oc_resp_request *oc_resp_request_new(struct oc_resp_conn *c, enum oc_resp
     rq->resp3 = c->resp3;
     rq->began_ns = c->active_ns;
     oc_resp_request_again(rq, sink);
-    *(c->first == NULL ? &c->first : &c->last->next) = rq;
+    if (c->first == NULL) {
+        c->first = rq;
+    } else {
+        c->last->next = rq;
+    }
     c->last = rq;
     c->depth++;
     return rq;
@@ -61,7 +66,9 @@ static void release_key(struct oc_resp_request *rq) {
 
     if (rq->access != OC_RESP_NO_KEY) {
         c->in_use[rq->hash % OC_RESP_BUCKETS]--;
-        c->writes -= rq->access == OC_RESP_WRITE;
+        if (rq->access == OC_RESP_WRITE) {
+            c->writes--;
+        }
         c->write_bytes -= rq->weight;
         rq->access = OC_RESP_NO_KEY;
     }
@@ -107,14 +114,19 @@ struct oc_resp_request *oc_resp_request_for(struct oc_resp_conn *c, enum oc_resp
     rq->hash = hash;
     rq->access = access;
     c->in_use[hash % OC_RESP_BUCKETS]++;
-    c->writes += access == OC_RESP_WRITE;
+    if (access == OC_RESP_WRITE) {
+        c->writes++;
+    }
     return rq;
 }
 
 bool oc_resp_keep_key(struct oc_resp_request *rq, struct oc_span key) {
     uint8_t *copy = rq->short_key;
 
-    if (key.len > sizeof rq->short_key && (copy = malloc(key.len)) == NULL) {
+    if (key.len > sizeof rq->short_key) {
+        copy = malloc(key.len);
+    }
+    if (copy == NULL) {
         oc_resp_fail_text(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
         return false;
     }
@@ -153,7 +165,10 @@ void *oc_resp_task_alone(struct oc_resp_conn *c, enum oc_resp_reply reply, size_
     struct oc_resp_request *rq = oc_resp_request_new(c, reply, NULL);
 
     c->barrier = rq;
-    return rq != NULL ? oc_resp_task_new(rq, size, extra) : NULL;
+    if (rq == NULL) {
+        return NULL;
+    }
+    return oc_resp_task_new(rq, size, extra);
 }
 
 void oc_resp_task_later(struct oc_resp_task *task, void (*step)(struct oc_resp_task *task),
@@ -179,7 +194,9 @@ static void request_free(struct oc_resp_request *rq) {
     struct oc_resp_conn *c = rq->conn;
 
     c->depth--;
-    c->gets -= rq->is_get;
+    if (rq->is_get) {
+        c->gets--;
+    }
     if (rq->task != NULL) {
         oc_timer_done(&rq->task->timer);
         oc_buf_done(&rq->task->after);
@@ -188,7 +205,7 @@ static void request_free(struct oc_resp_request *rq) {
     oc_pool_put(&c->w->requests, rq);
 }
 
-#define METHOD_ROW(id, name, arity) {.path = "/resp/" #id},
+#define METHOD_ROW(id, name, arity, keys) {.path = "/resp/" #id},
 
 static void observe(const struct oc_resp_request *rq, int code) {
     static const struct oc_method methods[] = {OC_RESP_COMMANDS(METHOD_ROW)};
@@ -209,12 +226,16 @@ static void observe(const struct oc_resp_request *rq, int code) {
 /* Adds the first request, which is done, to the reply of its command. */
 static void add_to_reply(struct oc_resp_conn *c, struct oc_resp_request *rq) {
     if (rq->out.cap > 0 || rq->out.refs_cap > 0 || rq->out.failed) {
-        if (rq->reply == OC_RESP_REPLY_BYTES || c->code == 0) {
-            oc_resp_out_move(rq->reply == OC_RESP_REPLY_BYTES ? &c->out : &c->error, &rq->out);
+        if (rq->reply == OC_RESP_REPLY_BYTES) {
+            oc_resp_out_move(&c->out, &rq->out);
+        } else if (c->code == 0) { /* the command's first error is its reply */
+            oc_resp_out_move(&c->error, &rq->out);
         }
         oc_resp_out_done(&rq->out);
     }
-    c->code = c->code != 0 ? c->code : rq->code;
+    if (c->code == 0) {
+        c->code = rq->code;
+    }
     c->sum += rq->number;
     if (!rq->last) {
         return;
@@ -260,7 +281,7 @@ void oc_resp_done(struct oc_resp_request *rq, int64_t number) {
 
 void oc_resp_format_failure(char dst[OC_RESP_ERROR_BYTES], const char *prefix,
                             const struct oc_op_result *result) {
-    int shown = result->text.len < 400 ? (int)result->text.len : 400;
+    int shown = (int)oc_min(result->text.len, 400);
     const char *text = shown > 0 ? (const char *)result->text.p : "";
 
     if (result->code == OC_E_PERMISSION) {
@@ -290,8 +311,10 @@ void oc_resp_fail_text(struct oc_resp_request *rq, int code, const char *text) {
 }
 
 struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c) {
-    struct oc_resp_request *rq =
-        c->first == NULL ? NULL : oc_resp_request_new(c, OC_RESP_REPLY_BYTES, NULL);
+    if (c->first == NULL) {
+        return &c->out;
+    }
+    struct oc_resp_request *rq = oc_resp_request_new(c, OC_RESP_REPLY_BYTES, NULL);
 
     if (rq == NULL) {
         return &c->out;
@@ -301,7 +324,7 @@ struct oc_resp_out *oc_resp_reply(struct oc_resp_conn *c) {
     return &rq->out;
 }
 
-bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
+enum oc_resp_outcome oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
     char line[OC_RESP_ERROR_BYTES];
     va_list args;
 
@@ -310,7 +333,7 @@ bool oc_resp_refuse(struct oc_resp_conn *c, const char *format, ...) {
     va_end(args);
     oc_resp_put_error(oc_resp_reply(c), oc_span_str(line));
     oc_svc_count(c->svc, OC_SVC_X_resp_errors, 1);
-    return true;
+    return OC_RESP_REFUSED;
 }
 
 uint64_t oc_resp_request_bytes(const struct oc_resp_conn *c) {
@@ -318,7 +341,9 @@ uint64_t oc_resp_request_bytes(const struct oc_resp_conn *c) {
 
     for (const struct oc_resp_request *rq = c->first; rq != NULL; rq = rq->next) {
         bytes += sizeof *rq + oc_resp_out_bytes(&rq->out) + rq->key.len;
-        bytes += rq->task != NULL ? rq->task->bytes + rq->task->after.cap : 0;
+        if (rq->task != NULL) {
+            bytes += rq->task->bytes + rq->task->after.cap;
+        }
     }
     return bytes;
 }

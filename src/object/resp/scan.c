@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/parse.h"
 #include "core/codec/cache_pb.h"
 #include "core/route/list_merge.h"
@@ -41,7 +42,9 @@ struct scan_task {
 
 bool oc_resp_list_from(struct oc_resp_task *task, struct oc_span name) {
     task->after.len = 0;
-    task->rq->conn->out.failed |= oc_buf_append(&task->after, name.p, name.len) != 0;
+    if (oc_buf_append(&task->after, name.p, name.len) != 0) {
+        task->rq->conn->out.failed = true;
+    }
     return !task->rq->conn->out.failed;
 }
 
@@ -59,12 +62,15 @@ bool oc_resp_list_page(struct oc_resp_task *task, const struct oc_op_page *page,
             each(arg, name);
             last = name;
         }
-        token = r.continuation_token.len > 0 ? r.continuation_token : token;
+        if (r.continuation_token.len > 0) {
+            token = r.continuation_token;
+        }
     }
     if (last.len == 0 && token.len > 0) { /* only a cluster's page is empty before the end */
         room = malloc(token.len + 4);
-        task->rq->conn->out.failed |=
-            room == NULL || oc_list_token(token, prefix, room, &last) != 0;
+        if (room == NULL || oc_list_token(token, prefix, room, &last) != 0) {
+            task->rq->conn->out.failed = true;
+        }
     }
     if (task->rq->conn->db == 0 && oc_span_starts_with(last, OC_SPAN_LIT(OC_RESP_OTHERS))) {
         last = OC_SPAN_LIT(OC_RESP_PAST_OTHERS);
@@ -125,7 +131,9 @@ static void put_cursor(struct oc_resp_conn *c, const struct scan_task *scan) {
     if (scan->more) {
         next = oc_resp_cursors_next(cursors, c->login != NULL ? c->login->grant.token_id : 0,
                                     scan->options.cursor, oc_buf_span(&scan->task.after));
-        c->out.failed |= next == 0;
+        if (next == 0) {
+            c->out.failed = true;
+        }
     } else {
         oc_resp_cursors_end(cursors, scan->options.cursor);
     }
@@ -161,7 +169,7 @@ static void scan_end(struct oc_op *op, const struct oc_op_result *result) {
 static void ask(struct oc_resp_task *task) {
     static const struct oc_op_sink sink = {.page = scan_page, .end = scan_end};
     struct scan_task *scan = (struct scan_task *)task;
-    int64_t count = scan->options.count < OC_OP_KEYS_MAX ? scan->options.count : OC_OP_KEYS_MAX;
+    uint64_t count = oc_min((uint64_t)scan->options.count, OC_OP_KEYS_MAX);
 
     scan->more = false;
     scan->incomplete[0] = '\0';
@@ -173,31 +181,29 @@ static void ask(struct oc_resp_task *task) {
                                                         .page_bytes = PAGE_BYTES});
 }
 
-/* False: the command was refused. */
-static bool check_pattern(struct oc_resp_conn *c, struct oc_span pattern,
-                          struct oc_span *ret_prefix) {
+static enum oc_resp_outcome check_pattern(struct oc_resp_conn *c, struct oc_span pattern,
+                                          struct oc_span *ret_prefix) {
     if (pattern.len > OC_KEY_MAX) {
-        (void)oc_resp_refuse(c, TOO_LONG); /* always true */
-        return false;
+        return oc_resp_refuse(c, TOO_LONG);
     }
     *ret_prefix = oc_span(c->w->key_room, oc_resp_glob_prefix(pattern, c->w->key_room));
     if (pattern.len - ret_prefix->len > OC_RESP_GLOB_MAX) {
-        return !oc_resp_refuse(c, TOO_LONG);
+        return oc_resp_refuse(c, TOO_LONG);
     }
     return oc_resp_check_prefix(c, *ret_prefix);
 }
 
-static bool start_scan(struct oc_resp_conn *c, const struct options *o) {
-    struct oc_span prefix;
+static enum oc_resp_outcome start_scan(struct oc_resp_conn *c, const struct options *o) {
+    struct oc_span prefix = OC_SPAN_LIT("");
 
-    if (!check_pattern(c, o->pattern, &prefix)) {
-        return true;
+    if (check_pattern(c, o->pattern, &prefix) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     struct scan_task *scan =
         oc_resp_task_alone(c, OC_RESP_REPLY_BYTES, sizeof *scan, 2 * o->pattern.len);
 
     if (scan == NULL) {
-        return true;
+        return OC_RESP_SERVED;
     }
     scan->options = *o;
     if (o->pattern.len > 0) {
@@ -212,7 +218,7 @@ static bool start_scan(struct oc_resp_conn *c, const struct options *o) {
     } else {
         ask(&scan->task);
     }
-    return true;
+    return OC_RESP_SERVED;
 }
 
 /* Returns an error, or NULL. */
@@ -236,29 +242,40 @@ static const char *parse_options(struct oc_resp_args args, struct options *ret) 
             return OC_RESP_NOT_INTEGER;
         }
     }
-    return args.left > 0 || ret->count < 1 ? OC_RESP_SYNTAX : NULL;
+    if (args.left > 0 || ret->count < 1) {
+        return OC_RESP_SYNTAX;
+    }
+    return NULL;
 }
 
-bool oc_resp_check_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_check_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span prefix;
     struct options o;
 
-    if (c->command == OC_RESP_SCAN) { /* Valkey reports a bad option only when the command runs */
-        return parse_options(args, &o) != NULL || check_pattern(c, o.pattern, &prefix);
+    if (c->command != OC_RESP_SCAN) {
+        return check_pattern(c, oc_resp_next(&args), &prefix);
     }
-    return check_pattern(c, oc_resp_next(&args), &prefix);
+    if (parse_options(args, &o) != NULL) {
+        return OC_RESP_PASSED; /* Valkey reports a bad option only when the command runs */
+    }
+    return check_pattern(c, o.pattern, &prefix);
 }
 
-bool oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_scan(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct options o;
     const char *error = parse_options(args, &o);
 
-    return error != NULL ? oc_resp_refuse(c, "%s", error) : start_scan(c, &o);
+    if (error != NULL) {
+        return oc_resp_refuse(c, "%s", error);
+    }
+    return start_scan(c, &o);
 }
 
-bool oc_resp_keys(struct oc_resp_conn *c, struct oc_resp_args args) {
-    return c->out.len < OC_RESP_SEND_AHEAD &&
-           start_scan(c,
+enum oc_resp_outcome oc_resp_keys(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (c->out.len >= OC_RESP_SEND_AHEAD) {
+        return OC_RESP_WAITS;
+    }
+    return start_scan(c,
                       &(struct options){.pattern = oc_resp_next(&args), .count = OC_OP_KEYS_MAX});
 }
 
@@ -301,18 +318,20 @@ static void counted_others(struct oc_op *op, const struct oc_op_result *result) 
     }
 }
 
-bool oc_resp_dbsize(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_dbsize(struct oc_resp_conn *c, struct oc_resp_args args) {
     static const struct oc_op_sink others_sink = {.end = counted_others};
-    struct oc_resp_request *rq = oc_resp_check_prefix(c, OC_SPAN_EMPTY)
-                                     ? oc_resp_request_new(c, OC_RESP_REPLY_SUM, NULL)
-                                     : NULL;
 
     (void)args; /* there are none */
+    if (oc_resp_check_prefix(c, OC_SPAN_EMPTY) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    struct oc_resp_request *rq = oc_resp_request_new(c, OC_RESP_REPLY_SUM, NULL);
+
     c->barrier = rq;
     if (rq != NULL && c->db == 0) {
         count(rq, OC_SPAN_LIT(OC_RESP_OTHERS), &others_sink);
     } else if (rq != NULL) {
         count(rq, oc_resp_key_prefix(c->db, OC_SPAN_EMPTY, c->w->name_room), &count_sink);
     }
-    return true;
+    return OC_RESP_SERVED;
 }

@@ -1,6 +1,7 @@
 /* The workers: the hook that serves dirty connections, the deadlines, and the drain. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "object/resp/conn.h"
 
 #define REQUESTS_KEPT 2048u
@@ -119,9 +120,11 @@ static uint64_t tick_ms(const struct oc_resp_config *cfg) {
     uint64_t ms = TICK_MAX_MS;
 
     for (size_t i = 0; i < OC_ARRAY_LEN(limits); i++) {
-        ms = limits[i] != 0 && limits[i] / 4 < ms ? limits[i] / 4 : ms;
+        if (limits[i] != 0) {
+            ms = oc_min(ms, limits[i] / 4);
+        }
     }
-    return ms > TICK_MIN_MS ? ms : TICK_MIN_MS;
+    return oc_max(ms, TICK_MIN_MS);
 }
 
 /* ---- workers ---- */

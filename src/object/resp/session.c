@@ -5,9 +5,9 @@
 
 #define ECHO_PIECE_BYTES ((size_t)128 << 10)
 
-static bool reply_ok(struct oc_resp_conn *c) {
+static enum oc_resp_outcome reply_ok(struct oc_resp_conn *c) {
     oc_resp_put(oc_resp_reply(c), "+OK\r\n");
-    return true;
+    return OC_RESP_SERVED;
 }
 
 /* ---- tokens ---- */
@@ -22,9 +22,13 @@ void oc_resp_logout(struct oc_resp_conn *c) {
 
 void oc_resp_check_login(struct oc_resp_conn *c) {
     struct oc_resp_login *login = c->login;
-    uint64_t generation = login != NULL ? oc_auth_generation(c->svc->cfg.auth) : 0;
 
-    if (login == NULL || login->generation == generation) {
+    if (login == NULL) {
+        return;
+    }
+    uint64_t generation = oc_auth_generation(c->svc->cfg.auth);
+
+    if (login->generation == generation) {
         return;
     }
     struct oc_grant before = login->grant;
@@ -41,64 +45,71 @@ void oc_resp_check_login(struct oc_resp_conn *c) {
     }
 }
 
-/* False: the command was refused, and an earlier login stays. */
-static bool log_in(struct oc_resp_conn *c, struct oc_span token) {
+/* After a refusal, an earlier login stays. */
+static enum oc_resp_outcome log_in(struct oc_resp_conn *c, struct oc_span token) {
     struct oc_auth *auth = c->svc->cfg.auth;
     uint64_t generation = oc_auth_generation(auth);
     struct oc_grant grant;
 
     if (!oc_auth_grant(auth, token, &grant) || token.len > OC_AUTH_TOKEN_MAX) {
-        return !oc_resp_refuse(c, "WRONGPASS invalid username-password pair or user is disabled.");
+        return oc_resp_refuse(c, "WRONGPASS invalid username-password pair or user is disabled.");
     }
     if (!oc_tcp_claim(c->tcp, grant.token_id, grant.token_count)) {
         c->state = OC_RESP_FINISHING;
-        return !oc_resp_refuse(c, "ERR max number of clients reached: " OC_TCP_NO_SHARE);
+        return oc_resp_refuse(c, "ERR max number of clients reached: " OC_TCP_NO_SHARE);
     }
     if (c->holder.count == 0) {
         c->holder = oc_holder(grant.token_id, grant.token_count);
         oc_share_add(&c->w->server->shares, c->holder, c->charged);
     }
-    if (c->login == NULL && (c->login = malloc(sizeof *c->login)) == NULL) {
-        return !oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
+    if (c->login == NULL) {
+        c->login = malloc(sizeof *c->login);
+    }
+    if (c->login == NULL) {
+        return oc_resp_refuse(c, "ERR %s", oc_svc_no_memory);
     }
     c->login->grant = grant;
     c->login->generation = generation;
     c->login->token_len = token.len;
     memcpy(c->login->token, token.p, token.len);
-    return true;
+    return OC_RESP_PASSED;
 }
 
-bool oc_resp_auth(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_auth(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (args.left > 2) {
         return oc_resp_refuse(c, OC_RESP_SYNTAX);
     }
     if (c->svc->cfg.auth == NULL) {
-        return args.left == 2 ? reply_ok(c)
-                              : oc_resp_refuse(c, "ERR AUTH <password> called without any password "
-                                                  "configured: this node has no -auth-token-file");
+        if (args.left == 2) {
+            return reply_ok(c);
+        }
+        return oc_resp_refuse(c, "ERR AUTH <password> called without any password "
+                                 "configured: this node has no -auth-token-file");
     }
     if (args.left == 2) {
         (void)oc_resp_next(&args); /* tokens have no user name */
     }
-    return !log_in(c, oc_resp_next(&args)) || reply_ok(c);
+    if (log_in(c, oc_resp_next(&args)) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    return reply_ok(c);
 }
 
 /* ---- HELLO and CLIENT ---- */
 
-/* False: the command was refused. */
-static bool set_name(struct oc_resp_conn *c, struct oc_span name) {
+static enum oc_resp_outcome set_name(struct oc_resp_conn *c, struct oc_span name) {
     for (size_t i = 0; i < name.len && i < OC_RESP_NAME_MAX; i++) {
         if (name.p[i] <= ' ' || name.p[i] > '~') {
-            return !oc_resp_refuse(
+            return oc_resp_refuse(
                 c, "ERR Client names cannot contain spaces, newlines or special characters.");
         }
     }
     if (name.len > OC_RESP_NAME_MAX) {
-        return !oc_resp_refuse(c, "ERR a client name has at most %u bytes", OC_RESP_NAME_MAX);
+        return oc_resp_refuse(c, "ERR a client name has at most %u bytes", OC_RESP_NAME_MAX);
     }
     free(c->name);
     c->name = name.len > 0 ? strndup((const char *)name.p, name.len) : NULL;
-    return true;
+    return OC_RESP_PASSED;
 }
 
 static void put_pair(struct oc_resp_out *out, const char *name, const char *value) {
@@ -122,7 +133,7 @@ static void reply_hello(struct oc_resp_conn *c) {
     oc_resp_put_number(out, '*', 0);
 }
 
-bool oc_resp_hello(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_hello(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span token = OC_SPAN_EMPTY, name = OC_SPAN_EMPTY;
     int64_t version = c->resp3 ? 3 : 2;
 
@@ -145,23 +156,24 @@ bool oc_resp_hello(struct oc_resp_conn *c, struct oc_resp_args args) {
                                   OC_RESP_QUOTE(option));
         }
     }
-    if (token.p != NULL && c->svc->cfg.auth != NULL && !log_in(c, token)) {
-        return true;
+    if (token.p != NULL && c->svc->cfg.auth != NULL && log_in(c, token) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     if (!oc_resp_authenticated(c)) {
         return oc_resp_refuse(c, "NOAUTH HELLO must be called with the client already "
                                  "authenticated, or as HELLO <proto> AUTH default <token>");
     }
-    if (name.p == NULL || set_name(c, name)) {
-        c->resp3 = version == 3;
-        reply_hello(c);
+    if (name.p != NULL && set_name(c, name) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
-    return true;
+    c->resp3 = version == 3;
+    reply_hello(c);
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
-    if (!oc_resp_check_subcommand(c, args)) {
-        return true;
+enum oc_resp_outcome oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
+    if (oc_resp_check_subcommand(c, args) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     struct oc_span what = oc_resp_next(&args);
 
@@ -169,7 +181,10 @@ bool oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
         return reply_ok(c);
     }
     if (oc_resp_is(what, "setname")) {
-        return !set_name(c, oc_resp_next(&args)) || reply_ok(c);
+        if (set_name(c, oc_resp_next(&args)) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
+        }
+        return reply_ok(c);
     }
     if (oc_resp_is(what, "id")) {
         oc_resp_put_number(oc_resp_reply(c), ':', (int64_t)c->id);
@@ -178,12 +193,12 @@ bool oc_resp_client(struct oc_resp_conn *c, struct oc_resp_args args) {
     } else {
         oc_resp_put_null(oc_resp_reply(c), c->resp3);
     }
-    return true;
+    return OC_RESP_SERVED;
 }
 
 /* ---- the rest ---- */
 
-bool oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
     int64_t index;
 
     if (!oc_number_parse_integer(oc_resp_next(&args), &index)) {
@@ -196,11 +211,11 @@ bool oc_resp_select(struct oc_resp_conn *c, struct oc_resp_args args) {
     return reply_ok(c);
 }
 
-bool oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span text = oc_resp_next(&args);
 
     if (c->first != NULL) { /* it writes to the connection's own queue, piece by piece */
-        return false;
+        return OC_RESP_WAITS;
     }
     if (c->resume_left == 0) {
         oc_resp_put_number(&c->out, '$', (int64_t)text.len);
@@ -209,29 +224,32 @@ bool oc_resp_echo(struct oc_resp_conn *c, struct oc_resp_args args) {
     }
     for (; text.len - c->resume_at > ECHO_PIECE_BYTES; c->resume_at += ECHO_PIECE_BYTES) {
         if (!oc_resp_may_start(c) || oc_resp_must_yield(c)) {
-            return false;
+            return OC_RESP_WAITS;
         }
         oc_resp_put_bytes(&c->out, oc_span_part(text, c->resume_at, ECHO_PIECE_BYTES));
     }
     oc_resp_put_bytes(&c->out, oc_span_part(text, c->resume_at, text.len - c->resume_at));
     oc_resp_put(&c->out, "\r\n");
-    return true;
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_ping(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_ping(struct oc_resp_conn *c, struct oc_resp_args args) {
     bool begun = c->resume_left > 0 || c->transaction.state == OC_RESP_TX_RUNNING;
 
     if (!begun && !c->w->server->cfg.takes_traffic(c->svc)) {
         return oc_resp_refuse(c, "LOADING this node is not ready: /ready/traffic has the reason");
     }
-    if (args.left > 0) {
-        return args.left == 1 ? oc_resp_echo(c, args) : oc_resp_refuse_arity(c);
+    if (args.left > 1) {
+        return oc_resp_refuse_arity(c);
+    }
+    if (args.left == 1) {
+        return oc_resp_echo(c, args);
     }
     oc_resp_put(oc_resp_reply(c), "+PONG\r\n");
-    return true;
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_quit(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_quit(struct oc_resp_conn *c, struct oc_resp_args args) {
     (void)args; /* ignored, as by Redis */
     c->state = OC_RESP_FINISHING;
     return reply_ok(c);

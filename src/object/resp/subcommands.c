@@ -21,34 +21,34 @@ static const struct subcommand subcommands[] = {
     {"exists", OC_RESP_SCRIPT, 1, UINT32_MAX, 0},
 };
 
-static bool check_arguments(struct oc_resp_conn *c, const struct subcommand *sub,
-                            struct oc_resp_args args) {
+static enum oc_resp_outcome check_arguments(struct oc_resp_conn *c, const struct subcommand *sub,
+                                            struct oc_resp_args args) {
     const char *command = oc_resp_command_name(c->command);
     bool loads = sub->command == OC_RESP_SCRIPT && strcmp(sub->name, "load") == 0;
 
     if (args.left < sub->least || args.left > sub->most) {
-        return !oc_resp_refuse(c, "ERR wrong number of arguments for '%s|%s' command", command,
-                               sub->name);
+        return oc_resp_refuse(c, "ERR wrong number of arguments for '%s|%s' command", command,
+                              sub->name);
     }
     while (args.left > 0) {
         struct oc_span arg = oc_resp_next(&args);
 
         if (sub->max_bytes != 0 && arg.len > sub->max_bytes) {
-            return !oc_resp_refuse(c, "ERR an argument of '%s|%s' is too long: at most %u bytes",
-                                   command, sub->name, sub->max_bytes);
+            return oc_resp_refuse(c, "ERR an argument of '%s|%s' is too long: at most %u bytes",
+                                  command, sub->name, sub->max_bytes);
         }
         if (loads && oc_resp_script_find_text(arg) == NULL) {
-            return !oc_resp_refuse(c, OC_RESP_UNKNOWN_SCRIPT);
+            return oc_resp_refuse(c, OC_RESP_UNKNOWN_SCRIPT);
         }
     }
-    return true;
+    return OC_RESP_PASSED;
 }
 
-bool oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args) {
     bool has_subcommands = false;
 
     if (args.left == 0) {
-        return true;
+        return OC_RESP_PASSED;
     }
     struct oc_span name = oc_resp_next(&args);
 
@@ -61,9 +61,11 @@ bool oc_resp_check_subcommand(struct oc_resp_conn *c, struct oc_resp_args args) 
         }
         has_subcommands = true;
     }
+    if (!has_subcommands) {
+        return OC_RESP_PASSED;
+    }
     /* After this error for COMMAND DOCS, valkey-cli uses its own help texts. */
-    return !has_subcommands ||
-           !oc_resp_refuse(c, "%s unknown subcommand '%.*s' of '%s'",
-                           c->command == OC_RESP_SCRIPT ? "UNSUPPORTED" : "ERR",
-                           OC_RESP_QUOTE(name), oc_resp_command_name(c->command));
+    return oc_resp_refuse(c, "%s unknown subcommand '%.*s' of '%s'",
+                          c->command == OC_RESP_SCRIPT ? "UNSUPPORTED" : "ERR", OC_RESP_QUOTE(name),
+                          oc_resp_command_name(c->command));
 }

@@ -1,6 +1,7 @@
 /* MULTI, EXEC and DISCARD. Commands are checked and copied into a queue. EXEC stays at the start of
  * the input while they run, each after the one before has taken effect. Commands that share a key
  * take effect together: see groups.c. */
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 
 #define QUEUE_MAX   ((size_t)64 << 20)
@@ -25,9 +26,9 @@ void oc_resp_transaction_end(struct oc_resp_conn *c) {
 
 /* ---- queueing ---- */
 
-/* Adds the header and makes room for the arguments. False: the command was refused. */
-static bool reserve(struct oc_resp_conn *c, struct oc_resp_args args,
-                    struct oc_resp_args after_name) {
+/* Adds the header and makes room for the arguments. */
+static enum oc_resp_outcome reserve_command(struct oc_resp_conn *c, struct oc_resp_args args,
+                                            struct oc_resp_args after_name) {
     struct oc_resp_transaction *t = &c->transaction;
     struct oc_resp_args end = args;
 
@@ -38,11 +39,11 @@ static bool reserve(struct oc_resp_conn *c, struct oc_resp_args args,
     struct header header = {args.left, (uint32_t)bytes};
 
     if (t->count == OC_RESP_ARGS_MAX || t->queue.len + sizeof header + bytes > QUEUE_MAX) {
-        return !oc_resp_refuse(c, "ERR a transaction has at most 64 MiB and %u commands",
-                               OC_RESP_ARGS_MAX);
+        return oc_resp_refuse(c, "ERR a transaction has at most 64 MiB and %u commands",
+                              OC_RESP_ARGS_MAX);
     }
     if (!oc_resp_conn_reserve(c, &t->queue, sizeof header + bytes)) {
-        return !oc_resp_refuse(c, OC_RESP_NO_MEMORY);
+        return oc_resp_refuse(c, OC_RESP_NO_MEMORY);
     }
     memcpy(t->queue.data + t->queue.len, &header, sizeof header);
     t->at = t->queue.len + sizeof header;
@@ -55,7 +56,7 @@ static bool reserve(struct oc_resp_conn *c, struct oc_resp_args args,
     }
     c->resume_at = 0;
     c->resume_left = 1;
-    return true;
+    return OC_RESP_PASSED;
 }
 
 /* False: it has yielded. */
@@ -63,7 +64,7 @@ static bool copy(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_resp_transaction *t = &c->transaction;
 
     while (t->at < t->queue.len && !oc_resp_must_yield(c)) {
-        size_t n = t->queue.len - t->at < PIECE_BYTES ? t->queue.len - t->at : PIECE_BYTES;
+        size_t n = oc_min(t->queue.len - t->at, PIECE_BYTES);
 
         memcpy(t->queue.data + t->at, args.p + c->resume_at, n);
         t->at += n;
@@ -72,41 +73,50 @@ static bool copy(struct oc_resp_conn *c, struct oc_resp_args args) {
     return t->at == t->queue.len;
 }
 
-/* False: the command was refused. */
-static bool add_step(struct oc_resp_conn *c, struct oc_resp_args args) {
+static enum oc_resp_outcome add_step(struct oc_resp_conn *c, struct oc_resp_args args) {
     uint64_t now_ms = oc_objects_time_ms(c->svc->cfg.objects);
     struct oc_resp_change asked;
     struct oc_error err;
     int rc = oc_resp_change_parse(c->command, args, now_ms, &asked, &err);
 
-    if (rc != 0) { /* as in Valkey, a bad argument is reported when the command runs */
-        return rc == OC_E_INVALID || !oc_resp_refuse(c, "%s", err.msg);
+    if (rc == OC_E_INVALID) { /* as in Valkey, a bad argument is reported when the command runs */
+        return OC_RESP_PASSED;
+    }
+    if (rc != 0) {
+        return oc_resp_refuse(c, "%s", err.msg);
     }
     struct oc_span name = asked.key;
 
-    if (!oc_resp_take_key(c, &name) || !oc_resp_check_value(c, asked.change.value.len)) {
-        return false;
+    if (oc_resp_take_key(c, &name) == OC_RESP_REFUSED ||
+        oc_resp_check_value(c, asked.change.value.len) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     if (c->watch.state != OC_RESP_WATCH_NONE &&
         !oc_resp_is_watched(c, c->transaction.db, asked.key)) {
-        return !oc_resp_refuse(c, OTHER_KEY);
+        return oc_resp_refuse(c, OTHER_KEY);
     }
     rc = oc_resp_groups_add(c, args, &asked);
     if (rc == OC_E_UNIMPLEMENTED) {
-        return !oc_resp_refuse(c, "UNSUPPORTED a transaction cannot use a key that it writes both "
-                                  "before and after SCAN, KEYS or DBSIZE");
+        return oc_resp_refuse(c, "UNSUPPORTED a transaction cannot use a key that it writes both "
+                                 "before and after SCAN, KEYS or DBSIZE");
     }
-    return rc == 0 || !oc_resp_refuse(c, OC_RESP_NO_MEMORY);
+    if (rc != 0) {
+        return oc_resp_refuse(c, OC_RESP_NO_MEMORY);
+    }
+    return OC_RESP_PASSED;
 }
 
-/* False: the command was refused, or it has yielded. */
-static bool add_steps(struct oc_resp_conn *c, struct oc_resp_args args) {
+/* It may wait. */
+static enum oc_resp_outcome add_steps(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_resp_transaction *t = &c->transaction;
     int64_t db;
 
     for (; t->unseen.left > 0; t->unseen = oc_resp_after_key(c->command, t->unseen)) {
-        if (oc_resp_must_yield(c) || !add_step(c, t->unseen)) {
-            return false;
+        if (oc_resp_must_yield(c)) {
+            return OC_RESP_WAITS;
+        }
+        if (add_step(c, t->unseen) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
         }
     }
     if (c->command == OC_RESP_SELECT && oc_number_parse_integer(oc_resp_next(&args), &db) &&
@@ -117,37 +127,62 @@ static bool add_steps(struct oc_resp_conn *c, struct oc_resp_args args) {
         c->command == OC_RESP_SCAN || c->command == OC_RESP_KEYS || c->command == OC_RESP_DBSIZE;
 
     if (!lists && c->command != OC_RESP_FLUSHDB && c->command != OC_RESP_FLUSHALL) {
-        return true;
+        return OC_RESP_PASSED;
     }
     if (c->watch.state != OC_RESP_WATCH_NONE) {
-        return !oc_resp_refuse(c, OTHER_KEY);
+        return oc_resp_refuse(c, OTHER_KEY);
     }
     oc_resp_groups_split(c, lists); /* it must see the commands before it, and none after it */
-    return !lists || oc_resp_check_scan(c, args);
+    if (lists) {
+        return oc_resp_check_scan(c, args);
+    }
+    return OC_RESP_PASSED;
 }
 
-static bool enqueue(struct oc_resp_conn *c, struct oc_resp_args all, struct oc_resp_args args) {
+/* `all` has the command's name, and `args` follow it. It may wait. */
+static enum oc_resp_outcome check_and_copy(struct oc_resp_conn *c, struct oc_resp_args all,
+                                           struct oc_resp_args args) {
+    if (oc_resp_check_subcommand(c, args) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    enum oc_resp_outcome outcome = oc_resp_check_keys(c, args);
+
+    if (outcome != OC_RESP_PASSED) {
+        return outcome;
+    }
+    if (c->transaction.state != OC_RESP_TX_OPEN) {
+        return OC_RESP_PASSED; /* EXEC will be refused, so nothing is kept */
+    }
+    if (c->resume_left == 0 && reserve_command(c, all, args) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    if (!copy(c, all)) {
+        return OC_RESP_WAITS;
+    }
+    return add_steps(c, args);
+}
+
+static enum oc_resp_outcome enqueue(struct oc_resp_conn *c, struct oc_resp_args all,
+                                    struct oc_resp_args args) {
     unsigned selected = c->db;
 
     c->db = c->transaction.db; /* the limit of a key's length depends on it */
-    bool queued = oc_resp_check_subcommand(c, args) && oc_resp_check_keys(c, args);
+    enum oc_resp_outcome outcome = check_and_copy(c, all, args);
 
-    if (queued && c->transaction.state == OC_RESP_TX_OPEN) {
-        queued =
-            (c->resume_left > 0 || reserve(c, all, args)) && copy(c, all) && add_steps(c, args);
-    }
     c->db = selected;
-    if (queued) {
+    if (outcome == OC_RESP_PASSED) {
         oc_resp_put(oc_resp_reply(c), "+QUEUED\r\n");
-    } else if (!c->yielded) {
+        return OC_RESP_SERVED;
+    }
+    if (outcome == OC_RESP_REFUSED) {
         reset(c, OC_RESP_TX_FAILED);
     }
-    return !c->yielded;
+    return outcome;
 }
 
 /* ---- running ---- */
 
-static bool run_queue(struct oc_resp_conn *c) {
+static enum oc_resp_outcome run_queue(struct oc_resp_conn *c) {
     struct oc_resp_transaction *t = &c->transaction;
 
     while (t->at < t->queue.len) {
@@ -158,18 +193,22 @@ static bool run_queue(struct oc_resp_conn *c) {
         /* A node that stops runs different keys concurrently, so that it finishes in time. */
         bool waits = !c->admitted && c->first != NULL && (t->at == 0 || !c->w->draining);
 
-        if (c->state != OC_RESP_OPEN || c->out.failed || waits || oc_resp_must_yield(c) ||
-            !oc_resp_execute(c, (struct oc_resp_args){p + sizeof header, header.count})) {
-            return false;
+        if (c->state != OC_RESP_OPEN || c->out.failed || waits || oc_resp_must_yield(c)) {
+            return OC_RESP_WAITS;
+        }
+        struct oc_resp_args args = {p + sizeof header, header.count};
+
+        if (oc_resp_execute(c, args) == OC_RESP_WAITS) {
+            return OC_RESP_WAITS;
         }
         oc_resp_next_command(c);
         t->at += sizeof header + header.bytes;
     }
     reset(c, OC_RESP_TX_NONE);
-    return true;
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_transact(struct oc_resp_conn *c, struct oc_resp_args all) {
+enum oc_resp_outcome oc_resp_transact(struct oc_resp_conn *c, struct oc_resp_args all) {
     struct oc_resp_args args = all;
     struct oc_span name = oc_resp_next(&args);
 
@@ -177,31 +216,32 @@ bool oc_resp_transact(struct oc_resp_conn *c, struct oc_resp_args all) {
         return run_queue(c);
     }
     if (!c->admitted && !oc_resp_may_start(c)) {
-        return false;
+        return OC_RESP_WAITS;
     }
-    if (!c->admitted && !oc_resp_admit(c, name, all.left)) {
+    if (!c->admitted && oc_resp_admit(c, name, all.left) == OC_RESP_REFUSED) {
         if (c->command == OC_RESP_EXEC) {
             oc_resp_transaction_end(c);
         } else {
             reset(c, OC_RESP_TX_FAILED);
         }
-        return true;
+        return OC_RESP_REFUSED;
     }
     if (c->command == OC_RESP_MULTI) {
         reset(c, OC_RESP_TX_FAILED);
         return oc_resp_refuse(c, "ERR MULTI calls can not be nested");
     }
-    return c->command == OC_RESP_EXEC || c->command == OC_RESP_DISCARD || c->command == OC_RESP_QUIT
-               ? oc_resp_execute(c, all)
-               : enqueue(c, all, args);
+    if (c->command == OC_RESP_EXEC || c->command == OC_RESP_DISCARD || c->command == OC_RESP_QUIT) {
+        return oc_resp_execute(c, all);
+    }
+    return enqueue(c, all, args);
 }
 
-static bool exec(struct oc_resp_conn *c) {
+static enum oc_resp_outcome exec(struct oc_resp_conn *c) {
     const char *error = "";
     int rc = 0;
 
     if (c->watch.state != OC_RESP_WATCH_NONE && c->first != NULL) {
-        return false; /* earlier commands may still change the key */
+        return OC_RESP_WAITS; /* earlier commands may still change the key */
     }
     if (c->watch.state == OC_RESP_WATCH_SET) {
         rc = oc_resp_groups_run_watched(c, &error);
@@ -209,7 +249,7 @@ static bool exec(struct oc_resp_conn *c) {
         rc = OC_E_PRECONDITION;
     }
     if (rc == OC_AGAIN) {
-        return false;
+        return OC_RESP_WAITS;
     }
     if (rc == 0) {
         oc_resp_watch_clear(c);
@@ -219,16 +259,18 @@ static bool exec(struct oc_resp_conn *c) {
         oc_resp_next_command(c);
         return run_queue(c);
     }
+    enum oc_resp_outcome outcome = OC_RESP_SERVED;
+
     if (rc == OC_E_PRECONDITION) {
         oc_resp_put_bytes(oc_resp_reply(c), oc_span_str(c->resp3 ? "_\r\n" : "*-1\r\n"));
     } else {
-        (void)oc_resp_refuse(c, "%s", error); /* always true */
+        outcome = oc_resp_refuse(c, "%s", error);
     }
     oc_resp_transaction_end(c);
-    return true;
+    return outcome;
 }
 
-bool oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
     (void)args; /* there are none */
     if (c->command == OC_RESP_MULTI) {
         reset(c, c->watch.state == OC_RESP_WATCH_REFUSED ? OC_RESP_TX_FAILED : OC_RESP_TX_OPEN);
@@ -244,5 +286,5 @@ bool oc_resp_multi(struct oc_resp_conn *c, struct oc_resp_args args) {
         return exec(c);
     }
     oc_resp_put(oc_resp_reply(c), "+OK\r\n");
-    return true;
+    return OC_RESP_SERVED;
 }

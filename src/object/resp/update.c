@@ -1,4 +1,5 @@
 /* A command whose effect depends on what the key holds, as an update with one change. */
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 
 #define OLD_VALUE_MAX ((uint64_t)16 << 20) /* it is held until the write has succeeded */
@@ -64,7 +65,9 @@ void oc_resp_answer(struct oc_resp_request *rq, const struct oc_resp_change *ask
     switch (asked->form) {
     case OC_RESP_OK_OR_NULL:
     case OC_RESP_ONE_OR_ZERO:
-        number = result.applied;
+        if (result.applied) {
+            number = 1;
+        }
         break;
     case OC_RESP_OK_OR_ZERO:
         oc_resp_put_bytes(out, oc_span_str(result.applied ? "+OK\r\n" : ":0\r\n"));
@@ -194,7 +197,7 @@ static bool copy_part(struct oc_resp_conn *c, struct update_task *cmd, size_t of
                       struct oc_span part) {
     while (c->resume_at < offset + part.len) {
         size_t at = c->resume_at - offset;
-        size_t n = part.len - at < PIECE_BYTES ? part.len - at : PIECE_BYTES;
+        size_t n = oc_min(part.len - at, PIECE_BYTES);
 
         if (oc_resp_must_yield(c)) {
             c->resume_left = 1;
@@ -206,32 +209,38 @@ static bool copy_part(struct oc_resp_conn *c, struct update_task *cmd, size_t of
     return true;
 }
 
-bool oc_resp_update_resume(struct oc_resp_conn *c, const struct oc_change *change) {
+enum oc_resp_outcome oc_resp_update_resume(struct oc_resp_conn *c, const struct oc_change *change) {
     struct update_task *cmd = (struct update_task *)c->last->task;
 
     if (!copy_part(c, cmd, 0, change->equals) ||
         !copy_part(c, cmd, change->equals.len, change->value)) {
-        return false;
+        return OC_RESP_WAITS;
     }
     begin(cmd);
-    return true;
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
-                    const struct oc_resp_change *asked) {
+enum oc_resp_outcome oc_resp_update(struct oc_resp_conn *c, struct oc_span name,
+                                    const struct oc_resp_change *asked) {
     if (asked->change.get && !oc_resp_may_copy_value(c)) {
-        return false;
+        return OC_RESP_WAITS;
     }
     struct oc_resp_request *rq =
         oc_resp_request_for(c, OC_RESP_REPLY_BYTES, NULL, name, OC_RESP_WRITE);
 
-    if (rq != NULL && oc_resp_keep_key(rq, name)) {
-        rq->weight = asked->change.value.len + asked->change.equals.len;
-        c->write_bytes += rq->weight;
-        c->resume_at = 0;
-        return command_new(rq, asked) == NULL || oc_resp_update_resume(c, &asked->change);
+    if (rq == NULL) {
+        return OC_RESP_WAITS;
     }
-    return rq != NULL;
+    if (!oc_resp_keep_key(rq, name)) {
+        return OC_RESP_REFUSED;
+    }
+    rq->weight = asked->change.value.len + asked->change.equals.len;
+    c->write_bytes += rq->weight;
+    c->resume_at = 0;
+    if (command_new(rq, asked) == NULL) {
+        return OC_RESP_REFUSED;
+    }
+    return oc_resp_update_resume(c, &asked->change);
 }
 
 /* ---- a value that was passed on as it arrived ---- */

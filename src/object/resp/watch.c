@@ -32,22 +32,21 @@ static void on_end(struct oc_op *op, const struct oc_op_result *result) {
     }
 }
 
-/* False: the command was refused. */
-static bool keep_name(struct oc_resp_conn *c, struct oc_resp_args args) {
+static enum oc_resp_outcome keep_name(struct oc_resp_conn *c, struct oc_resp_args args) {
     struct oc_span key = oc_resp_next(&args);
 
     if (oc_resp_name(c, key).len == 0) {
-        return !oc_resp_refuse(c, "NOWATCH the key is too long");
+        return oc_resp_refuse(c, "NOWATCH the key is too long");
     }
     struct oc_span name = key;
 
-    if (!oc_resp_take_key(c, &name)) {
-        return false;
+    if (oc_resp_take_key(c, &name) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     if (c->watch.name.len == 0) {
         oc_buf_init(&c->watch.name, OC_KEY_MAX);
         if (oc_buf_append(&c->watch.name, name.p, name.len) != 0) {
-            return !oc_resp_refuse(c, "NOWATCH %s", oc_svc_no_memory);
+            return oc_resp_refuse(c, "NOWATCH %s", oc_svc_no_memory);
         }
     }
     bool one_key = oc_resp_is_watched(c, c->db, key);
@@ -55,28 +54,31 @@ static bool keep_name(struct oc_resp_conn *c, struct oc_resp_args args) {
     while (one_key && args.left > 0) {
         one_key = oc_span_equal(oc_resp_next(&args), key);
     }
-    return one_key || !oc_resp_refuse(c, "UNSUPPORTED a connection can watch only one key, because "
-                                         "nothing is atomic across keys");
+    if (one_key) {
+        return OC_RESP_PASSED;
+    }
+    return oc_resp_refuse(c, "UNSUPPORTED a connection can watch only one key, because "
+                             "nothing is atomic across keys");
 }
 
-bool oc_resp_watch(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_watch(struct oc_resp_conn *c, struct oc_resp_args args) {
     static const struct oc_op_sink sink = {.found = on_found, .end = on_end};
     enum oc_resp_watch_state before = c->watch.state;
 
     if (!oc_resp_may_start(c)) {
-        return false;
+        return OC_RESP_WAITS;
     }
     if (before == OC_RESP_WATCH_REFUSED) { /* no key is watched, and EXEC will fail */
         oc_resp_watch_clear(c);
     }
     c->watch.state = OC_RESP_WATCH_REFUSED;
-    if (!keep_name(c, args)) {
-        return true;
+    if (keep_name(c, args) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     if (before != OC_RESP_WATCH_NONE) {
         c->watch.state = before;
         oc_resp_put(oc_resp_reply(c), "+OK\r\n");
-        return true;
+        return OC_RESP_SERVED;
     }
     struct oc_span name = oc_buf_span(&c->watch.name);
     struct oc_resp_request *rq =
@@ -84,18 +86,18 @@ bool oc_resp_watch(struct oc_resp_conn *c, struct oc_resp_args args) {
 
     if (rq == NULL) { /* memory has just become short */
         oc_resp_watch_clear(c);
-        return false;
+        return OC_RESP_WAITS;
     }
     c->barrier = rq;
     c->watch.hash = rq->hash;
     rq->op.want_version = true;
     c->svc->ops->get(&rq->op, name, &(struct oc_op_read){.stat = true});
-    return true;
+    return OC_RESP_SERVED;
 }
 
-bool oc_resp_unwatch(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_unwatch(struct oc_resp_conn *c, struct oc_resp_args args) {
     (void)args; /* there are none */
     oc_resp_watch_clear(c);
     oc_resp_put(oc_resp_reply(c), "+OK\r\n");
-    return true;
+    return OC_RESP_SERVED;
 }

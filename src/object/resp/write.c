@@ -1,4 +1,5 @@
 /* The commands that write. What needs to read the key first goes on in update.c. */
+#include "base/minmax.h"
 #include "object/resp/commands.h"
 
 #define PIECE_BYTES ((size_t)256 << 10)  /* given to a put at once */
@@ -43,8 +44,10 @@ void oc_resp_write_end(struct oc_op *op, const struct oc_op_result *result) {
         (result->code == OC_E_PRECONDITION && rq->if_absent && rq->conn->watch.version == 0)) {
         oc_resp_watch_saw(rq, OC_VERSION_UNSTORED);
     }
-    if (result->code == 0 || result->code == OC_E_PRECONDITION || result->code == OC_E_NOT_FOUND) {
-        oc_resp_done(rq, result->code == 0);
+    if (result->code == 0) {
+        oc_resp_done(rq, 1);
+    } else if (result->code == OC_E_PRECONDITION || result->code == OC_E_NOT_FOUND) {
+        oc_resp_done(rq, 0);
     } else {
         oc_resp_fail(rq, result);
     }
@@ -58,16 +61,16 @@ static void put_writable(struct oc_op *op) {
 }
 
 /* Makes c->upload, for a value of meta->size_hint bytes. `whole`: the command has arrived and was
- * checked. False: not yet. */
-static bool put_begin(struct oc_resp_conn *c, struct oc_span name, const struct oc_op_meta *meta,
-                      bool whole) {
+ * checked. */
+static enum oc_resp_outcome put_begin(struct oc_resp_conn *c, struct oc_span name,
+                                      const struct oc_op_meta *meta, bool whole) {
     static const struct oc_op_sink sink = {.writable = put_writable, .end = oc_resp_write_end};
     enum oc_resp_reply reply = c->command == OC_RESP_SETNX ? OC_RESP_REPLY_SUM : OC_RESP_REPLY_OK;
     uint64_t len = meta->size_hint;
     struct oc_resp_request *rq = oc_resp_request_for(c, reply, &sink, name, OC_RESP_WRITE);
 
     if (rq == NULL) {
-        return false;
+        return OC_RESP_WAITS;
     }
     rq->if_absent = meta->condition == OC_IF_ABSENT;
     rq->weight = rq->left = len;
@@ -77,7 +80,7 @@ static bool put_begin(struct oc_resp_conn *c, struct oc_span name, const struct 
     if (whole || oc_resp_keep_key(rq, name)) { /* its options may make it an update */
         c->svc->ops->put(&rq->op, name, meta);
     }
-    return true;
+    return OC_RESP_SERVED;
 }
 
 size_t oc_resp_stream_write(struct oc_resp_conn *c, struct oc_span bytes, uint64_t more) {
@@ -88,7 +91,7 @@ size_t oc_resp_stream_write(struct oc_resp_conn *c, struct oc_span bytes, uint64
         return bytes.len;
     }
     while (taken < bytes.len && !rq->paused) {
-        size_t n = bytes.len - taken < PIECE_BYTES ? bytes.len - taken : PIECE_BYTES;
+        size_t n = oc_min(bytes.len - taken, PIECE_BYTES);
         bool go_on =
             oc_op_write(&rq->op, oc_span(bytes.p + taken, n), bytes.len - taken - n + more);
 
@@ -114,13 +117,14 @@ static void put_finish(struct oc_resp_conn *c, const struct oc_op_meta *meta) {
     }
 }
 
-static bool put_whole(struct oc_resp_conn *c, struct oc_span name, const struct oc_change *set,
-                      struct oc_span value, bool last) {
+static enum oc_resp_outcome put_whole(struct oc_resp_conn *c, struct oc_span name,
+                                      const struct oc_change *set, struct oc_span value,
+                                      bool last) {
     struct oc_op_meta meta = meta_of(set);
 
     meta.size_hint = value.len;
-    if (c->upload == NULL && !put_begin(c, name, &meta, true)) {
-        return false;
+    if (c->upload == NULL && put_begin(c, name, &meta, true) == OC_RESP_WAITS) {
+        return OC_RESP_WAITS;
     }
     c->upload->last = last;
     if (c->upload->left == value.len && oc_op_try_store(&c->upload->op, value)) {
@@ -129,26 +133,31 @@ static bool put_whole(struct oc_resp_conn *c, struct oc_span name, const struct 
     size_t left = (size_t)c->upload->left;
 
     if (oc_resp_stream_write(c, oc_span(value.p + value.len - left, left), 0) < left) {
-        return false;
+        return OC_RESP_WAITS;
     }
     put_finish(c, NULL);
-    return true;
+    return OC_RESP_SERVED;
 }
 
 static const struct oc_change plain_set;
 
-static bool start_pair(struct oc_resp_conn *c, struct oc_resp_args *args) {
+static enum oc_resp_outcome start_pair(struct oc_resp_conn *c, struct oc_resp_args *args) {
     struct oc_span name = oc_resp_name(c, oc_resp_next(args));
     struct oc_span value = oc_resp_next(args);
 
     return put_whole(c, name, &plain_set, value, args->left == 0);
 }
 
-bool oc_resp_mset(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_mset(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (args.left % 2 != 0) {
         return oc_resp_refuse_arity(c);
     }
-    return !oc_resp_check_keys(c, args) || oc_resp_each_key(c, args, start_pair);
+    enum oc_resp_outcome outcome = oc_resp_check_keys(c, args);
+
+    if (outcome != OC_RESP_PASSED) {
+        return outcome;
+    }
+    return oc_resp_each_key(c, args, start_pair);
 }
 
 /* ---- a value that is passed on as it arrives ---- */
@@ -168,12 +177,14 @@ bool oc_resp_streams_next(const struct oc_resp_conn *c, const struct oc_resp_fra
          oc_resp_has_room(c, frame->open_len) && oc_resp_value_fits(c, frame->open_len))) {
         return false;
     }
-    return has_ttl_first(command)
-               ? args.left == 2
-               : (command == OC_RESP_SET || command == OC_RESP_SETNX) && args.left == 1;
+    if (has_ttl_first(command)) {
+        return args.left == 2;
+    }
+    return (command == OC_RESP_SET || command == OC_RESP_SETNX) && args.left == 1;
 }
 
-bool oc_resp_stream_begin(struct oc_resp_conn *c, const struct oc_resp_frame *frame) {
+enum oc_resp_outcome oc_resp_stream_begin(struct oc_resp_conn *c,
+                                          const struct oc_resp_frame *frame) {
     struct oc_resp_args args = frame->args;
     struct oc_span name = oc_resp_next(&args);
     struct oc_span key = oc_resp_next(&args);
@@ -182,14 +193,15 @@ bool oc_resp_stream_begin(struct oc_resp_conn *c, const struct oc_resp_frame *fr
 
     if (!c->admitted) {
         if (!oc_resp_may_start(c)) {
-            return false;
+            return OC_RESP_WAITS;
         }
-        if (!oc_resp_admit(c, name, frame->args.left + frame->missing)) {
-            return true;
+        if (oc_resp_admit(c, name, frame->args.left + frame->missing) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
         }
     }
-    if (!oc_resp_take_key(c, &key) || !oc_resp_check_value(c, frame->open_len)) {
-        return true;
+    if (oc_resp_take_key(c, &key) == OC_RESP_REFUSED ||
+        oc_resp_check_value(c, frame->open_len) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     if (oc_resp_change_parse_options(c->command, args, now_ms(c), &set, &err) != 0) {
         return oc_resp_refuse(c, "%s", err.msg);
@@ -259,42 +271,50 @@ static void delete_end(struct oc_op *op, const struct oc_op_result *result) {
     }
 }
 
-static bool start_delete(struct oc_resp_conn *c, struct oc_span key, bool last) {
+static enum oc_resp_outcome start_delete(struct oc_resp_conn *c, struct oc_span key, bool last) {
     static const struct oc_op_sink sink = {.end = delete_end};
     struct oc_resp_request *rq =
         oc_resp_request_for(c, OC_RESP_REPLY_SUM, &sink, key, OC_RESP_WRITE);
 
     if (rq == NULL) {
-        return false;
+        return OC_RESP_WAITS;
     }
     rq->last = last;
     if (!c->svc->cluster || oc_resp_keep_key(rq, key)) {
         c->svc->ops->del(&rq->op, key, &(struct oc_op_meta){.condition = OC_IF_PRESENT});
     }
-    return true;
+    return OC_RESP_SERVED;
 }
 
-static bool start_next_delete(struct oc_resp_conn *c, struct oc_resp_args *args) {
+static enum oc_resp_outcome start_next_delete(struct oc_resp_conn *c, struct oc_resp_args *args) {
     struct oc_span key = oc_resp_name(c, oc_resp_next(args));
 
     return start_delete(c, key, args->left == 0);
 }
 
-bool oc_resp_del(struct oc_resp_conn *c, struct oc_resp_args args) {
-    return !oc_resp_check_keys(c, args) || oc_resp_each_key(c, args, start_next_delete);
+enum oc_resp_outcome oc_resp_del(struct oc_resp_conn *c, struct oc_resp_args args) {
+    enum oc_resp_outcome outcome = oc_resp_check_keys(c, args);
+
+    if (outcome != OC_RESP_PASSED) {
+        return outcome;
+    }
+    return oc_resp_each_key(c, args, start_next_delete);
 }
 
 /* ---- the commands on one key ---- */
 
-bool oc_resp_write(struct oc_resp_conn *c, struct oc_resp_args args) {
+enum oc_resp_outcome oc_resp_write(struct oc_resp_conn *c, struct oc_resp_args args) {
     if (c->command == OC_RESP_SET && args.left == 2) {
         struct oc_span key = oc_resp_next(&args);
 
-        return !oc_resp_take_key(c, &key) ||
-               put_whole(c, key, &plain_set, oc_resp_next(&args), true);
+        if (oc_resp_take_key(c, &key) == OC_RESP_REFUSED) {
+            return OC_RESP_REFUSED;
+        }
+        return put_whole(c, key, &plain_set, oc_resp_next(&args), true);
     }
     /* Once it has begun, its time must not be judged again. */
-    uint64_t at_ms = c->upload != NULL || c->resume_left > 0 ? 0 : now_ms(c);
+    bool begun = c->upload != NULL || c->resume_left > 0;
+    uint64_t at_ms = begun ? 0 : now_ms(c);
     struct oc_resp_change asked;
     const struct oc_change *change = &asked.change;
     struct oc_error err;
@@ -307,8 +327,8 @@ bool oc_resp_write(struct oc_resp_conn *c, struct oc_resp_args args) {
     }
     struct oc_span name = asked.key;
 
-    if (!oc_resp_take_key(c, &name)) {
-        return true;
+    if (oc_resp_take_key(c, &name) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
     }
     if (is_put(change, at_ms)) {
         return put_whole(c, name, change, change->value, true);
@@ -320,5 +340,8 @@ bool oc_resp_write(struct oc_resp_conn *c, struct oc_resp_args args) {
         is_over(change->lifetime, at_ms)) {
         return start_delete(c, name, true);
     }
-    return !oc_resp_check_value(c, change->value.len) || oc_resp_update(c, name, &asked);
+    if (oc_resp_check_value(c, change->value.len) == OC_RESP_REFUSED) {
+        return OC_RESP_REFUSED;
+    }
+    return oc_resp_update(c, name, &asked);
 }
