@@ -201,6 +201,7 @@ double bare_ring(size_t rounds) {
 
 /* ---- TCP ---- */
 
+/* As between managers: no delay, and the kernel's own buffer sizes. */
 static void tcp_pair(int ret[2]) {
     struct sockaddr_in addr = {.sin_family = AF_INET, .sin_addr = {htonl(INADDR_LOOPBACK)}};
     socklen_t len = sizeof addr;

@@ -166,6 +166,19 @@ static double pair_cpu_s(const struct bench *b, size_t pair) {
     return clock_s(b->clocks[2 * pair]) + clock_s(b->clocks[2 * pair + 1]);
 }
 
+/* Six reads of 64 MiB fill both pools of 192 MiB. They also let the kernel size the sockets'
+ * buffers, as the uncounted passes of bare_tcp do. */
+static void warm_up(struct orbitkv_namespace *there, struct orbitkv_namespace *here, size_t count,
+                    const uint8_t *data) {
+    for (int i = 0; i < 6; i++) {
+        struct orbitkv_keys keys = new_keys(count);
+
+        (void)save(there, &keys, data);
+        await_peer(here, &keys);
+        (void)fetch(here, &keys);
+    }
+}
+
 /* Each pair of managers has another transport. All take turns with the ceilings in every round. */
 static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t count, bool tls) {
     static const char *const names[] = {"bare_tcp_1", "bare_tcp_2", "bare_tcp_4", "bare_copy",
@@ -179,6 +192,9 @@ static void bench_peer_blocks(const struct bench *b, size_t block_bytes, size_t 
         ns[i] = open_namespace(b->clients[i], block_bytes);
     }
     fill_random(data, 3 * bytes);
+    for (size_t pair = 0; pair < pairs; pair++) {
+        warm_up(ns[2 * pair], ns[2 * pair + 1], count, data);
+    }
     for (size_t round = 0; round < b->rounds; round++) {
         for (unsigned i = 0; i < 3; i++) {
             times[i][round] = bare_tcp(out, data, bytes, 1u << i, tls);
