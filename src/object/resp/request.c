@@ -125,10 +125,10 @@ bool oc_resp_keep_key(struct oc_resp_request *rq, struct oc_span key) {
 
     if (key.len > sizeof rq->short_key) {
         copy = malloc(key.len);
-    }
-    if (copy == NULL) {
-        oc_resp_fail_text(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
-        return false;
+        if (copy == NULL) {
+            oc_resp_fail_text(rq, OC_E_EXHAUSTED, oc_svc_no_memory);
+            return false;
+        }
     }
     rq->key = oc_span(memcpy(copy, key.p, key.len), key.len);
     return true;
