@@ -6,10 +6,10 @@ from orbitkv._identity.weights import Checksums, UnseenEngine, Weights
 
 
 class Engine:
-    def __init__(self, complete=True):
+    def __init__(self, complete=True, **options):
         self.values, self.complete = b"start", complete
         self.has_kv = self.asleep = False
-        self.weights = Weights(self)
+        self.weights = Weights(self, **options)
 
     def checksums(self):
         return None if self.asleep else Checksums((self.values,), self.complete)
@@ -119,3 +119,29 @@ def test_a_checksum_that_misses_weights_proves_nothing():
     unseen.replaced()
     unseen.verify()
     assert unseen.suffix != b""
+
+
+def test_a_checksum_that_misses_weights_cannot_show_their_return():
+    engine = Engine(complete=False)
+    for values in (b"other", b"start"):
+        engine.values = values
+        engine.weights.touched()
+        assert engine.suffix() != b""
+
+
+def test_a_name_for_the_original_weights_changes_only_vllms_keys():
+    vllm, sglang = Engine(), Engine(renames_original=False)
+    for engine in (vllm, sglang):
+        engine.weights.name("1")
+    assert sglang.suffix() == b""
+    assert sglang.update(b"start", "1") == vllm.suffix() != b""
+
+
+def test_private_keys_are_new_each_time_and_last_until_a_version(b):
+    engine, suffixes = Engine(renames_original=False), {b""}
+    for _ in range(2):
+        engine.weights.make_private()
+        suffixes.add(engine.reset())
+    assert len(suffixes) == 3
+    engine.weights.name("1")
+    assert engine.suffix() == b.update(b"start", "1")

@@ -57,8 +57,12 @@ class Weights:
     Call verify() before the engine loads or computes anything. All calls come from one thread.
     """
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, renames_original: bool = True) -> None:
+        """`renames_original` says whether a version changes the keys of weights that were never
+        updated. Either is safe, but stored keys depend on it: vLLM's change, and SGLang's do not.
+        """
         self._engine = engine
+        self._renames_original = renames_original
         self._state = _State.VERIFIED
         self._checksums = engine.checksums()
         # The latest weights that other engines can have too, and their suffix.
@@ -74,6 +78,15 @@ class Weights:
     def is_verified(self) -> bool:
         """Whether the properties below describe the weights as they are now."""
         return self._state in (_State.VERIFIED, _State.UPDATING)
+
+    @property
+    def is_updating(self) -> bool:
+        return self._state == _State.UPDATING
+
+    @property
+    def is_original(self) -> bool:
+        """Whether the weights have never changed, and the namespace alone names them."""
+        return self.epoch == 0 and self.is_named and self._shared_suffix == b""
 
     @property
     def is_named(self) -> bool:
@@ -112,6 +125,11 @@ class Weights:
         self._version = version
         self.touched()
 
+    def make_private(self) -> None:
+        """Gives up all earlier keys, whatever the checksums say. A version can share again."""
+        self._shared_checksums = None
+        self._secret = os.urandom(16)
+
     def verify(self) -> None:
         """Waits for the workers if a call was reported since the last time."""
         if self.holds_older_kv or not self.is_verified:
@@ -122,15 +140,24 @@ class Weights:
         unproven = self._state == _State.REPLACED and not found.complete
         if found != self._checksums or unproven:
             self.epoch = self._calls
-        if self._version is not None and found.complete:
-            self._shared_checksums = found
-            self._shared_suffix = version_suffix(self._version, found.ranks)
-        elif unproven or self._version is not None:
-            self._shared_checksums = None
+            # Only a complete checksum could show that the shared weights have returned.
+            if unproven or (self._shared_checksums and not self._shared_checksums.complete):
+                self._shared_checksums = None
+        if self._version is not None:
+            self._apply_version(self._version, found)
         self._state, self._checksums = _State.VERIFIED, found
         version, self._version = self._version, None
         if self.suffix != before:
             self._log(version, found)
+
+    def _apply_version(self, version: str, found: Checksums) -> None:
+        if self.is_original and not self._renames_original:
+            return
+        if found.complete:
+            self._shared_checksums = found
+            self._shared_suffix = version_suffix(version, found.ranks)
+        else:
+            self._shared_checksums = None  # Another engine may use this name for other weights.
 
     def _report(self, state: _State) -> None:
         self._calls += 1

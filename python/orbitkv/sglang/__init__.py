@@ -4,6 +4,7 @@
 {"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "class_name": "OrbitKVStorage"}
 """
 
-from ._storage import OrbitKVStorage, install
+from ._internals.hooks import install
+from ._storage import OrbitKVStorage
 
 __all__ = ["OrbitKVStorage", "install"]

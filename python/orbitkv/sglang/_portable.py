@@ -11,7 +11,6 @@ import torch
 from sglang.srt import runtime_context
 from sglang.srt.environ import envs
 
-from .._adapter.frames import from_caller
 from .._adapter.options import Options
 from .._client.cache import Cache
 from .._client.chains import Chain
@@ -26,6 +25,8 @@ from .._portable.engines import (
 from .._portable.format import ENGINES, Form, cells_of, heads_of_rank, refuse, total_kv_heads
 from .._portable.staged_store import StagedStore
 from .._portable.tensors import gather, hold, sample_states
+from ._internals.controller import CallingController
+from ._weights import WEIGHTS
 
 # The axes of K, of V or of MLA's state in each host layout: Page, Head, Layer, Token, Element.
 _AXES = {
@@ -106,10 +107,12 @@ def states_of(pool: Any) -> list[Any]:
 
 
 def _model_runner(mode: str) -> Any:
-    scheduler = from_caller("Scheduler")
-    if scheduler is None:
+    if WEIGHTS.scheduler is None:
         refuse(mode, "a backend that SGLang's scheduler has not started")
-    return scheduler.tp_worker.model_runner
+    runner = WEIGHTS.scheduler.model_runner()
+    if runner is None:
+        refuse(mode, "an SGLang without Scheduler.tp_worker.model_runner", "use SGLang 1.0.1")
+    return runner
 
 
 def _check_supported(mode: str, config: Any, name: str, pool: Any) -> None:
@@ -188,16 +191,16 @@ def _prove_order(kv_layers: Any, pool: Any, states: list[Any], layers: list[Any]
     """SGLang's kernels store a known page and copy it to the host, where it is read as cells."""
     from sglang.srt.mem_cache.memory_pool import KVWriteLoc
 
-    controller, size = from_caller("HiCacheController"), pool.page_size
+    controller, size = CallingController(), pool.page_size
     with (
         _spare_page(pool, size) as slots,
-        _spare_page(controller.mem_pool_device_allocator, size) as tokens,
+        _spare_page(controller.device_allocator, size) as tokens,
     ):
         shape = (len(layers), size, pool.head_num, pool.head_dim)
         keys, values = sample_states(shape, pool.dtype, tokens.device)
         for layer, key, value in zip(layers, keys, values, strict=True):
             kv_layers.layer(layer.layer_id).store(layer, KVWriteLoc(tokens), key, value)
-        _copy_to_host(controller, slots, tokens)
+        controller.copy_to_host(slots, tokens)
         cells = states[0].new_empty(*states[0].shape[1:-1], 2 * pool.head_dim)
         gather(cells, [state[int(slots[0]) // size] for state in states])
     if not all(hold(cells[:, index], keys[index], values[index]) for index in range(len(layers))):
@@ -213,11 +216,3 @@ def _spare_page(allocator: Any, tokens: int) -> Iterator[Any]:
         yield slots
     finally:
         allocator.free(slots)
-
-
-def _copy_to_host(controller: Any, slots: Any, tokens: Any) -> None:
-    from sglang.srt.managers.cache_controller import CacheOperation
-
-    indices = controller._move_write_operation(CacheOperation(slots, tokens, -1))
-    controller.l2_transfer_engine.submit_device_to_host(controller._l2_transfers(*indices))
-    torch.get_device_module(tokens.device).synchronize()

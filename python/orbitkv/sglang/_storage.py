@@ -2,41 +2,30 @@
 
 A model with sliding windows, a recurrent state or an index has several host pools. Each has its own
 namespace, and all use the same page hashes as keys.
-
-SGLang allocates its host pools before it loads a backend. So install(), which SGLang calls as a
-plug-in, makes it allocate registered memory, to and from which the manager copies directly.
 """
 
 from __future__ import annotations
 
 import itertools
 import logging
-import math
-import os
 from collections.abc import Callable, Sequence
-from typing import Any, NoReturn, TypeVar
+from typing import Any, TypeVar
 
-import torch
-from sglang.srt import runtime_context
 from sglang.srt.mem_cache.hicache_storage import (
     HiCacheStorage,
     PoolHitPolicy,
     PoolTransferResult,
-    l3_page_span,
 )
-from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
-from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 from .._adapter.hints import read_hints
-from .._adapter.options import Options
-from .._adapter.store import Store, find, or_else, view_at
-from .._client.cache import Cache
+from .._adapter.store import find, or_else
 from .._client.chains import Chain
-from .._client.errors import Error, RateLimitedLog
-from .._client.layout import Layout, Piece
-from .._portable.format import EXACT, MODES
+from .._client.errors import RateLimitedLog
+from .._portable.format import EXACT
+from ._exact import ExactPool, RegisteredAllocator, refuse
 from ._hints import PageHints
 from ._identity import engine_identity, loaded_files, pool_identity
+from ._options import options_of
 from ._portable import PortablePool
 from ._weights import WEIGHTS
 
@@ -47,149 +36,6 @@ _MIN_PAGE_TOKENS = 16
 _T = TypeVar("_T")
 
 _logger = logging.getLogger("orbitkv")
-
-
-def _options(extra_config: dict[str, Any]) -> Options:
-    """The other entries are SGLang's own."""
-    given = {name: value for name, value in extra_config.items() if name.startswith("orbitkv")}
-    where = "--hicache-storage-backend-extra-config"
-    return Options(f"sglang-{os.getpid()}", given, where, modes=MODES)
-
-
-def _startup_config() -> dict[str, Any]:
-    from sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller import HybridCacheController
-
-    text = runtime_context.get_memory().hicache_storage_backend_extra_config
-    return dict(HybridCacheController.parse_storage_backend_extra_config(text)[0])
-
-
-class _Allocator(HostTensorAllocator):  # type: ignore[misc]
-    """A connection to pinned memory can block, so nothing but copies uses this one."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.cache = _options(_startup_config()).connect("pool", pinned=True)
-
-    def allocate(self, dims: tuple[int, ...], dtype: Any, device: str) -> Any:
-        self.dims, self.dtype = dims, dtype
-        if math.prod(dims) == 0:
-            return torch.empty(dims, dtype=dtype)
-        memory = self.cache.allocate(math.prod(dims) * dtype.itemsize)
-        return torch.frombuffer(memory, dtype=dtype).reshape(dims)
-
-
-def _choose_allocator(chosen: type, allocator_type: str) -> type:
-    ours = allocator_type == "dynamic" and _startup_config().get("module_path") == __package__
-    # Portable blocks go through a staging buffer.
-    return _Allocator if ours and _options(_startup_config()).share == EXACT else chosen
-
-
-def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: object) -> Any:
-    """The last value is hicache_storage_pass_prefix_keys, by which a save knows its parent."""
-    return (*parsed[:-1], True) if parsed[0].get("module_path") == __package__ else parsed
-
-
-def _pass_hints(
-    tree: Any,
-    _request: object,
-    _node: object,
-    _tokens: object,
-    _last_hash: object = None,
-    prefix_keys: Sequence[str] | None = None,
-    *_args: object,
-    kv_hints: object = None,
-    **_kwargs: object,
-) -> None:
-    """SGLang passes hints only with a lookup, and makes none for a short or a cached prompt."""
-    backend = kv_hints and getattr(tree.cache_controller, "storage_backend", None)
-    if isinstance(backend, OrbitKVStorage):
-        backend.apply_hints(kv_hints, prefix_keys or [], [])
-
-
-def _offload_if_cacheable(offload: Callable[..., bool], manager: Any, req: Any) -> bool:
-    """SGLang keeps a request out of its own cache if its tokens do not determine its KV.
-
-    Its decode offloading would still store that request's pages under the hashes of the tokens.
-    """
-    backend = getattr(manager.cache_controller, "storage_backend", None)
-    # A prompt of embeddings has placeholders for tokens.
-    is_cacheable = not req.skip_radix_cache_insert and req.input_embeds is None
-    if isinstance(backend, OrbitKVStorage) and not is_cacheable:
-        return False
-    return offload(manager, req)
-
-
-def install() -> None:
-    """The entry point in the group sglang.srt.plugins."""
-    pools = "sglang.srt.mem_cache.pool_host.common"
-    controller = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
-    HookRegistry.register(
-        f"{controller}.parse_storage_backend_extra_config", _ask_for_prefix_keys, HookType.AFTER
-    )
-    HookRegistry.register(
-        f"{pools}._get_allocator_class_from_storage", _choose_allocator, HookType.AFTER
-    )
-    WEIGHTS.install()
-    decoder = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVCacheOffloadManager"
-    WEIGHTS.add_safeguard(f"{decoder}.offload_kv_cache", _offload_if_cacheable, HookType.AROUND)
-    tree = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
-    HookRegistry.register(f"{tree}.prefetch_from_storage", _pass_hints, HookType.BEFORE)
-
-
-def _refuse(feature: str) -> NoReturn:
-    raise Error(f"OrbitKVStorage does not support {feature}")
-
-
-def _regions(pool: Any, page: int) -> list[tuple[int, int]]:
-    """The address and size of each part of a page. A pool may group the parts in lists."""
-    span = l3_page_span(pool)
-    addresses, sizes = (
-        list(itertools.chain.from_iterable(v if isinstance(v, list) else [v] for v in values))
-        for values in pool.get_page_buffer_meta(torch.arange(span) + page * span)
-    )
-    return list(zip(addresses, sizes, strict=True))
-
-
-def _pieces(name: str, pool: Any) -> list[Piece]:
-    """The pool describes single pages. Its first, second and last page give the strides."""
-    what = f"the host pool '{name}' ({type(pool).__name__})"
-    if pool.allocator is None:
-        _refuse(f"compressed caches such as DeepSeek V4's: {what} has no pages of its own")
-    if getattr(pool, "slot_state_buffers", None):
-        _refuse(f"{what} with side states, whose addresses SGLang does not give")
-    if pool.layout == "layer_first" and name.endswith("indexer"):
-        _refuse(f"{what} in the layout layer_first (use --hicache-mem-layout page_first)")
-    last = pool.size // l3_page_span(pool) - 1
-    pages = [_regions(pool, page) for page in (0, 1, last)]
-    scales = getattr(pool, "k_scale_host", None)
-    if scales is not None and scales.data_ptr() not in dict(pages[0]):
-        _refuse(f"{what}, whose pages lack their scales (use another --kv-cache-dtype)")
-    pieces = []
-    for (base, size), (second, _), (final, _) in zip(*pages, strict=True):
-        if final != base + last * (second - base):
-            _refuse(f"the host layout {pool.layout}, whose pages are not evenly spaced")
-        pieces.append(Piece(view_at(base, final - base + size), size, second - base))
-    return pieces
-
-
-class _Pool(Store):
-    """The stored pages of one host pool."""
-
-    def __init__(
-        self,
-        cache: Cache,
-        options: Options,
-        identity: dict[str, object],
-        pool: Any,
-        pieces: list[Piece],
-    ) -> None:
-        copier = pool.allocator.cache if isinstance(pool.allocator, _Allocator) else None
-        super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
-        self._layout, self._span = Layout(pieces), l3_page_span(pool)
-
-    def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
-        pages = (slots[:: self._span] // self._span).tolist()
-        return (self.restore if load else self.save)(keys, self._layout, pages)
 
 
 def _encoded(keys: Sequence[str]) -> list[bytes]:
@@ -215,23 +61,25 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
 
     def __init__(self, config: Any, _kwargs: object = None) -> None:
         self._config = config
-        self._options = _options(config.extra_config)
+        self._options = options_of(config.extra_config)
         # SGLang reads this after it has made the backend.
         config.extra_config["interface_v1"] = 1
         self._cache = self._options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
         self._log = RateLimitedLog()
-        self._pools: dict[str, _Pool | PortablePool] = {}
+        self._pools: dict[str, ExactPool | PortablePool] = {}
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
+        if not WEIGHTS.check_safeguards():
+            return
         self._identity = engine_identity(self._config, pool, self._options, WEIGHTS.loaded_after_ns)
         WEIGHTS.attach(loaded_files(self._identity), bool(self._options.model_fingerprint))
         self._open(_FIRST_POOL, pool, {})
-        if self._options.share == EXACT and not isinstance(pool.allocator, _Allocator):
+        if self._options.share == EXACT and not isinstance(pool.allocator, RegisteredAllocator):
             _logger.warning(
-                "the host pool is not registered memory, so each page is copied twice (install "
-                "orbitkv with pip, allow it in SGLANG_PLUGINS, and choose the backend at start-up)"
+                "the host pool is not registered memory, so each page is copied twice (choose "
+                "the backend at start-up)"
             )
         if pool.page_size < _MIN_PAGE_TOKENS:
             _logger.warning(
@@ -241,6 +89,8 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             )
 
     def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
+        if not self._pools:
+            return  # A safeguard is missing, so storage is off.
         if (name := str(host_pool_name)) == _FIRST_POOL:
             return
         pools = {name: host_pool}
@@ -328,17 +178,15 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         if name in self._pools:
             self._pools.pop(name).close()
         if options.share == EXACT:
-            self._pools[name] = _Pool(cache, options, identity, pool, _pieces(name, pool))
+            self._pools[name] = ExactPool(cache, options, identity, name, pool)
         else:
             self._pools[name] = PortablePool(cache, options, self._config, name, pool, identity)
         WEIGHTS.add(self._pools[name])
 
     def _call(self, call: Callable[[], _T], failed: _T) -> _T:
-        if not WEIGHTS.may_use():
-            self._log.warn(
-                "the weights may have changed, so storage is off until they have a weight version "
-                "and the cache is flushed"
-            )
+        """The result is `failed` if storage is off, or if the call raises."""
+        if reason := WEIGHTS.off_reason:
+            self._log.warn("storage is off, because %s", reason)
             return failed
         return or_else(call, failed)
 
@@ -351,7 +199,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             elif transfer.hit_policy == PoolHitPolicy.ALL_PAGES:
                 reaches.append((transfer.name, len(keys)))
             else:
-                _refuse(f"the hit policy {transfer.hit_policy} of the pool '{transfer.name}'")
+                refuse(f"the hit policy {transfer.hit_policy} of the pool '{transfer.name}'")
         parts = [self._pools[name].part(keys, reach >= len(keys)) for name, reach in reaches]
         found = find(self._cache, parts)
         pages = sum(found[0])

@@ -1,4 +1,4 @@
-"""Follows the weights of an SGLang scheduler, through hooks on every call that can change them.
+"""Reports the calls of SGLang's scheduler to Weights, and gives its keys to the stores.
 
 A rank's pages depend on the weights of all ranks, so the ranks exchange their checksums. They do so
 only after control requests, which all ranks of a tensor-parallel group handle in the same step, and
@@ -9,258 +9,251 @@ another, so they have no checksums.
 from __future__ import annotations
 
 import logging
-import time
 import weakref
-from collections.abc import Callable, Sequence
 from typing import Any
 
 from sglang.srt import runtime_context
-from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 from .._adapter.store import Store, or_else
-from .._client.errors import Error
 from .._identity.weight_checksum import checksum, covers_all_weights
-from ._keys import WeightKeys
+from .._identity.weights import Checksums, Weights
+from ._internals.registry import check_hooks
+from ._internals.scheduler import SchedulerView, from_all_ranks, from_control_group
 
-_SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
-_UPDATER = "sglang.srt.managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
-_UPDATES = (
-    "begin_weight_update",
-    "plugin_weight_update",
-    "update_weights_from_disk",
-    "update_weights_from_distributed",
-    "update_weights_from_ipc",
-    "update_weights_from_tensor",
-)
-_SCHEDULER_NAMES = ("forward_ct", "decode_offload_manager", "weight_updater")
-_UPDATER_NAMES = ("_session", "_select_runners", "offload_tags")
+_NO_CHECKSUMS = Checksums((), complete=False)
 
 _logger = logging.getLogger("orbitkv")
 
 
-def _unsupported(names: Sequence[str]) -> Error:
-    return Error(
-        f"OrbitKVStorage could store wrong pages, because this SGLang lacks {', '.join(names)}"
-        " (it supports SGLang 1.0.1)"
-    )
-
-
-class Weights:
-    """One for each process. Storage threads may call may_use() and note_load()."""
+class _Engine:
+    """Answers the questions of Weights without waiting for other ranks."""
 
     def __init__(self) -> None:
-        self.loaded_after_ns: int | None = None
-        self._keys = WeightKeys()
+        self.scheduler: SchedulerView | None = None  # Once it has started and passed its check.
+        self.last_checksums: Checksums | None = _NO_CHECKSUMS
+        self.passes_at_flush = 0
+        self.loaded_since_flush = False
+
+    def checksums(self) -> Checksums | None:
+        return self.last_checksums
+
+    def holds_kv(self) -> bool:
+        if self.scheduler is None:
+            return False
+        if self.scheduler.offloads_decoded_pages():
+            return True  # That has a queue of saves of its own, which a flush does not empty.
+        return self.loaded_since_flush or self.scheduler.forward_passes() != self.passes_at_flush
+
+
+class WeightWatcher:
+    """One for each process. Storage threads may only read from it, and call note_load()."""
+
+    def __init__(self) -> None:
+        self.scheduler: SchedulerView | None = None  # From the beginning of its start.
+        self.off_reason: str | None = None  # Why nothing may be loaded or saved now.
+        self._engine = _Engine()
+        self._weights = Weights(self._engine, renames_original=False)
         self._stores: weakref.WeakSet[Store] = weakref.WeakSet()
-        self._suffix = self._keys.suffix
-        self._targets: set[str] = set()
-        self._scheduler: Any = None
-        self._comparable = False  # Whether all ranks can exchange their checksums.
-        self._identity: object = None  # Of the weights, once a backend has been made.
-        self._version: str | None = None  # Named since the weights last settled.
-        self._were_released = False
-        self._forwards_at_flush = 0
-        self._loaded_since_flush = False
+        self._missing_safeguard: str | None = None
+        self._loaded_files: object = None  # None until a backend is attached.
+        self._can_compare = False  # Whether all ranks can exchange their checksums.
+        # These two take effect when the weights are next complete.
+        self._pending_version: str | None = None
+        self._pending_clear = False
+        # Weights without a name get private keys only once the operator has declared them final.
+        self._final_epoch = self._weights.epoch
 
     # For the backend.
 
-    def attach(self, identity: object, has_fingerprint: bool) -> None:
-        """`identity` names the weights."""
-        if missing := sorted(self._targets - HookRegistry._patched):
-            raise _unsupported(missing)
-        self._identity = identity
-        if not self._targets:
-            _logger.warning(
-                "OrbitKV cannot see weight updates without its plug-in, so nothing is loaded or "
-                "saved (install orbitkv with pip, and allow it in SGLANG_PLUGINS)"
-            )
-            self._keys.begin_update()
-        elif self._scheduler is not None:
-            self._check_names(self._scheduler)
+    @property
+    def loaded_after_ns(self) -> int | None:
+        """A time before the engine read its files."""
+        if self.scheduler is None:
+            return None
+        return self.scheduler.began_ns
+
+    def check_safeguards(self) -> bool:
+        """Whether all are installed. If not, this warns and turns storage off permanently."""
+        self._missing_safeguard = self._missing_safeguard or check_hooks()
+        if self._missing_safeguard is None:
+            return True
+        _logger.warning("OrbitKV loads and saves nothing, because %s", self._missing_safeguard)
+        self._publish()
+        return False
+
+    def attach(self, loaded_files: object, has_fingerprint: bool) -> None:
+        """`loaded_files` is the part of the identity that must be equal on all ranks."""
+        self._loaded_files = loaded_files
         if runtime_context.get_model().weight_cache_mode != "off" and not has_fingerprint:
             self._distrust("a weight cache daemon has read the model's files at an unknown time")
         self._publish()
 
     def add(self, store: Store) -> None:
         self._stores.add(store)
-        store.use_suffix(self._suffix or b"")
-
-    def may_use(self) -> bool:
-        return self._suffix is not None
+        store.use_suffix(self._weights.suffix)
 
     def note_load(self) -> None:
-        """Call it before may_use(), so that a load that overlaps an update counts as older KV."""
-        self._loaded_since_flush = True
+        """Call it before reading off_reason, so that a load during an update counts as older KV."""
+        self._engine.loaded_since_flush = True
 
     def clear(self) -> None:
-        self._keys.clear()
-        if self._scheduler is None and self._targets:
-            self._keys.settle(None, None, has_kv=False)
+        self._pending_clear = True
+        if self._engine.scheduler is None:
+            self._verify()  # No control request is running, so no hook follows.
             self._publish()
 
-    # The hooks.
+    # For the hooks.
 
-    def install(self) -> None:
-        hooks: list[tuple[str, Callable[..., None], Any]] = [
-            (f"{_SCHEDULER}.__init__", self._before_loading, HookType.BEFORE),
-            (f"{_SCHEDULER}.__init__", self._after_start, HookType.AFTER),
-            (f"{_SCHEDULER}.flush_cache", self._after_flush, HookType.AFTER),
-            (f"{_SCHEDULER}.record_weight_version_change", self._on_version, HookType.BEFORE),
-            (f"{_SCHEDULER}.handle_update_weight_version", self._settle, HookType.AFTER),
-            (f"{_SCHEDULER}.clear_hicache_storage_wrapped", self._settle, HookType.AFTER),
-            (f"{_SCHEDULER}.handle_pd_role_switch", self._settle, HookType.AFTER),
-            (f"{_UPDATER}._observe_weight_load", self._before_write, HookType.BEFORE),
-            (f"{_UPDATER}.end_weight_update", self._after_session, HookType.AFTER),
-            (f"{_UPDATER}.check_weights", self._after_check, HookType.AFTER),
-            (f"{_UPDATER}.release_memory_occupation", self._after_memory_call, HookType.AFTER),
-            (f"{_UPDATER}.resume_memory_occupation", self._after_memory_call, HookType.AFTER),
-        ]
-        hooks += [(f"{_UPDATER}.{name}", self._settle, HookType.AFTER) for name in _UPDATES]
-        for target, hook, when in hooks:
-            self.add_safeguard(target, hook, when)
-
-    def add_safeguard(self, target: str, hook: Callable[..., object], when: Any) -> None:
-        """Registers a hook without which attach() refuses the backend."""
-        HookRegistry.register(target, hook, when)
-        self._targets.add(target)
-
-    def _before_loading(self, *_args: object, **_kwargs: object) -> None:
-        self.loaded_after_ns = time.time_ns()
-
-    def _after_start(self, _result: object, scheduler: Any, *_args: object, **_kw: object) -> None:
-        self._scheduler = scheduler
-        if self._identity is None:
+    def after_start(self) -> None:
+        assert self.scheduler is not None
+        self._missing_safeguard = self._missing_safeguard or self.scheduler.check_names()
+        if self._missing_safeguard is None:
+            self._engine.scheduler = self.scheduler
+        if self._loaded_files is None:
             return  # The engine has another backend, or gets this one later.
-        self._check_names(scheduler)
+        if not self.check_safeguards():
+            return
         if runtime_context.get_exec().moe.elastic_ep_backend:
-            return  # A rank can start while the others are serving.
-        from sglang.srt.distributed.parallel_state import get_world_group
+            return  # A rank can start while the others are serving, so it must not wait for them.
 
-        ranks = get_world_group().all_gather_object((self._keys.is_original, self._identity))
+        ranks = from_all_ranks((self._weights.is_named, self._loaded_files))
         if any(rank != ranks[0] for rank in ranks):
             self._distrust("the ranks may have loaded different files")
         # A checksum does not cover LoRA adapters.
         if not runtime_context.get_lora().enable_lora:
-            self._comparable = len(_from_each_rank(None)) == len(ranks)
-        self._keys.start(self._agree()[0])
+            self._can_compare = len(from_control_group(None)) == len(ranks)
+
+        # Only now are the checksums of the original weights known.
+        is_trusted = self._weights.is_named
+        self._engine.last_checksums, _ = self._exchange()
+        self._weights = Weights(self._engine, renames_original=False)
+        if not is_trusted:
+            self._weights.make_private()
         self._publish()
 
-    def _after_flush(self, flushed: bool, *_args: object, **_kwargs: object) -> None:
-        if flushed and self._is_following() and not self._offloads_decoded_pages():
-            self._forwards_at_flush, self._loaded_since_flush = self._scheduler.forward_ct, False
-            self._keys.flush()
-            self._publish()
-
-    def _on_version(self, _scheduler: object, new_version: str | None) -> None:
-        if new_version is not None:
-            self._version = new_version
-
-    def _before_write(self, *_args: object, **_kwargs: object) -> None:
-        self._keys.begin_update()
+    def before_write(self) -> None:
+        if not self._weights.is_updating:
+            self._weights.begin_update()
+            # An update can write buffers that no checksum covers, so it always needs a version.
+            self._weights.make_private()
         self._publish()
 
-    def _after_session(self, result: Any, *_args: object, **_kwargs: object) -> None:
-        if not result.success:
-            self._version = None
-        self._settle()
+    def set_version(self, version: str | None) -> None:
+        self._pending_version = version
 
-    def _after_check(self, _result: object, _updater: object, request: Any) -> None:
-        if request.action == "reset_tensors":
-            self._before_write()
-            self._settle()
-
-    def _after_memory_call(
-        self, _result: object, updater: object, *_args: object, **_kwargs: object
-    ) -> None:
-        """Nothing needs checking if only other memory than the weights' was released."""
-        if not self._is_following():
-            # A backend that is attached later must not assume that the weights have returned.
-            if "weights" in getattr(updater, "offload_tags", ["weights"]):
-                self._keys.distrust_identity()
-        elif self._were_released or self._are_released():
-            self._were_released = self._are_released()
-            self._settle()
-
-    def _settle(self, *_args: object, **_kwargs: object) -> None:
-        if not self._is_following():
+    def after_request(self) -> None:
+        """A control request has ended that may have written, named or released the weights."""
+        scheduler = self._engine.scheduler
+        if scheduler is None or self._loaded_files is None:
             return
-        if self._scheduler.weight_updater._session is not None:
-            self._keys.begin_update()
-        elif self._are_released():
-            self._keys.release()
+        if scheduler.has_update_session():
+            self.before_write()
+        elif scheduler.has_released_weights():
+            # Their memory may return with other contents.
+            self._engine.last_checksums = None
+            self._weights.replaced()
         else:
-            checksums, version = self._agree()
-            self._version = None
-            self._keys.settle(checksums, version, self._has_kv())
+            self._verify()
+        self._publish()
+
+    def after_memory_call(self) -> None:
+        """Nothing needs checking if it concerned only other memory than the weights'."""
+        scheduler = self._engine.scheduler
+        if scheduler is None:
+            return
+        are_released = scheduler.has_released_weights()
+        were_released = self._engine.last_checksums is None
+        if are_released and self._loaded_files is None:
+            # A backend that is attached later must not assume that the weights have returned.
+            self._weights.make_private()
+        elif are_released or were_released:
+            self.after_request()
+
+    def after_flush(self) -> None:
+        """The engine has emptied its caches, with no request running and no storage job left."""
+        scheduler = self._engine.scheduler
+        if scheduler is None or self._loaded_files is None:
+            return
+        self._engine.passes_at_flush = scheduler.forward_passes()
+        self._engine.loaded_since_flush = False
+        self._weights.verify()
         self._publish()
 
     # Helpers.
 
-    def _check_names(self, scheduler: Any) -> None:
-        missing = [f"Scheduler.{n}" for n in _SCHEDULER_NAMES if not hasattr(scheduler, n)]
-        updater = getattr(scheduler, "weight_updater", None)
-        missing += [f"weight_updater.{n}" for n in _UPDATER_NAMES if not hasattr(updater, n)]
-        if missing:
-            raise _unsupported(missing)
+    def _verify(self) -> None:
+        """The weights are complete, so their checksums decide the keys."""
+        weights = self._weights
+        checksums, version = self._exchange()
+        self._engine.last_checksums = checksums
+        if weights.is_updating:
+            weights.end_update()
+        else:
+            weights.touched()
+        if self._pending_clear and not checksums.complete:
+            weights.make_private()  # Nothing shows that the stored pages are still right.
+        if version is not None:
+            weights.name(version)
+        weights.verify()
+        if self._pending_clear:
+            self._final_epoch = weights.epoch
+        self._pending_version, self._pending_clear = None, False
 
-    def _is_following(self) -> bool:
-        return self._scheduler is not None and self._identity is not None
-
-    def _are_released(self) -> bool:
-        return "weights" in self._scheduler.weight_updater.offload_tags
-
-    def _offloads_decoded_pages(self) -> bool:
-        """That manager has a queue of saves of its own, which a flush does not empty."""
-        return self._scheduler.decode_offload_manager is not None
-
-    def _has_kv(self) -> bool:
-        has_computed: bool = self._scheduler.forward_ct != self._forwards_at_flush
-        return has_computed or self._loaded_since_flush or self._offloads_decoded_pages()
-
-    def _agree(self) -> tuple[list[bytes] | None, str | None]:
-        """The checksums of all ranks, and the version if all of them have recorded the same."""
-        if not self._comparable:
-            return None, None
-        models = [runner.model for _, runner in self._scheduler.weight_updater._select_runners()]
-        ranks = _from_each_rank((or_else(lambda: _full_checksum(models), b""), self._version))
-        checksums = [own for own, _ in ranks]
-        if not all(checksums):
-            return None, None
-        if any(version != self._version for _, version in ranks):
-            return checksums, None
-        return checksums, self._version
+    def _exchange(self) -> tuple[Checksums, str | None]:
+        """The checksums of all ranks, and the pending version if all of them have the same."""
+        scheduler = self._engine.scheduler
+        if scheduler is None or not self._can_compare:
+            return _NO_CHECKSUMS, None
+        own = or_else(lambda: _full_checksum(scheduler.models()), None)
+        checksums, versions = zip(*from_control_group((own, self._pending_version)), strict=True)
+        version = self._pending_version
+        if len(set(versions)) > 1:
+            version = None  # The update has failed on some ranks.
+        if None in checksums:
+            return _NO_CHECKSUMS, None
+        return Checksums(checksums, complete=True), version
 
     def _distrust(self, reason: str) -> None:
-        if self._keys.is_original:
+        """The identity may name other files than those that were loaded."""
+        if self._weights.is_original:
             _logger.warning(
                 "%s, so this engine shares no pages (orbitkv.model_fingerprint can name the "
                 "weights instead)",
                 reason,
             )
-        self._keys.distrust_identity()
+            self._weights.make_private()
+
+    def _why_off(self) -> str | None:
+        weights = self._weights
+        if self._missing_safeguard is not None:
+            return self._missing_safeguard
+        if weights.is_updating:
+            return "a weight update has begun (end it, and give it a weight version)"
+        if not weights.is_verified:
+            return "the memory of the weights is released"
+        if weights.holds_older_kv:
+            return (
+                "the engine may hold KV of older weights (flush its cache, or restart it if it "
+                "uses decode offloading)"
+            )
+        if not weights.is_named and weights.epoch != self._final_epoch:
+            return "the weights may have changed (give them a weight version)"
+        return None
 
     def _publish(self) -> None:
         """The stores have the new suffix before a storage thread may use them."""
-        suffix = self._keys.suffix
-        if suffix is not None:
+        reason = self._why_off()
+        if reason is None:
             for store in self._stores:
-                store.use_suffix(suffix)
-            if suffix != self._suffix:
-                _logger.info("OrbitKV keys now have the suffix '%s'", suffix.hex())
-        self._suffix = suffix
+                store.use_suffix(self._weights.suffix)
+        self.off_reason = reason
 
 
-def _full_checksum(models: list[Any]) -> bytes:
-    """Empty if it would miss some weights."""
+def _full_checksum(models: list[Any]) -> bytes | None:
+    """None if it would miss some weights."""
     if not covers_all_weights(models):
-        return b""
+        return None
     return checksum(models)
 
 
-def _from_each_rank(value: object) -> list[Any]:
-    from sglang.srt.distributed.communication_op import control_request_all_gather_object
-
-    return list(control_request_all_gather_object(value))
-
-
-WEIGHTS = Weights()
+WEIGHTS = WeightWatcher()

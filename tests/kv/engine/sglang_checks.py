@@ -1,10 +1,11 @@
 """Checks the SGLang backend on real host pools, without a model. usage: MODEL SOCKET"""
 
+import contextlib
 import pkgutil
 import tempfile
 from array import array
 from pathlib import Path
-from unittest import mock
+from unittest import TestCase, mock
 
 import torch
 from sglang_pools import PAGE, attach, pages, refused, slots
@@ -14,8 +15,10 @@ from sglang.srt.disaggregation.decode_kvcache_offload_manager import DecodeKVCac
 from sglang.srt.managers.req import Req
 from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.sampling.sampling_params import SamplingParams
+from sglang_scheduler import starting_scheduler
 
-from orbitkv.sglang._keys import WeightKeys
+from orbitkv.sglang._internals import registry
+from orbitkv.sglang._internals.controller import CallingController
 from orbitkv.sglang._weights import WEIGHTS
 
 KEYS = ["aa", "bb"]
@@ -34,43 +37,97 @@ def round_trip(reader_rank=None, **settings):
     assert pages(reader) == expected, settings
 
 
+@contextlib.contextmanager
+def warns(text):
+    """There is a warning, and each one has this text."""
+    with TestCase().assertLogs("orbitkv", "WARNING") as logs:
+        yield
+    assert all(text in line for line in logs.output), (text, logs.output)
+
+
+def saves(backend, key="saved"):
+    return backend.batch_set_v1([key], slots(0)) == [True]
+
+
+@contextlib.contextmanager
+def sglang_without(target):
+    path, name = target.rsplit(".", 1)
+    owner = pkgutil.resolve_name(path)
+    function = vars(owner)[name]
+    delattr(owner, name)
+    HookRegistry._patched.remove(target)
+    HookRegistry.apply_hooks()
+    setattr(owner, name, function)
+    yield
+    HookRegistry._patched.add(target)
+
+
 def check_each_missing_hook_is_named():
-    assert any(target.endswith(".update_weights_from_disk") for target in WEIGHTS._targets)
-    for target in sorted(WEIGHTS._targets):
+    assert any(target.endswith(".update_weights_from_disk") for target in registry._safeguards)
+    for target in sorted(registry._safeguards):
         if target.endswith("__init__"):
             continue  # Every class has one.
-        path, name = target.rsplit(".", 1)
-        owner = pkgutil.resolve_name(path)
-        method = getattr(owner, name)
-        delattr(owner, name)
-        HookRegistry._patched.remove(target)
-        HookRegistry.apply_hooks()
-        assert refused(attach, target), target
-        setattr(owner, name, method)
-        HookRegistry._patched.add(target)
+        with sglang_without(target), starting_scheduler(), warns(target):
+            backend = attach()
+            WEIGHTS.after_start()
+            backend.clear()
+            assert not saves(backend), target
+    for target in registry._optional:
+        with sglang_without(target), warns(target):
+            assert saves(attach()), target
 
 
-def check_keys_without_checksums():
+def check_a_missing_name_is_named():
+    with starting_scheduler() as scheduler, warns("Scheduler.weight_updater._session"):
+        del scheduler.weight_updater._session
+        backend = attach()
+        WEIGHTS.after_start()
+        WEIGHTS.after_request()
+        assert not saves(backend)
+    assert refused(CallingController, "without HiCacheController")
+
+
+def name_weights(version):
+    WEIGHTS.set_version(version)
+    WEIGHTS.after_request()
+
+
+def update(_scheduler):
+    WEIGHTS.before_write()
+    WEIGHTS.after_request()
+
+
+def release_and_resume(scheduler):
+    for tags in ({"weights"}, set()):
+        scheduler.weight_updater.offload_tags = tags
+        WEIGHTS.after_memory_call()
+
+
+def check_keys_without_checksums(change):
     """As on pipeline stages, where nothing can show that the weights are unchanged."""
-    keys = WeightKeys()
-    keys.settle(None, "a new name", has_kv=True)
-    assert keys.suffix == b""
-    for event in (WeightKeys.release, WeightKeys.begin_update):
-        keys = WeightKeys()
-        event(keys)
-        keys.settle(None, "1", has_kv=True)
-        keys.clear()
-        keys.settle(None, None, has_kv=True)
-        assert keys.suffix is None
-        keys.flush()
-        private = keys.suffix
-        keys.clear()
-        keys.settle(None, None, has_kv=True)
-        assert len({None, b"", private, keys.suffix}) == 4
+    with starting_scheduler() as scheduler:
+        backend = attach()
+        WEIGHTS.after_start()
+        scheduler.forward_ct += 1
+        assert saves(backend)
+        name_weights("a new name")
+        assert backend.exists("saved")
+        change(scheduler)
+        backend.clear()
+        WEIGHTS.after_request()
+        assert not saves(backend)
+        WEIGHTS.after_flush()
+        for _ in range(2):
+            assert not backend.exists("saved")
+            assert saves(backend)
+            backend.clear()
+            WEIGHTS.after_request()
 
 
 check_each_missing_hook_is_named()
-check_keys_without_checksums()
+check_a_missing_name_is_named()
+check_keys_without_checksums(update)
+check_keys_without_checksums(release_and_resume)
 for layout in ("page_first_direct", "page_first", "layer_first"):
     round_trip(hicache_mem_layout=layout)
     round_trip(hicache_mem_layout=layout, mla=True, reader_rank={"tp_rank": 1})

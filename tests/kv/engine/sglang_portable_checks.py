@@ -12,13 +12,15 @@ from types import SimpleNamespace
 import torch
 from sglang_pools import PAGE, attach, refused, slots
 
+from orbitkv.sglang._internals.scheduler import SchedulerView
 from orbitkv.sglang._portable import _KERNELS, states_of
+from orbitkv.sglang._weights import WEIGHTS
 
 LAYERS, HEADS, SIZE = 30, 4, 8  # SmolLM2 has as many layers.
 
 
 class Scheduler:
-    """The backend finds the model in its caller's variable of this class."""
+    """The part that exists when SGLang makes the backend."""
 
     def __init__(self, layers):
         from sglang.srt.layers.radix_attention import RadixAttention
@@ -35,7 +37,7 @@ def start(mla, layout, shards=1, stages=1):
     own, depth = HEADS if mla else HEADS // shards, LAYERS // stages
     for shard, stage in itertools.product(range(shards), range(stages)):
         layers = range(stage * depth, (stage + 1) * depth)
-        _scheduler = Scheduler(layers)
+        WEIGHTS.scheduler = SchedulerView(Scheduler(layers))
         rank = {"tp_rank": shard, "tp_size": shards, "pp_rank": stage, "pp_size": stages}
         backend = attach(
             mla,
@@ -88,5 +90,6 @@ for name in ("layer_first", "page_first", "page_first_direct"):
     check(False, name)
     check(True, name)
 check(False, "page_head")
+WEIGHTS.scheduler = None
 assert refused(lambda: attach(extra={"orbitkv.share": "ranks"}), "has not started")
 print("passed")

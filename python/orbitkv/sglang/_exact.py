@@ -1,0 +1,101 @@
+"""Stores the pages of a host pool as they lie in memory, for engines with equal settings."""
+
+from __future__ import annotations
+
+import math
+from typing import Any, NoReturn
+
+import torch
+from sglang.srt.mem_cache.hicache_storage import l3_page_span
+from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
+
+from .._adapter.options import Options
+from .._adapter.store import Store, view_at
+from .._client.cache import Cache
+from .._client.errors import Error
+from .._client.layout import Layout, Piece
+from ._options import options_of, startup_config
+
+
+class RegisteredAllocator(HostTensorAllocator):  # type: ignore[misc]
+    """Allocates host pools to and from which the manager copies directly.
+
+    A connection to pinned memory can block, so nothing but copies uses this one.
+    """
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.cache = options_of(startup_config()).connect("pool", pinned=True)
+
+    def allocate(self, dims: tuple[int, ...], dtype: Any, device: str) -> Any:
+        self.dims, self.dtype = dims, dtype
+        if math.prod(dims) == 0:
+            return torch.empty(dims, dtype=dtype)
+        memory = self.cache.allocate(math.prod(dims) * dtype.itemsize)
+        return torch.frombuffer(memory, dtype=dtype).reshape(dims)
+
+
+def refuse(feature: str) -> NoReturn:
+    raise Error(f"OrbitKVStorage does not support {feature}")
+
+
+def _flattened(values: list[Any]) -> list[int]:
+    flat = []
+    for value in values:
+        if isinstance(value, list):
+            flat.extend(value)
+        else:
+            flat.append(value)
+    return flat
+
+
+def _regions(pool: Any, page: int) -> list[tuple[int, int]]:
+    """The address and size of each part of a page. A pool may group the parts in lists."""
+    span = l3_page_span(pool)
+    addresses, sizes = pool.get_page_buffer_meta(torch.arange(span) + page * span)
+    return list(zip(_flattened(addresses), _flattened(sizes), strict=True))
+
+
+def _pieces(name: str, pool: Any) -> list[Piece]:
+    """The pool describes single pages. Its first, second and last page give the strides."""
+    what = f"the host pool '{name}' ({type(pool).__name__})"
+    if pool.allocator is None:
+        refuse(f"compressed caches such as DeepSeek V4's: {what} has no pages of its own")
+    if getattr(pool, "slot_state_buffers", None):
+        refuse(f"{what} with side states, whose addresses SGLang does not give")
+    if pool.layout == "layer_first" and name.endswith("indexer"):
+        refuse(f"{what} in the layout layer_first (use --hicache-mem-layout page_first)")
+    last = pool.size // l3_page_span(pool) - 1
+    pages = [_regions(pool, page) for page in (0, 1, last)]
+    scales = getattr(pool, "k_scale_host", None)
+    if scales is not None and scales.data_ptr() not in dict(pages[0]):
+        refuse(f"{what}, whose pages lack their scales (use another --kv-cache-dtype)")
+    pieces = []
+    for (base, size), (second, _), (final, _) in zip(*pages, strict=True):
+        if final != base + last * (second - base):
+            refuse(f"the host layout {pool.layout}, whose pages are not evenly spaced")
+        pieces.append(Piece(view_at(base, final - base + size), size, second - base))
+    return pieces
+
+
+class ExactPool(Store):
+    """The stored pages of one host pool."""
+
+    def __init__(
+        self,
+        cache: Cache,
+        options: Options,
+        identity: dict[str, object],
+        name: str,
+        pool: Any,
+    ) -> None:
+        pieces = _pieces(name, pool)
+        copier = None
+        if isinstance(pool.allocator, RegisteredAllocator):
+            copier = pool.allocator.cache
+        super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
+        self._layout, self._span = Layout(pieces), l3_page_span(pool)
+
+    def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
+        pages = (slots[:: self._span] // self._span).tolist()
+        return (self.restore if load else self.save)(keys, self._layout, pages)

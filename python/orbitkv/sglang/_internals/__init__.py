@@ -1,0 +1,9 @@
+"""All that the backend takes from SGLang beyond its public interfaces.
+
+    hooks.py       the functions of SGLang that the plug-in wraps
+    registry.py    installs those hooks, and tells which have failed
+    scheduler.py   what is read from the scheduler
+    controller.py  what portable blocks need from the cache controller
+
+Each use states its reason and the public hook that would replace it, and is checked at start.
+"""

@@ -1,0 +1,168 @@
+"""The functions of SGLang that the plug-in wraps. They are wrapped whatever the engine's backend.
+
+A BEFORE hook gets the function's arguments. An AFTER hook gets its result first, and replaces that
+unless it returns None. An AROUND hook gets the function first.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from sglang.srt.plugins.hook_registry import HookType
+
+from ..._portable.format import EXACT
+from .._exact import RegisteredAllocator
+from .._options import names_this_backend, options_of, startup_config
+from .._storage import OrbitKVStorage
+from .._weights import WEIGHTS
+from .registry import Hook, add_optional, add_safeguards
+from .scheduler import SchedulerView
+
+_SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
+_UPDATER = "sglang.srt.managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
+_OFFLOADER = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVCacheOffloadManager"
+_CONTROLLER = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
+_HOST_POOLS = "sglang.srt.mem_cache.pool_host.common"
+_TREE = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
+
+
+def install() -> None:
+    """The entry point in the group sglang.srt.plugins."""
+    before, after, around = HookType.BEFORE, HookType.AFTER, HookType.AROUND
+    safeguards = [
+        # Which weights were loaded. Plug-in calls before and after loading would replace these.
+        Hook(before, f"{_SCHEDULER}.__init__", _before_loading),
+        Hook(after, f"{_SCHEDULER}.__init__", _after_start),
+        # SGLang's keys stay the same when the weights change. Calls of the backend before and
+        # after a change, with the version, would replace these. Updates from tensors, from other
+        # ranks and from plug-ins need no hooks of their own, because they run only in a session.
+        Hook(before, f"{_UPDATER}._observe_weight_load", _before_write),
+        Hook(after, f"{_UPDATER}.update_weights_from_disk", _after_request),
+        Hook(after, f"{_UPDATER}.update_weights_from_ipc", _after_request),
+        Hook(after, f"{_UPDATER}.begin_weight_update", _after_request),
+        Hook(after, f"{_UPDATER}.end_weight_update", _after_session),
+        Hook(after, f"{_UPDATER}.check_weights", _after_check),
+        Hook(after, f"{_UPDATER}.release_memory_occupation", _after_memory_call),
+        Hook(after, f"{_UPDATER}.resume_memory_occupation", _after_memory_call),
+        Hook(before, f"{_SCHEDULER}.record_weight_version_change", _on_version),
+        Hook(after, f"{_SCHEDULER}.handle_update_weight_version", _after_request),
+        # These call the backend's clear(), after which the ranks compare their weights. A promise
+        # that all ranks call clear() in the same step would replace them.
+        Hook(after, f"{_SCHEDULER}.clear_hicache_storage_wrapped", _after_request),
+        Hook(after, f"{_SCHEDULER}.handle_pd_role_switch", _after_request),
+        # A flush removes the KV of older weights. A call of the backend would replace this.
+        Hook(after, f"{_SCHEDULER}.flush_cache", _after_flush),
+        # It stores pages under wrong keys. The same check in SGLang would replace this.
+        Hook(around, f"{_OFFLOADER}.offload_kv_cache", _offload_if_cacheable),
+    ]
+    add_safeguards(safeguards)
+    # An allocator that a dynamic backend's class can name would replace this.
+    add_optional(
+        Hook(after, f"{_HOST_POOLS}._get_allocator_class_from_storage", _choose_allocator),
+        otherwise="each page is copied twice",
+    )
+    # An attribute by which a backend asks for prefix keys would replace this.
+    add_optional(
+        Hook(after, f"{_CONTROLLER}.parse_storage_backend_extra_config", _ask_for_prefix_keys),
+        otherwise="eviction does not know the order of pages",
+    )
+    # A call of the backend for each request with hints would replace this.
+    add_optional(
+        Hook(before, f"{_TREE}.prefetch_from_storage", _pass_hints),
+        otherwise="hints are ignored for short and for cached prompts",
+    )
+
+
+def _before_loading(scheduler: object, *_args: object, **_kwargs: object) -> None:
+    WEIGHTS.scheduler = SchedulerView(scheduler)
+
+
+def _after_start(*_args: object, **_kwargs: object) -> None:
+    WEIGHTS.after_start()
+
+
+def _before_write(*_args: object, **_kwargs: object) -> None:
+    WEIGHTS.before_write()
+
+
+def _after_request(*_args: object, **_kwargs: object) -> None:
+    WEIGHTS.after_request()
+
+
+def _after_session(result: Any, *_args: object, **_kwargs: object) -> None:
+    if not result.success:
+        WEIGHTS.set_version(None)
+    WEIGHTS.after_request()
+
+
+def _after_check(_result: object, _updater: object, request: Any) -> None:
+    if request.action == "reset_tensors":  # It fills the weights with random numbers.
+        WEIGHTS.before_write()
+        WEIGHTS.after_request()
+
+
+def _after_memory_call(*_args: object, **_kwargs: object) -> None:
+    WEIGHTS.after_memory_call()
+
+
+def _on_version(_scheduler: object, new_version: str | None) -> None:
+    if new_version is not None:
+        WEIGHTS.set_version(new_version)
+
+
+def _after_flush(succeeded: bool, *_args: object, **_kwargs: object) -> None:
+    if succeeded:
+        WEIGHTS.after_flush()
+
+
+def _choose_allocator(chosen: type, allocator_type: str) -> type:
+    """SGLang allocates its host pools before it makes the backend."""
+    if allocator_type != "dynamic":
+        return chosen
+    config = startup_config()
+    if not names_this_backend(config):
+        return chosen
+    if options_of(config).share != EXACT:
+        return chosen  # Portable blocks go through a staging buffer.
+    return RegisteredAllocator
+
+
+def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: object) -> Any:
+    """Turns on hicache_storage_pass_prefix_keys, by which a save knows its parent."""
+    config, *prefetch_settings, pass_prefix_keys = parsed
+    if names_this_backend(config):
+        pass_prefix_keys = True
+    return (config, *prefetch_settings, pass_prefix_keys)
+
+
+def _pass_hints(
+    tree: Any,
+    _request: object,
+    _node: object,
+    _tokens: object,
+    _last_hash: object = None,
+    prefix_keys: Sequence[str] | None = None,
+    *_args: object,
+    kv_hints: object = None,
+    **_kwargs: object,
+) -> None:
+    """SGLang passes hints only with a lookup, and makes none for a short or a cached prompt."""
+    if not kv_hints:
+        return
+    backend = getattr(tree.cache_controller, "storage_backend", None)
+    if isinstance(backend, OrbitKVStorage):
+        backend.apply_hints(kv_hints, prefix_keys or [], [])
+
+
+def _offload_if_cacheable(offload: Callable[..., bool], manager: Any, req: Any) -> bool:
+    """SGLang keeps a request out of its own cache if its tokens do not determine its KV.
+
+    Its decode offloading would still store that request's pages under the hashes of the tokens.
+    """
+    backend = getattr(manager.cache_controller, "storage_backend", None)
+    # A prompt of embeddings has placeholders for tokens.
+    is_cacheable = not req.skip_radix_cache_insert and req.input_embeds is None
+    if isinstance(backend, OrbitKVStorage) and not is_cacheable:
+        return False
+    return offload(manager, req)

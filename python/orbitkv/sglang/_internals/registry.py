@@ -1,0 +1,58 @@
+"""Installs hooks, and tells which have failed.
+
+SGLang only logs a hook that it cannot apply, and starts without it. So this reads the private
+HookRegistry._patched. A public query, or an option to require a hook, would replace that.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from sglang.srt.plugins.hook_registry import HookRegistry, HookType
+
+
+class Hook(NamedTuple):
+    when: HookType
+    target: str  # The full name of a function of SGLang.
+    function: Callable[..., object]
+
+
+# The targets that the plug-in has registered in this process. An optional one has the text that
+# says what its absence costs.
+_safeguards: set[str] = set()
+_optional: dict[str, str] = {}
+
+
+def add_safeguards(hooks: Iterable[Hook]) -> None:
+    """Without any one of these, the engine could store wrong pages."""
+    for hook in hooks:
+        _safeguards.add(hook.target)
+        HookRegistry.register(hook.target, hook.function, hook.when)
+
+
+def add_optional(hook: Hook, otherwise: str) -> None:
+    _optional[hook.target] = otherwise
+    HookRegistry.register(hook.target, hook.function, hook.when)
+
+
+def check_hooks() -> str | None:
+    """Returns why storage must stay off, if it must. A missing optional hook only warns."""
+    if not _safeguards:
+        return (
+            "it cannot see weight updates without its plug-in (install orbitkv with pip, and "
+            "allow it in SGLANG_PLUGINS)"
+        )
+    if not hasattr(HookRegistry, "_patched"):
+        return lacks(["HookRegistry._patched"])
+    if missing := _safeguards - HookRegistry._patched:
+        return lacks(missing)
+    for target, cost in _optional.items():
+        if target not in HookRegistry._patched:
+            logging.getLogger("orbitkv").warning("%s, because %s", cost, lacks([target]))
+    return None
+
+
+def lacks(names: Iterable[str]) -> str:
+    return f"this SGLang lacks {', '.join(sorted(names))} (OrbitKV supports SGLang 1.0.1)"

@@ -1,0 +1,82 @@
+"""What is read from SGLang's scheduler, which a storage backend is not given."""
+
+from __future__ import annotations
+
+import operator
+import time
+from typing import Any
+
+from .registry import lacks
+
+_NAMES = (
+    # The models, for their checksums and the layers of portable blocks. Passing them to the
+    # backend would replace these.
+    "tp_worker.model_runner",
+    "weight_updater.tp_worker.weight_update_runners",
+    "weight_updater.draft_worker",
+    # Whether the weights are complete. An event for that would replace these.
+    "weight_updater._session",
+    "weight_updater.offload_tags",
+    # Whether KV of older weights may remain. A weight version on each save would replace these.
+    "forward_ct",
+    "decode_offload_manager",
+)
+
+
+class SchedulerView:
+    """It is made when the scheduler's constructor begins, which later makes the backend."""
+
+    def __init__(self, scheduler: Any) -> None:
+        self._scheduler = scheduler
+        self.began_ns = time.time_ns()
+
+    def model_runner(self) -> Any:
+        """None if there is none. Only this method may be called during the constructor."""
+        worker = getattr(self._scheduler, "tp_worker", None)
+        return getattr(worker, "model_runner", None)
+
+    def check_names(self) -> str | None:
+        """Returns why the methods below cannot work, if they cannot."""
+        missing = []
+        for name in _NAMES:
+            try:
+                operator.attrgetter(name)(self._scheduler)
+            except AttributeError:
+                missing.append(f"Scheduler.{name}")
+        if missing:
+            return lacks(missing)
+        return None
+
+    def models(self) -> list[Any]:
+        """The target and then its drafts. Stored keys depend on this order."""
+        updater = self._scheduler.weight_updater
+        runners = list(updater.tp_worker.weight_update_runners())
+        if updater.draft_worker is not None:
+            runners += updater.draft_worker.weight_update_runners()
+        return [runner.model for _role, runner in runners]
+
+    def has_update_session(self) -> bool:
+        return self._scheduler.weight_updater._session is not None
+
+    def has_released_weights(self) -> bool:
+        return "weights" in self._scheduler.weight_updater.offload_tags
+
+    def forward_passes(self) -> int:
+        return int(self._scheduler.forward_ct)
+
+    def offloads_decoded_pages(self) -> bool:
+        return self._scheduler.decode_offload_manager is not None
+
+
+def from_all_ranks(value: object) -> list[Any]:
+    """Waits until every rank of the engine has called it, and returns their values."""
+    from sglang.srt.distributed.parallel_state import get_world_group
+
+    return list(get_world_group().all_gather_object(value))
+
+
+def from_control_group(value: object) -> list[Any]:
+    """Likewise, for the ranks that handle a control request in the same step as this one."""
+    from sglang.srt.distributed.communication_op import control_request_all_gather_object
+
+    return list(control_request_all_gather_object(value))
