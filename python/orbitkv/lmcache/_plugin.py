@@ -11,20 +11,21 @@ import functools
 import hashlib
 import importlib.metadata
 import itertools
+import logging
 import math
 import os
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from .._adapter.frames import from_caller
 from .._adapter.options import Options
 from .._adapter.store import Jobs, Lane, Store, view_at
 from .._client.buffers import region_of
 from .._client.chains import Chain
 from .._client.errors import InvalidArgumentError
 from .._client.layout import Layout, Piece
-from .._identity.model import Settings, fields_of
+from .._identity.model import Settings
+from ._internals import HiddenSettingsError, settings_of_caller
 
 _MAX_GAP = 4
 _MAX_FAMILIES = 65536
@@ -96,17 +97,6 @@ def _version() -> str:
     return next((found.version for found in importlib.metadata.distributions(name="lmcache")), "")
 
 
-def _changed_settings() -> dict[str, str]:
-    """An adapter that is added to a running server sees only its own configuration."""
-    server, adapter = from_caller("MPServerConfig"), from_caller("NativePluginL2AdapterConfig")
-    fields = list(fields_of(server)) if server else []
-    if adapter:
-        fields += [
-            (n, value, getattr(type(adapter), n, None)) for n, value in vars(adapter).items()
-        ]
-    return dict(sorted(_SETTINGS.changed(fields).items()))
-
-
 class OrbitKVPlugin:
     """No submit method waits for the manager or raises."""
 
@@ -121,8 +111,16 @@ class OrbitKVPlugin:
             "engine": f"lmcache {_version()}",
             "weights": options.model_fingerprint,
         }
-        if changed := _changed_settings():
-            identity["settings"] = changed
+        self._off_reason: str | None = None
+        try:
+            if changed := _SETTINGS.changed(settings_of_caller()):
+                identity["settings"] = dict(sorted(changed.items()))
+        except HiddenSettingsError as missing:
+            self._off_reason = (
+                f"OrbitKV loads and saves nothing, because it cannot find LMCache's {missing} "
+                "(it supports LMCache 0.5.7)"
+            )
+            logging.getLogger("orbitkv").warning("%s", self._off_reason)
         self._cache = options.connect("server")
         self._chunks = functools.lru_cache(_MAX_OPEN_SIZES)(
             functools.partial(Store, self._cache, options, identity)
@@ -175,9 +173,13 @@ class OrbitKVPlugin:
         job = next(self._ids)
 
         def run() -> _Completion:
-            results = call()
-            ok = lane != "store" or all(results)
-            return job, ok, "" if ok else "the manager is unavailable or has no room", results
+            results = [False] * len(keys)
+            if self._off_reason is None:
+                results = call()
+            if lane == "store" and not all(results):
+                error = self._off_reason or "the manager is unavailable or has no room"
+                return job, False, error, results
+            return job, True, "", results  # A miss is no failure.
 
         self._jobs.submit(lane, run, (job, False, "see the log", [False] * len(keys)))
         return job

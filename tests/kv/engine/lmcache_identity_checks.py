@@ -1,13 +1,16 @@
-"""Checks the identities of the plug-in when LMCache's own factory makes it."""
+"""Checks the identities of the plug-in when LMCache's own factory makes it. usage: SOCKET"""
 
 import argparse
 import dataclasses
 import json
+import sys
+from unittest import TestCase, mock
 
 from lmcache.v1.distributed.api import ObjectKeyIdentity
 from lmcache.v1.distributed.l2_adapters import config, create_l2_adapter
 from lmcache.v1.multiprocess.config import MPServerConfig
 
+from orbitkv.lmcache import _internals
 from orbitkv.lmcache._plugin import _SETTINGS
 
 
@@ -16,7 +19,11 @@ def adapter_config(package="orbitkv", **entries):
         "type": "native_plugin",
         "module_path": f"{package}.lmcache",
         "class_name": "OrbitKVPlugin",
-        "adapter_params": {"orbitkv.model_fingerprint": "f", "orbitkv.bootstrap_socket": "absent"},
+        "adapter_params": {
+            "orbitkv.model_fingerprint": "f",
+            "orbitkv.bootstrap_socket": sys.argv[1],
+            "orbitkv.timeout_ms": 30000,
+        },
         **entries,
     }
     arguments = argparse.Namespace(l2_adapter=[json.dumps(adapter)])
@@ -49,4 +56,25 @@ distinct = [
     identity(MPServerConfig(), serde={"type": "fp8", "fp8_dtype": "float8_e5m2"}),
 ]
 assert len(set(distinct)) == len(distinct), distinct
+
+
+def stores(server):
+    """Whether a chunk is stored. The adapter's own thread must not take the completion."""
+    adapter = create_l2_adapter(adapter_config())
+    plugin = adapter._client
+    with mock.patch.object(plugin, "drain_completions", list):
+        plugin.submit_batch_set(["model@0@0@00"], [memoryview(b"data")])
+        adapter.close()
+    ((_job, succeeded, _error, _results),) = plugin.drain_completions()
+    return succeeded
+
+
+assert stores(MPServerConfig())
+with TestCase().assertLogs("orbitkv", "WARNING") as logs:
+    assert stores(None)
+    assert "running LMCache server" in logs.output.pop()
+    for name in ("_ADAPTER_CONFIG", "_SERVER_CONFIG"):
+        with mock.patch.object(_internals, name, "Renamed"):
+            assert not stores(MPServerConfig())
+        assert "cannot find LMCache's Renamed" in logs.output.pop()
 print("passed")

@@ -55,5 +55,5 @@ def test_sglang(check, manager, tmp_path):
     check("sglang", "sglang_identity_checks.py", model(), manager.socket, tmp_path)
 
 
-def test_lmcache(check):
-    check("lmcache", "lmcache_identity_checks.py")
+def test_lmcache(check, manager):
+    check("lmcache", "lmcache_identity_checks.py", manager.socket)
