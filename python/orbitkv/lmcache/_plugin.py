@@ -89,12 +89,16 @@ def _batches(
         if layout.block_count <= 1 << 32:
             yield size, list(names), layout
         else:
+            # The buffers are too far apart for block ids of 32 bits.
             for name, region in zip(names, regions, strict=True):
                 yield size, [name], _Scattered([region.address], size)
 
 
 def _version() -> str:
-    return next((found.version for found in importlib.metadata.distributions(name="lmcache")), "")
+    try:
+        return importlib.metadata.version("lmcache")
+    except importlib.metadata.PackageNotFoundError:
+        return ""
 
 
 class OrbitKVPlugin:

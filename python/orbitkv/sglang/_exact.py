@@ -97,5 +97,8 @@ class ExactPool(Store):
         self._layout, self._span = Layout(pieces), l3_page_span(pool)
 
     def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
+        """Returns how many pages were copied. `slots` has the pool's index of each token."""
         pages = (slots[:: self._span] // self._span).tolist()
-        return (self.restore if load else self.save)(keys, self._layout, pages)
+        if load:
+            return self.restore(keys, self._layout, pages)
+        return self.save(keys, self._layout, pages)

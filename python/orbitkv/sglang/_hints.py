@@ -12,6 +12,7 @@ from .._adapter.store import Store
 from .._client.cache import Cache, Keys
 
 _MAX_AWAITED_PAGES = 65536
+_MAX_RETENTIONS_PER_PAGE = 4
 
 
 class PageHints:
@@ -32,21 +33,26 @@ class PageHints:
         """SGLang has the first `cached` pages. It prefetches the others by itself."""
         retained = {hint.name: hint for hint in hints if hint.action == "retain"}
         for hint in hints:
-            # One rank's release could undo what another has just retained.
-            if hint.action == "release" and (self._ranks == 1 or hint.name not in retained):
-                self._forget(hint.name)
-                self._send(hint, [])
+            if hint.action != "release":
+                continue
+            if self._ranks > 1 and hint.name in retained:
+                continue  # One rank's release could undo what another has just retained.
+            self._forget(hint.name)
+            self._send(hint, [])
         for hint in retained.values():
             parts = []
             for name, pool in self._pools.items():
-                reach = self.reaches.get(name, 0)
-                keys = pages[max(cached - reach, 0) : cached] if reach else pages
-                parts.append(pool.part(keys, prefix=not reach))
+                if name in self.reaches:
+                    first = max(cached - self.reaches[name], 0)
+                    parts.append(pool.part(pages[first:cached], prefix=False))
+                else:
+                    parts.append(pool.part(pages, prefix=True))
             self._send(hint, parts)
             if self.reaches:
                 self._await(hint, pages)
 
     def copied(self, pool: str, pages: Sequence[bytes]) -> None:
+        """Retains those of the saved or loaded pages for which a retention waits."""
         self._sender.poll()
         if pool not in self.reaches:
             return
@@ -65,7 +71,11 @@ class PageHints:
         with self._lock:
             for page in pages:
                 ends = self._awaited.pop(page, {})
-                self._awaited[page] = {**dict([*ends.items()][-3:]), hint.name: end_s}
+                ends[hint.name] = end_s
+                if len(ends) > _MAX_RETENTIONS_PER_PAGE:
+                    oldest = next(iter(ends))
+                    del ends[oldest]
+                self._awaited[page] = ends
             while len(self._awaited) > _MAX_AWAITED_PAGES:
                 self._awaited.popitem(last=False)
 

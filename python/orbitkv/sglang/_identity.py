@@ -66,19 +66,24 @@ def engine_identity(
         "pipeline_rank": [config.pp_rank, config.pp_size],
         "context_rank": [config.attn_cp_rank, config.attn_cp_size],
     }
-    if changed := _changed_settings(files):
+    if changed := _changed_settings(files, known={}):
         identity["settings"] = changed
     return identity
 
 
-def pool_identity(
-    config: Any, name: str, pool: Any, options: Options, loaded_after_ns: int | None
-) -> dict[str, object]:
-    """The entries that each pool of an engine with several adds to engine_identity()."""
+def settings_with_pools(
+    identity: dict[str, Any], options: Options, loaded_after_ns: int | None
+) -> dict[str, str]:
+    """The settings of engine_identity(), and those that matter only with several pools."""
     files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
+    return _changed_settings(files, identity.get("settings", {}), "pools")
+
+
+def pool_identity(config: Any, name: str, pool: Any, settings: dict[str, str]) -> dict[str, object]:
+    """The entries that each pool of an engine with several adds to engine_identity()."""
     entries: dict[str, object] = {
         "pool": [name, *_layout(pool), pool.dtype],
-        "settings": _changed_settings(files, "pools"),
+        "settings": settings,
         # A pool's count of layers does not tell which ones its stage has.
         "stages": os.environ.get("SGLANG_PP_LAYER_PARTITION") if config.pp_size > 1 else None,
     }
@@ -118,11 +123,9 @@ def _weights(
 
 def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
     model, draft = runtime_context.get_model(), runtime_context.get_spec()
-    path, quantization = (
-        draft.speculative_draft_model_path,
-        draft.speculative_draft_model_quantization,
-    )
-    entry: list[object] = [draft.speculative_algorithm, path]
+    path = draft.speculative_draft_model_path
+    quantization = draft.speculative_draft_model_quantization
+    draft_model: object = path
     # An MTP head is in the target's files, so the target's entries describe it.
     if draft.speculative_algorithm and path not in (None, model.model_path):
         revision = draft.speculative_draft_model_revision
@@ -130,7 +133,8 @@ def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
         # A downloaded model is told by its name and revision, and a folder by its contents.
         config = Path(path, "config.json")
         source = digest(config.read_text()) if config.is_file() else [path, revision]
-        entry[1] = [_weights(path, revision, load_format, options, loaded_after_ns), source]
+        draft_model = [_weights(path, revision, load_format, options, loaded_after_ns), source]
+    entry = [draft.speculative_algorithm, draft_model]
     if path and quantization not in (None, model.quantization):
         entry.append(quantization)
     other_config = runtime_context.get_context().config_leaf("decrypted_draft_config_file")
@@ -141,13 +145,16 @@ def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:
     return entry
 
 
-def _changed_settings(files: NamedFiles, *conditions: str) -> dict[str, str]:
+def _changed_settings(files: NamedFiles, known: dict[str, str], *conditions: str) -> dict[str, str]:
+    """Digests the settings that matter and are not defaults. `known` ones are not read again."""
     if runtime_context.get_spec().speculative_algorithm not in (None, "NGRAM"):
         conditions += ("draft",)
     if runtime_context.get_mm().trust_mm_content_hashes:
         conditions += ("media",)
-    changed = ARGUMENTS.changed(_arguments(conditions), conditions, files)
-    changed |= ENVIRONMENT.changed(_environment(), conditions, files)
+    changed = dict(known)
+    for settings, fields in ((ARGUMENTS, _arguments(conditions)), (ENVIRONMENT, _environment())):
+        unknown = [(name, value, default) for name, value, default in fields if name not in known]
+        changed |= settings.changed(unknown, conditions, files)
     return dict(sorted(changed.items()))
 
 

@@ -83,8 +83,11 @@ class PortablePool(StagedStore):
         self._page_tokens = pool.page_size
 
     def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
+        """Returns how many pages were copied. `slots` has the pool's index of each token."""
         pages = (slots[:: self._page_tokens] // self._page_tokens).tolist()
-        return (self.restore_pages if load else self.save_pages)(keys, pages)
+        if load:
+            return self.restore_pages(keys, pages)
+        return self.save_pages(keys, pages)
 
     def _named(self, keys: Sequence[bytes]) -> Chain:
         """SGLang's hashes are in hex."""
@@ -138,15 +141,16 @@ def _check_supported(mode: str, config: Any, name: str, pool: Any) -> None:
 
 def _check_scales(mode: str, pool: Any, layers: list[Any]) -> None:
     """They lie outside the pages, and a stage cannot put those of the others into its identity."""
-    scales = (scale for layer in layers for scale in (layer.k_scale, layer.v_scale))
-    if pool.dtype.itemsize == 1 and any(
-        s is not None and (torch.as_tensor(s) != 1).any() for s in scales
-    ):
-        refuse(mode, "an FP8 cache with scales other than 1")
+    if pool.dtype.itemsize != 1:
+        return  # Only 8-bit caches are scaled.
+    for layer in layers:
+        for scale in (layer.k_scale, layer.v_scale):
+            if scale is not None and (torch.as_tensor(scale) != 1).any():
+                refuse(mode, "an FP8 cache with scales other than 1")
 
 
 def _layers_of(pool_name: str) -> list[int]:
-    """Those of all pipeline stages."""
+    """The model's layers that use this pool, on all pipeline stages."""
     model = runtime_context.process_model_config()
     if pool_name == "swa":
         return sorted(model.swa_attention_layer_ids or ())

@@ -6,7 +6,6 @@ namespace, and all use the same page hashes as keys.
 
 from __future__ import annotations
 
-import itertools
 import logging
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
@@ -24,7 +23,7 @@ from .._client.errors import RateLimitedLog
 from .._portable.format import EXACT
 from ._exact import ExactPool, RegisteredAllocator, refuse
 from ._hints import PageHints
-from ._identity import engine_identity, loaded_files, pool_identity
+from ._identity import engine_identity, loaded_files, pool_identity, settings_with_pools
 from ._options import options_of
 from ._portable import PortablePool
 from ._weights import WEIGHTS
@@ -43,14 +42,31 @@ def _encoded(keys: Sequence[str]) -> list[bytes]:
 
 
 def _chain(keys: Sequence[str], extra_info: object) -> Chain:
-    before = getattr(extra_info, "prefix_keys", None) or [""]
-    return Chain(_encoded(keys), before[-1].encode())
+    """The keys, linked to the page before them if SGLang names one."""
+    if before := getattr(extra_info, "prefix_keys", None):
+        return Chain(_encoded(keys), before[-1].encode())
+    return Chain(_encoded(keys))
+
+
+def _trailing_pages(transfer: Any) -> int:
+    """How many pages at the end of a prefix a window or a state needs. That is its `reach`."""
+    if not transfer.keys:
+        return 1
+    return len(transfer.keys)
 
 
 def _restorable(found: list[bool], reach: int) -> list[int]:
     """The lengths of the prefixes whose last `reach` pages were all found."""
-    runs = itertools.accumulate(found, lambda run, hit: run + 1 if hit else 0, initial=0)
-    return [length for length, run in enumerate(runs) if length and run >= min(reach, length)]
+    lengths = []
+    hits_in_a_row = 0
+    for length, is_hit in enumerate(found, start=1):
+        if is_hit:
+            hits_in_a_row += 1
+        else:
+            hits_in_a_row = 0
+        if hits_in_a_row >= min(reach, length):
+            lengths.append(length)
+    return lengths
 
 
 class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
@@ -93,13 +109,13 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             return  # A safeguard is missing, so storage is off.
         if (name := str(host_pool_name)) == _FIRST_POOL:
             return
-        pools = {name: host_pool}
-        # More settings matter with several pools, also for the first one.
         if len(self._pools) == 1:
-            pools[_FIRST_POOL] = self.mem_pool_host
-        for name, pool in pools.items():
-            own = pool_identity(self._config, name, pool, self._options, WEIGHTS.loaded_after_ns)
-            self._open(name, pool, own)
+            # More settings matter with several pools, so the first one gets a new identity too.
+            self._settings = settings_with_pools(
+                self._identity, self._options, WEIGHTS.loaded_after_ns
+            )
+            self._open_one_of_several(_FIRST_POOL, self.mem_pool_host)
+        self._open_one_of_several(name, host_pool)
 
     def on_host_pools_registered(self) -> None:
         for pool in self._pools.values():
@@ -116,8 +132,9 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
     def _read_hints(self, keys: Sequence[str], transfers: Any, extra_info: object) -> None:
         for transfer in transfers or ():
             if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
-                self._hints.reaches[transfer.name] = max(1, len(transfer.keys or ()))
-        if envelope := (getattr(extra_info, "extra_info", None) or {}).get("kv_hints"):
+                self._hints.reaches[transfer.name] = _trailing_pages(transfer)
+        metadata = getattr(extra_info, "extra_info", None) or {}
+        if envelope := metadata.get("kv_hints"):
             self.apply_hints(envelope, getattr(extra_info, "prefix_keys", None) or [], keys)
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
@@ -173,7 +190,11 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
 
     batch_set = set
 
+    def _open_one_of_several(self, name: str, pool: Any) -> None:
+        self._open(name, pool, pool_identity(self._config, name, pool, self._settings))
+
     def _open(self, name: str, pool: Any, entries: dict[str, object]) -> None:
+        """Opens the pool's namespace, whose identity is the engine's with these entries."""
         cache, options, identity = self._cache, self._options, {**self._identity, **entries}
         if name in self._pools:
             self._pools.pop(name).close()
@@ -195,14 +216,14 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         reaches = [(_FIRST_POOL, len(keys))]
         for transfer in transfers:
             if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
-                reaches.append((transfer.name, max(1, len(transfer.keys or ()))))
+                reaches.append((transfer.name, _trailing_pages(transfer)))
             elif transfer.hit_policy == PoolHitPolicy.ALL_PAGES:
                 reaches.append((transfer.name, len(keys)))
             else:
                 refuse(f"the hit policy {transfer.hit_policy} of the pool '{transfer.name}'")
-        parts = [self._pools[name].part(keys, reach >= len(keys)) for name, reach in reaches]
+        parts = [self._pools[name].part(keys, prefix=reach >= len(keys)) for name, reach in reaches]
         found = find(self._cache, parts)
-        pages = sum(found[0])
+        pages = found[0].count(True)  # No prefix is longer than that of the first pool.
         common, longest = set(range(1, pages + 1)), {}
         for (name, reach), hits in zip(reaches, found, strict=True):
             lengths = _restorable(hits[:pages], reach)
@@ -224,8 +245,10 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         for transfer in transfers:
             keys = _chain(transfer.keys or [], extra_info)
             if transfer.hit_policy != PoolHitPolicy.ALL_PAGES:
-                keys = Chain.unlinked(keys)
-            copied = self._copy(transfer.name, keys, transfer.host_indices, load) if keys else []
+                keys = Chain.unlinked(keys)  # These are useful without the pages before them.
+            copied = []
+            if keys:
+                copied = self._copy(transfer.name, keys, transfer.host_indices, load)
             # A pool has one result, which must not hide the failure of an earlier transfer.
             if all(results.get(transfer.name, ())):
                 results[transfer.name] = copied

@@ -15,6 +15,8 @@ from sglang.srt.mem_cache.pool_host import mha, mha_mxfp8
 from sglang.srt.mem_cache.pool_host.dsa import DSAIndexerPoolHost
 from sglang.srt.mem_cache.pool_host.mamba import MambaPoolHost
 
+from orbitkv._identity import named_files
+
 KEYS = [f"page {index}" for index in range(8)]
 LAYOUT = "page_first_direct"
 
@@ -185,4 +187,7 @@ check_states_of_one_size_are_not_confused()
 check_ranks_of_an_mla_model()
 check_mxfp8()
 check_refusals()
+with mock.patch.object(named_files, "file_digest", wraps=named_files.file_digest) as reads:
+    Rank("files", {"swa": attention_pool, "mamba": state_pool}, rl_quant_profile=__file__)
+assert reads.call_count == 1
 print("passed")
