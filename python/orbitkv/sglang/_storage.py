@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
+from sglang.srt import runtime_context
 from sglang.srt.mem_cache.hicache_storage import (
     HiCacheStorage,
     PoolHitPolicy,
@@ -84,6 +85,14 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self._log = RateLimitedLog()
         self._pools: dict[str, ExactPool | PortablePool] = {}
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
+
+    @property
+    def requires_rank_local_backup(self) -> bool:
+        """Whether this rank saves MLA pages, which SGLang otherwise leaves to the first rank."""
+        if self._config.attn_cp_size > 1:
+            # Each context rank has a namespace of its own, which its first tensor rank fills.
+            return bool(runtime_context.get_parallel().attn_tp_rank == 0)
+        return False
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)

@@ -11,7 +11,9 @@ import torch
 from sglang_pools import PAGE, attach, pages, refused, slots
 
 # isort: split
+from sglang.srt import runtime_context
 from sglang.srt.disaggregation.decode_kvcache_offload_manager import DecodeKVCacheOffloadManager
+from sglang.srt.managers.cache_controller import HiCacheController
 from sglang.srt.managers.req import Req
 from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.sampling.sampling_params import SamplingParams
@@ -124,6 +126,29 @@ def check_keys_without_checksums(change):
             WEIGHTS.after_request()
 
 
+def is_writer(backend):
+    """Whether SGLang lets this rank save."""
+    controller = mock.Mock(storage_backend=backend, storage_config=backend._config)
+    return not HiCacheController.backup_skip.fget(controller)
+
+
+def check_each_context_rank_of_mla_has_one_writer():
+    writers = []
+    for tp_rank in range(4):
+        context_rank, attention_rank = divmod(tp_rank, 2)
+        rank = {"tp_rank": tp_rank, "tp_size": 4, "attn_cp_rank": context_rank}
+        backend = attach(mla=True, rank=rank)
+        with runtime_context.get_parallel().override(
+            attn_tp_rank=attention_rank, attn_tp_size=2, attn_cp_size=2, moe_tp_size=4, **rank
+        ):
+            if is_writer(backend):
+                writers.append(tp_rank)
+                assert saves(backend, "context")
+        assert backend.exists("context"), tp_rank
+    assert writers == [0, 2]
+
+
+check_each_context_rank_of_mla_has_one_writer()
 check_each_missing_hook_is_named()
 check_a_missing_name_is_named()
 check_keys_without_checksums(update)
