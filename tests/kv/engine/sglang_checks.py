@@ -148,6 +148,13 @@ def check_each_context_rank_of_mla_has_one_writer():
     assert writers == [0, 2]
 
 
+def check_the_advice_without_the_plugin():
+    for use_ray, advice in ((False, "SGLANG_PLUGINS"), (True, "without --use-ray")):
+        with mock.patch.object(registry, "_safeguards", set()), starting_scheduler(), warns(advice):
+            assert not saves(attach(use_ray=use_ray))
+
+
+check_the_advice_without_the_plugin()
 check_each_context_rank_of_mla_has_one_writer()
 check_each_missing_hook_is_named()
 check_a_missing_name_is_named()

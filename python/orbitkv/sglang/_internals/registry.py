@@ -10,6 +10,7 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from sglang.srt import runtime_context
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 
@@ -40,6 +41,11 @@ def add_optional(hook: Hook, otherwise: str) -> None:
 def check_hooks() -> str | None:
     """Returns why storage must stay off, if it must. A missing optional hook only warns."""
     if not _safeguards:
+        if runtime_context.get_context().config_leaf("use_ray"):
+            return (
+                "SGLang loads no plug-in in Ray's actors, so weight updates would go unnoticed "
+                "(start SGLang without --use-ray)"
+            )
         return (
             "it cannot see weight updates without its plug-in (install orbitkv with pip, and "
             "allow it in SGLANG_PLUGINS)"
