@@ -89,6 +89,8 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
     @property
     def requires_rank_local_backup(self) -> bool:
         """Whether this rank saves MLA pages, which SGLang otherwise leaves to the first rank."""
+        if WEIGHTS.has_private_keys:
+            return True
         if self._config.attn_cp_size > 1:
             # Each context rank has a namespace of its own, which its first tensor rank fills.
             return bool(runtime_context.get_parallel().attn_tp_rank == 0)
@@ -213,9 +215,20 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             self._pools[name] = PortablePool(cache, options, self._config, name, pool, identity)
         WEIGHTS.add(self._pools[name])
 
+    def _off_reason(self) -> str | None:
+        if reason := WEIGHTS.off_reason:
+            return reason
+        has_other_ranks = self._config.tp_size * self._config.pp_size > 1
+        if self._options.share != EXACT and has_other_ranks and WEIGHTS.has_private_keys:
+            return (
+                "the weights are unknown, so each rank has private keys, and cannot fill a "
+                "portable block (restart the engine, or set orbitkv.share to 'exact')"
+            )
+        return None
+
     def _call(self, call: Callable[[], _T], failed: _T) -> _T:
         """The result is `failed` if storage is off, or if the call raises."""
-        if reason := WEIGHTS.off_reason:
+        if reason := self._off_reason():
             self._log.warn("storage is off, because %s", reason)
             return failed
         return or_else(call, failed)

@@ -51,6 +51,7 @@ class WeightWatcher:
     def __init__(self) -> None:
         self.scheduler: SchedulerView | None = None  # From the beginning of its start.
         self.off_reason: str | None = None  # Why nothing may be loaded or saved now.
+        self.has_private_keys = False  # If so, even the other ranks have other keys.
         self._engine = _Engine()
         self._weights = Weights(self._engine, renames_original=False)
         self._stores: weakref.WeakSet[Store] = weakref.WeakSet()
@@ -60,7 +61,7 @@ class WeightWatcher:
         # These two take effect when the weights are next complete.
         self._pending_version: str | None = None
         self._pending_clear = False
-        # Weights without a name get private keys only once the operator has declared them final.
+        # Changed weights get private keys only once a version or a clear has declared them final.
         self._final_epoch = self._weights.epoch
 
     # For the backend.
@@ -188,6 +189,8 @@ class WeightWatcher:
         self._engine.last_checksums = checksums
         if weights.is_updating:
             weights.end_update()
+        elif version is not None and not weights.is_named:
+            weights.replaced()  # The version may announce a write that no hook has seen.
         else:
             weights.touched()
         if self._pending_clear and not checksums.complete:
@@ -195,22 +198,22 @@ class WeightWatcher:
         if version is not None:
             weights.name(version)
         weights.verify()
-        if self._pending_clear:
+        if self._pending_clear or version is not None:
             self._final_epoch = weights.epoch
         self._pending_version, self._pending_clear = None, False
 
     def _exchange(self) -> tuple[Checksums, str | None]:
-        """The checksums of all ranks, and the pending version if all of them have the same."""
+        """The checksums of all ranks, and the pending version unless they disagree on it."""
         scheduler = self._engine.scheduler
         if scheduler is None or not self._can_compare:
-            return _NO_CHECKSUMS, None
+            return _NO_CHECKSUMS, self._pending_version
         own = or_else(lambda: _full_checksum(scheduler.models()), None)
         checksums, versions = zip(*from_control_group((own, self._pending_version)), strict=True)
         version = self._pending_version
         if len(set(versions)) > 1:
             version = None  # The update has failed on some ranks.
         if None in checksums:
-            return _NO_CHECKSUMS, None
+            return _NO_CHECKSUMS, version
         return Checksums(checksums, complete=True), version
 
     def _distrust(self, reason: str) -> None:
@@ -246,6 +249,7 @@ class WeightWatcher:
         if reason is None:
             for store in self._stores:
                 store.use_suffix(self._weights.suffix)
+            self.has_private_keys = not self._weights.is_named
         self.off_reason = reason
 
 

@@ -154,6 +154,24 @@ def check_the_advice_without_the_plugin():
             assert not saves(attach(use_ray=use_ray))
 
 
+def check_a_version_without_checksums_gives_private_keys():
+    """A second engine must not find the pages of the first, though their versions are equal."""
+    for _engine in range(2):
+        with starting_scheduler() as scheduler:
+            backend = attach(mla=True, rank={"tp_rank": 1, "attn_cp_size": 1})
+            WEIGHTS.after_start()
+            assert saves(backend) and not is_writer(backend)
+            WEIGHTS.before_write()
+            for version in "12":
+                scheduler.forward_ct += 1
+                name_weights(version)
+                assert not saves(backend)
+                WEIGHTS.after_flush()
+                assert not backend.exists("saved")
+                assert is_writer(backend) and saves(backend) and backend.exists("saved")
+
+
+check_a_version_without_checksums_gives_private_keys()
 check_the_advice_without_the_plugin()
 check_each_context_rank_of_mla_has_one_writer()
 check_each_missing_hook_is_named()

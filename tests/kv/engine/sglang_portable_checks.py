@@ -8,6 +8,7 @@ import itertools
 import os
 from pathlib import Path
 from types import SimpleNamespace
+from unittest import TestCase
 
 import torch
 from sglang_pools import PAGE, attach, refused, slots
@@ -90,6 +91,11 @@ for name in ("layer_first", "page_first", "page_first_direct"):
     check(False, name)
     check(True, name)
 check(False, "page_head")
+stage, _, _ = next(start(False, "page_first", stages=2))
+stage.clear()
+with TestCase().assertLogs("orbitkv", "WARNING") as logs:
+    assert stage.batch_set_v1([os.urandom(32).hex()], slots(0)) == [False]
+assert "each rank has private keys" in logs.output[0]
 WEIGHTS.scheduler = None
 assert refused(lambda: attach(extra={"orbitkv.share": "ranks"}), "has not started")
 print("passed")
