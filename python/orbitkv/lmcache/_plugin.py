@@ -1,8 +1,4 @@
-"""Maps LMCache's native plug-in interface to namespaces.
-
-A namespace has one block size, but LMCache asks whether a chunk exists without giving its size.
-So the size of each family of chunks (model, rank and layer group) is cached as a block too.
-"""
+"""Maps LMCache's native plug-in interface to namespaces, one for each size of chunk."""
 
 from __future__ import annotations
 
@@ -26,9 +22,9 @@ from .._client.errors import InvalidArgumentError
 from .._client.layout import Layout, Piece
 from .._identity.model import Settings
 from ._internals import HiddenSettingsError, settings_of_caller
+from ._sizes import RECORD_BYTES, ChunkSizes, Family
 
 _MAX_GAP = 4
-_MAX_FAMILIES = 65536
 _MAX_OPEN_SIZES = 64
 _MAX_LINKS = 1 << 17
 
@@ -58,7 +54,7 @@ def _digest(text: str) -> bytes:
     return hashlib.sha256(text.encode()).digest()
 
 
-def _family(key: str) -> tuple[str, ...]:
+def _family(key: str) -> Family:
     """A key is model@rank@group@hash, and perhaps @salt."""
     return tuple(key.split("@", 3)[:3])
 
@@ -129,8 +125,10 @@ class OrbitKVPlugin:
         self._chunks = functools.lru_cache(_MAX_OPEN_SIZES)(
             functools.partial(Store, self._cache, options, identity)
         )
-        self._size_blocks = Store(self._cache, options, {**identity, "holds": "sizes"}, 8)
-        self._sizes: dict[tuple[str, ...], int] = {}
+        self._size_blocks = Store(
+            self._cache, options, {**identity, "holds": "sizes"}, RECORD_BYTES
+        )
+        self._sizes = ChunkSizes(self._size_blocks)
         self._parents: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
         self._ids = itertools.count(1)
         self._ready, self._signal = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -191,13 +189,13 @@ class OrbitKVPlugin:
     def _exists(self, keys: Sequence[str]) -> list[bool]:
         self._note_order(keys)
         families = [_family(key) for key in keys]
-        self._restore_sizes([one for one in dict.fromkeys(families) if one not in self._sizes])
-        chains = collections.defaultdict(list)
+        sizes = self._sizes.candidates(families)
+        indices_by_size = collections.defaultdict(list)
         for index, family in enumerate(families):
-            if size := self._sizes.get(family):
-                chains[size, family[2:]].append(index)
+            for size in sizes[family]:
+                indices_by_size[size].append(index)
         found = [False] * len(keys)
-        for (size, _group), indices in chains.items():
+        for size, indices in indices_by_size.items():
             hits = self._chunks(size).find([_digest(keys[index]) for index in indices], _MAX_GAP)
             for index in itertools.compress(indices, hits):
                 found[index] = True
@@ -207,7 +205,7 @@ class OrbitKVPlugin:
         """A call lists a family's chunks in order. A store does not say what its first chunk
         continues, but the lookup that came before it did.
         """
-        last: dict[tuple[str, ...], bytes] = {}
+        last: dict[Family, bytes] = {}
         links = {}
         for key in keys:
             family, name = _family(key), _digest(key)
@@ -226,6 +224,8 @@ class OrbitKVPlugin:
         found = []
         for size, names, layout in _batches(keys, views):
             found += self._chunks(size).restore_each(names, layout, layout.ids, _MAX_GAP)
+        loaded = itertools.compress(zip(keys, views, strict=True), found)
+        self._sizes.note_own({_family(key): view.nbytes for key, view in loaded})
         return found
 
     def _set(self, keys: Sequence[str], views: Sequence[memoryview]) -> list[bool]:
@@ -235,33 +235,7 @@ class OrbitKVPlugin:
             chain = Chain.linked(names, (self._parents.get(name, b"") for name in names))
             saved = self._chunks(size).save(chain, layout, layout.ids)
             stored += [index < saved for index in range(len(names))]
-        self._save_sizes({_family(keys[i]): view.nbytes for i, view in enumerate(views)})
+        sizes = {_family(key): view.nbytes for key, view in zip(keys, views, strict=True)}
+        self._sizes.note_own(sizes)
+        self._sizes.record(sizes)
         return stored
-
-    def _save_sizes(self, sizes: dict[tuple[str, ...], int]) -> None:
-        """Every store repeats this, because the manager may have evicted or lost them."""
-        if sizes:
-            self._remember(sizes)
-            data = b"".join(size.to_bytes(8, "little") for size in sizes.values())
-            names = [_digest("@".join(family)) for family in sizes]
-            self._size_blocks.save(
-                Chain.unlinked(names), Layout([Piece(data, 8)]), range(len(names))
-            )
-
-    def _restore_sizes(self, families: list[tuple[str, ...]]) -> None:
-        if families:
-            data = bytearray(8 * len(families))
-            names = [_digest("@".join(family)) for family in families]
-            layout = Layout([Piece(data, 8)])
-            found = self._size_blocks.restore_each(names, layout, range(len(names)), _MAX_GAP)
-            self._remember(
-                {
-                    families[i]: int.from_bytes(data[8 * i : 8 * i + 8], "little")
-                    for i in itertools.compress(range(len(families)), found)
-                }
-            )
-
-    def _remember(self, sizes: dict[tuple[str, ...], int]) -> None:
-        if len(self._sizes) >= _MAX_FAMILIES:
-            self._sizes = {}
-        self._sizes.update(sizes)

@@ -66,6 +66,27 @@ def test_a_new_server_finds_chunks_of_several_sizes(kv, manager):
     assert reader.get(second, 4) == reader.get(second, 6) == [None, None]
 
 
+def test_a_new_server_finds_chunks_after_a_change_of_their_size(kv, manager):
+    old, new = names(8)[:4], names(8)[4:]
+    assert Plugin(kv, manager).set(old, chunks(4, KIB))
+    early = Plugin(kv, manager)
+    assert early.exists(new) == [False] * 4
+    assert Plugin(kv, manager).set(new, chunks(4, 2 * KIB))
+    for reader in (early, Plugin(kv, manager)):
+        assert reader.exists(new) == [True] * 4
+        assert reader.get(new, 2 * KIB) == chunks(4, 2 * KIB)
+    assert Plugin(kv, manager).exists(old) == [True] * 4
+
+
+def test_a_ninth_size_of_chunk_warns(kv, manager, caplog):
+    writer = Plugin(kv, manager)
+    for size, key in enumerate(names(9), start=1):
+        for _ in range(2):  # A known size takes no second record.
+            assert writer.set([key], chunks(1, size))
+        assert ("more than 8 sizes" in caplog.text) == (size == 9)
+    assert Plugin(kv, manager).exists(names(9)) == [True] * 8 + [False]
+
+
 def test_scattered_buffers_are_copied_in_one_request(kv, manager):
     plugin, memory = Plugin(kv, manager), memoryview(bytearray(1000))
     assert plugin.set(names(3), chunks(3, 100))
