@@ -20,10 +20,11 @@ from sharing import (
 pytestmark = pytest.mark.alone
 
 
-def start_sglang(kv, manager, name=None, env=None, share="exact", **changes):
+def start_sglang(kv, manager, name=None, env=None, share="exact", package="orbitkv", **changes):
     """Mark its tests `alone`: SGLang refuses to start unless 10 GiB of memory stay free."""
-    backend = {"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "orbitkv.share": share}
-    backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
+    backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
+    backend |= {"class_name": "OrbitKVStorage", "orbitkv.share": share}
+    backend |= adapter_options(manager.socket)
     options = {
         "model_path": model(),
         "device": "cpu",
