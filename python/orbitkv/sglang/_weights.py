@@ -84,7 +84,10 @@ class WeightWatcher:
 
     def attach(self, loaded_files: object, has_fingerprint: bool) -> None:
         """`loaded_files` is the part of the identity that must be equal on all ranks."""
+        is_first = self._loaded_files is None
         self._loaded_files = loaded_files
+        if is_first:
+            self.after_request()  # A running engine may have changed its weights already.
         if runtime_context.get_model().weight_cache_mode != "off" and not has_fingerprint:
             self._distrust("a weight cache daemon has read the model's files at an unknown time")
         self._publish()
@@ -145,7 +148,7 @@ class WeightWatcher:
     def after_request(self) -> None:
         """A control request has ended that may have written, named or released the weights."""
         scheduler = self._engine.scheduler
-        if scheduler is None or self._loaded_files is None:
+        if scheduler is None:
             return
         if scheduler.has_update_session():
             self.before_write()
@@ -153,7 +156,7 @@ class WeightWatcher:
             # Their memory may return with other contents.
             self._engine.last_checksums = None
             self._weights.replaced()
-        else:
+        elif self._loaded_files is not None:
             self._verify()
         self._publish()
 
@@ -165,15 +168,14 @@ class WeightWatcher:
         are_released = scheduler.has_released_weights()
         were_released = self._engine.last_checksums is None
         if are_released and self._loaded_files is None:
-            # A backend that is attached later must not assume that the weights have returned.
-            self._weights.make_private()
-        elif are_released or were_released:
+            self._pending_clear = True  # A backend that is attached later gets private keys.
+        if are_released or were_released:
             self.after_request()
 
     def after_flush(self) -> None:
         """The engine has emptied its caches, with no request running and no storage job left."""
         scheduler = self._engine.scheduler
-        if scheduler is None or self._loaded_files is None:
+        if scheduler is None:
             return
         self._engine.passes_at_flush = scheduler.forward_passes()
         self._engine.loaded_since_flush = False

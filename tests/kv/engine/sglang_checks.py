@@ -171,6 +171,20 @@ def check_a_version_without_checksums_gives_private_keys():
                 assert is_writer(backend) and saves(backend) and backend.exists("saved")
 
 
+def check_a_late_backend_saves_no_kv_from_before_a_release():
+    assert saves(attach())
+    with starting_scheduler() as scheduler:
+        WEIGHTS.after_start()
+        scheduler.forward_ct += 1
+        release_and_resume(scheduler)
+        backend = attach()
+        assert not saves(backend)
+        WEIGHTS.after_flush()
+        assert not backend.exists("saved")
+        assert saves(backend)
+
+
+check_a_late_backend_saves_no_kv_from_before_a_release()
 check_a_version_without_checksums_gives_private_keys()
 check_the_advice_without_the_plugin()
 check_each_context_rank_of_mla_has_one_writer()
