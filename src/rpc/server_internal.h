@@ -239,10 +239,9 @@ struct server_conn {
     uint8_t sniffed_len;
 
     uint64_t opened_ns, read_ns, ping_ns, head_ns, linger_ns, active_ns, drain_ns;
-    /* While the body of a refused HTTP/1.1 request keeps arriving, linger_ns is extended, so that
-     * the client gets to read the status. Extensions stop at this time. 0: no such body. */
+    /* A refused HTTP/1.1 body prolongs the lingering until then at most. 0: there is none. */
     uint64_t discard_until_ns;
-    size_t discarded; /* bytes since the last extension */
+    size_t discarded; /* bytes since it last did */
     /* Output waits for the socket: at taken_ns the peer had taken so much. 0: it does not. */
     uint64_t taken_ns, taken;
     uint64_t ping_taken; /* the same at ping_ns */
