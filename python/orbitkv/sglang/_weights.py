@@ -186,21 +186,22 @@ class WeightWatcher:
 
     def _verify(self) -> None:
         """The weights are complete, so their checksums decide the keys."""
+        if self._missing_safeguard is not None:
+            return  # Storage stays off.
         weights = self._weights
         checksums, version = self._exchange()
         self._engine.last_checksums = checksums
+        is_final = self._pending_clear or version is not None
         if weights.is_updating:
             weights.end_update()
-        elif version is not None and not weights.is_named:
-            weights.replaced()  # The version may announce a write that no hook has seen.
+        elif is_final:
+            weights.replaced()  # It may follow a write that no hook has seen.
         else:
             weights.touched()
-        if self._pending_clear and not checksums.complete:
-            weights.make_private()  # Nothing shows that the stored pages are still right.
         if version is not None:
             weights.name(version)
         weights.verify()
-        if self._pending_clear or version is not None:
+        if is_final:
             self._final_epoch = weights.epoch
         self._pending_version, self._pending_clear = None, False
 

@@ -112,8 +112,6 @@ def check_keys_without_checksums(change):
         WEIGHTS.after_start()
         scheduler.forward_ct += 1
         assert saves(backend)
-        name_weights("a new name")
-        assert backend.exists("saved")
         change(scheduler)
         backend.clear()
         WEIGHTS.after_request()
@@ -156,12 +154,13 @@ def check_the_advice_without_the_plugin():
 
 def check_a_version_without_checksums_gives_private_keys():
     """A second engine must not find the pages of the first, though their versions are equal."""
-    for _engine in range(2):
+    for sees_the_write in True, False:
         with starting_scheduler() as scheduler:
             backend = attach(mla=True, rank={"tp_rank": 1, "attn_cp_size": 1})
             WEIGHTS.after_start()
             assert saves(backend) and not is_writer(backend)
-            WEIGHTS.before_write()
+            if sees_the_write:
+                WEIGHTS.before_write()
             for version in "12":
                 scheduler.forward_ct += 1
                 name_weights(version)
@@ -190,6 +189,7 @@ check_the_advice_without_the_plugin()
 check_each_context_rank_of_mla_has_one_writer()
 check_each_missing_hook_is_named()
 check_a_missing_name_is_named()
+check_keys_without_checksums(lambda scheduler: None)  # a write that no hook sees
 check_keys_without_checksums(update)
 check_keys_without_checksums(release_and_resume)
 for layout in ("page_first_direct", "page_first", "layer_first"):
