@@ -53,7 +53,7 @@ def tables(text):
 
 @pytest.mark.timeout(240)
 @pytest.mark.cluster
-def test_three_nodes_twice_in_a_row(quickstart):
+def test_three_nodes_twice_in_a_row(quickstart, tmp_path):
     seen = []
     for _ in range(2):
         text = quickstart("--cluster")
@@ -71,6 +71,8 @@ def test_three_nodes_twice_in_a_row(quickstart):
         seen = pids
     assert quickstart("stop").count("stopping the node") == 3
     wait_for(lambda: not any(map(alive, seen)), 30, "their end")
+    for node in three:
+        assert "-seeds names no other node" not in (tmp_path / f"quickstart-data/cluster/{node}.log").read_text()
     assert "no node" in quickstart("stop")
 
 
