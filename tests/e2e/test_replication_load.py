@@ -213,7 +213,11 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
 
 
 # Those that replicate: the argument of tools/build-previous, and its folder.
-RELEASES = {"released": "released", "replica": "previous-replica"}
+RELEASES = {
+    "released": "released",
+    "replica": "previous-replica",
+    "object-0.3": "previous-object-0.3",
+}
 FIRST = {"object": "previous-object"}
 
 
@@ -250,6 +254,20 @@ def test_a_rolling_upgrade_at_factor_3(tmp_path, capsys, release):
         s.begin()
         s.end("all upgrade at once")
         assert not any("lost writes" in n.log() or "joining again" in n.log() for n in s.up)
+
+
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("factor", [1, 2])
+def test_a_rolling_upgrade_from_0_3_at_lower_factors(tmp_path, capsys, factor):
+    released = build_release("object-0.3")
+    with scenario(tmp_path, capsys, factor) as s:
+        for node in s.nodes:
+            node.program = released
+        s.fill()
+        s.rolling_restart(lambda node: setattr(node, "program", None))
+        s.end("rolling upgrade")
 
 
 def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):
