@@ -113,7 +113,7 @@ def is_shared(node, tmp_path, files, command, output):
 def test_bazel(node, tmp_path):
     files = {
         ".bazelrc": f"""
-build --remote_cache={node.url("/v1/objects/bazel")}
+build --remote_cache={node.url("/v1/objects/bazel")} --remote_download_all
 build --remote_header="Authorization=Bearer builder"
 # The rest only keeps it from downloading rules.
 common --registry=file://%workspace%/none --repository_disable_download
