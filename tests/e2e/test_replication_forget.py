@@ -8,7 +8,6 @@ import pytest
 from cluster import LONG_LEASE, stop_all
 from harness import error_of, wait_for
 from history import start_together
-from ring import fnv1a32
 from test_replication_admin import call, cli_of, members, settled
 from test_replication_load import build_release
 from test_replication_operations import form
@@ -20,18 +19,9 @@ ARGS = (*LONG_LEASE, "-heartbeat-timeout", "10s", "-join-timeout", "3s")
 KEEP = ("cluster", "forget", "--keep-values")
 
 
-def first_owner(ring, key):
-    position = fnv1a32(key.encode())
-    return next((name for token, name in ring if token > position), ring[0][1])
-
-
 def restart_without(rest, gone):
-    """Returns the values, which are hidden now, and the keys whose first owner is in `rest`."""
+    """Returns the values, which are hidden now."""
     wanted = write(form(rest + gone)[0], values("kept"))
-    listed = rest[0].topology().ring_config.node_tokens
-    ring = sorted((token, node.node_id) for node in listed for token in node.tokens)
-    assert len(listed) == len(rest + gone)
-    owned = {key for key in wanted if first_owner(ring, key) in [node.node_id for node in rest]}
     for node in gone:
         assert node.stop() == 0
     stop_all(rest)
@@ -43,12 +33,12 @@ def restart_without(rest, gone):
             "the nodes to meet",
         )
     assert read(rest[0], wanted) == dict.fromkeys(wanted)
-    return wanted, owned
+    return wanted
 
 
 def test_hidden_values_are_reported_and_forget_drops_them(cluster):
     a, b = cluster(2, 1, *ARGS)
-    wanted, _ = restart_without([a], [b])
+    wanted = restart_without([a], [b])
     warning = r"hiding values .* dropped in \d+ s.*node1"
     wait_for(lambda: re.search(warning, a.log()), 60, "the warning")
     text = cli_of(a).ok("cluster", "topology").decode()
@@ -65,7 +55,7 @@ def test_hidden_values_are_reported_and_forget_drops_them(cluster):
 @pytest.mark.parametrize("factor", [1, *(pytest.param(f, marks=pytest.mark.long) for f in (2, 3))])
 def test_an_operator_keeps_the_values(cluster, factor):
     a, b, *gone = cluster(4, factor, *ARGS)
-    wanted, owned = restart_without([a, b], gone)
+    wanted = restart_without([a, b], gone)
     cli = cli_of(a)
     assert "node3 cannot be reached" in cli.fails(*KEEP, "node2")
     assert "node1 is alive" in cli.fails(*KEEP, "node1,node2,node3")
@@ -78,18 +68,6 @@ def test_an_operator_keeps_the_values(cluster, factor):
     done = cli(*KEEP, "node2,node3")
     assert (done.returncode, done.stdout) == (0, b"OK\n")
     assert "node1 no longer hides values because of node3" in done.stderr
-    settled([a, b])
-    kept = {key: value for key, value in read(b, wanted).items() if value is not None}
-    assert kept.items() <= wanted.items()
-    assert set() < owned <= kept.keys()
-
-
-@pytest.mark.long
-@pytest.mark.xfail(reason="a stand-in drops its range when a later stand-in has served and stopped")
-def test_an_operator_keeps_the_values_that_were_handed_over(cluster):
-    a, b, *gone = cluster(4, 1, *ARGS)
-    wanted, _ = restart_without([a, b], gone)
-    cli_of(a).ok(*KEEP, "node2,node3")
     settled([a, b])
     assert read(b, wanted) == wanted
 

@@ -52,6 +52,8 @@ replica_pinned = [
   ['a restore is noticed if it loses only a purge', 'restore_without_a_purge/2', '9'],
   ['a removed writer first hears that the skipped node has a new disk', 'rejoin_beside_a_new_disk/2', '6'],
   ['nodes that stopped together start into a split', 'restart_all_into_a_split/3', '36'],
+  ['stand-ins that restart together keep their values', 'keep_handed_values/1', '3'],
+  ['a stand-in learns of the writes of a later one', 'stand_in_by_turns/1', '2'],
 ]
 # Each of these fails with a planted bug in main.c. The tests above have the seeds of the other bugs.
 replica_pinned += [

@@ -48,6 +48,77 @@ void overlap_with_clock_steps(void) {
     overlap(true);
 }
 
+/* Nodes 1 to 3 then stand in for all owners of some keys. */
+static void stop_all_but_three(void) {
+    for (uint32_t i = 4; i < 4 + sim.factor; i++) {
+        stop(&sim.nodes[i]);
+    }
+}
+
+/* The operator tells this node that those nodes have not run since. Returns whether it accepts. */
+static bool keep_values(const struct sim_node *n) {
+    for (uint32_t i = 4; i < 4 + sim.factor; i++) {
+        if (oc_replica_keep_values(n->replica, oc_span_str(sim.nodes[i].id)) != 0) {
+            return false;
+        }
+    }
+    return true;
+}
+
+/* A stand-in keeps its range when a later one has served and stopped, and so depends on that one's
+ * hints. Without the operator's word, the doubt about the owners would hide any old value. */
+void stand_in_by_turns(void) {
+    stop_all_but_three();
+    begin_overlap();
+    for (uint32_t step = 0; step < 30; step++) {
+        struct sim_node *n = &sim.nodes[1 + sim_below(3)];
+
+        if (n->state == SIM_OFF) {
+            start(n);
+        } else if (n->state == SIM_RUNNING && sim_chance(0.2)) {
+            sim_node_kill(n);
+        } else if (n->state == SIM_RUNNING) {
+            sim_node_stop(n);
+        }
+        for (uint64_t left = sim_chance(0.3) ? 0 : sim_below(30); left > 0; left--) {
+            sim_world_run(100);
+            n = pick(SIM_RUNNING, true);
+            if (n != NULL) {
+                (void)keep_values(n); /* a node that is starting refuses */
+            }
+        }
+    }
+}
+
+/* The stand-ins restart together. The operator's word then keeps every value. */
+void keep_handed_values(void) {
+    stop_all_but_three();
+    sim.idle = true;
+    sim_world_run(3000);
+    for (uint32_t i = 1; i <= 3; i++) {
+        sim_node_stop(&sim.nodes[i]);
+        sim_world_run(sim_below(sim_chance(0.7) ? 3 : 1000));
+    }
+    for (uint32_t i = 1; i <= 3; i++) {
+        await(&sim.nodes[i], false);
+    }
+    for (uint64_t i = 0, first = sim_below(3); i < 3; i++) {
+        start(&sim.nodes[1 + (first + i) % 3]);
+        sim_world_run(sim_below(sim_chance(0.7) ? 3 : 5000));
+    }
+    sim_world_run(sim.heartbeat_ms + 5000);
+    for (uint32_t i = 1; i <= 3; i++) {
+        OC_CHECK(keep_values(&sim.nodes[i]));
+    }
+    for (uint32_t gone = 4; gone < 4 + sim.factor; gone++) {
+        OC_CHECK(oc_replica_forget(sim.nodes[1].replica, oc_span_str(sim.nodes[gone].id)) == 0);
+        sim_node_erase(&sim.nodes[gone]);
+    }
+    settle();
+    sim.idle = false;
+    sim_world_run(3000);
+}
+
 /* Node 3 writes alone, and is off when the others return. It may be forgotten before one has. */
 void return_before_the_last_writer(void) {
     begin_overlap();

@@ -81,6 +81,8 @@ void operate_at_random(void);
 /* overlap.c */
 void overlap_at_random(void);
 void overlap_with_clock_steps(void);
+void stand_in_by_turns(void);
+void keep_handed_values(void);
 void return_before_the_last_writer(void);
 void write_between_two_stops(void);
 void restart_beside_a_dead_node(void);

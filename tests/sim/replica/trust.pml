@@ -129,7 +129,8 @@ inline choose_primary() {
 }
 
 inline hold_since() {
-    a = served_alone & parties & (~up | UP_TO(n) | OWNERS);
+    /* The code also drops the range for a later stand-in that has crashed. */
+    a = served_alone & parties & (UP_TO(n) | OWNERS);
     if
     :: !HAS(parties, n) || !HAS(OWNERS, n) && a != 0 && !BUG_KEEP_STAND_IN ->
         ADD(leftover, n)

@@ -44,7 +44,13 @@ static bool was_served_alone(const struct holding *h, const struct oc_plan *plan
     for (uint32_t i = 0; i < plan->count; i++) {
         const struct oc_layout_member *member = &h->l->members[plan->parties[i]];
         bool precedes = 1u << i < own && member->role != OC_ROLE_JOINING;
+        bool follows = 1u << i > own && ((plan->owners | plan->future) & 1u << i) == 0 &&
+                       member->role == OC_ROLE_FULL;
 
+        /* A later stand-in has passed this node, so its writes have left hints for us. */
+        if (follows && member->presence == OC_PRESENCE_STOPPED) {
+            continue;
+        }
         if ((!member->up || precedes || (plan->owners & 1u << i) != 0) &&
             oc_table_find(h->m, member->seat->key)->served_alone) {
             return true;
