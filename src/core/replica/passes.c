@@ -41,6 +41,7 @@ static void drop(struct oc_replica_job *job, struct oc_span key, const struct oc
 
     if (t != NULL) {
         t->seq = copy->seq;
+        t->len = copy->len;
         t->counted = counted;
     }
 }
@@ -173,6 +174,15 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
          * The pass is then tried again. */
         job->slice.failed |= oc_pending_hold(job->r, key, copy->stamp) != 0;
         drop(job, key, copy, true);
+    }
+}
+
+static void reap_leftovers(struct oc_replica_job *job) {
+    reap_offers(job);
+    for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
+        if (t->state == OC_TASK_DONE && t->counted) {
+            oc_room_note_removal(job->r, t->ask.item.key.len + t->len);
+        }
     }
 }
 
@@ -361,7 +371,7 @@ const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh)
     static const struct oc_job_kind copy = {
         .fill = oc_job_scan, .visit = visit_copy, .reap = reap_offers, .end = end_copy};
     static const struct oc_job_kind leftovers = {
-        .fill = oc_job_scan, .visit = visit_leftover, .reap = reap_offers, .end = end_leftovers};
+        .fill = oc_job_scan, .visit = visit_leftover, .reap = reap_leftovers, .end = end_leftovers};
     static const struct oc_job_kind replay = {.fill = fill_replay, .end = end_replay};
     struct oc_replica *r = job->r;
     const struct oc_layout *l = r->layout;

@@ -36,9 +36,21 @@ static void count_entry(void *arg, struct oc_span key, const struct oc_copy *cop
     }
 }
 
+void oc_room_note_removal(struct oc_replica *r, uint64_t len) {
+    r->refill.removed_bytes += len + ENTRY_BYTES;
+}
+
+static bool is_filling(const struct oc_layout *l) {
+    return l != NULL && l->self != OC_NO_MEMBER &&
+           l->members[l->self].presence == OC_PRESENCE_FILLING;
+}
+
 void oc_room_tick(struct oc_replica *r) {
     struct oc_room *room = &r->room;
 
+    if (!is_filling(r->layout)) {
+        r->refill = (struct oc_refill){0};
+    }
     if (room->scan == NULL) {
         return;
     }
@@ -111,6 +123,11 @@ static enum oc_answer exchange(struct oc_replica *r, const struct oc_replica_ite
     return OC_ANSWER_DONE;
 }
 
+/* The store reports only a part of its garbage as free, and the count misses what is removed. */
+static bool replaces_removed(const struct oc_replica *r, struct oc_span key, uint64_t bytes) {
+    return r->refill.taken_bytes + bytes <= r->refill.removed_bytes && !is_stand_in(r->layout, key);
+}
+
 static void note_decline(struct oc_replica *r, struct oc_claim *claim, uint64_t stamp) {
     claim->declined_stamp = oc_greater(claim->declined_stamp, stamp);
     claim->declined_at = oc_clock_peek(r);
@@ -143,8 +160,10 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
     struct oc_store_space space = r->env.space(r->env.ctx);
     uint64_t bytes = item->len + ENTRY_BYTES;
     enum oc_answer answer = OC_ANSWER_WANT;
+    bool fits =
+        r->room.promised_bytes + bytes <= space.free_bytes || replaces_removed(r, item->key, bytes);
 
-    if (r->room.promised_bytes + bytes > space.free_bytes && may_decline(r, item->key, claim)) {
+    if (!fits && may_decline(r, item->key, claim)) {
         answer = exchange(r, item, bytes);
     } else {
         /* The free room may be that of invalid entries which were removed after the count. */
@@ -153,6 +172,7 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
     if (answer == OC_ANSWER_WANT) {
         claim->bytes += bytes;
         r->room.promised_bytes += bytes;
+        r->refill.taken_bytes += bytes;
     } else if (answer == OC_ANSWER_DONE) {
         note_decline(r, claim, item->stamp);
     }

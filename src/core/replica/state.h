@@ -89,6 +89,9 @@ struct oc_replica {
         void *scan;                           /* which counts those */
         bool counted, logged;
     } room;
+    struct oc_refill {                       /* while this node is filling, through all layouts */
+        uint64_t removed_bytes, taken_bytes; /* of invalid entries; of copies */
+    } refill;
 
     struct { /* what a member sent, until the comparison is over */
         uint64_t *sums;
@@ -239,8 +242,10 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
                              struct oc_claim *claim);
 /* The value has arrived. */
 void oc_room_release(struct oc_replica *r, struct oc_claim *claim);
+/* An invalid entry was removed. `len` is that of its key and value. */
+void oc_room_note_removal(struct oc_replica *r, uint64_t len);
 void oc_room_reset(struct oc_replica *r);
-/* Continues the count of entries that an offer has started. */
+/* Continues the count of entries that an offer has started, and notices the end of a fill. */
 void oc_room_tick(struct oc_replica *r);
 
 #endif

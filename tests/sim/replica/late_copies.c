@@ -85,6 +85,26 @@ static void check_decline(void) {
     stop_node(&io);
 }
 
+/* The room of a removed entry is spent once, even if the store does not report it as free. */
+static void check_refill(void) {
+    struct oc_replica_io io;
+    struct oc_replica_item item = {.op = OC_ITEM_OFFER, .key = oc_span_str(key), .len = 9};
+
+    start_node(&io, 2);
+    struct oc_replica *r = io.replica;
+
+    r->env.space = no_space;
+    r->env.peek = no_entry;
+    overflow_hints(&io);
+    oc_replica_tick(&io);
+    OC_CHECK(oc_room_admit(r, &item, &r->claims[0]) == OC_ANSWER_LATER);
+    oc_room_note_removal(r, item.len);
+    oc_room_tick(r);
+    OC_CHECK(oc_room_admit(r, &item, &r->claims[0]) == OC_ANSWER_WANT);
+    OC_CHECK(oc_room_admit(r, &item, &r->claims[1]) == OC_ANSWER_DONE);
+    stop_node(&io);
+}
+
 int main(void) {
     struct oc_replica_io io;
 
@@ -98,5 +118,6 @@ int main(void) {
     OC_CHECK(receive(&io, send_copy(&io)) == 0);
     stop_node(&io);
     check_decline();
+    check_refill();
     return 0;
 }
