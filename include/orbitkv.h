@@ -84,6 +84,19 @@ int orbitkv_connect(const struct orbitkv_config *config, struct orbitkv_client *
 /* Free its operations first. Frees its namespaces and its memory. NULL is allowed. */
 void orbitkv_close(struct orbitkv_client *client);
 
+struct orbitkv_capacity {
+    uint64_t pool_bytes;  /* that this client's tenant may use */
+    uint32_t other_tiers; /* how many the manager has of the SSD, peers and the shared tier */
+    uint32_t connections; /* that the tenant has now, with this one */
+    uint32_t reserved[4];
+};
+
+/* The room that the manager has for this client and others. It never waits, but orbitkv_connect
+ * has waited for a manager that was running. ORBITKV_UNAVAILABLE: it is not connected; ask again
+ * later. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+int orbitkv_get_capacity(struct orbitkv_client *client, struct orbitkv_capacity *ret,
+                         struct orbitkv_error *err);
+
 /* ---- namespaces ---- */
 
 /* `identity` must cover everything that decides a block's bytes besides its tokens: weights, data
@@ -286,6 +299,14 @@ int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part
 #define ORBITKV_LEASE_SLIDING 1u
 /* Do not wait for the query budget. Use it while you hold another lease for the same request. */
 #define ORBITKV_LEASE_NO_WAIT 2u
+/* With ORBITKV_LEASE_SLIDING: report the hits once the first blocks have been read, if the rest
+ * would arrive in half of the time that is left. Restores then copy while the manager reads. They
+ * end early if a read fails or the time runs out.
+ *
+ * It has an effect only if every part has ORBITKV_PART_PREFIX, and the set has at most 256 parts
+ * and fits the limits of one query. Unlinked parts are read before the report, so put them first.
+ */
+#define ORBITKV_LEASE_OVERLAP 4u
 
 /* As orbitkv_lease_start, with ORBITKV_LEASE_* flags. A manager that lacks them ignores them. */
 int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv_part *parts,
@@ -311,8 +332,8 @@ int orbitkv_op_limited(const struct orbitkv_op *op);
 #define ORBITKV_MAX_RETENTION_NAME_BYTES 1024
 #define ORBITKV_MAX_RETENTION_MS         86400000
 
-/* Brings the keys that exist into the local pool, one query budget at a time, and does not
- * pin them. */
+/* Brings the keys that exist into the local pool, and does not pin them. A client's prefetches read
+ * one after another, within an eighth of the query budget, and give way to all leases. */
 int orbitkv_prefetch_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
                            size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *err);
 /* Prefetches the keys, and keeps them in the local pool for `ttl_ms`, also those that are saved

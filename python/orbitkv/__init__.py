@@ -9,6 +9,7 @@ n = blocks.restore(hashes, out)
 from ._client.cache import (
     DEFAULT_SOCKET,
     Cache,
+    Capacity,
     Feed,
     HandoffStep,
     Keys,
@@ -27,6 +28,7 @@ from ._client.layout import Layout, Piece
 __all__ = [
     "DEFAULT_SOCKET",
     "Cache",
+    "Capacity",
     "Chain",
     "ClosedError",
     "Error",

@@ -197,6 +197,14 @@ class Keys(NamedTuple):
     prefix: bool = False
 
 
+class Capacity(NamedTuple):
+    """The room that a manager has for an engine."""
+
+    pool_bytes: int  # that the engine's tenant may use
+    has_other_tier: bool  # an SSD, peers or a shared tier
+    connections: int  # that the tenant has now, with this one
+
+
 class Source(enum.IntEnum):
     """Where a key was found."""
 
@@ -510,6 +518,13 @@ class Cache(_Resource):
         )
         return Namespace(owner, self, sum(slots))
 
+    def capacity(self) -> Capacity | None:
+        """None if the manager is away or too old. It never waits: connect() has done that."""
+        handle, reported = self._open_handle(), native.Capacity()
+        if library().orbitkv_get_capacity(handle.pointer, reported, Failure()) != OK:
+            return None
+        return Capacity(reported.pool_bytes, reported.other_tiers > 0, reported.connections)
+
     def start_find(self, parts: Sequence[Keys]) -> SetOperation:
         """Finds which keys exist, on any tier or manager. It reserves and moves nothing."""
         return self._start_set(library().orbitkv_find_start, parts)
@@ -521,6 +536,7 @@ class Cache(_Resource):
         sliding: bool = False,
         wait: bool = True,
         within: float | None = None,
+        overlap: bool = False,
     ) -> SetOperation:
         """Brings the keys that exist into the local pool, and pins them until it is closed.
 
@@ -532,15 +548,23 @@ class Cache(_Resource):
 
         Of the blocks that a sliding lease does not pin, it reports those that would arrive `within`
         so many seconds, at the speed of its own reads. If it has read nothing, it reports them all.
+
+        With `overlap`, a sliding lease of prefixes reports its hits after its first read, so that
+        restores copy while the rest is read. They end early if that fails or exceeds `within`.
         """
         if within is not None and not within > 0:
             raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")
         limit_ms = 0 if within is None else math.ceil(min(within * 1000, 2**32 - 1))
         flags = (native.LEASE_SLIDING if sliding else 0) | (0 if wait else native.LEASE_NO_WAIT)
+        if overlap:
+            flags |= native.LEASE_OVERLAP
         return self._start_set(library().orbitkv_lease_start_within, parts, flags, limit_ms)
 
     def start_prefetch(self, parts: Sequence[Keys]) -> SetOperation:
-        """Brings the keys that exist into the local pool, and does not pin them."""
+        """Brings the keys that exist into the local pool, and does not pin them.
+
+        The prefetches of a connection read one after another, and give way to all leases.
+        """
         return self._start_set(library().orbitkv_prefetch_start, parts)
 
     def start_retain(self, name: str, parts: Sequence[Keys], ttl: float = 300) -> SetOperation:

@@ -17,6 +17,7 @@ CONNECT_PINNED = 2
 DEVICE_STAGED = 1
 DEVICE_NO_BATCH = 2
 LEASE_NO_WAIT = 2
+LEASE_OVERLAP = 4
 LEASE_SLIDING = 1
 FEED_BYTES = 4 << 20
 MAX_HASH_BYTES = 255
@@ -43,6 +44,15 @@ class Config(ctypes.Structure):
         ("timeout_ms", c_uint32),
         ("flags", c_uint32),
         ("reserved", c_uint64 * 4),
+    )
+
+
+class Capacity(ctypes.Structure):
+    _fields_ = (
+        ("pool_bytes", c_uint64),
+        ("other_tiers", c_uint32),
+        ("connections", c_uint32),
+        ("reserved", c_uint32 * 4),
     )
 
 
@@ -118,6 +128,7 @@ def library() -> ctypes.CDLL:
     layout = ctypes.POINTER(Layout)
     fallible: dict[str, list[type]] = {
         "connect": [ctypes.POINTER(Config), ret],
+        "get_capacity": [handle, ctypes.POINTER(Capacity)],
         "namespace_open": [handle, c_char_p, c_size_t, ctypes.POINTER(c_uint64), c_size_t, ret],
         "namespace_drop": [handle],
         "memory_alloc": [handle, c_size_t, ret],

@@ -16,7 +16,8 @@
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
 #define OC_KV_CHANNEL_VERSION 1u
 #define OC_KV_CHANNEL_FEATURES                                                                     \
-    (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS | OC_KV_HAS_REPORTS)
+    (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS | OC_KV_HAS_REPORTS |                  \
+     OC_KV_HAS_CAPACITY)
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
 /* Both ends know FINISH. */
@@ -25,6 +26,8 @@
 #define OC_KV_HAS_HANDOFFS UINT64_C(4)
 /* The manager has RESUME_POINT and COUNT_PROMPT. */
 #define OC_KV_HAS_REPORTS UINT64_C(8)
+/* The manager's Welcome describes its pool and its tiers, and it sets `connections`. */
+#define OC_KV_HAS_CAPACITY UINT64_C(16)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
@@ -90,6 +93,8 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_SAVING 64u
 /* Flag of a SAVE or RESTORE: see ORBITKV_DEVICE_NO_BATCH. */
 #define OC_KV_NO_BATCH 128u
+/* Flag of a sliding LEASE that no other will add to: see ORBITKV_LEASE_OVERLAP. */
+#define OC_KV_OVERLAP 256u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 
@@ -160,6 +165,7 @@ struct oc_kv_channel {
     _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
     _Alignas(128) _Atomic uint32_t drops;   /* how often the manager has dropped namespaces */
     _Alignas(128) _Atomic uint32_t reading; /* restores that wait for the SSD or a peer */
+    _Alignas(128) _Atomic uint32_t connections; /* of the tenant, with this one */
     _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];
     uint8_t ring[OC_KV_RING_BYTES];
 };

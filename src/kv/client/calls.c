@@ -436,19 +436,34 @@ int orbitkv_lease_start_with(struct orbitkv_client *c, const struct orbitkv_part
     return orbitkv_lease_start_within(c, parts, part_count, flags, 0, ret, ret_err);
 }
 
+static int read_lease_flags(uint32_t flags, uint16_t *wire, struct oc_error *err) {
+    if ((flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT | ORBITKV_LEASE_OVERLAP)) != 0) {
+        return oc_error_set(err, OC_E_INVALID, "the lease has an unknown flag");
+    }
+    if ((flags & ORBITKV_LEASE_SLIDING) != 0) {
+        *wire |= OC_KV_SLIDING;
+    } else if ((flags & ORBITKV_LEASE_OVERLAP) != 0) {
+        return oc_error_set(err, OC_E_INVALID, "only a sliding lease can overlap its restores");
+    }
+    if ((flags & ORBITKV_LEASE_NO_WAIT) != 0) {
+        *wire |= OC_KV_NO_WAIT;
+    }
+    if ((flags & ORBITKV_LEASE_OVERLAP) != 0) {
+        *wire |= OC_KV_OVERLAP;
+    }
+    return 0;
+}
+
 int orbitkv_lease_start_within(struct orbitkv_client *c, const struct orbitkv_part *parts,
                                size_t part_count, uint32_t flags, uint32_t limit_ms,
                                struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
-    uint16_t wire = ((flags & ORBITKV_LEASE_SLIDING) != 0 ? OC_KV_SLIDING : 0) |
-                    ((flags & ORBITKV_LEASE_NO_WAIT) != 0 ? OC_KV_NO_WAIT : 0);
+    struct purpose purpose = {.kind = OC_KV_OP_LEASE, .limit_ms = limit_ms};
     struct oc_error err;
-    int r =
-        (flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT)) != 0
-            ? oc_error_set(&err, OC_E_INVALID, "the lease has an unknown flag")
-            : start_set(
-                  c, (struct purpose){.kind = OC_KV_OP_LEASE, .flags = wire, .limit_ms = limit_ms},
-                  parts, part_count, ret, &err);
+    int r = read_lease_flags(flags, &purpose.flags, &err);
 
+    if (r == 0) {
+        r = start_set(c, purpose, parts, part_count, ret, &err);
+    }
     return oc_kv_public_error(r, &err, ret_err);
 }
 
@@ -527,21 +542,50 @@ int orbitkv_handoff_start(struct orbitkv_client *c, enum orbitkv_handoff_step st
     return oc_kv_public_error(r, &err, ret_err);
 }
 
+/* With the lock. On success, c->link has the welcome of a manager with this feature. */
+static int require_feature(struct orbitkv_client *c, uint64_t feature, const char *what,
+                           struct oc_error *err) {
+    OC_CLEANUP(oc_kv_link_unref_ptr) struct oc_kv_link *l = NULL;
+    int r = oc_kv_client_link(c, oc_mono_ns(), &l, err);
+
+    if (r != 0) {
+        return r;
+    }
+    if (!l->welcomed) {
+        oc_kv_client_check(c, l);
+    }
+    if (l != c->link || !l->welcomed) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "the manager has not answered yet");
+    }
+    if ((l->features & feature) == 0) {
+        return oc_error_set(err, OC_E_UNIMPLEMENTED, "the manager is too old %s", what);
+    }
+    return 0;
+}
+
 int orbitkv_handoff_source(struct orbitkv_client *c, char ret[ORBITKV_MAX_NODE_ID_BYTES + 1],
                            struct orbitkv_error *ret_err) {
-    struct oc_kv_link *l = NULL;
     struct oc_error err;
 
     oc_kv_client_lock(c);
-    int r = oc_kv_client_link(c, oc_mono_ns(), &l, &err);
-    if (r == 0 && !l->welcomed) {
-        r = oc_error_set(&err, OC_E_UNAVAILABLE, "the manager has not answered yet");
-    } else if (r == 0 && (l->features & OC_KV_HAS_HANDOFFS) == 0) {
-        r = oc_error_set(&err, OC_E_UNIMPLEMENTED, "the manager is too old for handoffs");
-    } else if (r == 0) {
-        memcpy(ret, l->node_id, sizeof l->node_id);
+    int r = require_feature(c, OC_KV_HAS_HANDOFFS, "for handoffs", &err);
+    if (r == 0) {
+        memcpy(ret, c->link->node_id, sizeof c->link->node_id);
     }
-    oc_kv_link_unref(l);
+    oc_kv_client_unlock(c);
+    return oc_kv_public_error(r, &err, ret_err);
+}
+
+int orbitkv_get_capacity(struct orbitkv_client *c, struct orbitkv_capacity *ret,
+                         struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    oc_kv_client_lock(c);
+    int r = require_feature(c, OC_KV_HAS_CAPACITY, "to report its capacity", &err);
+    if (r == 0) {
+        *ret = c->link->capacity;
+        ret->connections = atomic_load(&c->link->channel->connections);
+    }
     oc_kv_client_unlock(c);
     return oc_kv_public_error(r, &err, ret_err);
 }

@@ -130,6 +130,8 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
         }
         l->welcomed = true;
         l->features = welcome->features;
+        l->capacity = (struct orbitkv_capacity){.pool_bytes = welcome->pool_bytes,
+                                                .other_tiers = welcome->other_tiers};
         memcpy(l->node_id, welcome->node_id, strnlen(welcome->node_id, sizeof l->node_id - 1));
         oc_kv_packet_done(&packet);
         if (r != 0) {

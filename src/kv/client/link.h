@@ -33,6 +33,7 @@ struct oc_kv_link {
     bool staging_unsent; /* the latest Staging message did not fit into the socket */
     uint64_t features;   /* the manager's, once it has welcomed us */
     char node_id[ORBITKV_MAX_NODE_ID_BYTES + 1]; /* likewise */
+    struct orbitkv_capacity capacity;            /* likewise */
     bool ended;                 /* the manager has closed the socket, so its copies have stopped */
     uint64_t ended_ns;          /* when we saw that */
     bool exposed;               /* it failed while the manager may still write to our memory */

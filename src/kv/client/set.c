@@ -79,6 +79,9 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
     rq.header.time_ms = set->limit_ms;
+    if (part->count < op->keys.count) {
+        rq.header.flags &= (uint16_t)~OC_KV_OVERLAP;
+    }
     if (set->request != 0) {
         rq.header.op = (uint16_t)set->request;
         rq.name = set->retention;

@@ -78,8 +78,9 @@ int oc_kv_session_lease(struct oc_kv_session *s, const struct oc_kv_header *h,
     struct oc_kv_session_lease *l = oc_map_find(&s->leases, oc_span(&h->lease, sizeof h->lease));
     bool query = h->op != OC_KV_OP_SAVE;
 
-    if (h->lease == 0 || (l != NULL && (h->op == OC_KV_OP_QUERY || l->filling != NULL ||
-                                        query != (l->lease.manager != NULL)))) {
+    if (h->lease == 0 ||
+        (l != NULL && (h->op == OC_KV_OP_QUERY || l->filling != NULL ||
+                       oc_kv_slider_overlaps(&l->lease) || query != (l->lease.manager != NULL)))) {
         return oc_error_set(err, OC_E_INVALID, "the lease id is zero or in use");
     }
     if (l == NULL) {

@@ -426,6 +426,8 @@ static void lease_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
         kind = OC_KV_LOAD_PREFETCH;
     }
     struct oc_kv_waiter *w = occupy_for_load(s, h, kind, lease);
+    w->overlaps = (h->flags & OC_KV_OVERLAP) != 0;
+    w->background = kind == OC_KV_LOAD_PREFETCH;
     note_set_use(s->engines->cache, parts, h->part_count);
     oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, &lease->lease, w);
     if (kind != OC_KV_LOAD_PREFETCH) {

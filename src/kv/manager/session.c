@@ -29,24 +29,43 @@ static void close_fd(int *fd) {
     *fd = -1;
 }
 
-static void send_welcome(int socket, uint64_t features, const char *node_id,
-                         const struct oc_error *refusal) {
-    Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
+static void send_welcome(int socket, Orbitkv__V1__Welcome *welcome) {
+    welcome->version = OC_KV_CHANNEL_VERSION;
+    (void)oc_kv_socket_send(socket, &welcome->base, NULL, 0); /* fails if the engine has gone */
+}
 
-    welcome.version = OC_KV_CHANNEL_VERSION;
+static void publish_connections(const struct oc_kv_engines *e, uint8_t tenant) {
+    oc_list_each (it, &e->sessions) {
+        const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+
+        if (s->tenant == tenant && s->channel != NULL) {
+            atomic_store(&s->channel->connections, (uint32_t)e->connections.used[tenant]);
+        }
+    }
+}
+
+static void accept_engine(const struct oc_kv_session *s, uint64_t features) {
+    Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
+    const struct oc_kv_cache *cache = s->engines->cache;
+
     welcome.features = features;
     if ((features & OC_KV_HAS_HANDOFFS) != 0) {
-        welcome.node_id = (char *)node_id;
+        welcome.node_id = (char *)oc_kv_handoff_source(cache);
     }
-    if (refusal != NULL) {
-        welcome.code = (uint32_t)-refusal->code;
-        welcome.message = (char *)refusal->msg;
+    if ((features & OC_KV_HAS_CAPACITY) != 0) {
+        welcome.pool_bytes = oc_kv_requests_pool_bytes(&cache->requests, s->tenant);
+        welcome.other_tiers = (uint32_t)cache->requests.tier_count;
     }
-    (void)oc_kv_socket_send(socket, &welcome.base, NULL, 0); /* fails if the engine has gone */
+    publish_connections(s->engines, s->tenant);
+    send_welcome(s->socket, &welcome);
 }
 
 static void refuse(struct oc_kv_engines *e, int socket, pid_t pid, const struct oc_error *why) {
-    send_welcome(socket, 0, "", why);
+    Orbitkv__V1__Welcome welcome = ORBITKV__V1__WELCOME__INIT;
+
+    welcome.code = (uint32_t)-why->code;
+    welcome.message = (char *)why->msg;
+    send_welcome(socket, &welcome);
     oc_kv_count(e->cache->metrics, OC_KV_M_BAD_SESSIONS, 0, 1);
     oc_log_limited(OC_LOG_WARN, "closing an engine connection", OC_F_I64("pid", pid),
                    OC_F_STR("reason", why->msg));
@@ -298,8 +317,7 @@ static int greet(struct oc_kv_session *s, const Orbitkv__V1__Hello *hello, int f
     s->sets = has_sets ? (void *)s->memory.base : NULL;
     atomic_store(&s->channel->drops, s->drops);
     memcpy(s->instance, hello->instance.data, hello->instance.len);
-    send_welcome(s->socket, has_sets ? hello->features & OC_KV_CHANNEL_FEATURES : 0,
-                 oc_kv_handoff_source(s->engines->cache), NULL);
+    accept_engine(s, has_sets ? hello->features & OC_KV_CHANNEL_FEATURES : 0);
     oc_log(OC_LOG_DEBUG, "engine connected", OC_F_STR("instance", s->instance),
            OC_F_I64("pid", s->pid));
     return 0;
@@ -488,6 +506,7 @@ void oc_kv_session_free(struct oc_kv_session *s) {
     oc_kv_ration_give(&s->engines->connections, s->tenant, 1);
     oc_list_remove(&s->link);
     oc_list_remove(&s->polled_link);
+    publish_connections(s->engines, s->tenant);
     oc_kv_gauge(s->engines->cache->metrics, OC_KV_M_SESSIONS, --s->engines->session_count);
     free(s->identity);
     free(s);

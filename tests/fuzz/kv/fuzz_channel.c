@@ -117,6 +117,9 @@ static void send_request(struct engine *e, struct oc_span *in, uint8_t op) {
     } else if (hashes.len > 0) {
         rq.header.flags =
             hashes.p[0] & (OC_KV_SLIDING | OC_KV_NO_WAIT | OC_KV_PREFETCH | OC_KV_SAVING);
+        if (hashes.p[0] >= 128) {
+            rq.header.flags |= OC_KV_OVERLAP;
+        }
     }
     oc_kv_request_measure(&rq);
     (void)oc_kv_channel_write(ch, e->head, &rq); /* the session is served without its doorbell */

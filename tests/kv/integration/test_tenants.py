@@ -110,6 +110,7 @@ def fill(blocks, seed, count):
 def test_a_quota_is_a_limit_and_a_reservation(kv):
     manager = kv.manager("--pool-size=16mb", *TENANTS)
     own, search = engine(manager, 0), engine(manager, 4001)
+    assert [each._cache.capacity().pool_bytes for each in (own, search)] == [16 * MIB, 4 * MIB]
     fill(own, "own", 70)
     assert used(manager, "default") == 16 * MIB  # It may use what the others leave free.
     fill(search, "first", 40)

@@ -128,18 +128,23 @@ static void finish(struct sim_request *r) {
     OC_CHECK(oc_timer_start(&r->next, r->query.hold_ms, 0) == 0);
 }
 
+static size_t first_restored(const struct sim_request *r) {
+    return r->query.own_blocks < r->prefix ? r->query.own_blocks : 0;
+}
+
 static void on_restored(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct sim_request *r = OC_CONTAINER(w, struct sim_request, waiter);
     struct sim_keys k;
 
-    (void)sim_keys(&k, r->query.chain, 0, result.blocks);
+    r->restored = first_restored(r) + result.blocks;
+    (void)sim_keys(&k, r->query.chain, first_restored(r), r->restored);
     for (size_t i = 0; i < result.blocks; i++) {
-        sim_check_block(r->ns, k.hashes[i], r->buffer->region.shm.base + i * r->ns->block_bytes);
+        sim_check_block(r->ns, k.hashes[first_restored(r) + i],
+                        r->buffer->region.shm.base + i * r->ns->block_bytes);
     }
-    if (result.blocks < r->prefix && r->query.kind != SIM_SLIDING && !r->ns->dropped) {
+    if (r->restored < r->prefix && r->query.kind != SIM_SLIDING && !r->ns->dropped) {
         sim_fail(SIM_PINNED, "it restored %zu of %zu leased blocks", result.blocks, r->prefix);
     }
-    r->restored = result.blocks;
     buffer_free(OC_TAKE(r->buffer));
     finish(r);
 }
@@ -155,7 +160,8 @@ static void on_next(struct oc_timer *timer) {
     OC_CHECK(oc_timer_running(&r->deadline) || oc_timer_start(&r->deadline, RESTORE_MS, 0) == 0);
     r->buffer = buffer_new(r->ns, r->prefix);
     r->waiter = (struct oc_kv_waiter){.done = on_restored};
-    oc_kv_cache_restore(&r->manager->kv.cache, r->ns, sim_keys(&k, r->query.chain, 0, r->prefix),
+    oc_kv_cache_restore(&r->manager->kv.cache, r->ns,
+                        sim_keys(&k, r->query.chain, first_restored(r), r->prefix),
                         &r->buffer->target, r->buffer->ids, &r->buffer->reading, &r->waiter);
 }
 
@@ -184,6 +190,12 @@ static void on_answer(struct oc_kv_waiter *w, struct oc_kv_result result) {
     struct sim_request *r = OC_CONTAINER(w, struct sim_request, waiter);
 
     OC_CHECK(r->state == SIM_ASKING);
+    if (r->query.kind == SIM_PREFETCH) {
+        check_lease(r);
+        oc_kv_lease_release(&r->lease, r->manager->kv.cache.store);
+        finish(r);
+        return;
+    }
     r->state = SIM_RESTORING;
     r->hits = result.blocks;
     r->miss = result.miss;
@@ -218,11 +230,19 @@ static void on_deadline(struct oc_timer *timer) {
     }
 }
 
+void sim_vary_sliding(struct sim_query *q) {
+    if (q->kind == SIM_SLIDING) {
+        q->overlaps = q->length % 4 != 0;
+        q->own_blocks = q->length % 3 == 0 ? q->length / 2 : 0;
+    }
+}
+
 void sim_engine_ask(struct sim_manager *m, struct sim_query query) {
     static const enum oc_kv_load_kind kinds[] = {[SIM_PREFIX] = OC_KV_LOAD_LEASE,
                                                  [SIM_SET] = OC_KV_LOAD_LEASE,
                                                  [SIM_SLIDING] = OC_KV_LOAD_SLIDING,
-                                                 [SIM_LOOKUP] = OC_KV_LOAD_LOOKUP};
+                                                 [SIM_LOOKUP] = OC_KV_LOAD_LOOKUP,
+                                                 [SIM_PREFETCH] = OC_KV_LOAD_PREFETCH};
     struct sim_request *r = sim_alloc(sizeof *r);
     struct sim_keys k;
     const struct oc_kv_keys keys = sim_keys(&k, query.chain, 0, query.length);
@@ -235,16 +255,23 @@ void sim_engine_ask(struct sim_manager *m, struct sim_query query) {
         .manager = m,
         .query = query,
         .ns = parts[0].ns,
-        .waiter = {.done = on_answer, .kind = kinds[query.kind], .no_wait = query.no_wait},
+        .waiter = {.done = on_answer,
+                   .kind = kinds[query.kind],
+                   .no_wait = query.no_wait,
+                   .overlaps = query.overlaps,
+                   .background = query.kind == SIM_PREFETCH},
         .lease = {.manager = &m->kv.cache.query_budget, .instance = &m->instances[query.instance]},
         .start_ns = sim_world.now_ns,
         .asked = part_count * query.length};
+    if (query.overlaps) {
+        r->lease.time.limit_ns = query.deadline_ms * OC_NS_PER_MS;
+    }
     r->ns->refs++;
     oc_list_push_back(&m->requests, &r->link);
     oc_timer_init(&r->deadline, m->kv.loop, on_deadline);
     oc_timer_init(&r->next, m->kv.loop, on_next);
     OC_CHECK(oc_timer_start(&r->deadline, query.deadline_ms, 0) == 0);
-    if (query.kind == SIM_SET || query.kind == SIM_SLIDING) {
+    if (query.kind != SIM_PREFIX && query.kind != SIM_LOOKUP) {
         oc_kv_load_start(&m->kv.cache.requests, parts, part_count, &r->lease, &r->waiter);
     } else {
         oc_kv_load_prefix(&m->kv.cache.requests, r->ns, keys,
@@ -283,12 +310,13 @@ static void work(struct oc_timer *timer) {
 
         q.chain = (unsigned)sim_below(16 + 2 * (uint64_t)sim.count);
         q.length = 1 + sim_below(12);
-        q.kind = sim_chance(0.5) ? SIM_PREFIX : (enum sim_kind)sim_below(SIM_LOOKUP + 1);
+        q.kind = sim_chance(0.5) ? SIM_PREFIX : (enum sim_kind)sim_below(SIM_PREFETCH + 1);
         q.instance = (unsigned)sim_below(SIM_INSTANCES);
         q.deadline_ms = sim_below(sim_chance(0.3) ? 40 : 900);
         q.hold_ms = sim_below(600);
         q.no_wait = sim_chance(0.1);
         q.cancels = sim_chance(0.3);
+        sim_vary_sliding(&q);
         sim_engine_ask(m, q);
     }
     OC_CHECK(oc_timer_start(timer, sim_below(100 + 40 * (uint64_t)sim.count), 0) == 0);

@@ -108,7 +108,7 @@ static void await_requests(void) {
 }
 
 static void describe(const struct sim_request *r) {
-    static const char *const kinds[] = {"prefix", "set", "sliding", "lookup"};
+    static const char *const kinds[] = {"prefix", "set", "sliding", "lookup", "prefetch"};
     static const char *const states[] = {"asks", "restores", "holds"};
     const struct sim_query *q = &r->query;
 
@@ -227,6 +227,7 @@ static void burst(void) {
     expects_whole = true;
     for (size_t i = 0; i < count; i++) {
         queries[i].deadline_ms = deadline_ms(bytes, count);
+        sim_vary_sliding(&queries[i]);
         queries[i].hold_ms = sim_below(HOLD_MS);
         queries[i].instance = (unsigned)sim_below(SIM_INSTANCES);
         ask(HOLDERS + sim_below(sim.count - HOLDERS), queries[i]);
@@ -286,6 +287,10 @@ static void lose_a_source(void) {
     sim_world.loss = 0;
     sim.queue_ns = 10 * OC_NS_PER_MS;
     q.deadline_ms = deadline_ms(bytes_of(&q), 1);
+    if (q.chain / SIM_NAMESPACES % 2 == 0) {
+        q.kind = SIM_SLIDING;
+        q.overlaps = true;
+    }
     if (!before) {
         ask(HOLDERS, q);
         sim_world_run(sim_below((uint64_t)model_ms(bytes_of(&q), 0) / 2 + 1));

@@ -44,7 +44,7 @@ enum sim_promise {
 };
 
 /* A set also asks for the same keys in the other namespace, each by itself. */
-enum sim_kind { SIM_PREFIX, SIM_SET, SIM_SLIDING, SIM_LOOKUP };
+enum sim_kind { SIM_PREFIX, SIM_SET, SIM_SLIDING, SIM_LOOKUP, SIM_PREFETCH };
 
 struct sim_request;
 struct sim_query {
@@ -53,7 +53,9 @@ struct sim_query {
     size_t length;
     uint64_t deadline_ms, hold_ms;
     bool no_wait, saves;
-    bool cancels;                                  /* at the deadline it takes nothing */
+    bool overlaps;     /* of a sliding lease, whose time limit is then the deadline */
+    size_t own_blocks; /* the restore skips so many, if the hit is longer */
+    bool cancels;      /* at the deadline it takes nothing */
     void (*finished)(const struct sim_request *r); /* after the restore; may be NULL */
 };
 
@@ -213,6 +215,8 @@ void sim_engine_start(struct sim_manager *m);
 void sim_engine_stop(struct sim_manager *m);
 void sim_engine_save(struct sim_manager *m, unsigned chain, size_t first, size_t end);
 void sim_engine_save_slots(struct sim_manager *m, struct sim_save save);
+/* Lets most sliding leases overlap, and some restores begin in their middle. */
+void sim_vary_sliding(struct sim_query *q);
 void sim_engine_ask(struct sim_manager *m, struct sim_query query);
 /* Asks for a prefix with a deadline of 2 s, and then saves what was missing. */
 void sim_engine_request(struct sim_manager *m, unsigned chain, size_t length);

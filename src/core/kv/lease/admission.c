@@ -31,7 +31,7 @@ static struct oc_kv_charge missing(const struct oc_kv_applicant *a) {
         a->need.instance > has->instance ? a->need.instance - has->instance : 0};
 }
 
-static bool fits(const struct oc_kv_applicant *a) {
+bool oc_kv_admission_fits(const struct oc_kv_applicant *a) {
     const struct oc_kv_charge more = missing(a), room = oc_kv_lease_available(a->lease);
 
     return more.manager <= room.manager && more.instance <= room.instance;
@@ -61,17 +61,22 @@ static void admit(struct oc_kv_admission *q, struct oc_kv_applicant *a, bool pas
     oc_kv_lease_reserve(a->lease, a->need);
 }
 
+void oc_kv_admission_grant(struct oc_kv_admission *q, struct oc_kv_applicant *a) {
+    a->lease->number = a->number = ++q->arrivals;
+    admit(q, a, false);
+}
+
 bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                          struct oc_kv_charge need) {
     const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(a->lease);
 
     a->need = need;
-    if (q->count > 0 || !fits(a) || need.manager > oc_kv_admission_cap(ceiling.manager) ||
+    if (q->count > 0 || !oc_kv_admission_fits(a) ||
+        need.manager > oc_kv_admission_cap(ceiling.manager) ||
         need.instance > oc_kv_admission_cap(ceiling.instance)) {
         return false;
     }
-    a->lease->number = a->number = ++q->arrivals;
-    admit(q, a, false);
+    oc_kv_admission_grant(q, a);
     return true;
 }
 
@@ -117,7 +122,7 @@ static bool may_pass(const struct oc_kv_applicant *a) {
 }
 
 static bool may_go(const struct pass *p, const struct oc_kv_applicant *a) {
-    return fits(a) && (!is_behind(p, a) || may_pass(a));
+    return oc_kv_admission_fits(a) && (!is_behind(p, a) || may_pass(a));
 }
 
 static uint64_t give_up_ns(const struct oc_kv_applicant *a) {

@@ -41,6 +41,10 @@ void oc_kv_admission_init(struct oc_kv_admission *q);
 static inline uint64_t oc_kv_admission_cap(uint64_t ceiling) {
     return ceiling - ceiling / 8;
 }
+/* Whether its `need` is free. */
+bool oc_kv_admission_fits(const struct oc_kv_applicant *a);
+/* Admits it now, with what is free of its `need`. */
+void oc_kv_admission_grant(struct oc_kv_admission *q, struct oc_kv_applicant *a);
 /* Admits it if nobody waits and `need` is free and within the caps. It does not call `measure`. */
 bool oc_kv_admission_try(struct oc_kv_admission *q, struct oc_kv_applicant *a,
                          struct oc_kv_charge need);

@@ -13,6 +13,8 @@ static uint64_t within(struct oc_kv_load *l, uint64_t need, uint64_t ceiling) {
 
     if (need > most && l->kind == OC_KV_LOAD_SLIDING) {
         most = ceiling / 2; /* which leaves room for others */
+    } else if (l->background && l->needs_budget) {
+        most = oc_kv_turn_bytes(ceiling);
     }
     for (const struct load_part *p = l->current; p < parts_end(l); p++) {
         most = oc_max(most, p->given.ns->block_bytes);
@@ -41,7 +43,7 @@ static bool measure_part(const struct load_part *p, struct oc_kv_charge *need) {
             continue;
         }
         const struct oc_kv_block *b = oc_kv_store_find(ns->store, ns, hash);
-        if (b == NULL) {
+        if (b == NULL || b->state != OC_KV_SEALED) {
             resident = false;
         }
         if (b == NULL || b->leases == 0) {
@@ -58,8 +60,8 @@ static struct oc_kv_charge measure(struct oc_kv_applicant *a) {
     const struct load_part *last = continued_part(l);
     struct oc_kv_charge need = {0};
 
-    /* A sliding lease can hit blocks in the pool without pinning them. */
-    l->needs_budget = l->kind != OC_KV_LOAD_SLIDING;
+    /* These two can hit blocks in the pool without pinning them. */
+    l->needs_budget = l->kind != OC_KV_LOAD_SLIDING && !l->background;
     for (const struct load_part *p = l->current; p < parts_end(l); p++) {
         if (!measure_part(p, &need)) {
             l->needs_budget = true;
@@ -89,6 +91,9 @@ enum load_state oc_kv_load_reserve(struct oc_kv_load *l) {
     OC_CHECK(l->lease->manager != NULL && l->ending == LOAD_UNINTERRUPTED);
     oc_kv_queue_leave(r, a);
     *a = (struct oc_kv_applicant){.lease = l->lease, .measure = measure, .all_or_nothing = sliding};
+    if (l->background) {
+        return oc_kv_turn_reserve(l);
+    }
     if (!oc_kv_queue_join(r, &l->queued)) {
         return LOAD_PLAN;
     }
@@ -115,15 +120,30 @@ static void advance_prefetch(struct oc_kv_load *l) {
     oc_kv_lease_release(l->lease, l->requests->store);
 }
 
+/* A background load does not wait for the budget that blocks in the pool would take. */
+static bool can_advance(const struct oc_kv_load *l) {
+    struct oc_kv_keys left = l->run.left.keys;
+    const struct oc_kv_keys next = oc_kv_keys_take(&left, 1);
+
+    if (l->lease->count > 0) {
+        return true;
+    }
+    return l->background &&
+           oc_kv_store_prefix(l->requests->store, l->current->given.ns, next, NULL) == 1;
+}
+
 bool oc_kv_load_renews_budget(struct oc_kv_load *l) {
     uint64_t block_bytes = l->current->given.ns->block_bytes;
 
-    if (l->kind == OC_KV_LOAD_SLIDING || l->kind == OC_KV_LOAD_SLIDE) {
+    if (l->kind != OC_KV_LOAD_LEASE && l->kind != OC_KV_LOAD_PREFETCH) {
         return false;
     }
-    if (l->kind == OC_KV_LOAD_PREFETCH && l->lease->count > 0 && prefetch_room(l) >= block_bytes) {
+    if (l->kind == OC_KV_LOAD_PREFETCH && can_advance(l) && prefetch_room(l) >= block_bytes) {
         advance_prefetch(l);
         return true;
+    }
+    if (l->background) {
+        return false;
     }
     const struct oc_kv_charge ceiling = oc_kv_lease_ceiling(l->lease);
     return !l->queued.applicant.gave_up && l->current->failures < FRUITLESS_RESERVATIONS &&

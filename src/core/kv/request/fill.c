@@ -81,6 +81,7 @@ bool oc_kv_arrival_seal(struct oc_kv_arrival *a) {
     a->arrived = true;
     a->block = oc_kv_block_seal(a->fill->ns->store, a->block);
     oc_kv_requests_signal(a->fill->tier->requests, OC_KV_SIGNAL_HANDOFF);
+    oc_kv_requests_signal(a->fill->tier->requests, OC_KV_SIGNAL_ARRIVAL);
     return a->block != NULL;
 }
 

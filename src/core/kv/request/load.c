@@ -9,6 +9,7 @@
 
 static void stop_waiting(struct oc_kv_load *l) {
     oc_kv_wait_cancel(&l->wait);
+    oc_kv_wait_cancel(&l->turn.wait);
     oc_kv_load_stop_reading(l);
     for (size_t i = 0; i < l->tier_count; i++) {
         oc_kv_tier_cancel(l->tiers[i].tier, &l->tiers[i].locate);
@@ -19,6 +20,7 @@ static void stop_waiting(struct oc_kv_load *l) {
 static void finish(struct oc_kv_load *l) {
     l->waiter->interrupt = NULL;
     stop_waiting(l);
+    oc_kv_turn_done(l);
     oc_kv_load_answer(l);
     for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
         oc_kv_namespace_unref(l->requests->store, p->given.ns);
@@ -52,9 +54,12 @@ void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
     }
     if (l->state == LOAD_FINISH) {
         finish(l);
-    } else {
-        OC_CHECK(l->ending == LOAD_UNINTERRUPTED);
-        l->wait_began_ns = oc_kv_requests_now(l->requests);
+        return;
+    }
+    OC_CHECK(l->ending == LOAD_UNINTERRUPTED);
+    l->wait_began_ns = oc_kv_requests_now(l->requests);
+    if (l->state == LOAD_READING && l->kind == OC_KV_LOAD_SLIDING && l->waiter->overlaps) {
+        oc_kv_load_answer_early(l);
     }
 }
 
@@ -172,6 +177,7 @@ void oc_kv_load_start(struct oc_kv_requests *r, const struct oc_kv_set_part *par
     static const struct oc_error no_memory = {OC_E_EXHAUSTED, "the manager is out of memory"};
 
     OC_CHECK((lease == NULL) == (w->kind == OC_KV_LOAD_LOOKUP));
+    OC_CHECK(!w->background || w->kind == OC_KV_LOAD_PREFETCH);
     struct oc_kv_load *l = load_new(parts, part_count);
     if (l == NULL) {
         w->done(w, (struct oc_kv_result){.error = &no_memory});
@@ -181,6 +187,8 @@ void oc_kv_load_start(struct oc_kv_requests *r, const struct oc_kv_set_part *par
     l->lease = lease;
     l->waiter = w;
     l->kind = w->kind;
+    l->background = w->background;
+    oc_kv_turn_init(l);
     l->queued.admitted = on_admitted;
     oc_kv_wait_init(&l->wait, on_room);
     l->tier_count = r->tier_count;

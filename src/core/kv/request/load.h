@@ -12,6 +12,7 @@ enum oc_kv_load_kind {
     OC_KV_LOAD_SLIDING,  /* the keys beyond a limit are hits too; see slide.h */
     OC_KV_LOAD_PREFETCH, /* releases its blocks whenever it has used up its budget */
     OC_KV_LOAD_SLIDE,    /* one chain that a sliding lease has already found and paid for */
+    OC_KV_LOAD_REST,     /* what a sliding load becomes if it answers before its reads end */
 };
 
 /* The keys of a load that are in one namespace. */
@@ -36,6 +37,9 @@ struct oc_kv_waiter {
     void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
     enum oc_kv_load_kind kind; /* of a load */
     bool no_wait;              /* see ORBITKV_LEASE_NO_WAIT */
+    bool overlaps;             /* of a sliding lease: it may be answered before its reads end */
+    bool background; /* of a prefetch: it yields to other loads, and waits for earlier ones of its
+                        connection */
     /* While the operation waits: what ends it now, for a reason. */
     void (*interrupt)(void *operation, enum oc_kv_reason why);
     void *operation;

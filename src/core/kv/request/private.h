@@ -14,7 +14,7 @@ enum load_state {
     LOAD_FINISH,
     /* States that wait, each with the state that follows. */
     LOAD_LOCATING,       /* for a tier's locate; LOAD_SURVEY */
-    LOAD_QUEUED,         /* for the budgets; LOAD_PLAN */
+    LOAD_QUEUED,         /* for the budgets, or for its turn; LOAD_PLAN */
     LOAD_READING,        /* for a tier's read; LOAD_LEASE */
     LOAD_AWAITING_MOVES, /* for pooling to make room; LOAD_LEASE */
     LOAD_AWAITING_UNPIN, /* while others have pinned the whole pool; LOAD_LEASE */
@@ -69,11 +69,21 @@ struct load_tier {
     enum oc_kv_miss miss; /* its reason for a key that no tier supplied */
 };
 
+/* A background load's wait for its next reservation. */
+struct load_turn {
+    struct oc_list link;
+    struct oc_kv_wait wait;
+    uint64_t deadline_ns;    /* of the wait for other background loads */
+    uint64_t yield_until_ns; /* of the wait for foreground loads and their leases */
+    bool overdue;            /* that time has passed, so it yields no more in this turn */
+};
+
 struct oc_kv_load {
     struct oc_kv_requests *requests;
     struct oc_kv_lease *lease;
     struct oc_kv_waiter *waiter;
     enum oc_kv_load_kind kind;
+    bool background;
     enum load_state state;
     enum load_ending ending;
     uint64_t wait_began_ns;  /* 0 before its first wait */
@@ -82,6 +92,7 @@ struct oc_kv_load {
     struct load_tier tiers[OC_KV_TIERS_MAX];
     size_t tier_count, open_locates;
     struct oc_kv_queued queued;
+    struct load_turn turn;
     bool needs_budget;     /* waiting for it is worth the time, as last measured */
     uint64_t passed_bytes; /* that a prefetch has brought and no longer leases */
     struct oc_kv_wait wait;
@@ -188,6 +199,18 @@ enum load_state oc_kv_load_reserve(struct oc_kv_load *l);
 /* The run has used up the reservation. True if the load should ask for another. */
 bool oc_kv_load_renews_budget(struct oc_kv_load *l);
 
+/* ---- background.c ---- */
+
+/* Every load calls these two. */
+void oc_kv_turn_init(struct oc_kv_load *l);
+void oc_kv_turn_done(struct oc_kv_load *l);
+/* The most that one turn reserves of a budget. */
+uint64_t oc_kv_turn_bytes(uint64_t ceiling);
+/* As oc_kv_load_reserve, once that has set up the applicant. */
+enum load_state oc_kv_turn_reserve(struct oc_kv_load *l);
+/* Whether the load should end its turn instead of reading more. */
+bool oc_kv_turn_yields(const struct oc_kv_load *l);
+
 /* ---- run.c ---- */
 
 enum load_state oc_kv_load_plan(struct oc_kv_load *l);
@@ -202,5 +225,8 @@ enum oc_kv_where oc_kv_load_take(struct oc_kv_lease *lease, struct oc_kv_block *
 
 /* Settles the lease, counts the load and answers its waiter. */
 void oc_kv_load_answer(struct oc_kv_load *l);
+/* For a load that waits for a read. If the rest of its hits will arrive in time, it answers its
+ * waiter now and goes on as an OC_KV_LOAD_REST. The waiter may end it within this call. */
+void oc_kv_load_answer_early(struct oc_kv_load *l);
 
 #endif

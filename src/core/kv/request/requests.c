@@ -83,6 +83,13 @@ void oc_kv_requests_step(struct oc_kv_requests *r) {
 
 /* ---- the budgets ---- */
 
+uint64_t oc_kv_requests_pool_bytes(const struct oc_kv_requests *r, uint8_t share) {
+    if (share == 0) {
+        return oc_kv_store_capacity(r->store);
+    }
+    return oc_kv_store_share(r->store, share)->quota_bytes;
+}
+
 /* Admits one load in each loop iteration, since leasing a long prefix takes a while. */
 static void admit_next(struct oc_kv_wait *w) {
     struct oc_kv_requests *r = OC_CONTAINER(w, struct oc_kv_requests, next_admission);
@@ -101,6 +108,7 @@ static void admit_next(struct oc_kv_wait *w) {
 }
 
 void oc_kv_requests_budget_changed(struct oc_kv_requests *r) {
+    oc_kv_requests_signal(r, OC_KV_SIGNAL_TURN);
     if (r->admission.count > 0) {
         oc_kv_wait_begin(r, &r->next_admission, 0, OC_KV_NEXT_ITERATION);
     } else {
@@ -142,6 +150,7 @@ void oc_kv_requests_init(struct oc_kv_requests *r, const struct oc_kv_requests_o
     oc_kv_admission_init(&r->admission);
     oc_kv_wait_init(&r->next_admission, admit_next);
     oc_map_init(&r->arrivals, ARRIVALS_MAX, oc_kv_store_seed(store));
+    oc_list_init(&r->background);
     oc_list_init(&r->sliders);
     oc_list_init(&r->waiting_saves);
     oc_list_init(&r->waits);

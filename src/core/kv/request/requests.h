@@ -48,6 +48,8 @@ struct oc_kv_requests {
 
     struct oc_kv_admission admission;
     struct oc_kv_wait next_admission;
+    struct oc_list background; /* such loads, oldest first */
+    size_t foreground_loads;   /* all others but lookups */
     struct oc_list sliders;
     struct oc_list waiting_saves; /* oldest first */
 
@@ -69,6 +71,8 @@ void oc_kv_requests_step(struct oc_kv_requests *r);
 /* These two only set the timer, so they may be called from anywhere. */
 void oc_kv_requests_signal(struct oc_kv_requests *r, enum oc_kv_signal signal);
 void oc_kv_requests_budget_changed(struct oc_kv_requests *r);
+/* The most that a tenant's requests can use of the pool. Only the first may exceed its quota. */
+uint64_t oc_kv_requests_pool_bytes(const struct oc_kv_requests *r, uint8_t share);
 
 /* ---- for core/kv/request only ---- */
 

@@ -3,14 +3,24 @@
 #include "core/kv/request/private.h"
 #include "core/kv/request/slide.h"
 
+/* An early answer must hold if the reads become so many times slower. */
+#define OVERLAP_MARGIN 2u
+
 /* ---- sliding leases ---- */
+
+/* At the speed so far. */
+static uint64_t read_time_ns(const struct oc_kv_lease_time *t, uint64_t bytes) {
+    double ns = (double)t->read_ns * (double)bytes / (double)t->read_bytes;
+
+    return ns < (double)INT64_MAX ? (uint64_t)ns : INT64_MAX;
+}
 
 /* Charges the time for reading one more block, at the speed so far. False if that is too late. */
 static bool charge_read(struct oc_kv_lease_time *t, uint64_t block_bytes) {
     if (t->limit_ns == 0 || t->read_bytes == 0) {
         return true;
     }
-    t->spent_ns += (uint64_t)((double)t->read_ns * (double)block_bytes / (double)t->read_bytes);
+    t->spent_ns += read_time_ns(t, block_bytes);
     return t->spent_ns <= t->limit_ns;
 }
 
@@ -155,10 +165,37 @@ static enum oc_kv_reason main_reason(const struct oc_kv_tally *t) {
     return OC_KV_NOT_CACHED;
 }
 
-void oc_kv_load_answer(struct oc_kv_load *l) {
+static struct oc_kv_result count_keys(struct oc_kv_load *l) {
     struct oc_kv_result result = {.sources = l->hits, .source_count = l->key_count};
     struct oc_kv_tally tally = {.kind = l->kind};
 
+    for (struct load_part *p = l->parts; p < parts_end(l); p++) {
+        result.blocks += tally_part(p, &tally);
+    }
+    result.miss = main_reason(&tally);
+    l->requests->ops->count_load(l->requests, &tally);
+    return result;
+}
+
+/* ---- answers ---- */
+
+/* Its reason is a limit only if hits are left, and slides can bring them all. */
+static struct oc_kv_result result_of_rest(const struct oc_kv_load *l) {
+    struct oc_kv_result result = {.miss = OC_KV_NOT_CACHED};
+
+    for (size_t i = 0; i < l->key_count; i++) {
+        if (l->keys[i].found == OC_KV_NOWHERE) {
+            continue;
+        }
+        result.miss = l->keys[i].why;
+        if (!oc_kv_is_limit(result.miss)) {
+            break;
+        }
+    }
+    return result;
+}
+
+void oc_kv_load_answer(struct oc_kv_load *l) {
     if (l->kind == OC_KV_LOAD_LOOKUP) {
         for (size_t i = 0; i < l->key_count; i++) {
             l->hits[i] = l->keys[i].found;
@@ -167,11 +204,75 @@ void oc_kv_load_answer(struct oc_kv_load *l) {
         OC_CHECK(l->current == parts_end(l));
         settle_lease(l);
     }
-    for (struct load_part *p = l->parts; p < parts_end(l); p++) {
-        result.blocks += tally_part(p, &tally);
-    }
-    result.miss = main_reason(&tally);
     count_tier_misses(l);
-    l->requests->ops->count_load(l->requests, &tally);
-    l->waiter->done(l->waiter, result);
+    if (l->kind == OC_KV_LOAD_REST) {
+        l->waiter->done(l->waiter, result_of_rest(l));
+    } else {
+        l->waiter->done(l->waiter, count_keys(l));
+    }
+}
+
+/* A prefix that fails to arrive is only shorter, but without a window or a state an engine can use
+ * nothing. So those are leased before the answer. */
+static bool only_prefixes_are_left(struct oc_kv_load *l) {
+    for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
+        if (!p->given.chain || p->given.ns->dropped) {
+            return false;
+        }
+        bool leased = p->known == 0 || p->hits[p->known - 1] != OC_KV_NOWHERE;
+        if (!leased && (p < l->current || p->given.unlinked)) {
+            return false;
+        }
+    }
+    return true;
+}
+
+static bool rest_arrives_in_time(struct oc_kv_load *l) {
+    const struct oc_kv_lease_time *t = &l->lease->time;
+    uint64_t bytes = 0;
+
+    if (l->run.leased == 0 || t->read_bytes == 0 || t->read_ns == 0) {
+        return false; /* no source has shown that it works */
+    }
+    for (const struct load_part *p = l->current; p < parts_end(l); p++) {
+        for (size_t i = 0; i < p->known; i++) {
+            if (p->keys[i].found > OC_KV_FROM_DRAM) {
+                bytes += p->given.ns->block_bytes;
+            }
+        }
+    }
+    return t->limit_ns == 0 ||
+           read_time_ns(t, bytes) <= oc_excess(t->limit_ns, t->spent_ns) / OVERLAP_MARGIN;
+}
+
+static bool record_found_keys(struct oc_kv_load *l) {
+    for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
+        struct oc_kv_keys keys = p->given.keys;
+
+        keys.count = p->known;
+        if (!oc_kv_slider_record(l->requests, l->lease, p->given.ns, keys, is_linked(p))) {
+            oc_kv_slider_end(l->lease);
+            return false;
+        }
+    }
+    return true;
+}
+
+void oc_kv_load_answer_early(struct oc_kv_load *l) {
+    struct oc_kv_waiter *engine = l->waiter;
+    bool is_whole_set = l->lease->slider == NULL && continued_part(l) == NULL;
+
+    if (!is_whole_set || !only_prefixes_are_left(l) || !rest_arrives_in_time(l) ||
+        !record_found_keys(l)) {
+        return;
+    }
+    for (size_t i = 0; i < l->key_count; i++) {
+        if (l->hits[i] == OC_KV_NOWHERE) {
+            l->hits[i] = l->keys[i].found;
+        }
+    }
+    const struct oc_kv_result result = count_keys(l);
+    l->kind = OC_KV_LOAD_REST;
+    l->waiter = oc_kv_slider_adopt(l->lease, engine);
+    engine->done(engine, result);
 }

@@ -222,8 +222,7 @@ static uint64_t paced_blocks(struct oc_kv_load *l, struct oc_kv_tier *t) {
 static bool others_hold_room(const struct oc_kv_load *l) {
     const struct oc_kv_store *store = l->requests->store;
     const struct oc_kv_namespace *ns = l->current->given.ns;
-    uint64_t capacity = ns->share != 0 ? oc_kv_store_share(store, ns->share)->quota_bytes
-                                       : oc_kv_store_capacity(store);
+    uint64_t capacity = oc_kv_requests_pool_bytes(l->requests, ns->share);
     uint64_t own_bytes = 0;
 
     for (size_t i = 0; i < l->lease->count; i++) {
@@ -243,8 +242,8 @@ static bool awaits_unpin(struct oc_kv_load *l) {
         l->run.give_up_ns = now_ns + l->requests->cfg.stall_ns;
     }
     /* A sliding lease reads the rest during its restore. */
-    if (l->kind == OC_KV_LOAD_SLIDING || l->waiter->no_wait || now_ns >= l->run.give_up_ns ||
-        !others_hold_room(l)) {
+    if (l->kind == OC_KV_LOAD_SLIDING || l->kind == OC_KV_LOAD_REST || l->waiter->no_wait ||
+        now_ns >= l->run.give_up_ns || !others_hold_room(l)) {
         return false;
     }
     oc_kv_wait_begin(l->requests, &l->wait, OC_KV_SIGNAL_UNPIN, l->run.give_up_ns);
@@ -340,7 +339,7 @@ enum load_state oc_kv_load_lease(struct oc_kv_load *l) {
         return end_run(l, OC_KV_NOT_CACHED);
     }
     uint64_t room = oc_kv_lease_room(l->lease, ns->block_bytes);
-    if (room == 0) {
+    if (room == 0 || oc_kv_turn_yields(l)) {
         return end_run(l, OC_KV_BUDGET);
     }
     return read_next(l, room);

@@ -25,7 +25,9 @@ struct oc_kv_slider {
     struct oc_kv_lease window; /* it has no budgets: the lease's reservation pays for it */
     struct oc_kv_waiter load;
     struct oc_kv_applicant read; /* later loads wait for a slide as for any other */
-    struct oc_kv_wait next_slide;
+    struct oc_kv_wait next_step;
+    struct oc_kv_waiter rest;     /* of the lease's own load, after an early answer */
+    struct oc_kv_wait time_limit; /* of that load */
     uint64_t entries;
     struct oc_span parent; /* of the window's first block; empty if it has none */
     bool filling;
@@ -61,7 +63,7 @@ bool oc_kv_slide_await(struct oc_kv_requests *r, struct oc_kv_slide_waiter *w) {
 
         if (recorded_from(s, w).chain.keys.count > 0) {
             oc_list_push_back(&s->waiters, &w->link);
-            oc_kv_wait_begin(r, &s->next_slide, 0, OC_KV_NEXT_ITERATION);
+            oc_kv_wait_begin(r, &s->next_step, 0, OC_KV_NEXT_ITERATION);
             return true;
         }
     }
@@ -74,11 +76,11 @@ static struct oc_kv_slide_waiter *waiter_of(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_slide_waiter, link);
 }
 
-static void wake_waiters(struct oc_kv_slider *s) {
+static void wake_all(struct oc_list *waiters) {
     struct oc_list woken, *link;
 
-    oc_list_insert_before(&s->waiters, &woken);
-    oc_list_remove(&s->waiters);
+    oc_list_insert_before(waiters, &woken);
+    oc_list_remove(waiters);
     while ((link = oc_list_pop_front(&woken)) != NULL) {
         waiter_of(link)->wake(waiter_of(link));
     }
@@ -94,7 +96,7 @@ static void on_loaded(struct oc_kv_waiter *w, struct oc_kv_result result) {
     if (result.miss == OC_KV_CANCELLED && !oc_list_empty(&s->waiters)) {
         waiter_of(s->waiters.next)->tried = false;
     }
-    wake_waiters(s);
+    wake_all(&s->waiters);
 }
 
 /* Turns the lease's blocks into a reservation. Returns the bytes of the next window. */
@@ -117,13 +119,7 @@ static uint64_t free_window(struct oc_kv_slider *s) {
     return oc_max(bytes, ceiling / OVERDRAFT_DIVISOR);
 }
 
-static void slide(struct oc_kv_wait *wait) {
-    struct oc_kv_slider *s = OC_CONTAINER(wait, struct oc_kv_slider, next_slide);
-    bool under_way = s->read.filling;
-
-    if (under_way || oc_list_empty(&s->waiters)) {
-        return;
-    }
+static void slide(struct oc_kv_slider *s) {
     struct oc_kv_slide_waiter *w = waiter_of(s->waiters.next);
     struct remainder rest = recorded_from(s, w);
     OC_CHECK(rest.chain.keys.count > 0);
@@ -139,6 +135,74 @@ static void slide(struct oc_kv_wait *wait) {
     oc_kv_load_start(s->requests, &rest.chain, 1, &s->window, &s->load);
 }
 
+static void wake_arrived(struct oc_kv_slider *s) {
+    struct oc_list arrived;
+
+    oc_list_init(&arrived);
+    oc_list_each_safe (it, tmp, &s->waiters) {
+        const struct oc_kv_slide_waiter *w = waiter_of(it);
+        const struct oc_kv_block *b = oc_kv_store_find(s->requests->store, w->ns, w->hash);
+
+        if (b != NULL && b->state == OC_KV_SEALED) {
+            oc_list_remove(it);
+            oc_list_push_back(&arrived, it);
+        }
+    }
+    wake_all(&arrived);
+}
+
+static void step(struct oc_kv_wait *wait) {
+    struct oc_kv_slider *s = OC_CONTAINER(wait, struct oc_kv_slider, next_step);
+    bool reading = s->read.filling || oc_kv_slider_overlaps(s->lease);
+
+    wake_arrived(s);
+    if (oc_list_empty(&s->waiters)) {
+        return;
+    }
+    /* The end of the load, which has deadlines, wakes them all. */
+    oc_kv_wait_begin(s->requests, wait, OC_KV_SIGNAL_ARRIVAL, UINT64_MAX);
+    if (!reading) {
+        slide(s);
+    }
+}
+
+/* ---- after an early answer ---- */
+
+bool oc_kv_slider_overlaps(const struct oc_kv_lease *lease) {
+    return lease->slider != NULL && lease->slider->rest.interrupt != NULL;
+}
+
+static void on_rest_loaded(struct oc_kv_waiter *w, struct oc_kv_result result) {
+    struct oc_kv_slider *s = OC_CONTAINER(w, struct oc_kv_slider, rest);
+
+    oc_kv_wait_cancel(&s->time_limit);
+    if (oc_kv_is_limit(result.miss)) {
+        wake_all(&s->waiters);
+    } else {
+        oc_kv_slider_end(s->lease); /* it has pinned all that it will get */
+    }
+}
+
+static void on_time_limit(struct oc_kv_wait *wait) {
+    oc_kv_waiter_interrupt(&OC_CONTAINER(wait, struct oc_kv_slider, time_limit)->rest,
+                           OC_KV_DEADLINE);
+}
+
+struct oc_kv_waiter *oc_kv_slider_adopt(struct oc_kv_lease *lease, struct oc_kv_waiter *from) {
+    struct oc_kv_slider *s = lease->slider;
+
+    OC_CHECK(from->interrupt != NULL && s->rest.interrupt == NULL && !s->read.filling);
+    s->rest = *from;
+    s->rest.done = on_rest_loaded;
+    from->interrupt = NULL;
+    if (lease->time.limit_ns > 0) {
+        uint64_t left_ns = oc_excess(lease->time.limit_ns, lease->time.spent_ns);
+
+        oc_kv_wait_begin(s->requests, &s->time_limit, 0, oc_kv_requests_now(s->requests) + left_ns);
+    }
+    return &s->rest;
+}
+
 /* ---- the record ---- */
 
 static struct oc_kv_slider *slider_new(struct oc_kv_requests *r, struct oc_kv_lease *lease) {
@@ -150,7 +214,8 @@ static struct oc_kv_slider *slider_new(struct oc_kv_requests *r, struct oc_kv_le
         oc_list_init(&s->records);
         oc_list_init(&s->waiters);
         oc_list_push_back(&r->sliders, &s->link);
-        oc_kv_wait_init(&s->next_slide, slide);
+        oc_kv_wait_init(&s->next_step, step);
+        oc_kv_wait_init(&s->time_limit, on_time_limit);
     }
     return s;
 }
@@ -208,8 +273,9 @@ void oc_kv_slider_end(struct oc_kv_lease *lease) {
     }
     oc_list_remove(&s->link);
     oc_kv_waiter_cancel(&s->load);
-    wake_waiters(s); /* another lease may have their keys */
-    oc_kv_wait_cancel(&s->next_slide);
+    oc_kv_waiter_cancel(&s->rest);
+    wake_all(&s->waiters); /* another lease may have their keys */
+    oc_kv_wait_cancel(&s->next_step);
     oc_kv_lease_release(&s->window, s->requests->store);
     oc_kv_lease_give_entries(lease, s->entries);
     oc_list_each_safe (it, tmp, &s->records) {

@@ -18,6 +18,8 @@ enum oc_kv_signal {
     OC_KV_SIGNAL_SAVE = 8,     /* a save has got its blocks, or has ended */
     OC_KV_SIGNAL_FILL = 16,    /* a fill that had room has ended or stalled */
     OC_KV_SIGNAL_HANDOFF = 32, /* a handoff may have ended, lost its saver or gained a read block */
+    OC_KV_SIGNAL_ARRIVAL = 64, /* a read has brought a block into the pool */
+    OC_KV_SIGNAL_TURN = 128,   /* a load has ended, or the budgets have changed */
 };
 
 struct oc_kv_wait {

@@ -60,6 +60,7 @@ static void count_load(struct oc_kv_requests *r, const struct oc_kv_tally *t) {
         oc_kv_count(m, OC_KV_M_PREFETCHED, 0, hits - t->hits[OC_KV_FROM_DRAM]);
         break;
     case OC_KV_LOAD_SLIDE: /* its lease has counted these keys */
+    case OC_KV_LOAD_REST:
         break;
     }
 }

@@ -1,5 +1,5 @@
-/* A restore under a sliding lease alternates between copying what is in the pool and waiting for a
- * slide. */
+/* A restore under a sliding lease alternates between copying what is in the pool and waiting for
+ * the lease's next blocks. It ends only between two copies, so no write follows its result. */
 #include <stdlib.h>
 
 #include "kv/manager/cache/copies.h"
