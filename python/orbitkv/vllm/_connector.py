@@ -25,6 +25,7 @@ from .._portable.format import ENGINES, EXACT, SHARE
 from ._adapters import LoadedAdapters
 from ._announcement import announcement_in, asks_for_handoff
 from ._batching import batching_of
+from ._capacity import pool_warnings
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._geometry import geometries, portable_geometries
 from ._identity import model_identity, weights_on_host
@@ -209,6 +210,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         _logger.info("OrbitKV blocks have %d bytes: %s", sum(first.slot_bytes), first.identity)
         if others:
             _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
+        for warning in pool_warnings([first, *others], ranks, self._cache_config.num_blocks):
+            _logger.warning("%s", warning)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
         may_save = engine is not None and engine.can_save()

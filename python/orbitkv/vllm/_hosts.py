@@ -81,7 +81,11 @@ class _LocalAnswer:
             self._operation = host.cache.start_resume_point(parts, needed)
         elif question.lease:
             self._operation = host.cache.start_lease(
-                parts, sliding=question.sliding, wait=question.wait, within=question.within_s
+                parts,
+                sliding=question.sliding,
+                wait=question.wait,
+                within=question.within_s,
+                overlap=question.overlap,
             )
         else:
             self._operation = host.cache.start_find(parts)

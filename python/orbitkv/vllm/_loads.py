@@ -1,8 +1,8 @@
 """Takes each request through its states: answers vLLM's question for a hit, and plans the load.
 
-A search brings the hit into the local pools and leases it until the workers have loaded it. What
-does not fit the query budget is read during the load. By default a load is asynchronous, so vLLM
-learns of a failure before it computes from those blocks.
+A search brings the hit into the local pools and leases it until the workers have loaded it. It
+answers after its first read, and the rest is read during the load. By default a load is
+asynchronous, so vLLM learns of a failure before it computes from those blocks.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from .._client.cache import Source
 from .._client.errors import Error, RateLimitedLog
 from ._admission import Admission
 from ._batching import Batching
@@ -118,7 +119,10 @@ class Loads:
     def _note_question(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM asks only about a request that has no blocks."""
         request.own_hit = own_hit
-        if request.state in (State.LOADING, State.LOADED, State.LOAD_FAILED):
+        if request.state is State.LOADED and _may_repeat_load(request):
+            request.repeats_load = True
+            self._enter(request, State.QUEUED)
+        elif request.state in (State.LOADING, State.LOADED, State.LOAD_FAILED):
             self._enter(request, State.LOAD_FAILED)  # Another try might fail for ever.
         elif request.state is not State.QUEUED and not self._has_usable_search(request):
             self._enter(request, State.QUEUED)
@@ -180,6 +184,8 @@ class Loads:
         ):
             self._own_hits.ask(request)
         request.hit = None
+        # With a sliding lease, each layer would read the whole prefix again.
+        sliding = not self._options.layerwise_loads
         request.search = Search(
             self._managers.ask_urgently,
             request.prompt.rules,
@@ -187,8 +193,8 @@ class Loads:
             tokens,
             self._options.query_timeout_s,
             request.handoff,
-            # With a sliding lease, each layer would read the whole prefix again.
-            sliding=not self._options.layerwise_loads,
+            sliding,
+            overlap=sliding and not request.repeats_load,
         )
         self._open_searches.add(request.search)
         self._poll(request)  # This sends the question, before the new state ends the prefetch.
@@ -241,6 +247,8 @@ class Loads:
                 needed = group.blocks(tokens.stop, tokens.start)
                 block_ids = tables[number][needed.start : needed.stop]
                 load.add(number, prompt.keys(number, needed), block_ids)
+        if request.hit and not self._options.layerwise_loads:
+            load.awaits_reads = max(request.hit.sources, default=Source.MISS) > Source.DRAM
         self._transfers[request.id] = load
         self._enter(request, State.LOADING)
 
@@ -288,6 +296,7 @@ class Loads:
         if state is State.RUNNING:
             request.searches = request.slow_steps = 0
             request.shared_load_deadline_s = None
+            request.repeats_load = False
         self._admission.follow(request)
         self._shared_loads.follow(request)
         self._prefetches.follow(request)
@@ -301,6 +310,11 @@ class Loads:
         if request.search:
             request.search.close()
             self._open_searches.discard(request.search)
+
+
+def _may_repeat_load(request: TrackedRequest) -> bool:
+    """With several groups, vLLM also discards the blocks that arrived. They may still be a hit."""
+    return len(request.prompt.rules.groups) > 1 and not request.repeats_load
 
 
 def _nothing_after(tokens: int) -> Hit:

@@ -13,6 +13,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
 )
 
 from .._adapter.hints import Hint
+from .._client.cache import Capacity
 from .._client.chains import Chain
 
 # (pipeline rank, tensor rank)
@@ -44,6 +45,7 @@ class Rank(KVConnectorHandshakeMetadata):  # type: ignore[misc]
     # By group: how many consecutive tensor ranks hold the same bytes, if more than one.
     replicas: dict[int, int] = field(default_factory=dict)
     layers: list[Layer] = field(default_factory=list)  # only for portable blocks
+    capacity: Capacity | None = None  # of its manager
 
 
 @dataclass
@@ -96,6 +98,7 @@ class Transfer:
     # (group, number of blocks), in the order of the blocks
     runs: list[tuple[int, int]] = field(default_factory=list)
     adapter: Adapter | None = None  # the one that the keys name
+    awaits_reads: bool = False  # of a load: its blocks may not all be in the pool yet
 
     def __post_init__(self) -> None:
         if type(self.hashes) is not Chain:
@@ -129,6 +132,7 @@ class Question(NamedTuple):
     hint: Hint | None = None  # applied to the keys, in place of a lease
     within_s: float | None = None
     needed: dict[int, int] | None = None  # makes it a report; see Cache.start_resume_point
+    overlap: bool = False  # see Cache.start_lease
 
 
 @dataclass

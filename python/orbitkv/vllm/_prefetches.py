@@ -6,6 +6,7 @@ number of bytes is read ahead.
 
 from __future__ import annotations
 
+import bisect
 import heapq
 import itertools
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from collections.abc import Callable
 from .._adapter.hints import Hint
 from .._client.errors import Error, RateLimitedLog
 from ._batching import Batching
+from ._capacity import read_ahead_bytes
 from ._hosts import Answer
 from ._managers import Managers
 from ._messages import Question
@@ -21,7 +23,6 @@ from ._rules import Rules
 from ._search import NO_HANDOFF, Search
 
 _MAX_OPEN = 8
-_MAX_BYTES_AHEAD = 1 << 30
 
 
 class Prefetches:
@@ -40,17 +41,21 @@ class Prefetches:
         self._waiting: dict[TrackedRequest, tuple[int, int]] = {}  # with its place in the order
         self._open: dict[TrackedRequest, Search] = {}
         self._bytes_ahead: dict[TrackedRequest, int] = {}  # of open and of ended prefetches
+        # The bytes for which the next request found no room. It is not measured in every step.
+        self._needs_room = 0
         self._log = RateLimitedLog()
 
     def add(self, request: TrackedRequest) -> None:
         priority = request.prompt.request.priority if self._batching.by_priority else 0
         self._waiting[request] = priority, next(self._arrivals)
+        self._needs_room = 0
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state. Its search, if any, has joined the reads."""
         if request.state is not State.QUEUED:
             self._waiting.pop(request, None)
             self._bytes_ahead.pop(request, None)
+            self._needs_room = 0
             if search := self._open.pop(request, None):
                 search.close()
 
@@ -58,22 +63,40 @@ class Prefetches:
         for request in list(self._open):
             self._poll(request)
         count = _MAX_OPEN - len(self._open)
-        if not self._waiting or count == 0 or not self._has_room():
+        if not self._waiting or count == 0:
+            return
+        limit = read_ahead_bytes(self._managers)
+        if not self._has_room(self._needs_room, limit):
             return
         for request in heapq.nsmallest(count, self._waiting, key=self._waiting.__getitem__):
             adapter = request.prompt.adapter
             has_keys = adapter is None or adapter.done()
-            if has_keys and self._has_room():
-                self._start(request)
+            if not has_keys:
+                continue
+            tokens = self._tokens_within(request, limit)
+            nbytes = self._bytes_of(request.prompt.rules, tokens) if tokens else 0
+            if not self._has_room(nbytes, limit):
+                self._needs_room = nbytes
+                return
+            self._start(request, tokens)
 
-    def _has_room(self) -> bool:
-        """The last prefetch that starts may exceed the limit."""
-        return sum(self._bytes_ahead.values()) < _MAX_BYTES_AHEAD
+    def _has_room(self, nbytes: int, limit: int) -> bool:
+        return limit > 0 and sum(self._bytes_ahead.values()) + min(nbytes, limit) <= limit
 
-    def _start(self, request: TrackedRequest) -> None:
-        del self._waiting[request]
+    def _tokens_within(self, request: TrackedRequest, limit: int) -> range:
+        """Of a prompt that exceeds the whole limit, only the beginning is read ahead."""
         prompt, rules = request.prompt, request.prompt.rules
         tokens = self._wanted(request, rules.floor(self._batching.own_hit_of(prompt.request)))
+        if not tokens or self._bytes_of(rules, tokens) <= limit:
+            return tokens
+        lengths = range(rules.step, len(tokens), rules.step)
+        steps = bisect.bisect(lengths, limit, key=lambda n: self._bytes_of(rules, tokens[:n]))
+        return tokens[: steps * rules.step]
+
+    def _start(self, request: TrackedRequest, tokens: range) -> None:
+        del self._waiting[request]
+        self._needs_room = 0
+        prompt, rules = request.prompt, request.prompt.rules
         if not tokens:
             return
         self._open[request] = Search(
@@ -98,9 +121,9 @@ class Prefetches:
             hit = None
         self._open.pop(request).close()
         del self._bytes_ahead[request]
-        if hit and hit.tokens > hit.start:
+        if hit and hit.seen_tokens > hit.start:
             request.prefetched = hit
-            tokens = range(hit.start, hit.tokens)
+            tokens = range(hit.start, hit.seen_tokens)
             self._bytes_ahead[request] = self._bytes_of(request.prompt.rules, tokens)
 
     def _bytes_of(self, rules: Rules, tokens: range) -> int:

@@ -38,5 +38,6 @@ class TrackedRequest:
     load: range = range(0)  # the tokens of its latest load
     # These start over whenever it has run.
     searches: int = 0
+    repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
     slow_steps: int = 0  # in which vLLM passed it over; see _admission.py
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others

@@ -51,7 +51,11 @@ NO_HANDOFF = Handoff(0, 0)
 
 
 class Search:
-    """`keys` gives the keys of a group's blocks. The engine has the tokens before `tokens`."""
+    """`keys` gives the keys of a group's blocks. The engine has the tokens before `tokens`.
+
+    With `overlap`, the prefix may still be arriving when the hit is known. Windows and states are
+    always read first.
+    """
 
     def __init__(
         self,
@@ -62,13 +66,14 @@ class Search:
         timeout_s: float,
         handoff: Handoff,
         sliding: bool,
+        overlap: bool = False,
     ) -> None:
         self.tokens = tokens
         self.timed_out = False
         self.started_s = time.monotonic()
         self._ask, self._rules, self._keys = ask, rules, keys
         self._start, self._end = tokens.start, tokens.stop
-        self._timeout_s, self._sliding = timeout_s, sliding
+        self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
         self._answers: list[Answer] = []
         self._steps = self._run(handoff)
 
@@ -169,7 +174,10 @@ class Search:
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
         # Leases that held a part of the budget and waited for more could block each other.
         wait = not self._answers
-        answer = self._ask(Question(keys, lease, self._sliding, wait, within_s=self._timeout_s))
+        overlap = self._overlap and self._rules.chains[0] in blocks
+        answer = self._ask(
+            Question(keys, lease, self._sliding, wait, within_s=self._timeout_s, overlap=overlap)
+        )
         self._answers.append(answer)
         if (sources := (yield from self._await(answer))) is None:
             self.timed_out = True

@@ -103,12 +103,15 @@ class Worker:
                 cache, vllm_config, kv_caches, kv_cache_config, options.share, self._rank
             )
         self.description = self._slots.describe(options)
+        self.description.capacity = cache.capacity()
         self._record, self._adapters = record, adapters
         self._geometries: dict[int, Geometry] = {}
         self._host: Host | None = None
         self._relay = Relay()
         threads = 1 if options.layerwise_loads else _LOAD_THREADS
         self._load_thread = ThreadPoolExecutor(threads, "orbitkv-load")
+        # A copy to a GPU begins on its thread. Hits in the pool must not queue behind these.
+        self._slow_load_thread = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-slow-load")
         # Saves are sent in their order, because a block without its parent may be refused.
         self._send_thread = ThreadPoolExecutor(1, "orbitkv-send")
         self._save_permits = threading.Semaphore(_OVERLAPPING_SAVES)
@@ -203,7 +206,7 @@ class Worker:
             if self._fails_by_block:
                 self._failed_block_ids.update(block_ids[done.result() :])
             elif done.result() < len(block_ids):
-                _logger.warning("a load failed, so request %r is computed", request_id)
+                _logger.warning("a load failed, so request %r starts again", request_id)
                 failed.add(request_id)
         if ended:
             self._report_staging()
@@ -289,6 +292,7 @@ class Worker:
     def close(self) -> None:
         """Finishes the transfers that have started."""
         self._load_thread.shutdown()
+        self._slow_load_thread.shutdown()
         self._send_thread.shutdown()
         self._save_thread.shutdown()
         self.unregister()
@@ -317,7 +321,8 @@ class Worker:
         started_s, host = time.monotonic(), self._open(plan)
         copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
         if kind == "load":
-            return self._load_thread.submit(self._finish, kind, copies, started_s)
+            threads = self._slow_load_thread if transfer.awaits_reads else self._load_thread
+            return threads.submit(self._finish, kind, copies, started_s)
         sent = self._send_thread.submit(self._send, copies)
         return self._save_thread.submit(self._finish_save, sent, copies, started_s)
 

@@ -192,6 +192,11 @@ class Rank:
         ]
         return sorted(self.worker.take_failed_block_ids()), right
 
+    def begin_slow_loads(self, count, keys, ids):
+        load = transfer(keys, ids)
+        load.awaits_reads = True
+        self.worker.start_loads(Plan([self.geometry], loads={str(n): load for n in range(count)}))
+
     def begin_load(self, keys, ids):
         self.loading = transfer(keys, ids)
         self.memory.start_write(bytes(self.memory.nbytes))

@@ -14,6 +14,7 @@ import tracemalloc
 from pathlib import Path
 from types import SimpleNamespace
 
+import kvssd
 import pytest
 from fakegpu import Driver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
@@ -692,6 +693,20 @@ def test_two_ranks_save_layer_by_layer_and_load(site):
     assert engine.call("load", ["a", "b", "c", "d"], [5, 63, 0, 7]) == [[7], [5, 63, 0]]
     assert manager.metric(DIRECT) == 2 * 2 * 3 * 4 * PAGE
     assert manager.metric(HANDLES) == 2
+
+
+def test_a_hit_in_the_pool_passes_loads_that_wait_for_a_disk(site, disk, faults):
+    manager = site.manager(*kvssd.ssd(disk), f"--query-budget={8 * PAGE}", env=faults.env)
+    engine, cache = Ranks(site, manager, count=1), manager.connect()
+    engine.step(4, [["a", "b", "c"], [1, 2, 3]])
+    kvssd.empty_pool(manager)
+    part = orbitkv.Keys(cache.namespace("model", engine.slots), [b"a", b"b", b"c"], prefix=True)
+    with cache.start_lease([part], sliding=True) as lease:
+        assert lease.wait() == 3
+        faults.on("stall_read")
+        engine.call("begin_slow_loads", 9, ["c"], [7])
+        faults.wait_stalled()
+        assert engine.call("load", ["a"], [5]) == [[], [5]]
 
 
 def test_small_layers_are_saved_together(site):

@@ -1,0 +1,44 @@
+"""What follows from the size of a manager's pool."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from ._managers import Managers
+from ._messages import Geometry, Rank, RankId
+
+_MIB = 1 << 20
+# All engines on one manager together read this part of its pool ahead.
+_READ_AHEAD_DIVISOR = 4
+# A manager of 0.3 does not report its pool. This suits eight engines on 8 GiB.
+_DEFAULT_READ_AHEAD_BYTES = 256 * _MIB
+
+
+def read_ahead_bytes(managers: Managers) -> int:
+    """This engine's limit for prefetches. It changes as managers and other engines come and go."""
+    cache = managers.local.cache
+    if cache.handoff_source() is None and not managers.are_several:
+        return 0  # It is away, or older than 0.3.
+    capacity = cache.capacity()
+    if capacity is None:
+        return _DEFAULT_READ_AHEAD_BYTES
+    own = 1 + len(managers.geometry.first_slots)  # connections, of the scheduler and each rank
+    return capacity.pool_bytes // _READ_AHEAD_DIVISOR * own // max(capacity.connections, own)
+
+
+def pool_warnings(
+    geometries: Sequence[Geometry], ranks: Mapping[RankId, Rank], engine_blocks: int
+) -> Iterator[str]:
+    """One for each host whose manager would evict blocks before the engine does."""
+    capacities = {rank.host: rank.capacity for rank in ranks.values() if rank.capacity}
+    for host, capacity in capacities.items():
+        # Each of vLLM's blocks holds one group. Bytes that several ranks have are stored once.
+        sizes = [each.parts * sum(each.slot_bytes) for each in geometries if each.host == host]
+        own_bytes = engine_blocks * max(sizes, default=0)
+        if capacity.pool_bytes < own_bytes and not capacity.has_other_tier:
+            yield (
+                f"OrbitKV will add few hits: this engine may use {capacity.pool_bytes / _MIB:,.1f} "
+                f"MiB of the manager's pool on {host.split()[0]}, but its own cache there holds "
+                f"{own_bytes / _MIB:,.1f} MiB (raise the manager's --pool-size or the tenant's "
+                "quota well above that, or add --ssd-cache-path)"
+            )
