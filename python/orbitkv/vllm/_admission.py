@@ -1,23 +1,33 @@
 """Keeps the order of vLLM's queue, although hits take longer to admit than misses.
 
-In each step with a free place, vLLM asks about its queue from the most urgent request on, and
-passes over those without an answer. A load takes no place, so vLLM would start one for every queued
-hit. Those requests would fill its cache, and run before any that arrives later.
+In each step with a free place, vLLM first runs the requests whose loads have ended. It then asks
+about its queue from the most urgent request on, and passes over those without an answer. A load
+takes no place, so vLLM would start one for every queued hit. Those requests would fill its cache,
+and run before any that arrives later.
 
-So only the loads for the next step and a few more may wait to run. A request that is passed over
-reserves a place, which later ones may not take. If it proves slow, they go ahead after all.
+So only the loads for the next step and a few more may be under way. A request that is passed over
+or is loading reserves a place, which later ones may not take. If it proves slow, they go ahead.
 """
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
+from .._client.cache import Source
 from ._batching import StepSize
 from ._request import State, TrackedRequest
 
 # Beyond the free places. With these, the next place that is freed does not stand empty.
 _SPARE_LOADS = 2
 _SPARE_SEARCHES = 8
-# A hit in the pool is searched and loaded in fewer steps than this.
+# A search in the pool, or a short load from it, takes fewer steps than this.
 _RESERVED_STEPS = 8
+
+
+class _Load(NamedTuple):
+    first_step: int
+    tokens_to_compute: int  # afterwards
+    from_pool: bool
 
 
 class Admission:
@@ -26,11 +36,9 @@ class Admission:
     def __init__(self, step_size: StepSize | None) -> None:
         self._step_size = step_size
         self._running: set[TrackedRequest] = set()
-        # The requests with a load that have not run yet, and the tokens that each must compute.
-        self._loads: dict[TrackedRequest, int] = {}
-        self._tokens_after_loads = 0
-        self._steps_since_a_load = 0  # began or ended
-        self._reserved_places = 0  # in this step
+        self._loads: dict[TrackedRequest, _Load] = {}
+        self._step = 0
+        self._reserved_places = 0  # by the requests that vLLM has passed over in this step
 
     @property
     def has_running_requests(self) -> bool:
@@ -38,21 +46,17 @@ class Admission:
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
+        self._running.discard(request)
+        self._loads.pop(request, None)
         if request.state is State.RUNNING:
             self._running.add(request)
-        else:
-            self._running.discard(request)
-        if request in self._loads:
-            self._tokens_after_loads -= self._loads.pop(request)
-            self._steps_since_a_load = 0
-        if request.state in (State.LOADING, State.LOADED):
-            self._loads[request] = request.prompt.request.num_tokens - request.load.stop
-            self._tokens_after_loads += self._loads[request]
-            self._steps_since_a_load = 0
+        elif request.state is State.LOADING:
+            rest = request.prompt.request.num_tokens - request.load.stop
+            self._loads[request] = _Load(self._step, rest, _is_in_pool(request))
 
     def end_step(self) -> None:
         self._reserved_places = 0
-        self._steps_since_a_load += 1
+        self._step += 1
 
     def may_search(self) -> bool:
         """A request further back would lease its blocks long before it can use them."""
@@ -66,29 +70,52 @@ class Admission:
         if request.slow_steps <= _RESERVED_STEPS:
             self._reserved_places += 1
 
-    def admit_miss(self) -> bool:
+    def admit_miss(self, request: TrackedRequest) -> bool:
         """Whether a request that loads nothing may run now. If not, it reserves the next place."""
-        if self._step_size is None or self._open_places(self._step_size) > 0:
+        if self._step_size is None:
+            return True
+        places = self._open_places(self._step_size)
+        for loader, load in self._loads.items():
+            if loader.rank < request.rank and not self._is_slow(load):
+                places -= 1
+        if places > 0:
             return True
         self._reserved_places += 1
         return False
 
-    def admit_load(self) -> bool:
-        """The same for the start of a load."""
-        if self._step_size is None or self._has_room_for_load(self._step_size):
+    def admit_load(self, request: TrackedRequest) -> bool:
+        """The same for the start of a load. Behind slow loads, it reserves nothing."""
+        if self._step_size is None:
             return True
-        if self._steps_since_a_load <= _RESERVED_STEPS:
+        ahead = list(self._loads.values())
+        if _is_in_pool(request):  # A slow disk or peer must not hold it up.
+            ahead = [load for load in ahead if load.from_pool or not self._is_slow(load)]
+        if self._has_room_after(ahead, self._step_size):
+            return True
+        if not ahead or not self._is_slow(ahead[-1]):
             self._reserved_places += 1
         return False
 
-    def _has_room_for_load(self, size: StepSize) -> bool:
-        if len(self._loads) >= self._open_places(size) + _SPARE_LOADS:
+    def _has_room_after(self, loads: list[_Load], size: StepSize) -> bool:
+        limit = self._open_places(size)
+        if self._reserved_places == 0:  # Otherwise a spare load would overtake a request.
+            limit += _SPARE_LOADS
+        if len(loads) >= limit:
             return False
         # A step may run out of tokens long before it runs out of places.
-        return len(self._loads) < _SPARE_LOADS or self._tokens_after_loads < 2 * size.tokens
+        tokens = sum(load.tokens_to_compute for load in loads)
+        return len(loads) < _SPARE_LOADS or tokens < 2 * size.tokens
 
     def _open_places(self, size: StepSize) -> int:
         """Negative if more are reserved than are free."""
         # vLLM asks only if it has one. We count requests that another connector loads as running.
         free = max(size.requests - len(self._running), 1)
         return free - self._reserved_places
+
+    def _is_slow(self, load: _Load) -> bool:
+        return self._step - load.first_step > _RESERVED_STEPS
+
+
+def _is_in_pool(request: TrackedRequest) -> bool:
+    assert request.hit is not None
+    return Source.SSD not in request.hit.sources and Source.PEER not in request.hit.sources

@@ -17,7 +17,7 @@ from ._batching import Batching
 from ._config import Options
 from ._handoffs import Handoffs
 from ._internals.release import skips_reading
-from ._internals.scheduling import keep_state_at
+from ._internals.scheduling import allow_another_load, keep_state_at
 from ._managers import Managers
 from ._messages import MARKS, Transfer
 from ._own_hits import OwnHits
@@ -30,8 +30,8 @@ from ._shared_loads import SharedLoads
 
 # Without a limit, a long queue would lease the pool for requests that cannot run yet.
 _MAX_LEASES = 64
-# vLLM's own hit can shrink in every step. After so many searches, the next covers the whole prompt.
-_MAX_PARTIAL_SEARCHES = 2
+# vLLM's own hit can shrink in every step. After so many times, a search covers half of it too.
+_MAX_SHRINKS = 2
 
 
 class Loads:
@@ -83,6 +83,10 @@ class Loads:
         if request.state is State.SEARCHING:
             self._admission.pass_over(request)
             return None
+        if _ends_inside_own_hit(request) and not request.has_skipped_gap:
+            request.has_skipped_gap, request.shrinks = True, 0
+            self._enter(request, State.QUEUED)
+            return self.answer(request, own_hit)
 
         hit = self._usable_hit(request)
         if not self._is_its_turn(request, range(own_hit, hit.tokens)):
@@ -102,11 +106,11 @@ class Loads:
 
     def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
         if not load:
-            return self._admission.admit_miss()
+            return self._admission.admit_miss(request)
         if self._shares_loads and self._shared_loads.should_wait(request, load):
             self._admission.pass_over(request)
             return False
-        return self._admission.admit_load()
+        return self._admission.admit_load(request)
 
     def decline(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that nothing can be loaded, whatever the managers have."""
@@ -121,9 +125,13 @@ class Loads:
         request.own_hit = own_hit
         if request.state is State.LOADED and _may_repeat_load(request):
             request.repeats_load = True
+            allow_another_load(request.prompt.request)
             self._enter(request, State.QUEUED)
         elif request.state in (State.LOADING, State.LOADED, State.LOAD_FAILED):
             self._enter(request, State.LOAD_FAILED)  # Another try might fail for ever.
+        elif request.search and own_hit < request.search.tokens.start:
+            request.shrinks += 1
+            self._enter(request, State.QUEUED)
         elif request.state is not State.QUEUED and not self._has_usable_search(request):
             self._enter(request, State.QUEUED)
 
@@ -173,15 +181,9 @@ class Loads:
         if request.handoff is None:
             request.handoff = self._handoffs.awaited_by(request)
         self._routers.describe(request.prompt)
-        if request.searches >= _MAX_PARTIAL_SEARCHES:
-            tokens = range(tokens.stop)
-        request.searches += 1
-        # A handoff needs all of its blocks in the pool, so it offers them all.
-        if (
-            request.own_hit
-            and self._options.is_producer
-            and not self._handoffs.is_wanted_for(request.prompt)
-        ):
+        if request.shrinks >= _MAX_SHRINKS:
+            tokens = range(request.prompt.rules.floor(tokens.start // 2), tokens.stop)
+        if request.own_hit and self._options.is_producer:
             self._own_hits.ask(request)
         request.hit = None
         # With a sliding lease, each layer would read the whole prefix again.
@@ -294,9 +296,9 @@ class Loads:
         if state is State.QUEUED:
             request.prompt.stored = 0
         if state is State.RUNNING:
-            request.searches = request.slow_steps = 0
+            request.shrinks = request.slow_steps = 0
             request.shared_load_deadline_s = None
-            request.repeats_load = False
+            request.repeats_load = request.has_skipped_gap = False
         self._admission.follow(request)
         self._shared_loads.follow(request)
         self._prefetches.follow(request)
@@ -310,6 +312,13 @@ class Loads:
         if request.search:
             request.search.close()
             self._open_searches.discard(request.search)
+
+
+def _ends_inside_own_hit(request: TrackedRequest) -> bool:
+    """A search stops at its first miss. If vLLM has that block, the later ones may still hit."""
+    if request.search is None or request.hit is None:
+        return False
+    return request.hit.seen_tokens < request.own_hit
 
 
 def _may_repeat_load(request: TrackedRequest) -> bool:

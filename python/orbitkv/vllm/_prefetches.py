@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import bisect
 import heapq
-import itertools
 from collections.abc import Callable
 
 from .._adapter.hints import Hint
@@ -37,8 +36,7 @@ class Prefetches:
     ) -> None:
         self._managers, self._batching = managers, batching
         self._timeout_s, self._wanted = timeout_s, wanted
-        self._arrivals = itertools.count()
-        self._waiting: dict[TrackedRequest, tuple[int, int]] = {}  # with its place in the order
+        self._waiting: set[TrackedRequest] = set()
         self._open: dict[TrackedRequest, Search] = {}
         self._bytes_ahead: dict[TrackedRequest, int] = {}  # of open and of ended prefetches
         # The bytes for which the next request found no room. It is not measured in every step.
@@ -46,14 +44,13 @@ class Prefetches:
         self._log = RateLimitedLog()
 
     def add(self, request: TrackedRequest) -> None:
-        priority = request.prompt.request.priority if self._batching.by_priority else 0
-        self._waiting[request] = priority, next(self._arrivals)
+        self._waiting.add(request)
         self._needs_room = 0
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state. Its search, if any, has joined the reads."""
         if request.state is not State.QUEUED:
-            self._waiting.pop(request, None)
+            self._waiting.discard(request)
             self._bytes_ahead.pop(request, None)
             self._needs_room = 0
             if search := self._open.pop(request, None):
@@ -68,7 +65,7 @@ class Prefetches:
         limit = read_ahead_bytes(self._managers)
         if not self._has_room(self._needs_room, limit):
             return
-        for request in heapq.nsmallest(count, self._waiting, key=self._waiting.__getitem__):
+        for request in heapq.nsmallest(count, self._waiting, key=lambda each: each.rank):
             adapter = request.prompt.adapter
             has_keys = adapter is None or adapter.done()
             if not has_keys:
@@ -94,7 +91,7 @@ class Prefetches:
         return tokens[: steps * rules.step]
 
     def _start(self, request: TrackedRequest, tokens: range) -> None:
-        del self._waiting[request]
+        self._waiting.remove(request)
         self._needs_room = 0
         prompt, rules = request.prompt, request.prompt.rules
         if not tokens:

@@ -51,6 +51,7 @@ class Prompt:
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
     examine_at: int = 0  # a step that ends before this token completes no further block
     stored: int = 0  # leading tokens of vLLM's own hit whose blocks the managers have too
+    offers_all: bool = False  # even those, because a handoff needs them in the pool
     saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
     last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     newest_state: int = 0  # the latest offered one, from which a longer prompt could resume

@@ -27,6 +27,7 @@ class State(enum.Enum):
 class TrackedRequest:
     id: str
     prompt: Prompt
+    rank: tuple[int, int]  # its priority and its number; vLLM serves the lowest first
     adapter_deadline_s: float  # for reading the files of its LoRA adapter
     announcement: Announcement | None  # of a prefill engine, until the handoff has ended
     state: State = State.QUEUED
@@ -37,7 +38,8 @@ class TrackedRequest:
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
     # These start over whenever it has run.
-    searches: int = 0
+    shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
+    has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
     repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
     slow_steps: int = 0  # in which vLLM passed it over; see _admission.py
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others

@@ -91,8 +91,8 @@ class Saves:
             prompt.saved = end
             for group in rules.groups:
                 start = first
-                if first < prompt.cached and group in rules.chains:
-                    start = max(first, self._skipped_tokens(prompt, group, tables))
+                if first < prompt.cached and group in rules.chains and not prompt.offers_all:
+                    start = max(first, self._skipped_tokens(prompt, group))
                 for run in rules.kept(group, start, end, stops):
                     self._add_blocks(save, prompt, group, run, tables)
         if offers:
@@ -103,20 +103,28 @@ class Saves:
         new, self._new = self._new.values(), {}
         return {self._hold(save): save.transfer for save in new if save.transfer.hashes}
 
-    def _skipped_tokens(
-        self, prompt: Prompt, group: int, tables: Sequence[Sequence[KVCacheBlock]]
-    ) -> int:
-        """The part of vLLM's own hit that the managers have, or are getting from another save.
+    def _skipped_tokens(self, prompt: Prompt, group: int) -> int:
+        """The part of vLLM's own hit that the managers have, or are getting from other saves.
 
         Its last block is offered all the same. That counts as a use of every block before it.
         """
-        size, stored = self._rules.groups[group].block_tokens, min(prompt.stored, prompt.cached)
-        if stored < prompt.cached and group != MARKS and prompt.cached >= size:
-            last = tables[group][prompt.cached // size - 1].block_id
-            saves = [*self._new.values(), *self._open.values()]
-            if any(last in save.transfer.block_ids for save in saves):
-                stored = prompt.cached
-        return max(stored - size, 0)
+        size = self._rules.groups[group].block_tokens
+        end = min(prompt.cached, prompt.keyed()) // size
+        skipped = min(prompt.stored // size, end)
+        if skipped < end and (under_way := self._keys_under_way(group)):
+            for key in prompt.keys(group, range(skipped, end)):
+                if key not in under_way:
+                    break
+                skipped += 1
+        return max(skipped - 1, 0) * size
+
+    def _keys_under_way(self, group: int) -> set[bytes]:
+        keys: set[bytes] = set()
+        for save in (*self._new.values(), *self._open.values()):
+            for number, hashes, _ in save.transfer.parts():
+                if number == group:
+                    keys.update(hashes)
+        return keys
 
     def finish(self, prompt: Prompt) -> None:
         """Saves a finished request's generated blocks, if vLLM has kept the state at their end."""

@@ -7,6 +7,7 @@ their results. This file passes those calls on to the parts that decide.
 
 from __future__ import annotations
 
+import itertools
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
@@ -65,9 +66,10 @@ class Scheduler:
     ) -> None:
         size = vllm_config.cache_config.block_size
         self._rules = rules = rules or Rules({0: Group(size)}, size, size)
-        self._options = options
+        self._options, self._batching = options, batching or Batching()
         self._writes = options.is_producer and may_save
         self._requests: dict[str, TrackedRequest] = {}
+        self._arrivals = itertools.count()
         self._passes = 0  # the plans so far that had a forward pass
         self._log = RateLimitedLog()
 
@@ -84,9 +86,7 @@ class Scheduler:
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
-        self._loads = Loads(
-            options, batching or Batching(), managers, self._handoffs, self.routers, record
-        )
+        self._loads = Loads(options, self._batching, managers, self._handoffs, self.routers, record)
         self._layerwise = LayerwiseLoads(rules.step, blocks, self.saves)
 
         events = getattr(vllm_config, "kv_events_config", None)
@@ -107,7 +107,9 @@ class Scheduler:
         media, model = self._options.share_multimodal, self._model(request)
         prompt = Prompt(request, self._rules, adapter, media, self._generation, model)
         deadline_s = time.monotonic() + self._options.query_timeout_s
-        tracked = TrackedRequest(request.request_id, prompt, deadline_s, announcement)
+        priority = request.priority if self._batching.by_priority else 0
+        rank = priority, next(self._arrivals)
+        tracked = TrackedRequest(request.request_id, prompt, rank, deadline_s, announcement)
         self._requests[tracked.id] = tracked
         self._loads.add(tracked)
         for hint in self._retains.arrive(tracked.id, getattr(request, "kv_hints", None)):

@@ -40,14 +40,17 @@ def test_random_seeds(run, pytestconfig):
     # This line also appears if the test passes, and from a worker of pytest-xdist.
     with pytestconfig.pluginmanager.getplugin("capturemanager").global_and_fixture_disabled():
         os.write(2, f"\nthe random test runs seeds {seeds[0]} to {seeds[-1]}\n".encode())
-    failures = []
+    failures, events = [], set()
     for plan in map(Plan, seeds):
         result = run(plan)
         print(f"seed {plan.seed}: {plan}: {result}", flush=True)
+        events.update(name for name, count in result.items() if count)
         if "failure" in result:
             replay = f"OC_SEED={plan.seed} OC_SEEDS=1 pytest {__file__} -k random_seeds"
             failures.append(f"{replay}\n{plan}\n{result['failure']}")
     assert not failures, "\n\n".join(failures)
+    if len(seeds) >= 100:
+        assert events >= {"aborted_loads", "dead_peers", "failed_loads", "preemptions"}
 
 
 # To save time, seeds are skipped if their settings leave the planted code without effect.

@@ -39,6 +39,11 @@ def test_a_hybrid_prompt_that_branches_before_the_loaded_state_does_not_wait(run
     assert run("branches", kind, {"max_num_seqs": 8}) == {"at_once": at_once, "cached": [704] * 4}
 
 
+@pytest.mark.parametrize(("failures", "cached"), [(1, 640), (5, 0)])
+def test_a_hybrid_model_tries_a_failed_load_once_more(run, failures, cached):
+    assert run("failing_loads", "mamba", {}, failures=failures) == {"loads": 2, "cached": cached}
+
+
 def test_only_two_queued_hits_precede_an_urgent_request(run):
     result = run("urgent_arrival", "dense", {"max_num_seqs": 4, "scheduling_policy": "priority"})
     assert result["waiting"] <= 2

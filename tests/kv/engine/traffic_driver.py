@@ -1,11 +1,13 @@
 """Serves many requests at once and counts what the engine does. Each case gets a forked engine."""
 
 import tempfile
+from unittest import mock
 
 from driver import serve
 from engines import connector_config, tokens
 from kvharness import Deployment
 from random_driver import Seeds, in_child
+from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import Driver
 
 PREFIX = tokens(1, 640)
@@ -82,16 +84,38 @@ class Engine(Driver):
         self.step()
         return {"at_once": len(self.loading()), "cached": [r["cached"] for r in self.finish()]}
 
+    def failing_loads(self, failures):
+        """So many loads report that they have copied nothing."""
+        prompt, loads = [*PREFIX, 5], []
+        self.add(prompt, 4)
+        (right,) = self.finish()
+        self.forget()
+        worker = get_kv_transfer_group()._worker
+        finish = worker._finish
+
+        def finish_or_fail(kind, *args):
+            blocks = finish(kind, *args)
+            if kind != "load":
+                return blocks
+            loads.append(blocks)
+            return blocks if len(loads) > failures else 0
+
+        with mock.patch.object(worker, "_finish", finish_or_fail):
+            self.add(prompt, 4)
+            (result,) = self.finish()
+        assert result["tokens"] == right["tokens"]
+        return {"loads": len(loads), "cached": result["cached"]}
+
     def urgent_arrival(self):
         """Returns how many queued hits ran before it, and the most that waited with blocks."""
         prompts = [tokens(seed, 130) for seed in range(24)]
         self.leave_to_manager(prompts)
-        for prompt in prompts:
-            self.add(prompt, 16, priority=5)
+        for n, prompt in enumerate(prompts):
+            self.add(prompt, 16 + 3 * (n % 4), priority=5)
         while len(self.scheduler.running) < 4:
             self.step()
         waiting = len(self.loading())
-        urgent = self.results[self.add(tokens(99, 20), 1, priority=0)]
+        urgent = self.results[self.add(tokens(99, 100), 1, priority=0)]
         while "tokens" not in urgent:
             self.step()
         started = [r for r in self.results.values() if "tokens" in r and r is not urgent]

@@ -100,7 +100,7 @@ def test_an_own_hit_that_shrinks_in_every_step_does_not_prevent_the_answer(start
     engine.manager.resume()
     assert wait_for(lambda: engine.side.match(request, 28), "the search") == 12
     engine.manager.pause()
-    assert [engine.side.match(request, own_hit) for own_hit in (27, 5, 35)] == [13, 35, 5]
+    assert [engine.side.match(request, own_hit) for own_hit in (27, 14, 35)] == [13, 26, 5]
     engine.manager.resume()
 
 
@@ -112,17 +112,50 @@ def test_loads_start_only_for_the_next_steps(start, places, tokens, loads):
     assert [engine.admit(request) for request in queue] == [4] * loads + [None] * (20 - loads)
 
 
-def test_a_miss_waits_behind_hits_until_their_loads_prove_slow(start):
+@pytest.mark.parametrize("count", [1, 4])
+def test_a_miss_waits_behind_hits_until_their_loads_prove_slow(start, count):
     engine = start(places=1)
-    hits = [engine.add(str(n), engine.cache(hashes(4, n))) for n in range(4)]
+    hits = [engine.add(str(n), engine.cache(hashes(4, n))) for n in range(count)]
     miss = engine.add("miss", hashes(4, "miss"))
-    assert [engine.admit(request) for request in hits[:3]] == [4] * 3
+    assert all(engine.admit(request) == 4 for request in hits[:3])
     answers = []
     for _ in range(10):
-        assert engine.admit(hits[3]) is None
+        assert all(engine.admit(request) is None for request in hits[3:])
         answers.append(engine.admit(miss))
         engine.step()
     assert answers == [None] * 9 + [0]
+
+
+def test_no_load_overtakes_an_urgent_request_during_its_search(start):
+    engine = start(places=1, by_priority=True, patient=False)
+    hit = engine.add("hit", engine.cache(hashes(4)), priority=5)
+    assert wait_for(lambda: engine.step() and engine.side.match(hit, 0), "the search") == 4
+    urgent = engine.add("urgent", hashes(4, "urgent"))
+    engine.manager.pause()
+    assert [engine.admit(urgent), engine.admit(hit)] == [None, None]
+    engine.manager.resume()
+
+
+@pytest.mark.parametrize("stuck", ["in a read", "after the load"])
+def test_stuck_requests_do_not_hold_up_a_hit_in_the_pool(start, disk, stuck):
+    """After its load, a request can wait for vLLM to have room for its LoRA adapter."""
+    engine = start(*ssd(disk), places=1)
+    slow = [engine.add(name, engine.cache(hashes(4, name))) for name in "abc"]
+    empty_pool(engine.manager)
+    hit = engine.add("hit", engine.cache(hashes(4)))
+    assert [engine.admit(request) for request in (*slow, hit)] == [4, 4, 4, None]
+    if stuck == "after the load":
+        engine.report("abc")
+    for _ in range(9 if stuck == "in a read" else 1):
+        engine.step()
+    assert engine.admit(hit) == 4
+
+
+def test_a_block_that_only_the_engine_has_does_not_hide_the_later_ones(start):
+    engine, keys = start(), hashes(40)
+    engine.cache(keys[1:])
+    request = engine.add("r", keys)
+    assert [engine.side.match(request, own_hit) for own_hit in (0, 10)] == [0, 30]
 
 
 def test_a_deep_queue_leases_only_for_its_first_requests(start):
@@ -142,7 +175,7 @@ def test_what_the_engine_lacks_is_read_during_the_time_in_the_queue(start, disk)
     engine.step()
     engine.manager.resume()
     engine.manager.wait_metric("orbitkv_prefetched_blocks_total", 8 * 4)
-    assert [request.id for request in engine.side._loads._prefetches._waiting] == list("0123")
+    assert {request.id for request in engine.side._loads._prefetches._waiting} == set("0123")
 
     last = engine.side._requests["0"]
     wait_for(lambda: engine.step() and last.prefetched, "the last prefetch")
@@ -165,6 +198,22 @@ def test_of_an_own_hit_only_what_the_manager_lacks_is_saved(start, stored, first
     (save,) = engine.step(second=5).saves.values()
     assert save.hashes == keys[first_offered:]
     assert save.hashes.parents[0] == (keys[first_offered - 1] if first_offered else b"")
+
+
+@pytest.mark.parametrize("reason", ["a handoff", "only its last block is being saved"])
+def test_an_own_hit_is_offered_whole(start, reason):
+    engine, keys = start(), hashes(24)
+    first, second = engine.add("first", keys[:20]), engine.add("second", keys)
+    assert engine.admit(first) == 0
+    engine.report(saves=engine.step(first=19).saves)
+    first.num_computed_tokens = 19
+    assert engine.step(first=2).saves
+    if reason == "a handoff":
+        engine.cache(keys[:20])
+        second.kv_transfer_params, second.num_prompt_tokens = {"do_remote_decode": True}, 25
+    assert engine.admit(second, 20) == 0
+    (save,) = engine.step(second=5).saves.values()
+    assert save.hashes == keys
 
 
 def test_an_own_hit_keeps_the_managers_copy_warm(start):

@@ -72,6 +72,7 @@ _NAMES_BY_RELEASE = {
         f"{_GROUPS}:KVCacheConfig": "global_kv_cache_groups",
         "vllm.v1.kv_offload.base:ReqContext": "get_prefix_keys",
         "vllm.v1.kv_offload.tiering.base:TransferJob": "materialize",
+        "vllm.v1.request:Request": "has_failed_kv_load",
     },
 }
 

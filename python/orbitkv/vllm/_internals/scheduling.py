@@ -22,3 +22,11 @@ def stored_event(pool: Any, request: Any, blocks: int, block_tokens: int, group:
     """
     pool.emit_cached_block_events(request, blocks, block_tokens, group)
     return pool.kv_event_queue.pop()
+
+
+def allow_another_load(request: Any) -> None:
+    """From 0.36 on, vLLM ignores the hit of a request whose load has failed, to end any loop.
+
+    The caller must limit the tries instead. Missing hook: a number of tries for each connector.
+    """
+    request.has_failed_kv_load = False
