@@ -90,6 +90,7 @@ class Weights:
 
     @property
     def is_named(self) -> bool:
+        """Whether other engines can identify them: as the original weights, or by a version."""
         if self._state == _State.UPDATING or self._shared_checksums is None:
             return False
         return self._checksums == self._shared_checksums

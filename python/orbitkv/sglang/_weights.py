@@ -110,7 +110,7 @@ class WeightWatcher:
 
     def after_start(self) -> None:
         assert self.scheduler is not None
-        self._missing_safeguard = self._missing_safeguard or self.scheduler.check_names()
+        self._missing_safeguard = self._missing_safeguard or self.scheduler.why_unsupported()
         if self._missing_safeguard is None:
             self._engine.scheduler = self.scheduler
         if self._loaded_files is None:
@@ -125,6 +125,7 @@ class WeightWatcher:
             self._distrust("the ranks may have loaded different files")
         # A checksum does not cover LoRA adapters.
         if not runtime_context.get_lora().enable_lora:
+            # The checksums travel in the control group, so that must have every rank.
             self._can_compare = len(from_control_group(None)) == len(ranks)
 
         # Only now are the checksums of the original weights known.

@@ -25,8 +25,8 @@ from ._internals.callers import model_of_worker
 from ._internals.kernels import kv_scales
 from ._internals.release import layer_specs
 from ._messages import MARKS, Geometry, Layer, Rank, RankId
+from ._portability import stored_parts
 from ._settings import spec_fields
-from ._sharing import stored_parts
 from ._slots import Slots
 
 if TYPE_CHECKING:

@@ -39,9 +39,9 @@ from ._internals.release import check_names, naming_the_releases
 from ._kv_layout import preferred_layout
 from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
+from ._portability import check_sharing, identity_among_engines, stored_parts
 from ._rules import Rules
 from ._scheduler import Scheduler
-from ._sharing import check_sharing, identity_among_engines, stored_parts
 from ._worker import Worker, connect
 
 if TYPE_CHECKING:
@@ -321,6 +321,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         hands_off = asked or not self._transfer_config.is_kv_consumer
         announcement = self._scheduler.announce(request.request_id) if hands_off else None
         self._scheduler.remove(request.request_id)
+        # vLLM may free the blocks now, because saves hold their own references.
         return False, announcement.to_params() if announcement else None
 
     request_finished_all_groups = request_finished
@@ -373,8 +374,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         super().bind_connector_metadata(connector_metadata)
         assert isinstance(connector_metadata, Plan)
         self._bound_plan, self._step_watch = connector_metadata, StepWatch()
-        # start_load_kv follows the forward pass, so a load would wait for that pass. vLLM calls it
-        # at this point only if the step itself needs a load.
+        # vLLM calls start_load_kv before the forward pass only for loads that this pass needs.
+        # The others start here, so that they run during the pass.
         if not self._options.layerwise_loads:
             self._worker.start_loads(self._plan)
 

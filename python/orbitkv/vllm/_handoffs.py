@@ -50,7 +50,7 @@ class Handoffs:
         rules = prompt.rules
         tokens = min(rules.reusable(prompt.request.num_prompt_tokens), rules.floor(prompt.saved))
         if rules.states:
-            tokens = min(tokens, prompt.last_state)
+            tokens = min(tokens, prompt.prompt_state)
         announcement = announcement_of(prompt, self._managers.geometry, tokens)
         if announcement is None or not self._is_wanted_for(prompt):
             return announcement

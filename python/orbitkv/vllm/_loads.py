@@ -73,7 +73,7 @@ class Loads:
 
     def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
-        self._note_question(request, own_hit)
+        self._update_state(request, own_hit)
         if request.state is State.QUEUED:
             self._leave_queue(request)
         if request.state is State.QUEUED:
@@ -114,21 +114,21 @@ class Loads:
 
     def decline(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that nothing can be loaded, whatever the managers have."""
-        self._note_question(request, own_hit)
+        self._update_state(request, own_hit)
         self._handoffs.release(request)
         self._end_search(request)
-        if request.state is not State.LOAD_FAILED:
+        if request.state is not State.LOAD_DISCARDED:
             self._enter(request, State.ANSWERED)
 
-    def _note_question(self, request: TrackedRequest, own_hit: int) -> None:
-        """vLLM asks only about a request that has no blocks."""
+    def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
+        """vLLM asks only about a request without blocks. After a load, it has discarded them."""
         request.own_hit = own_hit
-        if request.state is State.LOADED and _may_repeat_load(request):
+        if request.state is State.LOAD_ENDED and _may_repeat_load(request):
             request.repeats_load = True
             allow_another_load(request.prompt.request)
             self._enter(request, State.QUEUED)
-        elif request.state in (State.LOADING, State.LOADED, State.LOAD_FAILED):
-            self._enter(request, State.LOAD_FAILED)  # Another try might fail for ever.
+        elif request.state in (State.LOADING, State.LOAD_ENDED, State.LOAD_DISCARDED):
+            self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
         elif request.search and own_hit < request.search.tokens.start:
             request.shrinks += 1
             self._enter(request, State.QUEUED)
@@ -186,7 +186,7 @@ class Loads:
         if request.own_hit and self._options.is_producer:
             self._own_hits.ask(request)
         request.hit = None
-        # With a sliding lease, each layer would read the whole prefix again.
+        # A sliding lease pins a part of the hit at a time, so each layer would read it all again.
         sliding = not self._options.layerwise_loads
         request.search = Search(
             self._managers.ask_urgently,
@@ -266,7 +266,7 @@ class Loads:
         if request.state is not State.LOADING:
             return
         self._handoffs.release(request)
-        self._enter(request, State.RUNNING if self._options.layerwise_loads else State.LOADED)
+        self._enter(request, State.RUNNING if self._options.layerwise_loads else State.LOAD_ENDED)
 
     def run(self, request: TrackedRequest) -> None:
         self._handoffs.release(request)

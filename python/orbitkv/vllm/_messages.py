@@ -163,8 +163,9 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
 
 @dataclass
 class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
-    """A save's number appears once for each rank on which it has ended.
+    """What the workers report after a step: ended saves, answers, and whether it has succeeded.
 
+    A save's number appears once for each rank on which it has ended.
     A question's answer comes once from each host.
     """
 

@@ -46,14 +46,14 @@ class Prompt:
     generation: bytes  # the suffix of the engine's weights
     model: Model
     basis: Basis = Basis.UNCHECKED
-    cached: int = 0  # leading tokens that vLLM had when it admitted the request
+    own_hit: int = 0  # leading tokens that vLLM had when it admitted the request
     loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
     examine_at: int = 0  # a step that ends before this token completes no further block
     stored: int = 0  # leading tokens of vLLM's own hit whose blocks the managers have too
     offers_all: bool = False  # even those, because a handoff needs them in the pool
     saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
-    last_state: int = 0  # the latest offered recurrent state that this prompt could resume from
+    prompt_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
     described: int = 0  # leading blocks whose tokens the manager has been given
 

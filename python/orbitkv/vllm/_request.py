@@ -17,8 +17,8 @@ class State(enum.Enum):
     SEARCHING = enum.auto()  # The managers are finding and leasing its hit.
     ANSWERED = enum.auto()  # Its hit is known, and may be empty. vLLM has not admitted it.
     LOADING = enum.auto()  # The workers are copying the hit into vLLM's blocks.
-    LOADED = enum.auto()  # That has ended, and it waits for its first step.
-    LOAD_FAILED = enum.auto()  # vLLM has discarded the load. It will compute the prompt instead.
+    LOAD_ENDED = enum.auto()  # It waits for its first step. The load may have failed.
+    LOAD_DISCARDED = enum.auto()  # vLLM has kept nothing of it, and will compute the prompt.
     RUNNING = enum.auto()
     ENDED = enum.auto()
 

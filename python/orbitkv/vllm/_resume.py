@@ -23,7 +23,7 @@ def resume_point(prompt: Prompt) -> Question | None:
     span = max(rules.groups[number].span or 1 for number in rules.tails)
 
     first = same - span
-    if resumed := max(prompt.cached, prompt.loaded):
+    if resumed := max(prompt.own_hit, prompt.loaded):
         first = min(first, resumed - span - _REPLY_TOKENS)
     keys_in_step = sum(rules.step // group.block_tokens for group in rules.groups.values())
     first = max(first, end - _MAX_KEYS // keys_in_step * rules.step)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 class Rules:
     groups: dict[int, Group]  # by vLLM's number
     hash_tokens: int  # vLLM hashes a prompt in steps of this size
-    step: int  # hits end at multiples of this, which every block size divides
+    step: int  # hits end at multiples of so many tokens, which every block size divides
     # A draft model's cache depends on so many tokens after a block. vLLM's hashes may cover them.
     lookahead: int = 0
     hashes_look_ahead: bool = True

@@ -28,7 +28,7 @@ class SavePlanner:
     def admit(self, prompt: Prompt, tables: Sequence[Sequence[int]], load: range) -> None:
         """vLLM has the tokens before `load`, and we load those in it."""
         prompt.start_over()
-        prompt.cached, prompt.loaded = load.start, load.stop if load else 0
+        prompt.own_hit, prompt.loaded = load.start, load.stop if load else 0
         self._origins.admit(prompt.model, tables, load)
 
     def step(self, prompt: Prompt, epoch: int, tokens: int, offers: Sequence[Offer]) -> None:
@@ -66,13 +66,13 @@ class SavePlanner:
     def _check_basis(self, prompt: Prompt) -> None:
         computed, loaded = prompt.request.num_computed_tokens, self._origins.loaded_blocks(prompt)
         # To rebuild a window, vLLM goes back into its hit, and the check has missed that part.
-        if loaded is None or computed < prompt.cached:
+        if loaded is None or computed < prompt.own_hit:
             prompt.basis = Basis.UNKNOWN
             return
         # After a failed load, vLLM computes from the first block that is missing.
         own = min(prompt.loaded, computed)
         prompt.basis = Basis.KNOWN
         prompt.saved = prompt.loaded = max([own, *loaded.values()])
-        inherited = {block_id for block_id, end in loaded.items() if end <= prompt.cached}
-        if inherited and prompt.stored < prompt.cached:
+        inherited = {block_id for block_id, end in loaded.items() if end <= prompt.own_hit}
+        if inherited and prompt.stored < prompt.own_hit:
             self._lost_prefixes.check(prompt, inherited)

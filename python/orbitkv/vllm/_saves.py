@@ -91,7 +91,7 @@ class Saves:
             prompt.saved = end
             for group in rules.groups:
                 start = first
-                if first < prompt.cached and group in rules.chains and not prompt.offers_all:
+                if first < prompt.own_hit and group in rules.chains and not prompt.offers_all:
                     start = max(first, self._skipped_tokens(prompt, group))
                 for run in rules.kept(group, start, end, stops):
                     self._add_blocks(save, prompt, group, run, tables)
@@ -109,7 +109,7 @@ class Saves:
         Its last block is offered all the same. That counts as a use of every block before it.
         """
         size = self._rules.groups[group].block_tokens
-        end = min(prompt.cached, prompt.keyed()) // size
+        end = min(prompt.own_hit, prompt.keyed()) // size
         skipped = min(prompt.stored // size, end)
         if skipped < end and (under_way := self._keys_under_way(group)):
             for key in prompt.keys(group, range(skipped, end)):
@@ -246,4 +246,4 @@ class Saves:
                     save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
                 prompt.newest_state = max(prompt.newest_state, tokens)
                 if tokens <= rules.reusable(prompt.request.num_prompt_tokens):
-                    prompt.last_state = max(prompt.last_state, tokens)
+                    prompt.prompt_state = max(prompt.prompt_state, tokens)

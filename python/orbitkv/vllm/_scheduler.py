@@ -1,8 +1,9 @@
 """The scheduler's side: decides what to load and save, and by default never waits for a manager.
 
-For each request vLLM calls add(), then match() until it has an answer and room, then allocated(),
-and at the end remove(). In each step, plan() gives the workers their transfers, and update() takes
-their results. This file passes those calls on to the parts that decide.
+A manager is OrbitKV's process on a host. For each request vLLM calls add(), then match() until it
+has an answer and room, then allocated(), that again after an asynchronous load, and at the end
+remove(). In each step, plan() gives the workers their transfers, and update() takes their results.
+This file passes those calls on to the parts that decide.
 """
 
 from __future__ import annotations
@@ -139,7 +140,7 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None:
             return
-        if request.state in (State.LOADING, State.LOADED, State.RUNNING):
+        if request.state in (State.LOADING, State.LOAD_ENDED, State.RUNNING):
             self._loads.run(request)  # It goes on after a load, or after more input.
             return
         prompt, tables = request.prompt, blocks.get_block_ids()
@@ -253,6 +254,7 @@ class Scheduler:
                 saved_tokens += max(prompt.saved - max(before, prompt.loaded, prompt.stored), 0)
                 self.routers.describe(prompt)
         plan.saves.update(self.saves.take_new())
+        # Workers save layer by layer only if this pass computes at least half of what is saved.
         plan.fresh = bool(plan.saves) and saved_tokens <= 2 * sum(scheduled.values())
         plan.saves.update(self.saves.take_last_saves())
         self.saves.await_their_step(plan)
@@ -336,5 +338,5 @@ def _keys_to_retain(request: TrackedRequest) -> dict[int, Chain]:
     hit = request.hit.tokens if request.hit else 0
     end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
     same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
-    states = {min(tokens, end) for tokens in (prompt.last_state or hit, prompt.newest_state)}
+    states = {min(tokens, end) for tokens in (prompt.prompt_state or hit, prompt.newest_state)}
     return prompt.keys_to_resume({same, end}, states)

@@ -1,7 +1,7 @@
 """Lets a request wait for another's load of the same blocks, so that they enter the engine once.
 
 vLLM adds loaded blocks to its prefix cache just before their request's first step. The waiting
-request then finds them in its own hit.
+request then finds them in its own hit. If the load fails or is aborted, the next request loads.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class SharedLoads:
             first = _hash_at(request.prompt, request.load.start + request.prompt.rules.step)
             self._first_hashes[request] = first
             self._loaders.setdefault(first, []).append(request)
-        elif request.state is not State.LOADED and request in self._first_hashes:
+        elif request.state is not State.LOAD_ENDED and request in self._first_hashes:
             first = self._first_hashes.pop(request)
             self._loaders[first].remove(request)
             if not self._loaders[first]:

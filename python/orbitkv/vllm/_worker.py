@@ -109,9 +109,9 @@ class Worker:
         self._host: Host | None = None
         self._relay = Relay()
         threads = 1 if options.layerwise_loads else _LOAD_THREADS
-        self._load_thread = ThreadPoolExecutor(threads, "orbitkv-load")
+        self._load_threads = ThreadPoolExecutor(threads, "orbitkv-load")
         # A copy to a GPU begins on its thread. Hits in the pool must not queue behind these.
-        self._slow_load_thread = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-slow-load")
+        self._slow_load_threads = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-slow-load")
         # Saves are sent in their order, because a block without its parent may be refused.
         self._send_thread = ThreadPoolExecutor(1, "orbitkv-send")
         self._save_permits = threading.Semaphore(_OVERLAPPING_SAVES)
@@ -171,7 +171,7 @@ class Worker:
 
     def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
         if not self._has_adapter_of(transfer, may_come_later=True):
-            return self._load_thread.submit(lambda: 0), transfer.block_ids
+            return self._load_threads.submit(lambda: 0), transfer.block_ids
         return self._start("load", plan, transfer, slots), transfer.block_ids
 
     def _has_adapter_of(self, transfer: Transfer, may_come_later: bool = False) -> bool:
@@ -291,8 +291,8 @@ class Worker:
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
-        self._load_thread.shutdown()
-        self._slow_load_thread.shutdown()
+        self._load_threads.shutdown()
+        self._slow_load_threads.shutdown()
         self._send_thread.shutdown()
         self._save_thread.shutdown()
         self.unregister()
@@ -321,7 +321,7 @@ class Worker:
         started_s, host = time.monotonic(), self._open(plan)
         copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
         if kind == "load":
-            threads = self._slow_load_thread if transfer.awaits_reads else self._load_thread
+            threads = self._slow_load_threads if transfer.awaits_reads else self._load_threads
             return threads.submit(self._finish, kind, copies, started_s)
         sent = self._send_thread.submit(self._send, copies)
         return self._save_thread.submit(self._finish_save, sent, copies, started_s)

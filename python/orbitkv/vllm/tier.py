@@ -225,10 +225,11 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             result = JobResult(job.job_id, done == len(keys))
             result.transfer_time, result.transfer_bytes = seconds, done * self.block_size_bytes
             answers = self._request_of(job).answers
-            if job.is_promotion:
+            if job.is_promotion:  # a load
                 self._note_loaded(keys[:done])
             else:
                 # A preempted request asks again for chunks that were missing when it arrived.
+                # A store skips the loaded chunks, so it proves nothing about those.
                 stored = (key for key in keys[:done] if key not in self._loaded)
                 answers.update(dict.fromkeys(stored, LookupResult.HIT))
             if job.is_promotion and not result.success:

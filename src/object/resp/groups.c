@@ -30,7 +30,7 @@ struct key_step {
     uint8_t command, db, opens;
     bool superseded : 1; /* a later step has the same key */
     bool written : 1;    /* this or an earlier step can change the key */
-    bool spans_list : 1; /* there is a list between two of those steps */
+    bool spans_list : 1; /* SCAN, KEYS or DBSIZE is between two of those steps */
 };
 
 struct group {
@@ -167,7 +167,7 @@ static bool add_group(struct oc_resp_conn *c, uint32_t first) {
     return true;
 }
 
-/* False: the key is written, and a list splits its steps, so they cannot be one update. */
+/* False: the key is written, and a key listing splits its steps, so they are not one update. */
 static bool follow(struct oc_resp_transaction *t, uint32_t before, uint32_t index) {
     struct key_step *earlier = step_at(t, before);
     struct key_step *s = step_at(t, index);

@@ -35,7 +35,7 @@ class SchedulerView:
         worker = getattr(self._scheduler, "tp_worker", None)
         return getattr(worker, "model_runner", None)
 
-    def check_names(self) -> str | None:
+    def why_unsupported(self) -> str | None:
         """Returns why the methods below cannot work, if they cannot."""
         missing = []
         for name in _NAMES:
