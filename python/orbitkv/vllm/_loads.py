@@ -123,6 +123,7 @@ class Loads:
     def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM asks only about a request without blocks. After a load, it has discarded them."""
         request.own_hit = own_hit
+        self._requeue_waiters(request)
         if request.state is State.LOAD_ENDED and _may_repeat_load(request):
             request.repeats_load = True
             allow_another_load(request.prompt.request)
@@ -134,6 +135,11 @@ class Loads:
             self._enter(request, State.QUEUED)
         elif request.state is not State.QUEUED and not self._has_usable_search(request):
             self._enter(request, State.QUEUED)
+
+    def _requeue_waiters(self, loader: TrackedRequest) -> None:
+        """Its load has failed. Their hits have the same source, and would fail one by one."""
+        for waiter in self._shared_loads.waiters_of(loader):
+            self._enter(waiter, State.QUEUED)
 
     def _has_usable_search(self, request: TrackedRequest) -> bool:
         """A search also answers for any own hit that ends inside it."""
@@ -265,10 +271,14 @@ class Loads:
         """Every rank has ended it. Only vLLM's next call shows whether it has discarded it."""
         if request.state is not State.LOADING:
             return
-        self._handoffs.release(request)
+        if not _may_repeat_load(request):
+            self._handoffs.release(request)
         self._enter(request, State.RUNNING if self._options.layerwise_loads else State.LOAD_ENDED)
 
     def run(self, request: TrackedRequest) -> None:
+        has_loaded = request.state is State.LOAD_ENDED
+        if has_loaded and request.prompt.request.num_computed_tokens < request.load.stop:
+            self._requeue_waiters(request)
         self._handoffs.release(request)
         self._enter(request, State.RUNNING)
 
@@ -285,7 +295,7 @@ class Loads:
 
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
-        if request.state is State.LOADING:  # Earlier, a retry may still want the handoff.
+        if request.load:  # Without a load, the client's next try may still want the handoff.
             self._handoffs.release(request)
         self._enter(request, State.ENDED)
 

@@ -35,7 +35,8 @@ class Prefetches:
         wanted: Callable[[TrackedRequest, int], range],
     ) -> None:
         self._managers, self._batching = managers, batching
-        self._timeout_s, self._wanted = timeout_s, wanted
+        self._timeout_s = _MAX_OPEN * timeout_s  # The manager reads one after another.
+        self._wanted = wanted
         self._waiting: set[TrackedRequest] = set()
         self._open: dict[TrackedRequest, Search] = {}
         self._bytes_ahead: dict[TrackedRequest, int] = {}  # of open and of ended prefetches

@@ -166,7 +166,7 @@ class Scheduler:
         # By the number of the block in the prompt.
         sources = bytearray(hit.start // size) + hit.sources
         if prefetched:  # The search has found these in the pool.
-            first, end = prefetched.start // size, prefetched.tokens // size
+            first, end = prefetched.start // size, prefetched.seen_tokens // size
             sources[first:end] = prefetched.sources[: end - first]
         sources = sources[request.load.start // size :][: tokens // size]
         return {source: sources.count(source) * size for source in set(sources)}

@@ -54,7 +54,7 @@ class Search:
     """`keys` gives the keys of a group's blocks. The engine has the tokens before `tokens`.
 
     With `overlap`, the prefix may still be arriving when the hit is known. Windows and states are
-    always read first.
+    read before that, as far as the query budget has room for them.
     """
 
     def __init__(

@@ -25,6 +25,7 @@ class SharedLoads:
         # The requests with a load that have not run yet, by the hash of its first block.
         self._loaders: dict[bytes, list[TrackedRequest]] = {}
         self._first_hashes: dict[TrackedRequest, bytes] = {}
+        self._waiters: dict[TrackedRequest, set[TrackedRequest]] = {}  # by loader
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
@@ -34,9 +35,13 @@ class SharedLoads:
             self._loaders.setdefault(first, []).append(request)
         elif request.state is not State.LOAD_ENDED and request in self._first_hashes:
             first = self._first_hashes.pop(request)
+            self._waiters.pop(request, None)
             self._loaders[first].remove(request)
             if not self._loaders[first]:
                 del self._loaders[first]
+
+    def waiters_of(self, loader: TrackedRequest) -> list[TrackedRequest]:
+        return [each for each in self._waiters.get(loader, ()) if each.state is State.ANSWERED]
 
     def should_wait(self, request: TrackedRequest, tokens: range) -> bool:
         """Whether another load brings the first of the tokens that this request would load."""
@@ -45,6 +50,7 @@ class SharedLoads:
         loader = next((each for each in loaders if _supplies(each, prompt, tokens)), None)
         if loader is None:
             return False
+        self._waiters.setdefault(loader, set()).add(request)
         if prompt.rules.sparse:  # Otherwise vLLM would not cache the loaded windows and states.
             keep_state_at(loader.prompt.request, loader.load.stop)
         if request.shared_load_deadline_s is None:

@@ -65,7 +65,7 @@ def start(kv, monkeypatch):
     return lambda *flags, **options: Engine(kv, parts, kv.manager(*flags), **options)
 
 
-@pytest.mark.parametrize("end", ["runs", "is aborted", "fails", "hangs"])
+@pytest.mark.parametrize("end", ["runs", "is aborted", "hangs"])
 def test_a_request_waits_for_a_load_of_the_same_blocks(start, end):
     engine = start(caches_prefixes=True)
     keys = engine.cache(hashes(10))
@@ -81,15 +81,28 @@ def test_a_request_waits_for_a_load_of_the_same_blocks(start, end):
     else:
         engine.report(["first"])
         assert engine.admit(second) is None
-        if end == "fails":
-            assert engine.admit(first) == 0
-        else:
-            engine.side.allocated("first", engine.tables, 0)
-            own_hit = 6
+        engine.side.allocated("first", engine.tables, 0)
+        own_hit = 6
     engine.manager.pause()  # The answer needs no second search.
     assert engine.admit(second, own_hit) == 10 - own_hit
     assert engine.step().loads["second"].hashes == keys[own_hit:]
     engine.manager.resume()
+
+
+@pytest.mark.parametrize("arrived", [0, 2])
+def test_the_waiters_do_not_repeat_a_load_that_has_failed(start, arrived):
+    engine = start(caches_prefixes=True)
+    first, *others = (engine.add(name, engine.cache(hashes(6))) for name in "abc")
+    assert [engine.admit(request) for request in (first, *others)] == [6, None, None]
+    engine.step()
+    engine.blocks.drop()
+    engine.report("a")
+    first.num_computed_tokens = arrived
+    if arrived:
+        engine.side.allocated("a", engine.tables, 0)
+    else:
+        assert engine.admit(first) == 0
+    assert [engine.admit(request, arrived) for request in others] == [0, 0]
 
 
 def test_an_own_hit_that_shrinks_in_every_step_does_not_prevent_the_answer(start):

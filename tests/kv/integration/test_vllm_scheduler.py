@@ -453,6 +453,7 @@ def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome)
     tables = [list(range(i, i + 20)) for i in (0, 20, 40)]
     decode.side.allocated("r", SimpleNamespace(get_block_ids=lambda: tables), tokens)
     decode.side.update(SimpleNamespace(finished_recving={"r"}, kv_connector_worker_meta=None))
+    decode.side.allocated("r", None, 0)  # Until it runs, a hybrid model may load again.
     a.wait_metric("orbitkv_handoffs", int(older))
 
 

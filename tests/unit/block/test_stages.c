@@ -252,6 +252,22 @@ static int tear_down(void **state) {
 
 /* ---- overlap ---- */
 
+/* It reserves half of the budget. That takes 9.1 of the 10 seconds, so the rest would be late. */
+static void test_a_lease_whose_source_has_slowed_does_not_slide(void **state) {
+    const struct request *r = start(0, OC_KV_LOAD_SLIDING, chain(0, BUDGET + 8));
+    struct restore restore;
+
+    (void)state;
+    deliver(0, 1);
+    assert_int_equal(r->hits, BUDGET + 8);
+    for (size_t key = 1; key < BUDGET / 2; key++) {
+        pass_ms(500);
+        deliver(key, 1);
+    }
+    assert_int_equal(r->lease.count, BUDGET / 2);
+    assert_false(awaits(&restore, BUDGET / 2));
+}
+
 static void test_a_lease_answers_after_one_read_and_wakes_each_rank_at_its_block(void **state) {
     const struct request *r = start(0, OC_KV_LOAD_SLIDING, chain(0, 10));
     struct restore early, late;
@@ -425,6 +441,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_a_lease_answers_after_one_read_and_wakes_each_rank_at_its_block),
         TEST(test_a_lease_does_not_answer_early_until_the_rest_needs_half_its_time),
+        TEST(test_a_lease_whose_source_has_slowed_does_not_slide),
         TEST(test_the_time_limit_ends_the_reads_after_an_early_answer),
         TEST(test_after_a_failed_read_slower_ranks_keep_the_blocks_before_it),
         TEST(test_a_restore_may_begin_beyond_the_reservation_and_overlaps_its_slide),

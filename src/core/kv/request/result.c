@@ -179,8 +179,24 @@ static struct oc_kv_result count_keys(struct oc_kv_load *l) {
 
 /* ---- answers ---- */
 
-/* Its reason is a limit only if hits are left, and slides can bring them all. */
-static struct oc_kv_result result_of_rest(const struct oc_kv_load *l) {
+/* Whether the hits that are still to be read need at most 1 / `margin` of the time left. */
+static bool rest_arrives_in_time(struct oc_kv_load *l, unsigned margin) {
+    const struct oc_kv_lease_time *t = &l->lease->time;
+    uint64_t bytes = 0;
+
+    for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
+        for (size_t i = 0; i < p->known; i++) {
+            if (p->keys[i].found > OC_KV_FROM_DRAM) {
+                bytes += p->given.ns->block_bytes;
+            }
+        }
+    }
+    return t->limit_ns == 0 ||
+           read_time_ns(t, bytes) <= oc_excess(t->limit_ns, t->spent_ns) / margin;
+}
+
+/* Its reason is a limit only if hits are left, and slides can bring them all in time. */
+static struct oc_kv_result result_of_rest(struct oc_kv_load *l) {
     struct oc_kv_result result = {.miss = OC_KV_NOT_CACHED};
 
     for (size_t i = 0; i < l->key_count; i++) {
@@ -191,6 +207,9 @@ static struct oc_kv_result result_of_rest(const struct oc_kv_load *l) {
         if (!oc_kv_is_limit(result.miss)) {
             break;
         }
+    }
+    if (oc_kv_is_limit(result.miss) && !rest_arrives_in_time(l, 1)) {
+        result.miss = OC_KV_DEADLINE; /* the source has slowed since the answer */
     }
     return result;
 }
@@ -227,22 +246,9 @@ static bool only_prefixes_are_left(struct oc_kv_load *l) {
     return true;
 }
 
-static bool rest_arrives_in_time(struct oc_kv_load *l) {
-    const struct oc_kv_lease_time *t = &l->lease->time;
-    uint64_t bytes = 0;
-
-    if (l->run.leased == 0 || t->read_bytes == 0 || t->read_ns == 0) {
-        return false; /* no source has shown that it works */
-    }
-    for (const struct load_part *p = l->current; p < parts_end(l); p++) {
-        for (size_t i = 0; i < p->known; i++) {
-            if (p->keys[i].found > OC_KV_FROM_DRAM) {
-                bytes += p->given.ns->block_bytes;
-            }
-        }
-    }
-    return t->limit_ns == 0 ||
-           read_time_ns(t, bytes) <= oc_excess(t->limit_ns, t->spent_ns) / OVERLAP_MARGIN;
+/* Until then, nothing shows that a source works, or how fast. */
+static bool has_read_blocks(const struct oc_kv_load *l) {
+    return l->run.leased > 0 && l->lease->time.read_bytes > 0 && l->lease->time.read_ns > 0;
 }
 
 static bool record_found_keys(struct oc_kv_load *l) {
@@ -262,8 +268,8 @@ void oc_kv_load_answer_early(struct oc_kv_load *l) {
     struct oc_kv_waiter *engine = l->waiter;
     bool is_whole_set = l->lease->slider == NULL && continued_part(l) == NULL;
 
-    if (!is_whole_set || !only_prefixes_are_left(l) || !rest_arrives_in_time(l) ||
-        !record_found_keys(l)) {
+    if (!is_whole_set || !only_prefixes_are_left(l) || !has_read_blocks(l) ||
+        !rest_arrives_in_time(l, OVERLAP_MARGIN) || !record_found_keys(l)) {
         return;
     }
     for (size_t i = 0; i < l->key_count; i++) {
