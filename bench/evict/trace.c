@@ -9,8 +9,6 @@
 
 #include "base/rng.h"
 
-#define SIZE_MIN       1024.0
-#define SIZE_MAX_BYTES (4096.0 * 1024.0)
 #define DRIFT_EVERY    50u /* requests, then two objects change places in popularity */
 
 void *must(void *p) {
@@ -65,7 +63,7 @@ struct trace trace_make(const struct setup *s) {
     t.ids = must(malloc(t.count * sizeof *t.ids));
     t.bytes = must(malloc(t.object_count * sizeof *t.bytes));
     for (uint64_t i = 0; i < t.object_count; i++) {
-        t.bytes[i] = (uint64_t)(SIZE_MIN * pow(SIZE_MAX_BYTES / SIZE_MIN, oc_rng_unit(&rng)));
+        t.bytes[i] = (uint64_t)(s->min_bytes * pow(s->max_bytes / s->min_bytes, oc_rng_unit(&rng)));
         t.zipf_bytes += i < s->objects ? t.bytes[i] : 0;
     }
     for (uint64_t i = 0; i < t.count; i++) {
@@ -98,8 +96,8 @@ void trace_free(struct trace *t) {
 
 void trace_print(const struct setup *s, const struct trace *t, uint64_t budget) {
     printf("%" PRIu64 " requests, Zipf %.2f over %" PRIu64
-           " objects of 1 KiB to 4 MiB (%.1f GiB), %u %% scans, cache %.2f GiB\n",
-           s->requests, s->skew, s->objects, (double)t->zipf_bytes / 1073741824.0, s->scan_percent,
+           " objects of %.0f KiB to %.0f MiB (%.1f GiB), %u %% scans, cache %.2f GiB\n",
+           s->requests, s->skew, s->objects, s->min_bytes / 1024, s->max_bytes / 1048576, (double)t->zipf_bytes / 1073741824.0, s->scan_percent,
            (double)budget / 1073741824.0);
 }
 

@@ -1,6 +1,6 @@
 /* The trace of the hit ratio benchmarks: accesses by a Zipf law over a set of objects (skewed, as
  * caches see), drifting slowly, and scans, which touch ranges of other objects once each in order.
- * Sizes are log-uniform from 1 KiB to 4 MiB, drawn per object. */
+ * Sizes are log-uniform, drawn per object. */
 #ifndef OC_BENCH_EVICT_TRACE_H
 #define OC_BENCH_EVICT_TRACE_H
 
@@ -8,6 +8,7 @@
 
 struct setup {
     uint64_t requests, objects, scanned, seed;
+    double min_bytes, max_bytes;
     double skew, cache_share; /* of the bytes of all objects of the Zipf part */
     unsigned scan_percent;    /* of requests */
 };
