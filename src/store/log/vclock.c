@@ -496,6 +496,22 @@ int oc_vclock_next(struct oc_seglog *log, uint64_t *ret) {
     return OC_COUNT(rc == 0) ? 0 : OC_E_INTERNAL;
 }
 
+/* What the version of a record with an expiry says about its TTL. */
+struct ttl_source {
+    bool recorded; /* false before the directory's first default TTL */
+    bool by_default;
+};
+
+/* Format 2 has no field for this, so from odd_from on it is the version's lowest bit. */
+static struct ttl_source decode_ttl_source(struct oc_seglog *log, uint64_t version) {
+    uint64_t from = oc_n_get(&log->odd_from);
+
+    if (from == 0 || version < from) {
+        return (struct ttl_source){.recorded = false};
+    }
+    return (struct ttl_source){.recorded = true, .by_default = version % 2 == 1};
+}
+
 int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *ret) {
     int rc = oc_vclock_next(log, ret);
 
@@ -503,16 +519,19 @@ int oc_vclock_next_expiring(struct oc_seglog *log, bool by_default, uint64_t *re
         atomic_store(&log->odd_from, *ret);
         (void)oc_vclock_mark_twice(log, (struct oc_log_pos){0, 0}); /* or with the next ceiling */
     }
-    while (rc == 0 && oc_n_get(&log->odd_from) != 0 && (*ret % 2 == 1) != by_default) {
+    while (rc == 0) {
+        struct ttl_source source = decode_ttl_source(log, *ret);
+
+        if (!source.recorded || source.by_default == by_default) {
+            break;
+        }
         rc = oc_vclock_next(log, ret); /* it adds 1, except after a new ceiling */
     }
     return rc;
 }
 
 uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s, uint16_t stored) {
-    uint64_t from = oc_n_get(&log->odd_from);
-
-    if (at_s != 0 && from != 0 && version >= from && version % 2 == 1) {
+    if (at_s != 0 && decode_ttl_source(log, version).by_default) {
         return OC_EXPIRY_DEFAULT;
     }
     return stored;
