@@ -35,7 +35,7 @@ static _Atomic uint64_t next_request, traffic_bytes;
 static struct sample {
     enum outcome { HIT, FILLED, REFUSED } outcome;
     double seconds;
-} *samples;
+} * samples;
 
 static void require(bool ok, const char *why) {
     if (!ok) {
@@ -151,8 +151,8 @@ static void *serve_origin(void *arg) {
             if (starts(line, "GET /")) {
                 id = strtoull(line + strlen("GET /"), NULL, 10) % trace.object_count;
             } else if (starts(line, "\r\n")) {
-                snprintf(line, sizeof line, "HTTP/1.1 200 OK\r\nContent-Length: %" PRIu64 "\r\n\r\n",
-                         trace.bytes[id]);
+                snprintf(line, sizeof line,
+                         "HTTP/1.1 200 OK\r\nContent-Length: %" PRIu64 "\r\n\r\n", trace.bytes[id]);
                 send_value(f, line, id);
             }
         }
@@ -243,8 +243,8 @@ static void print_outcome(const char *name, enum outcome outcome) {
         }
     }
     qsort(seconds, count, sizeof *seconds, ascending);
-    printf(", \"%s\": {\"count\": %" PRIu64 ", \"bytes\": %" PRIu64 ", \"p99_ms\": %f}", name, count,
-           bytes, seconds[count * 99 / 100] * 1e3);
+    printf(", \"%s\": {\"count\": %" PRIu64 ", \"bytes\": %" PRIu64 ", \"p99_ms\": %f}", name,
+           count, bytes, seconds[count * 99 / 100] * 1e3);
     free(seconds);
 }
 

@@ -131,7 +131,9 @@ int main(int argc, char **argv) {
                       .objects = 3000,
                       .scanned = 6000,
                       .seed = 1,
-                      .min_bytes = 1 << 10, .max_bytes = 4 << 20, .skew = 0.9,
+                      .min_bytes = 1 << 10,
+                      .max_bytes = 4 << 20,
+                      .skew = 0.9,
                       .cache_share = 0.1,
                       .scan_percent = 15};
 

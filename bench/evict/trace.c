@@ -9,7 +9,7 @@
 
 #include "base/rng.h"
 
-#define DRIFT_EVERY    50u /* requests, then two objects change places in popularity */
+#define DRIFT_EVERY 50u /* requests, then two objects change places in popularity */
 
 void *must(void *p) {
     if (p == NULL) {
@@ -97,8 +97,8 @@ void trace_free(struct trace *t) {
 void trace_print(const struct setup *s, const struct trace *t, uint64_t budget) {
     printf("%" PRIu64 " requests, Zipf %.2f over %" PRIu64
            " objects of %.0f KiB to %.0f MiB (%.1f GiB), %u %% scans, cache %.2f GiB\n",
-           s->requests, s->skew, s->objects, s->min_bytes / 1024, s->max_bytes / 1048576, (double)t->zipf_bytes / 1073741824.0, s->scan_percent,
-           (double)budget / 1073741824.0);
+           s->requests, s->skew, s->objects, s->min_bytes / 1024, s->max_bytes / 1048576,
+           (double)t->zipf_bytes / 1073741824.0, s->scan_percent, (double)budget / 1073741824.0);
 }
 
 void result_count(struct result *r, const struct trace *t, uint32_t id, int hit) {
