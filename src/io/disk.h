@@ -71,6 +71,10 @@ struct oc_disk {
     /* Creations, renames and unlinks in the directory `path` ("" = the root) are durable on
      * success. */
     int (*sync_dir)(void *ctx, const char *path, struct oc_error *err);
+    /* Replaces the syncs of `file_count` files below the directory `path`, which this process
+     * wrote, and of their directories. A failure counts for all of them. OC_E_UNIMPLEMENTED: sync
+     * them one by one, because that is cheaper or the only safe way. NULL: not here. */
+    int (*sync_tree)(void *ctx, const char *path, size_t file_count, struct oc_error *err);
     /* Calls `each` for every entry of the directory but "." and "..", with OC_DISK_NO_FILE as the
      * size of what is no regular file (a directory, a link, …); stops on non-zero and returns that.
      */

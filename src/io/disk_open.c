@@ -12,6 +12,7 @@
 #include <sys/file.h>
 #include <sys/random.h>
 #include <sys/stat.h>
+#include <sys/utsname.h>
 #include <sys/vfs.h>
 #include <unistd.h>
 
@@ -245,6 +246,25 @@ static bool is_in_memory(int fd) {
     return fstatfs(fd, &fs) == 0 && (fs.f_type == TMPFS_MAGIC || fs.f_type == RAMFS_MAGIC);
 }
 
+/* Before Linux 5.17, syncfs could succeed although the file system had failed to write. */
+static bool syncfs_reports_errors(void) {
+    struct utsname kernel;
+
+    return uname(&kernel) == 0 && strverscmp(kernel.release, "5.17") >= 0;
+}
+
+/* On other file systems, such as FUSE or overlayfs, syncfs may promise less than fsync. */
+static void probe_syncfs(struct oc_posix_disk *disk) {
+    struct statfs fs;
+    struct stat st;
+
+    if (fstatfs(disk->root_fd, &fs) == 0 && fstat(disk->root_fd, &st) == 0 &&
+        (fs.f_type == EXT4_SUPER_MAGIC || fs.f_type == XFS_SUPER_MAGIC)) {
+        disk->device = st.st_dev;
+        atomic_store(&disk->syncfs_suffices, syncfs_reports_errors());
+    }
+}
+
 static int open_disk(const char *dir, bool own, struct oc_disk **ret, struct oc_error *err) {
     struct oc_posix_disk *disk = calloc(1, sizeof *disk);
     char *dir_copy = strdup(dir);
@@ -265,6 +285,7 @@ static int open_disk(const char *dir, bool own, struct oc_disk **ret, struct oc_
     int rc = open_root(dir, own, &disk->root_fd, err);
     if (rc == 0 && own) {
         disk->in_memory = is_in_memory(disk->root_fd);
+        probe_syncfs(disk);
         rc = take_lock(disk, err);
     }
     if (rc != 0) {

@@ -146,7 +146,7 @@ static int open_flags(unsigned flags) {
 
 /* O_NONBLOCK kept a FIFO in a file's place from blocking us; io_uring would take it for "never
  * wait", so it goes once the file is known to be a regular one. */
-static int require_regular(int fd) {
+static int require_regular(struct oc_posix_disk *disk, int fd) {
     struct stat st;
 
     if (fstat(fd, &st) != 0) {
@@ -157,6 +157,9 @@ static int require_regular(int fd) {
     }
     if (!S_ISREG(st.st_mode)) {
         return EEXIST;
+    }
+    if (st.st_dev != disk->device) { /* another volume is mounted inside the data directory */
+        atomic_store(&disk->syncfs_suffices, false);
     }
     int status = fcntl(fd, F_GETFL);
     if (status < 0 || fcntl(fd, F_SETFL, status & ~O_NONBLOCK) != 0) {
@@ -178,7 +181,7 @@ static int posix_open(void *ctx, const char *path, unsigned flags, struct oc_fil
     if (fd < 0) {
         return oc_disk_posix_fail(err, errno, what, disk->dir, path);
     }
-    int errnum = require_regular(fd);
+    int errnum = require_regular(disk, fd);
     if (errnum != 0) {
         (void)close(fd); /* nothing was written through it */
         if (errnum == EEXIST) {
@@ -480,6 +483,27 @@ static int posix_sync_dir(void *ctx, const char *path, struct oc_error *err) {
     return 0;
 }
 
+static int posix_sync_tree(void *ctx, const char *path, size_t file_count, struct oc_error *err) {
+    /* syncfs also waits for what other programs wrote to the volume. */
+    enum { WORTHWHILE_FILES = 8 };
+    struct oc_posix_disk *disk = disk_of(ctx);
+
+    if (file_count < WORTHWHILE_FILES || !atomic_load(&disk->syncfs_suffices)) {
+        return OC_E_UNIMPLEMENTED;
+    }
+    count(&disk->syncs, 1);
+    /* It reports the errors since this descriptor was opened or last asked, so a new one would not
+     * do. */
+    if (syncfs(disk->root_fd) != 0) {
+        if (is_unsupported(errno) || errno == EPERM) { /* EPERM: a seccomp filter */
+            return OC_E_UNIMPLEMENTED;
+        }
+        return oc_disk_posix_fail(err, errno, "cannot sync the volume of", disk->dir, path);
+    }
+    /* Without a journal, syncfs may write metadata after it has flushed the device's cache. */
+    return posix_sync_dir(ctx, path, err);
+}
+
 /* The errno of reading the directory, or 0; what `each` said goes to *ret_stop. */
 static int list_entries(DIR *dir, int (*each)(void *arg, const char *name, uint64_t size_bytes),
                         void *arg, int *ret_stop) {
@@ -576,6 +600,7 @@ void oc_disk_posix_fill(struct oc_disk *ops) {
     ops->rename = posix_rename;
     ops->unlink = posix_unlink;
     ops->sync_dir = posix_sync_dir;
+    ops->sync_tree = posix_sync_tree;
     ops->list_dir = posix_list_dir;
     ops->space = posix_space;
     ops->boot_id = posix_boot_id;

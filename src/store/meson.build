@@ -7,7 +7,7 @@ store_sources = files(
   'objects/objects.c', 'objects/objects_hot.c',
   'objects/objects_list.c', 'objects/objects_load.c', 'objects/objects_read.c',
   'objects/objects_scan.c', 'objects/objects_upload.c', 'objects/objects_write.c', 'objects/reclaim.c',
-  'objects/reclaim_drop.c', 'objects/reclaim_files.c', 'objects/reclaim_policy.c',
+  'objects/reclaim_drop.c', 'objects/reclaim_files.c', 'objects/reclaim_policy.c', 'objects/reclaim_room.c',
   'objects/reclaim_walk.c', 'objects/tick.c',
 )
 store_lib = static_library('oc_store', store_sources,

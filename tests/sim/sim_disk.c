@@ -467,6 +467,23 @@ static int sim_sync_dir(void *ctx, const char *path, struct oc_error *err) {
     return OC_OK;
 }
 
+/* For an odd number of files, so that the few files of a run take both ways. */
+static int sim_sync_tree(void *ctx, const char *path, size_t file_count, struct oc_error *err) {
+    struct sim_disk *d = ctx;
+    int rc = file_count % 2 == 1 ? 0 : OC_E_UNIMPLEMENTED;
+
+    for (const struct name *n = d->names; n != NULL && rc == 0; n = n->next) {
+        struct oc_file f = {.disk = d, .inode = n->inode};
+
+        if (strncmp(n->path, path, strlen(path)) == 0) {
+            memcpy(f.path, n->path, (size_t)(strrchr(n->path, '/') - n->path));
+            rc = sim_sync(&f, err);
+            rc = rc != 0 ? rc : sim_sync_dir(d, f.path, err);
+        }
+    }
+    return rc;
+}
+
 /* Directories are not kept (see sim_make_dir), so files are all that there is to name. */
 static int sim_list_dir(void *ctx, const char *path,
                         int (*each)(void *arg, const char *name, uint64_t size_bytes), void *arg,
@@ -533,6 +550,7 @@ struct sim_disk *sim_disk_new(uint64_t seed, uint64_t space_bytes) {
         .rename = sim_rename,
         .unlink = sim_unlink,
         .sync_dir = sim_sync_dir,
+        .sync_tree = sim_sync_tree,
         .list_dir = sim_list_dir,
         .space = sim_space,
         .boot_id = sim_boot_id,

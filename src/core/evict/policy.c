@@ -7,6 +7,8 @@
 #include "base/err.h"
 
 #define YOUNG_SHARE 10u /* the young queue's share of the cap is one of so many */
+#define READ_COST_BYTES                                                                            \
+    16384u /* a disk transfers at least this much in the time of one more read */
 
 static const char *const names[OC_EVICT_POLICIES] = {
     [OC_EVICT_LRU] = "lru",
@@ -79,4 +81,23 @@ uint64_t oc_evict_s3fifo_excess(uint64_t young_bytes, uint64_t cap_bytes) {
     uint64_t share = cap_bytes / YOUNG_SHARE;
 
     return young_bytes > share ? young_bytes - share : 0;
+}
+
+static bool frees_little(uint64_t freed, uint64_t total) {
+    return (double)freed < (double)total * OC_EVICT_FREED_MIN_SHARE;
+}
+
+bool oc_evict_empties(const struct oc_evict_forecast *f) {
+    return f->must_go || !frees_little(f->freed_bytes, f->total_bytes);
+}
+
+bool oc_evict_requeues(const struct oc_evict_forecast *f, bool needs_keys) {
+    if (needs_keys && !frees_little(f->dropped_values, f->dropped_values + f->kept_values)) {
+        return false;
+    }
+    return f->kept_values > 0 && !oc_evict_empties(f);
+}
+
+bool oc_evict_reads_singly(const struct oc_evict_forecast *f) {
+    return f->kept_values * READ_COST_BYTES <= f->freed_bytes;
 }

@@ -85,4 +85,21 @@ enum oc_evict_queue oc_evict_s3fifo_queue(uint64_t young_bytes, uint64_t kept_by
 /* What the young queue may lose until it holds no more than its tenth: what is newest stays. */
 uint64_t oc_evict_s3fifo_excess(uint64_t young_bytes, uint64_t cap_bytes);
 
+/* If less than this share of a segment would be freed, moving the rest costs more than it frees. */
+#define OC_EVICT_FREED_MIN_SHARE 0.15
+
+/* What the eviction of a segment would do with its records. */
+struct oc_evict_forecast {
+    uint64_t total_bytes, freed_bytes;
+    uint64_t kept_values, dropped_values;
+    bool must_go; /* however little that frees */
+};
+/* Whether the records counted so far rule out a requeue. */
+bool oc_evict_empties(const struct oc_evict_forecast *f);
+/* Whether the segment should go to the end of the order as it is. With `needs_keys`, dropping
+ * entries is a gain even if they are small. */
+bool oc_evict_requeues(const struct oc_evict_forecast *f, bool needs_keys);
+/* Whether reading the kept values one by one costs less than reading the whole segment. */
+bool oc_evict_reads_singly(const struct oc_evict_forecast *f);
+
 #endif

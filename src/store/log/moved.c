@@ -268,7 +268,9 @@ static int sync_stream(struct oc_seglog *log, struct oc_moving *m, struct oc_err
         return OC_E_UNAVAILABLE;
     }
     seg->sync_failed = false;
-    log->disk->drop_cache(m->handle->file, seg->synced, end - seg->synced);
+    if (m != &log->moving[OC_STREAM_KEPT]) { /* what eviction keeps is what clients read */
+        log->disk->drop_cache(m->handle->file, seg->synced, end - seg->synced);
+    }
     seg->synced = end;
     return 0;
 }

@@ -163,9 +163,10 @@ struct oc_segment {
     /* The reclaimer's: commit records before this offset were judged, and the version of the next
      * one if known. */
     uint64_t cursor, cursor_version;
-    _Atomic bool seen; /* carried and commits are known */
-    bool copied;       /* copies of its records may be in younger moved segments; reclaim's */
-    uint64_t synced;   /* of a moved one: durable up to here; the mover's */
+    _Atomic bool requeued; /* eviction kept it whole, and raised `newest` */
+    _Atomic bool seen;     /* carried and commits are known */
+    bool copied;           /* copies of its records may be in younger moved segments; reclaim's */
+    uint64_t synced;       /* of a moved one: durable up to here; the mover's */
     /* The reclaimer's: when its epoch is still this one, moving all that lives in it found no space
      * for the copies, and neither did moving what must not be dropped. */
     uint64_t uncompactable, unevictable;
@@ -455,6 +456,7 @@ int oc_segments_add(struct oc_segments *t, struct oc_segment *seg);
 void oc_segments_remove(struct oc_seglog *log, struct oc_segment *seg);
 /* Under segs.mu or append_mu, or by the one that removes segments: it may go otherwise. */
 struct oc_segment *oc_segments_find(struct oc_segments *t, uint32_t id);
+bool oc_segments_is_requeued(struct oc_segments *t, uint32_t id);
 /* A segment's open file. With `nowait` OC_AGAIN instead of opening it. OC_E_NOT_FOUND. */
 int oc_seglog_segment(struct oc_seglog *log, uint32_t id, bool nowait, struct oc_handle **ret,
                       struct oc_error *err);
@@ -602,8 +604,8 @@ void oc_valfile_doom_orphan(struct oc_seglog *log, uint64_t file, uint64_t size)
 /* Remove the emptied files that wait for another value (a clean close). */
 void oc_valfile_drop_spares(struct oc_seglog *log);
 bool oc_valfile_doomed_many(struct oc_seglog *log);
-/* Unlink what may go; with `force` sync the log for it. BLOCKS. */
-void oc_valfile_reap(struct oc_seglog *log, bool force);
+/* Unlink what may go; with `force` sync the log for it. True: some went. BLOCKS. */
+bool oc_valfile_reap(struct oc_seglog *log, bool force);
 void oc_valfile_join_sync(struct oc_seglog *log, uint64_t id);
 /* How many wait for a sync, and the bytes of those that this process wrote. */
 size_t oc_valfile_pending(struct oc_seglog *log, uint64_t *ret_bytes);
@@ -626,6 +628,10 @@ struct oc_walk {
  * read is bad and makes the log suspect. BLOCKS. */
 int oc_segment_walk(struct oc_seglog *log, struct oc_handle *h, uint64_t offset, uint64_t end,
                     bool whole, void *buffer, const struct oc_walk *walk);
+/* The same records from the segment's footer, without their values and without MARKs.
+ * OC_E_NOT_FOUND: no footer lists them, or the rest of them. BLOCKS. */
+int oc_segment_list(struct oc_seglog *log, struct oc_handle *h, uint64_t offset, uint64_t end,
+                    const struct oc_walk *walk);
 /* The footer of a segment file; *ret_info points into *ret_bytes, which the caller frees. */
 int oc_segment_footer(struct oc_seglog *log, struct oc_handle *h, uint64_t file_bytes,
                       uint8_t **ret_bytes, struct oc_footer_info *ret_info);

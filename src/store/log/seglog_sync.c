@@ -345,8 +345,7 @@ bool oc_seglog_is_marked(struct oc_seglog *log, struct oc_log_pos pos) {
     return yes;
 }
 
-/* Where the volume has no block left for a MARK: both slots of CLOCK say it, for one alone may lose
- * a bit. */
+/* In place of a durable MARK. Both slots of CLOCK say it, for one alone may lose a bit. */
 static bool mark_in_clock(struct oc_seglog *log, struct oc_log_pos pos) {
     if (oc_vclock_mark_twice(log, pos) != 0) {
         return false;
@@ -369,6 +368,11 @@ bool oc_seglog_mark_up_to(struct oc_seglog *log, struct oc_log_pos pos, bool for
     int rc = oc_seglog_mark(log);
     if (rc != 0) {
         return rc == OC_E_EXHAUSTED && mark_in_clock(log, pos);
+    }
+    /* Another round would also wait for the value files that were written during the last one. */
+    uint64_t bytes;
+    if (oc_valfile_pending(log, &bytes) > 0 && mark_in_clock(log, pos)) {
+        return true;
     }
     return oc_seglog_sync(log, NULL) == 0 && oc_seglog_is_marked(log, pos);
 }

@@ -84,6 +84,14 @@ struct oc_segment *oc_segments_find(struct oc_segments *t, uint32_t id) {
     return found;
 }
 
+bool oc_segments_is_requeued(struct oc_segments *t, uint32_t id) {
+    pthread_mutex_lock(&t->mu);
+    const struct oc_segment *seg = find_locked(t, id);
+    bool requeued = seg != NULL && atomic_load(&seg->requeued);
+    pthread_mutex_unlock(&t->mu);
+    return requeued;
+}
+
 void oc_segments_remove(struct oc_seglog *log, struct oc_segment *seg) {
     struct oc_segments *t = &log->segs;
     uint32_t oldest = seg->id;

@@ -9,7 +9,7 @@
 #define IO_SKIP_BYTES   4096u
 #define IO_FAILURES_MAX 64u /* in one segment; the rest of it then counts as unreadable */
 #define IO_TRIES        3
-#define FOOTER_TAIL     65536u
+#define FOOTER_TAIL     8192u
 #define FOOTER_TRIES    4
 
 struct walker {
@@ -157,4 +157,34 @@ int oc_segment_footer(struct oc_seglog *log, struct oc_handle *h, uint64_t file_
         }
     }
     return OC_E_DATA_LOSS;
+}
+
+struct footer_walk {
+    uint64_t offset, end;
+    const struct oc_walk *cb;
+};
+
+static int list_entry(void *arg, uint64_t offset, const struct oc_record *r) {
+    const struct footer_walk *l = arg;
+
+    if (offset < l->offset || offset + r->total_len > l->end) {
+        return 0;
+    }
+    return l->cb->record(l->cb->arg, offset, r);
+}
+
+int oc_segment_list(struct oc_seglog *log, struct oc_handle *h, uint64_t offset, uint64_t end,
+                    const struct oc_walk *walk) {
+    struct footer_walk l = {offset, end, walk};
+    struct oc_footer_info info;
+    uint8_t *bytes = NULL;
+    uint64_t size;
+    int rc = OC_E_NOT_FOUND;
+
+    if (log->disk->size(h->file, &size, NULL) == 0 &&
+        oc_segment_footer(log, h, size, &bytes, &info) == 0 && info.has_entries) {
+        rc = oc_footer_each(&info, list_entry, &l);
+    }
+    free(bytes);
+    return rc == OC_E_DATA_LOSS ? OC_E_NOT_FOUND : rc;
 }

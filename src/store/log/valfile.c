@@ -368,6 +368,32 @@ static void begin_syncs(struct oc_seglog *log, const uint64_t *ids, size_t count
     }
 }
 
+static int sync_each(struct oc_seglog *log, const struct oc_idvec *ids, const uint64_t dirty[4],
+                     bool again, struct oc_error *err) {
+    int rc = 0;
+
+    if (!again && ids->count > 1) {
+        begin_syncs(log, ids->v, ids->count);
+    }
+    for (size_t i = 0; i < ids->count && rc == 0; i++) {
+        rc = sync_value(log, ids->v[i], again, err);
+    }
+    if (rc == 0 && !OC_PLANT(LOST_RENAME)) {
+        rc = sync_dirty_dirs(log, dirty, err);
+    }
+    return rc;
+}
+
+/* Only its own sync tells whether a file of an earlier process was written. */
+static bool may_sync_together(const struct oc_seglog *log, const struct oc_idvec *ids) {
+    for (size_t i = 0; i < ids->count; i++) {
+        if (log->found_files == 0 || ids->v[i] <= log->found_files) {
+            return false;
+        }
+    }
+    return ids->count > 0 && log->disk->sync_tree != NULL;
+}
+
 size_t oc_valfile_pending(struct oc_seglog *log, uint64_t *ret_bytes) {
     pthread_mutex_lock(&log->val_mu);
     size_t n = log->unsynced_values.count;
@@ -379,7 +405,7 @@ size_t oc_valfile_pending(struct oc_seglog *log, uint64_t *ret_bytes) {
 int oc_valfile_sync_pending(struct oc_seglog *log, struct oc_error *err) {
     struct oc_idvec ids;
     uint64_t dirty[4];
-    int rc = 0;
+    int rc = OC_E_UNIMPLEMENTED;
 
     pthread_mutex_lock(&log->val_mu);
     ids = log->unsynced_values;
@@ -392,14 +418,11 @@ int oc_valfile_sync_pending(struct oc_seglog *log, struct oc_error *err) {
     log->values_failed = false;
     pthread_mutex_unlock(&log->val_mu);
 
-    if (!again && ids.count > 1) {
-        begin_syncs(log, ids.v, ids.count);
+    if (!again && may_sync_together(log, &ids)) {
+        rc = log->disk->sync_tree(log->disk->ctx, "val", ids.count, err);
     }
-    for (size_t i = 0; i < ids.count && rc == 0; i++) {
-        rc = sync_value(log, ids.v[i], again, err);
-    }
-    if (rc == 0 && !OC_PLANT(LOST_RENAME)) {
-        rc = sync_dirty_dirs(log, dirty, err);
+    if (rc == OC_E_UNIMPLEMENTED) {
+        rc = sync_each(log, &ids, dirty, again, err);
     }
     for (size_t i = 0; i < ids.count && rc != 0; i++) {
         (void)join(log, ids.v[i], SIZE_MAX); /* out of memory: the log stays stalled all the same */
@@ -468,8 +491,9 @@ bool oc_valfile_doomed_many(struct oc_seglog *log) {
 }
 
 /* One thread at a time: arm what has gathered. The log's end is taken after the list, so it is
- * behind every record that supersedes one of the files. */
-static void arm(struct oc_seglog *log) {
+ * behind every record that supersedes one of the files. Without `all`, files that are armed already
+ * go first. */
+static void arm(struct oc_seglog *log, bool all) {
     bool fresh = false;
 
     pthread_mutex_lock(&log->unlink_mu);
@@ -478,6 +502,11 @@ static void arm(struct oc_seglog *log) {
 
         log->armed = log->doomed;
         log->doomed = empty;
+        fresh = true;
+    }
+    while (all && log->doomed.count > 0 &&
+           doom_add(&log->armed, log->doomed.v[log->doomed.count - 1]) == 0) {
+        log->doomed.count--;
         fresh = true;
     }
     pthread_mutex_unlock(&log->unlink_mu);
@@ -501,27 +530,33 @@ static void unlink_armed(struct oc_seglog *log) {
     free(v.v);
 }
 
-static void reap(struct oc_seglog *log, bool force) {
-    arm(log);
+static bool reap(struct oc_seglog *log, bool force) {
+    /* One sync serves all files, unless the armed ones need none. */
+    arm(log, force && !oc_seglog_is_marked(log, log->armed_at));
     pthread_mutex_lock(&log->unlink_mu);
     size_t armed = log->armed.count;
     pthread_mutex_unlock(&log->unlink_mu);
     if (armed == 0) {
-        return;
+        return false;
     }
     uint64_t cap = oc_n_get(&log->space.cap);
-    bool due = force || armed >= OC_UNLINK_QUEUE_MAX / 4 ||
-               oc_n_get(&log->space.used) > cap - cap / 8 ||
+    /* Reclaim forces it when space is low, for a whole batch. */
+    bool space_low = !log->cfg.reclaim && oc_n_get(&log->space.used) > cap - cap / 8;
+    bool due = force || space_low || armed >= OC_UNLINK_QUEUE_MAX / 4 ||
                oc_clock_now(log->cfg.clock).mono_ns >= log->armed_at_ns + REAP_DELAY_NS;
 
     if (OC_PLANT(EARLY_UNLINK) || oc_seglog_mark_up_to(log, log->armed_at, due)) {
         unlink_armed(log);
+        return true;
     }
+    return false;
 }
 
-void oc_valfile_reap(struct oc_seglog *log, bool force) {
-    if (!atomic_exchange_explicit(&log->reaping, true, memory_order_acquire)) {
-        reap(log, force);
-        atomic_store_explicit(&log->reaping, false, memory_order_release);
+bool oc_valfile_reap(struct oc_seglog *log, bool force) {
+    if (atomic_exchange_explicit(&log->reaping, true, memory_order_acquire)) {
+        return false;
     }
+    bool any = reap(log, force);
+    atomic_store_explicit(&log->reaping, false, memory_order_release);
+    return any;
 }

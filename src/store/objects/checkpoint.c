@@ -54,6 +54,7 @@ struct slice_item { /* at 8 bytes; the key follows */
 };
 
 struct slice {
+    struct oc_objects *store;
     struct oc_shard *shard;
     uint8_t *bytes; /* SLICE_BYTES and one item */
     size_t len;
@@ -67,6 +68,7 @@ static int take(void *arg, struct oc_span key, const struct oc_entry *e) {
     *i = (struct slice_item){*e, (uint32_t)key.len, (uint32_t)total};
     if ((e->flags & OC_ENTRY_TOMBSTONE) == 0) {
         oc_entry_add_reads(&i->entry, oc_hot_reads(s->shard, key));
+        oc_reclaim_save_place(s->store, &i->entry);
     }
     memcpy(i + 1, key.p, key.len);
     s->len += total;
@@ -98,8 +100,8 @@ static int write_slice(struct oc_ckpt_writer *w, const struct slice *s) {
 
 static int write_shards(struct oc_objects *s, struct oc_ckpt_writer *w,
                         void (*between)(struct oc_objects *s)) {
-    struct slice slice = {.bytes =
-                              malloc(SLICE_BYTES + sizeof(struct slice_item) + OC_KEY_MAX + 8)};
+    struct slice slice = {
+        .store = s, .bytes = malloc(SLICE_BYTES + sizeof(struct slice_item) + OC_KEY_MAX + 8)};
     int rc = slice.bytes == NULL ? OC_E_EXHAUSTED : 0;
 
     for (unsigned i = 0; rc == 0 && i < s->shard_count; i++) {

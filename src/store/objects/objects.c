@@ -163,7 +163,7 @@ void oc_objects_close(struct oc_objects *s, bool clean) {
         if (!oc_seglog_is_durable(&s->log, oc_seglog_end_pos(&s->log))) {
             (void)oc_seglog_sync(&s->log, NULL);
         }
-        oc_valfile_reap(&s->log, true);
+        (void)oc_valfile_reap(&s->log, true); /* what stays goes later */
         oc_valfile_drop_spares(&s->log);
     }
     oc_vclock_close(&s->log, clean);

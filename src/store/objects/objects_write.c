@@ -253,7 +253,7 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     OC_CHECK(s->loaded);
     if (oc_valfile_doomed_many(&s->log)) {
-        oc_valfile_reap(&s->log, true);
+        (void)oc_valfile_reap(&s->log, true); /* what stays goes later */
     }
     size_t count = prepare(s, b);
     if (count == 0) {

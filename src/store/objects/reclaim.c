@@ -9,15 +9,13 @@
 #include "base/plant.h"
 #include "store/objects/store.h"
 
-/* With less garbage than this share of a segment, moving the rest costs more than it frees. */
-#define GARBAGE_MIN_SHARE   0.15
-#define FRAGMENTATION_SHARE 0.5
-#define INDEX_HEADROOM_PART 16u /* of the index's limit is kept free */
-#define WALKS_MAX           3u
-#define BUDGET_NS           OC_NS_PER_S /* how much of it can be saved up */
-#define RETRY_NS            OC_NS_PER_S
-#define BARRIERS_MAX        256u /* footers that one step reads */
-#define TOMBSTONE_PART      10u  /* of the disk in tombstones: then the oldest segment is due */
+#define FRAGMENTATION_SHARE    0.5
+#define WALKS_MAX              3u
+#define BUDGET_NS              OC_NS_PER_S /* how much of it can be saved up */
+#define RETRY_NS               OC_NS_PER_S
+#define BARRIERS_MAX           256u /* footers that one step reads */
+#define TOMBSTONE_PART         10u  /* of the disk in tombstones: then the oldest segment is due */
+#define REQUEUE_TOMBSTONE_PART 64u  /* likewise: then segments are copied, not requeued */
 
 int oc_reclaim_init(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
@@ -54,74 +52,6 @@ void oc_reclaim_done(struct oc_objects *s) {
     oc_ghost_done(&r->ghost);
     pthread_mutex_destroy(&r->mu);
     pthread_mutex_destroy(&r->ghost_mu);
-}
-
-/* ---- how much is needed ---- */
-
-static uint64_t headroom(struct oc_objects *s, uint64_t cap) {
-    uint64_t room = 4 * s->log.segment_bytes > cap / 32 ? 4 * s->log.segment_bytes : cap / 32;
-    uint64_t checkpoint = oc_n_get(&s->checkpoint_bytes);
-
-    /* The next checkpoint stands beside the last one for a while. */
-    room += checkpoint < cap / 8 ? checkpoint : cap / 8;
-    return room < cap / 2 ? room : cap / 2;
-}
-
-static bool disk_short(struct oc_objects *s) {
-    uint64_t cap = oc_n_get(&s->log.space.cap), used = oc_n_get(&s->log.space.used);
-
-    return used + headroom(s, cap) > cap;
-}
-
-static bool index_short(struct oc_objects *s) {
-    uint64_t limit = s->cfg.index_bytes;
-
-    return limit != 0 && oc_n_get(&s->log.live.key_cost) > limit - limit / INDEX_HEADROOM_PART;
-}
-
-bool oc_reclaim_short(struct oc_objects *s) {
-    return disk_short(s) || index_short(s);
-}
-
-bool oc_reclaim_index_has_room(struct oc_objects *s) {
-    uint64_t limit = s->cfg.index_bytes;
-
-    return oc_n_get(&s->log.live.key_cost) < limit - 2 * (limit / INDEX_HEADROOM_PART);
-}
-
-bool oc_objects_reclaim_wanted(struct oc_objects *s) {
-    return s->cfg.reclaim && (atomic_load(&s->reclaim.wanted) || oc_reclaim_short(s));
-}
-
-uint64_t oc_objects_room(struct oc_objects *s) {
-    struct oc_seglog *log = &s->log;
-    uint64_t cap = oc_n_get(&log->space.cap), used = oc_n_get(&log->space.used);
-    /* Garbage is compacted before a value is evicted. Footers and the open segments remain. */
-    uint64_t compacted = (uint64_t)((double)oc_n_get(&log->live.total) / (1 - GARBAGE_MIN_SHARE)) +
-                         oc_n_get(&log->live.files) + 2 * oc_n_get(&log->live.key_cost) +
-                         (OC_STREAMS + 2) * log->segment_bytes;
-    /* Any write may reserve the next segment. */
-    uint64_t taken = (compacted < used ? compacted : used) + headroom(s, cap) + log->segment_bytes;
-
-    if (taken >= cap || (s->cfg.index_bytes != 0 && !oc_reclaim_index_has_room(s))) {
-        return 0;
-    }
-    return cap - taken;
-}
-
-int oc_reclaim_refused(struct oc_objects *s) {
-    struct oc_reclaim *r = &s->reclaim;
-
-    if (!s->cfg.reclaim) {
-        return OC_E_EXHAUSTED;
-    }
-    atomic_store(&r->wanted, true);
-    /* What was appended since may have closed a segment that can go. */
-    if (atomic_load(&r->stuck_at) == oc_n_get(&s->log.n.appended_bytes)) {
-        oc_n_add(&r->refused, 1);
-        return OC_E_EXHAUSTED;
-    }
-    return OC_AGAIN;
 }
 
 /* ---- choosing ---- */
@@ -272,8 +202,9 @@ static void consider(struct choice *c, struct oc_segment *seg) {
         c->oldest_any = seg;
     }
     /* Dropping what lives must free something. */
-    if (evicts && extra * 8 <= records * 7 && place_of(seg) < place_of(c->oldest[seg->kept])) {
-        c->oldest[seg->kept] = seg;
+    if (evicts && extra * 8 <= records * 7 &&
+        place_of(seg) < place_of(c->oldest[oc_reclaim_queue_of(seg)])) {
+        c->oldest[oc_reclaim_queue_of(seg)] = seg;
     }
 }
 
@@ -293,7 +224,7 @@ static void survey(struct choice *c) {
         }
         commits += oc_n_get(&seg->commits);
         c->tombstones += oc_n_get(&seg->carried);
-        c->live_bytes[seg->kept] += oc_live_bytes(&log->live, seg->id);
+        c->live_bytes[oc_reclaim_queue_of(seg)] += oc_live_bytes(&log->live, seg->id);
         if (seg->base < c->lowest_base) {
             c->next_base = c->lowest_base;
             c->lowest_base = seg->base;
@@ -329,16 +260,37 @@ static void begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, b
 
     r->victim = seg;
     r->evicting = evicting;
-    r->for_index = evicting && index_short(s) && !disk_short(s);
+    r->for_index = evicting && oc_reclaim_index_short(s) && !oc_reclaim_disk_short(s);
     r->background = background;
     r->begun = r->walked = r->going = r->dead = r->lost = false;
     r->twin_base = twin_base(s, seg);
+    r->pass = OC_PASS_EMPTY;
+    r->source = OC_FROM_SCAN;
+    if (evicting || oc_live_bytes(&s->log.live, seg->id) == 0) {
+        r->source = OC_FROM_FOOTER;
+    }
+    r->forecast = (struct oc_evict_forecast){0};
+    r->noted = 0;
     r->walks = 1;
     r->at = OC_SEG_HEADER_BYTES;
     if (!atomic_load(&seg->seen)) {
         atomic_store(&seg->carried, 0);
         atomic_store(&seg->commits, 0);
     }
+}
+
+/* A requeued segment keeps its base, and with it every later tombstone (I25). */
+static bool may_requeue(struct oc_objects *s, const struct choice *c,
+                        const struct oc_segment *seg) {
+    uint64_t part = s->reclaim.write_waits ? TOMBSTONE_PART : REQUEUE_TOMBSTONE_PART;
+
+    if (seg == c->barrier) {
+        return false;
+    }
+    if (seg->base >= checkpoint_base(s)) {
+        return true; /* the checkpoint keeps them anyway */
+    }
+    return c->tombstones <= oc_n_get(&s->log.space.used) / part;
 }
 
 /* Evicts the value files of these queues that come before `seg`, up to `most` bytes, or else begins
@@ -359,6 +311,10 @@ static bool evict_from(struct oc_objects *s, const struct choice *c, unsigned qu
         return false;
     }
     begin(s, seg, true, false);
+    if (s->cfg.policy != OC_EVICT_FIFO) {
+        s->reclaim.pass = OC_PASS_FORECAST;
+        s->reclaim.forecast.must_go = !may_requeue(s, c, seg);
+    }
     return true;
 }
 
@@ -426,31 +382,25 @@ static bool make_ready(struct oc_objects *s, const struct choice *c) {
     return oc_reclaim_close_streams(s);
 }
 
-/* What was dropped already is enough, but its bytes come back only with a sync: more of it is no
- * help. *ret_progress: some did. False also when nothing came and nobody else is about to. */
-static bool wait_for_files(struct oc_objects *s, struct choice *c, bool *ret_progress) {
+/* Syncs the log and unlinks the value files that were dropped. *ret_progress: space came back.
+ * False when none came and no other thread is about to bring some. */
+static bool reap_files(struct oc_objects *s, struct choice *c, bool *ret_progress) {
     struct oc_seglog *log = &s->log;
-    uint64_t cap = oc_n_get(&log->space.cap), coming = oc_n_get(&log->doomed_bytes);
+    uint64_t coming = oc_n_get(&log->doomed_bytes);
+    bool others = coming > 0 && atomic_load(&log->reaping);
 
-    if (coming == 0 || oc_n_get(&log->space.used) + headroom(s, cap) > cap + coming) {
-        return false;
+    *ret_progress = oc_valfile_reap(log, true);
+    if (*ret_progress) {
+        oc_reclaim_note_freed(s);
     }
-    bool others = atomic_load(&log->reaping);
-    oc_valfile_reap(log, true);
-    *ret_progress = oc_n_get(&log->doomed_bytes) < coming;
     c->later = c->later || others;
     return *ret_progress || others;
 }
 
-static bool choose_when_short(struct oc_objects *s, struct choice *c) {
-    bool progress = false;
-
-    if (!index_short(s) && wait_for_files(s, c, &progress)) {
-        return progress;
-    }
+static bool free_more(struct oc_objects *s, const struct choice *c) {
     /* Compaction frees no memory. */
-    bool helps = disk_short(s) || !index_short(s);
-    bool worth_it = helps && c->sparse != NULL && 1 - c->sparse_share >= GARBAGE_MIN_SHARE;
+    bool helps = oc_reclaim_disk_short(s) || !oc_reclaim_index_short(s);
+    bool worth_it = helps && c->sparse != NULL && 1 - c->sparse_share >= OC_EVICT_FREED_MIN_SHARE;
     bool fits = worth_it && oc_space_has(&s->log.space, c->sparse_bytes, OC_SPACE_MOVES);
 
     /* What cannot be moved whole would only use up the space that an eviction needs. */
@@ -462,6 +412,17 @@ static bool choose_when_short(struct oc_objects *s, struct choice *c) {
         return true;
     }
     return evict(s, c) || (!s->reclaim.raced && make_ready(s, c));
+}
+
+/* Dropped files give their space back only after a sync, so a batch of them shares one. */
+static bool choose_when_short(struct oc_objects *s, struct choice *c) {
+    bool batch_full = oc_n_get(&s->log.doomed_bytes) >= oc_reclaim_batch_bytes(s);
+    bool progress = false;
+
+    if (batch_full && reap_files(s, c, &progress)) {
+        return progress;
+    }
+    return free_more(s, c) || (!batch_full && reap_files(s, c, &progress) && progress);
 }
 
 /* Where the records end that the footer lists, or else the synced file; 0: unknown. */
@@ -532,7 +493,7 @@ static bool choose(struct oc_objects *s) {
     bool wanted = atomic_exchange(&r->wanted, false);
     uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
 
-    r->write_waits = wanted || (r->write_waits && oc_reclaim_short(s));
+    r->write_waits = r->write_waits || wanted;
     if (wanted || oc_reclaim_short(s)) {
         if (appended == 0) {
             /* The last segment of the previous process can go only once the log has left it. */
@@ -550,6 +511,7 @@ static bool choose(struct oc_objects *s) {
     }
     if (!wanted && !oc_reclaim_short(s)) {
         atomic_store(&r->stuck_at, UINT64_MAX);
+        oc_reclaim_note_freed(s);
         return choose_background(s, &c);
     }
     r->raced = false;
@@ -632,7 +594,45 @@ static int finish(struct oc_objects *s) {
     uint64_t charged = seg->charged;
     oc_segments_remove(&s->log, seg);
     oc_space_give(&s->log.space, charged);
+    oc_reclaim_note_freed(s);
     return 0;
+}
+
+static void follow_forecast(struct oc_objects *s) {
+    struct oc_reclaim *r = &s->reclaim;
+
+    r->walked = false;
+    r->at = OC_SEG_HEADER_BYTES;
+    if (oc_evict_requeues(&r->forecast, oc_reclaim_index_short(s))) {
+        r->pass = OC_PASS_REQUEUE;
+        return;
+    }
+    r->pass = OC_PASS_EMPTY;
+    if (!oc_evict_reads_singly(&r->forecast)) {
+        r->source = OC_FROM_SCAN;
+    }
+}
+
+/* Does the next slice of work on the victim. */
+static int advance(struct oc_objects *s) {
+    struct oc_reclaim *r = &s->reclaim;
+
+    r->slice_bytes = 0;
+    if (r->walked) {
+        return finish(s);
+    }
+    int rc = oc_reclaim_walk(s);
+    if (r->write_waits) {
+        r->waited_bytes += r->slice_bytes;
+    }
+    if (r->walked && r->pass == OC_PASS_FORECAST) {
+        follow_forecast(s);
+    } else if (r->walked && r->pass == OC_PASS_REQUEUE) {
+        oc_segment_raise(r->victim, r->queue_end);
+        atomic_store(&r->victim->requeued, true);
+        r->victim = NULL;
+    }
+    return rc;
 }
 
 /* Something failed. Where what must be moved cannot be written, for want of space or whatever the
@@ -666,7 +666,6 @@ static bool give_up(struct oc_objects *s, int rc) {
 
 static bool step(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
-    int rc = 0;
 
     if (r->unsettled) {
         uint64_t now_ns = oc_clock_now(s->cfg.clock).mono_ns;
@@ -685,13 +684,9 @@ static bool step(struct oc_objects *s) {
     if (r->background && !r->walked && !oc_reclaim_short(s) && !in_budget(s)) {
         return false;
     }
-    if (!r->walked) {
-        rc = oc_reclaim_walk(s);
-        if (s->cfg.compaction_bytes_per_second != 0 && r->background) {
-            r->budget_bytes -= (int64_t)r->slice_bytes;
-        }
-    } else {
-        rc = finish(s);
+    int rc = advance(s);
+    if (s->cfg.compaction_bytes_per_second != 0 && r->background) {
+        r->budget_bytes -= (int64_t)r->slice_bytes;
     }
     return rc == 0 || give_up(s, rc);
 }
@@ -710,11 +705,10 @@ bool oc_objects_reclaim(struct oc_objects *s) {
 }
 
 bool oc_reclaim_end_eviction(struct oc_objects *s) {
-    struct oc_reclaim *r = &s->reclaim;
     uint64_t slices = s->log.segment_bytes / OC_RECLAIM_SLICE_BYTES + 2;
 
     for (uint64_t i = 0; i < slices * (WALKS_MAX + 1) && atomic_load(&s->evicting); i++) {
-        int rc = !r->walked ? oc_reclaim_walk(s) : finish(s);
+        int rc = advance(s);
 
         if (rc != 0 && !give_up(s, rc)) {
             break;

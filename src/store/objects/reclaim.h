@@ -41,6 +41,15 @@ enum oc_drop_reason {
 
 struct oc_drops; /* evictions that need a tombstone (reclaim_drop.c) */
 
+/* What a walk over the victim does. An eviction begins with a forecast, and one of the others
+ * follows. */
+enum oc_victim_pass {
+    OC_PASS_FORECAST, /* counts what would stay, and changes nothing */
+    OC_PASS_REQUEUE,  /* takes a read off each value; the segment stays */
+    OC_PASS_EMPTY,    /* moves or drops each record; the segment goes */
+};
+enum oc_victim_source { OC_FROM_FOOTER, OC_FROM_SCAN };
+
 struct oc_reclaim {
     pthread_mutex_t mu;
     /* -- under mu -- */
@@ -51,11 +60,16 @@ struct oc_reclaim {
     bool begun, walked,
         going; /* stages: its end is known, all records seen, given up for unlinking */
     bool dead; /* something in it was superseded, or a tombstone was dropped */
+    enum oc_victim_pass pass;
+    enum oc_victim_source source;
+    struct oc_evict_forecast forecast;
+    struct oc_handle *handle; /* of the victim, during a walk */
+    uint64_t noted;           /* the victim's counters include its records up to here */
     unsigned walks;
     uint64_t at, end;     /* bytes of the victim */
     uint64_t other_base;  /* no other segment has a lower base */
     uint64_t twin_base;   /* of its entries above it another record may be on disk */
-    uint64_t slice_bytes; /* walked in this step */
+    uint64_t slice_bytes; /* read in this step */
     bool lost;            /* copies of the victim were given up: it must not go */
     uint8_t *buffer;      /* for walks */
     struct oc_move *moves;
@@ -72,12 +86,13 @@ struct oc_reclaim {
     bool unsettled;        /* moved segments of earlier processes may not be durable */
     uint64_t settle_at_ns; /* when that is tried again */
     /* Small and large values share one eviction order. A place in it is a version. */
-    uint64_t queue_end;            /* the place of values that are kept now */
-    struct oc_list kept_files;     /* reclaim_files.c */
-    uint64_t keep_debt, copy_debt; /* reclaim_policy.c */
-    bool write_waits;
-    uint64_t recent_from;    /* with LRU, greater versions count as read */
-    struct oc_recent recent; /* under the log's append_mu */
+    uint64_t queue_end;        /* the place of values that are kept now */
+    struct oc_list kept_files; /* reclaim_files.c */
+    uint64_t keep_debt;        /* reclaim_policy.c */
+    bool write_waits;          /* one was refused since space last came back */
+    uint64_t waited_bytes;     /* read since then */
+    uint64_t recent_from;      /* with LRU, greater versions count as read */
+    struct oc_recent recent;   /* under the log's append_mu */
     /* the budget of the background */
     uint64_t budget_ns;
     int64_t budget_bytes;
@@ -107,10 +122,14 @@ void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published);
 /* What a write is answered that found no space: OC_AGAIN or OC_E_EXHAUSTED. */
 int oc_reclaim_refused(struct oc_objects *s);
 
-/* -- with reclaim.mu -- */
-bool oc_reclaim_short(struct oc_objects *s);
+/* -- reclaim_room.c; no lock -- */
+bool oc_reclaim_disk_short(struct oc_objects *s);
+bool oc_reclaim_index_short(struct oc_objects *s);
+bool oc_reclaim_short(struct oc_objects *s); /* of either */
 /* The index has twice its headroom. */
 bool oc_reclaim_index_has_room(struct oc_objects *s);
+
+/* -- with reclaim.mu -- */
 /* Sync what was moved and let the index name it. OC_E_ABORTED: that cannot be, and the copies were
  * given up. */
 int oc_reclaim_settle(struct oc_objects *s);
@@ -142,6 +161,24 @@ void oc_reclaim_files_done(struct oc_objects *s);
 /* Decides whether a value of `bytes` on disk is kept, and counts that against the limits. */
 struct oc_evict_verdict oc_reclaim_judge(struct oc_objects *s, enum oc_evict_queue queue,
                                          const struct oc_entry *e, uint64_t bytes);
+/* The same decision, without any effect. */
+bool oc_reclaim_would_keep(struct oc_objects *s, enum oc_evict_queue queue,
+                           const struct oc_entry *e);
+/* Ages a value whose segment is requeued, and counts it against the limits. */
+void oc_reclaim_keep_in_place(struct oc_objects *s, enum oc_evict_queue queue, struct oc_span key,
+                              const struct oc_entry *e);
+void oc_reclaim_set_recency(struct oc_objects *s, struct oc_span key, uint64_t version,
+                            uint8_t recency);
+/* For a checkpoint's copy of an entry. A start puts a requeued segment back in its old place, so
+ * its values get back the read that they paid. Needs no lock. */
+void oc_reclaim_save_place(struct oc_objects *s, struct oc_entry *e);
+/* Space came back, so no write has waited for what was done so far. */
+void oc_reclaim_note_freed(struct oc_objects *s);
+/* How many bytes of dropped value files share one sync. Needs no lock. */
+uint64_t oc_reclaim_batch_bytes(struct oc_objects *s);
+static inline enum oc_evict_queue oc_reclaim_queue_of(const struct oc_segment *seg) {
+    return seg->kept || atomic_load(&seg->requeued) ? OC_EVICT_KEPT : OC_EVICT_YOUNG;
+}
 /* Updates queue_end and recent_from. */
 void oc_reclaim_look_at_writes(struct oc_objects *s);
 /* The disk limit, or the live bytes if something else, such as memory, allows much less. */

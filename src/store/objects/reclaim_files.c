@@ -10,8 +10,7 @@
 #include "base/check.h"
 #include "store/objects/store.h"
 
-#define KEPT_PER_STEP  4096u
-#define WANT_BYTES_MAX (UINT64_C(256) << 20)
+#define KEPT_PER_STEP 4096u
 
 struct kept_file {
     struct oc_list link;
@@ -34,24 +33,6 @@ struct reclaim_pass {
 
 static uint8_t recency_of(const struct oc_entry *e) {
     return (uint8_t)((e->flags & OC_ENTRY_RECENCY) >> OC_ENTRY_RECENCY_SHIFT);
-}
-
-static void set_recency(struct oc_objects *s, struct oc_span key, uint64_t version,
-                        uint8_t recency) {
-    struct oc_shard *shard = oc_shard_of(s, key);
-    struct oc_entry was;
-
-    pthread_mutex_lock(&shard->mu);
-    if (oc_index_find(shard->index, key, &was) && was.version == version) {
-        struct oc_entry now = was;
-
-        now.flags = (uint8_t)((was.flags & ~(unsigned)OC_ENTRY_RECENCY) |
-                              (unsigned)recency << OC_ENTRY_RECENCY_SHIFT);
-        if (oc_index_update(shard->index, key, version, &now)) {
-            oc_objects_account(s, key.len, &was, &now);
-        }
-    }
-    pthread_mutex_unlock(&shard->mu);
 }
 
 /* Also moves the reads that the memory tier served into the index. */
@@ -77,7 +58,7 @@ static bool enqueue(struct oc_objects *s, struct oc_span key, uint64_t version, 
         .version = version, .queued_at = s->reclaim.queue_end, .key_len = (uint32_t)key.len};
     memcpy(f->key, key.p, key.len);
     oc_list_push_back(&s->reclaim.kept_files, &f->link);
-    set_recency(s, key, version, recency);
+    oc_reclaim_set_recency(s, key, version, recency);
     return true;
 }
 
@@ -167,7 +148,7 @@ static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) 
     }
     p->advanced = true;
     p->seg->cursor = offset + rec->total_len;
-    p->seen_bytes += rec->total_len;
+    p->seen_bytes += oc_rec_head_len(rec) + rec->value.len;
     return p->seen_bytes >= OC_RECLAIM_SLICE_BYTES ? OC_WALK_STOP : 0;
 }
 
@@ -214,7 +195,10 @@ static void walk(struct reclaim_pass *p, uint64_t end) {
     int rc = oc_seglog_segment(log, p->seg->id, false, &h, NULL);
 
     if (rc == 0 && from < end) {
-        rc = oc_segment_walk(log, h, from, end, false, p->s->reclaim.buffer, &w);
+        rc = oc_segment_list(log, h, from, end, &w);
+        if (rc == OC_E_NOT_FOUND) {
+            rc = oc_segment_walk(log, h, from, end, false, p->s->reclaim.buffer, &w);
+        }
     }
     oc_handle_put(h);
     if (rc != OC_WALK_STOP) {
@@ -253,11 +237,6 @@ static size_t drop_files(struct reclaim_pass *p, uint64_t cursor, uint64_t curso
         p->seg->cursor = cursor;
         p->seg->cursor_version = cursor_version;
     }
-    if (written > 0) {
-        /* The superseded files go once the tombstones are known to last. */
-        oc_valfile_reap(&p->s->log, true);
-        oc_valfile_reap(&p->s->log, true); /* what joined while an earlier batch was armed */
-    }
     return written;
 }
 
@@ -272,10 +251,9 @@ enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uin
     uint64_t version = UINT64_MAX, end = 0, cursor = 0, cursor_version = 0;
 
     oc_list_init(&p.dropped);
-    /* So much at a time that the syncs which unlinking needs do not count. */
-    p.want_bytes = oc_reclaim_capacity(s) / 64;
-    p.want_bytes = p.want_bytes > s->log.segment_bytes ? p.want_bytes : s->log.segment_bytes;
-    p.want_bytes = p.want_bytes < WANT_BYTES_MAX ? p.want_bytes : WANT_BYTES_MAX;
+    /* If a whole batch is still there, its sync has failed. */
+    uint64_t batch = oc_reclaim_batch_bytes(s);
+    p.want_bytes = batch - oc_n_get(&s->log.doomed_bytes) % batch;
     if ((queues & OC_FILES_YOUNG) != 0 && oc_n_get(&live->files) > oc_n_get(&live->files_kept)) {
         p.seg = next_segment(s, &version, &end);
         if (p.seg == NULL) {

@@ -7,9 +7,11 @@
 
 #define KEPT_PER_EVICTED 3u
 #define RECENT_SHARE     4u /* with LRU, the newest quarter of the data counts as read */
-/* While a write waits, no more than this is copied before space is freed. */
-#define WAITING_COPY_BYTES (UINT64_C(256) << 20)
-#define WAITING_SEGMENTS   16u
+/* While a write waits, no more than the greater of these is read before space is freed. */
+#define WAITING_READ_BYTES (UINT64_C(32) << 20)
+#define WAITING_SEGMENTS   4u
+#define BATCH_FILES        UINT64_C(32)
+#define BATCH_BYTES_MAX    (UINT64_C(256) << 20)
 
 static uint64_t live_bytes(struct oc_objects *s) {
     return oc_n_get(&s->log.live.total) + oc_n_get(&s->log.live.files);
@@ -21,8 +23,29 @@ uint64_t oc_reclaim_capacity(struct oc_objects *s) {
     return live < cap / 2 ? live : cap;
 }
 
+uint64_t oc_reclaim_batch_bytes(struct oc_objects *s) {
+    uint64_t capacity = oc_reclaim_capacity(s), bytes = capacity / 64;
+
+    if (bytes < BATCH_FILES * OC_INLINE_MAX) {
+        bytes = BATCH_FILES * OC_INLINE_MAX;
+    }
+    if (bytes > capacity / 32) {
+        bytes = capacity / 32;
+    }
+    if (bytes < s->log.segment_bytes) {
+        bytes = s->log.segment_bytes;
+    }
+    return bytes < BATCH_BYTES_MAX ? bytes : BATCH_BYTES_MAX;
+}
+
 uint64_t oc_objects_favored_bytes(struct oc_objects *s) {
-    return s->cfg.policy == OC_EVICT_FIFO ? UINT64_MAX : live_bytes(s) / RECENT_SHARE;
+    uint64_t records = oc_n_get(&s->log.live.total), older = records - records / RECENT_SHARE;
+
+    if (s->cfg.policy == OC_EVICT_FIFO) {
+        return UINT64_MAX;
+    }
+    /* The recent values, and the unread ones in segments that are requeued whole. */
+    return live_bytes(s) / RECENT_SHARE + (uint64_t)((double)older * OC_EVICT_FREED_MIN_SHARE);
 }
 
 void oc_reclaim_note_write(struct oc_objects *s, uint64_t version, uint64_t bytes) {
@@ -43,40 +66,61 @@ void oc_reclaim_look_at_writes(struct oc_objects *s) {
     pthread_mutex_unlock(&s->log.append_mu);
 }
 
-static void settle_debt(uint64_t *debt, bool kept, uint64_t bytes) {
-    uint64_t paid = KEPT_PER_EVICTED * bytes;
-
-    *debt = kept ? *debt + bytes : *debt > paid ? *debt - paid : 0;
+void oc_reclaim_note_freed(struct oc_objects *s) {
+    s->reclaim.write_waits = false;
+    s->reclaim.waited_bytes = 0;
 }
 
-static bool may_keep(struct oc_objects *s, bool copies, unsigned factor) {
+static bool may_keep(struct oc_objects *s, const struct oc_entry *e) {
     struct oc_reclaim *r = &s->reclaim;
-    uint64_t segments = WAITING_SEGMENTS * s->log.segment_bytes;
-    uint64_t copy_limit = segments > WAITING_COPY_BYTES ? segments : WAITING_COPY_BYTES;
+    /* A recent write may exceed the limits, so that older values go first. */
+    uint64_t factor = e->version > r->recent_from ? 2 : 1;
+    bool waited_enough = r->waited_bytes >= factor * WAITING_READ_BYTES &&
+                         r->waited_bytes >= factor * WAITING_SEGMENTS * s->log.segment_bytes;
 
-    if (copies && r->write_waits && r->copy_debt >= factor * copy_limit) {
+    if (waited_enough && (e->flags & OC_ENTRY_FILE) == 0) {
         return false;
     }
-    return r->keep_debt < factor * live_bytes(s);
+    return (e->flags & OC_ENTRY_LOST) == 0 && r->keep_debt < factor * live_bytes(s);
+}
+
+static struct oc_evict_verdict ask_policy(struct oc_objects *s, enum oc_evict_queue queue,
+                                          const struct oc_entry *e) {
+    struct oc_evict_verdict v =
+        oc_evict_judge(s->cfg.policy, queue, e->flags >> OC_ENTRY_RECENCY_SHIFT);
+
+    if (!v.keep && e->version > s->reclaim.recent_from) {
+        return (struct oc_evict_verdict){.keep = true, .recency = OC_RECENCY_KEPT};
+    }
+    return v;
+}
+
+bool oc_reclaim_would_keep(struct oc_objects *s, enum oc_evict_queue queue,
+                           const struct oc_entry *e) {
+    return ask_policy(s, queue, e).keep && may_keep(s, e);
 }
 
 struct oc_evict_verdict oc_reclaim_judge(struct oc_objects *s, enum oc_evict_queue queue,
                                          const struct oc_entry *e, uint64_t bytes) {
     struct oc_reclaim *r = &s->reclaim;
-    struct oc_evict_verdict v =
-        oc_evict_judge(s->cfg.policy, queue, e->flags >> OC_ENTRY_RECENCY_SHIFT);
-    bool copies = (e->flags & OC_ENTRY_FILE) == 0, recent = e->version > r->recent_from;
+    struct oc_evict_verdict v = ask_policy(s, queue, e);
+    uint64_t paid = KEPT_PER_EVICTED * bytes;
 
-    if (recent && !v.keep) {
-        v = (struct oc_evict_verdict){.keep = true, .recency = OC_RECENCY_KEPT};
-    }
-    /* A recent write may exceed the limits, so that older values go first. */
-    v.keep = v.keep && (e->flags & OC_ENTRY_LOST) == 0 && may_keep(s, copies, recent ? 2 : 1);
-    settle_debt(&r->keep_debt, v.keep, bytes);
-    if (copies || !v.keep) {
-        settle_debt(&r->copy_debt, v.keep, bytes);
+    v.keep = v.keep && may_keep(s, e);
+    if (v.keep) {
+        r->keep_debt += bytes;
+    } else {
+        r->keep_debt -= paid < r->keep_debt ? paid : r->keep_debt;
     }
     return v;
+}
+
+void oc_reclaim_keep_in_place(struct oc_objects *s, enum oc_evict_queue queue, struct oc_span key,
+                              const struct oc_entry *e) {
+    struct oc_evict_verdict v = ask_policy(s, queue, e);
+
+    s->reclaim.keep_debt += oc_entry_record_bytes(key.len, e);
+    oc_reclaim_set_recency(s, key, e->version, v.keep ? v.recency : 0);
 }
 
 uint8_t oc_reclaim_unqueued(const struct oc_objects *s, uint8_t flags) {
@@ -104,4 +148,31 @@ void oc_reclaim_inherit(const struct oc_objects *s, const struct oc_shard *shard
         e->flags |= old.flags & OC_ENTRY_RECENCY;
     }
     e->flags = oc_reclaim_unqueued(s, e->flags);
+}
+
+void oc_reclaim_set_recency(struct oc_objects *s, struct oc_span key, uint64_t version,
+                            uint8_t recency) {
+    struct oc_shard *shard = oc_shard_of(s, key);
+    struct oc_entry was;
+
+    pthread_mutex_lock(&shard->mu);
+    if (oc_index_find(shard->index, key, &was) && was.version == version) {
+        struct oc_entry now = was;
+
+        now.flags = (uint8_t)((was.flags & ~(unsigned)OC_ENTRY_RECENCY) |
+                              (unsigned)recency << OC_ENTRY_RECENCY_SHIFT);
+        if (oc_index_update(shard->index, key, version, &now)) {
+            oc_objects_account(s, key.len, &was, &now);
+        }
+    }
+    pthread_mutex_unlock(&shard->mu);
+}
+
+void oc_reclaim_save_place(struct oc_objects *s, struct oc_entry *e) {
+    bool kept = (e->flags >> OC_ENTRY_RECENCY_SHIFT & OC_RECENCY_KEPT) != 0;
+
+    if (kept && (e->flags & (OC_ENTRY_FILE | OC_ENTRY_TOMBSTONE)) == 0 &&
+        oc_segments_is_requeued(&s->log.segs, e->segment)) {
+        oc_entry_add_reads(e, 1);
+    }
 }

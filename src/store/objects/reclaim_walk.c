@@ -3,13 +3,18 @@
  *
  * A copy is made only while the index names the record, which is asked after the segment that takes
  * it was made: so that segment's base tells what can be in it (rule R of reclaim.md). The index
- * names the copy only once that is durable. */
+ * names the copy only once that is durable.
+ *
+ * An eviction takes the records from the footer if that lists them, and reads only those it moves.
+ */
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/check.h"
 #include "base/plant.h"
 #include "store/objects/store.h"
+
+#define FOOTER_READS_MAX 32u /* in one pass, because each slice reads the footer again */
 
 bool oc_reclaim_may_drop(struct oc_objects *s, const struct oc_entry *e) {
     return e->version < oc_seglog_horizon(&s->log);
@@ -33,7 +38,7 @@ static enum oc_stream stream_of(const struct oc_reclaim *r) {
     if (r->evicting) {
         return OC_STREAM_KEPT;
     }
-    return r->victim->kept ? OC_STREAM_COLD : OC_STREAM_YOUNG;
+    return oc_reclaim_queue_of(r->victim) == OC_EVICT_KEPT ? OC_STREAM_COLD : OC_STREAM_YOUNG;
 }
 
 static void relocate(struct oc_objects *s, const struct oc_move *m, struct oc_span key) {
@@ -198,7 +203,11 @@ static bool is_live(struct oc_objects *s, const struct oc_record *rec, uint64_t 
         live = rec->kind == OC_REC_FILE; /* the hand takes its reads */
     } else if (live) {
         live = ret->segment == s->reclaim.victim->id && ret->offset == offset / 8;
-        oc_entry_add_reads(ret, live ? oc_hot_take_reads(shard, rec->key) : 0);
+        if (live && s->reclaim.pass == OC_PASS_FORECAST) {
+            oc_entry_add_reads(ret, oc_hot_reads(shard, rec->key));
+        } else if (live) {
+            oc_entry_add_reads(ret, oc_hot_take_reads(shard, rec->key));
+        }
     }
     pthread_mutex_unlock(&shard->mu);
     return live;
@@ -249,6 +258,22 @@ static bool is_expired(struct oc_objects *s, const struct oc_entry *e) {
     return e->expires_at_s != 0 && oc_vclock_durable_s(&s->log) >= e->expires_at_s;
 }
 
+static bool is_usable(struct oc_objects *s, const struct oc_entry *e, enum oc_drop_reason *reason) {
+    if ((e->flags & OC_ENTRY_LOST) != 0) {
+        *reason = OC_DROP_UNREADABLE;
+        return false;
+    }
+    if (is_expired(s, e)) {
+        *reason = OC_DROP_EXPIRED;
+        return false;
+    }
+    if (e->version <= atomic_load(&s->floor_for_good)) {
+        *reason = OC_DROP_FLOORED;
+        return false;
+    }
+    return true;
+}
+
 /* What to do with a live record. True: keep it. */
 static bool judge(struct oc_objects *s, const struct oc_record *rec, const struct oc_entry *e,
                   struct oc_evict_verdict *v, enum oc_drop_reason *reason) {
@@ -261,25 +286,39 @@ static bool judge(struct oc_objects *s, const struct oc_record *rec, const struc
     if (!oc_reclaim_may_drop(s, e)) {
         return true;
     }
-    if ((e->flags & OC_ENTRY_LOST) != 0 || !oc_rec_value_ok(rec)) {
-        *reason = OC_DROP_UNREADABLE;
-        return false;
-    }
-    if (is_expired(s, e)) {
-        *reason = OC_DROP_EXPIRED;
-        return false;
-    }
-    if (e->version <= atomic_load(&s->floor_for_good)) {
-        *reason = OC_DROP_FLOORED;
+    if (!is_usable(s, e, reason)) {
         return false;
     }
     if (r->evicting) {
         *reason = OC_DROP_EVICTED;
-        *v = oc_reclaim_judge(s, r->victim->kept ? OC_EVICT_KEPT : OC_EVICT_YOUNG, e,
-                              rec->total_len);
+        *v = oc_reclaim_judge(s, oc_reclaim_queue_of(r->victim), e, rec->total_len);
         return v->keep;
     }
     return true;
+}
+
+static int take_record(void *arg, uint64_t offset, const struct oc_record *rec) {
+    struct oc_record *listed = arg;
+
+    (void)offset;
+    if (rec->total_len != listed->total_len || rec->version != listed->version) {
+        return 0;
+    }
+    *listed = *rec;
+    return OC_WALK_STOP;
+}
+
+/* Completes a record that came from the footer. False: it cannot be read. */
+static bool fetch(struct oc_objects *s, uint64_t offset, struct oc_record *rec) {
+    struct oc_reclaim *r = &s->reclaim;
+    struct oc_walk walk = {.arg = rec, .record = take_record};
+
+    if (r->source == OC_FROM_SCAN) {
+        return true;
+    }
+    r->slice_bytes += rec->total_len;
+    return oc_segment_walk(&s->log, r->handle, offset, offset + rec->total_len, true, r->buffer,
+                           &walk) == OC_WALK_STOP;
 }
 
 static int handle_value(struct oc_objects *s, uint64_t offset, const struct oc_record *rec) {
@@ -300,6 +339,13 @@ static int handle_value(struct oc_objects *s, uint64_t offset, const struct oc_r
     if (!judge(s, rec, &e, &v, &reason)) {
         return drop(s, rec->key, &e, reason);
     }
+    struct oc_record whole = *rec;
+    if (!fetch(s, offset, &whole)) {
+        return 0; /* as if a scan had skipped it: the next walk or the sweep finds the entry */
+    }
+    if ((e.flags & OC_ENTRY_FILE) == 0 && oc_reclaim_may_drop(s, &e) && !oc_rec_value_ok(&whole)) {
+        return drop(s, rec->key, &e, OC_DROP_UNREADABLE);
+    }
     int rc = make_room(s, stream, rec, &opened);
     if (rc != 0 && !r->lost && r->evicting && rec->kind == OC_REC_PUT &&
         oc_reclaim_may_drop(s, &e)) {
@@ -313,7 +359,7 @@ static int handle_value(struct oc_objects *s, uint64_t offset, const struct oc_r
         r->dead = true;
         return 0;
     }
-    return move(s, stream, rec, offset, r->evicting ? &v : NULL);
+    return move(s, stream, &whole, offset, r->evicting ? &v : NULL);
 }
 
 static int handle_tombstone(struct oc_objects *s, uint64_t offset, const struct oc_record *rec) {
@@ -332,29 +378,95 @@ static int handle_tombstone(struct oc_objects *s, uint64_t offset, const struct 
     return rc;
 }
 
-static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) {
-    struct oc_objects *s = arg;
+static int empty_record(struct oc_objects *s, uint64_t offset, const struct oc_record *rec) {
     struct oc_reclaim *r = &s->reclaim;
-    int rc = 0;
 
     if (r->for_index && oc_reclaim_index_has_room(s)) {
         /* A segment that was written under a higher limit may hold most keys. Compact the rest. */
         r->evicting = r->for_index = false;
     }
-    if (r->walks == 1 && !atomic_load(&r->victim->seen)) {
-        oc_segment_note(r->victim, rec);
-    }
     if (rec->kind == OC_REC_TOMBSTONE) {
-        rc = handle_tombstone(s, offset, rec);
-    } else if (rec->kind != OC_REC_MARK) {
-        rc = handle_value(s, offset, rec);
+        return handle_tombstone(s, offset, rec);
+    }
+    return rec->kind == OC_REC_MARK ? 0 : handle_value(s, offset, rec);
+}
+
+/* ---- keeping the segment whole ---- */
+
+static void forecast_record(struct oc_objects *s, uint64_t offset, const struct oc_record *rec) {
+    struct oc_reclaim *r = &s->reclaim;
+    enum oc_drop_reason reason;
+    struct oc_entry e;
+    bool stays;
+
+    if (rec->kind == OC_REC_TOMBSTONE) {
+        stays = r->other_base < rec->version;
+    } else if (rec->kind == OC_REC_MARK || !is_live(s, rec, offset, &e)) {
+        stays = false;
+    } else if ((e.flags & OC_ENTRY_FILE) != 0) {
+        stays = true;
+    } else if (is_usable(s, &e, &reason) &&
+               oc_reclaim_would_keep(s, oc_reclaim_queue_of(r->victim), &e)) {
+        stays = true;
+        r->forecast.kept_values++;
+    } else {
+        stays = false;
+        r->forecast.dropped_values++;
+    }
+    if (!stays) {
+        r->forecast.freed_bytes += rec->total_len;
+    }
+}
+
+/* A scan has only one question to answer, and most segments answer it early. */
+static bool forecast_is_final(const struct oc_reclaim *r) {
+    return r->pass == OC_PASS_FORECAST && r->source == OC_FROM_SCAN &&
+           oc_evict_empties(&r->forecast);
+}
+
+static void requeue_record(struct oc_objects *s, uint64_t offset, const struct oc_record *rec) {
+    struct oc_entry e;
+
+    if (rec->kind == OC_REC_PUT && is_live(s, rec, offset, &e)) {
+        oc_reclaim_keep_in_place(s, oc_reclaim_queue_of(s->reclaim.victim), rec->key, &e);
+    }
+}
+
+/* ---- walking ---- */
+
+static bool slice_is_full(const struct oc_reclaim *r) {
+    if (r->source == OC_FROM_FOOTER && r->slice_bytes < r->end / FOOTER_READS_MAX) {
+        return false;
+    }
+    return r->slice_bytes >= OC_RECLAIM_SLICE_BYTES;
+}
+
+static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) {
+    struct oc_objects *s = arg;
+    struct oc_reclaim *r = &s->reclaim;
+    int rc = 0;
+
+    if (offset >= r->noted && !atomic_load(&r->victim->seen)) {
+        oc_segment_note(r->victim, rec);
+        r->noted = offset + rec->total_len;
+    }
+    switch (r->pass) {
+    case OC_PASS_FORECAST:
+        forecast_record(s, offset, rec);
+        break;
+    case OC_PASS_REQUEUE:
+        requeue_record(s, offset, rec);
+        break;
+    case OC_PASS_EMPTY:
+        rc = empty_record(s, offset, rec);
+        break;
     }
     if (rc != 0) {
         return rc;
     }
     r->at = offset + rec->total_len;
-    r->slice_bytes += rec->total_len;
-    return r->slice_bytes >= OC_RECLAIM_SLICE_BYTES ? OC_WALK_STOP : 0;
+    r->slice_bytes += r->source == OC_FROM_SCAN ? rec->total_len : oc_rec_head_len(rec);
+    return slice_is_full(r) || forecast_is_final(r) ? OC_WALK_STOP : 0;
 }
 
 static void each_bad(void *arg, uint64_t offset, uint64_t bytes) {
@@ -382,13 +494,33 @@ static int find_end(struct oc_objects *s, struct oc_handle *h) {
         r->end = info.data_end < r->end ? info.data_end : r->end;
         free(bytes);
     }
+    r->forecast.total_bytes = r->end;
     r->begun = true;
     return 0;
 }
 
-int oc_reclaim_walk(struct oc_objects *s) {
+static int walk_slice(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
     struct oc_walk walk = {.arg = s, .record = each_record, .bad = each_bad, .ahead = prefetch};
+    uint64_t from = r->at;
+    int rc;
+
+    if (r->source == OC_FROM_FOOTER) {
+        rc = oc_segment_list(&s->log, r->handle, from, r->end, &walk);
+        if (rc != OC_E_NOT_FOUND) {
+            return rc;
+        }
+        r->source = OC_FROM_SCAN;
+    }
+    rc = oc_segment_walk(&s->log, r->handle, r->at, r->end, true, r->buffer, &walk);
+    if (r->pass == OC_PASS_EMPTY) { /* clients still read a segment that stays */
+        s->log.disk->drop_cache(r->handle->file, from, (rc == 0 ? r->end : r->at) - from);
+    }
+    return rc;
+}
+
+int oc_reclaim_walk(struct oc_objects *s) {
+    struct oc_reclaim *r = &s->reclaim;
     struct oc_handle *h = NULL;
     int rc = 0;
 
@@ -407,23 +539,18 @@ int oc_reclaim_walk(struct oc_objects *s) {
     if (!r->begun) {
         rc = find_end(s, h);
     }
-    uint64_t from = r->at;
-    r->slice_bytes = 0;
+    r->handle = h;
     r->other_base = oc_reclaim_other_base(s, r->victim);
     if (rc == 0 && r->at < r->end) {
-        rc = oc_segment_walk(&s->log, h, r->at, r->end, true, r->buffer, &walk);
+        rc = walk_slice(s);
     }
-    if (rc == 0) {
-        r->at = r->end;
-    }
-    s->log.disk->drop_cache(h->file, from, r->at - from);
-    oc_handle_put(h);
-    oc_n_add(&r->walked_bytes, r->at - from);
+    oc_handle_put(OC_TAKE(r->handle));
+    oc_n_add(&r->walked_bytes, r->slice_bytes);
     (void)oc_drops_run(s, &r->drops, NULL); /* what stays is found by the next walk */
     if (rc == 0) {
         atomic_store(&r->victim->seen, true);
-        r->walked = true;
     }
+    r->walked = rc == 0 || (rc == OC_WALK_STOP && forecast_is_final(r));
     return rc == OC_WALK_STOP ? 0 : rc;
 }
 

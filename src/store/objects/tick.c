@@ -216,7 +216,7 @@ void oc_objects_tick(struct oc_objects *s) {
         s->expiry_waits = false;
         (void)oc_vclock_persist(&s->log); /* the next time, then */
     }
-    oc_valfile_reap(&s->log, false);
+    (void)oc_valfile_reap(&s->log, false); /* what stays goes later */
     if (checkpoint_due(s, &now) && oc_checkpoint_write(s, tick_urgent, NULL) != 0) {
         s->checkpoint_retry_ns = oc_clock_now(s->cfg.clock).mono_ns + CHECKPOINT_RETRY;
     }

@@ -2,14 +2,14 @@
 store_rig = static_library('store_rig', files('rig.c'),
   include_directories: inc, implicit_include_directories: false, dependencies: [store_dep, cmocka_dep])
 # These have no second thread but at a start, which is what `recovery` tests.
-one_thread = ['evict', 'heal', 'limits', 'list', 'newest_put', 'objects', 'space', 'reclaim', 'reclaim_faults', 'reclaim_moves']
-foreach name : ['evict', 'heal', 'hot', 'limits', 'list', 'newest_put', 'objects', 'recovery', 'space', 'reclaim', 'reclaim_start', 'reclaim_faults', 'reclaim_moves', 'stamps', 'threads', 'tier']
+one_thread = ['evict', 'full', 'heal', 'limits', 'list', 'newest_put', 'objects', 'space', 'reclaim', 'reclaim_faults', 'reclaim_moves']
+foreach name : ['evict', 'full', 'heal', 'hot', 'limits', 'list', 'newest_put', 'objects', 'recovery', 'space', 'reclaim', 'reclaim_start', 'reclaim_faults', 'reclaim_moves', 'stamps', 'threads', 'tier']
   exe = executable('test_store_' + name, files('test_' + name + '.c'),
     link_args: name == 'recovery' ? ['-Wl,--wrap=pthread_create'] : [],
     include_directories: inc, link_with: [store_rig, value_lib], dependencies: [store_dep, cmocka_dep])
   # Gigabytes through the store. They begin first, or they would end alone.
   heavy = name in ['evict', 'reclaim']
   test('store_' + name, exe, suite: ['unit', 'store'] + (name in one_thread ? ['one_thread'] : []) +
-    (heavy or name == 'limits' ? ['slow'] : []),
+    (heavy or name in ['full', 'limits'] ? ['slow'] : []),
     priority: heavy ? 1 : 0, timeout: name == 'limits' ? 600 : 240)
 endforeach

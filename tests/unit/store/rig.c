@@ -60,6 +60,9 @@ int rig_try_open(struct rig *r, struct oc_error *err) {
     if (r->change != NULL) {
         r->change(&r->changed);
     }
+    if (r->changed.sync != r->disk->sync && r->changed.sync_tree == r->disk->sync_tree) {
+        r->changed.sync_tree = NULL; /* it would bypass the test's own sync */
+    }
     r->cfg.disk = &r->changed;
     rc = oc_objects_open(&r->cfg, &r->s, err);
     if (rc == 0) {
