@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "io/host/memory.h"
 #include "io/iov.h"
 
 #define FILE_MODE 0640
@@ -483,18 +484,34 @@ static int posix_sync_dir(void *ctx, const char *path, struct oc_error *err) {
     return 0;
 }
 
+/* syncfs also waits for what other programs wrote to the volume. The kernel counts unwritten bytes
+ * only for the whole machine. What we wrote since the last call is taken for our part of them. */
+static bool others_wrote_much(struct oc_posix_disk *disk) {
+    enum { OWN_BYTES_MAX = 512 << 20, OTHERS_BYTES_MAX = 64 << 20 };
+    uint64_t written = atomic_load(&disk->bytes_written);
+    uint64_t own = written - atomic_exchange(&disk->written_at_sync_tree, written);
+
+    if (own > OWN_BYTES_MAX) {
+        own = OWN_BYTES_MAX;
+    }
+    return (oc_meminfo("Dirty:") + oc_meminfo("Writeback:")) << 10 > own + OTHERS_BYTES_MAX;
+}
+
 static int posix_sync_tree(void *ctx, const char *path, size_t file_count, struct oc_error *err) {
-    /* syncfs also waits for what other programs wrote to the volume. */
     enum { WORTHWHILE_FILES = 8 };
     struct oc_posix_disk *disk = disk_of(ctx);
 
-    if (file_count < WORTHWHILE_FILES || !atomic_load(&disk->syncfs_suffices)) {
+    if (!atomic_load(&disk->syncfs_suffices) || others_wrote_much(disk) ||
+        file_count < WORTHWHILE_FILES) {
         return OC_E_UNIMPLEMENTED;
     }
     count(&disk->syncs, 1);
     /* It reports the errors since this descriptor was opened or last asked, so a new one would not
      * do. */
     if (syncfs(disk->root_fd) != 0) {
+        /* The error may belong to an upload of a later batch, and no syncfs reports it again. The
+         * kernel records it for the file separately, so the file's fsync still does. */
+        atomic_store(&disk->syncfs_suffices, false);
         if (is_unsupported(errno) || errno == EPERM) { /* EPERM: a seccomp filter */
             return OC_E_UNIMPLEMENTED;
         }

@@ -24,7 +24,8 @@ struct oc_posix_disk {
     uint8_t boot_id[16]; /* read once: it cannot change under a running process */
     bool in_memory;      /* tmpfs or ramfs: no read waits for a device */
     uint64_t device;
-    _Atomic bool syncfs_suffices; /* it reaches every file, and reports every error */
+    _Atomic bool syncfs_suffices;          /* it reaches every file, and reports every error */
+    _Atomic uint64_t written_at_sync_tree; /* bytes_written at its last call */
     _Atomic bool nowait_unsupported;
     struct oc_disk_rings *rings; /* NULL: no memory, or built without */
     _Atomic uint64_t open_files;

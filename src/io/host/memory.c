@@ -2,6 +2,8 @@
 #include "io/host/memory.h"
 
 #include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "io/host/cgroup.h"
@@ -36,4 +38,21 @@ uint64_t oc_memory_usable(void) {
     uint64_t limit = oc_memory_limit(OC_CGROUP_MEMBERSHIP, OC_CGROUP_ROOT);
 
     return limit != 0 && (machine == 0 || limit < machine) ? limit : machine;
+}
+
+uint64_t oc_meminfo(const char *key) {
+    FILE *f = fopen("/proc/meminfo", "re");
+    uint64_t value = 0;
+    char line[128];
+
+    if (f == NULL) {
+        return 0;
+    }
+    while (fgets(line, sizeof line, f) != NULL) {
+        if (strncmp(line, key, strlen(key)) == 0) {
+            value = strtoull(line + strlen(key), NULL, 10);
+        }
+    }
+    (void)fclose(f); /* only read */
+    return value;
 }

@@ -10,4 +10,7 @@ uint64_t oc_memory_usable(void); /* bytes; 0 when it is not known */
  * there is none. */
 uint64_t oc_memory_limit(const char *membership, const char *root);
 
+/* A number of /proc/meminfo, in the unit that it is given in; 0 if it is missing. */
+uint64_t oc_meminfo(const char *key);
+
 #endif

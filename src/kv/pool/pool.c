@@ -27,24 +27,6 @@
 /* Each thread populates a multiple of this, which is also one of every huge page size. */
 #define SLICE_BYTES (UINT64_C(1) << 30)
 
-/* A number of /proc/meminfo, in the unit that it is given in; 0 if it is missing. */
-static uint64_t meminfo(const char *key) {
-    FILE *f = fopen("/proc/meminfo", "re");
-    uint64_t value = 0;
-    char line[128];
-
-    if (f == NULL) {
-        return 0;
-    }
-    while (fgets(line, sizeof line, f) != NULL) {
-        if (strncmp(line, key, strlen(key)) == 0) {
-            value = strtoull(line + strlen(key), NULL, 10);
-        }
-    }
-    (void)fclose(f); /* only read */
-    return value;
-}
-
 static int too_large(uint64_t bytes, uint64_t limit, const char *what, const char *advice,
                      struct oc_error *err) {
     const double gib = 1 << 30;
@@ -58,8 +40,8 @@ static int too_large(uint64_t bytes, uint64_t limit, const char *what, const cha
 /* Rounds *bytes up to whole pages where it has to. */
 static int check_size(const struct oc_kv_pool_config *cfg, uint64_t *bytes, struct oc_error *err) {
     if (cfg->huge_pages) {
-        uint64_t page = meminfo("Hugepagesize:") << 10;
-        uint64_t spare = (meminfo("HugePages_Free:") - meminfo("HugePages_Rsvd:")) * page;
+        uint64_t page = oc_meminfo("Hugepagesize:") << 10;
+        uint64_t spare = (oc_meminfo("HugePages_Free:") - oc_meminfo("HugePages_Rsvd:")) * page;
 
         if (page == 0 || *bytes > spare) {
             return too_large(*bytes, spare, "the free huge pages hold",
@@ -68,7 +50,7 @@ static int check_size(const struct oc_kv_pool_config *cfg, uint64_t *bytes, stru
         *bytes = (*bytes + page - 1) / page * page;
         return 0;
     }
-    uint64_t usable = oc_memory_usable(), available = meminfo("MemAvailable:") << 10;
+    uint64_t usable = oc_memory_usable(), available = oc_meminfo("MemAvailable:") << 10;
     if (usable != 0 && *bytes >= usable) {
         return too_large(*bytes, usable, "this machine or cgroup allows", "", err);
     }

@@ -247,7 +247,8 @@ struct oc_seglog_config {
     const struct oc_disk *disk;
     const struct oc_clock *clock;
     uint64_t seed;
-    bool ack_after_sync; /* what is not yet durable was not acknowledged either (-sync always) */
+    bool ack_after_sync;  /* what is not yet durable was not acknowledged either (-sync always) */
+    bool may_sync_volume; /* a sync may wait for the writes of other programs (-sync none) */
     uint64_t segment_bytes;
     uint64_t segment_key_cost; /* a segment is also full at this sum of oc_key_cost; 0: never */
     uint64_t max_disk_bytes;

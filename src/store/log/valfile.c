@@ -391,7 +391,7 @@ static bool may_sync_together(const struct oc_seglog *log, const struct oc_idvec
             return false;
         }
     }
-    return ids->count > 0 && log->disk->sync_tree != NULL;
+    return ids->count > 0 && log->cfg.may_sync_volume && log->disk->sync_tree != NULL;
 }
 
 size_t oc_valfile_pending(struct oc_seglog *log, uint64_t *ret_bytes) {

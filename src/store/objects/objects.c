@@ -130,6 +130,7 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
                                        .clock = cfg->clock,
                                        .seed = cfg->seed,
                                        .ack_after_sync = cfg->sync == OC_SYNC_ALWAYS,
+                                       .may_sync_volume = cfg->sync == OC_SYNC_NONE,
                                        .segment_bytes = cfg->segment_bytes,
                                        .segment_key_cost = cfg->index_bytes / INDEX_SEGMENTS,
                                        .max_disk_bytes = cfg->max_disk_bytes,

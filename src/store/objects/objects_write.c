@@ -110,8 +110,7 @@ static int check_write(const struct oc_write *w) {
 
 /* What can be done before the stream is taken. Returns how many writes go to the log. */
 static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
-    bool index_full =
-        s->cfg.index_bytes != 0 && oc_n_get(&s->log.live.key_cost) >= s->cfg.index_bytes;
+    bool index_full = oc_reclaim_index_full(s);
     size_t count = 0;
 
     memset(b->flight.filter, 0, sizeof b->flight.filter);

@@ -282,7 +282,7 @@ static void begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, b
 /* A requeued segment keeps its base, and with it every later tombstone (I25). */
 static bool may_requeue(struct oc_objects *s, const struct choice *c,
                         const struct oc_segment *seg) {
-    uint64_t part = s->reclaim.write_waits ? TOMBSTONE_PART : REQUEUE_TOMBSTONE_PART;
+    uint64_t part = s->reclaim.wait.what != OC_WAIT_NONE ? TOMBSTONE_PART : REQUEUE_TOMBSTONE_PART;
 
     if (seg == c->barrier) {
         return false;
@@ -391,7 +391,7 @@ static bool reap_files(struct oc_objects *s, struct choice *c, bool *ret_progres
 
     *ret_progress = oc_valfile_reap(log, true);
     if (*ret_progress) {
-        oc_reclaim_note_freed(s);
+        s->reclaim.wait.freed_bytes += coming;
     }
     c->later = c->later || others;
     return *ret_progress || others;
@@ -414,15 +414,26 @@ static bool free_more(struct oc_objects *s, const struct choice *c) {
     return evict(s, c) || (!s->reclaim.raced && make_ready(s, c));
 }
 
-/* Dropped files give their space back only after a sync, so a batch of them shares one. */
-static bool choose_when_short(struct oc_objects *s, struct choice *c) {
-    bool batch_full = oc_n_get(&s->log.doomed_bytes) >= oc_reclaim_batch_bytes(s);
+/* Dropped files give their space back only after a sync, so a batch of them shares one. While they
+ * cover the shortage, nothing is evicted, and they may take half a batch of the headroom. */
+static bool choose_when_short(struct oc_objects *s, struct choice *c, bool refused) {
+    uint64_t doomed = oc_n_get(&s->log.doomed_bytes), batch = oc_reclaim_batch_bytes(s);
+    uint64_t shortage = oc_reclaim_disk_shortage(s);
+    bool covered = doomed >= shortage && !oc_reclaim_index_short(s);
+    bool due = doomed >= batch || (refused && s->reclaim.wait.what == OC_WAIT_DISK);
     bool progress = false;
 
-    if (batch_full && reap_files(s, c, &progress)) {
+    if (covered && !due && shortage < batch / 2) {
+        c->later = true;
+        return false;
+    }
+    if (!covered && !due) {
+        return free_more(s, c) || (reap_files(s, c, &progress) && progress);
+    }
+    if (reap_files(s, c, &progress)) {
         return progress;
     }
-    return free_more(s, c) || (!batch_full && reap_files(s, c, &progress) && progress);
+    return free_more(s, c);
 }
 
 /* Where the records end that the footer lists, or else the synced file; 0: unknown. */
@@ -493,7 +504,7 @@ static bool choose(struct oc_objects *s) {
     bool wanted = atomic_exchange(&r->wanted, false);
     uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
 
-    r->write_waits = r->write_waits || wanted;
+    oc_reclaim_update_wait(s, wanted);
     if (wanted || oc_reclaim_short(s)) {
         if (appended == 0) {
             /* The last segment of the previous process can go only once the log has left it. */
@@ -511,11 +522,10 @@ static bool choose(struct oc_objects *s) {
     }
     if (!wanted && !oc_reclaim_short(s)) {
         atomic_store(&r->stuck_at, UINT64_MAX);
-        oc_reclaim_note_freed(s);
         return choose_background(s, &c);
     }
     r->raced = false;
-    bool progress = begin_barrier(s, &c) || choose_when_short(s, &c);
+    bool progress = begin_barrier(s, &c) || choose_when_short(s, &c, wanted);
     bool coming = oc_n_get(&s->log.doomed_bytes) > 0 || c.later || r->raced;
     atomic_store(&r->stuck_at, progress || coming ? UINT64_MAX : appended);
     return progress;
@@ -594,7 +604,7 @@ static int finish(struct oc_objects *s) {
     uint64_t charged = seg->charged;
     oc_segments_remove(&s->log, seg);
     oc_space_give(&s->log.space, charged);
-    oc_reclaim_note_freed(s);
+    r->wait.freed_bytes += charged;
     return 0;
 }
 
@@ -622,8 +632,8 @@ static int advance(struct oc_objects *s) {
         return finish(s);
     }
     int rc = oc_reclaim_walk(s);
-    if (r->write_waits) {
-        r->waited_bytes += r->slice_bytes;
+    if (r->pass == OC_PASS_REQUEUE) {
+        r->wait.passed_bytes += r->slice_bytes;
     }
     if (r->walked && r->pass == OC_PASS_FORECAST) {
         follow_forecast(s);

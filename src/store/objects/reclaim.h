@@ -50,6 +50,16 @@ enum oc_victim_pass {
 };
 enum oc_victim_source { OC_FROM_FOOTER, OC_FROM_SCAN };
 
+enum oc_wait_for { OC_WAIT_NONE, OC_WAIT_DISK, OC_WAIT_INDEX };
+
+/* What reclaim has done since a write was refused. */
+struct oc_write_wait {
+    enum oc_wait_for what;
+    uint64_t passed_bytes; /* of requeued segments, as far as they had to be read */
+    uint64_t copied_bytes, freed_bytes;
+    uint64_t dropped_before; /* the number of dropped keys when the wait began */
+};
+
 struct oc_reclaim {
     pthread_mutex_t mu;
     /* -- under mu -- */
@@ -89,10 +99,9 @@ struct oc_reclaim {
     uint64_t queue_end;        /* the place of values that are kept now */
     struct oc_list kept_files; /* reclaim_files.c */
     uint64_t keep_debt;        /* reclaim_policy.c */
-    bool write_waits;          /* one was refused since space last came back */
-    uint64_t waited_bytes;     /* read since then */
-    uint64_t recent_from;      /* with LRU, greater versions count as read */
-    struct oc_recent recent;   /* under the log's append_mu */
+    struct oc_write_wait wait;
+    uint64_t recent_from;    /* with LRU, greater versions count as read */
+    struct oc_recent recent; /* under the log's append_mu */
     /* the budget of the background */
     uint64_t budget_ns;
     int64_t budget_bytes;
@@ -123,6 +132,8 @@ void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published);
 int oc_reclaim_refused(struct oc_objects *s);
 
 /* -- reclaim_room.c; no lock -- */
+uint64_t oc_reclaim_disk_shortage(struct oc_objects *s); /* bytes missing from the headroom */
+bool oc_reclaim_index_full(struct oc_objects *s);        /* puts are refused */
 bool oc_reclaim_disk_short(struct oc_objects *s);
 bool oc_reclaim_index_short(struct oc_objects *s);
 bool oc_reclaim_short(struct oc_objects *s); /* of either */
@@ -172,8 +183,9 @@ void oc_reclaim_set_recency(struct oc_objects *s, struct oc_span key, uint64_t v
 /* For a checkpoint's copy of an entry. A start puts a requeued segment back in its old place, so
  * its values get back the read that they paid. Needs no lock. */
 void oc_reclaim_save_place(struct oc_objects *s, struct oc_entry *e);
-/* Space came back, so no write has waited for what was done so far. */
-void oc_reclaim_note_freed(struct oc_objects *s);
+/* Between victims: ends the wait after a net gain of what was short, and begins one if a write was
+ * `refused`. */
+void oc_reclaim_update_wait(struct oc_objects *s, bool refused);
 /* How many bytes of dropped value files share one sync. Needs no lock. */
 uint64_t oc_reclaim_batch_bytes(struct oc_objects *s);
 static inline enum oc_evict_queue oc_reclaim_queue_of(const struct oc_segment *seg) {

@@ -7,11 +7,14 @@
 
 #define KEPT_PER_EVICTED 3u
 #define RECENT_SHARE     4u /* with LRU, the newest quarter of the data counts as read */
-/* While a write waits, no more than the greater of these is read before space is freed. */
-#define WAITING_READ_BYTES (UINT64_C(32) << 20)
-#define WAITING_SEGMENTS   4u
-#define BATCH_FILES        UINT64_C(32)
-#define BATCH_BYTES_MAX    (UINT64_C(256) << 20)
+/* While a write waits, read values are kept until reclaim has copied this much, or passed over this
+ * much without a copy. Of the bytes and the segments, the greater applies. */
+#define WAITING_COPY_BYTES    (UINT64_C(32) << 20)
+#define WAITING_COPY_SEGMENTS 4u
+#define WAITING_PASS_BYTES    (UINT64_C(256) << 20)
+#define WAITING_PASS_SEGMENTS 16u
+#define BATCH_FILES           UINT64_C(32)
+#define BATCH_BYTES_MAX       (UINT64_C(256) << 20)
 
 static uint64_t live_bytes(struct oc_objects *s) {
     return oc_n_get(&s->log.live.total) + oc_n_get(&s->log.live.files);
@@ -66,19 +69,55 @@ void oc_reclaim_look_at_writes(struct oc_objects *s) {
     pthread_mutex_unlock(&s->log.append_mu);
 }
 
-void oc_reclaim_note_freed(struct oc_objects *s) {
-    s->reclaim.write_waits = false;
-    s->reclaim.waited_bytes = 0;
+static uint64_t dropped_keys(struct oc_reclaim *r) {
+    return oc_n_get(&r->evicted) + oc_n_get(&r->expired) + oc_n_get(&r->floored) +
+           oc_n_get(&r->unreadable);
+}
+
+static bool wait_is_over(struct oc_objects *s) {
+    const struct oc_write_wait *w = &s->reclaim.wait;
+    uint64_t least_gain = (uint64_t)((double)s->log.segment_bytes * OC_EVICT_FREED_MIN_SHARE);
+
+    if (w->what == OC_WAIT_NONE) {
+        return true;
+    }
+    if (w->what == OC_WAIT_INDEX) {
+        return !oc_reclaim_index_full(s) || dropped_keys(&s->reclaim) > w->dropped_before;
+    }
+    /* The copies need footers and whole blocks too, which copied_bytes leaves out. */
+    return w->freed_bytes >= w->copied_bytes + w->copied_bytes / 32 + least_gain;
+}
+
+void oc_reclaim_update_wait(struct oc_objects *s, bool refused) {
+    struct oc_reclaim *r = &s->reclaim;
+
+    if (wait_is_over(s) || (!refused && !oc_reclaim_short(s))) {
+        r->wait = (struct oc_write_wait){.dropped_before = dropped_keys(r)};
+    }
+    if (refused && r->wait.what == OC_WAIT_NONE) {
+        r->wait.what = oc_reclaim_index_full(s) ? OC_WAIT_INDEX : OC_WAIT_DISK;
+    }
+}
+
+static bool waited_enough(const struct oc_objects *s, uint64_t factor) {
+    const struct oc_write_wait *w = &s->reclaim.wait;
+    uint64_t copied = w->copied_bytes / factor, passed = w->passed_bytes / factor;
+
+    if (w->what == OC_WAIT_NONE) {
+        return false;
+    }
+    if (copied >= WAITING_COPY_BYTES && copied >= WAITING_COPY_SEGMENTS * s->log.segment_bytes) {
+        return true;
+    }
+    return passed >= WAITING_PASS_BYTES && passed >= WAITING_PASS_SEGMENTS * s->log.segment_bytes;
 }
 
 static bool may_keep(struct oc_objects *s, const struct oc_entry *e) {
     struct oc_reclaim *r = &s->reclaim;
     /* A recent write may exceed the limits, so that older values go first. */
     uint64_t factor = e->version > r->recent_from ? 2 : 1;
-    bool waited_enough = r->waited_bytes >= factor * WAITING_READ_BYTES &&
-                         r->waited_bytes >= factor * WAITING_SEGMENTS * s->log.segment_bytes;
 
-    if (waited_enough && (e->flags & OC_ENTRY_FILE) == 0) {
+    if (waited_enough(s, factor) && (e->flags & OC_ENTRY_FILE) == 0) {
         return false;
     }
     return (e->flags & OC_ENTRY_LOST) == 0 && r->keep_debt < factor * live_bytes(s);

@@ -13,10 +13,19 @@ static uint64_t headroom(struct oc_objects *s, uint64_t cap) {
     return room < cap / 2 ? room : cap / 2;
 }
 
-bool oc_reclaim_disk_short(struct oc_objects *s) {
-    uint64_t cap = oc_n_get(&s->log.space.cap), used = oc_n_get(&s->log.space.used);
+uint64_t oc_reclaim_disk_shortage(struct oc_objects *s) {
+    uint64_t cap = oc_n_get(&s->log.space.cap);
+    uint64_t needed = oc_n_get(&s->log.space.used) + headroom(s, cap);
 
-    return used + headroom(s, cap) > cap;
+    return needed > cap ? needed - cap : 0;
+}
+
+bool oc_reclaim_disk_short(struct oc_objects *s) {
+    return oc_reclaim_disk_shortage(s) > 0;
+}
+
+bool oc_reclaim_index_full(struct oc_objects *s) {
+    return s->cfg.index_bytes != 0 && oc_n_get(&s->log.live.key_cost) >= s->cfg.index_bytes;
 }
 
 bool oc_reclaim_index_short(struct oc_objects *s) {

@@ -180,6 +180,7 @@ static int move(struct oc_objects *s, enum oc_stream stream, const struct oc_rec
         /* What the policy kept goes to the end of the order; what is compacted keeps its place. */
         oc_segment_raise(s->log.moving[stream].seg,
                          r->evicting ? r->queue_end : oc_n_get(&r->victim->newest));
+        r->wait.copied_bytes += rec->total_len;
         oc_n_add(&r->moved_records, 1);
         oc_n_add(&r->moved_bytes, rec->total_len);
         oc_n_add(&r->kept_records, r->evicting);

@@ -1,5 +1,7 @@
 /* What a full store copies, reads and syncs to make room. */
+#include <errno.h>
 #include <stdio.h>
+#include <string.h>
 
 #include "rig.h"
 #include "store/objects/store.h"
@@ -13,6 +15,27 @@
 
 static struct rig rig;
 
+/* Stands for the rest of the machine, so that its writes decide no test. */
+static struct machine {
+    uint64_t dirty_bytes;
+    unsigned syncfs_calls;
+    int syncfs_error; /* reported once */
+} machine;
+
+uint64_t fake_meminfo(const char *key) __asm__("__wrap_oc_meminfo");
+uint64_t fake_meminfo(const char *key) {
+    return strcmp(key, "Dirty:") == 0 ? machine.dirty_bytes >> 10 : 0;
+}
+
+int fake_syncfs(int fd) __asm__("__wrap_syncfs");
+int fake_syncfs(int fd) {
+    (void)fd;
+    machine.syncfs_calls++;
+    errno = machine.syncfs_error;
+    machine.syncfs_error = 0;
+    return errno == 0 ? 0 : -1;
+}
+
 static int skip_sync(struct oc_file *f, struct oc_error *err) {
     (void)f;
     (void)err;
@@ -21,6 +44,7 @@ static int skip_sync(struct oc_file *f, struct oc_error *err) {
 
 static int setup(void **state) {
     (void)state;
+    machine = (struct machine){0};
     rig_init(&rig);
     rig.cfg.reclaim = true;
     rig.cfg.max_disk_bytes = CAP;
@@ -117,15 +141,56 @@ static void test_requeued_values_outlast_a_restart_and_then_age(void **state) {
     assert_int_equal(touch(count / 3, 1), count / 3);
 }
 
-static void test_a_put_does_not_wait_for_a_scan_of_everything(void **state) {
+static void test_a_put_waits_for_a_long_scan_but_not_of_everything(void **state) {
     (void)state;
-    rig.cfg.max_disk_bytes = 2 * CAP;
-    size_t count = fill(CAP + FILL, SCANNED);
+    rig.cfg.policy = OC_EVICT_S3FIFO; /* LRU doubles the allowance for the newest quarter */
+    rig.cfg.max_disk_bytes = 300 * MIB;
+    rig.cfg.segment_bytes = 2 * MIB;
+    size_t count = fill(285 * MIB, SCANNED);
 
-    assert_int_equal(touch(count * 2 / 3, 1), 0);
-    /* The limit of 32 MiB, and two passes over the segment that reaches it and over the next. */
-    assert_in_range(put_range(count, count * 9 / 8, SCANNED), MIB, 37 * MIB);
-    assert_in_range(touch(count * 2 / 3, 1), 0, count * 2 / 3 / 10);
+    assert_int_equal(touch(count, 1) + touch(count, 1), 0);
+    for (size_t i = count; rig_stats(&rig).evicted == 0 && i < 2 * count; i++) {
+        (void)put_range(i, i + 1, SCANNED);
+    }
+    assert_in_range(disk_counts().bytes_read, 512 * MIB, 550 * MIB); /* two passes over 256 MiB */
+    assert_int_equal(touch(count * 250 / 285, 1), 0);
+}
+
+/* The tombstones forbid a requeue, so each read segment is copied and frees nothing. */
+static void test_copies_that_gain_nothing_are_limited(void **state) {
+    static char key[1500];
+
+    (void)state;
+    rig.cfg.max_disk_bytes = 3 * CAP;
+    rig.cfg.segment_bytes = MIB;
+    size_t count = fill(66 * MIB, LISTED);
+    assert_int_equal(touch(count, 1), 0);
+    for (size_t i = 0; i < 11 * MIB / sizeof key; i++) {
+        (void)snprintf(key, sizeof key, "%01499zu", i);
+        assert_int_equal(rig_put(&rig, key, i, 1), 0);
+        assert_int_equal(rig_delete(&rig, key), 0);
+    }
+    for (size_t i = count; rig_stats(&rig).evicted == 0 && i < 2 * count; i++) {
+        (void)put_range(i, i + 1, LISTED);
+    }
+    assert_in_range(rig_stats(&rig).kept_bytes, 16 * MIB, 33 * MIB);
+}
+
+static void test_nothing_is_evicted_while_dropped_files_cover_the_shortage(void **state) {
+    enum { PUTS = 40 };
+
+    (void)state;
+    rig_open(&rig);
+    for (size_t i = 0; !oc_reclaim_disk_short(rig.s); i++) {
+        assert_int_equal(rig_put(&rig, key_of(i), i, FILE_LEN), 0);
+    }
+    assert_int_equal(rig_delete(&rig, key_of(0)), 0);
+    for (size_t i = 1; i <= PUTS; i++) {
+        while (oc_objects_reclaim(rig.s)) {
+        }
+        assert_int_equal(rig_put(&rig, key_of(i), i, FILE_LEN), 0);
+    }
+    assert_int_equal(rig_stats(&rig).evicted, 0);
 }
 
 static void test_eviction_reads_only_what_it_keeps(void **state) {
@@ -182,17 +247,58 @@ static void test_a_segment_that_holds_back_tombstones_is_copied(void **state) {
     assert_int_not_equal(after.segment, before.segment);
 }
 
+static void open_with_syncfs(void) {
+    rig.sync = NULL;
+    rig_open(&rig);
+    if (rig.disk->sync_tree(rig.disk->ctx, "val", SIZE_MAX, NULL) == OC_E_UNIMPLEMENTED) {
+        skip(); /* it needs ext4 or XFS, and Linux 5.17 */
+    }
+    machine.syncfs_calls = 0;
+}
+
+static int sync_eight_files(void) {
+    (void)put_range(0, 8, FILE_LEN);
+    return oc_seglog_sync(&rig.s->log, NULL);
+}
+
+static void test_syncfs_is_not_trusted_after_a_failure(void **state) {
+    (void)state;
+    open_with_syncfs();
+    machine.syncfs_error = EIO;
+    assert_int_not_equal(sync_eight_files(), 0);
+    assert_int_equal(oc_seglog_sync(&rig.s->log, NULL), 0);
+    uint64_t before = disk_counts().syncs;
+    assert_int_equal(sync_eight_files(), 0);
+    assert_int_equal(machine.syncfs_calls, 1);
+    assert_true(disk_counts().syncs - before >= 16);
+}
+
+static void test_syncfs_is_avoided_while_others_write(void **state) {
+    (void)state;
+    open_with_syncfs();
+    machine.dirty_bytes = 100 * MIB;
+    assert_int_equal(sync_eight_files(), 0);
+    assert_int_equal(machine.syncfs_calls, 0);
+    machine.dirty_bytes = 65 * MIB; /* 2 MiB of them are ours */
+    assert_int_equal(sync_eight_files(), 0);
+    assert_int_equal(machine.syncfs_calls, 1);
+}
+
+static void test_syncfs_is_avoided_with_a_sync_interval(void **state) {
+    (void)state;
+    rig.cfg.sync = OC_SYNC_INTERVAL;
+    open_with_syncfs();
+    assert_int_equal(sync_eight_files(), 0);
+    assert_int_equal(machine.syncfs_calls, 0);
+}
+
 static void test_large_puts_share_their_syncs(void **state) {
     enum { FULL = 500, PUTS = 160 };
     uint64_t before = 0;
 
     (void)state;
-    rig.sync = NULL;
     rig.cfg.max_disk_bytes = 128 * MIB;
-    rig_open(&rig);
-    if (rig.disk->sync_tree(rig.disk->ctx, "val", PUTS, NULL) == OC_E_UNIMPLEMENTED) {
-        skip(); /* it needs ext4 or XFS, and Linux 5.17 */
-    }
+    open_with_syncfs();
     for (size_t i = 0; i < FULL + PUTS; i++) {
         before = i == FULL ? disk_counts().syncs : before;
         assert_int_equal(rig_put(&rig, key_of(i), i, FILE_LEN), 0); /* the room is there */
@@ -209,7 +315,12 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_run_of_read_values_stays_without_copies),
         WITH(test_requeued_values_outlast_a_restart_and_then_age),
-        WITH(test_a_put_does_not_wait_for_a_scan_of_everything),
+        WITH(test_a_put_waits_for_a_long_scan_but_not_of_everything),
+        WITH(test_copies_that_gain_nothing_are_limited),
+        WITH(test_nothing_is_evicted_while_dropped_files_cover_the_shortage),
+        WITH(test_syncfs_is_not_trusted_after_a_failure),
+        WITH(test_syncfs_is_avoided_while_others_write),
+        WITH(test_syncfs_is_avoided_with_a_sync_interval),
         WITH(test_eviction_reads_only_what_it_keeps),
         WITH(test_a_damaged_record_that_the_footer_lists_is_dropped),
         WITH(test_a_segment_that_holds_back_tombstones_is_copied),
