@@ -190,7 +190,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     oc_kv_source_init(&m->source, t, m->cfg.transfer_budget_bytes);
     oc_kv_stage_init(&m->stage, &m->source);
     oc_kv_fetcher_init(&m->fetcher, t);
-    oc_kv_gaps_start(&m->gaps, &m->fetcher, &m->cache.requests);
+    oc_kv_gaps_start(&m->gaps, &m->fetcher, &m->cache.requests, &m->cache.ssd.index);
     m->services = (struct oc_kv_services){.catalog = t->catalog,
                                           .source = &m->source,
                                           .fetcher = &m->fetcher,

@@ -152,14 +152,16 @@ static void on_gap(void *arg, const struct oc_kv_store_event *e) {
 }
 
 void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher,
-                      struct oc_kv_requests *requests) {
+                      struct oc_kv_requests *requests, struct oc_kv_ssd_index *ssd) {
     *g = (struct oc_kv_gaps){.fetcher = fetcher, .requests = requests};
     oc_list_init(&g->open);
+    oc_kv_parent_search_start(&g->recovered, fetcher, ssd);
     oc_kv_store_listen(fetcher->transfer->store, OC_KV_ON_GAP, &g->listener, on_gap, g);
 }
 
 void oc_kv_gaps_stop(struct oc_kv_gaps *g) {
     oc_kv_listener_stop(&g->listener);
+    oc_kv_parent_search_stop(&g->recovered);
     oc_list_each_safe (it, tmp, &g->open) {
         gap_free(OC_CONTAINER(it, struct gap, link));
     }

@@ -4,6 +4,7 @@
 #define OC_KV_POOLING_GAPS_H
 
 #include "core/kv/request/requests.h"
+#include "kv/pooling/parents.h"
 #include "kv/transfer/fetch.h"
 
 struct oc_kv_gaps {
@@ -11,10 +12,11 @@ struct oc_kv_gaps {
     struct oc_kv_requests *requests; /* whose saves wait for the answers */
     struct oc_kv_listener listener;
     struct oc_list open;
+    struct oc_kv_parent_search recovered;
 };
 
 void oc_kv_gaps_start(struct oc_kv_gaps *g, struct oc_kv_fetcher *fetcher,
-                      struct oc_kv_requests *requests);
+                      struct oc_kv_requests *requests, struct oc_kv_ssd_index *ssd);
 void oc_kv_gaps_stop(struct oc_kv_gaps *g); /* before the fetcher and the catalog */
 
 #endif

@@ -261,6 +261,26 @@ def test_a_newer_format_is_refused_and_kept(kv, disk):
 # ---- peers ----
 
 
+def test_a_chain_whose_beginning_is_on_an_absent_peer_outlasts_a_restart(kv, tmp_path):
+    etcd = kv.etcd()
+    a, b = (kv.member(etcd, n, "a", *PATIENT, *ssd(tmp_path / n)) for n in "ab")
+    keys, data = hashes(8), payload(8 * BLOCK)
+    for manager in a, b:
+        assert model(manager).save(keys[:4], data[: 4 * BLOCK]) == 4
+        wait_idle(manager)
+    assert b.stop() == 0
+    assert a.stop() == 0
+    beginning = list((tmp_path / "a").glob("orbitkv-*"))
+    assert model(a.start()).save(keys, data) == 8
+    wait_idle(a)
+    assert a.stop() == 0
+    for path in beginning:  # As after the eviction of a duplicate.
+        path.unlink()
+    wait_members(a.start(), b.start())
+    a.sync()
+    assert restored(model(b), keys) == data
+
+
 def test_a_peer_reads_blocks_that_are_only_on_ssd_also_after_a_restart(kv, disk):
     etcd = kv.etcd()
     b = kv.member(etcd, "b", ["b"], *PATIENT)

@@ -445,6 +445,24 @@ static void save_new_chunk(struct sim_manager *m, unsigned chain, size_t first, 
     }
 }
 
+/* Only the catalog can tell a lost parent from one on a peer, so the failed source returns. */
+static void await_search_for_parents(const struct sim_manager *m) {
+    for (struct sim_host *host = sim_world.hosts; host < sim_world.hosts + HOLDERS; host++) {
+        sim_host_enter(host);
+        host->group = 0;
+        if (sim.managers[host->index] == NULL) {
+            sim_manager_start(host);
+        } else if (host->paused_until_ns > sim_world.now_ns) {
+            host->paused_until_ns = 0;
+            sim_manager_exit(sim.managers[host->index], 0, false);
+        }
+        sim_host_leave();
+    }
+    while (m->kv.gaps.recovered.parents.len > 0) {
+        sim_world_run(1000);
+    }
+}
+
 /* Four prompts at a time are saved in chunks, and earlier ones are read again. */
 static void overfill(void) {
     struct sim_manager *m = sim.managers[sim.count - 1];
@@ -489,6 +507,7 @@ static void overfill(void) {
                                               .length = 256 * KIB / block_bytes(chain),
                                               .deadline_ms = 200});
     }
+    await_search_for_parents(sim.managers[sim.count - 1]);
     sim_world_run(1000);
     check_chains(sim.managers[sim.count - 1], first, next_chain);
 }

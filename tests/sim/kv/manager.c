@@ -207,7 +207,8 @@ static void join_cluster(struct sim_manager *m) {
     oc_kv_source_init(&m->kv.source, t, sim.transfer_budget_bytes);
     OC_CHECK(oc_spread_init(&m->kv.source.spread, sim.fanout) == 0);
     oc_kv_fetcher_init(&m->kv.fetcher, t);
-    oc_kv_gaps_start(&m->kv.gaps, &m->kv.fetcher, &m->kv.cache.requests);
+    oc_kv_gaps_start(&m->kv.gaps, &m->kv.fetcher, &m->kv.cache.requests, &m->kv.cache.ssd.index);
+    m->kv.gaps.recovered.pause_ms = 1000;
     m->kv.services = (struct oc_kv_services){.catalog = t->catalog,
                                              .source = &m->kv.source,
                                              .fetcher = &m->kv.fetcher,

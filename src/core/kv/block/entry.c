@@ -240,7 +240,6 @@ void oc_kv_entry_mark_recovered(struct oc_kv_entry *e) {
         e->ns->store->ssd.tree.lost_bytes -= oc_kv_entry_bytes(e);
         e->node.lost = false;
     }
-    oc_kv_reach_give_up(e->ns->store, e->node.parent); /* files name only parents that were here */
     oc_kv_entry_touch(e->ns->store, e);
 }
 

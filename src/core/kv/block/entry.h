@@ -64,7 +64,7 @@ void oc_kv_entry_place(struct oc_kv_entry *e, struct oc_kv_entry_group *g, uint3
 void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b);
 /* Whether its write is no use of it, as for a moved-in block or a superseded block. */
 bool oc_kv_block_keeps_age(const struct oc_kv_block *b);
-/* A placed entry was found in a file. Its parent may follow, and is on no peer if it does not. */
+/* A placed entry was found in a file. Its parent may follow, or be on another host. */
 void oc_kv_entry_mark_recovered(struct oc_kv_entry *e);
 /* Ends the recovery with a record for each entry. */
 void oc_kv_store_announce_entries(struct oc_kv_store *s);

@@ -7,8 +7,9 @@
 #define SEGMENTS_MIN      64u
 #define SEGMENT_BYTES_MAX (UINT64_C(256) << 20)
 /* One step of a sweep passes so many entries, of which a dropped one counts this many times. */
-#define SWEEP_ENTRIES 16384u
-#define REMOVAL_COST  8u
+#define SWEEP_ENTRIES            16384u
+#define REMOVAL_COST             8u
+#define ABSENT_PARENTS_BYTES_MAX (64u << 20) /* about a million */
 
 void oc_kv_ssd_notify(const struct oc_kv_ssd_index *x) {
     if (x->on_work != NULL) {
@@ -148,6 +149,7 @@ bool oc_kv_ssd_sweep(struct oc_kv_ssd_index *x) {
 
 void oc_kv_ssd_index_init(struct oc_kv_ssd_index *x, struct oc_kv_store *store) {
     *x = (struct oc_kv_ssd_index){.policy = OC_KV_WRITE_NONE, .store = store};
+    oc_buf_init(&x->absent_parents, ABSENT_PARENTS_BYTES_MAX);
     oc_list_init(&x->segments);
     oc_list_init(&x->queue);
     oc_list_init(&x->volumes);
@@ -180,4 +182,5 @@ void oc_kv_volume_done(struct oc_kv_ssd_index *x, struct oc_kv_volume *v) {
         }
     }
     oc_list_remove(&v->link);
+    oc_buf_done(&x->absent_parents); /* after a start that failed */
 }

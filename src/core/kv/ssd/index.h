@@ -5,6 +5,7 @@
 #ifndef OC_CORE_KV_SSD_INDEX_H
 #define OC_CORE_KV_SSD_INDEX_H
 
+#include "base/mem.h"
 #include "core/kv/block/store.h"
 
 #define OC_KV_BATCH_BLOCKS 256u
@@ -51,6 +52,13 @@ static inline struct oc_kv_segment *oc_kv_entry_segment(const struct oc_kv_entry
     return OC_CONTAINER(e->group, struct oc_kv_segment, group);
 }
 
+/* A block that a recovered one continues, and that the recovery had not met by then. */
+struct oc_kv_absent_parent {
+    struct oc_kv_digest ns;
+    uint8_t misses; /* in the catalog */
+    uint8_t hash_len, hash[];
+};
+
 struct oc_kv_ssd_index {
     enum oc_kv_write_policy policy;
     struct oc_kv_store *store;
@@ -58,6 +66,8 @@ struct oc_kv_ssd_index {
     bool sweep_due; /* entries may be of dropped namespaces */
     struct oc_kv_scan sweep;
     struct oc_list volumes, segments;
+    /* One after another. The end of the recovery frees them, unless somebody has taken them. */
+    struct oc_buf absent_parents;
     /* Sealed blocks that wait to be written, oldest first. They can be evicted meanwhile. */
     struct oc_list queue;
     uint64_t queued;

@@ -4,14 +4,30 @@
 
 #include "core/kv/ssd/format.h"
 
+static void note_absent_parent(struct oc_kv_ssd_index *x, const struct oc_kv_namespace *ns,
+                               struct oc_span hash) {
+    const struct oc_kv_absent_parent parent = {.ns = ns->digest, .hash_len = (uint8_t)hash.len};
+    size_t len = x->absent_parents.len;
+
+    if (oc_buf_append(&x->absent_parents, &parent, sizeof parent) != 0 ||
+        oc_buf_append(&x->absent_parents, hash.p, hash.len) != 0) {
+        x->absent_parents.len = len; /* the blocks after it leave by their age */
+    }
+}
+
 /* The parent of the block at `position`, or 0. The links are in the order of their blocks. */
-static uint64_t take_parent(struct oc_kv_frame *links, const struct oc_kv_namespace *ns,
-                            size_t position) {
+static uint64_t take_parent(struct oc_kv_ssd_index *x, struct oc_kv_frame *links,
+                            const struct oc_kv_namespace *ns, size_t position) {
     if (links->keys.count == 0 || oc_load64(links->checksums) != position) {
         return 0;
     }
     links->checksums += sizeof(uint64_t);
-    return oc_kv_code(ns, oc_kv_keys_next(&links->keys));
+    struct oc_span hash = oc_kv_keys_next(&links->keys);
+    uint64_t code = oc_kv_code(ns, hash);
+    if (oc_kv_entry_find_code(x->store, code) == NULL) {
+        note_absent_parent(x, ns, hash);
+    }
+    return code;
 }
 
 static void recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g, struct oc_kv_frame *f,
@@ -27,7 +43,7 @@ static void recover_frame(struct oc_kv_ssd_index *x, struct oc_kv_segment *g, st
     for (size_t i = 0; f->keys.count > 0 && f->offset + (i + 1) * bytes <= g->data_bytes; i++) {
         struct oc_span hash = oc_kv_keys_next(&f->keys);
         struct oc_kv_entry *e = oc_kv_entry_find(x->store, ns, hash);
-        uint64_t parent = take_parent(links, ns, i);
+        uint64_t parent = take_parent(x, links, ns, i);
 
         if (e != NULL) {
             parent = parent != 0 ? parent : e->node.parent;
@@ -115,4 +131,5 @@ void oc_kv_ssd_announce(struct oc_kv_ssd_index *x) {
         interleave_volumes(x);
     }
     oc_kv_store_announce_entries(x->store);
+    oc_buf_done(&x->absent_parents);
 }
