@@ -246,6 +246,8 @@ static void on_message(struct oc_client_call *call, struct oc_span message) {
     struct oc_etcd_reply reply = oc_etcd_decode(slot->method, message, &arena);
     if (reply.code != 0) {
         oc_client_call_cancel(OC_TAKE(slot->call));
+    } else if (slot->method == OC_ETCD_KEEP_ALIVE) {
+        oc_client_call_half_close(OC_TAKE(slot->call));
     } else if (slot->method != OC_ETCD_WATCH) {
         slot->call = NULL;
     }
@@ -379,7 +381,8 @@ static int start_call(struct oc_etcd *e, struct call_slot *slot) {
         return rv;
     }
     (void)oc_client_call_send_copy(slot->call, oc_buf_span(&slot->message)); /* the only message */
-    if (!watch) {
+    /* etcd's proxy cancels a stream that is half-closed before its reply. */
+    if (!watch && slot->method != OC_ETCD_KEEP_ALIVE) {
         oc_client_call_half_close(slot->call);
     }
     return 0;

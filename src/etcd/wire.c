@@ -188,6 +188,9 @@ static bool decode_watch(const Etcd__WatchResponse *watch, struct oc_arena *aren
         reply->cause = to_span(watch->cancel_reason);
         return true;
     }
+    if (watch->n_events == 0 && watch->header != NULL && watch->header->cluster_id == 0) {
+        return true; /* etcd's proxy confirms a Watch itself if it has an equal one open */
+    }
     struct oc_etcd_kv *kvs = oc_arena_alloc(arena, (watch->n_events + 1) * sizeof *kvs);
     if (kvs == NULL || !read_header(watch->header, reply)) {
         return false;

@@ -45,7 +45,7 @@ struct oc_etcd_reply {
      * OC_E_RANGE: the revision is compacted or in the future. An error ends a Watch. */
     int code;
     struct oc_span cause;
-    uint64_t cluster_id; /* never 0 */
+    uint64_t cluster_id; /* 0 only from a Watch, without events */
     int64_t revision;
     int64_t ttl_s;                /* GRANT and KEEP_ALIVE; 0 or less: the lease has expired */
     bool succeeded;               /* TXN: the guards held */

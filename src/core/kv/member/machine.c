@@ -705,7 +705,8 @@ static void on_event(const struct step *s, enum oc_kv_membership_event event,
             s->now_ns >= m->deadline_ns) {
             view_interrupted(s, OC_E_DEADLINE);
         }
-    } else if (bound_to_cluster && reply->code == 0 && reply->cluster_id != m->cluster_id) {
+    } else if (bound_to_cluster && reply->code == 0 && reply->cluster_id != 0 &&
+               reply->cluster_id != m->cluster_id) {
         fence(s, OC_KV_FENCE_ETCD_REPLACED);
     } else if (event == OC_KV_MEMBERSHIP_WATCH) {
         on_watch(s, reply);
