@@ -1,7 +1,8 @@
 /* Only the current endpoint has a channel. Failing over frees it, which also discards a connection
  * to a stalled server and makes the next attempt resolve the host name again.
  *
- * With a user, each channel logs in before its first call. etcd lets tokens expire, so a call that
+ * With a user, the client logs in before its first call. A login costs etcd a password hash, so the
+ * token is kept for later channels; all members accept it. etcd lets tokens expire, so a call that
  * is refused with an earlier token logs in again and is sent once more. */
 #include "etcd/client.h"
 
@@ -24,6 +25,14 @@
 /* For the same reason we stay with a member that refuses so many keep-alives in a row during an
  * election. The caller's pauses make that about a second, which the shortest lease can spare. */
 #define LEADERLESS_MAX 5u
+/* After its restart, etcd hashes the passwords of all managers side by side, and goes on with
+ * abandoned logins. Connection attempts and pings find a dead member before this deadline. */
+#define LOGIN_TIMEOUT_MS 600000u
+/* It is slow to answer pings meanwhile. Other calls find a hung member by their own deadlines. */
+#define LOGIN_PING_TIMEOUT_MS 30000u
+/* A restored or replaced etcd does not refuse a token from its future, but waits for that. So a
+ * token is given up after so many calls in a row have timed out. */
+#define TOKEN_TIMEOUTS_MAX 3u
 
 struct call_slot {
     struct oc_client_call *call; /* NULL: free, or waiting */
@@ -43,7 +52,8 @@ struct oc_etcd {
     struct oc_channel *channel; /* to `current`; NULL until a call needs it */
     struct oc_client_call *login;
     struct oc_buf token; /* empty if etcd has authentication turned off */
-    bool has_token;      /* for this channel */
+    bool has_token;
+    unsigned token_timeouts;
     size_t current;
     unsigned leaderless; /* keep-alives in a row that this channel refused for that reason */
     unsigned refs;       /* the owner's, and one for each channel that is not freed yet */
@@ -163,11 +173,13 @@ int oc_etcd_new(const struct oc_etcd_config *cfg, struct oc_etcd **ret, struct o
 }
 
 static int open_channel(struct oc_etcd *e) {
+    uint64_t ping_timeout_ms =
+        e->cfg.access->user != NULL ? LOGIN_PING_TIMEOUT_MS : OC_ETCD_TIMEOUT_MS;
     /* With "hasleader", a member that is cut off from its cluster fails calls and ends Watches. */
     const struct oc_channel_config cfg = {.addr = e->addrs[e->current],
                                           .connect_timeout_ms = OC_ETCD_TIMEOUT_MS,
                                           .keepalive_ms = PING_INTERVAL_MS,
-                                          .keepalive_timeout_ms = OC_ETCD_TIMEOUT_MS,
+                                          .keepalive_timeout_ms = ping_timeout_ms,
                                           .ping_sparingly = true,
                                           .max_message_bytes = MESSAGE_MAX_BYTES,
                                           .tls = e->cfg.access->tls,
@@ -182,7 +194,6 @@ static void close_channel(struct oc_etcd *e) {
     if (e->channel != NULL) {
         e->slots[OC_ETCD_SLOT_REQUEST].orphaned = true;
         e->slots[OC_ETCD_SLOT_WATCH].orphaned = true;
-        e->has_token = false;
         e->leaderless = 0;
         oc_channel_free(OC_TAKE(e->channel), unref, e);
     }
@@ -215,6 +226,20 @@ static struct call_slot *find_slot(struct oc_etcd *e, const struct oc_client_cal
     return NULL;
 }
 
+/* etcd answers UNKNOWN if it notices the deadline before we do. */
+static bool is_timeout(int code) {
+    return code == OC_E_DEADLINE || code == OC_E_UNKNOWN;
+}
+
+static void set_deadline(const struct oc_etcd *e, struct call_slot *slot) {
+    uint64_t timeout_ms = OC_ETCD_TIMEOUT_MS;
+
+    if (slot->may_repeat) {
+        timeout_ms -= SECOND_ATTEMPT_MS;
+    }
+    slot->deadline_ns = oc_loop_now(e->cfg.loop).mono_ns + timeout_ms * OC_NS_PER_MS;
+}
+
 static void deliver(struct oc_etcd *e, const struct call_slot *slot,
                     const struct oc_etcd_reply *reply) {
     bool endpoint_works =
@@ -242,6 +267,7 @@ static void on_message(struct oc_client_call *call, struct oc_span message) {
     if (slot == NULL) {
         return;
     }
+    e->token_timeouts = 0;
     oc_arena_init(&arena, DECODED_MAX_BYTES);
     struct oc_etcd_reply reply = oc_etcd_decode(slot->method, message, &arena);
     if (reply.code != 0) {
@@ -273,13 +299,16 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         return;
     }
     slot->call = NULL;
-    /* etcd answers UNKNOWN if it notices the deadline before we do. */
-    if ((code == OC_E_DEADLINE || code == OC_E_UNKNOWN) && slot->may_repeat && !slot->orphaned) {
+    if (is_timeout(code) && slot->may_repeat && !slot->orphaned) {
         slot->may_repeat = false;
         slot->deadline_ns = oc_loop_now(e->cfg.loop).mono_ns + SECOND_ATTEMPT_MS * OC_NS_PER_MS;
         if (start_call(e, slot) == 0) {
             return;
         }
+    }
+    if (is_timeout(code) && !oc_client_call_unprocessed(call) &&
+        ++e->token_timeouts >= TOKEN_TIMEOUTS_MAX) {
+        e->has_token = false;
     }
     if (login_may_help(e, slot, code)) {
         e->has_token = false;
@@ -314,7 +343,8 @@ static void on_login_closed(struct oc_client_call *call, int code, struct oc_spa
 
     e->login = NULL;
     /* FAILED_PRECONDITION: authentication is turned off. */
-    e->has_token = e->channel != NULL && (code == 0 || code == OC_E_PRECONDITION);
+    e->has_token = code == 0 || code == OC_E_PRECONDITION;
+    e->token_timeouts = 0;
     for (size_t i = 0; i < OC_ARRAY_LEN(e->slots); i++) {
         waited[i] = e->slots[i].waiting;
     }
@@ -328,6 +358,7 @@ static void on_login_closed(struct oc_client_call *call, int code, struct oc_spa
         slot->waiting = false;
         /* After CANCELLED, the call goes to the next endpoint. */
         if (e->has_token || code == OC_E_CANCELLED) {
+            set_deadline(e, slot);
             reply = (struct oc_etcd_reply){.code = start_call(e, slot)};
         } else if (code == 0 || code == OC_E_NOT_FOUND || code == OC_E_RANGE) {
             reply.code = OC_E_UNAVAILABLE; /* these mean something else to the caller */
@@ -346,8 +377,8 @@ static int start_login(struct oc_etcd *e) {
     oc_buf_init(&message, MESSAGE_MAX_BYTES);
     int rv = oc_etcd_encode_login(e->cfg.access->user, e->cfg.access->password, &message);
     if (rv == 0) {
-        rv = oc_client_call_new(e->channel, OC_ETCD_LOGIN_PATH, &events, e, OC_ETCD_TIMEOUT_MS,
-                                NULL, 0, &e->login);
+        rv = oc_client_call_new(e->channel, OC_ETCD_LOGIN_PATH, &events, e, LOGIN_TIMEOUT_MS, NULL,
+                                0, &e->login);
     }
     if (rv == 0) {
         (void)oc_client_call_send_copy(e->login, oc_buf_span(&message)); /* the only message */
@@ -395,9 +426,7 @@ int oc_etcd_send(struct oc_etcd *e, const struct oc_etcd_request *request) {
     slot->method = request->method;
     slot->logged_in = false;
     slot->may_repeat = request->method == OC_ETCD_KEEP_ALIVE;
-    slot->deadline_ns =
-        oc_loop_now(e->cfg.loop).mono_ns +
-        (OC_ETCD_TIMEOUT_MS - (slot->may_repeat ? SECOND_ATTEMPT_MS : 0)) * OC_NS_PER_MS;
+    set_deadline(e, slot);
     slot->message.len = 0;
     int rv = oc_etcd_encode(request, &slot->message);
     return rv != 0 ? rv : start_call(e, slot);
