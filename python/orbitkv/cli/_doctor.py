@@ -18,6 +18,7 @@ from .._client.cache import Namespace
 from .._client.errors import Error
 from . import _doctor_engines, _identities
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
+from ._status import address_problems
 
 _BLOCK_BYTES = 64 << 10
 _SSD_WAIT_S = 10
@@ -138,6 +139,8 @@ def _check_staging(staging: dict[str, Any]) -> str:
 
 
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
+    if problems := address_problems(cluster):
+        raise Failure("; ".join(problems))
     absent = shards_by_node(cluster).keys() - {member["node_id"] for member in cluster["members"]}
     if absent:
         served = {s for n, own in shards_by_node(cluster).items() if n not in absent for s in own}
@@ -151,6 +154,9 @@ def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
                 f"a change of the placement waits for absent nodes: {names}; start them, or "
                 "replace the change with `orbitkv placement set`"
             )
+    for member in cluster["members"]:
+        if "link_problem" in member and member["node_id"] in shards_by_node(cluster):
+            raise Failure(f"{member['node_id']} at {member['endpoint']} {member['link_problem']}")
     manager.at(manager.address, timeout_s=40).call("POST", "/cache/sync")
 
 

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import argparse
 import json
-from collections import Counter
+from collections import Counter, defaultdict
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from ._manager import Failure, Manager, percent, print_table, printable, shards_by_node, size
 from ._placement import print_hosts
 
+_NAMES_SHOWN = 5
 _GAUGES = {
     "pool_used_bytes": "pool_used_bytes",
     "pool_capacity_bytes": "pool_capacity_bytes",
@@ -37,16 +39,45 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--local", action="store_true", help="do not ask the other members")
 
 
-def _figures(manager: Manager) -> dict[str, Any]:
+def address_problems(cluster: dict[str, Any]) -> list[str]:
+    nodes = defaultdict(list)
+    for member in cluster["members"]:
+        nodes[member["endpoint"]].append(member["node_id"])
+    return [
+        f"{_names(names)} have the same address, {address}; give each an --addr that peers reach"
+        for address, names in sorted(nodes.items())
+        if len(names) > 1
+    ]
+
+
+def _names(nodes: list[str]) -> str:
+    if len(nodes) > _NAMES_SHOWN:
+        return f"{', '.join(sorted(nodes)[:_NAMES_SHOWN])} and {len(nodes) - _NAMES_SHOWN} more"
+    return ", ".join(sorted(nodes))
+
+
+def _link_problems(members: Iterable[dict[str, Any]]) -> list[str]:
+    reporters = defaultdict(list)
+    for member in members:
+        for problem in member.get("link_problems", []):
+            reporters[problem].append(member["node_id"])
+    return [f"{text} (seen from {_names(nodes)})" for text, nodes in sorted(reporters.items())]
+
+
+def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
     metrics = manager.metrics()
     misses = metrics.by_label("remote_misses_total")
     misses |= {f"ssd_{reason}": n for reason, n in metrics.by_label("ssd_misses_total").items()}
     for reason, count in metrics.by_label("shared_misses_total").items():
         misses[f"shared_{reason}"] = count
-    status = manager.status()
     predicts = metrics.total("prediction_queried_blocks") > 0
     return {
         "problem": status["problem"],
+        "link_problems": [
+            f"{peer['node_id']} at {peer['endpoint']} {peer['link_problem']}"
+            for peer in (status["cluster"] or {}).get("members", [])
+            if "link_problem" in peer
+        ],
         "shared_tier": status.get("shared"),
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
@@ -60,7 +91,11 @@ def _figures(manager: Manager) -> dict[str, Any]:
 
 def _peer_figures(manager: Manager, member: dict[str, Any]) -> dict[str, Any]:
     try:
-        return _figures(manager.peer(member))
+        peer = manager.peer(member)
+        status = peer.status()
+        if (status["cluster"] or {}).get("node_id") != member["node_id"]:
+            raise Failure(f"another manager answers at {peer.address}")
+        return _figures(peer, status)
     except Failure as failure:
         return {"error": str(failure)}
 
@@ -75,7 +110,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
             peers[i].update(figures)
     absent = sorted(shards_by_node(cluster).keys() - members.keys())
     own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
-    own.update(_figures(manager))
+    own.update(_figures(manager, status))
     return {
         "version": status["version"],
         "cluster": cluster["name"],
@@ -84,6 +119,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
         "catalog_nodes": shards_by_node(cluster),
         "next_placement": cluster.get("placement", {}).get("next"),
         "absent_catalog_nodes": absent,
+        "sharing_problems": address_problems(cluster) + _link_problems(members.values()),
     }
 
 
@@ -162,6 +198,8 @@ def _print(result: dict[str, Any]) -> None:
         if misses := sum((Counter(m.get(key, {})) for m in members), Counter[str]()):
             print()
             print_table([("MISS REASON", unit), *misses.most_common()])
+    for problem in result["sharing_problems"]:
+        print("\n" + printable(problem))
     for member in members:
         if member.get("problem"):
             print("\n" + printable(f"{member['node_id']} is not ready: {member['problem']}"))
@@ -175,4 +213,5 @@ def run(args: argparse.Namespace) -> int:
         print(json.dumps(result, indent=2))
     else:
         _print(result)
-    return bool(result["absent_catalog_nodes"] or any(m.get("problem") for m in result["members"]))
+    unready = any(member.get("problem") for member in result["members"])
+    return bool(unready or result["absent_catalog_nodes"] or result["sharing_problems"])

@@ -16,8 +16,9 @@ struct oc_kv_host_link {
     bool local;
     /* The incarnation that we talk to. All zero while it is absent, or if it has no shards. */
     struct oc_kv_uuid incarnation;
-    bool lost;        /* its lookups must fail: it is gone, or a call could not start */
-    bool unreachable; /* the last update got no answer */
+    bool lost;           /* its lookups must fail: it is gone, or a call could not start */
+    int failure;         /* of the last update, or 0 */
+    uint64_t failing_ns; /* when the first of the failed updates in a row was sent */
     struct oc_kv_publisher publisher;
     struct oc_kv_call *call; /* the outstanding update */
 };
@@ -103,6 +104,10 @@ static inline struct oc_kv_layout *oc_kv_layout_after(const struct oc_kv_catalog
 
 static inline struct oc_kv_standing *oc_kv_link_standing(const struct oc_kv_host_link *link) {
     return &link->layout->finder.standings.hosts[link->host];
+}
+
+static inline bool oc_kv_link_unreachable(const struct oc_kv_host_link *link) {
+    return link->failure == OC_E_DEADLINE || link->failure == OC_E_UNAVAILABLE;
 }
 
 static inline uint64_t oc_kv_catalog_now(const struct oc_kv_catalog *c) {

@@ -90,7 +90,7 @@ static unsigned available_hosts(const struct oc_kv_layout *l, unsigned s) {
 
     for (size_t i = 0; i < l->hosts.count; i++) {
         if ((l->placement.shards_of[i] & 1u << s) != 0 && !l->finder.standings.hosts[i].absent &&
-            !l->links[i].unreachable) {
+            !oc_kv_link_unreachable(&l->links[i])) {
             count++;
         }
     }

@@ -67,7 +67,7 @@ static void drop_call(struct oc_kv_host_link *link) {
 
 void oc_kv_link_restart(struct oc_kv_host_link *link) {
     drop_call(link);
-    link->unreachable = false;
+    link->failure = 0;
     if (oc_kv_catalog_is_member(link->layout->catalog, &link->incarnation)) {
         oc_kv_publisher_open(&link->publisher);
     } else {
@@ -88,12 +88,29 @@ static void set_heartbeat(struct oc_kv_host_link *link) {
     }
 }
 
+int oc_kv_catalog_failure(const struct oc_kv_catalog *c, const char *node_id) {
+    const struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
+
+    for (const struct oc_kv_host_link *link = l->links; link < l->links + l->hosts.count; link++) {
+        bool is_busy = link->failure == OC_E_EXHAUSTED;
+
+        if (strcmp(link->node_id, node_id) == 0 && !is_busy &&
+            oc_kv_catalog_now(c) - link->failing_ns >= OC_KV_RPC_MS * OC_NS_PER_MS) {
+            return link->failure;
+        }
+    }
+    return 0;
+}
+
 static void update_ended(struct oc_kv_host_link *link, int code, struct oc_kv_ack ack) {
     struct oc_kv_publisher *p = &link->publisher;
     uint64_t now_ns = oc_kv_catalog_now(link->layout->catalog);
     bool was_complete = p->ack.missing == 0;
 
-    link->unreachable = code == OC_E_DEADLINE || code == OC_E_UNAVAILABLE;
+    if (link->failure == 0) {
+        link->failing_ns = p->sent_ns;
+    }
+    link->failure = code;
     if (code < 0) {
         oc_kv_publisher_failed(p, code, now_ns);
     } else {
@@ -101,7 +118,7 @@ static void update_ended(struct oc_kv_host_link *link, int code, struct oc_kv_ac
         oc_kv_standings_heard(&link->layout->finder.standings, link->host, ack.complete, now_ns);
         oc_kv_layout_try_switch(link->layout);
     }
-    if (link->unreachable) {
+    if (oc_kv_link_unreachable(link)) {
         oc_kv_standings_failed(&link->layout->finder.standings, link->host, now_ns);
     }
     set_heartbeat(link);
@@ -239,7 +256,7 @@ static int reached(const struct oc_kv_sync *sync, const struct oc_kv_host_link *
 }
 
 static bool is_down(const struct oc_kv_host_link *link) {
-    return link->unreachable || link->publisher.phase == OC_KV_STREAM_CLOSED;
+    return oc_kv_link_unreachable(link) || link->publisher.phase == OC_KV_STREAM_CLOSED;
 }
 
 static unsigned confirmed_shards(const struct oc_kv_sync *sync, const struct oc_kv_layout *l) {

@@ -16,6 +16,7 @@
 struct oc_kv_probe {
     struct oc_kv_manager *manager;
     struct oc_kv_namespace *ns;
+    struct oc_kv_uuid peer;
     uint64_t name, deadline_ns;
     struct oc_kv_call *call;
     struct oc_kv_remote remote;
@@ -68,6 +69,9 @@ static void handle(struct oc_call *call, const struct oc_kv_services *services,
     } else if (!store_block(services->manager, rq->name)) {
         oc_kv_refuse(call, OC_E_EXHAUSTED, "the pool has no room");
     } else {
+        const struct oc_kv_member *self = oc_kv_members_self(services->manager->transfer.members);
+
+        reply.incarnation = oc_kv_field(&self->incarnation, sizeof self->incarnation);
         oc_kv_reply(call, &reply.base);
     }
 }
@@ -134,14 +138,21 @@ static void attempt(struct oc_timer *timer) {
     advance(&p->remote);
 }
 
+static bool is_from_another(const struct oc_kv_probe *p,
+                            const Orbitkv__V1__StoreProbeReply *reply) {
+    return reply->incarnation.len > 0 &&
+           !oc_span_equal(oc_kv_field_span(reply->incarnation), oc_span(&p->peer, sizeof p->peer));
+}
+
 static void on_stored(void *arg, int code, const ProtobufCMessage *reply) {
     struct oc_kv_probe *p = arg;
 
-    (void)reply; /* it is empty */
     p->call = NULL;
     p->deadline_ns = oc_mono_ns() + WAIT_NS;
     if (code != 0) {
         finish(p, "control", oc_err_name(code));
+    } else if (is_from_another(p, (const void *)reply)) {
+        finish(p, "control", "another manager answers at its address");
     } else {
         attempt(&p->retry);
     }
@@ -157,6 +168,7 @@ int oc_kv_probe_start(struct oc_kv_manager *m, const struct oc_kv_member *peer, 
         return OC_E_EXHAUSTED;
     }
     p->manager = m;
+    p->peer = peer->incarnation;
     p->fn = fn;
     p->arg = arg;
     p->name = rq.name = oc_random_seed();

@@ -159,6 +159,9 @@ static enum oc_kv_attempt report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
     if (status == OC_KV_FETCH_OK) {
         oc_speed_fetched(&peer->speed, f->read.count * f->fill.ns->block_bytes,
                          now_ns(f) - f->start_ns, false);
+        peer->failed_fetches = 0;
+    } else if (failed) {
+        peer->failed_fetches++;
     }
     if (status == OC_KV_FETCH_REJECTED && (miss != OC_KV_MISS_SOURCE_BUDGET || f->referral.given)) {
         oc_pulse_progressed(&peer->pulse); /* it has done all that it could */

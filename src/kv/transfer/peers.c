@@ -8,11 +8,12 @@
 #include "base/plant.h"
 
 /* Beyond either limit, a peer's new ping takes the place of its oldest. */
-#define PEER_PINGS_MAX 32u
-#define PINGS_MAX      256u
-#define TEST_PINGS     2u /* in each tick */
-#define SURVEY_MS      1000u
-#define SURVEY_NEW_MAX 32u /* members that one survey pings for the first time */
+#define PEER_PINGS_MAX   32u
+#define PINGS_MAX        256u
+#define TEST_PINGS       2u /* in each tick */
+#define SURVEY_MS        1000u
+#define SURVEY_NEW_MAX   32u /* members that one survey pings for the first time */
+#define REPORTED_FETCHES 3u  /* failures in a row */
 
 struct ping {
     struct oc_list link;
@@ -60,6 +61,9 @@ static void on_ping(void *arg, int code, uint64_t rtt_ns) {
         peer->measured_ns = ping->start_ns;
         oc_pulse_measured(&peer->pulse, rtt_ns);
     }
+    if (code == 0) {
+        peer->unanswered_ns = 0;
+    }
     if (code == 0 && !OC_PLANT(KV_SLOW_IS_DEAD)) {
         oc_pulse_heard(&peer->pulse);
     }
@@ -78,6 +82,9 @@ static void send_ping(struct oc_kv_peer *peer) {
         drop_oldest_ping(peer);
     }
     peer->pinged_ns = oc_loop_now(p->transfer->loop).mono_ns;
+    if (peer->unanswered_ns == 0) {
+        peer->unanswered_ns = peer->pinged_ns;
+    }
     if (ping == NULL ||
         oc_kv_ping_start(p->transfer->calls, &peer->member, on_ping, ping, &ping->handle) != 0) {
         free(ping);
@@ -222,11 +229,29 @@ bool oc_kv_peers_tick(struct oc_kv_peers *p) {
     return !oc_list_empty(&p->watched);
 }
 
+static bool is_unreachable(const struct oc_kv_peer *peer) {
+    uint64_t now_ns = oc_loop_now(peer->peers->transfer->loop).mono_ns;
+
+    return peer->unanswered_ns != 0 && now_ns - peer->unanswered_ns > OC_KV_RPC_MS * OC_NS_PER_MS;
+}
+
+const char *oc_kv_peer_problem(const struct oc_kv_peer *peer) {
+    if (is_unreachable(peer)) {
+        return "does not answer; check that it runs, its --addr and firewalls";
+    }
+    if (peer->failed_fetches >= REPORTED_FETCHES &&
+        oc_loop_now(peer->peers->transfer->loop).mono_ns < peer->suspect_ns) {
+        return "delivers no blocks; check the logs, and that firewalls allow its --transfer-port";
+    }
+    return NULL;
+}
+
+/* Unreachable peers have their own turns, so that a large cluster notices their return soon. */
 static void on_survey(struct oc_timer *timer) {
     struct oc_kv_peers *p = OC_CONTAINER(timer, struct oc_kv_peers, survey);
     const struct oc_kv_members *members = p->transfer->members;
     const struct oc_kv_member *member, *self = oc_kv_members_self(members);
-    struct oc_kv_peer *oldest = NULL;
+    struct oc_kv_peer *oldest[2] = {NULL, NULL}; /* by is_unreachable */
     unsigned new_count = 0;
 
     for (size_t at = 0;
@@ -237,12 +262,18 @@ static void on_survey(struct oc_timer *timer) {
         if (peer != NULL && peer->pinged_ns == 0) {
             send_ping(peer);
             new_count++;
-        } else if (peer != NULL && (oldest == NULL || peer->pinged_ns < oldest->pinged_ns)) {
-            oldest = peer;
+        } else if (peer != NULL) {
+            struct oc_kv_peer **due = &oldest[is_unreachable(peer)];
+
+            if (*due == NULL || peer->pinged_ns < (*due)->pinged_ns) {
+                *due = peer;
+            }
         }
     }
-    if (new_count == 0 && oldest != NULL) {
-        send_ping(oldest);
+    for (size_t i = 0; new_count == 0 && i < OC_ARRAY_LEN(oldest); i++) {
+        if (oldest[i] != NULL) {
+            send_ping(oldest[i]);
+        }
     }
 }
 

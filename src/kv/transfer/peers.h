@@ -14,8 +14,9 @@ struct oc_kv_peer {
     bool wanted;          /* somebody has waited for it since the last tick */
     struct oc_list pings; /* oldest first */
     unsigned ping_count;
-    uint64_t pinged_ns;   /* when the last ping began */
-    uint64_t measured_ns; /* when the ping began that last measured the round trip */
+    uint64_t pinged_ns;     /* when the last ping began */
+    uint64_t measured_ns;   /* when the ping began that last measured the round trip */
+    uint64_t unanswered_ns; /* when the first ping since its last answer began, or 0 */
 
     /* These belong to kv/manager/notifier.c. */
     uint64_t notified;  /* its position in our log */
@@ -33,9 +34,10 @@ struct oc_kv_peer {
     unsigned polling; /* of those: it has refused them, so it owes them no progress */
     uint64_t pending_bytes;
     struct oc_speed speed;
-    uint64_t busy_ns;    /* `speed` includes the time up to here */
-    uint64_t avoid_ns;   /* do not use it before this time */
-    uint64_t suspect_ns; /* its last fetch failed: prefer other owners until then */
+    uint64_t busy_ns;        /* `speed` includes the time up to here */
+    uint64_t avoid_ns;       /* do not use it before this time */
+    uint64_t suspect_ns;     /* its last fetch failed: prefer other owners until then */
+    unsigned failed_fetches; /* since the last successful one */
 };
 
 struct oc_kv_peers {
@@ -62,6 +64,9 @@ struct oc_kv_peer *oc_kv_peer_find(const struct oc_kv_peers *p,
 struct oc_kv_peer *oc_kv_peer_add(struct oc_kv_peers *p, const struct oc_kv_member *member);
 /* Makes the next tick count for it. A stalled peer stays watched until it answers or leaves. */
 void oc_kv_peer_watch(struct oc_kv_peer *peer);
+
+/* For operators: why we get no blocks from it, as a constant text, or NULL. */
+const char *oc_kv_peer_problem(const struct oc_kv_peer *peer);
 
 static inline bool oc_kv_peer_stalled(const struct oc_kv_peer *peer) {
     return oc_pulse_stalled(&peer->pulse, &peer->peers->transfer->limits);

@@ -37,15 +37,35 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
     return m->stopping ? "shutting down" : problem;
 }
 
-static json_t *member_list(const struct oc_kv_members *members) {
+/* Why this manager cannot share with a member, or NULL. */
+static json_t *link_problem(const struct oc_kv_manager *m, const struct oc_kv_member *member) {
+    if (m->stopping || !oc_kv_members_admits(m->transfer.members)) {
+        return NULL;
+    }
+    const struct oc_kv_peer *peer = oc_kv_peer_find(&m->fetcher.peers, &member->incarnation);
+    if (peer != NULL && oc_kv_peer_problem(peer) != NULL) {
+        return json_string(oc_kv_peer_problem(peer));
+    }
+    int code = oc_kv_catalog_failure(m->transfer.catalog, member->node_id);
+    if (code != 0) {
+        return json_sprintf("hosts the catalog but takes no inventory (%s); check its --addr, "
+                            "firewalls and the peer certificates",
+                            oc_err_name(code));
+    }
+    return NULL;
+}
+
+static json_t *member_list(const struct oc_kv_manager *m) {
+    const struct oc_kv_members *members = m->transfer.members;
     json_t *list = json_array();
     const struct oc_kv_member *member;
 
     for (size_t at = 0; (member = oc_kv_members_next(members, &at)) != NULL;) {
         (void)json_array_append_new(
-            list, json_pack("{s:s,s:s,s:I,s:i,s:i}", "node_id", member->node_id, "endpoint",
+            list, json_pack("{s:s,s:s,s:I,s:i,s:i,s:o*}", "node_id", member->node_id, "endpoint",
                             member->endpoint, "epoch", (json_int_t)member->epoch, "http_port",
-                            (int)member->http_port, "protocol", (int)oc_kv_member_version(member)));
+                            (int)member->http_port, "protocol", (int)oc_kv_member_version(member),
+                            "link_problem", link_problem(m, member)));
     }
     return list;
 }
@@ -229,7 +249,7 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
         m->transfer.members == NULL
             ? NULL
             : json_pack("{s:s,s:s,s:o,s:o,s:o,s:o}", "name", cfg->cluster_name, "node_id",
-                        cfg->node_id, "members", member_list(m->transfer.members), "shards",
+                        cfg->node_id, "members", member_list(m), "shards",
                         shard_list(&oc_kv_members_placement(m->transfer.members)->current),
                         "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
 

@@ -1,0 +1,61 @@
+"""Managers that reach etcd, but not each other."""
+
+import json
+import os
+
+import pytest
+from kvharness import wait_for
+from kvhosts import Lan, bridged_hosts, drop
+from kvpeers import PATIENT, wait_members
+from test_cli import problems, run
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+
+
+def link_problems(manager):
+    members = json.loads(manager.get("/status")[1])["cluster"]["members"]
+    return {m["node_id"]: m["link_problem"] for m in members if "link_problem" in m}
+
+
+def assert_status_fails(manager, *causes):
+    done = run(manager, "status")
+    assert done.returncode == 1
+    for cause in causes:
+        assert cause in done.stdout
+
+
+def test_hosts_with_one_loopback_address_do_not_pass_for_each_other(kv):
+    hub, hosts = bridged_hosts(kv, 2)
+    with hub.entered():
+        etcd = kv.etcd("10.0.0.254")
+    for node, host in zip("ab", hosts, strict=True):
+        kv.enter_context(host.entered())
+        b = kv.member(etcd, node, "a", *PATIENT, "--addr=127.0.0.1:1", "--http-addr=127.0.0.1:2")
+    wait_for(lambda: link_problems(b), "the updates to fail")
+    assert_status_fails(b, "a, b have the same address", "another manager", "takes no inventory")
+    found = problems(b)
+    assert "--addr" in found["catalog"] and "another manager answers" in found["peer a"]
+
+
+def test_status_names_a_cut_between_two_other_members_until_it_ends(kv):
+    a, b, c = Lan(kv, "abc").managers
+    drop(c.place, f"ip saddr {b.host} tcp dport {c.grpc_port}")
+    wait_for(lambda: "c" in link_problems(b), "the pings to fail")
+    assert_status_fails(a, f"c at {c.host}:{c.grpc_port} does not answer", "(seen from b)")
+    c.place.run("nft flush ruleset")
+    wait_for(lambda: not link_problems(b), "an answer")
+    assert run(a, "status").returncode == 0
+
+
+@pytest.mark.long
+def test_status_names_a_closed_transfer_port(kv):
+    a, b = Lan(kv, "ab", "--transfer-port=7000", "--peer-progress-timeout-ms=500").managers
+    wait_members(a, b)
+    drop(b.place, "tcp dport 7000")
+
+    def reads_keep_failing():
+        assert a.post("/cache/probe?node=b")[0] == 502
+        return link_problems(a)
+
+    wait_for(reads_keep_failing, "several failed reads")
+    assert_status_fails(b, "--transfer-port (seen from a)")
