@@ -61,6 +61,8 @@ def _check_dram(blocks: Namespace) -> None:
 
 
 def _check_ssd(manager: Manager, blocks: Namespace) -> None:
+    if problems := manager.status().get("ssd_problems"):
+        raise Failure("; ".join(problems))
     key, data = _save(blocks)
     blocks.restore([key], bytearray(len(data)))  # --ssd-write-policy=reuse waits for this
     deadline_s = time.monotonic() + _SSD_WAIT_S

@@ -78,6 +78,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
             for peer in (status["cluster"] or {}).get("members", [])
             if "link_problem" in peer
         ],
+        "ssd_problems": status.get("ssd_problems", []),
         "shared_tier": status.get("shared"),
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
@@ -203,6 +204,8 @@ def _print(result: dict[str, Any]) -> None:
     for member in members:
         if member.get("problem"):
             print("\n" + printable(f"{member['node_id']} is not ready: {member['problem']}"))
+        for problem in member.get("ssd_problems", []):
+            print("\n" + printable(f"{member['node_id']}, SSD tier: {problem}"))
         for problem in (member.get("shared_tier") or {}).get("problems", []):
             print("\n" + printable(f"{member['node_id']}, shared tier: {problem}"))
 

@@ -96,10 +96,15 @@ static int read_file(const struct oc_kv_files *f, const char *name, uint8_t **re
     while (*ret_len < len && (n = read(fd, *ret + *ret_len, len - *ret_len)) > 0) {
         *ret_len += (size_t)n;
     }
-    return 0;
+    return n < 0 ? errno : 0;
 }
 
 /* ---- start ---- */
+
+static int unusable(struct oc_kv_files *f, int errnum, const char *action, struct oc_error *err) {
+    f->errnum = errnum;
+    return oc_error_errno(err, errnum, "--ssd-cache-path: cannot %s '%.200s'", action, f->path);
+}
 
 static int load_state(struct oc_kv_files *f, struct oc_kv_epochs *epochs, struct oc_error *err) {
     OC_CLEANUP(oc_free_ptr) uint8_t *bytes = NULL;
@@ -108,7 +113,7 @@ static int load_state(struct oc_kv_files *f, struct oc_kv_epochs *epochs, struct
     int errnum = read_file(f, STATE, &bytes, &len);
 
     if (errnum != 0 && errnum != ENOENT) {
-        return oc_error_errno(err, errnum, "cannot read '%.200s/" STATE "'", f->path);
+        return unusable(f, errnum, "read " STATE " in", err);
     }
     int r = oc_kv_state_parse(oc_span(bytes, len), &found);
     if (r == OC_E_UNIMPLEMENTED) {
@@ -131,22 +136,24 @@ int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epoch
     f->path = path;
     f->fd = -1;
     if ((mkdir(path, 0700) != 0 && errno != EEXIST) ||
-        (f->fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0 ||
-        faccessat(f->fd, ".", W_OK | X_OK, AT_EACCESS) != 0 || fstat(f->fd, &st) != 0) {
-        return oc_error_errno(err, errno, "--ssd-cache-path: cannot use the directory '%.200s'",
-                              path);
+        (f->fd = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC)) < 0 || fstat(f->fd, &st) != 0) {
+        return unusable(f, errno, "use the directory", err);
     }
     f->device = st.st_dev;
     f->size = fstatvfs(f->fd, &fs) == 0 ? fs.f_blocks : 0;
-    if (flock(f->fd, LOCK_EX | LOCK_NB) == 0) {
-        return load_state(f, epochs, err);
+    if (flock(f->fd, LOCK_EX | LOCK_NB) != 0) {
+        if (errno != EWOULDBLOCK) {
+            return unusable(f, errno, "lock", err);
+        }
+        return oc_error_set(
+            err, OC_E_EXISTS,
+            "--ssd-cache-path: '%.200s' is in use by another manager, or is given twice", path);
     }
-    return errno == EWOULDBLOCK
-               ? oc_error_set(err, OC_E_EXISTS,
-                              "--ssd-cache-path: '%.200s' is in use by another manager, or is "
-                              "given twice",
-                              path)
-               : oc_error_errno(err, errno, "--ssd-cache-path: cannot lock '%.200s'", path);
+    int r = load_state(f, epochs, err); /* a read-only directory still knows its drops */
+    if (r == 0 && faccessat(f->fd, ".", W_OK | X_OK, AT_EACCESS) != 0) {
+        return unusable(f, errno, "use the directory", err);
+    }
+    return r;
 }
 
 void oc_kv_files_close(struct oc_kv_files *f) {
@@ -202,7 +209,7 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct
     int count = scandirat(f->fd, ".", &entries, is_ours, alphasort);
 
     if (count < 0) {
-        return oc_error_errno(err, errno, "--ssd-cache-path: cannot list '%.200s'", f->path);
+        return unusable(f, errno, "list", err);
     }
     for (int i = 0; i < count; i++) {
         uint64_t id = strtoull(entries[i]->d_name + strlen(PREFIX), NULL, 16);

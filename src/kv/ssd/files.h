@@ -16,11 +16,14 @@ struct oc_kv_files {
     _Atomic bool buffered;     /* the file system has refused O_DIRECT */
     _Atomic uint64_t progress; /* reads and writes of payload that have ended */
     unsigned free_percent;     /* of the file system, which stays free; the owner sets it */
+    int errnum;                /* why the directory cannot be used, or 0 */
     bool has_state;            /* at start */
 };
 
 /* Creates the directory if only its last part is missing, locks it, and merges its state into
- * `epochs`. It changes nothing in a directory that it refuses. Close it even after a failure. */
+ * `epochs`. It changes nothing in a directory that it refuses. Close it even after a failure.
+ * A failure of the file system sets `errnum`, here and in the recovery. A lock or a newer format
+ * does not. */
 int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epochs *epochs,
                      struct oc_error *err);
 void oc_kv_files_close(struct oc_kv_files *f);

@@ -13,7 +13,7 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
     X(GAUGE, BLOCKS, "orbitkv_ssd_resident_blocks", "Blocks that have a copy on SSD.")             \
     X(GAUGE, BYTES, "orbitkv_ssd_resident_bytes", "Bytes of those copies.")                        \
     X(GAUGE, FAILING, "orbitkv_ssd_failing_paths",                                                 \
-      "Directories whose last write failed, or in which a read or a write has stalled.")           \
+      "Directories that failed at start or in their last write, or in which I/O has stalled.")     \
     X(COUNTER, DAMAGED, "orbitkv_ssd_damaged_segments_total",                                      \
       "Segments that could not be recovered in full at start.")                                    \
     X(COUNTER, EVICTIONS, "orbitkv_ssd_evictions_total", "Blocks evicted from SSD.")               \

@@ -22,6 +22,7 @@ struct oc_kv_path {
     struct oc_kv_ssd *ssd;
     struct oc_kv_volume volume;
     struct oc_kv_files files;
+    struct oc_error failure;   /* why it was left out at start; it then has no capacity */
     struct oc_movers *threads; /* one for each reader, and one for the writes */
 
     struct oc_kv_reader *readers;

@@ -5,6 +5,7 @@
 
 #include "base/minmax.h"
 #include "base/log.h"
+#include "core/kv/ssd/quorum.h"
 #include "kv/ssd/path.h"
 
 #define PAUSE_MS           1000u /* after a failed write, and between looks at the free space */
@@ -31,6 +32,10 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
     }
 }
 
+static bool is_left_out(const struct oc_kv_path *p) {
+    return p->files.errnum != 0;
+}
+
 /* ---- capacity ---- */
 
 static void set_capacity(struct oc_kv_path *p, uint64_t available_bytes) {
@@ -52,7 +57,8 @@ static uint64_t available_to(const struct oc_kv_path *p, uint64_t room_bytes) {
     uint64_t total = p->volume.used + room_bytes, count = 1;
 
     for (const struct oc_kv_path *q = p->ssd->paths; q < p->ssd->paths + p->ssd->path_count; q++) {
-        if (q != p && q->files.device == p->files.device && q->files.size == p->files.size) {
+        if (q != p && !is_left_out(q) && q->files.device == p->files.device &&
+            q->files.size == p->files.size) {
             total += q->volume.used;
             count++;
         }
@@ -250,13 +256,16 @@ static void count_miss(struct oc_kv_tier *tier, enum oc_kv_miss miss) {
 
 static bool durable(struct oc_kv_tier *tier, uint64_t epochs_version) {
     const struct oc_kv_ssd *ssd = OC_CONTAINER(tier, struct oc_kv_ssd, tier);
+    size_t recorded = 0;
 
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
-        if (p->durable_version < epochs_version) {
+        if (p->durable_version >= epochs_version) {
+            recorded++;
+        } else if (!is_left_out(p)) {
             return false;
         }
     }
-    return true;
+    return oc_kv_quorum_records_drops(ssd->path_count, recorded);
 }
 
 static const struct oc_kv_tier_ops ops = {.source = OC_KV_FROM_SSD,
@@ -293,21 +302,85 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
     return oc_movers_new(&p->threads, count + 1, count + 1, err);
 }
 
+/* A failure of the file system is no error here. */
+static int open_path(struct oc_kv_path *p, const char *path, struct oc_error *err) {
+    int r = oc_kv_files_open(&p->files, path, oc_kv_store_edit_epochs(p->ssd->store), &p->failure);
+
+    if (is_left_out(p)) {
+        return 0;
+    }
+    return r != 0 ? oc_error_set(err, r, "%s", p->failure.msg) : open_readers(p, err);
+}
+
+/* That is a mistake in the configuration, and no failed drive. */
+static bool all_paths_are_wrong(const struct oc_kv_ssd *ssd) {
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        int errnum = ssd->paths[i].files.errnum;
+
+        if (errnum != ENOENT && errnum != ENOTDIR && errnum != EACCES && errnum != ENAMETOOLONG) {
+            return false;
+        }
+    }
+    return ssd->path_count > 0;
+}
+
+static void distrust_states_without_quorum(struct oc_kv_ssd *ssd) {
+    size_t states = 0, unreadable = 0;
+
+    for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
+        if (p->files.has_state) {
+            states++;
+        } else if (is_left_out(p)) {
+            unreadable++;
+        }
+    }
+    if (states > 0 && !oc_kv_quorum_knows_drops(ssd->path_count, states, unreadable)) {
+        oc_log(
+            OC_LOG_WARN,
+            "emptying the SSD cache, because only the unreadable directories may know of a drop");
+        for (size_t i = 0; i < ssd->path_count; i++) {
+            ssd->paths[i].files.has_state = false;
+        }
+    }
+}
+
+static void leave_out(struct oc_kv_path *p) {
+    p->capacity_bytes = p->volume.capacity = 0;
+    p->failing = p->volume.paused = true;
+    p->resume_ns = UINT64_MAX;
+    p->durable_version = oc_kv_store_epochs_version(p->ssd->store); /* no drop waits for that one */
+    oc_log(OC_LOG_WARN, "starting without an SSD directory; repair it and restart",
+           OC_F_STR("cause", p->failure.msg));
+}
+
+const char *oc_kv_ssd_path_problem(const struct oc_kv_ssd *ssd, size_t path) {
+    return is_left_out(&ssd->paths[path]) ? ssd->paths[path].failure.msg : NULL;
+}
+
 static int recover_paths(struct oc_kv_ssd *ssd, struct oc_error *err) {
     struct oc_kv_path *end = ssd->paths + ssd->path_count;
-    int r = 0;
 
-    for (struct oc_kv_path *p = ssd->paths; r == 0 && p < end; p++) {
-        r = oc_kv_files_recover(&p->files, &ssd->index, &p->volume, &p->damaged, err);
+    if (all_paths_are_wrong(ssd)) {
+        return oc_error_set(err, ssd->paths->failure.code, "%s", ssd->paths->failure.msg);
     }
-    for (struct oc_kv_path *p = ssd->paths; r == 0 && p < end; p++) {
+    distrust_states_without_quorum(ssd);
+    for (struct oc_kv_path *p = ssd->paths; p < end; p++) {
+        if (is_left_out(p) || oc_kv_files_recover(&p->files, &ssd->index, &p->volume, &p->damaged,
+                                                  &p->failure) != 0) {
+            leave_out(p);
+        }
+    }
+    for (struct oc_kv_path *p = ssd->paths; p < end; p++) {
+        if (is_left_out(p)) {
+            continue;
+        }
         set_capacity(p, available_to(p, oc_kv_files_room(&p->files)));
         oc_kv_count(ssd->metrics, OC_KV_S_DAMAGED, 0, (int64_t)p->damaged);
         oc_log(p->damaged > 0 ? OC_LOG_WARN : OC_LOG_INFO, "opened an SSD cache",
                OC_F_STR("path", p->files.path), OC_F_U64("capacity_bytes", p->volume.capacity),
                OC_F_U64("used_bytes", p->volume.used), OC_F_U64("damaged_segments", p->damaged));
     }
-    return r;
+    return 0;
 }
 
 int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
@@ -336,8 +409,7 @@ int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
         p->capacity_bytes = cfg->capacity_bytes / count;
         oc_kv_volume_init(&ssd->index, &p->volume, p->capacity_bytes);
         p->files.free_percent = cfg->free_percent;
-        r = oc_kv_files_open(&p->files, cfg->paths[i], oc_kv_store_edit_epochs(store), err);
-        r = r != 0 ? r : open_readers(p, err);
+        r = open_path(p, cfg->paths[i], err);
         ssd->cfg.write_batch_bytes =
             oc_min(cfg->write_batch_bytes, oc_kv_store_capacity(store) / POOL_PART / count);
     }

@@ -117,6 +117,17 @@ static void add_problem(json_t *list, const char *what, const char *why) {
     (void)json_array_append_new(list, text != NULL ? text : json_string(what));
 }
 
+static json_t *ssd_problems(const struct oc_kv_ssd *ssd) {
+    json_t *problems = json_array();
+
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        if (oc_kv_ssd_path_problem(ssd, i) != NULL) {
+            add_problem(problems, "started without a directory", oc_kv_ssd_path_problem(ssd, i));
+        }
+    }
+    return problems;
+}
+
 /* NULL if it has no GPU and was not expected to. */
 static json_t *gpus_of(const struct oc_kv_gpus *gpus) {
     if (gpus->count == 0 && gpus->missing.code == 0) {
@@ -254,11 +265,12 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                         "placement", oc_kv_placement_page(m), "pooling", oc_kv_pooling_page(m));
 
     /* A socket path that is not UTF-8 becomes null. */
-    return json_pack(
-        "{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o}", "version", oc_build_version,
-        "problem", oc_kv_manager_problem(m), "socket", json_string(m->engines.address.sun_path),
-        "ssd", m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
-        security_of(m), "events", events_of(&m->events), "gpus", gpus_of(&m->cache.gpus), "rdma",
-        rdma_of(&m->transports), "staging", staging_of(&m->engines), "shared",
-        shared_of(&m->cache.shared), "copies", copies_of(m));
+    return json_pack("{s:s,s:s?,s:o?,s:b,s:o?,s:o,s:o?,s:o?,s:o?,s:o?,s:o?,s:o,s:o}", "version",
+                     oc_build_version, "problem", oc_kv_manager_problem(m), "socket",
+                     json_string(m->engines.address.sun_path), "ssd",
+                     m->cache.ssd.index.policy != OC_KV_WRITE_NONE, "cluster", cluster, "security",
+                     security_of(m), "events", events_of(&m->events), "gpus",
+                     gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
+                     staging_of(&m->engines), "shared", shared_of(&m->cache.shared), "copies",
+                     copies_of(m), "ssd_problems", ssd_problems(&m->cache.ssd));
 }

@@ -1,0 +1,85 @@
+"""A manager that starts while some of its SSD directories cannot be used."""
+
+import contextlib
+import os
+
+import pytest
+from kvpeers import restored
+from kvssd import record, ssd
+from test_cli import problems, run
+from test_ssd import FAILING, MIB, ON_SSD, model, on_ssd_only, refusal, wait_for_idle_directories
+
+needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounts need root")
+
+
+@contextlib.contextmanager
+def without(manager, *directories):
+    for directory in directories:
+        directory.rename(f"{directory}.away")
+        directory.touch()
+    manager.start()
+    yield
+    assert manager.stop() == 0
+    for directory in directories:
+        directory.unlink()
+        os.rename(f"{directory}.away", directory)
+
+
+def filled(kv, count):
+    """A stopped manager, and its directories, each of which has blocks."""
+    drives = [kv.directory / f"drive{i}" for i in range(count)]
+    manager = kv.manager(*ssd(*drives, capacity=f"{16 * count}mb"))
+    wait_for_idle_directories(manager)
+    for seed in range(count):
+        on_ssd_only(manager, 1, seed)
+    assert manager.stop() == 0
+    assert all(any(drive.glob("*.blocks")) for drive in drives)
+    return manager, drives
+
+
+def read_only(directory):
+    return ["unshare", "-m", "sh", "-c", 'mount -o bind,ro "$0" "$0" && exec "$@"', directory]
+
+
+def test_a_failed_drive_is_reported_and_costs_only_its_blocks(kv):
+    manager, drives = filled(kv, 3)
+    with without(manager, drives[0]):
+        assert (manager.metric(FAILING), manager.metric(ON_SSD)) == (1, 2)
+        assert manager.metric("orbitkv_ssd_capacity_bytes") == 32 * MIB
+        assert str(drives[0]) in problems(manager)["SSD"]
+        assert str(drives[0]) in run(manager, "status").stdout
+        for seed in range(10, 16):  # More than the others hold.
+            keys, data = on_ssd_only(manager, 100, seed)
+        assert restored(model(manager), keys) == data
+
+
+@pytest.mark.parametrize(
+    ("count", "first", "then"), [(2, [0], []), (2, [0], [1]), (3, [0], [1]), (4, [0, 1], [2, 3])]
+)
+def test_a_drop_holds_whichever_drives_return(kv, count, first, then):
+    manager, drives = filled(kv, count)
+    with without(manager, *(drives[i] for i in first)):
+        model(manager).drop()
+    with without(manager, *(drives[i] for i in then)):
+        assert manager.metric(ON_SSD) == 0
+
+
+@needs_root
+def test_a_read_only_drive_still_shows_its_state_its_format_and_its_lock(kv):
+    _, drives = filled(kv, 2)
+    flags, wrap = ssd(*drives), read_only(drives[0])
+    manager = kv.manager(*flags, wrap=wrap)
+    assert (manager.metric(FAILING), manager.metric(ON_SSD)) == (1, 1)
+    assert "in use by another manager" in refusal(kv, *ssd(drives[0]), wrap=wrap)
+    assert manager.stop() == 0
+    (drives[0] / "orbitkv.state").write_bytes(record(b"OKVS", 2, b""))
+    assert "another format" in refusal(kv, *flags, wrap=wrap)
+
+
+@needs_root
+def test_without_its_only_drive_a_manager_serves_but_confirms_no_drop(kv):
+    _, (drive,) = filled(kv, 1)
+    manager = kv.manager(*ssd(drive), wrap=read_only(drive))
+    assert problems(manager)["DRAM"] is None
+    status, text = manager.post("/cache/drop?namespace=all")
+    assert status == 503 and "SSD directories" in text
