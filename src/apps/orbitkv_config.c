@@ -315,8 +315,8 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r
                : oc_http_hosts_check(oc_span_str(v->allowed_hosts), "--http-allowed-hosts", err);
     r = r != 0 ? r : check_events(o, v, err);
-    if (v->catalog_nodes.count == 0 && !oc_opts_is_set(o, "catalog-replicas")) {
-        v->catalog_replicas = 2; /* so that lookups go on during a restart */
+    if (v->catalog_placement != 0 && !oc_opts_is_set(o, "catalog-replicas")) {
+        v->catalog_replicas = 0; /* the default of an automatic placement */
     }
     return r != 0 ? r : check_cluster(v, host, port, err);
 }

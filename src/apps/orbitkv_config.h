@@ -145,7 +145,7 @@
     X(ENUM, catalog_placement, "catalog-placement", "fixed",                                       \
       "With auto, another member takes the shards of a catalog node that is drained or stays "     \
       "away. "                                                                                     \
-      "--catalog-nodes is then optional, and without it the default is two replicas.",             \
+      "--catalog-nodes is then optional, and a new cluster has two replicas by default.",          \
       .words = "fixed|auto")                                                                       \
     X(INT64, catalog_failover_s, "catalog-failover-secs", "30",                                    \
       "With --catalog-placement auto, the time for which a catalog node may be unregistered, as "  \

@@ -21,7 +21,7 @@ struct oc_kv_members_config {
     const char *endpoint;             /* ours: "ip:port" */
     const char *const *catalog_nodes; /* valid, distinct and sorted */
     size_t catalog_node_count;
-    unsigned catalog_replicas; /* 0 is 1 */
+    unsigned catalog_replicas; /* 0 is 1, or 2 with an automatic placement */
     unsigned failover_s;       /* the delay of core/kv/member/failover.h; 0: a fixed placement */
     unsigned ttl_s;
     uint16_t http_port;

@@ -37,7 +37,7 @@ def test_sharing_a_block_and_removing_a_host(kv):
     flags = ["--peer-stall-ms=30000", "--catalog-placement=auto"]
     a, b = kv.cluster("cache-a", "cache-b", flags=flags)
     for manager in a, b:
-        manager.wait_metric("orbitkv_catalog_replicas_available", 1)
+        manager.wait_metric("orbitkv_catalog_replicas_available", 2)
     on_a, on_b = blocks("share")
     run_on(a, on_a)
     run_on(b, on_b)

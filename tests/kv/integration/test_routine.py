@@ -13,6 +13,7 @@ from kvssd import ssd, wait_idle
 from test_cli import run
 
 AUTO = "--catalog-placement=auto"
+ONE_REPLICA = "--catalog-replicas=1"
 
 
 def join(kv, etcd, node_ids, hosts, *flags):
@@ -50,9 +51,22 @@ def test_the_catalog_follows_drains_and_needs_no_named_node(kv):
     assert read(a, keys) == data
 
 
+@pytest.mark.parametrize(
+    ("listed", "founder", "replicas"), [("ab", [], 2), ("a", [], 2), ("ab", [ONE_REPLICA], 1)]
+)
+def test_only_a_new_cluster_gets_two_replicas(kv, listed, founder, replicas):
+    etcd = kv.etcd()
+    (a,) = join(kv, etcd, "a", listed, AUTO, *founder)
+    (b,) = join(kv, etcd, "b", listed, AUTO)
+    wait_hosts([a, b], "ab", replicas)
+    assert b.stop() == 0
+    assert hosts_of(b.start()) == ("ab", replicas)
+    assert "placement differs" not in b.log()
+
+
 def test_a_host_that_never_comes_is_replaced_and_another_list_is_a_warning(kv):
     etcd = kv.etcd()
-    (a,) = join(kv, etcd, "a", ["typo"], AUTO)
+    (a,) = join(kv, etcd, "a", ["typo"], AUTO, ONE_REPLICA)
     (b,) = join(kv, etcd, "b", "b", AUTO, "--catalog-failover-secs=1")
     assert "placement differs" in b.log()
     a.wait_metric("orbitkv_placement_generation", 2)
@@ -63,7 +77,7 @@ def test_a_host_that_never_comes_is_replaced_and_another_list_is_a_warning(kv):
 
 @pytest.mark.long
 def test_a_restart_moves_nothing_and_a_host_that_stays_away_is_replaced(kv):
-    a, b, c = join(kv, kv.etcd(), "abc", "a", AUTO)
+    a, b, c = join(kv, kv.etcd(), "abc", "a", AUTO, ONE_REPLICA)
     wait_settled([a, b, c])
     keys, data = new_chain(b)
     assert a.stop() == 0

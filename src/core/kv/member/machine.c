@@ -105,6 +105,21 @@ static void set_placement(struct oc_kv_membership *m, const struct oc_kv_placeme
     oc_kv_placement_encode(record, m->cfg.cluster_name, &m->values[OC_KV_KEY_PLACEMENT]);
 }
 
+static bool contradicts_flags(const struct oc_kv_membership *m, const struct oc_kv_hosts *hosts) {
+    const struct oc_kv_hosts *listed = &m->configured.current;
+
+    if (m->cfg.catalog_node_count == 0) {
+        return false;
+    }
+    if (m->cfg.catalog_replicas != 0) {
+        return !oc_kv_hosts_alike(listed, hosts);
+    }
+    if (listed->count == 1) { /* the second replica has its own node */
+        return !oc_kv_hosts_contain(hosts, listed->nodes[0]);
+    }
+    return memcmp(listed->nodes, hosts->nodes, sizeof hosts->nodes) != 0;
+}
+
 /* A member follows only online changes. A manager that registers has no history: it compares with
  * its flags, unless the placement is automatic. */
 static bool may_adopt(const struct step *s, const struct oc_kv_placement_record *found) {
@@ -116,8 +131,7 @@ static bool may_adopt(const struct step *s, const struct oc_kv_placement_record 
     if (!m->cfg.automatic_placement) {
         return oc_kv_placement_follows(&m->configured, found);
     }
-    if (m->cfg.catalog_node_count > 0 &&
-        !oc_kv_hosts_alike(&m->configured.current, &found->current)) {
+    if (contradicts_flags(m, &found->current)) {
         oc_error_set(&s->fx->notice, OC_E_PRECONDITION,
                      PLACEMENT_DIFFERS
                      "; using the cluster's, which `orbitkv placement set` changes");

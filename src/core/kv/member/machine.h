@@ -16,7 +16,7 @@ struct oc_kv_membership_config {
     const char *cluster_name, *node_id, *endpoint;
     const char *const *catalog_nodes; /* distinct */
     size_t catalog_node_count;
-    unsigned catalog_replicas; /* 0 is 1 */
+    unsigned catalog_replicas; /* 0 is 1, or 2 with an automatic placement */
     bool automatic_placement;  /* etcd's is accepted, and catalog_nodes may be empty */
     unsigned ttl_s;
     uint16_t http_port;

@@ -5,7 +5,8 @@
 #include "core/kv/member/excerpt.h"
 #include "core/kv/member/machine.h"
 
-#define KEY_MAX_BYTES (16u << 20) /* above any key that etcd accepts */
+#define KEY_MAX_BYTES      (16u << 20) /* above any key that etcd accepts */
+#define AUTOMATIC_REPLICAS 2u          /* so that lookups go on while one host is away */
 
 static int check_label(const char *what, const char *text, struct oc_error *err) {
     if (oc_kv_label_valid(text)) {
@@ -44,9 +45,14 @@ static int first_placement(const struct oc_kv_membership_config *cfg,
                            struct oc_kv_placement_record *ret, struct oc_error *err) {
     unsigned replicas = (unsigned)oc_max(cfg->catalog_replicas, 1);
 
-    if (cfg->automatic_placement && cfg->catalog_node_count == 0) {
+    if (cfg->automatic_placement && cfg->catalog_replicas == 0) {
+        replicas = AUTOMATIC_REPLICAS;
+    }
+    if (cfg->automatic_placement && cfg->catalog_node_count <= 1) {
+        const char *first = cfg->catalog_node_count > 0 ? cfg->catalog_nodes[0] : cfg->node_id;
+
         ret->goal = (struct oc_kv_placement_size){.count = replicas, .replicas = replicas};
-        return oc_kv_hosts_init(&ret->current, &cfg->node_id, 1, 1, err);
+        return oc_kv_hosts_init(&ret->current, &first, 1, 1, err);
     }
     return oc_kv_hosts_init(&ret->current, cfg->catalog_nodes, cfg->catalog_node_count, replicas,
                             err);
