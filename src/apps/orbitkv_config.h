@@ -149,7 +149,7 @@
       .words = "fixed|auto")                                                                       \
     X(INT64, catalog_failover_s, "catalog-failover-secs", "30",                                    \
       "With --catalog-placement auto, the time for which a catalog node may be unregistered, as "  \
-      "in a restart.",                                                                             \
+      "in a restart, or cut off from its peers.",                                                  \
       .min = 1, .max = 86400, .seconds = true)                                                     \
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
       "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \

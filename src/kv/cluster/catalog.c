@@ -64,7 +64,8 @@ int oc_kv_catalog_new(const struct oc_kv_catalog_config *cfg, struct oc_kv_catal
     oc_timer_init(&c->publish_timer, cfg->loop, oc_kv_catalog_on_publish);
     oc_timer_init(&c->locate_timer, cfg->loop, oc_kv_catalog_on_locate);
     oc_timer_init(&c->stop_timer, cfg->loop, oc_kv_catalog_on_stop);
-    if (oc_kv_catalog_follow_placement(c) < 0 || oc_kv_catalog_metrics_new(c) < 0 ||
+    if (oc_kv_catalog_start_contact(c) < 0 || oc_kv_catalog_follow_placement(c) < 0 ||
+        oc_kv_catalog_metrics_new(c) < 0 ||
         oc_kv_candidates_init(&c->candidates, OC_KV_CANDIDATE_CACHE_BYTES, oc_random_seed()) < 0) {
         oc_kv_catalog_free(c);
         return oc_error_set(err, OC_E_EXHAUSTED,
@@ -86,6 +87,7 @@ void oc_kv_catalog_free(struct oc_kv_catalog *c) {
     oc_timer_done(&c->publish_timer);
     oc_timer_done(&c->locate_timer);
     oc_timer_done(&c->stop_timer);
+    oc_timer_done(&c->contact_timer);
     oc_list_each_safe (link, next, &c->all_layouts) {
         oc_kv_layout_free(OC_CONTAINER(link, struct oc_kv_layout, link));
     }

@@ -1,4 +1,4 @@
-/* The catalog as a host: its two gRPC methods, and freeing old inventories in small steps. */
+/* The catalog as a host: its gRPC methods, and freeing old inventories in small steps. */
 #include "kv/cluster/catalog_int.h"
 
 /* Both requests are smaller than this; the rest is for fields of later versions. */
@@ -92,6 +92,7 @@ static void handle_sync(struct oc_call *call, const struct oc_kv_services *servi
     struct oc_error err;
     int r = admit_records(c, request->n_ids, &err);
 
+    oc_kv_members_hear(c->cfg.members, oc_span(request->owner.data, request->owner.len));
     r = r < 0 ? r : oc_kv_host_sync(&host, request, &reply, &err);
     if (r < 0) {
         oc_kv_refuse(call, r, err.msg);
@@ -121,6 +122,20 @@ static void handle_locate(struct oc_call *call, const struct oc_kv_services *ser
     observe(services->catalog, OC_KV_METHOD_LOCATE, r, start_ns);
 }
 
+static void handle_heartbeat(struct oc_call *call, const struct oc_kv_services *services,
+                             const ProtobufCMessage *message) {
+    const Orbitkv__V1__HeartbeatRequest *request = (const void *)message;
+    const Orbitkv__V1__HeartbeatResponse reply = ORBITKV__V1__HEARTBEAT_RESPONSE__INIT;
+
+    oc_kv_members_hear(services->catalog->cfg.members,
+                       oc_span(request->requester.data, request->requester.len));
+    oc_kv_reply(call, &reply.base);
+}
+
+static void on_heartbeat(struct oc_call *call, struct oc_span message) {
+    oc_kv_serve(call, message, &orbitkv__v1__heartbeat_request__descriptor, handle_heartbeat);
+}
+
 static void on_sync(struct oc_call *call, struct oc_span message) {
     oc_kv_serve(call, message, &orbitkv__v1__sync_inventory_request__descriptor, handle_sync);
 }
@@ -132,5 +147,6 @@ static void on_locate(struct oc_call *call, struct oc_span message) {
 const struct oc_method oc_kv_catalog_methods[] = {
     {.path = OC_KV_SYNC_PATH, .message = on_sync, .max_message_bytes = REQUEST_BYTES_MAX},
     {.path = OC_KV_LOCATE_PATH, .message = on_locate, .max_message_bytes = REQUEST_BYTES_MAX},
+    {.path = OC_KV_HEARTBEAT_PATH, .message = on_heartbeat, .max_message_bytes = 1024},
 };
 const size_t oc_kv_catalog_method_count = OC_ARRAY_LEN(oc_kv_catalog_methods);

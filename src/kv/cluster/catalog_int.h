@@ -36,6 +36,7 @@ struct oc_kv_layout {
     struct oc_kv_placement placement;
     struct oc_kv_directory directory;
     struct oc_kv_finder finder;
+    uint64_t ready_ns;              /* when it was first seen ready for the switch, or 0 */
     size_t next_link;               /* the first to be served when updates are due */
     struct oc_kv_host_link links[]; /* one for each host */
 };
@@ -86,6 +87,10 @@ struct oc_kv_catalog {
     struct oc_timer locate_timer;
     uint64_t cache_hits, cache_misses;
 
+    struct oc_timer contact_timer;
+    struct oc_kv_call *heartbeat; /* to a drained member */
+    size_t next_member;
+
     bool stopping;
     struct oc_timer stop_timer;
     void (*stopped)(void *arg);
@@ -135,6 +140,10 @@ void oc_kv_layout_follow_members(struct oc_kv_layout *l, bool registered_anew);
 void oc_kv_layout_try_switch(struct oc_kv_layout *l);
 void oc_kv_layout_free(struct oc_kv_layout *l); /* its calls must have ended */
 void oc_kv_link_set_lost(struct oc_kv_host_link *link, bool lost);
+
+/* catalog_contact.c */
+int oc_kv_catalog_start_contact(struct oc_kv_catalog *c);
+void oc_kv_catalog_stop_contact(struct oc_kv_catalog *c);
 
 /* catalog_metrics.c */
 void oc_kv_totals_add(struct oc_kv_totals *sum, const struct oc_kv_layout *l);

@@ -7,8 +7,9 @@
 #include "kv/cluster/catalog_int.h"
 
 /* The previous hosts are fed and answer for so long, for managers that see a switch late. */
-#define RETIRE_NS (5 * OC_NS_PER_S)
-#define RETRY_NS  OC_NS_PER_S
+#define RETIRE_NS     (5 * OC_NS_PER_S)
+#define RETRY_NS      OC_NS_PER_S
+#define HEAD_START_NS (3 * OC_NS_PER_S)
 
 /* ---- links ---- */
 
@@ -186,12 +187,19 @@ void oc_kv_catalog_on_placement(struct oc_timer *timer) {
     oc_kv_catalog_members_changed(OC_CONTAINER(timer, struct oc_kv_catalog, placement_timer));
 }
 
-/* Only the new hosts try, so that few managers race for the write. */
+/* The new hosts try first, so that few managers race for the write. But they may not reach each
+ * other. */
 void oc_kv_layout_try_switch(struct oc_kv_layout *l) {
     struct oc_kv_members *members = l->catalog->cfg.members;
+    uint64_t now_ns = oc_kv_catalog_now(l->catalog);
 
-    if (l->role == OC_KV_NEXT && l->directory.hosted != 0 &&
-        oc_kv_standings_ready(&l->finder.standings)) {
+    if (l->role != OC_KV_NEXT || !oc_kv_standings_ready(&l->finder.standings)) {
+        return;
+    }
+    if (l->ready_ns == 0) {
+        l->ready_ns = now_ns;
+    }
+    if (l->directory.hosted != 0 || now_ns - l->ready_ns > HEAD_START_NS) {
         oc_kv_members_finish_change(members, &l->hosts);
     }
 }

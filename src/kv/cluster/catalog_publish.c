@@ -410,6 +410,7 @@ void oc_kv_catalog_stop(struct oc_kv_catalog *c, void (*stopped)(void *arg), voi
     c->stopping = true;
     c->stopped = stopped;
     c->stopped_arg = arg;
+    oc_kv_catalog_stop_contact(c);
     oc_kv_each_layout (l, c) {
         for (size_t i = 0; i < l->hosts.count; i++) {
             withdraw(&l->links[i]);

@@ -9,8 +9,9 @@
 #include "core/kv/catalog/finder.h"
 #include "proto/orbitkv_catalog.pb-c.h"
 
-#define OC_KV_SYNC_PATH   "/orbitkv.v1.Catalog/SyncInventory"
-#define OC_KV_LOCATE_PATH "/orbitkv.v1.Catalog/LocateBlocks"
+#define OC_KV_SYNC_PATH      "/orbitkv.v1.Catalog/SyncInventory"
+#define OC_KV_LOCATE_PATH    "/orbitkv.v1.Catalog/LocateBlocks"
+#define OC_KV_HEARTBEAT_PATH "/orbitkv.v1.Catalog/Heartbeat"
 
 /* ---- the caller ---- */
 

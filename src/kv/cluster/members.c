@@ -6,6 +6,7 @@
 #include "base/check.h"
 #include "base/log.h"
 #include "base/metrics.h"
+#include "core/kv/member/contact.h"
 #include "core/kv/member/failover.h"
 #include "core/kv/member/machine.h"
 #include "etcd/client.h"
@@ -59,6 +60,8 @@ struct oc_kv_members {
     struct oc_timer timer;
     struct oc_kv_failover failover;
     struct oc_timer failover_timer;
+    struct oc_kv_contact contact;
+    bool drained; /* by an operator */
     struct oc_metrics *metrics;
     struct {
         uint64_t hash, until_ns;
@@ -198,7 +201,7 @@ static void on_failover(struct oc_timer *timer) {
     struct oc_kv_placement_record record;
     struct oc_error err;
 
-    if (!oc_kv_members_admits(m)) {
+    if (!oc_kv_members_admits(m) || m->contact.cut_off) {
         return;
     }
     int r = oc_kv_failover_decide(&m->failover, &m->machine.placement, &m->machine.view,
@@ -283,6 +286,7 @@ int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_membe
     m->cfg = *cfg;
     oc_timer_init(&m->timer, cfg->loop, on_timer);
     m->failover.delay_ns = cfg->failover_s * OC_NS_PER_S;
+    m->contact.delay_s = cfg->failover_s;
     oc_timer_init(&m->failover_timer, cfg->loop, on_failover);
 
     int rv = init_machine(m, err);
@@ -397,9 +401,40 @@ void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hos
 
 void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained) {
     if (m->cfg.failover_s > 0) {
-        oc_kv_membership_set_drained(&m->machine, drained);
+        m->drained = drained;
+        oc_kv_membership_set_drained(&m->machine, drained || m->contact.cut_off);
         set_timer(m, 0);
     }
+}
+
+bool oc_kv_members_automatic(const struct oc_kv_members *m) {
+    return m->cfg.failover_s > 0;
+}
+
+void oc_kv_members_hear(struct oc_kv_members *m, struct oc_span incarnation) {
+    oc_kv_contact_hear(&m->machine.view, incarnation);
+}
+
+void oc_kv_members_tick_contact(struct oc_kv_members *m, bool hosts_shards) {
+    bool was_cut_off = m->contact.cut_off;
+
+    oc_kv_contact_tick(&m->contact, &m->machine.view, &m->machine.self.incarnation, hosts_shards);
+    if (m->contact.cut_off == was_cut_off) {
+        return;
+    }
+    if (was_cut_off) {
+        oc_log(OC_LOG_INFO, "peers reach this manager again, so it may host the catalog");
+    } else {
+        oc_log(OC_LOG_WARN,
+               "most peers do not reach this manager, so it gives up the catalog; check --addr and "
+               "firewalls",
+               OC_F_STR("addr", m->cfg.endpoint));
+    }
+    oc_kv_members_set_drained(m, m->drained);
+}
+
+bool oc_kv_members_excuses(const struct oc_kv_members *m, const struct oc_kv_member *member) {
+    return oc_kv_contact_excuses(&m->contact, member);
 }
 
 bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret) {

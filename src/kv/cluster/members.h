@@ -77,6 +77,11 @@ int oc_kv_members_begin_change(struct oc_kv_members *m, const struct oc_kv_hosts
 void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hosts *hosts);
 /* With an automatic placement, a drained manager gives up its shards and gets no others. */
 void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained);
+bool oc_kv_members_automatic(const struct oc_kv_members *m); /* the placement */
+/* These three run core/kv/member/contact.h. */
+void oc_kv_members_hear(struct oc_kv_members *m, struct oc_span incarnation);
+void oc_kv_members_tick_contact(struct oc_kv_members *m, bool hosts_shards);
+bool oc_kv_members_excuses(const struct oc_kv_members *m, const struct oc_kv_member *member);
 /* The catalog hosts that could serve without this manager. False if there are none. */
 bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret);
 

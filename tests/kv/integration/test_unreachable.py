@@ -6,7 +6,8 @@ import os
 import pytest
 from kvharness import wait_for
 from kvhosts import Lan, bridged_hosts, drop
-from kvpeers import PATIENT, wait_members
+from kvpeers import NO_STALLS, PATIENT, read_new_chain, wait_members
+from kvplacement import set_placement, wait_settled
 from test_cli import problems, run
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
@@ -59,3 +60,28 @@ def test_status_names_a_closed_transfer_port(kv):
 
     wait_for(reads_keep_failing, "several failed reads")
     assert_status_fails(b, "--transfer-port (seen from a)")
+
+
+@pytest.mark.long
+def test_a_catalog_node_behind_a_firewall_is_replaced_and_can_return(kv):
+    flags = ["--catalog-placement=auto", "--catalog-replicas=1", "--catalog-failover-secs=3"]
+    a, b, c = managers = Lan(kv, "abc", *flags, NO_STALLS).managers
+    drop(a.place, f"tcp dport {a.grpc_port}")  # Its own calls still work.
+    b.wait_metric("orbitkv_placement_generation", 2)
+    wait_settled(managers)
+    read_new_chain(b, c)
+    assert "peers cannot reach it" in run(b, "placement", "set", "a").stderr
+    a.place.run("nft flush ruleset")
+    wait_for(lambda: b.post("/placement?nodes=a")[0] == 202, "it to be eligible")
+    b.wait_metric("orbitkv_placement_generation", 4)
+    wait_settled(managers)
+    read_new_chain(b, c)
+
+
+@pytest.mark.long
+def test_a_change_ends_although_its_nodes_do_not_reach_each_other(kv):
+    a, _, c, d = Lan(
+        kv, "abcd", "--catalog-placement=auto", "--catalog-failover-secs=3", catalog="ab"
+    ).managers
+    drop(c.place, f"ip saddr {d.host}")
+    set_placement(a, "c,d", 2)

@@ -576,6 +576,12 @@ int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *ow
     return OC_OK;
 }
 
+bool oc_kv_directory_has_whole(const struct oc_kv_directory *d, const struct oc_kv_uuid *owner) {
+    const struct owner *o = oc_map_find(&d->owners_by_incarnation, key_of(owner));
+
+    return o != NULL && o->whole;
+}
+
 void oc_kv_directory_retain(struct oc_kv_directory *d,
                             bool (*is_member)(void *arg, const struct oc_kv_uuid *owner),
                             void *arg) {

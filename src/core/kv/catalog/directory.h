@@ -49,7 +49,7 @@ struct oc_kv_directory {
     bool retired;
     size_t members;      /* in the cluster; the caller keeps it up to date */
     size_t whole_owners; /* that have committed an inventory of which nothing is missing */
-    bool complete;       /* all members have been whole owners at one time */
+    bool complete;       /* all members, or all that the caller awaits, have once been whole */
     uint64_t departed_owners, reaped_replicas, reaped_keys;
 };
 
@@ -67,6 +67,9 @@ void oc_kv_directory_done(struct oc_kv_directory *d);
 int oc_kv_directory_apply(struct oc_kv_directory *d, const struct oc_kv_uuid *owner,
                           const struct oc_kv_update *update, struct oc_kv_ack *ret,
                           struct oc_error *err);
+
+/* Whether the owner has committed an inventory of which nothing is missing. */
+bool oc_kv_directory_has_whole(const struct oc_kv_directory *d, const struct oc_kv_uuid *owner);
 
 /* Forgets the owners that are no longer members. */
 void oc_kv_directory_retain(struct oc_kv_directory *d,

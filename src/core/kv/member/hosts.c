@@ -93,7 +93,8 @@ static int check_members(const struct oc_kv_hosts *wanted, const struct oc_kv_me
 
         if (host != NULL && host->drained) {
             return oc_error_set(err, OC_E_PRECONDITION,
-                                "'%s' is drained; run `orbitkv drain --cancel` there first",
+                                "'%s' is drained, or its peers cannot reach it; run `orbitkv drain "
+                                "--cancel` there, or check `orbitkv status`",
                                 host->node_id);
         }
         if (host == NULL) {

@@ -27,6 +27,9 @@ struct oc_kv_member {
     uint16_t http_port;   /* at the same IP address, for operators; 0: unknown */
     bool drained;         /* it asks not to host the catalog; this has its own key in etcd */
     uint32_t max_version; /* the newest that it speaks; 0: OC_KV_PEER_VERSION */
+    /* What this manager has noted for contact.h; not in etcd. */
+    bool heard;
+    uint32_t silent_s;
 };
 
 static inline bool oc_kv_version_spoken(uint32_t version) {
