@@ -143,14 +143,16 @@ static void test_a_host_that_dropped_an_idle_owners_records_is_not_complete(void
 static void test_a_snapshot_replaces_the_inventory_when_it_commits(void **state) {
     (void)state;
     APPLY(1, 1, 0, false, 1, 10, 5);
-    assert_int_equal(sequence_shown(&dir, 1, 1), 0);
+    assert_int_equal(sequence_shown(&dir, 1, 1), 5);
     APPLY(1, 1, 1, true, 0, 0, 0);
     assert_int_equal(sequence_shown(&dir, 1, 1), 5);
 
     APPLY(1, 2, 0, false, 30, 10, 6); /* never committed */
     APPLY(1, 3, 0, false, 10, 10, 7);
-    assert_int_equal(sequence_shown(&dir, 10, 1), 5);
-    assert_int_equal(sequence_shown(&dir, 11, 1), 0);
+    assert_int_equal(sequence_shown(&dir, 9, 1), 5);
+    assert_int_equal(sequence_shown(&dir, 10, 1), 7);
+    assert_int_equal(sequence_shown(&dir, 11, 1), 7);
+    assert_int_equal(sequence_shown(&dir, 30, 1), 0);
     APPLY(1, 3, 1, true, 19, 1, 0);
     assert_int_equal(sequence_shown(&dir, 1, 1), 0);
     assert_int_equal(sequence_shown(&dir, 10, 1), 7);

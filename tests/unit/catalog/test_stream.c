@@ -239,6 +239,28 @@ static void test_an_overflow_is_repaired_behind_the_old_inventory(void **state) 
     assert_int_equal(o->publisher.stats.snapshots_started, 2);
 }
 
+static void test_new_blocks_are_found_before_a_snapshot_ends(void **state) {
+    struct owner *o = owners;
+    uint32_t key = KEYS;
+
+    (void)state;
+    start(1, LARGE, LARGE);
+    toggle_first(o, 2900);
+    assert_int_equal(sync_now(o), 0);
+    oc_kv_publisher_close(&o->publisher);
+    for (unsigned update = 0; update < 2;
+         update++) { /* one is saved before it, and one during it */
+        while (!hosted(--key)) {
+        }
+        toggle(o, key);
+        if (update == 0) {
+            oc_kv_publisher_open(&o->publisher);
+        }
+        assert_false(exchange(o)->commit);
+        expect_shown(o, UINT64_MAX, false);
+    }
+}
+
 static void test_a_heartbeat_repairs_a_host_that_lost_the_stream(void **state) {
     struct owner *o = owners;
 
@@ -429,6 +451,7 @@ int main(void) {
         TEST(test_a_lost_reply_costs_one_retry_and_no_snapshot),
         TEST(test_retries_start_after_10_ms_and_slow_to_one_a_second),
         TEST(test_an_overflow_is_repaired_behind_the_old_inventory),
+        TEST(test_new_blocks_are_found_before_a_snapshot_ends),
         TEST(test_a_heartbeat_repairs_a_host_that_lost_the_stream),
         TEST(test_a_full_host_gets_no_snapshots_until_it_has_room),
         cmocka_unit_test(test_seeded_runs_end_with_the_truth),

@@ -31,7 +31,7 @@ struct part {
 
 struct oc_kv_view {
     struct owner *owner; /* NULL once it is garbage */
-    bool shown;
+    bool shown;          /* it is committed, and counts in the shard's replicas */
     struct oc_kv_table table;
     struct part first, *others; /* of share 0, and of the shares from 1 to `last_share` */
     unsigned last_share;
@@ -615,6 +615,16 @@ static uint64_t rank_of(const struct oc_kv_uuid *owner, const struct oc_kv_uuid 
     return oc_kv_mix(oc_load64(owner->bytes) ^ oc_kv_mix(oc_load64(requester->bytes)));
 }
 
+/* A snapshot's record is newer than that of the inventory which it will replace. */
+static bool is_newest(const struct oc_kv_view *view, uint64_t id) {
+    if (view->owner == NULL) {
+        return false;
+    }
+    struct oc_kv_view *staged = view->owner->staged.views[oc_kv_shard(id)];
+
+    return staged == NULL || staged == view || oc_kv_table_find(&staged->table, id) == 0;
+}
+
 size_t oc_kv_directory_locate(struct oc_kv_directory *d, uint64_t id,
                               const struct oc_kv_uuid *requester,
                               struct oc_kv_candidate ret[OC_KV_CANDIDATES_MAX]) {
@@ -630,7 +640,7 @@ size_t oc_kv_directory_locate(struct oc_kv_directory *d, uint64_t id,
          n = at(d, n)->ring_next == first ? 0 : at(d, n)->ring_next) {
         const struct oc_kv_view *view = at(d, n)->view;
 
-        if (!view->shown || oc_kv_uuid_equal(&view->owner->incarnation, requester)) {
+        if (!is_newest(view, id) || oc_kv_uuid_equal(&view->owner->incarnation, requester)) {
             continue;
         }
         uint64_t rank = rank_of(&view->owner->incarnation, requester);

@@ -1,6 +1,7 @@
 /* The shards that one catalog host serves: which owners have which block.
  *
- * A snapshot is staged out of sight and replaces the owner's inventory when it commits. Replaced
+ * A snapshot is staged beside the owner's inventory, and replaces that when it commits. Lookups see
+ * both meanwhile, so new blocks do not wait for the end of a large snapshot. Replaced
  * inventories and those of departed owners vanish at once, and oc_kv_directory_reap frees them in
  * small steps.
  *
@@ -33,7 +34,7 @@ struct oc_kv_shard {
     struct oc_list replaced; /* views that are shown until a snapshot commits */
     struct oc_list garbage;  /* views to be freed */
     uint64_t bytes;
-    uint64_t replicas; /* visible */
+    uint64_t replicas; /* of committed inventories */
     uint64_t refused;  /* records that were left out, on arrival or later */
     uint64_t dropped;  /* those of them that made room for another */
 };

@@ -5,6 +5,7 @@
 
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "base/plant.h"
 
 #define SCAN_STEPS 2048u        /* blocks visited for one update; other hosts' blocks count too */
@@ -18,6 +19,7 @@
 #define REPAIR_NS OC_NS_PER_S
 /* Snapshots for missing blocks are also at least so many times their duration apart. */
 #define REPAIR_PAUSE_FACTOR 10u
+#define BACKLOG_RECORDS     65536u /* that go before a snapshot */
 
 int oc_kv_publisher_init(struct oc_kv_publisher *p, struct oc_kv_store *store, unsigned shards,
                          uint64_t journal_bytes, uint64_t seed) {
@@ -33,14 +35,24 @@ int oc_kv_publisher_init(struct oc_kv_publisher *p, struct oc_kv_store *store, u
     return p->journal == NULL ? OC_E_EXHAUSTED : OC_OK;
 }
 
+/* Any gapless run of the newest changes may precede a scan. Half of the journal stays free for the
+ * changes during it. */
+static void trim_backlog(struct oc_kv_publisher *p) {
+    size_t excess = oc_excess(p->journal_count, oc_min(p->journal_capacity / 2, BACKLOG_RECORDS));
+
+    if (excess > 0) {
+        p->journal_head = (p->journal_head + excess) % p->journal_capacity;
+        p->journal_count -= excess;
+    }
+}
+
 /* Leaves the present generation. */
 static void abandon(struct oc_kv_publisher *p, enum oc_kv_stream_phase phase) {
     if (p->phase == OC_KV_STREAM_SNAPSHOT) {
         oc_kv_scan_end(&p->scan);
     }
     p->phase = phase;
-    p->journal_count = 0;
-    p->journal_head = 0;
+    trim_backlog(p);
 }
 
 void oc_kv_publisher_done(struct oc_kv_publisher *p) {
@@ -89,17 +101,20 @@ void oc_kv_publisher_record(struct oc_kv_publisher *p, uint64_t id,
     OC_DCHECK((p->shards & oc_kv_shard_bit(id)) != 0 && (record->present || p->blocks > 0));
     p->blocks = record->present ? p->blocks + 1 : p->blocks - 1;
     p->made.changes++;
-    if (p->phase == OC_KV_STREAM_CLOSED || p->phase == OC_KV_STREAM_RESTART) {
-        return;
+    if (p->update.generation == 0) {
+        return; /* the blocks that a start recovers are not new */
     }
     if (p->journal_count == p->journal_capacity) {
         p->stats.history_gaps++;
-        if (!OC_PLANT(KV_JOURNAL_GAP)) {
-            abandon(p, OC_KV_STREAM_RESTART);
+        if (OC_PLANT(KV_JOURNAL_GAP)) {
+            return;
         }
-        return;
+        abandon(p, OC_KV_STREAM_RESTART);
     }
     journal_add(p, id, record);
+    if (p->phase == OC_KV_STREAM_CLOSED || p->phase == OC_KV_STREAM_RESTART) {
+        trim_backlog(p);
+    }
 }
 
 bool oc_kv_publisher_wants_uses(const struct oc_kv_publisher *p) {

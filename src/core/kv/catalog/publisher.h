@@ -3,7 +3,8 @@
  *
  * An update that got no answer is sent again unchanged. A new snapshot repairs everything else: a
  * journal overflow, a host that has lost the stream, and blocks that a full host left out. Changes
- * made during a snapshot travel with it, so the journal need only last for one round trip. */
+ * made during a snapshot travel with it, so the journal need only last for one round trip. The
+ * newest changes from before it go first, so blocks saved during an outage are found early. */
 #ifndef OC_CORE_KV_CATALOG_PUBLISHER_H
 #define OC_CORE_KV_CATALOG_PUBLISHER_H
 
