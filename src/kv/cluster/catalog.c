@@ -28,6 +28,19 @@ bool oc_kv_catalog_is_member(void *catalog, const struct oc_kv_uuid *incarnation
     return oc_kv_members_by_incarnation(c->cfg.members, incarnation) != NULL;
 }
 
+/* Our own snapshots stand for those of the other owners, which began for the same reason. */
+bool oc_kv_catalog_refilling(const struct oc_kv_catalog *c) {
+    const struct oc_kv_layout *l = c->layouts[OC_KV_CURRENT];
+
+    for (size_t i = 0; i < l->hosts.count; i++) {
+        if (l->links[i].publisher.phase == OC_KV_STREAM_SNAPSHOT &&
+            !oc_kv_link_unreachable(&l->links[i])) {
+            return true;
+        }
+    }
+    return oc_kv_members_in_outage(c->cfg.members);
+}
+
 void oc_kv_catalog_members_changed(struct oc_kv_catalog *c) {
     const struct oc_kv_uuid *self = &oc_kv_members_self(c->cfg.members)->incarnation;
     bool registered_anew = !oc_kv_uuid_equal(self, &c->incarnation);

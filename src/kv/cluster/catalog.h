@@ -38,6 +38,8 @@ void oc_kv_catalog_free(struct oc_kv_catalog *c); /* after `stopped` */
 const struct oc_kv_standing *oc_kv_catalog_standing(const struct oc_kv_catalog *c,
                                                     const struct oc_kv_hosts *hosts, size_t host);
 
+/* Whether inventories are probably still on their way to the hosts, so a miss proves nothing. */
+bool oc_kv_catalog_refilling(const struct oc_kv_catalog *c);
 /* The last error, if this is a current host that has taken none of our updates for 3 s; else 0. */
 int oc_kv_catalog_failure(const struct oc_kv_catalog *c, const char *node_id);
 

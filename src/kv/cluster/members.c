@@ -9,6 +9,7 @@
 #include "core/kv/member/contact.h"
 #include "core/kv/member/failover.h"
 #include "core/kv/member/machine.h"
+#include "core/kv/member/outage.h"
 #include "etcd/client.h"
 
 #define LOG_REPEAT_NS (30 * OC_NS_PER_S)
@@ -56,6 +57,7 @@ static const struct oc_metric metric_table[] = {MEMBERS_METRICS(OC_METRIC_ROW)};
 struct oc_kv_members {
     struct oc_kv_members_config cfg;
     struct oc_kv_membership machine;
+    struct oc_kv_outage outage;
     struct oc_etcd *etcd;
     struct oc_timer timer;
     struct oc_kv_failover failover;
@@ -126,6 +128,8 @@ static int step(struct oc_kv_members *m, enum oc_kv_membership_event event,
     oc_kv_membership_step(&m->machine, event, reply, oc_mono_ns(), fx);
     log_effects(m, fx);
     if (fx->changed) {
+        oc_kv_outage_observe(&m->outage, oc_kv_members_admits(m), oc_kv_members_count(m) > 1,
+                             oc_mono_ns());
         oc_kv_failover_observe(&m->failover, &m->machine.placement,
                                oc_kv_members_admits(m) ? &m->machine.view : NULL, oc_mono_ns());
     }
@@ -340,6 +344,10 @@ bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span inc
 
     return oc_kv_members_admits(m) && oc_kv_uuid_parse(incarnation, &id) &&
            oc_kv_members_by_incarnation(m, &id) != NULL;
+}
+
+bool oc_kv_members_in_outage(const struct oc_kv_members *m) {
+    return oc_kv_outage_lasts(&m->outage, oc_mono_ns());
 }
 
 const char *oc_kv_members_problem(const struct oc_kv_members *m) {

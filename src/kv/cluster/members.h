@@ -47,6 +47,8 @@ void oc_kv_members_free(struct oc_kv_members *m); /* after `stopped` */
 bool oc_kv_members_admits(const struct oc_kv_members *m);
 /* Whether we admit, and these bytes are the incarnation of a member. */
 bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span incarnation);
+/* Whether etcd is away, or peers may still be returning from that; see core/kv/member/outage.h. */
+bool oc_kv_members_in_outage(const struct oc_kv_members *m);
 /* NULL while we admit; otherwise a short constant text for /ready that says why not. */
 const char *oc_kv_members_problem(const struct oc_kv_members *m);
 /* Why the last etcd call failed; empty if it did not. */

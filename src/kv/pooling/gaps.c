@@ -97,7 +97,8 @@ static void judge(struct oc_kv_discovery *d) {
 
     note_lag(gap, d->miss == OC_KV_MISS_DISCOVERY_TIMEOUT ? OC_E_DEADLINE : 0);
     bool missing = oc_kv_catalog_candidates(t->catalog, &gap->ns->digest, hash, found) == 0;
-    if (missing && (d->miss == OC_KV_NO_MISS || gap->ns->dropped || is_retried_by_another(gap))) {
+    bool proven = d->miss == OC_KV_NO_MISS && !oc_kv_catalog_refilling(t->catalog);
+    if (missing && (proven || gap->ns->dropped || is_retried_by_another(gap))) {
         oc_kv_store_confirm_gap(gap->ns, hash);
     } else if (missing && retry(gap)) {
         return;

@@ -305,13 +305,23 @@ static void probe(struct oc_kv_pooler *p) {
     call_peers(p, OC_KV_OFFER(PROBE));
 }
 
+/* A stop that finds etcd away does not wait: the whole site may be shutting down. */
+static bool drain_awaits_etcd(const struct oc_kv_pooler *p) {
+    const struct oc_kv_members *members = p->transfer->members;
+
+    if (p->drain.stopped != NULL && p->drain.moved_bytes == 0 && !oc_kv_members_admits(members)) {
+        return false;
+    }
+    return oc_kv_members_in_outage(members);
+}
+
 /* A round that is not full has reached every peer. One call may have gone to the favourite. */
 static bool drain_asks_again(struct oc_kv_pooler *p) {
     const struct oc_kv_job *e = &p->job;
     size_t peers = oc_kv_members_count(p->transfer->members);
     const struct oc_kv_probes round = {
         e->bid.accepted_bytes > 0, e->passed_stalled,
-        e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1, peers};
+        e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1, peers, drain_awaits_etcd(p)};
 
     return oc_kv_drain_asks_again(&p->drain.search, round, oc_kv_pooler_now(p));
 }

@@ -231,7 +231,7 @@ bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes ro
     s->asked += round.asked;
     if (round.has_bid) {
         s->bid_ns = now_ns;
-    } else if (s->asked < round.peers ||
+    } else if (round.in_outage || s->asked < round.peers ||
                (round.passed_stalled && now_ns - s->bid_ns < s->patience_ns)) {
         return true;
     }

@@ -34,6 +34,7 @@ struct oc_kv_probes {
     bool passed_stalled; /* a peer was not asked because it is stalled */
     size_t asked;        /* peers whose turn it was */
     size_t peers;        /* that could be asked, or more */
+    bool in_outage;      /* of etcd, after which peers will return */
 };
 
 /* ---- the sender ---- */
