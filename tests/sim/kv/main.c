@@ -364,7 +364,7 @@ static int capacity(char **words) {
 
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 20;
-    bool faults = true, pooling = true, load = true, shared = true;
+    bool faults = true, pooling = true, load = true, shared = true, outages = true;
 
     if (argc == 6 && strcmp(argv[1], "--capacity") == 0) {
         return capacity(argv + 2);
@@ -379,15 +379,17 @@ int main(int argc, char **argv) {
             sim.verbose = true;
             (void)setvbuf(stdout, NULL, _IOLBF, 0); /* in order with the log */
         } else if (strcmp(argv[i], "--faults") == 0) {
-            pooling = load = shared = false;
+            pooling = load = shared = outages = false;
         } else if (strcmp(argv[i], "--load") == 0) {
-            faults = pooling = shared = false;
+            faults = pooling = shared = outages = false;
         } else if (strcmp(argv[i], "--packet-queues") == 0) {
             sim.counts_packets = true;
         } else if (strcmp(argv[i], "--pooling") == 0) {
-            faults = load = shared = false;
+            faults = load = shared = outages = false;
         } else if (strcmp(argv[i], "--shared") == 0) {
-            faults = pooling = load = false;
+            faults = pooling = load = outages = false;
+        } else if (strcmp(argv[i], "--outages") == 0) {
+            faults = pooling = load = shared = false;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
@@ -395,8 +397,8 @@ int main(int argc, char **argv) {
         } else {
             (void)fprintf(
                 stderr,
-                "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling | --shared] "
-                "[--packet-queues] [--verbose] | --planted | "
+                "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling | --shared | "
+                "--outages] [--packet-queues] [--verbose] | --planted | "
                 "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
                 argv[0]);
             return 2;
@@ -406,6 +408,7 @@ int main(int argc, char **argv) {
         if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0)) ||
             (pooling && run_apart(sim_pooling, seed) != 0) ||
             (shared && run_apart(sim_shared, seed) != 0) ||
+            (outages && run_apart(sim_outages, seed) != 0) ||
             (load && run_apart(sim_load, seed) != 0)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;

@@ -35,7 +35,7 @@ void keep_metrics(struct oc_metrics *m) {
 
 static void on_restart(struct sim_host *at, const struct sim_event *e) {
     (void)e;
-    sim_ssd_faults(at->index, 0); /* a manager that cannot read its state does not start */
+    sim_ssd_faults(at->index, 0); /* or it may run without its SSD, which outages.c covers */
     sim_manager_start(at);
 }
 

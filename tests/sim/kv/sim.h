@@ -109,6 +109,7 @@ struct sim_link {
 struct sim_ssd {
     struct sim_disk *disk;
     uint64_t bytes_per_s, free_ns;
+    bool read_only; /* at the next start */
 };
 
 /* One direction of a TCP connection. Windows are counted in segments. */
@@ -265,6 +266,9 @@ void sim_hints(uint64_t seed);
 
 /* pooling.c */
 void sim_pooling(uint64_t seed);
+
+/* outages.c */
+void sim_outages(uint64_t seed);
 
 /* load.c */
 void sim_load(uint64_t seed);

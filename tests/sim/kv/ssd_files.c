@@ -140,6 +140,11 @@ static int disk_rename(const char *from, const char *to) {
     return result_of(disk()->rename(disk()->ctx, from, to, NULL));
 }
 
+static int disk_access(void) {
+    errno = EROFS;
+    return sim.ssds[sim_world.current->index].read_only ? -1 : 0;
+}
+
 static int disk_sync(int fd) {
     return result_of(fd == FILE_FD ? disk()->sync(file, NULL)
                                    : disk()->sync_dir(disk()->ctx, "", NULL));
@@ -147,7 +152,7 @@ static int disk_sync(int fd) {
 
 #define mkdir(path, mode)                       0
 #define open(path, flags)                       DIRECTORY_FD
-#define faccessat(fd, name, mode, flags)        0
+#define faccessat(fd, name, mode, flags)        disk_access()
 #define flock(fd, operation)                    0
 #define openat(fd, name, flags, mode)           ((void)(fd), disk_open(name, flags))
 #define close(fd)                               disk_close(fd)
