@@ -30,6 +30,9 @@ RELEASE = "0.3.13"
 INSTALL = f'pip install "mooncake-transfer-engine-non-cuda=={RELEASE}.*"'
 WAITING, COMPLETED, FAILED = 0, 4, 6
 BUSY = 4
+# The pool is interleaved across NUMA nodes. For "cpu:0", or without a location, the wheel prefers
+# the devices of one node. For a location that its topology lacks, it uses all devices.
+LOCATION = "cpu:all"
 
 
 class Request(ctypes.Structure):
@@ -108,7 +111,7 @@ class Adapter:
         return 0
 
     def register(self, base: int, size: int, *_: object) -> int:
-        return int(self.engine.register_memory(base, size))
+        return int(self.engine.register_memory(base, size, LOCATION))
 
     def open_segment(self, name: bytes) -> int:
         # The wheel remembers what it has learned under a name, also about a process that has ended.
