@@ -26,8 +26,8 @@ from typing import Any
 
 # Buffer safety rests on when the wheel frees a batch, which is not documented. Test a release
 # before adding it.
-RELEASE = "0.3.13"
-INSTALL = f'pip install "mooncake-transfer-engine-non-cuda=={RELEASE}.*"'
+RELEASES = ("0.3.13", "0.3.14")
+INSTALL = f'pip install "mooncake-transfer-engine-non-cuda=={RELEASES[0]}.*"'
 WAITING, COMPLETED, FAILED = 0, 4, 6
 BUSY = 4
 # The pool is interleaved across NUMA nodes. For "cpu:0", or without a location, the wheel prefers
@@ -211,7 +211,7 @@ def _check_wheel() -> None:
     if not found:
         raise LookupError(f"its wheel is not installed for {sys.executable}; run {INSTALL}")
     for wheel in found:
-        if wheel.version.split(".")[:3] != RELEASE.split("."):
+        if ".".join(wheel.version.split(".")[:3]) not in RELEASES:
             raise LookupError(f"its wheel has version {wheel.version}; run {INSTALL}")
     try:
         _import_engine()
