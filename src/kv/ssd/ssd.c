@@ -33,7 +33,7 @@ void oc_kv_path_count_fallbacks(const struct oc_kv_path *p, const struct oc_kv_r
 }
 
 static bool is_left_out(const struct oc_kv_path *p) {
-    return p->files.errnum != 0;
+    return p->failure.code != 0;
 }
 
 /* ---- capacity ---- */
@@ -306,7 +306,7 @@ static int open_readers(struct oc_kv_path *p, struct oc_error *err) {
 static int open_path(struct oc_kv_path *p, const char *path, struct oc_error *err) {
     int r = oc_kv_files_open(&p->files, path, oc_kv_store_edit_epochs(p->ssd->store), &p->failure);
 
-    if (is_left_out(p)) {
+    if (p->files.errnum != 0) {
         return 0;
     }
     return r != 0 ? oc_error_set(err, r, "%s", p->failure.msg) : open_readers(p, err);
@@ -324,7 +324,8 @@ static bool all_paths_are_wrong(const struct oc_kv_ssd *ssd) {
     return ssd->path_count > 0;
 }
 
-static void distrust_states_without_quorum(struct oc_kv_ssd *ssd) {
+/* Their files stay as they are, for a start that can read more directories. */
+static void refuse_paths_without_quorum(struct oc_kv_ssd *ssd) {
     size_t states = 0, unreadable = 0;
 
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
@@ -334,13 +335,32 @@ static void distrust_states_without_quorum(struct oc_kv_ssd *ssd) {
             unreadable++;
         }
     }
-    if (states > 0 && !oc_kv_quorum_knows_drops(ssd->path_count, states, unreadable)) {
-        oc_log(
-            OC_LOG_WARN,
-            "emptying the SSD cache, because only the unreadable directories may know of a drop");
-        for (size_t i = 0; i < ssd->path_count; i++) {
-            ssd->paths[i].files.has_state = false;
+    if (states == 0 || oc_kv_quorum_knows_drops(ssd->path_count, states, unreadable)) {
+        return;
+    }
+    for (struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
+        if (!is_left_out(p)) {
+            oc_error_set(&p->failure, OC_E_PRECONDITION,
+                         "'%.150s' is kept but not used, because only the unreadable directories "
+                         "may know of a drop",
+                         p->files.path);
         }
+    }
+}
+
+/* Among the usable directories, so that adding a wrong path evicts nothing from them. */
+static void divide_capacity(struct oc_kv_ssd *ssd) {
+    size_t usable = 0;
+
+    for (size_t i = 0; i < ssd->path_count; i++) {
+        if (!is_left_out(&ssd->paths[i])) {
+            usable++;
+        }
+    }
+    for (size_t i = 0; usable > 0 && i < ssd->path_count; i++) {
+        struct oc_kv_path *p = &ssd->paths[i];
+
+        p->capacity_bytes = p->volume.capacity = ssd->cfg.capacity_bytes / usable;
     }
 }
 
@@ -349,6 +369,8 @@ static void leave_out(struct oc_kv_path *p) {
     p->failing = p->volume.paused = true;
     p->resume_ns = UINT64_MAX;
     p->durable_version = oc_kv_store_epochs_version(p->ssd->store); /* no drop waits for that one */
+    /* Chains that it cuts are whole again when it returns, so they leave only to make room. */
+    oc_kv_store_begin_unproven_gap(p->ssd->store);
     oc_log(OC_LOG_WARN, "starting without an SSD directory; repair it and restart",
            OC_F_STR("cause", p->failure.msg));
 }
@@ -363,7 +385,8 @@ static int recover_paths(struct oc_kv_ssd *ssd, struct oc_error *err) {
     if (all_paths_are_wrong(ssd)) {
         return oc_error_set(err, ssd->paths->failure.code, "%s", ssd->paths->failure.msg);
     }
-    distrust_states_without_quorum(ssd);
+    refuse_paths_without_quorum(ssd);
+    divide_capacity(ssd);
     for (struct oc_kv_path *p = ssd->paths; p < end; p++) {
         if (is_left_out(p) || oc_kv_files_recover(&p->files, &ssd->index, &p->volume, &p->damaged,
                                                   &p->failure) != 0) {

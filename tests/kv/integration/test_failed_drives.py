@@ -45,16 +45,52 @@ def test_a_failed_drive_is_reported_and_costs_only_its_blocks(kv):
     manager, drives = filled(kv, 3)
     with without(manager, drives[0]):
         assert (manager.metric(FAILING), manager.metric(ON_SSD)) == (1, 2)
-        assert manager.metric("orbitkv_ssd_capacity_bytes") == 32 * MIB
+        assert manager.metric("orbitkv_ssd_capacity_bytes") == 48 * MIB
         assert str(drives[0]) in problems(manager)["SSD"]
         assert str(drives[0]) in run(manager, "status").stdout
-        for seed in range(10, 16):  # More than the others hold.
+        for seed in range(10, 19):  # More than the others hold.
             keys, data = on_ssd_only(manager, 100, seed)
         assert restored(model(manager), keys) == data
 
 
+@pytest.mark.parametrize(("count", "failed", "served"), [(2, 1, 1), (3, 2, 0)])
+def test_failed_drives_cost_the_others_no_block(kv, count, failed, served):
+    manager, drives = filled(kv, count)
+    with without(manager, *drives[:failed]):
+        assert manager.metric(ON_SSD) == served
+    assert manager.start().metric(ON_SSD) == count
+
+
+def test_a_chain_is_whole_again_when_its_drive_returns(kv):
+    manager, drives = filled(kv, 2)
+    wait_for_idle_directories(manager.start())
+    keys, data = on_ssd_only(manager, 100)
+    assert manager.stop() == 0
+    for drive in drives:
+        with without(manager, drive):
+            assert model(manager).lookup(keys) < len(keys)
+    assert restored(model(manager.start()), keys) == data
+
+
+def test_a_mistyped_second_path_evicts_nothing(kv):
+    drive = kv.directory / "drive"
+    manager = kv.manager(*ssd(drive, capacity="8mb"))
+    keys, data = on_ssd_only(manager, 100)  # More than half of the capacity.
+    assert manager.stop() == 0
+    manager = kv.manager(*ssd(drive, kv.directory / "no/such", capacity="8mb"))
+    assert restored(model(manager), keys) == data
+
+
+@pytest.mark.long
+def test_one_drive_of_two_records_a_drop_but_does_not_confirm_it(kv):
+    manager, drives = filled(kv, 2)
+    with without(manager, drives[0]):
+        assert manager.post("/cache/drop?namespace=all")[0] == 503
+    assert manager.start().metric(ON_SSD) == 0
+
+
 @pytest.mark.parametrize(
-    ("count", "first", "then"), [(2, [0], []), (2, [0], [1]), (3, [0], [1]), (4, [0, 1], [2, 3])]
+    ("count", "first", "then"), [(3, [0], []), (3, [0], [1]), (3, [0], [1, 2]), (4, [0], [2, 3])]
 )
 def test_a_drop_holds_whichever_drives_return(kv, count, first, then):
     manager, drives = filled(kv, count)
@@ -76,6 +112,7 @@ def test_a_read_only_drive_still_shows_its_state_its_format_and_its_lock(kv):
     assert "another format" in refusal(kv, *flags, wrap=wrap)
 
 
+@pytest.mark.long
 @needs_root
 def test_without_its_only_drive_a_manager_serves_but_confirms_no_drop(kv):
     _, (drive,) = filled(kv, 1)
