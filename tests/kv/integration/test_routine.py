@@ -64,6 +64,16 @@ def test_only_a_new_cluster_gets_two_replicas(kv, listed, founder, replicas):
     assert "placement differs" not in b.log()
 
 
+@pytest.mark.parametrize("listed", ["ab", "a"])
+def test_a_fixed_manager_joins_a_new_automatic_cluster_with_the_same_list(kv, listed):
+    etcd = kv.etcd()
+    (a,) = join(kv, etcd, "a", listed, AUTO)
+    (b,) = join(kv, etcd, "b", listed)
+    wait_hosts([a, b], "ab", 2)
+    keys, data = new_chain(b)
+    assert read(a, keys) == data
+
+
 def test_a_host_that_never_comes_is_replaced_and_another_list_is_a_warning(kv):
     etcd = kv.etcd()
     (a,) = join(kv, etcd, "a", ["typo"], AUTO, ONE_REPLICA)

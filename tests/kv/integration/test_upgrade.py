@@ -194,8 +194,7 @@ def test_retentions_handoffs_and_drains_work_beside_a_release_without_them(kv, f
     etcd = kv.etcd()
     old = kv.member(etcd, "old", "a", *PATIENT, start=False)
     start_as(old, older_binary(first_shared))
-    flags = ["--catalog-placement=auto", "--catalog-replicas=1"]
-    a, b = (kv.member(etcd, node, "a", *PATIENT, *flags) for node in "ab")
+    a, b = (kv.member(etcd, node, "a", *PATIENT, "--catalog-placement=auto") for node in "ab")
     wait_settled([a, b, old])
     for manager in a, old:
         run_engine(first_shared, ENGINE + '    blocks.retain("chat", [b"old engine"])', manager)

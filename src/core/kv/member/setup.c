@@ -54,6 +54,11 @@ static int first_placement(const struct oc_kv_membership_config *cfg,
         ret->goal = (struct oc_kv_placement_size){.count = replicas, .replicas = replicas};
         return oc_kv_hosts_init(&ret->current, &first, 1, 1, err);
     }
+    if (cfg->automatic_placement && cfg->catalog_replicas == 0) {
+        /* With a fixed placement, the same list means one replica. Such managers refuse any other
+         * record of generation 0, but follow a later one. */
+        ret->generation = 1;
+    }
     return oc_kv_hosts_init(&ret->current, cfg->catalog_nodes, cfg->catalog_node_count, replicas,
                             err);
 }
