@@ -57,9 +57,10 @@ class Engine(Driver):
         for prompt in prompts:
             self.add(prompt, 4, salt="computed")
         right = [result["tokens"] for result in self.finish()]
+        before = self.loaded_bytes()  # Those may have loaded each other's blocks.
         for _ in range(2):  # The second time loads it.
             self.leave_to_manager([[*PREFIX, 5]])
-        one_copy = self.loaded_bytes()
+        one_copy = self.loaded_bytes() - before
 
         names = [self.add(prompt, 4) for prompt in prompts]
         self.answer_together()
@@ -72,7 +73,7 @@ class Engine(Driver):
         self.forget()
         assert [result["tokens"] for result in results] == right
         assert {result["cached"] for result in results} == {len(PREFIX)}
-        return {"at_once": loading, "copies": self.loaded_bytes() / one_copy - 1}
+        return {"at_once": loading, "copies": (self.loaded_bytes() - before) / one_copy - 1}
 
     def branches(self):
         """Four conversations with one system prompt have their states at their own ends."""
