@@ -18,13 +18,14 @@ config:
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
   # ORBITKV_DEVICES: all
-  # An object cache in which the blocks outlive these nodes (docs/how-to/kv/shared-tier.md).
+  # An object cache in which the blocks outlive these nodes (docs/how-to/kv/tiers.md).
   # ORBITKV_SHARED_CACHE: ocache:9000
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
 
 # The uid of the engines, such as 2000 for llm-d's image. An init container gives
-# the folders for the socket and the SSD to it.
+# the folders for the socket and the SSD to it, with the manager's own files. It follows no link, and
+# also runs for uid 0, so that a change can be rolled back.
 runAsUser: 0
 hostPaths: {socket: /run/orbitkv, ssd: /var/cache/orbitkv, credentials: /etc/orbitkv}
 
@@ -47,7 +48,7 @@ ipv6: false
 
 # The limit must cover the pool, a CUDA context for each GPU, and 2 MiB for each GiB of the engines'
 # host memory (docs/reference/kv/capacity.md).
-# CPUs: 2, and one for each 10 GB/s of copies (docs/reference/kv/gpu.md). This is for eight GPUs at
+# CPUs: 2, and one for each 10 GB/s of copies. This is for eight GPUs at
 # 10 GB/s each. Without a CPU limit, bursts use idle cores.
 resources:
   requests: {cpu: "10", memory: 32Gi}

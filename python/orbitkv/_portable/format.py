@@ -1,6 +1,6 @@
 """Format 1 of portable blocks: the order of the slots, the heads of each rank, and the keys.
 
-Each KV head of each layer is one slot, called a cell. docs/reference/kv/formats.md has the format.
+Each KV head of each layer is one slot, called a cell. README.md has the format.
 """
 
 from __future__ import annotations

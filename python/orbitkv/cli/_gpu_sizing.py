@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-# The rule of docs/reference/kv/gpu.md.
+# The rule of docs/reference/kv/capacity.md.
 _BASE_CORES, _CORE_GB_S = 2, 10.0
 # A resource is the limit once this part of it is in use.
 _FULL = 0.8

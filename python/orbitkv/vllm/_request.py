@@ -1,4 +1,4 @@
-"""A request on its way from vLLM's queue to its batch. docs/design/kv.md has a diagram."""
+"""A request on its way from vLLM's queue to its batch. README.md has a diagram."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 /* Drops namespaces, here and on the other managers. A manager that knows of any drop sends its
  * epochs to each member until that member has confirmed the current ones, so a drop also reaches
- * those that join or return later. docs/reference/kv/operations.md states the guarantees. It
+ * those that join or return later. docs/how-to/kv/drop.md states the guarantees. It
  * belongs to the control loop. */
 #ifndef OC_KV_MANAGER_DROP_H
 #define OC_KV_MANAGER_DROP_H

@@ -410,7 +410,7 @@ static void grow_reserve(void) {
 }
 
 /* Every round trip is late, since a prompt one earns further waits. The limits are those of
- * docs/reference/kv/pooling.md. */
+ * src/core/kv/pooling/README.md. */
 static void slow_hosts(void) {
     next_chain = FEW;
     sim.extra_delay_ns = (130 + sim_below(70)) * OC_NS_PER_MS;

@@ -88,7 +88,7 @@ static const char *pack(void) {
 
 /* ---- the format ---- */
 
-/* The keys and bytes are those of docs/reference/kv/formats.md. Stored data depends on them. */
+/* The keys and bytes are those of src/core/kv/shared/README.md. Stored data depends on them. */
 static void keys_and_locators_have_the_documented_form(void **state) {
     const struct oc_kv_locator locator = {.pack = 0x0102, .checksum = 3, .index = 999};
     uint8_t bytes[OC_KV_LOCATOR_BYTES];

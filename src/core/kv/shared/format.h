@@ -1,4 +1,4 @@
-/* The shared tier's objects, version 1. docs/reference/kv/formats.md has the layout of each.
+/* The shared tier's objects, version 1. README.md has the layout of each.
  *
  * A pack holds the bytes of some blocks of one namespace. Each block has a locator, which is found
  * by the block's hash and names its pack. The root holds the drops, and the generation that is part
