@@ -4,6 +4,7 @@ site_dir: build-site
 theme:
   name: readthedocs
   highlightjs: false # it would be loaded from another site
+extra_css: [site.css]
 plugins: [search]
 hooks: [tools/mkdocs_hooks.py]
 validation:

@@ -1,10 +1,14 @@
 """Lets MkDocs build pages that are written to be read as plain Markdown in the repository."""
 
+import logging
 import re
+import shutil
 from pathlib import Path
 from typing import Any
 
 LINK = re.compile(r"\[([^\[\]]+)\]\((?!https?:)([^)#]+)[^)]*\)")
+DIAGRAM = re.compile(r'<pre><code class="language-mermaid">(.*?)</code></pre>', re.S)
+MERMAID = Path(__file__).resolve().parents[1] / ".deps/site/mermaid.min.js"
 
 
 def on_config(config: Any) -> None:
@@ -32,6 +36,20 @@ def on_page_markdown(markdown: str, page: Any, config: Any, **_: Any) -> str:
     return LINK.sub(replace, markdown)
 
 
-def on_page_content(html: str, **_: Any) -> str:
-    """Unlike GitHub, MkDocs keeps the backslash of an escaped bar in a table's code."""
-    return re.sub(r"<td>.*?</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+def on_page_content(html: str, page: Any, **_: Any) -> str:
+    """Shows tables and diagrams as GitHub does."""
+    # MkDocs keeps the backslash of an escaped bar in a table's code.
+    html = re.sub(r"<td>.*?</td>", lambda cell: cell[0].replace("\\|", "|"), html)
+    if MERMAID.exists() and DIAGRAM.search(html):
+        root = "../" * page.url.count("/")
+        html = DIAGRAM.sub(r'<div class="mermaid">\1</div>', html)
+        html += f'<script src="{root}{MERMAID.name}"></script>'
+    return html
+
+
+def on_post_build(config: Any) -> None:
+    """The site gets its own copy of Mermaid, so that it loads nothing from other sites."""
+    if MERMAID.exists():
+        shutil.copy(MERMAID, config.site_dir)
+    else:
+        logging.getLogger("mkdocs").info("Diagrams stay source text; run tools/deps site first")
