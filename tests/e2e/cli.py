@@ -24,10 +24,18 @@ def clean_env(**more):
     return env
 
 
-def console_steps(document):
-    """[(command, expected lines)] of all `console` blocks of docs/DOCUMENT.md, in order."""
+def manual(document, *headings):
+    """The text of docs/DOCUMENT.md, or of its sections with these headings."""
     with open(os.path.join(ROOT, "docs", f"{document}.md"), encoding="utf-8") as f:
         text = f.read()
+    if not headings:
+        return text
+    return "".join(text.split(f"\n## {heading}\n")[1].split("\n## ")[0] for heading in headings)
+
+
+def console_steps(document, *headings):
+    """[(command, expected lines)] of all `console` blocks of that text, in order."""
+    text = manual(document, *headings)
     steps = []
     for block in re.findall(r"^```console\n(.*?)^```$", text, re.M | re.S):
         for line in block.splitlines():

@@ -1,4 +1,4 @@
-"""The rows of docs/reference/listeners.md as the test of that table drives them.
+"""The rows of src/server/README.md as the test of that table drives them.
 
 A row is a subclass of Listener. Those of the KV cache manager are in kv_listeners.py.
 """
@@ -73,7 +73,7 @@ class Listener(contextlib.ExitStack):
 
 class NodeListener(Listener):
     port_name = None
-    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/reference/object/sizing.md
+    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/how-to/object/deploy.md
 
     def options(self):
         return [

@@ -14,7 +14,8 @@ from harness import ROOT, binary
 
 COMMANDS = [
     command
-    for page in sorted(Path(ROOT, "docs").rglob("*.md"))
+    for folder in ("docs", "src")
+    for page in sorted(Path(ROOT, folder).rglob("*.md"))
     for command in re.findall(r"bench/(?:run|replication) [^`\n]+", page.read_text())
 ]
 

@@ -1,4 +1,4 @@
-"""The commands of docs/how-to/object/django.md, run in a network namespace."""
+"""The Django example of docs/how-to/object/frameworks.md, run in a network namespace."""
 
 import contextlib
 import os
@@ -9,17 +9,17 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli import clean_env, console_steps, tool
-from harness import ROOT
+from cli import clean_env, console_steps, manual, tool
 from launch import Launcher, request
 from namespaces import private_network
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 
+DJANGO = "how-to/object/frameworks", "Django on a cluster with TLS"
 
-def blocks(page, language):
-    text = Path(ROOT, "docs/how-to/object", page + ".md").read_text()
-    return re.findall(rf"^```{language}\n(.*?)^```$", text, re.M | re.S)
+
+def blocks(section, language):
+    return re.findall(rf"^```{language}\n(.*?)^```$", manual(*section), re.M | re.S)
 
 
 def environment(**variables):
@@ -78,18 +78,18 @@ def add_nodes(tmp_path, monkeypatch):
 
 
 def test_django_on_a_cluster_with_tls_and_on_a_node_with_a_later_certificate(add_nodes):
-    create_secrets, start_node = blocks("django", "sh")
-    [caches] = blocks("django", "python")
+    create_secrets, start_node = blocks(DJANGO, "sh")
+    [caches] = blocks(DJANGO, "python")
     shell(create_secrets)
     add_nodes(start_node, 1, 2, 3)
     shell("python -m django startproject shop .")
     settings = Path("shop/settings.py")
     settings.write_text(settings.read_text() + caches)
-    topology, greeting = console_steps("how-to/object/django")
+    topology, greeting = console_steps(*DJANGO)
     for command, expected in (topology, greeting):
         assert shell(command) == expected
 
-    _, issue_certificate = blocks("replace-node", "sh")
+    [issue_certificate] = blocks(("how-to/object/secure", "In a cluster"), "sh")
     shell(issue_certificate)
     add_nodes(start_node.replace(" node.", " node4."), 4)
     settings.write_text(settings.read_text() + caches.replace("10.0.0.1", "10.0.0.4"))

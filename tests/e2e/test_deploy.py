@@ -62,8 +62,8 @@ def expressions():
 
 
 def guide(cluster=True):
-    """{question: [expr]} of docs/reference/object/monitoring.md."""
-    rows = re.findall(r"^\| (.*?) \| `(.*ocache_.*)` \|$", read("docs", "reference", "object", "monitoring.md"), re.M)
+    """{question: [expr]} of docs/how-to/object/troubleshoot.md."""
+    rows = re.findall(r"^\| (.*?) \| `(.*ocache_.*)` \|$", read("docs", "how-to", "object", "troubleshoot.md"), re.M)
     assert len(rows) >= 10
     return {q: [e] for q, e in rows if cluster or "ocache_cluster_" not in e}
 
@@ -201,8 +201,8 @@ def test_every_metric_that_is_asked_for_is_exposed(node, path):
     assert len(names) > 10 and not names - exposed(node)
 
 
-@pytest.mark.parametrize("guide", ["reference/object/monitoring", "reference/object/cluster", "how-to/object/cluster", "how-to/object/alerts",
-                                   "how-to/object/troubleshoot", "how-to/object/replication-factor", "how-to/object/migrate"])
+@pytest.mark.parametrize("guide", ["reference/object/guarantees", "reference/object/cluster", "how-to/object/cluster",
+                                   "how-to/object/troubleshoot", "how-to/object/deploy", "how-to/object/migrate"])
 def test_every_metric_in_the_guide_is_exposed(node, guide):
     prose = read("docs", f"{guide}.md")
     assert set(re.findall(NAME, prose)) - exposed(node) <= {"ocache_rpc_duration_ms"}

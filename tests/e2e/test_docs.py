@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import browser
+import pytest
 import yaml
 from certs import Certificates
 from harness import ROOT, binary, program_env
@@ -16,6 +18,7 @@ from harness import ROOT, binary, program_env
 TOP = Path(ROOT)
 PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md"]
 PAGES += sorted((TOP / "docs").rglob("*.md"))
+CODE_PAGES = [p for top in ("src", "python/orbitkv", "tests") for p in (TOP / top).rglob("*.md")]
 OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "start", "how-to", "reference")]
 
 
@@ -72,11 +75,17 @@ def test_a_stale_page_is_reported_and_repaired(tmp_path):
 def test_links_lead_somewhere():
     broken = [
         f"{page.relative_to(TOP)}: {os.path.relpath(file, TOP)}#{anchor}"
-        for page in PAGES
+        for page in PAGES + CODE_PAGES
         for file, anchor in links(page)
         if not file.exists() or (anchor and anchor not in anchors(file))
     ]
     assert broken == []
+
+
+def test_pages_that_the_code_names_exist():
+    done = run("git", "grep", "-Iho", r"\bdocs/[a-z/-]*\.md", cwd=TOP)
+    assert done.returncode == 0, done.stderr
+    assert {path for path in done.stdout.split() if not (TOP / path).exists()} == set()
 
 
 def test_the_readme_or_an_index_links_to_every_page():
@@ -90,6 +99,18 @@ def test_the_site_builds_and_its_search_has_every_page(tmp_path):
     entries = json.loads((tmp_path / "search/search_index.json").read_text())["docs"]
     indexed = {entry["location"].partition("#")[0] for entry in entries}
     assert len(indexed) == len(list((TOP / "docs").rglob("*.md")))
+
+
+@pytest.mark.browser
+def test_the_site_draws_its_diagrams(tmp_path):
+    done = run(sys.executable, "-m", "mkdocs", "build", "--strict", "-d", tmp_path, cwd=TOP)
+    assert done.returncode == 0, done.stderr
+    pages = [page for page in PAGES if blocks(page, "mermaid")]
+    assert pages
+    for page in pages:
+        built = tmp_path / page.relative_to(TOP / "docs").with_suffix("") / "index.html"
+        kinds = re.findall(r'aria-roledescription="([^"]+)"', browser.text_of(built.as_uri()))
+        assert len(kinds) == len(blocks(page, "mermaid")) and "error" not in kinds, page
 
 
 def test_every_kv_alert_has_a_remedy():
@@ -125,8 +146,7 @@ def test_example_command_lines_are_valid(tmp_path):
 
 
 def test_troubleshooting_has_every_alert_and_only_real_messages():
-    folder = TOP / "docs/how-to/object"
-    page = (folder / "troubleshoot.md").read_text() + (folder / "alerts.md").read_text()
+    page = (TOP / "docs/how-to/object/troubleshoot.md").read_text()
     rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
     alerts = {rule["alert"] for group in rules for rule in group["rules"]}
     assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}

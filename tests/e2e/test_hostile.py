@@ -1,5 +1,5 @@
 """Peers that mean harm, on HTTP/2: whatever they do, memory stays within a stated bound, others are served, the
-metrics say what happened, and the node stops in order. docs/reference/object/limits.md lists the bounds."""
+metrics say what happened, and the node stops in order. src/rpc/README.md lists the bounds."""
 
 import random
 import signal

@@ -89,7 +89,7 @@ struct oc_swim_config {
     uint32_t effects_max;
 };
 
-/* The figures of an OCache node (docs/design/cluster.md); name, addr, incarnation and seed are left
+/* The figures of an OCache node (see object/membership); name, addr, incarnation and seed are left
  * to the caller. */
 void oc_swim_config_default(struct oc_swim_config *ret);
 

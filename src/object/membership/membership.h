@@ -1,6 +1,6 @@
 /* The membership thread: it finds the other nodes, keeps the ring with them, shows our own entry's
  * life in it, and gives out a picture of the ring whenever something that is routed by changed. It
- * drives core/swim and core/ring (docs/design/cluster.md) on a loop of its own; nobody else touches
+ * drives core/swim and core/ring (see README.md here) on a loop of its own; nobody else touches
  * them.
  *
  * Functions may be called from any thread; those that wait must not be called on a loop. */

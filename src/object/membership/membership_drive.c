@@ -1,5 +1,5 @@
 /* The membership's turn: what happened goes into swim and the ring, what they want comes out and is
- * done. docs/design/cluster.md has the order of the steps. */
+ * done. README.md has the order of the steps. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /* Updates: read a key, apply a list of changes at one instant, and make one conditional write. If
- * another write came between, the update starts over. See docs/design/updates.md.
+ * another write came between, the update starts over. See core/update/README.md.
  *
  * Everything happens on the worker's thread. */
 #ifndef OC_OBJECT_OP_UPDATE_H

@@ -1,7 +1,7 @@
 /* The object store: ordered keys, acknowledged writes, verified reads, on a segment log.
  *
  * Promises, in order: never wrong bytes; never an older value after a newer one was acknowledged;
- * bounded memory and disk. See docs/design/store.md for the rules and docs/design/invariants.md for
+ * bounded memory and disk. See docs/design/store.md for the rules and src/store/README.md for
  * their numbers.
  *
  * Threading: every function may be called from any thread unless it says otherwise. Functions

@@ -1,5 +1,5 @@
 /* Reclaim by steps: choose a victim, walk it slice by slice, let the index name the copies once
- * they are durable, unlink what is left. See docs/design/store.md for why each of it is safe. */
+ * they are durable, unlink what is left. See README.md for why each of it is safe. */
 #include "store/objects/reclaim.h"
 
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-/* Reclaiming space: what the steps of oc_objects_reclaim share. See docs/design/store.md.
+/* Reclaiming space: what the steps of oc_objects_reclaim share. See README.md.
  *
  * Lock: reclaim.mu comes before all others and is held across I/O, by the steps and by the start
  * and the naming of a checkpoint; nothing that answers a client waits for it. */

@@ -1,6 +1,6 @@
 /* When the manual allows an old value: the newer write was made in a split and the cluster has not
  * converged since, or no node is left that knows of it. See "What is promised" in
- * docs/reference/object/cluster.md. Stops, crashes and pauses are no excuse, in any order. */
+ * docs/reference/object/guarantees.md. Stops, crashes and pauses are no excuse, in any order. */
 #include "sim.h"
 
 static struct {

@@ -1,7 +1,6 @@
 /* The split log: the keys and prefixes that were written while a member was out of reach, with
  * their stamps. That member may be serving the same keys. Hints do not cover this: they end when it
- * is removed, and a key of which it is no party has none. See "Splits" in
- * docs/design/replication.md.
+ * is removed, and a key of which it is no party has none. See "Splits" in README.md.
  *
  * oc_row.split says for each member whether the log has every write since we lost it. */
 #include "base/plant.h"
