@@ -93,24 +93,42 @@ def test_the_readme_or_an_index_links_to_every_page():
     assert set(PAGES[1:]) - linked == set()
 
 
-def test_the_site_builds_and_its_search_has_every_page(tmp_path):
+@pytest.fixture
+def site(tmp_path):
     done = run(sys.executable, "-m", "mkdocs", "build", "--strict", "-d", tmp_path, cwd=TOP)
     assert done.returncode == 0, done.stderr
-    entries = json.loads((tmp_path / "search/search_index.json").read_text())["docs"]
+    return tmp_path
+
+
+def test_the_site_builds_and_its_search_has_every_page(site):
+    entries = json.loads((site / "search/search_index.json").read_text())["docs"]
     indexed = {entry["location"].partition("#")[0] for entry in entries}
     assert len(indexed) == len(list((TOP / "docs").rglob("*.md")))
 
 
 @pytest.mark.browser
-def test_the_site_draws_its_diagrams(tmp_path):
-    done = run(sys.executable, "-m", "mkdocs", "build", "--strict", "-d", tmp_path, cwd=TOP)
-    assert done.returncode == 0, done.stderr
+def test_the_site_draws_its_diagrams(site):
     pages = [page for page in PAGES if blocks(page, "mermaid")]
     assert pages
     for page in pages:
-        built = tmp_path / page.relative_to(TOP / "docs").with_suffix("") / "index.html"
+        built = site / page.relative_to(TOP / "docs").with_suffix("") / "index.html"
         kinds = re.findall(r'aria-roledescription="([^"]+)"', browser.text_of(built.as_uri()))
         assert len(kinds) == len(blocks(page, "mermaid")) and "error" not in kinds, page
+
+
+@pytest.mark.browser
+def test_every_table_of_the_site_fits_a_laptop(site):
+    html = "".join(page.read_text() for page in site.rglob("index.html"))
+    tables = re.findall(r"<table>.*?</table>", html, re.S)
+    assert tables
+    script = """<script>onload = () => setTimeout(() => document.title = JSON.stringify(
+        [...document.querySelectorAll("table")]
+            .filter(table => table.scrollWidth > table.parentNode.clientWidth)
+            .map(table => table.rows[0].innerText)), 1000)</script>"""
+    index = site / "index.html"
+    index.write_text(index.read_text().replace("</h1>", "</h1>" + "".join(tables) + script))
+    too_wide = re.search("<title>(.*?)</title>", browser.text_of(index.as_uri()))[1]
+    assert json.loads(too_wide) == []
 
 
 def test_every_kv_alert_has_a_remedy():

@@ -4,6 +4,7 @@ node and smaller numbers. A command that no rule here knows fails the test."""
 import os
 import re
 import subprocess
+import sys
 
 import pytest
 
@@ -68,6 +69,9 @@ def test_commands_of_the_documents(place, new_node, simulators):
             usage = shell(f"{words[0]} --help", place, env)
             for option in re.findall(r"--[a-z]+", command):
                 assert option in usage, command
+        elif words[0].startswith("bench/kv/"):
+            usage = shell(f"{sys.executable} {words[0]} --help", place, env)
+            assert all(option in usage for option in re.findall(r"--[a-z-]+", command)), command
         elif words[0] == "./check":
             options = re.findall(r"--[a-z-]+", shell("./check --help", place, env))
             assert all(w in stages + options + ["kv", "object"] for w in words[1:]), command
