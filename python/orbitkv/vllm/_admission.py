@@ -35,6 +35,8 @@ class Admission:
 
     def __init__(self, step_size: StepSize | None) -> None:
         self._step_size = step_size
+        self._waiting: set[TrackedRequest] = set()  # vLLM has given them no blocks yet
+        self._has_backlog = False  # whether the last step left any of them
         self._running: set[TrackedRequest] = set()
         self._loads: dict[TrackedRequest, _Load] = {}
         self._step = 0
@@ -45,10 +47,13 @@ class Admission:
         return bool(self._running)
 
     def follow(self, request: TrackedRequest) -> None:
-        """The request has entered another state."""
+        """The request has arrived, or entered another state."""
+        self._waiting.discard(request)
         self._running.discard(request)
         self._loads.pop(request, None)
-        if request.state is State.RUNNING:
+        if request.state in (State.QUEUED, State.SEARCHING, State.ANSWERED):
+            self._waiting.add(request)
+        elif request.state is State.RUNNING:
             self._running.add(request)
         elif request.state is State.LOADING:
             rest = request.prompt.request.num_tokens - request.load.stop
@@ -56,7 +61,15 @@ class Admission:
 
     def end_step(self) -> None:
         self._reserved_places = 0
+        self._has_backlog = bool(self._waiting)
         self._step += 1
+
+    def next_step_takes_all(self) -> bool:
+        """Whether vLLM will probably ask about every waiting request in its next step."""
+        if self._step_size is None or self._has_backlog:
+            return False
+        taken = len(self._running) + len(self._loads) + len(self._waiting)
+        return taken <= self._step_size.requests
 
     def may_search(self) -> bool:
         """A request further back would lease its blocks long before it can use them."""

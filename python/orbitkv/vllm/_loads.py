@@ -49,6 +49,7 @@ class Loads:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers = handoffs, routers
         self._open_searches: set[Search] = set()
+        self._new_searchers: list[TrackedRequest] = []  # since the last step
         # A layerwise load runs at once, in its request's own place.
         self._admission = Admission(None if options.layerwise_loads else batching.step_size)
         self._shares_loads = batching.caches_prefixes and not options.layerwise_loads
@@ -56,6 +57,7 @@ class Loads:
         self._prefetches = Prefetches(
             managers, batching, options.query_timeout_s, self._wanted_tokens
         )
+        self._own_hit_of = batching.own_hit_of
         self._own_hits = OwnHits(managers)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
@@ -65,9 +67,14 @@ class Loads:
         return self._admission.has_running_requests
 
     def add(self, request: TrackedRequest) -> None:
+        self._admission.follow(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
-        if self._options.is_consumer and request.announcement is None:
-            self._prefetches.add(request)
+        if not self._options.is_consumer or request.announcement is not None:
+            return
+        self._prefetches.add(request)
+        if self._admission.next_step_takes_all():  # An answer by then saves it a step.
+            request.own_hit = self._own_hit_of(request.prompt.request)
+            self._leave_queue(request)
 
     # vLLM's question. It repeats it in each step until it admits the request.
 
@@ -208,6 +215,13 @@ class Loads:
         self._poll(request)  # This sends the question, before the new state ends the prefetch.
         if request.hit is None:
             self._enter(request, State.SEARCHING)
+            self._new_searchers.append(request)
+
+    def poll_new_searches(self) -> None:
+        """Windows and states take a second question, which should not wait for vLLM to ask."""
+        for request in self._new_searchers:
+            if request.state is State.SEARCHING and request.prompt.rules.tails:
+                self._poll(request)
 
     def _poll(self, request: TrackedRequest) -> None:
         search = request.search
@@ -262,6 +276,8 @@ class Loads:
 
     def end_step(self) -> dict[str, Transfer]:
         """vLLM has asked its last question of this step. Returns the new loads."""
+        self.poll_new_searches()
+        self._new_searchers.clear()
         self._admission.end_step()
         self._prefetches.step()
         transfers, self._transfers = self._transfers, {}

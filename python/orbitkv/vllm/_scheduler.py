@@ -289,6 +289,7 @@ class Scheduler:
             for number, succeeded in ended.verdicts:
                 self.saves.rank_computed(number, succeeded)
             self._managers.receive(ended.answers)
+        self._loads.poll_new_searches()
 
     def take_events(self) -> Sequence[Any]:
         return self.routers.take_events(busy=bool(self._requests))

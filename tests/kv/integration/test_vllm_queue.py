@@ -153,8 +153,9 @@ def test_no_load_overtakes_an_urgent_request_during_its_search(start):
 def test_stuck_requests_do_not_hold_up_a_hit_in_the_pool(start, disk, stuck):
     """After its load, a request can wait for vLLM to have room for its LoRA adapter."""
     engine = start(*ssd(disk), places=1)
-    slow = [engine.add(name, engine.cache(hashes(4, name))) for name in "abc"]
+    prompts = {name: engine.cache(hashes(4, name)) for name in "abc"}
     empty_pool(engine.manager)
+    slow = [engine.add(name, keys) for name, keys in prompts.items()]
     hit = engine.add("hit", engine.cache(hashes(4)))
     assert [engine.admit(request) for request in (*slow, hit)] == [4, 4, 4, None]
     if stuck == "after the load":
@@ -169,6 +170,24 @@ def test_a_block_that_only_the_engine_has_does_not_hide_the_later_ones(start):
     engine.cache(keys[1:])
     request = engine.add("r", keys)
     assert [engine.side.match(request, own_hit) for own_hit in (0, 10)] == [0, 30]
+
+
+def test_a_request_with_a_free_place_has_its_answer_when_vllm_first_asks(start):
+    engine = start(places=2, patient=False, own_hit_of=lambda request: 1)
+    queue = [engine.add(name, engine.cache(hashes(4, name))) for name in "abc"]
+    engine.manager.wait_metric("orbitkv_query_reserved_bytes", 2 * 3 * BLOCK_BYTES)
+    engine.manager.pause()
+    assert [engine.admit(request, 1) for request in queue] == [3, 3, None]
+    engine.manager.resume()
+
+
+def test_arrivals_lease_nothing_while_vllm_has_no_room_for_an_earlier_request(start):
+    engine = start(places=10)
+    for name in "abc":
+        engine.add(name, engine.cache(hashes(4, name)))
+        engine.step()
+    states = [request.state.name for request in engine.side._requests.values()]
+    assert states == ["ANSWERED", "QUEUED", "QUEUED"]
 
 
 def test_a_deep_queue_leases_only_for_its_first_requests(start):

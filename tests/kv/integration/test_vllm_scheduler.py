@@ -231,6 +231,19 @@ def hybrid(kv, parts):
     return make
 
 
+def test_the_question_for_windows_and_states_is_answered_during_the_forward_pass(hybrid):
+    engine, (manager,) = hybrid(1)
+    engine.cache(0, 32, 32)
+    engine.side.add(engine.request)
+    manager.pause()
+    assert engine.side.match(engine.request, 0) is None
+    manager.resume()
+    manager.wait_metric("orbitkv_query_reserved_bytes", 16 * 8)
+    engine.step()
+    manager.wait_metric("orbitkv_query_reserved_bytes", (16 + 2 + 1) * 8)
+    assert engine.side.match(engine.request, 0) == 32
+
+
 def test_a_missing_group_shortens_the_hit_and_marks_the_branch_point(hybrid):
     engine, (manager,) = hybrid(1)
     engine.cache(0, 26)
