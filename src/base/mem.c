@@ -11,6 +11,7 @@
 #include <sys/mman.h>
 
 #include "base/err.h"
+#include "base/heap.h"
 
 #if OC_ASAN
 #include <sanitizer/asan_interface.h>
@@ -22,25 +23,18 @@
 #define ARENA_BLOCK_BYTES 4096u
 /* Smaller tables stay on the heap, where ASan checks their bounds. */
 #define ZEROED_MAP_BYTES (512u << 10)
-#define MMAP_THRESHOLD   (64 << 20)
 #define COPY_BYTES_MAX   (8u << 20)
 
 void oc_mem_init(void) {
-    (void)mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD); /* failure only costs speed */
+    (void)mallopt(M_MMAP_THRESHOLD, OC_MMAP_THRESHOLD); /* failure only costs speed */
     (void)mallopt(M_TRIM_THRESHOLD, 1 << 30);
 }
 
-/* glibc resizes a mapped allocation with mremap, also after it has shrunk below the threshold. */
 void *oc_mem_grow(void *p, size_t old_bytes, size_t bytes) {
-    if (old_bytes > COPY_BYTES_MAX || bytes <= COPY_BYTES_MAX || bytes >= MMAP_THRESHOLD) {
+    if (old_bytes > COPY_BYTES_MAX || bytes <= COPY_BYTES_MAX) {
         return realloc(p, bytes);
     }
-    void *mapped = realloc(p, MMAP_THRESHOLD);
-    if (mapped == NULL) {
-        return realloc(p, bytes);
-    }
-    void *trimmed = realloc(mapped, bytes);
-    return trimmed != NULL ? trimmed : mapped;
+    return oc_realloc_mapped(p, bytes);
 }
 
 void *oc_zeroed_new(size_t bytes) {

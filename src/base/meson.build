@@ -1,6 +1,6 @@
 base_lib = static_library('oc_base',
-  files('check.c', 'err.c', 'event.c', 'hash.c', 'hist.c', 'log.c', 'map.c', 'mem.c', 'metrics.c',
-    'metrics_text.c', 'opt.c', 'opt_complete.c', 'opt_dump.c',
+  files('check.c', 'err.c', 'event.c', 'hash.c', 'heap.c', 'hist.c', 'log.c', 'map.c', 'mem.c',
+    'metrics.c', 'metrics_text.c', 'opt.c', 'opt_complete.c', 'opt_dump.c',
     'opt_help.c', 'opt_value.c', 'parse.c', 'rng.c', 'stream_copy.c', 'text.c'),
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
   dependencies: [xxhash_dep, isal_dep, thread_dep, m_dep])

@@ -548,6 +548,17 @@ class Gossip(NodeListener):
     def hog_half_packets(self):
         return self.offer(self.packet(bytes(9 * MIB)))
 
+    growing = ()
+
+    def hog_packets_that_grow_in_turns(self):
+        """Their buffers move as they grow, which would leave holes in the heap."""
+        for _ in range(3):
+            self.growing = [*self.growing[-17:], self.offer(self.packet(b""))]
+            for s in self.growing:
+                s.settimeout(60)
+                with contextlib.suppress(ConnectionError):
+                    s.sendall(bytes(512 * KIB))
+
     def oversized_messages(self):
         nodes = b"\x02\x06\x81" + raw("Nodes") + b"\xce\x00\x01\x00\x01"
         for count, data in enumerate((self.packet(bytes(11 * MIB)), nodes), 1):

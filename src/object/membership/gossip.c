@@ -9,6 +9,7 @@
 #include <stdlib.h>
 
 #include "base/check.h"
+#include "base/heap.h"
 #include "core/codec/dskit.h"
 #include "io/tcp.h"
 #include "io/udp.h"
@@ -19,6 +20,9 @@ enum role { IN, PACKET, ASK };
 #define PORT_TRIES 16
 /* What the buffers keep from one message to the next. */
 #define KEPT_BYTES ((size_t)1 << 20)
+/* A larger incoming message gets its own mapping. On the heap, the holes that it leaves as it grows
+ * would hold memory beyond the limit. */
+#define HEAP_BYTES_MAX ((size_t)256 << 10)
 
 struct conn {
     struct oc_gossip *g;
@@ -370,6 +374,13 @@ static bool keep(struct conn *c, struct oc_span bytes) {
     int r = oc_buf_append(&c->in, bytes.p, bytes.len);
 
     g->receive_bytes += c->in.cap - before;
+    if (before <= HEAP_BYTES_MAX && c->in.cap > HEAP_BYTES_MAX) {
+        uint8_t *mapped = oc_realloc_mapped(c->in.data, c->in.cap);
+
+        if (mapped != NULL) {
+            c->in.data = mapped;
+        }
+    }
     if (r != 0) {
         refuse(c, OC_GOSSIP_R_SIZE);
     }
