@@ -20,6 +20,8 @@ from ._request import State, TrackedRequest
 # Beyond the free places. With these, the next place that is freed does not stand empty.
 _SPARE_LOADS = 2
 _SPARE_SEARCHES = 8
+# These begin in the order of arrival, so they may precede a more urgent request.
+_EARLY_SEARCHES = 8
 # A search in the pool, or a short load from it, takes fewer steps than this.
 _RESERVED_STEPS = 8
 
@@ -64,9 +66,9 @@ class Admission:
         self._has_backlog = bool(self._waiting)
         self._step += 1
 
-    def next_step_takes_all(self) -> bool:
-        """Whether vLLM will probably ask about every waiting request in its next step."""
-        if self._step_size is None or self._has_backlog:
+    def may_search_on_arrival(self) -> bool:
+        """Only a few requests may, about which vLLM will probably ask in its next step."""
+        if self._step_size is None or self._has_backlog or len(self._waiting) > _EARLY_SEARCHES:
             return False
         taken = len(self._running) + len(self._loads) + len(self._waiting)
         return taken <= self._step_size.requests

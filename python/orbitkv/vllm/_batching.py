@@ -29,9 +29,12 @@ class Batching:
     by_priority: bool = False
     caches_prefixes: bool = False
     own_hit_of: Callable[[Request], int] = lambda request: 0
+    is_paused: Callable[[], bool] = lambda: False
 
 
-def batching_of(vllm_config: VllmConfig, block_manager: KVCacheManager) -> Batching:
+def batching_of(
+    vllm_config: VllmConfig, block_manager: KVCacheManager, is_paused: Callable[[], bool]
+) -> Batching:
     scheduler = vllm_config.scheduler_config
     step_size = None
     if not has_load_limit(scheduler):
@@ -39,5 +42,6 @@ def batching_of(vllm_config: VllmConfig, block_manager: KVCacheManager) -> Batch
         step_size = StepSize(max_running_requests(scheduler), tokens)
     by_priority = scheduler.policy == "priority"
     if not vllm_config.cache_config.enable_prefix_caching:
-        return Batching(step_size, by_priority)
-    return Batching(step_size, by_priority, True, functools.partial(own_hit_of, block_manager))
+        return Batching(step_size, by_priority, is_paused=is_paused)
+    own_hit = functools.partial(own_hit_of, block_manager)
+    return Batching(step_size, by_priority, True, own_hit, is_paused)

@@ -215,7 +215,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
         may_save = engine is not None and engine.can_save()
-        batching = batching_of(config, blocks)
+        batching = batching_of(config, blocks, lambda: engine is None or engine.is_paused())
         self._side = self._scheduler = Scheduler(
             config, options, first, blocks, others, rules, record, weights, may_save, batching
         )
@@ -272,7 +272,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
                 "fails (set %s on both engines, or send the image)",
                 "orbitkv.share_multimodal",
             )
-        self._scheduler.add(request, announcement)
+        stand_back = announcement is None and self._comes_from_another_connector(request, 0)
+        self._scheduler.add(request, announcement, stand_back)
 
     def may_load_async(self, request: Request) -> bool:
         return self._transfer_config.is_kv_consumer and not self._options.layerwise_loads

@@ -57,7 +57,7 @@ class Loads:
         self._prefetches = Prefetches(
             managers, batching, options.query_timeout_s, self._wanted_tokens
         )
-        self._own_hit_of = batching.own_hit_of
+        self._batching = batching
         self._own_hits = OwnHits(managers)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
@@ -66,14 +66,15 @@ class Loads:
     def has_running_requests(self) -> bool:
         return self._admission.has_running_requests
 
-    def add(self, request: TrackedRequest) -> None:
+    def add(self, request: TrackedRequest, stand_back: bool) -> None:
         self._admission.follow(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
-        if not self._options.is_consumer or request.announcement is not None:
+        if stand_back or not self._options.is_consumer or request.announcement is not None:
             return
         self._prefetches.add(request)
-        if self._admission.next_step_takes_all():  # An answer by then saves it a step.
-            request.own_hit = self._own_hit_of(request.prompt.request)
+        # If the answer is there when vLLM first asks, that saves the request a step.
+        if self._admission.may_search_on_arrival() and not self._batching.is_paused():
+            request.own_hit = self._batching.own_hit_of(request.prompt.request)
             self._leave_queue(request)
 
     # vLLM's question. It repeats it in each step until it admits the request.

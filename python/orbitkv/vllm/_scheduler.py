@@ -103,7 +103,10 @@ class Scheduler:
 
     # Requests.
 
-    def add(self, request: Request, announcement: Announcement | None = None) -> None:
+    def add(
+        self, request: Request, announcement: Announcement | None = None, stand_back: bool = False
+    ) -> None:
+        """`stand_back` is as for match()."""
         adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
         media, model = self._options.share_multimodal, self._model(request)
         prompt = Prompt(request, self._rules, adapter, media, self._generation, model)
@@ -112,7 +115,7 @@ class Scheduler:
         rank = priority, next(self._arrivals)
         tracked = TrackedRequest(request.request_id, prompt, rank, deadline_s, announcement)
         self._requests[tracked.id] = tracked
-        self._loads.add(tracked)
+        self._loads.add(tracked, stand_back)
         for hint in self._retains.arrive(tracked.id, getattr(request, "kv_hints", None)):
             if hint.action == "release":
                 self._managers.send_hint(hint, {})

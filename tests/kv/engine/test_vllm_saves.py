@@ -128,10 +128,11 @@ def test_another_connectors_request_neither_waits_nor_saves(kv):
     extra = {"connectors": [other, connector_config(manager.socket)]}
     multi = {"kv_connector": "MultiConnector", "kv_connector_extra_config": extra}
     decode = start_with(kv, multi, env=layout)
-    for params in (handoff, {**handoff, "do_remote_prefill": True}):
+    for params in (handoff, {**handoff, "do_remote_prefill": True}, {"do_remote_prefill": True}):
         run(decode, prompt, max_tokens=60, handoff=params)
     run(decode, tokens(2, 10), max_tokens=60)  # It has no whole block.
     assert decode.call("metric", "orbitkv_operation_seconds", operation="query") == 0
+    assert manager.metric("orbitkv_cache_block_misses_total") == 0
     assert manager.metric(RESIDENT) == 0
 
 

@@ -181,6 +181,14 @@ def test_a_request_with_a_free_place_has_its_answer_when_vllm_first_asks(start):
     engine.manager.resume()
 
 
+@pytest.mark.parametrize(("paused", "leases"), [(False, 8), (True, 0)])
+def test_few_requests_lease_before_vllm_asks_and_none_in_a_pause(start, paused, leases):
+    engine = start(places=100, is_paused=lambda: paused)
+    for n in range(20):
+        engine.add(str(n), engine.cache(hashes(1, n)))
+    assert engine.manager.metric("orbitkv_query_reserved_bytes") == leases * BLOCK_BYTES
+
+
 def test_arrivals_lease_nothing_while_vllm_has_no_room_for_an_earlier_request(start):
     engine = start(places=10)
     for name in "abc":

@@ -60,6 +60,10 @@ class Engine:
         """It exists once the engine has started."""
         return self._core.scheduler
 
+    def is_paused(self) -> bool:
+        """Also during a sleep. It still queues requests."""
+        return bool(self._core.is_scheduler_paused())
+
     def ask_workers(self, function: Callable[..., Any], *args: Any) -> list[Any]:
         """Each worker calls the function with itself and `args`, after the steps that it has."""
         return list(self._core.model_executor.collective_rpc(function, args=args))

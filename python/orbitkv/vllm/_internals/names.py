@@ -118,8 +118,8 @@ ENGINE = {
         connector encoder_cache_manager hash_block_size kv_cache_manager requests running
     """,
     "vllm.v1.engine.core:EngineCore": """
-        collective_rpc model_executor reset_encoder_cache reset_prefix_cache scheduler
-        set_weight_version vllm_config wake_up
+        collective_rpc is_scheduler_paused model_executor reset_encoder_cache reset_prefix_cache
+        scheduler set_weight_version vllm_config wake_up
     """,
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",
     "vllm.v1.kv_cache_interface:AttentionSpec": """
