@@ -9,8 +9,15 @@ from .._adapter.options import Options as CommonOptions
 from .._client.errors import Error
 from .._client.groups import Group
 from .._portable.format import MODES
-from ._internals.release import MANAGER_OF_SPEC, CacheGroup, block_tokens, cache_groups
-from ._rules import Rules
+from ._internals.release import (
+    KNOWN_KINDS,
+    CacheGroup,
+    block_tokens,
+    cache_groups,
+    manager_config,
+    replay_tokens,
+)
+from ._rules import DraftWindow, Rules
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -24,6 +31,7 @@ _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
 _HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
 _MIN_LOAD_TOKENS = "orbitkv.min_load_tokens"
 _SCHEDULER_WAIT = "orbitkv.scheduler_wait_ms"
+_WINDOWS = {"SlidingWindowManager": Group, "DFlashSlidingWindowManager": DraftWindow}
 
 
 class Options(CommonOptions):
@@ -72,7 +80,6 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
     model, parallel = vllm_config.model_config, vllm_config.parallel_config
     device = vllm_config.device_config.device_type
     groups = cache_groups(kv_cache_config).values()
-    context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
     fast_prefill = vllm_config.cache_config.kv_sharing_fast_prefill
     unsupported = {
         f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
@@ -81,7 +88,9 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
         "models without a KV cache": not groups,
         "non-causal attention": vllm_config.attention_config.use_non_causal
         or any(getattr(group.policy, "non_causal", False) for group in groups),
-        "context parallelism (use OrbitKVTier)": context_ranks > 1,
+        "prefill context parallelism (leave it out)": parallel.prefill_context_parallel_size > 1,
+        "decode context parallelism before vLLM 0.35": parallel.decode_context_parallel_size > 1
+        and not all(map(manager_config, kv_cache_config.kv_cache_groups)),
         TORCHRUN: has_scheduler_in_each_rank(vllm_config),
         "sleep mode on a CPU": model.enable_sleep_mode and device == "cpu",
         "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
@@ -92,9 +101,8 @@ def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> 
             refuse(feature)
     for group in groups:
         kinds = {group.manager, *(type(spec).__name__ for spec in group.specs)}
-        if others := sorted(kinds - {"", *MANAGER_OF_SPEC, *MANAGER_OF_SPEC.values()}):
-            way = " (use another speculative method)" if "DFlash" in group.manager else ""
-            refuse(f"layers of the kind {', '.join(others)}{way}")
+        if others := sorted(kinds - {"", *KNOWN_KINDS}):
+            refuse(f"layers of the kind {', '.join(others)}")
         if group.manager == "MambaManager" and not vllm_config.cache_config.enable_prefix_caching:
             refuse("Mamba or linear attention without prefix caching (add --enable-prefix-caching)")
 
@@ -118,7 +126,11 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
         refuse("PrefixLM models")
     if options.layerwise_loads and not fails_by_block(kv_cache_config):
         refuse(f"{LAYERWISE_LOADS} with layers other than full attention (leave it out)")
-    groups = {number: _rule(group) for number, group in cache_groups(kv_cache_config).items()}
+    # Only a GPU could show that the ranks exchange a layer's blocks after its hook.
+    if options.layerwise_loads and vllm_config.parallel_config.decode_context_parallel_size > 1:
+        refuse(f"{LAYERWISE_LOADS} with decode context parallelism (leave it out)")
+    all_sizes = [block_tokens(vllm_config, group) for group in kv_cache_config.kv_cache_groups]
+    groups = {n: _rule(group, all_sizes[n]) for n, group in cache_groups(kv_cache_config).items()}
     sizes = [group.block_tokens for group in groups.values()]
     hash_tokens = kv_cache_config.hash_block_size or math.gcd(*sizes)
     if any(size % hash_tokens for size in sizes):
@@ -127,16 +139,17 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     lookahead = max(hashed, vllm_config.num_prefill_lookahead_tokens)
     retention = kv_cache_config.prefix_cache_retention_interval
     # The groups that vLLM rebuilds after a hit have a block size too.
-    step = math.lcm(*map(block_tokens, kv_cache_config.kv_cache_groups))
-    return Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention)
+    step = math.lcm(*all_sizes)
+    replay = max(map(replay_tokens, kv_cache_config.kv_cache_groups))
+    return Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
 
 
-def _rule(group: CacheGroup) -> Group:
-    size, policy = group.block_tokens, group.policy
-    if group.manager == "SlidingWindowManager":
+def _rule(group: CacheGroup, size: int) -> Group:
+    policy = group.policy
+    if group.manager in _WINDOWS:
         # The next token is part of its own window.
         span = policy.sliding_window - 1 + policy.extra_retained_tokens
-        return Group(size, "window", max(span, 1))
+        return _WINDOWS[group.manager](size, "window", max(span, 1))
     if group.manager == "ChunkedLocalAttentionManager":
         return Group(size, "chunk", policy.attention_chunk_size)
     return Group(size, "state" if group.manager == "MambaManager" else "prefix")

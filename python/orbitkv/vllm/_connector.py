@@ -93,6 +93,18 @@ def _watch_adapters() -> LoadedAdapters | None:
     return None
 
 
+def _warn_of_unproven_backends(config: VllmConfig, layers: Iterable[str]) -> None:
+    """vLLM refuses such a backend, unless the model has chosen it."""
+    modules = config.compilation_config.static_forward_context
+    backends = {modules[name].get_attn_backend() for name in layers if name in modules}
+    for name in sorted(each.__name__ for each in backends if not each.supports_kv_connector()):
+        _logger.warning(
+            "vLLM's %s declares no support for KV connectors, and OrbitKV is untested with it; "
+            "compare the model's answers with and without the connector",
+            name,
+        )
+
+
 def _is_sound_in_worker(_worker: object, place: int, plan: Plan) -> bool:
     worker: Worker = _children(get_kv_transfer_group())[place]._worker
     return worker.is_sound(plan)
@@ -354,6 +366,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
         check_names(WORKER)
         config, layout, record = self._config, self._cache_config, self._recorder.record
+        _warn_of_unproven_backends(config, kv_caches)
         adapters = _watch_adapters() if config.lora_config else None
         self._worker = Worker(
             self._cache, config, self._options, kv_caches, layout, record, adapters

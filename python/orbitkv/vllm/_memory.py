@@ -12,7 +12,7 @@ from ._config import refuse
 from ._internals.kernels import cpu_kernel
 
 
-def _piece(buffer: object, tensor: torch.Tensor, block_count: int) -> Piece:
+def _piece(buffer: object, tensor: torch.Tensor, block_count: int, kernel_view: object) -> Piece:
     """Some kernels divide a block into several rows of the tensor, and some reorder its axes."""
     rows, rest = divmod(len(tensor), block_count)
     row = 1
@@ -22,13 +22,24 @@ def _piece(buffer: object, tensor: torch.Tensor, block_count: int) -> Piece:
         row *= size
     step, width = tensor.stride(0), tensor.element_size()
     nbytes = ((rows - 1) * step + row) * width
+    if rows == 1 and isinstance(kernel_view, torch.Tensor) and len(kernel_view) > len(tensor):
+        # Only the layer's own view divides the block. If the block is padded, each part has its
+        # share of the padding, so the last one ends after the row of `tensor`.
+        part_bytes = kernel_view[0].nbytes
+        part_step = kernel_view.stride(0) * kernel_view.element_size()
+        nbytes += (nbytes // part_bytes - 1) * (part_step - part_bytes)
     return Piece(buffer, nbytes, rows * step * width, int(tensor.storage_offset()) * width)
 
 
 class Memory:
-    """The tensors of one device, where they are. Those on a GPU are registered."""
+    """The tensors of one device, where they are. Those on a GPU are registered.
 
-    def __init__(self, cache: Cache, tensors: list[torch.Tensor], blocks: int) -> None:
+    `kernel_views` has the form in which each tensor's layer uses it, if that is known.
+    """
+
+    def __init__(
+        self, cache: Cache, tensors: list[torch.Tensor], blocks: int, kernel_views: list[object]
+    ) -> None:
         devices = sorted({tensor.device.type for tensor in tensors})
         if devices not in (["cpu"], ["cuda"]):
             refuse(f"KV caches on the device '{', '.join(devices)}'")
@@ -37,13 +48,13 @@ class Memory:
         self._registrations: list[Registration] = []
         self.pieces = []
         buffers: dict[int, torch.Tensor] = {}
-        for tensor in tensors:
+        for tensor, kernel_view in zip(tensors, kernel_views, strict=True):
             storage = tensor.untyped_storage()
             if storage.data_ptr() not in buffers:
                 whole = tensor.as_strided((storage.nbytes() // tensor.element_size(),), (1,), 0)
                 buffers[storage.data_ptr()] = whole
                 self._registrations += [cache.register(whole)] if self.on_gpu else []
-            self.pieces.append(_piece(buffers[storage.data_ptr()], tensor, blocks))
+            self.pieces.append(_piece(buffers[storage.data_ptr()], tensor, blocks, kernel_view))
 
     def describe(self) -> list[object]:
         if self.on_gpu:

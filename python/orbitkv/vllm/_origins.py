@@ -42,14 +42,14 @@ class Origins:
             self._set(tables[group][(load.start + self._rules.step) // size - 1 :], None)
             self._set(tables[group][load.start // size : load.stop // size], _Origin(model, True))
 
-    def loaded_blocks(self, prompt: Prompt) -> dict[int, int] | None:
-        """Checks what a request has before its first step. None if some of it is unknown.
+    def loaded_blocks(self, prompt: Prompt, hit: int) -> dict[int, int] | None:
+        """Checks the tokens that a request has before its first step. None if some are unknown.
 
         Otherwise the end of each block that this request or an earlier one has loaded, by its id.
         """
         loaded, computed_here = {}, _Origin(prompt.model, loaded=False)
         for group, size in self._sizes.items():
-            block_ids = self._inherited(prompt.request, group)
+            block_ids = self._inherited(prompt.request, group, hit)
             if block_ids is None:
                 return None
             for index, block_id in enumerate(block_ids):
@@ -58,7 +58,7 @@ class Origins:
                     continue
                 if origin is None or origin.model != prompt.model:
                     return None
-                loaded[block_id] = min((index + 1) * size, prompt.request.num_computed_tokens)
+                loaded[block_id] = min((index + 1) * size, hit)
         return loaded
 
     def compute(
@@ -72,22 +72,22 @@ class Origins:
             self._set([block.block_id for block in blocks], origin)
         self._set(others, origin)
 
-    def _inherited(self, request: Request, group: int) -> list[int] | None:
-        """The blocks that the request's first step reads, or None if the last one is unknown."""
-        whole, rest = divmod(request.num_computed_tokens, self._sizes[group])
+    def _inherited(self, request: Request, group: int, hit: int) -> list[int] | None:
+        """The blocks that the request builds on, or None if the last one is unknown."""
+        whole, rest = divmod(hit, self._sizes[group])
         table = self._block_manager.get_blocks(request.request_id).blocks[group]
         block_ids = [block.block_id for block in table[:whole]]
         if rest == 0:
             return block_ids
-        tail = self._source_of_tail(request, group)
+        tail = self._source_of_tail(request, group, hit)
         return None if tail is None else [*block_ids, tail]
 
-    def _source_of_tail(self, request: Request, group: int) -> int | None:
+    def _source_of_tail(self, request: Request, group: int, hit: int) -> int | None:
         """vLLM's own hit can end inside a block, at a hash, and is then copied from another block.
 
         None if there is no such block, because another connector has supplied the tokens.
         """
-        hashes, rest = divmod(request.num_computed_tokens, self._rules.hash_tokens)
+        hashes, rest = divmod(hit, self._rules.hash_tokens)
         if rest:
             return None
         pool = self._block_manager.block_pool

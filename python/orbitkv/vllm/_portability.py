@@ -38,6 +38,8 @@ def check_sharing(vllm_config: Any, kv_cache_config: Any, options: Options) -> N
         refuse(mode, "recurrent states")
     if draft is not None and draft.method not in DRAFT_FREE_METHODS:
         refuse(mode, "draft models")
+    if vllm_config.parallel_config.decode_context_parallel_size > 1:
+        refuse(mode, "context parallelism")
     if options.layerwise_loads:
         refuse(mode, LAYERWISE_LOADS, "leave it out")
     if mode != ENGINES:

@@ -55,6 +55,7 @@ class Prompt:
     saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
     prompt_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
+    passed_branch: int = 0  # vLLM's branch point, if we have since put another in its place
     described: int = 0  # leading blocks whose tokens the manager has been given
 
     def start_over(self) -> None:

@@ -27,8 +27,9 @@ def resume_point(prompt: Prompt) -> Question | None:
         first = min(first, resumed - span - _REPLY_TOKENS)
     keys_in_step = sum(rules.step // group.block_tokens for group in rules.groups.values())
     first = max(first, end - _MAX_KEYS // keys_in_step * rules.step)
-    if request.shared_prefix_boundary < same:  # The other branch may be on another host.
-        first = max(first, request.shared_prefix_boundary)
+    branch = prompt.passed_branch or request.shared_prefix_boundary
+    if branch < same:  # The other branch may be on another host.
+        first = max(first, branch)
     first = rules.floor(first)
     if first >= end:
         return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from .._client.groups import Group
@@ -12,6 +12,21 @@ from ._messages import MARKS
 
 if TYPE_CHECKING:
     from vllm.v1.request import Request
+
+
+@dataclass(frozen=True)
+class DraftWindow(Group):
+    """The window of a DFlash or DSpark draft, which first reads its cache at the prompt's end.
+
+    Each entry comes from the target's state at that token alone. So no hit needs, and vLLM may
+    never have written, the blocks before the window of the prompt's end.
+    """
+
+    prompt_tokens: int = 0
+
+    def blocks(self, tokens: int, start: int = 0) -> range:
+        first_read = min(self.prompt_tokens - self.span, tokens)
+        return super().blocks(tokens, max(start, first_read))
 
 
 @dataclass
@@ -25,6 +40,8 @@ class Rules:
     # Besides the ends of prompts and the points where they branch, windows are kept at multiples
     # of this: nowhere else if it is 0, and everywhere if it is None.
     retention_tokens: int | None = 0
+    # vLLM rebuilds the groups that it does not cache from so many of a hit's last tokens.
+    replay_tokens: int = 0
     # In the mode "engines": see Geometry.parts; a digest of the identity among vLLM engines.
     parts: int = 1
     own_identity: str = ""
@@ -32,15 +49,25 @@ class Rules:
     chains: list[int] = field(init=False)  # the groups that need the whole prefix
     tails: list[int] = field(init=False)  # the others
     states: list[int] = field(init=False)  # those of them that are recurrent
+    drafts: dict[int, DraftWindow] = field(init=False)  # and those that are a draft's window
     sparse: bool = field(init=False)  # whether hits can end only at some multiples of `step`
 
     def __post_init__(self) -> None:
         self.chains = [number for number, group in self.groups.items() if group.rule == "prefix"]
         self.tails = [number for number in self.groups if number not in self.chains]
         self.states = [number for number, group in self.groups.items() if group.rule == "state"]
-        self.sparse = any(group.rule in ("window", "state") for group in self.groups.values())
+        self.drafts = {n: g for n, g in self.groups.items() if isinstance(g, DraftWindow)}
+        targets = (group for number, group in self.groups.items() if number not in self.drafts)
+        self.sparse = any(group.rule in ("window", "state") for group in targets)
         if not self.chains:
             self.groups[MARKS], self.chains = Group(self.step), [MARKS]
+
+    def of_request(self, request: Request) -> Rules:
+        if not self.drafts:
+            return self
+        tokens = request.num_prompt_tokens
+        drafts = {n: replace(group, prompt_tokens=tokens) for n, group in self.drafts.items()}
+        return replace(self, groups={**self.groups, **drafts})
 
     def floor(self, tokens: int) -> int:
         return max(tokens - tokens % self.step, 0)
@@ -76,6 +103,8 @@ class Rules:
         blocks = range(first // group.block_tokens, end // group.block_tokens)
         if group.rule == "state":  # vLLM says which of these blocks are safe to read.
             return []
+        if isinstance(group, DraftWindow):
+            return [range(group.blocks(group.prompt_tokens, first).start, blocks.stop)]
         if group.rule != "window" or every is None:
             return [blocks]
         regular = range(first - first % every, end + group.span + 1, every) if every else ()

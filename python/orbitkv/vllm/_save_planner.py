@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from ._internals.scheduling import keep_state_at
 from ._lost_prefixes import LostPrefixes
 from ._origins import Origins, evict_uncomputed
 from ._prompt import Basis, Prompt
@@ -13,6 +14,7 @@ from ._saves import Offer, Saves
 
 if TYPE_CHECKING:
     from vllm.v1.core.kv_cache_manager import KVCacheManager
+    from vllm.v1.request import Request
 
 
 class SavePlanner:
@@ -50,9 +52,11 @@ class SavePlanner:
         prompt.examine_at = prompt.examined + rules.hash_tokens
         model = prompt.model if prompt.basis is Basis.KNOWN else None
         states = [block_id for _, block_id, end in offers if end > prompt.loaded]
-        self._origins.compute(request, model, range(first, first + tokens), states)
+        written = range(max(first, self._end_of_replay(request)), first + tokens)
+        self._origins.compute(request, model, written, states)
         if model:
             self._saves.add(prompt, computed, offers)
+            _keep_state_after_branch(prompt, computed)
 
     def preempt(self, prompt: Prompt) -> None:
         hashes = prompt.examined // self._rules.hash_tokens
@@ -63,16 +67,39 @@ class SavePlanner:
         if prompt.basis is Basis.KNOWN and prompt.model.epoch == epoch:
             self._saves.finish(prompt)
 
+    def _end_of_replay(self, request: Request) -> int:
+        """vLLM has gone back from there to rebuild a window, and leaves the cached blocks alone."""
+        if self._rules.replay_tokens and request.replay_start:
+            return int(request.replay_start + self._rules.replay_tokens)
+        return 0
+
     def _check_basis(self, prompt: Prompt) -> None:
-        computed, loaded = prompt.request.num_computed_tokens, self._origins.loaded_blocks(prompt)
-        # To rebuild a window, vLLM goes back into its hit, and the check has missed that part.
-        if loaded is None or computed < prompt.own_hit:
+        computed = prompt.request.num_computed_tokens
+        hit = self._end_of_replay(prompt.request) if self._rules.replay_tokens else computed
+        if computed == 0:  # vLLM discards a hit that it would have to replay whole.
+            prompt.own_hit = 0
+        loaded = self._origins.loaded_blocks(prompt, hit)
+        # A hit that is not replayed has got its window from another connector.
+        if loaded is None or hit < max(prompt.own_hit, computed):
             prompt.basis = Basis.UNKNOWN
             return
         # After a failed load, vLLM computes from the first block that is missing.
-        own = min(prompt.loaded, computed)
+        own = min(prompt.loaded, hit)
         prompt.basis = Basis.KNOWN
         prompt.saved = prompt.loaded = max([own, *loaded.values()])
         inherited = {block_id for block_id, end in loaded.items() if end <= prompt.own_hit}
         if inherited and prompt.stored < prompt.own_hit:
             self._lost_prefixes.check(prompt, inherited)
+
+
+def _keep_state_after_branch(prompt: Prompt, computed: int) -> None:
+    """With hashes finer than blocks, vLLM keeps the prompt's last state inside a block.
+
+    Only a branch point gets one at a block's end. A request has one, so it moves on once passed.
+    """
+    request, rules = prompt.request, prompt.rules
+    if rules.states and rules.hash_tokens < rules.step:
+        end = min(rules.reusable(request.num_prompt_tokens), prompt.shareable())
+        if request.shared_prefix_boundary <= computed < end:
+            prompt.passed_branch = request.shared_prefix_boundary
+            keep_state_at(request, end)

@@ -75,7 +75,7 @@ class Saves:
 
         Blocks that an earlier request computed are offered too, if the manager may lack them.
         """
-        adapter, rules = prompt.named_adapter(), self._rules
+        adapter, rules = prompt.named_adapter(), prompt.rules
         if adapter not in self._new:
             self._new[adapter] = _Save(self._ranks, Transfer(adapter=adapter))
         save = self._new[adapter]
@@ -128,14 +128,15 @@ class Saves:
 
     def finish(self, prompt: Prompt) -> None:
         """Saves a finished request's generated blocks, if vLLM has kept the state at their end."""
-        request, rules = prompt.request, self._rules
+        request, rules = prompt.request, prompt.rules
         if not rules.states or rules.floor(request.num_computed_tokens) <= prompt.newest_state:
             return
         end = rules.floor(request.num_computed_tokens - request.num_in_flight_tokens)
         if not max(request.num_prompt_tokens, prompt.saved) < end <= prompt.keyed():
             return
         tables = self._block_manager.get_blocks(request.request_id).blocks
-        tails = {group: rules.groups[group].blocks(end) for group in rules.tails}
+        # A draft's window has moved on, but the next turn's begins later still.
+        tails = {n: rules.groups[n].blocks(end) for n in rules.tails if n not in rules.drafts}
         if any(tables[group][index].is_null for group, run in tails.items() for index in run):
             return
         save = _Save(self._ranks, Transfer(adapter=prompt.named_adapter()))
@@ -222,8 +223,8 @@ class Saves:
             save.transfer.add(group, prompt.keys(group, run), [0] * len(run))
             return
         table = tables[group]
-        if group in self._rules.tails:  # These have no blocks where they have moved on.
-            run = range(next((i for i in run if not table[i].is_null), run.stop), run.stop)
+        if group in self._rules.tails:  # These lack the blocks that they have left or skipped.
+            run = range(max((i + 1 for i in run if table[i].is_null), default=run.start), run.stop)
         save.add(prompt, group, run, table[run.start : run.stop])
 
     def _states_of_hit(

@@ -24,6 +24,7 @@ from ._batching import Batching
 from ._config import Options
 from ._handoffs import Handoffs
 from ._internals.release import skips_reading
+from ._internals.scheduling import free_unread_blocks
 from ._layerwise import LayerwiseLoads
 from ._loads import Loads
 from ._lost_prefixes import LostPrefixes
@@ -68,6 +69,7 @@ class Scheduler:
         size = vllm_config.cache_config.block_size
         self._rules = rules = rules or Rules({0: Group(size)}, size, size)
         self._options, self._batching = options, batching or Batching()
+        self._block_manager = blocks
         self._writes = options.is_producer and may_save
         self._requests: dict[str, TrackedRequest] = {}
         self._arrivals = itertools.count()
@@ -109,7 +111,8 @@ class Scheduler:
         """`stand_back` is as for match()."""
         adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
         media, model = self._options.share_multimodal, self._model(request)
-        prompt = Prompt(request, self._rules, adapter, media, self._generation, model)
+        rules = self._rules.of_request(request)
+        prompt = Prompt(request, rules, adapter, media, self._generation, model)
         deadline_s = time.monotonic() + self._options.query_timeout_s
         priority = request.priority if self._batching.by_priority else 0
         rank = priority, next(self._arrivals)
@@ -148,6 +151,10 @@ class Scheduler:
             return
         prompt, tables = request.prompt, blocks.get_block_ids()
         load = range(request.own_hit, request.own_hit + external_tokens)
+        if load and prompt.rules.drafts:
+            for number, window in prompt.rules.drafts.items():
+                free_unread_blocks(self._block_manager, request_id, number, window.prompt_tokens)
+            tables = self._block_manager.get_blocks(request_id).get_block_ids()
         prompt.model = self._model(prompt.request)
         if self._writes:
             self._planner.admit(prompt, tables, load)

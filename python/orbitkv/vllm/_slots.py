@@ -7,12 +7,14 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from vllm.distributed.parallel_state import get_dcp_group
+
 from .._client.cache import Cache
 from .._client.layout import Layout, Piece
 from .._identity.model import digest, portable_config
 from ._config import Options
 from ._identity import cache_identity
-from ._internals.release import CacheGroup, cache_groups, max_shards
+from ._internals.release import cache_groups, context_ranks, max_shards
 from ._kv_layout import SMALL_COPY_BYTES
 from ._memory import Memory
 from ._messages import MARKS, Geometry, Rank, RankId
@@ -86,7 +88,9 @@ class Slots:
         return small and all(piece.stride == nbytes for piece in pieces)
 
     def _register(self) -> Memory:
-        return Memory(self._cache, list(self._tensors.values()), self._cache_config.num_blocks)
+        modules = self._config.compilation_config.static_forward_context
+        views: list[object] = [getattr(modules.get(n), "kv_cache", None) for n in self._tensors]
+        return Memory(self._cache, [*self._tensors.values()], self._cache_config.num_blocks, views)
 
     def unregister(self) -> None:
         if self._memory and self._memory.on_gpu:
@@ -138,7 +142,13 @@ class Slots:
             "device": self._memory.describe(),
             **cache,
         }
-        ranks = self._config.parallel_config.tensor_parallel_size
+        parallel = self._config.parallel_config
+        if parallel.decode_context_parallel_size > 1:  # These decide which tokens this rank has.
+            description["context"] = [
+                get_dcp_group().rank_in_group,
+                parallel.decode_context_parallel_size,
+                parallel.cp_kv_cache_interleave_size,
+            ]
         # Containers of one machine may share a manager, but need not.
         machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
         return Rank(
@@ -147,16 +157,18 @@ class Slots:
             description,
             [group for group, _ in slots],
             # Stored blocks of plain full attention have slots for every rank.
-            {number: _replicas(group, ranks) for number, group in self._groups.items() if cache},
+            {group: self._replicas(group) for group in self._groups if cache},
         )
+
+    def _replicas(self, group: int) -> int:
+        """How many consecutive tensor ranks hold the same bytes, as in vLLM's kv_tp_replicas."""
+        if context_ranks(self._config, self._cache_config.kv_cache_groups[group]) > 1:
+            return 1
+        ranks = self._config.parallel_config.tensor_parallel_size
+        shards = (max_shards(spec) or ranks for spec in self._groups[group].specs)
+        return math.gcd(ranks, *(max(ranks // count, 1) for count in shards))
 
 
 def _layer(name: str, tensor: torch.Tensor, module: Any) -> list[object]:
     kernel = type(getattr(module, "impl", module)).__qualname__
     return [name, tensor.shape[1:], tensor.stride()[1:], str(tensor.dtype), kernel]
-
-
-def _replicas(group: CacheGroup, ranks: int) -> int:
-    """How many consecutive tensor ranks hold the same bytes, as in vLLM's kv_tp_replicas."""
-    shards = (max_shards(spec) or ranks for spec in group.specs)
-    return math.gcd(ranks, *(max(ranks // count, 1) for count in shards))

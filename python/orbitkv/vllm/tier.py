@@ -127,6 +127,11 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
         if has_scheduler_in_each_rank(vllm_config):
             raise Error(f"OrbitKVTier does not support {TORCHRUN}")
+        if config.parallel.dcp_size * config.parallel.pcp_size > 1:
+            _logger.warning(
+                "OrbitKVTier is untested with context parallelism; OrbitKVConnector supports "
+                "--decode-context-parallel-size"
+            )
         identity = _identity(vllm_config, kv_cache_config, config, options)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)

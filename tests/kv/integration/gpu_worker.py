@@ -73,6 +73,7 @@ module("torch", Tensor=Tensor, strided="strided", cuda=cuda, version=SimpleNames
 module("vllm.logger", init_logger=logging.getLogger)
 module(
     "vllm.distributed.parallel_state",
+    get_dcp_group=None,
     get_pp_group=lambda: SimpleNamespace(rank_in_group=0),
     get_tp_group=lambda: SimpleNamespace(rank_in_group=RANK),
 )
@@ -119,7 +120,10 @@ class Rank:
             ),
             compilation_config=SimpleNamespace(static_forward_context=layers),
             parallel_config=SimpleNamespace(
-                use_ubatching=False, pipeline_parallel_size=1, tensor_parallel_size=1
+                use_ubatching=False,
+                pipeline_parallel_size=1,
+                tensor_parallel_size=1,
+                decode_context_parallel_size=1,
             ),
             speculative_config=None,
             scheduler_config=SimpleNamespace(async_scheduling=False),

@@ -102,10 +102,10 @@ class Engine:
             elif method in _BEGIN_UPDATE:
                 weights.begin_update()
             elif method in _END_UPDATE:
-                weights.end_update()
+                self._end_update(weights)
             elif method in _WHOLE_UPDATE:
                 weights.begin_update()
-                weights.end_update()
+                self._end_update(weights)
             elif method not in _HARMLESS:
                 weights.touched()
 
@@ -125,6 +125,13 @@ class Engine:
         self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
         # A deep sleep discards the weights.
         self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
+
+    def _end_update(self, weights: Weights) -> None:
+        weights.end_update()
+        parallel = self._core.vllm_config.parallel_config
+        # The checksums lack the experts of the other data-parallel ranks.
+        if parallel.is_moe_model and parallel.data_parallel_size > 1:
+            weights.make_private()
 
     def _wrap(
         self, name: str, after: Callable[..., None], before: Callable[[], None] = lambda: None

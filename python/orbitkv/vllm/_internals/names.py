@@ -41,8 +41,9 @@ ENGINE = {
     """,
     "vllm.config:MultiModalConfig": "enable_mm_embeds",
     "vllm.config:ParallelConfig": """
-        decode_context_parallel_size distributed_executor_backend enable_fault_tolerance
-        pipeline_parallel_size prefill_context_parallel_size tensor_parallel_size use_ubatching
+        cp_kv_cache_interleave_size data_parallel_size decode_context_parallel_size
+        distributed_executor_backend enable_fault_tolerance is_moe_model pipeline_parallel_size
+        prefill_context_parallel_size tensor_parallel_size use_ubatching
     """,
     "vllm.config:SchedulerConfig": """
         async_scheduling max_num_batched_tokens max_num_scheduled_tokens max_num_seqs policy
@@ -86,7 +87,7 @@ ENGINE = {
     f"{_CONNECTORS}.v1.metrics:KVConnectorStats": "aggregate data is_empty reduce reset",
     f"{_CONNECTORS}.v1.multi_connector:MultiConnector": "sub_connectors",
     f"{_CONNECTORS}.v1.multi_connector:MultiConnector.__init__": "vllm_config",
-    "vllm.distributed.parallel_state": "get_pp_group get_tp_group",
+    "vllm.distributed.parallel_state": "get_dcp_group get_pp_group get_tp_group",
     "vllm.distributed.parallel_state:GroupCoordinator": "rank_in_group",
     "vllm.envs": "environment_variables",
     "vllm.logger": "init_logger",
@@ -136,14 +137,17 @@ ENGINE = {
     "vllm.v1.request:Request": """
         all_token_ids block_hashes cache_salt kv_hints kv_transfer_params lora_request mm_features
         num_computed_tokens num_in_flight_tokens num_prompt_tokens num_tokens priority
-        prompt_embeds prompt_token_ids request_id shared_prefix_boundary
+        prompt_embeds prompt_token_ids replay_start request_id shared_prefix_boundary
     """,
 }
 
 # These are checked in the workers. Other processes should not import the modules of a model.
 WORKER = {
     "vllm.lora.worker_manager:WorkerLoRAManager": "_load_adapter",
+    "vllm.model_executor.layers.attention.attention:Attention": "kv_cache",
+    "vllm.model_executor.layers.attention_layer_base:AttentionLayerBase": "get_attn_backend",
     "vllm.model_executor.layers.mamba.mamba_utils": "get_conv_state_layout",
+    "vllm.v1.attention.backend:AttentionBackend": "supports_kv_connector",
     "vllm.v1.worker.gpu.model_runner:GPUModelRunner": "check_ep_fault",
     "vllm.v1.worker.gpu_worker:Worker": """
         finish_weight_update get_draft_model get_model local_rank model_runner reload_weights

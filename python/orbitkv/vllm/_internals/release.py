@@ -32,6 +32,14 @@ MANAGER_OF_SPEC = {
     "ChunkedLocalAttentionSpec": "ChunkedLocalAttentionManager",
     "MambaSpec": "MambaManager",
 }
+KNOWN_KINDS = {
+    *MANAGER_OF_SPEC,
+    *MANAGER_OF_SPEC.values(),
+    # These came with 0.35 or later.
+    "DFlashSlidingWindowManager",
+    "NVFP4AttentionSpec",
+    "SelfAddressedMLASpec",
+}
 # The keyword by which a secondary tier gets the primary one: until 0.35, and from 0.36 on.
 PRIMARY_TIER_KEYWORDS = ("primary_kv_view", "parent_ctx")
 
@@ -47,6 +55,7 @@ _NAMES_BY_RELEASE = {
     ((0, 33), (0, 34)): {
         f"{_GROUPS}:FullAttentionSpec": "non_causal",
         f"{_GROUPS}:KVCacheGroupSpec": "kv_cache_spec layer_names",
+        f"{_GROUPS}:KVCacheSpec": "prefix_replay_tokens",
         f"{_GROUPS}:SlidingWindowSpec": "extra_retained_tokens sliding_window",
         f"{_GROUPS}:ChunkedLocalAttentionSpec": "attention_chunk_size",
     },
@@ -61,10 +70,15 @@ _NAMES_BY_RELEASE = {
     ((0, 35), _NEWEST): {
         _CONNECTOR: "supports_transfer_polling",
         "vllm.config:LoRAConfig": "enable_embedding_modules",
+        "vllm.v1.core.kv_cache_coordinator:KVCacheCoordinator": "single_type_managers",
+        "vllm.v1.core.kv_cache_manager:KVCacheManager": "coordinator",
         f"{_GROUPS}:AttentionSpec": "max_tp_shards",
-        f"{_GROUPS}:KVCacheGroup": "block_size kv_cache_specs layer_names manager_config",
+        f"{_GROUPS}:KVCacheGroup": """
+            block_size dcp_sharded kv_cache_specs layer_names manager_config prefix_replay_tokens
+        """,
         f"{_GROUPS}:ManagerConfig": "manager_cls params",
         f"{_MANAGERS}:ChunkedLocalAttentionManager.Params": "attention_chunk_size",
+        f"{_MANAGERS}:DFlashSlidingWindowManager": "remove_skipped_blocks",
         f"{_MANAGERS}:MambaManager": "Params",
         f"{_MANAGERS}:SlidingWindowManager.Params": "extra_retained_tokens sliding_window",
     },
@@ -146,7 +160,6 @@ class CacheGroup(NamedTuple):
     specs: list[Any]  # of all pipeline stages
     manager: str
     policy: Any  # has the manager's parameters
-    block_tokens: int
 
 
 def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
@@ -159,7 +172,7 @@ def cache_groups(kv_cache_config: KVCacheConfig) -> dict[int, CacheGroup]:
             manager, policy = config.manager_cls.__name__, config.params
         else:
             manager, policy = MANAGER_OF_SPEC.get(type(specs[0]).__name__, ""), specs[0]
-        groups[number] = CacheGroup(group.layer_names, specs, manager, policy, block_tokens(group))
+        groups[number] = CacheGroup(group.layer_names, specs, manager, policy)
     return groups
 
 
@@ -178,8 +191,21 @@ def manager_config(group: Any) -> Any:
     return getattr(group, "manager_config", None)
 
 
-def block_tokens(group: Any) -> int:
+def context_ranks(vllm_config: Any, group: Any) -> int:
+    """Among how many ranks the tokens of each block are divided. Before 0.35 only 1 is served."""
+    ranks: int = vllm_config.parallel_config.decode_context_parallel_size
+    return ranks if ranks > 1 and group.dcp_sharded else 1
+
+
+def block_tokens(vllm_config: Any, group: Any) -> int:
+    """Those of all ranks together, as the scheduler counts them."""
     tokens: int = getattr(group, "kv_cache_spec", group).block_size
+    return tokens * context_ranks(vllm_config, group)
+
+
+def replay_tokens(group: Any) -> int:
+    """The last tokens of every hit that vLLM computes again to rebuild this group."""
+    tokens: int = getattr(group, "kv_cache_spec", group).prefix_replay_tokens
     return tokens
 
 

@@ -14,6 +14,16 @@ def keep_state_at(request: Any, tokens: int) -> None:
     request.shared_prefix_boundary = max(request.shared_prefix_boundary, tokens)
 
 
+def free_unread_blocks(block_manager: Any, request_id: str, group: int, tokens: int) -> None:
+    """Takes from a request the blocks before the window that the group has after so many tokens.
+
+    For a load, vLLM allocates a draft's whole window, and later puts it into its prefix cache.
+    Missing hook: the blocks that a load leaves out.
+    """
+    manager = block_manager.coordinator.single_type_managers[group]
+    manager.remove_skipped_blocks(request_id, tokens)
+
+
 def stored_event(pool: Any, request: Any, blocks: int, block_tokens: int, group: int) -> Any:
     """vLLM's BlockStored for a request's first blocks, which names its adapter, salt and images.
 
