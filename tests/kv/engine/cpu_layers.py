@@ -1,5 +1,9 @@
-"""Plain torch kernels for experts, MLA, Mamba-2 and gated delta nets. cpu_kernels.py loads them."""
+"""Plain torch kernels for experts, MLA, Mamba-2, delta nets and DFlash.
 
+cpu_kernels.py loads them.
+"""
+
+import os
 import types
 from unittest import mock
 
@@ -9,6 +13,8 @@ from cpu_kernels import batch, kernel
 
 
 def install():
+    from vllm import _custom_ops
+    from vllm.distributed.device_communicators.cpu_communicator import CpuCommunicator
     from vllm.model_executor.layers.mamba import checkpoint, mamba_mixer2
     from vllm.model_executor.layers.mamba.ops.cpu import gdn_attention
 
@@ -20,6 +26,47 @@ def install():
     # The compiled delta rule takes only bfloat16, in which results depend on the division into
     # steps. The one below takes any type.
     gdn_attention.torch = types.SimpleNamespace(**{**vars(torch), "bfloat16": mock.ANY})
+    _custom_ops.rms_norm, _custom_ops.rotary_embedding = rms_norm, rotate_keys
+    CpuCommunicator.all_gatherv, CpuCommunicator.reduce_scatterv = gather_tokens, scatter_tokens
+    if os.environ.get("CPU_EXPERT_PARALLEL"):
+        use_own_experts()
+
+
+def rms_norm(out, x, weight, epsilon):
+    """The weight may have a row for each layer."""
+    weight = weight[:, None, None] if weight.dim() == 2 else weight
+    out.copy_(F.rms_norm(x, x.shape[-1:], eps=epsilon) * weight)
+
+
+def rotate_keys(positions, keys, _, head_size, angles, is_neox):
+    assert is_neox
+    cos, sin = angles[positions, None].chunk(2, -1)
+    low, high = keys.unflatten(1, (-1, head_size)).chunk(2, -1)
+    keys.copy_(torch.cat([low * cos - high * sin, high * cos + low * sin], -1).flatten(1))
+
+
+def gather_tokens(self, tensors, dim, sizes):
+    ranks = [None] * self.world_size
+    torch.distributed.all_gather_object(ranks, tensors, self.cpu_group)
+    return [torch.cat(parts, dim) for parts in zip(*ranks, strict=True)]
+
+
+def scatter_tokens(self, tensor, dim, sizes):
+    return self.all_reduce(tensor.clone()).split(sizes, dim)[self.rank_in_group]
+
+
+def use_own_experts():
+    """vLLM's kernel for CPUs assumes that each rank has a part of every expert."""
+    from vllm.model_executor.layers.fused_moe.experts.cpu_moe import CPUUnquantizedExperts
+
+    apply = CPUUnquantizedExperts.apply
+
+    def apply_own(self, *, topk_ids, topk_weights, expert_map, **rest):
+        own = expert_map[topk_ids]
+        chosen = {"topk_ids": own.clamp(min=0), "topk_weights": topk_weights * (own >= 0)}
+        apply(self, **chosen, expert_map=None, **rest)
+
+    CPUUnquantizedExperts.apply = apply_own
 
 
 @kernel
@@ -187,3 +234,20 @@ def fused_sigmoid_gating_delta_rule_update_cpu(
         q, k, v, g, beta, initial_state_source, cu_seqlens, initial_state_indices
     )
     return out.transpose(0, 1)
+
+
+@kernel
+def fused_sigmoid_gating_delta_rule_update_spec_cpu(
+    A_log, dt_bias, initial_state_source, spec_state_indices, num_accepted_tokens, cu_seqlens, **x
+):
+    """Goes on from the last accepted token's slot, and leaves each token's state in its own."""
+    states, out, one_token = initial_state_source, torch.empty_like(x["v"]), torch.tensor([0, 1])
+    for row, accepted, first, end in batch(num_accepted_tokens, cu_seqlens):
+        source = spec_state_indices[row, accepted - 1]
+        for t, slot in zip(range(first, end), spec_state_indices[row], strict=False):
+            states[slot], source = states[source].clone(), slot
+            inputs = [x[name][None, None, t] for name in "qkv"] + [x[n][None, t] for n in "ab"]
+            out[t] = fused_sigmoid_gating_delta_rule_update_cpu(
+                A_log, dt_bias, *inputs, states, slot[None], one_token
+            )
+    return out

@@ -8,6 +8,7 @@ import time
 
 from vllm.v1.kv_offload.base import OffloadingWorker, TransferResult
 from vllm.v1.kv_offload.cpu.shared_offload_region import REGION_SEGMENTS, SharedOffloadRegion
+from vllm.v1.kv_offload.cpu.spec import CPUOffloadingSpec
 from vllm.v1.kv_offload.tiering.spec import TieringOffloadingSpec
 
 
@@ -65,3 +66,22 @@ class CpuTieringSpec(TieringOffloadingSpec):
             num_segments=REGION_SEGMENTS,
         )
         return CopyWorker(kv_caches, region)
+
+
+class IdleWorker(CopyWorker):
+    def __init__(self):
+        self.results = []
+
+    def copy(self, job_id, device, host, load):
+        self.results.append(TransferResult(job_id, True, 1, 1.0))
+        return True
+
+    def shutdown(self):
+        pass
+
+
+class HitsOnlySpec(CPUOffloadingSpec):
+    """Shows where vLLM's offloading would hit, with any number of ranks. It copies nothing."""
+
+    def get_worker(self, kv_caches):
+        return IdleWorker()

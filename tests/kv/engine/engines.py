@@ -135,15 +135,21 @@ class Server(Process):
     def get(self, path):
         return request("127.0.0.1", self.port, "GET", path)
 
+    def post(self, path, headers=None, **fields):
+        with contextlib.closing(HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE_S)) as conn:
+            headers = {"Content-Type": "application/json", **(headers or {})}
+            conn.request("POST", path, json.dumps(fields), headers)
+            reply = conn.getresponse()
+            assert reply.status == 200, reply.read()
+            return reply.read()
+
     def wait_ready(self):
         self.wait_until(lambda: self.get("/health")[0] == 200, "vLLM", DEADLINE_S)
 
-    def complete(self, prompt, **fields):
+    def complete(self, prompt, rank=None, **fields):
         fields = {"prompt": prompt, "temperature": 0, "return_token_ids": True, **fields}
-        with contextlib.closing(HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE_S)) as conn:
-            headers = {"Content-Type": "application/json"}
-            conn.request("POST", "/v1/completions", json.dumps(fields), headers)
-            reply = json.load(conn.getresponse())
+        headers = {} if rank is None else {"X-data-parallel-rank": str(rank)}
+        reply = json.loads(self.post("/v1/completions", headers, **fields))
         assert "choices" in reply, reply
         return {
             "tokens": reply["choices"][0]["token_ids"],

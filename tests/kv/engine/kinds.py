@@ -28,6 +28,44 @@ KINDS = {
     "own_draft": ("qwen3", {"speculative_config": {"method": "draft_model", "model": "qwen3"}}),
     "images": ("llava", {"skip_tokenizer_init": False}),
 }
+
+
+def tensors(model, block, ranks=2, context=1, layout="BLHNC", **options):
+    """A model of tensor_models.py. vLLM reads only the configuration of the tiny one."""
+    return "one_head", {
+        "environment": "triton",
+        "distributed_executor_backend": "tensor_ranks.TensorExecutor",
+        "additional_config": {"model": model, "layout": layout},
+        "block_size": block,
+        "tensor_parallel_size": ranks,
+        "decode_context_parallel_size": context,
+        **options,
+    }
+
+
+TENSORS = {
+    "deepseek_v32": tensors("deepseek_v32", 64),
+    "deepseek_v4": tensors("deepseek_v4", 256),
+    "deepseek_v41": tensors("deepseek_v41", 128),
+    "divided_padded_blocks": tensors("deepseek_v41", 256, ranks=1),
+    "context": tensors("kimi_k2", 32, ranks=4, context=2, layout="LBNHC"),
+    "context_heads": tensors("qwen3", 32, context=2, cp_kv_cache_interleave_size=16),
+    "kimi_k3": tensors("kimi_k3", 128),
+    "kimi_k3_context": tensors("kimi_k3", 128, context=2),
+    "kimi_k3_dspark": tensors("kimi_k3_dspark", 64, context=2),
+    "nvfp4": tensors("nvfp4", 32, layout="LBHNC"),
+    "draft_window": tensors("dflash", 32, ranks=1, layout="LBNHC"),
+    "minimax_m3": tensors("minimax_m3", 128),
+    "ring": tensors("glm5next", 128),
+}
+# A random draft is always wrong. With this, vLLM accepts the first token of each all the same.
+HALF_ACCEPTED = {"rejection_sample_method": "synthetic", "synthetic_acceptance_rates": [1.0, 0.0]}
+FAMILIES = {
+    **KINDS,
+    "delta_net_mtp": ("qwen3_5_mtp", {"speculative_config": {"method": "mtp", **HALF_ACCEPTED}}),
+    "dflash": ("qwen3", {"speculative_config": {"method": "dflash", "model": "dflash"}}),
+    **TENSORS,
+}
 # vLLM's own offloading to host memory.
 OFFLOADING = {
     "kv_connector": "OffloadingConnector",
@@ -44,7 +82,7 @@ ON_GPU_RUNNER = ("dense", "gemma4", "mamba")
 
 
 def options_of(kind):
-    model, own = KINDS[kind]
+    model, own = FAMILIES[kind]
     options = {**TINY, "model": tiny_model(model), **own}
     if draft := own.get("speculative_config"):
         folder = {"model": tiny_model(draft["model"])} if "model" in draft else {}

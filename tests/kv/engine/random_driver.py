@@ -39,10 +39,15 @@ class Seeds:
         gc.freeze()
         with tempfile.TemporaryDirectory() as folder:
             result = in_child(lambda: play(plan, options, bug, folder))
-        for name in result.pop("imported", ()):  # Later seeds then find these loaded.
-            with contextlib.suppress(ImportError):
-                importlib.import_module(name)
-        return result
+        return import_as_child(result)
+
+
+def import_as_child(result):
+    """Later children then find its modules loaded."""
+    for name in result.pop("imported", ()):
+        with contextlib.suppress(ImportError):
+            importlib.import_module(name)
+    return result
 
 
 def hide_triton():

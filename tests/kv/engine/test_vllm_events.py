@@ -69,6 +69,7 @@ def descriptions(events, medium):
         ("dense", {"enable_lora": True}),
         ("gemma3", {"environment": "vllm-0.33.0"}),
         ("eagle", {}),
+        ("context_heads", {"block_size": 16}),
         ("images", {"image_at": 80, "extra": {"orbitkv.share_multimodal": True}}),
         ("dense", {"extra": {"orbitkv.share": "engines"}, "env": {"CPU_GPU_ORDER": "1"}}),
     ],

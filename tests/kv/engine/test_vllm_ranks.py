@@ -2,7 +2,7 @@
 
 import kinds
 import pytest
-from engines import Server, connector_config, private_network, tokens
+from engines import Server, connector_config, private_network, tiny_model, tokens
 from kvharness import Deployment, wait_for
 from sharing import FETCHED, LOADED, SAVED, two_managers
 
@@ -28,6 +28,32 @@ def test_mla_is_stored_and_sent_once_for_all_tensor_ranks(tmp_path):
         assert (restored["cached"], restored["tokens"]) == (320, cold["tokens"])
         assert a.metric(SAVED) == b.metric(FETCHED) == 320 * MLA_TOKEN_BYTES
         assert b.metric(LOADED) == 2 * 320 * MLA_TOKEN_BYTES
+
+
+def test_data_parallel_ranks_with_their_own_experts_share_until_an_update(tmp_path):
+    """While one rank loads or computes, the other runs passes without a request."""
+    with private_network(), Deployment(tmp_path) as kv:
+        manager = kv.manager()
+        options = {**kinds.TINY, "model": tiny_model("glm4_mtp"), "api_server_count": 1}
+        options |= {"data_parallel_size": 2, "enable_expert_parallel": True}
+        options["distributed_executor_backend"] = "uni"
+        env = {"CPU_EXPERT_PARALLEL": "1", "VLLM_SERVER_DEV_MODE": "1"}
+        env |= {"VLLM_CPU_SIM_MULTI_NUMA": "1", "VLLM_ENABLE_V1_MULTIPROCESSING": "0"}
+        server = Server(kv, "engine", connector_config(manager.socket), env=env, **options)
+        server.wait_ready()
+        for rank in (0, 1):
+            prompt = tokens(rank, 320 + 2)
+            cold = server.complete(prompt, rank)
+            manager.wait_metric("orbitkv_cache_resident_blocks", 10 * (rank + 1))
+            restored = server.complete(prompt, 1 - rank)
+            assert (restored["cached"], restored["tokens"]) == (320, cold["tokens"])
+
+        server.post("/reset_prefix_cache")
+        assert server.complete(prompt, 0)["cached"] == 320
+        # Its own weights are the same, but a rank cannot tell whether the other's experts are.
+        server.post("/collective_rpc", method="reload_weights")
+        server.post("/reset_prefix_cache")
+        assert server.complete(prompt, 0)["cached"] == 0
 
 
 # The second stage of the Mamba model has no attention layer.

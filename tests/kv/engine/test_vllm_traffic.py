@@ -1,23 +1,45 @@
-"""Bursts and queues on real vLLM. traffic_driver.py has the cases."""
+"""Bursts, queues and conversations on real vLLM. traffic_driver.py has the cases."""
+
+import operator
 
 import kinds
 import pytest
 from engines import FORKING, Driven, private_network
 
+CHUNKS = {"max_num_batched_tokens": 256}
+
 
 @pytest.fixture(scope="module")
-def run(tmp_path_factory):
-    def run(case, kind, options, **arguments):
-        result = driver.call("run", case, {**kinds.options_of(kind), **options}, **arguments)
-        assert "failure" not in result, result["failure"]
-        del result["cpu_s"]
+def call(tmp_path_factory):
+    """Only the kinds that need Triton get it, because it makes vLLM many times slower."""
+    drivers, folder = {}, tmp_path_factory.mktemp("traffic")
+
+    def call(method, kind, options, **arguments):
+        options = {**kinds.options_of(kind), **options}
+        name = options.pop("environment", "vllm")
+        if name not in drivers:
+            env = {**FORKING, "CPU_ASYNC_SCHEDULING": "1", "VLLM_LOGGING_LEVEL": "WARNING"}
+            settings = {"triton": name != "vllm"}
+            drivers[name] = Driven(folder / name, name, "traffic_driver.py", settings, env)
+        logged = len(drivers[name].log())
+        result = drivers[name].call(method, options=options, **arguments)
+        call.log = drivers[name].log()[logged:]
         return result
 
-    log, env = tmp_path_factory.mktemp("traffic") / "log", {**FORKING, "CPU_ASYNC_SCHEDULING": "1"}
     with private_network():
-        driver = Driven(log, "vllm", "traffic_driver.py", {"triton": False}, env)
-        yield run
-        driver.kill()
+        yield call
+        for driver in drivers.values():
+            driver.kill()
+
+
+def passed(result):
+    assert "failure" not in result, result["failure"]
+    return result
+
+
+@pytest.fixture
+def run(call):
+    return lambda case, *args, **arguments: passed(call("run", *args, case=case, **arguments))
 
 
 @pytest.mark.parametrize("kind", ["dense", "gemma3", "mamba"])
@@ -49,3 +71,98 @@ def test_only_two_queued_hits_precede_an_urgent_request(run):
     assert result["waiting"] <= 2
     assert result["started"] <= 4 + 2
     assert result["cached"] == [128]
+
+
+def settings_of(kind, **changes):
+    return {"additional_config": {**kinds.options_of(kind)["additional_config"], **changes}}
+
+
+@pytest.mark.parametrize("kind", kinds.FAMILIES)
+def test_a_conversation_hits_after_a_restart_as_offloading_does_without_one(call, run, kind):
+    options = dict(CHUNKS)
+    if kind == "images":
+        options |= {"extra": {"orbitkv.share_multimodal": True}, "image_at": 40}
+    hits = passed(call("restart", kind, options))["hits"]
+    assert "handoff is ignored" not in call.log and "announced tokens" not in call.log
+    extra = {**kinds.OFFLOADING["kv_connector_extra_config"], "spec_name": "HitsOnlySpec"}
+    offloading = {**kinds.OFFLOADING, "kv_connector_extra_config": extra}
+    theirs = run("all_turns", kind, options, transfer=offloading)["hits"]
+    assert min(hits) >= 512  # the system prompt
+    if kind == "kimi_k3_context" and hits != theirs:
+        assert all(map(operator.ge, hits, (tokens - tokens % 256 for tokens in theirs)))
+        pytest.xfail("only vLLM's offloading resumes from a state inside a block")
+    assert all(map(operator.ge, hits, theirs)), (hits, theirs)
+
+
+@pytest.mark.parametrize(
+    ("kind", "shared", "cached"),
+    [
+        ("deepseek_v41", 128, 896),  # vLLM discards this hit.
+        ("deepseek_v41", 384, 896),
+        ("kimi_k3_context", 256, 768),
+    ],
+)
+def test_a_document_after_a_known_prefix_is_saved_whole(run, kind, shared, cached):
+    assert run("document", kind, {"max_num_batched_tokens": 96}, shared=shared)["cached"] == cached
+
+
+def test_a_foreign_block_under_the_replayed_window_prevents_saves(run):
+    assert run("document", "deepseek_v41", {}, shared=384, foreign=True)["cached"] == 384
+
+
+@pytest.mark.parametrize("retention", [0, None])
+@pytest.mark.parametrize("kind", kinds.TENSORS)
+def test_every_byte_is_right_among_branches_and_preemptions(run, kind, retention):
+    options = {"max_num_batched_tokens": 300, "prefix_cache_retention_interval": retention}
+    assert run("crowd", kind, options) == {"preempted": True, "loaded": True}
+
+
+@pytest.mark.parametrize(
+    ("kind", "loads"), [("context", 1), ("deepseek_v41", 1), ("draft_window", 2)]
+)
+def test_a_load_that_fails_on_one_rank_is_computed(run, kind, loads):
+    assert run("failing_loads", kind, {}, failures=5)["loads"] == loads
+
+
+@pytest.mark.parametrize("kind", ["context_heads", "deepseek_v41", "kimi_k3_dspark"])
+def test_each_rank_may_have_its_own_manager(call, kind):
+    assert passed(call("restart", kind, CHUNKS, hosts=2)) == call("restart", kind, CHUNKS)
+
+
+@pytest.mark.parametrize("kind", ["context", "deepseek_v41", "draft_window", "kimi_k3_context"])
+def test_the_previous_release_has_the_right_bytes_too(call, kind):
+    options = {**CHUNKS, "environment": "vllm-0.35.0"}
+    assert min(passed(call("restart", kind, options))["hits"]) >= 512
+
+
+def test_control_context_ranks_that_load_each_others_slots_have_wrong_bytes(call):
+    assert "wrong bytes" in call("restart", "context", {}, swapped_ranks=True)["failure"]
+
+
+@pytest.mark.parametrize("change", ["order", "ranks", "interleave"])
+def test_engines_that_divide_the_context_differently_share_nothing(call, change):
+    """With recurrent states, vLLM's hashes are the same for any number of ranks."""
+    changes = {
+        "order": settings_of("kimi_k3_context", reversed_context=True),
+        "ranks": {"decode_context_parallel_size": 2},
+        "interleave": {"cp_kv_cache_interleave_size": 64},
+    }
+    options = {"tensor_parallel_size": 4, "decode_context_parallel_size": 4}
+    result = passed(call("restart", "kimi_k3_context", options, changes=changes[change]))
+    assert result["hits"][0] == 0
+    assert "handoff is ignored" in call.log
+
+
+def test_what_is_not_proven_is_refused_by_name(call):
+    refusals = {
+        "layers of the kind FutureSpec": settings_of("context", model="unknown"),
+        "context parallelism": {"extra": {"orbitkv.share": "ranks"}},
+    }
+    for feature, options in refusals.items():
+        error = call("run", "context", options, case="first_turns")["failure"].splitlines()[-1]
+        assert f"does not support {feature}" in error
+
+
+def test_a_backend_that_declares_no_support_gets_a_warning(call, run):
+    run("first_turns", "ring", settings_of("ring", unproven=True))
+    assert "UnprovenBackend declares no support for KV connectors" in call.log

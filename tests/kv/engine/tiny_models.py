@@ -1,6 +1,7 @@
 """Makes tiny models with random weights: `tools/engines run tiny_models.py FOLDER KIND...`.
 
-Each goes into FOLDER/KIND. The kinds are those of KINDS, llava, and eagle, a draft model for qwen3.
+Each goes into FOLDER/KIND.
+The kinds are those of KINDS, llava, and qwen3's drafts eagle and dflash.
 """
 
 import json
@@ -146,6 +147,7 @@ KINDS = {
         },
     ),
 }
+KINDS["qwen3_5_mtp"] = "Qwen3_5TextConfig", {**KINDS["qwen3_5"][1], "mtp_num_hidden_layers": 1}
 
 
 def make_text_model(kind, folder):
@@ -156,11 +158,23 @@ def make_text_model(kind, folder):
         for name, weight in model.named_parameters():
             if name.endswith("A_log"):  # A slow decay makes a recurrent state matter for long.
                 weight.fill_(-5)
-            if kind == "qwen3_5" and name.endswith("q_norm.weight"):  # So does the one attention.
+            if "qwen3_5" in kind and name.endswith("q_norm.weight"):  # So does the one attention.
                 weight.fill_(4)
     model.save_pretrained(folder)
-    if kind.endswith("_mtp"):
+    if kind == "glm4_mtp":
         add_mtp_head(folder / "model.safetensors")
+    elif kind == "qwen3_5_mtp":
+        add_qwen_mtp_head(folder / "model.safetensors")
+
+
+def add_qwen_mtp_head(path):
+    weights, width = load_file(path), BASE["hidden_size"]
+    last = f"layers.{BASE['num_hidden_layers'] - 1}."
+    head = {f"layers.0.{name.split(last)[1]}": w for name, w in weights.items() if last in name}
+    for name in ("norm", "pre_fc_norm_hidden", "pre_fc_norm_embedding"):
+        head[f"{name}.weight"] = torch.zeros(width)
+    head["fc.weight"] = torch.randn(width, 2 * width) * 0.1
+    save_file(weights | {f"mtp.{name}": w.clone() for name, w in head.items()}, path)
 
 
 def add_mtp_head(path):
@@ -237,6 +251,26 @@ def make_eagle(folder):
     save_file({**weights, "fc.weight": torch.randn(128, 256) * 0.1}, folder / "model.safetensors")
 
 
+def make_dflash(folder):
+    """The target's first layer, with a window."""
+    target = load_file(make("qwen3", folder.parent) / "model.safetensors")
+    folder.mkdir()
+    config = {
+        **BASE,
+        "num_hidden_layers": 1,
+        "model_type": "qwen3",
+        "architectures": ["DFlashDraftModel"],
+        "layer_types": [WINDOW],
+        "use_sliding_window": True,
+        "sliding_window": 200,
+        "dflash_config": {"mask_token_id": 1023, "target_layer_ids": [1]},
+    }
+    (folder / "config.json").write_text(json.dumps(config))
+    weights = {name.removeprefix("model."): w for name, w in target.items() if "layers.0." in name}
+    weights |= {f"{name}.weight": torch.ones(128) for name in ("norm", "hidden_norm")}
+    save_file({**weights, "fc.weight": torch.eye(128)}, folder / "model.safetensors")
+
+
 def make(kind, parent):
     """Returns the model's folder. A model that is already there is kept."""
     folder = Path(parent) / kind
@@ -245,7 +279,7 @@ def make(kind, parent):
         if kind in KINDS:
             make_text_model(kind, folder)
         else:
-            {"llava": make_llava, "eagle": make_eagle}[kind](folder)
+            {"llava": make_llava, "eagle": make_eagle, "dflash": make_dflash}[kind](folder)
     return folder
 
 

@@ -1,26 +1,37 @@
-"""Serves many requests at once and counts what the engine does. Each case gets a forked engine."""
+"""Serves bursts and conversations, and counts what vLLM does. Each case gets a forked engine."""
 
+import contextlib
+import gc
+import random
+import sys
 import tempfile
 from unittest import mock
 
+import torch
 from driver import serve
 from engines import connector_config, tokens
 from kvharness import Deployment
-from random_driver import Seeds, in_child
+from random_driver import Seeds, import_as_child, in_child
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import Driver
 
 PREFIX = tokens(1, 640)
+SYSTEM = PREFIX[:520]
 
 
 class Engine(Driver):
-    def __init__(self, manager, options):
+    def __init__(self, manager, options, transfer=None):
         common = {"dtype": "float32", "enforce_eager": True, "use_tqdm_on_load": False}
-        super().__init__(
-            {**common, **options, "kv_transfer_config": connector_config(manager.socket)}
-        )
+        extra = options.pop("extra", {})
+        transfer = transfer or connector_config(manager.socket, **extra)
+        super().__init__({**common, **options, "kv_transfer_config": transfer})
+        self.has_logits = "additional_config" not in options  # tensor_ranks.py compares bytes.
         self.manager = manager
         self.scheduler = self.engine.engine_core.engine_core.scheduler
+
+    @property
+    def side(self):
+        return self.scheduler.connector._scheduler
 
     def leave_to_manager(self, prompts):
         self.serve([[prompt, 1] for prompt in prompts])
@@ -42,7 +53,7 @@ class Engine(Driver):
 
     def answer_together(self):
         """Returns when every search has ended, so that all loads could start in one step."""
-        side = self.scheduler.connector._scheduler
+        side = self.side
         match = side.match
         side.match = lambda *args: (match(*args), None)[1]
         while not all(request.hit for request in side._requests.values()):
@@ -123,17 +134,131 @@ class Engine(Driver):
         cached = {result["cached"] for result in self.finish() if result is not urgent}
         return {"waiting": waiting, "started": len(started), "cached": sorted(cached)}
 
+    def ask(self, prompt, max_tokens=1, **options):
+        self.add(prompt, max_tokens, **options)
+        (result,) = self.finish()
+        self.drain()
+        return result
+
+    def ask_for_logits(self, prompt, **options):
+        """Returns the hit in the connector, and the logits of the prompt's last token."""
+        model, rows = self.llm.collective_rpc(lambda worker: worker.get_model())[0], {}
+
+        def keep(model, args, kwargs, output):
+            positions = torch.atleast_2d(kwargs["positions"])[0].tolist()
+            states = output[0] if isinstance(output, tuple) else output
+            rows.update(zip(positions, states.clone(), strict=True))
+
+        self.forget()
+        with model.register_forward_hook(keep, with_kwargs=True):
+            cached = self.ask(prompt, **options)["cached"]
+        if not self.has_logits:
+            return cached, None
+        with torch.inference_mode():
+            return cached, model.compute_logits(rows[len(prompt) - 1][None])
+
+    def first_turns(self):
+        """Another user has sent the system prompt. Each reply crosses a multiple of 128 tokens."""
+        self.ask(SYSTEM + tokens("other", 116))
+        first = SYSTEM + tokens("first", 115)
+        second = first + self.ask(first, 9)["tokens"] + tokens("second", 120)
+        reply = self.ask(second, 9, handoff={"do_remote_decode": True})
+        third = second + reply["tokens"] + tokens("third", 120)
+        self.forget()
+        return {"second": second, "third": third, "handoff": reply.get("handoff")}
+
+    def later_turns(self, second, third, handoff, checks=True, swapped_ranks=False):
+        """The hits of the second turn, of the third twice, and of a new user."""
+        for geometry in self.side._managers.geometries if swapped_ranks else ():
+            slots = geometry.first_slots
+            slots[0, 0], slots[0, 1] = slots[0, 1], slots[0, 0]
+        hits, computed = [], {}
+        for prompt in (second, third, third, SYSTEM + tokens("new", 130)):
+            cached, logits = self.ask_for_logits(prompt, handoff=None if hits else handoff)
+            hits.append(cached)
+            if checks and self.has_logits:
+                salt = str(len(prompt))
+                if salt not in computed:
+                    computed[salt] = self.ask_for_logits(prompt, salt=salt)[1]
+                torch.testing.assert_close(logits, computed[salt], atol=2e-3, rtol=0)
+        return {"hits": hits}
+
+    def all_turns(self):
+        return self.later_turns(**self.first_turns(), checks=False)
+
+    def document(self, shared, foreign=False):
+        """It follows so many tokens of an earlier prompt. Returns its hit afterwards.
+
+        With `foreign`, the connector does not know who wrote the last block of those.
+        """
+        prompt = PREFIX[:shared] + tokens("document", 900 - shared)
+        self.ask(PREFIX)
+        if foreign:
+            pool = self.scheduler.kv_cache_manager.block_pool
+            (last,) = (block for block in pool.blocks if block.block_hash_num_tokens == shared)
+            del self.side._planner._origins._by_block_id[last.block_id]
+        self.ask(prompt)
+        self.forget()
+        return {"cached": self.ask(prompt)["cached"]}
+
+    def crowd(self):
+        """Prompts that branch anywhere run together, and some allocations fail."""
+        rng, manager = random.Random(1), self.scheduler.kv_cache_manager
+        allocate, prompts, preempted = manager.allocate_slots, [tokens(0, 800)], []
+
+        def allocate_or_preempt(request, *args, **kwargs):
+            if request in self.scheduler.running[1:] and rng.random() < 0.05:
+                preempted.append(request)
+                return None
+            return allocate(request, *args, **kwargs)
+
+        manager.allocate_slots = allocate_or_preempt
+        for wave in range(8):
+            for n in range(4):
+                shared = rng.choice(prompts)[: rng.randrange(100, 800)]
+                prompts.append(shared + tokens(f"{wave} {n}", rng.choice([0, 1, 30, 200])))
+                self.add(prompts[-1], rng.randrange(1, 20))
+            self.finish()
+            if wave % 2:
+                self.forget()
+        return {"preempted": bool(preempted), "loaded": self.loaded_bytes() > 0}
+
+
+def in_engine(manager, options, case, transfer=None, **arguments):
+    import vllm.v1.worker.gpu_worker  # noqa: F401 (so that no case imports it again)
+
+    def play():
+        before = set(sys.modules)
+        result = getattr(Engine(manager, options, transfer), case)(**arguments)
+        return {**result, "imported": [name for name in sys.modules if name not in before]}
+
+    gc.freeze()
+    result = import_as_child(in_child(play))
+    del result["cpu_s"]
+    return result
+
+
+@contextlib.contextmanager
+def managers(count):
+    with tempfile.TemporaryDirectory() as folder, Deployment(folder, logs=False) as kv:
+        yield [kv.manager("--pool-size=256mb") for _ in range(count)]
+
 
 class Cases(Seeds):
     def run(self, case, options, **arguments):
-        import vllm.v1.worker.gpu_worker  # noqa: F401 (so that no case imports it again)
+        with managers(1) as (manager,):
+            return in_engine(manager, options, case, **arguments)
 
-        def play():
-            with tempfile.TemporaryDirectory() as folder, Deployment(folder, logs=False) as kv:
-                engine = Engine(kv.manager("--pool-size=256mb"), options)
-                return getattr(engine, case)(**arguments)
-
-        return in_child(play)
+    def restart(self, options, changes=None, hosts=1, **arguments):
+        """A conversation goes on in a new engine, which has these changes to its options."""
+        with managers(hosts) as started:
+            if hosts > 1:
+                options["additional_config"]["sockets"] = [each.socket for each in started]
+            turns = in_engine(started[0], options, "first_turns")
+            if "failure" in turns:
+                return turns
+            options |= changes or {}
+            return in_engine(started[0], options, "later_turns", **turns, **arguments)
 
 
 if __name__ == "__main__":
