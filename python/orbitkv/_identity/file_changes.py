@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 # As in Linux.
-_MAX_LINKS = 40
+MAX_LINKS = 40
 
 
 def first_change(paths: Iterable[Path], since_ns: int) -> Path | None:
@@ -40,7 +40,7 @@ def _change_on_the_way(path: Path, since_ns: int) -> Path | None:
             return entry
         if stat.S_ISLNK(status.st_mode):
             links += 1
-            if links > _MAX_LINKS:
+            if links > MAX_LINKS:
                 return entry
             names[:0] = Path(os.readlink(entry)).parts
         else:
