@@ -109,6 +109,24 @@ int orbitkv_get_capacity(struct orbitkv_client *client, struct orbitkv_capacity 
 int orbitkv_namespace_open(struct orbitkv_client *client, const void *identity,
                            size_t identity_bytes, const uint64_t *slot_bytes, size_t slot_count,
                            struct orbitkv_namespace **ret, struct orbitkv_error *err);
+
+#define ORBITKV_MAX_MODEL_BYTES   255
+#define ORBITKV_MAX_DETAILS_BYTES 2048
+
+/* UTF-8 text for operators, which has no effect on what is shared. Whoever can read the manager's
+ * HTTP port sees it. Zero it, then set what you need. Strings are copied. */
+struct orbitkv_label {
+    const char *model;    /* in /namespaces, while the namespace is open or has blocks */
+    const char *details;  /* in /identities, which lists only connected engine adapters */
+    uint64_t reserved[4]; /* must be 0 */
+};
+
+/* orbitkv_namespace_open with a label, which may be NULL. The manager keeps the latest model name
+ * that is not empty. A manager of 0.3 or earlier ignores the label. */
+int orbitkv_namespace_open_labeled(struct orbitkv_client *client, const void *identity,
+                                   size_t identity_bytes, const uint64_t *slot_bytes,
+                                   size_t slot_count, const struct orbitkv_label *label,
+                                   struct orbitkv_namespace **ret, struct orbitkv_error *err);
 /* Free its operations first. The blocks stay cached. NULL is allowed. */
 void orbitkv_namespace_close(struct orbitkv_namespace *ns);
 /* Drops its blocks from every tier of every manager, for use after the weights have changed. Saves

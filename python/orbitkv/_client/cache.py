@@ -493,15 +493,23 @@ class Cache(_Resource):
         )
         super().__init__(handle, parent)
 
-    def namespace(self, identity: str, block_bytes: int | Sequence[int]) -> Namespace:
+    def namespace(
+        self, identity: str, block_bytes: int | Sequence[int], *, model: str = "", details: str = ""
+    ) -> Namespace:
         """Opens the blocks of one model.
 
         `identity` must cover everything that decides a block's bytes besides its tokens: weights,
         data type, attention kernel and so on. A list of sizes divides each block into slots, which
         different processes can save; a block becomes visible when it has all of them.
+
+        `model` and `details` are only shown to operators; see orbitkv_label in orbitkv.h.
         """
-        if not isinstance(identity, str):
-            raise TypeError(f"identity must be a str, not {type(identity).__name__}")
+        for what, text in (("identity", identity), ("model", model), ("details", details)):
+            if not isinstance(text, str):
+                raise TypeError(f"{what} must be a str, not {type(text).__name__}")
+        label = native.Label(
+            _c_string(model.encode(), "model"), _c_string(details.encode(), "details")
+        )
         sizes = block_bytes if isinstance(block_bytes, (list, tuple)) else [block_bytes]
         slots = [integer(size, "block_bytes", 1) for size in sizes]
         name = identity.encode()
@@ -509,12 +517,13 @@ class Cache(_Resource):
         owner = Handle(library().orbitkv_namespace_close, handle)
         _create(
             owner,
-            library().orbitkv_namespace_open,
+            library().orbitkv_namespace_open_labeled,
             handle.pointer,
             name,
             len(name),
             (ctypes.c_uint64 * len(slots))(*slots),
             len(slots),
+            label,
         )
         return Namespace(owner, self, sum(slots))
 

@@ -20,7 +20,9 @@ LEASE_NO_WAIT = 2
 LEASE_OVERLAP = 4
 LEASE_SLIDING = 1
 FEED_BYTES = 4 << 20
+MAX_DETAILS_BYTES = 2048
 MAX_HASH_BYTES = 255
+MAX_MODEL_BYTES = 255
 MAX_NODE_ID_BYTES = 128
 MAX_RETENTION_S = 86400
 MAX_SLOTS = 2048
@@ -54,6 +56,10 @@ class Capacity(ctypes.Structure):
         ("connections", c_uint32),
         ("reserved", c_uint32 * 4),
     )
+
+
+class Label(ctypes.Structure):
+    _fields_ = (("model", c_char_p), ("details", c_char_p), ("reserved", c_uint64 * 4))
 
 
 class Keys(ctypes.Structure):
@@ -126,10 +132,12 @@ def library() -> ctypes.CDLL:
     count = ctypes.POINTER(c_size_t)
     keys = ctypes.POINTER(Keys)
     layout = ctypes.POINTER(Layout)
+    sizes = ctypes.POINTER(c_uint64)
+    label = ctypes.POINTER(Label)
     fallible: dict[str, list[type]] = {
         "connect": [ctypes.POINTER(Config), ret],
         "get_capacity": [handle, ctypes.POINTER(Capacity)],
-        "namespace_open": [handle, c_char_p, c_size_t, ctypes.POINTER(c_uint64), c_size_t, ret],
+        "namespace_open_labeled": [handle, c_char_p, c_size_t, sizes, c_size_t, label, ret],
         "namespace_drop": [handle],
         "memory_alloc": [handle, c_size_t, ret],
         "device_register": [handle, c_void_p, c_size_t, c_uint32, ret],

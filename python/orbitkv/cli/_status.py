@@ -1,7 +1,7 @@
 """Show members, catalog shards, pools, hit ratios by tier and misses by reason.
 
-It also shows retentions, and the hit ratio that smaller and larger pools would have. Counts are
-totals since each manager started. Every member's HTTP port is asked.
+It also shows models, retentions, and the hit ratio that smaller and larger pools would have. Counts
+are totals since each manager started. Every member's HTTP port is asked.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from ._manager import Failure, Manager, percent, print_table, printable, shards_
 from ._placement import print_hosts
 
 _NAMES_SHOWN = 5
+_NAMESPACES_SHOWN = 20
 _GAUGES = {
     "pool_used_bytes": "pool_used_bytes",
     "pool_capacity_bytes": "pool_capacity_bytes",
@@ -87,7 +88,28 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "missed_blocks": metrics.by_label("cache_block_miss_reasons_total"),
         "predicted_hit_ratio": metrics.ratios("predicted_hit_ratio") if predicts else {},
         "catalog_copies": metrics.total("catalog_block_owners"),
+        "namespaces": _namespaces_of(manager),
     }
+
+
+def _namespaces_of(manager: Manager) -> list[dict[str, Any]]:
+    try:
+        return list(manager.call("GET", "/namespaces").get("namespaces", []))
+    except Failure:  # It is older.
+        return []
+
+
+def _merge_namespaces(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The largest comes first. Only a member whose engine has opened one knows its model."""
+    merged: dict[str, dict[str, Any]] = {}
+    for row in rows:
+        empty = {"name": row["name"], "model": None, "dram_bytes": 0, "ssd_bytes": 0, "engines": 0}
+        total = merged.setdefault(row["name"], empty)
+        total["model"] = total["model"] or row.get("model")
+        total["dram_bytes"] += row["block_bytes"] * row["blocks"]
+        total["ssd_bytes"] += row["block_bytes"] * row["ssd_blocks"]
+        total["engines"] += len(row["instances"])
+    return sorted(merged.values(), key=lambda n: (-n["dram_bytes"] - n["ssd_bytes"], n["name"]))
 
 
 def _peer_figures(manager: Manager, member: dict[str, Any]) -> dict[str, Any]:
@@ -112,10 +134,12 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     absent = sorted(shards_by_node(cluster).keys() - members.keys())
     own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
     own.update(_figures(manager, status))
+    namespaces = [row for member in members.values() for row in member.pop("namespaces", [])]
     return {
         "version": status["version"],
         "cluster": cluster["name"],
         "members": [members[name] for name in sorted(members)],
+        "namespaces": _merge_namespaces(namespaces),
         "shards": cluster["shards"],
         "catalog_nodes": shards_by_node(cluster),
         "next_placement": cluster.get("placement", {}).get("next"),
@@ -171,6 +195,17 @@ def _print_pools(members: list[dict[str, Any]]) -> None:
         print_table([["NODE", "SURPLUS", "MOVED OUT", "MOVED IN"], *rows])
 
 
+def _print_namespaces(namespaces: list[dict[str, Any]]) -> None:
+    rows = [["NAMESPACE", "IN DRAM", "ON SSD", "ENGINES", "MODEL"]]
+    for n in namespaces[:_NAMESPACES_SHOWN]:
+        sizes = size(n["dram_bytes"]), size(n["ssd_bytes"])
+        rows.append([n["name"][:12], *sizes, n["engines"], n["model"] or "-"])
+    if len(namespaces) > _NAMESPACES_SHOWN:
+        rows.append([f"and {len(namespaces) - _NAMESPACES_SHOWN} more, which --json lists"])
+    print()
+    print_table(rows)
+
+
 def _print(result: dict[str, Any]) -> None:
     members, absent = result["members"], result["absent_catalog_nodes"]
     title = f"cluster {result['cluster']}" if result["cluster"] else "standalone manager"
@@ -182,6 +217,8 @@ def _print(result: dict[str, Any]) -> None:
     titles = ["NODE", "ADDRESS", "STATE", "ENGINES", "POOL", "SSD", "QUERIED BLOCKS"]
     print_table([[*titles, *tiers.values()], *(_member_row(m, list(tiers)) for m in members)])
     _print_pools(members)
+    if result["namespaces"]:
+        _print_namespaces(result["namespaces"])
     if result["shards"]:
         copies = {m["node_id"]: m.get("catalog_copies", "-") for m in members}
         rows = [["CATALOG NODE", "COPIES", "SHARDS"]]

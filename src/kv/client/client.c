@@ -203,6 +203,8 @@ static void namespace_free(struct orbitkv_namespace *ns) {
                         (struct oc_kv_header){.op = OC_KV_OP_CLOSE_NAMESPACE, .id = ns->id});
     oc_list_remove(&ns->link);
     ns->client->namespace_count--;
+    free(ns->model);
+    free(ns->details);
     free(ns);
 }
 
@@ -231,6 +233,10 @@ void orbitkv_close(struct orbitkv_client *c) {
 
 /* ---- namespaces ---- */
 
+static ProtobufCBinaryData bytes_of(char *text) {
+    return (ProtobufCBinaryData){text != NULL ? strlen(text) : 0, (uint8_t *)text};
+}
+
 int oc_kv_namespace_announce(struct orbitkv_namespace *ns, struct oc_kv_link *l) {
     if (ns->announced == l->serial) {
         return 0;
@@ -241,6 +247,8 @@ int oc_kv_namespace_announce(struct orbitkv_namespace *ns, struct oc_kv_link *l)
     open.identity = (ProtobufCBinaryData){ns->identity_bytes, ns->identity};
     open.n_slot_bytes = ns->slot_count;
     open.slot_bytes = ns->slot_bytes;
+    open.model = bytes_of(ns->model);
+    open.details = bytes_of(ns->details);
     control.open_namespace = &open;
     int r = oc_kv_link_control(l, &control.base, -1);
     ns->announced = r == 0 ? l->serial : 0;
@@ -290,13 +298,42 @@ static int namespace_new(struct orbitkv_client *c, struct oc_span identity,
                : 0;
 }
 
+static int copy_label(const char *text, const char *field, size_t max_bytes, char **ret,
+                      struct oc_error *err) {
+    if (text == NULL) {
+        return 0;
+    }
+    if (strlen(text) > max_bytes) {
+        return oc_error_set(err, OC_E_INVALID, "'%s' is longer than %zu bytes", field, max_bytes);
+    }
+    *ret = strdup(text);
+    if (*ret == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a namespace");
+    }
+    return 0;
+}
+
 int orbitkv_namespace_open(struct orbitkv_client *c, const void *identity, size_t identity_bytes,
                            const uint64_t *slot_bytes, size_t slot_count,
                            struct orbitkv_namespace **ret, struct orbitkv_error *ret_err) {
+    return orbitkv_namespace_open_labeled(c, identity, identity_bytes, slot_bytes, slot_count, NULL,
+                                          ret, ret_err);
+}
+
+int orbitkv_namespace_open_labeled(struct orbitkv_client *c, const void *identity,
+                                   size_t identity_bytes, const uint64_t *slot_bytes,
+                                   size_t slot_count, const struct orbitkv_label *label,
+                                   struct orbitkv_namespace **ret, struct orbitkv_error *ret_err) {
     struct orbitkv_namespace *ns = NULL;
     struct oc_error err;
     int r = namespace_new(c, oc_span(identity, identity_bytes), slot_bytes, slot_count, &ns, &err);
 
+    if (r == 0 && label != NULL) {
+        r = copy_label(label->model, "model", ORBITKV_MAX_MODEL_BYTES, &ns->model, &err);
+    }
+    if (r == 0 && label != NULL) {
+        r = copy_label(label->details, "details", ORBITKV_MAX_DETAILS_BYTES, &ns->details, &err);
+    }
     if (r == 0) {
         /* An empty lookup fetches the manager's verdict on the namespace. */
         struct orbitkv_op op = {.kind = OC_KV_OP_LOOKUP, .ns = ns};

@@ -30,6 +30,7 @@ struct orbitkv_namespace {
     uint64_t announced;
     uint8_t *identity;
     size_t identity_bytes;
+    char *model, *details; /* each may be NULL */
     uint64_t block_bytes;
     size_t slot_count;
     uint64_t slot_bytes[];

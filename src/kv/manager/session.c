@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/log.h"
+#include "core/codec/pb.h"
 #include "orbitkv.h"
 #include "kv/manager/handoff.h"
 #include "proto/orbitkv_channel.pb-c.h"
@@ -163,13 +164,27 @@ static int digest_namespace(const char *tenant, const Orbitkv__V1__OpenNamespace
     return ok ? 0 : oc_error_set(err, OC_E_INTERNAL, "OpenSSL cannot compute SHA-256");
 }
 
+static bool is_label(ProtobufCBinaryData text, size_t max_bytes) {
+    return text.len > 0 && text.len <= max_bytes && oc_utf8_valid(oc_span(text.data, text.len));
+}
+
+/* NULL if it is not valid, and without memory. */
+static char *copy_label(ProtobufCBinaryData text, size_t max_bytes) {
+    return is_label(text, max_bytes) ? strndup((const char *)text.data, text.len) : NULL;
+}
+
 /* The adapters log theirs. That of another program may be a secret, so it is not kept. */
-static void keep_identity(struct oc_kv_session *s, ProtobufCBinaryData identity) {
+static void keep_identity(struct oc_kv_session *s, const Orbitkv__V1__OpenNamespace *open) {
     static const char start[] = "{\"engine\": ";
+    const ProtobufCBinaryData identity = open->identity;
 
     if (s->identity == NULL && identity.len >= sizeof start &&
         memcmp(identity.data, start, sizeof start - 1) == 0) {
         s->identity = strndup((const char *)identity.data, identity.len);
+        if (s->identity != NULL) {
+            s->model = copy_label(open->model, ORBITKV_MAX_MODEL_BYTES);
+            s->details = copy_label(open->details, ORBITKV_MAX_DETAILS_BYTES);
+        }
     }
 }
 
@@ -191,7 +206,10 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
         oc_kv_namespace_unref(s->engines->cache->store, OC_TAKE(h->ns));
     }
     if (r == 0) {
-        keep_identity(s, open->identity);
+        keep_identity(s, open);
+    }
+    if (r == 0 && is_label(open->model, ORBITKV_MAX_MODEL_BYTES)) {
+        oc_kv_namespace_set_model(h->ns, oc_span(open->model.data, open->model.len));
     }
     h->drops = r == 0 && h->ns->epoch != 0 ? s->drops : 0;
     return remember(h, r, err);
@@ -509,5 +527,7 @@ void oc_kv_session_free(struct oc_kv_session *s) {
     publish_connections(s->engines, s->tenant);
     oc_kv_gauge(s->engines->cache->metrics, OC_KV_M_SESSIONS, --s->engines->session_count);
     free(s->identity);
+    free(s->model);
+    free(s->details);
     free(s);
 }

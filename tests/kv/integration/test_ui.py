@@ -31,7 +31,7 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
     keys = hashes(4)
     a.connect().namespace("model", 1024).save(keys[:3], bytes(3072))
     a.sync()
-    blocks = b.connect(instance=HOSTILE).namespace("model", 1024)
+    blocks = b.connect(instance=HOSTILE).namespace("model", 1024, model=f"org/{HOSTILE}")
     count_remote_hits(b, blocks, keys, 3)
     tiers = "orbitkv_cache_tier_block_requests_total"
     remote_percent = 100 * b.metric(tiers, tier="remote") / b.metric(tiers)
@@ -43,7 +43,7 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
         return " ".join(html.unescape(re.sub("<[^>]*>", " ", page)).split())
 
     text = shown()
-    for part in ("3.00 KiB of 64.0 MiB", "b (this manager)", HOSTILE):
+    for part in ("3.00 KiB of 64.0 MiB", "b (this manager)", f" {HOSTILE}", f"org/{HOSTILE}"):
         assert part in text
     assert float(re.search(r"From peers (\S+) %", text)[1]) == pytest.approx(
         remote_percent, abs=0.1

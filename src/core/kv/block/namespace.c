@@ -1,6 +1,7 @@
 /* Namespaces, and their drops. */
 #include <inttypes.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include "base/minmax.h"
 #include "core/kv/block/private.h"
@@ -147,6 +148,11 @@ void oc_kv_namespace_add_ref(struct oc_kv_namespace *ns) {
     ns->refs++;
 }
 
+void oc_kv_namespace_set_model(struct oc_kv_namespace *ns, struct oc_span model) {
+    free(ns->model);
+    ns->model = strndup((const char *)model.p, model.len);
+}
+
 void oc_kv_namespace_set_layout_due(struct oc_kv_namespace *ns, uint64_t due_ns) {
     ns->layout_due_ns = due_ns;
 }
@@ -158,6 +164,7 @@ void oc_kv_namespace_unref(struct oc_kv_store *s, struct oc_kv_namespace *ns) {
         if (ns->share != 0) {
             s->shares[ns->share].namespaces--;
         }
+        free(ns->model);
         free(ns);
     }
 }
@@ -180,6 +187,9 @@ int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err) {
     if (r == 0) {
         if (old->charged) {
             (*ns)->charged = true;
+        }
+        if (old->model != NULL && (*ns)->model == NULL) {
+            oc_kv_namespace_set_model(*ns, oc_span_str(old->model));
         }
         if (old->share != 0) {
             move_to_share(*ns, old->share);

@@ -35,6 +35,7 @@ struct oc_kv_namespace {
     struct oc_kv_digest name;
     struct oc_kv_store *store;
     uint64_t epoch;
+    char *model;                 /* a name for operators, or NULL */
     bool dropped;                /* it has no blocks and takes none; see oc_kv_namespace_renew */
     uint8_t share;               /* that pays for its new blocks */
     bool charged;                /* `share` is known, and not just the default */
@@ -149,6 +150,8 @@ struct oc_kv_namespace *oc_kv_namespace_find(const struct oc_kv_store *s,
                                              const struct oc_kv_digest *digest);
 /* If *ns has been dropped, moves the caller's reference to the current namespace of its name. */
 int oc_kv_namespace_renew(struct oc_kv_namespace **ns, struct oc_error *err);
+/* Copies the name. Without memory, the namespace has none. */
+void oc_kv_namespace_set_model(struct oc_kv_namespace *ns, struct oc_span model);
 void oc_kv_namespace_set_layout_due(struct oc_kv_namespace *ns, uint64_t due_ns);
 struct oc_kv_epochs *oc_kv_store_edit_epochs(struct oc_kv_store *s);
 /* Call it after editing the epochs. Drops each namespace whose epoch has risen, which hides its

@@ -123,6 +123,10 @@ static void instances(struct oc_http *req, void *service) {
     reply_page(req, 200, json_pack("{s:o}", "instances", list));
 }
 
+static size_t length_of(const char *text) {
+    return text != NULL ? strlen(text) : 0;
+}
+
 /* A row is left out if it is not UTF-8, or without memory. */
 static void identities(struct oc_http *req, void *service) {
     const struct oc_kv_engines *e = &((const struct oc_kv_manager *)service)->engines;
@@ -133,12 +137,12 @@ static void identities(struct oc_http *req, void *service) {
         const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
 
         if (is_connected(s) && s->identity != NULL && bytes < IDENTITIES_BYTES) {
-            json_t *row =
-                json_pack("{s:o,s:s,s:s}", "id", instance_name(s), "tenant",
-                          oc_kv_tenant_name(&e->tenants, s->tenant), "identity", s->identity);
+            json_t *row = json_pack("{s:o,s:s,s:s,s:s*,s:s*}", "id", instance_name(s), "tenant",
+                                    oc_kv_tenant_name(&e->tenants, s->tenant), "identity",
+                                    s->identity, "model", s->model, "details", s->details);
 
             (void)json_array_append_new(list, row); /* see above */
-            bytes += strlen(s->identity);
+            bytes += strlen(s->identity) + length_of(s->model) + length_of(s->details);
         }
     }
     reply_page(req, 200, json_pack("{s:o}", "identities", list));

@@ -22,12 +22,18 @@ struct namespaces_page {
     size_t rows;
 };
 
-/* NULL without memory, and for a name that is not UTF-8. */
-static json_t *encoded_instance(const struct oc_kv_session *s) {
-    json_t *name = json_string(s->instance);
-    OC_CLEANUP(oc_free_ptr) char *text = json_dumps(name, JSON_ENCODE_ANY);
+/* A JSON string, which the caller frees. NULL without memory, and for a name that is not UTF-8. */
+static char *encode(const char *name) {
+    json_t *value = json_string(name);
+    char *text = json_dumps(value, JSON_ENCODE_ANY);
 
-    json_decref(name);
+    json_decref(value);
+    return text;
+}
+
+static json_t *encoded_instance(const struct oc_kv_session *s) {
+    OC_CLEANUP(oc_free_ptr) char *text = encode(s->instance);
+
     return text != NULL ? json_string(text) : NULL;
 }
 
@@ -58,7 +64,12 @@ static void write_row(struct namespaces_page *p, const struct oc_kv_namespace *n
         (void)fputs(i > 0 ? "," : "", p->text);
         (void)fputs(json_string_value(json_array_get(instances, i)), p->text);
     }
-    (void)fputs("]}", p->text);
+    (void)fputs("]", p->text);
+    OC_CLEANUP(oc_free_ptr) char *model = ns->model != NULL ? encode(ns->model) : NULL;
+    if (model != NULL) {
+        (void)fprintf(p->text, ",\"model\":%s", model);
+    }
+    (void)fputs("}", p->text);
     p->rows++;
     (void)json_object_set_new_nocheck(p->instances, name.text, json_null()); /* see above */
 }

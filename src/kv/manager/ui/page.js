@@ -1,6 +1,6 @@
-// Polls status, instances and metrics. Whatever comes from the manager is set as text, never as markup.
+// Polls status, instances, namespaces and metrics. Whatever comes from the manager is set as text, never as markup.
 (() => {
-  const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300;
+  const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300, NAMESPACES = 20;
   const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
   let samples = [], token = "";
@@ -102,6 +102,18 @@
     return ids.filter((id) => !members.has(id));
   }
 
+  function drawNamespaces(all) {
+    const stored = (n) => n.block_bytes * (n.blocks + n.ssd_blocks);
+    $("models-box").hidden = all.length === 0;
+    $("models-title").textContent = all.length > NAMESPACES ? `The ${NAMESPACES} largest of ${all.length} namespaces` : "Namespaces";
+    fill("models", all.sort((a, b) => stored(b) - stored(a)).slice(0, NAMESPACES).map((n) => {
+      const name = node("td", { class: "name" }, n.model || "unnamed");
+      name.append(node("span", { class: "addr" }, n.name.slice(0, 12)));
+      const figures = [bytes(n.block_bytes * n.blocks), bytes(n.block_bytes * n.ssd_blocks), String(n.instances.length)];
+      return [name, ...figures.map((text) => node("td", { class: "num" }, text))];
+    }));
+  }
+
   function drawWarnings({ gpus, rdma, staging, shared }) {
     const warnings = [...(gpus?.problems || []).map((p) => "GPU: " + p), ...(rdma?.problems || []).map((p) => "Peers: " + p)];
     warnings.push(...(shared?.problems || []).map((p) => "Shared tier: " + p));
@@ -116,7 +128,7 @@
   }
   async function refresh() {
     try {
-      const [statusText, instances, metricsText] = await Promise.all(["status", "instances", "metrics"].map(get));
+      const [statusText, instances, namespaces, metricsText] = await Promise.all(["status", "instances", "namespaces", "metrics"].map(get));
       const status = JSON.parse(statusText), cluster = status.cluster, metrics = parseMetrics(metricsText);
       const absent = cluster ? drawMembers(cluster) : [];
       $("main").hidden = false;
@@ -129,6 +141,7 @@
       drawTraffic(metrics);
       drawCurve(metrics);
       drawPooling(cluster?.pooling, metrics);
+      drawNamespaces(JSON.parse(namespaces).namespaces);
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id + (e.staging ? " (staging)" : "")),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
     } catch (e) {
