@@ -2,9 +2,12 @@
 
 import dataclasses
 import enum
+import fcntl
 import hashlib
+import logging
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -162,10 +165,11 @@ def large_file(path, byte=b"a"):
     return hashlib.sha256(byte * LARGE).hexdigest()
 
 
-def is_read(path, expected):
-    def bytes_read():
-        return int(Path("/proc/self/io").read_text().split()[1])
+def bytes_read():
+    return int(Path("/proc/self/io").read_text().split()[1])
 
+
+def is_read(path, expected):
     before = bytes_read()
     assert file_digest(path) == expected
     return bytes_read() - before >= LARGE
@@ -180,6 +184,54 @@ def test_a_file_is_read_once_and_again_after_a_write_that_hides_its_time(tmp_pat
         expected = large_file(path, b"b")
     os.utime(path, ns=(old.st_atime_ns, old.st_mtime_ns))
     assert [is_read(path, expected) for _ in range(2)] == [True, False]
+
+
+@pytest.mark.parametrize(("store", "read"), [("blobs/bb", False), ("elsewhere/bb", True)])
+def test_a_blob_that_links_to_the_hubs_shared_store_is_not_read(tmp_path, entries, store, read):
+    stored, link = tmp_path / store / ("b" * 64), tmp_path / "repo/snapshots/c/model.bin"
+    for folder in (stored.parent, link.parent, tmp_path / "repo/blobs"):
+        folder.mkdir(parents=True)
+    expected = large_file(stored)
+    (tmp_path / "repo/blobs" / expected).symlink_to(f"../../{store}/{stored.name}")
+    link.symlink_to(f"../../blobs/{expected}")
+    assert is_read(link, expected) == read
+    assert file_digest(stored) == expected
+
+
+@pytest.mark.parametrize("holder", ["dies", "hangs"])
+def test_engines_that_start_together_read_a_file_once(
+    tmp_path, entries, monkeypatch, caplog, holder
+):
+    caplog.set_level(logging.INFO)
+    path = tmp_path / "model.pth"
+    expected = large_file(path)
+    file_digest(path)
+    assert f"0 of 8 MiB of weights, and is reading {str(path)!r}" in caplog.text
+    (entry,) = entries.iterdir()
+    with ThreadPoolExecutor(3) as pool, entry.open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if holder == "hangs":
+            assert is_read(path, expected)
+            return
+        monkeypatch.setattr(file_digests, "_MIN_BYTES_PER_S", 1)
+        before, digests = bytes_read(), pool.map(file_digest, [path] * 3)
+        wait_for(lambda: caplog.text.count("waiting for another process") >= 3, "the waiters")
+        lock.close()
+        assert list(digests) == [expected] * 3
+    assert (bytes_read() - before) // LARGE == 1
+
+
+def test_unused_weight_files_are_logged_and_stay_in_the_identity(tmp_path, caplog):
+    caplog.set_level(logging.INFO)
+    index = b'{"weight_map": {"a": "a.safetensors"}}'
+    folder_with(tmp_path, {"a.safetensors": b"1", "model.safetensors.index.json": index})
+    lean = model_digest(str(tmp_path), None, None, None)
+    folder_with(tmp_path, {"original/b.pth": b"2"})
+    assert model_digest(str(tmp_path), None, None, None, originals=False) == lean
+    assert not caplog.text
+    folder_with(tmp_path, {"old-1-of-2.safetensors": b"3", "old-2-of-2.safetensors": b"4"})
+    assert model_digest(str(tmp_path), None, None, None) != lean
+    assert "checkpoint: 'old-*-of-2.safetensors', 'original/b.pth'." in caplog.text
 
 
 def test_the_digest_of_a_file_that_was_just_written_is_not_kept(tmp_path, entries, monkeypatch):
@@ -268,6 +320,14 @@ def test_weights_that_change_during_the_start_match_no_engine(deployed, tmp_path
     ROLLOUTS[rollout](tmp_path)
     assert len({deployed(), deployed(), weights_digest(tmp_path / "current/model")}) == 3
     assert "has changed while the engine was starting" in caplog.text
+
+
+@pytest.mark.parametrize("rollout", ["removed_file", "folder"])
+def test_a_lock_file_hides_no_change_of_the_weights(deployed, tmp_path, rollout, caplog):
+    ROLLOUTS[rollout](tmp_path)
+    (tmp_path / "current/model/.lock").touch()
+    assert len({deployed(), deployed(), weights_digest(tmp_path / "current/model")}) == 3
+    assert "keep lock files and logs out of the model's folder" in caplog.text
 
 
 def test_changes_beside_the_weights_keep_their_identity(deployed, tmp_path):

@@ -9,6 +9,7 @@ from typing import Any
 from .._client.buffers import integer
 from .._client.cache import Cache, connect
 from .._client.errors import InvalidArgumentError
+from .._identity.label import Label
 from .._portable.format import EXACT, SHARE
 
 
@@ -48,6 +49,8 @@ class Options:
             for name in ("orbitkv.timeout_ms", "orbitkv.query_timeout_ms")
         )
         self.model_fingerprint = values["orbitkv.model_fingerprint"]
+        # An adapter completes it when it identifies its model.
+        self.label = Label(self.model_fingerprint or "")
         self.cache_scope = values["orbitkv.cache_scope"]
         self.share: str = values[SHARE]
         if self.share not in modes:

@@ -71,7 +71,7 @@ class Store:
         self.identity = json.dumps({**identity, "scope": options.cache_scope}, default=str)
         self._cache = cache
         self._query_timeout_s = options.query_timeout_s
-        self._queries = cache.namespace(self.identity, block_bytes)
+        self._queries = options.label.open(cache, self.identity, block_bytes)
         self._copies = copier.namespace(self.identity, block_bytes) if copier else self._queries
         self._suffix = b""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import enum
 import hashlib
@@ -10,15 +11,16 @@ import logging
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from .._client.errors import Error
 from .file_changes import first_change
-from .file_digests import file_digest
+from .file_digests import file_digests
+from .label import Label, without_shard_number
 from .named_files import NamedFiles
 
+_MAX_LOGGED_FILES = 8
 _WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
 _IRRELEVANT_CONFIG_KEYS = ("_name_or_path", "_commit_hash", "transformers_version")
 
@@ -124,17 +126,28 @@ def weight_files(folder: Path) -> list[Path]:
     return [path for path in files if path.name.endswith(endings)]
 
 
-def weights_digest(folder: Path, originals: bool = True) -> str:
-    """A digest of the weights' contents. It does not depend on where the folder is.
+def unused_files(folder: Path) -> list[Path]:
+    """The weights beside a checkpoint of safetensors, such as another format of the same model."""
+    try:
+        shards = json.loads((folder / "model.safetensors.index.json").read_bytes())["weight_map"]
+        used = {folder / name for name in set(shards.values())}
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        used = set(folder.glob("*.safetensors"))
+    if not used:
+        return []
+    return [p for p in weight_files(folder) if p.suffix in _WEIGHT_SUFFIXES and p not in used]
 
-    Without `originals` it leaves out the folder "original", which engines do not download or load.
-    """
-    files = weight_files(folder)
-    if not originals:
-        files = [file for file in files if folder / "original" not in file.parents] or files
-    with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
-        contents = list(pool.map(file_digest, files))
-    return digest([[str(path.relative_to(folder)) for path in files], contents])
+
+def weights_digest(folder: Path) -> str:
+    """A digest of the weights' contents. It does not depend on where the folder is."""
+    return _digest_of(folder, weight_files(folder), None)
+
+
+def _digest_of(folder: Path, files: list[Path], label: Label | None) -> str:
+    names, contents = [str(path.relative_to(folder)) for path in files], file_digests(files)
+    if label:
+        label.files = dict(zip(names, contents, strict=True))
+    return digest([names, contents])
 
 
 def model_digest(
@@ -144,36 +157,76 @@ def model_digest(
     other_format: str | None,
     loaded_after_ns: int | None = None,
     originals: bool = True,
+    label: Label | None = None,
 ) -> str:
     """The digest of a folder or of a downloaded Hugging Face model.
 
     `other_format` names the engine's load format if that does not read the model's weight files.
     `loaded_after_ns` is a wall-clock time before the engine began to load them. If they may have
     changed since, this warns and returns a random name, so that the engine shares nothing.
+    Without `originals` it leaves out the folder "original", which engines do not download or load.
+    `label` gets the list of files.
     """
-    try:
+    with asking_for_a_fingerprint(model):
         if other_format:
             raise Error(f"they are loaded from elsewhere (load format '{other_format}')")
         folder = model_folder(model, revision, download_dir)
-        contents = weights_digest(folder, originals)
+        files = weight_files(folder)
+        if not originals:
+            files = [file for file in files if folder / "original" not in file.parents] or files
+        _log_unused(folder, files)
+        contents = _digest_of(folder, files, label)
         if os.path.isdir(model):
             sources = _sources_of_folder(folder)
         else:
             sources = _sources_of_snapshot(folder, revision)
-        changed = first_change(sources, loaded_after_ns) if loaded_after_ns else None
+        return _unless_changed(contents, sources, loaded_after_ns)
+
+
+def digest_of_files(files: list[Path], loaded_after_ns: int, label: Label | None) -> str:
+    """The same for a loader that is given the name of each file."""
+    files = [file.absolute() for file in files]
+    folders = [file.parent for file in files]
+    contents = _digest_of(Path(os.path.commonpath(folders)), files, label)
+    return _unless_changed(contents, [*files, *folders], loaded_after_ns)
+
+
+@contextlib.contextmanager
+def asking_for_a_fingerprint(model: str) -> Iterator[None]:
+    try:
+        yield
     except (Error, OSError, ValueError) as error:
         raise Error(
             f"cannot identify the weights of {model}: {error} "
             "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
         ) from None
+
+
+def _unless_changed(contents: str, sources: list[Path], loaded_after_ns: int | None) -> str:
+    changed = first_change(sources, loaded_after_ns) if loaded_after_ns else None
     if changed is None:
         return contents
+    cure = "restart it"
+    if changed.is_dir():
+        cure += ", and keep lock files and logs out of the model's folder"
     logging.getLogger("orbitkv").warning(
         "%r has changed while the engine was starting, so the weights that it has loaded are "
-        "unknown and it shares no blocks with other engines (restart it)",
+        "unknown and it shares no blocks with other engines (%s)",
         str(changed),
+        cure,
     )
     return f"unknown {os.urandom(16).hex()}"
+
+
+def _log_unused(folder: Path, files: list[Path]) -> None:
+    unused = set(files).intersection(unused_files(folder))
+    if names := sorted({without_shard_number(str(path.relative_to(folder))) for path in unused}):
+        logging.getLogger("orbitkv").info(
+            "%r has weight files beside its main checkpoint: %s. They are part of the identity, "
+            "so a copy without them shares no blocks (keep the same files on every host)",
+            str(folder),
+            ", ".join(map(repr, names[:_MAX_LOGGED_FILES])),
+        )
 
 
 def model_folder(model: str, revision: str | None, download_dir: str | None) -> Path:
@@ -193,7 +246,10 @@ def model_folder(model: str, revision: str | None, download_dir: str | None) -> 
 
 
 def _sources_of_folder(folder: Path) -> list[Path]:
-    """A folder's own time shows that a file was removed from it."""
+    """A folder's own time shows that a file was removed from it.
+
+    A new lock file moves that time too, and would hide the removal, so it must count as a change.
+    """
     files = [*weight_files(folder), *folder.glob("config.json")]
     return list(dict.fromkeys([*files, *(file.parent for file in files)]))
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import logging
+import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
@@ -15,6 +17,7 @@ import torch
 
 # The temporary memory is 16 bytes for each of these 32-bit words.
 _CHUNK_WORDS = 1 << 20
+_SLOW_S = 10
 
 
 class _Adder:
@@ -33,18 +36,74 @@ def checksum(models: Iterable[Any]) -> bytes:
     Each chunk gives the sum of its words times fixed random 64-bit numbers. A changed chunk keeps
     its sum with a probability between 2^-64 and 2^-32.
     """
+    return _checksum(_weights(models))
+
+
+def state_checksum(models: Iterable[Any]) -> bytes:
+    """Covers the persistent buffers too, which a checkpoint can also set."""
+    return _checksum(entry for model in models for entry in _state(model))
+
+
+def _checksum(tensors: Iterable[tuple[str, Any]]) -> bytes:
     sha256 = hashlib.sha256()
     adders: dict[Any, _Adder] = {}
+    log_at_s = time.monotonic() + _SLOW_S
     with torch.inference_mode():
-        for name, tensor in _weights(models):
+        for name, tensor in tensors:
             sha256.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
             if tensor.numel() == 0 or tensor.is_meta:
                 continue
             if tensor.device not in adders:
                 adders[tensor.device] = _Adder(tensor.device)
-            sums = [adders[tensor.device].add_up(words) for words in _chunks(tensor)]
+            sums = []
+            for words in _chunks(tensor):
+                sums.append(adders[tensor.device].add_up(words))
+                if time.monotonic() >= log_at_s:
+                    log_at_s = time.monotonic() + _SLOW_S
+                    _log_slow(name, tensor)
             sha256.update(repr(torch.stack(sums).tolist()).encode())
     return sha256.digest()
+
+
+def _log_slow(name: str, tensor: Any) -> None:
+    logging.getLogger("orbitkv").info(
+        "OrbitKV is still computing the checksum of the weights, now of %s (%d MiB). This is slow "
+        "for weights in host memory (keep them on the GPU, or allow the start more time)",
+        name,
+        tensor.nbytes >> 20,
+    )
+
+
+def hidden_weight(models: Iterable[Any]) -> str | None:
+    """The name of a weight that state_checksum() may miss.
+
+    This is stricter than covers_all_weights(), because no file stands behind such a checksum.
+    """
+    for model in models:
+        addresses = set()
+        for name, parameter in model.named_parameters():
+            for _, tensor in _plain_tensors(name, parameter):
+                # Offloaded layers take turns in one buffer.
+                if tensor.numel() == 0 or tensor.data_ptr() in addresses:
+                    return str(name)
+                addresses.add(tensor.data_ptr())
+        for name, module in model.named_modules():
+            if _has_unregistered_weights(module):
+                return str(name)
+        for name, tensor in _state(model):
+            if tensor.is_meta:
+                return name
+    return None
+
+
+def _has_unregistered_weights(module: Any) -> bool:
+    """Some layers replace all their parameters with a kernel's own form of them."""
+    if next(module.parameters(), None) is not None:
+        return False
+    return any(
+        name.endswith(("weight", "weights")) and not isinstance(value, (int, float, type(None)))
+        for name, value in vars(module).items()
+    )
 
 
 def covers_all_weights(models: Iterable[Any]) -> bool:
@@ -63,6 +122,14 @@ def _weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:
         ]
         for name, tensor in (*model.named_parameters(), *scales):
             yield from _plain_tensors(name, tensor)
+
+
+def _state(model: Any) -> Iterator[tuple[str, Any]]:
+    yield from _weights([model])
+    for prefix, module in model.named_modules():
+        for name, buffer in module.named_buffers(recurse=False):
+            if name not in module._non_persistent_buffers_set:
+                yield from _plain_tensors(f"{prefix}.{name}", buffer)
 
 
 def _plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:

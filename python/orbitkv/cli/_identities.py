@@ -1,15 +1,18 @@
-"""Finds the engines that have the same weights but share no blocks, and names what differs."""
+"""Finds the engines that have the same model but share no blocks, and names what differs."""
 
 from __future__ import annotations
 
+import itertools
 import json
 import re
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from typing import Any, NamedTuple
 
 from ._manager import Failure, Manager
 
 _MAX_DIFFERENCES = 8
+_MAX_FILES = 4
 _SHOWN_CHARACTERS = 200
 _DIGEST = re.compile("[0-9a-f]{32}")
 # These differ between the ranks or the groups of layers of one engine.
@@ -26,28 +29,58 @@ _NAMES = {
 }
 
 
+class _Engine(NamedTuple):
+    name: str
+    settings: dict[str, str]
+    model: str
+    files: dict[str, str]  # a digest of each weight file, if it has reported them
+
+
 def differences(manager: Manager, status: dict[str, Any]) -> list[str]:
-    """A sentence for each kind of engine that differs from the first with its weights."""
+    """A sentence for each kind of engine that differs from the first with its model."""
     cluster = status["cluster"] or {"node_id": "this host", "members": []}
     managers = {cluster["node_id"]: manager}
     for member in cluster["members"]:
         managers.setdefault(member["node_id"], manager.peer(member))
-    kinds: dict[str, list[tuple[str, dict[str, str]]]] = {}
     with ThreadPoolExecutor(32) as pool:
-        for node, engines in zip(managers, pool.map(_engines, managers.values()), strict=True):
-            for name, settings in engines:
-                known = kinds.setdefault(settings["weights"], [])
-                if all(settings != other for _, other in known):
-                    known.append((f"{name} on {node}", settings))
-    sentences = [
-        f"{first} and {name} have the same weights, but differ in {_compare(settings, other)}"
-        for (first, settings), *others in kinds.values()
-        for name, other in others
-    ]
-    return sentences[:_MAX_DIFFERENCES]
+        engines = list(itertools.chain(*pool.map(_engines, managers, managers.values())))
+    sentences = itertools.chain(_other_settings(engines), _other_files(engines))
+    return list(itertools.islice(sentences, _MAX_DIFFERENCES))
 
 
-def _engines(manager: Manager) -> list[tuple[str, dict[str, str]]]:
+def _other_settings(engines: list[_Engine]) -> Iterator[str]:
+    kinds: dict[str, list[_Engine]] = {}
+    for engine in engines:
+        known = kinds.setdefault(engine.settings["weights"], [])
+        if all(engine.settings != other.settings for other in known):
+            known.append(engine)
+    for first, *others in kinds.values():
+        for other in others:
+            what = _compare(first.settings, other.settings)
+            yield f"{first.name} and {other.name} have the same weights, but differ in {what}"
+
+
+def _other_files(engines: list[_Engine]) -> Iterator[str]:
+    """Two folders hold one model if it has one name, or if one has all files of the other."""
+    by_weights = {each.settings["weights"]: each for each in engines if each.files}
+    for first, second in itertools.combinations(by_weights.values(), 2):
+        left, right = first.files.items(), second.files.items()
+        if left == right:
+            yield (
+                f"{first.name} and {second.name} have the same weight files, but differ in "
+                "--load-format, or a folder changed while one of them started (see its log)"
+            )
+        elif first.model == second.model or left < right or right < left:
+            names = sorted({name for name, _ in left ^ right})
+            more = f" and {len(names) - _MAX_FILES} more" if len(names) > _MAX_FILES else ""
+            yield (
+                f"{first.name} and {second.name} differ in the weight files "
+                f"{', '.join(map(repr, names[:_MAX_FILES]))}{more} (unused files count too, so "
+                "give both the same files)"
+            )
+
+
+def _engines(node: str, manager: Manager) -> list[_Engine]:
     try:
         rows = manager.call("GET", "/identities").get("identities", [])
     except Failure:  # It is older, or its port is closed to this host.
@@ -56,9 +89,11 @@ def _engines(manager: Manager) -> list[tuple[str, dict[str, str]]]:
     for row in rows:
         try:
             settings = _settings({**json.loads(row["identity"]), "tenant": row["tenant"]})
-        except (ValueError, LookupError, TypeError, RecursionError):
+            listed = json.loads(row.get("details", "{}")).get("files", {})
+            files = {name: str(contents) for name, contents in listed.items()}
+        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             continue  # The identity is not an adapter's.
-        engines.append((row["id"], settings))
+        engines.append(_Engine(f"{row['id']} on {node}", settings, row.get("model", ""), files))
     return engines
 
 

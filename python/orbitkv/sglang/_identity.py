@@ -18,6 +18,7 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 
 from .._adapter.options import Options
 from .._client.errors import Error
+from .._identity.label import Label
 from .._identity.model import digest, model_digest, portable_config, rope_depends_on_length
 from .._identity.named_files import NamedFiles
 from .._portable.format import EXACT
@@ -37,8 +38,9 @@ def engine_identity(
             "OrbitKVStorage does not support LoRA unless orbitkv.model_fingerprint names the "
             "weights and all adapters"
         )
+    options.label.model = model.model_path
     weights = _weights(
-        model.model_path, model.revision, model.load_format, options, loaded_after_ns
+        model.model_path, model.revision, model.load_format, options, loaded_after_ns, options.label
     )
     files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
     scales = model.quantization_param_path
@@ -108,7 +110,12 @@ def _layout(pool: Any) -> list[object]:
 
 
 def _weights(
-    path: str, revision: str | None, load_format: str, options: Options, loaded_after_ns: int | None
+    path: str,
+    revision: str | None,
+    load_format: str,
+    options: Options,
+    loaded_after_ns: int | None,
+    label: Label | None = None,
 ) -> str:
     other_format = None if load_format in _FILE_FORMATS else load_format
     return options.model_fingerprint or model_digest(
@@ -118,6 +125,7 @@ def _weights(
         other_format,
         loaded_after_ns,
         originals=options.share == EXACT,
+        label=label,
     )
 
 

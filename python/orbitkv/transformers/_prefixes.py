@@ -52,6 +52,7 @@ class PrefixCache:
         share: str = EXACT,
     ) -> None:
         options = Options("transformers", {SHARE: share}, "PrefixCache", modes=(EXACT, ENGINES))
+        options.label.model = model.config.name_or_path
         self._model, self._salt, self._is_portable = model, salt, share == ENGINES
         if block_tokens is None:
             block_tokens = BLOCK_TOKENS if self._is_portable else 128
@@ -69,7 +70,7 @@ class PrefixCache:
             cells = cells_of(range(heads), range(self._shape[0]))
             form = Form(share, dict.fromkeys(cells, block_bytes // len(cells)))
             common |= {**form.identity, "scope": options.cache_scope}
-            self._blocks = cache.namespace(json.dumps(common), form.slot_bytes)
+            self._blocks = options.label.open(cache, json.dumps(common), form.slot_bytes)
             return
         identity = {
             "engine": f"transformers {transformers.__version__}",
@@ -81,7 +82,7 @@ class PrefixCache:
             "shape": self._shape,
             "salt": digest(salt),
         }
-        self._blocks = cache.namespace(json.dumps(identity), block_bytes)
+        self._blocks = options.label.open(cache, json.dumps(identity), block_bytes)
 
     def restore(self, input_ids: Any) -> Any:
         """A DynamicCache with the longest cached prefix. It leaves one token or more to compute."""

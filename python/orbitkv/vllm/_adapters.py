@@ -6,21 +6,21 @@ may read them again, so it copies such blocks only if it has loaded those very c
 
 from __future__ import annotations
 
-import os
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 from .._client.errors import Error, RateLimitedLog
 from .._identity.model import weight_files, weights_digest
-from ._internals.lora import Load
+from ._internals.lora import Load, with_local_path
 from ._messages import Adapter
+from ._weight_sources import adapter_folder
 
 _MAX_ADAPTERS = 65536
 
 
 def _folder(lora: Any) -> Path:
-    return Path(os.path.expanduser(lora.lora_path))
+    return adapter_folder(lora.lora_path)
 
 
 def _version(lora: Any) -> object:
@@ -81,6 +81,10 @@ class Adapters:
 
     def _identify(self, lora: Any) -> bytes | None:
         try:
+            _folder(lora)
+        except (OSError, ValueError):
+            return None  # A worker will download it for this request, so the id stays usable.
+        try:
             return self._digests.read(lora, _version(lora))
         except (Error, OSError, ValueError) as error:
             self._digests.give_up(lora, error)
@@ -112,6 +116,7 @@ class LoadedAdapters:
             # Training frameworks pass tensors in a subclass.
             if type(lora).__name__ != "LoRARequest":
                 raise Error("it is not loaded from its files")
+            lora = with_local_path(lora)
             version = _version(lora)
         except (Error, OSError, ValueError) as error:
             self._digests.give_up(lora, error)

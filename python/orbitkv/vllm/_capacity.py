@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
 
 from ._managers import Managers
 from ._messages import Geometry, Rank, RankId
@@ -42,3 +43,20 @@ def pool_warnings(
                 f"{own_bytes / _MIB:,.1f} MiB (raise the manager's --pool-size or the tenant's "
                 "quota well above that, or add --ssd-cache-path)"
             )
+
+
+def repeated_heads_warning(vllm_config: Any, ranks: Mapping[RankId, Rank]) -> str | None:
+    """For the mode "exact", whose blocks of plain attention have a part for every rank."""
+    model, parallel = vllm_config.model_config, vllm_config.parallel_config
+    # Context ranks that have the same head hold different tokens.
+    holders = parallel.tensor_parallel_size // parallel.decode_context_parallel_size
+    heads = model.get_total_num_kv_heads()
+    if not 0 < heads < holders:
+        return None
+    if any(count > 1 for rank in ranks.values() for count in rank.replicas.values()):
+        return None
+    return (
+        f"OrbitKV stores each of the {heads} KV head(s) {holders // heads} times, because tensor "
+        "ranks repeat them (set orbitkv.share to 'ranks' if it supports the model, or use fewer "
+        "tensor ranks)"
+    )

@@ -25,11 +25,12 @@ from .._portable.format import ENGINES, EXACT, SHARE
 from ._adapters import LoadedAdapters
 from ._announcement import announcement_in, asks_for_handoff
 from ._batching import batching_of
-from ._capacity import pool_warnings
+from ._capacity import pool_warnings, repeated_heads_warning
 from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
 from ._geometry import geometries, portable_geometries
-from ._identity import model_identity, weights_on_host
+from ._identity import check_identifiable, model_identity, weights_on_host
 from ._internals.allocator import HostAllocator
+from ._internals.callers import config_being_made
 from ._internals.engine import Engine, find_engine
 from ._internals.failed_steps import StepWatch
 from ._internals.load_failures import recompute_failed_loads
@@ -39,7 +40,7 @@ from ._internals.release import check_names, naming_the_releases
 from ._kv_layout import preferred_layout
 from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
-from ._portability import check_sharing, identity_among_engines, stored_parts
+from ._portability import check_shared_layers, check_sharing, identity_among_engines, stored_parts
 from ._rules import Rules
 from ._scheduler import Scheduler
 from ._worker import Worker, connect
@@ -83,6 +84,15 @@ def _children(connector: Any) -> list[Any]:
     if not hasattr(connector, "sub_connectors"):
         return [connector]
     return [child for each in connector.sub_connectors for child in _children(each)]
+
+
+def _checked_options(vllm_config: VllmConfig) -> Options:
+    """Raises every refusal that follows from the flags alone."""
+    options = Options(vllm_config)
+    check_sharing(vllm_config, options)
+    check_identifiable(vllm_config, options)
+    options.label.model = vllm_config.model_config.served_model_name
+    return options
 
 
 def _watch_adapters() -> LoadedAdapters | None:
@@ -135,9 +145,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         assert vllm_config.kv_transfer_config is not None
         self._config, self._cache_config = vllm_config, kv_cache_config
         self._transfer_config = vllm_config.kv_transfer_config
+        self._options = _checked_options(vllm_config)
         check_supported(vllm_config, kv_cache_config)
-        self._options = Options(vllm_config)
-        check_sharing(vllm_config, kv_cache_config, self._options)
+        check_shared_layers(kv_cache_config, self._options.share)
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
         self._log = RateLimitedLog()
@@ -159,9 +169,15 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @classmethod
     def kv_cache_access(cls, kv_transfer_config: KVTransferConfig) -> KVCacheAccess:
-        """Makes vLLM allocate GPU memory that CUDA IPC can export. vLLM 0.33 always does."""
+        """Makes vLLM allocate GPU memory that CUDA IPC can export. vLLM 0.33 always does.
+
+        vLLM calls this before it loads the model, so the flags are checked here too.
+        """
         from vllm.config.kv_transfer import KVCacheAccess
 
+        if config := config_being_made(kv_transfer_config):
+            with naming_the_releases():
+                _checked_options(config)
         return KVCacheAccess.LEGACY_IPC
 
     @classmethod
@@ -215,7 +231,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         rules = rules_of(config, self._cache_config, options)
         engine = find_engine(options.share_multimodal)
         hosts = len({rank.host for rank in ranks.values()})
-        identity = model_identity(config, options, media=options.share_multimodal)
+        identity = model_identity(config, options, engine, media=options.share_multimodal)
         if engine and hosts > 1:
             identity.update(self._weights_of_hosts(engine, identity))
         first, *others = self._geometries(identity, rules, ranks)
@@ -224,6 +240,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
         for warning in pool_warnings([first, *others], ranks, self._cache_config.num_blocks):
             _logger.warning("%s", warning)
+        if options.share == EXACT and (repeated := repeated_heads_warning(config, ranks)):
+            _logger.warning("%s", repeated)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
         may_save = engine is not None and engine.can_save()
@@ -250,7 +268,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def _weights_of_hosts(self, engine: Engine, identity: dict[str, Any]) -> dict[str, Any]:
         """An entry for the identity, unless every host has the files that this one has."""
         own = [identity["weights"], *identity.get("draft_model", [])[:1]]
-        answers = engine.ask_workers(weights_on_host, self._options, len(own) > 1)
+        answers = engine.ask_workers(weights_on_host, self._options, own)
         found = [answer for answer in answers if answer]
         return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
 

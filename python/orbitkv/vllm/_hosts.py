@@ -15,6 +15,7 @@ from typing import Protocol
 
 from .. import Cache, Error, Keys, Source
 from .._client.errors import RateLimitedLog
+from .._identity.label import Label
 from ._messages import Geometry, Plan, Question
 
 
@@ -32,11 +33,14 @@ class Answer(Protocol):
 class Host:
     """The namespaces of one manager."""
 
-    def __init__(self, cache: Cache, geometries: Sequence[Geometry]) -> None:
+    def __init__(
+        self, cache: Cache, geometries: Sequence[Geometry], label: Label | None = None
+    ) -> None:
+        label = label or Label()
         self.cache = cache
         self.patience_s = 0.0  # how long the scheduler may still wait in this step
         self.geometries = {geometry.group: geometry for geometry in geometries}
-        self.namespaces = {g.group: cache.namespace(g.identity, g.slot_bytes) for g in geometries}
+        self.namespaces = {g.group: label.open(cache, g.identity, g.slot_bytes) for g in geometries}
 
     def ask(self, question: Question) -> Answer:
         return _LocalAnswer(self, question)

@@ -7,26 +7,24 @@ from __future__ import annotations
 
 import importlib.metadata
 import os
-import re
 from collections.abc import Iterator
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from .._adapter.options import Options
-from .._client.errors import Error
 from .._identity.model import (
     digest,
     fields_of,
-    model_digest,
     portable_config,
     rope_depends_on_length,
 )
 from .._identity.named_files import NamedFiles
-from .._portable.format import EXACT
 from ._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
+from ._weight_sources import Loader, configured_ns, has_separate_draft, weight_sources
 
-# Formats that read nothing but the weight files of the model's folder.
-_FILE_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
+if TYPE_CHECKING:
+    from ._internals.engine import Engine
+
 # What vLLM reads for these variables when they are not set. For the others it is false or empty.
 _ENVIRONMENT_DEFAULTS = {
     "VLLM_FP8_MOE_REQUANT": "none",
@@ -38,12 +36,18 @@ _ENVIRONMENT_DEFAULTS = {
 
 
 def model_identity(
-    vllm_config: Any, options: Options, *, media: bool = True, sees_workers: bool = True
+    vllm_config: Any,
+    options: Options,
+    engine: Engine | None = None,
+    *,
+    media: bool = True,
+    sees_workers: bool = True,
 ) -> dict[str, Any]:
     """What the scheduler's process knows about the contents of a block.
 
     `media` is whether blocks with images, audio or video are shared. `sees_workers` is whether the
-    caller adds each worker's description of its tensors and kernels.
+    caller adds each worker's description of its tensors and kernels. Weights without local files
+    need the `engine`.
     """
     model, parallel = vllm_config.model_config, vllm_config.parallel_config
     draft = vllm_config.speculative_config
@@ -56,9 +60,9 @@ def model_identity(
         "state": model.is_hybrid or model.is_attention_free or model.has_inner_state,
         "unseen": not sees_workers,
     }
-    identity = _common_entries(vllm_config, options)
+    identity = _common_entries(vllm_config, options, engine)
     if conditions["draft"]:
-        identity.update(_draft_entries(vllm_config, options))
+        identity.update(_draft_entries(vllm_config, options, engine))
     if conditions["state"]:
         identity["conv_layout"] = _conv_layout()
     if settings := _changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
@@ -111,49 +115,32 @@ def stored_config(model: Any) -> Any:
     return portable_config(config.to_dict())
 
 
-def weights_on_host(worker: Any, options: Options, has_draft: bool) -> list[str] | None:
-    """Runs in a worker. Another host may have other files under the same path."""
+def check_identifiable(vllm_config: Any, options: Options) -> None:
+    target, *drafts = weight_sources(vllm_config)
+    target.check(options)
+    if has_separate_draft(vllm_config, options):
+        drafts[0].check(options)
+
+
+def weights_on_host(worker: Any, options: Options, own: list[str]) -> list[str] | None:
+    """Runs in a worker. Another host may have other files under the same path.
+
+    `own` is what the scheduler has found. A checksum in memory already covers every host.
+    """
     if worker.local_rank != 0:
         return None
-    config = worker.vllm_config
-    found = [_weights(config, config.model_config, config.load_config, options)]
-    return [*found, _draft_weights(config, options)] if has_draft else found
+    return [
+        known if source.loader is Loader.OTHER else source.identify(options, None)
+        for source, known in zip(weight_sources(worker.vllm_config), own, strict=False)
+    ]
 
 
-def _weights(vllm_config: Any, model: Any, load: Any, options: Options) -> str:
-    if options.model_fingerprint:
-        fingerprint: str = options.model_fingerprint
-        return fingerprint
-    configured_ns = _configured_ns(vllm_config)
-    if configured_ns is None:
-        raise Error(
-            "cannot tell when vLLM loaded the weights, because VllmConfig.instance_id is not a "
-            "time (set orbitkv.model_fingerprint to a name that changes whenever they do)"
-        )
-    other_format = load.load_format not in _FILE_FORMATS or model.model_weights
-    return model_digest(
-        model.model,
-        model.revision,
-        load.download_dir,
-        load.load_format if other_format else None,
-        configured_ns,
-        originals=options.share == EXACT,
-    )
-
-
-def _configured_ns(vllm_config: Any) -> int | None:
-    """When vLLM completed its configuration, which is before it loaded any weights."""
-    if nanoseconds := re.match(r"\d{19}", vllm_config.instance_id):
-        return int(nanoseconds.group())
-    return None
-
-
-def _common_entries(vllm_config: Any, options: Options) -> dict[str, Any]:
+def _common_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
     model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
     config = model.hf_config.to_dict()
     return {
         "engine": f"vllm {importlib.metadata.version('vllm')}",
-        "weights": _weights(vllm_config, model, vllm_config.load_config, options),
+        "weights": weight_sources(vllm_config)[0].identify(options, engine, options.label),
         "implementation": [model.architecture, model.model_impl, model.model_class_overrides],
         "max_tokens": model.max_model_len if rope_depends_on_length(config) else None,
         "sliding_window": model.get_sliding_window(),
@@ -171,18 +158,14 @@ def _common_entries(vllm_config: Any, options: Options) -> dict[str, Any]:
     }
 
 
-def _draft_entries(vllm_config: Any, options: Options) -> dict[str, Any]:
+def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
     """The draft's layers are part of each block."""
-    target, speculation = vllm_config.model_config, vllm_config.speculative_config
-    draft = speculation.draft_model_config or target
+    source = weight_sources(vllm_config)[1]
+    draft, speculation = source.model, vllm_config.speculative_config
     entries: dict[str, Any] = {
         "speculation": [speculation.method, vllm_config.num_hash_lookahead_tokens]
     }
-    # An MTP head is in the target's files, so the target's entries describe it.
-    if draft.model != target.model or any(
-        getattr(speculation, name) not in (None, getattr(target, name))
-        for name in ("revision", "quantization")
-    ):
+    if has_separate_draft(vllm_config, options):
         config = stored_config(draft)
         settings = [
             config,
@@ -192,15 +175,8 @@ def _draft_entries(vllm_config: Any, options: Options) -> dict[str, Any]:
             draft.max_model_len if rope_depends_on_length(config) else None,
             speculation.draft_tensor_parallel_size,
         ]
-        entries["draft_model"] = [_draft_weights(vllm_config, options), digest(settings)]
+        entries["draft_model"] = [source.identify(options, engine), digest(settings)]
     return entries
-
-
-def _draft_weights(vllm_config: Any, options: Options) -> str:
-    speculation = vllm_config.speculative_config
-    draft = speculation.draft_model_config or vllm_config.model_config
-    load = speculation.draft_load_config or vllm_config.load_config
-    return _weights(vllm_config, draft, load, options)
 
 
 def _conv_layout() -> str:
@@ -210,7 +186,7 @@ def _conv_layout() -> str:
 
 
 def _changed_settings(vllm_config: Any, conditions: list[str]) -> dict[str, str]:
-    files = NamedFiles(_configured_ns(vllm_config))
+    files = NamedFiles(configured_ns(vllm_config))
     changed = ENVIRONMENT.changed(_environment(conditions), conditions, files)
     sections = [value for _, value, _ in fields_of(vllm_config)]
     for config in (vllm_config, *sections, vllm_config.model_config.multimodal_config):

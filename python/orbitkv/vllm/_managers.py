@@ -17,7 +17,7 @@ class Managers:
     def __init__(self, options: Options, geometries: list[Geometry]) -> None:
         self.geometry, self.geometries = geometries[0], geometries
         own = [each for each in geometries if each.host == self.geometry.host]
-        self.local = Host(options.connect("scheduler"), own)
+        self.local = Host(options.connect("scheduler"), own, options.label)
         self.local.patience_s = self._wait_s = options.scheduler_wait_s
         host_count = len({each.host for each in geometries})
         self._relay = Hosts(host_count) if host_count > 1 else None

@@ -28,14 +28,20 @@ def stored_parts(mode: str, block_tokens: int) -> int:
     return block_tokens // BLOCK_TOKENS
 
 
-def check_sharing(vllm_config: Any, kv_cache_config: Any, options: Options) -> None:
-    """What the configuration shows. The workers check their tensors and kernels."""
+def check_shared_layers(kv_cache_config: Any, mode: str) -> None:
+    """The workers check their tensors and kernels."""
+    managers = [group.manager for group in cache_groups(kv_cache_config).values()]
+    if mode != EXACT and "MambaManager" in managers:
+        refuse(mode, "recurrent states")
+    if mode == ENGINES and managers != ["FullAttentionManager"]:
+        refuse_for("vllm", "layers other than full attention")
+
+
+def check_sharing(vllm_config: Any, options: Options) -> None:
+    """What the flags show."""
     mode, model, draft = options.share, vllm_config.model_config, vllm_config.speculative_config
     if mode == EXACT:
         return
-    managers = [group.manager for group in cache_groups(kv_cache_config).values()]
-    if "MambaManager" in managers:
-        refuse(mode, "recurrent states")
     if draft is not None and draft.method not in DRAFT_FREE_METHODS:
         refuse(mode, "draft models")
     if vllm_config.parallel_config.decode_context_parallel_size > 1:
@@ -49,7 +55,6 @@ def check_sharing(vllm_config: Any, kv_cache_config: Any, options: Options) -> N
         check_release("vllm", "transformers")
     cache_dtype = vllm_config.cache_config.cache_dtype
     unsupported = {
-        "layers other than full attention": managers != ["FullAttentionManager"],
         "quantized weights": model.quantization or model.quantization_config,
         f"a cache of the type {cache_dtype}": cache_dtype != "auto"
         and f"torch.{cache_dtype}" != str(model.dtype),

@@ -95,7 +95,7 @@ class Worker:
         record: Callable[[str, int, float, bool], None],
         adapters: LoadedAdapters | None = None,
     ) -> None:
-        self._rank, self._cache = _own_rank(), cache
+        self._rank, self._cache, self._label = _own_rank(), cache, options.label
         if options.share == EXACT:
             self._slots = Slots(cache, vllm_config, kv_caches, kv_cache_config)
         else:
@@ -311,7 +311,7 @@ class Worker:
             own = [g for g in plan.geometries if g.host == self.description.host]
             self._geometries = {geometry.group: geometry for geometry in own}
             try:
-                self._host = Host(self._cache, own)
+                self._host = Host(self._cache, own, self._label)
             except Error as error:
                 self._log.warn("cannot open a namespace: %s", error)
         return self._host

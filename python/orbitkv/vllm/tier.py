@@ -68,7 +68,11 @@ def _device() -> object:
 
 
 def _identity(
-    vllm_config: Any, kv_cache_config: Any, config: Any, options: Options
+    vllm_config: Any,
+    kv_cache_config: Any,
+    config: Any,
+    options: Options,
+    engine: Engine | None = None,
 ) -> dict[str, object]:
     if vllm_config.lora_config and not options.model_fingerprint:
         raise Error(
@@ -77,7 +81,7 @@ def _identity(
         )
     parallel, draft = config.parallel, vllm_config.speculative_config
     model = vllm_config.model_config
-    common = model_identity(vllm_config, options, sees_workers=False)
+    common = model_identity(vllm_config, options, engine, sees_workers=False)
     # "draft" has the method, and keys with another lookahead differ anyway.
     common.pop("speculation", None)
     identity = {
@@ -132,7 +136,9 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 "OrbitKVTier is untested with context parallelism; OrbitKVConnector supports "
                 "--decode-context-parallel-size"
             )
-        identity = _identity(vllm_config, kv_cache_config, config, options)
+        options.label.model = vllm_config.model_config.served_model_name
+        self._engine = find_engine(shares_media=True)
+        identity = _identity(vllm_config, kv_cache_config, config, options, self._engine)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
@@ -146,7 +152,6 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         # Loaded chunks are not stored again, or they would return after a drop. The newest is last.
         self._loaded: collections.OrderedDict[bytes, None] = collections.OrderedDict()
         self._skipped: list[Any] = []  # the results of jobs that copy nothing
-        self._engine = find_engine(shares_media=True)
         self._saves = self._engine is not None and self._engine.can_save()
         self._holder = _OffloadingEngine(self._engine or UnseenEngine())
         self._weights = Weights(self._holder)

@@ -12,6 +12,7 @@ import torch
 from transformers import AutoModelForCausalLM, LlamaConfig, MistralConfig
 
 import orbitkv
+from orbitkv._identity.weight_checksum import hidden_weight, state_checksum
 from orbitkv.transformers import PrefixCache
 from orbitkv.vllm._adapters import Adapters
 
@@ -95,10 +96,35 @@ def check_adapters(folder):
     assert identities[0] == identities[2] != identities[1]
 
 
+def check_weights_in_memory():
+    def layers():
+        return torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 4))
+
+    model = layers()
+    model[0].register_buffer("table", torch.zeros(4))
+    model[0].register_buffer("scratch", torch.zeros(4), persistent=False)
+    model[1].weight = model[0].weight
+    assert hidden_weight([model]) is None
+    before = state_checksum([model])
+    model[0].scratch += 1
+    assert state_checksum([model]) == before
+    model[0].table += 1
+    assert state_checksum([model]) != before
+
+    emptied, offloaded, repacked = layers(), layers(), layers()
+    emptied[1].bias.data = torch.empty(0)
+    offloaded[1].weight.data = offloaded[0].weight.data
+    repacked[1].weights = [repacked[1].weight.data]
+    del repacked[1].weight, repacked[1].bias
+    found = [hidden_weight([model, each]) for each in (emptied, offloaded, repacked)]
+    assert found == ["1.bias", "1.weight", "1"]
+
+
 if __name__ == "__main__":
     with orbitkv.connect(sys.argv[1], timeout=30) as connection:
         check_buffers(connection)
         check_transformers(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
+    check_weights_in_memory()
     print("passed")

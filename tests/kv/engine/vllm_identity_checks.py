@@ -6,7 +6,7 @@ import os
 import shutil
 import sys
 from pathlib import Path
-from unittest import mock
+from unittest import TestCase, mock
 
 import transformers
 import vllm.config
@@ -16,12 +16,14 @@ from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
 from vllm.v1 import kv_cache_interface
 from vllm.v1.core import single_type_kv_cache_manager
 
+from orbitkv import Error
 from orbitkv._adapter.options import Options
 from orbitkv.vllm._identity import model_identity
 from orbitkv.vllm._settings import CONFIGS, ENVIRONMENT, SPECS
 
 MODEL, FOLDER = sys.argv[1], Path(sys.argv[2])
 OPTIONS = Options("test", {}, "test")
+raises = TestCase().assertRaisesRegex
 
 
 def unclassified(settings, *classes):
@@ -159,6 +161,66 @@ def check_media():
     check_distinct(first, identity(with_scales("scales.json", "2")), identity(running))
 
 
+def check_loaders():
+    """One folder has other weights for each loader."""
+    config = transformers.AutoConfig.from_pretrained(MODEL, tie_word_embeddings=False)
+    model = folder_with("formats", config)
+
+    def loaded(load_format, **extra):
+        return identity(configure(model, load_format=load_format, model_loader_extra_config=extra))
+
+    def with_weights(text):
+        for name in ("model-rank-0-part-0.safetensors", "model.tensors", "other.tensors"):
+            Path(model, name).write_text(text + name)
+        return [
+            *map(loaded, ["auto", "runai_streamer", "sharded_state", "tensorizer"]),
+            loaded("sharded_state", pattern="other-{rank}-{part}.safetensors"),
+            loaded("tensorizer", tensorizer_uri=f"{model}/other.tensors"),
+        ]
+
+    first = with_weights("1")
+    check_distinct(*first, *with_weights("2"))
+    assert with_weights("1") == first
+    for load_format, extra in (
+        ("sharded_state", {"pattern": "{rank}-{part}.shard"}),
+        ("tensorizer", {"tensorizer_uri": "s3://bucket/model.tensors"}),
+        ("npcache", {}),
+    ):
+        with raises(Error, "a checksum in memory needs vLLM's EngineCore"):
+            loaded(load_format, **extra)
+    Path(model, "model.safetensors.index.json").write_text('{"weight_map": {"a": "a.safetensors"}}')
+    with raises(Error, "which is not in the index"):
+        loaded("runai_streamer")
+
+
+def check_early_refusals():
+    """The configuration fails, so no model is loaded."""
+
+    def connector(**options):
+        names = {"kv_connector": "OrbitKVConnector", "kv_connector_module_path": "orbitkv.vllm"}
+        extra = {f"orbitkv.{name}": value for name, value in options.items()}
+        return {**names, "kv_role": "kv_both", "kv_connector_extra_config": extra}
+
+    def start(transfer, **arguments):
+        configure(kv_transfer_config=vllm.config.KVTransferConfig(**transfer), **arguments)
+
+    def several(child):
+        children = {"kv_connector_extra_config": {"connectors": [child]}}
+        return {"kv_connector": "MultiConnector", "kv_role": "kv_both", **children}
+
+    start(several(connector()), load_format="dummy")
+    start(connector(share="ranks", model_fingerprint="f"), load_format="dummy")
+    with raises(Error, "needs orbitkv.share 'exact'.*set orbitkv.model_fingerprint"):
+        start(several(connector(share="ranks")), load_format="dummy")
+    experts = folder_with("moe", transformers.Qwen3MoeConfig(architectures=["Qwen3MoeForCausalLM"]))
+    with raises(Error, "the experts of other data-parallel ranks"):
+        start(connector(), model=experts, load_format="dummy", data_parallel_size=2)
+    with raises(ValueError, "unknown option 'orbitkv.shar'"):
+        start(connector(shar="ranks"))
+    with raises(Error, "orbitkv.layerwise_loads"):
+        start(connector(share="ranks", layerwise_loads=True))
+
+
 check_that_every_setting_is_classified()
 check_dense()
 check_defaults_of_variables()
@@ -166,4 +228,7 @@ check_unknown_settings()
 check_state()
 check_speculation()
 check_media()
+check_loaders()
+if not vllm.__version__.startswith("0.33"):  # It first calls a connector after the load.
+    check_early_refusals()
 print("passed")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller, of_callers
@@ -32,6 +33,21 @@ def transfer_configs() -> list[Any]:
     """
     found = (getattr(config, "kv_transfer_config", None) for config in of_callers("vllm_config"))
     return [config for config in found if config]
+
+
+def config_being_made(transfer_config: Any) -> Any:
+    """The VllmConfig that is checking itself, as a connector with that configuration will get it.
+
+    None at any later time. Missing hook: a class method that gets the finished VllmConfig.
+    """
+    from vllm.config import VllmConfig
+
+    for owner in of_callers("self"):
+        if isinstance(owner, VllmConfig) and owner.model_config is not None:
+            config = copy.copy(owner)
+            config.kv_transfer_config = transfer_config
+            return config
+    return None
 
 
 def model_of_worker() -> Any:

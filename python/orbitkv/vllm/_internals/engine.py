@@ -11,10 +11,10 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller
-from ..._identity.weight_checksum import checksum, covers_all_weights
+from ..._identity.weight_checksum import checksum, covers_all_weights, hidden_weight, state_checksum
 from ..._identity.weights import Checksums, Weights
 from .names import WORKER
 from .release import check_names
@@ -37,6 +37,12 @@ _HARMLESS = (
 _NO_VERSION = "default"
 
 _logger = logging.getLogger("orbitkv")
+
+
+class LoadedWeights(NamedTuple):
+    checksum: str
+    hidden: str | None  # the name of a weight that the checksum may miss
+    has_draft: bool
 
 
 def find_engine(shares_media: bool) -> Engine | None:
@@ -73,6 +79,11 @@ class Engine:
             return None
         sums, complete = zip(*self.ask_workers(_checksum_in_worker), strict=True)
         return Checksums(sums, all(complete))
+
+    @functools.cached_property
+    def loaded_weights(self) -> list[LoadedWeights]:
+        """Of each rank, at the start."""
+        return [LoadedWeights(*answer) for answer in self.ask_workers(_loaded_in_worker)]
 
     def holds_kv(self) -> bool:
         """The outputs of an image encoder count if blocks that they go into are shared."""
@@ -157,11 +168,18 @@ def _check_worker(_worker: object) -> None:
     check_names(WORKER)
 
 
+def _models(worker: Any) -> list[Any]:
+    return [model for model in (worker.get_model(), worker.get_draft_model()) if model is not None]
+
+
 def _checksum_in_worker(worker: Any) -> tuple[bytes, bool]:
-    models = [
-        model for model in (worker.get_model(), worker.get_draft_model()) if model is not None
-    ]
+    models = _models(worker)
     return checksum(models), covers_all_weights(models)
+
+
+def _loaded_in_worker(worker: Any) -> tuple[str, str | None, bool]:
+    models = _models(worker)
+    return state_checksum(models).hex(), hidden_weight(models), len(models) > 1
 
 
 def _continues_without_peers(worker: Any) -> bool:

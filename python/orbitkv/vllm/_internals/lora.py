@@ -5,6 +5,7 @@ Missing hook: a call of the connector with each adapter that is loaded.
 
 from __future__ import annotations
 
+import copy
 import functools
 from collections.abc import Callable
 from typing import Any
@@ -22,3 +23,12 @@ def wrap_adapter_loads(wrapper: Callable[[Load, Any], Any]) -> bool:
     manager = runner.lora_manager
     manager._load_adapter = functools.partial(wrapper, manager._load_adapter)
     return True
+
+
+def with_local_path(lora: Any) -> Any:
+    """A LoRARequest for the folder that vLLM would load now, which it may download from a hub."""
+    from vllm.lora.utils import get_adapter_absolute_path
+
+    resolved = copy.copy(lora)
+    resolved.lora_path = get_adapter_absolute_path(lora.lora_path)
+    return resolved

@@ -30,14 +30,14 @@ ENGINE = {
         engine_id get_from_extra_config is_kv_consumer is_kv_producer kv_connector
         kv_connector_extra_config kv_load_failure_policy
     """,
-    "vllm.config:LoadConfig": "download_dir load_format",
+    "vllm.config:LoadConfig": "download_dir load_format model_loader_extra_config",
     "vllm.config:LoRAConfig": "lora_dtype target_modules",
     "vllm.config:ModelConfig": """
         architecture code_revision config_format dtype enable_sleep_mode get_sliding_window
         has_inner_state hf_config hf_config_path hf_overrides hf_token is_attention_free is_hybrid
         max_model_len model model_class_overrides model_impl model_weights multimodal_config
         quantization quantization_config revision runner_type trust_remote_code
-        using_transformers_backend
+        using_transformers_backend get_total_num_kv_heads is_moe served_model_name
     """,
     "vllm.config:MultiModalConfig": "enable_mm_embeds",
     "vllm.config:ParallelConfig": """
@@ -56,7 +56,7 @@ ENGINE = {
         attention_config cache_config compilation_config device_config diffusion_config instance_id
         kv_events_config kv_transfer_config load_config lora_config model_config
         num_hash_lookahead_tokens num_prefill_lookahead_tokens parallel_config scheduler_config
-        speculative_config
+        speculative_config engram_config
     """,
     "vllm.distributed.kv_events:BlockRemoved": "block_hashes medium",
     "vllm.distributed.kv_events:BlockStored": """
@@ -143,6 +143,7 @@ ENGINE = {
 
 # These are checked in the workers. Other processes should not import the modules of a model.
 WORKER = {
+    "vllm.lora.utils": "get_adapter_absolute_path",
     "vllm.lora.worker_manager:WorkerLoRAManager": "_load_adapter",
     "vllm.model_executor.layers.attention.attention:Attention": "kv_cache",
     "vllm.model_executor.layers.attention_layer_base:AttentionLayerBase": "get_attn_backend",
