@@ -9,7 +9,9 @@ import os
 import random
 import statistics
 import time
+from typing import Any
 
+from .._adapter.reasons import Reason
 from ._engine import OUTPUT_TOKENS, Completion, Engine
 from ._identities import differences
 from ._manager import Failure, Manager, printable
@@ -115,6 +117,20 @@ def _print_run(title: str, url: str, hit_tokens: int | None, run: Completion) ->
     print(printable(line))
 
 
+def _declined(engines: list[Engine]) -> list[dict[str, Any]]:
+    return [
+        {"engine": url, "operation": operation, "reason": reason, "tokens": tokens}
+        for url, engine in {each.url: each for each in engines}.items()
+        for (operation, reason), tokens in engine.declined_tokens().most_common()
+    ]
+
+
+def _print_declined(engine: str, operation: str, reason: str, tokens: int) -> None:
+    """A newer connector may have other reasons."""
+    why = next((known.value for known in Reason if known.label == reason), f"of '{reason}'")
+    print(printable(f"declined {engine} did not {operation} {tokens} prompt tokens, because {why}"))
+
+
 def run(args: argparse.Namespace) -> int:
     if len(args.engine) != 2:
         args.usage_error("give --engine twice: the server that computes, then the one that loads")
@@ -150,14 +166,17 @@ def run(args: argparse.Namespace) -> int:
     elif hits["second"] is None:
         problem = _UNKNOWN_HIT
 
+    declined = _declined([source, target])
     if args.json:
         result = {"prompt_tokens": length, "difference": difference, "tolerance": tolerance}
         times = {title: round(1000 * each.first_token_s, 1) for title, (_, each) in runs.items()}
         more = {"hit_tokens": hits, "first_token_ms": times, "problem": problem}
-        print(json.dumps({**result, **more}, indent=2))
+        print(json.dumps({**result, **more, "declined": declined}, indent=2))
     else:
         for title, (engine, each) in runs.items():
             _print_run(title, engine.url, hits[title], each)
+        for row in declined:
+            _print_declined(**row)
         print(f"log probabilities differ by {difference:.4f} (tolerance {tolerance:.4f})")
         print(f"FAILED   {problem}" if problem else f"ok       a prompt of {length} tokens")
     return 1 if problem else 0

@@ -9,6 +9,7 @@ import math
 import os
 import re
 import time
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
@@ -95,12 +96,25 @@ class Engine:
                 result.tokens.append(str(token))
                 result.logprobs.append(values)
 
+    def declined_tokens(self) -> Counter[tuple[str, str]]:
+        """What its connector has declined since the start, by operation and reason."""
+        totals: Counter[tuple[str, str]] = Counter()
+        series = r"^vllm:orbitkv_declined_tokens_total\{(.*)\} (\S+)$"
+        for text, value in re.findall(series, self._metrics(), re.M):
+            labels = dict(re.findall(r'(?:^|,)(operation|reason)="(\w{1,64})"', text))
+            with contextlib.suppress(*_MALFORMED):
+                totals[labels["operation"], labels["reason"]] += int(float(value))
+        return +totals  # without the zeros
+
+    def _metrics(self) -> str:
+        try:
+            return b"".join(self._lines("/metrics")).decode(errors="replace")
+        except Failure:  # A proxy may pass on only /v1.
+            return ""
+
     def _counters(self) -> tuple[int, int] | None:
         """The tokens that the server has asked its connector for, and those that it got."""
-        try:
-            text = b"".join(self._lines("/metrics")).decode(errors="replace")
-        except Failure:  # A proxy may pass on only /v1.
-            return None
+        text = self._metrics()
         totals = []
         for name in ("queries", "hits"):
             series = rf"^vllm:external_prefix_cache_{name}_total(?:\{{.*\}})? (\S+)$"

@@ -192,7 +192,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return bool(extra_config.get(LAYERWISE_LOADS))
 
     def get_kv_connector_stats(self) -> Stats | None:
-        return self._recorder.take()
+        declined = self._side.declined.take() if isinstance(self._side, Scheduler) else []
+        return self._recorder.take(declined)
 
     @classmethod
     def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> Stats:

@@ -11,6 +11,9 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
     KVConnectorStats,
 )
 
+from .._adapter.reasons import Reason
+
+_DECLINED = "declined"
 _OPERATIONS = ("query", "load", "save")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
 # vLLM takes the samples after every step.
@@ -18,7 +21,10 @@ _MAX_SAMPLES = 65536
 
 
 class Stats(KVConnectorStats):  # type: ignore[misc]
-    """`data` has a list of [seconds, bytes, failed] for each operation."""
+    """`data` has a list of [seconds, bytes, failed] for each operation.
+
+    Under "declined" it has a list of [operation, reason, tokens].
+    """
 
     data: dict[str, Any]
 
@@ -35,7 +41,12 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
 
     def reduce(self) -> dict[str, int | float]:
         figures: dict[str, int | float] = {}
-        for operation, samples in self.data.items():
+        for operation, reason, tokens in self.data.get(_DECLINED, ()):
+            name = f"{operation} declined tokens ({reason})"
+            figures[name] = figures.get(name, 0) + tokens
+        for operation in _OPERATIONS:
+            if not (samples := self.data.get(operation)):
+                continue
             seconds, nbytes, failed = map(sum, zip(*samples, strict=True))
             figures[f"{operation} count"] = len(samples)
             figures[f"{operation} mean ms"] = round(1000 * seconds / len(samples), 2)
@@ -57,8 +68,8 @@ class Recorder:
     def record(self, operation: str, nbytes: int, seconds: float, failed: bool) -> None:
         self._samples.append((operation, seconds, nbytes, failed))
 
-    def take(self) -> Stats | None:
-        data: dict[str, Any] = {}
+    def take(self, declined: list[tuple[str, str, int]]) -> Stats | None:
+        data: dict[str, Any] = {_DECLINED: declined} if declined else {}
         while self._samples:
             operation, *sample = self._samples.popleft()
             data.setdefault(operation, []).append(sample)
@@ -100,11 +111,24 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
             for engine, values in per_engine_labelvalues.items()
             for operation in _OPERATIONS
         }
+        declined = counter(
+            name="vllm:orbitkv_declined_tokens",
+            documentation="Prompt tokens that the connector chose not to load or not to save.",
+            labelnames=[*labels, "reason"],
+        )
+        self._declined = {
+            (engine, operation, reason.label): declined.labels(*values, operation, reason.label)
+            for engine, values in per_engine_labelvalues.items()
+            for operation in ("load", "save")
+            for reason in Reason
+        }
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
-        for operation, samples in transfer_stats_data.items():
+        for operation, reason, tokens in transfer_stats_data.get(_DECLINED, ()):
+            self._declined[engine_idx, operation, reason].inc(tokens)
+        for operation in _OPERATIONS:
             times, total_bytes, failures = self._series[engine_idx, operation]
-            for seconds, nbytes, failed in samples:
+            for seconds, nbytes, failed in transfer_stats_data.get(operation, ()):
                 times.observe(seconds)
                 total_bytes.inc(nbytes)
                 failures.inc(failed)

@@ -22,6 +22,7 @@ from ._adapters import Adapters
 from ._announcement import Announcement
 from ._batching import Batching
 from ._config import Options
+from ._declined import DeclinedTokens
 from ._handoffs import Handoffs
 from ._internals.release import skips_reading
 from ._internals.scheduling import free_unread_blocks
@@ -75,6 +76,7 @@ class Scheduler:
         self._arrivals = itertools.count()
         self._passes = 0  # the plans so far that had a forward pass
         self._log = RateLimitedLog()
+        self.declined = DeclinedTokens(options, may_save, rules.step)
 
         self.weights = weights or Weights(UnseenEngine())
         self._generation = self.weights.suffix
@@ -162,6 +164,7 @@ class Scheduler:
         elif load:
             prompt.loaded = load.stop
         self.routers.admit(prompt)
+        self.declined.admit(request, load.stop)
         self._loads.admit(request, tables, load)
         if load and self._options.layerwise_loads:
             self._layerwise.add(request, tables[0])
@@ -194,6 +197,7 @@ class Scheduler:
             return
         if self._writes and not self._layerwise.may_still_fail(request_id):
             self._planner.finish(request.prompt, self.weights.epoch)
+        self.declined.finish(request)
         self._handoffs.finish(request_id)
         for hint in self._retains.end(request_id):
             self._managers.send_hint(hint, _keys_to_retain(request))

@@ -41,7 +41,8 @@ def doctor(capsys, monkeypatch):
         def log_message(self, *args):
             pass
 
-    def run(*completions, models=MODELS):
+    def run(*completions, models=MODELS, metrics=""):
+        replies["/metrics"] = [metrics] * 10 if metrics else []
         replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
         code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
         return code, "".join(capsys.readouterr())
@@ -79,6 +80,20 @@ def test_the_verdict(doctor, completions, code, message):
     result, text = doctor(*completions)
     assert result == code, text
     assert message in text
+
+
+def test_declined_tokens_are_summed_over_a_servers_engines(doctor):
+    rows = [("media", "600.0"), ("media", "4e1"), ("newer", "7"), ("role", "0.0"), ("role", "NaN")]
+    metrics = "".join(
+        f'vllm:orbitkv_declined_tokens_total{{engine="{n}",operation="save",reason="{why}"}} {v}\n'
+        for n, (why, v) in enumerate(rows)
+    )
+    code, text = doctor(*[stream()] * 3, stream(cached=64), metrics=metrics)
+    media, newer = (line for line in text.splitlines() if line.startswith("declined"))
+    assert code == 0
+    assert "did not save 640 prompt tokens" in media
+    assert "set orbitkv.share_multimodal" in media
+    assert newer.endswith("7 prompt tokens, because of 'newer'")
 
 
 @pytest.mark.parametrize("models", ["<html>", "[]", '{"data": []}', "[" * 5000], ids=range(4))

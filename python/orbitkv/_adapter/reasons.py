@@ -1,0 +1,37 @@
+"""Why the vLLM connector declines to load or save tokens. `orbitkv doctor` prints these too."""
+
+from __future__ import annotations
+
+import enum
+
+
+class Reason(enum.Enum):
+    """Each value has the cause and the cure."""
+
+    ROLE = "this engine's kv_role excludes it (kv_both loads and saves)"
+    UNSAFE_ENGINE = (
+        "this engine cannot tell whether its blocks are right (see its warning at the start)"
+    )
+    SHORT_PROMPT = "the prompt does not fill a block (only longer prompts can hit)"
+    MEDIA = (
+        "they begin with an image, audio or video, whose identifier a client can choose (if you "
+        "trust all clients, set orbitkv.share_multimodal)"
+    )
+    ADAPTER = (
+        "the files of their LoRA adapter are still being read, have changed or are not local "
+        "(load adapters before their first request, and a changed one with a new id)"
+    )
+    UNKNOWN_ORIGIN = (
+        "they follow blocks of older weights, a replaced adapter or another connector (reset "
+        "vLLM's prefix cache after an update, and put OrbitKV first in a MultiConnector)"
+    )
+    REQUEST = (
+        "the request needs them computed (leave out prompt_logprobs and skip_reading_prefix_cache)"
+    )
+    UNALIGNED_HIT = "vLLM's own hit ends inside a block (leave out --prefix-match-unit)"
+    MIN_LOAD_TOKENS = "they are fewer than orbitkv.min_load_tokens (lower it)"
+
+    @property
+    def label(self) -> str:
+        """Its name in metrics."""
+        return self.name.lower()

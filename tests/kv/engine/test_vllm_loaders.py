@@ -1,0 +1,58 @@
+"""Real engines whose weights are not a plain folder. loader_driver.py has the cases."""
+
+import json
+
+import kinds
+import pytest
+from engines import FORKING, Driven, private_network
+
+
+@pytest.fixture(scope="module")
+def driver(tmp_path_factory):
+    log = tmp_path_factory.mktemp("loaders") / "log"
+    with private_network():
+        driver = Driven(log, "vllm", "loader_driver.py", {"triton": False}, FORKING)
+        yield driver
+        driver.kill()
+
+
+@pytest.fixture
+def run(driver, manager):
+    def run(case, options, kind="dense", **arguments):
+        transfer = {"kv_transfer_config": kinds.config_of("connector", manager)}
+        result = driver.call("run", case, kinds.options_of(kind) | transfer | options, **arguments)
+        assert "failure" not in result, result["failure"]
+        del result["cpu_s"]
+        return result
+
+    return run
+
+
+def test_weights_without_files_are_told_apart_in_memory(run, manager):
+    options = {"load_format": "remote", "served_model_name": "org/name"}
+    first, other, same = (run("ask", options, factor=factor) for factor in (1, -1, 1))
+    assert (first["cached"], other["cached"]) == (0, 0)
+    assert same == {**first, "cached": 192}
+    rows = json.loads(manager.get("/namespaces")[1])["namespaces"]
+    assert [row["model"] for row in rows] == ["org/name"] * 2
+
+
+def test_a_sharded_checkpoint_hits_after_a_restart(run, tmp_path):
+    options = {"model": str(tmp_path / "shards"), "load_format": "sharded_state"}
+    run("write_shards", {}, folder=options["model"])
+    first = run("ask", options)
+    assert run("ask", options) == {**first, "cached": 192}
+
+
+def test_an_adapter_from_the_hub_is_identified_by_its_snapshot(run, tmp_path):
+    first, other, same = (
+        run("ask_with_hub_adapter", {"enable_lora": True}, cache=str(tmp_path), seed=seed)
+        for seed in (1, 2, 1)
+    )
+    assert (first["cached"], other["cached"]) == (0, 0)
+    assert same == {**first, "cached": 192}
+
+
+def test_the_tokens_from_an_image_on_are_counted_in_vllms_metrics(run):
+    options = {"image_at": 40, "disable_log_stats": False}
+    assert run("declined", options, "images", reason="media") == {"load": 160, "save": 160}
