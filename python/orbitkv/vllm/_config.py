@@ -75,25 +75,36 @@ def refuse(feature: str) -> NoReturn:
     raise Error(f"OrbitKVConnector does not support {feature}")
 
 
-def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
-    """Refuses engines whose state is not whole blocks of causal attention or recurrent states."""
-    model, parallel = vllm_config.model_config, vllm_config.parallel_config
-    device = vllm_config.device_config.device_type
-    groups = cache_groups(kv_cache_config).values()
+def check_flags(vllm_config: VllmConfig) -> None:
+    """The refusals that need no loaded model."""
+    model, on_cpu = vllm_config.model_config, vllm_config.device_config.device_type == "cpu"
     fast_prefill = vllm_config.cache_config.kv_sharing_fast_prefill
+    prefill_ranks = vllm_config.parallel_config.prefill_context_parallel_size
     unsupported = {
-        f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
+        "prefill context parallelism (leave it out)": prefill_ranks > 1,
         "pooling models": model.runner_type != "generate",
         "diffusion models": vllm_config.diffusion_config is not None,
+        TORCHRUN: has_scheduler_in_each_rank(vllm_config),
+        "sleep mode on a CPU": model.enable_sleep_mode and on_cpu,
+        "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
+    }
+    for feature, present in unsupported.items():
+        if present:
+            refuse(feature)
+
+
+def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
+    """Refuses engines whose state is not whole blocks of causal attention or recurrent states."""
+    parallel = vllm_config.parallel_config
+    device = vllm_config.device_config.device_type
+    groups = cache_groups(kv_cache_config).values()
+    unsupported = {
+        f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
         "models without a KV cache": not groups,
         "non-causal attention": vllm_config.attention_config.use_non_causal
         or any(getattr(group.policy, "non_causal", False) for group in groups),
-        "prefill context parallelism (leave it out)": parallel.prefill_context_parallel_size > 1,
         "decode context parallelism before vLLM 0.35": parallel.decode_context_parallel_size > 1
         and not all(map(manager_config, kv_cache_config.kv_cache_groups)),
-        TORCHRUN: has_scheduler_in_each_rank(vllm_config),
-        "sleep mode on a CPU": model.enable_sleep_mode and device == "cpu",
-        "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
         "HiSparse (leave hisparse_config out)": bool(kv_cache_config.host_group_ids),
     }
     for feature, present in unsupported.items():

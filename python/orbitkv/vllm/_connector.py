@@ -26,7 +26,7 @@ from ._adapters import LoadedAdapters
 from ._announcement import announcement_in, asks_for_handoff
 from ._batching import batching_of
 from ._capacity import pool_warnings, repeated_heads_warning
-from ._config import LAYERWISE_LOADS, Options, check_supported, refuse, rules_of
+from ._config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
 from ._geometry import geometries, portable_geometries
 from ._identity import check_identifiable, model_identity, weights_on_host
 from ._internals.allocator import HostAllocator
@@ -87,7 +87,8 @@ def _children(connector: Any) -> list[Any]:
 
 
 def _checked_options(vllm_config: VllmConfig) -> Options:
-    """Raises every refusal that follows from the flags alone."""
+    """Raises the refusals that follow from the flags alone."""
+    check_flags(vllm_config)
     options = Options(vllm_config)
     check_sharing(vllm_config, options)
     check_identifiable(vllm_config, options)

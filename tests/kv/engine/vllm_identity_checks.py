@@ -215,6 +215,8 @@ def check_early_refusals():
     experts = folder_with("moe", transformers.Qwen3MoeConfig(architectures=["Qwen3MoeForCausalLM"]))
     with raises(Error, "the experts of other data-parallel ranks"):
         start(connector(), model=experts, load_format="dummy", data_parallel_size=2)
+    with raises(Error, "does not support pooling models"):
+        start(connector(), runner="pooling")
     with raises(ValueError, "unknown option 'orbitkv.shar'"):
         start(connector(shar="ranks"))
     with raises(Error, "orbitkv.layerwise_loads"):
