@@ -14,7 +14,7 @@ from .._client.errors import Error, RateLimitedLog
 from .._identity.model import weight_files, weights_digest
 from ._internals.lora import Load, with_local_path
 from ._messages import Adapter
-from ._weight_sources import adapter_folder
+from ._weight_sources import adapter_folder, is_hub_adapter
 
 _MAX_ADAPTERS = 65536
 
@@ -80,6 +80,9 @@ class Adapters:
         self._thread.shutdown(wait=False, cancel_futures=True)
 
     def _identify(self, lora: Any) -> bytes | None:
+        if is_hub_adapter(lora.lora_path) and lora.load_inplace:
+            self._digests.give_up(lora, "load_inplace may download another revision")
+            return None
         try:
             _folder(lora)
         except (OSError, ValueError):
@@ -96,11 +99,14 @@ class LoadedAdapters:
 
     def __init__(self) -> None:
         self._digests = _Digests()
+        self._downloads: dict[tuple[int, str], str] = {}  # folders, by id and name on the hub
         self._log = RateLimitedLog()
 
     def agree_with(self, adapter: Adapter, may_come_later: bool) -> bool:
         """vLLM loads an adapter for a request's first step, which follows a load of its blocks."""
         known = self._digests.by_id
+        if adapter.from_hub and adapter.number not in known:
+            return False  # The hub may have a newer revision than the scheduler has seen.
         unloaded = adapter.digest if may_come_later and len(known) < _MAX_ADAPTERS else None
         if known.get(adapter.number, unloaded) == adapter.digest:
             return True
@@ -116,7 +122,7 @@ class LoadedAdapters:
             # Training frameworks pass tensors in a subclass.
             if type(lora).__name__ != "LoRARequest":
                 raise Error("it is not loaded from its files")
-            lora = with_local_path(lora)
+            lora = self._resolved(lora)
             version = _version(lora)
         except (Error, OSError, ValueError) as error:
             self._digests.give_up(lora, error)
@@ -124,3 +130,14 @@ class LoadedAdapters:
         loaded = load(lora)
         self._digests.read(lora, version)
         return loaded
+
+    def _resolved(self, lora: Any) -> Any:
+        """vLLM loads an evicted adapter again after its blocks, so an id keeps its revision."""
+        if not is_hub_adapter(lora.lora_path) or lora.load_inplace:
+            return with_local_path(lora, lora.lora_path)
+        key = lora.lora_int_id, lora.lora_path
+        if key not in self._downloads and len(self._downloads) >= _MAX_ADAPTERS:
+            raise Error(f"more than {_MAX_ADAPTERS} adapters have been used")
+        resolved = with_local_path(lora, self._downloads.get(key, lora.lora_path))
+        self._downloads[key] = resolved.lora_path
+        return resolved

@@ -89,6 +89,7 @@ class Geometry:
 class Adapter(NamedTuple):
     number: int  # vLLM's id of a LoRA adapter
     digest: bytes
+    from_hub: bool = False
 
 
 @dataclass

@@ -14,6 +14,7 @@ from .._client.chains import Chain
 from ._messages import Adapter
 from ._rules import Rules
 from ._token_keys import TokenKeys
+from ._weight_sources import is_hub_adapter
 
 if TYPE_CHECKING:
     from vllm.v1.request import Request
@@ -71,8 +72,13 @@ class Prompt:
     def named_adapter(self) -> Adapter | None:
         """The LoRA adapter that its keys name."""
         if self.adapter and self.adapter.done() and (digest := self.adapter.result()):
-            return Adapter(self.model.adapter, digest)
+            return Adapter(self.model.adapter, digest, self._adapter_is_from_hub)
         return None
+
+    @functools.cached_property
+    def _adapter_is_from_hub(self) -> bool:
+        lora = self.request.lora_request
+        return lora is not None and is_hub_adapter(lora.lora_path)
 
     def shareable(self) -> int:
         """The longest hit whose keys other engines can trust."""

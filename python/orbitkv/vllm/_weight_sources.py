@@ -195,11 +195,15 @@ def configured_ns(vllm_config: Any) -> int | None:
     return None
 
 
+def is_hub_adapter(path: str) -> bool:
+    path = os.path.expanduser(path)
+    return not os.path.isabs(path) and not os.path.exists(path)
+
+
 def adapter_folder(path: str) -> Path:
     """Where vLLM finds a LoRA adapter, or has downloaded it to. This downloads nothing."""
-    path = os.path.expanduser(path)
-    if os.path.isabs(path) or os.path.exists(path):
-        return Path(path)
+    if not is_hub_adapter(path):
+        return Path(os.path.expanduser(path))
     return model_folder(_from_modelscope(path, None) or path, None, None)
 
 

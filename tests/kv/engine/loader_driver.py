@@ -27,16 +27,26 @@ class Engine(Driver):
         self.engine.engine_core.save_sharded_state(folder)
         return {}
 
-    def ask_with_hub_adapter(self, cache, seed):
-        """The branch of org/adapter moves to a commit for this seed."""
+    def ask_with_hub_adapter(self, cache, seed, loaded):
+        """Only a download shows that the branch of org/adapter is at a commit for this seed."""
+        import vllm.lora.utils
         from huggingface_hub import constants
 
         constants.HF_HUB_CACHE = cache
         repo, commit = Path(cache, "models--org--adapter"), str(seed) * 40
         self.write_adapter(repo / "snapshots" / commit, seed)
-        (repo / "refs").mkdir(exist_ok=True)
-        (repo / "refs/main").write_text(commit)
-        return self.ask(lora=["adapter", 1, "org/adapter"])
+        resolve = vllm.lora.utils.get_adapter_absolute_path
+
+        def download(path):
+            (repo / "refs").mkdir(exist_ok=True)
+            (repo / "refs/main").write_text(commit)
+            return resolve(path)
+
+        vllm.lora.utils.get_adapter_absolute_path = download
+        lora = ["adapter", 1, "org/adapter"]
+        if loaded:
+            self.engine.add_lora(vllm.lora.request.LoRARequest(*lora))
+        return self.ask(lora=lora)
 
 
 def register_remote_loader(factor):

@@ -44,13 +44,18 @@ def test_a_sharded_checkpoint_hits_after_a_restart(run, tmp_path):
     assert run("ask", options) == {**first, "cached": 192}
 
 
-def test_an_adapter_from_the_hub_is_identified_by_its_snapshot(run, tmp_path):
-    first, other, same = (
-        run("ask_with_hub_adapter", {"enable_lora": True}, cache=str(tmp_path), seed=seed)
-        for seed in (1, 2, 1)
-    )
+def test_an_adapter_from_the_hub_is_identified_by_its_snapshot(run, manager, tmp_path):
+    def ask(seed, loaded):
+        options = {"enable_lora": True}
+        return run("ask_with_hub_adapter", options, cache=str(tmp_path), seed=seed, loaded=loaded)
+
+    first, unseen, other, same = ask(1, True), ask(2, False), ask(2, True), ask(1, True)
     assert (first["cached"], other["cached"]) == (0, 0)
+    assert unseen["tokens"] == other["tokens"] != first["tokens"]
     assert same == {**first, "cached": 192}
+    assert manager.metric("orbitkv_load_bytes_total") * 2 == manager.metric(
+        "orbitkv_save_bytes_total"
+    )
 
 
 def test_the_tokens_from_an_image_on_are_counted_in_vllms_metrics(run):

@@ -25,10 +25,10 @@ def wrap_adapter_loads(wrapper: Callable[[Load, Any], Any]) -> bool:
     return True
 
 
-def with_local_path(lora: Any) -> Any:
-    """A LoRARequest for the folder that vLLM would load now, which it may download from a hub."""
+def with_local_path(lora: Any, path: str) -> Any:
+    """A copy of a LoRARequest, with the folder that vLLM finds or downloads for `path` now."""
     from vllm.lora.utils import get_adapter_absolute_path
 
     resolved = copy.copy(lora)
-    resolved.lora_path = get_adapter_absolute_path(lora.lora_path)
+    resolved.lora_path = get_adapter_absolute_path(path)
     return resolved

@@ -91,7 +91,7 @@ ENGINE = {
     "vllm.distributed.parallel_state:GroupCoordinator": "rank_in_group",
     "vllm.envs": "environment_variables",
     "vllm.logger": "init_logger",
-    "vllm.lora.request:LoRARequest": "lora_int_id lora_name lora_path",
+    "vllm.lora.request:LoRARequest": "load_inplace lora_int_id lora_name lora_path",
     "vllm.multimodal.inputs:MultiModalFeatureSpec": "mm_position",
     "vllm.multimodal.inputs:PlaceholderRange": "offset",
     "vllm.transformers_utils.config": "get_config",
