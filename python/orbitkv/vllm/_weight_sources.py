@@ -77,7 +77,9 @@ class WeightSource(NamedTuple):
             return fingerprint
         with asking_for_a_fingerprint(self._name()):
             if self.loader is Loader.OTHER:
-                return digest([self.loader.value, self._checksums(options, engine)])
+                return digest(
+                    [self.loader.value, self._checksums(options, engine), self._experts()]
+                )
             after_ns = configured_ns(self.config)
             if after_ns is None:
                 raise Error("VllmConfig.instance_id does not say when vLLM loaded them")
@@ -114,7 +116,15 @@ class WeightSource(NamedTuple):
             return digest([loader.value, contents])
         ranks = [parallel.tensor_parallel_size, parallel.pipeline_parallel_size]
         pattern = self._pattern() if loader is Loader.SHARDED else ""
-        return digest([loader.value, contents, ranks, pattern])
+        return digest([loader.value, contents, ranks, pattern, self._experts()])
+
+    def _experts(self) -> list[object]:
+        """These flags decide which experts a rank takes its tensors for."""
+        if not self.model.is_moe:
+            return []
+        parallel = self.config.parallel_config
+        placement = parallel.expert_placement_strategy
+        return [parallel.enable_expert_parallel, placement, parallel.data_parallel_size]
 
     def _pattern(self) -> str:
         return str((self.load.model_loader_extra_config or {}).get("pattern") or "")

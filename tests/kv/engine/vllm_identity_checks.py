@@ -6,6 +6,7 @@ import os
 import shutil
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from unittest import TestCase, mock
 
 import transformers
@@ -19,7 +20,9 @@ from vllm.v1.core import single_type_kv_cache_manager
 from orbitkv import Error
 from orbitkv._adapter.options import Options
 from orbitkv.vllm._identity import model_identity
+from orbitkv.vllm._internals.engine import LoadedWeights
 from orbitkv.vllm._settings import CONFIGS, ENVIRONMENT, SPECS
+from orbitkv.vllm._weight_sources import weight_sources
 
 MODEL, FOLDER = sys.argv[1], Path(sys.argv[2])
 OPTIONS = Options("test", {}, "test")
@@ -193,6 +196,37 @@ def check_loaders():
         loaded("runai_streamer")
 
 
+def check_shards_of_experts():
+    config = transformers.Qwen3MoeConfig(architectures=["Qwen3MoeForCausalLM"])
+    model, options = folder_with("shards", config), {"load_format": "sharded_state"}
+    orders = ("linear", "round_robin")
+    check_distinct(
+        *(
+            identity(configure(model, expert_placement_strategy=order, **options))
+            for order in orders
+        )
+    )
+
+
+def check_incomplete_checksums():
+    def identify(hidden=None):
+        engine = SimpleNamespace(loaded_weights=[LoadedWeights("sum", hidden, has_draft=False)])
+        return weight_sources(config)[0].identify(OPTIONS, engine)
+
+    config = configure(load_format="dummy")
+    assert identify()
+    with raises(Error, "may miss 'layer'"):
+        identify("layer")
+    draft = SimpleNamespace(method="eagle", draft_model_config=None, draft_load_config=None)
+    for owner, name, value, reason in (
+        (config, "speculative_config", draft, "the draft model"),
+        (config, "engram_config", object(), "Engram tables"),
+        (config.model_config, "quantization", "awq", "the type 'awq'"),
+    ):
+        with mock.patch.object(owner, name, value), raises(Error, reason):
+            identify()
+
+
 def check_early_refusals():
     """The configuration fails, so no model is loaded."""
 
@@ -231,6 +265,8 @@ check_state()
 check_speculation()
 check_media()
 check_loaders()
+check_shards_of_experts()
+check_incomplete_checksums()
 if not vllm.__version__.startswith("0.33"):  # It first calls a connector after the load.
     check_early_refusals()
 print("passed")

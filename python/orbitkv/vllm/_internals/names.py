@@ -42,7 +42,8 @@ ENGINE = {
     "vllm.config:MultiModalConfig": "enable_mm_embeds",
     "vllm.config:ParallelConfig": """
         cp_kv_cache_interleave_size data_parallel_size decode_context_parallel_size
-        distributed_executor_backend enable_fault_tolerance is_moe_model pipeline_parallel_size
+        distributed_executor_backend enable_expert_parallel enable_fault_tolerance
+        expert_placement_strategy is_moe_model pipeline_parallel_size
         prefill_context_parallel_size tensor_parallel_size use_ubatching
     """,
     "vllm.config:SchedulerConfig": """
