@@ -51,9 +51,10 @@ def test_data_parallel_ranks_with_their_own_experts_share_until_an_update(tmp_pa
         server.post("/reset_prefix_cache")
         assert server.complete(prompt, 0)["cached"] == 320
         # Its own weights are the same, but a rank cannot tell whether the other's experts are.
-        server.post("/collective_rpc", method="reload_weights")
-        server.post("/reset_prefix_cache")
-        assert server.complete(prompt, 0)["cached"] == 0
+        for method in ("check_health", "reload_weights"):
+            server.post("/collective_rpc", method=method)
+            server.post("/reset_prefix_cache")
+            assert server.complete(prompt, 0)["cached"] == 0
 
 
 # The second stage of the Mamba model has no attention layer.

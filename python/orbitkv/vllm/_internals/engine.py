@@ -117,7 +117,12 @@ class Engine:
             elif method in _WHOLE_UPDATE:
                 weights.begin_update()
                 self._end_update(weights)
-            elif method not in _HARMLESS:
+            elif method in _HARMLESS:
+                return
+            elif self._has_unseen_experts() and not weights.is_updating:
+                weights.begin_update()
+                self._end_update(weights)
+            else:
                 weights.touched()
 
         def after_naming(failed: bool, weight_version: str) -> None:
@@ -139,10 +144,13 @@ class Engine:
 
     def _end_update(self, weights: Weights) -> None:
         weights.end_update()
-        parallel = self._core.vllm_config.parallel_config
-        # The checksums lack the experts of the other data-parallel ranks.
-        if parallel.is_moe_model and parallel.data_parallel_size > 1:
+        if self._has_unseen_experts():
             weights.make_private()
+
+    def _has_unseen_experts(self) -> bool:
+        """The checksums lack the experts of the other data-parallel ranks."""
+        parallel = self._core.vllm_config.parallel_config
+        return bool(parallel.is_moe_model and parallel.data_parallel_size > 1)
 
     def _wrap(
         self, name: str, after: Callable[..., None], before: Callable[[], None] = lambda: None
