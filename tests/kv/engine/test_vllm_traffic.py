@@ -88,7 +88,7 @@ def test_a_conversation_hits_after_a_restart_as_offloading_does_without_one(call
     offloading = {**kinds.OFFLOADING, "kv_connector_extra_config": extra}
     theirs = run("all_turns", kind, options, transfer=offloading)["hits"]
     assert min(hits) >= 512  # the system prompt
-    if kind == "kimi_k3_context" and hits != theirs:
+    if kind == "kimi_k3_context" and any(map(operator.lt, hits, theirs)):
         assert all(map(operator.ge, hits, (tokens - tokens % 256 for tokens in theirs)))
         pytest.xfail("only vLLM's offloading resumes from a state inside a block")
     assert all(map(operator.ge, hits, theirs)), (hits, theirs)
@@ -104,6 +104,11 @@ def test_a_conversation_hits_after_a_restart_as_offloading_does_without_one(call
 )
 def test_a_document_after_a_known_prefix_is_saved_whole(run, kind, shared, cached):
     assert run("document", kind, {"max_num_batched_tokens": 96}, shared=shared)["cached"] == cached
+
+
+def test_a_branch_inside_a_block_does_not_cost_the_prompts_last_state(run):
+    options = {"max_num_batched_tokens": 1024}
+    assert run("document", "kimi_k3_context", options, shared=384)["cached"] == 768
 
 
 def test_a_foreign_block_under_the_replayed_window_prevents_saves(run):
@@ -156,6 +161,10 @@ def test_engines_that_divide_the_context_differently_share_nothing(call, change)
 def test_what_is_not_proven_is_refused_by_name(call):
     refusals = {
         "layers of the kind FutureSpec": settings_of("context", model="unknown"),
+        "orbitkv.layerwise_loads with decode context": {
+            "extra": {"orbitkv.layerwise_loads": True},
+            "async_scheduling": False,
+        },
         "context parallelism": {"extra": {"orbitkv.share": "ranks"}},
     }
     for feature, options in refusals.items():
