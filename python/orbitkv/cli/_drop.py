@@ -19,6 +19,9 @@ def run(args: argparse.Namespace) -> int:
     if args.name is not None:
         if not (args.name.isascii() and args.name.isalnum()):
             raise Failure(f"{args.name!r} is not a name that `orbitkv drop` lists")
+        for listed in namespaces:  # `orbitkv status` shows 12 digits.
+            if listed["name"][:12] == args.name:
+                args.name = listed["name"]
         reply = manager.call("POST", f"/cache/drop?namespace={args.name}")
         print(json.dumps(reply) if args.json else "dropped on every registered manager")
         if args.name.lower() not in ("all", *(n["name"] for n in namespaces)):
@@ -29,8 +32,15 @@ def run(args: argparse.Namespace) -> int:
         print(json.dumps(namespaces, indent=2))
         return 0
     rows = [
-        [n["name"], size(n["block_bytes"]), n["blocks"], n["ssd_blocks"], " ".join(n["instances"])]
+        [
+            n["name"],
+            size(n["block_bytes"]),
+            n["blocks"],
+            n["ssd_blocks"],
+            " ".join(n["instances"]),
+            n.get("model", ""),
+        ]
         for n in namespaces
     ]
-    print_table([["NAME", "BLOCK SIZE", "IN DRAM", "ON SSD", "ENGINES"], *rows])
+    print_table([["NAME", "BLOCK SIZE", "IN DRAM", "ON SSD", "ENGINES", "MODEL"], *rows])
     return 0

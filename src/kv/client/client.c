@@ -328,6 +328,11 @@ int orbitkv_namespace_open_labeled(struct orbitkv_client *c, const void *identit
     struct oc_error err;
     int r = namespace_new(c, oc_span(identity, identity_bytes), slot_bytes, slot_count, &ns, &err);
 
+    for (size_t i = 0; r == 0 && label != NULL && i < OC_ARRAY_LEN(label->reserved); i++) {
+        if (label->reserved[i] != 0) {
+            r = oc_error_set(&err, OC_E_INVALID, "the label's reserved fields must be 0");
+        }
+    }
     if (r == 0 && label != NULL) {
         r = copy_label(label->model, "model", ORBITKV_MAX_MODEL_BYTES, &ns->model, &err);
     }

@@ -24,6 +24,9 @@ def test_status_names_a_model_after_its_engine_has_stopped(kv):
     assert (row["model"], row["dram_bytes"], row["engines"]) == (MODEL, 2048, 0)
     (line,) = (line for line in run(a, "status").stdout.splitlines() if row["name"][:12] in line)
     assert line.endswith(MODEL.replace("\x1b", "\\x1b"))
+    assert line.split()[-1] in run(b, "drop").stdout
+    assert run(b, "drop", line.split()[0]).returncode == 0
+    assert a.connect().namespace("identity", 1024).lookup(hashes(1)) == 0
 
 
 def test_the_name_outlasts_a_drop_and_returns_after_a_restart(manager):
