@@ -2,6 +2,7 @@
 
 import contextlib
 import gc
+import os
 import random
 import sys
 import tempfile
@@ -23,6 +24,8 @@ class Engine(Driver):
     def __init__(self, manager, options, transfer=None):
         common = {"dtype": "float32", "enforce_eager": True, "use_tqdm_on_load": False}
         extra = options.pop("extra", {})
+        if options.get("async_scheduling") is False:
+            os.environ["CPU_ASYNC_SCHEDULING"] = ""
         transfer = transfer or connector_config(manager.socket, **extra)
         super().__init__({**common, **options, "kv_transfer_config": transfer})
         self.has_logits = "additional_config" not in options  # tensor_ranks.py compares bytes.
