@@ -5,6 +5,7 @@ import itertools
 import sys
 import time
 import types
+from collections.abc import Generator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -45,28 +46,32 @@ class Model(NamedTuple):
         return sum(size * len(group.blocks(blocks * BLOCK_TOKENS)) for group, size in self.groups)
 
 
+class Census(NamedTuple):
+    usable_blocks: int
+    stranded_bytes: int  # that the next turn would need, but cannot use because others are missing
+
+
 class Served(NamedTuple):
     hits: int  # blocks
     announcement: Any
 
 
-class SerialEngine:
-    """It serves one prompt at a time, in one step, and has no prefix cache of its own.
+class Engine:
+    """It serves up to `places` prompts at a time, each in one step, and has no prefix cache.
 
     Each block begins with its key, and every load is checked for that.
     """
 
-    def __init__(self, manager: Any, model: Model, longest: int) -> None:
+    def __init__(self, manager: Any, model: Model, longest: int, places: int) -> None:
         orbitkv = importlib.import_module("orbitkv")
         options, messages, rules, scheduler = connector(
             "_config", "_messages", "_rules", "_scheduler"
         )
         config = config_of(manager)
-        ids = list(range(longest + 1))
+        ids = range(places * (longest + 1))
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
-        self._tables = SimpleNamespace(
-            blocks=[table] * len(model.groups), get_block_ids=lambda: [ids] * len(model.groups)
-        )
+        self._free = [table[i : i + longest + 1] for i in ids[:: longest + 1]]
+        self._tables: dict[str, Any] = {}  # by request
         pool = SimpleNamespace(blocks=table, touch=len, free_blocks=list)
         shapes = [
             messages.Geometry(f"group {number}", {(0, 0): 0}, [size], number)
@@ -78,19 +83,20 @@ class SerialEngine:
             config,
             options.Options(config),
             shapes[0],
-            SimpleNamespace(get_blocks=lambda _: self._tables, block_pool=pool),
+            SimpleNamespace(get_blocks=self._tables.get, block_pool=pool),
             shapes[1:],
             self._rules,
         )
         cache, sizes = manager.connect(), [size for _, size in model.groups]
-        self._memory = cache.allocate(len(ids) * max(sizes))
+        self._cache, self._memory = cache, cache.allocate(len(ids) * max(sizes))
         self._spaces = [cache.namespace(shape.identity, shape.slot_bytes) for shape in shapes]
         self._layouts = [orbitkv.Layout([orbitkv.Piece(self._memory, size)]) for size in sizes]
 
     def close(self) -> None:
         self._scheduler.close()
 
-    def serve(self, hashes: list[bytes], hands_off: bool = False, announced: Any = None) -> Served:
+    def serve(self, hashes: list[bytes], hands_off: bool = False, announced: Any = None) -> Generator[None, None, Served]:
+        """Other requests go on wherever it yields."""
         name, tokens = str(next(_numbers)), len(hashes) * BLOCK_TOKENS + 1
         request = SimpleNamespace(
             request_id=name,
@@ -108,20 +114,44 @@ class SerialEngine:
         self._scheduler.add(request, announced)
         while (hit := self._scheduler.match(request, 0)) is None:
             _pause(deadline_s)
-        self._scheduler.allocated(name, self._tables, hit)
-        self._step({}, {})
+            yield
+        table, groups = self._free.pop(), len(self._model.groups)
+        ids = [block.block_id for block in table]
+        self._tables[name] = SimpleNamespace(blocks=[table] * groups, get_block_ids=lambda: [ids] * groups)
+        self._scheduler.allocated(name, self._tables[name], hit)
+        is_loaded = self._step({}, {})
+        yield
         request.num_computed_tokens = hit
-        states = [(group, len(hashes) - 1, tokens - 1) for group in self._rules.states]
+        stops = sorted({request.shared_prefix_boundary, tokens - 1} - {0})
+        states = [(g, ids[stop // BLOCK_TOKENS - 1], stop) for g in self._rules.states for stop in stops]
         self._step({name: tokens - hit}, {name: states})
         request.num_computed_tokens = tokens
+        yield
         announcement = self._scheduler.announce(name)
         self._scheduler.remove(name)
         while self._scheduler.needs_steps:
             self._step({}, {})
             _pause(deadline_s)
-        return Served(hit // BLOCK_TOKENS, announcement)
+        del self._tables[name]
+        self._free.append(table)
+        return Served(hit // BLOCK_TOKENS if is_loaded else 0, announcement)
 
-    def _step(self, scheduled: dict[str, int], states: dict[str, Any]) -> None:
+    def census(self, hashes: list[bytes], shared: int) -> Census:
+        """What the cluster has of a conversation, after its first `shared` blocks."""
+        orbitkv = importlib.import_module("orbitkv")
+        with self._cache.start_find([orbitkv.Keys(s, hashes) for s in self._spaces]) as search:
+            search.wait()
+            found = search.sources()
+        hit = orbitkv.longest_hit([group for group, _ in self._model.groups], found)
+        start, stranded = max(hit, shared * BLOCK_TOKENS), 0
+        for (group, size), sources in zip(self._model.groups, found, strict=True):
+            needed = group.blocks(len(hashes) * BLOCK_TOKENS, start)
+            stranded += size * sum(1 for block in needed if sources[block])
+        return Census(start // BLOCK_TOKENS - shared, stranded)
+
+    def _step(self, scheduled: dict[str, int], states: dict[str, Any]) -> bool:
+        """False if a load has ended early, as that of a sliding lease may."""
+        is_loaded = True
         plan = self._scheduler.plan(
             SimpleNamespace(
                 preempted_req_ids=(),
@@ -132,7 +162,7 @@ class SerialEngine:
         )
         for load in plan.loads.values():
             for part in list(load.parts()) * self._model.readers:
-                self._load(*part)
+                is_loaded = self._load(*part) and is_loaded
         for save in plan.saves.values():
             for part in save.parts():
                 self._save(*part)
@@ -143,19 +173,21 @@ class SerialEngine:
                 kv_connector_worker_meta=SimpleNamespace(numbers=list(plan.saves)),
             )
         )
+        return is_loaded
 
     def _heads(self, group: int, ids: list[int]) -> list[memoryview]:
         size = self._model.groups[group][1]
         return [self._memory[i * size : i * size + 16] for i in ids]
 
-    def _load(self, group: int, keys: list[bytes], ids: list[int]) -> None:
+    def _load(self, group: int, keys: list[bytes], ids: list[int]) -> bool:
         heads = self._heads(group, ids)
         for head in heads:
             head[:] = bytes(16)
         with self._spaces[group].start_restore(keys, self._layouts[group], ids) as restore:
-            restore.wait()
-        if [bytes(head) for head in heads] != [key[:16] for key in keys]:
-            sys.exit("a load has failed, or has brought wrong bytes")
+            count: int = restore.wait()
+        if [bytes(head) for head in heads[:count]] != [key[:16] for key in keys[:count]]:
+            sys.exit("a load has brought wrong bytes")
+        return count == len(keys)
 
     def _save(self, group: int, keys: list[bytes], ids: list[int]) -> None:
         for head, key in zip(self._heads(group, ids), keys, strict=True):
