@@ -287,6 +287,12 @@ void orbitkv_op_free(struct orbitkv_op *op);
 /* With ORBITKV_PART_PREFIX: the blocks do not depend on each other, as those of a sliding window.
  */
 #define ORBITKV_PART_UNLINKED 2u
+/* Only for the first part of orbitkv_retain_start, which then retains one turn of a conversation.
+ * The part has one key of the turn's chain, the last that the next turn is sure to repeat. The
+ * call's parts that are no linked prefix, its windows and states, stay only until a later turn with
+ * the same name has that key in its chain. Put them before the chain. A manager of 0.3 keeps them
+ * all. */
+#define ORBITKV_PART_TURN 4u
 
 struct orbitkv_part {
     struct orbitkv_namespace *ns;

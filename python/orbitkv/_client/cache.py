@@ -576,18 +576,21 @@ class Cache(_Resource):
         """
         return self._start_set(library().orbitkv_prefetch_start, parts)
 
-    def start_retain(self, name: str, parts: Sequence[Keys], ttl: float = 300) -> SetOperation:
+    def start_retain(self, name: str, parts: Sequence[Keys], ttl: float = 300, *, turn: bool = False) -> SetOperation:
         """Prefetches the keys, and keeps them in the local pool for `ttl` seconds.
 
         That covers keys that are saved only later, and outlives this process. Using `name` again
         adds keys and may prolong the time. The result is the number of keys in the pool now.
         Waiting raises Error if the keys exceed the tenant's part of the manager's --retain-limit.
+
+        With `turn`, the first part has the last key of the chain that a conversation's next turn
+        is sure to repeat. The parts that are no prefix then stay only until that turn is retained.
         """
         if not 0 < ttl <= native.MAX_RETENTION_S:
             raise InvalidArgumentError(f"ttl must be above 0 and at most 86400 seconds, not {ttl}")
         retain, text = library().orbitkv_retain_start, _retention(name)
         return self._start_set(
-            lambda client, *rest: retain(client, text, *rest), parts, math.ceil(ttl * 1000)
+            lambda client, *rest: retain(client, text, *rest), parts, math.ceil(ttl * 1000), turn=turn
         )
 
     def start_release(self, name: str) -> SetOperation:
@@ -644,7 +647,7 @@ class Cache(_Resource):
         )
 
     def _start_set(
-        self, function: Callable[..., int], parts: Sequence[Keys], *options: object
+        self, function: Callable[..., int], parts: Sequence[Keys], *options: object, turn: bool = False
     ) -> SetOperation:
         handle = self._open_handle()
         native_parts = (native.Part * len(parts))()
@@ -659,6 +662,8 @@ class Cache(_Resource):
             flags = native.PART_PREFIX if part.prefix else 0
             if isinstance(part.hashes, Chain) and part.hashes.parents[1:] != part.hashes[:-1]:
                 flags |= native.PART_UNLINKED
+            if turn and index == 0:
+                flags |= native.PART_TURN
             native_parts[index] = native.Part(handles[-1].pointer, keys, flags)
         owner = Handle(library().orbitkv_op_free, handle, handles)
         _create(owner, function, handle.pointer, native_parts, len(native_parts), *options)

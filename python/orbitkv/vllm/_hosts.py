@@ -78,7 +78,15 @@ class _LocalAnswer:
             Keys(host.namespaces[g.group], g.stored_keys(question.keys[g.group]), question.lease)
             for g in self._geometries
         ]
-        if question.hint:
+        self._first_part = 0
+        if (hint := question.hint) and (turn := question.turn) and turn.group in host.namespaces:
+            key = host.geometries[turn.group].stored_keys(turn.key)
+            named = [Keys(host.namespaces[turn.group], key)]
+            for group, part in zip(self._groups, parts, strict=True):
+                named.append(part._replace(prefix=group not in turn.tails))
+            self._operation = host.cache.start_retain(hint.name, named, hint.ttl_s, turn=True)
+            self._first_part = 1
+        elif question.hint:
             self._operation = question.hint.start(host.cache, parts)
         elif question.needed:
             needed = [question.needed[group] for group in self._groups]
@@ -103,9 +111,10 @@ class _LocalAnswer:
             return None
         if self._operation.unavailable:
             raise Error("the manager is unavailable")
+        answers = self._operation.sources()[self._first_part :]
         sources = {
             g.group: _combined([found[part :: g.parts] for part in range(g.parts)])
-            for g, found in zip(self._geometries, self._operation.sources(), strict=True)
+            for g, found in zip(self._geometries, answers, strict=True)
         }
         # A pipeline stage without layers of a group lacks nothing of it.
         return [

@@ -123,6 +123,14 @@ class Transfer:
             first = end
 
 
+class Turn(NamedTuple):
+    """See Cache.start_retain."""
+
+    group: int
+    key: Chain
+    tails: list[int]  # the groups whose keys the next turn replaces
+
+
 class Question(NamedTuple):
     """Which of these keys of each group exist. The answer has a Source for each key."""
 
@@ -134,6 +142,7 @@ class Question(NamedTuple):
     within_s: float | None = None
     needed: dict[int, int] | None = None  # makes it a report; see Cache.start_resume_point
     overlap: bool = False  # see Cache.start_lease
+    turn: Turn | None = None  # of a hint that retains
 
 
 @dataclass

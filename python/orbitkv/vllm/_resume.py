@@ -1,14 +1,57 @@
-"""Tells the managers which windows and states a finished request has made obsolete."""
+"""Tells the managers which of a finished request's windows and states later prompts can use."""
 
 from __future__ import annotations
 
-from ._messages import Question
+from .._adapter.hints import Hint
+from ._messages import Question, Turn
 from ._prompt import Prompt
+from ._request import TrackedRequest
 
 # A hit can lie a reply's length after the windows and states of the previous turn's prompt.
 _REPLY_TOKENS = 2048
 # With the longest suffixes, so many keys fit one request.
 _MAX_KEYS = 4096
+# A chat template may end a prompt with so many tokens that the next turn does not repeat.
+_TEMPLATE_TOKENS = 16
+
+
+def retention(request: TrackedRequest, hint: Hint) -> Question:
+    """Retains what the same prompt and a longer one need. Saves of these may still be under way."""
+    prompt, rules = request.prompt, request.prompt.rules
+    hit = request.hit.tokens if request.hit else 0
+    end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
+    same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
+    states = {min(tokens, end) for tokens in (prompt.prompt_state or hit, prompt.newest_state)}
+    keys = prompt.keys_to_resume({same, end}, states)
+
+    chain = rules.chains[0]
+    repeated = min(prompt.request.num_prompt_tokens - _TEMPLATE_TOKENS, end)
+    blocks = repeated // rules.groups[chain].block_tokens
+    if not rules.tails or blocks <= 0:
+        return Question(keys, lease=True, hint=hint)
+    # The chain ends the last turn, so it comes after the windows that a limit might refuse.
+    keys = {number: keys[number] for number in rules.tails + rules.chains if number in keys}
+    turn = Turn(chain, prompt.keys(chain, range(blocks - 1, blocks)), rules.tails)
+    return Question(keys, lease=True, hint=hint, turn=turn)
+
+
+def junction(prompt: Prompt) -> Question | None:
+    """The report for the point where this prompt leaves an earlier one, as after a system prompt.
+
+    A later prompt that hits there looks like a next turn, and would supersede it.
+    """
+    rules, request = prompt.rules, prompt.request
+    if not rules.tails or rules.retention_tokens != 0:
+        return None
+    point = rules.floor(request.shared_prefix_boundary)
+    if not 0 < point < min(rules.reusable(request.num_prompt_tokens), prompt.shareable()):
+        return None
+    runs = {number: rules.groups[number].blocks(point) for number in rules.tails}
+    keys = {number: prompt.keys(number, run) for number, run in runs.items() if run}
+    needed = {number: len(some) for number, some in keys.items()}
+    if not 0 < sum(needed.values()) <= _MAX_KEYS:
+        return None
+    return Question(keys, lease=False, needed=needed)
 
 
 def resume_point(prompt: Prompt) -> Question | None:

@@ -8,13 +8,13 @@ This file passes those calls on to the parts that decide.
 
 from __future__ import annotations
 
+import functools
 import itertools
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from .._adapter.hints import Retains
-from .._client.chains import Chain
 from .._client.errors import Error, RateLimitedLog
 from .._client.groups import Group
 from .._identity.weights import UnseenEngine, Weights
@@ -33,7 +33,7 @@ from ._managers import Managers
 from ._messages import EndedSaves, Geometry, Plan
 from ._prompt import Model, Prompt
 from ._request import State, TrackedRequest
-from ._resume import resume_point
+from ._resume import junction, resume_point, retention
 from ._routers import Routers
 from ._rules import Rules
 from ._save_planner import SavePlanner
@@ -200,12 +200,12 @@ class Scheduler:
         self.declined.finish(request)
         self._handoffs.finish(request_id)
         for hint in self._retains.end(request_id):
-            self._managers.send_hint(hint, _keys_to_retain(request))
+            self._managers.send(retention(request, hint))
         self._loads.remove(request)
-        report = resume_point(request.prompt)
-        # A manager that is too old for handoffs takes no such reports either.
-        if report and self._managers.local.cache.handoff_source() is not None:
-            self.saves.afterwards(lambda: self._managers.send(report))
+        for report in junction(request.prompt), resume_point(request.prompt):
+            # A manager that is too old for handoffs takes no such reports either.
+            if report and self._managers.local.cache.handoff_source() is not None:
+                self.saves.afterwards(functools.partial(self._managers.send, report))
         self.routers.publish(request.prompt)
 
     # Steps.
@@ -345,13 +345,3 @@ class Scheduler:
     def _model(self, request: Request) -> Model:
         lora = request.lora_request
         return Model(self.weights.epoch, lora.lora_int_id if lora else 0)
-
-
-def _keys_to_retain(request: TrackedRequest) -> dict[int, Chain]:
-    """What the same prompt and a longer one need. Saves of these may still be under way."""
-    prompt, rules = request.prompt, request.prompt.rules
-    hit = request.hit.tokens if request.hit else 0
-    end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
-    same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
-    states = {min(tokens, end) for tokens in (prompt.prompt_state or hit, prompt.newest_state)}
-    return prompt.keys_to_resume({same, end}, states)

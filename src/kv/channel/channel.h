@@ -135,6 +135,7 @@ static_assert(sizeof(struct oc_kv_wire_piece) == 32, "wire format");
 
 #define OC_KV_PART_CHAIN    1u
 #define OC_KV_PART_UNLINKED 2u
+#define OC_KV_PART_TURN     4u
 
 /* The next `key_count` keys of a set; see struct oc_kv_set_part. It is not aligned. */
 struct __attribute__((packed)) oc_kv_wire_part {

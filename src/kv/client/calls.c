@@ -316,16 +316,20 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
 
 /* Adds up the keys of the parts and their bytes. */
 static int measure_set(const struct orbitkv_client *c, const struct orbitkv_part *parts,
-                       size_t part_count, size_t *keys, size_t *bytes, struct oc_error *err) {
+                       size_t part_count, bool retains, size_t *keys, size_t *bytes,
+                       struct oc_error *err) {
     for (size_t i = 0; i < part_count; i++) {
         const struct orbitkv_keys *in = &parts[i].keys;
+        uint32_t known = ORBITKV_PART_PREFIX | ORBITKV_PART_UNLINKED;
 
+        if (retains && i == 0) {
+            known |= ORBITKV_PART_TURN;
+        }
         if (parts[i].ns == NULL || parts[i].ns->client != c) {
             return oc_error_set(err, OC_E_INVALID,
                                 "the namespace of part %zu does not belong to this client", i);
         }
-        if ((parts[i].flags & ~(ORBITKV_PART_PREFIX | ORBITKV_PART_UNLINKED)) != 0 ||
-            parts[i].reserved != 0) {
+        if ((parts[i].flags & ~known) != 0 || parts[i].reserved != 0) {
             return oc_error_set(err, OC_E_INVALID, "part %zu has an unknown flag", i);
         }
         if (in->count > KEYS_MAX - *keys) {
@@ -358,7 +362,7 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
                      const struct orbitkv_part *parts, size_t part_count, struct orbitkv_op **ret,
                      struct oc_error *err) {
     size_t count = 0, bytes = 0;
-    int r = measure_set(c, parts, part_count, &count, &bytes, err);
+    int r = measure_set(c, parts, part_count, purpose.ttl_ms > 0, &count, &bytes, err);
 
     if (r != 0) {
         return r;
@@ -399,10 +403,13 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
         if (keys.count > 0) {
             (void)append(&at, keys.hashes, oc_kv_keys_bytes(keys)); /* op->keys covers them */
             op->keys.count += keys.count;
-            set->parts[set->part_count++] = (struct oc_kv_client_part){
-                p->ns, op->keys.count, (p->flags & ORBITKV_PART_PREFIX) != 0,
-                (p->flags & ORBITKV_PART_UNLINKED) != 0,
-                purpose.needed != NULL ? purpose.needed[p - parts] : 0};
+            set->parts[set->part_count++] =
+                (struct oc_kv_client_part){p->ns,
+                                           op->keys.count,
+                                           (p->flags & ORBITKV_PART_PREFIX) != 0,
+                                           (p->flags & ORBITKV_PART_UNLINKED) != 0,
+                                           (p->flags & ORBITKV_PART_TURN) != 0,
+                                           purpose.needed != NULL ? purpose.needed[p - parts] : 0};
         }
     }
     set->retention =

@@ -71,7 +71,7 @@ struct oc_kv_client_set {
     struct oc_kv_client_part {
         struct orbitkv_namespace *ns;
         size_t end; /* of its keys, among the operation's */
-        bool chain, unlinked;
+        bool chain, unlinked, names_turn;
         uint32_t needed; /* of a RESUME_POINT */
     } parts[];
 };

@@ -66,6 +66,9 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
         wire[count] = (struct oc_kv_wire_part){
             p->ns->id, (p->chain ? OC_KV_PART_CHAIN : 0) | (p->unlinked ? OC_KV_PART_UNLINKED : 0),
             (uint32_t)(end - at), (uint32_t)(p->end - end)};
+        if (p->names_turn) {
+            wire[count].flags |= OC_KV_PART_TURN;
+        }
         if (set->request == OC_KV_OP_RESUME_POINT) {
             wire[count].beyond = p->needed;
         }

@@ -280,8 +280,8 @@ void oc_kv_handoff_await(struct oc_kv_cache *c, struct oc_span handoff, uint64_t
                               .part_count = part_count};
     uint8_t *at = (uint8_t *)(w->parts + part_count);
     for (size_t i = 0; i < part_count; i++) {
-        w->parts[i] =
-            (struct oc_kv_retention_part){parts[i].ns, oc_kv_keys_copy(at, parts[i].keys)};
+        w->parts[i] = (struct oc_kv_retention_part){.ns = parts[i].ns,
+                                                    .keys = oc_kv_keys_copy(at, parts[i].keys)};
         at += oc_kv_keys_size(parts[i].keys);
         oc_kv_namespace_add_ref(parts[i].ns);
     }

@@ -151,7 +151,8 @@ static int start_pooling(struct oc_kv_manager *m) {
         m->pooler.tenants[i] = oc_kv_tenant_name(&m->engines.tenants, i);
     }
     return oc_kv_pooler_start(&m->pooler, &m->services, &m->cache.ssd.index,
-                              m->cfg.pooling_bytes_per_s, m->cfg.pooling_wait_ms);
+                              &m->cache.hints.retentions, m->cfg.pooling_bytes_per_s,
+                              m->cfg.pooling_wait_ms);
 }
 
 static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {

@@ -110,9 +110,12 @@ static int read_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
         if (handle == NULL) {
             return err->code;
         }
-        ret[i] = (struct oc_kv_set_part){handle->ns, oc_kv_keys_take(&rest, p->key_count),
+        ret[i] = (struct oc_kv_set_part){handle->ns,
+                                         oc_kv_keys_take(&rest, p->key_count),
                                          (p->flags & OC_KV_PART_CHAIN) != 0,
-                                         (p->flags & OC_KV_PART_UNLINKED) != 0, p->beyond};
+                                         (p->flags & OC_KV_PART_UNLINKED) != 0,
+                                         p->beyond,
+                                         (p->flags & OC_KV_PART_TURN) != 0};
         key_count += p->key_count;
     }
     if (key_count != rq->keys.count) {

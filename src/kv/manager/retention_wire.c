@@ -33,7 +33,7 @@ bool oc_kv_answer_notify(struct oc_kv_notices *n, const struct oc_kv_tenants *te
     }
     orbitkv__v1__notify_reply__init(ret);
     ret->clock = oc_kv_notices_stamp(n, now_ns);
-    ret->idle = oc_list_empty(&n->retentions->all);
+    ret->idle = oc_list_empty(&n->retentions->all) && n->retentions->overflow.records == 0;
     return true;
 }
 

@@ -3,12 +3,14 @@
 #ifndef OC_KV_POOLING_POOLER_H
 #define OC_KV_POOLING_POOLER_H
 
+#include "core/kv/pooling/handoffs.h"
 #include "core/kv/pooling/reserve.h"
 #include "kv/pooling/wire.h"
 #include "kv/transfer/discovery.h"
 
-#define OC_KV_DRAIN_S_MAX 86400
-#define OC_KV_OFFER_PEERS 8u /* that get one offer */
+#define OC_KV_DRAIN_S_MAX     86400
+#define OC_KV_POOLER_LATER_MS 100u /* for a few notices to become a batch */
+#define OC_KV_OFFER_PEERS     8u   /* that get one offer */
 
 /* In every state but the first, the manager takes no blocks from peers and promises none. */
 enum oc_kv_drain_state {
@@ -31,17 +33,25 @@ struct oc_kv_drain {
 
 /* The offer that is being sent, and how far it has got. */
 struct oc_kv_job {
-    enum { OC_KV_JOB_NOTICE, OC_KV_JOB_RECHECK, OC_KV_JOB_MOVE } purpose;
+    enum {
+        OC_KV_JOB_NOTICE,
+        OC_KV_JOB_RECHECK,
+        OC_KV_JOB_MOVE,
+        OC_KV_JOB_LOAN,    /* asks for lenders, and may then move new blocks to one */
+        OC_KV_JOB_HANDOFF, /* moves a displaced one */
+    } purpose;
     enum {
         OC_KV_JOB_NONE,
         OC_KV_REVOKING,
         OC_KV_PROBING,
         OC_KV_LOCATING,
         OC_KV_ASKING,
-        OC_KV_MOVING,  /* the target is asked to read the next part */
-        OC_KV_POLLING, /* for the end of that read */
+        OC_KV_YIELDING, /* a move to a lender waits for the engines' transfers */
+        OC_KV_MOVING,   /* the target is asked to read the next part */
+        OC_KV_POLLING,  /* for the end of that read */
     } stage;
     struct oc_kv_area *area; /* of a move */
+    bool is_rest;            /* it moves more of the conversation that moved last */
     struct oc_kv_job_call {
         struct oc_kv_pooler *pooler;
         struct oc_kv_uuid peer;
@@ -54,6 +64,7 @@ struct oc_kv_job {
     struct oc_kv_uuid target;
     uint32_t coldest; /* the greatest of all bids */
     uint64_t placed_bytes;
+    uint64_t deadline_ns; /* of a handoff, or for a move to a lender to yield */
     uint64_t start_ns;
     uint64_t move_ns; /* when the present part began */
 };
@@ -63,17 +74,22 @@ struct oc_kv_pooler {
     const struct oc_kv_transfer *transfer; /* NULL: off */
     struct oc_kv_fetcher *fetcher;
     const struct oc_kv_source *source;
+    struct oc_kv_retentions *retentions;
     struct oc_kv_pooling core;
     struct oc_kv_drain drain;
 
     struct oc_timer soon, later, watch;
     struct oc_kv_job job;
     struct oc_kv_offer offer;
+    uint8_t handoff[OC_KV_RETENTION_NAME_MAX]; /* the name, if the offer is of one */
+    size_t handoff_len;
     /* For the other holders of the offer's blocks. */
     struct oc_kv_discovery discovery;
     struct oc_kv_question question;
     struct oc_kv_offer_keys question_keys;
     struct oc_kv_uuid favourite; /* the peer that last had room */
+    struct oc_kv_uuid lender;    /* that last took new blocks, which the catalog may not list yet */
+    bool loans_first;            /* they take turns with notices */
     /* The block before those that moved last, and the peer that took those. */
     uint64_t chain_code;
     uint32_t chain_idle_since; /* a chain and its windows have the same age */
@@ -93,7 +109,8 @@ static inline bool oc_kv_pooler_on(const struct oc_kv_pooler *p) {
 }
 
 int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
-                       const struct oc_kv_ssd_index *ssd, uint64_t bytes_per_s, uint64_t wait_ms);
+                       const struct oc_kv_ssd_index *ssd, struct oc_kv_retentions *retentions,
+                       uint64_t bytes_per_s, uint64_t wait_ms);
 /* These five may be called while it is off. Stop it before the fetcher and the catalog. */
 void oc_kv_pooler_stop(struct oc_kv_pooler *p);
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p);
@@ -119,6 +136,8 @@ static inline uint64_t oc_kv_pooler_now(const struct oc_kv_pooler *p) {
     return oc_loop_now(p->transfer->loop).mono_ns;
 }
 
+/* Sets up the timers of the jobs. */
+void oc_kv_pooler_init_jobs(struct oc_kv_pooler *p);
 /* Ends the job, takes its blocks back, and looks for the next one. */
 void oc_kv_pooler_interrupt(struct oc_kv_pooler *p);
 /* As oc_kv_call_start. */

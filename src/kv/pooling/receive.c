@@ -71,8 +71,8 @@ static void on_answer(void *arg, int code, const ProtobufCMessage *reply) {
 }
 
 /* If the question cannot be sent, both copies stay kept. */
-static void ask_back(struct received *r) {
-    oc_kv_pooling_ask(&r->pooler->core, &r->offer);
+static void ask_back(struct received *r, bool in_memory) {
+    oc_kv_pooling_ask(&r->pooler->core, &r->offer, in_memory);
     if (r->offer.count > 0 && r->pooler->received_count <= RECEIVED_MAX) {
         (void)oc_kv_offer_send(r->pooler, &r->offer, OC_KV_OFFER(KEEP), &r->peer, on_answer, r,
                                &r->question); /* see above */
@@ -135,13 +135,15 @@ static size_t part_blocks(const struct received *r, bool uncontested) {
     return blocks;
 }
 
-static void fetch_missing(struct received *r, bool uncontested) {
+static void fetch_missing(struct received *r, bool uncontested, bool pinned) {
     struct oc_kv_pooler *p = r->pooler;
     struct oc_kv_offer_keys memory;
     struct oc_kv_fetch *fetch;
 
     (void)oc_kv_offer_remove_promised(&r->offer); /* the sender counts them */
-    trim(p, &r->offer);
+    if (!pinned) {
+        trim(p, &r->offer);
+    }
     r->offer.count = part_blocks(r, uncontested);
     const struct oc_kv_plan plan = {
         .owner = r->peer, .keys = oc_kv_offer_keys(&r->offer, &memory), .moved_in = true};
@@ -175,11 +177,32 @@ static void answer_probe(struct received *r, const Orbitkv__V1__OfferRequest *rq
     reply->coldness = bid.coldness;
 }
 
+static void answer_handoff_probe(struct received *r, Orbitkv__V1__OfferReply *reply) {
+    struct oc_kv_offer_keys memory;
+    const struct oc_kv_retention_part part = {.ns = r->offer.ns,
+                                              .keys = oc_kv_offer_keys(&r->offer, &memory)};
+    const struct oc_kv_bid bid = oc_kv_displaced_bid(r->pooler->retentions, &part);
+
+    reply->accepted_bytes = bid.accepted_bytes;
+    reply->room_bytes = bid.room_bytes;
+    reply->coldness = bid.coldness;
+}
+
+static bool pin_handoff(struct received *r, const Orbitkv__V1__OfferRequest *rq) {
+    struct oc_kv_offer_keys memory;
+    const struct oc_kv_retention_part part = {.ns = r->offer.ns,
+                                              .keys = oc_kv_offer_keys(&r->offer, &memory)};
+
+    return oc_kv_handoff_adopt(r->pooler->retentions, oc_kv_field_span(rq->handoff),
+                               rq->handoff_ttl_ms, &part, oc_kv_pooler_now(r->pooler));
+}
+
 static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
                         Orbitkv__V1__OfferReply *reply) {
     bool moves = rq->kind == OC_KV_OFFER(MOVE);
     struct oc_kv_pooler *p = r->pooler;
     const struct oc_kv_uuid *self = &oc_kv_members_self(p->transfer->members)->incarnation;
+    bool pinned = moves && rq->handoff.len > 0 && pin_handoff(r, rq);
 
     if (moves) {
         oc_kv_offer_take_back(&r->offer);
@@ -187,12 +210,15 @@ static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
     if (moves || rq->draining) {
         oc_kv_offer_revive(&r->offer);
     }
+    if (moves) {
+        oc_kv_loans_end(&p->core, &r->offer);
+    }
     oc_kv_pooling_promise(&p->core, &r->offer, moves || memcmp(self, &r->peer, sizeof *self) > 0);
     for (size_t i = 0; i < r->offer.count; i++) {
         reply->kept.data[reply->kept.len++] = r->offer.blocks[i].promised;
     }
     if (moves && (rq->draining || !rq->continues || !oc_kv_pooler_engines_fetch(p))) {
-        fetch_missing(r, rq->uncontested);
+        fetch_missing(r, rq->uncontested, pinned);
     }
     reply->busy = fetches_from(p, &r->peer);
 }
@@ -201,10 +227,16 @@ static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
 
 static void answer(struct received *r, const Orbitkv__V1__OfferRequest *rq,
                    Orbitkv__V1__OfferReply *reply) {
-    if (rq->kind == OC_KV_OFFER(PROBE)) {
+    oc_kv_offer_mark_junctions(&r->offer);
+    if (rq->kind == OC_KV_OFFER(KEEP) && rq->borrows) {
+        oc_kv_loans_answer(&r->pooler->core, &r->offer);
+        oc_kv_offer_write_loans(&r->offer, reply->kept.data, reply);
+    } else if (rq->kind == OC_KV_OFFER(PROBE) && rq->handoff.len > 0) {
+        answer_handoff_probe(r, reply);
+    } else if (rq->kind == OC_KV_OFFER(PROBE)) {
         answer_probe(r, rq, reply);
     } else if (rq->kind == OC_KV_OFFER(NOTICE)) {
-        ask_back(r);
+        ask_back(r, rq->in_memory);
         reply->busy = r->question != NULL;
     } else {
         answer_keep(r, rq, reply);

@@ -1,6 +1,7 @@
 /* This manager's offers, one job at a time. Every job looks up the other holders of its
  * blocks and sends them the offer. A move first probes a few peers for a target, and at the end
- * gives that the blocks which no holder has promised.
+ * gives that the blocks which no holder has promised. A loan finds its target among the holders,
+ * and a displaced handoff asks none.
  *
  * A stage starts its calls, and the timer `soon` begins the next one when they have ended. */
 #include <stdlib.h>
@@ -9,15 +10,15 @@
 #include "kv/pooling/pooler.h"
 #include "kv/transfer/source.h"
 
-#define LATER_MS     100u /* for a few notices to become a batch */
-#define YIELD_MS     2u
-#define RETRY_MS     10u
-#define PROBES       4u
-#define NOTICES_MAX  8u /* in a row, while a move is due */
-#define FAILURES_MAX 3u /* of a peer, before it gets no blocks for AVOID_NS */
-#define AVOID_NS     (2 * OC_NS_PER_S)
-#define CONTESTED_NS (10 * OC_NS_PER_S)
-#define MOVES_PER_S  20u /* at the rate limit */
+#define YIELD_MS       2u
+#define RETRY_MS       10u
+#define PROBES         4u
+#define NOTICES_MAX    8u /* in a row, while a move is due */
+#define FAILURES_MAX   3u /* of a peer, before it gets no blocks for AVOID_NS */
+#define AVOID_NS       (2 * OC_NS_PER_S)
+#define CONTESTED_NS   (10 * OC_NS_PER_S)
+#define LENDER_WAIT_NS (200 * OC_NS_PER_MS)
+#define MOVES_PER_S    20u /* at the rate limit */
 
 static bool is_draining(const struct oc_kv_pooler *p) {
     return p->drain.state == OC_KV_DRAIN_RUNNING;
@@ -53,6 +54,30 @@ static int send_request(struct oc_kv_pooler *p, Orbitkv__V1__OfferRequest *rq,
                             &orbitkv__v1__offer_reply__descriptor, fn, arg, ret);
 }
 
+static bool asks_for_loans(const struct oc_kv_job *e) {
+    return e->purpose == OC_KV_JOB_LOAN && e->stage == OC_KV_ASKING;
+}
+
+static void describe_job(struct oc_kv_pooler *p, Orbitkv__V1__OfferRequest *rq) {
+    const struct oc_kv_job *e = &p->job;
+
+    rq->borrows = asks_for_loans(e);
+    if (e->purpose == OC_KV_JOB_HANDOFF) {
+        rq->handoff = oc_kv_field(p->handoff, p->handoff_len);
+        rq->handoff_ttl_ms =
+            (uint32_t)(oc_excess(e->deadline_ns, oc_kv_pooler_now(p)) / OC_NS_PER_MS);
+    } else if (e->stage == OC_KV_MOVING) {
+        rq->continues = e->placed_bytes > 0 || e->is_rest || e->purpose == OC_KV_JOB_LOAN;
+    }
+    if (e->stage == OC_KV_PROBING) {
+        const struct oc_kv_need need = oc_kv_area_need(e->area, is_draining(p));
+
+        rq->capacity_bytes = need.capacity_bytes;
+        rq->room_bytes = need.room_bytes;
+        rq->wanted_bytes = need.wanted_bytes;
+    }
+}
+
 int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
                      Orbitkv__V1__OfferKind kind, const struct oc_kv_uuid *peer, oc_kv_reply_fn fn,
                      void *arg, struct oc_kv_call **ret) {
@@ -69,13 +94,8 @@ int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
     rq->kind = kind;
     rq->draining = is_draining(p);
     rq->uncontested = oc_kv_pooler_now(p) >= p->contested_ns;
-    rq->continues = kind == OC_KV_OFFER(MOVE) && p->job.placed_bytes > 0;
-    if (kind == OC_KV_OFFER(PROBE)) {
-        const struct oc_kv_need need = oc_kv_area_need(p->job.area, is_draining(p));
-
-        rq->capacity_bytes = need.capacity_bytes;
-        rq->room_bytes = need.room_bytes;
-        rq->wanted_bytes = need.wanted_bytes;
+    if (o == &p->offer) {
+        describe_job(p, rq);
     }
     int r = send_request(p, rq, peer, fn, arg, ret);
     free(rq);
@@ -142,6 +162,8 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     }
     if (code != 0) {
         note_failure(p, &c->peer, code);
+    } else if (asks_for_loans(e)) {
+        oc_kv_offer_read_loans(&p->core, reply, (uint8_t)(c - e->calls + 1), &p->offer);
     } else if (e->stage != OC_KV_REVOKING) {
         oc_kv_offer_read_reply(&p->core, reply, &p->offer);
         if (reply->busy != 0) {
@@ -179,6 +201,24 @@ static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
         !oc_kv_peer_stalled(peer) &&
         (e->stage != OC_KV_PROBING || oc_kv_pooler_now(p) >= peer->offer_ns)) {
         e->calls[e->call_count++] = (struct oc_kv_job_call){.pooler = p, .peer = *id};
+    }
+}
+
+static bool is_peer(const struct oc_kv_members *members, const struct oc_kv_member *m) {
+    return strcmp(m->node_id, oc_kv_members_self(members)->node_id) != 0;
+}
+
+static void add_next_members(struct oc_kv_pooler *p, size_t most) {
+    const struct oc_kv_members *members = p->transfer->members;
+
+    for (size_t i = 0; i <= oc_kv_members_count(members) && p->job.call_count < most; i++) {
+        const struct oc_kv_member *m = oc_kv_members_next(members, &p->next_member);
+
+        if (m == NULL) {
+            p->next_member = 0;
+        } else if (is_peer(members, m)) {
+            add_peer(p, &m->incarnation);
+        }
     }
 }
 
@@ -229,6 +269,8 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
     oc_kv_discovery_stop(&p->discovery);
     if (e->purpose == OC_KV_JOB_RECHECK) {
         oc_kv_offer_take_back(&p->offer);
+    } else if (e->purpose == OC_KV_JOB_LOAN) {
+        oc_kv_loans_end(&p->core, &p->offer);
     } else if (e->purpose == OC_KV_JOB_MOVE && e->stage > OC_KV_PROBING) {
         oc_kv_pooling_end(&p->core, e->area, &p->offer);
     }
@@ -264,6 +306,7 @@ static void locate(struct oc_kv_pooler *p) {
 
 static void ask_holders(struct oc_kv_pooler *p) {
     const struct oc_kv_offer *o = &p->offer;
+    bool may_be_more = false;
 
     p->job.stage = OC_KV_ASKING;
     p->job.call_count = 0;
@@ -272,35 +315,26 @@ static void ask_holders(struct oc_kv_pooler *p) {
         size_t n = oc_kv_catalog_candidates(p->transfer->catalog, &o->ns->digest,
                                             oc_span(b->hash, b->hash_len), found);
 
+        may_be_more = may_be_more || n == OC_KV_CANDIDATES_MAX;
         while (n > 0) {
             add_peer(p, &found[--n].owner);
+        }
+    }
+    if (p->job.purpose == OC_KV_JOB_LOAN) {
+        add_peer(p, &p->lender);
+        if (may_be_more) {
+            add_next_members(p, OC_KV_OFFER_PEERS);
         }
     }
     call_peers(p, p->job.purpose == OC_KV_JOB_NOTICE ? OC_KV_OFFER(NOTICE) : OC_KV_OFFER(KEEP));
 }
 
-static bool is_peer(const struct oc_kv_members *members, const struct oc_kv_member *m) {
-    return strcmp(m->node_id, oc_kv_members_self(members)->node_id) != 0;
-}
-
 /* Asks the peer that has the rest of the chain or last had room, and the next few of all members.
  */
-static void probe(struct oc_kv_pooler *p) {
-    const struct oc_kv_members *members = p->transfer->members;
-    size_t most = is_draining(p) ? OC_KV_OFFER_PEERS : PROBES;
-
-    p->job.purpose = OC_KV_JOB_MOVE;
+static void probe(struct oc_kv_pooler *p, size_t most) {
     p->job.stage = OC_KV_PROBING;
     add_peer(p, continues_chain(p) ? &p->chain_peer : &p->favourite);
-    for (size_t i = 0; i <= oc_kv_members_count(members) && p->job.call_count < most; i++) {
-        const struct oc_kv_member *m = oc_kv_members_next(members, &p->next_member);
-
-        if (m == NULL) {
-            p->next_member = 0;
-        } else if (is_peer(members, m)) {
-            add_peer(p, &m->incarnation);
-        }
-    }
+    add_next_members(p, most);
     p->core.alone = p->job.call_count == 0;
     call_peers(p, OC_KV_OFFER(PROBE));
 }
@@ -328,7 +362,7 @@ static bool drain_asks_again(struct oc_kv_pooler *p) {
 
 /* It grows, because a peer whose disk hangs stays busy. */
 static uint64_t busy_pause_ms(const struct oc_kv_pooler *p) {
-    return oc_min(YIELD_MS + p->busy_rounds / 16, LATER_MS);
+    return oc_min(YIELD_MS + p->busy_rounds / 16, OC_KV_POOLER_LATER_MS);
 }
 
 static void after_probe(struct oc_kv_pooler *p) {
@@ -346,6 +380,7 @@ static void after_probe(struct oc_kv_pooler *p) {
     } else if (is_draining(p) && e->call_count == 0) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
+        p->chain_peer = e->target;
         oc_kv_area_take_warmest(e->area, bytes > 0 ? bytes : UINT64_MAX, p->core.keeps_ssd,
                                 &p->offer);
         if (p->offer.count == 0) { /* The SSD may have stalled. */
@@ -353,7 +388,8 @@ static void after_probe(struct oc_kv_pooler *p) {
         }
         locate(p);
     } else if (bytes > 0) {
-        oc_kv_pooling_take_coldest(&p->core, e->area, oc_min(bytes, most), &p->offer);
+        p->chain_peer = e->target;
+        oc_kv_pooling_take_coldest(&p->core, e->area, bytes, most, &p->offer);
         locate(p);
     } else {
         oc_kv_pooling_refused(&p->core, e->area);
@@ -369,6 +405,54 @@ static void send_part(struct oc_kv_pooler *p) {
     e->call_count = 0;
     add_peer(p, &e->target);
     call_peers(p, OC_KV_OFFER(MOVE));
+}
+
+static void after_handoff_probe(struct oc_kv_pooler *p) {
+    if (p->job.bid.accepted_bytes > 0) {
+        send_part(p);
+    } else {
+        end_job(p, false);
+    }
+}
+
+/* Whether a peer is reading from us. An overdue hold may never end. */
+static bool serves_peers(const struct oc_kv_pooler *p) {
+    return p->source->windows.hold_count > p->source->windows.overdue_count;
+}
+
+/* A request that waits for room needs the next job, so then the blocks are written here. */
+static void yield_or_end_loan(struct oc_kv_pooler *p) {
+    const struct oc_kv_area *ssd = &p->core.areas[OC_KV_LEVEL_SSD][p->offer.ns->share];
+
+    if (p->offer.count == 0 || oc_kv_pooler_now(p) >= p->job.deadline_ns || ssd->wanted_bytes > 0) {
+        oc_kv_pooler_interrupt(p);
+        return;
+    }
+    p->job.stage = OC_KV_YIELDING;
+    step_in(p, YIELD_MS);
+}
+
+static void send_to_lender(struct oc_kv_pooler *p) {
+    if (serves_peers(p) || oc_kv_pooler_now(p) < p->move_ns) {
+        yield_or_end_loan(p);
+    } else {
+        p->job.start_ns = oc_kv_pooler_now(p);
+        send_part(p);
+    }
+}
+
+static void after_asking_for_loans(struct oc_kv_pooler *p) {
+    struct oc_kv_job *e = &p->job;
+    uint8_t lender = oc_kv_loans_settle(&p->core, &p->offer);
+
+    if (lender == 0) {
+        end_job(p, false);
+        return;
+    }
+    e->target = p->lender = e->calls[lender - 1].peer;
+    e->area = &p->core.areas[OC_KV_LEVEL_POOL][p->offer.ns->share];
+    e->deadline_ns = oc_kv_pooler_now(p) + LENDER_WAIT_NS;
+    send_to_lender(p);
 }
 
 static void after_asking(struct oc_kv_pooler *p) {
@@ -388,7 +472,6 @@ static void after_asking(struct oc_kv_pooler *p) {
     p->chain_code =
         oc_kv_code(p->offer.ns, oc_span(p->offer.blocks->parent, p->offer.blocks->parent_len));
     p->chain_idle_since = p->offer.blocks[0].idle_since;
-    p->chain_peer = e->target;
     send_part(p);
 }
 
@@ -396,22 +479,38 @@ static void end_move(struct oc_kv_pooler *p) {
     const struct oc_kv_job *e = &p->job;
     struct oc_kv_peer *peer = peer_of(p, &e->target);
 
-    if (e->placed_bytes == 0) {
-        oc_kv_pooling_refused(&p->core, e->area);
+    if (e->purpose == OC_KV_JOB_LOAN && !e->failed) {
+        yield_or_end_loan(p);
+        return;
+    }
+    if (e->placed_bytes == 0 && !e->is_rest) {
+        if (e->purpose == OC_KV_JOB_MOVE) {
+            oc_kv_pooling_refused(&p->core, e->area);
+        }
         if (!e->failed && oc_kv_offer_intact(&p->offer)) {
             note_failure(p, &e->target, OC_E_UNAVAILABLE);
         }
-    } else if (peer != NULL) {
+    } else if (e->placed_bytes > 0 && peer != NULL) {
         p->favourite = e->target;
         peer->failed_offers = 0;
     }
     end_job(p, e->placed_bytes > 0);
 }
 
+/* Returns the bytes that the target has promised. */
+static uint64_t remove_placed(struct oc_kv_pooler *p) {
+    if (p->job.purpose == OC_KV_JOB_LOAN) {
+        oc_kv_loans_confirm(&p->core, &p->offer);
+    } else if (p->job.purpose == OC_KV_JOB_HANDOFF) {
+        oc_kv_pooling_yield(&p->core, &p->offer);
+    }
+    return oc_kv_offer_remove_promised(&p->offer);
+}
+
 /* The target has promised the blocks that it still had as surplus. Those cost no transfer. */
 static void after_moving(struct oc_kv_pooler *p) {
     struct oc_kv_job *e = &p->job;
-    uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
+    uint64_t bytes = remove_placed(p);
 
     e->placed_bytes += bytes;
     oc_kv_pooling_moved(&p->core, e->area, bytes, 0);
@@ -426,11 +525,6 @@ static void after_moving(struct oc_kv_pooler *p) {
     }
 }
 
-/* Whether a peer is reading from us. An overdue hold may never end. */
-static bool serves_peers(const struct oc_kv_pooler *p) {
-    return p->source->windows.hold_count > p->source->windows.overdue_count;
-}
-
 static void after_polling(struct oc_kv_pooler *p) {
     struct oc_kv_job *e = &p->job;
     uint64_t now_ns = oc_kv_pooler_now(p);
@@ -439,16 +533,18 @@ static void after_polling(struct oc_kv_pooler *p) {
         call_peers(p, OC_KV_OFFER(KEEP));
         return;
     }
-    uint64_t bytes = oc_kv_offer_remove_promised(&p->offer);
+    uint64_t bytes = remove_placed(p);
     e->placed_bytes += bytes;
     oc_kv_pooling_moved(&p->core, e->area, bytes, bytes);
     count(p, OC_KV_T_MOVED_BYTES, bytes);
     if (is_draining(p)) {
         p->drain.moved_bytes += bytes;
     } else {
-        p->move_ns = e->move_ns + (uint64_t)((double)bytes / (double)p->bytes_per_s * OC_NS_PER_S);
+        p->move_ns = oc_max(p->move_ns, e->move_ns) +
+                     (uint64_t)((double)bytes / (double)p->bytes_per_s * OC_NS_PER_S);
     }
-    bool may_go_on = is_draining(p) || (now_ns >= p->move_ns && !serves_peers(p));
+    bool may_go_on = is_draining(p) || e->purpose == OC_KV_JOB_HANDOFF ||
+                     (now_ns >= p->move_ns && !serves_peers(p));
     if (bytes == 0 || p->offer.count == 0 || !may_go_on) {
         end_move(p);
         return;
@@ -495,6 +591,18 @@ static bool take_unconfirmed(struct oc_kv_pooler *p) {
     return false;
 }
 
+/* It needs no probe. The target still takes only what displaces no warmer block. */
+static void move_rest(struct oc_kv_pooler *p) {
+    struct oc_kv_job *e = &p->job;
+
+    e->purpose = OC_KV_JOB_MOVE;
+    e->is_rest = true;
+    e->target = p->chain_peer;
+    e->bid.accepted_bytes = p->bytes_per_s / MOVES_PER_S + 1;
+    oc_kv_pooling_take_coldest(&p->core, e->area, 0, e->bid.accepted_bytes, &p->offer);
+    locate(p);
+}
+
 static void begin_move(struct oc_kv_pooler *p) {
     uint64_t now_ns = oc_kv_pooler_now(p);
 
@@ -514,8 +622,11 @@ static void begin_move(struct oc_kv_pooler *p) {
                                                           oc_kv_pooler_engines_fetch(p), now_ns)) {
         oc_kv_offer_clear(&p->offer);
         step_in(p, YIELD_MS);
+    } else if (!is_draining(p) && oc_kv_area_has_rest(p->job.area)) {
+        move_rest(p);
     } else {
-        probe(p);
+        p->job.purpose = OC_KV_JOB_MOVE;
+        probe(p, is_draining(p) ? OC_KV_OFFER_PEERS : PROBES);
     }
 }
 
@@ -541,7 +652,8 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
         p->job.stage = OC_KV_REVOKING;
         call_peers(p, OC_KV_OFFER(REVOKE));
     } else if (p->revoking) {
-        (void)OC_COUNT(oc_timer_start(&p->later, LATER_MS, 0) == 0); /* none can be told now */
+        (void)OC_COUNT(oc_timer_start(&p->later, OC_KV_POOLER_LATER_MS, 0) ==
+                       0); /* none can be told now */
     }
     return p->job.call_count > 0;
 }
@@ -561,24 +673,66 @@ static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
            (serves_peers(p) || (!p->core.keeps_ssd && writes_to_ssd(p)));
 }
 
+/* It keeps to the rate, but does not yield: a prefill host may serve its peers all the time. */
+static bool begin_handoff(struct oc_kv_pooler *p) {
+    struct oc_kv_displaced *d = oc_kv_overflow_next(&p->retentions->overflow, oc_kv_pooler_now(p));
+
+    if (d == NULL) {
+        return false;
+    }
+    if (oc_kv_pooler_now(p) < p->move_ns) {
+        (void)OC_COUNT(oc_timer_start(&p->later, RETRY_MS, 0) == 0);
+        return false;
+    }
+    oc_kv_displaced_take(d, &p->core, &p->offer);
+    if (p->offer.count == 0) {
+        step_in(p, 0);
+        return true;
+    }
+    memcpy(p->handoff, d->name.p, p->handoff_len = d->name.len);
+    p->job.purpose = OC_KV_JOB_HANDOFF;
+    p->job.deadline_ns = d->expires_ns;
+    p->job.area = &p->core.areas[OC_KV_LEVEL_POOL][d->share];
+    probe(p, OC_KV_OFFER_PEERS);
+    return true;
+}
+
+static bool has_notices(const struct oc_kv_pooler *p) {
+    return p->drain.state == OC_KV_DRAIN_NONE && p->core.active &&
+           p->core.used_first < p->core.used_end;
+}
+
+static bool take_used(struct oc_kv_pooler *p) {
+    p->loans_first = !p->loans_first;
+    if ((p->loans_first || !has_notices(p)) && oc_kv_loans_take(&p->core, &p->offer)) {
+        p->job.purpose = OC_KV_JOB_LOAN;
+        return true;
+    }
+    return p->drain.state == OC_KV_DRAIN_NONE && oc_kv_pooling_take_used(&p->core, &p->offer);
+}
+
 static void begin_job(struct oc_kv_pooler *p) {
     p->job = (struct oc_kv_job){.start_ns = oc_kv_pooler_now(p)};
     oc_timer_stop(&p->later);
     if (!is_draining(p) && !oc_kv_members_admits(p->transfer->members)) {
         p->core.alone = true;
         oc_kv_pooling_relent(&p->core);
+        if (oc_kv_loans_take(&p->core, &p->offer)) {
+            p->job.purpose = OC_KV_JOB_LOAN;
+            oc_kv_pooler_interrupt(p); /* no lender can be asked */
+        }
         return;
     }
-    if ((p->core.revoked || p->revoking) && revoke_promises(p)) {
+    if (((p->core.revoked || p->revoking) && revoke_promises(p)) || begin_handoff(p)) {
         return;
     }
     if (take_unconfirmed(p)) {
         p->job.purpose = OC_KV_JOB_RECHECK;
         locate(p);
-    } else if (p->drain.state == OC_KV_DRAIN_NONE && p->notices < NOTICES_MAX &&
-               oc_kv_pooling_take_used(&p->core, &p->offer)) {
+    } else if (p->notices < NOTICES_MAX && take_used(p)) {
         /* What is used from now on can wait for one move. */
-        p->notices = p->core.used_first == p->core.used_end ? NOTICES_MAX : p->notices + 1;
+        p->notices =
+            has_notices(p) || !oc_list_empty(&p->core.loans.due) ? p->notices + 1 : NOTICES_MAX;
         locate(p);
     } else if (sample(p)) {
         p->notices = 0;
@@ -595,96 +749,24 @@ static void begin_job(struct oc_kv_pooler *p) {
 
 static void on_soon(struct oc_timer *timer) {
     static void (*const after[])(struct oc_kv_pooler * p) = {
-        [OC_KV_JOB_NONE] = begin_job,   [OC_KV_REVOKING] = oc_kv_pooler_interrupt,
-        [OC_KV_PROBING] = after_probe,  [OC_KV_LOCATING] = ask_holders,
-        [OC_KV_ASKING] = after_asking,  [OC_KV_MOVING] = after_moving,
-        [OC_KV_POLLING] = after_polling};
+        [OC_KV_JOB_NONE] = begin_job,      [OC_KV_REVOKING] = oc_kv_pooler_interrupt,
+        [OC_KV_PROBING] = after_probe,     [OC_KV_LOCATING] = ask_holders,
+        [OC_KV_ASKING] = after_asking,     [OC_KV_MOVING] = after_moving,
+        [OC_KV_YIELDING] = send_to_lender, [OC_KV_POLLING] = after_polling};
     struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, soon);
 
-    after[p->job.stage](p);
-}
-
-/* The millisecond lets the request that has caused the work finish first. */
-static void on_work(struct oc_kv_pooling *core, bool urgent) {
-    struct oc_kv_pooler *p = OC_CONTAINER(core, struct oc_kv_pooler, core);
-    struct oc_timer *timer = urgent ? &p->soon : &p->later;
-
-    if (p->job.stage == OC_KV_JOB_NONE && !oc_timer_running(timer)) {
-        (void)OC_COUNT(oc_timer_start(timer, urgent ? 1 : LATER_MS, 0) == 0);
+    if (asks_for_loans(&p->job)) {
+        after_asking_for_loans(p);
+    } else if (p->job.purpose == OC_KV_JOB_HANDOFF && p->job.stage == OC_KV_PROBING) {
+        after_handoff_probe(p);
+    } else {
+        after[p->job.stage](p);
     }
 }
 
-static void on_later(struct oc_timer *timer) {
-    on_work(&OC_CONTAINER(timer, struct oc_kv_pooler, later)->core, true);
-}
-
-/* ---- the pooler ---- */
-
-int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *services,
-                       const struct oc_kv_ssd_index *ssd, uint64_t bytes_per_s, uint64_t wait_ms) {
-    const struct oc_kv_transfer *t = services->fetcher->transfer;
-
-    OC_CHECK(bytes_per_s > 0);
-    if (oc_kv_pooling_init(&p->core, t->store, ssd, on_work) != 0) {
-        return OC_E_EXHAUSTED;
-    }
-    p->core.patience_ns = wait_ms * OC_NS_PER_MS;
-    p->transfer = t;
-    p->fetcher = services->fetcher;
-    p->source = services->source;
-    p->bytes_per_s = bytes_per_s;
+void oc_kv_pooler_init_jobs(struct oc_kv_pooler *p) {
     oc_kv_offer_init(&p->offer);
     oc_kv_discovery_init(&p->discovery, p->fetcher, on_located);
-    oc_list_init(&p->received);
-    oc_timer_init(&p->soon, t->loop, on_soon);
-    oc_timer_init(&p->later, t->loop, on_later);
-    oc_timer_init(&p->watch, t->loop, on_watch);
-    oc_kv_drain_init(p);
-    return 0;
-}
-
-void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
-    if (oc_kv_pooler_on(p)) {
-        oc_kv_pooler_interrupt(p);
-        oc_kv_pooler_drop_received(p);
-        oc_kv_pooling_done(&p->core);
-        oc_timer_done(&p->soon);
-        oc_timer_done(&p->later);
-        oc_timer_done(&p->watch);
-        oc_timer_done(&p->drain.timer);
-        p->transfer = NULL;
-    }
-}
-
-void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
-    if (oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE) {
-        p->core.alone = false;
-        oc_kv_pooling_recheck(&p->core);
-        for (size_t i = 0; i < oc_kv_store_share_count(p->core.store); i++) {
-            oc_kv_pooling_retry(&p->core, i);
-        }
-    }
-}
-
-void oc_kv_pooler_flush(struct oc_kv_pooler *p) {
-    if (oc_timer_running(&p->later) && p->job.stage == OC_KV_JOB_NONE) {
-        step_in(p, 0);
-    }
-}
-
-bool oc_kv_pooler_busy(const struct oc_kv_pooler *p) {
-    return p->job.stage != OC_KV_JOB_NONE || oc_timer_running(&p->soon) ||
-           oc_timer_running(&p->later) || p->received_count > 0;
-}
-
-void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p) {
-    if (oc_kv_pooler_on(p)) {
-        struct oc_metrics *m = p->transfer->metrics;
-
-        oc_kv_gauge(m, OC_KV_T_SURPLUS_BYTES,
-                    oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_POOL));
-        oc_kv_gauge(m, OC_KV_T_SURPLUS_EVICTED,
-                    oc_kv_store_stats(p->core.store)->surplus_evicted_bytes);
-        oc_kv_gauge(m, OC_KV_T_DRAINING, p->drain.state != OC_KV_DRAIN_NONE);
-    }
+    oc_timer_init(&p->soon, p->transfer->loop, on_soon);
+    oc_timer_init(&p->watch, p->transfer->loop, on_watch);
 }

@@ -6,11 +6,13 @@
 #include "core/kv/pooling/reserve.h"
 #include "kv/transfer/transfer.h"
 
+enum loan_answer { LOAN_REFUSED, LOAN_GRANTED, LOAN_WANTED }; /* wire numbers */
+
 struct offer_request {
     Orbitkv__V1__OfferRequest message;
     struct oc_kv_offer_keys keys, parents;
     uint32_t ages[OC_KV_OFFER_BLOCKS];
-    uint8_t reused[OC_KV_OFFER_BLOCKS];
+    uint8_t reused[OC_KV_OFFER_BLOCKS], junctions[OC_KV_OFFER_BLOCKS];
     uint64_t slot_bytes[];
 };
 
@@ -43,6 +45,7 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
 
         r->ages[i] = order->clock - e->idle_since;
         r->reused[i] = e->reused;
+        r->junctions[i] = e->junction;
         r->parents.lengths[i] = e->parent_len;
         memcpy(r->parents.hashes + parent_bytes, e->parent, e->parent_len);
         parent_bytes += e->parent_len;
@@ -64,6 +67,8 @@ Orbitkv__V1__OfferRequest *oc_kv_offer_write(const struct oc_kv_pooling *p,
     rq->n_ages = o->count;
     rq->ages = r->ages;
     rq->reused = oc_kv_field(r->reused, o->count);
+    rq->junctions = oc_kv_field(r->junctions, o->count);
+    rq->in_memory = !oc_kv_loans_apply(p);
     rq->weight = order->weight;
     rq->scarce = oc_kv_reserve_is_scarce(&p->areas[OC_KV_LEVEL_POOL][ns->share]);
     return rq;
@@ -122,6 +127,8 @@ int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *r
         e->code = oc_kv_code(o->ns, hash);
         e->idle_since = order->clock - (rq->ages[i] < INT32_MAX ? rq->ages[i] : INT32_MAX);
         e->reused = rq->reused.data[i] != 0;
+        e->junction = i < rq->junctions.len && rq->junctions.data[i] != 0;
+        e->wanted_by = 0;
         e->promised = e->voided = false;
         e->hash_len = (uint8_t)hash.len;
         memcpy(e->hash, hash.p, hash.len);
@@ -138,6 +145,31 @@ void oc_kv_offer_read_reply(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRep
     for (size_t i = 0; reply->kept.len == o->count && i < o->count; i++) {
         if (reply->kept.data[i] != 0) {
             o->blocks[i].promised = true;
+        }
+    }
+}
+
+void oc_kv_offer_write_loans(const struct oc_kv_offer *o, uint8_t *memory,
+                             Orbitkv__V1__OfferReply *reply) {
+    for (size_t i = 0; i < o->count; i++) {
+        memory[i] = LOAN_REFUSED;
+        if (o->blocks[i].promised) {
+            memory[i] = LOAN_GRANTED;
+        } else if (o->blocks[i].wanted_by != 0) {
+            memory[i] = LOAN_WANTED;
+        }
+    }
+    reply->loans = oc_kv_field(memory, o->count);
+}
+
+void oc_kv_offer_read_loans(struct oc_kv_pooling *p, const Orbitkv__V1__OfferReply *reply,
+                            uint8_t peer, struct oc_kv_offer *o) {
+    oc_kv_pooling_hear(p, reply->clock);
+    for (size_t i = 0; reply->loans.len == o->count && i < o->count; i++) {
+        if (reply->loans.data[i] == LOAN_GRANTED) {
+            o->blocks[i].promised = true;
+        } else if (reply->loans.data[i] == LOAN_WANTED) {
+            o->blocks[i].wanted_by = peer;
         }
     }
 }

@@ -2,6 +2,7 @@
 #ifndef OC_KV_POOLING_WIRE_H
 #define OC_KV_POOLING_WIRE_H
 
+#include "core/kv/pooling/loans.h"
 #include "core/kv/pooling/moves.h"
 #include "proto/orbitkv_pooling.pb-c.h"
 
@@ -26,5 +27,11 @@ int oc_kv_offer_read(struct oc_kv_pooling *p, const Orbitkv__V1__OfferRequest *r
 /* Adds the reply's promises to the offer. */
 void oc_kv_offer_read_reply(struct oc_kv_pooling *p, const Orbitkv__V1__OfferReply *reply,
                             struct oc_kv_offer *o);
+/* The answer to a borrower. `memory` has a byte for each block. */
+void oc_kv_offer_write_loans(const struct oc_kv_offer *o, uint8_t *memory,
+                             Orbitkv__V1__OfferReply *reply);
+/* Adds that answer to the offer. `peer` is its sender's number for `wanted_by`. */
+void oc_kv_offer_read_loans(struct oc_kv_pooling *p, const Orbitkv__V1__OfferReply *reply,
+                            uint8_t peer, struct oc_kv_offer *o);
 
 #endif

@@ -77,8 +77,11 @@ static void receive(struct side *s, const Orbitkv__V1__OfferRequest *rq) {
                                     rq->wanted_bytes};
 
     OC_CHECK(oc_kv_pooling_bid(&s->pooling, o, need).accepted_bytes <= POOL_BYTES);
-    if (rq->kind == OC_KV_OFFER(NOTICE)) {
-        oc_kv_pooling_ask(&s->pooling, o);
+    oc_kv_offer_mark_junctions(o);
+    if (rq->borrows) {
+        oc_kv_loans_answer(&s->pooling, o);
+    } else if (rq->kind == OC_KV_OFFER(NOTICE)) {
+        oc_kv_pooling_ask(&s->pooling, o, rq->in_memory);
         for (size_t i = 0; i < o->count; i++) {
             o->blocks[i].promised = true;
         }
@@ -112,6 +115,7 @@ static void exchange(struct side *from, struct side *to, struct oc_span *in) {
     Orbitkv__V1__OfferReply *reply = carry(&answer.base, in);
     if (reply != NULL) {
         oc_kv_offer_read_reply(&from->pooling, reply, &from->offer);
+        oc_kv_offer_read_loans(&from->pooling, reply, 1, &from->offer);
     }
     OC_CHECK(oc_kv_offer_remove_promised(&from->offer) <= UINT64_C(128) * POOL_BYTES);
     oc_kv_offer_take_back(&from->offer);
@@ -139,7 +143,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             (void)oc_kv_pooling_take_unconfirmed(&s->pooling, OC_KV_LEVEL_POOL,
                                                  &s->offer); /* the same */
         } else if (kind == 2) {
-            oc_kv_pooling_take_coldest(&s->pooling, area, arg * UINT64_C(100), &s->offer);
+            oc_kv_pooling_take_coldest(&s->pooling, area, arg * UINT64_C(100), POOL_BYTES,
+                                       &s->offer);
         } else if (kind == 3) {
             oc_kv_area_take_warmest(area, arg * UINT64_C(100), false, &s->offer);
         } else {

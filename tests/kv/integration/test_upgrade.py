@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import pytest
+import test_fleet as fleet
 import test_pooling as pooling
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload, wait_for
 from kvpeers import KIB, LONG_LEASE, PATIENT, new_chain, read_new_chain, restored, wait_idle
@@ -50,13 +51,20 @@ def first_shared():
     return ROOT / ".deps/previous-shared"
 
 
+@pytest.fixture(scope="session")
+def first_pooled():
+    """Release 0.3.0, the first whose managers form one pool."""
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.3"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.3"
+
+
 @pytest.fixture(params=["previous", "released"])
 def older(request):
     return request.getfixturevalue(request.param)
 
 
 EVERY_RELEASE = pytest.mark.parametrize(
-    "older", ["previous", "released", "first_shared"], indirect=True
+    "older", ["previous", "released", "first_shared", "first_pooled"], indirect=True
 )
 
 
@@ -132,10 +140,11 @@ def test_an_ssd_directory_stays_whole_through_an_upgrade_and_a_rollback(kv, rele
 
 
 @pytest.mark.long
-def test_ssd_and_shared_blocks_still_hit_after_an_upgrade_and_a_rollback(kv, first_shared):
+@pytest.mark.parametrize("older", ["first_shared", "first_pooled"], indirect=True)
+def test_ssd_and_shared_blocks_still_hit_after_an_upgrade_and_a_rollback(kv, older):
     node, chains = Node(kv, "ocache").start(), []
     manager = kv.manager(*shared(node), *ssd(kv.directory / "ssd"), start=False)
-    for binary in (older_binary(first_shared), manager_binary(), older_binary(first_shared)):
+    for binary in (older_binary(older), manager_binary(), older_binary(older)):
         start_as(manager, binary)
         diskless = kv.manager(*shared(node), start=False)
         start_as(diskless, binary)
@@ -220,6 +229,37 @@ def test_retentions_handoffs_and_drains_work_beside_a_release_without_them(kv, f
     read_new_chain(old, a)
 
 
+@pytest.mark.long
+def test_conversations_move_between_managers_of_0_3_and_these_and_outlast_the_upgrade(kv, first_pooled):
+    *_, old = managers = fleet.start(kv, 3)
+    start_as(old, older_binary(first_pooled))
+    pooling.connect(*managers)
+    routes = list(itertools.product(managers, repeat=3))
+    for name, route in enumerate(routes):
+        fleet.talk(name, route, managers)
+    for manager in managers:
+        run_engine(first_pooled, ENGINE, manager)
+        assert manager.metric("orbitkv_pooling_failures_total") == 0
+    for manager in managers:
+        start_as(manager, manager_binary())
+    pooling.connect(*managers)
+    pooling.settle(*managers)
+    assert all(pooling.restores(old, name, 3 * fleet.TURN) for name in range(len(routes)))
+
+
+@pytest.mark.long
+def test_a_manager_of_0_3_takes_displaced_handoffs_and_retains_turns(kv, first_pooled):
+    new, old = pooling.start(kv, [pooling.AWAIT_MOVES], [])
+    start_as(old, older_binary(first_pooled))
+    pooling.connect(new, old)
+    fleet.hand_off(new, range(40), [new, old])
+    assert pooling.missing(old, range(40)) == []
+    agent = fleet.Agent(old)
+    for length in 8, 16:
+        agent.retain("chat", hashes(length))
+    assert agent.pinned_blocks() == 16 + 2 * fleet.WINDOW
+
+
 # One side of a handoff, with the connector of the package that is imported first. It takes the
 # announcement from a file, or writes it there.
 HANDOFF = """
@@ -247,16 +287,17 @@ else:
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["engine", "manager"])
 @pytest.mark.parametrize("older_side", ["prefill", "decode"])
-def test_a_handoff_works_with_an_older_engine_or_manager(kv, first_shared, older_side, kind):
+@pytest.mark.parametrize("older", ["first_shared", "first_pooled"], indirect=True)
+def test_a_handoff_works_with_an_older_engine_or_manager(kv, older, older_side, kind):
     etcd, path = kv.etcd(), kv.directory / "announcement"
     for side in "prefill", "decode":
         manager = kv.member(etcd, side, ["prefill"], *PATIENT, start=False)
         if side == older_side and kind == "manager":
-            manager.command[0] = older_binary(first_shared)
+            manager.command[0] = older_binary(older)
         manager.start().sync()
         tree, env = ROOT, dict(os.environ)
         if side == older_side and kind == "engine":
-            tree, env["OCACHE_BUILD"] = first_shared, str(first_shared / "build")
+            tree, env["OCACHE_BUILD"] = older, str(older / "build")
         env["PYTHONPATH"] = f"{tree}/python:{ROOT}/tests/kv:{ROOT}/tests/kv/integration"
         command = [sys.executable, "-c", HANDOFF, manager.socket, path]
         subprocess.run(command, env=env, cwd=tree, check=True, timeout=DEADLINE_S)

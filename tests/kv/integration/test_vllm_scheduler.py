@@ -431,6 +431,40 @@ def test_hints_retain_and_release_every_group_on_every_host(hybrid, hosts):
     assert engine.hit() == 0
 
 
+def finish_turn(engine, tokens, *actions):
+    """Returns the hit of a prompt of so many tokens and one more."""
+    vars(engine.request).update(num_tokens=tokens + 1, num_prompt_tokens=tokens + 1)
+    engine.request.kv_hints = envelope(*actions)
+    hit = engine.hit()
+    engine.side.remove("r")
+    wait_for(lambda: engine.step() and not engine.side.needs_steps, "the reports")
+    return hit
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_a_retained_turn_replaces_the_windows_and_states_of_the_last(hybrid, hosts):
+    engine, managers = hybrid(hosts)
+    for tokens in 20, 24, 32:
+        for host in range(hosts):
+            engine.cache(host, tokens, tokens)
+        assert finish_turn(engine, tokens, ("cpu.retain", {"lease_id": "chat"})) == tokens
+    for manager in managers:
+        assert manager.metric("orbitkv_pool_retained_bytes") == 19 * 256
+
+
+def test_the_state_after_a_system_prompt_is_never_superseded(hybrid):
+    engine, _ = hybrid(1)
+    engine.cache(0, 32, 8, 16, 32)
+    engine.request.shared_prefix_boundary = 8
+    finish_turn(engine, 32)
+    host = engine.hosts[0]
+    keys = [
+        orbitkv.Keys(host.namespaces[group], engine.rules.keys(engine.request, group, blocks, b""))
+        for group, blocks in ((2, range(8)), (1, range(16)))
+    ]
+    assert host.cache.start_resume_point(keys, [1, 0]).wait() == 1  # Only the state at 16.
+
+
 def test_a_fetch_hint_reads_the_prefix_before_the_request_is_scheduled(hybrid, disk):
     engine, (manager,) = hybrid(1, *ssd(disk))
     engine.cache(0, 32, 32)

@@ -70,7 +70,7 @@ void sim_engine_save_slots(struct sim_manager *m, struct sim_save save) {
     (void)sim_keys(&k, chain, 0, end); /* the parents too */
     for (size_t i = first; i < end; i++) {
         sim_fill(ns, k.hashes[i], b->region.shm.base + (i - first) * ns->block_bytes);
-        lengths[i] = i > 0 ? 2 : 0;
+        lengths[i] = i > 0 && !save.unlinked ? 2 : 0;
     }
     b->target.pieces += save.first_slot;
     b->target.first_slot = save.first_slot;

@@ -362,9 +362,36 @@ static int capacity(char **words) {
     _exit(!found); /* nothing is freed */
 }
 
+static const struct {
+    const char *flag;
+    void (*run)(uint64_t seed);
+} choices[] = {{"--faults", run_faults}, {"--faults", sim_hints},  {"--pooling", sim_pooling},
+               {"--fleet", sim_fleet},   {"--shared", sim_shared}, {"--outages", sim_outages},
+               {"--load", sim_load}};
+
+static bool is_scenario(const char *flag) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(choices); i++) {
+        if (strcmp(flag, choices[i].flag) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+/* `only` is the flag of some scenarios, or NULL for all. */
+static bool seed_passes(uint64_t seed, const char *only) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(choices); i++) {
+        if ((only == NULL || strcmp(only, choices[i].flag) == 0) &&
+            run_apart(choices[i].run, seed) != 0) {
+            return false;
+        }
+    }
+    return true;
+}
+
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 20;
-    bool faults = true, pooling = true, load = true, shared = true, outages = true;
+    const char *only = NULL;
 
     if (argc == 6 && strcmp(argv[1], "--capacity") == 0) {
         return capacity(argv + 2);
@@ -378,18 +405,10 @@ int main(int argc, char **argv) {
         if (strcmp(argv[i], "--verbose") == 0) {
             sim.verbose = true;
             (void)setvbuf(stdout, NULL, _IOLBF, 0); /* in order with the log */
-        } else if (strcmp(argv[i], "--faults") == 0) {
-            pooling = load = shared = outages = false;
-        } else if (strcmp(argv[i], "--load") == 0) {
-            faults = pooling = shared = outages = false;
+        } else if (is_scenario(argv[i])) {
+            only = argv[i];
         } else if (strcmp(argv[i], "--packet-queues") == 0) {
             sim.counts_packets = true;
-        } else if (strcmp(argv[i], "--pooling") == 0) {
-            faults = load = shared = outages = false;
-        } else if (strcmp(argv[i], "--shared") == 0) {
-            faults = pooling = load = outages = false;
-        } else if (strcmp(argv[i], "--outages") == 0) {
-            faults = pooling = load = shared = false;
         } else if (value > 0 && strcmp(argv[i], "--seeds") == 0) {
             count = value, i++;
         } else if (value > 0 && strcmp(argv[i], "--first") == 0) {
@@ -398,18 +417,14 @@ int main(int argc, char **argv) {
             (void)fprintf(
                 stderr,
                 "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling | --shared | "
-                "--outages] [--packet-queues] [--verbose] | --planted | "
+                "--fleet | --outages] [--packet-queues] [--verbose] | --planted | "
                 "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
                 argv[0]);
             return 2;
         }
     }
     for (uint64_t seed = first; seed < first + count; seed++) {
-        if ((faults && (run_apart(run_faults, seed) != 0 || run_apart(sim_hints, seed) != 0)) ||
-            (pooling && run_apart(sim_pooling, seed) != 0) ||
-            (shared && run_apart(sim_shared, seed) != 0) ||
-            (outages && run_apart(sim_outages, seed) != 0) ||
-            (load && run_apart(sim_load, seed) != 0)) {
+        if (!seed_passes(seed, only)) {
             printf("replay: %s --first %" PRIu64 " --seeds 1 --verbose\n", argv[0], seed);
             return 1;
         }

@@ -218,7 +218,8 @@ static void join_cluster(struct sim_manager *m) {
                                              .manager = &m->kv};
     m->kv.pooler.tenants[0] = OC_KV_DEFAULT_TENANT;
     OC_CHECK(!sim.pooling ||
-             oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, &m->kv.cache.ssd.index, SIM_FAST,
+             oc_kv_pooler_start(&m->kv.pooler, &m->kv.services, &m->kv.cache.ssd.index,
+                                &m->kv.cache.hints.retentions, SIM_FAST,
                                 50 * sim_world.max_delay_ns / OC_NS_PER_MS) == 0);
     if (sim.pooling) {
         oc_kv_requests_set_pooling(&m->kv.cache.requests, &m->kv.pooler.core);

@@ -1,5 +1,5 @@
 # The simulator's definitions of the loop, TCP, peer calls, etcd and libocache take the place of those in the libraries.
-kv_sim_sources = files('capacity.c', 'check.c', 'drills.c', 'engine.c', 'etcd.c', 'hints.c', 'link.c', 'load.c', 'main.c', 'manager.c',
+kv_sim_sources = files('capacity.c', 'check.c', 'drills.c', 'engine.c', 'etcd.c', 'fleet.c', 'hints.c', 'link.c', 'load.c', 'main.c', 'manager.c',
   'network.c', 'objects.c', 'one_sided.c', 'outages.c', 'pooling.c', 'ranks.c', 'shared.c', 'ssd.c', 'ssd_files.c', 'tcp.c', '../sim_disk.c', '../sim_world.c')
 kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit',

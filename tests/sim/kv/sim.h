@@ -80,6 +80,7 @@ struct sim_save {
     unsigned chain;
     size_t first, end;
     uint32_t first_slot, slot_count;
+    bool unlinked; /* as windows and states are */
 };
 
 struct sim_keys {
@@ -134,6 +135,7 @@ struct sim {
     uint64_t query_budget_bytes, instance_budget_bytes, transfer_timeout_ns;
     uint64_t slot_bytes[SIM_NAMESPACES][SIM_SLOTS_MAX]; /* 0 after the last slot */
     uint64_t ssd_bytes;                                 /* 0: no SSD */
+    bool lacks_ssd[SIM_MANAGERS_MAX];
     bool rings;   /* the SSD tier is set up as with io_uring */
     bool streams; /* calls travel on flows, and so are never lost, repeated or reordered */
     bool pooling, one_sided, verbose;
@@ -266,6 +268,9 @@ void sim_hints(uint64_t seed);
 
 /* pooling.c */
 void sim_pooling(uint64_t seed);
+
+/* fleet.c */
+void sim_fleet(uint64_t seed);
 
 /* outages.c */
 void sim_outages(uint64_t seed);

@@ -113,7 +113,8 @@ void sim_ssd_open(struct sim_manager *m) {
     struct sim_ssd *ssd = &sim.ssds[m->host->index];
     const struct oc_kv_ssd_config cfg = {/* the defaults of the flags */
                                          .paths = paths,
-                                         .path_count = sim.ssd_bytes > 0,
+                                         .path_count =
+                                             sim.ssd_bytes > 0 && !sim.lacks_ssd[m->host->index],
                                          .capacity_bytes = sim.ssd_bytes,
                                          .backend = sim.rings ? OC_KV_SSD_URING : OC_KV_SSD_THREADS,
                                          .write_batch_bytes = UINT64_C(8) << 20,

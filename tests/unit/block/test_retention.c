@@ -111,7 +111,8 @@ static int retain(const char *name, struct oc_kv_namespace *ns, uint32_t first, 
         hashes[i] = first + i;
         lengths[i] = sizeof *hashes;
     }
-    const struct oc_kv_retention_part part = {ns, {lengths, (const uint8_t *)hashes, count}};
+    const struct oc_kv_retention_part part = {
+        ns, {lengths, (const uint8_t *)hashes, count}, OC_KV_RETAIN_CHAIN};
     return oc_kv_retain(
         &all, (struct oc_kv_retention_name){.share = ns->share, .text = oc_span_str(name)}, ttl_ms,
         &part, 1, now_ns, &error);

@@ -21,6 +21,8 @@ static const char *check_block(const struct oc_kv_store *s, const struct oc_kv_b
     REQUIRE(b->ns->store == s && b->ns->refs > 0 && b->node.share < s->share_count);
     REQUIRE(b->extent.bytes >= b->ns->block_bytes && b->refs >= b->leases);
     REQUIRE(!b->retained || (b->refs > b->leases && b->state == OC_KV_SEALED));
+    REQUIRE(b->loan == OC_KV_LOAN_NONE ||
+            (b->state == OC_KV_SEALED && !b->write_due && !b->node.backed));
     if (b->state == OC_KV_PRIVATE) {
         REQUIRE(b->refs > 0 && !b->node.surplus && !b->node.backed);
         return NULL;
@@ -64,7 +66,7 @@ static void add_block(const struct oc_kv_store *s, const struct oc_kv_block *b, 
     if (b->node.lost) {
         sums->lost_bytes += bytes;
     }
-    if (b->node.backed && !b->node.surplus) {
+    if ((b->node.backed || oc_kv_block_has_lender(b)) && !b->node.surplus) {
         share->backed_bytes += bytes;
     }
     sums->children += b->node.children;

@@ -48,6 +48,14 @@ static inline bool oc_kv_copies_superseded(struct oc_kv_copies c) {
     return oc_kv_order_superseded(oc_kv_store_entry_order(s, c.entry->node.share), &c.entry->node);
 }
 
+static inline bool oc_kv_copies_junction(struct oc_kv_copies c) {
+    return (c.block != NULL && c.block->junction) || (c.entry != NULL && c.entry->junction);
+}
+
+void oc_kv_copies_mark_junction(struct oc_kv_copies c);
+/* Emits OC_KV_ON_SUPERSEDED. */
+void oc_kv_copies_report_superseded(struct oc_kv_copies c);
+
 /* Whether a peer could read the block now. */
 static inline bool oc_kv_copies_readable(struct oc_kv_copies c) {
     if (c.block != NULL && c.block->state == OC_KV_SEALED) {

@@ -135,6 +135,7 @@ void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
     }
     oc_kv_entry_set_surplus(e, b->node.surplus);
     e->sequence = b->sequence;
+    e->junction = b->junction;
     oc_kv_block_set_backed(b, true);
     if (e->node.lost) {
         oc_kv_gc_request(b->ns->store, OC_KV_MAY_BE_LOST);

@@ -30,6 +30,7 @@ struct oc_kv_entry {
     struct oc_kv_entry_group *group; /* NULL while it is first written: only its children see it */
     uint64_t sequence, checksum;
     uint32_t page; /* in the group's file */
+    bool junction; /* as in a block */
     uint8_t hash_len;
     uint8_t hash[];
 };

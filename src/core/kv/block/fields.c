@@ -18,6 +18,7 @@ void oc_kv_block_begin_use(struct oc_kv_block *b) {
 void oc_kv_block_set_origin(struct oc_kv_block *b, enum oc_kv_where source, bool moved_in) {
     OC_CHECK(b->state == OC_KV_PRIVATE);
     b->from_ssd = source == OC_KV_FROM_SSD;
+    b->from_peer = source == OC_KV_FROM_PEER;
     b->moved_in = moved_in;
 }
 

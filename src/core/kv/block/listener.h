@@ -29,10 +29,11 @@ enum oc_kv_store_event_kind {
     /* Every `record`, in sequence. */
     OC_KV_ON_RECORD,
     /* These have `ns` and `hash`. */
-    OC_KV_ON_KEPT,      /* an engine has used a block that was surplus, or only on SSD */
-    OC_KV_ON_CHANGE,    /* routers should now see it as `present`, or not */
-    OC_KV_ON_GAP,       /* blocks here follow this one, which only another host may still have */
-    OC_KV_ON_NAMESPACE, /* `ns` was dropped, or has moved to another share */
+    OC_KV_ON_KEPT,       /* an engine has used a block that was surplus, borrowed or only on SSD */
+    OC_KV_ON_SUPERSEDED, /* see resume.h */
+    OC_KV_ON_CHANGE,     /* routers should now see it as `present`, or not */
+    OC_KV_ON_GAP,        /* blocks here follow this one, which only another host may still have */
+    OC_KV_ON_NAMESPACE,  /* `ns` was dropped, or has moved to another share */
     OC_KV_ON_ENTRY_LEAVING, /* `entry` is about to leave its group */
     OC_KV_ON_ENTRY_DAMAGED, /* `entry` cannot be read, and is about to be removed */
     /* These have no fields. */

@@ -25,7 +25,7 @@ static int check_geometry(const struct oc_kv_store *s, const uint64_t *slot_byte
                           size_t slot_count, struct oc_error *err) {
     uint64_t total = 0;
 
-    if (slot_count == 0 || slot_count > UINT16_MAX) {
+    if (slot_count == 0 || slot_count > OC_KV_BLOCK_SLOTS_MAX) {
         return oc_error_set(err, OC_E_INVALID, "a block cannot have %zu slots", slot_count);
     }
     for (size_t i = 0; i < slot_count; i++) {

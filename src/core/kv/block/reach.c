@@ -214,7 +214,7 @@ static void leave_gap(struct oc_kv_store *s, const struct oc_kv_tree *t, struct 
         oc_kv_gc_request(s, n->lost ? OC_KV_NO_GC : OC_KV_MAY_BE_LOST);
     } else if (n->lost) {
         oc_kv_store_refuse(s, n->share, n->code); /* so that its children stay lost */
-    } else if (n->surplus) {
+    } else if (n->surplus || (t == &s->tree && oc_kv_block_has_lender(oc_kv_block_of(n)))) {
         /* A peer keeps it, even if it was saved after a gap that has closed since. */
         oc_kv_order_forget(&s->orders[n->share], oc_kv_refusal_code(s, n->code));
     } else if (t != &s->tree) {

@@ -44,9 +44,11 @@ static size_t blocks_of(const struct oc_kv_store *s, size_t share) {
     return s->share_count > 1 ? s->shares[share].blocks : s->stats.blocks + s->stats.partial_blocks;
 }
 
-/* Its age from the peer can put it first in the order, although the SSD has room for it. */
-static bool is_moved_in_and_unwritten(const struct oc_kv_block *b) {
-    return b->moved_in && b->write_due && !b->node.surplus && !b->node.lost;
+/* A block on its way from or to a peer can be first in the order, although an SSD has room for it.
+ */
+static bool awaits_an_ssd(const struct oc_kv_block *b) {
+    return ((b->moved_in && b->write_due) || b->loan == OC_KV_LOAN_SOUGHT) && !b->node.surplus &&
+           !b->node.lost;
 }
 
 /* An old block that is on SSD too, or NULL. */
@@ -59,7 +61,7 @@ static struct oc_kv_block *backed_victim(const struct oc_kv_order *o) {
         oc_list_each (it, &o->lists[places[i]]) {
             struct oc_kv_node *n = OC_CONTAINER(it, struct oc_kv_node, link);
 
-            if (n->backed) {
+            if (n->backed || oc_kv_block_has_lender(oc_kv_block_of(n))) {
                 return oc_kv_block_of(n);
             }
             if (++passed == CHOICE_BLOCKS) {
@@ -80,8 +82,7 @@ static struct oc_kv_block *victim_of(struct oc_kv_store *s, const struct oc_kv_s
         return NULL;
     }
     struct oc_kv_block *b = oc_kv_block_of(n);
-    struct oc_kv_block *instead =
-        is_moved_in_and_unwritten(b) ? backed_victim(&s->orders[i]) : NULL;
+    struct oc_kv_block *instead = awaits_an_ssd(b) ? backed_victim(&s->orders[i]) : NULL;
     return instead != NULL ? instead : b;
 }
 
@@ -430,7 +431,7 @@ void oc_kv_store_evict(struct oc_kv_store *s, struct oc_span hash) {
     for (size_t at = 0; oc_map_next(&s->namespaces, &at, &digest, &ns);) {
         struct oc_kv_block *b = oc_kv_store_find(s, ns, hash);
 
-        if (b != NULL && b->refs == 0 && !b->write_due) {
+        if (b != NULL && b->refs == 0 && !b->write_due && b->loan != OC_KV_LOAN_SOUGHT) {
             oc_kv_block_remove(b, OC_KV_REMOVE_CLEARED);
             return;
         }

@@ -72,7 +72,7 @@ static void count_block(struct oc_kv_store *s, const struct oc_kv_block *b, bool
     if (b->node.surplus) {
         share->surplus_bytes += bytes;
         share->pinned_surplus_bytes += b->node.place == OC_KV_PINNED ? bytes : 0;
-    } else if (b->node.backed) {
+    } else if (b->node.backed || oc_kv_block_has_lender(b)) {
         share->backed_bytes += bytes;
     }
 }
@@ -83,6 +83,17 @@ void oc_kv_block_set_backed(struct oc_kv_block *b, bool backed) {
     count_block(s, b, false);
     oc_kv_tree_set_backed(&s->tree, &b->node, backed);
     count_block(s, b, true);
+}
+
+void oc_kv_block_set_loan(struct oc_kv_block *b, enum oc_kv_loan loan) {
+    OC_CHECK(b->state == OC_KV_SEALED && !b->write_due);
+    count_block(b->ns->store, b, false);
+    b->loan = loan & 3u;
+    count_block(b->ns->store, b, true);
+}
+
+void oc_kv_block_offer_to_ssd(struct oc_kv_block *b) {
+    oc_kv_block_notify(b, b->restores > 0 ? OC_KV_ON_HIT : OC_KV_ON_SAVED);
 }
 
 static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
@@ -139,6 +150,22 @@ void oc_kv_copies_set_surplus(struct oc_kv_copies c, bool surplus) {
     }
 }
 
+void oc_kv_copies_mark_junction(struct oc_kv_copies c) {
+    if (c.block != NULL) {
+        c.block->junction = true;
+    }
+    if (c.entry != NULL) {
+        c.entry->junction = true;
+    }
+}
+
+void oc_kv_copies_report_superseded(struct oc_kv_copies c) {
+    const struct oc_kv_store_event e = {.ns = oc_kv_copies_namespace(c),
+                                        .hash = oc_kv_copies_hash(c)};
+
+    oc_kv_store_notify(e.ns->store, OC_KV_ON_SUPERSEDED, &e);
+}
+
 static void report_use(struct oc_kv_block *b) {
     if (b->state == OC_KV_SEALED && !b->moved_in) {
         oc_kv_block_notify(b, OC_KV_ON_USED);
@@ -161,7 +188,7 @@ void oc_kv_block_keep(struct oc_kv_block *b) {
     if (b->node.backed) {
         c.entry = oc_kv_entry_find_code(s, b->node.code);
     }
-    if (b->from_ssd && !oc_kv_copies_surplus(c)) {
+    if ((b->from_ssd || b->loan == OC_KV_LOAN_ASKED) && !oc_kv_copies_surplus(c)) {
         report_kept(s, b->ns, oc_kv_block_hash(b));
     }
     for (size_t i = 0; i < CLIMB_MAX && oc_kv_copies_surplus(c); i++) {
@@ -187,6 +214,7 @@ static void make_private(struct oc_kv_store *s, struct oc_kv_block *b) {
     count_block(s, b, false);
     oc_kv_reach_remove(s, &s->tree, &b->node);
     b->node.surplus = false;
+    b->loan = OC_KV_LOAN_NONE;
     b->state = OC_KV_PRIVATE;
     if (state == OC_KV_PARTIAL) {
         s->stats.partial_blocks--;
@@ -549,7 +577,7 @@ void oc_kv_block_commit(struct oc_kv_store *s, struct oc_kv_block *b, uint32_t f
                         uint32_t slot_count, bool written) {
     OC_CHECK(slot_states(b)[first_slot] == SLOT_CLAIMED);
     memset(slot_states(b) + first_slot, written ? SLOT_WRITTEN : SLOT_EMPTY, slot_count);
-    b->slots_done = (uint16_t)(b->slots_done + (written ? slot_count : 0));
+    b->slots_done = (b->slots_done + (written ? slot_count : 0)) & OC_KV_BLOCK_SLOTS_MAX;
     if (b->state == OC_KV_PARTIAL && b->slots_done == b->ns->slot_count) {
         s->stats.partial_blocks--;
         oc_list_remove(&b->queue_link);

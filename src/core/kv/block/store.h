@@ -24,7 +24,8 @@
 #include "core/kv/block/view.h"
 #include "core/kv/block/entry.h"
 
-#define OC_KV_NAMESPACES_MAX 4096u
+#define OC_KV_NAMESPACES_MAX  4096u
+#define OC_KV_BLOCK_SLOTS_MAX 4095u
 /* A smaller block takes this much of the pool all the same, which limits the metadata. */
 #define OC_KV_BLOCK_BYTES_MIN 256u
 /* After so many restores a block is hot, and they are no longer counted. */
@@ -53,20 +54,31 @@ enum oc_kv_block_state { OC_KV_PRIVATE, OC_KV_PARTIAL, OC_KV_SEALED };
 /* All restores under one lease are one use, since several ranks may load the same bytes. */
 enum oc_kv_lease_use { OC_KV_USE_UNLEASED, OC_KV_USE_LEASED, OC_KV_USE_COUNTED };
 
+/* Whether a block relies on a peer's SSD instead of this host's; see pooling/loans.h. */
+enum oc_kv_loan {
+    OC_KV_LOAN_NONE,
+    OC_KV_LOAN_SOUGHT, /* it has no lender yet, so it still claims room on our SSD */
+    OC_KV_LOAN_USED,   /* since its lender was last asked */
+    OC_KV_LOAN_ASKED,
+};
+
 struct oc_kv_block {
     struct oc_extent extent;
     struct oc_kv_node node; /* `backed` if it is sealed and on SSD too */
     struct oc_kv_namespace *ns;
     /* Sealed: the insertion sequence. Partial: when it was created, in monotonic ns. */
     uint64_t sequence;
-    struct oc_list queue_link; /* in the write queue, or among the partial blocks */
+    struct oc_list queue_link; /* in the write queue, or among the partial or borrowed blocks */
     uint32_t refs;
     uint32_t leases : 25;   /* of the references, those that query leases hold */
     uint32_t use : 2;       /* enum oc_kv_lease_use */
     uint32_t restores : 3;  /* by engines since it arrived, up to OC_KV_HOT_RESTORES */
     uint32_t promised : 1;  /* a peer may rely on this copy; see pooling.h */
     uint32_t duplicate : 1; /* a peer's notice has found it leased or retained */
-    uint16_t slots_done;
+    uint16_t slots_done : 12;
+    uint16_t loan : 2;      /* enum oc_kv_loan */
+    uint16_t from_peer : 1; /* it was fetched */
+    uint16_t junction : 1;  /* prompts branch at this window or state; see resume.h */
     uint8_t hash_len;
     uint8_t state : 2;  /* enum oc_kv_block_state */
     bool write_due : 1; /* it waits to be written, or is being written */
@@ -82,6 +94,10 @@ static_assert(offsetof(struct oc_kv_block, crcs) + 4 + 32 <= 168, "200 bytes for
 
 static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
     return oc_span(b->crcs + b->ns->slot_count, b->hash_len);
+}
+
+static inline bool oc_kv_block_has_lender(const struct oc_kv_block *b) {
+    return b->loan == OC_KV_LOAN_USED || b->loan == OC_KV_LOAN_ASKED;
 }
 
 /* For whoever writes the slot's bytes, on any thread, before the block is sealed. */
@@ -285,6 +301,9 @@ void oc_kv_block_set_reused(struct oc_kv_block *b, bool reused);
 /* For pooling. The struct explains these fields. */
 void oc_kv_block_mark_promised(struct oc_kv_block *b);
 void oc_kv_block_set_duplicate(struct oc_kv_block *b, bool duplicate);
+void oc_kv_block_set_loan(struct oc_kv_block *b, enum oc_kv_loan loan);
+/* Repeats the event that the SSD's write queue has ignored during a loan. */
+void oc_kv_block_offer_to_ssd(struct oc_kv_block *b);
 /* For the SSD's write queue, which may use `queue_link` while a write is due. */
 void oc_kv_block_set_write_due(struct oc_kv_block *b, bool due);
 void oc_kv_block_set_unfit(struct oc_kv_block *b, bool unfit);

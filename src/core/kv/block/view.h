@@ -13,7 +13,8 @@ struct oc_kv_share {
     uint64_t quota_bytes, used_bytes, blocks, namespaces, evictions;
     uint64_t ssd_bytes; /* a full SSD evicts from the share with the most for its quota */
     uint64_t surplus_bytes, pinned_surplus_bytes, ssd_surplus_bytes; /* see pooling.h */
-    uint64_t backed_bytes; /* of the blocks that are on SSD too, and are not surplus */
+    uint64_t
+        backed_bytes; /* of the blocks that are not surplus, and are on our or a lender's SSD */
 };
 
 struct oc_kv_store_stats {

@@ -47,10 +47,25 @@ static void append(struct oc_kv_notices *n, struct oc_kv_notice notice) {
     n->ring[n->end++ % OC_KV_NOTICES_MAX] = copy;
 }
 
+static bool ends_handoff(const struct oc_kv_notice *notice) {
+    return notice->kind == OC_KV_NOTICE_HANDED_OFF || notice->kind == OC_KV_NOTICE_OVERFLOW_ENDED;
+}
+
+/* A reader tells only the source, which may have passed the blocks on. */
+static void end_overflow(struct oc_kv_notices *n, struct oc_kv_notice notice) {
+    if (ends_handoff(&notice) &&
+        oc_kv_overflow_end(&n->retentions->overflow, notice.share, notice.name) &&
+        notice.kind == OC_KV_NOTICE_HANDED_OFF) {
+        notice.kind = OC_KV_NOTICE_OVERFLOW_ENDED;
+        notice.addressee = 0;
+        append(n, notice);
+    }
+}
+
 static struct oc_kv_retention_name name_of(const struct oc_kv_notice *notice) {
     struct oc_kv_retention_name name = {.share = notice->share, .text = notice->name};
 
-    if (notice->kind == OC_KV_NOTICE_HANDED_OFF) {
+    if (ends_handoff(notice)) {
         name.kind = OC_KV_HANDOFF;
     }
     return name;
@@ -70,15 +85,17 @@ void oc_kv_notices_post(struct oc_kv_notices *n, struct oc_kv_notice notice, uin
         }
     }
     append(n, notice);
+    end_overflow(n, notice);
 }
 
 void oc_kv_notices_apply(struct oc_kv_notices *n, struct oc_kv_notice notice, uint64_t now_ns) {
     struct oc_kv_retention *r = oc_kv_retention_find(n->retentions, name_of(&notice));
 
+    end_overflow(n, notice);
     if (r == NULL || r->expires_ns <= now_ns) {
         return;
     }
-    if (notice.kind == OC_KV_NOTICE_RELEASED || notice.kind == OC_KV_NOTICE_HANDED_OFF) {
+    if (notice.kind == OC_KV_NOTICE_RELEASED || ends_handoff(&notice)) {
         if (notice.stamp > r->last_stamp || OC_PLANT(KV_LATE_RELEASE)) {
             (void)oc_kv_retention_release(n->retentions, name_of(&notice)); /* it exists */
         }

@@ -20,6 +20,7 @@ enum oc_kv_notice_kind {
     OC_KV_NOTICE_RETAINED,
     OC_KV_NOTICE_OUTLASTS, /* answers RETAINED: the name already has a longer time */
     OC_KV_NOTICE_HANDED_OFF,
+    OC_KV_NOTICE_OVERFLOW_ENDED, /* passes HANDED_OFF on to all members; see overflow.h */
     OC_KV_NOTICE_KINDS
 };
 

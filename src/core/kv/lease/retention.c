@@ -9,11 +9,12 @@
 #include "base/plant.h"
 
 /* These limit the memory, which does not depend on the size of a block. */
-#define HOLDINGS_MAX    65536u
-#define ENTRIES_MAX     (1u << 20)
-#define NAMESPACES_MAX  256u /* of one retention */
-#define STEP_KEYS       4096u
-#define STEP_RETENTIONS 1024u
+#define HOLDINGS_MAX      65536u
+#define ENTRIES_MAX       (1u << 20)
+#define NAMESPACES_MAX    256u /* of one retention */
+#define TURN_HOLDINGS_MAX 256u /* of one retention; further windows stay until its end */
+#define STEP_KEYS         4096u
+#define STEP_RETENTIONS   1024u
 
 struct mark {
     struct oc_kv_node node; /* only its code, its link, and the parent that was cut off */
@@ -28,6 +29,7 @@ struct retained_set {
     struct oc_kv_index index;   /* of `marks`, until it ends */
     struct mark **marks;        /* in the order of their arrival */
     size_t count, capacity;
+    uint64_t turn;  /* whose windows it has, or 0 */
     size_t settled; /* leading marks that are not from the current series */
     enum oc_kv_retention_kind kind;
     uint8_t share;
@@ -342,11 +344,16 @@ retention_new(struct oc_kv_retentions *all, enum oc_kv_retention_kind kind, cons
 
 /* Finds or adds it. NULL at a limit. */
 static struct retained_set *holding_of(struct oc_kv_retentions *all, struct oc_kv_retention *r,
-                                       struct oc_kv_namespace *ns) {
+                                       const struct oc_kv_retention_part *p) {
+    struct oc_kv_namespace *ns = p->ns;
+    uint64_t turn = p->role == OC_KV_RETAIN_WINDOW ? r->turn : 0;
     uint8_t share = r->key[0];
     size_t count = 0;
 
     oc_list_each (it, &r->holdings) {
+        if (holding_at(it)->turn != turn) {
+            continue;
+        }
         if (holding_at(it)->ns == ns) {
             return holding_at(it);
         }
@@ -362,6 +369,7 @@ static struct retained_set *holding_of(struct oc_kv_retentions *all, struct oc_k
     if (h != NULL) {
         h->kind = r->kind;
         h->ns = ns;
+        h->turn = turn;
         h->share = share;
         oc_kv_namespace_add_ref(ns);
         oc_kv_ration_take(&all->holdings[r->kind], share, 1);
@@ -384,7 +392,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
     uint64_t entries = 0, bytes = 0;
 
     for (const struct oc_kv_retention_part *p = parts; p < parts + part_count; p++) {
-        const struct retained_set *h = holding_of(all, r, p->ns);
+        const struct retained_set *h = holding_of(all, r, p);
         uint64_t before = entries;
 
         for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
@@ -413,7 +421,7 @@ static int admit(struct oc_kv_retentions *all, struct oc_kv_retention *r,
 
 static int add_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                     const struct oc_kv_retention_part *p, struct oc_error *err) {
-    struct retained_set *h = holding_of(all, r, p->ns);
+    struct retained_set *h = holding_of(all, r, p);
 
     OC_CHECK(h != NULL);
     for (struct oc_kv_keys keys = p->keys; keys.count > 0;) {
@@ -448,14 +456,52 @@ static void undo_series(struct oc_kv_retentions *all, struct oc_kv_retention *r)
     }
 }
 
+/* ---- turns ---- */
+
+static uint64_t turn_named_by(const struct oc_kv_retention *r,
+                              const struct oc_kv_retention_part *p) {
+    size_t count = 0;
+
+    oc_list_each (it, &r->holdings) {
+        if (holding_at(it)->turn != 0 && ++count == TURN_HOLDINGS_MAX) {
+            return 0;
+        }
+    }
+    return oc_kv_code(p->ns, oc_kv_keys_first(p->keys));
+}
+
+/* Ends the other turns that this part of the current turn's chain continues. */
+static void replace_turns(struct oc_kv_retentions *all, struct oc_kv_retention *r,
+                          const struct oc_kv_retention_part *chain) {
+    for (struct oc_kv_keys keys = chain->keys; keys.count > 0;) {
+        uint64_t code = oc_kv_code(chain->ns, oc_kv_keys_next(&keys));
+
+        oc_list_each_safe (it, tmp, &r->holdings) {
+            if (holding_at(it)->turn == code && code != r->turn && code != 0) {
+                end_holding(all, r, holding_at(it));
+            }
+        }
+    }
+}
+
+/* ---- calls ---- */
+
 static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                      struct oc_kv_retention_name name, const struct oc_kv_retention_part *parts,
                      size_t part_count, struct oc_error *err) {
     if (!name.continues || name.series != r->series) {
         r->series = name.series;
+        r->turn = 0;
         oc_list_each (it, &r->holdings) {
             holding_at(it)->settled = holding_at(it)->count;
         }
+    }
+    if (part_count > 0 && parts->role == OC_KV_RETAIN_TURN) {
+        if (parts->keys.count > 0) {
+            r->turn = turn_named_by(r, parts);
+        }
+        parts++;
+        part_count--;
     }
     int code = admit(all, r, parts, part_count, err);
     for (size_t i = 0; code == 0 && i < part_count; i++) {
@@ -463,8 +509,14 @@ static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
     }
     if (code != 0) {
         undo_series(all, r);
+        return code;
     }
-    return code;
+    for (size_t i = 0; r->turn != 0 && i < part_count; i++) {
+        if (parts[i].role == OC_KV_RETAIN_CHAIN) {
+            replace_turns(all, r, &parts[i]);
+        }
+    }
+    return 0;
 }
 
 static int check_request(struct oc_kv_retention_name name, uint64_t ttl_ms, struct oc_error *err) {
@@ -483,11 +535,38 @@ static void prolong(struct oc_kv_retentions *all, struct oc_kv_retention *r, uin
 }
 
 /* The last quarter of a quota is for the requests that run meanwhile. */
-static bool lacks_room(const struct oc_kv_retentions *all, uint8_t share, uint64_t bytes) {
-    const struct oc_kv_retention_share *tenant = &all->shares[share];
+static uint64_t pin_limit(const struct oc_kv_retentions *all, uint8_t share) {
+    return oc_kv_store_share(all->store, share)->quota_bytes / 4 * 3;
+}
 
-    return tenant->retained_bytes + tenant->handoff_bytes + bytes >
-           oc_kv_store_share(all->store, share)->quota_bytes / 4 * 3;
+static uint64_t pinned_bytes(const struct oc_kv_retentions *all, uint8_t share) {
+    return all->shares[share].retained_bytes + all->shares[share].handoff_bytes;
+}
+
+static bool lacks_room(const struct oc_kv_retentions *all, uint8_t share, uint64_t bytes) {
+    return pinned_bytes(all, share) + bytes > pin_limit(all, share);
+}
+
+/* Until a peer has pinned them, its blocks are the last ordinary ones to be evicted. */
+static void record_overflow(struct oc_kv_retentions *all, const struct oc_kv_retention *r) {
+    struct oc_kv_displaced *d = oc_kv_overflow_add(
+        &all->overflow, r->key[0], oc_span(r->key + 1, r->key_bytes - 1), r->expires_ns, r->blocks);
+    size_t count = 0;
+
+    oc_list_each (it, &r->holdings) {
+        for (size_t i = 0; i < holding_at(it)->count; i++) {
+            uint64_t code = holding_at(it)->marks[i]->node.code;
+            struct oc_kv_block *b = oc_kv_store_find_code(all->store, code);
+
+            if (b != NULL && b->retained) {
+                oc_kv_block_set_reused(b, true);
+            }
+            if (d != NULL) {
+                OC_CHECK(count < d->count);
+                d->codes[count++] = code;
+            }
+        }
+    }
 }
 
 /* Ends the share's oldest handoff and frees its room at once. False if there is none. */
@@ -498,6 +577,7 @@ static bool displace_handoff(struct oc_kv_retentions *all, uint8_t share) {
         return false;
     }
     struct oc_kv_retention *r = OC_CONTAINER(handoffs->next, struct oc_kv_retention, handoff_link);
+    record_overflow(all, r);
     oc_list_each_safe (it, tmp, &r->holdings) {
         holding_free(all, holding_at(it));
     }
@@ -538,7 +618,7 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
     if (r != NULL && !end(all, r, false)) {
         prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
     }
-    (void)let_go_some(all, NAMESPACES_MAX); /* the empty holdings of a refusal */
+    (void)let_go_some(all, STEP_KEYS); /* replaced turns, or the empty holdings of a refusal */
     while (lacks_room(all, name.share, 0) && displace_handoff(all, name.share)) {
     }
     return code;
@@ -560,7 +640,7 @@ static bool make_room(struct oc_kv_retentions *all, const struct retained_set *h
 /* False if some keys were left out. */
 static bool add_handoff_part(struct oc_kv_retentions *all, struct oc_kv_retention *r,
                              const struct oc_kv_retention_part *p) {
-    struct retained_set *h = holding_of(all, r, p->ns);
+    struct retained_set *h = holding_of(all, r, p);
 
     for (struct oc_kv_keys keys = p->keys; h != NULL && keys.count > 0;) {
         uint64_t code = oc_kv_code(p->ns, oc_kv_keys_next(&keys));
@@ -617,6 +697,40 @@ int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_nam
     return 0;
 }
 
+uint64_t oc_kv_handoff_room(const struct oc_kv_retentions *all, uint8_t share) {
+    return oc_excess(pin_limit(all, share), pinned_bytes(all, share));
+}
+
+bool oc_kv_handoff_fits(const struct oc_kv_retentions *all,
+                        const struct oc_kv_retention_part *part) {
+    uint8_t share = part->ns->share;
+    uint64_t bytes = 0;
+
+    for (struct oc_kv_keys keys = part->keys; keys.count > 0;) {
+        if (find_mark(all, oc_kv_code(part->ns, oc_kv_keys_next(&keys))) == NULL) {
+            bytes += oc_kv_pool_bytes(part->ns);
+        }
+    }
+    return !lacks_room(all, share, bytes) &&
+           oc_kv_ration_room(&all->holdings[OC_KV_HANDOFF], share) > 0 &&
+           oc_kv_ration_room(&all->entries[OC_KV_HANDOFF], share) >= part->keys.count;
+}
+
+bool oc_kv_handoff_adopt(struct oc_kv_retentions *all, struct oc_span text, uint64_t ttl_ms,
+                         const struct oc_kv_retention_part *part, uint64_t now_ns) {
+    const struct oc_kv_retention_name name = {
+        .share = part->ns->share, .text = text, .kind = OC_KV_HANDOFF};
+    const struct oc_kv_retention *r = oc_kv_retention_find(all, name);
+    const void *saver = r != NULL ? r->saver : NULL;
+
+    if (all->on_handoff_change == NULL || !oc_kv_handoff_fits(all, part) ||
+        oc_kv_handoff_begin(all, name, ttl_ms, part, 1, saver, now_ns, NULL) != 0) {
+        return false;
+    }
+    report_handoff_change(all);
+    return true;
+}
+
 const struct oc_kv_retention *oc_kv_handoff_find(const struct oc_kv_retentions *all,
                                                  const struct oc_kv_namespace *ns,
                                                  struct oc_span text) {
@@ -644,6 +758,7 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
     oc_list_init(&all->all);
     oc_list_init(&all->ending);
     oc_list_init(&all->marks);
+    oc_kv_overflow_init(&all->overflow);
     oc_kv_store_listen(store, OC_KV_ON_SEALED, &all->sealed, on_sealed, all);
     oc_kv_store_listen(store, OC_KV_ON_NAMESPACE, &all->namespaces, on_namespace, all);
     for (size_t kind = 0; kind < OC_KV_RETENTION_KINDS; kind++) {
@@ -675,6 +790,7 @@ void oc_kv_retentions_clear(struct oc_kv_retentions *all) {
         OC_CHECK(end(all, OC_CONTAINER(it, struct oc_kv_retention, link), true));
     }
     OC_CHECK(!let_go_some(all, SIZE_MAX));
+    oc_kv_overflow_clear(&all->overflow);
     oc_map_done(&all->names[OC_KV_ORDINARY]);
     oc_map_done(&all->names[OC_KV_HANDOFF]);
     oc_kv_index_done(&all->index);

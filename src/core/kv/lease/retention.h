@@ -4,11 +4,13 @@
  *
  * A handoff is a retention with names and limits of its own. It is never refused: the tenant's
  * oldest handoffs end when those and its ordinary retentions would take more than three quarters of
- * its quota. So handoffs that nobody reads cannot block newer ones. */
+ * its quota. So handoffs that nobody reads cannot block newer ones. overflow.h has
+ * what becomes of those. */
 #ifndef OC_CORE_KV_LEASE_RETENTION_H
 #define OC_CORE_KV_LEASE_RETENTION_H
 
 #include "base/clock.h"
+#include "core/kv/lease/overflow.h"
 #include "core/kv/lease/ration.h"
 
 #define OC_KV_RETENTION_NAME_MAX   1024u
@@ -28,10 +30,18 @@ struct oc_kv_retention_name {
     enum oc_kv_retention_kind kind;
 };
 
+/* A series that begins by naming a turn holds its windows only until a later turn replaces it. */
+enum oc_kv_retention_role {
+    OC_KV_RETAIN_CHAIN,
+    OC_KV_RETAIN_WINDOW, /* or any other keys that are no chain */
+    OC_KV_RETAIN_TURN,   /* its first key, which a later turn has in its chain */
+};
+
 /* The keys of a set that are in one namespace. */
 struct oc_kv_retention_part {
     struct oc_kv_namespace *ns;
     struct oc_kv_keys keys;
+    enum oc_kv_retention_role role;
 };
 
 enum oc_kv_retention_event {
@@ -46,9 +56,11 @@ enum oc_kv_retention_event {
 struct oc_kv_retentions {
     struct oc_kv_store *store;
     struct oc_kv_listener sealed, namespaces;
-    /* Called when oc_kv_handoff_find may no longer give a handoff with a saver where it did. It
-     * must not use the retentions or the store. May be NULL. */
+    /* Called when oc_kv_handoff_find may no longer give a handoff with a saver where it did, and
+     * when a peer's has been adopted. It must not use the retentions or the store. While it is
+     * NULL, none is adopted. */
     void (*on_handoff_change)(struct oc_kv_retentions *all);
+    struct oc_kv_overflow overflow;
     struct oc_kv_index index; /* of the marks; it is made for the first one */
     struct oc_kv_retention_share {
         uint64_t retain_limit_bytes, retained_bytes; /* of keys, whether or not the pool has them */
@@ -74,6 +86,7 @@ struct oc_kv_retention {
     uint64_t first_stamp, last_stamp; /* of its retains; see notices.h */
     uint64_t expires_ns;
     uint64_t series;        /* of the last call */
+    uint64_t turn;          /* the code that this series has named, or 0 */
     uint64_t blocks, bytes; /* of its keys */
     size_t key_bytes;
     uint8_t key[]; /* the share, and then the name */
@@ -99,6 +112,15 @@ int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_nam
                         uint64_t ttl_ms, const struct oc_kv_retention_part *parts,
                         size_t part_count, const void *saver, uint64_t now_ns,
                         struct oc_error *err);
+/* The bytes that handoffs may pin before one is displaced. */
+uint64_t oc_kv_handoff_room(const struct oc_kv_retentions *all, uint8_t share);
+/* Whether these keys would displace none. */
+bool oc_kv_handoff_fits(const struct oc_kv_retentions *all,
+                        const struct oc_kv_retention_part *part);
+/* Pins keys of a handoff that a peer has displaced. False if they do not fit, or the name or the
+ * time is invalid. */
+bool oc_kv_handoff_adopt(struct oc_kv_retentions *all, struct oc_span text, uint64_t ttl_ms,
+                         const struct oc_kv_retention_part *part, uint64_t now_ns);
 /* The handoff of this name and of the namespace's tenant, or NULL. */
 const struct oc_kv_retention *oc_kv_handoff_find(const struct oc_kv_retentions *all,
                                                  const struct oc_kv_namespace *ns,

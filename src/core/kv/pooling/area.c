@@ -4,6 +4,8 @@
 #include "base/minmax.h"
 #include "base/plant.h"
 
+#define SSD_COLDER 1.4
+
 /* ---- sizes ---- */
 
 static bool on_ssd(const struct oc_kv_area *a) {
@@ -63,9 +65,12 @@ uint64_t oc_kv_area_unready(const struct oc_kv_area *a) {
     return oc_max(share_of(a)->pinned_surplus_bytes, a->moving_bytes);
 }
 
+bool oc_kv_area_ssd_exceeds_pool(const struct oc_kv_area *a) {
+    return a->ssd != NULL && oc_kv_ssd_usable_bytes(a->ssd) > oc_kv_store_capacity(a->store);
+}
+
 enum oc_kv_level oc_kv_area_last_level(const struct oc_kv_area *a) {
-    if (a->ssd != NULL && a->ssd->policy == OC_KV_WRITE_ALL &&
-        oc_kv_ssd_usable_bytes(a->ssd) > oc_kv_store_capacity(a->store)) {
+    if (oc_kv_area_ssd_exceeds_pool(a) && a->ssd->policy == OC_KV_WRITE_ALL) {
         return OC_KV_LEVEL_SSD;
     }
     return OC_KV_LEVEL_POOL;
@@ -78,6 +83,10 @@ const struct oc_kv_order *oc_kv_area_order(const struct oc_kv_area *a) {
         return oc_kv_store_entry_order(a->store, a->share);
     }
     return oc_kv_store_order(a->store, a->share);
+}
+
+double oc_kv_area_margin(const struct oc_kv_area *a) {
+    return on_ssd(a) ? SSD_COLDER : OC_KV_COLDER;
 }
 
 uint32_t oc_kv_area_coldness(const struct oc_kv_area *a, uint32_t idle_since, bool reused) {
@@ -140,7 +149,8 @@ bool oc_kv_area_is_last_copy(const struct oc_kv_area *a, struct oc_kv_node *n) {
         return false;
     }
     if (!on_ssd(a)) {
-        return !n->backed && !oc_kv_block_of(n)->write_due;
+        return !n->backed && !oc_kv_block_of(n)->write_due &&
+               oc_kv_block_of(n)->loan == OC_KV_LOAN_NONE;
     }
     return oc_kv_area_last_level(a) == OC_KV_LEVEL_SSD ||
            oc_kv_store_find_code(a->store, n->code) == NULL;

@@ -25,6 +25,9 @@ struct oc_kv_area {
     uint64_t admitted_bytes;    /* since peers last refused to take more */
     uint64_t unconfirmed_bytes; /* surplus whose keeper may have gone */
     uint64_t moving_bytes;      /* surplus that has no keeper yet */
+    /* The age of the conversation that moved last, and how much more of it may follow. */
+    uint32_t moved_idle_since;
+    uint64_t rest_bytes;
 
     /* The rest is for reserve.h. Only the pool has an extra reserve, and measures scarcity. */
     uint64_t wanted_bytes;         /* the room that a request waits for, or 0 */
@@ -45,10 +48,13 @@ uint64_t oc_kv_area_surplus(const struct oc_kv_area *a);
 uint64_t oc_kv_area_room(const struct oc_kv_area *a);
 /* The surplus that is not room yet, because it is being moved or read. */
 uint64_t oc_kv_area_unready(const struct oc_kv_area *a);
+bool oc_kv_area_ssd_exceeds_pool(const struct oc_kv_area *a);
 /* Where blocks stay longest on this host: on an SSD that takes them all and is larger than the
  * pool. */
 enum oc_kv_level oc_kv_area_last_level(const struct oc_kv_area *a);
 
+/* OC_KV_COLDER, or more on SSD, where each move is a write. */
+double oc_kv_area_margin(const struct oc_kv_area *a);
 /* The age, less for a reused block. */
 uint32_t oc_kv_area_coldness(const struct oc_kv_area *a, uint32_t idle_since, bool reused);
 /* These three may return NULL. The first is the kept node that is evicted next. */
@@ -56,7 +62,7 @@ struct oc_kv_node *oc_kv_area_coldest(const struct oc_kv_area *a);
 /* The kept node that is evicted last. With empty queues, one before pinned nodes. */
 struct oc_kv_node *oc_kv_area_warmest(const struct oc_kv_area *a);
 struct oc_kv_node *oc_kv_area_parent(const struct oc_kv_area *a, const struct oc_kv_node *n);
-/* Whether evicting this node, which may be NULL, takes the block off this host. */
+/* Whether evicting this node, which may be NULL, loses a copy that this host keeps. */
 bool oc_kv_area_is_last_copy(const struct oc_kv_area *a, struct oc_kv_node *n);
 
 struct oc_kv_colder {

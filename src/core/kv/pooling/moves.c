@@ -9,6 +9,8 @@
 #define CLIMB_MAX 16384u /* links may form a cycle */
 /* A chain stays with one peer unless another would evict blocks that are so many times as cold. */
 #define CHAIN_COLDER 1.25
+/* Of an area: the most that moves early, only to keep a conversation together. */
+#define REST_PART 4u
 /* Blocks move in while less than this part of the pool waits for the SSD. */
 #define UNWRITTEN_PART 4u
 /* Reads that go on for longer are limited by the link, whose other direction is free for moves. */
@@ -58,6 +60,13 @@ static struct oc_kv_node *next_to_move(const struct oc_kv_area *a) {
     return n;
 }
 
+/* A chain and its newest windows and states have the same age; see resume.h. */
+bool oc_kv_area_has_rest(const struct oc_kv_area *a) {
+    const struct oc_kv_node *n = a->rest_bytes > 0 ? next_to_move(a) : NULL;
+
+    return n != NULL && n->idle_since == a->moved_idle_since;
+}
+
 /* Where the SSD takes only some blocks, those hide the last copies after them. Evicting them a
  * little early loses nothing. */
 static void evict_backed(const struct oc_kv_area *a) {
@@ -67,7 +76,7 @@ static void evict_backed(const struct oc_kv_area *a) {
     for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS; i++) {
         struct oc_kv_node *n = oc_kv_area_coldest(a);
 
-        if (n == NULL || !n->backed ||
+        if (n == NULL || !(n->backed || oc_kv_block_has_lender(oc_kv_block_of(n))) ||
             oc_kv_area_room(a) >= oc_kv_area_need(a, false).wanted_bytes) {
             return;
         }
@@ -103,7 +112,7 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool dr
     }
     if (draining) {
         n = oc_kv_area_warmest(a);
-    } else if (oc_kv_area_wants_room(a)) {
+    } else if (oc_kv_area_wants_room(a) || oc_kv_area_has_rest(a)) {
         evict_backed(a);
         n = next_to_move(a);
     } else {
@@ -162,15 +171,23 @@ static bool takes(const struct oc_kv_offer *o, struct oc_kv_copies c, uint64_t b
 }
 
 void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
-                                struct oc_kv_offer *o) {
+                                uint64_t most_bytes, struct oc_kv_offer *o) {
     const struct oc_kv_node *n;
 
-    bytes = oc_min(bytes, credit_of(p, a));
+    most_bytes = oc_min(most_bytes, credit_of(p, a));
     o->count = 0;
     for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = next_to_move(a)) != NULL; i++) {
         struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
 
-        if (!takes(o, c, bytes)) {
+        if (!takes(o, c, most_bytes)) {
+            break;
+        }
+        if (bytes > 0 && takes(o, c, bytes)) {
+            a->moved_idle_since = n->idle_since;
+            a->rest_bytes = oc_kv_area_capacity(a) / REST_PART;
+        } else if (oc_kv_area_has_rest(a)) {
+            a->rest_bytes = oc_excess(a->rest_bytes, oc_kv_pool_bytes(oc_kv_copies_namespace(c)));
+        } else {
             break;
         }
         if (oc_kv_copies_readable(c)) {
@@ -251,11 +268,15 @@ void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const stru
     for (size_t i = 0; i < o->count; i++) { /* Some may have been evicted on their way. */
         oc_kv_store_check_gap(o->ns, oc_span(o->blocks[i].hash, o->blocks[i].hash_len));
     }
+    if (o->count > 0) {
+        a->rest_bytes = 0; /* the peer takes no more for now */
+    }
     a->moving_bytes = 0;
     oc_kv_pooling_wake_requests(p);
 }
 
 void oc_kv_pooling_refused(struct oc_kv_pooling *p, struct oc_kv_area *a) {
+    a->rest_bytes = 0;
     if (a->unasked && !OC_PLANT(KV_EARLY_REFUSAL)) {
         return; /* that answer was to a probe for less */
     }
@@ -321,6 +342,16 @@ static uint64_t evening_bytes(struct oc_kv_need need, uint64_t room_bytes, uint6
     return bytes >= oc_min(need.capacity_bytes / OC_KV_STEP_PART, most) ? bytes : 0;
 }
 
+/* A full SSD that has no colder blocks will soon use its room itself. Blocks that moved into that
+ * room would be written only to move on. */
+static uint64_t withheld_bytes(const struct oc_kv_area *a, double limit) {
+    if (a->level == OC_KV_LEVEL_SSD && oc_kv_store_stats(a->store)->entry_evictions > 0 &&
+        oc_kv_area_colder(a, limit, 1).bytes == 0) {
+        return oc_kv_area_capacity(a) / OC_KV_ROOM_PART;
+    }
+    return oc_kv_reserve_bytes(a);
+}
+
 struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct oc_kv_offer *o,
                                    struct oc_kv_need need) {
     const struct oc_kv_area *a = area_for_moves_in(p, o->ns);
@@ -329,8 +360,8 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
     struct oc_kv_bid bid = {.room_bytes = expected_room(p, a), .coldest = UINT32_MAX};
 
     if (!need.draining) {
-        bid.room_bytes = oc_excess(bid.room_bytes, oc_kv_reserve_bytes(a));
-        limit *= OC_KV_COLDER;
+        limit *= oc_kv_area_margin(a);
+        bid.room_bytes = oc_excess(bid.room_bytes, withheld_bytes(a, limit));
     }
     if (bid.room_bytes < oc_max(block, need.capacity_bytes / OC_KV_STEP_PART)) {
         bid.coldest = oc_kv_area_colder(a, -1, 1).warmest;

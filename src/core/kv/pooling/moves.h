@@ -49,10 +49,14 @@ bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool dr
 bool oc_kv_pooling_postpones(struct oc_kv_pooling *p, const struct oc_kv_area *a, bool engines_read,
                              uint64_t now_ns);
 bool oc_kv_bid_beats(struct oc_kv_bid a, struct oc_kv_bid b);
-/* Replaces a sample with up to `bytes` of the coldest blocks, which become surplus. */
+/* Replaces a sample with up to `bytes` of the coldest blocks, which become surplus. It adds the
+ * rest of the last one's conversation, up to `most_bytes` in all. With 0 `bytes`, it goes on with
+ * that. */
 void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
-                                struct oc_kv_offer *o);
-/* The same for a drain: the chains that were used last, each from its beginning. If the manager
+                                uint64_t most_bytes, struct oc_kv_offer *o);
+/* Whether the coldest block belongs to the conversation that moved last, and should follow it. */
+bool oc_kv_area_has_rest(const struct oc_kv_area *a);
+/* For a drain: the chains that were used last, each from its beginning. If the manager
  * `returns`, blocks that are on SSD stay out of the offer, and are surplus only in the pool. */
 void oc_kv_area_take_warmest(struct oc_kv_area *a, uint64_t bytes, bool returns,
                              struct oc_kv_offer *o);

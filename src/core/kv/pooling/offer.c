@@ -54,6 +54,8 @@ void oc_kv_offer_add(struct oc_kv_offer *o, struct oc_kv_copies c, const struct 
     e->code = n->code;
     e->idle_since = dated->idle_since;
     e->reused = dated->reused;
+    e->junction = oc_kv_copies_junction(c);
+    e->wanted_by = 0;
     e->promised = e->voided = false;
     e->hash_len = copy_hash(e->hash, c);
     e->parent_len = 0;
@@ -107,18 +109,32 @@ void oc_kv_offer_take_back(const struct oc_kv_offer *o) {
     }
 }
 
+static void revive(const struct oc_kv_offer *o, size_t i) {
+    const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
+
+    if (oc_kv_copies_exist(c) && oc_kv_copies_superseded(c)) {
+        oc_kv_copies_set_surplus(c, false);
+        oc_kv_offer_apply_age(o, i);
+    }
+}
+
 void oc_kv_offer_revive(const struct oc_kv_offer *o) {
     for (size_t i = 0; i < o->count; i++) {
-        const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
+        revive(o, i);
+    }
+}
 
-        if (oc_kv_copies_exist(c) && oc_kv_copies_superseded(c)) {
-            oc_kv_copies_set_surplus(c, false);
-            oc_kv_offer_apply_age(o, i);
+void oc_kv_offer_mark_junctions(const struct oc_kv_offer *o) {
+    for (size_t i = 0; i < o->count; i++) {
+        if (o->blocks[i].junction) {
+            oc_kv_copies_mark_junction(oc_kv_offer_copies(o, i));
+            revive(o, i);
         }
     }
 }
 
 void oc_kv_offer_adopt(const struct oc_kv_offer *o) {
+    oc_kv_offer_mark_junctions(o);
     for (size_t i = 0; i < o->count; i++) {
         struct oc_kv_block *b = oc_kv_offer_copies(o, i).block;
 

@@ -9,9 +9,10 @@
 struct oc_kv_offered {
     uint64_t code;
     uint32_t idle_since;
-    bool reused;
-    bool promised; /* by the receiver of the offer */
-    bool voided;   /* its sender has promised the block meanwhile */
+    bool reused, junction;
+    bool promised;     /* by the receiver of the offer */
+    bool voided;       /* its sender has promised the block meanwhile */
+    uint8_t wanted_by; /* 0, or a number for the peer whose chain it continues; see loans.h */
     uint8_t hash_len, parent_len;
     uint8_t hash[OC_KV_HASH_MAX], parent[OC_KV_HASH_MAX];
 };
@@ -23,6 +24,11 @@ struct oc_kv_offer {
     size_t count;
     struct oc_kv_offered blocks[OC_KV_OFFER_BLOCKS];
 };
+
+static inline bool oc_kv_offered_is_newer(const struct oc_kv_offered *e,
+                                          const struct oc_kv_node *n) {
+    return (int32_t)(e->idle_since - n->idle_since) > 0;
+}
 
 void oc_kv_offer_init(struct oc_kv_offer *o);
 void oc_kv_offer_clear(struct oc_kv_offer *o);
@@ -44,6 +50,8 @@ void oc_kv_offer_apply_age(const struct oc_kv_offer *o, size_t i);
 void oc_kv_offer_take_back(const struct oc_kv_offer *o);
 /* The same for those that are superseded here. Its sender may have a prompt that ends there. */
 void oc_kv_offer_revive(const struct oc_kv_offer *o);
+/* Marks its junctions here too, and revives those. */
+void oc_kv_offer_mark_junctions(const struct oc_kv_offer *o);
 /* Gives the blocks that have arrived for a peer's offer their parents and ages. */
 void oc_kv_offer_adopt(const struct oc_kv_offer *o);
 

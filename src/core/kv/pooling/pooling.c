@@ -3,6 +3,7 @@
 
 #include "base/minmax.h"
 #include "base/plant.h"
+#include "core/kv/pooling/loans.h"
 #include "core/kv/pooling/moves.h"
 #include "core/kv/pooling/reserve.h"
 
@@ -33,14 +34,20 @@ void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock) {
     }
 }
 
-static void note_used(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t code) {
-    struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][ns->share];
-    uint64_t bytes = oc_kv_pool_bytes(ns), capacity = oc_kv_area_capacity(pool);
-
+void oc_kv_pooling_queue_notice(struct oc_kv_pooling *p, uint64_t code) {
     if (p->used_end - p->used_first == USED_MAX) {
         p->used_first++;
     }
     p->used[p->used_end++ % USED_MAX] = code;
+    if (p->active) {
+        p->on_work(p, false);
+    }
+}
+
+void oc_kv_pooling_note_admitted(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns) {
+    struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][ns->share];
+    uint64_t bytes = oc_kv_pool_bytes(ns), capacity = oc_kv_area_capacity(pool);
+
     p->used_bytes += bytes;
     p->congested_bytes = oc_excess(p->congested_bytes, bytes);
     pool->admitted_bytes += bytes;
@@ -76,7 +83,10 @@ static void on_sealed(void *pooling, const struct oc_kv_store_event *e) {
         *credit += (int64_t)b->ns->block_bytes;
     }
     oc_kv_copies_set_surplus(c, false);
-    note_used(p, b->ns, b->node.code);
+    oc_kv_pooling_note_admitted(p, b->ns);
+    if (!oc_kv_loans_note_sealed(p, b)) {
+        oc_kv_pooling_queue_notice(p, b->node.code);
+    }
 }
 
 /* A new block counts as reused only if the order remembers its eviction. */
@@ -89,8 +99,27 @@ static void on_computed(void *pooling, const struct oc_kv_store_event *e) {
     }
 }
 
+static void note_used(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns, uint64_t code) {
+    struct oc_kv_block *b = oc_kv_store_find_code(p->store, code);
+
+    if (b == NULL || !oc_kv_loans_note_use(p, b)) {
+        oc_kv_pooling_note_admitted(p, ns);
+        oc_kv_pooling_queue_notice(p, code);
+    }
+}
+
 static void on_kept(void *pooling, const struct oc_kv_store_event *e) {
     note_used(pooling, e->ns, oc_kv_code(e->ns, e->hash));
+}
+
+/* The notice is urgent, because it needs the block, which is evicted next. */
+static void on_superseded(void *pooling, const struct oc_kv_store_event *e) {
+    struct oc_kv_pooling *p = pooling;
+
+    oc_kv_pooling_queue_notice(p, oc_kv_code(e->ns, e->hash));
+    if (p->active) {
+        p->on_work(p, true);
+    }
 }
 
 static void on_unpinned(void *pooling, const struct oc_kv_store_event *e) {
@@ -106,6 +135,8 @@ static void on_removal(void *pooling, const struct oc_kv_store_event *e) {
     bool early =
         e->why != OC_KV_REMOVE_EVICTED && e->why != OC_KV_REMOVE_DROPPED && !e->block->node.backed;
 
+    oc_kv_block_set_duplicate(e->block, false); /* the end of its retention is no use */
+    oc_kv_loans_note_removal(p, e->block);
     if (early && e->block->promised && !e->block->node.surplus && !OC_PLANT(KV_NO_REVOCATION)) {
         p->revoked = true;
         p->on_work(p, true);
@@ -130,6 +161,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
         return OC_E_EXHAUSTED;
     }
     oc_list_init(&p->questions);
+    oc_kv_loans_init(&p->loans);
     for (enum oc_kv_level level = 0; level < OC_KV_LEVELS; level++) {
         for (size_t i = 0; i < oc_kv_store_share_count(s); i++) {
             p->areas[level][i] =
@@ -140,6 +172,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
     oc_kv_store_listen(s, OC_KV_ON_SEALED, &p->sealed, on_sealed, p);
     oc_kv_store_listen(s, OC_KV_ON_COMPUTED, &p->computed, on_computed, p);
     oc_kv_store_listen(s, OC_KV_ON_KEPT, &p->kept, on_kept, p);
+    oc_kv_store_listen(s, OC_KV_ON_SUPERSEDED, &p->superseded, on_superseded, p);
     oc_kv_store_listen(s, OC_KV_ON_UNPINNED, &p->unpinned, on_unpinned, p);
     oc_kv_store_listen(s, OC_KV_ON_REMOVAL, &p->removal, on_removal, p);
     oc_kv_store_listen(s, OC_KV_ON_ENTRY_DAMAGED, &p->damaged, on_entry_damaged, p);
@@ -148,10 +181,12 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
 
 void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     OC_CHECK(oc_list_empty(&p->questions));
+    oc_kv_loans_done(p);
     oc_kv_store_set_external_clock(p->store, false);
     oc_kv_listener_stop(&p->sealed);
     oc_kv_listener_stop(&p->computed);
     oc_kv_listener_stop(&p->kept);
+    oc_kv_listener_stop(&p->superseded);
     oc_kv_listener_stop(&p->unpinned);
     oc_kv_listener_stop(&p->removal);
     oc_kv_listener_stop(&p->damaged);
@@ -172,7 +207,9 @@ uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_l
 
 /* Whether the other copies may go. A superseded block needs none. */
 static bool stands_for_others(struct oc_kv_copies c) {
-    return !oc_kv_copies_surplus(c) || oc_kv_copies_superseded(c);
+    bool is_borrowed = c.block != NULL && c.block->loan != OC_KV_LOAN_NONE;
+
+    return (!oc_kv_copies_surplus(c) && !is_borrowed) || oc_kv_copies_superseded(c);
 }
 
 bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
@@ -193,8 +230,7 @@ bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     return p->used_first > first;
 }
 
-/* A copy that is held cannot yield. It sends a notice of its own when it is released. */
-static bool may_yield(struct oc_kv_copies c) {
+bool oc_kv_pooling_may_yield(struct oc_kv_copies c) {
     struct oc_kv_block *b = c.block;
 
     if (!oc_kv_copies_readable(c) || oc_kv_copies_surplus(c)) {
@@ -216,14 +252,29 @@ void oc_kv_pooling_note_late(struct oc_kv_pooling *p, uint64_t bytes) {
     p->congested_bytes = oc_min(p->congested_bytes + LATE_PART * bytes, held_bytes);
 }
 
-void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
-    size_t count = p->congested_bytes > 0 ? 0 : o->count;
+/* The peer may not know that prompts branch there. */
+static void supersede(const struct oc_kv_offer *o, size_t i) {
+    const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
+
+    if (!oc_kv_copies_junction(c) && oc_kv_pooling_may_yield(c)) {
+        oc_kv_offer_apply_age(o, i);
+        oc_kv_copies_set_surplus(c, true);
+    }
+}
+
+void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool in_memory) {
+    uint32_t clock = oc_kv_store_order(p->store, o->ns->share)->clock;
+    size_t count = o->count;
 
     o->count = 0;
     for (size_t i = 0; i < count; i++) {
         const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 
-        if (may_yield(c)) {
+        if (clock - o->blocks[i].idle_since >= OC_KV_SUPERSEDED_AGE) {
+            supersede(o, i);
+        } else if (in_memory && oc_kv_loans_lend(p, o, i)) {
+            continue; /* or it would be written again when it leaves the peer's pool */
+        } else if (p->congested_bytes == 0 && oc_kv_pooling_may_yield(c)) {
             oc_kv_offer_add(o, c, oc_kv_copies_node(c));
         }
     }
@@ -234,7 +285,7 @@ void oc_kv_pooling_yield(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
     for (size_t i = o->count; i-- > 0;) {
         const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 
-        if (o->blocks[i].promised && !o->blocks[i].voided && may_yield(c)) {
+        if (o->blocks[i].promised && !o->blocks[i].voided && oc_kv_pooling_may_yield(c)) {
             oc_kv_copies_set_surplus(c, true);
         }
     }
@@ -272,13 +323,14 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
         if (c.block != NULL) {
             oc_kv_block_mark_promised(c.block);
         }
-        if ((int32_t)(e->idle_since - oc_kv_copies_node(c)->idle_since) > 0) {
+        if (oc_kv_offered_is_newer(e, oc_kv_copies_node(c))) {
             oc_kv_offer_apply_age(o, i); /* it stands for both copies now */
         }
     }
 }
 
 void oc_kv_pooling_recheck(struct oc_kv_pooling *p) {
+    oc_kv_loans_recheck(p);
     for (size_t i = 0; i < oc_kv_store_share_count(p->store) && !OC_PLANT(KV_NO_RECHECK); i++) {
         struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][i],
                           *ssd = &p->areas[OC_KV_LEVEL_SSD][i];

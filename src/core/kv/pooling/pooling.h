@@ -5,7 +5,7 @@
  * in two ways:
  *
  * - A peer's engines have used the block since, it is not hot here, and that peer promises to keep
- *   it.
+ *   it. A copy on SSD yields only to another; see loans.h.
  * - It is the next to be evicted anyway, and is offered to a peer with more room or colder blocks.
  *   It is taken back unless a peer promises to keep it.
  *
@@ -22,16 +22,26 @@
 #include "core/kv/pooling/area.h"
 #include "core/kv/pooling/offer.h"
 
+/* The borrowed blocks, for loans.h. */
+struct oc_kv_loans {
+    struct oc_list due, asked, unreviewed;
+    uint64_t sought_bytes;
+    uint64_t events;     /* since the last review began */
+    bool doubts_lenders; /* in this review */
+    bool has_lenders;    /* the last question has found one */
+};
+
 struct oc_kv_pooling {
     struct oc_kv_store *store;
-    struct oc_kv_listener sealed, computed, kept, unpinned, removal, damaged;
+    struct oc_kv_listener sealed, computed, kept, superseded, unpinned, removal, damaged;
+    struct oc_kv_loans loans;
     uint64_t clock;
     uint64_t patience_ns; /* the longest that one request waits for room, in all */
     struct oc_kv_lag lag; /* of offers, against that time */
     bool revoked;         /* every peer must be notified; the driver resets it */
     bool alone;           /* there was no peer to ask at the last attempt */
     bool keeps_ssd;       /* the manager is stopping, and its SSD outlives that */
-    bool active;          /* this pool or a peer's has been half full; until then nothing is sent */
+    bool active; /* this pool or a peer's has been half full; until then no notice is sent */
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
      */
     uint64_t *used, used_first, used_end, used_bytes;
@@ -57,17 +67,23 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p);
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock);
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_level level);
 void oc_kv_pooling_wake_requests(const struct oc_kv_pooling *p);
+/* A block takes room here, so others may have to move. */
+void oc_kv_pooling_note_admitted(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns);
 
 /* ---- duplicates ---- */
 
+void oc_kv_pooling_queue_notice(struct oc_kv_pooling *p, uint64_t code);
+/* A copy that is hot or held cannot yield. One that is held counts as used when it is released. */
+bool oc_kv_pooling_may_yield(struct oc_kv_copies c);
 /* Fills an empty offer with the next blocks for a notice. False if none are waiting. Here and
  * below, the offer may stay empty although work was done. */
 bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 /* A load has reached its deadline with so many bytes still on peers. The link then limits the hits,
  * and not the room, so this host keeps its duplicates for a while. */
 void oc_kv_pooling_note_late(struct oc_kv_pooling *p, uint64_t bytes);
-/* Reduces a peer's notice to the copies that may become surplus, and opens it as a question. */
-void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o);
+/* Reduces a peer's notice to the copies that may become surplus, and opens it as a question.
+ * Blocks that the peer has superseded need none. `in_memory`: the peer lends nothing. */
+void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool in_memory);
 /* Makes the promised blocks of an open question surplus. */
 void oc_kv_pooling_yield(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 /* Marks the blocks of a peer's offer that this store promises to keep. If two managers ask each

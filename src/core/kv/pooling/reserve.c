@@ -69,7 +69,7 @@ void oc_kv_reserve_note_peers(struct oc_kv_area *a, uint32_t coldest) {
 }
 
 static uint64_t about_as_cold(const struct oc_kv_area *a, uint64_t coldness, uint64_t most) {
-    return oc_kv_area_colder(a, (double)coldness / OC_KV_COLDER - 1, most).bytes;
+    return oc_kv_area_colder(a, (double)coldness / oc_kv_area_margin(a) - 1, most).bytes;
 }
 
 static uint64_t expendable_bytes(const struct oc_kv_area *a, uint64_t most) {

@@ -22,6 +22,7 @@ struct oc_kv_set_part {
     bool chain;      /* every key after its first miss is a miss */
     bool unlinked;   /* but its blocks do not depend on each other */
     uint32_t beyond; /* keys of the chain that the engine sends later, unless one of these misses */
+    bool names_turn; /* only for a retention; see ORBITKV_PART_TURN */
 };
 
 struct oc_kv_result {

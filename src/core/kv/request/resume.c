@@ -85,10 +85,18 @@ static size_t supersede(const struct oc_kv_resume_part *p, const struct branches
     for (size_t place = 0; keys.count > p->needed; place++) {
         const struct oc_kv_copies c = next_copies(p->ns, &keys);
 
-        if (oc_kv_copies_exist(c) && !serves_a_branch(p, place, b)) {
-            set_age(c, OC_KV_SUPERSEDED_AGE, false);
-            count++;
+        if (!oc_kv_copies_exist(c) || oc_kv_copies_junction(c)) {
+            continue;
         }
+        if (serves_a_branch(p, place, b)) {
+            oc_kv_copies_mark_junction(c);
+            continue;
+        }
+        if (!oc_kv_copies_superseded(c) && !oc_kv_copies_surplus(c)) {
+            oc_kv_copies_report_superseded(c);
+        }
+        set_age(c, OC_KV_SUPERSEDED_AGE, false);
+        count++;
     }
     return count;
 }
@@ -101,6 +109,12 @@ static void renew(const struct oc_kv_resume_part *p, bool reused) {
         if (oc_kv_copies_exist(c)) {
             set_age(c, 0, reused || oc_kv_copies_node(c)->reused);
         }
+    }
+}
+
+static void mark_junction(const struct oc_kv_resume_part *p) {
+    for (struct oc_kv_keys keys = last_keys(p, p->needed); keys.count > 0;) {
+        oc_kv_copies_mark_junction(next_copies(p->ns, &keys));
     }
 }
 
@@ -121,9 +135,10 @@ size_t oc_kv_mark_resume_point(const struct oc_kv_resume_part *parts, size_t par
             returned = continues_a_hit(p);
         }
     }
-    /* Without a chain, as on some pipeline stages, the branches are unknown. */
-    for (const struct oc_kv_resume_part *p = parts; branches.length > 0 && p < end; p++) {
-        if (p->needed > 0 && !OC_PLANT(KV_NONE_SUPERSEDED)) {
+    for (const struct oc_kv_resume_part *p = parts; p < end; p++) {
+        if (branches.length == 0) {
+            mark_junction(p); /* also on a pipeline stage that cannot know the branches */
+        } else if (p->needed > 0 && !OC_PLANT(KV_NONE_SUPERSEDED)) {
             superseded += supersede(p, &branches);
         }
     }

@@ -1,6 +1,7 @@
 /* Brings the keys that the survey has found into the lease, part by part and run by run. Blocks
  * move while a load waits, so each missing one is asked of every tier, wherever it was found. */
 #include "base/minmax.h"
+#include "core/kv/pooling/loans.h"
 #include "core/kv/request/private.h"
 
 #define BATCH_BLOCKS 128u
@@ -284,7 +285,7 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
     }
     t->read.spent_ns = oc_kv_requests_now(l->requests) - l->reads_began_ns;
     t->read.no_wait = l->waiter->no_wait;
-    if (ops->waits_for_moves) {
+    if (ops->waits_for_moves && !oc_kv_loans_expected(l->requests->pooling)) {
         max_blocks = oc_min(max_blocks, paced_blocks(l, t->tier));
     }
     if (max_blocks == 0) {

@@ -20,7 +20,7 @@ static void offer(struct oc_kv_ssd_index *x, struct oc_kv_block *b) {
         return;
     }
     if (x->policy == OC_KV_WRITE_NONE || b->write_due || b->state != OC_KV_SEALED ||
-        b->node.surplus) {
+        b->node.surplus || b->loan != OC_KV_LOAN_NONE) {
         return;
     }
     if (oc_kv_node_has_parent(&b->node)) {
@@ -138,11 +138,12 @@ static struct oc_kv_node *unwritten_parent(const struct oc_kv_ssd_index *x,
         return NULL;
     }
     struct oc_kv_node *parent = oc_kv_reach_find(x->store, n->parent);
-    /* The other slots of a partial block may never come, so its child does not wait. */
-    return parent != NULL && parent->place != OC_KV_HOLE &&
-                   oc_kv_block_of(parent)->state == OC_KV_PARTIAL
-               ? NULL
-               : parent;
+    if (parent == NULL || parent->place == OC_KV_HOLE) {
+        return parent;
+    }
+    /* The other slots of a partial block may never come, and a borrowed one is on a peer's SSD. */
+    const struct oc_kv_block *b = oc_kv_block_of(parent);
+    return b->state == OC_KV_PARTIAL || b->loan != OC_KV_LOAN_NONE ? NULL : parent;
 }
 
 /* Puts a block's parent before it. If the climb returns to its anchor, the links form a cycle,

@@ -49,8 +49,8 @@ static bool mark_slice(struct hint_request *r) {
         struct oc_kv_keys keys = r->parts[i].keys;
 
         skip -= oc_kv_keys_take(&keys, skip).count;
-        slice[i] =
-            (struct oc_kv_set_part){.ns = r->parts[i].ns, .keys = oc_kv_keys_take(&keys, room)};
+        slice[i] = r->parts[i];
+        slice[i].keys = oc_kv_keys_take(&keys, room);
         room -= slice[i].keys.count;
     }
     int code =
@@ -161,6 +161,9 @@ static void on_handoff_change(struct oc_kv_retentions *all) {
     struct oc_kv_cache *c = OC_CONTAINER(all, struct oc_kv_cache, hints.retentions);
 
     oc_kv_requests_signal(&c->requests, OC_KV_SIGNAL_HANDOFF);
+    if (!oc_timer_running(&c->hints.timer)) { /* An adopted handoff must expire too. */
+        (void)OC_COUNT(oc_timer_start(&c->hints.timer, STEP_MS, 0) == 0);
+    }
 }
 
 void oc_kv_hints_start(struct oc_kv_hints *h, struct oc_kv_store *store, struct oc_loop *loop,
@@ -178,8 +181,16 @@ void oc_kv_hints_stop(struct oc_kv_hints *h) {
         interrupt(OC_CONTAINER(it, struct hint_request, link), OC_KV_CANCELLED);
     }
     oc_timer_done(&h->marker);
-    oc_timer_done(&h->timer);
     oc_kv_retentions_clear(&h->retentions);
+    h->retentions.on_handoff_change = NULL;
+    oc_timer_done(&h->timer);
+}
+
+static enum oc_kv_retention_role role_of(const struct oc_kv_set_part *part) {
+    if (part->names_turn) {
+        return OC_KV_RETAIN_TURN;
+    }
+    return part->chain && !part->unlinked ? OC_KV_RETAIN_CHAIN : OC_KV_RETAIN_WINDOW;
 }
 
 /* Converts the parts, and makes sure that the timer will end the retention. */
@@ -187,7 +198,7 @@ static int prepare(struct oc_kv_hints *h, const struct oc_kv_set_part *parts, si
                    struct oc_kv_retention_part ret[OC_KV_REQUEST_PARTS], struct oc_error *err) {
     OC_CHECK(part_count <= OC_KV_REQUEST_PARTS);
     for (size_t i = 0; i < part_count; i++) {
-        ret[i] = (struct oc_kv_retention_part){parts[i].ns, parts[i].keys};
+        ret[i] = (struct oc_kv_retention_part){parts[i].ns, parts[i].keys, role_of(&parts[i])};
     }
     if (!oc_timer_running(&h->timer) && oc_timer_start(&h->timer, 0, 0) != 0) {
         return oc_error_set(err, OC_E_EXHAUSTED, "the manager is out of memory");
