@@ -383,7 +383,8 @@ int orbitkv_release_start(struct orbitkv_client *client, const char *name, struc
  *
  * Those blocks are then evicted together. The other windows and states are evicted first, unless
  * prompts branch there; *ret_blocks is their number. The keys must fit the limits of one query, in
- * at most 256 parts. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+ * at most 256 parts. A report without a whole-prefix group marks such a branch, as after a system
+ * prompt. ORBITKV_UNIMPLEMENTED: the manager is too old. */
 int orbitkv_resume_point_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                size_t part_count, const uint32_t *needed, struct orbitkv_op **ret,
                                struct orbitkv_error *err);

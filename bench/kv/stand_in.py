@@ -95,7 +95,9 @@ class Engine:
     def close(self) -> None:
         self._scheduler.close()
 
-    def serve(self, hashes: list[bytes], hands_off: bool = False, announced: Any = None) -> Generator[None, None, Served]:
+    def serve(
+        self, hashes: list[bytes], hands_off: bool = False, announced: Any = None
+    ) -> Generator[None, None, Served]:
         """Other requests go on wherever it yields."""
         name, tokens = str(next(_numbers)), len(hashes) * BLOCK_TOKENS + 1
         request = SimpleNamespace(
@@ -117,13 +119,17 @@ class Engine:
             yield
         table, groups = self._free.pop(), len(self._model.groups)
         ids = [block.block_id for block in table]
-        self._tables[name] = SimpleNamespace(blocks=[table] * groups, get_block_ids=lambda: [ids] * groups)
+        self._tables[name] = SimpleNamespace(
+            blocks=[table] * groups, get_block_ids=lambda: [ids] * groups
+        )
         self._scheduler.allocated(name, self._tables[name], hit)
         is_loaded = self._step({}, {})
         yield
         request.num_computed_tokens = hit
         stops = sorted({request.shared_prefix_boundary, tokens - 1} - {0})
-        states = [(g, ids[stop // BLOCK_TOKENS - 1], stop) for g in self._rules.states for stop in stops]
+        states = [
+            (g, ids[stop // BLOCK_TOKENS - 1], stop) for g in self._rules.states for stop in stops
+        ]
         self._step({name: tokens - hit}, {name: states})
         request.num_computed_tokens = tokens
         yield

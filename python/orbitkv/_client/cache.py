@@ -576,7 +576,9 @@ class Cache(_Resource):
         """
         return self._start_set(library().orbitkv_prefetch_start, parts)
 
-    def start_retain(self, name: str, parts: Sequence[Keys], ttl: float = 300, *, turn: bool = False) -> SetOperation:
+    def start_retain(
+        self, name: str, parts: Sequence[Keys], ttl: float = 300, *, turn: bool = False
+    ) -> SetOperation:
         """Prefetches the keys, and keeps them in the local pool for `ttl` seconds.
 
         That covers keys that are saved only later, and outlives this process. Using `name` again
@@ -590,7 +592,10 @@ class Cache(_Resource):
             raise InvalidArgumentError(f"ttl must be above 0 and at most 86400 seconds, not {ttl}")
         retain, text = library().orbitkv_retain_start, _retention(name)
         return self._start_set(
-            lambda client, *rest: retain(client, text, *rest), parts, math.ceil(ttl * 1000), turn=turn
+            lambda client, *rest: retain(client, text, *rest),
+            parts,
+            math.ceil(ttl * 1000),
+            turn=turn,
         )
 
     def start_release(self, name: str) -> SetOperation:
@@ -647,7 +652,11 @@ class Cache(_Resource):
         )
 
     def _start_set(
-        self, function: Callable[..., int], parts: Sequence[Keys], *options: object, turn: bool = False
+        self,
+        function: Callable[..., int],
+        parts: Sequence[Keys],
+        *options: object,
+        turn: bool = False,
     ) -> SetOperation:
         handle = self._open_handle()
         native_parts = (native.Part * len(parts))()

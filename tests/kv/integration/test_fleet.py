@@ -64,6 +64,9 @@ def test_a_peer_pins_displaced_handoffs_up_to_its_own_limit_until_they_are_read(
     pinned = [*range(limit), *range(limit + 1, 2 * limit + 1)]
     assert missing(b, pinned) == []
     reader = b.connect()
+    assert missing(b, [limit]) == [limit]  # No manager could pin it, so its reader must not wait.
+    lost = [Keys(reader.namespace("model", BLOCK), hashes(LENGTH, limit))]
+    assert reader.start_handoff(HandoffStep.AWAIT, f"a/{limit}", lost, 3600).wait() == 0
     for seed in pinned:
         assert restores(b, seed)
         reader.start_handoff(HandoffStep.END, f"a/{seed}").wait()

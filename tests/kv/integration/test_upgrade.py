@@ -230,7 +230,9 @@ def test_retentions_handoffs_and_drains_work_beside_a_release_without_them(kv, f
 
 
 @pytest.mark.long
-def test_conversations_move_between_managers_of_0_3_and_these_and_outlast_the_upgrade(kv, first_pooled):
+def test_conversations_move_between_managers_of_0_3_and_these_and_outlast_the_upgrade(
+    kv, first_pooled
+):
     *_, old = managers = fleet.start(kv, 3)
     start_as(old, older_binary(first_pooled))
     pooling.connect(*managers)
