@@ -51,10 +51,10 @@ static void enter(struct oc_kv_loans *l, struct oc_kv_block *b, enum oc_kv_loan 
     if (b->loan != OC_KV_LOAN_NONE) {
         oc_list_remove(&b->queue_link);
     }
-    if (b->loan == OC_KV_LOAN_SOUGHT) {
+    if (b->loan == OC_KV_LOAN_SOUGHT && !b->from_peer) {
         l->sought_bytes -= b->extent.bytes;
     }
-    if (loan == OC_KV_LOAN_SOUGHT) {
+    if (loan == OC_KV_LOAN_SOUGHT && !b->from_peer) {
         l->sought_bytes += b->extent.bytes;
     }
     if (list != NULL) {
