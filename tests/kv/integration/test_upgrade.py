@@ -267,6 +267,7 @@ def test_a_manager_of_0_3_takes_displaced_handoffs_and_retains_turns(kv, first_p
 HANDOFF = """
 import json, pathlib, sys, types, orbitkv, pytest
 from kvharness import wait_for
+sys.modules["test_hints"] = types.SimpleNamespace(envelope=None)  # It needs today's package.
 from test_vllm_scheduler import Hybrid, import_parts
 socket, path = sys.argv[1], pathlib.Path(sys.argv[2])
 parts = import_parts(pytest.MonkeyPatch())
