@@ -228,8 +228,9 @@ static void retain_turns(void) {
             {m->namespaces[0], sim_keys(&k, chain, 0, length), .chain = true}};
 
         (void)oc_kv_hints_retain(&m->kv.cache.hints, name, 1000, parts, OC_ARRAY_LEN(parts), NULL);
-        expect(m->kv.cache.hints.retentions.shares[0].retained_bytes == (length + 2) * PAGE, chain,
-               "is not retained with exactly its newest window");
+        if (m->kv.cache.hints.retentions.shares[0].retained_bytes != (length + 2) * PAGE) {
+            sim_fail(SIM_RETAINED, "a turn is not retained with exactly its newest window");
+        }
     }
     leave_and_run(1500);
 }
