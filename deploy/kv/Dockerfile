@@ -1,4 +1,4 @@
-# The KV cache manager, the orbitkv command and Mooncake. From the top of the tree:
+# The KV cache manager, the orbitkv command, Mooncake, and etcd for the chart. From the top of the tree:
 #   docker build -f deploy/kv/Dockerfile -t orbitkv .
 #   docker run --network host --ipc host -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
 FROM debian:12-slim AS build
@@ -15,7 +15,7 @@ FROM debian:12-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ibverbs-providers libcurl4 libisal2 libjansson4 \
        libnghttp2-14 libnuma1 libprotobuf-c1 libpython3.11 libsnappy1v5 libssl3 liburing2 \
-       libxxhash0 libzmq5 python3 \
+       libxxhash0 libzmq5 python3 etcd-server \
     && rm -rf /var/lib/apt/lists/* \
     && mkdir -p /run/orbitkv
 COPY --from=build /opt/orbitkv /opt/orbitkv

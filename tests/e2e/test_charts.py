@@ -18,6 +18,7 @@ from harness import ROOT, Node, wait_for
 
 DEPLOY = Path(ROOT, "deploy")
 PLAIN = {"ocache": "kubernetes/ocache.yaml", "orbitkv": "kv/daemonset.yaml"}
+OWN_ETCD = {"etcd": {"enabled": True}}
 POD = {
     "image": {"repository": "registry.example/cache", "tag": "1"},
     "imagePullSecrets": [{"name": "pull"}],
@@ -201,6 +202,37 @@ def test_a_privileged_container_may_escalate(chart, context):
     assert "allowPrivilegeEscalation" not in container["securityContext"]
 
 
+def test_the_managers_use_the_charts_etcd():
+    manifests = render("orbitkv", POD | OWN_ETCD, "kv")
+    service, etcd = manifests["Service/kv-etcd"], manifests["Deployment/kv-etcd"]
+    for manifest in service, etcd:
+        kubernetes_validate.validate(manifest, "1.33", strict=True)
+    endpoint = manifests["ConfigMap/kv"]["data"]["ORBITKV_ETCD_ENDPOINTS"]
+    assert re.fullmatch(r"http://kv-etcd\.[\w-]+\.svc:2379", endpoint)
+    managers = template_of(manifests)["metadata"]
+    assert not service["spec"]["selector"].items() <= managers["labels"].items()
+    assert etcd["spec"]["template"]["spec"]["imagePullSecrets"] == POD["imagePullSecrets"]
+    # Turning it on restarts the managers.
+    assert managers != template_of(render("orbitkv", POD, "kv"))["metadata"]
+
+
+@pytest.mark.parametrize("off", ["hostNetwork", "hostIPC", "hostPID"])
+def test_a_host_namespace_can_be_turned_off(off):
+    pod = template_of(render("orbitkv", {off: False}))["spec"]
+    assert [name for name in ("hostNetwork", "hostIPC", "hostPID") if not pod[name]] == [off]
+    env = {variable["name"]: variable for variable in pod["containers"][0]["env"]}
+    address = env[re.fullmatch(r"\$\((\w+)\):50055", env["ORBITKV_ADDR"]["value"])[1]]
+    field = address["valueFrom"]["fieldRef"]["fieldPath"]
+    assert field == ("status.podIP" if off == "hostNetwork" else "status.hostIP")
+
+
+def test_reused_values_may_lack_the_newer_ones():
+    lacking = dict.fromkeys(("etcd", "hostNetwork", "hostIPC", "hostPID"))
+    assert render("orbitkv", lacking) == render("orbitkv")
+    only_enabled = {"enabled": True, "image": None, "nodeSelector": None, "resources": None}
+    assert render("orbitkv", {"etcd": only_enabled}) == render("orbitkv", OWN_ETCD)
+
+
 def test_without_a_cluster_no_runtime_class_is_chosen():
     """Argo CD renders so, also for an upgrade."""
     options = ("--api-versions=nvidia.com/v1/ClusterPolicy", "--set=runtimeClassName=auto")
@@ -243,6 +275,7 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("orbitkv", {"resources": {"limits": {"memory": "32G"}}}, "must be below"),
         ("orbitkv", {"resources": {"limits": {"memory": 30 << 30}}}, "must be below"),
         ("orbitkv", {"extraEnv": [{"name": "ORBITKV_POOL_SIZE", "value": "1t"}]}, "must be below"),
+        ("orbitkv", {**OWN_ETCD, "config": {"ORBITKV_ETCD_ENDPOINTS": "http://a:1"}}, "not both"),
         ("orbitkv", {"hostPaths": {"ssd": "/"}}, "hostPaths.ssd"),
         ("orbitkv", {"hostPaths": {"socket": "//run/.."}}, "hostPaths.socket"),
     ],

@@ -98,6 +98,7 @@ class Namespace:
         for pod in self.pods():
             print(pod, self.kubectl("logs", pod, "--tail=40", check=False), sep="\n")
         self.kubectl("delete", "statefulset,daemonset", "--all", "--cascade=orphan")
+        self.kubectl("delete", "deployment", "--all")
         self.kubectl("delete", "pods", "--all", "--grace-period=1")
         self.kubectl("delete", "namespace", self.name, "--wait=false")
 

@@ -1,5 +1,6 @@
 """The KV cache's DaemonSet, with clients in pods that only mount the socket's folder."""
 
+import re
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
@@ -27,21 +28,27 @@ assert hits > 0
 
 
 @pytest.fixture
-def values(ns):
-    """The chart's values, with a running etcd."""
+def small(ns):
+    """The chart's values for these nodes."""
     ns.kubectl("label", "nodes", "--all", "--overwrite", "orbitkv=true")
+    return {
+        "hostPaths": {"socket": f"/run/{ns.name}", "ssd": f"/var/cache/{ns.name}"},
+        "config": {
+            "ORBITKV_POOL_SIZE": "128mb",
+            "ORBITKV_SSD_CACHE_CAPACITY": "1gb",
+            "ORBITKV_DEVICES": "none",
+        },
+    }
+
+
+@pytest.fixture
+def values(ns, small):
+    """The same, with a running etcd outside the chart."""
+    small["config"]["ORBITKV_ETCD_ENDPOINTS"] = ETCD
     command = ["etcd", f"--listen-client-urls={ETCD}", f"--advertise-client-urls={ETCD}"]
     command.append("--listen-peer-urls=http://127.0.0.1:12380")
     with subprocess.Popen(command, cwd=ns.folder, stderr=subprocess.DEVNULL) as etcd:
-        yield {
-            "hostPaths": {"socket": f"/run/{ns.name}", "ssd": f"/var/cache/{ns.name}"},
-            "config": {
-                "ORBITKV_ETCD_ENDPOINTS": ETCD,
-                "ORBITKV_POOL_SIZE": "128mb",
-                "ORBITKV_SSD_CACHE_CAPACITY": "1gb",
-                "ORBITKV_DEVICES": "none",
-            },
-        }
+        yield small
         etcd.kill()
 
 
@@ -64,8 +71,16 @@ class Engine:
         return self.ns.kubectl("exec", self.name, "--", *command).strip()
 
 
-def assert_shared(source, reader, key):
+def save(source, key):
     assert source.python(f"print(blocks.save([{key}], b'data'))") == "1"
+
+
+def assert_shared(source, reader, key):
+    save(source, key)
+    assert_restored(reader, key)
+
+
+def assert_restored(reader, key):
     until(lambda: reader.python(f"print(blocks.lookup([{key}]))") == "1", 90, "the catalog")
     restore = f"out = bytearray(4); blocks.restore([{key}], out); print(out.decode())"
     assert reader.python(restore) == "data"
@@ -85,6 +100,32 @@ def test_engines_share_with_the_defaults_and_after_a_rollback_of_the_user(ns, va
     ns.run("helm", "rollback", "orbitkv")
     ns.rolled_out(MANAGERS)
     assert_shared(b, c, b"after")
+
+
+@pytest.mark.timeout(1800)
+def test_the_charts_etcd_gives_a_cluster_that_outlasts_its_pod(ns, small):
+    def managers():
+        return {pod: run for pod, run in ns.ready().items() if re.fullmatch(r"orbitkv-\w+", pod)}
+
+    ns.install("orbitkv", "--set", "etcd.enabled=true", **small)
+    ns.rolled_out(MANAGERS)
+    b, c = Engine(ns, "node-b"), Engine(ns, "node-c")
+    assert_shared(b, c, b"before")
+    save(b, b"unread")
+    before = managers()
+    assert len(before) == 3
+
+    (etcd,) = (pod for pod in ns.pods() if pod.startswith("orbitkv-etcd-"))
+    ns.kubectl("delete", "pod", etcd)
+    ns.rolled_out("deployment/orbitkv-etcd")
+    assert_shared(c, b, b"after")
+    assert_restored(c, b"unread")
+    until(lambda: managers() == before, 120, "the same managers to be ready")
+
+    ns.upgrade("orbitkv", "hostNetwork=false,hostIPC=false,hostPID=false")
+    ns.rolled_out(MANAGERS)
+    assert [ns.address(pod).startswith("10.244.") for pod in managers()] == [True] * 3
+    assert_shared(b, c, b"between pods")
 
 
 def test_an_upgrade_from_the_last_release(ns, values, released):

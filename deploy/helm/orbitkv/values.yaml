@@ -23,6 +23,15 @@ config:
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
 
+# An etcd for this release, in place of ORBITKV_ETCD_ENDPOINTS: one pod, without a volume, TLS or login.
+etcd:
+  enabled: false
+  # If empty, these two are the managers'.
+  image: ""
+  nodeSelector: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
 # The uid of the engines, such as 2000 for llm-d's image. An init container gives
 # the folders for the socket and the SSD to it, with the manager's own files. It follows no link, and
 # also runs for uid 0, so that a change can be rolled back.
@@ -41,7 +50,13 @@ pauseForDriverUpgrades: false
 # for RDMA, ask for its resource in `resources` instead.
 hostRdmaDevices: false
 
-# On the nodes' own addresses. The third port is ORBITKV_TRANSFER_PORT.
+# Without the host's network, peers use the pods' addresses.
+hostNetwork: true
+# For CUDA IPC. Engines that use only host memory need neither.
+hostIPC: true
+hostPID: true
+
+# With hostNetwork, these are the nodes' own ports. The third port is ORBITKV_TRANSFER_PORT.
 ports: {http: 9091, peers: 50055}
 # The nodes' primary addresses are IPv6.
 ipv6: false

@@ -87,3 +87,23 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- end }}
 {{- toJson $all }}
 {{- end }}
+
+{{- define "orbitkv.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{- define "orbitkv.etcdUrl" -}}
+http://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
+{{- end }}
+
+{{- /* The chart's own etcd replaces the endpoint of values.yaml, but none that the user has set. */}}
+{{- define "orbitkv.config" -}}
+{{- $config := deepCopy .Values.config }}
+{{- if dig "etcd" "enabled" false .Values.AsMap }}
+{{- if not (has (get $config "ORBITKV_ETCD_ENDPOINTS") (list "" "http://etcd:2379")) }}
+{{- fail "set either etcd.enabled or config.ORBITKV_ETCD_ENDPOINTS, not both" }}
+{{- end }}
+{{- $_ := set $config "ORBITKV_ETCD_ENDPOINTS" (include "orbitkv.etcdUrl" .) }}
+{{- end }}
+{{- toJson $config }}
+{{- end }}

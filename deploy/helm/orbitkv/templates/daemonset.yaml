@@ -16,7 +16,13 @@
 {{- end }}
 {{- end }}
 {{- $security := include "orbitkv.securityContext" . | fromJson }}
-{{- $image := printf "%s:%s" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+{{- $image := include "orbitkv.image" . | quote }}
+{{- $config := include "orbitkv.config" . | fromJson }}
+{{- $hostNetwork := dig "hostNetwork" true .Values.AsMap }}
+{{- $ip := dict "name" "HOST_IP" "field" "status.hostIP" }}
+{{- if not $hostNetwork }}
+{{- $ip = dict "name" "POD_IP" "field" "status.podIP" }}
+{{- end }}
 {{- $given := dict }}
 {{- range .Values.extraEnv }}
 {{- $_ := set $given .name true }}
@@ -31,7 +37,7 @@ kind: ConfigMap
 metadata:
   name: {{ .Release.Name }}
 data:
-  {{- range $name, $value := .Values.config }}
+  {{- range $name, $value := $config }}
   {{ $name }}: {{ quote $value }}
   {{- end }}
 ---
@@ -48,7 +54,7 @@ spec:
     metadata:
       {{- $labels := dict "app.kubernetes.io/name" "orbitkv" "app.kubernetes.io/instance" .Release.Name }}
       labels: {{ merge $labels (.Values.podLabels | default dict) | toJson }}
-      {{- $notes := dict "prometheus.io/scrape" "true" "prometheus.io/port" (toString $ports.http) "checksum/config" (toJson .Values.config | sha256sum) }}
+      {{- $notes := dict "prometheus.io/scrape" "true" "prometheus.io/port" (toString $ports.http) "checksum/config" (toJson $config | sha256sum) }}
       annotations: {{ mergeOverwrite $notes (.Values.podAnnotations | default dict) | toJson }}
     spec:
       {{- range $name := list "imagePullSecrets" "tolerations" "affinity" "priorityClassName" "serviceAccountName" }}
@@ -65,10 +71,10 @@ spec:
       {{- with .Values.podSecurityContext }}
       securityContext: {{ toJson . }}
       {{- end }}
-      hostNetwork: true
+      hostNetwork: {{ $hostNetwork }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      hostIPC: true
-      hostPID: true
+      hostIPC: {{ dig "hostIPC" true .Values.AsMap }}
+      hostPID: {{ dig "hostPID" true .Values.AsMap }}
       dnsPolicy: ClusterFirstWithHostNet
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -122,9 +128,9 @@ spec:
           env:
             - name: ORBITKV_NODE_ID
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
-            - name: HOST_IP
-              valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-            - {name: ORBITKV_ADDR, value: "{{ ternary "[$(HOST_IP)]" "$(HOST_IP)" .Values.ipv6 }}:{{ $ports.peers }}"}
+            - name: {{ $ip.name }}
+              valueFrom: {fieldRef: {fieldPath: {{ $ip.field }}}}
+            - {name: ORBITKV_ADDR, value: "{{ printf (ternary "[$(%s)]" "$(%s)" .Values.ipv6) $ip.name }}:{{ $ports.peers }}"}
             {{- if and (not .Values.config.ORBITKV_HTTP_ADDR) (ne (int $ports.http) 9091) }}
             - {name: ORBITKV_HTTP_ADDR, value: ":{{ $ports.http }}"}
             {{- end }}
