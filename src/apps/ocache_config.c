@@ -88,12 +88,8 @@ static int print_config(struct oc_opts *o) {
 }
 
 static int bad_usage(const struct oc_opts *o, const char *message) {
-    struct oc_buf text;
-
-    fprintf(stderr, "ocache: %s\n", OC_SHOWN(message));
-    oc_buf_init(&text, TEXT_BYTES);
-    (void)print(stderr, oc_opts_usage(o, &text), &text); /* the message is what counts */
-    fprintf(stderr, "Run 'ocache -h' for details.\n");
+    fprintf(stderr, "ocache: %s\nUsage: ocache %s\nRun 'ocache -h' for details.\n",
+            OC_SHOWN(message), o->table->usage);
     return BAD_USAGE;
 }
 

@@ -423,8 +423,23 @@ static const char *command_name_at(void *arg, size_t i) {
     return commands[i].is.name;
 }
 
+/* What other tools call a command counts before the spelling: "set" is no slip for "get". */
+static const char *command_meant(const char *name) {
+    static const struct {
+        const char *theirs, *ours;
+    } synonyms[] = {
+        {"set", "put"}, {"rm", "del"}, {"remove", "del"}, {"ls", "list"}, {"keys", "list"}};
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(synonyms); i++) {
+        if (strcasecmp(name, synonyms[i].theirs) == 0) {
+            return synonyms[i].ours;
+        }
+    }
+    return oc_opts_nearest(name, command_name_at, NULL, OC_ARRAY_LEN(commands));
+}
+
 static int unknown_command(const char *name) {
-    const char *near = oc_opts_nearest(name, command_name_at, NULL, OC_ARRAY_LEN(commands));
+    const char *near = command_meant(name);
     char text[256];
 
     (void)snprintf(text, sizeof text, "unknown command \"%.100s\" for \"ocachecli\"%s%s%s", name,

@@ -24,17 +24,6 @@ static bool is_named(const struct cli_survey *s, const char *ids, const char *id
     }
 }
 
-static size_t count_ids(const struct cli_survey *s, const char *ids) {
-    size_t count = 1;
-
-    if (cli_survey_find(s, ids) == NULL) {
-        for (const char *at = strchr(ids, ','); at != NULL; at = strchr(at + 1, ',')) {
-            count++;
-        }
-    }
-    return count;
-}
-
 static bool refuse(const char *id, const char *why) {
     fprintf(stderr, "Error: %s %s. Nothing was removed.\n", OC_SHOWN(id), why);
     return false;
@@ -64,21 +53,47 @@ static bool check_node(const struct cli_survey *s, const char *ids, const struct
     return true;
 }
 
-static bool check_all(const struct cli_survey *s, const char *ids) {
-    size_t down = 0;
+static bool check_id(const struct cli_survey *s, const char *id) {
+    const struct cli_member *m = cli_survey_find(s, id);
 
-    for (size_t i = 0; s->report != NULL && i < s->report->member_count; i++) {
+    if (m == NULL) {
+        return refuse(id, "is not a member: 'cluster topology' lists the ids");
+    }
+    return m->seen->health == OCACHE_HEALTH_DOWN || refuse(id, "is alive");
+}
+
+static bool check_ids(const struct cli_survey *s, const char *ids) {
+    if (cli_survey_find(s, ids) != NULL) {
+        return check_id(s, ids);
+    }
+    char *copy = strdup(ids);
+    if (copy == NULL) {
+        return refuse(ids, "cannot be checked: out of memory");
+    }
+    bool valid = true;
+    for (char *rest = copy; valid && rest != NULL;) {
+        valid = check_id(s, strsep(&rest, ","));
+    }
+    free(copy);
+    return valid;
+}
+
+/* The ids come first: after a mistyped one, the member that was meant looks like the fault. */
+static bool check_all(const struct cli_survey *s, const char *ids) {
+    if (s->report == NULL) {
+        return refuse(ids, "cannot be checked: the node gave no report on replication");
+    }
+    if (!check_ids(s, ids)) {
+        return false;
+    }
+    for (size_t i = 0; i < s->report->member_count; i++) {
         const struct cli_member *m = &s->members[i];
 
-        if (!is_named(s, ids, m->seen->id)) {
-            if (!check_node(s, ids, m)) {
-                return false;
-            }
-        } else if (m->seen->health == OCACHE_HEALTH_DOWN) {
-            down++;
+        if (!is_named(s, ids, m->seen->id) && !check_node(s, ids, m)) {
+            return false;
         }
     }
-    return down == count_ids(s, ids) || refuse(ids, "must name only replicas that are down");
+    return true;
 }
 
 static void print_kept(const char *node, const char *absent) {

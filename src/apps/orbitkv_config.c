@@ -47,6 +47,10 @@ static const struct oc_opt opts[] = {
 };
 /* clang-format on */
 
+static const char *const common[] = {"pool-size",         "http-addr", "ssd-cache-path",
+                                     "etcd-endpoints",    "addr",      "node-id",
+                                     "catalog-placement", NULL};
+
 static const struct oc_opt_table table = {
     .program = "orbitkv-cache-manager",
     .usage = "[flags]",
@@ -54,11 +58,12 @@ static const struct oc_opt_table table = {
              "other hosts.",
     .examples = "orbitkv-cache-manager --pool-size 4gb\n"
                 "orbitkv-cache-manager --addr 10.0.0.1:50055 --etcd-endpoints "
-                "http://10.0.0.101:2379 --node-id a --catalog-nodes a,b\n",
+                "http://10.0.0.101:2379 --node-id a --catalog-placement auto\n",
     .env_prefix = "ORBITKV_",
     .opts = opts,
     .count = OC_ARRAY_LEN(opts),
     .interspersed = true,
+    .common = common,
 };
 
 static int refuse_missing(const struct oc_opts *o, struct oc_error *err) {

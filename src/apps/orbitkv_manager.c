@@ -4,6 +4,7 @@
 
 #include "apps/orbitkv_config.h"
 #include "base/log.h"
+#include "io/names.h"
 #include "server/build_info.h"
 #include "server/daemon.h"
 
@@ -36,6 +37,21 @@ static void warn_of_unknown_variables(const struct oc_opts *o) {
         if (!known) {
             oc_log(OC_LOG_WARN, "unknown environment variable", OC_F_STR("reason", stray.msg));
         }
+    }
+}
+
+static void warn_of_open_ports(const struct orbitkv_options *v) {
+    if (v->etcd_endpoints.count > 0 && v->peer_cert[0] == '\0' && !oc_addr_is_loopback(v->addr)) {
+        oc_log(OC_LOG_WARN,
+               "no TLS between managers: anyone on the network can read and forge blocks (see "
+               "--peer-tls-cert)",
+               OC_F_STR("addr", v->addr));
+    }
+    if (v->http_addr[0] != '\0' && v->http_cert[0] == '\0' && !oc_addr_is_loopback(v->http_addr)) {
+        oc_log(OC_LOG_WARN,
+               "no TLS on the HTTP port: anyone on the network can read and change its traffic "
+               "(see --http-tls-cert, or give --http-addr a loopback address)",
+               OC_F_STR("http_addr", v->http_addr));
     }
 }
 
@@ -99,6 +115,7 @@ int main(int argc, char **argv) {
     warn_of_unknown_variables(&o);
     cfg.failed = on_failed;
     if (oc_kv_manager_start(&manager, &cfg, &err) == 0) {
+        warn_of_open_ports(&values);
         code = serve(&manager, values.ports_file, &signals);
     } else {
         oc_log(OC_LOG_ERROR, "cannot start", OC_F_STR("reason", err.msg));

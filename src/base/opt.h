@@ -133,6 +133,7 @@ struct oc_opt_table {
     const struct oc_opt *opts;
     size_t count;
     bool interspersed;
+    const char *const *common; /* names that the help also shows first, then NULL; may be NULL */
 };
 
 enum oc_opt_source {
@@ -191,8 +192,6 @@ bool oc_opts_next_stray(const struct oc_opts *o, char *const *envp, size_t *at,
 
 /* The help, wrapped at 80 columns; with a command only its options, its own first. */
 int oc_opts_help(const struct oc_opts *o, const char *command, struct oc_buf *out);
-/* The names alone, in a few lines: what is printed below the message about a wrong flag. */
-int oc_opts_usage(const struct oc_opts *o, struct oc_buf *out);
 /* All options but the flag-only ones and those without effect as YAML that oc_opts_load_file reads
  * back, each with its origin as a comment. OC_E_INVALID when a text is not UTF-8, which YAML cannot
  * hold. */

@@ -1,4 +1,4 @@
-/* The generated help, long and short. */
+/* The generated help. */
 #include <stdio.h>
 #include <string.h>
 
@@ -89,6 +89,19 @@ static int help_flags(const struct oc_opts *o, const char *command, bool shared,
     return r;
 }
 
+static int help_common(const struct oc_opts *o, struct oc_buf *out) {
+    int r = oc_buf_printf(out, "\nCommon flags:\n");
+
+    for (const char *const *name = o->table->common; *name != NULL; name++) {
+        for (size_t i = 0; i < o->table->count && r == OC_OK; i++) {
+            if (strcmp(o->table->opts[i].name, *name) == 0) {
+                r = help_option(o, &o->table->opts[i], out);
+            }
+        }
+    }
+    return r;
+}
+
 static int help_examples(const char *lines, struct oc_buf *out) {
     int r = oc_buf_printf(out, "\nExamples:\n");
 
@@ -109,28 +122,10 @@ int oc_opts_help(const struct oc_opts *o, const char *command, struct oc_buf *ou
         r = oc_buf_printf(out, "\n");
         r = r == OC_OK ? wrap(out, t->about, 0) : r;
     }
+    if (r == OC_OK && t->common != NULL) {
+        r = help_common(o, out);
+    }
     r = r == OC_OK ? help_flags(o, command, false, out) : r;
     r = r == OC_OK ? help_flags(o, command, true, out) : r;
     return r == OC_OK && t->examples != NULL ? help_examples(t->examples, out) : r;
-}
-
-int oc_opts_usage(const struct oc_opts *o, struct oc_buf *out) {
-    const struct oc_opt_table *t = o->table;
-    struct oc_buf names;
-    int r;
-
-    oc_buf_init(&names, 1u << 16);
-    r = oc_buf_printf(&names, "Flags:");
-    for (size_t i = 0; i < t->count && r == OC_OK; i++) {
-        char flag[OC_OPT_FLAG_MAX];
-
-        if (!t->opts[i].hidden) {
-            r = oc_buf_printf(&names, " %s", oc_opt_flag_text(o, &t->opts[i], flag));
-        }
-    }
-    r = r == OC_OK ? oc_buf_append(&names, "", 1) : r;
-    r = r == OC_OK ? oc_buf_printf(out, "Usage: %s %s\n", t->program, t->usage) : r;
-    r = r == OC_OK ? wrap(out, (const char *)names.data, 0) : r;
-    oc_buf_done(&names);
-    return r;
 }

@@ -42,6 +42,12 @@ int oc_addr_split(const char *addr, char *host, size_t host_len, uint16_t *ret_p
     if (strstr(addr, "://") != NULL) {
         return split_fail(err, addr, "it is a URL (write HOST:PORT)");
     }
+    if (parse_port(addr, &port)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "'%s' is not an address: it is only a port (write HOST:PORT, such as "
+                            "127.0.0.1:%s)",
+                            addr, addr);
+    }
     if (addr[0] == '[') {
         const char *close = strchr(addr, ']');
 

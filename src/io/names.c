@@ -216,6 +216,15 @@ void oc_lookup_cancel(struct oc_lookup *l) {
 
 /* ---- our own addresses ---- */
 
+bool oc_addr_is_loopback(const char *addr) {
+    char host[256];
+    uint16_t port;
+
+    return oc_addr_split(addr, host, sizeof host, &port, NULL) == 0 &&
+           (strcmp(host, "localhost") == 0 || strcmp(host, "::1") == 0 ||
+            strncmp(host, "127.", 4) == 0);
+}
+
 bool oc_host_addr_is_loopback(const struct oc_host_addr *a) {
     static const uint8_t mapped[12] = {0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff};
     static const uint8_t one[16] = {[15] = 1};

@@ -48,5 +48,7 @@ void oc_listener_host(const struct oc_listener *l, struct oc_host_addr *ret);
 
 /* 127.0.0.0/8, ::1 and the like. */
 bool oc_host_addr_is_loopback(const struct oc_host_addr *a);
+/* The same for HOST:PORT, by its text alone. */
+bool oc_addr_is_loopback(const char *addr);
 
 #endif

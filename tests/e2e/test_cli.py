@@ -171,6 +171,7 @@ def test_cluster_commands_where_nobody_answers(cli):
     (["del"], "accepts 1 arg(s), received 0"),
     (["list", "a"], "accepts 0 arg(s), received 1"),
     (["grab", "a"], 'unknown command "grab" for "ocachecli"'),
+    (["set", "a", "b"], 'did you mean "put"?'),
     (["get", "a", "--frobnicate"], "frobnicate"),
     (["get", "a", "--ttl", "5"], "--ttl does not belong to 'get'"),
     (["put", "a", "b", "--ttl", "soon"], "soon"),

@@ -53,7 +53,8 @@ def test_unknown_path(node, port, version, path):
     status, _, headers, text = curl(node.url(path, port), PROTOCOLS[version])
     assert status == 404
     assert headers["content-type"] == "application/json"
-    assert json.loads(text) == {"code": 5, "message": "Not Found", "details": []}
+    message = "Not Found: the status page is at /ui" if path == "/" else "Not Found"
+    assert json.loads(text) == {"code": 5, "message": message, "details": []}
 
 
 @pytest.mark.parametrize("version", PROTOCOLS)

@@ -64,7 +64,8 @@ def help_flags():
 def test_wrong_address(flag, node, tmp_path):
     r = run(f"-{flag}", "9000", "-check-config")
     assert r.returncode == 2
-    assert r.stderr.startswith(f"ocache: flag -{flag}: '9000' is not an address: the port is missing")
+    assert r.stderr.startswith(f"ocache: flag -{flag}: '9000' is not an address: it is only a port")
+    assert "127.0.0.1:9000" in r.stderr
     ports = {"listen-addr": "127.0.0.1:0", "listen-http": "127.0.0.1:0", flag: f"127.0.0.1:{node.http_port}"}
     r = run("-disk", str(tmp_path / "x"), *(a for name, value in ports.items() for a in (f"-{name}", value)))
     assert r.returncode == 1 and f"another process holds the port; stop it or pass -{flag})" in r.stderr
@@ -115,7 +116,7 @@ def test_wrong_usage(args, says):
     r = run(*args)
     assert r.returncode == 2 and r.stdout == ""
     assert r.stderr.startswith(f"ocache: {says}"), r.stderr
-    assert "\nUsage: ocache [flags]\nFlags: -disk " in r.stderr
+    assert r.stderr.splitlines()[1:] == ["Usage: ocache [flags]", "Run 'ocache -h' for details."]
 
 
 def test_help_and_version():

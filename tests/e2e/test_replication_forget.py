@@ -59,7 +59,8 @@ def test_an_operator_keeps_the_values(cluster, factor):
     cli = cli_of(a)
     assert "node3 cannot be reached" in cli.fails(*KEEP, "node2")
     assert "node1 is alive" in cli.fails(*KEEP, "node1,node2,node3")
-    assert "only replicas that are down" in cli.fails(*KEEP, "node2,node3,node4")
+    assert "node4 is not a member" in cli.fails(*KEEP, "node2,node3,node4")
+    assert "nod3 is not a member" in cli.fails(*KEEP, "node2,nod3")
     refusal = error_of(lambda: call(a, "KeepValues", node_id="node1"))
     assert refusal[0] == grpc.StatusCode.FAILED_PRECONDITION
     # One member's word does not stand for the other's.

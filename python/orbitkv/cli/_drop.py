@@ -1,4 +1,7 @@
-"""Drop a namespace from every manager after a weight update; without a name, list them."""
+"""Drop a namespace's blocks from every manager and tier; without a name, list the namespaces.
+
+Use it when cached blocks are wrong. An ordinary update of weights needs no drop.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from ._manager import Failure, Manager, print_table, printable, size
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", nargs="?", help="as listed, or `all`")
+    parser.add_argument("name", nargs="?", help="a name from the list, or `all`")
 
 
 def run(args: argparse.Namespace) -> int:

@@ -1,4 +1,4 @@
-"""Verifies the bytes and measures the speed of copies between each GPU and a running manager."""
+"""Verify the bytes and measure the speed of copies between each GPU and a running manager."""
 
 from __future__ import annotations
 
@@ -360,24 +360,28 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         "relative to the plain copy. The exit status is 1 on any failure.",
     )
     add = parser.add_argument
-    add("--socket", help="default: the socket that engines use")
-    add("--device", type=int, action="append", help="a GPU's number; default: all")
-    add("--mib", type=_positive, default=256, help="of each copy; default: 256")
-    add("--rounds", type=_positive, default=3, help="default: 3")
+    add("--socket", help="connect to this socket (default: the one that engines use)")
+    add("--device", type=int, action="append", help="check the GPU with this number; repeat it for several (default: all)")
+    add("--mib", type=_positive, default=256, help="copy this many MiB at a time (default: 256)")
+    add("--rounds", type=_positive, default=3, help="measure each copy this often (default: 3)")
     add(
         "--piece-kib",
         type=_positive,
         action="append",
-        help="size of one layer of one block, up to 1024; default: those of common models",
+        help="give one layer of a block this many KiB, up to 1024; repeat it for several sizes "
+        "(default: those of common models)",
     )
-    add("--report", metavar="FILE", help=f"default: {_REPORT}; - is the standard output")
+    add("--report", metavar="FILE", help=f"write the report to this file, or with - to standard output (default: {_REPORT})")
     add(
         "--manager",
         metavar="HOST:PORT",
-        help="its HTTP port, to check its CPUs and its pool's socket",
+        help="also check the CPUs and the pool's NUMA nodes of the manager with this --http-addr",
     )
-    for flag, variable in ("--token-file", "ORBITKV_HTTP_TOKEN_FILE"), ("--ca", "ORBITKV_HTTP_CA"):
-        about = f"for --manager; default: ${variable}"
+    for flag, variable, action in (
+        ("--token-file", "ORBITKV_HTTP_TOKEN_FILE", "send the first token of this file"),
+        ("--ca", "ORBITKV_HTTP_CA", "use HTTPS and trust these CA certificates"),
+    ):
+        about = f"with --manager, {action} (default: ${variable})"
         add(flag, metavar="FILE", default=os.environ.get(variable), help=about)
     args = parser.parse_args(argv)
     if max(args.piece_kib or [0]) > 1024:

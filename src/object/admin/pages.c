@@ -123,6 +123,12 @@ static void openapi(struct oc_http *req, void *service) {
 /* The shape that clients of the JSON API know for a path that is not there. */
 void oc_svc_not_found(struct oc_http *req, void *service) {
     (void)service;
+    if (oc_span_equal(oc_http_path(req), OC_SPAN_LIT("/"))) {
+        reply_json(
+            req, 404,
+            "{\"code\":5,\"message\":\"Not Found: the status page is at /ui\",\"details\":[]}");
+        return;
+    }
     reply_json(req, 404, "{\"code\":5,\"message\":\"Not Found\",\"details\":[]}");
 }
 

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "io/loop.h"
+#include "io/names.h"
 #include "rpc/peers.h"
 
 static bool given(const char *text) {
@@ -34,26 +35,17 @@ static void warn(struct oc_security *s) {
     }
 }
 
-static bool is_loopback(const char *addr) {
-    char host[256];
-    uint16_t port;
-
-    return oc_addr_split(addr, host, sizeof host, &port, NULL) == 0 &&
-           (strcmp(host, "localhost") == 0 || strcmp(host, "::1") == 0 ||
-            strncmp(host, "127.", 4) == 0);
-}
-
 /* Once: for the first port that others can reach. */
 static void warn_plain(const struct oc_security *s, const struct ocache_node_config *cfg) {
     const char *const addrs[] = {cfg->listen_addr, cfg->listen_http, cfg->listen_resp};
 
     for (size_t i = 0; i < OC_ARRAY_LEN(addrs) && s->tls == NULL; i++) {
-        if (given(addrs[i]) && !is_loopback(addrs[i])) {
+        if (given(addrs[i]) && !oc_addr_is_loopback(addrs[i])) {
             char text[320];
 
             (void)snprintf(text, sizeof text,
                            "no TLS on '%.100s': anyone on the network can read and change the "
-                           "traffic%s (docs/how-to/object/secure.md)",
+                           "traffic%s (see -tls-cert and -auth-token-file)",
                            addrs[i], s->auth == NULL ? ", and use the cache" : ", tokens included");
             notice(s, text);
             return;
@@ -68,7 +60,8 @@ static void warn_gossip(const struct oc_security *s, const struct ocache_node_co
     if (!cfg->cluster_enabled && given(cfg->seeds)) {
         notice(s, "seeds has no effect without cluster_enabled: this node runs standalone");
     }
-    if (cfg->cluster_enabled && s->gossip_keys == NULL && !cfg->gossip_tls && !is_loopback(addr)) {
+    if (cfg->cluster_enabled && s->gossip_keys == NULL && !cfg->gossip_tls &&
+        !oc_addr_is_loopback(addr)) {
         (void)snprintf(text, sizeof text,
                        "gossip on '%.100s' is not encrypted or authenticated: anyone who reaches "
                        "it can change the ring (use -gossip-keys or -gossip-tls)",

@@ -60,6 +60,12 @@ def test_other_defaults(flag, default):
     assert default in re.search(rf"^ *--{flag} .*?^ *--", text, re.M | re.S)[0]
 
 
+def test_the_help_begins_with_the_flags_of_its_examples():
+    text = subprocess.check_output([manager_binary(), "--help"], text=True)
+    _, _, first, *_, examples = text.split("\n\n")
+    assert set(re.findall(r"--\S+", examples)) < set(re.findall(r"^  (--\S+)", first, re.M))
+
+
 def test_peers_may_pin_half_of_the_pool(kv):
     kv.use("shm")  # Its holds do not end by time.
     etcd = kv.etcd()

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import signal
 import ssl
 import subprocess
@@ -28,6 +29,7 @@ from kvpeers import (
     wait_readable,
 )
 from kvtls import Pki, SecureEtcd, tls_1_2_in_front_of
+from namespaces import private_network
 
 from orbitkv import cli
 
@@ -381,3 +383,19 @@ def test_flags_that_cannot_work_are_refused(kv, pki):
         assert cause in done.stderr
         assert "Sanitizer" not in done.stderr
         assert "hunter2" not in done.stdout + done.stderr
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
+def test_an_open_port_without_tls_gets_a_warning(kv, pki):
+    kv.enter_context(private_network())
+    subprocess.run(["ip", "address", "add", "192.0.2.1", "dev", "lo"], check=True)
+
+    def warnings(host, *flags):
+        manager = kv.manager(*flags, host=host, start=False).start(ready=False)
+        return [port for port in ("between", "on the HTTP") if f"no TLS {port}" in manager.log()]
+
+    tls = *pki.node("a").peer_flags("a"), *pki.pair("http-tls", "a")
+    assert warnings("192.0.2.1", *JOIN) == ["between", "on the HTTP"]
+    assert warnings("192.0.2.1") == ["on the HTTP"]
+    assert warnings("192.0.2.1", *JOIN, *tls) == []
+    assert warnings("127.0.0.1", *JOIN) == []

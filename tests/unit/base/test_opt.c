@@ -310,22 +310,6 @@ static void test_help_with_groups(void **state) {
     oc_buf_done(&out);
 }
 
-static void test_usage(void **state) {
-    struct oc_buf out;
-
-    (void)state;
-    assert_int_equal(LOAD(&go_style, NULL), 0);
-    oc_buf_init(&out, 1 << 16);
-    assert_int_equal(oc_opts_usage(&opts, &out), 0);
-    assert_int_equal(oc_buf_append(&out, "", 1), 0);
-    assert_string_equal((const char *)out.data,
-                        "Usage: tester [flags]\n"
-                        "Flags: -disk -ttl -seed -fragmentation-threshold -drain-timeout -skew\n"
-                        "-max-disk-usage -segment-size -sync -seeds -v -fast -compaction-threads "
-                        "-node-id\n");
-    oc_buf_done(&out);
-}
-
 /* What a flag asks for instead of running is no matter of the environment. */
 static void test_flag_only(void **state) {
     static const struct oc_opt row[] = {{.kind = OC_OPT_BOOL,
@@ -483,7 +467,6 @@ int main(void) {
         cmocka_unit_test_teardown(test_commands, teardown),
         cmocka_unit_test_teardown(test_help, teardown),
         cmocka_unit_test_teardown(test_help_with_groups, teardown),
-        cmocka_unit_test_teardown(test_usage, teardown),
         cmocka_unit_test_teardown(test_flag_only, teardown),
         cmocka_unit_test_teardown(test_dump, teardown),
         cmocka_unit_test_teardown(test_ignored, teardown),

@@ -514,6 +514,12 @@ static int authorize(void *service, struct oc_span path, struct oc_span authoriz
     return 0;
 }
 
+static void not_found(struct oc_http *req, void *service) {
+    (void)service;
+    oc_http_reply(req, 404, "text/plain; charset=utf-8",
+                  OC_SPAN_LIT("not found: the status page is at /ui"));
+}
+
 struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
     static const struct oc_http_calls admin = {.start = admin_start,
                                                .piece = admin_piece,
@@ -550,6 +556,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
 
     return (struct oc_rpc_config){.routes = routes,
                                   .route_count = OC_ARRAY_LEN(routes),
+                                  .not_found = not_found,
                                   .service = m,
                                   .allowed_hosts = m->cfg.allowed_hosts,
                                   .tls = m->security.tls[OC_KV_TLS_HTTP],
