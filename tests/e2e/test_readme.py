@@ -62,7 +62,7 @@ def test_commands_of_the_documents(place, new_node, simulators):
             command = command.replace("--capacity 1000", "--capacity 32")
             seeds = 1 if "--scripts" in words else 3  # each seed runs every script
             shell(re.sub(r"--seeds \d+", f"--seeds {seeds}", command) if "--planted" not in command else
-                  f"test -x {words[0]}", place, env)  # the search takes a while: it is run by ./check --long sim
+                  f"ninja -C build -t query {words[0].removeprefix('build/')}", place, env)  # ./check --long sim builds and runs it
         elif words[0] == "build/bench/index/index_bench":
             shell(re.sub(r"-n \d+", "-n 1000", command), place, env)
         elif words[0] in ("bench/run", "bench/versus"):
