@@ -34,24 +34,50 @@ endif
 thread_dep = dependency('threads')
 m_dep = cc.find_library('m', required: false)
 resolv_dep = cc.find_library('resolv', required: false) # of the C library, where it is apart
-xxhash_dep = dependency('libxxhash')
+xxhash_dep = dependency('libxxhash', required: false)
 isal_dep = dependency('libisal', required: get_option('isal'))
-nghttp2_dep = dependency('libnghttp2', version: '>=1.52')
-protobuf_c_dep = dependency('libprotobuf-c')
+nghttp2_dep = dependency('libnghttp2', required: false)
+protobuf_c_dep = dependency('libprotobuf-c', required: false)
 # The C interface of libsnappy; Debian ships no pkg-config file for it.
-snappy_dep = cc.find_library('snappy', has_headers: ['snappy-c.h'])
-jansson_dep = dependency('jansson')
-yaml_dep = dependency('yaml-0.1')
-ssl_dep = dependency('openssl', version: '>=3.0')
-uring_dep = dependency('liburing', required: get_option('uring'))
+snappy_dep = cc.find_library('snappy', has_headers: ['snappy-c.h'], required: false)
+jansson_dep = dependency('jansson', required: false)
+yaml_dep = dependency('yaml-0.1', required: false)
+ssl_dep = dependency('openssl', required: false)
+uring_dep = dependency('liburing', version: '>=2.2', required: get_option('uring'))
 cmocka_dep = dependency('cmocka', required: get_option('tests'))
-
 # llhttp: a distribution's library, else the generated C that Debian's node-llhttp installs.
 llhttp_dep = dependency('libllhttp', required: false)
-if not llhttp_dep.found()
-  if not import('fs').is_file('/usr/share/llhttp/llhttp.c')
-    error('llhttp is missing: install libllhttp-dev (node-llhttp on Debian 12), or run tools/deps build')
+protoc_c = find_program('protoc-c', required: false)
+
+# An old library comes first, since installing the missing ones would not help then.
+too_old = []
+foreach name, need : {'nghttp2': [nghttp2_dep, '1.52'], 'OpenSSL': [ssl_dep, '3.0']}
+  if need[0].found() and need[0].version().version_compare('<' + need[1])
+    too_old += '@0@ @1@ (found @2@)'.format(name, need[1], need[0].version())
   endif
+endforeach
+if too_old.length() > 0
+  error('The build needs at least ' + ' and '.join(too_old) + '. Add a newer one to PKG_CONFIG_PATH, ' +
+    'or run `tools/package wheels` on Debian 12 and install its wheels here.')
+endif
+
+missing = []
+foreach name, need : {'xxHash': xxhash_dep, 'nghttp2': nghttp2_dep, 'protobuf-c': protobuf_c_dep,
+    'snappy': snappy_dep, 'jansson': jansson_dep, 'libyaml': yaml_dep, 'OpenSSL': ssl_dep,
+    'protoc-c': protoc_c, 'git': find_program('git', required: false)}
+  if not need.found()
+    missing += name
+  endif
+endforeach
+if not llhttp_dep.found() and not import('fs').is_file('/usr/share/llhttp/llhttp.c')
+  missing += 'llhttp'
+endif
+if missing.length() > 0
+  error('The build cannot find ' + ', '.join(missing) + '. On Debian or Ubuntu, run `tools/deps build` ' +
+    'in a clone of the repository. Elsewhere, install their development packages and pkg-config.')
+endif
+
+if not llhttp_dep.found()
   llhttp_lib = static_library('llhttp',
     files('/usr/share/llhttp/llhttp.c', '/usr/share/llhttp/api.c', '/usr/share/llhttp/http.c'),
     include_directories: include_directories('/usr/share/include/llhttp', is_system: true),

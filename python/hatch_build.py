@@ -12,17 +12,56 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 ROOT = Path(__file__).resolve().parents[1]
+(MESON_VERSION,) = re.findall(r"meson_version: '>=(.+)'", (ROOT / "meson.build").read_text())
 
 
-def meson(*args: str | Path) -> None:
-    # pip isolates a build through PYTHONPATH, which would hide Meson's own modules from it.
-    env = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    if not shutil.which("meson") or subprocess.call(["meson", *args], env=env):
-        raise SystemExit(f"`meson {args[0]}` failed. `tools/deps build` installs what it needs.")
+def system_env() -> dict[str, str]:
+    """pip isolates a build through PYTHONPATH, which would hide a tool's own modules from it."""
+    return {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
+
+
+def numbers(version: str) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", version)]
+
+
+def system_has(tool: str, version: str) -> bool:
+    try:
+        found = subprocess.check_output(
+            [tool, "--version"], env=system_env(), text=True, stderr=subprocess.DEVNULL
+        )
+    except (OSError, subprocess.CalledProcessError):
+        return False
+    return numbers(found) >= numbers(version)
+
+
+def system_has_tools() -> bool:
+    return system_has("meson", MESON_VERSION) and system_has("ninja", "1.8.2")
+
+
+def run_meson(build: Path, targets: list[str]) -> None:
+    if not shutil.which("meson"):
+        raise SystemExit("Without build isolation, run `pip install meson ninja` first.")
+    env = system_env() if system_has_tools() else os.environ
+    setup = ["meson", "setup", "-Dtests=disabled", str(build), str(ROOT)]
+    done = subprocess.run(setup, env=env, stdout=subprocess.PIPE, text=True, check=False)
+    if ours := re.search(r"ERROR: Problem encountered: (.*)", done.stdout):
+        raise SystemExit(ours[1])
+    print(done.stdout, flush=True)
+    if done.returncode != 0:
+        raise SystemExit("`meson setup` failed. `tools/deps build` installs what it needs.")
+    jobs = str(len(os.sched_getaffinity(0)))
+    if subprocess.call(["meson", "compile", "-C", str(build), "-j", jobs, *targets], env=env):
+        raise SystemExit("The C code did not compile. The compiler's messages are above.")
 
 
 class NativeParts(BuildHookInterface):  # type: ignore[misc]
     """Adds the files of a folder with the subfolders `package`, `scripts` and `licenses`."""
+
+    def dependencies(self) -> list[str]:
+        """pip fetches these for the build. With the system's tools, an offline build needs none."""
+        if system_has_tools():
+            return []
+        return [f"meson>={MESON_VERSION}", "ninja"]
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         if version == "editable":  # The package then finds its library in the folder `build`.
@@ -42,9 +81,8 @@ class NativeParts(BuildHookInterface):  # type: ignore[misc]
     def compile(self) -> Path:
         self.work = tempfile.TemporaryDirectory(prefix="ocache-wheel-")  # Deleted at exit.
         files = Path(self.work.name)
-        build, jobs = files / "build", str(len(os.sched_getaffinity(0)))
-        meson("setup", "-Dtests=disabled", build, ROOT)
-        meson("compile", "-C", build, "-j", jobs, *self.config["targets"])
+        build = files / "build"
+        run_meson(build, self.config["targets"])
         for folder in ("package", "scripts"):
             (files / folder).mkdir()
             for path in self.config.get(folder, []):

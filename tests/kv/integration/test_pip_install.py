@@ -26,11 +26,11 @@ assert blocks.save([b"key"], b"data") == blocks.restore([b"key"], out) == 1 and 
 """
 
 
-def run(*command, cwd):
+def run(*command, cwd, status=0):
     hidden = ("PYTHONPATH", "OCACHE_", "ORBITKV_", "GIT_")
     env = {name: value for name, value in os.environ.items() if not name.startswith(hidden)}
     done = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, timeout=900)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == status, done.stdout + done.stderr
     return done.stdout + done.stderr
 
 
@@ -59,6 +59,31 @@ def copy_built_parts(target):
     return target
 
 
+def put_old_meson_first(folder, monkeypatch):
+    (folder / "meson").write_text('#!/bin/sh\n[ "$1" = --version ] && echo 0.61.2\n')
+    (folder / "meson").chmod(0o755)
+    monkeypatch.setenv("PATH", str(folder), prepend=":")
+
+
+def test_with_an_old_meson_an_old_library_gives_one_message(tmp_path, monkeypatch):
+    put_old_meson_first(tmp_path, monkeypatch)
+    (tmp_path / "libnghttp2.pc").write_text("Name: nghttp2\nDescription: old\nVersion: 1.43.0\n")
+    monkeypatch.setenv("PKG_CONFIG_PATH", str(tmp_path))
+    log = run(sys.executable, "-m", "pip", *INSTALL, "--target=out", ROOT, cwd=tmp_path, status=1)
+    assert log.count("needs at least nghttp2 1.52 (found 1.43.0)") == 1
+    assert "tools/package wheels" in log
+    assert "tools/deps" not in log
+
+
+def test_one_message_names_all_missing_libraries(tmp_path, monkeypatch):
+    monkeypatch.setenv("PKG_CONFIG_LIBDIR", str(tmp_path))
+    monkeypatch.setenv("CMAKE", "false")  # Meson's other way to find them
+    log = run("meson", "setup", tmp_path / "build", ROOT, cwd=tmp_path, status=1)
+    (error,) = (line for line in log.splitlines() if "ERROR" in line)
+    assert "xxHash, nghttp2, protobuf-c, jansson, libyaml" in error
+    assert "tools/deps build" in error
+
+
 @pytest.mark.parametrize(
     ("source", "compiles"),
     [
@@ -70,6 +95,8 @@ def copy_built_parts(target):
 def test_pip_install(kv, tmp_path, monkeypatch, source, compiles):
     if not compiles:
         monkeypatch.setenv("OC_WHEEL_FILES", str(copy_built_parts(tmp_path / "built")))
+    elif source.startswith("."):
+        put_old_meson_first(tmp_path, monkeypatch)
     checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
     copy_checkout(checkout)
     run(sys.executable, "-m", "venv", programs.parent, cwd=tmp_path)
