@@ -51,15 +51,11 @@ __attribute__((target("sse4.2"))) static uint32_t crc_by_sse42(uint32_t state, c
     }
     return state;
 }
-#endif
 
 static bool have_sse42(void) {
-#if defined(__x86_64__)
     return __builtin_cpu_supports("sse4.2") != 0;
-#else
-    return false;
-#endif
 }
+#endif
 
 uint32_t oc_crc32c(uint32_t crc, const void *data, size_t len) {
     uint32_t state = ~crc;

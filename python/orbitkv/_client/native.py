@@ -127,8 +127,10 @@ def library() -> ctypes.CDLL:
     try:
         lib = ctypes.CDLL(os.path.abspath(path))
     except OSError as error:
-        raise Error(f"cannot load {path}: {error} (install what it lacks with `tools/deps build`, "
-            "or use a wheel from `tools/package`, which has its own libraries)") from None
+        raise Error(
+            f"cannot load {path}: {error} (install what it lacks with `tools/deps build`, "
+            "or use a wheel from `tools/package`, which has its own libraries)"
+        ) from None
     handle = c_void_p
     ret = ctypes.POINTER(c_void_p)
     count = ctypes.POINTER(c_size_t)

@@ -361,7 +361,12 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     )
     add = parser.add_argument
     add("--socket", help="connect to this socket (default: the one that engines use)")
-    add("--device", type=int, action="append", help="check the GPU with this number; repeat it for several (default: all)")
+    add(
+        "--device",
+        type=int,
+        action="append",
+        help="check the GPU with this number; repeat it for several (default: all)",
+    )
     add("--mib", type=_positive, default=256, help="copy this many MiB at a time (default: 256)")
     add("--rounds", type=_positive, default=3, help="measure each copy this often (default: 3)")
     add(
@@ -371,7 +376,11 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         help="give one layer of a block this many KiB, up to 1024; repeat it for several sizes "
         "(default: those of common models)",
     )
-    add("--report", metavar="FILE", help=f"write the report to this file, or with - to standard output (default: {_REPORT})")
+    add(
+        "--report",
+        metavar="FILE",
+        help=f"write the report to this file, or with - to standard output (default: {_REPORT})",
+    )
     add(
         "--manager",
         metavar="HOST:PORT",

@@ -2,7 +2,7 @@
 foreach name : ['base', 'log', 'mem', 'metrics', 'opt', 'parse']
   exe = executable('test_base_' + name, 'test_' + name + '.c', include_directories: inc,
     implicit_include_directories: false, dependencies: [base_dep, cmocka_dep, jansson_dep])
-  test('base ' + name, exe, suite: ['unit', 'base'])
+  test('base ' + name, exe, suite: ['unit', 'base'] + (name == 'mem' ? ['kernel'] : []))
 endforeach
 
 exe = executable('test_base_opt_file', 'test_opt_file.c', include_directories: inc,

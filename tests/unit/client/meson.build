@@ -22,8 +22,10 @@ example = files('../../../examples/ocache_example.c')
 example_c = executable('ocache_example', example, dependencies: [libocache_dep],
   override_options: ['c_std=c11'], c_args: ['-U_GNU_SOURCE', '-pedantic'],
   implicit_include_directories: false)
-test('client_example_usage', find_program('sh'), args: ['-c', '"$0"; test $? = 2', example_c],
-  suite: ['unit', 'client'])
+if not meson.is_cross_build() # The shell could not start it.
+  test('client_example_usage', find_program('sh'), args: ['-c', '"$0"; test $? = 2', example_c],
+    suite: ['unit', 'client'])
+endif
 if get_option('b_sanitize') == 'none' and add_languages('cpp', required: false, native: false)
   executable('ocache_example_cpp', files('example.cpp'), dependencies: [libocache_dep],
     include_directories: include_directories('../../../examples'),

@@ -17,7 +17,11 @@
 
 #include "io/loop.h"
 
+#ifdef __aarch64__
+#define RIG_DEADLINE_MS 200000 /* it may be emulated */
+#else
 #define RIG_DEADLINE_MS 20000
+#endif
 
 struct rig {
     struct oc_loop *loop;

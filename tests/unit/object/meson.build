@@ -6,5 +6,5 @@ endif
 foreach name : names
   exe = executable('test_object_' + name, 'test_' + name + '.c', include_directories: inc,
     implicit_include_directories: false, dependencies: [object_dep, client_dep, cmocka_dep])
-  test('object ' + name, exe, suite: ['unit', 'object'], timeout: 120)
+  test('object ' + name, exe, suite: ['unit', 'object'] + (name == 'machine' ? ['kernel'] : []), timeout: 120)
 endforeach

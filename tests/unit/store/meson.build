@@ -11,6 +11,6 @@ foreach name : ['evict', 'full', 'heal', 'hot', 'limits', 'list', 'newest_put', 
   # Gigabytes through the store. They begin first, or they would end alone.
   heavy = name in ['evict', 'reclaim']
   test('store_' + name, exe, suite: ['unit', 'store'] + (name in one_thread ? ['one_thread'] : []) +
-    (heavy or name in ['full', 'limits'] ? ['slow'] : []),
+    (heavy or name in ['full', 'limits'] ? ['slow'] : []) + (name == 'tier' ? ['kernel'] : []),
     priority: heavy ? 1 : 0, timeout: name == 'limits' ? 600 : 240)
 endforeach
