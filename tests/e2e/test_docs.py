@@ -16,7 +16,7 @@ from certs import Certificates
 from harness import ROOT, binary, program_env
 
 TOP = Path(ROOT)
-PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md"]
+PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md", TOP / "SECURITY.md"]
 PAGES += sorted((TOP / "docs").rglob("*.md"))
 CODE_PAGES = [p for top in ("src", "python/orbitkv", "tests") for p in (TOP / top).rglob("*.md")]
 OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "start", "how-to", "reference")]
