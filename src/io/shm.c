@@ -12,7 +12,7 @@
 
 /* Populating holds the process's mmap lock; other threads get it between two steps. */
 #define POPULATE_STEP_BYTES ((size_t)8 << 20)
-#define PAGE_BYTES          ((size_t)4096)
+#define PAGE_BYTES          ((size_t)getpagesize())
 #define HUGE_BYTES          ((size_t)2 << 20)
 /* Each failure may have compacted memory in vain. */
 #define COLLAPSE_FAILURES_MAX 8u
