@@ -18,14 +18,15 @@ PROGRAMS = ("src/apps/ocache", "src/apps/orbitkv-cache-manager")
 LIBRARIES = ("src/client/libocache.so", "src/kv/client/liborbitkv.so")
 BOOT = "console=ttyAMA0 quiet panic=-1 root=/dev/vda rw init=/init random.trust_bootloader=on"
 INIT = """#!/bin/busybox sh
-export PATH=/usr/bin:/bin OCACHE_BUILD=/build CMOCKA_TEST_ABORT=1 {env}
+export PATH=/usr/bin:/bin OCACHE_BUILD=/build {env}
 busybox mkdir -p /proc /sys /tmp
 busybox mount -t proc proc /proc
 busybox mount -t sysfs sysfs /sys
 busybox ip link set lo up
 busybox date -s @{now}
+status=0
 {commands}
-echo "guest status: $?"
+echo "guest status: $status"
 busybox mount -o remount,ro /
 busybox poweroff -f
 """
@@ -56,8 +57,9 @@ class Guest:
 
     def run(self, *commands):
         env = " ".join(f"{name}={value}" for name, value in ENV.items())
+        lines = "\n".join(f"{command} || status=1" for command in commands)
         init = self.root / "init"
-        init.write_text(INIT.format(env=env, now=int(time.time()), commands=" && ".join(commands)))
+        init.write_text(INIT.format(env=env, now=int(time.time()), commands=lines))
         init.chmod(0o755)
         run("mkfs.ext4", "-q", "-b", "4096", "-d", self.root, self.disk, "16G")
         console = run(

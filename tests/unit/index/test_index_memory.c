@@ -7,6 +7,7 @@
 
 #include <cmocka.h>
 
+#include "core/index/slab.h"
 #include "base/check.h"
 #include "base/err.h"
 #include "core/index/node.h"
@@ -255,6 +256,11 @@ static void test_bytes_a_key(void **state) {
     }
 }
 
+/* A block in use keeps its whole page, so less memory goes back where a page has several. */
+static uint64_t blocks_per_page(void) {
+    return ((uint64_t)sysconf(_SC_PAGESIZE) + OC_SLAB_BLOCK_BYTES - 1) / OC_SLAB_BLOCK_BYTES;
+}
+
 static void test_after_deleting_most(void **state) {
     (void)state;
     for (int tenants = 0; tenants < 2; tenants++) {
@@ -267,7 +273,7 @@ static void test_after_deleting_most(void **state) {
         drop64(ix, tenants != 0, 100000, 10);
         oc_index_validate(ix);
         fill64(fresh, tenants != 0, 0, 10000);
-        assert_true(memory_of(ix) <= 2 * memory_of(fresh));
+        assert_true(memory_of(ix) <= 2 * blocks_per_page() * memory_of(fresh));
         for (uint64_t i = 0; i < 100000; i += 10) {
             key64(key, sizeof key, tenants != 0, i);
             assert_true(oc_index_find(ix, oc_span_str(key), &e));
