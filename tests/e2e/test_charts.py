@@ -212,6 +212,9 @@ def test_the_managers_use_the_charts_etcd():
     managers = template_of(manifests)["metadata"]
     assert not service["spec"]["selector"].items() <= managers["labels"].items()
     assert etcd["spec"]["template"]["spec"]["imagePullSecrets"] == POD["imagePullSecrets"]
+    tolerations = etcd["spec"]["template"]["spec"]["tolerations"]
+    limits = [(each["effect"], each.get("tolerationSeconds")) for each in tolerations]
+    assert limits == [("NoExecute", 30), ("NoExecute", 30), ("NoSchedule", None)]
     # Turning it on restarts the managers.
     assert managers != template_of(render("orbitkv", POD, "kv"))["metadata"]
 
@@ -276,6 +279,7 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("orbitkv", {"resources": {"limits": {"memory": 30 << 30}}}, "must be below"),
         ("orbitkv", {"extraEnv": [{"name": "ORBITKV_POOL_SIZE", "value": "1t"}]}, "must be below"),
         ("orbitkv", {**OWN_ETCD, "config": {"ORBITKV_ETCD_ENDPOINTS": "http://a:1"}}, "not both"),
+        ("orbitkv", {**OWN_ETCD, "extraEnv": [{"name": "ORBITKV_ETCD_ENDPOINTS"}]}, "not both"),
         ("orbitkv", {"hostPaths": {"ssd": "/"}}, "hostPaths.ssd"),
         ("orbitkv", {"hostPaths": {"socket": "//run/.."}}, "hostPaths.socket"),
     ],

@@ -96,12 +96,17 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 http://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
 {{- end }}
 
-{{- /* The chart's own etcd replaces the endpoint of values.yaml, but none that the user has set. */}}
+{{- /* The chart's own etcd replaces the default endpoint of values.yaml. Any other is an error. */}}
 {{- define "orbitkv.config" -}}
 {{- $config := deepCopy .Values.config }}
 {{- if dig "etcd" "enabled" false .Values.AsMap }}
 {{- if not (has (get $config "ORBITKV_ETCD_ENDPOINTS") (list "" "http://etcd:2379")) }}
 {{- fail "set either etcd.enabled or config.ORBITKV_ETCD_ENDPOINTS, not both" }}
+{{- end }}
+{{- range .Values.extraEnv }}
+{{- if eq .name "ORBITKV_ETCD_ENDPOINTS" }}
+{{- fail "set either etcd.enabled or ORBITKV_ETCD_ENDPOINTS in extraEnv, not both" }}
+{{- end }}
 {{- end }}
 {{- $_ := set $config "ORBITKV_ETCD_ENDPOINTS" (include "orbitkv.etcdUrl" .) }}
 {{- end }}

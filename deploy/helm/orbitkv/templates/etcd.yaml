@@ -26,11 +26,23 @@ spec:
     metadata:
       labels: {{ toJson $labels }}
     spec:
-      {{- range $name := list "imagePullSecrets" "tolerations" "priorityClassName" "serviceAccountName" }}
+      {{- range $name := list "imagePullSecrets" "priorityClassName" "serviceAccountName" }}
       {{- with get $.Values $name }}
       {{ $name }}: {{ toJson . }}
       {{- end }}
       {{- end }}
+      # It may run where the managers do, but must soon leave a dead node.
+      tolerations:
+        {{- range list "unreachable" "not-ready" }}
+        - {key: node.kubernetes.io/{{ . }}, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+        {{- end }}
+        {{- range .Values.tolerations }}
+        {{- if .key }}
+        - {{ toJson . }}
+        {{- else }}
+        - {operator: Exists, effect: NoSchedule}
+        {{- end }}
+        {{- end }}
       {{- with $etcd.nodeSelector | default .Values.nodeSelector }}
       nodeSelector: {{ toJson . }}
       {{- end }}
