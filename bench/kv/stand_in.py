@@ -68,6 +68,7 @@ class Engine:
             "_config", "_messages", "_rules", "_scheduler"
         )
         config = config_of(manager)
+        self._slides, self._short_loads = not options.Options(config).layerwise_loads, 0
         ids = range(places * (longest + 1))
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
         self._free = [table[i : i + longest + 1] for i in ids[:: longest + 1]]
@@ -94,6 +95,8 @@ class Engine:
 
     def close(self) -> None:
         self._scheduler.close()
+        if self._short_loads:
+            print(f"{self._short_loads} loads ended early, and count as misses", file=sys.stderr)
 
     def serve(
         self, hashes: list[bytes], hands_off: bool = False, announced: Any = None
@@ -193,6 +196,10 @@ class Engine:
             count: int = restore.wait()
         if [bytes(head) for head in heads[:count]] != [key[:16] for key in keys[:count]]:
             sys.exit("a load has brought wrong bytes")
+        if count < len(keys):
+            if not self._slides:
+                sys.exit("a load of pinned blocks has failed")
+            self._short_loads += 1
         return count == len(keys)
 
     def _save(self, group: int, keys: list[bytes], ids: list[int]) -> None:

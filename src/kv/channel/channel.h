@@ -95,6 +95,8 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_NO_BATCH 128u
 /* Flag of a sliding LEASE that no other will add to: see ORBITKV_LEASE_OVERLAP. */
 #define OC_KV_OVERLAP 256u
+/* Flag of a RETAIN: another one continues it. */
+#define OC_KV_UNFINISHED 512u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 

@@ -92,6 +92,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
         rq.header.flags |= OC_KV_PREFETCH;
     } else if (set->retention.len > 0) {
         rq.header.flags |= first > 0 ? OC_KV_CONTINUES : 0;
+        rq.header.flags |= at < op->keys.count ? OC_KV_UNFINISHED : 0;
         rq.header.op = set->ttl_ms > 0 ? OC_KV_OP_RETAIN : OC_KV_OP_END_RETENTION;
         rq.header.time_ms = set->ttl_ms;
         rq.name = set->retention;

@@ -204,12 +204,13 @@ static void await_peer(struct handoff_wait *w) {
 }
 
 static void await_own_engine(struct handoff_wait *w) {
-    const struct oc_kv_retention *handoff =
-        oc_kv_handoff_find(&w->cache->hints.retentions, w->parts[w->current].ns, w->address.name);
+    struct oc_kv_retentions *all = &w->cache->hints.retentions;
+    const struct oc_kv_namespace *ns = w->parts[w->current].ns;
+    const struct oc_kv_retention *handoff = oc_kv_handoff_find(all, ns, w->address.name);
 
-    if (handoff == NULL) {
+    if (handoff == NULL && !oc_kv_overflow_has_saved(&all->overflow, ns->share, w->address.name)) {
         finish_without_source(w);
-    } else if (handoff->saver != NULL) {
+    } else if (handoff != NULL && handoff->saver != NULL) {
         oc_kv_wait_begin(&w->cache->requests, &w->local,
                          OC_KV_SIGNAL_SAVE | OC_KV_SIGNAL_FILL | OC_KV_SIGNAL_HANDOFF,
                          w->deadline_ns);

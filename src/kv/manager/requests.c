@@ -231,7 +231,8 @@ static struct oc_kv_retention_name retention_of(const struct oc_kv_session *s,
         .share = s->tenant,
         .text = rq->name,
         .series = oc_hash_seeded(oc_span(&rq->header.lease, sizeof rq->header.lease), (uintptr_t)s),
-        .continues = (rq->header.flags & OC_KV_CONTINUES) != 0};
+        .continues = (rq->header.flags & OC_KV_CONTINUES) != 0,
+        .is_unfinished = (rq->header.flags & OC_KV_UNFINISHED) != 0};
 }
 
 /* ---- operations without a result ---- */

@@ -15,6 +15,14 @@ static void on_later(struct oc_timer *timer) {
     on_work(&OC_CONTAINER(timer, struct oc_kv_pooler, later)->core, true);
 }
 
+static void on_retry(struct oc_timer *timer) {
+    on_work(&OC_CONTAINER(timer, struct oc_kv_pooler, retry)->core, true);
+}
+
+static void on_tick(struct oc_timer *timer) {
+    oc_kv_loans_tick(&OC_CONTAINER(timer, struct oc_kv_pooler, tick)->core);
+}
+
 static void on_overflow(void *core) {
     on_work(core, true);
 }
@@ -38,6 +46,9 @@ int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *serv
     retentions->overflow.on_work_arg = &p->core;
     oc_list_init(&p->received);
     oc_timer_init(&p->later, t->loop, on_later);
+    oc_timer_init(&p->retry, t->loop, on_retry);
+    oc_timer_init(&p->tick, t->loop, on_tick);
+    (void)OC_COUNT(oc_timer_start(&p->tick, OC_KV_LOANS_TICK_MS, OC_KV_LOANS_TICK_MS) == 0);
     oc_kv_pooler_init_jobs(p);
     oc_kv_drain_init(p);
     return 0;
@@ -52,6 +63,8 @@ void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
         oc_timer_done(&p->soon);
         oc_timer_done(&p->later);
         oc_timer_done(&p->watch);
+        oc_timer_done(&p->tick);
+        oc_timer_done(&p->retry);
         oc_timer_done(&p->drain.timer);
         p->transfer = NULL;
     }

@@ -46,9 +46,10 @@ struct oc_kv_job {
         OC_KV_PROBING,
         OC_KV_LOCATING,
         OC_KV_ASKING,
-        OC_KV_YIELDING, /* a move to a lender waits for the engines' transfers */
-        OC_KV_MOVING,   /* the target is asked to read the next part */
-        OC_KV_POLLING,  /* for the end of that read */
+        OC_KV_YIELDING,  /* a move to a lender waits for the engines' transfers */
+        OC_KV_MOVING,    /* the target is asked to read the next part */
+        OC_KV_POLLING,   /* for the end of that read */
+        OC_KV_RECALLING, /* the target is told that the handoff has ended */
     } stage;
     struct oc_kv_area *area; /* of a move */
     bool is_rest;            /* it moves more of the conversation that moved last */
@@ -78,7 +79,8 @@ struct oc_kv_pooler {
     struct oc_kv_pooling core;
     struct oc_kv_drain drain;
 
-    struct oc_timer soon, later, watch;
+    struct oc_timer soon, later, watch, tick;
+    struct oc_timer retry; /* for displaced handoffs */
     struct oc_kv_job job;
     struct oc_kv_offer offer;
     uint8_t handoff[OC_KV_RETENTION_NAME_MAX]; /* the name, if the offer is of one */

@@ -197,13 +197,23 @@ static bool pin_handoff(struct received *r, const Orbitkv__V1__OfferRequest *rq)
                                rq->handoff_ttl_ms, &part, oc_kv_pooler_now(r->pooler));
 }
 
+static void unpin_handoff(struct received *r, const Orbitkv__V1__OfferRequest *rq) {
+    const struct oc_kv_retention_name name = {
+        .share = r->offer.ns->share, .text = oc_kv_field_span(rq->handoff), .kind = OC_KV_HANDOFF};
+
+    (void)oc_kv_retention_release(r->pooler->retentions, name); /* a notice may have been first */
+}
+
 static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
                         Orbitkv__V1__OfferReply *reply) {
     bool moves = rq->kind == OC_KV_OFFER(MOVE);
     struct oc_kv_pooler *p = r->pooler;
     const struct oc_kv_uuid *self = &oc_kv_members_self(p->transfer->members)->incarnation;
-    bool pinned = moves && rq->handoff.len > 0 && pin_handoff(r, rq);
+    bool pinned = moves && rq->handoff.len > 0;
 
+    if (pinned && !pin_handoff(r, rq)) {
+        return; /* the room has gone since the probe */
+    }
     if (moves) {
         oc_kv_offer_take_back(&r->offer);
     }
@@ -231,6 +241,8 @@ static void answer(struct received *r, const Orbitkv__V1__OfferRequest *rq,
     if (rq->kind == OC_KV_OFFER(KEEP) && rq->borrows) {
         oc_kv_loans_answer(&r->pooler->core, &r->offer);
         oc_kv_offer_write_loans(&r->offer, reply->kept.data, reply);
+    } else if (rq->handoff.len > 0 && rq->handoff_ttl_ms == 0) {
+        unpin_handoff(r, rq);
     } else if (rq->kind == OC_KV_OFFER(PROBE) && rq->handoff.len > 0) {
         answer_handoff_probe(r, reply);
     } else if (rq->kind == OC_KV_OFFER(PROBE)) {

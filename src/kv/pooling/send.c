@@ -64,8 +64,10 @@ static void describe_job(struct oc_kv_pooler *p, Orbitkv__V1__OfferRequest *rq) 
     rq->borrows = asks_for_loans(e);
     if (e->purpose == OC_KV_JOB_HANDOFF) {
         rq->handoff = oc_kv_field(p->handoff, p->handoff_len);
-        rq->handoff_ttl_ms =
-            (uint32_t)(oc_excess(e->deadline_ns, oc_kv_pooler_now(p)) / OC_NS_PER_MS);
+        if (e->stage != OC_KV_RECALLING) {
+            rq->handoff_ttl_ms =
+                (uint32_t)oc_max(oc_excess(e->deadline_ns, oc_kv_pooler_now(p)) / OC_NS_PER_MS, 1);
+        }
     } else if (e->stage == OC_KV_MOVING) {
         rq->continues = e->placed_bytes > 0 || e->is_rest || e->purpose == OC_KV_JOB_LOAN;
     }
@@ -273,7 +275,10 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
         oc_kv_loans_end(&p->core, &p->offer);
     } else if (e->purpose == OC_KV_JOB_MOVE && e->stage > OC_KV_PROBING) {
         oc_kv_pooling_end(&p->core, e->area, &p->offer);
+    } else if (p->retentions->overflow.moving != NULL && e->placed_bytes == 0) {
+        oc_kv_overflow_refused(&p->retentions->overflow, oc_kv_pooler_now(p));
     }
+    p->retentions->overflow.moving = NULL;
     oc_kv_offer_clear(&p->offer);
     *e = (struct oc_kv_job){0};
     oc_timer_stop(&p->watch);
@@ -408,10 +413,21 @@ static void send_part(struct oc_kv_pooler *p) {
 }
 
 static void after_handoff_probe(struct oc_kv_pooler *p) {
-    if (p->job.bid.accepted_bytes > 0) {
+    p->offer.count = oc_min(p->offer.count, p->job.bid.accepted_bytes / p->offer.ns->block_bytes);
+    if (p->offer.count > 0) {
         send_part(p);
     } else {
         end_job(p, false);
+    }
+}
+
+/* The notice of the handoff's end may have reached the target before our move did. */
+static void recall_handoff(struct oc_kv_pooler *p) {
+    if (p->job.stage == OC_KV_MOVING || p->job.stage == OC_KV_POLLING) {
+        p->job.stage = OC_KV_RECALLING;
+        call_peers(p, OC_KV_OFFER(PROBE));
+    } else {
+        oc_kv_pooler_interrupt(p);
     }
 }
 
@@ -420,11 +436,13 @@ static bool serves_peers(const struct oc_kv_pooler *p) {
     return p->source->windows.hold_count > p->source->windows.overdue_count;
 }
 
-/* A request that waits for room needs the next job, so then the blocks are written here. */
+/* If urgent work needs the next job, the blocks are written here. */
 static void yield_or_end_loan(struct oc_kv_pooler *p) {
-    const struct oc_kv_area *ssd = &p->core.areas[OC_KV_LEVEL_SSD][p->offer.ns->share];
+    uint64_t now_ns = oc_kv_pooler_now(p);
 
-    if (p->offer.count == 0 || oc_kv_pooler_now(p) >= p->job.deadline_ns || ssd->wanted_bytes > 0) {
+    if (p->offer.count == 0 || now_ns >= p->job.deadline_ns || p->core.revoked ||
+        oc_kv_pooling_is_awaited(&p->core) ||
+        oc_kv_overflow_next(&p->retentions->overflow, now_ns) != NULL) {
         oc_kv_pooler_interrupt(p);
         return;
     }
@@ -502,7 +520,7 @@ static uint64_t remove_placed(struct oc_kv_pooler *p) {
     if (p->job.purpose == OC_KV_JOB_LOAN) {
         oc_kv_loans_confirm(&p->core, &p->offer);
     } else if (p->job.purpose == OC_KV_JOB_HANDOFF) {
-        oc_kv_pooling_yield(&p->core, &p->offer);
+        oc_kv_displaced_settle(p->retentions->overflow.moving, &p->core, &p->offer);
     }
     return oc_kv_offer_remove_promised(&p->offer);
 }
@@ -658,19 +676,10 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
     return p->job.call_count > 0;
 }
 
-/* The blocks of a write are pinned, and have no entry yet. */
-static bool writes_to_ssd(const struct oc_kv_pooler *p) {
-    oc_list_each (it, &p->core.areas[OC_KV_LEVEL_SSD][0].ssd->volumes) {
-        if (OC_CONTAINER(it, struct oc_kv_volume, link)->busy) {
-            return true;
-        }
-    }
-    return false;
-}
-
 static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
     return oc_kv_drain_left_bytes(p) > 0 &&
-           (serves_peers(p) || (!p->core.keeps_ssd && writes_to_ssd(p)));
+           (serves_peers(p) ||
+            (!p->core.keeps_ssd && oc_kv_area_ssd_writes(p->core.areas[OC_KV_LEVEL_SSD])));
 }
 
 /* It keeps to the rate, but does not yield: a prefill host may serve its peers all the time. */
@@ -678,6 +687,9 @@ static bool begin_handoff(struct oc_kv_pooler *p) {
     struct oc_kv_displaced *d = oc_kv_overflow_next(&p->retentions->overflow, oc_kv_pooler_now(p));
 
     if (d == NULL) {
+        if (!oc_list_empty(&p->retentions->overflow.waiting) && !oc_timer_running(&p->retry)) {
+            (void)OC_COUNT(oc_timer_start(&p->retry, OC_KV_OVERFLOW_PAUSE_MS, 0) == 0);
+        }
         return false;
     }
     if (oc_kv_pooler_now(p) < p->move_ns) {
@@ -690,6 +702,7 @@ static bool begin_handoff(struct oc_kv_pooler *p) {
         return true;
     }
     memcpy(p->handoff, d->name.p, p->handoff_len = d->name.len);
+    p->retentions->overflow.moving = d;
     p->job.purpose = OC_KV_JOB_HANDOFF;
     p->job.deadline_ns = d->expires_ns;
     p->job.area = &p->core.areas[OC_KV_LEVEL_POOL][d->share];
@@ -757,6 +770,8 @@ static void on_soon(struct oc_timer *timer) {
 
     if (asks_for_loans(&p->job)) {
         after_asking_for_loans(p);
+    } else if (p->job.purpose == OC_KV_JOB_HANDOFF && p->retentions->overflow.moving == NULL) {
+        recall_handoff(p);
     } else if (p->job.purpose == OC_KV_JOB_HANDOFF && p->job.stage == OC_KV_PROBING) {
         after_handoff_probe(p);
     } else {

@@ -102,9 +102,11 @@ def test_a_turn_replaces_only_the_windows_of_the_turns_that_it_continues(manager
     manager.wait_metric(PINNED, 256 * (8 + WINDOW))
 
 
-def test_a_refused_turn_leaves_the_last_one_retained(kv):
-    agent = Agent(kv.manager("--retain-limit=8kb"))
+@pytest.mark.parametrize("limit", [32, 700, 9000])  # One slice; several; and several requests.
+def test_a_refused_turn_leaves_the_last_one_retained(kv, limit):
+    agent = Agent(kv.manager(f"--retain-limit={limit // 4}kb"))
     agent.retain("chat", hashes(16))
     with pytest.raises(Error, match="retain-limit"):
-        agent.retain("chat", hashes(32))
+        agent.retain("chat", hashes(limit))
+    agent.full.retain("chat", hashes(1))
     assert agent.pinned_blocks() == 16 + WINDOW

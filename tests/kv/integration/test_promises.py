@@ -159,3 +159,13 @@ def test_a_source_outside_the_cluster_may_still_use_the_shared_tier(kv):
     for name in "elsewhere/h", "/h":
         with pytest.raises(Error, match="shared tier"):
             reader.run("AWAIT", name, hashes(4))
+
+
+def test_a_displaced_handoff_is_not_awaited_in_the_shared_tier(kv):
+    engine = Engine(kv.manager(f"--pool-size={256 * BLOCK}", *shared(Node(kv, "ocache").start())))
+    for name in "old", "new":
+        engine.run("SAVING", name, hashes(192, name))
+    with pytest.raises(Error, match="shared tier"):  # Its blocks may still come.
+        engine.run("AWAIT", "/old", hashes(192, "old"))
+    engine.run("SAVED", "old")
+    engine.run("AWAIT", "/old", hashes(192, "old"))

@@ -10,6 +10,8 @@
 #define LENGTH      4u /* of a handoff */
 #define FILL_LENGTH 8u
 #define RETURN_MS   8000u
+#define GRACE_MS    135000u /* for a lender to return, and for its lease to end */
+#define PIN_BLOCKS  (POOL_BLOCKS * 3 / 4)
 
 static unsigned next_family;
 
@@ -120,11 +122,18 @@ static void write_a_conversation_once(void) {
     expect(request(1, chain, length) == length, chain, "was cut by a rolling restart");
 }
 
-static void outlive_the_lender(void) {
+/* From host 0 to host 1. */
+static unsigned lend_chain(void) {
     unsigned chain = new_chain();
 
     (void)request(0, chain, LENGTH);
     (void)request(1, chain, LENGTH);
+    return chain;
+}
+
+static void outlive_the_lender(void) {
+    unsigned chain = lend_chain();
+
     sim_manager_exit(enter(0), UINT64_C(2000) * sim.ttl_s, true);
     leave_and_run(UINT64_C(1500) * sim.ttl_s);
     for (size_t i = 0; i < LENGTH; i++) {
@@ -134,10 +143,8 @@ static void outlive_the_lender(void) {
 }
 
 static void write_while_cut_off(void) {
-    unsigned chain = new_chain();
+    unsigned chain = lend_chain();
 
-    (void)request(0, chain, LENGTH);
-    (void)request(1, chain, LENGTH);
     sim_world.hosts[1].group = 1;
     (void)request(1, chain, LENGTH + 1);
     sim_world_run(RETURN_MS);
@@ -159,6 +166,51 @@ static void keep_what_a_borrower_uses(void) {
     const struct oc_kv_entry *e = copies_at(0, chain, LENGTH - 1).entry;
     expect(e != NULL && !e->node.surplus && e->sequence == sequence, chain,
            "has left its lender's SSD while it was in use");
+}
+
+static void outlive_the_lenders_drive(void) {
+    unsigned chain = lend_chain();
+
+    sim_ssd_faults(0, 65536);
+    (void)request(1, chain, LENGTH + 1);
+    sim_world_run(3000);
+    expect(copies_at(1, chain, LENGTH).entry != NULL, chain, "relies on a write that has failed");
+    sim_ssd_faults(0, 0);
+    restart(0);
+}
+
+static void revoke_while_a_loan_waits(void) {
+    unsigned chain = lend_chain();
+    struct oc_kv_pooler *p = &enter(1)->kv.pooler;
+
+    p->move_ns = oc_kv_pooler_now(p) + 400 * OC_NS_PER_MS; /* as at the rate limit */
+    sim_engine_save(sim.managers[1], chain, 0, LENGTH + 1);
+    leave_and_run(100);
+    expect(p->job.stage == OC_KV_YIELDING, chain, "does not keep to the rate");
+    p->core.revoked = true;
+    sim_world_run(10);
+    expect(!p->core.revoked, chain, "holds up a revocation");
+    sim_world_run(400);
+}
+
+/* For two hosts. */
+static void borrow_with_full_ssds(void) {
+    fill(1, (unsigned)(sim.ssd_bytes / PAGE));
+    unsigned chain = lend_chain(), damaged = lend_chain();
+
+    restart(0);
+    sim_world_run(GRACE_MS);
+    for (size_t i = 0; i < LENGTH; i++) {
+        oc_kv_entry_discard(enter(0)->kv.cache.store, copies_at(0, damaged, i).entry);
+        sim_host_leave();
+    }
+    sim_world_run(1000);
+    expect(copies_at(1, chain, 0).entry == NULL, chain, "was written although its lender is back");
+    expect(copies_at(1, damaged, 0).entry != NULL, damaged, "was not written after a revocation");
+    sim_manager_exit(enter(0), GRACE_MS, true);
+    leave_and_run(GRACE_MS - 1);
+    expect(copies_at(1, chain, 0).entry != NULL, chain, "relies on a lender that stays away");
+    sim_world_run(RETURN_MS);
 }
 
 /* ---- states ---- */
@@ -244,34 +296,60 @@ static uint64_t handoff_blocks(void) {
         uint64_t blocks =
             sim.managers[host]->kv.cache.hints.retentions.shares[0].handoff_bytes / PAGE;
 
-        expect(blocks <= POOL_BLOCKS * 3 / 4, 0, "or another is pinned beyond the limit");
+        expect(blocks <= PIN_BLOCKS, 0, "or another is pinned beyond the limit");
         sum += blocks;
     }
     return sum;
 }
 
-static void hand_off(unsigned chain, uint64_t ttl_ms) {
-    struct sim_manager *m = enter(0);
+/* A handoff has the name of its family. Without keys, this only changes its saver. */
+static void pin(size_t host, unsigned chain, size_t length, const void *saver) {
+    struct sim_manager *m = enter(host);
     const uint8_t text = (uint8_t)(chain / SIM_NAMESPACES);
     struct sim_keys k;
     const struct oc_kv_set_part part = {.ns = m->namespaces[0],
-                                        .keys = sim_keys(&k, chain, 0, LENGTH)};
+                                        .keys = sim_keys(&k, chain, 0, length)};
 
     OC_CHECK(oc_kv_hints_begin_handoff(&m->kv.cache.hints,
                                        (struct oc_kv_retention_name){.text = oc_span(&text, 1)},
-                                       ttl_ms, &part, 1, NULL, NULL) == 0);
-    sim_engine_save(m, chain, 0, LENGTH);
+                                       30000, &part, length > 0 ? 1 : 0, saver, NULL) == 0);
+    sim_host_leave();
+}
+
+static void end_handoff(size_t reader, size_t source, unsigned chain) {
+    const uint8_t name[] = {
+        'n', '0', '0', (uint8_t)('0' + source), '/', (uint8_t)(chain / SIM_NAMESPACES)};
+
+    oc_kv_handoff_end(&enter(reader)->kv.cache, 0, oc_span(name, sizeof name));
+    sim_host_leave();
+}
+
+static void end_everywhere(unsigned chain) {
+    for (size_t host = 0; host < sim.count; host++) {
+        end_handoff(host, host, chain);
+    }
+}
+
+static bool is_pinned_at(size_t host, unsigned chain, size_t i) {
+    const struct oc_kv_block *b = copies_at(host, chain, i).block;
+
+    return b != NULL && b->retained;
+}
+
+static void hand_off(unsigned chain) {
+    pin(0, chain, LENGTH, NULL);
+    sim_engine_save(enter(0), chain, 0, LENGTH);
     leave_and_run(100 + sim_below(100));
 }
 
 /* They take up to the limits of two managers, and newer blocks then replace all pools. Nobody reads
  * the first. */
 static void overflow_handoffs(void) {
-    unsigned limit = POOL_BLOCKS * 3 / 4 / LENGTH, first = next_family;
+    unsigned limit = PIN_BLOCKS / LENGTH, first = next_family;
     unsigned end = first + limit + 2 + (unsigned)sim_below(limit - 1);
 
     while (next_family < end) {
-        hand_off(new_chain(), 30000);
+        hand_off(new_chain());
     }
     for (size_t host = 0; host < sim.count; host++) {
         fill(host, POOL_BLOCKS);
@@ -279,17 +357,85 @@ static void overflow_handoffs(void) {
     expect(handoff_blocks() == (uint64_t)(end - first) * LENGTH, first * SIM_NAMESPACES,
            "or a later handoff is not pinned exactly once");
     for (unsigned family = first + 1; family < end; family++) {
-        const uint8_t name[] = {'n', '0', '0', '0', '/', (uint8_t)family};
         unsigned chain = family * SIM_NAMESPACES;
         size_t reader = sim_below(sim.count);
 
         expect(request(reader, chain, LENGTH) == LENGTH, chain, "was handed off, but evicted");
-        oc_kv_handoff_end(&enter(reader)->kv.cache, 0, oc_span(name, sizeof name));
-        leave_and_run(200);
+        end_handoff(reader, 0, chain);
+        sim_world_run(200);
     }
     expect(handoff_blocks() == LENGTH, first * SIM_NAMESPACES, "is not the only handoff left");
     sim_world_run(30000);
     expect(handoff_blocks() == 0, first * SIM_NAMESPACES, "stays pinned after its time");
+}
+
+static void pass_on_as_room_appears(void) {
+    unsigned chain = new_chain(), filler = new_chain();
+
+    hand_off(chain);
+    for (size_t host = 0; host < sim.count; host++) {
+        pin(host, filler, PIN_BLOCKS, NULL);
+    }
+    for (size_t room = 1; room <= LENGTH; room++) {
+        sim_world_run(300);
+        end_handoff(1, 1, filler);
+        pin(1, filler, PIN_BLOCKS - room, NULL);
+        sim_world_run(300);
+        expect(is_pinned_at(1, chain, room - 1), chain, "does not use a peer's new room");
+    }
+    end_everywhere(chain);
+    end_everywhere(filler);
+}
+
+static void pass_on_what_is_saved_late(void) {
+    unsigned chain = new_chain(), filler = new_chain();
+
+    pin(0, chain, LENGTH, &sim);
+    sim_engine_save(enter(0), chain, 0, 1);
+    leave_and_run(100);
+    pin(0, filler, PIN_BLOCKS, NULL);
+    sim_world_run(300);
+    sim_engine_save(enter(0), chain, 0, LENGTH);
+    leave_and_run(100);
+    pin(0, chain, 0, NULL);
+    sim_world_run(300);
+    expect(handoff_blocks() == PIN_BLOCKS + LENGTH, chain, "is not pinned once after its save");
+    end_everywhere(chain);
+    end_everywhere(filler);
+}
+
+static void displace_adopted_handoffs_first(void) {
+    unsigned chain = new_chain(), filler = new_chain(), next = new_chain();
+
+    hand_off(chain);
+    for (size_t host = 0; host < sim.count; host++) {
+        pin(host, filler, host == 1 ? PIN_BLOCKS - LENGTH : PIN_BLOCKS, NULL);
+    }
+    sim_world_run(400);
+    expect(is_pinned_at(1, chain, 0), chain, "was not passed on");
+    pin(1, next, LENGTH, NULL);
+    expect(!is_pinned_at(1, chain, 0), chain, "has displaced a handoff of its new host");
+    const struct oc_kv_entry *e = copies_at(0, chain, 0).entry;
+    expect(sim.ssd_bytes == 0 || (e != NULL && !e->node.surplus), chain, "has given up its SSD");
+    end_everywhere(chain);
+    end_everywhere(filler);
+    end_everywhere(next);
+}
+
+static void end_handoffs_on_their_way(void) {
+    unsigned filler = new_chain();
+
+    for (uint64_t ms = 1; ms <= 8; ms++) {
+        unsigned chain = new_chain();
+
+        hand_off(chain);
+        pin(0, filler, PIN_BLOCKS, NULL);
+        sim_world_run(ms);
+        end_handoff(0, 0, chain);
+        end_handoff(0, 0, filler);
+        sim_world_run(1200);
+        expect(handoff_blocks() == 0, chain, "stays pinned after its end");
+    }
 }
 
 void sim_fleet(uint64_t seed) {
@@ -316,11 +462,20 @@ void sim_fleet(uint64_t seed) {
         write_a_conversation_once();
         outlive_the_lender();
         write_while_cut_off();
+        revoke_while_a_loan_waits();
+        outlive_the_lenders_drive();
         keep_what_a_borrower_uses();
+        if (sim.count == 2) {
+            borrow_with_full_ssds();
+        }
     } else {
         move_conversations_whole();
     }
     overflow_handoffs(); /* which fills the pools, so that notices are sent */
+    pass_on_as_room_appears();
+    pass_on_what_is_saved_late();
+    displace_adopted_handoffs_first();
+    end_handoffs_on_their_way();
     supersede_states_everywhere();
     retain_turns();
     sim_check_at_rest();

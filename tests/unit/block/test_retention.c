@@ -252,6 +252,23 @@ static void keys_and_names_are_limited_however_small_the_blocks(void **state) {
     assert_int_equal(all.names[OC_KV_ORDINARY].count, 0);
 }
 
+static void a_tenant_forgets_only_its_own_displaced_handoffs(void **state) {
+    (void)state;
+    start(POOL / 2, LIMIT * PAGE);
+    struct oc_kv_displaced *first = oc_kv_overflow_add(&all.overflow, 1, OC_SPAN_LIT("a"), 1, 1);
+
+    first->is_saved = true;
+    for (size_t i = 0; i < 5000; i++) {
+        assert_non_null(oc_kv_overflow_add(&all.overflow, 0, OC_SPAN_LIT("b"), 1, 1));
+    }
+    assert_int_equal(all.overflow.records, 1 + 4096 / 4 * 3);
+    for (size_t i = 0; i < 10; i++) {
+        assert_non_null(oc_kv_overflow_add(&all.overflow, 0, OC_SPAN_LIT("b"), 1, 1u << 18));
+    }
+    assert_int_equal(all.overflow.records, 1 + 3); /* three quarters of 2^20 keys */
+    assert_true(oc_kv_overflow_has_saved(&all.overflow, 1, OC_SPAN_LIT("a")));
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_teardown(blocks_stay_until_the_last_retention_ends, stop),
@@ -262,6 +279,7 @@ int main(void) {
         cmocka_unit_test_teardown(a_released_chain_loses_its_end_first_again, stop),
         cmocka_unit_test_teardown(a_drop_ends_the_keys_of_its_namespace, stop),
         cmocka_unit_test_teardown(keys_and_names_are_limited_however_small_the_blocks, stop),
+        cmocka_unit_test_teardown(a_tenant_forgets_only_its_own_displaced_handoffs, stop),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -30,6 +30,7 @@ struct retained_set {
     struct mark **marks;        /* in the order of their arrival */
     size_t count, capacity;
     uint64_t turn;  /* whose windows it has, or 0 */
+    bool replaced;  /* it ends if the current series succeeds */
     size_t settled; /* leading marks that are not from the current series */
     enum oc_kv_retention_kind kind;
     uint8_t share;
@@ -443,6 +444,7 @@ static void undo_series(struct oc_kv_retentions *all, struct oc_kv_retention *r)
     oc_list_each_safe (it, tmp, &r->holdings) {
         struct retained_set *h = holding_at(it);
 
+        h->replaced = false;
         if (h->settled == 0) {
             end_holding(all, r, h);
             continue;
@@ -470,15 +472,14 @@ static uint64_t turn_named_by(const struct oc_kv_retention *r,
     return oc_kv_code(p->ns, oc_kv_keys_first(p->keys));
 }
 
-/* Ends the other turns that this part of the current turn's chain continues. */
-static void replace_turns(struct oc_kv_retentions *all, struct oc_kv_retention *r,
-                          const struct oc_kv_retention_part *chain) {
+/* Marks the other turns that this part of the current turn's chain continues. */
+static void replace_turns(struct oc_kv_retention *r, const struct oc_kv_retention_part *chain) {
     for (struct oc_kv_keys keys = chain->keys; keys.count > 0;) {
         uint64_t code = oc_kv_code(chain->ns, oc_kv_keys_next(&keys));
 
-        oc_list_each_safe (it, tmp, &r->holdings) {
+        oc_list_each (it, &r->holdings) {
             if (holding_at(it)->turn == code && code != r->turn && code != 0) {
-                end_holding(all, r, holding_at(it));
+                holding_at(it)->replaced = true;
             }
         }
     }
@@ -494,6 +495,7 @@ static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
         r->turn = 0;
         oc_list_each (it, &r->holdings) {
             holding_at(it)->settled = holding_at(it)->count;
+            holding_at(it)->replaced = false;
         }
     }
     if (part_count > 0 && parts->role == OC_KV_RETAIN_TURN) {
@@ -513,7 +515,12 @@ static int add_parts(struct oc_kv_retentions *all, struct oc_kv_retention *r,
     }
     for (size_t i = 0; r->turn != 0 && i < part_count; i++) {
         if (parts[i].role == OC_KV_RETAIN_CHAIN) {
-            replace_turns(all, r, &parts[i]);
+            replace_turns(r, &parts[i]);
+        }
+    }
+    oc_list_each_safe (it, tmp, &r->holdings) {
+        if (holding_at(it)->replaced && !name.is_unfinished) {
+            end_holding(all, r, holding_at(it));
         }
     }
     return 0;
@@ -534,25 +541,15 @@ static void prolong(struct oc_kv_retentions *all, struct oc_kv_retention *r, uin
     all->next_expiry_ns = oc_min(all->next_expiry_ns, r->expires_ns);
 }
 
-/* The last quarter of a quota is for the requests that run meanwhile. */
-static uint64_t pin_limit(const struct oc_kv_retentions *all, uint8_t share) {
-    return oc_kv_store_share(all->store, share)->quota_bytes / 4 * 3;
-}
-
-static uint64_t pinned_bytes(const struct oc_kv_retentions *all, uint8_t share) {
-    return all->shares[share].retained_bytes + all->shares[share].handoff_bytes;
-}
-
-static bool lacks_room(const struct oc_kv_retentions *all, uint8_t share, uint64_t bytes) {
-    return pinned_bytes(all, share) + bytes > pin_limit(all, share);
-}
-
 /* Until a peer has pinned them, its blocks are the last ordinary ones to be evicted. */
 static void record_overflow(struct oc_kv_retentions *all, const struct oc_kv_retention *r) {
     struct oc_kv_displaced *d = oc_kv_overflow_add(
         &all->overflow, r->key[0], oc_span(r->key + 1, r->key_bytes - 1), r->expires_ns, r->blocks);
     size_t count = 0;
 
+    if (d != NULL) {
+        d->is_saved = r->saver == NULL;
+    }
     oc_list_each (it, &r->holdings) {
         for (size_t i = 0; i < holding_at(it)->count; i++) {
             uint64_t code = holding_at(it)->marks[i]->node.code;
@@ -571,8 +568,11 @@ static void record_overflow(struct oc_kv_retentions *all, const struct oc_kv_ret
 
 /* Ends the share's oldest handoff and frees its room at once. False if there is none. */
 static bool displace_handoff(struct oc_kv_retentions *all, uint8_t share) {
-    struct oc_list *handoffs = &all->shares[share].handoffs;
+    struct oc_list *handoffs = &all->shares[share].adopted;
 
+    if (oc_list_empty(handoffs)) {
+        handoffs = &all->shares[share].handoffs;
+    }
     if (oc_list_empty(handoffs)) {
         return false;
     }
@@ -619,7 +619,7 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
         prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
     }
     (void)let_go_some(all, STEP_KEYS); /* replaced turns, or the empty holdings of a refusal */
-    while (lacks_room(all, name.share, 0) && displace_handoff(all, name.share)) {
+    while (oc_kv_pins_lack_room(all, name.share, 0) && displace_handoff(all, name.share)) {
     }
     return code;
 }
@@ -629,7 +629,8 @@ int oc_kv_retain(struct oc_kv_retentions *all, struct oc_kv_retention_name name,
 /* False if the key does not fit even without the other handoffs. */
 static bool make_room(struct oc_kv_retentions *all, const struct retained_set *h, uint64_t code) {
     while (oc_kv_ration_room(&all->entries[OC_KV_HANDOFF], h->share) == 0 ||
-           (find_mark(all, code) == NULL && lacks_room(all, h->share, oc_kv_pool_bytes(h->ns)))) {
+           (find_mark(all, code) == NULL &&
+            oc_kv_pins_lack_room(all, h->share, oc_kv_pool_bytes(h->ns)))) {
         if (!displace_handoff(all, h->share)) {
             return false;
         }
@@ -674,7 +675,10 @@ int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_nam
     }
     struct oc_kv_retention *r = find(all, name, &key);
     if (r == NULL && part_count == 0) {
-        return 0; /* it has been read already */
+        if (saver == NULL) {
+            oc_kv_overflow_note_saved(&all->overflow, name.share, name.text);
+        }
+        return 0; /* it has been read or displaced already */
     }
     if (r == NULL) {
         if ((r = retention_new(all, OC_KV_HANDOFF, &key)) == NULL) {
@@ -697,38 +701,30 @@ int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_nam
     return 0;
 }
 
-uint64_t oc_kv_handoff_room(const struct oc_kv_retentions *all, uint8_t share) {
-    return oc_excess(pin_limit(all, share), pinned_bytes(all, share));
-}
-
-bool oc_kv_handoff_fits(const struct oc_kv_retentions *all,
-                        const struct oc_kv_retention_part *part) {
-    uint8_t share = part->ns->share;
-    uint64_t bytes = 0;
-
-    for (struct oc_kv_keys keys = part->keys; keys.count > 0;) {
-        if (find_mark(all, oc_kv_code(part->ns, oc_kv_keys_next(&keys))) == NULL) {
-            bytes += oc_kv_pool_bytes(part->ns);
-        }
-    }
-    return !lacks_room(all, share, bytes) &&
-           oc_kv_ration_room(&all->holdings[OC_KV_HANDOFF], share) > 0 &&
-           oc_kv_ration_room(&all->entries[OC_KV_HANDOFF], share) >= part->keys.count;
-}
-
 bool oc_kv_handoff_adopt(struct oc_kv_retentions *all, struct oc_span text, uint64_t ttl_ms,
                          const struct oc_kv_retention_part *part, uint64_t now_ns) {
     const struct oc_kv_retention_name name = {
         .share = part->ns->share, .text = text, .kind = OC_KV_HANDOFF};
-    const struct oc_kv_retention *r = oc_kv_retention_find(all, name);
-    const void *saver = r != NULL ? r->saver : NULL;
+    struct key key;
 
-    if (all->on_handoff_change == NULL || !oc_kv_handoff_fits(all, part) ||
-        oc_kv_handoff_begin(all, name, ttl_ms, part, 1, saver, now_ns, NULL) != 0) {
+    if (all->on_handoff_change == NULL || check_request(name, ttl_ms, NULL) != 0 ||
+        oc_kv_handoff_fitting(all, part) < part->keys.count) {
         return false;
     }
+    struct oc_kv_retention *r = find(all, name, &key);
+    if (r == NULL) {
+        if ((r = retention_new(all, OC_KV_HANDOFF, &key)) == NULL) {
+            return false;
+        }
+        all->events[OC_KV_HANDOFF][OC_KV_RETENTION_GRANTED]++;
+        oc_list_push_back(&all->shares[name.share].adopted, &r->handoff_link);
+    }
+    bool is_whole = add_handoff_part(all, r, part); /* It fits, so it cannot displace itself. */
+    if (!end(all, r, false)) {
+        prolong(all, r, now_ns + ttl_ms * OC_NS_PER_MS);
+    }
     report_handoff_change(all);
-    return true;
+    return is_whole;
 }
 
 const struct oc_kv_retention *oc_kv_handoff_find(const struct oc_kv_retentions *all,
@@ -758,7 +754,7 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
     oc_list_init(&all->all);
     oc_list_init(&all->ending);
     oc_list_init(&all->marks);
-    oc_kv_overflow_init(&all->overflow);
+    oc_kv_overflow_init(&all->overflow, oc_kv_store_share_count(store));
     oc_kv_store_listen(store, OC_KV_ON_SEALED, &all->sealed, on_sealed, all);
     oc_kv_store_listen(store, OC_KV_ON_NAMESPACE, &all->namespaces, on_namespace, all);
     for (size_t kind = 0; kind < OC_KV_RETENTION_KINDS; kind++) {
@@ -768,6 +764,7 @@ void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *sto
     }
     for (size_t i = 0; i < oc_kv_store_share_count(store); i++) {
         oc_list_init(&all->shares[i].handoffs);
+        oc_list_init(&all->shares[i].adopted);
         all->shares[i].retain_limit_bytes =
             (uint64_t)((double)oc_kv_store_share(store, i)->quota_bytes /
                        (double)oc_kv_store_capacity(store) * (double)limit_bytes);

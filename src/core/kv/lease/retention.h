@@ -27,6 +27,7 @@ struct oc_kv_retention_name {
     /* A large set is retained by several calls with one `series`. All but the first continue it. */
     uint64_t series;
     bool continues;
+    bool is_unfinished; /* a further call follows */
     enum oc_kv_retention_kind kind;
 };
 
@@ -66,6 +67,7 @@ struct oc_kv_retentions {
         uint64_t retain_limit_bytes, retained_bytes; /* of keys, whether or not the pool has them */
         uint64_t handoff_bytes;                      /* of the keys that only handoffs have */
         struct oc_list handoffs;                     /* oldest first */
+        struct oc_list adopted; /* those of peers, which are displaced before these */
     } shares[OC_KV_SHARES_MAX];
     struct oc_map names[OC_KV_RETENTION_KINDS];
     struct oc_list all;     /* oldest first */
@@ -112,11 +114,13 @@ int oc_kv_handoff_begin(struct oc_kv_retentions *all, struct oc_kv_retention_nam
                         uint64_t ttl_ms, const struct oc_kv_retention_part *parts,
                         size_t part_count, const void *saver, uint64_t now_ns,
                         struct oc_error *err);
+/* Whether so many more bytes would exceed the share's limit on pins. */
+bool oc_kv_pins_lack_room(const struct oc_kv_retentions *all, uint8_t share, uint64_t bytes);
 /* The bytes that handoffs may pin before one is displaced. */
 uint64_t oc_kv_handoff_room(const struct oc_kv_retentions *all, uint8_t share);
-/* Whether these keys would displace none. */
-bool oc_kv_handoff_fits(const struct oc_kv_retentions *all,
-                        const struct oc_kv_retention_part *part);
+/* How many of the leading keys would displace none. */
+size_t oc_kv_handoff_fitting(const struct oc_kv_retentions *all,
+                             const struct oc_kv_retention_part *part);
 /* Pins keys of a handoff that a peer has displaced. False if they do not fit, or the name or the
  * time is invalid. */
 bool oc_kv_handoff_adopt(struct oc_kv_retentions *all, struct oc_span text, uint64_t ttl_ms,

@@ -69,6 +69,15 @@ bool oc_kv_area_ssd_exceeds_pool(const struct oc_kv_area *a) {
     return a->ssd != NULL && oc_kv_ssd_usable_bytes(a->ssd) > oc_kv_store_capacity(a->store);
 }
 
+bool oc_kv_area_ssd_writes(const struct oc_kv_area *a) {
+    oc_list_each (it, &a->ssd->volumes) {
+        if (OC_CONTAINER(it, struct oc_kv_volume, link)->busy) {
+            return true;
+        }
+    }
+    return false;
+}
+
 enum oc_kv_level oc_kv_area_last_level(const struct oc_kv_area *a) {
     if (oc_kv_area_ssd_exceeds_pool(a) && a->ssd->policy == OC_KV_WRITE_ALL) {
         return OC_KV_LEVEL_SSD;

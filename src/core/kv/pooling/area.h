@@ -49,6 +49,8 @@ uint64_t oc_kv_area_room(const struct oc_kv_area *a);
 /* The surplus that is not room yet, because it is being moved or read. */
 uint64_t oc_kv_area_unready(const struct oc_kv_area *a);
 bool oc_kv_area_ssd_exceeds_pool(const struct oc_kv_area *a);
+/* The blocks of a write are pinned, and have no entry yet. `ssd` must not be NULL. */
+bool oc_kv_area_ssd_writes(const struct oc_kv_area *a);
 /* Where blocks stay longest on this host: on an SSD that takes them all and is larger than the
  * pool. */
 enum oc_kv_level oc_kv_area_last_level(const struct oc_kv_area *a);

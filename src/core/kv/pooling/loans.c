@@ -12,6 +12,10 @@
 /* A turn may branch off before the last reply. A block with more children is a common prefix, whose
  * conversations should not all gather on one host. */
 #define BRANCHES_MAX 2u
+/* A lender may be restarting until the members have not changed for so long. */
+#define GRACE_TICKS 120u
+/* Between revocations for skipped writes. Each makes all peers check what they rely on. */
+#define QUIET_TICKS 10u
 
 static struct oc_kv_block *block_at(struct oc_list *link) {
     return OC_CONTAINER(link, struct oc_kv_block, queue_link);
@@ -52,10 +56,10 @@ static void enter(struct oc_kv_loans *l, struct oc_kv_block *b, enum oc_kv_loan 
         oc_list_remove(&b->queue_link);
     }
     if (b->loan == OC_KV_LOAN_SOUGHT && !b->from_peer) {
-        l->sought_bytes -= b->extent.bytes;
+        l->sought_bytes[b->node.share] -= b->extent.bytes;
     }
     if (loan == OC_KV_LOAN_SOUGHT && !b->from_peer) {
-        l->sought_bytes += b->extent.bytes;
+        l->sought_bytes[b->node.share] += b->extent.bytes;
     }
     if (list != NULL) {
         oc_list_push_back(list, &b->queue_link);
@@ -110,9 +114,22 @@ static void begin_review(struct oc_kv_pooling *p) {
     }
 }
 
-void oc_kv_loans_recheck(struct oc_kv_pooling *p) {
+static void doubt_lenders(struct oc_kv_pooling *p) {
+    struct oc_kv_loans *l = &p->loans;
+
     begin_review(p);
-    p->loans.doubts_lenders = !oc_list_empty(&p->loans.unreviewed);
+    if (!oc_list_empty(&l->unreviewed)) {
+        l->doubt = l->grace_ticks > 0 ? OC_KV_LENDERS_AWAY : OC_KV_LENDERS_LOST;
+    }
+}
+
+void oc_kv_loans_recheck(struct oc_kv_pooling *p) {
+    p->loans.grace_ticks = GRACE_TICKS;
+    doubt_lenders(p);
+}
+
+void oc_kv_loans_hear_revocation(struct oc_kv_pooling *p) {
+    doubt_lenders(p);
 }
 
 static void count_event(struct oc_kv_pooling *p) {
@@ -142,7 +159,8 @@ static bool may_borrow(const struct oc_kv_pooling *p, const struct oc_kv_block *
 
 static bool goes_to_lender(const struct oc_kv_pooling *p, const struct oc_kv_block *b) {
     return writes_all(p) && borrowed_parent(b) != NULL &&
-           p->loans.sought_bytes + b->extent.bytes <= pool_capacity(p, b->ns) / SOUGHT_PART;
+           p->loans.sought_bytes[b->node.share] + b->extent.bytes <=
+               pool_capacity(p, b->ns) / SOUGHT_PART;
 }
 
 bool oc_kv_loans_note_sealed(struct oc_kv_pooling *p, struct oc_kv_block *b) {
@@ -198,7 +216,7 @@ static bool is_used_silently(const struct oc_kv_pooling *p, const struct oc_kv_b
     return b->node.children > 0 && o->clock - b->node.idle_since > OC_KV_COLDER * oldest;
 }
 
-/* A lender that has gone is probably restarting. Second copies of its idle blocks are not worth an
+/* A lender that is away is probably restarting. Second copies of its idle blocks are not worth an
  * eviction. */
 static bool has_spare_ssd(const struct oc_kv_pooling *p, const struct oc_kv_namespace *ns) {
     const struct oc_kv_area *a = &p->areas[OC_KV_LEVEL_SSD][ns->share];
@@ -218,7 +236,8 @@ static void review(struct oc_kv_pooling *p) {
         if (!b->node.surplus && is_used_silently(p, b)) {
             make_due(l, b);
             due++;
-        } else if (l->doubts_lenders && has_spare_ssd(p, b->ns)) {
+        } else if (l->doubt == OC_KV_LENDERS_LOST ||
+                   (l->doubt == OC_KV_LENDERS_AWAY && has_spare_ssd(p, b->ns))) {
             enter(l, b, b->loan, &l->due);
             due++;
         } else {
@@ -226,7 +245,7 @@ static void review(struct oc_kv_pooling *p) {
         }
     }
     if (oc_list_empty(&l->unreviewed)) {
-        l->doubts_lenders = false;
+        l->doubt = OC_KV_LENDERS_SOUND;
     }
 }
 
@@ -350,14 +369,21 @@ static bool keeps_on_ssd(const struct oc_kv_pooling *p, struct oc_kv_copies c) {
     return c.block->write_due && unwritten_bytes <= pool_capacity(p, c.block->ns) / UNWRITTEN_PART;
 }
 
-bool oc_kv_loans_lend(const struct oc_kv_pooling *p, const struct oc_kv_offer *o, size_t i) {
+void oc_kv_loans_promise(struct oc_kv_pooling *p, struct oc_kv_block *b) {
+    oc_kv_block_mark_promised(b);
+    if (!b->node.backed && oc_kv_loans_apply(p)) {
+        p->loans.owes_writes = true;
+    }
+}
+
+bool oc_kv_loans_lend(struct oc_kv_pooling *p, const struct oc_kv_offer *o, size_t i) {
     const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 
     if (!keeps_on_ssd(p, c)) {
         return false;
     }
     if (c.entry == NULL) {
-        oc_kv_block_mark_promised(c.block);
+        oc_kv_loans_promise(p, c.block);
     } else if (oc_kv_offered_is_newer(&o->blocks[i], &c.entry->node)) {
         oc_kv_entry_set_last_use(c.entry, o->blocks[i].idle_since);
     }
@@ -393,11 +419,43 @@ void oc_kv_loans_answer(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
             e->promised = true;
         } else if (has_room && e->parent_len > 0 && continues_own_chain(p, o, i)) {
             e->wanted_by = 1;
+            p->loans.owes_writes = true;
             oc_kv_pooling_note_admitted(p, o->ns);
         } else if (c.block != NULL && c.block->loan == OC_KV_LOAN_ASKED &&
                    oc_kv_offered_is_newer(e, &c.block->node) && p->congested_bytes == 0 &&
                    oc_kv_pooling_may_yield(c)) {
             oc_kv_copies_set_surplus(c, true); /* one pool's copy is enough */
         }
+    }
+}
+
+/* ---- time ---- */
+
+static void revoke_skipped_writes(struct oc_kv_pooling *p) {
+    const struct oc_kv_area *a = p->areas[OC_KV_LEVEL_SSD];
+    uint64_t skips = a->ssd->skips[OC_KV_SKIP_EVICTED] + a->ssd->skips[OC_KV_SKIP_UNAVAILABLE];
+    struct oc_kv_loans *l = &p->loans;
+
+    if (l->owes_writes && skips != l->skips) {
+        l->quiet_ticks = QUIET_TICKS;
+        p->revoked = true;
+        p->on_work(p, true);
+    }
+    l->skips = skips;
+    if (a->ssd->queued == 0 && !oc_kv_area_ssd_writes(a)) {
+        l->owes_writes = false;
+    }
+}
+
+void oc_kv_loans_tick(struct oc_kv_pooling *p) {
+    struct oc_kv_loans *l = &p->loans;
+
+    if (l->grace_ticks > 0 && --l->grace_ticks == 0) {
+        doubt_lenders(p);
+    }
+    if (l->quiet_ticks > 0) {
+        l->quiet_ticks--;
+    } else if (p->areas[OC_KV_LEVEL_SSD]->ssd != NULL) {
+        revoke_skipped_writes(p);
     }
 }

@@ -11,6 +11,11 @@
 
 #include "core/kv/pooling/pooling.h"
 
+#define OC_KV_LOANS_TICK_MS 1000u
+
+/* Call it at that interval. */
+void oc_kv_loans_tick(struct oc_kv_pooling *p);
+
 /* ---- the borrower ---- */
 
 void oc_kv_loans_init(struct oc_kv_loans *l);
@@ -27,6 +32,8 @@ bool oc_kv_loans_note_use(struct oc_kv_pooling *p, struct oc_kv_block *b);
 void oc_kv_loans_note_removal(struct oc_kv_pooling *p, struct oc_kv_block *b);
 /* A lender may have gone. */
 void oc_kv_loans_recheck(struct oc_kv_pooling *p);
+/* A lender may have lost blocks. */
+void oc_kv_loans_hear_revocation(struct oc_kv_pooling *p);
 
 /* Fills an empty offer with the next blocks to ask about. False if none are waiting. */
 bool oc_kv_loans_take(struct oc_kv_pooling *p, struct oc_kv_offer *o);
@@ -40,9 +47,11 @@ void oc_kv_loans_end(struct oc_kv_pooling *p, const struct oc_kv_offer *o);
 
 /* ---- the lender ---- */
 
+/* Marks the block as promised. A borrower takes that to mean that it will be written. */
+void oc_kv_loans_promise(struct oc_kv_pooling *p, struct oc_kv_block *b);
 /* Whether this host keeps that block of a peer's offer on SSD. If so, the peer's use counts here.
  */
-bool oc_kv_loans_lend(const struct oc_kv_pooling *p, const struct oc_kv_offer *o, size_t i);
+bool oc_kv_loans_lend(struct oc_kv_pooling *p, const struct oc_kv_offer *o, size_t i);
 /* Marks the blocks of a borrower's offer as promised or as wanted. */
 void oc_kv_loans_answer(struct oc_kv_pooling *p, struct oc_kv_offer *o);
 

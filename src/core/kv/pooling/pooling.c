@@ -203,6 +203,16 @@ uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_l
     return bytes;
 }
 
+bool oc_kv_pooling_is_awaited(const struct oc_kv_pooling *p) {
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        if (p->areas[OC_KV_LEVEL_POOL][i].wanted_bytes > 0 ||
+            p->areas[OC_KV_LEVEL_SSD][i].wanted_bytes > 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* ---- duplicates ---- */
 
 /* Whether the other copies may go. A superseded block needs none. */
@@ -321,7 +331,7 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
             continue;
         }
         if (c.block != NULL) {
-            oc_kv_block_mark_promised(c.block);
+            oc_kv_loans_promise(p, c.block);
         }
         if (oc_kv_offered_is_newer(e, oc_kv_copies_node(c))) {
             oc_kv_offer_apply_age(o, i); /* it stands for both copies now */
@@ -329,8 +339,7 @@ void oc_kv_pooling_promise(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool 
     }
 }
 
-void oc_kv_pooling_recheck(struct oc_kv_pooling *p) {
-    oc_kv_loans_recheck(p);
+static void recheck_surplus(struct oc_kv_pooling *p) {
     for (size_t i = 0; i < oc_kv_store_share_count(p->store) && !OC_PLANT(KV_NO_RECHECK); i++) {
         struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][i],
                           *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
@@ -343,6 +352,11 @@ void oc_kv_pooling_recheck(struct oc_kv_pooling *p) {
     }
 }
 
+void oc_kv_pooling_recheck(struct oc_kv_pooling *p) {
+    oc_kv_loans_recheck(p);
+    recheck_surplus(p);
+}
+
 void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p) {
     oc_list_each (it, &p->questions) {
         struct oc_kv_offer *o = OC_CONTAINER(it, struct oc_kv_offer, link);
@@ -351,7 +365,8 @@ void oc_kv_pooling_hear_revocation(struct oc_kv_pooling *p) {
             o->blocks[i].voided = true;
         }
     }
-    oc_kv_pooling_recheck(p);
+    oc_kv_loans_hear_revocation(p);
+    recheck_surplus(p);
     p->on_work(p, true);
 }
 

@@ -25,10 +25,17 @@
 /* The borrowed blocks, for loans.h. */
 struct oc_kv_loans {
     struct oc_list due, asked, unreviewed;
-    uint64_t sought_bytes;
-    uint64_t events;     /* since the last review began */
-    bool doubts_lenders; /* in this review */
-    bool has_lenders;    /* the last question has found one */
+    uint64_t sought_bytes[OC_KV_SHARES_MAX];
+    uint64_t events; /* since the last review began */
+    /* What this review assumes of the lenders. */
+    enum { OC_KV_LENDERS_SOUND, OC_KV_LENDERS_AWAY, OC_KV_LENDERS_LOST } doubt;
+    unsigned grace_ticks; /* that are left for a lender to return */
+    bool has_lenders;     /* the last question has found one */
+
+    /* As a lender. */
+    bool owes_writes;     /* a promised block may be in the write queue */
+    uint64_t skips;       /* of the write queue, when they were last checked */
+    unsigned quiet_ticks; /* until the next check */
 };
 
 struct oc_kv_pooling {
@@ -66,6 +73,8 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p);
 /* A message from a peer has arrived. */
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock);
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_level level);
+/* Whether a request of any tenant waits for room. */
+bool oc_kv_pooling_is_awaited(const struct oc_kv_pooling *p);
 void oc_kv_pooling_wake_requests(const struct oc_kv_pooling *p);
 /* A block takes room here, so others may have to move. */
 void oc_kv_pooling_note_admitted(struct oc_kv_pooling *p, const struct oc_kv_namespace *ns);

@@ -53,9 +53,13 @@ static bool mark_slice(struct hint_request *r) {
         slice[i].keys = oc_kv_keys_take(&keys, room);
         room -= slice[i].keys.count;
     }
-    int code =
-        oc_kv_hints_retain(&r->cache->hints, r->name, r->ttl_ms, slice, r->part_count, &r->error);
     r->marked += SLICE_KEYS - room;
+    struct oc_kv_retention_name name = r->name;
+    if (r->marked < r->key_count) {
+        name.is_unfinished = true;
+    }
+    int code =
+        oc_kv_hints_retain(&r->cache->hints, name, r->ttl_ms, slice, r->part_count, &r->error);
     if (code != 0) {
         r->resident = false;
     }
