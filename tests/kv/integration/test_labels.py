@@ -29,6 +29,15 @@ def test_status_names_a_model_after_its_engine_has_stopped(kv):
     assert a.connect().namespace("identity", 1024).lookup(hashes(1)) == 0
 
 
+def test_a_drop_by_model_takes_all_of_its_namespaces(manager):
+    cache = manager.connect()
+    models = [MODEL, MODEL, "other", ""]
+    spaces = [cache.namespace(str(n), 8, model=model) for n, model in enumerate(models)]
+    assert [blocks.save(hashes(1), bytes(8)) for blocks in spaces] == [1] * 4
+    assert [run(manager, "drop", name).returncode for name in ("", MODEL)] == [1, 0]
+    assert [blocks.lookup(hashes(1)) for blocks in spaces] == [0, 0, 1, 1]
+
+
 def test_the_name_outlasts_a_drop_and_returns_after_a_restart(manager):
     blocks = manager.connect().namespace("identity", 8, model=MODEL)
     blocks.drop()
