@@ -299,6 +299,25 @@ static void test_a_lease_does_not_answer_early_until_the_rest_needs_half_its_tim
     assert_int_equal(r->hits, 20);
 }
 
+/* The lease has room for 16 blocks, which take 1.6 s more. */
+static size_t hits_after_a_delay(uint64_t delay_ms) {
+    const struct request *r = start(0, OC_KV_LOAD_SLIDING, chain(0, KEYS));
+
+    pass_ms(delay_ms);
+    deliver(0, BUDGET / 2);
+    return r->hits;
+}
+
+static void test_a_slow_start_costs_a_long_hit_only_its_own_time(void **state) {
+    (void)state;
+    assert_int_equal(hits_after_a_delay(2400), 16 + 6000 / 100);
+}
+
+static void test_the_last_reads_count_as_at_most_four_times_as_fast(void **state) {
+    (void)state;
+    assert_int_equal(hits_after_a_delay(6400), 16 + 2000 / (8000 / 16 / 4));
+}
+
 static void test_the_time_limit_ends_the_reads_after_an_early_answer(void **state) {
     const struct request *r = start(0, OC_KV_LOAD_SLIDING, chain(0, 10));
     struct restore restore;
@@ -442,6 +461,8 @@ int main(void) {
         TEST(test_a_lease_answers_after_one_read_and_wakes_each_rank_at_its_block),
         TEST(test_a_lease_does_not_answer_early_until_the_rest_needs_half_its_time),
         TEST(test_a_lease_whose_source_has_slowed_does_not_slide),
+        TEST(test_a_slow_start_costs_a_long_hit_only_its_own_time),
+        TEST(test_the_last_reads_count_as_at_most_four_times_as_fast),
         TEST(test_the_time_limit_ends_the_reads_after_an_early_answer),
         TEST(test_after_a_failed_read_slower_ranks_keep_the_blocks_before_it),
         TEST(test_a_restore_may_begin_beyond_the_reservation_and_overlaps_its_slide),

@@ -49,6 +49,11 @@ struct load_list {
     const uint32_t *places;
 };
 
+struct load_sample {
+    bool begun;
+    uint64_t earlier_ns, earlier_bytes; /* the lease's reads before it */
+};
+
 /* Keys that are read as if they were a prefix, so that the tiers can batch them. */
 struct load_run {
     struct load_list left;
@@ -59,6 +64,7 @@ struct load_run {
     struct oc_kv_pace pace;
     size_t paced_end;    /* it may read until it has leased so many blocks */
     uint64_t give_up_ns; /* 0, or the end of its wait for pinned blocks */
+    struct load_sample sample;
 };
 
 /* A load's dealings with one tier. */
@@ -228,5 +234,12 @@ void oc_kv_load_answer(struct oc_kv_load *l);
 /* For a load that waits for a read. If the rest of its hits will arrive in time, it answers its
  * waiter now and goes on as an OC_KV_LOAD_REST. The waiter may end it within this call. */
 void oc_kv_load_answer_early(struct oc_kv_load *l);
+
+/* ---- sample.c ---- */
+
+/* How many blocks the run may read now, if the lease has room for so many. Never 0. */
+uint64_t oc_kv_sample_limit(struct oc_kv_load *l, uint64_t room);
+/* Corrects the lease's speed at the end of a run. */
+void oc_kv_sample_end(struct oc_kv_load *l);
 
 #endif

@@ -131,6 +131,7 @@ static enum load_state end_run(struct oc_kv_load *l, enum oc_kv_reason why) {
     struct load_part *p = l->current;
 
     oc_kv_load_stop_reading(l);
+    oc_kv_sample_end(l);
     p->failures = l->run.leased > 0 ? 0 : p->failures + 1;
     if (l->ending != LOAD_UNINTERRUPTED) {
         return end_late_part(l);
@@ -343,5 +344,5 @@ enum load_state oc_kv_load_lease(struct oc_kv_load *l) {
     if (room == 0 || oc_kv_turn_yields(l)) {
         return end_run(l, OC_KV_BUDGET);
     }
-    return read_next(l, room);
+    return read_next(l, oc_kv_sample_limit(l, room));
 }
