@@ -502,7 +502,8 @@ def test_deps_installs_what_the_release_offers(tmp_path, offered, wanted, unwant
     for name, script in {
         "id": "echo 0",
         "dpkg-query": "exit 1",
-        "apt-cache": f'[ -e {tmp_path}/lists ] && [ "$2" = {offered} ] && echo "  Candidate: 1.0"',
+        "apt-cache": f'[ -e {tmp_path}/lists ] && echo "$2:" && [ "$2" = {offered} ] && '
+        'echo "  Candidate: 1.0"',
         "apt-get": f'cd {tmp_path}; [ "$1" = update ] && exec touch lists; echo "$@" >asked; false',
     }.items():
         write(tmp_path / name, f"#!/bin/sh\n{script}\n", 0o700)
