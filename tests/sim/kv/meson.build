@@ -32,3 +32,7 @@ test('KV simulator, the chunks of a prompt get room in their order', sim_kv,
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '76', '--seeds', '1', '--load', '--packet-queues'],
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)
+# A peer is cut off while the pool overflows. The chunk is marked as lost, but still takes 6 % of it.
+test('KV cache, a full pool keeps no chunk that follows an evicted one', find_program('sh'),
+  args: [fails_with, 'no prefix reaches', sim_kv, '--first', '225398826', '--seeds', '1', '--load'],
+  suite: ['sim', 'kv'], timeout: 120, should_fail: true)
