@@ -16,6 +16,7 @@ from ._internals.release import (
     cache_groups,
     manager_config,
     replay_tokens,
+    takes_hits_at,
 )
 from ._rules import DraftWindow, Rules
 
@@ -152,7 +153,23 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     # The groups that vLLM rebuilds after a hit have a block size too.
     step = math.lcm(*all_sizes)
     replay = max(map(replay_tokens, kv_cache_config.kv_cache_groups))
-    return Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
+    rules = Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
+    rules.partial_blocks = _has_partial_blocks(vllm_config, kv_cache_config, rules)
+    return rules
+
+
+def _has_partial_blocks(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
+    """Only where vLLM's offloading loads them: states, and full attention of one block size."""
+    if not rules.states or rules.tails != rules.states or rules.hash_tokens == rules.step:
+        return False
+    return (
+        set(rules.groups) == set(range(len(cache.kv_cache_groups)))
+        and all(rules.groups[number].block_tokens == rules.step for number in rules.chains)
+        and rules.hash_tokens % vllm_config.parallel_config.decode_context_parallel_size == 0
+        and rules.lookahead == 0
+        and vllm_config.speculative_config is None  # It is untested.
+        and takes_hits_at(vllm_config, cache, rules.hash_tokens)
+    )
 
 
 def _rule(group: CacheGroup, size: int) -> Group:

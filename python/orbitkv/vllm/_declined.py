@@ -51,11 +51,12 @@ class DeclinedTokens:
             return
         prompt, rules = request.prompt, request.prompt.rules
         whole = range(computed.start, rules.floor(computed.stop - rules.lookahead))
+        is_short = whole.stop == 0 and rules.last_point(computed.stop) == 0
         if not self._options.is_producer:
             self._count("save", Reason.ROLE, len(whole))
         elif not self._may_save:
             self._count("save", Reason.UNSAFE_ENGINE, len(whole))
-        elif whole.stop == 0 and prompt.saved < rules.step:  # Its reply can fill the block.
+        elif is_short and prompt.saved < rules.step:  # Its reply can fill the block.
             self._count("save", Reason.SHORT_PROMPT, len(computed))
         elif prompt.basis is Basis.UNKNOWN:
             self._count("save", Reason.UNKNOWN_ORIGIN, whole.stop - max(whole.start, prompt.saved))

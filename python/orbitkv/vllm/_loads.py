@@ -97,6 +97,8 @@ class Loads:
             return self.answer(request, own_hit)
 
         hit = self._usable_hit(request)
+        if self._shares_loads and self._shared_loads.is_second(request, range(own_hit, hit.tokens)):
+            hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
         if not self._is_its_turn(request, range(own_hit, hit.tokens)):
             return None
         if request.prompt.rules.sparse:
@@ -173,7 +175,7 @@ class Loads:
         prompt, rules = request.prompt, request.prompt.rules
         if not self._options.is_consumer or skips_reading(prompt.request) or start % rules.step:
             return range(0)
-        end = min(rules.reusable(prompt.request.num_tokens), prompt.shareable())
+        end = prompt.longest_hit()
         if not self._is_worth_loading(request, end - start):
             return range(0)
         return range(start, end)
@@ -204,8 +206,7 @@ class Loads:
         sliding = not self._options.layerwise_loads
         request.search = Search(
             self._managers.ask_urgently,
-            request.prompt.rules,
-            request.prompt.keys,
+            request.prompt,
             tokens,
             self._options.query_timeout_s,
             request.handoff,
@@ -264,12 +265,7 @@ class Loads:
         if not tokens:
             self.run(request)
             return
-        prompt, load = request.prompt, Transfer(adapter=request.prompt.named_adapter())
-        for number, group in prompt.rules.groups.items():
-            if number != MARKS:
-                needed = group.blocks(tokens.stop, tokens.start)
-                block_ids = tables[number][needed.start : needed.stop]
-                load.add(number, prompt.keys(number, needed), block_ids)
+        load = _transfer(request.prompt, tables, tokens)
         if request.hit and not self._options.layerwise_loads:
             load.awaits_reads = max(request.hit.sources, default=Source.MISS) > Source.DRAM
         self._transfers[request.id] = load
@@ -339,6 +335,18 @@ class Loads:
         if request.search:
             request.search.close()
             self._open_searches.discard(request.search)
+
+
+def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Transfer:
+    load = Transfer(adapter=prompt.named_adapter())
+    for number, group in prompt.rules.groups.items():
+        if number == MARKS:
+            continue
+        whole = group.blocks(tokens.stop, tokens.start)
+        load.add(number, prompt.keys(number, whole), tables[number][whole.start : whole.stop])
+        if tokens.stop % group.block_tokens:
+            load.add(number, prompt.partial_keys([tokens.stop]), [tables[number][whole.stop]])
+    return load
 
 
 def _ends_inside_own_hit(request: TrackedRequest) -> bool:

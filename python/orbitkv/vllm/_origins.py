@@ -40,7 +40,9 @@ class Origins:
         for group, size in self._sizes.items():
             # vLLM's hit can go on into the smaller blocks of the next step of tokens.
             self._set(tables[group][(load.start + self._rules.step) // size - 1 :], None)
-            self._set(tables[group][load.start // size : load.stop // size], _Origin(model, True))
+            if load:
+                filled = tables[group][load.start // size : -(-load.stop // size)]
+                self._set(filled, _Origin(model, True))
 
     def loaded_blocks(self, prompt: Prompt, hit: int) -> dict[int, int] | None:
         """Checks the tokens that a request has before its first step. None if some are unknown.
@@ -49,7 +51,7 @@ class Origins:
         """
         loaded, computed_here = {}, _Origin(prompt.model, loaded=False)
         for group, size in self._sizes.items():
-            block_ids = self._inherited(prompt.request, group, hit)
+            block_ids = self._inherited(prompt, group, hit)
             if block_ids is None:
                 return None
             for index, block_id in enumerate(block_ids):
@@ -72,13 +74,16 @@ class Origins:
             self._set([block.block_id for block in blocks], origin)
         self._set(others, origin)
 
-    def _inherited(self, request: Request, group: int, hit: int) -> list[int] | None:
+    def _inherited(self, prompt: Prompt, group: int, hit: int) -> list[int] | None:
         """The blocks that the request builds on, or None if the last one is unknown."""
+        request = prompt.request
         whole, rest = divmod(hit, self._sizes[group])
         table = self._block_manager.get_blocks(request.request_id).blocks[group]
         block_ids = [block.block_id for block in table[:whole]]
         if rest == 0:
             return block_ids
+        if hit == prompt.loaded:
+            return [*block_ids, table[whole].block_id]
         tail = self._source_of_tail(request, group, hit)
         return None if tail is None else [*block_ids, tail]
 

@@ -85,6 +85,7 @@ class Prefetches:
         """Of a prompt that exceeds the whole limit, only the beginning is read ahead."""
         prompt, rules = request.prompt, request.prompt.rules
         tokens = self._wanted(request, rules.floor(self._batching.own_hit_of(prompt.request)))
+        tokens = range(tokens.start, rules.floor(tokens.stop))
         if not tokens or self._bytes_of(rules, tokens) <= limit:
             return tokens
         lengths = range(rules.step, len(tokens), rules.step)
@@ -98,7 +99,7 @@ class Prefetches:
         if not tokens:
             return
         self._open[request] = Search(
-            self._ask, rules, prompt.keys, tokens, self._timeout_s, NO_HANDOFF, sliding=False
+            self._ask, prompt, tokens, self._timeout_s, NO_HANDOFF, sliding=False
         )
         self._bytes_ahead[request] = self._bytes_of(rules, tokens)
         self._poll(request)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import functools
 import itertools
+from collections.abc import Iterable
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
@@ -56,6 +57,8 @@ class Prompt:
     saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
     prompt_state: int = 0  # the latest offered recurrent state that this prompt could resume from
     newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
+    partial_state: int = 0  # the one inside a block, if it was offered
+    resumed: int = 0  # leading tokens that it had before its first step
     passed_branch: int = 0  # vLLM's branch point, if we have since put another in its place
     described: int = 0  # leading blocks whose tokens the manager has been given
 
@@ -68,6 +71,12 @@ class Prompt:
         """The managers lack its computed blocks under the new keys."""
         self.generation, self.stored = generation, 0
         self.saved = min(self.saved, self.loaded)
+
+    def note_state(self, tokens: int) -> None:
+        """The managers have, or are offered, the recurrent state after these whole blocks."""
+        self.newest_state = max(self.newest_state, tokens)
+        if tokens <= self.rules.reusable(self.request.num_prompt_tokens):
+            self.prompt_state = max(self.prompt_state, tokens)
 
     def named_adapter(self) -> Adapter | None:
         """The LoRA adapter that its keys name."""
@@ -84,6 +93,11 @@ class Prompt:
         """The longest hit whose keys other engines can trust."""
         return self.rules.floor(self.keyed())
 
+    def longest_hit(self) -> int:
+        """The most tokens that a load could leave the request with."""
+        end = self.rules.last_point(self.request.num_tokens)
+        return end if end <= self.keyed() else self.shareable()
+
     def keyed(self) -> int:
         """The leading tokens that have such keys."""
         if self.adapter and not (self.adapter.done() and self.adapter.result()):
@@ -98,10 +112,21 @@ class Prompt:
         """Whether an image ends the part that can be shared."""
         return self.shareable() < self.rules.reusable(self.request.num_tokens)
 
-    def keys(self, group: int, blocks: range) -> Chain:
+    def _suffix(self) -> bytes:
         adapter = self.adapter.result() if self.adapter else b""
         assert adapter is not None
-        suffix = adapter + self.generation
+        return adapter + self.generation
+
+    def partial_keys(self, ends: Iterable[int]) -> Chain:
+        """In any group, of the blocks that are filled up to so many tokens.
+
+        They have no parent, because a manager would take each for a branch of its prompt.
+        """
+        hashes, size, suffix = self.request.block_hashes, self.rules.hash_tokens, self._suffix()
+        return Chain.unlinked([hashes[end // size - 1] + suffix for end in ends])
+
+    def keys(self, group: int, blocks: range) -> Chain:
+        suffix = self._suffix()
         if group in self.rules.tails:
             return Chain.unlinked(self._keys(group, blocks, suffix))
         if blocks.start == 0 or not blocks:

@@ -18,7 +18,7 @@ _TEMPLATE_TOKENS = 16
 def retention(request: TrackedRequest, hint: Hint) -> Question:
     """Retains what the same prompt and a longer one need. Saves of these may still be under way."""
     prompt, rules = request.prompt, request.prompt.rules
-    hit = request.hit.tokens if request.hit else 0
+    hit = rules.floor(request.hit.tokens) if request.hit else 0
     end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
     same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
     states = {min(tokens, end) for tokens in (prompt.prompt_state or hit, prompt.newest_state)}
@@ -52,6 +52,26 @@ def junction(prompt: Prompt) -> Question | None:
     if not 0 < sum(needed.values()) <= _MAX_KEYS:
         return None
     return Question(keys, lease=False, needed=needed)
+
+
+def passed_partial_block(prompt: Prompt) -> list[Question]:
+    """The reports that supersede the partial block and the states from which a prompt went on.
+
+    A report needs one group as its chain, and supersedes nothing of that. So there are two.
+    """
+    rules = prompt.rules
+    if not rules.partial_blocks or rules.retention_tokens != 0:
+        return []
+    old, new = prompt.resumed, rules.last_point(prompt.request.num_prompt_tokens)
+    if old % rules.step == 0 or not old < new <= prompt.keyed():
+        return []
+    reports = []
+    for chain, groups in (rules.chains[0], rules.states), (rules.states[0], rules.chains):
+        keys = dict.fromkeys(groups, prompt.partial_keys([old, new]))
+        needed = dict.fromkeys(groups, 1)
+        keys[chain], needed[chain] = prompt.partial_keys([new]), 0
+        reports.append(Question(keys, lease=False, needed=needed))
+    return reports
 
 
 def resume_point(prompt: Prompt) -> Question | None:

@@ -42,6 +42,8 @@ class Rules:
     retention_tokens: int | None = 0
     # vLLM rebuilds the groups that it does not cache from so many of a hit's last tokens.
     replay_tokens: int = 0
+    # Whether a hit may go on from a multiple of `step` to a hash inside the next block.
+    partial_blocks: bool = False
     # In the mode "engines": see Geometry.parts; a digest of the identity among vLLM engines.
     parts: int = 1
     own_identity: str = ""
@@ -75,6 +77,12 @@ class Rules:
     def reusable(self, tokens: int) -> int:
         """The longest hit. The engine must compute the last token to sample the next one."""
         return self.floor(tokens - max(1, self.lookahead))
+
+    def last_point(self, tokens: int) -> int:
+        """The same with a partial block. vLLM keeps a prompt's last state there."""
+        if not self.partial_blocks:
+            return self.reusable(tokens)
+        return (tokens - 1) // self.hash_tokens * self.hash_tokens
 
     def hashed(self, request: Request) -> int:
         """The tokens whose blocks have a key. A draft token has none until it is accepted."""

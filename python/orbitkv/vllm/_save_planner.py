@@ -51,7 +51,8 @@ class SavePlanner:
         prompt.examined = max(prompt.examined, min(whole, rules.hashed(request)))
         prompt.examine_at = prompt.examined + rules.hash_tokens
         model = prompt.model if prompt.basis is Basis.KNOWN else None
-        states = [block_id for _, block_id, end in offers if end > prompt.loaded]
+        # A loaded state inside a block is among these, because vLLM moves it to another block.
+        states = [block_id for _, block_id, end in offers if end > rules.floor(prompt.loaded)]
         written = range(max(first, self._end_of_replay(request)), first + tokens)
         self._origins.compute(request, model, written, states)
         if model:
@@ -85,7 +86,9 @@ class SavePlanner:
             return
         # After a failed load, vLLM computes from the first block that is missing.
         own = min(prompt.loaded, hit)
-        prompt.basis = Basis.KNOWN
+        prompt.basis, prompt.resumed = Basis.KNOWN, hit
+        if self._rules.partial_blocks:  # vLLM offers no state before the loaded one.
+            prompt.note_state(self._rules.floor(own))
         prompt.saved = prompt.loaded = max([own, *loaded.values()])
         inherited = {block_id for block_id, end in loaded.items() if end <= prompt.own_hit}
         if inherited and prompt.stored < prompt.own_hit:

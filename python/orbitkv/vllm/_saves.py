@@ -35,6 +35,10 @@ class _Save:
         self.transfer.add(group, prompt.keys(group, run), [block.block_id for block in blocks])
         self.blocks += blocks
 
+    def add_partial(self, prompt: Prompt, group: int, end: int, block: KVCacheBlock) -> None:
+        self.transfer.add(group, prompt.partial_keys([end]), [block.block_id])
+        self.blocks.append(block)
+
 
 class Saves:
     def __init__(self, rules: Rules, block_manager: KVCacheManager, ranks: int) -> None:
@@ -85,6 +89,8 @@ class Saves:
         if stops and rules.retention_tokens == 0:
             end = min(end, rules.floor(max(stops)))  # Later blocks are left to finish().
         tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
+        if rules.partial_blocks:
+            self._add_partial_states(save, prompt, offers)
         if first == prompt.loaded:
             offers = [*offers, *self._states_of_hit(prompt, tables)]
         if end > first:
@@ -127,6 +133,23 @@ class Saves:
         return keys
 
     def finish(self, prompt: Prompt) -> None:
+        self._save_partial_blocks(prompt)
+        self._save_reply(prompt)
+
+    def _save_partial_blocks(self, prompt: Prompt) -> None:
+        """Until it finished, the request wrote to them. No block may change during its save."""
+        request, end = prompt.request, prompt.partial_state
+        if end <= prompt.loaded:
+            return
+        if end > min(request.num_computed_tokens - request.num_in_flight_tokens, prompt.keyed()):
+            return
+        tables = self._block_manager.get_blocks(request.request_id).blocks
+        save = _Save(self._ranks, Transfer(adapter=prompt.named_adapter()))
+        for group in self._rules.chains:
+            save.add_partial(prompt, group, end, tables[group][end // self._rules.step])
+        self._last_saves[self._hold(save)] = ([], end)
+
+    def _save_reply(self, prompt: Prompt) -> None:
         """Saves a finished request's generated blocks, if vLLM has kept the state at their end."""
         request, rules = prompt.request, prompt.rules
         if not rules.states or rules.floor(request.num_computed_tokens) <= prompt.newest_state:
@@ -245,6 +268,15 @@ class Saves:
                 if tokens > prompt.loaded:
                     block = self._block_manager.block_pool.blocks[block_id]
                     save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
-                prompt.newest_state = max(prompt.newest_state, tokens)
-                if tokens <= rules.reusable(prompt.request.num_prompt_tokens):
-                    prompt.prompt_state = max(prompt.prompt_state, tokens)
+                prompt.note_state(tokens)
+
+    def _add_partial_states(self, save: _Save, prompt: Prompt, offers: Sequence[Offer]) -> None:
+        """Only the prompt's last, because each also takes a whole block of full attention."""
+        end = self._rules.last_point(prompt.request.num_prompt_tokens)
+        if end % self._rules.step == 0 or not prompt.loaded < end <= prompt.keyed():
+            return
+        for group, block_id, tokens in dict.fromkeys(offers):
+            if tokens == end:
+                block = self._block_manager.block_pool.blocks[block_id]
+                save.add_partial(prompt, group, end, block)
+                prompt.partial_state = end

@@ -33,7 +33,7 @@ from ._managers import Managers
 from ._messages import EndedSaves, Geometry, Plan
 from ._prompt import Model, Prompt
 from ._request import State, TrackedRequest
-from ._resume import junction, resume_point, retention
+from ._resume import junction, passed_partial_block, resume_point, retention
 from ._routers import Routers
 from ._rules import Rules
 from ._save_planner import SavePlanner
@@ -181,8 +181,11 @@ class Scheduler:
         if prefetched:  # The search has found these in the pool.
             first, end = prefetched.start // size, prefetched.seen_tokens // size
             sources[first:end] = prefetched.sources[: end - first]
-        sources = sources[request.load.start // size :][: tokens // size]
-        return {source: sources.count(source) * size for source in set(sources)}
+        sources = sources[request.load.start // size :][: -(-tokens // size)]
+        counts = {source: sources.count(source) * size for source in set(sources)}
+        if tokens % size:
+            counts[sources[-1]] -= size - tokens % size
+        return counts
 
     def announce(self, request_id: str) -> Announcement | None:
         """What a decode engine can expect of this request's saves."""
@@ -202,7 +205,8 @@ class Scheduler:
         for hint in self._retains.end(request_id):
             self._managers.send(retention(request, hint))
         self._loads.remove(request)
-        for report in junction(request.prompt), resume_point(request.prompt):
+        prompt = request.prompt
+        for report in junction(prompt), resume_point(prompt), *passed_partial_block(prompt):
             # A manager that is too old for handoffs takes no such reports either.
             if report and self._managers.local.cache.handoff_source() is not None:
                 self.saves.afterwards(functools.partial(self._managers.send, report))

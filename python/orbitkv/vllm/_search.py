@@ -2,6 +2,7 @@
 
 The groups that need the whole prefix come first, so a cold prompt costs one question. The other
 groups are usually cached where that prefix ends. Only if not are they searched below it.
+Last, a partial block may extend the hit.
 """
 
 from __future__ import annotations
@@ -17,10 +18,12 @@ from .._client.errors import Error
 from .._client.groups import longest_hit
 from ._hosts import Answer
 from ._messages import Question
-from ._rules import Rules
+from ._prompt import Prompt
 
 # Blocks that were found can be evicted before they are leased.
 _MAX_SHORTER_LEASES = 3
+# So many keys fit one question.
+_MAX_PARTIAL_ENDS = 4096
 # Between two searches for blocks that another engine is still saving.
 _FIRST_PAUSE_S, _MAX_PAUSE_S = 0.001, 0.05
 
@@ -51,7 +54,7 @@ NO_HANDOFF = Handoff(0, 0)
 
 
 class Search:
-    """`keys` gives the keys of a group's blocks. The engine has the tokens before `tokens`.
+    """The engine has the tokens before `tokens`.
 
     With `overlap`, the prefix may still be arriving when the hit is known. Windows and states are
     read before that, as far as the query budget has room for them.
@@ -60,8 +63,7 @@ class Search:
     def __init__(
         self,
         ask: Callable[[Question], Answer],
-        rules: Rules,
-        keys: Callable[[int, range], Chain],
+        prompt: Prompt,
         tokens: range,
         timeout_s: float,
         handoff: Handoff,
@@ -71,8 +73,9 @@ class Search:
         self.tokens = tokens
         self.timed_out = False
         self.started_s = time.monotonic()
-        self._ask, self._rules, self._keys = ask, rules, keys
-        self._start, self._end = tokens.start, tokens.stop
+        self._ask, self._rules, self._keys = ask, prompt.rules, prompt.keys
+        self._partial_keys = prompt.partial_keys
+        self._start, self._end = tokens.start, prompt.rules.floor(tokens.stop)
         self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
         self._answers: list[Answer] = []
         self._steps = self._run(handoff)
@@ -96,6 +99,31 @@ class Search:
         self._release()
 
     def _run(self, handoff: Handoff) -> _Steps[Hit]:
+        hit = yield from self._lease_whole_blocks(handoff)
+        if self._rules.partial_blocks and not self.timed_out:
+            return (yield from self._lease_partial_block(hit))
+        return hit
+
+    def _lease_partial_block(self, hit: Hit) -> _Steps[Hit]:
+        """Extends the hit to the last hash in the next block at which an earlier prompt ended."""
+        rules, size = self._rules, self._rules.hash_tokens
+        stop = min(hit.tokens + rules.step, self.tokens.stop + 1)
+        ends = range(hit.tokens + size, stop, size)[-_MAX_PARTIAL_ENDS:]
+        if not ends:
+            return hit
+        (found,) = yield from self._send({rules.chains[0]: self._partial_keys(ends)}, lease=False)
+        stored = [end for end, source in zip(ends, found, strict=True) if source != Source.MISS]
+        if not stored:
+            return hit
+        keys = dict.fromkeys(rules.chains + rules.states, self._partial_keys(stored[-1:]))
+        leased = yield from self._send(keys, lease=True)
+        if any(Source.MISS in sources for sources in leased):
+            return hit
+        place = (hit.tokens - hit.start) // rules.step
+        sources = hit.sources[:place] + leased[0] + hit.sources[place + 1 :]
+        return hit._replace(tokens=stored[-1], sources=sources)
+
+    def _lease_whole_blocks(self, handoff: Handoff) -> _Steps[Hit]:
         if (yield from self._await_source(handoff)):
             return (yield from self._lease_longest())
         pause_s = _FIRST_PAUSE_S
@@ -172,9 +200,14 @@ class Search:
         if not any(blocks.values()):
             return [b""] * len(blocks)
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
+        overlap = self._overlap and self._rules.chains[0] in blocks
+        return (yield from self._send(keys, lease, overlap))
+
+    def _send(
+        self, keys: dict[int, Chain], lease: bool, overlap: bool = False
+    ) -> _Steps[list[bytes]]:
         # Leases that held a part of the budget and waited for more could block each other.
         wait = not self._answers
-        overlap = self._overlap and self._rules.chains[0] in blocks
         answer = self._ask(
             Question(keys, lease, self._sliding, wait, within_s=self._timeout_s, overlap=overlap)
         )

@@ -19,6 +19,10 @@ def _hash_at(prompt: Prompt, tokens: int) -> bytes:
     return found
 
 
+def _first_hash(prompt: Prompt, load: range) -> bytes:
+    return _hash_at(prompt, min(load.start + prompt.rules.step, load.stop))
+
+
 class SharedLoads:
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s
@@ -30,7 +34,7 @@ class SharedLoads:
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
         if request.state is State.LOADING:
-            first = _hash_at(request.prompt, request.load.start + request.prompt.rules.step)
+            first = _first_hash(request.prompt, request.load)
             self._first_hashes[request] = first
             self._loaders.setdefault(first, []).append(request)
         elif request.state is not State.LOAD_ENDED and request in self._first_hashes:
@@ -43,10 +47,26 @@ class SharedLoads:
     def waiters_of(self, loader: TrackedRequest) -> list[TrackedRequest]:
         return [each for each in self._waiters.get(loader, ()) if each.state is State.ANSWERED]
 
+    def is_second(self, request: TrackedRequest, tokens: range) -> bool:
+        """Whether a load of the same whole blocks cannot be shared, because of its partial block.
+
+        This request should then leave out its own, so that further ones can wait for its load.
+        """
+        prompt, whole = request.prompt, request.prompt.rules.floor(tokens.stop)
+        if not tokens.start < whole < tokens.stop:
+            return False
+        rivals = [
+            each
+            for each in self._loaders.get(_first_hash(prompt, tokens), ())
+            if prompt.rules.floor(each.load.stop) == whole
+            and _hash_at(each.prompt, whole) == _hash_at(prompt, whole)
+        ]
+        return bool(rivals) and not any(_supplies(each, prompt, tokens) for each in rivals)
+
     def should_wait(self, request: TrackedRequest, tokens: range) -> bool:
         """Whether another load brings the first of the tokens that this request would load."""
         prompt = request.prompt
-        loaders = self._loaders.get(_hash_at(prompt, tokens.start + prompt.rules.step), ())
+        loaders = self._loaders.get(_first_hash(prompt, tokens), ())
         loader = next((each for each in loaders if _supplies(each, prompt, tokens)), None)
         if loader is None:
             return False
@@ -66,6 +86,8 @@ def _supplies(loader: TrackedRequest, prompt: Prompt, tokens: range) -> bool:
     end = loader.load.stop
     if end > tokens.stop or _hash_at(prompt, end) != _hash_at(loader.prompt, end):
         return False
+    if end % prompt.rules.step:  # vLLM caches a partial block only at the end of its prompt.
+        return end == prompt.rules.last_point(loader.prompt.request.num_prompt_tokens)
     # vLLM keeps them at one branch point of each request, and a later one is worth more.
     branch_point = prompt.rules.floor(loader.prompt.request.shared_prefix_boundary)
     return not prompt.rules.sparse or branch_point <= end

@@ -149,4 +149,4 @@ def test_what_is_not_served_is_refused_at_start(kv, kind, options, message):
 def test_a_state_is_saved_also_with_a_finer_prefix_match_unit(kv):
     engine = kinds.start(kv, "mamba", kv.manager(), prefix_match_unit=16)
     cold, restored = (run(engine, tokens(1, 700)) for _ in range(2))
-    assert (restored["cached"], restored["tokens"]) == (640, cold["tokens"])
+    assert (restored["cached"], restored["tokens"]) == (688, cold["tokens"])

@@ -7,6 +7,7 @@ import pytest
 from engines import FORKING, Driven, private_network
 
 CHUNKS = {"max_num_batched_tokens": 256}
+FINE = {"prefix_match_unit": 16}
 
 
 @pytest.fixture(scope="module")
@@ -30,6 +31,10 @@ def call(tmp_path_factory):
         yield call
         for driver in drivers.values():
             driver.kill()
+
+
+def long(value):
+    return pytest.param(value, marks=pytest.mark.long)
 
 
 def passed(result):
@@ -88,9 +93,6 @@ def test_a_conversation_hits_after_a_restart_as_offloading_does_without_one(call
     offloading = {**kinds.OFFLOADING, "kv_connector_extra_config": extra}
     theirs = run("all_turns", kind, options, transfer=offloading)["hits"]
     assert min(hits) >= 512  # the system prompt
-    if kind == "kimi_k3_context" and any(map(operator.lt, hits, theirs)):
-        assert all(map(operator.ge, hits, (tokens - tokens % 256 for tokens in theirs)))
-        pytest.xfail("only vLLM's offloading resumes from a state inside a block")
     assert all(map(operator.ge, hits, theirs)), (hits, theirs)
 
 
@@ -99,7 +101,7 @@ def test_a_conversation_hits_after_a_restart_as_offloading_does_without_one(call
     [
         ("deepseek_v41", 128, 896),  # vLLM discards this hit.
         ("deepseek_v41", 384, 896),
-        ("kimi_k3_context", 256, 768),
+        ("kimi_k3_context", 256, 896),
     ],
 )
 def test_a_document_after_a_known_prefix_is_saved_whole(run, kind, shared, cached):
@@ -108,7 +110,44 @@ def test_a_document_after_a_known_prefix_is_saved_whole(run, kind, shared, cache
 
 def test_a_branch_inside_a_block_does_not_cost_the_prompts_last_state(run):
     options = {"max_num_batched_tokens": 1024}
-    assert run("document", "kimi_k3_context", options, shared=384)["cached"] == 768
+    assert run("document", "kimi_k3_context", options, shared=384)["cached"] == 896
+
+
+@pytest.mark.parametrize("kind", ["mamba", long("kimi_k3_context")])
+def test_partial_blocks_hit_after_a_restart(call, kind):
+    """The turns have 764 and 893 tokens. The reply between them fills a block, at 768."""
+    assert passed(call("restart", kind, CHUNKS | FINE))["hits"] == [752, 768, 880, 512]
+
+
+@pytest.mark.parametrize("kind", [long("mamba"), "kimi_k3_context"])
+def test_a_partial_block_serves_only_prompts_with_all_of_its_tokens(run, kind):
+    result = run("partial_blocks", kind, FINE)
+    assert result["hits"] == [0, 48, 544, 512, 528, 544, 592, 624]
+    assert result["superseded_in_each_group"] == 4  # at 48, 528, 544 and 592
+
+
+@pytest.mark.parametrize(
+    ("rest", "expected"),
+    [
+        (1, {"at_once": 1, "cached": [592] * 4}),
+        (40, {"at_once": 2, "cached": [592, 512, 592, 592]}),
+    ],
+)
+def test_a_burst_after_a_partial_block_loads_its_prefix_at_most_twice(run, rest, expected):
+    assert run("forks", "kimi_k3_context", FINE, rest=rest) == expected
+
+
+@pytest.mark.parametrize(("failures", "cached"), [(1, 640), (5, 0)])
+def test_a_failed_load_of_a_partial_block_is_tried_once_more(run, failures, cached):
+    result = run("failing_loads", "kimi_k3_context", {}, failures=failures)
+    assert result == {"loads": 2, "cached": cached}
+
+
+@pytest.mark.parametrize("environment", ["triton", long("vllm-0.35.0")])
+def test_partial_blocks_are_right_among_branches_and_preemptions(run, environment):
+    options = {**FINE, "max_num_batched_tokens": 300, "environment": environment}
+    result = run("crowd", "kimi_k3_context", options, continues=True)
+    assert result == {"preempted": True, "loaded": True}
 
 
 def test_a_foreign_block_under_the_replayed_window_prevents_saves(run):

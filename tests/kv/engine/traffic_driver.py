@@ -204,8 +204,46 @@ class Engine(Driver):
         self.forget()
         return {"cached": self.ask(prompt)["cached"]}
 
-    def crowd(self):
-        """Prompts that branch anywhere run together, and some allocations fail."""
+    def partial_blocks(self):
+        """Prompts end or branch before and after the ends of earlier ones."""
+        cache, reports, hits = self.side._managers.local.cache, [], []
+        start_report = cache.start_resume_point
+
+        def report(parts, needed):
+            operation = start_report(parts, needed)
+            if len(parts[-1].hashes) == 1 and len(parts[0].hashes) == 2 and needed[0] == 1:
+                reports.append(operation.wait(60))
+            return operation
+
+        cache.start_resume_point = report
+        branch = PREFIX[:543] + tokens("branch", 20)
+        for n, end in enumerate((50, 550, 550, 544, None, 600)):
+            prompt = PREFIX[:end] if end else branch
+            cached, logits = self.ask_for_logits(prompt)
+            hits.append(cached)
+            if self.has_logits:
+                right = self.ask_for_logits(prompt, salt=str(n))[1]
+                torch.testing.assert_close(logits, right, atol=2e-3, rtol=0)
+        hits.append(self.ask_for_logits(PREFIX[:600])[0])
+        self.ask(PREFIX)  # It finds that loaded state in vLLM's cache, and must still save.
+        hits.append(self.ask_for_logits(PREFIX)[0])
+        groups = len(self.side._rules.groups)
+        return {"hits": hits, "superseded_in_each_group": sum(reports) / groups}
+
+    def forks(self, rest):
+        """Four prompts continue an earlier one by so many tokens."""
+        self.leave_to_manager([PREFIX[:600]])
+        for n in range(4):
+            self.add(PREFIX[:600] + tokens(10 + n, rest), 2)
+        self.answer_together()
+        self.step()
+        return {"at_once": len(self.loading()), "cached": [r["cached"] for r in self.finish()]}
+
+    def crowd(self, continues=False):
+        """Prompts that branch anywhere run together, and some allocations fail.
+
+        With `continues`, most of them contain a whole earlier prompt.
+        """
         rng, manager = random.Random(1), self.scheduler.kv_cache_manager
         allocate, prompts, preempted = manager.allocate_slots, [tokens(0, 800)], []
 
@@ -218,7 +256,7 @@ class Engine(Driver):
         manager.allocate_slots = allocate_or_preempt
         for wave in range(8):
             for n in range(4):
-                shared = rng.choice(prompts)[: rng.randrange(100, 800)]
+                shared = rng.choice(prompts)[: 800 if continues and n else rng.randrange(100, 800)]
                 prompts.append(shared + tokens(f"{wave} {n}", rng.choice([0, 1, 30, 200])))
                 self.add(prompts[-1], rng.randrange(1, 20))
             self.finish()

@@ -273,6 +273,15 @@ def max_running_requests(scheduler_config: Any) -> int:
     return int(lower_limit or scheduler_config.max_num_seqs)
 
 
+def takes_hits_at(vllm_config: Any, kv_cache_config: Any, tokens: int) -> bool:
+    """Whether a load may end at any multiple of so many tokens. It is tested from 0.35 on."""
+    if not all(map(manager_config, kv_cache_config.kv_cache_groups)):
+        return False
+    if vllm_config.aux_output_config.enabled:  # vLLM would refuse the whole hit.
+        return False
+    return bool(kv_cache_config.cache_hit_alignment_tokens == tokens)
+
+
 def own_hit_of(block_manager: Any, request: Request) -> int:
     """The tokens that vLLM's prefix cache has now. It takes no references."""
     if hasattr(block_manager, "get_num_cached_tokens"):  # 0.34
