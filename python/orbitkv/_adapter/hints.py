@@ -105,6 +105,9 @@ class Retains:
             self._waiting[request_id] = envelope.message_id, retains
         return [hint for hint in hints if hint.action != "retain"]
 
+    def __contains__(self, request_id: str) -> bool:
+        return request_id in self._waiting
+
     def end(self, request_id: str) -> list[Hint]:
         return self._waiting.pop(request_id, ("", []))[1]
 

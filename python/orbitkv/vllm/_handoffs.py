@@ -32,7 +32,7 @@ class Handoffs:
 
     # The prefill engine.
 
-    def _is_wanted_for(self, prompt: Prompt) -> bool:
+    def is_wanted_for(self, prompt: Prompt) -> bool:
         """An engine that never loads is a prefill engine, whatever the request says."""
         if not self._options.is_consumer:
             return True
@@ -40,7 +40,7 @@ class Handoffs:
 
     def begin(self, prompt: Prompt) -> None:
         """vLLM has admitted the request."""
-        if self._is_wanted_for(prompt):
+        if self.is_wanted_for(prompt):
             prompt.offers_all = True
             reusable = prompt.rules.reusable(prompt.request.num_prompt_tokens)
             self._keep(prompt, min(reusable, prompt.shareable()))
@@ -52,7 +52,7 @@ class Handoffs:
         if rules.states:
             tokens = min(tokens, prompt.prompt_state)
         announcement = announcement_of(prompt, self._managers.geometry, tokens)
-        if announcement is None or not self._is_wanted_for(prompt):
+        if announcement is None or not self.is_wanted_for(prompt):
             return announcement
         self._announced.add(prompt.request.request_id)
         return announcement._replace(promise=self._keep(prompt, tokens))

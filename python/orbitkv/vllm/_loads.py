@@ -97,7 +97,7 @@ class Loads:
             return self.answer(request, own_hit)
 
         hit = self._usable_hit(request)
-        if self._shares_loads and self._shared_loads.is_second(request, range(own_hit, hit.tokens)):
+        if self._leaves_out_partial_block(request, range(own_hit, hit.tokens)):
             hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
         if not self._is_its_turn(request, range(own_hit, hit.tokens)):
             return None
@@ -113,6 +113,19 @@ class Loads:
         if self._is_worth_loading(request, hit.tokens - own_hit):
             return hit
         return Hit(own_hit, own_hit, max(hit.seen_tokens, own_hit))
+
+    def _leaves_out_partial_block(self, request: TrackedRequest, load: range) -> bool:
+        prompt, rules = request.prompt, request.prompt.rules
+        whole = rules.floor(load.stop)
+        if not load or whole == load.stop:
+            return False
+        if request.pins_blocks:
+            return True
+        # vLLM has these blocks but no state. It caches a partial one only at the prompt's end.
+        is_repeated = load.start < whole <= prompt.request.shared_prefix_boundary
+        if is_repeated and load.stop != rules.last_point(prompt.request.num_prompt_tokens):
+            return True
+        return self._shares_loads and self._shared_loads.is_second(request, load)
 
     def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
         if not load:
@@ -175,8 +188,10 @@ class Loads:
         prompt, rules = request.prompt, request.prompt.rules
         if not self._options.is_consumer or skips_reading(prompt.request) or start % rules.step:
             return range(0)
-        end = prompt.longest_hit()
-        if not self._is_worth_loading(request, end - start):
+        end, cached = prompt.longest_hit(), start
+        if start == rules.floor(end) < end:  # vLLM does not tell us of its own partial block.
+            cached = max(start, self._batching.own_hit_of(prompt.request))
+        if not self._is_worth_loading(request, end - cached):
             return range(0)
         return range(start, end)
 
@@ -257,7 +272,9 @@ class Loads:
 
     def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
+        request.prompt.found = range(0)
         if request.search and request.hit:
+            request.prompt.found = range(request.hit.start, request.hit.tokens)
             wanted = request.search.tokens.stop - request.own_hit
             usable = self._usable_hit(request).tokens - request.own_hit
             self._managers.local.cache.count_prompt(wanted, usable)

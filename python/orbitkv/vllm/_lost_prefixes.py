@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from .._client.chains import Chain
 from .._client.errors import Error, RateLimitedLog
 from ._hosts import Answer
 from ._messages import Question
@@ -36,15 +37,24 @@ class LostPrefixes:
 
     def check(self, prompt: Prompt, block_ids: set[int]) -> None:
         """The request has found these blocks in vLLM's cache, and an earlier one loaded them."""
-        if self._answer or time.monotonic() < self._asked_s + _PAUSE_S:
-            return
         group = prompt.rules.chains[0]
         blocks = prompt.rules.groups[group].blocks(min(prompt.loaded, prompt.shareable()))
-        if not blocks:
-            return
+        if blocks and self._is_due():
+            self._start({group: prompt.keys(group, blocks)}, block_ids)
+
+    def check_partial(self, prompt: Prompt, block_ids: set[int]) -> None:
+        """The same for a partial block and its states."""
+        if prompt.loaded_part <= prompt.keyed() and self._is_due():
+            keys = prompt.partial_keys([prompt.loaded_part])
+            self._start({prompt.rules.chains[0]: keys}, block_ids)
+
+    def _is_due(self) -> bool:
+        return not self._answer and time.monotonic() >= self._asked_s + _PAUSE_S
+
+    def _start(self, keys: dict[int, Chain], block_ids: set[int]) -> None:
         self._asked_s, self._block_ids = time.monotonic(), block_ids
         try:
-            self._answer = self._ask(Question({group: prompt.keys(group, blocks)}, lease=False))
+            self._answer = self._ask(Question(keys, lease=False))
         except Error as error:
             self._log.warn("cannot check a prefix that was loaded: %s", error)
 

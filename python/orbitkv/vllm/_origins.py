@@ -74,6 +74,16 @@ class Origins:
             self._set([block.block_id for block in blocks], origin)
         self._set(others, origin)
 
+    def partial_blocks(self, prompt: Prompt) -> list[int]:
+        """The request's blocks of full attention that begin with loaded bytes."""
+        tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
+        index = prompt.loaded_part // self._rules.step
+        return [tables[group][index].block_id for group in self._rules.chains]
+
+    def keep_loaded(self, prompt: Prompt, states: Sequence[int]) -> None:
+        """Loaded bytes stay so when a step adds to their block, or vLLM copies them."""
+        self._set([*self.partial_blocks(prompt), *states], _Origin(prompt.model, True))
+
     def _inherited(self, prompt: Prompt, group: int, hit: int) -> list[int] | None:
         """The blocks that the request builds on, or None if the last one is unknown."""
         request = prompt.request

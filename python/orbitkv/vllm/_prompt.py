@@ -50,6 +50,8 @@ class Prompt:
     basis: Basis = Basis.UNCHECKED
     own_hit: int = 0  # leading tokens that vLLM had when it admitted the request
     loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
+    loaded_part: int = 0  # the point inside a block at which it went on from loaded bytes
+    found: range = range(0)  # the tokens that its search had found when vLLM admitted it
     examined: int = 0  # leading tokens for which the blocks to save have been chosen
     examine_at: int = 0  # a step that ends before this token completes no further block
     stored: int = 0  # leading tokens of vLLM's own hit whose blocks the managers have too
@@ -64,7 +66,7 @@ class Prompt:
 
     def start_over(self) -> None:
         """The request is computed again, so its blocks are offered again."""
-        self.examined = self.examine_at = self.saved = 0
+        self.examined = self.examine_at = self.saved = self.loaded_part = 0
         self.basis = Basis.UNCHECKED
 
     def change_generation(self, generation: bytes) -> None:

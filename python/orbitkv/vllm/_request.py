@@ -31,6 +31,7 @@ class TrackedRequest:
     adapter_deadline_s: float  # for reading the files of its LoRA adapter
     announcement: Announcement | None  # of a prefill engine, until the handoff has ended
     state: State = State.QUEUED
+    pins_blocks: bool = False  # for a handoff or a retention, which name only whole ones
     own_hit: int = 0  # the tokens that vLLM had in its own cache when it last asked
     search: Search | None = None  # It holds the leases, until the load has ended.
     hit: Hit | None = None  # the result of the latest search

@@ -52,9 +52,13 @@ class SavePlanner:
         prompt.examine_at = prompt.examined + rules.hash_tokens
         model = prompt.model if prompt.basis is Basis.KNOWN else None
         # A loaded state inside a block is among these, because vLLM moves it to another block.
-        states = [block_id for _, block_id, end in offers if end > rules.floor(prompt.loaded)]
+        unchanged = rules.floor(prompt.loaded_part or prompt.loaded)
+        states = [block_id for _, block_id, end in offers if end > unchanged]
         written = range(max(first, self._end_of_replay(request)), first + tokens)
         self._origins.compute(request, model, written, states)
+        if model and prompt.loaded_part:
+            moved = [block_id for _, block_id, end in offers if end == prompt.loaded_part]
+            self._origins.keep_loaded(prompt, moved)
         if model:
             self._saves.add(prompt, computed, offers)
             _keep_state_after_branch(prompt, computed)
@@ -87,12 +91,27 @@ class SavePlanner:
         # After a failed load, vLLM computes from the first block that is missing.
         own = min(prompt.loaded, hit)
         prompt.basis, prompt.resumed = Basis.KNOWN, hit
-        if self._rules.partial_blocks:  # vLLM offers no state before the loaded one.
-            prompt.note_state(self._rules.floor(own))
         prompt.saved = prompt.loaded = max([own, *loaded.values()])
         inherited = {block_id for block_id, end in loaded.items() if end <= prompt.own_hit}
         if inherited and prompt.stored < prompt.own_hit:
             self._lost_prefixes.check(prompt, inherited)
+        if self._rules.partial_blocks:
+            self._check_partial_block(prompt, loaded)
+
+    def _check_partial_block(self, prompt: Prompt, loaded: dict[int, int]) -> None:
+        """A save of that block repeats its loaded bytes, so the managers must still have them."""
+        rules, end = self._rules, prompt.loaded
+        whole = rules.floor(end)
+        if prompt.found.start < whole == rules.floor(prompt.found.stop):
+            prompt.note_state(whole)  # The search has leased it, and vLLM will not offer it.
+        if end == whole:
+            return
+        prompt.loaded_part = end
+        if prompt.found.stop < end:
+            prompt.saved = prompt.loaded = whole + rules.step
+            block_ids = {block_id for block_id, tokens in loaded.items() if tokens == end}
+            block_ids.update(self._origins.partial_blocks(prompt))
+            self._lost_prefixes.check_partial(prompt, block_ids)
 
 
 def _keep_state_after_branch(prompt: Prompt, computed: int) -> None:

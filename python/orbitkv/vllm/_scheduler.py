@@ -127,6 +127,7 @@ class Scheduler:
             elif self._options.is_consumer and not skips_reading(request):  # a prefetch
                 stops = {min(self._rules.reusable(request.num_tokens), prompt.shareable())}
                 self._managers.send_hint(hint, prompt.keys_to_resume(stops, stops))
+        tracked.pins_blocks = tracked.id in self._retains or self._handoffs.is_wanted_for(prompt)
 
     def match(self, request: Request, own_hit: int, stand_back: bool = False) -> int | None:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again.

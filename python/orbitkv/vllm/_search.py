@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 from .._adapter.hints import Hint
 from .._client.cache import HandoffStep, Source
 from .._client.chains import Chain
-from .._client.errors import Error
+from .._client.errors import Error, RateLimitedLog
 from .._client.groups import longest_hit
 from ._hosts import Answer
 from ._messages import Question
@@ -23,13 +23,15 @@ from ._prompt import Prompt
 # Blocks that were found can be evicted before they are leased.
 _MAX_SHORTER_LEASES = 3
 # So many keys fit one question.
-_MAX_PARTIAL_ENDS = 4096
+_MAX_PARTIAL_KEYS = 4096
 # Between two searches for blocks that another engine is still saving.
 _FIRST_PAUSE_S, _MAX_PAUSE_S = 0.001, 0.05
 
 # vLLM does not poll while it has no room for the request. A pause between two polls counts as at
 # most this part of the timeout.
 _LONGEST_PAUSE = 0.1
+
+_log = RateLimitedLog()
 
 _T = TypeVar("_T")
 _Steps = Generator[None, None, _T]
@@ -101,21 +103,25 @@ class Search:
     def _run(self, handoff: Handoff) -> _Steps[Hit]:
         hit = yield from self._lease_whole_blocks(handoff)
         if self._rules.partial_blocks and not self.timed_out:
-            return (yield from self._lease_partial_block(hit))
+            try:
+                return (yield from self._lease_partial_block(hit))
+            except Error as error:
+                _log.warn("a query failed, so only whole blocks are loaded: %s", error)
         return hit
 
     def _lease_partial_block(self, hit: Hit) -> _Steps[Hit]:
         """Extends the hit to the last hash in the next block at which an earlier prompt ended."""
         rules, size = self._rules, self._rules.hash_tokens
         stop = min(hit.tokens + rules.step, self.tokens.stop + 1)
-        ends = range(hit.tokens + size, stop, size)[-_MAX_PARTIAL_ENDS:]
+        groups = rules.chains + rules.states
+        ends = range(hit.tokens + size, stop, size)[-(_MAX_PARTIAL_KEYS // len(groups)) :]
         if not ends:
             return hit
-        (found,) = yield from self._send({rules.chains[0]: self._partial_keys(ends)}, lease=False)
-        stored = [end for end, source in zip(ends, found, strict=True) if source != Source.MISS]
+        found = yield from self._send(dict.fromkeys(groups, self._partial_keys(ends)), lease=False)
+        stored = [end for end, *each in zip(ends, *found, strict=True) if Source.MISS not in each]
         if not stored:
             return hit
-        keys = dict.fromkeys(rules.chains + rules.states, self._partial_keys(stored[-1:]))
+        keys = dict.fromkeys(groups, self._partial_keys(stored[-1:]))
         leased = yield from self._send(keys, lease=True)
         if any(Source.MISS in sources for sources in leased):
             return hit

@@ -137,6 +137,22 @@ def test_a_burst_after_a_partial_block_loads_its_prefix_at_most_twice(run, rest,
     assert run("forks", "kimi_k3_context", FINE, rest=rest) == expected
 
 
+def test_a_partial_block_is_left_out_where_whole_blocks_serve_better(run):
+    assert run("partial_loads", "kimi_k3_context", FINE) == {
+        "questions": [[0, 592], [0, 512], [512, 592]],
+        "handoff": [512, 512],
+        "retention": [512, 512],
+        "queries_after_own_hit": 0,
+        "failed_query": [0, 512],
+        "lost_state": [0, 544],
+    }
+
+
+def test_a_dropped_partial_block_is_not_saved_again(run):
+    result = run("dropped_partial_blocks", "kimi_k3_context", FINE)
+    assert result == {"in_manager": [0, 0, 0], "in_vllm": 0}
+
+
 @pytest.mark.parametrize(("failures", "cached"), [(1, 640), (5, 0)])
 def test_a_failed_load_of_a_partial_block_is_tried_once_more(run, failures, cached):
     result = run("failing_loads", "kimi_k3_context", {}, failures=failures)

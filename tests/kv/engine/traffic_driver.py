@@ -16,6 +16,8 @@ from random_driver import Seeds, import_as_child, in_child
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import Driver
 
+from orbitkv._client.errors import Error
+
 PREFIX = tokens(1, 640)
 SYSTEM = PREFIX[:520]
 
@@ -238,6 +240,65 @@ class Engine(Driver):
         self.answer_together()
         self.step()
         return {"at_once": len(self.loading()), "cached": [r["cached"] for r in self.finish()]}
+
+    def partial_loads(self):
+        """The loads of requests that come one by one, after prompts with partial blocks."""
+        self.leave_to_manager([PREFIX[:550]])
+        self.leave_to_manager([PREFIX[:600]])
+        managers, seen = self.side._managers, {}
+        ask = managers.ask_urgently
+
+        def load(prompt, **options):
+            self.add(prompt, 1, **options)
+            (request,) = self.side._requests.values()
+            self.finish()
+            self.drain()
+            return [request.load.start, request.load.stop]
+
+        def fail_to_find(question):
+            if not question.lease:
+                raise Error("the manager is busy")
+            return ask(question)
+
+        seen["questions"] = [load(PREFIX[:600] + tokens(10 + n, 30)) for n in range(3)]
+        seen["handoff"] = load(PREFIX[:600] + tokens(20, 30), handoff={"do_remote_decode": True})
+        seen["retention"] = load(PREFIX[:600] + tokens(21, 30), hint="cpu.retain")
+        with mock.patch.object(managers, "ask_urgently", wraps=ask) as asked:
+            load(PREFIX[:600] + tokens(21, 30))
+        seen["queries_after_own_hit"] = asked.call_count
+        self.forget()
+        with mock.patch.object(managers, "ask_urgently", fail_to_find):
+            seen["failed_query"] = load(PREFIX[:600])
+
+        def lose_states(save, prompt, offers):
+            prompt.partial_state = 576
+
+        self.forget()
+        with mock.patch.object(self.side.saves, "_add_partial_states", lose_states):
+            self.leave_to_manager([PREFIX[:580]])
+        seen["lost_state"] = load(PREFIX[:580])
+        return seen
+
+    def dropped_partial_blocks(self):
+        """One prompt loads 48 tokens, and the next inherits them after a drop. Returns its hits."""
+        hits = []
+        for loader, heir in (50, 90), (70, 300), (300, 400):
+            text = tokens(loader, heir)
+            self.leave_to_manager([text[:50]])
+            assert self.ask(text[:loader])["cached"] == 48
+            self.side._managers.drop()
+            self.leave_to_manager([text])
+            hits.append(self.ask(text)["cached"])
+
+        self.leave_to_manager([PREFIX[:50]])
+        self.ask(PREFIX[:50])
+        self.side._managers.drop()
+        lost = self.side._lost_prefixes
+        with mock.patch("orbitkv.vllm._lost_prefixes._PAUSE_S", 0):
+            self.ask(PREFIX[:50])
+        while lost._answer:
+            lost.poll()
+        return {"in_manager": hits, "in_vllm": self.ask(PREFIX[:50])["cached"]}
 
     def crowd(self, continues=False):
         """Prompts that branch anywhere run together, and some allocations fail.
