@@ -72,7 +72,7 @@ def schedule_asynchronously(platform):
 
     def update_then_enable(cls, config):
         update(cls, config)
-        config.scheduler_config.async_scheduling = bool(os.environ["CPU_ASYNC_SCHEDULING"])
+        config.scheduler_config.async_scheduling = os.environ.get("CPU_ASYNC_SCHEDULING") != ""
 
     platform.check_and_update_config = classmethod(update_then_enable)
 
