@@ -269,7 +269,7 @@ void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const stru
         oc_kv_store_check_gap(o->ns, oc_span(o->blocks[i].hash, o->blocks[i].hash_len));
     }
     if (o->count > 0) {
-        a->rest_bytes = 0; /* the peer takes no more for now */
+        a->rest_bytes = 0; /* the peer did not take the whole offer */
     }
     a->moving_bytes = 0;
     oc_kv_pooling_wake_requests(p);
