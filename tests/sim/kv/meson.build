@@ -28,11 +28,9 @@ executable('sim_kv_planted', kv_sim_sources, kv_planted_sources, pooling_sources
 # A pinned seed needs a mutant in mutants.ini that fails it.
 test('KV simulator, the chunks of a prompt get room in their order', sim_kv,
   args: ['--first', '67528764', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
+test('KV simulator, a chunk that follows an evicted one takes little room', sim_kv,
+  args: ['--first', '225398826', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
 # Such a queue can drop every ping for the whole stall time.
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '76', '--seeds', '1', '--load', '--packet-queues'],
-  suite: ['sim', 'kv'], timeout: 120, should_fail: true)
-# A peer is cut off while the pool overflows. The chunk is marked as lost, but still takes 6 % of it.
-test('KV cache, a full pool keeps no chunk that follows an evicted one', find_program('sh'),
-  args: [fails_with, 'no prefix reaches', sim_kv, '--first', '225398826', '--seeds', '1', '--load'],
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)

@@ -9,6 +9,9 @@
 
 /* The most blocks that one hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
+/* Blocks that no prefix reaches cost a copy each, and are seldom read. Saves add them only up to
+ * this part of the pool. */
+#define UNREACHABLE_PART 32u
 
 static bool is_whole(const struct oc_kv_save *s) {
     return s->slot_count == s->request.ns->slot_count;
@@ -122,6 +125,16 @@ static void link_block(const struct oc_kv_save *s, struct oc_kv_block *b) {
     }
 }
 
+/* Whether the next block would be one too many of those. The chain's others are not sealed yet. */
+static bool exceeds_unreachable_part(const struct oc_kv_save *s) {
+    const struct oc_kv_namespace *ns = s->request.ns;
+    uint64_t chain_bytes = (s->item_count - s->chain->first + 1) * oc_kv_pool_bytes(ns);
+
+    return s->chain->claim == OC_KV_CLAIM_FREE &&
+           oc_kv_store_lost_bytes(ns->store) + chain_bytes >
+               oc_kv_store_capacity(ns->store) / UNREACHABLE_PART;
+}
+
 /* The block for the next key, referenced. NULL if there is no room, or the allocation has paused.
  */
 static struct oc_kv_block *find_or_allocate(struct oc_kv_save *s) {
@@ -133,7 +146,7 @@ static struct oc_kv_block *find_or_allocate(struct oc_kv_save *s) {
         oc_kv_block_ref(ns->store, b);
         return b;
     }
-    if (s->chain->refused) {
+    if (s->chain->refused || exceeds_unreachable_part(s)) {
         return NULL;
     }
     return oc_kv_block_alloc(ns->store, ns, hash, s->chain->claim, &s->effort);
