@@ -96,7 +96,7 @@ class Engine:
     def close(self) -> None:
         self._scheduler.close()
         if self._short_loads:
-            print(f"{self._short_loads} loads ended early, and count as misses", file=sys.stderr)
+            print(f"{self._short_loads} loads ended early", file=sys.stderr)
 
     def serve(
         self, hashes: list[bytes], hands_off: bool = False, announced: Any = None
@@ -117,18 +117,12 @@ class Engine:
         )
         deadline_s = time.monotonic() + STUCK_S
         self._scheduler.add(request, announced)
-        while (hit := self._scheduler.match(request, 0)) is None:
-            _pause(deadline_s)
-            yield
         table, groups = self._free.pop(), len(self._model.groups)
         ids = [block.block_id for block in table]
         self._tables[name] = SimpleNamespace(
             blocks=[table] * groups, get_block_ids=lambda: [ids] * groups
         )
-        self._scheduler.allocated(name, self._tables[name], hit)
-        is_loaded = self._step({}, {})
-        yield
-        request.num_computed_tokens = hit
+        hit = yield from self._admit(request, deadline_s)
         stops = sorted({request.shared_prefix_boundary, tokens - 1} - {0})
         states = [
             (g, ids[stop // BLOCK_TOKENS - 1], stop) for g in self._rules.states for stop in stops
@@ -143,7 +137,27 @@ class Engine:
             _pause(deadline_s)
         del self._tables[name]
         self._free.append(table)
-        return Served(hit // BLOCK_TOKENS if is_loaded else 0, announcement)
+        return Served(hit // BLOCK_TOKENS, announcement)
+
+    def _admit(self, request: Any, deadline_s: float) -> Generator[None, None, int]:
+        """Returns the tokens that were loaded.
+
+        If a load ends early, vLLM keeps what has arrived of a model with only full attention. For
+        any other it discards the load, and asks again.
+        """
+        name = request.request_id
+        while True:
+            while (hit := self._scheduler.match(request, 0)) is None:
+                _pause(deadline_s)
+                yield
+            self._scheduler.allocated(name, self._tables[name], hit)
+            missing_blocks = self._step({}, {})
+            yield
+            if not missing_blocks or len(self._model.groups) == 1:
+                loaded: int = hit - missing_blocks * BLOCK_TOKENS
+                request.num_computed_tokens = loaded
+                self._scheduler.allocated(name, self._tables[name], 0)
+                return loaded
 
     def census(self, hashes: list[bytes], shared: int) -> Census:
         """What the cluster has of a conversation, after its first `shared` blocks."""
@@ -158,9 +172,9 @@ class Engine:
             stranded += size * sum(1 for block in needed if sources[block])
         return Census(start // BLOCK_TOKENS - shared, stranded)
 
-    def _step(self, scheduled: dict[str, int], states: dict[str, Any]) -> bool:
-        """False if a load has ended early, as that of a sliding lease may."""
-        is_loaded = True
+    def _step(self, scheduled: dict[str, int], states: dict[str, Any]) -> int:
+        """Returns the most blocks that a load has left out, as that of a sliding lease may."""
+        missing_blocks = 0
         plan = self._scheduler.plan(
             SimpleNamespace(
                 preempted_req_ids=(),
@@ -171,7 +185,7 @@ class Engine:
         )
         for load in plan.loads.values():
             for part in list(load.parts()) * self._model.readers:
-                is_loaded = self._load(*part) and is_loaded
+                missing_blocks = max(missing_blocks, self._load(*part))
         for save in plan.saves.values():
             for part in save.parts():
                 self._save(*part)
@@ -182,13 +196,15 @@ class Engine:
                 kv_connector_worker_meta=SimpleNamespace(numbers=list(plan.saves)),
             )
         )
-        return is_loaded
+        if missing_blocks:
+            self._short_loads += 1
+        return missing_blocks
 
     def _heads(self, group: int, ids: list[int]) -> list[memoryview]:
         size = self._model.groups[group][1]
         return [self._memory[i * size : i * size + 16] for i in ids]
 
-    def _load(self, group: int, keys: list[bytes], ids: list[int]) -> bool:
+    def _load(self, group: int, keys: list[bytes], ids: list[int]) -> int:
         heads = self._heads(group, ids)
         for head in heads:
             head[:] = bytes(16)
@@ -196,11 +212,9 @@ class Engine:
             count: int = restore.wait()
         if [bytes(head) for head in heads[:count]] != [key[:16] for key in keys[:count]]:
             sys.exit("a load has brought wrong bytes")
-        if count < len(keys):
-            if not self._slides:
-                sys.exit("a load of pinned blocks has failed")
-            self._short_loads += 1
-        return count == len(keys)
+        if count < len(keys) and not self._slides:
+            sys.exit("a load of pinned blocks has failed")
+        return len(keys) - count
 
     def _save(self, group: int, keys: list[bytes], ids: list[int]) -> None:
         for head, key in zip(self._heads(group, ids), keys, strict=True):
