@@ -65,7 +65,7 @@ def test_commands_of_the_documents(place, new_node, simulators):
                   f"ninja -C build -t query {words[0].removeprefix('build/')}", place, env)  # ./check --long sim builds and runs it
         elif words[0] == "build/bench/index/index_bench":
             shell(re.sub(r"-n \d+", "-n 1000", command), place, env)
-        elif words[0] in ("bench/run", "bench/versus"):
+        elif words[0] in ("bench/run", "bench/versus", "bench/headline", "bench/replication"):
             usage = shell(f"{words[0]} --help", place, env)
             for option in re.findall(r"--[a-z]+", command):
                 assert option in usage, command
