@@ -75,8 +75,11 @@ class Load:
     def __init__(self, entries, trouble, codes=(Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED), count=60):
         self.entries, self.codes = entries, codes
         self.trouble = (trouble,) if isinstance(trouble, str) else trouble
-        names = [f"key/{i}" for i in range(count)]
+        names = [f"key/{i}" for i in range(2 * count)]
         owner = owners(entries[0].topology(), names)
+        ill = sum(owner[k] in self.trouble for k in names[:count])
+        if 6 <= ill <= count - 10:  # Tokens are random, so now and then it takes more keys.
+            names = names[:count]
         self.keys = {k: Key(k) for k in names}
         self.well = [self.keys[k] for k in names if owner[k] not in self.trouble]
         self.ill = [self.keys[k] for k in names if owner[k] in self.trouble]
