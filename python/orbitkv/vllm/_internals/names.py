@@ -19,6 +19,7 @@ _OFFLOADING = "vllm.v1.kv_offload"
 # The scheduler's process checks these on import, for the connector and the tier alike.
 ENGINE = {
     "vllm.config:AttentionConfig": "use_non_causal",
+    "vllm.config:AuxOutputConfig": "enabled",
     "vllm.config:CacheConfig": """
         block_size cache_dtype enable_prefix_caching kv_sharing_fast_prefill
         prefix_caching_hash_algo
@@ -57,7 +58,7 @@ ENGINE = {
         attention_config cache_config compilation_config device_config diffusion_config instance_id
         kv_events_config kv_transfer_config load_config lora_config model_config
         num_hash_lookahead_tokens num_prefill_lookahead_tokens parallel_config scheduler_config
-        speculative_config engram_config
+        speculative_config engram_config aux_output_config
     """,
     "vllm.distributed.kv_events:BlockRemoved": "block_hashes medium",
     "vllm.distributed.kv_events:BlockStored": """
@@ -129,7 +130,7 @@ ENGINE = {
     """,
     "vllm.v1.kv_cache_interface:KVCacheConfig": """
         has_mamba_layers hash_block_size host_group_ids kv_cache_groups num_blocks
-        prefix_cache_retention_interval prefix_cacheable_group_ids
+        prefix_cache_retention_interval prefix_cacheable_group_ids cache_hit_alignment_tokens
     """,
     "vllm.v1.metrics.cache_hit_source:CacheHitSource": "DISK HOST P2P",
     "vllm.v1.outputs:KVConnectorOutput": """
