@@ -205,7 +205,7 @@ static void on_failover(struct oc_timer *timer) {
     struct oc_kv_placement_record record;
     struct oc_error err;
 
-    if (!oc_kv_members_admits(m) || m->contact.cut_off) {
+    if (!oc_kv_members_admits(m) || oc_kv_members_in_outage(m) || m->contact.cut_off) {
         return;
     }
     int r = oc_kv_failover_decide(&m->failover, &m->machine.placement, &m->machine.view,
