@@ -50,6 +50,9 @@ static uint64_t limit_ns(const struct sim_link *link) {
 
 /* A queue that counts packets has no more room for a small one than for a segment. */
 static bool is_full(const struct sim_link *link, uint64_t free_ns, size_t bytes) {
+    if (backlog_ns(free_ns) == 0) {
+        return false; /* A message is one packet here, and may be larger than the whole queue. */
+    }
     return passage_ns(free_ns, link->bytes_per_s, sim.counts_packets ? sim.segment_bytes : bytes) >
            limit_ns(link);
 }
