@@ -32,6 +32,8 @@ test('KV simulator, a chunk that follows an evicted one takes little room', sim_
   args: ['--first', '225398826', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
 test('KV simulator, a short failover delay waits for peers after an outage of etcd', sim_kv,
   args: ['--first', '744188926', '--seeds', '1', '--outages'], suite: ['sim', 'kv'], timeout: 120)
+test('KV simulator, a failed first attempt does not cut a prefix', sim_kv,
+  args: ['--first', '744188971', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
 # Such a queue can drop every ping for the whole stall time.
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '76', '--seeds', '1', '--load', '--packet-queues'],

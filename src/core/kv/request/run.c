@@ -297,6 +297,9 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
                                 &t->read)) {
         return LOAD_LEASE;
     }
+    if (oc_kv_is_failure(t->read.miss) && l->lease->time.read_bytes == 0) {
+        l->lease->time.read_ns = 0; /* a failed attempt says nothing about the speed of the next */
+    }
     if (!oc_kv_tier_is_local(t->tier)) {
         l->run.sequence = oc_min(l->run.sequence, sequence);
         l->run.origin = ops->source;
