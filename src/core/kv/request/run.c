@@ -297,14 +297,19 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
                                 &t->read)) {
         return LOAD_LEASE;
     }
-    if (oc_kv_is_failure(t->read.miss) && l->lease->time.read_bytes == 0) {
-        l->lease->time.read_ns = 0; /* a failed attempt says nothing about the speed of the next */
-    }
     if (!oc_kv_tier_is_local(t->tier)) {
         l->run.sequence = oc_min(l->run.sequence, sequence);
         l->run.origin = ops->source;
     }
     return next;
+}
+
+/* A failed first attempt says nothing about the speed of the next, on this tier or another. */
+static void forget_failed_attempt(struct oc_kv_load *l, const struct load_tier *t) {
+    if (oc_kv_is_failure(t->read.miss) && l->lease->time.read_bytes == 0) {
+        l->lease->time.read_ns = 0;
+        l->run.sample.earlier_ns = 0;
+    }
 }
 
 static enum load_state read_next(struct oc_kv_load *l, uint64_t max_blocks) {
@@ -316,6 +321,7 @@ static enum load_state read_next(struct oc_kv_load *l, uint64_t max_blocks) {
         struct load_tier *t = order[asked++];
         enum load_state next = read_from(l, t, max_blocks);
 
+        forget_failed_attempt(l, t);
         if (next != LOAD_LEASE) {
             return next;
         }

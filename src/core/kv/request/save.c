@@ -9,8 +9,9 @@
 
 /* The most blocks that one hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
-/* Blocks that no prefix reaches cost a copy each, and are seldom read. Saves add them only up to
- * this part of the pool. */
+/* Blocks that no prefix reaches cost a copy each, and are seldom read. Where less than the first
+ * part of the pool is free, a save adds them only up to the second. */
+#define SCARCE_PART      4u
 #define UNREACHABLE_PART 32u
 
 static bool is_whole(const struct oc_kv_save *s) {
@@ -125,14 +126,19 @@ static void link_block(const struct oc_kv_save *s, struct oc_kv_block *b) {
     }
 }
 
-/* Whether the next block would be one too many of those. The chain's others are not sealed yet. */
+/* Whether the chain, up to its next block, would add too many unreachable bytes. */
 static bool exceeds_unreachable_part(const struct oc_kv_save *s) {
     const struct oc_kv_namespace *ns = s->request.ns;
-    uint64_t chain_bytes = (s->item_count - s->chain->first + 1) * oc_kv_pool_bytes(ns);
 
-    return s->chain->claim == OC_KV_CLAIM_FREE &&
-           oc_kv_store_lost_bytes(ns->store) + chain_bytes >
-               oc_kv_store_capacity(ns->store) / UNREACHABLE_PART;
+    if (s->chain->claim != OC_KV_CLAIM_FREE) {
+        return false;
+    }
+    uint64_t capacity = oc_kv_store_capacity(ns->store);
+    if (capacity - oc_kv_store_used(ns->store) >= capacity / SCARCE_PART) {
+        return false;
+    }
+    uint64_t chain_bytes = (s->item_count - s->chain->first + 1) * oc_kv_pool_bytes(ns);
+    return oc_kv_store_lost_bytes(ns->store) + chain_bytes > capacity / UNREACHABLE_PART;
 }
 
 /* The block for the next key, referenced. NULL if there is no room, or the allocation has paused.
