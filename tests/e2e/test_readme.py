@@ -65,7 +65,7 @@ def test_commands_of_the_documents(place, new_node, simulators):
                   f"ninja -C build -t query {words[0].removeprefix('build/')}", place, env)  # ./check --long sim builds and runs it
         elif words[0] == "build/bench/index/index_bench":
             shell(re.sub(r"-n \d+", "-n 1000", command), place, env)
-        elif words[0] in ("bench/run", "bench/versus", "bench/headline", "bench/replication"):
+        elif words[0] in ("bench/run", "bench/versus", "bench/headline"):
             usage = shell(f"{words[0]} --help", place, env)
             for option in re.findall(r"--[a-z]+", command):
                 assert option in usage, command
@@ -78,6 +78,8 @@ def test_commands_of_the_documents(place, new_node, simulators):
         elif words[0] in ("./quickstart", "tools/deps"):
             assert all(w in ("stop", "--cluster", "build", "test", "browser", "etcd", "valkey", "--llm") for w in words[1:]), command
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
+        elif words[0] == "tools/engines":  # ./check engines runs it
+            assert all(w in (place / words[0]).read_text() for w in words[1:]), command
         elif words[0] == "tools/gendocs":
             shell(f"{command} --help", place, env)  # test_docs.py runs it
         elif words[0] == "tools/package":  # tests/packages runs it, and the rest of the quick start
