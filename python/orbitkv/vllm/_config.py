@@ -167,7 +167,7 @@ def _has_partial_blocks(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Ru
         and all(rules.groups[number].block_tokens == rules.step for number in rules.chains)
         and rules.hash_tokens % vllm_config.parallel_config.decode_context_parallel_size == 0
         and rules.lookahead == 0
-        and vllm_config.speculative_config is None  # It is untested.
+        and vllm_config.speculative_config is None  # Speculative decoding is untested here.
         and takes_hits_at(vllm_config, cache, rules.hash_tokens)
     )
 

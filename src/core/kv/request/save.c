@@ -9,8 +9,8 @@
 
 /* The most blocks that one hold keeps from eviction. */
 #define HOLD_BLOCKS_MAX 16384u
-/* Blocks that no prefix reaches cost a copy each, and are seldom read. Where less than the first
- * part of the pool is free, a save adds them only up to the second. */
+/* Blocks that no prefix reaches cost a copy each, and are seldom read. If less than 1/SCARCE_PART
+ * of the pool is free, a save adds them only up to 1/UNREACHABLE_PART of the pool. */
 #define SCARCE_PART      4u
 #define UNREACHABLE_PART 32u
 
