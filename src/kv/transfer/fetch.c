@@ -485,6 +485,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     rq.namespace_digest = oc_kv_field(&f->fill.ns->digest, sizeof f->fill.ns->digest);
     rq.hash_lengths = oc_kv_field(f->plan.keys.lengths, f->plan.keys.count);
     rq.hashes = oc_kv_field(f->plan.keys.hashes, oc_kv_keys_bytes(f->plan.keys));
+    rq.last_hash = oc_kv_field(f->plan.last.p, f->plan.last.len);
     rq.n_sequences = f->plan.keys.count;
     rq.sequences = f->plan.sequences;
     rq.accepts_referral = rq.version >= OC_KV_REFERRAL_VERSION && !f->plan.insists;

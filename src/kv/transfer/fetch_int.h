@@ -40,7 +40,7 @@ struct oc_kv_fetch {
     struct oc_kv_effort effort;
     struct oc_kv_wait pause;
     struct oc_kv_read read;
-    struct oc_kv_arrival arrivals[]; /* one for each key; their lengths and hashes follow */
+    struct oc_kv_arrival arrivals[]; /* one for each key; the plan's hashes follow */
 };
 
 static inline uint64_t oc_kv_fetcher_now(const struct oc_kv_fetcher *fetcher) {

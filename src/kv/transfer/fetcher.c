@@ -308,7 +308,8 @@ bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *fetcher, const struct o
 static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv_peer *peer,
                                      struct oc_kv_namespace *ns, const struct oc_kv_plan *plan) {
     size_t count = plan->keys.count, hash_bytes = oc_kv_keys_bytes(plan->keys);
-    struct oc_kv_fetch *f = calloc(1, sizeof *f + count * (sizeof *f->arrivals + 1) + hash_bytes);
+    struct oc_kv_fetch *f =
+        calloc(1, sizeof *f + count * (sizeof *f->arrivals + 1) + hash_bytes + plan->last.len);
 
     if (f == NULL) {
         return NULL;
@@ -327,6 +328,9 @@ static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv
     f->plan = *plan;
     f->plan.keys.lengths = memcpy(key_bytes, plan->keys.lengths, count);
     f->plan.keys.hashes = memcpy(key_bytes + count, plan->keys.hashes, hash_bytes);
+    if (plan->last.len > 0) {
+        f->plan.last.p = memcpy(key_bytes + count + hash_bytes, plan->last.p, plan->last.len);
+    }
     f->start_ns = oc_kv_fetcher_now(fetcher);
     f->pending_bytes = count * ns->block_bytes;
     f->peer_bytes = peer->speed.total_bytes;

@@ -108,6 +108,22 @@ static struct oc_kv_part *join(const struct parts_walk *w, struct oc_kv_fetch *f
     return part;
 }
 
+/* Whether the cached candidates of a key name this owner. */
+static bool find_copy(const struct parts_walk *w, const struct oc_kv_uuid *owner,
+                      struct oc_span hash, uint64_t *ret_sequence) {
+    struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+    size_t count =
+        oc_kv_catalog_candidates(w->parts->fetcher->transfer->catalog, &w->ns->digest, hash, found);
+
+    while (count-- > 0) {
+        if (oc_kv_uuid_equal(&found[count].owner, owner)) {
+            *ret_sequence = found[count].sequence;
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Adds the leading keys, up to `most`, that nobody brings yet and the plan's owner has. With `any`
  * we were referred to that owner, and ask for whatever copies it has. */
 static void fill_plan(const struct parts_walk *w, size_t most, bool any, struct oc_kv_plan *plan) {
@@ -116,21 +132,37 @@ static void fill_plan(const struct parts_walk *w, size_t most, bool any, struct 
 
     plan->keys = (struct oc_kv_keys){keys.lengths, keys.hashes, 0};
     for (; plan->keys.count < most && plan->keys.count < w->gap; plan->keys.count++) {
-        struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
         struct oc_span hash = oc_kv_keys_next(&keys);
-        size_t n =
-            any ? 0 : oc_kv_catalog_candidates(f->transfer->catalog, &w->ns->digest, hash, found);
+        uint64_t sequence = 0;
         size_t index;
 
-        while (n > 0 && !oc_kv_uuid_equal(&found[n - 1].owner, &plan->owner)) {
-            n--;
-        }
-        if ((n == 0 && !any) || is_local(w, hash) ||
+        if ((!any && !find_copy(w, &plan->owner, hash, &sequence)) || is_local(w, hash) ||
             (!plan->trial && oc_kv_fetch_find(f, w->ns, hash, &index) != NULL)) {
             return;
         }
-        plan->sequences[plan->keys.count] = any ? 0 : found[n - 1].sequence;
+        plan->sequences[plan->keys.count] = sequence;
     }
+}
+
+/* The end of the owner's keys after the plan, or an empty span. They are usually one run, so it
+ * bisects. Of several runs, it may find the end of any. */
+static struct oc_span last_held(const struct parts_walk *w, const struct oc_kv_plan *plan) {
+    struct oc_kv_keys range = w->keys;
+    struct oc_span last = {0};
+    uint64_t sequence;
+
+    (void)oc_kv_keys_take(&range, plan->keys.count); /* their grant pins these */
+    while (range.count > 0) {
+        const struct oc_kv_keys before = oc_kv_keys_take(&range, range.count / 2);
+        const struct oc_span middle = oc_kv_keys_next(&range);
+
+        if (find_copy(w, &plan->owner, middle, &sequence)) {
+            last = middle;
+        } else {
+            range = before;
+        }
+    }
+    return last;
 }
 
 static struct oc_speed_holder holder_of(const struct oc_kv_parts *p,
@@ -226,6 +258,7 @@ static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
         plan->series = p->series;
     }
     if (plan->keys.count > 0) {
+        plan->last = last_held(w, plan);
         start_trials(w, found, usable, &holders[best]);
     }
 }

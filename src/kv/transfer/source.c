@@ -378,6 +378,17 @@ static bool has_moved(const struct oc_kv_store *store,
            oc_kv_store_has(store, ns, hash);
 }
 
+/* Eviction begins at a chain's end, which a read in parts reaches last. */
+static void expect_later_parts(const struct oc_kv_store *store,
+                               const Orbitkv__V1__AuthorizeTransferRequest *rq) {
+    const struct oc_kv_namespace *ns =
+        oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data);
+
+    if (ns != NULL && rq->last_hash.len > 0) {
+        oc_kv_store_expect_read(ns, oc_kv_field_span(rq->last_hash));
+    }
+}
+
 static void attempt(struct oc_call *call, const struct oc_kv_services *services,
                     const Orbitkv__V1__AuthorizeTransferRequest *rq, enum turn turn) {
     struct oc_kv_source *s = services->source;
@@ -398,6 +409,7 @@ static void attempt(struct oc_call *call, const struct oc_kv_services *services,
                      "a request needs a ticket, a namespace and 1 to 128 hashes with sequences");
         return;
     }
+    expect_later_parts(s->transfer->store, rq);
     size_t found = find_copies(s->transfer->store, rq, keys, blocks);
     size_t count = count_allowed(s, rq, &requester, blocks, found);
     uint64_t bytes = found > 0 ? blocks[0]->extent.bytes : 1;
@@ -493,6 +505,7 @@ static void keep_request(struct waiting *w, const Orbitkv__V1__AuthorizeTransfer
     w->rq = *rq;
     w->ticket = *rq->ticket;
     w->rq.ticket = &w->ticket;
+    w->rq.last_hash = (ProtobufCBinaryData){0}; /* it has been counted on arrival */
     w->rq.sequences = memcpy(w->data, rq->sequences, rq->n_sequences * sizeof *w->data);
     for (size_t i = 0; i < OC_ARRAY_LEN(fields); i++) {
         fields[i]->data = memcpy(at, fields[i]->data, fields[i]->len);

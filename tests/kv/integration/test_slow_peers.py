@@ -24,6 +24,8 @@ from kvpeers import (
 )
 from kvtls import Pki
 
+from orbitkv import Chain
+
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
 # Where the stall time is not the subject, a busy machine must not look like a dead peer.
 PATIENT = "--peer-stall-ms=5000"
@@ -341,3 +343,27 @@ def test_a_prefix_on_ssd_waits_for_room_in_the_sources_pool(kv):
                 "the request to wait",
             )
         assert result.result() == data
+
+
+@needs_root
+@pytest.mark.parametrize("remote", [512, 401])
+def test_a_full_source_keeps_the_rest_of_a_prompt_that_is_being_read(kv, remote):
+    """The prompt is the source's oldest. The reader has the blocks after the `remote` ones."""
+    flags = ["--pool-size=100mb", "--peer-stall-ms=20000", "--peer-retry-ms=30000"]
+    a, b = Lan(kv, "ab", *flags, NO_PROGRESS_LIMIT, "--pooling=off", catalog="b").managers
+    block = 64 * KIB
+    keys, data = hashes(512), payload(512 * block)
+    there, here = (m.connect(timeout=60).namespace("model", block) for m in (a, b))
+    assert there.save(keys[:remote], data[: remote * block]) == remote
+    store([a], 1024, block, "newer")
+    if rest := keys[remote:]:
+        assert here.save(Chain(rest, keys[remote - 1]), data[remote * block :]) == len(rest)
+    limit(a.place, 1)
+    with here.start_query(keys) as query:
+        wait_for(lambda: a.metric("orbitkv_transfer_grants_total") > 0, "the first part")
+        assert there.save(hashes(512, "newest"), data) == 512
+        limit(a.place, 10_000)
+        assert query.wait() == 512
+        assert restored(here, keys) == data
+    assert a.metric("orbitkv_cache_block_evictions_total") > 300
+    assert b.metric("orbitkv_remote_fetch_bytes_total") == remote * block

@@ -56,6 +56,12 @@ void oc_kv_copies_mark_junction(struct oc_kv_copies c);
 /* Emits OC_KV_ON_SUPERSEDED. */
 void oc_kv_copies_report_superseded(struct oc_kv_copies c);
 
+/* Gives both their places in the eviction orders. One of them must exist. */
+void oc_kv_copies_set_age(struct oc_kv_copies c, uint32_t age, bool reused);
+/* A peer is about to read a chain up to `last`, which counts as a use of that block. It pins
+ * nothing, but the blocks before it stay as long as it does. */
+void oc_kv_store_expect_read(const struct oc_kv_namespace *ns, struct oc_span last);
+
 /* Whether a peer could read the block now. */
 static inline bool oc_kv_copies_readable(struct oc_kv_copies c) {
     if (c.block != NULL && c.block->state == OC_KV_SEALED) {

@@ -520,6 +520,31 @@ void oc_kv_block_requeue(struct oc_kv_block *b) {
     oc_kv_tree_release(&b->ns->store->tree, &b->node);
 }
 
+void oc_kv_copies_set_age(struct oc_kv_copies c, uint32_t age, bool reused) {
+    const struct oc_kv_store *store = oc_kv_copies_namespace(c)->store;
+
+    if (c.block != NULL && c.block->state == OC_KV_SEALED) {
+        oc_kv_block_set_reused(c.block, reused);
+        if (c.block->write_due && c.block->refs == 0) {
+            oc_kv_block_requeue(c.block); /* the age below is then only for its entry */
+        }
+        oc_kv_block_set_last_use(c.block,
+                                 oc_kv_store_order(store, c.block->node.share)->clock - age);
+    }
+    if (c.entry != NULL) {
+        oc_kv_entry_set_last_use(c.entry,
+                                 oc_kv_store_entry_order(store, c.entry->node.share)->clock - age);
+    }
+}
+
+void oc_kv_store_expect_read(const struct oc_kv_namespace *ns, struct oc_span last) {
+    const struct oc_kv_copies c = oc_kv_store_copies(ns->store, oc_kv_code(ns, last));
+
+    if (oc_kv_copies_readable(c) && !oc_kv_copies_surplus(c)) {
+        oc_kv_copies_set_age(c, 0, true);
+    }
+}
+
 /* ---- sealing ---- */
 
 struct oc_kv_block *oc_kv_block_seal(struct oc_kv_store *s, struct oc_kv_block *b) {

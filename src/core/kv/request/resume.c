@@ -24,23 +24,6 @@ static struct oc_kv_keys last_keys(const struct oc_kv_resume_part *p, size_t cou
     return keys;
 }
 
-static void set_age(struct oc_kv_copies c, uint32_t age, bool reused) {
-    const struct oc_kv_store *store = oc_kv_copies_namespace(c)->store;
-
-    if (c.block != NULL && c.block->state == OC_KV_SEALED) {
-        oc_kv_block_set_reused(c.block, reused);
-        if (c.block->write_due && c.block->refs == 0) {
-            oc_kv_block_requeue(c.block); /* the age below is then only for its entry */
-        }
-        oc_kv_block_set_last_use(c.block,
-                                 oc_kv_store_order(store, c.block->node.share)->clock - age);
-    }
-    if (c.entry != NULL) {
-        oc_kv_entry_set_last_use(c.entry,
-                                 oc_kv_store_entry_order(store, c.entry->node.share)->clock - age);
-    }
-}
-
 static void find_branches(const struct oc_kv_resume_part *chain, struct branches *ret) {
     *ret = (struct branches){.length = chain->keys.count};
     for (struct oc_kv_keys keys = chain->keys; keys.count > 0 && ret->count < BRANCHES_MAX;) {
@@ -95,7 +78,7 @@ static size_t supersede(const struct oc_kv_resume_part *p, const struct branches
         if (!oc_kv_copies_superseded(c) && !oc_kv_copies_surplus(c)) {
             oc_kv_copies_report_superseded(c);
         }
-        set_age(c, OC_KV_SUPERSEDED_AGE, false);
+        oc_kv_copies_set_age(c, OC_KV_SUPERSEDED_AGE, false);
         count++;
     }
     return count;
@@ -107,7 +90,7 @@ static void renew(const struct oc_kv_resume_part *p, bool reused) {
         const struct oc_kv_copies c = next_copies(p->ns, &keys);
 
         if (oc_kv_copies_exist(c)) {
-            set_age(c, 0, reused || oc_kv_copies_node(c)->reused);
+            oc_kv_copies_set_age(c, 0, reused || oc_kv_copies_node(c)->reused);
         }
     }
 }
