@@ -245,6 +245,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
                 oc_timer_start(&s->timer, oc_kv_source_wait_ms(&m->source, s->rq), 0) != 0)) {
         oc_kv_refuse(call, OC_E_EXHAUSTED, "too many requests wait for the SSD");
     } else {
+        oc_kv_source_expect(&m->source, s->rq);
         oc_kv_namespace_add_ref(s->ns);
         memcpy(s->message, message.p, message.len);
         oc_kv_tier_waiter_init(&s->waiter, on_loaded);

@@ -37,7 +37,7 @@ struct oc_kv_plan {
     struct oc_kv_uuid owner;
     struct oc_kv_keys keys; /* 1 to OC_TICKET_KEYS */
     uint64_t sequences[OC_TICKET_KEYS];
-    struct oc_span last; /* of the query's later keys that the owner has; may be empty */
+    struct oc_span last; /* of the query's keys that the owner has; may be empty */
     uint64_t series;     /* see struct oc_kv_read */
     bool insists;        /* it accepts no referral */
     bool trial;          /* it only measures the peer, so nobody finds or joins it */

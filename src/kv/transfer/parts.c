@@ -144,19 +144,18 @@ static void fill_plan(const struct parts_walk *w, size_t most, bool any, struct 
     }
 }
 
-/* The end of the owner's keys after the plan, or an empty span. They are usually one run, so it
- * bisects. Of several runs, it may find the end of any. */
-static struct oc_span last_held(const struct parts_walk *w, const struct oc_kv_plan *plan) {
+/* The last of the remaining keys that the owner has, or an empty span. They are usually one run, so
+ * it bisects. Of several runs, it may find the end of any. */
+static struct oc_span last_held(const struct parts_walk *w, const struct oc_kv_uuid *owner) {
     struct oc_kv_keys range = w->keys;
     struct oc_span last = {0};
     uint64_t sequence;
 
-    (void)oc_kv_keys_take(&range, plan->keys.count); /* their grant pins these */
     while (range.count > 0) {
         const struct oc_kv_keys before = oc_kv_keys_take(&range, range.count / 2);
         const struct oc_span middle = oc_kv_keys_next(&range);
 
-        if (find_copy(w, &plan->owner, middle, &sequence)) {
+        if (find_copy(w, owner, middle, &sequence)) {
             last = middle;
         } else {
             range = before;
@@ -258,7 +257,7 @@ static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
         plan->series = p->series;
     }
     if (plan->keys.count > 0) {
-        plan->last = last_held(w, plan);
+        plan->last = last_held(w, &plan->owner);
         start_trials(w, found, usable, &holders[best]);
     }
 }

@@ -378,11 +378,10 @@ static bool has_moved(const struct oc_kv_store *store,
            oc_kv_store_has(store, ns, hash);
 }
 
-/* Eviction begins at a chain's end, which a read in parts reaches last. */
-static void expect_later_parts(const struct oc_kv_store *store,
-                               const Orbitkv__V1__AuthorizeTransferRequest *rq) {
+void oc_kv_source_expect(const struct oc_kv_source *s,
+                         const Orbitkv__V1__AuthorizeTransferRequest *rq) {
     const struct oc_kv_namespace *ns =
-        oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data);
+        oc_kv_namespace_find(s->transfer->store, (const void *)rq->namespace_digest.data);
 
     if (ns != NULL && rq->last_hash.len > 0) {
         oc_kv_store_expect_read(ns, oc_kv_field_span(rq->last_hash));
@@ -409,7 +408,7 @@ static void attempt(struct oc_call *call, const struct oc_kv_services *services,
                      "a request needs a ticket, a namespace and 1 to 128 hashes with sequences");
         return;
     }
-    expect_later_parts(s->transfer->store, rq);
+    oc_kv_source_expect(s, rq);
     size_t found = find_copies(s->transfer->store, rq, keys, blocks);
     size_t count = count_allowed(s, rq, &requester, blocks, found);
     uint64_t bytes = found > 0 ? blocks[0]->extent.bytes : 1;

@@ -34,6 +34,10 @@ void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *wind
 
 /* Answers a request for a grant from the blocks that are in the pool. */
 void oc_kv_source_authorize(struct oc_call *call, struct oc_span message);
+/* Counts a use of the chain's end, which a read reaches last and eviction first. Call it before a
+ * request waits. The request has a well-formed namespace. */
+void oc_kv_source_expect(const struct oc_kv_source *s,
+                         const Orbitkv__V1__AuthorizeTransferRequest *rq);
 /* How long a request may be kept waiting. */
 uint64_t oc_kv_source_wait_ms(const struct oc_kv_source *s,
                               const Orbitkv__V1__AuthorizeTransferRequest *rq);

@@ -403,7 +403,8 @@ static void save_blocks(struct side *s) {
 
 static void start_fetch(struct oc_kv_fetcher *fetcher, struct oc_kv_namespace *ns, size_t first) {
     struct oc_kv_plan plan = {.owner = member.incarnation,
-                              .keys = {lengths, hashes + first, BLOCKS - first}};
+                              .keys = {lengths, hashes + first, BLOCKS - first},
+                              .last = oc_span(hashes + BLOCKS - 1, 1)};
     struct oc_kv_fetch *fetch;
 
     for (size_t i = first; i < BLOCKS; i++) {

@@ -58,8 +58,9 @@ void oc_kv_copies_report_superseded(struct oc_kv_copies c);
 
 /* Gives both their places in the eviction orders. One of them must exist. */
 void oc_kv_copies_set_age(struct oc_kv_copies c, uint32_t age, bool reused);
-/* A peer is about to read a chain up to `last`, which counts as a use of that block. It pins
- * nothing, but the blocks before it stay as long as it does. */
+/* A peer is about to read a chain up to `last`. That counts as a use of the
+ * last block that is not surplus. It pins nothing, but a tier evicts no block before its children.
+ */
 void oc_kv_store_expect_read(const struct oc_kv_namespace *ns, struct oc_span last);
 
 /* Whether a peer could read the block now. */

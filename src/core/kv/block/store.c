@@ -369,11 +369,16 @@ uint64_t oc_kv_block_checksum(const struct oc_kv_block *b) {
                           seed);
 }
 
+/* Keeps the heat to which the block has cooled. */
+static void end_idle_time(const struct oc_kv_store *s, struct oc_kv_block *b) {
+    if (b->restores > 0 && s->external_clock) {
+        b->restores = oc_kv_block_heat(b) & 7u;
+    }
+}
+
 void oc_kv_block_ref(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (b->refs++ == 0) {
-        if (b->restores > 0 && s->external_clock) {
-            b->restores = oc_kv_block_heat(b) & 7u; /* its idle time ends here */
-        }
+        end_idle_time(s, b);
         count_block(s, b, false);
         oc_kv_tree_pin(&s->tree, &b->node);
         count_block(s, b, true);
@@ -538,11 +543,24 @@ void oc_kv_copies_set_age(struct oc_kv_copies c, uint32_t age, bool reused) {
 }
 
 void oc_kv_store_expect_read(const struct oc_kv_namespace *ns, struct oc_span last) {
-    const struct oc_kv_copies c = oc_kv_store_copies(ns->store, oc_kv_code(ns, last));
+    struct oc_kv_copies c = oc_kv_store_copies(ns->store, oc_kv_code(ns, last));
 
-    if (oc_kv_copies_readable(c) && !oc_kv_copies_surplus(c)) {
-        oc_kv_copies_set_age(c, 0, true);
+    /* The end may have moved to a peer already. */
+    for (size_t i = 0; i < CLIMB_MAX && oc_kv_copies_surplus(c); i++) {
+        const struct oc_kv_node *n = oc_kv_copies_node(c);
+
+        if (!oc_kv_node_has_parent(n)) {
+            return;
+        }
+        c = oc_kv_store_copies(ns->store, n->parent);
     }
+    if (!oc_kv_copies_readable(c) || oc_kv_copies_surplus(c)) {
+        return;
+    }
+    if (c.block != NULL) {
+        end_idle_time(ns->store, c.block);
+    }
+    oc_kv_copies_set_age(c, 0, true);
 }
 
 /* ---- sealing ---- */

@@ -150,19 +150,25 @@ static void refresh_part(struct oc_kv_store *store, const struct load_part *p) {
     for (size_t i = 0; keys.count > 0; i++) {
         struct oc_span hash = oc_kv_keys_next(&keys);
 
-        if (p->keys[i].found != OC_KV_FROM_DRAM) {
-            continue;
-        }
-        struct oc_kv_block *b = oc_kv_store_find(store, p->given.ns, hash);
-        if (b != NULL) {
-            oc_kv_block_ref(store, b);
-            oc_kv_block_unref(store, b);
+        if (p->keys[i].found == OC_KV_FROM_DRAM) {
+            struct oc_kv_block *b = oc_kv_store_find(store, p->given.ns, hash);
+
+            if (b != NULL) {
+                oc_kv_block_ref(store, b);
+                oc_kv_block_unref(store, b);
+            }
+        } else if (p->keys[i].found == OC_KV_FROM_SSD) {
+            struct oc_kv_entry *e = oc_kv_entry_find(store, p->given.ns, hash);
+
+            if (e != NULL) {
+                oc_kv_entry_touch(store, e);
+            }
         }
     }
 }
 
-/* Moves the blocks that were found in the pool to the newest end of their queues. Otherwise the
- * room for an earlier part, or for another request during a locate, could come from them. */
+/* Moves the blocks that were found on this host to the newest end of their queues. Otherwise the
+ * room for an earlier part, or for another request during a wait, could come from them. */
 static void refresh(struct oc_kv_load *l) {
     for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
         refresh_part(l->requests->store, p);
