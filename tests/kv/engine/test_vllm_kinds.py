@@ -47,6 +47,7 @@ def compute(side, prompt, **options):
     """The tokens that follow a hit in the engine's own cache."""
     options = {**SHORT, **options}
     side.engine.generate(prompt, max_tokens=1)
+    side.engine.call("drain")  # With MLA, the next hit needs the save to have ended.
     loaded = side.manager.metric(LOADED)
     (local,) = side.engine.generate(prompt, **options)
     # On a CPU, vLLM turns its own prefix cache off for MLA.
@@ -103,6 +104,7 @@ def test_prompts_that_share_only_a_system_prompt_hit(site):
     restored = restore(site.a, third)
     assert restored["cached"] == shared
     site.a.engine.generate(first, second, max_tokens=1, salt="reference")
+    site.a.engine.call("drain")
     (reference,) = site.a.engine.generate(third, salt="reference", **SHORT)
     forget(site.a)
     assert restored["tokens"] == reference["tokens"]
