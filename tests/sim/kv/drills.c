@@ -129,11 +129,15 @@ static void change_online(void) {
 }
 
 /* The managers from `first` up to `end` want a chain at once, and must get all of it. */
-static void want(size_t first, size_t end, unsigned chain) {
+static void want(size_t first, size_t end, unsigned chain, uint64_t hold_ms) {
     sim.leased_blocks = 0;
     for (size_t i = first; i < end; i++) {
         sim_host_enter(&sim_world.hosts[i]);
-        sim_engine_request(sim.managers[i], chain, LENGTH);
+        sim_engine_ask(sim.managers[i], (struct sim_query){.chain = chain,
+                                                           .length = LENGTH,
+                                                           .deadline_ms = 2000,
+                                                           .hold_ms = hold_ms,
+                                                           .saves = true});
         sim_host_leave();
     }
     sim_world_run(2500);
@@ -162,8 +166,10 @@ static void spread_a_prefix(void) {
             sim_host_leave();
         }
     }
-    want(last, sim.count, CHAIN + 2);
-    want(0, readers, CHAIN + 2);
+    want(last, sim.count, CHAIN + 2, 0);
+    /* A referral needs its reader's copy, which blocks on their way between full SSDs could evict.
+     */
+    want(0, readers, CHAIN + 2, 1500);
     if (*granted - before > sim.fanout * chain_bytes) {
         sim_host_enter(owner->host);
         sim_fail(SIM_SPREADS, "it sent a prefix %" PRIu64 " times",
@@ -174,7 +180,7 @@ static void spread_a_prefix(void) {
         oc_kv_store_clear(sim.managers[i]->kv.cache.store);
         sim_host_leave();
     }
-    want(readers - 1, readers, CHAIN + 2);
+    want(readers - 1, readers, CHAIN + 2, 0);
 }
 
 void sim_cancel_drains(void) {
