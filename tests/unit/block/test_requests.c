@@ -642,59 +642,6 @@ static void test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal(void **
     assert_int_equal(oc_kv_store_claim(&w.store, w.ns, last), OC_KV_CLAIM_ENDS);
 }
 
-static struct oc_span key(size_t i) {
-    return oc_kv_keys_first(keys(i, 1));
-}
-
-static void test_a_chain_that_a_peer_will_read_is_evicted_last(void **state) {
-    (void)state;
-    for (size_t i = 0; i < 8; i++) { /* two chains of four */
-        struct oc_kv_block *b = oc_kv_block_new(&w.store, w.ns, key(i));
-
-        if (i % 4 > 0) {
-            oc_kv_block_follow(b, key(i - 1));
-        }
-        oc_kv_block_unref(&w.store, oc_kv_block_seal(&w.store, b));
-    }
-    oc_kv_block_set_surplus(oc_kv_store_find(&w.store, w.ns, key(3)), true);
-    oc_kv_store_expect_read(w.ns, key(KEYS - 1)); /* which is absent */
-    assert_ptr_equal(oc_kv_store_coldest(&w.store, 0), oc_kv_store_find(&w.store, w.ns, key(2)));
-
-    oc_kv_store_age(&w.store, 1);
-    oc_kv_store_expect_read(w.ns, key(3));
-    assert_null(oc_kv_store_check(&w.store));
-    assert_true(oc_kv_store_clear_some(&w.store, 5));
-    assert_int_equal(oc_kv_store_prefix(&w.store, w.ns, keys(0, 4), NULL), 3);
-}
-
-static void test_the_ssd_keeps_the_rest_of_a_chain_that_is_being_read(void **state) {
-    const bool stalled = false;
-    struct oc_kv_entry_group group = {.stalled = &stalled};
-    struct oc_kv_entry *entries[8]; /* two chains of four */
-
-    (void)state;
-    oc_list_init(&group.link);
-    oc_list_init(&group.entries);
-    oc_kv_store_append_group(&w.store, &group);
-    for (uint32_t i = 0; i < 8; i++) {
-        uint64_t parent = i % 4 > 0 ? entries[i - 1]->node.code : 0;
-
-        entries[i] = oc_kv_entry_new(&w.store, w.ns, key(i), parent, 0);
-        oc_kv_entry_place(entries[i], &group, i, false);
-        oc_kv_entry_mark_recovered(entries[i]);
-    }
-    load(OC_KV_LOAD_LEASE, 4);
-    assert_ptr_equal(oc_kv_entry_victim(&w.store, 0), entries[7]);
-    oc_kv_store_expect_read(w.ns, key(7));
-    assert_ptr_equal(oc_kv_entry_victim(&w.store, 0), entries[3]);
-
-    for (size_t i = 8; i-- > 0;) {
-        oc_kv_entry_remove(&w.store, entries[i]);
-    }
-    oc_list_remove(&group.link);
-    complete_reads();
-}
-
 static void test_a_block_on_ssd_is_evicted_before_an_older_unwritten_moved_in_one(void **state) {
     struct oc_kv_block *moved_in = NULL;
 
@@ -825,8 +772,6 @@ int main(void) {
         TEST(test_a_rank_does_not_commit_a_slot_that_another_is_writing),
         TEST(test_a_read_from_ssd_is_a_use_only_when_a_lease_takes_it),
         TEST(test_a_block_that_a_peer_keeps_leaves_no_gap_after_a_refusal),
-        TEST(test_a_chain_that_a_peer_will_read_is_evicted_last),
-        TEST(test_the_ssd_keeps_the_rest_of_a_chain_that_is_being_read),
         TEST(test_a_block_on_ssd_is_evicted_before_an_older_unwritten_moved_in_one),
         TEST(test_every_early_removal_revokes_a_promise),
         TEST(test_a_move_waits_for_peer_reads_for_200_ms),

@@ -1,5 +1,5 @@
-/* Leases that overlap their restores, and prefetches that yield to leases. The tier has every key,
- * and each read of one block ends when the test says so. */
+/* Reads in progress: leases that overlap their restores, prefetches that yield, and eviction.
+ * The tier has every key, and each read of one block ends when the test says so. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -454,6 +454,63 @@ static void test_with_a_full_budget_only_a_prefetch_that_must_read_waits(void **
     assert_true(reading->answers == 1 && reading->hits == 0);
 }
 
+/* ---- the blocks that a read has yet to reach ---- */
+
+static struct oc_span hash_of(size_t i) {
+    return oc_span(w.hashes + i, 1);
+}
+
+static void test_a_chain_that_a_peer_will_read_is_evicted_last(void **state) {
+    (void)state;
+    for (size_t i = 0; i < 8; i++) { /* two chains of four */
+        struct oc_kv_block *b = oc_kv_block_new(&w.store, w.ns, hash_of(i));
+
+        if (i % 4 > 0) {
+            oc_kv_block_follow(b, hash_of(i - 1));
+        }
+        oc_kv_block_unref(&w.store, oc_kv_block_seal(&w.store, b));
+    }
+    oc_kv_block_set_surplus(oc_kv_store_find(&w.store, w.ns, hash_of(3)), true);
+    oc_kv_store_expect_read(w.ns, hash_of(KEYS - 1)); /* which is absent */
+    assert_ptr_equal(oc_kv_store_coldest(&w.store, 0),
+                     oc_kv_store_find(&w.store, w.ns, hash_of(2)));
+
+    oc_kv_store_age(&w.store, 1);
+    oc_kv_store_expect_read(w.ns, hash_of(3));
+    assert_null(oc_kv_store_check(&w.store));
+    assert_true(oc_kv_store_clear_some(&w.store, 5));
+    assert_int_equal(oc_kv_store_prefix(&w.store, w.ns, chain(0, 4).keys, NULL), 3);
+}
+
+static void test_the_ssd_keeps_the_rest_of_a_chain_that_is_being_read(void **state) {
+    const bool stalled = false;
+    struct oc_kv_entry_group group = {.stalled = &stalled};
+    struct oc_kv_entry *entries[8]; /* two chains of four */
+
+    (void)state;
+    oc_list_init(&group.link);
+    oc_list_init(&group.entries);
+    oc_kv_store_append_group(&w.store, &group);
+    for (uint32_t i = 0; i < 8; i++) {
+        uint64_t parent = i % 4 > 0 ? entries[i - 1]->node.code : 0;
+
+        entries[i] = oc_kv_entry_new(&w.store, w.ns, hash_of(i), parent, 0);
+        oc_kv_entry_place(entries[i], &group, i, false);
+        oc_kv_entry_mark_recovered(entries[i]);
+    }
+    struct request *r = start(0, OC_KV_LOAD_LEASE, chain(0, 4));
+    assert_ptr_equal(oc_kv_entry_victim(&w.store, 0), entries[7]);
+    oc_kv_store_expect_read(w.ns, hash_of(7));
+    assert_ptr_equal(oc_kv_entry_victim(&w.store, 0), entries[3]);
+
+    for (size_t i = 8; i-- > 0;) {
+        oc_kv_entry_remove(&w.store, entries[i]);
+    }
+    oc_list_remove(&group.link);
+    deliver(0, 4);
+    assert_int_equal(r->hits, 4);
+}
+
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
 
 int main(void) {
@@ -473,6 +530,8 @@ int main(void) {
         TEST(test_a_lease_that_hangs_only_slows_a_prefetch),
         TEST(test_the_wait_for_an_earlier_prefetch_has_an_end),
         TEST(test_with_a_full_budget_only_a_prefetch_that_must_read_waits),
+        TEST(test_a_chain_that_a_peer_will_read_is_evicted_last),
+        TEST(test_the_ssd_keeps_the_rest_of_a_chain_that_is_being_read),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
