@@ -6,16 +6,19 @@ default mode, with the scheduler and the worker in separate processes.
 
 import shutil
 import subprocess
-from pathlib import Path
+from contextlib import contextmanager
 from types import SimpleNamespace
 
 import pytest
 from engines import TOKEN_BYTES, Engine, model, private_network
 from kvharness import Deployment, wait_for
+from kvpeers import PATIENT, registration, wait_members
 
 FETCHED = "orbitkv_remote_fetch_bytes_total"
 SENT = "orbitkv_transfer_sent_bytes_total"
 LOADED = "orbitkv_load_bytes_total"
+HITS = "orbitkv_cache_block_hits_total"
+FAILED_LOAD = "Recovered from KV load failure"
 
 
 @pytest.fixture(scope="module")
@@ -24,9 +27,11 @@ def site(tmp_path_factory):
     with private_network(), Deployment(directory) as kv:
         etcd = kv.etcd()
         # B alone hosts the catalog, so that the loss of A affects only the transfer.
-        # The last test slows the network down, which shared memory would bypass.
-        flags = ["--pool-size=512mb", "--transport=tcp", "--membership-ttl-secs=120"]
-        b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
+        # The last tests slow the network down, which shared memory would bypass.
+        flags = ["--pool-size=512mb", "--transport=tcp", *PATIENT]
+        port = kv.reserve_port()
+        b = kv.member(etcd, "b", ["b"], *flags)
+        a = kv.member(etcd, "a", ["b"], *flags, f"--transfer-port={port}")
         # The same weights at another path have the same identity.
         copy = shutil.copytree(model(), directory / "weights")
         kv.callback(shutil.rmtree, copy)
@@ -34,7 +39,9 @@ def site(tmp_path_factory):
         engine_b = kv.own(Engine(directory / "b.log", b.socket, processes=True, model=str(copy)))
         for engine in (engine_a, engine_b):
             engine.generate([1, 2, 3])
-        yield SimpleNamespace(a=a, b=b, engine_a=engine_a, engine_b=engine_b)
+        yield SimpleNamespace(
+            etcd=etcd, a=a, b=b, transfer_port=port, engine_a=engine_a, engine_b=engine_b
+        )
 
 
 def compute_on_a(site, *prompts, **options):
@@ -89,35 +96,84 @@ def test_control_zeroed_blocks_give_other_tokens(site):
     assert restored["tokens"] != cold["tokens"]
 
 
-def loopback_bytes():
-    rows = (line.split(":") for line in Path("/proc/thread-self/net/dev").read_text().splitlines())
-    return next(int(row[1].split()[0]) for row in rows if row[0].strip() == "lo")
+def tc(command):
+    subprocess.run(["tc", *command.split()], check=True)
 
 
-def test_recompute_when_the_source_dies_in_mid_transfer(site):
-    """This test ends manager A, so it comes last."""
-    prefix_bytes = 1024 * TOKEN_BYTES
-    prompt = site.engine_a.call("prompt", 3, 1024)
+@contextmanager
+def slow_port(port, rate):
+    """Limits only what this port sends, so that etcd and metrics do not queue behind blocks."""
+    tc("qdisc add dev lo root handle 1: htb")
+    try:
+        tc(f"class add dev lo parent 1: classid 1:1 htb rate {rate}")
+        tc(f"filter add dev lo parent 1: protocol ip u32 match ip sport {port} 0xffff flowid 1:1")
+        yield
+    finally:
+        tc("qdisc del dev lo root")
+
+
+@pytest.fixture
+def restart_a(site):
+    """Starts manager A again after the test, and waits until its engine has reconnected."""
+    yield
+    if site.a.process is None:
+        site.etcd.call("lease/revoke", ID=registration(site.etcd, "a")["lease"])  # as if expired
+        site.a.start()
+        wait_members(site.a, site.b)
+    prompt = site.engine_a.call("prompt", 6, 128)
+
+    def saves_again():
+        compute_on_a(site, prompt, max_tokens=1)
+        return site.a.metric("orbitkv_save_bytes_total") > 0
+
+    wait_for(saves_again, "engine A to reconnect")
+
+
+def lose_source(site, seed, rate, counter, rise):
+    """Kills manager A while it sends 1024 tokens, and checks engine B's output.
+
+    The kill comes when B's counter has risen that much. Returns the tokens that were fetched,
+    planned by vLLM and loaded, and the number of failed loads.
+    """
+    prompt = site.engine_a.call("prompt", seed, 1024)
     (cold,) = compute_on_a(site, prompt)
-    fetched = site.b.metric(FETCHED)
-    failures = site.b.metric("orbitkv_remote_fetch_total", status="error")
+    before = {name: site.b.metric(name) for name in (FETCHED, LOADED, counter)}
+    failed_fetches = site.b.metric("orbitkv_remote_fetch_total", status="error")
+    failed_loads = site.engine_b.log().count(FAILED_LOAD)
 
-    # The whole prefix would take four seconds.
-    limit = ["tbf", "rate", "100mbit", "burst", "256kb", "limit", "32mb"]
-    subprocess.run(["tc", "qdisc", "add", "dev", "lo", "root", *limit], check=True)
-    start = loopback_bytes()
-    site.engine_b.call("add", prompt)
-    wait_for(lambda: loopback_bytes() - start > prefix_bytes / 8, "the transfer to be under way")
-    site.a.kill()
-    (recomputed,) = site.engine_b.call("finish")
+    with slow_port(site.transfer_port, rate):
+        site.engine_b.call("add", prompt)
+        wait_for(lambda: site.b.metric(counter) >= before[counter] + rise, f"{counter} to rise")
+        site.a.kill()
+        (recomputed,) = site.engine_b.call("finish")
 
-    assert prefix_bytes / 8 < loopback_bytes() - start < prefix_bytes
-    assert site.b.metric(FETCHED) - fetched == recomputed["cached"] * TOKEN_BYTES < prefix_bytes
-    assert site.b.metric("orbitkv_remote_fetch_total", status="error") > failures
     assert recomputed["tokens"] == cold["tokens"]
+    assert site.b.metric("orbitkv_remote_fetch_total", status="error") > failed_fetches
     site.b.wait_metric("orbitkv_query_reserved_bytes", 0)
+    return SimpleNamespace(
+        fetched=(site.b.metric(FETCHED) - before[FETCHED]) / TOKEN_BYTES,
+        planned=recomputed["cached"],
+        loaded=(site.b.metric(LOADED) - before[LOADED]) / TOKEN_BYTES,
+        failed_loads=site.engine_b.log().count(FAILED_LOAD) - failed_loads,
+    )
+
+
+@pytest.mark.usefixtures("restart_a")
+def test_recompute_when_the_source_dies_after_the_hit_is_reported(site):
+    """The prefix takes 8 s, so B reports the whole hit after its first read."""
+    outcome = lose_source(site, seed=3, rate="50mbit", counter=HITS, rise=1)
+    assert (outcome.planned, outcome.failed_loads) == (1024, 1)
+    assert 0 < outcome.loaded <= outcome.fetched < 1024
 
     # Engine A carries on without its manager.
     assert site.engine_a.call("reset")
     short = site.engine_a.call("prompt", 4, 128)
     assert site.engine_a.generate(short)[0]["tokens"] == site.engine_b.generate(short)[0]["tokens"]
+
+
+@pytest.mark.usefixtures("restart_a")
+def test_recompute_when_the_source_dies_before_the_hit_is_reported(site):
+    """The prefix takes most of the query's timeout, so B reports only what has arrived."""
+    outcome = lose_source(site, seed=5, rate="8mbit", counter=FETCHED, rise=256 * TOKEN_BYTES)
+    assert 0 < outcome.planned == outcome.loaded == outcome.fetched < 1024
+    assert outcome.failed_loads == 0
