@@ -80,7 +80,7 @@ class Admission:
         return self._open_places(self._step_size) + _SPARE_SEARCHES > 0
 
     def pass_over(self, request: TrackedRequest) -> None:
-        """The request waits for its search, or for another request's load."""
+        """The request waits for its search or for another request's load, or was requeued."""
         request.slow_steps += 1
         if request.slow_steps <= _RESERVED_STEPS:
             self._reserved_places += 1

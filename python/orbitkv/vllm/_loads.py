@@ -143,15 +143,26 @@ class Loads:
         if request.state is not State.LOAD_DISCARDED:
             self._enter(request, State.ANSWERED)
 
+    def requeue(self, request: TrackedRequest) -> None:
+        """vLLM has discarded the request's load and blocks. The answer is that it must ask again.
+
+        That returns the request to the ordinary queue. It would otherwise stay ahead of those that
+        hold blocks, and could wait forever for their room.
+        """
+        self._requeue_waiters(request)
+        allow_another_load(request.prompt.request)
+        if _may_repeat_load(request):
+            request.repeats_load = True
+            self._enter(request, State.QUEUED)
+        else:
+            self._enter(request, State.LOAD_DISCARDED)
+        self._admission.pass_over(request)
+
     def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM asks only about a request without blocks. After a load, it has discarded them."""
         request.own_hit = own_hit
         self._requeue_waiters(request)
-        if request.state is State.LOAD_ENDED and _may_repeat_load(request):
-            request.repeats_load = True
-            allow_another_load(request.prompt.request)
-            self._enter(request, State.QUEUED)
-        elif request.state in (State.LOADING, State.LOAD_ENDED, State.LOAD_DISCARDED):
+        if request.state in (State.LOADING, State.LOAD_DISCARDED):
             self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
         elif request.search and own_hit < request.search.tokens.start:
             request.shrinks += 1

@@ -140,6 +140,9 @@ class Scheduler:
         tracked = self._requests.get(request.request_id)
         if tracked is None:
             return 0
+        if tracked.state is State.LOAD_ENDED:
+            self._loads.requeue(tracked)
+            return None
         if stand_back or not self.weights.is_verified:
             self._loads.decline(tracked, own_hit)
             return 0

@@ -71,6 +71,21 @@ def test_a_hybrid_model_tries_a_failed_load_once_more(run, failures, cached):
     assert run("failing_loads", "mamba", {}, failures=failures) == {"loads": 2, "cached": cached}
 
 
+@pytest.mark.parametrize(
+    ("kind", "requests", "options"),
+    [("gemma3", 1, {}), ("mamba", 3, {}), ("gemma3", 3, {"environment": "vllm-0.33.0"})],
+)
+def test_a_second_load_needs_no_more_room_than_the_first(run, kind, requests, options):
+    result = run("failing_loads_in_full_cache", kind, options, requests=requests, failures=requests)
+    assert result == {"loads": 2 * requests, "cached": [640] * requests}
+
+
+@pytest.mark.parametrize(("kind", "loads"), [("dense", 3), ("gemma3", 6)])
+def test_a_full_engine_computes_the_prompts_if_every_load_fails(run, kind, loads):
+    result = run("failing_loads_in_full_cache", kind, CHUNKS, requests=3, failures=100)
+    assert result == {"loads": loads, "cached": [0] * 3}
+
+
 def test_only_two_queued_hits_precede_an_urgent_request(run):
     result = run("urgent_arrival", "dense", {"max_num_seqs": 4, "scheduling_policy": "priority"})
     assert result["waiting"] <= 2

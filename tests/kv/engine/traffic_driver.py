@@ -6,6 +6,7 @@ import os
 import random
 import sys
 import tempfile
+import time
 from unittest import mock
 
 import torch
@@ -101,13 +102,10 @@ class Engine(Driver):
         self.step()
         return {"at_once": len(self.loading()), "cached": [r["cached"] for r in self.finish()]}
 
-    def failing_loads(self, failures):
-        """So many loads report that they have copied nothing."""
-        prompt, loads = [*PREFIX, 5], []
-        self.add(prompt, 4)
-        (right,) = self.finish()
-        self.forget()
-        worker = get_kv_transfer_group()._worker
+    @contextlib.contextmanager
+    def failing(self, failures):
+        """So many loads report that they have copied nothing. Yields a list of all loads."""
+        worker, loads = get_kv_transfer_group()._worker, []
         finish = worker._finish
 
         def finish_or_fail(kind, *args):
@@ -118,10 +116,39 @@ class Engine(Driver):
             return blocks if len(loads) > failures else 0
 
         with mock.patch.object(worker, "_finish", finish_or_fail):
+            yield loads
+
+    def failing_loads(self, failures):
+        prompt = [*PREFIX, 5]
+        self.add(prompt, 4)
+        (right,) = self.finish()
+        self.forget()
+        with self.failing(failures) as loads:
             self.add(prompt, 4)
             (result,) = self.finish()
         assert result["tokens"] == right["tokens"]
         return {"loads": len(loads), "cached": result["cached"]}
+
+    def failing_loads_in_full_cache(self, requests, failures):
+        """vLLM's cache has little more room than the first loads take."""
+        prompts = [tokens(10 + n, 641) for n in range(requests)]
+        right = [self.ask(prompt, 4)["tokens"] for prompt in prompts]
+        self.forget()
+        pool = self.scheduler.kv_cache_manager.block_pool
+        with self.failing(failures) as loads:
+            for prompt in prompts:
+                self.add(prompt, 4)
+            self.answer_together()
+            self.step()
+            assert len(self.loading()) == requests
+            pool.get_new_blocks(pool.get_num_free_blocks() - 12)
+            deadline_s = time.monotonic() + 60
+            while self.engine.has_unfinished_requests():
+                assert time.monotonic() < deadline_s, "the engine is stuck"
+                self.step()
+        results = self.finish()
+        assert [result["tokens"] for result in results] == right
+        return {"loads": len(loads), "cached": [result["cached"] for result in results]}
 
     def urgent_arrival(self):
         """Returns how many queued hits ran before it, and the most that waited with blocks."""

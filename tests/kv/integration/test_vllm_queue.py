@@ -101,6 +101,7 @@ def test_the_waiters_do_not_repeat_a_load_that_has_failed(start, arrived):
     if arrived:
         engine.side.allocated("a", engine.tables, 0)
     else:
+        assert engine.admit(first) is None  # It returns to the queue first.
         assert engine.admit(first) == 0
     assert [engine.admit(request, arrived) for request in others] == [0, 0]
 

@@ -58,6 +58,7 @@ def test_a_dense_model_computes_what_a_dying_peer_has_not_sent(kv, parts, pair, 
     peer.kill()
     assert restore.wait() == loaded
     engine.report(["r"])
+    assert engine.side.match(request, own_hit) is None  # It returns to the queue first.
     assert engine.side.match(request, own_hit) == 0
     reader.wait_metric("orbitkv_query_reserved_bytes", 0)
 
@@ -129,7 +130,7 @@ def test_after_a_failed_load_a_hybrid_model_tries_once_without_overlap(
     assert [restore.wait() for restore in start_load(16)] == [2, 8, 1]
     assert overlaps == {False}
     engine.side.update(LOAD_ENDED)
-    assert match() == 0  # vLLM has discarded this load too.
+    assert [match(), match()] == [None, 0]  # vLLM has discarded this load too.
     reader.wait_metric("orbitkv_query_reserved_bytes", 0)
 
 

@@ -119,6 +119,7 @@ ENGINE = {
     """,
     "vllm.v1.core.sched.scheduler:Scheduler": """
         connector encoder_cache_manager hash_block_size kv_cache_manager requests running
+        _inflight_prefills
     """,
     "vllm.v1.engine.core:EngineCore": """
         collective_rpc is_scheduler_paused model_executor reset_encoder_cache reset_prefix_cache
@@ -139,8 +140,9 @@ ENGINE = {
     "vllm.v1.request:Request": """
         all_token_ids block_hashes cache_salt kv_hints kv_transfer_params lora_request mm_features
         num_computed_tokens num_in_flight_tokens num_prompt_tokens num_tokens priority
-        prompt_embeds prompt_token_ids replay_start request_id shared_prefix_boundary
+        prompt_embeds prompt_token_ids replay_start request_id shared_prefix_boundary status
     """,
+    "vllm.v1.request:RequestStatus": "PREEMPTED WAITING",
 }
 
 # These are checked in the workers. Other processes should not import the modules of a model.

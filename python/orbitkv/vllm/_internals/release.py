@@ -64,6 +64,7 @@ _NAMES_BY_RELEASE = {
         "vllm.config.kv_transfer:KVCacheAccess": "LEGACY_IPC",
         _CONNECTOR: "kv_cache_access may_load_async",
         "vllm.v1.core.kv_cache_manager:KVCacheManager": "get_num_cached_tokens",
+        "vllm.v1.core.sched.scheduler:Scheduler": "_parked_reservations _unreserve_parked",
         "vllm.v1.request:Request": "skip_reading_external_kv",
     },
     ((0, 35), (0, 35)): {f"{_GROUPS}:KVCacheGroup": "distinct_specs"},

@@ -35,8 +35,24 @@ def stored_event(pool: Any, request: Any, blocks: int, block_tokens: int, group:
 
 
 def allow_another_load(request: Any) -> None:
-    """From 0.36 on, vLLM ignores the hit of a request whose load has failed, to end any loop.
+    """From 0.36 on, vLLM ignores any answer for a request whose load has failed, to end any loop.
 
     The caller must limit the tries instead. Missing hook: a number of tries for each connector.
     """
     request.has_failed_kv_load = False
+
+
+def end_stale_reservations(scheduler: Any) -> None:
+    """Makes vLLM stop reserving room for queued requests that have no blocks.
+
+    When vLLM discards a failed load, it goes on reserving room for the whole prompt until the
+    request runs. No load may use that room, not even the request's own next one. A load that does
+    not fit stops the queue, so the engine could wait forever.
+    This needs no hook: vLLM should end the reservation when it frees the blocks.
+    """
+    parked = getattr(scheduler, "_parked_reservations", ())  # since 0.34
+    for request in [*parked, *scheduler._inflight_prefills]:
+        if request.num_computed_tokens == 0 and request.status.name in ("WAITING", "PREEMPTED"):
+            scheduler._inflight_prefills.discard(request)
+            if request in parked:
+                scheduler._unreserve_parked(request)
