@@ -37,7 +37,7 @@ from ._internals.load_failures import recompute_failed_loads
 from ._internals.lora import wrap_adapter_loads
 from ._internals.names import WORKER
 from ._internals.release import check_names, naming_the_releases
-from ._internals.scheduling import end_stale_reservations
+from ._internals.scheduling import end_stale_reservations, find_scheduler
 from ._kv_layout import preferred_layout
 from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._metrics import Prometheus, Recorder, Stats
@@ -154,7 +154,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._recorder = Recorder()
         self._log = RateLimitedLog()
         self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
-        self._engine: Engine | None = None  # on the scheduler's side
+        self._vllm_scheduler: Any = None
         recompute_failed_loads(self._transfer_config)
 
     @property
@@ -221,6 +221,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def bind_kv_cache_manager(self, kv_cache_manager: KVCacheManager) -> None:
         super().bind_kv_cache_manager(kv_cache_manager)
         self._block_manager = kv_cache_manager
+        self._vllm_scheduler = find_scheduler()
 
     @naming_the_releases()
     def set_xfer_handshake_metadata_pp_aware(
@@ -255,7 +256,6 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         )
         if engine:
             engine.watch(weights, functools.partial(self._before_reset, engine))
-            self._engine = engine
             self._connectors = _children(engine.scheduler.connector)
         self._warn_of_embedding_inputs()
 
@@ -344,8 +344,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._scheduler.allocated(request.request_id, blocks, num_external_tokens)
 
     def build_connector_meta(self, scheduler_output: SchedulerOutput) -> Plan:
-        if self._engine:
-            end_stale_reservations(self._engine.scheduler)
+        if self._vllm_scheduler is not None:
+            end_stale_reservations(self._vllm_scheduler)
         return self._scheduler.plan(scheduler_output)
 
     def update_connector_output(self, connector_output: KVConnectorOutput) -> None:

@@ -4,6 +4,16 @@ from __future__ import annotations
 
 from typing import Any
 
+from ..._adapter.frames import from_caller
+
+
+def find_scheduler() -> Any:
+    """The one that is calling the connector, or None if it does not derive from vLLM's.
+
+    Only end_stale_reservations() needs it, and no hook passes it.
+    """
+    return from_caller("Scheduler")
+
 
 def keep_state_at(request: Any, tokens: int) -> None:
     """Makes vLLM end a step after so many tokens, and keep the windows and states there.
