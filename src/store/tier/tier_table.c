@@ -1,6 +1,7 @@
 /* The hash table of a part. Buckets of one line; an entry whose bucket is full lies in one of the
  * next, and the buckets that it passed count it, so that a search ends at the first that nothing
- * passed, and removing leaves no marks. */
+ * passed, and removing leaves no marks. In a small table that has aged, every bucket can be passed
+ * at once, so a search also ends when it has seen them all. */
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -56,8 +57,8 @@ void tier_table_done(struct oc_tier_part *p) {
 static void put_slot(struct oc_tier_bucket *buckets, uint32_t mask, uint64_t slot) {
     uint32_t at = (uint32_t)(slot >> TIER_HANDLE_BITS) & mask;
 
-    /* Ends: the table is never full. */
-    for (;; at = (at + 1) & mask) {
+    for (uint32_t seen = 0;; seen++, at = (at + 1) & mask) {
+        OC_CHECK(seen <= mask); /* the table is never full */
         for (unsigned i = 0; i < TIER_SLOTS; i++) {
             if (buckets[at].slots[i] == 0) {
                 buckets[at].slots[i] = slot;
@@ -116,7 +117,7 @@ struct tier_record *tier_table_find(const struct oc_tier_part *p, uint64_t hash,
     uint64_t tag = hash & TIER_TAG_MASK;
     uint32_t at = (uint32_t)tag & p->bucket_mask;
 
-    for (;; at = (at + 1) & p->bucket_mask) {
+    for (uint32_t seen = 0; seen <= p->bucket_mask; seen++, at = (at + 1) & p->bucket_mask) {
         const struct oc_tier_bucket *b = &p->buckets[at];
 
         for (unsigned i = 0; i < TIER_SLOTS; i++) {
@@ -129,9 +130,10 @@ struct tier_record *tier_table_find(const struct oc_tier_part *p, uint64_t hash,
             }
         }
         if (b->passed == 0) {
-            return NULL;
+            break;
         }
     }
+    return NULL;
 }
 
 /* The slot of an entry that is there; *ret_bucket is where. */
@@ -140,14 +142,14 @@ static uint64_t *slot_of(const struct oc_tier_part *p, uint64_t hash, uint64_t h
     uint64_t slot = tier_slot(hash, handle);
     uint32_t at = (uint32_t)(hash & TIER_TAG_MASK) & p->bucket_mask;
 
-    for (;; at = (at + 1) & p->bucket_mask) {
+    for (uint32_t seen = 0;; seen++, at = (at + 1) & p->bucket_mask) {
         for (unsigned i = 0; i < TIER_SLOTS; i++) {
             if (p->buckets[at].slots[i] == slot) {
                 *ret_bucket = at;
                 return &p->buckets[at].slots[i];
             }
         }
-        OC_CHECK(p->buckets[at].passed > 0);
+        OC_CHECK(p->buckets[at].passed > 0 && seen < p->bucket_mask);
     }
 }
 
