@@ -37,6 +37,7 @@ static void side_open(struct side *s) {
 
 static void side_close(struct side *s) {
     OC_CHECK(s->store.shares[1].used_bytes <= s->store.shares[1].quota_bytes);
+    OC_CHECK(oc_kv_pooling_check(&s->pooling) == NULL);
     oc_kv_store_clear(&s->store);
     OC_CHECK(oc_kv_pooling_surplus_bytes(&s->pooling, OC_KV_LEVEL_POOL) == 0 &&
              s->store.tree.holes == 0);

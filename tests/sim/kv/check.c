@@ -222,6 +222,9 @@ void sim_check_step(struct sim_host *host) {
             OC_CHECK(oc_kv_namespace_renew(&m->namespaces[i], NULL) == 0); /* as engines do */
         }
         const char *broken = oc_kv_store_check(m->kv.cache.store);
+        if (broken == NULL && oc_kv_pooler_on(&m->kv.pooler)) {
+            broken = oc_kv_pooling_check(&m->kv.pooler.core);
+        }
         /* That bug must get as far as the check of chains. */
         if (broken != NULL && !OC_PLANT(KV_NO_CHAINS)) {
             sim_fail(SIM_STORE, "this does not hold in its store: %s", broken);

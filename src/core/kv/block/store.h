@@ -58,8 +58,7 @@ enum oc_kv_lease_use { OC_KV_USE_UNLEASED, OC_KV_USE_LEASED, OC_KV_USE_COUNTED }
 enum oc_kv_loan {
     OC_KV_LOAN_NONE,
     OC_KV_LOAN_SOUGHT, /* it has no lender yet, so it still claims room on our SSD */
-    OC_KV_LOAN_USED,   /* since its lender was last asked */
-    OC_KV_LOAN_ASKED,
+    OC_KV_LOAN_GRANTED,
 };
 
 struct oc_kv_block {
@@ -97,7 +96,7 @@ static inline struct oc_span oc_kv_block_hash(const struct oc_kv_block *b) {
 }
 
 static inline bool oc_kv_block_has_lender(const struct oc_kv_block *b) {
-    return b->loan == OC_KV_LOAN_USED || b->loan == OC_KV_LOAN_ASKED;
+    return b->loan == OC_KV_LOAN_GRANTED;
 }
 
 /* For whoever writes the slot's bytes, on any thread, before the block is sealed. */

@@ -52,10 +52,15 @@ bool oc_kv_loans_expected(const struct oc_kv_pooling *p) {
 /* `list` is NULL for OC_KV_LOAN_NONE. */
 static void enter(struct oc_kv_loans *l, struct oc_kv_block *b, enum oc_kv_loan loan,
                   struct oc_list *list) {
+    OC_CHECK((list == NULL) == (loan == OC_KV_LOAN_NONE));
+    OC_CHECK(loan != OC_KV_LOAN_SOUGHT || !oc_kv_block_has_lender(b));
+    OC_CHECK(loan == OC_KV_LOAN_NONE || !b->node.backed);
     if (b->loan != OC_KV_LOAN_NONE) {
+        OC_CHECK(!oc_list_empty(&b->queue_link));
         oc_list_remove(&b->queue_link);
     }
     if (b->loan == OC_KV_LOAN_SOUGHT && !b->from_peer) {
+        OC_CHECK(l->sought_bytes[b->node.share] >= b->extent.bytes);
         l->sought_bytes[b->node.share] -= b->extent.bytes;
     }
     if (loan == OC_KV_LOAN_SOUGHT && !b->from_peer) {
@@ -65,10 +70,6 @@ static void enter(struct oc_kv_loans *l, struct oc_kv_block *b, enum oc_kv_loan 
         oc_list_push_back(list, &b->queue_link);
     }
     oc_kv_block_set_loan(b, loan);
-}
-
-static void make_due(struct oc_kv_loans *l, struct oc_kv_block *b) {
-    enter(l, b, b->loan == OC_KV_LOAN_SOUGHT ? OC_KV_LOAN_SOUGHT : OC_KV_LOAN_USED, &l->due);
 }
 
 static void end_loan(struct oc_kv_pooling *p, struct oc_kv_block *b) {
@@ -181,8 +182,8 @@ bool oc_kv_loans_note_use(struct oc_kv_pooling *p, struct oc_kv_block *b) {
         return false;
     }
     count_event(p);
-    if (b->loan == OC_KV_LOAN_NONE || (b->loan == OC_KV_LOAN_ASKED && !is_hot(b))) {
-        make_due(&p->loans, b);
+    if (b->loan == OC_KV_LOAN_NONE || (oc_kv_block_has_lender(b) && !is_hot(b))) {
+        enter(&p->loans, b, OC_KV_LOAN_GRANTED, &p->loans.due);
         p->on_work(p, false);
     }
     return true;
@@ -203,6 +204,9 @@ static bool is_used_silently(const struct oc_kv_pooling *p, const struct oc_kv_b
     const struct oc_kv_order *o = oc_kv_store_order(p->store, b->node.share);
     uint32_t oldest = 0;
 
+    if (b->node.surplus) {
+        return false;
+    }
     if (is_hot(b) || b->retained) {
         return true;
     }
@@ -233,11 +237,8 @@ static void review(struct oc_kv_pooling *p) {
          i++) {
         struct oc_kv_block *b = block_at(l->unreviewed.next);
 
-        if (!b->node.surplus && is_used_silently(p, b)) {
-            make_due(l, b);
-            due++;
-        } else if (l->doubt == OC_KV_LENDERS_LOST ||
-                   (l->doubt == OC_KV_LENDERS_AWAY && has_spare_ssd(p, b->ns))) {
+        if (is_used_silently(p, b) || l->doubt == OC_KV_LENDERS_LOST ||
+            (l->doubt == OC_KV_LENDERS_AWAY && has_spare_ssd(p, b->ns))) {
             enter(l, b, b->loan, &l->due);
             due++;
         } else {
@@ -259,12 +260,13 @@ static size_t place_in(const struct oc_kv_offer *o, size_t count, uint64_t code)
     return count;
 }
 
-static void add_once(struct oc_kv_offer *o, struct oc_kv_block *b) {
+static void add_once(const struct oc_kv_pooling *p, struct oc_kv_offer *o, struct oc_kv_block *b) {
     if (place_in(o, o->count, b->node.code) < o->count) {
         return;
     }
     oc_kv_offer_add(o, (struct oc_kv_copies){.block = b}, &b->node);
-    if (b->loan != OC_KV_LOAN_ASKED) { /* A pinned block still has the time of its earlier use. */
+    /* These still have the time of an earlier use. */
+    if (b->refs > 0 || b->loan == OC_KV_LOAN_SOUGHT || is_used_silently(p, b)) {
         o->blocks[o->count - 1].idle_since = oc_kv_store_order(b->ns->store, b->node.share)->clock;
     }
 }
@@ -287,10 +289,10 @@ bool oc_kv_loans_take(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
             enter(l, b, OC_KV_LOAN_NONE, NULL);
         } else if (o->ns == NULL || o->ns == b->ns) {
             if (b->loan == OC_KV_LOAN_SOUGHT && parent != NULL && parent->ns == b->ns) {
-                add_once(o, parent); /* which leads to the lender */
+                add_once(p, o, parent); /* which leads to the lender */
             }
-            add_once(o, b);
-            enter(l, b, b->loan == OC_KV_LOAN_USED ? OC_KV_LOAN_ASKED : b->loan, &l->asked);
+            add_once(p, o, b);
+            enter(l, b, b->loan, &l->asked);
         }
     }
     return true;
@@ -310,7 +312,7 @@ void oc_kv_loans_confirm(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
         struct oc_kv_block *b = borrowed_at(o, i);
 
         if (b != NULL && b->loan == OC_KV_LOAN_SOUGHT && o->blocks[i].promised) {
-            enter(&p->loans, b, OC_KV_LOAN_ASKED, &p->loans.asked);
+            enter(&p->loans, b, OC_KV_LOAN_GRANTED, &p->loans.asked);
         }
     }
 }
@@ -358,8 +360,8 @@ void oc_kv_loans_end(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
 /* ---- the lender ---- */
 
 static bool keeps_on_ssd(const struct oc_kv_pooling *p, struct oc_kv_copies c) {
-    if (!oc_kv_copies_readable(c) || oc_kv_copies_surplus(c) || oc_kv_copies_node(c)->lost ||
-        !oc_kv_loans_apply(p)) {
+    if (!oc_kv_copies_readable(c) || oc_kv_copy_state(c) != OC_KV_COPY_KEPT ||
+        oc_kv_copies_node(c)->lost || !oc_kv_loans_apply(p)) {
         return false;
     }
     if (c.entry != NULL) {
@@ -370,6 +372,7 @@ static bool keeps_on_ssd(const struct oc_kv_pooling *p, struct oc_kv_copies c) {
 }
 
 void oc_kv_loans_promise(struct oc_kv_pooling *p, struct oc_kv_block *b) {
+    OC_CHECK(b->loan == OC_KV_LOAN_NONE);
     oc_kv_block_mark_promised(b);
     if (!b->node.backed && oc_kv_loans_apply(p)) {
         p->loans.owes_writes = true;
@@ -421,7 +424,7 @@ void oc_kv_loans_answer(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
             e->wanted_by = 1;
             p->loans.owes_writes = true;
             oc_kv_pooling_note_admitted(p, o->ns);
-        } else if (c.block != NULL && c.block->loan == OC_KV_LOAN_ASKED &&
+        } else if (c.block != NULL && oc_kv_block_has_lender(c.block) &&
                    oc_kv_offered_is_newer(e, &c.block->node) && p->congested_bytes == 0 &&
                    oc_kv_pooling_may_yield(c)) {
             oc_kv_copies_set_surplus(c, true); /* one pool's copy is enough */

@@ -217,9 +217,7 @@ bool oc_kv_pooling_is_awaited(const struct oc_kv_pooling *p) {
 
 /* Whether the other copies may go. A superseded block needs none. */
 static bool stands_for_others(struct oc_kv_copies c) {
-    bool is_borrowed = c.block != NULL && c.block->loan != OC_KV_LOAN_NONE;
-
-    return (!oc_kv_copies_surplus(c) && !is_borrowed) || oc_kv_copies_superseded(c);
+    return oc_kv_copy_state(c) == OC_KV_COPY_KEPT || oc_kv_copies_superseded(c);
 }
 
 bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
@@ -292,6 +290,7 @@ void oc_kv_pooling_ask(struct oc_kv_pooling *p, struct oc_kv_offer *o, bool in_m
 }
 
 void oc_kv_pooling_yield(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
+    OC_CHECK(!oc_list_empty(&o->link)); /* or a promise of ours could not have voided it */
     for (size_t i = o->count; i-- > 0;) {
         const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 

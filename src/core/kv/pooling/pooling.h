@@ -1,13 +1,6 @@
 /* One pool from the stores of many managers.
  *
- * A copy, in the pool or on SSD, is either kept or surplus. Surplus copies still serve hits, but
- * are evicted first, so free and surplus bytes together are an area's room. A copy becomes surplus
- * in two ways:
- *
- * - A peer's engines have used the block since, it is not hot here, and that peer promises to keep
- *   it. A copy on SSD yields only to another; see loans.h.
- * - It is the next to be evicted anyway, and is offered to a peer with more room or colder blocks.
- *   It is taken back unless a peer promises to keep it.
+ * README.md has the states of a copy, and what moves it between them.
  *
  * Only a kept copy is promised, and a promise voids the answers to the store's own open questions
  * about that block. So one copy stays kept, however messages are lost, repeated or delayed. A
@@ -21,6 +14,7 @@
 #include "core/kv/pooling/lag.h"
 #include "core/kv/pooling/area.h"
 #include "core/kv/pooling/offer.h"
+#include "core/kv/pooling/state.h"
 
 /* The borrowed blocks, for loans.h. */
 struct oc_kv_loans {
@@ -70,6 +64,9 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
                        const struct oc_kv_ssd_index *ssd,
                        void (*on_work)(struct oc_kv_pooling *p, bool urgent));
 void oc_kv_pooling_done(struct oc_kv_pooling *p);
+/* Returns the first rule about the states of copies that does not hold, or NULL. For tests, between
+ * calls of the store. */
+const char *oc_kv_pooling_check(const struct oc_kv_pooling *p);
 /* A message from a peer has arrived. */
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock);
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_level level);
