@@ -102,6 +102,35 @@ static bool is_concrete_ip(const char *host) {
            (inet_pton(AF_INET6, host, &v6) == 1 && !IN6_IS_ADDR_UNSPECIFIED(&v6));
 }
 
+/* With these, --addr and --etcd-endpoints are enough to join a cluster. */
+static int apply_cluster_defaults(const struct oc_opts *o, struct orbitkv_options *v,
+                                  struct oc_error *err) {
+    if (v->etcd_endpoints.count == 0) {
+        return 0;
+    }
+    if (v->catalog_nodes.count == 0 && !oc_opts_is_set(o, "catalog-placement")) {
+        v->catalog_placement = 1;
+    }
+    if (v->catalog_placement != 0 && !oc_opts_is_set(o, "catalog-replicas")) {
+        v->catalog_replicas = 0; /* the default of an automatic placement */
+    }
+    if (v->node_id[0] != '\0') {
+        return 0;
+    }
+    if (!oc_opts_is_set(o, "addr")) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--etcd-endpoints needs an --addr that other managers can reach, such "
+                            "as 10.0.0.1:50055, or on one machine a --node-id");
+    }
+    if (gethostname(v->host_name, sizeof v->host_name) != 0 || !oc_kv_label_valid(v->host_name)) {
+        return oc_error_set(
+            err, OC_E_INVALID,
+            "the host name is not 1 to 128 letters, digits, '_', '.' or '-', so pass --node-id");
+    }
+    v->node_id = v->host_name;
+    return 0;
+}
+
 /* Also sorts the catalog nodes. */
 static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t port,
                          struct oc_error *err) {
@@ -113,11 +142,10 @@ static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t p
                    : oc_error_set(err, OC_E_INVALID,
                                   "--node-id and --catalog-nodes need --etcd-endpoints");
     }
-    if (v->node_id[0] == '\0' || (nodes->count == 0 && v->catalog_placement == 0) ||
-        nodes->count > OC_KV_HOSTS_MAX) {
+    if ((nodes->count == 0 && v->catalog_placement == 0) || nodes->count > OC_KV_HOSTS_MAX) {
         return oc_error_set(err, OC_E_INVALID,
-                            "--etcd-endpoints needs --node-id, and --catalog-nodes with 1 to %u "
-                            "ids or --catalog-placement auto",
+                            "--catalog-nodes needs 1 to %u ids; it may be left out unless "
+                            "--catalog-placement is fixed",
                             OC_KV_HOSTS_MAX);
     }
     if (nodes->count > 0 && (size_t)v->catalog_replicas > nodes->count) {
@@ -305,6 +333,9 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     if (oc_addr_split(v->addr, host, sizeof host, &port, &why) != 0) {
         return oc_error_set(err, OC_E_INVALID, "--addr: %s", why.msg);
     }
+    if ((r = apply_cluster_defaults(o, v, err)) != 0) {
+        return r;
+    }
     (void)snprintf(v->default_socket, sizeof v->default_socket, "/tmp/orbitkv-%u.sock", port);
     (void)snprintf(v->node_socket, sizeof v->node_socket, "/tmp/orbitkv-%u-%.128s.sock", port,
                    v->node_id);
@@ -320,9 +351,6 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r
                : oc_http_hosts_check(oc_span_str(v->allowed_hosts), "--http-allowed-hosts", err);
     r = r != 0 ? r : check_events(o, v, err);
-    if (v->catalog_placement != 0 && !oc_opts_is_set(o, "catalog-replicas")) {
-        v->catalog_replicas = 0; /* the default of an automatic placement */
-    }
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 

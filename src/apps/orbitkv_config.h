@@ -134,7 +134,8 @@
       .arg = "IP:PORT")                                                                            \
     X(STRING, cluster_name, "cluster-name", "orbitkv",                                             \
       "Name of the cluster in etcd, the same on every manager.", .arg = "NAME")                    \
-    X(STRING, node_id, "node-id", "", "Stable name of this manager, distinct in the cluster.",     \
+    X(STRING, node_id, "node-id", "",                                                              \
+      "Stable name of this manager, distinct in the cluster. The default is the host name.",       \
       .arg = "ID")                                                                                 \
     X(LIST, catalog_nodes, "catalog-nodes", "",                                                    \
       "Node ids of the 1 to 16 managers that host the catalog, the same on every manager.",        \
@@ -143,9 +144,9 @@
       "Number of catalog nodes that hold each shard, the same on every manager.", .min = 1,        \
       .max = OC_KV_HOSTS_MAX)                                                                      \
     X(ENUM, catalog_placement, "catalog-placement", "fixed",                                       \
-      "With auto, another member takes the shards of a catalog node that is drained or stays "     \
-      "away. "                                                                                     \
-      "--catalog-nodes is then optional, and a new cluster has two replicas by default.",          \
+      "With auto, another member takes the shards of a catalog node that is drained, stops or "    \
+      "stays away, and a new cluster has two replicas by default. Without --catalog-nodes, the "   \
+      "default is auto.",                                                                          \
       .words = "fixed|auto")                                                                       \
     X(INT64, catalog_failover_s, "catalog-failover-secs", "30",                                    \
       "With --catalog-placement auto, the time for which a catalog node may be unregistered, as "  \
@@ -285,6 +286,7 @@ struct orbitkv_options {
     bool missing_flag;
     struct oc_kv_transports_config transports;
     struct oc_kv_tenants tenants;
+    char host_name[OC_KV_NODE_ID_MAX + 1];
     char default_socket[32], node_socket[32 + OC_KV_NODE_ID_MAX];
 };
 

@@ -18,7 +18,7 @@ from .._client.cache import Namespace
 from .._client.errors import Error
 from . import _doctor_engines, _identities
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
-from ._status import address_problems
+from ._status import address_problems, stray_problem
 
 _BLOCK_BYTES = 64 << 10
 _SSD_WAIT_S = 10
@@ -61,8 +61,15 @@ def _check_dram(blocks: Namespace) -> None:
 
 
 def _check_ssd(manager: Manager, blocks: Namespace) -> None:
-    if problems := manager.status().get("ssd_problems"):
-        raise Failure("; ".join(problems))
+    """The round trip comes first, because only a write shows that a disk fails or works again."""
+    try:
+        _write_and_read_ssd(manager, blocks)
+    finally:
+        if problems := manager.status().get("ssd_problems"):
+            raise Failure("; ".join(problems))
+
+
+def _write_and_read_ssd(manager: Manager, blocks: Namespace) -> None:
     key, data = _save(blocks)
     blocks.restore([key], bytearray(len(data)))  # --ssd-write-policy=reuse waits for this
     deadline_s = time.monotonic() + _SSD_WAIT_S
@@ -141,6 +148,8 @@ def _check_staging(staging: dict[str, Any]) -> str:
 
 
 def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
+    if problem := stray_problem(cluster):
+        raise Failure(problem)
     if problems := address_problems(cluster):
         raise Failure("; ".join(problems))
     absent = shards_by_node(cluster).keys() - {member["node_id"] for member in cluster["members"]}

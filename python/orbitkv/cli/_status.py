@@ -51,16 +51,27 @@ def address_problems(cluster: dict[str, Any]) -> list[str]:
     ]
 
 
+def stray_problem(cluster: dict[str, Any] | None) -> str | None:
+    if not cluster or not (nodes := cluster.get("placement", {}).get("never_joined")):
+        return None
+    return (
+        f"none of the listed catalog nodes ({_names(nodes)}) has ever joined the cluster "
+        f"'{cluster['name']}'; check --cluster-name, --etcd-endpoints and --catalog-nodes"
+    )
+
+
 def _names(nodes: list[str]) -> str:
     if len(nodes) > _NAMES_SHOWN:
         return f"{', '.join(sorted(nodes)[:_NAMES_SHOWN])} and {len(nodes) - _NAMES_SHOWN} more"
     return ", ".join(sorted(nodes))
 
 
-def _link_problems(members: Iterable[dict[str, Any]]) -> list[str]:
+def _reported_problems(members: Iterable[dict[str, Any]]) -> list[str]:
     reporters = defaultdict(list)
     for member in members:
         for problem in member.get("link_problems", []):
+            reporters[problem].append(member["node_id"])
+        if problem := member.get("stray_problem"):
             reporters[problem].append(member["node_id"])
     return [f"{text} (seen from {_names(nodes)})" for text, nodes in sorted(reporters.items())]
 
@@ -79,6 +90,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
             for peer in (status["cluster"] or {}).get("members", [])
             if "link_problem" in peer
         ],
+        "stray_problem": stray_problem(status["cluster"]),
         "ssd_problems": status.get("ssd_problems", []),
         "shared_tier": status.get("shared"),
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
@@ -144,7 +156,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
         "catalog_nodes": shards_by_node(cluster),
         "next_placement": cluster.get("placement", {}).get("next"),
         "absent_catalog_nodes": absent,
-        "sharing_problems": address_problems(cluster) + _link_problems(members.values()),
+        "sharing_problems": address_problems(cluster) + _reported_problems(members.values()),
     }
 
 
@@ -253,5 +265,5 @@ def run(args: argparse.Namespace) -> int:
         print(json.dumps(result, indent=2))
     else:
         _print(result)
-    unready = any(member.get("problem") for member in result["members"])
-    return bool(unready or result["absent_catalog_nodes"] or result["sharing_problems"])
+    faulty = any(m.get("problem") or m.get("ssd_problems") for m in result["members"])
+    return bool(faulty or result["absent_catalog_nodes"] or result["sharing_problems"])

@@ -354,6 +354,10 @@ const char *oc_kv_members_problem(const struct oc_kv_members *m) {
     return oc_kv_membership_problem(&m->machine, oc_mono_ns());
 }
 
+bool oc_kv_members_is_stray(const struct oc_kv_members *m) {
+    return oc_kv_listed_never_joined(&m->machine.listed);
+}
+
 const char *oc_kv_members_etcd_error(const struct oc_kv_members *m) {
     return m->etcd_error.msg;
 }

@@ -51,6 +51,8 @@ bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span inc
 bool oc_kv_members_in_outage(const struct oc_kv_members *m);
 /* NULL while we admit; otherwise a short constant text for /ready that says why not. */
 const char *oc_kv_members_problem(const struct oc_kv_members *m);
+/* Whether none of the listed catalog nodes has ever joined; see core/kv/member/listed.h. */
+bool oc_kv_members_is_stray(const struct oc_kv_members *m);
 /* Why the last etcd call failed; empty if it did not. */
 const char *oc_kv_members_etcd_error(const struct oc_kv_members *m);
 

@@ -1,8 +1,6 @@
 /* The table of the SSD tier's metrics, and the values that are read from its state. */
 #include "kv/ssd/path.h"
 
-#define STALLED_WRITE_NS (30 * OC_NS_PER_S)
-
 static const char *const misses[] = {"not_found", "checksum", "io_error", "timeout", "pool_full"};
 static const char *const fallbacks[] = {"no_io_uring", "no_direct_io"};
 static const char *const failures[] = {"disk_full", "io_error"};
@@ -23,8 +21,7 @@ static void collect(struct oc_metrics *m, void *arg) {
     for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
         capacity += p->volume.capacity;
         used += p->volume.used;
-        if (p->failing || p->volume.stalled ||
-            (p->writing && oc_mono_ns() - p->start_ns > STALLED_WRITE_NS)) {
+        if (oc_kv_ssd_path_fails(ssd, (size_t)(p - ssd->paths), NULL)) {
             failing++;
         }
         writing += p->write.count;

@@ -33,7 +33,8 @@ struct oc_kv_path {
 
     uint64_t capacity_bytes; /* as configured; the volume has less while the disk lacks the space */
     uint64_t probe_ns;       /* when to look at the free space again */
-    bool writing, failing;
+    bool writing;
+    int write_errno;    /* of the last failed write; 0 once blocks have been written again */
     uint64_t resume_ns; /* after a failure */
     uint64_t damaged;   /* segments, at start */
     /* Versions of the store's epochs: that the state file has, and that no restart can undo. */

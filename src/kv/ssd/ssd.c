@@ -10,6 +10,7 @@
 
 #define PAUSE_MS           1000u /* after a failed write, and between looks at the free space */
 #define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
+#define STALLED_WRITE_NS   (30 * OC_NS_PER_S)
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
 #define CAPACITY_BYTES_MIN (UINT64_C(1) << 20)
 /* Writes pin at most this part of the pool, so a stalled disk cannot stop the saves. */
@@ -138,7 +139,7 @@ static void write_failed(struct oc_kv_path *p, uint64_t unwritten_bytes, uint64_
                      oc_min(p->volume.capacity, p->volume.used - unwritten_bytes + p->room_bytes));
     }
     if (!full || !oc_kv_volume_shrink(&p->volume)) {
-        p->failing = true;
+        p->write_errno = p->error;
         p->resume_ns = now_ns + PAUSE_MS * OC_NS_PER_MS;
         oc_log_limited(OC_LOG_WARN, "cannot write to the SSD cache",
                        OC_F_STR("path", p->files.path), OC_F_STR("reason", strerror(p->error)));
@@ -154,7 +155,7 @@ static void on_written(struct oc_job *job) {
     p->saved_version = p->state_saved ? p->state_version : p->saved_version;
     p->durable_version = p->state_saved || p->state_deleted ? p->state_version : p->durable_version;
     if (p->write.count > 0 && p->error == 0) {
-        p->failing = false;
+        p->write_errno = 0;
         oc_kv_path_count_fallbacks(p, p->ring);
         oc_kv_observe(ssd->metrics, OC_KV_S_WRITE_TIME, 0, now_ns - p->start_ns);
     }
@@ -366,7 +367,7 @@ static void divide_capacity(struct oc_kv_ssd *ssd) {
 
 static void leave_out(struct oc_kv_path *p) {
     p->capacity_bytes = p->volume.capacity = 0;
-    p->failing = p->volume.paused = true;
+    p->volume.paused = true;
     p->resume_ns = UINT64_MAX;
     p->durable_version = oc_kv_store_epochs_version(p->ssd->store); /* no drop waits for that one */
     /* Chains that it cuts are whole again when it returns, so they leave only to make room. */
@@ -375,8 +376,22 @@ static void leave_out(struct oc_kv_path *p) {
            OC_F_STR("cause", p->failure.msg));
 }
 
-const char *oc_kv_ssd_path_problem(const struct oc_kv_ssd *ssd, size_t path) {
-    return is_left_out(&ssd->paths[path]) ? ssd->paths[path].failure.msg : NULL;
+bool oc_kv_ssd_path_fails(const struct oc_kv_ssd *ssd, size_t path, struct oc_error *why) {
+    const struct oc_kv_path *p = &ssd->paths[path];
+
+    if (is_left_out(p)) {
+        oc_error_set(why, OC_E_UNAVAILABLE, "started without a directory: %s", p->failure.msg);
+    } else if (p->write_errno != 0) {
+        oc_error_set(why, OC_E_UNAVAILABLE, "cannot write to '%s': %s", p->files.path,
+                     strerror(p->write_errno));
+    } else if (p->volume.stalled) {
+        oc_error_set(why, OC_E_DEADLINE, "a read from '%s' hangs", p->files.path);
+    } else if (p->writing && oc_mono_ns() - p->start_ns > STALLED_WRITE_NS) {
+        oc_error_set(why, OC_E_DEADLINE, "a write to '%s' hangs", p->files.path);
+    } else {
+        return false;
+    }
+    return true;
 }
 
 static int recover_paths(struct oc_kv_ssd *ssd, struct oc_error *err) {

@@ -48,8 +48,8 @@ struct oc_kv_ssd {
  * before the loop runs. `ssd` must be zeroed. Close it even after a failure. */
 int oc_kv_ssd_open(struct oc_kv_ssd *ssd, const struct oc_kv_ssd_config *cfg,
                    struct oc_kv_store *store, uint8_t *pool, struct oc_error *err);
-/* Why the tier has started without this directory, or NULL. */
-const char *oc_kv_ssd_path_problem(const struct oc_kv_ssd *ssd, size_t path);
+/* Whether this directory is out of use, or fails or hangs now. `why` may be NULL. */
+bool oc_kv_ssd_path_fails(const struct oc_kv_ssd *ssd, size_t path, struct oc_error *why);
 /* On the loop, once the store has its listeners. */
 void oc_kv_ssd_start(struct oc_kv_ssd *ssd, struct oc_loop *loop);
 /* Writes what is queued for up to 5 s, and calls `stopped` when no I/O is under way. With a stalled

@@ -1,7 +1,8 @@
-"""A manager that starts while some of its SSD directories cannot be used."""
+"""A manager with SSD directories that cannot be used."""
 
 import contextlib
 import os
+import shutil
 
 import pytest
 from kvpeers import restored
@@ -47,10 +48,22 @@ def test_a_failed_drive_is_reported_and_costs_only_its_blocks(kv):
         assert (manager.metric(FAILING), manager.metric(ON_SSD)) == (1, 2)
         assert manager.metric("orbitkv_ssd_capacity_bytes") == 48 * MIB
         assert str(drives[0]) in problems(manager)["SSD"]
-        assert str(drives[0]) in run(manager, "status").stdout
+        status = run(manager, "status")
+        assert status.returncode == 1 and str(drives[0]) in status.stdout
         for seed in range(10, 19):  # More than the others hold.
             keys, data = on_ssd_only(manager, 100, seed)
         assert restored(model(manager), keys) == data
+
+
+def test_a_drive_that_fails_at_run_time_is_named(kv, disk):
+    manager = kv.manager(*ssd(disk))
+    wait_for_idle_directories(manager)
+    assert run(manager, "status").returncode == 0
+    shutil.rmtree(disk)
+    cause = f"cannot write to '{disk}': No such file or directory"
+    assert problems(manager)["SSD"] == cause
+    status = run(manager, "status")
+    assert status.returncode == 1 and cause in status.stdout
 
 
 @pytest.mark.parametrize(("count", "failed", "served"), [(2, 1, 1), (3, 2, 0)])

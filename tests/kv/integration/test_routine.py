@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import socket
 import time
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from kvharness import wait_for
 from kvpeers import KIB, MIB, PATIENT, new_chain, restored
 from kvplacement import placement_of, wait_settled
 from kvssd import ssd, wait_idle
-from test_cli import run
+from test_cli import problems, run
 
 AUTO = "--catalog-placement=auto"
 ONE_REPLICA = "--catalog-replicas=1"
@@ -83,6 +84,30 @@ def test_a_host_that_never_comes_is_replaced_and_another_list_is_a_warning(kv):
     wait_settled([a, b])
     keys, data = new_chain(a)
     assert read(b, keys) == data
+
+
+def test_two_flags_start_a_cluster(kv):
+    endpoint = f"--etcd-endpoints={kv.etcd().endpoint}"
+    first, second = kv.manager(endpoint, *PATIENT), kv.manager(endpoint, "--node-id=_b", *PATIENT)
+    wait_hosts([first, second], "".join(sorted([socket.gethostname(), "_b"])), 2)
+    keys, data = new_chain(first)
+    assert read(second, keys) == data
+
+
+def test_status_fails_until_a_listed_catalog_node_has_ever_joined(kv):
+    etcd = kv.etcd()
+    (c,) = join(kv, etcd, "c", "ab", AUTO, "--catalog-failover-secs=1")
+    wait_hosts([c], "c")
+    cause = "none of the listed catalog nodes (a, b) has ever joined the cluster 'orbitkv'"
+    done = run(c, "status")
+    assert done.returncode == 1 and cause in done.stdout and cause in problems(c)["catalog"]
+
+    (b,) = join(kv, etcd, "b", "ab", AUTO)
+    wait_hosts([b, c], "bc", 2)
+    assert b.stop() == 0
+    (d,) = join(kv, etcd, "d", "ab", AUTO)  # It has never seen b.
+    wait_hosts([c, d], "cd", 2)
+    assert run(d, "status").returncode == 0
 
 
 @pytest.mark.long

@@ -7,8 +7,8 @@
 #include "base/clock.h"
 #include "base/plant.h"
 #include "core/kv/member/excerpt.h"
+#include "core/kv/member/requests.h"
 
-#define PAGE_KEYS      128
 #define TIMEOUT_NS     (OC_ETCD_TIMEOUT_MS * OC_NS_PER_MS)
 #define BACKOFF_MIN_NS (50 * OC_NS_PER_MS)
 #define BACKOFF_MAX_NS (3 * OC_NS_PER_S)
@@ -364,7 +364,7 @@ static void on_keep_alive(const struct step *s, const struct oc_etcd_reply *repl
 
 /* ---- the view ---- */
 
-static int add_member(const struct oc_kv_membership *m, struct oc_kv_member_view *view,
+static int add_member(struct oc_kv_membership *m, struct oc_kv_member_view *view,
                       struct oc_span node_id, const struct oc_etcd_kv *kv) {
     struct oc_kv_member member;
     int rv = oc_kv_member_decode(kv->value, &member);
@@ -377,6 +377,7 @@ static int add_member(const struct oc_kv_membership *m, struct oc_kv_member_view
         (oc_kv_uuid_equal(&member.incarnation, &m->self.incarnation) && !is_our_record(m, kv))) {
         return OC_E_INVALID;
     }
+    oc_kv_listed_note_member(&m->listed, member.node_id);
     return oc_kv_member_view_add(view, &member);
 }
 
@@ -500,6 +501,7 @@ static void finish_snapshot(const struct step *s) {
         m->staged = old;
         oc_kv_member_view_clear(&m->staged);
         m->phase = OC_KV_PHASE_OPEN_WATCH;
+        m->listed.unknown = 0; /* one may have come and gone while there was no Watch */
         m->stats.snapshots++;
         s->fx->changed = true;
     }
@@ -546,80 +548,6 @@ static void on_watch(const struct step *s, const struct oc_etcd_reply *reply) {
 
 /* ---- requests ---- */
 
-static void build_read(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
-    for (enum oc_kv_membership_key key = 0; key < OC_KV_KEY_COUNT; key++) {
-        r->ranges[r->range_count++].key = key_of(m, key);
-    }
-}
-
-static void build_claim(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
-    for (enum oc_kv_membership_key key = 0; key < OC_KV_KEY_COUNT; key++) {
-        struct oc_etcd_kv kv = {.key = key_of(m, key),
-                                .value = oc_kv_value_span(&m->values[key]),
-                                .lease = key == OC_KV_KEY_MEMBER ? m->lease : 0,
-                                .mod_revision = m->revisions[key]};
-
-        r->guards[r->guard_count++] = kv;
-        if (kv.mod_revision == 0 || key == OC_KV_KEY_EPOCH) {
-            r->puts[r->put_count++] = kv;
-        }
-    }
-}
-
-/* From the format to the placement. The members sort between them; the epochs, which accumulate,
- * sort before. The end includes the terminating zero, so that the placement is inside. */
-static struct oc_etcd_range view_range(const struct oc_kv_membership *m) {
-    struct oc_span last = key_of(m, OC_KV_KEY_PLACEMENT);
-
-    return (struct oc_etcd_range){.key = key_of(m, OC_KV_KEY_FORMAT),
-                                  .end = oc_span(last.p, last.len + 1)};
-}
-
-static void build_phase_request(struct oc_kv_membership *m, struct oc_etcd_request *r) {
-    r->method = OC_ETCD_TXN;
-    if (m->predecessor.view_due) {
-        r->ranges[r->range_count++] = view_range(m);
-        r->ranges[0].limit = OC_KV_MEMBERS_MAX;
-    } else if (m->phase == OC_KV_PHASE_READ) {
-        build_read(m, r);
-    } else if (m->phase == OC_KV_PHASE_GRANT) {
-        /* With a random id, revoking it on a replaced etcd cannot hit another process. */
-        r->method = OC_ETCD_GRANT;
-        r->lease = (int64_t)(oc_rng_next(&m->cfg.rng) >> 1) | 1;
-        r->ttl_s = m->cfg.ttl_s;
-    } else if (m->phase == OC_KV_PHASE_CLAIM) {
-        build_claim(m, r);
-    } else if (m->phase == OC_KV_PHASE_SNAPSHOT) {
-        r->ranges[r->range_count++] = view_range(m);
-        r->ranges[0].key = m->cursor.len > 0 ? oc_buf_span(&m->cursor) : r->ranges[0].key;
-        r->ranges[0].limit = PAGE_KEYS;
-        r->ranges[0].revision = m->revision;
-    } else {
-        OC_CHECK(m->phase == OC_KV_PHASE_OPEN_WATCH);
-        r->method = OC_ETCD_WATCH;
-        r->ranges[r->range_count++] = view_range(m);
-        r->ranges[0].revision = m->revision + 1;
-    }
-}
-
-/* The second guard keeps a manager whose lease has ended from writing. */
-static void build_proposal(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
-    r->method = OC_ETCD_TXN;
-    r->guards[r->guard_count++] = r->puts[r->put_count++] =
-        (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_PLACEMENT),
-                            .value = oc_kv_value_span(&m->proposal),
-                            .mod_revision = m->proposal_revision};
-    r->guards[r->guard_count++] =
-        (struct oc_etcd_kv){.key = key_of(m, OC_KV_KEY_MEMBER), .mod_revision = m->claim_revision};
-}
-
-static void build_drain(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
-    r->method = OC_ETCD_TXN;
-    r->puts[r->put_count++] = (struct oc_etcd_kv){.key = oc_span_str(m->drain.key),
-                                                  .value = oc_span_str(m->drain.wanted ? "1" : "0"),
-                                                  .lease = m->lease};
-}
-
 /* The write is repeated until the Watch shows it, which also corrects one that arrives late. */
 static uint64_t drain_due_ns(const struct oc_kv_membership *m) {
     const struct oc_kv_member *seen =
@@ -630,6 +558,13 @@ static uint64_t drain_due_ns(const struct oc_kv_membership *m) {
         return NEVER;
     }
     return m->drain.retry.due_ns;
+}
+
+static uint64_t listed_due_ns(const struct oc_kv_membership *m) {
+    if (m->phase != OC_KV_PHASE_WATCH || m->request.open || !oc_kv_listed_read_is_due(&m->listed)) {
+        return NEVER;
+    }
+    return m->listed_retry.due_ns;
 }
 
 static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
@@ -645,24 +580,27 @@ static uint64_t work_due_ns(const struct oc_kv_membership *m) {
 static void send_next(const struct step *s) {
     struct oc_kv_membership *m = s->m;
     struct oc_etcd_request *r = &s->fx->request;
-    enum oc_kv_membership_write writes = OC_KV_WRITES_OTHER;
+    enum oc_kv_membership_errand errand = OC_KV_NO_ERRAND;
 
     if (keep_alive_due_ns(m) <= s->now_ns) {
         r->method = OC_ETCD_KEEP_ALIVE;
         r->lease = m->lease;
     } else if (m->proposal.len > 0 && !m->request.open) {
-        build_proposal(m, r);
-        writes = OC_KV_WRITES_PLACEMENT;
+        oc_kv_membership_build_proposal(m, r);
+        errand = OC_KV_WRITES_PLACEMENT;
     } else if (drain_due_ns(m) <= s->now_ns) {
-        build_drain(m, r);
-        writes = OC_KV_WRITES_DRAIN;
+        oc_kv_membership_build_drain(m, r);
+        errand = OC_KV_WRITES_DRAIN;
+    } else if (listed_due_ns(m) <= s->now_ns) {
+        oc_kv_listed_build_read(&m->listed, r);
+        errand = OC_KV_READS_LISTED;
     } else if (work_due_ns(m) > s->now_ns) {
         return;
     } else if (m->old_lease != 0) {
         r->method = OC_ETCD_REVOKE;
         r->lease = m->old_lease;
     } else {
-        build_phase_request(m, r);
+        oc_kv_membership_build_phase(m, r);
     }
     s->fx->send = true;
     if (r->method == OC_ETCD_WATCH) {
@@ -670,7 +608,7 @@ static void send_next(const struct step *s) {
         return;
     }
     m->request.open = true;
-    m->request.writes = writes;
+    m->request.errand = errand;
     m->request.method = r->method;
     m->request.lease = r->lease;
     m->request.sent_ns = s->now_ns;
@@ -681,10 +619,14 @@ static void send_next(const struct step *s) {
 static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
 
-    if (m->request.writes == OC_KV_WRITES_DRAIN) {
+    if (m->request.errand == OC_KV_WRITES_DRAIN) {
         back_off(s, &m->drain.retry);
-    } else if (m->request.writes == OC_KV_WRITES_PLACEMENT) {
+    } else if (m->request.errand == OC_KV_WRITES_PLACEMENT) {
         m->proposal.len = 0; /* the Watch brings the result */
+    } else if (m->request.errand == OC_KV_READS_LISTED && reply->code != 0) {
+        back_off(s, &m->listed_retry);
+    } else if (m->request.errand == OC_KV_READS_LISTED) {
+        oc_kv_listed_note_reply(&m->listed, reply);
     } else if (m->request.method == OC_ETCD_KEEP_ALIVE) {
         on_keep_alive(s, reply);
     } else if (m->request.method == OC_ETCD_REVOKE) {
@@ -755,7 +697,7 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
     ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
                           oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
                                  m->deadline_ns != 0 ? m->deadline_ns : NEVER));
-    ret->wake_ns = oc_min(ret->wake_ns, drain_due_ns(m));
+    ret->wake_ns = oc_min(ret->wake_ns, oc_min(drain_due_ns(m), listed_due_ns(m)));
 }
 
 void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained) {

@@ -6,6 +6,7 @@
 #include "base/mem.h"
 #include "base/rng.h"
 #include "core/kv/member/etcd_ops.h"
+#include "core/kv/member/listed.h"
 #include "core/kv/member/record.h"
 #include "core/kv/member/view.h"
 
@@ -82,8 +83,14 @@ enum oc_kv_membership_key {
     OC_KV_KEY_COUNT,
 };
 
-/* The writes of a member, whose results come through the Watch. */
-enum oc_kv_membership_write { OC_KV_WRITES_OTHER, OC_KV_WRITES_PLACEMENT, OC_KV_WRITES_DRAIN };
+/* The requests of a member that belong to no phase. The results of writes come through the Watch.
+ */
+enum oc_kv_membership_errand {
+    OC_KV_NO_ERRAND,
+    OC_KV_WRITES_PLACEMENT,
+    OC_KV_WRITES_DRAIN,
+    OC_KV_READS_LISTED,
+};
 
 /* Callers may read the first group of fields. */
 struct oc_kv_membership {
@@ -92,6 +99,7 @@ struct oc_kv_membership {
     struct oc_kv_member_view view; /* the last complete one */
     struct oc_kv_placement_record placement; /* from the flags until etcd has a newer one */
     struct oc_kv_membership_stats stats;
+    struct oc_kv_listed_nodes listed;
 
     struct oc_kv_membership_config cfg;
     struct oc_kv_placement_record configured; /* the flags */
@@ -109,7 +117,7 @@ struct oc_kv_membership {
 
     struct {
         bool open;
-        enum oc_kv_membership_write writes;
+        enum oc_kv_membership_errand errand;
         enum oc_etcd_method method;
         int64_t lease;
         uint64_t sent_ns;
@@ -117,7 +125,7 @@ struct oc_kv_membership {
     struct oc_kv_retry {
         uint64_t due_ns;
         unsigned failures;
-    } work, keep_alive;
+    } work, keep_alive, listed_retry;
     uint64_t deadline_ns; /* of OPEN_WATCH once it is sent, and of STOPPING; otherwise 0 */
 
     struct oc_kv_value proposal; /* a placement to write; empty: none */

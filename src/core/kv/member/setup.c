@@ -88,6 +88,9 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
     (void)snprintf(m->drain.key, sizeof m->drain.key, "/orbitkv/v1/%s/outgoing/%s",
                    cfg->cluster_name, cfg->node_id); /* both are labels, so it fits */
     oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
+    m->listed = (struct oc_kv_listed_nodes){.cluster_name = cfg->cluster_name,
+                                            .nodes = cfg->catalog_nodes,
+                                            .count = cfg->catalog_node_count};
     m->configured = configured;
     m->placement = configured;
     oc_kv_placement_encode(&configured, cfg->cluster_name, &m->values[OC_KV_KEY_PLACEMENT]);

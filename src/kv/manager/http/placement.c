@@ -43,14 +43,27 @@ static json_t *hosts_page(const struct oc_kv_catalog *c, const struct oc_kv_host
     return json_pack("{s:i,s:o}", "replicas", (int)hosts->replicas, "nodes", nodes);
 }
 
+/* The nodes of --catalog-nodes if none of them has ever joined this cluster, or NULL. */
+static json_t *never_joined(const struct oc_kv_manager *m) {
+    if (!oc_kv_members_is_stray(m->transfer.members)) {
+        return NULL;
+    }
+    json_t *nodes = json_array();
+    for (size_t i = 0; i < m->cfg.members.catalog_node_count; i++) {
+        (void)json_array_append_new(nodes, json_string(m->cfg.members.catalog_nodes[i]));
+    }
+    return nodes;
+}
+
 json_t *oc_kv_placement_page(const struct oc_kv_manager *m) {
     const struct oc_kv_placement_record *record = oc_kv_members_placement(m->transfer.members);
     const struct oc_kv_catalog *c = m->transfer.catalog;
 
-    return json_pack("{s:b,s:I,s:o,s:o?}", "automatic", m->cfg.members.failover_s > 0, "generation",
-                     (json_int_t)record->generation, "current",
+    return json_pack("{s:b,s:I,s:o,s:o?,s:o*}", "automatic", m->cfg.members.failover_s > 0,
+                     "generation", (json_int_t)record->generation, "current",
                      hosts_page(c, &record->current, false), "next",
-                     record->next.count > 0 ? hosts_page(c, &record->next, true) : NULL);
+                     record->next.count > 0 ? hosts_page(c, &record->next, true) : NULL,
+                     "never_joined", never_joined(m));
 }
 
 json_t *oc_kv_placement_duty(const struct oc_kv_manager *m) {

@@ -121,8 +121,13 @@ static json_t *ssd_problems(const struct oc_kv_ssd *ssd) {
     json_t *problems = json_array();
 
     for (size_t i = 0; i < ssd->path_count; i++) {
-        if (oc_kv_ssd_path_problem(ssd, i) != NULL) {
-            add_problem(problems, "started without a directory", oc_kv_ssd_path_problem(ssd, i));
+        struct oc_error why;
+
+        if (oc_kv_ssd_path_fails(ssd, i, &why)) {
+            json_t *text = json_string(why.msg); /* NULL if the path is not UTF-8 */
+
+            (void)json_array_append_new(
+                problems, text != NULL ? text : json_string("a directory fails; see the log"));
         }
     }
     return problems;

@@ -114,9 +114,11 @@
     }));
   }
 
-  function drawWarnings({ gpus, rdma, staging, shared }) {
+  function drawWarnings({ gpus, rdma, staging, shared, ssd_problems, cluster }) {
     const warnings = [...(gpus?.problems || []).map((p) => "GPU: " + p), ...(rdma?.problems || []).map((p) => "Peers: " + p)];
     warnings.push(...(shared?.problems || []).map((p) => "Shared tier: " + p));
+    warnings.push(...(ssd_problems || []).map((p) => "SSD tier: " + p));
+    if (cluster?.placement.never_joined) warnings.push(`None of the listed catalog nodes (${cluster.placement.never_joined.join(", ")}) has ever joined this cluster; check --cluster-name`);
     if (staging) warnings.push(`Staging: ${staging.engines} engine process(es) copy through host memory, which is slower: ${staging.reason}`);
     $("warnings").hidden = warnings.length === 0;
     $("warnings").replaceChildren(...warnings.flatMap((text) => [node("br"), text + "."]).slice(1));
