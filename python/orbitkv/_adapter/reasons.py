@@ -17,6 +17,10 @@ class Reason(enum.Enum):
         "they begin with an image, audio or video, whose identifier a client can choose (if you "
         "trust all clients, set orbitkv.share_multimodal)"
     )
+    NUMBERED_MEDIA = (
+        "they begin with an image, audio or video, which vLLM numbers instead of hashing it (leave "
+        "out --no-enable-prefix-caching or --mm-processor-cache-gb 0)"
+    )
     ADAPTER = (
         "the files of their LoRA adapter are still being read, have changed or are not local "
         "(load adapters before their first request, and a changed one with a new id)"

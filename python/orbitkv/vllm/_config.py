@@ -6,6 +6,7 @@ import math
 from typing import TYPE_CHECKING, NoReturn
 
 from .._adapter.options import Options as CommonOptions
+from .._adapter.reasons import Reason
 from .._client.errors import Error
 from .._client.groups import Group
 from .._portable.format import MODES
@@ -15,6 +16,7 @@ from ._internals.release import (
     block_tokens,
     cache_groups,
     manager_config,
+    numbers_media,
     replay_tokens,
     takes_hits_at,
 )
@@ -60,6 +62,10 @@ class Options(CommonOptions):
         # A restart gives new weights a new digest, but they would keep their fingerprint.
         self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
+        # Why vLLM's name of a media item must not be part of a key. None if it may.
+        self.media_refusal: Reason | None = Reason.MEDIA
+        if self.share_multimodal:
+            self.media_refusal = Reason.NUMBERED_MEDIA if numbers_media(vllm_config) else None
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
         self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
         self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]

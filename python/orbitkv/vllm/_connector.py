@@ -301,11 +301,11 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def on_new_request(self, request: Request) -> None:
         announcement = announcement_in(request.kv_transfer_params)
-        if announcement and request.mm_features and not self._options.share_multimodal:
+        if announcement and request.mm_features and self._options.media_refusal:
             self._log.warn(
                 "a handoff ends before the first image, so a request without the image's data "
-                "fails (set %s on both engines, or send the image)",
-                "orbitkv.share_multimodal",
+                "fails. The later tokens are not cached, because %s",
+                self._options.media_refusal.value,
             )
         stand_back = announcement is None and self._comes_from_another_connector(request, 0)
         self._scheduler.add(request, announcement, stand_back)

@@ -72,9 +72,9 @@ class DeclinedTokens:
     def _count_unkeyed(self, operation: str, prompt: Prompt, tokens: range) -> None:
         if prompt.adapter and not prompt.named_adapter():
             self._count(operation, Reason.ADAPTER, len(tokens))
-        elif prompt.request.mm_features and not prompt.shares_media:
+        elif prompt.request.mm_features and self._options.media_refusal:
             first = max(tokens.start, prompt.shareable())
-            self._count(operation, Reason.MEDIA, tokens.stop - first)
+            self._count(operation, self._options.media_refusal, tokens.stop - first)
 
     def _count(self, operation: str, reason: Reason, tokens: int) -> None:
         if tokens <= 0:

@@ -112,7 +112,7 @@ class Scheduler:
     ) -> None:
         """`stand_back` is as for match()."""
         adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
-        media, model = self._options.share_multimodal, self._model(request)
+        media, model = self._options.media_refusal is None, self._model(request)
         rules = self._rules.of_request(request)
         prompt = Prompt(request, rules, adapter, media, self._generation, model)
         deadline_s = time.monotonic() + self._options.query_timeout_s

@@ -40,6 +40,7 @@ from ._internals.release import (
     primary_memory,
 )
 from ._origins import evict_uncomputed
+from ._tier_media import NumberedMedia
 
 check_names(TIER)
 
@@ -144,6 +145,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
+        self._media = NumberedMedia(vllm_config, self._engine)
         self._retains, self._hints = Retains(), Sender()
         self._requests: dict[str, TierRequest] = {}
         self._asked: dict[str, tuple[dict[bytes, Any], dict[int, list[bytes]]]] = {}
@@ -166,6 +168,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def on_new_request(self, req_context: Any) -> Any:
         """A prefetch needs nothing: vLLM gives no keys before it looks them up and loads them."""
         self._requests[req_context.req_id] = TierRequest()
+        self._media.add(req_context.req_id)
         for hint in self._retains.arrive(req_context.req_id, req_context.kv_hints):
             if hint.action == "release":
                 self._send(hint, [])
@@ -174,6 +177,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def on_request_finished(self, req_context: Any) -> None:
         """Retains the prefix of each full-attention group, and the other chunks that were used."""
         request = self._requests.pop(req_context.req_id, None) or TierRequest()
+        self._media.remove(req_context.req_id)
         if not (hints := self._retains.end(req_context.req_id)):
             return
         groups: dict[int, list[bytes]] = {}
@@ -188,6 +192,8 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._hints.send(hint, lambda: hint.start(self._cache, parts))
 
     def lookup(self, key: OffloadKey, req_context: Any) -> Any:
+        if not self._media.may_share(key, req_context):
+            return LookupResult.MISS
         if req_context.req_id not in self._requests:
             self._requests[req_context.req_id] = TierRequest()
         answers = self._requests[req_context.req_id].answers
@@ -201,6 +207,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def on_schedule_end(self, context: Any) -> None:
         self._follow_weights()
+        self._media.find_requests()
         if self._engine and self._withdraws:
             self._evict_withdrawn(self._engine.scheduler, context.preempted_req_ids)
         self._take_answers()
@@ -312,6 +319,9 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         found = itertools.chain(*find(self._cache, parts))
         return answers, dict(zip(itertools.chain(*groups.values()), found, strict=True))
 
+    def _may_store(self, key: bytes, job: Any) -> bool:
+        return key not in self._loaded and self._media.may_share(key, job.req_context)
+
     def _submit(
         self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any
     ) -> None:
@@ -321,7 +331,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         if job.req_context.kv_hints:
             request.copied.update(keys)
 
-        places = [i for i, key in enumerate(keys) if lane == "load" or key not in self._loaded]
+        places = [i for i, key in enumerate(keys) if lane == "load" or self._may_store(key, job)]
         chosen = Chain.linked((keys[i] for i in places), (keys.parents[i] for i in places))
         chunk_ids = job.chunk_ids[places].tolist()
 

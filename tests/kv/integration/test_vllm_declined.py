@@ -18,7 +18,7 @@ CASES = {
     "unsafe": ({"may_save": False}, {}, [("save", "unsafe_engine", 32)]),
     "short": ({}, {"num_tokens": 3}, [("save", "short_prompt", 3)]),
     "image": ({}, {"mm_features": IMAGE}, [("load", "media", 28), ("save", "media", 28)]),
-    "shared image": ({"share_multimodal": True}, {"mm_features": IMAGE}, []),
+    "shared image": ({"media_refusal": None}, {"mm_features": IMAGE}, []),
     "adapter": ({}, {"lora_request": ADAPTER}, [("load", "adapter", 40), ("save", "adapter", 40)]),
     "logprobs": ({}, {"skip_reading_external_kv": True}, [("load", "request", 40)]),
     "short hit": ({"min_load_tokens": 9}, {}, [("load", "min_load_tokens", 8)]),

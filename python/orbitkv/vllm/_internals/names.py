@@ -40,7 +40,8 @@ ENGINE = {
         quantization quantization_config revision runner_type trust_remote_code
         using_transformers_backend get_total_num_kv_heads is_moe served_model_name
     """,
-    "vllm.config:MultiModalConfig": "enable_mm_embeds",
+    "vllm.config:MultiModalConfig": "enable_mm_embeds mm_processor_cache_gb",
+    "vllm.config:ECTransferConfig": "is_ec_transfer_instance",
     "vllm.config:ParallelConfig": """
         cp_kv_cache_interleave_size data_parallel_size decode_context_parallel_size
         distributed_executor_backend enable_expert_parallel enable_fault_tolerance
@@ -58,7 +59,7 @@ ENGINE = {
         attention_config cache_config compilation_config device_config diffusion_config instance_id
         kv_events_config kv_transfer_config load_config lora_config model_config
         num_hash_lookahead_tokens num_prefill_lookahead_tokens parallel_config scheduler_config
-        speculative_config engram_config aux_output_config
+        speculative_config engram_config aux_output_config ec_transfer_config
     """,
     "vllm.distributed.kv_events:BlockRemoved": "block_hashes medium",
     "vllm.distributed.kv_events:BlockStored": """

@@ -289,3 +289,14 @@ def own_hit_of(block_manager: Any, request: Request) -> int:
         return int(block_manager.get_num_cached_tokens(request))
     find = block_manager.coordinator.find_longest_cache_hit
     return int(find(request.block_hashes, request.num_tokens - 1)[1])
+
+
+def numbers_media(vllm_config: Any) -> bool:
+    """Whether vLLM names media items by a counter of each process, instead of hashing them."""
+    media = vllm_config.model_config.multimodal_config
+    if media is None or media.mm_processor_cache_gb > 0:
+        return False
+    encoders = vllm_config.ec_transfer_config
+    if _version() >= (0, 36) and encoders and encoders.is_ec_transfer_instance:
+        return False
+    return not vllm_config.cache_config.enable_prefix_caching
