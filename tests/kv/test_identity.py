@@ -15,6 +15,7 @@ from kvharness import wait_for
 
 import orbitkv
 from orbitkv._identity import file_digests
+from orbitkv._identity.checkpoints import other_checkpoint
 from orbitkv._identity.file_digests import file_digest
 from orbitkv._identity.model import (
     Settings,
@@ -333,3 +334,23 @@ def test_a_lock_file_hides_no_change_of_the_weights(deployed, tmp_path, rollout,
 def test_changes_beside_the_weights_keep_their_identity(deployed, tmp_path):
     folder_with(tmp_path, {"log": b"", "v1/log": b"", "v2/model/a.bin": b"3", "v3/a.bin": b"3"})
     assert deployed() == weights_digest(tmp_path / "v1/model")
+
+
+@pytest.mark.parametrize(
+    ("files", "load_format", "named"),
+    [
+        ("a.safetensors b.pt", "pt", ["b.pt"]),
+        ("a.bin b.pt", "pt", ["b.pt"]),
+        ("b.pt", "pt", []),
+        ("a.safetensors b.pt c.bin", "safetensors", []),
+        ("a.bin b.pt", "hf", []),
+        ("a.safetensors consolidated.safetensors", "mistral", []),
+        ("a.safetensors consolidated.safetensors", "hf", ["a.safetensors"]),
+        ("consolidated.safetensors", "safetensors", []),
+    ],
+)
+def test_only_another_checkpoint_than_the_default_is_named(tmp_path, files, load_format, named):
+    (tmp_path / "model.safetensors.index.json").write_text('{"weight_map": {"w": "a.safetensors"}}')
+    for name in files.split():
+        (tmp_path / name).touch()
+    assert other_checkpoint(tmp_path, load_format, "auto") == named

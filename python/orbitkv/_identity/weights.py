@@ -80,6 +80,11 @@ class Weights:
         return self._state in (_State.VERIFIED, _State.UPDATING)
 
     @property
+    def checksums(self) -> Checksums | None:
+        """Those of the latest check."""
+        return self._checksums
+
+    @property
     def is_updating(self) -> bool:
         return self._state == _State.UPDATING
 

@@ -18,8 +18,15 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 
 from .._adapter.options import Options
 from .._client.errors import Error
+from .._identity.checkpoints import other_checkpoint
 from .._identity.label import Label
-from .._identity.model import digest, model_digest, portable_config, rope_depends_on_length
+from .._identity.model import (
+    digest,
+    model_digest,
+    model_folder,
+    portable_config,
+    rope_depends_on_length,
+)
 from .._identity.named_files import NamedFiles
 from .._portable.format import EXACT
 from ._settings import ARGUMENTS, ENVIRONMENT
@@ -117,16 +124,18 @@ def _weights(
     loaded_after_ns: int | None,
     label: Label | None = None,
 ) -> str:
+    if options.model_fingerprint:
+        fingerprint: str = options.model_fingerprint
+        return fingerprint
     other_format = None if load_format in _FILE_FORMATS else load_format
-    return options.model_fingerprint or model_digest(
-        path,
-        revision,
-        runtime_context.get_model().download_dir,
-        other_format,
-        loaded_after_ns,
-        originals=options.share == EXACT,
-        label=label,
+    downloads, originals = runtime_context.get_model().download_dir, options.share == EXACT
+    contents = model_digest(
+        path, revision, downloads, other_format, loaded_after_ns, originals, label
     )
+    if load_format not in ("mistral", "pt"):  # The others read the same files.
+        return contents
+    checkpoint = other_checkpoint(model_folder(path, revision, downloads), load_format, "hf")
+    return digest([contents, checkpoint]) if checkpoint else contents
 
 
 def _draft(options: Options, loaded_after_ns: int | None) -> list[object]:

@@ -27,6 +27,7 @@ from ._announcement import announcement_in, asks_for_handoff
 from ._batching import batching_of
 from ._capacity import pool_warnings, repeated_heads_warning
 from ._config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
+from ._fingerprints import follow_fingerprint
 from ._geometry import geometries, portable_geometries
 from ._identity import check_identifiable, model_identity, weights_on_host
 from ._internals.allocator import HostAllocator
@@ -249,6 +250,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             _logger.warning("%s", repeated)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
+        follow_fingerprint(config, options, engine, weights, identity)
         may_save = engine is not None and engine.can_save()
         batching = batching_of(config, blocks, lambda: engine is None or engine.is_paused())
         self._side = self._scheduler = Scheduler(
@@ -273,7 +275,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def _weights_of_hosts(self, engine: Engine, identity: dict[str, Any]) -> dict[str, Any]:
         """An entry for the identity, unless every host has the files that this one has."""
         own = [identity["weights"], *identity.get("draft_model", [])[:1]]
-        answers = engine.ask_workers(weights_on_host, self._options, own)
+        answers = engine.ask_workers(weights_on_host, self._options, own, engine.repositories)
         found = [answer for answer in answers if answer]
         return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
 

@@ -23,7 +23,7 @@ from ._settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fie
 from ._weight_sources import Loader, configured_ns, has_separate_draft, weight_sources
 
 if TYPE_CHECKING:
-    from ._internals.engine import Engine
+    from ._internals.engine import Engine, Repository
 
 # What vLLM reads for these variables when they are not set. For the others it is false or empty.
 _ENVIRONMENT_DEFAULTS = {
@@ -122,25 +122,29 @@ def check_identifiable(vllm_config: Any, options: Options) -> None:
         drafts[0].check(options)
 
 
-def weights_on_host(worker: Any, options: Options, own: list[str]) -> list[str] | None:
+def weights_on_host(
+    worker: Any, options: Options, own: list[str], repositories: list[Repository]
+) -> list[str] | None:
     """Runs in a worker. Another host may have other files under the same path.
 
     `own` is what the scheduler has found. A checksum in memory already covers every host.
     """
     if worker.local_rank != 0:
         return None
+    sources = weight_sources(worker.vllm_config, repositories)
     return [
         known if source.loader is Loader.OTHER else source.identify(options, None)
-        for source, known in zip(weight_sources(worker.vllm_config), own, strict=False)
+        for source, known in zip(sources, own, strict=False)
     ]
 
 
 def _common_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
     model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
     config = model.hf_config.to_dict()
+    target = weight_sources(vllm_config, engine.repositories if engine else ())[0]
     return {
         "engine": f"vllm {importlib.metadata.version('vllm')}",
-        "weights": weight_sources(vllm_config)[0].identify(options, engine, options.label),
+        "weights": target.identify(options, engine, options.label),
         "implementation": [model.architecture, model.model_impl, model.model_class_overrides],
         "max_tokens": model.max_model_len if rope_depends_on_length(config) else None,
         "sliding_window": model.get_sliding_window(),
@@ -160,7 +164,7 @@ def _common_entries(vllm_config: Any, options: Options, engine: Engine | None) -
 
 def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
     """The draft's layers are part of each block."""
-    source = weight_sources(vllm_config)[1]
+    target, source = weight_sources(vllm_config)
     draft, speculation = source.model, vllm_config.speculative_config
     entries: dict[str, Any] = {
         "speculation": [speculation.method, vllm_config.num_hash_lookahead_tokens]
@@ -176,6 +180,8 @@ def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) ->
             speculation.draft_tensor_parallel_size,
         ]
         entries["draft_model"] = [source.identify(options, engine), digest(settings)]
+    elif not options.model_fingerprint and source.other_checkpoint() != target.other_checkpoint():
+        entries["draft_checkpoint"] = source.other_checkpoint()
     return entries
 
 

@@ -1,6 +1,7 @@
 """Identifies a model's weights by what vLLM's loader has read, or else by what is in memory.
 
 Loaders take different files from one folder, so each but the default one is part of the identity.
+So is a checkpoint other than the one that vLLM would choose.
 """
 
 from __future__ import annotations
@@ -8,11 +9,13 @@ from __future__ import annotations
 import enum
 import os
 import re
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .._adapter.options import Options
 from .._client.errors import Error
+from .._identity.checkpoints import other_checkpoint
 from .._identity.label import Label
 from .._identity.model import (
     asking_for_a_fingerprint,
@@ -21,12 +24,13 @@ from .._identity.model import (
     model_digest,
     model_folder,
     unused_files,
+    weight_files,
 )
 from .._portable.format import EXACT, SHARE
 from ._settings import DRAFT_FREE_METHODS
 
 if TYPE_CHECKING:
-    from ._internals.engine import Engine
+    from ._internals.engine import Engine, Repository
 
 _PLAIN_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
 # With other methods, vLLM's kernels can keep weights or scales outside the model's parameters.
@@ -47,6 +51,7 @@ class WeightSource(NamedTuple):
     config: Any  # the VllmConfig
     model: Any  # the ModelConfig of the target or of the draft
     load: Any  # its LoadConfig
+    repositories: Sequence[Repository] = ()  # that the default loader has read besides
 
     @property
     def loader(self) -> Loader:
@@ -86,10 +91,34 @@ class WeightSource(NamedTuple):
             if self.loader is Loader.TENSORIZER:
                 return self._with_loader(digest_of_files(self._tensorizer_files(), after_ns, label))
             name = self._local_name()
+            checkpoint = self.other_checkpoint()
         revision, originals = self.model.revision, options.share == EXACT
-        return self._with_loader(
-            model_digest(name, revision, self.load.download_dir, None, after_ns, originals, label)
-        )
+        downloads = self.load.download_dir
+        contents = model_digest(name, revision, downloads, None, after_ns, originals, label)
+        others = [self._identify_repository(each, after_ns) for each in self._other_repositories()]
+        if checkpoint or others:
+            return digest([contents, checkpoint, others])
+        return self._with_loader(contents)
+
+    def needs_fingerprint(self, options: Options, engine: Engine | None) -> bool:
+        """Whether identify() would raise without one. This reads no weight file."""
+        try:
+            if self.loader is Loader.OTHER:
+                self._checksums(options, engine)
+                return False
+            if self.loader is not Loader.TENSORIZER:
+                weight_files(self._folder())
+            for each in self._other_repositories():
+                weight_files(self._folder_of(each))
+        except (Error, OSError, ValueError):
+            return True
+        return configured_ns(self.config) is None
+
+    def other_checkpoint(self) -> list[str]:
+        """The files that the default loader has read, unless "auto" reads the same."""
+        if self.loader is not Loader.DEFAULT:
+            return []
+        return other_checkpoint(self._folder(), self.load.load_format, "auto")
 
     def _name(self) -> str:
         return str(self.model.model_weights or self.model.model)
@@ -107,6 +136,30 @@ class WeightSource(NamedTuple):
             if others := set(folder.glob("*.safetensors")).intersection(unused_files(folder)):
                 raise Error(f"runai_streamer also loads {min(others)}, which is not in the index")
         return name
+
+    def _folder(self) -> Path:
+        return model_folder(self._local_name(), self.model.revision, self.load.download_dir)
+
+    def _other_repositories(self) -> list[Repository]:
+        """The digest of the model's own covers its subfolders."""
+        if self.loader is not Loader.DEFAULT:
+            return []
+        own = self.model.model, self.model.revision
+        return [each for each in self.repositories if (each.name, each.revision) != own]
+
+    def _folder_of(self, repository: Repository) -> Path:
+        name, revision = repository.name, repository.revision
+        name = _from_modelscope(name, revision) or name
+        return model_folder(name, revision, self.load.download_dir)
+
+    def _identify_repository(self, repository: Repository, after_ns: int) -> list[object]:
+        name, revision, subfolder, prefix = repository
+        with asking_for_a_fingerprint(name):
+            name = _from_modelscope(name, revision) or name
+            folder = self._folder_of(repository) / subfolder
+            checkpoint = other_checkpoint(folder, self.load.load_format, "auto")
+        contents = model_digest(name, revision, self.load.download_dir, None, after_ns)
+        return [prefix, subfolder, contents, checkpoint]
 
     def _with_loader(self, contents: str) -> str:
         loader, parallel = self.loader, self.config.parallel_config
@@ -173,9 +226,11 @@ class WeightSource(NamedTuple):
         )
 
 
-def weight_sources(vllm_config: Any) -> list[WeightSource]:
+def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) -> list[WeightSource]:
     """The target's, and then the draft's if there is one."""
-    target = WeightSource(vllm_config, vllm_config.model_config, vllm_config.load_config)
+    target = WeightSource(
+        vllm_config, vllm_config.model_config, vllm_config.load_config, repositories
+    )
     speculation = vllm_config.speculative_config
     if speculation is None or speculation.method in DRAFT_FREE_METHODS:
         return [target]

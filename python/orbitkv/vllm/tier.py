@@ -26,6 +26,7 @@ from .._client.layout import Layout, Piece
 from .._identity.model import digest
 from .._identity.weights import Checksums, UnseenEngine, Weights
 from ._config import TORCHRUN, has_scheduler_in_each_rank
+from ._fingerprints import follow_fingerprint
 from ._identity import cache_identity, has_only_attention, model_identity, stored_config
 from ._internals.callers import configs_of_tier
 from ._internals.engine import Engine, find_engine
@@ -140,6 +141,10 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         options.label.model = vllm_config.model_config.served_model_name
         self._engine = find_engine(shares_media=True)
         identity = _identity(vllm_config, kv_cache_config, config, options, self._engine)
+        self._holder = _OffloadingEngine(self._engine or UnseenEngine())
+        self._weights = Weights(self._holder)
+        has_lora = vllm_config.lora_config is not None
+        follow_fingerprint(vllm_config, options, self._engine, self._weights, identity, has_lora)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
@@ -155,8 +160,6 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._loaded: collections.OrderedDict[bytes, None] = collections.OrderedDict()
         self._skipped: list[Any] = []  # the results of jobs that copy nothing
         self._saves = self._engine is not None and self._engine.can_save()
-        self._holder = _OffloadingEngine(self._engine or UnseenEngine())
-        self._weights = Weights(self._holder)
         self._suffix = self._weights.suffix
         if self._engine:
             self._engine.watch(self._weights)

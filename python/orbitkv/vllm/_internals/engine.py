@@ -45,6 +45,15 @@ class LoadedWeights(NamedTuple):
     has_draft: bool
 
 
+class Repository(NamedTuple):
+    """Weights that a model's class asks for, such as the language model of Ultravox."""
+
+    name: str
+    revision: str | None
+    subfolder: str
+    prefix: str  # of its tensors' names
+
+
 def find_engine(shares_media: bool) -> Engine | None:
     """The engine that is starting on this thread."""
     if core := from_caller("EngineCore"):
@@ -84,6 +93,12 @@ class Engine:
     def loaded_weights(self) -> list[LoadedWeights]:
         """Of each rank, at the start."""
         return [LoadedWeights(*answer) for answer in self.ask_workers(_loaded_in_worker)]
+
+    @functools.cached_property
+    def repositories(self) -> list[Repository]:
+        """Those that any rank has loaded. Missing hook: a list in the model's configuration."""
+        answers = self.ask_workers(_repositories_in_worker)
+        return list(dict.fromkeys(Repository(*each) for answer in answers for each in answer))
 
     def holds_kv(self) -> bool:
         """The outputs of an image encoder count if blocks that they go into are shared."""
@@ -188,6 +203,14 @@ def _checksum_in_worker(worker: Any) -> tuple[bytes, bool]:
 def _loaded_in_worker(worker: Any) -> tuple[str, str | None, bool]:
     models = _models(worker)
     return state_checksum(models).hex(), hidden_weight(models), len(models) > 1
+
+
+def _repositories_in_worker(worker: Any) -> list[tuple[str, str | None, str, str]]:
+    return [
+        (source.model_or_path, source.revision, source.subfolder or "", source.prefix)
+        for model in _models(worker)
+        for source in getattr(model, "secondary_weights", ())
+    ]
 
 
 def _continues_without_peers(worker: Any) -> bool:

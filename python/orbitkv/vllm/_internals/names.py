@@ -14,6 +14,7 @@ import operator
 from collections.abc import Mapping
 
 _CONNECTORS = "vllm.distributed.kv_transfer.kv_connector"
+_LOADER = "vllm.model_executor.model_loader.default_loader:DefaultModelLoader"
 _OFFLOADING = "vllm.v1.kv_offload"
 
 # The scheduler's process checks these on import, for the connector and the tier alike.
@@ -43,7 +44,8 @@ ENGINE = {
     "vllm.config:MultiModalConfig": "enable_mm_embeds mm_processor_cache_gb",
     "vllm.config:ECTransferConfig": "is_ec_transfer_instance",
     "vllm.config:ParallelConfig": """
-        cp_kv_cache_interleave_size data_parallel_size decode_context_parallel_size
+        cp_kv_cache_interleave_size data_parallel_rank data_parallel_size
+        decode_context_parallel_size
         distributed_executor_backend enable_expert_parallel enable_fault_tolerance
         expert_placement_strategy is_moe_model pipeline_parallel_size
         prefill_context_parallel_size tensor_parallel_size use_ubatching
@@ -153,6 +155,8 @@ WORKER = {
     "vllm.model_executor.layers.attention.attention:Attention": "kv_cache",
     "vllm.model_executor.layers.attention_layer_base:AttentionLayerBase": "get_attn_backend",
     "vllm.model_executor.layers.mamba.mamba_utils": "get_conv_state_layout",
+    f"{_LOADER}.Source": "model_or_path prefix revision subfolder",
+    f"{_LOADER}.get_all_weights": "secondary_weights",
     "vllm.v1.attention.backend:AttentionBackend": "supports_kv_connector",
     "vllm.v1.worker.gpu.model_runner:GPUModelRunner": "check_ep_fault",
     "vllm.v1.worker.gpu_worker:Worker": """
