@@ -22,14 +22,10 @@ from .._client.errors import RateLimitedLog
 from .._identity.model import digest
 from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
-from ._adapters import LoadedAdapters
-from ._announcement import announcement_in, asks_for_handoff
-from ._batching import batching_of
-from ._capacity import pool_warnings, repeated_heads_warning
-from ._config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
-from ._fingerprints import follow_fingerprint
-from ._geometry import geometries, portable_geometries
-from ._identity import check_identifiable, model_identity, weights_on_host
+from ._common.adapters import LoadedAdapters
+from ._common.messages import EndedSaves, Geometry, Plan, Rank, RankId
+from ._common.metrics import Prometheus, Recorder, Stats
+from ._common.rules import Rules
 from ._internals.allocator import HostAllocator
 from ._internals.callers import config_being_made
 from ._internals.engine import Engine, find_engine
@@ -39,13 +35,22 @@ from ._internals.lora import wrap_adapter_loads
 from ._internals.names import WORKER
 from ._internals.release import check_names, naming_the_releases
 from ._internals.scheduling import end_stale_reservations, find_scheduler
-from ._kv_layout import preferred_layout
-from ._messages import EndedSaves, Geometry, Plan, Rank, RankId
-from ._metrics import Prometheus, Recorder, Stats
-from ._portability import check_shared_layers, check_sharing, identity_among_engines, stored_parts
-from ._rules import Rules
-from ._scheduler import Scheduler
-from ._worker import Worker, connect
+from ._scheduler.announcement import announcement_in, asks_for_handoff
+from ._scheduler.batching import batching_of
+from ._scheduler.side import Scheduler
+from ._start.capacity import pool_warnings, repeated_heads_warning
+from ._start.config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
+from ._start.fingerprints import follow_fingerprint
+from ._start.geometry import geometries, portable_geometries
+from ._start.identity import check_identifiable, model_identity, weights_on_host
+from ._start.kv_layout import preferred_layout
+from ._start.portability import (
+    check_shared_layers,
+    check_sharing,
+    identity_among_engines,
+    stored_parts,
+)
+from ._worker.side import Worker, connect
 
 if TYPE_CHECKING:
     import torch
@@ -164,7 +169,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def has_unordered_loads(self) -> bool:
-        """Every copy waits for the work that is queued on the model's stream; see _worker.py."""
+        """Every copy waits for the work that is queued on the model's stream; see _worker/side.py."""
         return False
 
     @property

@@ -11,7 +11,8 @@ import torch
 from vllm.distributed.parallel_state import get_tp_group
 
 from orbitkv.cli._cuda import Gpu, GpuBuffer
-from orbitkv.vllm import OrbitKVConnector, _worker
+from orbitkv.vllm import OrbitKVConnector
+from orbitkv.vllm._worker import side as _worker
 
 _worker._MIN_SAVE_BYTES = 0  # The model is tiny.
 

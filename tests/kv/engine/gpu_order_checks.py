@@ -13,7 +13,7 @@ import torch
 from vllm.plugins import load_general_plugins
 
 import orbitkv
-from orbitkv.vllm._cell_slots import prove_order
+from orbitkv.vllm._worker.cell_slots import prove_order
 
 load_general_plugins()
 

@@ -18,10 +18,11 @@ from vllm.v1.kv_cache_interface import MLAAttentionSpec, get_kv_quant_mode
 from vllm.v1.kv_cache_layout import KVCacheLayout
 from vllm.v1.worker.utils import allocate_kv_cache
 
-from orbitkv.vllm import OrbitKVConnector, _worker
-from orbitkv.vllm._config import rules_of
-from orbitkv.vllm._geometry import geometries
-from orbitkv.vllm._messages import Plan, Transfer
+from orbitkv.vllm import OrbitKVConnector
+from orbitkv.vllm._common.messages import Plan, Transfer
+from orbitkv.vllm._start.config import rules_of
+from orbitkv.vllm._start.geometry import geometries
+from orbitkv.vllm._worker import side as _worker
 
 MODEL, SOCKET = sys.argv[1:]
 LAYERS, BLOCKS, TOKENS, RANKS = 3, 8, 64, 2

@@ -21,9 +21,9 @@ from vllm.v1.kv_cache_layout import KVCacheLayout
 
 import orbitkv
 from orbitkv.cli._cuda import Gpu, GpuBuffer
-from orbitkv.vllm._config import Options, rules_of
-from orbitkv.vllm._geometry import geometries
-from orbitkv.vllm._slots import Slots
+from orbitkv.vllm._start.config import Options, rules_of
+from orbitkv.vllm._start.geometry import geometries
+from orbitkv.vllm._worker.slots import Slots
 
 MODEL, SOCKET, DRIVER = sys.argv[1:]
 BY_MANAGER = hasattr(kvi, "KVCacheLayerConfig")  # from vLLM 0.35 on

@@ -79,7 +79,7 @@ def test_a_failed_load_in_multiconnector_is_computed(kv):
     assert engine.call("metric", "orbitkv_failures", operation="load") == 1
     # vLLM's logger adds the level, the time and the place.
     (line,) = (line for line in engine.log().splitlines() if "a load failed" in line)
-    assert " WARNING " in line and "_worker.py" in line
+    assert " WARNING " in line and "side.py" in line
 
 
 @pytest.mark.parametrize("release", ["0.33.0", "0.34.0", "0.35.0"])

@@ -14,7 +14,7 @@ from transformers import AutoModelForCausalLM, LlamaConfig, MistralConfig
 import orbitkv
 from orbitkv._identity.weight_checksum import hidden_weight, state_checksum
 from orbitkv.transformers import PrefixCache
-from orbitkv.vllm._adapters import Adapters
+from orbitkv.vllm._common.adapters import Adapters
 
 raises = TestCase().assertRaisesRegex
 

@@ -321,7 +321,7 @@ class Engine(Driver):
         self.ask(PREFIX[:50])
         self.side._managers.drop()
         lost = self.side._lost_prefixes
-        with mock.patch("orbitkv.vllm._lost_prefixes._PAUSE_S", 0):
+        with mock.patch("orbitkv.vllm._scheduler.lost_prefixes._PAUSE_S", 0):
             self.ask(PREFIX[:50])
         while lost._answer:
             lost.poll()

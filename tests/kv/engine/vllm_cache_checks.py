@@ -12,7 +12,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.offloading.config import build
 from vllm.plugins import load_general_plugins
 
 from orbitkv._adapter.options import Options
-from orbitkv.vllm._identity import cache_identity, has_only_attention
+from orbitkv.vllm._start.identity import cache_identity, has_only_attention
 
 # The release served no other version.
 WITH_TIER = vllm.__version__.startswith("0.35.")
@@ -21,7 +21,7 @@ WITH_TIER = vllm.__version__.startswith("0.35.")
 def tier_identities(config, caches):
     from released.vllm import tier as released
 
-    from orbitkv.vllm import tier
+    from orbitkv.vllm._tier import secondary as tier
 
     config.kv_transfer_config = KVTransferConfig("OffloadingConnector", kv_role="kv_both")
     rest = build_offloading_config(config, caches), Options("test", {}, "test")

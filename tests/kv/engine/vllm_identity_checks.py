@@ -19,10 +19,10 @@ from vllm.v1.core import single_type_kv_cache_manager
 
 from orbitkv import Error
 from orbitkv._adapter.options import Options
-from orbitkv.vllm._identity import model_identity
 from orbitkv.vllm._internals.engine import LoadedWeights
-from orbitkv.vllm._settings import CONFIGS, ENVIRONMENT, SPECS
-from orbitkv.vllm._weight_sources import weight_sources
+from orbitkv.vllm._start.identity import model_identity
+from orbitkv.vllm._start.settings import CONFIGS, ENVIRONMENT, SPECS
+from orbitkv.vllm._start.weight_sources import weight_sources
 
 MODEL, FOLDER = sys.argv[1], Path(sys.argv[2])
 OPTIONS = Options("test", {}, "test")
@@ -41,7 +41,9 @@ def check_that_every_setting_is_classified():
     managers = vars(single_type_kv_cache_manager).values()
     params = [c.Params for c in managers if isinstance(c, type) and hasattr(c, "Params")]
     missing["specs"] = unclassified(SPECS, *specs, *params)
-    assert not any(missing.values()), f"classify these in orbitkv/vllm/_settings.py: {missing}"
+    assert not any(missing.values()), (
+        f"classify these in orbitkv/vllm/_start/settings.py: {missing}"
+    )
 
 
 def folder_with(name, config, weights=b"weights"):

@@ -81,12 +81,12 @@ bases = (f"KVConnector{kind}Metadata" for kind in ("", "Handshake", "Worker"))
 module("vllm.distributed.kv_transfer.kv_connector.v1.base", **dict.fromkeys(bases, object))
 module("orbitkv.vllm", __path__=[str(ROOT / "python/orbitkv/vllm")])
 
-module("orbitkv.vllm._identity", cache_identity=lambda config: {})
+module("orbitkv.vllm._start.identity", cache_identity=lambda config: {})
 
-from orbitkv.vllm import _worker  # noqa: E402
-from orbitkv.vllm._config import Options  # noqa: E402
-from orbitkv.vllm._messages import Geometry, Plan, Transfer  # noqa: E402
-from orbitkv.vllm._worker import Worker, connect  # noqa: E402
+from orbitkv.vllm._common.messages import Geometry, Plan, Transfer  # noqa: E402
+from orbitkv.vllm._start.config import Options  # noqa: E402
+from orbitkv.vllm._worker import side as _worker  # noqa: E402
+from orbitkv.vllm._worker.side import Worker, connect  # noqa: E402
 
 _worker._MIN_SAVE_BYTES = EXTRA.pop("min_save_bytes", 0)  # These pages are tiny.
 

@@ -50,7 +50,7 @@ class Pod:
         )
         for name in "vllm.distributed.kv_events", "vllm.v1.core.kv_cache_utils":
             monkeypatch.setitem(sys.modules, name, kinds)
-        self.module = importlib.import_module("orbitkv.vllm._events")
+        self.module = importlib.import_module("orbitkv.vllm._scheduler.events")
         monkeypatch.setattr(self.module, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         config, options = configure(parts, manager, writes=True)
         options.is_consumer = reads

@@ -82,7 +82,7 @@ def test_heads_that_eight_ranks_repeat(monkeypatch, heads, context_ranks, replic
     import_parts(monkeypatch)
     parallel = SimpleNamespace(tensor_parallel_size=8, decode_context_parallel_size=context_ranks)
     model = SimpleNamespace(get_total_num_kv_heads=lambda: heads)
-    warning = importlib.import_module("orbitkv.vllm._capacity").repeated_heads_warning(
+    warning = importlib.import_module("orbitkv.vllm._start.capacity").repeated_heads_warning(
         SimpleNamespace(model_config=model, parallel_config=parallel),
         {(0, 0): SimpleNamespace(replicas=replicas)},
     )

@@ -19,7 +19,7 @@ class Engine:
     def __init__(self, kv, parts, manager, places=None, tokens=1000, patient=True, **batching):
         config, options = configure(parts, manager, writes=True)
         options.scheduler_wait_s = 60 if patient else 0
-        module = importlib.import_module("orbitkv.vllm._batching")
+        module = importlib.import_module("orbitkv.vllm._scheduler.batching")
         size = places and module.StepSize(places, tokens)
         table = [SimpleNamespace(block_id=i, is_null=False) for i in range(1, 100)]
         self.tables = SimpleNamespace(blocks=[table], get_block_ids=lambda: [list(range(1, 100))])

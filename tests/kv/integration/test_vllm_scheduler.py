@@ -36,10 +36,12 @@ def import_parts(monkeypatch):
     for module in (base, package):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     names = {}
-    # The upgrade tests pass earlier releases, in which one module has another name.
-    is_earlier = importlib.util.find_spec("orbitkv.vllm._handoff")
-    for module in ("scheduler", "geometry", "handoff" if is_earlier else "announcement", "hosts"):
-        names |= vars(importlib.import_module(f"orbitkv.vllm._{module}"))
+    modules = ["_scheduler.side", "_start.geometry", "_scheduler.announcement", "_common.hosts"]
+    if not importlib.util.find_spec("orbitkv.vllm._start"):  # The upgrade tests pass releases.
+        modules = ["_scheduler", "_geometry", "_handoff", "_announcement", "_hosts"]
+    for module in modules:
+        if importlib.util.find_spec(f"orbitkv.vllm.{module}"):
+            names |= vars(importlib.import_module(f"orbitkv.vllm.{module}"))
     return SimpleNamespace(**names)
 
 

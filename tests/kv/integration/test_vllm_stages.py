@@ -174,7 +174,7 @@ def test_an_engine_warns_of_each_small_pool_without_another_tier(kv, parts, disk
         for shard in range(2)
     }
     geometries = parts.geometries({}, "", parts.Rules({0: parts.Group(1)}, 1, 1), ranks)
-    module = importlib.import_module("orbitkv.vllm._capacity")
+    module = importlib.import_module("orbitkv.vllm._start.capacity")
     (warning,) = module.pool_warnings(geometries, ranks, 1024)
     for words in ("7.0 MiB of the manager's pool on small,", "holds 8.0 MiB", "--pool-size"):
         assert words in warning

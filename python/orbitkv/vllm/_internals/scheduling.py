@@ -66,3 +66,21 @@ def end_stale_reservations(scheduler: Any) -> None:
             scheduler._inflight_prefills.discard(request)
             if request in parked:
                 scheduler._unreserve_parked(request)
+
+
+def evict_uncomputed(block_manager: Any, request: Any, computed_hashes: int) -> None:
+    """Removes from vLLM's prefix cache what a preempted request has not computed.
+
+    vLLM hashes a block when it schedules it. With priorities it can then withdraw the request from
+    that step, and keeps the block. It admits no request in a step with a preemption, so nothing has
+    used the block yet. Equal blocks of other requests go too, because they cannot be told apart.
+    This needs no hook: vLLM should evict them itself.
+    """
+    pool = block_manager.block_pool
+    for group in block_manager.kv_cache_config.prefix_cacheable_group_ids:
+        for block_hash in request.block_hashes[computed_hashes:]:
+            evicted: set[int] = set()
+            while (found := pool.get_cached_block(block_hash, [group])) is not None:
+                assert found[0].block_id not in evicted, "vLLM has kept an evicted block"
+                evicted.add(found[0].block_id)
+                block_manager.evict_blocks({found[0].block_id})

@@ -1,0 +1,134 @@
+"""The connector's figures in vLLM's log and in its /metrics."""
+
+from __future__ import annotations
+
+import collections
+from typing import Any
+
+from prometheus_client import Counter, Histogram
+from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
+    KVConnectorPromMetrics,
+    KVConnectorStats,
+)
+
+from ..._adapter.reasons import Reason
+
+_DECLINED = "declined"
+_OPERATIONS = ("query", "load", "save")
+_BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
+# vLLM takes the samples after every step.
+_MAX_SAMPLES = 65536
+
+
+class Stats(KVConnectorStats):  # type: ignore[misc]
+    """`data` has a list of [seconds, bytes, failed] for each operation.
+
+    Under "declined" it has a list of [operation, reason, tokens].
+    """
+
+    data: dict[str, Any]
+
+    def reset(self) -> None:
+        self.data = {}
+
+    def is_empty(self) -> bool:
+        return not self.data
+
+    def aggregate(self, other: KVConnectorStats) -> Stats:
+        for operation, samples in other.data.items():
+            self.data.setdefault(operation, []).extend(samples)
+        return self
+
+    def reduce(self) -> dict[str, int | float]:
+        figures: dict[str, int | float] = {}
+        for operation, reason, tokens in self.data.get(_DECLINED, ()):
+            name = f"{operation} declined tokens ({reason})"
+            figures[name] = figures.get(name, 0) + tokens
+        for operation in _OPERATIONS:
+            if not (samples := self.data.get(operation)):
+                continue
+            seconds, nbytes, failed = map(sum, zip(*samples, strict=True))
+            figures[f"{operation} count"] = len(samples)
+            figures[f"{operation} mean ms"] = round(1000 * seconds / len(samples), 2)
+            if nbytes:
+                figures[f"{operation} MiB"] = round(nbytes / 2**20, 1)
+            if failed:
+                figures[f"{operation} failures"] = failed
+        return figures
+
+
+class Recorder:
+    """Any thread may record."""
+
+    def __init__(self) -> None:
+        self._samples: collections.deque[tuple[str, float, int, bool]] = collections.deque(
+            maxlen=_MAX_SAMPLES
+        )
+
+    def record(self, operation: str, nbytes: int, seconds: float, failed: bool) -> None:
+        self._samples.append((operation, seconds, nbytes, failed))
+
+    def take(self, declined: list[tuple[str, str, int]]) -> Stats | None:
+        data: dict[str, Any] = {_DECLINED: declined} if declined else {}
+        while self._samples:
+            operation, *sample = self._samples.popleft()
+            data.setdefault(operation, []).append(sample)
+        return Stats(data) if data else None
+
+
+class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
+    def __init__(
+        self,
+        vllm_config: Any,
+        metric_types: dict[Any, Any],
+        labelnames: list[str],
+        per_engine_labelvalues: dict[int, list[object]],
+    ) -> None:
+        super().__init__(vllm_config, metric_types, labelnames, per_engine_labelvalues)
+        labels = [*labelnames, "operation"]
+        # Under Ray, vLLM has other classes in place of these.
+        counter, histogram = metric_types[Counter], metric_types[Histogram]
+        families: list[Any] = [
+            histogram(
+                name="vllm:orbitkv_operation_seconds",
+                documentation="Time from the start of a query, load or save to its end.",
+                buckets=_BUCKETS_S,
+                labelnames=labels,
+            ),
+            counter(
+                name="vllm:orbitkv_bytes",
+                documentation="Bytes loaded, and bytes saved or already held by the manager.",
+                labelnames=labels,
+            ),
+            counter(
+                name="vllm:orbitkv_failures",
+                documentation="Queries that failed, and loads and saves that missed a block.",
+                labelnames=labels,
+            ),
+        ]
+        self._series = {
+            (engine, operation): [family.labels(*values, operation) for family in families]
+            for engine, values in per_engine_labelvalues.items()
+            for operation in _OPERATIONS
+        }
+        declined = counter(
+            name="vllm:orbitkv_declined_tokens",
+            documentation="Prompt tokens that the connector chose not to load or not to save.",
+            labelnames=[*labels, "reason"],
+        )
+        self._declined = {
+            (engine, operation, reason.label): declined.labels(*values, operation, reason.label)
+            for engine, values in per_engine_labelvalues.items()
+            for operation in ("load", "save")
+            for reason in Reason
+        }
+
+    def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
+        for operation, reason, tokens in transfer_stats_data.get(_DECLINED, ()):
+            self._declined[engine_idx, operation, reason].inc(tokens)
+        for operation in _OPERATIONS:
+            times, total_bytes, failures = self._series[engine_idx, operation]
+            for seconds, nbytes, failed in transfer_stats_data.get(operation, ()):
+                times.observe(seconds)
+                total_bytes.inc(nbytes)
+                failures.inc(failed)

@@ -1,0 +1,136 @@
+"""Keeps the order of vLLM's queue, although hits take longer to admit than misses.
+
+In each step with a free place, vLLM first runs the requests whose loads have ended. It then asks
+about its queue from the most urgent request on, and passes over those without an answer. A load
+takes no place, so vLLM would start one for every queued hit. Those requests would fill its cache,
+and run before any that arrives later.
+
+So only the loads for the next step and a few more may be under way. A request that is passed over
+or is loading reserves a place, which later ones may not take. If it proves slow, they go ahead.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ..._client.cache import Source
+from .batching import StepSize
+from .request import State, TrackedRequest
+
+# Beyond the free places. With these, the next place that is freed does not stand empty.
+_SPARE_LOADS = 2
+_SPARE_SEARCHES = 8
+# These begin in the order of arrival, so they may precede a more urgent request.
+_EARLY_SEARCHES = 8
+# A search in the pool, or a short load from it, takes fewer steps than this.
+_RESERVED_STEPS = 8
+
+
+class _Load(NamedTuple):
+    first_step: int
+    tokens_to_compute: int  # afterwards
+    from_pool: bool
+
+
+class Admission:
+    """Without a `step_size`, it holds nothing back."""
+
+    def __init__(self, step_size: StepSize | None) -> None:
+        self._step_size = step_size
+        self._waiting: set[TrackedRequest] = set()  # vLLM has given them no blocks yet
+        self._has_backlog = False  # whether the last step left any of them
+        self._running: set[TrackedRequest] = set()
+        self._loads: dict[TrackedRequest, _Load] = {}
+        self._step = 0
+        self._reserved_places = 0  # by the requests that vLLM has passed over in this step
+
+    @property
+    def has_running_requests(self) -> bool:
+        return bool(self._running)
+
+    def follow(self, request: TrackedRequest) -> None:
+        """The request has arrived, or entered another state."""
+        self._waiting.discard(request)
+        self._running.discard(request)
+        self._loads.pop(request, None)
+        if request.state in (State.QUEUED, State.SEARCHING, State.ANSWERED):
+            self._waiting.add(request)
+        elif request.state is State.RUNNING:
+            self._running.add(request)
+        elif request.state is State.LOADING:
+            rest = request.prompt.request.num_tokens - request.load.stop
+            self._loads[request] = _Load(self._step, rest, _is_in_pool(request))
+
+    def end_step(self) -> None:
+        self._reserved_places = 0
+        self._has_backlog = bool(self._waiting)
+        self._step += 1
+
+    def may_search_on_arrival(self) -> bool:
+        """Only a few requests may, about which vLLM will probably ask in its next step."""
+        if self._step_size is None or self._has_backlog or len(self._waiting) > _EARLY_SEARCHES:
+            return False
+        taken = len(self._running) + len(self._loads) + len(self._waiting)
+        return taken <= self._step_size.requests
+
+    def may_search(self) -> bool:
+        """A request further back would lease its blocks long before it can use them."""
+        if self._step_size is None:
+            return True
+        return self._open_places(self._step_size) + _SPARE_SEARCHES > 0
+
+    def pass_over(self, request: TrackedRequest) -> None:
+        """The request waits for its search or for another request's load, or was requeued."""
+        request.slow_steps += 1
+        if request.slow_steps <= _RESERVED_STEPS:
+            self._reserved_places += 1
+
+    def admit_miss(self, request: TrackedRequest) -> bool:
+        """Whether a request that loads nothing may run now. If not, it reserves the next place."""
+        if self._step_size is None:
+            return True
+        places = self._open_places(self._step_size)
+        for loader, load in self._loads.items():
+            if loader.rank < request.rank and not self._is_slow(load):
+                places -= 1
+        if places > 0:
+            return True
+        self._reserved_places += 1
+        return False
+
+    def admit_load(self, request: TrackedRequest) -> bool:
+        """The same for the start of a load. Behind slow loads, it reserves nothing."""
+        if self._step_size is None:
+            return True
+        ahead = list(self._loads.values())
+        if _is_in_pool(request):  # A slow disk or peer must not hold it up.
+            ahead = [load for load in ahead if load.from_pool or not self._is_slow(load)]
+        if self._has_room_after(ahead, self._step_size):
+            return True
+        if not ahead or not self._is_slow(ahead[-1]):
+            self._reserved_places += 1
+        return False
+
+    def _has_room_after(self, loads: list[_Load], size: StepSize) -> bool:
+        limit = self._open_places(size)
+        if self._reserved_places == 0:  # Otherwise a spare load would overtake a request.
+            limit += _SPARE_LOADS
+        if len(loads) >= limit:
+            return False
+        # A step may run out of tokens long before it runs out of places.
+        tokens = sum(load.tokens_to_compute for load in loads)
+        return len(loads) < _SPARE_LOADS or tokens < 2 * size.tokens
+
+    def _open_places(self, size: StepSize) -> int:
+        """Negative if more are reserved than are free."""
+        # vLLM asks only if it has one. We count requests that another connector loads as running.
+        free = max(size.requests - len(self._running), 1)
+        return free - self._reserved_places
+
+    def _is_slow(self, load: _Load) -> bool:
+        return self._step - load.first_step > _RESERVED_STEPS
+
+
+def _is_in_pool(request: TrackedRequest) -> bool:
+    assert request.hit is not None
+    return Source.SSD not in request.hit.sources and Source.PEER not in request.hit.sources

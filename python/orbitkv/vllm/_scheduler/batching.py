@@ -1,0 +1,47 @@
+"""How vLLM fills its batch, as far as the order and the number of loads depend on it."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from .._internals.release import has_load_limit, max_running_requests, own_hit_of
+
+if TYPE_CHECKING:
+    from vllm.config import VllmConfig
+    from vllm.v1.core.kv_cache_manager import KVCacheManager
+    from vllm.v1.request import Request
+
+
+@dataclass(frozen=True)
+class StepSize:
+    requests: int
+    tokens: int
+
+
+@dataclass(frozen=True)
+class Batching:
+    """The defaults describe an engine without limits and without a prefix cache."""
+
+    step_size: StepSize | None = None  # None also if vLLM limits the loads itself
+    by_priority: bool = False
+    caches_prefixes: bool = False
+    own_hit_of: Callable[[Request], int] = lambda request: 0
+    is_paused: Callable[[], bool] = lambda: False
+
+
+def batching_of(
+    vllm_config: VllmConfig, block_manager: KVCacheManager, is_paused: Callable[[], bool]
+) -> Batching:
+    scheduler = vllm_config.scheduler_config
+    step_size = None
+    if not has_load_limit(scheduler):
+        tokens = scheduler.max_num_scheduled_tokens or scheduler.max_num_batched_tokens
+        step_size = StepSize(max_running_requests(scheduler), tokens)
+    by_priority = scheduler.policy == "priority"
+    if not vllm_config.cache_config.enable_prefix_caching:
+        return Batching(step_size, by_priority, is_paused=is_paused)
+    own_hit = functools.partial(own_hit_of, block_manager)
+    return Batching(step_size, by_priority, True, own_hit, is_paused)

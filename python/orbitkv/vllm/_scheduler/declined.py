@@ -1,0 +1,95 @@
+"""Counts the prompt tokens that the connector declines to load or save, and logs each reason once.
+
+It only observes. A request counts once, with the tokens that neither cache had supplied when vLLM
+first admitted it. Misses, failed transfers and the tokens after the last whole block do not count.
+"""
+
+from __future__ import annotations
+
+import collections
+import logging
+
+from ..._adapter.reasons import Reason
+from .._internals.release import skips_reading
+from .._start.config import Options
+from .prompt import Basis, Prompt
+from .request import TrackedRequest
+
+# The others can surprise an operator, so they are warnings.
+_EXPECTED = (Reason.ROLE, Reason.SHORT_PROMPT, Reason.REQUEST, Reason.MIN_LOAD_TOKENS)
+
+
+class DeclinedTokens:
+    def __init__(self, options: Options, may_save: bool, block_tokens: int) -> None:
+        self._options, self._may_save, self._block_tokens = options, may_save, block_tokens
+        self._to_compute: dict[str, range] = {}  # of each admitted request's prompt
+        self._counts: collections.Counter[tuple[str, Reason]] = collections.Counter()
+        self._logged: set[Reason] = set()
+
+    def admit(self, request: TrackedRequest, cached: int) -> None:
+        """`cached` is vLLM's own hit together with what is being loaded."""
+        if request.id in self._to_compute:
+            return
+        prompt, tokens = request.prompt, request.prompt.request.num_tokens
+        self._to_compute[request.id] = range(cached, tokens)
+        rest = range(cached, prompt.rules.reusable(tokens))
+        if not self._options.is_consumer:
+            self._count("load", Reason.ROLE, len(rest))
+        elif skips_reading(prompt.request):
+            self._count("load", Reason.REQUEST, len(rest))
+        elif request.own_hit % prompt.rules.step:
+            self._count("load", Reason.UNALIGNED_HIT, len(rest))
+        else:
+            self._count_unkeyed("load", prompt, rest)
+            end = request.hit.tokens if request.hit else min(rest.stop, prompt.shareable())
+            if end - cached < self._options.min_load_tokens:
+                self._count("load", Reason.MIN_LOAD_TOKENS, end - cached)
+
+    def finish(self, request: TrackedRequest) -> None:
+        computed = self._to_compute.pop(request.id, None)
+        if computed is None:
+            return
+        prompt, rules = request.prompt, request.prompt.rules
+        whole = range(computed.start, rules.floor(computed.stop - rules.lookahead))
+        is_short = whole.stop == 0 and rules.last_point(computed.stop) == 0
+        if not self._options.is_producer:
+            self._count("save", Reason.ROLE, len(whole))
+        elif not self._may_save:
+            self._count("save", Reason.UNSAFE_ENGINE, len(whole))
+        elif is_short and prompt.saved < rules.step:  # Its reply can fill the block.
+            self._count("save", Reason.SHORT_PROMPT, len(computed))
+        elif prompt.basis is Basis.UNKNOWN:
+            self._count("save", Reason.UNKNOWN_ORIGIN, whole.stop - max(whole.start, prompt.saved))
+        else:
+            self._count_unkeyed("save", prompt, whole)
+
+    def take(self) -> list[tuple[str, str, int]]:
+        """The operation, the reason and the tokens since the last call."""
+        taken = [(what, reason.label, tokens) for (what, reason), tokens in self._counts.items()]
+        self._counts.clear()
+        return taken
+
+    def _count_unkeyed(self, operation: str, prompt: Prompt, tokens: range) -> None:
+        if prompt.adapter and not prompt.named_adapter():
+            self._count(operation, Reason.ADAPTER, len(tokens))
+        elif prompt.request.mm_features and self._options.media_refusal:
+            first = max(tokens.start, prompt.shareable())
+            self._count(operation, self._options.media_refusal, tokens.stop - first)
+
+    def _count(self, operation: str, reason: Reason, tokens: int) -> None:
+        if tokens <= 0:
+            return
+        self._counts[operation, reason] += tokens
+        if reason in self._logged:
+            return
+        self._logged.add(reason)
+        logging.getLogger("orbitkv").log(
+            logging.INFO if reason in _EXPECTED else logging.WARNING,
+            "OrbitKV does not %s %d tokens of a prompt, because %s. A block is %d tokens. From "
+            "now on this is only counted, as '%s' in vllm:orbitkv_declined_tokens_total",
+            operation,
+            tokens,
+            reason.value,
+            self._block_tokens,
+            reason.label,
+        )

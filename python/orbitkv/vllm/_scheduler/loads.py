@@ -1,0 +1,409 @@
+"""Takes each request through its states: answers vLLM's question for a hit, and plans the load.
+
+A search brings the hit into the local pools and leases it until the workers have loaded it. It
+answers after its first read, and the rest is read during the load. By default a load is
+asynchronous, so vLLM learns of a failure before it computes from those blocks.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+
+from ..._client.cache import Source
+from ..._client.errors import Error, RateLimitedLog
+from .._common.messages import MARKS, Transfer
+from .._internals.release import skips_reading
+from .._internals.scheduling import allow_another_load, keep_state_at
+from .._start.config import Options
+from .admission import Admission
+from .batching import Batching
+from .handoffs import Handoffs
+from .managers import Managers
+from .own_hits import OwnHits
+from .prefetches import Prefetches
+from .prompt import Prompt
+from .request import State, TrackedRequest
+from .routers import Routers
+from .search import NO_HANDOFF, Hit, Search
+from .shared_loads import SharedLoads
+
+# Without a limit, a long queue would lease the pool for requests that cannot run yet.
+_MAX_LEASES = 64
+# vLLM's own hit can shrink in every step. After so many times, a search covers half of it too.
+_MAX_SHRINKS = 2
+
+
+class Loads:
+    """`record` takes the time of each search and whether it failed."""
+
+    def __init__(
+        self,
+        options: Options,
+        batching: Batching,
+        managers: Managers,
+        handoffs: Handoffs,
+        routers: Routers,
+        record: Callable[[float, bool], None],
+    ) -> None:
+        self._options, self._managers, self._record = options, managers, record
+        self._handoffs, self._routers = handoffs, routers
+        self._open_searches: set[Search] = set()
+        self._new_searchers: list[TrackedRequest] = []  # since the last step
+        # A layerwise load runs at once, in its request's own place.
+        self._admission = Admission(None if options.layerwise_loads else batching.step_size)
+        self._shares_loads = batching.caches_prefixes and not options.layerwise_loads
+        self._shared_loads = SharedLoads(options.query_timeout_s)
+        self._prefetches = Prefetches(
+            managers, batching, options.query_timeout_s, self._wanted_tokens
+        )
+        self._batching = batching
+        self._own_hits = OwnHits(managers)
+        self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
+        self._log = RateLimitedLog()
+
+    @property
+    def has_running_requests(self) -> bool:
+        return self._admission.has_running_requests
+
+    def add(self, request: TrackedRequest, stand_back: bool) -> None:
+        self._admission.follow(request)
+        # The blocks of a handoff are pinned at their source, and may not all be saved yet.
+        if stand_back or not self._options.is_consumer or request.announcement is not None:
+            return
+        self._prefetches.add(request)
+        # If the answer is there when vLLM first asks, that saves the request a step.
+        if self._admission.may_search_on_arrival() and not self._batching.is_paused():
+            request.own_hit = self._batching.own_hit_of(request.prompt.request)
+            self._leave_queue(request)
+
+    # vLLM's question. It repeats it in each step until it admits the request.
+
+    def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
+        """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
+        self._update_state(request, own_hit)
+        if request.state is State.QUEUED:
+            self._leave_queue(request)
+        if request.state is State.QUEUED:
+            return None
+        if request.state is State.SEARCHING:
+            self._poll(request)
+        if request.state is State.SEARCHING:
+            self._admission.pass_over(request)
+            return None
+        if _ends_inside_own_hit(request) and not request.has_skipped_gap:
+            request.has_skipped_gap, request.shrinks = True, 0
+            self._enter(request, State.QUEUED)
+            return self.answer(request, own_hit)
+
+        hit = self._usable_hit(request)
+        if self._leaves_out_partial_block(request, range(own_hit, hit.tokens)):
+            hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
+        if not self._is_its_turn(request, range(own_hit, hit.tokens)):
+            return None
+        if request.prompt.rules.sparse:
+            _keep_branch_point(request.prompt, hit)
+        return hit.tokens - own_hit
+
+    def _usable_hit(self, request: TrackedRequest) -> Hit:
+        """The search's result, for vLLM's own hit as it is now."""
+        own_hit, hit = request.own_hit, request.hit
+        if request.search is None or hit is None:
+            return _nothing_after(own_hit)
+        if self._is_worth_loading(request, hit.tokens - own_hit):
+            return hit
+        return Hit(own_hit, own_hit, max(hit.seen_tokens, own_hit))
+
+    def _leaves_out_partial_block(self, request: TrackedRequest, load: range) -> bool:
+        prompt, rules = request.prompt, request.prompt.rules
+        whole = rules.floor(load.stop)
+        if not load or whole == load.stop:
+            return False
+        if request.pins_blocks:
+            return True
+        # vLLM has these blocks but no state. It caches a partial one only at the prompt's end.
+        is_repeated = load.start < whole <= prompt.request.shared_prefix_boundary
+        if is_repeated and load.stop != rules.last_point(prompt.request.num_prompt_tokens):
+            return True
+        return self._shares_loads and self._shared_loads.is_second(request, load)
+
+    def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
+        if not load:
+            return self._admission.admit_miss(request)
+        if self._shares_loads and self._shared_loads.should_wait(request, load):
+            self._admission.pass_over(request)
+            return False
+        return self._admission.admit_load(request)
+
+    def decline(self, request: TrackedRequest, own_hit: int) -> None:
+        """The answer is that nothing can be loaded, whatever the managers have."""
+        self._update_state(request, own_hit)
+        self._handoffs.release(request)
+        self._end_search(request)
+        if request.state is not State.LOAD_DISCARDED:
+            self._enter(request, State.ANSWERED)
+
+    def requeue(self, request: TrackedRequest) -> None:
+        """vLLM has discarded the request's load and blocks. The answer is that it must ask again.
+
+        That returns the request to the ordinary queue. It would otherwise stay ahead of those that
+        hold blocks, and could wait forever for their room.
+        """
+        self._requeue_waiters(request)
+        allow_another_load(request.prompt.request)
+        if _may_repeat_load(request):
+            request.repeats_load = True
+            self._enter(request, State.QUEUED)
+        else:
+            self._enter(request, State.LOAD_DISCARDED)
+        self._admission.pass_over(request)
+
+    def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
+        """vLLM asks only about a request without blocks. After a load, it has discarded them."""
+        request.own_hit = own_hit
+        self._requeue_waiters(request)
+        if request.state in (State.LOADING, State.LOAD_DISCARDED):
+            self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
+        elif request.search and own_hit < request.search.tokens.start:
+            request.shrinks += 1
+            self._enter(request, State.QUEUED)
+        elif request.state is not State.QUEUED and not self._has_usable_search(request):
+            self._enter(request, State.QUEUED)
+
+    def _requeue_waiters(self, loader: TrackedRequest) -> None:
+        """Its load has failed. Their hits have the same source, and would fail one by one."""
+        for waiter in self._shared_loads.waiters_of(loader):
+            self._enter(waiter, State.QUEUED)
+
+    def _has_usable_search(self, request: TrackedRequest) -> bool:
+        """A search also answers for any own hit that ends inside it."""
+        if request.search is None or request.own_hit % request.prompt.rules.step:
+            return False
+        return request.own_hit in request.search.tokens
+
+    def _leave_queue(self, request: TrackedRequest) -> None:
+        """Starts a search, or finds that none is needed. Otherwise the request stays QUEUED."""
+        adapter = request.prompt.adapter
+        if adapter and not adapter.done():
+            if time.monotonic() < request.adapter_deadline_s:
+                return
+            self._log.warn("a request loads nothing: %s", "its adapter is still being read")
+        tokens = self._wanted_tokens(request, request.own_hit)
+        if not tokens:
+            self._enter(request, State.ANSWERED)
+        elif self._admission.may_search() and self._may_lease():
+            self._start_search(request, tokens)
+
+    def _wanted_tokens(self, request: TrackedRequest, start: int) -> range:
+        """Those that the request would load if vLLM had the tokens before `start`."""
+        prompt, rules = request.prompt, request.prompt.rules
+        if not self._options.is_consumer or skips_reading(prompt.request) or start % rules.step:
+            return range(0)
+        end, cached = prompt.longest_hit(), start
+        if start == rules.floor(end) < end:  # vLLM does not tell us of its own partial block.
+            cached = max(start, self._batching.own_hit_of(prompt.request))
+        if not self._is_worth_loading(request, end - cached):
+            return range(0)
+        return range(start, end)
+
+    def _is_worth_loading(self, request: TrackedRequest, tokens: int) -> bool:
+        """A handoff always is: the decode engine may lack the images to compute it from."""
+        if request.announcement:
+            return tokens > 0
+        return tokens >= max(self._options.min_load_tokens, 1)
+
+    def _may_lease(self) -> bool:
+        if len(self._open_searches) < _MAX_LEASES:
+            return True
+        # A search that polls for a handoff holds nothing most of the time.
+        leases = [search for search in self._open_searches if search.holds_lease]
+        return len(leases) < _MAX_LEASES
+
+    def _start_search(self, request: TrackedRequest, tokens: range) -> None:
+        if request.handoff is None:
+            request.handoff = self._handoffs.awaited_by(request)
+        self._routers.describe(request.prompt)
+        if request.shrinks >= _MAX_SHRINKS:
+            tokens = range(request.prompt.rules.floor(tokens.start // 2), tokens.stop)
+        if request.own_hit and self._options.is_producer:
+            self._own_hits.ask(request)
+        request.hit = None
+        # A sliding lease pins a part of the hit at a time, so each layer would read it all again.
+        sliding = not self._options.layerwise_loads
+        request.search = Search(
+            self._managers.ask_urgently,
+            request.prompt,
+            tokens,
+            self._options.query_timeout_s,
+            request.handoff,
+            sliding,
+            overlap=sliding and not request.repeats_load,
+        )
+        self._open_searches.add(request.search)
+        self._poll(request)  # This sends the question, before the new state ends the prefetch.
+        if request.hit is None:
+            self._enter(request, State.SEARCHING)
+            self._new_searchers.append(request)
+
+    def poll_new_searches(self) -> None:
+        """Windows and states take a second question, which should not wait for vLLM to ask."""
+        for request in self._new_searchers:
+            if request.state is State.SEARCHING and request.prompt.rules.tails:
+                self._poll(request)
+
+    def _poll(self, request: TrackedRequest) -> None:
+        search = request.search
+        assert search is not None and request.handoff is not None
+        try:
+            hit = search.poll()
+            if hit is None:
+                return
+            failed = self._warn_if_short(search, hit, request.handoff.tokens)
+        except Error as error:
+            self._log.warn("a query failed, so the prefix is computed: %s", error)
+            hit, failed = _nothing_after(search.tokens.start), True
+        self._record(time.monotonic() - search.started_s, failed)
+        if not self._is_worth_loading(request, hit.tokens - hit.start):
+            self._release_leases(request)
+        request.hit = hit
+        request.handoff = NO_HANDOFF  # A later search does not wait again.
+        self._enter(request, State.ANSWERED)
+
+    def _warn_if_short(self, search: Search, hit: Hit, announced_tokens: int) -> bool:
+        if hit.tokens < announced_tokens:
+            template = "only %d of %d announced tokens came; the rest is lost or late"
+            self._log.warn(template, hit.tokens, announced_tokens)
+            return True
+        if search.timed_out:
+            self._log.warn("only %d tokens arrived within orbitkv.query_timeout_ms", hit.tokens)
+            return True
+        return False
+
+    # The other events.
+
+    def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
+        """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
+        request.prompt.found = range(0)
+        if request.search and request.hit:
+            request.prompt.found = range(request.hit.start, request.hit.tokens)
+            wanted = request.search.tokens.stop - request.own_hit
+            usable = self._usable_hit(request).tokens - request.own_hit
+            self._managers.local.cache.count_prompt(wanted, usable)
+        request.load = tokens
+        if not tokens:
+            self.run(request)
+            return
+        load = _transfer(request.prompt, tables, tokens)
+        if request.hit and not self._options.layerwise_loads:
+            load.awaits_reads = max(request.hit.sources, default=Source.MISS) > Source.DRAM
+        self._transfers[request.id] = load
+        self._enter(request, State.LOADING)
+
+    def end_step(self) -> dict[str, Transfer]:
+        """vLLM has asked its last question of this step. Returns the new loads."""
+        self.poll_new_searches()
+        self._new_searchers.clear()
+        self._admission.end_step()
+        self._prefetches.step()
+        transfers, self._transfers = self._transfers, {}
+        return transfers
+
+    def end_load(self, request: TrackedRequest) -> None:
+        """Every rank has ended it. Only vLLM's next call shows whether it has discarded it."""
+        if request.state is not State.LOADING:
+            return
+        if not _may_repeat_load(request):
+            self._handoffs.release(request)
+        self._enter(request, State.RUNNING if self._options.layerwise_loads else State.LOAD_ENDED)
+
+    def run(self, request: TrackedRequest) -> None:
+        has_loaded = request.state is State.LOAD_ENDED
+        if has_loaded and request.prompt.request.num_computed_tokens < request.load.stop:
+            self._requeue_waiters(request)
+        self._handoffs.release(request)
+        self._enter(request, State.RUNNING)
+
+    def preempt(self, request: TrackedRequest) -> None:
+        """After a reset, vLLM reports this late, and may have asked about the request since."""
+        if request.state is State.RUNNING:
+            self._enter(request, State.QUEUED)
+
+    def change_keys(self, request: TrackedRequest) -> None:
+        """The weights have changed. A load that is under way keeps its lease."""
+        request.handoff = None
+        if request.state in (State.SEARCHING, State.ANSWERED):
+            self._enter(request, State.QUEUED)
+
+    def remove(self, request: TrackedRequest) -> None:
+        """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
+        if request.load:  # Without a load, the client's next try may still want the handoff.
+            self._handoffs.release(request)
+        self._enter(request, State.ENDED)
+
+    def _enter(self, request: TrackedRequest, state: State) -> None:
+        request.state = state
+        if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
+            self._end_search(request)
+        if state is State.QUEUED:
+            request.prompt.stored = 0
+        if state is State.RUNNING:
+            request.shrinks = request.slow_steps = 0
+            request.shared_load_deadline_s = None
+            request.repeats_load = request.has_skipped_gap = False
+        self._admission.follow(request)
+        self._shared_loads.follow(request)
+        self._prefetches.follow(request)
+        self._own_hits.follow(request)
+
+    def _end_search(self, request: TrackedRequest) -> None:
+        self._release_leases(request)
+        request.search = None
+
+    def _release_leases(self, request: TrackedRequest) -> None:
+        if request.search:
+            request.search.close()
+            self._open_searches.discard(request.search)
+
+
+def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Transfer:
+    load = Transfer(adapter=prompt.named_adapter())
+    for number, group in prompt.rules.groups.items():
+        if number == MARKS:
+            continue
+        whole = group.blocks(tokens.stop, tokens.start)
+        load.add(number, prompt.keys(number, whole), tables[number][whole.start : whole.stop])
+        if tokens.stop % group.block_tokens:
+            load.add(number, prompt.partial_keys([tokens.stop]), [tables[number][whole.stop]])
+    return load
+
+
+def _ends_inside_own_hit(request: TrackedRequest) -> bool:
+    """A search stops at its first miss. If vLLM has that block, the later ones may still hit."""
+    if request.search is None or request.hit is None:
+        return False
+    return request.hit.seen_tokens < request.own_hit
+
+
+def _may_repeat_load(request: TrackedRequest) -> bool:
+    """With several groups, vLLM also discards the blocks that arrived. They may still be a hit."""
+    return len(request.prompt.rules.groups) > 1 and not request.repeats_load
+
+
+def _nothing_after(tokens: int) -> Hit:
+    return Hit(tokens, tokens, tokens)
+
+
+def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
+    """Has vLLM keep its windows and states where the next such prompt can resume."""
+    rules = prompt.rules
+    if hit.seen_tokens > hit.tokens:  # An earlier prompt was the same up to there.
+        point = hit.seen_tokens
+    elif prompt.is_cut_short():
+        point = prompt.shareable()
+    elif rules.states and rules.hash_tokens < rules.step:
+        # With finer hashes, vLLM would keep only a state inside a block.
+        point = rules.reusable(prompt.request.num_prompt_tokens)
+    else:
+        return
+    if point > hit.tokens:
+        keep_state_at(prompt.request, point)

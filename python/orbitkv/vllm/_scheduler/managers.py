@@ -1,0 +1,64 @@
+"""The scheduler's way to the managers beside an engine's ranks, on one host or on several."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ..._adapter.hints import Hint, Sender
+from ..._client.chains import Chain
+from .._common.hosts import Answer, Host, Hosts
+from .._common.messages import Geometry, Plan, Question
+from .._start.config import Options
+
+
+class Managers:
+    """The first of the `geometries` names the engine in handoffs and KV events."""
+
+    def __init__(self, options: Options, geometries: list[Geometry]) -> None:
+        self.geometry, self.geometries = geometries[0], geometries
+        own = [each for each in geometries if each.host == self.geometry.host]
+        self.local = Host(options.connect("scheduler"), own, options.label)
+        self.local.patience_s = self._wait_s = options.scheduler_wait_s
+        host_count = len({each.host for each in geometries})
+        self._relay = Hosts(host_count) if host_count > 1 else None
+        self._sender = Sender()
+
+    @property
+    def are_several(self) -> bool:
+        return self._relay is not None
+
+    @property
+    def need_steps(self) -> bool:
+        if self._relay and self._relay.has_news:
+            return True
+        return bool(self._sender)
+
+    def ask(self, question: Question) -> Answer:
+        return (self._relay or self.local).ask(question)
+
+    def ask_urgently(self, question: Question) -> Answer:
+        """On one host, this may use up what the step has left of orbitkv.scheduler_wait_ms."""
+        if self._relay:
+            return self._relay.ask(question)
+        return self.local.ask_and_wait(question)
+
+    def send(self, question: Question) -> None:
+        """For a question whose answer nobody needs."""
+        self._sender.send(question.hint, lambda: self.ask(question))
+
+    def send_hint(self, hint: Hint, keys: dict[int, Chain]) -> None:
+        self.send(Question(keys, lease=True, hint=hint))
+
+    def drop(self) -> None:
+        (self._relay or self.local).drop()
+
+    def new_plan(self) -> Plan:
+        """Call it once in each step. The plan has the questions that the workers must pass on."""
+        self.local.patience_s = self._wait_s
+        if self._sender:
+            self._sender.poll()
+        return self._relay.take_plan() if self._relay else Plan()
+
+    def receive(self, answers: Sequence[tuple[int, list[bytes]]]) -> None:
+        if self._relay:
+            self._relay.receive(answers)

@@ -1,0 +1,184 @@
+"""One request as the scheduler's side sees it: its keys, and how far its saves have come."""
+
+from __future__ import annotations
+
+import enum
+import functools
+import itertools
+from collections.abc import Iterable
+from concurrent.futures import Future
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, NamedTuple
+
+from ..._client.cache import Namespace
+from ..._client.chains import Chain
+from .._common.messages import Adapter
+from .._common.rules import Rules
+from .._start.weight_sources import is_hub_adapter
+from .token_keys import TokenKeys
+
+if TYPE_CHECKING:
+    from vllm.v1.request import Request
+
+# About as many as the socket takes at once. Later steps send the rest.
+_DESCRIBED_TOKENS = 32768
+
+
+class Model(NamedTuple):
+    """The weights that a request runs with."""
+
+    epoch: int
+    adapter: int  # vLLM's id, or 0
+
+
+class Basis(enum.Enum):
+    """What a request's computation builds on."""
+
+    UNCHECKED = enum.auto()  # until its first step
+    KNOWN = enum.auto()  # only blocks of its own model
+    UNKNOWN = enum.auto()  # so it saves nothing
+
+
+@dataclass
+class Prompt:
+    request: Request
+    rules: Rules
+    adapter: Future[bytes | None] | None  # the digest of its LoRA adapter
+    shares_media: bool
+    generation: bytes  # the suffix of the engine's weights
+    model: Model
+    basis: Basis = Basis.UNCHECKED
+    own_hit: int = 0  # leading tokens that vLLM had when it admitted the request
+    loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
+    loaded_part: int = 0  # the point inside a block at which it went on from loaded bytes
+    found: range = range(0)  # the tokens that its search had found when vLLM admitted it
+    examined: int = 0  # leading tokens for which the blocks to save have been chosen
+    examine_at: int = 0  # a step that ends before this token completes no further block
+    stored: int = 0  # leading tokens of vLLM's own hit whose blocks the managers have too
+    offers_all: bool = False  # even those, because a handoff needs them in the pool
+    saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
+    prompt_state: int = 0  # the latest offered recurrent state that this prompt could resume from
+    newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
+    partial_state: int = 0  # the one inside a block, if it was offered
+    resumed: int = 0  # leading tokens that it had before its first step
+    passed_branch: int = 0  # vLLM's branch point, if we have since put another in its place
+    described: int = 0  # leading blocks whose tokens the manager has been given
+
+    def start_over(self) -> None:
+        """The request is computed again, so its blocks are offered again."""
+        self.examined = self.examine_at = self.saved = self.loaded_part = 0
+        self.basis = Basis.UNCHECKED
+
+    def change_generation(self, generation: bytes) -> None:
+        """The managers lack its computed blocks under the new keys."""
+        self.generation, self.stored = generation, 0
+        self.saved = min(self.saved, self.loaded)
+
+    def note_state(self, tokens: int) -> None:
+        """The managers have, or are offered, the recurrent state after these whole blocks."""
+        self.newest_state = max(self.newest_state, tokens)
+        if tokens <= self.rules.reusable(self.request.num_prompt_tokens):
+            self.prompt_state = max(self.prompt_state, tokens)
+
+    def named_adapter(self) -> Adapter | None:
+        """The LoRA adapter that its keys name."""
+        if self.adapter and self.adapter.done() and (digest := self.adapter.result()):
+            return Adapter(self.model.adapter, digest, self._adapter_is_from_hub)
+        return None
+
+    @functools.cached_property
+    def _adapter_is_from_hub(self) -> bool:
+        lora = self.request.lora_request
+        return lora is not None and is_hub_adapter(lora.lora_path)
+
+    def shareable(self) -> int:
+        """The longest hit whose keys other engines can trust."""
+        return self.rules.floor(self.keyed())
+
+    def longest_hit(self) -> int:
+        """The most tokens that a load could leave the request with."""
+        end = self.rules.last_point(self.request.num_tokens)
+        return end if end <= self.keyed() else self.shareable()
+
+    def keyed(self) -> int:
+        """The leading tokens that have such keys."""
+        if self.adapter and not (self.adapter.done() and self.adapter.result()):
+            return 0
+        tokens = self.rules.hashed(self.request)
+        # The hash of an image may be a name chosen by the client. A streaming request can gain one.
+        if self.request.mm_features and not self.shares_media:
+            tokens = min(tokens, self._text_tokens() - self.rules.lookahead)
+        return max(tokens - tokens % self.rules.hash_tokens, 0)
+
+    def is_cut_short(self) -> bool:
+        """Whether an image ends the part that can be shared."""
+        return self.shareable() < self.rules.reusable(self.request.num_tokens)
+
+    def _suffix(self) -> bytes:
+        adapter = self.adapter.result() if self.adapter else b""
+        assert adapter is not None
+        return adapter + self.generation
+
+    def partial_keys(self, ends: Iterable[int]) -> Chain:
+        """In any group, of the blocks that are filled up to so many tokens.
+
+        They have no parent, because a manager would take each for a branch of its prompt.
+        """
+        hashes, size, suffix = self.request.block_hashes, self.rules.hash_tokens, self._suffix()
+        return Chain.unlinked([hashes[end // size - 1] + suffix for end in ends])
+
+    def keys(self, group: int, blocks: range) -> Chain:
+        suffix = self._suffix()
+        if group in self.rules.tails:
+            return Chain.unlinked(self._keys(group, blocks, suffix))
+        if blocks.start == 0 or not blocks:
+            return Chain(self._keys(group, blocks, suffix))
+        with_parent = self._keys(group, range(blocks.start - 1, blocks.stop), suffix)
+        return Chain(with_parent[1:], b"".join(with_parent[:1]))
+
+    def _keys(self, group: int, blocks: range, suffix: bytes) -> list[bytes]:
+        if self.rules.own_identity:
+            return self._token_keys.keys(blocks, suffix)
+        return self.rules.keys(self.request, group, blocks, suffix)
+
+    @functools.cached_property
+    def _token_keys(self) -> TokenKeys:
+        return TokenKeys(self.request, self.rules)
+
+    def keys_to_resume(self, stops: set[int], state_stops: set[int]) -> dict[int, Chain]:
+        """The blocks for hits of so many tokens. States are kept at other points than windows."""
+        keys = {}
+        for number, group in self.rules.groups.items():
+            points = (state_stops if group.rule == "state" else stops) - {0}
+            if points and number in self.rules.chains:
+                keys[number] = self.keys(number, group.blocks(max(points)))
+            elif points:
+                runs = (self.keys(number, group.blocks(tokens)) for tokens in sorted(points))
+                keys[number] = Chain.unlinked([*dict.fromkeys(itertools.chain(*runs))])
+        return keys
+
+    def describe(self, namespace: Namespace, group: int, topic: str) -> None:
+        """Sends the new tokens for the manager's KV events, if the hashes cover nothing else."""
+        request = self.request
+        if self.adapter or self.rules.lookahead or request.cache_salt:
+            return
+        if not request.prompt_token_ids or request.prompt_embeds is not None:
+            return
+        size, first = self.rules.groups[group].block_tokens, self.described
+        tokens = min(self.keyed(), self._text_tokens())
+        end = min(tokens // size, first + _DESCRIBED_TOKENS // size + 1)
+        if end > first:
+            parents = self.rules.keys(request, group, range(max(first - 1, 0), first), b"")
+            self.described += namespace.describe(
+                self.keys(group, range(first, end)),
+                request.all_token_ids[first * size : end * size],
+                size,
+                parent=b"".join(parents),
+                topic=topic,
+                hash_bytes=len(request.block_hashes[0]),
+            )
+
+    def _text_tokens(self) -> int:
+        offsets = (feature.mm_position.offset for feature in self.request.mm_features)
+        tokens: int = min(offsets, default=self.request.num_tokens)
+        return tokens

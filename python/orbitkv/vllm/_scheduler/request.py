@@ -1,0 +1,46 @@
+"""A request on its way from vLLM's queue to its batch. ../README.md has a diagram."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+from .announcement import Announcement
+from .prompt import Prompt
+from .search import Handoff, Hit, Search
+
+
+class State(enum.Enum):
+    """Only loads.py changes it."""
+
+    QUEUED = enum.auto()  # It has no search and no answer.
+    SEARCHING = enum.auto()  # The managers are finding and leasing its hit.
+    ANSWERED = enum.auto()  # Its hit is known, and may be empty. vLLM has not admitted it.
+    LOADING = enum.auto()  # The workers are copying the hit into vLLM's blocks.
+    LOAD_ENDED = enum.auto()  # It waits for its first step. The load may have failed.
+    LOAD_DISCARDED = enum.auto()  # vLLM has kept nothing of it, and will compute the prompt.
+    RUNNING = enum.auto()
+    ENDED = enum.auto()
+
+
+@dataclass(eq=False)
+class TrackedRequest:
+    id: str
+    prompt: Prompt
+    rank: tuple[int, int]  # its priority and its number; vLLM serves the lowest first
+    adapter_deadline_s: float  # for reading the files of its LoRA adapter
+    announcement: Announcement | None  # of a prefill engine, until the handoff has ended
+    state: State = State.QUEUED
+    pins_blocks: bool = False  # for a handoff or a retention, which name only whole ones
+    own_hit: int = 0  # the tokens that vLLM had in its own cache when it last asked
+    search: Search | None = None  # It holds the leases, until the load has ended.
+    hit: Hit | None = None  # the result of the latest search
+    handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
+    prefetched: Hit | None = None  # what was read into the pools while it was queued
+    load: range = range(0)  # the tokens of its latest load
+    # These start over whenever it has run.
+    shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
+    has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
+    repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
+    slow_steps: int = 0  # in which vLLM passed it over; see admission.py
+    shared_load_deadline_s: float | None = None  # for all its waits for the loads of others

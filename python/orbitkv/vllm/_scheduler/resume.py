@@ -1,0 +1,109 @@
+"""Tells the managers which of a finished request's windows and states later prompts can use."""
+
+from __future__ import annotations
+
+from ..._adapter.hints import Hint
+from .._common.messages import Question, Turn
+from .prompt import Prompt
+from .request import TrackedRequest
+
+# A hit can lie a reply's length after the windows and states of the previous turn's prompt.
+_REPLY_TOKENS = 2048
+# With the longest suffixes, so many keys fit one request.
+_MAX_KEYS = 4096
+# A chat template may end a prompt with so many tokens that the next turn does not repeat.
+_TEMPLATE_TOKENS = 16
+
+
+def retention(request: TrackedRequest, hint: Hint) -> Question:
+    """Retains what the same prompt and a longer one need. Saves of these may still be under way."""
+    prompt, rules = request.prompt, request.prompt.rules
+    hit = rules.floor(request.hit.tokens) if request.hit else 0
+    end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
+    same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
+    states = {min(tokens, end) for tokens in (prompt.prompt_state or hit, prompt.newest_state)}
+    keys = prompt.keys_to_resume({same, end}, states)
+
+    chain = rules.chains[0]
+    repeated = min(prompt.request.num_prompt_tokens - _TEMPLATE_TOKENS, end)
+    blocks = repeated // rules.groups[chain].block_tokens
+    if not rules.tails or blocks <= 0:
+        return Question(keys, lease=True, hint=hint)
+    # The chain ends the last turn, so it comes after the windows that a limit might refuse.
+    keys = {number: keys[number] for number in rules.tails + rules.chains if number in keys}
+    turn = Turn(chain, prompt.keys(chain, range(blocks - 1, blocks)), rules.tails)
+    return Question(keys, lease=True, hint=hint, turn=turn)
+
+
+def junction(prompt: Prompt) -> Question | None:
+    """The report for the point where this prompt leaves an earlier one, as after a system prompt.
+
+    A later prompt that hits there looks like a next turn, and would supersede it.
+    """
+    rules, request = prompt.rules, prompt.request
+    if not rules.tails or rules.retention_tokens != 0:
+        return None
+    point = rules.floor(request.shared_prefix_boundary)
+    if not 0 < point < min(rules.reusable(request.num_prompt_tokens), prompt.shareable()):
+        return None
+    runs = {number: rules.groups[number].blocks(point) for number in rules.tails}
+    keys = {number: prompt.keys(number, run) for number, run in runs.items() if run}
+    needed = {number: len(some) for number, some in keys.items()}
+    if not 0 < sum(needed.values()) <= _MAX_KEYS:
+        return None
+    return Question(keys, lease=False, needed=needed)
+
+
+def passed_partial_block(prompt: Prompt) -> list[Question]:
+    """The reports that supersede the partial block and the states from which a prompt went on.
+
+    A report needs one group as its chain, and supersedes nothing of that. So there are two.
+    """
+    rules = prompt.rules
+    if not rules.partial_blocks or rules.retention_tokens != 0:
+        return []
+    old, new = prompt.resumed, rules.last_point(prompt.request.num_prompt_tokens)
+    if old % rules.step == 0 or not old < new <= prompt.keyed():
+        return []
+    reports = []
+    for chain, groups in (rules.chains[0], rules.states), (rules.states[0], rules.chains):
+        keys = dict.fromkeys(groups, prompt.partial_keys([old, new]))
+        needed = dict.fromkeys(groups, 1)
+        keys[chain], needed[chain] = prompt.partial_keys([new]), 0
+        reports.append(Question(keys, lease=False, needed=needed))
+    return reports
+
+
+def resume_point(prompt: Prompt) -> Question | None:
+    """The report for Cache.start_resume_point. None if the engine keeps windows at intervals."""
+    rules, request = prompt.rules, prompt.request
+    if not rules.tails or rules.retention_tokens != 0:
+        return None
+    end = min(rules.floor(max(prompt.saved, prompt.loaded)), prompt.shareable())
+    if rules.states:
+        end = min(end, max(prompt.newest_state, prompt.loaded))
+    same = min(rules.reusable(request.num_prompt_tokens), end)  # where this prompt would resume
+    span = max(rules.groups[number].span or 1 for number in rules.tails)
+
+    first = same - span
+    if resumed := max(prompt.own_hit, prompt.loaded):
+        first = min(first, resumed - span - _REPLY_TOKENS)
+    keys_in_step = sum(rules.step // group.block_tokens for group in rules.groups.values())
+    first = max(first, end - _MAX_KEYS // keys_in_step * rules.step)
+    branch = prompt.passed_branch or request.shared_prefix_boundary
+    if branch < same:  # The other branch may be on another host.
+        first = max(first, branch)
+    first = rules.floor(first)
+    if first >= end:
+        return None
+
+    keys, needed = {}, dict.fromkeys(rules.chains, 0)
+    for number in rules.tails + rules.chains:
+        group = rules.groups[number]
+        size = group.block_tokens
+        keys[number] = prompt.keys(number, range(first // size, end // size))
+        if number in rules.tails:
+            # A branch inside a step resumes from that step's beginning.
+            tokens = end - same + (group.span or 1) + rules.step - size
+            needed[number] = -(-tokens // size)
+    return Question(keys, lease=False, needed=needed)

@@ -1,0 +1,238 @@
+"""Finds and leases the longest hit of one request, a step at a time.
+
+The groups that need the whole prefix come first, so a cold prompt costs one question. The other
+groups are usually cached where that prefix ends. Only if not are they searched below it.
+Last, a partial block may extend the hit.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator, Mapping
+from typing import NamedTuple, TypeVar
+
+from ..._adapter.hints import Hint
+from ..._client.cache import HandoffStep, Source
+from ..._client.chains import Chain
+from ..._client.errors import Error, RateLimitedLog
+from ..._client.groups import longest_hit
+from .._common.hosts import Answer
+from .._common.messages import Question
+from .prompt import Prompt
+
+# Blocks that were found can be evicted before they are leased.
+_MAX_SHORTER_LEASES = 3
+# So many keys fit one question.
+_MAX_PARTIAL_KEYS = 4096
+# Between two searches for blocks that another engine is still saving.
+_FIRST_PAUSE_S, _MAX_PAUSE_S = 0.001, 0.05
+
+# vLLM does not poll while it has no room for the request. A pause between two polls counts as at
+# most this part of the timeout.
+_LONGEST_PAUSE = 0.1
+
+_log = RateLimitedLog()
+
+_T = TypeVar("_T")
+_Steps = Generator[None, None, _T]
+
+
+class Hit(NamedTuple):
+    start: int  # the engine has the tokens before this one
+    tokens: int  # counted from the start of the prompt
+    seen_tokens: int  # the hit of the groups that need the whole prefix
+    sources: bytes = b""  # of the first such group's blocks, from `start` on
+
+
+class Handoff(NamedTuple):
+    """Another engine has announced that it is saving so many tokens."""
+
+    tokens: int
+    deadline_s: float
+    name: str = ""  # as Announcement.promise
+
+
+NO_HANDOFF = Handoff(0, 0)
+
+
+class Search:
+    """The engine has the tokens before `tokens`.
+
+    With `overlap`, the prefix may still be arriving when the hit is known. Windows and states are
+    read before that, as far as the query budget has room for them.
+    """
+
+    def __init__(
+        self,
+        ask: Callable[[Question], Answer],
+        prompt: Prompt,
+        tokens: range,
+        timeout_s: float,
+        handoff: Handoff,
+        sliding: bool,
+        overlap: bool = False,
+    ) -> None:
+        self.tokens = tokens
+        self.timed_out = False
+        self.started_s = time.monotonic()
+        self._ask, self._rules, self._keys = ask, prompt.rules, prompt.keys
+        self._partial_keys = prompt.partial_keys
+        self._start, self._end = tokens.start, prompt.rules.floor(tokens.stop)
+        self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
+        self._answers: list[Answer] = []
+        self._steps = self._run(handoff)
+
+    @property
+    def holds_lease(self) -> bool:
+        return bool(self._answers)
+
+    def poll(self) -> Hit | None:
+        """Do not call it again once it has returned a hit or raised."""
+        try:
+            next(self._steps)
+        except StopIteration as end:
+            hit: Hit = end.value
+            return hit
+        return None
+
+    def close(self) -> None:
+        """Releases the leases."""
+        self._steps.close()
+        self._release()
+
+    def _run(self, handoff: Handoff) -> _Steps[Hit]:
+        hit = yield from self._lease_whole_blocks(handoff)
+        if self._rules.partial_blocks and not self.timed_out:
+            try:
+                return (yield from self._lease_partial_block(hit))
+            except Error as error:
+                _log.warn("a query failed, so only whole blocks are loaded: %s", error)
+        return hit
+
+    def _lease_partial_block(self, hit: Hit) -> _Steps[Hit]:
+        """Extends the hit to the last hash in the next block at which an earlier prompt ended."""
+        rules, size = self._rules, self._rules.hash_tokens
+        stop = min(hit.tokens + rules.step, self.tokens.stop + 1)
+        groups = rules.chains + rules.states
+        ends = range(hit.tokens + size, stop, size)[-(_MAX_PARTIAL_KEYS // len(groups)) :]
+        if not ends:
+            return hit
+        found = yield from self._send(dict.fromkeys(groups, self._partial_keys(ends)), lease=False)
+        stored = [end for end, *each in zip(ends, *found, strict=True) if Source.MISS not in each]
+        if not stored:
+            return hit
+        keys = dict.fromkeys(groups, self._partial_keys(stored[-1:]))
+        leased = yield from self._send(keys, lease=True)
+        if any(Source.MISS in sources for sources in leased):
+            return hit
+        place = (hit.tokens - hit.start) // rules.step
+        sources = hit.sources[:place] + leased[0] + hit.sources[place + 1 :]
+        return hit._replace(tokens=stored[-1], sources=sources)
+
+    def _lease_whole_blocks(self, handoff: Handoff) -> _Steps[Hit]:
+        if (yield from self._await_source(handoff)):
+            return (yield from self._lease_longest())
+        pause_s = _FIRST_PAUSE_S
+        while True:
+            hit = yield from self._lease_longest()
+            if hit.tokens >= handoff.tokens or time.monotonic() >= handoff.deadline_s:
+                return hit
+            self._release()
+            resume_s = time.monotonic() + pause_s
+            pause_s = min(2 * pause_s, _MAX_PAUSE_S)
+            while time.monotonic() < resume_s:
+                yield
+
+    def _await_source(self, handoff: Handoff) -> _Steps[bool]:
+        """Waits until no more blocks will come. False if the manager cannot tell."""
+        left_s = handoff.deadline_s - time.monotonic()
+        if "/" not in handoff.name or handoff.tokens <= self._start or left_s <= 0:
+            return False
+        blocks = self._needed(self._rules.chains + self._rules.tails, handoff.tokens)
+        keys = {number: self._keys(number, some) for number, some in blocks.items()}
+        hint = Hint(HandoffStep.AWAIT, handoff.name, left_s)
+        try:
+            answer = self._ask(Question(keys, lease=False, hint=hint))
+            self._answers.append(answer)
+            while answer.poll() is None and time.monotonic() < handoff.deadline_s:
+                yield
+        except Error:
+            return False  # If the manager is away, the search reports that.
+        finally:
+            self._release()
+        return True
+
+    def _lease_longest(self) -> _Steps[Hit]:
+        rules = self._rules
+        found = yield from self._question(self._needed(rules.chains, self._end))
+        tokens = seen = self._longest(rules.chains, found)
+        if rules.tails and tokens > self._start:
+            leased = yield from self._question(self._needed(rules.tails, tokens))
+            if any(Source.MISS in sources for sources in leased):
+                tokens = yield from self._lease_shorter(tokens - rules.step)
+        return Hit(self._start, tokens, seen, found[0])
+
+    def _lease_shorter(self, tokens: int) -> _Steps[int]:
+        """The tails come first in these leases, so a full budget shortens the prefix instead."""
+        rules = self._rules
+        below = {number: self._all(number, tokens) for number in rules.tails}
+        found = yield from self._question(below, lease=False)
+        for _ in range(_MAX_SHORTER_LEASES):
+            sizes = [len(self._all(number, tokens)) for number in rules.tails]
+            tokens = self._longest(rules.tails, [f[:n] for f, n in zip(found, sizes, strict=True)])
+            if tokens == self._start:
+                break
+            self._release()
+            leased = yield from self._question(self._needed(rules.tails + rules.chains, tokens))
+            if not any(Source.MISS in sources for sources in leased):
+                return tokens
+            prefix = self._longest(rules.chains, leased[len(rules.tails) :])
+            tokens = min(prefix, tokens - rules.step)
+        return self._start
+
+    def _longest(self, numbers: list[int], found: list[bytes]) -> int:
+        groups = [self._rules.groups[number] for number in numbers]
+        return longest_hit(groups, found, self._start, self._rules.step)
+
+    def _needed(self, numbers: list[int], tokens: int) -> dict[int, range]:
+        return {n: self._rules.groups[n].blocks(tokens, self._start) for n in numbers}
+
+    def _all(self, number: int, end: int) -> range:
+        size = self._rules.groups[number].block_tokens
+        return range(self._start // size, end // size)
+
+    def _question(self, blocks: Mapping[int, range], lease: bool = True) -> _Steps[list[bytes]]:
+        """A lease ends at a group's first miss. At the timeout it gets what has arrived."""
+        if not any(blocks.values()):
+            return [b""] * len(blocks)
+        keys = {number: self._keys(number, some) for number, some in blocks.items()}
+        overlap = self._overlap and self._rules.chains[0] in blocks
+        return (yield from self._send(keys, lease, overlap))
+
+    def _send(
+        self, keys: dict[int, Chain], lease: bool, overlap: bool = False
+    ) -> _Steps[list[bytes]]:
+        # Leases that held a part of the budget and waited for more could block each other.
+        wait = not self._answers
+        answer = self._ask(
+            Question(keys, lease, self._sliding, wait, within_s=self._timeout_s, overlap=overlap)
+        )
+        self._answers.append(answer)
+        if (sources := (yield from self._await(answer))) is None:
+            self.timed_out = True
+            answer.finish()
+            if (sources := (yield from self._await(answer))) is None:
+                raise Error(f"no result within orbitkv.query_timeout_ms ({self._timeout_s} s)")
+        return sources
+
+    def _await(self, answer: Answer) -> _Steps[list[bytes] | None]:
+        left_s, polled_s = self._timeout_s, time.monotonic()
+        while (sources := answer.poll()) is None and left_s > 0:
+            yield
+            before_s, polled_s = polled_s, time.monotonic()
+            left_s -= min(polled_s - before_s, _LONGEST_PAUSE * self._timeout_s)
+        return sources
+
+    def _release(self) -> None:
+        while self._answers:
+            self._answers.pop().close()

@@ -1,0 +1,355 @@
+"""The scheduler's side: decides what to load and save, and by default never waits for a manager.
+
+A manager is OrbitKV's process on a host. For each request vLLM calls add(), then match() until it
+has an answer and room, then allocated(), that again after an asynchronous load, and at the end
+remove(). In each step, plan() gives the workers their transfers, and update() takes their results.
+This file passes those calls on to the parts that decide.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import time
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ..._adapter.hints import Retains
+from ..._client.errors import Error, RateLimitedLog
+from ..._client.groups import Group
+from ..._identity.weights import UnseenEngine, Weights
+from .._common.adapters import Adapters
+from .._common.messages import EndedSaves, Geometry, Plan
+from .._common.rules import Rules
+from .._internals.release import skips_reading
+from .._internals.scheduling import free_unread_blocks
+from .._start.config import Options
+from .announcement import Announcement
+from .batching import Batching
+from .declined import DeclinedTokens
+from .handoffs import Handoffs
+from .layerwise import LayerwiseLoads
+from .loads import Loads
+from .lost_prefixes import LostPrefixes
+from .managers import Managers
+from .prompt import Model, Prompt
+from .request import State, TrackedRequest
+from .resume import junction, passed_partial_block, resume_point, retention
+from .routers import Routers
+from .save_planner import SavePlanner
+from .saves import Saves
+
+if TYPE_CHECKING:
+    from vllm.config import VllmConfig
+    from vllm.v1.core.kv_cache_manager import KVCacheBlocks, KVCacheManager
+    from vllm.v1.core.sched.output import SchedulerOutput
+    from vllm.v1.outputs import KVConnectorOutput
+    from vllm.v1.request import Request
+
+
+class Scheduler:
+    """`geometry` names the engine in handoffs and KV events; `others` are the other namespaces.
+
+    Without `rules` the model has full attention only. `record` takes the time of each search and
+    whether it failed. Without `may_save` the engine only loads, whatever its role.
+    """
+
+    def __init__(
+        self,
+        vllm_config: VllmConfig,
+        options: Options,
+        geometry: Geometry,
+        blocks: KVCacheManager,
+        others: Sequence[Geometry] = (),
+        rules: Rules | None = None,
+        record: Callable[[float, bool], None] = lambda seconds, failed: None,
+        weights: Weights | None = None,
+        may_save: bool = True,
+        batching: Batching | None = None,
+    ) -> None:
+        size = vllm_config.cache_config.block_size
+        self._rules = rules = rules or Rules({0: Group(size)}, size, size)
+        self._options, self._batching = options, batching or Batching()
+        self._block_manager = blocks
+        self._writes = options.is_producer and may_save
+        self._requests: dict[str, TrackedRequest] = {}
+        self._arrivals = itertools.count()
+        self._passes = 0  # the plans so far that had a forward pass
+        self._log = RateLimitedLog()
+        self.declined = DeclinedTokens(options, may_save, rules.step)
+
+        self.weights = weights or Weights(UnseenEngine())
+        self._generation = self.weights.suffix
+        self._may_drop = False  # from a reset that has dropped nothing until the engine goes on
+        self._adapters = Adapters()
+
+        self._managers = managers = Managers(options, [geometry, *others])
+        ranks = {rank for each in managers.geometries for rank in each.first_slots}
+        self.saves = Saves(rules, blocks, len(ranks))
+        self._lost_prefixes = LostPrefixes(managers.ask, blocks, options.query_timeout_s)
+        self._planner = SavePlanner(rules, blocks, self.saves, self._lost_prefixes)
+        self._retains = Retains()
+        self._handoffs = Handoffs(managers, self.saves, options)
+        self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
+        self._loads = Loads(options, self._batching, managers, self._handoffs, self.routers, record)
+        self._layerwise = LayerwiseLoads(rules.step, blocks, self.saves)
+
+        events = getattr(vllm_config, "kv_events_config", None)
+        if events and events.enable_kv_cache_events:
+            self.routers.join_managers_stream(events.topic)
+            # A router should prefer this engine only for blocks that it would load.
+            if options.is_consumer:
+                self.routers.join_vllms_stream(blocks.block_pool, self._generation)
+
+    def close(self) -> None:
+        self._managers.local.cache.close()
+        self._adapters.close()
+
+    # Requests.
+
+    def add(
+        self, request: Request, announcement: Announcement | None = None, stand_back: bool = False
+    ) -> None:
+        """`stand_back` is as for match()."""
+        adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
+        media, model = self._options.media_refusal is None, self._model(request)
+        rules = self._rules.of_request(request)
+        prompt = Prompt(request, rules, adapter, media, self._generation, model)
+        deadline_s = time.monotonic() + self._options.query_timeout_s
+        priority = request.priority if self._batching.by_priority else 0
+        rank = priority, next(self._arrivals)
+        tracked = TrackedRequest(request.request_id, prompt, rank, deadline_s, announcement)
+        self._requests[tracked.id] = tracked
+        self._loads.add(tracked, stand_back)
+        for hint in self._retains.arrive(tracked.id, getattr(request, "kv_hints", None)):
+            if hint.action == "release":
+                self._managers.send_hint(hint, {})
+            elif self._options.is_consumer and not skips_reading(request):  # a prefetch
+                stops = {min(self._rules.reusable(request.num_tokens), prompt.shareable())}
+                self._managers.send_hint(hint, prompt.keys_to_resume(stops, stops))
+        tracked.pins_blocks = tracked.id in self._retains or self._handoffs.is_wanted_for(prompt)
+
+    def match(self, request: Request, own_hit: int, stand_back: bool = False) -> int | None:
+        """The tokens that can be loaded after vLLM's own hit, or None if it must ask again.
+
+        With `stand_back` there are none, because another connector supplies the request.
+        """
+        self._follow_weights()
+        if self._layerwise.overlap(request, own_hit):
+            return None
+        tracked = self._requests.get(request.request_id)
+        if tracked is None:
+            return 0
+        if tracked.state is State.LOAD_ENDED:
+            self._loads.requeue(tracked)
+            return None
+        if stand_back or not self.weights.is_verified:
+            self._loads.decline(tracked, own_hit)
+            return 0
+        return self._loads.answer(tracked, own_hit)
+
+    def allocated(self, request_id: str, blocks: KVCacheBlocks, external_tokens: int) -> None:
+        request = self._requests.get(request_id)
+        if request is None:
+            return
+        if request.state in (State.LOADING, State.LOAD_ENDED, State.RUNNING):
+            self._loads.run(request)  # It goes on after a load, or after more input.
+            return
+        prompt, tables = request.prompt, blocks.get_block_ids()
+        load = range(request.own_hit, request.own_hit + external_tokens)
+        if load and prompt.rules.drafts:
+            for number, window in prompt.rules.drafts.items():
+                free_unread_blocks(self._block_manager, request_id, number, window.prompt_tokens)
+            tables = self._block_manager.get_blocks(request_id).get_block_ids()
+        prompt.model = self._model(prompt.request)
+        if self._writes:
+            self._planner.admit(prompt, tables, load)
+            self._handoffs.begin(prompt)
+        elif load:
+            prompt.loaded = load.stop
+        self.routers.admit(prompt)
+        self.declined.admit(request, load.stop)
+        self._loads.admit(request, tables, load)
+        if load and self._options.layerwise_loads:
+            self._layerwise.add(request, tables[0])
+
+    def sources(self, request_id: str, tokens: int) -> dict[int, int]:
+        """How many of the tokens that are being loaded each Source has supplied."""
+        request = self._requests.get(request_id)
+        if request is None or request.hit is None:
+            return {}
+        size = self._rules.groups[self._rules.chains[0]].block_tokens
+        hit, prefetched = request.hit, request.prefetched
+        # By the number of the block in the prompt.
+        sources = bytearray(hit.start // size) + hit.sources
+        if prefetched:  # The search has found these in the pool.
+            first, end = prefetched.start // size, prefetched.seen_tokens // size
+            sources[first:end] = prefetched.sources[: end - first]
+        sources = sources[request.load.start // size :][: -(-tokens // size)]
+        counts = {source: sources.count(source) * size for source in set(sources)}
+        if tokens % size:
+            counts[sources[-1]] -= size - tokens % size
+        return counts
+
+    def announce(self, request_id: str) -> Announcement | None:
+        """What a decode engine can expect of this request's saves."""
+        request = self._requests.get(request_id)
+        if request is None or self.saves.are_failing:
+            return None
+        return self._handoffs.announce(request.prompt)
+
+    def remove(self, request_id: str) -> None:
+        request = self._requests.pop(request_id, None)
+        if request is None:
+            return
+        if self._writes and not self._layerwise.may_still_fail(request_id):
+            self._planner.finish(request.prompt, self.weights.epoch)
+        self.declined.finish(request)
+        self._handoffs.finish(request_id)
+        for hint in self._retains.end(request_id):
+            self._managers.send(retention(request, hint))
+        self._loads.remove(request)
+        prompt = request.prompt
+        for report in junction(prompt), resume_point(prompt), *passed_partial_block(prompt):
+            # A manager that is too old for handoffs takes no such reports either.
+            if report and self._managers.local.cache.handoff_source() is not None:
+                self.saves.afterwards(functools.partial(self._managers.send, report))
+        self.routers.publish(request.prompt)
+
+    # Steps.
+
+    @property
+    def needs_steps(self) -> bool:
+        """Whether something must still go to the workers or come back from them."""
+        return bool(self.saves) or self._managers.need_steps or self.routers.need_steps
+
+    def plan(self, step: SchedulerOutput) -> Plan:
+        scheduled = step.num_scheduled_tokens
+        if scheduled:
+            self._follow_weights()
+        self._lost_prefixes.poll()
+        loads = self._loads.end_step()
+        plan = self._managers.new_plan()
+        plan.loads = loads
+        plan.earlier_passes, plan.has_pass = self._passes, bool(scheduled)
+        if plan.has_pass:
+            self._passes += 1
+        for request in self._layerwise.take_succeeded(plan):
+            self._loads.end_load(request)
+        for request_id in step.preempted_req_ids or ():
+            if request_id in self._requests and request_id not in scheduled:
+                self._preempt(self._requests[request_id])
+        plan.idle = not scheduled and not self._loads.has_running_requests
+        if self._writes:
+            self._plan_saves(plan, step)
+        self.routers.step(scheduled)
+        if plan.loads or plan.saves or plan.questions or plan.drop:
+            plan.geometries = self._managers.geometries
+        return plan
+
+    def _preempt(self, request: TrackedRequest) -> None:
+        self._loads.preempt(request)
+        if self._writes:
+            self._planner.preempt(request.prompt)
+
+    def _plan_saves(self, plan: Plan, step: SchedulerOutput) -> None:
+        offers = {}
+        if self._rules.states and step.kv_connector_block_state:
+            offers = step.kv_connector_block_state.boundary_state_offloads
+        scheduled, saved_tokens = step.num_scheduled_tokens, 0
+        for request_id in dict.fromkeys([*self._filling_a_block(scheduled), *offers]):
+            if request_id not in self._requests:
+                continue
+            prompt = self._requests[request_id].prompt
+            offered, before = offers.get(request_id, []), prompt.saved
+            if offered and request_id in step.scheduled_spec_decode_tokens:
+                # Such a state is put in place after sampling, on early stages steps later.
+                offered = [o for o in offered if o[2] <= prompt.request.num_computed_tokens]
+            tokens = scheduled.get(request_id, 0)
+            if self._layerwise.may_still_fail(request_id):  # It needs a save of its own.
+                plan.saves.update(self.saves.take_new())
+                self._planner.step(prompt, self.weights.epoch, tokens, offered)
+                self._layerwise.postpone(request_id, self.saves.take_new())
+            else:
+                self._planner.step(prompt, self.weights.epoch, tokens, offered)
+            if prompt.saved > before:
+                saved_tokens += max(prompt.saved - max(before, prompt.loaded, prompt.stored), 0)
+                self.routers.describe(prompt)
+        plan.saves.update(self.saves.take_new())
+        # Workers save layer by layer only if this pass computes at least half of what is saved.
+        plan.fresh = bool(plan.saves) and saved_tokens <= 2 * sum(scheduled.values())
+        plan.saves.update(self.saves.take_last_saves())
+        self.saves.await_their_step(plan)
+
+    def _filling_a_block(self, scheduled: dict[str, int]) -> list[str]:
+        """Also those in their first step. This is all that a step costs for any other request."""
+        found, requests = [], self._requests
+        for request_id, tokens in scheduled.items():
+            if request_id in requests:
+                prompt = requests[request_id].prompt
+                if prompt.request.num_computed_tokens + tokens >= prompt.examine_at:
+                    found.append(request_id)
+        return found
+
+    def plan_waiting_saves(self) -> Plan:
+        """The saves that later steps would start, for a reset that cannot wait for those."""
+        saves = {**self.saves.take_last_saves(), **self.saves.unconfirmed()}
+        return Plan(self._managers.geometries, saves=saves, earlier_passes=self._passes)
+
+    def update(self, output: KVConnectorOutput) -> None:
+        for request_id in output.finished_recving or ():
+            if request_id in self._requests:
+                self._loads.end_load(self._requests[request_id])
+        for request in self._layerwise.take_failed(output):
+            self._loads.end_load(request)
+        ended = output.kv_connector_worker_meta
+        for number in getattr(ended, "numbers", ()):
+            self.saves.rank_ended(number)
+        if isinstance(ended, EndedSaves):
+            if ended.numbers:
+                self.saves.are_failing = ended.stored_nothing
+            for number, succeeded in ended.verdicts:
+                self.saves.rank_computed(number, succeeded)
+            self._managers.receive(ended.answers)
+        self._loads.poll_new_searches()
+
+    def take_events(self) -> Sequence[Any]:
+        return self.routers.take_events(busy=bool(self._requests))
+
+    # Weights.
+
+    def reset(self) -> None:
+        """By default, a pause and a sleep reset the connector. A weight update alone does not."""
+        self._may_drop = False
+        self.weights.replaced()
+        self._follow_weights()
+        if self._options.drop_on_reset or self._has_stale_fingerprint():
+            self._drop()
+        else:
+            self._may_drop = True  # A pause resets before the update.
+
+    def _follow_weights(self) -> None:
+        """Gives all requests the keys of the weights that the workers have now."""
+        self.weights.verify()
+        if self._generation != self.weights.suffix:
+            self._generation = self.weights.suffix
+            self.routers.follow_weights(self._generation)
+            for request in self._requests.values():
+                request.prompt.change_generation(self._generation)
+                self._loads.change_keys(request)
+        may_drop, self._may_drop = self._may_drop, False
+        if may_drop and self._has_stale_fingerprint():
+            self._drop()
+
+    def _has_stale_fingerprint(self) -> bool:
+        return self._options.drop_unnamed and not self.weights.is_named
+
+    def _drop(self) -> None:
+        try:
+            self._managers.drop()
+        except Error as error:
+            self._log.warn("other engines may still get blocks from before the reset: %s", error)
+
+    def _model(self, request: Request) -> Model:
+        lora = request.lora_request
+        return Model(self.weights.epoch, lora.lora_int_id if lora else 0)

@@ -1,0 +1,181 @@
+"""The connector's options, the engines that it refuses, and the rules of those that it serves."""
+
+from __future__ import annotations
+
+import math
+from typing import TYPE_CHECKING, NoReturn
+
+from ..._adapter.options import Options as CommonOptions
+from ..._adapter.reasons import Reason
+from ..._client.errors import Error
+from ..._client.groups import Group
+from ..._portable.format import MODES
+from .._common.rules import DraftWindow, Rules
+from .._internals.release import (
+    KNOWN_KINDS,
+    CacheGroup,
+    block_tokens,
+    cache_groups,
+    manager_config,
+    numbers_media,
+    replay_tokens,
+    takes_hits_at,
+)
+from .launchers import TORCHRUN, has_scheduler_in_each_rank
+
+if TYPE_CHECKING:
+    from vllm.config import VllmConfig
+    from vllm.v1.kv_cache_interface import KVCacheConfig
+
+LAYERWISE_LOADS = "orbitkv.layerwise_loads"
+_DROP_ON_RESET = "orbitkv.drop_on_reset"
+_SHARE_MULTIMODAL = "orbitkv.share_multimodal"
+_HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
+_HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
+_MIN_LOAD_TOKENS = "orbitkv.min_load_tokens"
+_SCHEDULER_WAIT = "orbitkv.scheduler_wait_ms"
+_WINDOWS = {"SlidingWindowManager": Group, "DFlashSlidingWindowManager": DraftWindow}
+
+
+class Options(CommonOptions):
+    """The entries of kv_connector_extra_config."""
+
+    def __init__(self, vllm_config: VllmConfig) -> None:
+        config = vllm_config.kv_transfer_config
+        assert config is not None
+        engine = f"vllm-{config.engine_id:.64}"
+        switches = {
+            LAYERWISE_LOADS: False,
+            _DROP_ON_RESET: False,
+            _SHARE_MULTIMODAL: False,
+            _HANDOFF_TIMEOUT: 5000,
+            _HANDOFF_TTL: 60000,
+            _MIN_LOAD_TOKENS: 0,
+            _SCHEDULER_WAIT: 0,
+        }
+        given = config.kv_connector_extra_config
+        super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)
+        self.is_consumer: bool = config.is_kv_consumer
+        self.is_producer: bool = config.is_kv_producer
+        self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
+        self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
+        # A restart gives new weights a new digest, but they would keep their fingerprint.
+        self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
+        self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
+        # Why vLLM's name of a media item must not be part of a key. None if it may.
+        self.media_refusal: Reason | None = Reason.MEDIA
+        if self.share_multimodal:
+            self.media_refusal = Reason.NUMBERED_MEDIA if numbers_media(vllm_config) else None
+        self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
+        self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
+        self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]
+        self.scheduler_wait_s: float = self._switches[_SCHEDULER_WAIT] / 1000
+        # The next step would already compute on a failed load, and vLLM would keep its result.
+        if self.layerwise_loads and (
+            vllm_config.scheduler_config.async_scheduling
+            or vllm_config.parallel_config.pipeline_parallel_size > 1
+        ):
+            refuse(f"{LAYERWISE_LOADS} with pipeline parallelism or without --no-async-scheduling")
+
+
+def refuse(feature: str) -> NoReturn:
+    raise Error(f"OrbitKVConnector does not support {feature}")
+
+
+def check_flags(vllm_config: VllmConfig) -> None:
+    """The refusals that need no loaded model."""
+    model, on_cpu = vllm_config.model_config, vllm_config.device_config.device_type == "cpu"
+    fast_prefill = vllm_config.cache_config.kv_sharing_fast_prefill
+    prefill_ranks = vllm_config.parallel_config.prefill_context_parallel_size
+    unsupported = {
+        "prefill context parallelism (leave it out)": prefill_ranks > 1,
+        "pooling models": model.runner_type != "generate",
+        "diffusion models": vllm_config.diffusion_config is not None,
+        TORCHRUN: has_scheduler_in_each_rank(vllm_config),
+        "sleep mode on a CPU": model.enable_sleep_mode and on_cpu,
+        "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
+    }
+    for feature, present in unsupported.items():
+        if present:
+            refuse(feature)
+
+
+def check_supported(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
+    """Refuses engines whose state is not whole blocks of causal attention or recurrent states."""
+    parallel = vllm_config.parallel_config
+    device = vllm_config.device_config.device_type
+    groups = cache_groups(kv_cache_config).values()
+    unsupported = {
+        f"KV caches on the device '{device}'": device not in ("cpu", "cuda"),
+        "models without a KV cache": not groups,
+        "non-causal attention": vllm_config.attention_config.use_non_causal
+        or any(getattr(group.policy, "non_causal", False) for group in groups),
+        "decode context parallelism before vLLM 0.35": parallel.decode_context_parallel_size > 1
+        and not all(map(manager_config, kv_cache_config.kv_cache_groups)),
+        "HiSparse (leave hisparse_config out)": bool(kv_cache_config.host_group_ids),
+    }
+    for feature, present in unsupported.items():
+        if present:
+            refuse(feature)
+    for group in groups:
+        kinds = {group.manager, *(type(spec).__name__ for spec in group.specs)}
+        if others := sorted(kinds - {"", *KNOWN_KINDS}):
+            refuse(f"layers of the kind {', '.join(others)}")
+        if group.manager == "MambaManager" and not vllm_config.cache_config.enable_prefix_caching:
+            refuse("Mamba or linear attention without prefix caching (add --enable-prefix-caching)")
+
+
+def fails_by_block(kv_cache_config: KVCacheConfig) -> bool:
+    """Whether vLLM can keep the blocks before a failed one. Otherwise the whole load must fail."""
+    managers = [group.manager for group in cache_groups(kv_cache_config).values()]
+    return len(kv_cache_config.kv_cache_groups) == 1 and managers == ["FullAttentionManager"]
+
+
+def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: Options) -> Rules:
+    if "PrefixLM" in str(vllm_config.scheduler_config.scheduler_cls):
+        refuse("PrefixLM models")
+    if options.layerwise_loads and not fails_by_block(kv_cache_config):
+        refuse(f"{LAYERWISE_LOADS} with layers other than full attention (leave it out)")
+    # Only a GPU could show that the ranks exchange a layer's blocks after its hook.
+    if options.layerwise_loads and vllm_config.parallel_config.decode_context_parallel_size > 1:
+        refuse(f"{LAYERWISE_LOADS} with decode context parallelism (leave it out)")
+    all_sizes = [block_tokens(vllm_config, group) for group in kv_cache_config.kv_cache_groups]
+    groups = {n: _rule(group, all_sizes[n]) for n, group in cache_groups(kv_cache_config).items()}
+    sizes = [group.block_tokens for group in groups.values()]
+    hash_tokens = kv_cache_config.hash_block_size or math.gcd(*sizes)
+    if any(size % hash_tokens for size in sizes):
+        refuse(f"blocks of {sizes} tokens with a hash for every {hash_tokens}")
+    hashed = vllm_config.num_hash_lookahead_tokens
+    lookahead = max(hashed, vllm_config.num_prefill_lookahead_tokens)
+    retention = kv_cache_config.prefix_cache_retention_interval
+    # The groups that vLLM rebuilds after a hit have a block size too.
+    step = math.lcm(*all_sizes)
+    replay = max(map(replay_tokens, kv_cache_config.kv_cache_groups))
+    rules = Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
+    rules.partial_blocks = _has_partial_blocks(vllm_config, kv_cache_config, rules)
+    return rules
+
+
+def _has_partial_blocks(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
+    """Only where vLLM's offloading loads them: states, and full attention of one block size."""
+    if not rules.states or rules.tails != rules.states or rules.hash_tokens == rules.step:
+        return False
+    return (
+        set(rules.groups) == set(range(len(cache.kv_cache_groups)))
+        and all(rules.groups[number].block_tokens == rules.step for number in rules.chains)
+        and rules.hash_tokens % vllm_config.parallel_config.decode_context_parallel_size == 0
+        and rules.lookahead == 0
+        and vllm_config.speculative_config is None  # Speculative decoding is untested here.
+        and takes_hits_at(vllm_config, cache, rules.hash_tokens)
+    )
+
+
+def _rule(group: CacheGroup, size: int) -> Group:
+    policy = group.policy
+    if group.manager in _WINDOWS:
+        # The next token is part of its own window.
+        span = policy.sliding_window - 1 + policy.extra_retained_tokens
+        return _WINDOWS[group.manager](size, "window", max(span, 1))
+    if group.manager == "ChunkedLocalAttentionManager":
+        return Group(size, "chunk", policy.attention_chunk_size)
+    return Group(size, "state" if group.manager == "MambaManager" else "prefix")

@@ -1,0 +1,232 @@
+"""What the bytes of a vLLM engine's blocks depend on.
+
+An entry that most engines do not need is left out for them, so that their stored blocks stay valid.
+"""
+
+from __future__ import annotations
+
+import importlib.metadata
+import os
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from ..._adapter.options import Options
+from ..._identity.model import (
+    digest,
+    fields_of,
+    portable_config,
+    rope_depends_on_length,
+)
+from ..._identity.named_files import NamedFiles
+from .._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
+from .settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
+from .weight_sources import Loader, configured_ns, has_separate_draft, weight_sources
+
+if TYPE_CHECKING:
+    from .._internals.engine import Engine, Repository
+
+# What vLLM reads for these variables when they are not set. For the others it is false or empty.
+_ENVIRONMENT_DEFAULTS = {
+    "VLLM_FP8_MOE_REQUANT": "none",
+    "VLLM_FP8_MOE_REQUANT_ACT": "a8w4",
+    "VLLM_ROCM_USE_AITER_MHA": True,
+    "VLLM_ROCM_USE_AITER_MLA": True,
+    "VLLM_VIDEO_LOADER_BACKEND": "opencv",
+}
+
+
+def model_identity(
+    vllm_config: Any,
+    options: Options,
+    engine: Engine | None = None,
+    *,
+    media: bool = True,
+    sees_workers: bool = True,
+) -> dict[str, Any]:
+    """What the scheduler's process knows about the contents of a block.
+
+    `media` is whether blocks with images, audio or video are shared. `sees_workers` is whether the
+    caller adds each worker's description of its tensors and kernels. Weights without local files
+    need the `engine`.
+    """
+    model, parallel = vllm_config.model_config, vllm_config.parallel_config
+    draft = vllm_config.speculative_config
+    context_ranks = parallel.decode_context_parallel_size * parallel.prefill_context_parallel_size
+    conditions = {
+        "context": context_ranks > 1,
+        "draft": draft is not None and draft.method not in DRAFT_FREE_METHODS,
+        "media": media and model.multimodal_config is not None,
+        "remote_code": model.using_transformers_backend(),
+        "state": model.is_hybrid or model.is_attention_free or model.has_inner_state,
+        "unseen": not sees_workers,
+    }
+    identity = _common_entries(vllm_config, options, engine)
+    if conditions["draft"]:
+        identity.update(_draft_entries(vllm_config, options, engine))
+    if conditions["state"]:
+        identity["conv_layout"] = _conv_layout()
+    if settings := _changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
+        identity["settings"] = settings
+    return identity
+
+
+def cache_identity(kv_cache_config: Any) -> dict[str, Any]:
+    """vLLM's own description of each group and layer. Empty for one group of plain attention."""
+    groups = kv_cache_config.kv_cache_groups
+    if len(groups) == 1 and _is_plain(groups[0]):
+        return {}
+    described = [
+        {
+            "manager": _describe_manager(group),
+            "layers": [[name, _describe(spec)] for name, spec in layer_specs(group).items()],
+        }
+        for group in groups
+    ]
+    # The shapes do not show the order of a square state.
+    return {
+        "groups": described,
+        "conv_layout": _conv_layout() if kv_cache_config.has_mamba_layers else None,
+    }
+
+
+def has_only_attention(kv_cache_config: Any) -> bool:
+    """Whether each layer keeps keys and values, and has a spec whose fields are all classified."""
+    from vllm.v1.kv_cache_interface import AttentionSpec
+
+    return all(
+        isinstance(spec, AttentionSpec) and not SPECS.changed(fields_of(spec))
+        for group in kv_cache_config.kv_cache_groups
+        for spec in layer_specs(group).values()
+    )
+
+
+def stored_config(model: Any) -> Any:
+    """Reads it again: loading the model changes vLLM's copy if the engine has only one process."""
+    from vllm.transformers_utils.config import get_config
+
+    config = get_config(
+        model.hf_config_path or model.model,
+        model.trust_remote_code,
+        model.revision,
+        model.code_revision,
+        model.config_format,
+        token=model.hf_token,
+    )
+    return portable_config(config.to_dict())
+
+
+def check_identifiable(vllm_config: Any, options: Options) -> None:
+    target, *drafts = weight_sources(vllm_config)
+    target.check(options)
+    if has_separate_draft(vllm_config, options):
+        drafts[0].check(options)
+
+
+def weights_on_host(
+    worker: Any, options: Options, own: list[str], repositories: list[Repository]
+) -> list[str] | None:
+    """Runs in a worker. Another host may have other files under the same path.
+
+    `own` is what the scheduler has found. A checksum in memory already covers every host.
+    """
+    if worker.local_rank != 0:
+        return None
+    sources = weight_sources(worker.vllm_config, repositories)
+    return [
+        known if source.loader is Loader.OTHER else source.identify(options, None)
+        for source, known in zip(sources, own, strict=False)
+    ]
+
+
+def _common_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
+    model, cache, lora = vllm_config.model_config, vllm_config.cache_config, vllm_config.lora_config
+    config = model.hf_config.to_dict()
+    target = weight_sources(vllm_config, engine.repositories if engine else ())[0]
+    return {
+        "engine": f"vllm {importlib.metadata.version('vllm')}",
+        "weights": target.identify(options, engine, options.label),
+        "implementation": [model.architecture, model.model_impl, model.model_class_overrides],
+        "max_tokens": model.max_model_len if rope_depends_on_length(config) else None,
+        "sliding_window": model.get_sliding_window(),
+        "dtype": str(model.dtype),
+        "quantization": digest([model.quantization, model.quantization_config]),
+        "cache_dtype": cache.cache_dtype,
+        "block_tokens": cache.block_size,
+        "hash": cache.prefix_caching_hash_algo,
+        "lora": lora
+        and [
+            str(lora.lora_dtype),
+            sorted(lora.target_modules or ()),
+            has_lora_embeddings(lora),
+        ],
+    }
+
+
+def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
+    """The draft's layers are part of each block."""
+    target, source = weight_sources(vllm_config)
+    draft, speculation = source.model, vllm_config.speculative_config
+    entries: dict[str, Any] = {
+        "speculation": [speculation.method, vllm_config.num_hash_lookahead_tokens]
+    }
+    if has_separate_draft(vllm_config, options):
+        config = stored_config(draft)
+        settings = [
+            config,
+            draft.architecture,
+            draft.dtype,
+            draft.quantization,
+            draft.max_model_len if rope_depends_on_length(config) else None,
+            speculation.draft_tensor_parallel_size,
+        ]
+        entries["draft_model"] = [source.identify(options, engine), digest(settings)]
+    elif not options.model_fingerprint and source.other_checkpoint() != target.other_checkpoint():
+        entries["draft_checkpoint"] = source.other_checkpoint()
+    return entries
+
+
+def _conv_layout() -> str:
+    from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
+
+    return str(get_conv_state_layout())
+
+
+def _changed_settings(vllm_config: Any, conditions: list[str]) -> dict[str, str]:
+    files = NamedFiles(configured_ns(vllm_config))
+    changed = ENVIRONMENT.changed(_environment(conditions), conditions, files)
+    sections = [value for _, value, _ in fields_of(vllm_config)]
+    for config in (vllm_config, *sections, vllm_config.model_config.multimodal_config):
+        # A platform may have put a subclass in its place.
+        if name := next((c.__name__ for c in type(config).__mro__ if c.__name__ in CONFIGS), None):
+            fields = CONFIGS[name].changed(fields_of(config), conditions, files)
+            changed.update({f"{name}.{field}": value for field, value in fields.items()})
+    return dict(sorted(changed.items()))
+
+
+def _environment(conditions: list[str]) -> Iterator[tuple[str, Any, Any]]:
+    """vLLM does not give the default of a variable, so an unknown one counts whenever it is set."""
+    from vllm.envs import environment_variables
+
+    for name, read in environment_variables.items():
+        if name in os.environ and ENVIRONMENT.matters(name, conditions):
+            value = (read() or None) if name in ENVIRONMENT.kinds else os.environ[name]
+            yield name, value, _ENVIRONMENT_DEFAULTS.get(name)
+
+
+def _describe(spec: Any) -> dict[str, Any]:
+    return {"class": type(spec).__name__, **spec_fields(spec)}
+
+
+def _describe_manager(group: Any) -> list[Any] | None:
+    if manager := manager_config(group):
+        return [manager.manager_cls.__name__, _describe(manager.params), group.block_size]
+    return None
+
+
+def _is_plain(group: Any) -> bool:
+    specs = layer_specs(group).values()
+    return (
+        is_full_attention(group)
+        and not any(SPECS.changed(fields_of(spec)) for spec in specs)
+        and len({(spec.dtype, spec.kv_quant_mode) for spec in specs}) <= 1
+    )

@@ -1,0 +1,286 @@
+"""Identifies a model's weights by what vLLM's loader has read, or else by what is in memory.
+
+Loaders take different files from one folder, so each but the default one is part of the identity.
+So is a checkpoint other than the one that vLLM would choose.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from ..._adapter.options import Options
+from ..._client.errors import Error
+from ..._identity.checkpoints import other_checkpoint
+from ..._identity.label import Label
+from ..._identity.model import (
+    asking_for_a_fingerprint,
+    digest,
+    digest_of_files,
+    model_digest,
+    model_folder,
+    unused_files,
+    weight_files,
+)
+from ..._portable.format import EXACT, SHARE
+from .settings import DRAFT_FREE_METHODS
+
+if TYPE_CHECKING:
+    from .._internals.engine import Engine, Repository
+
+_PLAIN_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
+# With other methods, vLLM's kernels can keep weights or scales outside the model's parameters.
+_QUANTIZATIONS_IN_PARAMETERS = (None, "fp8")
+
+
+class Loader(enum.Enum):
+    """What it reads. The values are part of identities."""
+
+    DEFAULT = "default"  # one checkpoint in the model's folder
+    STREAMER = "runai_streamer"  # every safetensors file there, whatever the index says
+    SHARDED = "sharded_state"  # for each rank, the files there that match a pattern
+    TENSORIZER = "tensorizer"  # a named file for each rank
+    OTHER = "other"  # a bucket, another process, or files that we do not know
+
+
+class WeightSource(NamedTuple):
+    config: Any  # the VllmConfig
+    model: Any  # the ModelConfig of the target or of the draft
+    load: Any  # its LoadConfig
+    repositories: Sequence[Repository] = ()  # that the default loader has read besides
+
+    @property
+    def loader(self) -> Loader:
+        name = self.load.load_format
+        if self.model.model_weights:  # a bucket; the model's folder has only its configuration
+            return Loader.OTHER
+        if name in _PLAIN_FORMATS:
+            return Loader.DEFAULT
+        if name == "runai_streamer":
+            return Loader.STREAMER
+        is_sharded = name in ("sharded_state", "runai_streamer_sharded")
+        # Another pattern could match files that the folder's digest leaves out.
+        if is_sharded and re.fullmatch(r"([^/]*\.safetensors)?", self._pattern()):
+            return Loader.SHARDED
+        if name == "tensorizer" and "://" not in self._tensorizer_uri():
+            return Loader.TENSORIZER
+        return Loader.OTHER
+
+    def check(self, options: Options) -> None:
+        """Raises what identify() would, as far as the flags show it."""
+        if not options.model_fingerprint and self.loader is Loader.OTHER:
+            with asking_for_a_fingerprint(self._name()):
+                self._check_checksum(options)
+
+    def identify(self, options: Options, engine: Engine | None, label: Label | None = None) -> str:
+        if options.model_fingerprint:
+            fingerprint: str = options.model_fingerprint
+            return fingerprint
+        with asking_for_a_fingerprint(self._name()):
+            if self.loader is Loader.OTHER:
+                return digest(
+                    [self.loader.value, self._checksums(options, engine), self._experts()]
+                )
+            after_ns = configured_ns(self.config)
+            if after_ns is None:
+                raise Error("VllmConfig.instance_id does not say when vLLM loaded them")
+            if self.loader is Loader.TENSORIZER:
+                return self._with_loader(digest_of_files(self._tensorizer_files(), after_ns, label))
+            name = self._local_name()
+            checkpoint = self.other_checkpoint()
+        revision, originals = self.model.revision, options.share == EXACT
+        downloads = self.load.download_dir
+        contents = model_digest(name, revision, downloads, None, after_ns, originals, label)
+        others = [self._identify_repository(each, after_ns) for each in self._other_repositories()]
+        if checkpoint or others:
+            return digest([contents, checkpoint, others])
+        return self._with_loader(contents)
+
+    def needs_fingerprint(self, options: Options, engine: Engine | None) -> bool:
+        """Whether identify() would raise without one. This reads no weight file."""
+        try:
+            if self.loader is Loader.OTHER:
+                self._checksums(options, engine)
+                return False
+            if self.loader is not Loader.TENSORIZER:
+                weight_files(self._folder())
+            for each in self._other_repositories():
+                weight_files(self._folder_of(each))
+        except (Error, OSError, ValueError):
+            return True
+        return configured_ns(self.config) is None
+
+    def other_checkpoint(self) -> list[str]:
+        """The files that the default loader has read, unless "auto" reads the same."""
+        if self.loader is not Loader.DEFAULT:
+            return []
+        return other_checkpoint(self._folder(), self.load.load_format, "auto")
+
+    def _name(self) -> str:
+        return str(self.model.model_weights or self.model.model)
+
+    # Files.
+
+    def _local_name(self) -> str:
+        """A folder, or a model in the Hugging Face cache."""
+        name, revision = self._name(), self.model.revision
+        if self.loader is Loader.DEFAULT:  # The other loaders do not know ModelScope.
+            return _from_modelscope(name, revision) or name
+        if self.loader is Loader.STREAMER:
+            folder = model_folder(name, revision, self.load.download_dir)
+            # Of two tensors with one name, the one that arrives last would count.
+            if others := set(folder.glob("*.safetensors")).intersection(unused_files(folder)):
+                raise Error(f"runai_streamer also loads {min(others)}, which is not in the index")
+        return name
+
+    def _folder(self) -> Path:
+        return model_folder(self._local_name(), self.model.revision, self.load.download_dir)
+
+    def _other_repositories(self) -> list[Repository]:
+        """The digest of the model's own covers its subfolders."""
+        if self.loader is not Loader.DEFAULT:
+            return []
+        own = self.model.model, self.model.revision
+        return [each for each in self.repositories if (each.name, each.revision) != own]
+
+    def _folder_of(self, repository: Repository) -> Path:
+        name, revision = repository.name, repository.revision
+        name = _from_modelscope(name, revision) or name
+        return model_folder(name, revision, self.load.download_dir)
+
+    def _identify_repository(self, repository: Repository, after_ns: int) -> list[object]:
+        name, revision, subfolder, prefix = repository
+        with asking_for_a_fingerprint(name):
+            name = _from_modelscope(name, revision) or name
+            folder = self._folder_of(repository) / subfolder
+            checkpoint = other_checkpoint(folder, self.load.load_format, "auto")
+        contents = model_digest(name, revision, self.load.download_dir, None, after_ns)
+        return [prefix, subfolder, contents, checkpoint]
+
+    def _with_loader(self, contents: str) -> str:
+        loader, parallel = self.loader, self.config.parallel_config
+        if loader is Loader.DEFAULT:
+            return contents
+        if loader is Loader.STREAMER:
+            return digest([loader.value, contents])
+        ranks = [parallel.tensor_parallel_size, parallel.pipeline_parallel_size]
+        pattern = self._pattern() if loader is Loader.SHARDED else ""
+        return digest([loader.value, contents, ranks, pattern, self._experts()])
+
+    def _experts(self) -> list[object]:
+        """These flags decide which experts a rank takes its tensors for."""
+        if not self.model.is_moe:
+            return []
+        parallel = self.config.parallel_config
+        placement = parallel.expert_placement_strategy
+        return [parallel.enable_expert_parallel, placement, parallel.data_parallel_size]
+
+    def _pattern(self) -> str:
+        return str((self.load.model_loader_extra_config or {}).get("pattern") or "")
+
+    def _tensorizer_uri(self) -> str:
+        extra = self.load.model_loader_extra_config
+        given = extra["tensorizer_config"] if isinstance(extra, dict) else vars(extra)
+        return str(given.get("tensorizer_uri") or f"{given.get('tensorizer_dir')}/model.tensors")
+
+    def _tensorizer_files(self) -> list[Path]:
+        uri, ranks = self._tensorizer_uri(), self.config.parallel_config.tensor_parallel_size
+        if ranks > 1 and "%" in uri:
+            return [Path(uri % rank) for rank in range(ranks)]
+        return [Path(uri)]
+
+    # Memory.
+
+    def _check_checksum(self, options: Options) -> None:
+        if options.share != EXACT:
+            raise self._no_checksum(f"needs {SHARE} '{EXACT}'")
+        if self.config.engram_config is not None:
+            raise self._no_checksum("may miss Engram tables")
+        # The target's identity may stand for its draft too.
+        for model in (source.model for source in weight_sources(self.config)):
+            if model.quantization not in _QUANTIZATIONS_IN_PARAMETERS:
+                raise self._no_checksum(f"may miss weights of the type '{model.quantization}'")
+            if model.is_moe and self.config.parallel_config.data_parallel_size > 1:
+                raise self._no_checksum("would miss the experts of other data-parallel ranks")
+
+    def _checksums(self, options: Options, engine: Engine | None) -> list[str]:
+        self._check_checksum(options)
+        if engine is None:
+            raise self._no_checksum("needs vLLM's EngineCore")
+        ranks = engine.loaded_weights
+        for rank in ranks:
+            if rank.hidden is not None:
+                raise self._no_checksum(f"may miss {rank.hidden!r}")
+        if len(weight_sources(self.config)) > 1 and not any(rank.has_draft for rank in ranks):
+            raise self._no_checksum("would miss the draft model")
+        return [rank.checksum for rank in ranks]
+
+    def _no_checksum(self, reason: str) -> Error:
+        return Error(
+            f"they are loaded from elsewhere (load format '{self.load.load_format}'), and a "
+            f"checksum in memory {reason}"
+        )
+
+
+def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) -> list[WeightSource]:
+    """The target's, and then the draft's if there is one."""
+    target = WeightSource(
+        vllm_config, vllm_config.model_config, vllm_config.load_config, repositories
+    )
+    speculation = vllm_config.speculative_config
+    if speculation is None or speculation.method in DRAFT_FREE_METHODS:
+        return [target]
+    model, load = speculation.draft_model_config, speculation.draft_load_config
+    return [target, WeightSource(vllm_config, model or target.model, load or target.load)]
+
+
+def has_separate_draft(vllm_config: Any, options: Options) -> bool:
+    """An MTP head is in the target's files, so the target's identity describes it."""
+    target, *drafts = weight_sources(vllm_config)
+    if not drafts:
+        return False
+    if drafts[0].model.model != target.model.model:
+        return True
+    for name in ("revision", "quantization"):
+        if getattr(vllm_config.speculative_config, name) not in (None, getattr(target.model, name)):
+            return True
+    if options.model_fingerprint or target.loader is Loader.DEFAULT:
+        return False  # Stored blocks have identities without the draft's loader.
+    return drafts[0].load is not target.load
+
+
+def configured_ns(vllm_config: Any) -> int | None:
+    """When vLLM completed its configuration, which is before it loaded any weights."""
+    if nanoseconds := re.match(r"\d{19}", vllm_config.instance_id):
+        return int(nanoseconds.group())
+    return None
+
+
+def is_hub_adapter(path: str) -> bool:
+    path = os.path.expanduser(path)
+    return not os.path.isabs(path) and not os.path.exists(path)
+
+
+def adapter_folder(path: str) -> Path:
+    """Where vLLM finds a LoRA adapter, or has downloaded it to. This downloads nothing."""
+    if not is_hub_adapter(path):
+        return Path(os.path.expanduser(path))
+    return model_folder(_from_modelscope(path, None) or path, None, None)
+
+
+def _from_modelscope(name: str, revision: str | None) -> str | None:
+    """The folder of a model that vLLM takes from there. vLLM passes it no --download-dir."""
+    from vllm.envs import environment_variables
+
+    if os.path.exists(name) or not environment_variables["VLLM_USE_MODELSCOPE"]():
+        return None
+    from modelscope.hub.snapshot_download import snapshot_download
+
+    try:
+        return str(snapshot_download(model_id=name, revision=revision, local_files_only=True))
+    except Exception as error:  # Its errors have no other base class in all releases.
+        raise FileNotFoundError(f"ModelScope's cache lacks it: {error}") from None

@@ -1,0 +1,53 @@
+"""Keeps the tier from sharing chunks whose keys have the number of a media item.
+
+Every engine counts from 1, so equal keys would stand for different images. The tier's hooks do not
+pass a request's items, so they are taken from vLLM's scheduler.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from ..._adapter.reasons import Reason
+from .._internals.engine import Engine
+from .._internals.release import numbers_media
+
+
+class NumberedMedia:
+    """If vLLM hashes the items, every chunk may be shared."""
+
+    def __init__(self, vllm_config: Any, engine: Engine | None) -> None:
+        self._config, self._engine = vllm_config, engine
+        self._are_numbered = numbers_media(vllm_config)
+        self._arrived: set[str] = set()  # vLLM's scheduler lists a request only after its hook.
+        self._requests: dict[str, Any] = {}  # It forgets one before its last store.
+        if self._are_numbered:
+            logging.getLogger("orbitkv").warning(
+                "OrbitKVTier does not share some tokens, because %s", Reason.NUMBERED_MEDIA.value
+            )
+
+    def add(self, request_id: str) -> None:
+        if self._are_numbered:
+            self._arrived.add(request_id)
+
+    def remove(self, request_id: str) -> None:
+        self._arrived.discard(request_id)
+        self._requests.pop(request_id, None)
+
+    def find_requests(self) -> None:
+        """Call it in every step."""
+        while self._engine and self._arrived:
+            request_id = self._arrived.pop()
+            self._requests[request_id] = self._engine.scheduler.requests.get(request_id)
+
+    def may_share(self, key: bytes, context: Any) -> bool:
+        if not self._are_numbered:
+            return True
+        self.find_requests()
+        request, end = self._requests.get(context.req_id), context.get_offload_key_position(key)
+        if request is None or end is None:
+            return False
+        config = self._config  # A draft's cache depends on the tokens after a chunk.
+        end += max(config.num_hash_lookahead_tokens, config.num_prefill_lookahead_tokens)
+        return all(end <= item.mm_position.offset for item in request.mm_features)

@@ -1,0 +1,70 @@
+"""Where a worker's KV tensors are, and how the manager reaches them."""
+
+from __future__ import annotations
+
+import platform
+
+import torch
+
+from ..._client.cache import Cache, Registration
+from ..._client.layout import Piece
+from .._internals.kernels import cpu_kernel
+from .._start.config import refuse
+
+
+def _piece(buffer: object, tensor: torch.Tensor, block_count: int, kernel_view: object) -> Piece:
+    """Some kernels divide a block into several rows of the tensor, and some reorder its axes."""
+    rows, rest = divmod(len(tensor), block_count)
+    row = 1
+    for stride, size in sorted(zip(tensor.stride()[1:], tensor.shape[1:], strict=True)):
+        if rest or (size > 1 and stride != row):
+            refuse("KV cache layouts in which a layer's block is not contiguous")
+        row *= size
+    step, width = tensor.stride(0), tensor.element_size()
+    nbytes = ((rows - 1) * step + row) * width
+    if rows == 1 and isinstance(kernel_view, torch.Tensor) and len(kernel_view) > len(tensor):
+        # Only the layer's own view divides the block. If the block is padded, each part has its
+        # share of the padding, so the last one ends after the row of `tensor`.
+        part_bytes = kernel_view[0].nbytes
+        part_step = kernel_view.stride(0) * kernel_view.element_size()
+        nbytes += (nbytes // part_bytes - 1) * (part_step - part_bytes)
+    return Piece(buffer, nbytes, rows * step * width, int(tensor.storage_offset()) * width)
+
+
+class Memory:
+    """The tensors of one device, where they are. Those on a GPU are registered.
+
+    `kernel_views` has the form in which each tensor's layer uses it, if that is known.
+    """
+
+    def __init__(
+        self, cache: Cache, tensors: list[torch.Tensor], blocks: int, kernel_views: list[object]
+    ) -> None:
+        devices = sorted({tensor.device.type for tensor in tensors})
+        if devices not in (["cpu"], ["cuda"]):
+            refuse(f"KV caches on the device '{', '.join(devices)}'")
+        self.on_gpu = devices == ["cuda"]
+        self._device = tensors[0].device
+        self._registrations: list[Registration] = []
+        self.pieces = []
+        buffers: dict[int, torch.Tensor] = {}
+        for tensor, kernel_view in zip(tensors, kernel_views, strict=True):
+            storage = tensor.untyped_storage()
+            if storage.data_ptr() not in buffers:
+                whole = tensor.as_strided((storage.nbytes() // tensor.element_size(),), (1,), 0)
+                buffers[storage.data_ptr()] = whole
+                self._registrations += [cache.register(whole)] if self.on_gpu else []
+            self.pieces.append(_piece(buffers[storage.data_ptr()], tensor, blocks, kernel_view))
+
+    def describe(self) -> list[object]:
+        if self.on_gpu:
+            return ["cuda", torch.cuda.get_device_capability(self._device)]
+        kernel = cpu_kernel()
+        return [kernel.module, platform.machine(), kernel.instruction_set, kernel.has_amx]
+
+    def staging_reason(self) -> str | None:
+        return next(filter(None, (r.staging_reason for r in self._registrations)), None)
+
+    def close(self) -> None:
+        for registration in self._registrations:
+            registration.close()

@@ -1,0 +1,398 @@
+"""A worker's side: the manager copies this rank's slots directly to and from the live KV tensors.
+
+Every transfer starts on the model's thread, so on a GPU it follows the work that is already queued
+on the model's stream: the kernels that fill a saved block, or that still use a block to be loaded.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from typing import TYPE_CHECKING, NamedTuple
+
+from vllm.distributed.parallel_state import get_pp_group, get_tp_group
+
+from ..._client.cache import Cache, Operation
+from ..._client.chains import Chain
+from ..._client.errors import Error, RateLimitedLog
+from ..._portable.format import EXACT
+from .._common.adapters import LoadedAdapters
+from .._common.hosts import Host, Relay
+from .._common.messages import EndedSaves, Geometry, Plan, RankId, Transfer
+from .._start.config import Options, fails_by_block
+from .cell_slots import CellSlots
+from .slots import Slots
+
+if TYPE_CHECKING:
+    import torch
+    from vllm.config import VllmConfig
+    from vllm.v1.kv_cache_interface import KVCacheConfig
+
+# An engine with nothing else to do waits this long in a step for a load. Its empty steps would
+# otherwise keep Python's lock from the thread that runs the load.
+_IDLE_WAIT_S = 0.002
+# A load may read a long prompt from a disk or a peer, which must not hold up the others.
+_LOAD_THREADS = 8
+# Transfers whose saves the manager has at once. Each takes one of the connection's 256 requests for
+# each group of layers, and loads need some too.
+_OVERLAPPING_SAVES = 8
+# Layers are saved together until they have this size. A GPU copies it in under a millisecond, and
+# each save costs the model's thread and the manager's control thread some time.
+_MIN_SAVE_BYTES = 16 << 20
+
+_logger = logging.getLogger("orbitkv")
+
+
+def _own_rank() -> RankId:
+    return get_pp_group().rank_in_group, get_tp_group().rank_in_group
+
+
+def connect(options: Options) -> Cache:
+    return options.connect("worker-{}-{}".format(*_own_rank()))
+
+
+class _Copy(NamedTuple):
+    operations: list[Operation]  # none if it could not start
+    blocks: int
+    block_bytes: int  # 0 if the copy is left to other ranks
+    parts: int = 1  # see Geometry
+
+
+class _StepSaves:
+    """The saves of one step, as one transfer."""
+
+    def __init__(self, plan: Plan, saves: list[Transfer]) -> None:
+        self.plan = plan
+        self.written: set[str] = set()
+        self.next_slot = self.written_slots = 0
+        groups: dict[int, tuple[Chain, list[int]]] = {}
+        for save in saves:
+            for group, hashes, block_ids in save.parts():
+                all_hashes, all_ids = groups.setdefault(group, (Chain(), []))
+                all_hashes.add(hashes)
+                all_ids += block_ids
+        self.transfer = Transfer()
+        for group, blocks in groups.items():
+            self.transfer.add(group, *blocks)
+
+
+class Worker:
+    """Threads wait for the transfers, so that these advance during a forward pass and when idle.
+
+    `record` takes each transfer's operation, bytes and seconds, and whether it missed a block.
+    """
+
+    def __init__(
+        self,
+        cache: Cache,
+        vllm_config: VllmConfig,
+        options: Options,
+        kv_caches: dict[str, torch.Tensor],
+        kv_cache_config: KVCacheConfig,
+        record: Callable[[str, int, float, bool], None],
+        adapters: LoadedAdapters | None = None,
+    ) -> None:
+        self._rank, self._cache, self._label = _own_rank(), cache, options.label
+        if options.share == EXACT:
+            self._slots = Slots(cache, vllm_config, kv_caches, kv_cache_config)
+        else:
+            self._slots = CellSlots(
+                cache, vllm_config, kv_caches, kv_cache_config, options.share, self._rank
+            )
+        self.description = self._slots.describe(options)
+        self.description.capacity = cache.capacity()
+        self._record, self._adapters = record, adapters
+        self._geometries: dict[int, Geometry] = {}
+        self._host: Host | None = None
+        self._relay = Relay()
+        threads = 1 if options.layerwise_loads else _LOAD_THREADS
+        self._load_threads = ThreadPoolExecutor(threads, "orbitkv-load")
+        # A copy to a GPU begins on its thread. Hits in the pool must not queue behind these.
+        self._slow_load_threads = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-slow-load")
+        # Saves are sent in their order, because a block without its parent may be refused.
+        self._send_thread = ThreadPoolExecutor(1, "orbitkv-send")
+        self._save_permits = threading.Semaphore(_OVERLAPPING_SAVES)
+        self._save_thread = ThreadPoolExecutor(1, "orbitkv-save")
+        self._loads: dict[str, tuple[Future[int], list[int]]] = {}
+        self._saves: dict[int, Future[int]] = {}
+        self._step: _StepSaves | None = None
+        self._good_passes = 0  # the forward passes before the first that failed
+        self._verdicts: list[tuple[int, bool]] = []
+        # The scheduler no longer holds the blocks of saves up to this one.
+        self._last_released = -1
+        self._loads_layers = options.layerwise_loads
+        # The loads of this step that the model has not waited for, by slot.
+        self._layer_loads: dict[int, list[tuple[Future[int], list[int]]]] = {}
+        self._fails_by_block = fails_by_block(kv_cache_config)
+        self._failed_block_ids: set[int] = set()
+        self._log = RateLimitedLog()
+        self._staging_reason: str | None = None
+
+    def unregister(self) -> None:
+        """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
+        wait([*self._saves.values(), *(done for done, _ in self._loads.values())])
+        self._slots.unregister()
+
+    def reregister(self) -> None:
+        self._slots.reregister()
+
+    # Loads.
+
+    def start_loads(self, plan: Plan) -> None:
+        if plan.questions or plan.finishes or plan.releases or plan.drop:
+            self._serve_scheduler(plan)
+        every_slot = range(self._slots.count)
+        if not self._loads_layers:
+            for request_id, transfer in plan.loads.items():
+                self._loads[request_id] = self._load(plan, transfer, every_slot)
+            if plan.idle and self._loads:
+                wait([done for done, _ in self._loads.values()], _IDLE_WAIT_S, FIRST_COMPLETED)
+        elif plan.loads:
+            for slot in every_slot:
+                slots = range(slot, slot + 1)
+                self._layer_loads[slot] = [self._load(plan, t, slots) for t in plan.loads.values()]
+            if not self._slots.has_hooks:
+                for slot in every_slot:
+                    self._await_slot(slot)
+
+    def _serve_scheduler(self, plan: Plan) -> None:
+        host = self._open(plan)
+        ranks = [rank for geometry in self._geometries.values() for rank in geometry.first_slots]
+        if self._rank == min(ranks, default=None):
+            self._relay.start(host, plan)
+            try:
+                if host and plan.drop:
+                    host.drop()
+            except Error as error:
+                _logger.warning("other engines may get blocks from before the reset: %s", error)
+
+    def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
+        if not self._has_adapter_of(transfer, may_come_later=True):
+            return self._load_threads.submit(lambda: 0), transfer.block_ids
+        return self._start("load", plan, transfer, slots), transfer.block_ids
+
+    def _has_adapter_of(self, transfer: Transfer, may_come_later: bool = False) -> bool:
+        if transfer.adapter is None:
+            return True
+        return self._adapters is not None and self._adapters.agree_with(
+            transfer.adapter, may_come_later
+        )
+
+    def wait_for_layer(self, name: str) -> None:
+        """The model is about to queue the kernels that read this layer."""
+        if self._layer_loads and name in self._slots.slot_of:
+            self._await_slot(self._slots.slot_of[name])
+
+    def finish_layer_loads(self) -> None:
+        """A layer that ran without its hook may have read its blocks too early."""
+        for slot, loads in list(self._layer_loads.items()):
+            self._log.warn("a load is computed again: %s", "the model skips the hooks of layers")
+            self._failed_block_ids.update(block_id for _, ids in loads for block_id in ids)
+            self._await_slot(slot)
+
+    def _await_slot(self, slot: int) -> None:
+        for done, block_ids in self._layer_loads.pop(slot, ()):
+            self._failed_block_ids.update(block_ids[done.result() :])
+
+    def take_ended_loads(self) -> tuple[set[str], set[str]]:
+        """The requests whose loads have ended, and those among them that must start again."""
+        ended = {request_id for request_id, (done, _) in self._loads.items() if done.done()}
+        failed = set()
+        for request_id in ended:
+            done, block_ids = self._loads.pop(request_id)
+            if self._fails_by_block:
+                self._failed_block_ids.update(block_ids[done.result() :])
+            elif done.result() < len(block_ids):
+                _logger.warning("a load failed, so request %r starts again", request_id)
+                failed.add(request_id)
+        if ended:
+            self._report_staging()
+        return ended, failed
+
+    def take_failed_block_ids(self) -> set[int]:
+        failed, self._failed_block_ids = self._failed_block_ids, set()
+        return failed
+
+    # Saves.
+
+    def save_layer(self, plan: Plan, name: str) -> None:
+        """The kernels that write this layer have been queued. The last slot is left for the end."""
+        if not (plan.saves and plan.fresh and self._slots.has_hooks and self.is_sound(plan)):
+            return
+        step, layers = self._saves_of(plan), self._slots.layers
+        step.written.add(name)
+        while step.written_slots < len(layers) - 1 and layers[step.written_slots] <= step.written:
+            step.written_slots += 1
+        slots = range(step.next_slot, step.written_slots)
+        block_bytes = sum(self.description.slot_bytes[slots.start : slots.stop])
+        if slots and block_bytes * len(step.transfer.hashes) >= _MIN_SAVE_BYTES:
+            self._start("save", plan, step.transfer, slots)
+            step.next_slot = slots.stop
+
+    def start_saves(self, plan: Plan, failed: bool = False) -> None:
+        """Saves the remaining layers. That is all of them if a CUDA graph skipped their hooks.
+
+        The manager shows a block only when it has every slot, so this publishes the step's blocks.
+        """
+        succeeded = not failed and self.is_sound(plan)
+        if succeeded:
+            self._good_passes = plan.earlier_passes + (1 if plan.has_pass else 0)
+        else:
+            self._log.warn("no more blocks are saved: %s", "a forward pass has failed")
+        self._verdicts += [(number, succeeded) for number in plan.pending_saves]
+        if plan.saves:
+            step, self._step = self._saves_of(plan), None
+            if not succeeded:
+                step.transfer = Transfer()
+            # The thread works in order, so this ends last.
+            done = self._start(
+                "save", plan, step.transfer, range(step.next_slot, self._slots.count)
+            )
+            self._saves.update(dict.fromkeys(plan.saves, done))
+
+    def is_sound(self, plan: Plan) -> bool:
+        """Whether every forward pass before this plan has succeeded here.
+
+        A worker goes on to the next step after an error, and computes from unwritten blocks. Most
+        model runners call no hook for the step that failed, so it shows only in the count.
+        """
+        return self._good_passes >= plan.earlier_passes
+
+    def _saves_of(self, plan: Plan) -> _StepSaves:
+        if self._step is None or self._step.plan is not plan:
+            saves = [
+                save
+                for number, save in plan.saves.items()
+                if number > self._last_released and self._has_adapter_of(save)
+            ]
+            self._step = _StepSaves(plan, saves)
+        return self._step
+
+    def finish_saves(self, plan: Plan, last: int) -> None:
+        """Waits for these saves and those that have started. Skips others up to that number."""
+        if plan.saves:
+            self.start_saves(plan)
+        self._last_released, self._step = last, None
+        self._save_thread.submit(lambda: None).result()
+
+    def take_ended_saves(self) -> EndedSaves | None:
+        ended = [number for number, done in self._saves.items() if done.done()]
+        stored = [self._saves.pop(number).result() for number in ended]
+        if ended:
+            self._report_staging()
+        answers, verdicts, self._verdicts = self._relay.take_answers(), self._verdicts, []
+        if not (ended or answers or verdicts):
+            return None
+        last_stored_nothing = bool(stored) and stored[-1] == 0
+        return EndedSaves(ended, last_stored_nothing, answers, verdicts)
+
+    def close(self) -> None:
+        """Finishes the transfers that have started."""
+        self._load_threads.shutdown()
+        self._slow_load_threads.shutdown()
+        self._send_thread.shutdown()
+        self._save_thread.shutdown()
+        self.unregister()
+        self._cache.close()
+
+    def _report_staging(self) -> None:
+        reason = self._slots.staging_reason()
+        if reason and reason != self._staging_reason:
+            self._staging_reason = reason
+            _logger.warning("OrbitKV copies through host memory, which is slower: %s", reason)
+
+    # Copies.
+
+    def _open(self, plan: Plan) -> Host | None:
+        if self._host is None and plan.geometries:
+            own = [g for g in plan.geometries if g.host == self.description.host]
+            self._geometries = {geometry.group: geometry for geometry in own}
+            try:
+                self._host = Host(self._cache, own, self._label)
+            except Error as error:
+                self._log.warn("cannot open a namespace: %s", error)
+        return self._host
+
+    def _start(self, kind: str, plan: Plan, transfer: Transfer, slots: range) -> Future[int]:
+        """The result is the number of leading blocks that need no more from this rank."""
+        started_s, host = time.monotonic(), self._open(plan)
+        copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
+        if kind == "load":
+            threads = self._slow_load_threads if transfer.awaits_reads else self._load_threads
+            return threads.submit(self._finish, kind, copies, started_s)
+        sent = self._send_thread.submit(self._send, copies)
+        return self._save_thread.submit(self._finish_save, sent, copies, started_s)
+
+    def _send(self, copies: list[_Copy]) -> None:
+        self._save_permits.acquire()
+        for copy in copies:
+            for operation in copy.operations:
+                operation.send()
+
+    def _finish_save(self, sent: Future[None], copies: list[_Copy], started_s: float) -> int:
+        try:
+            wait([sent])  # If that has failed, so does the wait for the operation.
+            return self._finish("save", copies, started_s)
+        finally:
+            self._save_permits.release()
+
+    def _copy(
+        self,
+        kind: str,
+        host: Host | None,
+        group: int,
+        hashes: Chain,
+        block_ids: list[int],
+        slots: range,
+    ) -> _Copy:
+        geometry = self._geometries.get(group)
+        if (
+            geometry is None
+            or self._rank not in geometry.first_slots
+            or (kind == "save" and not geometry.is_saved_by(self._rank))
+            or slots.start >= len(geometry.slot_bytes)  # MARKS has only one slot.
+        ):
+            return _Copy([], len(hashes), 0)
+        operations: list[Operation] = []
+        try:
+            if host:
+                blocks = host.namespaces[group]
+                start = blocks.start_restore if kind == "load" else blocks.start_save
+                keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
+                for layout in self._slots.layouts(geometry, self._rank, slots):
+                    operations.append(start(keys, layout, ids))
+        except Error as error:
+            self._log.warn("cannot start a transfer: %s", error)
+            while operations:
+                operations.pop().close()
+        return _Copy(operations, len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
+
+    def _finish(self, kind: str, copies: list[_Copy], started_s: float) -> int:
+        leading, nbytes, whole = 0, 0, True
+        for copy in copies:
+            done = self._wait(copy) if copy.block_bytes else copy.blocks
+            if whole:
+                leading += done
+            if done < copy.blocks:
+                whole = False
+            nbytes += done * copy.block_bytes
+        if any(copy.block_bytes for copy in copies):
+            self._record(kind, nbytes, time.monotonic() - started_s, not whole)
+        return leading
+
+    def _wait(self, copy: _Copy) -> int:
+        """The number of leading blocks that were copied."""
+        try:
+            if len(copy.operations) > 1:  # Otherwise a sliding lease would be read for each.
+                for operation in copy.operations:
+                    operation.send()
+            return min((each.wait() or 0 for each in copy.operations), default=0) // copy.parts
+        except Error as error:
+            self._log.warn("a transfer failed: %s", error)
+            return 0
+        finally:
+            for operation in copy.operations:
+                operation.close()

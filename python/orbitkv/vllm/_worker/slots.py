@@ -1,0 +1,174 @@
+"""Divides a worker's layers into slots, and describes them to the scheduler and the manager."""
+
+from __future__ import annotations
+
+import math
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from vllm.distributed.parallel_state import get_dcp_group
+
+from ..._client.cache import Cache
+from ..._client.layout import Layout, Piece
+from ..._identity.model import digest, portable_config
+from .._common.messages import MARKS, Geometry, Rank, RankId
+from .._internals.release import cache_groups, context_ranks, max_shards
+from .._start.config import Options
+from .._start.identity import cache_identity
+from .._start.kv_layout import SMALL_COPY_BYTES
+from .memory import Memory
+
+if TYPE_CHECKING:
+    import torch
+    from vllm.config import VllmConfig
+    from vllm.v1.kv_cache_interface import KVCacheConfig
+
+# On a GPU each layer is a slot, which is saved while the later layers are computed. Each save
+# costs the model's thread some time, so in a deeper model neighbouring layers share a slot.
+_MAX_GPU_SLOTS = 32
+
+
+class Slots:
+    """Every group has `count` slots in this rank. That is 1 unless the model has only one group."""
+
+    def __init__(
+        self,
+        cache: Cache,
+        vllm_config: VllmConfig,
+        kv_caches: dict[str, torch.Tensor],
+        kv_cache_config: KVCacheConfig,
+        by_layer: bool = True,
+    ) -> None:
+        self._cache, self._config, self._cache_config = cache, vllm_config, kv_cache_config
+        self._groups = {n: g for n, g in cache_groups(kv_cache_config).items() if g.layers}
+        single = len(kv_cache_config.kv_cache_groups) == 1
+        self._tensors: dict[str, torch.Tensor] = {}
+        self._group_layers: dict[int, range] = {}
+        for number, group in self._groups.items():
+            # Within a group, layers that share a cache have the same tensor. Different groups
+            # overlay the same memory, and a block belongs to one of them at a time.
+            names = {t.data_ptr(): n for n, t in kv_caches.items() if single or n in group.layers}
+            first = len(self._tensors)
+            self._tensors.update({name: kv_caches[name] for name in names.values()})
+            self._group_layers[number] = range(first, len(self._tensors))
+        self._memory: Memory | None = self._register()
+        self._layouts: dict[tuple[int, range], Layout] = {}
+
+        divided = by_layer and single and self._memory.on_gpu
+        self.count = min(len(self._tensors), _MAX_GPU_SLOTS) if divided else 1
+        self.layers = [
+            set(list(self._tensors)[self._span(0, range(slot, slot + 1))])
+            for slot in range(self.count if divided else 0)
+        ]
+        # A cache that several layers share is described under the name of the last.
+        slot_at = {
+            kv_caches[name].data_ptr(): slot
+            for slot, names in enumerate(self.layers)
+            for name in names
+        }
+        self.slot_of = {name: slot_at[t.data_ptr()] for name, t in kv_caches.items() if divided}
+        if divided and self._merge_into_large_copies():
+            self.layers = []  # One save follows the forward pass.
+        modules = vllm_config.compilation_config.static_forward_context
+        # Whether a layer's hooks surround all use of its cache in a step. Micro-batches and draft
+        # models run a layer several times, and index caches and Mamba layers have no hooks.
+        self.has_hooks = (
+            self.count > 1
+            and not vllm_config.parallel_config.use_ubatching
+            and vllm_config.speculative_config is None
+            and all(hasattr(modules.get(name), "impl") for name in self._tensors)
+        )
+
+    def _merge_into_large_copies(self) -> bool:
+        """Whether a slot is a small copy, and a block's slots are neighbours."""
+        pieces = self._memory.pieces if self._memory else []
+        nbytes = sum(piece.nbytes for piece in pieces)
+        small = nbytes < self.count * SMALL_COPY_BYTES
+        return small and all(piece.stride == nbytes for piece in pieces)
+
+    def _register(self) -> Memory:
+        modules = self._config.compilation_config.static_forward_context
+        views: list[object] = [getattr(modules.get(n), "kv_cache", None) for n in self._tensors]
+        return Memory(self._cache, [*self._tensors.values()], self._cache_config.num_blocks, views)
+
+    def unregister(self) -> None:
+        if self._memory and self._memory.on_gpu:
+            self._memory.close()
+            self._memory = None
+            self._layouts.clear()
+
+    def reregister(self) -> None:
+        self._memory = self._memory or self._register()
+
+    def staging_reason(self) -> str | None:
+        return self._memory.staging_reason() if self._memory else None
+
+    def _span(self, group: int, slots: range) -> slice:
+        """The layers of these slots."""
+        layers = self._group_layers[group]
+        first, end = (slot * len(layers) // self.count for slot in (slots.start, slots.stop))
+        return slice(layers.start + first, layers.start + end)
+
+    def layout(self, group: int, slots: range, first_slot: int) -> Layout | None:
+        """`first_slot` is this rank's first in the namespace. None while memory is unregistered."""
+        if self._memory and (group, slots) not in self._layouts:
+            if group != MARKS:
+                pieces = self._memory.pieces[self._span(group, slots)]
+                self._layouts[group, slots] = Layout(pieces, first_slot + slots.start)
+            else:
+                self._layouts[group, slots] = Layout([Piece(self._cache.allocate(1), 1)])
+        return self._layouts.get((group, slots))
+
+    def layouts(self, geometry: Geometry, rank: RankId, slots: range) -> list[Layout]:
+        """One for each operation of a transfer."""
+        layout = self.layout(geometry.group, slots, geometry.first_slots[rank])
+        return [layout] if layout else []
+
+    def stored_ids(self, block_ids: list[int]) -> list[int]:
+        """The ids that go with Geometry.stored_keys."""
+        return block_ids
+
+    def describe(self, options: Options) -> Rank:
+        assert self._memory is not None
+        sizes = [piece.nbytes for piece in self._memory.pieces]
+        slots = [(group, slot) for group in self._groups for slot in range(self.count)]
+        modules = self._config.compilation_config.static_forward_context
+        cache = cache_identity(self._cache_config)
+        description = {
+            # Loading the model changes this, which the scheduler sees only in the same process.
+            "config": digest(portable_config(self._config.model_config.hf_config.to_dict())),
+            "layers": [_layer(name, t, modules.get(name)) for name, t in self._tensors.items()],
+            "device": self._memory.describe(),
+            **cache,
+        }
+        parallel = self._config.parallel_config
+        if parallel.decode_context_parallel_size > 1:  # These decide which tokens this rank has.
+            description["context"] = [
+                get_dcp_group().rank_in_group,
+                parallel.decode_context_parallel_size,
+                parallel.cp_kv_cache_interleave_size,
+            ]
+        # Containers of one machine may share a manager, but need not.
+        machine = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+        return Rank(
+            f"{socket.gethostname()} {machine} {options.socket}",
+            [sum(sizes[self._span(group, range(slot, slot + 1))]) for group, slot in slots],
+            description,
+            [group for group, _ in slots],
+            # Stored blocks of plain full attention have slots for every rank.
+            {group: self._replicas(group) for group in self._groups if cache},
+        )
+
+    def _replicas(self, group: int) -> int:
+        """How many consecutive tensor ranks hold the same bytes, as in vLLM's kv_tp_replicas."""
+        if context_ranks(self._config, self._cache_config.kv_cache_groups[group]) > 1:
+            return 1
+        ranks = self._config.parallel_config.tensor_parallel_size
+        shards = (max_shards(spec) or ranks for spec in self._groups[group].specs)
+        return math.gcd(ranks, *(max(ranks // count, 1) for count in shards))
+
+
+def _layer(name: str, tensor: torch.Tensor, module: Any) -> list[object]:
+    kernel = type(getattr(module, "impl", module)).__qualname__
+    return [name, tensor.shape[1:], tensor.stride()[1:], str(tensor.dtype), kernel]
