@@ -298,7 +298,7 @@ class Engine(Driver):
             seen["failed_query"] = load(PREFIX[:600])
 
         def lose_states(save, prompt, offers):
-            prompt.partial_state = 576
+            prompt.offered.partial_state_tokens = 576
 
         self.forget()
         with mock.patch.object(self.side.saves, "_add_partial_states", lose_states):

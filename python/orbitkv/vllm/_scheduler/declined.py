@@ -12,7 +12,8 @@ import logging
 from ..._adapter.reasons import Reason
 from .._internals.release import skips_reading
 from .._start.config import Options
-from .prompt import Basis, Prompt
+from .positions import Basis
+from .prompt import Prompt
 from .request import TrackedRequest
 
 # The others can surprise an operator, so they are warnings.
@@ -51,15 +52,16 @@ class DeclinedTokens:
             return
         prompt, rules = request.prompt, request.prompt.rules
         whole = range(computed.start, rules.floor(computed.stop - rules.lookahead))
+        saved = prompt.offered.saved_tokens
         is_short = whole.stop == 0 and rules.last_point(computed.stop) == 0
         if not self._options.is_producer:
             self._count("save", Reason.ROLE, len(whole))
         elif not self._may_save:
             self._count("save", Reason.UNSAFE_ENGINE, len(whole))
-        elif is_short and prompt.saved < rules.step:  # Its reply can fill the block.
+        elif is_short and saved < rules.step:  # Its reply can fill the block.
             self._count("save", Reason.SHORT_PROMPT, len(computed))
-        elif prompt.basis is Basis.UNKNOWN:
-            self._count("save", Reason.UNKNOWN_ORIGIN, whole.stop - max(whole.start, prompt.saved))
+        elif prompt.progress.basis is Basis.UNKNOWN:
+            self._count("save", Reason.UNKNOWN_ORIGIN, whole.stop - max(whole.start, saved))
         else:
             self._count_unkeyed("save", prompt, whole)
 

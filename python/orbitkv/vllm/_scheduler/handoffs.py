@@ -48,9 +48,12 @@ class Handoffs:
     def announce(self, prompt: Prompt) -> Announcement | None:
         """The hit that the request's saves are making possible."""
         rules = prompt.rules
-        tokens = min(rules.reusable(prompt.request.num_prompt_tokens), rules.floor(prompt.saved))
+        tokens = min(
+            rules.reusable(prompt.request.num_prompt_tokens),
+            rules.floor(prompt.offered.saved_tokens),
+        )
         if rules.states:
-            tokens = min(tokens, prompt.prompt_state)
+            tokens = min(tokens, prompt.offered.prompt_state_tokens)
         announcement = announcement_of(prompt, self._managers.geometry, tokens)
         if announcement is None or not self.is_wanted_for(prompt):
             return announcement

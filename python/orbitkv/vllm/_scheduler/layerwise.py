@@ -73,6 +73,5 @@ class LayerwiseLoads:
             self._block_manager.evict_blocks(load.block_ids)
             for number in load.saves:
                 self._saves.end(number)
-            load.request.prompt.start_over()
             failed.append(load.request)
         return failed

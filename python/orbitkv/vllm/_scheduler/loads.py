@@ -283,9 +283,9 @@ class Loads:
 
     def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
-        request.prompt.found = range(0)
+        request.prompt.lookup.found_tokens = range(0)
         if request.search and request.hit:
-            request.prompt.found = range(request.hit.start, request.hit.tokens)
+            request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
             wanted = request.search.tokens.stop - request.own_hit
             usable = self._usable_hit(request).tokens - request.own_hit
             self._managers.local.cache.count_prompt(wanted, usable)
@@ -331,6 +331,7 @@ class Loads:
     def change_keys(self, request: TrackedRequest) -> None:
         """The weights have changed. A load that is under way keeps its lease."""
         request.handoff = None
+        request.prompt.lookup.stored_tokens = 0
         if request.state in (State.SEARCHING, State.ANSWERED):
             self._enter(request, State.QUEUED)
 
@@ -345,7 +346,7 @@ class Loads:
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
             self._end_search(request)
         if state is State.QUEUED:
-            request.prompt.stored = 0
+            request.prompt.lookup.stored_tokens = 0
         if state is State.RUNNING:
             request.shrinks = request.slow_steps = 0
             request.shared_load_deadline_s = None
@@ -353,7 +354,8 @@ class Loads:
         self._admission.follow(request)
         self._shared_loads.follow(request)
         self._prefetches.follow(request)
-        self._own_hits.follow(request)
+        if (stored := self._own_hits.follow(request)) is not None:
+            request.prompt.lookup.stored_tokens = stored
 
     def _end_search(self, request: TrackedRequest) -> None:
         self._release_leases(request)

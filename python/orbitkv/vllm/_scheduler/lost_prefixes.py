@@ -38,14 +38,16 @@ class LostPrefixes:
     def check(self, prompt: Prompt, block_ids: set[int]) -> None:
         """The request has found these blocks in vLLM's cache, and an earlier one loaded them."""
         group = prompt.rules.chains[0]
-        blocks = prompt.rules.groups[group].blocks(min(prompt.loaded, prompt.shareable()))
+        blocks = prompt.rules.groups[group].blocks(
+            min(prompt.progress.loaded_tokens, prompt.shareable())
+        )
         if blocks and self._is_due():
             self._start({group: prompt.keys(group, blocks)}, block_ids)
 
     def check_partial(self, prompt: Prompt, block_ids: set[int]) -> None:
         """The same for a partial block and its states."""
-        if prompt.loaded_part <= prompt.keyed() and self._is_due():
-            keys = prompt.partial_keys([prompt.loaded_part])
+        if prompt.progress.loaded_part_tokens <= prompt.keyed() and self._is_due():
+            keys = prompt.partial_keys([prompt.progress.loaded_part_tokens])
             self._start({prompt.rules.chains[0]: keys}, block_ids)
 
     def _is_due(self) -> bool:

@@ -77,7 +77,7 @@ class Origins:
     def partial_blocks(self, prompt: Prompt) -> list[int]:
         """The request's blocks of full attention that begin with loaded bytes."""
         tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
-        index = prompt.loaded_part // self._rules.step
+        index = prompt.progress.loaded_part_tokens // self._rules.step
         return [tables[group][index].block_id for group in self._rules.chains]
 
     def keep_loaded(self, prompt: Prompt, states: Sequence[int]) -> None:
@@ -92,7 +92,7 @@ class Origins:
         block_ids = [block.block_id for block in table[:whole]]
         if rest == 0:
             return block_ids
-        if hit == prompt.loaded:
+        if hit == prompt.progress.loaded_tokens:
             return [*block_ids, table[whole].block_id]
         tail = self._source_of_tail(request, group, hit)
         return None if tail is None else [*block_ids, tail]

@@ -32,16 +32,17 @@ class OwnHits:
         with contextlib.suppress(Error):
             self._open[request] = self._managers.ask(Question(keys, lease=False))
 
-    def follow(self, request: TrackedRequest) -> None:
-        """The request has entered another state."""
+    def follow(self, request: TrackedRequest) -> int | None:
+        """The request has entered another state. Returns the stored tokens, once they are known."""
         if request.state is State.SEARCHING or request not in self._open:
-            return
+            return None
         rules = request.prompt.rules
         with contextlib.closing(self._open.pop(request)) as answer, contextlib.suppress(Error):
             if request.state is not State.ANSWERED or (found := answer.poll()) is None:
-                return
+                return None
             tokens = []
             for number, sources in zip(rules.chains, found, strict=True):
                 leading_blocks = len(sources) - len(sources.lstrip(_ON_THIS_HOST))
                 tokens.append(leading_blocks * rules.groups[number].block_tokens)
-            request.prompt.stored = min(tokens)
+            return min(tokens)
+        return None

@@ -1,20 +1,22 @@
-"""One request as the scheduler's side sees it: its keys, and how far its saves have come."""
+"""One request as the scheduler's side sees it: its keys, and its positions."""
 
 from __future__ import annotations
 
-import enum
 import functools
 import itertools
+import os
 from collections.abc import Iterable
 from concurrent.futures import Future
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..._client.cache import Namespace
 from ..._client.chains import Chain
+from ..._client.errors import RateLimitedLog
 from .._common.messages import Adapter
 from .._common.rules import Rules
 from .._start.weight_sources import is_hub_adapter
+from .positions import Lookup, Offered, Progress, misorder
 from .token_keys import TokenKeys
 
 if TYPE_CHECKING:
@@ -23,20 +25,14 @@ if TYPE_CHECKING:
 # About as many as the socket takes at once. Later steps send the rest.
 _DESCRIBED_TOKENS = 32768
 
+_log = RateLimitedLog()
+
 
 class Model(NamedTuple):
     """The weights that a request runs with."""
 
     epoch: int
     adapter: int  # vLLM's id, or 0
-
-
-class Basis(enum.Enum):
-    """What a request's computation builds on."""
-
-    UNCHECKED = enum.auto()  # until its first step
-    KNOWN = enum.auto()  # only blocks of its own model
-    UNKNOWN = enum.auto()  # so it saves nothing
 
 
 @dataclass
@@ -47,38 +43,26 @@ class Prompt:
     shares_media: bool
     generation: bytes  # the suffix of the engine's weights
     model: Model
-    basis: Basis = Basis.UNCHECKED
-    own_hit: int = 0  # leading tokens that vLLM had when it admitted the request
-    loaded: int = 0  # leading tokens that are never saved, because the last of them were loaded
-    loaded_part: int = 0  # the point inside a block at which it went on from loaded bytes
-    found: range = range(0)  # the tokens that its search had found when vLLM admitted it
-    examined: int = 0  # leading tokens for which the blocks to save have been chosen
-    examine_at: int = 0  # a step that ends before this token completes no further block
-    stored: int = 0  # leading tokens of vLLM's own hit whose blocks the managers have too
-    offers_all: bool = False  # even those, because a handoff needs them in the pool
-    saved: int = 0  # leading tokens that were loaded, or whose blocks were offered to the manager
-    prompt_state: int = 0  # the latest offered recurrent state that this prompt could resume from
-    newest_state: int = 0  # the latest offered one, from which a longer prompt could resume
-    partial_state: int = 0  # the one inside a block, if it was offered
-    resumed: int = 0  # leading tokens that it had before its first step
-    passed_branch: int = 0  # vLLM's branch point, if we have since put another in its place
-    described: int = 0  # leading blocks whose tokens the manager has been given
+    offers_all: bool = False  # even the stored blocks, because a handoff needs them in the pool
+    lookup: Lookup = field(default_factory=Lookup)
+    progress: Progress = field(default_factory=Progress)
+    offered: Offered = field(default_factory=Offered)
+    _described_blocks: int = 0  # The manager has been given the tokens of these.
+    _misorder: str | None = None
 
-    def start_over(self) -> None:
-        """The request is computed again, so its blocks are offered again."""
-        self.examined = self.examine_at = self.saved = self.loaded_part = 0
-        self.basis = Basis.UNCHECKED
-
-    def change_generation(self, generation: bytes) -> None:
-        """The managers lack its computed blocks under the new keys."""
-        self.generation, self.stored = generation, 0
-        self.saved = min(self.saved, self.loaded)
-
-    def note_state(self, tokens: int) -> None:
-        """The managers have, or are offered, the recurrent state after these whole blocks."""
-        self.newest_state = max(self.newest_state, tokens)
-        if tokens <= self.rules.reusable(self.request.num_prompt_tokens):
-            self.prompt_state = max(self.prompt_state, tokens)
+    def check_positions(self) -> bool:
+        """If they are out of order, the request has no keys from now on."""
+        if self._misorder is not None:
+            return False
+        positions = self.lookup, self.progress, self.offered
+        self._misorder = misorder(self.rules, *positions)
+        if self._misorder is None:
+            return True
+        if os.environ.get("ORBITKV_STRICT_CHECKS"):
+            raise AssertionError(f"{self._misorder}: {positions}")
+        template = "a request is not cached any more, because %s (please report this bug): %s"
+        _log.warn(template, self._misorder, positions)
+        return False
 
     def named_adapter(self) -> Adapter | None:
         """The LoRA adapter that its keys name."""
@@ -102,6 +86,8 @@ class Prompt:
 
     def keyed(self) -> int:
         """The leading tokens that have such keys."""
+        if self._misorder is not None:
+            return 0
         if self.adapter and not (self.adapter.done() and self.adapter.result()):
             return 0
         tokens = self.rules.hashed(self.request)
@@ -164,12 +150,12 @@ class Prompt:
             return
         if not request.prompt_token_ids or request.prompt_embeds is not None:
             return
-        size, first = self.rules.groups[group].block_tokens, self.described
+        size, first = self.rules.groups[group].block_tokens, self._described_blocks
         tokens = min(self.keyed(), self._text_tokens())
         end = min(tokens // size, first + _DESCRIBED_TOKENS // size + 1)
         if end > first:
             parents = self.rules.keys(request, group, range(max(first - 1, 0), first), b"")
-            self.described += namespace.describe(
+            self._described_blocks += namespace.describe(
                 self.keys(group, range(first, end)),
                 request.all_token_ids[first * size : end * size],
                 size,

@@ -19,9 +19,15 @@ def retention(request: TrackedRequest, hint: Hint) -> Question:
     """Retains what the same prompt and a longer one need. Saves of these may still be under way."""
     prompt, rules = request.prompt, request.prompt.rules
     hit = rules.floor(request.hit.tokens) if request.hit else 0
-    end = min(max(rules.floor(prompt.saved), hit), prompt.shareable())
+    end = min(max(rules.floor(prompt.offered.saved_tokens), hit), prompt.shareable())
     same = min(rules.reusable(prompt.request.num_prompt_tokens), end)
-    states = {min(tokens, end) for tokens in (prompt.prompt_state or hit, prompt.newest_state)}
+    states = {
+        min(tokens, end)
+        for tokens in (
+            prompt.offered.prompt_state_tokens or hit,
+            prompt.offered.newest_state_tokens,
+        )
+    }
     keys = prompt.keys_to_resume({same, end}, states)
 
     chain = rules.chains[0]
@@ -62,7 +68,7 @@ def passed_partial_block(prompt: Prompt) -> list[Question]:
     rules = prompt.rules
     if not rules.partial_blocks or rules.retention_tokens != 0:
         return []
-    old, new = prompt.resumed, rules.last_point(prompt.request.num_prompt_tokens)
+    old, new = prompt.progress.resumed_tokens, rules.last_point(prompt.request.num_prompt_tokens)
     if old % rules.step == 0 or not old < new <= prompt.keyed():
         return []
     reports = []
@@ -79,18 +85,21 @@ def resume_point(prompt: Prompt) -> Question | None:
     rules, request = prompt.rules, prompt.request
     if not rules.tails or rules.retention_tokens != 0:
         return None
-    end = min(rules.floor(max(prompt.saved, prompt.loaded)), prompt.shareable())
+    end = min(
+        rules.floor(max(prompt.offered.saved_tokens, prompt.progress.loaded_tokens)),
+        prompt.shareable(),
+    )
     if rules.states:
-        end = min(end, max(prompt.newest_state, prompt.loaded))
+        end = min(end, max(prompt.offered.newest_state_tokens, prompt.progress.loaded_tokens))
     same = min(rules.reusable(request.num_prompt_tokens), end)  # where this prompt would resume
     span = max(rules.groups[number].span or 1 for number in rules.tails)
 
     first = same - span
-    if resumed := max(prompt.own_hit, prompt.loaded):
+    if resumed := max(prompt.progress.own_hit_tokens, prompt.progress.loaded_tokens):
         first = min(first, resumed - span - _REPLY_TOKENS)
     keys_in_step = sum(rules.step // group.block_tokens for group in rules.groups.values())
     first = max(first, end - _MAX_KEYS // keys_in_step * rules.step)
-    branch = prompt.passed_branch or request.shared_prefix_boundary
+    branch = prompt.progress.passed_branch_tokens or request.shared_prefix_boundary
     if branch < same:  # The other branch may be on another host.
         first = max(first, branch)
     first = rules.floor(first)

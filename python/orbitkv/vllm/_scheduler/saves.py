@@ -74,6 +74,21 @@ class Saves:
         last = {block.block_id for block in held if block.ref_cnt == counts[block.block_id]}
         return len(last) >= _BLOCKS_WORTH_A_STALL
 
+    def begin_at(self, prompt: Prompt, tokens: int) -> None:
+        """The request's blocks after these tokens are to be offered, even if they have been."""
+        prompt.offered.saved_tokens = tokens
+
+    def change_keys(self, prompt: Prompt) -> None:
+        """The managers lack its computed blocks under the new keys."""
+        self.begin_at(prompt, min(prompt.offered.saved_tokens, prompt.progress.loaded_tokens))
+
+    def note_state(self, prompt: Prompt, tokens: int) -> None:
+        """The managers have, or are offered, the recurrent state after these whole blocks."""
+        offered = prompt.offered
+        offered.newest_state_tokens = max(offered.newest_state_tokens, tokens)
+        if tokens <= self._rules.reusable(prompt.request.num_prompt_tokens):
+            offered.prompt_state_tokens = max(offered.prompt_state_tokens, tokens)
+
     def add(self, prompt: Prompt, computed: int, offers: Sequence[Offer]) -> None:
         """Chooses the blocks of a step after which so many of the request's tokens are computed.
 
@@ -84,20 +99,21 @@ class Saves:
             self._new[adapter] = _Save(self._ranks, Transfer(adapter=adapter))
         save = self._new[adapter]
         computed -= computed % rules.hash_tokens
-        first, end = prompt.saved, min(computed, prompt.keyed())
+        first, end = prompt.offered.saved_tokens, min(computed, prompt.keyed())
         stops = self._resume_points(prompt) if rules.sparse else []
         if stops and rules.retention_tokens == 0:
             end = min(end, rules.floor(max(stops)))  # Later blocks are left to finish().
         tables = self._block_manager.get_blocks(prompt.request.request_id).blocks
         if rules.partial_blocks:
             self._add_partial_states(save, prompt, offers)
-        if first == prompt.loaded:
+        if first == prompt.progress.loaded_tokens:
             offers = [*offers, *self._states_of_hit(prompt, tables)]
         if end > first:
-            prompt.saved = end
+            prompt.offered.saved_tokens = end
+            begins_in_own_hit = first < prompt.progress.own_hit_tokens
             for group in rules.groups:
                 start = first
-                if first < prompt.own_hit and group in rules.chains and not prompt.offers_all:
+                if begins_in_own_hit and group in rules.chains and not prompt.offers_all:
                     start = max(first, self._skipped_tokens(prompt, group))
                 for run in rules.kept(group, start, end, stops):
                     self._add_blocks(save, prompt, group, run, tables)
@@ -115,8 +131,8 @@ class Saves:
         Its last block is offered all the same. That counts as a use of every block before it.
         """
         size = self._rules.groups[group].block_tokens
-        end = min(prompt.own_hit, prompt.keyed()) // size
-        skipped = min(prompt.stored // size, end)
+        end = min(prompt.progress.own_hit_tokens, prompt.keyed()) // size
+        skipped = min(prompt.lookup.stored_tokens // size, end)
         if skipped < end and (under_way := self._keys_under_way(group)):
             for key in prompt.keys(group, range(skipped, end)):
                 if key not in under_way:
@@ -138,8 +154,8 @@ class Saves:
 
     def _save_partial_blocks(self, prompt: Prompt) -> None:
         """Until it finished, the request wrote to them. No block may change during its save."""
-        request, end = prompt.request, prompt.partial_state
-        if end <= prompt.loaded:
+        request, end = prompt.request, prompt.offered.partial_state_tokens
+        if end <= prompt.progress.loaded_tokens:
             return
         if end > min(request.num_computed_tokens - request.num_in_flight_tokens, prompt.keyed()):
             return
@@ -152,10 +168,11 @@ class Saves:
     def _save_reply(self, prompt: Prompt) -> None:
         """Saves a finished request's generated blocks, if vLLM has kept the state at their end."""
         request, rules = prompt.request, prompt.rules
-        if not rules.states or rules.floor(request.num_computed_tokens) <= prompt.newest_state:
+        newest_state = prompt.offered.newest_state_tokens
+        if not rules.states or rules.floor(request.num_computed_tokens) <= newest_state:
             return
         end = rules.floor(request.num_computed_tokens - request.num_in_flight_tokens)
-        if not max(request.num_prompt_tokens, prompt.saved) < end <= prompt.keyed():
+        if not max(request.num_prompt_tokens, prompt.offered.saved_tokens) < end <= prompt.keyed():
             return
         tables = self._block_manager.get_blocks(request.request_id).blocks
         # A draft's window has moved on, but the next turn's begins later still.
@@ -164,11 +181,11 @@ class Saves:
             return
         save = _Save(self._ranks, Transfer(adapter=prompt.named_adapter()))
         for group in rules.groups:
-            for run in rules.kept(group, prompt.saved, end, [end]):
+            for run in rules.kept(group, prompt.offered.saved_tokens, end, [end]):
                 self._add_blocks(save, prompt, group, run, tables)
         states = {group: tables[group][tails[group].start] for group in rules.states}
         self._add_states(save, prompt, [(g, block.block_id, end) for g, block in states.items()])
-        prompt.saved = end
+        prompt.offered.saved_tokens = end
         self._last_saves[self._hold(save)] = (list(states.values()), end)
 
     def take_last_saves(self) -> dict[int, Transfer]:
@@ -265,18 +282,18 @@ class Saves:
         rules = self._rules
         for group, block_id, tokens in dict.fromkeys(offers):
             if group in rules.states and tokens <= prompt.keyed() and tokens % rules.step == 0:
-                if tokens > prompt.loaded:
+                if tokens > prompt.progress.loaded_tokens:
                     block = self._block_manager.block_pool.blocks[block_id]
                     save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
-                prompt.note_state(tokens)
+                self.note_state(prompt, tokens)
 
     def _add_partial_states(self, save: _Save, prompt: Prompt, offers: Sequence[Offer]) -> None:
         """Only the prompt's last, because each also takes a whole block of full attention."""
         end = self._rules.last_point(prompt.request.num_prompt_tokens)
-        if end % self._rules.step == 0 or not prompt.loaded < end <= prompt.keyed():
+        if end % self._rules.step == 0 or not prompt.progress.loaded_tokens < end <= prompt.keyed():
             return
         for group, block_id, tokens in dict.fromkeys(offers):
             if tokens == end:
                 block = self._block_manager.block_pool.blocks[block_id]
                 save.add_partial(prompt, group, end, block)
-                prompt.partial_state = end
+                prompt.offered.partial_state_tokens = end

@@ -165,8 +165,8 @@ class Scheduler:
         if self._writes:
             self._planner.admit(prompt, tables, load)
             self._handoffs.begin(prompt)
-        elif load:
-            prompt.loaded = load.stop
+        else:
+            self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
         self.declined.admit(request, load.stop)
         self._loads.admit(request, tables, load)
@@ -261,7 +261,7 @@ class Scheduler:
             if request_id not in self._requests:
                 continue
             prompt = self._requests[request_id].prompt
-            offered, before = offers.get(request_id, []), prompt.saved
+            offered, before = offers.get(request_id, []), prompt.offered.saved_tokens
             if offered and request_id in step.scheduled_spec_decode_tokens:
                 # Such a state is put in place after sampling, on early stages steps later.
                 offered = [o for o in offered if o[2] <= prompt.request.num_computed_tokens]
@@ -272,8 +272,9 @@ class Scheduler:
                 self._layerwise.postpone(request_id, self.saves.take_new())
             else:
                 self._planner.step(prompt, self.weights.epoch, tokens, offered)
-            if prompt.saved > before:
-                saved_tokens += max(prompt.saved - max(before, prompt.loaded, prompt.stored), 0)
+            if prompt.offered.saved_tokens > before:
+                first = max(before, prompt.progress.loaded_tokens, prompt.lookup.stored_tokens)
+                saved_tokens += max(prompt.offered.saved_tokens - first, 0)
                 self.routers.describe(prompt)
         plan.saves.update(self.saves.take_new())
         # Workers save layer by layer only if this pass computes at least half of what is saved.
@@ -287,7 +288,7 @@ class Scheduler:
         for request_id, tokens in scheduled.items():
             if request_id in requests:
                 prompt = requests[request_id].prompt
-                if prompt.request.num_computed_tokens + tokens >= prompt.examine_at:
+                if prompt.request.num_computed_tokens + tokens >= prompt.progress.examine_at_tokens:
                     found.append(request_id)
         return found
 
@@ -301,6 +302,7 @@ class Scheduler:
             if request_id in self._requests:
                 self._loads.end_load(self._requests[request_id])
         for request in self._layerwise.take_failed(output):
+            self._planner.start_over(request.prompt)
             self._loads.end_load(request)
         ended = output.kv_connector_worker_meta
         for number in getattr(ended, "numbers", ()):
@@ -335,7 +337,8 @@ class Scheduler:
             self._generation = self.weights.suffix
             self.routers.follow_weights(self._generation)
             for request in self._requests.values():
-                request.prompt.change_generation(self._generation)
+                request.prompt.generation = self._generation
+                self.saves.change_keys(request.prompt)
                 self._loads.change_keys(request)
         may_drop, self._may_drop = self._may_drop, False
         if may_drop and self._has_stale_fingerprint():
