@@ -65,7 +65,7 @@ class Engine:
     def __init__(self, manager: Any, model: Model, longest: int, places: int) -> None:
         orbitkv = importlib.import_module("orbitkv")
         options, messages, rules, scheduler = connector(
-            "_config", "_messages", "_rules", "_scheduler"
+            "_start.config", "_common.messages", "_common.rules", "_scheduler.side"
         )
         config = config_of(manager)
         self._slides, self._short_loads = not options.Options(config).layerwise_loads, 0

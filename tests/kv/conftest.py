@@ -9,7 +9,7 @@ import pytest
 TESTS = Path(__file__).resolve().parent
 sys.path[:0] = [str(TESTS), str(TESTS.parents[1] / "python")]
 os.environ["ORBITKV_STRICT_CHECKS"] = "1"  # The connector then raises where it would stop caching.
-pytest.register_assert_rewrite("kvharness", "kvpeers", "kvplacement", "kvssd", "sharing")
+pytest.register_assert_rewrite("kvharness", "kvpeers", "kvplacement", "kvssd", "sharing", "forked")
 
 from kvharness import Deployment  # noqa: E402
 from kvssd import Faults, build_fault_library  # noqa: E402
@@ -18,6 +18,7 @@ from kvssd import Faults, build_fault_library  # noqa: E402
 def pytest_configure(config):
     config.addinivalue_line("markers", "integration: starts managers or etcd")
     config.addinivalue_line("markers", "alone: needs an idle machine or most of its memory")
+    config.addinivalue_line("markers", "ci: a test of a real engine that CI runs")
     config.addinivalue_line("markers", "browser: needs Chromium")
     config.addinivalue_line("markers", "engine: needs the environment that tools/engines installs")
 

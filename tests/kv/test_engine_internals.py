@@ -1,5 +1,6 @@
 """tools/tidy-engines keeps frame searches, patches and private names in one package."""
 
+import shutil
 import subprocess
 
 import pytest
@@ -26,3 +27,14 @@ def test_only_internals_reach_into_an_engine(tmp_path, code, fault):
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 1
     assert "vllm/_hook.py:1:" in done.stdout and fault in done.stdout
+
+
+def test_only_its_owner_writes_a_position(tmp_path):
+    folder = tmp_path / "vllm/_scheduler"
+    folder.mkdir(parents=True)
+    shutil.copy(ROOT / "python/orbitkv/vllm/_scheduler/positions.py", folder)
+    for name in "saves.py", "loads.py":
+        (folder / name).write_text("prompt.offered.saved_tokens += 1")
+    done = subprocess.run([ROOT / "tools/tidy-engines", tmp_path], capture_output=True, text=True)
+    assert done.returncode == 1 and "1 faults" in done.stdout
+    assert "loads.py:1: only saves.py may write saved_tokens" in done.stdout

@@ -169,7 +169,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def has_unordered_loads(self) -> bool:
-        """Every copy waits for the work that is queued on the model's stream; see _worker/side.py."""
+        """Every copy waits for the work that is queued on the model's stream; see _worker."""
         return False
 
     @property

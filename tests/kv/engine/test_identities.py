@@ -3,10 +3,9 @@
 import io
 import subprocess
 import tarfile
-from pathlib import Path
 
 import pytest
-from engines import DEADLINE_S, TOOL, model, private_network
+from engines import DEADLINE_S, SUPPORT, TOOL, model, private_network
 from kvharness import ROOT
 
 RELEASE = "82e14b4"
@@ -27,7 +26,7 @@ def check(tmp_path, monkeypatch):
         monkeypatch.setenv(name, str(tmp_path))
 
     def run(engine, script, *args):
-        command = [TOOL, "in", engine, "python", Path(__file__).with_name(script), *args]
+        command = [TOOL, "in", engine, "python", SUPPORT / script, *args]
         with private_network():
             done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S)
         assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]

@@ -1,10 +1,9 @@
 """Runs the checks that need torch or an engine, which only the engines' environments have."""
 
 import subprocess
-from pathlib import Path
 
 import pytest
-from engines import DEADLINE_S, TOOL, model, private_network, tiny_model
+from engines import DEADLINE_S, SUPPORT, TOOL, model, private_network, tiny_model
 from fakegpu import Driver, build_driver
 from kvharness import ROOT, Deployment
 
@@ -24,11 +23,11 @@ def run(*args, engine="vllm"):
 
 
 def test_tensors_arrays_and_the_transformers_helper(manager):
-    assert run(Path(__file__).with_name("torch_checks.py"), manager.socket)[-1] == "passed"
+    assert run(SUPPORT / "torch_checks.py", manager.socket)[-1] == "passed"
 
 
 def test_an_index_cache_on_vllms_own_views(manager):
-    script = Path(__file__).with_name("index_cache_checks.py")
+    script = SUPPORT / "index_cache_checks.py"
     assert run(script, tiny_model("deepseek_v3"), manager.socket)[-1] == "passed"
 
 
@@ -37,13 +36,13 @@ def test_the_layout_that_vllm_picks_keeps_gpu_copies_large(kv, tmp_path, monkeyp
     driver = Driver(build_driver(tmp_path), tmp_path / "gpu", "host-access")
     manager = kv.manager(env=driver.env)
     monkeypatch.setenv("FAKE_CUDA_DIR", driver.env["FAKE_CUDA_DIR"])
-    script, library = Path(__file__).with_name("layout_checks.py"), tmp_path / "libcuda.so.1"
+    script, library = SUPPORT / "layout_checks.py", tmp_path / "libcuda.so.1"
     assert run(script, model(), manager.socket, library, engine=engine)[-1] == "passed"
 
 
 def test_the_connector_agrees_with_vllms_types():
     python = subprocess.check_output([TOOL, "run", "-c", "import sys; print(sys.executable)"])
-    config = Path(__file__).with_name("mypy.ini")
+    config = SUPPORT / "mypy.ini"
     command = [ROOT / ".venv/bin/mypy", "--config-file", config, "-p", "orbitkv.vllm"]
     command += ["--python-executable", python.strip()]
     done = subprocess.run(command, cwd=ROOT / "python", capture_output=True, text=True)
@@ -74,5 +73,5 @@ def test_the_transformers_example_restores_from_a_peer(kv):
     ],
 )
 def test_an_adapter_without_a_model(manager, engine, script):
-    path = Path(__file__).with_name(f"{script}_checks.py")
+    path = SUPPORT / f"{script}_checks.py"
     assert run(path, model(), manager.socket, engine=engine)[-1] == "passed"

@@ -4,11 +4,9 @@ import random
 
 import kinds
 import pytest
-from engines import private_network, tiny_model, tokens
+from engines import private_network, start_with_tier, tiny_model, tokens
 from kvharness import Deployment, hashes, wait_for
-from test_sglang import start_sglang
-from test_sglang_hybrids import MAMBA, make_olmo3
-from test_vllm_tier import start_vllm
+from sglang_engines import MAMBA, make_olmo3, start_sglang
 
 MIB = 1 << 20
 POOL_MIB = 128
@@ -60,7 +58,7 @@ def test_the_vllm_tier(site):
     """A reset would make the keys private, so a second engine restores them."""
     kv, manager = site
     engines = [
-        start_vllm(kv, manager, False, name=name, **kinds.TINY, model=tiny_model("gemma3"))
+        start_with_tier(kv, manager, False, name=name, **kinds.TINY, model=tiny_model("gemma3"))
         for name in "ab"
     ]
     prompt, blocks = tokens(1, 700), manager.connect().namespace("scan", MIB)

@@ -13,8 +13,8 @@ from portable import (
     computed_by,
     new_prompt,
 )
+from sglang_engines import make_olmo3
 from sharing import PREFIX_TOKENS, SAVED, two_managers
-from test_sglang_hybrids import make_olmo3
 
 HEAD_BYTES = PREFIX_TOKENS * 4 * 2 * 32 * 4  # 4 layers, K and V, 32 elements of float32
 

@@ -1,12 +1,11 @@
 """Two real SGLang engines share prefixes through two managers. The tests run in order."""
 
-import json
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from engines import Driven, adapter_options, model
 from kvharness import wait_for
+from sglang_engines import start_sglang
 from sharing import (
     LOADED,
     PREFIX_TOKENS,
@@ -18,41 +17,6 @@ from sharing import (
 )
 
 pytestmark = pytest.mark.alone
-
-
-def start_sglang(kv, manager, name=None, env=None, share="exact", package="orbitkv", **changes):
-    """Mark its tests `alone`: SGLang refuses to start unless 10 GiB of memory stay free."""
-    backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
-    backend |= {"class_name": "OrbitKVStorage", "orbitkv.share": share}
-    backend |= adapter_options(manager.socket)
-    options = {
-        "model_path": model(),
-        "device": "cpu",
-        "dtype": "float32",
-        "attention_backend": "torch_native",
-        "sampling_backend": "pytorch",
-        "grammar_backend": "none",
-        "disable_overlap_schedule": True,
-        "page_size": 64,
-        "max_total_tokens": 2048,
-        "context_length": 1024,
-        "max_running_requests": 4,
-        "watchdog_timeout": 1800,
-        "sleep_on_idle": True,
-        "hicache_storage_prefetch_retry_poll_interval": 0,
-        "log_level": "info",
-        "enable_hierarchical_cache": True,
-        "hicache_io_backend": "direct",
-        "hicache_mem_layout": "page_first_direct",
-        "hicache_write_policy": "write_through",
-        "hicache_storage_prefetch_policy": "wait_complete",
-        "hicache_storage_backend": "dynamic",
-        "hicache_storage_backend_extra_config": json.dumps(backend),
-    }
-    log = kv.directory / f"sglang-{name or manager.name}.log"
-    # Without AMX nothing is bound, but SGLang wants a NUMA node or a list of cores for each rank.
-    env = {"SGLANG_CPU_OMP_THREADS_BIND": "0|0", **(env or {})}
-    return kv.own(Driven(log, "sglang", "sglang_driver.py", options | changes, env))
 
 
 @pytest.fixture(scope="module")

@@ -1,30 +1,13 @@
 """Real SGLang engines with several host pools share a prefix through two managers."""
 
-import json
-import subprocess
-
 import pytest
-from engines import DEADLINE_S, TOOL, tiny_model
+from engines import tiny_model
 from hybrids import discovery_rounds, restore_through_a_peer
 from kvharness import wait_for
+from sglang_engines import MAMBA, make_olmo3, start_sglang
 from sharing import two_managers
-from test_sglang import start_sglang
 
 pytestmark = pytest.mark.alone
-
-# SGLang's name for Nemotron-H's n_groups.
-MAMBA = {"max_mamba_cache_size": 32, "json_model_override_args": json.dumps({"mamba_n_groups": 2})}
-MAKE_OLMO3 = """import sys, tiny_models as tiny
-layers = [tiny.WINDOW, tiny.WINDOW, tiny.WINDOW, tiny.FULL]
-tiny.KINDS["olmo3"] = "Olmo3Config", {"sliding_window": 96, "layer_types": layers}
-tiny.make("olmo3", sys.argv[1])"""
-
-
-def make_olmo3(parent):
-    """SGLang does not load Gemma 3's output layer, and that tiny model then repeats one token."""
-    command = ["env", f"TMPDIR={parent}", TOOL, "run", "-c", MAKE_OLMO3, parent]
-    subprocess.run(command, check=True, timeout=DEADLINE_S)
-    return str(parent / "olmo3")
 
 
 @pytest.mark.parametrize(

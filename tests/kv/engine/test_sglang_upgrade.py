@@ -5,7 +5,7 @@ import subprocess
 import pytest
 from engines import private_network, tiny_model, tokens
 from kvharness import ROOT, Deployment, wait_for
-from test_sglang import start_sglang
+from sglang_engines import start_sglang
 
 pytestmark = pytest.mark.alone
 

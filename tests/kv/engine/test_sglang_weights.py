@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 from engines import DEADLINE_S, TOOL, private_network, tiny_model, tokens
 from kvharness import Deployment, wait_for
+from sglang_engines import start_sglang
 from sharing import LOADED, SAVED
-from test_sglang import start_sglang
 
 pytestmark = pytest.mark.alone
 

@@ -95,6 +95,7 @@ def test_generated_blocks_are_saved_and_the_last_token_is_computed(engine):
     assert whole["tokens"] == history[3 * BLOCK :][:4]
 
 
+@pytest.mark.ci
 def test_a_load_continues_the_prefix_that_vllm_has(engine, manager):
     prompt = engine.call("prompt", 3, 5 * BLOCK)
     cold = run(engine, prompt)
@@ -166,6 +167,7 @@ def test_the_cache_salt_separates_blocks(engine):
     assert cached == [0, 0, 0, BLOCK]
 
 
+@pytest.mark.ci
 def test_an_adapter_written_after_the_start_is_named_by_its_contents(engine, tmp_path):
     prompt, folder = engine.call("prompt", 10, BLOCK), str(tmp_path)
 

@@ -10,7 +10,7 @@ from engines import private_network, tokens
 from kvharness import DEADLINE_S, Deployment, hashes, payload
 from kvpeers import wait_members
 from kvssd import ssd, tiers, wait_idle
-from test_vllm_kinds import compute, restore
+from sharing import compute, restore
 
 FILLER_BLOCK, CONVERSATIONS, TURNS = 16 << 10, 8, (300, 500, 700)
 

@@ -9,10 +9,17 @@ from types import SimpleNamespace
 import kinds
 import pytest
 from engines import tokens
-from sharing import FETCHED, LOADED, MISSES, standalone_in_place_of, two_managers
+from sharing import (
+    MISSES,
+    SHORT,
+    compute,
+    forget,
+    restore,
+    standalone_in_place_of,
+    two_managers,
+)
 
 PROMPT, SYSTEM = 700, 520
-SHORT = {"max_tokens": 6}
 SPARSE = {"gemma3", "gemma4", "gpt_oss", "only_windows", "mamba", "delta_net", "eagle_windows"}
 
 
@@ -32,36 +39,6 @@ def site(request, tmp_path_factory):
         groups, step = sides[0].engine.call("groups")
         assert sides[1].engine.call("scheduling") == ["AsyncScheduler", True]
         yield SimpleNamespace(kv=kv, kind=kind, a=sides[0], b=sides[1], groups=groups, step=step)
-
-
-def forget(side):
-    """Afterwards only the manager has the blocks, and peers can find them."""
-    side.engine.call("drain")
-    assert side.engine.call("reset")
-    side.engine.call("zero_kv_cache")
-    side.manager.wait_metric("orbitkv_query_reserved_bytes", 0)
-    side.manager.sync()
-
-
-def compute(side, prompt, **options):
-    """The tokens that follow a hit in the engine's own cache."""
-    options = {**SHORT, **options}
-    side.engine.generate(prompt, max_tokens=1)
-    side.engine.call("drain")  # With MLA, the next hit needs the save to have ended.
-    loaded = side.manager.metric(LOADED)
-    (local,) = side.engine.generate(prompt, **options)
-    # On a CPU, vLLM turns its own prefix cache off for MLA.
-    assert side.manager.metric(LOADED) == loaded or side.kind == "mla"
-    forget(side)
-    return local
-
-
-def restore(side, prompt, **options):
-    before = [side.manager.metric(name) for name in (FETCHED, LOADED)]
-    (result,) = side.engine.generate(prompt, **{**SHORT, **options})
-    forget(side)
-    fetched, loaded = (side.manager.metric(name) for name in (FETCHED, LOADED))
-    return {**result, "fetched": fetched - before[0], "loaded": loaded - before[1]}
 
 
 @pytest.mark.parametrize("direction", ["ab", "ba"], ids=["async_load", "async_save"])

@@ -8,7 +8,7 @@ import pytest
 from engines import tokens
 from sharing import FETCHED, LOADED, saving, two_managers
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.ci, pytest.mark.timeout(900)]
 
 PROMPT_TOKENS = 300
 # The prompt's whole blocks of 32 tokens.

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from engines import Vllm, adapter_options
+from engines import start_with_tier
 from kvharness import wait_for
 from sharing import (
     LOADED,
@@ -15,25 +15,10 @@ from sharing import (
 )
 
 
-def start_vllm(kv, manager, processes, module="orbitkv.vllm.tier", name="vllm", **options):
-    tier = {"type": "OrbitKVTier", "module_path": module}
-    connector = {
-        "kv_connector": "OffloadingConnector",
-        "kv_connector_extra_config": {
-            "spec_name": "CpuTieringSpec",
-            "spec_module_path": "cpu_tiering",
-            "cpu_bytes_to_use": 64 << 20,
-            "secondary_tiers": [{**tier, **adapter_options(manager.socket)}],
-        },
-    }
-    log = kv.directory / f"{name}-{manager.name}.log"
-    return kv.own(Vllm(log, connector, processes, **options))
-
-
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     with two_managers(tmp_path_factory.mktemp("tier")) as (kv, a, b):
-        engine_a, engine_b = start_vllm(kv, a, False), start_vllm(kv, b, True)
+        engine_a, engine_b = start_with_tier(kv, a, False), start_with_tier(kv, b, True)
         yield SimpleNamespace(kv=kv, a=a, b=b, engine_a=engine_a, engine_b=engine_b)
 
 

@@ -3,11 +3,10 @@
 import contextlib
 from types import SimpleNamespace
 
-from engines import tiny_model
+from engines import start_with_tier, tiny_model
 from hybrids import discovery_rounds, random_prompt, restore_through_a_peer
 from kinds import TINY
 from sharing import LOADED, two_managers
-from test_vllm_tier import start_vllm
 
 # The whole blocks of 700 tokens.
 CACHED = 672
@@ -22,7 +21,7 @@ def two_engines(directory, kind, **common):
 
         def start(manager, name="vllm", layout="SD", **changes):
             env = {"ZEROED_GROUP": str(zeroed), "VLLM_SSM_CONV_STATE_LAYOUT": layout}
-            return start_vllm(
+            return start_with_tier(
                 kv, manager, False, "zeroing_tier", name, env=env, **options | changes
             )
 

@@ -4,50 +4,22 @@ import operator
 
 import kinds
 import pytest
-from engines import FORKING, Driven, private_network
+from forked import passed
 
 CHUNKS = {"max_num_batched_tokens": 256}
 FINE = {"prefix_match_unit": 16}
 
 
-@pytest.fixture(scope="module")
-def call(tmp_path_factory):
-    """Only the kinds that need Triton get it, because it makes vLLM many times slower."""
-    drivers, folder = {}, tmp_path_factory.mktemp("traffic")
-
-    def call(method, kind, options, **arguments):
-        options = {**kinds.options_of(kind), **options}
-        name = options.pop("environment", "vllm")
-        if name not in drivers:
-            env = {**FORKING, "CPU_ASYNC_SCHEDULING": "1", "VLLM_LOGGING_LEVEL": "WARNING"}
-            settings = {"triton": name != "vllm"}
-            drivers[name] = Driven(folder / name, name, "traffic_driver.py", settings, env)
-        logged = len(drivers[name].log())
-        result = drivers[name].call(method, options=options, **arguments)
-        call.log = drivers[name].log()[logged:]
-        return result
-
-    with private_network():
-        yield call
-        for driver in drivers.values():
-            driver.kill()
+def ci(value):
+    return pytest.param(value, marks=pytest.mark.ci)
 
 
 def long(value):
     return pytest.param(value, marks=pytest.mark.long)
 
 
-def passed(result):
-    assert "failure" not in result, result["failure"]
-    return result
-
-
-@pytest.fixture
-def run(call):
-    return lambda case, *args, **arguments: passed(call("run", *args, case=case, **arguments))
-
-
 @pytest.mark.parametrize("kind", ["dense", "gemma3", "mamba"])
+@pytest.mark.ci
 def test_a_burst_loads_its_prefix_once(run, kind):
     assert run("burst", kind, {"max_num_seqs": 8}) == {"at_once": 1, "copies": 1}
 
@@ -62,6 +34,7 @@ def test_without_a_prefix_cache_no_request_waits_for_another(run):
 
 
 @pytest.mark.parametrize(("kind", "at_once"), [("dense", 1), ("gemma3", 4), ("mamba", 4)])
+@pytest.mark.ci
 def test_a_hybrid_prompt_that_branches_before_the_loaded_state_does_not_wait(run, kind, at_once):
     assert run("branches", kind, {"max_num_seqs": 8}) == {"at_once": at_once, "cached": [704] * 4}
 
@@ -128,13 +101,13 @@ def test_a_branch_inside_a_block_does_not_cost_the_prompts_last_state(run):
     assert run("document", "kimi_k3_context", options, shared=384)["cached"] == 896
 
 
-@pytest.mark.parametrize("kind", ["mamba", long("kimi_k3_context")])
+@pytest.mark.parametrize("kind", [ci("mamba"), long("kimi_k3_context")])
 def test_partial_blocks_hit_after_a_restart(call, kind):
     """The turns have 764 and 893 tokens. The reply between them fills a block, at 768."""
     assert passed(call("restart", kind, CHUNKS | FINE))["hits"] == [752, 768, 880, 512]
 
 
-@pytest.mark.parametrize("kind", [long("mamba"), "kimi_k3_context"])
+@pytest.mark.parametrize("kind", [ci("mamba"), "kimi_k3_context"])
 def test_a_partial_block_serves_only_prompts_with_all_of_its_tokens(run, kind):
     result = run("partial_blocks", kind, FINE)
     assert result["hits"] == [0, 48, 544, 512, 528, 544, 592, 624]

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from kvharness import hashes, wait_for
 from kvssd import empty_pool, ssd
-from test_vllm_scheduler import configure, import_parts
+from test_vllm_scheduler import TOKENS, configure, import_parts
 
 from orbitkv import Source
 
@@ -14,9 +14,9 @@ BLOCK_BYTES = 4096
 
 
 class Engine:
-    """Blocks have one token. Unless `patient` is off, the scheduler waits for each search."""
+    """Hits count blocks. Unless `patient` is off, the scheduler waits for each search."""
 
-    def __init__(self, kv, parts, manager, places=None, tokens=1000, patient=True, **batching):
+    def __init__(self, kv, parts, manager, places=None, tokens=16000, patient=True, **batching):
         config, options = configure(parts, manager, writes=True)
         options.scheduler_wait_s = 60 if patient else 0
         module = importlib.import_module("orbitkv.vllm._scheduler.batching")
@@ -39,17 +39,25 @@ class Engine:
         return keys
 
     def add(self, name, keys, priority=0):
-        request = SimpleNamespace(request_id=name, block_hashes=keys, num_tokens=len(keys) + 1)
+        request = SimpleNamespace(request_id=name, block_hashes=keys)
+        request.num_tokens = request.num_prompt_tokens = len(keys) * TOKENS + 1
         vars(request).update(mm_features=None, lora_request=None, priority=priority)
         self.side.add(request)
         return request
 
+    def match(self, request, own_hit=0):
+        tokens = self.side.match(request, own_hit * TOKENS)
+        if tokens is None:
+            return None
+        assert tokens % TOKENS == 0
+        return tokens // TOKENS
+
     def admit(self, request, own_hit=0):
-        tokens = self.side.match(request, own_hit)
-        if tokens is not None:
-            self.side.allocated(request.request_id, self.tables, tokens)
-            request.num_computed_tokens = own_hit + tokens
-        return tokens
+        blocks = self.match(request, own_hit)
+        if blocks is not None:
+            self.side.allocated(request.request_id, self.tables, blocks * TOKENS)
+            request.num_computed_tokens = (own_hit + blocks) * TOKENS
+        return blocks
 
     def step(self, **scheduled):
         return self.side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens=scheduled))
@@ -85,7 +93,8 @@ def test_a_request_waits_for_a_load_of_the_same_blocks(start, end):
         own_hit = 6
     engine.manager.pause()  # The answer needs no second search.
     assert engine.admit(second, own_hit) == 10 - own_hit
-    assert engine.step().loads["second"].hashes == keys[own_hit:]
+    load = engine.step().loads["second"]
+    assert (load.hashes, load.block_ids) == (keys[own_hit:], list(range(own_hit + 1, 11)))
     engine.manager.resume()
 
 
@@ -97,7 +106,7 @@ def test_the_waiters_do_not_repeat_a_load_that_has_failed(start, arrived):
     engine.step()
     engine.blocks.drop()
     engine.report("a")
-    first.num_computed_tokens = arrived
+    first.num_computed_tokens = arrived * TOKENS
     if arrived:
         engine.side.allocated("a", engine.tables, 0)
     else:
@@ -112,15 +121,17 @@ def test_an_own_hit_that_shrinks_in_every_step_does_not_prevent_the_answer(start
     engine.manager.pause()
     assert [engine.admit(request, own_hit) for own_hit in (30, 29, 28)] == [None] * 3
     engine.manager.resume()
-    assert wait_for(lambda: engine.side.match(request, 28), "the search") == 12
+    assert wait_for(lambda: engine.match(request, 28), "the search") == 12
     engine.manager.pause()
-    assert [engine.side.match(request, own_hit) for own_hit in (27, 14, 35)] == [13, 26, 5]
+    assert [engine.match(request, own_hit) for own_hit in (27, 14, 35)] == [13, 26, 5]
     engine.manager.resume()
 
 
-@pytest.mark.parametrize(("places", "tokens", "loads"), [(3, 1000, 5), (30, 30, 3), (None, 1, 20)])
+@pytest.mark.parametrize(
+    ("places", "tokens", "loads"), [(3, 16000, 5), (30, 480, 3), (None, 1, 20)]
+)
 def test_loads_start_only_for_the_next_steps(start, places, tokens, loads):
-    """Each hit leaves 21 tokens to compute."""
+    """Each hit leaves 321 tokens to compute."""
     engine = start(places=places, tokens=tokens)
     queue = [engine.add(str(n), engine.cache(hashes(4, n)) + hashes(20, -1 - n)) for n in range(20)]
     assert [engine.admit(request) for request in queue] == [4] * loads + [None] * (20 - loads)
@@ -143,7 +154,7 @@ def test_a_miss_waits_behind_hits_until_their_loads_prove_slow(start, count):
 def test_no_load_overtakes_an_urgent_request_during_its_search(start):
     engine = start(places=1, by_priority=True, patient=False)
     hit = engine.add("hit", engine.cache(hashes(4)), priority=5)
-    assert wait_for(lambda: engine.step() and engine.side.match(hit, 0), "the search") == 4
+    assert wait_for(lambda: engine.step() and engine.match(hit, 0), "the search") == 4
     urgent = engine.add("urgent", hashes(4, "urgent"))
     engine.manager.pause()
     assert [engine.admit(urgent), engine.admit(hit)] == [None, None]
@@ -170,11 +181,11 @@ def test_a_block_that_only_the_engine_has_does_not_hide_the_later_ones(start):
     engine, keys = start(), hashes(40)
     engine.cache(keys[1:])
     request = engine.add("r", keys)
-    assert [engine.side.match(request, own_hit) for own_hit in (0, 10)] == [0, 30]
+    assert [engine.match(request, own_hit) for own_hit in (0, 10)] == [0, 30]
 
 
 def test_a_request_with_a_free_place_has_its_answer_when_vllm_first_asks(start):
-    engine = start(places=2, patient=False, own_hit_of=lambda request: 1)
+    engine = start(places=2, patient=False, own_hit_of=lambda request: TOKENS)
     queue = [engine.add(name, engine.cache(hashes(4, name))) for name in "abc"]
     engine.manager.wait_metric("orbitkv_query_reserved_bytes", 2 * 3 * BLOCK_BYTES)
     engine.manager.pause()
@@ -208,7 +219,7 @@ def test_a_deep_queue_leases_only_for_its_first_requests(start):
 
 
 def test_what_the_engine_lacks_is_read_during_the_time_in_the_queue(start, disk):
-    engine = start(*ssd(disk), by_priority=True, own_hit_of=lambda request: 2)
+    engine = start(*ssd(disk), by_priority=True, own_hit_of=lambda request: 2 * TOKENS)
     prompts = [engine.cache(hashes(6, n)) for n in range(12)]
     empty_pool(engine.manager)
     queue = [engine.add(str(n), keys, priority=-n) for n, keys in enumerate(prompts)]
@@ -224,20 +235,21 @@ def test_what_the_engine_lacks_is_read_during_the_time_in_the_queue(start, disk)
     engine.manager.wait_metric("orbitkv_query_reserved_bytes", 0)
     assert engine.admit(queue[0], 2) == 4
     assert last.hit.sources == bytes([Source.DRAM] * 4)
-    assert engine.side.sources("0", 4) == {Source.SSD: 4}
+    assert engine.side.sources("0", 4 * TOKENS) == {Source.SSD: 4 * TOKENS}
 
 
 @pytest.mark.parametrize(("stored", "first_offered"), [(20, 19), (8, 7), (0, 0), ("saving", 19)])
 def test_of_an_own_hit_only_what_the_manager_lacks_is_saved(start, stored, first_offered):
     engine, keys = start(), hashes(24)
     assert engine.admit(engine.add("first", keys[:20])) == 0
-    saves = engine.step(first=21).saves
+    saves = engine.step(first=20 * TOKENS + 1).saves
     if stored != "saving":
         engine.report(saves=saves)
         engine.cache(keys[:stored])
     assert engine.admit(engine.add("second", keys), 20) == 0
-    (save,) = engine.step(second=5).saves.values()
+    (save,) = engine.step(second=4 * TOKENS + 1).saves.values()
     assert save.hashes == keys[first_offered:]
+    assert save.block_ids == list(range(first_offered + 1, 25))
     assert save.hashes.parents[0] == (keys[first_offered - 1] if first_offered else b"")
 
 
@@ -246,14 +258,14 @@ def test_an_own_hit_is_offered_whole(start, reason):
     engine, keys = start(), hashes(24)
     first, second = engine.add("first", keys[:20]), engine.add("second", keys)
     assert engine.admit(first) == 0
-    engine.report(saves=engine.step(first=19).saves)
-    first.num_computed_tokens = 19
-    assert engine.step(first=2).saves
+    engine.report(saves=engine.step(first=19 * TOKENS).saves)
+    first.num_computed_tokens = 19 * TOKENS
+    assert engine.step(first=TOKENS + 1).saves
     if reason == "a handoff":
         engine.cache(keys[:20])
-        second.kv_transfer_params, second.num_prompt_tokens = {"do_remote_decode": True}, 25
+        second.kv_transfer_params = {"do_remote_decode": True}
     assert engine.admit(second, 20) == 0
-    (save,) = engine.step(second=5).saves.values()
+    (save,) = engine.step(second=4 * TOKENS + 1).saves.values()
     assert save.hashes == keys
 
 
@@ -262,10 +274,67 @@ def test_an_own_hit_keeps_the_managers_copy_warm(start):
     for turn, length in enumerate(range(20, 40)):
         own_hit = length - 1 if turn else 0
         assert engine.admit(engine.add("turn", keys[:length]), own_hit) == 0
-        saves = engine.step(turn=length + 1 - own_hit).saves
+        saves = engine.step(turn=(length - own_hit) * TOKENS + 1).saves
         (save,) = saves.values()
         assert len(engine.cache(save.hashes)) == (2 if turn else 20)
         engine.report(saves=saves)
         engine.side.remove("turn")
         engine.cache(hashes(100, ("other", turn)))  # The pool has 256 blocks.
     assert engine.blocks.lookup(keys) == 39
+
+
+def test_loads_that_only_follow_the_same_own_hit_run_together(start):
+    engine = start(caches_prefixes=True)
+    queue = [engine.add(name, engine.cache(hashes(2) + hashes(3, name))) for name in "ab"]
+    assert [engine.admit(request, 2) for request in queue] == [3, 3]
+
+
+def test_each_step_saves_the_blocks_that_it_completes(start):
+    engine, keys = start(), hashes(6)
+    engine.cache(keys[:1])
+    request, saved = engine.add("r", keys), []
+    assert engine.admit(request) == 1
+    for tokens in 15, 1, 47, 2, 16:
+        saves = engine.step(r=tokens).saves.values()
+        request.num_computed_tokens += tokens
+        saved.append([block_id for save in saves for block_id in save.block_ids])
+        assert [key for save in saves for key in save.hashes] == [keys[i - 1] for i in saved[-1]]
+    assert saved == [[], [2], [3, 4], [5], [6]]
+
+
+def test_a_request_that_outlasts_its_weights_saves_no_more(start):
+    engine = start()
+    old = engine.add("old", hashes(4))
+    assert engine.admit(old) == 0
+    assert engine.step(old=2 * TOKENS).saves
+    old.num_computed_tokens = 2 * TOKENS
+    waiting = engine.add("waiting", engine.cache(hashes(2, "waiting")))
+    assert engine.match(waiting) == 2
+    engine.side.reset()
+    assert engine.step(old=2 * TOKENS).saves == {}
+    assert engine.admit(engine.add("heir", hashes(4)), 2) == 0
+    assert engine.step(heir=2 * TOKENS).saves == {}
+    assert engine.admit(waiting) == 0
+    (save,) = engine.step(waiting=2 * TOKENS).saves.values()
+    assert save.hashes == [key + engine.side.weights.suffix for key in waiting.block_hashes]
+
+
+@pytest.mark.parametrize("is_strict", [True, False])
+def test_positions_out_of_order_end_the_caching_of_one_request(
+    start, monkeypatch, caplog, is_strict
+):
+    engine = start()
+    broken = engine.add("broken", hashes(4))
+    assert [engine.admit(each) for each in (broken, engine.add("sound", hashes(2, 1)))] == [0, 0]
+    engine.step(broken=TOKENS)
+    broken.num_computed_tokens = TOKENS
+    engine.side._requests["broken"].prompt.progress.loaded_tokens = 2 * TOKENS
+    if is_strict:
+        with pytest.raises(AssertionError, match="before its last loaded block"):
+            engine.step(broken=3 * TOKENS)
+        return
+    monkeypatch.delenv("ORBITKV_STRICT_CHECKS")
+    (save,) = engine.step(broken=3 * TOKENS, sound=2 * TOKENS).saves.values()
+    assert save.hashes == hashes(2, 1)
+    assert "not cached any more" in caplog.text
+    engine.side.remove("broken")

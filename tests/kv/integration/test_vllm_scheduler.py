@@ -19,6 +19,7 @@ from orbitkv import Group
 
 MIB = 1 << 20
 BLOCKS = 6
+TOKENS = 16  # in a block
 
 
 @pytest.fixture
@@ -52,7 +53,7 @@ def configure(parts, manager, writes=False):
     transfer = {"engine_id": "e", "is_kv_consumer": True, "is_kv_producer": writes}
     config = SimpleNamespace(
         kv_transfer_config=SimpleNamespace(kv_connector_extra_config=extra, **transfer),
-        cache_config=SimpleNamespace(block_size=1),
+        cache_config=SimpleNamespace(block_size=TOKENS),
         model_config=SimpleNamespace(enable_sleep_mode=False),
     )
     return config, parts.Options(config)
@@ -60,7 +61,7 @@ def configure(parts, manager, writes=False):
 
 @pytest.fixture
 def scheduler(kv, parts):
-    """Returns the scheduler and a manager whose pool holds 8 blocks of one token."""
+    """Returns the scheduler and a manager whose pool holds 8 blocks."""
     manager = kv.manager("--pool-size=8mb", "--query-budget=8mb")
     made = parts.Scheduler(*configure(parts, manager), parts.Geometry("model", {}, [MIB]), None)
     yield made, manager
@@ -73,18 +74,18 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
     table = SimpleNamespace(get_block_ids=lambda: [list(range(BLOCKS))])
     loaded = SimpleNamespace(finished_recving={"r"}, kv_connector_worker_meta=None)
     hooks = [lambda: side.remove("r"), lambda: side.update(loaded)]
-    request = SimpleNamespace(request_id="r", num_tokens=BLOCKS + 1, skip_reading_external_kv=False)
+    request = SimpleNamespace(request_id="r", num_tokens=BLOCKS * TOKENS + 1)
     request.mm_features = request.lora_request = None
 
     def leased():
-        assert wait_for(lambda: side.match(request, 0), "the query") == BLOCKS
+        assert wait_for(lambda: side.match(request, 0), "the query") == BLOCKS * TOKENS
         assert manager.metric("orbitkv_query_reserved_bytes") == BLOCKS * MIB
 
     steps = [
         lambda: side.add(request),
         lambda: side.match(request, 0),
         leased,
-        lambda: side.allocated("r", table, BLOCKS),
+        lambda: side.allocated("r", table, BLOCKS * TOKENS),
         lambda: side.plan(SimpleNamespace(preempted_req_ids=None, num_scheduled_tokens={})),
     ]
     for count, order in itertools.product(range(1, 6), (1, -1)):
@@ -97,7 +98,7 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
 
 
 def with_options(kv, parts, **changes):
-    """A scheduler with these options, its manager, and a request with 6 of 9 tokens there."""
+    """A scheduler with these options, its manager, and a request with 6 of 9 blocks there."""
     manager = kv.manager()
     config, _ = configure(parts, manager)
     config.kv_transfer_config.kv_connector_extra_config |= {
@@ -105,7 +106,7 @@ def with_options(kv, parts, **changes):
     }
     side = parts.Scheduler(config, parts.Options(config), parts.Geometry("model", {}, [8]), None)
     kv.callback(side.close)
-    request = SimpleNamespace(request_id="r", num_tokens=10, block_hashes=hashes(9))
+    request = SimpleNamespace(request_id="r", num_tokens=9 * TOKENS + 1, block_hashes=hashes(9))
     request.mm_features = request.lora_request = None
     assert manager.connect().namespace("model", 8).save(hashes(6), bytes(48)) == 6
     side.add(request)
@@ -113,13 +114,13 @@ def with_options(kv, parts, **changes):
 
 
 @pytest.mark.parametrize(
-    ("least", "computed", "hit"), [(6, 0, 6), (7, 0, 0), (6, 1, 0), (10, 0, 0)]
+    ("least", "computed", "hit"), [(96, 0, 96), (97, 0, 0), (81, 16, 0), (145, 0, 0)]
 )
 def test_a_short_hit_is_not_loaded(kv, parts, least, computed, hit):
     side, manager, request = with_options(kv, parts, min_load_tokens=least, scheduler_wait_ms=60000)
     assert side.match(request, computed) == hit
-    manager.wait_metric("orbitkv_query_reserved_bytes", 8 * hit)
-    assert (manager.metric("orbitkv_cache_block_hits_total") == 0) == (least == 10)
+    manager.wait_metric("orbitkv_query_reserved_bytes", 8 * hit // TOKENS)
+    assert (manager.metric("orbitkv_cache_block_hits_total") == 0) == (least == 145)
 
 
 def test_the_schedulers_wait_is_limited_for_the_whole_step(kv, parts, monkeypatch):

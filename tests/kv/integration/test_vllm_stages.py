@@ -47,7 +47,7 @@ def test_a_dense_model_computes_what_a_dying_peer_has_not_sent(kv, parts, pair, 
     reader, peer = pair
     engine, request = dense_engine(kv, parts, reader, peer)
     peer.pause()
-    assert wait_for(lambda: engine.side.match(request, 0), "the early answer") == 20
+    assert wait_for(lambda: engine.match(request, 0), "the early answer") == 20
     assert engine.admit(request, own_hit) == 20 - own_hit
     load, worker = engine.step().loads["r"], reader.connect()
     assert load.awaits_reads
@@ -58,8 +58,8 @@ def test_a_dense_model_computes_what_a_dying_peer_has_not_sent(kv, parts, pair, 
     peer.kill()
     assert restore.wait() == loaded
     engine.report(["r"])
-    assert engine.side.match(request, own_hit) is None  # It returns to the queue first.
-    assert engine.side.match(request, own_hit) == 0
+    assert engine.match(request, own_hit) is None  # It returns to the queue first.
+    assert engine.match(request, own_hit) == 0
     reader.wait_metric("orbitkv_query_reserved_bytes", 0)
 
 
@@ -68,10 +68,10 @@ def test_a_layerwise_load_waits_for_all_its_blocks(kv, parts, pair):
     engine, request = dense_engine(kv, parts, reader, peer)
     engine.side._options.layerwise_loads = True
     with paused(peer):
-        assert engine.side.match(request, 0) is None
+        assert engine.match(request, 0) is None
         reader.wait_metric("orbitkv_ssd_prefetch_bytes_total", 6 * BLOCK_BYTES)
-        assert engine.side.match(request, 0) is None
-    assert wait_for(lambda: engine.side.match(request, 0), "the answer") == 20
+        assert engine.match(request, 0) is None
+    assert wait_for(lambda: engine.match(request, 0), "the answer") == 20
 
 
 def hybrid_engine(kv, parts, reader, peer, *stops):

@@ -156,7 +156,6 @@ WORKER = {
     "vllm.model_executor.layers.attention_layer_base:AttentionLayerBase": "get_attn_backend",
     "vllm.model_executor.layers.mamba.mamba_utils": "get_conv_state_layout",
     f"{_LOADER}.Source": "model_or_path prefix revision subfolder",
-    f"{_LOADER}.get_all_weights": "secondary_weights",
     "vllm.v1.attention.backend:AttentionBackend": "supports_kv_connector",
     "vllm.v1.worker.gpu.model_runner:GPUModelRunner": "check_ep_fault",
     "vllm.v1.worker.gpu_worker:Worker": """

@@ -12,7 +12,7 @@ import torch
 import transformers
 from safetensors.torch import load_file, save_file
 
-TOKENIZER = Path(__file__).resolve().parents[3] / ".deps/engines/model"
+TOKENIZER = Path(__file__).resolve().parents[4] / ".deps/engines/model"
 BASE = {
     "vocab_size": 1024,
     "hidden_size": 128,

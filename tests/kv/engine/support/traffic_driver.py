@@ -2,6 +2,8 @@
 
 import contextlib
 import gc
+import itertools
+import json
 import os
 import random
 import sys
@@ -9,11 +11,13 @@ import tempfile
 import time
 from unittest import mock
 
+import kinds
 import torch
 from driver import serve
 from engines import connector_config, tokens
 from kvharness import Deployment
 from random_driver import Seeds, import_as_child, in_child
+from safetensors.torch import load_file, save_file
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import Driver
 
@@ -23,10 +27,26 @@ PREFIX = tokens(1, 640)
 SYSTEM = PREFIX[:520]
 
 
+def also_load(folder):
+    """Qwen3 then takes weights from there too, as Ultravox does."""
+    from vllm.model_executor.model_loader import DefaultModelLoader
+
+    get_all = DefaultModelLoader.get_all_weights
+
+    def get_with_second(loader, config, model):
+        model.secondary_weights = [DefaultModelLoader.Source(folder, None)]
+        return get_all(loader, config, model)
+
+    DefaultModelLoader.get_all_weights = get_with_second
+
+
 class Engine(Driver):
     def __init__(self, manager, options, transfer=None):
         common = {"dtype": "float32", "enforce_eager": True, "use_tqdm_on_load": False}
         extra = options.pop("extra", {})
+        sys.path += options.pop("python_path", [])
+        if folder := options.pop("second_repository", None):
+            also_load(folder)
         if options.get("async_scheduling") is False:
             os.environ["CPU_ASYNC_SCHEDULING"] = ""
         transfer = transfer or connector_config(manager.socket, **extra)
@@ -67,6 +87,19 @@ class Engine(Driver):
         del side.match
 
     # The cases.
+
+    def play(self, calls):
+        return {"results": [getattr(self, method)(**arguments) for method, arguments in calls]}
+
+    def reply(self, **request):
+        """Returns the hit and the tokens. Afterwards only the manager has the blocks."""
+        result = self.ask(max_tokens=6, **request)
+        self.forget()
+        return [result["cached"], result["tokens"]]
+
+    def labels(self):
+        rows = json.loads(self.manager.get("/identities")[1])["identities"]
+        return [json.loads(row["details"]) for row in rows if "held" in row.get("details", "")]
 
     def burst(self, aborts=False):
         """Eight prompts continue one prefix by more than a block. Returns the copies of it."""
@@ -368,15 +401,42 @@ def in_engine(manager, options, case, transfer=None, **arguments):
 
 
 @contextlib.contextmanager
-def managers(count):
+def managers(count, joined=False):
     with tempfile.TemporaryDirectory() as folder, Deployment(folder, logs=False) as kv:
-        yield [kv.manager("--pool-size=256mb") for _ in range(count)]
+        if joined:
+            etcd, flags = kv.etcd(), ["--membership-ttl-secs=120", "--peer-stall-ms=30000"]
+            yield [kv.member(etcd, str(n), ["0"], "--pool-size=64mb", *flags) for n in range(count)]
+        else:
+            yield [kv.manager("--pool-size=256mb") for _ in range(count)]
 
 
 class Cases(Seeds):
     def run(self, case, options, **arguments):
         with managers(1) as (manager,):
             return in_engine(manager, options, case, **arguments)
+
+    def in_turn(self, options, engines, through_peer):
+        """Each engine has its `calls`, and may have an `adapter`, a `package` and more options."""
+        results = []
+        with managers(len(engines) if through_peer else 1, through_peer) as started:
+            for manager, changes in zip(itertools.cycle(started), engines):
+                own = options | changes
+                adapter, package = own.pop("adapter", "connector"), own.pop("package", "orbitkv")
+                transfer = kinds.config_of(adapter, manager, package, **own.pop("extra", {}))
+                result = in_engine(manager, own, "play", transfer, calls=own.pop("calls"))
+                if "failure" in result:
+                    return result
+                results.append(result["results"])
+                if through_peer:
+                    manager.sync()
+        return {"results": results}
+
+    def write_tuned(self, options, path, seed):
+        """Other weights for the model, in the format that the path's suffix names."""
+        torch.manual_seed(seed)
+        weights = load_file(f"{options['model']}/model.safetensors")
+        tuned = {name: each + 0.03 * torch.randn_like(each) for name, each in weights.items()}
+        (torch.save if path.endswith(".pt") else save_file)(tuned, path)
 
     def restart(self, options, changes=None, hosts=1, **arguments):
         """A conversation goes on in a new engine, which has these changes to its options."""

@@ -55,7 +55,7 @@ class Driver(Training):
         self.results[name] = {"start_s": time.perf_counter()}
         if at := self.image_at:
             token = self.engine.model_config.hf_config.image_token_index
-            prompt, image = [*prompt[:at], token, *prompt[at + 64 :]], 0
+            prompt, image = [*prompt[:at], token, *prompt[at + 64 :]], image or 0
         inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
         if image is not None:
             from PIL import Image

@@ -91,11 +91,12 @@ def options_of(kind):
     return options
 
 
-def config_of(adapter, manager, package="orbitkv"):
+def config_of(adapter, manager, package="orbitkv", **options):
     """The kv_transfer_config for the "connector" or the "tier" of that package."""
     if adapter == "connector":
-        return {**connector_config(manager.socket), "kv_connector_module_path": f"{package}.vllm"}
-    tier = {"type": "OrbitKVTier", "module_path": f"{package}.vllm.tier"}
+        config = connector_config(manager.socket, **options)
+        return {**config, "kv_connector_module_path": f"{package}.vllm"}
+    tier = {"type": "OrbitKVTier", "module_path": f"{package}.vllm.tier", **options}
     tiers = {"secondary_tiers": [{**tier, **adapter_options(manager.socket)}]}
     extra = {**OFFLOADING["kv_connector_extra_config"], **tiers}
     return {**OFFLOADING, "kv_connector_extra_config": extra}

@@ -18,6 +18,7 @@ from pathlib import Path
 from kvharness import ROOT, Process, request
 from kvhosts import private_network as private_network
 
+SUPPORT = Path(__file__).resolve().parent
 TOOL = ROOT / "tools/engines"
 # Its own script has the absolute path of Python, and so breaks when the checkout is moved.
 LMCACHE = [str(TOOL), "in", "lmcache", "python", "-m", "lmcache.cli.main"]
@@ -44,7 +45,7 @@ def model():
 
 def tiny_model(kind):
     """The folder of a model of tiny_models.py. It is made once for each version of that file."""
-    script = Path(__file__).with_name("tiny_models.py")
+    script = SUPPORT / "tiny_models.py"
     parent = ROOT / ".deps/engines/tiny" / hashlib.sha256(script.read_bytes()).hexdigest()[:12]
     parent.mkdir(parents=True, exist_ok=True)
     with open(parent / "lock", "w") as lock, tempfile.TemporaryDirectory() as scratch:
@@ -66,7 +67,7 @@ class Driven(Process):
     """call() runs a method of the script's Driver. The engine starts in the background."""
 
     def __init__(self, log_path, environment, script, options, env=None):
-        driver = Path(__file__).with_name(script)
+        driver = SUPPORT / script
         command = [TOOL, "in", environment, "python", driver, json.dumps(options)]
         # Engines leave temporary files behind. Their sockets need a short path.
         self.scratch = tempfile.TemporaryDirectory(prefix="engine")
@@ -288,3 +289,18 @@ class LmcacheServer(Process):
 
     def request(self, method, path):
         return request("127.0.0.1", self.http_port, method, path)
+
+
+def start_with_tier(kv, manager, processes, module="orbitkv.vllm.tier", name="vllm", **options):
+    tier = {"type": "OrbitKVTier", "module_path": module}
+    connector = {
+        "kv_connector": "OffloadingConnector",
+        "kv_connector_extra_config": {
+            "spec_name": "CpuTieringSpec",
+            "spec_module_path": "cpu_tiering",
+            "cpu_bytes_to_use": 64 << 20,
+            "secondary_tiers": [{**tier, **adapter_options(manager.socket)}],
+        },
+    }
+    log = kv.directory / f"{name}-{manager.name}.log"
+    return kv.own(Vllm(log, connector, processes, **options))

@@ -6,8 +6,8 @@ import kinds
 import numpy
 from engines import NO_COMPILER, Driven, Engine, tokens
 from kvharness import wait_for
+from sglang_engines import start_sglang
 from sharing import FETCHED, LOADED, PREFIX_TOKENS
-from test_sglang import start_sglang
 
 TOLERANCE = 1e-3  # of the logits, in float32
 numbers = itertools.count()

@@ -1,0 +1,42 @@
+"""Runs the cases of traffic_driver.py, which imports vLLM once and forks an engine for each."""
+
+import kinds
+from engines import FORKING, Driven, private_network
+
+
+class Forked:
+    """Only the kinds that need Triton get it, because it makes vLLM many times slower."""
+
+    def __init__(self, folder):
+        self._folder, self._drivers = folder, {}
+        self.log = ""  # of the latest call
+
+    def __call__(self, method, kind, options, **arguments):
+        with private_network():  # A driver stays in it, and starts its managers there.
+            options = {**kinds.options_of(kind), **options}
+            driver = self._driver(options.pop("environment", "vllm"))
+        logged = len(driver.log())
+        result = driver.call(method, options=options, **arguments)
+        self.log = driver.log()[logged:]
+        return result
+
+    def _driver(self, name):
+        if name not in self._drivers:
+            env = {**FORKING, "CPU_ASYNC_SCHEDULING": "1", "VLLM_LOGGING_LEVEL": "WARNING"}
+            log, settings = self._folder / name, {"triton": name != "vllm"}
+            self._drivers[name] = Driven(log, name, "traffic_driver.py", settings, env)
+        return self._drivers[name]
+
+    def close(self, keep=None):
+        for name in self._drivers.keys() - {keep}:
+            self._drivers.pop(name).kill()
+
+
+def passed(result):
+    assert "failure" not in result, result["failure"]
+    return result
+
+
+def asking(*requests, **options):
+    """An engine for the fixture `in_turn`. It gives the hit and the tokens of each request."""
+    return {"calls": [("reply", request) for request in requests], **options}

@@ -1,0 +1,78 @@
+"""Real engines with other weights do not load each other's blocks, and those of 0.4 still hit."""
+
+import shutil
+import subprocess
+
+import pytest
+from engines import tiny_model, tokens
+from forked import asking
+from kvharness import ROOT
+
+REQUEST = {"prompt": tokens(1, 100)}
+RELEASE = "70b0847"
+
+
+@pytest.fixture
+def folder(call, tmp_path):
+    """A model with a second checkpoint."""
+    shutil.copytree(tiny_model("qwen3"), tmp_path / "model")
+    call("write_tuned", "dense", {}, path=str(tmp_path / "model/tuned.pt"), seed=1)
+    return str(tmp_path / "model")
+
+
+def test_two_checkpoints_in_one_folder_share_nothing(in_turn, folder):
+    engines = (asking(REQUEST, load_format=name) for name in ("auto", "pt", "safetensors", "pt"))
+    (first,), (other,), *again = in_turn("dense", *engines, model=folder)
+    assert other[0] == 0 and other[1] != first[1]
+    assert again == [[[96, first[1]]], [[96, other[1]]]]
+
+
+def test_a_second_repository_counts_by_its_contents(call, in_turn, tmp_path):
+    engines = []
+    for name, seed in ("first", 1), ("other", 2), ("copy", 1):
+        (tmp_path / name).mkdir()
+        call("write_tuned", "dense", {}, path=str(tmp_path / name / "m.safetensors"), seed=seed)
+        engines.append(asking(REQUEST, second_repository=str(tmp_path / name)))
+    (first,), (other,), (copy,) = in_turn("dense", *engines)
+    assert other[0] == 0 and other[1] != first[1]
+    assert copy == [96, first[1]]
+
+
+@pytest.mark.parametrize("adapter", ["connector", "tier"])
+def test_an_engine_with_a_fingerprint_reports_its_weights(call, in_turn, folder, adapter):
+    options = {"extra": {"orbitkv.model_fingerprint": "prod"}, "adapter": adapter, "model": folder}
+    engines = ({"load_format": name} for name in ("auto", "safetensors", "pt"))
+    results = in_turn("dense", *engines, calls=[("reply", REQUEST), ("labels", {})], **options)
+    forms, checksums = zip(*(labels[-1]["held"] for _, labels in results), strict=True)
+    assert len(set(forms)) == 1
+    assert checksums[0] == checksums[1] != checksums[2]
+    assert call.log.count("does not need orbitkv.model_fingerprint") == 3
+
+
+def test_a_fingerprint_that_is_needed_gets_no_warning(call, in_turn):
+    extra = {"orbitkv.model_fingerprint": "prod"}
+    in_turn("dense", asking(adapter="tier", extra=extra, enable_lora=True))
+    assert "does not need" not in call.log
+
+
+@pytest.mark.parametrize(
+    ("kind", "options", "hit"),
+    [
+        pytest.param("dense", {}, 288, marks=pytest.mark.ci),
+        ("dense", {"adapter": "tier"}, 288),
+        ("dense", {"extra": {"orbitkv.model_fingerprint": "prod"}}, 288),
+        ("gemma3", {"load_format": "safetensors"}, 288),
+        ("mamba", {"prefix_match_unit": 16}, 288),
+        ("images", {"mm_processor_kwargs": {"do_resize": True}}, 288),
+        ("images", {"image_at": 40, "extra": {"orbitkv.share_multimodal": True}}, 288),
+        ("images", {"image_at": 40, "extra": {"orbitkv.share_multimodal": False}}, 32),
+    ],
+)
+def test_the_blocks_of_the_last_release_hit(in_turn, tmp_path, kind, options, hit):
+    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
+    archive = subprocess.check_output(command, cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
+    request = {"prompt": tokens(1, 300)}
+    released = asking(request, package="released", python_path=[str(tmp_path)])
+    (old,), (new,) = in_turn(kind, released, asking(request), **options)
+    assert (old[0], new) == (0, [hit, old[1]])
