@@ -232,9 +232,9 @@ int ocache_node_reload(struct ocache_local_node *node, struct ocache_error *err)
 
 /* In a cluster: tell the others first, for half a second, and hand keys over to them. Refuse new
  * connections and calls, give those in progress timeout_ms to end, then cut them off; flush, write
- * a checkpoint, close, free. OCACHE_DEADLINE_EXCEEDED: something (the load, a disk that does not
- * answer) would not end; the node is then not freed, and the process had better exit, which loses
- * nothing acknowledged. Once, and with no other call on the node in progress. */
+ * a checkpoint, close, free. OCACHE_DEADLINE_EXCEEDED: something (the load, a stuck thread, a disk
+ * that does not answer) would not end; the node is then not freed, and the process had better exit,
+ * which loses nothing acknowledged. Once, and with no other call on the node in progress. */
 int ocache_node_stop(struct ocache_local_node *node, uint64_t timeout_ms);
 
 #ifdef __cplusplus

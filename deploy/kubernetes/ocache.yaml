@@ -151,7 +151,7 @@ spec:
           livenessProbe:
             httpGet: {path: /health, port: http}
             periodSeconds: 10
-            timeoutSeconds: 5
+            timeoutSeconds: 10
             failureThreshold: 6
           # This probe gates rollouts too, so it is not /ready/traffic.
           readinessProbe:

@@ -122,7 +122,9 @@ spec:
             failureThreshold: 600
           livenessProbe:
             httpGet: {path: /health, port: http}
-            timeoutSeconds: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /ready, port: http}
           volumeMounts:

@@ -309,6 +309,7 @@ int main(int argc, char **argv) {
     oc_log_set_level(is_debug(&app) ? OC_LOG_DEBUG : (enum oc_log_level)app.log_level);
     oc_log_set_format(app.log_format == 1 ? OC_LOG_JSON : OC_LOG_TEXT);
     oc_block_signals(&set, SIGNAL_LEAVE);
+    oc_supervise();
     warn_ignored(&o);
     ocache_config_warn(&o, &app, log_notice);
     note_config(&o, &app);

@@ -111,6 +111,7 @@ int main(int argc, char **argv) {
     oc_log_set_level((enum oc_log_level)values.log_level);
     oc_log_set_format((enum oc_log_format)values.log_format);
     oc_block_signals(&signals, SIGNAL_FAILED);
+    oc_supervise();
     oc_raise_limits();
     warn_of_unknown_variables(&o);
     cfg.failed = on_failed;

@@ -222,6 +222,7 @@ static void *thread_main(void *arg) {
     if (rv != 0) {
         close_channels(client);
     }
+    (void)pthread_setname_np(pthread_self(), "oc-client"); /* for the watchdog's reports */
     oc_loop_run(client->loop);
     oc_timer_done(&client->stall);
     oc_timer_done(&client->cluster.refresh);

@@ -12,6 +12,7 @@
 #include <sys/uio.h>
 
 #include "base/check.h"
+#include "io/activity.h"
 
 #define RINGS 8u  /* threads beyond so many at once read one by one */
 #define DEPTH 32u /* reads a ring takes at once */
@@ -93,6 +94,7 @@ static void read_by_ring(struct oc_posix_disk *disk, struct oc_disk_read *reads,
     if (s == NULL) {
         return;
     }
+    OC_DEVICE_CALL();
     prepare(s, reads, count);
     int taken = io_uring_submit_and_wait(&s->ring, count);
     reap(s, taken > 0 ? (unsigned)taken : 0);

@@ -16,6 +16,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "io/activity.h"
 #include "io/host/memory.h"
 #include "io/iov.h"
 
@@ -171,6 +172,7 @@ static int require_regular(struct oc_posix_disk *disk, int fd) {
 
 static int posix_open(void *ctx, const char *path, unsigned flags, struct oc_file **ret,
                       struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     const char *what = (flags & OC_OPEN_CREATE) != 0 ? "cannot create" : "cannot open";
     int rc = check_path(path, false, err);
@@ -208,6 +210,7 @@ static int posix_open(void *ctx, const char *path, unsigned flags, struct oc_fil
 }
 
 static void posix_close(struct oc_file *f) {
+    OC_DEVICE_CALL();
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
     f->magic = 0;
     atomic_fetch_sub_explicit(&f->disk->open_files, 1, memory_order_relaxed);
@@ -253,6 +256,7 @@ static bool is_end(const struct oc_file *f, uint64_t offset) {
 
 static int64_t posix_pread(struct oc_file *f, void *dst, size_t len, uint64_t offset, bool nowait,
                            struct oc_error *err) {
+    OC_DEVICE_CALL();
     size_t got = 0;
     int interrupts = 0;
     int rc = check_range(f, offset, len, err);
@@ -295,6 +299,7 @@ static ssize_t write_once(struct oc_file *f, const struct oc_iov_cursor *c, uint
 
 static int posix_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count, uint64_t offset,
                          struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_iov_cursor c = {iov, iov_count, 0};
     uint64_t total = 0;
     int interrupts = 0;
@@ -327,6 +332,7 @@ static int posix_pwritev(struct oc_file *f, const struct iovec *iov, int iov_cou
 }
 
 static int posix_sync(struct oc_file *f, struct oc_error *err) {
+    OC_DEVICE_CALL();
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
     count(&f->disk->syncs, 1);
     /* Never tried again, not even after EINTR: the kernel reports a write-back error once, and a
@@ -338,6 +344,7 @@ static int posix_sync(struct oc_file *f, struct oc_error *err) {
 }
 
 static void posix_begin_sync(struct oc_file *f) {
+    OC_DEVICE_CALL();
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
     /* Without one of the flags that wait, it reports no write-back error, which is the sync's to
      * tell. */
@@ -345,6 +352,7 @@ static void posix_begin_sync(struct oc_file *f) {
 }
 
 static int posix_truncate(struct oc_file *f, uint64_t len_bytes, struct oc_error *err) {
+    OC_DEVICE_CALL();
     int interrupts = 0;
     int rc = check_range(f, len_bytes, 0, err);
 
@@ -361,6 +369,7 @@ static int posix_truncate(struct oc_file *f, uint64_t len_bytes, struct oc_error
 }
 
 static int posix_reserve(struct oc_file *f, uint64_t len_bytes, struct oc_error *err) {
+    OC_DEVICE_CALL();
     int interrupts = 0;
     int rc = check_range(f, len_bytes, 0, err);
 
@@ -380,6 +389,7 @@ static int posix_reserve(struct oc_file *f, uint64_t len_bytes, struct oc_error 
 }
 
 static int posix_size(struct oc_file *f, uint64_t *ret_bytes, struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct stat st;
 
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
@@ -391,6 +401,7 @@ static int posix_size(struct oc_file *f, uint64_t *ret_bytes, struct oc_error *e
 }
 
 static void posix_drop_cache(struct oc_file *f, uint64_t offset, uint64_t len) {
+    OC_DEVICE_CALL();
     OC_MAGIC_CHECK(f, OC_POSIX_FILE_MAGIC);
     if (check_range(f, offset, len, NULL) == 0) {
         /* Advice: when it is not taken nothing is wrong. */
@@ -401,6 +412,7 @@ static void posix_drop_cache(struct oc_file *f, uint64_t offset, uint64_t len) {
 /* ---- directories ---- */
 
 static int posix_make_dir(void *ctx, const char *path, struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     struct stat st;
     int rc = check_path(path, true, err);
@@ -422,6 +434,7 @@ static int posix_make_dir(void *ctx, const char *path, struct oc_error *err) {
 }
 
 static int posix_rename(void *ctx, const char *from, const char *to, struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     char what[160];
     int rc = check_path(from, false, err);
@@ -443,6 +456,7 @@ static int posix_rename(void *ctx, const char *from, const char *to, struct oc_e
 }
 
 static int posix_unlink(void *ctx, const char *path, struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     int rc = check_path(path, false, err);
 
@@ -464,6 +478,7 @@ static int open_dir(const struct oc_posix_disk *disk, const char *path) {
 }
 
 static int posix_sync_dir(void *ctx, const char *path, struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     int rc = check_path(path, true, err);
 
@@ -498,6 +513,7 @@ static bool others_wrote_much(struct oc_posix_disk *disk) {
 }
 
 static int posix_sync_tree(void *ctx, const char *path, size_t file_count, struct oc_error *err) {
+    OC_DEVICE_CALL();
     enum { WORTHWHILE_FILES = 8 };
     struct oc_posix_disk *disk = disk_of(ctx);
 
@@ -552,6 +568,7 @@ static int list_entries(DIR *dir, int (*each)(void *arg, const char *name, uint6
 static int posix_list_dir(void *ctx, const char *path,
                           int (*each)(void *arg, const char *name, uint64_t size_bytes), void *arg,
                           struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     int stop = 0;
     int rc = check_path(path, true, err);
@@ -579,6 +596,7 @@ static int posix_list_dir(void *ctx, const char *path,
 }
 
 static int posix_space(void *ctx, struct oc_disk_space *ret, struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_posix_disk *disk = disk_of(ctx);
     struct statvfs vfs;
 

@@ -14,6 +14,7 @@
 #define BACKLOG        4096        /* cut by net.core.somaxconn */
 #define ACCEPTS_TURN   64          /* per turn: those connected already want service too */
 #define PAUSE_MS       100         /* when the system cannot give us connections */
+#define STALLED_NS     (2 * OC_NS_PER_MS * OC_STALL_SAMPLE_MS)
 
 struct oc_listener {
     struct oc_poll poll; /* first */
@@ -161,6 +162,12 @@ static int open_socket(const struct oc_listener_config *cfg, bool any_port, stru
     return fd >= 0 ? fd : listen_fail(err, cfg, -fd);
 }
 
+static int share_socket(const struct oc_listener_config *cfg, struct oc_error *err) {
+    int fd = fcntl(cfg->shared_with->fd, F_DUPFD_CLOEXEC, 0);
+
+    return fd >= 0 ? fd : listen_fail(err, cfg, errno);
+}
+
 int oc_listener_check(const char *addr, const char *flag, struct oc_error *err) {
     int fd = open_socket(&(struct oc_listener_config){.addr = addr, .flag = flag}, true, err);
 
@@ -189,13 +196,23 @@ static int open_reserve(void) {
     return open("/dev/null", O_RDONLY | O_CLOEXEC);
 }
 
+/* A worker that has not run for a while comes last, however few connections it has. */
+static uint64_t load_of(const struct oc_listener *l, unsigned worker) {
+    const struct oc_loop *loop = l->workers[worker].loop;
+
+    if (loop->group != OC_NO_GROUP && oc_loop_woke_ns(loop) + STALLED_NS < l->loop->now.mono_ns) {
+        return UINT64_MAX;
+    }
+    return relaxed(&l->counts->open_at[worker]);
+}
+
 static unsigned least_loaded(struct oc_listener *l) {
     unsigned best = l->next;
 
     for (unsigned i = 1; i < l->worker_count; i++) {
         unsigned w = (l->next + i) % l->worker_count;
 
-        if (relaxed(&l->counts->open_at[w]) < relaxed(&l->counts->open_at[best])) {
+        if (load_of(l, w) < load_of(l, best)) {
             best = w;
         }
     }
@@ -367,7 +384,7 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     oc_list_init(&l->freed.link);
     oc_timer_init(&l->pause, loop, resume_accepting);
     l->reserve_fd = -1;
-    l->fd = open_socket(cfg, false, err);
+    l->fd = cfg->shared_with != NULL ? share_socket(cfg, err) : open_socket(cfg, false, err);
     if (l->fd < 0) {
         int rc = l->fd;
 

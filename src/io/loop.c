@@ -69,6 +69,8 @@ int oc_loop_new(struct oc_loop **ret, struct oc_error *err) {
     oc_list_init(&loop->listeners);
     oc_list_init(&loop->connects);
     loop->now = oc_now_real();
+    loop->group = oc_activity_group();
+    atomic_init(&loop->woke_ns, loop->now.mono_ns);
     /* On a page: the kernel copies to unaligned memory at half the speed. */
     loop->read_buffer = aligned_alloc(4096, OC_LOOP_READ_BYTES);
     int rc = loop->read_buffer != NULL
@@ -228,6 +230,9 @@ static int sleep_ms(struct oc_loop *loop) {
 
         ms = up < INT_MAX ? (int)up : INT_MAX;
     }
+    if (loop->group != OC_NO_GROUP && (ms < 0 || ms > (int)OC_STALL_SAMPLE_MS)) {
+        ms = OC_STALL_SAMPLE_MS; /* an idle loop must show that it can run */
+    }
     return ms;
 }
 
@@ -255,6 +260,7 @@ static void turn(struct oc_loop *loop) {
     int n = wait_events(loop);
 
     loop->now = oc_now_real();
+    atomic_store_explicit(&loop->woke_ns, loop->now.mono_ns, memory_order_relaxed);
     for (int i = 0; i < n; i++) {
         struct oc_poll *p = loop->events[i].data.ptr;
 
@@ -273,10 +279,13 @@ static bool anything_left(struct oc_loop *loop) {
 }
 
 void oc_loop_run(struct oc_loop *loop) {
+    struct oc_activity activity;
+
     OC_MAGIC_CHECK(loop, OC_LOOP_MAGIC);
     OC_CHECK(!loop->running && !loop->closing && current_loop == NULL);
     loop->running = true;
     current_loop = loop;
+    oc_activity_join(&activity, loop->group, loop);
     /* Acquire: what the stopper did before is done before anything is closed. */
     while (!atomic_load_explicit(&loop->stop, memory_order_acquire)) {
         turn(loop);
@@ -289,6 +298,7 @@ void oc_loop_run(struct oc_loop *loop) {
         turn(loop);
     }
     oc_timers_forget(loop);
+    oc_activity_leave(&activity);
     loop->running = false;
     current_loop = NULL;
 }

@@ -11,6 +11,7 @@
 
 #include "base/check.h"
 #include "base/list.h"
+#include "io/activity.h"
 #include "io/loop.h"
 
 #define OC_LOOP_MAGIC      0x504f4f4cu /* "LOOP" */
@@ -39,6 +40,8 @@ struct oc_loop {
     bool running;
     bool closing; /* stopped; whatever is left is being closed */
     struct oc_now now;
+    uint64_t group;           /* activity.h */
+    _Atomic uint64_t woke_ns; /* `now`, for other threads */
 
     _Atomic bool stop;
     _Atomic bool asleep;              /* set before sleeping; who clears it owes the wake-up */
@@ -62,6 +65,11 @@ struct oc_loop {
     uint8_t *tls_buffers; /* for tls_conn.c, from the first TLS connection on */
     struct epoll_event events[OC_LOOP_EVENTS];
 };
+
+/* When the loop's iteration began. Any thread. A loop in a group wakes every OC_STALL_SAMPLE_MS. */
+static inline uint64_t oc_loop_woke_ns(const struct oc_loop *loop) {
+    return atomic_load_explicit(&loop->woke_ns, memory_order_relaxed);
+}
 
 /* 0 or a negative OC_E_…; the pointer of the event is `p`. */
 int oc_loop_poll_add(struct oc_loop *loop, int fd, uint32_t events, struct oc_poll *p);

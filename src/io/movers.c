@@ -14,6 +14,7 @@
 
 struct oc_movers {
     uint32_t magic;
+    uint64_t group; /* activity.h */
     pthread_mutex_t lock;
     pthread_cond_t work;
     struct oc_job *first;
@@ -57,8 +58,10 @@ static struct oc_job *take_job(struct oc_movers *m) {
 
 static void *mover_thread(void *arg) {
     struct oc_movers *m = arg;
+    struct oc_activity activity;
     struct oc_job *job;
 
+    oc_activity_join(&activity, m->group, NULL);
     while ((job = take_job(m)) != NULL) {
         job->run(job);
         if (job->home != NULL) {
@@ -68,6 +71,7 @@ static void *mover_thread(void *arg) {
             job->done(job);
         }
     }
+    oc_activity_leave(&activity);
     return NULL;
 }
 
@@ -106,6 +110,7 @@ int oc_movers_new(struct oc_movers **ret, unsigned threads, size_t max_queued,
         return oc_error_set(err, OC_E_EXHAUSTED, "cannot start I/O threads: out of memory");
     }
     m->magic = MOVERS_MAGIC;
+    m->group = oc_activity_group();
     m->max_queued = max_queued;
     (void)pthread_mutex_init(&m->lock, NULL); /* cannot fail with default attributes */
     (void)pthread_cond_init(&m->work, NULL);  /* as above */

@@ -93,6 +93,9 @@ struct oc_listener_config {
         max_connections; /* over all workers; more are closed at once and counted; 0 = no limit */
     struct oc_worker_slot *workers;
     unsigned worker_count;
+    /* Accept from this listener's socket; `addr` then only names it. It may be on another loop, but
+     * must stay open during the call. NULL: a new socket. */
+    const struct oc_listener *shared_with;
 };
 
 int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,

@@ -287,6 +287,17 @@ static void begin_plain(struct oc_call *call) {
     /* The routes are asked when the request is complete: server_call_half_closed. */
 }
 
+static bool refuse_if_closed(struct oc_call *call) {
+    const struct oc_rpc_config *cfg = &call->conn->w->s->cfg;
+    const char *closed = cfg->closed_for_calls == NULL ? NULL : cfg->closed_for_calls(cfg->service);
+
+    if (closed != NULL) {
+        (void)OC_COUNT(oc_call_add_header(call, "x-not-started", OC_SPAN_LIT("true")) == 0);
+        server_call_finish_str(call, OC_E_UNAVAILABLE, closed);
+    }
+    return closed != NULL;
+}
+
 static void begin_grpc(struct oc_call *call) {
     struct oc_rpc_worker *w = call->conn->w;
     const struct oc_method *method = server_method_find(w->s, rcbuf_span(call->path));
@@ -306,7 +317,10 @@ static void begin_grpc(struct oc_call *call) {
         return;
     }
     if (method == NULL) {
-        unknown_method(call);
+        /* A closed server without methods stands in for one that may have this one. */
+        if (w->s->cfg.method_count > 0 || !refuse_if_closed(call)) {
+            unknown_method(call);
+        }
         return;
     }
     call->method = method;
@@ -319,12 +333,7 @@ static void begin_grpc(struct oc_call *call) {
                                "too many unread response bytes on this connection");
         return;
     }
-    const char *closed = method->always || w->s->cfg.closed_for_calls == NULL
-                             ? NULL
-                             : w->s->cfg.closed_for_calls(w->s->cfg.service);
-    if (closed != NULL) {
-        (void)OC_COUNT(oc_call_add_header(call, "x-not-started", OC_SPAN_LIT("true")) == 0);
-        server_call_finish_str(call, OC_E_UNAVAILABLE, closed);
+    if (!method->always && refuse_if_closed(call)) {
         return;
     }
     oc_grpc_reader_init(&call->reader, method->max_message_bytes != 0 ? method->max_message_bytes

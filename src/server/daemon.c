@@ -1,14 +1,23 @@
-/* The ports file, resource limits and signals of a daemon's main thread. */
+/* The ports file, resource limits, signals and supervision of a daemon. */
 #include "server/daemon.h"
 
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/log.h"
+#include "server/watchdog.h"
+
+static _Atomic bool stopping;
+static int notify_fd = -1;
+static struct sockaddr_un notify_addr;
+static socklen_t notify_addr_len;
 
 /* Whole or not at all: a reader that finds the file finds everything in it. What is no file, such
  * as /dev/stdout or a named pipe, is written to and never replaced. */
@@ -98,6 +107,7 @@ static void leave_at_once(int signum) {
 void oc_accept_second_signal(const sigset_t *set) {
     struct sigaction act = {.sa_handler = leave_at_once};
 
+    atomic_store(&stopping, true);
     (void)sigaction(SIGTERM, &act, NULL); /* valid arguments */
     (void)sigaction(SIGINT, &act, NULL);
     /* A reload that comes too late and a leave that was asked for twice are no reason for that. */
@@ -107,4 +117,58 @@ void oc_accept_second_signal(const sigset_t *set) {
         }
     }
     (void)pthread_sigmask(SIG_UNBLOCK, set, NULL);
+}
+
+/* ---- supervision ---- */
+
+/* The signal stays pending if the main thread waits for the stuck loop, as it does in a reload. */
+static bool asked_to_stop(void) {
+    sigset_t pending;
+
+    (void)sigpending(&pending); /* a valid address */
+    return atomic_load(&stopping) || sigismember(&pending, SIGTERM) == 1 ||
+           sigismember(&pending, SIGINT) == 1;
+}
+
+static void on_verdict(bool stuck) {
+    static const char alive[] = "WATCHDOG=1";
+
+    if (stuck && asked_to_stop()) {
+        oc_log(OC_LOG_ERROR, "an event loop is stuck; exiting without a drain");
+        _exit(1);
+    }
+    if (!stuck && notify_fd >= 0) {
+        (void)sendto(notify_fd, alive, sizeof alive - 1, MSG_DONTWAIT | MSG_NOSIGNAL,
+                     (const struct sockaddr *)&notify_addr,
+                     notify_addr_len); /* the next one follows in a second */
+    }
+}
+
+/* The protocol of sd_notify(3). The socket is opened now, because descriptors can run out later.
+ * It is not connected, because systemd may replace its end. */
+static void open_notify_socket(const char *path) {
+    size_t len = strlen(path);
+
+    if ((path[0] == '/' || path[0] == '@') && len < sizeof notify_addr.sun_path) {
+        notify_addr.sun_family = AF_UNIX;
+        memcpy(notify_addr.sun_path, path, len);
+        if (path[0] == '@') {
+            notify_addr.sun_path[0] = '\0';
+        }
+        notify_addr_len = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len);
+        notify_fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    }
+    if (notify_fd < 0) {
+        oc_log(OC_LOG_WARN, "cannot use NOTIFY_SOCKET, so systemd's watchdog will expire",
+               OC_F_STR("socket", path));
+    }
+}
+
+void oc_supervise(void) {
+    const char *path = getenv("NOTIFY_SOCKET");
+
+    if (path != NULL && getenv("WATCHDOG_USEC") != NULL) {
+        open_notify_socket(path);
+    }
+    oc_watchdog_set_supervisor(on_verdict);
 }

@@ -27,4 +27,8 @@ int oc_wait_signal(const sigset_t *set, long timeout_ms);
  * status 1, and the rest of `set` is ignored. */
 void oc_accept_second_signal(const sigset_t *set);
 
+/* Call it before any thread starts. While no event loop is stuck, the watchdog then keeps systemd's
+ * watchdog from expiring. While one is, a request to stop ends the process with status 1. */
+void oc_supervise(void);
+
 #endif

@@ -3,6 +3,7 @@
 #include "kv/device/gpu_copy.h"
 
 #include "base/minmax.h"
+#include "io/activity.h"
 #include "kv/channel/channel.h"
 
 static uint8_t *slot_at(const struct oc_kv_copy *c, const struct oc_kv_block *b, uint32_t slot) {
@@ -48,6 +49,7 @@ static enum oc_kv_item_state conclude(struct oc_kv_copy *c, const struct oc_kv_i
 
 static int transfer(struct oc_kv_copy *c, struct oc_kv_item *items, size_t count,
                     struct oc_error *err) {
+    OC_DEVICE_CALL();
     struct oc_cuda_queue *q = oc_kv_gpu_queue(c->target.gpu);
 
     oc_cuda_queue_begin(q, !c->save, c->target.no_batch || c->target.gpu->no_batch);

@@ -7,6 +7,7 @@
 #include <sys/stat.h>
 
 #include "base/check.h"
+#include "io/activity.h"
 
 #define DEFAULT_MAP_COUNT 65530u
 /* Half of a process's addresses on x86-64. */
@@ -51,6 +52,7 @@ void oc_kv_region_charge(struct oc_kv_region *r, struct oc_kv_mappings *m, uint8
 }
 
 static void unmap(struct oc_job *job) {
+    OC_DEVICE_CALL();
     struct oc_kv_region *r = OC_CONTAINER(job, struct oc_kv_region, job);
 
     oc_shm_done(&r->shm);
@@ -127,6 +129,7 @@ int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd
 }
 
 int oc_kv_region_import(struct oc_kv_region *r, struct oc_error *err) {
+    OC_DEVICE_CALL();
     OC_CHECK(pthread_mutex_lock(&r->lock) == 0);
     if (r->import == OC_KV_IMPORT_DUE) {
         if (oc_cuda_import(&r->gpu->cuda, &r->allocation, &r->error) == 0) {

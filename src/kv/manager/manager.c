@@ -47,7 +47,7 @@ static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,
         return no_memory(err);
     }
     struct oc_worker_slot slot = {m->loop, on_accepted, port->worker};
-    const struct oc_listener_config listener = {addr, flag, m->max_connections, &slot, 1};
+    const struct oc_listener_config listener = {addr, flag, m->max_connections, &slot, 1, NULL};
     r = oc_listener_open(m->loop, &listener, &port->listener, err);
     port->number = r == 0 ? oc_listener_port(port->listener) : 0;
     return r;
@@ -348,8 +348,8 @@ static int open_security(struct oc_kv_manager *m, const struct oc_kv_manager_con
     return r;
 }
 
-int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
-                        struct oc_error *err) {
+static int start_parts(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
+                       struct oc_error *err) {
     unsigned cpus = oc_cpus_usable();
     struct oc_fd_shares fds;
     int r = oc_process_fd_shares(&fds, err);
@@ -387,6 +387,32 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
     }
     m->loop = oc_workers_loop(m->control, 0);
     return oc_workers_run(m->control, 0, start_serving, m, err);
+}
+
+static void report_stall(void *arg, const char *text, const char *advice) {
+    (void)arg;
+    if (advice != NULL) {
+        oc_log(OC_LOG_WARN, "watchdog", OC_F_STR("text", text), OC_F_STR("advice", advice));
+    } else {
+        oc_log(OC_LOG_WARN, "watchdog", OC_F_STR("text", text));
+    }
+}
+
+int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
+                        struct oc_error *err) {
+    struct oc_activity activity;
+    int r = oc_watchdog_new(report_stall, NULL, &m->watchdog, err);
+
+    if (r != 0) {
+        return r;
+    }
+    oc_activity_join(&activity, oc_watchdog_group(m->watchdog), NULL);
+    r = start_parts(m, cfg, err);
+    oc_activity_leave(&activity);
+    if (r == 0) {
+        oc_watchdog_arm(m->watchdog, m->loop, m->http.listener, m->security.tls[OC_KV_TLS_HTTP]);
+    }
+    return r;
 }
 
 /* ---- reload ---- */
@@ -440,6 +466,7 @@ static void stop_engines(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
+    oc_watchdog_release_port(m->watchdog);
     port_close(&m->http);
     oc_kv_dropper_stop(&m->dropper);
     oc_kv_hints_stop(&m->cache.hints);
@@ -587,6 +614,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     oc_kv_gpus_done(&m->cache.gpus);
     oc_shm_done(&m->pool);
     oc_kv_events_close(&m->events);
+    oc_watchdog_free(m->watchdog);
     oc_kv_security_close(&m->security);
     free(m->methods);
     return true;

@@ -15,6 +15,7 @@
 #include "kv/manager/stage.h"
 #include "kv/transfer/fetch.h"
 #include "kv/transfer/transports.h"
+#include "server/watchdog.h"
 #include "server/workers.h"
 
 /* What it points to must outlive the manager. */
@@ -61,6 +62,7 @@ struct oc_kv_port {
 struct oc_kv_manager {
     struct oc_kv_manager_config cfg;
     unsigned max_connections; /* of each port */
+    struct oc_watchdog *watchdog;
     struct oc_kv_security security;
     unsigned cpus; /* usable at start */
     struct oc_shm pool;

@@ -16,6 +16,7 @@
 
 #include "base/minmax.h"
 #include "core/kv/ssd/format.h"
+#include "io/activity.h"
 
 #define STATE     "orbitkv.state"
 #define NEW_STATE "orbitkv.state.new"
@@ -232,6 +233,7 @@ static uint64_t min_free_bytes(const struct oc_kv_files *f, const struct statvfs
 }
 
 uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f) {
+    OC_DEVICE_CALL();
     struct statvfs fs;
 
     if (f->free_percent == 0 || fstatvfs(f->fd, &fs) != 0) {
@@ -241,6 +243,7 @@ uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f) {
 }
 
 uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
+    OC_DEVICE_CALL();
     struct statvfs fs;
 
     if (fstatvfs(f->fd, &fs) != 0 || fs.f_blocks == 0) {
@@ -253,6 +256,7 @@ uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
 }
 
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
+    OC_DEVICE_CALL();
     OC_CLEANUP(close_file) int fd = open_file(f, NEW_STATE, O_WRONLY | O_CREAT | O_TRUNC);
     int errnum = fd < 0 ? errno : write_all(fd, state, 0);
 
@@ -264,10 +268,12 @@ int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
 }
 
 int oc_kv_files_delete_state(const struct oc_kv_files *f) {
+    OC_DEVICE_CALL();
     return (unlinkat(f->fd, STATE, 0) != 0 && errno != ENOENT) || fsync(f->fd) != 0 ? errno : 0;
 }
 
 void oc_kv_files_delete(const struct oc_kv_files *f, uint64_t segment_id) {
+    OC_DEVICE_CALL();
     static const char *const suffixes[] = {INDEX, BLOCKS};
     uint64_t bytes;
 
@@ -306,6 +312,7 @@ static int append_blocks(struct oc_kv_files *f, const struct oc_kv_write *w, uin
 
 int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8_t *pool,
                        struct oc_kv_ring **ring) {
+    OC_DEVICE_CALL();
     int flags = O_WRONLY | (w->data_offset == 0 ? O_CREAT : 0);
     int errnum = oc_kv_files_room(f) < w->data_bytes + w->index_bytes ? ENOSPC : 0;
 
@@ -321,6 +328,7 @@ int oc_kv_files_append(struct oc_kv_files *f, const struct oc_kv_write *w, uint8
 
 void oc_kv_files_read(struct oc_kv_files *f, uint64_t segment_id, struct oc_kv_io *io,
                       struct oc_kv_ring **ring) {
+    OC_DEVICE_CALL();
     OC_CLEANUP(close_file) int fd = open_blocks(f, segment_id, O_RDONLY);
 
     io->fd = fd;

@@ -10,6 +10,7 @@
 
 #include "base/log.h"
 #include "base/minmax.h"
+#include "io/activity.h"
 #include "server/workers.h"
 
 #define PEER_TASKS_MAX 1024u /* Mooncake fails the requests beyond this */
@@ -143,6 +144,7 @@ static struct source_segment *peer_get(struct mooncake *m, const struct oc_kv_re
 /* ---- batches ---- */
 
 static void submit(struct transfer_batch *b) {
+    OC_DEVICE_CALL();
     const struct oc_te *te = b->m->te;
     const struct oc_kv_read *read = b->verification.read;
     struct oc_te_request requests[OC_TICKET_KEYS];
@@ -180,6 +182,7 @@ static void note_progress(struct transfer_batch *b, uint64_t bytes) {
 }
 
 static void poll_tasks(struct transfer_batch *b) {
+    OC_DEVICE_CALL();
     const struct oc_te *te = b->m->te;
     const struct oc_kv_read *read = b->verification.read;
     uint64_t block_bytes = read->blocks[0]->ns->block_bytes;

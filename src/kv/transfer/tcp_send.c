@@ -235,8 +235,8 @@ static bool accept_window(struct oc_kv_transport *t,
 int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
                    struct oc_error *err) {
     struct oc_worker_slot slots[OC_KV_LANES_MAX];
-    const struct oc_listener_config cfg = {addr, "--transfer-port", max_connections, slots,
-                                           tcp->thread_count};
+    const struct oc_listener_config cfg = {addr,  "--transfer-port", max_connections,
+                                           slots, tcp->thread_count, NULL};
 
     tcp->transport = (struct oc_kv_transport){
         .accept = accept_window, .attach = oc_kv_tcp_attach, .read = oc_kv_tcp_read};

@@ -11,6 +11,7 @@
 #include "object/remote/ring_peers.h"
 #include "io/host/process.h"
 #include "server/build_info.h"
+#include "server/watchdog.h"
 
 #define DATA_BYTES ((size_t)512 << 10)
 /* Nodes are listed while there is room for one whose texts are all escapes, and for what follows.
@@ -39,6 +40,9 @@ void oc_ui_script(struct oc_http *req, void *service) {
 static const char *phase_of(struct oc_svc *s, enum oc_svc_part part) {
     const char *refusal = oc_svc_probe_failure(s, OC_PROBE_READY);
 
+    if (oc_watchdog_stuck(s->cfg.watchdog)) {
+        return OC_WATCHDOG_STUCK;
+    }
     switch (oc_svc_get_phase(s)) {
     case OC_SVC_READY:
         return part == OC_SVC_NO_MEMBER ? "joining" : refusal != NULL ? refusal : "ready";

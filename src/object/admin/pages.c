@@ -9,14 +9,25 @@
 #include "object/remote/ring_peers.h"
 #include "object/replica/replica.h"
 #include "server/metrics.h"
+#include "server/watchdog.h"
 
 static void reply_json(struct oc_http *req, int status, const char *body) {
     oc_http_reply(req, status, "application/json", oc_span_str(body));
 }
 
+static bool refuse_if_stuck(struct oc_http *req, const struct oc_svc *s) {
+    bool stuck = oc_watchdog_stuck(s->cfg.watchdog);
+
+    if (stuck) {
+        oc_watchdog_refuse(req, OC_WATCHDOG_STUCK);
+    }
+    return stuck;
+}
+
 static void health(struct oc_http *req, void *service) {
-    (void)service;
-    reply_json(req, 200, "{\"status\":\"ok\"}");
+    if (!refuse_if_stuck(req, service)) {
+        reply_json(req, 200, "{\"status\":\"ok\"}");
+    }
 }
 
 static void answer_no_member(struct oc_http *req, const struct oc_svc *s) {
@@ -37,6 +48,9 @@ static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe
     char body[256];
     bool isolated;
 
+    if (refuse_if_stuck(req, s)) {
+        return;
+    }
     if (atomic_load(&s->unwritable)) {
         reply_json(req, 503, "{\"status\":\"not_ready\",\"reason\":\"disk not writable\"}");
         return;

@@ -3,6 +3,7 @@
 #include "object/admin/replication.h"
 #include "object/membership/membership.h"
 #include "object/replica/replica.h"
+#include "server/watchdog.h"
 
 void oc_svc_set_membership(struct oc_svc *s, struct oc_membership *m) {
     pthread_mutex_lock(&s->attached);
@@ -56,7 +57,8 @@ static bool passes(struct oc_svc *s, enum oc_probe probe) {
     bool isolated;
 
     return oc_svc_get_phase(s) == OC_SVC_READY && !atomic_load(&s->unwritable) &&
-           oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER && oc_svc_probe_failure(s, probe) == NULL;
+           !oc_watchdog_stuck(s->cfg.watchdog) && oc_svc_part(s, &isolated) != OC_SVC_NO_MEMBER &&
+           oc_svc_probe_failure(s, probe) == NULL;
 }
 
 bool oc_svc_ready(void *service) {

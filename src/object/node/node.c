@@ -159,6 +159,7 @@ static int close_listeners(void *arg, struct oc_error *err) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
 
     (void)err; /* cannot fail */
+    oc_watchdog_release_port(n->watchdog);
     oc_svc_attach(n->svc, n->rpc, NULL, NULL, NULL);
     if (n->grpc != NULL) {
         oc_listener_close(OC_TAKE(n->grpc));
@@ -232,6 +233,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
     struct oc_svc_config svc = {
         .disk = n->disk,
         .objects = n->objects,
+        .watchdog = n->watchdog,
         .sync = (enum oc_sync_mode)n->cfg.sync,
         .default_ttl_s = n->cfg.ttl_s,
         .max_value_bytes = n->cfg.max_value_bytes,
@@ -375,6 +377,52 @@ static int take_extras(struct ocache_local_node *n, const struct ocache_node_ext
                : oc_http_hosts_check(oc_span_str(n->allowed_hosts), "allowed_hosts", err);
 }
 
+static void report_stall(void *arg, const char *text, const char *advice) {
+    const struct ocache_local_node *n = arg;
+    const struct ocache_notice notice = {
+        .level = OCACHE_NOTICE_WARNING, .text = text, .advice = advice};
+
+    if (n->cfg.on_notice != NULL) {
+        n->cfg.on_notice(n->cfg.user, &notice);
+    }
+}
+
+static int start_parts(struct ocache_local_node *n, const struct ocache_node_config *cfg,
+                       struct oc_error *err) {
+    struct oc_activity activity;
+
+    oc_activity_join(&activity, oc_watchdog_group(n->watchdog), NULL);
+    int r = oc_security_open(cfg, &n->security, err);
+
+    if (r == 0) {
+        oc_security_warn_exposed(&n->security, cfg);
+        r = open_store(n, err);
+    }
+    if (r == 0) {
+        r = open_service(n, err);
+    }
+    if (r == 0) {
+        r = open_server(n, err);
+    }
+    if (r == 0) {
+        r = start_workers(n, err);
+    }
+    if (r == 0) {
+        r = oc_workers_run(n->threads, 0, open_listeners, n, err);
+    }
+    if (r == 0) {
+        r = oc_cluster_open(&n->member, &n->cfg, n->svc, &n->security, n->disk, n->grpc_port, err);
+    }
+    if (r == 0) {
+        r = start_background(n, err);
+    }
+    oc_activity_leave(&activity);
+    if (r == 0) {
+        oc_watchdog_arm(n->watchdog, oc_workers_loop(n->threads, 0), n->http, n->security.tls);
+    }
+    return r;
+}
+
 int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_node **ret,
                       struct ocache_error *err) {
     return ocache_node_start_with(cfg, NULL, ret, err);
@@ -395,29 +443,10 @@ int ocache_node_start_with(const struct ocache_node_config *cfg,
         r = take_extras(n, extras, &err);
     }
     if (r == 0) {
-        r = oc_security_open(cfg, &n->security, &err);
+        r = oc_watchdog_new(report_stall, n, &n->watchdog, &err);
     }
     if (r == 0) {
-        oc_security_warn_exposed(&n->security, cfg);
-        r = open_store(n, &err);
-    }
-    if (r == 0) {
-        r = open_service(n, &err);
-    }
-    if (r == 0) {
-        r = open_server(n, &err);
-    }
-    if (r == 0) {
-        r = start_workers(n, &err);
-    }
-    if (r == 0) {
-        r = oc_workers_run(n->threads, 0, open_listeners, n, &err);
-    }
-    if (r == 0) {
-        r = oc_cluster_open(&n->member, &n->cfg, n->svc, &n->security, n->disk, n->grpc_port, &err);
-    }
-    if (r == 0) {
-        r = start_background(n, &err);
+        r = start_parts(n, cfg, &err);
     }
     if (r != 0) {
         if (n != NULL) {
@@ -552,13 +581,14 @@ static void node_free(struct ocache_local_node *n) {
         oc_rpc_server_free(n->rpc);
     }
     oc_resp_server_free(n->resp_server);
-    oc_security_close(&n->security);
     if (n->objects != NULL) {
         oc_objects_close(n->objects, n->loaded);
     }
     if (n->disk != NULL) {
         oc_disk_posix_close(n->disk);
     }
+    oc_watchdog_free(n->watchdog); /* after the last checkpoint, which can take long */
+    oc_security_close(&n->security);
     pthread_cond_destroy(&n->changed);
     pthread_mutex_destroy(&n->lock);
     free(n->disk_path);
@@ -575,6 +605,9 @@ static void node_free(struct ocache_local_node *n) {
 
 int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
     timeout_ms = timeout_ms < OC_NODE_WAIT_MAX_MS ? timeout_ms : OC_NODE_WAIT_MAX_MS;
+    if (oc_watchdog_stuck(n->watchdog)) {
+        return OCACHE_DEADLINE_EXCEEDED; /* the steps below would wait for that loop */
+    }
     oc_cluster_leave(&n->member);
     pthread_mutex_lock(&n->lock);
     n->stopping = true;

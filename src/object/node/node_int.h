@@ -11,6 +11,7 @@
 #include "io/host/process.h"
 #include "object/node/security.h"
 #include "object/admin/watch.h"
+#include "server/watchdog.h"
 #include "server/workers.h"
 
 /* Longer waits are as good as without end, and must not pass the end of the clock. */
@@ -23,6 +24,7 @@ struct ocache_local_node {
     char *disk_path, *grpc_addr, *http_addr;
     char *resp_addr;     /* NULL: no Redis port */
     char *allowed_hosts; /* NULL: any */
+    struct oc_watchdog *watchdog;
     struct oc_security security;
     struct oc_svc_cluster cluster; /* node_id NULL: a single node */
     char *node_id;

@@ -139,7 +139,10 @@ static void wait_to_reclaim(struct ocache_local_node *n, uint64_t look_ns) {
 /* Space is reclaimed by a thread of its own, so that neither a checkpoint nor a sync delays it. */
 static void *reclaim_main(void *arg) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
+    struct oc_activity activity;
     bool stopping = false;
+
+    oc_activity_join(&activity, oc_watchdog_group(n->watchdog), NULL);
     (void)pthread_setname_np(pthread_self(), "oc-reclaim"); /* a name for people */
     while (!stopping) {
         oc_objects_prepare(n->objects); /* this thread wakes far more often than the other */
@@ -154,12 +157,16 @@ static void *reclaim_main(void *arg) {
         stopping = n->stopping;
         pthread_mutex_unlock(&n->lock);
     }
+    oc_activity_leave(&activity);
     return NULL;
 }
 
 void *oc_node_background(void *arg) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
     struct oc_error err = {0};
+    struct oc_activity activity;
+
+    oc_activity_join(&activity, oc_watchdog_group(n->watchdog), NULL);
     uint64_t began = oc_node_now_ns(n);
     int r = oc_objects_load(n->objects, &err);
     pthread_t reclaim;
@@ -191,6 +198,7 @@ void *oc_node_background(void *arg) {
         pthread_join(reclaim, NULL);
         watch(n, true);
     }
+    oc_activity_leave(&activity);
     pthread_mutex_lock(&n->lock);
     n->background_ended = true;
     pthread_cond_broadcast(&n->changed);

@@ -27,6 +27,7 @@ struct oc_auth;
 struct oc_membership;
 struct oc_svc;
 struct oc_svc_worker;
+struct oc_watchdog;
 
 /* What is served: everything only while READY; what does not touch values (pages, health, topology,
  * reflection, administration) always. */
@@ -46,8 +47,9 @@ struct oc_svc_cluster {
 };
 
 struct oc_svc_config {
-    const struct oc_disk *disk; /* for the free space on the metrics page */
-    struct oc_objects *objects; /* opened; loaded before the phase becomes READY */
+    const struct oc_disk *disk;         /* for the free space on the metrics page */
+    struct oc_objects *objects;         /* opened; loaded before the phase becomes READY */
+    const struct oc_watchdog *watchdog; /* may be NULL */
     enum oc_sync_mode sync;
     uint64_t default_ttl_s;   /* for puts without one; 0 = never expires */
     uint64_t max_value_bytes; /* 0: what fits on the disk */

@@ -115,7 +115,7 @@ spec:
           livenessProbe:
             httpGet: {path: /health, port: http{{ include "ocache.scheme" . }} }
             periodSeconds: 10
-            timeoutSeconds: 5
+            timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /ready, port: http{{ include "ocache.scheme" . }} }

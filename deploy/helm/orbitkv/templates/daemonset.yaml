@@ -154,7 +154,9 @@ spec:
             failureThreshold: 600
           livenessProbe:
             httpGet: {path: /health, port: http{{ $scheme }} }
-            timeoutSeconds: 5
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           readinessProbe:
             httpGet: {path: /ready, port: http{{ $scheme }} }
           volumeMounts:

@@ -43,8 +43,13 @@ static void reply_page(struct oc_http *req, int status, json_t *value) {
 }
 
 static void health(struct oc_http *req, void *service) {
-    bool lost = oc_kv_gpus_lost(&((const struct oc_kv_manager *)service)->cache.gpus) > 0;
+    const struct oc_kv_manager *m = service;
+    bool lost = oc_kv_gpus_lost(&m->cache.gpus) > 0;
 
+    if (oc_watchdog_stuck(m->watchdog)) {
+        oc_watchdog_refuse(req, OC_WATCHDOG_STUCK);
+        return;
+    }
     oc_http_reply(req, lost ? 503 : 200, "text/plain",
                   oc_span_str(lost ? "a GPU's CUDA context is lost; restart the manager" : "ok"));
 }

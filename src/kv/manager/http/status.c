@@ -34,6 +34,9 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
                       ? "asking the other members for dropped namespaces"
                       : "asking the shared tier for dropped namespaces";
     }
+    if (oc_watchdog_stuck(m->watchdog)) {
+        problem = OC_WATCHDOG_STUCK;
+    }
     return m->stopping ? "shutting down" : problem;
 }
 
