@@ -1,5 +1,6 @@
 """tools/tidy-engines keeps frame searches, patches and private names in one package."""
 
+import re
 import shutil
 import subprocess
 
@@ -38,3 +39,9 @@ def test_only_its_owner_writes_a_position(tmp_path):
     done = subprocess.run([ROOT / "tools/tidy-engines", tmp_path], capture_output=True, text=True)
     assert done.returncode == 1 and "1 faults" in done.stdout
     assert "loads.py:1: only saves.py may write saved_tokens" in done.stdout
+
+
+def test_the_extra_has_the_supported_releases_of_vllm():
+    source = (ROOT / "python/orbitkv/vllm/_internals/release.py").read_text()
+    oldest, newest = re.search(r"_NEWEST = \(0, (\d+)\), \(0, (\d+)\)", source).groups()
+    assert f'["vllm>=0.{oldest},<0.{int(newest) + 1}"]' in (ROOT / "pyproject.toml").read_text()

@@ -4,13 +4,27 @@
  "kv_role": "kv_both", "kv_connector_extra_config": {"orbitkv.bootstrap_socket": "/path"}}
 """
 
+from .._client.errors import Error as _Error
+from ._internals import name_checks as _name_checks
+from ._internals import names as _names
 from ._internals import release as _release
 
 _release.join_vllms_log()
 _release.check_version()
-_release.check_names(*_release.engine_names())
+_name_checks.check_names(_names.ANY)
 
-with _release.naming_the_releases():
-    from ._connector import OrbitKVConnector
+try:
+    _name_checks.check_names(_names.CONNECTOR)
+    with _release.naming_the_releases():
+        from ._connector import OrbitKVConnector
+except _Error as _error:
+    # The tier is part of this package, and works without the connector.
+    _refusal = _error
+
+    def __getattr__(name: str) -> object:
+        if name == "OrbitKVConnector":
+            raise _refusal
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
 
 __all__ = ["OrbitKVConnector"]

@@ -26,14 +26,15 @@ from ._common.adapters import LoadedAdapters
 from ._common.messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._common.metrics import Prometheus, Recorder, Stats
 from ._common.rules import Rules
+from ._internals import features, names
 from ._internals.allocator import HostAllocator
 from ._internals.callers import config_being_made
 from ._internals.engine import Engine, find_engine
 from ._internals.failed_steps import StepWatch
 from ._internals.load_failures import recompute_failed_loads
 from ._internals.lora import wrap_adapter_loads
-from ._internals.names import WORKER
-from ._internals.release import check_names, naming_the_releases
+from ._internals.name_checks import check_names, is_available, warn_of_lost_speedups
+from ._internals.release import naming_the_releases
 from ._internals.scheduling import end_stale_reservations, find_scheduler
 from ._scheduler.announcement import announcement_in, asks_for_handoff
 from ._scheduler.batching import batching_of
@@ -95,8 +96,10 @@ def _children(connector: Any) -> list[Any]:
 
 def _checked_options(vllm_config: VllmConfig) -> Options:
     """Raises the refusals that follow from the flags alone."""
+    check_names(*features.of_connector(vllm_config))
     check_flags(vllm_config)
     options = Options(vllm_config)
+    check_names(*features.of_options(options.share, options.layerwise_loads))
     check_sharing(vllm_config, options)
     check_identifiable(vllm_config, options)
     options.label.model = vllm_config.model_config.served_model_name
@@ -154,6 +157,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._config, self._cache_config = vllm_config, kv_cache_config
         self._transfer_config = vllm_config.kv_transfer_config
         self._options = _checked_options(vllm_config)
+        check_names(*features.of_layers(kv_cache_config))
         check_supported(vllm_config, kv_cache_config)
         check_shared_layers(kv_cache_config, self._options.share)
         self._side: Scheduler | Worker | None = None
@@ -193,6 +197,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_required_kvcache_layout(cls, vllm_config: VllmConfig) -> str | None:
         transfer = vllm_config.kv_transfer_config
         assert transfer is not None
+        if not is_available(names.LAYOUT):
+            return None
         return preferred_layout(transfer.get_from_extra_config(SHARE, EXACT) != EXACT)
 
     @classmethod
@@ -238,6 +244,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         ranks = {rank: entry for rank, entry in metadata.items() if isinstance(entry, Rank)}
         if len(ranks) < len(metadata):
             refuse("running beside another connector that has a handshake")
+        if self._vllm_scheduler is None or self._vllm_scheduler.connector is not self:
+            check_names(names.MULTI_CONNECTOR)
+        warn_of_lost_speedups()
         config, options, blocks = self._config, self._options, self._block_manager
         rules = rules_of(config, self._cache_config, options)
         engine = find_engine(options.share_multimodal)
@@ -251,7 +260,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             _logger.info("OrbitKV serves %d host(s) with these groups: %s", hosts, rules.groups)
         for warning in pool_warnings([first, *others], ranks, self._cache_config.num_blocks):
             _logger.warning("%s", warning)
-        if options.share == EXACT and (repeated := repeated_heads_warning(config, ranks)):
+        may_repeat = options.share == EXACT and is_available(names.REPEATED_HEADS)
+        if may_repeat and (repeated := repeated_heads_warning(config, ranks)):
             _logger.warning("%s", repeated)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
@@ -396,7 +406,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @naming_the_releases()
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
-        check_names(WORKER)
+        check_names(*features.of_worker(self._config, has_connector=True))
         config, layout, record = self._config, self._cache_config, self._recorder.record
         _warn_of_unproven_backends(config, kv_caches)
         adapters = _watch_adapters() if config.lora_config else None

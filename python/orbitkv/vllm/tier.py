@@ -3,10 +3,11 @@
 {"type": "OrbitKVTier", "module_path": "orbitkv.vllm.tier"}
 """
 
+from ._internals import name_checks as _name_checks
+from ._internals import names as _names
 from ._internals import release as _release
-from ._internals.names import TIER as _TIER
 
-_release.check_names(_TIER)
+_name_checks.check_names(_names.TIER)
 
 with _release.naming_the_releases():
     from ._tier.secondary import OrbitKVTier

@@ -73,7 +73,6 @@ module("torch", Tensor=Tensor, strided="strided", cuda=cuda, version=SimpleNames
 module("vllm.logger", init_logger=logging.getLogger)
 module(
     "vllm.distributed.parallel_state",
-    get_dcp_group=None,
     get_pp_group=lambda: SimpleNamespace(rank_in_group=0),
     get_tp_group=lambda: SimpleNamespace(rank_in_group=RANK),
 )

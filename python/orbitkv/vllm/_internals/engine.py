@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 from ..._adapter.frames import from_caller
 from ..._identity.weight_checksum import checksum, covers_all_weights, hidden_weight, state_checksum
 from ..._identity.weights import Checksums, Weights
-from .names import WORKER
-from .release import check_names
+from . import features
+from .name_checks import check_names
 
 # A worker's methods by what they do to the weights. Any other method or function may change them.
 _BEGIN_UPDATE = ("start_weight_update", "start_draft_weight_update")
@@ -67,7 +67,8 @@ def find_engine(shares_media: bool) -> Engine | None:
 
 class Engine:
     def __init__(self, core: Any, shares_media: bool) -> None:
-        self._core, self._shares_media = core, shares_media
+        has_media = core.vllm_config.model_config.multimodal_config is not None
+        self._core, self._shares_media = core, shares_media and has_media
         self.ask_workers(_check_worker)
 
     @property
@@ -153,7 +154,8 @@ class Engine:
         self._wrap("collective_rpc", after_rpc)
         self._wrap("set_weight_version", after_naming)
         self._wrap("reset_prefix_cache", lambda *_args, **_kwargs: weights.verify(), begin_reset)
-        self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
+        if self._shares_media:
+            self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
         # A deep sleep discards the weights.
         self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
 
@@ -187,8 +189,8 @@ class Engine:
         setattr(self._core, name, wrapped)
 
 
-def _check_worker(_worker: object) -> None:
-    check_names(WORKER)
+def _check_worker(worker: Any) -> None:
+    check_names(*features.of_worker(worker.vllm_config, has_connector=False))
 
 
 def _models(worker: Any) -> list[Any]:

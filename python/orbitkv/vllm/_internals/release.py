@@ -1,4 +1,4 @@
-"""What differs between the releases of vLLM, and the check that this one has what we use.
+"""What differs between the releases of vLLM.
 
 Importing this module does not import vLLM.
 """
@@ -9,11 +9,10 @@ import contextlib
 import importlib
 import logging
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ..._client.errors import Error
-from .names import ENGINE, missing_from
 
 if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import KVCacheConfig
@@ -43,54 +42,6 @@ KNOWN_KINDS = {
 # The keyword by which a secondary tier gets the primary one: until 0.35, and from 0.36 on.
 PRIMARY_TIER_KEYWORDS = ("primary_kv_view", "parent_ctx")
 
-_CONNECTOR = "vllm.distributed.kv_transfer.kv_connector.v1.base:KVConnectorBase_V1"
-_GROUPS, _MANAGERS = "vllm.v1.kv_cache_interface", "vllm.v1.core.single_type_kv_cache_manager"
-# The first and the last release from which we need these names. See names.py.
-_NAMES_BY_RELEASE = {
-    ((0, 33), (0, 33)): {
-        "vllm.v1.core.kv_cache_coordinator:KVCacheCoordinator": "find_longest_cache_hit",
-        "vllm.v1.core.kv_cache_manager:KVCacheManager": "coordinator",
-        "vllm.v1.request:Request": "skip_reading_prefix_cache",
-    },
-    ((0, 33), (0, 34)): {
-        f"{_GROUPS}:FullAttentionSpec": "non_causal",
-        f"{_GROUPS}:KVCacheGroupSpec": "kv_cache_spec layer_names",
-        f"{_GROUPS}:KVCacheSpec": "prefix_replay_tokens",
-        f"{_GROUPS}:SlidingWindowSpec": "extra_retained_tokens sliding_window",
-        f"{_GROUPS}:ChunkedLocalAttentionSpec": "attention_chunk_size",
-    },
-    ((0, 33), (0, 35)): {"vllm.v1.kv_offload.base:ReqContext": "_offload_key_positions"},
-    ((0, 34), _NEWEST): {
-        "vllm.config.kv_transfer:KVCacheAccess": "LEGACY_IPC",
-        _CONNECTOR: "kv_cache_access may_load_async",
-        "vllm.v1.core.kv_cache_manager:KVCacheManager": "get_num_cached_tokens",
-        "vllm.v1.core.sched.scheduler:Scheduler": "_parked_reservations _unreserve_parked",
-        "vllm.v1.request:Request": "skip_reading_external_kv",
-    },
-    ((0, 35), (0, 35)): {f"{_GROUPS}:KVCacheGroup": "distinct_specs"},
-    ((0, 35), _NEWEST): {
-        _CONNECTOR: "supports_transfer_polling",
-        "vllm.config:LoRAConfig": "enable_embedding_modules",
-        "vllm.v1.core.kv_cache_coordinator:KVCacheCoordinator": "single_type_managers",
-        "vllm.v1.core.kv_cache_manager:KVCacheManager": "coordinator",
-        f"{_GROUPS}:AttentionSpec": "max_tp_shards",
-        f"{_GROUPS}:KVCacheGroup": """
-            block_size dcp_sharded kv_cache_specs layer_names manager_config prefix_replay_tokens
-        """,
-        f"{_GROUPS}:ManagerConfig": "manager_cls params",
-        f"{_MANAGERS}:ChunkedLocalAttentionManager.Params": "attention_chunk_size",
-        f"{_MANAGERS}:DFlashSlidingWindowManager": "remove_skipped_blocks",
-        f"{_MANAGERS}:MambaManager": "Params",
-        f"{_MANAGERS}:SlidingWindowManager.Params": "extra_retained_tokens sliding_window",
-    },
-    ((0, 36), _NEWEST): {
-        f"{_GROUPS}:KVCacheConfig": "global_kv_cache_groups",
-        "vllm.v1.kv_offload.base:ReqContext": "get_prefix_keys",
-        "vllm.v1.kv_offload.tiering.base:TransferJob": "materialize",
-        "vllm.v1.request:Request": "has_failed_kv_load",
-    },
-}
-
 
 class _ToVllm(logging.Handler):
     """vLLM's handlers print only the loggers below its own."""
@@ -112,21 +63,19 @@ def check_version() -> None:
     """Refuses an older vLLM. A newer one, or a build without a version, gets a warning."""
     # A checkout without tags calls itself 0.1.dev.
     if (0, 1) < _version() < _OLDEST:
-        raise Error(_supported())
+        raise Error(supported_releases())
     if not _OLDEST <= _version() <= _NEWEST:
-        logging.getLogger("orbitkv").warning("%s", _supported())
+        logging.getLogger("orbitkv").warning("%s", supported_releases())
 
 
-def engine_names() -> list[Mapping[str, str]]:
-    """What this release must have. A later one is held to the newest that we know."""
-    release = min(_version(), _NEWEST)
-    ranges = _NAMES_BY_RELEASE.items()
-    return [ENGINE, *(names for (first, last), names in ranges if first <= release <= last)]
-
-
-def check_names(*tables: Mapping[str, str]) -> None:
-    if missing := [name for table in tables for name in missing_from(table)]:
-        raise Error(f"vLLM lacks {', '.join(missing)}, which OrbitKV needs ({_supported()})")
+def is_within(releases: str) -> bool:
+    """For a range of names.py. A later release is held to the newest that we know."""
+    if not releases:
+        return True
+    first, last = releases.split("-")
+    oldest = (0, int(first)) if first else _OLDEST
+    newest = (0, int(last)) if last else _NEWEST
+    return oldest <= min(_version(), _NEWEST) <= newest
 
 
 @contextlib.contextmanager
@@ -135,7 +84,7 @@ def naming_the_releases() -> Iterator[None]:
     try:
         yield
     except (ImportError, AttributeError, TypeError) as error:
-        raise Error(f"{error} ({_supported()})") from error
+        raise Error(f"{error} ({supported_releases()})") from error
 
 
 def _version() -> tuple[int, ...]:
@@ -143,7 +92,7 @@ def _version() -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", text)[:2]))
 
 
-def _supported() -> str:
+def supported_releases() -> str:
     text = importlib.import_module("vllm").__version__
     return "orbitkv supports vLLM {}.{} to {}.{}, but this is vLLM {}".format(
         *_OLDEST, *_NEWEST, text

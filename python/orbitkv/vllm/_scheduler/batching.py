@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from .._internals import names
+from .._internals.name_checks import is_available
 from .._internals.release import has_load_limit, max_running_requests, own_hit_of
 
 if TYPE_CHECKING:
@@ -37,11 +39,13 @@ def batching_of(
 ) -> Batching:
     scheduler = vllm_config.scheduler_config
     step_size = None
-    if not has_load_limit(scheduler):
+    if is_available(names.STEP_SIZE) and not has_load_limit(scheduler):
         tokens = scheduler.max_num_scheduled_tokens or scheduler.max_num_batched_tokens
         step_size = StepSize(max_running_requests(scheduler), tokens)
     by_priority = scheduler.policy == "priority"
     if not vllm_config.cache_config.enable_prefix_caching:
         return Batching(step_size, by_priority, is_paused=is_paused)
+    if not is_available(names.OWN_HITS):
+        return Batching(step_size, by_priority, True, is_paused=is_paused)
     own_hit = functools.partial(own_hit_of, block_manager)
     return Batching(step_size, by_priority, True, own_hit, is_paused)

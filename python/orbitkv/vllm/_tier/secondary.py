@@ -28,9 +28,11 @@ from ..._client.errors import Error
 from ..._client.layout import Layout, Piece
 from ..._identity.model import digest
 from ..._identity.weights import Checksums, UnseenEngine, Weights
+from .._internals import features
 from .._internals.callers import configs_of_tier
 from .._internals.engine import Engine, find_engine
 from .._internals.kernels import cpu_kernel
+from .._internals.name_checks import check_names
 from .._internals.release import (
     PRIMARY_TIER_KEYWORDS,
     allocate_chunks,
@@ -121,6 +123,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         vllm_config, kv_cache_config = configs_of_tier()
         if vllm_config is None:
             raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
+        check_names(*features.of_tier(vllm_config))
         if has_scheduler_in_each_rank(vllm_config):
             raise Error(f"OrbitKVTier does not support {TORCHRUN}")
         if config.parallel.dcp_size * config.parallel.pcp_size > 1:

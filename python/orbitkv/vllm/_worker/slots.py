@@ -7,8 +7,6 @@ import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from vllm.distributed.parallel_state import get_dcp_group
-
 from ..._client.cache import Cache
 from ..._client.layout import Layout, Piece
 from ..._identity.model import digest, portable_config
@@ -144,6 +142,8 @@ class Slots:
         }
         parallel = self._config.parallel_config
         if parallel.decode_context_parallel_size > 1:  # These decide which tokens this rank has.
+            from vllm.distributed.parallel_state import get_dcp_group
+
             description["context"] = [
                 get_dcp_group().rank_in_group,
                 parallel.decode_context_parallel_size,

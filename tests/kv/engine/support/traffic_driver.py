@@ -44,6 +44,10 @@ class Engine(Driver):
     def __init__(self, manager, options, transfer=None):
         common = {"dtype": "float32", "enforce_eager": True, "use_tqdm_on_load": False}
         extra = options.pop("extra", {})
+        if "watch_names" in options:
+            from name_watch import NameWatch
+
+            self.names = NameWatch(**options.pop("watch_names")).report
         sys.path += options.pop("python_path", [])
         if folder := options.pop("second_repository", None):
             also_load(folder)

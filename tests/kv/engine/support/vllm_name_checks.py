@@ -1,4 +1,4 @@
-"""Removes each name that the adapters use from the installed vLLM, and starts them again."""
+"""Removes each name that the adapters use from the installed vLLM, and expects a report of it."""
 
 import ast
 import collections
@@ -6,6 +6,7 @@ import concurrent.futures
 import contextlib
 import dis
 import enum
+import functools
 import importlib
 import inspect
 import logging
@@ -24,25 +25,40 @@ import torch
 import transformers
 
 import orbitkv
-from orbitkv.vllm._internals import engine, release
-from orbitkv.vllm._internals.names import ENGINE, TIER, WORKER
+from orbitkv.vllm._internals import name_checks, names, release
 
 PACKAGE = pathlib.Path(orbitkv.__file__).parent
-TABLES = {"connector": release.engine_names(), "tier": [TIER], "worker": [WORKER]}
+REQUIRED = {n: table for n, table in vars(names).items() if n.isupper() and type(table) is dict}
+TABLES = [*REQUIRED.values(), *(speedup.names for speedup in names.SPEEDUPS)]
 
 
-def start(part):
-    """Returns the message with which it stops, or None."""
+def refusal(function, *args):
     try:
-        if part == "worker":
-            engine._check_worker(None)
-        else:
-            name = {"connector": "orbitkv.vllm", "tier": "orbitkv.vllm.tier"}[part]
-            with mock.patch.object(release, "join_vllms_log"):
-                importlib.reload(importlib.import_module(name))
+        function(*args)
     except orbitkv.Error as error:
         return str(error)
-    return None
+    return ""
+
+
+def import_again(module, name):
+    for each in "orbitkv.vllm", "orbitkv.vllm.tier":
+        sys.modules.pop(each, None)
+    with mock.patch.object(release, "join_vllms_log"):
+        getattr(importlib.import_module(module), name)
+
+
+def refusal_of_connector():
+    return refusal(import_again, "orbitkv.vllm", "OrbitKVConnector")
+
+
+def refusal_of_tier():
+    return refusal(import_again, "orbitkv.vllm.tier", "OrbitKVTier")
+
+
+def warnings():
+    with mock.patch.object(logging.getLogger("orbitkv"), "warning") as warn:
+        name_checks.warn_of_lost_speedups()
+    return "".join(call.args[0] % call.args[1:] for call in warn.call_args_list)
 
 
 @contextlib.contextmanager
@@ -90,27 +106,42 @@ def remove_from_class(base, name, undo):
 
 
 def listed(table):
-    for key, names in table.items():
+    for key, found in name_checks.of_this_release(table).items():
         module, _, class_name = key.partition(":")
-        for name in names.split():
+        for name in found:
             yield module, class_name, name
 
 
+def check_missed(table, report):
+    assert report() == ""
+    for module, class_name, name in listed(table):
+        with without(importlib.import_module(module), class_name, name):
+            message = report()
+        full_name = ".".join(filter(None, [module, class_name, name]))
+        assert re.search(rf"{re.escape(full_name)}\b", message), (full_name, message)
+        assert "supports vLLM 0.33 to 0.36" in message
+
+
 def check_that_each_name_is_missed():
-    count = 0
-    for part, tables in TABLES.items():
-        assert start(part) is None
-        for module, class_name, name in (entry for table in tables for entry in listed(table)):
-            with without(importlib.import_module(module), class_name, name):
-                message = start(part) or ""
-            full_name = ".".join(filter(None, [module, class_name, name]))
-            assert re.search(rf"{re.escape(full_name)}\b", message), (full_name, message)
-            assert "supports vLLM 0.33 to 0.36" in message
-            count += 1
-        assert start(part) is None
+    """test_vllm_names.py shows which lists a real engine checks, after its imports."""
+    imports = {"ANY": refusal_of_tier, "TIER": refusal_of_tier, "CONNECTOR": refusal_of_connector}
+    for title, table in REQUIRED.items():
+        direct = functools.partial(refusal, name_checks.check_names, table)
+        check_missed(table, imports.get(title, direct))
+    for speedup in names.SPEEDUPS:
+        check_missed(speedup.names, warnings)
     with mock.patch.dict(sys.modules, {"vllm.v1.metrics.cache_hit_source": None}):
-        assert "vllm.v1.metrics.cache_hit_source" in start("connector")
-    print(count, "names")
+        assert "vllm.v1.metrics.cache_hit_source" in refusal_of_connector()
+
+
+def check_that_each_adapter_imports_without_the_other():
+    with mock.patch.dict(sys.modules, {"vllm.v1.kv_offload.tiering.base": None}):
+        assert refusal_of_tier() and not refusal_of_connector()
+    base = "vllm.distributed.kv_transfer.kv_connector.v1.base"
+    with mock.patch.dict(sys.modules, {base: None}):
+        for name in [name for name in sys.modules if name.startswith("orbitkv.vllm")]:
+            del sys.modules[name]
+        assert refusal_of_connector() and not refusal_of_tier()
 
 
 def defined_in(tree):
@@ -130,8 +161,8 @@ def check_that_the_lists_are_complete():
     """Every attribute that the adapters read is ours, or another library's, or in a list."""
     trees = {path: ast.parse(path.read_text()) for path in PACKAGE.rglob("*.py")}
     known = {name for tree in trees.values() for name in defined_in(tree)}
-    tables = [ENGINE, TIER, WORKER, *release._NAMES_BY_RELEASE.values()]
-    known |= {name for table in tables for _, _, name in listed(table)}
+    known |= {name for table in TABLES for name in re.findall(r"\w+", " ".join(table.values()))}
+    known |= vars(names).keys()
     others = [
         bytes,
         dict,
@@ -173,6 +204,8 @@ def check_that_the_lists_are_complete():
     assert not unlisted, f"add these to orbitkv/vllm/_internals/names.py: {sorted(unlisted)}"
 
 
-check_that_the_lists_are_complete()
-check_that_each_name_is_missed()
-print("passed")
+if __name__ == "__main__":
+    check_that_the_lists_are_complete()
+    check_that_each_name_is_missed()
+    check_that_each_adapter_imports_without_the_other()
+    print("passed")
