@@ -28,6 +28,8 @@ def pytest_configure(config):
 def pytest_itemcollected(item):
     if item.path.name.startswith(CLUSTER_MODULES):
         item.add_marker("cluster")
+    if {"valkey_port", "goredis"} & set(item.fixturenames):
+        item.add_marker("other_registry")
 
 
 def pytest_collection_modifyitems(items):

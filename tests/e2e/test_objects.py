@@ -39,10 +39,12 @@ def test_F1_round_trip_stream(client, key, size):
     assert client.find(key) is None
 
 
-def test_F1_large_value_leaves_no_file_after_delete(node, client, key):
-    client.put(key, pattern(3 * CHUNK, 1))
-    assert len(node.disk_files()[1]) >= 1
-    client.delete(key)
+def test_F1_large_value_leaves_no_file_after_delete(new_node, key):
+    node = new_node()  # the shared one has the files of tests that ran earlier
+    with node.client() as client:
+        client.put(key, pattern(3 * CHUNK, 1))
+        assert len(node.disk_files()[1]) >= 1
+        client.delete(key)
     # The file goes once the deletion is durable; that is background work.
     wait_for(lambda: not node.disk_files()[1], 60, "the value file to be removed")
 

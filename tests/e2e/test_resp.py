@@ -924,6 +924,7 @@ def run(program, node, *args, stdin=b""):
     return done.stdout
 
 
+@pytest.mark.other_registry
 def test_valkey_cli(nodes, key):
     value = pattern(400_000)
     assert run("cli", nodes[0], "-x", "SET", key, stdin=value) == b"OK\n"
@@ -937,6 +938,7 @@ def test_valkey_cli(nodes, key):
 
 
 @pytest.mark.parametrize("keys", [(), ("-r", 1000)], ids=["one key", "many"])
+@pytest.mark.other_registry
 def test_valkey_benchmark(nodes, c, keys):
     errors = nodes[0].metrics().get("ocache_resp_errors_total")
     out = run(

@@ -8,7 +8,7 @@ import pytest
 LONG = os.environ.get("OC_LONG") == "1"
 # These tests install, build or run large programs.
 SLOW_MARKS = {"browser", "engine", "faults", "frameworks", "kubernetes"}
-SLOW_FOLDERS = {"arm64", "kubernetes", "packages"}
+SLOW_FOLDERS = {"arm64", "kubernetes", "packages", "soak"}
 SLOW_TIMEOUT_S = 7200
 GRACE_S = 60
 STDERR = pytest.StashKey[int]()

@@ -614,7 +614,8 @@ def test_peer_gate(site, transport):
 
     assert here.save(hashes(1, "only at a"), data) == 1
     a.sync()
-    etcd.call("kv/deleterange", key=b"/orbitkv/v1/orbitkv/placement")
+    # A deleted record would be written again, which ends the fence.
+    etcd.call("kv/put", key=b"/orbitkv/v1/orbitkv/placement", value=b"unreadable")
     wait_for(lambda: not a.is_ready() and not b.is_ready(), "both managers to be fenced")
     assert there.load(hashes(1, "only at a")) == 0
     copied = b.metric(DIRECT)

@@ -87,7 +87,8 @@ def test_peer_gate(kv, transport):
 
     here.save(hashes(1, "only at a"), data[:KIB])
     a.sync()
-    etcd.call("kv/deleterange", key=b"/orbitkv/v1/orbitkv/placement")
+    # A deleted record would be written again, which ends the fence.
+    etcd.call("kv/put", key=b"/orbitkv/v1/orbitkv/placement", value=b"unreadable")
     wait_for(lambda: not a.is_ready() and not b.is_ready(), "both managers to be fenced")
     assert peer.authorize(peer.ticket(5, 1), keys, KIB, first_sequence=9) == refused
     assert peer.close(peer.ticket(4, 2)) in (4, 0), "a fenced manager still accepts closes"
