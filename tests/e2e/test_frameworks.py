@@ -23,7 +23,7 @@ FRAMEWORKS = {
     "Flask-Caching": ((*PYTHON, "flask_caching"), []),
     "dogpile": ((*PYTHON, "dogpile"), []),
     "aiocache": ((*PYTHON, "aiocache"), []),
-    "redis-py": ((*PYTHON, "redis_py"), ["extend", "msetnx", "hset"]),
+    "redis-py": ((*PYTHON, "redis_py"), ["msetnx", "hset"]),
     "ioredis": ((*NODE, "ioredis"), ["defineCommand", "hset"]),
     "keyv": ((*NODE, "keyv"), []),
     "Laravel": (

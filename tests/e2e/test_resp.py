@@ -1,8 +1,10 @@
 """Redis commands on one node and in clusters: beside a real Valkey, and with real clients."""
 
 import contextlib
+import itertools
 import json
 import random
+import re
 import subprocess
 import threading
 import time
@@ -837,6 +839,26 @@ def test_a_cluster_is_reported_but_not_as_a_redis_cluster(nodes, c, theirs):
     compare(c, theirs, [("CLUSTER", what) for what in ("INFO", "SLOTS", "NODES", "SHARDS")])
     assert c("CLIENT", "SETNAME", "redis_exporter") == "OK"
     assert c("CLUSTER", "INFO") == b""
+
+
+def test_a_lock_is_renewed_as_in_valkey(c, theirs, key):
+    extend, reacquire = redis.lock.Lock.LUA_EXTEND_SCRIPT, redis.lock.Lock.LUA_REACQUIRE_SCRIPT
+    hour_ms = 3_600_000
+
+    def outcome(conn, start, script, *args):
+        _, reply, ttl_ms = conn.pipeline([start, ("EVAL", script, 1, key, *args), ("PTTL", key)])
+        return reply, ttl_ms if ttl_ms < 0 else round(ttl_ms / hour_ms)
+
+    # Before 8.2, redis-py's scripts passed on any time.
+    earlier_extend = re.sub(r" *if tonumber.*\n.*\n.*\n", "", extend)
+    earlier_reacquire = re.sub(r" *if tonumber.*\n    (.*\n).*\n", r"\1", reacquire)
+    calls = [(script, mode) for script in (extend, earlier_extend) for mode in "01"]
+    starts = [("DEL", key), ("SET", key, "mine"), ("SET", key, "mine", "PX", 2 * hour_ms)]
+    for start, (script, *mode), token, hours in itertools.product(
+        starts, [*calls, (reacquire,), (earlier_reacquire,)], ["mine", "min"], [5, 0, -1, -3]
+    ):
+        case = (start, script, token, hours * hour_ms, *mode)
+        assert outcome(c, *case) == outcome(theirs, *case), case
 
 
 def test_the_lock_of_a_php_session_is_released(c, theirs, key):

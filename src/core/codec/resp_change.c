@@ -285,6 +285,25 @@ int oc_resp_change_parse_options(enum oc_resp_command command, struct oc_resp_ar
 
 /* ---- scripts ---- */
 
+/* A new TTL for a lock that the client still holds. Only a lock with a TTL can be extended. */
+static int parse_renewal(struct oc_resp_args args, uint64_t now_ms, struct oc_resp_change *to,
+                         struct oc_error *err) {
+    struct oc_change change = {
+        .action = OC_CHANGE_EXPIRE, .only = OC_ONLY_EQ, .equals = oc_resp_next(&args)};
+    const struct change_request rq = {
+        .command = OC_RESP_PEXPIRE, .form = PX, .time = oc_resp_next(&args)};
+    int rc = parse_time(&rq, now_ms, false, &change.lifetime, err);
+
+    if (args.left > 0) {
+        change.only |= OC_ONLY_XX;
+        if (IS(oc_resp_next(&args), "0")) {
+            change.lifetime.kind = OC_LIFETIME_MORE;
+        }
+    }
+    *to = (struct oc_resp_change){.change = change, .form = OC_RESP_ONE_OR_ZERO};
+    return rc;
+}
+
 /* `args` are those after the key. */
 static int parse_script_arguments(enum oc_resp_script_kind kind, struct oc_resp_args args,
                                   uint64_t now_ms, struct oc_resp_change *to,
@@ -303,6 +322,13 @@ static int parse_script_arguments(enum oc_resp_script_kind kind, struct oc_resp_
         value = oc_resp_next(&args);
         rc = oc_resp_change_parse_options(OC_RESP_SETEX, args, now_ms, to, err);
         to->change.only = OC_ONLY_NX;
+    } else if ((kind == OC_SCRIPT_REACQUIRE && args.left == 2) ||
+               (kind == OC_SCRIPT_EXTEND && args.left == 3)) {
+        rc = parse_renewal(args, now_ms, to, err);
+    } else if ((kind == OC_SCRIPT_REACQUIRE_IF_POSITIVE && args.left == 2) ||
+               (kind == OC_SCRIPT_EXTEND_IF_POSITIVE && args.left == 3)) {
+        rc = parse_renewal(args, now_ms, to, err);
+        to->change.ignores_past = true;
     } else if (kind == OC_SCRIPT_SET_IFEQ && (args.left == 2 || args.left == 4)) {
         value = oc_resp_next(&args);
         struct oc_span expected = oc_resp_next(&args);

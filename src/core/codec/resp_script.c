@@ -17,6 +17,11 @@ static const struct oc_resp_script scripts[] = {
     {"4d15273b16b10c15e1d9202cbe93c959ab7d250b", OC_SCRIPT_INCRBY},
     /* redis-py: Lock.release, which django-redis and dogpile.cache use too */
     {"c3f8721cbb97f72bc19e972846bd7aaf91901658", OC_SCRIPT_DELIFEQ},
+    /* redis-py 3.5 to 7.1 and valkey-py, and then redis-py 8.2: Lock.extend and Lock.reacquire */
+    {"a4e8783852e6b949f9ef3a97212805108459a890", OC_SCRIPT_EXTEND},
+    {"1cac51482acf5858da00f6d685d68f886cd6b6b2", OC_SCRIPT_REACQUIRE},
+    {"f335028e570b0f7f958d558097d9857b8dd9b09b", OC_SCRIPT_EXTEND_IF_POSITIVE},
+    {"86adac77e1e4eac7090cbbe12386ad98a2b4124c", OC_SCRIPT_REACQUIRE_IF_POSITIVE},
     /* aiocache: RedLock and OptimisticLock */
     {"ae3671744a5dbb24ea37ef607b8b10ac7856d43e", OC_SCRIPT_DELIFEQ},
     {"782e993d12091daacc7a3164ddf5c4624fe56042", OC_SCRIPT_SET_IFEQ},

@@ -15,6 +15,11 @@ enum oc_resp_script_kind {
     OC_SCRIPT_DELIFEQ,           /* expected value */
     OC_SCRIPT_SET_IFEQ,          /* value, expected value, and optionally EX or PX with a time */
     OC_SCRIPT_SETEX_IF_ABSENT,   /* value, seconds */
+    OC_SCRIPT_REACQUIRE,         /* expected value, milliseconds */
+    OC_SCRIPT_EXTEND,            /* the same, and "0" to add them to the present TTL */
+    /* The same two, but a TTL that is not positive leaves the lock as it is. */
+    OC_SCRIPT_REACQUIRE_IF_POSITIVE,
+    OC_SCRIPT_EXTEND_IF_POSITIVE,
 };
 
 struct oc_resp_script {

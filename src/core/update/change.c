@@ -45,6 +45,9 @@ static size_t room_for(const struct oc_change *change) {
 }
 
 bool oc_change_writes_value(const struct oc_change *change, uint64_t now_ms) {
+    if (change->lifetime.kind == OC_LIFETIME_MORE) {
+        return change->lifetime.ms < 0;
+    }
     if (change->action == OC_CHANGE_EXPIRE) {
         return oc_lifetime_end_ms(change->lifetime, now_ms) <= (int64_t)now_ms;
     }
@@ -111,6 +114,22 @@ static void set_lifetime(struct oc_key_state *key, struct oc_lifetime lifetime, 
     }
 }
 
+static void expire(const struct oc_change *change, struct oc_key_state *key, uint64_t now_ms) {
+    struct oc_lifetime lifetime = change->lifetime;
+
+    if (lifetime.kind == OC_LIFETIME_MORE) {
+        int64_t end_ms = oc_lifetime_end_ms(key->lifetime, now_ms);
+
+        lifetime.kind = OC_LIFETIME_UNTIL;
+        if (__builtin_add_overflow(end_ms, change->lifetime.ms, &lifetime.ms)) {
+            lifetime.ms = (int64_t)OC_EXPIRY_MAX_MS;
+        }
+    }
+    if (!change->ignores_past || oc_lifetime_end_ms(lifetime, now_ms) > (int64_t)now_ms) {
+        set_lifetime(key, lifetime, now_ms);
+    }
+}
+
 static void set_value(struct oc_key_state *key, struct oc_span value) {
     key->value = value;
     key->version = OC_VERSION_UNSTORED;
@@ -165,7 +184,7 @@ struct oc_change_result oc_change_apply(const struct oc_change *change, struct o
         result.applied = key->version != 0 && (change->lifetime.kind != OC_LIFETIME_NEVER ||
                                                key->lifetime.kind != OC_LIFETIME_NEVER);
         if (result.applied) {
-            set_lifetime(key, change->lifetime, now_ms);
+            expire(change, key, now_ms);
         }
         break;
     case OC_CHANGE_DELETE:

@@ -15,6 +15,7 @@ struct oc_lifetime {
         OC_LIFETIME_UNTIL, /* the time `ms` */
         OC_LIFETIME_NEVER,
         OC_LIFETIME_KEEP, /* only in a change */
+        OC_LIFETIME_MORE, /* `ms` after the present end; only in OC_CHANGE_EXPIRE with OC_ONLY_XX */
     } kind;
     int64_t ms;
 };
@@ -41,7 +42,8 @@ enum { OC_ONLY_NX = 1, OC_ONLY_XX = 2, OC_ONLY_GT = 4, OC_ONLY_LT = 8, OC_ONLY_E
 struct oc_change {
     enum oc_change_action action;
     uint8_t only;
-    bool get; /* the caller wants the bytes of the value before it */
+    bool get;          /* the caller wants the bytes of the value before it */
+    bool ignores_past; /* of OC_CHANGE_EXPIRE: a time that has passed succeeds without a change */
     struct oc_lifetime lifetime;
     struct oc_span value;  /* of a put */
     struct oc_span equals; /* for OC_ONLY_EQ */

@@ -182,7 +182,7 @@ def redis_py(url):
     assert r.getex("a", persist=True) == b"201.5" and r.ttl("a") == -1
     assert r.mset({b"\xff": 1, "": 2}) and r.getdel(b"\xff") == b"1"
     assert sorted(r.keys()) == sorted(r.scan_iter()) == [b"", b"a", b"n"]
-    with r.lock("lock", timeout=HOUR) as lock, may_be_refused("extend"):
+    with r.lock("lock", timeout=HOUR) as lock:
         assert lock.extend(HOUR) and r.ttl("lock") > HOUR
     assert not r.exists("lock")
     assert r.transaction(lambda p: (p.multi(), p.incr("n")), "n") == [2]
