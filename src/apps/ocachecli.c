@@ -318,10 +318,14 @@ int cli_connect(struct cli *cli, unsigned connections) {
     return 0;
 }
 
-void cli_disconnect(struct cli *cli) {
+void cli_stop_cancelling(void) {
     pthread_mutex_lock(&interrupt.lock);
     interrupt.client = NULL;
     pthread_mutex_unlock(&interrupt.lock);
+}
+
+void cli_disconnect(struct cli *cli) {
+    cli_stop_cancelling();
     ocache_client_free(OC_TAKE(cli->client));
 }
 

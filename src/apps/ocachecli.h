@@ -27,6 +27,8 @@ struct cli {
 /* Prints "Failed to create client: …" on failure. `connections` 0: the default. */
 int cli_connect(struct cli *cli, unsigned connections);
 void cli_disconnect(struct cli *cli);
+/* For a clean-up: an interrupt cancels no later operation. A second one still ends the program. */
+void cli_stop_cancelling(void);
 /* The options of one operation, from --timeout. */
 struct ocache_options cli_operation(const struct cli *cli);
 /* "<What> cancelled" after Ctrl-C, else "<What> failed: <err>"; returns CLI_FAILED. */

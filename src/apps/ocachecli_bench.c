@@ -44,10 +44,11 @@ struct bench {
     struct ocache_options op_options;
     struct oc_rng rng;
     struct bench_result *result;
-    bool preloading;
-    uint64_t next_preload;
-    uint64_t to_start;         /* operations; UINT64_MAX with a duration */
-    uint64_t begun_ns, end_ns; /* end_ns UINT64_MAX: by count */
+    enum { PRELOADING, MEASURING, REMOVING } phase;
+    uint64_t next_preload, next_removal;
+    struct ocache_error removal_error; /* the first, which ends that phase */
+    uint64_t to_start;                 /* operations; UINT64_MAX with a duration */
+    uint64_t begun_ns, end_ns;         /* end_ns UINT64_MAX: by count */
     uint64_t flying;
 
     pthread_mutex_t lock;
@@ -139,7 +140,7 @@ static void on_done(void *user, const struct ocache_result *result) {
     if (s->op == BENCH_UPDATE) {
         bench_write_end(&b->states[s->key], s->generation, result->code == OCACHE_OK);
     }
-    if (b->preloading) {
+    if (b->phase == PRELOADING) {
         if (result->code != OCACHE_OK) {
             b->result->preload_failures++;
             count_error(b, BENCH_UPDATE, result);
@@ -150,7 +151,7 @@ static void on_done(void *user, const struct ocache_result *result) {
     pthread_mutex_lock(&b->lock);
     b->shown_done++;
     pthread_mutex_unlock(&b->lock);
-    if (lost && !b->preloading) {
+    if (lost && b->phase == MEASURING) {
         b->result->stopped_workers++;
         slot_stop(s);
     } else {
@@ -194,12 +195,40 @@ static void start_op(struct slot *s) {
     }
 }
 
+static void on_removed(void *user, const struct ocache_result *result) {
+    struct slot *s = user;
+    struct ocache_error *first = &s->bench->removal_error;
+
+    if (result->code != OCACHE_OK && result->code != OCACHE_NOT_FOUND && first->code == 0) {
+        first->code = result->code;
+        (void)snprintf(first->message, sizeof first->message, "%s", result->message);
+    }
+    start_next(s);
+}
+
+/* Key by key, because other programs' keys may start with "user" too. */
+static void remove_next(struct slot *s) {
+    struct bench *b = s->bench;
+
+    if (b->next_removal == b->next_preload || b->removal_error.code != 0) {
+        slot_stop(s);
+        return;
+    }
+    s->key_len = bench_key_name(b->next_removal++, s->key_name);
+    if (ocache_delete_async(b->cli->client, s->key_name, s->key_len, &b->op_options, on_removed,
+                            s) == 0) {
+        on_removed(s, &(struct ocache_result){.code = OCACHE_CANCELLED, .message = NO_MEMORY});
+    }
+}
+
 static void start_next(struct slot *s) {
     struct bench *b = s->bench;
 
-    if (cli_interrupted()) {
+    if (b->phase == REMOVING) {
+        remove_next(s);
+    } else if (cli_interrupted()) {
         slot_stop(s);
-    } else if (b->preloading) {
+    } else if (b->phase == PRELOADING) {
         if (b->next_preload == b->keys.count) {
             slot_stop(s);
             return;
@@ -233,11 +262,11 @@ static void on_kick(void *user, const struct ocache_result *result) {
 }
 
 static void progress(const struct bench *b, uint64_t done, uint64_t total) {
-    if (b->end_ns != UINT64_MAX && !b->preloading) {
+    if (b->end_ns != UINT64_MAX && b->phase == MEASURING) {
         fprintf(stderr, "\r\033[K%" PRIu64 " operations", done);
     } else {
         fprintf(stderr, "\r\033[K%s %" PRIu64 "/%" PRIu64 " (%.0f %%)",
-                b->preloading ? "preloading" : "operations", done, total,
+                b->phase == PRELOADING ? "preloading" : "operations", done, total,
                 100.0 * (double)done / (double)total);
     }
     fflush(stderr);
@@ -278,12 +307,12 @@ static int preload(struct bench *b, bool show) {
     struct bench_result *r = b->result;
     uint64_t t = now_ns();
 
-    b->preloading = true;
+    b->phase = PRELOADING;
     if (run_phase(b, show, b->keys.count) != 0) {
         fprintf(stderr, "Benchmark failed: " NO_MEMORY "\n");
         return CLI_FAILED;
     }
-    b->preloading = false;
+    b->phase = MEASURING;
     r->preload_ns = now_ns() - t;
     if (cli_interrupted()) {
         return 0;
@@ -318,6 +347,19 @@ static void measure(struct bench *b, bool show) {
         r->stopped_workers = r->concurrency;
     }
     r->duration_ns = now_ns() - b->begun_ns;
+}
+
+static void remove_keys(struct bench *b) {
+    cli_stop_cancelling();
+    b->phase = REMOVING;
+    if (run_phase(b, false, 0) != 0) {
+        b->removal_error = (struct ocache_error){.code = OCACHE_CANCELLED, .message = NO_MEMORY};
+    }
+    if (b->removal_error.code != 0 && b->result->preload_failures < b->next_preload) {
+        fprintf(stderr, "Warning: cannot remove the benchmark's keys: ");
+        cli_print_error(stderr, &b->removal_error);
+        fputc('\n', stderr);
+    }
 }
 
 /* ---- the command ---- */
@@ -376,6 +418,9 @@ static int bench_run(struct bench *b) {
     int rv = preload(b, show);
     if (rv == 0 && !cli_interrupted()) {
         measure(b, show);
+    }
+    if (!opt->keep_keys) {
+        remove_keys(b);
     }
     cli_disconnect(b->cli);
     if (rv != 0) {

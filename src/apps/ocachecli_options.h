@@ -113,6 +113,8 @@
       .commands = "bench")                                                                         \
     X(BOOL, no_progress, "no-progress", "false", "Do not show the progress line.",                 \
       .commands = "bench cp")                                                                      \
+    X(BOOL, keep_keys, "keep-keys", "false", "Leave the keys in the cache afterwards.",            \
+      .commands = "bench")                                                                         \
     X(BOOL, force_streaming, "force-streaming", "false",                                           \
       "Use streaming puts for all values, not only those above 4MiB.", .commands = "bench")
 

@@ -349,10 +349,24 @@ def test_bench_reports_errors(new_node):
 
 
 def test_bench_keys_are_those_of_other_clients(cli, client):
-    cli.ok("bench", "--num-ops", "1", "--num-keys", "2", "--workload", "C", "--value-size", "33")
+    cli.ok("bench", "--keep-keys", "--num-ops", "1", "--num-keys", "2", "--workload", "C", "--value-size", "33")
     # FNV-1a 64 of the eight bytes of 0 and 1.
     for name in ("usera8c7f832281a39c5", "user89cd31291d2aefa4"):
         assert len(client.get(name)) == 33
+
+
+def test_bench_removes_only_its_own_keys_also_when_interrupted(new_node):
+    n = new_node()
+    cli = Cli(f"127.0.0.1:{n.grpc_port}")
+    with n.client() as c:
+        c.put("user1", b"mine")
+        cli.ok("bench", "--num-ops", "100", "--num-keys", "300")
+        assert c.list_all() == ["user1"]
+        process = cli.start("bench", "--duration", "250s", "--num-keys", "300", "--workload", "C")
+        wait_for(lambda: n.metric("ocache_keys_total") == 301, 60, "the preload")
+        process.terminate()
+        assert process.wait(60) == 1
+        assert c.list_all() == ["user1"]
 
 
 def test_bench_failures(cli):

@@ -39,7 +39,7 @@ def test_delete_and_missing(cli, key):
 
 
 def test_list_over_pages(cli, key):
-    cli.ok("bench", "--num-keys", "2300", "--num-ops", "1", "--workload", "C")
+    cli.ok("bench", "--keep-keys", "--num-keys", "2300", "--num-ops", "1", "--workload", "C")
     keys = cli.ok("list", "--prefix", "user").decode().splitlines()
     assert len(keys) == len(set(keys)) == 2300 and keys == sorted(keys)
 
