@@ -27,8 +27,9 @@
  * Failover. In a cluster, up to four nodes are tried: for a key, those that follow its owner on the
  * ring. A put or a deletion goes to a third or fourth node, and at a replication factor above 1 to
  * any further node, only when the last one certainly has not begun it. A node that could not be
- * reached gets no operations until it answers again. At a factor above 1, connect_timeout_ms and
- * keepalive_timeout_ms default to 3000, and keepalive_ms to 1000 while operations wait. */
+ * reached gets no operations until it answers again. Unless replication is off, connect_timeout_ms
+ * and keepalive_timeout_ms default to 3000, and keepalive_ms to 1000 while operations wait. A write
+ * that may have reached a node is not repeated after that wait. */
 #ifndef OCACHE_H
 #define OCACHE_H
 

@@ -137,7 +137,8 @@ void cl_stall_watch(struct ocache_client *client, int change) {
 
 /* ---- the thread ---- */
 
-int cl_pool_add(struct ocache_client *client, struct cl_pool *pool, struct oc_error *err) {
+static struct oc_channel_config channel_config(const struct ocache_client *client,
+                                               const struct cl_pool *pool) {
     struct oc_channel_config cfg = {
         .addr = pool->addr,
         .connect_timeout_ms = client->cfg.connect_timeout_ms,
@@ -148,17 +149,34 @@ int cl_pool_add(struct ocache_client *client, struct cl_pool *pool, struct oc_er
         .authorization = client->secure.authorization,
         .stream_flow_only = true, /* a slow receiver must not hold up other operations */
     };
-    /* Other nodes have the same keys, so a silent one is given up early. */
-    if (client->cluster.replicated && cfg.keepalive_ms == 0) {
+    if (pool->replaceable && cfg.keepalive_ms == 0) {
         cfg.keepalive_ms = REPLICA_PING_MS;
         cfg.idle_keepalive_ms = IDLE_PING_MS;
         cfg.ping_sparingly = true;
         cfg.keepalive_timeout_ms =
             cfg.keepalive_timeout_ms != 0 ? cfg.keepalive_timeout_ms : REPLICA_SILENCE_MS;
     }
-    if (client->cluster.replicated && cfg.connect_timeout_ms == 0) {
+    if (pool->replaceable && cfg.connect_timeout_ms == 0) {
         cfg.connect_timeout_ms = REPLICA_SILENCE_MS;
     }
+    return cfg;
+}
+
+void cl_pool_set_replaceable(struct ocache_client *client, struct cl_pool *pool, bool replaceable) {
+    if (replaceable == pool->replaceable) {
+        return;
+    }
+    pool->replaceable = replaceable;
+    pool->had_short_wait = client->cfg.keepalive_ms == 0;
+    const struct oc_channel_config cfg = channel_config(client, pool);
+
+    for (unsigned i = 0; i < pool->count; i++) {
+        oc_channel_set_timeouts(pool->channels[i], &cfg);
+    }
+}
+
+int cl_pool_add(struct ocache_client *client, struct cl_pool *pool, struct oc_error *err) {
+    const struct oc_channel_config cfg = channel_config(client, pool);
     int rv = oc_channel_new(client->loop, &cfg, &pool->channels[pool->count], err);
 
     if (rv == 0) {

@@ -171,7 +171,9 @@ struct cl_pool {
     uint64_t generation;               /* of the newest topology that has it */
     char target[OC_TARGET_TEXT_BYTES]; /* the node that calls name; empty: none */
     bool unreachable;                  /* operations go to other nodes until it answers a probe */
-    uint64_t probe_ns;                 /* the next probe is not sent before this */
+    bool replaceable;    /* others serve its keys if it hangs, so it is given up early */
+    bool had_short_wait; /* for a PING, now or at any earlier time */
+    uint64_t probe_ns;   /* the next probe is not sent before this */
 };
 
 /* A token and who owns what lies before it. */
@@ -185,6 +187,7 @@ struct cl_slot {
 struct cl_cluster {
     bool on;
     bool replicated; /* the factor is above 1 */
+    bool fails_over; /* the last topology came with x-failover */
     bool reached;    /* some member has answered at the address that it advertises */
     uint64_t epoch, generation;
     struct cl_slot *slots; /* by token */
@@ -245,6 +248,7 @@ struct oc_channel *cl_channel_pick(struct ocache_client *client, struct cl_op *o
 void cl_stall_watch(struct ocache_client *client, int change);
 /* One connection more, on the loop thread. */
 int cl_pool_add(struct ocache_client *client, struct cl_pool *pool, struct oc_error *err);
+void cl_pool_set_replaceable(struct ocache_client *client, struct cl_pool *pool, bool replaceable);
 void cl_channel_close(struct ocache_client *client, struct oc_channel *channel);
 
 /* ---- cluster.c: the loop thread, unless it says otherwise ---- */

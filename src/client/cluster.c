@@ -124,7 +124,7 @@ static void pool_free(struct cl_pool *pool) {
 }
 
 /* The pool of this address, with a connection at least; NULL: the address is none, or no memory. */
-static struct cl_pool *pool_get(struct ocache_client *client, const char *addr) {
+static struct cl_pool *pool_get(struct ocache_client *client, const char *addr, bool replaceable) {
     struct cl_cluster *c = &client->cluster;
     uint32_t hash = oc_fnv1a32(oc_span_str(addr));
     struct oc_error err;
@@ -147,6 +147,7 @@ static struct cl_pool *pool_get(struct ocache_client *client, const char *addr) 
             return NULL;
         }
     }
+    cl_pool_set_replaceable(client, pool, replaceable);
     if (pool->count == 0 && cl_pool_add(client, pool, &err) != 0) {
         if (oc_list_empty(&pool->link)) {
             pool_free(pool);
@@ -193,9 +194,12 @@ int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology 
     }
     c->generation++;
     c->replicated = t->replication_factor > 1;
+    bool replaceable = c->replicated || (c->fails_over && t->node_count > 1);
+
     for (size_t i = 0; i < t->node_count; i++) {
         const struct ocache_node *node = &t->nodes[i];
-        struct cl_pool *pool = routed(node) ? pool_get(client, node->listen_address) : NULL;
+        struct cl_pool *pool =
+            routed(node) ? pool_get(client, node->listen_address, replaceable) : NULL;
 
         for (size_t k = 0; pool != NULL && k < node->token_count; k++) {
             slots[n++] = (struct cl_slot){node->tokens[k], pool};

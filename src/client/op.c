@@ -218,10 +218,12 @@ static bool should_repeat(const struct cl_op *op, const struct oc_client_call *c
     case CL_CHANGE:
     case CL_CHANGE_BATCH:
         /* With replicas, a write that failed may have been read, and replaced since. A condition
-         * would fail because of the first try. */
+         * would fail because of the first try. A node that was given up early may only pause, and
+         * then still has the first. */
         return oc_client_call_unprocessed(call) ||
                oc_client_call_header(call, "x-not-started").len > 0 ||
-               (op->tries == 1 && !op->client->cluster.replicated && !op->conditional);
+               (op->tries == 1 && !op->client->cluster.replicated && !op->conditional &&
+                !(op->pool->had_short_wait && oc_client_call_abandoned(call)));
     case CL_PUT_STREAM:
         return !op->fed && oc_client_call_unprocessed(call);
     case CL_DELETE_PREFIX: /* what is deleted already would not be counted */
@@ -291,6 +293,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     op->call = NULL;
     if (!op->internal) {
         cl_cluster_epoch_seen(op->client, op, oc_client_call_header(call, "x-ring-epoch"));
+    }
+    if (op->kind == CL_TOPOLOGY && code == 0) {
+        op->client->cluster.fails_over = oc_client_call_header(call, "x-failover").len > 0;
     }
     if (op->pool->target[0] != 0 && oc_client_call_answered(call)) {
         op->client->cluster.reached = true;

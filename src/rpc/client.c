@@ -314,6 +314,22 @@ static bool copy_texts(struct oc_channel *ch, const struct oc_channel_config *cf
            oc_channel_set_authorization(ch, cfg->authorization) == 0;
 }
 
+void oc_channel_set_timeouts(struct oc_channel *ch, const struct oc_channel_config *cfg) {
+    ch->cfg.connect_timeout_ms = cfg->connect_timeout_ms;
+    ch->cfg.keepalive_ms = cfg->keepalive_ms;
+    ch->cfg.keepalive_timeout_ms = cfg->keepalive_timeout_ms;
+    ch->cfg.idle_keepalive_ms = cfg->idle_keepalive_ms;
+    ch->cfg.ping_sparingly = cfg->ping_sparingly;
+    defaults(&ch->cfg);
+    oc_list_each (it, &ch->conns) {
+        struct client_conn *conn = OC_CONTAINER(it, struct client_conn, link);
+
+        if (conn->ready && !conn->ping_out && oc_timer_running(&conn->timer)) {
+            (void)oc_timer_start(&conn->timer, ch->cfg.keepalive_ms, 0); /* it runs: has room */
+        }
+    }
+}
+
 int oc_channel_set_authorization(struct oc_channel *ch, const char *authorization) {
     size_t len = authorization != NULL ? strlen(authorization) : 0;
 

@@ -103,6 +103,8 @@ int oc_channel_new(struct oc_loop *loop, const struct oc_channel_config *cfg,
 /* Calls that go out from now on show this one; NULL: none. Copied, without allocating: it is
  * certain to work within authorization_max bytes, and OC_E_INVALID beyond (all is as before). */
 int oc_channel_set_authorization(struct oc_channel *ch, const char *authorization);
+/* Takes the connect timeout and the keepalive settings of `cfg`, also for open connections. */
+void oc_channel_set_timeouts(struct oc_channel *ch, const struct oc_channel_config *cfg);
 /* Calls still open end with CANCELLED (closed is called); then frees itself on the loop, which must
  * run until then. `freed` (may be NULL) is the last thing called. */
 void oc_channel_free(struct oc_channel *ch, void (*freed)(void *arg), void *arg);
@@ -154,6 +156,8 @@ bool oc_client_call_unprocessed(const struct oc_client_call *call);
 /* For `closed`: a server refused the call as meant for another. It counts as unprocessed and not as
  * answered, and the channel reconnects. */
 bool oc_client_call_misdirected(const struct oc_client_call *call);
+/* For `closed`: its connection was given up because a PING got no answer. */
+bool oc_client_call_abandoned(const struct oc_client_call *call);
 /* For `closed`: the status is what the server said, not what became of the transport. */
 bool oc_client_call_answered(const struct oc_client_call *call);
 

@@ -451,6 +451,11 @@ bool oc_client_call_answered(const struct oc_client_call *call) {
     return call->answered;
 }
 
+bool oc_client_call_abandoned(const struct oc_client_call *call) {
+    OC_MAGIC_CHECK(call, CLIENT_CALL_MAGIC);
+    return call->abandoned;
+}
+
 bool oc_client_call_unprocessed(const struct oc_client_call *call) {
     OC_MAGIC_CHECK(call, CLIENT_CALL_MAGIC);
     return call->unprocessed;

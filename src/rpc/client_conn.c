@@ -518,6 +518,7 @@ static void on_timer(struct oc_timer *timer) {
         client_conn_kill(conn, "no HTTP/2 greeting from the server within %llu ms",
                          (unsigned long long)cfg->connect_timeout_ms);
     } else if (conn->ping_out) {
+        conn->silent = true;
         client_conn_kill(conn, "keepalive: no answer to a PING within %llu ms",
                          (unsigned long long)cfg->keepalive_timeout_ms);
     } else if (silent_ms >= cfg->keepalive_ms && !may_ping(conn, silent_ms)) {
@@ -709,6 +710,7 @@ static void bury(struct client_conn *conn) {
         struct oc_client_call *call = OC_CONTAINER(conn->calls.next, struct oc_client_call, link);
 
         call->unprocessed = !call->request_sent;
+        call->abandoned = conn->silent;
         client_call_end(call, OC_E_UNAVAILABLE, NGHTTP2_CANCEL, "%s: %s%s%s", conn->ch->addr,
                         conn->why, conn->goaway_why == NULL ? "" : ": ",
                         conn->goaway_why == NULL ? "" : conn->goaway_why);

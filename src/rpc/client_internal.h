@@ -84,7 +84,7 @@ struct oc_client_call {
     bool want_writable; /* oc_client_call_send answered false */
     bool writable_due;
     bool request_sent; /* HEADERS reached the out chain */
-    bool unprocessed;
+    bool unprocessed, abandoned;
     bool answered; /* the end is the server's status */
 
     bool headers_done; /* the final response HEADERS were seen */
@@ -137,6 +137,7 @@ struct client_conn {
     struct oc_timer timer;  /* first the SETTINGS timeout, then keepalive */
     uint64_t last_read_ns;
     bool ping_out;
+    bool silent;        /* it is dead because a PING got no answer */
     bool pings_welcome; /* H2_SETTINGS_PINGS_WELCOME */
     unsigned pings;     /* sent since the server's last HEADERS or DATA */
 

@@ -15,6 +15,8 @@
 /* Refused streams linger only on a connection with at most so many. */
 #define H2_UNCHARGED_LINGER 64u
 
+#define QUIET_MAX_NS (500 * OC_NS_PER_MS)
+
 static const char ping_alive[8] = "oc-alive";
 static const char ping_drain[8] = "oc-drain";
 
@@ -167,6 +169,18 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, nghtt
     return 0;
 }
 
+/* On a slow link, a client's PING waits behind its own upload, and window updates are rare. So we
+ * send something by ourselves, or the client would take us for hung. */
+static void show_life(struct server_conn *conn) {
+    if (conn->out_done != conn->quiet_written || conn->quiet_ns == 0) {
+        conn->quiet_written = conn->out_done;
+        conn->quiet_ns = conn->w->now_ns;
+    } else if (conn->w->now_ns >= conn->quiet_ns + QUIET_MAX_NS) {
+        conn->quiet_ns = conn->w->now_ns;
+        server_h2_ping(conn, NULL);
+    }
+}
+
 static int on_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, const uint8_t *data,
                    size_t len, void *user) {
     struct server_conn *conn = user;
@@ -174,6 +188,7 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t stream_id, c
 
     (void)session;
     conn->frame_left -= (uint32_t)len;
+    show_life(conn);
     if (call != NULL) {
         server_call_data(call, oc_span(data, len), (flags & NGHTTP2_FLAG_END_STREAM) != 0);
     }

@@ -244,7 +244,8 @@ struct server_conn {
     size_t discarded; /* bytes since it last did */
     /* Output waits for the socket: at taken_ns the peer had taken so much. 0: it does not. */
     uint64_t taken_ns, taken;
-    uint64_t ping_taken; /* the same at ping_ns */
+    uint64_t ping_taken;              /* the same at ping_ns */
+    uint64_t quiet_ns, quiet_written; /* since then DATA has come, and no byte was sent */
 
     nghttp2_session *h2;
     struct oc_list calls;

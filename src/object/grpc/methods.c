@@ -4,6 +4,7 @@
 
 #include "object/grpc/call.h"
 #include "object/remote/remote.h"
+#include "object/replica/replica.h"
 
 #define CALLS_KEPT 1024u
 
@@ -110,6 +111,19 @@ static void topology_alone(struct oc_call *call) {
     oc_call_finish(call, 0, OC_SPAN_EMPTY);
 }
 
+/* Tells our clients that other nodes take over a silent one's keys within seconds. */
+static void announce_failover(struct oc_call *call) {
+    struct oc_replica *replica = oc_svc_replica(oc_svc_worker_of(call)->svc);
+    struct oc_layout *layout = replica != NULL ? oc_replica_layout_ref(replica) : NULL;
+
+    if (layout != NULL) {
+        if (!layout->fallback) {
+            oc_grpc_tell(call, "x-failover", 1);
+        }
+        oc_ref_put(&layout->ref);
+    }
+}
+
 static void topology(struct oc_call *call, struct oc_span message) {
     (void)message; /* has no fields */
     if (!oc_svc_worker_of(call)->svc->cluster) {
@@ -118,6 +132,7 @@ static void topology(struct oc_call *call, struct oc_span message) {
     }
     struct oc_ring_snapshot *view = view_of(call);
     if (view != NULL) {
+        announce_failover(call);
         answer_view(call, view->topology_response, view);
     }
 }
