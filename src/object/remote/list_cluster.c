@@ -162,9 +162,13 @@ static void finish_page(struct oc_fan *fan, const struct oc_merge *m) {
 
 static bool owns(void *user, size_t page, struct oc_span key) {
     const struct oc_fan *fan = (const struct oc_fan *)user;
+    struct oc_plan plan;
 
-    return fan->layout != NULL ? oc_fan_owner(fan, key) == fan->legs[page].member
-                               : oc_svc_owns(fan->view, fan->legs[page].member, key);
+    if (fan->layout == NULL) {
+        return oc_svc_owns(fan->view, fan->legs[page].member, key);
+    }
+    oc_layout_plan(fan->layout, oc_fnv1a32(key), &plan);
+    return oc_share_lists(fan->layout, &plan, fan->legs[page].member);
 }
 
 /* No entry counted and more follow. Clients that continue from a page's last key could not go on

@@ -1,4 +1,4 @@
-/* Lists and deletions by prefix. Each member lists the keys that it is the primary of, which adds
+/* Lists and deletions by prefix. Each member lists its share of the keys (op/share.h), which adds
  * up only if all go by the same layout: the merging node names its own, and asks again if one
  * disagrees. */
 #include <inttypes.h>
@@ -106,6 +106,7 @@ static void start_inner(struct scan *s, const struct oc_ops *ops, struct oc_layo
     s->by_ring = ops == s->rq.w->svc->ring_ops;
     s->local = served_in != NULL;
     s->scan.share.layout = count.share.layout = served_in;
+    s->scan.share.copies = s->scan.epoch.len > 0; /* the caller merges, so each key comes once */
     if (s->counting) {
         ops->delete_prefix(inner, &count);
     } else {
