@@ -119,10 +119,10 @@ static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
     oc_pb_put_int64_opt(&w, STAT_VALUE_LENGTH, (int64_t)value->len);
     oc_pb_put_int64_opt(&w, STAT_VERSION, (int64_t)value->version);
     oc_pb_put_int64_opt(&w, STAT_EXPIRES, oc_expiry_seconds(value->expires_at_ms));
-    if (value->content_type.len > 0) {
-        oc_pb_put_bytes(&w, STAT_TYPE, value->content_type);
-    }
-    if (op->forwarded) {
+    if (!op->forwarded) {
+        oc_pb_put_bytes_opt(&w, STAT_TYPE, oc_stored_type_split(value->content_type).type);
+    } else {
+        oc_pb_put_bytes_opt(&w, STAT_TYPE, value->content_type);
         oc_pb_put_int64_opt(&w, OC_WIRE_EXPIRY_DETAIL,
                             oc_expiry_detail(value->expires_at_ms, value->default_expiry));
     }

@@ -126,10 +126,13 @@ static void begin_raw(struct oc_svc_http *h) {
         header(call, "content-range", text);
     }
     if (status == 200 || status == 206) {
-        struct oc_span type =
-            obj->content_type.len > 0 ? obj->content_type : OC_SPAN_LIT(OC_SVC_HTTP_RAW);
+        struct oc_representation given = oc_stored_type_split(obj->content_type);
+        struct oc_span type = given.type.len > 0 ? given.type : OC_SPAN_LIT(OC_SVC_HTTP_RAW);
 
         (void)OC_COUNT(oc_call_add_header(call, "content-type", type) == 0);
+        if (given.encoding.len > 0) {
+            (void)OC_COUNT(oc_call_add_header(call, "content-encoding", given.encoding) == 0);
+        }
     }
     h->raw_left = h->read.want.head ? 0 : end - begin;
     oc_http_call_begin(call, status, end - begin);

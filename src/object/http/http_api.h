@@ -53,7 +53,7 @@ struct oc_svc_http {
     uint64_t raw_left;       /* of a raw response: promised, not written yet */
     struct oc_op_read read;
     struct oc_op_value value;     /* the one that is sent, once found */
-    uint8_t type[OC_OP_TYPE_MAX]; /* its content type */
+    uint8_t type[OC_OP_TYPE_MAX]; /* its content type as stored, or that of a put */
     struct oc_svc_page *page;
     struct oc_http_json *json;
     struct oc_svc_http_batch *batch;

@@ -230,16 +230,28 @@ static void write_if(struct oc_svc_http *h) {
     start_write(h);
 }
 
-static void put(struct oc_svc_http *h) {
-    struct oc_span type = oc_call_header(h->call, "content-type");
+static void read_representation(struct oc_svc_http *h) {
+    struct oc_representation given = {oc_call_header(h->call, "content-type"),
+                                      oc_call_header_list(h->call, "content-encoding")};
 
-    /* A value without a type is served with this one, so it need not be stored. */
-    h->meta.content_type = oc_span_equal(type, OC_SPAN_LIT(OC_SVC_HTTP_RAW)) ? OC_SPAN_EMPTY : type;
+    /* The defaults need not be stored. */
+    if (oc_span_equal(given.type, OC_SPAN_LIT(OC_SVC_HTTP_RAW))) {
+        given.type = OC_SPAN_EMPTY;
+    }
+    if (oc_http_is_type(given.encoding, "identity")) {
+        given.encoding = OC_SPAN_EMPTY;
+    }
+    if (!oc_stored_type_join(given, h->type, &h->meta.content_type)) {
+        oc_svc_http_warn_of_coding(h);
+    }
+}
+
+static void put(struct oc_svc_http *h) {
     oc_svc_http_set_method(h, OC_SVC_M_PUT, OC_SVC_HTTP_NONE);
     if (oc_call_header(h->call, "content-range").len > 0) {
         oc_svc_http_refuse(h, OC_E_INVALID, "partial writes (Content-Range) are not supported");
     } else if (read_ttl(h)) {
-        oc_svc_http_warn_of_coding(h);
+        read_representation(h);
         write_if(h);
     }
 }

@@ -43,7 +43,7 @@ paths:
         default: {$ref: "#/components/responses/error"}
     put:
       operationId: putObject
-      summary: Store the body and its Content-Type
+      summary: Store the body, its Content-Type and its Content-Encoding
       parameters:
         - $ref: "#/components/parameters/ttl"
         - $ref: "#/components/parameters/ttlHeader"
@@ -332,7 +332,7 @@ components:
 
   responses:
     value:
-      description: The bytes, with the Content-Type that they were stored with.
+      description: The bytes, with the Content-Type and Content-Encoding that they were stored with.
       headers:
         ETag: {schema: {type: string}}
         X-Ttl-Seconds: {description: Seconds left. Absent if it never expires., schema: {type: integer}}

@@ -27,6 +27,7 @@
 #include "base/mem.h"
 #include "base/share.h"
 #include "base/span.h"
+#include "core/codec/stored_type.h"
 #include "core/seglog/expiry.h"
 #include "io/loop.h"
 #include "object/op/share.h"
@@ -56,7 +57,7 @@ enum oc_op_if {
     OC_IF_VERSION, /* present, with the version `if_version` */
 };
 
-#define OC_OP_TYPE_MAX 255u /* bytes of a content type */
+#define OC_OP_TYPE_MAX OC_STORED_TYPE_MAX /* bytes of a content type */
 
 /* Of a put or a delete. It reaches local/commit.c as the caller gave it. */
 struct oc_op_meta {

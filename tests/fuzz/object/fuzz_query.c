@@ -5,6 +5,7 @@
 #include "base/check.h"
 #include "core/codec/pb.h"
 #include "core/codec/http_query.h"
+#include "core/codec/stored_type.h"
 #include "object/op/want.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -31,7 +32,24 @@ static void check_query(struct oc_span query) {
     }
 }
 
+static void check_encoding(struct oc_span type, struct oc_span encoding) {
+    uint8_t room[OC_STORED_TYPE_MAX];
+    struct oc_span stored;
+
+    if (oc_stored_type_join((struct oc_representation){type, encoding}, room, &stored) &&
+        oc_http_type_valid(type)) {
+        struct oc_representation back = oc_stored_type_split(stored);
+
+        OC_CHECK(oc_http_type_valid(stored) && oc_span_equal(back.encoding, encoding));
+        OC_CHECK(oc_span_equal(
+            back.type.len > 0 ? back.type : OC_SPAN_LIT("application/octet-stream"), type));
+    }
+}
+
 static void check_type(struct oc_span field) {
+    check_encoding(field, OC_SPAN_EMPTY);
+    check_encoding(field, OC_SPAN_LIT("gzip"));
+    check_encoding(OC_SPAN_LIT("a/b"), field);
     for (size_t i = 0; oc_http_type_valid(field) && i < field.len; i++) {
         OC_CHECK(field.p[i] >= ' ' && field.p[i] < 0x7f && memchr(field.p, '/', field.len) != NULL);
     }
