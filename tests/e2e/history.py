@@ -168,3 +168,18 @@ def close_all(nodes):
     for name, log in logs.items():
         print(f"---- {name}\n{log[-6000:]}")
     assert not any("Sanitizer" in log or "runtime error" in log for log in logs.values())
+
+
+# Those that replicate: the argument of tools/build-previous, and its folder.
+RELEASES = {
+    "released": "released",
+    "replica": "previous-replica",
+    "object-0.3": "previous-object-0.3",
+    "object-0.4": "previous-object-0.4",
+}
+FIRST = {"object": "previous-object"}
+
+
+def build_release(name):
+    subprocess.run([os.path.join(ROOT, "tools", "build-previous"), name], check=True, timeout=3000)
+    return os.path.join(ROOT, ".deps", (RELEASES | FIRST)[name], "build", "src", "apps", "ocache")

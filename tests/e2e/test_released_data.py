@@ -5,8 +5,8 @@ import json
 import pytest
 import released_data
 from harness import Node, wait_for
+from history import FIRST, RELEASES, build_release
 from test_multi import Objects
-from test_replication_load import FIRST, RELEASES, build_release
 from writes import Code, Writer, code_of
 
 

@@ -7,9 +7,8 @@ import grpc
 import pytest
 from cluster import LONG_LEASE, stop_all
 from harness import error_of, wait_for
-from history import start_together
+from history import build_release, start_together
 from test_replication_admin import call, cli_of, members, settled
-from test_replication_load import build_release
 from test_replication_operations import form
 from test_replication_recovery import cluster, read, values, write  # noqa: F401 (a fixture)
 

@@ -15,8 +15,10 @@ from cluster import all_see
 from harness import ROOT, wait_for
 from history import (
     LONG,
+    RELEASES,
     Load,
     Op,
+    build_release,
     close_all,
     judge,
     replicas,
@@ -210,20 +212,6 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
         )
         s.end("rolling restart from factor 1")
         s.crash()
-
-
-# Those that replicate: the argument of tools/build-previous, and its folder.
-RELEASES = {
-    "released": "released",
-    "replica": "previous-replica",
-    "object-0.3": "previous-object-0.3",
-}
-FIRST = {"object": "previous-object"}
-
-
-def build_release(name):
-    subprocess.run([os.path.join(ROOT, "tools", "build-previous"), name], check=True, timeout=3000)
-    return os.path.join(ROOT, ".deps", (RELEASES | FIRST)[name], "build", "src", "apps", "ocache")
 
 
 @pytest.mark.long

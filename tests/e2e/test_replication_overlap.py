@@ -14,10 +14,9 @@ import grpc
 import pytest
 from cluster import all_joined
 from harness import stubs, wait_for
-from history import LONG, wait_for_verdicts
+from history import LONG, RELEASES, build_release, wait_for_verdicts
 from test_replication import objects
 from test_replication_admin import cli_of, settled
-from test_replication_load import RELEASES, build_release
 from test_replication_operations import count, form, in_mount_namespace, probe_failure
 from test_replication_recovery import (
     KEYS,

@@ -12,10 +12,9 @@ from pathlib import Path
 import pytest
 from cluster import LONGEST_LEASE, all_joined
 from harness import wait_for
-from history import LONG
+from history import LONG, build_release
 from resp import PORT, Conn, Error
 from test_multi import Objects
-from test_replication_load import build_release
 from test_resp_cluster import cluster  # noqa: F401
 
 AT_MS = 4_000_000_000_123

@@ -1,8 +1,24 @@
-/* For get.c: what a get tells its caller, and counts. */
+/* For get.c and get_inline.c: what a get finds, tells its caller, and counts. */
 #ifndef OC_OBJECT_LOCAL_GET_ANSWER_H
 #define OC_OBJECT_LOCAL_GET_ANSWER_H
 
 #include "object/local/read.h"
+#include "object/local/types.h"
+
+/* get.c: continues a get that must wait. */
+void oc_svc_get_start(struct oc_svc_worker *w, struct oc_op *caller,
+                      const struct oc_svc_request *rq, const struct oc_svc_want *want);
+
+/* In the index alone. */
+static inline int find_object(struct oc_objects *objects, struct oc_span key, bool quiet,
+                              struct oc_object *ret) {
+    if (key.len > OC_KEY_MAX) {
+        return OC_E_NOT_FOUND; /* cannot have been put */
+    }
+    int r = quiet ? oc_objects_peek(objects, key, ret) : oc_objects_find(objects, key, ret);
+
+    return r == 0 && ret->kind != OC_OBJECT_VALUE ? OC_E_NOT_FOUND : r;
+}
 
 static inline void answer_miss(struct oc_op *caller, bool quiet) {
     if (!quiet && !caller->caller_counts_miss) {

@@ -11,6 +11,7 @@
 #include "io/path.h"
 #include "object/admin/admin.h"
 #include "object/node/node_int.h"
+#include "object/remote/find_cursor.h"
 #include "object/resp/resp.h"
 #include "object/route/route.h"
 
@@ -301,6 +302,9 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
                                       .takes_traffic = oc_svc_takes_traffic,
                                       .pressed_stall_ms = rpc.pressed_stall_ms};
 
+        if (n->cluster.node_id != NULL) {
+            resp.find_cursor = oc_remote_find_cursor;
+        }
         n->resp_server = oc_resp_server_new(n->svc, &resp);
         if (n->resp_server == NULL) {
             return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the Redis port");
@@ -482,15 +486,19 @@ unsigned ocache_node_workers(const struct ocache_local_node *n) {
     return n->worker_count;
 }
 
-int ocache_node_reload(struct ocache_local_node *n, struct ocache_error *ret_err) {
-    struct oc_error err;
-    int r = oc_security_reload(&n->security, &err);
+void oc_node_use_own_token(struct ocache_local_node *n) {
     char authorization[OC_SECURITY_AUTHORIZATION];
 
-    /* Also after a failure: it may be that of another file. */
     if (n->cluster.node_id != NULL && oc_security_authorization(&n->security, authorization)) {
         oc_svc_set_authorization(n->svc, authorization);
     }
+}
+
+int ocache_node_reload(struct ocache_local_node *n, struct ocache_error *ret_err) {
+    struct oc_error err;
+    int r = oc_security_reload(&n->security, &err);
+
+    oc_node_use_own_token(n); /* also after a failure: it may be that of another file */
     return r == 0 ? 0 : oc_node_error(ret_err, &err, r);
 }
 

@@ -7,9 +7,12 @@
 #include "object/admin/ui.h"
 #include "object/grpc/grpc.h"
 #include "object/local/local.h"
+#include "object/local/types.h"
 #include "object/node/service.h"
+#include "object/op/cursors.h"
 #include "object/op/guard.h"
 #include "object/op/update.h"
+#include "object/remote/find_cursor.h"
 #include "object/replica/replica.h"
 #include "object/route/route.h"
 #include "rpc/reflection.h"
@@ -92,6 +95,7 @@ static int join_cluster(struct oc_svc *s, const struct oc_svc_cluster *c, struct
     }
     add_methods(s, oc_grpc_cluster_methods, OC_ARRAY_LEN(oc_grpc_cluster_methods));
     add_methods(s, oc_svc_admin_methods, OC_ARRAY_LEN(oc_svc_admin_methods));
+    add_methods(s, &oc_find_cursor_method, 1);
     return 0;
 }
 
@@ -137,11 +141,12 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
     s->workers = (struct oc_svc_worker **)calloc(cfg->workers, sizeof *s->workers);
     s->shares =
         (struct oc_svc_share *)calloc((size_t)cfg->workers * OC_SVC_BLOCKS, sizeof *s->shares);
+    s->types = oc_types_new();
     pthread_mutex_init(&s->attached, NULL);
     int r = 0;
     if (s->pools[OC_SVC_SMALL] == NULL || s->pools[OC_SVC_LARGE] == NULL ||
         s->pools[OC_SVC_BULK] == NULL || s->workers == NULL || s->shares == NULL || s->ui == NULL ||
-        oc_svc_metrics_new(s) != 0) {
+        s->types == NULL || oc_svc_metrics_new(s) != 0) {
         r = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
     } else {
         oc_metrics_on_collect(s->metrics, oc_svc_collect, s);
@@ -184,6 +189,10 @@ void oc_svc_free(struct oc_svc *s) {
         oc_ui_done(s->ui);
         free(s->ui);
     }
+    if (s->cursors != NULL) {
+        oc_cursors_free(s->cursors);
+    }
+    oc_types_free(s->types);
     oc_replication_free(s);
     oc_ring_snapshot_unref(s->view);
     oc_peer_board_done(&s->board);

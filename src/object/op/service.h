@@ -136,6 +136,8 @@ struct oc_svc {
     _Atomic uint64_t stale_before; /* values up to this version may be out of date: counted */
     _Atomic bool unwritable;       /* the data directory */
     struct oc_races races;
+    struct oc_cursors *cursors; /* the Redis port's, or NULL; set before the workers start */
+    struct oc_types *types;     /* local/types.h */
     /* Ours, then those of the health service and of reflection, then those of the cluster. */
     struct oc_method methods[OC_SVC_METHODS_MAX];
     size_t method_count;

@@ -7,7 +7,7 @@
 
 #include "base/share.h"
 #include "core/codec/resp.h"
-#include "object/resp/cursors.h"
+#include "object/op/cursors.h"
 #include "object/resp/output.h"
 #include "object/resp/resp.h"
 #include "rpc/auth.h"
@@ -24,7 +24,6 @@ struct oc_resp_server {
     struct oc_resp_config cfg;
     struct oc_budget memory;
     struct oc_shares shares; /* of `memory` */
-    struct oc_resp_cursors *cursors;
     uint64_t started_ns, hash_seed;
     _Atomic uint64_t last_id;
 };

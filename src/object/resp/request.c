@@ -154,7 +154,7 @@ void *oc_resp_task_new(struct oc_resp_request *rq, size_t size, size_t extra) {
     task->rq = rq;
     task->bytes = size + extra;
     oc_timer_init(&task->timer, rq->conn->w->svc->loop, on_timer);
-    oc_buf_init(&task->after, OC_RESP_SCANS_BYTES_MAX);
+    oc_buf_init(&task->after, OC_SCANS_BYTES_MAX);
     rq->task = task;
     oc_resp_conn_dirty(rq->conn); /* which charges it */
     return task;

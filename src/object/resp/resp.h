@@ -13,6 +13,8 @@ struct oc_resp_config {
     uint64_t idle_ms, handshake_ms, stall_ms, pressed_stall_ms;
     bool (*pressed)(void *service);
     bool (*takes_traffic)(void *service); /* for PING */
+    /* oc_remote_find_cursor in a cluster, else NULL */
+    void (*find_cursor)(struct oc_op *op, uint64_t cursor);
 };
 
 /* NULL when out of memory. */

@@ -20,6 +20,8 @@
 
 #define TOO_LONG                                                                                   \
     "ERR the pattern is too long: at most 65535 bytes, and 256 after its literal prefix"
+#define UNKNOWN_CURSOR                                                                             \
+    "ERR invalid cursor: it is outdated, or its node has stopped; start again with 0"
 
 struct options {
     struct oc_span pattern;
@@ -124,18 +126,18 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
 }
 
 static void put_cursor(struct oc_resp_conn *c, const struct scan_task *scan) {
-    struct oc_resp_cursors *cursors = c->w->server->cursors;
+    struct oc_cursors *cursors = c->svc->cursors;
     uint64_t next = 0;
     char text[24];
 
     if (scan->more) {
-        next = oc_resp_cursors_next(cursors, c->login != NULL ? c->login->grant.token_id : 0,
-                                    scan->options.cursor, oc_buf_span(&scan->task.after));
+        next = oc_cursors_next(cursors, c->login != NULL ? c->login->grant.token_id : 0,
+                               scan->options.cursor, oc_buf_span(&scan->task.after));
         if (next == 0) {
             c->out.failed = true;
         }
     } else {
-        oc_resp_cursors_end(cursors, scan->options.cursor);
+        oc_cursors_end(cursors, scan->options.cursor);
     }
     (void)snprintf(text, sizeof text, "%" PRIu64, next);
     oc_resp_put(&c->out, "*2\r\n");
@@ -181,6 +183,39 @@ static void ask(struct oc_resp_task *task) {
                                                         .page_bytes = PAGE_BYTES});
 }
 
+static bool take_position(struct oc_op *op, const struct oc_op_data *data) {
+    return oc_resp_list_from(oc_resp_request_of(op)->task, oc_span(data->slices[0].p, data->len));
+}
+
+static void cursor_found(struct oc_op *op, const struct oc_op_result *result) {
+    struct oc_resp_request *rq = oc_resp_request_of(op);
+
+    if (result->code == 0) {
+        oc_resp_task_later(rq->task, ask, 0);
+    } else if (result->code == OC_E_NOT_FOUND) {
+        oc_resp_reject(rq, OC_E_INVALID, UNKNOWN_CURSOR);
+    } else {
+        oc_resp_fail(rq, result);
+    }
+}
+
+/* A cursor gives only a position. The keys after it are listed with this client's own rights. */
+static void resume_scan(struct scan_task *scan) {
+    static const struct oc_op_sink sink = {.data = take_position, .end = cursor_found};
+    struct oc_resp_request *rq = scan->task.rq;
+    const struct oc_resp_config *cfg = &rq->conn->w->server->cfg;
+    uint64_t cursor = scan->options.cursor;
+
+    if (cursor == 0 || oc_cursors_find(rq->conn->svc->cursors, cursor, &scan->task.after) == 0) {
+        ask(&scan->task);
+    } else if (cfg->find_cursor != NULL) {
+        oc_resp_request_again(rq, &sink);
+        cfg->find_cursor(&rq->op, cursor);
+    } else {
+        oc_resp_reject(rq, OC_E_INVALID, UNKNOWN_CURSOR);
+    }
+}
+
 static enum oc_resp_outcome check_pattern(struct oc_resp_conn *c, struct oc_span pattern,
                                           struct oc_span *ret_prefix) {
     if (pattern.len > OC_KEY_MAX) {
@@ -210,14 +245,7 @@ static enum oc_resp_outcome start_scan(struct oc_resp_conn *c, const struct opti
         scan->options.pattern.p = memcpy(scan->bytes, o->pattern.p, o->pattern.len);
     }
     scan->prefix = oc_span(memcpy(scan->bytes + o->pattern.len, prefix.p, prefix.len), prefix.len);
-    if (o->cursor != 0 &&
-        oc_resp_cursors_find(c->w->server->cursors, o->cursor, &scan->task.after) != 0) {
-        oc_resp_reject(
-            scan->task.rq, OC_E_INVALID,
-            "ERR invalid cursor: it is outdated or from another node; start again with 0");
-    } else {
-        ask(&scan->task);
-    }
+    resume_scan(scan);
     return OC_RESP_SERVED;
 }
 

@@ -18,7 +18,7 @@ static uint64_t or_default(uint64_t value, uint64_t fallback) {
 struct oc_resp_server *oc_resp_server_new(struct oc_svc *svc, const struct oc_resp_config *cfg) {
     struct oc_resp_server *s = calloc(1, sizeof *s);
 
-    if (s == NULL || (s->cursors = oc_resp_cursors_new(oc_random_seed())) == NULL) {
+    if (s == NULL || (svc->cursors = oc_cursors_new(oc_random_seed())) == NULL) {
         free(s);
         return NULL;
     }
@@ -36,7 +36,6 @@ struct oc_resp_server *oc_resp_server_new(struct oc_svc *svc, const struct oc_re
 void oc_resp_server_free(struct oc_resp_server *s) {
     if (s != NULL) {
         OC_CHECK(atomic_load(&s->memory.used) == 0);
-        oc_resp_cursors_free(s->cursors);
         free(s);
     }
 }

@@ -1,5 +1,5 @@
 /* A cursor is random, except for its low bits, which are the index of its scan in a fixed table. */
-#include "object/resp/cursors.h"
+#include "object/op/cursors.h"
 
 #include <pthread.h>
 #include <stdlib.h>
@@ -27,17 +27,17 @@ struct saved_scan {
     struct position positions[2];
 };
 
-struct oc_resp_cursors {
+struct oc_cursors {
     pthread_mutex_t lock; /* a leaf */
     struct oc_list owners, unused;
     struct scan_owner complete;
     uint64_t seed, issued;
     size_t bytes;
-    struct saved_scan scans[OC_RESP_SCANS_MAX];
+    struct saved_scan scans[OC_SCANS_MAX];
 };
 
-struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed) {
-    struct oc_resp_cursors *t = calloc(1, sizeof *t);
+struct oc_cursors *oc_cursors_new(uint64_t seed) {
+    struct oc_cursors *t = calloc(1, sizeof *t);
 
     if (t != NULL) {
         pthread_mutex_init(&t->lock, NULL);
@@ -45,7 +45,7 @@ struct oc_resp_cursors *oc_resp_cursors_new(uint64_t seed) {
         oc_list_init(&t->owners);
         oc_list_init(&t->complete.scans);
         oc_list_init(&t->unused);
-        for (size_t i = 0; i < OC_RESP_SCANS_MAX; i++) {
+        for (size_t i = 0; i < OC_SCANS_MAX; i++) {
             oc_list_push_back(&t->unused, &t->scans[i].link);
         }
     }
@@ -56,7 +56,7 @@ static size_t bytes_of(const struct saved_scan *scan) {
     return scan->positions[0].len + scan->positions[1].len;
 }
 
-static void clear(struct oc_resp_cursors *t, struct position *p) {
+static void clear(struct oc_cursors *t, struct position *p) {
     t->bytes -= p->len;
     free(p->bytes);
     *p = (struct position){0};
@@ -69,7 +69,7 @@ static void attach(struct saved_scan *scan, struct scan_owner *owner) {
     oc_list_push_back(&owner->scans, &scan->link);
 }
 
-static void detach(struct oc_resp_cursors *t, struct saved_scan *scan) {
+static void detach(struct oc_cursors *t, struct saved_scan *scan) {
     struct scan_owner *owner = OC_TAKE(scan->owner);
 
     oc_list_remove(&scan->link);
@@ -81,7 +81,7 @@ static void detach(struct oc_resp_cursors *t, struct saved_scan *scan) {
 }
 
 /* NULL when out of memory. */
-static struct scan_owner *owner_get(struct oc_resp_cursors *t, uint64_t id) {
+static struct scan_owner *owner_get(struct oc_cursors *t, uint64_t id) {
     oc_list_each (link, &t->owners) {
         if (OC_CONTAINER(link, struct scan_owner, link)->id == id) {
             return OC_CONTAINER(link, struct scan_owner, link);
@@ -104,7 +104,7 @@ static bool holds_more(const struct scan_owner *a, const struct scan_owner *b, b
     return a->count > b->count;
 }
 
-static void forget_one(struct oc_resp_cursors *t, bool for_bytes) {
+static void forget_one(struct oc_cursors *t, bool for_bytes) {
     struct scan_owner *most = &t->complete;
 
     oc_list_each (link, &t->owners) {
@@ -122,7 +122,7 @@ static void forget_one(struct oc_resp_cursors *t, bool for_bytes) {
     oc_list_push_back(&t->unused, &scan->link);
 }
 
-void oc_resp_cursors_free(struct oc_resp_cursors *t) {
+void oc_cursors_free(struct oc_cursors *t) {
     while (t->complete.count > 0 || !oc_list_empty(&t->owners)) {
         forget_one(t, false);
     }
@@ -131,8 +131,8 @@ void oc_resp_cursors_free(struct oc_resp_cursors *t) {
 }
 
 /* Which position of its scan the cursor is; -1: none. */
-static int position_of(const struct oc_resp_cursors *t, uint64_t cursor) {
-    const struct position *p = t->scans[cursor % OC_RESP_SCANS_MAX].positions;
+static int position_of(const struct oc_cursors *t, uint64_t cursor) {
+    const struct position *p = t->scans[cursor % OC_SCANS_MAX].positions;
 
     if (cursor == 0) {
         return -1;
@@ -145,14 +145,14 @@ static int position_of(const struct oc_resp_cursors *t, uint64_t cursor) {
     return -1;
 }
 
-int oc_resp_cursors_find(struct oc_resp_cursors *t, uint64_t cursor, struct oc_buf *ret) {
+int oc_cursors_find(struct oc_cursors *t, uint64_t cursor, struct oc_buf *ret) {
     int r = OC_E_NOT_FOUND;
 
     pthread_mutex_lock(&t->lock);
     int which = position_of(t, cursor);
 
     if (which >= 0) {
-        const struct position *p = &t->scans[cursor % OC_RESP_SCANS_MAX].positions[which];
+        const struct position *p = &t->scans[cursor % OC_SCANS_MAX].positions[which];
 
         r = oc_buf_append(ret, p->bytes, p->len);
     }
@@ -160,8 +160,8 @@ int oc_resp_cursors_find(struct oc_resp_cursors *t, uint64_t cursor, struct oc_b
     return r;
 }
 
-uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint64_t cursor,
-                              struct oc_span position) {
+uint64_t oc_cursors_next(struct oc_cursors *t, uint64_t owner_id, uint64_t cursor,
+                         struct oc_span position) {
     uint8_t *bytes = malloc(position.len);
 
     if (bytes == NULL) {
@@ -174,7 +174,7 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
     if (which < 0 && oc_list_empty(&t->unused)) {
         forget_one(t, false);
     }
-    struct saved_scan *scan = &t->scans[cursor % OC_RESP_SCANS_MAX];
+    struct saved_scan *scan = &t->scans[cursor % OC_SCANS_MAX];
 
     if (which < 0) {
         scan = OC_CONTAINER(t->unused.next, struct saved_scan, link);
@@ -184,7 +184,7 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
 
     t->issued++;
     uint64_t high = oc_hash_seeded(oc_span(&t->issued, sizeof t->issued), t->seed) >> 26;
-    uint64_t next = (high + 1) * OC_RESP_SCANS_MAX + (uint64_t)(scan - t->scans);
+    uint64_t next = (high + 1) * OC_SCANS_MAX + (uint64_t)(scan - t->scans);
 
     if (which >= 0) {
         detach(t, scan);
@@ -197,15 +197,15 @@ uint64_t oc_resp_cursors_next(struct oc_resp_cursors *t, uint64_t owner_id, uint
     struct scan_owner *owner = owner_get(t, owner_id);
 
     attach(scan, owner != NULL ? owner : &t->complete);
-    while (t->bytes > OC_RESP_SCANS_BYTES_MAX) {
+    while (t->bytes > OC_SCANS_BYTES_MAX) {
         forget_one(t, true);
     }
     pthread_mutex_unlock(&t->lock);
     return next;
 }
 
-void oc_resp_cursors_end(struct oc_resp_cursors *t, uint64_t cursor) {
-    struct saved_scan *scan = &t->scans[cursor % OC_RESP_SCANS_MAX];
+void oc_cursors_end(struct oc_cursors *t, uint64_t cursor) {
+    struct saved_scan *scan = &t->scans[cursor % OC_SCANS_MAX];
 
     pthread_mutex_lock(&t->lock);
     if (position_of(t, cursor) >= 0) {
