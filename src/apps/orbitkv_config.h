@@ -83,7 +83,7 @@
       "Name that the nodes' certificates must have. The default is the host of each address.",     \
       .arg = "NAME")                                                                               \
     X(STRING, shared_token_file, "shared-cache-token-file", "",                                    \
-      "File with a bearer token. SIGHUP reloads it and the TLS files.", .hint = OC_OPT_HINT_FILE)  \
+      "File with a bearer token. It is read again when it changes.", .hint = OC_OPT_HINT_FILE)     \
     X(STRING, socket, "bootstrap-socket", "",                                                      \
       "Unix socket for engines. The default is /tmp/orbitkv-PORT.sock, with the port of --addr.",  \
       .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \

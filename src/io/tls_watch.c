@@ -39,6 +39,21 @@ static bool given(const char *path) {
     return path != NULL && path[0] != '\0';
 }
 
+int oc_tls_watch_add_file(struct oc_tls_watch *w, const char *file, struct oc_error *err) {
+    if (!given(file)) {
+        return 0;
+    }
+    OC_CHECK(w->count < OC_TLS_WATCH_FILES);
+    char *path = oc_path_dup(file);
+
+    if (path == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for TLS");
+    }
+    w->paths[w->count++] = path;
+    w->seen = w->loaded = digest_file(path, w->loaded);
+    return 0;
+}
+
 int oc_tls_watch_add(struct oc_tls_watch *w, const struct oc_tls_config *cfg,
                      struct oc_error *err) {
     const char *ca_file = cfg->ca_file;
@@ -47,22 +62,12 @@ int oc_tls_watch_add(struct oc_tls_watch *w, const struct oc_tls_config *cfg,
         ca_file = secure_getenv(X509_get_default_cert_file_env());
     }
     const char *const files[] = {cfg->cert_file, cfg->key_file, ca_file};
+    int r = 0;
 
-    for (size_t i = 0; i < OC_ARRAY_LEN(files); i++) {
-        if (!given(files[i])) {
-            continue;
-        }
-        OC_CHECK(w->count < OC_TLS_WATCH_FILES);
-        char *path = oc_path_dup(files[i]);
-
-        if (path == NULL) {
-            return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for TLS");
-        }
-        w->paths[w->count++] = path;
-        w->loaded = digest_file(path, w->loaded);
+    for (size_t i = 0; r == 0 && i < OC_ARRAY_LEN(files); i++) {
+        r = oc_tls_watch_add_file(w, files[i], err);
     }
-    w->seen = w->loaded;
-    return 0;
+    return r;
 }
 
 bool oc_tls_watch_due(struct oc_tls_watch *w, uint64_t now_ns) {

@@ -18,6 +18,8 @@ struct oc_tls_watch {
 
 /* Adds the files of `cfg`. Call it before they are first read. 0 or OC_E_EXHAUSTED. */
 int oc_tls_watch_add(struct oc_tls_watch *w, const struct oc_tls_config *cfg, struct oc_error *err);
+/* The same for another file that is read together with them. NULL or empty: none. */
+int oc_tls_watch_add_file(struct oc_tls_watch *w, const char *file, struct oc_error *err);
 /* True if the caller should read the files now: they have changed, and have then stayed the same
  * for a second, so that a certificate is not read before its key is written. */
 bool oc_tls_watch_due(struct oc_tls_watch *w, uint64_t now_ns);

@@ -39,6 +39,10 @@ struct oc_auth {
     pthread_rwlock_t lock; /* tokens; a leaf */
     struct tokens *tokens;
     _Atomic uint64_t refused, generation;
+    _Atomic bool outdated;
+    pthread_mutex_t reloading; /* the rest; taken before `lock` */
+    uint64_t judged, seen;     /* digests: of the last contents that were parsed, and read */
+    uint64_t poll_ns;
 };
 
 /* ---- the file ---- */
@@ -179,28 +183,89 @@ static void tokens_free(struct tokens *t) {
     }
 }
 
-int oc_auth_reload(struct oc_auth *a, struct oc_error *err) {
-    struct tokens *t = calloc(1, sizeof *t);
+/* One read of the file, which may have failed. */
+struct token_read {
+    struct tokens *tokens; /* not parsed yet */
+    int64_t len;           /* or a negative code */
+    uint64_t digest;       /* of the text, or of that code */
+};
 
-    if (t == NULL) {
-        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the token file '%s'", a->path);
+static struct token_read read_tokens(const struct oc_auth *a, struct oc_error *err) {
+    struct token_read r = {.tokens = calloc(1, sizeof *r.tokens), .len = OC_E_EXHAUSTED};
+
+    if (r.tokens == NULL) {
+        (void)oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the token file '%s'", a->path);
+    } else {
+        r.len = read_file(a->path, r.tokens, err);
     }
-    int64_t len = read_file(a->path, t, err);
-    int r = len < 0 ? (int)len : parse(a->path, t, (size_t)len, err);
+    r.digest = r.len < 0 ? (uint64_t)r.len : oc_hash_key(oc_span(r.tokens->text, (size_t)r.len));
+    return r;
+}
+
+/* With `reloading` held. Afterwards read->tokens are those that are not in force. */
+static int adopt(struct oc_auth *a, struct token_read *read, bool needs_token,
+                 struct oc_error *err) {
+    struct tokens *t = read->tokens;
+    int r = read->len < 0 ? (int)read->len : parse(a->path, t, (size_t)read->len, err);
+
     if (r == 0) {
         r = check_own(a, t, err);
     }
+    if (r == 0 && needs_token && t->count == 0) {
+        r = oc_error_set(err, OC_E_INVALID, "the token file '%s' holds only variables or headings",
+                         a->path);
+    }
+    a->judged = a->seen = read->digest;
+    atomic_store(&a->outdated, r != 0);
     if (r != 0) {
-        tokens_free(t);
         return r;
     }
     (void)pthread_rwlock_wrlock(&a->lock);
-    struct tokens *old = a->tokens;
+    read->tokens = a->tokens;
     a->tokens = t;
     (void)pthread_rwlock_unlock(&a->lock);
     atomic_fetch_add(&a->generation, 1);
-    tokens_free(old);
     return 0;
+}
+
+int oc_auth_reload(struct oc_auth *a, struct oc_error *err) {
+    pthread_mutex_lock(&a->reloading);
+    struct token_read read = read_tokens(a, err);
+    int r = adopt(a, &read, false, err);
+
+    pthread_mutex_unlock(&a->reloading);
+    tokens_free(read.tokens);
+    return r;
+}
+
+/* A pipe gives its contents only once. */
+static bool is_stream(const char *path) {
+    struct stat st;
+
+    return stat(path, &st) == 0 && !S_ISREG(st.st_mode) && !S_ISDIR(st.st_mode);
+}
+
+enum oc_auth_renewal oc_auth_renew(struct oc_auth *a, const struct oc_clock *clock,
+                                   struct oc_error *err) {
+    enum oc_auth_renewal result = OC_AUTH_UNCHANGED;
+
+    pthread_mutex_lock(&a->reloading);
+    if (oc_clock_now(clock).mono_ns >= a->poll_ns && !is_stream(a->path)) {
+        struct token_read read = read_tokens(a, err);
+
+        a->poll_ns = oc_clock_now(clock).mono_ns + OC_NS_PER_S;
+        if (read.digest == a->seen && read.digest != a->judged) {
+            result = adopt(a, &read, true, err) == 0 ? OC_AUTH_RENEWED : OC_AUTH_REJECTED;
+        }
+        a->seen = read.digest;
+        tokens_free(read.tokens);
+    }
+    pthread_mutex_unlock(&a->reloading);
+    return result;
+}
+
+bool oc_auth_is_outdated(const struct oc_auth *a) {
+    return atomic_load(&a->outdated);
 }
 
 uint64_t oc_auth_generation(const struct oc_auth *a) {
@@ -216,6 +281,7 @@ int oc_auth_new(const char *path, struct oc_auth **ret, struct oc_error *err) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the token file '%s'", path);
     }
     (void)pthread_rwlock_init(&a->lock, NULL);
+    pthread_mutex_init(&a->reloading, NULL);
     a->path = oc_path_dup(path);
     int r = a->path != NULL ? oc_auth_reload(a, err)
                             : oc_error_set(err, OC_E_EXHAUSTED, "out of memory for '%s'", path);
@@ -231,6 +297,7 @@ void oc_auth_free(struct oc_auth *a) {
     if (a != NULL) {
         tokens_free(a->tokens);
         (void)pthread_rwlock_destroy(&a->lock);
+        pthread_mutex_destroy(&a->reloading);
         free(a->path);
         free(a);
     }

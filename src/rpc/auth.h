@@ -1,11 +1,13 @@
 /* Bearer tokens: who may use the node. A file holds the valid ones, one a line, each perhaps
- * followed by its scope (core/codec/grant.h); it is read at the start and again when asked for. */
+ * followed by its scope (core/codec/grant.h); it is read at the start and again when it changes or
+ * when asked for. */
 #ifndef OC_RPC_AUTH_H
 #define OC_RPC_AUTH_H
 
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/clock.h"
 #include "base/err.h"
 #include "base/span.h"
 #include "core/codec/grant.h"
@@ -18,6 +20,14 @@ int oc_auth_new(const char *path, struct oc_auth **ret, struct oc_error *err);
 void oc_auth_free(struct oc_auth *a); /* NULL is fine */
 /* On failure the old ones stay valid. Any thread. */
 int oc_auth_reload(struct oc_auth *a, struct oc_error *err);
+enum oc_auth_renewal { OC_AUTH_UNCHANGED, OC_AUTH_RENEWED, OC_AUTH_REJECTED };
+/* Call it periodically; it reads the file once a second. A line that is half written could lack its
+ * scope, so new contents count only when two reads in a row agree. They are judged once, and after
+ * OC_AUTH_REJECTED the old tokens stay and `err` says why. Any thread. */
+enum oc_auth_renewal oc_auth_renew(struct oc_auth *a, const struct oc_clock *clock,
+                                   struct oc_error *err);
+/* Whether the contents that were judged last could not be used. Any thread. */
+bool oc_auth_is_outdated(const struct oc_auth *a);
 /* Changes with every reload that succeeds. Any thread. */
 uint64_t oc_auth_generation(const struct oc_auth *a);
 /* Fails if a line is an unexpanded variable or a heading. Such a line grants nothing, and a file

@@ -345,6 +345,9 @@ static int open_security(struct oc_kv_manager *m, const struct oc_kv_manager_con
     if (r == 0 && client->tls) {
         r = oc_tls_watch_add(&m->security.shared_files, &shared, err);
     }
+    if (r == 0) {
+        r = oc_tls_watch_add_file(&m->security.shared_files, client->token_file, err);
+    }
     return r;
 }
 
@@ -447,6 +450,9 @@ static int use_credentials(void *arg, struct oc_error *err) {
 void oc_kv_manager_renew(struct oc_kv_manager *m) {
     if (oc_kv_security_renew(&m->security)) {
         (void)oc_workers_run(m->control, 0, use_certificates, m, NULL); /* cannot fail */
+    }
+    if (oc_kv_security_renew_tokens(&m->security)) {
+        oc_kv_publisher_recheck(&m->events.publisher);
     }
     if (oc_tls_watch_due(&m->security.shared_files, oc_mono_ns())) {
         (void)oc_workers_run(m->control, 0, reconnect_shared, &m->cache.shared,

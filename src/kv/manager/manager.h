@@ -100,7 +100,8 @@ int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_conf
                         struct oc_error *err);
 /* Reads the certificates, tokens and password again. On the thread that started it. */
 void oc_kv_manager_reload(struct oc_kv_manager *m);
-/* Reads the TLS files again if they have changed. The same thread calls it every second. */
+/* Reads the TLS and token files again if they have changed. The same thread calls it every second.
+ */
 void oc_kv_manager_renew(struct oc_kv_manager *m);
 /* Leaves the cluster and frees everything. False if something did not end in time: then exit. If
  * `transports.te_loaded`, Mooncake's threads and the memory that they use remain: leave by _exit.

@@ -166,10 +166,14 @@ int oc_kv_security_open(struct oc_kv_security *s, const struct oc_kv_security_co
     return 0;
 }
 
+static void log_failure(const struct oc_error *why) {
+    oc_log(OC_LOG_ERROR, "cannot reload a file; its old contents stay in use",
+           OC_F_STR("reason", why->msg));
+}
+
 static bool failed(int code, const struct oc_error *why) {
     if (code != 0) {
-        oc_log(OC_LOG_ERROR, "cannot reload a file; its old contents stay in use",
-               OC_F_STR("reason", why->msg));
+        log_failure(why);
     }
     return code != 0;
 }
@@ -187,41 +191,68 @@ static bool reload_tls(struct oc_kv_security *s) {
     return ok;
 }
 
+static void note_failures(struct oc_kv_security *s) {
+    s->reload_failed = s->tls_failed || s->password_failed ||
+                       (s->tokens != NULL && oc_auth_is_outdated(s->tokens)) ||
+                       (s->event_tokens != NULL && oc_auth_is_outdated(s->event_tokens));
+}
+
 bool oc_kv_security_renew(struct oc_kv_security *s) {
     if (!oc_tls_watch_due(&s->tls_files, oc_mono_ns())) {
         return false;
     }
-    bool ok = reload_tls(s);
-
-    s->reload_failed = !ok || s->secrets_failed;
-    if (ok) {
+    s->tls_failed = !reload_tls(s);
+    note_failures(s);
+    if (!s->tls_failed) {
         oc_log(OC_LOG_INFO, "read the changed TLS files");
         warn(s);
     }
     return true;
 }
 
-void oc_kv_security_reload(struct oc_kv_security *s) {
+bool oc_kv_security_renew_tokens(struct oc_kv_security *s) {
+    struct oc_auth *files[] = {s->tokens, s->event_tokens};
+    bool changed = false;
     struct oc_error why;
-    bool any = s->tokens != NULL && failed(oc_auth_reload(s->tokens, &why), &why);
 
-    if (s->event_tokens != NULL && failed(oc_auth_reload(s->event_tokens, &why), &why)) {
-        any = true;
+    for (size_t i = 0; i < OC_ARRAY_LEN(files); i++) {
+        if (files[i] == NULL) {
+            continue;
+        }
+        enum oc_auth_renewal renewal = oc_auth_renew(files[i], oc_clock_real(), &why);
+
+        if (renewal == OC_AUTH_RENEWED) {
+            changed = true;
+        } else if (renewal == OC_AUTH_REJECTED) {
+            log_failure(&why);
+        }
     }
-    if (s->etcd.user != NULL && failed(read_password(s, &why), &why)) {
-        any = true;
+    note_failures(s);
+    if (changed) {
+        oc_log(OC_LOG_INFO, "read the changed token file");
+        warn(s);
     }
-    s->secrets_failed = any;
+    return changed;
+}
+
+void oc_kv_security_reload(struct oc_kv_security *s) {
+    struct oc_auth *files[] = {s->tokens, s->event_tokens};
+    struct oc_error why;
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(files); i++) {
+        if (files[i] != NULL && oc_auth_reload(files[i], &why) != 0) {
+            log_failure(&why);
+        }
+    }
+    s->password_failed = s->etcd.user != NULL && failed(read_password(s, &why), &why);
     oc_tls_watch_reset(&s->tls_files);
     oc_tls_watch_reset(&s->shared_files);
-    if (!reload_tls(s)) {
-        any = true;
-    }
-    if (!any) {
+    s->tls_failed = !reload_tls(s);
+    note_failures(s);
+    if (!s->reload_failed) {
         oc_log(OC_LOG_INFO, "reloaded the credentials");
     }
     warn(s);
-    s->reload_failed = any;
 }
 
 const char *oc_kv_security_expired(const struct oc_kv_security *s, enum oc_kv_tls_use use) {

@@ -36,8 +36,8 @@ struct oc_kv_security {
         password[OC_ETCD_PASSWORD_MAX + 1]; /* as last read; the control loop copies it to `etcd` */
     struct oc_tls_watch tls_files;
     struct oc_tls_watch shared_files;  /* of the shared tier, whose clients read them themselves */
-    bool secrets_failed;               /* the last reload of the tokens and the password */
-    _Atomic bool reload_failed;        /* that, or the last reload of the TLS files */
+    bool tls_failed, password_failed;  /* their last reload */
+    _Atomic bool reload_failed;        /* one of those, or of a token file */
     uint64_t reloads;                  /* that the control loop has applied */
     uint64_t reported[OC_KV_TLS_ETCD]; /* refused handshakes of each server */
     struct oc_metrics *metrics;
@@ -50,6 +50,8 @@ int oc_kv_security_open(struct oc_kv_security *s, const struct oc_kv_security_co
 void oc_kv_security_reload(struct oc_kv_security *s);
 /* The same for the TLS files only, if they have changed. False: they have not. */
 bool oc_kv_security_renew(struct oc_kv_security *s);
+/* The same for the token files. True: tokens have changed. */
+bool oc_kv_security_renew_tokens(struct oc_kv_security *s);
 /* "peer", "http" or "etcd" if our certificate for that use has expired, else NULL. Any thread. */
 const char *oc_kv_security_expired(const struct oc_kv_security *s, enum oc_kv_tls_use use);
 /* Logs the handshakes that were refused since the last call. */

@@ -92,6 +92,9 @@ static void watch(struct ocache_local_node *n, bool last) {
     }
     if (!last) {
         oc_security_renew(&n->security, now_ns);
+        if (oc_security_renew_tokens(&n->security)) {
+            oc_node_use_own_token(n);
+        }
         watch_disk(n, &figures.store, now_ns);
     }
 }

@@ -160,6 +160,29 @@ void oc_security_renew(struct oc_security *s, uint64_t now_ns) {
     }
 }
 
+bool oc_security_renew_tokens(struct oc_security *s) {
+    struct ocache_notice result = {.level = OCACHE_NOTICE_DEBUG,
+                                   .text = "read the changed token file"};
+    struct oc_error why;
+    enum oc_auth_renewal renewal =
+        s->auth != NULL ? oc_auth_renew(s->auth, oc_clock_real(), &why) : OC_AUTH_UNCHANGED;
+
+    if (renewal == OC_AUTH_UNCHANGED) {
+        return false;
+    }
+    if (renewal == OC_AUTH_RENEWED) {
+        warn(s);
+    } else {
+        result.level = OCACHE_NOTICE_WARNING;
+        result.text = "cannot use the changed token file; keeping the previous tokens";
+        result.advice = why.msg;
+    }
+    if (s->on_notice != NULL) {
+        s->on_notice(s->user, &result);
+    }
+    return renewal == OC_AUTH_RENEWED;
+}
+
 int oc_security_reload(struct oc_security *s, struct oc_error *err) {
     struct oc_error why;
     int r = reload_tls(s, err);

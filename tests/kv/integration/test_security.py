@@ -30,6 +30,7 @@ from kvpeers import (
 )
 from kvtls import Pki, SecureEtcd, tls_1_2_in_front_of
 from namespaces import private_network
+from token_files import MountedSecret, check_reloads
 
 from orbitkv import cli
 
@@ -399,3 +400,15 @@ def test_an_open_port_without_tls_gets_a_warning(kv, pki):
     assert warnings("192.0.2.1") == ["on the HTTP"]
     assert warnings("192.0.2.1", *JOIN, *tls) == []
     assert warnings("127.0.0.1", *JOIN) == []
+
+
+def test_a_manager_follows_its_token_file(kv, tmp_path):
+    secret = MountedSecret(tmp_path, "first\n")
+    manager = kv.manager(f"--http-token-file={secret.path}")
+
+    def status(token):
+        manager.credentials = {"token": token}
+        return manager.get("/status")[0]
+
+    check_reloads(manager, secret, status)
+    manager.wait_metric("orbitkv_credential_reload_failed", 0)

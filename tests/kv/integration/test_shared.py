@@ -577,7 +577,6 @@ def test_tls_and_a_token_that_is_reloaded(kv, tmp_path):
     a = kv.manager(*flags)
     assert "token" in json.loads(a.get("/status")[1])["shared"]["problems"][0]
     token.write_text("0123456789abcdef-right\n")
-    a.reload()
     a.wait_metric(FAILING, 0)
     keys, data = store(a, 4)
     a.reload()
