@@ -154,7 +154,7 @@ void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
  *
  * A copy begins when the work that was queued on the caller's stream before the call has ended. An
  * asynchronous one begins in orbitkv_op_wait or orbitkv_op_send. After its end, any stream may use
- * the blocks.
+ * the blocks. While a call waits for the stream, a thread of the library sleeps in the driver.
  *
  * A restore has no time limit while a write to GPU memory is under way, because that write cannot
  * be cancelled: it stays pending while the manager is stopped in it or the GPU hangs. Any other
@@ -168,10 +168,13 @@ void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
  */
 #define ORBITKV_DEVICE_NO_BATCH 2u
 
-/* Exports the allocation that holds the range by CUDA IPC, so that the manager copies directly
- * between it and the pool. If it cannot be exported, or the manager cannot open it, this process
- * copies through a staging buffer instead. Ranges may overlap. Succeeds while the manager is
- * unavailable. ORBITKV_FAILED_PRECONDITION: there is no working driver. */
+/* Loads and initializes the driver. ORBITKV_FAILED_PRECONDITION names a cause and a cure. */
+int orbitkv_device_check(struct orbitkv_error *err);
+/* Exports the allocation that holds the range, so that the manager copies directly between it and
+ * the pool: by CUDA IPC, or as a POSIX descriptor if the range lies in one allocation of
+ * cuMemCreate with that handle type. If it cannot be exported, or the manager cannot open it, this
+ * process copies through a staging buffer instead. Ranges may overlap. Succeeds while the manager
+ * is unavailable. ORBITKV_FAILED_PRECONDITION: there is no working driver. */
 int orbitkv_device_register(struct orbitkv_client *client, const void *base, size_t bytes,
                             uint32_t flags, struct orbitkv_device_memory **ret,
                             struct orbitkv_error *err);

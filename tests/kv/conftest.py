@@ -19,6 +19,7 @@ def pytest_configure(config):
     config.addinivalue_line("markers", "integration: starts managers or etcd")
     config.addinivalue_line("markers", "alone: needs an idle machine or most of its memory")
     config.addinivalue_line("markers", "ci: a test of a real engine that CI runs")
+    config.addinivalue_line("markers", "any_driver: ./check gpu also runs it on a real GPU")
     config.addinivalue_line("markers", "browser: needs Chromium")
     config.addinivalue_line("markers", "engine: needs the environment that tools/engines installs")
 

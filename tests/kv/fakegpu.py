@@ -28,6 +28,18 @@ def build_driver(folder, major=13, *options):
     return folder
 
 
+class SystemDriver:
+    """Stands for the installed driver, which has no switches and no counters."""
+
+    def __init__(self, folder, *switches):
+        folder.mkdir()
+        self.folder, self.env = folder, {}
+        self.set(*switches)
+
+    def set(self, *switches):
+        assert not switches, "this test needs the fake driver"
+
+
 class Driver:
     """The driver as the processes see it that are started with `env`."""
 

@@ -34,6 +34,7 @@ DEFAULT_SOCKET = "/tmp/orbitkv-50055.sock"
 
 # A long wait returns to Python this often, so that signals and close() can interrupt it.
 _WAIT_SLICE_S = 0.05
+_MAX_KNOWN_RANGES = 4096
 _U32 = 2**32 - 1
 
 _Self = TypeVar("_Self", bound="_Resource")
@@ -491,6 +492,8 @@ class Cache(_Resource):
         self._registrations: weakref.WeakValueDictionary[int, Registration] = (
             weakref.WeakValueDictionary()
         )
+        # By address and size. An engine can have a registration for each layer.
+        self._known_ranges: dict[tuple[int, int], weakref.ref[Registration]] = {}
         super().__init__(handle, parent)
 
     def namespace(
@@ -693,8 +696,9 @@ class Cache(_Resource):
         return memoryview(array).cast("B")
 
     def register(self, buffer: object, *, batch: bool = True) -> Registration:
-        """Exports a GPU tensor by CUDA IPC, so that the manager copies to and from it directly.
+        """Exports a GPU tensor, so that the manager copies to and from it directly.
 
+        It needs a CUDA IPC handle, or one allocation of cuMemCreate with a POSIX descriptor.
         This lasts until the result is closed or collected. Any other GPU tensor, and one that
         cannot be exported, works too: this process copies it through a staging buffer.
         Without `batch`, copies avoid the driver's batch call.
@@ -722,10 +726,16 @@ class Cache(_Resource):
         return [self._covering(r) or self._register(r, native.DEVICE_STAGED) for r in regions]
 
     def _covering(self, region: Region) -> Handle | None:
+        last = self._known_ranges.get(region[:2])
+        if last and (known := last()) and (handle := known._handle):
+            return handle
+        if len(self._known_ranges) >= _MAX_KNOWN_RANGES:
+            self._known_ranges.clear()
         for reference in self._registrations.valuerefs():
             if (known := reference()) and (handle := known._handle):
                 ends = (region.address, region.address + region.nbytes)
                 if all(end in known._addresses for end in ends):
+                    self._known_ranges[region[:2]] = weakref.ref(known)
                     return handle
         return None
 

@@ -144,6 +144,7 @@ def library() -> ctypes.CDLL:
         "namespace_open_labeled": [handle, c_char_p, c_size_t, sizes, c_size_t, label, ret],
         "namespace_drop": [handle],
         "memory_alloc": [handle, c_size_t, ret],
+        "device_check": [],
         "device_register": [handle, c_void_p, c_size_t, c_uint32, ret],
         "device_status": [handle],
         "lookup": [handle, keys, count],

@@ -6,6 +6,7 @@ import argparse
 import contextlib
 import itertools
 import json
+import mmap
 import os
 import random
 import statistics
@@ -20,12 +21,13 @@ from .._client.buffers import region_of
 from .._client.cache import Cache, Operation, connect
 from .._client.errors import Error
 from .._client.layout import Layout, Piece
-from ._cuda import Gpu, GpuBuffer, gpu_count
+from ._cuda import Gpu, GpuBuffer, VirtualBuffer, gpu_count, why_no_descriptors
 from ._gpu_report import copies_of_manager, describe_gpu, describe_host, describe_manager
 from ._gpu_sizing import Restore, size, socket_warnings
 
 _MIB = 1 << 20
 _REPORT = "orbitkv-gpu-check.json"
+_IPC_ADVICE = 'CUDA IPC works, so give vLLM\'s connector the option "orbitkv.force_cuda_ipc": true'
 _BATCH_ADVICE = (
     "Copies without the driver's batch call were correct, so try the manager with "
     "--disable-gpu-batch, and engines and this check with ORBITKV_DISABLE_GPU_BATCH=true"
@@ -62,8 +64,13 @@ class _Pattern:
     _STARTS = 1024  # the smallest piece
 
     def __init__(self, nbytes: int) -> None:
-        self.data = os.urandom(nbytes + self._STARTS)
+        self.data = mmap.mmap(-1, nbytes + self._STARTS)  # It shares no page with other memory.
+        self.data.write(os.urandom(len(self.data)))
         self._address, self._writes = region_of(self.data, "data").address, itertools.count()
+
+    def pinned(self, gpu: Gpu) -> contextlib.AbstractContextManager[None]:
+        """For all GPUs. A write from pageable memory may end at once, and then tests no order."""
+        return gpu.pinned(self._address, len(self.data))
 
     def start_write(self, buffer: GpuBuffer, nbytes: int) -> int:
         """Returns where in `data` the bytes begin."""
@@ -234,7 +241,7 @@ class _Check:
             f"{rates[i]:6.2f} GB/s ({rates[i] / sum(self._bus[n][i] for n in ordinals):.2f})"
             for i in (0, 1)
         )
-        print(f"  {test:<10}  save {save}  restore {restore}  {note}".rstrip(), flush=True)
+        print(f"  {test:<11}  save {save}  restore {restore}  {note}".rstrip(), flush=True)
         figures = {"save_gb_s": round(rates[0], 3), "restore_gb_s": round(rates[1], 3)}
         self.report["results"].append(
             {"test": test, "note": note, "gpus": ordinals, "mib": mib, **figures}
@@ -250,6 +257,9 @@ class _Check:
             trips = [_Trip(*engine, self._pattern, shape, mib * _MIB) for engine in engines]
             for trip in trips:
                 stack.enter_context(trip.blocks)
+            stack.enter_context(self._pattern.pinned(engines[0][1].gpu))
+            for _, buffer in engines:  # After a failure, a write may still be queued.
+                stack.callback(buffer.gpu.synchronize)
             return _rates(trips, self._args.rounds, self._status)
 
     def _require_ipc(self, buffer: GpuBuffer, cache: Cache) -> None:
@@ -273,6 +283,28 @@ class _Check:
                     raise
                 raise Error(f"{error}. {_BATCH_ADVICE}") from None
             self._stack.push(stack.pop_all())
+        self._check_descriptors(gpu)
+
+    def _check_descriptors(self, gpu: Gpu) -> None:
+        """A GPU without them is no failure, because the connector then chooses CUDA IPC."""
+        if reason := why_no_descriptors(gpu):
+            print("  descriptors  not supported", flush=True)
+            self.report["warnings"].append(
+                f"GPU {gpu.ordinal} has no descriptors, so engines use CUDA IPC: {reason}"
+            )
+            return
+        with (
+            contextlib.closing(VirtualBuffer(gpu, self._nbytes)) as buffer,
+            self._connect(gpu.ordinal) as cache,
+            cache.register(buffer) as registration,
+        ):
+            try:
+                rates = self._measure([(cache, buffer)], _USUAL, self._args.mib)
+                if reason := registration.staging_reason:
+                    raise Error(f"copies are staged: {reason}")
+            except Error as error:
+                raise Error(f"descriptors do not work: {error}. {_IPC_ADVICE}") from None
+        self._show("descriptors", [gpu.ordinal], self._args.mib, rates.gb_s, "bytes correct")
 
     def _check_single_calls(self, ordinal: int, buffer: GpuBuffer) -> bool:
         """It comes first, because a driver's batch call may crash. False if copies are staged."""
@@ -325,13 +357,14 @@ class _Check:
             return
         buffers, copies = [buffer for _, buffer in self._engines.values()], self._copies
         sizing = size(self._restores, _links_gb_s(buffers, self._args.rounds), len(buffers), copies)
-        warnings = socket_warnings(self.report["gpus"], copies["pool_nodes"] if copies else [])
+        warnings = self.report["warnings"]
+        warnings += socket_warnings(self.report["gpus"], copies["pool_nodes"] if copies else [])
         if copies and not copies["gpu_batch"]:
             warnings.append("the manager has --disable-gpu-batch, so it has made no batch call")
         if self._args.manager and not copies:
             cause = describe_manager(self._args).get("error", "it is of 0.2 or before")
             warnings.append(f"the manager's status has no figures for copies: {cause}")
-        self.report.update(sizing=sizing._asdict(), warnings=warnings)
+        self.report.update(sizing=sizing._asdict())
         print(*sizing.text, *(f"WARNING: {warning}" for warning in warnings), sep="\n")
 
     def _mib_that_fit(self, engines: Sequence[tuple[Cache, GpuBuffer]]) -> int:

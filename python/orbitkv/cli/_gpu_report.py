@@ -14,7 +14,12 @@ from .._client.errors import Error
 from ._cuda import Gpu, driver_version
 
 _PACKAGES = ("orbitkv", "torch", "vllm", "sglang", "lmcache")
-_VARIABLES = ("CUDA_VISIBLE_DEVICES", "NVIDIA_VISIBLE_DEVICES", "PYTORCH_CUDA_ALLOC_CONF")
+_VARIABLES = (
+    "CUDA_VISIBLE_DEVICES",
+    "NVIDIA_VISIBLE_DEVICES",
+    "PYTORCH_CUDA_ALLOC_CONF",
+    "PYTORCH_ALLOC_CONF",
+)
 _FILES = (
     "/proc/driver/nvidia/version",
     "/sys/devices/system/node/online",

@@ -17,7 +17,7 @@
 #define OC_KV_CHANNEL_VERSION 1u
 #define OC_KV_CHANNEL_FEATURES                                                                     \
     (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS | OC_KV_HAS_REPORTS |                  \
-     OC_KV_HAS_CAPACITY)
+     OC_KV_HAS_CAPACITY | OC_KV_HAS_GPU_DESCRIPTORS)
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
 /* Both ends know FINISH. */
@@ -28,6 +28,8 @@
 #define OC_KV_HAS_REPORTS UINT64_C(8)
 /* The manager's Welcome describes its pool and its tiers, and it sets `connections`. */
 #define OC_KV_HAS_CAPACITY UINT64_C(16)
+/* The manager takes GPU memory as a descriptor. */
+#define OC_KV_HAS_GPU_DESCRIPTORS UINT64_C(32)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)

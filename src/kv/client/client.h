@@ -51,6 +51,7 @@ struct orbitkv_client {
     struct oc_kv_link *link; /* NULL: not connected */
     bool suspect;            /* the last link timed out, and no manager has answered since */
     bool pinned;             /* ORBITKV_CONNECT_PINNED */
+    _Atomic bool gpu_failed; /* a GPU copy has failed, here or in a manager */
     uint64_t last_serial, last_lease;
     uint32_t last_id;
     struct oc_list namespaces, memories, devices;

@@ -2,18 +2,17 @@
  * here and only then send the request, so an engine's stream can never hold up the manager. */
 #include "kv/client/device.h"
 
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
+#include "base/minmax.h"
 #include "base/parse.h"
 #include "io/loop.h"
 #include "proto/orbitkv_channel.pb-c.h"
 
 #define STREAM_WAIT_S  300u
-#define STREAM_POLL_NS 50000
 #define CLOSE_CHECK_NS (10 * OC_NS_PER_MS)
 
 static _Thread_local CUstream thread_stream;
@@ -90,7 +89,23 @@ static void unlist(struct orbitkv_device_memory *m) {
     }
 }
 
-int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l) {
+static int descriptor_for(const struct orbitkv_device_memory *m, const struct oc_kv_link *l,
+                          int *ret_fd, struct oc_error *err) {
+    if (!l->welcomed) {
+        return OC_AGAIN;
+    }
+    if ((l->features & OC_KV_HAS_GPU_DESCRIPTORS) == 0) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "the manager is too old to take GPU memory as a descriptor (upgrade it "
+                            "to 0.5 or newer)");
+    }
+    return oc_cuda_export_descriptor(&m->gpu, &m->range, ret_fd, err);
+}
+
+int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l,
+                          struct oc_error *err) {
+    int fd = -1, r;
+
     if (m->announced == l->serial) {
         return 0;
     }
@@ -99,9 +114,17 @@ int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l)
     memory.id = m->id;
     memory.bytes = m->range.bytes;
     memory.gpu_uuid = (ProtobufCBinaryData){sizeof m->gpu.uuid, (uint8_t *)&m->gpu.uuid};
-    memory.ipc_handle = (ProtobufCBinaryData){sizeof m->range.handle, (uint8_t *)&m->range.handle};
+    if (m->range.sharing == OC_CUDA_BY_IPC) {
+        memory.ipc_handle =
+            (ProtobufCBinaryData){sizeof m->range.handle, (uint8_t *)&m->range.handle};
+    } else if ((r = descriptor_for(m, l, &fd, err)) != 0) {
+        return r;
+    }
     control.register_memory = &memory;
-    int r = oc_kv_link_control(l, &control.base, -1);
+    r = oc_kv_link_control(l, &control.base, fd);
+    if (fd >= 0) {
+        (void)close(fd); /* the message has its own reference */
+    }
     m->announced = r == 0 ? l->serial : 0;
     return r;
 }
@@ -125,7 +148,9 @@ static int choose_calls(struct orbitkv_device_memory *m, uint32_t flags, struct 
         return oc_error_set(err, OC_E_INVALID,
                             "ORBITKV_DISABLE_GPU_BATCH must be true or false, not '%.100s'", text);
     }
-    m->no_batch = disabled || (flags & ORBITKV_DEVICE_NO_BATCH) != 0;
+    /* Managers before 0.5 do not ask the GPU themselves. */
+    m->no_batch =
+        disabled || (flags & ORBITKV_DEVICE_NO_BATCH) != 0 || !oc_cuda_gpu_takes_batches(&m->gpu);
     return 0;
 }
 
@@ -188,12 +213,18 @@ static int add(struct orbitkv_client *c, struct orbitkv_device_memory *m, const 
         c->memory_count++;
         oc_list_push_front(&c->devices, &m->link);
         /* Lets the manager open it ahead of time. The first request repeats this if it fails. */
-        (void)(c->link != NULL && oc_kv_device_announce(m, c->link) == 0);
+        (void)(c->link != NULL && oc_kv_device_announce(m, c->link, NULL) == 0);
     } else {
         oc_list_push_back(&c->devices, &m->link);
     }
     *ret = m;
     return 0;
+}
+
+int orbitkv_device_check(struct orbitkv_error *ret_err) {
+    struct oc_error err = {0};
+
+    return oc_kv_public_error(oc_cuda_load(&err) == 0 ? 0 : OC_E_PRECONDITION, &err, ret_err);
 }
 
 int orbitkv_device_register(struct orbitkv_client *c, const void *base, size_t bytes,
@@ -231,7 +262,9 @@ int orbitkv_device_status(struct orbitkv_device_memory *m, struct orbitkv_error 
 static void await_close(struct orbitkv_client *c, uint32_t id) {
     OC_CLEANUP(oc_kv_link_unref_ptr) struct oc_kv_link *l = c->link;
     struct oc_kv_request rq = {.header = {.op = OC_KV_OP_CLOSE_MEMORY, .id = id}};
-    uint64_t deadline_ns = oc_mono_ns() + (c->suspect ? 0 : c->timeout_ns);
+    /* An engine with an allocation for each layer must not wait a whole timeout for each. */
+    bool stalled = l->late_close.tag != 0 && !oc_kv_link_answered(l, &l->late_close);
+    uint64_t deadline_ns = oc_mono_ns() + (c->suspect || stalled ? 0 : c->timeout_ns);
     struct oc_kv_receipt answer = {0};
 
     l->refs++;
@@ -245,6 +278,9 @@ static void await_close(struct orbitkv_client *c, uint32_t id) {
         oc_kv_cell_sleep(&l->channel->cells[answer.cell], answer.tag, CLOSE_CHECK_NS);
         oc_kv_client_lock(c);
         oc_kv_client_check(c, l);
+    }
+    if (!oc_kv_link_answered(l, &answer)) {
+        l->late_close = answer;
     }
     oc_kv_link_collect(l, &answer);
 }
@@ -324,17 +360,9 @@ int oc_kv_device_op_new(struct orbitkv_client *c, const struct orbitkv_layout *l
     return 0;
 }
 
-static void drop_event(struct oc_kv_device_op *d) {
-    OC_CUDA_ENTER(&d->memories[0]->gpu);
-
-    (void)oc_cuda.cuEventDestroy_v2(OC_TAKE(d->ready)); /* fails only if the context is lost */
-}
-
 void oc_kv_device_op_free(struct oc_kv_device_op *d) {
     if (owns_driver(d->memories[0]->client)) {
-        if (d->ready != NULL) {
-            drop_event(d);
-        }
+        oc_kv_stream_mark_free(d->ready);
         oc_cuda_queue_free(d->queue);
     }
     for (size_t i = 0; i < d->count; i++) {
@@ -374,11 +402,10 @@ bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitk
 }
 
 void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, struct oc_kv_link *l,
-                            const char *why) {
+                            const struct oc_error *why) {
     for (size_t i = 0; i < d->count; i++) {
         d->memories[i]->refused = l->serial;
-        (void)oc_error_set(&d->memories[i]->why_staged, OC_E_PRECONDITION,
-                           "the manager reports: %.231s", why);
+        d->memories[i]->why_staged = *why;
     }
     send_staging(d->memories[0]->client, l);
 }
@@ -391,36 +418,21 @@ void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_er
 }
 
 int oc_kv_device_op_order(struct oc_kv_device_op *d, uint64_t now_ns, struct oc_error *err) {
-    OC_CUDA_ENTER(&d->memories[0]->gpu);
-    CUresult result = oc_cuda.cuEventCreate(&d->ready, CU_EVENT_DISABLE_TIMING);
-
     d->deadline_ns = now_ns + STREAM_WAIT_S * OC_NS_PER_S;
-    return oc_cuda_check(result == CUDA_SUCCESS ? oc_cuda.cuEventRecord(d->ready, thread_stream)
-                                                : result,
-                         "record an event on the engine's stream", err);
+    return oc_kv_stream_mark_new(&d->memories[0]->gpu, thread_stream, &d->ready, err);
 }
 
 int oc_kv_device_op_await(struct oc_kv_device_op *d, uint64_t until_ns, struct oc_error *err) {
-    static const struct timespec pause = {.tv_nsec = STREAM_POLL_NS};
-    OC_CUDA_ENTER(&d->memories[0]->gpu);
-    CUresult result;
+    int r = oc_kv_stream_mark_await(d->ready, oc_min(until_ns, d->deadline_ns), err);
 
-    /* The driver's own wait has no deadline. */
-    while ((result = oc_cuda.cuEventQuery(d->ready)) == CUDA_ERROR_NOT_READY) {
-        uint64_t now_ns = oc_mono_ns();
-
-        if (now_ns >= d->deadline_ns) {
-            return oc_error_set(err, OC_E_PRECONDITION,
-                                "the engine's stream has not finished its work after %u s",
-                                STREAM_WAIT_S);
-        }
-        if (now_ns >= until_ns) {
-            return OC_AGAIN;
-        }
-        (void)ppoll(NULL, 0, &pause, NULL); /* its length is not important */
+    if (r != OC_AGAIN) {
+        oc_kv_stream_mark_free(OC_TAKE(d->ready));
+    } else if (oc_mono_ns() >= d->deadline_ns) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "the engine's stream has not finished its work after %u s",
+                            STREAM_WAIT_S);
     }
-    drop_event(d);
-    return oc_cuda_check(result, "wait for the engine's stream", err);
+    return r;
 }
 
 int oc_kv_device_op_stage(struct oc_kv_device_op *d, struct oc_kv_memory *staging,

@@ -3,7 +3,9 @@
 #define OC_KV_CLIENT_DEVICE_H
 
 #include "kv/client/client.h"
+#include "kv/client/stream_mark.h"
 #include "kv/cuda/queue.h"
+#include "kv/cuda/sharing.h"
 
 struct orbitkv_device_memory {
     struct oc_list link; /* in the client's `devices` */
@@ -13,7 +15,7 @@ struct orbitkv_device_memory {
     struct oc_cuda_allocation range; /* the whole allocation if it is exported */
     bool exported;
     bool asked_staged; /* ORBITKV_DEVICE_STAGED */
-    bool no_batch;     /* ORBITKV_DEVICE_NO_BATCH */
+    bool no_batch;     /* ORBITKV_DEVICE_NO_BATCH, or the GPU takes none */
     bool abandoned;    /* a copy by the manager has hung */
     uint32_t id;
     uint64_t announced; /* the serial of the link that knows it */
@@ -24,7 +26,8 @@ struct orbitkv_device_memory {
 
 /* The GPU side of a save or restore. */
 struct oc_kv_device_op {
-    CUevent ready; /* follows the engine's earlier work; NULL once that has ended */
+    /* Follows the engine's earlier work; NULL once that has ended. */
+    struct oc_kv_stream_mark *ready;
     uint64_t deadline_ns;
     struct oc_cuda_queue *queue; /* for staged copies */
     bool no_batch;               /* as any of its memories */
@@ -43,11 +46,13 @@ void oc_kv_device_op_free(struct oc_kv_device_op *d);
 bool oc_kv_device_op_direct(const struct oc_kv_device_op *d, const struct orbitkv_layout *layout,
                             struct oc_kv_link *l, struct oc_kv_wire_piece *wire);
 /* Stages later copies of these memories, as long as this link lasts. */
-void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, struct oc_kv_link *l, const char *why);
+void oc_kv_device_op_refuse(const struct oc_kv_device_op *d, struct oc_kv_link *l,
+                            const struct oc_error *why);
 /* Stages them permanently. Each further copy that hung would pin more of the manager's pool. */
 void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_error *why);
-/* As oc_kv_memory_announce. */
-int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l);
+/* As oc_kv_memory_announce. OC_E_PRECONDITION, which alone sets `err`: it must be staged. */
+int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l,
+                          struct oc_error *err);
 /* Unpins a staging buffer, if it is pinned. */
 void oc_kv_staging_unpin(const struct orbitkv_client *c, struct oc_kv_memory *staging);
 

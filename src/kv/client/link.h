@@ -40,6 +40,7 @@ struct oc_kv_link {
     struct oc_error failed;     /* code 0 while it works */
     uint32_t tags[OC_KV_CELLS]; /* of each cell's last request */
     struct oc_kv_receipt *awaited[OC_KV_CELLS]; /* NULL: collected or abandoned */
+    struct oc_kv_receipt late_close; /* a CLOSE_MEMORY that timed out, unless its tag is 0 */
 };
 
 /* Connects and sends the greeting, without waiting for the answer. The link has one reference. */

@@ -134,8 +134,10 @@ static uint64_t staging_offset(const struct orbitkv_op *op, size_t part_number) 
 static int stage_device(const struct orbitkv_op *op, uint8_t *at, size_t first, size_t count,
                         struct oc_error *err) {
     struct oc_cuda_queue *q = op->device->queue;
+    struct orbitkv_client *c = op->ns->client;
 
-    oc_cuda_queue_begin(q, op->kind == OC_KV_OP_RESTORE, op->device->no_batch);
+    /* The batch call may have caused the failure, and here it would cost the engine its context. */
+    oc_cuda_queue_begin(q, op->kind == OC_KV_OP_RESTORE, op->device->no_batch || c->gpu_failed);
     for (size_t block = first; block < first + count; block++) {
         for (size_t i = 0; i < op->layout.piece_count; i++) {
             uint64_t bytes = op->layout.pieces[i].bytes;
@@ -146,7 +148,11 @@ static int stage_device(const struct orbitkv_op *op, uint8_t *at, size_t first, 
         }
     }
     oc_cuda_queue_submit(q);
-    return oc_cuda_queue_wait(q, err);
+    int r = oc_cuda_queue_wait(q, err);
+    if (r != 0) {
+        c->gpu_failed = true;
+    }
+    return r;
 }
 
 /* Copies between the engine's memory and a part's range of the staging buffer. */
@@ -207,9 +213,21 @@ static int prepare_staging(struct orbitkv_op *op, size_t first, size_t count,
     return 0;
 }
 
+/* The manager cannot copy to or from this GPU memory: repeats the rest through a staging buffer. */
+static void fall_back(struct orbitkv_op *op, const struct oc_error *why) {
+    oc_kv_client_lock(op->ns->client);
+    oc_kv_device_op_refuse(op->device, op->link, why);
+    plan_staging(op);
+    plan_lease(op);
+    oc_kv_client_unlock(op->ns->client);
+    op->has_gap = false;
+    op->unsent = op->keys;
+    (void)oc_kv_keys_take(&op->unsent, op->blocks); /* these are done */
+}
+
 /* ---- sending ---- */
 
-static int announce(struct orbitkv_op *op) {
+static int announce(struct orbitkv_op *op, struct oc_error *err) {
     int r = oc_kv_namespace_announce(op->ns, op->link);
 
     if (r == 0 && op->staging != NULL) {
@@ -219,20 +237,24 @@ static int announce(struct orbitkv_op *op) {
         r = oc_kv_memory_announce(op->memories[i], op->link);
     }
     for (size_t i = 0; r == 0 && op->device != NULL && !op->staged && i < op->device->count; i++) {
-        r = oc_kv_device_announce(op->device->memories[i], op->link);
+        r = oc_kv_device_announce(op->device->memories[i], op->link, err);
     }
     return r;
 }
 
 static int submit(struct orbitkv_op *op, struct oc_kv_request *rq) {
     struct orbitkv_client *c = op->ns->client;
+    struct oc_error why;
     int r = OC_AGAIN;
 
     oc_kv_client_lock(c);
-    if (op->link == c->link && !c->suspect && (r = announce(op)) == 0) {
+    if (op->link == c->link && !c->suspect && (r = announce(op, &why)) == 0) {
         r = oc_kv_link_request(op->link, rq, &op->parts[op->sent % OC_KV_PARTS].answer);
     }
     oc_kv_client_unlock(c);
+    if (r == OC_E_PRECONDITION) {
+        fall_back(op, &why);
+    }
     return r == 0 ? 0 : OC_AGAIN; /* the wait that follows finds out why */
 }
 
@@ -325,18 +347,6 @@ static struct oc_kv_op_part *oldest_part(struct orbitkv_op *op) {
     return op->finished < op->sent ? &op->parts[op->finished % OC_KV_PARTS] : NULL;
 }
 
-/* The manager cannot copy to or from this GPU memory: repeats the rest through a staging buffer. */
-static void fall_back(struct orbitkv_op *op, const char *why) {
-    oc_kv_client_lock(op->ns->client);
-    oc_kv_device_op_refuse(op->device, op->link, why);
-    plan_staging(op);
-    plan_lease(op);
-    oc_kv_client_unlock(op->ns->client);
-    op->has_gap = false;
-    op->unsent = op->keys;
-    (void)oc_kv_keys_take(&op->unsent, op->blocks); /* these are done */
-}
-
 /* Whether a save goes on after a block that found no room. It does unless it is one whole prompt:
  * other prompts may find room, and the manager must learn which chains it has cut. */
 static bool outlasts_gap(const struct orbitkv_op *op) {
@@ -374,7 +384,11 @@ static void take_result(struct orbitkv_op *op, struct oc_kv_op_part *part, uint6
         oc_kv_set_take_result(op, part);
     } else if (!op->stopped && op->device != NULL && !op->staged &&
                answer->code == OC_E_PRECONDITION) {
-        fall_back(op, answer->text);
+        struct oc_error why;
+
+        (void)oc_error_set(&why, answer->code, "the manager reports: %.231s", answer->text);
+        op->ns->client->gpu_failed = true;
+        fall_back(op, &why);
     } else if (!op->stopped) {
         op->blocks += op->has_gap ? 0 : blocks;
         op->limited = (answer->flags & OC_KV_LIMITED) != 0;
@@ -449,7 +463,8 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
             (void)oc_error_set(&why, OC_E_UNAVAILABLE, "the operation began before a fork");
         }
     } else if (now_ns - op->heard_ns > (c->suspect ? SUSPECT_NS : c->timeout_ns)) {
-        bool overloaded = part == NULL && !c->suspect && tail == op->link->head;
+        bool overloaded =
+            part == NULL && !c->suspect && op->link->welcomed && tail == op->link->head;
 
         (void)oc_error_set(&why, overloaded ? OC_E_EXHAUSTED : OC_E_UNAVAILABLE,
                            overloaded ? "too many operations are waiting on the connection to '%s'"
@@ -463,6 +478,7 @@ static bool manager_lives(struct orbitkv_op *op, uint64_t now_ns) {
     } else if (gpu_hangs(op, part, now_ns)) {
         (void)oc_error_set(&why, OC_E_UNAVAILABLE, "a GPU copy of the manager at '%s' hangs",
                            c->path);
+        c->gpu_failed = true;
         oc_kv_device_op_abandon(op->device, &why);
         oc_kv_client_fail(c, op->link, &why);
     }

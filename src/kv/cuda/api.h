@@ -10,13 +10,23 @@
 /* clang-format off */
 #define OC_CUDA_CONSTANTS(X)                                                                       \
     X(CUDA_SUCCESS, 0)                                                                             \
+    X(CUDA_ERROR_NOT_INITIALIZED, 3)                                                               \
+    X(CUDA_ERROR_STUB_LIBRARY, 34)                                                                 \
+    X(CUDA_ERROR_NO_DEVICE, 100)                                                                   \
     X(CUDA_ERROR_NOT_READY, 600)                                                                   \
     X(CUDA_ERROR_NOT_SUPPORTED, 801)                                                               \
+    X(CUDA_ERROR_SYSTEM_NOT_READY, 802)                                                            \
+    X(CUDA_ERROR_SYSTEM_DRIVER_MISMATCH, 803)                                                      \
+    X(CUDA_ERROR_COMPAT_NOT_SUPPORTED_ON_DEVICE, 804)                                              \
     X(CU_COMPUTEMODE_DEFAULT, 0)                                                                   \
+    X(CU_DEVICE_ATTRIBUTE_CAN_USE_HOST_POINTER_FOR_REGISTERED_MEM, 91)                             \
     X(CU_DEVICE_ATTRIBUTE_COMPUTE_MODE, 20)                                                        \
     X(CU_EVENT_BLOCKING_SYNC, 1)                                                                   \
     X(CU_EVENT_DISABLE_TIMING, 2)                                                                  \
     X(CU_IPC_MEM_LAZY_ENABLE_PEER_ACCESS, 1)                                                       \
+    X(CU_MEM_ACCESS_FLAGS_PROT_READWRITE, 3)                                                       \
+    X(CU_MEM_HANDLE_TYPE_POSIX_FILE_DESCRIPTOR, 1)                                                 \
+    X(CU_MEM_LOCATION_TYPE_DEVICE, 1)                                                              \
     X(CU_MEMCPY_FLAG_PREFER_OVERLAP_WITH_COMPUTE, 1)                                               \
     X(CU_MEMCPY_SRC_ACCESS_ORDER_STREAM, 1)                                                        \
     X(CU_MEMHOSTREGISTER_PORTABLE, 1)                                                              \
@@ -40,6 +50,17 @@
     X(cuIpcGetMemHandle, CUipcMemHandle *, CUdeviceptr)                                            \
     X(cuIpcOpenMemHandle_v2, CUdeviceptr *, CUipcMemHandle, unsigned)                              \
     X(cuIpcCloseMemHandle, CUdeviceptr)                                                            \
+    X(cuMemRetainAllocationHandle, CUmemGenericAllocationHandle *, void *)                         \
+    X(cuMemExportToShareableHandle, void *, CUmemGenericAllocationHandle,                          \
+      CUmemAllocationHandleType, unsigned long long)                                               \
+    X(cuMemImportFromShareableHandle, CUmemGenericAllocationHandle *, void *,                      \
+      CUmemAllocationHandleType)                                                                   \
+    X(cuMemRelease, CUmemGenericAllocationHandle)                                                  \
+    X(cuMemAddressReserve, CUdeviceptr *, size_t, size_t, CUdeviceptr, unsigned long long)         \
+    X(cuMemAddressFree, CUdeviceptr, size_t)                                                       \
+    X(cuMemMap, CUdeviceptr, size_t, size_t, CUmemGenericAllocationHandle, unsigned long long)     \
+    X(cuMemUnmap, CUdeviceptr, size_t)                                                             \
+    X(cuMemSetAccess, CUdeviceptr, size_t, const CUmemAccessDesc *, size_t)                        \
     X(cuMemHostRegister_v2, void *, size_t, unsigned)                                              \
     X(cuMemHostUnregister, void *)                                                                 \
     X(cuMemcpyAsync, CUdeviceptr, CUdeviceptr, size_t, CUstream)                                   \
@@ -56,9 +77,9 @@
 #ifdef OC_CUDA_HEADER
 #include <cuda.h>
 #else
-typedef unsigned CUresult, CUdevice_attribute, CUpointer_attribute;
+typedef unsigned CUresult, CUdevice_attribute, CUpointer_attribute, CUmemAllocationHandleType;
 typedef int CUdevice;
-typedef unsigned long long CUdeviceptr;
+typedef unsigned long long CUdeviceptr, CUmemGenericAllocationHandle;
 typedef struct CUctx_st *CUcontext;
 typedef struct CUstream_st *CUstream;
 typedef struct CUevent_st *CUevent;
@@ -71,6 +92,13 @@ typedef struct {
 typedef struct {
     unsigned srcAccessOrder, unused[4], flags;
 } CUmemcpyAttributes;
+typedef struct {
+    struct {
+        unsigned type;
+        int id;
+    } location;
+    unsigned flags;
+} CUmemAccessDesc;
 #define OC_CUDA_DEFINE(name, value) name = (value),
 enum { OC_CUDA_CONSTANTS(OC_CUDA_DEFINE) };
 #endif
@@ -79,6 +107,11 @@ static_assert(sizeof(CUresult) == 4 && sizeof(CUdevice_attribute) == 4 &&
                   sizeof(CUpointer_attribute) == 4 && sizeof(CUdevice) == 4,
               "CUDA ABI");
 static_assert(sizeof(CUdeviceptr) == 8 && sizeof(CUuuid) == 16 && sizeof(CUipcMemHandle) == 64,
+              "CUDA ABI");
+static_assert(sizeof(CUmemAllocationHandleType) == 4 && sizeof(CUmemGenericAllocationHandle) == 8,
+              "CUDA ABI");
+static_assert(sizeof(CUmemAccessDesc) == 12 && offsetof(CUmemAccessDesc, location.id) == 4 &&
+                  offsetof(CUmemAccessDesc, flags) == 8,
               "CUDA ABI");
 static_assert(sizeof(CUmemcpyAttributes) == 24 &&
                   offsetof(CUmemcpyAttributes, srcAccessOrder) == 0 &&

@@ -31,12 +31,16 @@ struct oc_cuda_name {
 struct oc_cuda_name oc_cuda_name_of(const CUuuid *uuid);
 
 struct oc_cuda_gpu {
+    int ordinal;
     CUdevice device;
     CUuuid uuid;       /* the same in every process, unlike the ordinal */
     CUcontext context; /* NULL: not open */
 };
 
 int oc_cuda_gpu_find(int ordinal, struct oc_cuda_gpu *ret, struct oc_error *err);
+/* False where pinned memory has another address on the GPU, as in WSL2. The driver's batch call
+ * loses the context there. */
+bool oc_cuda_gpu_takes_batches(const struct oc_cuda_gpu *gpu);
 int oc_cuda_gpu_open(struct oc_cuda_gpu *gpu, struct oc_error *err);
 void oc_cuda_gpu_close(struct oc_cuda_gpu *gpu);
 
@@ -47,9 +51,10 @@ void oc_cuda_gpu_close(struct oc_cuda_gpu *gpu);
         oc_cuda.cuCtxPushCurrent_v2((gpu)->context) == CUDA_SUCCESS
 void oc_cuda_leave(const bool *entered);
 
-/* Drivers from R580 on cannot pin 512 GiB in one call, and no copy may span two calls' memory. So
- * both are divided at the addresses that are multiples of this. */
-#define OC_CUDA_PIN_BYTES (UINT64_C(64) << 30)
+/* Pinning holds a lock of the driver that other processes need, and some kernels pin at most 2 GiB
+ * at once. No copy may span two calls' memory. So both are divided at the addresses that are
+ * multiples of this. */
+#define OC_CUDA_PIN_BYTES (UINT64_C(1) << 30)
 
 /* How many of these bytes lie before the next such address. */
 static inline size_t oc_cuda_pin_part(const uint8_t *at, size_t bytes) {
@@ -62,19 +67,5 @@ static inline size_t oc_cuda_pin_part(const uint8_t *at, size_t bytes) {
  * none of it is locked. */
 int oc_cuda_pin(const struct oc_cuda_gpu *gpu, uint8_t *base, size_t bytes, struct oc_error *err);
 void oc_cuda_unpin(const struct oc_cuda_gpu *gpu, uint8_t *base, size_t bytes);
-
-/* A whole allocation, which is what an IPC handle names. */
-struct oc_cuda_allocation {
-    CUdeviceptr base;
-    size_t bytes;
-    CUipcMemHandle handle;
-};
-/* Exports the allocation that holds this range. OC_E_RANGE if the range goes past its end. */
-int oc_cuda_export(const struct oc_cuda_gpu *gpu, CUdeviceptr base, size_t bytes,
-                   struct oc_cuda_allocation *ret, struct oc_error *err);
-/* Opens another process's handle and sets `base`. It fails unless the allocation has `bytes`. */
-int oc_cuda_import(const struct oc_cuda_gpu *gpu, struct oc_cuda_allocation *a,
-                   struct oc_error *err);
-void oc_cuda_import_close(const struct oc_cuda_gpu *gpu, const struct oc_cuda_allocation *a);
 
 #endif

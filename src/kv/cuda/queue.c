@@ -11,7 +11,7 @@ struct oc_cuda_queue {
     CUstream stream;
     CUevent event;
     bool to_device, no_batch;
-    bool single;      /* the driver has no batch call */
+    bool single;      /* the driver has no batch call for this GPU */
     CUresult failure; /* the batch's first */
     size_t count;
     struct oc_cuda_range ranges[RANGES_MAX];
@@ -30,7 +30,8 @@ int oc_cuda_queue_new(const struct oc_cuda_gpu *gpu, struct oc_cuda_queue **ret,
     q->gpu = gpu;
     q->stream = NULL;
     q->event = NULL;
-    q->single = oc_cuda.batch_12 == NULL && oc_cuda.batch_13 == NULL;
+    q->single =
+        (oc_cuda.batch_12 == NULL && oc_cuda.batch_13 == NULL) || !oc_cuda_gpu_takes_batches(gpu);
     CUresult result = oc_cuda.cuStreamCreate(&q->stream, CU_STREAM_NON_BLOCKING);
     if (result == CUDA_SUCCESS) {
         result = oc_cuda.cuEventCreate(&q->event, CU_EVENT_BLOCKING_SYNC | CU_EVENT_DISABLE_TIMING);

@@ -182,7 +182,10 @@ static int add_gpus(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names, struc
         }
         note_missing(gpus, err);
     }
-    return visible > 0 ? 0 : oc_error_set(err, OC_E_PRECONDITION, "no GPU is visible");
+    return visible > 0
+               ? 0
+               : oc_error_set(err, OC_E_PRECONDITION,
+                              "no GPU is visible; check nvidia-smi and CUDA_VISIBLE_DEVICES");
 }
 
 static bool hides_gpus(const char *list) {
@@ -212,7 +215,7 @@ static void note_no_gpus(struct oc_kv_gpus *gpus, int code, const struct oc_erro
 }
 
 int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
-                    struct oc_kv_gpu_config cfg, const struct oc_shm *pool, struct oc_error *err) {
+                    struct oc_kv_gpu_config cfg, struct oc_error *err) {
     struct oc_error why;
 
     gpus->cfg = cfg;
@@ -224,8 +227,12 @@ int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
     if (r != 0) {
         note_no_gpus(gpus, r, &why);
     }
+    return 0;
+}
+
+void oc_kv_gpus_pin(struct oc_kv_gpus *gpus, const struct oc_shm *pool) {
     if (gpus->count == 0) {
-        return 0;
+        return;
     }
     if (oc_cuda_pin(&gpus->items[0].cuda, pool->base, pool->bytes, &gpus->unpinned) == 0) {
         gpus->pinned = pool;
@@ -233,7 +240,6 @@ int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
         oc_log(OC_LOG_WARN, "the pool is not pinned, so GPU copies are slower",
                OC_F_STR("reason", gpus->unpinned.msg));
     }
-    return 0;
 }
 
 void oc_kv_gpus_stop(struct oc_kv_gpus *gpus) {

@@ -23,8 +23,9 @@ struct oc_kv_gpu {
     struct oc_list waiting_saves;   /* of struct oc_kv_copy_job */
     struct oc_cuda_queue *queues[OC_KV_GPU_THREADS_MAX];
     _Atomic unsigned queues_taken;
-    _Atomic size_t handles; /* open IPC handles */
-    _Atomic bool lost;      /* its context, until the manager restarts */
+    _Atomic size_t handles;     /* imported allocations */
+    _Atomic size_t descriptors; /* that wait for their import */
+    _Atomic bool lost;          /* its context, until the manager restarts */
 };
 
 struct oc_kv_gpu_config {
@@ -51,10 +52,12 @@ struct oc_kv_gpu_names {
 
 /* Checks only the syntax. */
 int oc_kv_gpu_names_check(struct oc_kv_gpu_names names, struct oc_error *err);
-/* Opens the GPUs and pins the pool. With "auto", a GPU that cannot be used is logged and left out.
+/* Opens the GPUs. With "auto", a GPU that cannot be used is logged and left out.
  * oc_kv_gpus_stop and oc_kv_gpus_done are due even if this fails. */
 int oc_kv_gpus_open(struct oc_kv_gpus *gpus, struct oc_kv_gpu_names names,
-                    struct oc_kv_gpu_config cfg, const struct oc_shm *pool, struct oc_error *err);
+                    struct oc_kv_gpu_config cfg, struct oc_error *err);
+/* A failure is logged, and only makes copies slower. */
+void oc_kv_gpus_pin(struct oc_kv_gpus *gpus, const struct oc_shm *pool);
 /* Finishes the threads' jobs, as oc_movers_free. */
 void oc_kv_gpus_stop(struct oc_kv_gpus *gpus);
 /* When no region is left. */

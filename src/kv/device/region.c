@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <unistd.h>
 
 #include "base/check.h"
 #include "io/activity.h"
@@ -12,6 +13,8 @@
 #define DEFAULT_MAP_COUNT 65530u
 /* Half of a process's addresses on x86-64. */
 #define ADDRESS_BYTES (UINT64_C(1) << 46)
+/* For each GPU, so that one that hangs cannot take all of the manager's descriptors. */
+#define WAITING_DESCRIPTORS_MAX 2048u
 
 /* A quarter of the kernel's limit is left for channels, threads, malloc and pending unmaps. */
 void oc_kv_mappings_init(struct oc_kv_mappings *m, size_t share_count) {
@@ -51,11 +54,20 @@ void oc_kv_region_charge(struct oc_kv_region *r, struct oc_kv_mappings *m, uint8
     oc_kv_ration_take(&m->bytes, share, r->bytes);
 }
 
+static void close_descriptor(struct oc_kv_region *r) {
+    if (r->gpu != NULL && r->descriptor >= 0) {
+        (void)close(r->descriptor); /* nothing was written to it */
+        r->descriptor = -1;
+        r->gpu->descriptors--;
+    }
+}
+
 static void unmap(struct oc_job *job) {
     OC_DEVICE_CALL();
     struct oc_kv_region *r = OC_CONTAINER(job, struct oc_kv_region, job);
 
     oc_shm_done(&r->shm);
+    close_descriptor(r);
     if (r->import == OC_KV_IMPORT_OPEN) {
         oc_cuda_import_close(&r->gpu->cuda, &r->allocation);
         r->gpu->handles--;
@@ -132,12 +144,13 @@ int oc_kv_region_import(struct oc_kv_region *r, struct oc_error *err) {
     OC_DEVICE_CALL();
     OC_CHECK(pthread_mutex_lock(&r->lock) == 0);
     if (r->import == OC_KV_IMPORT_DUE) {
-        if (oc_cuda_import(&r->gpu->cuda, &r->allocation, &r->error) == 0) {
+        if (oc_cuda_import(&r->gpu->cuda, &r->allocation, r->descriptor, &r->error) == 0) {
             r->import = OC_KV_IMPORT_OPEN;
             r->gpu->handles++;
         } else {
             r->import = OC_KV_IMPORT_FAILED;
         }
+        close_descriptor(r);
     }
     bool failed = r->import == OC_KV_IMPORT_FAILED;
     OC_CHECK(pthread_mutex_unlock(&r->lock) == 0);
@@ -149,19 +162,65 @@ static void import(struct oc_job *job) {
     (void)oc_kv_region_import(OC_CONTAINER(job, struct oc_kv_region, job), NULL);
 }
 
-int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu, const CUipcMemHandle *handle,
-                          uint64_t bytes, struct oc_kv_region **ret, struct oc_error *err) {
-    struct oc_kv_region *r = malloc(sizeof *r);
+struct discard {
+    struct oc_job job;
+    int fd;
+};
 
+static void discard(struct oc_job *job) {
+    OC_DEVICE_CALL();
+
+    (void)close(OC_CONTAINER(job, struct discard, job)->fd); /* nothing was written to it */
+}
+
+static void discarded(struct oc_job *job) {
+    free(OC_CONTAINER(job, struct discard, job));
+}
+
+void oc_kv_descriptor_discard(struct oc_movers *background, int *fd) {
+    struct discard *d;
+
+    if (*fd < 0 || background == NULL || (d = malloc(sizeof *d)) == NULL) {
+        return;
+    }
+    *d = (struct discard){.job = {.run = discard, .done = discarded}, .fd = *fd};
+    if (oc_movers_submit(background, NULL, &d->job) == 0) {
+        *fd = -1;
+    } else {
+        free(d);
+    }
+}
+
+int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu,
+                          const struct oc_cuda_allocation *allocation, int *fd,
+                          struct oc_kv_region **ret, struct oc_error *err) {
+    bool by_descriptor = allocation->sharing == OC_CUDA_BY_DESCRIPTOR;
+
+    if (by_descriptor && *fd < 0) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "GPU memory came without its descriptor, or the manager has reached "
+                            "its limit on open files");
+    }
+    if (by_descriptor && gpu->descriptors >= WAITING_DESCRIPTORS_MAX) {
+        return oc_error_set(err, OC_E_PRECONDITION, "%u descriptors already wait for this GPU",
+                            WAITING_DESCRIPTORS_MAX);
+    }
+    struct oc_kv_region *r = malloc(sizeof *r);
     if (r == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "the manager is out of memory");
     }
-    *r = (struct oc_kv_region){.bytes = bytes,
+    *r = (struct oc_kv_region){.bytes = allocation->bytes,
                                .refs = 1,
                                .background = gpu->threads,
                                .job = {.run = import, .done = populated},
                                .gpu = gpu,
-                               .allocation = {.bytes = bytes, .handle = *handle}};
+                               .allocation = *allocation,
+                               .descriptor = -1};
+    if (by_descriptor) {
+        r->descriptor = *fd;
+        *fd = -1;
+        gpu->descriptors++;
+    }
     OC_CHECK(pthread_mutex_init(&r->lock, NULL) == 0);
     if (oc_movers_submit(gpu->threads, loop, &r->job) == 0) {
         r->refs++;

@@ -5,6 +5,7 @@
 #include <pthread.h>
 
 #include "core/kv/lease/ration.h"
+#include "kv/cuda/sharing.h"
 #include "kv/device/gpu.h"
 
 /* The mappings and the address space that engines may take in this process. */
@@ -29,6 +30,7 @@ struct oc_kv_region {
     pthread_mutex_t lock;  /* of the rest */
     enum { OC_KV_IMPORT_DUE, OC_KV_IMPORT_OPEN, OC_KV_IMPORT_FAILED } import;
     struct oc_cuda_allocation allocation;
+    int descriptor; /* of the allocation until its import, or -1 */
     struct oc_error error;
 };
 
@@ -42,9 +44,14 @@ void oc_kv_region_charge(struct oc_kv_region *r, struct oc_kv_mappings *m, uint8
 /* Does not keep the descriptor. The region has one reference. `background` may be NULL. */
 int oc_kv_region_open(struct oc_loop *loop, struct oc_movers *background, int fd, uint64_t bytes,
                       struct oc_kv_region **ret, struct oc_error *err);
-/* The same for GPU memory. The handle is opened in the background. */
-int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu, const CUipcMemHandle *handle,
-                          uint64_t bytes, struct oc_kv_region **ret, struct oc_error *err);
+/* The same for GPU memory, which is imported in the background. On success it takes the descriptor
+ * that the allocation needs, if any, and sets *fd to -1. */
+int oc_kv_region_open_gpu(struct oc_loop *loop, struct oc_kv_gpu *gpu,
+                          const struct oc_cuda_allocation *allocation, int *fd,
+                          struct oc_kv_region **ret, struct oc_error *err);
+/* Closing a descriptor of GPU memory enters the driver. If `background` has room, this closes it
+ * there and sets *fd to -1. */
+void oc_kv_descriptor_discard(struct oc_movers *background, int *fd);
 /* On a thread of the GPU: opens the handle, or repeats the result of that. */
 int oc_kv_region_import(struct oc_kv_region *r, struct oc_error *err);
 void oc_kv_region_unref(struct oc_kv_region *r);

@@ -11,6 +11,8 @@
 #define CUDA_CONTEXT_BYTES (512 * MIB)
 #define SHARED_QUEUE_BYTES (12 * MIB)
 #define SHARED_OBJECTS     5u /* that are being sent */
+/* The NVIDIA driver's tables take 4 MiB for each GiB that is pinned. */
+#define PINNED_PER_TABLE_BYTE 256u
 /* No engine has connected yet, so the size of a block is an assumption. */
 #define BLOCK_BYTES      MIB
 #define POOL_ENTRY_BYTES 512u
@@ -38,6 +40,9 @@ void oc_kv_footprint_check(const struct oc_kv_manager_config *cfg, size_t gpu_co
     uint64_t limit = oc_memory_usable(), pool = 0, catalog = 0;
     uint64_t gpus = gpu_count * CUDA_CONTEXT_BYTES, other = buffer_and_index_bytes(cfg);
 
+    if (gpu_count > 0) {
+        gpus += cfg->pool.bytes / PINNED_PER_TABLE_BYTE;
+    }
     if (!cfg->pool.huge_pages) { /* those have a limit of their own */
         pool = cfg->pool.bytes;
     }

@@ -360,13 +360,15 @@ static int start_parts(struct oc_kv_manager *m, const struct oc_kv_manager_confi
     m->cfg = *cfg;
     m->cpus = cpus;
     choose_threads(&m->cfg, cpus);
+    /* The GPUs precede the pool: while that is touched, an engine could take all their memory. */
     if (r != 0 || (r = open_security(m, cfg, err)) != 0 || (r = open_events(m, &fds, err)) != 0 ||
+        (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, cfg->gpu, err)) != 0 ||
         (r = open_cache(m, cpus, err)) != 0 ||
-        (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, cfg->gpu, &m->pool, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
         return r;
     }
     oc_kv_footprint_check(cfg, m->cache.gpus.count);
+    oc_kv_gpus_pin(&m->cache.gpus, &m->pool);
     /* Three ports and the sessions, at three descriptors each, divide the share of two ports. */
     m->max_connections =
         clamp(oc_fd_connections(&fds, 3 * CONNECTIONS_MAX) / 3, 1, CONNECTIONS_MAX);

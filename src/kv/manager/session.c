@@ -226,15 +226,21 @@ static int describe_blocks(struct oc_kv_session *s, const Orbitkv__V1__DescribeB
 }
 
 static int open_gpu_memory(struct oc_kv_engines *e, const Orbitkv__V1__RegisterMemory *memory,
-                           struct oc_kv_region **ret, struct oc_error *err) {
-    CUipcMemHandle handle;
+                           int *fd, struct oc_kv_region **ret, struct oc_error *err) {
+    struct oc_cuda_allocation allocation = {.bytes = memory->bytes,
+                                            .sharing = OC_CUDA_BY_DESCRIPTOR};
+    const ProtobufCBinaryData handle = memory->ipc_handle;
     CUuuid uuid;
 
-    if (memory->gpu_uuid.len != sizeof uuid || memory->ipc_handle.len != sizeof handle) {
+    if (memory->gpu_uuid.len != sizeof uuid ||
+        (handle.len > 0 && handle.len != sizeof allocation.handle)) {
         return oc_error_set(err, OC_E_INVALID, "a GPU's UUID or an IPC handle has a wrong length");
     }
     memcpy(&uuid, memory->gpu_uuid.data, sizeof uuid);
-    memcpy(&handle, memory->ipc_handle.data, sizeof handle);
+    if (handle.len > 0) {
+        allocation.sharing = OC_CUDA_BY_IPC;
+        memcpy(&allocation.handle, handle.data, handle.len);
+    }
     struct oc_kv_gpu *gpu = oc_kv_gpus_find(&e->cache->gpus, &uuid);
     if (gpu == NULL) {
         return oc_error_set(
@@ -242,11 +248,11 @@ static int open_gpu_memory(struct oc_kv_engines *e, const Orbitkv__V1__RegisterM
             "%s is not among the manager's --devices, or it cannot use that GPU; its log says why",
             oc_cuda_name_of(&uuid).text);
     }
-    return oc_kv_region_open_gpu(e->loop, gpu, &handle, memory->bytes, ret, err);
+    return oc_kv_region_open_gpu(e->loop, gpu, &allocation, fd, ret, err);
 }
 
 static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterMemory *memory,
-                           int fd, struct oc_error *err) {
+                           int *fd, struct oc_error *err) {
     struct oc_kv_handle *h = handle_new(&s->regions, memory->id, "memory regions", err);
     struct oc_kv_engines *e = s->engines;
 
@@ -254,10 +260,13 @@ static int register_memory(struct oc_kv_session *s, const Orbitkv__V1__RegisterM
         return err->code;
     }
     int r = oc_kv_mappings_admit(&e->mappings, s->tenant, memory->bytes, err);
-    if (r == 0) {
-        r = memory->ipc_handle.len > 0
-                ? open_gpu_memory(e, memory, &h->region, err)
-                : oc_kv_region_open(e->loop, e->background, fd, memory->bytes, &h->region, err);
+    if (memory->gpu_uuid.len > 0 || memory->ipc_handle.len > 0) {
+        if (r == 0) {
+            r = open_gpu_memory(e, memory, fd, &h->region, err);
+        }
+        oc_kv_descriptor_discard(e->background, fd);
+    } else if (r == 0) {
+        r = oc_kv_region_open(e->loop, e->background, *fd, memory->bytes, &h->region, err);
     }
     if (r == 0) {
         oc_kv_region_charge(h->region, &e->mappings, s->tenant);
@@ -356,7 +365,7 @@ static bool read_control(struct oc_kv_session *s) {
         } else if (control->open_namespace != NULL) {
             r = open_namespace(s, control->open_namespace, &err);
         } else if (control->register_memory != NULL) {
-            r = register_memory(s, control->register_memory, packet.fds[0], &err);
+            r = register_memory(s, control->register_memory, &packet.fds[0], &err);
         } else if (control->describe_blocks != NULL) {
             r = describe_blocks(s, control->describe_blocks, &err);
         } else if (control->staging != NULL) {

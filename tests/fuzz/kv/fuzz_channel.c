@@ -48,7 +48,7 @@ static void send_opening(struct engine *e, struct oc_span *in, uint32_t id) {
     memory.bytes = e->memory.bytes;
     if (id >= 128) {
         memory.gpu_uuid = (ProtobufCBinaryData){16, e->memory.base};
-        memory.ipc_handle = (ProtobufCBinaryData){64, e->memory.base};
+        memory.ipc_handle = (ProtobufCBinaryData){id % 2 == 0 ? 64 : 0, e->memory.base};
     }
     control.open_namespace = &open;
     send_control(e, in, &control, &e->memory.fd, 0);

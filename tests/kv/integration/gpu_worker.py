@@ -15,12 +15,12 @@ from types import SimpleNamespace
 
 from kvharness import ROOT, payload, wait_for
 
-from orbitkv.cli._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer, gpu_count
 
 BLOCKS, PAGE = 64, 512
 SOCKET, RANK, LAYERS = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 EXTRA = json.loads(sys.argv[4])
-GPU = Gpu(RANK % 2)
+GPU = Gpu(RANK % gpu_count())
 
 
 class Tensor:

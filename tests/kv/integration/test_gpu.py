@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import kvssd
 import pytest
-from fakegpu import Driver, build_driver, compile_c
+from fakegpu import Driver, SystemDriver, build_driver, compile_c
 from kvharness import DEADLINE_S, ROOT, Process, hashes, payload, wait_for
 from kvpeers import PATIENT, assert_moved, empty_pool, wait_members
 from test_cli import problems, run, warnings
@@ -25,7 +25,7 @@ from test_manager import flip_a_pool_byte
 import orbitkv
 from orbitkv import cli
 from orbitkv._client import native
-from orbitkv.cli._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer, gpu_count, why_no_descriptors
 
 KIB, MIB = 1 << 10, 1 << 20
 UUID_1 = "GPU-a1a1a1a1-a1a1-a1a1-a1a1-a1a1a1a1a1a1"
@@ -37,6 +37,8 @@ HANDLES = "orbitkv_gpu_open_handles"
 @pytest.fixture(scope="session")
 def library(tmp_path_factory):
     """Once it is loaded, this process finds it under the name libcuda.so.1."""
+    if os.environ.get("OCACHE_SYSTEM_DRIVER"):
+        return None
     folder = build_driver(tmp_path_factory.mktemp("cuda"))
     ctypes.CDLL(str(folder / "libcuda.so.1"))
     return folder
@@ -49,12 +51,19 @@ class Site:
 
     def new_driver(self, *switches, library=None):
         folder = self.kv.directory / f"gpu-{next(self.numbers)}"
+        if self.library is None:
+            return SystemDriver(folder, *switches)
         return Driver(library or self.library, folder, *switches)
+
+    def require_descriptors(self):
+        if self.library is None and (reason := why_no_descriptors(Gpu(0))):
+            pytest.skip(f"the GPU has no descriptors: {reason}")
 
     def manager(self, *flags, switches=(), library=None, etcd=None, node=None, **options):
         """It numbers the GPUs in the opposite order to the engines."""
         driver = self.new_driver(*switches, library=library)
-        options["env"] = {**driver.env, "CUDA_VISIBLE_DEVICES": "1,0", **options.get("env", {})}
+        order = {"CUDA_VISIBLE_DEVICES": "1,0"} if self.library else {}
+        options["env"] = {**driver.env, **order, **options.get("env", {})}
         if etcd:
             manager = self.kv.member(etcd, *node, *flags, **options)
         else:
@@ -77,7 +86,7 @@ class Site:
 @pytest.fixture
 def site(kv, library, monkeypatch):
     site = Site(kv, library)
-    for name in ("FAKE_CUDA_DIR", "CUDA_VISIBLE_DEVICES"):
+    for name in ("FAKE_CUDA_DIR", "CUDA_VISIBLE_DEVICES") if library else ():
         monkeypatch.setenv(name, site.driver.env[name])
     return site
 
@@ -89,7 +98,7 @@ class Engine:
         self.count, self.nbytes = count, count * layers * piece
         self.cache = manager.connect(**options)
         self.blocks = self.cache.namespace("model", layers * piece)
-        self.pages = GpuBuffer(Gpu(gpu), self.nbytes)
+        self.pages = GpuBuffer(Gpu(gpu % gpu_count()), self.nbytes)
         self.registration = self.cache.register(self.pages)
         pieces = [orbitkv.Piece(self.pages, piece, offset=i * count * piece) for i in range(layers)]
         self.layout = orbitkv.Layout(pieces)
@@ -174,7 +183,7 @@ def test_a_pool_above_the_drivers_limit_is_pinned_whole_or_not_at_all(site, swit
 # ---- copies ----
 
 
-@pytest.mark.parametrize("staged", [False, True])
+@pytest.mark.parametrize("staged", [pytest.param(False, marks=pytest.mark.any_driver), True])
 @pytest.mark.parametrize(("count", "layers", "piece"), [(1, 1, 1), (1500, 5, 7), (5, 2, 2 * MIB)])
 def test_blocks_come_back_as_saved(site, staged, count, layers, piece):
     site.driver.set(*["no-export"] * staged)
@@ -237,6 +246,7 @@ def test_a_copy_waits_for_the_engines_stream_and_then_for_its_event(site, action
     assert engine.pages.read() == data
 
 
+@pytest.mark.any_driver
 def test_a_damaged_block_is_a_miss(site):
     manager = site.manager()
     engine, keys = Engine(manager, layers=1), hashes(8)
@@ -491,6 +501,7 @@ def test_the_handles_of_a_killed_engine_are_closed(site, action):
         assert blocks.lookup([b"save"]) == 0
 
 
+@pytest.mark.any_driver
 def test_the_handles_of_a_killed_engine_are_closed_without_a_sweep(kv, site):
     kv.control_clock()
     manager = site.manager()
@@ -595,6 +606,7 @@ def two_engines(site, catalog, **shape):
     return etcd, a, b, Engine(a, **shape), Engine(b, gpu=1, **shape)
 
 
+@pytest.mark.any_driver
 def test_peer_gate(site, transport):
     """The ticket rules of this gate are in test_peers.py. Here its bytes go from GPU to GPU."""
     etcd, a, b, here, there = two_engines(site, ["a"], count=4, layers=1)
@@ -624,6 +636,7 @@ def test_peer_gate(site, transport):
     assert b.metric(DIRECT) - copied == len(data)
 
 
+@pytest.mark.any_driver
 def test_process_gate(site, transport):
     etcd, a, b, source, consumer = two_engines(site, ["a", "b"], count=32, layers=1, piece=256)
     keys, data = hashes(32), payload(32 * 256)
@@ -679,6 +692,7 @@ class Ranks:
         self.call("finish")
 
 
+@pytest.mark.any_driver
 def test_two_ranks_save_layer_by_layer_and_load(site):
     manager = site.manager()
     engine = Ranks(site, manager)
@@ -696,6 +710,7 @@ def test_two_ranks_save_layer_by_layer_and_load(site):
     assert manager.metric(HANDLES) == 2
 
 
+@pytest.mark.any_driver
 def test_a_hit_in_the_pool_passes_loads_that_wait_for_a_disk(site, disk, faults):
     manager = site.manager(*kvssd.ssd(disk), f"--query-budget={8 * PAGE}", env=faults.env)
     engine, cache = Ranks(site, manager, count=1), manager.connect()
@@ -710,6 +725,7 @@ def test_a_hit_in_the_pool_passes_loads_that_wait_for_a_disk(site, disk, faults)
         assert engine.call("load", ["a"], [5]) == [[], [5]]
 
 
+@pytest.mark.any_driver
 def test_small_layers_are_saved_together(site):
     engine = Ranks(site, site.manager(), layers=8, options={"min_save_bytes": 6 * PAGE})
     engine.step(8, [["a", "b"], [9, 3]])
@@ -718,6 +734,7 @@ def test_small_layers_are_saved_together(site):
     assert engine.call("load", ["a", "b"], [5, 63]) == [[], [5, 63]]
 
 
+@pytest.mark.any_driver
 def test_two_ranks_load_layer_by_layer(site):
     manager = site.manager()
     engine = Ranks(site, manager, options={"orbitkv.layerwise_loads": True})
@@ -742,6 +759,7 @@ def test_two_ranks_load_layer_by_layer(site):
     wait_idle(manager)
 
 
+@pytest.mark.any_driver
 def test_every_block_of_a_chunked_prompt_is_saved_with_and_without_layer_hooks(site):
     manager, layers = site.manager(), 40
     engine = Ranks(site, manager, layers=layers)
@@ -759,6 +777,7 @@ def test_every_block_of_a_chunked_prompt_is_saved_with_and_without_layer_hooks(s
     wait_idle(manager)
 
 
+@pytest.mark.any_driver
 def test_layerwise_saves_complete_in_a_full_pool(site):
     manager = site.manager("--pool-size=1mb")
     engine = Ranks(site, manager)
@@ -807,9 +826,9 @@ def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
     status, report = gpu_check(manager, "--piece-kib=128")
     assert (status, {each["mib"] for each in report["results"]}) == (0, {2})
     out = capsys.readouterr().out
-    assert (out.count("Fake GPU"), out.count("CUDA IPC"), out.count("bytes correct")) == (2, 2, 6)
-    # Each GPU alone with and without batches, and then the chosen size on one GPU and on both.
-    assert manager.metric(DIRECT) == (4 + 1 + 2) * 4 * 2 * MIB
+    assert (out.count("Fake GPU"), out.count("CUDA IPC"), out.count("bytes correct")) == (2, 2, 8)
+    # Each GPU alone in three direct rows, and then the chosen size on one GPU and on both.
+    assert manager.metric(DIRECT) == (6 + 1 + 2) * 4 * 2 * MIB
     assert manager.driver.open_handles() == 0
 
 
@@ -851,8 +870,8 @@ def before_a_restore(monkeypatch, number, action):
 
 def test_gpu_check_fails_if_blocks_are_lost_once_in_a_pool_with_room(site, monkeypatch):
     manager = site.manager()
-    # A run has two restores. Seven runs come before the one on both GPUs.
-    before_a_restore(monkeypatch, 15, lambda: manager.post("/cache/memory/cleanup"))
+    # A run has two restores. Nine runs come before the one on both GPUs.
+    before_a_restore(monkeypatch, 19, lambda: manager.post("/cache/memory/cleanup"))
     status, report = gpu_check(manager, "--piece-kib=128")
     assert status == 1
     assert "2 GPUs at once, 2 MiB a copy, pieces of 128 KiB: only 0 of 2" in report["errors"][0]

@@ -91,6 +91,7 @@ def test_a_flipped_bit_fails_every_rank_that_shares_its_check(site):
 
 
 @pytest.mark.parametrize("before", [0, 1, 7])
+@pytest.mark.any_driver
 def test_a_flipped_bit_fails_every_later_rank_of_the_lease(site, before):
     group, loaded = Replicas(site), []
     for number, rank in enumerate(group.ranks):
@@ -130,7 +131,7 @@ def test_ranks_with_different_slots_share_no_check(site):
     assert group.load_together() == [8, 3] * 4
 
 
-@pytest.mark.parametrize("staged", [False, True])
+@pytest.mark.parametrize("staged", [pytest.param(False, marks=pytest.mark.any_driver), True])
 @pytest.mark.parametrize(
     ("flags", "least", "most"), [([], 1, 1), (["--verify-percent=20"], 0.1, 0.3)]
 )
