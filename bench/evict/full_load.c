@@ -1,6 +1,8 @@
 /* The load generator of bench/full. It replays a trace at a fixed rate, fills each miss, and checks
  * every byte of each hit. nginx fills its own misses, so this is also its origin server.
  *
+ * With "updates", all values have one size, and some requests are puts without a get.
+ *
  * The first half of the trace warms the cache. The output has a line "traffic MIB" for every 16 MiB
  * of values, a line "warm" in the middle, and the figures of the second half as JSON. */
 #include <arpa/inet.h>
@@ -19,21 +21,25 @@
 #include "cache.h"
 #include "trace.h"
 
-#define USAGE "usage: full_load resp|memcached|http PORT ORIGIN_FD CACHE_MIB REQUESTS PER_SECOND"
+#define USAGE                                                                                      \
+    "usage: full_load resp|memcached|http PORT ORIGIN_FD CACHE_MIB REQUESTS PER_SECOND "           \
+    "[updates]"
 
 enum { CLIENTS = 8, MIN_BYTES = 2000, MAX_BYTES = 2000000, LINE_BYTES = 256, PATIENCE_S = 90 };
 enum { OBJECTS_PER_MIB = 14 }; /* about four times what fits */
+enum { UPDATE_BYTES = 32000, UPDATES_IN_TEN = 3, UPDATE_OBJECTS_PER_MIB = 131 };
 enum { REPORT_BYTES = 16 << 20 };
 
 static enum { RESP, MEMCACHED, HTTP } protocol;
 static uint64_t port, per_second;
+static bool with_updates;
 static int origin_fd;
 static struct trace trace;
 static char pool[2 * MAX_BYTES]; /* values are slices of it */
 static double began_s;
 static _Atomic uint64_t next_request, traffic_bytes;
 static struct sample {
-    enum outcome { HIT, FILLED, REFUSED } outcome;
+    enum outcome { HIT, FILLED, UPDATED, REFUSED } outcome;
     double seconds;
 } * samples;
 
@@ -91,6 +97,18 @@ static void check_value(FILE *f, uint32_t id, char *buffer) {
             "a reply has the wrong value");
 }
 
+static bool is_update(uint64_t request) {
+    return with_updates && request % 10 < UPDATES_IN_TEN;
+}
+
+static bool put_resp(FILE *f, uint32_t id, char *buffer) {
+    snprintf(buffer, LINE_BYTES, "*3\r\n$3\r\nSET\r\n$16\r\n%016u\r\n$%" PRIu64 "\r\n", id,
+             trace.bytes[id]);
+    send_value(f, buffer, id);
+    read_line(f, buffer);
+    return starts(buffer, "+OK");
+}
+
 static enum outcome ask_resp(FILE *f, uint32_t id, char *buffer) {
     dprintf(fileno(f), "*2\r\n$3\r\nGET\r\n$16\r\n%016u\r\n", id);
     read_line(f, buffer);
@@ -100,11 +118,7 @@ static enum outcome ask_resp(FILE *f, uint32_t id, char *buffer) {
         read_line(f, buffer);
         return HIT;
     }
-    snprintf(buffer, LINE_BYTES, "*3\r\n$3\r\nSET\r\n$16\r\n%016u\r\n$%" PRIu64 "\r\n", id,
-             trace.bytes[id]);
-    send_value(f, buffer, id);
-    read_line(f, buffer);
-    return starts(buffer, "+OK") ? FILLED : REFUSED;
+    return put_resp(f, id, buffer) ? FILLED : REFUSED;
 }
 
 static enum outcome ask_memcached(FILE *f, uint32_t id, char *buffer) {
@@ -191,7 +205,11 @@ static void *run_client(void *arg) {
         }
         report_progress(i);
         double sent_s = now_s();
-        samples[i].outcome = ask[protocol](f, trace.ids[i], buffer);
+        if (is_update(i)) {
+            samples[i].outcome = put_resp(f, trace.ids[i], buffer) ? UPDATED : REFUSED;
+        } else {
+            samples[i].outcome = ask[protocol](f, trace.ids[i], buffer);
+        }
         samples[i].seconds = now_s() - sent_s;
     }
     free(buffer);
@@ -209,7 +227,7 @@ static uint64_t lru_hits(uint64_t cache_bytes) {
         uint32_t id = trace.ids[i];
         bool hit = nodes[id].bytes != 0;
 
-        if (i >= trace.count / 2) {
+        if (i >= trace.count / 2 && !is_update(i)) {
             result_count(&result, &trace, id, hit);
         }
         if (hit) {
@@ -260,7 +278,8 @@ int main(int argc, char **argv) {
     pthread_t clients[CLIENTS], origin;
     struct oc_rng rng;
 
-    require(argc == 7, USAGE);
+    with_updates = argc == 8 && strcmp(argv[7], "updates") == 0 && strcmp(argv[1], "resp") == 0;
+    require(argc == 7 || with_updates, USAGE);
     if (strcmp(argv[1], "memcached") == 0) {
         protocol = MEMCACHED;
     } else if (strcmp(argv[1], "http") == 0) {
@@ -272,12 +291,17 @@ int main(int argc, char **argv) {
     origin_fd = (int)positive(argv[3]);
     uint64_t cache_mib = positive(argv[4]);
     per_second = positive(argv[6]);
-    trace = trace_make(&(struct setup){.requests = positive(argv[5]),
-                                       .objects = cache_mib * OBJECTS_PER_MIB,
-                                       .min_bytes = MIN_BYTES,
-                                       .max_bytes = MAX_BYTES,
-                                       .skew = 0.9,
-                                       .seed = 1});
+    struct setup setup = {.requests = positive(argv[5]),
+                          .objects = cache_mib * OBJECTS_PER_MIB,
+                          .min_bytes = MIN_BYTES,
+                          .max_bytes = MAX_BYTES,
+                          .skew = 0.9,
+                          .seed = 1};
+    if (with_updates) {
+        setup.objects = cache_mib * UPDATE_OBJECTS_PER_MIB;
+        setup.min_bytes = setup.max_bytes = UPDATE_BYTES;
+    }
+    trace = trace_make(&setup);
     samples = must(calloc(trace.count, sizeof *samples));
     oc_rng_init(&rng, 1);
     for (size_t i = 0; i < sizeof pool; i++) {
@@ -299,6 +323,7 @@ int main(int argc, char **argv) {
     printf(", \"lru_hits\": %" PRIu64, lru_hits(cache_mib << 20));
     print_outcome("hits", HIT);
     print_outcome("fills", FILLED);
+    print_outcome("updates", UPDATED);
     print_outcome("refused", REFUSED);
     printf("}\n");
     _exit(0); /* exit would wait for the streams that the origin's threads are reading */
