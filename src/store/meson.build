@@ -8,7 +8,7 @@ store_sources = files(
   'objects/objects_list.c', 'objects/objects_load.c', 'objects/objects_read.c',
   'objects/objects_scan.c', 'objects/objects_upload.c', 'objects/objects_write.c', 'objects/reclaim.c',
   'objects/reclaim_drop.c', 'objects/reclaim_files.c', 'objects/reclaim_policy.c', 'objects/reclaim_room.c',
-  'objects/reclaim_walk.c', 'objects/tick.c',
+  'objects/reclaim_choose.c', 'objects/reclaim_walk.c', 'objects/sweep.c', 'objects/tick.c',
 )
 store_lib = static_library('oc_store', store_sources,
   include_directories: inc, implicit_include_directories: false,

@@ -176,7 +176,6 @@ RELEASES = {
     "replica": "previous-replica",
     "object-0.3": "previous-object-0.3",
     "object-0.4": "previous-object-0.4",
-    "object-0.4": "previous-object-0.4",
 }
 FIRST = {"object": "previous-object"}
 

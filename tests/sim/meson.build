@@ -5,18 +5,25 @@ fails_with = ['-c', '! "$@" 2>&1 | grep -F "$0"']
 # with planted bugs, which only ./check --long builds.
 if is_variable('store_lib')
 sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_stamps.c', 'sim_upgrade.c',
-  'sim_disk.c', 'model.c')
-sim_store = executable('sim_store', sim_sources, include_directories: inc,
+  'sim_aging.c', 'sim_aging_loads.c', 'sim_unlinks.c', 'sim_disk.c', 'model.c')
+sim_store_wraps = ['-Wl,--wrap=oc_valfile_doom']
+sim_store = executable('sim_store', sim_sources, include_directories: inc, link_args: sim_store_wraps,
   link_with: value_lib, dependencies: [store_dep, index_dep, seglog_dep, base_dep])
-sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc,
+sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc, link_args: sim_store_wraps,
   c_args: ['-DOC_PLANTED_BUGS'], link_with: [store_planted_lib, value_lib], dependencies: [index_dep, base_dep],
   build_by_default: false)
 foreach first : ['1', '46']
-  test('store simulator, seeds from ' + first, sim_store, args: ['--first', first, '--seeds', '45'], suite: 'sim', timeout: 300)
+  test('store simulator, seeds from ' + first, sim_store, args: ['--only', 'crashes', '--first', first, '--seeds', '45'],
+    suite: 'sim', timeout: 300)
+endforeach
+test('store aging, seeds from 1', sim_store, args: ['--only', 'aging', '--seeds', '8'], suite: 'sim', timeout: 300)
+foreach load : ['overwrites-in-a-full-store', 'short-lived-keys', 'idle-after-deletes', 'overwrites-with-room', 'short-ttls',
+    'power-losses', 'deletes-after-a-failed-sync', 'segment-ids-wrap']
+  test('store aging, ' + load, sim_store, args: ['--load', load], suite: 'sim', timeout: 300)
 endforeach
 test('store simulator, seeds from 101', sim_store, args: ['--first', '101', '--seeds', '2'], suite: 'sim_asan', timeout: 300)
 # A pinned seed needs a mutant in mutants.ini that fails it.
-test('store, a failed write stays absent after a power loss', sim_store, args: ['--seed', '690489596'], suite: 'sim', timeout: 120)
+test('store, a failed write stays absent after a power loss', sim_store, args: ['--only', 'crashes', '--seed', '690489596'], suite: 'sim', timeout: 120)
 endif
 
 subdir('kv')

@@ -11,7 +11,8 @@
 #include "base/check.h"
 #include "base/span.h"
 
-#define SECTOR 512u
+#define SECTOR  512u
+#define ENDLESS (UINT64_C(1) << 40) /* no run fills a volume of this size */
 
 /* One unsynced change of a file's content. */
 struct change {
@@ -58,6 +59,7 @@ struct sim_disk {
     uint64_t calls, die_at;
     bool dead;
     uint8_t boot[16];
+    void (*removed)(const char *path);
 };
 
 static bool chance(struct sim_disk *d, unsigned p) {
@@ -265,7 +267,7 @@ static int sim_pwritev(struct oc_file *f, const struct iovec *iov, int iov_count
     }
     uint64_t grows = offset + len > f->inode->now_len ? offset + len - f->inode->now_len : 0;
     bool died = dies(d);
-    if (!died && used_bytes(d) + grows > d->faults.space_bytes) {
+    if (!died && d->faults.space_bytes < ENDLESS && used_bytes(d) + grows > d->faults.space_bytes) {
         error = ENOSPC;
     } else if (!died && chance(d, d->faults.write_eio)) {
         error = EIO;
@@ -356,6 +358,9 @@ static int sim_truncate(struct oc_file *f, uint64_t len_bytes, struct oc_error *
     }
     struct change *c = calloc(1, sizeof *c);
     OC_CHECK(c != NULL);
+    if (d->removed != NULL) {
+        d->removed(f->path);
+    }
     c->is_truncate = true;
     c->offset = len_bytes;
     if (i->last != NULL) {
@@ -435,6 +440,9 @@ static int sim_unlink(void *ctx, const char *path, struct oc_error *err) {
     }
     if (n == NULL) {
         return oc_error_errno(err, ENOENT, "cannot unlink %s", path);
+    }
+    if (d->removed != NULL) {
+        d->removed(path);
     }
     dir_op_add(d, DIR_UNLINK, path, "", n->inode);
     name_drop(&d->names, path);
@@ -631,6 +639,10 @@ const struct oc_disk *sim_disk_table(struct sim_disk *d) {
 
 void sim_disk_faults(struct sim_disk *d, const struct sim_faults *faults) {
     d->faults = *faults;
+}
+
+void sim_disk_on_removal(struct sim_disk *d, void (*removed)(const char *path)) {
+    d->removed = removed;
 }
 
 void sim_disk_die_at(struct sim_disk *d, uint64_t nth) {

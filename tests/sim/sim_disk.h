@@ -29,6 +29,8 @@ void sim_disk_free(struct sim_disk *d);
 /* The table to give to the store; lives as long as the disk. */
 const struct oc_disk *sim_disk_table(struct sim_disk *d);
 void sim_disk_faults(struct sim_disk *d, const struct sim_faults *faults);
+/* `removed` is called before a file is unlinked or truncated. */
+void sim_disk_on_removal(struct sim_disk *d, void (*removed)(const char *path));
 
 /* Die at the nth call that changes something from now on (0: at none). That call may be half done;
  * every call behind it fails and changes nothing. */

@@ -2,6 +2,8 @@
  *
  *   sim_store --seeds N [--first S]    N runs; stops at the first violation and prints its seed
  *   sim_store --seed S --verbose       one run, told step by step
+ *   sim_store --only crashes|aging     one kind of run; by default every fourth seed has both
+ *   sim_store --load NAME              ages a store with a load of sim_aging_loads.c
  *   sim_store_planted --planted        for each planted bug: how many seeds until it was found
  *   sim_store_planted --plant P        for that one of base/plant.h; 0 plants none, and must fail
  */
@@ -15,6 +17,7 @@
 #include "base/check.h"
 #include "base/mem.h"
 #include "base/plant.h"
+#include "sim_aging.h"
 #include "sim_store.h"
 
 #define PLANT_SEEDS 400u
@@ -114,10 +117,37 @@ static int find_planted(int only, uint64_t seeds) {
 }
 #endif
 
+static bool run_seed(uint64_t seed, const char *kind, bool verbose, char *why, size_t why_len) {
+    struct aging_load load = aging_load_of_seed(seed);
+
+    if (strcmp(kind, "aging") == 0) {
+        return sim_age(&load, verbose, why, why_len);
+    }
+    if (!sim_run_seed(seed, verbose, why, why_len)) {
+        return false;
+    }
+    return strcmp(kind, "crashes") == 0 || seed % 4 != 0 || sim_age(&load, verbose, why, why_len);
+}
+
+static int run_load(const char *name) {
+    const struct aging_load *load = aging_load_find(name);
+    char why[512];
+
+    if (load == NULL) {
+        fprintf(stderr, "there is no load '%s'\n", name);
+        return 2;
+    }
+    bool ok = sim_age(load, true, why, sizeof why);
+
+    printf("%s: %s\n", name, ok ? "no violation" : why);
+    return ok ? 0 : 1;
+}
+
 int main(int argc, char **argv) {
     uint64_t first = 1, count = 0;
     bool verbose = false, planted = false;
     int only = -1;
+    const char *kind = "both";
 
     oc_mem_init();
     for (int i = 1; i < argc; i++) {
@@ -128,6 +158,10 @@ int main(int argc, char **argv) {
         } else if (strcmp(argv[i], "--seed") == 0 && i + 1 < argc) {
             first = strtoull(argv[++i], NULL, 10);
             count = 1;
+        } else if (strcmp(argv[i], "--only") == 0 && i + 1 < argc) {
+            kind = argv[++i];
+        } else if (strcmp(argv[i], "--load") == 0 && i + 1 < argc) {
+            return run_load(argv[++i]);
         } else if (strcmp(argv[i], "--verbose") == 0) {
             verbose = true;
         } else if (strcmp(argv[i], "--planted") == 0) {
@@ -138,7 +172,7 @@ int main(int argc, char **argv) {
         } else {
             fprintf(stderr,
                     "usage: %s [--seeds N] [--first S] [--seed S] [--verbose] [--planted] "
-                    "[--plant P]\n",
+                    "[--only crashes|aging] [--load NAME] [--plant P]\n",
                     argv[0]);
             return 2;
         }
@@ -156,9 +190,9 @@ int main(int argc, char **argv) {
     for (uint64_t seed = first; seed < first + count; seed++) {
         char why[512];
 
-        if (!sim_run_seed(seed, verbose, why, sizeof why)) {
-            printf("seed %llu: %s\nreplay: %s --seed %llu --verbose\n", (unsigned long long)seed,
-                   why, argv[0], (unsigned long long)seed);
+        if (!run_seed(seed, kind, verbose, why, sizeof why)) {
+            printf("seed %llu: %s\nreplay: %s --only %s --seed %llu --verbose\n",
+                   (unsigned long long)seed, why, argv[0], kind, (unsigned long long)seed);
             return 1;
         }
     }

@@ -17,6 +17,7 @@
 #include "sim_disk.h"
 #include "sim_state.h"
 #include "sim_store.h"
+#include "sim_unlinks.h"
 #include "store/objects/objects.h"
 
 void sim_tell(const struct sim *s, const char *fmt, ...) {
@@ -399,6 +400,7 @@ static bool start(struct sim *s) {
     struct oc_error err = {0};
 
     sim_scene_start(s);
+    sim_unlinks_watch(s->disk, s->model.fault, sizeof s->model.fault);
     int r = oc_objects_open(&s->cfg, &s->store, &err);
 
     if (r == 0) {
@@ -529,6 +531,7 @@ static void end_life(struct sim *s, enum sim_ending end, struct sim_flip *flip) 
     s->evicted += st.evicted;
     oc_objects_close(s->store, clean);
     s->store = NULL;
+    sim_unlinks_watch(s->disk, s->model.fault, sizeof s->model.fault);
     if (end == SIM_POWER) {
         sim_disk_power_loss(s->disk);
     } else {

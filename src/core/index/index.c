@@ -315,8 +315,13 @@ static void root_drop_empty(struct oc_index *ix) {
     }
 }
 
+void oc_index_order_segments(struct oc_index *ix, uint32_t first) {
+    ix->first_segment = first;
+}
+
 /* Two copies of one record: is the one that arrives the better? */
-static bool better_copy(const struct oc_entry *e, const struct oc_entry *was) {
+static bool better_copy(const struct oc_index *ix, const struct oc_entry *e,
+                        const struct oc_entry *was) {
     uint8_t lost = (e->flags ^ was->flags) & OC_ENTRY_LOST;
 
     if (((e->flags | was->flags) & OC_ENTRY_TOMBSTONE) != 0) {
@@ -326,7 +331,8 @@ static bool better_copy(const struct oc_entry *e, const struct oc_entry *was) {
         return (was->flags & OC_ENTRY_LOST) != 0;
     }
     /* A value file has one name, wherever its commit record lies. */
-    return ((e->flags | was->flags) & OC_ENTRY_FILE) == 0 && e->segment > was->segment;
+    return ((e->flags | was->flags) & OC_ENTRY_FILE) == 0 &&
+           e->segment - ix->first_segment > was->segment - ix->first_segment;
 }
 
 /* The entry that is there meets another one of its key. 1: *it became `e`. */
@@ -341,7 +347,7 @@ static int meet(struct oc_index *ix, struct oc_item *it, const struct oc_entry *
         return 0;
     }
     if (e->version == was->version) {
-        if (!better_copy(e, was)) {
+        if (!better_copy(ix, e, was)) {
             return 0;
         }
         next.flags |= was->flags & (OC_ENTRY_OLDER | OC_ENTRY_RECENCY);

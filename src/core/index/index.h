@@ -63,6 +63,8 @@ void oc_index_free(struct oc_index *ix);
  * readable one wins, then the one in the segment with the greater id; that counts as applied. */
 int oc_index_apply(struct oc_index *ix, struct oc_span key, const struct oc_entry *e,
                    struct oc_entry *old, bool *old_present);
+/* Segment ids wrap. From now on `first` counts as the smallest one; at first that is 0. */
+void oc_index_order_segments(struct oc_index *ix, uint32_t first);
 /* True and *ret when the key is there (tombstones included). */
 bool oc_index_find(const struct oc_index *ix, struct oc_span key, struct oc_entry *ret);
 /* The same, and counts a read in the entry's recency unless it is a tombstone, a marker or

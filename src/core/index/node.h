@@ -106,6 +106,7 @@ struct oc_index {
     uint32_t run_leaf;
     uint32_t run_slot;
     uint32_t run_len;
+    uint32_t first_segment; /* oc_index_order_segments */
     struct oc_leaf_hints hints;
     struct oc_slabs slabs;
     struct oc_index_stats stats; /* all but memory_bytes */

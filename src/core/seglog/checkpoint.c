@@ -80,12 +80,12 @@ static void header_encode(uint8_t to[OC_CKPT_HEADER_BYTES], const struct oc_ckpt
     oc_store32(to + 8, OC_FORMAT_VERSION);
     oc_store32(to + 12, h->shards);
     oc_store64(to + 16, h->salt);
-    oc_store32(to + 24, h->from.segment);
-    oc_store32(to + 28, h->doubt);
+    oc_store32(to + 24, oc_id_short(h->from.segment));
+    oc_store32(to + 28, oc_id_short(h->doubt));
     oc_store64(to + 32, h->from.offset);
     oc_store64(to + 40, h->version_ceiling);
     memcpy(to + 48, h->boot_id, sizeof h->boot_id);
-    oc_store32(to + 64, h->moved_from);
+    oc_store32(to + 64, oc_id_short(h->moved_from));
     oc_store32(to + 68, oc_crc32c(0, to, 68));
 }
 
@@ -270,7 +270,7 @@ int oc_ckpt_writer_done(struct oc_ckpt_writer *w) {
     }
     struct trailer_payload t = {.entries = w->entries,
                                 .blocks = w->blocks,
-                                .through_segment = w->through.segment,
+                                .through_segment = oc_id_short(w->through.segment),
                                 .through_offset = w->through.offset};
 
     w->shard = 0;
@@ -451,7 +451,9 @@ int oc_ckpt_trailer_decode(struct oc_span bytes, const struct oc_ckpt_header *h,
     memcpy(&t, bytes.p + BLOCK_HEADER_BYTES, sizeof t);
     struct oc_log_pos through = {t.through_segment, t.through_offset};
 
-    if (t.zero != 0 || t.blocks != block_index || oc_log_pos_compare(through, h->from) < 0) {
+    if (t.zero != 0 || t.blocks != block_index ||
+        (oc_log_pos_compare(through, h->from) < 0 &&
+         !oc_id_wrapped(h->from.segment, through.segment))) {
         return OC_E_DATA_LOSS;
     }
     *ret = (struct oc_ckpt_trailer){.entries = t.entries, .blocks = t.blocks, .through = through};

@@ -35,26 +35,28 @@ static void lost(struct oc_cut *c, struct oc_log_pos from, struct oc_log_pos to)
 /* Does this segment's existence prove that everything before it is settled? Another kernel than the
  * last one says so, unless its header tells of segments in between that are missing: those may be
  * that same kernel's, lost with the power. */
-static bool settles(const struct oc_cut *c, const struct oc_seg_header *h) {
+static bool settles(const struct oc_cut *c, uint64_t segment, const struct oc_seg_header *h) {
     if (h == NULL) {
         return false;
     }
     bool other_kernel = c->boot_known && memcmp(h->boot_id, c->boot_id, sizeof c->boot_id) != 0;
-    return (h->flags & OC_SEG_SETTLED) != 0 || (other_kernel && h->prev_segment <= c->boot_segment);
+    return (h->flags & OC_SEG_SETTLED) != 0 ||
+           (other_kernel && oc_id_widen(h->prev_segment, segment) <= c->boot_segment);
 }
 
 /* Where the log must have been when this segment took over. Its header says so; without one all
  * that is sure is that it lies in front of the segment. */
-static struct oc_log_pos taken_over_at(uint32_t segment, const struct oc_seg_header *h) {
+static struct oc_log_pos taken_over_at(uint64_t segment, const struct oc_seg_header *h) {
     if (h != NULL && h->prev_segment != 0) {
-        return (struct oc_log_pos){h->prev_segment, (uint64_t)h->prev_end * 8};
+        return (struct oc_log_pos){oc_id_widen(h->prev_segment, segment),
+                                   (uint64_t)h->prev_end * 8};
     }
     return (struct oc_log_pos){segment, 0};
 }
 
 /* Does this segment go on where the one before ended? Without a header that says where that was,
  * ids without a gap and a complete segment before are the proof. */
-static bool follows(const struct oc_cut *c, uint32_t segment, const struct oc_seg_header *h) {
+static bool follows(const struct oc_cut *c, uint64_t segment, const struct oc_seg_header *h) {
     if (h != NULL && h->prev_segment != 0) {
         return oc_log_pos_compare(taken_over_at(segment, h), c->any ? c->end : c->durable) <= 0;
     }
@@ -65,13 +67,13 @@ static bool follows(const struct oc_cut *c, uint32_t segment, const struct oc_se
            segment - c->durable.segment == 1;
 }
 
-void oc_cut_segment(struct oc_cut *c, uint32_t segment, const struct oc_seg_header *h) {
+void oc_cut_segment(struct oc_cut *c, uint64_t segment, const struct oc_seg_header *h) {
     struct oc_log_pos start = {segment, 0};
     bool first = !c->any;
     bool gap = !follows(c, segment, h);
 
     OC_CHECK(!c->open && (first || segment > c->segment));
-    if (settles(c, h)) {
+    if (settles(c, segment, h)) {
         c->durable = oc_log_pos_max(c->durable, start);
         c->has_cut = false;
         gap = false;
@@ -114,4 +116,26 @@ bool oc_cut_done(const struct oc_cut *c, struct oc_log_pos *ret) {
         *ret = c->cut;
     }
     return c->has_cut;
+}
+
+/* A sector that was never written reads as zeros. Of a header's words only the length can be 0. */
+static bool has_hole(struct oc_span bytes) {
+    for (size_t at = 0; at + 8 <= bytes.len; at += 8) {
+        if (at != offsetof(struct oc_rec_header, object_len) && oc_load64(bytes.p + at) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+bool oc_cut_was_unsynced(const struct oc_seg_header *h, uint64_t offset, struct oc_span bytes,
+                         bool is_tail) {
+    struct oc_record record;
+    size_t need;
+
+    if ((h->flags & OC_SEG_MOVED) != 0) {
+        return is_tail || has_hole(bytes);
+    }
+    /* The cut has removed the log's torn records, so one that is too short now was truncated. */
+    return is_tail && oc_rec_decode(bytes, h->salt, offset, UINT64_MAX, &record, &need) != 0;
 }

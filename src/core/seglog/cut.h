@@ -27,10 +27,10 @@ struct oc_cut {
     bool any;
     bool open;
     bool complete;
-    uint32_t segment;
+    uint64_t segment;
     bool boot_known;
     uint8_t boot_id[16];   /* the last that was known */
-    uint32_t boot_segment; /* whose */
+    uint64_t boot_segment; /* whose */
     struct oc_log_pos end;
 };
 
@@ -39,7 +39,7 @@ void oc_cut_init(struct oc_cut *c, const uint8_t running_boot_id[16]);
 void oc_cut_durable(struct oc_cut *c, struct oc_log_pos before);
 /* The segment's header, as far as it decoded; NULL when it did not: then nothing in the segment can
  * be read, and its end is OC_SEG_HEADER_BYTES, not complete. */
-void oc_cut_segment(struct oc_cut *c, uint32_t segment, const struct oc_seg_header *h);
+void oc_cut_segment(struct oc_cut *c, uint64_t segment, const struct oc_seg_header *h);
 /* Of the segment being fed, [offset, end) is no good: no record there, or a record whose value
  * fails, or whose value file is missing, short or fails. Ranges inside a sealed segment's footer
  * are no fault. */
@@ -51,6 +51,13 @@ void oc_cut_segment_end(struct oc_cut *c, uint64_t end_offset, bool complete);
 /* True when the log must be cut: everything at and behind *ret goes. A segment cut at or in front
  * of its first record goes as a whole. */
 bool oc_cut_done(const struct oc_cut *c, struct oc_log_pos *ret);
+
+/* A segment of an earlier kernel has no valid footer, and nothing else says where its records end.
+ * `bytes` begins an unreadable range at `offset`, which reaches the file's end if `is_tail`.
+ * Returns whether that is an unsynced write and not damage: a footer, or copies whose sources still
+ * exist. */
+bool oc_cut_was_unsynced(const struct oc_seg_header *h, uint64_t offset, struct oc_span bytes,
+                         bool is_tail);
 
 /* What is known so far to be durable or settled. */
 static inline struct oc_log_pos oc_cut_settled(const struct oc_cut *c) {

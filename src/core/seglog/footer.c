@@ -144,6 +144,9 @@ int oc_footer_add(struct oc_footer_builder *b, uint64_t offset, const struct oc_
         struct oc_mark mark;
 
         if (oc_rec_mark(r, &mark)) {
+            if (oc_id_wrapped(b->mark.segment, mark.segment)) {
+                b->mark.segment = 0;
+            }
             b->mark = oc_log_pos_max(b->mark, (struct oc_log_pos){mark.segment, mark.offset});
         }
         return OC_OK;
@@ -186,7 +189,7 @@ int oc_footer_encode(struct oc_footer_builder *b, uint64_t salt, uint32_t segmen
                         .records = b->records,
                         .entries_len = len,
                         .mark_offset = b->mark.offset,
-                        .mark_segment = b->mark.segment};
+                        .mark_segment = oc_id_short(b->mark.segment)};
 
     t.entries_crc = oc_crc32c(salted_crc(salt, b->entries.data, len), zeros, padded(len) - len);
     t.crc = salted_crc(salt, &t, offsetof(struct trailer, crc));

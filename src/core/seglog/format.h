@@ -41,6 +41,7 @@
 #include "base/mem.h"
 #include "base/span.h"
 #include "core/seglog/expiry.h"
+#include "core/seglog/ids.h"
 
 #define OC_FORMAT_VERSION  2u                         /* what is written */
 #define OC_FORMAT_DETAILED 3u                         /* of a directory with expiry details */
@@ -85,7 +86,7 @@ enum oc_rec_kind {
 struct oc_seg_header {
     uint64_t magic;
     uint32_t format;       /* OC_FORMAT_VERSION */
-    uint32_t segment;      /* id; equals the file name */
+    uint32_t segment;      /* short id of the file name */
     uint64_t salt;         /* random; seeds record checksums */
     uint8_t boot_id[16];   /* of the kernel the segment was written under */
     uint64_t version_base; /* every record in it is newer than this; in a moved one: than this is
@@ -142,9 +143,9 @@ struct oc_mark {
 };
 static_assert(sizeof(struct oc_mark) == 16, "disk layout");
 
-/* Where something is. */
+/* Where something is. Decoders return a short id (ids.h), which the caller widens. */
 struct oc_log_pos {
-    uint32_t segment;
+    uint64_t segment;
     uint64_t offset; /* bytes */
 };
 
@@ -156,6 +157,9 @@ static inline int oc_log_pos_compare(struct oc_log_pos a, struct oc_log_pos b) {
 }
 static inline struct oc_log_pos oc_log_pos_max(struct oc_log_pos a, struct oc_log_pos b) {
     return oc_log_pos_compare(a, b) < 0 ? b : a;
+}
+static inline struct oc_log_pos oc_log_pos_widen(struct oc_log_pos pos, uint64_t newest) {
+    return (struct oc_log_pos){oc_id_widen(pos.segment, newest), pos.offset};
 }
 
 /* A record as read: spans point into the caller's bytes. */
@@ -300,9 +304,9 @@ struct oc_ckpt_header {
     struct oc_log_pos from; /* replay starts here; 16 bytes with padding */
     uint64_t version_ceiling;
     uint8_t boot_id[16];
-    uint32_t moved_from; /* moved segments with ids from this on are replayed too, those before are
+    uint64_t moved_from; /* moved segments with ids from this on are replayed too, those before are
                             not; 0: there are none before */
-    uint32_t doubt; /* segments up to this one may hold records of keys that the checkpoint does
+    uint64_t doubt; /* segments up to this one may hold records of keys that the checkpoint does
                        not know, and should; 0: none does */
     uint32_t crc;
 };

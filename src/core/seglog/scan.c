@@ -1,12 +1,13 @@
 /* The resync scan. A position that decodes is a record, for its checksum is salted; anything else
  * is skipped in steps of 8, first over whole runs of zeros, then by the two bytes that hold kind
- * and flags, so that the checksum is computed at less than one in 2^11 positions of random bytes.
+ * and flags, so that the checksum is computed at less than one in 2^9 positions of random bytes.
  */
 #include "core/seglog/scan.h"
 
 #include "base/check.h"
 
-#define STEP 8u
+#define STEP         8u
+#define DETAIL_FLAGS (3u << OC_REC_DETAIL_HIGH_SHIFT)
 
 void oc_seg_scan_init(struct oc_seg_scan *s, uint64_t salt, uint64_t offset, uint64_t end_bytes,
                       bool whole) {
@@ -63,9 +64,10 @@ static void skip_hopeless(struct oc_seg_scan *s, struct oc_span left) {
 
     while (left.len - at >= OC_REC_HEADER_BYTES) {
         uint8_t kind = left.p[at + offsetof(struct oc_rec_header, kind)];
+        uint8_t flags = left.p[at + offsetof(struct oc_rec_header, flags)];
 
         if (kind >= OC_REC_PUT && kind <= OC_REC_MARK &&
-            left.p[at + offsetof(struct oc_rec_header, flags)] <= OC_REC_FLAGS_MAX) {
+            (flags & ~DETAIL_FLAGS) <= OC_REC_FLAGS_MAX) {
             break;
         }
         zeros = zeros && oc_load64(left.p + at) == 0;

@@ -32,14 +32,14 @@ void oc_live_done(struct oc_live *t) {
     t->pages = NULL;
 }
 
-static _Atomic uint64_t *counter(struct oc_live *t, uint32_t segment) {
+static _Atomic uint64_t *counter(struct oc_live *t, uint64_t segment) {
     _Atomic uint64_t *page =
-        atomic_load_explicit(&t->pages[segment / OC_LIVE_PAGE], memory_order_acquire);
+        atomic_load_explicit(&t->pages[oc_id_short(segment) / OC_LIVE_PAGE], memory_order_acquire);
 
     return page == NULL ? NULL : &page[segment % OC_LIVE_PAGE];
 }
 
-int oc_live_ensure(struct oc_live *t, uint32_t segment) {
+int oc_live_ensure(struct oc_live *t, uint64_t segment) {
     _Atomic uint64_t *none = NULL;
 
     if (counter(t, segment) != NULL) {
@@ -49,22 +49,23 @@ int oc_live_ensure(struct oc_live *t, uint32_t segment) {
     if (page == NULL) {
         return OC_E_EXHAUSTED;
     }
-    if (!atomic_compare_exchange_strong(&t->pages[segment / OC_LIVE_PAGE], &none, page)) {
+    if (!atomic_compare_exchange_strong(&t->pages[oc_id_short(segment) / OC_LIVE_PAGE], &none,
+                                        page)) {
         free(page);
     }
-    uint64_t count = atomic_load(&t->page_count), want = segment / OC_LIVE_PAGE + 1;
+    uint64_t count = atomic_load(&t->page_count), want = oc_id_short(segment) / OC_LIVE_PAGE + 1;
     while (count < want && !atomic_compare_exchange_weak(&t->page_count, &count, want)) {
     }
     return 0;
 }
 
-uint64_t oc_live_bytes(struct oc_live *t, uint32_t segment) {
+uint64_t oc_live_bytes(struct oc_live *t, uint64_t segment) {
     _Atomic uint64_t *c = counter(t, segment);
 
     return c == NULL ? 0 : atomic_load_explicit(c, memory_order_acquire);
 }
 
-void oc_live_add(struct oc_live *t, uint32_t segment, uint64_t bytes) {
+void oc_live_add(struct oc_live *t, uint64_t segment, uint64_t bytes) {
     _Atomic uint64_t *c = counter(t, segment);
 
     if (OC_COUNT(c != NULL)) {
@@ -73,7 +74,7 @@ void oc_live_add(struct oc_live *t, uint32_t segment, uint64_t bytes) {
     }
 }
 
-void oc_live_sub(struct oc_live *t, uint32_t segment, uint64_t bytes) {
+void oc_live_sub(struct oc_live *t, uint64_t segment, uint64_t bytes) {
     _Atomic uint64_t *c = counter(t, segment);
 
     if (OC_COUNT(c != NULL)) {
@@ -97,8 +98,8 @@ void oc_live_each(struct oc_live *t, void (*each)(void *arg, uint32_t segment, u
     }
 }
 
-void oc_live_trim(struct oc_live *t, uint32_t segment) {
-    for (uint64_t i = segment / OC_LIVE_PAGE; i-- > 0;) {
+void oc_live_trim(struct oc_live *t, uint64_t segment) {
+    for (uint64_t i = oc_id_short(segment) / OC_LIVE_PAGE; i-- > 0;) {
         _Atomic uint64_t *page = atomic_exchange(&t->pages[i], NULL);
 
         if (page == NULL) {

@@ -32,7 +32,7 @@ void oc_segment_note(struct oc_segment *seg, const struct oc_record *r) {
     }
 }
 
-bool oc_moved_room(const struct oc_seglog *log, enum oc_stream stream, uint32_t source,
+bool oc_moved_room(const struct oc_seglog *log, enum oc_stream stream, uint64_t source,
                    uint64_t bytes) {
     const struct oc_moving *m = &log->moving[stream];
 
@@ -49,8 +49,8 @@ static void discard(const struct oc_disk *disk, struct oc_file *f, const char *p
 }
 
 /* Its file, complete with a durable header, under its name. */
-static int make_file(struct oc_seglog *log, const struct oc_seg_header *h, uint64_t capacity,
-                     struct oc_handle **ret, struct oc_error *err) {
+static int make_file(struct oc_seglog *log, uint64_t id, const struct oc_seg_header *h,
+                     uint64_t capacity, struct oc_handle **ret, struct oc_error *err) {
     const struct oc_disk *disk = log->disk;
     struct oc_seg_header header = *h;
     struct iovec iov = {&header, sizeof header};
@@ -71,12 +71,12 @@ static int make_file(struct oc_seglog *log, const struct oc_seg_header *h, uint6
         rc = disk->sync(f, err);
     }
     if (rc == 0) {
-        oc_file_path(path, OC_KIND_SEGMENT, h->segment);
+        oc_file_path(path, OC_KIND_SEGMENT, id);
         rc = disk->rename(disk->ctx, TEMP_NAME, path, err);
     }
     if (rc == 0) {
         name = path;
-        rc = oc_files_get(&log->files, OC_KIND_SEGMENT, h->segment, h->salt, ret, err);
+        rc = oc_files_get(&log->files, OC_KIND_SEGMENT, id, h->salt, ret, err);
     }
     if (rc != 0) {
         discard(disk, f, name);
@@ -85,9 +85,11 @@ static int make_file(struct oc_seglog *log, const struct oc_seg_header *h, uint6
     return rc;
 }
 
-static void fill_header(struct oc_seglog *log, enum oc_stream stream, uint64_t age,
-                        struct oc_seg_header *ret) {
+/* Returns the id, or 0 if there is none. */
+static uint64_t fill_header(struct oc_seglog *log, enum oc_stream stream, uint64_t age,
+                            struct oc_seg_header *ret) {
     pthread_mutex_lock(&log->append_mu);
+    uint64_t id = oc_segments_take_id(log, OC_SPACE_MOVES);
     uint64_t base = log->hlc.last;
 
     pthread_mutex_lock(&log->flight_mu);
@@ -95,7 +97,7 @@ static void fill_header(struct oc_seglog *log, enum oc_stream stream, uint64_t a
         base = OC_CONTAINER(log->flights.next, struct oc_flight, link)->first_version - 1;
     }
     pthread_mutex_unlock(&log->flight_mu);
-    *ret = (struct oc_seg_header){.segment = log->next_segment++,
+    *ret = (struct oc_seg_header){.segment = oc_id_short(id),
                                   .salt = oc_rng_next(&log->rng),
                                   .version_base = base,
                                   .flags = OC_SEG_MOVED |
@@ -106,9 +108,10 @@ static void fill_header(struct oc_seglog *log, enum oc_stream stream, uint64_t a
         ret->version_base = 0;
     }
     /* What survived an eviction begins anew. */
-    ret->prev_segment = stream == OC_STREAM_KEPT ? ret->segment : (uint32_t)age;
+    ret->prev_segment = stream == OC_STREAM_KEPT ? ret->segment : oc_id_short(age);
     memcpy(ret->boot_id, log->boot_id, sizeof ret->boot_id);
     oc_seg_header_encode(ret);
+    return id;
 }
 
 int oc_moved_open(struct oc_seglog *log, enum oc_stream stream, uint64_t age, uint64_t bytes,
@@ -132,13 +135,13 @@ int oc_moved_open(struct oc_seglog *log, enum oc_stream stream, uint64_t age, ui
         free(seg);
         return oc_error_set(err, OC_E_EXHAUSTED, "no space for moving records");
     }
-    fill_header(log, stream, age, &h);
-    int rc = oc_live_ensure(&log->live, h.segment);
+    uint64_t id = fill_header(log, stream, age, &h);
+    int rc = id == 0 ? OC_E_EXHAUSTED : oc_live_ensure(&log->live, id);
     if (rc == 0) {
-        rc = make_file(log, &h, capacity, &m->handle, err);
+        rc = make_file(log, id, &h, capacity, &m->handle, err);
     }
     if (rc == 0) {
-        *seg = (struct oc_segment){.id = h.segment,
+        *seg = (struct oc_segment){.id = id,
                                    .salt = h.salt,
                                    .state = OC_SEGMENT_OPEN,
                                    .end = OC_SEG_HEADER_BYTES,
@@ -148,16 +151,17 @@ int oc_moved_open(struct oc_seglog *log, enum oc_stream stream, uint64_t age, ui
                                    .kept = (h.flags & OC_SEG_KEPT) != 0,
                                    .readable = true,
                                    .base = h.version_base,
-                                   .age = h.prev_segment,
+                                   .age = oc_id_widen(h.prev_segment, id),
+                                   .commits_died_before = oc_n_get(&log->live.commits_died),
                                    .seen = true,
                                    .synced = OC_SEG_HEADER_BYTES};
         rc = oc_segments_add(&log->segs, seg);
         if (rc != 0) {
             char path[OC_PATH_BYTES];
 
-            oc_file_path(path, OC_KIND_SEGMENT, h.segment);
+            oc_file_path(path, OC_KIND_SEGMENT, id);
             discard(log->disk, m->handle->file, path);
-            oc_files_forget(&log->files, OC_KIND_SEGMENT, h.segment);
+            oc_files_forget(&log->files, OC_KIND_SEGMENT, id);
             oc_handle_put(OC_TAKE(m->handle));
         }
     }
@@ -216,7 +220,7 @@ int oc_moved_put(struct oc_seglog *log, enum oc_stream stream, const struct oc_r
     }
     oc_segment_note(seg, r);
     seg->key_cost += oc_key_cost(r->key.len);
-    *ret_segment = seg->id;
+    *ret_segment = oc_id_short(seg->id);
     *ret_offset = seg->end;
     m->len += (size_t)r->total_len;
     seg->end += r->total_len;
@@ -338,7 +342,7 @@ void oc_moved_abandon(struct oc_seglog *log) {
 
 /* ---- what a start found ---- */
 
-static struct oc_segment *find_unsettled(struct oc_seglog *log, uint32_t after) {
+static struct oc_segment *find_unsettled(struct oc_seglog *log, uint64_t after) {
     struct oc_segment *found = NULL;
 
     pthread_mutex_lock(&log->segs.mu);
@@ -371,7 +375,7 @@ static int settle(struct oc_seglog *log, struct oc_segment *seg, struct oc_error
 
 int oc_moved_settle(struct oc_seglog *log, struct oc_error *err) {
     struct oc_segment *seg;
-    uint32_t after = 0;
+    uint64_t after = 0;
     int rc = 0;
 
     while ((seg = find_unsettled(log, after)) != NULL) {

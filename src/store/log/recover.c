@@ -1,12 +1,14 @@
 /* Bringing the log back: which segments there are, what of them counts, the cut after a power loss,
  * the replay (by several threads, a segment at a time), and the state from which appending goes on.
  */
+#include <inttypes.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/check.h"
 #include "base/event.h"
+#include "base/minmax.h"
 #include "store/log/seglog.h"
 
 #define PAGE_BYTES 4096u /* the smallest; larger ones are a multiple */
@@ -61,7 +63,7 @@ struct file_listing {
     bool moved_new; /* a moved segment that never got its name */
 };
 
-static bool parse_name(const char *name, uint32_t *ret) {
+static bool parse_name(const char *name, uint64_t *ret) {
     uint64_t id = 0;
     size_t i;
 
@@ -76,14 +78,14 @@ static bool parse_name(const char *name, uint32_t *ret) {
             return false;
         }
     }
-    *ret = (uint32_t)id;
-    return strcmp(name + i, ".seg") == 0 && id != 0 && id < UINT32_MAX;
+    *ret = id;
+    return strcmp(name + i, ".seg") == 0 && oc_id_is_valid(id) && id < INT64_MAX;
 }
 
 static int list_one(void *arg, const char *name, uint64_t size_bytes) {
     struct file_listing *l = arg;
     struct oc_foundvec *f = &l->found;
-    uint32_t id;
+    uint64_t id;
 
     if (strcmp(name, "moved.new") == 0) {
         l->moved_new = true;
@@ -110,7 +112,7 @@ static int list_one(void *arg, const char *name, uint64_t size_bytes) {
 }
 
 static int by_id(const void *a, const void *b) {
-    uint32_t x = ((const struct oc_found *)a)->id, y = ((const struct oc_found *)b)->id;
+    uint64_t x = ((const struct oc_found *)a)->id, y = ((const struct oc_found *)b)->id;
 
     return (x > y) - (x < y);
 }
@@ -129,21 +131,16 @@ static int read_header(struct oc_seglog *log, struct oc_found *seg, struct oc_er
         n = 0;
     }
     rc = oc_seg_header_decode(oc_span(bytes, (size_t)n), &seg->header, err);
-    seg->readable = rc == 0 && seg->header.segment == seg->id;
+    seg->readable = rc == 0 && seg->header.segment == oc_id_short(seg->id);
     seg->moved = seg->readable && (seg->header.flags & OC_SEG_MOVED) != 0;
     h->salt = seg->readable ? seg->header.salt : 0;
     oc_handle_put(h);
-    if (!seg->readable && rc != OC_E_UNIMPLEMENTED) {
-        oc_n_add(&log->n.quarantined_segments, 1);
-        oc_vclock_note_damage(log, seg->id, 0, seg->size);
-        return 0;
-    }
-    return rc;
+    return rc == OC_E_UNIMPLEMENTED ? rc : 0;
 }
 
 /* What a later segment's header gave up does not count. */
 static void apply_limits(struct oc_foundvec *found) {
-    struct oc_log_pos from = {UINT32_MAX, UINT64_MAX};
+    struct oc_log_pos from = {UINT64_MAX, UINT64_MAX};
 
     for (size_t i = found->count; i > 0; i--) {
         struct oc_found *seg = &found->v[i - 1];
@@ -160,10 +157,10 @@ static void apply_limits(struct oc_foundvec *found) {
             seg->limit = from.offset;
         }
         if (seg->readable) {
-            from =
-                (struct oc_log_pos){seg->header.prev_segment, (uint64_t)seg->header.prev_end * 8};
+            from = (struct oc_log_pos){oc_id_widen(seg->header.prev_segment, seg->id),
+                                       (uint64_t)seg->header.prev_end * 8};
         } else {
-            from = (struct oc_log_pos){UINT32_MAX, UINT64_MAX};
+            from = (struct oc_log_pos){UINT64_MAX, UINT64_MAX};
         }
     }
 }
@@ -175,13 +172,12 @@ static int list_segments(struct oc_seglog *log, struct oc_foundvec *ret, struct 
     *ret = l.found;
     if (l.found.count > 0) {
         qsort(l.found.v, l.found.count, sizeof *l.found.v, by_id);
-        log->next_segment = l.found.v[l.found.count - 1].id + 1;
+        log->next_segment = oc_id_after(l.found.v[l.found.count - 1].id);
     }
     for (size_t i = 0; i < l.empty.count && rc == 0; i++) {
         char path[OC_PATH_BYTES];
 
-        log->next_segment =
-            l.empty.v[i] >= log->next_segment ? (uint32_t)l.empty.v[i] + 1 : log->next_segment;
+        log->next_segment = oc_max(log->next_segment, oc_id_after(l.empty.v[i]));
         oc_file_path(path, OC_KIND_SEGMENT, l.empty.v[i]);
         /* One that stays costs its reserved blocks until the next start. */
         (void)log->disk->unlink(log->disk->ctx, path, NULL);
@@ -235,7 +231,9 @@ struct reading { /* one segment by one thread */
     struct oc_handle *handle;
     struct oc_footer_builder *footer;
     uint64_t from, end;
-    bool damaged;
+    bool has_footer;
+    bool checks_values; /* it may end with copies that a power loss tore */
+    bool damaged;       /* it must not get a footer, which would hide that from the next start */
     bool unsynced;
 };
 
@@ -256,6 +254,18 @@ static int note_file(struct reading *g, uint64_t offset, uint64_t file) {
     return 0;
 }
 
+static bool was_unsynced(const struct reading *g, uint64_t offset, uint64_t end) {
+    return !g->has_footer &&
+           oc_recover_was_unsynced(g->p->log, g->p->rec, g->seg, g->handle, offset, end);
+}
+
+static void note_bad_copy(struct reading *g, uint64_t offset) {
+    g->damaged = true;
+    if (!was_unsynced(g, offset, g->end)) {
+        oc_n_add(&g->p->log->n.corrupt_records, 1);
+    }
+}
+
 static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) {
     struct reading *g = arg;
     struct oc_record record = *r;
@@ -273,8 +283,9 @@ static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) 
     }
     if (r->kind == OC_REC_MARK) {
         if (oc_rec_mark(r, &mark)) {
-            g->lane->mark =
-                oc_log_pos_max(g->lane->mark, (struct oc_log_pos){mark.segment, mark.offset});
+            g->lane->mark = oc_log_pos_max(
+                g->lane->mark,
+                (struct oc_log_pos){oc_id_widen(mark.segment, g->seg->id), mark.offset});
         }
         return 0;
     }
@@ -288,7 +299,11 @@ static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) 
     if (offset < g->from) {
         return 0;
     }
-    if (r->kind == OC_REC_FILE) {
+    if (g->checks_values && !oc_rec_value_ok(r)) {
+        note_bad_copy(g, offset);
+        record.kind = OC_REC_FILE; /* without a value it is unreadable, so its source wins */
+        record.value = OC_SPAN_EMPTY;
+    } else if (r->kind == OC_REC_FILE) {
         if (!oc_rec_file_ref(r, &ref)) {
             record.value = OC_SPAN_EMPTY;
         } else if (g->unsynced) {
@@ -296,7 +311,9 @@ static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) 
         }
     }
     oc_n_add(&g->p->log->n.recovered_records, 1);
-    return rc != 0 ? rc : g->p->cb->record(g->p->cb->arg, g->thread, g->seg->id, offset, &record);
+    return rc != 0 ? rc
+                   : g->p->cb->record(g->p->cb->arg, g->thread, oc_id_short(g->seg->id), offset,
+                                      &record);
 }
 
 /* A killed process leaves the write that it was in as far as the kernel had come: whole pages, and
@@ -311,6 +328,10 @@ static void replay_bad(void *arg, uint64_t offset, uint64_t bytes) {
     struct reading *g = arg;
 
     if (is_torn(g, offset + bytes)) {
+        return;
+    }
+    if (was_unsynced(g, offset, offset + bytes)) {
+        g->damaged = g->damaged || offset + bytes < g->seg->size; /* a new footer replaces a tail */
         return;
     }
     oc_event(OC_EV_QUARANTINE, g->seg->id, offset);
@@ -357,11 +378,14 @@ static int read_segment(struct reading *g, struct oc_segment *seg) {
 
     bool footer =
         oc_segment_footer(log, g->handle, g->seg->size, &bytes, &info) == 0 && info.data_end <= end;
+    g->has_footer = footer;
+    g->checks_values = !footer && g->seg->moved &&
+                       memcmp(g->seg->header.boot_id, log->boot_id, sizeof log->boot_id) != 0;
     if (footer && info.has_entries) {
         g->end = info.data_end;
         rc = oc_footer_each(&info, replay_entry, g);
         if (rc == 0) {
-            g->lane->mark = oc_log_pos_max(g->lane->mark, info.mark);
+            g->lane->mark = oc_log_pos_max(g->lane->mark, oc_log_pos_widen(info.mark, g->seg->id));
             oc_n_add(&log->n.bytes_done, g->seg->size);
         }
     } else {
@@ -370,7 +394,7 @@ static int read_segment(struct reading *g, struct oc_segment *seg) {
         }
         g->end = OC_SEG_HEADER_BYTES;
         rc = oc_segment_walk(log, g->handle, OC_SEG_HEADER_BYTES, footer ? info.data_end : end,
-                             false, g->lane->buffer, &walk);
+                             g->checks_values, g->lane->buffer, &walk);
     }
     if (!footer && g->damaged) {
         /* Nobody closes it. Failing leaves the blocks that were reserved behind its end. */
@@ -473,10 +497,15 @@ static int make_table(struct replay *p) {
                                    /* Unless it has a footer. A truncation may not be durable. */
                                    .has_void = f->limit <= f->size,
                                    .base = f->readable ? f->header.version_base : 0,
-                                   .age = f->moved ? f->header.prev_segment : f->id};
+                                   .age = f->moved ? oc_id_widen(f->header.prev_segment, f->id)
+                                                   : f->id};
         if (oc_live_ensure(&log->live, f->id) != 0 || oc_segments_add(&log->segs, seg) != 0) {
             free(seg);
             return OC_E_EXHAUSTED;
+        }
+        if (!f->readable) { /* the cut has removed those whose header was never synced */
+            oc_n_add(&log->n.quarantined_segments, 1);
+            oc_vclock_note_damage(log, f->id, 0, f->size);
         }
         oc_space_force(&log->space, seg->charged);
         p->segments[i] = seg;
@@ -537,7 +566,7 @@ static void doubt_unsynced(struct oc_seglog *log, bool same_boot) {
     log->values_failed = true;
     /* Only what will be synced: nobody would ever take the doubt from the others. */
     for (size_t i = 0; i < log->unsynced.count; i++) {
-        oc_segments_find(&log->segs, (uint32_t)log->unsynced.v[i])->sync_failed = true;
+        oc_segments_find(&log->segs, log->unsynced.v[i])->sync_failed = true;
     }
     for (size_t i = 0; i < log->segs.count; i++) {
         struct oc_segment *seg = log->segs.v[i];
@@ -602,6 +631,34 @@ static int set_end(struct replay *p, struct oc_recovery *rec) {
     return 0;
 }
 
+/* Widens the short ids of the checkpoint and of CLOCK, and continues after all that they name. */
+static int resume_ids(struct oc_seglog *log, struct oc_recovery *rec,
+                      const struct oc_foundvec *found, struct oc_error *err) {
+    uint64_t next = log->next_segment, newest = oc_id_before(next);
+    uint64_t span = found->count > 0 ? newest - found->v[0].id : 0;
+
+    if (span >= OC_ID_SPAN) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "the segments %016" PRIx64 " and %016" PRIx64
+                            " in seg/ are not of one cache (remove the foreign file)",
+                            found->v[0].id, newest);
+    }
+    if (span < OC_ID_SPAN_TIGHT) {
+        newest += OC_ID_MARGIN / 2; /* the files of the last ids may be gone */
+    }
+    rec->from = oc_log_pos_widen(rec->from, newest);
+    rec->through = oc_log_pos_widen(rec->through, newest);
+    rec->moved_from = oc_id_widen(rec->moved_from, newest);
+    rec->doubt = oc_id_widen(rec->doubt, newest);
+    log->clock_marked = oc_vclock_marked(log->disk, newest);
+    struct oc_log_pos known = oc_log_pos_max(rec->from, rec->through);
+
+    next = oc_max(next, oc_id_after(oc_log_pos_max(known, log->clock_marked).segment));
+    /* A replay would leave out a moved segment with a lower id. */
+    log->next_segment = oc_max(next, oc_id_after(oc_excess(rec->moved_from, 1)));
+    return 0;
+}
+
 int oc_seglog_recover(struct oc_seglog *log, struct oc_recovery *rec,
                       const struct oc_replay *replay, struct oc_error *err) {
     struct oc_foundvec found = {0};
@@ -610,10 +667,10 @@ int oc_seglog_recover(struct oc_seglog *log, struct oc_recovery *rec,
     if (p == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the recovery");
     }
-    log->clock_marked = oc_vclock_marked(log->disk);
-    struct oc_log_pos known = oc_log_pos_max(rec->from, rec->through);
-    uint32_t newest_used = oc_log_pos_max(known, log->clock_marked).segment;
     int rc = list_segments(log, &found, err);
+    if (rc == 0) {
+        rc = resume_ids(log, rec, &found, err);
+    }
     if (rc == 0) {
         rc = oc_recover_cut(log, rec, &found, err);
     }
@@ -630,12 +687,6 @@ int oc_seglog_recover(struct oc_seglog *log, struct oc_recovery *rec,
         if (rc != 0) {
             (void)oc_error_set(err, rc, "cannot read the segments back: %s", oc_err_name(rc));
         }
-    }
-    log->next_segment = log->next_segment > newest_used ? log->next_segment : newest_used + 1;
-    /* Ids may have been given out whose files are gone; a moved segment must not get one of those,
-     * or a replay would leave it out. */
-    if (log->next_segment < rec->moved_from) {
-        log->next_segment = rec->moved_from;
     }
     for (unsigned t = 0; t < OC_THREADS_MAX; t++) {
         free(p->lanes[t].files);

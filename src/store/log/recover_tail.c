@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/check.h"
+#include "base/minmax.h"
 #include "core/seglog/cut.h"
 #include "store/log/seglog.h"
 
@@ -32,7 +33,8 @@ static int look_for_mark(void *arg, uint64_t offset, const struct oc_record *r) 
 
     (void)offset;
     if (oc_rec_mark(r, &mark)) {
-        t->durable = oc_log_pos_max(t->durable, (struct oc_log_pos){mark.segment, mark.offset});
+        t->durable = oc_log_pos_max(
+            t->durable, (struct oc_log_pos){oc_id_widen(mark.segment, t->seg->id), mark.offset});
     }
     return 0;
 }
@@ -48,7 +50,7 @@ static int find_marks_in(struct tail *t, struct oc_found *seg) {
         return rc;
     }
     if (oc_segment_footer(t->log, h, seg->size, &bytes, &info) == 0) {
-        t->durable = oc_log_pos_max(t->durable, info.mark);
+        t->durable = oc_log_pos_max(t->durable, oc_log_pos_widen(info.mark, seg->id));
         free(bytes);
     } else {
         rc = oc_segment_walk(t->log, h, OC_SEG_HEADER_BYTES,
@@ -73,6 +75,7 @@ static int find_durable(struct tail *t, const struct oc_recovery *rec) {
             continue;
         }
         /* MARKs of segments that were given up were true when they were written. */
+        t->seg = seg;
         int rc = find_marks_in(t, seg);
         if (rc != 0) {
             return rc;
@@ -263,4 +266,27 @@ int oc_recover_cut(struct oc_seglog *log, const struct oc_recovery *rec, struct 
     free(t.buffer);
     free(t.chunk);
     return rc;
+}
+
+/* ---- what the cut does not cover: footers, and the last copies in a moved segment ---- */
+
+bool oc_recover_was_unsynced(struct oc_seglog *log, const struct oc_recovery *rec,
+                             const struct oc_found *seg, struct oc_handle *h, uint64_t offset,
+                             uint64_t end) {
+    struct oc_log_pos durable = oc_log_pos_max(rec->through, log->clock_marked);
+    bool promised =
+        seg->limit != UINT64_MAX || (durable.segment == seg->id && durable.offset > offset);
+
+    if (promised || memcmp(seg->header.boot_id, log->boot_id, sizeof log->boot_id) == 0) {
+        return false;
+    }
+    size_t len = (size_t)oc_min(end - offset, OC_REC_TOTAL_MAX);
+    uint8_t *bytes = malloc(len);
+    bool unsynced =
+        bytes != NULL &&
+        log->disk->pread(h->file, bytes, len, offset, false, NULL) == (int64_t)len &&
+        oc_cut_was_unsynced(&seg->header, offset, oc_span(bytes, len), end == seg->size);
+
+    free(bytes);
+    return unsynced;
 }

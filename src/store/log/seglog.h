@@ -97,9 +97,10 @@ void oc_file_path(char ret[OC_PATH_BYTES], enum oc_file_kind kind, uint64_t id);
 /* ---- space: physical bytes under the cap (space.c) ---- */
 struct oc_space {
     const struct oc_disk *disk;
-    uint64_t configured; /* 0: follow the free space */
-    uint64_t size;       /* the lesser of that and the volume, at the start */
-    uint64_t moves;      /* bytes below the cap that only moves take; deletions half of them */
+    uint64_t configured;   /* 0: follow the free space */
+    uint64_t size;         /* the lesser of that and the volume, at the start */
+    uint64_t moves;        /* bytes below the cap that only moves take; deletions a quarter */
+    _Atomic uint64_t held; /* further bytes that puts leave to the next checkpoint */
     _Atomic uint64_t used;
     _Atomic uint64_t cap;
     _Atomic uint64_t volume_free; /* as seen last */
@@ -107,7 +108,13 @@ struct oc_space {
 };
 /* Each may go further than the one before. LAST is for what must find room so that anything can
  * go at all: MARKs, and the tombstones and commit records of a victim. */
-enum oc_space_for { OC_SPACE_WRITES, OC_SPACE_DELETIONS, OC_SPACE_MOVES, OC_SPACE_LAST };
+enum oc_space_for {
+    OC_SPACE_WRITES,
+    OC_SPACE_CHECKPOINT,
+    OC_SPACE_DELETIONS,
+    OC_SPACE_MOVES,
+    OC_SPACE_LAST
+};
 void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes);
 void oc_space_refresh(struct oc_space *s); /* BLOCKS */
 bool oc_space_take(struct oc_space *s, uint64_t bytes, enum oc_space_for what);
@@ -115,6 +122,7 @@ bool oc_space_take(struct oc_space *s, uint64_t bytes, enum oc_space_for what);
  */
 uint64_t oc_space_take_some(struct oc_space *s, uint64_t want, uint64_t least,
                             enum oc_space_for what);
+uint64_t oc_space_room(struct oc_space *s, enum oc_space_for what);
 /* Would there be room? */
 bool oc_space_has(struct oc_space *s, uint64_t bytes, enum oc_space_for what);
 void oc_space_force(struct oc_space *s,
@@ -136,13 +144,14 @@ enum oc_segment_state {
 };
 
 struct oc_segment {
-    uint32_t id; /* fixed, as is the salt */
+    uint64_t id; /* fixed, as is the salt */
     uint64_t salt;
     /* the rest: under append_mu */
     enum oc_segment_state state;
     uint64_t end;     /* bytes: the records' end */
     uint64_t charged; /* bytes accounted in space; of an open one of the log: what it can take */
     bool trimmed;     /* what was reserved and not used was given back */
+    bool borrowed;    /* its space comes from the reserve, which puts must not use up */
     bool sync_failed; /* behind `durable` it must be written again before a sync counts */
     bool sealing;     /* its footer is being written */
     struct oc_footer_builder *footer; /* NULL: none will be written */
@@ -158,6 +167,7 @@ struct oc_segment {
     _Atomic uint64_t carried;          /* bytes of tombstones, as far as known */
     _Atomic uint64_t commits;          /* bytes of commit records of value files, as far as known */
     _Atomic uint64_t newest_tombstone; /* version, as far as known */
+    uint64_t commits_died_before;      /* oc_live.commits_died when this process made a moved one */
     uint64_t key_cost;       /* of the records that this process wrote to it; the writer's */
     _Atomic uint64_t newest; /* version of its newest record, or of when that was last kept */
     /* The reclaimer's: commit records before this offset were judged, and the version of the next
@@ -175,29 +185,31 @@ struct oc_segment {
     uint64_t compact_at_ns, evict_at_ns;
 };
 
-/* Live bytes of records by segment (live.c): pages of counters, made for the segments there are. */
+/* Live bytes of records by segment (live.c): pages of counters, made for the segments there are.
+ * They go by short ids. */
 #define OC_LIVE_PAGE 4096u
 struct oc_live {
     _Atomic(_Atomic uint64_t *) *pages;
-    _Atomic uint64_t page_count; /* none is behind */
-    _Atomic uint64_t total;      /* bytes of records */
-    _Atomic uint64_t key_cost;   /* of the keys that have a value */
-    _Atomic uint64_t commits;    /* bytes of commit records */
-    _Atomic uint64_t files;      /* physical bytes of value files that are named */
-    _Atomic uint64_t files_kept; /* of those that the eviction policy kept */
+    _Atomic uint64_t page_count;   /* none is behind */
+    _Atomic uint64_t total;        /* bytes of records */
+    _Atomic uint64_t key_cost;     /* of the keys that have a value */
+    _Atomic uint64_t commits;      /* bytes of commit records */
+    _Atomic uint64_t commits_died; /* the sum of all that left `commits` */
+    _Atomic uint64_t files;        /* physical bytes of value files that are named */
+    _Atomic uint64_t files_kept;   /* of those that the eviction policy kept */
 };
 int oc_live_init(struct oc_live *t);
 void oc_live_done(struct oc_live *t);
 /* Before the first count of a segment. OC_E_EXHAUSTED. */
-int oc_live_ensure(struct oc_live *t, uint32_t segment);
-uint64_t oc_live_bytes(struct oc_live *t, uint32_t segment);
-void oc_live_add(struct oc_live *t, uint32_t segment, uint64_t bytes);
-void oc_live_sub(struct oc_live *t, uint32_t segment, uint64_t bytes);
+int oc_live_ensure(struct oc_live *t, uint64_t segment);
+uint64_t oc_live_bytes(struct oc_live *t, uint64_t segment);
+void oc_live_add(struct oc_live *t, uint64_t segment, uint64_t bytes);
+void oc_live_sub(struct oc_live *t, uint64_t segment, uint64_t bytes);
 /* Each segment with live bytes, in ascending order. */
 void oc_live_each(struct oc_live *t, void (*each)(void *arg, uint32_t segment, uint64_t bytes),
                   void *arg);
 /* Nothing below `segment` is there any more. */
-void oc_live_trim(struct oc_live *t, uint32_t segment);
+void oc_live_trim(struct oc_live *t, uint64_t segment);
 void oc_live_clear(struct oc_live *t);
 
 /* Where records are moved to (moved.c). */
@@ -277,9 +289,9 @@ struct oc_seglog {
     uint8_t boot_id[16];
     uint64_t segment_bytes;
     _Atomic bool suspect; /* something unreadable may hold newer versions than the index knows */
-    /* As suspect, from an earlier process, as long as one of the segments up to this one is there;
+    /* As suspect, but only as long as one of the segments up to this one is there;
      * 0: no. */
-    _Atomic uint32_t doubt;
+    _Atomic uint64_t doubt;
     _Atomic uint64_t cut_off;      /* no start loads records up to this version; kept in CLOCK */
     _Atomic uint64_t newest_stamp; /* no PUT or FILE has a greater one; raised under append_mu */
     _Atomic uint64_t newest_put;   /* the version of the last published PUT or FILE; in CLOCK */
@@ -291,8 +303,8 @@ struct oc_seglog {
     pthread_mutex_t append_mu;
     /* -- under append_mu -- */
     struct oc_rng rng;
-    uint32_t next_segment;
-    struct oc_segment *open; /* NULL: the next record opens one */
+    _Atomic uint64_t next_segment; /* may be read without it */
+    struct oc_segment *open;       /* NULL: the next record opens one */
     struct oc_handle *open_handle;
     size_t untrimmed;         /* closed segments that the tick has not seen to */
     struct oc_segment *spare; /* prepared ahead of its use */
@@ -332,7 +344,7 @@ struct oc_seglog {
     uint8_t *late; /* EARLY_ACK: acknowledged, not yet written */
     size_t late_len;
     uint64_t late_offset;
-    uint32_t late_segment;
+    uint64_t late_segment;
 #endif
 
     pthread_mutex_t flight_mu;
@@ -410,7 +422,7 @@ struct oc_append_record {
     uint64_t stamp;
     /* out: */
     uint64_t version;
-    uint32_t segment;
+    uint32_t segment; /* short id */
     uint64_t offset;
 };
 /* `failed` is called from add and end for records that were accepted and could not be written. In
@@ -442,6 +454,16 @@ int oc_seglog_mark(struct oc_seglog *log);
 int oc_seglog_flush(struct oc_seglog *log);
 
 /* ---- segments.c ---- */
+/* The id of the segment that an index entry names. */
+static inline uint64_t oc_segments_id(struct oc_seglog *log, uint32_t short_id) {
+    return oc_id_widen(short_id, atomic_load(&log->next_segment) - 1);
+}
+/* By how much the next id exceeds that of the oldest segment. */
+uint64_t oc_segments_span(struct oc_seglog *log);
+/* append_mu held. The id for a new segment; 0: none until the oldest segment is gone (I40). */
+uint64_t oc_segments_take_id(struct oc_seglog *log, enum oc_space_for what);
+/* Seals the open segment and continues the log in a new one. BLOCKS. */
+int oc_segments_leave_open(struct oc_seglog *log);
 /* append_mu held: seal the open segment and open the next, which may be smaller than others where
  * space is short, but has at least so many bytes. */
 int oc_segments_roll(struct oc_seglog *log, uint64_t least, enum oc_space_for what);
@@ -456,16 +478,16 @@ int oc_segments_add(struct oc_segments *t, struct oc_segment *seg);
 /* Out of the table, and freed: nothing refers to it any more, its file is gone for good. */
 void oc_segments_remove(struct oc_seglog *log, struct oc_segment *seg);
 /* Under segs.mu or append_mu, or by the one that removes segments: it may go otherwise. */
-struct oc_segment *oc_segments_find(struct oc_segments *t, uint32_t id);
-bool oc_segments_is_requeued(struct oc_segments *t, uint32_t id);
+struct oc_segment *oc_segments_find(struct oc_segments *t, uint64_t id);
+bool oc_segments_is_requeued(struct oc_segments *t, uint64_t id);
 /* A segment's open file. With `nowait` OC_AGAIN instead of opening it. OC_E_NOT_FOUND. */
-int oc_seglog_segment(struct oc_seglog *log, uint32_t id, bool nowait, struct oc_handle **ret,
+int oc_seglog_segment(struct oc_seglog *log, uint64_t id, bool nowait, struct oc_handle **ret,
                       struct oc_error *err);
 
 /* ---- moved segments (moved.c): by one thread at a time ---- */
 /* Is there room for a record of so many bytes in the stream's open segment, which must be younger
  * than `source`? */
-bool oc_moved_room(const struct oc_seglog *log, enum oc_stream stream, uint32_t source,
+bool oc_moved_room(const struct oc_seglog *log, enum oc_stream stream, uint64_t source,
                    uint64_t bytes);
 /* Make the stream's next segment (the one before was closed), with room for `bytes` at the least.
  * OC_E_EXHAUSTED: no space. BLOCKS. */
@@ -537,11 +559,11 @@ uint32_t oc_vclock_format(const struct oc_disk *disk);
 /* Writes OC_FORMAT_DETAILED into both slots. BLOCKS. */
 int oc_vclock_set_detailed(struct oc_seglog *log);
 /* How far the log is durable, as CLOCK knows it; zero when it does not. */
-struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk);
+struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk, uint64_t newest_id);
 /* The log's cut_off as CLOCK has it; 0 if there is none. */
 uint64_t oc_vclock_cut_off(const struct oc_disk *disk);
 /* Before oc_vclock_open, from any thread: records are missing here. */
-void oc_vclock_note_damage(struct oc_seglog *log, uint32_t segment, uint64_t offset,
+void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t offset,
                            uint64_t bytes);
 /* `clean`: let the next start go on without a gap. BLOCKS. */
 void oc_vclock_close(struct oc_seglog *log, bool clean);
@@ -658,11 +680,11 @@ struct oc_replay {
     int (*record)(void *arg, unsigned thread, uint32_t segment, uint64_t offset,
                   const struct oc_record *r);
 };
-struct oc_recovery {           /* in: */
+struct oc_recovery {           /* in, with short ids, which the recovery widens: */
     struct oc_log_pos from;    /* replay from here, … */
-    uint32_t moved_from;       /* … moved segments from this id on, … */
+    uint64_t moved_from;       /* … moved segments from this id on, … */
     struct oc_log_pos through; /* … and this much is known to be durable (a checkpoint) */
-    uint32_t doubt;            /* see oc_ckpt_header */
+    uint64_t doubt;            /* see oc_ckpt_header */
     uint64_t newest_version;   /* in: known so far; out: with what was found */
     unsigned threads;          /* 1 to OC_THREADS_MAX */
 };
@@ -672,7 +694,10 @@ static inline bool oc_seglog_suspects(const struct oc_seglog *log) {
 }
 /* What a checkpoint of now has to say of it; `more`: it has reason to doubt beyond that. Ends the
  * doubt of earlier processes once its segments are gone. */
-uint32_t oc_seglog_doubt(struct oc_seglog *log, bool more);
+uint64_t oc_seglog_doubt(struct oc_seglog *log, bool more);
+/* Limits `suspect` to the segments that exist now, as a checkpoint and a restart would. No
+ * eviction or checkpoint may be in progress. */
+void oc_seglog_limit_doubt(struct oc_seglog *log);
 /* List the segments, find the end of the log, make the cut durable, replay. On success the log is
  * ready for appends but for oc_vclock_open. BLOCKS. */
 int oc_seglog_recover(struct oc_seglog *log, struct oc_recovery *rec,
@@ -684,7 +709,7 @@ int oc_run_threads(unsigned threads, int (*fn)(void *arg, unsigned thread), void
 
 /* A segment as found. */
 struct oc_found {
-    uint32_t id;
+    uint64_t id;
     bool readable;  /* the header is good */
     bool is_void;   /* given up by a later segment */
     bool moved;     /* no part of the log's order */
@@ -700,6 +725,11 @@ struct oc_foundvec {
  * `found`. */
 int oc_recover_cut(struct oc_seglog *log, const struct oc_recovery *rec, struct oc_foundvec *found,
                    struct oc_error *err);
+/* Whether a power loss explains that [offset, end) of a segment without a footer is unreadable.
+ * BLOCKS. */
+bool oc_recover_was_unsynced(struct oc_seglog *log, const struct oc_recovery *rec,
+                             const struct oc_found *seg, struct oc_handle *h, uint64_t offset,
+                             uint64_t end);
 
 static inline void oc_n_add(_Atomic uint64_t *counter, uint64_t n) {
     atomic_fetch_add_explicit(counter, n, memory_order_relaxed);

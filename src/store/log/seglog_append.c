@@ -9,6 +9,7 @@
 #include "base/event.h"
 #include "base/hash.h"
 #include "base/plant.h"
+#include "core/evict/gain.h"
 #include "store/log/seglog.h"
 
 #define STAGE_BYTES ((1u << 20) + OC_REC_TOTAL_MAX)
@@ -19,6 +20,8 @@
  * and deletions leave a little to the MARKs without which no value file is unlinked. */
 #define DELETE_SHARE 64u
 #define MARK_BYTES   4096u
+/* From this limit on, garbage goes before values whatever segment size was asked for. */
+#define PROTECTED_BYTES (UINT64_C(128) << 20)
 
 static void log_mutexes(struct oc_seglog *log) {
     pthread_mutexattr_t adaptive;
@@ -59,6 +62,9 @@ static uint64_t choose_segment_bytes(const struct oc_seglog *log) {
     }
     /* Reclaim keeps about six segments free or open, which must not take most of a small cache. */
     uint64_t most = log->space.size / (log->cfg.segment_bytes == 0 ? 32 : 8);
+    if (log->space.size >= PROTECTED_BYTES) {
+        most = log->space.size / OC_GAIN_PROTECTED_SEGMENTS;
+    }
     if (log->cfg.reclaim && bytes > most) {
         bytes = most > OC_SEGMENT_BYTES_TINY ? most : OC_SEGMENT_BYTES_TINY;
     }
@@ -347,6 +353,10 @@ static int make_room(struct oc_seglog *log, uint64_t bytes, enum oc_rec_kind kin
                      enum oc_space_for what) {
     const struct oc_segment *open = log->open;
 
+    if (open != NULL && open->borrowed && what != OC_SPACE_LAST &&
+        !oc_space_has(&log->space, 0, what)) {
+        return OC_E_EXHAUSTED;
+    }
     if (open != NULL && (kind == OC_REC_MARK || !oc_segment_has_many_keys(log, open)) &&
         open->end + log->staged_bytes + bytes + kept_back(open->charged, kind) <= open->charged) {
         return 0;
@@ -406,14 +416,15 @@ static void stage_record(struct oc_seglog *log, struct oc_append_record *r, uint
     log->stage_len += oc_rec_head_len(&p->record);
     stage_value(log, &p->record);
     log->staged_bytes += total;
-    r->segment = log->open->id;
+    r->segment = oc_id_short(log->open->id);
     r->offset = offset;
 }
 
 /* Tell a later recovery how far the log is known to be durable. */
 static int stage_mark(struct oc_seglog *log) {
     /* In the log's own memory: the footer's builder looks at it after the write. */
-    log->mark = (struct oc_mark){.segment = log->durable.segment, .offset = log->durable.offset};
+    log->mark = (struct oc_mark){.segment = oc_id_short(log->durable.segment),
+                                 .offset = log->durable.offset};
     struct oc_append_record r = {.kind = OC_REC_MARK,
                                  .value = oc_span(&log->mark, sizeof log->mark),
                                  .value_crc = oc_crc32c(0, &log->mark, sizeof log->mark)};

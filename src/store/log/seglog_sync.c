@@ -52,7 +52,7 @@ static int snapshot(struct oc_seglog *log, struct round *r) {
 }
 
 /* What of the segment has to be written again; nothing when its last sync did not fail. */
-static void doubtful(struct oc_seglog *log, uint32_t id, uint64_t *from, uint64_t *end) {
+static void doubtful(struct oc_seglog *log, uint64_t id, uint64_t *from, uint64_t *end) {
     *from = *end = 0;
     pthread_mutex_lock(&log->append_mu);
     struct oc_segment *seg = oc_segments_find(&log->segs, id);
@@ -63,7 +63,7 @@ static void doubtful(struct oc_seglog *log, uint32_t id, uint64_t *from, uint64_
     pthread_mutex_unlock(&log->append_mu);
 }
 
-static void set_sync_failed(struct oc_seglog *log, uint32_t id, bool failed) {
+static void set_sync_failed(struct oc_seglog *log, uint64_t id, bool failed) {
     pthread_mutex_lock(&log->append_mu);
     struct oc_segment *seg = oc_segments_find(&log->segs, id);
     if (seg != NULL) {
@@ -72,7 +72,7 @@ static void set_sync_failed(struct oc_seglog *log, uint32_t id, bool failed) {
     pthread_mutex_unlock(&log->append_mu);
 }
 
-static int sync_segment(struct oc_seglog *log, uint32_t id, struct oc_error *err) {
+static int sync_segment(struct oc_seglog *log, uint64_t id, struct oc_error *err) {
     struct oc_handle *h = NULL;
     uint64_t from, end;
     int rc = oc_seglog_segment(log, id, false, &h, err);
@@ -96,7 +96,7 @@ static int sync_segment(struct oc_seglog *log, uint32_t id, struct oc_error *err
 
 static int sync_segments(struct oc_seglog *log, const struct round *r, struct oc_error *err) {
     for (size_t i = 0; i < r->segments.count; i++) {
-        int rc = sync_segment(log, (uint32_t)r->segments.v[i], err);
+        int rc = sync_segment(log, r->segments.v[i], err);
 
         if (rc != 0) {
             return rc;
@@ -121,6 +121,7 @@ static void give_up_unsynced(struct oc_seglog *log) {
             continue;
         }
         seg->has_void = true;
+        seg->sync_failed = false; /* what is left of it was durable, and no round returns to it */
         seg->state = OC_SEGMENT_POISONED;
         seg->end = seg->id == log->durable.segment ? log->durable.offset : OC_SEG_HEADER_BYTES;
         oc_footer_free(OC_TAKE(seg->footer));
@@ -195,7 +196,7 @@ static void begin_segments(struct oc_seglog *log, const struct round *r) {
         struct oc_handle *h = NULL;
 
         /* One that cannot be opened, or is to be written again first, says so at its sync. */
-        if (oc_seglog_segment(log, (uint32_t)r->segments.v[i], false, &h, NULL) == 0) {
+        if (oc_seglog_segment(log, r->segments.v[i], false, &h, NULL) == 0) {
             log->disk->begin_sync(h->file);
         }
         oc_handle_put(h);

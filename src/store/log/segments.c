@@ -4,6 +4,7 @@
  * header goes out with the first records. So it can say where the log really was when the segment
  * took over (prev_segment, prev_end): what lies behind that position in older segments is not part
  * of the log, and what is missing before it is a hole. */
+#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -13,7 +14,8 @@
 #include "store/log/seglog.h"
 
 /* ids only ever grow, so that a leftover never gets in the way; but not without end */
-#define CREATE_TRIES 16
+#define CREATE_TRIES  16
+#define BORROWED_PART 8u /* a segment that comes out of the reserve is this much smaller */
 
 int oc_idvec_add(struct oc_idvec *v, uint64_t id) {
     if (v->count == v->cap) {
@@ -62,7 +64,7 @@ int oc_segments_add(struct oc_segments *t, struct oc_segment *seg) {
 }
 
 /* NULL: none. The caller holds t->mu. */
-static struct oc_segment *find_locked(const struct oc_segments *t, uint32_t id) {
+static struct oc_segment *find_locked(const struct oc_segments *t, uint64_t id) {
     size_t lo = 0, hi = t->count;
 
     while (lo < hi) {
@@ -77,14 +79,14 @@ static struct oc_segment *find_locked(const struct oc_segments *t, uint32_t id) 
     return lo < t->count && t->v[lo]->id == id ? t->v[lo] : NULL;
 }
 
-struct oc_segment *oc_segments_find(struct oc_segments *t, uint32_t id) {
+struct oc_segment *oc_segments_find(struct oc_segments *t, uint64_t id) {
     pthread_mutex_lock(&t->mu);
     struct oc_segment *found = find_locked(t, id);
     pthread_mutex_unlock(&t->mu);
     return found;
 }
 
-bool oc_segments_is_requeued(struct oc_segments *t, uint32_t id) {
+bool oc_segments_is_requeued(struct oc_segments *t, uint64_t id) {
     pthread_mutex_lock(&t->mu);
     const struct oc_segment *seg = find_locked(t, id);
     bool requeued = seg != NULL && atomic_load(&seg->requeued);
@@ -94,7 +96,7 @@ bool oc_segments_is_requeued(struct oc_segments *t, uint32_t id) {
 
 void oc_segments_remove(struct oc_seglog *log, struct oc_segment *seg) {
     struct oc_segments *t = &log->segs;
-    uint32_t oldest = seg->id;
+    uint64_t oldest = seg->id;
 
     pthread_mutex_lock(&log->append_mu);
     pthread_mutex_lock(&t->mu);
@@ -108,13 +110,38 @@ void oc_segments_remove(struct oc_seglog *log, struct oc_segment *seg) {
     oldest = t->count > 0 && t->v[0]->id < oldest ? t->v[0]->id : oldest;
     pthread_mutex_unlock(&t->mu);
     pthread_mutex_unlock(&log->append_mu);
-    oc_live_trim(&log->live, oldest);
+    /* Otherwise the short ids below it may be those of the newest segments. */
+    if (oc_n_get(&log->next_segment) - oldest < OC_ID_SPAN_OLD) {
+        oc_live_trim(&log->live, oldest);
+    }
     oc_footer_free(seg->footer);
     free(seg);
 }
 
+uint64_t oc_segments_span(struct oc_seglog *log) {
+    uint64_t span = 0;
+
+    pthread_mutex_lock(&log->segs.mu);
+    if (log->segs.count > 0) {
+        span = oc_n_get(&log->next_segment) - log->segs.v[0]->id;
+    }
+    pthread_mutex_unlock(&log->segs.mu);
+    return span;
+}
+
+uint64_t oc_segments_take_id(struct oc_seglog *log, enum oc_space_for what) {
+    uint64_t id = oc_n_get(&log->next_segment);
+    uint64_t most = what < OC_SPACE_MOVES ? OC_ID_SPAN_TIGHT : OC_ID_SPAN;
+
+    if (oc_segments_span(log) >= most) {
+        return 0;
+    }
+    atomic_store(&log->next_segment, oc_id_after(id));
+    return id;
+}
+
 /* The salt of a segment that is there. */
-static bool find_salt(struct oc_segments *t, uint32_t id, uint64_t *ret) {
+static bool find_salt(struct oc_segments *t, uint64_t id, uint64_t *ret) {
     pthread_mutex_lock(&t->mu);
     const struct oc_segment *seg = find_locked(t, id);
     if (seg != NULL) {
@@ -124,7 +151,7 @@ static bool find_salt(struct oc_segments *t, uint32_t id, uint64_t *ret) {
     return seg != NULL;
 }
 
-int oc_seglog_segment(struct oc_seglog *log, uint32_t id, bool nowait, struct oc_handle **ret,
+int oc_seglog_segment(struct oc_seglog *log, uint64_t id, bool nowait, struct oc_handle **ret,
                       struct oc_error *err) {
     struct oc_handle *h = oc_files_peek(&log->files, OC_KIND_SEGMENT, id);
 
@@ -134,7 +161,7 @@ int oc_seglog_segment(struct oc_seglog *log, uint32_t id, bool nowait, struct oc
     }
     uint64_t salt;
     if (!find_salt(&log->segs, id, &salt)) {
-        return oc_error_set(err, OC_E_NOT_FOUND, "there is no segment %u", id);
+        return oc_error_set(err, OC_E_NOT_FOUND, "there is no segment %" PRIu64, id);
     }
     if (nowait) {
         return OC_AGAIN;
@@ -144,13 +171,17 @@ int oc_seglog_segment(struct oc_seglog *log, uint32_t id, bool nowait, struct oc
 
 /* Make the file of a new segment, of at least so many bytes. No lock is needed; `id` and `salt`
  * were given out by the caller. */
-static int create_file(struct oc_seglog *log, uint32_t id, uint64_t salt, uint64_t least,
+static int create_file(struct oc_seglog *log, uint64_t id, uint64_t salt, uint64_t least,
                        enum oc_space_for what, struct oc_segment **ret,
                        struct oc_handle **ret_handle, struct oc_error *err) {
     char path[OC_PATH_BYTES];
     struct oc_handle *h = NULL;
 
-    uint64_t capacity = oc_space_take_some(&log->space, log->segment_bytes, least, what);
+    bool borrowed =
+        what != OC_SPACE_WRITES && !oc_space_has(&log->space, log->segment_bytes, OC_SPACE_WRITES);
+    uint64_t want =
+        borrowed ? oc_space_round(log->segment_bytes / BORROWED_PART) : log->segment_bytes;
+    uint64_t capacity = oc_space_take_some(&log->space, want, least, what);
     if (capacity == 0) {
         return oc_error_set(err, OC_E_EXHAUSTED, "storage capacity exceeded");
     }
@@ -178,6 +209,7 @@ static int create_file(struct oc_seglog *log, uint32_t id, uint64_t salt, uint64
                                .state = OC_SEGMENT_OPEN,
                                .end = OC_SEG_HEADER_BYTES,
                                .charged = capacity,
+                               .borrowed = borrowed,
                                .readable = true,
                                .age = id,
                                .seen = true};
@@ -211,8 +243,11 @@ static int create_inline(struct oc_seglog *log, uint64_t least, enum oc_space_fo
         return OC_E_EXHAUSTED;
     }
     for (int i = 0; i < CREATE_TRIES; i++) {
-        uint32_t id = log->next_segment++;
+        uint64_t id = oc_segments_take_id(log, what);
 
+        if (id == 0) {
+            return OC_E_EXHAUSTED;
+        }
         rc = create_file(log, id, oc_rng_next(&log->rng), least, what, &log->spare,
                          &log->spare_handle, NULL);
         if (rc != OC_E_EXISTS) {
@@ -250,6 +285,20 @@ void oc_segments_poison_open(struct oc_seglog *log) {
     close_open(log, OC_SEGMENT_POISONED);
 }
 
+int oc_segments_leave_open(struct oc_seglog *log) {
+    if (oc_seglog_sync_fails(log) && oc_seglog_sync(log, NULL) != 0) {
+        return OC_E_UNAVAILABLE; /* each attempt would leave one more segment */
+    }
+    pthread_mutex_lock(&log->append_mu);
+    if (log->open != NULL && !log->header_due) {
+        close_open(log, OC_SEGMENT_SEALED);
+    }
+    log->mark_due = true;
+    pthread_mutex_unlock(&log->append_mu);
+    oc_segments_seal(log);
+    return oc_seglog_mark(log);
+}
+
 int oc_segments_roll(struct oc_seglog *log, uint64_t least, enum oc_space_for what) {
     int rc = 0;
 
@@ -281,11 +330,11 @@ int oc_segments_roll(struct oc_seglog *log, uint64_t least, enum oc_space_for wh
     log->open->footer = oc_footer_new(); /* NULL: it will have none, which costs a scan one day */
     log->header_due = true;
     log->header = (struct oc_seg_header){
-        .segment = log->open->id,
+        .segment = oc_id_short(log->open->id),
         .salt = log->open->salt,
         .version_base = log->last_written,
         .flags = oc_log_pos_compare(log->end, log->durable) <= 0 ? OC_SEG_SETTLED : 0,
-        .prev_segment = log->end.segment,
+        .prev_segment = oc_id_short(log->end.segment),
         .prev_end = (uint32_t)(log->end.offset / 8),
     };
     memcpy(log->header.boot_id, log->boot_id, sizeof log->header.boot_id);
@@ -300,9 +349,11 @@ void oc_segments_prepare_spare(struct oc_seglog *log) {
 
     pthread_mutex_lock(&log->append_mu);
     bool wanted = log->spare == NULL && !log->preparing && log->open != NULL &&
-                  log->open->end >= log->open->charged / 2;
+                  log->open->end >= log->open->charged / 2 &&
+                  oc_space_has(&log->space, log->segment_bytes, OC_SPACE_WRITES);
+    uint64_t id = wanted ? oc_segments_take_id(log, OC_SPACE_WRITES) : 0;
+    wanted = id != 0;
     log->preparing = log->preparing || wanted;
-    uint32_t id = wanted ? log->next_segment++ : 0;
     uint64_t salt = wanted ? oc_rng_next(&log->rng) : 0;
     pthread_mutex_unlock(&log->append_mu);
 
@@ -314,7 +365,7 @@ void oc_segments_prepare_spare(struct oc_seglog *log) {
 
     pthread_mutex_lock(&log->append_mu);
     log->preparing = false;
-    if (rc == 0 && log->spare == NULL && (log->open == NULL || log->open->id < id)) {
+    if (rc == 0 && log->spare == NULL && log->open != NULL && log->open->id < id) {
         log->spare = OC_TAKE(seg);
         log->spare_handle = OC_TAKE(h);
     }
@@ -367,7 +418,7 @@ static void write_footer(struct oc_seglog *log, struct oc_segment *seg, uint64_t
         uint64_t size = end;
 
         if (erase_void(log, seg, h->file, end) && footer != NULL &&
-            oc_footer_encode(footer, seg->salt, seg->id, end, &buf) == 0 &&
+            oc_footer_encode(footer, seg->salt, oc_id_short(seg->id), end, &buf) == 0 &&
             charge(log, charged, end + buf.len)) {
             struct iovec iov = {buf.data, buf.len};
 
@@ -380,6 +431,10 @@ static void write_footer(struct oc_seglog *log, struct oc_segment *seg, uint64_t
         /* Failing leaves blocks reserved behind the end and no footer: both only cost. */
         if (log->disk->truncate(h->file, size, NULL) == 0) {
             *ret_bytes = size;
+        }
+        /* Only its footer tells a start that all records of a moved segment were durable. */
+        if (seg->moved && size > end && log->disk->sync(h->file, NULL) != 0) {
+            oc_n_add(&log->n.sync_failures, 1);
         }
         oc_handle_put(h);
     }
@@ -443,13 +498,13 @@ void oc_segments_seal(struct oc_seglog *log) {
     }
 }
 
-uint32_t oc_seglog_doubt(struct oc_seglog *log, bool more) {
-    uint32_t doubt = atomic_load(&log->doubt);
+uint64_t oc_seglog_doubt(struct oc_seglog *log, bool more) {
+    uint64_t doubt = atomic_load(&log->doubt);
     bool there = false;
 
     if (more || atomic_load(&log->suspect)) {
         pthread_mutex_lock(&log->append_mu);
-        doubt = log->next_segment - 1;
+        doubt = oc_id_before(log->next_segment);
         pthread_mutex_unlock(&log->append_mu);
         return doubt;
     }
@@ -457,12 +512,21 @@ uint32_t oc_seglog_doubt(struct oc_seglog *log, bool more) {
         return 0;
     }
     pthread_mutex_lock(&log->segs.mu);
-    for (size_t i = 0; i < log->segs.count && !there; i++) {
-        there = log->segs.v[i]->id <= doubt;
-    }
+    there = log->segs.count > 0 && log->segs.v[0]->id <= doubt;
     pthread_mutex_unlock(&log->segs.mu);
     if (!there) {
         atomic_store(&log->doubt, 0);
     }
     return there ? doubt : 0;
+}
+
+void oc_seglog_limit_doubt(struct oc_seglog *log) {
+    if (atomic_load(&log->suspect)) {
+        /* In this order, so that a writer always sees one of the two. */
+        pthread_mutex_lock(&log->append_mu);
+        atomic_store(&log->doubt, oc_id_before(log->next_segment));
+        atomic_store(&log->suspect, false);
+        pthread_mutex_unlock(&log->append_mu);
+    }
+    (void)oc_seglog_doubt(log, false); /* ends it if those segments are gone */
 }

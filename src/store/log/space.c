@@ -6,6 +6,7 @@
  * So more may be used than the cap allows: after a start with a smaller one, or when others come.
  * Getting below it again takes tombstones and moved records, and these a segment to be in. What
  * they may take then is measured from the least that was used since, so it cannot creep up. */
+#include "base/minmax.h"
 #include "store/log/seglog.h"
 
 #define RESERVE_MAX (UINT64_C(2) << 30)
@@ -23,6 +24,7 @@ void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_
     s->disk = disk;
     s->configured = max_disk_bytes;
     s->moves = 0;
+    atomic_init(&s->held, 0);
     atomic_init(&s->used, 0);
     atomic_init(&s->cap, cap);
     atomic_init(&s->volume_free, 0);
@@ -65,9 +67,10 @@ void oc_space_refresh(struct oc_space *s) {
 static uint64_t kept_back(uint64_t room, enum oc_space_for what) {
     switch (what) {
     case OC_SPACE_WRITES:
+    case OC_SPACE_CHECKPOINT:
         return room;
     case OC_SPACE_DELETIONS:
-        return room / 2;
+        return room - room / 4; /* a whole segment can still be moved */
     case OC_SPACE_MOVES:
         return room / 8;
     case OC_SPACE_LAST:
@@ -76,16 +79,29 @@ static uint64_t kept_back(uint64_t room, enum oc_space_for what) {
     return 0;
 }
 
-static bool fits(struct oc_space *s, uint64_t used, uint64_t bytes, enum oc_space_for what) {
+static uint64_t limit_for(struct oc_space *s, enum oc_space_for what) {
     uint64_t cap = atomic_load_explicit(&s->cap, memory_order_relaxed);
     uint64_t limit = cap - kept_back(s->moves < cap / 4 ? s->moves : cap / 4, what);
     uint64_t over = atomic_load_explicit(&s->over, memory_order_relaxed);
 
-    if (over != UINT64_MAX && what != OC_SPACE_WRITES) {
+    if (what == OC_SPACE_WRITES) {
+        return oc_excess(limit, oc_n_get(&s->held));
+    }
+    if (over != UINT64_MAX && what != OC_SPACE_CHECKPOINT) {
         over += OVER_MOVES * s->moves - kept_back(OVER_MOVES * s->moves, what);
         limit = over > limit ? over : limit;
     }
+    return limit;
+}
+
+static bool fits(struct oc_space *s, uint64_t used, uint64_t bytes, enum oc_space_for what) {
+    uint64_t limit = limit_for(s, what);
+
     return used <= limit && bytes <= limit - used;
+}
+
+uint64_t oc_space_room(struct oc_space *s, enum oc_space_for what) {
+    return oc_excess(limit_for(s, what), oc_n_get(&s->used));
 }
 
 bool oc_space_has(struct oc_space *s, uint64_t bytes, enum oc_space_for what) {

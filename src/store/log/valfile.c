@@ -17,6 +17,7 @@
 
 #define DIRS         256u
 #define CREATE_TRIES 16
+#define JOIN_TRIES   4u
 /* Syncing the log for the sake of space costs less once the system has written most of it by
  * itself.
  */
@@ -183,10 +184,10 @@ static bool join(struct oc_seglog *log, uint64_t id, size_t max) {
 }
 
 void oc_valfile_join_sync(struct oc_seglog *log, uint64_t id) {
-    while (!join(log, id, OC_UNSYNCED_VALUES_MAX)) {
+    for (unsigned tries = 0; !join(log, id, OC_UNSYNCED_VALUES_MAX); tries++) {
         /* As many as are remembered: make room. When that fails they stay, and one more with them.
          */
-        if (oc_seglog_sync(log, NULL) != 0) {
+        if (tries == JOIN_TRIES || oc_seglog_sync(log, NULL) != 0) {
             (void)join(log, id, SIZE_MAX);
             return;
         }

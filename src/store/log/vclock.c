@@ -157,7 +157,7 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
     struct mark_slot m = {.magic = MARK_MAGIC,
                           .sequence = slot.sequence,
                           .offset = mark.offset,
-                          .segment = mark.segment};
+                          .segment = oc_id_short(mark.segment)};
     struct cut_slot c = {.magic = CUT_MAGIC, .version = oc_n_get(&log->cut_off)};
     uint64_t odd_from = oc_n_get(&log->odd_from);
     uint64_t newest_put = atomic_load(&log->newest_put);
@@ -278,7 +278,7 @@ uint64_t oc_vclock_odd_from(const struct oc_disk *disk) {
     return read_odd_from(read_file(disk, bytes));
 }
 
-struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk) {
+struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk, uint64_t newest_id) {
     uint8_t bytes[FILE_BYTES];
     struct oc_span file = read_file(disk, bytes);
     struct oc_log_pos best = {0, 0};
@@ -295,7 +295,8 @@ struct oc_log_pos oc_vclock_marked(const struct oc_disk *disk) {
         memcpy(&m, file.p + at + MARK_AT, sizeof m);
         if (m.magic == MARK_MAGIC && m.sequence == t.sequence &&
             m.crc == oc_crc32c(0, &m, offsetof(struct mark_slot, crc))) {
-            best = oc_log_pos_max(best, (struct oc_log_pos){m.segment, m.offset});
+            best = oc_log_pos_max(best,
+                                  (struct oc_log_pos){oc_id_widen(m.segment, newest_id), m.offset});
         }
     }
     return best;
@@ -350,7 +351,7 @@ static struct run_slot read_run(struct oc_span file) {
     return best;
 }
 
-void oc_vclock_note_damage(struct oc_seglog *log, uint32_t segment, uint64_t offset,
+void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t offset,
                            uint64_t bytes) {
     uint64_t place[] = {segment, offset, bytes};
 

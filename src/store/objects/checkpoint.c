@@ -9,35 +9,96 @@
 
 #include "base/check.h"
 #include "base/event.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "store/objects/store.h"
 
 #define NEW_NAME    "checkpoint.new"
 #define NAME        "checkpoint"
+#define RETRY_NS    (10 * OC_NS_PER_S)
 #define SLICE_BYTES (256u << 10)
 #define SLICE_MAX   2048u /* entries under one lock */
+
+/* ---- room ---- */
+
+static void note_size(struct oc_objects *s, uint64_t bytes) {
+    atomic_store(&s->sized_checkpoint_bytes, bytes);
+    atomic_store(&s->sized_key_cost, oc_n_get(&s->log.live.key_cost));
+}
+
+/* New keys may compress far better than the old ones, so only a loss of keys is extrapolated. */
+uint64_t oc_checkpoint_next_bytes(struct oc_objects *s) {
+    uint64_t bytes = oc_n_get(&s->sized_checkpoint_bytes);
+    uint64_t then = oc_n_get(&s->sized_key_cost), now = oc_n_get(&s->log.live.key_cost);
+
+    if (now < then) {
+        bytes = (uint64_t)((double)bytes * (double)now / (double)then);
+    }
+    return oc_space_round(bytes);
+}
+
+bool oc_checkpoint_has_room(struct oc_objects *s) {
+    return oc_space_has(&s->log.space, oc_checkpoint_next_bytes(s), OC_SPACE_CHECKPOINT) &&
+           oc_segments_span(&s->log) < OC_ID_SPAN_TIGHT;
+}
+
+int oc_checkpoint_remove(struct oc_objects *s) {
+    const struct oc_disk *disk = s->log.disk;
+
+    /* It may be the only proof that the log is durable past a file that is gone (I21). */
+    pthread_mutex_lock(&s->log.append_mu);
+    struct oc_log_pos durable = s->log.durable;
+    pthread_mutex_unlock(&s->log.append_mu);
+    int rc = oc_vclock_mark_twice(&s->log, durable);
+
+    if (rc == 0) {
+        rc = disk->unlink(disk->ctx, NAME, NULL);
+    }
+    if (rc == 0 || rc == OC_E_NOT_FOUND) {
+        rc = disk->sync_dir(disk->ctx, "", NULL);
+    }
+    if (rc != 0) {
+        return rc;
+    }
+    oc_space_give(&s->log.space, s->checkpoint_charged);
+    s->checkpoint_charged = 0;
+    s->reclaim.checkpoint_base = UINT64_MAX;
+    s->reclaim.epoch++;
+    atomic_store(&s->checkpoint_wanted, true);
+    return 0;
+}
 
 /* ---- writing ---- */
 
 struct output {
-    struct oc_space *space;
+    struct oc_objects *store;
     uint64_t charged;
+    bool no_room; /* the rest is only measured, so that reclaim can make room for it */
     const struct oc_disk *disk;
     struct oc_file *file;
     uint64_t offset;
     struct oc_error *err;
 };
 
+static void charge(struct output *o, uint64_t bytes) {
+    if (o->no_room || bytes <= o->charged) {
+        return;
+    }
+    o->no_room = !oc_space_take(&o->store->log.space, bytes - o->charged, OC_SPACE_CHECKPOINT);
+    if (!o->no_room) {
+        o->charged = bytes;
+        atomic_store(&o->store->checkpoint_writing, bytes);
+    }
+}
+
 static int write_out(void *arg, struct oc_span bytes) {
     struct output *o = arg;
-    uint64_t want = oc_space_round(o->offset + bytes.len);
     void *p;
 
-    if (want > o->charged) {
-        if (!oc_space_take(o->space, want - o->charged, OC_SPACE_WRITES)) {
-            return oc_error_set(o->err, OC_E_EXHAUSTED, "no space for a checkpoint");
-        }
-        o->charged = want;
+    charge(o, oc_space_round(o->offset + bytes.len));
+    if (o->no_room) {
+        o->offset += bytes.len;
+        return 0;
     }
     /* struct iovec has no const; the bytes are only read. */
     memcpy(&p, &bytes.p, sizeof p);
@@ -139,6 +200,12 @@ static int write_file(struct oc_objects *s, const struct oc_ckpt_header *h, stru
     }
     oc_ckpt_writer_free(w);
     if (rc == 0) {
+        note_size(s, out->offset);
+    }
+    if (rc == 0 && out->no_room) {
+        rc = oc_error_set(err, OC_E_EXHAUSTED, "no space for a checkpoint");
+    }
+    if (rc == 0) {
         rc = out->disk->sync(out->file, err);
     }
     return rc;
@@ -149,7 +216,7 @@ static int give_name(struct oc_objects *s, const struct oc_ckpt_header *h, struc
     const struct oc_disk *disk = s->log.disk;
     int rc = 0;
 
-    if (!oc_reclaim_end_eviction(s) && h->doubt + 1 < h->moved_from) {
+    if (!oc_reclaim_end_eviction(s) && oc_id_after(h->doubt) < h->moved_from) {
         return oc_error_set(err, OC_AGAIN, "the checkpoint lacks keys that are on the disk");
     }
     rc = disk->rename(disk->ctx, NEW_NAME, NAME, err);
@@ -159,61 +226,81 @@ static int give_name(struct oc_objects *s, const struct oc_ckpt_header *h, struc
     return rc;
 }
 
-static int publish(struct oc_objects *s, const struct oc_ckpt_header *h, struct oc_error *err) {
-    int rc = OC_PLANT(CHECKPOINT_AHEAD) ? 0 : oc_seglog_sync(&s->log, err);
+static int write_and_sync(struct oc_objects *s, struct oc_ckpt_header *h, struct output *out,
+                          void (*between)(struct oc_objects *s)) {
+    struct oc_error *err = out->err;
 
-    if (rc == 0 && oc_vclock_keep_newest_put(&s->log, UINT64_MAX) != 0) {
-        rc = oc_error_set(err, OC_E_UNAVAILABLE, "cannot write CLOCK (see the kernel log)");
+    memcpy(h->boot_id, s->log.boot_id, sizeof h->boot_id);
+    pthread_mutex_lock(&s->log.append_mu);
+    h->salt = oc_rng_next(&s->log.rng);
+    h->version_ceiling = s->log.hlc.last;
+    pthread_mutex_unlock(&s->log.append_mu);
+    int rc = out->disk->open(out->disk->ctx, NEW_NAME, OC_OPEN_CREATE, &out->file, err);
+    if (rc != 0) {
+        return rc;
+    }
+    rc = out->disk->truncate(out->file, 0, err);
+    if (rc == 0) {
+        rc = write_file(s, h, out, between, err);
     }
     if (rc == 0) {
-        pthread_mutex_lock(&s->reclaim.mu);
-        rc = give_name(s, h, err);
-        pthread_mutex_unlock(&s->reclaim.mu);
+        out->disk->drop_cache(out->file, 0, out->offset);
+    }
+    out->disk->close(out->file);
+    if (rc == 0 && !OC_PLANT(CHECKPOINT_AHEAD)) {
+        rc = oc_seglog_sync(&s->log, err);
+    }
+    if (rc == 0 && oc_vclock_keep_newest_put(&s->log, UINT64_MAX) != 0) {
+        rc = oc_error_set(err, OC_E_UNAVAILABLE, "cannot write CLOCK (see the kernel log)");
     }
     return rc;
 }
 
+/* With reclaim.mu. Gives back the space of the file that does not stay. */
+static void settle_space(struct oc_objects *s, const struct output *out, bool published) {
+    uint64_t charged = s->checkpoint_charged + out->charged;
+
+    /* What cannot be removed here goes with the next load. If it is missing, it was renamed. */
+    if (published || (out->disk->unlink(out->disk->ctx, NEW_NAME, NULL) == OC_E_NOT_FOUND &&
+                      out->offset > 0 && !out->no_room)) {
+        s->checkpoint_charged = oc_space_round(out->offset);
+    }
+    oc_space_give(&s->log.space, charged - s->checkpoint_charged);
+    atomic_store(&s->checkpoint_writing, 0);
+}
+
 int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects *s),
                         struct oc_error *err) {
-    struct output out = {.space = &s->log.space, .disk = s->log.disk, .err = err};
+    struct output out = {.store = s, .disk = s->log.disk, .err = err};
     struct oc_ckpt_header h = {.shards = s->shard_count};
     uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
     uint64_t key_cost = oc_n_get(&s->log.n.appended_key_cost);
-    int rc = oc_reclaim_checkpoint(s, &h, err);
+    uint64_t next_id = oc_n_get(&s->log.next_segment), span = oc_segments_span(&s->log);
 
+    if (span >= OC_ID_SPAN_TIGHT) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "the oldest segments must be rewritten first");
+    }
+    int rc = oc_reclaim_checkpoint(s, &h, err);
+    if (rc == 0) {
+        charge(&out, oc_min(oc_checkpoint_next_bytes(s),
+                            oc_space_room(&s->log.space, OC_SPACE_CHECKPOINT)));
+        rc = write_and_sync(s, &h, &out, between);
+    }
+    pthread_mutex_lock(&s->reclaim.mu);
+    if (rc == 0) {
+        rc = give_name(s, &h, err);
+    }
+    settle_space(s, &out, rc == 0);
+    oc_reclaim_checkpoint_done(s, rc == 0, oc_excess(next_id, span));
+    pthread_mutex_unlock(&s->reclaim.mu);
     if (rc != 0) {
+        /* One that was too large is not tried again before there is room for its size. */
+        if (!out.no_room) {
+            atomic_store(&s->checkpoint_retry_ns, oc_clock_now(s->cfg.clock).mono_ns + RETRY_NS);
+        }
         return rc;
     }
-    memcpy(h.boot_id, s->log.boot_id, sizeof h.boot_id);
-    pthread_mutex_lock(&s->log.append_mu);
-    h.salt = oc_rng_next(&s->log.rng);
-    h.version_ceiling = s->log.hlc.last;
-    pthread_mutex_unlock(&s->log.append_mu);
-    rc = out.disk->open(out.disk->ctx, NEW_NAME, OC_OPEN_CREATE, &out.file, err);
-    if (rc != 0) {
-        oc_reclaim_checkpoint_done(s, false);
-        return rc;
-    }
-    rc = out.disk->truncate(out.file, 0, err);
-    if (rc == 0) {
-        rc = write_file(s, &h, &out, between, err);
-    }
-    if (rc == 0) {
-        out.disk->drop_cache(out.file, 0, out.offset);
-    }
-    out.disk->close(out.file);
-    if (rc == 0) {
-        rc = publish(s, &h, err);
-    }
-    oc_reclaim_checkpoint_done(s, rc == 0);
-    if (rc != 0) {
-        /* What stays is removed by the next load. */
-        (void)out.disk->unlink(out.disk->ctx, NEW_NAME, NULL);
-        oc_space_give(&s->log.space, out.charged);
-        return rc;
-    }
-    oc_space_give(&s->log.space, s->checkpoint_charged);
-    s->checkpoint_charged = out.charged;
+    atomic_store(&s->checkpoint_retry_ns, 0);
     s->checkpoint_at_bytes = appended;
     s->checkpoint_at_key_cost = key_cost;
     s->checkpoint_by_ns = 0;
@@ -410,6 +497,9 @@ static int load_thread(void *arg, unsigned thread) {
 
 static int forget_all(struct oc_objects *s) {
     oc_live_clear(&s->log.live);
+    for (unsigned i = 0; i < OC_EXPIRY_SLOTS; i++) {
+        atomic_store(&s->expiring[i], 0);
+    }
     atomic_store(&s->load.index_bytes, 0);
     for (unsigned i = 0; i < s->shard_count; i++) {
         oc_index_free(s->shards[i].index);
@@ -459,6 +549,9 @@ int oc_checkpoint_load(struct oc_objects *s, struct oc_recovery *rec, struct oc_
     }
     rc = load_file(&l, rec, err);
     disk->close(l.file);
+    /* Also one that cannot be read now: the next start may load it. */
+    s->checkpoint_charged = oc_space_round(l.size);
+    oc_space_force(&s->log.space, s->checkpoint_charged);
     if (rc == 0) {
         rec->from = l.h.from;
         rec->moved_from = l.h.moved_from != 0 ? l.h.moved_from : l.h.from.segment;
@@ -466,8 +559,7 @@ int oc_checkpoint_load(struct oc_objects *s, struct oc_recovery *rec, struct oc_
         rec->doubt = l.h.doubt;
         rec->newest_version = atomic_load(&l.newest) > l.h.version_ceiling ? atomic_load(&l.newest)
                                                                            : l.h.version_ceiling;
-        s->checkpoint_charged = oc_space_round(l.size);
-        oc_space_force(&s->log.space, s->checkpoint_charged);
+        note_size(s, l.size);
         atomic_store(&s->checkpoint_bytes, l.size);
         return 0;
     }

@@ -46,6 +46,7 @@ static void store_free(struct oc_objects *s) {
     oc_reclaim_done(s);
     free(s->shards);
     free(s->sweep);
+    pthread_mutex_destroy(&s->sweep_mu);
     free(s->dump);
     s->magic = 0;
     free(s);
@@ -109,6 +110,7 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
     }
     s->cfg = *cfg;
     fill_in(&s->cfg);
+    pthread_mutex_init(&s->sweep_mu, NULL);
     if ((s->cfg.shards & (s->cfg.shards - 1)) != 0 || s->cfg.shards > OC_SHARDS_MAX) {
         rc = oc_error_set(err, OC_E_INVALID, "%u shards: must be a power of two up to %u",
                           s->cfg.shards, OC_SHARDS_MAX);
@@ -153,7 +155,8 @@ void oc_objects_close(struct oc_objects *s, bool clean) {
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     clean = clean && s->loaded;
     if (clean) {
-        bool changed = oc_n_get(&s->log.n.appended_bytes) != s->checkpoint_at_bytes;
+        bool changed = oc_n_get(&s->log.n.appended_bytes) != s->checkpoint_at_bytes ||
+                       atomic_load(&s->checkpoint_wanted);
 
         /* What fails here costs the next start a longer replay, or was promised to no one. */
         if (changed || oc_n_get(&s->log.n.recovered_records) > 0 || atomic_load(&s->load.trimmed)) {
@@ -190,6 +193,13 @@ static void account_file(struct oc_live *live, size_t key_len, const struct oc_e
     atomic_fetch_add(&live->files_kept, is_kept(e) ? one * bytes : 0);
 }
 
+static uint64_t disk_bytes(size_t key_len, const struct oc_entry *e) {
+    if ((e->flags & OC_ENTRY_FILE) != 0) {
+        return commit_bytes(key_len, e) + oc_space_round(oc_valfile_bytes(e->value_len));
+    }
+    return oc_entry_record_bytes(key_len, e);
+}
+
 void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_entry *was,
                         const struct oc_entry *now) {
     struct oc_live *live = &s->log.live;
@@ -209,6 +219,15 @@ void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_en
         oc_live_sub(live, was->segment, oc_entry_record_bytes(key_len, was));
     } else if (was != NULL && (was->flags & OC_ENTRY_FILE) != 0) {
         account_file(live, key_len, was, false);
+        if (now == NULL || now->version != was->version) {
+            oc_n_add(&live->commits_died, commit_bytes(key_len, was));
+        }
+    }
+    if (has_value && now->expires_at_s != 0) {
+        oc_n_add(oc_expiry_slot(s, now->expires_at_s), disk_bytes(key_len, now));
+    }
+    if (had_value && was->expires_at_s != 0) {
+        atomic_fetch_sub(oc_expiry_slot(s, was->expires_at_s), disk_bytes(key_len, was));
     }
 }
 
@@ -348,8 +367,9 @@ static int verify_entry(void *arg, struct oc_span key, const struct oc_entry *e)
         oc_n_add(&v->walked.files_kept,
                  is_kept(e) ? oc_space_round(oc_valfile_bytes(e->value_len)) : 0);
     } else if (bytes != 0) {
-        v->faults += oc_live_ensure(&v->walked, e->segment) != 0 ||
-                     oc_segments_find(&v->s->log.segs, e->segment) == NULL;
+        v->faults +=
+            oc_live_ensure(&v->walked, e->segment) != 0 ||
+            oc_segments_find(&v->s->log.segs, oc_segments_id(&v->s->log, e->segment)) == NULL;
         oc_live_add(&v->walked, e->segment, bytes);
     }
     return 0;

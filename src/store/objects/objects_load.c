@@ -52,6 +52,7 @@ static int apply_bucket(struct loader *l, unsigned shard_index, struct load_buck
     int rc = 0;
 
     pthread_mutex_lock(&shard->mu);
+    oc_index_order_segments(shard->index, oc_id_short(l->s->log.next_segment));
     for (size_t at = 0; rc >= 0 && at < b->len;) {
         const struct load_item *i = (const struct load_item *)(const void *)(b->bytes + at);
         struct oc_span key = oc_span(i + 1, i->key_len);
@@ -300,7 +301,8 @@ static void note_gone(void *arg, uint32_t segment, uint64_t bytes) {
     struct loader *l = arg;
 
     (void)bytes;
-    if (l->gone_rc == 0 && oc_segments_find(&l->s->log.segs, segment) == NULL) {
+    if (l->gone_rc == 0 &&
+        oc_segments_find(&l->s->log.segs, oc_segments_id(&l->s->log, segment)) == NULL) {
         l->gone_rc = oc_idvec_add(&l->gone, segment);
     }
 }
@@ -345,8 +347,9 @@ static unsigned choose_threads(const struct oc_objects *s) {
 static void base_checkpoint(struct oc_objects *s, const struct oc_recovery *rec) {
     const struct oc_segment *seg = oc_segments_find(&s->log.segs, rec->from.segment);
 
-    if (rec->from.segment != 0) {
+    if (s->checkpoint_charged != 0) {
         s->reclaim.checkpoint_base = seg == NULL ? 0 : seg->base;
+        s->reclaim.checkpoint_first_id = s->log.next_segment - oc_segments_span(&s->log);
     }
 }
 
@@ -433,6 +436,7 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     s->loaded = rc == 0;
     if (s->loaded) {
         oc_vclock_settled(&s->log);
+        s->round_began_s = oc_vclock_durable_s(&s->log);
         oc_admit_start(s);
     }
     return rc;

@@ -195,7 +195,7 @@ static int verify_record(struct oc_span key, const struct oc_object *obj, uint64
 static int read_record(struct oc_objects *s, struct oc_span key, const struct oc_object *obj,
                        void *dst, bool nowait, struct oc_span *ret_value) {
     struct oc_handle *h = NULL;
-    int rc = oc_seglog_segment(&s->log, obj->segment, nowait, &h, NULL);
+    int rc = oc_seglog_segment(&s->log, oc_segments_id(&s->log, obj->segment), nowait, &h, NULL);
 
     if (rc != 0) {
         return rc == OC_E_NOT_FOUND ? OC_E_DATA_LOSS : rc;
@@ -254,7 +254,8 @@ void oc_objects_read_many(struct oc_objects *s, struct oc_read *reads, unsigned 
 
         OC_CHECK(oc_object_is_small(r->obj));
         r->result = OC_AGAIN;
-        if (oc_seglog_segment(&s->log, r->obj->segment, true, &handles[n], NULL) == 0) {
+        if (oc_seglog_segment(&s->log, oc_segments_id(&s->log, r->obj->segment), true, &handles[n],
+                              NULL) == 0) {
             disk_reads[n] = (struct oc_disk_read){.file = handles[n]->file,
                                                   .dst = r->dst,
                                                   .len = oc_objects_read_room(r->key, r->obj),

@@ -20,6 +20,7 @@ int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_erro
     }
     u->magic = OC_UPLOAD_MAGIC;
     u->store = s;
+    atomic_fetch_add(&s->uploads, 1);
     oc_event(OC_EV_UPLOAD, u->file.id, 0);
     *ret = u;
     return 0;
@@ -35,14 +36,24 @@ struct oc_upload *oc_upload_same(struct oc_objects *s) {
     return u;
 }
 
+static void stop_waiting(const struct oc_upload *u) {
+    if (u->file.refused) {
+        atomic_fetch_sub(&u->store->uploads_waiting, 1);
+    }
+}
+
 int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct oc_error *err) {
     OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
     OC_CHECK(!u->finished);
     struct oc_objects *s = u->store;
+    stop_waiting(u);
     int rc = oc_valfile_append(&u->file, bytes, len, err);
 
+    if (u->file.refused) {
+        atomic_fetch_add(&s->uploads_waiting, 1);
+    }
     if (rc == OC_E_EXHAUSTED && oc_objects_fits(s, u->file.len + len)) {
-        return oc_reclaim_refused(s);
+        return oc_reclaim_refused_chunk(s);
     }
     return rc;
 }
@@ -80,14 +91,22 @@ uint64_t oc_upload_len(const struct oc_upload *u) {
     return u->file.len;
 }
 
+static void release(struct oc_upload *u) {
+    if (!u->same) {
+        stop_waiting(u);
+        atomic_fetch_sub(&u->store->uploads, 1);
+    }
+    u->magic = 0;
+    free(u);
+}
+
 bool oc_upload_try_free(struct oc_upload *u) {
     OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
     if (!u->same &&
         (!(u->committed || u->in_doubt) || !oc_handle_put_unless_last(u->file.handle))) {
         return false;
     }
-    u->magic = 0;
-    free(u);
+    release(u);
     return true;
 }
 
@@ -98,6 +117,5 @@ void oc_upload_free(struct oc_upload *u) {
     } else {
         oc_valfile_discard(&u->file);
     }
-    u->magic = 0;
-    free(u);
+    release(u);
 }

@@ -148,7 +148,7 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
     return count;
 }
 
-/* Takes over the entry's file. From now on the batch is in flight, so the file stays (tick.c). */
+/* Takes over the entry's file. From now on the batch is in flight, so the file stays (sweep.c). */
 static bool find_same_file(struct oc_objects *s, struct oc_write *w) {
     struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e;

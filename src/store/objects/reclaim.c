@@ -9,13 +9,10 @@
 #include "base/plant.h"
 #include "store/objects/store.h"
 
-#define FRAGMENTATION_SHARE    0.5
-#define WALKS_MAX              3u
-#define BUDGET_NS              OC_NS_PER_S /* how much of it can be saved up */
-#define RETRY_NS               OC_NS_PER_S
-#define BARRIERS_MAX           256u /* footers that one step reads */
-#define TOMBSTONE_PART         10u  /* of the disk in tombstones: then the oldest segment is due */
-#define REQUEUE_TOMBSTONE_PART 64u  /* likewise: then segments are copied, not requeued */
+#define WALKS_MAX    3u
+#define BUDGET_NS    OC_NS_PER_S /* how much of it can be saved up */
+#define RETRY_NS     OC_NS_PER_S
+#define FAILURES_MAX 8u /* of walks over one victim; then others get their turn */
 
 int oc_reclaim_init(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
@@ -47,6 +44,9 @@ void oc_reclaim_done(struct oc_objects *s) {
     free(r->buffer);
     free(r->moves);
     free(r->keys);
+    free(r->surveyed);
+    free(r->gains);
+    free(r->events);
     oc_drops_free(r->drops);
     oc_reclaim_files_done(s);
     oc_ghost_done(&r->ghost);
@@ -54,9 +54,9 @@ void oc_reclaim_done(struct oc_objects *s) {
     pthread_mutex_destroy(&r->ghost_mu);
 }
 
-/* ---- choosing ---- */
+/* ---- the beginning of a victim ---- */
 
-static uint64_t checkpoint_base(const struct oc_objects *s) {
+uint64_t oc_reclaim_checkpoint_base(const struct oc_objects *s) {
     const struct oc_reclaim *r = &s->reclaim;
 
     return r->checkpoint_base < r->next_checkpoint_base ? r->checkpoint_base
@@ -74,7 +74,7 @@ uint64_t oc_reclaim_other_base(struct oc_objects *s, const struct oc_segment *bu
         }
     }
     pthread_mutex_unlock(&t->mu);
-    return base < checkpoint_base(s) ? base : checkpoint_base(s);
+    return base < oc_reclaim_checkpoint_base(s) ? base : oc_reclaim_checkpoint_base(s);
 }
 
 /* A source that was not reclaimed to its end holds records of the very versions of their copies,
@@ -98,164 +98,8 @@ static uint64_t twin_base(struct oc_objects *s, const struct oc_segment *victim)
     return base;
 }
 
-struct choice {
-    struct oc_objects *s;
-    uint64_t now_ns;
-    uint64_t flights_from; /* segment of the oldest write that is under way */
-    uint32_t unsettled;    /* in front of this segment may be sources of copies not yet durable */
-    double commit_share;   /* of the commit records in segments, those that live */
-    uint64_t lowest_base, next_base;
-    const struct oc_segment *lowest;
-    struct oc_segment *empty, *sparse, *oldest[2], *oldest_any;
-    double sparse_share;
-    uint64_t sparse_bytes; /* that would have to be moved */
-    uint64_t live_bytes[2], tombstones;
-    /* Where the last segment ends that could be taken after a sync, if any. */
-    struct oc_log_pos unmarked;
-    uint64_t unmarked_place; /* the earliest of these in the eviction order */
-    bool later;              /* one was passed over for what somebody else is about to end */
-    /* The first of which a part may be void, and whether it may go and others wait for that. */
-    struct oc_segment *barrier;
-    bool barrier_may_go, barred;
-};
-
-/* The segment's place in the eviction order is that of its newest record. */
-static uint64_t place_of(struct oc_segment *seg) {
-    return seg == NULL ? UINT64_MAX : oc_n_get(&seg->newest);
-}
-
-/* segs.mu and append_mu held. */
-static bool may_go(struct choice *c, struct oc_segment *seg) {
-    struct oc_log_pos end = {seg->id, seg->end};
-
-    if (seg->state == OC_SEGMENT_OPEN || seg->sync_failed) {
-        return false;
-    }
-    if (seg->id < c->unsettled) {
-        c->later = true;
-        return false;
-    }
-    if (seg->state == OC_SEGMENT_SEALED || !seg->trimmed || seg->sealing) {
-        c->later = true; /* another thread closed it meanwhile, or writes its footer */
-        return false;
-    }
-    if (seg->moved) {
-        return true;
-    }
-    if (!seg->is_void && oc_log_pos_compare(end, c->s->log.marked) > 0) {
-        c->unmarked = oc_log_pos_max(c->unmarked, end);
-        c->unmarked_place = place_of(seg) < c->unmarked_place ? place_of(seg) : c->unmarked_place;
-        return false;
-    }
-    if (seg->id >= c->flights_from) {
-        c->later = true; /* what is in it may not be in the index yet */
-        return false;
-    }
-    return true;
-}
-
-static uint64_t base_of_others(const struct choice *c, const struct oc_segment *seg) {
-    uint64_t base = seg == c->lowest ? c->next_base : c->lowest_base;
-
-    return base < checkpoint_base(c->s) ? base : checkpoint_base(c->s);
-}
-
-/* Bytes that would have to be moved besides those of values. */
-static uint64_t baggage(const struct choice *c, struct oc_segment *seg) {
-    uint64_t bytes = (uint64_t)((double)oc_n_get(&seg->commits) * c->commit_share);
-
-    if (base_of_others(c, seg) < oc_n_get(&seg->newest_tombstone)) {
-        bytes += oc_n_get(&seg->carried);
-    }
-    return bytes;
-}
-
-static bool older(struct oc_segment *a, struct oc_segment *b) {
-    uint64_t x = oc_n_get(&a->age), y = oc_n_get(&b->age);
-
-    return x != y ? x < y : a->id < b->id;
-}
-
-static void consider(struct choice *c, struct oc_segment *seg) {
-    uint64_t live = oc_live_bytes(&c->s->log.live, seg->id);
-    uint64_t extra = seg->is_void ? 0 : baggage(c, seg);
-    /* Of its records: their copies need a footer, too, and blocks that are not full. Were these
-     * counted as garbage, a small segment would be copied again and again. */
-    uint64_t records = seg->end > OC_SEG_HEADER_BYTES ? seg->end - OC_SEG_HEADER_BYTES : 0;
-    double share = records == 0 ? 0 : (double)(live + extra) / (double)records;
-
-    bool compacts = seg->uncompactable != c->s->reclaim.epoch && c->now_ns >= seg->compact_at_ns;
-    bool evicts = seg->unevictable != c->s->reclaim.epoch && c->now_ns >= seg->evict_at_ns;
-
-    c->later = c->later || c->now_ns < seg->evict_at_ns;
-
-    if (compacts && live == 0 && extra * 8 <= seg->charged &&
-        (c->empty == NULL || older(seg, c->empty))) {
-        c->empty = seg;
-    }
-    if (compacts && (c->sparse == NULL || share < c->sparse_share)) {
-        c->sparse = seg;
-        c->sparse_share = share;
-        c->sparse_bytes = live + extra;
-    }
-    if (compacts && (c->oldest_any == NULL || older(seg, c->oldest_any))) {
-        c->oldest_any = seg;
-    }
-    /* Dropping what lives must free something. */
-    if (evicts && extra * 8 <= records * 7 &&
-        place_of(seg) < place_of(c->oldest[oc_reclaim_queue_of(seg)])) {
-        c->oldest[oc_reclaim_queue_of(seg)] = seg;
-    }
-}
-
-static void survey(struct choice *c) {
-    struct oc_seglog *log = &c->s->log;
-
-    c->flights_from = oc_seglog_replay_from(log).segment;
-    c->lowest_base = c->next_base = c->unmarked_place = UINT64_MAX;
-    pthread_mutex_lock(&log->append_mu);
-    pthread_mutex_lock(&log->segs.mu);
-    uint64_t commits = 0;
-    for (size_t i = 0; i < log->segs.count; i++) {
-        struct oc_segment *seg = log->segs.v[i];
-
-        if (c->s->reclaim.unsettled && oc_moved_unsettled(seg)) {
-            c->unsettled = seg->id;
-        }
-        commits += oc_n_get(&seg->commits);
-        c->tombstones += oc_n_get(&seg->carried);
-        c->live_bytes[oc_reclaim_queue_of(seg)] += oc_live_bytes(&log->live, seg->id);
-        if (seg->base < c->lowest_base) {
-            c->next_base = c->lowest_base;
-            c->lowest_base = seg->base;
-            c->lowest = seg;
-        } else if (seg->base < c->next_base) {
-            c->next_base = seg->base;
-        }
-    }
-    uint64_t living = oc_n_get(&log->live.commits);
-    c->commit_share = commits == 0 || living > commits ? 1 : (double)living / (double)commits;
-    for (size_t i = 0; i < log->segs.count; i++) {
-        struct oc_segment *seg = log->segs.v[i];
-
-        /* A segment of the log behind one that it voids must wait for that. */
-        bool waits = c->barrier != NULL && !seg->moved && !seg->is_void;
-        bool goes = !waits && may_go(c, seg);
-
-        if (goes) {
-            consider(c, seg);
-        }
-        c->barred = c->barred || waits;
-        if (c->barrier == NULL && !seg->moved && (seg->is_void || seg->has_void)) {
-            c->barrier = seg;
-            c->barrier_may_go = goes;
-        }
-    }
-    pthread_mutex_unlock(&log->segs.mu);
-    pthread_mutex_unlock(&log->append_mu);
-}
-
-static void begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, bool background) {
+void oc_reclaim_begin(struct oc_objects *s, struct oc_segment *seg, bool evicting,
+                      bool background) {
     struct oc_reclaim *r = &s->reclaim;
 
     r->victim = seg;
@@ -272,6 +116,7 @@ static void begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, b
     r->forecast = (struct oc_evict_forecast){0};
     r->noted = 0;
     r->walks = 1;
+    r->failures = 0;
     r->at = OC_SEG_HEADER_BYTES;
     if (!atomic_load(&seg->seen)) {
         atomic_store(&seg->carried, 0);
@@ -279,67 +124,7 @@ static void begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, b
     }
 }
 
-/* A requeued segment keeps its base, and with it every later tombstone (I25). */
-static bool may_requeue(struct oc_objects *s, const struct choice *c,
-                        const struct oc_segment *seg) {
-    uint64_t part = s->reclaim.wait.what != OC_WAIT_NONE ? TOMBSTONE_PART : REQUEUE_TOMBSTONE_PART;
-
-    if (seg == c->barrier) {
-        return false;
-    }
-    if (seg->base >= checkpoint_base(s)) {
-        return true; /* the checkpoint keeps them anyway */
-    }
-    return c->tombstones <= oc_n_get(&s->log.space.used) / part;
-}
-
-/* Evicts the value files of these queues that come before `seg`, up to `most` bytes, or else begins
- * the segment. Returns true if that made progress. */
-static bool evict_from(struct oc_objects *s, const struct choice *c, unsigned queues,
-                       struct oc_segment *seg, uint64_t most) {
-    /* Nothing may go before older segments that only wait for a sync. */
-    if ((queues & OC_FILES_YOUNG) != 0 && c->unmarked_place < place_of(seg) &&
-        oc_seglog_mark_up_to(&s->log, c->unmarked, true)) {
-        return true;
-    }
-    enum oc_files_result files = oc_reclaim_files(s, queues, place_of(seg), most);
-
-    if (files != OC_FILES_NONE) {
-        return files == OC_FILES_PROGRESS;
-    }
-    if (seg == NULL || (oc_live_bytes(&s->log.live, seg->id) == 0 && c->sparse_share > 0.99)) {
-        return false;
-    }
-    begin(s, seg, true, false);
-    if (s->cfg.policy != OC_EVICT_FIFO) {
-        s->reclaim.pass = OC_PASS_FORECAST;
-        s->reclaim.forecast.must_go = !may_requeue(s, c, seg);
-    }
-    return true;
-}
-
-/* By policy. */
-static bool evict(struct oc_objects *s, const struct choice *c) {
-    struct oc_segment *young = c->oldest[0], *kept = c->oldest[1];
-
-    oc_reclaim_look_at_writes(s);
-    if (s->cfg.policy != OC_EVICT_S3FIFO) {
-        return evict_from(s, c, OC_FILES_YOUNG | OC_FILES_KEPT,
-                          place_of(kept) < place_of(young) ? kept : young, UINT64_MAX);
-    }
-    uint64_t files_kept = oc_n_get(&s->log.live.files_kept), files = oc_n_get(&s->log.live.files);
-    uint64_t cap = oc_reclaim_capacity(s);
-    uint64_t in_young = c->live_bytes[0] + (files > files_kept ? files - files_kept : 0);
-
-    if (oc_evict_s3fifo_queue(in_young, c->live_bytes[1] + files_kept, cap) == OC_EVICT_YOUNG &&
-        evict_from(s, c, OC_FILES_YOUNG, young, oc_evict_s3fifo_excess(in_young, cap))) {
-        return true;
-    }
-    return !s->reclaim.raced && (evict_from(s, c, OC_FILES_KEPT, kept, UINT64_MAX) ||
-                                 evict_from(s, c, OC_FILES_YOUNG, young, UINT64_MAX));
-}
-
-static bool in_budget(struct oc_objects *s) {
+bool oc_reclaim_in_budget(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
     uint64_t rate = s->cfg.compaction_bytes_per_second, now_ns;
 
@@ -354,181 +139,6 @@ static bool in_budget(struct oc_objects *s) {
         r->budget_bytes = (int64_t)rate;
     }
     return r->budget_bytes > 0;
-}
-
-/* What is worth it while there is space enough. */
-static bool choose_background(struct oc_objects *s, const struct choice *c) {
-    double garbage =
-        s->cfg.fragmentation_threshold > 0 ? s->cfg.fragmentation_threshold : FRAGMENTATION_SHARE;
-
-    if (s->cfg.no_compaction || !in_budget(s)) {
-        return false;
-    }
-    if (c->sparse != NULL && 1 - c->sparse_share >= garbage) {
-        begin(s, c->sparse, false, true);
-    } else if (c->oldest_any != NULL && c->lowest_base < UINT64_MAX &&
-               c->tombstones > oc_n_get(&s->log.space.used) / TOMBSTONE_PART) {
-        begin(s, c->oldest_any, false, true);
-    }
-    return s->reclaim.victim != NULL;
-}
-
-/* Nothing can go as things are: bring about what makes more of it old enough. True: something is,
- * or space came back. */
-static bool make_ready(struct oc_objects *s, const struct choice *c) {
-    if (c->unmarked.segment != 0 && oc_seglog_mark_up_to(&s->log, c->unmarked, true)) {
-        return true;
-    }
-    return oc_reclaim_close_streams(s);
-}
-
-/* Syncs the log and unlinks the value files that were dropped. *ret_progress: space came back.
- * False when none came and no other thread is about to bring some. */
-static bool reap_files(struct oc_objects *s, struct choice *c, bool *ret_progress) {
-    struct oc_seglog *log = &s->log;
-    uint64_t coming = oc_n_get(&log->doomed_bytes);
-    bool others = coming > 0 && atomic_load(&log->reaping);
-
-    *ret_progress = oc_valfile_reap(log, true);
-    if (*ret_progress) {
-        s->reclaim.wait.freed_bytes += coming;
-    }
-    c->later = c->later || others;
-    return *ret_progress || others;
-}
-
-static bool free_more(struct oc_objects *s, const struct choice *c) {
-    /* Compaction frees no memory. */
-    bool helps = oc_reclaim_disk_short(s) || !oc_reclaim_index_short(s);
-    bool worth_it = helps && c->sparse != NULL && 1 - c->sparse_share >= OC_EVICT_FREED_MIN_SHARE;
-    bool fits = worth_it && oc_space_has(&s->log.space, c->sparse_bytes, OC_SPACE_MOVES);
-
-    /* What cannot be moved whole would only use up the space that an eviction needs. */
-    if (worth_it && !fits && oc_reclaim_close_streams(s)) {
-        return true;
-    }
-    if (fits || (worth_it && c->oldest[0] == NULL && c->oldest[1] == NULL)) {
-        begin(s, c->sparse, false, false);
-        return true;
-    }
-    return evict(s, c) || (!s->reclaim.raced && make_ready(s, c));
-}
-
-/* Dropped files give their space back only after a sync, so a batch of them shares one. While they
- * cover the shortage, nothing is evicted, and they may take half a batch of the headroom. */
-static bool choose_when_short(struct oc_objects *s, struct choice *c, bool refused) {
-    uint64_t doomed = oc_n_get(&s->log.doomed_bytes), batch = oc_reclaim_batch_bytes(s);
-    uint64_t shortage = oc_reclaim_disk_shortage(s);
-    bool covered = doomed >= shortage && !oc_reclaim_index_short(s);
-    bool due = doomed >= batch || (refused && s->reclaim.wait.what == OC_WAIT_DISK);
-    bool progress = false;
-
-    if (covered && !due && shortage < batch / 2) {
-        c->later = true;
-        return false;
-    }
-    if (!covered && !due) {
-        return free_more(s, c) || (reap_files(s, c, &progress) && progress);
-    }
-    if (reap_files(s, c, &progress)) {
-        return progress;
-    }
-    return free_more(s, c);
-}
-
-/* Where the records end that the footer lists, or else the synced file; 0: unknown. */
-static uint64_t records_end(struct oc_objects *s, const struct oc_segment *seg) {
-    struct oc_handle *h = NULL;
-    struct oc_footer_info info;
-    uint8_t *bytes = NULL;
-    uint64_t size = 0, end = 0;
-
-    if (oc_seglog_segment(&s->log, seg->id, false, &h, NULL) == 0 &&
-        s->log.disk->size(h->file, &size, NULL) == 0 &&
-        oc_segment_footer(&s->log, h, size, &bytes, &info) == 0) {
-        end = info.data_end;
-        free(bytes);
-    } else if (size > 0 && oc_seglog_is_durable(&s->log, (struct oc_log_pos){seg->id, size})) {
-        end = s->log.disk->sync(h->file, NULL) == 0 ? size : 0;
-        oc_n_add(&s->log.n.sync_failures, end == 0);
-    }
-    oc_handle_put(h);
-    return end;
-}
-
-/* A start takes what lies behind the records of a segment that it does not read for void. Mostly
- * that is the footer, which one with a void part never has. True: some were no barriers. */
-static bool lower_barriers(struct oc_objects *s) {
-    struct oc_segment *looked[BARRIERS_MAX];
-    struct oc_segments *t = &s->log.segs;
-    size_t count = 0;
-    bool any = false;
-
-    pthread_mutex_lock(&t->mu);
-    for (size_t i = 0; i < t->count && count < BARRIERS_MAX; i++) {
-        if (!t->v[i]->moved && t->v[i]->has_void && !t->v[i]->is_void && !t->v[i]->void_seen) {
-            looked[count++] = t->v[i]; /* only this thread removes any */
-        }
-    }
-    pthread_mutex_unlock(&t->mu);
-    for (size_t i = 0; i < count; i++) {
-        uint64_t end = records_end(s, looked[i]);
-
-        pthread_mutex_lock(&s->log.append_mu);
-        pthread_mutex_lock(&t->mu);
-        looked[i]->void_seen = true;
-        looked[i]->has_void = end == 0 || end > looked[i]->end;
-        any = any || !looked[i]->has_void;
-        pthread_mutex_unlock(&t->mu);
-        pthread_mutex_unlock(&s->log.append_mu);
-    }
-    return any;
-}
-
-/* Whatever has to be moved out of it: much more may wait for that. */
-static bool begin_barrier(struct oc_objects *s, const struct choice *c) {
-    struct oc_segment *seg = c->barrier;
-
-    if (!c->barred || !c->barrier_may_go || seg->uncompactable == s->reclaim.epoch ||
-        c->now_ns < seg->compact_at_ns) {
-        return false;
-    }
-    begin(s, seg, false, false);
-    return true;
-}
-
-/* Find something to do. True: a victim was chosen, or something else brought space nearer. */
-static bool choose(struct oc_objects *s) {
-    struct oc_reclaim *r = &s->reclaim;
-    struct choice c = {.s = s, .now_ns = oc_clock_now(s->cfg.clock).mono_ns};
-    bool wanted = atomic_exchange(&r->wanted, false);
-    uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
-
-    oc_reclaim_update_wait(s, wanted);
-    if (wanted || oc_reclaim_short(s)) {
-        if (appended == 0) {
-            /* The last segment of the previous process can go only once the log has left it. */
-            (void)oc_seglog_mark(&s->log); /* a failure is tried again by the next step */
-        }
-        oc_segments_seal(&s->log); /* not only at the next tick: it gives space back, too */
-    }
-    survey(&c);
-    if (c.empty != NULL) {
-        begin(s, c.empty, false, false);
-        return true;
-    }
-    if (c.barred && lower_barriers(s)) {
-        return true;
-    }
-    if (!wanted && !oc_reclaim_short(s)) {
-        atomic_store(&r->stuck_at, UINT64_MAX);
-        return choose_background(s, &c);
-    }
-    r->raced = false;
-    bool progress = begin_barrier(s, &c) || choose_when_short(s, &c, wanted);
-    bool coming = oc_n_get(&s->log.doomed_bytes) > 0 || c.later || r->raced;
-    atomic_store(&r->stuck_at, progress || coming ? UINT64_MAX : appended);
-    return progress;
 }
 
 /* ---- the end of a victim ---- */
@@ -565,6 +175,13 @@ static int unlink_victim(struct oc_objects *s) {
     return rc;
 }
 
+static int limit_failures(struct oc_reclaim *r, int rc) {
+    if (rc != 0 && ++r->failures >= FAILURES_MAX) {
+        return OC_E_ABORTED;
+    }
+    return rc;
+}
+
 static int finish(struct oc_objects *s) {
     struct oc_reclaim *r = &s->reclaim;
     struct oc_segment *seg = r->victim;
@@ -585,7 +202,7 @@ static int finish(struct oc_objects *s) {
                 return 0;
             }
             rc = oc_reclaim_sweep(s);
-            return rc != 0 ? rc : settle_all(s);
+            return rc != 0 ? limit_failures(r, rc) : settle_all(s);
         }
         r->going = true;
     }
@@ -631,11 +248,14 @@ static int advance(struct oc_objects *s) {
     if (r->walked) {
         return finish(s);
     }
-    int rc = oc_reclaim_walk(s);
+    int rc = limit_failures(r, oc_reclaim_walk(s));
     if (r->pass == OC_PASS_REQUEUE) {
         r->wait.passed_bytes += r->slice_bytes;
     }
-    if (r->walked && r->pass == OC_PASS_FORECAST) {
+    if (r->walked && r->pass == OC_PASS_COUNT) {
+        atomic_store(&r->victim->seen, true);
+        r->victim = NULL;
+    } else if (r->walked && r->pass == OC_PASS_FORECAST) {
         follow_forecast(s);
     } else if (r->walked && r->pass == OC_PASS_REQUEUE) {
         oc_segment_raise(r->victim, r->queue_end);
@@ -666,6 +286,7 @@ static bool give_up(struct oc_objects *s, int rc) {
         atomic_store(&s->evicting, false);
     }
     r->victim->copied = true;
+    r->gave_up_ns = oc_clock_now(s->cfg.clock).mono_ns;
     r->victim->uncompactable = r->epoch;
     if (r->evicting) {
         r->victim->unevictable = r->epoch;
@@ -685,13 +306,13 @@ static bool step(struct oc_objects *s) {
             r->settle_at_ns = now_ns + RETRY_NS;
         }
     }
-    if (r->victim == NULL && !choose(s)) {
+    if (r->victim == NULL && !oc_reclaim_choose(s)) {
         return false;
     }
     if (r->victim == NULL) {
         return true;
     }
-    if (r->background && !r->walked && !oc_reclaim_short(s) && !in_budget(s)) {
+    if (r->background && !r->walked && !oc_reclaim_short(s) && !oc_reclaim_in_budget(s)) {
         return false;
     }
     int rc = advance(s);
@@ -752,13 +373,20 @@ int oc_reclaim_checkpoint(struct oc_objects *s, struct oc_ckpt_header *ret, stru
     return rc;
 }
 
-void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published) {
+void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published, uint64_t first_id) {
     struct oc_reclaim *r = &s->reclaim;
 
-    pthread_mutex_lock(&r->mu);
-    if (published || r->next_checkpoint_base < r->checkpoint_base) {
+    /* After a failure, the new file may have the name all the same. */
+    if (published || (s->checkpoint_charged != 0 && r->next_checkpoint_base < r->checkpoint_base)) {
         r->checkpoint_base = r->next_checkpoint_base;
+        r->checkpoint_first_id = first_id;
     }
     r->next_checkpoint_base = UINT64_MAX;
-    pthread_mutex_unlock(&r->mu);
+    if (published) {
+        r->epoch++;
+        atomic_store(&s->checkpoint_wanted, false);
+    }
+    if (s->cfg.reclaim) {
+        oc_reclaim_hold_room(s);
+    }
 }

@@ -5,6 +5,7 @@
 #ifndef OC_STORE_RECLAIM_H
 #define OC_STORE_RECLAIM_H
 
+#include "core/evict/gain.h"
 #include "core/evict/ghost.h"
 #include "core/evict/policy.h"
 #include "core/evict/recent.h"
@@ -44,6 +45,7 @@ struct oc_drops; /* evictions that need a tombstone (reclaim_drop.c) */
 /* What a walk over the victim does. An eviction begins with a forecast, and one of the others
  * follows. */
 enum oc_victim_pass {
+    OC_PASS_COUNT,    /* finds the tombstones in a segment that the start did not read */
     OC_PASS_FORECAST, /* counts what would stay, and changes nothing */
     OC_PASS_REQUEUE,  /* takes a read off each value; the segment stays */
     OC_PASS_EMPTY,    /* moves or drops each record; the segment goes */
@@ -75,7 +77,7 @@ struct oc_reclaim {
     struct oc_evict_forecast forecast;
     struct oc_handle *handle; /* of the victim, during a walk */
     uint64_t noted;           /* the victim's counters include its records up to here */
-    unsigned walks;
+    unsigned walks, failures;
     uint64_t at, end;     /* bytes of the victim */
     uint64_t other_base;  /* no other segment has a lower base */
     uint64_t twin_base;   /* of its entries above it another record may be on disk */
@@ -88,11 +90,20 @@ struct oc_reclaim {
     size_t keys_len;
     struct oc_drops *drops;
     bool raced; /* in this step something could not go only because of a write under way */
-    uint32_t last_gone;
-    uint64_t epoch; /* counts segments that went: see oc_segment.uncompactable */
+    uint64_t last_gone;
+    uint64_t gave_up_ns; /* when a victim was last given up */
+    uint64_t epoch; /* counts segments and checkpoints that went: see oc_segment.uncompactable */
     /* Checkpoints name value files, whose entries outlive the segments with their commit records:
      * like a segment, one has a base. The lower one of the last and of the one being written. */
     uint64_t checkpoint_base, next_checkpoint_base;
+    uint64_t checkpoint_first_id; /* it names no older segment */
+    uint64_t held_at_bytes;       /* appended_bytes at the last oc_reclaim_hold_room */
+    uint64_t write_failures, device_full_until_ns; /* see pressure_of */
+    /* The last survey: the segments, and what oc_gain_choose needs of each. */
+    struct oc_segment **surveyed;
+    struct oc_gain_segment *gains;
+    struct oc_gain_event *events;
+    size_t survey_cap;
     bool unsettled;        /* moved segments of earlier processes may not be durable */
     uint64_t settle_at_ns; /* when that is tried again */
     /* Small and large values share one eviction order. A place in it is a version. */
@@ -126,10 +137,11 @@ int oc_reclaim_checkpoint(struct oc_objects *s, struct oc_ckpt_header *ret, stru
  * is unlinked: bring that about. False: it does not come about, or the log is suspect; a checkpoint
  * must say so. With reclaim.mu. BLOCKS. */
 bool oc_reclaim_end_eviction(struct oc_objects *s);
-/* It was published, or was not. */
-void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published);
+/* It was published, or was not. With reclaim.mu. */
+void oc_reclaim_checkpoint_done(struct oc_objects *s, bool published, uint64_t first_id);
 /* What a write is answered that found no space: OC_AGAIN or OC_E_EXHAUSTED. */
 int oc_reclaim_refused(struct oc_objects *s);
+int oc_reclaim_refused_chunk(struct oc_objects *s);
 
 /* -- reclaim_room.c; no lock -- */
 uint64_t oc_reclaim_disk_shortage(struct oc_objects *s); /* bytes missing from the headroom */
@@ -141,6 +153,17 @@ bool oc_reclaim_short(struct oc_objects *s); /* of either */
 bool oc_reclaim_index_has_room(struct oc_objects *s);
 
 /* -- with reclaim.mu -- */
+/* Finds something to do (reclaim_choose.c). True: a victim was chosen, or something else brought
+ * space nearer. BLOCKS. */
+bool oc_reclaim_choose(struct oc_objects *s);
+/* Makes the segment the victim. */
+void oc_reclaim_begin(struct oc_objects *s, struct oc_segment *seg, bool evicting, bool background);
+/* Whether background compaction may read more now. */
+bool oc_reclaim_in_budget(struct oc_objects *s);
+/* Updates the room that puts leave to the next checkpoint. */
+void oc_reclaim_hold_room(struct oc_objects *s);
+/* The lower base of the last checkpoint and of the one being written; UINT64_MAX without both. */
+uint64_t oc_reclaim_checkpoint_base(const struct oc_objects *s);
 /* Sync what was moved and let the index name it. OC_E_ABORTED: that cannot be, and the copies were
  * given up. */
 int oc_reclaim_settle(struct oc_objects *s);
@@ -216,6 +239,9 @@ size_t oc_drops_count(const struct oc_drops *d);
  * key, which is under way or was just published. BLOCKS under -sync
  * always. */
 size_t oc_drops_run(struct oc_objects *s, struct oc_drops **drops, bool *ret_raced);
+/* For the sweep, whose tombstones free nothing by themselves. Records whose tombstones would need
+ * the reserve leave the list and are marked LOST, so that they count as garbage. */
+void oc_drops_spare_reserve(struct oc_objects *s, struct oc_drops *d);
 void oc_drops_free(struct oc_drops *d);
 /* An entry of the index went that way. */
 void oc_reclaim_count(struct oc_objects *s, enum oc_drop_reason reason, struct oc_span key,

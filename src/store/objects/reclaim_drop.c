@@ -59,6 +59,45 @@ void oc_drops_free(struct oc_drops *d) {
     free(d);
 }
 
+static void mark_lost(struct oc_objects *s, struct oc_span key, uint64_t version) {
+    struct oc_shard *shard = oc_shard_of(s, key);
+    struct oc_entry was;
+
+    pthread_mutex_lock(&shard->mu);
+    if (oc_index_find(shard->index, key, &was) && was.version == version) {
+        struct oc_entry now = was;
+
+        now.flags |= OC_ENTRY_LOST;
+        if (oc_index_update(shard->index, key, version, &now)) {
+            oc_hot_forget(shard, key);
+            oc_objects_account(s, key.len, &was, &now);
+        }
+    }
+    pthread_mutex_unlock(&shard->mu);
+}
+
+void oc_drops_spare_reserve(struct oc_objects *s, struct oc_drops *d) {
+    uint64_t bytes = s->log.segment_bytes;
+    size_t kept = 0;
+
+    if (d == NULL || !s->cfg.reclaim) {
+        return;
+    }
+    for (size_t i = 0; i < d->count; i++) {
+        struct drop *one = d->v[i];
+
+        bytes += oc_rec_total(one->write.key.len, 0);
+        if ((one->entry.flags & OC_ENTRY_FILE) != 0 ||
+            oc_space_has(&s->log.space, bytes, OC_SPACE_WRITES)) {
+            d->v[kept++] = one;
+        } else {
+            mark_lost(s, one->write.key, one->entry.version);
+            free(one);
+        }
+    }
+    d->count = kept;
+}
+
 size_t oc_drops_run(struct oc_objects *s, struct oc_drops **drops, bool *ret_raced) {
     struct oc_drops *d = OC_TAKE(*drops);
     struct oc_batch b;

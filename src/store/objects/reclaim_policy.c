@@ -211,7 +211,7 @@ void oc_reclaim_save_place(struct oc_objects *s, struct oc_entry *e) {
     bool kept = (e->flags >> OC_ENTRY_RECENCY_SHIFT & OC_RECENCY_KEPT) != 0;
 
     if (kept && (e->flags & (OC_ENTRY_FILE | OC_ENTRY_TOMBSTONE)) == 0 &&
-        oc_segments_is_requeued(&s->log.segs, e->segment)) {
+        oc_segments_is_requeued(&s->log.segs, oc_segments_id(&s->log, e->segment))) {
         oc_entry_add_reads(e, 1);
     }
 }

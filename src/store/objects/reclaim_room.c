@@ -1,15 +1,37 @@
 /* How much room the store has, and when reclaim must make more. It starts before a write needs it.
  */
+#include "base/minmax.h"
 #include "store/objects/store.h"
 
 #define INDEX_HEADROOM_PART 16u /* of the index's limit is kept free */
+#define CHECKPOINT_PART     4u  /* of the disk limit is kept free for a checkpoint, at most */
+#define GROWTH_PART         16u /* by which the next checkpoint may exceed its estimate */
+
+/* The next checkpoint stands beside the last one for a while. */
+static uint64_t checkpoint_room(struct oc_objects *s, uint64_t cap) {
+    uint64_t bytes = oc_checkpoint_next_bytes(s);
+
+    bytes = oc_min(bytes + bytes / GROWTH_PART, cap / CHECKPOINT_PART);
+    return oc_excess(bytes, oc_n_get(&s->checkpoint_writing));
+}
+
+/* Room that is not free yet is held step by step as the log grows. So fast writers cannot starve
+ * the checkpoint, and do not wait for all of its room at once. */
+void oc_reclaim_hold_room(struct oc_objects *s) {
+    struct oc_space *space = &s->log.space;
+    uint64_t appended = oc_n_get(&s->log.n.appended_bytes);
+    uint64_t earned = oc_n_get(&space->held) +
+                      oc_min(appended - s->reclaim.held_at_bytes, s->log.segment_bytes / 2);
+    uint64_t unused = oc_excess(oc_space_room(space, OC_SPACE_CHECKPOINT), s->log.segment_bytes);
+
+    s->reclaim.held_at_bytes = appended;
+    atomic_store(&space->held,
+                 oc_min(checkpoint_room(s, oc_n_get(&space->cap)), oc_max(earned, unused)));
+}
 
 static uint64_t headroom(struct oc_objects *s, uint64_t cap) {
-    uint64_t room = 4 * s->log.segment_bytes > cap / 32 ? 4 * s->log.segment_bytes : cap / 32;
-    uint64_t checkpoint = oc_n_get(&s->checkpoint_bytes);
+    uint64_t room = oc_max(4 * s->log.segment_bytes, cap / 32) + checkpoint_room(s, cap);
 
-    /* The next checkpoint stands beside the last one for a while. */
-    room += checkpoint < cap / 8 ? checkpoint : cap / 8;
     return room < cap / 2 ? room : cap / 2;
 }
 
@@ -53,10 +75,9 @@ uint64_t oc_objects_room(struct oc_objects *s) {
     uint64_t cap = oc_n_get(&log->space.cap), used = oc_n_get(&log->space.used);
     /* Garbage is compacted before a value is evicted. Footers, the open segments and an incomplete
      * batch of dropped files remain. */
-    uint64_t compacted =
-        (uint64_t)((double)oc_n_get(&log->live.total) / (1 - OC_EVICT_FREED_MIN_SHARE)) +
-        oc_n_get(&log->live.files) + 2 * oc_n_get(&log->live.key_cost) +
-        (OC_STREAMS + 2) * log->segment_bytes + oc_reclaim_batch_bytes(s);
+    uint64_t compacted = (uint64_t)((double)oc_n_get(&log->live.total) / (1 - OC_GAIN_FULL_YIELD)) +
+                         oc_n_get(&log->live.files) + 2 * oc_n_get(&log->live.key_cost) +
+                         (OC_STREAMS + 2) * log->segment_bytes + oc_reclaim_batch_bytes(s);
     /* Any write may reserve the next segment. */
     uint64_t taken = (compacted < used ? compacted : used) + headroom(s, cap) + log->segment_bytes;
 
@@ -66,7 +87,8 @@ uint64_t oc_objects_room(struct oc_objects *s) {
     return cap - taken;
 }
 
-int oc_reclaim_refused(struct oc_objects *s) {
+/* `may_end`: an upload holds space that can be reclaimed once it has ended. */
+static int refuse(struct oc_objects *s, bool may_end) {
     struct oc_reclaim *r = &s->reclaim;
 
     if (!s->cfg.reclaim) {
@@ -74,9 +96,18 @@ int oc_reclaim_refused(struct oc_objects *s) {
     }
     atomic_store(&r->wanted, true);
     /* What was appended since may have closed a segment that can go. */
-    if (atomic_load(&r->stuck_at) == oc_n_get(&s->log.n.appended_bytes)) {
+    if (!may_end && atomic_load(&r->stuck_at) == oc_n_get(&s->log.n.appended_bytes)) {
         oc_n_add(&r->refused, 1);
         return OC_E_EXHAUSTED;
     }
     return OC_AGAIN;
+}
+
+int oc_reclaim_refused(struct oc_objects *s) {
+    return refuse(s, oc_n_get(&s->uploads) > 0);
+}
+
+/* Uploads that fill the disk together would all wait for each other. */
+int oc_reclaim_refused_chunk(struct oc_objects *s) {
+    return refuse(s, oc_n_get(&s->uploads) > oc_n_get(&s->uploads_waiting));
 }

@@ -145,7 +145,7 @@ static void note_move(struct oc_objects *s, const struct oc_record *rec, uint64_
     struct oc_move *m = &r->moves[r->move_count++];
 
     *m = (struct oc_move){.version = rec->version,
-                          .from_segment = r->victim->id,
+                          .from_segment = oc_id_short(r->victim->id),
                           .from_offset = (uint32_t)(offset / 8),
                           .to_segment = to_segment,
                           .to_offset = (uint32_t)(to_offset / 8),
@@ -203,7 +203,7 @@ static bool is_live(struct oc_objects *s, const struct oc_record *rec, uint64_t 
     if (file) {
         live = rec->kind == OC_REC_FILE; /* the hand takes its reads */
     } else if (live) {
-        live = ret->segment == s->reclaim.victim->id && ret->offset == offset / 8;
+        live = ret->segment == oc_id_short(s->reclaim.victim->id) && ret->offset == offset / 8;
         if (live && s->reclaim.pass == OC_PASS_FORECAST) {
             oc_entry_add_reads(ret, oc_hot_reads(shard, rec->key));
         } else if (live) {
@@ -260,16 +260,16 @@ static bool is_expired(struct oc_objects *s, const struct oc_entry *e) {
 }
 
 static bool is_usable(struct oc_objects *s, const struct oc_entry *e, enum oc_drop_reason *reason) {
-    if ((e->flags & OC_ENTRY_LOST) != 0) {
-        *reason = OC_DROP_UNREADABLE;
-        return false;
-    }
     if (is_expired(s, e)) {
         *reason = OC_DROP_EXPIRED;
         return false;
     }
     if (e->version <= atomic_load(&s->floor_for_good)) {
         *reason = OC_DROP_FLOORED;
+        return false;
+    }
+    if ((e->flags & OC_ENTRY_LOST) != 0) {
+        *reason = OC_DROP_UNREADABLE;
         return false;
     }
     return true;
@@ -363,12 +363,27 @@ static int handle_value(struct oc_objects *s, uint64_t offset, const struct oc_r
     return move(s, stream, &whole, offset, r->evicting ? &v : NULL);
 }
 
+/* The tombstone of a failed delete must not outlive the doubt about its segment. Later copies of
+ * the value would break rule R for it. */
+static bool never_applied(struct oc_objects *s, const struct oc_record *rec) {
+    if (!oc_seglog_suspects(&s->log)) {
+        return false;
+    }
+    struct oc_shard *shard = oc_shard_of(s, rec->key);
+    struct oc_entry e;
+
+    pthread_mutex_lock(&shard->mu);
+    bool there = oc_index_find(shard->index, rec->key, &e);
+    pthread_mutex_unlock(&shard->mu);
+    return there && e.version < rec->version && (e.flags & OC_ENTRY_TOMBSTONE) == 0;
+}
+
 static int handle_tombstone(struct oc_objects *s, uint64_t offset, const struct oc_record *rec) {
     struct oc_reclaim *r = &s->reclaim;
     bool opened = false;
 
     r->dead = true;
-    if (r->other_base >= rec->version || OC_PLANT(DROP_CARRIED)) {
+    if (r->other_base >= rec->version || never_applied(s, rec) || OC_PLANT(DROP_CARRIED)) {
         return 0;
     }
     int rc = make_room(s, stream_of(r), rec, &opened);
@@ -452,6 +467,8 @@ static int each_record(void *arg, uint64_t offset, const struct oc_record *rec) 
         r->noted = offset + rec->total_len;
     }
     switch (r->pass) {
+    case OC_PASS_COUNT:
+        break;
     case OC_PASS_FORECAST:
         forecast_record(s, offset, rec);
         break;
@@ -494,6 +511,9 @@ static int find_end(struct oc_objects *s, struct oc_handle *h) {
     if (!atomic_load(&r->victim->seen) && oc_segment_footer(&s->log, h, size, &bytes, &info) == 0) {
         r->end = info.data_end < r->end ? info.data_end : r->end;
         free(bytes);
+        pthread_mutex_lock(&s->log.append_mu);
+        r->victim->end = r->end; /* or its footer would count as garbage */
+        pthread_mutex_unlock(&s->log.append_mu);
     }
     r->forecast.total_bytes = r->end;
     r->begun = true;
@@ -561,8 +581,8 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
     struct oc_objects *s = arg;
     struct oc_reclaim *r = &s->reclaim;
 
-    if ((e->flags & (OC_ENTRY_FILE | OC_ENTRY_TOMBSTONE)) != 0 || e->segment != r->victim->id ||
-        !oc_reclaim_may_drop(s, e)) {
+    if ((e->flags & (OC_ENTRY_FILE | OC_ENTRY_TOMBSTONE)) != 0 ||
+        e->segment != oc_id_short(r->victim->id) || !oc_reclaim_may_drop(s, e)) {
         return OC_SWEEP_NEXT;
     }
     if (uncovers(s, e)) {

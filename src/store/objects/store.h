@@ -1,8 +1,8 @@
 /* The object store's insides: the segment log (seglog.h) and an ordered index in shards.
  *
- * Locks: reclaim.mu comes first of all (reclaim.h). A shard's mutex comes behind the log's
- * append_mu and before the leaves; it is held for memory work only, and no two shards are locked at
- * once. */
+ * Locks: reclaim.mu comes first of all (reclaim.h), then sweep_mu. A shard's mutex comes behind the
+ * log's append_mu and before the leaves; it is held for memory work only, and no two shards are
+ * locked at once. */
 #ifndef OC_STORE_STORE_H
 #define OC_STORE_STORE_H
 
@@ -20,6 +20,7 @@
 #define OC_SHARDS_MAX        4096u
 #define OC_TOMBSTONES_MAX    256u /* remembered by a shard; more are found by a sweep */
 #define OC_CHECKPOINT_FACTOR 16u
+#define OC_EXPIRY_SLOTS      16381u /* a prime, so that round TTLs are no multiple of it */
 
 /* A deletion whose tombstone waits in the index until no older write can arrive. */
 struct oc_tombstone {
@@ -72,21 +73,36 @@ struct oc_objects {
         _Atomic uint64_t index_bytes; /* by oc_key_cost, tombstones included */
         _Atomic bool trimmed;         /* this load raised the cut-off */
     } load;
+    _Atomic uint64_t uploads, uploads_waiting; /* with a file; of those, refused their last chunk */
+    /* The size of the last checkpoint, even if it found no room, and live.key_cost at that time. */
+    _Atomic uint64_t sized_checkpoint_bytes, sized_key_cost;
+    _Atomic uint64_t checkpoint_writing;  /* bytes accounted for the one being written */
+    _Atomic uint64_t checkpoint_retry_ns; /* after a failure; 0 after a success */
+    _Atomic bool checkpoint_wanted;       /* by reclaim */
+    uint64_t checkpoint_charged;          /* bytes accounted for the file. Under reclaim.mu */
     /* the tick's own */
     uint64_t checkpoint_at_key_cost; /* appended_key_cost when the last one began */
     uint64_t last_sync_ns, last_space_ns;
     uint64_t checkpoint_at_bytes; /* appended_bytes when the last one began */
-    uint64_t checkpoint_retry_ns;
-    uint64_t checkpoint_by_ns;   /* the latest time for one that is due; 0: none is */
-    uint64_t checkpoint_charged; /* bytes accounted for the file */
+    uint64_t checkpoint_by_ns;    /* the latest time for one that is due; 0: none is */
+    struct oc_index_cursor *dump;
+    pthread_mutex_t sweep_mu; /* held across I/O, by the tick and by reclaim */
+    /* -- under sweep_mu -- */
     unsigned sweep_shard;
     uint64_t floor_swept; /* the floor that the sweep goes by */
     unsigned floor_left;  /* shards that may still have entries below it */
     bool expiry_waits;    /* for a later time in CLOCK */
     uint64_t persist_time_ns;
     struct oc_index_cursor *sweep;
-    struct oc_index_cursor *dump;
+    uint32_t round_began_s; /* the durable time when this round over the shards began */
+    /* -- no lock -- */
+    _Atomic uint32_t swept_s;                   /* that of the last complete round */
+    _Atomic uint64_t expiring[OC_EXPIRY_SLOTS]; /* live disk bytes by their second of expiry */
 };
+
+static inline _Atomic uint64_t *oc_expiry_slot(struct oc_objects *s, uint64_t at_s) {
+    return &s->expiring[at_s % OC_EXPIRY_SLOTS];
+}
 
 static inline bool oc_objects_expired(struct oc_objects *s, uint32_t at_s, uint16_t detail) {
     return at_s != 0 && oc_objects_time_ms(s) >= oc_expiry_ms(at_s, detail);
@@ -223,7 +239,20 @@ bool oc_load_is_full(struct oc_objects *s);
 /* Drops the oldest entries if the index is full. No shard's mutex may be held. */
 int oc_load_make_room(struct oc_objects *s);
 
+/* sweep.c: expired entries, and those below the floor */
+void oc_sweep_tick(struct oc_objects *s); /* BLOCKS */
+/* An upper limit of the live bytes that have expired, or will within this second. No lock. */
+uint64_t oc_sweep_due_bytes(struct oc_objects *s);
+/* One more slice, for reclaim. False: there is nothing to do before the next second. BLOCKS. */
+bool oc_sweep_now(struct oc_objects *s);
+
 /* checkpoint.c */
+/* About how large the next one will be; too small if many keys were added. No lock. */
+uint64_t oc_checkpoint_next_bytes(struct oc_objects *s);
+/* Whether the next one can begin now. */
+bool oc_checkpoint_has_room(struct oc_objects *s);
+/* Until the next one, a start replays every segment. With reclaim.mu. BLOCKS. */
+int oc_checkpoint_remove(struct oc_objects *s);
 /* BLOCKS, long. `between` is called now and then while it runs, and may be NULL. */
 int oc_checkpoint_write(struct oc_objects *s, void (*between)(struct oc_objects *s),
                         struct oc_error *err);

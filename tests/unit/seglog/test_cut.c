@@ -149,7 +149,8 @@ static void test_table(void **state) {
             feed(&c, w);
         }
         if (oc_cut_done(&c, &at)) {
-            (void)snprintf(got, sizeof got, "%u:%llu", at.segment, (unsigned long long)at.offset);
+            (void)snprintf(got, sizeof got, "%llu:%llu", (unsigned long long)at.segment,
+                           (unsigned long long)at.offset);
             /* Never in front of what is durable. */
             assert_true(oc_log_pos_compare(at, oc_cut_settled(&c)) >= 0);
         }

@@ -341,8 +341,25 @@ static void test_random_damage(void **state) {
     }
 }
 
+/* A detail above 255 sets further bits in the header's flags. */
+static void test_a_record_with_milliseconds_is_found_after_damage(void **state) {
+    struct oc_record r = {.kind = OC_REC_PUT,
+                          .key = oc_span_str("12345678"),
+                          .version = 1,
+                          .expires_at_s = 9,
+                          .expiry_detail = 999};
+    uint8_t file[168] = {0};
+    struct trace t;
+
+    (void)state;
+    oc_rec_encode(file + 128, SALT, 128, &r);
+    scan(oc_span(file, sizeof file), 64, sizeof file, false, &t);
+    assert_int_equal(t.records, 1);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_record_with_milliseconds_is_found_after_damage),
         cmocka_unit_test(test_clean_segment),
         cmocka_unit_test(test_damage_in_every_place),
         cmocka_unit_test(test_every_flipped_bit_costs_at_most_its_record),

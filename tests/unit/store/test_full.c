@@ -156,7 +156,7 @@ static void test_a_put_waits_for_a_long_scan_but_not_of_everything(void **state)
     assert_int_equal(touch(count * 250 / 285, 1), 0);
 }
 
-/* The tombstones forbid a requeue, so each read segment is copied and frees nothing. */
+/* The read segments pin the tombstones, but copying them all would free too little. */
 static void test_copies_that_gain_nothing_are_limited(void **state) {
     static char key[1500];
 
@@ -173,7 +173,7 @@ static void test_copies_that_gain_nothing_are_limited(void **state) {
     for (size_t i = count; rig_stats(&rig).evicted == 0 && i < 2 * count; i++) {
         (void)put_range(i, i + 1, LISTED);
     }
-    assert_in_range(rig_stats(&rig).kept_bytes, 16 * MIB, 33 * MIB);
+    assert_in_range(rig_stats(&rig).kept_bytes, 0, 2 * MIB);
 }
 
 static void test_nothing_is_evicted_while_dropped_files_cover_the_shortage(void **state) {
