@@ -15,7 +15,17 @@ class Reason(enum.Enum):
     SHORT_PROMPT = "the prompt does not fill a block (only longer prompts can hit)"
     MEDIA = (
         "they begin with an image, audio or video, whose identifier a client can choose (if you "
-        "trust all clients, set orbitkv.share_multimodal)"
+        "trust all clients, set orbitkv.share_multimodal; from 0.5 on, leave it out instead)"
+    )
+    UNSEEN_MEDIA = (
+        "they begin with an image, audio or video whose tensors or encoder adapter the connector "
+        "cannot see (send its data, leave out --mm-processor-cache-type shm, and give an adapter "
+        "that is loaded again a new name)"
+    )
+    MEDIA_NAMES_IN_USE = (
+        "they begin with an image, audio or video, and KV events or another connector need vLLM's "
+        "name for it, which a client can choose (if you trust all clients, set "
+        "orbitkv.share_multimodal)"
     )
     NUMBERED_MEDIA = (
         "they begin with an image, audio or video, which vLLM numbers instead of hashing it (leave "

@@ -18,6 +18,7 @@ from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
+from .._adapter.reasons import Reason
 from .._client.errors import RateLimitedLog
 from .._identity.model import digest
 from .._identity.weights import UnseenEngine, Weights
@@ -33,11 +34,13 @@ from ._internals.engine import Engine, find_engine
 from ._internals.failed_steps import StepWatch
 from ._internals.load_failures import recompute_failed_loads
 from ._internals.lora import wrap_adapter_loads
-from ._internals.name_checks import check_names, is_available, warn_of_lost_speedups
+from ._internals.media import named_tokens
+from ._internals.name_checks import check_names, is_available, warn_if_lost
 from ._internals.release import naming_the_releases
 from ._internals.scheduling import end_stale_reservations, find_scheduler
 from ._scheduler.announcement import announcement_in, asks_for_handoff
 from ._scheduler.batching import batching_of
+from ._scheduler.encoders import Encoders, why_not_rename
 from ._scheduler.side import Scheduler
 from ._start.capacity import pool_warnings, repeated_heads_warning
 from ._start.config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
@@ -244,12 +247,13 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         ranks = {rank: entry for rank, entry in metadata.items() if isinstance(entry, Rank)}
         if len(ranks) < len(metadata):
             refuse("running beside another connector that has a handshake")
-        if self._vllm_scheduler is None or self._vllm_scheduler.connector is not self:
+        if not self._is_only_connector():
             check_names(names.MULTI_CONNECTOR)
-        warn_of_lost_speedups()
+        warn_if_lost(*names.SPEEDUPS)
         config, options, blocks = self._config, self._options, self._block_manager
         rules = rules_of(config, self._cache_config, options)
-        engine = find_engine(options.share_multimodal)
+        renames_media = self._choose_media_names()
+        engine = find_engine(options.share_multimodal or renames_media)
         hosts = len({rank.host for rank in ranks.values()})
         identity = model_identity(config, options, engine, media=options.share_multimodal)
         if engine and hosts > 1:
@@ -274,7 +278,21 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         if engine:
             engine.watch(weights, functools.partial(self._before_reset, engine))
             self._connectors = _children(engine.scheduler.connector)
+        if engine and renames_media:
+            encoders = Encoders(config, self._scheduler.adapters, options.query_timeout_s)
+            engine.rename_media(encoders.name)
         self._warn_of_embedding_inputs()
+
+    def _is_only_connector(self) -> bool:
+        return self._vllm_scheduler is not None and self._vllm_scheduler.connector is self
+
+    def _choose_media_names(self) -> bool:
+        """Whether the connector names the items. Notes the reason for those that it does not."""
+        if not self._options.renames_media or self._config.model_config.multimodal_config is None:
+            return False
+        obstacle = why_not_rename(self._config, self._is_only_connector())
+        self._options.media_refusal = obstacle or Reason.UNSEEN_MEDIA
+        return obstacle is None
 
     def _geometries(
         self, identity: dict[str, Any], rules: Rules, ranks: dict[RankId, Rank]
@@ -299,7 +317,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         if media and media.enable_mm_embeds and self._transfer_config.is_kv_consumer:
             _logger.warning(
                 "With a connector that loads, vLLM accepts embeddings in place of images "
-                "(--enable-mm-embeds). A malformed one can crash it, so admit only trusted clients"
+                "(--enable-mm-embeds). A malformed one can crash it. To refuse them and keep "
+                "images, pass --limit-mm-per-prompt '%s' (vLLM 0.35 or later)",
+                '{"image":{"allow_embeds":false}}',
             )
 
     def _before_reset(self, engine: Engine) -> None:
@@ -318,11 +338,12 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def on_new_request(self, request: Request) -> None:
         announcement = announcement_in(request.kv_transfer_params)
-        if announcement and request.mm_features and self._options.media_refusal:
+        refusal = self._options.media_refusal
+        if announcement and refusal and named_tokens(request) < request.num_tokens:
             self._log.warn(
-                "a handoff ends before the first image, so a request without the image's data "
+                "a handoff ends before an image, so a request without the image's data "
                 "fails. The later tokens are not cached, because %s",
-                self._options.media_refusal.value,
+                refusal.value,
             )
         stand_back = announcement is None and self._comes_from_another_connector(request, 0)
         self._scheduler.add(request, announcement, stand_back)

@@ -60,4 +60,8 @@ def test_an_adapter_from_the_hub_is_identified_by_its_snapshot(run, manager, tmp
 
 def test_the_tokens_from_an_image_on_are_counted_in_vllms_metrics(run):
     options = {"image_at": 40, "disable_log_stats": False}
-    assert run("declined", options, "images", reason="media") == {"load": 160, "save": 160}
+    options["kv_events_config"] = {"enable_kv_cache_events": True, "publisher": "null"}
+    assert run("declined", options, "images", reason="media_names_in_use") == {
+        "load": 160,
+        "save": 160,
+    }

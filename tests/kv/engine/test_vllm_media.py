@@ -1,10 +1,14 @@
 """No engine answers about the image of another request."""
 
 import pytest
-from engines import tokens
-from forked import asking
+from engines import tiny_model, tokens
+from forked import asking, passed
+from kinds import IMAGE
 
 NUMBERED = {"enable_prefix_caching": False, "mm_processor_cache_gb": 0}
+# With it, vLLM itself takes the first picture of a uuid for the later ones.
+NO_PROCESSOR_CACHE = {"mm_processor_cache_gb": 0}
+PHOTO = {"prompt": [*tokens(1, 40), IMAGE, *tokens(2, 30)], "image": 0}  # of 134 tokens
 TRUSTING = {"extra": {"orbitkv.share_multimodal": True}}
 
 
@@ -15,3 +19,79 @@ def test_only_the_text_before_a_numbered_image_is_shared(call, in_turn, options)
     assert [hit for hit, _ in first + other] == [0, 32, 32, 32]
     assert first[0][1] != other[0][1]
     assert call.log.count("numbers instead of hashing") == 2  # once in each engine
+
+
+@pytest.mark.ci
+def test_a_name_covers_all_that_the_model_gets(call):
+    passed(call("media_names", "dense", {}))
+
+
+@pytest.mark.parametrize(("model", "image_tokens"), [("llava", 64), ("qwen_vl", 16)])
+def test_a_conversation_with_a_screenshot_in_each_turn_moves_on(in_turn, model, image_tokens):
+    """Each turn runs on a new host."""
+    prompt, engines = [], []
+    for turn in range(1, 4):
+        prompt = [*prompt, *tokens(turn, 20), IMAGE, *tokens(f"{turn}", 80 - image_tokens)]
+        request = {"prompt": prompt, "image": [0, 90, 180][:turn]}
+        engines.append(asking(request, {**request, "salt": f"computed {turn}"}))
+        engines[-1]["calls"].append(("fetched_bytes", {}))
+    engines[-1]["calls"].append(("reply", {"prompt": prompt, "image": [0, 270, 180]}))
+    results = in_turn("images", *engines, model=tiny_model(model), through_peer=True)
+    for hit, (restored, computed, fetched, *_) in zip((0, 96, 192), results, strict=True):
+        assert (restored, fetched) == ([hit, computed[1]], hit * 2048)
+    changed = results[-1][-1]
+    assert changed[0] == 96 and changed[1] != computed[1]
+
+
+@pytest.mark.parametrize(
+    ("options", "uuid"),
+    [pytest.param(NO_PROCESSOR_CACHE, "photo", marks=pytest.mark.ci), (NUMBERED, None)],
+)
+def test_a_reused_identifier_gives_no_other_images_blocks(in_turn, options, uuid):
+    """The first engine keeps its own prefix and encoder caches between its requests."""
+    upright, turned = ({**PHOTO, "image": angle, "uuid": uuid} for angle in (0, 90))
+    writer = {"calls": [("ask", {**upright, "max_tokens": 6}), ("reply", turned)]}
+    reader = asking(turned, {**turned, "salt": "computed"})
+    (first, second), (restored, computed) = in_turn("images", writer, reader, **options)
+    assert (second, restored) == ([32, computed[1]], [128, computed[1]])
+    assert first["tokens"] != computed[1]
+
+
+def test_two_adapters_of_the_encoder_share_nothing_of_one_image(in_turn, tmp_path):
+    """They have one name and one path, which is all that vLLM's own names cover."""
+
+    def use(number, seed, **more):
+        write = "write_encoder_adapter", {"folder": str(tmp_path), "seed": seed}
+        return [write, ("reply", {**PHOTO, "lora": ["tuned", number, str(tmp_path)], **more})]
+
+    writer, reader = use(1, 1) + use(2, 2), use(1, 2, salt="computed") + use(1, 2) + use(2, 1)
+    options = {"enable_lora": True, "enable_tower_connector_lora": True, "environment": "triton"}
+    results = in_turn("images", {"calls": writer}, {"calls": reader}, **options)
+    (first, second), (computed, *restored) = (each[1::2] for each in results)
+    assert first != second == computed
+    assert restored == [[128, second[1]], [128, first[1]]]
+
+
+def test_other_settings_of_the_encoder_share_only_the_text(in_turn):
+    other = asking(PHOTO, mm_processor_kwargs={"do_resize": True})
+    assert [hit for ((hit, _),) in in_turn("images", asking(PHOTO), other)] == [0, 32]
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ({"extra": {"orbitkv.share_multimodal": False}}, "media"),
+        ({"mm_processor_cache_type": "shm", "mm_processor_cache_gb": 0.01}, "unseen_media"),
+        ({"watch_names": {"lost": True}}, "unseen_media"),
+        ({"adapter": "multi"}, "media_names_in_use"),
+        (
+            {"kv_events_config": {"enable_kv_cache_events": True, "publisher": "null"}},
+            "media_names_in_use",
+        ),
+    ],
+)
+def test_an_item_that_is_not_named_ends_the_caching(call, in_turn, options, reason):
+    ((cold, warm),) = in_turn("images", asking(PHOTO, PHOTO), **options)
+    assert warm == [32, cold[1]]
+    assert call.log.count(f"as '{reason}'") == 1
+    assert """--limit-mm-per-prompt '{"image":{"allow_embeds":false}}'""" in call.log

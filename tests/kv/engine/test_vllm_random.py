@@ -51,6 +51,7 @@ def test_random_seeds(run, pytestconfig):
     assert not failures, "\n\n".join(failures)
     if len(seeds) >= 100:
         assert events >= {"aborted_loads", "dead_peers", "failed_loads", "preemptions"}
+        assert "restored_pictures" in events
 
 
 # To save time, seeds are skipped if their settings leave the planted code without effect.
@@ -68,9 +69,10 @@ def test_random_seeds(run, pytestconfig):
         ),
         ("failed_loads_count_as_done", "vllm", lambda plan: plan.has_event("restart_in_next_load")),
         ("keys_lack_the_adapters_contents", "vllm", lambda plan: plan.has_adapters),
+        ("clients_name_the_pictures", "vllm", lambda plan: plan.kind == "images"),
         ("two_blocks_of_a_save_change_places", "vllm", lambda plan: True),
     ],
-    ids=["freed_at_once", "failed_loads", "adapter_keys", "swapped_blocks"],
+    ids=["freed_at_once", "failed_loads", "adapter_keys", "picture_names", "swapped_blocks"],
 )
 def test_a_planted_bug_is_found(run, bug, environment, has_effect):
     for plan in map(Plan, range(SEEDS)):

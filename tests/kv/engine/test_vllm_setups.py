@@ -34,7 +34,7 @@ def test_blocks_before_an_image_are_served_and_the_others_with_an_option(tmp_pat
         share = {"extra": {"orbitkv.share_multimodal": True}}
         source = kinds.start(kv, "images", a, "source", **share)
         trusting = kinds.start(kv, "images", b, "trusting", True, **share)
-        default = kinds.start(kv, "images", b, "default")
+        wary = kinds.start(kv, "images", b, "wary", extra={"orbitkv.share_multimodal": False})
         config = json.loads(Path(kinds.options_of("images")["model"], "config.json").read_text())
         # The image becomes 64 tokens.
         prompt = [*tokens(1, 300), config["image_token_index"], *tokens(2, 300)]
@@ -48,7 +48,7 @@ def test_blocks_before_an_image_are_served_and_the_others_with_an_option(tmp_pat
             result = run(engine, prompt, image=angle)
             return result["cached"], result["tokens"]
 
-        assert [outcome(default, 0) for _ in range(2)] == [(288, local["tokens"])] * 2
+        assert [outcome(wary, 0) for _ in range(2)] == [(288, local["tokens"])] * 2
         assert b.metric(FETCHED) == b.metric(LOADED) / 2
         assert outcome(trusting, 0) == (640, local["tokens"])
         assert outcome(trusting, 90) == (288, other["tokens"])

@@ -73,6 +73,7 @@ def test_what_tokens_do_not_describe_is_keyed_by_vllms_hash_and_identity(prompt_
     keys = set()
     for identity, seed in ("a", 1), ("a", 2), ("b", 1):
         prompt = prompt_of(FULL, own_identity=identity)
+        prompt.shares_media = True
         vars(prompt.request).update({field: [object()], "block_hashes": hashes(20, seed)})
         keys.update(prompt.keys(0, range(2)))
     assert len(keys) == 6
@@ -164,3 +165,16 @@ def test_each_group_model_and_scope_has_its_own_namespace(prompt_of):
         found = module("_start.geometry").geometries({"weights": weights}, scope, rules, ranks)
         identities.update(each.identity for each in found)
     assert len(identities) == 12
+
+
+def test_keys_go_on_through_the_items_that_the_connector_has_named(prompt_of):
+    prompt = prompt_of(FULL)
+    for offset, name in (128, "orbitkv:1"), (260, "unseen:orbitkv:1"), (300, "orbitkv:2"):
+        place = SimpleNamespace(offset=offset)
+        prompt.request.mm_features.append(SimpleNamespace(mm_position=place, identifier=name))
+    assert prompt.keyed() == 128
+    prompt.request.orbitkv_has_renamed = True
+    assert prompt.keyed() == 256
+    assert prompt.keys(0, range(1, 3)) == [key_at(128), key_at(192) + b"m"]
+    assert prompt.keys(0, range(3, 4)).parents == [key_at(192) + b"m"]
+    assert prompt.partial_keys([128, 144]) == [key_at(128), key_at(144) + b"m"]

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from ..._adapter.frames import from_caller
 from ..._identity.weight_checksum import checksum, covers_all_weights, hidden_weight, state_checksum
 from ..._identity.weights import Checksums, Weights
-from . import features
+from . import features, media
 from .name_checks import check_names
 
 # A worker's methods by what they do to the weights. Any other method or function may change them.
@@ -75,6 +75,9 @@ class Engine:
     def scheduler(self) -> Any:
         """It exists once the engine has started."""
         return self._core.scheduler
+
+    def rename_media(self, encoder_of: Callable[[Any], str | None]) -> None:
+        media.rename_media(self._core, encoder_of)
 
     def is_paused(self) -> bool:
         """Also during a sleep. It still queues requests."""

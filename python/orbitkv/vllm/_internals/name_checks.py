@@ -9,7 +9,7 @@ import logging
 import operator
 
 from ..._client.errors import Error
-from .names import SPEEDUPS, Names, Speedup
+from .names import Names, Speedup
 from .release import is_within, supported_releases
 
 
@@ -22,12 +22,16 @@ def is_available(speedup: Speedup) -> bool:
     return not _missing_from(speedup.names)
 
 
-def warn_of_lost_speedups() -> None:
-    for speedup in SPEEDUPS:
+def warn_if_lost(*speedups: Speedup) -> bool:
+    """Whether any is."""
+    is_lost = False
+    for speedup in speedups:
         if missing := ", ".join(_missing_from(speedup.names)):
+            is_lost = True
             logging.getLogger("orbitkv").warning(
                 "vLLM lacks %s, so %s; %s", missing, speedup.loss, supported_releases()
             )
+    return is_lost
 
 
 def of_this_release(table: Names) -> dict[str, list[str]]:

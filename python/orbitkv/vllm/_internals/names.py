@@ -323,4 +323,26 @@ REPEATED_HEADS = Speedup(
     },
     "tensor ranks may store the same heads",
 )
+MEDIA_NAMES = Speedup(
+    {
+        "vllm.config:AuxOutputConfig": "enabled",
+        "vllm.config:LoRAConfig": "enable_tower_connector_lora",
+        "vllm.config:ModelConfig": "hf_image_processor_config",
+        "vllm.config:MultiModalConfig": """
+            mm_device_do_normalize mm_hasher_algorithm mm_processor_cache_type
+        """,
+        "vllm.config:VllmConfig": "aux_output_config ec_events_config@36-",
+        "vllm.multimodal.hasher:MultiModalHasher": "hash_kwargs",
+        "vllm.multimodal.inputs:MultiModalFeatureSpec": """
+            data identifier is_metadata_only@36- modality
+        """,
+        "vllm.multimodal.inputs:MultiModalFieldElem": "data",
+        "vllm.multimodal.inputs:PlaceholderRange": "is_embed length",
+        "vllm.transformers_utils.processor": "get_processor_config",
+        "vllm.v1.engine.core:EngineCore": "preprocess_add_request",
+        "vllm.v1.request:Request": "update_block_hashes",
+    },
+    "nothing is cached from a prompt's first image, audio or video on",
+)
+# Those of every connector.
 SPEEDUPS = (LAYOUT, STEP_SIZE, OWN_HITS, FASTER_COPIES, REPEATED_HEADS)

@@ -249,3 +249,9 @@ def numbers_media(vllm_config: Any) -> bool:
     if _version() >= (0, 36) and encoders and encoders.is_ec_transfer_instance:
         return False
     return not vllm_config.cache_config.enable_prefix_caching
+
+
+def has_encoder_events(vllm_config: Any) -> bool:
+    """0.33 has none."""
+    events = getattr(vllm_config, "ec_events_config", None)
+    return events is not None and getattr(events, "enable_ec_cache_events", True)

@@ -15,6 +15,7 @@ from ..._client.chains import Chain
 from ..._client.errors import RateLimitedLog
 from .._common.messages import Adapter
 from .._common.rules import Rules
+from .._internals.media import named_tokens
 from .._start.weight_sources import is_hub_adapter
 from .positions import Lookup, Offered, Progress, misorder
 from .token_keys import TokenKeys
@@ -24,6 +25,9 @@ if TYPE_CHECKING:
 
 # About as many as the socket takes at once. Later steps send the rest.
 _DESCRIBED_TOKENS = 32768
+# Marks the keys that depend on our name of a media item. A client could give that very name to
+# another item, on an engine with orbitkv.share_multimodal.
+_RENAMED = b"m"
 
 _log = RateLimitedLog()
 
@@ -40,7 +44,7 @@ class Prompt:
     request: Request
     rules: Rules
     adapter: Future[bytes | None] | None  # the digest of its LoRA adapter
-    shares_media: bool
+    shares_media: bool  # by vLLM's names
     generation: bytes  # the suffix of the engine's weights
     model: Model
     offers_all: bool = False  # even the stored blocks, because a handoff needs them in the pool
@@ -93,7 +97,7 @@ class Prompt:
         tokens = self.rules.hashed(self.request)
         # The hash of an image may be a name chosen by the client. A streaming request can gain one.
         if self.request.mm_features and not self.shares_media:
-            tokens = min(tokens, self._text_tokens() - self.rules.lookahead)
+            tokens = min(tokens, named_tokens(self.request) - self.rules.lookahead)
         return max(tokens - tokens % self.rules.hash_tokens, 0)
 
     def is_cut_short(self) -> bool:
@@ -111,7 +115,11 @@ class Prompt:
         They have no parent, because a manager would take each for a branch of its prompt.
         """
         hashes, size, suffix = self.request.block_hashes, self.rules.hash_tokens, self._suffix()
-        return Chain.unlinked([hashes[end // size - 1] + suffix for end in ends])
+        plain, keys = self._unmarked_tokens(), []
+        for end in ends:
+            key = hashes[end // size - 1] + suffix
+            keys.append(key if plain is None or end <= plain else key + _RENAMED)
+        return Chain.unlinked(keys)
 
     def keys(self, group: int, blocks: range) -> Chain:
         suffix = self._suffix()
@@ -123,6 +131,20 @@ class Prompt:
         return Chain(with_parent[1:], b"".join(with_parent[:1]))
 
     def _keys(self, group: int, blocks: range, suffix: bytes) -> list[bytes]:
+        plain = self._unmarked_tokens()
+        if plain is None:
+            return self._with_suffix(group, blocks, suffix)
+        count = max(plain // self.rules.groups[group].block_tokens - blocks.start, 0)
+        marked = self._with_suffix(group, blocks[count:], suffix + _RENAMED)
+        return self._with_suffix(group, blocks[:count], suffix) + marked
+
+    def _unmarked_tokens(self) -> int | None:
+        """None stands for all."""
+        if self.shares_media or not self.request.mm_features:
+            return None
+        return self._text_tokens() - self.rules.lookahead
+
+    def _with_suffix(self, group: int, blocks: range, suffix: bytes) -> list[bytes]:
         if self.rules.own_identity:
             return self._token_keys.keys(blocks, suffix)
         return self.rules.keys(self.request, group, blocks, suffix)

@@ -81,7 +81,7 @@ class Scheduler:
         self.weights = weights or Weights(UnseenEngine())
         self._generation = self.weights.suffix
         self._may_drop = False  # from a reset that has dropped nothing until the engine goes on
-        self._adapters = Adapters()
+        self.adapters = Adapters()
 
         self._managers = managers = Managers(options, [geometry, *others])
         ranks = {rank for each in managers.geometries for rank in each.first_slots}
@@ -103,7 +103,7 @@ class Scheduler:
 
     def close(self) -> None:
         self._managers.local.cache.close()
-        self._adapters.close()
+        self.adapters.close()
 
     # Requests.
 
@@ -111,7 +111,7 @@ class Scheduler:
         self, request: Request, announcement: Announcement | None = None, stand_back: bool = False
     ) -> None:
         """`stand_back` is as for match()."""
-        adapter = self._adapters.identify(request.lora_request) if request.lora_request else None
+        adapter = self.adapters.identify(request.lora_request) if request.lora_request else None
         media, model = self._options.media_refusal is None, self._model(request)
         rules = self._rules.of_request(request)
         prompt = Prompt(request, rules, adapter, media, self._generation, model)

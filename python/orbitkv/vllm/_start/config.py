@@ -62,6 +62,7 @@ class Options(CommonOptions):
         # A restart gives new weights a new digest, but they would keep their fingerprint.
         self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
+        self.renames_media = _SHARE_MULTIMODAL not in given  # where the engine allows it
         # Why vLLM's name of a media item must not be part of a key. None if it may.
         self.media_refusal: Reason | None = Reason.MEDIA
         if self.share_multimodal:

@@ -70,6 +70,17 @@ def model_identity(
     return identity
 
 
+def encoder_identity(vllm_config: Any) -> str:
+    """What else decides the result for a media item's tensors. The GPU may normalize them."""
+    from vllm.transformers_utils.processor import get_processor_config
+
+    model, normalization = vllm_config.model_config, []
+    if model.multimodal_config.mm_device_do_normalize:
+        configs = get_processor_config(model.model, model.revision), model.hf_image_processor_config
+        normalization = [portable_config(each) for each in configs]
+    return digest([_changed_settings(vllm_config, ["media"]), normalization])
+
+
 def cache_identity(kv_cache_config: Any) -> dict[str, Any]:
     """vLLM's own description of each group and layer. Empty for one group of plain attention."""
     groups = kv_cache_config.kv_cache_groups

@@ -26,6 +26,7 @@ def install():
     CpuPlatform.get_cpu_architecture = classmethod(lambda cls: CpuArchEnum.OTHER)
     CpuPlatform.import_kernels = classmethod(lambda cls: None)
     torch.ops._C.init_cpu_memory_env = lambda nodes: None
+    torch.ops._C.gelu_quick = None  # Qwen2-VL looks it up, but calls it only on POWER.
     torch.ops._C.greedy_argmax = lambda logits: logits.argmax(-1)  # for the older model runner
 
     import cpu_layers

@@ -8,6 +8,8 @@ TINY = {
     "kv_cache_memory_bytes": 64 << 20,
     "skip_tokenizer_init": True,
 }
+# The placeholder of a picture in the tiny models. They add it to the vocabulary of SmolLM2.
+IMAGE = 49152
 NGRAM = {"method": "ngram", "prompt_lookup_min": 1, "prompt_lookup_max": 3}
 # The model, and vLLM's options. A draft model is named by its kind.
 KINDS = {
@@ -92,7 +94,11 @@ def options_of(kind):
 
 
 def config_of(adapter, manager, package="orbitkv", **options):
-    """The kv_transfer_config for the "connector" or the "tier" of that package."""
+    """The kv_transfer_config for the "connector", a "multi" around it, or the "tier"."""
+    if adapter == "multi":
+        children = {"connectors": [config_of("connector", manager, package, **options)]}
+        multi = {"kv_connector": "MultiConnector", "kv_role": "kv_both"}
+        return {**multi, "kv_connector_extra_config": children}
     if adapter == "connector":
         config = connector_config(manager.socket, **options)
         return {**config, "kv_connector_module_path": f"{package}.vllm"}

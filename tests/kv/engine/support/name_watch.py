@@ -5,17 +5,17 @@ import dis
 import functools
 import sys
 
-from vllm_name_checks import PACKAGE, REQUIRED, defined_in, listed
+from vllm_name_checks import PACKAGE, REQUIRED, SPEEDUPS, defined_in, listed
 
-from orbitkv.vllm._internals import name_checks, names
+from orbitkv.vllm._internals import name_checks
 
 
 class NameWatch:
     """With `lost`, the adapters are told that vLLM lacks the names of all speedups."""
 
     def __init__(self, lost):
-        self._checked, self._used = set(), set()
-        self._lost = [each.names for each in names.SPEEDUPS if lost]
+        self._checked, self._found, self._used = set(), set(), set()
+        self._lost = [each.names for each in SPEEDUPS if lost]
         self._missing_from, name_checks._missing_from = name_checks._missing_from, self._check
         self._instructions = functools.cache(lambda c: {i.offset: i for i in dis.Bytecode(c)})
         tool, event = sys.monitoring.COVERAGE_ID, sys.monitoring.events.INSTRUCTION
@@ -25,7 +25,10 @@ class NameWatch:
 
     def _check(self, table):
         self._checked.update(title for title, each in REQUIRED.items() if each is table)
-        return ["a name"] if table in self._lost else self._missing_from(table)
+        if table in self._lost:
+            return ["a name"]
+        self._found.update(name for *_, name in listed(table))
+        return self._missing_from(table)
 
     def _execute(self, code, offset):
         if code.co_filename.startswith(str(PACKAGE / "vllm")):
@@ -40,5 +43,5 @@ class NameWatch:
         others = {name for each in [*REQUIRED.values(), *self._lost] for *_, name in listed(each)}
         trees = (ast.parse(path.read_text()) for path in PACKAGE.rglob("*.py"))
         others -= {name for tree in trees for name in defined_in(tree)}
-        unchecked = self._used & others - {name for *_, name in needed}
+        unchecked = (self._used & others) - self._found - {name for *_, name in needed}
         return {"lists": sorted(checked), "count": len(needed), "unchecked": sorted(unchecked)}

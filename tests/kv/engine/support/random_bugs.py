@@ -5,6 +5,7 @@ from unittest import mock
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 
 from orbitkv import Namespace
+from orbitkv.vllm._internals import media
 
 
 def blocks_are_freed_at_once(run):
@@ -51,6 +52,10 @@ def keys_lack_the_adapters_contents(run):
         request.lora_request = adapter
 
     connector.on_new_request = add_without_adapter
+
+
+def clients_name_the_pictures(run):
+    media._contents = lambda items, algorithm: items[0].identifier
 
 
 def two_blocks_of_a_save_change_places(run):

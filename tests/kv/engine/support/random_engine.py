@@ -11,11 +11,11 @@ import kinds
 import random_models
 import torch
 from engines import connector_config
-from random_plan import MAX_TOKENS
+from random_plan import MAX_TOKENS, PICTURES
 from vllm import SamplingParams, _cpu_ops
 from vllm.platforms.cpu import CpuPlatform
 from vllm.v1.engine import core
-from vllm_driver import Driver
+from vllm_driver import Driver, pictures
 
 # As a float32, and as each byte of one, this is far larger than any real key, value or state.
 MARKER = 66
@@ -29,6 +29,8 @@ def options_of(plan, models):
     options |= {"dtype": "float32", "max_model_len": MAX_TOKENS, "enforce_eager": True}
     options |= {"use_tqdm_on_load": False, "disable_log_stats": False}
     options |= {"max_num_batched_tokens": 512}
+    if plan.kind == "images":  # The processor cache would answer for a reused identifier.
+        options |= {**own, "mm_processor_cache_gb": 0}
     if plan.has_adapters:
         options |= {"enable_lora": True, "max_loras": 2, "max_lora_rank": 8}
     if draft := own.get("speculative_config"):
@@ -56,9 +58,14 @@ class MarkingEngine(Driver):
         self._mark_free_blocks()
         self._add_shortages(random.Random(plan.seed), plan.shortage_rate)
 
-    def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None):
+    def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None, angles=()):
+        """The runs with a salt are the reference, so vLLM hashes their pictures itself."""
+        for place in reversed(PICTURES[: len(angles)]):
+            prompt = [*prompt[: place.start], kinds.IMAGE, *prompt[place.stop :]]
         self.results[name] = {"start_s": 0, "tokens": []}
         inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
+        if angles:
+            inputs |= pictures(angles, uuid=None if salt else "photo")
         params = SamplingParams(temperature=0, max_tokens=max_tokens, ignore_eos=True)
         self.engine.add_request(name, inputs, params, lora_request=lora, priority=priority)
         return self.results[name]
@@ -107,7 +114,7 @@ class MarkingEngine(Driver):
         assert self.reset(), "an idle engine still holds blocks"
         self._mark_free_blocks()
 
-    def logits(self, prompt, lora, salt=None):
+    def logits(self, prompt, lora, angles, salt=None):
         """Runs the prompt alone, in one chunk and on an empty cache.
 
         Returns the length of the hit, and the logits of all later positions.
@@ -124,13 +131,15 @@ class MarkingEngine(Driver):
             mock.patch.object(self.scheduler, "max_num_scheduled_tokens", MAX_TOKENS),
             self._model.register_forward_hook(keep, with_kwargs=True),
         ):
-            self.submit(f"alone-{self.count}", prompt, 1, lora, salt=salt)
+            self.submit(f"alone-{self.count}", prompt, 1, lora, salt=salt, angles=angles)
             self.count += 1
             self.settle()
         first = min(states)
         with torch.inference_mode():
             rows = torch.stack([states[position] for position in range(first, len(prompt))])
-            return first, rows @ self._model.lm_head.weight.T
+            return first, rows @ getattr(
+                self._model, "language_model", self._model
+            ).lm_head.weight.T
 
     def _mark(self, block_ids):
         with torch.inference_mode():

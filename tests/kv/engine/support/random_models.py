@@ -4,6 +4,7 @@ from pathlib import Path
 from unittest import mock
 
 import tiny_models
+from kinds import IMAGE
 from safetensors.torch import load_file, save_file
 
 SMALLER = {"num_hidden_layers": 2, "intermediate_size": 64}
@@ -35,4 +36,6 @@ def _fix_routing(path):
     for name, weight in weights.items():
         if name.endswith((".gate.weight", ".router.weight")):
             weight.zero_()
+        if name.endswith("lm_head.weight"):  # No reply may have the placeholder of a picture.
+            weight[IMAGE:] = 0
     save_file(weights, path)

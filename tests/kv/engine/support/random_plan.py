@@ -10,7 +10,9 @@ SHORT, LONG = (20, 130), (200, 288)  # the lengths of prompts
 # Speculation runs in Triton's interpreter, which is slow, so it gets fewer and shorter runs.
 SPECULATION = ("ngram", "eagle", "eagle_windows", "mtp", "own_draft")
 WEIGHTS = {kind: 1 if kind in SPECULATION else 8 for kind in kinds.KINDS} | {"dense": 32}
-del WEIGHTS["images"]
+WEIGHTS["images"] = 20
+# Pictures take the place of these tokens. The client gives all at one place the same identifier.
+PICTURES = (range(20, 84), range(120, 184))
 WITH_ADAPTERS = ("dense", "only_windows", "gemma3")
 AMONG_ENGINES = ("dense",)
 AMONG_RANKS = ("mla", "gemma3", "gemma4", "gpt_oss", "only_windows", "chunked", "ngram")
@@ -26,6 +28,7 @@ class Request:
     max_tokens: int
     priority: int
     adapter: str | None
+    angles: tuple = ()  # of its pictures
 
 
 @dataclass
@@ -67,6 +70,10 @@ class Plan:
             self.share = rng.choice(["exact", "ranks"])
         if rng.random() < 0.5:
             self.rounds.append(self._burst())
+        if not self.speculates and rng.random() < 0.3:
+            self.rounds.append(self._long_queue())
+        if self.kind == "images":
+            self._add_pictures()
 
     def __str__(self):
         names = ("kind", "share", "asynchronous", "has_adapters", "cache_requests", "shortage_rate")
@@ -111,6 +118,24 @@ class Plan:
         ):
             events.append((1 if name == "reset_running" else 0, name, [rng.random()]))
         return Round(None, events)
+
+    def _long_queue(self):
+        """Many more requests than the engine has room for ask about a few documents."""
+        rng = self._rng
+        documents, events = [self._request((70, 130)) for _ in range(rng.randint(3, 8))], []
+        for each in rng.choices(documents, k=rng.randint(24, 48)):
+            prompt = each.prompt + rng.choices(range(3, 1000), k=rng.choice([0, 5]))
+            request = Request(prompt, rng.choice([1, 2]), rng.randrange(20), each.adapter)
+            events.append((rng.choice([0] * 15 + [3]), "add", [request]))
+        for name in rng.choices([*DISTURBANCES, "abort_loader"], k=rng.randint(0, 3)):
+            events.append((rng.randint(1, 6), name, [rng.random()]))
+        return Round(None, events)
+
+    def _add_pictures(self):
+        for _, name, args in (event for each in self.rounds for event in each.events):
+            if name == "add":
+                count = sum(place.stop < len(args[0].prompt) for place in PICTURES)
+                args[0].angles = tuple(self._rng.choices([0, 0, 90], k=count))
 
     def _request(self, lengths):
         rng = self._rng

@@ -11,7 +11,7 @@ from unittest import mock
 
 import torch
 from random_engine import MarkingEngine
-from random_plan import ADAPTERS
+from random_plan import ADAPTERS, PICTURES
 from sharing import SAVED
 from vllm.lora.request import LoRARequest
 
@@ -37,7 +37,7 @@ class Run:
         self._adapters = {None: None}
         self._adapter_versions = 0
         self._counts = {"saved_bytes": 0, "restored_tokens": 0, "deviation": 0}
-        self._counts |= {"aborted_loads": 0, "dead_peers": 0}
+        self._counts |= {"aborted_loads": 0, "dead_peers": 0, "restored_pictures": 0}
 
     def play(self):
         """Returns what was saved and restored, and the largest deviation."""
@@ -83,7 +83,7 @@ class Run:
         name, lora = f"request-{self.engine.count}", self._adapters[request.adapter]
         self.engine.count += 1
         result = self.engine.submit(
-            name, request.prompt, request.max_tokens, lora, request.priority
+            name, request.prompt, request.max_tokens, lora, request.priority, angles=request.angles
         )
         self._sent.append((name, request, result))
 
@@ -214,14 +214,16 @@ class Run:
             lora, prompt = self._adapters[request.adapter], request.prompt
             # A hit never includes the last token, so one more makes every block reachable.
             history = [*prompt, *result["tokens"], 3]
-            first, right = self.engine.logits(history, lora, salt=name)
+            first, right = self.engine.logits(history, lora, request.angles, salt=name)
             assert first == 0, "a request with a new salt had a hit"
             lengths = [len(history)]
             if (len(prompt) - 1) // step < (len(history) - 1) // step:
                 lengths.append(len(prompt))  # A window or a state is saved for the prompt's end.
             for length in lengths:
-                hit, logits = self.engine.logits(history[:length], lora)
+                hit, logits = self.engine.logits(history[:length], lora, request.angles)
                 self._counts["restored_tokens"] += hit
+                if request.angles and hit > PICTURES[0].start:
+                    self._counts["restored_pictures"] += 1
                 errors = (logits - right[hit:length]).abs()
                 self._compare(errors, right, f"{name} restored {hit} tokens from wrong blocks")
             if result["tokens"]:

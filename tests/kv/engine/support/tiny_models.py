@@ -1,7 +1,7 @@
 """Makes tiny models with random weights: `tools/engines run tiny_models.py FOLDER KIND...`.
 
 Each goes into FOLDER/KIND.
-The kinds are those of KINDS, llava, and qwen3's drafts eagle and dflash.
+The kinds are those of KINDS, llava, qwen_vl, and qwen3's drafts eagle and dflash.
 """
 
 import json
@@ -230,6 +230,28 @@ def make_llava(folder):
     save_file(weights, folder / "model.safetensors")
 
 
+def make_qwen_vl(folder):
+    """Qwen2-VL, whose positions have three axes. A picture takes 16 tokens."""
+    tokenizer = transformers.AutoTokenizer.from_pretrained(TOKENIZER)
+    marks = {"image": "<|image_pad|>", "video": "<|video_pad|>"}
+    marks |= {name: f"<|{name}|>" for name in ("vision_start", "vision_end")}
+    tokenizer.add_special_tokens({"additional_special_tokens": list(marks.values())})
+    rope = {"rope_type": "default", "rope_theta": 10000.0, "mrope_section": [4, 6, 6]}
+    vision = {"depth": 1, "embed_dim": 64, "hidden_size": 128, "num_heads": 2, "mlp_ratio": 1}
+    config = transformers.Qwen2VLConfig(
+        text_config={**BASE, "vocab_size": 49216, "rope_parameters": rope},
+        vision_config={**vision, "initializer_range": 0.15},
+        **{f"{n}_token_id": tokenizer.convert_tokens_to_ids(mark) for n, mark in marks.items()},
+    )
+    transformers.Qwen2VLForConditionalGeneration(config).save_pretrained(folder)
+    size = {"shortest_edge": 56 * 56, "longest_edge": 120 * 120}
+    transformers.Qwen2VLProcessor(
+        transformers.Qwen2VLImageProcessor(size=size),
+        tokenizer,
+        transformers.Qwen2VLVideoProcessor(size=size),
+    ).save_pretrained(folder)
+
+
 def make_eagle(folder):
     """One layer, which reuses the target's first."""
     target = load_file(make("qwen3", folder.parent) / "model.safetensors")
@@ -279,7 +301,8 @@ def make(kind, parent):
         if kind in KINDS:
             make_text_model(kind, folder)
         else:
-            {"llava": make_llava, "eagle": make_eagle, "dflash": make_dflash}[kind](folder)
+            drafts = {"eagle": make_eagle, "dflash": make_dflash}
+            {"llava": make_llava, "qwen_vl": make_qwen_vl, **drafts}[kind](folder)
     return folder
 
 

@@ -101,6 +101,9 @@ class Engine(Driver):
         self.forget()
         return [result["cached"], result["tokens"]]
 
+    def fetched_bytes(self):
+        return self.manager.metric("orbitkv_remote_fetch_bytes_total")
+
     def labels(self):
         rows = json.loads(self.manager.get("/identities")[1])["identities"]
         return [json.loads(row["details"]) for row in rows if "held" in row.get("details", "")]
@@ -434,6 +437,11 @@ class Cases(Seeds):
                 if through_peer:
                     manager.sync()
         return {"results": results}
+
+    def media_names(self, options):
+        import media_checks
+
+        return in_child(media_checks.check_names)
 
     def write_tuned(self, options, path, seed):
         """Other weights for the model, in the format that the path's suffix names."""

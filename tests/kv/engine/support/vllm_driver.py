@@ -9,6 +9,17 @@ from driver import envelope, prompt, serve
 from vllm_training import Training
 
 
+def pictures(angles, uuid=None):
+    """The entries of a prompt. With a `uuid`, the client names each picture by its place alone."""
+    from PIL import Image
+
+    images = [Image.linear_gradient("L").rotate(angle).convert("RGB") for angle in angles]
+    entries = {"multi_modal_data": {"image": images}}
+    if uuid:
+        entries["multi_modal_uuids"] = {"image": [f"{uuid}{n}" for n in range(len(images))]}
+    return entries
+
+
 class Driver(Training):
     def __init__(self, options):
         from vllm import LLM
@@ -43,8 +54,9 @@ class Driver(Training):
         handoff=None,
         hint=None,
         priority=0,
+        uuid=None,
     ):
-        """`image` is the angle of a picture, and `handoff` the kv_transfer_params."""
+        """`image` is the angle of a picture, or a list. `handoff` has the kv_transfer_params."""
         import msgspec
         from vllm import SamplingParams
         from vllm.lora.request import LoRARequest
@@ -58,10 +70,7 @@ class Driver(Training):
             prompt, image = [*prompt[:at], token, *prompt[at + 64 :]], image or 0
         inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
         if image is not None:
-            from PIL import Image
-
-            picture = Image.linear_gradient("L").rotate(image).convert("RGB")
-            inputs["multi_modal_data"] = {"image": picture}
+            inputs |= pictures(image if isinstance(image, list) else [image], uuid)
         extra = handoff and {"kv_transfer_params": handoff}
         self.engine.add_request(
             name,
@@ -278,20 +287,29 @@ class Driver(Training):
 
     def write_adapter(self, folder, seed):
         """A LoRA adapter that changes the values of the first layer."""
+        config = self.engine.model_config.hf_config
+        outputs = config.num_key_value_heads * config.head_dim
+        self._write_lora(
+            folder, seed, "model.layers.0.self_attn.v_proj", config.hidden_size, outputs
+        )
+
+    def _write_lora(self, folder, seed, module, inputs, outputs, alpha=1):
         import torch
         from safetensors.torch import save_file
 
-        config = self.engine.model_config.hf_config
         torch.manual_seed(seed)
-        name = "base_model.model.model.layers.0.self_attn.v_proj"
         weights = {
-            f"{name}.lora_A.weight": torch.randn(8, config.hidden_size) / 20,
-            f"{name}.lora_B.weight": torch.randn(config.num_key_value_heads * config.head_dim, 8),
+            f"base_model.model.{module}.lora_A.weight": torch.randn(8, inputs) / 20,
+            f"base_model.model.{module}.lora_B.weight": torch.randn(outputs, 8),
         }
         os.makedirs(folder, exist_ok=True)
         save_file(weights, f"{folder}/adapter_model.safetensors")
         with open(f"{folder}/adapter_config.json", "w") as file:
-            json.dump({"r": 8, "lora_alpha": 1, "target_modules": ["v_proj"]}, file)
+            json.dump({"r": 8, "lora_alpha": alpha, "target_modules": module.split(".")[-1:]}, file)
+
+    def write_encoder_adapter(self, folder, seed):
+        """A LoRA adapter that changes only LLaVA's projector."""
+        self._write_lora(folder, seed, "multi_modal_projector.linear_2", 128, 128, 50)
 
 
 if __name__ == "__main__":

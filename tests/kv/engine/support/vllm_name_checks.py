@@ -29,7 +29,8 @@ from orbitkv.vllm._internals import name_checks, names, release
 
 PACKAGE = pathlib.Path(orbitkv.__file__).parent
 REQUIRED = {n: table for n, table in vars(names).items() if n.isupper() and type(table) is dict}
-TABLES = [*REQUIRED.values(), *(speedup.names for speedup in names.SPEEDUPS)]
+SPEEDUPS = [each for each in vars(names).values() if isinstance(each, names.Speedup)]
+TABLES = [*REQUIRED.values(), *(speedup.names for speedup in SPEEDUPS)]
 
 
 def refusal(function, *args):
@@ -57,7 +58,7 @@ def refusal_of_tier():
 
 def warnings():
     with mock.patch.object(logging.getLogger("orbitkv"), "warning") as warn:
-        name_checks.warn_of_lost_speedups()
+        name_checks.warn_if_lost(*SPEEDUPS)
     return "".join(call.args[0] % call.args[1:] for call in warn.call_args_list)
 
 
@@ -128,7 +129,7 @@ def check_that_each_name_is_missed():
     for title, table in REQUIRED.items():
         direct = functools.partial(refusal, name_checks.check_names, table)
         check_missed(table, imports.get(title, direct))
-    for speedup in names.SPEEDUPS:
+    for speedup in SPEEDUPS:
         check_missed(speedup.names, warnings)
     with mock.patch.dict(sys.modules, {"vllm.v1.metrics.cache_hit_source": None}):
         assert "vllm.v1.metrics.cache_hit_source" in refusal_of_connector()

@@ -1,0 +1,94 @@
+"""Names each image, audio or video by the tensors that the model gets.
+
+vLLM's own name may come from a client or a counter. It is replaced before the scheduler sees the
+request, so vLLM's prefix and encoder caches cannot supply another item's results either.
+Missing hook: a function for the identifiers of a request's items.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any
+
+from ..._client.errors import RateLimitedLog
+from ..._identity.model import digest
+
+_NAMED, _UNSEEN = "orbitkv:", "unseen:"
+
+_log = RateLimitedLog()
+
+
+def rename_media(core: Any, encoder_of: Callable[[Any], str | None]) -> None:
+    """`encoder_of` names the encoder that a LoRARequest or None runs with, if it is known.
+
+    In a server, all this runs on the thread that receives requests.
+    """
+    prepare = core.preprocess_add_request
+    algorithm = core.vllm_config.model_config.multimodal_config.mm_hasher_algorithm
+
+    def prepare_and_rename(*args: Any, **kwargs: Any) -> Any:
+        request, *_ = result = prepare(*args, **kwargs)
+        if request.mm_features:
+            encoder = encoder_of(request.lora_request)
+            request.mm_features = list(_renamed(request.mm_features, encoder, algorithm))
+            request.block_hashes.clear()
+            request.update_block_hashes()
+        request.orbitkv_has_renamed = True  # Otherwise a client could have written our prefix.
+        return result
+
+    core.preprocess_add_request = prepare_and_rename
+
+
+def named_tokens(request: Any) -> int:
+    """Those before the first item that is not named by its contents."""
+    is_renamed = getattr(request, "orbitkv_has_renamed", False)
+    for item in request.mm_features:
+        if not is_renamed or not item.identifier.startswith(_NAMED):
+            return int(item.mm_position.offset)
+    return int(request.num_tokens)
+
+
+def _renamed(items: Sequence[Any], encoder: str | None, algorithm: str) -> Iterator[Any]:
+    """Copies, because the samples of one prompt can share their items."""
+    for run in _overlapping(items):
+        contents = _contents(run, algorithm) if encoder else None
+        for index, item in enumerate(run):
+            if contents:
+                name = _NAMED + digest([encoder, contents, index])
+            else:
+                name = _UNSEEN + item.identifier
+            yield dataclasses.replace(item, identifier=name)
+
+
+def _overlapping(items: Sequence[Any]) -> list[list[Any]]:
+    """A video and its sound can share their tokens. vLLM's hash of a block then has one name."""
+    runs: list[list[Any]] = []
+    end = 0
+    for item in items:
+        if item.mm_position.offset >= end:
+            runs.append([])
+        runs[-1].append(item)
+        end = max(end, item.mm_position.offset + item.mm_position.length)
+    return runs
+
+
+def _contents(run: list[Any], algorithm: str) -> str | None:
+    from vllm.multimodal.hasher import MultiModalHasher
+
+    described = []
+    for item in run:
+        # Without this flag, vLLM fails a request whose metadata would have to be encoded.
+        if not item.data or getattr(item, "is_metadata_only", False):
+            return None
+        tensors = {name: item.data[name].data for name in sorted(item.data)}
+        if any(tensor is None for tensor in tensors.values()):
+            return None
+        place = item.mm_position
+        offset = place.offset - run[0].mm_position.offset
+        described.append([item.modality, offset, place.length, place.is_embed, tensors])
+    try:
+        return str(MultiModalHasher.hash_kwargs(algorithm, items=described))
+    except Exception as error:  # Whatever a model's processor makes, its request must still run.
+        _log.warn("cannot hash a media item: %r", error)
+        return None
