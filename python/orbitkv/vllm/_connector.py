@@ -37,7 +37,7 @@ from ._internals.lora import wrap_adapter_loads
 from ._internals.media import named_tokens
 from ._internals.name_checks import check_names, is_available, warn_if_lost
 from ._internals.release import naming_the_releases
-from ._internals.scheduling import end_stale_reservations, find_scheduler
+from ._internals.scheduling import end_stale_reservations, end_walks_early, find_scheduler
 from ._scheduler.announcement import announcement_in, asks_for_handoff
 from ._scheduler.batching import batching_of
 from ._scheduler.encoders import Encoders, why_not_rename
@@ -275,6 +275,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._side = self._scheduler = Scheduler(
             config, options, first, blocks, others, rules, record, weights, may_save, batching
         )
+        end_walks_early(self._vllm_scheduler, self._scheduler.wants_questions)
         if engine:
             engine.watch(weights, functools.partial(self._before_reset, engine))
             self._connectors = _children(engine.scheduler.connector)

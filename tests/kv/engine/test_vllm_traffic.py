@@ -4,7 +4,8 @@ import operator
 
 import kinds
 import pytest
-from forked import passed
+from engines import tokens
+from forked import asking, passed
 
 CHUNKS = {"max_num_batched_tokens": 256}
 FINE = {"prefix_match_unit": 16}
@@ -218,3 +219,20 @@ def test_what_is_not_proven_is_refused_by_name(call):
 def test_a_backend_that_declares_no_support_gets_a_warning(call, run):
     run("first_turns", "ring", settings_of("ring", unproven=True))
     assert "UnprovenBackend declares no support for KV connectors" in call.log
+
+
+@pytest.mark.ci
+def test_a_step_looks_up_only_the_head_of_a_long_queue(run):
+    result = run("long_queue", "dense", {"max_num_seqs": 4})
+    assert result["cached"] == [64]
+    assert result["lookups"] <= 64 + 4  # On a slow machine, searches run up to the limit of leases.
+
+
+@pytest.mark.parametrize("kind", [ci("gemma3"), "only_windows"])
+def test_the_next_turn_may_lack_the_end_of_the_template(in_turn, kind):
+    requests = []
+    for length, dropped in (257, 4), (271, 16):
+        turn = {"prompt": tokens(length, length - dropped) + tokens("next", 40)}
+        requests += [{"prompt": tokens(length, length)}, turn, {**turn, "salt": "computed"}]
+    (results,) = in_turn(kind, asking(*requests))
+    assert results[1::3] == [[224, reply] for _, reply in results[2::3]]

@@ -178,3 +178,13 @@ def test_keys_go_on_through_the_items_that_the_connector_has_named(prompt_of):
     assert prompt.keys(0, range(1, 3)) == [key_at(128), key_at(192) + b"m"]
     assert prompt.keys(0, range(3, 4)).parents == [key_at(192) + b"m"]
     assert prompt.partial_keys([128, 144]) == [key_at(128), key_at(144) + b"m"]
+
+
+@pytest.mark.parametrize(("tokens", "windows"), [(257, 4), (271, 4), (272, 2)])
+def test_the_window_before_a_templates_last_tokens_stays_needed(prompt_of, tokens, windows):
+    prompt = prompt_of(FULL, WINDOW, tokens=tokens)
+    prompt.request.shared_prefix_boundary, prompt.offered.saved_tokens = 0, 256
+    resume = module("_scheduler.resume")
+    retained = resume.retention(SimpleNamespace(prompt=prompt, hit=None), None).keys[1]
+    assert retained == [*map(key_at, (160, 192, 224, 256))][-windows:]
+    assert resume.resume_point(prompt).needed[1] == windows + 1

@@ -338,3 +338,71 @@ def test_positions_out_of_order_end_the_caching_of_one_request(
     assert save.hashes == hashes(2, 1)
     assert "not cached any more" in caplog.text
     engine.side.remove("broken")
+
+
+def walk(engine, queue):
+    """One step of a vLLM that admits nothing. Returns how many requests it has asked about."""
+    asked = 0
+    while asked < len(queue) and engine.side.wants_questions():
+        engine.match(queue[asked])
+        asked += 1
+    engine.step()
+    return asked
+
+
+def searchers(engine):
+    return [name for name, request in engine.side._requests.items() if request.search]
+
+
+@pytest.mark.parametrize(
+    ("places", "free", "searches", "asked"),
+    [(256, 0, 2, 6), (256, 45, 5, 9), (None, 45, 5, 9), (2, 9000, 10, 10), (256, 9000, 64, 68)],
+)
+def test_a_step_ends_at_the_requests_that_have_no_room(start, places, free, searches, asked):
+    """Each takes 10 blocks."""
+    engine = start(places=places, patient=False, free_blocks=lambda: free)
+    engine.manager.pause()
+    queue = [engine.add(str(n), hashes(9, n)) for n in range(300)]
+    assert [walk(engine, queue) for _ in range(3)] == [asked] * 3
+    assert len(searchers(engine)) == searches
+    engine.manager.resume()
+
+
+def test_slow_searches_let_others_pass_until_they_would_fill_the_engine(start):
+    engine = start(places=256, patient=False, free_blocks=lambda: 0, total_blocks=60)
+    engine.manager.pause()
+    queue = [engine.add(str(n), hashes(9, n)) for n in range(30)]
+    for _ in range(60):
+        walk(engine, queue)
+    assert len(searchers(engine)) == 6
+    engine.manager.resume()
+
+
+def test_requests_whose_room_was_taken_give_up_their_leases(start):
+    free = 100
+    engine = start(places=256, free_blocks=lambda: free)
+    queue = [engine.add(name, engine.cache(hashes(9, name))) for name in "abcdef"]
+    assert searchers(engine) == list("abcdef")
+    free = 25
+    for _ in range(10):
+        engine.step()
+    engine.manager.wait_metric("orbitkv_query_reserved_bytes", 3 * 9 * BLOCK_BYTES)
+    assert [engine.admit(request) for request in queue] == [9] * 6
+
+
+@pytest.mark.parametrize("before", [0, 3])
+@pytest.mark.parametrize("is_asked", [True, False])
+def test_a_request_that_waits_gets_what_is_saved_meanwhile(start, before, is_asked):
+    engine, keys = start(places=4), hashes(9)
+    engine.cache(keys[:before])
+    other, request = engine.add("other", hashes(9, "other")), engine.add("r", keys)
+    assert engine.match(request) == before
+    for blocks in 6, 9:
+        engine.cache(keys[:blocks])
+
+        def is_leased(nbytes=blocks * BLOCK_BYTES):
+            walk(engine, [other, request] if is_asked else [])
+            return engine.manager.metric("orbitkv_query_reserved_bytes") == nbytes
+
+        wait_for(is_leased, "the new search")
+    assert [engine.admit(other), engine.admit(request)] == [0, 9]

@@ -535,3 +535,14 @@ def test_a_turn_reports_its_usable_hit_and_supersedes_what_it_resumed_from(hybri
     count = 4096 - 4000 - 19  # Only the old window and state have to make room.
     assert filler.save(hashes(count, "new"), bytes(count * 256)) == count
     assert (filler.lookup(hashes(4000)), engine.hit()) == (4000, 32)
+
+
+@pytest.mark.parametrize("hosts", [1, 2])
+def test_a_request_that_waits_gets_a_state_that_is_saved_meanwhile(hybrid, hosts):
+    engine, _ = hybrid(hosts)
+    for host in range(hosts):
+        engine.cache(host, 24, 8)
+    assert engine.hit() == 8
+    for host in range(hosts):
+        engine.cache(host, 24, 24)
+    wait_for(lambda: engine.poll() == [24], "the longer hit")

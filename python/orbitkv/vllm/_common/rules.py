@@ -13,6 +13,9 @@ from .messages import MARKS
 if TYPE_CHECKING:
     from vllm.v1.request import Request
 
+# A chat template may end a prompt with so many tokens that the next turn does not repeat.
+TEMPLATE_TOKENS = 16
+
 
 @dataclass(frozen=True)
 class DraftWindow(Group):
@@ -77,6 +80,20 @@ class Rules:
     def reusable(self, tokens: int) -> int:
         """The longest hit. The engine must compute the last token to sample the next one."""
         return self.floor(tokens - max(1, self.lookahead))
+
+    def before_template(self, tokens: int) -> int:
+        """Where the next turn resumes if it lacks the prompt's last tokens.
+
+        vLLM keeps no recurrent state there, so such models have only the prompt's own point.
+        """
+        if self.states:
+            return self.reusable(tokens)
+        return self.floor(tokens - TEMPLATE_TOKENS - self.lookahead)
+
+    def block_count(self, tokens: range) -> int:
+        """About how many of vLLM's blocks a request takes for these tokens."""
+        groups = (group for number, group in self.groups.items() if number != MARKS)
+        return sum(len(group.blocks(tokens.stop, tokens.start)) + 1 for group in groups)
 
     def last_point(self, tokens: int) -> int:
         """The same with a partial block. vLLM keeps a prompt's last state there."""

@@ -323,6 +323,10 @@ REPEATED_HEADS = Speedup(
     },
     "tensor ranks may store the same heads",
 )
+SHORT_WALKS = Speedup(
+    {"vllm.v1.core.sched.scheduler:Scheduler": "_next_waiting_queue@34-"},
+    "each step may look up every queued prompt",
+)
 MEDIA_NAMES = Speedup(
     {
         "vllm.config:AuxOutputConfig": "enabled",
@@ -345,4 +349,4 @@ MEDIA_NAMES = Speedup(
     "nothing is cached from a prompt's first image, audio or video on",
 )
 # Those of every connector.
-SPEEDUPS = (LAYOUT, STEP_SIZE, OWN_HITS, FASTER_COPIES, REPEATED_HEADS)
+SPEEDUPS = (LAYOUT, SHORT_WALKS, STEP_SIZE, OWN_HITS, FASTER_COPIES, REPEATED_HEADS)

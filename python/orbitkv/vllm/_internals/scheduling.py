@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from ..._adapter.frames import from_caller
@@ -10,9 +11,25 @@ from ..._adapter.frames import from_caller
 def find_scheduler() -> Any:
     """The one that is calling the connector, or None if it does not derive from vLLM's.
 
-    Only end_stale_reservations() needs it, and no hook passes it.
+    No hook passes it.
     """
     return from_caller("Scheduler")
+
+
+def end_walks_early(scheduler: Any, goes_on: Callable[[], bool]) -> None:
+    """Makes vLLM stop asking about its queue in a step. Requests that hold blocks still run.
+
+    Otherwise it looks up every queued prompt in each step in which a free place waits for a hit.
+    Missing hook: an answer of get_num_new_matched_tokens() that ends the walk.
+    """
+    next_queue = getattr(scheduler, "_next_waiting_queue", None)
+    if next_queue is None:
+        return
+
+    def next_queue_or_none(*args: Any, **kwargs: Any) -> Any:
+        return next_queue(*args, **kwargs) if goes_on() else ()
+
+    scheduler._next_waiting_queue = next_queue_or_none
 
 
 def keep_state_at(request: Any, tokens: int) -> None:

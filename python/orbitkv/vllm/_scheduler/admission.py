@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from ..._client.cache import Source
 from .batching import StepSize
+from .lookahead import Lookahead
 from .request import State, TrackedRequest
 
 # Beyond the free places. With these, the next place that is freed does not stand empty.
@@ -33,10 +34,10 @@ class _Load(NamedTuple):
 
 
 class Admission:
-    """Without a `step_size`, it holds nothing back."""
+    """Without a `step_size`, only the `lookahead` holds requests back."""
 
-    def __init__(self, step_size: StepSize | None) -> None:
-        self._step_size = step_size
+    def __init__(self, step_size: StepSize | None, lookahead: Lookahead) -> None:
+        self._step_size, self._lookahead = step_size, lookahead
         self._waiting: set[TrackedRequest] = set()  # vLLM has given them no blocks yet
         self._has_backlog = False  # whether the last step left any of them
         self._running: set[TrackedRequest] = set()
@@ -71,10 +72,17 @@ class Admission:
         if self._step_size is None or self._has_backlog or len(self._waiting) > _EARLY_SEARCHES:
             return False
         taken = len(self._running) + len(self._loads) + len(self._waiting)
-        return taken <= self._step_size.requests
+        return taken <= self._step_size.requests and self._lookahead.has_room_on_arrival()
 
     def may_search(self) -> bool:
         """A request further back would lease its blocks long before it can use them."""
+        return self._has_spare_places() and self._lookahead.has_room()
+
+    def wants_questions(self) -> bool:
+        """Whether a request further back in vLLM's queue could search or start in this step."""
+        return self._has_spare_places() and not self._lookahead.is_exhausted
+
+    def _has_spare_places(self) -> bool:
         if self._step_size is None:
             return True
         return self._open_places(self._step_size) + _SPARE_SEARCHES > 0
@@ -82,7 +90,11 @@ class Admission:
     def pass_over(self, request: TrackedRequest) -> None:
         """The request waits for its search or for another request's load, or was requeued."""
         request.slow_steps += 1
-        if request.slow_steps <= _RESERVED_STEPS:
+        self._hold_back(request, is_slow=request.slow_steps > _RESERVED_STEPS)
+
+    def _hold_back(self, request: TrackedRequest, is_slow: bool) -> None:
+        self._lookahead.pass_over(request, is_slow)
+        if not is_slow:
             self._reserved_places += 1
 
     def admit_miss(self, request: TrackedRequest) -> bool:
@@ -95,7 +107,7 @@ class Admission:
                 places -= 1
         if places > 0:
             return True
-        self._reserved_places += 1
+        self._hold_back(request, is_slow=False)
         return False
 
     def admit_load(self, request: TrackedRequest) -> bool:
@@ -107,8 +119,7 @@ class Admission:
             ahead = [load for load in ahead if load.from_pool or not self._is_slow(load)]
         if self._has_room_after(ahead, self._step_size):
             return True
-        if not ahead or not self._is_slow(ahead[-1]):
-            self._reserved_places += 1
+        self._hold_back(request, is_slow=bool(ahead) and self._is_slow(ahead[-1]))
         return False
 
     def _has_room_after(self, loads: list[_Load], size: StepSize) -> bool:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import functools
+import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
 from .._internals import names
@@ -32,6 +33,8 @@ class Batching:
     caches_prefixes: bool = False
     own_hit_of: Callable[[Request], int] = lambda request: 0
     is_paused: Callable[[], bool] = lambda: False
+    total_blocks: float = math.inf  # of vLLM's cache
+    free_blocks: Callable[[], float] = lambda: math.inf
 
 
 def batching_of(
@@ -42,10 +45,14 @@ def batching_of(
     if is_available(names.STEP_SIZE) and not has_load_limit(scheduler):
         tokens = scheduler.max_num_scheduled_tokens or scheduler.max_num_batched_tokens
         step_size = StepSize(max_running_requests(scheduler), tokens)
-    by_priority = scheduler.policy == "priority"
-    if not vllm_config.cache_config.enable_prefix_caching:
-        return Batching(step_size, by_priority, is_paused=is_paused)
-    if not is_available(names.OWN_HITS):
-        return Batching(step_size, by_priority, True, is_paused=is_paused)
-    own_hit = functools.partial(own_hit_of, block_manager)
-    return Batching(step_size, by_priority, True, own_hit, is_paused)
+    batching = Batching(
+        step_size,
+        by_priority=scheduler.policy == "priority",
+        caches_prefixes=vllm_config.cache_config.enable_prefix_caching,
+        is_paused=is_paused,
+        total_blocks=block_manager.block_pool.num_gpu_blocks,
+        free_blocks=block_manager.block_pool.get_num_free_blocks,
+    )
+    if batching.caches_prefixes and is_available(names.OWN_HITS):
+        return replace(batching, own_hit_of=functools.partial(own_hit_of, block_manager))
+    return batching

@@ -19,16 +19,18 @@ from .._start.config import Options
 from .admission import Admission
 from .batching import Batching
 from .handoffs import Handoffs
+from .lookahead import Lookahead
 from .managers import Managers
 from .own_hits import OwnHits
 from .prefetches import Prefetches
 from .prompt import Prompt
+from .rechecks import Rechecks
 from .request import State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
 from .shared_loads import SharedLoads
 
-# Without a limit, a long queue would lease the pool for requests that cannot run yet.
+# Each takes some of the connection's requests. lookahead.py limits their size.
 _MAX_LEASES = 64
 # vLLM's own hit can shrink in every step. After so many times, a search covers half of it too.
 _MAX_SHRINKS = 2
@@ -51,7 +53,10 @@ class Loads:
         self._open_searches: set[Search] = set()
         self._new_searchers: list[TrackedRequest] = []  # since the last step
         # A layerwise load runs at once, in its request's own place.
-        self._admission = Admission(None if options.layerwise_loads else batching.step_size)
+        step_size = None if options.layerwise_loads else batching.step_size
+        self._lookahead = Lookahead(batching)
+        self._admission = Admission(step_size, self._lookahead)
+        self._rechecks = Rechecks(managers, options.query_timeout_s)
         self._shares_loads = batching.caches_prefixes and not options.layerwise_loads
         self._shared_loads = SharedLoads(options.query_timeout_s)
         self._prefetches = Prefetches(
@@ -79,13 +84,19 @@ class Loads:
 
     # vLLM's question. It repeats it in each step until it admits the request.
 
+    def wants_questions(self) -> bool:
+        return self._admission.wants_questions()
+
     def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
         self._update_state(request, own_hit)
         if request.state is State.QUEUED:
             self._leave_queue(request)
         if request.state is State.QUEUED:
+            if not request.prompt.awaits_adapter():
+                self._lookahead.note_refusal()
             return None
+        self._lookahead.note_question(request)
         if request.state is State.SEARCHING:
             self._poll(request)
         if request.state is State.SEARCHING:
@@ -183,8 +194,7 @@ class Loads:
 
     def _leave_queue(self, request: TrackedRequest) -> None:
         """Starts a search, or finds that none is needed. Otherwise the request stays QUEUED."""
-        adapter = request.prompt.adapter
-        if adapter and not adapter.done():
+        if request.prompt.awaits_adapter():
             if time.monotonic() < request.adapter_deadline_s:
                 return
             self._log.warn("a request loads nothing: %s", "its adapter is still being read")
@@ -245,8 +255,12 @@ class Loads:
             self._enter(request, State.SEARCHING)
             self._new_searchers.append(request)
 
-    def poll_new_searches(self) -> None:
-        """Windows and states take a second question, which should not wait for vLLM to ask."""
+    def poll(self) -> None:
+        """Sends the questions that should not wait for vLLM to ask."""
+        for request in self._rechecks.take_grown():
+            self._enter(request, State.QUEUED)
+            self._leave_queue(request)
+        # Windows and states take a second question.
         for request in self._new_searchers:
             if request.state is State.SEARCHING and request.prompt.rules.tails:
                 self._poll(request)
@@ -301,9 +315,16 @@ class Loads:
 
     def end_step(self) -> dict[str, Transfer]:
         """vLLM has asked its last question of this step. Returns the new loads."""
-        self.poll_new_searches()
-        self._new_searchers.clear()
+        for request in self._lookahead.fallen_back():
+            self._enter(request, State.QUEUED)
+        for request in self._lookahead.newly_unasked():
+            if request.state is State.SEARCHING:  # Only a known answer can be rechecked.
+                self._poll(request)
         self._admission.end_step()
+        self._lookahead.end_step()
+        self.poll()
+        self._new_searchers.clear()
+        self._rechecks.ask()
         self._prefetches.step()
         transfers, self._transfers = self._transfers, {}
         return transfers
@@ -350,8 +371,11 @@ class Loads:
         if state is State.RUNNING:
             request.shrinks = request.slow_steps = 0
             request.shared_load_deadline_s = None
+            request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False
         self._admission.follow(request)
+        self._lookahead.follow(request)
+        self._rechecks.follow(request)
         self._shared_loads.follow(request)
         self._prefetches.follow(request)
         if (stored := self._own_hits.follow(request)) is not None:

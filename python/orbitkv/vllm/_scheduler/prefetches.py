@@ -1,13 +1,13 @@
 """Reads the hits of queued requests into the pools, in the order in which vLLM will ask for them.
 
 A prefetch pins nothing. So that its blocks are still there when they are needed, only a limited
-number of bytes is read ahead.
+number of bytes is read ahead. So that it sees what earlier requests have saved, only a limited
+number of requests is.
 """
 
 from __future__ import annotations
 
 import bisect
-import heapq
 from collections.abc import Callable
 
 from ..._adapter.hints import Hint
@@ -21,6 +21,8 @@ from .request import State, TrackedRequest
 from .search import NO_HANDOFF, Search
 
 _MAX_OPEN = 8
+# Or as many as a batch has, if that is more.
+_REQUESTS_AHEAD = 64
 # All engines on one manager together read this part of its pool ahead.
 _READ_AHEAD_DIVISOR = 4
 # A manager of 0.3 does not report its pool. This suits eight engines on 8 GiB.
@@ -39,6 +41,10 @@ def _read_ahead_bytes(managers: Managers) -> int:
     return capacity.pool_bytes // _READ_AHEAD_DIVISOR * own // max(capacity.connections, own)
 
 
+def _rank(request: TrackedRequest) -> tuple[int, int]:
+    return request.rank
+
+
 class Prefetches:
     """`wanted` gives the tokens that a request would load after an own hit of so many."""
 
@@ -52,7 +58,9 @@ class Prefetches:
         self._managers, self._batching = managers, batching
         self._timeout_s = _MAX_OPEN * timeout_s  # The manager reads one after another.
         self._wanted = wanted
-        self._waiting: set[TrackedRequest] = set()
+        self._waiting: list[TrackedRequest] = []  # by rank
+        places = batching.step_size.requests if batching.step_size else 0
+        self._max_ahead = max(places, _REQUESTS_AHEAD)
         self._open: dict[TrackedRequest, Search] = {}
         self._bytes_ahead: dict[TrackedRequest, int] = {}  # of open and of ended prefetches
         # The bytes for which the next request found no room. It is not measured in every step.
@@ -60,31 +68,34 @@ class Prefetches:
         self._log = RateLimitedLog()
 
     def add(self, request: TrackedRequest) -> None:
-        self._waiting.add(request)
+        bisect.insort(self._waiting, request, key=_rank)
         self._needs_room = 0
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state. Its search, if any, has joined the reads."""
         if request.state is not State.QUEUED:
-            self._waiting.discard(request)
+            self._stop_waiting(request)
             self._bytes_ahead.pop(request, None)
             self._needs_room = 0
             if search := self._open.pop(request, None):
                 search.close()
 
+    def _stop_waiting(self, request: TrackedRequest) -> None:
+        place = bisect.bisect_left(self._waiting, request.rank, key=_rank)
+        if self._waiting[place : place + 1] == [request]:
+            del self._waiting[place]
+
     def step(self) -> None:
         for request in list(self._open):
             self._poll(request)
-        count = _MAX_OPEN - len(self._open)
+        count = min(_MAX_OPEN - len(self._open), self._max_ahead - len(self._bytes_ahead))
         if not self._waiting or count == 0:
             return
         limit = _read_ahead_bytes(self._managers)
         if not self._has_room(self._needs_room, limit):
             return
-        for request in heapq.nsmallest(count, self._waiting, key=lambda each: each.rank):
-            adapter = request.prompt.adapter
-            has_keys = adapter is None or adapter.done()
-            if not has_keys:
+        for request in self._waiting[:count]:
+            if request.prompt.awaits_adapter():
                 continue
             tokens = self._tokens_within(request, limit)
             nbytes = self._bytes_of(request.prompt.rules, tokens) if tokens else 0
@@ -108,7 +119,8 @@ class Prefetches:
         return tokens[: steps * rules.step]
 
     def _start(self, request: TrackedRequest, tokens: range) -> None:
-        self._waiting.remove(request)
+        self._stop_waiting(request)
+        self._bytes_ahead[request] = 0
         self._needs_room = 0
         prompt, rules = request.prompt, request.prompt.rules
         if not tokens:
@@ -134,7 +146,7 @@ class Prefetches:
             self._log.warn("a prefetch failed: %s", error)
             hit = None
         self._open.pop(request).close()
-        del self._bytes_ahead[request]
+        self._bytes_ahead[request] = 0
         if hit and hit.seen_tokens > hit.start:
             request.prefetched = hit
             tokens = range(hit.start, hit.seen_tokens)

@@ -68,6 +68,10 @@ class Prompt:
         _log.warn(template, self._misorder, positions)
         return False
 
+    def awaits_adapter(self) -> bool:
+        """Whether the files of its LoRA adapter are still being read."""
+        return self.adapter is not None and not self.adapter.done()
+
     def named_adapter(self) -> Adapter | None:
         """The LoRA adapter that its keys name."""
         if self.adapter and self.adapter.done() and (digest := self.adapter.result()):

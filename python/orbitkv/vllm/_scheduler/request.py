@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from .announcement import Announcement
 from .prompt import Prompt
@@ -42,5 +42,6 @@ class TrackedRequest:
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
     repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
+    rechecked: set[tuple[int, bytes]] = field(default_factory=set)  # see rechecks.py
     slow_steps: int = 0  # in which vLLM passed it over; see admission.py
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others

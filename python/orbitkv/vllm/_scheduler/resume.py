@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ..._adapter.hints import Hint
 from .._common.messages import Question, Turn
+from .._common.rules import TEMPLATE_TOKENS
 from .prompt import Prompt
 from .request import TrackedRequest
 
@@ -11,8 +12,6 @@ from .request import TrackedRequest
 _REPLY_TOKENS = 2048
 # With the longest suffixes, so many keys fit one request.
 _MAX_KEYS = 4096
-# A chat template may end a prompt with so many tokens that the next turn does not repeat.
-_TEMPLATE_TOKENS = 16
 
 
 def retention(request: TrackedRequest, hint: Hint) -> Question:
@@ -28,10 +27,11 @@ def retention(request: TrackedRequest, hint: Hint) -> Question:
             prompt.offered.newest_state_tokens,
         )
     }
-    keys = prompt.keys_to_resume({same, end}, states)
+    shorter = min(rules.before_template(prompt.request.num_prompt_tokens), end)
+    keys = prompt.keys_to_resume({shorter, same, end}, states)
 
     chain = rules.chains[0]
-    repeated = min(prompt.request.num_prompt_tokens - _TEMPLATE_TOKENS, end)
+    repeated = min(prompt.request.num_prompt_tokens - TEMPLATE_TOKENS, end)
     blocks = repeated // rules.groups[chain].block_tokens
     if not rules.tails or blocks <= 0:
         return Question(keys, lease=True, hint=hint)
@@ -91,7 +91,8 @@ def resume_point(prompt: Prompt) -> Question | None:
     )
     if rules.states:
         end = min(end, max(prompt.offered.newest_state_tokens, prompt.progress.loaded_tokens))
-    same = min(rules.reusable(request.num_prompt_tokens), end)  # where this prompt would resume
+    # The earliest point at which this prompt, or its next turn, would resume.
+    same = min(rules.before_template(request.num_prompt_tokens), end)
     span = max(rules.groups[number].span or 1 for number in rules.tails)
 
     first = same - span

@@ -246,9 +246,10 @@ class Saves:
         return self.count
 
     def _resume_points(self, prompt: Prompt) -> list[int]:
-        """Where the same prompt, a longer one, and one with the same beginning would resume."""
+        """Where the same prompt, the next turn, and one with the same beginning would resume."""
         tokens = prompt.request.num_prompt_tokens
         points = [self._rules.reusable(tokens), tokens, prompt.request.shared_prefix_boundary]
+        points.append(self._rules.before_template(tokens))
         return [*points, prompt.shareable()] if prompt.is_cut_short() else points
 
     def _add_blocks(

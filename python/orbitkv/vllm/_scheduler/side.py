@@ -148,6 +148,10 @@ class Scheduler:
             return 0
         return self._loads.answer(tracked, own_hit)
 
+    def wants_questions(self) -> bool:
+        """Whether vLLM should call match() for more of its queue in this step."""
+        return self._loads.wants_questions()
+
     def allocated(self, request_id: str, blocks: KVCacheBlocks, external_tokens: int) -> None:
         request = self._requests.get(request_id)
         if request is None:
@@ -313,7 +317,7 @@ class Scheduler:
             for number, succeeded in ended.verdicts:
                 self.saves.rank_computed(number, succeeded)
             self._managers.receive(ended.answers)
-        self._loads.poll_new_searches()
+        self._loads.poll()
 
     def take_events(self) -> Sequence[Any]:
         return self.routers.take_events(busy=bool(self._requests))

@@ -206,6 +206,17 @@ class Engine(Driver):
         cached = {result["cached"] for result in self.finish() if result is not urgent}
         return {"waiting": waiting, "started": len(started), "cached": sorted(cached)}
 
+    def long_queue(self):
+        """Returns the most prompts that vLLM has looked up in one step, and the first hits."""
+        prompts = [tokens(n, 70) for n in range(400)]
+        self.leave_to_manager(prompts[:24])
+        results, lookups = [self.results[self.add(prompt, 3)] for prompt in prompts], []
+        while not all("tokens" in result for result in results[:24]):
+            with mock.patch.object(self.side, "match", wraps=self.side.match) as match:
+                self.step()
+            lookups.append(match.call_count)
+        return {"lookups": max(lookups), "cached": sorted({r["cached"] for r in results[:24]})}
+
     def ask(self, prompt, max_tokens=1, **options):
         self.add(prompt, max_tokens, **options)
         (result,) = self.finish()
