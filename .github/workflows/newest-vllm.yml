@@ -33,6 +33,9 @@ jobs:
         env:
           # Our last release does not know this vLLM.
           PYTEST_ADDOPTS: -k "not last_release"
+      - name: Check the names of every feature
+        if: ${{ !cancelled() }}
+        run: tools/engines run tests/kv/engine/support/vllm_name_checks.py
       - uses: actions/upload-artifact@v4
         if: failure()
         with:

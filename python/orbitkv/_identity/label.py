@@ -16,7 +16,7 @@ from .._client.native import MAX_DETAILS_BYTES, MAX_MODEL_BYTES
 class HeldWeights(NamedTuple):
     """What an engine with a fingerprint had in memory at its start."""
 
-    form: str  # a digest of its ranks and data types; only checksums of one form can be compared
+    form: str  # a digest of its ranks and tensors; only checksums of one form can be compared
     checksum: str
 
 

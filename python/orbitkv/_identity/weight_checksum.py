@@ -44,6 +44,12 @@ def state_checksum(models: Iterable[Any]) -> bytes:
     return _checksum(entry for model in models for entry in _state(model))
 
 
+def tensors_digest(models: Iterable[Any]) -> str:
+    """Of the names, types and shapes of what checksum() covers."""
+    described = [(name, each.dtype, each.shape, each.stride()) for name, each in _weights(models)]
+    return hashlib.sha256(repr(described).encode()).hexdigest()
+
+
 def _checksum(tensors: Iterable[tuple[str, Any]]) -> bytes:
     sha256 = hashlib.sha256()
     adders: dict[Any, _Adder] = {}

@@ -269,7 +269,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             _logger.warning("%s", repeated)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
-        follow_fingerprint(config, options, engine, weights, identity)
+        follow_fingerprint(config, options, engine, weights)
         may_save = engine is not None and engine.can_save()
         batching = batching_of(config, blocks, lambda: engine is None or engine.is_paused())
         self._side = self._scheduler = Scheduler(

@@ -5,6 +5,7 @@ import subprocess
 import pytest
 from engines import DEADLINE_S, SUPPORT, TOOL, model, private_network, tiny_model
 from fakegpu import Driver, build_driver
+from forked import passed
 from kvharness import ROOT, Deployment
 
 
@@ -68,10 +69,14 @@ def test_the_transformers_example_restores_from_a_peer(kv):
         ("sglang", "sglang_hybrid"),
         ("sglang", "sglang_portable"),
         ("triton", "gpu_order"),
-        ("vllm", "tier"),
         ("vllm-0.35.0", "tier"),
     ],
 )
 def test_an_adapter_without_a_model(manager, engine, script):
     path = SUPPORT / f"{script}_checks.py"
     assert run(path, model(), manager.socket, engine=engine)[-1] == "passed"
+
+
+@pytest.mark.ci
+def test_the_tier_without_a_model(call):
+    passed(call("tier_checks", "dense", {}))

@@ -49,6 +49,13 @@ def test_an_engine_with_a_fingerprint_reports_its_weights(call, in_turn, folder,
     assert call.log.count("does not need orbitkv.model_fingerprint") == 3
 
 
+def test_engines_that_load_other_parts_of_a_model_are_not_compared(in_turn):
+    options = {"extra": {"orbitkv.model_fingerprint": "prod"}}
+    options["calls"] = [("reply", REQUEST), ("labels", {})]
+    results = in_turn("images", {}, {"language_model_only": True}, **options)
+    assert len({labels[-1]["held"][0] for _, labels in results}) == 2
+
+
 def test_a_fingerprint_that_is_needed_gets_no_warning(call, in_turn):
     extra = {"orbitkv.model_fingerprint": "prod"}
     in_turn("dense", asking(adapter="tier", extra=extra, enable_lora=True))

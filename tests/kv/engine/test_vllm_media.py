@@ -12,7 +12,11 @@ PHOTO = {"prompt": [*tokens(1, 40), IMAGE, *tokens(2, 30)], "image": 0}  # of 13
 TRUSTING = {"extra": {"orbitkv.share_multimodal": True}}
 
 
-@pytest.mark.parametrize("options", [TRUSTING, {"adapter": "tier"}], ids=["connector", "tier"])
+@pytest.mark.parametrize(
+    "options",
+    [TRUSTING, pytest.param({"adapter": "tier"}, marks=pytest.mark.ci)],
+    ids=["connector", "tier"],
+)
 def test_only_the_text_before_a_numbered_image_is_shared(call, in_turn, options):
     engines = (asking(*[{"prompt": tokens(1, 140), "image": angle}] * 2) for angle in (0, 90))
     first, other = in_turn("images", *engines, image_at=40, **NUMBERED, **options)

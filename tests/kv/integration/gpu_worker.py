@@ -195,6 +195,11 @@ class Rank:
         ]
         return sorted(self.worker.take_failed_block_ids()), right
 
+    def halve_blocks(self):
+        """From now on a block is two stored ones, as large portable blocks are."""
+        self.geometry.parts = 2
+        self.worker._slots.stored_ids = lambda ids: [2 * i + part for i in ids for part in (0, 1)]
+
     def begin_slow_loads(self, count, keys, ids):
         load = transfer(keys, ids)
         load.awaits_reads = True

@@ -726,6 +726,14 @@ def test_a_hit_in_the_pool_passes_loads_that_wait_for_a_disk(site, disk, faults)
 
 
 @pytest.mark.any_driver
+def test_a_worker_fails_each_block_that_lacks_a_part(site):
+    engine = Ranks(site, site.manager(), count=1)
+    engine.step(4, [list("abcde"), [1, 2, 3, 4, 5]])
+    engine.call("halve_blocks")
+    failed, _ = engine.call("load", ["ab", "cd", "ef", "gh"], [10, 11, 12, 13])
+    assert failed == [12, 13]
+
+
 def test_small_layers_are_saved_together(site):
     engine = Ranks(site, site.manager(), layers=8, options={"min_save_bytes": 6 * PAGE})
     engine.step(8, [["a", "b"], [9, 3]])

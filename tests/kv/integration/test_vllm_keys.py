@@ -68,6 +68,15 @@ def test_keys_among_engines_have_the_salt_and_the_suffix(prompt_of):
     assert prompt.keys(0, range(1, 3)) == [key + b"adapterweights" for key in expected]
 
 
+def test_keys_among_engines_follow_a_request_that_replaces_its_tokens(prompt_of):
+    prompt = prompt_of(FULL, own_identity="vllm")
+    prompt.keys(0, range(5))
+    prompt.request.all_token_ids[64] = 0
+    prompt.request.block_hashes[4:] = hashes(16, "replaced")
+    expected = keys_after(b"", prompt.request.all_token_ids, 64)
+    assert prompt.keys(0, range(5)) == [key + b"adapterweights" for key in expected]
+
+
 @pytest.mark.parametrize("field", ["lora_request", "mm_features", "prompt_embeds"])
 def test_what_tokens_do_not_describe_is_keyed_by_vllms_hash_and_identity(prompt_of, field):
     keys = set()

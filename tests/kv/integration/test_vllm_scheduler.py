@@ -546,3 +546,12 @@ def test_a_request_that_waits_gets_a_state_that_is_saved_meanwhile(hybrid, hosts
     for host in range(hosts):
         engine.cache(host, 24, 24)
     wait_for(lambda: engine.poll() == [24], "the longer hit")
+
+
+def test_a_block_that_a_window_has_left_is_not_saved(hybrid):
+    engine, _ = hybrid(1)
+    engine.side.add(engine.request)
+    for block in engine.pool[:7]:
+        block.block_id, block.is_null = 0, True
+    (save,) = engine.step(33, [(2, 47, 32)]).saves.values()
+    assert next(save.parts()) == (0, engine.request.block_hashes[15:], [7])

@@ -14,7 +14,13 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller
-from ..._identity.weight_checksum import checksum, covers_all_weights, hidden_weight, state_checksum
+from ..._identity.weight_checksum import (
+    checksum,
+    covers_all_weights,
+    hidden_weight,
+    state_checksum,
+    tensors_digest,
+)
 from ..._identity.weights import Checksums, Weights
 from . import features, media
 from .name_checks import check_names
@@ -103,6 +109,10 @@ class Engine:
         """Those that any rank has loaded. Missing hook: a list in the model's configuration."""
         answers = self.ask_workers(_repositories_in_worker)
         return list(dict.fromkeys(Repository(*each) for answer in answers for each in answer))
+
+    def tensor_digests(self) -> list[str]:
+        """For each rank. Only the checksums of engines with equal ones can be compared."""
+        return self.ask_workers(_tensors_in_worker)
 
     def holds_kv(self) -> bool:
         """The outputs of an image encoder count if blocks that they go into are shared."""
@@ -203,6 +213,10 @@ def _models(worker: Any) -> list[Any]:
 def _checksum_in_worker(worker: Any) -> tuple[bytes, bool]:
     models = _models(worker)
     return checksum(models), covers_all_weights(models)
+
+
+def _tensors_in_worker(worker: Any) -> str:
+    return tensors_digest(_models(worker))
 
 
 def _loaded_in_worker(worker: Any) -> tuple[str, str | None, bool]:

@@ -65,6 +65,8 @@ def _missing_from(table: Names) -> list[str]:
 
 def _has(owner: object, name: str) -> bool:
     """A class also has the fields that it declares, and the attributes that its methods set."""
+    if name.startswith("~") and inspect.ismodule(owner):
+        return f'"{name[1:]}"' in inspect.getsource(owner)
     if inspect.isfunction(owner):
         code = inspect.unwrap(owner).__code__
         return name in code.co_varnames or name in code.co_cellvars

@@ -2,6 +2,7 @@
 
 A key is a module, or a class or function in one. A function's names are its local variables.
 `name@34-35` is needed from vLLM 0.34 to 0.35, and either end may be open.
+`~name` is an optional attribute of other objects, which the module's source must still mention.
 A missing hook matters as much as a missing attribute, because vLLM would no longer call it.
 """
 
@@ -67,6 +68,7 @@ ANY = {
 
 # Those with WORKER in their names are checked only there, because they import a model's modules.
 WORKER = {
+    "vllm.model_executor.model_loader.default_loader": "~secondary_weights",
     "vllm.model_executor.model_loader.default_loader:DefaultModelLoader.Source": """
         model_or_path prefix revision subfolder
     """,

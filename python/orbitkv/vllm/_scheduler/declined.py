@@ -48,7 +48,7 @@ class DeclinedTokens:
 
     def finish(self, request: TrackedRequest) -> None:
         computed = self._to_compute.pop(request.id, None)
-        if computed is None:
+        if computed is None or request.prompt.has_failed_check:  # That has its own warning.
             return
         prompt, rules = request.prompt, request.prompt.rules
         whole = range(computed.start, rules.floor(computed.stop - rules.lookahead))

@@ -54,9 +54,13 @@ class Prompt:
     _described_blocks: int = 0  # The manager has been given the tokens of these.
     _misorder: str | None = None
 
+    @property
+    def has_failed_check(self) -> bool:
+        return self._misorder is not None
+
     def check_positions(self) -> bool:
         """If they are out of order, the request has no keys from now on."""
-        if self._misorder is not None:
+        if self.has_failed_check:
             return False
         positions = self.lookup, self.progress, self.offered
         self._misorder = misorder(self.rules, *positions)
@@ -94,7 +98,7 @@ class Prompt:
 
     def keyed(self) -> int:
         """The leading tokens that have such keys."""
-        if self._misorder is not None:
+        if self.has_failed_check:
             return 0
         if self.adapter and not (self.adapter.done() and self.adapter.result()):
             return 0

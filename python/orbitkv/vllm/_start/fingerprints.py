@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from ..._adapter.options import Options
@@ -15,23 +14,19 @@ from .weight_sources import weight_sources
 if TYPE_CHECKING:
     from .._internals.engine import Engine
 
-# The entries of an identity that change the tensors which one checkpoint becomes in memory.
-_FORM = ("engine", "implementation", "dtype", "quantization", "cache_dtype", "lora", "speculation")
-
 
 def follow_fingerprint(
     vllm_config: Any,
     options: Options,
     engine: Engine | None,
     weights: Weights,
-    identity: Mapping[str, Any],
     names_adapters: bool = False,
 ) -> None:
     """Call it before the label is sent. With `names_adapters`, it stands for LoRA adapters too."""
     if not options.model_fingerprint:
         return
-    if weights.checksums and weights.checksums.ranks:
-        form = digest([_ranks(vllm_config), *map(identity.get, _FORM)])
+    if engine and weights.checksums:
+        form = digest([_ranks(vllm_config), engine.tensor_digests()])
         checksum = digest([each.hex() for each in weights.checksums.ranks])
         options.label.held = HeldWeights(form[:16], checksum[:16])
     sources = weight_sources(vllm_config, engine.repositories if engine else ())

@@ -95,7 +95,10 @@ class WeightSource(NamedTuple):
         revision, originals = self.model.revision, options.share == EXACT
         downloads = self.load.download_dir
         contents = model_digest(name, revision, downloads, None, after_ns, originals, label)
-        others = [self._identify_repository(each, after_ns) for each in self._other_repositories()]
+        others = [
+            self._identify_repository(each, after_ns, originals)
+            for each in self._other_repositories()
+        ]
         if checkpoint or others:
             return digest([contents, checkpoint, others])
         return self._with_loader(contents)
@@ -152,13 +155,15 @@ class WeightSource(NamedTuple):
         name = _from_modelscope(name, revision) or name
         return model_folder(name, revision, self.load.download_dir)
 
-    def _identify_repository(self, repository: Repository, after_ns: int) -> list[object]:
+    def _identify_repository(
+        self, repository: Repository, after_ns: int, originals: bool
+    ) -> list[object]:
         name, revision, subfolder, prefix = repository
         with asking_for_a_fingerprint(name):
             name = _from_modelscope(name, revision) or name
             folder = self._folder_of(repository) / subfolder
             checkpoint = other_checkpoint(folder, self.load.load_format, "auto")
-        contents = model_digest(name, revision, self.load.download_dir, None, after_ns)
+        contents = model_digest(name, revision, self.load.download_dir, None, after_ns, originals)
         return [prefix, subfolder, contents, checkpoint]
 
     def _with_loader(self, contents: str) -> str:

@@ -137,7 +137,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._holder = _OffloadingEngine(self._engine or UnseenEngine())
         self._weights = Weights(self._holder)
         has_lora = vllm_config.lora_config is not None
-        follow_fingerprint(vllm_config, options, self._engine, self._weights, identity, has_lora)
+        follow_fingerprint(vllm_config, options, self._engine, self._weights, has_lora)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])

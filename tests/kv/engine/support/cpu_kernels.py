@@ -197,3 +197,16 @@ def post_update_cpu(
             if sampled_counts[row]:
                 last[request] = tokens[request, int(total[request])] = int(sampled[row, 0])
                 total[request] += 1
+
+
+@kernel
+def prepare_mrope_positions_cpu(positions, of_prompts, deltas, requests, starts, prompts, computed):
+    """Within a prompt, each axis has the positions that vLLM has prepared. Then all count on."""
+    axes = len(positions)
+    for row, request in enumerate(requests.tolist()):
+        start, end, first = int(starts[row]), int(starts[row + 1]), int(computed[request])
+        tokens = torch.arange(first, first + end - start)
+        if first < prompts[request]:
+            positions[:, start:end] = of_prompts[axes * request : axes * (request + 1), tokens]
+        else:
+            positions[:, start:end] = tokens + deltas[request]

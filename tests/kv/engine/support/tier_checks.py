@@ -93,13 +93,15 @@ assert (partial.success, partial.successful_keys) == (False, full[:2])
 assert (read[[3, 0]] == written[[7, 1]]).all()
 
 # What was loaded is not stored again, until a miss shows that vLLM computes it.
-(loader, _), keys = attach({"orbitkv.cache_scope": "drops"}), full[5:7]
+(loader, held), keys = attach({"orbitkv.cache_scope": "drops"}), full[5:7]
 assert transfer(loader, keys[:1], [0]).success and transfer(loader, keys[:1], [0], True).success
 loader._store._queries.drop()
 assert transfer(loader, keys, [0, 1]).success
 assert [lookup(loader, [key], ReqContext(key.hex())) for key in keys] == [[MISS], [HIT]]
 assert transfer(loader, keys, [0, 1]).success
 assert lookup(loader, keys, ReqContext("computed")) == [HIT, HIT]
+assert transfer(loader, keys, [4, 5], load=True).success
+assert (held[[4, 5]] == held[[0, 1]]).all(), "a store that skips a key has taken another chunk"
 
 request = ReqContext("a load that fails")
 assert lookup(reader, full[:1], request) == [HIT]

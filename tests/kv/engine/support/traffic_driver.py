@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import random
+import runpy
 import sys
 import tempfile
 import time
@@ -448,6 +449,15 @@ class Cases(Seeds):
                 if through_peer:
                     manager.sync()
         return {"results": results}
+
+    def tier_checks(self, options):
+        def check():
+            sys.argv[1:] = [options["model"], manager.socket]
+            runpy.run_module("tier_checks")
+            return {}
+
+        with managers(1) as (manager,):
+            return in_child(check)
 
     def media_names(self, options):
         import media_checks

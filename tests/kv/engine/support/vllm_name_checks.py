@@ -67,7 +67,10 @@ def without(module, class_name, name):
     """A class loses the name in its bases too, and its methods set an attribute of another name."""
     owner = operator.attrgetter(class_name)(module) if class_name else module
     with contextlib.ExitStack() as undo:
-        if isinstance(owner, enum.EnumMeta):
+        if name.startswith("~"):
+            source = inspect.getsource(module).replace(name[1:], "renamed")
+            undo.enter_context(mock.patch.object(inspect, "getsource", return_value=source))
+        elif isinstance(owner, enum.EnumMeta):
             members = [other for other in owner.__members__ if other != name]
             undo.enter_context(mock.patch.object(module, class_name, enum.Enum("Fewer", members)))
         elif inspect.isfunction(owner):
