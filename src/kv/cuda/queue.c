@@ -4,8 +4,6 @@
 
 #include <stdlib.h>
 
-#define RANGES_MAX 2048u
-
 struct oc_cuda_queue {
     const struct oc_cuda_gpu *gpu;
     CUstream stream;
@@ -14,9 +12,9 @@ struct oc_cuda_queue {
     bool single;      /* the driver has no batch call for this GPU */
     CUresult failure; /* the batch's first */
     size_t count;
-    struct oc_cuda_range ranges[RANGES_MAX];
-    CUdeviceptr to[RANGES_MAX], from[RANGES_MAX];
-    size_t bytes[RANGES_MAX];
+    struct oc_cuda_range ranges[OC_CUDA_CALL_RANGES];
+    CUdeviceptr to[OC_CUDA_CALL_RANGES], from[OC_CUDA_CALL_RANGES];
+    size_t bytes[OC_CUDA_CALL_RANGES];
 };
 
 int oc_cuda_queue_new(const struct oc_cuda_gpu *gpu, struct oc_cuda_queue **ret,
@@ -138,7 +136,7 @@ void oc_cuda_queue_add(struct oc_cuda_queue *q, struct oc_cuda_range range) {
     while (range.bytes > 0) {
         size_t part = oc_cuda_pin_part(range.host, range.bytes);
 
-        if (q->count == RANGES_MAX) {
+        if (q->count == OC_CUDA_CALL_RANGES) {
             oc_cuda_queue_submit(q);
         }
         q->ranges[q->count++] =

@@ -5,6 +5,9 @@
 
 #include "kv/cuda/driver.h"
 
+/* A larger batch takes several calls of the driver. */
+#define OC_CUDA_CALL_RANGES 2048u
+
 struct oc_cuda_range {
     CUdeviceptr device;
     uint8_t *host;

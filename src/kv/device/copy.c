@@ -1,5 +1,6 @@
 /* The threads of a copy take blocks from a shared counter. Each gives its thread back after a
- * quantum, so that one long copy does not hold up the others. */
+ * quantum, so that one long copy does not hold up the others. On a GPU, the control loop decides
+ * whose job runs next. */
 #include "kv/device/copy.h"
 
 #include "base/minmax.h"
@@ -169,17 +170,19 @@ static bool submit_to_gpu(struct oc_kv_copy_job *j) {
     return true;
 }
 
-/* False if the queue is full. A GPU's save waits for admit_saves. */
+/* False if the queue is full. A GPU's job waits for admit_jobs. */
 static bool submit(struct oc_kv_copy_job *j) {
-    const struct oc_kv_copy *c = j->copy;
+    struct oc_kv_copy *c = j->copy;
 
     if (c->target.gpu == NULL) {
         return oc_movers_submit(c->copier->threads, c->copier->loop, &j->job) == 0;
     }
-    if (!c->save) {
-        return submit_to_gpu(j);
+    if (c->save) {
+        oc_list_push_back(&c->target.gpu->waiting_saves, &j->link);
+    } else {
+        oc_list_push_back(&c->waiting_jobs, &j->link);
+        c->load.waiting_jobs++;
     }
-    oc_list_push_back(&c->target.gpu->waiting_saves, &j->link);
     return true;
 }
 
@@ -191,7 +194,9 @@ static void end_job(struct oc_kv_copy *c) {
             c->running--;
         }
     }
+    c->load.waiting_jobs = 0;
     if (--c->running == 0) {
+        oc_list_remove(&c->load.link);
         finish(c);
     }
 }
@@ -208,6 +213,24 @@ static void admit_saves(struct oc_kv_gpu *gpu) {
     }
 }
 
+static void admit_jobs(struct oc_kv_gpu *gpu) {
+    struct oc_kv_ordered_load *load;
+
+    while ((load = oc_kv_load_order_next(&gpu->loads, gpu->thread_count)) != NULL) {
+        struct oc_kv_copy *c = OC_CONTAINER(load, struct oc_kv_copy, load);
+        struct oc_kv_copy_job *j =
+            OC_CONTAINER(oc_list_pop_front(&c->waiting_jobs), struct oc_kv_copy_job, link);
+
+        load->waiting_jobs--;
+        if (submit_to_gpu(j)) {
+            load->running_jobs++;
+        } else {
+            end_job(c);
+        }
+    }
+    admit_saves(gpu);
+}
+
 static void job_done(struct oc_job *job) {
     struct oc_kv_copy_job *j = OC_CONTAINER(job, struct oc_kv_copy_job, job);
     struct oc_kv_copy *c = j->copy;
@@ -216,11 +239,16 @@ static void job_done(struct oc_job *job) {
     if (gpu != NULL) {
         oc_kv_priority_end(&gpu->priority, c->save, j->batches);
     }
-    if (atomic_load(&c->next) >= c->item_count || !submit(j)) {
+    uint64_t left = c->item_count - oc_min(atomic_load(&c->next), c->item_count);
+    if (gpu != NULL && !c->save) {
+        c->load.running_jobs--;
+        c->load.left_bytes = c->bytes / c->item_count * left;
+    }
+    if (left == 0 || !submit(j)) {
         end_job(c);
     }
     if (gpu != NULL) {
-        admit_saves(gpu);
+        admit_jobs(gpu);
     }
 }
 
@@ -230,7 +258,7 @@ static unsigned jobs_for(const struct oc_kv_copy *c, uint64_t bytes) {
 
     if (c->target.gpu != NULL) {
         threads = c->target.gpu->thread_count;
-        job_bytes = OC_KV_GPU_BATCH_BYTES;
+        job_bytes = oc_kv_gpu_batch_bytes(&c->target);
     }
     return (unsigned)oc_min(oc_min(jobs, threads), oc_max(bytes / job_bytes, 1));
 }
@@ -247,6 +275,12 @@ void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
         finish(c);
         return;
     }
+    c->bytes = bytes;
+    oc_list_init(&c->waiting_jobs);
+    oc_list_init(&c->load.link);
+    if (gpu != NULL && !c->save) {
+        oc_kv_load_order_add(&gpu->loads, &c->load, bytes);
+    }
     c->job_count = jobs_for(c, bytes);
     for (struct oc_kv_copy_job *j = c->jobs; j < c->jobs + c->job_count; j++) {
         *j = (struct oc_kv_copy_job){.job = {.run = run_job, .done = job_done}, .copy = c};
@@ -258,6 +292,6 @@ void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
     if (c->running == 0) {
         finish(c); /* the queue is full: every item is still due */
     } else if (gpu != NULL) {
-        admit_saves(gpu);
+        admit_jobs(gpu);
     }
 }

@@ -6,6 +6,7 @@
 #include <stdatomic.h>
 
 #include "core/kv/request/item.h"
+#include "core/kv/request/load_order.h"
 #include "kv/device/checks.h"
 #include "kv/device/region.h"
 
@@ -40,7 +41,7 @@ struct oc_kv_target {
 struct oc_kv_copy_job {
     struct oc_job job;
     struct oc_kv_copy *copy;
-    struct oc_list link; /* among its GPU's waiting saves */
+    struct oc_list link; /* among its GPU's waiting saves, or its load's waiting jobs */
     unsigned batches;    /* of its last run on a GPU */
 };
 
@@ -59,6 +60,9 @@ struct oc_kv_copy {
 
     _Atomic size_t next;
     bool streaming;
+    uint64_t bytes;
+    struct oc_kv_ordered_load load; /* of a restore to a GPU */
+    struct oc_list waiting_jobs;    /* likewise */
     unsigned job_count, running;
     struct oc_kv_copy_job jobs[OC_KV_COPY_JOBS_MAX];
 };

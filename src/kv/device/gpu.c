@@ -104,6 +104,7 @@ static int add_gpu(struct oc_kv_gpus *gpus, const struct oc_cuda_gpu *found, str
     gpu->cuda = *found;
     gpu->thread_count = gpus->cfg.threads;
     gpu->no_batch = gpus->cfg.no_batch;
+    oc_list_init(&gpu->loads);
     oc_list_init(&gpu->waiting_saves);
     int r = oc_cuda_gpu_open(&gpu->cuda, err);
     for (size_t i = 0; r == 0 && i < gpu->thread_count; i++) {

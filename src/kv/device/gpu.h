@@ -19,7 +19,8 @@ struct oc_kv_gpu {
     struct oc_movers *threads;
     unsigned thread_count;
     bool no_batch;
-    struct oc_kv_priority priority; /* this and the list belong to the control loop */
+    struct oc_kv_priority priority; /* this and the lists belong to the control loop */
+    struct oc_list loads;           /* of struct oc_kv_ordered_load */
     struct oc_list waiting_saves;   /* of struct oc_kv_copy_job */
     struct oc_cuda_queue *queues[OC_KV_GPU_THREADS_MAX];
     _Atomic unsigned queues_taken;

@@ -93,15 +93,31 @@ static int copy_items(struct oc_kv_copy *c, struct oc_kv_item *items, size_t cou
     return 0;
 }
 
-void oc_kv_gpu_copy_batch(struct oc_kv_copy *c) {
-    uint64_t item_bytes = 0;
-    struct oc_error err;
+static uint64_t item_bytes(const struct oc_kv_target *target) {
+    uint64_t bytes = 0;
 
-    for (size_t i = 0; i < c->target.piece_count; i++) {
-        item_bytes += c->target.pieces[i].bytes;
+    for (size_t i = 0; i < target->piece_count; i++) {
+        bytes += target->pieces[i].bytes;
     }
-    OC_CHECK(item_bytes > 0);
-    size_t count = oc_max((OC_KV_GPU_BATCH_BYTES + item_bytes / 2) / item_bytes, 1);
+    OC_CHECK(bytes > 0);
+    return bytes;
+}
+
+/* The time of small pieces follows their number. A batch is therefore at most one call of the
+ * driver, and a load that comes first waits no longer than that for a thread. */
+static size_t batch_items(const struct oc_kv_target *target) {
+    uint64_t bytes = item_bytes(target), count = (OC_KV_GPU_BATCH_BYTES + bytes / 2) / bytes;
+
+    return oc_max(oc_min(count, OC_CUDA_CALL_RANGES / target->piece_count), 1);
+}
+
+uint64_t oc_kv_gpu_batch_bytes(const struct oc_kv_target *target) {
+    return batch_items(target) * item_bytes(target);
+}
+
+void oc_kv_gpu_copy_batch(struct oc_kv_copy *c) {
+    struct oc_error err;
+    size_t count = batch_items(&c->target);
     size_t first = atomic_fetch_add(&c->next, count);
     if (first >= c->item_count) {
         return;

@@ -209,6 +209,37 @@ def test_a_save_gives_way_to_sixteen_batches_of_loads(site):
     assert 16 < sizes[1:].index(f"{KIB}-bytes") <= 16 + 8, "the load's next job was queued first"
 
 
+def order_of_loads(site, *batches):
+    """They all arrive during the first one's first batch. Returns the load of each batch."""
+    manager = site.manager("--gpu-threads=1")
+    sizes = [6 * MIB + n * KIB for n in range(len(batches))]  # These tell them apart in the log.
+    engines = [Engine(manager, count=1, layers=1, piece=size) for size in sizes]
+    assert all(engine.save([b"a"], bytes(KIB)) == 1 for engine in engines)
+    loads = []
+    with manager.driver.holding() as wait_for_copy:
+        for engine, count in zip(engines, batches, strict=True):
+            loads.append(engine.start("restore", [b"a"] * count, [0] * count))
+            loads[-1].send()
+            assert engine.blocks.lookup([b"a"]) == 1  # The manager has taken the load.
+            wait_for_copy()
+    assert tuple(load.wait() for load in loads) == batches
+    words = [w for w in (manager.driver.folder / "log").read_text().split() if "-bytes" in w]
+    return "".join(str(sizes.index(int(w.split("-")[0]))) for w in words[len(batches) :])
+
+
+@pytest.mark.parametrize(
+    ("batches", "expected"),
+    [
+        ((10, 4, 3), "00000000001111222"),
+        ((9, 9, 2), "02200000000111111111"),
+        ((5, 1, 1, 1, 1, 1, 1), "01234000056"),
+    ],
+    ids=["oldest first", "a short one passes", "none starves"],
+)
+def test_the_order_of_a_gpus_loads(site, batches, expected):
+    assert order_of_loads(site, *batches) == expected
+
+
 # ---- options ----
 
 

@@ -407,3 +407,28 @@ def test_a_request_that_waits_gets_what_is_saved_meanwhile(start, before, is_ask
 
         wait_for(is_leased, "the new search")
     assert [engine.admit(other), engine.admit(request)] == [0, 9]
+
+
+@pytest.mark.parametrize(
+    ("blocks", "case", "steps"),
+    [
+        (20, "hangs", 9),
+        (20, "ends", 2),
+        (4, "hangs", 0),
+        (20, "is on disk", 0),
+        (20, "is later", 0),
+    ],
+)
+def test_a_long_miss_waits_for_an_earlier_load_from_the_pool(start, disk, blocks, case, steps):
+    engine = start(*ssd(disk), places=8, tokens=10 * TOKENS, by_priority=True)
+    keys = engine.cache(hashes(4))
+    if case == "is on disk":
+        empty_pool(engine.manager)
+    assert engine.admit(engine.add("hit", keys, priority=5 if case == "is later" else 0)) == 4
+    miss = engine.add("miss", hashes(blocks, "miss"))
+    for _ in range(steps):
+        assert engine.admit(miss) is None
+        engine.step()
+    if case == "ends":
+        engine.report(["hit"])
+    assert engine.admit(miss) == 0

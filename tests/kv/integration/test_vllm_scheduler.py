@@ -123,7 +123,9 @@ def test_a_short_hit_is_not_loaded(kv, parts, least, computed, hit):
     assert (manager.metric("orbitkv_cache_block_hits_total") == 0) == (least == 145)
 
 
-def test_the_schedulers_wait_is_limited_for_the_whole_step(kv, parts, monkeypatch):
+def test_the_schedulers_wait_is_limited_for_a_step_and_ends_for_a_silent_manager(
+    kv, parts, monkeypatch
+):
     side, manager, request = with_options(kv, parts, scheduler_wait_ms=200)
     waits_s, wait = [], orbitkv.Operation.wait
 
@@ -138,7 +140,20 @@ def test_the_schedulers_wait_is_limited_for_the_whole_step(kv, parts, monkeypatc
         side.add(other)
         assert side.match(other, 0) is None
     assert sum(waits_s) == pytest.approx(0.2)
+
+    def next_step(name):
+        side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens={}))
+        other = SimpleNamespace(**{**vars(request), "request_id": name})
+        side.add(other)
+        side.match(other, 0)
+
+    for name in "abcde":  # It gives a silent manager one more chance.
+        next_step(name)
+    assert sum(waits_s) == pytest.approx(0.4)
     manager.resume()
+    wait_for(lambda: side.match(other, 0), "an answer")
+    next_step("f")
+    assert sum(waits_s) == pytest.approx(0.6)
 
 
 class Hybrid:

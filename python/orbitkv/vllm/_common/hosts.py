@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import math
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +18,11 @@ from ... import Cache, Error, Keys, Source
 from ..._client.errors import RateLimitedLog
 from ..._identity.label import Label
 from .messages import Geometry, Plan, Question
+
+# After so many waits in vain, the scheduler does not wait until the manager has answered again.
+_MAX_VAIN_WAITS = 2
+# liborbitkv waits for whole milliseconds. The rest of a wait is spent in pauses of this length.
+_PAUSE_S = 0.00005
 
 
 class Answer(Protocol):
@@ -39,6 +45,7 @@ class Host:
         label = label or Label()
         self.cache = cache
         self.patience_s = 0.0  # how long the scheduler may still wait in this step
+        self.vain_waits = 0  # since the last answer
         self.geometries = {geometry.group: geometry for geometry in geometries}
         self.namespaces = {g.group: label.open(cache, g.identity, g.slot_bytes) for g in geometries}
 
@@ -48,7 +55,8 @@ class Host:
     def ask_and_wait(self, question: Question) -> Answer:
         """Uses up `patience_s`. A handoff is not waited for, because it takes much longer."""
         answer = _LocalAnswer(self, question)
-        if self.patience_s > 0 and not question.hint:
+        if self.patience_s > 0 and self.vain_waits < _MAX_VAIN_WAITS and not question.hint:
+            self.vain_waits += 1
             start_s = time.monotonic()
             answer.wait(self.patience_s)
             self.patience_s -= time.monotonic() - start_s
@@ -71,7 +79,7 @@ def _combined(sources: Sequence[bytes]) -> bytes:
 
 class _LocalAnswer:
     def __init__(self, host: Host, question: Question) -> None:
-        self._question = question
+        self._host, self._question = host, question
         self._groups = [group for group in question.keys if group in host.namespaces]
         self._geometries = [host.geometries[group] for group in self._groups]
         parts = [
@@ -103,14 +111,18 @@ class _LocalAnswer:
             self._operation = host.cache.start_find(parts)
 
     def wait(self, timeout_s: float) -> None:
+        last_pause_s = time.monotonic() + timeout_s - 2 * _PAUSE_S
         with contextlib.suppress(Error):  # poll() raises it again.
-            self._operation.wait(timeout_s)
+            self._operation.wait(math.floor(timeout_s * 1000) / 1000)
+            while self._operation.poll() is None and time.monotonic() < last_pause_s:
+                time.sleep(_PAUSE_S)
 
     def poll(self) -> list[bytes] | None:
         if self._operation.poll() is None:
             return None
         if self._operation.unavailable:
             raise Error("the manager is unavailable")
+        self._host.vain_waits = 0
         answers = self._operation.sources()[self._first_part :]
         sources = {
             g.group: _combined([found[part :: g.parts] for part in range(g.parts)])

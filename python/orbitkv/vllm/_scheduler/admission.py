@@ -6,7 +6,8 @@ takes no place, so vLLM would start one for every queued hit. Those requests wou
 and run before any that arrives later.
 
 So only the loads for the next step and a few more may be under way. A request that is passed over
-or is loading reserves a place, which later ones may not take. If it proves slow, they go ahead.
+or is loading reserves a place, which later ones may not take, and a long miss waits for earlier
+loads from the pool. If the request proves slow, they go ahead.
 """
 
 from __future__ import annotations
@@ -101,11 +102,15 @@ class Admission:
         """Whether a request that loads nothing may run now. If not, it reserves the next place."""
         if self._step_size is None:
             return True
-        places = self._open_places(self._step_size)
-        for loader, load in self._loads.items():
-            if loader.rank < request.rank and not self._is_slow(load):
-                places -= 1
-        if places > 0:
+        ahead = [
+            load
+            for loader, load in self._loads.items()
+            if loader.rank < request.rank and not self._is_slow(load)
+        ]
+        # Once it runs, it takes all tokens of each step, so a loaded hit would wait for its end.
+        fills_steps = request.prompt.request.num_tokens - request.own_hit > self._step_size.tokens
+        would_delay = fills_steps and any(load.from_pool for load in ahead)
+        if self._open_places(self._step_size) > len(ahead) and not would_delay:
             return True
         self._hold_back(request, is_slow=False)
         return False

@@ -1,4 +1,4 @@
-"""The scheduler's side: decides what to load and save, and by default never waits for a manager.
+"""The scheduler's side: decides what to load and save, and hardly waits for a manager.
 
 A manager is OrbitKV's process on a host. For each request vLLM calls add(), then match() until it
 has an answer and room, then allocated(), that again after an asynchronous load, and at the end

@@ -51,7 +51,7 @@ class Options(CommonOptions):
             _HANDOFF_TIMEOUT: 5000,
             _HANDOFF_TTL: 60000,
             _MIN_LOAD_TOKENS: 0,
-            _SCHEDULER_WAIT: 0,
+            _SCHEDULER_WAIT: 2,
         }
         given = config.kv_connector_extra_config
         super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)

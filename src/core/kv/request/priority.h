@@ -1,5 +1,5 @@
 /* Loads go before saves on a GPU: a request waits for its load, but only a handoff for a save. A
- * job occupies one of the GPU's threads for some batches. Jobs of loads are never held back. */
+ * job occupies one of the GPU's threads for some batches. Only other loads hold a load back. */
 #ifndef OC_CORE_KV_REQUEST_PRIORITY_H
 #define OC_CORE_KV_REQUEST_PRIORITY_H
 
