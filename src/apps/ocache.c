@@ -11,6 +11,7 @@
 #include "apps/ocache_config.h"
 #include "base/log.h"
 #include "io/loop.h"
+#include "object/node/node.h"
 #include "ocache_node.h"
 #include "server/daemon.h"
 
@@ -332,6 +333,9 @@ int main(int argc, char **argv) {
     }
     oc_accept_second_signal(&set);
     if (ocache_node_stop(node, (uint64_t)app.drain_timeout_ns / OC_NS_PER_MS) != 0) {
+        if (oc_node_is_stuck(node)) {
+            oc_exit_stuck();
+        }
         oc_log(OC_LOG_WARN, "shutdown timed out; exiting anyway");
         _exit(code);
     }

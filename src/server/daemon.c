@@ -130,12 +130,16 @@ static bool asked_to_stop(void) {
            sigismember(&pending, SIGINT) == 1;
 }
 
+void oc_exit_stuck(void) {
+    oc_log(OC_LOG_ERROR, "an event loop is stuck; exiting without a drain");
+    _exit(1);
+}
+
 static void on_verdict(bool stuck) {
     static const char alive[] = "WATCHDOG=1";
 
     if (stuck && asked_to_stop()) {
-        oc_log(OC_LOG_ERROR, "an event loop is stuck; exiting without a drain");
-        _exit(1);
+        oc_exit_stuck();
     }
     if (!stuck && notify_fd >= 0) {
         (void)sendto(notify_fd, alive, sizeof alive - 1, MSG_DONTWAIT | MSG_NOSIGNAL,

@@ -30,5 +30,6 @@ void oc_accept_second_signal(const sigset_t *set);
 /* Call it before any thread starts. While no event loop is stuck, the watchdog then keeps systemd's
  * watchdog from expiring. While one is, a request to stop ends the process with status 1. */
 void oc_supervise(void);
+_Noreturn void oc_exit_stuck(void); /* that exit, with its log line */
 
 #endif

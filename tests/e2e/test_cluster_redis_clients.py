@@ -11,12 +11,12 @@ import django_redis.cache
 import grpc
 import pytest
 import redis
-from cluster import LONGEST_LEASE, all_see, free_ports
+from cluster import LONG_LEASE, LONGEST_LEASE, all_see, free_ports
 from django.conf import settings
 from harness import error_of, stubs, wait_for
-from history import build_release, replicas, start_together
+from history import build_release, replicas, start_together, wait_for_verdicts
 from launch import ROOT, Process
-from resp import PORT, Conn
+from resp import PORT, Conn, encode
 from writes import is_steady
 
 KEYS = sorted(b"page/%d" % i for i in range(100))
@@ -132,6 +132,28 @@ def test_a_list_has_no_key_that_was_deleted_before_it(cluster, stack):
         assert conns[i % 3].pipeline([("DEL", key), ("KEYS", "*")]) == [1, KEYS[i + 1 :]]
 
 
+def test_a_replica_lists_no_key_whose_delete_it_missed(cluster, stack):
+    nodes = cluster("-replication-factor", 3, *LONG_LEASE)
+    settle(nodes)
+    a, _, late = connect(stack, nodes)
+    a.pipeline([("SET", key, 1) for key in KEYS])
+    nodes[2].pause()
+    wait_for_verdicts(nodes[:2], nodes[2:])
+    assert a("DEL", *KEYS[50:]) == 50
+    late.send(encode("KEYS", "*"))
+    nodes[2].resume()
+    replies = [late.read()]
+
+    def list_until_steady():
+        steady = all(is_steady(n, 3) for n in nodes)
+        replies.extend(conn("KEYS", "*") for conn in (a, late))
+        return steady
+
+    wait_for(list_until_steady, 90, "the replica to catch up")
+    assert replies[-1] == KEYS[:50]
+    assert {key for reply in replies if isinstance(reply, list) for key in reply} == set(KEYS[:50])
+
+
 @pytest.mark.parametrize("rejoin", ["sync", "keep"])
 def test_a_scan_continues_on_any_node(cluster, stack, rejoin):
     nodes = cluster("-rejoin", rejoin)
@@ -161,7 +183,7 @@ def test_a_cursor_shows_no_key_of_another_token(cluster, stack, tmp_path):
 
 
 def test_redis_py_holds_a_lock_for_three_times_its_ttl(cluster, stack, tmp_path):
-    nodes, ttl_s = cluster("-replication-factor", 2), 6
+    nodes, ttl_s = cluster("-replication-factor", 2), 15
     settle(nodes)
     pool = BusyPool(host="127.0.0.1", port=balance(stack, tmp_path, nodes), socket_timeout=120)
     client = redis.Redis(connection_pool=pool)

@@ -244,9 +244,10 @@ def test_all_other_methods(server):
     paths = []
     for name in ("cache", "cluster", "ocache", "ocache_cluster", "ocache_replica", "reflection"):
         text = Path(ROOT, "src", "proto", f"{name}.proto").read_text()
-        service = ".".join(re.findall(r"^(?:package|service) ([\w.]+)", text, re.M))
-        paths += [f"/{service}/{method}" for method in re.findall(r"^ *rpc (\w+)", text, re.M)]
-    assert "/ocache.v1.Replica/Exchange" in paths
+        package = re.search(r"^package ([\w.]+)", text, re.M)[1]
+        for service, body in re.findall(r"^service (\w+)(.*?)^}", text, re.M | re.S):
+            paths += [f"/{package}.{service}/{m}" for m in re.findall(r"^ *rpc (\w+)", body, re.M)]
+    assert {"/ocache.v1.Replica/Exchange", "/ocache.v1.Scans/FindCursor"} <= set(paths)
     with server.client() as c:
         for path in sorted({*paths, OBJECTS + "NotYetWritten"} - set(key_calls("k"))):
             method = path.rpartition("/")[2]

@@ -350,7 +350,7 @@ def test_a_renewed_certificate_needs_no_signal(new_node, pki, tmp_path):
     publish("second", "node", "first")
     wait_for(lambda: "does not match the certificate" in n.log(), 30, "the warning")
     assert status("ca") == 200
-    publish("second", "second", "later")
+    publish("second", "second", "first")
     wait_for(lambda: status("ca") == 0, 30, "the end of the old certificate")
     assert status("other-ca") == 200
 

@@ -22,7 +22,7 @@ def test_a_node_follows_its_token_file(new_node, tmp_path):
 @pytest.mark.cluster
 def test_nodes_show_each_other_the_new_token(tmp_path):
     secret = MountedSecret(tmp_path, "old\nnew\n")
-    nodes = replicas(tmp_path, 2, *LONGEST_LEASE, "-v", "-auth-token-file", secret.path)
+    nodes = replicas(tmp_path, 2, *LONGEST_LEASE, "-auth-token-file", secret.path)
     with contextlib.ExitStack() as stack:
         for node in nodes:
             stack.callback(node.close)

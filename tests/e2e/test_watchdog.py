@@ -61,7 +61,7 @@ def test_the_watchdog_answers_over_tls(watched, stalls, tmp_path):
     with stalls.holding("oc-worker-0"):
         wait_logged(node, "is stuck")
         assert node.http("GET", "/health")[0] == 503
-        node.stop()
+        assert node.stop() == 1
 
 
 def test_sigterm_ends_a_node_before_the_stuck_loop_is_noticed(watched, stalls):

@@ -418,6 +418,9 @@ static int start_parts(struct ocache_local_node *n, const struct ocache_node_con
         r = oc_cluster_open(&n->member, &n->cfg, n->svc, &n->security, n->disk, n->grpc_port, err);
     }
     if (r == 0) {
+        r = oc_node_start_renewal(n, err);
+    }
+    if (r == 0) {
         r = start_background(n, err);
     }
     oc_activity_leave(&activity);
@@ -582,6 +585,7 @@ static bool end_background(struct ocache_local_node *n, uint64_t timeout_ms) {
 }
 
 static void node_free(struct ocache_local_node *n) {
+    oc_workers_free(n->renewal);
     oc_workers_stop(n->threads);
     oc_svc_free(n->svc); /* joins the movers, while the loops still take letters */
     oc_workers_free(n->threads);
@@ -611,12 +615,31 @@ static void node_free(struct ocache_local_node *n) {
     free(n);
 }
 
+bool oc_node_is_stuck(const struct ocache_local_node *n) {
+    return oc_watchdog_stuck(n->watchdog);
+}
+
+static void report_running(void *threads, unsigned index) {
+    (void)index; /* they are only counted */
+    oc_workers_finished(threads);
+}
+
+/* Some steps of a stop wait for a loop without a deadline. */
+static bool loops_run(struct ocache_local_node *n, uint64_t timeout_ms) {
+    if (oc_node_is_stuck(n)) {
+        return false;
+    }
+    return n->threads == NULL ||
+           oc_workers_await(n->threads, report_running, n->threads, timeout_ms);
+}
+
 int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
     timeout_ms = timeout_ms < OC_NODE_WAIT_MAX_MS ? timeout_ms : OC_NODE_WAIT_MAX_MS;
-    if (oc_watchdog_stuck(n->watchdog)) {
-        return OCACHE_DEADLINE_EXCEEDED; /* the steps below would wait for that loop */
+    bool runs = loops_run(n, timeout_ms + QUIESCE_MS);
+
+    if (runs) {
+        oc_cluster_leave(&n->member);
     }
-    oc_cluster_leave(&n->member);
     pthread_mutex_lock(&n->lock);
     n->stopping = true;
     if (n->svc != NULL) {
@@ -624,6 +647,9 @@ int ocache_node_stop(struct ocache_local_node *n, uint64_t timeout_ms) {
     }
     pthread_cond_broadcast(&n->changed);
     pthread_mutex_unlock(&n->lock);
+    if (!runs) {
+        return OCACHE_DEADLINE_EXCEEDED;
+    }
     bool ended = end_calls(n, timeout_ms) && end_background(n, timeout_ms);
     oc_cluster_close(&n->member);
     if (!ended) {

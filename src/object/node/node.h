@@ -22,5 +22,7 @@ uint64_t oc_memory_for_index(uint64_t usable, uint64_t for_values);
 
 /* Lives as long as the node. */
 struct oc_svc *oc_node_service(struct ocache_local_node *node);
+/* Whether the watchdog has found a stuck event loop. Also after a stop that has timed out. */
+bool oc_node_is_stuck(const struct ocache_local_node *n);
 
 #endif

@@ -50,6 +50,8 @@ struct ocache_local_node {
     uint64_t watch_ns;                              /* when to look again */
     uint64_t unisolated_logged, unisolated_next_ns; /* of watch_transactions */
 
+    struct oc_workers *renewal; /* NULL without certificates and tokens */
+    struct oc_timer renew_timer;
     pthread_t background;
     bool background_started;
     pthread_mutex_t lock; /* everything below; a leaf */
@@ -76,6 +78,8 @@ int oc_node_error(struct ocache_error *ret, const struct oc_error *err, int code
 /* ---- node_work.c ---- */
 /* The background thread: loads the store, then does its periodic work until the node stops. */
 void *oc_node_background(void *node);
+/* Secrets have a thread of their own, so that no load or checkpoint delays a revocation. */
+int oc_node_start_renewal(struct ocache_local_node *n, struct oc_error *err);
 /* After every commit. Any thread. */
 void oc_node_wrote(void *node);
 

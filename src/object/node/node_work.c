@@ -1,5 +1,5 @@
 /* What a node does in the background: it loads the store, then one thread does the periodic work
- * and another one reclaims space. */
+ * and another one reclaims space. A third reads changed certificates and tokens. */
 #include "object/admin/admin.h"
 #include "object/node/node_int.h"
 
@@ -12,6 +12,7 @@
 
 #define WATCH_NS (500 * OC_NS_PER_MS) /* between looks at the counters */
 #define WARN_NS  (60 * OC_NS_PER_S)   /* between warnings about transactions */
+#define RENEW_MS 550u                 /* the files are polled at every second call */
 
 void oc_node_wrote(void *arg) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
@@ -91,10 +92,6 @@ static void watch(struct ocache_local_node *n, bool last) {
         watch_transactions(n, now_ns, last);
     }
     if (!last) {
-        oc_security_renew(&n->security, now_ns);
-        if (oc_security_renew_tokens(&n->security)) {
-            oc_node_use_own_token(n);
-        }
         watch_disk(n, &figures.store, now_ns);
     }
 }
@@ -207,6 +204,37 @@ void *oc_node_background(void *arg) {
     pthread_cond_broadcast(&n->changed);
     pthread_mutex_unlock(&n->lock);
     return NULL;
+}
+
+static void renew_secrets(struct oc_timer *timer) {
+    struct ocache_local_node *n = OC_CONTAINER(timer, struct ocache_local_node, renew_timer);
+    OC_DEVICE_CALL();
+
+    oc_security_renew(&n->security, oc_node_now_ns(n));
+    if (oc_security_renew_tokens(&n->security)) {
+        oc_node_use_own_token(n);
+    }
+}
+
+static int init_renewal(void *arg, unsigned index, struct oc_loop *loop, struct oc_error *err) {
+    struct ocache_local_node *n = arg;
+
+    (void)index; /* there is one */
+    oc_timer_init(&n->renew_timer, loop, renew_secrets);
+    if (oc_timer_start(&n->renew_timer, RENEW_MS, RENEW_MS) != 0) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
+    }
+    return 0;
+}
+
+int oc_node_start_renewal(struct ocache_local_node *n, struct oc_error *err) {
+    const struct oc_workers_config cfg = {
+        .name = "oc-secrets", .count = 1, .init = init_renewal, .arg = n};
+
+    if (n->security.tls == NULL && n->security.auth == NULL) {
+        return 0;
+    }
+    return oc_workers_start(&cfg, &n->renewal, err);
 }
 
 int ocache_node_wait_loaded(struct ocache_local_node *n, uint64_t timeout_ms,

@@ -161,7 +161,7 @@ void oc_security_renew(struct oc_security *s, uint64_t now_ns) {
 }
 
 bool oc_security_renew_tokens(struct oc_security *s) {
-    struct ocache_notice result = {.level = OCACHE_NOTICE_DEBUG,
+    struct ocache_notice result = {.level = OCACHE_NOTICE_WARNING,
                                    .text = "read the changed token file"};
     struct oc_error why;
     enum oc_auth_renewal renewal =
@@ -173,7 +173,6 @@ bool oc_security_renew_tokens(struct oc_security *s) {
     if (renewal == OC_AUTH_RENEWED) {
         warn(s);
     } else {
-        result.level = OCACHE_NOTICE_WARNING;
         result.text = "cannot use the changed token file; keeping the previous tokens";
         result.advice = why.msg;
     }

@@ -20,7 +20,8 @@ static inline struct oc_ref *oc_share_ref(const struct oc_share *s) {
 }
 
 /* Whether this member's entry of a key counts in a list. Each node evicts on its own, and a get
- * finds any owner's copy. While all members are up, every owner has every acknowledged delete. */
+ * finds any owner's copy. An owner that has missed a delete gets no lease until it knows of it, and
+ * sends no page without its leases (replica/scan.c). */
 static inline bool oc_share_lists(const struct oc_layout *l, const struct oc_plan *plan,
                                   uint32_t member) {
     return member == plan->primary ||

@@ -51,10 +51,10 @@ static void progress(struct oc_fan *fan) {
     if (fan->ended < fan->leg_count) {
         return;
     }
-    if (failed != NULL && failed->code != OC_E_UNAVAILABLE) {
-        oc_fan_fail(failed);
+    if (failed != NULL) {
+        oc_fan_fail(failed); /* it may know the cursor, so the client can try again */
     } else {
-        oc_fan_end(fan, OC_E_NOT_FOUND, OC_SPAN_EMPTY); /* a node that stops forgets its cursors */
+        oc_fan_end(fan, OC_E_NOT_FOUND, OC_SPAN_EMPTY);
     }
 }
 
