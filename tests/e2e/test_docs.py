@@ -103,7 +103,10 @@ def site(tmp_path):
 def test_the_site_builds_and_its_search_has_every_page(site):
     entries = json.loads((site / "search/search_index.json").read_text())["docs"]
     indexed = {entry["location"].partition("#")[0] for entry in entries}
-    assert len(indexed) == len(list((TOP / "docs").rglob("*.md")))
+    outside = {location for location in indexed if location.startswith("source/")}
+    assert "source/src/store/" in outside
+    assert "source/src/store/" in (site / "design/store/index.html").read_text()
+    assert len(indexed - outside) == len(list((TOP / "docs").rglob("*.md")))
 
 
 @pytest.mark.browser
@@ -118,6 +121,7 @@ def test_the_site_draws_its_diagrams(site):
 
 @pytest.mark.browser
 def test_every_table_of_the_site_fits_a_laptop(site):
+    shutil.rmtree(site / "source")  # Only the manual; the source folders' tables may scroll.
     html = "".join(page.read_text() for page in site.rglob("index.html"))
     tables = re.findall(r"<table>.*?</table>", html, re.S)
     assert tables
