@@ -1,5 +1,5 @@
 #!/bin/bash
-# The life of the Debian packages under systemd: the README's quick start, an upgrade, removal, purge.
+# The life of the Debian packages under systemd: the manual's first steps, an upgrade, removal, purge.
 exec >/dev/console 2>&1
 set -ex
 trap 'journalctl --no-pager -n 30 -u ocache -u "orbitkv*"' ERR

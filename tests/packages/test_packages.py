@@ -70,9 +70,9 @@ def install_debs(root, names):
 
 
 def quick_start():
-    """The README's commands for the packages, after their build."""
-    section = (ROOT / "README.md").read_text().partition("## Packages")[2]
-    section = section.partition("\n## ")[0]
+    """The manual's commands for the packages, after their build."""
+    section = (ROOT / "docs/how-to/install.md").read_text().partition("### Try them")[2]
+    section = section.partition("\n#")[0]
     commands = re.findall(r"^    (.*?)(?: +# .*)?$", section, re.M)
     assert commands[0].startswith("tools/package ")
     return commands[1:]
