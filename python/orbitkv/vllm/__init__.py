@@ -16,6 +16,9 @@ _name_checks.check_names(_names.ANY)
 try:
     _name_checks.check_names(_names.CONNECTOR)
     with _release.naming_the_releases():
+        from ._start.config import check_platform as _check_platform
+
+        _check_platform()  # vLLM 0.33 calls no hook before it loads the weights.
         from ._connector import OrbitKVConnector
 except _Error as _error:
     # The tier is part of this package, and works without the connector.

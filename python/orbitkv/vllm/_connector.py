@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import functools
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -46,6 +47,7 @@ from ._start.capacity import pool_warnings, repeated_heads_warning
 from ._start.config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
 from ._start.fingerprints import follow_fingerprint
 from ._start.geometry import geometries, portable_geometries
+from ._start.gpu_access import choose_access, uses_descriptors
 from ._start.identity import check_identifiable, model_identity, weights_on_host
 from ._start.kv_layout import preferred_layout
 from ._start.portability import (
@@ -185,15 +187,21 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @classmethod
     def kv_cache_access(cls, kv_transfer_config: KVTransferConfig) -> KVCacheAccess:
-        """Makes vLLM allocate GPU memory that CUDA IPC can export. vLLM 0.33 always does.
+        """Makes vLLM allocate GPU memory that we can export. vLLM 0.33 always has CUDA IPC.
 
         vLLM calls this before it loads the model, so the flags are checked here too.
         """
         from vllm.config.kv_transfer import KVCacheAccess
 
-        if config := config_being_made(kv_transfer_config):
+        if config := config_being_made():
+            own = copy.copy(config)
+            own.kv_transfer_config = kv_transfer_config
             with naming_the_releases():
-                _checked_options(config)
+                _checked_options(own)
+                if config.device_config.device_type == "cuda" and is_available(names.DESCRIPTORS):
+                    choose_access(config, kv_transfer_config, cls)
+        if uses_descriptors(kv_transfer_config):
+            return KVCacheAccess.EXPORTS_FD
         return KVCacheAccess.LEGACY_IPC
 
     @classmethod

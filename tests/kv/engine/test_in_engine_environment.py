@@ -41,6 +41,24 @@ def test_the_layout_that_vllm_picks_keeps_gpu_copies_large(kv, tmp_path, monkeyp
     assert run(script, model(), manager.socket, library, engine=engine)[-1] == "passed"
 
 
+@pytest.fixture
+def fake_driver(kv, tmp_path, monkeypatch):
+    for name, value in Driver(build_driver(tmp_path), tmp_path / "gpu", "host-access").env.items():
+        monkeypatch.setenv(name, value)
+
+
+@pytest.mark.parametrize("engine", ["vllm", "vllm-0.35.0", "vllm-0.34.0", "vllm-0.33.0"])
+def test_the_choice_of_gpu_access(fake_driver, engine):
+    assert run(SUPPORT / "gpu_access_checks.py", model(), engine=engine)[-1] == "passed"
+
+
+def test_the_worker_copies_vllms_extensible_cache(fake_driver, tmp_path, monkeypatch):
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.4"], check=True, timeout=3600)
+    older = ROOT / ".deps/previous-kv-0.4/build/src/apps/orbitkv-cache-manager"
+    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/kv"))
+    assert run(SUPPORT / "extensible_cache_checks.py", model(), tmp_path, older)[-1] == "passed"
+
+
 def test_the_connector_agrees_with_vllms_types():
     python = subprocess.check_output([TOOL, "run", "-c", "import sys; print(sys.executable)"])
     config = SUPPORT / "mypy.ini"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller, of_callers
@@ -35,8 +34,8 @@ def transfer_configs() -> list[Any]:
     return [config for config in found if config]
 
 
-def config_being_made(transfer_config: Any) -> Any:
-    """The VllmConfig that is checking itself, as a connector with that configuration will get it.
+def config_being_made() -> Any:
+    """The VllmConfig that is checking itself, with the outermost connector.
 
     None at any later time. Missing hook: a class method that gets the finished VllmConfig.
     """
@@ -44,9 +43,7 @@ def config_being_made(transfer_config: Any) -> Any:
 
     for owner in of_callers("self"):
         if isinstance(owner, VllmConfig) and owner.model_config is not None:
-            config = copy.copy(owner)
-            config.kv_transfer_config = transfer_config
-            return config
+            return owner
     return None
 
 

@@ -115,6 +115,8 @@ CONNECTOR = {
     f"{_CONNECTORS}.v1.metrics:KVConnectorStats": "aggregate data is_empty reduce reset",
     "vllm.distributed.parallel_state": "get_pp_group get_tp_group",
     "vllm.distributed.parallel_state:GroupCoordinator": "rank_in_group",
+    "vllm.platforms": "current_platform",
+    "vllm.platforms.interface:Platform": "is_rocm",
     "vllm.v1.core.block_pool:BlockPool": "free_blocks touch",
     "vllm.v1.core.kv_cache_manager:KVCacheBlocks": "blocks get_block_ids",
     "vllm.v1.core.kv_cache_manager:KVCacheManager": "get_blocks",
@@ -350,5 +352,23 @@ MEDIA_NAMES = Speedup(
     },
     "nothing is cached from a prompt's first image, audio or video on",
 )
+DESCRIPTORS = Speedup(
+    {
+        "vllm.config.kv_transfer:KVCacheAccess": "EXPORTS_FD@34- IN_PROCESS@34-",
+        "vllm.config:CacheConfig": """
+            _extensible_kv_cache_resolved@34- enable_extensible_kv_cache@34- gpu_memory_utilization
+            resolved_gpu_memory_utilization@34-
+        """,
+        "vllm.config:KVTransferConfig": "kv_cache_access@34- uses_custom_mem_pool@34-",
+        "vllm.config:ModelConfig": "enable_cumem_allocator",
+        "vllm.config:ParallelConfig": """
+            _api_process_count _api_process_rank assigned_physical_gpu_ids data_parallel_backend
+            data_parallel_size_local nnodes worker_cls world_size
+        """,
+        "vllm.config:VllmConfig": "_resolve_extensible_kv_cache@34-",
+        f"{_CONNECTORS}.factory:KVConnectorFactory": "get_connector_class",
+    },
+    "its extensible KV cache stays off",
+)
 # Those of every connector.
-SPEEDUPS = (LAYOUT, SHORT_WALKS, STEP_SIZE, OWN_HITS, FASTER_COPIES, REPEATED_HEADS)
+SPEEDUPS = (LAYOUT, SHORT_WALKS, STEP_SIZE, OWN_HITS, FASTER_COPIES, REPEATED_HEADS, DESCRIPTORS)

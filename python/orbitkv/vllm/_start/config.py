@@ -28,6 +28,8 @@ if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import KVCacheConfig
 
 LAYERWISE_LOADS = "orbitkv.layerwise_loads"
+FORCE_CUDA_IPC = "orbitkv.force_cuda_ipc"
+CHOSE_DESCRIPTORS = "orbitkv.chose_descriptors"  # not an option: gpu_access.py writes it
 _DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
@@ -46,6 +48,7 @@ class Options(CommonOptions):
         engine = f"vllm-{config.engine_id:.64}"
         switches = {
             LAYERWISE_LOADS: False,
+            FORCE_CUDA_IPC: False,
             _DROP_ON_RESET: False,
             _SHARE_MULTIMODAL: False,
             _HANDOFF_TIMEOUT: 5000,
@@ -53,7 +56,8 @@ class Options(CommonOptions):
             _MIN_LOAD_TOKENS: 0,
             _SCHEDULER_WAIT: 2,
         }
-        given = config.kv_connector_extra_config
+        given = dict(config.kv_connector_extra_config)
+        given.pop(CHOSE_DESCRIPTORS, None)
         super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)
         self.is_consumer: bool = config.is_kv_consumer
         self.is_producer: bool = config.is_kv_producer
@@ -83,8 +87,21 @@ def refuse(feature: str) -> NoReturn:
     raise Error(f"OrbitKVConnector does not support {feature}")
 
 
+def check_platform() -> None:
+    """vLLM and PyTorch call AMD's GPUs "cuda" too."""
+    import torch
+    from vllm.platforms import current_platform
+
+    if current_platform.is_rocm() or torch.version.hip:
+        refuse(
+            "AMD GPUs (ROCm); use OrbitKVTier, the secondary tier below vLLM's "
+            "OffloadingConnector, which needs only host memory but is untested on ROCm"
+        )
+
+
 def check_flags(vllm_config: VllmConfig) -> None:
     """The refusals that need no loaded model."""
+    check_platform()
     model, on_cpu = vllm_config.model_config, vllm_config.device_config.device_type == "cpu"
     fast_prefill = vllm_config.cache_config.kv_sharing_fast_prefill
     prefill_ranks = vllm_config.parallel_config.prefill_context_parallel_size

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import time
 
 import torch
 
@@ -10,6 +11,9 @@ from ..._client.cache import Cache, Registration
 from ..._client.layout import Piece
 from .._internals.kernels import cpu_kernel
 from .._start.config import refuse
+
+# Asking a registration for its state takes the model's thread a call, and each layer can have one.
+_CHECKS_PER_S = 1000
 
 
 def _piece(buffer: object, tensor: torch.Tensor, block_count: int, kernel_view: object) -> Piece:
@@ -46,6 +50,8 @@ class Memory:
         self.on_gpu = devices == ["cuda"]
         self._device = tensors[0].device
         self._registrations: list[Registration] = []
+        self._staging_reason: str | None = None
+        self._next_check_s = 0.0
         self.pieces = []
         buffers: dict[int, torch.Tensor] = {}
         for tensor, kernel_view in zip(tensors, kernel_views, strict=True):
@@ -63,7 +69,11 @@ class Memory:
         return [kernel.module, platform.machine(), kernel.instruction_set, kernel.has_amx]
 
     def staging_reason(self) -> str | None:
-        return next(filter(None, (r.staging_reason for r in self._registrations)), None)
+        if (now_s := time.monotonic()) >= self._next_check_s:
+            self._next_check_s = now_s + len(self._registrations) / _CHECKS_PER_S
+            reasons = (registration.staging_reason for registration in self._registrations)
+            self._staging_reason = next(filter(None, reasons), None)
+        return self._staging_reason
 
     def close(self) -> None:
         for registration in self._registrations:
