@@ -125,8 +125,8 @@ class Server(Process):
             options |= {"enable_prompt_tokens_details": True, "generation_config": "vllm"}
         command = [TOOL, "in", environment, "vllm", "serve", options.pop("model")]
         for option, value in options.items():
-            command.append(f"--{option.replace('_', '-')}")
-            if value is not True:
+            command.append(("--no-" if value is False else "--") + option.replace("_", "-"))
+            if not isinstance(value, bool):
                 command.append(json.dumps(value) if isinstance(value, dict) else value)
         scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
         env = {"TMPDIR": scratch, **NO_COMPILER, **(env or {})}

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import torch
 from vllm.distributed.parallel_state import get_tp_group
 
-from orbitkv.cli._cuda import Gpu, GpuBuffer
+from orbitkv.cli._cuda import Gpu, GpuBuffer, VirtualBuffer
 from orbitkv.vllm import OrbitKVConnector
 from orbitkv.vllm._worker import side as _worker
 
@@ -24,13 +24,15 @@ class CudaTensor(torch.Tensor):
 
 
 class FakeGpuConnector(OrbitKVConnector):
+    memory_class = GpuBuffer
+
     def register_kv_caches(self, kv_caches):
         gpu = Gpu(get_tp_group().rank_in_group)
         torch.cuda.current_stream = lambda device: SimpleNamespace(cuda_stream=gpu.stream.value)
         torch.cuda.get_device_capability = lambda device: (9, 0)
         layers = self._vllm_config.compilation_config.static_forward_context
         tensors = [*kv_caches.values(), *(layers[name].kv_cache for name in kv_caches)]
-        memory = GpuBuffer(gpu, tensors[0].untyped_storage().nbytes())
+        memory = self.memory_class(gpu, tensors[0].untyped_storage().nbytes())
         array = (ctypes.c_ubyte * memory.nbytes).from_address(memory.address)
         storage = torch.frombuffer(array, dtype=torch.uint8).untyped_storage()
         with torch.inference_mode():
@@ -44,3 +46,7 @@ class FakeGpuConnector(OrbitKVConnector):
             assert step.next_slot + 1 == len(step.written) > 1
             print("saved layer by layer", flush=True)
         super().wait_for_save()
+
+
+class VirtualGpuConnector(FakeGpuConnector):
+    memory_class = VirtualBuffer

@@ -1,0 +1,61 @@
+"""`gpu-check` and two engines on this host's GPU. Only tools/check-gpu runs this file."""
+
+import contextlib
+import os
+
+import pytest
+from engines import Server, connector_config, model, private_network
+from kvharness import Deployment
+
+from orbitkv import cli
+from orbitkv.cli._cuda import Gpu, why_no_descriptors
+
+pytestmark = [pytest.mark.any_driver, pytest.mark.timeout(3600)]
+REHEARSAL = bool(os.environ.get("OCACHE_GPU_REHEARSAL"))
+ENGINE_BYTES = 4 << 30
+
+
+@pytest.fixture
+def kv(tmp_path):
+    network = private_network() if os.geteuid() == 0 else contextlib.nullcontext()
+    with network, Deployment(tmp_path) as deployment:
+        yield deployment
+
+
+def test_gpu_check(kv):
+    manager = kv.manager("--devices=all", "--pool-size=2gb")
+    flags = [f"--socket={manager.socket}", f"--manager={manager.host}:{manager.http_port}"]
+    if REHEARSAL:
+        flags += ["--mib=2", "--rounds=1"]
+    assert cli.main(["gpu-check", "--report=-", *flags]) == 0
+
+
+def start_engine(kv, manager, name, descriptors):
+    connector = connector_config(manager.socket, **{"orbitkv.force_cuda_ipc": not descriptors})
+    if REHEARSAL:
+        connector["kv_connector_module_path"] = "fake_gpu_connector"
+        connector["kv_connector"] = "VirtualGpuConnector" if descriptors else "FakeGpuConnector"
+        options = {"kv_cache_memory_bytes": 128 << 20}
+    else:  # with vLLM's compiler and CUDA graphs
+        options = {
+            "environment": "gpu",
+            "env": {"TORCHDYNAMO_DISABLE": "0"},
+            "dtype": "auto",
+            "enforce_eager": False,
+            "enable_extensible_kv_cache": descriptors,
+            "gpu_memory_utilization": round(min(0.35, ENGINE_BYTES / Gpu(0).memory()[1]), 3),
+        }
+    server = Server(kv, name, connector, model=model(), max_model_len=1024, **options)
+    server.wait_ready()  # One at a time, because each measures the GPU's free memory.
+    return f"--engine=http://127.0.0.1:{server.port}"
+
+
+def test_two_engines_restore_each_others_blocks(kv):
+    manager, reason = kv.manager("--pool-size=1gb"), why_no_descriptors(Gpu(0))
+    print(f"Both engines use CUDA IPC: {reason}" if reason else "The second uses descriptors.")
+    first = start_engine(kv, manager, "first", descriptors=False)
+    second = start_engine(kv, manager, "second", descriptors=reason is None)
+    for engines in (first, second), (second, first):
+        assert cli.main(["doctor", *engines, "--prompt-tokens=400"]) == 0
+    assert manager.metric("orbitkv_gpu_staging_engines") == 0
+    assert manager.metric("orbitkv_gpu_copy_bytes_total") > 0
