@@ -61,8 +61,8 @@ ports: {http: 9091, peers: 50055}
 # The nodes' primary addresses are IPv6.
 ipv6: false
 
-# The limit must cover the pool, a CUDA context for each GPU, and 2 MiB for each GiB of the engines'
-# host memory (docs/reference/kv/capacity.md).
+# The limit must cover the pool and 0.4 % more, a CUDA context for each GPU, and 2 MiB for each GiB
+# of the engines' host memory (docs/reference/kv/capacity.md).
 # CPUs: 2, and one for each 10 GB/s of copies. This is for eight GPUs at
 # 10 GB/s each. Without a CPU limit, bursts use idle cores.
 resources:
