@@ -237,6 +237,27 @@ static ProtobufCBinaryData bytes_of(char *text) {
     return (ProtobufCBinaryData){text != NULL ? strlen(text) : 0, (uint8_t *)text};
 }
 
+static bool id_is_used(const struct orbitkv_client *c, uint32_t id) {
+    oc_list_each (it, &c->namespaces) {
+        if (OC_CONTAINER(it, struct orbitkv_namespace, link)->id == id) {
+            return true;
+        }
+    }
+    oc_list_each (it, &c->memories) {
+        if (OC_CONTAINER(it, struct oc_kv_memory, link)->id == id) {
+            return true;
+        }
+    }
+    return id == 0 || oc_kv_device_has_id(c, id);
+}
+
+uint32_t oc_kv_client_new_id(struct orbitkv_client *c) {
+    do { /* it ends, because namespaces and memories are limited */
+        c->ids_issued++;
+    } while (c->ids_issued > UINT32_MAX && id_is_used(c, (uint32_t)c->ids_issued));
+    return (uint32_t)c->ids_issued;
+}
+
 int oc_kv_namespace_announce(struct orbitkv_namespace *ns, struct oc_kv_link *l) {
     if (ns->announced == l->serial) {
         return 0;
@@ -287,7 +308,7 @@ static int namespace_new(struct orbitkv_client *c, struct oc_span identity,
     memcpy(ns->slot_bytes, slot_bytes, slots_len);
     memcpy(ns->identity, identity.p, identity.len);
     oc_kv_client_lock(c);
-    ns->id = ++c->last_id;
+    ns->id = oc_kv_client_new_id(c);
     oc_list_push_back(&c->namespaces, &ns->link);
     bool too_many = ++c->namespace_count > ORBITKV_MAX_NAMESPACES;
     oc_kv_client_unlock(c);

@@ -53,7 +53,7 @@ struct orbitkv_client {
     bool pinned;             /* ORBITKV_CONNECT_PINNED */
     _Atomic bool gpu_failed; /* a GPU copy has failed, here or in a manager */
     uint64_t last_serial, last_lease;
-    uint32_t last_id;
+    uint64_t ids_issued;
     struct oc_list namespaces, memories, devices;
     struct oc_list retains;               /* the sets of the operations that retain */
     pid_t device_pid;                     /* the process that registered GPU memory, or 0 */
@@ -62,6 +62,9 @@ struct orbitkv_client {
 
 void oc_kv_client_lock(struct orbitkv_client *c);
 void oc_kv_client_unlock(struct orbitkv_client *c);
+
+/* For a namespace or memory. Ids have 32 bits; after they wrap, those in use are skipped. */
+uint32_t oc_kv_client_new_id(struct orbitkv_client *c);
 
 /* A reference to the current link, which it opens if needed. */
 int oc_kv_client_link(struct orbitkv_client *c, uint64_t now_ns, struct oc_kv_link **ret,

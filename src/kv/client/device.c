@@ -208,7 +208,7 @@ static int add(struct orbitkv_client *c, struct orbitkv_device_memory *m, const 
     c->device_pid = getpid();
     m->client = c;
     m->refs = 1;
-    m->id = ++c->last_id;
+    m->id = oc_kv_client_new_id(c);
     if (m->exported) {
         c->memory_count++;
         oc_list_push_front(&c->devices, &m->link);
@@ -311,6 +311,15 @@ void oc_kv_devices_close(struct orbitkv_client *c) {
 }
 
 /* ---- operations ---- */
+
+bool oc_kv_device_has_id(const struct orbitkv_client *c, uint32_t id) {
+    oc_list_each (it, &c->devices) {
+        if (OC_CONTAINER(it, struct orbitkv_device_memory, link)->id == id) {
+            return true;
+        }
+    }
+    return false;
+}
 
 static int find_piece(struct orbitkv_client *c, const struct orbitkv_piece *p, uint32_t last_id,
                       struct orbitkv_device_memory **ret, struct oc_error *err) {

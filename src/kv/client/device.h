@@ -37,6 +37,8 @@ struct oc_kv_device_op {
 
 /* ---- with the client's lock ---- */
 
+bool oc_kv_device_has_id(const struct orbitkv_client *c, uint32_t id);
+
 /* Sets *ret unless the layout is in host memory. `last_id` is the highest block id. */
 int oc_kv_device_op_new(struct orbitkv_client *c, const struct orbitkv_layout *layout,
                         uint32_t last_id, struct oc_kv_device_op **ret, struct oc_error *err);

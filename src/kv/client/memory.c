@@ -34,7 +34,7 @@ static int memory_new(size_t bytes, struct oc_kv_memory **ret, struct oc_error *
 }
 
 static void memory_add(struct orbitkv_client *c, struct oc_kv_memory *m) {
-    m->id = ++c->last_id;
+    m->id = oc_kv_client_new_id(c);
     if (!m->staging) {
         c->memory_count++;
     }

@@ -9,7 +9,9 @@
 #include <stdlib.h>
 #include <unistd.h>
 
+#include "kv/client/client.h"
 #include "kv/manager/manager.h"
+#include "kv/manager/session.h"
 #include "orbitkv.h"
 
 #define BLOCK_BYTES ((size_t)100000)
@@ -216,6 +218,45 @@ static void test_bad_sets_name_their_cause(void **state) {
     assert_string_equal(err.message, "a set has more than 268435456 hashes");
 }
 
+static int age_session(void *arg, struct oc_error *err) {
+    (void)err;
+    OC_CONTAINER(manager.engines.sessions.next, struct oc_kv_session, link)->controls +=
+        *(uint32_t *)arg;
+    return 0;
+}
+
+/* As in an engine that allocates a buffer and opens a namespace for each request. */
+static void test_ids_and_message_counts_wrap(void **state) {
+    static uint8_t first[BLOCK_BYTES] = {99};
+    const struct orbitkv_keys keys = {"h", 1, 1, NULL};
+    uint32_t skipped = UINT32_MAX - 10;
+    size_t n = 0;
+
+    (void)state;
+    assert_int_equal(orbitkv_save(ns, &keys, first, &n, NULL), 0);
+    uint64_t serial = client->last_serial;
+
+    client->ids_issued += skipped;
+    client->link->controls += skipped;
+    assert_int_equal(oc_workers_run(manager.control, 0, age_session, &skipped, NULL), 0);
+    for (uint8_t i = 0; i < 20; i++) {
+        struct orbitkv_namespace *other;
+        void *buffer;
+
+        assert_int_equal(orbitkv_memory_alloc(client, BLOCK_BYTES, &buffer, NULL), 0);
+        assert_int_equal(
+            orbitkv_namespace_open(client, &i, 1, (uint64_t[]){BLOCK_BYTES}, 1, &other, NULL), 0);
+        assert_int_equal(orbitkv_save(other, &keys, buffer, &n, NULL), 0);
+        assert_int_equal(orbitkv_restore(ns, &keys, buffer, &n, NULL), 0);
+        assert_memory_equal(buffer, first, BLOCK_BYTES);
+        assert_int_equal(orbitkv_restore(ns, &keys, first, &n, NULL), 0);
+        assert_int_equal(n, 1);
+        orbitkv_namespace_close(other);
+        orbitkv_memory_free(client, buffer);
+    }
+    assert_int_equal(client->last_serial, serial); /* it has not reconnected */
+}
+
 #define TEST(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
 
 int main(void) {
@@ -223,6 +264,7 @@ int main(void) {
         TEST(test_threads_share_a_client_while_the_manager_restarts),
         TEST(test_more_operations_than_result_cells),
         TEST(test_more_sets_than_result_cells),
+        TEST(test_ids_and_message_counts_wrap),
         TEST(test_bad_sets_name_their_cause),
         TEST(test_bad_arguments_name_their_cause),
     };
