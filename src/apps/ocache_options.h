@@ -36,7 +36,7 @@
       "Time between fsyncs with -sync interval.", .min = 1000000, .max = 3600000000000)            \
     X(SIZE, segment_size, "segment-size", "0",                                                     \
       "Size of a log segment. 0 means 1/256 of -max-disk-usage, between 1MiB and 64MiB. "          \
-      "Under a small disk limit, segments are smaller.")                                           \
+      "It is cut to 1/64 of a disk limit of 128MiB or more, and to fit a smaller limit.")          \
     X(SIZE, compaction_bytes_per_second, "compaction-bytes-per-second", "16777216",                \
       "Read rate limit for background compaction. 0 means no limit. The limit does not apply "     \
       "when space is low.")                                                                        \

@@ -6,7 +6,7 @@ fails_with = ['-c', '! "$@" 2>&1 | grep -F "$0"']
 if is_variable('store_lib')
 sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_stamps.c', 'sim_upgrade.c',
   'sim_aging.c', 'sim_aging_loads.c', 'sim_unlinks.c', 'sim_disk.c', 'model.c')
-sim_store_wraps = ['-Wl,--wrap=oc_valfile_doom']
+sim_store_wraps = ['-Wl,--wrap=oc_valfile_doom,--wrap=oc_drops_add']
 sim_store = executable('sim_store', sim_sources, include_directories: inc, link_args: sim_store_wraps,
   link_with: value_lib, dependencies: [store_dep, index_dep, seglog_dep, base_dep])
 sim_store_planted = executable('sim_store_planted', sim_sources, include_directories: inc, link_args: sim_store_wraps,

@@ -26,9 +26,10 @@
 
 struct slot {
     uint32_t generation, len, expires_at_s;
-    bool was_there;      /* when the last process ended */
-    bool in_doubt;       /* its last write failed */
-    uint64_t value, seq; /* 0: it has no key */
+    bool was_there;       /* when the last process ended */
+    bool in_doubt;        /* its last write failed */
+    uint64_t value, seq;  /* 0: it has no key */
+    uint64_t evicted_seq; /* reclaim has decided to write a tombstone for it */
 };
 
 struct aging {
@@ -132,6 +133,23 @@ static void make_slots(struct aging *a) {
 }
 
 /* ---- the background threads ---- */
+
+/* If the process dies while it writes an eviction's tombstone, the index still has the value and
+ * the next start may not. The linker routes these evictions through here. */
+static struct aging *running;
+
+int real_drop(struct oc_objects *s, struct oc_drops **drops, struct oc_span key,
+              const struct oc_entry *e, enum oc_drop_reason reason) __asm__("__real_oc_drops_add");
+int note_drop(struct oc_objects *s, struct oc_drops **drops, struct oc_span key,
+              const struct oc_entry *e, enum oc_drop_reason reason) __asm__("__wrap_oc_drops_add");
+
+int note_drop(struct oc_objects *s, struct oc_drops **drops, struct oc_span key,
+              const struct oc_entry *e, enum oc_drop_reason reason) {
+    if (running != NULL && reason == OC_DROP_EVICTED) {
+        running->slots[(uint32_t)oc_load64(key.p)].evicted_seq = e->version;
+    }
+    return real_drop(s, drops, key, e, reason);
+}
 
 static void check_space(struct aging *a) {
     uint64_t used = oc_n_get(&a->store->log.space.used);
@@ -343,7 +361,7 @@ static void start(struct aging *a) {
     check_space(a);
 }
 
-static void check_start(struct aging *a, size_t evicting) {
+static void check_start(struct aging *a) {
     bool more;
 
     a->stray_count = 0;
@@ -354,7 +372,7 @@ static void check_start(struct aging *a, size_t evicting) {
 
     require(a, st.corrupt_records + st.quarantined_segments == 0,
             "a sound disk was reported as corrupt");
-    require(a, a->may_lose || lost <= evicting, "%zu acknowledged values are lost", lost);
+    require(a, a->may_lose || lost == 0, "%zu acknowledged values are lost", lost);
     require(a, a->may_lose || !oc_objects_lost_writes(a->store), "the start reported lost writes");
     require(a, oc_objects_verify(a->store), "live bytes are not what the index says");
     oc_objects_acknowledge_loss(a->store);
@@ -365,12 +383,11 @@ static void check_start(struct aging *a, size_t evicting) {
 }
 
 static void restart(struct aging *a, bool clean, bool power) {
-    /* Nobody knows whether the tombstones of the last evictions were written. */
-    size_t evicting = sim_disk_dead(a->disk) && !everything_fits(a) ? OC_RECLAIM_DROPS_MAX : 0;
     struct oc_object obj;
 
     for (size_t i = 0; i < a->count; i++) {
-        a->slots[i].was_there = oc_objects_peek(a->store, key_of(a, name_of(a, i)), &obj) == 0;
+        a->slots[i].was_there = oc_objects_peek(a->store, key_of(a, name_of(a, i)), &obj) == 0 &&
+                                obj.seq != a->slots[i].evicted_seq;
     }
     oc_objects_close(a->store, clean);
     if (power) {
@@ -381,7 +398,7 @@ static void restart(struct aging *a, bool clean, bool power) {
     a->may_lose = power && !clean && a->cfg.sync != OC_SYNC_ALWAYS;
     start(a);
     if (runs(a)) {
-        check_start(a, evicting);
+        check_start(a);
     }
 }
 
@@ -423,8 +440,10 @@ static void check_idle(struct aging *a) {
 /* ---- a run ---- */
 
 static void set_faults(struct aging *a, unsigned sync_eio) {
-    sim_disk_faults(a->disk, &(struct sim_faults){
-                                 .space_bytes = VOLUME, .whole_pages = true, .sync_eio = sync_eio});
+    sim_disk_faults(a->disk, &(struct sim_faults){.space_bytes = VOLUME,
+                                                  .whole_pages = true,
+                                                  .whole_sectors = true,
+                                                  .sync_eio = sync_eio});
 }
 
 static void fail_a_sync(struct aging *a) {
@@ -534,7 +553,9 @@ bool sim_age(const struct aging_load *load, bool verbose, char *why, size_t why_
     if (load->first_id != 0) {
         a->store->log.next_segment = load->first_id;
     }
+    running = a;
     age(a, verbose);
+    running = NULL;
     bool ok = a->fault[0] == 0;
 
     if (verbose && !ok) {

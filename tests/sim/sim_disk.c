@@ -713,6 +713,7 @@ static void inode_lose_power(struct sim_disk *d, struct inode *i) {
         }
         if (mode >= 2 && len > SECTOR && oc_rng_below(&d->rng, 4) == 0) {
             len = (size_t)oc_rng_below(&d->rng, len / SECTOR + 1) * SECTOR;
+            len -= d->faults.whole_sectors && len > 0 ? c->offset % SECTOR : 0;
         }
         change_apply(i, c, len);
     }

@@ -35,20 +35,20 @@ static const struct plant {
     {"none", 1},
     {"early acknowledge", 1},
     {"dropped tombstone", 2},
-    {"footer trusted without its check", 52},
+    {"footer trusted without its check", 55},
     {"checkpoint newer than the log", 22},
-    {"lost rename", 2},
-    {"unverified read", 2},
+    {"lost rename", 3},
+    {"unverified read", 10},
     {"early unlink of a value file", 38},
     {"overwritten value kept in memory", 1},
-    {"went on behind a torn record", 27},
-    {"source unlinked before its copies were durable", 2},
+    {"went on behind a torn record", 10},
+    {"source unlinked before its copies were durable", 13},
     {"tombstone dropped with its segment", 8},
     {"evicted without a tombstone", 8},
     {"moved without asking the index", 2},
     {"segments unlinked without order", 29},
     {"ids of value files given twice", 14},
-    {"stamp admitted past a write in flight", 5},
+    {"stamp admitted past a write in flight", 6},
 };
 
 enum outcome { PASSED, VIOLATED, BROKEN };
@@ -117,6 +117,10 @@ static int find_planted(int only, uint64_t seeds) {
 }
 #endif
 
+static bool is_kind(const char *word) {
+    return strcmp(word, "crashes") == 0 || strcmp(word, "aging") == 0 || strcmp(word, "both") == 0;
+}
+
 static bool run_seed(uint64_t seed, const char *kind, bool verbose, char *why, size_t why_len) {
     struct aging_load load = aging_load_of_seed(seed);
 
@@ -158,7 +162,7 @@ int main(int argc, char **argv) {
         } else if (strcmp(argv[i], "--seed") == 0 && i + 1 < argc) {
             first = strtoull(argv[++i], NULL, 10);
             count = 1;
-        } else if (strcmp(argv[i], "--only") == 0 && i + 1 < argc) {
+        } else if (strcmp(argv[i], "--only") == 0 && i + 1 < argc && is_kind(argv[i + 1])) {
             kind = argv[++i];
         } else if (strcmp(argv[i], "--load") == 0 && i + 1 < argc) {
             return run_load(argv[++i]);

@@ -185,45 +185,50 @@ static bool checkpoint_is_lowest(const struct planner *p) {
     return p->store->count > 0 && p->store->checkpoint.base <= p->store->segments[p->lowest].base;
 }
 
-/* The best segment if it yields `least`, or the next step of a release that yields more than that
- * segment and than `least_release`. */
-static struct oc_gain_choice best_copy(const struct planner *p, double least,
-                                       double least_release) {
-    struct oc_gain_choice choice = {.action = OC_GAIN_NOTHING};
-
-    if (p->best != NONE && p->best_yield >= least) {
-        choice = (struct oc_gain_choice){.action = OC_GAIN_COMPACT, .segment = p->best};
-        least_release = p->best_yield;
-    }
-    uint64_t version = best_release(p, least_release);
-
-    choice.renew_checkpoint = p->store->checkpoint.base < version;
-    if (version != 0 && !checkpoint_is_lowest(p) && fits(p, p->lowest)) {
-        choice.action = OC_GAIN_COMPACT;
-        choice.segment = p->lowest;
-    }
-    return choice;
-}
-
+/* The live records and two checkpoints; rather too little. An entry of a checkpoint is smaller
+ * than its record. */
 static uint64_t needed_bytes(const struct oc_gain_store *s) {
-    return s->live_bytes - oc_min(s->expired_bytes, s->live_bytes) + 2 * s->checkpoint.next_bytes;
+    uint64_t checkpoint =
+        oc_excess(s->checkpoint.next_bytes, s->checkpoint.dead_bytes + s->expired_bytes);
+
+    return oc_excess(s->live_bytes, s->expired_bytes) + 2 * checkpoint;
 }
 
 static bool values_fit(const struct oc_gain_store *s) {
     return (double)needed_bytes(s) <= OC_GAIN_PROTECTED_SHARE * (double)s->limit_bytes;
 }
 
-static struct oc_gain_choice plan_background(const struct planner *p) {
+/* A release may copy every value before it frees a byte. So it must run while there still is other
+ * garbage, which keeps puts going meanwhile. */
+static bool release_is_urgent(const struct planner *p) {
     const struct oc_gain_store *s = p->store;
 
-    if (s->background_yield <= 0) {
-        return (struct oc_gain_choice){.action = OC_GAIN_NOTHING};
+    return values_fit(s) && p->pinned_bytes > (s->limit_bytes - needed_bytes(s)) / 2;
+}
+
+/* The best segment or the next step of the best release, if it yields `least`. */
+static struct oc_gain_choice best_copy(const struct planner *p, double least) {
+    struct oc_gain_choice choice = {.action = OC_GAIN_NOTHING};
+
+    if (p->best != NONE && p->best_yield >= least) {
+        choice = (struct oc_gain_choice){.action = OC_GAIN_COMPACT, .segment = p->best};
+        least = p->best_yield;
     }
-    /* A release may copy every value before it frees a byte, so it starts before puts need it. */
-    if (values_fit(s) && p->pinned_bytes > (s->limit_bytes - needed_bytes(s)) / 2) {
-        return best_copy(p, s->background_yield, OC_EVICT_FREED_MIN_SHARE);
+    if (least > OC_EVICT_FREED_MIN_SHARE && release_is_urgent(p)) {
+        least = OC_EVICT_FREED_MIN_SHARE;
     }
-    return best_copy(p, s->background_yield, s->background_yield);
+    uint64_t version = best_release(p, least);
+
+    choice.renew_checkpoint = p->store->checkpoint.base < version;
+    if (version == 0 || checkpoint_is_lowest(p) || !fits(p, p->lowest)) {
+        return choice;
+    }
+    choice.action = OC_GAIN_COMPACT;
+    choice.segment = p->lowest;
+    if (p->store->overdue && p->best_yield >= OC_EVICT_FREED_MIN_SHARE) {
+        choice.segment = p->best;
+    }
+    return choice;
 }
 
 /* A checkpoint is garbage as far as the next one is smaller. Once it is older than all segments,
@@ -240,7 +245,7 @@ static bool renewal_pays(const struct planner *p, double yield) {
 }
 
 static struct oc_gain_choice best_rewrite(const struct planner *p, double yield) {
-    struct oc_gain_choice choice = best_copy(p, yield, yield);
+    struct oc_gain_choice choice = best_copy(p, yield);
 
     choice.renew_checkpoint = choice.renew_checkpoint || renewal_pays(p, yield);
     return choice;
@@ -285,7 +290,10 @@ struct oc_gain_choice oc_gain_choose(const struct oc_gain_store *s) {
         return (struct oc_gain_choice){.action = OC_GAIN_REMOVE, .segment = p.removable};
     }
     if (s->pressure == OC_GAIN_ROOM) {
-        return plan_background(&p);
+        if (s->background_yield <= 0) {
+            return (struct oc_gain_choice){.action = OC_GAIN_NOTHING};
+        }
+        return best_copy(&p, s->background_yield);
     }
     if (s->pressure == OC_GAIN_STUCK) {
         if (s->checkpoint.base != UINT64_MAX && !s->checkpoint.renewable) {
@@ -296,7 +304,8 @@ struct oc_gain_choice oc_gain_choose(const struct oc_gain_store *s) {
     struct oc_gain_choice choice = best_rewrite(&p, OC_GAIN_FULL_YIELD);
 
     if (choice.action == OC_GAIN_NOTHING && values_fit(s)) {
-        if (s->limit_bytes / s->segment_bytes >= OC_GAIN_PROTECTED_SEGMENTS) {
+        if (s->limit_bytes >=
+            oc_min(OC_GAIN_PROTECTED_BYTES, OC_GAIN_PROTECTED_SEGMENTS * s->segment_bytes)) {
             return plan_without_eviction(&p);
         }
         choice = best_rewrite(&p, OC_EVICT_FREED_MIN_SHARE);

@@ -15,9 +15,10 @@
 /* A full cache evicts values rather than copy for a lower yield. */
 #define OC_GAIN_FULL_YIELD 0.3
 /* Values are protected while they and two checkpoints take at most this share of a limit of at
- * least so many segments. All garbage then goes first. The manual promises 70 %, which leaves a
- * margin for rounding and for one batch of evictions. */
+ * least so many bytes or segments. All garbage then goes first. The manual promises 70 %, which
+ * leaves a margin for rounding and for one batch of evictions. */
 #define OC_GAIN_PROTECTED_SHARE    0.75
+#define OC_GAIN_PROTECTED_BYTES    (UINT64_C(128) << 20)
 #define OC_GAIN_PROTECTED_SEGMENTS 64u
 
 enum oc_gain_state {
@@ -56,6 +57,7 @@ struct oc_gain_store {
     size_t count;
     struct oc_gain_event *scratch; /* OC_GAIN_EVENTS(count) of them */
     enum oc_gain_pressure pressure;
+    bool overdue;            /* a put has waited for much copying already */
     double background_yield; /* the least while there is room; 0: no such work now */
     uint64_t limit_bytes, segment_bytes;
     uint64_t live_bytes;      /* records and value files that the index names */
@@ -65,7 +67,8 @@ struct oc_gain_store {
     struct {
         uint64_t base; /* UINT64_MAX: there is none */
         uint64_t bytes, next_bytes;
-        bool renewable; /* the next one is being written, or can be */
+        uint64_t dead_bytes; /* of the next one, for entries without a value */
+        bool renewable;      /* the next one is being written, or can be */
     } checkpoint;
 };
 

@@ -6,7 +6,10 @@
 #include <string.h>
 
 #include "base/check.h"
+#include "base/minmax.h"
 #include "base/plant.h"
+
+#define SECTOR_BYTES 512u
 
 void oc_cut_init(struct oc_cut *c, const uint8_t running_boot_id[16]) {
     memset(c, 0, sizeof *c);
@@ -118,24 +121,52 @@ bool oc_cut_done(const struct oc_cut *c, struct oc_log_pos *ret) {
     return c->has_cut;
 }
 
-/* A sector that was never written reads as zeros. Of a header's words only the length can be 0. */
-static bool has_hole(struct oc_span bytes) {
-    for (size_t at = 0; at + 8 <= bytes.len; at += 8) {
-        if (at != offsetof(struct oc_rec_header, object_len) && oc_load64(bytes.p + at) == 0) {
+/* ---- unsynced writes outside the log's order ---- */
+
+/* Whether a sector that was never written, and so reads as zeros, touches the first `len` bytes. */
+static bool has_hole(const struct oc_cut_range *r, uint64_t len) {
+    static const uint8_t zeros[SECTOR_BYTES];
+
+    for (uint64_t at = 0; at < oc_min(len, r->bytes.len);) {
+        uint64_t part = oc_min(SECTOR_BYTES - (r->offset + at) % SECTOR_BYTES, r->bytes.len - at);
+
+        if (memcmp(r->bytes.p + at, zeros, part) == 0) {
             return true;
         }
+        at += part;
     }
     return false;
 }
 
-bool oc_cut_was_unsynced(const struct oc_seg_header *h, uint64_t offset, struct oc_span bytes,
-                         bool is_tail) {
+/* One flipped bit leaves either its lengths, or its kind and the era of its version. */
+static bool resembles_record(const struct oc_cut_range *r, const struct oc_rec_header *h) {
+    uint64_t len = oc_rec_value_len((enum oc_rec_kind)h->kind, h->object_len & OC_FILE_LEN_MAX);
+    uint64_t total = oc_rec_total(h->key_len, len) + oc_rec_stamp_bytes(h->flags & OC_REC_STAMPED);
+    bool same_era = h->version >> 56 != 0 && h->version >> 56 == r->header->version_base >> 56;
+
+    if (h->kind < OC_REC_PUT || h->kind > OC_REC_MARK) {
+        return same_era && (h->object_len & OC_FILE_LEN_MAX) <= OC_INLINE_MAX;
+    }
+    return same_era || total == r->end - r->offset;
+}
+
+bool oc_cut_was_unsynced(const struct oc_cut_range *r) {
+    uint64_t len = r->end - r->offset;
+    bool is_tail = r->end == r->file_bytes;
+    struct oc_rec_header h = {0};
     struct oc_record record;
     size_t need;
+    int rc = oc_rec_decode(r->bytes, r->header->salt, r->offset, UINT64_MAX, &record, &need);
 
-    if ((h->flags & OC_SEG_MOVED) != 0) {
-        return is_tail || has_hole(bytes);
+    if (rc == 0) { /* its value is bad or cut short */
+        return r->may_be_copies && (record.total_len > len || has_hole(r, record.total_len));
     }
-    /* The cut has removed the log's torn records, so one that is too short now was truncated. */
-    return is_tail && oc_rec_decode(bytes, h->salt, offset, UINT64_MAX, &record, &need) != 0;
+    memcpy(&h, r->bytes.p, oc_min(sizeof h, r->bytes.len));
+    uint64_t head_len = sizeof h + oc_rec_stamp_bytes(h.flags & OC_REC_STAMPED) + h.key_len;
+    bool cut_short = is_tail && rc == OC_AGAIN && r->end % SECTOR_BYTES == 0;
+
+    if (r->may_be_copies && (cut_short || has_hole(r, head_len))) {
+        return true;
+    }
+    return is_tail && len <= oc_footer_max_bytes(r->offset) && !resembles_record(r, &h);
 }

@@ -52,12 +52,16 @@ void oc_cut_segment_end(struct oc_cut *c, uint64_t end_offset, bool complete);
  * of its first record goes as a whole. */
 bool oc_cut_done(const struct oc_cut *c, struct oc_log_pos *ret);
 
-/* A segment of an earlier kernel has no valid footer, and nothing else says where its records end.
- * `bytes` begins an unreadable range at `offset`, which reaches the file's end if `is_tail`.
- * Returns whether that is an unsynced write and not damage: a footer, or copies whose sources still
- * exist. */
-bool oc_cut_was_unsynced(const struct oc_seg_header *h, uint64_t offset, struct oc_span bytes,
-                         bool is_tail);
+/* An unreadable range in a segment of an earlier kernel. The segment has no valid footer, and
+ * nothing else says where its records end. */
+struct oc_cut_range {
+    const struct oc_seg_header *header;
+    uint64_t offset, end, file_bytes;
+    struct oc_span bytes; /* from `offset` on: all, or at least OC_REC_TOTAL_MAX */
+    bool may_be_copies;   /* a moved segment that may have been open when that kernel ended */
+};
+/* Whether it looks like an unsynced footer or unsynced copies, and not like damage. */
+bool oc_cut_was_unsynced(const struct oc_cut_range *range);
 
 /* What is known so far to be durable or settled. */
 static inline struct oc_log_pos oc_cut_settled(const struct oc_cut *c) {

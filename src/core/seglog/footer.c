@@ -169,6 +169,10 @@ static uint32_t salted_crc(uint64_t salt, const void *p, size_t len) {
     return oc_crc32c(oc_crc32c(0, &salt, sizeof salt), p, len);
 }
 
+uint64_t oc_footer_max_bytes(uint64_t data_end) {
+    return 2 * (data_end / ENTRIES_SHARE + 8 + TRAILER_BYTES);
+}
+
 int oc_footer_encode(struct oc_footer_builder *b, uint64_t salt, uint32_t segment,
                      uint64_t data_end, struct oc_buf *out) {
     static const uint8_t zeros[8] = {0};

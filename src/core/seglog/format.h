@@ -262,6 +262,8 @@ int oc_footer_add(struct oc_footer_builder *b, uint64_t offset, const struct oc_
  * file; a multiple of 8. OC_E_EXHAUSTED when `out` is full. */
 int oc_footer_encode(struct oc_footer_builder *b, uint64_t salt, uint32_t segment,
                      uint64_t data_end, struct oc_buf *out);
+/* No footer that begins at data_end is longer. */
+uint64_t oc_footer_max_bytes(uint64_t data_end);
 
 struct oc_footer_info {
     uint64_t data_end;

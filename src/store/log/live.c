@@ -119,6 +119,7 @@ void oc_live_clear(struct oc_live *t) {
     }
     atomic_store(&t->total, 0);
     atomic_store(&t->key_cost, 0);
+    atomic_store(&t->lost_key_cost, 0);
     atomic_store(&t->commits, 0);
     atomic_store(&t->files, 0);
     atomic_store(&t->files_kept, 0);

@@ -117,7 +117,13 @@ static int by_id(const void *a, const void *b) {
     return (x > y) - (x < y);
 }
 
+static void note_bad_header(struct oc_seglog *log, const struct oc_found *seg) {
+    oc_n_add(&log->n.quarantined_segments, 1);
+    oc_vclock_note_damage(log, seg->id, 0, seg->size);
+}
+
 static int read_header(struct oc_seglog *log, struct oc_found *seg, struct oc_error *err) {
+    static const uint8_t zeros[OC_SEG_HEADER_BYTES];
     uint8_t bytes[OC_SEG_HEADER_BYTES];
     struct oc_handle *h = NULL;
     int rc = oc_files_get(&log->files, OC_KIND_SEGMENT, seg->id, 0, &h, err);
@@ -126,6 +132,7 @@ static int read_header(struct oc_seglog *log, struct oc_found *seg, struct oc_er
         return rc;
     }
     int64_t n = log->disk->pread(h->file, bytes, sizeof bytes, 0, false, NULL);
+    seg->blank = n >= 0 && ((size_t)n < sizeof bytes || memcmp(bytes, zeros, sizeof bytes) == 0);
     if (n < 0) {
         atomic_store(&log->suspect, true);
         n = 0;
@@ -135,7 +142,37 @@ static int read_header(struct oc_seglog *log, struct oc_found *seg, struct oc_er
     seg->moved = seg->readable && (seg->header.flags & OC_SEG_MOVED) != 0;
     h->salt = seg->readable ? seg->header.salt : 0;
     oc_handle_put(h);
-    return rc == OC_E_UNIMPLEMENTED ? rc : 0;
+    if (rc == OC_E_UNIMPLEMENTED) {
+        return rc;
+    }
+    if (!seg->readable && !seg->blank) {
+        note_bad_header(log, seg);
+    }
+    return 0;
+}
+
+static enum oc_stream stream_of(const struct oc_seg_header *h) {
+    if ((h->flags & OC_SEG_KEPT) == 0) {
+        return OC_STREAM_YOUNG;
+    }
+    return h->prev_segment == h->segment ? OC_STREAM_KEPT : OC_STREAM_COLD;
+}
+
+/* A stream's copies are synced before its next segment is made. */
+static void find_maybe_open(struct oc_foundvec *found) {
+    const struct oc_seg_header *next[OC_STREAMS] = {NULL};
+
+    for (size_t i = found->count; i > 0; i--) {
+        struct oc_found *seg = &found->v[i - 1];
+
+        if (seg->moved) {
+            const struct oc_seg_header *h = next[stream_of(&seg->header)];
+
+            seg->maybe_open =
+                h == NULL || memcmp(h->boot_id, seg->header.boot_id, sizeof h->boot_id) != 0;
+            next[stream_of(&seg->header)] = &seg->header;
+        }
+    }
 }
 
 /* What a later segment's header gave up does not count. */
@@ -192,6 +229,7 @@ static int list_segments(struct oc_seglog *log, struct oc_foundvec *ret, struct 
     }
     if (rc == 0) {
         apply_limits(&l.found);
+        find_maybe_open(&l.found);
     }
     return rc;
 }
@@ -379,7 +417,7 @@ static int read_segment(struct reading *g, struct oc_segment *seg) {
     bool footer =
         oc_segment_footer(log, g->handle, g->seg->size, &bytes, &info) == 0 && info.data_end <= end;
     g->has_footer = footer;
-    g->checks_values = !footer && g->seg->moved &&
+    g->checks_values = !footer && g->seg->maybe_open &&
                        memcmp(g->seg->header.boot_id, log->boot_id, sizeof log->boot_id) != 0;
     if (footer && info.has_entries) {
         g->end = info.data_end;
@@ -503,9 +541,8 @@ static int make_table(struct replay *p) {
             free(seg);
             return OC_E_EXHAUSTED;
         }
-        if (!f->readable) { /* the cut has removed those whose header was never synced */
-            oc_n_add(&log->n.quarantined_segments, 1);
-            oc_vclock_note_damage(log, f->id, 0, f->size);
+        if (f->blank) { /* the cut has removed those that were never synced */
+            note_bad_header(log, f);
         }
         oc_space_force(&log->space, seg->charged);
         p->segments[i] = seg;

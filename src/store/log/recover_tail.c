@@ -282,10 +282,15 @@ bool oc_recover_was_unsynced(struct oc_seglog *log, const struct oc_recovery *re
     }
     size_t len = (size_t)oc_min(end - offset, OC_REC_TOTAL_MAX);
     uint8_t *bytes = malloc(len);
-    bool unsynced =
-        bytes != NULL &&
-        log->disk->pread(h->file, bytes, len, offset, false, NULL) == (int64_t)len &&
-        oc_cut_was_unsynced(&seg->header, offset, oc_span(bytes, len), end == seg->size);
+    struct oc_cut_range range = {.header = &seg->header,
+                                 .offset = offset,
+                                 .end = end,
+                                 .file_bytes = seg->size,
+                                 .bytes = {bytes, len},
+                                 .may_be_copies = seg->maybe_open};
+    bool unsynced = bytes != NULL &&
+                    log->disk->pread(h->file, bytes, len, offset, false, NULL) == (int64_t)len &&
+                    oc_cut_was_unsynced(&range);
 
     free(bytes);
     return unsynced;

@@ -97,10 +97,10 @@ void oc_file_path(char ret[OC_PATH_BYTES], enum oc_file_kind kind, uint64_t id);
 /* ---- space: physical bytes under the cap (space.c) ---- */
 struct oc_space {
     const struct oc_disk *disk;
-    uint64_t configured;   /* 0: follow the free space */
-    uint64_t size;         /* the lesser of that and the volume, at the start */
-    uint64_t moves;        /* bytes below the cap that only moves take; deletions a quarter */
-    _Atomic uint64_t held; /* further bytes that puts leave to the next checkpoint */
+    uint64_t configured;    /* 0: follow the free space */
+    uint64_t size;          /* the lesser of that and the volume, at the start */
+    _Atomic uint64_t moves; /* bytes below the cap that only moves take; deletions a quarter */
+    _Atomic uint64_t held;  /* further bytes that puts leave to the next checkpoint */
     _Atomic uint64_t used;
     _Atomic uint64_t cap;
     _Atomic uint64_t volume_free; /* as seen last */
@@ -190,13 +190,14 @@ struct oc_segment {
 #define OC_LIVE_PAGE 4096u
 struct oc_live {
     _Atomic(_Atomic uint64_t *) *pages;
-    _Atomic uint64_t page_count;   /* none is behind */
-    _Atomic uint64_t total;        /* bytes of records */
-    _Atomic uint64_t key_cost;     /* of the keys that have a value */
-    _Atomic uint64_t commits;      /* bytes of commit records */
-    _Atomic uint64_t commits_died; /* the sum of all that left `commits` */
-    _Atomic uint64_t files;        /* physical bytes of value files that are named */
-    _Atomic uint64_t files_kept;   /* of those that the eviction policy kept */
+    _Atomic uint64_t page_count;    /* none is behind */
+    _Atomic uint64_t total;         /* bytes of records */
+    _Atomic uint64_t key_cost;      /* of the keys that have a value */
+    _Atomic uint64_t commits;       /* bytes of commit records */
+    _Atomic uint64_t lost_key_cost; /* the part of key_cost that is marked LOST */
+    _Atomic uint64_t commits_died;  /* the sum of all that left `commits` */
+    _Atomic uint64_t files;         /* physical bytes of value files that are named */
+    _Atomic uint64_t files_kept;    /* of those that the eviction policy kept */
 };
 int oc_live_init(struct oc_live *t);
 void oc_live_done(struct oc_live *t);
@@ -710,11 +711,13 @@ int oc_run_threads(unsigned threads, int (*fn)(void *arg, unsigned thread), void
 /* A segment as found. */
 struct oc_found {
     uint64_t id;
-    bool readable;  /* the header is good */
-    bool is_void;   /* given up by a later segment */
-    bool moved;     /* no part of the log's order */
-    uint64_t size;  /* of the file */
-    uint64_t limit; /* records end here at most */
+    bool readable;   /* the header is good */
+    bool blank;      /* or it is missing or zeros, as if it was never written */
+    bool maybe_open; /* the last moved one of its stream under its kernel */
+    bool is_void;    /* given up by a later segment */
+    bool moved;      /* no part of the log's order */
+    uint64_t size;   /* of the file */
+    uint64_t limit;  /* records end here at most */
     struct oc_seg_header header;
 };
 struct oc_foundvec {

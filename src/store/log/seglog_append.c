@@ -20,8 +20,6 @@
  * and deletions leave a little to the MARKs without which no value file is unlinked. */
 #define DELETE_SHARE 64u
 #define MARK_BYTES   4096u
-/* From this limit on, garbage goes before values whatever segment size was asked for. */
-#define PROTECTED_BYTES (UINT64_C(128) << 20)
 
 static void log_mutexes(struct oc_seglog *log) {
     pthread_mutexattr_t adaptive;
@@ -62,7 +60,7 @@ static uint64_t choose_segment_bytes(const struct oc_seglog *log) {
     }
     /* Reclaim keeps about six segments free or open, which must not take most of a small cache. */
     uint64_t most = log->space.size / (log->cfg.segment_bytes == 0 ? 32 : 8);
-    if (log->space.size >= PROTECTED_BYTES) {
+    if (log->space.size >= OC_GAIN_PROTECTED_BYTES) {
         most = log->space.size / OC_GAIN_PROTECTED_SEGMENTS;
     }
     if (log->cfg.reclaim && bytes > most) {

@@ -81,14 +81,15 @@ static uint64_t kept_back(uint64_t room, enum oc_space_for what) {
 
 static uint64_t limit_for(struct oc_space *s, enum oc_space_for what) {
     uint64_t cap = atomic_load_explicit(&s->cap, memory_order_relaxed);
-    uint64_t limit = cap - kept_back(s->moves < cap / 4 ? s->moves : cap / 4, what);
+    uint64_t moves = oc_n_get(&s->moves);
+    uint64_t limit = cap - kept_back(oc_min(moves, cap / 4), what);
     uint64_t over = atomic_load_explicit(&s->over, memory_order_relaxed);
 
     if (what == OC_SPACE_WRITES) {
         return oc_excess(limit, oc_n_get(&s->held));
     }
     if (over != UINT64_MAX && what != OC_SPACE_CHECKPOINT) {
-        over += OVER_MOVES * s->moves - kept_back(OVER_MOVES * s->moves, what);
+        over += OVER_MOVES * moves - kept_back(OVER_MOVES * moves, what);
         limit = over > limit ? over : limit;
     }
     return limit;

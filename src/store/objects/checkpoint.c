@@ -497,6 +497,7 @@ static int load_thread(void *arg, unsigned thread) {
 
 static int forget_all(struct oc_objects *s) {
     oc_live_clear(&s->log.live);
+    atomic_store(&s->expired_before_load, 0);
     for (unsigned i = 0; i < OC_EXPIRY_SLOTS; i++) {
         atomic_store(&s->expiring[i], 0);
     }

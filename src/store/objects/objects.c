@@ -209,6 +209,12 @@ void oc_objects_account(struct oc_objects *s, size_t key_len, const struct oc_en
     if (had_value != has_value) {
         oc_n_add(&live->key_cost, has_value ? oc_key_cost(key_len) : 0 - oc_key_cost(key_len));
     }
+    if (has_value && (now->flags & OC_ENTRY_LOST) != 0) {
+        oc_n_add(&live->lost_key_cost, oc_key_cost(key_len));
+    }
+    if (had_value && (was->flags & OC_ENTRY_LOST) != 0) {
+        atomic_fetch_sub(&live->lost_key_cost, oc_key_cost(key_len));
+    }
     /* What comes first: a segment's count never falls to zero while it is moved within it. */
     if (now != NULL && oc_entry_record_bytes(key_len, now) != 0) {
         oc_live_add(live, now->segment, oc_entry_record_bytes(key_len, now));

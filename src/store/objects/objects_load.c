@@ -423,6 +423,7 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     if (s->cfg.index_bytes != 0 && l.threads > s->cfg.index_bytes / INDEX_BYTES_PER_THREAD + 1) {
         l.threads = (unsigned)(s->cfg.index_bytes / INDEX_BYTES_PER_THREAD + 1);
     }
+    s->loaded_s = oc_objects_time_s(s);
     int rc = load(&l, err);
     free(l.files);
     free(l.gone.v);

@@ -98,7 +98,7 @@ struct oc_reclaim {
     uint64_t checkpoint_base, next_checkpoint_base;
     uint64_t checkpoint_first_id; /* it names no older segment */
     uint64_t held_at_bytes;       /* appended_bytes at the last oc_reclaim_hold_room */
-    uint64_t write_failures, device_full_until_ns; /* see pressure_of */
+    uint64_t write_failures, device_full_until_ns; /* see device_is_full */
     /* The last survey: the segments, and what oc_gain_choose needs of each. */
     struct oc_segment **surveyed;
     struct oc_gain_segment *gains;
@@ -162,6 +162,8 @@ void oc_reclaim_begin(struct oc_objects *s, struct oc_segment *seg, bool evictin
 bool oc_reclaim_in_budget(struct oc_objects *s);
 /* Updates the room that puts leave to the next checkpoint. */
 void oc_reclaim_hold_room(struct oc_objects *s);
+/* Sizes the reserve for moves, given the most that one segment has to copy. */
+void oc_reclaim_size_reserve(struct oc_objects *s, uint64_t copy_bytes);
 /* The lower base of the last checkpoint and of the one being written; UINT64_MAX without both. */
 uint64_t oc_reclaim_checkpoint_base(const struct oc_objects *s);
 /* Sync what was moved and let the index name it. OC_E_ABORTED: that cannot be, and the copies were
@@ -209,6 +211,8 @@ void oc_reclaim_save_place(struct oc_objects *s, struct oc_entry *e);
 /* Between victims: ends the wait after a net gain of what was short, and begins one if a write was
  * `refused`. */
 void oc_reclaim_update_wait(struct oc_objects *s, bool refused);
+/* A write has waited for as much copying or requeueing as it should. */
+bool oc_reclaim_overdue(const struct oc_objects *s);
 /* How many bytes of dropped value files share one sync. Needs no lock. */
 uint64_t oc_reclaim_batch_bytes(struct oc_objects *s);
 static inline enum oc_evict_queue oc_reclaim_queue_of(const struct oc_segment *seg) {

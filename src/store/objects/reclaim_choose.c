@@ -20,6 +20,7 @@ struct choice {
     double commit_share;   /* of the commit records in segments, those that live */
     struct oc_segment *oldest[2]; /* the next to be evicted, by queue */
     uint64_t live_bytes[2];
+    uint64_t most_copy_bytes; /* of one segment */
     /* Where the last segment ends that could be taken after a sync, if any. */
     struct oc_log_pos unmarked;
     uint64_t unmarked_place; /* the earliest of these in the eviction order */
@@ -99,6 +100,8 @@ static struct oc_gain_segment consider(struct choice *c, struct oc_segment *seg,
                                 .commit_bytes = live_commit_bytes(c, seg),
                                 .tombstone_bytes = oc_n_get(&seg->carried)};
 
+    c->most_copy_bytes =
+        oc_max(c->most_copy_bytes, g.value_bytes + g.commit_bytes + g.tombstone_bytes);
     c->live_bytes[queue] += g.value_bytes;
     c->later = c->later || c->now_ns < seg->evict_at_ns;
     if (state == OC_GAIN_READY && g.value_bytes > 0 && seg->unevictable != epoch &&
@@ -171,6 +174,7 @@ static bool survey(struct choice *c) {
     bool ok = make_survey_room(&c->s->reclaim, log->segs.count);
     if (ok) {
         survey_segments(c);
+        oc_reclaim_size_reserve(c->s, c->most_copy_bytes);
     }
     pthread_mutex_unlock(&log->segs.mu);
     pthread_mutex_unlock(&log->append_mu);
@@ -221,6 +225,7 @@ static void measure(struct choice *c) {
         g->pressure = OC_GAIN_FULL;
         g->limit_bytes = oc_min(g->limit_bytes, oc_n_get(&log->space.used));
     }
+    g->overdue = oc_reclaim_overdue(s);
     g->segment_bytes = log->segment_bytes;
     g->copy_room_bytes = oc_space_room(&log->space, OC_SPACE_MOVES);
     for (unsigned i = 0; i < OC_STREAMS; i++) {
@@ -235,6 +240,7 @@ static void measure(struct choice *c) {
     g->checkpoint.base = oc_reclaim_checkpoint_base(s);
     g->checkpoint.bytes = s->checkpoint_charged;
     g->checkpoint.next_bytes = oc_checkpoint_next_bytes(s);
+    g->checkpoint.dead_bytes = oc_n_get(&log->live.lost_key_cost);
     g->checkpoint.renewable = s->reclaim.next_checkpoint_base != UINT64_MAX ||
                               (oc_n_get(&s->checkpoint_retry_ns) == 0 && oc_checkpoint_has_room(s));
 }
@@ -358,7 +364,8 @@ static enum outcome act(struct oc_objects *s, struct choice *c, struct oc_gain_c
         waits = s->reclaim.gains[choice.segment].state == OC_GAIN_BUSY;
         break;
     case OC_GAIN_REMOVE_FILES:
-        waits = reap_files(s, c, &progress) || oc_n_get(&s->log.doomed_bytes) == 0;
+        /* Unless the sync failed, another thread has taken them. */
+        waits = reap_files(s, c, &progress) || !oc_seglog_sync_fails(&s->log);
         break;
     case OC_GAIN_EXPIRE:
         progress = oc_sweep_now(s);
@@ -380,7 +387,8 @@ static enum outcome act(struct oc_objects *s, struct choice *c, struct oc_gain_c
     return waits ? WAITING : FAILED;
 }
 
-/* The choice, or else an eviction, or else whatever is left. Only evictions free memory. */
+/* The choice. If the disk fails it while puts wait, an eviction, or else whatever is left. Only
+ * evictions free memory. */
 static bool free_more(struct oc_objects *s, struct choice *c, struct oc_gain_choice choice) {
     enum outcome outcome = FAILED;
 
@@ -388,7 +396,7 @@ static bool free_more(struct oc_objects *s, struct choice *c, struct oc_gain_cho
         outcome = act(s, c, choice);
     }
     if (outcome != PROGRESS && choice.action != OC_GAIN_EVICT &&
-        (outcome == FAILED || oc_reclaim_index_short(s))) {
+        ((outcome == FAILED && c->store.pressure == OC_GAIN_FULL) || oc_reclaim_index_short(s))) {
         outcome = act(s, c, (struct oc_gain_choice){.action = OC_GAIN_EVICT});
     }
     if (outcome == FAILED && c->store.pressure == OC_GAIN_FULL && c->refused) {

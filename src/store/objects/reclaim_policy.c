@@ -112,6 +112,10 @@ static bool waited_enough(const struct oc_objects *s, uint64_t factor) {
     return passed >= WAITING_PASS_BYTES && passed >= WAITING_PASS_SEGMENTS * s->log.segment_bytes;
 }
 
+bool oc_reclaim_overdue(const struct oc_objects *s) {
+    return waited_enough(s, 1);
+}
+
 static bool may_keep(struct oc_objects *s, const struct oc_entry *e) {
     struct oc_reclaim *r = &s->reclaim;
     /* A recent write may exceed the limits, so that older values go first. */

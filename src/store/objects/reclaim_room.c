@@ -29,8 +29,20 @@ void oc_reclaim_hold_room(struct oc_objects *s) {
                  oc_min(checkpoint_room(s, oc_n_get(&space->cap)), oc_max(earned, unused)));
 }
 
+/* An earlier process may have had larger segments, of up to an eighth of its limit. Values in them
+ * are protected only if they can be moved. Moves may take seven eighths of the reserve. */
+void oc_reclaim_size_reserve(struct oc_objects *s, uint64_t copy_bytes) {
+    uint64_t cap = oc_n_get(&s->log.space.cap), segment = s->log.segment_bytes, more = 0;
+
+    if (cap >= OC_GAIN_PROTECTED_BYTES) {
+        more = oc_excess(oc_min(copy_bytes, cap / 8), segment);
+    }
+    atomic_store(&s->log.space.moves, 2 * segment + more + more / 7);
+}
+
 static uint64_t headroom(struct oc_objects *s, uint64_t cap) {
-    uint64_t room = oc_max(4 * s->log.segment_bytes, cap / 32) + checkpoint_room(s, cap);
+    uint64_t room = oc_max(oc_n_get(&s->log.space.moves) + 2 * s->log.segment_bytes, cap / 32) +
+                    checkpoint_room(s, cap);
 
     return room < cap / 2 ? room : cap / 2;
 }

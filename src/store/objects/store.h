@@ -96,11 +96,16 @@ struct oc_objects {
     struct oc_index_cursor *sweep;
     uint32_t round_began_s; /* the durable time when this round over the shards began */
     /* -- no lock -- */
+    uint32_t loaded_s;                          /* when the load began */
+    _Atomic uint64_t expired_before_load;       /* stands for the slots of all seconds up to then */
     _Atomic uint32_t swept_s;                   /* that of the last complete round */
     _Atomic uint64_t expiring[OC_EXPIRY_SLOTS]; /* live disk bytes by their second of expiry */
 };
 
 static inline _Atomic uint64_t *oc_expiry_slot(struct oc_objects *s, uint64_t at_s) {
+    if (at_s <= s->loaded_s) {
+        return &s->expired_before_load;
+    }
     return &s->expiring[at_s % OC_EXPIRY_SLOTS];
 }
 

@@ -149,8 +149,12 @@ void oc_sweep_tick(struct oc_objects *s) {
 /* Later seconds share the slots, which can only make the sum too large. */
 uint64_t oc_sweep_due_bytes(struct oc_objects *s) {
     uint64_t last_s = (uint64_t)oc_objects_time_s(s) + 1, bytes = 0;
-    uint64_t seconds = oc_min(oc_excess(last_s, atomic_load(&s->swept_s)), OC_EXPIRY_SLOTS);
+    uint64_t swept_s = atomic_load(&s->swept_s);
+    uint64_t seconds = oc_min(oc_excess(last_s, oc_max(swept_s, s->loaded_s)), OC_EXPIRY_SLOTS);
 
+    if (swept_s < s->loaded_s) {
+        bytes = oc_n_get(&s->expired_before_load);
+    }
     for (uint64_t i = 0; i < seconds; i++) {
         bytes += oc_n_get(oc_expiry_slot(s, last_s - i));
     }

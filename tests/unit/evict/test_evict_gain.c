@@ -110,6 +110,7 @@ static void test_expired_values_and_dead_files_go_before_values_that_fit(void **
     store.expired_bytes = 10 * BYTES;
     expect(OC_GAIN_EVICT);
     store.expired_bytes = 25 * BYTES;
+    store.checkpoint.next_bytes = 20 * BYTES; /* all of it may be of expired keys */
     expect(OC_GAIN_EXPIRE);
     store.dead_file_bytes = BYTES;
     expect(OC_GAIN_REMOVE_FILES);

@@ -143,13 +143,75 @@ static void test_a_flipped_bit_among_the_last_copies_is_damage(void **state) {
 
     (void)state;
     (void)die_in_a_compaction(false, path);
+    zero(path, SECOND_COPY + 40, 4096); /* as a value may have */
     rig_flip(path, SECOND_COPY + 9, 1);
     rig_open(&rig);
     assert_int_equal(rig_stats(&rig).corrupt_records, 1);
     assert_true(oc_objects_lost_writes(rig.s));
 }
 
+static void test_a_flipped_bit_in_the_last_copy_or_in_the_header_is_damage(void **state) {
+    char path[512];
+
+    for (unsigned in_header = 0; in_header < 2; in_header++) {
+        uint64_t end = die_in_a_compaction(false, path);
+
+        rig_flip(path, in_header == 1 ? 20 : end - oc_rec_total(8, LEN) + 9, 1);
+        rig_open(&rig);
+        assert_true(oc_objects_lost_writes(rig.s));
+        (void)teardown(state);
+        (void)setup(state);
+    }
+}
+
+static void test_a_short_moved_segment_is_damage_if_it_has_a_successor(void **state) {
+    char path[512];
+    uint64_t end = die_in_a_compaction(true, path);
+
+    (void)state;
+    rig.change = NULL;
+    rig_open(&rig);
+    for (unsigned i = 0; i < 100 && oc_objects_reclaim(rig.s); i++) {
+    }
+    assert_true(rig_stats(&rig).moved_segments > 1);
+    rig_truncate(path, end - 5000);
+    rig.change = reboot;
+    rig_reopen(&rig, false);
+    assert_int_equal(rig_stats(&rig).corrupt_records, 1);
+}
+
 /* ---- no room ---- */
+
+static void test_larger_segments_of_an_earlier_process_are_compacted(void **state) {
+    size_t count = 96 * MIB / LEN;
+
+    (void)state;
+    rig.cfg.max_disk_bytes = 1024 * MIB;
+    rig.cfg.segment_bytes = 16 * MIB;
+    rig_open(&rig);
+    put_range(0, count);
+    for (size_t i = 0; i < count; i++) {
+        if (i % 5 >= 3) {
+            assert_int_equal(rig_delete(&rig, key_of(i)), 0);
+        }
+    }
+    rig.cfg.max_disk_bytes = 128 * MIB;
+    rig.cfg.fragmentation_threshold = 0.5;
+    rig_reopen(&rig, true);
+    (void)oc_objects_reclaim(rig.s);
+    put_range(count, count + 30 * MIB / LEN);
+    assert_int_equal(rig_stats(&rig).evicted, 0);
+}
+
+static void test_a_start_counts_only_expired_values_as_due(void **state) {
+    (void)state;
+    rig_open(&rig);
+    assert_int_equal(rig_put_ttl(&rig, key_of(0), 0, LEN, oc_objects_time_s(rig.s) + 5), 0);
+    assert_int_equal(rig_put_ttl(&rig, key_of(1), 1, LEN, oc_objects_time_s(rig.s) + 500), 0);
+    rig_pass_ms(&rig, 60000);
+    rig_reopen(&rig, true);
+    assert_int_equal(oc_sweep_due_bytes(rig.s), oc_rec_total(8, LEN));
+}
 
 static void test_a_disk_full_of_tombstones_that_the_checkpoint_pins_takes_writes(void **state) {
     static char key[1000];
@@ -240,6 +302,14 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_an_unwritten_footer_is_no_damage, setup, teardown),
         cmocka_unit_test_setup_teardown(test_torn_copies_yield_to_their_sources, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_flipped_bit_among_the_last_copies_is_damage, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(
+            test_a_flipped_bit_in_the_last_copy_or_in_the_header_is_damage, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_short_moved_segment_is_damage_if_it_has_a_successor,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(test_larger_segments_of_an_earlier_process_are_compacted,
+                                        setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_start_counts_only_expired_values_as_due, setup,
                                         teardown),
         cmocka_unit_test_setup_teardown(
             test_a_disk_full_of_tombstones_that_the_checkpoint_pins_takes_writes, setup, teardown),

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/minmax.h"
 #include "rig.h"
 #include "store/objects/store.h"
 
@@ -156,24 +157,25 @@ static void test_a_put_waits_for_a_long_scan_but_not_of_everything(void **state)
     assert_int_equal(touch(count * 250 / 285, 1), 0);
 }
 
-/* The read segments pin the tombstones, but copying them all would free too little. */
+/* The read segments pin the tombstones, and each that is copied frees nothing. */
 static void test_copies_that_gain_nothing_are_limited(void **state) {
     static char key[1500];
+    uint64_t most = 0;
 
     (void)state;
-    rig.cfg.max_disk_bytes = 3 * CAP;
-    rig.cfg.segment_bytes = MIB;
-    size_t count = fill(66 * MIB, LISTED);
+    rig.cfg.max_disk_bytes = 5 * CAP;
+    size_t count = fill(90 * MIB, LISTED);
     assert_int_equal(touch(count, 1), 0);
-    for (size_t i = 0; i < 11 * MIB / sizeof key; i++) {
+    for (size_t i = 0; i < 70 * MIB / sizeof key; i++) {
+        uint64_t before = oc_n_get(&rig.s->reclaim.moved_bytes);
+
         (void)snprintf(key, sizeof key, "%01499zu", i);
-        assert_int_equal(rig_put(&rig, key, i, 1), 0);
+        assert_int_equal(rig_put_waiting(&rig, key, i, 1), 0);
         assert_int_equal(rig_delete(&rig, key), 0);
+        most = oc_max(most, oc_n_get(&rig.s->reclaim.moved_bytes) - before);
     }
-    for (size_t i = count; rig_stats(&rig).evicted == 0 && i < 2 * count; i++) {
-        (void)put_range(i, i + 1, LISTED);
-    }
-    assert_in_range(rig_stats(&rig).kept_bytes, 0, 2 * MIB);
+    assert_in_range(most, 32 * MIB, 36 * MIB); /* the allowance, and then room for the put */
+    assert_int_equal(touch(count, 1), 0);
 }
 
 static void test_nothing_is_evicted_while_dropped_files_cover_the_shortage(void **state) {
