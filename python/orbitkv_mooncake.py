@@ -94,7 +94,7 @@ class Adapter:
     def install(self, protocol: bytes, args: Any) -> int:
         nics: list[str] = []
         if protocol == b"tcp":
-            os.environ["MC_FORCE_TCP"] = "1"
+            os.environ.setdefault("MC_FORCE_TCP", "1")  # The manager sets it before it has threads.
         else:
             (nics, _), *_ = json.loads(args[0]).values()
             # The wheel would skip a device that it cannot use, and use TCP if none is left.

@@ -3,6 +3,7 @@
  * STUCK_FAULT says how it behaves meanwhile: "submit" fails after starting half of the tasks,
  * "status" fails every query, "timeout" reports timeouts, "open" blocks in openSegmentNoCache, and
  * "waiting" only waits. It writes a line to standard error for each batch. */
+#include <glob.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -33,6 +34,15 @@ static bool is_released(void) {
     const char *path = getenv("STUCK_UNTIL");
 
     return path != NULL && access(path, F_OK) == 0;
+}
+
+__attribute__((constructor)) static void report_threads(void) {
+    glob_t threads;
+
+    if (glob("/proc/self/task/*", 0, NULL, &threads) == 0) {
+        (void)fprintf(stderr, "loaded beside %zu other threads\n", threads.gl_pathc - 1);
+        globfree(&threads);
+    }
 }
 
 #define EXPORT(name)                                                                               \

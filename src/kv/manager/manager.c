@@ -288,10 +288,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     struct oc_kv_cache *c = &m->cache;
     int r = oc_kv_pool_open(&m->cfg.pool, &m->pool, err);
 
-    if (r == 0 && m->cfg.members.etcd_endpoint_count > 0) {
-        r = oc_kv_transports_start(&m->transports, &m->cfg.transports, m->cfg.addr, &m->pool, err);
-    }
-    if (r != 0) {
+    if (r != 0 || (r = oc_kv_transports_start(&m->transports, &m->pool, err)) != 0) {
         return r;
     }
     m->pool_nodes = oc_kv_pool_nodes(&m->pool);
@@ -353,13 +350,10 @@ static int open_security(struct oc_kv_manager *m, const struct oc_kv_manager_con
 
 static int start_parts(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                        struct oc_error *err) {
-    unsigned cpus = oc_cpus_usable();
+    unsigned cpus = m->cpus;
     struct oc_fd_shares fds;
     int r = oc_process_fd_shares(&fds, err);
 
-    m->cfg = *cfg;
-    m->cpus = cpus;
-    choose_threads(&m->cfg, cpus);
     /* The GPUs precede the pool: while that is touched, an engine could take all their memory. */
     if (r != 0 || (r = open_security(m, cfg, err)) != 0 || (r = open_events(m, &fds, err)) != 0 ||
         (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, cfg->gpu, err)) != 0 ||
@@ -406,9 +400,16 @@ static void report_stall(void *arg, const char *text, const char *advice) {
 int oc_kv_manager_start(struct oc_kv_manager *m, const struct oc_kv_manager_config *cfg,
                         struct oc_error *err) {
     struct oc_activity activity;
-    int r = oc_watchdog_new(report_stall, NULL, &m->watchdog, err);
+    int r = 0;
 
-    if (r != 0) {
+    m->cfg = *cfg;
+    m->cpus = oc_cpus_usable();
+    choose_threads(&m->cfg, m->cpus);
+    /* This changes the environment, so it precedes the watchdog's and the GPU driver's threads. */
+    if (cfg->members.etcd_endpoint_count > 0) {
+        r = oc_kv_transports_load(&m->transports, &m->cfg.transports, cfg->addr, err);
+    }
+    if (r != 0 || (r = oc_watchdog_new(report_stall, NULL, &m->watchdog, err)) != 0) {
         return r;
     }
     oc_activity_join(&activity, oc_watchdog_group(m->watchdog), NULL);

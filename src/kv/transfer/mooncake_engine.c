@@ -228,7 +228,18 @@ static void set_defaults(const char *host, bool rdma) {
     if (rdma) {
         (void)unsetenv("MC_FORCE_TCP"); /* Mooncake takes even "0" for yes */
         prefer_same_rail();
+    } else {
+        (void)setenv("MC_FORCE_TCP", "1", 0);
     }
+}
+
+int oc_te_load(struct oc_te *te, const char *addr, bool rdma, struct oc_error *err) {
+    uint16_t port;
+
+    OC_CHECK(oc_addr_split(addr, te->host, sizeof te->host, &port, NULL) == 0);
+    te->rdma = rdma;
+    set_defaults(te->host, rdma);
+    return oc_te_api_load(&te->api, err);
 }
 
 static int install(struct oc_te *te, const struct oc_kv_nics *nics, struct oc_error *err) {
@@ -249,24 +260,16 @@ static int install(struct oc_te *te, const struct oc_kv_nics *nics, struct oc_er
     return 0;
 }
 
-int oc_te_start(struct oc_te *te, const char *addr, const struct oc_kv_nics *nics,
-                const struct oc_shm *pool, struct oc_error *err) {
+int oc_te_start(struct oc_te *te, const struct oc_kv_nics *nics, const struct oc_shm *pool,
+                struct oc_error *err) {
     struct listeners earlier;
-    char host[128];
-    uint16_t port;
+    const char *host = te->host;
 
-    OC_CHECK(oc_addr_split(addr, host, sizeof host, &port, NULL) == 0);
-    te->rdma = nics->count > 0;
-    set_defaults(host, te->rdma);
     find_listeners(&earlier);
-    int r = oc_te_api_load(&te->api, err);
-    if (r != 0) {
-        return r;
-    }
     if ((te->engine = te->api.createTransferEngine("P2PHANDSHAKE", host, host, 0, 0)) == NULL) {
         return oc_error_set(err, OC_E_UNAVAILABLE, "Mooncake cannot start; it has logged why");
     }
-    r = install(te, nics, err);
+    int r = install(te, nics, err);
     r = r != 0 ? r : confine_ports(&earlier, host, err);
     if (r == 0 &&
         te->api.registerLocalMemory(te->engine, pool->base, pool->bytes, LOCATION, 1) != 0) {

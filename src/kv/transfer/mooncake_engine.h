@@ -25,14 +25,17 @@ int oc_kv_nics_select(struct oc_kv_nics *nics, const char *const *names, size_t 
 struct oc_te {
     struct oc_te_api api;
     void *engine;
+    char host[128];
     bool rdma;     /* false: Mooncake's TCP */
     uint16_t port; /* of its handshake */
 };
 
-/* Uses RDMA on `nics`, or Mooncake's TCP if there are none. Its ports accept only packets for the
- * IP address of `addr`. Call it before other threads start. The engine and its threads last until
- * the process exits, and so must the pool. */
-int oc_te_start(struct oc_te *te, const char *addr, const struct oc_kv_nics *nics,
-                const struct oc_shm *pool, struct oc_error *err);
+/* It changes the environment, so call it before other threads start. */
+int oc_te_load(struct oc_te *te, const char *addr, bool rdma, struct oc_error *err);
+/* After oc_te_load. With RDMA it uses `nics`. Its ports accept only packets for the IP address of
+ * `addr`, and no other thread may open a port meanwhile. The engine and its threads last until the
+ * process exits, and so must the pool. */
+int oc_te_start(struct oc_te *te, const struct oc_kv_nics *nics, const struct oc_shm *pool,
+                struct oc_error *err);
 
 #endif

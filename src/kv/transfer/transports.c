@@ -23,8 +23,20 @@ static void note_missing_devices(struct oc_kv_transports *t) {
     }
 }
 
-int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
-                           const char *addr, const struct oc_shm *pool, struct oc_error *err) {
+/* An error only if Mooncake was asked for. */
+static int go_without_mooncake(struct oc_kv_transports *t, const struct oc_error *why,
+                               struct oc_error *err) {
+    if (t->cfg.choice == OC_KV_CHOOSE_MOONCAKE) {
+        return oc_error_set(err, why->code, "cannot use Mooncake: %s", why->msg);
+    }
+    oc_log(OC_LOG_WARN, "this host has RDMA, but Mooncake cannot be used",
+           OC_F_STR("reason", why->msg));
+    (void)oc_error_set(&t->no_rdma, why->code, "cannot use Mooncake: %.300s", why->msg);
+    return 0;
+}
+
+int oc_kv_transports_load(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
+                          const char *addr, struct oc_error *err) {
     bool required = cfg->choice == OC_KV_CHOOSE_MOONCAKE;
     struct oc_error why;
 
@@ -42,18 +54,22 @@ int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transp
     if (cfg->guarded && !required) {
         return 0;
     }
-    int r = oc_te_start(&t->te, addr, &t->cfg.nics, pool, &why);
-    t->te_loaded = t->te.api.createTransferEngine != NULL;
-    if (r == 0) {
-        oc_log(OC_LOG_INFO, "started Mooncake", OC_F_STR("protocol", t->te.rdma ? "rdma" : "tcp"),
-               OC_F_U64("devices", t->cfg.nics.count), OC_F_U64("port", t->te.port));
-    } else if (required) {
-        return oc_error_set(err, r, "cannot use Mooncake: %s", why.msg);
-    } else {
-        oc_log(OC_LOG_WARN, "this host has RDMA, but Mooncake cannot be used",
-               OC_F_STR("reason", why.msg));
-        (void)oc_error_set(&t->no_rdma, r, "cannot use Mooncake: %.300s", why.msg);
+    t->te_loaded = oc_te_load(&t->te, addr, t->cfg.nics.count > 0, &why) == 0;
+    return t->te_loaded ? 0 : go_without_mooncake(t, &why, err);
+}
+
+int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_shm *pool,
+                           struct oc_error *err) {
+    struct oc_error why;
+
+    if (!t->te_loaded) {
+        return 0;
     }
+    if (oc_te_start(&t->te, &t->cfg.nics, pool, &why) != 0) {
+        return go_without_mooncake(t, &why, err);
+    }
+    oc_log(OC_LOG_INFO, "started Mooncake", OC_F_STR("protocol", t->te.rdma ? "rdma" : "tcp"),
+           OC_F_U64("devices", t->cfg.nics.count), OC_F_U64("port", t->te.port));
     return 0;
 }
 

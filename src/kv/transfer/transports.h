@@ -32,9 +32,12 @@ struct oc_kv_transports {
     struct oc_kv_shm shm;
 };
 
-/* Starts Mooncake if it is wanted. Call it before other threads start. `t` is zeroed. */
-int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
-                           const char *addr, const struct oc_shm *pool, struct oc_error *err);
+/* Loads Mooncake if it is wanted. Call it before other threads start. `t` is zeroed. */
+int oc_kv_transports_load(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
+                          const char *addr, struct oc_error *err);
+/* Starts Mooncake if it was loaded. */
+int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_shm *pool,
+                           struct oc_error *err);
 /* On the control loop: fills transfer->transports. Its loop, metrics and tcp are set. */
 int oc_kv_transports_open(struct oc_kv_transports *t, struct oc_kv_transfer *transfer,
                           struct oc_kv_source *source, struct oc_error *err);

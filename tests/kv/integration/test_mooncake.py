@@ -226,6 +226,7 @@ def test_rdma_stays_on_one_rail_by_default(kv, stuck_library, env, affinity):
     wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE]
     manager = kv.member(kv.etcd(), "a", ["a"], env=env, wrap=wrap)
     assert f"installed rdma, affinity {affinity}" in manager.log()
+    assert "loaded beside 0 other threads" in manager.log(), "setenv is not safe beside a thread"
     assert warnings(manager)["RDMA"] is None
     assert manager.metric("orbitkv_rdma_missing") == 0
 
