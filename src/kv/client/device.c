@@ -40,7 +40,7 @@ static struct orbitkv_device_memory *find(struct orbitkv_client *c, const void *
     oc_list_each (it, &c->devices) {
         struct orbitkv_device_memory *m = OC_CONTAINER(it, struct orbitkv_device_memory, link);
 
-        if (holds(m, base, bytes)) {
+        if (!m->replaced && holds(m, base, bytes)) {
             return m;
         }
     }
@@ -186,14 +186,28 @@ static int inspect(struct orbitkv_device_memory *m, CUdeviceptr base, size_t byt
     return 0;
 }
 
+/* An operation that was never freed keeps its registration, and the manager its mapping, even when
+ * the engine has put other memory at those addresses. */
+static void mark_replaced(struct orbitkv_client *c, const struct oc_cuda_allocation *fresh) {
+    oc_list_each (it, &c->devices) {
+        struct orbitkv_device_memory *m = OC_CONTAINER(it, struct orbitkv_device_memory, link);
+        bool overlaps = m->range.base < fresh->base + fresh->bytes &&
+                        fresh->base < m->range.base + m->range.bytes;
+
+        if (m->exported && overlaps && oc_cuda_is_replaced(&m->gpu, &m->range)) {
+            m->replaced = true;
+        }
+    }
+}
+
 /* With the lock. The tensors of one allocation share a registration. */
 static int add(struct orbitkv_client *c, struct orbitkv_device_memory *m, const void *base,
                struct orbitkv_device_memory **ret, struct oc_error *err) {
-    struct orbitkv_device_memory *same = m->exported ? find(c, base, 0) : NULL;
-
     if (c->device_pid != 0 && !owns_driver(c)) {
         return oc_error_set(err, OC_E_PRECONDITION, "a forked child needs a client of its own");
     }
+    mark_replaced(c, &m->range);
+    struct orbitkv_device_memory *same = m->exported ? find(c, base, 0) : NULL;
     if (same != NULL && same->exported) {
         same->refs++;
         same->no_batch = same->no_batch || m->no_batch;

@@ -17,6 +17,7 @@ struct orbitkv_device_memory {
     bool asked_staged; /* ORBITKV_DEVICE_STAGED */
     bool no_batch;     /* ORBITKV_DEVICE_NO_BATCH, or the GPU takes none */
     bool abandoned;    /* a copy by the manager has hung */
+    bool replaced;     /* other memory has its addresses, so no new operation may use it */
     uint32_t id;
     uint64_t announced; /* the serial of the link that knows it */
     uint64_t refused;   /* the serial of the link whose manager cannot copy to it */

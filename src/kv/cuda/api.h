@@ -30,6 +30,7 @@
     X(CU_MEMCPY_FLAG_PREFER_OVERLAP_WITH_COMPUTE, 1)                                               \
     X(CU_MEMCPY_SRC_ACCESS_ORDER_STREAM, 1)                                                        \
     X(CU_MEMHOSTREGISTER_PORTABLE, 1)                                                              \
+    X(CU_POINTER_ATTRIBUTE_BUFFER_ID, 7)                                                           \
     X(CU_POINTER_ATTRIBUTE_DEVICE_ORDINAL, 9)                                                      \
     X(CU_STREAM_NON_BLOCKING, 1)
 

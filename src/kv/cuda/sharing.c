@@ -24,6 +24,20 @@ static int locate(CUdeviceptr base, size_t bytes, struct oc_cuda_allocation *ret
     return r;
 }
 
+/* Unlike an address, it is never used again. 0 if nothing is mapped there. */
+static uint64_t buffer_id_at(CUdeviceptr address) {
+    unsigned long long id = 0;
+    CUresult result = oc_cuda.cuPointerGetAttribute(&id, CU_POINTER_ATTRIBUTE_BUFFER_ID, address);
+
+    return result == CUDA_SUCCESS ? id : 0;
+}
+
+bool oc_cuda_is_replaced(const struct oc_cuda_gpu *gpu, const struct oc_cuda_allocation *a) {
+    OC_CUDA_ENTER(gpu);
+
+    return buffer_id_at(a->base) != a->buffer_id;
+}
+
 int oc_cuda_export_descriptor(const struct oc_cuda_gpu *gpu, const struct oc_cuda_allocation *a,
                               int *ret_fd, struct oc_error *err) {
     OC_CUDA_ENTER(gpu);
@@ -51,6 +65,7 @@ int oc_cuda_export(const struct oc_cuda_gpu *gpu, CUdeviceptr base, size_t bytes
     if (r != 0) {
         return r;
     }
+    ret->buffer_id = buffer_id_at(ret->base);
     CUresult by_ipc = oc_cuda.cuIpcGetMemHandle(&ret->handle, ret->base);
     if (by_ipc == CUDA_SUCCESS) {
         ret->sharing = OC_CUDA_BY_IPC;

@@ -11,12 +11,15 @@ struct oc_cuda_allocation {
     size_t bytes;
     enum { OC_CUDA_BY_IPC, OC_CUDA_BY_DESCRIPTOR } sharing;
     CUipcMemHandle handle; /* with OC_CUDA_BY_IPC */
+    uint64_t buffer_id;    /* in the exporting process */
 };
 
 /* Finds the allocation that holds this range, and how to share it. OC_E_RANGE if the range goes
  * past the end of one that has an IPC handle. */
 int oc_cuda_export(const struct oc_cuda_gpu *gpu, CUdeviceptr base, size_t bytes,
                    struct oc_cuda_allocation *ret, struct oc_error *err);
+/* Whether an exported allocation is gone from its addresses, which may hold another one by now. */
+bool oc_cuda_is_replaced(const struct oc_cuda_gpu *gpu, const struct oc_cuda_allocation *a);
 /* A new descriptor. Close it soon, because the memory cannot be freed while it is open. */
 int oc_cuda_export_descriptor(const struct oc_cuda_gpu *gpu, const struct oc_cuda_allocation *a,
                               int *ret_fd, struct oc_error *err);

@@ -6,6 +6,7 @@ import socket
 import struct
 import subprocess
 import uuid
+from ctypes import byref, c_int, c_size_t, c_uint64
 from pathlib import Path
 
 import pytest
@@ -104,6 +105,35 @@ def test_no_descriptor_is_left(site, count, flags, switches, cause):
         wait_for(lambda: references(manager.pid)[0] == 0, "the descriptors to be closed")
     wait_released(manager)
     assert references("self") == before
+
+
+def remap(buffer, other):
+    """Puts the other's memory at the buffer's addresses."""
+    call, address, size = buffer.gpu.call, c_uint64(buffer.address), c_size_t()
+    call("cuMemGetAddressRange_v2", byref(c_uint64()), byref(size), address)
+    call("cuMemUnmap", address, size)
+    call("cuMemMap", address, size, c_size_t(0), other._handle, c_uint64(0))
+    full_access_for_gpu_0 = (c_int * 3)(1, 0, 3)
+    call("cuMemSetAccess", address, size, full_access_for_gpu_0, c_size_t(1))
+
+
+@pytest.mark.any_driver
+@pytest.mark.parametrize("registers_again", [True, False])
+def test_an_unclosed_operation_does_not_lead_copies_to_replaced_memory(site, registers_again):
+    site.require_descriptors()
+    manager = site.manager()
+    with (
+        contextlib.closing(VirtualBuffer(Gpu(0), 2 * KIB)) as other,
+        contextlib.closing(Segments(manager, 1)) as engine,
+    ):
+        unclosed = engine.blocks.start_save(hashes(1, "before"), engine.layout, [0])
+        assert unclosed.wait() == 1
+        engine.unregister()
+        remap(engine.buffers[0], other)
+        if registers_again:
+            engine.register()
+        engine.round_trip(0)
+        assert manager.metric(DIRECT) == (3 * KIB if registers_again else KIB)
 
 
 def test_memory_that_cannot_be_exported_again_is_staged(site):
