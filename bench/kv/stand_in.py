@@ -16,15 +16,15 @@ STUCK_S = 60
 _numbers = itertools.count()
 
 
-def connector(*names: str, package: str = "orbitkv") -> tuple[Any, ...]:
+def connector(*names: str) -> tuple[Any, ...]:
     """The connector's modules that need neither vLLM nor torch."""
     base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
     for kind in ("", "Handshake", "Worker"):
         setattr(base, f"KVConnector{kind}Metadata", object)
-    adapter = types.ModuleType(f"{package}.vllm")
-    adapter.__path__ = [f"{importlib.import_module(package).__path__[0]}/vllm"]
+    adapter = types.ModuleType("orbitkv.vllm")
+    adapter.__path__ = [f"{importlib.import_module('orbitkv').__path__[0]}/vllm"]
     sys.modules |= {module.__name__: module for module in (base, adapter)}
-    return tuple(importlib.import_module(f"{package}.vllm.{name}") for name in names)
+    return tuple(importlib.import_module(f"orbitkv.vllm.{name}") for name in names)
 
 
 def config_of(manager: Any) -> Any:

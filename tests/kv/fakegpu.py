@@ -20,10 +20,10 @@ def compile_c(major, *arguments):
     assert done.returncode == 0, done.stderr
 
 
-def build_driver(folder, major=13, *options):
+def build_driver(folder, major=13, *options, source="libcuda.c"):
     """Returns the folder, which then holds libcuda.so.1."""
     library = ["-shared", "-fPIC", "-pthread", "-Wl,-soname,libcuda.so.1"]
-    source = ROOT / "tests/fakecuda/libcuda.c"
+    source = ROOT / "tests/fakecuda" / source
     compile_c(major, *library, *options, source, "-o", folder / "libcuda.so.1")
     return folder
 
