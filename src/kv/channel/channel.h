@@ -121,6 +121,11 @@ struct oc_kv_header {
     union {
         uint64_t lease;         /* chosen by the engine; 0: none */
         uint64_t usable_tokens; /* COUNT_PROMPT */
+        /* A RESTORE's place among a GPU's loads. Earlier engines send zeros. */
+        struct {
+            uint32_t began_us;   /* of the whole operation, by the monotonic clock; it wraps */
+            uint32_t later_keys; /* in its further requests */
+        } load;
     };
     uint32_t key_count, hash_bytes;
     uint32_t piece_count, first_slot;

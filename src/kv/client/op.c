@@ -293,6 +293,10 @@ static bool send_keys(struct orbitkv_op *op) {
         rq.pieces = op->wire;
         rq.block_ids = op->block_ids + first;
     }
+    if (op->kind == OC_KV_OP_RESTORE) {
+        rq.header.load.began_us = op->began_us;
+        rq.header.load.later_keys = (uint32_t)oc_min(rest.count, UINT32_MAX);
+    }
     if (op->device != NULL && op->device->no_batch) {
         rq.header.flags |= OC_KV_NO_BATCH;
     }
@@ -501,6 +505,7 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
     uint64_t now_ns = oc_mono_ns();
 
     op->unsent = op->keys;
+    op->began_us = (uint32_t)(now_ns / 1000);
     op->depth = 1;
     op->part_blocks = op->kind == OC_KV_OP_QUERY ? ORBITKV_MAX_QUERY_BLOCKS : OC_KV_PART_KEYS;
     oc_kv_client_lock(c);

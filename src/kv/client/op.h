@@ -34,7 +34,8 @@ struct orbitkv_op {
 
     struct oc_kv_link *link;
     uint64_t lease;
-    uint32_t drops; /* the channel's, at the beginning */
+    uint32_t began_us; /* see struct oc_kv_header */
+    uint32_t drops;    /* the channel's, at the beginning */
     struct oc_kv_keys unsent;
     bool has_gap;   /* a part was cut short, so later ones do not add to `blocks` */
     bool stopped;   /* no more parts will be sent */

@@ -231,6 +231,17 @@ static void admit_jobs(struct oc_kv_gpu *gpu) {
     admit_saves(gpu);
 }
 
+/* Of the whole restore, if so many items of this copy are left. */
+static uint64_t bytes_left(const struct oc_kv_copy *c, uint64_t items) {
+    uint64_t bytes;
+
+    OC_CHECK(c->item_count > 0);
+    if (!oc_mul_ok(c->bytes / c->item_count, items + c->target.later_blocks, &bytes)) {
+        return UINT64_MAX;
+    }
+    return bytes;
+}
+
 static void job_done(struct oc_job *job) {
     struct oc_kv_copy_job *j = OC_CONTAINER(job, struct oc_kv_copy_job, job);
     struct oc_kv_copy *c = j->copy;
@@ -242,7 +253,7 @@ static void job_done(struct oc_job *job) {
     uint64_t left = c->item_count - oc_min(atomic_load(&c->next), c->item_count);
     if (gpu != NULL && !c->save) {
         c->load.running_jobs--;
-        c->load.left_bytes = c->bytes / c->item_count * left;
+        c->load.left_bytes = bytes_left(c, left);
     }
     if (left == 0 || !submit(j)) {
         end_job(c);
@@ -279,6 +290,8 @@ void oc_kv_copy_start(struct oc_kv_copy *c, uint64_t bytes) {
     oc_list_init(&c->waiting_jobs);
     oc_list_init(&c->load.link);
     if (gpu != NULL && !c->save) {
+        c->load.began_us = c->target.began_us;
+        c->load.left_bytes = bytes_left(c, c->item_count);
         oc_kv_load_order_add(&gpu->loads, &c->load, bytes);
     }
     c->job_count = jobs_for(c, bytes);

@@ -363,6 +363,8 @@ static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
     if (counts_as_use(&target)) {
         note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     }
+    target.began_us = oc_kv_load_began_us(h->load.began_us, oc_mono_ns() / 1000);
+    target.later_blocks = h->load.later_keys;
     oc_kv_cache_restore(s->engines->cache, handle->ns, rq->keys, &target, rq->block_ids,
                         &s->channel->reading, w);
     if (counts_as_use(&target)) {

@@ -209,18 +209,17 @@ def test_a_save_gives_way_to_sixteen_batches_of_loads(site):
     assert 16 < sizes[1:].index(f"{KIB}-bytes") <= 16 + 8, "the load's next job was queued first"
 
 
-def order_of_loads(site, *batches):
+def order_of_loads(site, *batches, sent=None):
     """They all arrive during the first one's first batch. Returns the load of each batch."""
     manager = site.manager("--gpu-threads=1")
     sizes = [6 * MIB + n * KIB for n in range(len(batches))]  # These tell them apart in the log.
     engines = [Engine(manager, count=1, layers=1, piece=size) for size in sizes]
     assert all(engine.save([b"a"], bytes(KIB)) == 1 for engine in engines)
-    loads = []
+    loads = [e.start("restore", [b"a"] * n, [0] * n) for e, n in zip(engines, batches, strict=True)]
     with manager.driver.holding() as wait_for_copy:
-        for engine, count in zip(engines, batches, strict=True):
-            loads.append(engine.start("restore", [b"a"] * count, [0] * count))
-            loads[-1].send()
-            assert engine.blocks.lookup([b"a"]) == 1  # The manager has taken the load.
+        for index in sent or range(len(loads)):
+            loads[index].send()
+            assert engines[index].blocks.lookup([b"a"]) == 1  # The manager has taken the load.
             wait_for_copy()
     assert tuple(load.wait() for load in loads) == batches
     words = [w for w in (manager.driver.folder / "log").read_text().split() if "-bytes" in w]
@@ -238,6 +237,10 @@ def order_of_loads(site, *batches):
 )
 def test_the_order_of_a_gpus_loads(site, batches, expected):
     assert order_of_loads(site, *batches) == expected
+
+
+def test_a_load_is_as_old_as_its_start_in_the_engine(site):
+    assert order_of_loads(site, 3, 3, 3, sent=(0, 2, 1)) == "000111222"
 
 
 # ---- options ----

@@ -60,7 +60,9 @@ static void restore_step(struct restore *r) {
         r->copying = rest.count; /* so that the copy counts the failure */
     }
     r->slide.tried = false;
-    oc_kv_restore_resident(r->cache, r->slide.ns, oc_kv_keys_take(&rest, r->copying), &r->target,
+    struct oc_kv_target target = r->target;
+    target.later_blocks += rest.count - r->copying;
+    oc_kv_restore_resident(r->cache, r->slide.ns, oc_kv_keys_take(&rest, r->copying), &target,
                            r->ids + r->blocks, &r->copy);
 }
 
