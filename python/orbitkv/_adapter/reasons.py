@@ -14,13 +14,17 @@ class Reason(enum.Enum):
     )
     SHORT_PROMPT = "the prompt does not fill a block (only longer prompts can hit)"
     MEDIA = (
-        "they begin with an image, audio or video, whose identifier a client can choose (if you "
-        "trust all clients, set orbitkv.share_multimodal; from 0.5 on, leave it out instead)"
+        "they begin with an image, audio or video, and orbitkv.share_multimodal is false (leave it "
+        "out; with an older connector and trusted clients, set orbitkv.share_multimodal)"
+    )
+    PRUNED_MEDIA = (
+        "they begin with an image or video, and with pruning a hit would change this model's "
+        "positions (leave out --video-pruning-rate)"
     )
     UNSEEN_MEDIA = (
         "they begin with an image, audio or video whose tensors or encoder adapter the connector "
         "cannot see (send its data, leave out --mm-processor-cache-type shm, and give an adapter "
-        "that is loaded again a new name)"
+        "that is loaded again a new name; or see the warning at the start)"
     )
     MEDIA_NAMES_IN_USE = (
         "they begin with an image, audio or video, and KV events or another connector need vLLM's "
@@ -36,8 +40,9 @@ class Reason(enum.Enum):
         "(load adapters before their first request, and a changed one with a new id)"
     )
     UNKNOWN_ORIGIN = (
-        "they follow blocks of older weights, a replaced adapter or another connector (reset "
-        "vLLM's prefix cache after an update, and put OrbitKV first in a MultiConnector)"
+        "they follow blocks of older weights, a replaced adapter, another connector or shifted "
+        "positions (reset vLLM's prefix cache after an update, put OrbitKV first in a "
+        "MultiConnector, and send a decode engine the images)"
     )
     REQUEST = (
         "the request needs them computed (leave out prompt_logprobs and skip_reading_prefix_cache)"

@@ -1,9 +1,13 @@
 """No engine answers about the image of another request."""
 
+import shutil
+
+import kinds
 import pytest
-from engines import tiny_model, tokens
+from engines import private_network, tiny_model, tokens
 from forked import asking, passed
 from kinds import IMAGE
+from kvharness import Deployment, wait_for
 
 NUMBERED = {"enable_prefix_caching": False, "mm_processor_cache_gb": 0}
 # With it, vLLM itself takes the first picture of a uuid for the later ones.
@@ -99,3 +103,47 @@ def test_an_item_that_is_not_named_ends_the_caching(call, in_turn, options, reas
     assert warm == [32, cold[1]]
     assert call.log.count(f"as '{reason}'") == 1
     assert """--limit-mm-per-prompt '{"image":{"allow_embeds":false}}'""" in call.log
+
+
+def test_what_the_processor_cache_makes_of_a_reused_identifier_stays_in_its_engine(in_turn):
+    upright, turned = ({**PHOTO, "image": angle, "uuid": "photo"} for angle in (0, 90))
+    reader = asking(turned, {**turned, "salt": "computed"})
+    (first, _), (restored, computed) = in_turn("images", asking(upright, turned), reader)
+    assert restored[1] == computed[1] != first[1]
+
+
+def test_an_image_that_older_weights_have_encoded_is_not_shared(in_turn):
+    ask, retrain = ("reply", PHOTO), ("retrain", {})
+    other = ("reply", {**PHOTO, "salt": "after the reset"})
+    writer = {"calls": [ask, retrain, ask, ("forget_images", {}), other]}
+    *_, (_, computed, restored) = in_turn("images", writer, {"calls": [retrain, ask, other]})
+    assert (computed[0], restored) == (0, [128, computed[1]])
+
+
+def test_a_gpus_normalization_and_pruning_are_noticed(in_turn, tmp_path):
+    folder = shutil.copytree(tiny_model("qwen_vl"), tmp_path / "model")
+    path = folder / "processor_config.json"
+    path.write_text(path.read_text().replace("0.48145466", "0.1"))  # the mean of red
+    first = {"calls": [("reply", PHOTO), ("obstacle_with_pruning", {})]}
+    other = asking(PHOTO, model=str(folder))
+    (_, obstacle), ((hit, _),) = in_turn("images", first, other, model=tiny_model("qwen_vl"))
+    assert (obstacle, hit) == ("pruned_media", 32)
+
+
+@pytest.mark.parametrize("adapter", ["connector", "tier"])
+def test_text_at_shifted_positions_is_not_shared(in_turn, adapter):
+    plain, shifted = ({"prompt": tokens(seed, 100)} for seed in (1, 2))
+    writer = asking(plain, {**shifted, "handoff": {"mrope_position_delta": -12}})
+    options = {"adapter": adapter, "model": tiny_model("qwen_vl")}
+    _, results = in_turn("images", writer, asking(plain, shifted), **options)
+    assert [hit for hit, _ in results] == [96, 0]
+
+
+def test_an_engine_in_its_own_process_names_the_items(tmp_path):
+    """As in a server, its input thread does that, and gets a repeated item from a cache."""
+    with private_network(), Deployment(tmp_path) as kv:
+        engine = kinds.start(kv, "images", kv.manager(), processes=True)
+        (cold,) = engine.generate(PHOTO["prompt"], image=0)
+        wait_for(lambda: engine.call("reset"), "the saves to end")
+        (warm,) = engine.generate(PHOTO["prompt"], image=0)
+    assert (warm["cached"], warm["tokens"]) == (128, cold["tokens"])

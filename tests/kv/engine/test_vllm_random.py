@@ -69,7 +69,7 @@ def test_random_seeds(run, pytestconfig):
         ),
         ("failed_loads_count_as_done", "vllm", lambda plan: plan.has_event("restart_in_next_load")),
         ("keys_lack_the_adapters_contents", "vllm", lambda plan: plan.has_adapters),
-        ("clients_name_the_pictures", "vllm", lambda plan: plan.kind == "images"),
+        ("all_pictures_have_one_name", "vllm", lambda plan: plan.kind == "images"),
         ("two_blocks_of_a_save_change_places", "vllm", lambda plan: True),
     ],
     ids=["freed_at_once", "failed_loads", "adapter_keys", "picture_names", "swapped_blocks"],

@@ -21,7 +21,7 @@ def released_manager():
 
 
 @pytest.fixture
-def kv(released_manager, tmp_path):
+def kv(tmp_path):
     command = ["git", "archive", "--prefix=python/released/", f"{RELEASE}:python/orbitkv"]
     archive = subprocess.check_output(command, cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
@@ -71,25 +71,25 @@ def test_stored_blocks_still_hit(kv, released_manager, adapter, kind, has_lora):
         assert reader.stop() == 0
 
 
-@pytest.fixture(scope="module")
-def release_0_3():
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.3"], check=True, timeout=3600)
-    return ROOT / ".deps/previous-kv-0.3"
+@pytest.fixture(scope="module", params=["kv-0.3", "kv-0.4"])
+def release(request):
+    subprocess.run([ROOT / "tools/build-previous", request.param], check=True, timeout=3600)
+    return ROOT / f".deps/previous-{request.param}"
 
 
-@pytest.mark.parametrize("kind", ["dense", "mamba"])
-def test_connectors_and_managers_of_0_3_mix_with_these(release_0_3, kv, kind):
-    (kv.directory / "python/earlier").symlink_to(release_0_3 / "python/orbitkv")
+@pytest.mark.parametrize("kind", ["dense", "mamba", "images"])
+def test_earlier_connectors_and_managers_mix_with_these(release, kv, kind):
+    (kv.directory / "python/earlier").symlink_to(release / "python/orbitkv")
     manager = kv.manager(*ssd(kv.directory / "ssd"), start=False)
-    binaries = [release_0_3 / "build/src/apps/orbitkv-cache-manager", manager.command[0]]
-    library = release_0_3 / "build/src/kv/client/liborbitkv.so"
+    binaries = [release / "build/src/apps/orbitkv-cache-manager", manager.command[0]]
+    library = release / "build/src/kv/client/liborbitkv.so"
     env = {"PYTHONPATH": str(kv.directory / "python"), "ORBITKV_LIBRARY": str(library)}
     connector = ("earlier.vllm", "OrbitKVConnector")
     old = kinds.start(kv, kind, manager, "old", connector=connector, env=env)
     new = kinds.start(kv, kind, manager, "new")
 
     def run(engine, prompt):
-        (result,) = engine.generate(prompt)
+        (result,) = engine.generate(prompt, image=0 if kinds.IMAGE in prompt else None)
         engine.call("drain")
         assert engine.call("reset")
         return result["cached"], result["tokens"]
@@ -103,6 +103,9 @@ def test_connectors_and_managers_of_0_3_mix_with_these(release_0_3, kv, kind):
         for writer, reader in (old, new), (new, old):
             prompt = tokens(len(stored), 270)
             stored.append((reader, prompt, run(writer, prompt)[1]))
+        if kind == "images":  # The keys of such a prompt have two lengths.
+            prompt = [*tokens(len(stored), 100), kinds.IMAGE, *tokens(0, 106)]
+            stored.append((new, prompt, run(new, prompt)[1]))
         empty_pool(manager)
         for reader, prompt, answer in stored:
             assert run(reader, prompt) == (256, answer)

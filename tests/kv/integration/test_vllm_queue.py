@@ -412,7 +412,7 @@ def test_a_request_that_waits_gets_what_is_saved_meanwhile(start, before, is_ask
 @pytest.mark.parametrize(
     ("blocks", "case", "steps"),
     [
-        (20, "hangs", 9),
+        (20, "hangs", 8),
         (20, "ends", 2),
         (4, "hangs", 0),
         (20, "is on disk", 0),
@@ -432,3 +432,44 @@ def test_a_long_miss_waits_for_an_earlier_load_from_the_pool(start, disk, blocks
     if case == "ends":
         engine.report(["hit"])
     assert engine.admit(miss) == 0
+
+
+def test_a_stream_of_urgent_hits_holds_a_long_miss_for_eight_steps(start):
+    engine = start(places=64, tokens=10 * TOKENS, by_priority=True)
+    miss, answers = engine.add("miss", hashes(20), priority=5), []
+    for name in "abcdefghi":
+        assert engine.admit(engine.add(name, engine.cache(hashes(4, name)))) == 4
+        answers.append(engine.admit(miss))
+        engine.step()
+    assert answers == [None] * 8 + [0]
+
+
+def test_a_long_miss_waits_for_an_earlier_search(start):
+    engine = start(places=8, tokens=10 * TOKENS, by_priority=True, patient=False)
+    miss = engine.add("miss", hashes(20), priority=5)
+    wait_for(lambda: engine.step() and engine.match(miss) == 0, "the miss")
+    engine.manager.pause()
+    assert [engine.admit(engine.add("urgent", hashes(4, 1))), engine.admit(miss)] == [None, None]
+    engine.manager.resume()
+
+
+def test_requests_that_wait_for_one_slow_load_hold_up_no_other(start):
+    engine = start(places=64, caches_prefixes=True, total_blocks=30)
+    loader, *waiters = (engine.add(name, engine.cache(hashes(9))) for name in "abcdefg")
+    assert engine.admit(loader) == 9
+    for _ in range(10):
+        walk(engine, waiters)
+    other = engine.add("other", hashes(4, "other"))
+    assert [engine.admit(request) for request in (*waiters, other)] == [None] * 6 + [0]
+
+
+@pytest.mark.parametrize(("delta", "saves"), [(-500, False), (3.0, False), (0, True)])
+def test_nothing_is_saved_of_or_after_shifted_positions(start, delta, saves):
+    engine = start()
+    request = engine.add("r", hashes(2))
+    extra = {"kv_transfer_params": {"mrope_position_delta": delta}}
+    request.sampling_params = SimpleNamespace(extra_args=extra)
+    assert engine.admit(request) == 0
+    assert bool(engine.step(r=2 * TOKENS).saves) == saves
+    assert engine.admit(engine.add("heir", hashes(4)), 2) == 0
+    assert bool(engine.step(heir=2 * TOKENS).saves) == saves

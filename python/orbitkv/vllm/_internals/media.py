@@ -49,7 +49,7 @@ def named_tokens(request: Any) -> int:
     return int(request.num_tokens)
 
 
-def _renamed(items: Sequence[Any], encoder: str | None, algorithm: str) -> Iterator[Any]:
+def _renamed(items: Sequence[Any], encoder: str | None, algorithm: Any) -> Iterator[Any]:
     """Copies, because the samples of one prompt can share their items."""
     for run in _overlapping(items):
         contents = _contents(run, algorithm) if encoder else None
@@ -73,7 +73,12 @@ def _overlapping(items: Sequence[Any]) -> list[list[Any]]:
     return runs
 
 
-def _contents(run: list[Any], algorithm: str) -> str | None:
+def _handling(field: Any) -> list[object]:
+    """How vLLM batches a tensor, and whether it keeps it after a hit. A client can send these."""
+    return [type(field).__name__, getattr(field, "dim", None), field.keep_on_cpu]
+
+
+def _contents(run: list[Any], algorithm: Any) -> str | None:
     from vllm.multimodal.hasher import MultiModalHasher
 
     described = []
@@ -84,11 +89,24 @@ def _contents(run: list[Any], algorithm: str) -> str | None:
         tensors = {name: item.data[name].data for name in sorted(item.data)}
         if any(tensor is None for tensor in tensors.values()):
             return None
-        place = item.mm_position
+        place, fields = item.mm_position, [_handling(item.data[name].field) for name in tensors]
         offset = place.offset - run[0].mm_position.offset
-        described.append([item.modality, offset, place.length, place.is_embed, tensors])
+        described.append([item.modality, offset, place.length, place.is_embed, tensors, fields])
     try:
         return str(MultiModalHasher.hash_kwargs(algorithm, items=described))
     except Exception as error:  # Whatever a model's processor makes, its request must still run.
         _log.warn("cannot hash a media item: %r", error)
         return None
+
+
+def has_shifted_positions(request: Any) -> bool:
+    """Whether vLLM may compute it at other positions than its hashes say.
+
+    That is meant for a decode engine that gets a prompt of an M-RoPE model without its images.
+    Missing hook: the shift as a part of the hashes.
+    """
+    extra = getattr(getattr(request, "sampling_params", None), "extra_args", None)
+    params = extra.get("kv_transfer_params") if extra else None
+    if not isinstance(params, dict) or not params.get("mrope_position_delta"):
+        return False
+    return all(item.modality == "prompt_embeds" for item in request.mm_features or ())

@@ -47,6 +47,8 @@ ANY = {
     """,
     "vllm.envs": "environment_variables",
     "vllm.logger": "init_logger",
+    "vllm.sampling_params:SamplingParams": "extra_args",
+    "vllm.v1.request:Request": "sampling_params",
     "vllm.v1.core.block_pool:BlockPool": """
         cached_block_hash_to_block get_num_free_blocks num_gpu_blocks
     """,
@@ -151,6 +153,7 @@ CONNECTOR_WORKER = {
     "vllm.v1.worker.gpu_worker:Worker": "local_rank",
 }
 TIER = {
+    "vllm.config:ModelConfig": "uses_mrope",
     "vllm.platforms": "current_platform",
     "vllm.platforms.interface:Platform": "get_device_name is_cpu",
     "vllm.v1.core.sched.scheduler:Scheduler": "hash_block_size requests running",
@@ -213,7 +216,7 @@ MEDIA = {
     "vllm.config:ECTransferConfig": "is_ec_transfer_instance",
     "vllm.config:MultiModalConfig": "mm_processor_cache_gb",
     "vllm.config:VllmConfig": "ec_transfer_config",
-    "vllm.multimodal.inputs:MultiModalFeatureSpec": "mm_position",
+    "vllm.multimodal.inputs:MultiModalFeatureSpec": "mm_position modality",
     "vllm.multimodal.inputs:PlaceholderRange": "offset",
     "vllm.v1.core.encoder_cache_manager:EncoderCacheManager": "cached",
     "vllm.v1.core.sched.scheduler:Scheduler": "encoder_cache_manager",
@@ -335,16 +338,18 @@ MEDIA_NAMES = Speedup(
     {
         "vllm.config:AuxOutputConfig": "enabled",
         "vllm.config:LoRAConfig": "enable_tower_connector_lora",
-        "vllm.config:ModelConfig": "hf_image_processor_config",
+        "vllm.config:ModelConfig": "hf_image_processor_config uses_mrope",
         "vllm.config:MultiModalConfig": """
-            mm_device_do_normalize mm_hasher_algorithm mm_processor_cache_type
+            is_multimodal_pruning_enabled mm_device_do_normalize mm_hasher_algorithm
+            mm_processor_cache_type
         """,
         "vllm.config:VllmConfig": "aux_output_config ec_events_config@36-",
         "vllm.multimodal.hasher:MultiModalHasher": "hash_kwargs",
         "vllm.multimodal.inputs:MultiModalFeatureSpec": """
-            data identifier is_metadata_only@36- modality
+            data identifier is_metadata_only@36-
         """,
-        "vllm.multimodal.inputs:MultiModalFieldElem": "data",
+        "vllm.multimodal.inputs:MultiModalFieldElem": "data field",
+        "vllm.multimodal.inputs:BaseMultiModalField": "keep_on_cpu",
         "vllm.multimodal.inputs:PlaceholderRange": "is_embed length",
         "vllm.transformers_utils.processor": "get_processor_config",
         "vllm.v1.engine.core:EngineCore": "preprocess_add_request",

@@ -45,6 +45,7 @@ class Admission:
         self._loads: dict[TrackedRequest, _Load] = {}
         self._step = 0
         self._reserved_places = 0  # by the requests that vLLM has passed over in this step
+        self._has_passed_over = False  # in this step, a request that may soon have a hit
 
     @property
     def has_running_requests(self) -> bool:
@@ -65,6 +66,7 @@ class Admission:
 
     def end_step(self) -> None:
         self._reserved_places = 0
+        self._has_passed_over = False
         self._has_backlog = bool(self._waiting)
         self._step += 1
 
@@ -91,7 +93,11 @@ class Admission:
     def pass_over(self, request: TrackedRequest) -> None:
         """The request waits for its search or for another request's load, or was requeued."""
         request.slow_steps += 1
-        self._hold_back(request, is_slow=request.slow_steps > _RESERVED_STEPS)
+        if request.slow_steps <= _RESERVED_STEPS:
+            self._has_passed_over = True
+            self._hold_back(request, is_slow=False)
+        elif request.state is State.SEARCHING:  # One that waits for a load will share its blocks.
+            self._hold_back(request, is_slow=True)
 
     def _hold_back(self, request: TrackedRequest, is_slow: bool) -> None:
         self._lookahead.pass_over(request, is_slow)
@@ -107,13 +113,20 @@ class Admission:
             for loader, load in self._loads.items()
             if loader.rank < request.rank and not self._is_slow(load)
         ]
-        # Once it runs, it takes all tokens of each step, so a loaded hit would wait for its end.
-        fills_steps = request.prompt.request.num_tokens - request.own_hit > self._step_size.tokens
-        would_delay = fills_steps and any(load.from_pool for load in ahead)
-        if self._open_places(self._step_size) > len(ahead) and not would_delay:
+        has_place = self._open_places(self._step_size) > len(ahead)
+        if has_place and not self._gives_way(request, ahead, self._step_size):
             return True
         self._hold_back(request, is_slow=False)
         return False
+
+    def _gives_way(self, miss: TrackedRequest, loads: list[_Load], size: StepSize) -> bool:
+        """A long miss takes all tokens of each step, so an earlier hit would wait for its end."""
+        if miss.prompt.request.num_tokens - miss.own_hit <= size.tokens:
+            return False
+        if not self._has_passed_over and not any(load.from_pool for load in loads):
+            return False
+        miss.yielded_steps += 1
+        return miss.yielded_steps <= _RESERVED_STEPS
 
     def admit_load(self, request: TrackedRequest) -> bool:
         """The same for the start of a load. Behind slow loads, it reserves nothing."""

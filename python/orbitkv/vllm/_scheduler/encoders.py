@@ -12,6 +12,9 @@ from .._internals.name_checks import warn_if_lost
 from .._internals.release import has_encoder_events
 from .._start.identity import encoder_identity
 
+# Of a query's timeout. No request arrives while an adapter is awaited.
+_WAITED_PART = 0.05
+
 
 def why_not_rename(vllm_config: Any, is_only_connector: bool) -> Reason | None:
     """For a model that takes media. None if the connector can name the items."""
@@ -24,6 +27,8 @@ def why_not_rename(vllm_config: Any, is_only_connector: bool) -> Reason | None:
     if has_others or not is_only_connector:
         return Reason.MEDIA_NAMES_IN_USE
     media = vllm_config.model_config.multimodal_config
+    if media.is_multimodal_pruning_enabled() and vllm_config.model_config.uses_mrope:
+        return Reason.PRUNED_MEDIA
     if media.mm_processor_cache_type != "lru" and media.mm_processor_cache_gb > 0:
         return Reason.UNSEEN_MEDIA  # An item then has only the address of its tensors.
     return None
@@ -34,7 +39,7 @@ class Encoders:
         self._settings = encoder_identity(vllm_config)
         lora = vllm_config.lora_config
         self._has_adapters = bool(lora and lora.enable_tower_connector_lora)
-        self._adapters, self._timeout_s = adapters, timeout_s
+        self._adapters, self._timeout_s = adapters, timeout_s * _WAITED_PART
         # The first id of each adapter, by its name. `adapters` limits the number of ids.
         self._ids: dict[tuple[str, bytes], int] = {}
         self._reading: Future[bytes | None] | None = None

@@ -369,7 +369,7 @@ class Loads:
         if state is State.QUEUED:
             request.prompt.lookup.stored_tokens = 0
         if state is State.RUNNING:
-            request.shrinks = request.slow_steps = 0
+            request.shrinks = request.slow_steps = request.yielded_steps = 0
             request.shared_load_deadline_s = None
             request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False

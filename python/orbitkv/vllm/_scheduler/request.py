@@ -44,4 +44,5 @@ class TrackedRequest:
     repeats_load: bool = False  # vLLM has discarded one, so the next does not overlap its reads
     rechecked: set[tuple[int, bytes]] = field(default_factory=set)  # see rechecks.py
     slow_steps: int = 0  # in which vLLM passed it over; see admission.py
+    yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others

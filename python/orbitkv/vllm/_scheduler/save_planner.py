@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from .._common.rules import Rules
+from .._internals.media import has_shifted_positions
 from .._internals.scheduling import evict_uncomputed, keep_state_at
 from .lost_prefixes import LostPrefixes
 from .origins import Origins
@@ -55,7 +56,7 @@ class SavePlanner:
                 return
             self._check_basis(prompt)
             progress.examine_at_tokens = rules.hash_tokens
-        if prompt.model.epoch != epoch:
+        if prompt.model.epoch != epoch or has_shifted_positions(request):
             progress.basis = Basis.UNKNOWN
         first = request.num_computed_tokens
         computed = first + tokens if tokens else 0

@@ -44,7 +44,7 @@ from .._internals.scheduling import evict_uncomputed
 from .._start.fingerprints import follow_fingerprint
 from .._start.identity import cache_identity, has_only_attention, model_identity, stored_config
 from .._start.launchers import TORCHRUN, has_scheduler_in_each_rank
-from .media import NumberedMedia
+from .media import MediaGuard
 from .requests import TierRequest
 
 _logger = init_logger("vllm.orbitkv")
@@ -143,7 +143,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
-        self._media = NumberedMedia(vllm_config, self._engine)
+        self._media = MediaGuard(vllm_config, self._engine)
         self._retains, self._hints = Retains(), Sender()
         self._requests: dict[str, TierRequest] = {}
         self._asked: dict[str, tuple[dict[bytes, Any], dict[int, list[bytes]]]] = {}
@@ -204,6 +204,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def on_schedule_end(self, context: Any) -> None:
         self._follow_weights()
         self._media.find_requests()
+        self._media.watch_positions()
         if self._engine and self._withdraws:
             self._evict_withdrawn(self._engine.scheduler, context.preempted_req_ids)
         self._take_answers()
@@ -218,7 +219,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 answers.update(dict.fromkeys(misses, LookupResult.MISS))
 
     def submit_store(self, job: Any) -> None:
-        if self._saves and self._has_current_keys():
+        if self._saves and self._has_current_keys() and not self._media.has_seen_shift:
             self._submit("store", self._store.save, job)
         else:
             self._skipped.append(JobResult(job.job_id, True))

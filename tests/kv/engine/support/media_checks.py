@@ -24,6 +24,8 @@ def check_names():
     masks = torch.tensor([[True, False], [False, True]])
     items = [*map(item, tensors), item(PIXELS.bfloat16()), *(item(is_embed=m) for m in masks)]
     items += [item(modality="audio"), item(modality="video"), item(length=3), item(field="embeds")]
+    items.append(item())
+    items[-1].data["pixels"].field = inputs.MultiModalBatchedField(keep_on_cpu=True)
     names = [*map(name_of, items), name_of(item(), encoder="another")]
     names += [name_of(item(), item(sound, "audio")) for sound in tensors[:2]]  # They overlap.
     assert len(set(names)) == len(names)

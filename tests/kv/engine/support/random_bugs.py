@@ -54,8 +54,8 @@ def keys_lack_the_adapters_contents(run):
     connector.on_new_request = add_without_adapter
 
 
-def clients_name_the_pictures(run):
-    media._contents = lambda items, algorithm: items[0].identifier
+def all_pictures_have_one_name(run):
+    media._contents = lambda items, algorithm: "picture"
 
 
 def two_blocks_of_a_save_change_places(run):

@@ -59,7 +59,7 @@ class MarkingEngine(Driver):
         self._add_shortages(random.Random(plan.seed), plan.shortage_rate)
 
     def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None, angles=()):
-        """The runs with a salt are the reference, so vLLM hashes their pictures itself."""
+        """The runs with a salt are the reference, so their pictures have no identifier."""
         for place in reversed(PICTURES[: len(angles)]):
             prompt = [*prompt[: place.start], kinds.IMAGE, *prompt[place.stop :]]
         self.results[name] = {"start_s": 0, "tokens": []}
@@ -126,6 +126,8 @@ class MarkingEngine(Driver):
             states.update(zip(positions, output.clone(), strict=True))
 
         self.forget()
+        if angles and salt:  # The salt does not reach that cache.
+            self.engine.reset_encoder_cache()
         with (
             mock.patch.object(self.scheduler.scheduler_config, "long_prefill_token_threshold", 0),
             mock.patch.object(self.scheduler, "max_num_scheduled_tokens", MAX_TOKENS),

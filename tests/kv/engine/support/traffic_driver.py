@@ -102,6 +102,23 @@ class Engine(Driver):
         self.forget()
         return [result["cached"], result["tokens"]]
 
+    def retrain(self):
+        """Changes all weights, the encoder's too, and names them."""
+        with torch.inference_mode():
+            self.llm.apply_model(lambda model: [each.mul_(1.2) for each in model.parameters()])
+        self.forget()
+        self.name("retrained")
+
+    def forget_images(self):
+        self.engine.reset_encoder_cache()
+
+    def obstacle_with_pruning(self):
+        """vLLM does not start the tiny models with it."""
+        from orbitkv.vllm._scheduler.encoders import why_not_rename
+
+        self.engine.model_config.multimodal_config.video_pruning_rate = 0.5
+        return why_not_rename(self.engine.vllm_config, True).label
+
     def fetched_bytes(self):
         return self.manager.metric("orbitkv_remote_fetch_bytes_total")
 
