@@ -8,7 +8,7 @@ import pytest
 
 TESTS = Path(__file__).resolve().parent
 sys.path[:0] = [str(TESTS), str(TESTS.parents[1] / "python")]
-os.environ["ORBITKV_STRICT_CHECKS"] = "1"  # The connector then raises where it would stop caching.
+os.environ["OC_STRICT_CHECKS"] = "1"  # The connector then raises where it would stop caching.
 pytest.register_assert_rewrite("kvharness", "kvpeers", "kvplacement", "kvssd", "sharing", "forked")
 
 from kvharness import Deployment  # noqa: E402

@@ -333,7 +333,7 @@ def test_positions_out_of_order_end_the_caching_of_one_request(
         with pytest.raises(AssertionError, match="before its last loaded block"):
             engine.step(broken=3 * TOKENS)
         return
-    monkeypatch.delenv("ORBITKV_STRICT_CHECKS")
+    monkeypatch.delenv("OC_STRICT_CHECKS")
     (save,) = engine.step(broken=3 * TOKENS, sound=2 * TOKENS).saves.values()
     assert save.hashes == hashes(2, 1)
     assert "not cached any more" in caplog.text

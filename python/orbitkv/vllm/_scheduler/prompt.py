@@ -66,7 +66,7 @@ class Prompt:
         self._misorder = misorder(self.rules, *positions)
         if self._misorder is None:
             return True
-        if os.environ.get("ORBITKV_STRICT_CHECKS"):
+        if os.environ.get("OC_STRICT_CHECKS"):
             raise AssertionError(f"{self._misorder}: {positions}")
         template = "a request is not cached any more, because %s (please report this bug): %s"
         _log.warn(template, self._misorder, positions)
