@@ -14,6 +14,7 @@
 
 #define LOG_REPEAT_NS (30 * OC_NS_PER_S)
 #define FAILOVER_MS   500u /* between two looks at an automatic placement */
+#define HANDOVER_MS   50u  /* between two looks at whether a stop may go on */
 
 static const char *const fence_names[OC_KV_FENCE_COUNT] = {
     [OC_KV_FENCE_STALLED] = "stalled",
@@ -63,7 +64,13 @@ struct oc_kv_members {
     struct oc_kv_failover failover;
     struct oc_timer failover_timer;
     struct oc_kv_contact contact;
-    bool drained; /* by an operator */
+    bool drained; /* by an operator, or for a stop */
+    struct {
+        struct oc_timer timer;
+        uint64_t deadline_ns;
+        void (*done)(void *arg);
+        void *arg;
+    } handover;
     struct oc_metrics *metrics;
     struct {
         uint64_t hash, until_ns;
@@ -234,6 +241,32 @@ static size_t older_members(const struct oc_kv_members *m) {
     return count;
 }
 
+static bool awaits_successors(const struct oc_kv_members *m) {
+    const struct oc_kv_placement_record *record = &m->machine.placement;
+    struct oc_kv_hosts successors;
+
+    if (!oc_kv_hosts_contain(&record->current, m->cfg.node_id) &&
+        !oc_kv_hosts_contain(&record->next, m->cfg.node_id)) {
+        return false;
+    }
+    return m->drained && oc_kv_members_admits(m) && !m->contact.cut_off && older_members(m) == 0 &&
+           oc_kv_members_successors(m, &successors);
+}
+
+static void on_handover(struct oc_timer *timer) {
+    struct oc_kv_members *m = OC_CONTAINER(timer, struct oc_kv_members, handover.timer);
+
+    if (awaits_successors(m)) {
+        if (oc_mono_ns() < m->handover.deadline_ns) {
+            return;
+        }
+        oc_log(OC_LOG_WARN,
+               "stopping before other members have taken the catalog; raise --drain-timeout-secs");
+    }
+    oc_timer_stop(timer);
+    m->handover.done(m->handover.arg);
+}
+
 int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out) {
     const struct oc_kv_membership_stats *stats = &m->machine.stats;
 
@@ -292,6 +325,7 @@ int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_membe
     m->failover.delay_ns = cfg->failover_s * OC_NS_PER_S;
     m->contact.delay_s = cfg->failover_s;
     oc_timer_init(&m->failover_timer, cfg->loop, on_failover);
+    oc_timer_init(&m->handover.timer, cfg->loop, on_handover);
 
     int rv = init_machine(m, err);
     if (rv == 0 && (oc_metrics_new(metric_table, OC_ARRAY_LEN(metric_table), &m->metrics) != 0 ||
@@ -328,6 +362,7 @@ void oc_kv_members_free(struct oc_kv_members *m) {
     OC_CHECK(m->etcd == NULL);
     oc_timer_done(&m->timer);
     oc_timer_done(&m->failover_timer);
+    oc_timer_done(&m->handover.timer);
     if (m->metrics != NULL) {
         oc_metrics_free(m->metrics);
     }
@@ -417,6 +452,15 @@ void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained) {
         oc_kv_membership_set_drained(&m->machine, drained || m->contact.cut_off);
         set_timer(m, 0);
     }
+}
+
+void oc_kv_members_await_successors(struct oc_kv_members *m, uint64_t deadline_ns,
+                                    void (*done)(void *arg), void *arg) {
+    m->handover.deadline_ns = deadline_ns;
+    m->handover.done = done;
+    m->handover.arg = arg;
+    /* Without memory the timer is lost, and the caller's own deadline ends the stop. */
+    (void)OC_COUNT(oc_timer_start(&m->handover.timer, 0, HANDOVER_MS) == 0);
 }
 
 bool oc_kv_members_automatic(const struct oc_kv_members *m) {

@@ -81,6 +81,10 @@ int oc_kv_members_begin_change(struct oc_kv_members *m, const struct oc_kv_hosts
 void oc_kv_members_finish_change(struct oc_kv_members *m, const struct oc_kv_hosts *hosts);
 /* With an automatic placement, a drained manager gives up its shards and gets no others. */
 void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained);
+/* After that, calls `done` when other members have our shards, or cannot take them, or at the
+ * deadline. */
+void oc_kv_members_await_successors(struct oc_kv_members *m, uint64_t deadline_ns,
+                                    void (*done)(void *arg), void *arg);
 bool oc_kv_members_automatic(const struct oc_kv_members *m); /* the placement */
 /* These three run core/kv/member/contact.h. */
 void oc_kv_members_hear(struct oc_kv_members *m, struct oc_span incarnation);

@@ -478,6 +478,9 @@ static void stop_engines(void *arg, unsigned index) {
     oc_watchdog_release_port(m->watchdog);
     port_close(&m->http);
     oc_kv_dropper_stop(&m->dropper);
+    if (m->pooler.core.stopping) { /* Engines may have made new ones during the drain. */
+        oc_kv_pooling_release_pins(&m->pooler.core, &m->cache.hints.retentions);
+    }
     oc_kv_hints_stop(&m->cache.hints);
     oc_kv_engines_stop(&m->engines, oc_workers_finished, m->control);
 }
@@ -506,9 +509,11 @@ static void hand_over(void *arg, unsigned index) {
 
     (void)index; /* there is one */
     m->stopping = true;
+    m->handover_deadline_ns = oc_mono_ns() + m->cfg.drain_ms * OC_NS_PER_MS;
+    if (m->transfer.members != NULL && m->cfg.drain_ms > 0) {
+        oc_kv_members_set_drained(m->transfer.members, true);
+    }
     if (oc_kv_pooler_on(&m->pooler) && m->cfg.drain_ms > 0) {
-        oc_kv_retentions_release_all(
-            &m->cache.hints.retentions); /* so that their blocks move too */
         oc_kv_drain_start(&m->pooler, m->cfg.drain_ms, oc_workers_finished, m->control);
     } else {
         oc_workers_finished(m->control);
@@ -521,6 +526,18 @@ static void hand_over_rest(void *arg, unsigned index) {
 
     (void)index; /* there is one */
     if (m->cfg.drain_ms == 0 || !oc_kv_drain_resume(&m->pooler, oc_workers_finished, m->control)) {
+        oc_workers_finished(m->control);
+    }
+}
+
+static void hand_over_catalog(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    if (m->transfer.members != NULL) {
+        oc_kv_members_await_successors(m->transfer.members, m->handover_deadline_ns,
+                                       oc_workers_finished, m->control);
+    } else {
         oc_workers_finished(m->control);
     }
 }
@@ -587,6 +604,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         if (!oc_workers_await(m->control, hand_over, m, m->cfg.drain_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
             !oc_workers_await(m->control, hand_over_rest, m, m->cfg.drain_ms + STOP_MS) ||
+            !oc_workers_await(m->control, hand_over_catalog, m, m->cfg.drain_ms + STOP_MS) ||
             !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer) ||
             !oc_workers_await(m->control, stop_shared, m, m->cfg.shared.flush_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_ssd, m, STOP_MS)) {

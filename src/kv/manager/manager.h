@@ -77,6 +77,7 @@ struct oc_kv_manager {
     struct oc_kv_port http, peer;
     struct oc_kv_questions questions;
     bool stopping;
+    uint64_t handover_deadline_ns; /* of that stop */
 
     /* Distributed mode. */
     char endpoint[OC_KV_ENDPOINT_MAX + 1];

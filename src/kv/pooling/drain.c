@@ -1,9 +1,10 @@
 /* A drain's states, deadline and log. send.c moves the blocks. */
 #include "base/log.h"
-#include "base/minmax.h"
 #include "kv/pooling/pooler.h"
 
 #define PROGRESS_MS 1000u
+/* A stop that finds etcd away waits only so long for it: the whole site may be shutting down. */
+#define STOP_ETCD_NS (5 * OC_NS_PER_S)
 
 const char *oc_kv_drain_state_name(enum oc_kv_drain_state state) {
     static const char *const names[] = {"none", "running", "done", "timed_out", "no_peer"};
@@ -11,16 +12,18 @@ const char *oc_kv_drain_state_name(enum oc_kv_drain_state state) {
     return names[state];
 }
 
-/* Most blocks of the pool are on SSD too, so the larger of the two stands for both. */
-uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
-    const struct oc_kv_store_stats *stats = oc_kv_store_stats(p->core.store);
-    uint64_t bytes =
-        oc_excess(stats->bytes, oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_POOL));
+bool oc_kv_drain_awaits_etcd(struct oc_kv_pooler *p) {
+    const struct oc_kv_members *members = p->transfer->members;
 
-    if (!p->core.keeps_ssd) {
-        bytes = oc_max(bytes,
-                       stats->entry_bytes - oc_kv_pooling_surplus_bytes(&p->core, OC_KV_LEVEL_SSD));
+    if (oc_kv_members_admits(members)) {
+        p->drain.etcd_deadline_ns = UINT64_MAX;
     }
+    return oc_kv_members_in_outage(members) && oc_kv_pooler_now(p) < p->drain.etcd_deadline_ns;
+}
+
+uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
+    uint64_t bytes = oc_kv_pooling_undrained_bytes(&p->core);
+
     if (p->job.stage > OC_KV_PROBING) {
         bytes += p->offer.count * p->offer.ns->block_bytes;
     }
@@ -83,7 +86,12 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
     }
     p->move_ns = 0;
     d->state = OC_KV_DRAIN_RUNNING;
-    p->core.keeps_ssd = stopped != NULL;
+    d->etcd_deadline_ns = UINT64_MAX;
+    if (stopped != NULL) {
+        oc_kv_pooling_begin_stop(&p->core);
+        oc_kv_pooling_release_pins(&p->core, p->retentions);
+        d->etcd_deadline_ns = oc_kv_pooler_now(p) + STOP_ETCD_NS;
+    }
     d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
     d->deadline_ns = oc_kv_pooler_now(p) + timeout_ms * OC_NS_PER_MS;
     d->search = (struct oc_kv_drain_search){.patience_ns =

@@ -3,6 +3,7 @@
 #ifndef OC_KV_POOLING_POOLER_H
 #define OC_KV_POOLING_POOLER_H
 
+#include "core/kv/pooling/drain.h"
 #include "core/kv/pooling/handoffs.h"
 #include "core/kv/pooling/reserve.h"
 #include "kv/pooling/wire.h"
@@ -25,6 +26,7 @@ struct oc_kv_drain {
     enum oc_kv_drain_state state;
     uint64_t moved_bytes, duplicate_bytes, refused_bytes;
     uint64_t deadline_ns;
+    uint64_t etcd_deadline_ns; /* until then it pauses while etcd is away */
     struct oc_kv_drain_search search;
     struct oc_timer timer;
     void (*stopped)(void *arg);
@@ -123,7 +125,7 @@ bool oc_kv_pooler_busy(const struct oc_kv_pooler *p); /* an offer is under way o
 extern const struct oc_method oc_kv_offer_method;
 
 /* Hands the last copies to peers. It replaces an earlier drain. If `stopped` is not
- * NULL, the manager is stopping: blocks that are on its SSD stay, and that is called at the end. */
+ * NULL, the manager is stopping (see core/kv/pooling/drain.h), and that is called at the end. */
 void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopped)(void *arg),
                        void *arg);
 /* Lets a drain that is done move what is left, by its old deadline. False if it does not go on. */
@@ -149,6 +151,8 @@ int oc_kv_offer_send(struct oc_kv_pooler *p, const struct oc_kv_offer *o,
 bool oc_kv_pooler_engines_fetch(const struct oc_kv_pooler *p);
 void oc_kv_pooler_drop_received(struct oc_kv_pooler *p);
 void oc_kv_drain_init(struct oc_kv_pooler *p);
+/* Whether it pauses for an outage of etcd. Call it after each round of probes. */
+bool oc_kv_drain_awaits_etcd(struct oc_kv_pooler *p);
 void oc_kv_drain_end(struct oc_kv_pooler *p, enum oc_kv_drain_state state);
 
 #endif

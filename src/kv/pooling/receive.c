@@ -278,6 +278,13 @@ static bool admit(struct oc_call *call, const struct oc_kv_pooler *p,
     return false;
 }
 
+/* A drain gives up on a peer that refuses, but waits for one that is busy. */
+static bool is_asked_without_etcd(const struct oc_kv_pooler *p,
+                                  const Orbitkv__V1__OfferRequest *rq) {
+    return oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE && rq->draining &&
+           rq->kind == OC_KV_OFFER(PROBE) && !oc_kv_members_admits(p->transfer->members);
+}
+
 static void serve(struct oc_call *call, const struct oc_kv_services *services,
                   const ProtobufCMessage *message) {
     const Orbitkv__V1__OfferRequest *rq = (const void *)message;
@@ -286,6 +293,11 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
     uint8_t kept[OC_KV_OFFER_BLOCKS];
     struct oc_kv_uuid peer;
 
+    if (is_asked_without_etcd(p, rq)) {
+        reply.busy = true;
+        oc_kv_reply(call, &reply.base);
+        return;
+    }
     if (!admit(call, p, rq, &peer)) {
         return;
     }

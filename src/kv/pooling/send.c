@@ -274,6 +274,7 @@ void oc_kv_pooler_interrupt(struct oc_kv_pooler *p) {
     } else if (e->purpose == OC_KV_JOB_LOAN) {
         oc_kv_loans_end(&p->core, &p->offer);
     } else if (e->purpose == OC_KV_JOB_MOVE && e->stage > OC_KV_PROBING) {
+        oc_kv_drain_refund(&p->core, &p->offer);
         oc_kv_pooling_end(&p->core, e->area, &p->offer);
     } else if (p->retentions->overflow.moving != NULL && e->placed_bytes == 0) {
         oc_kv_overflow_refused(&p->retentions->overflow, oc_kv_pooler_now(p));
@@ -344,23 +345,13 @@ static void probe(struct oc_kv_pooler *p, size_t most) {
     call_peers(p, OC_KV_OFFER(PROBE));
 }
 
-/* A stop that finds etcd away does not wait: the whole site may be shutting down. */
-static bool drain_awaits_etcd(const struct oc_kv_pooler *p) {
-    const struct oc_kv_members *members = p->transfer->members;
-
-    if (p->drain.stopped != NULL && p->drain.moved_bytes == 0 && !oc_kv_members_admits(members)) {
-        return false;
-    }
-    return oc_kv_members_in_outage(members);
-}
-
 /* A round that is not full has reached every peer. One call may have gone to the favourite. */
-static bool drain_asks_again(struct oc_kv_pooler *p) {
+static bool drain_asks_again(struct oc_kv_pooler *p, bool awaits_etcd) {
     const struct oc_kv_job *e = &p->job;
     size_t peers = oc_kv_members_count(p->transfer->members);
     const struct oc_kv_probes round = {
         e->bid.accepted_bytes > 0, e->passed_stalled,
-        e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1, peers, drain_awaits_etcd(p)};
+        e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1, peers, awaits_etcd};
 
     return oc_kv_drain_asks_again(&p->drain.search, round, oc_kv_pooler_now(p));
 }
@@ -373,10 +364,12 @@ static uint64_t busy_pause_ms(const struct oc_kv_pooler *p) {
 static void after_probe(struct oc_kv_pooler *p) {
     struct oc_kv_job *e = &p->job;
     uint64_t bytes = e->bid.accepted_bytes, most = p->bytes_per_s / MOVES_PER_S;
+    bool awaits_etcd = is_draining(p) && oc_kv_drain_awaits_etcd(p);
 
     p->busy_rounds = bytes == 0 && e->busy ? p->busy_rounds + 1 : 0;
     oc_kv_reserve_note_peers(e->area, e->coldest);
-    if ((bytes == 0 && (e->busy || e->failed)) || (is_draining(p) && drain_asks_again(p))) {
+    if ((bytes == 0 && (e->busy || e->failed)) ||
+        (is_draining(p) && drain_asks_again(p, awaits_etcd))) {
         if (e->busy) {
             note_yield(p);
         }
@@ -386,8 +379,7 @@ static void after_probe(struct oc_kv_pooler *p) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
         p->chain_peer = e->target;
-        oc_kv_area_take_warmest(e->area, bytes > 0 ? bytes : UINT64_MAX, p->core.keeps_ssd,
-                                &p->offer);
+        oc_kv_drain_take(&p->core, e->area, bytes > 0 ? bytes : UINT64_MAX, &p->offer);
         if (p->offer.count == 0) { /* The SSD may have stalled. */
             p->move_ns = oc_kv_pooler_now(p) + YIELD_MS * OC_NS_PER_MS;
         }
@@ -580,7 +572,7 @@ static bool sample_level(struct oc_kv_pooler *p, enum oc_kv_level level) {
     for (size_t i = 0; i < shares; i++) { /* The tenants take turns. */
         struct oc_kv_area *area = &p->core.areas[level][p->next_share++ % shares];
 
-        if (oc_kv_pooling_sample(&p->core, area, is_draining(p), &p->offer)) {
+        if (oc_kv_pooling_sample(&p->core, area, &p->offer)) {
             p->job.area = area;
             return true;
         }
@@ -588,12 +580,16 @@ static bool sample_level(struct oc_kv_pooler *p, enum oc_kv_level level) {
     return false;
 }
 
-/* The pool comes first: requests wait for its room, and it has the warmer blocks for a drain. */
 static bool sample(struct oc_kv_pooler *p) {
-    if (sample_level(p, OC_KV_LEVEL_POOL)) {
-        return true;
+    size_t shares = oc_kv_store_share_count(p->core.store);
+
+    if (!is_draining(p)) { /* The pool comes first, because requests wait for its room. */
+        return sample_level(p, OC_KV_LEVEL_POOL) || sample_level(p, OC_KV_LEVEL_SSD);
     }
-    return !(is_draining(p) && p->core.keeps_ssd) && sample_level(p, OC_KV_LEVEL_SSD);
+    for (size_t i = 0; i < shares && p->job.area == NULL; i++) {
+        p->job.area = oc_kv_drain_sample(&p->core, p->next_share++ % shares, &p->offer);
+    }
+    return p->job.area != NULL;
 }
 
 /* The surplus on SSD can be vast, so its check takes turns with moves, except in a drain. */
@@ -601,7 +597,7 @@ static bool take_unconfirmed(struct oc_kv_pooler *p) {
     if (oc_kv_pooling_take_unconfirmed(&p->core, OC_KV_LEVEL_POOL, &p->offer)) {
         return true;
     }
-    bool is_due = is_draining(p) ? !p->core.keeps_ssd : p->notices == 0;
+    bool is_due = is_draining(p) ? !p->core.stopping : p->notices == 0;
     if (is_due && oc_kv_pooling_take_unconfirmed(&p->core, OC_KV_LEVEL_SSD, &p->offer)) {
         p->notices++;
         return true;
@@ -679,7 +675,7 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
 static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
     return oc_kv_drain_left_bytes(p) > 0 &&
            (serves_peers(p) ||
-            (!p->core.keeps_ssd && oc_kv_area_ssd_writes(p->core.areas[OC_KV_LEVEL_SSD])));
+            (!p->core.stopping && oc_kv_area_ssd_writes(p->core.areas[OC_KV_LEVEL_SSD])));
 }
 
 /* It keeps to the rate, but does not yield: a prefill host may serve its peers all the time. */

@@ -4,6 +4,7 @@
 
 #include "input.h"
 #include "core/kv/block/private.h"
+#include "core/kv/pooling/drain.h"
 #include "kv/pooling/wire.h"
 
 #define POOL_BYTES 8192u
@@ -147,7 +148,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             oc_kv_pooling_take_coldest(&s->pooling, area, arg * UINT64_C(100), POOL_BYTES,
                                        &s->offer);
         } else if (kind == 3) {
-            oc_kv_area_take_warmest(area, arg * UINT64_C(100), false, &s->offer);
+            oc_kv_drain_take(&s->pooling, area, arg * UINT64_C(100), &s->offer);
         } else {
             add_block(s->ns[share], oc_span(&arg, 1),
                       oc_span(&(uint8_t){take_byte(&in) % KEYS}, 1));

@@ -198,8 +198,8 @@ static void borrow_with_full_ssds(void) {
     fill(1, (unsigned)(sim.ssd_bytes / PAGE));
     unsigned chain = lend_chain(), damaged = lend_chain();
 
-    restart(0);
-    sim_world_run(GRACE_MS);
+    sim_manager_exit(enter(0), UINT64_C(2000) * sim.ttl_s, false); /* a stop would copy them */
+    leave_and_run(UINT64_C(2000) * sim.ttl_s + GRACE_MS);
     for (size_t i = 0; i < LENGTH; i++) {
         oc_kv_entry_discard(enter(0)->kv.cache.store, copies_at(0, damaged, i).entry);
         sim_host_leave();

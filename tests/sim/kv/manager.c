@@ -86,13 +86,20 @@ static void leave_soon(void *arg) {
     sim_after(0, on_leave_due, arg, 0);
 }
 
+static void hand_over_catalog(void *arg) {
+    struct sim_manager *m = arg;
+
+    oc_kv_members_await_successors(m->kv.transfer.members, m->kv.handover_deadline_ns, leave_soon,
+                                   m);
+}
+
 static void on_drained(struct sim_host *at, const struct sim_event *e) {
     struct sim_manager *m = e->arg;
 
     (void)at;
     sim_engine_stop(m);
-    if (!oc_kv_drain_resume(&m->kv.pooler, leave_soon, m)) {
-        leave_soon(m);
+    if (!oc_kv_drain_resume(&m->kv.pooler, hand_over_catalog, m)) {
+        hand_over_catalog(m);
     }
 }
 
@@ -105,6 +112,8 @@ void sim_manager_stop(struct sim_manager *m) {
         return;
     }
     m->kv.stopping = true;
+    m->kv.handover_deadline_ns = oc_mono_ns() + 5 * OC_NS_PER_S;
+    oc_kv_members_set_drained(m->kv.transfer.members, true);
     if (oc_kv_pooler_on(&m->kv.pooler)) {
         oc_kv_drain_start(&m->kv.pooler, 5000, stop_engines_soon, m);
     } else {

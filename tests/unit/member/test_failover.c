@@ -45,6 +45,8 @@ static void test_decisions(void **state) {
         {"ab", "", "bc", 2, DELAY_NS + 1, "ab", "bc"},
         {"ab", "", "Ab", 2, 0, "ab", "b"},
         {"a", "b", "Ac", 1, DELAY_NS + 1, "a", "c"},
+        {"ab", "", "Acd", 2, 0, "ab", "cd"},
+        {"a", "b", "Ac", 1, 0, "a", "c"},
         {"a", "b", "aB", 1, 0, "a", ""},
         /* A change that does not finish is forced only if shards have no host. */
         {"a", "b", "b", 1, DELAY_NS + 1, "b", ""},

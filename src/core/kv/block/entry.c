@@ -16,6 +16,10 @@ bool oc_kv_store_withholds_entries(const struct oc_kv_store *s) {
     return s->ssd.withheld;
 }
 
+void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s) {
+    s->ssd.spares_surplus = true;
+}
+
 /* ---- entries ---- */
 
 struct oc_kv_entry *oc_kv_entry_find_code(const struct oc_kv_store *s, uint64_t code) {
@@ -179,7 +183,7 @@ void oc_kv_entry_discard(struct oc_kv_store *s, struct oc_kv_entry *e) {
 }
 
 struct oc_kv_entry *oc_kv_entry_victim(struct oc_kv_store *s, size_t share) {
-    bool keeps_lost = oc_kv_gc_urgency(&s->gc) == OC_KV_MAY_BE_FOUND;
+    bool keeps_lost = s->ssd.spares_surplus || oc_kv_gc_urgency(&s->gc) == OC_KV_MAY_BE_FOUND;
     struct oc_kv_node *n =
         oc_kv_tree_victim(&s->ssd.orders[share], s->stats.entries, keeps_lost, false);
 

@@ -53,6 +53,8 @@ void oc_kv_store_append_group(struct oc_kv_store *s, struct oc_kv_entry_group *g
 /* While they are withheld, no entry may be read. */
 void oc_kv_store_withhold_entries(struct oc_kv_store *s, bool withheld);
 bool oc_kv_store_withholds_entries(const struct oc_kv_store *s);
+/* From now on, surplus entries are evicted by their age, and not first. */
+void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s);
 
 /* An entry without a group. NULL without memory, or if its code is taken. */
 struct oc_kv_entry *oc_kv_entry_new(struct oc_kv_store *s, struct oc_kv_namespace *ns,

@@ -45,6 +45,7 @@ struct oc_kv_store {
         struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* only resume.h makes entries reused */
         struct oc_list groups;
         bool withheld;
+        bool spares_surplus;
     } ssd;
     uint64_t epochs_version; /* counts the changes of `epochs` */
     struct oc_kv_epochs epochs;

@@ -253,8 +253,12 @@ static uint32_t age_at(const struct oc_kv_order *o, struct oc_list *link) {
     return o->clock - OC_CONTAINER(link, struct oc_kv_node, link)->idle_since;
 }
 
+static uint32_t distance(const struct oc_kv_order *o, struct oc_list *link, uint32_t age) {
+    return age_at(o, link) > age ? age_at(o, link) - age : age - age_at(o, link);
+}
+
 /* The link before which `n`, which is in no list, belongs. Blocks arrive roughly in the order of
- * their age, so the search begins where the last one ended. */
+ * their age, so the search begins where the last one ended, unless the newest end is nearer. */
 static struct oc_list *find_place(struct oc_kv_tree *t, const struct oc_kv_node *n) {
     struct oc_kv_order *o = &t->orders[n->share];
     struct oc_list *queue = &o->lists[queue_of(n)], *at = queue->next;
@@ -267,6 +271,9 @@ static struct oc_list *find_place(struct oc_kv_tree *t, const struct oc_kv_node 
     if (age_at(o, at) >= age && last != NULL && last != n && last->share == n->share &&
         last->place == queue_of(n)) {
         at = &last->link;
+    }
+    if (distance(o, queue->prev, age) < distance(o, at, age)) {
+        at = queue->prev;
     }
     for (size_t i = 0; i < PLACE_STEPS && at->prev != queue && age_at(o, at->prev) < age; i++) {
         at = at->prev;

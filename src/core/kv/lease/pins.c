@@ -1,6 +1,6 @@
-/* The limit on what a tenant's retentions and handoffs pin together. */
+/* What retentions and handoffs pin together, and each tenant's limit on that. */
 #include "base/minmax.h"
-#include "core/kv/lease/retention.h"
+#include "core/kv/lease/holding.h"
 
 /* The last quarter of a quota is for the requests that run meanwhile. */
 static uint64_t pin_limit(const struct oc_kv_retentions *all, uint8_t share) {
@@ -39,4 +39,29 @@ size_t oc_kv_handoff_fitting(const struct oc_kv_retentions *all,
         }
     }
     return oc_min(count, oc_kv_ration_room(&all->entries[OC_KV_HANDOFF], share));
+}
+
+/* False if they do not all fit. */
+static bool list_keys(const struct oc_kv_retention *r, struct oc_buf *codes) {
+    oc_list_each (it, &r->holdings) {
+        const struct retained_set *h = holding_at(it);
+
+        for (size_t i = 0; i < h->count; i++) {
+            if (oc_buf_append(codes, &h->marks[i]->node.code, sizeof(uint64_t)) != 0) {
+                return false;
+            }
+        }
+    }
+    return true;
+}
+
+void oc_kv_retentions_list(const struct oc_kv_retentions *all, enum oc_kv_retention_kind kind,
+                           struct oc_buf *codes) {
+    oc_list_each (it, &all->all) {
+        const struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
+
+        if (r->kind == kind && !list_keys(r, codes)) {
+            return;
+        }
+    }
 }

@@ -7,6 +7,7 @@
 
 #include "base/minmax.h"
 #include "base/plant.h"
+#include "core/kv/lease/holding.h"
 
 /* These limit the memory, which does not depend on the size of a block. */
 #define HOLDINGS_MAX      65536u
@@ -16,34 +17,10 @@
 #define STEP_KEYS         4096u
 #define STEP_RETENTIONS   1024u
 
-struct mark {
-    struct oc_kv_node node; /* only its code, its link, and the parent that was cut off */
-    uint64_t bytes;
-    uint32_t holdings[OC_KV_RETENTION_KINDS];
-    uint8_t share;
-};
-
-struct retained_set {
-    struct oc_list link;
-    struct oc_kv_namespace *ns; /* referenced */
-    struct oc_kv_index index;   /* of `marks`, until it ends */
-    struct mark **marks;        /* in the order of their arrival */
-    size_t count, capacity;
-    uint64_t turn;  /* whose windows it has, or 0 */
-    bool replaced;  /* it ends if the current series succeeds */
-    size_t settled; /* leading marks that are not from the current series */
-    enum oc_kv_retention_kind kind;
-    uint8_t share;
-};
-
 struct key {
     size_t len;
     uint8_t bytes[1 + OC_KV_RETENTION_NAME_MAX];
 };
-
-static struct retained_set *holding_at(struct oc_list *link) {
-    return OC_CONTAINER(link, struct retained_set, link);
-}
 
 /* ---- marks ---- */
 
@@ -775,9 +752,13 @@ void oc_kv_retentions_release_all(struct oc_kv_retentions *all) {
     oc_list_each_safe (it, tmp, &all->all) {
         struct oc_kv_retention *r = OC_CONTAINER(it, struct oc_kv_retention, link);
 
-        if (r->saver == NULL) {
-            OC_CHECK(end(all, r, true));
+        if (r->saver != NULL) {
+            continue;
         }
+        if (r->kind == OC_KV_HANDOFF) {
+            record_overflow(all, r);
+        }
+        OC_CHECK(end(all, r, true));
     }
     OC_CHECK(!let_go_some(all, SIZE_MAX));
 }

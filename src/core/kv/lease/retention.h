@@ -10,6 +10,7 @@
 #define OC_CORE_KV_LEASE_RETENTION_H
 
 #include "base/clock.h"
+#include "base/mem.h"
 #include "core/kv/lease/overflow.h"
 #include "core/kv/lease/ration.h"
 
@@ -97,7 +98,12 @@ struct oc_kv_retention {
 /* Divides `limit_bytes` among the store's shares in proportion to their quotas. */
 void oc_kv_retentions_init(struct oc_kv_retentions *all, struct oc_kv_store *store,
                            uint64_t limit_bytes);
-/* Ends all at once, except the handoffs that are still being saved. */
+/* Appends the codes of the keys that retentions of this kind hold, parents first, while they fit.
+ */
+void oc_kv_retentions_list(const struct oc_kv_retentions *all, enum oc_kv_retention_kind kind,
+                           struct oc_buf *codes);
+/* Ends all at once, except the handoffs that are still being saved. The other handoffs are
+ * displaced. */
 void oc_kv_retentions_release_all(struct oc_kv_retentions *all);
 /* Ends all retentions at once. New ones may follow. */
 void oc_kv_retentions_clear(struct oc_kv_retentions *all);

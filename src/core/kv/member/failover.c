@@ -91,6 +91,19 @@ static const char *find_spare(const struct host_choice *c, const struct oc_kv_me
     return best;
 }
 
+static bool has_outgoing_host(const struct host_choice *c, const struct oc_kv_hosts *hosts,
+                              const struct oc_kv_member_view *view) {
+    for (size_t i = 0; i < hosts->count; i++) {
+        const struct oc_kv_member *host =
+            oc_kv_member_view_by_node(view, oc_span_str(hosts->nodes[i]));
+
+        if (host != NULL && !may_add(c, host)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 bool oc_kv_failover_choose(const struct oc_kv_failover *f,
                            const struct oc_kv_placement_record *known,
                            const struct oc_kv_member_view *view, const char *leaving,
@@ -98,13 +111,16 @@ bool oc_kv_failover_choose(const struct oc_kv_failover *f,
     const struct oc_kv_hosts *hosts = newest_hosts(known);
     const struct oc_kv_placement_size goal = goal_of(known);
     struct host_choice c = {.leaving = leaving};
+    bool is_urgent =
+        has_outgoing_host(&c, &known->current, view) || has_outgoing_host(&c, &known->next, view);
     const char *spare;
 
     for (size_t i = 0; i < hosts->count; i++) {
         const char *node_id = hosts->nodes[i];
         const struct oc_kv_member *host = oc_kv_member_view_by_node(view, oc_span_str(node_id));
+        bool is_awaited = host == NULL && !is_urgent && !stays_away(f, node_id, now_ns);
 
-        if (!stays_away(f, node_id, now_ns) && (host == NULL || may_add(&c, host))) {
+        if (is_awaited || (host != NULL && may_add(&c, host))) {
             c.nodes[c.count++] = node_id;
         }
     }

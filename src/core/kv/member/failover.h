@@ -1,6 +1,7 @@
 /* The automatic placement. It starts the same online changes that an operator would:
  *
  * - A host that is drained, or absent for the whole delay, is replaced by another member.
+ * - A change cannot name an absent host, so those are replaced together with one that is drained.
  * - Without a spare member the placement shrinks. It grows to its old size when members join.
  * - If the current hosts may have lost a shard, a change that has not finished within the delay is
  *   finished anyway, because an incomplete catalog is better than none.

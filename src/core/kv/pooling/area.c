@@ -127,7 +127,7 @@ struct oc_kv_node *oc_kv_area_coldest(const struct oc_kv_area *a) {
     return node_of_block(oc_kv_store_coldest(a->store, a->share));
 }
 
-struct oc_kv_node *oc_kv_area_warmest(const struct oc_kv_area *a) {
+struct oc_kv_node *oc_kv_area_newest(const struct oc_kv_area *a) {
     const struct oc_kv_order *o = oc_kv_area_order(a);
     struct oc_kv_node *best = NULL;
 
@@ -135,7 +135,7 @@ struct oc_kv_node *oc_kv_area_warmest(const struct oc_kv_area *a) {
         if (place != OC_KV_LOST && !oc_list_empty(&o->lists[place])) {
             struct oc_kv_node *n = OC_CONTAINER(o->lists[place].prev, struct oc_kv_node, link);
 
-            if (best == NULL || coldness_of(a, n) < coldness_of(a, best)) {
+            if (best == NULL || o->clock - n->idle_since < o->clock - best->idle_since) {
                 best = n;
             }
         }
@@ -198,4 +198,22 @@ struct oc_kv_colder oc_kv_area_colder(const struct oc_kv_area *a, double limit, 
         }
     }
     return colder;
+}
+
+bool oc_kv_area_is_stuck(const struct oc_kv_area *a, struct oc_kv_copies c) {
+    return a->level == OC_KV_LEVEL_SSD && !oc_kv_copies_readable(c) &&
+           !oc_kv_copies_namespace(c)->dropped;
+}
+
+void oc_kv_area_give_up_superseded(const struct oc_kv_area *a) {
+    const struct oc_kv_node *n;
+
+    for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = oc_kv_area_coldest(a)) != NULL; i++) {
+        const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
+
+        if (!oc_kv_copies_superseded(c)) {
+            return;
+        }
+        oc_kv_copies_set_surplus(c, true);
+    }
 }

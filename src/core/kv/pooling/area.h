@@ -28,6 +28,9 @@ struct oc_kv_area {
     /* The age of the conversation that moved last, and how much more of it may follow. */
     uint32_t moved_idle_since;
     uint64_t rest_bytes;
+    /* For drain.h, on SSD: how much more a stop may copy, and when it began. */
+    uint64_t recent_bytes;
+    uint32_t stop_clock;
 
     /* The rest is for reserve.h. Only the pool has an extra reserve, and measures scarcity. */
     uint64_t wanted_bytes;         /* the room that a request waits for, or 0 */
@@ -61,11 +64,15 @@ double oc_kv_area_margin(const struct oc_kv_area *a);
 uint32_t oc_kv_area_coldness(const struct oc_kv_area *a, uint32_t idle_since, bool reused);
 /* These three may return NULL. The first is the kept node that is evicted next. */
 struct oc_kv_node *oc_kv_area_coldest(const struct oc_kv_area *a);
-/* The kept node that is evicted last. With empty queues, one before pinned nodes. */
-struct oc_kv_node *oc_kv_area_warmest(const struct oc_kv_area *a);
+/* The kept node that was used last. With empty queues, one before pinned nodes. */
+struct oc_kv_node *oc_kv_area_newest(const struct oc_kv_area *a);
 struct oc_kv_node *oc_kv_area_parent(const struct oc_kv_area *a, const struct oc_kv_node *n);
 /* Whether evicting this node, which may be NULL, loses a copy that this host keeps. */
 bool oc_kv_area_is_last_copy(const struct oc_kv_area *a, struct oc_kv_node *n);
+/* An entry that cannot be read for now has to stay. One that is dropped is only in the way. */
+bool oc_kv_area_is_stuck(const struct oc_kv_area *a, struct oc_kv_copies c);
+/* Superseded blocks are not worth a move. This makes some surplus, so that they count as room. */
+void oc_kv_area_give_up_superseded(const struct oc_kv_area *a);
 
 struct oc_kv_colder {
     uint64_t bytes;

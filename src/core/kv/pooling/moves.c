@@ -6,7 +6,6 @@
 #include "base/plant.h"
 #include "core/kv/pooling/reserve.h"
 
-#define CLIMB_MAX 16384u /* links may form a cycle */
 /* A chain stays with one peer unless another would evict blocks that are so many times as cold. */
 #define CHAIN_COLDER 1.25
 /* Of an area: the most that moves early, only to keep a conversation together. */
@@ -44,17 +43,12 @@ static uint64_t credit_of(const struct oc_kv_pooling *p, const struct oc_kv_area
     return credit > 0 ? (uint64_t)credit : 0;
 }
 
-/* An entry that cannot be read for now has to stay. One that is dropped is only in the way. */
-static bool is_stuck(const struct oc_kv_area *a, struct oc_kv_copies c) {
-    return a->level == OC_KV_LEVEL_SSD && !oc_kv_copies_readable(c) &&
-           !oc_kv_copies_namespace(c)->dropped;
-}
-
 /* The coldest node if it is a last copy that can move, or NULL. */
 static struct oc_kv_node *next_to_move(const struct oc_kv_area *a) {
     struct oc_kv_node *n = oc_kv_area_coldest(a);
 
-    if (!oc_kv_area_is_last_copy(a, n) || is_stuck(a, oc_kv_store_copies(a->store, n->code))) {
+    if (!oc_kv_area_is_last_copy(a, n) ||
+        oc_kv_area_is_stuck(a, oc_kv_store_copies(a->store, n->code))) {
         return NULL;
     }
     return n;
@@ -84,44 +78,29 @@ static void evict_backed(const struct oc_kv_area *a) {
     }
 }
 
-/* Superseded blocks are not worth a move. As surplus ones, they count as room. */
-static void give_up_superseded(const struct oc_kv_area *a) {
-    const struct oc_kv_node *n;
-
-    for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = oc_kv_area_coldest(a)) != NULL; i++) {
-        const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
-
-        if (!oc_kv_copies_superseded(c)) {
-            return;
-        }
-        oc_kv_copies_set_surplus(c, true);
-    }
-}
-
-bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool draining,
-                          struct oc_kv_offer *o) {
-    struct oc_kv_node *n;
-
+void oc_kv_pooling_update_need(struct oc_kv_pooling *p, struct oc_kv_area *a) {
     a->unasked = false;
-    if (draining || oc_kv_area_wants_room(a)) {
-        give_up_superseded(a);
+    if (oc_kv_area_wants_room(a)) {
+        oc_kv_area_give_up_superseded(a);
     }
     if (a->wanted_bytes > 0 && !oc_kv_area_wants_room(a)) {
         a->wanted_bytes = 0;
         oc_kv_pooling_wake_requests(p);
     }
-    if (draining) {
-        n = oc_kv_area_warmest(a);
-    } else if (oc_kv_area_wants_room(a) || oc_kv_area_has_rest(a)) {
-        evict_backed(a);
-        n = next_to_move(a);
-    } else {
+}
+
+bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, struct oc_kv_offer *o) {
+    OC_CHECK(o->count == 0 && a->moving_bytes == 0);
+    oc_kv_pooling_update_need(p, a);
+    if (!oc_kv_area_wants_room(a) && !oc_kv_area_has_rest(a)) {
         return false;
     }
+    evict_backed(a);
+    const struct oc_kv_node *n = next_to_move(a);
     if (n != NULL) {
         const struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
 
-        if (draining || credit_of(p, a) >= oc_kv_copies_namespace(c)->block_bytes) {
+        if (credit_of(p, a) >= oc_kv_copies_namespace(c)->block_bytes) {
             oc_kv_offer_add(o, c, n);
             return true;
         }
@@ -165,11 +144,6 @@ bool oc_kv_bid_beats(struct oc_kv_bid a, struct oc_kv_bid b) {
     return a.room_bytes > b.room_bytes;
 }
 
-static bool takes(const struct oc_kv_offer *o, struct oc_kv_copies c, uint64_t bytes) {
-    return oc_kv_offer_fits(o, c) &&
-           (o->count == 0 || (o->count + 1) * o->ns->block_bytes <= bytes);
-}
-
 void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
                                 uint64_t most_bytes, struct oc_kv_offer *o) {
     const struct oc_kv_node *n;
@@ -179,10 +153,10 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, u
     for (size_t i = 0; i < OC_KV_POOLING_STEP_BLOCKS && (n = next_to_move(a)) != NULL; i++) {
         struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
 
-        if (!takes(o, c, most_bytes)) {
+        if (!oc_kv_offer_takes(o, c, most_bytes)) {
             break;
         }
-        if (bytes > 0 && takes(o, c, bytes)) {
+        if (bytes > 0 && oc_kv_offer_takes(o, c, bytes)) {
             a->moved_idle_since = n->idle_since;
             a->rest_bytes = oc_kv_area_capacity(a) / REST_PART;
         } else if (oc_kv_area_has_rest(a)) {
@@ -201,59 +175,6 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, u
         a->moving_bytes += oc_kv_pool_bytes(oc_kv_copies_namespace(c));
     }
     oc_kv_offer_reverse(o);
-}
-
-static bool may_drain(const struct oc_kv_area *a, struct oc_kv_node *n) {
-    if (n == NULL || n->surplus) {
-        return false;
-    }
-    return a->level == OC_KV_LEVEL_SSD ||
-           (oc_kv_block_of(n)->leases == 0 && !oc_kv_block_of(n)->retained);
-}
-
-void oc_kv_area_take_warmest(struct oc_kv_area *a, uint64_t bytes, bool returns,
-                             struct oc_kv_offer *o) {
-    struct oc_kv_node *path[OC_KV_OFFER_BLOCKS], *end;
-
-    o->count = 0;
-    for (size_t work = 0; work < CLIMB_MAX && (end = oc_kv_area_warmest(a)) != NULL;) {
-        size_t length = 0;
-
-        for (struct oc_kv_node *n = end; may_drain(a, n) && length < CLIMB_MAX;
-             n = oc_kv_area_parent(a, n)) {
-            path[length++ % OC_ARRAY_LEN(path)] = n;
-        }
-        work += length + 1;
-        for (size_t i = 1; i <= oc_min(length, OC_ARRAY_LEN(path)); i++) {
-            const struct oc_kv_node *n = path[(length - i) % OC_ARRAY_LEN(path)];
-            struct oc_kv_copies c = oc_kv_store_copies(a->store, n->code);
-
-            if (returns && n->backed) {
-                c.entry = NULL;
-            } else if (oc_kv_copies_readable(c) && !n->surplus) {
-                if (!takes(o, c, bytes)) {
-                    return;
-                }
-                oc_kv_offer_add(o, c, end);
-            } else if (is_stuck(a, c)) {
-                return;
-            }
-            oc_kv_copies_set_surplus(c, true);
-        }
-    }
-}
-
-bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
-                            uint64_t now_ns) {
-    s->asked += round.asked;
-    if (round.has_bid) {
-        s->bid_ns = now_ns;
-    } else if (round.in_outage || s->asked < round.peers ||
-               (round.passed_stalled && now_ns - s->bid_ns < s->patience_ns)) {
-        return true;
-    }
-    s->asked = 0;
-    return false;
 }
 
 void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t placed_bytes,

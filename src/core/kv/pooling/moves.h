@@ -21,29 +21,14 @@ struct oc_kv_bid {
     bool has_chain;    /* set by the sender: the peer took the blocks that follow these */
 };
 
-/* A drain's search for a peer that takes its next blocks. */
-struct oc_kv_drain_search {
-    uint64_t patience_ns; /* for a stalled peer, while there is no bid */
-    uint64_t bid_ns;      /* of the last bid, or of the drain's start */
-    size_t asked;         /* peers that have made none */
-};
-
-/* What one round of probes has found. */
-struct oc_kv_probes {
-    bool has_bid;
-    bool passed_stalled; /* a peer was not asked because it is stalled */
-    size_t asked;        /* peers whose turn it was */
-    size_t peers;        /* that could be asked, or more */
-    bool in_outage;      /* of etcd, after which peers will return */
-};
-
 /* ---- the sender ---- */
 
 bool oc_kv_area_wants_room(const struct oc_kv_area *a);
 struct oc_kv_need oc_kv_area_need(const struct oc_kv_area *a, bool draining);
+/* Before a probe: ends the wait of a request whose room is there by now. */
+void oc_kv_pooling_update_need(struct oc_kv_pooling *p, struct oc_kv_area *a);
 /* If the area should move blocks out, puts the first of them into an empty offer. */
-bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, bool draining,
-                          struct oc_kv_offer *o);
+bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, struct oc_kv_offer *o);
 /* Whether that move lets this host's engines finish reading from peers first. They need the same
  * threads. Ask again shortly. */
 bool oc_kv_pooling_postpones(struct oc_kv_pooling *p, const struct oc_kv_area *a, bool engines_read,
@@ -56,13 +41,6 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, u
                                 uint64_t most_bytes, struct oc_kv_offer *o);
 /* Whether the coldest block belongs to the conversation that moved last, and should follow it. */
 bool oc_kv_area_has_rest(const struct oc_kv_area *a);
-/* For a drain: the chains that were used last, each from its beginning. If the manager
- * `returns`, blocks that are on SSD stay out of the offer, and are surplus only in the pool. */
-void oc_kv_area_take_warmest(struct oc_kv_area *a, uint64_t bytes, bool returns,
-                             struct oc_kv_offer *o);
-/* Whether a drain probes again. It gives blocks up only after every peer has had its chance. */
-bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
-                            uint64_t now_ns);
 /* A peer has promised `placed_bytes` of a move, and has had to read `sent_bytes` of those. */
 void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t placed_bytes,
                          uint64_t sent_bytes);

@@ -33,6 +33,11 @@ bool oc_kv_offer_fits(const struct oc_kv_offer *o, struct oc_kv_copies c) {
     return o->count < OC_KV_OFFER_BLOCKS && (o->ns == NULL || o->ns == oc_kv_copies_namespace(c));
 }
 
+bool oc_kv_offer_takes(const struct oc_kv_offer *o, struct oc_kv_copies c, uint64_t bytes) {
+    return oc_kv_offer_fits(o, c) &&
+           (o->count == 0 || (o->count + 1) * o->ns->block_bytes <= bytes);
+}
+
 static uint8_t copy_hash(uint8_t *to, struct oc_kv_copies c) {
     if (!oc_kv_copies_exist(c)) {
         return 0;

@@ -39,6 +39,8 @@ uint64_t oc_kv_offer_remove_promised(struct oc_kv_offer *o);
 
 /* Whether it has room for this block, and is of its namespace. */
 bool oc_kv_offer_fits(const struct oc_kv_offer *o, struct oc_kv_copies c);
+/* The same within a limit, which its first block may exceed. */
+bool oc_kv_offer_takes(const struct oc_kv_offer *o, struct oc_kv_copies c, uint64_t bytes);
 /* The block gets the age of `dated`. */
 void oc_kv_offer_add(struct oc_kv_offer *o, struct oc_kv_copies c, const struct oc_kv_node *dated);
 void oc_kv_offer_reverse(struct oc_kv_offer *o);

@@ -7,7 +7,8 @@
 #include "core/kv/pooling/moves.h"
 #include "core/kv/pooling/reserve.h"
 
-#define USED_MAX 65536u
+#define USED_MAX         65536u
+#define URGENT_BYTES_MAX (32u << 20) /* twice the codes that can be pinned */
 /* The link is congested while more than one in so many admitted bytes comes too late. */
 #define LATE_PART 64u
 
@@ -161,6 +162,7 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
         return OC_E_EXHAUSTED;
     }
     oc_list_init(&p->questions);
+    oc_buf_init(&p->urgent, URGENT_BYTES_MAX);
     oc_kv_loans_init(&p->loans);
     for (enum oc_kv_level level = 0; level < OC_KV_LEVELS; level++) {
         for (size_t i = 0; i < oc_kv_store_share_count(s); i++) {
@@ -191,6 +193,7 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     oc_kv_listener_stop(&p->removal);
     oc_kv_listener_stop(&p->damaged);
     p->alone = true;
+    oc_buf_done(&p->urgent);
     free(OC_TAKE(p->used));
 }
 

@@ -11,6 +11,7 @@
 #ifndef OC_CORE_KV_POOLING_POOLING_H
 #define OC_CORE_KV_POOLING_POOLING_H
 
+#include "base/mem.h"
 #include "core/kv/pooling/lag.h"
 #include "core/kv/pooling/area.h"
 #include "core/kv/pooling/offer.h"
@@ -41,7 +42,7 @@ struct oc_kv_pooling {
     struct oc_kv_lag lag; /* of offers, against that time */
     bool revoked;         /* every peer must be notified; the driver resets it */
     bool alone;           /* there was no peer to ask at the last attempt */
-    bool keeps_ssd;       /* the manager is stopping, and its SSD outlives that */
+    bool stopping;        /* see drain.h */
     bool active; /* this pool or a peer's has been half full; until then no notice is sent */
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
      */
@@ -49,6 +50,10 @@ struct oc_kv_pooling {
     uint64_t congested_bytes;    /* that engines bring in before duplicates yield again */
     uint64_t postponed_until_ns; /* the limit for moves that wait for reads; 0: none has waited */
     struct oc_list questions;
+    /* The codes of handoffs and retained prefixes that a stop sends first, and the next one's
+     * offset. */
+    struct oc_buf urgent;
+    size_t urgent_at;
     int64_t
         credit_bytes[OC_KV_SHARES_MAX]; /* saved or fetched by engines, less what has moved out */
     struct oc_kv_area areas[OC_KV_LEVELS][OC_KV_SHARES_MAX];

@@ -119,7 +119,7 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
         end_wait(p, pace, now_ns);
     }
     struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][ns->share];
-    struct oc_kv_area *a = p->keeps_ssd ? pool : &p->areas[oc_kv_area_last_level(pool)][ns->share];
+    struct oc_kv_area *a = p->stopping ? pool : &p->areas[oc_kv_area_last_level(pool)][ns->share];
     uint64_t block = oc_kv_pool_bytes(ns), capacity = oc_kv_area_capacity(a) / block;
     uint64_t small = capacity / OC_KV_RESERVE_PART + 1, unready = oc_kv_area_unready(a);
     bool is_small = left <= small && !pace->stepped;

@@ -1,0 +1,234 @@
+/* A drain keeps no place in an area. What it has passed is surplus, so the newest kept block is
+ * next. */
+#include "core/kv/pooling/drain.h"
+
+#include "base/minmax.h"
+
+#define CLIMB_MAX 16384u /* links may form a cycle */
+
+/* ---- a stop ---- */
+
+void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
+    p->stopping = true;
+    oc_kv_store_spare_surplus_entries(p->store);
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
+
+        ssd->recent_bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][i]);
+        ssd->stop_clock = oc_kv_area_order(ssd)->clock;
+    }
+}
+
+void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all) {
+    OC_CHECK(p->stopping);
+    oc_kv_retentions_list(all, OC_KV_HANDOFF, &p->urgent);
+    oc_kv_retentions_list(all, OC_KV_ORDINARY, &p->urgent);
+    oc_kv_retentions_release_all(all);
+}
+
+/* Whether the drain takes the blocks on SSD of the chain with this end. What engines use during a
+ * stop is newer than all that it has sent. */
+static bool is_recent(const struct oc_kv_pooling *p, const struct oc_kv_node *end) {
+    const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][end->share];
+
+    return !p->stopping || ssd->recent_bytes > 0 ||
+           (int32_t)(end->idle_since - ssd->stop_clock) >= 0;
+}
+
+/* Most blocks of the pool are on SSD too, so the larger of the two stands for both. */
+uint64_t oc_kv_pooling_undrained_bytes(const struct oc_kv_pooling *p) {
+    uint64_t in_pool = oc_excess(oc_kv_store_stats(p->store)->bytes,
+                                 oc_kv_pooling_surplus_bytes(p, OC_KV_LEVEL_POOL));
+    uint64_t on_ssd = 0;
+
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
+        uint64_t kept = oc_kv_store_share(p->store, i)->ssd_bytes - oc_kv_area_surplus(ssd);
+
+        on_ssd += p->stopping ? oc_min(kept, ssd->recent_bytes) : kept;
+    }
+    return oc_max(in_pool, on_ssd);
+}
+
+/* ---- urgent blocks ---- */
+
+static bool is_held(const struct oc_kv_block *b) {
+    return b != NULL && (b->leases > 0 || b->retained);
+}
+
+/* It passes those that are gone or sent. One that is held is the newest when it is released. */
+static struct oc_kv_copies next_urgent(const struct oc_kv_pooling *p, size_t *at) {
+    for (; *at < p->urgent.len; *at += sizeof(uint64_t)) {
+        uint64_t code;
+
+        memcpy(&code, p->urgent.data + *at, sizeof code);
+        const struct oc_kv_copies c = oc_kv_store_copies(p->store, code);
+        if (oc_kv_copies_readable(c) && !oc_kv_copies_surplus(c) && !is_held(c.block)) {
+            return c;
+        }
+    }
+    return (struct oc_kv_copies){0};
+}
+
+/* It counts as just used, so peers evict anything else for it. */
+static void add_urgent(const struct oc_kv_pooling *p, struct oc_kv_copies c,
+                       struct oc_kv_offer *o) {
+    const struct oc_kv_order *order = oc_kv_store_order(p->store, oc_kv_copies_node(c)->share);
+
+    oc_kv_offer_add(o, c, &(struct oc_kv_node){.idle_since = order->clock, .reused = true});
+}
+
+/* Only the next sample moves `urgent_at` on, so the blocks of a failed move stay first. */
+static void take_urgent(const struct oc_kv_pooling *p, uint64_t bytes, struct oc_kv_offer *o) {
+    size_t at = p->urgent_at;
+    struct oc_kv_copies c;
+
+    while (oc_kv_copies_exist(c = next_urgent(p, &at)) && oc_kv_offer_takes(o, c, bytes)) {
+        add_urgent(p, c, o);
+        oc_kv_copies_set_surplus(c, true);
+    }
+}
+
+/* ---- chains ---- */
+
+/* The end of the area's next chain, or NULL. */
+static struct oc_kv_node *next_end(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
+    struct oc_kv_node *end = oc_kv_area_newest(a);
+
+    if (end != NULL && a->level == OC_KV_LEVEL_SSD && !is_recent(p, end)) {
+        return NULL;
+    }
+    return end;
+}
+
+/* Or NULL. */
+static struct oc_kv_area *next_area(struct oc_kv_pooling *p, size_t share) {
+    struct oc_kv_area *pool = &p->areas[OC_KV_LEVEL_POOL][share],
+                      *ssd = &p->areas[OC_KV_LEVEL_SSD][share];
+    const struct oc_kv_node *in_pool = next_end(p, pool), *on_ssd = next_end(p, ssd);
+
+    if (on_ssd == NULL) {
+        return in_pool != NULL ? pool : NULL;
+    }
+    if (in_pool == NULL ||
+        (p->stopping && (int32_t)(on_ssd->idle_since - in_pool->idle_since) > 0)) {
+        return ssd;
+    }
+    return pool;
+}
+
+struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share,
+                                      struct oc_kv_offer *o) {
+    OC_CHECK(o->count == 0);
+    for (size_t level = 0; level < OC_KV_LEVELS; level++) {
+        struct oc_kv_area *a = &p->areas[level][share];
+
+        oc_kv_area_give_up_superseded(a);
+        oc_kv_pooling_update_need(p, a);
+        if (next_end(p, a) == NULL) {
+            oc_kv_pooling_refused(p, a);
+        }
+    }
+    const struct oc_kv_copies urgent = next_urgent(p, &p->urgent_at);
+    if (oc_kv_copies_exist(urgent)) {
+        add_urgent(p, urgent, o);
+        return &p->areas[OC_KV_LEVEL_POOL][o->ns->share];
+    }
+    struct oc_kv_area *a = next_area(p, share);
+    if (a != NULL) {
+        const struct oc_kv_node *end = next_end(p, a);
+
+        oc_kv_offer_add(o, oc_kv_store_copies(p->store, end->code), end);
+    }
+    return a;
+}
+
+static bool may_drain(const struct oc_kv_area *a, struct oc_kv_node *n) {
+    return n != NULL && !n->surplus && (a->level == OC_KV_LEVEL_SSD || !is_held(oc_kv_block_of(n)));
+}
+
+/* Offers or passes a block of the chain with that end. False if the offer ends before it. */
+static bool take_block(struct oc_kv_pooling *p, const struct oc_kv_area *a,
+                       const struct oc_kv_node *n, const struct oc_kv_node *end, uint64_t bytes,
+                       struct oc_kv_offer *o) {
+    struct oc_kv_copies c = oc_kv_store_copies(p->store, n->code);
+    uint64_t *recent_bytes = &p->areas[OC_KV_LEVEL_SSD][a->share].recent_bytes;
+
+    if (c.entry != NULL && !is_recent(p, end)) {
+        if (a->level == OC_KV_LEVEL_SSD) {
+            return false;
+        }
+        c.entry = NULL; /* which stays kept */
+    } else if (oc_kv_copies_readable(c) && !n->surplus) {
+        if (!oc_kv_offer_takes(o, c, bytes)) {
+            return false;
+        }
+        oc_kv_offer_add(o, c, end);
+        if (c.entry != NULL) {
+            *recent_bytes = oc_excess(*recent_bytes, oc_kv_entry_bytes(c.entry));
+        }
+    } else if (oc_kv_area_is_stuck(a, c) && !p->stopping) {
+        return false; /* a stop does not wait for its disk */
+    }
+    oc_kv_copies_set_surplus(c, true);
+    return true;
+}
+
+static void take_newest(struct oc_kv_pooling *p, const struct oc_kv_area *a, uint64_t bytes,
+                        struct oc_kv_offer *o) {
+    struct oc_kv_node *path[OC_KV_OFFER_BLOCKS];
+
+    for (size_t work = 0; work < CLIMB_MAX && (a = next_area(p, a->share)) != NULL;) {
+        struct oc_kv_node *end = next_end(p, a);
+        size_t length = 0;
+
+        for (struct oc_kv_node *n = end; may_drain(a, n) && length < CLIMB_MAX;
+             n = oc_kv_area_parent(a, n)) {
+            path[length++ % OC_ARRAY_LEN(path)] = n;
+        }
+        work += length + 1;
+        for (size_t i = 1; i <= oc_min(length, OC_ARRAY_LEN(path)); i++) {
+            if (!take_block(p, a, path[(length - i) % OC_ARRAY_LEN(path)], end, bytes, o)) {
+                return;
+            }
+        }
+    }
+}
+
+void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
+                      struct oc_kv_offer *o) {
+    o->count = 0;
+    if (p->urgent_at < p->urgent.len) {
+        take_urgent(p, bytes, o);
+    } else {
+        take_newest(p, a, bytes, o);
+    }
+}
+
+void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
+    if (!p->stopping || p->urgent_at < p->urgent.len) {
+        return; /* nothing was charged */
+    }
+    for (size_t i = 0; i < o->count; i++) {
+        const struct oc_kv_entry *e = oc_kv_offer_copies(o, i).entry;
+
+        if (e != NULL) {
+            p->areas[OC_KV_LEVEL_SSD][e->node.share].recent_bytes += oc_kv_entry_bytes(e);
+        }
+    }
+}
+
+/* ---- peers ---- */
+
+bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
+                            uint64_t now_ns) {
+    s->asked += round.asked;
+    if (round.has_bid) {
+        s->bid_ns = now_ns;
+    } else if (round.in_outage || s->asked < round.peers ||
+               (round.passed_stalled && now_ns - s->bid_ns < s->patience_ns)) {
+        return true;
+    }
+    s->asked = 0;
+    return false;
+}

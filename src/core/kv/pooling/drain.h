@@ -1,0 +1,49 @@
+/* Which blocks a drain hands to peers, and in which order.
+ *
+ * An operator's drain takes all: the pool's, and then the SSD's. A stop may be a restart, so it
+ * leaves the cold blocks on SSD. It takes handoffs, retained prefixes, and then the newest chains
+ * of both levels. Of those on SSD it takes as many bytes as the pool holds, which limits what a
+ * restart makes the peers write and evict. */
+#ifndef OC_CORE_KV_POOLING_DRAIN_H
+#define OC_CORE_KV_POOLING_DRAIN_H
+
+#include "core/kv/lease/retention.h"
+#include "core/kv/pooling/moves.h"
+
+/* A drain's search for a peer that takes its next blocks. */
+struct oc_kv_drain_search {
+    uint64_t patience_ns; /* for a stalled peer, while there is no bid */
+    uint64_t bid_ns;      /* of the last bid, or of the drain's start */
+    size_t asked;         /* peers that have made none */
+};
+
+/* What one round of probes has found. */
+struct oc_kv_probes {
+    bool has_bid;
+    bool passed_stalled; /* a peer was not asked because it is stalled */
+    size_t asked;        /* peers whose turn it was */
+    size_t peers;        /* that could be asked, or more */
+    bool in_outage;      /* of etcd, after which peers will return */
+};
+
+/* The drain that follows is a stop's. This cannot be undone. */
+void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p);
+/* In a stop: ends the retentions and handoffs, whose blocks go first. */
+void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all);
+/* About how much the drain has yet to offer. */
+uint64_t oc_kv_pooling_undrained_bytes(const struct oc_kv_pooling *p);
+
+/* Puts the next block into an empty offer, and returns its area. NULL if nothing is left for this
+ * share. An urgent block may belong to another. */
+struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share, struct oc_kv_offer *o);
+/* Replaces that sample with up to `bytes` of the next blocks, which become surplus. Each chain goes
+ * from its beginning. The offer may stay empty. */
+void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
+                      struct oc_kv_offer *o);
+/* The blocks that are left in that offer will be taken again. */
+void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o);
+/* Whether a drain probes again. It gives blocks up only after every peer has had its chance. */
+bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
+                            uint64_t now_ns);
+
+#endif
