@@ -53,8 +53,6 @@ static inline bool oc_kv_copies_junction(struct oc_kv_copies c) {
 }
 
 void oc_kv_copies_mark_junction(struct oc_kv_copies c);
-/* Emits OC_KV_ON_SUPERSEDED. */
-void oc_kv_copies_report_superseded(struct oc_kv_copies c);
 
 /* Gives both their places in the eviction orders. One of them must exist. */
 void oc_kv_copies_set_age(struct oc_kv_copies c, uint32_t age, bool reused);

@@ -10,6 +10,10 @@
 #define FILL_SETS    16u
 #define SMALL_SETS   4096u
 #define DECAY        0.97
+#define RECENT_DECAY 0.5
+#define CLEAR_FACTOR 3.0
+#define CLEAR_MARGIN 0.03
+#define LARGE_STEP   1.3
 #define STEP         1.04
 #define WEIGHT_START 4.0
 #define WEIGHT_MAX   256.0
@@ -60,20 +64,45 @@ void oc_kv_order_recall(struct oc_kv_order *o, struct oc_kv_node *n) {
     }
     for (unsigned from = 0; from < 2 && o->ghost.set_count > 0; from++) {
         if (take(o, ghost_key(n->code, from))) {
-            o->returned[from]++;
+            o->usual.returned[from]++;
+            o->recent.returned[from]++;
             n->reused = true;
         }
     }
 }
 
 /* A queue without recent evictions counts as returning one block in ten. */
-static double return_rate(const struct oc_kv_order *o, bool reused) {
-    return (o->returned[reused] + 1) / (o->evicted[reused] + 10);
+static double return_rate(const struct oc_kv_returns *r, bool reused) {
+    return (r->returned[reused] + 1) / (r->evicted[reused] + 10);
+}
+
+static void decay(struct oc_kv_returns *r, double factor) {
+    for (unsigned i = 0; i < 2; i++) {
+        r->evicted[i] *= factor;
+        r->returned[i] *= factor;
+    }
+}
+
+static bool returns_far_more(const struct oc_kv_returns *r, bool reused) {
+    return return_rate(r, reused) > CLEAR_FACTOR * return_rate(r, !reused) + CLEAR_MARGIN;
+}
+
+/* The usual steps would take many turnovers to follow a new workload. A weight that is too high
+ * can cost all hits, so it falls at once. After a false alarm it rises again in large steps. */
+static void follow_clear_change(struct oc_kv_order *o) {
+    if (returns_far_more(&o->recent, false) && o->weight > WEIGHT_START) {
+        o->weight = WEIGHT_START;
+        o->usual = o->recent;
+    } else if (returns_far_more(&o->recent, true) && o->weight < WEIGHT_MAX) {
+        o->weight *= LARGE_STEP;
+        o->usual = o->recent;
+    }
 }
 
 static void adjust(struct oc_kv_order *o) {
-    double weight =
-        return_rate(o, true) > return_rate(o, false) ? o->weight * STEP : o->weight / STEP;
+    follow_clear_change(o);
+    bool rises = return_rate(&o->usual, true) > return_rate(&o->usual, false);
+    double weight = rises ? o->weight * STEP : o->weight / STEP;
 
     if (weight < 1) {
         weight = 1;
@@ -82,10 +111,8 @@ static void adjust(struct oc_kv_order *o) {
     }
     o->weight = weight;
     o->evictions = 0;
-    for (unsigned i = 0; i < 2; i++) {
-        o->evicted[i] *= DECAY;
-        o->returned[i] *= DECAY;
-    }
+    decay(&o->usual, DECAY);
+    decay(&o->recent, RECENT_DECAY);
 }
 
 /* The new table has a multiple of the old one's sets, so each of its sets gets its keys from one.
@@ -118,7 +145,8 @@ void oc_kv_order_remember(struct oc_kv_order *o, uint64_t code, bool reused, siz
     if (o->ghost.set_count > 0) {
         note(o, ghost_key(code, reused));
     }
-    o->evicted[reused]++;
+    o->usual.evicted[reused]++;
+    o->recent.evicted[reused]++;
     if (++o->evictions > blocks / ADJUSTMENTS) {
         adjust(o);
     }

@@ -1,7 +1,8 @@
 /* The eviction order of one share of a tier: two LRU queues, one for blocks that have only been
  * written and one for blocks that have been reused. A reused block may stay idle `weight` times as
  * long as a new one. The weight follows the workload: it rises while evicted reused blocks come
- * back more often than evicted new ones, and falls to 1, which is plain LRU, otherwise.
+ * back more often than evicted new ones, and falls to 1, which is plain LRU, otherwise. If
+ * the recent returns clearly favour one kind, the older ones are forgotten.
  *
  * tree.h decides which blocks are in the queues. Every call takes constant time. */
 #ifndef OC_CORE_KV_BLOCK_ORDER_H
@@ -43,6 +44,11 @@ struct oc_kv_node {
     bool lost : 1, seen : 1; /* see reach.h */
 };
 
+/* Decaying counts of evicted blocks, indexed by `reused`. */
+struct oc_kv_returns {
+    double evicted[2], returned[2];
+};
+
 struct oc_kv_order {
     struct oc_list lists[OC_KV_PINNED]; /* oldest first */
     uint32_t clock;                     /* blocks admitted, also by peers in one pool; it wraps */
@@ -53,8 +59,8 @@ struct oc_kv_order {
     bool remembers_surplus;
     bool lost_first; /* in their queue, lost nodes come before surplus ones */
     double weight;
-    double evicted[2], returned[2]; /* decaying counts, indexed by `reused` */
-    size_t evictions;               /* since the weight was adjusted */
+    struct oc_kv_returns usual, recent; /* over about four turnovers, and a quarter of one */
+    size_t evictions;                   /* since the weight was adjusted */
 };
 
 void oc_kv_order_init(struct oc_kv_order *o);

@@ -2,7 +2,7 @@
 #ifndef OC_CORE_KV_BLOCK_PRIVATE_H
 #define OC_CORE_KV_BLOCK_PRIVATE_H
 
-#include "core/kv/block/copies.h"
+#include "core/kv/block/earlier.h"
 
 struct oc_kv_gc {
     enum oc_kv_gc_cause running, due;
@@ -26,6 +26,7 @@ struct oc_kv_store {
     struct oc_kv_order orders[OC_KV_SHARES_MAX];
     struct oc_kv_tree tree; /* of the sealed and partial blocks */
     struct oc_kv_gc gc;
+    struct oc_kv_earlier earlier;
     struct oc_list partials; /* oldest first */
     uint64_t align_bytes;    /* of every block's range */
     uint64_t seed;

@@ -159,13 +159,6 @@ void oc_kv_copies_mark_junction(struct oc_kv_copies c) {
     }
 }
 
-void oc_kv_copies_report_superseded(struct oc_kv_copies c) {
-    const struct oc_kv_store_event e = {.ns = oc_kv_copies_namespace(c),
-                                        .hash = oc_kv_copies_hash(c)};
-
-    oc_kv_store_notify(e.ns->store, OC_KV_ON_SUPERSEDED, &e);
-}
-
 static void report_use(struct oc_kv_block *b) {
     if (b->state == OC_KV_SEALED && !b->moved_in) {
         oc_kv_block_notify(b, OC_KV_ON_USED);
@@ -481,6 +474,7 @@ void oc_kv_block_report_computed(struct oc_kv_block *b) {
 
 void oc_kv_block_hit(struct oc_kv_block *b) {
     report_use(b);
+    oc_kv_earlier_note_hit(b);
     b->from_ssd = false;
     oc_kv_block_notify(b, OC_KV_ON_HIT);
     b->node.reused = true;
@@ -664,6 +658,7 @@ int oc_kv_store_init(struct oc_kv_store *s, uint64_t capacity_bytes, uint64_t se
     *s = (struct oc_kv_store){.align_bytes = OC_EXTENT_ALIGN, .seed = seed};
     oc_list_init(&s->ssd.groups);
     oc_list_init(&s->partials);
+    oc_kv_earlier_init(&s->earlier);
     clear_listeners(s);
     s->tree.orders = s->orders;
     s->ssd.tree.orders = s->ssd.orders;
@@ -716,6 +711,7 @@ void oc_kv_store_done(struct oc_kv_store *s) {
     OC_CHECK(s->extents.used == 0 && s->namespaces.count == 0);
     oc_kv_index_done(&s->tree.index);
     oc_kv_index_done(&s->ssd.tree.index);
+    oc_kv_earlier_done(&s->earlier);
     oc_map_done(&s->namespaces);
 }
 

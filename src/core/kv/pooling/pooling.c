@@ -3,6 +3,7 @@
 
 #include "base/minmax.h"
 #include "base/plant.h"
+#include "core/kv/block/earlier.h"
 #include "core/kv/pooling/loans.h"
 #include "core/kv/pooling/moves.h"
 #include "core/kv/pooling/reserve.h"
@@ -267,7 +268,7 @@ void oc_kv_pooling_note_late(struct oc_kv_pooling *p, uint64_t bytes) {
 static void supersede(const struct oc_kv_offer *o, size_t i) {
     const struct oc_kv_copies c = oc_kv_offer_copies(o, i);
 
-    if (!oc_kv_copies_junction(c) && oc_kv_pooling_may_yield(c)) {
+    if (!oc_kv_copies_junction(c) && oc_kv_pooling_may_yield(c) && !oc_kv_copies_spare(c)) {
         oc_kv_offer_apply_age(o, i);
         oc_kv_copies_set_surplus(c, true);
     }

@@ -3,7 +3,7 @@
 
 #include "base/minmax.h"
 #include "base/plant.h"
-#include "core/kv/block/copies.h"
+#include "core/kv/block/earlier.h"
 
 #define BRANCHES_MAX 16u
 
@@ -75,10 +75,9 @@ static size_t supersede(const struct oc_kv_resume_part *p, const struct branches
             oc_kv_copies_mark_junction(c);
             continue;
         }
-        if (!oc_kv_copies_superseded(c) && !oc_kv_copies_surplus(c)) {
-            oc_kv_copies_report_superseded(c);
+        if (!oc_kv_copies_spare(c)) {
+            oc_kv_copies_supersede(c);
         }
-        oc_kv_copies_set_age(c, OC_KV_SUPERSEDED_AGE, false);
         count++;
     }
     return count;
@@ -90,7 +89,7 @@ static void renew(const struct oc_kv_resume_part *p, bool reused) {
         const struct oc_kv_copies c = next_copies(p->ns, &keys);
 
         if (oc_kv_copies_exist(c)) {
-            oc_kv_copies_set_age(c, 0, reused || oc_kv_copies_node(c)->reused);
+            oc_kv_copies_renew(c, reused);
         }
     }
 }

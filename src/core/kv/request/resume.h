@@ -1,8 +1,9 @@
 /* A model with windows or states can use a chain only together with those at its end. When an
  * engine reports where a prompt can now be resumed, these get one place in the eviction order of
  * each tier, so they stay, move and go together. The prompt's earlier windows and states are
- * superseded and go first, on all hosts. Those where another prompt branches off are junctions, and
- * are never superseded. That mark follows a block from host to host, but is lost in a restart. */
+ * spared for a while (block/earlier.h). Then they are superseded and go first, on all hosts. Those
+ * where another prompt branches off are junctions, and are never superseded. That mark follows a
+ * block from host to host, but is lost in a restart. */
 #ifndef OC_CORE_KV_REQUEST_RESUME_H
 #define OC_CORE_KV_REQUEST_RESUME_H
 
@@ -16,8 +17,8 @@ struct oc_kv_resume_part {
     size_t needed; /* the last keys, from which it resumes; 0: it is a chain */
 };
 
-/* Returns how many blocks it has superseded. It does nothing if this host lacks the last block of
- * a part, as after a failed save. Without a chain, the needed blocks become junctions. */
+/* Returns how many blocks it has spared or superseded. It does nothing if this host lacks the last
+ * block of a part, as after a failed save. Without a chain, the needed blocks become junctions. */
 size_t oc_kv_mark_resume_point(const struct oc_kv_resume_part *parts, size_t part_count);
 
 #endif
