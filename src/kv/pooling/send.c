@@ -467,8 +467,11 @@ static void after_asking_for_loans(struct oc_kv_pooler *p) {
 
 static void after_asking(struct oc_kv_pooler *p) {
     struct oc_kv_job *e = &p->job;
-    uint64_t promised_bytes = oc_kv_offer_remove_promised(&p->offer);
 
+    if (e->purpose == OC_KV_JOB_MOVE) {
+        oc_kv_offer_set_moving(&p->offer, e->bid.accepted_bytes > 0);
+    }
+    uint64_t promised_bytes = oc_kv_offer_remove_promised(&p->offer);
     p->drain.duplicate_bytes += is_draining(p) ? promised_bytes : 0;
     if (e->purpose == OC_KV_JOB_MOVE && e->bid.accepted_bytes == 0) {
         p->drain.refused_bytes += p->offer.count * p->offer.ns->block_bytes;
@@ -513,6 +516,8 @@ static uint64_t remove_placed(struct oc_kv_pooler *p) {
         oc_kv_loans_confirm(&p->core, &p->offer);
     } else if (p->job.purpose == OC_KV_JOB_HANDOFF) {
         oc_kv_displaced_settle(p->retentions->overflow.moving, &p->core, &p->offer);
+    } else {
+        oc_kv_offer_set_moving(&p->offer, true);
     }
     return oc_kv_offer_remove_promised(&p->offer);
 }

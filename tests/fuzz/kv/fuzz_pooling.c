@@ -38,7 +38,7 @@ static void side_open(struct side *s) {
 
 static void side_close(struct side *s) {
     OC_CHECK(s->store.shares[1].used_bytes <= s->store.shares[1].quota_bytes);
-    OC_CHECK(oc_kv_pooling_check(&s->pooling) == NULL);
+    OC_CHECK(oc_kv_pooling_check(&s->pooling, &s->offer) == NULL);
     oc_kv_store_clear(&s->store);
     OC_CHECK(oc_kv_pooling_surplus_bytes(&s->pooling, OC_KV_LEVEL_POOL) == 0 &&
              s->store.tree.holes == 0);
@@ -119,6 +119,7 @@ static void exchange(struct side *from, struct side *to, struct oc_span *in) {
         oc_kv_offer_read_reply(&from->pooling, reply, &from->offer);
         oc_kv_offer_read_loans(&from->pooling, reply, 1, &from->offer);
     }
+    oc_kv_offer_set_moving(&from->offer, false);
     OC_CHECK(oc_kv_offer_remove_promised(&from->offer) <= UINT64_C(128) * POOL_BYTES);
     oc_kv_offer_take_back(&from->offer);
     oc_kv_offer_clear(&to->offer);

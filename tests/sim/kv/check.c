@@ -223,7 +223,7 @@ void sim_check_step(struct sim_host *host) {
         }
         const char *broken = oc_kv_store_check(m->kv.cache.store);
         if (broken == NULL && oc_kv_pooler_on(&m->kv.pooler)) {
-            broken = oc_kv_pooling_check(&m->kv.pooler.core);
+            broken = oc_kv_pooling_check(&m->kv.pooler.core, &m->kv.pooler.offer);
         }
         /* That bug must get as far as the check of chains. */
         if (broken != NULL && !OC_PLANT(KV_NO_CHAINS)) {

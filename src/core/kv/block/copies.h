@@ -12,6 +12,8 @@ struct oc_kv_copies {
 struct oc_kv_copies oc_kv_store_copies(const struct oc_kv_store *s, uint64_t code);
 /* A block that is leased or retained does not become surplus, but its entry does. */
 void oc_kv_copies_set_surplus(struct oc_kv_copies c, bool surplus);
+/* It applies only to surplus copies, and ends when they are kept again. */
+void oc_kv_copies_set_moving(struct oc_kv_copies c, bool moving);
 
 static inline bool oc_kv_copies_exist(struct oc_kv_copies c) {
     return c.block != NULL || c.entry != NULL;

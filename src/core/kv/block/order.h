@@ -24,7 +24,7 @@ enum oc_kv_place {
     OC_KV_HOLE, /* not a block: it counts the children of one that this tier lacks */
 };
 
-#define OC_KV_CHILDREN_MAX ((1u << 18) - 1)
+#define OC_KV_CHILDREN_MAX ((1u << 17) - 1)
 #define OC_KV_SHARES_MAX   64u
 
 struct oc_kv_node {
@@ -35,12 +35,13 @@ struct oc_kv_node {
         uint32_t idle_since; /* on the order's clock */
         uint32_t expected;   /* of a hole: saves under way that will fill it */
     };
-    unsigned children : 18;  /* on this tier */
+    unsigned children : 17;  /* on this tier */
     unsigned share : 6;      /* which of the tier's orders it belongs to */
     unsigned place : 3;      /* enum oc_kv_place */
     bool reused : 1;         /* may be set while it is pinned */
     bool backed : 1;         /* the next tier has a copy */
     bool surplus : 1;        /* another manager keeps it; see pooling.h */
+    bool moving : 1;         /* it is surplus, but that manager has yet to promise it */
     bool lost : 1, seen : 1; /* see reach.h */
 };
 

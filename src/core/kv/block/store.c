@@ -150,6 +150,15 @@ void oc_kv_copies_set_surplus(struct oc_kv_copies c, bool surplus) {
     }
 }
 
+void oc_kv_copies_set_moving(struct oc_kv_copies c, bool moving) {
+    if (c.block != NULL) {
+        c.block->node.moving = moving && c.block->node.surplus;
+    }
+    if (c.entry != NULL) {
+        c.entry->node.moving = moving && c.entry->node.surplus;
+    }
+}
+
 void oc_kv_copies_mark_junction(struct oc_kv_copies c) {
     if (c.block != NULL) {
         c.block->junction = true;
@@ -206,7 +215,7 @@ static void make_private(struct oc_kv_store *s, struct oc_kv_block *b) {
     oc_kv_block_set_retained(s, b, false);
     count_block(s, b, false);
     oc_kv_reach_remove(s, &s->tree, &b->node);
-    b->node.surplus = false;
+    b->node.surplus = b->node.moving = false;
     b->loan = OC_KV_LOAN_NONE;
     b->state = OC_KV_PRIVATE;
     if (state == OC_KV_PARTIAL) {

@@ -243,6 +243,7 @@ void oc_kv_tree_set_surplus(struct oc_kv_tree *t, struct oc_kv_node *n, bool sur
     }
     detach(t, n);
     n->surplus = surplus;
+    n->moving = false;
     attach(t, n);
     if (!pinned) {
         enqueue(&t->orders[n->share], n);
@@ -313,6 +314,24 @@ static struct oc_kv_node *newest(struct oc_kv_order *o, enum oc_kv_place place) 
     return oc_list_empty(list) ? NULL : OC_CONTAINER(list->prev, struct oc_kv_node, link);
 }
 
+/* A block on its way to a peer is still a last copy, and evicting it cuts off the part of its chain
+ * that has arrived. So other surplus goes before it, and so does an older kept block. */
+static struct oc_kv_node *instead_of_moving(struct oc_kv_order *o, size_t blocks,
+                                            struct oc_kv_node *moving) {
+    oc_list_each (it, &o->lists[OC_KV_LOST]) { /* One offer moves at a time, so they are few. */
+        struct oc_kv_node *n = OC_CONTAINER(it, struct oc_kv_node, link);
+
+        if (!n->moving && (n->surplus || n->children == 0)) {
+            return n;
+        }
+    }
+    struct oc_kv_node *kept = oc_kv_tree_kept_victim(o, blocks);
+    if (kept != NULL && age_at(o, &kept->link) > age_at(o, &moving->link)) {
+        return kept;
+    }
+    return moving;
+}
+
 struct oc_kv_node *oc_kv_tree_victim(struct oc_kv_order *o, size_t blocks, bool keeps_lost,
                                      bool cut) {
     struct oc_kv_node *n;
@@ -320,6 +339,9 @@ struct oc_kv_node *oc_kv_tree_victim(struct oc_kv_order *o, size_t blocks, bool 
     while ((n = oc_kv_order_next(o, blocks, keeps_lost)) != NULL && n->children > 0 &&
            !n->surplus) {
         put(o, n, n->backed ? OC_KV_SPARE : OC_KV_HELD);
+    }
+    if (n != NULL && n->moving) {
+        return instead_of_moving(o, blocks, n);
     }
     n = n != NULL ? n : newest(o, OC_KV_SPARE);
     n = n != NULL || !cut ? n : oc_kv_order_first(o, OC_KV_HELD);

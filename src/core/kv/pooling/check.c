@@ -6,7 +6,16 @@ struct loan_sums {
     uint64_t count, sought_bytes;
 };
 
-static const char *check_block(struct oc_kv_block *b) {
+static bool is_offered(const struct oc_kv_offer *o, uint64_t code) {
+    for (size_t i = 0; i < o->count; i++) {
+        if (o->blocks[i].code == code) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static const char *check_block(struct oc_kv_block *b, const struct oc_kv_offer *move) {
     switch (oc_kv_copy_state((struct oc_kv_copies){.block = b})) {
     case OC_KV_COPY_KEPT:
         break;
@@ -14,6 +23,11 @@ static const char *check_block(struct oc_kv_block *b) {
     case OC_KV_COPY_BORROWED:
         if (b->write_due || b->node.backed) {
             return "a seeking or borrowed copy is not written";
+        }
+        break;
+    case OC_KV_COPY_MOVING:
+        if (!b->node.surplus || !is_offered(move, b->node.code)) {
+            return "a moving copy counts as surplus, and is in the open offer";
         }
         break;
     case OC_KV_COPY_SURPLUS:
@@ -52,7 +66,7 @@ static const char *check_loans(const struct oc_kv_pooling *p, struct loan_sums b
     return NULL;
 }
 
-const char *oc_kv_pooling_check(const struct oc_kv_pooling *p) {
+const char *oc_kv_pooling_check(const struct oc_kv_pooling *p, const struct oc_kv_offer *open) {
     struct loan_sums sums = {0};
     struct oc_kv_scan scan;
     struct oc_kv_block *b;
@@ -60,7 +74,7 @@ const char *oc_kv_pooling_check(const struct oc_kv_pooling *p) {
 
     oc_kv_scan_begin(p->store, &scan);
     while (broken == NULL && (b = oc_kv_scan_block(p->store, &scan)) != NULL) {
-        broken = check_block(b);
+        broken = check_block(b, open);
         if (b->loan != OC_KV_LOAN_NONE) {
             sums.count++;
         }

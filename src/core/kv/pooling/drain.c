@@ -203,6 +203,7 @@ void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t by
     } else {
         take_newest(p, a, bytes, o);
     }
+    oc_kv_offer_set_moving(o, true);
 }
 
 void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {

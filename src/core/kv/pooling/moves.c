@@ -175,6 +175,7 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, u
         a->moving_bytes += oc_kv_pool_bytes(oc_kv_copies_namespace(c));
     }
     oc_kv_offer_reverse(o);
+    oc_kv_offer_set_moving(o, true);
 }
 
 void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t placed_bytes,
@@ -185,6 +186,7 @@ void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t
 }
 
 void oc_kv_pooling_end(struct oc_kv_pooling *p, struct oc_kv_area *a, const struct oc_kv_offer *o) {
+    oc_kv_offer_set_moving(o, false); /* also those that were dropped meanwhile */
     oc_kv_offer_take_back(o);
     for (size_t i = 0; i < o->count; i++) { /* Some may have been evicted on their way. */
         oc_kv_store_check_gap(o->ns, oc_span(o->blocks[i].hash, o->blocks[i].hash_len));

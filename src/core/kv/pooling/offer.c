@@ -103,6 +103,13 @@ void oc_kv_offer_apply_age(const struct oc_kv_offer *o, size_t i) {
     }
 }
 
+void oc_kv_offer_set_moving(const struct oc_kv_offer *o, bool moving) {
+    for (size_t i = 0; i < o->count; i++) {
+        oc_kv_copies_set_moving(oc_kv_store_copies(o->ns->store, o->blocks[i].code),
+                                moving && !o->blocks[i].promised);
+    }
+}
+
 void oc_kv_offer_take_back(const struct oc_kv_offer *o) {
     for (size_t i = 0; i < o->count && !OC_PLANT(KV_NO_TAKE_BACK); i++) {
         const struct oc_kv_copies c = oc_kv_offer_copies(o, i);

@@ -48,6 +48,8 @@ void oc_kv_offer_reverse(struct oc_kv_offer *o);
 struct oc_kv_copies oc_kv_offer_copies(const struct oc_kv_offer *o, size_t i);
 /* Gives those copies the offer's age. */
 void oc_kv_offer_apply_age(const struct oc_kv_offer *o, size_t i);
+/* Marks those of a move that no peer has promised as `moving` or not, and unmarks the others. */
+void oc_kv_offer_set_moving(const struct oc_kv_offer *o, bool moving);
 /* Its blocks that are surplus here are kept again, at the offer's ages. */
 void oc_kv_offer_take_back(const struct oc_kv_offer *o);
 /* The same for those that are superseded here. Its sender may have a prompt that ends there. */

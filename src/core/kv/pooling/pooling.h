@@ -70,8 +70,8 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
                        void (*on_work)(struct oc_kv_pooling *p, bool urgent));
 void oc_kv_pooling_done(struct oc_kv_pooling *p);
 /* Returns the first rule about the states of copies that does not hold, or NULL. For tests, between
- * calls of the store. */
-const char *oc_kv_pooling_check(const struct oc_kv_pooling *p);
+ * calls of the store. `open` is the offer that this manager is sending, and may be empty. */
+const char *oc_kv_pooling_check(const struct oc_kv_pooling *p, const struct oc_kv_offer *open);
 /* A message from a peer has arrived. */
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock);
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_level level);
