@@ -170,6 +170,10 @@ static void open_cache(struct sim_manager *m) {
                                                             .move = move_in_pool,
                                                             .move_arg = m->kv.pool.base});
     OC_CHECK(c->store != NULL);
+    if (m->host->index % 2 == 0) { /* Its clocks soon wrap, and its ages are swept. */
+        c->store->orders[0].clock = c->store->ssd.orders[0].clock = UINT32_MAX - 150;
+        c->store->ages.ticks = (UINT64_C(1) << 26) - 200;
+    }
     c->copier.pool = m->kv.pool.base;
     c->copier.thread_count = 2;
     sim_ssd_open(m);

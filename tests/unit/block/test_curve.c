@@ -201,6 +201,20 @@ static void random_requests_leave_it_small_and_evictable(void **state) {
     }
 }
 
+static void a_model_starts_again_before_its_clock_wraps(void **state) {
+    (void)state;
+    start(POOL * BLOCK, BLOCK);
+    converse();
+    double predicted = oc_kv_curve_ratio(&curve, 0);
+    stop();
+    start(POOL * BLOCK, BLOCK);
+    curve.models[0].order.clock = OC_KV_SUPERSEDED_AGE - 1000;
+    converse();
+    assert_true(curve.models[0].order.clock < OC_KV_AGE_MAX);
+    assert_near(oc_kv_curve_ratio(&curve, 0), predicted, 0.02);
+    stop();
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(predictions_are_within_two_points_of_a_replay),
@@ -208,6 +222,7 @@ int main(void) {
         cmocka_unit_test(few_queries_predict_nothing),
         cmocka_unit_test(old_queries_fade),
         cmocka_unit_test(random_requests_leave_it_small_and_evictable),
+        cmocka_unit_test(a_model_starts_again_before_its_clock_wraps),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

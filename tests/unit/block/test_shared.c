@@ -489,6 +489,19 @@ static void the_pause_doubles_and_ends_only_after_a_read_of_the_root(void **stat
 
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
 
+static void test_the_memo_forgets_its_oldest_entry_across_the_wrap(void **state) {
+    struct oc_kv_memo memo;
+
+    (void)state;
+    assert_true(oc_kv_memo_init(&memo, OC_KV_MEMO_WAYS));
+    memo.clock = UINT32_MAX - 12;
+    for (uint64_t code = 100; code < 130; code++) {
+        oc_kv_memo_learn(&memo, code, &(struct oc_kv_locator){0}, 1);
+        assert_null(oc_kv_memo_find(&memo, code - OC_KV_MEMO_WAYS));
+    }
+    oc_kv_memo_done(&memo);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(keys_and_locators_have_the_documented_form),
@@ -514,6 +527,7 @@ int main(void) {
         TEST(a_drop_is_covered_once_it_has_been_read_back),
         TEST(the_root_is_written_again_while_blocks_are),
         TEST(the_pause_doubles_and_ends_only_after_a_read_of_the_root),
+        cmocka_unit_test(test_the_memo_forgets_its_oldest_entry_across_the_wrap),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -375,6 +375,98 @@ static void test_a_tenants_drops_count_on_every_manager(void **state) {
     assert_true(oc_kv_epochs_admit(&there, &name, b, 2));
 }
 
+static void test_an_old_pool_follows_a_new_workload_within_a_turnover(void **state) {
+    uint32_t fresh = 1u << 20;
+    unsigned hits = 0;
+    struct oc_rng rng;
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 1024 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    oc_rng_init(&rng, 1);
+    for (unsigned i = 0; i < 4000; i++, fresh += 8) { /* Popular documents, and one-time prompts. */
+        (void)request(&s, ns, 8 * (uint32_t)oc_rng_below(&rng, 1 + oc_rng_below(&rng, 384)), 8);
+        (void)request(&s, ns, fresh, 8);
+    }
+    assert_true(s.orders[0].weight > 200);
+    /* The pool holds 128 prompts, and each returns once, after 16 others. */
+    for (unsigned i = 0; i < 2 * 128; i++, fresh += 8) {
+        (void)request(&s, ns, fresh, 8);
+        hits = (i <= 128 ? 0 : hits) + request(&s, ns, fresh - 16 * 8, 8);
+    }
+    assert_int_equal(hits, 128 * 8);
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+static void test_a_moving_block_outlasts_other_surplus_and_older_blocks(void **state) {
+    static const uint32_t victims[] = {3, 0, 1, 2};
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 4 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    for (uint32_t key = 0; key < 4; key++) {
+        put(&s, ns, key);
+    }
+    oc_kv_block_set_surplus(find(&s, ns, 1), true);
+    oc_kv_copies_set_moving((struct oc_kv_copies){.block = find(&s, ns, 1)}, true);
+    oc_kv_block_set_surplus(find(&s, ns, 3), true);
+    for (uint32_t i = 0; i < 4; i++) {
+        put(&s, ns, 100 + i);
+        assert_null(find(&s, ns, victims[i]));
+    }
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+static void test_more_earlier_states_are_spared_while_branches_read_them(void **state) {
+    uint32_t key = 0;
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 128 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    for (; key < 5; key++) { /* A 32nd of the pool has room for four. */
+        assert_true(oc_kv_copies_spare((struct oc_kv_copies){.block = put(&s, ns, key)}));
+    }
+    assert_true(oc_kv_order_superseded(s.orders, &find(&s, ns, 0)->node));
+    assert_false(oc_kv_order_superseded(s.orders, &find(&s, ns, 1)->node));
+    oc_kv_block_hit(find(&s, ns, 1));
+    for (; key < 100; key++) {
+        assert_int_equal(oc_kv_order_superseded(s.orders, &find(&s, ns, 2)->node), key > 2 + 4 + 8);
+        assert_true(oc_kv_copies_spare((struct oc_kv_copies){.block = put(&s, ns, key)}));
+    }
+    assert_int_equal(s.earlier.shares[0].count, 4);
+    assert_false(oc_kv_order_superseded(s.orders, &find(&s, ns, 1)->node));
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
+static void test_idle_blocks_stay_old_while_the_clock_wraps(void **state) {
+    struct oc_kv_store s;
+
+    (void)state;
+    assert_int_equal(oc_kv_store_init(&s, 10000 * KIB, 1), 0);
+    struct oc_kv_namespace *ns = open_namespace(&s, 1, KIB, 1);
+    oc_kv_store_set_external_clock(&s, true);
+    for (uint32_t key = 0; key < 10000; key++) { /* A sweep takes three steps. */
+        put(&s, ns, key);
+    }
+    const struct oc_kv_node *idle = &find(&s, ns, 9999)->node;
+    const struct oc_kv_copies superseded = {.block = find(&s, ns, 5000)};
+    oc_kv_copies_supersede(superseded);
+    for (unsigned step = 1; step <= 600; step++) { /* The clock wraps twice. */
+        oc_kv_store_age(&s, 1u << 24);
+        assert_in_range(s.orders[0].clock - idle->idle_since,
+                        step < 32 ? step << 24 : OC_KV_AGE_MAX, OC_KV_SUPERSEDED_AGE - 1);
+        assert_true(oc_kv_copies_superseded(superseded));
+    }
+    oc_kv_namespace_unref(&s, ns);
+    oc_kv_store_done(&s);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_ration_keeps_a_part_for_each_share),
@@ -388,6 +480,10 @@ int main(void) {
         cmocka_unit_test(test_partial_blocks_seal_or_expire),
         cmocka_unit_test(test_the_manager_budget_counts_a_shared_block_once),
         cmocka_unit_test(test_a_full_pool_takes_nothing_from_a_tenant_within_its_quota),
+        cmocka_unit_test(test_an_old_pool_follows_a_new_workload_within_a_turnover),
+        cmocka_unit_test(test_a_moving_block_outlasts_other_surplus_and_older_blocks),
+        cmocka_unit_test(test_more_earlier_states_are_spared_while_branches_read_them),
+        cmocka_unit_test(test_idle_blocks_stay_old_while_the_clock_wraps),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -174,6 +174,23 @@ static void test_a_snapshot_costs_another_owner_nothing(void **state) {
     assert_int_equal(whole(0, 0, each + 20) + whole(1, 0, each), 2 * each + 20);
 }
 
+static void test_an_idle_prefix_stays_the_oldest_while_the_ticks_wrap(void **state) {
+    (void)state;
+    save(0, 1);
+    /* Its age ends at three quarters of the ticks' range, where it would pass for the newest. */
+    for (unsigned leap = 0; leap < 28; leap++) {
+        owners[0].sequence += UINT64_C(1) << 32;
+        for (uint64_t block = 0; block < 1000; block++) {
+            uint64_t id = id_of(1, block), sequence = ++owners[0].sequence;
+
+            send_update(0, oc_kv_shard(id) / 8,
+                        (struct oc_kv_update){.count = 1, .ids = &id, .sequences = &sequence});
+        }
+    }
+    save(0, SAVED);
+    assert_int_equal(whole(0, 0, 1), 0);
+}
+
 int main(void) {
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
     const struct CMUnitTest tests[] = {
@@ -185,6 +202,7 @@ int main(void) {
         TEST(test_a_beginning_that_its_owner_uses_comes_back),
         TEST(test_an_owner_that_only_reads_keeps_what_it_read_last),
         TEST(test_a_snapshot_costs_another_owner_nothing),
+        TEST(test_an_idle_prefix_stays_the_oldest_while_the_ticks_wrap),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -69,7 +69,9 @@ void oc_kv_order_init(struct oc_kv_order *o);
  */
 void oc_kv_order_reset(struct oc_kv_order *o);
 
-/* The age of a block that no request is expected to use; see resume.h. Ages wrap far above it. */
+/* Blocks that have been idle for longer count as equally old; see ages.c. */
+#define OC_KV_AGE_MAX (UINT32_C(1) << 29)
+/* The age of a block that no request is expected to use; see resume.h. */
 #define OC_KV_SUPERSEDED_AGE (UINT32_C(1) << 30)
 
 static inline bool oc_kv_order_superseded(const struct oc_kv_order *o, const struct oc_kv_node *n) {

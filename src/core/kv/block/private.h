@@ -27,6 +27,10 @@ struct oc_kv_store {
     struct oc_kv_tree tree; /* of the sealed and partial blocks */
     struct oc_kv_gc gc;
     struct oc_kv_earlier earlier;
+    struct {
+        uint64_t ticks; /* since the last sweep */
+        struct oc_kv_scan scan;
+    } ages;
     struct oc_list partials; /* oldest first */
     uint64_t align_bytes;    /* of every block's range */
     uint64_t seed;
@@ -45,6 +49,7 @@ struct oc_kv_store {
         struct oc_kv_tree tree;
         struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* only resume.h makes entries reused */
         struct oc_list groups;
+        uint64_t capacity_bytes; /* as configured, or 0 */
         bool withheld;
         bool spares_surplus;
     } ssd;
@@ -86,6 +91,12 @@ uint64_t oc_kv_store_emit_again(struct oc_kv_store *s, const struct oc_kv_namesp
 /* Allocates a range for a share. False if there is no room. */
 bool oc_kv_room_take(struct oc_kv_store *s, uint8_t share, uint64_t bytes, enum oc_kv_claim claim,
                      struct oc_kv_effort *effort, struct oc_extent *ret);
+
+/* ---- ages.c ---- */
+
+/* Call it before clocks advance. Returns by how much they may, which is less while a sweep is
+ * overdue. */
+uint32_t oc_kv_store_allow_ticks(struct oc_kv_store *s, uint32_t ticks);
 
 /* ---- reach.c ---- */
 

@@ -59,7 +59,7 @@ static bool add_to_index(struct oc_kv_store *s, struct oc_kv_block *b) {
         return false;
     }
     if (!s->external_clock) {
-        s->orders[b->node.share].clock++;
+        s->orders[b->node.share].clock += oc_kv_store_allow_ticks(s, 1);
     }
     return true;
 }
@@ -499,6 +499,7 @@ void oc_kv_store_set_external_clock(struct oc_kv_store *s, bool external) {
 }
 
 void oc_kv_store_age(struct oc_kv_store *s, uint32_t ticks) {
+    ticks = oc_kv_store_allow_ticks(s, ticks);
     for (size_t i = 0; i < s->share_count; i++) {
         s->orders[i].clock += ticks;
         s->ssd.orders[i].clock = s->orders[i].clock;

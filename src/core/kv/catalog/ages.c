@@ -102,6 +102,17 @@ void oc_kv_ages_add(struct oc_kv_ages *a, const struct oc_kv_records *all, struc
     oc_kv_ages_set(a, all, a->count++, age);
 }
 
+void oc_kv_ages_limit(struct oc_kv_ages *a, const struct oc_kv_records *all, uint32_t now) {
+    if (a->count == 0) {
+        return;
+    }
+    const struct oc_kv_age oldest = *oc_kv_age_at(a, 0);
+    uint32_t tick = oc_kv_tick_limited(oldest.tick, now);
+    if (tick != oldest.tick) {
+        oc_kv_ages_set(a, all, 0, (struct oc_kv_age){tick, oldest.replica});
+    }
+}
+
 void oc_kv_ages_remove(struct oc_kv_ages *a, const struct oc_kv_records *all, size_t position) {
     OC_CHECK(position < a->count);
     if (position < --a->count) {

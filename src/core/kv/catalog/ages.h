@@ -27,9 +27,13 @@ static inline uint32_t oc_kv_tick(uint64_t sequence) {
     return (uint32_t)(sequence / OC_KV_SHARDS);
 }
 
-/* Ticks wrap around. A replica that is 2^35 sequences old passes for a new one. */
+/* Ticks wrap around. oc_kv_ages_limit keeps them near enough to compare. */
 static inline bool oc_kv_tick_before(uint32_t a, uint32_t b) {
     return (int32_t)(a - b) < 0;
+}
+
+static inline uint32_t oc_kv_tick_limited(uint32_t tick, uint32_t now) {
+    return now - tick > UINT32_C(1) << 30 ? now - (UINT32_C(1) << 29) : tick;
 }
 
 void oc_kv_ages_done(struct oc_kv_ages *a);
@@ -39,6 +43,8 @@ bool oc_kv_ages_reserve(struct oc_kv_ages *a);
 void oc_kv_ages_add(struct oc_kv_ages *a, const struct oc_kv_records *all, struct oc_kv_age age);
 void oc_kv_ages_set(struct oc_kv_ages *a, const struct oc_kv_records *all, size_t position,
                     struct oc_kv_age age);
+/* Makes the oldest replica younger if its age nears the wrap. Call it about once in a tick. */
+void oc_kv_ages_limit(struct oc_kv_ages *a, const struct oc_kv_records *all, uint32_t now);
 void oc_kv_ages_remove(struct oc_kv_ages *a, const struct oc_kv_records *all, size_t position);
 
 #endif

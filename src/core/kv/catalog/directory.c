@@ -13,8 +13,6 @@
 #define PREFETCH_RECORDS  4u
 /* Used replicas that are at most this part of their tenant's are kept at any age. */
 #define USED_PART 4u
-/* A count of uses stops this far after its oldest use, so that it cannot wrap past that. */
-#define USES_APART (UINT32_C(1) << 30)
 /* Freeing a chunk of replicas takes as long as so many steps of a reap. */
 #define CHUNK_STEPS 128u
 /* The default budget is this part of the memory outside the pool, where the engines run too. */
@@ -119,12 +117,8 @@ struct arrival {
     uint8_t share;
 };
 
-static struct oc_kv_age next_use(struct part *part, uint32_t n) {
-    const struct oc_kv_ages *used = &part->ages[true];
-
-    if (used->count == 0 || part->uses - oc_kv_age_at(used, 0)->tick < USES_APART) {
-        part->uses++;
-    }
+static struct oc_kv_age next_use(struct oc_kv_directory *d, struct part *part, uint32_t n) {
+    oc_kv_ages_limit(&part->ages[true], &d->records, ++part->uses);
     return (struct oc_kv_age){part->uses, n};
 }
 
@@ -152,7 +146,7 @@ static bool replica_add(struct oc_kv_directory *d, struct oc_kv_view *view, stru
     }
     oc_kv_table_add(&view->table, n);
     oc_kv_ages_add(&part->ages[a.used], &d->records,
-                   a.used ? next_use(part, n) : (struct oc_kv_age){a.tick, n});
+                   a.used ? next_use(d, part, n) : (struct oc_kv_age){a.tick, n});
     shard->bytes += OC_KV_REPLICA_BYTES;
     if (view->shown) {
         shard->replicas++;
@@ -185,7 +179,7 @@ static void replica_free(struct oc_kv_directory *d, uint32_t n) {
 static void replica_use(struct oc_kv_directory *d, uint32_t n) {
     struct oc_kv_replica *r = at(d, n);
     struct oc_kv_ages *ages = part_of(r->view, r->share)->ages;
-    const struct oc_kv_age age = next_use(part_of(r->view, r->share), n);
+    const struct oc_kv_age age = next_use(d, part_of(r->view, r->share), n);
 
     r->tick = oc_kv_tick(r->view->owner->newest);
     if (r->used) {
@@ -271,13 +265,17 @@ bool oc_kv_directory_reap(struct oc_kv_directory *d, size_t steps) {
 
 /* ---- a full shard ---- */
 
+static uint32_t last_tick(const struct oc_kv_directory *d, uint32_t n) {
+    return oc_kv_tick_limited(at(d, n)->tick, oc_kv_tick(at(d, n)->view->owner->newest));
+}
+
 /* The replica that a view which is not empty gives up first. */
 static uint32_t least_valuable(const struct oc_kv_directory *d, struct oc_kv_view *view) {
     const struct part *part = largest_part(view);
     const struct oc_kv_ages *unused = &part->ages[false], *used = &part->ages[true];
     bool take_used =
         unused->count == 0 || (used->count > part_size(part) / USED_PART &&
-                               oc_kv_tick_before(at(d, oc_kv_age_at(used, 0)->replica)->tick,
+                               oc_kv_tick_before(last_tick(d, oc_kv_age_at(used, 0)->replica),
                                                  oc_kv_age_at(unused, 0)->tick));
 
     return oc_kv_age_at(&part->ages[take_used], 0)->replica;
@@ -327,7 +325,7 @@ static bool drop_one(struct oc_kv_directory *d, struct oc_kv_view *own, struct a
     }
     uint32_t victim = least_valuable(d, view);
     if (view == own && at(d, victim)->share == a.share &&
-        oc_kv_tick_before(a.tick, at(d, victim)->tick)) {
+        oc_kv_tick_before(a.tick, last_tick(d, victim))) {
         return false;
     }
     replica_free(d, victim);
@@ -391,6 +389,11 @@ static void apply_record(struct oc_kv_directory *d, struct owner *o, uint64_t id
     bool used = !o->staging && sequence != 0 && sequence <= o->newest;
 
     o->newest = sequence > o->newest ? sequence : o->newest;
+    if (view != NULL && sequence != 0) { /* Idle tenants get their turns too. */
+        struct part *part = part_of(view, (uint8_t)(sequence % (view->last_share + 1)));
+
+        oc_kv_ages_limit(&part->ages[false], &d->records, oc_kv_tick(o->newest));
+    }
     if (n != 0 && sequence != 0) {
         at(d, n)->sequence = sequence & OC_KV_SEQUENCE_MASK;
         replica_use(d, n);

@@ -322,6 +322,14 @@ static bool ends_in_pool(const struct oc_kv_namespace *ns, struct oc_kv_keys key
     return is_resident(ns->store, oc_kv_code(ns, oc_kv_keys_next(&keys)), UINT64_MAX);
 }
 
+static void clear_model(struct oc_kv_model *m) {
+    while (m->count > 0) {
+        remove_sample(m, oc_kv_tree_victim(&m->order, m->count, false, true));
+    }
+    oc_kv_order_reset(&m->order);
+    m->order.clock = 0;
+}
+
 void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc_kv_namespace *ns,
                       struct oc_kv_keys keys, struct oc_kv_keys parents, bool linked) {
     uint64_t codes[OC_KV_CURVE_KEYS];
@@ -336,6 +344,9 @@ void oc_kv_curve_note(struct oc_kv_curve *c, enum oc_kv_use use, const struct oc
     }
     OC_CHECK(keys.count <= OC_KV_CURVE_KEYS);
     for (size_t i = 0; i < OC_KV_CURVE_POINTS; i++) {
+        if (c->models[i].order.clock >= OC_KV_SUPERSEDED_AGE) {
+            clear_model(&c->models[i]); /* long before its ages and serials wrap */
+        }
         sieves[i] = i != OC_KV_CURVE_OWN ? sieve_of(&c->models[i], ns) : (struct sieve){0};
     }
     while (keys.count > 0) {
@@ -441,10 +452,7 @@ void oc_kv_curve_init(struct oc_kv_curve *c, const struct oc_kv_store *store) {
 
 void oc_kv_curve_clear(struct oc_kv_curve *c) {
     for (struct oc_kv_model *m = c->models; m < c->models + OC_KV_CURVE_POINTS; m++) {
-        while (m->count > 0) {
-            remove_sample(m, oc_kv_tree_victim(&m->order, m->count, false, true));
-        }
-        oc_kv_order_reset(&m->order);
+        clear_model(m);
     }
 }
 
