@@ -176,8 +176,9 @@
       "evict them. A save that continues a waiting save has the same limit.",                      \
       .min = 0, .max = 10000)                                                                      \
     X(INT64, drain_timeout_s, "drain-timeout-secs", "20",                                          \
-      "Longest time for handing last copies to peers after SIGTERM. 0 skips that.", .min = 0,      \
-      .max = OC_KV_DRAIN_S_MAX, .seconds = true)                                                   \
+      "Longest time for handing recent blocks and, with automatic placement, the catalog to "      \
+      "peers after SIGTERM. 0 skips that.",                                                        \
+      .min = 0, .max = OC_KV_DRAIN_S_MAX, .seconds = true)                                         \
     X(SIZE, transfer_budget, "transfer-budget", "auto",                                            \
       "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
       .min = 1)                                                                                    \

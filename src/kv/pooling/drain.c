@@ -90,13 +90,16 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
     if (stopped != NULL) {
         oc_kv_pooling_begin_stop(&p->core);
         oc_kv_pooling_release_pins(&p->core, p->retentions);
-        d->etcd_deadline_ns = oc_kv_pooler_now(p) + STOP_ETCD_NS;
+        if (!oc_kv_members_admits(p->transfer->members)) {
+            d->etcd_deadline_ns = oc_kv_pooler_now(p) + STOP_ETCD_NS;
+        }
     }
     d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
     d->deadline_ns = oc_kv_pooler_now(p) + timeout_ms * OC_NS_PER_MS;
     d->search = (struct oc_kv_drain_search){.patience_ns =
                                                 p->transfer->limits.progress_ms / 2 * OC_NS_PER_MS,
-                                            .bid_ns = oc_kv_pooler_now(p)};
+                                            .bid_ns = oc_kv_pooler_now(p),
+                                            .room_ns = oc_kv_pooler_now(p)};
     d->stopped = stopped;
     d->arg = arg;
     if (oc_timer_start(&d->timer, PROGRESS_MS, PROGRESS_MS) != 0) {

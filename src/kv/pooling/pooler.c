@@ -1,6 +1,11 @@
 /* The start and stop of a pooler, and what wakes its jobs. */
 #include "kv/pooling/pooler.h"
 
+/* A member that has joined needs from milliseconds to a minute to publish its SSD. */
+#define JOINED_FIRST_MS 100u
+#define JOINED_FACTOR   8u
+#define JOINED_LAST_MS  60000u
+
 /* The millisecond lets the request that has caused the work finish first. */
 static void on_work(struct oc_kv_pooling *core, bool urgent) {
     struct oc_kv_pooler *p = OC_CONTAINER(core, struct oc_kv_pooler, core);
@@ -20,7 +25,21 @@ static void on_retry(struct oc_timer *timer) {
 }
 
 static void on_tick(struct oc_timer *timer) {
-    oc_kv_loans_tick(&OC_CONTAINER(timer, struct oc_kv_pooler, tick)->core);
+    oc_kv_pooling_tick(&OC_CONTAINER(timer, struct oc_kv_pooler, tick)->core);
+}
+
+static void await_inventory(struct oc_kv_pooler *p, uint64_t ms) {
+    if (p->core.inherited.all.len > 0 && ms <= JOINED_LAST_MS) {
+        p->joined_ms = ms;
+        (void)OC_COUNT(oc_timer_start(&p->joined, ms, 0) == 0);
+    }
+}
+
+static void on_joined(struct oc_timer *timer) {
+    struct oc_kv_pooler *p = OC_CONTAINER(timer, struct oc_kv_pooler, joined);
+
+    oc_kv_pooling_notice_inherited(&p->core);
+    await_inventory(p, JOINED_FACTOR * p->joined_ms);
 }
 
 static void on_overflow(void *core) {
@@ -47,6 +66,7 @@ int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *serv
     oc_list_init(&p->received);
     oc_timer_init(&p->later, t->loop, on_later);
     oc_timer_init(&p->retry, t->loop, on_retry);
+    oc_timer_init(&p->joined, t->loop, on_joined);
     oc_timer_init(&p->tick, t->loop, on_tick);
     (void)OC_COUNT(oc_timer_start(&p->tick, OC_KV_LOANS_TICK_MS, OC_KV_LOANS_TICK_MS) == 0);
     oc_kv_pooler_init_jobs(p);
@@ -65,6 +85,7 @@ void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
         oc_timer_done(&p->watch);
         oc_timer_done(&p->tick);
         oc_timer_done(&p->retry);
+        oc_timer_done(&p->joined);
         oc_timer_done(&p->drain.timer);
         p->transfer = NULL;
     }
@@ -72,6 +93,10 @@ void oc_kv_pooler_stop(struct oc_kv_pooler *p) {
 
 void oc_kv_pooler_members_changed(struct oc_kv_pooler *p) {
     if (oc_kv_pooler_on(p) && p->drain.state == OC_KV_DRAIN_NONE) {
+        if (oc_kv_members_count(p->transfer->members) > p->member_count) {
+            await_inventory(p, JOINED_FIRST_MS);
+        }
+        p->member_count = oc_kv_members_count(p->transfer->members);
         p->core.alone = false;
         oc_kv_pooling_recheck(&p->core);
         for (size_t i = 0; i < oc_kv_store_share_count(p->core.store); i++) {
@@ -88,7 +113,8 @@ void oc_kv_pooler_flush(struct oc_kv_pooler *p) {
 
 bool oc_kv_pooler_busy(const struct oc_kv_pooler *p) {
     return p->job.stage != OC_KV_JOB_NONE || oc_timer_running(&p->soon) ||
-           oc_timer_running(&p->later) || p->received_count > 0;
+           oc_timer_running(&p->later) || p->received_count > 0 ||
+           (oc_timer_running(&p->joined) && p->joined_ms == JOINED_FIRST_MS);
 }
 
 void oc_kv_pooler_update_metrics(const struct oc_kv_pooler *p) {

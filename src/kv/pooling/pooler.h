@@ -63,6 +63,7 @@ struct oc_kv_job {
     size_t call_count, open_calls;
     bool busy, failed;    /* one of these calls' peers is; one of the calls has */
     bool passed_stalled;  /* a peer was not called because it is stalled */
+    bool has_busy_room;   /* see struct oc_kv_probes */
     struct oc_kv_bid bid; /* the best, which is from `target` */
     struct oc_kv_uuid target;
     uint32_t coldest; /* the greatest of all bids */
@@ -83,6 +84,10 @@ struct oc_kv_pooler {
 
     struct oc_timer soon, later, watch, tick;
     struct oc_timer retry; /* for displaced handoffs */
+    /* For the notices of inherited blocks, after a member has joined. */
+    struct oc_timer joined;
+    uint64_t joined_ms;
+    size_t member_count;
     struct oc_kv_job job;
     struct oc_kv_offer offer;
     uint8_t handoff[OC_KV_RETENTION_NAME_MAX]; /* the name, if the offer is of one */

@@ -227,6 +227,10 @@ static void answer_keep(struct received *r, const Orbitkv__V1__OfferRequest *rq,
     for (size_t i = 0; i < r->offer.count; i++) {
         reply->kept.data[reply->kept.len++] = r->offer.blocks[i].promised;
     }
+    if (rq->draining && oc_kv_loans_apply(&p->core) && !rq->in_memory &&
+        !fetches_from(p, &r->peer)) {
+        oc_kv_pooling_inherit(&p->core, &r->offer);
+    }
     if (moves && (rq->draining || !rq->continues || !oc_kv_pooler_engines_fetch(p))) {
         fetch_missing(r, rq->uncontested, pinned);
     }

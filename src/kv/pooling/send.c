@@ -144,6 +144,9 @@ static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
 
     /* An older manager does not say, and may have room. */
     e->coldest = bid.coldest == 0 ? UINT32_MAX : (uint32_t)oc_max(e->coldest, bid.coldest);
+    if (reply->busy && bid.coldness == UINT32_MAX) {
+        e->has_busy_room = true;
+    }
     if (oc_kv_bid_beats(bid, e->bid)) {
         e->bid = bid;
         e->target = *peer;
@@ -350,8 +353,13 @@ static bool drain_asks_again(struct oc_kv_pooler *p, bool awaits_etcd) {
     const struct oc_kv_job *e = &p->job;
     size_t peers = oc_kv_members_count(p->transfer->members);
     const struct oc_kv_probes round = {
-        e->bid.accepted_bytes > 0, e->passed_stalled,
-        e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1, peers, awaits_etcd};
+        .has_bid = e->bid.accepted_bytes > 0,
+        .evicts = e->bid.coldness != UINT32_MAX,
+        .has_busy_room = e->has_busy_room,
+        .passed_stalled = e->passed_stalled,
+        .asked = e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1,
+        .peers = peers,
+        .in_outage = awaits_etcd};
 
     return oc_kv_drain_asks_again(&p->drain.search, round, oc_kv_pooler_now(p));
 }

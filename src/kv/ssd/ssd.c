@@ -402,6 +402,7 @@ static int recover_paths(struct oc_kv_ssd *ssd, struct oc_error *err) {
     }
     refuse_paths_without_quorum(ssd);
     divide_capacity(ssd);
+    oc_kv_store_set_ssd_capacity(ssd->store, ssd->cfg.capacity_bytes);
     for (struct oc_kv_path *p = ssd->paths; p < end; p++) {
         if (is_left_out(p) || oc_kv_files_recover(&p->files, &ssd->index, &p->volume, &p->damaged,
                                                   &p->failure) != 0) {

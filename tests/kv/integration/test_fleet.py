@@ -73,6 +73,28 @@ def test_a_peer_pins_displaced_handoffs_up_to_its_own_limit_until_they_are_read(
     wait_for(lambda: a.metric(PINNED) + b.metric(PINNED) == 0, "the end of the handoffs")
 
 
+def test_a_stop_sends_handoffs_and_retained_prefixes_before_newer_chains(kv):
+    a, b = managers = pooling.start(kv, ssd(kv.directory / "ssd"), [f"--pool-size={8 * CHAIN}"])
+    hand_off(a, [0], managers)
+    pooling.fill(a, [1])
+    assert a.blocks.retain("agent", hashes(LENGTH, 1), ttl=600) == LENGTH
+    for seed in range(2, 40):
+        pooling.fill(a, [seed])
+        a.wait_metric(WRITTEN, (seed + 1) * CHAIN)
+    assert a.stop() == 0
+    assert missing(b, range(40)) == list(range(2, 34))
+    assert b.metric(PINNED) == CHAIN and restores(b, 0) and restores(b, 1)
+
+
+def test_a_handoff_ends_on_every_host_after_its_source_has_stopped(kv):
+    a, b, c = managers = pooling.start(kv, [], [], ["--pooling=off"])
+    hand_off(a, [0], managers)
+    assert a.stop() == 0 and b.metric(PINNED) == CHAIN
+    c.wait_metric("orbitkv_membership_members", 2)
+    c.connect().start_handoff(HandoffStep.END, "a/0").wait()
+    b.wait_metric(PINNED, 0)
+
+
 class Agent:
     def __init__(self, manager):
         self.manager, self.cache = manager, manager.connect()

@@ -261,7 +261,8 @@ def test_the_blocks_after_a_gap_outlast_a_stall_of_the_catalog(kv, disk):
 def test_a_drain_does_not_guess_the_tenant_of_recovered_blocks(kv):
     kv.sockets.chmod(0o777)
     tls = Pki(kv.directory).node("a").node("b").node("c").peer_flags
-    flags = {"a": ssd(kv.directory / "ssd"), "b": [], "c": ["--pooling=off"]}
+    no_drain = [*ssd(kv.directory / "ssd"), "--drain-timeout-secs=0"]
+    flags = {"a": no_drain, "b": [], "c": ["--pooling=off"]}
     a, b, c = start(kv, *(["--tenant=search:user:4001:2mb", *tls(n), *flags[n]] for n in flags))
     a.blocks = engine(a, 4001, BLOCK)
     save(a, [0])
@@ -438,14 +439,31 @@ def write(manager, seeds):
         wait_idle(manager)
 
 
-def test_a_stop_leaves_the_blocks_on_ssd_and_a_drain_moves_them(kv):
+def test_a_stop_copies_the_newest_blocks_on_ssd_and_a_drain_moves_all(kv):
     a, b = start(kv, ssd(kv.directory / "ssd"), ["--pool-size=8mb"])
     write(a, range(40))
-    assert a.stop() == 0 and b.metric(RECEIVED) == 0
+    assert a.stop() == 0 and b.metric(RECEIVED) == FULL * CHAIN
+    assert missing(b, range(40)) == list(range(40 - FULL))
     connect(a.start(), b)
+    assert a.metric("orbitkv_ssd_resident_blocks") == 40 * LENGTH
+    settle(a, b)
     drain = json.loads(run(a, "drain", "--json").stdout)
-    assert (drain["state"], drain["moved_bytes"], drain["left_bytes"]) == ("done", 40 * CHAIN, 0)
+    assert (drain["state"], drain["moved_bytes"], drain["left_bytes"]) == ("done", 8 * CHAIN, 0)
     assert all(restores(b, seed) for seed in range(40)) and b.metric(FETCHED) == 0
+
+
+def test_a_stop_pauses_while_etcd_restarts(kv):
+    a, b = start(kv, [], [])
+    save(a, range(4))
+    b.pause()  # So nothing has moved when etcd goes.
+    a.process.terminate()
+    wait_for(lambda: "shutting down" in a.get("/ready")[1], "the stop to begin")
+    a.etcd.kill()
+    a.wait_metric("orbitkv_membership_admitting", 0)
+    b.resume()
+    wait_for(lambda: a.metric("orbitkv_pooling_failures_total") >= 3, "its offers to fail")
+    a.etcd.start()
+    assert a.wait() == 0 and b.metric(RECEIVED) == 4 * CHAIN
 
 
 @pytest.mark.parametrize("capacity", ["2mb", "8mb"])

@@ -38,10 +38,23 @@ def test_superseded_windows_go_first_unless_prompts_branch_there(kv):
     model.save(talk)
     assert model.report(talk) == 4 + WINDOW  # The window at 20 overlaps the one at the branch.
 
-    count = POOL - int(manager.metric("orbitkv_cache_resident_blocks")) + 4 + WINDOW
+    count = POOL - int(manager.metric("orbitkv_cache_resident_blocks")) + 4
     assert model.full.save(hashes(count, "fill"), bytes(count * BLOCK)) == count
     assert all(map(model.resumes, (idle, system, other, talk)))
-    assert not model.resumes(talk[:32])
+    assert not model.resumes(talk[:20])
+    assert model.resumes(talk[:32])  # It is spared, and takes a 32nd of the pool.
+
+
+def test_a_branch_does_not_cost_the_original_its_history(kv):
+    model, history = Model(kv.manager(SIZE)), hashes(16)
+    for seed in range(POOL // 16):
+        model.save(hashes(16, seed))
+    for keys in history, history + hashes(8, "task"):
+        model.save(keys)
+        model.report(keys)
+    for seed in range(4):
+        model.save(hashes(16, f"later {seed}"))
+    assert model.resumes(history)
 
 
 def test_superseded_windows_do_not_push_an_idle_prompt_off_the_ssd(kv, disk):

@@ -61,7 +61,7 @@ def test_only_a_new_cluster_gets_two_replicas(kv, listed, founder, replicas):
     (b,) = join(kv, etcd, "b", listed, AUTO)
     wait_hosts([a, b], "ab", replicas)
     assert b.stop() == 0
-    assert hosts_of(b.start()) == ("ab", replicas)
+    wait_hosts([a, b.start()], "ab", replicas)
     assert "placement differs" not in b.log()
 
 
@@ -110,9 +110,20 @@ def test_status_fails_until_a_listed_catalog_node_has_ever_joined(kv):
     assert run(d, "status").returncode == 0
 
 
+@pytest.mark.parametrize("pooling", ["on", "off"])
+def test_catalog_nodes_that_stop_together_cost_no_remote_hit(kv, pooling):
+    a, b, c, d = join(kv, kv.etcd(), "abcd", "ab", AUTO, f"--pooling={pooling}")
+    wait_settled([a, b, c, d])
+    keys, data = new_chain(c)
+    a.process.terminate()
+    assert b.stop() == 0 and a.wait() == 0
+    d.wait_metric("orbitkv_membership_members", 2)
+    assert hosts_of(d) == ("cd", 2) and read(d, keys) == data
+
+
 @pytest.mark.long
-def test_a_restart_moves_nothing_and_a_host_that_stays_away_is_replaced(kv):
-    a, b, c = join(kv, kv.etcd(), "abc", "a", AUTO, ONE_REPLICA)
+def test_a_restart_without_a_drain_moves_nothing_and_a_host_that_stays_away_is_replaced(kv):
+    a, b, c = join(kv, kv.etcd(), "abc", "a", AUTO, ONE_REPLICA, "--drain-timeout-secs=0")
     wait_settled([a, b, c])
     keys, data = new_chain(b)
     assert a.stop() == 0

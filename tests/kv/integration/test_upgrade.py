@@ -58,13 +58,22 @@ def first_pooled():
     return ROOT / ".deps/previous-kv-0.3"
 
 
+@pytest.fixture(scope="session")
+def first_lending():
+    """Release 0.4.0, the first that writes a block to only one SSD."""
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.4"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.4"
+
+
 @pytest.fixture(params=["previous", "released"])
 def older(request):
     return request.getfixturevalue(request.param)
 
 
 EVERY_RELEASE = pytest.mark.parametrize(
-    "older", ["previous", "released", "first_shared", "first_pooled"], indirect=True
+    "older",
+    ["previous", "released", "first_shared", "first_pooled", "first_lending"],
+    indirect=True,
 )
 
 
@@ -260,6 +269,26 @@ def test_a_manager_of_0_3_takes_displaced_handoffs_and_retains_turns(kv, first_p
     for length in 8, 16:
         agent.retain("chat", hashes(length))
     assert agent.pinned_blocks() == 16 + 2 * fleet.WINDOW
+
+
+@pytest.mark.long
+def test_a_manager_of_0_4_lends_and_takes_over_from_one_that_stops(kv, first_lending):
+    new, old = managers = fleet.start(kv, 2, "--catalog-placement=auto", "--catalog-replicas=2")
+    start_as(old, older_binary(first_lending))
+    pooling.connect(new, old)
+    wait_for(lambda: len(placement_of(new)["current"]["nodes"]) == 2, "both catalog nodes")
+    wait_settled(managers)
+    fleet.talk("lent by the old", [old, new, old, new], managers)
+    fleet.talk("lent by the new", [new, old, new, new], managers)
+    fleet.wait_idle(*managers)
+    assert [m.metric(fleet.WRITTEN) for m in managers] == [4 * fleet.TURN * pooling.BLOCK] * 2
+    fleet.hand_off(new, [0], managers)
+    assert new.stop() == 0 and old.metric(fleet.PINNED) == pooling.CHAIN
+    start_as(old, manager_binary())
+    pooling.connect(old)
+    assert pooling.restores(old, 0)
+    for name in "lent by the old", "lent by the new":
+        assert pooling.restores(old, name, 4 * fleet.TURN)
 
 
 # One side of a handoff, with the connector of the package that is imported first. It takes the

@@ -1,6 +1,7 @@
 /* The scenario of a fleet. On a sound network, conversations move between hosts at random, and more
  * handoffs wait than one manager may pin. A family of chains has its full attention in the first
  * namespace, and its states in the second. */
+#include "base/minmax.h"
 #include "core/kv/request/resume.h"
 #include "kv/manager/handoff.h"
 #include "sim.h"
@@ -119,6 +120,11 @@ static void write_a_conversation_once(void) {
     for (size_t host = sim.count; host-- > 0;) {
         restart(host);
     }
+    size_t keepers = 0;
+    for (size_t host = 0; host < sim.count; host++) {
+        keepers += copies_at(host, chain, 0).entry != NULL && is_kept_at(host, chain, 0) ? 1 : 0;
+    }
+    expect(keepers == 1, chain, "is not kept on exactly one SSD after a rolling restart");
     expect(request(1, chain, length) == length, chain, "was cut by a rolling restart");
 }
 
@@ -235,6 +241,27 @@ static void take_turn(size_t host, unsigned chain, size_t length, bool ends_at_j
     leave_and_run(400);
 }
 
+/* Each host spares the least that it may, and gets that many newer states. A host that supersedes a
+ * state can make another holder spare it, so there are two rounds. */
+static void outlast_spared_states(void) {
+    unsigned chain = new_chain() + 1;
+
+    for (size_t turn = 0; turn < (size_t)2 * sim.count; turn++) {
+        size_t host = turn % sim.count, first = turn * 10;
+        size_t count =
+            1 + oc_max(sim.lacks_ssd[host] ? 0 : sim.ssd_bytes, sim.pool_bytes) / PAGE / 32;
+
+        sim_engine_save_slots(enter(host), (struct sim_save){chain, first, first + count,
+                                                             .slot_count = 1, .unlinked = true});
+        leave_and_run(400);
+        enter(host)->kv.cache.store->earlier.shares[0].earned_bytes = 0;
+        for (size_t i = first; i < first + count; i++) {
+            OC_CHECK(oc_kv_copies_spare(copies_at(host, chain, i)));
+        }
+        leave_and_run(200);
+    }
+}
+
 static void supersede_states_everywhere(void) {
     unsigned chain = new_chain();
 
@@ -243,7 +270,12 @@ static void supersede_states_everywhere(void) {
         take_turn(sim_below(sim.count), chain, length, false);
         expect(is_kept(chain + 1, length - 1), chain, "has lost its newest state");
         expect(is_kept(chain + 1, 0), chain, "has lost the state of its system prompt");
-        expect(length == 2 || !is_kept(chain + 1, length - 2), chain, "keeps a superseded state");
+        expect(is_kept(chain + 1, length - 2), chain, "has lost the state that a branch needs");
+    }
+    outlast_spared_states();
+    for (size_t i = 0; i < 6; i++) {
+        expect(is_kept(chain + 1, i) == (i == 0 || i == 5), chain,
+               "does not keep exactly its first and its newest state");
     }
 }
 

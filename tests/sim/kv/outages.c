@@ -99,6 +99,25 @@ static void drain_without_etcd(void) {
     restart(1);
 }
 
+static void drain_while_peers_lack_etcd(void) {
+    unsigned chain = save_new(1);
+    struct sim_manager *m = sim.managers[1];
+
+    for (size_t host = 0; host < sim.count; host++) {
+        sim.cut_from_etcd[host] = host != 1;
+    }
+    sim_world_run(UINT64_C(500) * sim.ttl_s + 100);
+    oc_kv_drain_start(&enter(1)->kv.pooler, 60000, NULL, NULL);
+    sim_host_leave();
+    sim_world_run(500);
+    expect(m->kv.pooler.drain.state == OC_KV_DRAIN_RUNNING, 1,
+           "its drain gave up on peers that lack etcd");
+    memset(sim.cut_from_etcd, false, sim.count);
+    sim_world_run(RETURN_MS);
+    restart(1);
+    expect(hits(0, chain) == LENGTH, 0, "a chain is not found after a drain");
+}
+
 /* The first manager evicts its copy of a chain's first block while it cannot ask for another. */
 static void leave_a_gap_without_etcd(void) {
     unsigned chain = ++next_chain;
@@ -143,6 +162,42 @@ static void drop_without_a_drive(void) {
     sim.ssds[1].read_only = false;
     restart(1);
     expect(hits(1, old) == 0, 1, "dropped blocks returned with its drive");
+}
+
+/* ---- a scale-in ---- */
+
+/* All managers but one get SIGTERM at once, and so all catalog hosts may. */
+static void scale_in(void) {
+    size_t stays = sim_below(sim.count);
+    unsigned first = next_chain + 1;
+
+    for (size_t host = 0; host < sim.count; host++) {
+        (void)save_new(host);
+    }
+    for (size_t host = 0; host < sim.count; host++) {
+        if (host != stays) {
+            sim_manager_stop(enter(host));
+            sim_host_leave();
+        }
+    }
+    const struct oc_kv_hosts *hosts =
+        &oc_kv_members_placement(sim.managers[stays]->kv.transfer.members)->current;
+    for (unsigned ms = 0; ms < RETURN_MS; ms += 10) {
+        sim_world_run(10);
+        for (size_t i = 0; i < hosts->count; i++) {
+            expect(sim.managers[sim_index_of(hosts->nodes[i])] != NULL, stays,
+                   "one of its catalog hosts has stopped");
+        }
+    }
+    for (unsigned chain = first; chain <= next_chain; chain++) {
+        const struct oc_kv_namespace *ns = sim.managers[stays]->namespaces[chain % SIM_NAMESPACES];
+        struct sim_keys k;
+
+        for (struct oc_kv_keys keys = sim_keys(&k, chain, 0, LENGTH); keys.count > 0;) {
+            expect(oc_kv_store_has(ns->store, ns, oc_kv_keys_next(&keys)), stays,
+                   "it lacks a recent block of a peer that has stopped");
+        }
+    }
 }
 
 /* ---- links ---- */
@@ -207,7 +262,9 @@ void sim_outages(uint64_t seed) {
     restart_both_parts_of_a_chain();
     leave_a_gap_without_etcd();
     drain_without_etcd();
+    drain_while_peers_lack_etcd();
     drop_without_a_drive();
     cut_off_hosts();
+    scale_in();
     sim_check_at_rest();
 }

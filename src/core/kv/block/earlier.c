@@ -20,8 +20,12 @@ struct earlier_record {
 
 static uint64_t capacity_of(const struct oc_kv_store *s, size_t share) {
     const struct oc_kv_share *own = &s->shares[share];
+    uint64_t bytes = oc_max(oc_max(own->quota_bytes, own->used_bytes), own->ssd_bytes);
 
-    return oc_max(oc_max(own->quota_bytes, own->used_bytes), own->ssd_bytes);
+    if (s->ssd.capacity_bytes > 0) {
+        return oc_min(bytes, s->ssd.capacity_bytes); /* it may be smaller than the pool */
+    }
+    return bytes;
 }
 
 /* Or NULL. */

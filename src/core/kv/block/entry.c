@@ -8,6 +8,10 @@ void oc_kv_store_append_group(struct oc_kv_store *s, struct oc_kv_entry_group *g
     oc_list_push_back(&s->ssd.groups, &g->link);
 }
 
+void oc_kv_store_set_ssd_capacity(struct oc_kv_store *s, uint64_t bytes) {
+    s->ssd.capacity_bytes = bytes;
+}
+
 void oc_kv_store_withhold_entries(struct oc_kv_store *s, bool withheld) {
     s->ssd.withheld = withheld;
 }

@@ -50,6 +50,7 @@ static inline struct oc_span oc_kv_entry_hash(const struct oc_kv_entry *e) {
 /* Puts a group last in the order of scans. It is new, with `link` and `entries` initialised, or no
  * scan runs. To remove an empty group, remove its link. */
 void oc_kv_store_append_group(struct oc_kv_store *s, struct oc_kv_entry_group *g);
+void oc_kv_store_set_ssd_capacity(struct oc_kv_store *s, uint64_t bytes);
 /* While they are withheld, no entry may be read. */
 void oc_kv_store_withhold_entries(struct oc_kv_store *s, bool withheld);
 bool oc_kv_store_withholds_entries(const struct oc_kv_store *s);

@@ -131,7 +131,8 @@ static bool may_adopt(const struct step *s, const struct oc_kv_placement_record 
     if (!m->cfg.automatic_placement) {
         return oc_kv_placement_follows(&m->configured, found);
     }
-    if (contradicts_flags(m, &found->current)) {
+    /* Each stop of a catalog node changes an automatic placement, so only the first can match. */
+    if (found->current.since == 0 && contradicts_flags(m, &found->current)) {
         oc_error_set(&s->fx->notice, OC_E_PRECONDITION,
                      PLACEMENT_DIFFERS
                      "; using the cluster's, which `orbitkv placement set` changes");

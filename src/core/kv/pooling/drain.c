@@ -5,6 +5,9 @@
 #include "base/minmax.h"
 
 #define CLIMB_MAX 16384u /* links may form a cycle */
+/* For so long, a drain rather waits for a peer with room than makes another evict. */
+#define BUSY_ROOM_NS (500 * OC_NS_PER_MS)
+#define RECENT_PART  4u /* of an SSD: the most that counts as recent */
 
 /* ---- a stop ---- */
 
@@ -15,14 +18,18 @@ void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
         struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
 
         ssd->recent_bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][i]);
+        if (oc_kv_area_ssd_exceeds_pool(ssd)) {
+            ssd->recent_bytes = oc_min(ssd->recent_bytes, oc_kv_area_capacity(ssd) / RECENT_PART);
+        }
         ssd->stop_clock = oc_kv_area_order(ssd)->clock;
     }
 }
 
 void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all) {
     OC_CHECK(p->stopping);
-    oc_kv_retentions_list(all, OC_KV_HANDOFF, &p->urgent);
-    oc_kv_retentions_list(all, OC_KV_ORDINARY, &p->urgent);
+    oc_kv_retentions_list(all, OC_KV_HANDOFF, &p->urgent.all);
+    oc_kv_retentions_list(all, OC_KV_ORDINARY, &p->urgent.all);
+    p->urgent.end = p->urgent.all.len;
     oc_kv_retentions_release_all(all);
 }
 
@@ -58,11 +65,9 @@ static bool is_held(const struct oc_kv_block *b) {
 
 /* It passes those that are gone or sent. One that is held is the newest when it is released. */
 static struct oc_kv_copies next_urgent(const struct oc_kv_pooling *p, size_t *at) {
-    for (; *at < p->urgent.len; *at += sizeof(uint64_t)) {
-        uint64_t code;
+    for (; *at < p->urgent.end; *at += sizeof(uint64_t)) {
+        const struct oc_kv_copies c = oc_kv_store_copies(p->store, oc_kv_codes_at(&p->urgent, *at));
 
-        memcpy(&code, p->urgent.data + *at, sizeof code);
-        const struct oc_kv_copies c = oc_kv_store_copies(p->store, code);
         if (oc_kv_copies_readable(c) && !oc_kv_copies_surplus(c) && !is_held(c.block)) {
             return c;
         }
@@ -78,9 +83,9 @@ static void add_urgent(const struct oc_kv_pooling *p, struct oc_kv_copies c,
     oc_kv_offer_add(o, c, &(struct oc_kv_node){.idle_since = order->clock, .reused = true});
 }
 
-/* Only the next sample moves `urgent_at` on, so the blocks of a failed move stay first. */
+/* Only the next sample moves `urgent.next` on, so the blocks of a failed move stay first. */
 static void take_urgent(const struct oc_kv_pooling *p, uint64_t bytes, struct oc_kv_offer *o) {
-    size_t at = p->urgent_at;
+    size_t at = p->urgent.next;
     struct oc_kv_copies c;
 
     while (oc_kv_copies_exist(c = next_urgent(p, &at)) && oc_kv_offer_takes(o, c, bytes)) {
@@ -129,7 +134,7 @@ struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share,
             oc_kv_pooling_refused(p, a);
         }
     }
-    const struct oc_kv_copies urgent = next_urgent(p, &p->urgent_at);
+    const struct oc_kv_copies urgent = next_urgent(p, &p->urgent.next);
     if (oc_kv_copies_exist(urgent)) {
         add_urgent(p, urgent, o);
         return &p->areas[OC_KV_LEVEL_POOL][o->ns->share];
@@ -198,7 +203,7 @@ static void take_newest(struct oc_kv_pooling *p, const struct oc_kv_area *a, uin
 void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
                       struct oc_kv_offer *o) {
     o->count = 0;
-    if (p->urgent_at < p->urgent.len) {
+    if (p->urgent.next < p->urgent.end) {
         take_urgent(p, bytes, o);
     } else {
         take_newest(p, a, bytes, o);
@@ -207,7 +212,7 @@ void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t by
 }
 
 void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
-    if (!p->stopping || p->urgent_at < p->urgent.len) {
+    if (!p->stopping || p->urgent.next < p->urgent.end) {
         return; /* nothing was charged */
     }
     for (size_t i = 0; i < o->count; i++) {
@@ -223,6 +228,11 @@ void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
 
 bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
                             uint64_t now_ns) {
+    if (round.has_bid && !round.evicts) {
+        s->room_ns = now_ns;
+    } else if (round.has_busy_room && now_ns - s->room_ns < BUSY_ROOM_NS) {
+        return true;
+    }
     s->asked += round.asked;
     if (round.has_bid) {
         s->bid_ns = now_ns;

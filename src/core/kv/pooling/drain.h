@@ -2,8 +2,8 @@
  *
  * An operator's drain takes all: the pool's, and then the SSD's. A stop may be a restart, so it
  * leaves the cold blocks on SSD. It takes handoffs, retained prefixes, and then the newest chains
- * of both levels. Of those on SSD it takes as many bytes as the pool holds, which limits what a
- * restart makes the peers write and evict. */
+ * of both levels. Of those on SSD it takes as many bytes as the pool holds, or a quarter of the SSD
+ * if that is less, which limits what a restart makes the peers write and evict. */
 #ifndef OC_CORE_KV_POOLING_DRAIN_H
 #define OC_CORE_KV_POOLING_DRAIN_H
 
@@ -14,12 +14,15 @@
 struct oc_kv_drain_search {
     uint64_t patience_ns; /* for a stalled peer, while there is no bid */
     uint64_t bid_ns;      /* of the last bid, or of the drain's start */
+    uint64_t room_ns;     /* the same for bids that evict nothing */
     size_t asked;         /* peers that have made none */
 };
 
 /* What one round of probes has found. */
 struct oc_kv_probes {
     bool has_bid;
+    bool evicts;         /* the best bid does */
+    bool has_busy_room;  /* a peer would evict nothing, but is still writing earlier blocks */
     bool passed_stalled; /* a peer was not asked because it is stalled */
     size_t asked;        /* peers whose turn it was */
     size_t peers;        /* that could be asked, or more */

@@ -13,7 +13,6 @@
 
 #define OC_KV_LOANS_TICK_MS 1000u
 
-/* Call it at that interval. */
 void oc_kv_loans_tick(struct oc_kv_pooling *p);
 
 /* ---- the borrower ---- */

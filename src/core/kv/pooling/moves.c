@@ -265,10 +265,17 @@ static uint64_t evening_bytes(struct oc_kv_need need, uint64_t room_bytes, uint6
     return bytes >= oc_min(need.capacity_bytes / OC_KV_STEP_PART, most) ? bytes : 0;
 }
 
+/* After a restart it has evicted nothing yet, and its room is what its stop has copied. */
+static bool is_full_ssd(const struct oc_kv_area *a) {
+    uint64_t free_bytes = oc_excess(oc_kv_area_room(a), oc_kv_area_surplus(a));
+
+    return oc_kv_store_stats(a->store)->entry_evictions > 0 || free_bytes < oc_kv_area_surplus(a);
+}
+
 /* A full SSD that has no colder blocks will soon use its room itself. Blocks that moved into that
  * room would be written only to move on. */
 static uint64_t withheld_bytes(const struct oc_kv_area *a, double limit) {
-    if (a->level == OC_KV_LEVEL_SSD && oc_kv_store_stats(a->store)->entry_evictions > 0 &&
+    if (a->level == OC_KV_LEVEL_SSD && is_full_ssd(a) &&
         oc_kv_area_colder(a, limit, 1).bytes == 0) {
         return oc_kv_area_capacity(a) / OC_KV_ROOM_PART;
     }

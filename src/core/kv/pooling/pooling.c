@@ -8,8 +8,9 @@
 #include "core/kv/pooling/moves.h"
 #include "core/kv/pooling/reserve.h"
 
-#define USED_MAX         65536u
-#define URGENT_BYTES_MAX (32u << 20) /* twice the codes that can be pinned */
+#define USED_MAX        65536u
+#define INHERITED_TICKS 1800u
+#define CODES_BYTES_MAX (32u << 20) /* twice the codes that can be pinned */
 /* The link is congested while more than one in so many admitted bytes comes too late. */
 #define LATE_PART 64u
 
@@ -163,7 +164,8 @@ int oc_kv_pooling_init(struct oc_kv_pooling *p, struct oc_kv_store *s,
         return OC_E_EXHAUSTED;
     }
     oc_list_init(&p->questions);
-    oc_buf_init(&p->urgent, URGENT_BYTES_MAX);
+    oc_buf_init(&p->urgent.all, CODES_BYTES_MAX);
+    oc_buf_init(&p->inherited.all, CODES_BYTES_MAX);
     oc_kv_loans_init(&p->loans);
     for (enum oc_kv_level level = 0; level < OC_KV_LEVELS; level++) {
         for (size_t i = 0; i < oc_kv_store_share_count(s); i++) {
@@ -194,7 +196,8 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p) {
     oc_kv_listener_stop(&p->removal);
     oc_kv_listener_stop(&p->damaged);
     p->alone = true;
-    oc_buf_done(&p->urgent);
+    oc_buf_done(&p->urgent.all);
+    oc_buf_done(&p->inherited.all);
     free(OC_TAKE(p->used));
 }
 
@@ -219,6 +222,43 @@ bool oc_kv_pooling_is_awaited(const struct oc_kv_pooling *p) {
 
 /* ---- duplicates ---- */
 
+void oc_kv_pooling_inherit(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
+    p->inherited_ticks = INHERITED_TICKS;
+    for (const struct oc_kv_offered *e = o->blocks; e < o->blocks + o->count; e++) {
+        if (e->promised && oc_buf_append(&p->inherited.all, &e->code, sizeof e->code) != 0) {
+            return; /* further duplicates leave by their age */
+        }
+    }
+}
+
+/* A few at a time, so that the notices for engines' uses do not wait long. */
+static void queue_inherited(struct oc_kv_pooling *p) {
+    struct oc_kv_codes *codes = &p->inherited;
+
+    for (; codes->next < codes->end && p->used_end - p->used_first < OC_KV_POOLING_STEP_BLOCKS;
+         codes->next += sizeof(uint64_t)) {
+        oc_kv_pooling_queue_notice(p, oc_kv_codes_at(codes, codes->next));
+    }
+}
+
+void oc_kv_pooling_notice_inherited(struct oc_kv_pooling *p) {
+    if (p->inherited.next == p->inherited.end) {
+        p->inherited.next = 0;
+    }
+    p->inherited.end = p->inherited.all.len;
+    queue_inherited(p);
+    p->on_work(p, true);
+}
+
+void oc_kv_pooling_tick(struct oc_kv_pooling *p) {
+    oc_kv_loans_tick(p);
+    if (p->inherited_ticks > 0 && --p->inherited_ticks == 0) {
+        oc_buf_done(&p->inherited.all);
+        oc_buf_init(&p->inherited.all, CODES_BYTES_MAX);
+        p->inherited.next = p->inherited.end = 0;
+    }
+}
+
 /* Whether the other copies may go. A superseded block needs none. */
 static bool stands_for_others(struct oc_kv_copies c) {
     return oc_kv_copy_state(c) == OC_KV_COPY_KEPT || oc_kv_copies_superseded(c);
@@ -239,6 +279,7 @@ bool oc_kv_pooling_take_used(struct oc_kv_pooling *p, struct oc_kv_offer *o) {
         }
         p->used[at % USED_MAX] = p->used[p->used_first++ % USED_MAX];
     }
+    queue_inherited(p);
     return p->used_first > first;
 }
 

@@ -17,6 +17,19 @@
 #include "core/kv/pooling/offer.h"
 #include "core/kv/pooling/state.h"
 
+/* A list of blocks' codes, and the offsets of those that are still due. */
+struct oc_kv_codes {
+    struct oc_buf all;
+    size_t next, end;
+};
+
+static inline uint64_t oc_kv_codes_at(const struct oc_kv_codes *codes, size_t offset) {
+    uint64_t code;
+
+    memcpy(&code, codes->all.data + offset, sizeof code);
+    return code;
+}
+
 /* The borrowed blocks, for loans.h. */
 struct oc_kv_loans {
     struct oc_list due, asked, unreviewed;
@@ -50,10 +63,10 @@ struct oc_kv_pooling {
     uint64_t congested_bytes;    /* that engines bring in before duplicates yield again */
     uint64_t postponed_until_ns; /* the limit for moves that wait for reads; 0: none has waited */
     struct oc_list questions;
-    /* The codes of handoffs and retained prefixes that a stop sends first, and the next one's
-     * offset. */
-    struct oc_buf urgent;
-    size_t urgent_at;
+    struct oc_kv_codes urgent; /* handoffs and retained prefixes, which a stop sends first */
+    struct oc_kv_codes
+        inherited;            /* promised to draining peers, which may return with them on SSD */
+    unsigned inherited_ticks; /* until those are forgotten */
     int64_t
         credit_bytes[OC_KV_SHARES_MAX]; /* saved or fetched by engines, less what has moved out */
     struct oc_kv_area areas[OC_KV_LEVELS][OC_KV_SHARES_MAX];
@@ -72,6 +85,8 @@ void oc_kv_pooling_done(struct oc_kv_pooling *p);
 /* Returns the first rule about the states of copies that does not hold, or NULL. For tests, between
  * calls of the store. `open` is the offer that this manager is sending, and may be empty. */
 const char *oc_kv_pooling_check(const struct oc_kv_pooling *p, const struct oc_kv_offer *open);
+/* Call it every OC_KV_LOANS_TICK_MS. */
+void oc_kv_pooling_tick(struct oc_kv_pooling *p);
 /* A message from a peer has arrived. */
 void oc_kv_pooling_hear(struct oc_kv_pooling *p, uint64_t clock);
 uint64_t oc_kv_pooling_surplus_bytes(const struct oc_kv_pooling *p, enum oc_kv_level level);
@@ -84,6 +99,10 @@ void oc_kv_pooling_note_admitted(struct oc_kv_pooling *p, const struct oc_kv_nam
 /* ---- duplicates ---- */
 
 void oc_kv_pooling_queue_notice(struct oc_kv_pooling *p, uint64_t code);
+/* Remembers the promised blocks of a draining peer's offer, for half an hour. */
+void oc_kv_pooling_inherit(struct oc_kv_pooling *p, const struct oc_kv_offer *o);
+/* That peer may be back, so they get notices. Its copies then become the room for the next stop. */
+void oc_kv_pooling_notice_inherited(struct oc_kv_pooling *p);
 /* A copy that is hot or held cannot yield. One that is held counts as used when it is released. */
 bool oc_kv_pooling_may_yield(struct oc_kv_copies c);
 /* Fills an empty offer with the next blocks for a notice. False if none are waiting. Here and
