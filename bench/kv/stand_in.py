@@ -5,7 +5,6 @@ import itertools
 import sys
 import time
 import types
-from collections.abc import Generator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
@@ -57,21 +56,21 @@ class Served(NamedTuple):
 
 
 class Engine:
-    """It serves up to `places` prompts at a time, each in one step, and has no prefix cache.
+    """It serves one prompt at a time, in one step, and has no prefix cache.
 
     Each block begins with its key, and every load is checked for that.
     """
 
-    def __init__(self, manager: Any, model: Model, longest: int, places: int) -> None:
+    def __init__(self, manager: Any, model: Model, longest: int) -> None:
         orbitkv = importlib.import_module("orbitkv")
         options, messages, rules, scheduler = connector(
             "_start.config", "_common.messages", "_common.rules", "_scheduler.side"
         )
         config = config_of(manager)
-        self._slides, self._short_loads = not options.Options(config).layerwise_loads, 0
-        ids = range(places * (longest + 1))
+        self._slides, self.short_loads = not options.Options(config).layerwise_loads, 0
+        ids = range(longest + 1)
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
-        self._free = [table[i : i + longest + 1] for i in ids[:: longest + 1]]
+        self._table = table
         self._tables: dict[str, Any] = {}  # by request
         pool = SimpleNamespace(blocks=table, touch=len, free_blocks=list)
         shapes = [
@@ -95,13 +94,12 @@ class Engine:
 
     def close(self) -> None:
         self._scheduler.close()
-        if self._short_loads:
-            print(f"{self._short_loads} loads ended early", file=sys.stderr)
+        self._cache.close()
 
     def serve(
-        self, hashes: list[bytes], hands_off: bool = False, announced: Any = None
-    ) -> Generator[None, None, Served]:
-        """Other requests go on wherever it yields."""
+        self, hashes: list[bytes], block_s: float, hands_off: bool = False, announced: Any = None
+    ) -> Served:
+        """Computing a block takes `block_s`."""
         name, tokens = str(next(_numbers)), len(hashes) * BLOCK_TOKENS + 1
         request = SimpleNamespace(
             request_id=name,
@@ -117,29 +115,28 @@ class Engine:
         )
         deadline_s = time.monotonic() + STUCK_S
         self._scheduler.add(request, announced)
-        table, groups = self._free.pop(), len(self._model.groups)
+        table, groups = self._table, len(self._model.groups)
         ids = [block.block_id for block in table]
         self._tables[name] = SimpleNamespace(
             blocks=[table] * groups, get_block_ids=lambda: [ids] * groups
         )
-        hit = yield from self._admit(request, deadline_s)
+        hit = self._admit(request, deadline_s)
+        time.sleep(block_s * (len(hashes) - hit // BLOCK_TOKENS))
         stops = sorted({request.shared_prefix_boundary, tokens - 1} - {0})
         states = [
             (g, ids[stop // BLOCK_TOKENS - 1], stop) for g in self._rules.states for stop in stops
         ]
         self._step({name: tokens - hit}, {name: states})
         request.num_computed_tokens = tokens
-        yield
         announcement = self._scheduler.announce(name)
         self._scheduler.remove(name)
         while self._scheduler.needs_steps:
             self._step({}, {})
             _pause(deadline_s)
         del self._tables[name]
-        self._free.append(table)
         return Served(hit // BLOCK_TOKENS, announcement)
 
-    def _admit(self, request: Any, deadline_s: float) -> Generator[None, None, int]:
+    def _admit(self, request: Any, deadline_s: float) -> int:
         """Returns the tokens that were loaded.
 
         If a load ends early, vLLM keeps what has arrived of a model with only full attention. For
@@ -149,10 +146,9 @@ class Engine:
         while True:
             while (hit := self._scheduler.match(request, 0)) is None:
                 _pause(deadline_s)
-                yield
+                self._step({}, {})
             self._scheduler.allocated(name, self._tables[name], hit)
             missing_blocks = self._step({}, {})
-            yield
             if not missing_blocks or len(self._model.groups) == 1:
                 loaded: int = hit - missing_blocks * BLOCK_TOKENS
                 request.num_computed_tokens = loaded
@@ -197,7 +193,7 @@ class Engine:
             )
         )
         if missing_blocks:
-            self._short_loads += 1
+            self.short_loads += 1
         return missing_blocks
 
     def _heads(self, group: int, ids: list[int]) -> list[memoryview]:
@@ -226,4 +222,4 @@ class Engine:
 def _pause(deadline_s: float) -> None:
     if time.monotonic() > deadline_s:
         sys.exit(f"a request has not ended within {STUCK_S} s")
-    time.sleep(0.0005)
+    time.sleep(0.001)
