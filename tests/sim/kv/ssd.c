@@ -134,7 +134,7 @@ void sim_ssd_open(struct sim_manager *m) {
 void sim_ssd_faults(uint32_t host, unsigned errors) {
     if (sim.ssd_bytes > 0) {
         sim_disk_die_at(sim.ssds[host].disk, 0);
-        sim_disk_faults(sim.ssds[host].disk,
-                        &(struct sim_faults){errors, errors, errors, 4 * sim.ssd_bytes, false});
+        sim_disk_faults(sim.ssds[host].disk, &(struct sim_faults){errors, errors, errors,
+                                                                  4 * sim.ssd_bytes, false, false});
     }
 }
