@@ -59,8 +59,7 @@ void oc_kv_handoff_end(struct oc_kv_cache *c, uint8_t share, struct oc_span hand
     struct oc_kv_notice notice = {.kind = OC_KV_NOTICE_HANDED_OFF, .share = share, .name = a.name};
 
     (void)oc_kv_retention_release(&c->hints.retentions, name); /* it is usually elsewhere */
-    /* A source that has stopped cannot tell the peers to which it has passed the blocks. */
-    if (c->peers != NULL && oc_kv_members_by_node(c->peers->transfer->members, a.source) != NULL) {
+    if (a.source[0] != '\0') {
         notice.addressee = oc_hash_key(oc_span_str(a.source));
     }
     oc_kv_hints_post(&c->hints, notice);

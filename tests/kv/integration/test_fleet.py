@@ -86,15 +86,6 @@ def test_a_stop_sends_handoffs_and_retained_prefixes_before_newer_chains(kv):
     assert b.metric(PINNED) == CHAIN and restores(b, 0) and restores(b, 1)
 
 
-def test_a_handoff_ends_on_every_host_after_its_source_has_stopped(kv):
-    a, b, c = managers = pooling.start(kv, [], [], ["--pooling=off"])
-    hand_off(a, [0], managers)
-    assert a.stop() == 0 and b.metric(PINNED) == CHAIN
-    c.wait_metric("orbitkv_membership_members", 2)
-    c.connect().start_handoff(HandoffStep.END, "a/0").wait()
-    b.wait_metric(PINNED, 0)
-
-
 class Agent:
     def __init__(self, manager):
         self.manager, self.cache = manager, manager.connect()

@@ -284,7 +284,9 @@ def test_a_chain_whose_beginning_is_on_an_absent_peer_outlasts_a_restart(kv, tmp
 def test_a_peer_reads_blocks_that_are_only_on_ssd_also_after_a_restart(kv, disk):
     etcd = kv.etcd()
     b = kv.member(etcd, "b", ["b"], *PATIENT)
-    a = kv.member(etcd, "a", ["b"], *PATIENT, *ssd(disk), "--pool-size=4mb", "--drain-timeout-secs=0")
+    a = kv.member(
+        etcd, "a", ["b"], *PATIENT, *ssd(disk), "--pool-size=4mb", "--drain-timeout-secs=0"
+    )
     wait_members(a, b)
     slots = [BLOCK - 100, 100]
     keys, data = hashes(150), payload(150 * BLOCK)

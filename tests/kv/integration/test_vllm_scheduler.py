@@ -530,7 +530,8 @@ def test_a_malformed_promise_is_left_out_of_an_announcement(parts, promise):
 
 def test_a_turn_reports_its_usable_hit_and_supersedes_what_it_resumed_from(hybrid):
     engine, (manager,) = hybrid(1, "--pool-size=1mb")
-    filler = manager.connect().namespace("filler", 256)
+    cache = manager.connect()
+    filler = cache.namespace("filler", 256)
     assert filler.save(hashes(4000), bytes(4000 * 256)) == 4000
     engine.cache(0, 16, 16)
     assert engine.hit() == 16
@@ -547,6 +548,8 @@ def test_a_turn_reports_its_usable_hit_and_supersedes_what_it_resumed_from(hybri
     wait_for(lambda: engine.step() and not engine.side.needs_steps, "the report")
     assert "USABLE HITS local 32 50.0 %" in " ".join(run(manager, "status").stdout.split())
 
+    newer = orbitkv.Keys(filler, hashes(4096 // 32 + 1))  # These are spared in their place.
+    assert cache.start_resume_point([newer, newer], [1, 0]).wait() == 4096 // 32
     count = 4096 - 4000 - 19  # Only the old window and state have to make room.
     assert filler.save(hashes(count, "new"), bytes(count * 256)) == count
     assert (filler.lookup(hashes(4000)), engine.hit()) == (4000, 32)
