@@ -452,6 +452,17 @@ def test_a_stop_copies_the_newest_blocks_on_ssd_and_a_drain_moves_all(kv):
     assert all(restores(b, seed) for seed in range(40)) and b.metric(FETCHED) == 0
 
 
+@pytest.mark.xfail(strict=True, reason="a host is not told that a peer has lost a part of a chain")
+def test_the_end_of_a_chain_that_was_cut_on_another_host_is_not_moved(kv):
+    a, b = start(kv, [], [])
+    keys = Chain(hashes(2 * LENGTH))
+    a.blocks.save(keys[:LENGTH], bytes(CHAIN))
+    b.blocks.save(keys[LENGTH:], bytes(CHAIN))
+    a.post("/cache/memory/cleanup")
+    settle(a, b)
+    assert json.loads(run(b, "drain", "--json").stdout)["moved_bytes"] == 0
+
+
 def test_a_stop_pauses_while_etcd_restarts(kv):
     a, b = start(kv, [], [])
     save(a, range(4))

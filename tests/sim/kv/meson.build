@@ -38,7 +38,3 @@ test('KV simulator, a failed first attempt does not cut a prefix', sim_kv,
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '176', '--seeds', '1', '--load', '--packet-queues'],
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)
-# One host restarts while another is away. A third is not told that its chain has lost its middle.
-test('KV cache, the end of a chain that was cut on another host is not moved', find_program('sh'),
-  args: [fails_with, 'no prefix reaches', sim_kv, '--first', '457934250', '--seeds', '1', '--load'],
-  suite: ['sim', 'kv'], timeout: 120, should_fail: true)

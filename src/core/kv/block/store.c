@@ -190,7 +190,7 @@ void oc_kv_block_keep(struct oc_kv_block *b) {
     if (b->node.backed) {
         c.entry = oc_kv_entry_find_code(s, b->node.code);
     }
-    bool renews_loan = oc_kv_block_has_lender(b) && b->use != OC_KV_USE_COUNTED;
+    bool renews_loan = oc_kv_block_has_lender(b) && (b->leases == 0 || b->use != OC_KV_USE_COUNTED);
     if ((b->from_ssd || renews_loan) && !oc_kv_copies_surplus(c)) {
         report_kept(s, b->ns, oc_kv_block_hash(b));
     }
