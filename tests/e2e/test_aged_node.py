@@ -52,11 +52,12 @@ def test_garbage_goes_before_values(new_node, policy, key_bytes, size, fate):
     assert node.metrics()[USED] <= LIMIT
 
 
-def overwrites_succeed(node, turnovers):
+def writes_succeed(node, megabytes, times):
+    """Puts each key so many times. A checkpoint takes half as much as the records."""
     with Conn(node.resp_port) as c:
         try:
-            batches = range(turnovers * LIMIT // 1_000_000)
-            return all(puts(c, 2 * new_keys(500, 400), 600) for _ in batches)
+            batches = range(megabytes // times)
+            return all(puts(c, times * new_keys(500, 1000), 1000) for _ in batches)
         except TimeoutError:
             return False
 
@@ -66,10 +67,12 @@ def test_a_directory_that_0_4_left_stuck_takes_writes(tmp_path, ending):
     node = Node(tmp_path / "data", *ARGS)
     node.program = build_release("object-0.4")
     try:
-        assert not overwrites_succeed(node.start(), 40)
+        assert writes_succeed(node.start(), 80, 1)
+        assert node.stop() == 0  # writes the checkpoint that pins all later tombstones
+        assert not writes_succeed(node.start(), 3000, 2)
         getattr(node, ending)()
         node.program = None
-        assert overwrites_succeed(node.start(), 3)
+        assert writes_succeed(node.start(), 300, 2)
         metrics = node.metrics()
         assert metrics[USED] <= LIMIT
         assert metrics["ocache_corrupt_records_total"] == 0
