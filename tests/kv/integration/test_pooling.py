@@ -457,7 +457,7 @@ def test_the_end_of_a_chain_that_was_cut_on_another_host_is_not_moved(kv):
     a, b = start(kv, [], [])
     keys = Chain(hashes(2 * LENGTH))
     a.blocks.save(keys[:LENGTH], bytes(CHAIN))
-    b.blocks.save(keys[LENGTH:], bytes(CHAIN))
+    b.blocks.save(keys.cut(LENGTH, 2 * LENGTH), bytes(CHAIN))
     a.post("/cache/memory/cleanup")
     settle(a, b)
     assert json.loads(run(b, "drain", "--json").stdout)["moved_bytes"] == 0

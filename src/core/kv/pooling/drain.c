@@ -7,7 +7,7 @@
 #define CLIMB_MAX 16384u /* links may form a cycle */
 /* For so long, a drain rather waits for a peer with room than makes another evict. */
 #define BUSY_ROOM_NS (500 * OC_NS_PER_MS)
-#define RECENT_PART  4u /* of an SSD: the most that counts as recent */
+#define RECENT_PART  3u /* of an SSD: the most that counts as recent */
 
 /* ---- a stop ---- */
 

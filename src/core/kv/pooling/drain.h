@@ -2,7 +2,7 @@
  *
  * An operator's drain takes all: the pool's, and then the SSD's. A stop may be a restart, so it
  * leaves the cold blocks on SSD. It takes handoffs, retained prefixes, and then the newest chains
- * of both levels. Of those on SSD it takes as many bytes as the pool holds, or a quarter of the SSD
+ * of both levels. Of those on SSD it takes as many bytes as the pool holds, or a third of the SSD
  * if that is less, which limits what a restart makes the peers write and evict. */
 #ifndef OC_CORE_KV_POOLING_DRAIN_H
 #define OC_CORE_KV_POOLING_DRAIN_H
