@@ -57,9 +57,12 @@ static void on_progress(struct oc_timer *timer) {
 
     if (oc_kv_pooler_now(p) + PROGRESS_MS / 2 * OC_NS_PER_MS >= p->drain.deadline_ns) {
         oc_kv_drain_end(p, OC_KV_DRAIN_TIMED_OUT);
-    } else {
-        log_progress(p);
+        return;
     }
+    if (p->core.stopping) { /* Engines still finish prefills, and this drain may not end. */
+        oc_kv_pooling_release_pins(&p->core, p->retentions);
+    }
+    log_progress(p);
 }
 
 void oc_kv_drain_init(struct oc_kv_pooler *p) {

@@ -142,6 +142,7 @@ void oc_kv_entry_back(struct oc_kv_entry *e, struct oc_kv_block *b) {
         oc_kv_entry_touch(b->ns->store, e);
     }
     oc_kv_entry_set_surplus(e, b->node.surplus);
+    e->node.moving = b->node.moving;
     e->sequence = b->sequence;
     e->junction = b->junction;
     oc_kv_block_set_backed(b, true);
