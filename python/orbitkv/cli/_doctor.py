@@ -183,6 +183,7 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
     @functools.cache
     def blocks() -> Namespace:
         cache = manager.connect(socket_path, "orbitkv doctor")
+        # Managers leave this identity and size out of their list of namespaces.
         return cache.namespace("orbitkv doctor", _BLOCK_BYTES)
 
     yield "ready", lambda: _check_ready(status)

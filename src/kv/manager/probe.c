@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/rng.h"
+#include "kv/manager/session.h"
 #include "kv/transfer/remote.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
@@ -27,9 +28,23 @@ struct oc_kv_probe {
     void *arg;
 };
 
+static const struct oc_kv_digest probe_namespace = {"orbitkv probe"};
+
+size_t oc_kv_probe_namespaces(struct oc_kv_digest ret[static 2]) {
+    /* The command opens this one as an engine, to test the local tiers. */
+    static const char identity[] = "orbitkv doctor";
+    struct oc_error err;
+
+    ret[0] = probe_namespace;
+    int r =
+        oc_kv_session_name_namespace(OC_KV_DEFAULT_TENANT, oc_span(identity, sizeof identity - 1),
+                                     &(const uint64_t){BLOCK_BYTES}, 1, &ret[1], &err);
+    return r == 0 ? 2 : 1;
+}
+
 static int open_namespace(struct oc_kv_store *store, struct oc_kv_namespace **ret) {
-    return oc_kv_namespace_ref(store, &(const struct oc_kv_digest){"orbitkv probe"},
-                               &(const uint64_t){BLOCK_BYTES}, 1, ret, NULL);
+    return oc_kv_namespace_ref(store, &probe_namespace, &(const uint64_t){BLOCK_BYTES}, 1, ret,
+                               NULL);
 }
 
 /* ---- the peer ---- */

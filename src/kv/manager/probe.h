@@ -15,6 +15,9 @@ int oc_kv_probe_start(struct oc_kv_manager *m, const struct oc_kv_member *peer, 
                       void *arg, struct oc_kv_probe **ret);
 void oc_kv_probe_cancel(struct oc_kv_probe *p);
 
+/* The names of the namespaces that hold doctor's test blocks. Returns their number. */
+size_t oc_kv_probe_namespaces(struct oc_kv_digest ret[static 2]);
+
 extern const struct oc_method oc_kv_probe_method;
 
 #endif

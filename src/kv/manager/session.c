@@ -141,13 +141,14 @@ static int remember(struct oc_kv_handle *h, int code, struct oc_error *err) {
 }
 
 /* It has the tenant's name and not its uid, which may differ between hosts. */
-static int digest_namespace(const char *tenant, const Orbitkv__V1__OpenNamespace *open,
-                            struct oc_kv_digest *ret, struct oc_error *err) {
+int oc_kv_session_name_namespace(const char *tenant, struct oc_span identity,
+                                 const uint64_t *slot_bytes, size_t slots, struct oc_kv_digest *ret,
+                                 struct oc_error *err) {
     static const char domain[] = "orbitkv namespace 1";
-    const uint64_t identity_len = open->identity.len;
+    const uint64_t identity_len = identity.len;
 
     if (identity_len == 0 || identity_len > ORBITKV_MAX_IDENTITY_BYTES ||
-        open->n_slot_bytes > ORBITKV_MAX_SLOTS) {
+        slots > ORBITKV_MAX_SLOTS) {
         return oc_error_set(err, OC_E_INVALID,
                             "the identity is empty or too long, or there are "
                             "too many slots");
@@ -157,8 +158,8 @@ static int digest_namespace(const char *tenant, const Orbitkv__V1__OpenNamespace
               EVP_DigestUpdate(sha, domain, sizeof domain) == 1 &&
               EVP_DigestUpdate(sha, tenant, strlen(tenant) + 1) == 1 &&
               EVP_DigestUpdate(sha, &identity_len, sizeof identity_len) == 1 &&
-              EVP_DigestUpdate(sha, open->identity.data, identity_len) == 1 &&
-              EVP_DigestUpdate(sha, open->slot_bytes, open->n_slot_bytes * sizeof(uint64_t)) == 1 &&
+              EVP_DigestUpdate(sha, identity.p, identity_len) == 1 &&
+              EVP_DigestUpdate(sha, slot_bytes, slots * sizeof(uint64_t)) == 1 &&
               EVP_DigestFinal_ex(sha, ret->bytes, NULL) == 1;
     EVP_MD_CTX_free(sha);
     return ok ? 0 : oc_error_set(err, OC_E_INTERNAL, "OpenSSL cannot compute SHA-256");
@@ -196,8 +197,9 @@ static int open_namespace(struct oc_kv_session *s, const Orbitkv__V1__OpenNamesp
     if (h == NULL) {
         return err->code;
     }
-    int r =
-        digest_namespace(oc_kv_tenant_name(&s->engines->tenants, s->tenant), open, &digest, err);
+    int r = oc_kv_session_name_namespace(oc_kv_tenant_name(&s->engines->tenants, s->tenant),
+                                         oc_span(open->identity.data, open->identity.len),
+                                         open->slot_bytes, open->n_slot_bytes, &digest, err);
     if (r == 0) {
         r = oc_kv_namespace_ref(s->engines->cache->store, &digest, open->slot_bytes,
                                 open->n_slot_bytes, &h->ns, err);

@@ -77,6 +77,10 @@ bool oc_kv_session_is_crowded(const struct oc_kv_session *s);
 void oc_kv_session_close(struct oc_kv_session *s, const struct oc_error *why);
 /* When it is closing and has no pending request. */
 void oc_kv_session_free(struct oc_kv_session *s);
+/* The name of the namespace that an engine of this tenant opens with this identity and layout. */
+int oc_kv_session_name_namespace(const char *tenant, struct oc_span identity,
+                                 const uint64_t *slot_bytes, size_t slots, struct oc_kv_digest *ret,
+                                 struct oc_error *err);
 /* Removes a namespace or a region, if it exists. */
 void oc_kv_session_drop(struct oc_kv_session *s, struct oc_map *handles, uint32_t id);
 

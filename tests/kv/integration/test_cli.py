@@ -121,6 +121,7 @@ def test_doctor_reads_from_each_peer_and_names_what_is_wrong(kv):
         manager.sync()
     assert problems(a) == healthy
     assert a.metric("orbitkv_remote_fetch_bytes_total") >= 2 * (64 << 10)
+    assert json.loads(run(a, "status", "--json").stdout)["namespaces"] == []
 
     c.kill()
     assert_problem(a, "peer c", "--addr does not answer", well="peer b")

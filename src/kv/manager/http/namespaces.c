@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "kv/manager/probe.h"
 #include "kv/manager/session.h"
 
 /* Engines can open millions of handles. Of more than this many, each gets an equal part. */
@@ -17,7 +18,7 @@
 
 struct namespaces_page {
     FILE *text;
-    /* By name: an array of encoded instance names, or null once the row has been written. */
+    /* By name: an array of encoded instance names, or null if the row is written or skipped. */
     json_t *instances;
     size_t rows;
 };
@@ -74,6 +75,18 @@ static void write_row(struct namespaces_page *p, const struct oc_kv_namespace *n
     (void)json_object_set_new_nocheck(p->instances, name.text, json_null()); /* see above */
 }
 
+static void skip_test_namespaces(struct namespaces_page *p) {
+    struct oc_kv_digest names[2];
+    const size_t count = oc_kv_probe_namespaces(names);
+
+    for (size_t i = 0; i < count; i++) {
+        const struct oc_kv_digest_text name = oc_kv_digest_format(&names[i]);
+
+        (void)json_object_set_new_nocheck(p->instances, name.text,
+                                          json_null()); /* or it is listed */
+    }
+}
+
 enum handle_pass { ADD_INSTANCES, WRITE_ROWS };
 
 static void visit_handles(struct namespaces_page *p, const struct oc_kv_engines *e,
@@ -116,6 +129,7 @@ char *oc_kv_namespaces_page(const struct oc_kv_engines *e) {
     }
     p.instances = json_object();
     visit_handles(&p, e, ADD_INSTANCES);
+    skip_test_namespaces(&p);
     (void)fputs("{\"namespaces\":[", p.text); /* checked below */
     for (size_t at = 0; oc_map_next(oc_kv_store_namespaces(e->cache->store), &at, &key, &value);) {
         write_row(&p, value);
