@@ -159,7 +159,7 @@ static void switch_to_next(struct oc_kv_catalog *c) {
     c->layouts[OC_KV_PREVIOUS]->role = OC_KV_PREVIOUS;
     c->retire_ns = oc_kv_catalog_now(c) + (was_used ? RETIRE_NS : 0);
     oc_kv_catalog_mark_syncs(c);
-    oc_log(OC_LOG_INFO, "using the placement that was set online, in place of --catalog-nodes",
+    oc_log(OC_LOG_INFO, "using the placement that was set online, in place of any --catalog-nodes",
            OC_F_U64("nodes", hosts->count), OC_F_U64("replicas", hosts->replicas));
 }
 
