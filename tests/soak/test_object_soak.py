@@ -94,6 +94,7 @@ def soak(site, rng, nodes, capacity_bytes):
     for node in nodes:
         assert node.metric('ocache_cleaner_keys_deleted_total{reason="disk_limit"}') > 0
         assert node.metric("ocache_corrupt_records_total") == 0
+        assert node.metric("ocache_log_write_failures_total") == 0
         assert node.metric("ocache_unexpected_total") == 0
     return traffic
 

@@ -170,7 +170,7 @@ int oc_seglog_segment(struct oc_seglog *log, uint64_t id, bool nowait, struct oc
 }
 
 /* Make the file of a new segment, of at least so many bytes. No lock is needed; `id` and `salt`
- * were given out by the caller. */
+ * were given out by the caller. OC_AGAIN if the disk limit leaves no room for it. */
 static int create_file(struct oc_seglog *log, uint64_t id, uint64_t salt, uint64_t least,
                        enum oc_space_for what, struct oc_segment **ret,
                        struct oc_handle **ret_handle, struct oc_error *err) {
@@ -183,7 +183,7 @@ static int create_file(struct oc_seglog *log, uint64_t id, uint64_t salt, uint64
         borrowed ? oc_space_round(log->segment_bytes / BORROWED_PART) : log->segment_bytes;
     uint64_t capacity = oc_space_take_some(&log->space, want, least, what);
     if (capacity == 0) {
-        return oc_error_set(err, OC_E_EXHAUSTED, "storage capacity exceeded");
+        return OC_AGAIN;
     }
     struct oc_segment *seg = calloc(1, sizeof *seg);
     int rc = seg == NULL || oc_live_ensure(&log->live, id) != 0
@@ -250,6 +250,9 @@ static int create_inline(struct oc_seglog *log, uint64_t least, enum oc_space_fo
         }
         rc = create_file(log, id, oc_rng_next(&log->rng), least, what, &log->spare,
                          &log->spare_handle, NULL);
+        if (rc == OC_AGAIN) { /* Another thread took the room. The disk has not failed. */
+            return OC_E_EXHAUSTED;
+        }
         if (rc != OC_E_EXISTS) {
             break;
         }
