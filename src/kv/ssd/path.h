@@ -44,6 +44,8 @@ struct oc_kv_path {
     struct oc_job job;
     struct oc_kv_ring *ring;
     struct oc_kv_write write;
+    uint8_t *move_buffer; /* for compaction */
+    size_t move_buffer_bytes;
     uint64_t start_ns, state_version;
     size_t state_bytes; /* 0: the state file is current */
     uint8_t state[OC_KV_STATE_BYTES_MAX];

@@ -82,10 +82,23 @@ static void give_space_back(struct oc_kv_path *p) {
 
 /* ---- writes ---- */
 
+/* NULL without memory. It is kept, because glibc seldom reuses a freed block for another aligned
+ * one: with a buffer for each move, the heap of every I/O thread would keep growing. */
+static uint8_t *move_buffer(struct oc_kv_path *p, size_t bytes) {
+    if (bytes > p->move_buffer_bytes) {
+        size_t grown = oc_max(bytes, 2 * p->move_buffer_bytes);
+
+        free(p->move_buffer);
+        p->move_buffer = aligned_alloc(OC_KV_PAGE_BYTES, grown);
+        p->move_buffer_bytes = p->move_buffer != NULL ? grown : 0;
+    }
+    return p->move_buffer;
+}
+
 /* On an I/O thread. A copy keeps its checksum, so it is verified when it is read for use. */
 static int move_blocks(struct oc_kv_path *p) {
     struct oc_kv_write *w = &p->write;
-    OC_CLEANUP(oc_free_ptr) uint8_t *buffer = aligned_alloc(OC_KV_PAGE_BYTES, w->data_bytes);
+    uint8_t *buffer = move_buffer(p, w->data_bytes);
     struct oc_kv_io io = {.count = w->count};
 
     if (buffer == NULL) {
@@ -488,6 +501,7 @@ void oc_kv_ssd_close(struct oc_kv_ssd *ssd) {
             oc_kv_ring_free(p->readers[j].ring);
         }
         free(p->readers);
+        free(p->move_buffer);
         oc_kv_ring_free(p->ring);
         oc_kv_volume_done(&ssd->index, &p->volume);
         oc_kv_files_close(&p->files);
