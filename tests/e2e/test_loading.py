@@ -93,7 +93,7 @@ def answer(channel, method):
 
 
 NOT_SERVING = b"\x08\x02"
-IN_CLUSTER = ("/cache.ClusterService/", "/ocache.v1.Cluster/", "/ocache.v1.Replica/")
+IN_CLUSTER = ("/cache.ClusterService/", "/ocache.v1.Cluster/", "/ocache.v1.Replica/", "/ocache.v1.Scans/")
 
 
 @pytest.mark.parametrize("port", ["grpc_port", "http_port"])
@@ -111,6 +111,8 @@ def test_every_method(node, port):
             assert said[0] == grpc.StatusCode.UNIMPLEMENTED, method
         elif method.endswith(("/Forget", "/KeepValues")):
             assert said == (grpc.StatusCode.INVALID_ARGUMENT, "node_id is empty or invalid")
+        elif method.endswith("/FindCursor"):  # It needs no data.
+            assert said == (grpc.StatusCode.INVALID_ARGUMENT, "the request has no cursor")
         elif method.endswith("/Hello"):
             assert said == (grpc.StatusCode.UNAVAILABLE, "replication has not started")
         elif method.endswith("/Drain"):

@@ -17,9 +17,9 @@ MIB = 1 << 20
 
 def printed_commands():
     text = (ROOT / "docs/how-to/kv/share.md").read_text().replace("\\\n", " ")
-    lines = re.findall(r"^ *orbitkv-cache-manager +(--addr 10\.0\.0\.[12]:.*)$", text, re.MULTILINE)
+    lines = re.findall(r"^On host [AB]:\s+orbitkv-cache-manager +(.*)$", text, re.MULTILINE)
     assert len(lines) == 2
-    return [shlex.split(re.sub(r"--pool-size \S+", "--pool-size 64mb", line)) for line in lines]
+    return [[*shlex.split(line), "--pool-size=64mb"] for line in lines]
 
 
 @pytest.fixture
@@ -32,16 +32,19 @@ def hosts(kv):
         urls = {"etcd": "http://127.0.0.1:2380"}
         kv.own(Etcd(kv.directory, "etcd", "10.0.0.101", 2379, urls)).start()
     # The program is opened first, in case it lies below /tmp.
-    script = 'exec 3<"$1" && mount --bind "$0" /tmp && shift && exec /proc/self/fd/3 "$@"'
-    wrap = ["unshare", "--mount", "sh", "-c", script, str(kv.sockets), manager_binary()]
+    script = (
+        'exec 3<"$1" && mount --bind "$0" /tmp && hostname "$2" && shift 2 && '
+        'exec /proc/self/fd/3 "$@"'
+    )
+    wrap = ["unshare", "--mount", "--uts", "sh", "-c", script, str(kv.sockets), manager_binary()]
     names = ("orbitkv-50055.sock", "orbitkv-50055-cache-b.sock")
     managers = []
-    for host, flags, name in zip(hosts, printed_commands(), names, strict=True):
+    for host, flags, name, letter in zip(hosts, printed_commands(), names, "ab", strict=True):
         manager = kv.own(Manager(kv.directory, name, kv.sockets / name, [], env=kv.clock.env()))
         manager.clock = kv.clock
         kv.callback(manager.finish)
-        manager.command, manager.http_port, manager.place = [*wrap, *flags], 9091, host
-        manager.node_id = flags[flags.index("--node-id") + 1]
+        manager.node_id, manager.http_port, manager.place = f"cache-{letter}", 9091, host
+        manager.command = [*wrap, manager.node_id, *flags]
         with host.entered():
             manager.spawn()
             manager.wait_until(manager.is_ready, "the manager to be ready")
