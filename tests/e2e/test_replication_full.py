@@ -1,5 +1,8 @@
 """Restarts, crashes, joins and drains on a full cache. Each test counts the values that survive."""
 
+from contextlib import suppress
+from pathlib import Path
+
 import pytest
 from cluster import LONG_LEASE, all_joined
 from harness import stubs, wait_for
@@ -28,11 +31,26 @@ def stored(*nodes):
     return keys
 
 
+def has_next_segment(node):
+    """Whether one is less than half full. If not, a timer reserves another, which may evict."""
+    for path in Path(node.directory, "seg").iterdir():
+        with suppress(FileNotFoundError):
+            status = path.stat()
+            if 2 * status.st_size < 512 * status.st_blocks:
+                return True
+    return False
+
+
+def wait_for_eviction(node):
+    """It goes on until an eighth of such a small disk is free."""
+    wait_for(lambda: node.metrics()["ocache_disk_usage_ratio"] <= 7 / 8, 120, "eviction")
+
+
 def fill(nodes, share=1.2, factor=1):
     count = int(share * LIMIT * len(nodes) / factor / len(VALUE))
     write(form(nodes)[0], {f"{i}/key": VALUE for i in range(count)})
-    for node in nodes:  # Eviction goes on until an eighth of such a small disk is free.
-        wait_for(lambda n=node: n.metrics()["ocache_disk_usage_ratio"] <= 7 / 8, 120, "eviction")
+    for node in nodes:
+        wait_for_eviction(node)
     return stored(*nodes)
 
 
@@ -68,6 +86,9 @@ def test_a_stop_fills_the_free_room_with_read_values_first(cluster):
 def test_a_drain_exchanges_only_unread_values_for_read_ones(cluster):
     nodes = a, b = cluster(2, 1, *ARGS)
     fill(nodes)
+    for node in nodes:  # An eviction after the reads would use them up before the drain.
+        wait_for(lambda n=node: has_next_segment(n), 120, "the next segment")
+        wait_for_eviction(node)
     own, brought = stored(a), hits(a, sorted(stored(b))[::5])
     hot = hits(a, sorted(own)[::5]) | brought
     drain(b, [a])
