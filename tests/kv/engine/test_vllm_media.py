@@ -120,14 +120,23 @@ def test_an_image_that_older_weights_have_encoded_is_not_shared(in_turn):
     assert (computed[0], restored) == (0, [128, computed[1]])
 
 
-def test_a_gpus_normalization_and_pruning_are_noticed(in_turn, tmp_path):
+def test_a_gpus_normalization_is_noticed(in_turn, tmp_path):
     folder = shutil.copytree(tiny_model("qwen_vl"), tmp_path / "model")
     path = folder / "processor_config.json"
     path.write_text(path.read_text().replace("0.48145466", "0.1"))  # the mean of red
-    first = {"calls": [("reply", PHOTO), ("obstacle_with_pruning", {})]}
     other = asking(PHOTO, model=str(folder))
-    (_, obstacle), ((hit, _),) = in_turn("images", first, other, model=tiny_model("qwen_vl"))
-    assert (obstacle, hit) == ("pruned_media", 32)
+    _, ((hit, _),) = in_turn("images", asking(PHOTO), other, model=tiny_model("qwen_vl"))
+    assert hit == 32
+
+
+@pytest.mark.parametrize(
+    "options", [{}, TRUSTING, {"adapter": "tier"}], ids=["default", "trusting", "tier"]
+)
+def test_with_pruning_only_the_text_before_an_item_is_shared(call, in_turn, options):
+    engines = asking(PHOTO), asking(PHOTO)
+    results = in_turn("images", *engines, model=tiny_model("qwen_vl"), pruning=True, **options)
+    assert [hit for ((hit, _),) in results] == [0, 32]
+    assert "leave out --video-pruning-rate" in call.log
 
 
 @pytest.mark.parametrize("adapter", ["connector", "tier"])

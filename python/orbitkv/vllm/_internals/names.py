@@ -214,7 +214,8 @@ LORA_WORKER = {
 }
 MEDIA = {
     "vllm.config:ECTransferConfig": "is_ec_transfer_instance",
-    "vllm.config:MultiModalConfig": "mm_processor_cache_gb",
+    "vllm.config:ModelConfig": "uses_mrope",
+    "vllm.config:MultiModalConfig": "is_multimodal_pruning_enabled mm_processor_cache_gb",
     "vllm.config:VllmConfig": "ec_transfer_config",
     "vllm.multimodal.inputs:MultiModalFeatureSpec": "mm_position modality",
     "vllm.multimodal.inputs:PlaceholderRange": "offset",
@@ -338,10 +339,9 @@ MEDIA_NAMES = Speedup(
     {
         "vllm.config:AuxOutputConfig": "enabled",
         "vllm.config:LoRAConfig": "enable_tower_connector_lora",
-        "vllm.config:ModelConfig": "hf_image_processor_config uses_mrope",
+        "vllm.config:ModelConfig": "hf_image_processor_config",
         "vllm.config:MultiModalConfig": """
-            is_multimodal_pruning_enabled mm_device_do_normalize mm_hasher_algorithm
-            mm_processor_cache_type
+            mm_device_do_normalize mm_hasher_algorithm mm_processor_cache_type
         """,
         "vllm.config:VllmConfig": "aux_output_config ec_events_config@36-",
         "vllm.multimodal.hasher:MultiModalHasher": "hash_kwargs",

@@ -7,6 +7,7 @@ from typing import Any
 
 from ..._adapter.reasons import Reason
 from .._common.adapters import Adapters
+from .._common.media_keys import prunes_positions
 from .._internals import names
 from .._internals.name_checks import warn_if_lost
 from .._internals.release import has_encoder_events
@@ -18,6 +19,8 @@ _WAITED_PART = 0.05
 
 def why_not_rename(vllm_config: Any, is_only_connector: bool) -> Reason | None:
     """For a model that takes media. None if the connector can name the items."""
+    if prunes_positions(vllm_config):
+        return Reason.PRUNED_MEDIA
     if warn_if_lost(names.MEDIA_NAMES):
         return Reason.UNSEEN_MEDIA
     events = vllm_config.kv_events_config
@@ -27,8 +30,6 @@ def why_not_rename(vllm_config: Any, is_only_connector: bool) -> Reason | None:
     if has_others or not is_only_connector:
         return Reason.MEDIA_NAMES_IN_USE
     media = vllm_config.model_config.multimodal_config
-    if media.is_multimodal_pruning_enabled() and vllm_config.model_config.uses_mrope:
-        return Reason.PRUNED_MEDIA
     if media.mm_processor_cache_type != "lru" and media.mm_processor_cache_gb > 0:
         return Reason.UNSEEN_MEDIA  # An item then has only the address of its tensors.
     return None

@@ -10,6 +10,7 @@ from ..._adapter.reasons import Reason
 from ..._client.errors import Error
 from ..._client.groups import Group
 from ..._portable.format import MODES
+from .._common.media_keys import why_not_share
 from .._common.rules import DraftWindow, Rules
 from .._internals.release import (
     KNOWN_KINDS,
@@ -17,7 +18,6 @@ from .._internals.release import (
     block_tokens,
     cache_groups,
     manager_config,
-    numbers_media,
     replay_tokens,
     takes_hits_at,
 )
@@ -70,7 +70,7 @@ class Options(CommonOptions):
         # Why vLLM's name of a media item must not be part of a key. None if it may.
         self.media_refusal: Reason | None = Reason.MEDIA
         if self.share_multimodal:
-            self.media_refusal = Reason.NUMBERED_MEDIA if numbers_media(vllm_config) else None
+            self.media_refusal = why_not_share(vllm_config)
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
         self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
         self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]

@@ -1,8 +1,8 @@
 """Keeps the tier from sharing chunks that vLLM's keys do not describe.
 
 If vLLM numbers media items, every engine counts from 1, so equal keys would stand for different
-images. And a request can shift its positions. The tier's hooks show neither, so the requests are
-taken from vLLM's scheduler.
+images. And pruning, or a request itself, can shift positions. The tier's hooks show neither items
+nor positions, so the requests are taken from vLLM's scheduler.
 """
 
 from __future__ import annotations
@@ -10,28 +10,27 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from ..._adapter.reasons import Reason
+from .._common.media_keys import why_not_share
 from .._internals.engine import Engine
 from .._internals.media import has_shifted_positions
-from .._internals.release import numbers_media
 
 
 class MediaGuard:
     def __init__(self, vllm_config: Any, engine: Engine | None) -> None:
         self._config, self._engine = vllm_config, engine
-        self._are_numbered = numbers_media(vllm_config)
+        self._refusal = why_not_share(vllm_config)
         self._may_shift = vllm_config.model_config.uses_mrope
         # Any later request may then build on shifted blocks in vLLM's own caches.
         self.has_seen_shift = False
         self._arrived: set[str] = set()  # vLLM's scheduler lists a request only after its hook.
         self._requests: dict[str, Any] = {}  # It forgets one before its last store.
-        if self._are_numbered:
+        if self._refusal:
             logging.getLogger("orbitkv").warning(
-                "OrbitKVTier does not share some tokens, because %s", Reason.NUMBERED_MEDIA.value
+                "OrbitKVTier does not share some tokens, because %s", self._refusal.value
             )
 
     def add(self, request_id: str) -> None:
-        if self._are_numbered:
+        if self._refusal:
             self._arrived.add(request_id)
 
     def remove(self, request_id: str) -> None:
@@ -56,7 +55,7 @@ class MediaGuard:
             )
 
     def may_share(self, key: bytes, context: Any) -> bool:
-        if not self._are_numbered:
+        if not self._refusal:
             return True
         self.find_requests()
         request, end = self._requests.get(context.req_id), context.get_offload_key_position(key)

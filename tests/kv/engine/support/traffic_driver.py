@@ -41,6 +41,19 @@ def also_load(folder):
     DefaultModelLoader.get_all_weights = get_with_second
 
 
+def configure_pruning():
+    """vLLM does not load the tiny models with that option, so it is set once they are loaded."""
+    from vllm.v1.engine.core import EngineCore
+
+    initialize = EngineCore._initialize_kv_caches
+
+    def initialize_with_pruning(core, *args, **kwargs):
+        core.vllm_config.model_config.multimodal_config.video_pruning_rate = 0.5
+        return initialize(core, *args, **kwargs)
+
+    EngineCore._initialize_kv_caches = initialize_with_pruning
+
+
 class Engine(Driver):
     def __init__(self, manager, options, transfer=None):
         common = {"dtype": "float32", "enforce_eager": True, "use_tqdm_on_load": False}
@@ -52,6 +65,8 @@ class Engine(Driver):
         sys.path += options.pop("python_path", [])
         if folder := options.pop("second_repository", None):
             also_load(folder)
+        if options.pop("pruning", False):
+            configure_pruning()
         if options.get("async_scheduling") is False:
             os.environ["CPU_ASYNC_SCHEDULING"] = ""
         transfer = transfer or connector_config(manager.socket, **extra)
@@ -111,13 +126,6 @@ class Engine(Driver):
 
     def forget_images(self):
         self.engine.reset_encoder_cache()
-
-    def obstacle_with_pruning(self):
-        """vLLM does not start the tiny models with it."""
-        from orbitkv.vllm._scheduler.encoders import why_not_rename
-
-        self.engine.model_config.multimodal_config.video_pruning_rate = 0.5
-        return why_not_rename(self.engine.vllm_config, True).label
 
     def fetched_bytes(self):
         return self.manager.metric("orbitkv_remote_fetch_bytes_total")
