@@ -14,6 +14,7 @@ import subprocess
 import tempfile
 from http.client import HTTPConnection
 from pathlib import Path
+from socket import create_connection
 
 from kvharness import ROOT, Process, request
 from kvhosts import private_network as private_network
@@ -246,15 +247,26 @@ def lmcache_plugin(socket):
     }
 
 
+def lmcache_redis(kv):
+    """Starts Redis, and returns the value of --l2-adapter."""
+    port = kv.reserve_port()
+    flags = ["--bind", "127.0.0.1", "--port", port, "--save", ""]
+    command = [TOOL, "in", "lmcache", "redis-server", *flags]
+    server = kv.own(Process(kv.directory / "redis.log", command))
+    server.spawn()
+    server.wait_until(lambda: create_connection(("127.0.0.1", port)), "Redis").close()
+    return {"type": "resp", "host": "127.0.0.1", "port": port}
+
+
 class LmcacheServer(Process):
-    def __init__(self, kv, name, adapter):
+    def __init__(self, kv, name, adapter, memory_mib=256):
         self.port, self.http_port = kv.reserve_port(), kv.reserve_port()
         flags = {
             "host": "127.0.0.1",
             "port": self.port,
             "http-host": "127.0.0.1",
             "http-port": self.http_port,
-            "l1-size-gb": 0.25,
+            "l1-size-gb": memory_mib / 1024,
             "shm-name": "",
             "eviction-policy": "LRU",
             "l2-prefetch-policy": "retain",
