@@ -1,9 +1,14 @@
 """`vllm serve` with each of the caches that `serving` and `resume` compare."""
 
+import contextlib
+import ctypes
 import importlib
 import json
+import subprocess
+import sys
+import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import numpy
@@ -11,6 +16,22 @@ import numpy
 engines, harness, kinds = map(importlib.import_module, ("engines", "kvharness", "kinds"))
 
 SPIN_S = 1.1  # vLLM's worker keeps a core busy for a second after its last step.
+CLONE_NEWNS = 0x20000
+
+
+@contextlib.contextmanager
+def deployment() -> Iterator[Any]:
+    """It has its own network, and its own /dev/shm, where stopped engines leave gigabytes."""
+    if ctypes.CDLL(None).unshare(CLONE_NEWNS) != 0:
+        sys.exit("cannot make a mount namespace; this benchmark needs root")
+    subprocess.run(["mount", "--make-rprivate", "/"], check=True)
+    subprocess.run(["mount", "-t", "tmpfs", "tmpfs", "/dev/shm"], check=True)
+    with (
+        engines.private_network(),
+        tempfile.TemporaryDirectory() as folder,
+        harness.Deployment(folder, logs=False) as kv,
+    ):
+        yield kv
 
 
 class Engine:
