@@ -11,6 +11,7 @@ import pytest
 import tomllib
 from kvharness import ROOT
 from kvpeers import PATIENT, read_through
+from kvshared import Node
 from launch import binary
 
 INSTALL = ["install", "-v", "--no-index", "--find-links", ROOT / ".deps/build-backend"]
@@ -23,6 +24,13 @@ points = importlib.metadata.distribution("orbitkv").entry_points
 assert "orbitkv.sglang:install" in [p.value for p in points if p.group == "sglang.srt.plugins"]
 blocks, out = orbitkv.connect(sys.argv[1], timeout=30).namespace("model", 4), bytearray(4)
 assert blocks.save([b"key"], b"data") == blocks.restore([b"key"], out) == 1 and out == b"data"
+"""
+PUT_AND_GET = """
+import ocache, sys
+assert ocache.__file__.startswith(sys.prefix)
+client = ocache.Client(sys.argv[1])
+client.put("key", b"value")
+assert client.get("key") == b"value"
 """
 
 
@@ -124,10 +132,10 @@ def test_pip_install(kv, tmp_path, monkeypatch, source, compiles):
 
 @pytest.mark.long
 @pytest.mark.parametrize("source", ["./python", "git+file://{}#subdirectory=python"])
-def test_pip_installs_the_object_client(tmp_path, source):
+def test_pip_installs_the_object_client(kv, tmp_path, source):
     checkout, programs = tmp_path / "checkout", tmp_path / "venv/bin"
     copy_checkout(checkout)
     run(sys.executable, "-m", "venv", programs.parent, cwd=tmp_path)
     run(programs / "pip", *INSTALL, source.format(checkout), cwd=checkout)
     shutil.rmtree(checkout)
-    run(programs / "python", "-c", "import ocache._native as n; n.library()", cwd=tmp_path)
+    run(programs / "python", "-c", PUT_AND_GET, Node(kv, "node").start().address, cwd=tmp_path)
