@@ -133,9 +133,11 @@ def test_a_gpus_normalization_is_noticed(in_turn, tmp_path):
     "options", [{}, TRUSTING, {"adapter": "tier"}], ids=["default", "trusting", "tier"]
 )
 def test_with_pruning_only_the_text_before_an_item_is_shared(call, in_turn, options):
-    engines = asking(PHOTO), asking(PHOTO)
-    results = in_turn("images", *engines, model=tiny_model("qwen_vl"), pruning=True, **options)
-    assert [hit for ((hit, _),) in results] == [0, 32]
+    """A hit also leaves out the token that opens the item, which vLLM's pruner must compute."""
+    requests = [{**PHOTO, "prompt": [*tokens(n, n), IMAGE, *tokens(2, 30)]} for n in (64, 65)]
+    engines = asking(*requests), asking(*requests)
+    cold, warm = in_turn("images", *engines, model=tiny_model("qwen_vl"), pruning=True, **options)
+    assert [hit for hit, _ in cold + warm] == [0, 0, 32, 64]
     assert "leave out --video-pruning-rate" in call.log
 
 

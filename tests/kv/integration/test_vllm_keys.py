@@ -100,6 +100,8 @@ def test_what_tokens_do_not_describe_is_keyed_by_vllms_hash_and_identity(prompt_
         ({"partial_blocks": True}, [127], 112, 64),
         ({"lookahead": 1}, [128], 112, 64),
         ({"lookahead": 1}, [0], 0, 0),
+        ({"item_gap_tokens": 1}, [128], 112, 64),
+        ({"item_gap_tokens": 1}, [129], 128, 128),
     ],
 )
 def test_where_keys_and_hits_end(prompt_of, settings, images, keyed, longest_hit):

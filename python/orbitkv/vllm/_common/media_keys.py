@@ -15,6 +15,15 @@ def prunes_positions(vllm_config: Any) -> bool:
     return bool(media and media.is_multimodal_pruning_enabled() and model.uses_mrope)
 
 
+def item_gap_tokens(vllm_config: Any) -> int:
+    """A hit must end so many tokens before an item that is not shared.
+
+    vLLM's pruner looks for the token that opens an item among those that it still has to compute.
+    After a hit that includes that token, it fails, or gives the positions to the next item.
+    """
+    return 1 if prunes_positions(vllm_config) else 0
+
+
 def why_not_share(vllm_config: Any) -> Reason | None:
     """For keys with vLLM's own names of the items. None if they may be shared."""
     if prunes_positions(vllm_config):

@@ -105,7 +105,8 @@ class Prompt:
         tokens = self.rules.hashed(self.request)
         # The hash of an image may be a name chosen by the client. A streaming request can gain one.
         if self.request.mm_features and not self.shares_media:
-            tokens = min(tokens, named_tokens(self.request) - self.rules.lookahead)
+            gap = max(self.rules.lookahead, self.rules.item_gap_tokens)
+            tokens = min(tokens, named_tokens(self.request) - gap)
         return max(tokens - tokens % self.rules.hash_tokens, 0)
 
     def is_cut_short(self) -> bool:

@@ -10,7 +10,7 @@ from ..._adapter.reasons import Reason
 from ..._client.errors import Error
 from ..._client.groups import Group
 from ..._portable.format import MODES
-from .._common.media_keys import why_not_share
+from .._common.media_keys import item_gap_tokens, why_not_share
 from .._common.rules import DraftWindow, Rules
 from .._internals.release import (
     KNOWN_KINDS,
@@ -171,6 +171,7 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     replay = max(map(replay_tokens, kv_cache_config.kv_cache_groups))
     rules = Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
     rules.partial_blocks = _has_partial_blocks(vllm_config, kv_cache_config, rules)
+    rules.item_gap_tokens = item_gap_tokens(vllm_config)
     return rules
 
 

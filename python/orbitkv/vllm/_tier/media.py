@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from typing import Any
 
-from .._common.media_keys import why_not_share
+from .._common.media_keys import item_gap_tokens, why_not_share
 from .._internals.engine import Engine
 from .._internals.media import has_shifted_positions
 
@@ -62,5 +62,6 @@ class MediaGuard:
         if request is None or end is None:
             return False
         config = self._config  # A draft's cache depends on the tokens after a chunk.
-        end += max(config.num_hash_lookahead_tokens, config.num_prefill_lookahead_tokens)
+        lookahead = max(config.num_hash_lookahead_tokens, config.num_prefill_lookahead_tokens)
+        end += max(lookahead, item_gap_tokens(config))
         return all(end <= item.mm_position.offset for item in request.mm_features)
