@@ -19,6 +19,9 @@ from .._client.cache import Cache, connect
 from .._client.errors import UnavailableError
 
 DEFAULT_ADDRESS = "127.0.0.1:9091"
+_DEFAULT_ADDRESS_ADVICE = (
+    "; start one and wait until it logs 'listening', or give its address with --manager"
+)
 _REPLY_BYTES = 16 << 20
 
 
@@ -120,7 +123,7 @@ class Manager:
                 text = reply.read(_REPLY_BYTES).decode(errors="replace")
         except (OSError, ValueError, http.client.HTTPException) as error:
             cause = getattr(error, "strerror", None) or error
-            advice = "; give its address with --manager" if self.address == DEFAULT_ADDRESS else ""
+            advice = _DEFAULT_ADDRESS_ADVICE if self.address == DEFAULT_ADDRESS else ""
             raise Failure(
                 f"cannot reach a manager's HTTP port at {self.address}: {cause}{advice}"
             ) from None
