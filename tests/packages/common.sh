@@ -13,6 +13,8 @@ ready() { eventually curl -fs "http://127.0.0.1:$1/ready"; } # PORT
 
 is() { [ "$("${@:2}")" = "$1" ]; } # OUTPUT COMMAND...
 
+pid_of() { systemctl show --property MainPID --value "$1"; } # UNIT
+
 save_and_restore_a_block() { # COMMAND THAT RUNS PYTHON...
     "$@" -c '
 import orbitkv

@@ -8,7 +8,6 @@ cd /root
 # shellcheck source=/dev/null
 . ./common.sh
 
-pid_of() { systemctl show --property MainPID --value "$1"; }
 listeners() { ss -Hltn | awk '{ print $4 }' | sort | xargs; }
 
 # Debian 12 has only Redis' client, which takes the same commands.

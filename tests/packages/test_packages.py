@@ -16,6 +16,7 @@ import yaml
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 ENV = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "DEBIAN_FRONTEND": "noninteractive"}
+SERVERS = "./dist/ocache_*.deb ./dist/orbitkv_*.deb ./dist/liborbitkv0_*.deb"
 
 
 def run(*command, timeout=3600, **options):
@@ -79,25 +80,36 @@ def quick_start():
 
 
 def test_the_debs_under_systemd(root, tmp_path):
-    """In an emulated machine. It is slow and has no network, so some steps run before it boots."""
-    install_debs(root, "./dist/ocache_*.deb ./dist/orbitkv_*.deb ./dist/liborbitkv0_*.deb")
+    install_debs(root, SERVERS)
     (pip,) = (c for c in quick_start() if "pip install" in c)
     inside(root, f"dpkg --purge ocache; userdel ocache; rm -r /var/lib/apt/lists/*; {pip}")
     lines = [c for c in quick_start() if c != pip]
     # People wait for the node by typing.
     lines = [c + "\nready 9001" if re.search("apt|systemctl", c) else c for c in lines]
     (root / "root/quick-start.sh").write_text("\n".join(lines) + "\n")
+    boot(root, "debs.sh", tmp_path)
+
+
+def test_systemd_restarts_a_stuck_server_and_leaves_a_healthy_one(root, tmp_path):
+    install_debs(root, SERVERS)
+    inside(root, "rm -r /var/lib/apt/lists/*")
+    run("cc", "-shared", "-fPIC", "-o", root / "usr/lib/stalls.so", ROOT / "tests/support/stalls.c")
+    boot(root, "watchdog.sh", tmp_path)
+
+
+def boot(root, script, tmp_path):
+    """Runs it under systemd in an emulated machine, which is slow and has no network."""
     initrd = tmp_path / "initrd"
     (kernel,) = ROOT.glob(".deps/kernel/boot/vmlinuz-*")
     options = "console=ttyS0 quiet panic=-1 mitigations=off norandmaps rdinit=/sbin/init"
-    options += " systemd.run=/root/debs.sh systemd.default_timeout_start_sec=3600"
+    options += f" systemd.run=/root/{script} systemd.default_timeout_start_sec=3600"
     options += " systemd.run_success_action=reboot-immediate"
     options += " systemd.run_failure_action=reboot-immediate"
     machine = "-accel tcg -cpu max -m 2G -nic none -display none -monitor none"
     try:
         run("sh", "-c", f"find . | cpio --create --format=newc --quiet >{initrd}", cwd=root)
-        boot = ["-no-reboot", "-kernel", kernel, "-initrd", initrd, "-append", options]
-        run("qemu-system-x86_64", *machine.split(), "-serial", f"file:{tmp_path}/console", *boot)
+        start = ["-no-reboot", "-kernel", kernel, "-initrd", initrd, "-append", options]
+        run("qemu-system-x86_64", *machine.split(), "-serial", f"file:{tmp_path}/console", *start)
     finally:
         initrd.unlink(missing_ok=True)
     log = (tmp_path / "console").read_text(errors="replace")
