@@ -45,18 +45,31 @@ def readiness(ns, pod, **access):
     return request(address, "GET", "/ready", **access)[1] if address else ""
 
 
-def test_a_replaced_token_stops_the_rollout_until_it_is_restored(ns):
+def test_pods_take_the_tokens_of_a_changed_secret_without_a_restart(ns):
+    install_with_token(ns)
+    pods = ns.ready()
+    ns.apply("Secret", "ocache-tokens", stringData={"tokens": "second\n"})
+
+    def statuses(token):
+        return {request(ns.address(pod), "GET", "/v1/objects/k", token=token)[0] for pod in pods}
+
+    until(lambda: statuses("second") == {404}, 240, "the new token")
+    assert statuses("first") == {401}
+    until(lambda: ns.ready() == pods, 60, "the same containers to be ready")
+
+
+def test_a_secret_with_another_token_stops_the_rollout_until_the_rollback(ns):
     install_with_token(ns)
     old = {name: container for name, container in ns.ready().items() if name != "ocache-2"}
     with Load(ns, token="first") as load:
-        ns.apply("Secret", "ocache-tokens", stringData={"tokens": "second\n"})
-        ns.kubectl("rollout", "restart", "statefulset/ocache")
+        ns.apply("Secret", "other-tokens", stringData={"tokens": "second\n"})
+        ns.upgrade("ocache", "secrets.tokens=other-tokens")
         until(lambda: "token" in readiness(ns, "ocache-2"), 180, "the cause in /ready")
         removed = time.monotonic() + 630  # The others remove a member after ten minutes.
         while time.monotonic() < removed:
             assert ns.ready() == old
             load.go_on(200)
-        ns.apply("Secret", "ocache-tokens", stringData={"tokens": "first\n"})
+        ns.run("helm", "rollback", "ocache")
         follow(ns, *steps("If a rollout stops"))
 
 
