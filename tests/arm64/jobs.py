@@ -34,7 +34,7 @@ def content(name, size):
 
 
 def put_and_get(folder, work, new, old):
-    node = Node(folder, work, "-max-disk-usage=256mb")
+    node = Node(folder, work, "-max-disk-usage=256mb", "-workers=2")
     node.launch()
     node.wait_ready()
     with ocache.Client(f"127.0.0.1:{node.ports['grpc']}", timeout=600) as client:
