@@ -133,7 +133,7 @@ def test_a_gpus_normalization_is_noticed(in_turn, tmp_path):
     "options", [{}, TRUSTING, {"adapter": "tier"}], ids=["default", "trusting", "tier"]
 )
 def test_with_pruning_only_the_text_before_an_item_is_shared(call, in_turn, options):
-    """Hits also leave out the last token before it. The tiny model runs no real pruner."""
+    """A hit also leaves out the token before the item. The tiny model runs no real pruner."""
     requests = [{**PHOTO, "prompt": [*tokens(n, n), IMAGE, *tokens(2, 30)]} for n in (64, 65)]
     engines = asking(*requests), asking(*requests)
     cold, warm = in_turn("images", *engines, model=tiny_model("qwen_vl"), pruning=True, **options)

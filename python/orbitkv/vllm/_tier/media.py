@@ -19,6 +19,7 @@ class MediaGuard:
     def __init__(self, vllm_config: Any, engine: Engine | None) -> None:
         self._config, self._engine = vllm_config, engine
         self._refusal = why_not_share(vllm_config)
+        self._gap_tokens = item_gap_tokens(vllm_config)
         self._may_shift = vllm_config.model_config.uses_mrope
         # Any later request may then build on shifted blocks in vLLM's own caches.
         self.has_seen_shift = False
@@ -63,5 +64,5 @@ class MediaGuard:
             return False
         config = self._config  # A draft's cache depends on the tokens after a chunk.
         lookahead = max(config.num_hash_lookahead_tokens, config.num_prefill_lookahead_tokens)
-        end += max(lookahead, item_gap_tokens(config))
+        end += max(lookahead, self._gap_tokens)
         return all(end <= item.mm_position.offset for item in request.mm_features)
