@@ -178,6 +178,8 @@ def test_a_pool_above_the_drivers_limit_is_pinned_whole_or_not_at_all(site, swit
     done = subprocess.run([program], env=driver.env, capture_output=True, timeout=DEADLINE_S)
     assert (done.returncode, done.stdout.decode().strip()) == (0, result), done.stderr
     assert driver.count("copy" if switches else "pageable-copy") == 0
+    # Tests that read the sizes of copies rely on this: a border does not show in the log.
+    assert {event for event in driver.counts() if event.endswith("-bytes")} == {"2048-bytes"}
 
 
 # ---- copies ----
