@@ -20,7 +20,8 @@ from kvharness import ROOT
     ],
 )
 def test_only_internals_reach_into_an_engine(tmp_path, code, fault):
-    command = [ROOT / "tools/tidy-engines", tmp_path]
+    (tmp_path / "patches.md").write_text("## vLLM\n`hook` wraps `step`.")
+    command = [ROOT / "tools/tidy-engines", tmp_path, tmp_path / "patches.md"]
     (tmp_path / "vllm/_internals").mkdir(parents=True)
     (tmp_path / "vllm/_internals/hook.py").write_text(code)
     subprocess.run(command, check=True)
@@ -28,6 +29,32 @@ def test_only_internals_reach_into_an_engine(tmp_path, code, fault):
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 1
     assert "vllm/_hook.py:1:" in done.stdout and fault in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("code", "name"),
+    [
+        ("def slow(core): core.step = None", "hook.slow"),
+        ("def find(): return from_caller('Scheduler')", "hook.find"),
+        ("def free(scheduler): scheduler._reserved.clear()", "hook.free"),
+        ("class View:\n def stop(self): del self.core.step", "hook.View.stop"),
+        ("class Mode(TorchFunctionMode): pass", "hook.Mode"),
+        ("def install(): add(Hook(after, f'{SCHEDULER}.flush', print))", "flush"),
+    ],
+)
+def test_the_manual_lists_exactly_the_patches_that_exist(tmp_path, code, name):
+    def check(text):
+        (tmp_path / "patches.md").write_text(text)
+        command = [ROOT / "tools/tidy-engines", tmp_path, tmp_path / "patches.md"]
+        done = subprocess.run(command, capture_output=True, text=True)
+        return done.returncode, done.stdout
+
+    (tmp_path / "vllm/_internals").mkdir(parents=True)
+    (tmp_path / "vllm/_internals/hook.py").write_text(code)
+    assert check(f"## vLLM\n`{name}`")[0] == 0
+    status, output = check(f"## vLLM\n`hook.removed`\n## SGLang\n`{name}`")
+    assert status == 1
+    assert f"list `{name}` in" in output and "`hook.removed`, which does not exist" in output
 
 
 def test_only_its_owner_writes_a_position(tmp_path):
