@@ -97,8 +97,10 @@ uint32_t oc_crc32c_copy(uint32_t crc, void *dst, const void *src, size_t len) {
 const char *oc_crc32c_name(void) {
 #ifdef OC_HAVE_ISAL
     return "isal";
-#else
+#elif defined(__x86_64__)
     return have_sse42() ? "sse42" : "table";
+#else
+    return "table";
 #endif
 }
 

@@ -9,6 +9,8 @@
 
 #include "sim_cluster.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 static struct oc_membership *node(uint32_t i) {
     return sim_cluster.nodes[i].m;
 }

@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/compat.h"
 #include "base/span.h"
 
 /* Fine classes: steps of 4 bytes up to 256, of 8 up to 512, of 16 up to 1024, of 32 up to 2048. */
@@ -31,10 +32,6 @@
 /* Blocks that are not used when a pair becomes a huge page: a sixteenth, so that it costs little.
  */
 #define HUGE_FREE_MAX (2 * OC_SLAB_CHUNK_BLOCKS / 16)
-/* Makes a huge page of what is there, now; Linux 6.1. Older headers do not name it. */
-#ifndef MADV_COLLAPSE
-#define MADV_COLLAPSE 25
-#endif
 
 static_assert(FINE_CLASSES + SHARED_MAX + RUN_CLASSES == OC_SLAB_SIZES, "slab.h counts them");
 

@@ -13,6 +13,7 @@ from kvharness import ROOT
 from kvpeers import PATIENT, read_through
 from kvshared import Node
 from launch import binary
+from privileges import require
 
 INSTALL = ["install", "-v", "--no-index", "--find-links", ROOT / ".deps/build-backend"]
 USE = """
@@ -75,11 +76,11 @@ def put_old_meson_first(folder, monkeypatch):
 
 def test_with_an_old_meson_an_old_library_gives_one_message(tmp_path, monkeypatch):
     put_old_meson_first(tmp_path, monkeypatch)
-    (tmp_path / "libnghttp2.pc").write_text("Name: nghttp2\nDescription: old\nVersion: 1.43.0\n")
+    (tmp_path / "libnghttp2.pc").write_text("Name: nghttp2\nDescription: old\nVersion: 1.40.0\n")
     monkeypatch.setenv("PKG_CONFIG_PATH", str(tmp_path))
     log = run(sys.executable, "-m", "pip", *INSTALL, "--target=out", ROOT, cwd=tmp_path, status=1)
-    assert log.count("needs at least nghttp2 1.52 (found 1.43.0)") == 1
-    assert "tools/package wheels" in log
+    assert log.count("needs at least nghttp2 1.43 (found 1.40.0)") == 1
+    assert "environment.yml" in log
     assert "tools/deps" not in log
 
 
@@ -123,8 +124,10 @@ def test_pip_install(kv, tmp_path, monkeypatch, source, compiles):
     monkeypatch.setenv("ORBITKV_CACHE_MANAGER_BINARY", str(programs / "orbitkv-cache-manager"))
     run(programs / "python", "-c", USE, kv.manager().socket, cwd=tmp_path)
 
+    require("mooncake")
     assert ("satisfied: mooncake-transfer-engine" in log) == ("mooncake" in source)
-    if "mooncake" in source and os.geteuid() == 0:
+    if "mooncake" in source:
+        require("network")
         kv.use("mooncake")
         kv.transport_env = {"MC_FORCE_TCP": "1"}  # The installed manager needs no PATH.
         read_through("mooncake", *kv.cluster("a", "b", flags=PATIENT))

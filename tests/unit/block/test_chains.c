@@ -13,6 +13,8 @@
 #include "core/kv/ssd/index.h"
 #include "core/kv/lease/lease.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 #define PAGE      ((uint64_t)OC_KV_PAGE_BYTES)
 #define KEYS      (1u << 18) /* 0 is no key */
 #define POOL_MAX  4096u      /* pages */

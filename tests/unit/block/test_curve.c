@@ -11,6 +11,8 @@
 #include "core/kv/block/private.h"
 #include "core/kv/curve/curve.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 #define BLOCK  UINT64_C(16384)
 #define POOL   2000u /* blocks */
 #define LENGTH 128u

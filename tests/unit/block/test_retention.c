@@ -10,6 +10,8 @@
 #include "core/kv/block/private.h"
 #include "core/kv/lease/retention.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 #define PAGE  UINT64_C(4096)
 #define POOL  256u /* pages */
 #define LIMIT 64u

@@ -11,6 +11,8 @@
 #include "core/kv/block/private.h"
 #include "core/kv/ssd/format.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 #define PAGE     ((uint64_t)OC_KV_PAGE_BYTES)
 #define CAPACITY (512 * PAGE)
 #define KEYS     900u

@@ -4,6 +4,8 @@
 #include "core/kv/block/private.h"
 #include "core/kv/catalog/publisher.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 #define OWNERS      3u
 #define KEYS        6000u
 #define POOL_BLOCKS 3000u

@@ -17,6 +17,8 @@
 #include "kv/cluster/members.h"
 #include "server.h"
 
+#undef stop /* a macro of cmocka 2 */
+
 #define PREFIX    "/orbitkv/v1/inference/"
 #define PLACEMENT "{\"version\":1,\"features\":0,\"nodes\":[\"a\",\"b\"]}"
 /* With the long TTL, a slow machine does not end a registration. Tests that use the short one

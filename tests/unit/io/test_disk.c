@@ -576,7 +576,7 @@ static void test_full_and_read_only_volume(void **state) {
     /* A mount namespace of our own: nobody else sees the volume, and it goes with this process. */
     if (!enter_mount_namespace() || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) != 0 ||
         mount("tmpfs", p.dir, "tmpfs", 0, "size=1m") != 0) {
-        print_message("skipped, mounting is not permitted: %s\n", strerror(errno));
+        print_message("skipped, unavailable here: mounts (%s)\n", strerror(errno));
         place_done(&p);
         skip();
     }

@@ -1,0 +1,52 @@
+"""Probes for what a host may deny, also to root in a container.
+
+A test has the mark `needs("network", ...)`, or calls `require`. It skips with the reason, and
+tools/check-results turns that skip into a failure in CI.
+"""
+
+import functools
+import subprocess
+import sys
+
+import pytest
+
+
+def succeeds(*command):
+    return subprocess.run(command, capture_output=True, timeout=60, check=False).returncode == 0
+
+
+def may_mount(*unshare):
+    """A security module can allow the namespace and still deny the mount."""
+    return succeeds(*unshare, "mount", "-t", "tmpfs", "probe", "/tmp")
+
+
+PROBES = {
+    "network": ("network namespaces", lambda: succeeds("unshare", "--net", "true")),
+    "mounts": ("mount namespaces", lambda: may_mount("unshare", "--mount")),
+    "user_mounts": ("mounts in a user namespace", lambda: may_mount("unshare", "-rm")),
+    "users": ("acting as another user", lambda: succeeds("setpriv", "--reuid=54321", "true")),
+    "mooncake": ("a Mooncake wheel for this Python", lambda: sys.version_info < (3, 14)),
+}
+
+
+@functools.cache
+def has(name):
+    return PROBES[name][1]()
+
+
+def skip(what):
+    pytest.skip(f"unavailable here: {what}")
+
+
+def require(*names):
+    for name in names:
+        if not has(name):
+            skip(PROBES[name][0])
+
+
+def private_mounts():
+    """The command that runs another in a new mount namespace, as root or as a user."""
+    if has("mounts"):
+        return ["unshare", "--mount", "--"]
+    require("user_mounts")
+    return ["unshare", "--map-root-user", "--mount", "--"]
