@@ -168,13 +168,21 @@ static int share_socket(const struct oc_listener_config *cfg, struct oc_error *e
     return fd >= 0 ? fd : listen_fail(err, cfg, errno);
 }
 
-int oc_listener_check(const char *addr, const char *flag, struct oc_error *err) {
-    int fd = open_socket(&(struct oc_listener_config){.addr = addr, .flag = flag}, true, err);
+static int try_socket(const char *addr, const char *flag, bool any_port, struct oc_error *err) {
+    int fd = open_socket(&(struct oc_listener_config){.addr = addr, .flag = flag}, any_port, err);
 
     if (fd >= 0) {
         (void)close(fd); /* never used */
     }
     return fd < 0 ? fd : 0;
+}
+
+int oc_listener_check(const char *addr, const char *flag, struct oc_error *err) {
+    return try_socket(addr, flag, true, err);
+}
+
+int oc_listener_check_port(const char *addr, const char *flag, struct oc_error *err) {
+    return try_socket(addr, flag, false, err);
 }
 
 static void bound_addr(int fd, union oc_sockaddr *ret) {

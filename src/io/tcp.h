@@ -102,6 +102,8 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
                      struct oc_listener **ret, struct oc_error *err);
 /* Whether this machine can listen on the host of `addr`. Its port is not tried. */
 int oc_listener_check(const char *addr, const char *flag, struct oc_error *err);
+/* The same with its port, which is free again on return. */
+int oc_listener_check_port(const char *addr, const char *flag, struct oc_error *err);
 /* The port really bound. */
 uint16_t oc_listener_port(const struct oc_listener *l);
 struct oc_listener_stats {

@@ -1,6 +1,8 @@
 /* The engine socket, and when sessions are served. After a request the loop polls the active rings
  * for a moment, because the next request usually follows sooner than a sleeping thread wakes up. */
 #include <errno.h>
+#include <fcntl.h>
+#include <libgen.h>
 #include <stdlib.h>
 #include <unistd.h>
 
@@ -155,8 +157,8 @@ static void on_sweep(struct oc_timer *timer) {
 /* ---- the socket file ---- */
 
 /* Removes a socket that a dead manager has left, and nothing else. */
-static int clear_path(const struct oc_kv_engines *e, struct oc_error *err) {
-    const char *path = e->address.sun_path;
+static int clear_path(const struct sockaddr_un *address, struct oc_error *err) {
+    const char *path = address->sun_path;
     struct stat st;
 
     if (lstat(path, &st) != 0) {
@@ -168,8 +170,7 @@ static int clear_path(const struct oc_kv_engines *e, struct oc_error *err) {
                             path);
     }
     int probe = oc_kv_socket_new();
-    int errnum =
-        connect(probe, (const struct sockaddr *)&e->address, sizeof e->address) == 0 ? 0 : errno;
+    int errnum = connect(probe, (const struct sockaddr *)address, sizeof *address) == 0 ? 0 : errno;
     (void)close(probe); /* nothing was sent */
     if (errnum != ECONNREFUSED) {
         return oc_error_set(err, OC_E_EXISTS,
@@ -181,10 +182,39 @@ static int clear_path(const struct oc_kv_engines *e, struct oc_error *err) {
                              : oc_error_errno(err, errno, "cannot remove the socket '%s'", path);
 }
 
+static int cannot_listen(const char *path, struct oc_error *err) {
+    return oc_error_errno(err, errno, "cannot listen on the socket '%s' (--bootstrap-socket)",
+                          path);
+}
+
+/* It creates no file, because scripts wait for that as a sign that the manager is up. */
+static int check_path(const char *path, struct oc_error *err) {
+    struct sockaddr_un address;
+    int r = oc_kv_socket_address(path, &address, err);
+
+    if (r != 0 || (r = clear_path(&address, err)) != 0) {
+        return r;
+    }
+    if (faccessat(AT_FDCWD, dirname(address.sun_path), W_OK | X_OK, AT_EACCESS) != 0 &&
+        errno != EPERM) { /* old seccomp profiles deny the call itself */
+        return cannot_listen(path, err);
+    }
+    return 0;
+}
+
+int oc_kv_engines_check(const char *path, const char *other_path, struct oc_error *err) {
+    int r = check_path(path, err);
+
+    if (r == OC_E_EXISTS && other_path != NULL) {
+        r = check_path(other_path, err);
+    }
+    return r;
+}
+
 static int listen_at(struct oc_kv_engines *e, const char *path, struct oc_error *err) {
     int r = oc_kv_socket_address(path, &e->address, err);
 
-    if (r != 0 || (r = clear_path(e, err)) != 0) {
+    if (r != 0 || (r = clear_path(&e->address, err)) != 0) {
         return r;
     }
     /* Linux gives the file the mode of the socket, so it is never open to others. */
@@ -194,8 +224,7 @@ static int listen_at(struct oc_kv_engines *e, const char *path, struct oc_error 
         lstat(path, &e->file) != 0 || listen(e->socket, BACKLOG) != 0 ||
         /* With tenants anyone may connect, and the session checks who it is. */
         (e->tenants.others > 0 && chmod(path, DEFFILEMODE) != 0)) {
-        return oc_error_errno(err, errno, "cannot listen on the socket '%s' (--bootstrap-socket)",
-                              path);
+        return cannot_listen(path, err);
     }
     return 0;
 }

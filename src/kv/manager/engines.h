@@ -52,6 +52,8 @@ struct oc_kv_engines {
     struct oc_kv_piece *pieces;
 };
 
+/* Fails if oc_kv_engines_open could use neither path now. Removes a dead manager's socket. */
+int oc_kv_engines_check(const char *path, const char *other_path, struct oc_error *err);
 /* Listens at `path`, or if that is taken at `other_path`, which may be NULL. oc_kv_engines_stop and
  * oc_kv_engines_done are due even if this fails. */
 int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, const char *other_path,

@@ -68,6 +68,32 @@ static void port_done(struct oc_kv_port *port) {
     }
 }
 
+/* The host of --addr with another port. */
+static void peer_address(const struct oc_kv_manager *m, unsigned port, char *ret, size_t bytes) {
+    int host_len = (int)(strrchr(m->cfg.addr, ':') - m->cfg.addr);
+
+    (void)snprintf(ret, bytes, "%.*s:%u", host_len, m->cfg.addr, port);
+}
+
+/* Allocating the pool can take minutes, and the memory of a manager that already runs here. The
+ * ports are not held meanwhile: a refused connection tells clients at once that nobody serves. */
+static int check_endpoints(const struct oc_kv_manager *m, struct oc_error *err) {
+    char transfer_addr[sizeof m->endpoint];
+    int r = oc_kv_engines_check(m->cfg.socket_path, m->cfg.other_socket_path, err);
+
+    if (r == 0) {
+        r = oc_listener_check_port(m->cfg.http_addr, "--http-addr", err);
+    }
+    if (r != 0 || m->cfg.members.etcd_endpoint_count == 0) {
+        return r;
+    }
+    if ((r = oc_listener_check_port(m->cfg.addr, "--addr", err)) != 0) {
+        return r;
+    }
+    peer_address(m, m->cfg.transfer_port, transfer_addr, sizeof transfer_addr);
+    return oc_listener_check_port(transfer_addr, "--transfer-port", err);
+}
+
 /* ---- start, on the control thread ---- */
 
 static void report_absent_hosts(struct oc_timer *timer) {
@@ -108,7 +134,6 @@ static void on_join_failed(void *arg, const struct oc_error *err) {
 
 static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     size_t count = oc_kv_catalog_method_count;
-    int host_len = (int)(strrchr(m->cfg.addr, ':') - m->cfg.addr);
     char addr[sizeof m->endpoint];
 
     m->tcp.control = m->loop;
@@ -138,9 +163,8 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     if (r != 0) {
         return r;
     }
-    (void)snprintf(m->endpoint, sizeof m->endpoint, "%.*s:%u", host_len, m->cfg.addr,
-                   m->peer.number);
-    (void)snprintf(addr, sizeof addr, "%.*s:%u", host_len, m->cfg.addr, m->cfg.transfer_port);
+    peer_address(m, m->peer.number, m->endpoint, sizeof m->endpoint);
+    peer_address(m, m->cfg.transfer_port, addr, sizeof addr);
     m->transfer.tcp = &m->tcp;
     r = oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
     return r != 0 ? r : oc_kv_transports_open(&m->transports, &m->transfer, &m->source, err);
@@ -356,6 +380,7 @@ static int start_parts(struct oc_kv_manager *m, const struct oc_kv_manager_confi
 
     /* The GPUs precede the pool: while that is touched, an engine could take all their memory. */
     if (r != 0 || (r = open_security(m, cfg, err)) != 0 || (r = open_events(m, &fds, err)) != 0 ||
+        (r = check_endpoints(m, err)) != 0 ||
         (r = oc_kv_gpus_open(&m->cache.gpus, cfg->devices, cfg->gpu, err)) != 0 ||
         (r = open_cache(m, cpus, err)) != 0 ||
         (r = oc_movers_new(&m->engines.background, 1, MAP_JOBS_MAX, err)) != 0) {
