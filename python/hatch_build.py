@@ -49,7 +49,7 @@ def run_meson(build: Path, targets: list[str]) -> None:
     print(done.stdout, flush=True)
     if done.returncode != 0:
         raise SystemExit("`meson setup` failed. `tools/deps build` installs what it needs.")
-    jobs = str(len(os.sched_getaffinity(0)))
+    jobs = subprocess.check_output(["bash", ROOT / "tools/jobs"], text=True).strip()
     if subprocess.call(["meson", "compile", "-C", str(build), "-j", jobs, *targets], env=env):
         raise SystemExit("The C code did not compile. The compiler's messages are above.")
 

@@ -208,6 +208,8 @@ def _check_wheel() -> None:
         for name in names
         for wheel in metadata.distributions(name=f"mooncake-transfer-engine{name}")
     ]
+    if not found and sys.version_info >= (3, 14):
+        raise LookupError("it has no wheel for this Python; run the manager with 3.10 to 3.13")
     if not found:
         raise LookupError(f"its wheel is not installed for {sys.executable}; run {INSTALL}")
     for wheel in found:

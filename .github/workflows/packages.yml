@@ -17,7 +17,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
-    # The oldest supported system, so that the wheels need no newer glibc.
+    # The release that the Debian packages are for. The wheels are built with conda-forge.
     container: debian:12
     steps:
       - run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates git python3

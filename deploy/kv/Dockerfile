@@ -1,11 +1,10 @@
 # The KV cache manager, the orbitkv command, Mooncake, and etcd for the chart. From the top of the tree:
 #   docker build -f deploy/kv/Dockerfile -t orbitkv .
-#   docker run --network host --ipc host -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
+#   docker run --network host --ipc host --cap-add SYS_NICE -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
 FROM debian:12-slim AS build
 WORKDIR /src
-COPY tools/deps tools/deps
-# hadolint ignore=DL3008,DL3009
-RUN tools/deps build && apt-get install -y --no-install-recommends python3-venv
+COPY tools/deps tools/deps-system tools/
+RUN tools/deps venv
 COPY . .
 RUN python3 -m venv /opt/orbitkv && /opt/orbitkv/bin/pip install --no-cache-dir ".[mooncake]"
 

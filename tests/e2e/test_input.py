@@ -492,7 +492,11 @@ def test_the_unit_lets_a_node_list_its_addresses():
 @pytest.mark.parametrize(
     ("offered", "wanted", "unwanted"),
     [
-        ("clang-14", {"node-llhttp", "clang-14", "clang-tidy-14"}, {"libllhttp-dev", "clang"}),
+        (
+            "clang-14 node-llhttp",
+            {"node-llhttp", "clang-14", "clang-tidy-14"},
+            {"libllhttp-dev", "clang"},
+        ),
         ("libllhttp-dev", {"libllhttp-dev", "clang", "lld"}, {"node-llhttp", "clang-14"}),
     ],
     ids=["debian12", "debian13"],
@@ -502,8 +506,8 @@ def test_deps_installs_what_the_release_offers(tmp_path, offered, wanted, unwant
     for name, script in {
         "id": "echo 0",
         "dpkg-query": "exit 1",
-        "apt-cache": f'[ -e {tmp_path}/lists ] && echo "$2:" && [ "$2" = {offered} ] && '
-        'echo "  Candidate: 1.0"',
+        "apt-cache": f'[ -e {tmp_path}/lists ] && echo "$2:" && '
+        f'printf "%s\\n" {offered} | grep -qxF "$2" && echo "  Candidate: 1.0"',
         "apt-get": f'cd {tmp_path}; [ "$1" = update ] && exec touch lists; echo "$@" >asked; false',
     }.items():
         write(tmp_path / name, f"#!/bin/sh\n{script}\n", 0o700)

@@ -13,7 +13,7 @@ is value venv/bin/ocachecli get key
 # The system has these two, for curl, so a copy that is missing would go unnoticed.
 grep -q 'ocache.libs/libssl' /proc/$!/maps
 grep -q 'ocache.libs/libnghttp2' /proc/$!/maps
-test -s "$(echo venv/lib/*/site-packages/ocache-*.dist-info/licenses/libisal2)"
+test -s "$(echo venv/lib/*/site-packages/ocache-*.dist-info/licenses/isa-l)"
 kill $!
 wait $!
 
