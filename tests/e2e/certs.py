@@ -15,7 +15,7 @@ class Certificates:
             f.write("subjectAltName = DNS:localhost, IP:127.0.0.1\n")
         for ca in ("ca", "other-ca"):
             self.openssl("req", "-x509", *KEY, "-keyout", f"{ca}.key", "-subj", f"/CN={ca}", "-days", "30",
-                         "-out", f"{ca}.pem")
+                         "-addext", "keyUsage=keyCertSign", "-out", f"{ca}.pem")
 
     def path(self, name):
         return os.path.join(self.directory, name)

@@ -19,11 +19,11 @@ import urllib.error
 import urllib.request
 
 import grpc
-import pytest
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parents[1] / "support"))
 
 from launch import Ocache, binary, program_env
+from privileges import private_mounts
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 MAX_MESSAGE = 128 << 20
@@ -302,21 +302,10 @@ def raw_connection(port):
     return s
 
 
-def private_mounts():
-    """The command that runs another one with mounts of its own, or None where that is forbidden."""
-    for flags in (["-m"], ["-rm"]):
-        command = ["unshare", *flags, "--"]
-        if subprocess.run([*command, "true"], capture_output=True).returncode == 0:
-            return command
-    return None
-
-
 @contextlib.contextmanager
 def tmpfs(directory, options):
     """Mounts a tmpfs on `directory`, root or not, for a process that does nothing else. Yields the way to it from outside."""
     unshare = private_mounts()
-    if unshare is None:
-        pytest.skip("no tmpfs: unshare is not permitted here")
     script = 'mount -t tmpfs -o "$1" oc-test "$2" && echo mounted && exec cat'
     with subprocess.Popen([*unshare, "sh", "-c", script, "sh", options, str(directory)], stdin=subprocess.PIPE,
                           stdout=subprocess.PIPE) as holder:  # it ends with its input

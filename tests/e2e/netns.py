@@ -7,10 +7,10 @@ import shutil
 import subprocess
 import sys
 
-import pytest
 
 from cluster import Member
 from harness import ROOT, Node, http_get, wait_for
+from privileges import has, skip
 import namespaces
 
 INSIDE = "OC_NETNS_INSIDE"  # set for a test that runs in its namespace
@@ -36,15 +36,15 @@ END"""
 @functools.lru_cache
 def way():
     """(command in front of a program that is to have namespaces, why there is none)"""
-    if os.geteuid() != 0:
-        return None, "network namespaces need root"
+    if not has("network"):
+        return None, "network namespaces"
     command = ["unshare", "--net", "--mount", "--"]
     for program in ("unshare", "ip", "nft"):
         assert shutil.which(program), f"{program} is not installed"
     done = subprocess.run([*command, "sh", "-c", TRIAL], capture_output=True, text=True, timeout=60)
     if done.returncode != 0:
         first = (done.stderr.strip().splitlines() or [f"exit {done.returncode}"])[0]
-        return None, f"no network namespaces here: unshare --net, ip or nft: {first}"
+        return None, f"unshare --net, ip or nft: {first}"
     return command, ""
 
 
@@ -56,7 +56,7 @@ def in_namespace(test):
     def outside(request, tmp_path):
         before, why = way()
         if before is None:
-            pytest.skip(why)
+            skip(why)
         env = {k: v for k, v in os.environ.items() if not k.lower().endswith("_proxy") and not k.startswith("PYTEST_")}
         env[INSIDE] = "1"
         # It dies with whoever runs it, and its hosts and nodes with it.

@@ -164,7 +164,7 @@ def test_the_managers_user_owns_its_folders(values):
     assert folders == ["/run/orbitkv", "/var/cache/orbitkv"]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="chown needs root")
+@pytest.mark.needs("users")
 def test_the_init_container_takes_only_the_managers_files(tmp_path, monkeypatch):
     run, ssd = "run/orbitkv", "var/cache/orbitkv"
     paths = ",".join(f"/{ssd}/{name}" for name in ("a/", "new", "link", "link/deep"))

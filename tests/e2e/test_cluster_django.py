@@ -13,7 +13,7 @@ from cli import clean_env, console_steps, manual, tool
 from launch import Launcher, request
 from namespaces import private_network
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = pytest.mark.needs("network")
 
 DJANGO = "how-to/object/frameworks", "Django on a cluster with TLS"
 

@@ -11,8 +11,9 @@ import pytest
 from cluster import Member, all_joined, all_see, free_ports
 from gossip_keys import key as gossip_key
 from gossip_keys import write_keys
-from harness import Node, error_of, http_get, private_mounts, stubs, wait_for
+from harness import Node, error_of, http_get, stubs, wait_for
 from libocache import library
+from privileges import private_mounts
 from test_ttl import SteppedClock
 
 KEYS = [f"key{i}" for i in range(40)]
@@ -50,8 +51,6 @@ def answers(node):
 @pytest.mark.parametrize("old_address", ["refuses", "standalone", "same id in another cluster"])
 def test_a_stale_name_serves_nothing_foreign_and_is_looked_up_again(tmp_path, keep, old_address):
     unshare = private_mounts()
-    if unshare is None:
-        pytest.skip("no hosts file of its own: unshare is not permitted here")
     first, second, third, port = free_ports(4)
     hosts = tmp_path / "hosts"
     hosts.write_text("127.0.0.3 two.test\n")

@@ -7,7 +7,8 @@ import pytest
 from certs import Certificates
 from cli import Cli
 from cluster import LONG_LEASE, Member, all_joined, free_ports
-from harness import Node, private_mounts, wait_for
+from harness import Node, wait_for
+from privileges import private_mounts
 from test_cluster_identity import KEYS, MISDIRECTED, answers, put_all
 
 NO_DNS = (
@@ -48,8 +49,6 @@ class Network:
 @pytest.fixture
 def net(tmp_path, monkeypatch):
     unshare = private_mounts()
-    if unshare is None:
-        pytest.skip("no hosts file of its own: unshare is not permitted here")
     monkeypatch.setenv("RESOLV_MULTI", "on")
     network = Network(tmp_path, unshare)
     yield network

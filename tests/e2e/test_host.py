@@ -6,7 +6,8 @@ import subprocess
 import threading
 
 import pytest
-from harness import binary, pattern, private_mounts, wait_for
+from harness import binary, pattern, wait_for
+from privileges import private_mounts
 
 MIB = 1 << 20
 
@@ -84,8 +85,6 @@ def test_a_file_system_without_size_fallocate_or_directory_sync(shimmed_node, ca
 def limit_memory(node, tmp_path, name, limit):
     """Shows the node a cgroup with this limit, which the kernel does not enforce."""
     unshare = private_mounts()
-    if unshare is None:
-        pytest.skip("no cgroup files: unshare is not permitted here")
     root = tmp_path / name
     root.mkdir()
     (root / name).write_text(f"{limit}\n")

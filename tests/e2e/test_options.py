@@ -8,7 +8,8 @@ import subprocess
 
 import pytest
 
-from harness import ROOT, binary, pattern, private_mounts, wait_for
+from harness import ROOT, binary, pattern, wait_for
+from privileges import private_mounts
 from test_faults import small_volume  # noqa: F401
 
 # The flags of OCache in Go that have an effect here, and their defaults; docs/reference/compatibility.md has the differences.
@@ -283,8 +284,6 @@ exit $code
 ], ids=["empty", "foreign", "filesystem", "again", "ours", "asked"])
 def test_default_directory(tmp_path, prepare, flags, code, found, says):
     unshare = private_mounts()
-    if unshare is None:
-        pytest.skip("no private mounts: unshare is not permitted here")
     env = {k: v for k, v in os.environ.items() if not k.startswith("OCACHE_")}
     r = subprocess.run([*unshare, "sh", "-c", f"cd /tmp; {IN_PRIVATE}", "sh", binary(), f"cd /var/cache; {prepare}",
                         str(tmp_path), *flags], env=env, capture_output=True, text=True, timeout=60)

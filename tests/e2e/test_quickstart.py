@@ -12,6 +12,7 @@ import textwrap
 import pytest
 
 from cli import clean_env
+from container import CONTAINER
 from harness import ROOT, binary, http_get, wait_for
 
 
@@ -118,6 +119,15 @@ def test_two_managers_twice_in_a_row(quickstart, tmp_path):
     assert "no node" in quickstart("stop")
 
 
+@pytest.mark.needs("network", "mounts")
+def test_stop_works_where_process_1_reaps_nothing(quickstart, tmp_path):
+    env = clean_env(OCACHE_QUICKSTART_BUILT="1", ETCD_BIN=os.environ.get("ETCD_BIN", os.path.join(ROOT, ".deps/bin/etcd")))
+    script = "./quickstart; ./quickstart stop; cat /proc/[0-9]*/stat"
+    done = subprocess.run([*CONTAINER, "--", "sh", "-ec", script], cwd=tmp_path, env=env, capture_output=True, text=True, timeout=240)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert re.findall(r"^\d+ \((?:ocache|etcd|orbitkv.*)\) (\w)", done.stdout, re.M) == ["Z"] * 4
+
+
 def test_what_it_does_not_know(quickstart):
     assert "usage: ./quickstart" in quickstart("--clusters", code=2)
     assert "usage: ./quickstart" in quickstart("--cluster", "stop", code=2)
@@ -136,7 +146,8 @@ def test_a_build_made_elsewhere_begins_anew(tmp_path, moved):
         path.parent.mkdir(exist_ok=True)
         path.write_text(f"#!/bin/sh\necho {tool} $* >>'{tmp_path}/ran'\nexit {code}\n")
         path.chmod(0o755)
-    r = subprocess.run([str(tmp_path / "quickstart")], env=clean_env(PATH=f"{tmp_path}/bin:{os.environ['PATH']}"), timeout=60)
+    shutil.copy(os.path.join(ROOT, "tools/jobs"), tmp_path / "tools")
+    r = subprocess.run([str(tmp_path / "quickstart")], env=clean_env(OC_JOBS="3", PATH=f"{tmp_path}/bin:{os.environ['PATH']}"), timeout=60)
     assert r.returncode == 1
     assert (tmp_path / "ran").read_text().splitlines() == \
-        ["tools/deps build", *["bin/meson setup --wipe build"] * moved, "bin/ninja -C build"]
+        ["tools/deps build", *["bin/meson setup --wipe build"] * moved, "bin/ninja -C build -j 3"]

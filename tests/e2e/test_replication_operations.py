@@ -6,7 +6,6 @@ import shutil
 import signal
 import socket
 import socketserver
-import subprocess
 import threading
 import time
 
@@ -14,6 +13,7 @@ import pytest
 from cluster import LONGEST_LEASE, Member, all_joined, free_ports
 from harness import http_get, pattern, stubs, wait_for
 from history import close_all, start_together
+from privileges import require
 from test_replication import objects
 from test_replication_recovery import (
     KEYS,
@@ -47,8 +47,7 @@ def probe_failure(node, path="/ready"):
 
 
 def in_mount_namespace(node, script, argument):
-    if subprocess.run(["unshare", "-rm", "true"], check=False).returncode != 0:
-        pytest.skip("needs mount namespaces")
+    require("user_mounts")
     node.inside = ("unshare", "-rm", "sh", "-c", script + ' && exec "$@"', str(argument))
 
 

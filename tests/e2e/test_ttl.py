@@ -3,6 +3,7 @@ of n lives more than n - 1 and at most n seconds."""
 
 import glob
 import os
+import shutil
 import time
 
 import pytest
@@ -205,7 +206,8 @@ class SteppedClock:
     """The wall clock of a node that is told by libfaketime; the monotonic clock stays as it is."""
 
     def __init__(self, folder):
-        found = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        prefix = os.path.dirname(os.path.dirname(os.path.realpath(shutil.which("faketime") or "/usr/bin/faketime")))
+        found = [path for lib in ("lib/*", "lib*") for path in glob.glob(f"{prefix}/{lib}/faketime/libfaketimeMT.so.1")]
         if not found:
             pytest.fail("faketime is not installed")
         self.path = str(folder / "step")

@@ -13,6 +13,7 @@ pytest.register_assert_rewrite("kvharness", "kvpeers", "kvplacement", "kvssd", "
 
 from kvharness import Deployment  # noqa: E402
 from kvssd import Faults, build_fault_library  # noqa: E402
+from privileges import require  # noqa: E402
 
 
 def pytest_configure(config):
@@ -40,8 +41,8 @@ def kv(tmp_path):
 @pytest.fixture(params=["tcp", "shm", "mooncake"])
 def transport(request, kv):
     """Runs a test once with each transport between the members."""
-    if request.param == "mooncake" and os.geteuid() != 0:
-        pytest.skip("Mooncake runs in a network namespace, which needs root")
+    if request.param == "mooncake":
+        require("mooncake", "network")
     kv.use(request.param)
     return request.param
 

@@ -106,6 +106,9 @@ class Etcd(Process):
         """Calls the JSON gateway, as in call("lease/revoke", ID=7). Bytes are sent as base64."""
         body = json.dumps(fields, default=lambda value: base64.b64encode(value).decode())
         status, text = request(self.host, self.port, "POST", f"/v3/{method}", body)
+        if status == 404 and "page not found" in text:  # etcd 3.3 has other paths.
+            path = "/v3beta/" + re.sub(r"^lease/(?=revoke|timetolive|leases)", "kv/lease/", method)
+            status, text = request(self.host, self.port, "POST", path, body)
         assert status == 200, text
         return json.loads(text)
 

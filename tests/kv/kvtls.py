@@ -85,7 +85,7 @@ class SecureEtcd(Etcd):
             text=True,
             timeout=DEADLINE_S,
             check=False,
-            env=self.env,
+            env={**self.env, "ETCDCTL_API": "3"},  # The default of etcd 3.3 is 2.
         )
         assert done.returncode == 0, done.stderr
         return done.stdout

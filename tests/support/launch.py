@@ -22,6 +22,20 @@ POLL_S = 0.01 if DEADLINE_S <= 60 else 1  # In an emulated machine, polling take
 T = TypeVar("T")
 
 
+def bypass_proxy() -> None:
+    """Clients reach our servers directly, while pip and Go keep the proxy for their downloads."""
+    given = os.environ.get("no_proxy") or os.environ.get("NO_PROXY") or ""
+    # urllib and older versions of curl know no address ranges.
+    ours = ["localhost", "::1", "127.0.0.0/8", *(f"127.0.0.{n}" for n in range(1, 10))]
+    if given != "*":
+        hosts = dict.fromkeys(host for host in (*ours, *given.split(",")) if host)
+        given = ",".join(hosts)
+    os.environ.update(no_proxy=given, NO_PROXY=given)
+
+
+bypass_proxy()
+
+
 def binary(name: str = "ocache", variable: str = "OCACHE_BIN") -> str:
     """The program that the variable names, else the one in $OCACHE_BUILD, else in build/."""
     build = Path(os.environ.get("OCACHE_BUILD") or ROOT / "build")

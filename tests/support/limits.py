@@ -1,14 +1,15 @@
-"""A pytest plug-in for all suites: it leaves out long tests, and ends every test that hangs."""
+"""A pytest plug-in for all suites: it selects what can run here, and ends every test that hangs."""
 
 import faulthandler
 import os
 
+import privileges
 import pytest
 
 LONG = os.environ.get("OC_LONG") == "1"
 # These tests install, build or run large programs.
 SLOW_MARKS = {"browser", "engine", "faults", "frameworks", "kubernetes"}
-SLOW_FOLDERS = {"arm64", "kubernetes", "packages", "soak"}
+SLOW_FOLDERS = {"arm64", "kubernetes", "packages", "platforms", "soak"}
 SLOW_TIMEOUT_S = 7200
 GRACE_S = 60
 STDERR = pytest.StashKey[int]()
@@ -17,6 +18,12 @@ STDERR = pytest.StashKey[int]()
 def pytest_configure(config):
     # Later, pytest captures the descriptor, and would lose a traceback with the process.
     config.stash[STDERR] = os.dup(2)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    for mark in item.iter_markers("needs"):
+        privileges.require(*mark.args)
 
 
 def pytest_collection_modifyitems(config, items):

@@ -6,6 +6,7 @@ import os
 import pytest
 from engines import Server, connector_config, model, private_network
 from kvharness import Deployment
+from privileges import has
 
 from orbitkv import cli
 from orbitkv.cli._cuda import Gpu, why_no_descriptors
@@ -17,7 +18,7 @@ ENGINE_BYTES = 4 << 30
 
 @pytest.fixture
 def kv(tmp_path):
-    network = private_network() if os.geteuid() == 0 else contextlib.nullcontext()
+    network = private_network() if has("network") else contextlib.nullcontext()
     with network, Deployment(tmp_path) as deployment:
         yield deployment
 

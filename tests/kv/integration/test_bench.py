@@ -53,7 +53,7 @@ def test_too_few_rounds_are_refused_before_an_engine_starts():
     assert "needs --rounds 2 or more" in done.stderr
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+@pytest.mark.needs("network")
 def test_capacity_counts_only_the_traffic_of_the_catalog(kv):
     capacity = runpy.run_path(str(ROOT / "bench/kv/capacity"))
     assert capacity["measure"](kv, 2, 1)["bytes_per_s"] < 50_000  # The simulator gives 21,000.

@@ -10,6 +10,7 @@ import pytest
 from kvharness import hashes, payload, wait_for
 from kvpeers import restored
 from kvssd import empty_pool, record, ssd, wait_idle
+from privileges import private_mounts
 
 from orbitkv import Chain
 
@@ -268,7 +269,7 @@ def test_a_directory_without_links_opens_whole(kv, disk):
 def test_the_capacity_grows_when_the_file_system_has_room_again(kv, disk):
     disk.mkdir()
     script = 'mount -t tmpfs -o size=16m ssd "$0" && head -c 15M /dev/zero >"$0/other" && exec "$@"'
-    wrap = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk]
+    wrap = [*private_mounts(), "sh", "-c", script, disk]
     manager = kv.manager(*ssd(disk, capacity="8mb"), wrap=wrap)
     assert manager.metric("orbitkv_ssd_capacity_bytes") == MIB
     assert "less free space than --ssd-cache-capacity" in manager.log()
@@ -281,7 +282,7 @@ def test_the_capacity_grows_when_the_file_system_has_room_again(kv, disk):
 def test_directories_on_one_file_system_share_its_free_space(kv, disk):
     disk.mkdir()
     script = 'mount -t tmpfs -o size=32m ssd "$0" && head -c 16M /dev/zero >"$0/other" && exec "$@"'
-    wrap = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk]
+    wrap = [*private_mounts(), "sh", "-c", script, disk]
     manager = kv.manager(*ssd(disk / "a", disk / "b"), wrap=wrap)
 
     def capacity_mib():
@@ -295,7 +296,7 @@ def test_directories_on_one_file_system_share_its_free_space(kv, disk):
 def test_a_directory_keeps_its_blocks_when_another_joins_its_file_system(kv, disk):
     disk.mkdir()
     script = 'mount -t tmpfs -o size=32m ssd "$0" && exec "$@"'
-    holder = kv.manager(wrap=["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk])
+    holder = kv.manager(wrap=[*private_mounts(), "sh", "-c", script, disk])
     mounted = Path(f"/proc/{holder.pid}/root{disk}")
     first = kv.manager(*ssd(mounted / "a"))
     prefill(model(first), hashes(5120), 512)  # 20 MiB

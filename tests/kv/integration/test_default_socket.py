@@ -1,6 +1,5 @@
 """Which socket a client takes if its program names none."""
 
-import os
 import subprocess
 import sys
 
@@ -36,7 +35,7 @@ def test_the_variable_names_it(kv, monkeypatch):
     orbitkv.connect(manager.socket).close()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="mounts need root")
+@pytest.mark.needs("mounts")
 def test_the_images_socket_is_used_while_only_it_exists(kv, monkeypatch):
     monkeypatch.delenv("ORBITKV_BOOTSTRAP_SOCKET", raising=False)
     sockets = [kv.manager().socket for _ in range(2)]

@@ -50,7 +50,8 @@ def test_systemd_accepts_the_unit(tmp_path):
 
 
 def test_the_image_passes_hadolint():
-    assert run("hadolint", "--failure-threshold=style", DEPLOY / "Dockerfile") == ""
+    files = [DEPLOY / "Dockerfile", DEPLOY / "engine.Dockerfile"]
+    assert run("hadolint", "--failure-threshold=style", *files) == ""
 
 
 def test_a_manager_starts_with_the_environment_of_the_daemon_set(kv, tmp_path):

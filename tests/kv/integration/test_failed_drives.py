@@ -10,7 +10,7 @@ from kvssd import record, ssd
 from test_cli import problems, run
 from test_ssd import FAILING, MIB, ON_SSD, model, on_ssd_only, refusal, wait_for_idle_directories
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="mounts need root")
+needs_root = pytest.mark.needs("mounts")
 
 
 @contextlib.contextmanager

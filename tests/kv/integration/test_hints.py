@@ -1,7 +1,6 @@
 """Retaining, releasing and prefetching, through Python and HTTP."""
 
 import json
-import os
 import random
 import socket
 import struct
@@ -155,7 +154,7 @@ def test_hints_pass_the_query_budget_and_keep_the_chain_linked(kv):
         assert find.wait() and find.sources() == [b"\1" * 100]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.needs("users")
 def test_http_does_not_guess_the_tenant_of_a_recovered_namespace(kv, disk):
     kv.sockets.chmod(0o777)
     manager, keys = kv.manager("--tenant=search:user:4001:4mb", *ssd(disk)), hashes(4)

@@ -1,12 +1,10 @@
 """The manager's default HTTP listener, in network namespaces with and without IPv6."""
 
-import os
-
 import pytest
 from kvharness import Process, manager_binary, request
 from kvhosts import Host
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = pytest.mark.needs("network")
 
 
 def start(kv, *commands):

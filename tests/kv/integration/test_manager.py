@@ -427,8 +427,8 @@ JOIN = ("--etcd-endpoints=http://127.0.0.1:1", "--node-id=a", "--catalog-nodes=a
         (["--bootstrap-socket", "/" + "x" * 108], "109 bytes"),
     ],
 )
-def test_bad_flags_are_refused_by_name(flags, cause):
-    code, message = run(*flags)
+def test_bad_flags_are_refused_by_name(kv, flags, cause):
+    code, message = run(f"--bootstrap-socket={kv.sockets}/s", *flags)
     assert code in (1, 2)
     assert cause in message
 
@@ -467,7 +467,7 @@ def test_the_socket_is_private_and_never_taken_from_its_owner(kv, manager):
     assert not os.path.exists(manager.socket)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.needs("users")
 def test_another_user_is_refused_even_if_the_socket_is_open_to_it(manager):
     os.chmod(manager.socket, 0o666)
     path = os.open(manager.socket, os.O_PATH)

@@ -16,13 +16,14 @@ from kvevents import ON, Subscriber, chains, frame, open_socket, port_of, raw_ro
 from kvharness import DEADLINE_S, hashes, wait_for
 from kvhosts import Host
 from kvpeers import KIB, MIB, digest
+from privileges import require
 from test_routing import describe_all
 from test_tenants import _open_socket_directory, acting_as, engine  # noqa: F401
 
 import orbitkv
 from orbitkv import Keys
 
-as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+as_root = pytest.mark.needs("users")
 TENANTS = ["--tenant=a:user:4001:16mb", "--tenant=b:user:4002:16mb"]
 FEW_FILES = ["prlimit", "--nofile=1024"]
 
@@ -309,9 +310,8 @@ def test_only_the_manager_can_reach_libzmq_directly(kv):
 
 @pytest.mark.parametrize("host", ["*", "", "lo", "localhost"])
 def test_the_address_for_events_may_be_written_as_in_zeromq(kv, host):
-    if os.geteuid() != 0 and host in "*":
-        pytest.skip("listening on every address needs a network namespace")
     if host in "*":
+        require("network")
         kv.enter_context(kv.enter_context(Host()).entered())
     router = Subscriber(kv, kv.manager(f"--kv-events-addr=tcp://{host}:0"))
     router.until(lambda: router.messages)

@@ -37,7 +37,7 @@ from kvpeers import (
 from kvtls import Pki
 from test_cli import warnings
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = pytest.mark.needs("mooncake", "network", "mounts")
 
 
 def mooncake_port(manager):

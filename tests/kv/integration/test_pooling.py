@@ -257,7 +257,7 @@ def test_the_blocks_after_a_gap_outlast_a_stall_of_the_catalog(kv, disk):
     assert tiers(a)["remote"] == 1
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.needs("users")
 def test_a_drain_does_not_guess_the_tenant_of_recovered_blocks(kv):
     kv.sockets.chmod(0o777)
     tls = Pki(kv.directory).node("a").node("b").node("c").peer_flags
@@ -310,7 +310,7 @@ def test_moves_keep_to_their_rate(kv):
     assert b.metric(RECEIVED) <= 2 * BLOCK + 64 * KIB * (time.monotonic() - start_s)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.needs("users")
 def test_a_tenants_blocks_move_only_into_its_quota(kv):
     kv.sockets.chmod(0o777)
     tenant = "--tenant=search:user:4001:"

@@ -11,6 +11,7 @@ from kvharness import wait_for
 from kvpeers import KIB, MIB, PATIENT, new_chain, restored
 from kvplacement import placement_of, wait_settled
 from kvssd import ssd, wait_idle
+from privileges import private_mounts
 from test_cli import problems, run
 
 AUTO = "--catalog-placement=auto"
@@ -169,8 +170,7 @@ def test_a_stopping_manager_serves_its_engines_and_then_hands_over_what_they_hel
 def test_the_ssd_tier_keeps_a_part_of_its_disk_free_and_gives_way_to_other_files(kv, disk):
     disk.mkdir()
     script = 'mount -t tmpfs -o size=16m ssd "$0" && exec "$@"'
-    user = [] if os.geteuid() == 0 else ["--map-root-user"]
-    wrap = ["unshare", *user, "--mount", "sh", "-c", script, disk]
+    wrap = [*private_mounts(), "sh", "-c", script, disk]
     manager = kv.manager(*ssd(disk), "--ssd-min-free-percent=50", wrap=wrap)
     mounted = Path(f"/proc/{manager.pid}/root{disk}")
     for _ in range(16):

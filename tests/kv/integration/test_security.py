@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import signal
 import ssl
 import subprocess
@@ -386,7 +385,7 @@ def test_flags_that_cannot_work_are_refused(kv, pki):
         assert "hunter2" not in done.stdout + done.stderr
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="a network namespace needs root")
+@pytest.mark.needs("network")
 def test_an_open_port_without_tls_gets_a_warning(kv, pki):
     kv.enter_context(private_network())
     subprocess.run(["ip", "address", "add", "192.0.2.1", "dev", "lo"], check=True)

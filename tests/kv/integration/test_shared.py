@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import os
 import re
 import shutil
 import struct
@@ -590,7 +589,7 @@ def test_tls_and_a_token_that_is_reloaded(kv, tmp_path):
     assert restored(model(b), keys) == data
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.needs("users")
 def test_tenants_stay_apart(kv, tmp_path):
     token = tmp_path / "token"
     token.write_text("0123456789abcdef-token\n")

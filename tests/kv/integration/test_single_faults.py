@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import os
 import shutil
 import threading
 import time
@@ -14,7 +13,7 @@ from kvhosts import bridged_hosts
 from kvpeers import KIB, registration, restored, wait_idle
 from kvplacement import wait_settled
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = pytest.mark.needs("network")
 
 LENGTH, STOCK, TICK_S, SETTLED_S = 8, 600, 0.05, 0.5
 RECOVERY_S = 5

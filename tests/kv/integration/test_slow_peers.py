@@ -26,7 +26,7 @@ from kvtls import Pki
 
 from orbitkv import Chain
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+needs_root = pytest.mark.needs("network")
 # Where the stall time is not the subject, a busy machine must not look like a dead peer.
 PATIENT = "--peer-stall-ms=5000"
 # A silent peer then gets at most two pings in 250 ms, so 20 pings outlast the stall time.

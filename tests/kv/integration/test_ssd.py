@@ -17,6 +17,7 @@ from kvpeers import (
     wait_members,
 )
 from kvssd import empty_pool, record, ssd, tiers, wait_idle
+from privileges import private_mounts
 
 KIB, MIB = 1 << 10, 1 << 20
 BLOCK = 64 * KIB
@@ -508,8 +509,7 @@ def test_a_failing_disk_leaves_the_pool_working_and_is_used_again(kv, disk, faul
 def test_a_full_disk_evicts(kv, disk):
     disk.mkdir()
     script = 'mount -t tmpfs -o size=8m ssd "$0" && exec "$@"'
-    user = [] if os.geteuid() == 0 else ["--map-root-user"]
-    manager = kv.manager(*ssd(disk), wrap=["unshare", *user, "--mount", "sh", "-c", script, disk])
+    manager = kv.manager(*ssd(disk), wrap=[*private_mounts(), "sh", "-c", script, disk])
     assert manager.metric("orbitkv_ssd_capacity_bytes") < 8 * MIB
     filler = Path(f"/proc/{manager.pid}/root{disk}/filler")
     filler.write_bytes(bytes(5 * MIB))

@@ -15,7 +15,7 @@ from kvtls import Pki
 import orbitkv
 from orbitkv import cli
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+pytestmark = pytest.mark.needs("users")
 TENANTS = ["--tenant=search:user:4001:4mb", "--tenant=ads:group:5000:8mb"]
 BLOCK = 256 * KIB
 

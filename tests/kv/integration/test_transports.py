@@ -28,7 +28,7 @@ from kvpeers import (
     wait_readable,
 )
 
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces and other users need root")
+needs_mooncake = pytest.mark.needs("mooncake", "network")
 
 
 def read_both_ways(a, b, transport):
@@ -47,7 +47,9 @@ def read_both_ways(a, b, transport):
         (("shm", "shm"), "1", "shm", None),
         (("shm", "auto"), "", "shm", None),
         (("shm", "tcp"), "", "tcp", "cannot share memory with a peer"),
-        pytest.param(("mooncake", "shm"), "1", "tcp", "it does not run Mooncake", marks=needs_root),
+        pytest.param(
+            ("mooncake", "shm"), "1", "tcp", "it does not run Mooncake", marks=needs_mooncake
+        ),
     ],
 )
 def test_two_managers_find_a_common_transport(kv, choices, force_tcp, used, warning):
@@ -63,7 +65,7 @@ def test_two_managers_find_a_common_transport(kv, choices, force_tcp, used, warn
     assert warning in a.log() if warning else "cannot share memory" not in a.log()
 
 
-@needs_root
+@pytest.mark.needs("users")
 def test_managers_of_two_users_do_not_share_memory(kv):
     kv.use("shm")
     etcd = kv.etcd()

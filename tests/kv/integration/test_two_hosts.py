@@ -1,6 +1,5 @@
 """The two-host commands of docs/how-to/kv/share.md, run as printed in two network namespaces."""
 
-import os
 import re
 import shlex
 import threading
@@ -11,7 +10,7 @@ from kvharness import ROOT, Etcd, Manager, hashes, manager_binary, payload, requ
 from kvhosts import two_hosts
 from kvpeers import assert_readable
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = pytest.mark.needs("network", "mounts")
 MIB = 1 << 20
 
 

@@ -1,7 +1,6 @@
 """Managers that reach etcd, but not each other."""
 
 import json
-import os
 
 import pytest
 from kvharness import wait_for
@@ -10,7 +9,7 @@ from kvpeers import NO_STALLS, PATIENT, read_new_chain, wait_members
 from kvplacement import set_placement, wait_settled
 from test_cli import problems, run
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="network namespaces need root")
+pytestmark = pytest.mark.needs("network")
 
 
 def link_problems(manager):
