@@ -500,7 +500,8 @@ static void parser_failed(struct http1 *h1, llhttp_errno_t e) {
     finish_part(h1);
     switch (e) {
     case HPE_INVALID_VERSION:
-        (void)fail(h1, 505, "this server speaks HTTP/1.1, HTTP/1.0 and HTTP/2");
+        (void)fail(h1, 505,
+                   "this server speaks HTTP/1.1, HTTP/1.0 and HTTP/2; end lines with CRLF");
         break;
     case HPE_PAUSED_H2_UPGRADE:
         (void)fail(h1, 400, "bad HTTP/2 preface");

@@ -4,7 +4,6 @@ The engine here writes to the channel itself, so that it can send what liborbitk
 """
 
 import contextlib
-import fcntl
 import itertools
 import json
 import mmap
@@ -19,6 +18,7 @@ from harness import wait_for
 from kvevents import ON, frame, port_of, raw_router
 from kvharness import Deployment
 from listeners import KIB, MIB, Grpc, Http, Listener
+from memfds import sealed_memfd
 
 LOOKUP, QUERY, SAVE, RELEASE, CLOSE_NAMESPACE, DROP, LEASE = 1, 2, 3, 5, 6, 17, 19
 CELLS_AT, RING_AT = 4096, 4096 + 65536  # src/kv/channel/channel.h
@@ -40,10 +40,8 @@ class Engine(contextlib.ExitStack):
         self.control(3, field(1, 1) + field(2, MIB), self.memory(MIB))
 
     def memory(self, nbytes):
-        fd = os.memfd_create("engine", os.MFD_ALLOW_SEALING)
+        fd = sealed_memfd(nbytes)
         self.callback(os.close, fd)
-        os.ftruncate(fd, nbytes)
-        fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
         return fd
 
     def control(self, number, message, *fds):

@@ -4,7 +4,7 @@ import re
 
 from systems import PATH, SOURCE, USER
 
-README = "./quickstart; ./check; ./quickstart stop"
+README = ("./quickstart", "./check", "./quickstart stop")
 DEAD_PROXY = "http://127.0.0.1:1"
 # conda-forge's compiler, with the system's headers and libraries in place of its own.
 SYSTEM_COMPILER = """#!/bin/sh
@@ -13,9 +13,10 @@ exec /opt/gcc/bin/x86_64-conda-linux-gnu-{} --sysroot=/ -B/usr/lib/x86_64-linux-
 """
 
 
-def follow_the_readme(system, user=0, network=True, shell="bash"):
+def follow_the_readme(system, user=0, network=True, launcher=""):
     """Returns Meson's log. The quick start's daemons run during ./check."""
-    output = system.run(f"{shell} -ec '{README}'; ls -l /proc/*/exe || true", user, network)
+    commands = "; ".join(f"{launcher} {command}" for command in README)
+    output = system.run(f"{commands}; ls -l /proc/*/exe || true", user, network)
     assert "32 MiB came from manager a" in output
     assert int(re.search(r"^(\d+) passed, 0 failed", output, re.M)[1]) > 1000
     assert "unavailable here: network namespaces" in output
@@ -79,5 +80,5 @@ def test_only_conda_without_root_apt_or_git(new_system):
     system.copy_source(USER)
     assert "conda env create -f environment.yml" in system.run("./quickstart", USER, status=1)
     system.conda("~/env", "-f environment.yml", USER)
-    log = follow_the_readme(system, USER, shell="/opt/micromamba run -p ~/env bash")
+    log = follow_the_readme(system, USER, launcher="/opt/micromamba run -p ~/env")
     assert "Program git found: NO" in log

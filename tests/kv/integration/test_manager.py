@@ -2,7 +2,6 @@
 
 import ctypes
 import errno
-import fcntl
 import json
 import mmap
 import os
@@ -18,6 +17,7 @@ from pathlib import Path
 import pytest
 from kvharness import ROOT, hashes, manager_binary, payload, wait_for
 from kvpeers import PATIENT
+from memfds import memfd, sealed_memfd
 
 import orbitkv
 from orbitkv import Layout, Piece
@@ -483,13 +483,6 @@ def test_another_user_is_refused_even_if_the_socket_is_open_to_it(manager):
         assert engine.recv(1024) == b""
 
 
-def sealed_memfd(nbytes):
-    fd = os.memfd_create("engine", os.MFD_ALLOW_SEALING)
-    os.ftruncate(fd, nbytes)
-    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
-    return fd
-
-
 def hello(version):
     """Control{hello: {version, features: unknown bits, instance: "raw"}}, and an unknown field."""
     return b"\x0a\x09\x08" + bytes([version]) + b"\x10\x7f\x1a\x03raw" + b"\x78\x01"
@@ -504,7 +497,7 @@ CHANNEL_BYTES = 4096 + 65536 + MIB
         (b"\xff" * 100, sealed_memfd, None, b"cannot be decoded"),
         (b"\x12\x00", sealed_memfd, None, b"not a greeting"),
         (hello(2), sealed_memfd, None, b"version 2"),
-        (hello(1), lambda _: os.memfd_create("unsealed"), None, b"sealed against shrinking"),
+        (hello(1), memfd, None, b"sealed against shrinking"),
         (hello(1), lambda _: sealed_memfd(4096), None, b"of a memfd of 4096"),
         (hello(1), sealed_memfd, payload(4096), b"request is malformed"),
     ],

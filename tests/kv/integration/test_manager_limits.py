@@ -1,7 +1,6 @@
 """What one connection, request or tenant can take of a manager."""
 
 import contextlib
-import fcntl
 import json
 import os
 import re
@@ -16,6 +15,7 @@ from kvevents import ON, Subscriber, chains, frame, open_socket, port_of, raw_ro
 from kvharness import DEADLINE_S, hashes, wait_for
 from kvhosts import Host
 from kvpeers import KIB, MIB, digest
+from memfds import sealed_memfd
 from privileges import require
 from test_routing import describe_all
 from test_tenants import _open_socket_directory, acting_as, engine  # noqa: F401
@@ -165,10 +165,8 @@ def field(number, value):
 
 
 def sealed_memory(kv, nbytes):
-    fd = os.memfd_create("engine", os.MFD_ALLOW_SEALING)
+    fd = sealed_memfd(nbytes)
     kv.callback(os.close, fd)
-    os.ftruncate(fd, nbytes)
-    fcntl.fcntl(fd, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
     return fd
 
 

@@ -1,6 +1,5 @@
 """Rolling upgrades: this build beside the last release, and the last build of peer version 1."""
 
-import fcntl
 import itertools
 import json
 import os
@@ -16,6 +15,7 @@ from kvpeers import KIB, LONG_LEASE, PATIENT, new_chain, read_new_chain, restore
 from kvplacement import placement_of, set_placement, wait_settled
 from kvshared import Node, hits, shared, wait_written
 from kvssd import empty_pool, ssd, tiers
+from memfds import sealed_memfd
 from test_cli import run
 from test_engine_events import Pod
 
@@ -440,11 +440,9 @@ def test_the_newest_common_version_is_chosen_for_each_member(kv):
 @pytest.mark.parametrize(("oldest", "newest", "accepted"), [(1, 0, 1), (1, 5, 1), (2, 5, 0)])
 def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest, newest, accepted):
     hello = bytes([1 << 3, oldest, 3 << 3 | 2, 1, ord("e"), 8 << 3, newest])
-    fds = [os.memfd_create("channel", os.MFD_ALLOW_SEALING), os.eventfd(0, os.EFD_NONBLOCK)]
+    fds = [sealed_memfd(64 << 20), os.eventfd(0, os.EFD_NONBLOCK)]
     for fd in fds:
         kv.callback(os.close, fd)
-    os.ftruncate(fds[0], 64 << 20)
-    fcntl.fcntl(fds[0], fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as engine:
         engine.settimeout(DEADLINE_S)
         engine.connect(manager.socket)

@@ -13,8 +13,6 @@
 #include "core/kv/ssd/index.h"
 #include "core/kv/lease/lease.h"
 
-#undef stop /* a macro of cmocka 2 */
-
 #define PAGE      ((uint64_t)OC_KV_PAGE_BYTES)
 #define KEYS      (1u << 18) /* 0 is no key */
 #define POOL_MAX  4096u      /* pages */
@@ -100,7 +98,7 @@ static void start(void) {
                      0);
 }
 
-static void stop(void) {
+static void tear_down(void) {
     for (struct disk *d = w.disks; d < w.disks + w.disk_count; d++) {
         oc_kv_write_commit(&w.ssd, &d->write, false);
     }
@@ -125,7 +123,7 @@ static void begin(uint64_t pool_pages, size_t disk_count, uint64_t disk_pages, u
 }
 
 static void end(void) {
-    stop();
+    tear_down();
     for (struct disk *d = w.disks; d < w.disks + w.disk_count; d++) {
         for (struct file *f = d->files; f < d->files + FILES; f++) {
             free(f->index);
@@ -386,7 +384,7 @@ static void test_no_order_of_use_cuts_a_chain_on_ssd(void **state) {
         if (i % 5000 == 0) {
             assert_true(w.ssd.skips[OC_KV_SKIP_EVICTED] > 0 && w.ssd.moved_bytes > 0);
             unpin(pins, OC_ARRAY_LEN(pins));
-            stop();
+            tear_down();
             start();
             expect_whole_chains();
             assert_true(w.store.stats.entries > 700);
@@ -435,7 +433,7 @@ static void test_a_prompt_saved_in_steps_loses_its_end_on_each_tier(void **state
         begin(disks == 0 ? 2048 : 128, disks, disks == 0 ? 0 : 2048 / disks, 1);
         uint32_t prompt = prefill(NOT_A_KEY, 1536, 32);
         if (disks > 0) {
-            stop();
+            tear_down();
             start();
         }
         for (int i = 0; i < 12; i++) {
@@ -702,7 +700,7 @@ static void test_after_a_restart_new_chains_have_the_highest_sequences(void **st
     for (uint32_t i = 0; i < count; i += 64) {
         prefill(NOT_A_KEY, 64, 64);
     }
-    stop();
+    tear_down();
     start();
     assert_int_equal(w.store.sequence, count);
     for (uint32_t key = count * 6 / 10; key <= count; key++) {
@@ -716,7 +714,7 @@ static void test_a_volume_that_opens_full_evicts_nothing_before_a_write(void **s
     begin(256, 1, 1024, 1);
     uint32_t first = prefill(NOT_A_KEY, 512, 64);
     w.disk_pages = oc_kv_page_round(w.disks[0].volume.used) / PAGE;
-    stop();
+    tear_down();
     start();
     flush();
     assert_int_equal(count_present(first, 512), 512);

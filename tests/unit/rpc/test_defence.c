@@ -176,8 +176,14 @@ static void made_to_reset(void **state) {
         put_frame(&b, NGHTTP2_HEADERS, 4, 1 + 2 * i, hold_head, HOLD_HEAD_LEN);
         put_frame(&b, NGHTTP2_WINDOW_UPDATE, 0, 1 + 2 * i, "\x7f\xff\xff\xff", 4);
     }
-    assert_int_equal(talk(rig, &b), NGHTTP2_ENHANCE_YOUR_CALM);
-    assert_int_equal(rig_stats(rig).rapid_reset_closed, 1);
+    if (nghttp2_version(0x014300) != NULL) {
+        /* From 1.67, nghttp2 itself ends the connection at the first such frame. */
+        assert_int_equal(talk(rig, &b), NGHTTP2_FLOW_CONTROL_ERROR);
+        assert_int_equal(atomic_load(&rig->svc.started), 1);
+    } else {
+        assert_int_equal(talk(rig, &b), NGHTTP2_ENHANCE_YOUR_CALM);
+        assert_int_equal(rig_stats(rig).rapid_reset_closed, 1);
+    }
     oc_buf_done(&b);
 }
 

@@ -69,7 +69,7 @@ static const struct http_case cases[] = {
     /* a bare line feed may end a line, says RFC 9112; a bare carriage return may not (below) */
     {"GET /health HTTP/1.1\n" H "\nGET /nope HTTP/1.1\r\n" H "\r\n",
 #if LLHTTP_VERSION_MAJOR >= 9
-     "400", true,
+     "505", true,
 #else
      "200 404", false,
 #endif
