@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ..._client.cache import Cache
 from ..._client.layout import Layout, Piece
 from ..._identity.model import digest, portable_config
 from .._common.messages import MARKS, Geometry, Rank, RankId
-from .._internals.release import cache_groups, context_ranks, max_shards
+from .._internals.release import cache_groups, context_ranks, layer_specs, max_shards
 from .._start.config import Options
 from .._start.identity import cache_identity
 from .._start.kv_layout import SMALL_COPY_BYTES
@@ -131,12 +131,11 @@ class Slots:
         assert self._memory is not None
         sizes = [piece.nbytes for piece in self._memory.pieces]
         slots = [(group, slot) for group in self._groups for slot in range(self.count)]
-        modules = self._config.compilation_config.static_forward_context
         cache = cache_identity(self._cache_config)
         description = {
             # Loading the model changes this, which the scheduler sees only in the same process.
             "config": digest(portable_config(self._config.model_config.hf_config.to_dict())),
-            "layers": [_layer(name, t, modules.get(name)) for name, t in self._tensors.items()],
+            "layers": self._describe_layers(),
             "device": self._memory.describe(),
             **cache,
         }
@@ -160,6 +159,25 @@ class Slots:
             {group: self._replicas(group) for group in self._groups if cache},
         )
 
+    def _describe_layers(self) -> list[list[object]]:
+        """Nothing here may depend on how vLLM has allocated the cache."""
+        modules = self._config.compilation_config.static_forward_context
+        untyped = {
+            name
+            for group in self._cache_config.kv_cache_groups
+            for name, spec in layer_specs(group).items()
+            if getattr(spec, "dtype", None) is None
+        }
+        layers: list[list[object]] = []
+        for name, tensor in self._tensors.items():
+            module, dtype = modules.get(name), str(tensor.dtype)
+            # A recurrent state is raw bytes, which are unsigned only in the extensible cache.
+            if name in untyped and dtype == "torch.uint8":
+                dtype = "torch.int8"
+            kernel = type(getattr(module, "impl", module)).__qualname__
+            layers.append([name, tensor.shape[1:], tensor.stride()[1:], dtype, kernel])
+        return layers
+
     def _replicas(self, group: int) -> int:
         """How many consecutive tensor ranks hold the same bytes, as in vLLM's kv_tp_replicas."""
         if context_ranks(self._config, self._cache_config.kv_cache_groups[group]) > 1:
@@ -167,8 +185,3 @@ class Slots:
         ranks = self._config.parallel_config.tensor_parallel_size
         shards = (max_shards(spec) or ranks for spec in self._groups[group].specs)
         return math.gcd(ranks, *(max(ranks // count, 1) for count in shards))
-
-
-def _layer(name: str, tensor: torch.Tensor, module: Any) -> list[object]:
-    kernel = type(getattr(module, "impl", module)).__qualname__
-    return [name, tensor.shape[1:], tensor.stride()[1:], str(tensor.dtype), kernel]
