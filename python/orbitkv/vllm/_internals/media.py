@@ -11,12 +11,10 @@ import dataclasses
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
-from ..._client.errors import RateLimitedLog
 from ..._identity.model import digest
+from .media_hashes import MediaHashes
 
 _NAMED, _UNSEEN = "orbitkv:", "unseen:"
-
-_log = RateLimitedLog()
 
 
 def rename_media(core: Any, encoder_of: Callable[[Any], str | None]) -> None:
@@ -25,13 +23,13 @@ def rename_media(core: Any, encoder_of: Callable[[Any], str | None]) -> None:
     In a server, all this runs on the thread that receives requests.
     """
     prepare = core.preprocess_add_request
-    algorithm = core.vllm_config.model_config.multimodal_config.mm_hasher_algorithm
+    hashes = MediaHashes(core.vllm_config.model_config.multimodal_config.mm_hasher_algorithm)
 
     def prepare_and_rename(*args: Any, **kwargs: Any) -> Any:
         request, *_ = result = prepare(*args, **kwargs)
         if request.mm_features:
             encoder = encoder_of(request.lora_request)
-            request.mm_features = list(_renamed(request.mm_features, encoder, algorithm))
+            request.mm_features = list(_renamed(request.mm_features, encoder, hashes))
             request.block_hashes.clear()
             request.update_block_hashes()
         request.orbitkv_has_renamed = True  # Otherwise a client could have written our prefix.
@@ -49,10 +47,10 @@ def named_tokens(request: Any) -> int:
     return int(request.num_tokens)
 
 
-def _renamed(items: Sequence[Any], encoder: str | None, algorithm: Any) -> Iterator[Any]:
+def _renamed(items: Sequence[Any], encoder: str | None, hashes: MediaHashes) -> Iterator[Any]:
     """Copies, because the samples of one prompt can share their items."""
     for run in _overlapping(items):
-        contents = _contents(run, algorithm) if encoder else None
+        contents = hashes.contents(run) if encoder else None
         for index, item in enumerate(run):
             if contents:
                 name = _NAMED + digest([encoder, contents, index])
@@ -71,32 +69,6 @@ def _overlapping(items: Sequence[Any]) -> list[list[Any]]:
         runs[-1].append(item)
         end = max(end, item.mm_position.offset + item.mm_position.length)
     return runs
-
-
-def _handling(field: Any) -> list[object]:
-    """How vLLM batches a tensor, and whether it keeps it after a hit. A client can send these."""
-    return [type(field).__name__, getattr(field, "dim", None), field.keep_on_cpu]
-
-
-def _contents(run: list[Any], algorithm: Any) -> str | None:
-    from vllm.multimodal.hasher import MultiModalHasher
-
-    described = []
-    for item in run:
-        # Without this flag, vLLM fails a request whose metadata would have to be encoded.
-        if not item.data or getattr(item, "is_metadata_only", False):
-            return None
-        tensors = {name: item.data[name].data for name in sorted(item.data)}
-        if any(tensor is None for tensor in tensors.values()):
-            return None
-        place, fields = item.mm_position, [_handling(item.data[name].field) for name in tensors]
-        offset = place.offset - run[0].mm_position.offset
-        described.append([item.modality, offset, place.length, place.is_embed, tensors, fields])
-    try:
-        return str(MultiModalHasher.hash_kwargs(algorithm, items=described))
-    except Exception as error:  # Whatever a model's processor makes, its request must still run.
-        _log.warn("cannot hash a media item: %r", error)
-        return None
 
 
 def has_shifted_positions(request: Any) -> bool:
