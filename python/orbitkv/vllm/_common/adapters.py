@@ -13,7 +13,7 @@ from typing import Any
 from ..._client.errors import Error, RateLimitedLog
 from ..._identity.model import weight_files, weights_digest
 from .._internals.lora import Load, with_local_path
-from .._start.weight_sources import adapter_folder, is_hub_adapter
+from .hubs import adapter_folder, is_hub_adapter
 from .messages import Adapter
 
 _MAX_ADAPTERS = 65536

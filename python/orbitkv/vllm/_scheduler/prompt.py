@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, NamedTuple
 from ..._client.cache import Namespace
 from ..._client.chains import Chain
 from ..._client.errors import RateLimitedLog
+from .._common.hubs import is_hub_adapter
 from .._common.messages import Adapter
 from .._common.rules import Rules
 from .._internals.media import named_tokens
-from .._start.weight_sources import is_hub_adapter
 from .positions import Lookup, Offered, Progress, misorder
 from .token_keys import TokenKeys
 

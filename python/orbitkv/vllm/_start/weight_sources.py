@@ -7,7 +7,6 @@ So is a checkpoint other than the one that vLLM would choose.
 from __future__ import annotations
 
 import enum
-import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -27,6 +26,7 @@ from ..._identity.model import (
     weight_files,
 )
 from ..._portable.format import EXACT, SHARE
+from .._common.hubs import from_modelscope
 from .settings import DRAFT_FREE_METHODS
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ class WeightSource(NamedTuple):
         """A folder, or a model in the Hugging Face cache."""
         name, revision = self._name(), self.model.revision
         if self.loader is Loader.DEFAULT:  # The other loaders do not know ModelScope.
-            return _from_modelscope(name, revision) or name
+            return from_modelscope(name, revision) or name
         if self.loader is Loader.STREAMER:
             folder = model_folder(name, revision, self.load.download_dir)
             # Of two tensors with one name, the one that arrives last would count.
@@ -152,7 +152,7 @@ class WeightSource(NamedTuple):
 
     def _folder_of(self, repository: Repository) -> Path:
         name, revision = repository.name, repository.revision
-        name = _from_modelscope(name, revision) or name
+        name = from_modelscope(name, revision) or name
         return model_folder(name, revision, self.load.download_dir)
 
     def _identify_repository(
@@ -160,7 +160,7 @@ class WeightSource(NamedTuple):
     ) -> list[object]:
         name, revision, subfolder, prefix = repository
         with asking_for_a_fingerprint(name):
-            name = _from_modelscope(name, revision) or name
+            name = from_modelscope(name, revision) or name
             folder = self._folder_of(repository) / subfolder
             checkpoint = other_checkpoint(folder, self.load.load_format, "auto")
         contents = model_digest(name, revision, self.load.download_dir, None, after_ns, originals)
@@ -263,29 +263,3 @@ def configured_ns(vllm_config: Any) -> int | None:
     if nanoseconds := re.match(r"\d{19}", vllm_config.instance_id):
         return int(nanoseconds.group())
     return None
-
-
-def is_hub_adapter(path: str) -> bool:
-    path = os.path.expanduser(path)
-    return not os.path.isabs(path) and not os.path.exists(path)
-
-
-def adapter_folder(path: str) -> Path:
-    """Where vLLM finds a LoRA adapter, or has downloaded it to. This downloads nothing."""
-    if not is_hub_adapter(path):
-        return Path(os.path.expanduser(path))
-    return model_folder(_from_modelscope(path, None) or path, None, None)
-
-
-def _from_modelscope(name: str, revision: str | None) -> str | None:
-    """The folder of a model that vLLM takes from there. vLLM passes it no --download-dir."""
-    from vllm.envs import environment_variables
-
-    if os.path.exists(name) or not environment_variables["VLLM_USE_MODELSCOPE"]():
-        return None
-    from modelscope.hub.snapshot_download import snapshot_download
-
-    try:
-        return str(snapshot_download(model_id=name, revision=revision, local_files_only=True))
-    except Exception as error:  # Its errors have no other base class in all releases.
-        raise FileNotFoundError(f"ModelScope's cache lacks it: {error}") from None
