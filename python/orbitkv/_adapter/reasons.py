@@ -40,9 +40,10 @@ class Reason(enum.Enum):
         "(load adapters before their first request, and a changed one with a new id)"
     )
     UNKNOWN_ORIGIN = (
-        "they follow blocks of older weights, a replaced adapter, another connector or shifted "
-        "positions (reset vLLM's prefix cache after an update, put OrbitKV first in a "
-        "MultiConnector, and send a decode engine the images)"
+        "they follow blocks of older weights, a replaced adapter, another connector, shifted "
+        "positions or a recurrent state with streaming input (reset vLLM's prefix cache after an "
+        "update, put OrbitKV first in a MultiConnector, send a decode engine the images, and send "
+        "each turn as its own request)"
     )
     REQUEST = (
         "the request needs them computed (leave out prompt_logprobs and skip_reading_prefix_cache)"

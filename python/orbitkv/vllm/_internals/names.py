@@ -48,7 +48,7 @@ ANY = {
     "vllm.envs": "environment_variables",
     "vllm.logger": "init_logger",
     "vllm.sampling_params:SamplingParams": "extra_args",
-    "vllm.v1.request:Request": "sampling_params",
+    "vllm.v1.request:Request": "resumable sampling_params",
     "vllm.v1.core.block_pool:BlockPool": """
         cached_block_hash_to_block get_num_free_blocks num_gpu_blocks
     """,
@@ -83,7 +83,7 @@ WORKER = {
 CONNECTOR = {
     "vllm.config.kv_transfer:KVCacheAccess": "LEGACY_IPC@34-",
     "vllm.config:AttentionConfig": "use_non_causal",
-    "vllm.config:CacheConfig": "kv_sharing_fast_prefill",
+    "vllm.config:CacheConfig": "kv_offloading_size kv_sharing_fast_prefill",
     "vllm.config:CompilationConfig": "static_forward_context",
     "vllm.config:DeviceConfig": "device_type",
     "vllm.config:KVTransferConfig": """
@@ -206,7 +206,10 @@ CONTEXT_RANKS = {
     f"{_GROUPS}:KVCacheGroup": "dcp_sharded@35-",
 }
 LORA = {"vllm.config:LoRAConfig": "enable_embedding_modules@35- lora_dtype target_modules"}
-LORA_FILES = {"vllm.lora.request:LoRARequest": "load_inplace lora_int_id lora_name lora_path"}
+LORA_FILES = {
+    "vllm.config:LoRAConfig": "max_loras",
+    "vllm.lora.request:LoRARequest": "load_inplace lora_int_id lora_name lora_path",
+}
 LORA_WORKER = {
     "vllm.lora.utils": "get_adapter_absolute_path",
     "vllm.lora.worker_manager:WorkerLoRAManager": "_load_adapter",
@@ -267,8 +270,11 @@ EVENTS = {
         block_hashes block_size extra_keys lookahead_token_ids lora_id lora_name medium
         parent_block_hash token_ids
     """,
-    "vllm.v1.core.block_pool:BlockPool": "emit_cached_block_events kv_event_queue",
-    "vllm.v1.core.kv_cache_utils": "maybe_convert_block_hash",
+    "vllm.v1.core.block_pool:BlockPool": "num_hash_lookahead_tokens",
+    "vllm.v1.core.kv_cache_utils": """
+        generate_block_hash_extra_keys generate_lookahead_block_hash_extra_keys
+        maybe_convert_block_hash to_event_extra_keys
+    """,
     "vllm.v1.request:Request": "prompt_token_ids",
 }
 TOKENS = {"vllm.v1.request:Request": "all_token_ids cache_salt prompt_embeds"}

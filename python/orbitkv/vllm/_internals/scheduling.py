@@ -51,14 +51,13 @@ def free_unread_blocks(block_manager: Any, request_id: str, group: int, tokens: 
     manager.remove_skipped_blocks(request_id, tokens)
 
 
-def stored_event(pool: Any, request: Any, blocks: int, block_tokens: int, group: int) -> Any:
-    """vLLM's BlockStored for a request's first blocks, which names its adapter, salt and images.
+def has_streaming_input(request: Any) -> bool:
+    """The recurrent state of such a request may not match its hashes.
 
-    The event is taken back out of vLLM's queue, where it would announce blocks on the GPU.
-    Missing hook: a function that returns the event.
+    vLLM discards the token that ends a turn, but a step under way has already added it to the
+    state. The keys and values that later layers compute from that state are incorrect too.
     """
-    pool.emit_cached_block_events(request, blocks, block_tokens, group)
-    return pool.kv_event_queue.pop()
+    return bool(getattr(request, "resumable", False))
 
 
 def allow_another_load(request: Any) -> None:

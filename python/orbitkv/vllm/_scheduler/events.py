@@ -21,7 +21,6 @@ from vllm.v1.core.kv_cache_utils import maybe_convert_block_hash
 from ..._client.cache import Feed, Namespace, SetOperation, Source
 from ..._client.errors import Error, RateLimitedLog, UnavailableError
 from .._common.messages import Geometry
-from .._internals.scheduling import stored_event
 from .prompt import Prompt
 
 if TYPE_CHECKING:
@@ -233,14 +232,30 @@ class Events:
             lora_name=None,
         )
         if _hashes_more_than_tokens(run.prompt):
-            # vLLM describes the rest. That is slower, and always begins with the first block.
-            own = stored_event(self._pool, request, end, size, self._geometry.group)
-            event.lora_id, event.lora_name = own.lora_id, own.lora_name
-            if own.extra_keys:
-                event.extra_keys = own.extra_keys[first:]
-            if own.lookahead_token_ids:
-                event.lookahead_token_ids = own.lookahead_token_ids[first:]
+            starts = range(first * size, end * size, size)
+            _describe_other_inputs(event, request, starts, self._pool.num_hash_lookahead_tokens)
         return event
+
+
+def _describe_other_inputs(event: Any, request: Any, starts: range, lookahead: int) -> None:
+    """Adds the adapter, salt, media and lookahead of the blocks that begin at these tokens."""
+    from vllm.v1.core import kv_cache_utils as hashing
+
+    if lora := request.lora_request:
+        event.lora_id, event.lora_name = lora.lora_int_id, lora.lora_name
+    extra_keys, next_tokens, item = [], [], 0
+    for start in starts:
+        end = start + starts.step
+        if lookahead:
+            next_tokens.append(request.all_token_ids[end : end + lookahead])
+            keys, item = hashing.generate_lookahead_block_hash_extra_keys(
+                request, start, end, end + lookahead, item
+            )
+        else:
+            keys, item = hashing.generate_block_hash_extra_keys(request, start, end, item)
+        extra_keys.append(keys)
+    event.extra_keys = hashing.to_event_extra_keys(extra_keys)
+    event.lookahead_token_ids = next_tokens or None
 
 
 def _hashes_more_than_tokens(prompt: Prompt) -> bool:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from .._common.rules import Rules
 from .._internals.media import has_shifted_positions
-from .._internals.scheduling import evict_uncomputed, keep_state_at
+from .._internals.scheduling import evict_uncomputed, has_streaming_input, keep_state_at
 from .lost_prefixes import LostPrefixes
 from .origins import Origins
 from .positions import Basis
@@ -57,6 +57,8 @@ class SavePlanner:
             self._check_basis(prompt)
             progress.examine_at_tokens = rules.hash_tokens
         if prompt.model.epoch != epoch or has_shifted_positions(request):
+            progress.basis = Basis.UNKNOWN
+        if rules.states and has_streaming_input(request):
             progress.basis = Basis.UNKNOWN
         first = request.num_computed_tokens
         computed = first + tokens if tokens else 0

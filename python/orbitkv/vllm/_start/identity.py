@@ -57,7 +57,7 @@ def model_identity(
         "draft": draft is not None and draft.method not in DRAFT_FREE_METHODS,
         "media": media and model.multimodal_config is not None,
         "remote_code": model.using_transformers_backend(),
-        "state": model.is_hybrid or model.is_attention_free or model.has_inner_state,
+        "state": has_recurrent_state(model),
         "unseen": not sees_workers,
     }
     identity = _common_entries(vllm_config, options, engine)
@@ -68,6 +68,10 @@ def model_identity(
     if settings := _changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
         identity["settings"] = settings
     return identity
+
+
+def has_recurrent_state(model: Any) -> bool:
+    return bool(model.is_hybrid or model.is_attention_free or model.has_inner_state)
 
 
 def encoder_identity(vllm_config: Any) -> str:

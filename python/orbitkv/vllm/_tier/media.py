@@ -1,8 +1,8 @@
 """Keeps the tier from sharing chunks that vLLM's keys do not describe.
 
 If vLLM numbers media items, every engine counts from 1, so equal keys would stand for different
-images. And pruning, or a request itself, can shift positions. The tier's hooks show neither items
-nor positions, so the requests are taken from vLLM's scheduler.
+images. And pruning can shift positions. The tier's hooks do not show the items, so the requests are
+taken from vLLM's scheduler.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from typing import Any
 
 from .._common.media_keys import item_gap_tokens, why_not_share
 from .._internals.engine import Engine
-from .._internals.media import has_shifted_positions
 
 
 class MediaGuard:
@@ -20,9 +19,6 @@ class MediaGuard:
         self._config, self._engine = vllm_config, engine
         self._refusal = why_not_share(vllm_config)
         self._gap_tokens = item_gap_tokens(vllm_config)
-        self._may_shift = vllm_config.model_config.uses_mrope
-        # Any later request may then build on shifted blocks in vLLM's own caches.
-        self.has_seen_shift = False
         self._arrived: set[str] = set()  # vLLM's scheduler lists a request only after its hook.
         self._requests: dict[str, Any] = {}  # It forgets one before its last store.
         if self._refusal:
@@ -43,17 +39,6 @@ class MediaGuard:
         while self._engine and self._arrived:
             request_id = self._arrived.pop()
             self._requests[request_id] = self._engine.scheduler.requests.get(request_id)
-
-    def watch_positions(self) -> None:
-        """Call it in every step, before that step's chunks can be stored."""
-        if self.has_seen_shift or not self._may_shift or self._engine is None:
-            return
-        if any(map(has_shifted_positions, self._engine.scheduler.running)):
-            self.has_seen_shift = True
-            logging.getLogger("orbitkv").warning(
-                "OrbitKVTier stores nothing until the engine restarts, because a request has "
-                "mrope_position_delta but no images (send the images too, or use OrbitKVConnector)"
-            )
 
     def may_share(self, key: bytes, context: Any) -> bool:
         if not self._refusal:

@@ -46,6 +46,7 @@ from .._start.identity import cache_identity, has_only_attention, model_identity
 from .._start.launchers import TORCHRUN, has_scheduler_in_each_rank
 from .media import MediaGuard
 from .requests import TierRequest
+from .taint import TaintWatch
 
 _logger = init_logger("vllm.orbitkv")
 
@@ -144,6 +145,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
         self._media = MediaGuard(vllm_config, self._engine)
+        self._taint = TaintWatch(vllm_config.model_config)
         self._retains, self._hints = Retains(), Sender()
         self._requests: dict[str, TierRequest] = {}
         self._asked: dict[str, tuple[dict[bytes, Any], dict[int, list[bytes]]]] = {}
@@ -204,7 +206,8 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def on_schedule_end(self, context: Any) -> None:
         self._follow_weights()
         self._media.find_requests()
-        self._media.watch_positions()
+        if self._engine:
+            self._taint.check(self._engine.scheduler.running)
         if self._engine and self._withdraws:
             self._evict_withdrawn(self._engine.scheduler, context.preempted_req_ids)
         self._take_answers()
@@ -219,7 +222,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 answers.update(dict.fromkeys(misses, LookupResult.MISS))
 
     def submit_store(self, job: Any) -> None:
-        if self._saves and self._has_current_keys() and not self._media.has_seen_shift:
+        if self._saves and self._has_current_keys() and not self._taint.is_tainted:
             self._submit("store", self._store.save, job)
         else:
             self._skipped.append(JobResult(job.job_id, True))
