@@ -32,17 +32,19 @@ class Engine:
             batching=module.Batching(size, **batching),
         )
         kv.callback(self.side.close)
+        self.announcement_in = parts.announcement_in
         self.manager, self.blocks = manager, manager.connect().namespace("model", BLOCK_BYTES)
 
     def cache(self, keys):
         assert self.blocks.save(keys, bytes(len(keys) * BLOCK_BYTES)) == len(keys)
         return keys
 
-    def add(self, name, keys, priority=0):
+    def add(self, name, keys, priority=0, lora=None, params=None):
         request = SimpleNamespace(request_id=name, block_hashes=keys)
         request.num_tokens = request.num_prompt_tokens = len(keys) * TOKENS + 1
-        vars(request).update(mm_features=None, lora_request=None, priority=priority)
-        self.side.add(request)
+        vars(request).update(mm_features=None, lora_request=lora, priority=priority)
+        request.kv_transfer_params = params
+        self.side.add(request, self.announcement_in(params))
         return request
 
     def match(self, request, own_hit=0):
@@ -473,3 +475,76 @@ def test_nothing_is_saved_of_or_after_shifted_positions(start, delta, saves):
     assert bool(engine.step(r=2 * TOKENS).saves) == saves
     assert engine.admit(engine.add("heir", hashes(4)), 2) == 0
     assert bool(engine.step(heir=2 * TOKENS).saves) == saves
+
+
+def test_of_several_waiting_requests_the_one_whose_blocks_were_saved_searches_again(start):
+    """The requests arrive against the order of their keys, in which the manager is asked."""
+    engine = start(places=4)
+    prompts = sorted((hashes(3, name) for name in "ab"), reverse=True)
+    queue = [engine.add(name, keys) for name, keys in zip("ab", prompts, strict=True)]
+    assert [engine.match(request) for request in queue] == [0, 0]
+    engine.cache(prompts[0])
+
+    def is_leased():
+        walk(engine, queue)
+        return engine.manager.metric("orbitkv_query_reserved_bytes") == 3 * BLOCK_BYTES
+
+    wait_for(is_leased, "the new search")
+    assert [engine.admit(request) for request in queue] == [3, 0]
+
+
+@pytest.fixture
+def add_tuned(tmp_path):
+    """Adds a request for the LoRA adapter of that number, with so many cached blocks."""
+    (tmp_path / "adapter").mkdir()
+    (tmp_path / "adapter/adapter_model.safetensors").write_text("weights")
+
+    def add(engine, name, number, cached=0, priority=0):
+        lora = SimpleNamespace(lora_int_id=number, lora_name=str(number), load_inplace=False)
+        lora.lora_path = str(tmp_path / "adapter")
+        digest, keys = engine.side.adapters.identify(lora).result(), hashes(4, name)
+        if cached:
+            engine.cache([key + digest for key in keys[:cached]])
+        request = engine.add(name, keys, priority, lora)
+        assert engine.side._requests[name].prompt.adapter.result() == digest
+        return request
+
+    return add
+
+
+@pytest.mark.parametrize("places", [8, None])
+@pytest.mark.parametrize("cached", [0, 2])
+def test_a_hit_keeps_its_adapter_slot_however_long_it_loads(start, add_tuned, places, cached):
+    engine = start(places=places, adapter_slots=2)
+    assert engine.admit(add_tuned(engine, "running", 1)) == 0
+    assert engine.admit(add_tuned(engine, "hit", 2, cached=4)) == 4
+    later = add_tuned(engine, "later", 3, cached)
+    for _ in range(20):
+        assert engine.admit(later) is None
+        engine.step()
+    engine.report(["hit"])
+    assert engine.admit(later) is None
+    others = [engine.add("base", hashes(4)), *(add_tuned(engine, str(n), n) for n in (1, 2))]
+    assert [engine.admit(request) for request in others] == [0, 0, 0]
+    for name in "hit", "2":
+        engine.side.remove(name)
+    engine.step()
+    assert engine.admit(later) == cached
+
+
+def test_a_search_reserves_an_adapter_slot_too(start, add_tuned):
+    engine = start(patient=False, adapter_slots=1)
+    hit, later = add_tuned(engine, "hit", 1, cached=4), add_tuned(engine, "later", 2)
+    later.skip_reading_prefix_cache = True
+    engine.manager.pause()
+    assert [engine.admit(hit), engine.admit(later)] == [None, None]
+    engine.manager.resume()
+
+
+def test_neither_a_less_urgent_load_nor_an_idle_session_holds_an_adapter_slot(start, add_tuned):
+    engine = start(places=8, adapter_slots=1, by_priority=True)
+    assert engine.admit(add_tuned(engine, "awaits more input", 1)) == 0
+    engine.step()
+    assert engine.admit(add_tuned(engine, "hit", 2, cached=4, priority=5)) == 4
+    engine.step()
+    assert engine.admit(add_tuned(engine, "urgent", 3)) == 0

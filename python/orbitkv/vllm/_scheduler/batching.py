@@ -35,12 +35,13 @@ class Batching:
     is_paused: Callable[[], bool] = lambda: False
     total_blocks: float = math.inf  # of vLLM's cache
     free_blocks: Callable[[], float] = lambda: math.inf
+    adapter_slots: int | None = None
 
 
 def batching_of(
     vllm_config: VllmConfig, block_manager: KVCacheManager, is_paused: Callable[[], bool]
 ) -> Batching:
-    scheduler = vllm_config.scheduler_config
+    scheduler, lora = vllm_config.scheduler_config, vllm_config.lora_config
     step_size = None
     if is_available(names.STEP_SIZE) and not has_load_limit(scheduler):
         tokens = scheduler.max_num_scheduled_tokens or scheduler.max_num_batched_tokens
@@ -52,6 +53,7 @@ def batching_of(
         is_paused=is_paused,
         total_blocks=block_manager.block_pool.num_gpu_blocks,
         free_blocks=block_manager.block_pool.get_num_free_blocks,
+        adapter_slots=lora.max_loras if lora else None,
     )
     if batching.caches_prefixes and is_available(names.OWN_HITS):
         return replace(batching, own_hit_of=functools.partial(own_hit_of, block_manager))

@@ -3,12 +3,17 @@
 The managers keep the blocks from the prefill's first step until they are read. A handoff begins
 before the saves do, so the manager makes room for it by ending the oldest unread ones, and a decode
 engine never asks before its source knows of it.
+
+vLLM's reply has one announcement, however many prompts and samples the API call has. So all of
+those share one handoff, and the decode engine ends it when the last has been loaded.
 """
 
 from __future__ import annotations
 
+import collections
 import secrets
 import time
+from dataclasses import dataclass, field
 
 from ..._adapter.hints import Hint
 from ..._client.cache import HandoffStep
@@ -20,14 +25,29 @@ from .prompt import Prompt
 from .request import TrackedRequest
 from .saves import Saves
 from .search import NO_HANDOFF, Handoff
+from .siblings import Sibling, sibling_of
+
+# A call outlasts its requests, because one can finish before the next begins.
+_MAX_CALLS = 4096
+
+
+@dataclass
+class _Outgoing:
+    """The handoff of one API call."""
+
+    name: str = field(default_factory=lambda: secrets.token_hex(16))
+    members: set[Sibling] = field(default_factory=set)
+    savers: int = 0  # the members that are running, or whose saves are
+    is_announced: bool = False
 
 
 class Handoffs:
     def __init__(self, managers: Managers, saves: Saves, options: Options) -> None:
         self._managers, self._saves, self._options = managers, saves, options
         self._ttl_s = max(options.handoff_ttl_s, 0.001)
-        self._names: dict[str, str] = {}  # of this engine's handoffs, by request id
-        self._announced: set[str] = set()  # the ids of those that a decode engine may know
+        self._by_call: collections.OrderedDict[str, _Outgoing] = collections.OrderedDict()
+        self._by_request: dict[str, _Outgoing] = {}
+        self._readers: dict[str, set[TrackedRequest]] = {}  # of incoming handoffs, by promise
         self._log = RateLimitedLog()
 
     # The prefill engine.
@@ -57,25 +77,48 @@ class Handoffs:
         announcement = announcement_of(prompt, self._managers.geometry, tokens)
         if announcement is None or not self.is_wanted_for(prompt):
             return announcement
-        self._announced.add(prompt.request.request_id)
+        self._join(prompt.request.request_id).is_announced = True
         return announcement._replace(promise=self._keep(prompt, tokens))
 
     def finish(self, request_id: str) -> None:
         """The request starts no more saves, so what is missing after them will not come."""
-        name = self._names.pop(request_id, "")
-        if name and request_id in self._announced:
-            saved = Hint(HandoffStep.SAVED, name, self._ttl_s)
-            self._saves.afterwards(lambda: self._managers.send_hint(saved, {}))
+        handoff = self._by_request.pop(request_id, None)
+        if handoff is None:
+            return
+        if handoff.is_announced:
+            self._saves.afterwards(lambda: self._leave(handoff))
         else:
-            self._end(name)
-        self._announced.discard(request_id)
+            self._leave(handoff)
+
+    def _join(self, request_id: str) -> _Outgoing:
+        if request_id in self._by_request:
+            return self._by_request[request_id]
+        sibling = sibling_of(request_id)
+        handoff = self._by_call.pop(sibling.call, None)
+        if handoff is None or sibling in handoff.members:  # A new call can have an old id.
+            handoff = _Outgoing()
+        handoff.members.add(sibling)
+        handoff.savers += 1
+        self._by_request[request_id] = self._by_call[sibling.call] = handoff
+        if len(self._by_call) > _MAX_CALLS:
+            self._by_call.popitem(last=False)
+        return handoff
+
+    def _leave(self, handoff: _Outgoing) -> None:
+        handoff.savers -= 1
+        if handoff.savers > 0:
+            return
+        if handoff.is_announced:
+            self._send(HandoffStep.SAVED, handoff.name)
+        else:
+            self._send(HandoffStep.END, handoff.name)
 
     def _keep(self, prompt: Prompt, tokens: int) -> str:
         """Begins or renews the handoff of such a hit. Returns its name for an announcement."""
         source = self._managers.local.cache.handoff_source()
         if source is None or tokens == 0:
             return ""
-        name = self._names.setdefault(prompt.request.request_id, secrets.token_hex(16))
+        name = self._join(prompt.request.request_id).name
         keys = prompt.keys_to_resume({tokens}, {tokens})
         self._managers.send_hint(Hint(HandoffStep.SAVING, name, self._ttl_s), keys)
         if self._managers.are_several:
@@ -84,28 +127,45 @@ class Handoffs:
 
     # The decode engine.
 
+    def add_reader(self, request: TrackedRequest) -> None:
+        if request.announcement:
+            self._readers.setdefault(request.announcement.promise, set()).add(request)
+
     def awaited_by(self, request: TrackedRequest) -> Handoff:
         """A request waits only for blocks that it could use."""
         announced, prompt = request.announcement, request.prompt
         if announced is None:
             return NO_HANDOFF
-        tokens = min(announced.tokens, prompt.rules.reusable(prompt.request.num_tokens))
+        deadline_s = time.monotonic() + self._options.handoff_timeout_s
+        # Workers report a failed question as misses, which would end a named wait too early.
+        promise = "" if self._managers.are_several else announced.promise
+        reusable = prompt.rules.reusable(prompt.request.num_tokens)
+        tokens = min(announced.tokens, reusable)
         expected = announcement_of(prompt, self._managers.geometry, tokens)
+        if "/" in promise and sibling_of(request.id).prompt > 0:
+            # The announcement describes the first prompt. Its source knows when the rest is saved.
+            return Handoff(min(reusable, prompt.shareable()), deadline_s, promise)
         if announced._replace(promise="") != expected:
             self._log.warn("a handoff is ignored: %s", "its identity or prompt is not this one")
             return NO_HANDOFF
-        deadline_s = time.monotonic() + self._options.handoff_timeout_s
-        if self._managers.are_several:
-            # Workers report a failed question as misses, which would end a named wait too early.
-            return Handoff(tokens, deadline_s)
-        return Handoff(tokens, deadline_s, announced.promise)
+        return Handoff(tokens, deadline_s, promise)
 
     def release(self, request: TrackedRequest) -> None:
         """The request has loaded the announced blocks, or goes on without them."""
-        if request.announcement:
-            self._end(request.announcement.promise)
-            request.announcement = None
+        announced = request.announcement
+        self.remove_reader(request)
+        if announced and announced.promise not in self._readers:
+            self._send(HandoffStep.END, announced.promise)
 
-    def _end(self, name: str) -> None:
+    def remove_reader(self, request: TrackedRequest) -> None:
+        """Unlike release(), this never ends the handoff."""
+        if request.announcement is None:
+            return
+        promise, request.announcement = request.announcement.promise, None
+        self._readers[promise].remove(request)
+        if not self._readers[promise]:
+            del self._readers[promise]
+
+    def _send(self, step: HandoffStep, name: str) -> None:
         if name and self._managers.local.cache.handoff_source() is not None:
-            self._managers.send_hint(Hint(HandoffStep.END, name, self._ttl_s), {})
+            self._managers.send_hint(Hint(step, name, self._ttl_s), {})

@@ -16,6 +16,7 @@ from .._common.messages import MARKS, Transfer
 from .._internals.release import skips_reading
 from .._internals.scheduling import allow_another_load, keep_state_at
 from .._start.config import Options
+from .adapter_slots import AdapterSlots
 from .admission import Admission
 from .batching import Batching
 from .handoffs import Handoffs
@@ -56,6 +57,7 @@ class Loads:
         step_size = None if options.layerwise_loads else batching.step_size
         self._lookahead = Lookahead(batching)
         self._admission = Admission(step_size, self._lookahead)
+        self._adapter_slots = AdapterSlots(batching.adapter_slots)
         self._rechecks = Rechecks(managers, options.query_timeout_s)
         self._shares_loads = batching.caches_prefixes and not options.layerwise_loads
         self._shared_loads = SharedLoads(options.query_timeout_s)
@@ -73,6 +75,7 @@ class Loads:
 
     def add(self, request: TrackedRequest, stand_back: bool) -> None:
         self._admission.follow(request)
+        self._handoffs.add_reader(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
         if stand_back or not self._options.is_consumer or request.announcement is not None:
             return
@@ -90,6 +93,9 @@ class Loads:
     def answer(self, request: TrackedRequest, own_hit: int) -> int | None:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again."""
         self._update_state(request, own_hit)
+        if not self._adapter_slots.claim(request):
+            self._lookahead.note_skip()
+            return None
         if request.state is State.QUEUED:
             self._leave_queue(request)
         if request.state is State.QUEUED:
@@ -167,6 +173,7 @@ class Loads:
             self._enter(request, State.QUEUED)
         else:
             self._enter(request, State.LOAD_DISCARDED)
+        self._adapter_slots.claim(request)
         self._admission.pass_over(request)
 
     def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
@@ -321,6 +328,7 @@ class Loads:
             if request.state is State.SEARCHING:  # Only a known answer can be rechecked.
                 self._poll(request)
         self._admission.end_step()
+        self._adapter_slots.end_step()
         self._lookahead.end_step()
         self.poll()
         self._new_searchers.clear()
@@ -358,8 +366,10 @@ class Loads:
 
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
-        if request.load:  # Without a load, the client's next try may still want the handoff.
+        if request.load:
             self._handoffs.release(request)
+        else:  # The client's next try may still want the handoff.
+            self._handoffs.remove_reader(request)
         self._enter(request, State.ENDED)
 
     def _enter(self, request: TrackedRequest, state: State) -> None:
@@ -374,6 +384,7 @@ class Loads:
             request.rechecked.clear()
             request.repeats_load = request.has_skipped_gap = False
         self._admission.follow(request)
+        self._adapter_slots.follow(request)
         self._lookahead.follow(request)
         self._rechecks.follow(request)
         self._shared_loads.follow(request)

@@ -14,6 +14,8 @@ from .request import State, TrackedRequest
 _MIN_NEXT, _MIN_SLOW = 2, 4
 # vLLM may ask about so many more requests in a step, because some need no search.
 _MAX_REFUSALS = 4
+# The same for requests without an adapter slot. Those behind them may be able to run.
+_MAX_SKIPS = 64
 # Of the requests that vLLM has not asked about for so many steps, only so many keep their search.
 _UNASKED_STEPS, _MAX_UNASKED = 8, 32
 
@@ -47,12 +49,12 @@ class Lookahead:
         self._asked: dict[TrackedRequest, int] = {}
         self._all = _Tally()  # the same requests
         self._next, self._slow = _Tally(), _Tally()  # that vLLM has passed over in this step
-        self._refusals = 0  # in this step
+        self._refusals = self._skips = 0  # in this step
 
     @property
     def is_exhausted(self) -> bool:
         """Whether it is of no use to ask about further requests in this step."""
-        return self._refusals >= _MAX_REFUSALS
+        return self._refusals >= _MAX_REFUSALS or self._skips >= _MAX_SKIPS
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
@@ -71,6 +73,10 @@ class Lookahead:
     def note_refusal(self) -> None:
         """vLLM has asked about a request that may not search."""
         self._refusals += 1
+
+    def note_skip(self) -> None:
+        """vLLM has asked about a request whose adapter has no slot."""
+        self._skips += 1
 
     def pass_over(self, request: TrackedRequest, is_slow: bool) -> None:
         awaits_handoff = request.handoff is not None and request.handoff.tokens > 0
@@ -107,5 +113,6 @@ class Lookahead:
         return found
 
     def end_step(self) -> None:
-        self._next, self._slow, self._refusals = _Tally(), _Tally(), 0
+        self._next, self._slow = _Tally(), _Tally()
+        self._refusals = self._skips = 0
         self._step += 1

@@ -1,0 +1,49 @@
+"""Reserves one of vLLM's --max-loras slots for a request while it searches for a hit and loads it.
+
+vLLM counts only the adapters of running requests. A later request could take the last slot, and the
+hit would then wait until that adapter has no request left. That wait has no limit, so even a slow
+search or load keeps its slot. Both have their own timeouts.
+"""
+
+from __future__ import annotations
+
+from .request import State, TrackedRequest
+
+
+class AdapterSlots:
+    """Reserves nothing if `count` is None."""
+
+    def __init__(self, count: int | None) -> None:
+        self._count = count
+        self._running: set[TrackedRequest] = set()
+        self._loading: set[TrackedRequest] = set()
+        self._claimed: set[int] = set()  # by the requests that vLLM has asked about in this step
+
+    def follow(self, request: TrackedRequest) -> None:
+        """The request has entered another state."""
+        if not request.prompt.model.adapter:
+            return
+        self._running.discard(request)
+        self._loading.discard(request)
+        if request.state is State.RUNNING:
+            self._running.add(request)
+        elif request.state in (State.LOADING, State.LOAD_ENDED):
+            self._loading.add(request)
+
+    def claim(self, request: TrackedRequest) -> bool:
+        """Whether earlier requests leave a slot for its adapter. It keeps that for this step."""
+        adapter = request.prompt.model.adapter
+        if self._count is None or not adapter or adapter in self._claimed:
+            return True
+        running = {each.prompt.model.adapter for each in self._running}
+        loading = {each.prompt.model.adapter for each in self._loading if each.rank < request.rank}
+        reserved = (self._claimed | loading) - running
+        # vLLM asks only if it has one. We count a request that awaits more input as running.
+        free = max(self._count - len(running), 1)
+        if adapter not in running | reserved and len(reserved) >= free:
+            return False
+        self._claimed.add(adapter)
+        return True
+
+    def end_step(self) -> None:
+        self._claimed.clear()
