@@ -13,6 +13,7 @@ _release.join_vllms_log()
 _release.check_version()
 _name_checks.check_names(_names.ANY)
 
+_refusal: _Error | None = None
 try:
     _name_checks.check_names(_names.CONNECTOR)
     with _release.naming_the_releases():
@@ -24,10 +25,16 @@ except _Error as _error:
     # The tier is part of this package, and works without the connector.
     _refusal = _error
 
-    def __getattr__(name: str) -> object:
-        if name == "OrbitKVConnector":
-            raise _refusal
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+def __getattr__(name: str) -> object:
+    if name == "OrbitKVConnector" and _refusal:
+        raise _refusal
+    # vLLM 0.33 calls no hook before that flag replaces the class's name, and keeps our module.
+    if name in ("OffloadingConnector", "SimpleCPUOffloadConnector", "LMCacheMPConnector"):
+        from ._start.config import OFFLOADING_FLAG, refuse
+
+        refuse(OFFLOADING_FLAG)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 __all__ = ["OrbitKVConnector"]

@@ -290,7 +290,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         if engine and renames_media:
             encoders = Encoders(config, self._scheduler.adapters, options.query_timeout_s)
             engine.rename_media(encoders.name)
-        self._warn_of_embedding_inputs()
+        self._warn_of_client_inputs()
 
     def _is_only_connector(self) -> bool:
         return self._vllm_scheduler is not None and self._vllm_scheduler.connector is self
@@ -321,7 +321,13 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         found = [answer for answer in answers if answer]
         return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
 
-    def _warn_of_embedding_inputs(self) -> None:
+    def _warn_of_client_inputs(self) -> None:
+        """vLLM accepts these for disaggregated prefill, and expects a trusted proxy before it."""
+        _logger.warning(
+            "With this connector, vLLM lets a client replace a chat's messages, including the "
+            "system prompt, through kv_transfer_params.prompt_token_ids. If clients are not "
+            "trusted, have your gateway remove kv_transfer_params from their requests"
+        )
         media = self._config.model_config.multimodal_config
         if media and media.enable_mm_embeds and self._transfer_config.is_kv_consumer:
             _logger.warning(

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 LAYERWISE_LOADS = "orbitkv.layerwise_loads"
 FORCE_CUDA_IPC = "orbitkv.force_cuda_ipc"
 CHOSE_DESCRIPTORS = "orbitkv.chose_descriptors"  # not an option: gpu_access.py writes it
+OFFLOADING_FLAG = "--kv-offloading-size, with which vLLM replaces the connector (leave it out)"
 _DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
@@ -112,6 +113,7 @@ def check_flags(vllm_config: VllmConfig) -> None:
         TORCHRUN: has_scheduler_in_each_rank(vllm_config),
         "sleep mode on a CPU": model.enable_sleep_mode and on_cpu,
         "--kv-sharing-fast-prefill (leave it out)": fast_prefill,
+        OFFLOADING_FLAG: vllm_config.cache_config.kv_offloading_size is not None,
     }
     for feature, present in unsupported.items():
         if present:
