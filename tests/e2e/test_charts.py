@@ -400,3 +400,15 @@ def test_nodes_with_all_secrets_form_a_cluster(tmp_path):
     finally:
         for n in nodes:
             n.close()
+
+
+def test_the_guides_engine_runs_as_the_managers_user_who_is_not_root():
+    page = Path(ROOT, "docs/how-to/kv/kubernetes.md").read_text()
+    values, pod = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.S)[:2])
+    (engine,) = pod["spec"]["containers"]
+    managers = template_of(render("orbitkv", values))["spec"]
+    uid = engine["securityContext"]["runAsUser"]
+    assert uid == managers["containers"][0]["securityContext"]["runAsUser"] != 0
+    assert managers["initContainers"][0]["args"][0] == str(uid)
+    env = {each["name"]: each["value"] for each in engine["env"]}
+    assert env["HOME"] in [mount["mountPath"] for mount in engine["volumeMounts"]]
