@@ -30,8 +30,24 @@ def test_only_the_text_before_a_numbered_image_is_shared(call, in_turn, options)
 
 
 @pytest.mark.ci
-def test_a_name_covers_all_that_the_model_gets(call):
-    passed(call("media_names", "dense", {}))
+@pytest.mark.parametrize("check", ["names", "each_input", "hashing_once", "eviction"])
+def test_a_name_covers_all_that_the_model_gets(call, check):
+    passed(call("media_check", "dense", {}, name=f"check_{check}"))
+
+
+@pytest.mark.parametrize(
+    ("model", "modality", "marks"),
+    [("qwen_vl", "video", [2, 1, 3]), ("qwen_audio", "audio", [1, 0, 2])],
+)
+def test_only_an_equal_clip_hits_on_another_host(in_turn, model, modality, marks):
+    """The marks open the clip, stand for its 64 or 50 tokens, and close it."""
+    prompt = [*tokens(1, 40), *(IMAGE + mark for mark in marks), *tokens(2, 40)]
+    same, other = ({"prompt": prompt, "media": [modality, seed]} for seed in (1, 2))
+    engines = asking(same), asking(same, other, {**other, "salt": "computed"})
+    results = in_turn("images", *engines, model=tiny_model(model), through_peer=True)
+    (cold,), (restored, changed, computed) = results
+    assert (restored, changed) == ([128, cold[1]], [32, computed[1]])
+    assert computed[1] != cold[1]
 
 
 @pytest.mark.parametrize(("model", "image_tokens"), [("llava", 64), ("qwen_vl", 16)])

@@ -27,6 +27,7 @@ def install():
     CpuPlatform.import_kernels = classmethod(lambda cls: None)
     torch.ops._C.init_cpu_memory_env = lambda nodes: None
     torch.ops._C.gelu_quick = None  # Qwen2-VL looks it up, but calls it only on POWER.
+    torch.ops._C.apply_logit_bias_cpu = enforce_min_tokens
     torch.ops._C.greedy_argmax = lambda logits: logits.argmax(-1)  # for the older model runner
 
     import cpu_layers
@@ -76,6 +77,15 @@ def schedule_asynchronously(platform):
         config.scheduler_config.async_scheduling = os.environ.get("CPU_ASYNC_SCHEDULING") != ""
 
     platform.check_and_update_config = classmethod(update_then_enable)
+
+
+def enforce_min_tokens(logits, requests, positions, *settings):
+    """vllm-router sets min_tokens for a prefill. The kernel's other jobs are left out."""
+    allowed, _, biased, _, _, min_lengths, stop_counts, _, stop_tokens, _ = settings
+    for row, request in enumerate(requests.tolist()):
+        assert not allowed[request] and not biased[request], "there is no kernel for a logit bias"
+        if positions[row] + 1 < min_lengths[request]:
+            logits[row, stop_tokens[request, : stop_counts[request]].long()] = -torch.inf
 
 
 def batch(values, starts):

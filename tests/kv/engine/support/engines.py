@@ -44,19 +44,27 @@ def model():
     ]
 
 
-def tiny_model(kind):
-    """The folder of a model of tiny_models.py. It is made once for each version of that file."""
+def tiny_models(kinds, environment="vllm"):
+    """Their parent folder. Each model is made once for each version of tiny_models.py."""
     script = SUPPORT / "tiny_models.py"
     parent = ROOT / ".deps/engines/tiny" / hashlib.sha256(script.read_bytes()).hexdigest()[:12]
     parent.mkdir(parents=True, exist_ok=True)
     with open(parent / "lock", "w") as lock, tempfile.TemporaryDirectory() as scratch:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        if not (parent / f"{kind}.made").exists():
+        missing = [kind for kind in kinds if not (parent / f"{kind}.made").exists()]
+        for kind in missing:
             shutil.rmtree(parent / kind, ignore_errors=True)
-            command, env = [TOOL, "run", script, parent, kind], {**os.environ, "TMPDIR": scratch}
+        if missing:
+            command = [TOOL, "in", environment, "python", script, parent, *missing]
+            env = {**os.environ, "TMPDIR": scratch}
             subprocess.run(command, env=env, check=True, timeout=DEADLINE_S)
+        for kind in missing:
             (parent / f"{kind}.made").touch()
-    return str(parent / kind)
+    return parent
+
+
+def tiny_model(kind, environment="vllm"):
+    return str(tiny_models([kind], environment) / kind)
 
 
 def tokens(seed, count):
@@ -108,31 +116,8 @@ class Driven(Process):
         self.scratch.cleanup()
 
 
-class Server(Process):
-    """`vllm serve`. The options are those of vLLM's Python class."""
-
-    def __init__(self, kv, name, connector, environment="vllm", env=None, **options):
-        self.port = kv.reserve_port()
-        options = {
-            "dtype": "float32",
-            "enforce_eager": True,
-            "max_num_seqs": 4,
-            **options,
-        }
-        if connector:
-            options["kv_transfer_config"] = connector
-        if not options.get("headless"):
-            options |= {"host": "127.0.0.1", "port": self.port, "served_model_name": "model"}
-            options |= {"enable_prompt_tokens_details": True, "generation_config": "vllm"}
-        command = [TOOL, "in", environment, "vllm", "serve", options.pop("model")]
-        for option, value in options.items():
-            command.append(("--no-" if value is False else "--") + option.replace("_", "-"))
-            if not isinstance(value, bool):
-                command.append(json.dumps(value) if isinstance(value, dict) else value)
-        scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
-        env = {"TMPDIR": scratch, **NO_COMPILER, **(env or {})}
-        super().__init__(kv.directory / f"{name}.log", command, env)
-        kv.own(self).spawn(start_new_session=True)
+class Endpoint(Process):
+    """A process in its own session that serves vLLM's API on `port`."""
 
     def get(self, path):
         return request("127.0.0.1", self.port, "GET", path)
@@ -174,6 +159,33 @@ class Server(Process):
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signal.SIGKILL)
             self.wait()
+
+
+class Server(Endpoint):
+    """`vllm serve`. The options are those of vLLM's Python class."""
+
+    def __init__(self, kv, name, connector, environment="vllm", env=None, **options):
+        self.port = kv.reserve_port()
+        options = {
+            "dtype": "float32",
+            "enforce_eager": True,
+            "max_num_seqs": 4,
+            **options,
+        }
+        if connector:
+            options["kv_transfer_config"] = connector
+        if not options.get("headless"):
+            options |= {"host": "127.0.0.1", "port": self.port, "served_model_name": "model"}
+            options |= {"enable_prompt_tokens_details": True, "generation_config": "vllm"}
+        command = [TOOL, "in", environment, "vllm", "serve", options.pop("model")]
+        for option, value in options.items():
+            command.append(("--no-" if value is False else "--") + option.replace("_", "-"))
+            if not isinstance(value, bool):
+                command.append(json.dumps(value) if isinstance(value, dict) else value)
+        scratch = kv.enter_context(tempfile.TemporaryDirectory(prefix="engine"))
+        env = {"TMPDIR": scratch, **NO_COMPILER, **(env or {})}
+        super().__init__(kv.directory / f"{name}.log", command, env)
+        kv.own(self).spawn(start_new_session=True)
 
 
 def connector_config(socket, role="kv_both", **extra):

@@ -35,9 +35,6 @@ DIRECT, HANDLES = "orbitkv_gpu_copy_bytes_total", "orbitkv_gpu_open_handles"
 OURS = KVTransferConfig(
     kv_connector="OrbitKVConnector", kv_connector_module_path="orbitkv.vllm", kv_role="kv_both"
 )
-CONFIG = EngineArgs(
-    sys.argv[1], skip_tokenizer_init=True, kv_transfer_config=OURS
-).create_engine_config()
 GPU = Gpu(0)
 
 vmm_driver.CudaVmmDriver.dlpack_device_type = 1  # This PyTorch has only the CPU.
@@ -57,13 +54,14 @@ def plan_of(blocks, layout):
 
 
 class Rank:
-    def __init__(self, manager, plan, views):
-        self.views, options = views, Options(CONFIG)
+    def __init__(self, manager, plan, views, config=None):
+        config = config or CONFIG
+        self.views, options = views, Options(config)
         tensors = {name: view.as_subclass(CudaTensor) for name, view in views.items()}
         self.cache = manager.connect()
-        self.worker = side.Worker(self.cache, CONFIG, options, tensors, plan, lambda *_: None)
+        self.worker = side.Worker(self.cache, config, options, tensors, plan, lambda *_: None)
         ranks = {(0, 0): self.worker.description}
-        self.geometries = geometries({}, "", rules_of(CONFIG, plan, options), ranks)
+        self.geometries = geometries({}, "", rules_of(config, plan, options), ranks)
 
     def block(self, number):
         return torch.stack([view[number] for view in self.views.values()])
@@ -136,6 +134,8 @@ def check_staging(manager):
 
 
 if __name__ == "__main__":
+    arguments = EngineArgs(sys.argv[1], skip_tokenizer_init=True, kv_transfer_config=OURS)
+    CONFIG = arguments.create_engine_config()
     with Deployment(sys.argv[2]) as kv:
         check_direct_copies(kv.manager(), KVCacheLayout.LBNHC, LAYERS)
         check_direct_copies(kv.manager(), KVCacheLayout.BLNHC, 1)

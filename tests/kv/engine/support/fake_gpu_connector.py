@@ -31,7 +31,10 @@ class FakeGpuConnector(OrbitKVConnector):
         torch.cuda.current_stream = lambda device: SimpleNamespace(cuda_stream=gpu.stream.value)
         torch.cuda.get_device_capability = lambda device: (9, 0)
         layers = self._vllm_config.compilation_config.static_forward_context
-        tensors = [*kv_caches.values(), *(layers[name].kv_cache for name in kv_caches)]
+        tensors = list(kv_caches.values())
+        for name in kv_caches:
+            views = layers[name].kv_cache  # A recurrent state has several.
+            tensors += [views] if isinstance(views, torch.Tensor) else views
         memory = self.memory_class(gpu, tensors[0].untyped_storage().nbytes())
         array = (ctypes.c_ubyte * memory.nbytes).from_address(memory.address)
         storage = torch.frombuffer(array, dtype=torch.uint8).untyped_storage()
@@ -41,7 +44,7 @@ class FakeGpuConnector(OrbitKVConnector):
         super().register_kv_caches({n: t.as_subclass(CudaTensor) for n, t in kv_caches.items()})
 
     def wait_for_save(self):
-        if self._plan.fresh:
+        if self._plan.fresh and not self._cache_config.has_mamba_layers:
             step = self._worker._step
             assert step.next_slot + 1 == len(step.written) > 1
             print("saved layer by layer", flush=True)
@@ -50,3 +53,8 @@ class FakeGpuConnector(OrbitKVConnector):
 
 class VirtualGpuConnector(FakeGpuConnector):
     memory_class = VirtualBuffer
+
+    def register_kv_caches(self, kv_caches):
+        """vLLM's extensible cache has unsigned raw bytes."""
+        raw = {n: t.view(torch.uint8) for n, t in kv_caches.items() if t.dtype is torch.int8}
+        super().register_kv_caches(kv_caches | raw)

@@ -40,3 +40,8 @@ def passed(result):
 def asking(*requests, **options):
     """An engine for the fixture `in_turn`. It gives the hit and the tokens of each request."""
     return {"calls": [("reply", request) for request in requests], **options}
+
+
+def applying(function, **arguments):
+    """An engine for the fixture `in_turn` that runs one case, named as "module:function"."""
+    return {"calls": [("apply", {"function": function, **arguments})]}

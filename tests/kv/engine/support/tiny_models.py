@@ -1,7 +1,7 @@
 """Makes tiny models with random weights: `tools/engines run tiny_models.py FOLDER KIND...`.
 
 Each goes into FOLDER/KIND.
-The kinds are those of KINDS, llava, qwen_vl, and qwen3's drafts eagle and dflash.
+The kinds are those of KINDS, llava, qwen_vl, qwen_audio, and qwen3's drafts eagle and dflash.
 """
 
 import json
@@ -252,6 +252,22 @@ def make_qwen_vl(folder):
     ).save_pretrained(folder)
 
 
+def make_qwen_audio(folder):
+    """Qwen2-Audio. A second of sound takes 25 tokens."""
+    tokenizer = transformers.AutoTokenizer.from_pretrained(TOKENIZER)
+    marks = ["<|AUDIO|>", "<|audio_bos|>", "<|audio_eos|>"]
+    tokenizer.add_special_tokens({"additional_special_tokens": marks})
+    encoder = {"d_model": 64, "encoder_ffn_dim": 64, "encoder_attention_heads": 2}
+    config = transformers.Qwen2AudioConfig(
+        audio_config={**encoder, "encoder_layers": 1, "initializer_range": 0.15},
+        text_config={**BASE, "vocab_size": 49216, "architectures": ["Qwen2ForCausalLM"]},
+        audio_token_index=tokenizer.convert_tokens_to_ids(marks[0]),
+    )
+    transformers.Qwen2AudioForConditionalGeneration(config).save_pretrained(folder)
+    features = transformers.WhisperFeatureExtractor(feature_size=128)
+    transformers.Qwen2AudioProcessor(features, tokenizer).save_pretrained(folder)
+
+
 def make_eagle(folder):
     """One layer, which reuses the target's first."""
     target = load_file(make("qwen3", folder.parent) / "model.safetensors")
@@ -302,7 +318,8 @@ def make(kind, parent):
             make_text_model(kind, folder)
         else:
             drafts = {"eagle": make_eagle, "dflash": make_dflash}
-            {"llava": make_llava, "qwen_vl": make_qwen_vl, **drafts}[kind](folder)
+            media = {"llava": make_llava, "qwen_vl": make_qwen_vl, "qwen_audio": make_qwen_audio}
+            (media | drafts)[kind](folder)
     return folder
 
 

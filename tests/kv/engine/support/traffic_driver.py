@@ -5,6 +5,7 @@ import gc
 import itertools
 import json
 import os
+import pkgutil
 import random
 import runpy
 import sys
@@ -15,7 +16,7 @@ from unittest import mock
 import kinds
 import torch
 from driver import serve
-from engines import connector_config, tokens
+from engines import SUPPORT, connector_config, tokens
 from kvharness import Deployment
 from random_driver import Seeds, import_as_child, in_child
 from safetensors.torch import load_file, save_file
@@ -65,6 +66,8 @@ class Engine(Driver):
         sys.path += options.pop("python_path", [])
         if folder := options.pop("second_repository", None):
             also_load(folder)
+        if function := options.pop("before_start", None):
+            pkgutil.resolve_name(function)()
         if options.pop("pruning", False):
             configure_pruning()
         if options.get("async_scheduling") is False:
@@ -110,6 +113,10 @@ class Engine(Driver):
 
     def play(self, calls):
         return {"results": [getattr(self, method)(**arguments) for method, arguments in calls]}
+
+    def apply(self, function, **arguments):
+        """Runs a case from another file, named as "module:function"."""
+        return pkgutil.resolve_name(function)(self, **arguments)
 
     def reply(self, **request):
         """Returns the hit and the tokens. Afterwards only the manager has the blocks."""
@@ -436,6 +443,8 @@ def in_engine(manager, options, case, transfer=None, **arguments):
     def play():
         before = set(sys.modules)
         result = getattr(Engine(manager, options, transfer), case)(**arguments)
+        # Some of the tests' own modules patch the process that imports them.
+        before.update(path.stem for path in SUPPORT.glob("*.py"))
         return {**result, "imported": [name for name in sys.modules if name not in before]}
 
     gc.freeze()
@@ -484,10 +493,10 @@ class Cases(Seeds):
         with managers(1) as (manager,):
             return in_child(check)
 
-    def media_names(self, options):
+    def media_check(self, options, name):
         import media_checks
 
-        return in_child(media_checks.check_names)
+        return in_child(lambda: getattr(media_checks, name)() or {})
 
     def write_tuned(self, options, path, seed):
         """Other weights for the model, in the format that the path's suffix names."""

@@ -20,6 +20,18 @@ def pictures(angles, uuid=None):
     return entries
 
 
+def clip(modality, seed):
+    """The entries of a prompt with a "video" of eight frames, or with two seconds of "audio"."""
+    import numpy
+
+    rng = numpy.random.default_rng(seed)
+    if modality == "video":
+        data = rng.integers(256, size=(8, 112, 112, 3), dtype=numpy.uint8)
+    else:
+        data = numpy.sin(numpy.arange(32000, dtype=numpy.float32) * rng.random()), 16000
+    return {"multi_modal_data": {modality: [data]}}
+
+
 class Driver(Training):
     def __init__(self, options):
         from vllm import LLM
@@ -55,6 +67,7 @@ class Driver(Training):
         hint=None,
         priority=0,
         uuid=None,
+        media=None,
     ):
         """`image` is the angle of a picture, or a list. `handoff` has the kv_transfer_params."""
         import msgspec
@@ -71,6 +84,8 @@ class Driver(Training):
         inputs = {"prompt_token_ids": prompt, **({"cache_salt": salt} if salt else {})}
         if image is not None:
             inputs |= pictures(image if isinstance(image, list) else [image], uuid)
+        if media:
+            inputs |= clip(*media)
         extra = handoff and {"kv_transfer_params": handoff}
         self.engine.add_request(
             name,
@@ -287,7 +302,7 @@ class Driver(Training):
 
     def write_adapter(self, folder, seed):
         """A LoRA adapter that changes the values of the first layer."""
-        config = self.engine.model_config.hf_config
+        config = self.engine.model_config.hf_text_config
         outputs = config.num_key_value_heads * config.head_dim
         self._write_lora(
             folder, seed, "model.layers.0.self_attn.v_proj", config.hidden_size, outputs

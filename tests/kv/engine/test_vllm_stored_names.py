@@ -1,0 +1,89 @@
+"""Identities and block keys stay those of the releases, however the KV cache is allocated.
+
+The files in golden/ come from the connector of 0.5.0, and OC_RECORD_GOLDEN=1 records them from it
+again. A difference means that users lose their stored blocks when they upgrade.
+"""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+import kinds
+import pytest
+from engines import tiny_models, tokens
+from fakegpu import build_driver
+from forked import applying, asking
+from kvharness import ROOT
+
+GOLDEN = Path(__file__).with_name("golden")
+RELEASES = {"0.4.0": "70b0847", "0.5.0": "f60f168"}
+# CI does not install Triton, which the others need.
+WITHOUT_TRITON = [kind for kind, (_, own) in kinds.KINDS.items() if "speculative_config" not in own]
+WITH_LORA = ("dense", "gemma3", "mamba", "images")
+
+
+def all_kinds(in_ci):
+    return [pytest.param(k, marks=pytest.mark.ci) if k in in_ci else k for k in kinds.FAMILIES]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def models():
+    tiny_models([kinds.KINDS[kind][0] for kind in WITHOUT_TRITON])
+
+
+@pytest.fixture(scope="module")
+def library(tmp_path_factory):
+    return str(build_driver(tmp_path_factory.mktemp("driver")))
+
+
+def released(version, folder):
+    """The options of an engine with the Python package of that release."""
+    command = ["git", "archive", "--prefix=released/", f"{RELEASES[version]}:python/orbitkv"]
+    archive = subprocess.check_output(command, cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return {"package": "released", "python_path": [str(folder)]}
+
+
+@pytest.mark.parametrize("kind", all_kinds(in_ci=WITHOUT_TRITON))
+def test_identities_and_keys_are_the_golden_ones(in_turn, tmp_path, kind):
+    def names(**package):
+        ((result,),) = in_turn(
+            kind,
+            applying("identity_cases:stored_names", folder=str(tmp_path)),
+            before_start="identity_cases:hide_the_cpus_features",
+            enable_lora=kind in WITH_LORA,
+            extra={"orbitkv.model_fingerprint": "tiny"},  # Random weights depend on the CPU.
+            **package,
+        )
+        return result
+
+    path = GOLDEN / f"{kind}.json"
+    if os.environ.get("OC_RECORD_GOLDEN"):
+        entries = names(**released("0.5.0", tmp_path)).items()
+        lines = ",\n".join(f'  "{name}": {json.dumps(value)}' for name, value in entries)
+        path.write_text(f"{{\n{lines}\n}}\n")
+    found, golden = names(), json.loads(path.read_text())
+    if found["environment"] != golden["environment"]:  # That changes the identity by design.
+        golden = names(**released("0.5.0", tmp_path))
+    assert found == golden
+
+
+@pytest.mark.parametrize("kind", all_kinds(in_ci=["delta_net"]))
+def test_cuda_ipc_descriptors_and_staging_share_their_blocks(in_turn, library, tmp_path, kind):
+    engine = applying("identity_cases:share_across_accesses", library=library, folder=str(tmp_path))
+    assert in_turn(kind, engine) == [[["staging"]]]
+
+
+@pytest.mark.parametrize("version", RELEASES)
+@pytest.mark.parametrize(
+    ("kind", "adapter"),
+    [*((kind, "connector") for kind in WITHOUT_TRITON), ("dense", "tier"), ("mamba", "tier")],
+)
+def test_what_a_released_adapter_has_stored_hits(in_turn, tmp_path, version, kind, adapter):
+    requests = [{"prompt": tokens(1, 270)}, {"prompt": tokens(1, 270), "salt": "tenant"}]
+    if kind == "images" and version != "0.4.0":
+        requests.append({"prompt": [*tokens(2, 20), kinds.IMAGE, *tokens(3, 186)], "image": 0})
+    writer = asking(*requests, **released(version, tmp_path))
+    cold, warm = in_turn(kind, writer, asking(*requests), adapter=adapter)
+    assert warm == [[256, reply] for _, reply in cold]
