@@ -27,7 +27,9 @@ struct tokens {
     unsigned doubtful_line; /* the first whose token may be a mistake, or 0 */
     unsigned doubtful_count;
     unsigned template_line; /* the first that was skipped as a variable or heading, or 0 */
-    struct oc_span own;     /* the first with full rights; may be empty */
+    unsigned own[OC_AUTH_PEER_TOKENS]; /* in `list`: the admin tokens that peers are shown */
+    unsigned own_count;
+    uint64_t own_version;
     struct oc_span list[TOKENS_MAX];
     struct oc_grant grants[TOKENS_MAX];
     uint8_t text[FILE_BYTES_MAX + 1];
@@ -143,8 +145,8 @@ static int add_line(const char *path, struct tokens *t, unsigned line, struct oc
             t->doubtful_line = line;
         }
     }
-    if (t->own.len == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN)) {
-        t->own = token;
+    if (t->own_count == 0 && oc_grant_has(&grant, OC_RIGHT_ADMIN)) {
+        t->own[t->own_count++] = t->count;
     }
     t->list[t->count] = token;
     t->grants[t->count++] = grant;
@@ -166,7 +168,7 @@ static int parse(const char *path, struct tokens *t, size_t len, struct oc_error
 }
 
 static int check_own(const struct oc_auth *a, const struct tokens *t, struct oc_error *err) {
-    if (a->needs_own && t->own.len == 0) {
+    if (a->needs_own && t->own_count == 0) {
         return oc_error_set(
             err, OC_E_INVALID,
             "the token file '%s' has no token with the scope admin, which the nodes "
@@ -174,6 +176,51 @@ static int check_own(const struct oc_auth *a, const struct tokens *t, struct oc_
             a->path, t->template_line > 0 ? "; a variable or a heading is no token" : "");
     }
     return 0;
+}
+
+static struct oc_span own_token(const struct tokens *t, unsigned i) {
+    return t->list[t->own[i]];
+}
+
+static void add_own(struct tokens *t, unsigned index) {
+    if (t->own_count == OC_AUTH_PEER_TOKENS || !oc_grant_has(&t->grants[index], OC_RIGHT_ADMIN)) {
+        return;
+    }
+    for (unsigned i = 0; i < t->own_count; i++) {
+        if (oc_span_equal(own_token(t, i), t->list[index])) {
+            return;
+        }
+    }
+    t->own[t->own_count++] = index;
+}
+
+static bool has_same_own(const struct tokens *t, const struct tokens *other) {
+    bool equal = t->own_count == other->own_count;
+
+    for (unsigned i = 0; equal && i < t->own_count; i++) {
+        equal = oc_span_equal(own_token(t, i), own_token(other, i));
+    }
+    return equal;
+}
+
+/* The parser has chosen the first. `before` is NULL at the start. */
+static void choose_own(struct tokens *t, const struct tokens *before) {
+    for (unsigned old = 0; before != NULL && old < before->own_count; old++) {
+        for (unsigned i = 0; i < t->count; i++) {
+            if (oc_span_equal(t->list[i], own_token(before, old))) {
+                add_own(t, i);
+            }
+        }
+    }
+    for (unsigned i = 0; i < t->count; i++) {
+        add_own(t, i);
+    }
+    if (before != NULL) {
+        t->own_version = before->own_version;
+    }
+    if (before == NULL || !has_same_own(t, before)) {
+        t->own_version++;
+    }
 }
 
 static void tokens_free(struct tokens *t) {
@@ -220,6 +267,7 @@ static int adopt(struct oc_auth *a, struct token_read *read, bool needs_token,
     if (r != 0) {
         return r;
     }
+    choose_own(t, a->tokens);
     (void)pthread_rwlock_wrlock(&a->lock);
     read->tokens = a->tokens;
     a->tokens = t;
@@ -420,12 +468,53 @@ int oc_auth_require_own(struct oc_auth *a, struct oc_error *err) {
     return check_own(a, a->tokens, err);
 }
 
-void oc_auth_own(struct oc_auth *a, char dst[OC_AUTH_TOKEN_MAX + 1]) {
-    pthread_rwlock_rdlock(&a->lock);
-    struct oc_span first = a->tokens->own;
+void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret) {
+    char *at = ret->tokens;
 
-    OC_CHECK(first.len > 0);
-    memcpy(dst, first.p, first.len);
-    dst[first.len] = '\0';
-    pthread_rwlock_unlock(&a->lock);
+    (void)pthread_rwlock_rdlock(&a->lock);
+    const struct tokens *t = a->tokens;
+
+    OC_CHECK(t->own_count > 0);
+    ret->version = t->own_version;
+    (void)snprintf(ret->authorization, sizeof ret->authorization, "Bearer %.*s",
+                   (int)own_token(t, 0).len, (const char *)own_token(t, 0).p);
+    for (unsigned i = 0; i < t->own_count; i++) {
+        struct oc_span token = own_token(t, i);
+
+        memcpy(at, token.p, token.len);
+        at += token.len;
+        *at++ = ' ';
+    }
+    at[-1] = '\0';
+    (void)pthread_rwlock_unlock(&a->lock);
+}
+
+bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret) {
+    bool allowed = false;
+    size_t at = 0;
+
+    (void)pthread_rwlock_rdlock(&a->lock);
+    const struct tokens *t = a->tokens;
+
+    for (unsigned n = 0; n < OC_AUTH_PEER_TOKENS && at < tokens.len && !allowed; n++) {
+        struct oc_span token = oc_span(tokens.p + at, tokens.len - at);
+        const uint8_t *space = memchr(token.p, ' ', token.len);
+
+        if (space != NULL) {
+            token.len = (size_t)(space - token.p);
+        }
+        at += token.len + 1;
+        for (unsigned i = 0; i < t->own_count; i++) {
+            if (same(token, own_token(t, i))) {
+                *ret = t->grants[t->own[i]];
+                ret->token_count = (uint16_t)t->count;
+                allowed = true;
+            }
+        }
+    }
+    (void)pthread_rwlock_unlock(&a->lock);
+    if (!allowed) {
+        atomic_fetch_add_explicit(&a->refused, 1, memory_order_relaxed);
+    }
+    return allowed;
 }

@@ -47,10 +47,25 @@ bool oc_auth_grant_header(struct oc_auth *a, struct oc_span authorization, struc
 /* For a node of a cluster: fails unless the file has a token with full rights, and so does every
  * reload from now on. Call it before other threads use `a`. */
 int oc_auth_require_own(struct oc_auth *a, struct oc_error *err);
-/* After that, the token to show to other nodes, which have the same file: the first with full
- * rights, as it is now. dst is terminated. */
-#define OC_AUTH_TOKEN_MAX 512u
-void oc_auth_own(struct oc_auth *a, char dst[OC_AUTH_TOKEN_MAX + 1]);
+
+/* Nodes get a changed file at different times, so each presents several admin tokens to its peers:
+ * the first of its file, those that it presented before, and then the others. A peer accepts a call
+ * if it presents one of them itself. So two nodes accept each other in both directions, or in
+ * neither. */
+#define OC_AUTH_TOKEN_MAX   512u
+#define OC_AUTH_PEER_TOKENS 8u
+#define OC_AUTH_PEER_HEADER "x-peer-tokens"
+struct oc_credentials {
+    uint64_t version; /* changes whenever the rest does */
+    /* The first token alone, for peers that do not know the header. */
+    char authorization[sizeof "Bearer " + OC_AUTH_TOKEN_MAX];
+    char tokens[OC_AUTH_PEER_TOKENS * (OC_AUTH_TOKEN_MAX + 1)]; /* separated by spaces */
+};
+/* Only after oc_auth_require_own. Any thread. */
+void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret);
+/* As oc_auth_grant, for the value of that header. */
+bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret);
+
 uint64_t oc_auth_refused(const struct oc_auth *a);
 
 #endif

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 
+#include "rpc/auth.h"
 #include "rpc/server_internal.h"
 
 /* ---- the head ---- */
@@ -250,8 +251,17 @@ static int authorize(struct oc_call *call) {
     /* Which of several counts nobody can say: none does. */
     struct oc_span shown =
         server_two_tokens(call) ? OC_SPAN_EMPTY : oc_call_header(call, "authorization");
-    int r = server_authorize(call->conn, oc_http_call_path(call), shown, &grant);
+    struct oc_span peer_tokens = OC_SPAN_EMPTY;
+    int r;
 
+    if (call->content == CONTENT_GRPC && call->conn->w->s->cfg.authorize_peer != NULL) {
+        peer_tokens = oc_call_header(call, OC_AUTH_PEER_HEADER);
+    }
+    if (peer_tokens.len > 0) {
+        r = server_authorize_peer(call->conn, peer_tokens, &grant);
+    } else {
+        r = server_authorize(call->conn, oc_http_call_path(call), shown, &grant);
+    }
     if (r == SERVER_E_SHARE) {
         server_conn_drain(call->conn);
     }

@@ -192,8 +192,8 @@ static struct oc_channel *channel_of(struct oc_peer *peer, bool same) {
     cfg.addr = peer->addr;
     cfg.fallback = (struct oc_channel_fallback){find_fallback, prefer_fallback, peer};
     cfg.tls_server_name = peer->tls_name;
-    cfg.authorization = p->authorization;
-    cfg.authorization_max = OC_PEERS_AUTHORIZATION - 1;
+    cfg.authorization = p->credentials.authorization;
+    cfg.authorization_max = sizeof p->credentials.authorization - 1;
     if (p->cfg.incarnation_header != NULL) {
         unsigned at = 0;
 
@@ -209,17 +209,18 @@ static struct oc_channel *channel_of(struct oc_peer *peer, bool same) {
     return *slot;
 }
 
-void oc_peers_set_authorization(struct oc_peers *p, const char *authorization) {
-    size_t len = authorization != NULL ? strlen(authorization) : 0;
-
-    OC_CHECK(len < sizeof p->authorization);
-    memcpy(p->authorization, len > 0 ? authorization : "", len + 1);
+void oc_peers_renew_credentials(struct oc_peers *p) {
+    if (p->cfg.auth == NULL) {
+        return;
+    }
+    oc_auth_credentials(p->cfg.auth, &p->credentials);
     oc_list_each (it, &p->all) {
         struct oc_peer *peer = OC_CONTAINER(it, struct oc_peer, link);
 
         for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
             if (peer->channels[i] != NULL) {
-                OC_CHECK(oc_channel_set_authorization(peer->channels[i], p->authorization) == 0);
+                OC_CHECK(oc_channel_set_authorization(peer->channels[i],
+                                                      p->credentials.authorization) == 0);
             }
         }
     }
@@ -296,7 +297,7 @@ static struct oc_span decimal(char text[DECIMAL_MAX], uint32_t v) {
 static int begin(struct oc_peer_call *pc) {
     struct oc_peers *p = pc->peer->peers;
     struct oc_channel *ch = channel_of(pc->peer, pc->rq.same_channel);
-    struct oc_metadata md[OC_PEER_METADATA + 1];
+    struct oc_metadata md[OC_PEER_METADATA + 2];
     char hops[DECIMAL_MAX];
     unsigned n = 0;
     uint64_t left_ms = pc->rq.unary ? p->cfg.unary_ms : 0;
@@ -312,6 +313,9 @@ static int begin(struct oc_peer_call *pc) {
     }
     if (p->cfg.hop_header != NULL) {
         md[n++] = (struct oc_metadata){p->cfg.hop_header, decimal(hops, pc->rq.hops + 1)};
+    }
+    if (p->cfg.auth != NULL) {
+        md[n++] = (struct oc_metadata){OC_AUTH_PEER_HEADER, oc_span_str(p->credentials.tokens)};
     }
     for (unsigned i = 0; i < pc->rq.metadata_count; i++) {
         md[n++] = pc->rq.metadata[i];
@@ -442,9 +446,8 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         resolve_again(pc->peer);
     }
     if (answered && code == OC_E_UNAUTHENTICATED && cfg->hide_unauthenticated) {
-        tell_unreached(
-            pc, OC_E_INTERNAL,
-            OC_SPAN_LIT("it rejects this node's token: use the same token file on all nodes"));
+        tell_unreached(pc, OC_E_INTERNAL,
+                       OC_SPAN_LIT(OC_PEERS_REJECTED ": use the same token file on all nodes"));
     } else if (answered) {
         if (code == 0 && !pc->dropped && pc->rq.events->headers != NULL) {
             pc->rq.events->headers(pc->rq.user, pc);
@@ -572,8 +575,7 @@ int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg) {
     p->cfg.board = cfg->board != NULL ? cfg->board : &p->own_board;
     oc_map_init(&p->live, PEERS_MAX, oc_random_seed());
     oc_list_init(&p->all);
-    oc_peers_set_authorization(p, cfg->authorization);
-    p->cfg.authorization = NULL; /* it is not ours */
+    oc_peers_renew_credentials(p);
     oc_list_init(&p->calls);
     oc_pool_init(&p->pool, sizeof(struct oc_peer_call), 0, CALLS_KEPT);
     oc_rng_init(&p->rng, oc_random_seed());

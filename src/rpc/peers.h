@@ -14,6 +14,7 @@
 #include "core/route/breaker.h"
 #include "io/loop.h"
 #include "io/tls.h"
+#include "rpc/auth.h"
 #include "rpc/client.h"
 
 /* ---- what all workers share for one member ---- */
@@ -85,7 +86,8 @@ struct oc_peer {
     struct oc_peer_stats *stats;
 };
 
-#define OC_PEERS_AUTHORIZATION 544u /* "Bearer ", a token, and its zero byte */
+/* In the text of a call that failed under `hide_unauthenticated`. */
+#define OC_PEERS_REJECTED "it rejects this node's token"
 
 /* Only `loop` is required. With the rest zero a call is sent once, over one channel, with no
  * metadata but its own, and ends with the peer's own status. Strings must outlive the pool. */
@@ -103,9 +105,8 @@ struct oc_peers_config {
     /* Carries the peer's incarnation, which must then be printable text; NULL: not sent. Needs a
      * free place in channel.metadata. */
     const char *incarnation_header;
-    const char *hop_header;    /* carries oc_peer_request.hops + 1; NULL: not sent */
-    const char *authorization; /* shown with calls, shorter than OC_PEERS_AUTHORIZATION; copied;
-                                  NULL or empty: none */
+    const char *hop_header; /* carries oc_peer_request.hops + 1; NULL: not sent */
+    struct oc_auth *auth;   /* has the credentials for calls; NULL: none */
     /* A peer's UNAUTHENTICATED becomes INTERNAL. For calls made on behalf of a client, who would
      * otherwise take it for a refusal of its own token. */
     bool hide_unauthenticated;
@@ -116,7 +117,7 @@ struct oc_peers_config {
 
 struct oc_peers {
     struct oc_peers_config cfg;
-    char authorization[OC_PEERS_AUTHORIZATION];
+    struct oc_credentials credentials; /* all zero without cfg.auth */
     struct oc_peer_board own_board;
     struct oc_map live;   /* by oc_peer.key: those that are not retired */
     struct oc_list all;   /* the gone ones included */
@@ -132,8 +133,8 @@ struct oc_peers {
 /* Call oc_peers_done also if this fails. */
 int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg);
 void oc_peers_done(struct oc_peers *p); /* closed, and everything has ended */
-/* What calls show from now on, as in the configuration. Cannot fail. */
-void oc_peers_set_authorization(struct oc_peers *p, const char *authorization);
+/* Call it after cfg.auth has been reloaded. */
+void oc_peers_renew_credentials(struct oc_peers *p);
 /* No new calls; channels are closed as soon as theirs have ended. */
 void oc_peers_close(struct oc_peers *p);
 /* Peers and calls that still exist. */

@@ -190,6 +190,11 @@ uint64_t server_worker_now(struct oc_rpc_worker *w) {
     return w->now_ns;
 }
 
+static int claim(struct server_conn *conn, const struct oc_grant *grant) {
+    server_window_claim(conn, grant);
+    return server_conn_claim(conn, grant) ? 0 : SERVER_E_SHARE;
+}
+
 int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret) {
     const struct oc_rpc_server *s = conn->w->s;
@@ -204,8 +209,16 @@ int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_sp
     if (r != 0 || ret->token_count == 0) {
         return r;
     }
-    server_window_claim(conn, ret);
-    return server_conn_claim(conn, ret) ? 0 : SERVER_E_SHARE;
+    return claim(conn, ret);
+}
+
+int server_authorize_peer(struct server_conn *conn, struct oc_span tokens, struct oc_grant *ret) {
+    const struct oc_rpc_config *cfg = &conn->w->s->cfg;
+
+    if (!cfg->authorize_peer(cfg->service, tokens, ret)) {
+        return OC_E_UNAUTHENTICATED;
+    }
+    return claim(conn, ret);
 }
 
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant) {

@@ -215,6 +215,8 @@ struct oc_rpc_config {
      * NULL: everybody may. */
     int (*authorize)(void *service, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret);
+    /* Asked instead for a gRPC call with OC_AUTH_PEER_HEADER, with its value. May be NULL. */
+    bool (*authorize_peer)(void *service, struct oc_span tokens, struct oc_grant *ret);
     /* Plain HTTP requests under another name get 403; see core/codec/http_origin.h. Browsers cannot
      * make gRPC calls, so those pass. NULL or empty: any name. Must outlive the server. */
     const char *allowed_hosts;

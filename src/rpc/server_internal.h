@@ -380,6 +380,7 @@ const struct oc_http_route *server_route_find(const struct oc_rpc_server *s, str
 #define SERVER_E_SHARE OC_E_UNAVAILABLE
 int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret);
+int server_authorize_peer(struct server_conn *conn, struct oc_span tokens, struct oc_grant *ret);
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant);
 /* 0, or SERVER_E_HOST if `host` is not among the allowed ones. */
 #define SERVER_E_HOST OC_E_PRECONDITION

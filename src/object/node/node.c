@@ -226,9 +226,6 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
     n->cluster.node_id = n->node_id;
     n->cluster.label = oc_target_hash(oc_span_str(oc_cluster_options(&n->cfg).gossip_label));
     n->cluster.tls = n->security.peer_tls;
-    if (n->node_id != NULL && oc_security_authorization(&n->security, n->authorization)) {
-        n->cluster.authorization = n->authorization;
-    }
     n->member.cfg = &n->cfg;
     struct oc_replica_options replication = oc_cluster_replica_options(&n->member);
     struct oc_svc_config svc = {
@@ -287,6 +284,7 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
         .observe = oc_svc_observe,
         .tls = n->security.tls,
         .authorize = n->security.auth == NULL ? NULL : oc_svc_authorize,
+        .authorize_peer = n->node_id == NULL ? NULL : oc_svc_authorize_peer,
         .allowed_hosts = n->allowed_hosts,
         .misdirected = oc_svc_route_misdirected,
         .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,
@@ -489,19 +487,11 @@ unsigned ocache_node_workers(const struct ocache_local_node *n) {
     return n->worker_count;
 }
 
-void oc_node_use_own_token(struct ocache_local_node *n) {
-    char authorization[OC_SECURITY_AUTHORIZATION];
-
-    if (n->cluster.node_id != NULL && oc_security_authorization(&n->security, authorization)) {
-        oc_svc_set_authorization(n->svc, authorization);
-    }
-}
-
 int ocache_node_reload(struct ocache_local_node *n, struct ocache_error *ret_err) {
     struct oc_error err;
     int r = oc_security_reload(&n->security, &err);
 
-    oc_node_use_own_token(n); /* also after a failure: it may be that of another file */
+    oc_svc_renew_credentials(n->svc); /* also after a failure: it may be that of another file */
     return r == 0 ? 0 : oc_node_error(ret_err, &err, r);
 }
 

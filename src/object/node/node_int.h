@@ -28,7 +28,6 @@ struct ocache_local_node {
     struct oc_security security;
     struct oc_svc_cluster cluster; /* node_id NULL: a single node */
     char *node_id;
-    char authorization[OC_SECURITY_AUTHORIZATION];
     const struct oc_clock *clock;
     struct oc_fd_shares fds;
     struct oc_disk *disk;
@@ -70,8 +69,6 @@ static inline uint64_t oc_node_now_ns(const struct ocache_local_node *n) {
 bool oc_node_wait(struct ocache_local_node *n, uint64_t deadline_ns);
 /* Say what the node serves now. With the lock held. */
 void oc_node_update_phase(struct ocache_local_node *n);
-/* After a reload: show the token file's present token to the other nodes. */
-void oc_node_use_own_token(struct ocache_local_node *n);
 /* Write `err` for the user, who may not want it; returns its public code. */
 int oc_node_error(struct ocache_error *ret, const struct oc_error *err, int code);
 

@@ -2,6 +2,7 @@
  * and another one reclaims space. A third reads changed certificates and tokens. */
 #include "object/admin/admin.h"
 #include "object/node/node_int.h"
+#include "object/route/route.h"
 
 #define TICK_BUSY_MS       100u
 #define TICK_IDLE_MS       1000u
@@ -212,7 +213,7 @@ static void renew_secrets(struct oc_timer *timer) {
 
     oc_security_renew(&n->security, oc_node_now_ns(n));
     if (oc_security_renew_tokens(&n->security)) {
-        oc_node_use_own_token(n);
+        oc_svc_renew_credentials(n->svc);
     }
 }
 

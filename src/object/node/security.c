@@ -1,13 +1,11 @@
 /* What a person should know about it is said through the configuration's on_notice. */
 #include "object/node/security.h"
 
-#include <assert.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "io/loop.h"
 #include "io/names.h"
-#include "rpc/peers.h"
 
 static bool given(const char *text) {
     return text != NULL && text[0] != '\0';
@@ -220,19 +218,6 @@ void oc_security_watch(struct oc_security *s, uint64_t now_ns) {
         });
     s->reported += count;
     s->next_report_ns = now_ns + 60 * OC_NS_PER_S;
-}
-
-static_assert(OC_SECURITY_AUTHORIZATION <= OC_PEERS_AUTHORIZATION, "every token may be shown");
-
-bool oc_security_authorization(struct oc_security *s, char dst[OC_SECURITY_AUTHORIZATION]) {
-    char token[OC_AUTH_TOKEN_MAX + 1];
-
-    if (s->auth == NULL) {
-        return false;
-    }
-    oc_auth_own(s->auth, token);
-    (void)snprintf(dst, OC_SECURITY_AUTHORIZATION, "Bearer %s", token); /* it fits */
-    return true;
 }
 
 void oc_security_close(struct oc_security *s) {

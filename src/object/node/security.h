@@ -30,9 +30,6 @@ void oc_security_renew(struct oc_security *s, uint64_t now_ns);
 bool oc_security_renew_tokens(struct oc_security *s);
 /* Reports failed handshakes to on_notice, which must be set, at most once a minute. One thread. */
 void oc_security_watch(struct oc_security *s, uint64_t now_ns);
-/* What a node shows to others of its cluster; false: nothing. */
-#define OC_SECURITY_AUTHORIZATION (sizeof "Bearer " + OC_AUTH_TOKEN_MAX)
-bool oc_security_authorization(struct oc_security *s, char dst[OC_SECURITY_AUTHORIZATION]);
 void oc_security_close(struct oc_security *s);
 
 #endif

@@ -81,9 +81,6 @@ static int join_cluster(struct oc_svc *s, const struct oc_svc_cluster *c, struct
     if (s->cluster_cfg.node_id == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the object service");
     }
-    if (c->authorization != NULL) {
-        oc_svc_set_authorization(s, c->authorization);
-    }
     s->cluster = true;
     s->ops = s->ring_ops = &oc_route_ops;
     if (s->cfg.replication != NULL) {

@@ -40,9 +40,7 @@ enum oc_svc_phase {
 /* A node of a cluster. */
 struct oc_svc_cluster {
     const char *node_id;
-    uint32_t label;            /* as in struct oc_target */
-    const char *authorization; /* shown to other nodes, "Bearer …", shorter than
-                                  OC_PEERS_AUTHORIZATION (peers.h); NULL: none */
+    uint32_t label;     /* as in struct oc_target */
     struct oc_tls *tls; /* of a client, to call other nodes; NULL: plain. Outlives the service */
 };
 
@@ -124,9 +122,8 @@ struct oc_svc {
     struct oc_movers *write_movers;
     struct oc_movers *commit_movers; /* NULL unless sync is ALWAYS */
     struct oc_svc_worker **workers;  /* cfg.workers of them; NULL when not (or no longer) there */
-    pthread_mutex_t
-        attached; /* the five below, `view` and `shown`; inside it only the membership's */
-    struct oc_rpc_server *rpc;        /* for the metrics page; NULL until attached */
+    pthread_mutex_t attached;  /* the five below and `view`; inside it only the membership's */
+    struct oc_rpc_server *rpc; /* for the metrics page; NULL until attached */
     struct oc_membership *membership; /* NULL: none, or no longer */
     bool clustered;
     const struct oc_listener *listeners[3];
@@ -150,7 +147,6 @@ struct oc_svc {
     struct oc_svc_cluster cluster_cfg; /* copies */
     char self_addr[300];               /* how this node reaches itself; set before the first view */
     struct oc_ring_snapshot *view;     /* the last one; under `attached` */
-    char shown[OC_PEERS_AUTHORIZATION]; /* to other nodes; empty: nothing; under `attached` */
     struct oc_peer_board board;
     struct oc_svc_account forward; /* bytes on their way between clients and other nodes */
     struct oc_metrics *metrics;

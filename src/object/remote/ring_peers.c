@@ -48,7 +48,7 @@ int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_confi
                                  {"x-origin", oc_span_str(cfg->node_id)}}},
         .incarnation_header = OC_TARGET_HEADER,
         .hop_header = "x-hop",
-        .authorization = cfg->authorization,
+        .auth = cfg->auth,
         .hide_unauthenticated = true,
     };
 

@@ -1,5 +1,4 @@
-/* The replica thread: it starts the machine, feeds it the gossip ring, ticks it and sends its
- * hellos. */
+/* The replica thread: it starts the machine, feeds it the gossip ring and ticks it. */
 #include <stdlib.h>
 
 #include "object/membership/membership.h"
@@ -42,97 +41,6 @@ static void event(void *ctx, bool warning, const char *what, struct oc_span memb
     const struct oc_replication *rep = ctx;
 
     rep->options.event(rep->options.event_arg, warning, what, member);
-}
-
-/* ---- hellos ---- */
-
-struct hello {
-    struct oc_svc_worker *w;
-    struct oc_peer *peer;
-    uint64_t key;
-    bool answered;
-    uint8_t request[];
-};
-
-static void hello_answered(void *user, struct oc_span message) {
-    struct hello *h = user;
-
-    if (!h->answered) {
-        h->answered = true;
-        oc_replica_hello_done(h->w->replica->replica, h->key, 0, message);
-    }
-}
-
-/* The code for oc_replica_hello_done. The transport tells these failures apart only in words. */
-static int classify_failure(int code, struct oc_span text) {
-    static const struct {
-        const char *words;
-        int code;
-    } kinds[] = {
-        {"it rejects this node's token", OC_E_UNAUTHENTICATED},
-        {"closed by the server immediately", OC_E_PERMISSION},
-        {"TLS: unexpected eof", OC_E_PERMISSION},
-        {"not accepted: hostname mismatch", OC_E_PERMISSION},
-        {"not accepted: IP address mismatch", OC_E_PERMISSION},
-        {"TLS: ", OC_E_UNAUTHENTICATED},
-    };
-
-    if (code == OC_E_PERMISSION) {
-        return OC_E_UNAUTHENTICATED; /* the token lacks the scope */
-    }
-    for (size_t i = 0; i < OC_ARRAY_LEN(kinds) && text.len > 0; i++) {
-        if (memmem(text.p, text.len, kinds[i].words, strlen(kinds[i].words)) != NULL) {
-            return kinds[i].code;
-        }
-    }
-    return code != 0 ? code : OC_E_INTERNAL;
-}
-
-/* After a failure the next hello gets a new connection, without the old one's backoff. */
-static void hello_closed(void *user, int code, struct oc_span text) {
-    struct hello *h = user;
-
-    if (!h->answered) {
-        oc_replica_hello_done(h->w->replica->replica, h->key, classify_failure(code, text), text);
-        if (!h->peer->gone) {
-            oc_peer_retire(h->peer);
-        }
-    }
-    h->w->routes->live--;
-    free(h);
-}
-
-int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
-                          struct oc_span request) {
-    static const struct oc_peer_events events = {.message = hello_answered, .closed = hello_closed};
-    struct oc_svc_worker *w = oc_replica_worker_of(io)->w;
-    struct oc_peer *peer = oc_ring_peers_for_hello(&w->routes->peers, to);
-    struct hello *h = peer == NULL ? NULL : malloc(sizeof *h + request.len);
-    struct oc_peer_call *call;
-    char text[256];
-
-    if (h == NULL) {
-        return OC_E_EXHAUSTED;
-    }
-    *h = (struct hello){.w = w, .peer = peer, .key = to->key};
-    struct oc_peer_request rq = {
-        .path = oc_replica_methods[0].path,
-        .events = &events,
-        .user = h,
-        .deadline_ns = oc_mono_ns() + OC_REPLICA_HELLO_MS * OC_NS_PER_MS,
-        .unary = true,
-        .once = true,
-        .first = oc_span(memcpy(h->request, request.p, request.len), request.len),
-        .whole = true,
-    };
-    int rc = oc_peer_call_new(peer, &rq, &call, text);
-
-    if (rc != 0) {
-        free(h);
-        return rc;
-    }
-    w->routes->live++;
-    return 0;
 }
 
 /* ---- the ring ---- */
@@ -312,7 +220,11 @@ static void tick(struct oc_replication *rep) {
     struct oc_ring_snapshot *view = oc_svc_view(rep->host);
 
     if (atomic_load(&rep->closed)) {
+        oc_hellos_release(&rep->hellos);
         oc_timer_stop(&rep->tick);
+        return;
+    }
+    if (!oc_hellos_review(rep)) {
         return;
     }
     if (view != NULL && view != rep->seen && follow_ring(rep, view)) {
@@ -370,7 +282,8 @@ int oc_replica_host_start(struct oc_svc_worker *w) {
 }
 
 void oc_replica_host_turn(struct oc_replication *rep) {
-    if (oc_svc_view(rep->host) != rep->seen && !rep->start_failed) {
+    if (oc_svc_view(rep->host) != rep->seen && !rep->start_failed &&
+        !oc_replication_is_suspended(rep)) {
         wake(rep);
     }
 }
@@ -395,6 +308,7 @@ int oc_replication_new(struct oc_svc *s, const struct oc_replica_options *option
     rep->svc = s;
     rep->options = *options;
     rep->zone = zone;
+    oc_hellos_init(&rep->hellos);
     pthread_mutex_init(&rep->lock, NULL);
     pthread_mutex_init(&rep->stop_lock, NULL);
     pthread_condattr_init(&attr);
@@ -413,6 +327,7 @@ void oc_replication_free(struct oc_svc *s) {
     }
     oc_replica_free(atomic_load(&rep->machine));
     oc_replica_close_journal(rep);
+    oc_hellos_done(&rep->hellos);
     pthread_cond_destroy(&rep->stop_changed);
     pthread_mutex_destroy(&rep->stop_lock);
     pthread_mutex_destroy(&rep->lock);
@@ -429,7 +344,13 @@ bool oc_replication_is_ready(const struct oc_svc *s) {
 }
 
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe) {
-    return s->replication == NULL ? NULL : atomic_load(&s->replication->probe_failures[probe]);
+    if (s->replication == NULL) {
+        return NULL;
+    }
+    if (oc_replication_is_suspended(s->replication)) {
+        return OC_REPLICA_REJECTED;
+    }
+    return atomic_load(&s->replication->probe_failures[probe]);
 }
 
 bool oc_replication_is_alone(const struct oc_svc *s) {
@@ -459,12 +380,13 @@ void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms) {
     struct timespec at = {.tv_sec = (time_t)(deadline_ns / OC_NS_PER_S),
                           .tv_nsec = (long)(deadline_ns % OC_NS_PER_S)};
 
-    if (machine == NULL) {
+    if (machine == NULL || oc_replication_is_suspended(rep)) {
         return;
     }
     oc_replica_stop(machine, timeout_ms);
     pthread_mutex_lock(&rep->stop_lock);
-    while (!rep->stopped && pthread_cond_timedwait(&rep->stop_changed, &rep->stop_lock, &at) == 0) {
+    while (!rep->stopped && !oc_replication_is_suspended(rep) &&
+           pthread_cond_timedwait(&rep->stop_changed, &rep->stop_lock, &at) == 0) {
     }
     pthread_mutex_unlock(&rep->stop_lock);
 }

@@ -64,6 +64,7 @@ static bool gives_way(struct put *p) {
 static void on_replicated(struct oc_replica_write *write, int code) {
     struct put *p = OC_CONTAINER(write, struct put, write);
 
+    code = oc_request_write_result(&p->rq, code);
     if (code == 0 && p->was_absent) { /* which the local operation has counted */
         oc_request_refuse(&p->rq, OC_E_PRECONDITION, oc_op_absent_text);
     } else if (code == 0) {

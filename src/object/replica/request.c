@@ -237,6 +237,11 @@ void oc_request_wait_for_commit(struct oc_replica_request *rq) {
 }
 
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
+    if (oc_replication_is_suspended(rq->w->svc->replication)) {
+        oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
+        oc_request_refuse(rq, OC_E_UNAVAILABLE, OC_REPLICA_REJECTED);
+        return;
+    }
     char reason[OC_REPLICA_REASON_MAX];
     /* The flag lasts until the tick after the admission, but members forward requests at once. */
     bool withdrawn = atomic_load(&rq->w->svc->replication->withdrawn) &&
@@ -256,6 +261,13 @@ void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
                       way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
                       : l->refusal != NULL    ? l->refusal
                                               : "no majority of the key's replicas is up");
+}
+
+int oc_request_write_result(const struct oc_replica_request *rq, int code) {
+    if (code == 0 && oc_replication_is_suspended(rq->w->svc->replication)) {
+        return OC_E_UNAVAILABLE;
+    }
+    return code;
 }
 
 bool oc_request_may_forward(struct oc_replica_request *rq) {
@@ -278,7 +290,7 @@ enum oc_way oc_request_route(struct oc_svc_worker *w, struct oc_span key, bool w
                              struct oc_key_route *ret) {
     struct oc_replica_io *io = oc_replica_io_of(w);
 
-    if (io == NULL) {
+    if (io == NULL || oc_replication_is_suspended(w->svc->replication)) {
         return OC_WAY_WAIT;
     }
     return ret != NULL ? oc_replica_route(io, key, write, ret) : oc_replica_route_all(io);
@@ -289,7 +301,8 @@ bool oc_request_goes_by_ring(const struct oc_op *op) {
     const struct oc_layout *l = io == NULL ? NULL : oc_replica_layout(io);
 
     if (op->hops > OC_ROUTE_HOPS_MAX || l != NULL) {
-        return op->hops > OC_ROUTE_HOPS_MAX || l->fallback;
+        return op->hops > OC_ROUTE_HOPS_MAX ||
+               (l->fallback && !oc_replication_is_suspended(op->w->svc->replication));
     }
     if (io != NULL) {
         return false; /* it has been ACTIVE, and waits for its first layout */

@@ -231,6 +231,7 @@ static bool has_earlier_nodes(const struct oc_layout *l) {
 static void on_purged(struct oc_replica_write *write, int code) {
     struct purge *p = OC_CONTAINER(write, struct purge, write);
 
+    code = oc_request_write_result(&p->rq, code);
     if (code == 0) {
         oc_request_end(&p->rq, &(struct oc_op_result){.deleted = write->deleted});
     } else {

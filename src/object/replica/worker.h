@@ -5,6 +5,19 @@
 #include "object/remote/forward.h"
 #include "object/replica/replica.h"
 
+#define OC_REPLICA_REJECTED                                                                        \
+    "authentication failed: a peer rejects this node's token; use the same token file on all "     \
+    "nodes"
+
+/* The state of hello.c. */
+struct oc_hellos {
+    struct oc_list standings; /* one for each greeted peer, if there are tokens */
+    struct oc_map by_id;      /* the same */
+    struct oc_list
+        withheld;       /* hellos that ended during the suspension; one for each peer at most */
+    uint64_t resume_ns; /* the suspension ends no sooner */
+};
+
 struct oc_replication {
     struct oc_svc *svc;
     struct oc_replica_options options;
@@ -12,6 +25,7 @@ struct oc_replication {
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
     _Atomic bool alone;
+    _Atomic bool suspended; /* a peer rejects this node's new tokens: see hello.c */
     _Atomic bool withdrawn; /* as in struct oc_replica_status */
     _Atomic(const char *) probe_failures[OC_PROBES];
 
@@ -31,9 +45,14 @@ struct oc_replication {
     struct oc_ring_snapshot *seen; /* a reference */
     uint64_t told_generation, stopped_ns;
     struct oc_probes probes;
+    struct oc_hellos hellos;
     unsigned ticks;
     bool unwritable, start_failed, found_seeds;
 };
+
+static inline bool oc_replication_is_suspended(const struct oc_replication *rep) {
+    return atomic_load(&rep->suspended);
+}
 
 /* Work for another member, to be given up when that member is down or this node closes. */
 #define OC_WATCH_ALL 0u
@@ -72,6 +91,14 @@ void oc_replica_tell_workers(struct oc_svc *s);
 int oc_replica_host_start(struct oc_svc_worker *w);
 void oc_replica_host_turn(struct oc_replication *rep);
 void oc_replica_host_stop(struct oc_replication *rep);
+
+/* ---- hello.c: on the replica thread ---- */
+void oc_hellos_init(struct oc_hellos *all);
+void oc_hellos_done(struct oc_hellos *all);
+/* Before each tick. False: the node is suspended, and the machine must not run. */
+bool oc_hellos_review(struct oc_replication *rep);
+/* Reports the withheld hellos to the machine as timed out. */
+void oc_hellos_release(struct oc_hellos *all);
 int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
                           struct oc_span request);
 

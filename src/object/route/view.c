@@ -44,20 +44,15 @@ void oc_svc_route_begun(void *service, struct oc_call *call) {
 static void take_news(struct oc_svc_worker *w) {
     struct oc_svc *s = w->svc;
     struct oc_svc_routes *r = w->routes;
-    char shown[OC_PEERS_AUTHORIZATION];
 
     pthread_mutex_lock(&s->attached);
     struct oc_ring_snapshot *view = s->view;
     if (view != NULL) {
         oc_ring_snapshot_ref(view);
     }
-    memcpy(shown, s->shown, sizeof shown);
     pthread_mutex_unlock(&s->attached);
 
-    if (strcmp(shown, r->peers.pool.authorization) != 0) {
-        oc_peers_set_authorization(&r->peers.pool, shown);
-    }
-    explicit_bzero(shown, sizeof shown);
+    oc_peers_renew_credentials(&r->peers.pool);
     r->behind = false;
     if (view != NULL && view != r->peers.view) {
         int taken = oc_ring_peers_set_view(&r->peers, view);
@@ -97,12 +92,8 @@ void oc_svc_set_ring(struct oc_svc *s, struct oc_ring_snapshot *view) {
     pthread_mutex_unlock(&s->attached);
 }
 
-void oc_svc_set_authorization(struct oc_svc *s, const char *authorization) {
-    size_t len = strlen(authorization);
-
-    OC_CHECK(len < sizeof s->shown);
+void oc_svc_renew_credentials(struct oc_svc *s) {
     pthread_mutex_lock(&s->attached);
-    memcpy(s->shown, authorization, len + 1);
     tell_workers(s);
     pthread_mutex_unlock(&s->attached);
 }
@@ -112,13 +103,12 @@ void oc_svc_set_authorization(struct oc_svc *s, const char *authorization) {
 int oc_svc_routes_new(struct oc_svc_worker *w) {
     struct oc_svc *s = w->svc;
     struct oc_svc_routes *r = (struct oc_svc_routes *)calloc(1, sizeof *r);
-    char shown[OC_PEERS_AUTHORIZATION];
     struct oc_ring_peers_config cfg = {
         .loop = w->loop,
         .board = &w->svc->board,
         .node_id = s->cluster_cfg.node_id,
         .label = s->cluster_cfg.label,
-        .authorization = shown,
+        .auth = s->cfg.auth,
         .tls = s->cluster_cfg.tls,
         .self_addr = s->self_addr,
     };
@@ -128,9 +118,6 @@ int oc_svc_routes_new(struct oc_svc_worker *w) {
     }
     r->w = w;
     r->letter.fn = news;
-    pthread_mutex_lock(&s->attached);
-    memcpy(shown, s->shown, sizeof shown);
-    pthread_mutex_unlock(&s->attached);
     if (oc_ring_peers_init(&r->peers, &cfg) != 0) {
         oc_ring_peers_done(&r->peers);
         free(r);

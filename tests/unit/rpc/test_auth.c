@@ -63,8 +63,63 @@ static void test_a_half_written_line_grants_nothing(void **state) {
     assert_int_equal(close(file), 0);
 }
 
+static bool accepts(struct oc_auth *server, struct oc_auth *caller) {
+    struct oc_credentials credentials;
+    struct oc_grant grant = {0};
+
+    oc_auth_credentials(caller, &credentials);
+    bool accepted = oc_auth_grant_peer(server, oc_span_str(credentials.tokens), &grant);
+
+    assert_int_equal(oc_grant_has(&grant, OC_RIGHT_ADMIN), accepted);
+    return accepted;
+}
+
+static void test_peers_accept_each_other_both_ways_or_not_at_all(void **state) {
+    static const struct {
+        const char *before, *after, *presented;
+        bool accepted, changed;
+    } edits[] = {
+        {"a", "a\napp write", "a", true, false},
+        {"a", "b\na\nb", "b a", true, true},
+        {"a\nb", "b", "b", true, true},
+        {"a", "ab", "ab", false, true},
+        {"a", "a write\nb", "b", false, true},
+        {"i", "a\nb\nc\nd\ne\nf\ng\nh\ni", "a i b c d e f g", true, true},
+        {"a\nb\nc\nd\ne\nf\ng\nh\ni", "i", "i", false, true},
+    };
+    char path[64];
+
+    (void)state;
+    file = memfd_create("tokens", MFD_CLOEXEC);
+    (void)snprintf(path, sizeof path, "/proc/self/fd/%d", file); /* fits */
+    for (size_t i = 0; i < sizeof edits / sizeof *edits; i++) {
+        struct oc_auth *early;
+        struct oc_auth *late;
+        struct oc_credentials before;
+        struct oc_credentials after;
+
+        set_text(edits[i].before);
+        assert_int_equal(oc_auth_new(path, &early, NULL), 0);
+        assert_int_equal(oc_auth_new(path, &late, NULL), 0);
+        oc_auth_credentials(early, &before);
+        set_text(edits[i].after);
+        assert_int_equal(oc_auth_reload(early, NULL), 0);
+        oc_auth_credentials(early, &after);
+        assert_string_equal(after.tokens, edits[i].presented);
+        assert_int_equal(after.version != before.version, edits[i].changed);
+        assert_int_equal(accepts(early, late), edits[i].accepted);
+        assert_int_equal(accepts(late, early), edits[i].accepted);
+        oc_auth_free(early);
+        oc_auth_free(late);
+    }
+    assert_int_equal(close(file), 0);
+}
+
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_a_half_written_line_grants_nothing)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_a_half_written_line_grants_nothing),
+        cmocka_unit_test(test_peers_accept_each_other_both_ways_or_not_at_all),
+    };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,0 +1,153 @@
+"""A changed token file reaches the nodes of a running cluster one by one."""
+
+import signal
+
+import pytest
+from cluster import LONGEST_LEASE
+from history import close_all, replicas, start_together, verdicts, wait_for_verdicts
+from launch import request
+
+KEYS = [f"{i}/key" for i in range(24)]
+REJECTED = "authentication failed: a peer rejects this node's token; use the same token file"
+# The tests of a replacement wait for leases to end.
+LEASE = ("-lease-duration", "4s")
+
+
+def write_tokens(node, *admins):
+    node.token_file.write_text("\n".join([*admins, "app write"]))
+
+
+def publish(node, *admins):
+    write_tokens(node, *admins)
+    reloads = node.log().count("reloaded certificates")
+    node.signal(signal.SIGHUP)
+    node.wait_until(lambda: node.log().count("reloaded certificates") > reloads, "the reload")
+
+
+def ask(node, method, key, body=None, token="app"):
+    return request(node.host, node.http_port, method, f"/v1/objects/{key}", body, token=token)
+
+
+def write(node, value):
+    assert {ask(node, "PUT", key, value)[0] // 100 for key in KEYS} == {2}
+
+
+def read(node):
+    """The values, and the statuses of the gets that fail."""
+    replies = [ask(node, "GET", key) for key in KEYS]
+    return {body if status == 200 else status for status, body in replies}
+
+
+def settle(nodes):
+    for node in nodes:
+        node.wait_until(lambda n=node: n.http("GET", "/ready/restart")[0] == 200, "all members")
+
+
+def replace_token(node, *others):
+    publish(node, "new")
+    assert ask(node, "GET", KEYS[0], token="old")[0] == 401
+    wait_for_verdicts(others, [node])
+
+
+@pytest.fixture
+def start(tmp_path):
+    nodes = []
+
+    def start_cluster(factor, lease):
+        nodes.extend(replicas(tmp_path, 3, "-workers", "1", "-replication-factor", factor, *lease))
+        for node in nodes:
+            node.token_file = tmp_path / f"{node.node_id}.tokens"
+            node.args += ["-auth-token-file", str(node.token_file)]
+            write_tokens(node, "old")
+        start_together(nodes)
+        settle(nodes)
+        write(nodes[0], "first")
+        return nodes
+
+    yield start_cluster
+    close_all(nodes)
+
+
+def test_files_that_share_an_admin_token_fail_no_request(start):
+    nodes = start("2", LONGEST_LEASE)
+    many = [f"{i:x>512}" for i in range(20)]  # of the greatest length
+    edits = [["new", "old"], ["old", "new"], ["new"], [*many, "new"], ["new", *reversed(many)]]
+    for step, admins in enumerate(edits):
+        for i, node in enumerate(nodes):
+            publish(node, *admins)
+            write(node, f"{step}.{i}")
+            assert read(nodes[i - 1]) == {f"{step}.{i}"}
+    assert verdicts(nodes) == []
+    assert not any(REJECTED in node.log() for node in nodes)
+
+
+@pytest.mark.parametrize("factor", ["2", *(pytest.param(f, marks=pytest.mark.long) for f in "13")])
+def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(start, factor):
+    a, b, c = nodes = start(factor, LEASE)
+    replace_token(a, b, c)
+    write(b, "second")
+    assert (read(a), read(c)) == ({503}, {"second"})
+    assert ask(a, "PUT", KEYS[0], "refused")[0] == 503
+    for path in ("/ready", "/ready/traffic"):
+        status, body = a.http("GET", path)
+        assert (status, REJECTED in body, b.http("GET", path)[0]) == (503, True, 200)
+    assert all(REJECTED in node.log() for node in nodes)
+
+    replace_token(b, c)
+    b.wait_until(lambda: not b.ready(), "the suspension")
+    assert read(a) == read(b) == {503}, "they are a majority, but the third node may still serve"
+
+    publish(c, "new")
+    assert read(a) <= {"second", 404, 503}
+    settle(nodes)
+    # At factor 1, a stand-in that was absent drops the keys that it held for another node.
+    lost = {404} if factor == "1" else set()
+    assert [read(node) - lost for node in nodes] == [{"second"}] * 3
+
+
+@pytest.mark.long
+def test_undoing_a_replacement_brings_the_node_back(start):
+    a, b, c = nodes = start("2", LEASE)
+    replace_token(a, b, c)
+    write(b, "second")
+    publish(a, "new", "old")
+    settle(nodes)
+    assert read(a) == {"second"}
+
+
+@pytest.mark.long
+def test_old_values_stay_hidden_when_the_rejecting_nodes_die(start):
+    a, b, c = start("2", (*LEASE, "-heartbeat-timeout", "10m"))
+    replace_token(a, b, c)
+    write(b, "second")
+    b.kill()
+    c.kill()
+    a.wait_until(a.ready, "the end of the suspension")
+    assert read(a) == {404}
+
+
+@pytest.mark.long
+def test_a_suspended_node_stops_and_starts_with_an_added_token(start):
+    a, b, c = nodes = start("2", LEASE)
+    replace_token(a, b, c)
+    write(b, "second")
+    assert a.stop() == 0
+    write_tokens(a, "new", "old")
+    a.start()
+    settle(nodes)
+    assert read(a) == {"second"}
+
+
+@pytest.mark.long
+def test_a_node_that_missed_the_rotation_does_not_suspend_the_others(start):
+    a, b, c = start("2", LEASE)
+    c.kill()
+    wait_for_verdicts([a, b], [c])
+    for admins in (["new", "old"], ["new"]):
+        publish(a, *admins)
+        publish(b, *admins)
+    write(a, "second")
+    c.start(wait_ready=False)
+    a.wait_until(lambda: REJECTED in a.log(), "the rejection")
+    assert read(a) == {"second"}
+    assert "not serving" not in a.log() + b.log()
