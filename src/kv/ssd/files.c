@@ -23,8 +23,8 @@
 #define PREFIX    "orbitkv-"
 #define BLOCKS    ".blocks"
 #define INDEX     ".index"
-/* More than the index of the largest segment, and than the state of any version. */
-#define FILE_BYTES_MAX (UINT64_C(64) << 20)
+/* Also more than the state of any version. */
+#define FILE_BYTES_MAX OC_KV_INDEX_BYTES_MAX
 /* Of the file system, this part stays free, up to the limit. */
 #define RESERVE_PART      32u
 #define RESERVE_BYTES_MAX (UINT64_C(1) << 30)

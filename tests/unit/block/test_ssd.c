@@ -279,6 +279,52 @@ static void test_namespaces_on_ssd_leave_room_for_new_ones(void **state) {
     assert_int_equal(world.ns->ssd_blocks, 2048);
 }
 
+/* Small blocks of many slots, written one by one, have more index than data. */
+static void test_no_index_outgrows_what_a_start_reads(void **state) {
+    static uint64_t slots[OC_KV_FRAME_SLOTS_MAX];
+    struct oc_kv_volume *v = &world.volumes[0];
+    struct oc_kv_namespace *ns;
+    struct oc_kv_write w;
+
+    (void)state;
+    oc_kv_listener_stop(&record_listener);
+    v->capacity = UINT64_C(4) << 40;
+    for (size_t i = 0; i < OC_KV_FRAME_SLOTS_MAX; i++) {
+        slots[i] = 2;
+    }
+    assert_int_equal(oc_kv_namespace_ref(&world.store, &(struct oc_kv_digest){{2}}, slots,
+                                         OC_KV_FRAME_SLOTS_MAX, &ns, NULL),
+                     0);
+    for (uint32_t i = 0; i < 4200; i++) {
+        put(ns, i, 0, false);
+        assert_true(oc_kv_write_plan(&world.ssd, v, PAGE, &w));
+        assert_in_range(w.index_offset + w.index_bytes, 1, OC_KV_INDEX_BYTES_MAX);
+        oc_kv_write_commit(&world.ssd, &w, true);
+    }
+    assert_true(v->used - v->data_bytes > OC_KV_INDEX_BYTES_MAX);
+    oc_kv_namespace_unref(&world.store, ns);
+}
+
+static void test_more_empty_segments_than_one_write_retires_all_go(void **state) {
+    struct oc_kv_volume *v = &world.volumes[0];
+    struct oc_kv_write w;
+    uint64_t retired = 0;
+
+    (void)state;
+    v->capacity = UINT64_C(4) << 40;
+    for (uint64_t id = 0; id < 16384; id++) {
+        oc_kv_segment_grow(oc_kv_segment_new(&world.ssd, v, id), oc_kv_segment_limit(v), 0);
+    }
+    while (oc_kv_write_plan(&world.ssd, v, PAGE, &w)) {
+        for (size_t i = 0; i < w.retired_count; i++, retired++) {
+            assert_int_equal(w.retired[i], retired);
+        }
+        oc_kv_write_commit(&world.ssd, &w, true);
+    }
+    assert_int_equal(retired, 16384);
+    assert_int_equal(v->used, 0);
+}
+
 static void test_a_block_that_began_before_a_drop_is_not_sealed(void **state) {
     struct oc_kv_block *b = oc_kv_block_new(&world.store, world.ns, oc_span(&(uint32_t){0}, 4));
 
@@ -414,6 +460,8 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_random_operations_match_the_records),
         TEST(test_namespaces_on_ssd_leave_room_for_new_ones),
+        TEST(test_no_index_outgrows_what_a_start_reads),
+        TEST(test_more_empty_segments_than_one_write_retires_all_go),
         TEST(test_a_block_that_began_before_a_drop_is_not_sealed),
         TEST(test_any_damage_to_a_frame_is_found),
         cmocka_unit_test_setup_teardown(test_routers_keep_a_block_that_only_leaves_the_ssd, set_up,

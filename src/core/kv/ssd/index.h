@@ -12,6 +12,8 @@
 #define OC_KV_RETIRED_MAX  16u
 /* What one write adds to a segment's index. */
 #define OC_KV_FRAME_BYTES_MAX (160u << 10)
+/* A start reads no more of a segment's index. */
+#define OC_KV_INDEX_BYTES_MAX (UINT64_C(64) << 20)
 #define OC_KV_FILL_STEPS      8u
 
 enum oc_kv_write_policy { OC_KV_WRITE_ALL, OC_KV_WRITE_REUSED, OC_KV_WRITE_NONE };

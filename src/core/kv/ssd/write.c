@@ -283,7 +283,8 @@ static bool append(struct oc_kv_ssd_index *x, struct oc_kv_volume *v, struct oc_
     w->index_offset = w->segment->index_bytes;
     encode(x, w);
     oc_kv_segment_grow(w->segment, w->data_bytes, w->index_bytes);
-    if (w->segment->data_bytes + w->block_bytes > oc_kv_segment_limit(v)) {
+    if (w->segment->data_bytes + w->block_bytes > oc_kv_segment_limit(v) ||
+        w->segment->index_bytes + OC_KV_FRAME_BYTES_MAX > OC_KV_INDEX_BYTES_MAX) {
         *open = NULL;
     }
     v->busy = true;
