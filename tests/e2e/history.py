@@ -176,6 +176,7 @@ RELEASES = {
     "replica": "previous-replica",
     "object-0.3": "previous-object-0.3",
     "object-0.4": "previous-object-0.4",
+    "object-0.5": "previous-object-0.5",
 }
 FIRST = {"object": "previous-object"}
 
