@@ -15,6 +15,8 @@
 #include "ocache_node.h"
 #include "server/daemon.h"
 
+#define PROGRESS_NS (5 * OC_NS_PER_S) /* between log lines while the data loads */
+
 extern char **environ;
 
 static bool is_debug(const struct ocache_app_options *app) {
@@ -241,6 +243,14 @@ static void log_loaded(struct ocache_local_node *node) {
            OC_F_DURATION("load_time", load.duration_ms * OC_NS_PER_MS));
 }
 
+static void log_progress(struct ocache_local_node *node) {
+    struct ocache_load load;
+
+    ocache_node_load(node, &load);
+    oc_log(OC_LOG_INFO, "still loading the data", OC_F_U64("bytes_done", load.bytes_done),
+           OC_F_U64("bytes_total", load.bytes_total), OC_F_U64("records", load.records));
+}
+
 static void reload(struct ocache_local_node *node) {
     struct ocache_error err;
 
@@ -255,6 +265,7 @@ static void reload(struct ocache_local_node *node) {
 /* Until a signal asks to stop: 0, or the exit code when the store could not be loaded. */
 static int serve(struct ocache_local_node *node, const sigset_t *set) {
     struct ocache_error err;
+    uint64_t progress_ns = oc_mono_ns() + PROGRESS_NS;
     bool loaded = false;
     int signum = 0;
 
@@ -268,6 +279,9 @@ static int serve(struct ocache_local_node *node, const sigset_t *set) {
             } else if (r != OCACHE_DEADLINE_EXCEEDED) {
                 oc_log(OC_LOG_ERROR, "cannot load the data", OC_F_STR("reason", err.message));
                 return 1;
+            } else if (oc_mono_ns() >= progress_ns) {
+                progress_ns = oc_mono_ns() + PROGRESS_NS;
+                log_progress(node);
             }
             signum = oc_wait_signal(set, 0);
         } else {

@@ -183,3 +183,9 @@ def test_it_can_be_told_to_leave(node):
         pass
     assert node.wait() == 0, node.log()
     wait_for(lambda: node.other.sees(active=1), what="that it left")
+
+
+@pytest.mark.parametrize("node", ["single"], indirect=True)
+def test_a_long_load_logs_its_progress(node):
+    wait_for(lambda: "still loading the data" in node.log(), what="the progress")
+    assert re.search(r"still loading the data bytes_done=[1-9]\d* bytes_total=[1-9]\d* records=1\n", node.log())

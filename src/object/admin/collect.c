@@ -172,6 +172,7 @@ static void collect_store(struct oc_metrics *m, struct oc_svc *s) {
     set(m, OC_SVC_X_checkpoints, st.checkpoints);
     set(m, OC_SVC_X_checkpoint_bytes, st.checkpoint_bytes);
     set(m, OC_SVC_X_unlink_queue, st.unlink_queue);
+    set(m, OC_SVC_X_unlink_queue_bytes, st.unlink_queue_bytes);
     set(m, OC_SVC_X_memory_hits, st.memory_hits);
     set(m, OC_SVC_X_memory_misses, st.memory_misses);
     set(m, OC_SVC_X_memory_inserted, st.memory_inserted);

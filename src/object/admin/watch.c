@@ -24,6 +24,8 @@ static const struct row {
      "check this machine's disk and memory"},
     {STORE(quarantined_segments), "log segments were quarantined after an error",
      "their readable records are still served; check the disk"},
+    {STORE(leaked_files), "the files of deleted values could not be removed",
+     "check the disk; they take up space until the next start"},
     {STORE(refused), "writes found no space and nothing to evict",
      "free space on the volume, or raise -max-disk-usage"},
     {STORE(cut_bytes), "bytes at the end of the log were lost in a power failure",

@@ -279,6 +279,8 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(COUNTER, space_refused, "ocache_space_refused_total",                                        \
       "Times that a write found no space and nothing to reclaim.")                                 \
     X(GAUGE, unlink_queue, "ocache_deletion_queue_depth", "Value files that wait to be removed.")  \
+    X(GAUGE, unlink_queue_bytes, "ocache_deletion_queue_bytes",                                    \
+      "Disk space of the value files that wait to be removed.")                                    \
     X(COUNTER, memory_hits, "ocache_memory_hits_total", "Lookups that found the value in memory.") \
     X(COUNTER, memory_misses, "ocache_memory_misses_total",                                        \
       "Lookups that did not find the value in memory.")                                            \

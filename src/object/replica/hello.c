@@ -12,8 +12,8 @@
 
 #define PROBE_NS             (250 * OC_NS_PER_MS)
 #define WARNING_NS           (60 * OC_NS_PER_S)
-#define IDLE_NS              (60 * OC_NS_PER_S) /* without a call, until a peer that has left is forgotten */
-#define LEASE_DEFAULT_MAX_NS (3 * OC_NS_PER_S) /* see oc_replica_config.lease_ms */
+#define IDLE_NS              (60 * OC_NS_PER_S) /* until a peer that has left is forgotten */
+#define LEASE_DEFAULT_MAX_NS (3 * OC_NS_PER_S)  /* see oc_replica_config.lease_ms */
 #define PEERS_MAX            65536u
 
 struct hello {

@@ -101,6 +101,7 @@ static bool file_ok(struct tail *t, const struct oc_file_ref *ref) {
     struct oc_handle *h = NULL;
     bool ok = oc_files_get(&t->log->files, OC_KIND_VALUE, ref->file, 0, &h, NULL) == 0;
 
+    oc_n_add(&t->log->n.bytes_total, ref->len);
     for (uint64_t i = 0; ok && i < chunks; i++) {
         struct oc_span value;
         int rc = OC_E_UNAVAILABLE;
@@ -109,6 +110,7 @@ static bool file_ok(struct tail *t, const struct oc_file_ref *ref) {
             rc = oc_valfile_read(h, ref->len, i, t->chunk, false, &value, NULL);
         }
         ok = rc == 0;
+        oc_n_add(&t->log->n.bytes_done, ok ? value.len : 0);
     }
     oc_handle_put(h);
     return ok;
@@ -157,6 +159,7 @@ static int feed_segment(struct tail *t, struct oc_found *seg) {
         end = footer ? info.data_end : end;
         free(bytes);
     }
+    oc_n_add(&t->log->n.bytes_total, end);
     rc = oc_segment_walk(t->log, h, OC_SEG_HEADER_BYTES, end, true, t->buffer, &walk);
     oc_handle_put(h);
     oc_cut_segment_end(&t->cut, t->records_end, footer && t->records_end == end);

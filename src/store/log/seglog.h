@@ -30,13 +30,19 @@
 #define OC_SEGMENT_BYTES_MIN   (UINT64_C(1) << 20)
 #define OC_SEGMENT_BYTES_TINY  (UINT64_C(32) << 10) /* the minimum where space is scarce */
 #define OC_PATH_BYTES          64u
-#define OC_UNSYNCED_VALUES_MAX 4096u  /* value files whose sync is left to the next log sync */
-#define OC_UNLINK_QUEUE_MAX    65536u /* value files waiting for their unlinking */
-#define OC_SPARE_VALUES_MAX    64u    /* emptied value files kept for the next values */
-#define OC_STAGE_VALUE_MAX     4096u  /* values below are copied next to their head */
-#define OC_PENDING_MAX         2048u  /* records per write */
-#define OC_IOV_MAX             1024u
-#define OC_SEGMENT_RETRY_NS    (100 * OC_NS_PER_MS)
+#define OC_UNSYNCED_VALUES_MAX 4096u /* value files whose sync is left to the next log sync */
+/* After a host crash, a start verifies all that was not synced. The tick syncs at so many bytes, or
+ * at this age. An upload waits for a sync if the value files alone have reached the maximum. */
+#define OC_UNSYNCED_BYTES     (UINT64_C(1) << 30)
+#define OC_UNSYNCED_NS        (45 * OC_NS_PER_S) /* the kernel writes after 30 s */
+#define OC_UNSYNCED_BYTES_MAX (4 * OC_UNSYNCED_BYTES)
+#define OC_UNLINK_SLICE_FILES 256u /* one slice of unlinking ends after so many, or this time */
+#define OC_UNLINK_SLICE_NS    (20 * OC_NS_PER_MS)
+#define OC_SPARE_VALUES_MAX   64u   /* emptied value files kept for the next values */
+#define OC_STAGE_VALUE_MAX    4096u /* values below are copied next to their head */
+#define OC_PENDING_MAX        2048u /* records per write */
+#define OC_IOV_MAX            1024u
+#define OC_SEGMENT_RETRY_NS   (100 * OC_NS_PER_MS)
 
 /* The memory that a key takes in an index, with room for rounding and half-empty nodes. */
 static inline uint64_t oc_key_cost(size_t key_len) {
@@ -397,6 +403,7 @@ struct oc_seglog {
     pthread_mutex_t unlink_mu;
     struct oc_doomvec doomed;                   /* joined since the last arming */
     struct oc_doomvec armed;                    /* may go once the log is durable up to armed_at */
+    size_t armed_gone;                          /* so many at its front are unlinked already */
     uint64_t spare_values[OC_SPARE_VALUES_MAX]; /* ids: empty files under their old names */
     unsigned spare_value_count;
     _Atomic uint64_t doomed_bytes; /* of both: they come back */
@@ -406,6 +413,8 @@ struct oc_seglog {
 };
 
 int oc_seglog_init(struct oc_seglog *log, const struct oc_seglog_config *cfg, struct oc_error *err);
+/* Call it again after a recovery has counted the files, before the first append. */
+void oc_seglog_size_segments(struct oc_seglog *log);
 void oc_seglog_done(struct oc_seglog *log);
 
 /* ---- appending (seglog_append.c): begin, add …, end; append_mu is held in between ---- */
@@ -527,6 +536,7 @@ bool oc_seglog_sync_fails(struct oc_seglog *log);
 /* So much waits for a sync that one takes long: others may not wait for the first bytes behind it.
  */
 bool oc_seglog_backlog(struct oc_seglog *log);
+uint64_t oc_seglog_unsynced_bytes(struct oc_seglog *log); /* of records and value files */
 bool oc_seglog_is_durable(struct oc_seglog *log, struct oc_log_pos pos);
 /* Let a recovery know that the log is durable up to there: with `force` sync, append a MARK and
  * sync that, when need be. BLOCKS with `force`. */
@@ -620,16 +630,23 @@ static inline uint64_t oc_valfile_bytes(uint64_t value_len) {
  * is the chunk's value bytes. OC_AGAIN (nowait), OC_E_DATA_LOSS, OC_E_UNAVAILABLE. */
 int oc_valfile_read(struct oc_handle *h, uint64_t value_len, uint64_t chunk, void *dst, bool nowait,
                     struct oc_span *ret, struct oc_error *err);
-/* Unlink once the log as it ends now is durable. Never blocks on a device. */
+/* Unlink once the log as it ends now is durable. Never blocks on a device. The queue has one entry
+ * for each such file on the disk. */
 void oc_valfile_doom(struct oc_seglog *log, uint64_t file, uint64_t value_len);
-/* The same for a file that a load found and nothing names, of `size` bytes; beyond the queue's
- * bound. */
+/* The same for a file that a load found and nothing names, of `size` bytes. */
 void oc_valfile_doom_orphan(struct oc_seglog *log, uint64_t file, uint64_t size);
 /* Remove the emptied files that wait for another value (a clean close). */
 void oc_valfile_drop_spares(struct oc_seglog *log);
-bool oc_valfile_doomed_many(struct oc_seglog *log);
-/* Unlink what may go; with `force` sync the log for it. True: some went. BLOCKS. */
-bool oc_valfile_reap(struct oc_seglog *log, bool force);
+size_t oc_valfile_doomed_count(struct oc_seglog *log);
+struct oc_reaped {
+    size_t files;
+    uint64_t bytes;
+};
+/* Unlinks one slice of what may go; with `force` it syncs the log for that. It does nothing while
+ * another thread is at it. BLOCKS. */
+struct oc_reaped oc_valfile_reap(struct oc_seglog *log, bool force);
+/* Whether the last slice has left files that can go without another sync. */
+bool oc_valfile_reap_unfinished(struct oc_seglog *log);
 void oc_valfile_join_sync(struct oc_seglog *log, uint64_t id);
 /* How many wait for a sync, and the bytes of those that this process wrote. */
 size_t oc_valfile_pending(struct oc_seglog *log, uint64_t *ret_bytes);

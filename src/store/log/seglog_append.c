@@ -73,6 +73,11 @@ static uint64_t choose_segment_bytes(const struct oc_seglog *log) {
     return bytes & ~UINT64_C(4095);
 }
 
+void oc_seglog_size_segments(struct oc_seglog *log) {
+    log->segment_bytes = choose_segment_bytes(log);
+    log->space.moves = log->cfg.reclaim ? 2 * log->segment_bytes : 0;
+}
+
 int oc_seglog_init(struct oc_seglog *log, const struct oc_seglog_config *cfg,
                    struct oc_error *err) {
     *log = (struct oc_seglog){.cfg = *cfg, .disk = cfg->disk, .next_segment = 1};
@@ -81,8 +86,7 @@ int oc_seglog_init(struct oc_seglog *log, const struct oc_seglog_config *cfg,
     atomic_init(&log->horizon, UINT64_MAX);
     log->disk->boot_id(log->disk->ctx, log->boot_id);
     oc_space_init(&log->space, cfg->disk, cfg->max_disk_bytes);
-    log->segment_bytes = choose_segment_bytes(log);
-    log->space.moves = cfg->reclaim ? 2 * log->segment_bytes : 0;
+    oc_seglog_size_segments(log);
     log->iov_count = 1; /* entry 0 is the header's */
     log->stage = malloc(STAGE_BYTES);
     log->iov = calloc(OC_IOV_MAX, sizeof *log->iov);

@@ -225,14 +225,21 @@ static int run_round(struct oc_seglog *log, struct oc_error *err) {
     return rc == 0 ? 0 : OC_E_UNAVAILABLE;
 }
 
-bool oc_seglog_backlog(struct oc_seglog *log) {
+uint64_t oc_seglog_unsynced_bytes(struct oc_seglog *log) {
     pthread_mutex_lock(&log->append_mu);
     uint64_t bytes = log->unsynced_bytes;
     pthread_mutex_unlock(&log->append_mu);
     uint64_t value_bytes;
-    size_t files = oc_valfile_pending(log, &value_bytes);
 
-    return bytes + value_bytes >= BACKLOG_BYTES || files >= BACKLOG_FILES;
+    (void)oc_valfile_pending(log, &value_bytes); /* their number does not matter here */
+    return bytes + value_bytes;
+}
+
+bool oc_seglog_backlog(struct oc_seglog *log) {
+    uint64_t value_bytes;
+
+    return oc_seglog_unsynced_bytes(log) >= BACKLOG_BYTES ||
+           oc_valfile_pending(log, &value_bytes) >= BACKLOG_FILES;
 }
 
 static bool wait_a_step(struct oc_seglog *log, uint64_t deadline_ns) {

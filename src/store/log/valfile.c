@@ -12,6 +12,7 @@
 #include "base/check.h"
 #include "base/event.h"
 #include "base/hash.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "store/log/seglog.h"
 
@@ -22,6 +23,7 @@
  * itself.
  */
 #define REAP_DELAY_NS (10 * OC_NS_PER_S)
+#define REAP_FILES    16384u /* so many are worth a sync at once */
 
 static void dir_path(char ret[8], unsigned dir) {
     static const char digit[] = "0123456789abcdef";
@@ -201,8 +203,12 @@ int oc_valfile_finish(struct oc_valfile *f, bool sync, struct oc_error *err) {
     if (!sync) {
         pthread_mutex_lock(&log->val_mu);
         log->unsynced_value_bytes += f->charged;
+        bool too_much = log->unsynced_value_bytes >= OC_UNSYNCED_BYTES_MAX;
         pthread_mutex_unlock(&log->val_mu);
         oc_valfile_join_sync(log, f->id);
+        if (too_much && !oc_seglog_sync_fails(log)) {
+            (void)oc_seglog_sync(log, NULL); /* a failure is counted, and the tick tries again */
+        }
         return 0;
     }
     int rc = log->disk->sync(f->handle->file, err);
@@ -455,25 +461,24 @@ static int doom_add(struct oc_doomvec *v, struct oc_doomed d) {
     return 0;
 }
 
-static void doom(struct oc_seglog *log, struct oc_doomed d, size_t max) {
+static void doom(struct oc_seglog *log, struct oc_doomed d) {
     pthread_mutex_lock(&log->unlink_mu);
-    bool full = log->doomed.count + log->armed.count >= max || doom_add(&log->doomed, d) != 0;
-    if (!full) {
+    bool queued = doom_add(&log->doomed, d) == 0;
+    if (queued) {
         oc_n_add(&log->doomed_bytes, d.bytes);
     }
     pthread_mutex_unlock(&log->unlink_mu);
-    if (full) {
+    if (!queued) {
         oc_n_add(&log->n.leaked_files, 1); /* stays accounted; the next load removes it */
     }
 }
 
 void oc_valfile_doom(struct oc_seglog *log, uint64_t file, uint64_t value_len) {
-    doom(log, (struct oc_doomed){file, oc_space_round(oc_valfile_bytes(value_len))},
-         OC_UNLINK_QUEUE_MAX);
+    doom(log, (struct oc_doomed){file, oc_space_round(oc_valfile_bytes(value_len))});
 }
 
 void oc_valfile_doom_orphan(struct oc_seglog *log, uint64_t file, uint64_t size) {
-    doom(log, (struct oc_doomed){file, oc_space_round(size)}, SIZE_MAX);
+    doom(log, (struct oc_doomed){file, oc_space_round(size)});
 }
 
 void oc_valfile_drop_spares(struct oc_seglog *log) {
@@ -484,11 +489,18 @@ void oc_valfile_drop_spares(struct oc_seglog *log) {
     }
 }
 
-bool oc_valfile_doomed_many(struct oc_seglog *log) {
+size_t oc_valfile_doomed_count(struct oc_seglog *log) {
     pthread_mutex_lock(&log->unlink_mu);
-    bool many = log->doomed.count + log->armed.count >= OC_UNLINK_QUEUE_MAX / 4 * 3;
+    size_t count = log->doomed.count + log->armed.count - log->armed_gone;
     pthread_mutex_unlock(&log->unlink_mu);
-    return many;
+    return count;
+}
+
+bool oc_valfile_reap_unfinished(struct oc_seglog *log) {
+    pthread_mutex_lock(&log->unlink_mu);
+    bool unfinished = log->armed_gone > 0;
+    pthread_mutex_unlock(&log->unlink_mu);
+    return unfinished;
 }
 
 /* One thread at a time: arm what has gathered. The log's end is taken after the list, so it is
@@ -517,47 +529,60 @@ static void arm(struct oc_seglog *log, bool all) {
     }
 }
 
-static void unlink_armed(struct oc_seglog *log) {
-    struct oc_doomvec v;
+/* Only the reaper changes `armed`, so it reads it without the lock. */
+static struct oc_reaped unlink_slice(struct oc_seglog *log) {
+    uint64_t until_ns = oc_clock_now(log->cfg.clock).mono_ns + OC_UNLINK_SLICE_NS;
+    size_t most = oc_min(log->armed.count - log->armed_gone, OC_UNLINK_SLICE_FILES);
+    struct oc_doomed *emptied = NULL;
+    struct oc_reaped reaped = {0};
 
+    OC_CHECK(most > 0);
+    do {
+        struct oc_doomed d = log->armed.v[log->armed_gone + reaped.files];
+
+        unlink_now(log, d.file, d.bytes);
+        atomic_fetch_sub_explicit(&log->doomed_bytes, d.bytes, memory_order_relaxed);
+        reaped.files++;
+        reaped.bytes += d.bytes;
+    } while (reaped.files < most && oc_clock_now(log->cfg.clock).mono_ns < until_ns);
     pthread_mutex_lock(&log->unlink_mu);
-    v = log->armed;
-    log->armed = (struct oc_doomvec){0};
-    pthread_mutex_unlock(&log->unlink_mu);
-    for (size_t i = 0; i < v.count; i++) {
-        unlink_now(log, v.v[i].file, v.v[i].bytes);
-        atomic_fetch_sub_explicit(&log->doomed_bytes, v.v[i].bytes, memory_order_relaxed);
+    log->armed_gone += reaped.files;
+    if (log->armed_gone == log->armed.count) {
+        emptied = log->armed.v;
+        log->armed = (struct oc_doomvec){0};
+        log->armed_gone = 0;
     }
-    free(v.v);
+    pthread_mutex_unlock(&log->unlink_mu);
+    free(emptied);
+    return reaped;
 }
 
-static bool reap(struct oc_seglog *log, bool force) {
+static struct oc_reaped reap(struct oc_seglog *log, bool force) {
     /* One sync serves all files, unless the armed ones need none. */
     arm(log, force && !oc_seglog_is_marked(log, log->armed_at));
     pthread_mutex_lock(&log->unlink_mu);
     size_t armed = log->armed.count;
     pthread_mutex_unlock(&log->unlink_mu);
     if (armed == 0) {
-        return false;
+        return (struct oc_reaped){0};
     }
     uint64_t cap = oc_n_get(&log->space.cap);
     /* Reclaim forces it when space is low, for a whole batch. */
     bool space_low = !log->cfg.reclaim && oc_n_get(&log->space.used) > cap - cap / 8;
-    bool due = force || space_low || armed >= OC_UNLINK_QUEUE_MAX / 4 ||
+    bool due = force || space_low || armed >= REAP_FILES ||
                oc_clock_now(log->cfg.clock).mono_ns >= log->armed_at_ns + REAP_DELAY_NS;
 
     if (OC_PLANT(EARLY_UNLINK) || oc_seglog_mark_up_to(log, log->armed_at, due)) {
-        unlink_armed(log);
-        return true;
+        return unlink_slice(log);
     }
-    return false;
+    return (struct oc_reaped){0};
 }
 
-bool oc_valfile_reap(struct oc_seglog *log, bool force) {
+struct oc_reaped oc_valfile_reap(struct oc_seglog *log, bool force) {
     if (atomic_exchange_explicit(&log->reaping, true, memory_order_acquire)) {
-        return false;
+        return (struct oc_reaped){0};
     }
-    bool any = reap(log, force);
+    struct oc_reaped reaped = reap(log, force);
     atomic_store_explicit(&log->reaping, false, memory_order_release);
-    return any;
+    return reaped;
 }

@@ -15,6 +15,7 @@ static_assert(OC_OBJECTS_MEMORY_MIN == (uint64_t)DEFAULT_SHARDS * OC_TIER_SHARE_
 #define INDEX_SEGMENTS           32u
 #define DEFAULT_SYNC_INTERVAL_MS 1000u
 #define DEFAULT_CHECKPOINT_BYTES (UINT64_C(64) << 20)
+#define CLOSE_UNLINK_NS          (250 * OC_NS_PER_MS)
 
 static void fill_in(struct oc_objects_config *cfg) {
     cfg->shards = cfg->shards == 0 ? DEFAULT_SHARDS : cfg->shards;
@@ -151,6 +152,15 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
     return 0;
 }
 
+/* The next start finds the files that stay, and queues them again. */
+static void reap_before_close(struct oc_objects *s) {
+    uint64_t until_ns = oc_clock_now(s->cfg.clock).mono_ns + CLOSE_UNLINK_NS;
+
+    while (oc_valfile_reap(&s->log, true).files > 0 &&
+           oc_clock_now(s->cfg.clock).mono_ns < until_ns) {
+    }
+}
+
 void oc_objects_close(struct oc_objects *s, bool clean) {
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     clean = clean && s->loaded;
@@ -167,7 +177,7 @@ void oc_objects_close(struct oc_objects *s, bool clean) {
         if (!oc_seglog_is_durable(&s->log, oc_seglog_end_pos(&s->log))) {
             (void)oc_seglog_sync(&s->log, NULL);
         }
-        (void)oc_valfile_reap(&s->log, true); /* what stays goes later */
+        reap_before_close(s);
         oc_valfile_drop_spares(&s->log);
     }
     oc_vclock_close(&s->log, clean);
@@ -337,6 +347,9 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
         .checkpoint_bytes = oc_n_get(&s->checkpoint_bytes),
         .expired = oc_n_get(&s->expired),
         .format_changes = oc_n_get(&s->format_changes),
+        .unlink_queue = oc_valfile_doomed_count(log),
+        .unlink_queue_bytes = oc_n_get(&log->doomed_bytes),
+        .leaked_files = oc_n_get(&log->n.leaked_files),
         .open_files = oc_n_get(&log->files.open),
         .recovered_records = oc_n_get(&log->n.recovered_records),
         .recovered_bytes = oc_n_get(&log->n.recovered_bytes),
@@ -345,9 +358,6 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
     };
     segment_stats(s, ret);
     reclaim_stats(s, ret);
-    pthread_mutex_lock(&log->unlink_mu);
-    ret->unlink_queue = log->doomed.count + log->armed.count;
-    pthread_mutex_unlock(&log->unlink_mu);
     for (unsigned i = 0; i < s->shard_count; i++) {
         add_shard(&s->shards[i], ret, &hot);
     }

@@ -376,6 +376,7 @@ struct oc_objects_stats {
     uint64_t appended_bytes, appended_records, synced_bytes, syncs, sync_failures, write_failures;
     uint64_t corrupt_records, lost_entries, quarantined_segments;
     uint64_t checkpoints, checkpoint_bytes, expired, unlink_queue, open_files;
+    uint64_t unlink_queue_bytes, leaked_files;
     uint64_t recovered_records, recovered_bytes, recovery_ms, cut_bytes;
     /* values in memory: lookups that found one or did not, values that entered, were evicted, found
      * no room; now there; bytes in use, taken from the system, allowed */

@@ -416,6 +416,7 @@ static int load(struct loader *l, struct oc_error *err) {
 
 int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     struct loader l = {.s = s, .threads = choose_threads(s)};
+    uint64_t first_cap = oc_n_get(&s->log.space.cap);
     uint64_t start_ns = oc_clock_now(s->cfg.clock).mono_ns;
 
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
@@ -428,6 +429,10 @@ int oc_objects_load(struct oc_objects *s, struct oc_error *err) {
     free(l.files);
     free(l.gone.v);
     oc_space_refresh(&s->log.space);
+    /* The first limit came from the free space alone, without the store's own files. */
+    if (oc_n_get(&s->log.space.cap) > first_cap) {
+        oc_seglog_size_segments(&s->log);
+    }
     uint64_t end_ns = oc_clock_now(s->cfg.clock).mono_ns;
     atomic_store(&s->recovery_ms, (end_ns - start_ns) / OC_NS_PER_MS);
     s->last_sync_ns = end_ns;

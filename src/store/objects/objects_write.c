@@ -6,7 +6,8 @@
 #include "base/plant.h"
 #include "store/objects/store.h"
 
-#define PREFETCHED 16u /* keys at a time */
+#define PREFETCHED  16u   /* keys at a time */
+#define PRUNE_SLICE 4096u /* entries looked at under one lock */
 
 void oc_batch_init(struct oc_batch *b) {
     b->count = 0;
@@ -251,9 +252,6 @@ void oc_objects_append(struct oc_objects *s, struct oc_batch *b) {
 
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     OC_CHECK(s->loaded);
-    if (oc_valfile_doomed_many(&s->log)) {
-        (void)oc_valfile_reap(&s->log, true); /* what stays goes later */
-    }
     size_t count = prepare(s, b);
     if (count == 0) {
         return;
@@ -406,26 +404,41 @@ static int drop_any(void *arg, struct oc_span key, const struct oc_entry *e) {
                                                                         : OC_SWEEP_NEXT;
 }
 
-/* shard->mu held: tombstones that no list remembers. Rare, so all at once. */
-static void drop_lost(struct oc_objects *s, struct oc_shard *shard, uint64_t horizon) {
+/* Tombstones that no list remembers, as after a mass deletion beside other writers. A shard can
+ * have millions of keys, so it is swept in slices. */
+static void drop_lost(struct oc_objects *s, struct oc_shard *shard,
+                      void (*between)(struct oc_objects *s)) {
     struct oc_index_stats st;
 
     oc_index_cursor_reset(s->dump);
-    (void)oc_index_sweep(shard->index, s->dump, SIZE_MAX, drop_any, &horizon);
+    pthread_mutex_lock(&shard->mu);
+    for (;;) {
+        uint64_t horizon = oc_seglog_horizon(&s->log);
+
+        (void)oc_index_sweep(shard->index, s->dump, PRUNE_SLICE, drop_any, &horizon);
+        if (s->dump->done) {
+            break;
+        }
+        pthread_mutex_unlock(&shard->mu);
+        between(s);
+        pthread_mutex_lock(&shard->mu);
+    }
     oc_index_stats(shard->index, &st);
     if (st.tombstones <= shard->tombstone_count) {
         shard->tombstones_lost = false;
         atomic_fetch_sub(&s->tombstones_waiting, 1);
     }
+    pthread_mutex_unlock(&shard->mu);
 }
 
-void oc_objects_prune(struct oc_objects *s) {
-    uint64_t horizon = oc_seglog_horizon(&s->log);
-
+void oc_objects_prune(struct oc_objects *s, void (*between)(struct oc_objects *s)) {
     for (unsigned i = 0; i < s->shard_count && atomic_load(&s->tombstones_waiting) > 0; i++) {
         struct oc_shard *shard = &s->shards[i];
 
         pthread_mutex_lock(&shard->mu);
+        /* Under the lock: an earlier horizon would not cover a tombstone that was added since. */
+        uint64_t horizon = oc_seglog_horizon(&s->log);
+
         while (!oc_list_empty(&shard->tombstones)) {
             struct oc_tombstone *t =
                 OC_CONTAINER(shard->tombstones.next, struct oc_tombstone, link);
@@ -439,10 +452,12 @@ void oc_objects_prune(struct oc_objects *s) {
             atomic_fetch_sub(&s->tombstones_waiting, 1);
             free(t);
         }
-        if (shard->tombstones_lost) {
-            drop_lost(s, shard, horizon);
-        }
+        bool lost = shard->tombstones_lost;
+
         pthread_mutex_unlock(&shard->mu);
+        if (lost) {
+            drop_lost(s, shard, between);
+        }
     }
 }
 

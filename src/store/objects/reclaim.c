@@ -325,8 +325,22 @@ static bool step(struct oc_objects *s) {
 bool oc_objects_reclaim(struct oc_objects *s) {
     OC_MAGIC_CHECK(s, OC_OBJECTS_MAGIC);
     OC_CHECK(s->loaded && s->cfg.reclaim);
+    struct oc_reaped reaped = {0};
+
+    /* Outside the lock, so that the tick can begin a checkpoint during a long backlog. */
+    if (oc_valfile_reap_unfinished(&s->log)) {
+        reaped = oc_valfile_reap(&s->log, false);
+    }
     pthread_mutex_lock(&s->reclaim.mu);
-    bool more = step(s);
+    s->reclaim.wait.freed_bytes += reaped.bytes;
+    bool more = reaped.files > 0;
+
+    /* No step frees disk space more cheaply than those files, but they free no index memory. */
+    if (!more || oc_reclaim_index_short(s)) {
+        more = step(s) || more;
+    } else {
+        atomic_store(&s->reclaim.stuck_at, UINT64_MAX);
+    }
     if (!more && oc_reclaim_short(s) && oc_seglog_sync_fails(&s->log)) {
         /* Whatever is on its way comes back only with a sync. */
         atomic_store(&s->reclaim.stuck_at, oc_n_get(&s->log.n.appended_bytes));

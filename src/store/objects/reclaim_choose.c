@@ -1,7 +1,8 @@
 /* Between two victims: surveys the segments, asks oc_gain_choose what pays, and starts that. If it
- * is an eviction, the policy's order gives the victim. */
+ * is an eviction, the policy's order gives the victim. README.md has the order of the decisions. */
 #include <stdlib.h>
 
+#include "base/check.h"
 #include "base/minmax.h"
 #include "store/objects/store.h"
 
@@ -141,6 +142,7 @@ static void survey_segments(struct choice *c) {
         }
         commits += oc_n_get(&log->segs.v[i]->commits);
     }
+    OC_CHECK(log->segs.count < r->survey_cap);
     c->commit_share = living >= commits ? 1 : (double)living / (double)commits;
     for (size_t i = 0; i < log->segs.count; i++) {
         struct oc_segment *seg = log->segs.v[i];
@@ -148,6 +150,7 @@ static void survey_segments(struct choice *c) {
         bool waits = c->barrier != NULL && !seg->moved && !seg->is_void;
         enum oc_gain_state state = waits ? OC_GAIN_BLOCKED : state_of(c, seg);
 
+        OC_CHECK(i == 0 || r->surveyed[i - 1]->id < seg->id);
         r->surveyed[i] = seg;
         r->gains[i] = consider(c, seg, state);
         c->barred = c->barred || waits;
@@ -304,23 +307,22 @@ static bool make_ready(struct oc_objects *s, const struct choice *c) {
     return oc_reclaim_close_streams(s);
 }
 
-/* Syncs the log and unlinks the value files that were dropped. *ret_progress: space came back.
- * False when none came and no other thread is about to bring some. */
+/* Syncs the log and begins to unlink the value files that were dropped. *ret_progress: space came
+ * back. False when none came and no other thread is about to bring some. */
 static bool reap_files(struct oc_objects *s, struct choice *c, bool *ret_progress) {
     struct oc_seglog *log = &s->log;
-    uint64_t coming = oc_n_get(&log->doomed_bytes);
-    bool others = coming > 0 && atomic_load(&log->reaping);
+    bool others = oc_n_get(&log->doomed_bytes) > 0 && atomic_load(&log->reaping);
+    struct oc_reaped reaped = oc_valfile_reap(log, true);
 
-    *ret_progress = oc_valfile_reap(log, true);
-    if (*ret_progress) {
-        s->reclaim.wait.freed_bytes += coming;
-    }
+    *ret_progress = reaped.files > 0;
+    s->reclaim.wait.freed_bytes += reaped.bytes;
     c->later = c->later || others;
     return *ret_progress || others;
 }
 
 /* Begins the compaction of a surveyed segment, or takes the step that must come before. */
 static bool compact(struct oc_objects *s, const struct choice *c, size_t index, bool background) {
+    OC_CHECK(index < c->store.count);
     struct oc_segment *seg = s->reclaim.surveyed[index];
 
     switch (s->reclaim.gains[index].state) {
@@ -347,6 +349,9 @@ enum outcome { PROGRESS, WAITING, FAILED };
 static enum outcome act(struct oc_objects *s, struct choice *c, struct oc_gain_choice choice) {
     bool progress = false, waits = false;
 
+    OC_CHECK(s->reclaim.victim == NULL);
+    /* Without a checkpoint a start replays everything, so it goes only for a put. */
+    OC_CHECK(choice.action != OC_GAIN_REMOVE_CHECKPOINT || c->store.pressure >= OC_GAIN_FULL);
     if (choice.renew_checkpoint) {
         atomic_store(&s->checkpoint_wanted, true);
     }
@@ -357,6 +362,8 @@ static enum outcome act(struct oc_objects *s, struct choice *c, struct oc_gain_c
         waits = true;
         break;
     case OC_GAIN_REMOVE:
+        /* It runs outside the budget of the background, so it must copy no value. */
+        OC_CHECK(s->reclaim.gains[choice.segment].value_bytes == 0);
         progress = compact(s, c, choice.segment, false);
         break;
     case OC_GAIN_COMPACT:
@@ -419,6 +426,10 @@ static bool choose_when_short(struct oc_objects *s, struct choice *c,
     if (covered && !due && shortage < batch / 2) {
         c->later = true;
         return false;
+    }
+    /* A full index cannot wait for the end of a backlog of files. */
+    if (oc_reclaim_index_short(s) && oc_valfile_reap_unfinished(&s->log)) {
+        return free_more(s, c, choice);
     }
     if (!covered && !due) {
         return free_more(s, c, choice) || (reap_files(s, c, &progress) && progress);
@@ -541,12 +552,35 @@ static bool choose(struct oc_objects *s, struct choice *c) {
     }
     struct oc_gain_choice choice = oc_gain_choose(&c->store);
 
+    /* While the disk has room, only the index is a reason to evict: see free_more. */
+    OC_CHECK(choice.action != OC_GAIN_EVICT || c->store.pressure != OC_GAIN_ROOM);
     if (choice.action == OC_GAIN_REMOVE ||
         (c->store.pressure == OC_GAIN_ROOM && !oc_reclaim_index_short(s))) {
         c->later = true;
         return act(s, c, choice) == PROGRESS;
     }
     return begin_barrier(s, c) || choose_when_short(s, c, choice);
+}
+
+/* Whichever rule has chosen the victim, its removal must be safe (I17, I27). */
+static void check_victim(const struct choice *c, const struct oc_segment *seg) {
+    struct oc_seglog *log = &c->s->log;
+
+    OC_CHECK(seg->id >= c->unsettled);
+    for (unsigned i = 0; i < OC_STREAMS; i++) {
+        OC_CHECK(seg != log->moving[i].seg);
+    }
+    if (seg->moved) {
+        return;
+    }
+    OC_CHECK(seg->id < c->flights_from);
+    pthread_mutex_lock(&log->append_mu);
+    OC_CHECK(seg != log->open);
+    if (!seg->is_void) {
+        OC_CHECK(c->barrier == NULL || seg->id <= c->barrier->id);
+        OC_CHECK(seg->id <= log->marked.segment);
+    }
+    pthread_mutex_unlock(&log->append_mu);
 }
 
 bool oc_reclaim_choose(struct oc_objects *s) {
@@ -556,12 +590,19 @@ bool oc_reclaim_choose(struct oc_objects *s) {
                        .now_ns = oc_clock_now(s->cfg.clock).mono_ns,
                        .refused = atomic_exchange(&r->wanted, false)};
 
+    OC_CHECK(r->victim == NULL);
     prepare(s, &c);
     measure(&c);
     r->raced = false;
     bool progress = survey(&c) && choose(s, &c);
     bool coming = oc_n_get(&s->log.doomed_bytes) > 0 || c.later || r->raced;
 
+    if (r->victim != NULL) {
+        OC_CHECK(progress);
+        check_victim(&c, r->victim);
+    }
+    /* Only a refused write can make the store fail later ones at once. */
+    OC_CHECK(c.store.pressure != OC_GAIN_STUCK || c.refused);
     if (progress || coming) {
         atomic_store(&r->stuck_at, UINT64_MAX);
     } else if (c.store.pressure == OC_GAIN_STUCK) {

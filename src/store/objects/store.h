@@ -83,6 +83,8 @@ struct oc_objects {
     /* the tick's own */
     uint64_t checkpoint_at_key_cost; /* appended_key_cost when the last one began */
     uint64_t last_sync_ns, last_space_ns;
+    struct oc_log_pos aging_end; /* where the log ended at aging_since_ns */
+    uint64_t aging_since_ns;
     uint64_t checkpoint_at_bytes; /* appended_bytes when the last one began */
     uint64_t checkpoint_by_ns;    /* the latest time for one that is due; 0: none is */
     struct oc_index_cursor *dump;
@@ -182,8 +184,9 @@ struct oc_upload {
 /* The key's entry is unreadable if it still is this very record: mark it so that reads miss. True
  * when the record moved instead and *obj is where it is now. */
 bool oc_objects_unreadable(struct oc_objects *s, struct oc_span key, struct oc_object *obj);
-/* Take tombstones that nothing waits for any more out of the index. */
-void oc_objects_prune(struct oc_objects *s);
+/* Take tombstones that nothing waits for any more out of the index. `between` runs between the
+ * slices of a long sweep. */
+void oc_objects_prune(struct oc_objects *s, void (*between)(struct oc_objects *s));
 
 /* admit.c: which stamped writes are admitted */
 int oc_admit_init(struct oc_objects *s);

@@ -101,12 +101,12 @@ static void sweep_expired(struct oc_objects *s) {
                                 .shard = shard,
                                 .now_s = oc_objects_time_s(s),
                                 .durable_s = oc_vclock_durable_s(&s->log),
-                                .horizon = oc_seglog_horizon(&s->log),
                                 .floor = s->floor_swept,
                                 .files = {.v = files, .cap = SWEEP_SLICE}};
         struct oc_index_stats st;
 
         pthread_mutex_lock(&shard->mu);
+        w.horizon = oc_seglog_horizon(&s->log); /* under the lock, so that it covers every entry */
         oc_index_stats(shard->index, &st);
         s->sweep->done = st.with_expiry == 0 && s->floor_left == 0;
         if (!s->sweep->done) {

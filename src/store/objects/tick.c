@@ -20,6 +20,21 @@ static bool sync_for_reclaim(struct oc_objects *s) {
     return s->cfg.sync == OC_SYNC_NONE && cap_in_sight(s) && oc_seglog_backlog(&s->log);
 }
 
+/* Limits what a start must verify after a host crash. A failed sync is retried by age only. */
+static bool sync_for_recovery(struct oc_objects *s, uint64_t now_ns) {
+    if (s->cfg.sync == OC_SYNC_ALWAYS) {
+        return false;
+    }
+    if (oc_seglog_is_durable(&s->log, s->aging_end)) {
+        s->aging_end = oc_seglog_end_pos(&s->log);
+        s->aging_since_ns = now_ns;
+    } else if (now_ns - s->aging_since_ns >= OC_UNSYNCED_NS) {
+        s->aging_since_ns = now_ns;
+        return true;
+    }
+    return oc_seglog_unsynced_bytes(&s->log) >= OC_UNSYNCED_BYTES && !oc_seglog_sync_fails(&s->log);
+}
+
 /* Due at their time, also while something long runs. */
 static void tick_urgent(struct oc_objects *s) {
     struct oc_now now = oc_clock_now(s->cfg.clock);
@@ -34,7 +49,7 @@ static void tick_urgent(struct oc_objects *s) {
             /* A failure is counted, poisons the segment and makes a checkpoint due. */
             (void)oc_seglog_sync(&s->log, NULL);
         }
-    } else if (sync_for_reclaim(s)) {
+    } else if (sync_for_recovery(s, now.mono_ns) || sync_for_reclaim(s)) {
         (void)oc_seglog_sync(&s->log, NULL); /* likewise */
     }
 }
@@ -87,9 +102,12 @@ void oc_objects_tick(struct oc_objects *s) {
     }
     tick_urgent(s);
     oc_segments_seal(&s->log);
-    oc_objects_prune(s);
+    oc_objects_prune(s, tick_urgent);
     oc_sweep_tick(s);
-    (void)oc_valfile_reap(&s->log, false); /* what stays goes later */
+    /* The reclaimer continues after the first slice, so that a backlog delays no sync. */
+    if (!s->cfg.reclaim || !oc_valfile_reap_unfinished(&s->log)) {
+        (void)oc_valfile_reap(&s->log, false); /* what stays goes later */
+    }
     if (checkpoint_due(s, &now)) {
         (void)oc_checkpoint_write(s, tick_urgent, NULL); /* it stays due after a failure */
     }
