@@ -9,6 +9,7 @@ dependencies:
   - gcc=13
   - gxx=13
   - sysroot_linux-64=2.28
+  - sysroot_linux-aarch64=2.28
   - meson
   - ninja
   - pkg-config

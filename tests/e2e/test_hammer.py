@@ -23,6 +23,7 @@ def test_a_long_run_goes_on_after_a_failure_and_resumes_with_only_that_piece(tmp
     repository = tmp_path / "repository"
     (repository / "tools").mkdir(parents=True)
     (repository / "tools/hammer").write_text(HAMMER.read_text())
+    (repository / "tools/jobs").symlink_to(HAMMER.with_name("jobs"))
     git = ["git", "-C", repository, "-c", "user.name=test", "-c", "user.email=test@localhost"]
     subprocess.run([*git, "init", "-q"], check=True)
     subprocess.run(

@@ -30,6 +30,8 @@ def pytest_itemcollected(item):
         item.add_marker("integration")
     if TESTS / "engine" in item.path.resolve().parents:
         item.add_marker("engine")
+        if not item.get_closest_marker("any_driver"):  # Those run in GPU containers too.
+            item.add_marker(pytest.mark.needs("network"))
 
 
 @pytest.fixture
@@ -42,7 +44,7 @@ def kv(tmp_path):
 def transport(request, kv):
     """Runs a test once with each transport between the members."""
     if request.param == "mooncake":
-        require("mooncake", "network")
+        require("network", "mooncake")
     kv.use(request.param)
     return request.param
 

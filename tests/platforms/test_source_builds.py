@@ -2,6 +2,7 @@
 
 import re
 
+from launch import ROOT
 from systems import PATH, SOURCE, USER
 
 README = ("./quickstart", "./check", "./quickstart stop")
@@ -35,12 +36,17 @@ def test_debian12_as_root(new_system):
 def test_debian12_as_a_user_behind_a_proxy(new_system):
     system = new_system("bookworm")
     system.copy_source(USER)
+    system.run("rm -r /var/lib/apt/lists/*")  # As in container images.
     advice = system.run("./check", USER, status=1)
     system.apt(re.search(r"apt-get install --no-install-recommends (.*)", advice)[1])
     system.run("tools/deps check", USER, network=True)
+    # The advice could not know this release's package of llhttp, so take the offline route.
+    page = (ROOT / "docs/how-to/install.md").read_text()
+    download = re.search(r"^    (pip download .*)", page, re.M)[1]
+    system.run(f"cd .deps; ../.venv/bin/{download}", USER, network=True)
     system.env |= {"http_proxy": DEAD_PROXY, "https_proxy": DEAD_PROXY}
     system.env |= {"no_proxy": "", "NO_PROXY": ""}
-    follow_the_readme(system, USER, network=False)
+    assert "liburing found: YES" in follow_the_readme(system, USER, network=False)
 
 
 def test_debian13_with_python_3_14(new_system):

@@ -15,7 +15,7 @@ def _check(result: int, action: str) -> None:
     if result != 0:
         code = ctypes.get_errno()
         why = os.strerror(code)
-        raise OSError(code, f"cannot {action} a network namespace: {why} (run as root)")
+        raise OSError(code, f"cannot {action} a network namespace: {why} (it needs CAP_SYS_ADMIN)")
 
 
 @contextlib.contextmanager

@@ -20,12 +20,22 @@ def may_mount(*unshare):
     return succeeds(*unshare, "mount", "-t", "tmpfs", "probe", "/tmp")
 
 
+def may_configure_networks():
+    return succeeds("unshare", "--net", "ip", "link", "set", "lo", "up")
+
+
+def can_load_mooncake():
+    libraries = ["libibverbs.so.1", "libnuma.so.1", f"libpython3.{sys.version_info.minor}.so.1.0"]
+    load = f"import ctypes; [ctypes.CDLL(name) for name in {libraries}]"
+    return sys.version_info < (3, 14) and succeeds(sys.executable, "-c", load)
+
+
 PROBES = {
-    "network": ("network namespaces", lambda: succeeds("unshare", "--net", "true")),
+    "network": ("network namespaces", may_configure_networks),
     "mounts": ("mount namespaces", lambda: may_mount("unshare", "--mount")),
     "user_mounts": ("mounts in a user namespace", lambda: may_mount("unshare", "-rm")),
     "users": ("acting as another user", lambda: succeeds("setpriv", "--reuid=54321", "true")),
-    "mooncake": ("a Mooncake wheel for this Python", lambda: sys.version_info < (3, 14)),
+    "mooncake": ("a Mooncake wheel for this Python, or `tools/deps mooncake`", can_load_mooncake),
 }
 
 

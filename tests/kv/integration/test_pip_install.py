@@ -8,7 +8,7 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-import tomllib
+import tomli
 from kvharness import ROOT
 from kvpeers import PATIENT, read_through
 from kvshared import Node
@@ -59,7 +59,7 @@ def copy_checkout(target):
 def copy_built_parts(target):
     """What the build hook would compile, from the build under test."""
     build = Path(binary()).parents[2]
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project = tomli.loads((ROOT / "pyproject.toml").read_text())
     hook = project["tool"]["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]
     for folder in ("package", "scripts"):
         (target / folder).mkdir(parents=True)
@@ -124,10 +124,10 @@ def test_pip_install(kv, tmp_path, monkeypatch, source, compiles):
     monkeypatch.setenv("ORBITKV_CACHE_MANAGER_BINARY", str(programs / "orbitkv-cache-manager"))
     run(programs / "python", "-c", USE, kv.manager().socket, cwd=tmp_path)
 
-    require("mooncake")
-    assert ("satisfied: mooncake-transfer-engine" in log) == ("mooncake" in source)
+    has_mooncake = "mooncake" in source and sys.version_info < (3, 14)
+    assert ("satisfied: mooncake-transfer-engine" in log) == has_mooncake
     if "mooncake" in source:
-        require("network")
+        require("network", "mooncake")
         kv.use("mooncake")
         kv.transport_env = {"MC_FORCE_TCP": "1"}  # The installed manager needs no PATH.
         read_through("mooncake", *kv.cluster("a", "b", flags=PATIENT))

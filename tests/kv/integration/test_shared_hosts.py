@@ -45,6 +45,7 @@ def test_denied_numa_interleaving_is_logged(kv):
     (line,) = (line for line in log.splitlines() if DENIED in line)
     assert "Operation not permitted" in line
     assert "SYS_NICE" in line
+    assert DENIED not in kv.manager().log()
     assert DENIED not in failed_start(
         kv, *flags, "--disable-numa-affinity", wrap=[*CONTAINER, "--"]
     )

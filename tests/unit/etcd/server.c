@@ -110,8 +110,8 @@ static json_t *post(const struct server *s, const char *path, const char *body) 
     (void)signal(SIGPIPE, SIG_IGN);
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
     if (connect(fd, (struct sockaddr *)&addr, sizeof addr) == 0 &&
-        dprintf(fd, "POST /v3/%s HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: %zu\r\n\r\n%s",
-                path, strlen(body), body) > 0) {
+        dprintf(fd, "POST /%s/%s HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: %zu\r\n\r\n%s",
+                s->api, path, strlen(body), body) > 0) {
         len = recv(fd, response, sizeof response - 1, MSG_WAITALL);
     }
     close(fd);
@@ -125,12 +125,20 @@ static json_t *post(const struct server *s, const char *path, const char *body) 
 }
 
 static bool answers(struct server *s) {
+    static const char *const apis[] = {"v3", "v3beta"}; /* etcd 3.3 has only the second */
+
     if (waitpid(s->pid, NULL, WNOHANG) != 0) {
         s->pid = 0;
         fail_msg("%s exited during start-up", etcd_binary());
     }
-    json_auto_t *reply = post(s, "kv/range", "{\"key\":\"AA==\"}");
-    return reply != NULL;
+    for (size_t i = 0; i < sizeof apis / sizeof *apis; i++) {
+        s->api = apis[i];
+        json_auto_t *reply = post(s, "kv/range", "{\"key\":\"AA==\"}");
+        if (reply != NULL) {
+            return true;
+        }
+    }
+    return false;
 }
 
 void servers_start(struct server *servers, size_t count, const char *token) {
@@ -213,11 +221,11 @@ int64_t server_grant(const struct server *s) {
 }
 
 void server_revoke(const struct server *s, int64_t lease) {
-    server_call(s, "lease/revoke", json_pack("{s:I}", "ID", (json_int_t)lease));
+    server_call(s, "kv/lease/revoke", json_pack("{s:I}", "ID", (json_int_t)lease));
 }
 
 size_t server_lease_count(const struct server *s) {
-    const json_t *reply = server_call(s, "lease/leases", json_object());
+    const json_t *reply = server_call(s, "kv/lease/leases", json_object());
 
     return json_array_size(json_object_get(reply, "leases"));
 }

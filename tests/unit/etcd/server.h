@@ -8,7 +8,8 @@
 #include <sys/types.h>
 
 struct server {
-    pid_t pid; /* 0: not running */
+    const char *api; /* the prefix of its JSON gateway */
+    pid_t pid;       /* 0: not running */
     char dir[128];
     char url[32], peer_url[32];
     uint16_t port;

@@ -209,7 +209,7 @@ static void gets_from_memory_make_no_system_call(void **state) {
     assert_int_equal(look("body", 2, 50000), MEMORY);
     int status = get_without_calls("disk");
     if (WIFEXITED(status) && WEXITSTATUS(status) == 77) {
-        print_message("skipped: seccomp is not to be had\n");
+        print_message("skipped, unavailable here: seccomp filters\n");
         skip();
     }
     assert_true(WIFSIGNALED(status)); /* it had to read */
