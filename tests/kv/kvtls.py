@@ -7,6 +7,7 @@ import shutil
 import ssl
 import subprocess
 import threading
+from concurrent.futures import Future
 from pathlib import Path
 
 from kvharness import DEADLINE_S, ROOT, Etcd, etcd_binary, request
@@ -54,7 +55,8 @@ class SecureEtcd(Etcd):
             f"--cert-file={pki.path('etcd.pem')}",
             f"--key-file={pki.path('etcd.key')}",
         ]
-        self.command += ["--bcrypt-cost=4", *flags]
+        self.command += flags
+        self.env["ETCD_BCRYPT_COST"] = "4"  # etcd 3.3 would refuse it as a flag.
         kv.callback(shutil.rmtree, kv.directory / name, ignore_errors=True)
         kv.own(self).start()
         self.ctl("user", "add", "root:root-secret")
@@ -108,14 +110,18 @@ def tls_1_2_in_front_of(port, pki):
         from_etcd, to_etcd = await asyncio.open_connection("127.0.0.1", port)
         await asyncio.gather(copy(reader, to_etcd), copy(from_etcd, writer))
 
-    with asyncio.Runner() as runner:
-        server = runner.run(asyncio.start_server(serve, "127.0.0.1", 0, ssl=context))
-        loop = runner.get_loop()
-        thread = threading.Thread(target=loop.run_forever)
-        thread.start()
-        try:
-            yield server.sockets[0].getsockname()[1]
-        finally:
-            loop.call_soon_threadsafe(loop.stop)
-            thread.join()
-            server.close()
+    started, stopped = Future(), Future()
+
+    async def listen():
+        server = await asyncio.start_server(serve, "127.0.0.1", 0, ssl=context)
+        with contextlib.closing(server):
+            started.set_result(server.sockets[0].getsockname()[1])
+            await asyncio.wrap_future(stopped)
+
+    thread = threading.Thread(target=asyncio.run, args=[listen()])
+    thread.start()
+    try:
+        yield started.result(DEADLINE_S)
+    finally:
+        stopped.set_result(None)
+        thread.join()
