@@ -88,7 +88,10 @@ struct orbitkv_capacity {
     uint64_t pool_bytes;  /* that this client's tenant may use */
     uint32_t other_tiers; /* how many the manager has of the SSD, peers and the shared tier */
     uint32_t connections; /* that the tenant has now, with this one */
-    uint32_t reserved[4];
+    /* It changes when the manager learns of a drop of any namespace. Managers that know of the same
+     * drops have the same mark, also across restarts. 1: it knows of none. 0: it is too old. */
+    uint32_t drop_mark;
+    uint32_t reserved[3];
 };
 
 /* The room that the manager has for this client and others. It never waits, but orbitkv_connect

@@ -537,6 +537,16 @@ class Cache(_Resource):
             return None
         return Capacity(reported.pool_bytes, reported.other_tiers > 0, reported.connections)
 
+    def drop_mark(self) -> int | None:
+        """A number that changes when the manager learns of a drop of any namespace.
+
+        It is 1 if the manager knows of none, and None if it is away or too old. It never waits.
+        """
+        handle, reported = self._open_handle(), native.Capacity()
+        if library().orbitkv_get_capacity(handle.pointer, reported, Failure()) != OK:
+            return None
+        return int(reported.drop_mark) or None
+
     def start_find(self, parts: Sequence[Keys]) -> SetOperation:
         """Finds which keys exist, on any tier or manager. It reserves and moves nothing."""
         return self._start_set(library().orbitkv_find_start, parts)

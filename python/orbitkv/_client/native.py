@@ -55,7 +55,8 @@ class Capacity(ctypes.Structure):
         ("pool_bytes", c_uint64),
         ("other_tiers", c_uint32),
         ("connections", c_uint32),
-        ("reserved", c_uint32 * 4),
+        ("drop_mark", c_uint32),
+        ("reserved", c_uint32 * 3),
     )
 
 

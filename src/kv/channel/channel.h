@@ -174,6 +174,7 @@ struct oc_kv_channel {
     _Alignas(128) _Atomic uint32_t pulse;   /* changes while the manager works on requests */
     _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
     _Alignas(128) _Atomic uint32_t drops;   /* how often the manager has dropped namespaces */
+    _Atomic uint32_t drop_mark;             /* oc_kv_epochs_mark; 0 from an earlier manager */
     _Alignas(128) _Atomic uint32_t reading; /* restores that wait for the SSD or a peer */
     _Alignas(128) _Atomic uint32_t connections; /* of the tenant, with this one */
     _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];

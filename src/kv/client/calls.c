@@ -592,6 +592,7 @@ int orbitkv_get_capacity(struct orbitkv_client *c, struct orbitkv_capacity *ret,
     if (r == 0) {
         *ret = c->link->capacity;
         ret->connections = atomic_load(&c->link->channel->connections);
+        ret->drop_mark = atomic_load(&c->link->channel->drop_mark);
     }
     oc_kv_client_unlock(c);
     return oc_kv_public_error(r, &err, ret_err);

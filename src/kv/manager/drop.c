@@ -67,6 +67,7 @@ static void wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {
 
 static void epochs_changed(void *dropper) {
     struct oc_kv_dropper *d = dropper;
+    const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
 
     oc_kv_store_apply_epochs(store_of(d));
     oc_kv_shared_epochs_changed(shared_of(d));
@@ -75,6 +76,7 @@ static void epochs_changed(void *dropper) {
 
         s->drops++;
         if (s->channel != NULL) {
+            atomic_store(&s->channel->drop_mark, mark);
             atomic_store(&s->channel->drops, s->drops);
         }
     }

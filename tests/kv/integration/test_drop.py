@@ -75,6 +75,21 @@ def test_the_endpoint_drops_one_namespace_or_all(kv, disk):
         manager.wait_metric(f"orbitkv_{gauge}", 0)
 
 
+def test_the_drop_mark_changes_with_drops_and_survives_a_restart(kv, disk):
+    manager = kv.manager(*ssd(disk))
+    cache = manager.connect()
+    marks = [cache.drop_mark()]
+    for identity in ("model", "model", "other"):
+        model(manager, identity).drop()
+        marks.append(cache.drop_mark())
+    assert marks[0] == 1
+    assert len(set(marks)) == 4
+    manager.kill()
+    wait_for(lambda: cache.drop_mark() is None, "the end of the connection")
+    manager.start()
+    assert manager.connect().drop_mark() == marks[-1]
+
+
 def test_a_drop_without_a_manager_is_an_error(manager):
     blocks = model(manager)
     blocks.drop()

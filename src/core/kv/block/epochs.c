@@ -1,6 +1,10 @@
 /* The table of epochs: a sorted array, since it changes rarely. */
 #include "core/kv/block/epochs.h"
 
+#include <assert.h>
+
+#include "base/hash.h"
+
 /* Left free by tenants, for the drops that other managers admit at the same time. */
 #define SPARE_NAMES 64u
 
@@ -36,6 +40,16 @@ uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_diges
         highest = t->items[i].epoch > highest ? t->items[i].epoch : highest;
     }
     return highest;
+}
+
+uint32_t oc_kv_epochs_mark(const struct oc_kv_epochs *t) {
+    static_assert(sizeof *t->items == sizeof t->items->name + sizeof(uint64_t), "no padding");
+    const struct oc_span items = {(const uint8_t *)t->items, t->count * sizeof *t->items};
+
+    if (t->floor == 0 && t->count == 0) {
+        return 1;
+    }
+    return (uint32_t)oc_hash_seeded(items, t->floor) | 2u;
 }
 
 static bool raise_floor(struct oc_kv_epochs *t, uint64_t epoch) {
