@@ -29,6 +29,12 @@ _NO_HIT = (
     "`orbitkv doctor` passes on both hosts. A model with large blocks needs more --prompt-tokens. "
     "After a weight update, both need the same weights and the same weight version."
 )
+_NO_SGLANG_HIT = (
+    "no token hit. Check that both servers have the HiCache backend and log the same identity "
+    "('OrbitKV pages have'), that neither logs 'OrbitKV loses hits' or 'storage is off', and that "
+    "`orbitkv doctor` passes on both hosts. After a weight update, both need the same weights and "
+    "the same weight version."
+)
 _OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
 _UNKNOWN_HIT = (
     "cannot tell how many tokens hit, because the second server is busy or has no /metrics; "
@@ -49,8 +55,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--engine",
         metavar="URL",
         action="append",
-        help="given twice, check two vLLM servers instead: the second must restore a prompt of "
-        "the first, with the log probabilities of a cold run (API key: $VLLM_API_KEY)",
+        help="given twice, check two vLLM or SGLang servers instead: the second must restore a "
+        "prompt of the first, with the log probabilities of a cold run (API key: $VLLM_API_KEY)",
     )
     parser.add_argument(
         "--prompt-tokens",
@@ -103,12 +109,13 @@ def _hit_tokens(run: Completion, prompt_tokens: int) -> int | None:
     return None
 
 
-def _why_no_hit(args: argparse.Namespace) -> str:
+def _why_no_hit(args: argparse.Namespace, target: Engine) -> str:
+    advice = _NO_SGLANG_HIT if target.is_sglang else _NO_HIT
     with contextlib.suppress(Failure):  # This check also runs where no manager can be reached.
         manager = Manager.of(args)
         if found := differences(manager, manager.status()):
-            return f"{_NO_HIT} In the manager's cluster, {'; '.join(found)}"
-    return _NO_HIT
+            return f"{advice} In the manager's cluster, {'; '.join(found)}"
+    return advice
 
 
 def _print_run(title: str, url: str, hit_tokens: int | None, run: Completion) -> None:
@@ -140,7 +147,8 @@ def run(args: argparse.Namespace) -> int:
     (source_model, source_limit), (model, limit) = source.model(), target.model()
     length = min(args.prompt_tokens, min(source_limit, limit) - OUTPUT_TOKENS - 8)
     if length < _MIN_PROMPT_TOKENS:
-        raise Failure("the servers' --max-model-len is too short for this check")
+        flag = "--context-length" if target.is_sglang else "--max-model-len"
+        raise Failure(f"the servers' {flag} is too short for this check")
     prompt, salt = _new_prompt(length), os.urandom(16).hex()
 
     first = source.complete(source_model, prompt)
@@ -156,7 +164,7 @@ def run(args: argparse.Namespace) -> int:
     if hits["cold"]:
         problem = "the cold run had a hit; does a proxy remove cache_salt from requests?"
     elif hits["second"] == 0:
-        problem = _why_no_hit(args)
+        problem = _why_no_hit(args, target)
     elif second.loaded_tokens == 0:
         problem = _OWN_HIT
     elif difference > tolerance and _difference(first, cold) > tolerance:

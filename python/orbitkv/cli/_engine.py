@@ -1,4 +1,4 @@
-"""A vLLM server's HTTP port."""
+"""The HTTP port of a vLLM or SGLang server."""
 
 from __future__ import annotations
 
@@ -30,8 +30,9 @@ class Completion:
     first_token_s: float = 0
     tokens: list[str] = field(default_factory=list)
     logprobs: list[dict[str, float]] = field(default_factory=list)  # the best at each position
-    cached_tokens: int | None = None  # only with --enable-prompt-tokens-details
-    # How much the server's counters for its connector rose meanwhile, if it has metrics.
+    cached_tokens: int | None = None  # vLLM: only with --enable-prompt-tokens-details
+    # How much vLLM's counters for its connector rose meanwhile, if it has metrics. SGLang reports
+    # the loaded tokens of each request.
     asked_tokens: int | None = None
     loaded_tokens: int | None = None
 
@@ -48,6 +49,7 @@ class Engine:
         if "@" in self._url.netloc:
             raise Failure("--engine takes no password in its URL; set VLLM_API_KEY")
         self.url = url
+        self.is_sglang = False  # model() finds out.
         self._key = os.environ.get("VLLM_API_KEY", "").strip()
         if not re.fullmatch("[ -~]*", self._key):
             raise Failure("VLLM_API_KEY has characters that an HTTP header cannot carry")
@@ -56,9 +58,10 @@ class Engine:
         """The name of the base model, and its longest sequence."""
         try:
             model = json.loads(b"".join(self._lines("/v1/models")))["data"][0]
+            self.is_sglang = model.get("owned_by") == "sglang"
             return str(model["id"]), int(model["max_model_len"])
         except _MALFORMED:
-            raise Failure(f"{self.url} is not a vLLM server: it lists no model") from None
+            raise Failure(f"{self.url} is not a vLLM or SGLang server: it lists no model") from None
 
     def complete(self, model: str, prompt: list[int], salt: str | None = None) -> Completion:
         fields = {"model": model, "prompt": prompt, "temperature": 0, "cache_salt": salt}
@@ -66,6 +69,9 @@ class Engine:
         fields |= {"return_tokens_as_token_ids": True}
         fields |= {"stream": True, "stream_options": {"include_usage": True}}
         before, result, start_s = self._counters(), Completion(), time.perf_counter()
+        if self.is_sglang:
+            fields |= {"return_cached_tokens_details": True}
+            result.cached_tokens = result.loaded_tokens = 0  # It sends no details for a miss.
         try:
             for line in self._lines("/v1/completions", json.dumps(fields)):
                 if line.startswith(b"data: {"):
@@ -87,6 +93,9 @@ class Engine:
             raise Failure(f"{self.url} failed the request: {str(chunk['error'])[:300]}")
         if details := (chunk.get("usage") or {}).get("prompt_tokens_details"):
             result.cached_tokens = int(details["cached_tokens"])
+        if tiers := (chunk.get("sglext") or {}).get("cached_tokens_details"):
+            result.loaded_tokens = int(tiers.get("storage", 0))
+            result.cached_tokens = int(tiers["device"]) + int(tiers["host"]) + result.loaded_tokens
         for choice in chunk["choices"]:
             logprobs = choice["logprobs"] or {"tokens": [], "top_logprobs": []}
             for token, best in zip(logprobs["tokens"], logprobs["top_logprobs"], strict=True):
@@ -145,7 +154,7 @@ class Engine:
                     yield from self._read(reply)
         except (OSError, ValueError, http.client.HTTPException) as error:
             cause = str(getattr(error, "strerror", None) or error)[:300]
-            raise Failure(f"no reply from a vLLM server at {self.url}: {cause}") from None
+            raise Failure(f"no reply from a vLLM or SGLang server at {self.url}: {cause}") from None
 
     def _check_status(self, reply: http.client.HTTPResponse, path: str) -> None:
         if reply.status == 401 and self._key:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
@@ -24,7 +25,6 @@ _GAUGES = {
     "ssd_used_bytes": "ssd_used_bytes",
     "ssd_capacity_bytes": "ssd_capacity_bytes",
     "blocks": "cache_resident_blocks",
-    "engines": "engine_connections",
     "wanted_tokens": "prompt_wanted_tokens_total",
     "usable_tokens": "prompt_usable_tokens_total",
     "retentions": "retentions",
@@ -76,12 +76,18 @@ def _reported_problems(members: Iterable[dict[str, Any]]) -> list[str]:
     return [f"{text} (seen from {_names(nodes)})" for text, nodes in sorted(reporters.items())]
 
 
+def _count_engines(instances: Iterable[str]) -> int:
+    """An SGLang rank has one more connection for each of its host pools."""
+    return len([name for name in instances if not re.fullmatch(r"sglang-\d+-pool", name)])
+
+
 def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
     metrics = manager.metrics()
     misses = metrics.by_label("remote_misses_total")
     misses |= {f"ssd_{reason}": n for reason, n in metrics.by_label("ssd_misses_total").items()}
     for reason, count in metrics.by_label("shared_misses_total").items():
         misses[f"shared_{reason}"] = count
+    instances = manager.call("GET", "/instances")["instances"]
     predicts = metrics.total("prediction_queried_blocks") > 0
     return {
         "problem": status["problem"],
@@ -95,6 +101,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "shared_tier": status.get("shared"),
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
+        "engines": _count_engines(row["id"] for row in instances),
         "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
         "missed_blocks": metrics.by_label("cache_block_miss_reasons_total"),
@@ -120,7 +127,7 @@ def _merge_namespaces(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
         total["model"] = total["model"] or row.get("model")
         total["dram_bytes"] += row["block_bytes"] * row["blocks"]
         total["ssd_bytes"] += row["block_bytes"] * row["ssd_blocks"]
-        total["engines"] += len(row["instances"])
+        total["engines"] += _count_engines(row["instances"])
     return sorted(merged.values(), key=lambda n: (-n["dram_bytes"] - n["ssd_bytes"], n["name"]))
 
 

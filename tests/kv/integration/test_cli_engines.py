@@ -100,7 +100,7 @@ def test_declined_tokens_are_summed_over_a_servers_engines(doctor):
 def test_another_kind_of_server(doctor, models):
     code, text = doctor(models=models)
     assert code == 1
-    assert "is not a vLLM server" in text
+    assert "is not a vLLM or SGLang server" in text
 
 
 @pytest.mark.parametrize(
