@@ -4,7 +4,10 @@
 {"backend_name": "orbitkv", "module_path": "orbitkv.sglang", "class_name": "OrbitKVStorage"}
 """
 
-from ._internals.hooks import install
-from ._storage import OrbitKVStorage
+from ._internals.release import checked_release
+
+with checked_release():
+    from ._internals.hooks import install
+    from ._storage import OrbitKVStorage
 
 __all__ = ["OrbitKVStorage", "install"]

@@ -6,6 +6,7 @@ import math
 from typing import Any, NoReturn
 
 import torch
+from sglang.srt import runtime_context
 from sglang.srt.mem_cache.hicache_storage import l3_page_span
 from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
 
@@ -14,7 +15,10 @@ from .._adapter.store import Store, view_at
 from .._client.cache import Cache
 from .._client.errors import Error
 from .._client.layout import Layout, Piece
+from ._identity import is_of_deepseek_v4
 from ._options import options_of, startup_config
+
+_MARKER_BYTES = 64
 
 
 class RegisteredAllocator(HostTensorAllocator):  # type: ignore[misc]
@@ -56,14 +60,25 @@ def _regions(pool: Any, page: int) -> list[tuple[int, int]]:
     return list(zip(_flattened(addresses), _flattened(sizes), strict=True))
 
 
+def _markers(what: str, pool: Any) -> Piece:
+    """DeepSeek V4's first pool only numbers the pages of the others. Each is stored as zeros."""
+    if type(pool).__name__ != "LogicalHostPool":
+        refuse(f"{what}, which has no pages of its own")
+    if runtime_context.get_device().device == "npu":
+        refuse("DeepSeek V4 on an NPU, where its pools have pages of different lengths")
+    return Piece(bytearray(_MARKER_BYTES * (pool.size // pool.page_size)), _MARKER_BYTES)
+
+
 def _pieces(name: str, pool: Any) -> list[Piece]:
     """The pool describes single pages. Its first, second and last page give the strides."""
     what = f"the host pool '{name}' ({type(pool).__name__})"
+    if pool.layout == "page_unified" and is_of_deepseek_v4(pool):
+        refuse(f"{what} in the layout page_unified (use --hicache-mem-layout page_first)")
     if pool.allocator is None:
-        refuse(f"compressed caches such as DeepSeek V4's: {what} has no pages of its own")
+        return [_markers(what, pool)]
     if getattr(pool, "slot_state_buffers", None):
         refuse(f"{what} with side states, whose addresses SGLang does not give")
-    if pool.layout == "layer_first" and name.endswith("indexer"):
+    if pool.layout == "layer_first" and name.endswith("indexer") and not is_of_deepseek_v4(pool):
         refuse(f"{what} in the layout layer_first (use --hicache-mem-layout page_first)")
     last = pool.size // l3_page_span(pool) - 1
     pages = [_regions(pool, page) for page in (0, 1, last)]

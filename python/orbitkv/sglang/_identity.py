@@ -1,6 +1,6 @@
 """What the bytes of an SGLang engine's pages depend on.
 
-SGLang's page hashes add the tokens, the cache salt and the id of the LoRA adapter. An entry that
+SGLang's page hashes add the tokens, the cache salt and the LoRA adapter (_lora.py). An entry that
 most engines do not need is left out for them, so that their stored pages stay valid.
 """
 
@@ -12,12 +12,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import torch
 from sglang.srt import runtime_context
 from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 
 from .._adapter.options import Options
-from .._client.errors import Error
 from .._identity.checkpoints import other_checkpoint
 from .._identity.label import Label
 from .._identity.model import (
@@ -40,11 +40,6 @@ def engine_identity(
 ) -> dict[str, object]:
     """The identity of the first host pool, if it is the only one. See also model_digest()."""
     model, kernel = runtime_context.get_model(), runtime_context.get_exec().kernel
-    if runtime_context.get_lora().enable_lora and not options.model_fingerprint:
-        raise Error(
-            "OrbitKVStorage does not support LoRA unless orbitkv.model_fingerprint names the "
-            "weights and all adapters"
-        )
     options.label.model = model.model_path
     weights = _weights(
         model.model_path, model.revision, model.load_format, options, loaded_after_ns, options.label
@@ -99,10 +94,19 @@ def pool_identity(config: Any, name: str, pool: Any, settings: dict[str, str]) -
     if name == "mamba":
         state = pool.buffer_info
         entries["state"] = [[t.dtype, t.shape[2:]] for t in (state.temporal, *state.conv)]
+    if is_of_deepseek_v4(pool):
+        # These pools hold plain bytes, whose format SGLang also chooses by the GPU.
+        entries["rows"] = [pool.layer_num, pool.size_per_token, bool(torch.version.hip)]
+        entries["state"] = [[s.dtype, s.ring_size] for s in getattr(pool, "state_infos", ())]
     # Every rank has its own part of these and saves it, even beside a pool that is replicated.
     if name == "mamba" or (name.startswith("draft") and isinstance(pool, MHATokenToKVPoolHost)):
         entries["tensor_rank"] = [config.tp_rank, config.tp_size]
     return entries
+
+
+def is_of_deepseek_v4(pool: Any) -> bool:
+    """Their subclasses serve other models."""
+    return type(pool).__name__ in ("DeepSeekV4PagedHostPool", "DeepSeekV4StateHostPool")
 
 
 def loaded_files(identity: dict[str, Any]) -> list[object]:

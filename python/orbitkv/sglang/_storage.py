@@ -22,9 +22,11 @@ from .._adapter.store import find, or_else
 from .._client.chains import Chain
 from .._client.errors import RateLimitedLog
 from .._portable.format import EXACT
+from ._drops import DropGuard
 from ._exact import ExactPool, RegisteredAllocator, refuse
 from ._hints import PageHints
 from ._identity import engine_identity, loaded_files, pool_identity, settings_with_pools
+from ._lora import ADAPTERS
 from ._options import options_of
 from ._portable import PortablePool
 from ._weights import WEIGHTS
@@ -85,6 +87,9 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self._log = RateLimitedLog()
         self._pools: dict[str, ExactPool | PortablePool] = {}
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
+        # The pools of which a hit needs every page. SGLang's lookups name them.
+        self._chained_pools = frozenset([_FIRST_POOL])
+        self.drops = DropGuard(self._cache.drop_mark)
 
     @property
     def requires_rank_local_backup(self) -> bool:
@@ -101,9 +106,12 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         if not WEIGHTS.check_safeguards():
             return
         self._identity = engine_identity(self._config, pool, self._options, WEIGHTS.loaded_after_ns)
-        WEIGHTS.attach(loaded_files(self._identity), bool(self._options.model_fingerprint))
+        has_fingerprint = bool(self._options.model_fingerprint)
+        adapters = ADAPTERS.attach(has_fingerprint)
+        WEIGHTS.attach([*loaded_files(self._identity), *adapters], has_fingerprint)
         self._open(_FIRST_POOL, pool, {})
-        if self._options.share == EXACT and not isinstance(pool.allocator, RegisteredAllocator):
+        is_direct = pool.allocator is None or isinstance(pool.allocator, RegisteredAllocator)
+        if self._options.share == EXACT and not is_direct:
             _logger.warning(
                 "the host pool is not registered memory, so each page is copied twice (choose "
                 "the backend at start-up)"
@@ -140,22 +148,34 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         pages = _encoded([*before, *keys])
         self._call(lambda: self._hints.apply(read_hints(envelope), pages, len(before)), None)
 
-    def _read_hints(self, keys: Sequence[str], transfers: Any, extra_info: object) -> None:
+    def intact_pages(self, keys: Sequence[str]) -> int:
+        """SGLang holds this prefix. Returns after how many pages it should save it again."""
+        return self._call(lambda: self._intact_pages(_encoded(keys)), len(keys))
+
+    def expect_again(self, keys: Sequence[str]) -> None:
+        self.drops.ask_again(_encoded(keys))
+
+    def _note_lookup(self, keys: Sequence[str], transfers: Any, extra_info: object) -> None:
+        reaches = self._hints.reaches
         for transfer in transfers or ():
             if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
-                self._hints.reaches[transfer.name] = _trailing_pages(transfer)
+                # A short lookup names only a part of a window.
+                known = reaches.get(transfer.name, 0)
+                reaches[transfer.name] = max(known, _trailing_pages(transfer))
+            else:
+                self._chained_pools |= {transfer.name}
         metadata = getattr(extra_info, "extra_info", None) or {}
         if envelope := metadata.get("kv_hints"):
             self.apply_hints(envelope, getattr(extra_info, "prefix_keys", None) or [], keys)
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
-        self._read_hints(keys, None, extra_info)
+        self._note_lookup(keys, None, extra_info)
         return self._call(lambda: self._pools[_FIRST_POOL].lookup(_encoded(keys)), 0)
 
     def batch_exists_v2(
         self, keys: Sequence[str], pool_transfers: Any = None, extra_info: object = None
     ) -> Any:
-        self._read_hints(keys, pool_transfers, extra_info)
+        self._note_lookup(keys, pool_transfers, extra_info)
         return self._call(
             lambda: self._find(_encoded(keys), pool_transfers or []), PoolTransferResult(0, {}, [])
         )
@@ -253,10 +273,33 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             longest[name] = max(lengths, default=0)
         return PoolTransferResult(max(common, default=0), longest, sorted(common))
 
+    def _intact_pages(self, keys: list[bytes]) -> int:
+        firsts = dict.fromkeys(self._chained_pools, 0)
+        for name, reach in self._hints.reaches.copy().items():
+            firsts[name] = max(len(keys) - reach, 0)
+        parts = [
+            self._pools[name].part(keys[first:], prefix=name in self._chained_pools)
+            for name, first in firsts.items()
+        ]
+        intact = len(keys)
+        for first, hits in zip(firsts.values(), find(self._cache, parts), strict=True):
+            if False in hits:
+                intact = min(intact, first + hits.index(False))
+        if intact < len(keys) and not self.drops.may_save_again(keys[intact:]):
+            return len(keys)
+        return intact
+
+    def _guarded_copy(self, name: str, keys: Chain, slots: Any, load: bool) -> int:
+        if load:
+            self.drops.before_load(keys)
+        elif not self.drops.admit_save(keys):
+            return len(keys)  # After a failure, SGLang would offer them at every hit.
+        return self._pools[name].copy(keys, slots, load)
+
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
         if load:
             WEIGHTS.note_load()
-        done = self._call(lambda: self._pools[name].copy(keys, slots, load), 0)
+        done = self._call(lambda: self._guarded_copy(name, keys, slots, load), 0)
         self._call(lambda: self._hints.copied(name, keys[:done]), None)
         return [index < done for index in range(len(keys))]
 

@@ -52,6 +52,8 @@ class WeightWatcher:
         self.scheduler: SchedulerView | None = None  # From the beginning of its start.
         self.off_reason: str | None = None  # Why nothing may be loaded or saved now.
         self.has_private_keys = False  # If so, even the other ranks have other keys.
+        self.has_started = False
+        self.controls_all_ranks = False  # Whether all handle a control request in the same step.
         self._engine = _Engine()
         self._weights = Weights(self._engine, renames_original=False)
         self._stores: weakref.WeakSet[Store] = weakref.WeakSet()
@@ -110,6 +112,7 @@ class WeightWatcher:
 
     def after_start(self) -> None:
         assert self.scheduler is not None
+        self.has_started = True
         self._missing_safeguard = self._missing_safeguard or self.scheduler.why_unsupported()
         if self._missing_safeguard is None:
             self._engine.scheduler = self.scheduler
@@ -123,10 +126,9 @@ class WeightWatcher:
         ranks = from_all_ranks((self._weights.is_named, self._loaded_files))
         if any(rank != ranks[0] for rank in ranks):
             self._distrust("the ranks may have loaded different files")
-        # A checksum does not cover LoRA adapters.
-        if not runtime_context.get_lora().enable_lora:
-            # The checksums travel in the control group, so that must have every rank.
-            self._can_compare = len(from_control_group(None)) == len(ranks)
+        self.controls_all_ranks = len(from_control_group(None)) == len(ranks)
+        # The checksums travel in the control group, and do not cover LoRA adapters.
+        self._can_compare = self.controls_all_ranks and not runtime_context.get_lora().enable_lora
 
         # Only now are the checksums of the original weights known.
         is_trusted = self._weights.is_named

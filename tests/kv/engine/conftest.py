@@ -9,6 +9,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).resolve().with_name("support")))
 
 from forked import Forked, passed
+from sglang_servers import launching
 
 
 @pytest.fixture(scope="session")
@@ -21,6 +22,12 @@ def forked(tmp_path_factory):
 def call(forked):
     yield forked
     forked.close(keep="vllm")
+
+
+@pytest.fixture(scope="module")
+def sglang_launcher(tmp_path_factory):
+    with launching(tmp_path_factory.mktemp("launcher")) as launcher:
+        yield launcher
 
 
 @pytest.fixture

@@ -5,7 +5,8 @@ import subprocess
 import pytest
 from engines import private_network, tiny_model, tokens
 from kvharness import ROOT, Deployment, wait_for
-from sglang_engines import start_sglang
+from sglang_engines import MAMBA, start_sglang
+from sglang_servers import LORA, Server, hicache_defaults, launching, recommended
 
 pytestmark = pytest.mark.alone
 
@@ -13,14 +14,14 @@ RELEASE = "e8d8fe0"
 HIT = 5 * 64
 
 
-def unpack_release(folder):
+def unpack_release(folder, release=RELEASE):
     """The package and its plug-in are both named `released`."""
     metadata = folder / "released-0.dist-info"
     metadata.mkdir(parents=True)
     (metadata / "METADATA").write_text("Name: released\nVersion: 0\n")
     entry_point = "[sglang.srt.plugins]\nreleased = released.sglang:install\n"
     (metadata / "entry_points.txt").write_text(entry_point)
-    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
+    command = ["git", "archive", "--prefix=released/", f"{release}:python/orbitkv"]
     archive = subprocess.check_output(command, cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
 
@@ -54,3 +55,30 @@ def test_stored_pages_still_hit(tmp_path):
         restored = answers(kv, manager, "orbitkv", model)
     assert [result["cached"] for result in cold] == [0, 0, 0]
     assert list(restored) == [{"cached": HIT, "tokens": result["tokens"]} for result in cold]
+
+
+def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
+    unpack_release(tmp_path / "python", "f60f168")
+    env = {"PYTHONPATH": str(tmp_path / "python")}
+    with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
+        manager, prompt = kv.manager(), tokens(1, HIT + 10)
+        adapter = launcher.call("write_adapter", str(tmp_path / "adapter"), 1)
+        for options, extra, adapters in (
+            ({}, {}, [None]),
+            ({"model_path": tiny_model("nemotron_h"), **MAMBA}, {}, [None]),
+            (
+                LORA | {"lora_paths": f"a={adapter}"},
+                {"orbitkv.model_fingerprint": "1"},
+                [None, "a"],
+            ),
+        ):
+            replies = []
+            for package, flags in ("released", hicache_defaults), ("orbitkv", recommended):
+                backend = flags(manager, package=package, **extra)
+                server = Server(launcher, kv, backend | options, {"SGLANG_PLUGINS": package})
+                replies.append([server.generate(prompt, lora_path=name) for name in adapters])
+                server.flush()
+                server.stop()
+            for cold, restored in zip(*replies, strict=True):
+                assert (cold.cached, restored.loaded) == (0, HIT), options
+                assert restored.matches(cold)

@@ -2,6 +2,8 @@
 
     hooks.py       the functions of SGLang that the plug-in wraps
     registry.py    installs those hooks, and tells which have failed
+    release.py     the check of SGLang's version
+    resave.py      makes the radix tree save a prefix again that the managers have lost
     scheduler.py   what is read from the scheduler
     controller.py  what portable blocks need from the cache controller
 

@@ -14,6 +14,7 @@ import torch
 
 from ..._adapter.frames import from_caller
 from ..._portable.format import ENGINES, refuse
+from .release import SUPPORTED
 
 _NAMES = (
     "mem_pool_device_allocator",
@@ -30,7 +31,8 @@ class CallingController:
         self._controller = from_caller("HiCacheController")
         for name in _NAMES:
             if not hasattr(self._controller, name):
-                refuse(ENGINES, f"an SGLang without HiCacheController.{name}", "use SGLang 1.0.1")
+                remedy = f"use SGLang {SUPPORTED}"
+                refuse(ENGINES, f"an SGLang without HiCacheController.{name}", remedy)
         self.device_allocator = self._controller.mem_pool_device_allocator
 
     def copy_to_host(self, host_slots: Any, device_slots: Any) -> None:

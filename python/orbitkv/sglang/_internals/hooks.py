@@ -6,25 +6,30 @@ unless it returns None. An AROUND hook gets the function first.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import logging
+from collections.abc import Callable
 from typing import Any
 
+from sglang.srt import runtime_context
 from sglang.srt.plugins.hook_registry import HookType
 
 from ..._portable.format import EXACT
+from .._advice import advice
 from .._exact import RegisteredAllocator
+from .._lora import ADAPTERS
 from .._options import names_this_backend, options_of, startup_config
 from .._storage import OrbitKVStorage
 from .._weights import WEIGHTS
+from . import resave
 from .registry import Hook, add_optional, add_safeguards
-from .scheduler import SchedulerView
+from .scheduler import SchedulerView, hicache_settings
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
 _UPDATER = "sglang.srt.managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
 _OFFLOADER = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVCacheOffloadManager"
 _CONTROLLER = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
 _HOST_POOLS = "sglang.srt.mem_cache.pool_host.common"
-_TREE = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
+_REQUEST = "sglang.srt.managers.req.Req"
 
 
 def install() -> None:
@@ -55,6 +60,8 @@ def install() -> None:
         Hook(after, f"{_SCHEDULER}.flush_cache", _after_flush),
         # It stores pages under wrong keys. The same check in SGLang would replace this.
         Hook(around, f"{_OFFLOADER}.offload_kv_cache", _offload_if_cacheable),
+        # A LoRA adapter's id does not cover its contents. An id that does would replace this.
+        Hook(after, f"{_REQUEST}.__init__", _key_by_adapter),
     ]
     add_safeguards(safeguards)
     # An allocator that a dynamic backend's class can name would replace this.
@@ -67,10 +74,17 @@ def install() -> None:
         Hook(after, f"{_CONTROLLER}.parse_storage_backend_extra_config", _ask_for_prefix_keys),
         otherwise="eviction does not know the order of pages",
     )
-    # A call of the backend for each request with hints would replace this.
+    # A call of the backend for each request would replace this.
     add_optional(
-        Hook(before, f"{_TREE}.prefetch_from_storage", _pass_hints),
-        otherwise="hints are ignored for short and for cached prompts",
+        Hook(around, f"{resave.TREE}.prefetch_from_storage", _on_request),
+        otherwise="short and cached prompts lose their hints, and no prefix is saved again",
+    )
+    for hook in resave.HOOKS:
+        add_optional(hook, otherwise="a prefix that the managers have lost is not saved again")
+    # An adapter id that covers the contents would replace this too.
+    add_optional(
+        Hook(after, f"{_SCHEDULER}._run_lora_update", _after_lora_update),
+        otherwise="LoRA adapters that are loaded at run time share no pages",
     )
 
 
@@ -78,8 +92,25 @@ def _before_loading(scheduler: object, *_args: object, **_kwargs: object) -> Non
     WEIGHTS.scheduler = SchedulerView(scheduler)
 
 
-def _after_start(*_args: object, **_kwargs: object) -> None:
+def _after_start(_result: object, scheduler: Any, *_args: object, **_kwargs: object) -> None:
     WEIGHTS.after_start()
+    backend = resave.backend_of(getattr(scheduler, "tree_cache", None))
+    if backend is None or WEIGHTS.off_reason:
+        return
+    backend.drops.engine_is_empty()
+    # SGLang refuses the recommended mode on a decode engine.
+    if runtime_context.get_disagg().disaggregation_mode != "decode":
+        for text in advice(hicache_settings(scheduler)):
+            logging.getLogger("orbitkv").warning("OrbitKV loses hits: %s", text)
+
+
+def _key_by_adapter(_result: object, request: Any, *_args: object, **_kwargs: object) -> None:
+    ADAPTERS.rekey(request)
+
+
+def _after_lora_update(result: Any, scheduler: Any, _update: object, request: Any) -> None:
+    if result.success and resave.backend_of(scheduler.tree_cache):
+        ADAPTERS.after_update(SchedulerView(scheduler), request.lora_id)
 
 
 def _before_write(*_args: object, **_kwargs: object) -> None:
@@ -136,23 +167,19 @@ def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: obj
     return (config, *prefetch_settings, pass_prefix_keys)
 
 
-def _pass_hints(
-    tree: Any,
-    _request: object,
-    _node: object,
-    _tokens: object,
-    _last_hash: object = None,
-    prefix_keys: Sequence[str] | None = None,
-    *_args: object,
-    kv_hints: object = None,
-    **_kwargs: object,
-) -> None:
-    """SGLang passes hints only with a lookup, and makes none for a short or a cached prompt."""
-    if not kv_hints:
-        return
-    backend = getattr(tree.cache_controller, "storage_backend", None)
-    if isinstance(backend, OrbitKVStorage):
-        backend.apply_hints(kv_hints, prefix_keys or [], [])
+def _on_request(prefetch: Callable[..., object], tree: Any, *args: Any, **kwargs: Any) -> object:
+    """The second argument is the node at which the request's hit in the radix tree ends."""
+    backend = resave.backend_of(tree)
+    if backend is None:
+        return prefetch(tree, *args, **kwargs)
+    request, node, tokens, last_hash, _prefix_keys, *others = args
+    # SGLang's prefix keys lack the node's own pages, so a load would name the wrong parent.
+    cached = resave.pages_through(tree, node)
+    resave.queue_check(tree, node, cached)
+    # SGLang passes hints only with a lookup, and makes none for a short or a cached prompt.
+    if hints := kwargs.get("kv_hints"):
+        backend.apply_hints(hints, cached, [])
+    return prefetch(tree, request, node, tokens, last_hash, list(cached), *others, **kwargs)
 
 
 def _offload_if_cacheable(offload: Callable[..., bool], manager: Any, req: Any) -> bool:

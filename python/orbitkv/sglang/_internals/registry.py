@@ -13,6 +13,8 @@ from typing import NamedTuple
 from sglang.srt import runtime_context
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
+from .release import SUPPORTED
+
 
 class Hook(NamedTuple):
     when: HookType
@@ -38,6 +40,10 @@ def add_optional(hook: Hook, otherwise: str) -> None:
     HookRegistry.register(hook.target, hook.function, hook.when)
 
 
+def are_applied(hooks: Iterable[Hook]) -> bool:
+    return all(hook.target in getattr(HookRegistry, "_patched", ()) for hook in hooks)
+
+
 def check_hooks() -> str | None:
     """Returns why storage must stay off, if it must. A missing optional hook only warns."""
     if not _safeguards:
@@ -61,4 +67,4 @@ def check_hooks() -> str | None:
 
 
 def lacks(names: Iterable[str]) -> str:
-    return f"this SGLang lacks {', '.join(sorted(names))} (OrbitKV supports SGLang 1.0.1)"
+    return f"this SGLang lacks {', '.join(sorted(names))} (OrbitKV supports SGLang {SUPPORTED})"

@@ -6,6 +6,7 @@ import operator
 import time
 from typing import Any
 
+from .._advice import HiCacheSettings
 from .registry import lacks
 
 _NAMES = (
@@ -31,9 +32,12 @@ class SchedulerView:
         self.began_ns = time.time_ns()
 
     def model_runner(self) -> Any:
-        """None if there is none. Only this method may be called during the constructor."""
+        """None if there is none. Only this and the next method work during the constructor."""
         worker = getattr(self._scheduler, "tp_worker", None)
         return getattr(worker, "model_runner", None)
+
+    def lora_manager(self) -> Any:
+        return self.model_runner().lora_manager
 
     def why_unsupported(self) -> str | None:
         """Returns why the methods below cannot work, if they cannot."""
@@ -66,6 +70,21 @@ class SchedulerView:
 
     def offloads_decoded_pages(self) -> bool:
         return self._scheduler.decode_offload_manager is not None
+
+
+def hicache_settings(scheduler: Any) -> HiCacheSettings:
+    """Passing the resolved settings to the backend would replace this."""
+    tree = scheduler.tree_cache
+    return HiCacheSettings(
+        is_buffer_only=tree.host_memory_mode == "buffer_only",
+        is_write_through=tree.cache_controller.write_policy == "write_through",
+        prefetch_policy=tree.prefetch_stop_policy,
+        prefetch_threshold=tree.prefetch_threshold,
+        page_tokens=tree.page_size,
+        host_tokens=tree.cache_controller.mem_pool_host.size,
+        device_tokens=scheduler.max_total_num_tokens,
+        context_tokens=scheduler.model_config.context_len,
+    )
 
 
 def from_all_ranks(value: object) -> list[Any]:

@@ -19,6 +19,7 @@ from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.sampling.sampling_params import SamplingParams
 from sglang_scheduler import starting_scheduler
 
+from orbitkv.sglang._advice import HiCacheSettings, advice
 from orbitkv.sglang._internals import registry
 from orbitkv.sglang._internals.controller import CallingController
 from orbitkv.sglang._weights import WEIGHTS
@@ -147,8 +148,8 @@ def check_each_context_rank_of_mla_has_one_writer():
 
 
 def check_the_advice_without_the_plugin():
-    for use_ray, advice in ((False, "SGLANG_PLUGINS"), (True, "without --use-ray")):
-        with mock.patch.object(registry, "_safeguards", set()), starting_scheduler(), warns(advice):
+    for use_ray, remedy in ((False, "SGLANG_PLUGINS"), (True, "without --use-ray")):
+        with mock.patch.object(registry, "_safeguards", set()), starting_scheduler(), warns(remedy):
             assert not saves(attach(use_ray=use_ray))
 
 
@@ -183,6 +184,32 @@ def check_a_late_backend_saves_no_kv_from_before_a_release():
         assert saves(backend)
 
 
+def check_a_drop_after_the_ranks_have_agreed():
+    backend = attach(extra={"orbitkv.cache_scope": "late drop"})
+    assert saves(backend)
+    backend.expect_again(["saved"])
+    backend._pools["kv"]._queries.drop()
+    assert saves(backend) and not backend.exists("saved")
+    assert saves(backend, "new") and backend.exists("new")
+    backend.drops.engine_is_empty()
+    assert saves(backend) and backend.exists("saved")
+
+
+def check_the_advice_on_settings():
+    good = HiCacheSettings(True, True, "wait_complete", 64, 64, 1024, 4096, 1024)
+    assert not list(advice(good))
+    assert not list(advice(good._replace(page_tokens=256, prefetch_threshold=256)))
+    for change, flag in (
+        ({"context_tokens": 1025}, "--hicache-ratio 0.26 "),
+        ({"context_tokens": 1 << 20}, "--hicache-ratio 1.0 "),
+        ({"is_write_through": False}, "--hicache-write-policy"),
+    ):
+        (text,) = advice(good._replace(**change))
+        assert flag in text
+
+
+check_a_drop_after_the_ranks_have_agreed()
+check_the_advice_on_settings()
 check_a_late_backend_saves_no_kv_from_before_a_release()
 check_a_version_without_checksums_gives_private_keys()
 check_the_advice_without_the_plugin()
@@ -236,6 +263,7 @@ backend.clear()
 assert not backend.exists(KEYS[0])
 backend.close()
 assert backend.batch_exists(KEYS) == 0
-assert refused(lambda: attach(enable_lora=True), "LoRA")
+assert saves(attach(enable_lora=True))
+assert refused(lambda: attach(enable_lora=True, lora_paths=["a"]), "in a running engine")
 assert refused(lambda: attach(extra={"orbitkv.socket": "x"}), "unknown option 'orbitkv.socket'")
 print("passed")

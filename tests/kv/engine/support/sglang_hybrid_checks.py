@@ -1,16 +1,23 @@
 """Checks the SGLang backend on each kind of host pool, without a model. usage: MODEL SOCKET"""
 
+from functools import partial
 from unittest import mock
 
 import torch
 from sglang_pools import PAGE, attach, refused
 
 # isort: split
+from sglang.srt import runtime_context
 from sglang.srt.mem_cache import device_pool_info as info
+from sglang.srt.mem_cache.deepseek_v4_buffer_info import DSV4StateBufferInfo
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolName, PoolTransfer
 from sglang.srt.mem_cache.hybrid_cache.hybrid_pool_assembler import build_kv_host_pool
 from sglang.srt.mem_cache.memory_pool import MHATokenToKVPool, MHATokenToKVPoolMXFP8
-from sglang.srt.mem_cache.memory_pool_host import LogicalHostPool
+from sglang.srt.mem_cache.memory_pool_host import (
+    DeepSeekV4PagedHostPool,
+    DeepSeekV4StateHostPool,
+    LogicalHostPool,
+)
 from sglang.srt.mem_cache.pool_host import mha, mha_mxfp8
 from sglang.srt.mem_cache.pool_host.dsa import DSAIndexerPoolHost
 from sglang.srt.mem_cache.pool_host.mamba import MambaPoolHost
@@ -56,8 +63,10 @@ class Rank:
 
     def __init__(self, scope, makers, **settings):
         self.backend = attach(extra={"orbitkv.cache_scope": scope}, **settings)
+        if "kv" in makers:
+            self.backend.register_mem_pool_host(makers["kv"]())
         self.pools = {"kv": self.backend.mem_pool_host}
-        self.pools |= {name: make() for name, make in makers.items()}
+        self.pools |= {name: make() for name, make in makers.items() if name != "kv"}
         for name, pool in self.pools.items():
             for page in range(len(KEYS)):
                 data = self.page(name, page).random_()
@@ -172,6 +181,47 @@ def check_mxfp8():
     assert refused(lambda: writer.register_mem_pool_host(source), "lack their scales")
 
 
+def v4_pages(name, layout, layers=3, nbytes=584):
+    device = [torch.zeros(4, nbytes, dtype=torch.uint8) for _ in range(layers)]
+    return DeepSeekV4PagedHostPool(name, device, nbytes, 8, PAGE, layout, allocator_type="dynamic")
+
+
+def v4_states(name, layout, dtype=torch.bfloat16, ring_size=8):
+    pages = torch.zeros(4, 1024, dtype=torch.uint8)
+    states = [DSV4StateBufferInfo(pages=pages, ring_size=ring_size, dtype=dtype)] * 2
+    return DeepSeekV4StateHostPool(name, states, 8, PAGE, layout, allocator_type="dynamic")
+
+
+def check_deepseek_v4(layout):
+    """Every pool that SGLang has a name for. The paged ones have equal sizes, as do the states."""
+    names = ["swa", "draft_swa", *(str(name) for name in PoolName if "deepseek_v4" in name)]
+    makers = {"kv": lambda: LogicalHostPool(8 * PAGE, PAGE, layout)}
+    for name in names:
+        makers[name] = partial(v4_states if name.endswith("state") else v4_pages, name, layout)
+    writer, reader = (Rank("v4", makers, mla=True, rank={"tp_rank": rank}) for rank in (0, 1))
+    reaches = {name: 1 if name.endswith(("swa", "state")) else None for name in names}
+    for name in makers:
+        assert reader.restorable(**reaches) == []
+        writer.save(name, 0, 1, 7)
+    assert reader.restorable(**reaches) == [1, 2]
+    for name in makers:
+        expected = [reader.page(name, page) for page in range(8)]
+        expected[7], expected[2] = writer.page(name, 1), writer.page(name, 7)
+        both = reader.transfer(name, (1, 7), (7, 2))
+        assert reader.backend.batch_get_v2([both]) == {name: [True, True]}
+        assert all(reader.page(name, page).equal(data) for page, data in enumerate(expected)), name
+    for name, change in (
+        ("deepseek_v4_c4", {"layers": 6, "nbytes": 292}),
+        ("deepseek_v4_c4_state", {"dtype": torch.float16}),
+        ("deepseek_v4_c4_state", {"ring_size": 16}),
+    ):
+        for options, lengths in ({}, [1, 2]), (change, []):
+            other = Rank(
+                "v4", {"kv": makers["kv"], name: partial(makers[name], **options)}, mla=True
+            )
+            assert other.restorable(**{name: 1}) == lengths, options
+
+
 def check_refusals():
     backend = attach()
     register = backend.register_mem_host_pool_v2
@@ -179,13 +229,19 @@ def check_refusals():
     assert refused(lambda: register(side_states, PoolName.MAMBA), "side states")
     assert refused(lambda: register(index_pool("layer_first"), PoolName.INDEXER), "layer_first")
     logical = LogicalHostPool(4 * PAGE, PAGE)
-    assert refused(lambda: backend.register_mem_pool_host(logical), "DeepSeek V4")
+    assert refused(lambda: register(v4_pages("swa", "page_unified"), PoolName.SWA), "page_unified")
+    unknown = type("OtherPool", (LogicalHostPool,), {})(4 * PAGE, PAGE)
+    assert refused(lambda: backend.register_mem_pool_host(unknown), "no pages of its own")
+    runtime_context.get_context().override("test", device="npu")
+    assert refused(lambda: backend.register_mem_pool_host(logical), "DeepSeek V4 on an NPU")
 
 
 check_each_pool_and_its_rule()
 check_states_of_one_size_are_not_confused()
 check_ranks_of_an_mla_model()
 check_mxfp8()
+for layout in ("page_first", "page_first_direct", "layer_first"):
+    check_deepseek_v4(layout)
 check_refusals()
 with mock.patch.object(named_files, "file_digest", wraps=named_files.file_digest) as reads:
     Rank("files", {"swa": attention_pool, "mamba": state_pool}, rl_quant_profile=__file__)

@@ -14,13 +14,17 @@ MISSES = "orbitkv_remote_misses_total"
 LOADED = "orbitkv_load_bytes_total"
 
 
+def peers(kv, pool="--pool-size=128mb"):
+    etcd = kv.etcd()
+    flags = [pool, "--membership-ttl-secs=120", "--peer-stall-ms=30000"]
+    b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
+    return a, b
+
+
 @contextlib.contextmanager
 def two_managers(directory, pool="--pool-size=128mb"):
     with private_network(), Deployment(directory) as kv:
-        etcd = kv.etcd()
-        flags = [pool, "--membership-ttl-secs=120", "--peer-stall-ms=30000"]
-        b, a = (kv.member(etcd, name, ["b"], *flags) for name in "ba")
-        yield kv, a, b
+        yield kv, *peers(kv, pool)
 
 
 @contextlib.contextmanager

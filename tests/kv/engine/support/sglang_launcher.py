@@ -1,0 +1,120 @@
+"""Imports SGLang once, and forks HTTP servers. sglang_servers.py controls it."""
+
+import contextlib
+import fcntl
+import functools
+import json
+import multiprocessing
+import os
+import shutil
+import signal
+import traceback
+from pathlib import Path
+
+import sglang_on_cpu  # noqa: F401
+
+# isort: split
+import sglang.srt.entrypoints.http_server  # noqa: F401
+import torch
+from driver import serve
+from safetensors.torch import load_file, save
+from sglang.launch_server import run_server
+from sglang.srt.mem_cache.pool_host import base
+from sglang.srt.plugins import load_plugins
+from sglang.srt.server_args import prepare_server_args
+
+servers = set()
+
+
+def unpinned(make, *args, pin_memory=False, **kwargs):
+    return make(*args, **kwargs)
+
+
+def hold_checks_while_locked(path):
+    from orbitkv.sglang import OrbitKVStorage
+
+    check = OrbitKVStorage.intact_pages
+
+    def held(backend, keys):
+        with open(path) as gate:
+            fcntl.flock(gate, fcntl.LOCK_SH)
+        return check(backend, keys)
+
+    OrbitKVStorage.intact_pages = held
+
+
+def run(arguments, log):
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    os.dup2(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND), 1)
+    os.dup2(1, 2)
+    # The ranks are forked too.
+    multiprocessing.set_start_method("fork", force=True)
+    multiprocessing.set_start_method = lambda *_args, **_kwargs: None
+    # SGLang would refuse to start unless 10 GiB stay free.
+    base.HICACHE_HOST_MEMORY_RESERVE_BYTES = 0
+    # LoRA and the file backend ask for pinned memory, which needs a GPU.
+    for name in ("arange", "empty", "full", "ones", "tensor", "zeros"):
+        setattr(torch, name, functools.partial(unpinned, getattr(torch, name)))
+    load_plugins()
+    if path := os.environ.get("CHECK_GATE"):
+        hold_checks_while_locked(path)
+    run_server(prepare_server_args(arguments))
+
+
+def stop(pid):
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(pid, signal.SIGKILL)
+    os.waitpid(pid, 0)
+    servers.remove(pid)
+
+
+class Driver:
+    stop = staticmethod(stop)
+
+    def __init__(self, _options):
+        pass
+
+    def start(self, arguments, log, env):
+        if pid := os.fork():
+            os.setpgid(pid, pid)
+            servers.add(pid)
+            return pid
+        try:
+            os.environ.update(env)
+            run(arguments, log)
+        except BaseException:
+            traceback.print_exc()
+        os._exit(1)
+
+    def has_exited(self, pid):
+        return os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+
+    def write_model(self, source, folder):
+        """A copy with other weights."""
+        shutil.copytree(source, folder)
+        tensors = load_file(Path(source, "model.safetensors"))
+        tensors["model.layers.0.self_attn.v_proj.weight"] *= -1
+        Path(folder, "model.safetensors").write_bytes(save(tensors))
+        return folder
+
+    def write_adapter(self, folder, seed, alpha=8):
+        """A LoRA adapter for the tiny Qwen3. Files that exist are overwritten in place."""
+        torch.manual_seed(seed)
+        tensors = {}
+        for layer in range(4):
+            module = f"base_model.model.model.layers.{layer}.self_attn.o_proj"
+            tensors[f"{module}.lora_A.weight"] = torch.randn(8, 128) / 5
+            tensors[f"{module}.lora_B.weight"] = torch.randn(128, 8) / 5
+        config = {"peft_type": "LORA", "r": 8, "lora_alpha": alpha, "target_modules": ["o_proj"]}
+        Path(folder).mkdir(exist_ok=True)
+        Path(folder, "adapter_config.json").write_text(json.dumps(config))
+        Path(folder, "adapter_model.safetensors").write_bytes(save(tensors))
+        return folder
+
+
+if __name__ == "__main__":
+    try:
+        serve(Driver)
+    finally:
+        for each in list(servers):
+            stop(each)

@@ -1,0 +1,163 @@
+"""SGLang's HTTP servers with tiny models. Each starts in seconds once the launcher runs."""
+
+import contextlib
+import itertools
+import json
+import os
+import socket
+import time
+from http.client import HTTPConnection
+from typing import NamedTuple
+
+from engines import DEADLINE_S, NO_COMPILER, Driven, adapter_options, private_network, tiny_model
+from kvharness import request
+
+PAGE = 64
+# The tiny Qwen3 in float32: 4 layers, K and V, 2 heads of 32 numbers.
+TOKEN_BYTES = 4 * 2 * 2 * 32 * 4
+ON_CPU = {
+    "device": "cpu",
+    "dtype": "float32",
+    "attention_backend": "torch_native",
+    "sampling_backend": "pytorch",
+    "grammar_backend": "none",
+    "disable_overlap_schedule": True,
+    "sleep_on_idle": True,
+    "watchdog_timeout": 1800,
+    "skip_server_warmup": True,
+    "skip_tokenizer_init": True,
+    "hicache_io_backend": "direct",
+    "hicache_mem_layout": "page_first_direct",
+    "page_size": PAGE,
+    "context_length": 2048,
+    "max_total_tokens": 8192,
+}
+LORA = {
+    "admin_api_key": "admin",
+    "enable_lora": True,
+    "lora_backend": "torch_native",
+    "max_lora_rank": 8,
+    "lora_target_modules": "o_proj",
+}
+# The network namespace is private, and these are below the ports that the kernel hands out.
+_ports = itertools.count(12000, 20)
+
+
+def hicache_defaults(manager, package="orbitkv", **extra):
+    backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
+    backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
+    # No verdict may depend on the machine's speed.
+    backend |= {"prefetch_timeout_base": 60, **extra}
+    return {
+        "enable_hierarchical_cache": True,
+        "hicache_storage_backend": "dynamic",
+        "hicache_storage_backend_extra_config": json.dumps(backend),
+    }
+
+
+def recommended(manager, **extra):
+    """The flags of the manual."""
+    return hicache_defaults(manager, prefetch_threshold=64, **extra) | {
+        "hicache_host_memory_mode": "buffer_only",
+        "hicache_ratio": 0.25,
+        "hicache_storage_prefetch_policy": "wait_complete",
+    }
+
+
+@contextlib.contextmanager
+def launching(directory, env=None):
+    """Enters a network namespace, and gives the launcher for its servers."""
+    # Without AMX nothing is bound, but SGLang wants a list of cores for each rank.
+    env = {**NO_COMPILER, "SGLANG_CPU_OMP_THREADS_BIND": "0|0", "no_proxy": "*", **(env or {})}
+    with private_network():
+        launcher = Driven(directory / "launcher.log", "sglang", "sglang_launcher.py", {}, env)
+        try:
+            yield launcher
+        finally:
+            launcher.kill()
+
+
+class Reply(NamedTuple):
+    tokens: list
+    logprobs: list
+    cached: int  # prompt tokens, from any tier
+    loaded: int  # those from the storage backend
+
+    def matches(self, other):
+        errors = [abs(a - b) for a, b in zip(self.logprobs, other.logprobs, strict=True)]
+        return self.tokens == other.tokens and max(errors) < 0.002
+
+
+class Client:
+    def __init__(self):
+        self.port = next(_ports)
+        self.url = f"http://127.0.0.1:{self.port}"
+
+    def send(self, path, **fields):
+        """Returns the connection, without waiting for the reply."""
+        connection = HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE_S)
+        headers = {"Content-Type": "application/json", "Authorization": "Bearer admin"}
+        connection.request("POST", path, json.dumps(fields), headers)
+        return connection
+
+    def post(self, path, **fields):
+        with contextlib.closing(self.send(path, **fields)) as connection:
+            reply = connection.getresponse()
+            assert reply.status == 200, reply.read()
+            return reply.read()
+
+    def generate(self, prompt, max_tokens=4, **fields):
+        sampling = {"temperature": 0, "max_new_tokens": max_tokens, "ignore_eos": True}
+        fields |= {"input_ids": prompt, "sampling_params": sampling, "return_logprob": True}
+        reply = json.loads(self.post("/generate", **fields))
+        meta = reply["meta_info"]
+        logprobs = [entry[0] for entry in meta["output_token_logprobs"]]
+        loaded = (meta.get("cached_tokens_details") or {}).get("storage", 0)
+        return Reply(reply["output_ids"], logprobs, meta["cached_tokens"], loaded)
+
+
+class Server(Client):
+    """The options are SGLang's flags. It is ready when the constructor returns."""
+
+    def __init__(self, launcher, kv, options, env=None):
+        super().__init__()
+        self._launcher, self._log = launcher, kv.directory / f"sglang-{self.port}.log"
+        own = {"model_path": tiny_model("qwen3"), "port": self.port, "nccl_port": self.port + 1}
+        arguments = []
+        for name, value in (ON_CPU | own | options).items():
+            if value is not False:
+                arguments.append("--" + name.replace("_", "-"))
+            if not isinstance(value, bool):
+                arguments.append(str(value))
+        self._pid = launcher.call("start", arguments, str(self._log), env or {})
+        kv.callback(self.stop)
+        deadline_s = time.monotonic() + DEADLINE_S
+        while not self._is_ready():
+            assert not launcher.call("has_exited", self._pid), self.log()[-4000:]
+            assert time.monotonic() < deadline_s, self.log()[-4000:]
+            time.sleep(0.1)
+
+    def _is_ready(self):
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", self.port)) == 0 and "fired up" in self.log()
+
+    def log(self):
+        return self._log.read_text()
+
+    def metric(self, name):
+        lines = request("127.0.0.1", self.port, "GET", "/metrics")[1].splitlines()
+        return sum(float(line.split()[-1]) for line in lines if line.startswith(f"sglang:{name}{{"))
+
+    def cold(self, prompt, **fields):
+        reply = self.generate(prompt, cache_salt=os.urandom(8).hex(), **fields)
+        assert reply.cached == 0
+        return reply
+
+    def flush(self):
+        """Waits until the saves have ended, and empties SGLang's own caches."""
+        self.post("/flush_cache?timeout=120")
+
+    def stop(self):
+        if self._pid:
+            self._launcher.call("stop", self._pid)
+            self._pid = None

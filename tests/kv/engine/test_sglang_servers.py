@@ -1,0 +1,128 @@
+"""Two SGLang servers with the manual's flags, each with its own manager. CI runs this file."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
+
+import pytest
+from engines import tokens
+from kvharness import Deployment
+from sglang_servers import LORA, TOKEN_BYTES, Server, recommended
+from sharing import FETCHED, LOADED, SAVED, peers, saving
+
+from orbitkv import cli
+
+
+@pytest.fixture(scope="module")
+def site(sglang_launcher, tmp_path_factory):
+    with Deployment(tmp_path_factory.mktemp("servers")) as kv:
+
+        def adapter(folder, seed, **options):
+            return sglang_launcher.call(
+                "write_adapter", str(kv.directory / folder), seed, **options
+            )
+
+        managers, servers = peers(kv), []
+        for seed, manager in enumerate(managers):
+            # Both have this name and path, but with other contents.
+            startup = {"lora_paths": f"startup={adapter('startup', seed)}"}
+            servers.append(Server(sglang_launcher, kv, recommended(manager) | LORA | startup))
+        yield SimpleNamespace(managers=managers, a=servers[0], b=servers[1], adapter=adapter)
+
+
+def publish(site):
+    site.a.flush()
+    site.managers[0].sync()
+
+
+def test_a_conversation_is_restored_through_a_peer(site):
+    history = tokens("peer", 700)
+    site.b.generate(tokens("shifts the slots", 200))
+    # The second load continues a prefix that the server has by then.
+    for length, loaded in (330, 320), (700, 320):
+        cold = site.a.generate(history[:length])
+        publish(site)
+        before = {name: site.managers[1].metric(name) for name in (FETCHED, LOADED)}
+        restored = site.b.generate(history[:length])
+        assert restored.loaded == loaded
+        assert restored.matches(cold)
+        for name, nbytes in before.items():
+            assert site.managers[1].metric(name) - nbytes == loaded * TOKEN_BYTES, name
+    assert restored.matches(site.b.cold(history))
+
+
+def test_a_queue_longer_than_the_buffer_keeps_its_hits(site):
+    prompts = [tokens(f"queued {number}", 260) for number in range(30)]
+    cold = [site.a.generate(prompt) for prompt in prompts]
+    publish(site)
+    with ThreadPoolExecutor(30) as threads:
+        replies = list(threads.map(site.b.generate, prompts))
+    assert [reply.loaded for reply in replies] == [256] * 30
+    assert all(reply.matches(right) for reply, right in zip(replies, cold, strict=True))
+
+
+@pytest.mark.parametrize(
+    ("name", "seed", "alpha", "loaded"),
+    [("equal", 5, 8, 192), ("other_weights", 6, 8, 0), ("other_scale", 5, 16, 0)],
+)
+def test_adapters_are_keyed_by_their_contents(site, name, seed, alpha, loaded):
+    paths = site.adapter(f"{name}-a", 5), site.adapter(f"{name}-b", seed, alpha=alpha)
+    for server, path in zip((site.a, site.b), paths, strict=True):
+        server.post("/load_lora_adapter", lora_name=name, lora_path=path)
+    site.adapter(f"{name}-a", 7)  # The server must keep what it has loaded.
+    prompt = tokens(name, 200)
+    assert not site.a.generate(prompt, lora_path=name).matches(site.a.generate(prompt))
+    publish(site)
+    reply = site.b.generate(prompt, lora_path=name)
+    assert reply.loaded == loaded
+    assert reply.matches(site.b.cold(prompt, lora_path=name))
+
+
+def test_a_startup_adapter_is_keyed_by_its_contents(site):
+    prompt = tokens("startup", 200)
+    cold = site.a.generate(prompt, lora_path="startup")
+    publish(site)
+    assert site.b.generate(prompt, lora_path="startup").cached == 0
+    site.b.post("/unload_lora_adapter", lora_name="startup")
+    site.b.post("/load_lora_adapter", lora_name="startup", lora_path=site.adapter("copy", 0))
+    restored = site.b.generate(prompt, lora_path="startup")
+    assert restored.loaded == 192
+    assert restored.matches(cold)
+
+
+def test_the_recommended_flags_cause_no_warning(site):
+    assert "OrbitKV pages have the identity" in site.a.log()
+    assert "OrbitKV loses hits" not in site.a.log()
+
+
+def test_status_counts_a_rank_once(site, capsys):
+    site.a.generate(tokens("status", 100))
+    publish(site)
+    manager = site.managers[0]
+    assert manager.metric("orbitkv_engine_connections") == 2
+    assert (
+        cli.main(["status", "--json", "--local", f"--manager=127.0.0.1:{manager.http_port}"]) == 0
+    )
+    status = json.loads(capsys.readouterr().out)
+    assert [row["engines"] for row in status["members"] if "engines" in row] == [1]
+    assert [row["engines"] for row in status["namespaces"]] == [1]
+
+
+def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
+    manager, prompt = site.managers[0], tokens("lost", 330)
+    publish(site)
+    with saving(manager, 320 * TOKEN_BYTES):
+        cold = site.a.generate(prompt)
+    assert manager.post("/cache/memory/cleanup")[0] == 200
+    with saving(manager, 320 * TOKEN_BYTES):
+        site.a.generate(prompt)
+    restored = site.b.generate(prompt)
+    assert restored.loaded == 320
+    assert restored.matches(cold)
+
+    assert manager.post("/cache/drop?namespace=all")[0] == 200
+    for server, own in zip((site.a, site.b), site.managers, strict=True):
+        before = own.metric(SAVED)
+        assert server.generate(prompt + tokens(own.name, 64)).cached == 320
+        server.flush()
+        assert own.metric(SAVED) - before == 64 * TOKEN_BYTES
