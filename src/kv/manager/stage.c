@@ -12,7 +12,7 @@
 #include "proto/orbitkv_transfer.pb-c.h"
 
 /* Nothing is sent before the grant, so one request reads only this much. */
-#define STAGE_BYTES (UINT64_C(32) << 20)
+#define STAGE_BYTES OC_SPEED_FETCH_BYTES
 /* Each holds its request. */
 #define STAGED_MAX 1024u
 

@@ -155,7 +155,7 @@ static enum oc_kv_attempt report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
                        OC_F_STR("transport", oc_kv_transport_name(f->transport)),
                        OC_F_STR("reason", oc_kv_miss_name(miss)));
     }
-    oc_kv_fetch_account(f);
+    oc_kv_peer_account(peer);
     if (status == OC_KV_FETCH_OK) {
         oc_speed_fetched(&peer->speed, f->read.count * f->fill.ns->block_bytes,
                          now_ns(f) - f->start_ns, false);
@@ -450,6 +450,7 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
     }
     size_t bytes = reply->n_checksums * sizeof *reply->checksums;
 
+    oc_speed_granted(&f->peer->speed, now_ns(f) - f->call_ns);
     if ((f->checksums = malloc(bytes)) != NULL) {
         memcpy(f->checksums, reply->checksums, bytes);
         f->granted = reply->blocks;

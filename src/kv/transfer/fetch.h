@@ -37,6 +37,7 @@ struct oc_kv_plan {
     struct oc_kv_uuid owner;
     struct oc_kv_keys keys; /* 1 to OC_TICKET_KEYS */
     uint64_t sequences[OC_TICKET_KEYS];
+    struct oc_speed_query query;
     struct oc_span last; /* of the query's keys that the owner has; may be empty */
     uint64_t series;     /* see struct oc_kv_read */
     bool insists;        /* it accepts no referral */
@@ -73,9 +74,14 @@ bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *f, const struct oc_kv_uuid
 bool oc_kv_fetcher_suspects(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 /* Whether this member is stalled. Ask at every tick of a wait for it. */
 bool oc_kv_fetcher_watch(struct oc_kv_fetcher *f, const struct oc_kv_member *member);
+/* Brings its speed and load up to date. */
+void oc_kv_fetcher_measure(struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 /* Its speed and load. The fields for one query are zero. */
 struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *f,
                                             const struct oc_kv_uuid *owner);
+/* The bytes in flight from that owner for the queries that this one yields to. */
+uint64_t oc_kv_fetcher_ahead_bytes(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner,
+                                   const struct oc_speed_query *query);
 /* Whether a fetch that nobody needs yet may take a ticket. */
 bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 

@@ -9,7 +9,7 @@
 enum oc_kv_cut { OC_KV_UNCUT, OC_KV_CUT_NEEDLESS, OC_KV_CUT_STUCK };
 
 struct oc_kv_fetch {
-    struct oc_list link, waiters;
+    struct oc_list link, peer_link, waiters;
     struct oc_kv_fetcher *fetcher;
     struct oc_kv_peer *peer;       /* NULL once it has ended or is overdue */
     struct oc_book_source *source; /* NULL while it waits for a ticket */
@@ -22,7 +22,8 @@ struct oc_kv_fetch {
     enum oc_kv_cut cut;
     bool overdue; /* reported as a miss while its read may still be running */
     uint64_t start_ns, stage_ns;
-    uint64_t call_ns; /* when its last call or its read began */
+    uint64_t call_ns;   /* when its last call or its read began */
+    uint64_t active_ns; /* when it was last seen to receive bytes, or began */
     struct oc_kv_call *call;
     struct oc_timer retry;
     uint64_t pending_bytes, counted_bytes; /* its part of the peer's; received at the last look */
@@ -61,8 +62,9 @@ void oc_kv_fetch_on_resume(struct oc_kv_wait *pause);
 void oc_kv_fetch_on_retry(struct oc_timer *timer);
 
 /* fetcher.c */
-/* Counts the bytes that it has received since the last call, for its peer. */
-void oc_kv_fetch_account(struct oc_kv_fetch *f);
+/* Counts the bytes that its fetches have received since the last call. They are one sample of its
+ * speed, because they have shared that time. */
+void oc_kv_peer_account(struct oc_kv_peer *peer);
 /* It can no longer be found, and no longer counts as its peer's work. */
 void oc_kv_fetch_retire(struct oc_kv_fetch *f);
 /* Moves its waiters to `woken`, with this result. */

@@ -3,6 +3,7 @@
  * and leave others. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "kv/transfer/fetch_int.h"
 
 #define QUEUED_MAX    16384u
@@ -31,27 +32,43 @@ struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
 
 /* ---- measuring ---- */
 
-void oc_kv_fetch_account(struct oc_kv_fetch *f) {
-    struct oc_kv_peer *peer = f->peer;
-    uint64_t now_ns = oc_kv_fetcher_now(f->fetcher);
-    uint64_t more =
-        atomic_load_explicit(&f->read.received_bytes, memory_order_relaxed) - f->counted_bytes;
-    uint64_t settled = more < f->pending_bytes ? more : f->pending_bytes;
+static uint64_t uncounted_bytes(const struct oc_kv_fetch *f) {
+    return atomic_load_explicit(&f->read.received_bytes, memory_order_relaxed) - f->counted_bytes;
+}
 
-    f->counted_bytes += more;
-    f->pending_bytes -= settled;
-    peer->pending_bytes -= settled;
-    oc_speed_add(&peer->speed, settled, now_ns - peer->busy_ns, peer->pulse.rtt_ns, now_ns);
+void oc_kv_peer_account(struct oc_kv_peer *peer) {
+    uint64_t now_ns = oc_loop_now(peer->peers->transfer->loop).mono_ns, bytes = 0;
+
+    oc_list_each (it, &peer->running) {
+        struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, peer_link);
+        uint64_t more = uncounted_bytes(f), settled = oc_min(more, f->pending_bytes);
+
+        f->counted_bytes += more;
+        f->pending_bytes -= settled;
+        bytes += settled;
+        if (more > 0) {
+            f->idle_ticks = 0;
+            f->active_ns = now_ns;
+            oc_pulse_progressed(&peer->pulse);
+        }
+    }
+    peer->pending_bytes -= bytes;
+    oc_speed_add(&peer->speed, bytes, now_ns - peer->busy_ns, peer->pulse.rtt_ns, now_ns);
     peer->busy_ns = now_ns;
-    if (more > 0) {
-        f->idle_ticks = 0;
-        oc_pulse_progressed(&peer->pulse);
+}
+
+void oc_kv_fetcher_measure(struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {
+    struct oc_kv_peer *peer = oc_kv_peer_find(&fetcher->peers, owner);
+
+    if (peer != NULL && peer->fetches > 0 && peer->busy_ns != oc_kv_fetcher_now(fetcher)) {
+        oc_kv_peer_account(peer);
     }
 }
 
 void oc_kv_fetch_retire(struct oc_kv_fetch *f) {
     oc_kv_fill_unlist(&f->fill);
     if (f->peer != NULL) {
+        oc_list_remove(&f->peer_link);
         f->peer->pending_bytes -= f->pending_bytes;
         if (f->polls) {
             f->peer->polling--;
@@ -81,11 +98,35 @@ struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *fetcher,
                                             const struct oc_kv_uuid *owner) {
     const struct oc_kv_peer *peer = oc_kv_peer_find(&fetcher->peers, owner);
 
-    return peer == NULL ? (struct oc_speed_holder){0}
-                        : (struct oc_speed_holder){.speed = peer->speed,
-                                                   .rtt_ns = peer->pulse.rtt_ns,
-                                                   .pending_bytes = peer->pending_bytes,
-                                                   .fetches = peer->fetches};
+    if (peer == NULL) {
+        return (struct oc_speed_holder){0};
+    }
+    return (struct oc_speed_holder){.speed = peer->speed,
+                                    .rtt_ns = peer->pulse.rtt_ns,
+                                    .pending_bytes = peer->pending_bytes,
+                                    .fetches = peer->fetches,
+                                    .threads = fetcher->transfer->tcp->thread_count};
+}
+
+uint64_t oc_kv_fetcher_ahead_bytes(const struct oc_kv_fetcher *fetcher,
+                                   const struct oc_kv_uuid *owner,
+                                   const struct oc_speed_query *query) {
+    const struct oc_kv_peer *peer = oc_kv_peer_find(&fetcher->peers, owner);
+    const struct oc_speed_holder holder = oc_kv_fetcher_holder(fetcher, owner);
+    uint64_t now_ns = oc_kv_fetcher_now(fetcher), bytes = 0;
+
+    if (peer == NULL) {
+        return 0;
+    }
+    oc_list_each (it, &peer->running) {
+        const struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, peer_link);
+
+        if (!oc_list_empty(&f->waiters) &&
+            oc_speed_yields(&holder, query, &f->plan.query, now_ns - f->active_ns)) {
+            bytes += oc_kv_fetch_measure(f).bytes;
+        }
+    }
+    return bytes;
 }
 
 bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {
@@ -182,7 +223,7 @@ void oc_kv_fetch_replace(struct oc_kv_fetch *f) {
     struct oc_list woken;
 
     oc_list_init(&woken);
-    oc_kv_fetch_account(f);
+    oc_kv_peer_account(f->peer);
     oc_speed_fetched(speed, speed->total_bytes - f->peer_bytes,
                      oc_kv_fetcher_now(f->fetcher) - f->start_ns, true);
     cut(f, OC_KV_CUT_NEEDLESS, &woken);
@@ -232,7 +273,7 @@ static void on_tick(struct oc_timer *timer) {
     oc_list_init(&woken);
     for (size_t i = 0; i < OC_ARRAY_LEN(lists); i++) {
         oc_list_each (it, lists[i]) {
-            oc_kv_fetch_account(fetch_at(it));
+            oc_kv_fetcher_measure(fetcher, oc_kv_fetch_owner(fetch_at(it)));
             oc_kv_peer_watch(fetch_at(it)->peer);
         }
     }
@@ -276,6 +317,8 @@ static bool take_ticket(struct oc_kv_fetch *f) {
     fetcher->queued_count--;
     oc_list_remove(&f->link);
     oc_list_push_back(&fetcher->fetches, &f->link);
+    oc_list_push_back(&f->peer->running, &f->peer_link);
+    f->active_ns = oc_kv_fetcher_now(fetcher);
     oc_kv_gauge(fetcher->transfer->metrics, OC_KV_T_RECORDS, fetcher->book.records);
     return true;
 }
@@ -340,6 +383,7 @@ static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv
         oc_pulse_resume(&peer->pulse, &fetcher->transfer->limits);
         peer->busy_ns = f->start_ns;
     }
+    oc_list_init(&f->peer_link);
     oc_list_init(&f->waiters);
     oc_list_push_back(&fetcher->queued, &f->link);
     fetcher->queued_count++;

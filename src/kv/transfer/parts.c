@@ -80,7 +80,9 @@ void oc_kv_parts_clear(struct oc_kv_parts *p) {
 
 void oc_kv_parts_init(struct oc_kv_parts *p, struct oc_kv_fetcher *fetcher,
                       void (*ended)(struct oc_kv_fetch_waiter *w)) {
-    *p = (struct oc_kv_parts){.fetcher = fetcher, .ended = ended, .series = ++fetcher->series};
+    *p = (struct oc_kv_parts){.fetcher = fetcher, .ended = ended};
+    p->query.number = ++fetcher->series;
+    p->query.began_ns = oc_loop_now(fetcher->transfer->loop).mono_ns;
     oc_list_init(&p->list);
 }
 
@@ -178,6 +180,7 @@ static struct oc_speed_holder holder_of(const struct oc_kv_parts *p,
             h.own_bytes += part->bytes;
         }
     }
+    h.ahead_bytes = oc_kv_fetcher_ahead_bytes(p->fetcher, owner, &p->query);
     return h;
 }
 
@@ -243,18 +246,26 @@ static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
         return;
     }
     for (size_t i = 0; i < count; i++) {
+        oc_kv_fetcher_measure(p->fetcher, &owners[i]);
         holders[i] = holder_of(p, &owners[i]);
-        holders[i].own_fetches = w->first ? 0 : holders[i].own_fetches; /* it cannot wait */
+        if (w->first) { /* it cannot wait */
+            holders[i].own_fetches = 0;
+            holders[i].own_bytes = 0;
+        }
     }
     size_t best =
         oc_speed_divide(holders, count, w->ns->block_bytes, w->keys.count - w->end, &blocks);
     plan->owner = owners[best];
+    plan->query = p->query;
     plan->insists = p->choice.mode == OC_KV_CHOICE_INSISTS;
     if (w->first || oc_kv_fetcher_has_spare(p->fetcher, &plan->owner)) {
+        if (blocks == 0) {
+            p->replan_ms = oc_speed_replan_ms(&holders[best]);
+        }
         fill_plan(w, blocks, referred, plan);
     }
     if (oc_speed_serial(&holders[best], plan->keys.count * w->ns->block_bytes)) {
-        plan->series = p->series;
+        plan->series = p->query.number;
     }
     if (plan->keys.count > 0) {
         plan->last = last_held(w, &plan->owner);
@@ -317,6 +328,9 @@ struct oc_kv_part *oc_kv_parts_plan(struct oc_kv_parts *p, struct oc_kv_namespac
     unsigned skips = 0;
 
     p->miss = OC_KV_NO_MISS;
+    p->replan_ms = 0;
+    p->query.share = ns->share;
+    p->query.left_bytes = keys.count * ns->block_bytes;
     struct parts_walk w = {.parts = p, .ns = ns, .keys = keys, .next = drop_passed(p, keys.count)};
     w.end = keys.count > max_blocks ? keys.count - max_blocks : 0;
     while (w.keys.count > w.end) {

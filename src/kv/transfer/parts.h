@@ -23,8 +23,9 @@ struct oc_kv_parts {
     void (*ended)(struct oc_kv_fetch_waiter *w); /* for each part's waiter */
     struct oc_list list;                         /* in the query's order */
     unsigned count;
-    uint64_t series; /* see struct oc_kv_read */
+    struct oc_speed_query query; /* its number is also the series of struct oc_kv_read */
     struct oc_kv_choice choice;
+    uint64_t replan_ms;   /* if the last plan ended at the limit on bytes in flight; else 0 */
     bool narrow;          /* a later part has failed, so only the first is planned */
     enum oc_kv_miss miss; /* why the last plan has no first part, if a peer has that block */
 };

@@ -144,6 +144,7 @@ struct oc_kv_peer *oc_kv_peer_add(struct oc_kv_peers *p, const struct oc_kv_memb
     }
     oc_list_init(&peer->watch_link);
     oc_list_init(&peer->pings);
+    oc_list_init(&peer->running);
     oc_list_push_back(&p->all, &peer->link);
     return peer;
 }

@@ -30,8 +30,9 @@ struct oc_kv_peer {
     uint64_t offer_ns;    /* move nothing to it before this time */
 
     /* The rest belongs to the fetcher. */
-    unsigned fetches; /* they keep it from being freed */
-    unsigned polling; /* of those: it has refused them, so it owes them no progress */
+    unsigned fetches;       /* they keep it from being freed */
+    unsigned polling;       /* of those: it has refused them, so it owes them no progress */
+    struct oc_list running; /* those that have a ticket */
     uint64_t pending_bytes;
     struct oc_speed speed;
     uint64_t busy_ns;        /* `speed` includes the time up to here */

@@ -47,8 +47,13 @@ void oc_kv_remote_done(struct oc_kv_remote *r) {
 
 /* False if it cannot wait. */
 static bool begin_wait(struct oc_kv_remote *r, struct oc_kv_part *part) {
+    uint64_t first_ms = OC_PULSE_TICK_MS;
+
+    if (r->parts.replan_ms > 0 && r->parts.replan_ms < first_ms) {
+        first_ms = r->parts.replan_ms;
+    }
     r->awaited = part;
-    if (oc_timer_start(&r->timer, OC_PULSE_TICK_MS, OC_PULSE_TICK_MS) != 0) {
+    if (oc_timer_start(&r->timer, first_ms, OC_PULSE_TICK_MS) != 0) {
         stop_waiting(r);
         return false;
     }
@@ -77,11 +82,11 @@ static void on_tick(struct oc_timer *timer) {
 
     if (r->awaited != NULL && now_ns(r) > r->deadline_ns) {
         oc_kv_remote_done(r);
-    } else if (r->awaited != NULL) {
-        if (is_overtaken(r)) {
-            r->moves++;
-            oc_kv_fetch_replace(r->awaited->waiter.fetch);
-        }
+    } else if (r->awaited != NULL && is_overtaken(r)) {
+        r->moves++;
+        oc_kv_fetch_replace(r->awaited->waiter.fetch);
+        return;
+    } else if (r->awaited != NULL && r->parts.replan_ms == 0) {
         return;
     }
     stop_waiting(r);

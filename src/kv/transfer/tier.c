@@ -134,6 +134,7 @@ static bool read_blocks(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct
         v->reads = true;
         oc_kv_remote_init(&v->remote, fetcher_of(t), on_fetched);
         v->remote.deadline_ns -= w->spent_ns;
+        v->remote.parts.query.began_ns -= w->spent_ns;
     }
     OC_CHECK(v->reads && max_blocks > 0);
     bool waits = oc_kv_remote_fetch(&v->remote, ns, keys, max_blocks);

@@ -233,6 +233,54 @@ def test_requesters_queue_for_a_small_budget(kv, transport):
     wait_idle(a, *readers)
 
 
+@pytest.mark.long
+def test_32_requesters_stay_within_a_sources_limits(kv):
+    etcd, threads = kv.etcd(), 4
+    flags = [*ONLY_STALLS, "--peer-stall-ms=60000", "--membership-ttl-secs=600", "--transport=tcp"]
+    flags += [f"--transfer-threads={threads}", "--transfer-fanout=0", "--pooling=off"]
+    source = kv.member(etcd, "a", "a", *flags, "--pool-size=1100mb", "--transfer-budget=128mb")
+    readers = [kv.member(etcd, f"r{n}", "a", *flags) for n in range(32)]
+    source.wait_metric("orbitkv_membership_members", 33)
+    chains, data = [hashes(16, seed) for seed in range(32)], payload(32 * MIB)
+    blocks = source.connect().namespace("model", 2 * MIB)
+    assert all(blocks.save(keys, data) == 16 for keys in chains)
+    source.sync()
+    spaces = [reader.connect(timeout=120).namespace("model", 2 * MIB) for reader in readers]
+    descriptors = len(os.listdir(f"/proc/{source.pid}/fd"))
+    with ThreadPoolExecutor(32) as pool:
+        results = [pool.submit(restored, *each) for each in zip(spaces, chains, strict=True)]
+
+        def done():
+            assert source.metric("orbitkv_transfer_reserved_bytes") <= 128 * MIB
+            return all(result.done() for result in results)
+
+        wait_for(done, "the restores", 200)
+    assert all(result.result() == data for result in results)
+    assert source.metric(SENT) >= 32 * len(data)
+    assert len(os.listdir(f"/proc/{source.pid}/fd")) - descriptors <= 32 * 8 * threads
+    wait_idle(source, *readers)
+
+
+def test_a_restore_that_waits_for_a_peers_disk_holds_up_no_later_one(kv):
+    faults = kvssd.Faults(kvssd.build_fault_library(kv.directory), kv.directory / "faults")
+    etcd, flags = kv.etcd(), [PATIENT, NO_PROGRESS_LIMIT, "--pool-size=128mb"]
+    a = kv.member(etcd, "a", ["a"], *flags, *kvssd.ssd(kv.directory / "ssd"), env=faults.env)
+    blocks = kv.member(etcd, "b", ["a"], *flags).connect().namespace("model", MIB)
+    cold_keys, cold_data = store([a], 12, MIB, "cold")
+    kvssd.empty_pool(a)
+    keys, data = store([a], 12, MIB)
+    faults.on("stall_read")
+    with ThreadPoolExecutor(1) as thread:
+        try:
+            older = thread.submit(restored, blocks, cold_keys)
+            faults.wait_stalled()
+            assert restored(blocks, keys) == data
+            assert not older.done()
+        finally:
+            faults.off()
+        assert older.result() == cold_data
+
+
 def test_a_waiting_request_is_deferred_granted_or_fenced(kv):
     kv.use("tcp")
     etcd = kv.etcd()

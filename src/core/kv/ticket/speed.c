@@ -3,21 +3,29 @@
 
 #include "base/check.h"
 #include "base/clock.h"
+#include "core/kv/request/load_order.h"
 
 #define MIB             1048576.0
 #define MEMORY_NS       (400 * OC_NS_PER_MS)
 #define MEMORY_BYTES    (256 * MIB)
 #define FETCH_NS        (50 * OC_NS_PER_MS)
 #define FETCH_BYTES_MIN (MIB / 2)
-#define FETCH_BYTES_MAX (64 * MIB)
+#define FETCH_BYTES_MAX ((double)OC_SPEED_FETCH_BYTES)
 #define FIRST_BYTES     (4 * MIB) /* of a fetch from a source that has not been measured */
 #define FIRST_RATE      0.125     /* 1 Gbit/s */
-#define SERIAL_RATE     0.5
 #define RATE_MIN        1e-6
-#define DEPTH_MAX       8u
 #define TRIAL_NS        (250 * OC_NS_PER_MS)
 #define RIVAL_NS        (100 * OC_NS_PER_MS)
 #define OVERSIZED_NS    (500 * OC_NS_PER_MS)
+
+/* Clouds cap a flow at 5 to 10 Gbit/s. With a flow for each 1.25 Gbit/s that was measured, their
+ * number quadruples until the link is the limit. */
+#define FLOW_RATE 0.15625
+/* 12 Gbit/s. A thread needs three capped flows for that, and from there on it counts as busy. */
+#define THREAD_RATE  1.5
+#define THREAD_FLOWS 3
+#define DEPTH_MAX    8  /* fetches that cover the latency */
+#define YIELDED_PART 32 /* of a fetch: what a query gets while older ones fill the link */
 
 static double least(double a, double b) {
     return a < b ? a : b;
@@ -61,26 +69,79 @@ void oc_speed_fetched(struct oc_speed *s, uint64_t bytes, uint64_t ns, bool give
     }
 }
 
+void oc_speed_granted(struct oc_speed *s, uint64_t ns) {
+    if (ns > s->grant_ns) {
+        s->grant_ns = ns;
+    } else {
+        s->grant_ns -= (s->grant_ns - ns) / 4;
+    }
+}
+
 static double fetch_ns(const struct oc_speed_holder *h) {
     return most(FETCH_NS, 4 * (double)h->rtt_ns);
 }
 
-/* Queries share the time. A short measurement may have seen only a burst, so it is trusted for no
- * more than four times its bytes. */
-static double fetch_bytes(const struct oc_speed_holder *h, double rate) {
-    double queries = 1 + (double)(h->fetches - h->own_fetches) / 2;
-    double bytes = is_measured(&h->speed) ? least(rate * fetch_ns(h), 4 * (double)h->speed.bytes)
-                                          : FIRST_BYTES;
-
-    return most(least(bytes / queries, FETCH_BYTES_MAX), FETCH_BYTES_MIN);
+bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_query *query,
+                     const struct oc_speed_query *other, uint64_t silent_ns) {
+    if (other->number == 0 || other->share != query->share || (double)silent_ns > 2 * fetch_ns(h) ||
+        query->left_bytes <= other->left_bytes / OC_KV_SHORT_RATIO) {
+        return false;
+    }
+    if (other->began_ns != query->began_ns) {
+        return other->began_ns < query->began_ns;
+    }
+    return other->number < query->number;
 }
 
-/* Behind one very long fetch the pause does not matter, and a second would only delay it. */
-static bool has_enough(const struct oc_speed_holder *h, double rate) {
-    double own = (double)h->own_bytes;
+/* What the holder sends in the time of a fetch. A short measurement may have seen only a burst, so
+ * it is trusted for no more than four times its bytes. */
+static double timely_bytes(const struct oc_speed_holder *h, double rate) {
+    if (!is_measured(&h->speed)) {
+        return FIRST_BYTES;
+    }
+    return most(least(rate * fetch_ns(h), 4 * (double)h->speed.bytes), FETCH_BYTES_MIN);
+}
 
-    return h->own_fetches >= DEPTH_MAX || (h->own_fetches > 0 && own / rate > 8 * fetch_ns(h)) ||
-           (h->own_fetches > 1 && own >= least(fetch_bytes(h, rate), FETCH_BYTES_MAX / 2));
+static double fetch_bytes(const struct oc_speed_holder *h, double rate, double block) {
+    return most(least(least(timely_bytes(h, rate), FETCH_BYTES_MAX), OC_TICKET_KEYS * block),
+                block);
+}
+
+/* How much more the query may have in flight.
+ *
+ * The bytes that have yet to arrive should be a fetch and four times the bandwidth-delay product of
+ * its grant and its read, within two fetches' time. It may have more if the link needs more flows
+ * than those bytes make, since a block travels on only one. */
+static double allowed_bytes(const struct oc_speed_holder *h, double rate, double block) {
+    double fetch = fetch_bytes(h, rate, block), threads = most(h->threads, 1);
+    double in_flight = (double)(h->own_bytes + h->ahead_bytes);
+    double arrived = most(in_flight - (double)h->pending_bytes, 0);
+    double delayed = rate * (double)(h->speed.grant_ns + h->rtt_ns);
+    double ceiling = least(DEPTH_MAX * fetch, 2 * timely_bytes(h, rate));
+    double for_latency = least(most(arrived, fetch) + fetch + 4 * delayed, ceiling);
+    double flows = least(rate_or(&h->speed, 0) / FLOW_RATE, THREAD_FLOWS * threads);
+
+    return most(for_latency, flows * most(block, fetch / threads)) - in_flight;
+}
+
+/* The size of the query's next fetch, or 0 if it has enough in flight. */
+static double next_bytes(const struct oc_speed_holder *h, double rate, double block) {
+    double fetch = fetch_bytes(h, rate, block), own = (double)h->own_bytes;
+    double allowed = allowed_bytes(h, rate, block);
+
+    if (h->own_fetches == 0) {
+        return most(least(allowed, fetch), fetch / YIELDED_PART);
+    }
+    /* After one very long fetch the pause does not matter, and a second would only delay it. */
+    if (h->own_fetches == 1 && own / rate > 8 * fetch_ns(h)) {
+        return 0;
+    }
+    /* Otherwise a second one hides that pause, even if two blocks exceed the limit. */
+    bool hides_pause = h->own_fetches == 1 && h->ahead_bytes == 0;
+    if (hides_pause || allowed >= fetch / 2) {
+        return fetch;
+    }
+    return 0;
 }
 
 size_t oc_speed_divide(const struct oc_speed_holder *holders, size_t count, uint64_t block_bytes,
@@ -109,17 +170,22 @@ size_t oc_speed_divide(const struct oc_speed_holder *holders, size_t count, uint
     double rate = rate_or(&h->speed, assumed);
     /* With this share of what is left, all holders end together. */
     double share = work * (rate / rates) - (double)h->pending_bytes;
-    double blocks = most(least(fetch_bytes(h, rate), share), unit) / block + 0.5;
+    double bytes = next_bytes(h, rate, block);
+    double blocks = most(least(bytes, share), unit) / block + 0.5;
 
     blocks = least(blocks, least((double)left, OC_TICKET_KEYS));
-    *ret_blocks = has_enough(h, rate) ? 0 : (size_t)blocks;
+    *ret_blocks = bytes > 0 ? (size_t)blocks : 0;
     return best;
+}
+
+uint64_t oc_speed_replan_ms(const struct oc_speed_holder *h) {
+    return (uint64_t)most(FETCH_BYTES_MAX / rate_or(&h->speed, FIRST_RATE) / OC_NS_PER_MS, 1);
 }
 
 bool oc_speed_serial(const struct oc_speed_holder *h, uint64_t bytes) {
     double rate = rate_or(&h->speed, 0);
 
-    return rate >= SERIAL_RATE && (double)bytes >= FIRST_BYTES &&
+    return rate >= THREAD_RATE * most(h->threads, 1) && (double)bytes >= FIRST_BYTES &&
            (double)bytes / rate >= 16 * (double)h->rtt_ns;
 }
 

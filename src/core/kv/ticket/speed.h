@@ -1,14 +1,18 @@
 /* How fast each source is, and so who sends which part of a prefix.
  *
- * A prefix is read in order, in fetches that each take about 50 ms, with two of them under way at
- * each holder. So the lanes stay busy, shares follow speed, and whatever has arrived at a deadline
- * is nearly a prefix. */
+ * A prefix is read in order, in fetches that each take about 50 ms. So shares follow speed, and
+ * whatever has arrived at a deadline is nearly a prefix.
+ *
+ * Each holder has a limit on the bytes in flight, which follows its measured rate and latency. The
+ * oldest query uses as much of it as it can, and later ones get the rest. Every query may have one
+ * small fetch in any case, so none starves. */
 #ifndef OC_CORE_KV_TICKET_SPEED_H
 #define OC_CORE_KV_TICKET_SPEED_H
 
 #include "core/kv/ticket/ticket.h"
 
 #define OC_SPEED_TRIAL_BYTES (UINT64_C(2) << 20)
+#define OC_SPEED_FETCH_BYTES (UINT64_C(64) << 20) /* the largest fetch, rounded to whole blocks */
 
 /* What a source has delivered lately, and for how long it had work for us meanwhile. That includes
  * waits for its disk and its budget. It starts zeroed. */
@@ -16,6 +20,7 @@ struct oc_speed {
     uint64_t bytes, ns;
     uint64_t at_ns;       /* of the last measurement */
     uint64_t total_bytes; /* ever */
+    uint64_t grant_ns;    /* how long its recent grants took */
     unsigned trials;      /* since it last got work; the driver counts them */
 };
 
@@ -24,22 +29,42 @@ void oc_speed_add(struct oc_speed *s, uint64_t bytes, uint64_t ns, uint64_t rtt_
 /* One fetch has ended, and replaces the estimate if it was much faster. If it was `given_up`,
  * `bytes` is all that the source delivered meanwhile, and replaces the estimate if that is less. */
 void oc_speed_fetched(struct oc_speed *s, uint64_t bytes, uint64_t ns, bool given_up);
+/* A request was granted after this time, which includes waits for the source's SSD. */
+void oc_speed_granted(struct oc_speed *s, uint64_t ns);
 
 /* A source that has the next block of a query. */
 struct oc_speed_holder {
     struct oc_speed speed;
     uint64_t rtt_ns;
     uint64_t pending_bytes, own_bytes; /* that it has yet to send: to us all; to this query */
+    uint64_t ahead_bytes;              /* in flight for the queries that this one yields to */
     unsigned fetches, own_fetches;
+    unsigned threads; /* of ours; a fetch uses at most one flow on each */
 };
+
+/* A query's place in the order. It is zeroed for a fetch that serves no query. */
+struct oc_speed_query {
+    uint64_t began_ns;
+    uint64_t number; /* from 1; it breaks ties */
+    uint64_t left_bytes;
+    size_t share; /* its tenant */
+};
+
+/* Whether `query` yields to a fetch of `other`, which has received nothing for `silent_ns`. It
+ * yields to older queries of its tenant, unless they are much longer or have stalled. */
+bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_query *query,
+                     const struct oc_speed_query *other, uint64_t silent_ns);
 
 /* Chooses the holder for the next of `left` blocks, and returns its index. Among equals it is the
  * first. *ret_blocks is how many to ask it for, or 0 if the query has enough under way there. */
 size_t oc_speed_divide(const struct oc_speed_holder *holders, size_t count, uint64_t block_bytes,
                        size_t left, size_t *ret_blocks);
+/* When a query that has enough in flight should ask again. Fetches that share a link end together,
+ * so waiting for one's end would leave the link idle. */
+uint64_t oc_speed_replan_ms(const struct oc_speed_holder *h);
 /* Whether a fetch of this size should follow the query's previous one on the same connections. On a
- * fast and short path the pause between them is small, and more connections only fill the CPU's
- * cache with their buffers. */
+ * short path the pause between them is small. Once the threads are busy, more connections only fill
+ * the CPU's cache with their buffers. */
 bool oc_speed_serial(const struct oc_speed_holder *h, uint64_t bytes);
 /* Whether `h` is so much slower than `chosen` that it gets no work, and it is time to measure it
  * again, with a fetch that nobody waits for. The pause doubles from 0.25 to 2 s. */
