@@ -172,8 +172,9 @@
       "drain.",                                                                                    \
       .min = 1 << 10)                                                                              \
     X(INT64, pooling_wait_ms, "pooling-wait-ms", "50",                                             \
-      "Longest time that a save or a query waits for last copies to move out, if it would "        \
-      "evict them. A save that continues a waiting save has the same limit.",                      \
+      "Longest time that a save waits for last copies to move out, if it would evict them. A "     \
+      "save that continues a waiting save has the same limit. A large restore waits too, if "      \
+      "--pooling-rate can move a quarter of the pool in this time.",                               \
       .min = 0, .max = 10000)                                                                      \
     X(INT64, drain_timeout_s, "drain-timeout-secs", "20",                                          \
       "Longest time for handing recent blocks and, with automatic placement, the catalog to "      \

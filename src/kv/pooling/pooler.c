@@ -56,6 +56,7 @@ int oc_kv_pooler_start(struct oc_kv_pooler *p, const struct oc_kv_services *serv
         return OC_E_EXHAUSTED;
     }
     p->core.patience_ns = wait_ms * OC_NS_PER_MS;
+    p->core.patience_bytes = (double)bytes_per_s * (double)wait_ms / 1000;
     p->transfer = t;
     p->fetcher = services->fetcher;
     p->source = services->source;

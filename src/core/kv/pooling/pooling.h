@@ -51,11 +51,13 @@ struct oc_kv_pooling {
     struct oc_kv_listener sealed, computed, kept, superseded, unpinned, removal, damaged;
     struct oc_kv_loans loans;
     uint64_t clock;
-    uint64_t patience_ns; /* the longest that one request waits for room, in all */
-    struct oc_kv_lag lag; /* of offers, against that time */
-    bool revoked;         /* every peer must be notified; the driver resets it */
-    bool alone;           /* there was no peer to ask at the last attempt */
-    bool stopping;        /* see drain.h */
+    uint64_t patience_ns;  /* the longest that one request waits for room, in all */
+    double patience_bytes; /* the most that can move out in that time */
+    struct oc_kv_lag lag;  /* of offers, against that time */
+    bool revoked;          /* every peer must be notified; the driver resets it */
+    bool alone;            /* there was no peer to ask at the last attempt */
+    bool stopping;         /* see drain.h */
+    bool offers_older;     /* the stop's current offer is beyond the recent blocks */
     bool active; /* this pool or a peer's has been half full; until then no notice is sent */
     /* A ring of the codes that engines have brought in or back, for notices to their other holders.
      */

@@ -101,6 +101,17 @@ static bool is_patient(const struct oc_kv_pooling *p, const struct oc_kv_pace *p
     return pace->waited_ns < p->patience_ns && (!oc_kv_lags(&p->lag) || OC_PLANT(KV_ALWAYS_WAITS));
 }
 
+/* A restore's wait adds to the time to first token. That pays only if the restore would evict a
+ * large part of the area, and as much can move out meanwhile. Otherwise the wait saves just a few
+ * of the coldest blocks. */
+static bool is_worth_waiting(const struct oc_kv_pooling *p, const struct oc_kv_area *a,
+                             const struct oc_kv_pace *pace, bool is_small) {
+    if (!pace->restores) {
+        return true;
+    }
+    return !is_small && p->patience_bytes >= (double)oc_kv_area_capacity(a) / OC_KV_ROOM_PART;
+}
+
 /* Peers that take nothing are not asked again for each small request. */
 static bool was_just_refused(const struct oc_kv_area *a) {
     return a->refused && a->peers_coldness == 0 &&
@@ -135,7 +146,7 @@ void oc_kv_pooling_pace(struct oc_kv_pooling *p, const struct oc_kv_namespace *n
     if (!is_small && !pace->stepped && a == pool) {
         note_large_request(a, left > room);
     }
-    if (left <= room || !is_patient(p, pace)) {
+    if (left <= room || !is_patient(p, pace) || !is_worth_waiting(p, a, pace, is_small)) {
         return;
     }
     pace->stepped = true;

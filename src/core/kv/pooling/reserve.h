@@ -15,6 +15,7 @@ struct oc_kv_pace {
     uint64_t blocks;              /* that it may allocate before it asks again */
     uint64_t since_ns, waited_ns; /* since_ns: 0 unless it waits */
     bool stepped;                 /* it has been given less than it asked for */
+    bool restores;                /* the caller sets it if an engine waits for these blocks */
 };
 
 uint64_t oc_kv_reserve_bytes(const struct oc_kv_area *a);

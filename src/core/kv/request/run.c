@@ -213,6 +213,7 @@ static uint64_t paced_blocks(struct oc_kv_load *l, struct oc_kv_tier *t) {
     if (run->leased >= run->paced_end) {
         bool exists = t->ops->find(t, ns, oc_kv_keys_first(run->left.keys)) == OC_KV_NO_MISS;
 
+        run->pace.restores = true;
         oc_kv_pooling_pace(l->requests->pooling, ns, run->left.keys.count, exists,
                            oc_kv_requests_now(l->requests), &run->pace);
         run->paced_end = run->leased + run->pace.blocks;
