@@ -412,3 +412,26 @@ def test_the_guides_engine_runs_as_the_managers_user_who_is_not_root():
     assert managers["initContainers"][0]["args"][0] == str(uid)
     env = {each["name"]: each["value"] for each in engine["env"]}
     assert env["HOME"] in [mount["mountPath"] for mount in engine["volumeMounts"]]
+
+
+DRAIN = "ORBITKV_DRAIN_TIMEOUT_SECS"
+
+
+@pytest.mark.parametrize(
+    ("values", "seconds"),
+    [
+        ({}, 60),
+        ({"config": {DRAIN: "0"}}, 40),
+        ({"config": {DRAIN: "300"}}, 340),
+        ({"config": {DRAIN: "1h2m30s"}}, 3790),
+        ({"config": {DRAIN: "1.5 minutes"}}, 130),
+        ({"config": {"ORBITKV_SHARED_CACHE_FLUSH_MS": "60500"}}, 116),
+        ({"config": {DRAIN: "300"}, "extraEnv": [{"name": DRAIN, "value": "100"}]}, 140),
+        ({"config": {DRAIN: "300"}, "terminationGracePeriodSeconds": 45}, 45),
+        ({"terminationGracePeriodSeconds": 0}, 0),
+    ],
+)
+def test_a_managers_grace_period_follows_its_drain_timeout_unless_it_is_set(values, seconds):
+    assert (
+        template_of(render("orbitkv", values))["spec"]["terminationGracePeriodSeconds"] == seconds
+    )

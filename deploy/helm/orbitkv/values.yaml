@@ -73,8 +73,9 @@ tolerations:
   - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}
 affinity: {}
 priorityClassName: ""
-# Covers --drain-timeout-secs and --shared-cache-flush-ms, with 30 s to spare.
-terminationGracePeriodSeconds: 60
+# null follows ORBITKV_DRAIN_TIMEOUT_SECS and ORBITKV_SHARED_CACHE_FLUSH_MS, with 35 s to spare, which
+# makes 60 s by default. Set it if those come from extraEnvFrom or valueFrom, which Helm cannot read.
+terminationGracePeriodSeconds: null
 serviceAccountName: ""
 podLabels: {}
 podAnnotations: {}

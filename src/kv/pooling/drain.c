@@ -22,7 +22,7 @@ bool oc_kv_drain_awaits_etcd(struct oc_kv_pooler *p) {
 }
 
 uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p) {
-    uint64_t bytes = oc_kv_pooling_undrained_bytes(&p->core);
+    uint64_t bytes = oc_kv_pooling_left_bytes(&p->core);
 
     if (p->job.stage > OC_KV_PROBING) {
         bytes += p->offer.count * p->offer.ns->block_bytes;
@@ -113,7 +113,8 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
 bool oc_kv_drain_resume(struct oc_kv_pooler *p, void (*stopped)(void *arg), void *arg) {
     struct oc_kv_drain *d = &p->drain;
 
-    if (d->state != OC_KV_DRAIN_DONE || oc_kv_drain_left_bytes(p) == 0 ||
+    if (d->state != OC_KV_DRAIN_DONE ||
+        (oc_kv_pooling_is_drained(&p->core) && p->job.stage <= OC_KV_PROBING) ||
         oc_timer_start(&d->timer, PROGRESS_MS, PROGRESS_MS) != 0) {
         return false;
     }

@@ -138,14 +138,17 @@ static bool continues_chain(const struct oc_kv_pooler *p) {
 static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
                      const Orbitkv__V1__OfferReply *reply) {
     struct oc_kv_job *e = &p->job;
-    const struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness,
-                                  reply->coldest,
-                                  continues_chain(p) && oc_kv_uuid_equal(peer, &p->chain_peer)};
+    struct oc_kv_bid bid = {reply->accepted_bytes, reply->room_bytes, reply->coldness,
+                            reply->coldest,
+                            continues_chain(p) && oc_kv_uuid_equal(peer, &p->chain_peer)};
 
     /* An older manager does not say, and may have room. */
     e->coldest = bid.coldest == 0 ? UINT32_MAX : (uint32_t)oc_max(e->coldest, bid.coldest);
     if (reply->busy && bid.coldness == UINT32_MAX) {
         e->has_busy_room = true;
+    }
+    if (is_draining(p) && e->purpose == OC_KV_JOB_MOVE) {
+        bid = oc_kv_drain_limit_bid(&p->core, e->area, bid);
     }
     if (oc_kv_bid_beats(bid, e->bid)) {
         e->bid = bid;
@@ -387,7 +390,7 @@ static void after_probe(struct oc_kv_pooler *p) {
         oc_kv_drain_end(p, OC_KV_DRAIN_NO_PEER);
     } else if (is_draining(p)) {
         p->chain_peer = e->target;
-        oc_kv_drain_take(&p->core, e->area, bytes > 0 ? bytes : UINT64_MAX, &p->offer);
+        oc_kv_drain_take(&p->core, e->area, bytes, &p->offer);
         if (p->offer.count == 0) { /* The SSD may have stalled. */
             p->move_ns = oc_kv_pooler_now(p) + YIELD_MS * OC_NS_PER_MS;
         }
@@ -686,7 +689,7 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
 }
 
 static bool drain_awaits_unpin(const struct oc_kv_pooler *p) {
-    return oc_kv_drain_left_bytes(p) > 0 &&
+    return !oc_kv_pooling_is_drained(&p->core) &&
            (serves_peers(p) ||
             (!p->core.stopping && oc_kv_area_ssd_writes(p->core.areas[OC_KV_LEVEL_SSD])));
 }

@@ -452,6 +452,15 @@ def test_a_stop_copies_the_newest_blocks_on_ssd_and_a_drain_moves_all(kv):
     assert all(restores(b, seed) for seed in range(40)) and b.metric(FETCHED) == 0
 
 
+@pytest.mark.parametrize(("peer_mib", "kept"), [(16, 48), (4, FULL)])
+def test_a_stop_goes_on_while_a_peer_has_free_space_and_logs_what_stays(kv, peer_mib, kept):
+    a, b = start(kv, ssd(kv.directory / "ssd"), [f"--pool-size={peer_mib}mb"])
+    write(a, range(48))
+    assert a.stop() == 0 and b.metric(RECEIVED) == kept * CHAIN
+    assert missing(b, range(48)) == list(range(48 - kept))
+    assert re.findall(r"state=done .*left_bytes=(\d+)", a.log())[-1] == str((48 - kept) * CHAIN)
+
+
 @pytest.mark.xfail(strict=True, reason="a host is not told that a peer has lost a part of a chain")
 def test_the_end_of_a_chain_that_was_cut_on_another_host_is_not_moved(kv):
     a, b = start(kv, [], [])

@@ -67,6 +67,31 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- end }}
 {{- end }}
 
+{{- /* The seconds of a number, or of a duration such as "1m30s". The manager rejects a bad one. */}}
+{{- define "orbitkv.seconds" -}}
+{{- $units := dict "" 1 "s" 1 "m" 60 "h" 3600 "d" 86400 "ms" 0.001 "u" 0.000001 "n" 0.000000001 }}
+{{- $seconds := 0.0 }}
+{{- range regexFindAll "[0-9.]+[^0-9.]*" (toString . | lower | nospace) -1 }}
+{{- $unit := get $units (regexFind "ms|[^0-9.]" .) }}
+{{- $seconds = addf $seconds (mulf (regexFind "[0-9.]+" . | float64) (float64 $unit)) }}
+{{- end }}
+{{- ceil $seconds | int64 }}
+{{- end }}
+
+{{- define "orbitkv.gracePeriod" -}}
+{{- if kindIs "invalid" .Values.terminationGracePeriodSeconds }}
+{{- $env := deepCopy .Values.config }}
+{{- range .Values.extraEnv }}
+{{- $_ := set $env .name .value }}
+{{- end }}
+{{- $drain := include "orbitkv.seconds" ($env.ORBITKV_DRAIN_TIMEOUT_SECS | default "20") }}
+{{- $flush := divf ($env.ORBITKV_SHARED_CACHE_FLUSH_MS | default "5000" | float64) 1000 | ceil }}
+{{- add $drain $flush 35 }}
+{{- else }}
+{{- int64 .Values.terminationGracePeriodSeconds }}
+{{- end }}
+{{- end }}
+
 {{- define "orbitkv.cores" -}}
 {{- divf (toString . | trimSuffix "m" | float64) (toString . | hasSuffix "m" | ternary 1000 1) }}
 {{- end }}

@@ -72,7 +72,7 @@ spec:
       securityContext: {{ toJson . }}
       {{- end }}
       hostNetwork: {{ $hostNetwork }}
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ include "orbitkv.gracePeriod" . }}
       hostIPC: {{ dig "hostIPC" true .Values.AsMap }}
       hostPID: {{ dig "hostPID" true .Values.AsMap }}
       dnsPolicy: ClusterFirstWithHostNet

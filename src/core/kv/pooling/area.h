@@ -28,9 +28,11 @@ struct oc_kv_area {
     /* The age of the conversation that moved last, and how much more of it may follow. */
     uint32_t moved_idle_since;
     uint64_t rest_bytes;
-    /* For drain.h, on SSD: how much more a stop may copy, and when it began. */
+    /* For drain.h, on SSD: how much more counts as recent in a stop, and when that began. */
     uint64_t recent_bytes;
     uint32_t stop_clock;
+    uint64_t unreadable_bytes; /* that the stop has passed */
+    bool peers_full;           /* none has free space for the older blocks */
 
     /* The rest is for reserve.h. Only the pool has an extra reserve, and measures scarcity. */
     uint64_t wanted_bytes;         /* the room that a request waits for, or 0 */

@@ -3,6 +3,7 @@
 #include "core/kv/pooling/drain.h"
 
 #include "base/minmax.h"
+#include "core/kv/pooling/reserve.h"
 
 #define CLIMB_MAX 16384u /* links may form a cycle */
 /* For so long, a drain rather waits for a peer with room than makes another evict. */
@@ -11,16 +12,23 @@
 
 /* ---- a stop ---- */
 
+static uint64_t recent_limit(const struct oc_kv_pooling *p, size_t share) {
+    const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][share];
+    uint64_t bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][share]);
+
+    if (oc_kv_area_ssd_exceeds_pool(ssd)) {
+        return oc_min(bytes, oc_kv_area_capacity(ssd) / RECENT_PART);
+    }
+    return bytes;
+}
+
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
     p->stopping = true;
     oc_kv_store_spare_surplus_entries(p->store);
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
 
-        ssd->recent_bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][i]);
-        if (oc_kv_area_ssd_exceeds_pool(ssd)) {
-            ssd->recent_bytes = oc_min(ssd->recent_bytes, oc_kv_area_capacity(ssd) / RECENT_PART);
-        }
+        ssd->recent_bytes = recent_limit(p, i);
         ssd->stop_clock = oc_kv_area_order(ssd)->clock;
     }
 }
@@ -33,8 +41,8 @@ void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions
     oc_kv_retentions_release_all(all);
 }
 
-/* Whether the drain takes the blocks on SSD of the chain with this end. What engines use during a
- * stop is newer than all that it has sent. */
+/* Whether peers may evict for the blocks on SSD of the chain with this end. What engines use during
+ * a stop is newer than all that it has sent. */
 static bool is_recent(const struct oc_kv_pooling *p, const struct oc_kv_node *end) {
     const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][end->share];
 
@@ -42,19 +50,36 @@ static bool is_recent(const struct oc_kv_pooling *p, const struct oc_kv_node *en
            (int32_t)(end->idle_since - ssd->stop_clock) >= 0;
 }
 
+static uint64_t kept_in_pool(const struct oc_kv_pooling *p) {
+    return oc_excess(oc_kv_store_stats(p->store)->bytes,
+                     oc_kv_pooling_surplus_bytes(p, OC_KV_LEVEL_POOL));
+}
+
+static uint64_t kept_on_ssd(const struct oc_kv_area *ssd) {
+    return oc_kv_store_share(ssd->store, ssd->share)->ssd_bytes - oc_kv_area_surplus(ssd);
+}
+
+bool oc_kv_pooling_is_drained(const struct oc_kv_pooling *p) {
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
+
+        if (kept_on_ssd(ssd) > 0 && !ssd->peers_full) {
+            return false;
+        }
+    }
+    return kept_in_pool(p) == 0;
+}
+
 /* Most blocks of the pool are on SSD too, so the larger of the two stands for both. */
-uint64_t oc_kv_pooling_undrained_bytes(const struct oc_kv_pooling *p) {
-    uint64_t in_pool = oc_excess(oc_kv_store_stats(p->store)->bytes,
-                                 oc_kv_pooling_surplus_bytes(p, OC_KV_LEVEL_POOL));
+uint64_t oc_kv_pooling_left_bytes(const struct oc_kv_pooling *p) {
     uint64_t on_ssd = 0;
 
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
-        uint64_t kept = oc_kv_store_share(p->store, i)->ssd_bytes - oc_kv_area_surplus(ssd);
 
-        on_ssd += p->stopping ? oc_min(kept, ssd->recent_bytes) : kept;
+        on_ssd += kept_on_ssd(ssd) + ssd->unreadable_bytes;
     }
-    return oc_max(in_pool, on_ssd);
+    return oc_max(kept_in_pool(p), on_ssd);
 }
 
 /* ---- urgent blocks ---- */
@@ -100,7 +125,7 @@ static void take_urgent(const struct oc_kv_pooling *p, uint64_t bytes, struct oc
 static struct oc_kv_node *next_end(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
     struct oc_kv_node *end = oc_kv_area_newest(a);
 
-    if (end != NULL && a->level == OC_KV_LEVEL_SSD && !is_recent(p, end)) {
+    if (end != NULL && a->peers_full && !is_recent(p, end)) {
         return NULL;
     }
     return end;
@@ -125,6 +150,7 @@ static struct oc_kv_area *next_area(struct oc_kv_pooling *p, size_t share) {
 struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share,
                                       struct oc_kv_offer *o) {
     OC_CHECK(o->count == 0);
+    p->offers_older = false;
     for (size_t level = 0; level < OC_KV_LEVELS; level++) {
         struct oc_kv_area *a = &p->areas[level][share];
 
@@ -142,10 +168,26 @@ struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share,
     struct oc_kv_area *a = next_area(p, share);
     if (a != NULL) {
         const struct oc_kv_node *end = next_end(p, a);
+        const struct oc_kv_copies c = oc_kv_store_copies(p->store, end->code);
 
-        oc_kv_offer_add(o, oc_kv_store_copies(p->store, end->code), end);
+        oc_kv_offer_add(o, c, end);
+        p->offers_older =
+            c.entry != NULL && !is_recent(p, end) && !p->areas[OC_KV_LEVEL_SSD][share].peers_full;
     }
     return a;
+}
+
+/* A full peer's room is its reserve, which it would refill by evicting. A bid does not say how
+ * large that is, so our own stands for it. */
+struct oc_kv_bid oc_kv_drain_limit_bid(const struct oc_kv_pooling *p, const struct oc_kv_area *a,
+                                       struct oc_kv_bid bid) {
+    if (p->offers_older) {
+        uint64_t reserve = oc_min(oc_kv_reserve_bytes(&p->areas[OC_KV_LEVEL_SSD][a->share]),
+                                  recent_limit(p, a->share));
+
+        bid.accepted_bytes = oc_min(bid.accepted_bytes, oc_excess(bid.room_bytes, reserve));
+    }
+    return bid;
 }
 
 static bool may_drain(const struct oc_kv_area *a, struct oc_kv_node *n) {
@@ -157,9 +199,9 @@ static bool take_block(struct oc_kv_pooling *p, const struct oc_kv_area *a,
                        const struct oc_kv_node *n, const struct oc_kv_node *end, uint64_t bytes,
                        struct oc_kv_offer *o) {
     struct oc_kv_copies c = oc_kv_store_copies(p->store, n->code);
-    uint64_t *recent_bytes = &p->areas[OC_KV_LEVEL_SSD][a->share].recent_bytes;
+    struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][a->share];
 
-    if (c.entry != NULL && !is_recent(p, end)) {
+    if (c.entry != NULL && !is_recent(p, end) && !p->offers_older) {
         if (a->level == OC_KV_LEVEL_SSD) {
             return false;
         }
@@ -170,10 +212,13 @@ static bool take_block(struct oc_kv_pooling *p, const struct oc_kv_area *a,
         }
         oc_kv_offer_add(o, c, end);
         if (c.entry != NULL) {
-            *recent_bytes = oc_excess(*recent_bytes, oc_kv_entry_bytes(c.entry));
+            ssd->recent_bytes = oc_excess(ssd->recent_bytes, oc_kv_entry_bytes(c.entry));
         }
-    } else if (oc_kv_area_is_stuck(a, c) && !p->stopping) {
-        return false; /* a stop does not wait for its disk */
+    } else if (oc_kv_area_is_stuck(a, c)) {
+        if (!p->stopping) {
+            return false; /* only a stop does not wait for its disk */
+        }
+        ssd->unreadable_bytes += oc_kv_pool_bytes(oc_kv_copies_namespace(c));
     }
     oc_kv_copies_set_surplus(c, true);
     return true;
@@ -203,6 +248,13 @@ static void take_newest(struct oc_kv_pooling *p, const struct oc_kv_area *a, uin
 void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
                       struct oc_kv_offer *o) {
     o->count = 0;
+    if (bytes == 0 && p->offers_older) {
+        p->areas[OC_KV_LEVEL_SSD][a->share].peers_full = true;
+        return;
+    }
+    if (bytes == 0) {
+        bytes = UINT64_MAX; /* their other holders may still promise them */
+    }
     if (p->urgent.next < p->urgent.end) {
         take_urgent(p, bytes, o);
     } else {
@@ -212,7 +264,7 @@ void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t by
 }
 
 void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
-    if (!p->stopping || p->urgent.next < p->urgent.end) {
+    if (!p->stopping || p->offers_older || p->urgent.next < p->urgent.end) {
         return; /* nothing was charged */
     }
     for (size_t i = 0; i < o->count; i++) {

@@ -1,9 +1,9 @@
 /* Which blocks a drain hands to peers, and in which order.
  *
- * An operator's drain takes all: the pool's, and then the SSD's. A stop may be a restart, so it
- * leaves the cold blocks on SSD. It takes handoffs, retained prefixes, and then the newest chains
- * of both levels. Of those on SSD it takes as many bytes as the pool holds, or a third of the SSD
- * if that is less, which limits what a restart makes the peers write and evict. */
+ * An operator's drain takes all: the pool's, and then the SSD's. A stop takes handoffs, retained
+ * prefixes, and then the newest chains of both levels. It may be a restart, so peers evict only for
+ * the recent blocks on SSD: as many bytes as the pool holds, or a third of the SSD if that is less.
+ * Older blocks go only into free space, and stay on SSD when no peer has any. */
 #ifndef OC_CORE_KV_POOLING_DRAIN_H
 #define OC_CORE_KV_POOLING_DRAIN_H
 
@@ -33,14 +33,19 @@ struct oc_kv_probes {
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p);
 /* In a stop: ends the retentions and handoffs, whose blocks go first. */
 void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all);
-/* About how much the drain has yet to offer. */
-uint64_t oc_kv_pooling_undrained_bytes(const struct oc_kv_pooling *p);
+/* Whether the drain has nothing more to offer, not even blocks that are pinned now. */
+bool oc_kv_pooling_is_drained(const struct oc_kv_pooling *p);
+/* About how much would stay behind if it ended now. That includes blocks that it will not offer. */
+uint64_t oc_kv_pooling_left_bytes(const struct oc_kv_pooling *p);
 
 /* Puts the next block into an empty offer, and returns its area. NULL if nothing is left for this
  * share. An urgent block may belong to another. */
 struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share, struct oc_kv_offer *o);
+/* Reduces a peer's bid for that sample to what the drain may use. */
+struct oc_kv_bid oc_kv_drain_limit_bid(const struct oc_kv_pooling *p, const struct oc_kv_area *a,
+                                       struct oc_kv_bid bid);
 /* Replaces that sample with up to `bytes` of the next blocks, which become surplus. Each chain goes
- * from its beginning. The offer may stay empty. */
+ * from its beginning. `bytes` is 0 if no peer has bid. The offer may stay empty. */
 void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t bytes,
                       struct oc_kv_offer *o);
 /* The blocks that are left in that offer will be taken again. */
