@@ -45,6 +45,12 @@ class Conversations:
     def _begin(self, blocks: int) -> Turn:
         return Turn(next(self._names), self._rng.choice(self._systems) + self._blocks(blocks))
 
+    def ended(self) -> Turn:
+        """The last turn of a conversation that was never open."""
+        turn = self._begin(self.shape.longest - self.shape.system)
+        self.histories[turn.name] = turn.hashes
+        return turn
+
     def open_histories(self) -> list[list[bytes]]:
         return [turn.hashes for turn in self._open if len(turn.hashes) < self.shape.longest]
 

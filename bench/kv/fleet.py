@@ -2,7 +2,6 @@
 
 import collections
 import contextlib
-import importlib
 import json
 import random
 import subprocess
@@ -16,16 +15,20 @@ from typing import Any
 from conversations import Conversations, Ideal, Turn
 from stand_in import BLOCK_TOKENS, Census, Engine, Model
 
+import orbitkv
+
 PAGE, MIB = 4096, 1 << 20
+SSD_POOLS = 16  # the size of an SSD, in pools
 USABLE_SSD = 0.83  # what the ideal cache gets of each
 PAUSE_S = 0.02  # of a client between its requests
 CANDIDATES_S = 5.1  # until a manager has forgotten the answers of the catalog
 ROLLOUT_S = 2  # between the return of one manager and the stop of the next
 SETTLE_S = 60
+AGED_TURNOVERS = 1.2
 
 
 def model_of(name: str) -> Model:
-    group = importlib.import_module("orbitkv").Group
+    group = orbitkv.Group
     full = (group(BLOCK_TOKENS), PAGE)
     if name == "windows":
         return Model([full] + [(group(BLOCK_TOKENS, "window", 127), 2 * PAGE)] * 2)
@@ -184,6 +187,15 @@ class Fleet:
             for counts in pool.map(self._request, range(requests)):
                 total.update(counts)
         return total
+
+    def age(self) -> None:
+        """Fills the hosts with conversations that have ended, each in one request."""
+        size = self._model.bytes_to_resume(self.talks.shape.longest - self.talks.shape.system)
+        for number in range(int(AGED_TURNOVERS * self.usable_capacity() / size)):
+            turn = self.talks.ended()
+            self._ideal.serve(turn, self.usable_capacity())
+            with self.engine(self.hosts[number % len(self.hosts)]) as engine:
+                engine.serve(turn.hashes, self.block_s, False, None)
 
     def census(self, histories: Iterable[list[bytes]]) -> Census:
         self.await_members()

@@ -4,7 +4,6 @@
  *     kv_bench copy|lookup ROUNDS THREADS MANAGER
  *     kv_bench first-byte ROUNDS THREADS MANAGER MANAGER
  *     kv_bench peer|peer-small|peer-tls ROUNDS THREADS MANAGER MANAGER [MANAGER MANAGER]...
- *     kv_bench paced|paced-small ROUNDS THREADS MANAGER MANAGER
  *
  * A MANAGER is PID:SOCKET. */
 #include <stdio.h>
@@ -235,48 +234,6 @@ static void bench_peer_tls(const struct bench *b) {
     bench_peer_blocks(b, MIB, 64, true);
 }
 
-/* Reads of 64 MiB between pools of 1 GiB. The first rounds fill both, and are not counted. A read
- * causes a move of its size, so a pause of three reads leaves the link idle for half of the time.
- */
-static void bench_paced_blocks(const struct bench *b, size_t block_bytes, size_t count) {
-    static const char *const names[] = {"bare_tcp_1", "bare_tcp_2", "bare_tcp_4", "pair_0"};
-    const size_t bytes = count * block_bytes, fill_rounds = 36;
-    struct orbitkv_namespace *there = open_namespace(b->clients[0], block_bytes);
-    struct orbitkv_namespace *here = open_namespace(b->clients[1], block_bytes);
-    uint8_t *data = bare_alloc(3 * bytes), *out = bare_alloc(3 * bytes);
-    double times[4][ROUNDS_MAX];
-
-    fill_random(data, 3 * bytes);
-    for (size_t round = 0; round < fill_rounds + b->rounds; round++) {
-        struct orbitkv_keys keys = new_keys(count);
-
-        (void)save(there, &keys, data);
-        await_peer(here, &keys);
-        double seconds = fetch(here, &keys);
-        (void)usleep((useconds_t)(3e6 * seconds)); /* a signal only shortens it */
-        if (round >= fill_rounds) {
-            memset(out, 0, bytes);
-            (void)restore(here, &keys, out);
-            require(memcmp(out, data, bytes) == 0, "comparing the fetched bytes");
-            times[3][round - fill_rounds] = seconds;
-            for (unsigned i = 0; i < 3; i++) {
-                times[i][round - fill_rounds] = bare_tcp(out, data, bytes, 1u << i, false);
-            }
-        }
-    }
-    for (size_t i = 0; i < 4; i++) {
-        report(names[i], times[i], b->rounds);
-    }
-}
-
-static void bench_paced(const struct bench *b) {
-    bench_paced_blocks(b, MIB, 64);
-}
-
-static void bench_paced_small(const struct bench *b) {
-    bench_paced_blocks(b, (size_t)192 << 10, 336);
-}
-
 /* Blocks of 64 bytes make the last byte of 128 blocks an upper limit for the first. */
 static void bench_first_byte(const struct bench *b) {
     struct orbitkv_namespace *there = open_namespace(b->clients[0], 64);
@@ -307,8 +264,7 @@ int main(int argc, char **argv) {
         int managers;
     } modes[] = {{"copy", bench_copy, 1},         {"lookup", bench_lookup, 1},
                  {"peer", bench_peer, 2},         {"peer-small", bench_peer_small, 2},
-                 {"peer-tls", bench_peer_tls, 2}, {"first-byte", bench_first_byte, 2},
-                 {"paced", bench_paced, 2},       {"paced-small", bench_paced_small, 2}};
+                 {"peer-tls", bench_peer_tls, 2}, {"first-byte", bench_first_byte, 2}};
 
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         if (argc < 4 + modes[i].managers || argc > 4 + CLIENTS_MAX ||

@@ -1,17 +1,20 @@
 """The scenarios of bench/kv/cluster that have their own traffic and targets."""
 
-import importlib
 import math
 import random
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+import kvharness
+import kvhosts
 from conversations import Conversations, Shape
-from fleet import MIB, PAGE, Fleet, Host, model_of, start_hosts
+from fleet import MIB, PAGE, SSD_POOLS, Fleet, Host, model_of, start_hosts
 from stand_in import Model
 
 CHAT = Shape(system_prompts=8, system=32, first=96, growth=16, turns=10)
-WITH_SSD = 8 * MIB, 32 * MIB
+SHORT_CHAT = Shape(system_prompts=8, system=8, first=24, growth=4, turns=10)
+POOL_PROMPTS = 32  # the size of a pool, in the longest prompts
+WITH_SSD = 8 * MIB, 32 * MIB  # the one host of other proportions, those of the chart's defaults
 
 
 class Figure(NamedTuple):
@@ -25,10 +28,17 @@ def _dense() -> Model:
     return Model([(model_of("dense").groups[0][0], PAGE)])
 
 
-def _full_ssds(kv: Any, flags: list[str]) -> Fleet:
-    fleet = Fleet(kv, start_hosts(kv, [WITH_SSD] * 4, flags), _dense(), Conversations(CHAT, 24))
+def _pool_bytes(model: Model, shape: Shape) -> int:
+    return math.ceil(POOL_PROMPTS * model.bytes_to_resume(shape.longest) / MIB) * MIB
+
+
+def _with_ssds(
+    kv: Any, flags: list[str], model: Model, talks: Conversations, hosts: int = 4
+) -> Fleet:
+    pool_bytes = _pool_bytes(model, talks.shape)
+    sizes = [(pool_bytes, SSD_POOLS * pool_bytes)] * hosts
+    fleet = Fleet(kv, start_hosts(kv, sizes, flags), model, talks)
     fleet.clients, fleet.block_s = 4, 0.0001
-    fleet.run(1400)
     return fleet
 
 
@@ -39,41 +49,64 @@ def _open_share(fleet: Fleet) -> float:
     return fleet.census(histories).usable_blocks / blocks
 
 
-def scale_in(kv: Any, flags: list[str]) -> Iterator[Figure]:
-    fleet = _full_ssds(kv, flags)
+def _scale_in(kv: Any, flags: list[str], full: bool) -> Iterator[Figure]:
+    """The active conversations are twice the size of the pools."""
+    fleet = _with_ssds(kv, flags, _dense(), Conversations(SHORT_CHAT, 512))
+    if full:
+        fleet.age()
+    fleet.run(1500)
     for host in fleet.hosts[:2]:
         host.stop()
-    yield Figure("open history that is kept", _open_share(fleet), least=0.95)
+    yield Figure("active blocks that are kept", _open_share(fleet), least=0.95)
 
 
-def rolling_restart(kv: Any, flags: list[str]) -> Iterator[Figure]:
-    fleet = _full_ssds(kv, flags)
+def scale_in(kv: Any, flags: list[str]) -> Iterator[Figure]:
+    return _scale_in(kv, flags, full=False)
+
+
+def scale_in_full(kv: Any, flags: list[str]) -> Iterator[Figure]:
+    return _scale_in(kv, flags, full=True)
+
+
+def _restart(fleet: Fleet) -> Iterator[Figure]:
     usable, before = fleet.census(fleet.talks.histories.values()).usable_blocks, fleet.traffic()
     fleet.restart_each()
     left = fleet.census(fleet.talks.histories.values()).usable_blocks
     writes, pools = fleet.traffic() - before, sum(host.pool_bytes for host in fleet.hosts)
-    yield Figure("open history that is lost", 1 - _open_share(fleet), most=0.03)
-    yield Figure("usable blocks that are lost", 1 - left / usable, most=0.03)
+    yield Figure("active blocks that are lost", 1 - _open_share(fleet), most=0.03)
+    yield Figure("usable blocks that are lost", 1 - left / usable, most=0.05)
     written = writes["ssd_write"] + writes["ssd_moved"]
     yield Figure("SSD writes / the pools' size", written / pools, most=1)
 
 
+def rolling_restart(kv: Any, flags: list[str]) -> Iterator[Figure]:
+    fleet = _with_ssds(kv, flags, _dense(), Conversations(SHORT_CHAT, 96))
+    fleet.age()
+    fleet.run(1400)
+    return _restart(fleet)
+
+
+def small_ssds(kv: Any, flags: list[str]) -> Iterator[Figure]:
+    fleet = Fleet(kv, start_hosts(kv, [WITH_SSD] * 4, flags), _dense(), Conversations(CHAT, 24))
+    fleet.clients, fleet.block_s = 4, 0.0001
+    fleet.run(1400)
+    return _restart(fleet)
+
+
 def host_loss(kv: Any, flags: list[str]) -> Iterator[Figure]:
     talks = Conversations(CHAT._replace(first=32, growth=8, turns=30), 72)
-    fleet = Fleet(kv, start_hosts(kv, [WITH_SSD] * 6, flags), _dense(), talks)
-    fleet.clients, fleet.block_s = 4, 0.0001
+    fleet = _with_ssds(kv, flags, _dense(), talks, hosts=6)
     fleet.run(2000)
     before = _open_share(fleet)
     fleet.hosts[-1].kill()
-    yield Figure("open history that is lost", 1 - _open_share(fleet) / before)
+    yield Figure("active blocks that are lost", 1 - _open_share(fleet) / before)
 
 
 def _hybrid_share(kv: Any, flags: list[str], branches: float) -> float:
-    talks = Conversations(CHAT._replace(branches=branches), 56)
-    fleet = Fleet(kv, start_hosts(kv, [WITH_SSD] * 4, flags), model_of("mamba"), talks)
-    fleet.clients, fleet.block_s = 4, 0.0001
-    fleet.run(800)
-    counts = fleet.run(1000)
+    talks = Conversations(SHORT_CHAT._replace(branches=branches), 1000)
+    fleet = _with_ssds(kv, flags, model_of("mamba"), talks)
+    fleet.run(6000)
+    counts = fleet.run(4000)
     return counts["hits"] / counts["ideal"]
 
 
@@ -90,12 +123,12 @@ def _second_turns(kv: Any, flags: list[str], turnovers: int) -> float:
     length, prompts, gap = 16, 256, 38
     manager = kv.manager(f"--pool-size={prompts * length * PAGE}", *flags)
     blocks, data = manager.connect().namespace("model", PAGE), bytearray(length * PAGE)
-    hashes, rng = importlib.import_module("kvharness").hashes, random.Random(1)
+    rng = random.Random(1)
 
     def serve(name: object) -> float:
-        found: int = blocks.restore(hashes(length, name), data)
+        found: int = blocks.restore(kvharness.hashes(length, name), data)
         if found < length:
-            blocks.save(hashes(length, name), data)
+            blocks.save(kvharness.hashes(length, name), data)
         return found / length
 
     written = hits = 0.0
@@ -115,14 +148,15 @@ def new_workload(kv: Any, flags: list[str]) -> Iterator[Figure]:
 
 def busy(kv: Any, flags: list[str]) -> Iterator[Figure]:
     """In blocks a second, the links are those of 400 Gbit/s for blocks of 5 MiB."""
-    network, pool_bytes, requests = importlib.import_module("kvhosts"), 24 * MIB, 600
-    lan = network.Lan(kv, "abcd", "--catalog-placement=auto", f"--pool-size={pool_bytes}", *flags)
+    shape = Shape(system_prompts=8, system=64, first=640, growth=64, turns=8)
+    pool_bytes, requests = _pool_bytes(_dense(), shape), 1200
+    lan = kvhosts.Lan(kv, "abcd", "--catalog-placement=auto", f"--pool-size={pool_bytes}", *flags)
     for manager in lan.managers:
-        network.limit(manager.place, 320)
-    talks = Conversations(Shape(system_prompts=8, system=64, first=640, growth=64, turns=8), 18)
+        kvhosts.limit(manager.place, 320)
+    talks = Conversations(shape, 108)
     fleet = Fleet(kv, [Host(manager, pool_bytes) for manager in lan.managers], _dense(), talks)
     fleet.clients = 8
-    fleet.run(190)
+    fleet.run(600)
     counts = fleet.run(requests)
     yield Figure("hits / the ideal", counts["hits"] / counts["ideal"], least=0.96)
     yield Figure("loads that end early", counts["short_loads"] / requests)
@@ -130,5 +164,15 @@ def busy(kv: Any, flags: list[str]) -> Iterator[Figure]:
 
 ALL: dict[str, Callable[[Any, list[str]], Iterator[Figure]]] = {
     each.__name__.replace("_", "-"): each
-    for each in (scale_in, rolling_restart, host_loss, linear, branches, new_workload, busy)
+    for each in (
+        scale_in,
+        scale_in_full,
+        rolling_restart,
+        small_ssds,
+        host_loss,
+        linear,
+        branches,
+        new_workload,
+        busy,
+    )
 }

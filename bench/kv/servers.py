@@ -2,7 +2,6 @@
 
 import contextlib
 import ctypes
-import importlib
 import json
 import subprocess
 import sys
@@ -11,9 +10,10 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
+import engines
+import kinds
+import kvharness
 import numpy
-
-engines, harness, kinds = map(importlib.import_module, ("engines", "kvharness", "kinds"))
 
 SPIN_S = 1.1  # vLLM's worker keeps a core busy for a second after its last step.
 CLONE_NEWNS = 0x20000
@@ -29,7 +29,7 @@ def deployment() -> Iterator[Any]:
     with (
         engines.private_network(),
         tempfile.TemporaryDirectory() as folder,
-        harness.Deployment(folder, logs=False) as kv,
+        kvharness.Deployment(folder, logs=False) as kv,
     ):
         yield kv
 
@@ -64,10 +64,12 @@ class Engine:
 
     def empty_own_cache(self) -> None:
         def reset() -> bool:
-            _, text = harness.request("127.0.0.1", self.server.port, "POST", "/reset_prefix_cache")
+            _, text = kvharness.request(
+                "127.0.0.1", self.server.port, "POST", "/reset_prefix_cache"
+            )
             return bool(json.loads(text)["success"])
 
-        harness.wait_for(reset, f"the transfers of {self.name} to end")
+        kvharness.wait_for(reset, f"the transfers of {self.name} to end")
 
 
 def ours(manager: Any) -> dict[str, Any]:
@@ -77,9 +79,10 @@ def ours(manager: Any) -> dict[str, Any]:
 
 
 def offloading(memory_mib: int, *tiers: dict[str, str]) -> dict[str, Any]:
+    connector: dict[str, Any] = kinds.OFFLOADING
     options = {
-        **kinds.OFFLOADING["kv_connector_extra_config"],
+        **connector["kv_connector_extra_config"],
         "cpu_bytes_to_use": memory_mib << 20,
         "secondary_tiers": tiers,
     }
-    return {**kinds.OFFLOADING, "kv_connector_extra_config": options}
+    return {**connector, "kv_connector_extra_config": options}

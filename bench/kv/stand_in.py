@@ -5,11 +5,11 @@ import itertools
 import sys
 import time
 import types
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-ROOT = Path(__file__).resolve().parents[2]
+import orbitkv
+
 BLOCK_TOKENS = 16
 STUCK_S = 60
 _numbers = itertools.count()
@@ -21,7 +21,7 @@ def connector(*names: str) -> tuple[Any, ...]:
     for kind in ("", "Handshake", "Worker"):
         setattr(base, f"KVConnector{kind}Metadata", object)
     adapter = types.ModuleType("orbitkv.vllm")
-    adapter.__path__ = [f"{importlib.import_module('orbitkv').__path__[0]}/vllm"]
+    adapter.__path__ = [f"{orbitkv.__path__[0]}/vllm"]
     sys.modules |= {module.__name__: module for module in (base, adapter)}
     return tuple(importlib.import_module(f"orbitkv.vllm.{name}") for name in names)
 
@@ -62,7 +62,6 @@ class Engine:
     """
 
     def __init__(self, manager: Any, model: Model, longest: int) -> None:
-        orbitkv = importlib.import_module("orbitkv")
         options, messages, rules, scheduler = connector(
             "_start.config", "_common.messages", "_common.rules", "_scheduler.side"
         )
@@ -157,7 +156,6 @@ class Engine:
 
     def census(self, hashes: list[bytes], shared: int) -> Census:
         """What the cluster has of a conversation, after its first `shared` blocks."""
-        orbitkv = importlib.import_module("orbitkv")
         with self._cache.start_find([orbitkv.Keys(s, hashes) for s in self._spaces]) as search:
             search.wait()
             found = search.sources()

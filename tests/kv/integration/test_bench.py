@@ -13,6 +13,12 @@ import pytest
 from kvharness import ROOT, wait_for
 
 
+@pytest.fixture(autouse=True)
+def script_folder(monkeypatch):
+    """Python puts a script's folder on the path, but runpy does not."""
+    monkeypatch.syspath_prepend(ROOT / "bench/kv")
+
+
 @pytest.fixture
 def run():
     return SimpleNamespace(**runpy.run_path(str(ROOT / "bench/kv/run")))
