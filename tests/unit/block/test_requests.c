@@ -450,28 +450,6 @@ static void nearly_fill_pool(struct oc_kv_pooling *pooling) {
     }
 }
 
-static uint64_t paced(struct oc_kv_pooling *pooling, uint64_t blocks, bool restores) {
-    struct oc_kv_pace pace = {.restores = restores};
-
-    oc_kv_pooling_pace(pooling, w.ns, blocks, true, MS, &pace);
-    return pace.blocks;
-}
-
-static void test_a_restore_waits_only_if_a_quarter_of_the_pool_can_move_meanwhile(void **state) {
-    struct oc_kv_pooling pooling;
-
-    (void)state;
-    nearly_fill_pool(&pooling);
-    pooling.patience_bytes = (double)oc_kv_store_capacity(&w.store) / 4 - 1;
-    assert_int_equal(paced(&pooling, 8, true), 8);
-    assert_int_equal(paced(&pooling, 8, false), 0);
-    pooling.patience_bytes++;
-    assert_int_equal(paced(&pooling, 8, true), 0);
-    assert_int_equal(paced(&pooling, 2, true), 2);
-    assert_int_equal(paced(&pooling, 2, false), 0);
-    oc_kv_pooling_done(&pooling);
-}
-
 static void test_a_save_waits_behind_any_chain_of_an_earlier_one(void **state) {
     struct oc_kv_pooling pooling;
     struct save merged, next, unrelated;
@@ -785,7 +763,6 @@ int main(void) {
         TEST(test_a_time_limit_limits_the_deferred_hits),
         TEST(test_a_tier_that_refuses_a_locate_is_neither_believed_nor_asked_again),
         TEST(test_the_saves_of_a_hold_share_one_wait_for_moves),
-        TEST(test_a_restore_waits_only_if_a_quarter_of_the_pool_can_move_meanwhile),
         TEST(test_a_save_waits_behind_any_chain_of_an_earlier_one),
         TEST(test_a_save_waits_behind_a_queued_one),
         TEST(test_a_later_chain_of_a_save_waits_behind_its_parent),

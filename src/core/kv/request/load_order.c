@@ -3,6 +3,8 @@
 
 #include "base/check.h"
 
+/* A load is short beside one that has this many times its bytes left. */
+#define SHORT_RATIO 4u
 /* An engine can claim no greater age. */
 #define AGE_MAX_US 60000000u
 
@@ -17,7 +19,7 @@ uint64_t oc_kv_load_began_us(uint32_t wrapped_us, uint64_t now_us) {
 
 static bool is_short(const struct oc_kv_ordered_load *load,
                      const struct oc_kv_ordered_load *beside) {
-    return load->left_bytes <= beside->left_bytes / OC_KV_SHORT_RATIO;
+    return load->left_bytes <= beside->left_bytes / SHORT_RATIO;
 }
 
 void oc_kv_load_order_add(struct oc_list *order, struct oc_kv_ordered_load *load, uint64_t bytes) {

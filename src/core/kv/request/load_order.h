@@ -11,9 +11,6 @@
 
 #include "base/list.h"
 
-/* A load is short beside one that has this many times its bytes left. */
-#define OC_KV_SHORT_RATIO 4u
-
 /* The caller keeps the last four fields current, and unlinks the load when it has ended. */
 struct oc_kv_ordered_load {
     struct oc_list link;

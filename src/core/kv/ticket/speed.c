@@ -3,7 +3,6 @@
 
 #include "base/check.h"
 #include "base/clock.h"
-#include "core/kv/request/load_order.h"
 
 #define MIB             1048576.0
 #define MEMORY_NS       (400 * OC_NS_PER_MS)
@@ -25,6 +24,7 @@
 #define THREAD_RATE  1.5
 #define THREAD_FLOWS 3
 #define DEPTH_MAX    8  /* fetches that cover the latency */
+#define SHORT_RATIO  4u /* a query passes those that have so many times as much left */
 #define YIELDED_PART 32 /* of a fetch: what a query gets while older ones fill the link */
 
 static double least(double a, double b) {
@@ -84,7 +84,7 @@ static double fetch_ns(const struct oc_speed_holder *h) {
 bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_query *query,
                      const struct oc_speed_query *other, uint64_t silent_ns) {
     if (other->number == 0 || other->share != query->share || (double)silent_ns > 2 * fetch_ns(h) ||
-        query->left_bytes <= other->left_bytes / OC_KV_SHORT_RATIO) {
+        query->left_bytes <= other->left_bytes / SHORT_RATIO) {
         return false;
     }
     if (other->began_ns != query->began_ns) {
