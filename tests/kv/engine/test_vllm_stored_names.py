@@ -1,12 +1,14 @@
 """Identities and block keys stay those of the releases, however the KV cache is allocated.
 
-The files in golden/ come from the connector of 0.5.0, and OC_RECORD_GOLDEN=1 records them from it
-again. A difference means that users lose their stored blocks when they upgrade.
+The files in golden/ come from the connector of 0.5.0. A difference means that users lose their
+stored blocks when they upgrade. To record them for a new vLLM, set OC_RECORD_GOLDEN to one of
+RELEASES, or to "checkout" if none of those runs on it.
 """
 
 import json
 import os
 import subprocess
+import warnings
 from pathlib import Path
 
 import kinds
@@ -59,12 +61,14 @@ def test_identities_and_keys_are_the_golden_ones(in_turn, tmp_path, kind):
         return result
 
     path = GOLDEN / f"{kind}.json"
-    if os.environ.get("OC_RECORD_GOLDEN"):
-        entries = names(**released("0.5.0", tmp_path)).items()
+    if source := os.environ.get("OC_RECORD_GOLDEN"):
+        package = {} if source == "checkout" else released(source, tmp_path)
+        entries = names(**package).items()
         lines = ",\n".join(f'  "{name}": {json.dumps(value)}' for name, value in entries)
         path.write_text(f"{{\n{lines}\n}}\n")
     found, golden = names(), json.loads(path.read_text())
     if found["environment"] != golden["environment"]:  # That changes the identity by design.
+        warnings.warn(f"{path} is for other versions; comparing with 0.5.0 instead", stacklevel=1)
         golden = names(**released("0.5.0", tmp_path))
     assert found == golden
 

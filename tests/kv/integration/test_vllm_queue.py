@@ -483,6 +483,7 @@ def test_of_several_waiting_requests_the_one_whose_blocks_were_saved_searches_ag
     prompts = sorted((hashes(3, name) for name in "ab"), reverse=True)
     queue = [engine.add(name, keys) for name, keys in zip("ab", prompts, strict=True)]
     assert [engine.match(request) for request in queue] == [0, 0]
+    other_search = engine.side._requests["b"].search
     engine.cache(prompts[0])
 
     def is_leased():
@@ -490,6 +491,7 @@ def test_of_several_waiting_requests_the_one_whose_blocks_were_saved_searches_ag
         return engine.manager.metric("orbitkv_query_reserved_bytes") == 3 * BLOCK_BYTES
 
     wait_for(is_leased, "the new search")
+    assert engine.side._requests["b"].search is other_search
     assert [engine.admit(request) for request in queue] == [3, 0]
 
 
@@ -548,3 +550,12 @@ def test_neither_a_less_urgent_load_nor_an_idle_session_holds_an_adapter_slot(st
     assert engine.admit(add_tuned(engine, "hit", 2, cached=4, priority=5)) == 4
     engine.step()
     assert engine.admit(add_tuned(engine, "urgent", 3)) == 0
+
+
+def test_a_load_that_has_shared_an_adapter_slot_inherits_it(start, add_tuned):
+    engine = start(places=8, adapter_slots=1)
+    queue = [add_tuned(engine, *each) for each in (("fast", 1, 4), ("other", 2), ("slow", 1, 4))]
+    assert [engine.admit(request) for request in queue] == [4, None, 4]
+    engine.side.remove("fast")
+    engine.step()
+    assert engine.admit(queue[1]) is None

@@ -525,7 +525,7 @@ def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome)
 @pytest.mark.parametrize("promise", ["chat", "127.0.0.1:1/" + 32 * "0", "a/", 7, None])
 def test_a_malformed_promise_is_left_out_of_an_announcement(parts, promise):
     params = {"orbitkv": {"tokens": 4, "name": "n", "promise": promise}}
-    assert parts.announcement_in(params) == (4, "n", "")
+    assert parts.announcement_in(params) == (4, "n", "", 1)
 
 
 def test_a_turn_reports_its_usable_hit_and_supersedes_what_it_resumed_from(hybrid):

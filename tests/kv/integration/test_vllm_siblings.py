@@ -48,3 +48,23 @@ def test_calls_share_no_handoff_even_if_a_client_repeats_an_id(engines):
     names = ["cmpl-a-0-0000000a", "cmpl-a-0-0000000b", "cmpl-b-1-0000000c", "chatcmpl-a-1-0000000d"]
     promises = {prefill(engines[0], name, hashes(4, name))[0].promise for name in names}
     assert len(promises) == len(names)
+
+
+def test_a_handoff_waits_for_the_prompts_that_reach_the_decode_engine_late(engines, manager):
+    writer, reader = engines
+    for name, keys in PROMPTS.items():
+        assert writer.admit(writer.add(name, keys, params={"do_remote_decode": True})) == 0
+    writer.step(**{name: len(keys) * TOKENS + 1 for name, keys in PROMPTS.items()})
+    params = writer.side.announce(next(iter(PROMPTS))).to_params()
+    manager.wait_metric("orbitkv_handoffs", 1)
+    for name, keys in PROMPTS.items():
+        assert manager.metric("orbitkv_handoffs") == 1
+        assert reader.admit(reader.add(name, keys, params=params), own_hit=len(keys)) == 0
+        wait_for(lambda: reader.step() and not reader.side.needs_steps, "the reader's hints")
+    manager.wait_metric("orbitkv_handoffs", 0)
+
+
+@pytest.mark.parametrize(("given", "read"), [(3.0, 3), ("3", 1), (-1, 1), (float("nan"), 1)])
+def test_a_malformed_count_of_requests_is_ignored(monkeypatch, given, read):
+    params = {"orbitkv": {"tokens": 4, "name": "n", "requests": given}}
+    assert import_parts(monkeypatch).announcement_in(params).requests == read

@@ -50,6 +50,9 @@ class MediaHashes:
         if inputs is None:
             return None
         try:
+            # Embeddings bypass the processor, so they may be a buffer that the caller refills.
+            if any("embed" in name for each in inputs for name in each.tensors):
+                return self._hash(inputs)
             return self._memoized(run, inputs)
         except Exception as error:  # Whatever a processor makes, its request must still run.
             _log.warn("cannot hash a media item: %r", error)
@@ -77,7 +80,6 @@ class MediaHashes:
         import torch
 
         if isinstance(value, torch.Tensor):
-            # A caller in the engine's process can still write to the embeddings that it has passed.
             writes = None if value.is_inference() else value._version
             return _Same(value), writes
         if isinstance(value, (list, tuple)):

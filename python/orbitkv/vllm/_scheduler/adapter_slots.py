@@ -31,12 +31,14 @@ class AdapterSlots:
             self._loading.add(request)
 
     def claim(self, request: TrackedRequest) -> bool:
-        """Whether earlier requests leave a slot for its adapter. It keeps that for this step."""
+        """Whether other requests leave a slot for its adapter. It keeps that for this step."""
         adapter = request.prompt.model.adapter
         if self._count is None or not adapter or adapter in self._claimed:
             return True
         running = {each.prompt.model.adapter for each in self._running}
-        loading = {each.prompt.model.adapter for each in self._loading if each.rank < request.rank}
+        # Without a hit, these would be running. Only a higher priority takes their slots.
+        priority = request.rank[0]
+        loading = {each.prompt.model.adapter for each in self._loading if each.rank[0] <= priority}
         reserved = (self._claimed | loading) - running
         # vLLM asks only if it has one. We count a request that awaits more input as running.
         free = max(self._count - len(running), 1)

@@ -18,9 +18,13 @@ class Announcement(NamedTuple):
     # "SOURCE/NAME" of Cache.start_handoff; only the name if the engine has several hosts; empty if
     # the engine or its manager is older.
     promise: str = ""
+    requests: int = 1  # At least so many prompts and samples share the handoff.
 
     def to_params(self) -> dict[str, Any]:
-        return {"orbitkv": self._asdict()}
+        entry = self._asdict()
+        if self.requests == 1:
+            del entry["requests"]
+        return {"orbitkv": entry}
 
 
 def asks_for_handoff(params: object) -> bool:
@@ -47,5 +51,8 @@ def announcement_in(params: object) -> Announcement | None:
         promise = entry.get("promise")
         if not isinstance(promise, str) or not _PROMISE.fullmatch(promise):
             promise = ""
-        return Announcement(int(tokens), name, promise)
+        requests = entry.get("requests")
+        if not isinstance(requests, (int, float)) or not 1 <= requests < 2**32:
+            requests = 1
+        return Announcement(int(tokens), name, promise, int(requests))
     return None

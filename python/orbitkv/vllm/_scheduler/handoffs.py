@@ -37,7 +37,8 @@ class _Outgoing:
 
     name: str = field(default_factory=lambda: secrets.token_hex(16))
     members: set[Sibling] = field(default_factory=set)
-    savers: int = 0  # the members that are running, or whose saves are
+    savers: int = 0  # the members that have not finished, or whose saves have not
+    has_begun: bool = False  # in the managers
     is_announced: bool = False
 
 
@@ -48,7 +49,15 @@ class Handoffs:
         self._by_call: collections.OrderedDict[str, _Outgoing] = collections.OrderedDict()
         self._by_request: dict[str, _Outgoing] = {}
         self._readers: dict[str, set[TrackedRequest]] = {}  # of incoming handoffs, by promise
+        # How many have released each of those. The call's other requests may still arrive.
+        self._releases: collections.OrderedDict[str, int] = collections.OrderedDict()
         self._log = RateLimitedLog()
+
+    def add(self, request: TrackedRequest) -> None:
+        if self.is_wanted_for(request.prompt):
+            self._join(request.id)
+        if request.announcement:
+            self._readers.setdefault(request.announcement.promise, set()).add(request)
 
     # The prefill engine.
 
@@ -77,8 +86,10 @@ class Handoffs:
         announcement = announcement_of(prompt, self._managers.geometry, tokens)
         if announcement is None or not self.is_wanted_for(prompt):
             return announcement
-        self._join(prompt.request.request_id).is_announced = True
-        return announcement._replace(promise=self._keep(prompt, tokens))
+        handoff = self._join(prompt.request.request_id)
+        handoff.is_announced = True
+        promise = self._keep(prompt, tokens)
+        return announcement._replace(promise=promise, requests=len(handoff.members))
 
     def finish(self, request_id: str) -> None:
         """The request starts no more saves, so what is missing after them will not come."""
@@ -106,7 +117,7 @@ class Handoffs:
 
     def _leave(self, handoff: _Outgoing) -> None:
         handoff.savers -= 1
-        if handoff.savers > 0:
+        if handoff.savers > 0 or not handoff.has_begun:
             return
         if handoff.is_announced:
             self._send(HandoffStep.SAVED, handoff.name)
@@ -118,7 +129,9 @@ class Handoffs:
         source = self._managers.local.cache.handoff_source()
         if source is None or tokens == 0:
             return ""
-        name = self._join(prompt.request.request_id).name
+        handoff = self._join(prompt.request.request_id)
+        handoff.has_begun = True
+        name = handoff.name
         keys = prompt.keys_to_resume({tokens}, {tokens})
         self._managers.send_hint(Hint(HandoffStep.SAVING, name, self._ttl_s), keys)
         if self._managers.are_several:
@@ -126,10 +139,6 @@ class Handoffs:
         return f"{source}/{name}"
 
     # The decode engine.
-
-    def add_reader(self, request: TrackedRequest) -> None:
-        if request.announcement:
-            self._readers.setdefault(request.announcement.promise, set()).add(request)
 
     def awaited_by(self, request: TrackedRequest) -> Handoff:
         """A request waits only for blocks that it could use."""
@@ -145,7 +154,7 @@ class Handoffs:
         if "/" in promise and sibling_of(request.id).prompt > 0:
             # The announcement describes the first prompt. Its source knows when the rest is saved.
             return Handoff(min(reusable, prompt.shareable()), deadline_s, promise)
-        if announced._replace(promise="") != expected:
+        if announced._replace(promise="", requests=1) != expected:
             self._log.warn("a handoff is ignored: %s", "its identity or prompt is not this one")
             return NO_HANDOFF
         return Handoff(tokens, deadline_s, promise)
@@ -153,9 +162,16 @@ class Handoffs:
     def release(self, request: TrackedRequest) -> None:
         """The request has loaded the announced blocks, or goes on without them."""
         announced = request.announcement
+        if announced is None:
+            return
         self.remove_reader(request)
-        if announced and announced.promise not in self._readers:
+        releases = self._releases.pop(announced.promise, 0) + 1
+        if releases >= announced.requests and announced.promise not in self._readers:
             self._send(HandoffStep.END, announced.promise)
+            return
+        self._releases[announced.promise] = releases
+        if len(self._releases) > _MAX_CALLS:
+            self._releases.popitem(last=False)
 
     def remove_reader(self, request: TrackedRequest) -> None:
         """Unlike release(), this never ends the handoff."""

@@ -75,7 +75,7 @@ class Loads:
 
     def add(self, request: TrackedRequest, stand_back: bool) -> None:
         self._admission.follow(request)
-        self._handoffs.add_reader(request)
+        self._handoffs.add(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
         if stand_back or not self._options.is_consumer or request.announcement is not None:
             return

@@ -140,6 +140,11 @@ def check_hashing_once():
     assert sum(call.args[0] is PIXELS for call in calls.call_args_list) == 1
     assert keys[:2] == keys[2:] and set(keys[0]).isdisjoint(keys[1])
 
+    embeddings = item(PIXELS.clone(), field="image_embeds")
+    before = core.key([embeddings])
+    embeddings.data["image_embeds"].data.numpy()[0] = 7  # PyTorch does not count this write.
+    assert core.key([embeddings]) != before
+
 
 def check_eviction():
     """Python gives a freed object's id to the next one."""
