@@ -243,12 +243,13 @@ static void log_loaded(struct ocache_local_node *node) {
            OC_F_DURATION("load_time", load.duration_ms * OC_NS_PER_MS));
 }
 
+/* The total is left out, because it grows as the start finds value files to verify. */
 static void log_progress(struct ocache_local_node *node) {
     struct ocache_load load;
 
     ocache_node_load(node, &load);
-    oc_log(OC_LOG_INFO, "still loading the data", OC_F_U64("bytes_done", load.bytes_done),
-           OC_F_U64("bytes_total", load.bytes_total), OC_F_U64("records", load.records));
+    oc_log(OC_LOG_INFO, "still loading the data", OC_F_U64("bytes_read", load.bytes_done),
+           OC_F_U64("records", load.records));
 }
 
 static void reload(struct ocache_local_node *node) {

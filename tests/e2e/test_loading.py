@@ -187,5 +187,6 @@ def test_it_can_be_told_to_leave(node):
 
 @pytest.mark.parametrize("node", ["single"], indirect=True)
 def test_a_long_load_logs_its_progress(node):
-    wait_for(lambda: "still loading the data" in node.log(), what="the progress")
-    assert re.search(r"still loading the data bytes_done=[1-9]\d* bytes_total=[1-9]\d* records=1\n", node.log())
+    done = json.loads(http_get(node.url("/ready"))[2])["bytes_done"]
+    assert done > 0
+    wait_for(lambda: f"still loading the data bytes_read={done} records=1\n" in node.log(), what="the progress")

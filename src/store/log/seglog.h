@@ -527,6 +527,9 @@ static inline bool oc_moved_unsettled(const struct oc_segment *seg) {
 /* ---- durability (seglog_sync.c) ---- */
 /* Make everything appended so far durable. BLOCKS. */
 int oc_seglog_sync(struct oc_seglog *log, struct oc_error *err);
+/* The same, only to limit what is unsynced. A wait that times out behind a slow sync does not make
+ * the log suspect. BLOCKS. */
+int oc_seglog_throttle(struct oc_seglog *log);
 /* Until the log is durable up to `end`, which an append returned together with `epoch`; joins the
  * sync that is due. OC_E_UNAVAILABLE: it failed, and the records are not part of the log. BLOCKS.
  */

@@ -258,6 +258,7 @@ static bool wait_a_step(struct oc_seglog *log, uint64_t deadline_ns) {
 
 struct need {
     bool known;
+    bool optional; /* nothing is promised or removed on the strength of this sync */
     struct oc_log_pos end;
     uint64_t epoch;
 };
@@ -311,8 +312,10 @@ static int join_rounds(struct oc_seglog *log, const struct need *need, struct oc
             }
             pthread_cond_broadcast(&log->sync_cond);
         } else if (!wait_a_step(log, deadline_ns)) {
-            /* Nobody knows what becomes of those records. */
-            atomic_store(&log->suspect, true);
+            if (!need->optional) {
+                /* Nobody knows what becomes of those records. */
+                atomic_store(&log->suspect, true);
+            }
             rc = oc_error_set(err, OC_E_UNAVAILABLE, "fsync timed out");
         }
     }
@@ -331,6 +334,12 @@ int oc_seglog_sync(struct oc_seglog *log, struct oc_error *err) {
     struct need need = {.known = false};
 
     return join_rounds(log, &need, err);
+}
+
+int oc_seglog_throttle(struct oc_seglog *log) {
+    struct need need = {.optional = true};
+
+    return join_rounds(log, &need, NULL);
 }
 
 int oc_seglog_wait_durable(struct oc_seglog *log, struct oc_log_pos end, uint64_t epoch) {

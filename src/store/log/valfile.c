@@ -189,7 +189,7 @@ void oc_valfile_join_sync(struct oc_seglog *log, uint64_t id) {
     for (unsigned tries = 0; !join(log, id, OC_UNSYNCED_VALUES_MAX); tries++) {
         /* As many as are remembered: make room. When that fails they stay, and one more with them.
          */
-        if (tries == JOIN_TRIES || oc_seglog_sync(log, NULL) != 0) {
+        if (tries == JOIN_TRIES || oc_seglog_throttle(log) != 0) {
             (void)join(log, id, SIZE_MAX);
             return;
         }
@@ -207,7 +207,7 @@ int oc_valfile_finish(struct oc_valfile *f, bool sync, struct oc_error *err) {
         pthread_mutex_unlock(&log->val_mu);
         oc_valfile_join_sync(log, f->id);
         if (too_much && !oc_seglog_sync_fails(log)) {
-            (void)oc_seglog_sync(log, NULL); /* a failure is counted, and the tick tries again */
+            (void)oc_seglog_throttle(log); /* the file stays pending for the next sync */
         }
         return 0;
     }

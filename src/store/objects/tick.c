@@ -50,7 +50,7 @@ static void tick_urgent(struct oc_objects *s) {
             (void)oc_seglog_sync(&s->log, NULL);
         }
     } else if (sync_for_recovery(s, now.mono_ns) || sync_for_reclaim(s)) {
-        (void)oc_seglog_sync(&s->log, NULL); /* likewise */
+        (void)oc_seglog_throttle(&s->log); /* likewise */
     }
 }
 

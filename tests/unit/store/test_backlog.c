@@ -248,6 +248,21 @@ static void test_unsynced_bytes_and_files_have_limits(void **state) {
     assert_int_equal(rig_stats(&rig).syncs, 3);
 }
 
+static struct oc_now skip_two_minutes(void *ctx) {
+    rig_pass_ms(ctx, 120000);
+    return (struct oc_now){.mono_ns = rig.mono_ns, .wall_ns = rig.wall_ns};
+}
+
+static void test_an_upload_behind_a_slow_sync_raises_no_suspicion(void **state) {
+    (void)state;
+    rig_open(&rig);
+    rig.s->log.syncing = true; /* as by another thread */
+    rig.clock.now = skip_two_minutes;
+    finish_file(4096 * MIB);
+    assert_int_equal(oc_seglog_unsynced_bytes(&rig.s->log), 4096 * MIB);
+    assert_false(oc_seglog_suspects(&rig.s->log));
+}
+
 /* ---- others ---- */
 
 static void test_a_restart_on_a_full_volume_keeps_the_segment_size(void **state) {
@@ -308,6 +323,7 @@ int main(void) {
         TEST(test_files_that_cannot_be_removed_are_reported),
         TEST(test_a_start_verifies_only_recent_writes),
         TEST(test_unsynced_bytes_and_files_have_limits),
+        TEST(test_an_upload_behind_a_slow_sync_raises_no_suspicion),
         TEST(test_a_restart_on_a_full_volume_keeps_the_segment_size),
         TEST(test_more_tombstones_than_a_shard_lists_are_pruned),
     };
