@@ -182,25 +182,31 @@ static struct oc_span own_token(const struct tokens *t, unsigned i) {
     return t->list[t->own[i]];
 }
 
-static void add_own(struct tokens *t, unsigned index) {
-    if (t->own_count == OC_AUTH_PEER_TOKENS || !oc_grant_has(&t->grants[index], OC_RIGHT_ADMIN)) {
-        return;
-    }
+static bool is_own(const struct tokens *t, struct oc_span token) {
     for (unsigned i = 0; i < t->own_count; i++) {
-        if (oc_span_equal(own_token(t, i), t->list[index])) {
-            return;
+        if (oc_span_equal(own_token(t, i), token)) {
+            return true;
         }
     }
-    t->own[t->own_count++] = index;
+    return false;
 }
 
-static bool has_same_own(const struct tokens *t, const struct tokens *other) {
-    bool equal = t->own_count == other->own_count;
-
-    for (unsigned i = 0; equal && i < t->own_count; i++) {
-        equal = oc_span_equal(own_token(t, i), own_token(other, i));
+static void add_own(struct tokens *t, unsigned index) {
+    if (t->own_count < OC_AUTH_PEER_TOKENS && oc_grant_has(&t->grants[index], OC_RIGHT_ADMIN) &&
+        !is_own(t, t->list[index])) {
+        t->own[t->own_count++] = index;
     }
-    return equal;
+}
+
+/* Whether every peer that accepted `before` accepts `t`, even one that sees only the first token.
+ */
+static bool extends_own(const struct tokens *t, const struct tokens *before) {
+    for (unsigned i = 0; i < before->own_count; i++) {
+        if (!is_own(t, own_token(before, i))) {
+            return false;
+        }
+    }
+    return before->own_count == 0 || oc_span_equal(own_token(t, 0), own_token(before, 0));
 }
 
 /* The parser has chosen the first. `before` is NULL at the start. */
@@ -218,7 +224,7 @@ static void choose_own(struct tokens *t, const struct tokens *before) {
     if (before != NULL) {
         t->own_version = before->own_version;
     }
-    if (before == NULL || !has_same_own(t, before)) {
+    if (before == NULL || !extends_own(t, before)) {
         t->own_version++;
     }
 }

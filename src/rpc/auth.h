@@ -56,7 +56,7 @@ int oc_auth_require_own(struct oc_auth *a, struct oc_error *err);
 #define OC_AUTH_PEER_TOKENS 8u
 #define OC_AUTH_PEER_HEADER "x-peer-tokens"
 struct oc_credentials {
-    uint64_t version; /* changes whenever the rest does */
+    uint64_t version; /* changes when a token goes or another becomes the first */
     /* The first token alone, for peers that do not know the header. */
     char authorization[sizeof "Bearer " + OC_AUTH_TOKEN_MAX];
     char tokens[OC_AUTH_PEER_TOKENS * (OC_AUTH_TOKEN_MAX + 1)]; /* separated by spaces */

@@ -9,6 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "rpc/auth.h"
 #include "rpc/client_internal.h"
 #include "rpc/h2_shared.h"
 
@@ -592,9 +593,12 @@ int client_conn_start(struct client_conn *conn, struct oc_client_call *call) {
                                    ch->authorization_len, NGHTTP2_NV_FLAG_NO_COPY_NAME};
     }
     for (const struct client_header *h = call->metadata; h != NULL; h = h->next) {
-        nv[count++] =
-            (nghttp2_nv){(uint8_t *)(uintptr_t)h->name.p, (uint8_t *)(uintptr_t)h->value.p,
-                         h->name.len, h->value.len, NGHTTP2_NV_FLAG_NONE};
+        /* nghttp2 keeps `authorization` out of the compression table by itself. */
+        bool secret = oc_span_equal(h->name, OC_SPAN_LIT(OC_AUTH_PEER_HEADER));
+
+        nv[count++] = (nghttp2_nv){(uint8_t *)(uintptr_t)h->name.p,
+                                   (uint8_t *)(uintptr_t)h->value.p, h->name.len, h->value.len,
+                                   secret ? NGHTTP2_NV_FLAG_NO_INDEX : NGHTTP2_NV_FLAG_NONE};
     }
     int32_t id = nghttp2_submit_request(conn->session, NULL, nv, count, &provider, call);
     if (id == NGHTTP2_ERR_STREAM_ID_NOT_AVAILABLE) {

@@ -365,7 +365,8 @@ static void begin_grpc(struct oc_call *call) {
 
 /* The head stays until the call ends, and many calls of one peer may keep long ones. */
 static bool head_fits(struct oc_call *call) {
-    if (server_window_head(call, call->header_bytes) && server_window_state(call, true)) {
+    if (server_window_head(call, call->header_bytes + call->credential_bytes) &&
+        server_window_state(call, true)) {
         return true;
     }
     static const char text[] = "the server's receive buffer is full";

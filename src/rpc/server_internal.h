@@ -165,8 +165,9 @@ struct oc_call {
     int refused;                  /* plain HTTP that is not authorized: why */
     const struct oc_grant *grant; /* arena; NULL: everything */
     size_t header_bytes;
-    uint64_t head_held;  /* its part of conn.heads */
-    uint32_t state_held; /* its part of conn.states */
+    size_t credential_bytes; /* of header values that header_bytes leaves out */
+    uint64_t head_held;      /* its part of conn.heads */
+    uint32_t state_held;     /* its part of conn.states */
     nghttp2_rcbuf *path, *verb, *authority;
     unsigned header_count;
     uint32_t initials; /* a bit for the first letter of each name; most lookups find nothing */

@@ -53,8 +53,8 @@ def replace_token(node, *others):
 def start(tmp_path):
     nodes = []
 
-    def start_cluster(factor, lease):
-        nodes.extend(replicas(tmp_path, 3, "-workers", "1", "-replication-factor", factor, *lease))
+    def start_cluster(factor, flags):
+        nodes.extend(replicas(tmp_path, 3, "-workers", "1", "-replication-factor", factor, *flags))
         for node in nodes:
             node.token_file = tmp_path / f"{node.node_id}.tokens"
             node.args += ["-auth-token-file", str(node.token_file)]
@@ -69,7 +69,7 @@ def start(tmp_path):
 
 
 def test_files_that_share_an_admin_token_fail_no_request(start):
-    nodes = start("2", LONGEST_LEASE)
+    nodes = start("2", (*LONGEST_LEASE, "-max-header-bytes", "2048"))
     many = [f"{i:x>512}" for i in range(20)]  # of the greatest length
     edits = [["new", "old"], ["old", "new"], ["new"], [*many, "new"], ["new", *reversed(many)]]
     for step, admins in enumerate(edits):
@@ -85,6 +85,7 @@ def test_files_that_share_an_admin_token_fail_no_request(start):
 def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(start, factor):
     a, b, c = nodes = start(factor, LEASE)
     replace_token(a, b, c)
+    publish(b, "old", "appended")
     write(b, "second")
     assert (read(a), read(c)) == ({503}, {"second"})
     assert ask(a, "PUT", KEYS[0], "refused")[0] == 503
@@ -106,10 +107,13 @@ def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(st
 
 
 @pytest.mark.long
-def test_undoing_a_replacement_brings_the_node_back(start):
-    a, b, c = nodes = start("2", LEASE)
+@pytest.mark.parametrize("factor", "23")
+def test_a_suspension_outlasts_the_heartbeat_timeout_and_can_be_undone(start, factor):
+    a, b, c = nodes = start(factor, (*LEASE, "-heartbeat-timeout", "20s"))
     replace_token(a, b, c)
     write(b, "second")
+    a.wait_until(lambda: a.log().count(REJECTED) > 2, "the warning after a minute", 120)
+    assert read(a) == {503}
     publish(a, "new", "old")
     settle(nodes)
     assert read(a) == {"second"}

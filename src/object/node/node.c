@@ -284,7 +284,8 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
         .observe = oc_svc_observe,
         .tls = n->security.tls,
         .authorize = n->security.auth == NULL ? NULL : oc_svc_authorize,
-        .authorize_peer = n->node_id == NULL ? NULL : oc_svc_authorize_peer,
+        .authorize_peer =
+            n->node_id == NULL || n->security.auth == NULL ? NULL : oc_svc_authorize_peer,
         .allowed_hosts = n->allowed_hosts,
         .misdirected = oc_svc_route_misdirected,
         .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,

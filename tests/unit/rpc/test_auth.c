@@ -80,6 +80,8 @@ static void test_peers_accept_each_other_both_ways_or_not_at_all(void **state) {
         bool accepted, changed;
     } edits[] = {
         {"a", "a\napp write", "a", true, false},
+        {"a", "a\nb", "a b", true, false},
+        {"a\nb", "a", "a", true, true},
         {"a", "b\na\nb", "b a", true, true},
         {"a\nb", "b", "b", true, true},
         {"a", "ab", "ab", false, true},
