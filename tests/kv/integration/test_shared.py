@@ -310,6 +310,17 @@ def test_a_drop_reaches_other_clusters_absent_managers_and_new_ones(kv, node, di
     assert restored(model(away), keys) == new_data
 
 
+def test_only_drops_change_the_drop_mark(kv, node):
+    manager = kv.manager(*shared(node))
+    store(manager, 8)
+    assert manager.connect().drop_mark() == 1
+    model(manager).drop()
+    keys, data = store(manager, 8, 1)
+    other = kv.manager(*shared(node))
+    assert restored(model(other), keys) == data
+    assert other.connect().drop_mark() == manager.connect().drop_mark() > 1
+
+
 def test_a_manager_that_missed_a_drop_in_a_lost_root_does_not_undo_it(kv, node):
     a, away = (kv.manager(*shared(node)) for _ in range(2))
     dropped, _ = store(away, 8)

@@ -1,8 +1,6 @@
 /* The table of epochs: a sorted array, since it changes rarely. */
 #include "core/kv/block/epochs.h"
 
-#include <assert.h>
-
 #include "base/hash.h"
 
 /* Left free by tenants, for the drops that other managers admit at the same time. */
@@ -43,13 +41,21 @@ uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_diges
 }
 
 uint32_t oc_kv_epochs_mark(const struct oc_kv_epochs *t) {
-    static_assert(sizeof *t->items == sizeof t->items->name + sizeof(uint64_t), "no padding");
-    const struct oc_span items = {(const uint8_t *)t->items, t->count * sizeof *t->items};
+    uint64_t hash = t->floor;
 
-    if (t->floor == 0 && t->count == 0) {
+    if (!oc_kv_epochs_dropped(t, NULL, 0)) {
         return 1;
     }
-    return (uint32_t)oc_hash_seeded(items, t->floor) | 2u;
+    for (size_t i = 0; i < t->count; i++) {
+        const struct oc_kv_epoch *e = &t->items[i];
+        const struct oc_span name = {(const uint8_t *)&e->name, sizeof e->name};
+
+        /* The shared tier's entries lie just above the floor, and are no drops. */
+        if (e->epoch - 1 > t->floor) {
+            hash += oc_hash_seeded(name, e->epoch);
+        }
+    }
+    return (uint32_t)oc_hash_seeded(OC_SPAN_LIT("drops"), hash) | 2u;
 }
 
 static bool raise_floor(struct oc_kv_epochs *t, uint64_t epoch) {

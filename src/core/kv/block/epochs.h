@@ -26,7 +26,7 @@ uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_diges
  * table raises all. Returns whether anything changed. */
 bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint64_t epoch);
 bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other);
-/* A hash of the table. It is 1 if nothing was ever dropped, and otherwise higher. */
+/* A hash of the drops. It is 1 if nothing was ever dropped, and otherwise higher. */
 uint32_t oc_kv_epochs_mark(const struct oc_kv_epochs *t);
 
 /* Whether a name, or with NULL any, was dropped after `epoch`. An entry that is just one above is
