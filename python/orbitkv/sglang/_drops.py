@@ -10,6 +10,8 @@ import collections
 import threading
 from collections.abc import Callable, Iterable, Sequence
 
+from .._client.errors import RateLimitedLog
+
 _NO_DROPS = 1  # Also the mark of a manager that has forgotten its drops in a restart.
 _MAX_PAGES = 1 << 18
 
@@ -29,6 +31,7 @@ class DropGuard:
     def __init__(self, read_mark: Callable[[], int | None]) -> None:
         self._read_mark = read_mark
         self._lock = threading.Lock()
+        self._log = RateLimitedLog()
         self._mark = _NO_DROPS
         # A backend that is attached to a running engine cannot know the age of that engine's pages.
         self._engine_has_pages = True
@@ -46,6 +49,17 @@ class DropGuard:
         """SGLang is about to offer these pages a second time."""
         with self._lock:
             self._asked_again.add(pages)
+
+    def looked_up(self, pages: Sequence[bytes]) -> None:
+        """SGLang lacks these pages, so it loads or recomputes them before it next offers them."""
+        with self._lock:
+            for page in pages:
+                self._asked_again.pop(page, None)
+
+    def after_copy(self) -> None:
+        """A copy can succeed although the mark was unknown, as with an older manager."""
+        with self._lock:
+            self._engine_has_pages = True
 
     def may_save_again(self, pages: Sequence[bytes]) -> bool:
         with self._lock:
@@ -65,15 +79,22 @@ class DropGuard:
             return True
 
     def _note_new(self, pages: Sequence[bytes]) -> None:
-        self._refresh()
-        self._engine_has_pages = True
+        if self._refresh():  # A page that no manager has had cannot be dropped.
+            self._engine_has_pages = True
         if self._newer is not None:
             self._newer.add(pages)
 
     def _are_newer(self, pages: Sequence[bytes]) -> bool:
         if not self._refresh():
             return False
-        return self._newer is None or all(page in self._newer for page in pages)
+        if self._newer is None or all(page in self._newer for page in pages):
+            return True
+        self._log.warn(
+            "a lost prefix is not saved again, because SGLang has held it since before a drop "
+            "(%s removes such pages)",
+            "POST /flush_cache",
+        )
+        return False
 
     def _refresh(self) -> bool:
         """False if the manager is away, or too old to report its drops."""

@@ -19,7 +19,8 @@ from .._identity.model import digest, portable
 from ._internals.scheduler import SchedulerView, from_control_group
 from ._weights import WEIGHTS
 
-_ID_CHARACTERS = 32  # As SGLang's own ids.
+# It precedes a content id in extra_key. SGLang joins a client's own key to the id as it is.
+_MARKER = "|orbitkv-lora:"
 
 
 class AdapterKeys:
@@ -65,9 +66,12 @@ class AdapterKeys:
         )
 
     def rekey(self, request: Any) -> None:
+        """No client's key may pass as an adapter's, also on an engine without that adapter."""
+        if request.extra_key:
+            request.extra_key = request.extra_key.replace(_MARKER, _MARKER + "-")
         if content_id := self._content_ids.get(request.lora_id):
             before, _, after = request.extra_key.rpartition(request.lora_id)
-            request.extra_key = before + content_id + after
+            request.extra_key = before + _MARKER + content_id + after
 
 
 def _content_id(manager: Any, lora_id: str) -> str:
@@ -91,7 +95,7 @@ def _content_id(manager: Any, lora_id: str) -> str:
         manager.experts_shared_outer_loras,
         tensors,
     ]
-    return digest(portable(description))[:_ID_CHARACTERS]
+    return digest(portable(description))
 
 
 ADAPTERS = AdapterKeys()

@@ -156,6 +156,7 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
         self.drops.ask_again(_encoded(keys))
 
     def _note_lookup(self, keys: Sequence[str], transfers: Any, extra_info: object) -> None:
+        self.drops.looked_up(_encoded(keys))
         reaches = self._hints.reaches
         for transfer in transfers or ():
             if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
@@ -294,7 +295,10 @@ class OrbitKVStorage(HiCacheStorage):  # type: ignore[misc]
             self.drops.before_load(keys)
         elif not self.drops.admit_save(keys):
             return len(keys)  # After a failure, SGLang would offer them at every hit.
-        return self._pools[name].copy(keys, slots, load)
+        done = self._pools[name].copy(keys, slots, load)
+        if done > 0:
+            self.drops.after_copy()
+        return done
 
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
         if load:

@@ -61,7 +61,7 @@ def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
     unpack_release(tmp_path / "python", "f60f168")
     env = {"PYTHONPATH": str(tmp_path / "python")}
     with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
-        manager, prompt = kv.manager(), tokens(1, HIT + 10)
+        manager, prompt = kv.manager(), tokens(1, 270)
         adapter = launcher.call("write_adapter", str(tmp_path / "adapter"), 1)
         for options, extra, adapters in (
             ({}, {}, [None]),
@@ -80,5 +80,5 @@ def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
                 server.flush()
                 server.stop()
             for cold, restored in zip(*replies, strict=True):
-                assert (cold.cached, restored.loaded) == (0, HIT), options
+                assert (cold.cached, restored.loaded) == (0, 256), options
                 assert restored.matches(cold)

@@ -31,6 +31,8 @@ _CONTROLLER = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridC
 _HOST_POOLS = "sglang.srt.mem_cache.pool_host.common"
 _REQUEST = "sglang.srt.managers.req.Req"
 
+_logger = logging.getLogger("orbitkv")
+
 
 def install() -> None:
     """The entry point in the group sglang.srt.plugins."""
@@ -98,10 +100,15 @@ def _after_start(_result: object, scheduler: Any, *_args: object, **_kwargs: obj
     if backend is None or WEIGHTS.off_reason:
         return
     backend.drops.engine_is_empty()
-    # SGLang refuses the recommended mode on a decode engine.
-    if runtime_context.get_disagg().disaggregation_mode != "decode":
-        for text in advice(hicache_settings(scheduler)):
-            logging.getLogger("orbitkv").warning("OrbitKV loses hits: %s", text)
+    if runtime_context.get_disagg().disaggregation_mode == "decode":
+        return  # SGLang refuses the recommended mode there, and its prefill engines do the loads.
+    try:
+        settings = hicache_settings(scheduler)
+    except AttributeError as error:
+        _logger.warning("OrbitKV cannot check HiCache's settings: %s", error)
+        return
+    for text in advice(settings):
+        _logger.warning("OrbitKV loses hits: %s", text)
 
 
 def _key_by_adapter(_result: object, request: Any, *_args: object, **_kwargs: object) -> None:
@@ -170,7 +177,7 @@ def _ask_for_prefix_keys(parsed: tuple[Any, ...], *_args: object, **_kwargs: obj
 def _on_request(prefetch: Callable[..., object], tree: Any, *args: Any, **kwargs: Any) -> object:
     """The second argument is the node at which the request's hit in the radix tree ends."""
     backend = resave.backend_of(tree)
-    if backend is None:
+    if backend is None or len(args) < 5:  # Another release may pass them by name.
         return prefetch(tree, *args, **kwargs)
     request, node, tokens, last_hash, _prefix_keys, *others = args
     # SGLang's prefix keys lack the node's own pages, so a load would name the wrong parent.

@@ -3,6 +3,7 @@
 SGLang offers each page once. So a request that hits in the radix tree puts a check into the queue
 of saves, where it runs after the earlier saves of its prefix. SGLang reduces the result of each
 entry of that queue to the minimum of all ranks, so they act alike, with no collective of our own.
+In the mode `cache`, later pipeline stages take the result of the first.
 
 A call by which a backend reports lost pages to the tree would replace this module.
 """

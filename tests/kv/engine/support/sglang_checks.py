@@ -20,8 +20,10 @@ from sglang.srt.sampling.sampling_params import SamplingParams
 from sglang_scheduler import starting_scheduler
 
 from orbitkv.sglang._advice import HiCacheSettings, advice
+from orbitkv.sglang._drops import DropGuard
 from orbitkv.sglang._internals import registry
 from orbitkv.sglang._internals.controller import CallingController
+from orbitkv.sglang._lora import ADAPTERS
 from orbitkv.sglang._weights import WEIGHTS
 
 KEYS = ["aa", "bb"]
@@ -189,10 +191,31 @@ def check_a_drop_after_the_ranks_have_agreed():
     assert saves(backend)
     backend.expect_again(["saved"])
     backend._pools["kv"]._queries.drop()
-    assert saves(backend) and not backend.exists("saved")
+    with warns("/flush_cache"):
+        assert saves(backend)
     assert saves(backend, "new") and backend.exists("new")
-    backend.drops.engine_is_empty()
+    assert not backend.exists("saved")
+    # After that lookup, SGLang recomputes the page.
     assert saves(backend) and backend.exists("saved")
+
+
+def check_an_old_drop_is_harmless_if_the_engine_started_first():
+    guard = DropGuard(iter([None, 7]).__next__)
+    guard.engine_is_empty()
+    assert guard.admit_save([b"page"])
+    assert guard.may_save_again([b"page"])
+
+
+def check_a_clients_key_cannot_pass_as_an_adapter():
+    def key(**fields):
+        return Req("id", "", array("q", [1]), SamplingParams(), **fields).extra_key
+
+    with mock.patch.dict(ADAPTERS._content_ids, {"1" * 32: "c" * 64}):
+        adapters = key(lora_id="1" * 32)
+    assert adapters.endswith("c" * 64)
+    imitated = key(extra_key=adapters)
+    assert len({adapters, imitated, key(extra_key=imitated), key(extra_key="c" * 64)}) == 4
+    assert (key(), key(extra_key="tenant")) == (None, "tenant")
 
 
 def check_the_advice_on_settings():
@@ -209,6 +232,8 @@ def check_the_advice_on_settings():
 
 
 check_a_drop_after_the_ranks_have_agreed()
+check_an_old_drop_is_harmless_if_the_engine_started_first()
+check_a_clients_key_cannot_pass_as_an_adapter()
 check_the_advice_on_settings()
 check_a_late_backend_saves_no_kv_from_before_a_release()
 check_a_version_without_checksums_gives_private_keys()

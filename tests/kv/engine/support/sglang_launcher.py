@@ -14,7 +14,8 @@ from pathlib import Path
 import sglang_on_cpu  # noqa: F401
 
 # isort: split
-import sglang.srt.entrypoints.http_server  # noqa: F401
+import sglang.srt.entrypoints.http_server
+import sglang.srt.models.registry  # noqa: F401
 import torch
 from driver import serve
 from safetensors.torch import load_file, save
