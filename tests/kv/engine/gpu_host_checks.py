@@ -4,7 +4,7 @@ import contextlib
 import os
 
 import pytest
-from engines import Server, connector_config, model, private_network
+from engines import Server, connector_config, model, private_network, tiny_model, tokens
 from kvharness import Deployment
 from privileges import has
 
@@ -31,7 +31,7 @@ def test_gpu_check(kv):
     assert cli.main(["gpu-check", "--report=-", *flags]) == 0
 
 
-def start_engine(kv, manager, name, descriptors):
+def start_engine(kv, manager, name, descriptors, **model_options):
     connector = connector_config(manager.socket, **{"orbitkv.force_cuda_ipc": not descriptors})
     if REHEARSAL:
         connector["kv_connector_module_path"] = "fake_gpu_connector"
@@ -46,17 +46,39 @@ def start_engine(kv, manager, name, descriptors):
             "enable_extensible_kv_cache": descriptors,
             "gpu_memory_utilization": round(min(0.35, ENGINE_BYTES / Gpu(0).memory()[1]), 3),
         }
-    server = Server(kv, name, connector, model=model(), max_model_len=1024, **options)
+    server = Server(kv, name, connector, max_model_len=1024, **options, **model_options)
     server.wait_ready()  # One at a time, because each measures the GPU's free memory.
-    return f"--engine=http://127.0.0.1:{server.port}"
+    return server
+
+
+def start_engines(kv, **options):
+    manager, reason = kv.manager("--pool-size=1gb"), why_no_descriptors(Gpu(0))
+    print(f"Both engines use CUDA IPC: {reason}" if reason else "The second uses descriptors.")
+    first = start_engine(kv, manager, "first", descriptors=False, **options)
+    second = start_engine(kv, manager, "second", descriptors=reason is None, **options)
+    return manager, (first, second)
 
 
 def test_two_engines_restore_each_others_blocks(kv):
-    manager, reason = kv.manager("--pool-size=1gb"), why_no_descriptors(Gpu(0))
-    print(f"Both engines use CUDA IPC: {reason}" if reason else "The second uses descriptors.")
-    first = start_engine(kv, manager, "first", descriptors=False)
-    second = start_engine(kv, manager, "second", descriptors=reason is None)
+    manager, servers = start_engines(kv, model=model())
+    first, second = (f"--engine=http://127.0.0.1:{server.port}" for server in servers)
     for engines in (first, second), (second, first):
         assert cli.main(["doctor", *engines, "--prompt-tokens=400"]) == 0
+    assert manager.metric("orbitkv_gpu_staging_engines") == 0
+    assert manager.metric("orbitkv_gpu_copy_bytes_total") > 0
+
+
+def test_two_engines_restore_each_others_recurrent_state(kv):
+    folder = tiny_model("nemotron_h", "vllm" if REHEARSAL else "gpu")
+    options = {"model": folder, "skip_tokenizer_init": True, "enable_prefix_caching": True}
+    manager, servers = start_engines(kv, **options)
+    for seed, (writer, reader) in enumerate([servers, servers[::-1]]):
+        prompt = tokens(seed, 900)
+        prefill = writer.complete(prompt, kv_transfer_params={"do_remote_decode": True})
+        # A hit in vLLM's own cache computes the same tokens as a restore, and so rounds alike.
+        own = writer.complete(prompt, max_tokens=4)
+        restored = reader.complete(prompt, max_tokens=4, kv_transfer_params=prefill["handoff"])
+        assert restored["cached"] == own["cached"] > 0
+        assert restored["tokens"] == own["tokens"]
     assert manager.metric("orbitkv_gpu_staging_engines") == 0
     assert manager.metric("orbitkv_gpu_copy_bytes_total") > 0
