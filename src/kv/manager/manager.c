@@ -545,7 +545,7 @@ static void hand_over(void *arg, unsigned index) {
     }
 }
 
-/* The blocks that the engines were still using or saving. */
+/* The blocks that the engines were still using or saving, and then the older ones on SSD. */
 static void hand_over_rest(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 

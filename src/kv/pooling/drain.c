@@ -113,8 +113,11 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
 bool oc_kv_drain_resume(struct oc_kv_pooler *p, void (*stopped)(void *arg), void *arg) {
     struct oc_kv_drain *d = &p->drain;
 
-    if (d->state != OC_KV_DRAIN_DONE ||
-        (oc_kv_pooling_is_drained(&p->core) && p->job.stage <= OC_KV_PROBING) ||
+    if (d->state != OC_KV_DRAIN_DONE) {
+        return false;
+    }
+    oc_kv_pooling_include_older(&p->core);
+    if ((oc_kv_pooling_is_drained(&p->core) && p->job.stage <= OC_KV_PROBING) ||
         oc_timer_start(&d->timer, PROGRESS_MS, PROGRESS_MS) != 0) {
         return false;
     }

@@ -79,9 +79,10 @@ void oc_kv_fetcher_measure(struct oc_kv_fetcher *f, const struct oc_kv_uuid *own
 /* Its speed and load. The fields for one query are zero. */
 struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *f,
                                             const struct oc_kv_uuid *owner);
-/* The bytes in flight from that owner for the queries that this one yields to. */
-uint64_t oc_kv_fetcher_ahead_bytes(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner,
-                                   const struct oc_speed_query *query);
+/* The same with `ahead_bytes` and `foreign_fetches` for this query. */
+struct oc_speed_holder oc_kv_fetcher_holder_for(const struct oc_kv_fetcher *f,
+                                                const struct oc_kv_uuid *owner,
+                                                const struct oc_speed_query *query);
 /* Whether a fetch that nobody needs yet may take a ticket. */
 bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
 

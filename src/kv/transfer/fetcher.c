@@ -108,25 +108,28 @@ struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *fetcher,
                                     .threads = fetcher->transfer->tcp->thread_count};
 }
 
-uint64_t oc_kv_fetcher_ahead_bytes(const struct oc_kv_fetcher *fetcher,
-                                   const struct oc_kv_uuid *owner,
-                                   const struct oc_speed_query *query) {
+struct oc_speed_holder oc_kv_fetcher_holder_for(const struct oc_kv_fetcher *fetcher,
+                                                const struct oc_kv_uuid *owner,
+                                                const struct oc_speed_query *query) {
     const struct oc_kv_peer *peer = oc_kv_peer_find(&fetcher->peers, owner);
-    const struct oc_speed_holder holder = oc_kv_fetcher_holder(fetcher, owner);
-    uint64_t now_ns = oc_kv_fetcher_now(fetcher), bytes = 0;
+    struct oc_speed_holder holder = oc_kv_fetcher_holder(fetcher, owner);
+    uint64_t now_ns = oc_kv_fetcher_now(fetcher);
 
     if (peer == NULL) {
-        return 0;
+        return holder;
     }
     oc_list_each (it, &peer->running) {
         const struct oc_kv_fetch *f = OC_CONTAINER(it, struct oc_kv_fetch, peer_link);
 
+        if (f->fill.ns->share != query->share) {
+            holder.foreign_fetches++;
+        }
         if (!oc_list_empty(&f->waiters) &&
             oc_speed_yields(&holder, query, &f->plan.query, now_ns - f->active_ns)) {
-            bytes += oc_kv_fetch_measure(f).bytes;
+            holder.ahead_bytes += oc_kv_fetch_measure(f).bytes;
         }
     }
-    return bytes;
+    return holder;
 }
 
 bool oc_kv_fetcher_trusts(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {

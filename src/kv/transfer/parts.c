@@ -168,7 +168,7 @@ static struct oc_span last_held(const struct parts_walk *w, const struct oc_kv_u
 
 static struct oc_speed_holder holder_of(const struct oc_kv_parts *p,
                                         const struct oc_kv_uuid *owner) {
-    struct oc_speed_holder h = oc_kv_fetcher_holder(p->fetcher, owner);
+    struct oc_speed_holder h = oc_kv_fetcher_holder_for(p->fetcher, owner, &p->query);
 
     oc_list_each (it, &p->list) {
         const struct oc_kv_part *part = part_at(it);
@@ -180,7 +180,6 @@ static struct oc_speed_holder holder_of(const struct oc_kv_parts *p,
             h.own_bytes += part->bytes;
         }
     }
-    h.ahead_bytes = oc_kv_fetcher_ahead_bytes(p->fetcher, owner, &p->query);
     return h;
 }
 

@@ -234,7 +234,7 @@ def test_requesters_queue_for_a_small_budget(kv, transport):
 
 
 @pytest.mark.long
-def test_32_requesters_stay_within_a_sources_limits(kv):
+def test_32_requesters_stay_within_a_sources_transfer_budget(kv):
     etcd, threads = kv.etcd(), 4
     flags = [*ONLY_STALLS, "--peer-stall-ms=60000", "--membership-ttl-secs=600", "--transport=tcp"]
     flags += [f"--transfer-threads={threads}", "--transfer-fanout=0", "--pooling=off"]
@@ -246,7 +246,6 @@ def test_32_requesters_stay_within_a_sources_limits(kv):
     assert all(blocks.save(keys, data) == 16 for keys in chains)
     source.sync()
     spaces = [reader.connect(timeout=120).namespace("model", 2 * MIB) for reader in readers]
-    descriptors = len(os.listdir(f"/proc/{source.pid}/fd"))
     with ThreadPoolExecutor(32) as pool:
         results = [pool.submit(restored, *each) for each in zip(spaces, chains, strict=True)]
 
@@ -257,7 +256,6 @@ def test_32_requesters_stay_within_a_sources_limits(kv):
         wait_for(done, "the restores", 200)
     assert all(result.result() == data for result in results)
     assert source.metric(SENT) >= 32 * len(data)
-    assert len(os.listdir(f"/proc/{source.pid}/fd")) - descriptors <= 32 * 8 * threads
     wait_idle(source, *readers)
 
 

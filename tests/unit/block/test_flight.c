@@ -185,12 +185,25 @@ static void test_no_query_starves_and_a_stalled_one_holds_up_none(void **state) 
     assert_int_equal(blocks, 1);
 }
 
+static void test_tenants_share_the_time_of_a_fetch(void **state) {
+    struct oc_speed_holder h = {.speed = measured(MIB, 1, 1, 100).speed};
+    size_t alone, beside_two;
+
+    (void)state;
+    (void)oc_speed_divide(&h, 1, MIB, 400, &alone);
+    h.foreign_fetches = 4;
+    (void)oc_speed_divide(&h, 1, MIB, 400, &beside_two);
+    assert_int_equal(alone, 6);
+    assert_int_equal(beside_two, 2);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_one_query_fills_a_link_with_a_limited_number_of_flows),
         cmocka_unit_test(test_a_slow_link_has_only_two_fetches_in_flight),
         cmocka_unit_test(test_queries_end_oldest_first_and_a_short_one_passes),
         cmocka_unit_test(test_no_query_starves_and_a_stalled_one_holds_up_none),
+        cmocka_unit_test(test_tenants_share_the_time_of_a_fetch),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

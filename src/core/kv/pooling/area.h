@@ -32,7 +32,7 @@ struct oc_kv_area {
     uint64_t recent_bytes;
     uint32_t stop_clock;
     uint64_t unreadable_bytes; /* that the stop has passed */
-    bool peers_full;           /* none has free space for the older blocks */
+    bool leaves_older;         /* it is not their turn yet, or no peer has free space */
 
     /* The rest is for reserve.h. Only the pool has an extra reserve, and measures scarcity. */
     uint64_t wanted_bytes;         /* the room that a request waits for, or 0 */

@@ -12,24 +12,24 @@
 
 /* ---- a stop ---- */
 
-static uint64_t recent_limit(const struct oc_kv_pooling *p, size_t share) {
-    const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][share];
-    uint64_t bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][share]);
-
-    if (oc_kv_area_ssd_exceeds_pool(ssd)) {
-        return oc_min(bytes, oc_kv_area_capacity(ssd) / RECENT_PART);
-    }
-    return bytes;
-}
-
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
     p->stopping = true;
     oc_kv_store_spare_surplus_entries(p->store);
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
 
-        ssd->recent_bytes = recent_limit(p, i);
+        ssd->recent_bytes = oc_kv_area_capacity(&p->areas[OC_KV_LEVEL_POOL][i]);
+        if (oc_kv_area_ssd_exceeds_pool(ssd)) {
+            ssd->recent_bytes = oc_min(ssd->recent_bytes, oc_kv_area_capacity(ssd) / RECENT_PART);
+        }
+        ssd->leaves_older = true;
         ssd->stop_clock = oc_kv_area_order(ssd)->clock;
+    }
+}
+
+void oc_kv_pooling_include_older(struct oc_kv_pooling *p) {
+    for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
+        p->areas[OC_KV_LEVEL_SSD][i].leaves_older = false;
     }
 }
 
@@ -63,7 +63,7 @@ bool oc_kv_pooling_is_drained(const struct oc_kv_pooling *p) {
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
 
-        if (kept_on_ssd(ssd) > 0 && !ssd->peers_full) {
+        if (kept_on_ssd(ssd) > 0 && (ssd->recent_bytes > 0 || !ssd->leaves_older)) {
             return false;
         }
     }
@@ -125,7 +125,7 @@ static void take_urgent(const struct oc_kv_pooling *p, uint64_t bytes, struct oc
 static struct oc_kv_node *next_end(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
     struct oc_kv_node *end = oc_kv_area_newest(a);
 
-    if (end != NULL && a->peers_full && !is_recent(p, end)) {
+    if (end != NULL && a->leaves_older && !is_recent(p, end)) {
         return NULL;
     }
     return end;
@@ -172,7 +172,7 @@ struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share,
 
         oc_kv_offer_add(o, c, end);
         p->offers_older =
-            c.entry != NULL && !is_recent(p, end) && !p->areas[OC_KV_LEVEL_SSD][share].peers_full;
+            c.entry != NULL && !is_recent(p, end) && !p->areas[OC_KV_LEVEL_SSD][share].leaves_older;
     }
     return a;
 }
@@ -182,8 +182,7 @@ struct oc_kv_area *oc_kv_drain_sample(struct oc_kv_pooling *p, size_t share,
 struct oc_kv_bid oc_kv_drain_limit_bid(const struct oc_kv_pooling *p, const struct oc_kv_area *a,
                                        struct oc_kv_bid bid) {
     if (p->offers_older) {
-        uint64_t reserve = oc_min(oc_kv_reserve_bytes(&p->areas[OC_KV_LEVEL_SSD][a->share]),
-                                  recent_limit(p, a->share));
+        uint64_t reserve = oc_kv_reserve_bytes(&p->areas[OC_KV_LEVEL_SSD][a->share]);
 
         bid.accepted_bytes = oc_min(bid.accepted_bytes, oc_excess(bid.room_bytes, reserve));
     }
@@ -249,7 +248,7 @@ void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t by
                       struct oc_kv_offer *o) {
     o->count = 0;
     if (bytes == 0 && p->offers_older) {
-        p->areas[OC_KV_LEVEL_SSD][a->share].peers_full = true;
+        p->areas[OC_KV_LEVEL_SSD][a->share].leaves_older = true;
         return;
     }
     if (bytes == 0) {

@@ -31,6 +31,9 @@ struct oc_kv_probes {
 
 /* The drain that follows is a stop's. This cannot be undone. */
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p);
+/* The stop now takes the older blocks too. They can use up its time, so call this only when the
+ * engines have released theirs. */
+void oc_kv_pooling_include_older(struct oc_kv_pooling *p);
 /* In a stop: ends the retentions and handoffs, whose blocks go first. */
 void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all);
 /* Whether the drain has nothing more to offer, not even blocks that are pinned now. */

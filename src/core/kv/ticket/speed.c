@@ -93,13 +93,15 @@ bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_quer
     return other->number < query->number;
 }
 
-/* What the holder sends in the time of a fetch. A short measurement may have seen only a burst, so
- * it is trusted for no more than four times its bytes. */
+/* What the holder sends in the time of a fetch, which tenants share. A short measurement may have
+ * seen only a burst, so it is trusted for no more than four times its bytes. */
 static double timely_bytes(const struct oc_speed_holder *h, double rate) {
-    if (!is_measured(&h->speed)) {
-        return FIRST_BYTES;
+    double tenants = 1 + (double)h->foreign_fetches / 2, bytes = FIRST_BYTES;
+
+    if (is_measured(&h->speed)) {
+        bytes = least(rate * fetch_ns(h), 4 * (double)h->speed.bytes);
     }
-    return most(least(rate * fetch_ns(h), 4 * (double)h->speed.bytes), FETCH_BYTES_MIN);
+    return most(bytes / tenants, FETCH_BYTES_MIN);
 }
 
 static double fetch_bytes(const struct oc_speed_holder *h, double rate, double block) {

@@ -3,9 +3,9 @@
  * A prefix is read in order, in fetches that each take about 50 ms. So shares follow speed, and
  * whatever has arrived at a deadline is nearly a prefix.
  *
- * Each holder has a limit on the bytes in flight, which follows its measured rate and latency. The
- * oldest query uses as much of it as it can, and later ones get the rest. Every query may have one
- * small fetch in any case, so none starves. */
+ * A tenant has a limit on the bytes in flight from each holder, which follows its measured rate and
+ * latency. The oldest query uses as much of it as it can, and later ones get the rest. Every query
+ * may have one small fetch in any case, so none starves. */
 #ifndef OC_CORE_KV_TICKET_SPEED_H
 #define OC_CORE_KV_TICKET_SPEED_H
 
@@ -39,7 +39,8 @@ struct oc_speed_holder {
     uint64_t pending_bytes, own_bytes; /* that it has yet to send: to us all; to this query */
     uint64_t ahead_bytes;              /* in flight for the queries that this one yields to */
     unsigned fetches, own_fetches;
-    unsigned threads; /* of ours; a fetch uses at most one flow on each */
+    unsigned foreign_fetches; /* of other tenants */
+    unsigned threads;         /* of ours; a fetch uses at most one flow on each */
 };
 
 /* A query's place in the order. It is zeroed for a fetch that serves no query. */
