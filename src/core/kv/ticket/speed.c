@@ -120,7 +120,9 @@ static double allowed_bytes(const struct oc_speed_holder *h, double rate, double
     double arrived = most(in_flight - (double)h->pending_bytes, 0);
     double delayed = rate * (double)(h->speed.grant_ns + h->rtt_ns);
     double ceiling = least(DEPTH_MAX * fetch, 2 * timely_bytes(h, rate));
-    double for_latency = least(most(arrived, fetch) + fetch + 4 * delayed, ceiling);
+    /* With small blocks, it takes several tickets to carry the bytes of a whole fetch. */
+    double whole = most(least(timely_bytes(h, rate), FETCH_BYTES_MAX), fetch);
+    double for_latency = least(most(arrived, fetch) + whole + 4 * delayed, ceiling);
     double flows = least(rate_or(&h->speed, 0) / FLOW_RATE, THREAD_FLOWS * threads);
 
     return most(for_latency, flows * most(block, fetch / threads)) - in_flight;
