@@ -65,6 +65,13 @@ def first_lending():
     return ROOT / ".deps/previous-kv-0.4"
 
 
+@pytest.fixture(scope="session")
+def first_descriptors():
+    """Release 0.5.0, the first that maps an engine's GPU memory through descriptors."""
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.5"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.5"
+
+
 @pytest.fixture(params=["previous", "released"])
 def older(request):
     return request.getfixturevalue(request.param)
@@ -72,7 +79,7 @@ def older(request):
 
 EVERY_RELEASE = pytest.mark.parametrize(
     "older",
-    ["previous", "released", "first_shared", "first_pooled", "first_lending"],
+    ["previous", "released", "first_shared", "first_pooled", "first_lending", "first_descriptors"],
     indirect=True,
 )
 
