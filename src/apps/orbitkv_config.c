@@ -47,18 +47,17 @@ static const struct oc_opt opts[] = {
 };
 /* clang-format on */
 
-static const char *const common[] = {"pool-size",         "http-addr", "ssd-cache-path",
-                                     "etcd-endpoints",    "addr",      "node-id",
-                                     "catalog-placement", NULL};
+static const char *const common[] = {
+    "pool-size", "http-addr", "ssd-cache-path", "etcd-endpoints", "addr", "node-id", NULL};
 
 static const struct oc_opt_table table = {
     .program = "orbitkv-cache-manager",
     .usage = "[flags]",
-    .about = "Keeps the KV blocks of this host's inference engines in memory, and shares them with "
-             "other hosts.",
+    .about = "Caches the KV blocks of this host's inference engines in memory and on SSD, and "
+             "shares them with other hosts.",
     .examples = "orbitkv-cache-manager --pool-size 4gb\n"
                 "orbitkv-cache-manager --addr 10.0.0.1:50055 --etcd-endpoints "
-                "http://10.0.0.101:2379 --node-id a --catalog-placement auto\n",
+                "http://10.0.0.101:2379\n",
     .env_prefix = "ORBITKV_",
     .opts = opts,
     .count = OC_ARRAY_LEN(opts),

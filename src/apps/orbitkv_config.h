@@ -6,278 +6,287 @@
 #include "kv/manager/manager.h"
 
 #define ORBITKV_OPTIONS(X)                                                                         \
-    X(SIZE, pool_size, "pool-size", "30gb", "Memory for KV blocks, allocated at start.",           \
-      .min = 1 << 20, .group = "Memory")                                                           \
+    X(SIZE, pool_size, "pool-size", "30gb",                                                        \
+      "Size of the memory pool for KV blocks, allocated at startup.", .min = 1 << 20,              \
+      .group = "Memory")                                                                           \
     X(BOOL, use_hugepages, "use-hugepages", "false",                                               \
-      "Take the pool from the reserved huge pages (vm.nr_hugepages).")                             \
+      "Allocate the pool from reserved huge pages (vm.nr_hugepages).")                             \
     X(BOOL, disable_numa, "disable-numa-affinity", "false",                                        \
       "Do not interleave the pool across NUMA nodes.")                                             \
     X(BOOL, blockwise, "blockwise-alloc", "true", "Blocks are always allocated one by one.",       \
       .hidden = true)                                                                              \
     X(LIST, ssd_paths, "ssd-cache-path", "",                                                       \
-      "Directory for copies of the blocks, which survive a restart. Repeat it for each SSD.",      \
+      "Directory for the SSD tier, which survives a restart. Repeat the flag for each SSD.",       \
       .arg = "DIR", .hint = OC_OPT_HINT_FILE, .repeats = true, .group = "SSD")                     \
     X(SIZE, ssd_capacity, "ssd-cache-capacity", "512gb",                                           \
-      "Space for all directories, divided equally. Each uses less if its disk has less.",          \
+      "Total size of the SSD tier, divided equally among its directories. A directory uses less "  \
+      "if its disk has less space.",                                                               \
       .min = 1 << 20)                                                                              \
     X(INT64, ssd_free_percent, "ssd-min-free-percent", "0",                                        \
-      "Part of each file system that stays free. The cache shrinks when other files need the "     \
+      "Percentage of each file system to keep free. The cache shrinks when other files need the "  \
       "space.",                                                                                    \
       .min = 0, .max = 99)                                                                         \
     X(ENUM, ssd_policy, "ssd-write-policy", "all",                                                 \
-      "Write every block when it is sealed, or only when it is first reused.",                     \
+      "Write every block to SSD as soon as it is complete, or only on its first reuse.",           \
       .words = "all|reuse")                                                                        \
     X(ENUM, ssd_backend, "ssd-backend", "auto",                                                    \
-      "How requests reach the kernel. auto is io_uring where it is allowed, else threads.",        \
+      "I/O backend. auto uses io_uring where it is allowed, and threads otherwise.",               \
       .words = "auto|uring|threads")                                                               \
     X(INT64, ssd_write_queue, "ssd-write-queue-depth", "8",                                        \
-      "MiB in one batch of writes. Each directory has one batch at a time and pins its blocks.",   \
+      "Size of a write batch in MiB. Each directory writes one batch at a time, and pins its "     \
+      "blocks.",                                                                                   \
       .min = 1, .max = 256)                                                                        \
     X(INT64, ssd_writes, "ssd-write-inflight", "2",                                                \
-      "Requests of a batch of writes that are under way at once. A request has up to 1 MiB, or "   \
-      "one block.",                                                                                \
+      "Concurrent I/O requests per write batch. A request covers up to 1 MiB, or one block.",      \
       .min = 1, .max = 256)                                                                        \
     X(INT64, ssd_read_batches, "ssd-prefetch-queue-depth", "2",                                    \
-      "Batches of reads that each directory runs at once, each on its own thread.", .min = 1,      \
-      .max = 64)                                                                                   \
-    X(INT64, ssd_reads, "ssd-prefetch-inflight", "16",                                             \
-      "Requests of a batch of reads that are under way at once.", .min = 1, .max = 256)            \
+      "Concurrent read batches per directory, each on its own thread.", .min = 1, .max = 64)       \
+    X(INT64, ssd_reads, "ssd-prefetch-inflight", "16", "Concurrent I/O requests per read batch.",  \
+      .min = 1, .max = 256)                                                                        \
     X(INT64, ssd_read_timeout_ms, "ssd-read-timeout-ms", "1000",                                   \
-      "Time without progress after which queries stop waiting for a directory.", .min = 8,         \
+      "Queries stop waiting for a directory that makes no progress for this long.", .min = 8,      \
       .max = 600000)                                                                               \
     X(INT64, ssd_shards, "ssd-cache-shards", "1", "A directory always has many files.", .min = 1,  \
       .hidden = true)                                                                              \
     X(ENUM, ssd_read_path, "ssd-read-path", "uring", "Reads always go through the pool.",          \
       .words = "uring", .hidden = true)                                                            \
     X(LIST, shared_addrs, "shared-cache", "",                                                      \
-      "Keep copies of the blocks in this object cache, where they outlive every manager: one "     \
-      "node, or some nodes of one cluster.",                                                       \
+      "Object cache to use as a shared tier, where blocks survive the loss of every manager: one " \
+      "node, or several nodes of one cluster.",                                                    \
       .arg = "HOST:PORT,...", .group = "Shared tier")                                              \
     X(STRING, shared_prefix, "shared-cache-prefix", "orbitkv",                                     \
-      "Beginning of all keys. Managers with the same one share their blocks and their drops.",     \
+      "Key prefix. Managers with the same prefix share their blocks and their drops.",             \
       .arg = "NAME")                                                                               \
     X(SIZE, shared_object_size, "shared-cache-object-size", "8mb",                                 \
-      "Most bytes of blocks in one object. A larger block is an object of its own.",               \
+      "Maximum size of the blocks packed into one object. A larger block gets its own object.",    \
       .min = 1 << 12, .max = 1 << 28)                                                              \
     X(INT64, shared_timeout_ms, "shared-cache-timeout-ms", "500",                                  \
-      "Time without an answer after which queries stop waiting for the object cache, and skip "    \
-      "it for a while.",                                                                           \
+      "Queries stop waiting for an object cache that does not respond for this long, and skip it " \
+      "temporarily.",                                                                              \
       .min = 10, .max = 600000)                                                                    \
     X(INT64, shared_refresh_ms, "shared-cache-refresh-ms", "30000",                                \
-      "Time between two checks of a block that is in use, unless its chain grows. A check keeps "  \
-      "it from eviction, or has it written again.",                                                \
+      "Interval between refreshes of a block that is in use, unless its prefix grows. A refresh "  \
+      "protects the block from eviction, or writes it again.",                                     \
       .min = 0, .max = 86400000)                                                                   \
     X(INT64, shared_flush_ms, "shared-cache-flush-ms", "5000",                                     \
-      "Longest time that a stopping manager spends on the blocks that are not written yet.",       \
-      .min = 0, .max = 3600000)                                                                    \
+      "Maximum time spent flushing unwritten blocks on shutdown.", .min = 0, .max = 3600000)       \
     X(BOOL, shared_tls, "shared-cache-tls", "false",                                               \
-      "Use TLS. Each of the next four flags turns it on too.")                                     \
+      "Use TLS. Each of the next four flags also enables it.")                                     \
     X(STRING, shared_ca, "shared-cache-tls-ca", "",                                                \
-      "CA certificates that sign the nodes' certificates. The default is the system's.",           \
+      "CA certificates for verifying the nodes. If unset, the system's are used.",                 \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, shared_cert, "shared-cache-tls-cert", "",                                            \
-      "Client certificate, for nodes that ask for one.", .hint = OC_OPT_HINT_FILE)                 \
-    X(STRING, shared_key, "shared-cache-tls-key", "", "Its private key.",                          \
+      "Client certificate, for nodes that require one.", .hint = OC_OPT_HINT_FILE)                 \
+    X(STRING, shared_key, "shared-cache-tls-key", "", "Private key for --shared-cache-tls-cert.",  \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, shared_server_name, "shared-cache-tls-server-name", "",                              \
-      "Name that the nodes' certificates must have. The default is the host of each address.",     \
+      "Name to verify in the nodes' certificates. If unset, it is the host of each address.",      \
       .arg = "NAME")                                                                               \
     X(STRING, shared_token_file, "shared-cache-token-file", "",                                    \
-      "File with a bearer token. It is read again when it changes.", .hint = OC_OPT_HINT_FILE)     \
+      "File with a bearer token. It is reloaded when it changes.", .hint = OC_OPT_HINT_FILE)       \
     X(STRING, socket, "bootstrap-socket", "",                                                      \
-      "Unix socket for engines. The default is /tmp/orbitkv-PORT.sock, with the port of --addr.",  \
+      "Unix socket for engines. If unset, it is /tmp/orbitkv-PORT.sock, with the port of --addr.", \
       .hint = OC_OPT_HINT_FILE, .group = "Engines")                                                \
     X(LIST, devices, "devices", "auto",                                                            \
-      "GPUs whose memory the manager copies directly, by CUDA number or UUID. auto is every "      \
-      "visible GPU that works. all is the same, but exits unless there is one and each works. "    \
-      "none is no GPU.",                                                                           \
+      "GPUs whose memory the manager accesses directly, by CUDA index or UUID. auto selects "      \
+      "every visible GPU that works. all selects every visible GPU, and exits if there is none "   \
+      "or one fails. none disables GPU access.",                                                   \
       .arg = "GPU,...")                                                                            \
     X(BOOL, disable_gpu_batch, "disable-gpu-batch", "false",                                       \
-      "Do not use cuMemcpyBatchAsync, but one call of the driver for each copy.")                  \
+      "Make one driver call per copy instead of using cuMemcpyBatchAsync.")                        \
     X(INT64, gpu_threads, "gpu-threads", "0",                                                      \
-      "Threads of each GPU, for its copies and checksums. 0: two more than the usable CPUs for "   \
-      "each GPU, from 4 to 16.",                                                                   \
+      "Threads per GPU for copies and checksums. 0 means the usable CPUs per GPU plus two, from "  \
+      "4 to 16.",                                                                                  \
       .min = 0, .max = OC_KV_GPU_THREADS_MAX)                                                      \
     X(INT64, copy_threads, "copy-threads", "0",                                                    \
-      "Threads that copy to and from the engines' host memory. 0: the usable CPUs, up to 64.",     \
+      "Threads that copy to and from the engines' host memory. 0 means one per usable CPU, up to " \
+      "64.",                                                                                       \
       .min = 0, .max = OC_KV_COPY_THREADS_MAX)                                                     \
     X(INT64, verify_percent, "verify-percent", "100",                                              \
-      "Part of the blocks whose checksums a restore from the pool verifies. Below 100, faulty "    \
-      "memory can give wrong tokens. Reads from a peer, an SSD or the shared tier are always "     \
-      "verified.",                                                                                 \
+      "Percentage of blocks whose checksums are verified on a restore from the pool. Below 100, "  \
+      "faulty memory can cause incorrect output. Reads from a peer, an SSD or the shared tier "    \
+      "are always verified.",                                                                      \
       .min = 1, .max = 100)                                                                        \
     X(SIZE, query_budget, "query-budget", "auto",                                                  \
-      "Bytes that all query leases may pin. auto is 75 % of the pool.", .words = "auto", .min = 1) \
+      "Limit on the bytes pinned by all query leases. auto is 75 % of the pool.", .words = "auto", \
+      .min = 1)                                                                                    \
     X(SIZE, instance_budget, "query-instance-budget", "auto",                                      \
-      "Bytes that the query leases of one engine connection may pin. With auto, only "             \
+      "Limit on the bytes pinned by the query leases of one engine connection. With auto, only "   \
       "--query-budget applies.",                                                                   \
       .words = "auto", .min = 1)                                                                   \
     X(SIZE, retain_limit, "retain-limit", "auto",                                                  \
-      "Bytes that retentions may keep from eviction, at most 75 % of the pool. auto is 25 %. "     \
-      "Tenants get parts in proportion to their quotas.",                                          \
+      "Limit on the bytes that retentions protect from eviction, at most 75 % of the pool. auto "  \
+      "is 25 %. Tenants get shares in proportion to their quotas.",                                \
       .words = "auto")                                                                             \
     X(INT64, query_stall_ms, "query-stall-ms", "3000",                                             \
-      "Time for which a query waits for a budget or a full pool while no earlier query makes "     \
-      "progress. It then gets what fits.",                                                         \
+      "How long a query waits for a budget or a full pool while no earlier query makes progress. " \
+      "It then loads what fits.",                                                                  \
       .min = 0, .max = 600000)                                                                     \
     X(INT64, query_wait_ms, "query-wait-ms", "60000",                                              \
-      "Longest time that a query waits for a budget.", .min = 0, .max = 600000)                    \
+      "Maximum time that a query waits for a budget.", .min = 0, .max = 600000)                    \
     X(LIST, tenant_texts, "tenant", "",                                                            \
-      "Admit the engines of another user or of a group, with their own namespaces and a quota in " \
-      "the pool: NAME:user:USER:QUOTA or NAME:group:GROUP:QUOTA. Repeat it for each tenant.",      \
+      "Accept engines from another user or group, with separate namespaces and a quota in the "    \
+      "pool: NAME:user:USER:QUOTA or NAME:group:GROUP:QUOTA. Repeat the flag for each tenant.",    \
       .arg = "TENANT", .repeats = true)                                                            \
     X(LIST, etcd_endpoints, "etcd-endpoints", "",                                                  \
-      "etcd members, such as http://10.0.0.101:2379. Without them the manager runs standalone.",   \
+      "URLs of etcd, such as http://10.0.0.101:2379. Without them, the manager runs "              \
+      "standalone.",                                                                               \
       .arg = "URL,...", .group = "Cluster")                                                        \
     X(STRING, addr, "addr", "127.0.0.1:50055",                                                     \
-      "Address at which other managers reach this one. A standalone manager does not open it.",    \
+      "Address at which other managers reach this one. A standalone manager does not listen on "   \
+      "it.",                                                                                       \
       .arg = "IP:PORT")                                                                            \
     X(STRING, cluster_name, "cluster-name", "orbitkv",                                             \
-      "Name of the cluster in etcd, the same on every manager.", .arg = "NAME")                    \
+      "Name of the cluster in etcd. It must be the same on every manager.", .arg = "NAME")         \
     X(STRING, node_id, "node-id", "",                                                              \
-      "Stable name of this manager, distinct in the cluster. The default is the host name.",       \
+      "Stable name of this manager, unique in the cluster. If unset, it is the host name.",        \
       .arg = "ID")                                                                                 \
     X(LIST, catalog_nodes, "catalog-nodes", "",                                                    \
-      "Node ids of the 1 to 16 managers that host the catalog, the same on every manager.",        \
+      "Node ids of the 1 to 16 managers that host the catalog, the index of block locations. The " \
+      "list must be the same on every manager. If unset, the managers choose the nodes.",          \
       .arg = "ID,...")                                                                             \
     X(INT64, catalog_replicas, "catalog-replicas", "1",                                            \
-      "Number of catalog nodes that hold each shard, the same on every manager.", .min = 1,        \
-      .max = OC_KV_HOSTS_MAX)                                                                      \
+      "Replication factor of the catalog: the number of nodes that hold each shard. It must be "   \
+      "the same on every manager.",                                                                \
+      .default_help = "2 with automatic placement, otherwise 1", .min = 1, .max = OC_KV_HOSTS_MAX) \
     X(ENUM, catalog_placement, "catalog-placement", "fixed",                                       \
-      "With auto, another member takes the shards of a catalog node that is drained, stops or "    \
-      "stays away, and a new cluster has two replicas by default. Without --catalog-nodes, the "   \
-      "default is auto.",                                                                          \
-      .words = "fixed|auto")                                                                       \
+      "With auto, another member takes over the shards of a catalog node that is drained, shuts "  \
+      "down or stays unavailable. With fixed, only an operator changes the catalog nodes.",        \
+      .default_help = "auto, or fixed with --catalog-nodes", .words = "fixed|auto")                \
     X(INT64, catalog_failover_s, "catalog-failover-secs", "30",                                    \
-      "With --catalog-placement auto, the time for which a catalog node may be unregistered, as "  \
-      "in a restart, or cut off from its peers.",                                                  \
+      "With automatic placement, how long a catalog node may be unregistered (as during a "        \
+      "restart) or partitioned from its peers before it is replaced.",                             \
       .min = 1, .max = 86400, .seconds = true)                                                     \
     X(INT64, ttl_s, "membership-ttl-secs", "30",                                                   \
-      "Lifetime of the etcd lease. Remote work stops after half of it without a renewal.",         \
+      "TTL of the etcd lease. Remote operations stop after half of it passes without a renewal.",  \
       .min = 12, .max = 3600, .seconds = true)                                                     \
     X(SIZE, catalog_budget, "catalog-budget", "auto",                                              \
-      "Most memory for the catalog shards that this manager hosts. auto is an eighth of what the " \
-      "pool leaves of the cgroup's or the machine's memory, and at least 256mb.",                  \
+      "Memory limit for the catalog shards on this manager. auto is one eighth of the cgroup's "   \
+      "or machine's memory outside the pool, and at least 256mb.",                                 \
       .words = "auto", .min = 16 << 20)                                                            \
     X(SIZE, journal_bytes, "inventory-journal-bytes", "16mb",                                      \
-      "Memory for inventory changes that catalog nodes have not acknowledged. An overflow causes " \
-      "a snapshot.",                                                                               \
+      "Memory for inventory changes that catalog nodes have not yet acknowledged. An overflow "    \
+      "triggers a full snapshot.",                                                                 \
       .min = 1)                                                                                    \
     X(ENUM, pooling, "pooling", "on",                                                              \
-      "Use the managers' memory as one pool: evict duplicates first, and move last copies to "     \
-      "peers with colder memory.",                                                                 \
+      "Use the managers' memory as one pool: evict duplicates first, and migrate the last copy "   \
+      "of a block to a peer with colder blocks.",                                                  \
       .words = "off|on")                                                                           \
     X(SIZE, pooling_rate, "pooling-rate", "4gb",                                                   \
-      "Most bytes of last copies that this manager moves to peers in a second, except in a "       \
+      "Rate limit for migrating blocks to peers, in bytes per second. It does not apply to a "     \
       "drain.",                                                                                    \
       .min = 1 << 10)                                                                              \
     X(INT64, pooling_wait_ms, "pooling-wait-ms", "50",                                             \
-      "Longest time that a save waits for last copies to move out, if it would evict them. A "     \
-      "save that continues a waiting save has the same limit. A large restore waits too, if "      \
-      "--pooling-rate can move a quarter of the pool in this time.",                               \
+      "Maximum time that a save waits for last copies to migrate before it evicts them. A save "   \
+      "that continues a waiting save has the same limit. A large restore also waits if "           \
+      "--pooling-rate can migrate a quarter of the pool in this time.",                            \
       .min = 0, .max = 10000)                                                                      \
     X(INT64, drain_timeout_s, "drain-timeout-secs", "20",                                          \
-      "Longest time for handing recent blocks and, with automatic placement, the catalog to "      \
-      "peers after SIGTERM. 0 skips that.",                                                        \
+      "Time limit on graceful shutdown (SIGTERM) for migrating recent blocks and, with automatic " \
+      "placement, the catalog to peers. 0 skips the migration.",                                   \
       .min = 0, .max = OC_KV_DRAIN_S_MAX, .seconds = true)                                         \
     X(SIZE, transfer_budget, "transfer-budget", "auto",                                            \
-      "Bytes that may be pinned for other managers. auto is half of the pool.", .words = "auto",   \
-      .min = 1)                                                                                    \
+      "Limit on the bytes pinned for reads by other managers. auto is half of the pool.",          \
+      .words = "auto", .min = 1)                                                                   \
     X(INT64, transfer_threads, "transfer-threads", "0",                                            \
-      "Threads that send, receive and verify blocks over TCP. 0: the usable CPUs, from 2 to 32.",  \
+      "Threads that send, receive and verify blocks over TCP. 0 means one per usable CPU, from 2 " \
+      "to 32.",                                                                                    \
       .min = 0, .max = OC_KV_LANES_MAX)                                                            \
     X(INT64, verify_threads, "verify-threads", "0",                                                \
-      "Threads that verify blocks from RDMA or shared memory. 0: the usable CPUs, from 2 to 64.",  \
+      "Threads that verify blocks from RDMA or shared memory. 0 means one per usable CPU, from 2 " \
+      "to 64.",                                                                                    \
       .min = 0, .max = OC_KV_VERIFY_THREADS_MAX)                                                   \
     X(INT64, transfer_fanout, "transfer-fanout", "0",                                              \
-      "Managers to which this one sends a block within 10 s before it refers further requesters "  \
-      "to them. 0: it never does.",                                                                \
+      "Number of managers to which this one sends a block within 10 s before it redirects "        \
+      "further requesters to them. 0 disables redirects.",                                         \
       .min = 0, .max = OC_SPREAD_FANOUT_MAX)                                                       \
     X(INT64, transfer_timeout_s, "transfer-lock-timeout-secs", "120",                              \
-      "Longest time that one transfer between managers may take.", .min = 1, .max = 86400,         \
-      .seconds = true)                                                                             \
+      "Timeout for one transfer between managers.", .min = 1, .max = 86400, .seconds = true)       \
     X(INT64, peer_stall_ms, "peer-stall-ms", "200",                                                \
-      "Time after which queries stop waiting for a manager that answers nothing, not even pings. " \
-      "It grows with a long round trip.",                                                          \
+      "Queries stop waiting for a manager that does not respond, even to pings, for this long. "   \
+      "The timeout grows with a long round-trip time.",                                            \
       .min = 100, .max = 600000)                                                                   \
     X(INT64, peer_retry_ms, "peer-retry-ms", "3000",                                               \
-      "Time after which a silent call or connection to another manager is replaced.", .min = 600,  \
-      .max = 600000)                                                                               \
+      "A call or connection to another manager is replaced if it is silent for this long.",        \
+      .min = 600, .max = 600000)                                                                   \
     X(INT64, peer_progress_ms, "peer-progress-timeout-ms", "10000",                                \
-      "Time after which queries stop waiting for a manager that answers but makes no progress.",   \
+      "Queries stop waiting for a manager that responds but makes no progress for this long.",     \
       .min = 500, .max = 86400000)                                                                 \
     X(INT64, transfer_port, "transfer-port", "0",                                                  \
-      "TCP port for block data, at the IP address of --addr. 0 picks a free one.", .max = 65535,   \
+      "TCP port for block data, on the IP address of --addr. 0 picks a free port.", .max = 65535,  \
       .arg = "PORT")                                                                               \
     X(ENUM, transport, "transport", "auto",                                                        \
-      "How blocks move between managers. auto is Mooncake if it is installed and the host has an " \
-      "RDMA device, else shared memory on one host, else TCP; with MC_FORCE_TCP=1 it is TCP.",     \
+      "Transport for blocks between managers. auto uses Mooncake if it is installed and the host " \
+      "has an RDMA device, and otherwise shared memory within a host and TCP between hosts. With " \
+      "MC_FORCE_TCP=1, auto uses TCP.",                                                            \
       .words = "auto|tcp|shm|mooncake")                                                            \
     X(LIST, nics, "nics", "",                                                                      \
-      "RDMA devices, such as mlx5_0,mlx5_1. It selects Mooncake, which otherwise uses all active " \
-      "ones.",                                                                                     \
+      "RDMA devices, such as mlx5_0,mlx5_1. This flag selects Mooncake, which otherwise uses all " \
+      "active devices.",                                                                           \
       .arg = "NAME,...")                                                                           \
     X(STRING, events_addr, "kv-events-addr", "",                                                   \
-      "Publish KV events to ZeroMQ subscribers that connect to this address. It needs libzmq.",    \
+      "Publish KV events to ZeroMQ subscribers that connect to this address. Requires libzmq.",    \
       .arg = "IP:PORT", .group = "KV events")                                                      \
     X(LIST, events_routers, "kv-events-connect", "",                                               \
       "Publish KV events to these listening ZeroMQ subscribers, such as llm-d.",                   \
       .arg = "HOST:PORT,...")                                                                      \
     X(STRING, events_replay_addr, "kv-events-replay-addr", "",                                     \
-      "Address at which subscribers can ask for the last 10,000 batches again.", .arg = "IP:PORT") \
+      "Address at which subscribers can request a replay of the last 10,000 batches.",             \
+      .arg = "IP:PORT")                                                                            \
     X(STRING, events_topic, "kv-events-topic", "orbitkv",                                          \
       "Topic for the events of all namespaces. If it is empty, only engines' topics are "          \
       "published.",                                                                                \
       .arg = "TOPIC")                                                                              \
-    X(STRING, events_medium, "kv-events-medium", "CPU", "The medium that events name.",            \
+    X(STRING, events_medium, "kv-events-medium", "CPU", "Value of the medium field in events.",    \
       .arg = "NAME")                                                                               \
     X(ENUM, events_format, "kv-events-format", "map",                                              \
       "Encode each event as a map, as vLLM does, or as an array, as it did before June 2026.",     \
       .words = "map|array")                                                                        \
     X(STRING, events_token_file, "kv-events-token-file", "",                                       \
-      "File of tokens. A subscriber must give one as its ZeroMQ PLAIN password.",                  \
+      "File of tokens. A subscriber must send one as its ZeroMQ PLAIN password.",                  \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, peer_cert, "peer-tls-cert", "",                                                      \
-      "Certificate for mutual TLS between managers. It must be for --node-id. SIGHUP reloads the " \
-      "files of this group.",                                                                      \
+      "Certificate for mutual TLS between managers. It must be issued for --node-id. SIGHUP "      \
+      "reloads all files in this group.",                                                          \
       .hint = OC_OPT_HINT_FILE, .group = "Security")                                               \
-    X(STRING, peer_key, "peer-tls-key", "", "Its private key.", .hint = OC_OPT_HINT_FILE)          \
-    X(STRING, peer_ca, "peer-tls-ca", "", "CA certificates that sign the managers' certificates.", \
+    X(STRING, peer_key, "peer-tls-key", "", "Private key for --peer-tls-cert.",                    \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
+    X(STRING, peer_ca, "peer-tls-ca", "", "CA certificates for verifying other managers.",         \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, etcd_ca, "etcd-ca", "",                                                              \
-      "CA certificates for https:// etcd endpoints. The default is the system's.",                 \
+      "CA certificates for https:// etcd endpoints. If unset, the system's are used.",             \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, etcd_cert, "etcd-cert", "", "Client certificate for etcd.",                          \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, etcd_key, "etcd-key", "", "Its private key.", .hint = OC_OPT_HINT_FILE)              \
-    X(STRING, etcd_user, "etcd-user", "", "User to log in to etcd as.", .arg = "NAME")             \
-    X(STRING, etcd_password_file, "etcd-password-file", "", "File with that user's password.",     \
+    X(STRING, etcd_key, "etcd-key", "", "Private key for --etcd-cert.", .hint = OC_OPT_HINT_FILE)  \
+    X(STRING, etcd_user, "etcd-user", "", "User name for etcd authentication.", .arg = "NAME")     \
+    X(STRING, etcd_password_file, "etcd-password-file", "",                                        \
+      "File with the password of --etcd-user.", .hint = OC_OPT_HINT_FILE)                          \
+    X(STRING, http_cert, "http-tls-cert", "", "Certificate for serving HTTPS on --http-addr.",     \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, http_cert, "http-tls-cert", "", "Certificate with which --http-addr speaks HTTPS.",  \
+    X(STRING, http_key, "http-tls-key", "", "Private key for --http-tls-cert.",                    \
       .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, http_key, "http-tls-key", "", "Its private key.", .hint = OC_OPT_HINT_FILE)          \
     X(STRING, http_token_file, "http-token-file", "",                                              \
-      "File of bearer tokens, one on each line. Every HTTP request except /health and /ready "     \
-      "then needs one.",                                                                           \
+      "File of bearer tokens, one per line. Every HTTP request except /health and /ready then "    \
+      "requires one.",                                                                             \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, http_addr, "http-addr", ":9091",                                                     \
-      "Address for health checks, metrics and administration. Without a host it is every IPv4 "    \
-      "and IPv6 address.",                                                                         \
+      "Address for health checks, metrics and administration. Without a host, the manager "        \
+      "listens on all IPv4 and IPv6 addresses.",                                                   \
       .arg = "HOST:PORT", .group = "Administration")                                               \
     X(STRING, allowed_hosts, "http-allowed-hosts", "",                                             \
-      "Host names under which HTTP requests are served, such as localhost,*.example.com. It "      \
-      "keeps "                                                                                     \
-      "web pages out (DNS rebinding). IP addresses always pass. Empty means any name.",            \
+      "Host names to accept in HTTP requests, such as localhost,*.example.com. This prevents DNS " \
+      "rebinding. IP addresses are always accepted, and an empty list accepts any name.",          \
       .arg = "NAME,...", .commas = true)                                                           \
     X(BOOL, remote_admin, "http-remote-admin", "false",                                            \
       "Accept POST requests from other hosts. Use it with --http-token-file.")                     \
     X(ENUM, metrics, "enable-prometheus", "true", "Serve /metrics.", .words = "false|true")        \
-    X(ENUM, log_level, "log-level", "info", "Least severe level to log.",                          \
+    X(ENUM, log_level, "log-level", "info", "Minimum severity to log.",                            \
       .words = "debug|info|warn|error")                                                            \
     X(ENUM, log_format, "log-format", "text", "Format of the log on standard error.",              \
       .words = "text|json")                                                                        \
     X(STRING, ports_file, "ports-file", "",                                                        \
-      "Write the ports and the process id to this file once they are open. It allows port 0 in "   \
+      "Write the process id and the ports to this file once they are open. This allows port 0 in " \
       "--addr.",                                                                                   \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(BOOL, version, "version", "false", "Print the version and exit.", .flag_only = true)

@@ -102,6 +102,7 @@ struct oc_opt {
     const char *name;    /* lower case, words joined by - */
     const char *initial; /* the default as text; must parse */
     const char *help;
+    const char *default_help; /* shown instead of `initial`, if other options decide the default */
     const char *arg;      /* name of the value in the help, such as "HOST:PORT"; NULL: by kind */
     const char *group;    /* starts a section of the help with this title; NULL: same section */
     const char *words;    /* ENUM: "none|interval|always"; SIZE: a word for UINT64_MAX, or NULL */

@@ -55,8 +55,13 @@ static int help_option(const struct oc_opts *o, const struct oc_opt *opt, struct
     char text[1536];
     char letter[8] = "";
     bool quote = opt->kind == OC_OPT_STRING || opt->kind == OC_OPT_LIST;
+    const char *initial = opt->initial;
     int r;
 
+    if (opt->default_help != NULL) {
+        initial = opt->default_help;
+        quote = false;
+    }
     if (opt->letter != 0) {
         (void)snprintf(letter, sizeof letter, "-%c, ", opt->letter);
     }
@@ -64,7 +69,7 @@ static int help_option(const struct oc_opts *o, const struct oc_opt *opt, struct
                       opt->kind == OC_OPT_BOOL ? "" : " ", placeholder(opt));
     (void)oc_opt_env_name(o, opt, env);
     (void)snprintf(text, sizeof text, "%s%s (default %s%s%s%s%s)", opt->help,
-                   opt->ignored ? "; accepted and ignored" : "", quote ? "\"" : "", opt->initial,
+                   opt->ignored ? "; accepted and ignored" : "", quote ? "\"" : "", initial,
                    quote ? "\"" : "", env[0] != 0 ? "; " : "", env);
     return r == OC_OK ? wrap(out, text, HELP_INDENT) : r;
 }

@@ -23,8 +23,8 @@ def _version() -> str:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="orbitkv",
-        description="Inspect, test and measure a KV cache.",
-        epilog="Exit status: 0 if all is well, 1 for a problem, 2 for a usage error.",
+        description="Inspect, test and benchmark a KV cache.",
+        epilog="Exit status: 0 on success, 1 if a problem is found, 2 for a usage error.",
     )
     parser.add_argument("--version", action="version", version=f"orbitkv {_version()}")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)

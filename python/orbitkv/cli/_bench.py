@@ -1,6 +1,6 @@
 """Measure saves, lookups and restores, or replay a request trace.
 
-It fills the manager's cache, and so evicts other blocks. Run it on the manager's host.
+It fills the manager's cache, which evicts other blocks. Run it on the manager's host.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--trace", metavar="FILE", help="replay this trace (JSON lines with hash_ids; - for stdin)")
     add("--block-size", metavar="SIZE", type=_block_size, default="64KiB", help="default: 64KiB")
-    add("--blocks", metavar="N", type=_positive, default=128, help="in a prompt (default: 128)")
+    add("--blocks", metavar="N", type=_positive, default=128, help="per prompt (default: 128)")
     add("--prompts", metavar="N", type=_positive, default=200, help="default: 200")
 
 

@@ -1,7 +1,7 @@
-"""Make a round trip on each tier and to each peer, and name what is wrong.
+"""Test a round trip through each tier and to each peer, and diagnose problems.
 
 Run it on the manager's host, as the manager's user. It stores a few test blocks of 64 KiB and is
-safe under load. With --engine it checks two vLLM or SGLang servers instead, from any host.
+safe under load. With --engine, it checks two vLLM or SGLang servers instead, from any host.
 """
 
 from __future__ import annotations

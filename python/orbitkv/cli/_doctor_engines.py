@@ -55,15 +55,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--engine",
         metavar="URL",
         action="append",
-        help="given twice, check two vLLM or SGLang servers instead: the second must restore a "
-        "prompt of the first, with the log probabilities of a cold run (API key: $VLLM_API_KEY)",
+        help="pass twice to check two vLLM or SGLang servers instead: the second must hit a "
+        "prompt that the first prefilled, and match the log probabilities of a cold run "
+        "(API key: $VLLM_API_KEY)",
     )
     parser.add_argument(
         "--prompt-tokens",
         metavar="N",
         type=int,
         default=2056,
-        help="the length of that prompt, if the model allows it (default: %(default)s)",
+        help="length of that prompt in tokens, if the model allows it (default: %(default)s)",
     )
     parser.set_defaults(usage_error=parser.error)
 

@@ -1,6 +1,6 @@
-"""Hand a manager's last copies to its peers, before its host is removed.
+"""Migrate the blocks that only this manager holds to its peers, before you remove its host.
 
-The manager goes on serving engines, but takes no blocks from peers until --cancel or a restart.
+The manager keeps serving engines, but accepts no blocks from peers until --cancel or a restart.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def _seconds(text: str) -> int:
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     add = parser.add_argument
     add("--timeout", metavar="SECONDS", type=_seconds, default=600, help="default: 600")
-    add("--cancel", action="store_true", help="end the drain, and take blocks from peers again")
+    add("--cancel", action="store_true", help="end the drain, and accept blocks from peers again")
 
 
 def _describe(drain: dict[str, Any]) -> str:

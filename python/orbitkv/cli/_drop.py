@@ -1,6 +1,7 @@
-"""Drop a namespace's blocks from every manager and tier; without a name, list the namespaces.
+"""Invalidate a namespace's blocks on every manager and tier, or list the namespaces.
 
-Use it when cached blocks are wrong. An ordinary update of weights needs no drop.
+Without a name, it only lists them. Use it when cached blocks are incorrect. An ordinary weight
+update needs no drop.
 """
 
 from __future__ import annotations

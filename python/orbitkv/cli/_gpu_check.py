@@ -1,4 +1,4 @@
-"""Verify the bytes and measure the speed of copies between each GPU and a running manager."""
+"""Verify copies between each GPU and a running manager, and measure their throughput."""
 
 from __future__ import annotations
 
@@ -401,12 +401,12 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         help="check the GPU with this number; repeat it for several (default: all)",
     )
     add("--mib", type=_positive, default=256, help="copy this many MiB at a time (default: 256)")
-    add("--rounds", type=_positive, default=3, help="measure each copy this often (default: 3)")
+    add("--rounds", type=_positive, default=3, help="repetitions of each copy (default: 3)")
     add(
         "--piece-kib",
         type=_positive,
         action="append",
-        help="give one layer of a block this many KiB, up to 1024; repeat it for several sizes "
+        help="KiB per layer of a block, up to 1024; repeat the flag for several sizes "
         "(default: those of common models)",
     )
     add(

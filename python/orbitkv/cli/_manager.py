@@ -185,7 +185,7 @@ def shards_by_node(cluster: dict[str, Any]) -> dict[str, list[int]]:
 
 def add_socket_argument(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--socket", metavar="PATH", help="the engine socket, if it has another path here"
+        "--socket", metavar="PATH", help="the engine socket, if its path differs here"
     )
 
 

@@ -1,7 +1,7 @@
 """Show the catalog nodes, or change them while the cluster runs.
 
-`set` fills the new nodes beside the old ones, and returns once lookups have moved to them. It
-replaces a change that is in progress. Setting the current nodes cancels it.
+`set` fills the new nodes while the old ones keep serving, and returns once lookups have switched.
+It replaces any change in progress. Setting the current nodes cancels the change.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ _WRITE_S = 15
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("action", choices=("show", "set"))
-    parser.add_argument("nodes", nargs="*", metavar="ID", help="node ids; commas separate them too")
     parser.add_argument(
-        "--replicas", type=int, metavar="N", help="nodes for each shard (default: unchanged)"
+        "nodes", nargs="*", metavar="ID", help="node ids, separated by spaces or commas"
+    )
+    parser.add_argument(
+        "--replicas", type=int, metavar="N", help="replicas per shard (default: unchanged)"
     )
     parser.add_argument(
         "--timeout",

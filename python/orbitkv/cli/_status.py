@@ -1,7 +1,7 @@
-"""Show members, catalog shards, pools, hit ratios by tier and misses by reason.
+"""Show members, catalog shards, pools, hit rates by tier and misses by reason.
 
-It also shows models, retentions, and the hit ratio that smaller and larger pools would have. Counts
-are totals since each manager started. Every member's HTTP port is asked.
+It also shows models, retentions, and the predicted hit rate of smaller and larger pools. Counts
+are totals since each manager started. It queries every member's HTTP port.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _GAUGES = {
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--local", action="store_true", help="do not ask the other members")
+    parser.add_argument("--local", action="store_true", help="do not query the other members")
 
 
 def address_problems(cluster: dict[str, Any]) -> list[str]:

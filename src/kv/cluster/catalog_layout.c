@@ -145,6 +145,16 @@ static bool set_next(struct oc_kv_catalog *c, const struct oc_kv_hosts *hosts) {
     return has_hosts(c->layouts[OC_KV_NEXT], hosts);
 }
 
+static void log_placement(const struct oc_kv_catalog *c, const struct oc_kv_hosts *hosts) {
+    const char *message = "using the catalog placement stored in etcd";
+
+    if (oc_kv_members_lists_catalog_nodes(c->cfg.members)) {
+        message = "using the catalog placement stored in etcd, which overrides --catalog-nodes";
+    }
+    oc_log(OC_LOG_INFO, message, OC_F_U64("nodes", hosts->count),
+           OC_F_U64("replicas", hosts->replicas));
+}
+
 static void switch_to_next(struct oc_kv_catalog *c) {
     retire(c, OC_KV_PREVIOUS);
     c->layouts[OC_KV_PREVIOUS] = c->layouts[OC_KV_CURRENT];
@@ -159,8 +169,7 @@ static void switch_to_next(struct oc_kv_catalog *c) {
     c->layouts[OC_KV_PREVIOUS]->role = OC_KV_PREVIOUS;
     c->retire_ns = oc_kv_catalog_now(c) + (was_used ? RETIRE_NS : 0);
     oc_kv_catalog_mark_syncs(c);
-    oc_log(OC_LOG_INFO, "using the placement that was set online, in place of any --catalog-nodes",
-           OC_F_U64("nodes", hosts->count), OC_F_U64("replicas", hosts->replicas));
+    log_placement(c, hosts);
 }
 
 int oc_kv_catalog_follow_placement(struct oc_kv_catalog *c) {

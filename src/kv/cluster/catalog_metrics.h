@@ -37,7 +37,7 @@ enum oc_kv_lookup_result { OC_KV_LOOKUP_OK, OC_KV_LOOKUP_ERROR, OC_KV_LOOKUP_TIM
     X(COUNTER, REFUSED, "orbitkv_catalog_refused_records_total", \
       "Records left out of a shard because its budget was full.", .labels = {&by_shard}) \
     X(COUNTER, DROPPED, "orbitkv_catalog_dropped_records_total", \
-      "Those of the refused records that a shard had taken, and dropped for a newer one.", \
+      "Refused records that a shard had accepted, and then evicted for a newer one.", \
       .labels = {&by_shard}) \
     X(COUNTER, SWEPT_NODES, "orbitkv_catalog_sweep_removed_nodes_total", \
       "Owners removed because they left the cluster.") \
@@ -61,9 +61,9 @@ enum oc_kv_lookup_result { OC_KV_LOOKUP_OK, OC_KV_LOOKUP_ERROR, OC_KV_LOOKUP_TIM
     X(COUNTER, FAILOVERS, "orbitkv_catalog_failovers_total", \
       "Lookups that went to another replica because a catalog host failed or was slow.") \
     X(GAUGE, REPLICAS_UP, "orbitkv_catalog_replicas_available", \
-      "The fewest hosts that are members and answer, of any shard.") \
+      "Minimum over all shards of the replicas that are members and respond.") \
     X(GAUGE, REPLICAS_WANTED, "orbitkv_catalog_replicas", \
-      "The number of hosts that the placement gives each shard.")
+      "Number of replicas that the placement assigns to each shard.")
 /* clang-format on */
 
 #define OC_KV_CATALOG_METRIC_ID(kind, id, ...) OC_KV_CM_##id,

@@ -34,7 +34,7 @@ static const struct oc_metric_label by_skip = {"reason", skip_names, OC_ARRAY_LE
     X(GAUGE, OLDER, "orbitkv_membership_older_members",                                            \
       "Members that speak only older versions of the peer protocol.")                              \
     X(GAUGE, GENERATION, "orbitkv_placement_generation",                                           \
-      "Online writes of the placement that this manager knows of.")                                \
+      "Updates of the catalog placement in etcd that this manager has seen.")                      \
     X(GAUGE, CHANGING, "orbitkv_placement_changing",                                               \
       "1 while new catalog nodes are being filled.")                                               \
     X(COUNTER, REGISTRATIONS, "orbitkv_membership_registrations_total", "Registrations in etcd.")  \
@@ -465,6 +465,10 @@ void oc_kv_members_await_successors(struct oc_kv_members *m, uint64_t deadline_n
 
 bool oc_kv_members_automatic(const struct oc_kv_members *m) {
     return m->cfg.failover_s > 0;
+}
+
+bool oc_kv_members_lists_catalog_nodes(const struct oc_kv_members *m) {
+    return m->cfg.catalog_node_count > 0;
 }
 
 void oc_kv_members_hear(struct oc_kv_members *m, struct oc_span incarnation) {

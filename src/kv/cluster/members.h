@@ -85,7 +85,8 @@ void oc_kv_members_set_drained(struct oc_kv_members *m, bool drained);
  * deadline. */
 void oc_kv_members_await_successors(struct oc_kv_members *m, uint64_t deadline_ns,
                                     void (*done)(void *arg), void *arg);
-bool oc_kv_members_automatic(const struct oc_kv_members *m); /* the placement */
+bool oc_kv_members_automatic(const struct oc_kv_members *m);           /* the placement */
+bool oc_kv_members_lists_catalog_nodes(const struct oc_kv_members *m); /* in its configuration */
 /* These three run core/kv/member/contact.h. */
 void oc_kv_members_hear(struct oc_kv_members *m, struct oc_span incarnation);
 void oc_kv_members_tick_contact(struct oc_kv_members *m, bool hosts_shards);

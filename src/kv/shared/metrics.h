@@ -16,7 +16,7 @@ enum oc_kv_shared_op {
     X(GAUGE, FAILING, "orbitkv_shared_failing",                                                    \
       "1 while the shared tier is configured and queries skip it.")                                \
     X(HISTOGRAM, CALL_TIME, "orbitkv_shared_call_duration_seconds",                                \
-      "Time of a call to the object cache. A lookup or check includes the look at the packs.",     \
+      "Latency of a call to the object cache. A lookup or check includes inspecting the packs.",   \
       .labels = {&by_op}, OC_KV_TIMED)                                                             \
     X(COUNTER, FAILURES, "orbitkv_shared_call_failures_total",                                     \
       "Calls to the object cache that failed or timed out.", .labels = {&by_op})                   \

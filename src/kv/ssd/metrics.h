@@ -21,8 +21,8 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
       "Batches that ran without io_uring or without O_DIRECT.", .labels = {&by_fallback})          \
     X(COUNTER, WRITE_BYTES, "orbitkv_ssd_write_bytes_total", "Block bytes written to SSD.")        \
     X(COUNTER, MOVED_BYTES, "orbitkv_ssd_moved_bytes_total",                                       \
-      "Bytes copied from one segment to another, so that the first can be deleted.")               \
-    X(HISTOGRAM, WRITE_TIME, "orbitkv_ssd_write_duration_seconds", "Time of a batch of writes.",   \
+      "Bytes copied between segments by compaction.")                                              \
+    X(HISTOGRAM, WRITE_TIME, "orbitkv_ssd_write_duration_seconds", "Latency of a write batch.",    \
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, WRITE_FAILURES, "orbitkv_ssd_write_failures_total",                                 \
       "Batches of writes that failed.", .labels = {&by_failure})                                   \
@@ -32,10 +32,10 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
       "Blocks that left the write queue unwritten.", .labels = {&by_skip})                         \
     X(COUNTER, READ_BYTES, "orbitkv_ssd_prefetch_bytes_total",                                     \
       "Verified bytes read from SSD into the pool.")                                               \
-    X(HISTOGRAM, READ_TIME, "orbitkv_ssd_prefetch_duration_seconds", "Time of a batch of reads.",  \
+    X(HISTOGRAM, READ_TIME, "orbitkv_ssd_prefetch_duration_seconds", "Latency of a read batch.",   \
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, READ_FAILURES, "orbitkv_ssd_prefetch_failures_total",                               \
-      "Blocks whose read from SSD gave no block.", .labels = {&by_miss})                           \
+      "Blocks that could not be read from SSD.", .labels = {&by_miss})                             \
     X(COUNTER, READ_PAUSES, "orbitkv_ssd_prefetch_pauses_total",                                   \
       "Times that a read paused while it made room in the pool, to let other requests run.")       \
     X(GAUGE, READING, "orbitkv_ssd_prefetch_inflight", "Blocks that are queued or being read.")    \

@@ -21,10 +21,10 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
       .labels = {&by_status})                                                                      \
     X(COUNTER, FETCH_BYTES, "orbitkv_remote_fetch_bytes_total",                                    \
       "Verified bytes fetched from peers for engines.")                                            \
-    X(HISTOGRAM, FETCH_TIME, "orbitkv_remote_fetch_duration_seconds", "Time of a fetch.",          \
-      OC_KV_TIMED)                                                                                 \
-    X(HISTOGRAM, STAGE_TIME, "orbitkv_remote_stage_duration_seconds", "Time of a fetch's stages.", \
-      .labels = {&by_stage}, OC_KV_TIMED)                                                          \
+    X(HISTOGRAM, FETCH_TIME, "orbitkv_remote_fetch_duration_seconds",                              \
+      "Latency of a fetch from a peer.", OC_KV_TIMED)                                              \
+    X(HISTOGRAM, STAGE_TIME, "orbitkv_remote_stage_duration_seconds",                              \
+      "Latency of each stage of a fetch.", .labels = {&by_stage}, OC_KV_TIMED)                     \
     X(COUNTER, MISSES, "orbitkv_remote_misses_total",                                              \
       "Queries and lookups that peers could not complete.", .labels = {&by_miss})                  \
     X(COUNTER, COALESCED, "orbitkv_query_coalesced_reads_total",                                   \
@@ -38,7 +38,7 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(COUNTER, TICKET_WAITS, "orbitkv_transfer_ticket_waits_total",                                \
       "Fetches that waited for a ticket.")                                                         \
     X(COUNTER, PINGS, "orbitkv_peer_pings_total",                                                  \
-      "Connections made to see whether a peer answers.")                                           \
+      "Connections opened to check whether a peer responds.")                                      \
     X(COUNTER, STALLS, "orbitkv_peer_stalls_total",                                                \
       "Times that a peer stopped answering (--peer-stall-ms).")                                    \
     X(COUNTER, GRANT_WAITS, "orbitkv_transfer_grant_waits_total",                                  \
@@ -54,15 +54,15 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(COUNTER, GRANTED_BY, "orbitkv_transport_granted_bytes_total",                                \
       "Bytes that peers were allowed to read, by transport.", .labels = {&by_transport})           \
     X(GAUGE, OVERDUE_READS, "orbitkv_transport_reads_overdue",                                     \
-      "Mooncake reads that were given up and still own their buffers.")                            \
+      "Abandoned Mooncake reads that still own their buffers.")                                    \
     X(COUNTER, GRANTS, "orbitkv_transfer_grants_total", "Transfers granted to peers.")             \
     X(COUNTER, REFERRALS, "orbitkv_transfer_referrals_total",                                      \
       "Requesters that were referred to another copy (--transfer-fanout).")                        \
     X(COUNTER, RETURNS, "orbitkv_transfer_returns_total",                                          \
-      "Grants to requesters that came back because a referral led nowhere.")                       \
+      "Grants to requesters that returned after a failed referral.")                               \
     X(COUNTER, RELEASES, "orbitkv_transfer_releases_total", "Granted transfers that have ended.")  \
     X(GAUGE, OVERDUE_HOLDS, "orbitkv_transfer_lock_overdue",                                       \
-      "Mooncake and shared-memory grants that are past their time and stay pinned.")               \
+      "Mooncake and shared-memory grants that have timed out and stay pinned.")                    \
     X(COUNTER, WINDOWS, "orbitkv_transfer_windows_opened_total", "Windows issued to peers.")       \
     X(GAUGE, HELD_BYTES, "orbitkv_transfer_reserved_bytes", "Bytes pinned for peers.")             \
     X(GAUGE, HOLDS, "orbitkv_transfer_lock_active", "Transfers that peers have been granted.")     \
@@ -71,13 +71,13 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(COUNTER, REJECTIONS, "orbitkv_transfer_lock_rejections_total",                               \
       "Authorizations refused by a budget.", .labels = {&by_rejection})                            \
     X(COUNTER, MOVED_IN_BYTES, "orbitkv_pooling_received_bytes_total",                             \
-      "Verified bytes of last copies that peers have moved here.")                                 \
+      "Verified bytes of blocks that peers have migrated here.")                                   \
     X(COUNTER, MOVED_BYTES, "orbitkv_pooling_moved_bytes_total",                                   \
-      "Bytes of last copies that peers have taken over.")                                          \
+      "Bytes of blocks migrated to peers.")                                                        \
     X(COUNTER, POOLING_FAILURES, "orbitkv_pooling_failures_total",                                 \
-      "Offers to peers that failed or moved nothing.")                                             \
+      "Migration offers to peers that failed or moved nothing.")                                   \
     X(COUNTER, POOLING_YIELDS, "orbitkv_pooling_yields_total",                                     \
-      "Times that a move waited for the transfers of engines.")                                    \
+      "Times that migration yielded to the engines' transfers.")                                   \
     X(GAUGE, SURPLUS_BYTES, "orbitkv_pooling_surplus_bytes",                                       \
       "Bytes in the pool that are evicted first, because a peer keeps them.")                      \
     X(COUNTER, SURPLUS_EVICTED, "orbitkv_pooling_surplus_evicted_bytes_total",                     \

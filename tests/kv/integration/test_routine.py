@@ -16,6 +16,7 @@ from test_cli import problems, run
 
 AUTO = "--catalog-placement=auto"
 ONE_REPLICA = "--catalog-replicas=1"
+PLACEMENT_LOG = "using the catalog placement stored in etcd"
 
 
 def join(kv, etcd, node_ids, hosts, *flags):
@@ -93,6 +94,14 @@ def test_two_flags_start_a_cluster(kv):
     wait_hosts([first, second], "".join(sorted([socket.gethostname(), "_b"])), 2)
     keys, data = new_chain(first)
     assert read(second, keys) == data
+    assert PLACEMENT_LOG in first.log()  # Its placement has grown from one node to two.
+    assert "--catalog-nodes" not in first.log() + second.log()
+
+
+def test_the_log_says_when_etcd_overrides_the_listed_catalog_nodes(kv):
+    (c,) = join(kv, kv.etcd(), "c", "ab", AUTO, "--catalog-failover-secs=1")
+    wait_hosts([c], "c")
+    assert f"{PLACEMENT_LOG}, which overrides --catalog-nodes" in c.log()
 
 
 def test_status_fails_until_a_listed_catalog_node_has_ever_joined(kv):

@@ -20,11 +20,11 @@ enum oc_kv_tier_label {
     X(GAUGE, POOL_PINNED, "orbitkv_pool_pinned_bytes",                                             \
       "Bytes that leases, copies and transfers keep from eviction.")                               \
     X(COUNTER, ALLOC_FAILURES, "orbitkv_pool_alloc_failures_total",                                \
-      "Blocks that found no room after eviction.")                                                 \
+      "Blocks that could not be allocated even after eviction.")                                   \
     X(GAUGE, BLOCKS, "orbitkv_cache_resident_blocks", "Sealed blocks in the pool.")                \
     X(GAUGE, BYTES, "orbitkv_cache_resident_bytes", "Bytes of the sealed blocks.")                 \
     X(GAUGE, UNREACHABLE, "orbitkv_cache_unreachable_bytes",                                       \
-      "Bytes of blocks that follow a block which is on no local tier or peer.",                    \
+      "Bytes of blocks whose prefix has a block that is on no local tier or peer.",                \
       .labels = {&by_local_tier})                                                                  \
     X(COUNTER, MOVED_BYTES, "orbitkv_pool_moved_bytes_total",                                      \
       "Bytes moved within the pool to make room for larger blocks.")                               \
@@ -33,25 +33,26 @@ enum oc_kv_tier_label {
     X(COUNTER, MISS_REASONS, "orbitkv_cache_block_miss_reasons_total",                             \
       "Blocks that queries did not get, by reason.", .labels = {&by_reason})                       \
     X(COUNTER, TIER_REQUESTS, "orbitkv_cache_tier_block_requests_total",                           \
-      "Queried blocks, by where they came from.", .labels = {&by_tier})                            \
+      "Queried blocks, by the tier that served them.", .labels = {&by_tier})                       \
     X(COUNTER, LOOKUP_HITS, "orbitkv_cache_candidate_hits_total",                                  \
       "Blocks that lookups found on any tier or at a peer.")                                       \
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
       "Blocks that lookups did not find.")                                                         \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
-      "Part of the recently queried blocks that a pool of this multiple of the size would have "   \
-      "had. 0 until there are 100 recent queries.",                                                \
+      "Predicted hit rate of recently queried blocks for a pool of this multiple of the current "  \
+      "size. 0 until there are 100 recent queries.",                                               \
       .labels = {&by_scale}, .decimals = 4)                                                        \
     X(GAUGE, PREDICTED_BLOCKS, "orbitkv_prediction_queried_blocks",                                \
-      "Queried blocks on which the prediction rests; 0 while they are too few. Their weight "      \
+      "Queried blocks on which the prediction is based; 0 while there are too few. Their weight "  \
       "halves each hour.")                                                                         \
-    X(GAUGE, PREDICTION_BYTES, "orbitkv_prediction_memory_bytes", "Memory of the prediction.")     \
+    X(GAUGE, PREDICTION_BYTES, "orbitkv_prediction_memory_bytes",                                  \
+      "Memory used for the prediction.")                                                           \
     X(COUNTER, INSERTIONS, "orbitkv_cache_block_insertions_total", "Blocks sealed.")               \
     X(COUNTER, EVICTIONS, "orbitkv_cache_block_evictions_total", "Blocks evicted.")                \
     X(COUNTER, EVICTED_BYTES, "orbitkv_cache_eviction_reclaimed_bytes_total",                      \
       "Bytes freed by eviction.")                                                                  \
     X(COUNTER, CORRUPT, "orbitkv_cache_block_corruptions_total",                                   \
-      "Blocks dropped because a restore found a wrong checksum.")                                  \
+      "Blocks dropped because of a checksum mismatch on restore.")                                 \
     X(GAUGE, INFLIGHT_BYTES, "orbitkv_inflight_bytes",                                             \
       "Allocated bytes that belong to no sealed block.")                                           \
     X(COUNTER, INFLIGHT_EXPIRED, "orbitkv_inflight_gc_cleaned_total",                              \
@@ -62,15 +63,15 @@ enum oc_kv_tier_label {
     X(HISTOGRAM, QUERY_WAIT_TIME, "orbitkv_query_wait_duration_seconds",                           \
       "Time that a query spent in the queue for the budgets.", OC_KV_TIMED)                        \
     X(COUNTER, SLIDES, "orbitkv_query_lease_slides_total",                                         \
-      "Times that a restore moved a lease on to blocks that had not fitted the budget.")           \
+      "Times that a restore advanced its lease to blocks that had not fit in the budget.")         \
     X(COUNTER, QUERY_LIMITED, "orbitkv_query_budget_bypasses_total",                               \
-      "Queries that a budget or a full pool cut short.")                                           \
+      "Queries truncated by a budget or a full pool.")                                             \
     X(COUNTER, LEASES_EXPIRED, "orbitkv_query_leases_expired_total",                               \
       "Leases that an engine did not release in time.")                                            \
     X(COUNTER, WANTED_TOKENS, "orbitkv_prompt_wanted_tokens_total",                                \
       "Prompt tokens that engines lacked and searched for, as they report them.")                  \
     X(COUNTER, USABLE_TOKENS, "orbitkv_prompt_usable_tokens_total",                                \
-      "The part of those for which every group of layers hit, so that they were not computed.")    \
+      "Wanted tokens that hit in every KV cache group, and so were not prefilled.")                \
     X(GAUGE, RETENTIONS, "orbitkv_retentions", "Retentions that have not ended.")                  \
     X(GAUGE, RETAINED, "orbitkv_pool_retained_bytes",                                              \
       "The part of the pinned bytes that retentions and handoffs keep from eviction.")             \
@@ -78,7 +79,7 @@ enum oc_kv_tier_label {
       "Requests to retain keys that were granted or refused, and retentions that have ended.",     \
       .labels = {&by_event})                                                                       \
     X(GAUGE, HANDOFFS, "orbitkv_handoffs",                                                         \
-      "Handoffs whose blocks this manager keeps for a reader.")                                    \
+      "Disaggregated prefill handoffs whose blocks this manager keeps for a reader.")              \
     X(COUNTER, HANDOFF_EVENTS, "orbitkv_handoff_events_total",                                     \
       "Handoffs that have begun or ended. A refused one was displaced, or did not fit whole.",     \
       .labels = {&by_event})                                                                       \
@@ -87,12 +88,12 @@ enum oc_kv_tier_label {
     X(COUNTER, SAVE_BLOCKS, "orbitkv_save_blocks_total",                                           \
       "Blocks that engines offered, by outcome.", .labels = {&by_outcome})                         \
     X(COUNTER, SAVE_BYTES, "orbitkv_save_bytes_total", "Bytes copied from engines into the pool.") \
-    X(HISTOGRAM, SAVE_TIME, "orbitkv_save_duration_seconds", "Time of a save request.",            \
+    X(HISTOGRAM, SAVE_TIME, "orbitkv_save_duration_seconds", "Latency of a save request.",         \
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, LOAD_BYTES, "orbitkv_load_bytes_total", "Bytes copied from the pool to engines.")   \
     X(COUNTER, VERIFIED_BYTES, "orbitkv_load_verified_bytes_total",                                \
       "Bytes that restores have checksummed. A check that ranks share counts once.")               \
-    X(HISTOGRAM, LOAD_TIME, "orbitkv_load_duration_seconds", "Time of a restore request.",         \
+    X(HISTOGRAM, LOAD_TIME, "orbitkv_load_duration_seconds", "Latency of a restore request.",      \
       OC_KV_TIMED)                                                                                 \
     X(COUNTER, LOAD_FAILURES, "orbitkv_load_failures_total",                                       \
       "Restore requests that ended before their last block.")                                      \
