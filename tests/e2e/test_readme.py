@@ -106,10 +106,8 @@ def test_commands_of_the_documents(place, new_node, simulators):
             options = re.findall(r"--[a-z-]+", shell("./check --help", place, env))
             assert all(w in stages + options + ["kv", "object"] for w in words[1:]), command
         elif words[0] in ("./quickstart", "tools/deps"):
-            assert all(
-                w in ("stop", "--cluster", "build", "test", "browser", "etcd", "valkey", "--llm")
-                for w in words[1:]
-            ), command
+            usage = re.findall(rf"^#   {words[0]} (\S+)", (place / words[0]).read_text(), re.M)
+            assert set(words[1:]) <= set("|".join(usage).split("|")), command
             shell(f"test -x {words[0]} && bash -n {words[0]}", place, env)
         elif words[0] == "tools/engines":  # ./check engines runs it
             assert all(w in (place / words[0]).read_text() for w in words[1:]), command
