@@ -101,9 +101,20 @@ def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(st
     publish(c, "new")
     assert read(a) <= {"second", 404, 503}
     settle(nodes)
-    # At factor 1, a stand-in that was absent drops the keys that it held for another node.
-    lost = {404} if factor == "1" else set()
-    assert [read(node) - lost for node in nodes] == [{"second"}] * 3
+    # Two nodes were absent at once, so each may doubt its values and send markers in their place.
+    assert [read(node) - {404} for node in nodes] == [{"second"}] * 3
+    write(a, "third")
+    assert [read(node) for node in nodes] == [{"third"}] * 3
+
+
+def test_the_suspension_of_one_node_loses_no_value(start):
+    a, b, c = nodes = start("2", LEASE)
+    replace_token(a, b, c)
+    write(b, "second")
+    publish(b, "old", "new")
+    publish(c, "old", "new")
+    settle(nodes)
+    assert [read(node) for node in nodes] == [{"second"}] * 3
 
 
 @pytest.mark.long
