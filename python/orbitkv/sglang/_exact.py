@@ -1,4 +1,4 @@
-"""Stores the pages of a host pool as they lie in memory, for engines with equal settings."""
+"""Stores the pages of a pool as they lie in memory, for engines with equal settings."""
 
 from __future__ import annotations
 
@@ -94,22 +94,19 @@ def _pieces(name: str, pool: Any) -> list[Piece]:
 
 
 class ExactPool(Store):
-    """The stored pages of one host pool."""
+    """The stored pages of one pool. Each takes `span` of its slots."""
 
     def __init__(
         self,
         cache: Cache,
         options: Options,
         identity: dict[str, object],
-        name: str,
-        pool: Any,
+        pieces: list[Piece],
+        span: int,
+        copier: Cache | None,
     ) -> None:
-        pieces = _pieces(name, pool)
-        copier = None
-        if isinstance(pool.allocator, RegisteredAllocator):
-            copier = pool.allocator.cache
         super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
-        self._layout, self._span = Layout(pieces), l3_page_span(pool)
+        self._layout, self._span = Layout(pieces), span
 
     def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
         """Returns how many pages were copied. `slots` has the pool's index of each token."""
@@ -117,3 +114,12 @@ class ExactPool(Store):
         if load:
             return self.restore(keys, self._layout, pages)
         return self.save(keys, self._layout, pages)
+
+
+def exact_host_pool(
+    cache: Cache, options: Options, identity: dict[str, object], name: str, pool: Any
+) -> ExactPool:
+    copier = None
+    if isinstance(pool.allocator, RegisteredAllocator):
+        copier = pool.allocator.cache
+    return ExactPool(cache, options, identity, _pieces(name, pool), l3_page_span(pool), copier)

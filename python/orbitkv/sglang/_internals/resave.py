@@ -18,14 +18,12 @@ from typing import Any
 from sglang.srt.managers.cache_controller import StorageOperation
 from sglang.srt.plugins.hook_registry import HookType
 
+from .._pages import MAX_PENDING_CHECKS, MAX_QUEUED_S
 from .._storage import OrbitKVStorage
 from .registry import Hook, are_applied
 
 TREE = "sglang.srt.mem_cache.unified_radix_cache.UnifiedRadixCache"
 _CONTROLLER = "sglang.srt.managers.cache_controller.HiCacheController"
-_MAX_PENDING_CHECKS = 256
-# Slow lookups must not keep the saves waiting, so a check that has queued this long is skipped.
-_MAX_QUEUED_S = 10
 
 
 class _Check(StorageOperation):  # type: ignore[misc]
@@ -62,7 +60,7 @@ def queue_check(tree: Any, node: int, pages: list[str]) -> None:
     if not tree.enable_storage or not pages or not are_applied(HOOKS):
         return
     checks = _checks_of(tree)
-    if len(checks) >= _MAX_PENDING_CHECKS or any(each.node == node for each in checks.values()):
+    if len(checks) >= MAX_PENDING_CHECKS or any(each.node == node for each in checks.values()):
         return
     check = _Check(node, pages)
     checks[check.id] = check
@@ -75,7 +73,7 @@ def _run(save: Callable[[Any, Any], None], controller: Any, operation: Any) -> N
         save(controller, operation)
         return
     intact = len(operation.hash_value)
-    is_late = time.perf_counter() - operation.enqueue_time > _MAX_QUEUED_S
+    is_late = time.perf_counter() - operation.enqueue_time > MAX_QUEUED_S
     if not is_late and not controller.backup_skip:
         intact = controller.storage_backend.intact_pages(operation.hash_value)
     operation.completed_tokens = intact * controller.page_size

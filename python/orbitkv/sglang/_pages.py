@@ -1,0 +1,198 @@
+"""What the HiCache backend and the linker share: lookups, copies, hints and their safeguards.
+
+A model with sliding windows, a recurrent state or an index has several pools. Each has its own
+namespace, and all use the same page hashes as keys.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar
+
+from sglang.srt import runtime_context
+from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransferResult
+
+from .._adapter.hints import read_hints
+from .._adapter.options import Options
+from .._adapter.store import find, or_else
+from .._client.chains import Chain
+from .._client.errors import RateLimitedLog
+from .._portable.format import EXACT
+from ._drops import DropGuard
+from ._exact import ExactPool, refuse
+from ._hints import PageHints
+from ._identity import engine_identity, loaded_files
+from ._lora import ADAPTERS
+from ._portable import PortablePool
+from ._weights import WEIGHTS
+
+# SGLang's name for the pool whose pages every other pool follows.
+FIRST_POOL = "kv"
+# The limits of the checks for lost prefixes. Slow lookups must not keep the saves waiting.
+MAX_PENDING_CHECKS = 256
+MAX_QUEUED_S = 10
+_MIN_PAGE_TOKENS = 16
+
+_T = TypeVar("_T")
+
+_logger = logging.getLogger("orbitkv")
+
+
+def encoded(keys: Sequence[str]) -> list[bytes]:
+    return [key.encode() for key in keys]
+
+
+def trailing_pages(transfer: Any) -> int:
+    """How many pages at the end of a prefix a window or a state needs. That is its `reach`."""
+    if not transfer.keys:
+        return 1
+    return len(transfer.keys)
+
+
+def _restorable(found: list[bool], reach: int) -> list[int]:
+    """The lengths of the prefixes whose last `reach` pages were all found."""
+    lengths = []
+    hits_in_a_row = 0
+    for length, is_hit in enumerate(found, start=1):
+        if is_hit:
+            hits_in_a_row += 1
+        else:
+            hits_in_a_row = 0
+        if hits_in_a_row >= min(reach, length):
+            lengths.append(length)
+    return lengths
+
+
+class PageCache:
+    """The stored pages of one rank, which `config` describes as a HiCacheStorageConfig."""
+
+    def __init__(self, config: Any, options: Options) -> None:
+        self._config, self._options = config, options
+        self._cache = options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
+        self._log = RateLimitedLog()
+        self._pools: dict[str, ExactPool | PortablePool] = {}
+        self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
+        # The pools of which a hit needs every page. SGLang's lookups name them.
+        self._chained_pools = frozenset([FIRST_POOL])
+        self.drops = DropGuard(self._cache.drop_mark)
+
+    @property
+    def requires_rank_local_backup(self) -> bool:
+        """Whether this rank saves MLA pages, which SGLang otherwise leaves to the first rank."""
+        if WEIGHTS.has_private_keys:
+            return True
+        if self._config.attn_cp_size > 1:
+            # Each context rank has a namespace of its own, which its first tensor rank fills.
+            return bool(runtime_context.get_parallel().attn_tp_rank == 0)
+        return False
+
+    def apply_hints(self, envelope: object, before: Sequence[str], keys: Sequence[str]) -> None:
+        """SGLang has the pages `before`, and looks up `keys`."""
+        pages = encoded([*before, *keys])
+        self._call(lambda: self._hints.apply(read_hints(envelope), pages, len(before)), None)
+
+    def intact_pages(self, keys: Sequence[str]) -> int:
+        """SGLang holds this prefix. Returns after how many pages it should save it again."""
+        return self._call(lambda: self._intact_pages(encoded(keys)), len(keys))
+
+    def expect_again(self, keys: Sequence[str]) -> None:
+        self.drops.ask_again(encoded(keys))
+
+    def close(self) -> None:
+        self._cache.close()
+        for pool in self._pools.values():
+            pool.close()
+
+    def _identify(self, first_pool: Any) -> dict[str, object]:
+        """Returns the engine's identity, and begins to follow its weights and adapters."""
+        identity = engine_identity(self._config, first_pool, self._options, WEIGHTS.loaded_after_ns)
+        has_fingerprint = bool(self._options.model_fingerprint)
+        adapters = ADAPTERS.attach(has_fingerprint)
+        WEIGHTS.attach([*loaded_files(identity), *adapters], has_fingerprint)
+        if first_pool.page_size < _MIN_PAGE_TOKENS:
+            _logger.warning(
+                "the page size is %d, and OrbitKV stores and looks up each page on its own "
+                "(pass --page-size 64)",
+                first_pool.page_size,
+            )
+        return identity
+
+    def _add(self, name: str, pool: ExactPool | PortablePool) -> None:
+        self._pools[name] = pool
+        WEIGHTS.add(pool)
+
+    def _log_identities(self) -> None:
+        for pool in self._pools.values():
+            _logger.info("OrbitKV pages have the identity %s", pool.identity)
+
+    def _off_reason(self) -> str | None:
+        if reason := WEIGHTS.off_reason:
+            return reason
+        has_other_ranks = self._config.tp_size * self._config.pp_size > 1
+        if self._options.share != EXACT and has_other_ranks and WEIGHTS.has_private_keys:
+            return (
+                "the weights are unknown, so each rank has private keys, and cannot fill a "
+                "portable block (restart the engine, or set orbitkv.share to 'exact')"
+            )
+        return None
+
+    def _call(self, call: Callable[[], _T], failed: _T) -> _T:
+        """The result is `failed` if storage is off, or if the call raises."""
+        if reason := self._off_reason():
+            self._log.warn("storage is off, because %s", reason)
+            return failed
+        return or_else(call, failed)
+
+    def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> Any:
+        """SGLang takes the longest prefix that all ranks can restore, so this lists them all."""
+        reaches = [(FIRST_POOL, len(keys))]
+        for transfer in transfers:
+            if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
+                reaches.append((transfer.name, trailing_pages(transfer)))
+            elif transfer.hit_policy == PoolHitPolicy.ALL_PAGES:
+                reaches.append((transfer.name, len(keys)))
+            else:
+                refuse(f"the hit policy {transfer.hit_policy} of the pool '{transfer.name}'")
+        parts = [self._pools[name].part(keys, prefix=reach >= len(keys)) for name, reach in reaches]
+        found = find(self._cache, parts)
+        pages = found[0].count(True)  # No prefix is longer than that of the first pool.
+        common, longest = set(range(1, pages + 1)), {}
+        for (name, reach), hits in zip(reaches, found, strict=True):
+            lengths = _restorable(hits[:pages], reach)
+            common.intersection_update(lengths)
+            longest[name] = max(lengths, default=0)
+        return PoolTransferResult(max(common, default=0), longest, sorted(common))
+
+    def _intact_pages(self, keys: list[bytes]) -> int:
+        firsts = dict.fromkeys(self._chained_pools, 0)
+        for name, reach in self._hints.reaches.copy().items():
+            firsts[name] = max(len(keys) - reach, 0)
+        parts = [
+            self._pools[name].part(keys[first:], prefix=name in self._chained_pools)
+            for name, first in firsts.items()
+        ]
+        intact = len(keys)
+        for first, hits in zip(firsts.values(), find(self._cache, parts), strict=True):
+            if False in hits:
+                intact = min(intact, first + hits.index(False))
+        if intact < len(keys) and not self.drops.may_save_again(keys[intact:]):
+            return len(keys)
+        return intact
+
+    def _guarded_copy(self, name: str, keys: Chain, slots: Any, load: bool) -> int:
+        if load:
+            self.drops.before_load(keys)
+        elif not self.drops.admit_save(keys):
+            return len(keys)  # After a failure, SGLang would offer them at every hit.
+        done = self._pools[name].copy(keys, slots, load)
+        if done > 0:
+            self.drops.after_copy()
+        return done
+
+    def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
+        if load:
+            WEIGHTS.note_load()
+        done = self._call(lambda: self._guarded_copy(name, keys, slots, load), 0)
+        self._call(lambda: self._hints.copied(name, keys[:done]), None)
+        return [index < done for index in range(len(keys))]
