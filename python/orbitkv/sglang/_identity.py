@@ -29,6 +29,7 @@ from .._identity.model import (
 )
 from .._identity.named_files import NamedFiles
 from .._portable.format import EXACT
+from ._device import DevicePool
 from ._settings import ARGUMENTS, ENVIRONMENT
 
 # Formats that read nothing but the weight files of the model's folder.
@@ -38,7 +39,7 @@ _FILE_FORMATS = ("auto", "safetensors", "fastsafetensors", "mistral", "pt")
 def engine_identity(
     config: Any, pool: Any, options: Options, loaded_after_ns: int | None = None
 ) -> dict[str, object]:
-    """The identity of the first host pool, if it is the only one. See also model_digest()."""
+    """The identity of the first pool, if it is the only one. See also model_digest()."""
     model, kernel = runtime_context.get_model(), runtime_context.get_exec().kernel
     options.label.model = model.model_path
     weights = _weights(
@@ -117,6 +118,8 @@ def loaded_files(identity: dict[str, Any]) -> list[object]:
 
 
 def _layout(pool: Any) -> list[object]:
+    if isinstance(pool, DevicePool):
+        return pool.layout
     return [type(pool).__name__, pool.layout, pool.storage_format_tag, pool.page_size]
 
 

@@ -1,4 +1,4 @@
-"""Reads --hicache-storage-backend-extra-config."""
+"""Reads --hicache-storage-backend-extra-config, or the linker's options."""
 
 from __future__ import annotations
 
@@ -20,6 +20,10 @@ def options_of(extra_config: dict[str, Any]) -> Options:
     given = {name: value for name, value in extra_config.items() if name.startswith("orbitkv")}
     where = "--hicache-storage-backend-extra-config"
     return Options(f"sglang-{os.getpid()}", given, where, modes=MODES)
+
+
+def linker_options_of(extra_config: dict[str, Any]) -> Options:
+    return Options(f"sglang-{os.getpid()}", extra_config, "linker_extra_config")
 
 
 def startup_config() -> dict[str, Any]:

@@ -1,6 +1,7 @@
-"""All that the backend takes from SGLang beyond its public interfaces.
+"""All that the backend and the linker take from SGLang beyond its public interfaces.
 
     hooks.py       the functions of SGLang that the plug-in wraps
+    linking.py     the hooks of the linker: when loads begin, parents, and lost prefixes
     registry.py    installs those hooks, and tells which have failed
     release.py     the check of SGLang's version
     resave.py      makes the radix tree save a prefix again that the managers have lost

@@ -20,8 +20,8 @@ from .._lora import ADAPTERS
 from .._options import names_this_backend, options_of, startup_config
 from .._storage import OrbitKVStorage
 from .._weights import WEIGHTS
-from . import resave
-from .registry import Hook, add_optional, add_safeguards
+from . import linking, resave
+from .registry import Hook, add_for_linker, add_optional, add_safeguards
 from .scheduler import SchedulerView, hicache_settings
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
@@ -66,6 +66,7 @@ def install() -> None:
         Hook(after, f"{_REQUEST}.__init__", _key_by_adapter),
     ]
     add_safeguards(safeguards)
+    add_for_linker(linking.HOOKS)
     # An allocator that a dynamic backend's class can name would replace this.
     add_optional(
         Hook(after, f"{_HOST_POOLS}._get_allocator_class_from_storage", _choose_allocator),
@@ -116,7 +117,8 @@ def _key_by_adapter(_result: object, request: Any, *_args: object, **_kwargs: ob
 
 
 def _after_lora_update(result: Any, scheduler: Any, _update: object, request: Any) -> None:
-    if result.success and resave.backend_of(scheduler.tree_cache):
+    tree = scheduler.tree_cache
+    if result.success and (resave.backend_of(tree) or linking.linker_of(tree)):
         ADAPTERS.after_update(SchedulerView(scheduler), request.lora_id)
 
 

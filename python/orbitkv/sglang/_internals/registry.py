@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from sglang.srt import runtime_context
+from sglang.srt.mem_cache.unified_cache import unified_cache_linker
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
 from .release import SUPPORTED
@@ -26,6 +27,7 @@ class Hook(NamedTuple):
 # says what its absence costs.
 _safeguards: set[str] = set()
 _optional: dict[str, str] = {}
+_for_linker: set[str] = set()
 
 
 def add_safeguards(hooks: Iterable[Hook]) -> None:
@@ -38,6 +40,13 @@ def add_safeguards(hooks: Iterable[Hook]) -> None:
 def add_optional(hook: Hook, otherwise: str) -> None:
     _optional[hook.target] = otherwise
     HookRegistry.register(hook.target, hook.function, hook.when)
+
+
+def add_for_linker(hooks: Iterable[Hook]) -> None:
+    """The linker needs all of these, and the HiCache backend none."""
+    for hook in hooks:
+        _for_linker.add(hook.target)
+        HookRegistry.register(hook.target, hook.function, hook.when)
 
 
 def are_applied(hooks: Iterable[Hook]) -> bool:
@@ -64,6 +73,14 @@ def check_hooks() -> str | None:
         if target not in HookRegistry._patched:
             logging.getLogger("orbitkv").warning("%s, because %s", cost, lacks([target]))
     return None
+
+
+def check_linker_hooks() -> str | None:
+    """Returns why the linker cannot start, if it cannot. Call check_hooks() first."""
+    missing = _for_linker - HookRegistry._patched
+    if not hasattr(unified_cache_linker, "_PendingOffload"):
+        missing.add("unified_cache_linker._PendingOffload")
+    return lacks(missing) if missing else None
 
 
 def lacks(names: Iterable[str]) -> str:

@@ -95,7 +95,7 @@ def _finish(finish_save: Callable[..., None], tree: Any, operation: Any, **resul
     lost = check.hash_value[result["agreed_tokens"] // tree.page_size :]
     if not lost or not _is_in_tree(tree, check):
         return
-    nodes = _nodes_with_last(tree, check.node, len(lost))
+    nodes = nodes_with_last(tree, check.node, len(lost))
     for node in nodes:
         backend.expect_again(tree.tree_core.get_hash_values(node))
     if tree.buffer_pipeline is None:
@@ -114,7 +114,7 @@ def _is_in_tree(tree: Any, check: _Check) -> bool:
         return False
 
 
-def _nodes_with_last(tree: Any, node: int, pages: int) -> list[int]:
+def nodes_with_last(tree: Any, node: int, pages: int) -> list[int]:
     """The nodes that hold the last pages of the path to `node`. Parents come first."""
     nodes = []
     while pages > 0 and not tree.is_root(node):

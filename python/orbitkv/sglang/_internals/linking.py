@@ -1,0 +1,192 @@
+"""The hooks of the linker. They do nothing in an engine with another linker or none.
+
+SGLang loads a request's pages when it arrives, into device memory that a long queue overflows. Here
+a load begins only when SGLang would otherwise prefill the request, so there is room for it.
+
+All ranks take the same decisions, because these read only state on which SGLang's ranks agree.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import time
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from sglang.srt.mem_cache.radix_cache import RadixKey
+from sglang.srt.mem_cache.unified_cache import unified_cache_linker
+from sglang.srt.mem_cache.unified_cache.component_type import ComponentType
+from sglang.srt.mem_cache.utils import get_storage_hash_str
+from sglang.srt.plugins.hook_registry import HookType
+from sglang.srt.session.streaming_session import is_virtual_node
+
+from .._device import WINDOW_POOL
+from .._linker import OrbitKVLinker
+from .._pages import FIRST_POOL, MAX_PENDING_CHECKS
+from .registry import Hook
+from .resave import nodes_with_last, pages_through
+
+_SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
+_ADDER = "sglang.srt.managers.scheduler_components.prefill_admission.PrefillAdder"
+_WRAPPER = "sglang.srt.mem_cache.unified_cache.unified_cache_linker.UnifiedCacheLinkerWrapper"
+_MAX_PREFETCHES = 64
+# A request is looked up again if pages that it has found are evicted before it runs.
+_MAX_LOOKUPS = 3
+
+
+@dataclasses.dataclass
+class _Lookups:
+    """Those of a request since it was last queued."""
+
+    count: int = 0
+    # At the latest one: the request's prefix on the device, and what SGLang charged it.
+    prefix_tokens: int = 0
+    charged_tokens: int = 0
+
+
+_lookups: weakref.WeakKeyDictionary[Any, _Lookups] = weakref.WeakKeyDictionary()
+
+
+def linker_of(tree: Any) -> OrbitKVLinker | None:
+    linker = getattr(getattr(tree, "linker", None), "cache_linker", None)
+    return linker if isinstance(linker, OrbitKVLinker) else None
+
+
+def _on_arrival(
+    prefetch: Callable[..., object], scheduler: Any, request: Any, *args: Any, **kwargs: Any
+) -> object:
+    """A request that is retracted arrives again."""
+    tree = scheduler.tree_cache
+    linker = linker_of(tree)
+    if linker is None:
+        return prefetch(scheduler, request, *args, **kwargs)
+    _lookups.pop(request, None)
+    if request.kv_hints is not None:
+        request.init_next_round_input(tree, cow_mamba=False)
+        key = RadixKey.from_req(request, request.full_untruncated_fill_ids)
+        key = key.page_aligned(tree.page_size)
+        pages = get_storage_hash_str(key, None, page_size=tree.page_size) if len(key) else []
+        cached = request.prefix_len // tree.page_size
+        linker.apply_hints(request.kv_hints, pages[:cached], pages[cached:])
+    return None
+
+
+def _on_turn(admission: object, adder: Any, request: Any, *, total_tokens: int, **_: object) -> Any:
+    """SGLang has decided whether the request fits. A result replaces its admission."""
+    from sglang.srt.managers.scheduler_components.prefill_admission import AddReqResult
+
+    tree = adder.tree_cache
+    linker = linker_of(tree)
+    if linker is None or isinstance(admission, AddReqResult):
+        return None
+    lookups = _lookups.setdefault(request, _Lookups())
+    if not _needs_lookup(request, lookups):
+        return None
+    if _can_load_a_page(request, tree.page_size):
+        loading = [each.req for each in tree.linker.prefetches.values() if not each.discard]
+        if any(_begin_alike(request, other, tree.page_size) for other in loading):
+            return AddReqResult.CONTINUE  # It will find the other's pages on the device.
+        if loading and not _fits_beside(loading, total_tokens, adder, linker):
+            # The scheduler stops here, so it may not reach the oldest load to check its timeout.
+            tree.check_prefetch_progress(loading[0].cache_request_handle)
+            return AddReqResult.OTHER
+    _lookups[request] = _Lookups(lookups.count + 1, request.prefix_len, total_tokens)
+    _queue_check(tree, linker, request.last_node)
+    tree.linker.prefetch(request)
+    if request.cache_request_handle in tree.linker.prefetches:
+        return AddReqResult.CONTINUE  # The scheduler skips it, and tries the next request.
+    return None
+
+
+def _needs_lookup(request: Any, lookups: _Lookups) -> bool:
+    if lookups.count == 0:
+        return True
+    loaded_end = (request.storage_hit_start or 0) + request.storage_hit_length
+    has_lost_pages = request.prefix_len < max(lookups.prefix_tokens, loaded_end)
+    return bool(has_lost_pages) and lookups.count < _MAX_LOOKUPS
+
+
+def _can_load_a_page(request: Any, page: int) -> bool:
+    """The last token is always computed."""
+    return bool(len(request.full_untruncated_fill_ids) - request.prefix_len > page)
+
+
+def _begin_alike(request: Any, other: Any, page: int) -> bool:
+    """Whether both lack the same page first."""
+
+    def first_missing(each: Any) -> tuple[object, ...]:
+        tokens = each.full_untruncated_fill_ids[each.prefix_len : each.prefix_len + page]
+        return each.last_node, each.extra_key, each.cache_salt, tokens
+
+    return first_missing(request) == first_missing(other)
+
+
+def _fits_beside(loading: list[Any], tokens: int, adder: Any, linker: OrbitKVLinker) -> bool:
+    """A load that already has its slots is charged twice, which only delays this request."""
+    budget = adder.memory_budget
+    tokens += sum(_lookups.get(each, _Lookups()).charged_tokens for each in loading)
+    window_tokens = (len(loading) + 1) * linker.window_pages * adder.tree_cache.page_size
+    return bool(
+        len(loading) < _MAX_PREFETCHES
+        and tokens < budget.remaining_total
+        and window_tokens <= budget.remaining_window_tokens
+    )
+
+
+def _queue_check(tree: Any, linker: OrbitKVLinker, node: int) -> None:
+    """SGLang offers each page once, so the linker saves those of this prefix that were lost.
+
+    The check waits among SGLang's offloads, so that all ranks unlock its pages in the same step.
+    """
+    if is_virtual_node(node) or tree.is_root(node):
+        return
+    if tree.tree_core.build_external_linker_offload_transfers(node) is not None:
+        return  # SGLang will offer it, and could not tell that offload from the check.
+    pending = tree.linker.pending_offloads
+    checked = [each.lock_node_id for each in pending if not each.publish_node_ids]
+    if len(checked) >= MAX_PENDING_CHECKS or node in checked:
+        return
+    slots = {FIRST_POOL: tree.path_device_indices(node)}
+    if linker.window_pages and (window := _window_slots(tree, node, linker.window_pages)):
+        slots[WINDOW_POOL] = torch.cat(window)[-linker.window_pages * tree.page_size :]
+    lock = tree.inc_lock_ref(node).to_dec_params()
+    linker.save_lost_pages(pages_through(tree, node), slots)
+    pending.append(unified_cache_linker._PendingOffload(node, lock, [], time.perf_counter()))
+
+
+def _window_slots(tree: Any, node: int, pages: int) -> list[Any]:
+    """Those of the nodes that a lock on `node` protects, back to the first that has none."""
+    slots: list[Any] = []
+    for each in reversed(nodes_with_last(tree, node, pages)):
+        held = tree.tree_core.get_component_device_value(each, ComponentType.SWA)
+        if held is None:
+            break
+        slots.insert(0, held)
+        if len(held) < len(tree.tree_core.get_hash_values(each)) * tree.page_size:
+            break
+    return slots
+
+
+def _before_offload(wrapper: Any, node: int, _transfers: object) -> None:
+    tree = wrapper.cache
+    if linker := linker_of(tree):
+        linker.set_parent(tree.get_last_hash_value(tree.tree_core.get_parent_node_id(node)))
+
+
+def _while_paused(_result: object, scheduler: Any) -> None:
+    """A paused SGLang never ends its loads, and refuses a flush while it has one."""
+    if linker_of(scheduler.tree_cache):
+        scheduler.tree_cache.linker.check_prefetch_events()
+
+
+HOOKS = (
+    # A load mode that begins at admission would replace these two.
+    Hook(HookType.AROUND, f"{_SCHEDULER}._prefetch_kvcache", _on_arrival),
+    Hook(HookType.AFTER, f"{_ADDER}._select_prefill_admission", _on_turn),
+    # The parent's key as an argument of offload() would replace this.
+    Hook(HookType.BEFORE, f"{_WRAPPER}._offload_node", _before_offload),
+    # The same poll in SGLang would replace this.
+    Hook(HookType.AFTER, f"{_SCHEDULER}.process_paused_linker_io", _while_paused),
+)

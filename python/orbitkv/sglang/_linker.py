@@ -1,0 +1,248 @@
+"""SGLang's external linker, with which the manager copies straight from and to the device pools.
+
+Loads use SGLang's mode `prefetch`, in which a failure is a miss. _internals/linking.py decides when
+they begin.
+"""
+
+from __future__ import annotations
+
+import collections
+import logging
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any
+
+import torch
+from sglang.srt import runtime_context
+from sglang.srt.mem_cache.unified_cache.unified_cache_linker import UnifiedCacheLinker
+
+from .._adapter.store import or_else
+from .._client.cache import Registration
+from .._client.chains import Chain
+from .._client.errors import Error
+from ._device import WINDOW_POOL, device_pools, rank_config, window_pages
+from ._exact import ExactPool
+from ._identity import pool_identity, settings_with_pools
+from ._internals.registry import check_hooks, check_linker_hooks
+from ._options import linker_options_of
+from ._pages import FIRST_POOL, MAX_QUEUED_S, PageCache, encoded
+from ._weights import WEIGHTS
+
+# Saves have one thread, so that a check for lost pages runs after the earlier saves of its prefix.
+_LOOKUP_THREADS, _LOAD_THREADS, _SAVE_THREADS = 2, 4, 1
+
+_logger = logging.getLogger("orbitkv")
+
+
+class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
+    """SGLang makes one for each rank, and calls it from the scheduler's thread."""
+
+    # In the mode layer_wise, SGLang aborts a request whose load fails.
+    load_mode = "prefetch"
+    supported_load_modes = ("prefetch",)
+    prefetch_async_lookup = True
+    layer_done_counter = None  # A request runs once all its layers are loaded.
+
+    def __init__(
+        self,
+        _server_args: object,
+        params: Any,
+        *,
+        components: set[Any],
+        extra_config: dict[str, Any] | None = None,
+        forward_stream: Any = None,
+    ) -> None:
+        if reason := check_hooks() or check_linker_hooks():
+            raise Error(f"OrbitKVLinker cannot start, because {reason}")
+        self.forward_stream = forward_stream
+        self.pools = device_pools(params, components)
+        first = self.pools[FIRST_POOL]
+        super().__init__(rank_config(first), linker_options_of(extra_config or {}))
+        # A GPU copy can block its connection, which must not delay lookups and hints.
+        self._copier = self._options.connect("pool")
+        self._open_pools()
+        self._registrations = self._register()
+        self._has_warned_of_staging = False
+        self.window_pages = 0
+        if WINDOW_POOL in self.pools:
+            self.window_pages = self._hints.reaches[WINDOW_POOL] = window_pages(params)
+        device = first.buffers[0].device
+        self._device_module = torch.get_device_module(device)
+        # Nothing is ever queued on it for long, unlike on the scheduler's and the model's streams.
+        self._stream = self._device_module.Stream(device) if device.type == "cuda" else None
+        self._parent = b""
+        self._saves: collections.deque[Future[None]] = collections.deque()
+        self._start_threads()
+        if not WEIGHTS.has_started:
+            self.drops.engine_is_empty()
+
+    # Loads.
+
+    def lookup(self, rid: str, transfers: Sequence[Any]) -> list[int]:
+        (keys,) = (encoded(each.keys) for each in transfers if each.name == FIRST_POOL)
+        others = [each for each in transfers if each.name != FIRST_POOL]
+        self.drops.looked_up(keys)
+        return self._call(lambda: list(self._find(keys, others).restorable_prefix_pages), [])
+
+    def submit_lookup(
+        self, rid: str, transfers: Sequence[Any], peer_hint: str | None = None
+    ) -> Future[list[int]]:
+        return self._lookups.submit(self.lookup, rid, list(transfers))
+
+    def prefetch(self, transfers: Sequence[Any]) -> Future[bool]:
+        """SGLang frees no slot until the result is done, and cannot cancel a running load."""
+        copies = [_pages_of(each, b"") for each in transfers]
+        ready = self.record_transfer_ready()
+
+        def load() -> bool:
+            return all(self._copy_when(ready, *each, load=True) for each in copies)
+
+        return self._loads.submit(or_else, load, False)
+
+    # Saves.
+
+    def set_parent(self, key: str | None) -> None:
+        """The page before those of the next offload()."""
+        self._parent = key.encode() if key else b""
+
+    def offload(self, transfers: Sequence[Any], session_id: str | None = None) -> bool:
+        copies = [_pages_of(each, self._parent) for each in transfers]
+        ready = self.record_transfer_ready()
+
+        def save() -> None:
+            for each in copies:
+                self._copy_when(ready, *each, load=False)
+
+        self._queue_save(save)
+        return True
+
+    def save_lost_pages(self, keys: Sequence[str], slots: dict[str, Any]) -> None:
+        """It completes like an offload(). `slots` has each pool's slots of the prefix's end."""
+        ready = self.record_transfer_ready()
+
+        def save() -> None:
+            intact = self.intact_pages(keys)
+            if intact == len(keys):
+                return
+            self.expect_again(keys[intact:])
+            for name, held in slots.items():
+                page = self.pools[name].page_size
+                count = min(len(keys) - intact, len(held) // page)
+                lost = _linked(name, encoded(keys), b"").cut(len(keys) - count, len(keys))
+                self._copy_when(ready, name, lost, held[len(held) - count * page :], load=False)
+
+        self._queue_save(save)
+
+    def num_completed_offloads(self) -> int:
+        return next((n for n, save in enumerate(self._saves) if not save.done()), len(self._saves))
+
+    def pop_completed_offload(self) -> bool:
+        """After a failure SGLang would offer the pages again, even if they were dropped since."""
+        self._saves.popleft()
+        return True
+
+    # The mode layer_wise, which SGLang refuses for this class at startup.
+
+    def load(self, rid: str, transfers: Sequence[Any]) -> bool:
+        return False
+
+    def cancel_queued_load(self, rid: str) -> bool:
+        return False
+
+    def start_layer_wise_loading(self) -> int:
+        return -1  # SGLang asks before each prefill, and this means that nothing is loading.
+
+    def finish_layer_wise_loading(self, counter_index: int) -> bool:
+        return True
+
+    # Start and end.
+
+    def reset(self) -> None:
+        """SGLang empties its radix tree next."""
+        self._stop_threads()
+        self._start_threads()
+        self.drops.engine_is_empty()
+
+    def close(self) -> None:
+        self._stop_threads()
+        super().close()
+        self._copier.close()
+
+    def _open_pools(self) -> None:
+        identity = self._identify(self.pools[FIRST_POOL])
+        settings = None
+        if len(self.pools) > 1:
+            settings = settings_with_pools(identity, self._options, WEIGHTS.loaded_after_ns)
+        for name, pool in self.pools.items():
+            own = dict(identity)
+            if settings is not None:
+                own |= pool_identity(self._config, name, pool, settings)
+            pieces, span = pool.pieces(), pool.page_size
+            self._add(name, ExactPool(self._cache, self._options, own, pieces, span, self._copier))
+        self._log_identities()
+
+    def _register(self) -> list[Registration]:
+        buffers = [buffer for pool in self.pools.values() for buffer in pool.buffers]
+        if buffers[0].device.type != "cuda":
+            return []
+        if runtime_context.get_context().config_leaf("enable_memory_saver"):
+            # After a release and a resume, the manager would still map the earlier memory.
+            _logger.warning("with --enable-memory-saver, each page is copied twice")
+            return []
+        return [self._copier.register(buffer) for buffer in buffers]
+
+    def _start_threads(self) -> None:
+        """linking.py limits the waiting lookups and loads. Each waiting save locks its pages."""
+        self._lookups = ThreadPoolExecutor(_LOOKUP_THREADS, "orbitkv-lookup")
+        self._loads = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-load")
+        self._saver = ThreadPoolExecutor(_SAVE_THREADS, "orbitkv-store")
+
+    def _stop_threads(self) -> None:
+        for threads in self._lookups, self._loads, self._saver:
+            threads.shutdown(cancel_futures=True)
+        self._saves.clear()
+
+    # In the linker's threads.
+
+    def _queue_save(self, save: Callable[[], None]) -> None:
+        """Every rank queues every save, because SGLang unlocks the pages when all have ended it."""
+        deadline_s = time.monotonic() + MAX_QUEUED_S
+
+        def run() -> None:
+            is_writer = self._config.tp_rank == 0 or not self._config.is_rank_replicated
+            if not is_writer and not self.requires_rank_local_backup:
+                return
+            if time.monotonic() > deadline_s:
+                self._log.warn("a save is skipped, because it has queued for %d s", MAX_QUEUED_S)
+                return
+            or_else(save, None)
+
+        self._saves.append(self._saver.submit(run))
+
+    def _copy_when(self, ready: Any, name: str, keys: Chain, slots: Any, load: bool) -> bool:
+        """A forward pass in flight may still fill a saved page, or use one that was just freed."""
+        ready.synchronize()
+        with self._device_module.stream(self._stream):
+            slots = self.pools[name].slots_on_host(slots)
+            is_complete = all(self._copy(name, keys, slots, load))
+        self._warn_of_staging()
+        return is_complete
+
+    def _warn_of_staging(self) -> None:
+        """A refusal by the manager is known only after a copy."""
+        if self._has_warned_of_staging or not self._registrations:
+            return
+        if reason := self._registrations[-1].staging_reason:
+            self._has_warned_of_staging = True
+            _logger.warning("each page is copied twice: %s", reason)
+
+
+def _linked(name: str, keys: list[bytes], parent: bytes) -> Chain:
+    """A window's pages are useful without the pages before them."""
+    return Chain(keys, parent) if name == FIRST_POOL else Chain.unlinked(keys)
+
+
+def _pages_of(transfer: Any, parent: bytes) -> tuple[str, Chain, Any]:
+    name = str(transfer.name)
+    return name, _linked(name, encoded(transfer.keys), parent), transfer.device_indices
