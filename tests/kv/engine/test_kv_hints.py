@@ -6,7 +6,7 @@ import kinds
 import pytest
 from engines import private_network, start_with_tier, tiny_model, tokens
 from kvharness import Deployment, hashes, wait_for
-from sglang_engines import MAMBA, make_olmo3, start_sglang
+from sglang_engines import MAMBA, make_olmo3, start_sglang, with_linker
 
 MIB = 1 << 20
 POOL_MIB = 128
@@ -75,8 +75,10 @@ def test_the_vllm_tier(site):
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("kind", ["olmo3", "nemotron_h"])
-def test_sglang(site, kind):
+@pytest.mark.parametrize(
+    ("kind", "path"), [("olmo3", "hicache"), ("nemotron_h", "hicache"), ("olmo3", "linker")]
+)
+def test_sglang(site, kind, path):
     kv, manager = site
     engine = start_sglang(
         kv,
@@ -85,6 +87,7 @@ def test_sglang(site, kind):
         skip_tokenizer_init=True,
         max_total_tokens=4096,
         **({} if kind == "olmo3" else MAMBA),
+        **(with_linker(manager) if path == "linker" else {}),
     )
 
     def run(prompt, hint):

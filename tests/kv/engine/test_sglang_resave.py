@@ -1,4 +1,4 @@
-"""SGLang saves a prefix again after the manager has lost it, in both host memory modes."""
+"""SGLang saves a lost prefix again, in each mode of HiCache, and with the linker."""
 
 import fcntl
 from types import SimpleNamespace
@@ -7,12 +7,12 @@ import pytest
 from engines import tiny_model, tokens
 from kvharness import Deployment
 from sglang_engines import MAMBA, make_olmo3
-from sglang_servers import PAGE, Server, hicache_defaults, recommended
+from sglang_servers import PAGE, Server, hicache_defaults, linker, recommended
 from sharing import SAVED
 
 pytestmark = pytest.mark.alone
 
-MODES = {"buffer": recommended, "cache": hicache_defaults}
+MODES = {"buffer": recommended, "cache": hicache_defaults, "linker": linker}
 ENGINES = {
     "dense": lambda _folder: {},
     "tp": lambda _folder: {"tp_size": 2},
@@ -20,9 +20,11 @@ ENGINES = {
     "window": lambda folder: {"model_path": make_olmo3(folder)},
     "mamba": lambda _folder: {"model_path": tiny_model("nemotron_h"), **MAMBA},
 }
+REFUSED = ("pp-linker", "mamba-linker")
+SITES = [f"{kind}-{mode}" for kind in ENGINES for mode in MODES if f"{kind}-{mode}" not in REFUSED]
 
 
-@pytest.fixture(scope="module", params=[f"{kind}-{mode}" for kind in ENGINES for mode in MODES])
+@pytest.fixture(scope="module", params=SITES)
 def site(request, sglang_launcher, tmp_path_factory):
     kind, mode = request.param.split("-")
     with Deployment(tmp_path_factory.mktemp("resave")) as kv:
@@ -100,13 +102,18 @@ def test_pages_from_after_a_drop_are_saved_again_without_a_flush(site):
 
 
 def test_an_intact_prefix_is_not_offered_again(site):
+    def offered():
+        if site.mode == "linker":  # SGLang does not count the linker's own saves.
+            return site.manager.metric("orbitkv_save_blocks_total")
+        return site.server.metric("backuped_tokens_total")
+
     def offered_after(lengths):
         site.server.flush()
-        before = site.server.metric("backuped_tokens_total")
+        before = offered()
         for length in lengths:
             site.server.generate(tokens(str(lengths), 600)[:length])
         site.server.flush()
-        return site.server.metric("backuped_tokens_total") - before
+        return offered() - before
 
     assert offered_after([270, 270, 400, 600]) == offered_after([600]) > 0
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from engines import DEADLINE_S, TOOL, model, tiny_model, tokens
 from kvharness import Deployment, Process, request, wait_for
-from sglang_servers import Client, Server, recommended
+from sglang_servers import PATHS, Client, Server
 from sharing import FETCHED, LOADED, peers, standalone_in_place_of
 
 from orbitkv import cli
@@ -36,11 +36,12 @@ def start_router(kv, servers):
     return router
 
 
-@pytest.fixture(scope="module")
-def site(sglang_launcher, tmp_path_factory):
+@pytest.fixture(scope="module", params=PATHS)
+def site(request, sglang_launcher, tmp_path_factory):
     with Deployment(tmp_path_factory.mktemp("router")) as kv:
         common, managers = COMMON | {"tokenizer_path": model()}, list(peers(kv))
-        servers = [Server(sglang_launcher, kv, common | recommended(each)) for each in managers]
+        flags = PATHS[request.param]
+        servers = [Server(sglang_launcher, kv, common | flags(each)) for each in managers]
         plain = Server(sglang_launcher, kv, common | {"disable_radix_cache": True})
         site = SimpleNamespace(kv=kv, managers=managers, servers=servers, plain=plain)
         site.router, site.cold = start_router(kv, servers), list(map(plain.generate, PROMPTS))

@@ -1,20 +1,21 @@
-"""Two SGLang servers with the manual's flags, each with its own manager. CI runs this file."""
+"""For each path, two SGLang servers with their own managers. CI runs this file."""
 
 import json
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
-from engines import tokens
+from engines import SUPPORT, model, tokens
+from fakegpu import Driver, build_driver
 from kvharness import Deployment
-from sglang_servers import LORA, TOKEN_BYTES, Server, recommended
+from sglang_servers import LORA, PATHS, TOKEN_BYTES, Server, run_script
 from sharing import FETCHED, LOADED, SAVED, peers, saving
 
 from orbitkv import cli
 
 
-@pytest.fixture(scope="module")
-def site(sglang_launcher, tmp_path_factory):
+@pytest.fixture(scope="module", params=PATHS)
+def site(request, sglang_launcher, tmp_path_factory):
     with Deployment(tmp_path_factory.mktemp("servers")) as kv:
 
         def adapter(folder, seed, **options):
@@ -26,7 +27,8 @@ def site(sglang_launcher, tmp_path_factory):
         for seed, manager in enumerate(managers):
             # Both have this name and path, but with other contents.
             startup = {"lora_paths": f"startup={adapter('startup', seed)}"}
-            servers.append(Server(sglang_launcher, kv, recommended(manager) | LORA | startup))
+            options = PATHS[request.param](manager) | LORA | startup
+            servers.append(Server(sglang_launcher, kv, options))
         yield SimpleNamespace(managers=managers, a=servers[0], b=servers[1], adapter=adapter)
 
 
@@ -126,3 +128,11 @@ def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
         assert server.generate(prompt + tokens(own.name, 64)).cached == 320
         server.flush()
         assert own.metric(SAVED) - before == 64 * TOKEN_BYTES
+
+
+def test_the_linker_on_device_pools_and_the_fake_gpu(sglang_launcher, kv, tmp_path):
+    driver = Driver(build_driver(tmp_path), tmp_path / "gpu", "host-access")
+    manager = kv.manager(env=driver.env)
+    arguments = SUPPORT / "sglang_linker_checks.py", model(), manager.socket, tmp_path
+    output = run_script(sglang_launcher, tmp_path / "checks.log", *arguments, env=driver.env)
+    assert output.endswith("passed\n"), output[-6000:]

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from engines import DEADLINE_S, TOOL, private_network, tiny_model, tokens
 from kvharness import Deployment, wait_for
-from sglang_engines import start_sglang
+from sglang_engines import start_sglang, with_linker
 from sharing import LOADED, SAVED
 
 pytestmark = pytest.mark.alone
@@ -52,11 +52,14 @@ def start(kv, manager, name, model, **options):
     return engine
 
 
-@pytest.fixture(scope="module", params=[1, 2], ids=["one rank", "two ranks"])
+@pytest.fixture(scope="module", params=["hicache-1", "hicache-2", "linker-2"])
 def pair(request, tmp_path_factory, steps):
+    path, ranks = request.param.split("-")
     with deployment(tmp_path_factory.mktemp("weights")) as (kv, manager):
-        a, b = (start(kv, manager, name, steps[0], tp_size=request.param) for name in "ab")
-        yield SimpleNamespace(manager=manager, a=a, b=b, both=(a, b))
+        options = {"tp_size": int(ranks), **(with_linker(manager) if path == "linker" else {})}
+        a, b = (start(kv, manager, name, steps[0], **options) for name in "ab")
+        # SGLang refuses to clear the storage of a linker.
+        yield SimpleNamespace(manager=manager, a=a, b=b, both=(a, b), clears=path == "hicache")
 
 
 def flush(engine):
@@ -114,7 +117,7 @@ def test_a_rollout_during_the_start_shares_nothing(tmp_path, steps):
 
 
 def test_unchanged_weights_stay_shared(pair):
-    assert pair.a.call("clear")
+    assert pair.a.call("clear") == pair.clears
     assert_shared(pair.a, pair.b)
     pair.a.call("invoke", "release_memory_occupation")
     pair.a.call("invoke", "resume_memory_occupation")
@@ -151,7 +154,7 @@ def test_an_update_without_a_name_shares_once_it_is_named(pair, steps):
     compute(pair.b, prompt)
     with nothing_moves(pair.manager):
         compute(pair.a, prompt)
-    assert pair.a.call("clear")
+    assert pair.a.call("clear") == pair.clears
     assert_apart(pair.a, pair.b)
     pair.a.call("name", "same")
     assert_shared(pair.a, pair.b)

@@ -4,6 +4,7 @@ import json
 import subprocess
 
 from engines import DEADLINE_S, TOOL, Driven, adapter_options, model
+from sglang_servers import linker
 
 # SGLang's name for Nemotron-H's n_groups.
 MAMBA = {"max_mamba_cache_size": 32, "json_model_override_args": json.dumps({"mamba_n_groups": 2})}
@@ -11,13 +12,36 @@ MAKE_OLMO3 = """import sys, tiny_models as tiny
 layers = [tiny.WINDOW, tiny.WINDOW, tiny.WINDOW, tiny.FULL]
 tiny.KINDS["olmo3"] = "Olmo3Config", {"sliding_window": 96, "layer_types": layers}
 tiny.make("olmo3", sys.argv[1])"""
+MAKE_MLA = """import sys, tiny_models as tiny
+config, settings = tiny.KINDS["deepseek_v3"]
+yarn = {"rope_type": "yarn", "rope_theta": 10000.0, "factor": 2.0}
+changes = {"rope_parameters": yarn, "first_k_dense_replace": 4, "moe_layer_freq": 1}
+tiny.KINDS["mla"] = config, settings | changes
+tiny.make("mla", sys.argv[1])"""
+
+
+def _make(script, parent, name):
+    command = ["env", f"TMPDIR={parent}", TOOL, "run", "-c", script, parent]
+    subprocess.run(command, check=True, timeout=DEADLINE_S)
+    return str(parent / name)
 
 
 def make_olmo3(parent):
     """SGLang does not load Gemma 3's output layer, and that tiny model then repeats one token."""
-    command = ["env", f"TMPDIR={parent}", TOOL, "run", "-c", MAKE_OLMO3, parent]
-    subprocess.run(command, check=True, timeout=DEADLINE_S)
-    return str(parent / "olmo3")
+    return _make(MAKE_OLMO3, parent, "olmo3")
+
+
+def make_mla(parent):
+    """A DeepSeek V3 without experts. On a CPU, SGLang runs it only with YaRN."""
+    return _make(MAKE_MLA, parent, "mla")
+
+
+def with_linker(manager):
+    """The changes with which start_sglang() uses the linker."""
+    options = linker(manager) | {"enable_hierarchical_cache": False}
+    options |= {"hicache_storage_backend": None, "hicache_storage_backend_extra_config": None}
+    config = "unified_cache_external_linker_config"
+    return options | {config: json.loads(options[config])}
 
 
 def start_sglang(kv, manager, name=None, env=None, share="exact", package="orbitkv", **changes):

@@ -6,8 +6,10 @@ import functools
 import json
 import multiprocessing
 import os
+import runpy
 import shutil
 import signal
+import sys
 import traceback
 from pathlib import Path
 
@@ -20,7 +22,9 @@ import torch
 from driver import serve
 from safetensors.torch import load_file, save
 from sglang.launch_server import run_server
+from sglang.srt.managers import scheduler
 from sglang.srt.mem_cache.pool_host import base
+from sglang.srt.models.deepseek_common import attention_backend_handler as mla
 from sglang.srt.plugins import load_plugins
 from sglang.srt.server_args import prepare_server_args
 
@@ -31,23 +35,35 @@ def unpinned(make, *args, pin_memory=False, **kwargs):
     return make(*args, **kwargs)
 
 
-def hold_checks_while_locked(path):
-    from orbitkv.sglang import OrbitKVStorage
+def hold_while_locked(path, owner, name):
+    """Each call first adds a byte to the file."""
+    method = getattr(owner, name)
 
-    check = OrbitKVStorage.intact_pages
-
-    def held(backend, keys):
-        with open(path) as gate:
+    def held(*args):
+        with open(path, "ab", buffering=0) as gate:
+            gate.write(b".")
             fcntl.flock(gate, fcntl.LOCK_SH)
-        return check(backend, keys)
+        return method(*args)
 
-    OrbitKVStorage.intact_pages = held
+    setattr(owner, name, held)
 
 
-def run(arguments, log):
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    os.dup2(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND), 1)
-    os.dup2(1, 2)
+def install_gates():
+    from orbitkv.sglang import OrbitKVStorage
+    from orbitkv.sglang._exact import ExactPool
+
+    if path := os.environ.get("CHECK_GATE"):
+        hold_while_locked(path, OrbitKVStorage, "intact_pages")
+    if path := os.environ.get("LOAD_GATE"):
+        hold_while_locked(path, ExactPool, "restore")
+
+
+def run_script(arguments):
+    sys.argv = arguments
+    runpy.run_path(arguments[0], run_name="__main__")
+
+
+def run(arguments):
     # The ranks are forked too.
     multiprocessing.set_start_method("fork", force=True)
     multiprocessing.set_start_method = lambda *_args, **_kwargs: None
@@ -56,9 +72,11 @@ def run(arguments, log):
     # LoRA and the file backend ask for pinned memory, which needs a GPU.
     for name in ("arange", "empty", "full", "ones", "tensor", "zeros"):
         setattr(torch, name, functools.partial(unpinned, getattr(torch, name)))
+    # torch_native computes MLA only in the absorbed form.
+    mla.AttentionBackendRegistry.register("torch_native", lambda *_: mla.AttnForwardMethod.MLA)
+    scheduler.TEST_RETRACT = "SGLANG_TEST_RETRACT" in os.environ  # It was read before the fork.
     load_plugins()
-    if path := os.environ.get("CHECK_GATE"):
-        hold_checks_while_locked(path)
+    install_gates()
     run_server(prepare_server_args(arguments))
 
 
@@ -75,14 +93,18 @@ class Driver:
     def __init__(self, _options):
         pass
 
-    def start(self, arguments, log, env):
+    def start(self, arguments, log, env, is_script=False):
+        """A script saves the time of importing SGLang in this way."""
         if pid := os.fork():
             os.setpgid(pid, pid)
             servers.add(pid)
             return pid
         try:
             os.environ.update(env)
-            run(arguments, log)
+            os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+            os.dup2(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND), 1)
+            os.dup2(1, 2)
+            (run_script if is_script else run)(arguments)
         except BaseException:
             traceback.print_exc()
         os._exit(1)

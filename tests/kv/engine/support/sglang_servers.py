@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 from typing import NamedTuple
 
 from engines import DEADLINE_S, NO_COMPILER, Driven, adapter_options, private_network, tiny_model
-from kvharness import request
+from kvharness import request, wait_for
 
 PAGE = 64
 # The tiny Qwen3 in float32: 4 layers, K and V, 2 heads of 32 numbers.
@@ -64,6 +64,20 @@ def recommended(manager, **extra):
     }
 
 
+def linker(manager, policy="wait_complete"):
+    """The manual's flags have SGLang's policy, `timeout`, which depends on the machine's speed."""
+    config = {"linker": "OrbitKVLinker", "linker_module_path": "orbitkv.sglang"}
+    config |= {"linker_extra_config": adapter_options(manager.socket), "prefetch_policy": policy}
+    return {
+        "enable_unified_cache_external_linker": True,
+        "unified_cache_external_linker_backend": "dynamic",
+        "unified_cache_external_linker_config": json.dumps(config),
+    }
+
+
+PATHS = {"hicache": recommended, "linker": linker}
+
+
 @contextlib.contextmanager
 def launching(directory, env=None):
     """Enters a network namespace, and gives the launcher for its servers."""
@@ -75,6 +89,16 @@ def launching(directory, env=None):
             yield launcher
         finally:
             launcher.kill()
+
+
+def run_script(launcher, log, *arguments, env):
+    """Returns its output."""
+    pid = launcher.call("start", list(map(str, arguments)), str(log), env, is_script=True)
+    try:
+        wait_for(lambda: launcher.call("has_exited", pid), "the script", DEADLINE_S)
+    finally:
+        launcher.call("stop", pid)
+    return log.read_text()
 
 
 class Reply(NamedTuple):
@@ -93,11 +117,11 @@ class Client:
         self.port = next(_ports)
         self.url = f"http://127.0.0.1:{self.port}"
 
-    def send(self, path, **fields):
+    def send(self, path, method="POST", **fields):
         """Returns the connection, without waiting for the reply."""
         connection = HTTPConnection("127.0.0.1", self.port, timeout=DEADLINE_S)
         headers = {"Content-Type": "application/json", "Authorization": "Bearer admin"}
-        connection.request("POST", path, json.dumps(fields), headers)
+        connection.request(method, path, json.dumps(fields), headers)
         return connection
 
     def post(self, path, **fields):

@@ -1,0 +1,383 @@
+"""Checks the linker on SGLang's real device pools, without a model. usage: MODEL SOCKET FOLDER
+
+FOLDER has the fake driver. torch has no CUDA here, so its streams and events call that driver.
+"""
+
+import collections
+import contextlib
+import ctypes
+import itertools
+import sys
+import threading
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+import torch
+from sglang_pools import PAGE, attach, refused, slots
+
+# isort: split
+from sglang.srt import runtime_context
+from sglang.srt.mem_cache import memory_pool
+from sglang.srt.mem_cache.allocator import PagedTokenToKVPoolAllocator
+from sglang.srt.mem_cache.allocator.swa import SWATokenToKVPoolAllocator
+from sglang.srt.mem_cache.cache_init_params import CacheInitParams
+from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransfer
+from sglang.srt.mem_cache.kv.plan import TreeSlot
+from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
+from sglang.srt.mem_cache.unified_cache import unified_cache_linker
+from sglang.srt.mem_cache.unified_cache.component_type import ComponentType
+from sglang.srt.plugins.hook_registry import HookRegistry
+from sglang.srt.server_args import ServerArgs
+
+from orbitkv.cli._cuda import Gpu, GpuBuffer
+from orbitkv.sglang import OrbitKVLinker, _device
+from orbitkv.sglang._internals import linking
+
+MODEL, SOCKET, FOLDER = sys.argv[1:]
+PAGES = 6  # Of each pool, with SGLang's page 0.
+_keys = (f"key {number}" for number in itertools.count())
+
+
+def new_keys(count):
+    return list(itertools.islice(_keys, count))
+
+
+def mha(dtype=torch.float16, heads=2, size=8, kind=memory_pool.MHATokenToKVPool, **options):
+    return kind((PAGES - 1) * PAGE, PAGE, dtype, heads, size, 3, "cpu", False, **options)
+
+
+def mla(dtype=torch.float16):
+    return memory_pool.MLATokenToKVPool((PAGES - 1) * PAGE, PAGE, dtype, 24, 8, 3, "cpu", False)
+
+
+def windowed():
+    """Both pools have pages of one size, so only their identities tell them apart."""
+    size = (PAGES - 1) * PAGE
+    return SWAKVPool(size, size, PAGE, torch.float16, 2, 8, [0, 2], [1, 3], "cpu")
+
+
+def buffers_of(pool):
+    if isinstance(pool, memory_pool.MLATokenToKVPool):
+        return pool.kv_buffer
+    return [*pool.k_buffer, *pool.v_buffer]
+
+
+def contents(pool):
+    """A list of each page's bytes."""
+    parts = [torch.Tensor.view(each, torch.uint8).reshape(PAGES, -1) for each in buffers_of(pool)]
+    return torch.cat(parts, 1).tolist()
+
+
+def link(cache, rank=(0, 1), extra=None, forward_stream=None, **settings):
+    """A linker on these pools, which it fills with random bytes."""
+    args = ServerArgs(model_path=MODEL, device="cpu", attention_backend="torch_native")
+    runtime_context.publish(args, role="scheduler").override("test", page_size=PAGE, **settings)
+    components, tree_slots = {ComponentType.FULL}, [TreeSlot(component="FULL", family="token")]
+    size, pools = (PAGES - 1) * PAGE, [cache]
+    if isinstance(cache, SWAKVPool):
+        allocator = SWATokenToKVPoolAllocator(size, size, PAGE, cache.dtype, "cpu", cache, False)
+        components.add(ComponentType.SWA)
+        tree_slots.append(TreeSlot(component="SWA", family="window", window=PAGE + 1))
+        pools = [cache.full_kv_pool, cache.swa_kv_pool]
+    else:
+        allocator = PagedTokenToKVPoolAllocator(size, PAGE, cache.dtype, "cpu", cache, False)
+    for buffer in itertools.chain(*map(buffers_of, pools)):
+        buffer.view(torch.uint8).random_()
+    params = CacheInitParams(False, None, allocator, PAGE, tree_slots=tuple(tree_slots))
+    options = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 30000, **(extra or {})}
+    parallel = SimpleNamespace(tp_rank=rank[0], tp_size=rank[1])
+    with mock.patch.object(_device.runtime_context, "get_parallel", lambda: parallel):
+        return OrbitKVLinker(
+            args, params, components=components, extra_config=options, forward_stream=forward_stream
+        )
+
+
+def full(keys, *pages):
+    return PoolTransfer("kv", keys=keys, device_indices=slots(*pages) if pages else None)
+
+
+def window(keys, *pages):
+    indices = slots(*pages) if pages else None
+    policy = PoolHitPolicy.TRAILING_PAGES
+    return PoolTransfer("swa", keys=keys, device_indices=indices, hit_policy=policy)
+
+
+def finish_save(linker):
+    linker._saves[0].result(60)
+    assert linker.num_completed_offloads() == 1
+    assert linker.pop_completed_offload()
+
+
+def save(linker, *transfers):
+    assert linker.offload(transfers)
+    finish_save(linker)
+
+
+def found(linker, *transfers):
+    return linker.submit_lookup("id", transfers).result(60)
+
+
+def load(linker, *transfers):
+    return linker.prefetch(transfers).result(60)
+
+
+def round_trip(make, **settings):
+    """Only the two destination pages may change."""
+    source, target, keys = make(), make(), new_keys(3)
+    writer, reader = link(source, **settings), link(target, **settings)
+    save(writer, full(keys[:2], PAGES - 1, 1))
+    expected = contents(target)
+    expected[2], expected[4] = contents(source)[PAGES - 1], contents(source)[1]
+    assert found(reader, full(keys)) == [1, 2]
+    assert load(reader, full(keys[:2], 2, 4)) is True
+    assert contents(target) == expected
+    assert load(reader, full(keys, 2, 4, 3)) is False
+    assert contents(target) == expected
+    for linker in writer, reader:
+        linker.close()
+
+
+def check_the_bytes_of_each_pool():
+    for dtype in torch.float16, torch.bfloat16, torch.float8_e4m3fn:
+        round_trip(lambda dtype=dtype: mha(dtype))
+        round_trip(lambda dtype=dtype: mla(dtype))
+    round_trip(lambda: mha(v_head_dim=4))
+    round_trip(lambda: mha(kv_cache_layout="hnd"))
+
+
+def check_a_window():
+    source, target, keys = windowed(), windowed(), new_keys(4)
+    writer, reader = link(source), link(target)
+    assert reader.window_pages == 2
+    save(writer, full(keys, 1, 2, 3, 4), window(keys[2:], 5, 1))
+    assert found(reader, full(keys), window(keys[2:])) == [4]
+    assert found(reader, full(keys[:3]), window(keys[1:3])) == []
+    expected = contents(target.swa_kv_pool)
+    expected[3], expected[2] = (contents(source.swa_kv_pool)[page] for page in (5, 1))
+    assert load(reader, full(keys, 2, 3, 4, 5), window(keys[2:], 3, 2))
+    assert contents(target.swa_kv_pool) == expected
+    assert contents(target.full_kv_pool)[2:] == contents(source.full_kv_pool)[1:5]
+    assert not load(reader, full(keys[:3], 2, 3, 4), window(keys[1:3], 3, 2))
+
+
+def check_lost_pages_are_saved_from_their_own_slots():
+    source, target, keys = windowed(), windowed(), new_keys(4)
+    writer, reader = link(source), link(target)
+    save(writer, full(keys[:1], 4))
+    writer.save_lost_pages(keys, {"kv": slots(4, 2, 5, 1), "swa": slots(3, 1)})
+    finish_save(writer)
+    assert load(reader, full(keys, 1, 2, 3, 4), window(keys[2:], 1, 2))
+    for name, pages in ("full_kv_pool", (4, 2, 5, 1)), ("swa_kv_pool", (3, 1)):
+        saved, loaded = (contents(getattr(cache, name)) for cache in (source, target))
+        assert loaded[1 : len(pages) + 1] == [saved[page] for page in pages]
+
+
+def check_what_separates_pages():
+    """The pages of the dense pools, and of the HiCache backend's, all have the same size."""
+    linkers = [
+        link(mha()),
+        link(mha(torch.bfloat16)),
+        link(mha(heads=4, size=4)),
+        link(mha(kv_cache_layout="hnd")),
+        link(mha(torch.float8_e4m3fn, size=16)),
+        link(mha(torch.float8_e5m2, size=16)),
+        link(mha(), rank=(0, 2)),
+        link(mha(), rank=(1, 2)),
+        link(mha(), extra={"orbitkv.cache_scope": "other"}),
+        link(mha(), extra={"orbitkv.model_fingerprint": "other"}),
+        link(mha(), weight_version="2"),
+        link(mla()),
+    ]
+    keys = new_keys(1)
+    rank = {"tp_size": 1, "pp_size": 1, "attn_cp_size": 1}
+    backend = attach(device=mha(), rank=rank, page_size=PAGE)
+    assert backend.batch_set_v1(keys, slots(0)) == [True]
+    for number, linker in enumerate(linkers):
+        assert found(linker, full(keys)) == [], number
+        save(linker, full(keys, 1))
+        assert found(linker, full(keys)) == [1], number
+
+
+def check_the_first_rank_of_mla_saves_for_all():
+    first, second = (link(mla(), rank=(rank, 2)) for rank in (0, 1))
+    keys = new_keys(1)
+    save(second, full(keys, 1))
+    assert found(first, full(keys)) == []
+    save(first, full(keys, 1))
+    assert found(second, full(keys)) == [1]
+
+
+def check_slots_that_are_no_page():
+    pool, keys = mha(), new_keys(1)
+    linker = link(pool)
+    for indices in slots(1) + 1, slots(1).flip(0), slots(PAGES):
+        save(linker, PoolTransfer("kv", keys=keys, device_indices=indices))
+        assert found(linker, full(keys)) == []
+
+
+def check_refusals():
+    for settings, text in (
+        ({"speculative_algorithm": "EAGLE"}, "speculative decoding (use the HiCache backend"),
+        ({"disaggregation_mode": "prefill"}, "disaggregated prefill"),
+        ({"attn_dp_size": 2}, "data-parallel attention"),
+        ({"attn_cp_size": 2}, "context parallelism"),
+        ({"dcp_size": 2}, "decode context parallelism"),
+        ({"extra": {"orbitkv.share": "engines"}}, "must be 'exact'"),
+        ({"extra": {"timeout_ms": 1}}, "unknown option 'timeout_ms' in linker_extra_config"),
+    ):
+        assert refused(lambda settings=settings: link(mha(), **settings), text), text
+    fp4 = mha(kind=memory_pool.MHATokenToKVPoolFP4, size=16)
+    assert refused(lambda: link(fp4), "the KV pool MHATokenToKVPoolFP4")
+    for hook in linking.HOOKS:
+        with mock.patch.object(HookRegistry, "_patched", HookRegistry._patched - {hook.target}):
+            assert refused(lambda: link(mha()), hook.target)
+
+
+class CudaTensor(torch.Tensor):
+    @property
+    def device(self):
+        return torch.device("cuda", 0)
+
+
+class FakeCuda:
+    """What the linker and SGLang use of torch.cuda. A Gpu is one stream."""
+
+    def __init__(self):
+        ctypes.CDLL(f"{FOLDER}/libcuda.so.1")
+        self.scheduler, self.forward = Gpu(0), Gpu(0)
+        self._local, self._sources = threading.local(), []
+
+    def current(self):
+        return getattr(self._local, "stream", self.scheduler)
+
+    def Stream(self, _device):
+        return Gpu(0)
+
+    @contextlib.contextmanager
+    def stream(self, stream):
+        with mock.patch.object(self._local, "stream", stream, create=True):
+            yield
+
+    def Event(self):
+        event, call = ctypes.c_void_p(), self.scheduler.call
+        call("cuEventCreate", ctypes.byref(event), 2)  # CU_EVENT_DISABLE_TIMING
+        return SimpleNamespace(
+            record=lambda stream=None: call(
+                "cuEventRecord", event, (stream or self.current()).stream
+            ),
+            synchronize=lambda: call("cuEventSynchronize", event),
+        )
+
+    @contextlib.contextmanager
+    def installed(self):
+        def current_stream(_device):
+            return SimpleNamespace(cuda_stream=self.current().stream.value)
+
+        with (
+            mock.patch.multiple(
+                torch.cuda, Stream=self.Stream, stream=self.stream, current_stream=current_stream
+            ),
+            mock.patch.object(unified_cache_linker, "device_module", self),
+        ):
+            yield
+
+    def empty(self, shape, dtype):
+        memory = GpuBuffer(self.scheduler, torch.Size(shape).numel() * dtype.itemsize)
+        array = (ctypes.c_ubyte * memory.nbytes).from_address(memory.address)
+        return torch.frombuffer(array, dtype=dtype).view(shape)
+
+    def mha(self):
+        """As in SGLang, a layer's K and V are the halves of one allocation."""
+        pool = mha()
+        layers = [self.empty((2, *each.shape), each.dtype) for each in pool.k_buffer]
+        pool.k_buffer, pool.v_buffer = (
+            [each[half].as_subclass(CudaTensor) for each in layers] for half in (0, 1)
+        )
+        return pool
+
+    def queue_write(self, stream, tensor, values):
+        """It runs only when the stream, or a later event on it, is waited for."""
+        self._sources.append(values)
+        stream.start_copy(tensor.data_ptr(), values.data_ptr(), values.nbytes)
+
+    def queue_fill(self, pool, page, byte):
+        for buffer in buffers_of(pool):
+            rows = buffer[page * PAGE : (page + 1) * PAGE]
+            self.queue_write(self.forward, rows, torch.full([rows.nbytes], byte, dtype=torch.uint8))
+
+
+def driver_log():
+    return collections.Counter(Path(FOLDER, "gpu/log").read_text().split())
+
+
+def check_the_manager_opens_gpu_memory(cuda):
+    round_trip(cuda.mha, forward_stream=cuda.forward)
+    assert driver_log()["open"] == 2 * 3, "each layer of both pools"
+    round_trip(cuda.mha, forward_stream=cuda.forward, enable_memory_saver=True)
+    Path(FOLDER, "gpu/no-export").touch()
+    round_trip(cuda.mha, forward_stream=cuda.forward)
+    Path(FOLDER, "gpu/no-export").unlink()
+    assert driver_log()["open"] == 2 * 3, "these two are staged"
+
+
+def check_copies_wait_for_the_forward_pass(cuda):
+    pool, keys = cuda.mha(), new_keys(1)
+    linker = link(pool, forward_stream=cuda.forward)
+    cuda.queue_fill(pool, 1, 7)
+    assert set(contents(pool)[1]) != {7}
+    save(linker, full(keys, 1))
+    cuda.queue_fill(pool, 2, 9)  # The pass in flight writes to a page that was just freed.
+    assert load(linker, full(keys, 2))
+    cuda.forward.synchronize()
+    assert set(contents(pool)[2]) == {7}
+
+    lost = new_keys(1)
+    cuda.queue_fill(pool, 3, 5)
+    linker.save_lost_pages(lost, {"kv": slots(3)})
+    finish_save(linker)
+    assert load(linker, full(lost, 4))
+    assert set(contents(pool)[4]) == {5}
+
+
+def check_copies_wait_for_their_slots(cuda):
+    """The scheduler's stream computes them."""
+    pool, keys = cuda.mha(), new_keys(1)
+    linker = link(pool, forward_stream=cuda.forward)
+    expected = contents(pool)
+    expected[4] = expected[3]
+    for copy, page in (save, 3), (load, 4):
+        indices = cuda.empty([PAGE], torch.int64).copy_(slots(1))
+        cuda.queue_write(cuda.scheduler, indices, slots(page))
+        copy(linker, PoolTransfer("kv", keys=keys, device_indices=indices))
+    assert contents(pool) == expected
+
+
+def check_copies_do_not_wait_for_later_work(cuda):
+    pool, keys = cuda.mha(), new_keys(1)
+    linker = link(pool, forward_stream=cuda.forward)
+    marks, may_start = cuda.empty([2], torch.uint8).zero_(), threading.Event()
+    linker._saver.submit(may_start.wait, 60)
+    linker.offload([full(keys, 1)])
+    for number, stream in enumerate((cuda.scheduler, cuda.forward)):
+        cuda.queue_write(stream, marks[number:], torch.ones(1, dtype=torch.uint8))
+    may_start.set()
+    finish_save(linker)
+    assert found(linker, full(keys)) == [1]
+    assert marks.tolist() == [0, 0]
+
+
+check_the_bytes_of_each_pool()
+check_a_window()
+check_lost_pages_are_saved_from_their_own_slots()
+check_what_separates_pages()
+check_the_first_rank_of_mla_saves_for_all()
+check_slots_that_are_no_page()
+check_refusals()
+fake = FakeCuda()
+with fake.installed():
+    check_the_manager_opens_gpu_memory(fake)
+    check_copies_wait_for_the_forward_pass(fake)
+    check_copies_wait_for_their_slots(fake)
+    check_copies_do_not_wait_for_later_work(fake)
+print("passed", flush=True)
