@@ -30,10 +30,10 @@ _NO_HIT = (
     "After a weight update, both need the same weights and the same weight version."
 )
 _NO_SGLANG_HIT = (
-    "no token hit. Check that both servers have the HiCache backend and log the same identity "
-    "('OrbitKV pages have'), that neither logs 'OrbitKV loses hits' or 'storage is off', and that "
-    "`orbitkv doctor` passes on both hosts. After a weight update, both need the same weights and "
-    "the same weight version."
+    "no token hit. Check that both servers have the HiCache backend, or both the linker, and log "
+    "the same identity ('OrbitKV pages have'), that neither logs 'OrbitKV loses hits' or 'storage "
+    "is off', and that `orbitkv doctor` passes on both hosts. After a weight update, both need the "
+    "same weights and the same weight version."
 )
 _OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
 _UNKNOWN_HIT = (

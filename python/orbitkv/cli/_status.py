@@ -77,7 +77,7 @@ def _reported_problems(members: Iterable[dict[str, Any]]) -> list[str]:
 
 
 def _count_engines(instances: Iterable[str]) -> int:
-    """An SGLang rank has one more connection for each of its host pools."""
+    """An SGLang rank has one more connection for each host pool, or for its linker's copies."""
     return len([name for name in instances if not re.fullmatch(r"sglang-\d+-pool", name)])
 
 

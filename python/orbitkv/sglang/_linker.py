@@ -67,7 +67,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         self.window_pages = 0
         if WINDOW_POOL in self.pools:
             self.window_pages = self._hints.reaches[WINDOW_POOL] = window_pages(params)
-        device = first.buffers[0].device
+        self._device = device = first.buffers[0].device
         self._device_module = torch.get_device_module(device)
         # Nothing is ever queued on it for long, unlike on the scheduler's and the model's streams.
         self._stream = self._device_module.Stream(device) if device.type == "cuda" else None
@@ -222,6 +222,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
     def _copy_when(self, ready: Any, name: str, keys: Chain, slots: Any, load: bool) -> bool:
         """A forward pass in flight may still fill a saved page, or use one that was just freed."""
+        self._device_module.set_device(self._device)  # A new thread would use the first GPU.
         ready.synchronize()
         with self._device_module.stream(self._stream):
             slots = self.pools[name].slots_on_host(slots)

@@ -73,14 +73,21 @@ def _on_arrival(
     return None
 
 
-def _on_turn(admission: object, adder: Any, request: Any, *, total_tokens: int, **_: object) -> Any:
+def _on_turn(admission: object, adder: Any, request: Any, *_args: object, **charges: Any) -> Any:
     """SGLang has decided whether the request fits. A result replaces its admission."""
+    if linker := linker_of(adder.tree_cache):
+        return _load_first(linker, admission, adder, request, charges["total_tokens"])
+    return None
+
+
+def _load_first(
+    linker: OrbitKVLinker, admission: object, adder: Any, request: Any, total_tokens: int
+) -> Any:
     from sglang.srt.managers.scheduler_components.prefill_admission import AddReqResult
 
+    if isinstance(admission, AddReqResult):
+        return None  # It does not fit.
     tree = adder.tree_cache
-    linker = linker_of(tree)
-    if linker is None or isinstance(admission, AddReqResult):
-        return None
     lookups = _lookups.setdefault(request, _Lookups())
     if not _needs_lookup(request, lookups):
         return None
@@ -169,7 +176,7 @@ def _window_slots(tree: Any, node: int, pages: int) -> list[Any]:
     return slots
 
 
-def _before_offload(wrapper: Any, node: int, _transfers: object) -> None:
+def _before_offload(wrapper: Any, node: int, *_args: object, **_kwargs: object) -> None:
     tree = wrapper.cache
     if linker := linker_of(tree):
         linker.set_parent(tree.get_last_hash_value(tree.tree_core.get_parent_node_id(node)))

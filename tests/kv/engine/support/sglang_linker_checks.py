@@ -251,11 +251,15 @@ class FakeCuda:
     def current(self):
         return getattr(self._local, "stream", self.scheduler)
 
+    def set_device(self, device):
+        self._local.device = device
+
     def Stream(self, _device):
         return Gpu(0)
 
     @contextlib.contextmanager
     def stream(self, stream):
+        assert self._local.device.type == "cuda", "torch would create a context on the first GPU"
         with mock.patch.object(self._local, "stream", stream, create=True):
             yield
 
@@ -276,7 +280,11 @@ class FakeCuda:
 
         with (
             mock.patch.multiple(
-                torch.cuda, Stream=self.Stream, stream=self.stream, current_stream=current_stream
+                torch.cuda,
+                Stream=self.Stream,
+                stream=self.stream,
+                current_stream=current_stream,
+                set_device=self.set_device,
             ),
             mock.patch.object(unified_cache_linker, "device_module", self),
         ):
