@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import json
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -233,4 +234,11 @@ def test_a_recurrent_model_is_refused(sglang_launcher, kv):
     with pytest.raises(
         AssertionError, match=r"support recurrent \(Mamba\) state \(use the HiCache"
     ):
+        Server(sglang_launcher, kv, options)
+
+
+def test_the_mode_that_aborts_requests_is_refused(sglang_launcher, kv):
+    options, name = linker(kv.manager()), "unified_cache_external_linker_config"
+    options[name] = json.dumps(json.loads(options[name]) | {"load_mode": "layer_wise"})
+    with pytest.raises(AssertionError, match="does not support load_mode='layer_wise'"):
         Server(sglang_launcher, kv, options)
