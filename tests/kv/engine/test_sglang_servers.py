@@ -23,13 +23,15 @@ def site(request, sglang_launcher, tmp_path_factory):
                 "write_adapter", str(kv.directory / folder), seed, **options
             )
 
-        managers, servers = peers(kv), []
+        managers, servers, parent_log = peers(kv), [], kv.directory / "parents"
         for seed, manager in enumerate(managers):
             # Both have this name and path, but with other contents.
             startup = {"lora_paths": f"startup={adapter('startup', seed)}"}
             options = PATHS[request.param](manager) | LORA | startup
-            servers.append(Server(sglang_launcher, kv, options))
-        yield SimpleNamespace(managers=managers, a=servers[0], b=servers[1], adapter=adapter)
+            env = {} if servers else {"PARENT_LOG": str(parent_log)}
+            servers.append(Server(sglang_launcher, kv, options, env))
+        a, b = servers
+        yield SimpleNamespace(managers=managers, a=a, b=b, adapter=adapter, parent_log=parent_log)
 
 
 def publish(site):
@@ -51,6 +53,22 @@ def test_a_conversation_is_restored_through_a_peer(site):
         for name, nbytes in before.items():
             assert site.managers[1].metric(name) - nbytes == loaded * TOKEN_BYTES, name
     assert restored.matches(site.b.cold(history))
+
+
+def test_each_saved_page_names_the_one_before_it(site):
+    """A wrong parent changes no reply, but eviction would then break prefixes."""
+    history = tokens("parents", 460)
+    site.a.flush()
+    site.parent_log.write_text("")
+    site.a.generate(history[:200])
+    assert site.a.generate(history[:330]).cached == 192
+    site.a.flush()
+    assert site.a.generate(history).loaded == 320
+    site.a.flush()
+    links = dict.fromkeys(site.parent_log.read_text().split())
+    parents, keys = zip(*(link.split(",") for link in links), strict=True)
+    assert len(keys) == 7
+    assert parents == ("", *keys[:-1])
 
 
 def test_a_queue_longer_than_the_buffer_keeps_its_hits(site):

@@ -48,6 +48,18 @@ def hold_while_locked(path, owner, name):
     setattr(owner, name, held)
 
 
+def log_parents(path, owner):
+    """Each saved page adds a line with its parent and its key."""
+    method = owner.save
+
+    def logged(pool, keys, *args):
+        with open(path, "ab", buffering=0) as log:
+            log.writelines(b"%s,%s\n" % each for each in zip(keys.parents, keys, strict=True))
+        return method(pool, keys, *args)
+
+    owner.save = logged
+
+
 def install_gates():
     from orbitkv.sglang import OrbitKVStorage
     from orbitkv.sglang._exact import ExactPool
@@ -56,6 +68,8 @@ def install_gates():
         hold_while_locked(path, OrbitKVStorage, "intact_pages")
     if path := os.environ.get("LOAD_GATE"):
         hold_while_locked(path, ExactPool, "restore")
+    if path := os.environ.get("PARENT_LOG"):
+        log_parents(path, ExactPool)
 
 
 def run_script(arguments):
