@@ -107,11 +107,29 @@ def test_the_doctor(site, capsys):
     assert "have the HiCache backend" in doctor(site.plain)[1]["problem"]
 
 
+@contextlib.contextmanager
+def saving_to_a_frozen_manager(server, manager):
+    """A request has just ended, and the save of its last pages is pending."""
+    fields = {"sampling_params": {"max_new_tokens": 130, "ignore_eos": True}, "stream": True}
+    connection = server.send("/generate", input_ids=PROMPTS[0], **fields)
+    with contextlib.closing(connection), connection.getresponse() as reply:
+        assert reply.readline().startswith(b"data:")
+        manager.pause()
+        try:
+            reply.read()
+            server.post("/server_info", method="GET")  # The scheduler has now dropped its batch.
+            yield
+        finally:
+            manager.resume()
+
+
 def test_a_weight_update(site, sglang_launcher):
     folder = sglang_launcher.call("write_model", tiny_model("qwen3"), str(site.kv.directory / "2"))
-    flush(site)
-    for server in (*site.servers, site.plain):
-        server.post("/update_weights_from_disk", model_path=folder, weight_version="2")
+    first, second = site.servers
+    second.flush()
+    with saving_to_a_frozen_manager(first, site.managers[0]):
+        for server in first, second, site.plain:
+            server.post("/update_weights_from_disk", model_path=folder, weight_version="2")
     earlier, site.cold = site.cold, list(map(site.plain.generate, PROMPTS))
     assert not site.cold[0].matches(earlier[0])
     compute_on_the_first(site)

@@ -7,6 +7,7 @@ unless it returns None. An AROUND hook gets the function first.
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -30,6 +31,8 @@ _OFFLOADER = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVC
 _CONTROLLER = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
 _HOST_POOLS = "sglang.srt.mem_cache.pool_host.common"
 _REQUEST = "sglang.srt.managers.req.Req"
+# Ranks must poll equally often, so a count limits the wait to about 10 s.
+_DRAIN_POLLS, _DRAIN_POLL_S = 2000, 0.005
 
 _logger = logging.getLogger("orbitkv")
 
@@ -122,8 +125,34 @@ def _after_lora_update(result: Any, scheduler: Any, _update: object, request: An
         ADAPTERS.after_update(SchedulerView(scheduler), request.lora_id)
 
 
-def _before_write(*_args: object, **_kwargs: object) -> None:
+def _before_write(updater: Any, *_args: object, **_kwargs: object) -> None:
     WEIGHTS.before_write()
+    try:
+        _drain_saves(updater.scheduler)
+    except AttributeError as error:
+        _logger.warning("OrbitKV cannot wait for its saves before a weight update: %s", error)
+
+
+def _drain_saves(scheduler: Any) -> None:
+    """SGLang's update waits only for requests. With a save pending, it would then refuse its own
+    flush, and the new weights would use the KV cache of the old ones.
+    """
+    tree = scheduler.tree_cache
+    # The transfers of a queued request would not end here, and pipeline stages poll in turn.
+    if not _has_transfers(tree) or scheduler.waiting_queue or tree.pp_size > 1:
+        return
+    for _ in range(_DRAIN_POLLS):
+        tree.check_hicache_events()
+        if not _has_transfers(tree):
+            return
+        time.sleep(_DRAIN_POLL_S)
+
+
+def _has_transfers(tree: Any) -> bool:
+    """All ranks agree on this."""
+    if linking.linker_of(tree):
+        return bool(tree.linker.pending_offloads)
+    return resave.backend_of(tree) is not None and bool(tree.transfers_in_flight())
 
 
 def _after_request(*_args: object, **_kwargs: object) -> None:
