@@ -6,6 +6,7 @@ from typing import Any, NamedTuple, NoReturn
 
 import torch
 from sglang.srt import runtime_context
+from sglang.srt.environ import envs
 from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
 
 from .._client.errors import Error
@@ -97,6 +98,9 @@ def device_pools(params: Any, components: set[Any]) -> dict[str, DevicePool]:
     for name, (feature, supported) in _SETTINGS.items():
         if runtime_context.get_context().config_leaf(name) not in supported:
             refuse(feature)
+    if envs.SGLANG_VIT_ENABLE_CUDA_GRAPH.get():
+        # It captures graphs while serving, which a wait in another thread can invalidate.
+        refuse("SGLANG_VIT_ENABLE_CUDA_GRAPH")
     names = {component.name for component in components}
     if "MAMBA" in names:
         refuse("recurrent (Mamba) state")

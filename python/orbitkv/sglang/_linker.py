@@ -15,6 +15,7 @@ from typing import Any
 
 import torch
 from sglang.srt import runtime_context
+from sglang.srt.mem_cache.unified_cache.linker_factory import get_startup_linker_config
 from sglang.srt.mem_cache.unified_cache.unified_cache_linker import UnifiedCacheLinker
 
 from .._adapter.store import or_else
@@ -55,6 +56,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
     ) -> None:
         if reason := check_hooks() or check_linker_hooks():
             raise Error(f"OrbitKVLinker cannot start, because {reason}")
+        _check_policy()
         self.forward_stream = forward_stream
         self.pools = device_pools(params, components)
         first = self.pools[FIRST_POOL]
@@ -69,8 +71,11 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
             self.window_pages = self._hints.reaches[WINDOW_POOL] = window_pages(params)
         self._device = device = first.buffers[0].device
         self._device_module = torch.get_device_module(device)
-        # Nothing is ever queued on it for long, unlike on the scheduler's and the model's streams.
-        self._stream = self._device_module.Stream(device) if device.type == "cuda" else None
+        self._stream = None
+        if device.type == "cuda":
+            # Copies must not queue behind forward passes. torch reuses the streams of a priority,
+            # so with the default this could be the scheduler's or the model's.
+            self._stream = self._device_module.Stream(device, priority=-1)
         self._parent = b""
         self._saves: collections.deque[Future[None]] = collections.deque()
         self._start_threads()
@@ -237,6 +242,15 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         if reason := self._registrations[-1].staging_reason:
             self._has_warned_of_staging = True
             _logger.warning("each page is copied twice: %s", reason)
+
+
+def _check_policy() -> None:
+    """SGLang sets the attribute only after the constructor."""
+    if (get_startup_linker_config() or {}).get("prefetch_policy") == "best_effort":
+        raise Error(
+            "OrbitKVLinker does not support the prefetch_policy 'best_effort', which cancels every "
+            "load (use 'timeout' or 'wait_complete')"
+        )
 
 
 def _linked(name: str, keys: list[bytes], parent: bytes) -> Chain:

@@ -227,6 +227,10 @@ def check_refusals():
         ({"extra": {"timeout_ms": 1}}, "unknown option 'timeout_ms' in linker_extra_config"),
     ):
         assert refused(lambda settings=settings: link(mha(), **settings), text), text
+    best_effort = {"unified_cache_external_linker_config": {"prefetch_policy": "best_effort"}}
+    assert refused(lambda: link(mha(), **best_effort), "the prefetch_policy 'best_effort'")
+    with mock.patch.dict("os.environ", SGLANG_VIT_ENABLE_CUDA_GRAPH="1"):
+        assert refused(lambda: link(mha()), "SGLANG_VIT_ENABLE_CUDA_GRAPH")
     fp4 = mha(kind=memory_pool.MHATokenToKVPoolFP4, size=16)
     assert refused(lambda: link(fp4), "the KV pool MHATokenToKVPoolFP4")
     for hook in linking.HOOKS:
@@ -254,7 +258,8 @@ class FakeCuda:
     def set_device(self, device):
         self._local.device = device
 
-    def Stream(self, _device):
+    def Stream(self, _device, priority):
+        assert priority != 0, "torch could return one of SGLang's streams"
         return Gpu(0)
 
     @contextlib.contextmanager
