@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import time
 from pathlib import Path
 from typing import Any
@@ -50,6 +51,8 @@ def main() -> None:
     parser.add_argument("--report", type=Path, help="also write the result to this file, as JSON")
     args = parser.parse_args()
 
+    # vLLM's worker processes need 400 MiB of /dev/shm, and Docker's default is 64 MiB.
+    os.environ.setdefault("VLLM_ENABLE_V1_MULTIPROCESSING", "0")
     llm = LLM(
         args.model,
         dtype="float32",
