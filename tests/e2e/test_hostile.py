@@ -16,6 +16,7 @@ from h2raw import (CONTINUATION, DATA, END_HEADERS, END_STREAM, ENHANCE_YOUR_CAL
                    field, frame, grpc_message, literal, request, rst, settings, varint, window_update)
 from harness import CHUNK, pattern, raw_connection, stubs, wait_for
 from siege import KIB, MIB, Siege
+from slow_clock import SlowClock
 
 PUT, PUT_OBJECT = "/cache.CacheService/Put", "/cache.CacheService/PutObject"
 GET, DELETE = "/cache.CacheService/Get", "/cache.CacheService/Delete"
@@ -384,21 +385,23 @@ def test_flood_is_cut(new_node, kind):
         s.wait_alone()
 
 
-def test_steady_settings_are_cut(new_node):
+def test_steady_settings_are_cut(new_node, tmp_path):
     """Each change of the initial window walks over all streams: a peer may not do that all day, even when it
     reads the acknowledgements."""
-    n = new_node()
+    clock = SlowClock(tmp_path)
+    n = new_node(env=clock.env())
     with Siege(n, connections=1, streams=1000) as s:
         p = s.keep(Peer(n.grpc_port))
         p.flood(calls(PUT, 1000, end=False), read=True)
-        for i in range(200):
-            p.send(settings((INITIAL_WINDOW_SIZE, 1000 + i % 2)) * 200)
-            try:
-                p.read(lambda: p.acks >= 200 * (i + 1) or p.goaway is not None)
-            except AssertionError:
-                assert p.gone  # the GOAWAY may be lost with the connection
-            if p.goaway is not None or p.gone:
-                break
+        with clock.slowed():  # The allowance refills with time, which a busy machine would add.
+            for i in range(200):
+                p.send(settings((INITIAL_WINDOW_SIZE, 1000 + i % 2)) * 200)
+                try:
+                    p.read(lambda: p.acks >= 200 * (i + 1) or p.goaway is not None)
+                except AssertionError:
+                    assert p.gone  # the GOAWAY may be lost with the connection
+                if p.goaway is not None or p.gone:
+                    break
         assert i < 150
         s.wait_counted(ERRORS, 1)
 
