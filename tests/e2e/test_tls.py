@@ -94,10 +94,15 @@ def handshakes(node, *args):
 
 def reload(node):
     """SIGHUP, and the line that the log has for it."""
-    before = node.log().count("reload")
+
+    def outcomes():
+        # Not any "reload": warnings name files, whose paths contain the test's name.
+        return [line for line in node.log().splitlines() if " certificates and tokens" in line]
+
+    before = len(outcomes())
     node.signal(signal.SIGHUP)
-    wait_for(lambda: node.log().count("reload") > before, 20, "the reload")
-    return [line for line in node.log().splitlines() if "reload" in line][-1]
+    wait_for(lambda: len(outcomes()) > before, 20, "the reload")
+    return outcomes()[-1]
 
 
 # ---- TLS ----
