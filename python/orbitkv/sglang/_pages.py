@@ -75,6 +75,7 @@ class PageCache:
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
         # The pools of which a hit needs every page. SGLang's lookups name them.
         self._chained_pools = frozenset([FIRST_POOL])
+        self._page_tokens = 0
         self.drops = DropGuard(self._cache.drop_mark)
 
     @property
@@ -107,6 +108,7 @@ class PageCache:
     def _identify(self, first_pool: Any) -> dict[str, object]:
         """Returns the engine's identity, and begins to follow its weights and adapters."""
         identity = engine_identity(self._config, first_pool, self._options, WEIGHTS.loaded_after_ns)
+        self._page_tokens = first_pool.page_size
         has_fingerprint = bool(self._options.model_fingerprint)
         adapters = ADAPTERS.attach(has_fingerprint)
         WEIGHTS.attach([*loaded_files(identity), *adapters], has_fingerprint)
@@ -144,6 +146,17 @@ class PageCache:
             return failed
         return or_else(call, failed)
 
+    def _count_lookup(self, wanted_pages: int, usable_pages: int) -> None:
+        """SGLang loads only what it has found, so the manager's counts of loads have no misses."""
+        config, tokens = self._config, self._page_tokens
+        if config.tp_rank == 0 and config.pp_rank == 0 and config.attn_cp_rank == 0:
+            self._cache.count_prompt(wanted_pages * tokens, usable_pages * tokens)
+
+    def _find_in_first_pool(self, keys: list[bytes]) -> int:
+        pages = self._pools[FIRST_POOL].lookup(keys)
+        self._count_lookup(len(keys), pages)
+        return pages
+
     def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> Any:
         """SGLang takes the longest prefix that all ranks can restore, so this lists them all."""
         reaches = [(FIRST_POOL, len(keys))]
@@ -162,7 +175,9 @@ class PageCache:
             lengths = _restorable(hits[:pages], reach)
             common.intersection_update(lengths)
             longest[name] = max(lengths, default=0)
-        return PoolTransferResult(max(common, default=0), longest, sorted(common))
+        usable = max(common, default=0)
+        self._count_lookup(len(keys), usable)
+        return PoolTransferResult(usable, longest, sorted(common))
 
     def _intact_pages(self, keys: list[bytes]) -> int:
         firsts = dict.fromkeys(self._chained_pools, 0)

@@ -90,7 +90,7 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
         self._note_lookup(keys, None, extra_info)
-        return self._call(lambda: self._pools[FIRST_POOL].lookup(encoded(keys)), 0)
+        return self._call(lambda: self._find_in_first_pool(encoded(keys)), 0)
 
     def batch_exists_v2(
         self, keys: Sequence[str], pool_transfers: Any = None, extra_info: object = None

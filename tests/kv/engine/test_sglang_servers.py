@@ -128,6 +128,17 @@ def test_status_counts_a_rank_once(site, capsys):
     assert [row["engines"] for row in status["namespaces"]] == [1]
 
 
+def test_the_token_hit_rate_counts_misses(site):
+    manager, history = site.managers[0], tokens("hit rate", 460)
+    names = "orbitkv_prompt_wanted_tokens_total", "orbitkv_prompt_usable_tokens_total"
+    for length, wanted, usable in (330, 320, 0), (460, 448, 320):
+        site.a.flush()
+        before = [manager.metric(name) for name in names]
+        assert site.a.generate(history[:length]).loaded == usable
+        for name, earlier, added in zip(names, before, (wanted, usable), strict=True):
+            manager.wait_metric(name, earlier + added)
+
+
 def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
     manager, prompt = site.managers[0], tokens("lost", 330)
     publish(site)
