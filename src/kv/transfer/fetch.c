@@ -450,6 +450,7 @@ static void on_authorized(void *arg, int code, const ProtobufCMessage *message) 
     }
     size_t bytes = reply->n_checksums * sizeof *reply->checksums;
 
+    f->grant_ns = now_ns(f) - f->stage_ns;
     oc_speed_granted(&f->peer->speed, now_ns(f) - f->call_ns);
     if ((f->checksums = malloc(bytes)) != NULL) {
         memcpy(f->checksums, reply->checksums, bytes);

@@ -53,7 +53,9 @@ struct oc_kv_fetch_waiter {
     struct oc_kv_block **blocks; /* has room for `count` */
     /* The fetch has ended, was given up, or its peer is stalled. The rest is set before this. */
     void (*ended)(struct oc_kv_fetch_waiter *w);
+    bool waits_for_room; /* see struct oc_speed_fetch; its query keeps this up to date */
 
+    uint64_t grant_ns; /* how long the fetch waited for its grant */
     size_t arrived; /* leading `blocks`; they are sealed, and the waiter has a reference to each */
     enum oc_kv_miss miss;
     enum oc_kv_attempt attempt;
@@ -79,12 +81,13 @@ void oc_kv_fetcher_measure(struct oc_kv_fetcher *f, const struct oc_kv_uuid *own
 /* Its speed and load. The fields for one query are zero. */
 struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *f,
                                             const struct oc_kv_uuid *owner);
-/* The same with `ahead_bytes` and `foreign_fetches` for this query. */
+/* The same with the `ahead_` fields and `foreign_fetches` for this query. */
 struct oc_speed_holder oc_kv_fetcher_holder_for(const struct oc_kv_fetcher *f,
                                                 const struct oc_kv_uuid *owner,
                                                 const struct oc_speed_query *query);
-/* Whether a fetch that nobody needs yet may take a ticket. */
-bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner);
+/* Whether a query with `held` tickets may take one for a fetch that nobody needs yet. */
+bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *f, const struct oc_kv_uuid *owner,
+                             unsigned held);
 
 /* A fetch that brings this block from a peer that is not stalled, and the block's place in it; or
  * NULL. */

@@ -23,6 +23,7 @@ struct oc_kv_fetch {
     bool overdue; /* reported as a miss while its read may still be running */
     uint64_t start_ns, stage_ns;
     uint64_t call_ns;   /* when its last call or its read began */
+    uint64_t grant_ns;  /* how long it waited for its grant */
     uint64_t active_ns; /* when it was last seen to receive bytes, or began */
     struct oc_kv_call *call;
     struct oc_timer retry;

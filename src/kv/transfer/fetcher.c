@@ -108,12 +108,25 @@ struct oc_speed_holder oc_kv_fetcher_holder(const struct oc_kv_fetcher *fetcher,
                                     .threads = fetcher->transfer->tcp->thread_count};
 }
 
+/* It has a waiter. The first is normally the query that started it. */
+static struct oc_speed_fetch speed_fetch_of(const struct oc_kv_fetch *f) {
+    const struct oc_kv_fetch_waiter *first =
+        OC_CONTAINER(f->waiters.next, struct oc_kv_fetch_waiter, link);
+    uint64_t now_ns = oc_kv_fetcher_now(f->fetcher);
+    bool ungranted = f->stage == OC_KV_AUTHORIZATION && f->granted == 0;
+
+    return (struct oc_speed_fetch){.query = &f->plan.query,
+                                   .bytes = oc_kv_fetch_measure(f).bytes,
+                                   .silent_ns = now_ns - f->active_ns,
+                                   .ungranted_ns = ungranted ? now_ns - f->stage_ns : 0,
+                                   .waits_for_room = first->waits_for_room};
+}
+
 struct oc_speed_holder oc_kv_fetcher_holder_for(const struct oc_kv_fetcher *fetcher,
                                                 const struct oc_kv_uuid *owner,
                                                 const struct oc_speed_query *query) {
     const struct oc_kv_peer *peer = oc_kv_peer_find(&fetcher->peers, owner);
     struct oc_speed_holder holder = oc_kv_fetcher_holder(fetcher, owner);
-    uint64_t now_ns = oc_kv_fetcher_now(fetcher);
 
     if (peer == NULL) {
         return holder;
@@ -124,9 +137,10 @@ struct oc_speed_holder oc_kv_fetcher_holder_for(const struct oc_kv_fetcher *fetc
         if (f->fill.ns->share != query->share) {
             holder.foreign_fetches++;
         }
-        if (!oc_list_empty(&f->waiters) &&
-            oc_speed_yields(&holder, query, &f->plan.query, now_ns - f->active_ns)) {
-            holder.ahead_bytes += oc_kv_fetch_measure(f).bytes;
+        if (!oc_list_empty(&f->waiters)) {
+            const struct oc_speed_fetch other = speed_fetch_of(f);
+
+            oc_speed_count_ahead(&holder, query, &other);
         }
     }
     return holder;
@@ -182,6 +196,7 @@ void oc_kv_fetch_take_waiters(struct oc_kv_fetch *f, enum oc_kv_miss miss,
             oc_kv_block_ref(f->fetcher->transfer->store, w->blocks[w->arrived++]);
         }
         w->fetch = NULL;
+        w->grant_ns = f->grant_ns;
         w->miss = miss;
         w->attempt = w->arrived > 0 ? OC_KV_ATTEMPT_OK : attempt;
         w->referral = f->referral;
@@ -347,8 +362,9 @@ void oc_kv_fetcher_ticket_freed(struct oc_kv_fetcher *fetcher) {
     }
 }
 
-bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {
-    return oc_book_has_spare(&fetcher->book, owner);
+bool oc_kv_fetcher_has_spare(const struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner,
+                             unsigned held) {
+    return oc_book_has_spare(&fetcher->book, owner, held);
 }
 
 static struct oc_kv_fetch *fetch_new(struct oc_kv_fetcher *fetcher, struct oc_kv_peer *peer,

@@ -64,6 +64,9 @@ static void insert(struct oc_kv_part *part, struct oc_kv_fetch *fetch, size_t pl
 }
 
 void oc_kv_part_drop(struct oc_kv_part *part) {
+    if (part->waiter.arrived > 0) {
+        part->parts->query.grant_ns = part->waiter.grant_ns;
+    }
     oc_kv_fetch_leave(part->parts->fetcher, &part->waiter);
     oc_list_remove(&part->link);
     part->parts->count--;
@@ -205,7 +208,7 @@ static void start_trials(const struct parts_walk *w, const struct oc_kv_candidat
         struct oc_kv_fetch *fetch;
 
         if (oc_speed_wants_trial(&h, chosen, now_ns) &&
-            oc_kv_fetcher_has_spare(f, &found[i].owner)) {
+            oc_kv_fetcher_has_spare(f, &found[i].owner, OC_TICKET_SLOTS)) {
             struct oc_kv_plan plan = {.owner = found[i].owner, .trial = true};
 
             fill_plan(w, blocks, false, &plan);
@@ -257,12 +260,15 @@ static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
     plan->owner = owners[best];
     plan->query = p->query;
     plan->insists = p->choice.mode == OC_KV_CHOICE_INSISTS;
-    if (w->first || oc_kv_fetcher_has_spare(p->fetcher, &plan->owner)) {
-        if (blocks == 0) {
-            p->replan_ms = oc_speed_replan_ms(&holders[best]);
-        }
-        fill_plan(w, blocks, referred, plan);
+    p->waits_for_room = blocks == 0;
+    if (!w->first &&
+        !oc_kv_fetcher_has_spare(p->fetcher, &plan->owner, holders[best].own_fetches)) {
+        blocks = 0;
     }
+    if (blocks == 0) {
+        p->replan_ms = oc_speed_replan_ms(&holders[best]);
+    }
+    fill_plan(w, blocks, referred, plan);
     if (oc_speed_serial(&holders[best], plan->keys.count * w->ns->block_bytes)) {
         plan->series = p->query.number;
     }
@@ -328,6 +334,7 @@ struct oc_kv_part *oc_kv_parts_plan(struct oc_kv_parts *p, struct oc_kv_namespac
 
     p->miss = OC_KV_NO_MISS;
     p->replan_ms = 0;
+    p->waits_for_room = false;
     p->query.share = ns->share;
     p->query.left_bytes = keys.count * ns->block_bytes;
     struct parts_walk w = {.parts = p, .ns = ns, .keys = keys, .next = drop_passed(p, keys.count)};
@@ -355,6 +362,9 @@ struct oc_kv_part *oc_kv_parts_plan(struct oc_kv_parts *p, struct oc_kv_namespac
         if (end_of(part) < w.keys.count) {
             (void)oc_kv_keys_take(&w.keys, w.keys.count - end_of(part)); /* they have a part */
         }
+    }
+    oc_list_each (it, &p->list) {
+        part_at(it)->waiter.waits_for_room = p->waits_for_room;
     }
     return head;
 }

@@ -25,7 +25,8 @@ struct oc_kv_parts {
     unsigned count;
     struct oc_speed_query query; /* its number is also the series of struct oc_kv_read */
     struct oc_kv_choice choice;
-    uint64_t replan_ms;   /* if the last plan ended at the limit on bytes in flight; else 0 */
+    uint64_t replan_ms;   /* if the last plan ended at the limit on bytes or tickets; else 0 */
+    bool waits_for_room;  /* it was the limit on bytes */
     bool narrow;          /* a later part has failed, so only the first is planned */
     enum oc_kv_miss miss; /* why the last plan has no first part, if a peer has that block */
 };

@@ -21,6 +21,7 @@
 struct query {
     struct oc_speed_query order;
     uint64_t bytes, asked_bytes, wake_ns, took_ns;
+    bool waits_for_room;
 };
 
 struct fetch {
@@ -43,8 +44,12 @@ static struct oc_speed_holder holder_for(const struct model *m, const struct que
         if (f->query == q) {
             h.own_fetches++;
             h.own_bytes += f->bytes;
-        } else if (f->query != NULL && oc_speed_yields(&h, &q->order, &f->query->order, 0)) {
-            h.ahead_bytes += f->bytes;
+        } else if (f->query != NULL) {
+            const struct oc_speed_fetch other = {.query = &f->query->order,
+                                                 .bytes = f->bytes,
+                                                 .waits_for_room = f->query->waits_for_room};
+
+            oc_speed_count_ahead(&h, &q->order, &other);
         }
     }
     return h;
@@ -58,6 +63,7 @@ static void plan(struct model *m, struct query *q) {
         (void)oc_speed_divide(&h, 1, m->block_bytes, (q->bytes - q->asked_bytes) / m->block_bytes,
                               &blocks);
         q->wake_ns = m->now_ns + oc_min(oc_speed_replan_ms(&h), 25) * MS;
+        q->waits_for_room = blocks == 0;
         if (blocks == 0) {
             return;
         }
@@ -102,7 +108,8 @@ static uint64_t serve(struct model *m, struct query *queries, size_t count) {
     uint64_t start_ns = m->now_ns, bytes = 0;
 
     for (size_t i = 0; i < count; i++) {
-        queries[i].order = (struct oc_speed_query){start_ns, i + 1, queries[i].bytes, 0};
+        queries[i].order = (struct oc_speed_query){
+            .began_ns = start_ns, .number = i + 1, .left_bytes = queries[i].bytes};
         bytes += queries[i].bytes;
     }
     for (size_t left = count; left > 0; step(m)) {
@@ -166,23 +173,64 @@ static void test_queries_end_oldest_first_and_a_short_one_passes(void **state) {
     assert_true(q[4].took_ns < q[0].took_ns / 2);
 }
 
-static void test_no_query_starves_and_a_stalled_one_holds_up_none(void **state) {
-    const struct oc_speed_query older = {1, 2, 800 * MIB, 0}, later = {2, 1, 800 * MIB, 0};
-    const struct oc_speed_query brief = {3, 3, MIB, 0}, tenant = {4, 4, 800 * MIB, 1};
-    const struct oc_speed_holder h = {.speed = measured(2 * MIB, 100, 5, 100).speed,
-                                      .pending_bytes = 800 * MIB,
-                                      .ahead_bytes = 800 * MIB};
+static struct oc_speed_query query_at(uint64_t place, uint64_t left_bytes) {
+    return (struct oc_speed_query){.began_ns = place, .number = place, .left_bytes = left_bytes};
+}
+
+/* The blocks of 2 MiB that `query` may ask for on 100 Gbit/s, beside this fetch of another. */
+static size_t blocks_beside(struct oc_speed_query query, struct oc_speed_fetch other) {
+    struct oc_speed_holder h = {.speed = measured(2 * MIB, 100, 5, 100).speed,
+                                .rtt_ns = 100000,
+                                .pending_bytes = other.bytes,
+                                .threads = THREADS};
     size_t blocks;
 
-    (void)state;
-    assert_true(oc_speed_yields(&h, &later, &older, 100 * MS));
-    assert_false(oc_speed_yields(&h, &later, &older, 101 * MS));
-    assert_false(oc_speed_yields(&h, &older, &later, 0));
-    assert_false(oc_speed_yields(&h, &tenant, &older, 0));
-    assert_false(oc_speed_yields(&h, &older, &brief, 0));
-    assert_false(oc_speed_yields(&h, &older, &(struct oc_speed_query){0}, 0));
+    oc_speed_count_ahead(&h, &query, &other);
     (void)oc_speed_divide(&h, 1, 2 * MIB, 400, &blocks);
-    assert_int_equal(blocks, 1);
+    return blocks;
+}
+
+static void test_no_query_starves_and_a_stalled_one_holds_up_none(void **state) {
+    const struct oc_speed_query older = query_at(1, 800 * MIB), later = query_at(2, 800 * MIB);
+    struct oc_speed_query tenant = later;
+    struct oc_speed_fetch f = {.query = &older, .bytes = 800 * MIB, .silent_ns = 100 * MS};
+
+    (void)state;
+    tenant.share = 1;
+    assert_int_equal(blocks_beside(later, f), 1);
+    assert_int_equal(blocks_beside(tenant, f), 32);
+    assert_int_equal(blocks_beside(query_at(2, 200 * MIB), f), 32);
+    f.silent_ns = 101 * MS;
+    assert_int_equal(blocks_beside(later, f), 32);
+    f = (struct oc_speed_fetch){.query = &later, .bytes = 800 * MIB};
+    assert_int_equal(blocks_beside(older, f), 32);
+    f.query = &(struct oc_speed_query){0};
+    assert_int_equal(blocks_beside(older, f), 32);
+}
+
+static void test_new_room_goes_to_the_oldest_query_that_waits_for_it(void **state) {
+    const struct oc_speed_query older = query_at(1, 800 * MIB), later = query_at(2, 800 * MIB);
+    struct oc_speed_fetch f = {.query = &older, .bytes = 64 * MIB};
+
+    (void)state;
+    assert_int_equal(blocks_beside(later, f), 32);
+    f.waits_for_room = true;
+    assert_int_equal(blocks_beside(later, f), 1);
+}
+
+static void test_a_query_from_the_pool_passes_one_that_waits_for_the_disk(void **state) {
+    const struct oc_speed_query older = query_at(1, 800 * MIB);
+    struct oc_speed_query later = query_at(2, 800 * MIB);
+    struct oc_speed_fetch f = {
+        .query = &older, .bytes = 512 * MIB, .ungranted_ns = MS / 5, .waits_for_room = true};
+
+    (void)state;
+    later.grant_ns = MS / 5;
+    assert_int_equal(blocks_beside(later, f), 1);
+    f.ungranted_ns = 10 * MS;
+    assert_int_equal(blocks_beside(later, f), 32);
+    later.grant_ns = 10 * MS;
+    assert_int_equal(blocks_beside(later, f), 1);
 }
 
 static void test_tenants_share_the_time_of_a_fetch(void **state) {
@@ -203,6 +251,8 @@ int main(void) {
         cmocka_unit_test(test_a_slow_link_has_only_two_fetches_in_flight),
         cmocka_unit_test(test_queries_end_oldest_first_and_a_short_one_passes),
         cmocka_unit_test(test_no_query_starves_and_a_stalled_one_holds_up_none),
+        cmocka_unit_test(test_new_room_goes_to_the_oldest_query_that_waits_for_it),
+        cmocka_unit_test(test_a_query_from_the_pool_passes_one_that_waits_for_the_disk),
         cmocka_unit_test(test_tenants_share_the_time_of_a_fetch),
     };
 

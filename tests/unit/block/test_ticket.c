@@ -109,6 +109,28 @@ static void test_records_are_limited_for_each_source_and_in_all(void **state) {
     oc_book_done(&b);
 }
 
+static void test_a_long_query_leaves_tickets_for_another_to_read_ahead(void **state) {
+    const struct oc_kv_uuid incarnation = id(1);
+    struct oc_book_source *source = NULL;
+    unsigned held[3] = {0, 0, 0};
+    struct oc_ticket t;
+    struct oc_book b;
+
+    (void)state;
+    oc_book_init(&b, 1);
+    for (size_t query = 0; query < 3; query++) {
+        for (; oc_book_has_spare(&b, &incarnation, held[query]); held[query]++) {
+            source = reserve(&b, 1, &t);
+        }
+    }
+    assert_memory_equal(held, ((unsigned[]){32, 8, 8}), sizeof held);
+    assert_false(oc_book_has_spare(&b, &incarnation, 0));
+    for (uint32_t slot = 0; slot < 48; slot++) {
+        oc_book_release(&b, source, slot);
+    }
+    oc_book_done(&b);
+}
+
 static void test_close_retries_back_off_to_five_seconds(void **state) {
     (void)state;
     assert_int_equal(oc_book_backoff_ms(0), 100);
@@ -155,6 +177,7 @@ int main(void) {
         cmocka_unit_test(test_a_window_belongs_to_its_requester),
         cmocka_unit_test(test_records_are_limited_for_each_source_and_in_all),
         cmocka_unit_test(test_time_revokes_only_tcp_holds),
+        cmocka_unit_test(test_a_long_query_leaves_tickets_for_another_to_read_ahead),
         cmocka_unit_test(test_close_retries_back_off_to_five_seconds),
     };
 

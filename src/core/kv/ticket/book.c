@@ -60,11 +60,13 @@ struct oc_book_source *oc_book_reserve(struct oc_book *b, const struct oc_kv_uui
     return s;
 }
 
-bool oc_book_has_spare(const struct oc_book *b, const struct oc_kv_uuid *incarnation) {
+bool oc_book_has_spare(const struct oc_book *b, const struct oc_kv_uuid *incarnation,
+                       unsigned held) {
     const struct oc_book_source *s = oc_book_find(b, incarnation);
+    unsigned limit = held < OC_TICKET_SLOTS / 8 ? 3 * OC_TICKET_SLOTS / 4 : OC_TICKET_SLOTS / 2;
 
     return b->records < OC_BOOK_RECORDS_MAX / 2 &&
-           (s == NULL || (unsigned)__builtin_popcountll(s->used) < OC_TICKET_SLOTS / 2);
+           (s == NULL || (unsigned)__builtin_popcountll(s->used) < limit);
 }
 
 void oc_book_release(struct oc_book *b, struct oc_book_source *s, uint32_t slot) {

@@ -39,8 +39,10 @@ struct oc_book_source *oc_book_find(const struct oc_book *b, const struct oc_kv_
  * book is full. The source stays valid until its last slot is released. */
 struct oc_book_source *oc_book_reserve(struct oc_book *b, const struct oc_kv_uuid *incarnation,
                                        struct oc_ticket *ticket);
-/* Whether a fetch that nobody needs yet may take a slot. It leaves half of them to the others. */
-bool oc_book_has_spare(const struct oc_book *b, const struct oc_kv_uuid *incarnation);
+/* Whether a query that has `held` slots may take one for a fetch that nobody needs yet. It leaves
+ * half of them to the others, or a quarter while it has few. */
+bool oc_book_has_spare(const struct oc_book *b, const struct oc_kv_uuid *incarnation,
+                       unsigned held);
 void oc_book_release(struct oc_book *b, struct oc_book_source *source, uint32_t slot);
 
 /* The transport for the next read. While Mooncake has an overdue read from a source, further ones

@@ -16,6 +16,7 @@
 #define TRIAL_NS        (250 * OC_NS_PER_MS)
 #define RIVAL_NS        (100 * OC_NS_PER_MS)
 #define OVERSIZED_NS    (500 * OC_NS_PER_MS)
+#define LATE_GRANT_NS   OC_NS_PER_MS /* beyond two round trips */
 
 /* Clouds cap a flow at 5 to 10 Gbit/s. With a flow for each 1.25 Gbit/s that was measured, their
  * number quadruples until the link is the limit. */
@@ -81,9 +82,8 @@ static double fetch_ns(const struct oc_speed_holder *h) {
     return most(FETCH_NS, 4 * (double)h->rtt_ns);
 }
 
-bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_query *query,
-                     const struct oc_speed_query *other, uint64_t silent_ns) {
-    if (other->number == 0 || other->share != query->share || (double)silent_ns > 2 * fetch_ns(h) ||
+static bool is_ahead(const struct oc_speed_query *other, const struct oc_speed_query *query) {
+    if (other->number == 0 || other->share != query->share ||
         query->left_bytes <= other->left_bytes / SHORT_RATIO) {
         return false;
     }
@@ -91,6 +91,26 @@ bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_quer
         return other->began_ns < query->began_ns;
     }
     return other->number < query->number;
+}
+
+/* A grant from the holder's pool takes about a round trip. */
+static bool is_late(const struct oc_speed_holder *h, uint64_t grant_ns) {
+    return grant_ns > 2 * h->rtt_ns + LATE_GRANT_NS;
+}
+
+void oc_speed_count_ahead(struct oc_speed_holder *h, const struct oc_speed_query *query,
+                          const struct oc_speed_fetch *f) {
+    if (!is_ahead(f->query, query) || (double)f->silent_ns > 2 * fetch_ns(h)) {
+        return;
+    }
+    if (is_late(h, f->ungranted_ns) && !is_late(h, query->grant_ns)) {
+        h->ahead_on_disk = true;
+        return;
+    }
+    h->ahead_bytes += f->bytes;
+    if (f->waits_for_room) {
+        h->ahead_waits = true;
+    }
 }
 
 /* What the holder sends in the time of a fetch, which tenants share. A short measurement may have
@@ -133,6 +153,10 @@ static double next_bytes(const struct oc_speed_holder *h, double rate, double bl
     double fetch = fetch_bytes(h, rate, block), own = (double)h->own_bytes;
     double allowed = allowed_bytes(h, rate, block);
 
+    /* Otherwise new room would go to whichever query asks next. */
+    if (h->ahead_waits && !h->ahead_on_disk) {
+        allowed = 0;
+    }
     if (h->own_fetches == 0) {
         return most(least(allowed, fetch), fetch / YIELDED_PART);
     }

@@ -4,8 +4,8 @@
  * whatever has arrived at a deadline is nearly a prefix.
  *
  * A tenant has a limit on the bytes in flight from each holder, which follows its measured rate and
- * latency. The oldest query uses as much of it as it can, and later ones get the rest. Every query
- * may have one small fetch in any case, so none starves. */
+ * latency. The oldest query uses as much of it as it can, and later ones get the rest once it has
+ * asked for all its blocks. Every query may have one small fetch in any case, so none starves. */
 #ifndef OC_CORE_KV_TICKET_SPEED_H
 #define OC_CORE_KV_TICKET_SPEED_H
 
@@ -38,6 +38,8 @@ struct oc_speed_holder {
     uint64_t rtt_ns;
     uint64_t pending_bytes, own_bytes; /* that it has yet to send: to us all; to this query */
     uint64_t ahead_bytes;              /* in flight for the queries that this one yields to */
+    bool ahead_waits;                  /* one of them waits for room, and gets it first */
+    bool ahead_on_disk;                /* one of them is passed, because its grants are late */
     unsigned fetches, own_fetches;
     unsigned foreign_fetches; /* of other tenants */
     unsigned threads;         /* of ours; a fetch uses at most one flow on each */
@@ -48,13 +50,24 @@ struct oc_speed_query {
     uint64_t began_ns;
     uint64_t number; /* from 1; it breaks ties */
     uint64_t left_bytes;
-    size_t share; /* its tenant */
+    uint64_t grant_ns; /* how long its last fetch waited for its grant */
+    size_t share;      /* its tenant */
 };
 
-/* Whether `query` yields to a fetch of `other`, which has received nothing for `silent_ns`. It
- * yields to older queries of its tenant, unless they are much longer or have stalled. */
-bool oc_speed_yields(const struct oc_speed_holder *h, const struct oc_speed_query *query,
-                     const struct oc_speed_query *other, uint64_t silent_ns);
+/* A running fetch that some query waits for. */
+struct oc_speed_fetch {
+    const struct oc_speed_query *query;
+    uint64_t bytes;
+    uint64_t silent_ns;    /* since it last received a byte, or began */
+    uint64_t ungranted_ns; /* how long it has waited for its grant; 0 once it has one */
+    bool waits_for_room;   /* its query has more to ask for, but has reached the limit */
+};
+
+/* Adds the fetch to the holder's `ahead_` fields if `query` yields to it. A query yields to older
+ * ones of its tenant, unless they are much longer, have stalled, or wait for the holder's disk
+ * while it does not. */
+void oc_speed_count_ahead(struct oc_speed_holder *h, const struct oc_speed_query *query,
+                          const struct oc_speed_fetch *f);
 
 /* Chooses the holder for the next of `left` blocks, and returns its index. Among equals it is the
  * first. *ret_blocks is how many to ask it for, or 0 if the query has enough under way there. */
