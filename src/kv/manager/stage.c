@@ -3,11 +3,13 @@
  * request may wait, the requester is told to ask again, and the read goes on.
  *
  * The reads of all requests together stay within the transfer budget, and begin in order.
- * Requests that begin with the same block share their read, and so its charge. */
+ * Requests that begin with the same block share their read, and so its charge. Those of one restore
+ * are read one after another, so that the first can be sent early. */
 #include "kv/manager/stage.h"
 
 #include <stdlib.h>
 
+#include "base/hash.h"
 #include "kv/manager/manager.h"
 #include "proto/orbitkv_transfer.pb-c.h"
 
@@ -225,6 +227,11 @@ static void enqueue(struct oc_kv_stage_queue *q, struct staged *s) {
     q->count++;
 }
 
+/* Every request of a restore names its last block here, unless the requester is too old. */
+static uint64_t series_of(const Orbitkv__V1__AuthorizeTransferRequest *rq) {
+    return rq->last_hash.len > 0 ? oc_hash_key(oc_kv_field_span(rq->last_hash)) : 0;
+}
+
 static void on_request(struct oc_call *call, struct oc_span message) {
     struct oc_kv_manager *m =
         OC_CONTAINER(oc_rpc_worker_user(oc_call_worker(call)), struct oc_kv_manager, services);
@@ -249,6 +256,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
         oc_kv_namespace_add_ref(s->ns);
         memcpy(s->message, message.p, message.len);
         oc_kv_tier_waiter_init(&s->waiter, on_loaded);
+        s->waiter.series = series_of(s->rq);
         oc_call_set_user(call, &s->parked);
         enqueue(&m->stage, s);
         begin_reads(&m->stage);

@@ -28,7 +28,7 @@ struct oc_kv_path {
     struct oc_kv_reader *readers;
     unsigned reader_count;
     uint64_t read_batch_bytes, read_batch_limit; /* the first follows the disk's speed */
-    struct oc_list batches; /* that wait for a reader; at most one of each run */
+    struct oc_list batches; /* that wait for a reader; at most one of each series */
     uint64_t progress;      /* of the files, at the last tick of the watchdog */
 
     uint64_t capacity_bytes; /* as configured; the volume has less while the disk lacks the space */

@@ -1,7 +1,8 @@
 /* Reads. A run of blocks is one fill, in batches that each read one segment. A timeout only ends
  * the waiting: the memory is reused when the kernel has let go of it, however long that takes.
  *
- * The runs take turns at each directory, one batch at a time. A run wakes its waiters whenever its
+ * A series is one run, or the runs of a restore that a peer asks for in several requests. The
+ * series take turns at each directory, one batch at a time. A run wakes its waiters whenever its
  * first batch ends, so a prefix grows in small steps. */
 #include <stdlib.h>
 
@@ -24,7 +25,7 @@ struct read_run {
     struct oc_list waiters;
     struct oc_list batches; /* that have not ended */
     enum oc_kv_miss miss;
-    uint64_t queued; /* a bit for each directory in whose queue it has a batch */
+    uint64_t series; /* 0: it is a series by itself */
     struct oc_kv_arrival arrivals[];
 };
 
@@ -33,7 +34,7 @@ struct oc_kv_ssd_batch {
     struct read_run *run;
     struct oc_kv_path *path;
     uint64_t segment_id;
-    bool held; /* it is in no queue yet */
+    struct oc_list followers; /* while it is queued: the later batches of its series there */
     struct oc_kv_io io;
     struct read_item {
         struct oc_kv_arrival *arrival;
@@ -68,14 +69,24 @@ static struct oc_kv_ssd_batch *batch_of(struct oc_list *run_link) {
     return OC_CONTAINER(run_link, struct oc_kv_ssd_batch, run_link);
 }
 
-static uint64_t bit_of(const struct oc_kv_path *p) {
-    return UINT64_C(1) << (p - p->ssd->paths);
+static bool are_one_series(const struct read_run *a, const struct read_run *b) {
+    return a == b || (a->series != 0 && a->series == b->series);
 }
 
 static void enqueue(struct oc_kv_ssd_batch *batch) {
-    batch->held = false;
-    batch->run->queued |= bit_of(batch->path);
-    oc_list_push_back(&batch->path->batches, &batch->link);
+    struct oc_list *queue = &batch->path->batches;
+
+    oc_list_init(&batch->followers);
+    /* From the end, where a run that is starting has its batch. */
+    for (struct oc_list *it = queue->prev; it != queue; it = it->prev) {
+        struct oc_kv_ssd_batch *leader = OC_CONTAINER(it, struct oc_kv_ssd_batch, link);
+
+        if (are_one_series(leader->run, batch->run)) {
+            oc_list_push_back(&leader->followers, &batch->link);
+            return;
+        }
+    }
+    oc_list_push_back(queue, &batch->link);
 }
 
 /* No prefix reaches what was read after a damaged block. If a peer supplies that block, the
@@ -185,18 +196,18 @@ static void end_batch(struct oc_kv_ssd_batch *batch, bool was_read) {
 
 static void on_batch_read(struct oc_job *job);
 
-/* The next batch of its run goes to the end of the queue. */
+/* The next batch of its series goes to the end of the queue. */
 static struct oc_kv_ssd_batch *dequeue(struct oc_kv_path *p) {
     struct oc_kv_ssd_batch *batch =
         OC_CONTAINER(oc_list_pop_front(&p->batches), struct oc_kv_ssd_batch, link);
-    struct read_run *run = batch->run;
+    struct oc_list *link = oc_list_pop_front(&batch->followers);
 
-    run->queued &= ~bit_of(p);
-    for (struct oc_list *it = batch->run_link.next; it != &run->batches; it = it->next) {
-        if (batch_of(it)->path == p && batch_of(it)->held) {
-            enqueue(batch_of(it));
-            break;
-        }
+    if (link != NULL) {
+        struct oc_kv_ssd_batch *next = OC_CONTAINER(link, struct oc_kv_ssd_batch, link);
+
+        oc_list_insert_before(&batch->followers, &next->followers); /* the new head of that list */
+        oc_list_remove(&batch->followers);
+        oc_list_push_back(&p->batches, link);
     }
     return batch;
 }
@@ -396,12 +407,9 @@ static bool add_read(struct read_run *run, struct oc_kv_arrival *a, struct oc_kv
         *batch = (struct oc_kv_ssd_batch){.run = run,
                                           .path = p,
                                           .segment_id = oc_kv_entry_segment(e)->id,
-                                          .held = true,
                                           .io = {.arrived = verify}};
         oc_list_push_back(&run->batches, &batch->run_link);
-        if ((run->queued & bit_of(p)) == 0) {
-            enqueue(batch);
-        }
+        enqueue(batch);
     }
     size_t i = batch->io.count++;
     batch->io.memory[i] =
@@ -417,13 +425,13 @@ static bool add_read(struct read_run *run, struct oc_kv_arrival *a, struct oc_kv
 
 /* NULL if not one block found room. */
 static struct read_run *start_run(struct oc_kv_ssd *ssd, struct oc_kv_namespace *ns,
-                                  struct oc_kv_keys keys, struct oc_kv_effort *effort) {
+                                  struct oc_kv_keys keys, struct oc_kv_tier_waiter *w) {
     struct read_run *run = malloc(sizeof *run + keys.count * sizeof *run->arrivals);
 
     if (run == NULL) {
         return NULL;
     }
-    *run = (struct read_run){.miss = OC_KV_NO_MISS};
+    *run = (struct read_run){.miss = OC_KV_NO_MISS, .series = w->series};
     oc_list_init(&run->waiters);
     oc_list_init(&run->batches);
     oc_kv_fill_init(&run->fill, &ssd->tier, ns, run->arrivals);
@@ -440,7 +448,7 @@ static struct read_run *start_run(struct oc_kv_ssd *ssd, struct oc_kv_namespace 
             continue; /* a key may occur twice */
         }
         struct oc_kv_entry *e = oc_kv_entry_find(ssd->store, ns, hash);
-        if (e != NULL && !add_read(run, &run->arrivals[i], e, effort)) {
+        if (e != NULL && !add_read(run, &run->arrivals[i], e, &w->effort)) {
             break;
         }
     }
@@ -462,7 +470,7 @@ bool oc_kv_ssd_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, struct 
     bool rejected = w->miss == OC_KV_MISS_CHECKSUM || w->miss == OC_KV_MISS_TRANSFER_FAILED;
 
     if (readable.reads > 0) {
-        run = start_run(ssd, ns, oc_kv_keys_take(&asked, readable.count), &w->effort);
+        run = start_run(ssd, ns, oc_kv_keys_take(&asked, readable.count), w);
         if (w->effort.paused) {
             oc_kv_count(ssd->metrics, OC_KV_S_READ_PAUSES, 0, 1);
         }

@@ -18,6 +18,7 @@ struct oc_kv_tier_waiter {
     enum oc_kv_miss miss; /* the tier sets it, and a cancel resets it */
     bool no_wait;         /* for the room that other fills have; set it before a read */
     uint64_t spent_ns;    /* of the tier's time for a whole load; likewise */
+    uint64_t series; /* reads with the same one, unless it is 0, are served in order; likewise */
     struct oc_kv_wait room;
 
     /* For the tier. */
