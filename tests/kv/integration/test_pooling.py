@@ -452,6 +452,19 @@ def test_a_stop_copies_the_newest_blocks_on_ssd_and_a_drain_moves_all(kv):
     assert all(restores(b, seed) for seed in range(40)) and b.metric(FETCHED) == 0
 
 
+def test_a_stop_logs_what_stays_in_both_tiers(kv):
+    a, b = start(kv, ssd(kv.directory / "ssd"), ["--pooling=off"])
+    write(a, range(3))
+    assert a.stop() == 0
+    a.command.append("--ssd-write-policy=reuse")
+    connect(a.start(), b)
+    save(a, [3, 4])
+    assert restores(a, 0)
+    assert a.metric("orbitkv_ssd_resident_blocks") == 3 * LENGTH
+    assert a.stop() == 0
+    assert re.findall(r"left_bytes=(\d+)", a.log())[-1] == str(5 * CHAIN)
+
+
 @pytest.mark.parametrize(("peer_mib", "kept"), [(16, 48), (4, FULL)])
 def test_a_stop_goes_on_while_a_peer_has_free_space_and_logs_what_stays(kv, peer_mib, kept):
     a, b = start(kv, ssd(kv.directory / "ssd"), [f"--pool-size={peer_mib}mb"])

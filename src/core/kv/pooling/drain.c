@@ -70,16 +70,17 @@ bool oc_kv_pooling_is_drained(const struct oc_kv_pooling *p) {
     return kept_in_pool(p) == 0;
 }
 
-/* Most blocks of the pool are on SSD too, so the larger of the two stands for both. */
+/* A block that is in the pool and on SSD counts once. */
 uint64_t oc_kv_pooling_left_bytes(const struct oc_kv_pooling *p) {
-    uint64_t on_ssd = 0;
+    uint64_t on_ssd = 0, in_both = 0;
 
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
         const struct oc_kv_area *ssd = &p->areas[OC_KV_LEVEL_SSD][i];
 
         on_ssd += kept_on_ssd(ssd) + ssd->unreadable_bytes;
+        in_both += oc_kv_store_share(p->store, i)->backed_bytes;
     }
-    return oc_max(kept_in_pool(p), on_ssd);
+    return kept_in_pool(p) + oc_excess(on_ssd, in_both);
 }
 
 /* ---- urgent blocks ---- */
