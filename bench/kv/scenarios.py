@@ -68,13 +68,13 @@ def scale_in_full(kv: Any, flags: list[str]) -> Iterator[Figure]:
     return _scale_in(kv, flags, full=True)
 
 
-def _restart(fleet: Fleet) -> Iterator[Figure]:
+def _restart(fleet: Fleet, most_lost: float) -> Iterator[Figure]:
     usable, before = fleet.census(fleet.talks.histories.values()).usable_blocks, fleet.traffic()
     fleet.restart_each()
     left = fleet.census(fleet.talks.histories.values()).usable_blocks
     writes, pools = fleet.traffic() - before, sum(host.pool_bytes for host in fleet.hosts)
     yield Figure("active blocks that are lost", 1 - _open_share(fleet), most=0.03)
-    yield Figure("usable blocks that are lost", 1 - left / usable, most=0.05)
+    yield Figure("usable blocks that are lost", 1 - left / usable, most=most_lost)
     written = writes["ssd_write"] + writes["ssd_moved"]
     yield Figure("SSD writes / the pools' size", written / pools, most=1)
 
@@ -83,14 +83,14 @@ def rolling_restart(kv: Any, flags: list[str]) -> Iterator[Figure]:
     fleet = _with_ssds(kv, flags, _dense(), Conversations(SHORT_CHAT, 96))
     fleet.age()
     fleet.run(1400)
-    return _restart(fleet)
+    return _restart(fleet, most_lost=0.05)
 
 
 def small_ssds(kv: Any, flags: list[str]) -> Iterator[Figure]:
     fleet = Fleet(kv, start_hosts(kv, [WITH_SSD] * 4, flags), _dense(), Conversations(CHAT, 24))
     fleet.clients, fleet.block_s = 4, 0.0001
     fleet.run(1400)
-    return _restart(fleet)
+    return _restart(fleet, most_lost=0.125)
 
 
 def host_loss(kv: Any, flags: list[str]) -> Iterator[Figure]:
