@@ -40,7 +40,7 @@ struct oc_auth {
     bool needs_own;
     pthread_rwlock_t lock; /* tokens; a leaf */
     struct tokens *tokens;
-    _Atomic uint64_t refused, generation;
+    _Atomic uint64_t refused, rejected, generation;
     _Atomic bool outdated;
     pthread_mutex_t reloading; /* the rest; taken before `lock` */
     uint64_t judged, seen;     /* digests: of the last contents that were parsed, and read */
@@ -467,6 +467,14 @@ bool oc_auth_grant(struct oc_auth *a, struct oc_span token, struct oc_grant *ret
 
 uint64_t oc_auth_refused(const struct oc_auth *a) {
     return atomic_load_explicit(&a->refused, memory_order_relaxed);
+}
+
+void oc_auth_note_rejected(struct oc_auth *a) {
+    atomic_fetch_add_explicit(&a->rejected, 1, memory_order_relaxed);
+}
+
+uint64_t oc_auth_rejected(const struct oc_auth *a) {
+    return atomic_load_explicit(&a->rejected, memory_order_relaxed);
 }
 
 int oc_auth_require_own(struct oc_auth *a, struct oc_error *err) {

@@ -67,5 +67,8 @@ void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret);
 bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret);
 
 uint64_t oc_auth_refused(const struct oc_auth *a);
+/* Counts the calls whose credentials a peer has rejected. Any thread. */
+void oc_auth_note_rejected(struct oc_auth *a);
+uint64_t oc_auth_rejected(const struct oc_auth *a);
 
 #endif

@@ -446,6 +446,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         resolve_again(pc->peer);
     }
     if (answered && code == OC_E_UNAUTHENTICATED && cfg->hide_unauthenticated) {
+        if (cfg->auth != NULL) {
+            oc_auth_note_rejected(cfg->auth);
+        }
         tell_unreached(pc, OC_E_INTERNAL,
                        OC_SPAN_LIT(OC_PEERS_REJECTED ": use the same token file on all nodes"));
     } else if (answered) {

@@ -117,6 +117,22 @@ def test_the_suspension_of_one_node_loses_no_value(start):
     assert [read(node) for node in nodes] == [{"second"}] * 3
 
 
+def test_a_node_that_does_not_replicate_logs_the_rejection(tmp_path):
+    a, b = nodes = replicas(tmp_path, 2, "-replication-factor", "1", "-rejoin", "keep")
+    try:
+        for node in nodes:
+            node.token_file = tmp_path / f"{node.node_id}.tokens"
+            node.args += ["-auth-token-file", str(node.token_file)]
+            write_tokens(node, "old")
+        start_together(nodes)
+        a.wait_until(lambda: read(a) == read(b) == {404}, "the ring")
+        publish(a, "new")
+        a.wait_until(lambda: read(a) == {404, 500}, "the rejection")
+        a.wait_until(lambda: "authentication failed in calls to" in a.log(), "the warning")
+    finally:
+        close_all(nodes)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("factor", "23")
 def test_a_suspension_outlasts_the_heartbeat_timeout_and_can_be_undone(start, factor):

@@ -3,7 +3,8 @@
 
 #include "base/check.h"
 
-void oc_acceptance_step(struct oc_acceptance *a, enum oc_acceptance_event event, uint64_t version) {
+void oc_acceptance_step(struct oc_acceptance *a, enum oc_acceptance_event event, uint64_t version,
+                        uint64_t now_ns) {
     OC_CHECK(version != 0);
     /* A new node with the wrong file must not stop its cluster. */
     if (a->agreed_version == 0) {
@@ -11,12 +12,19 @@ void oc_acceptance_step(struct oc_acceptance *a, enum oc_acceptance_event event,
     }
     switch (event) {
     case OC_ACCEPTANCE_GREETED:
-    case OC_ACCEPTANCE_NOT_SERVING:
-        a->agreed_version = version;
+    case OC_ACCEPTANCE_STARTING:
+        *a = (struct oc_acceptance){.agreed_version = version};
+        break;
+    case OC_ACCEPTANCE_REFUSED:
+        a->refused = true;
         a->yields = false;
         break;
     case OC_ACCEPTANCE_REJECTED:
-        a->yields = version != a->agreed_version;
+        if (a->refused) {
+            a->refused = false;
+            a->excused_until_ns = now_ns + OC_ACCEPTANCE_RESTART_NS;
+        }
+        a->yields = version != a->agreed_version && now_ns >= a->excused_until_ns;
         break;
     case OC_ACCEPTANCE_ACCEPTED:
     case OC_ACCEPTANCE_LOST:

@@ -8,24 +8,33 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/clock.h"
+
 enum oc_acceptance_event {
     OC_ACCEPTANCE_GREETED, /* it has answered a hello */
     /* It has only accepted the tokens. It may still take this node for dead and serve alone. */
     OC_ACCEPTANCE_ACCEPTED,
     OC_ACCEPTANCE_REJECTED,
-    OC_ACCEPTANCE_SILENT, /* no answer, but the peer may be running */
-    OC_ACCEPTANCE_LOST,   /* no answer, and its heartbeat has timed out */
-    /* It has stopped or is starting. Admission keeps it from serving until the two agree. */
-    OC_ACCEPTANCE_NOT_SERVING,
+    OC_ACCEPTANCE_SILENT,   /* no answer, but the peer may be running */
+    OC_ACCEPTANCE_LOST,     /* no answer, and its heartbeat has timed out */
+    OC_ACCEPTANCE_STARTING, /* admission keeps it from serving until the two agree */
+    /* It has probably stopped. But a firewall or a proxy can refuse in front of one that serves. */
+    OC_ACCEPTANCE_REFUSED,
 };
+
+/* After a refusal, gossip gets this long to show that the rejecting peer has restarted. */
+#define OC_ACCEPTANCE_RESTART_NS (5 * OC_NS_PER_S)
 
 /* For one peer. It starts zeroed. */
 struct oc_acceptance {
     uint64_t agreed_version;
+    uint64_t excused_until_ns; /* its rejections until then are taken for a restart */
+    bool refused;              /* since it last answered */
     bool yields;
 };
 
 /* The outcome of a call that presented this version of the credentials, which is not 0. */
-void oc_acceptance_step(struct oc_acceptance *a, enum oc_acceptance_event event, uint64_t version);
+void oc_acceptance_step(struct oc_acceptance *a, enum oc_acceptance_event event, uint64_t version,
+                        uint64_t now_ns);
 
 #endif

@@ -226,5 +226,6 @@ void oc_svc_figures(struct oc_svc *s, struct oc_watch_figures *ret) {
     }
     pthread_mutex_unlock(&s->attached);
     ret->connections_refused = ports.refused;
+    ret->calls_rejected = s->cfg.auth != NULL ? oc_auth_rejected(s->cfg.auth) : 0;
     ret->swim = member.swim;
 }

@@ -14,11 +14,11 @@ struct oc_svc;
 struct oc_watch_figures {
     struct oc_objects_stats store;
     struct oc_swim_stats swim; /* 0 without a cluster */
-    uint64_t connections_refused;
+    uint64_t connections_refused, calls_rejected;
 };
 
 /* All 0 to begin with. Belongs to one thread. */
-#define OC_WATCH_ROWS 20u
+#define OC_WATCH_ROWS 21u
 struct oc_watch {
     struct {
         uint64_t told, next_ns;

@@ -101,8 +101,11 @@ static bool is_starting(struct sighting peer) {
 }
 
 static enum oc_acceptance_event event_of(struct sighting peer, int code, struct oc_span text) {
-    if (is_starting(peer) || mentions(text, strerror(ECONNREFUSED))) {
-        return OC_ACCEPTANCE_NOT_SERVING;
+    if (is_starting(peer)) {
+        return OC_ACCEPTANCE_STARTING;
+    }
+    if (mentions(text, strerror(ECONNREFUSED))) {
+        return OC_ACCEPTANCE_REFUSED;
     }
     if (is_rejection(code, text)) {
         return OC_ACCEPTANCE_REJECTED;
@@ -185,7 +188,8 @@ static void note_outcome(const struct hello *h, int code, struct oc_span text) {
     }
     s->called_ns = now_ns;
     s->probing = false;
-    oc_acceptance_step(&s->acceptance, event_of(look_up(rep, s->id), code, text), h->version);
+    oc_acceptance_step(&s->acceptance, event_of(look_up(rep, s->id), code, text), h->version,
+                       now_ns);
     /* Without a layout this node is starting, and admission holds it back. */
     if (s->acceptance.yields && !oc_replication_is_suspended(rep) &&
         oc_replica_layout(h->w->replica) != NULL) {

@@ -368,7 +368,7 @@ static void test_only_a_node_with_changed_tokens_yields(void **state) {
         {4, OC_ACCEPTANCE_SILENT, true},
         {4, OC_ACCEPTANCE_LOST, false},
         {4, OC_ACCEPTANCE_REJECTED, true}, /* it was only cut off */
-        {4, OC_ACCEPTANCE_NOT_SERVING, false},
+        {4, OC_ACCEPTANCE_STARTING, false},
         {4, OC_ACCEPTANCE_REJECTED, false}, /* it restarts with the old file */
         {5, OC_ACCEPTANCE_REJECTED, true},
         {5, OC_ACCEPTANCE_ACCEPTED, false},
@@ -380,9 +380,31 @@ static void test_only_a_node_with_changed_tokens_yields(void **state) {
 
     (void)state;
     for (size_t i = 0; i < OC_ARRAY_LEN(steps); i++) {
-        oc_acceptance_step(&a, steps[i].event, steps[i].version);
+        oc_acceptance_step(&a, steps[i].event, steps[i].version, 0);
         assert_int_equal(a.yields, steps[i].yields);
     }
+}
+
+static void test_a_refused_connection_excuses_only_a_restart(void **state) {
+    const uint64_t back_ns = 3600 * OC_NS_PER_S, late_ns = back_ns + OC_ACCEPTANCE_RESTART_NS;
+    struct oc_acceptance a = {0};
+
+    (void)state;
+    oc_acceptance_step(&a, OC_ACCEPTANCE_GREETED, 1, 0);
+    oc_acceptance_step(&a, OC_ACCEPTANCE_REFUSED, 2, 0);
+    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, back_ns);
+    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, late_ns - 1);
+    assert_false(a.yields);
+
+    struct oc_acceptance restarted = a;
+    oc_acceptance_step(&restarted, OC_ACCEPTANCE_STARTING, 2, late_ns - 1);
+    oc_acceptance_step(&restarted, OC_ACCEPTANCE_REJECTED, 2, late_ns);
+    assert_false(restarted.yields);
+
+    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, late_ns);
+    assert_true(a.yields);
+    oc_acceptance_step(&a, OC_ACCEPTANCE_REFUSED, 2, late_ns);
+    assert_false(a.yields);
 }
 
 int main(void) {
@@ -395,6 +417,7 @@ int main(void) {
         cmocka_unit_test(test_tokens),
         cmocka_unit_test(test_target),
         cmocka_unit_test(test_only_a_node_with_changed_tokens_yields),
+        cmocka_unit_test(test_a_refused_connection_excuses_only_a_restart),
     };
 
     return cmocka_run_group_tests_name("route", tests, NULL, NULL);
