@@ -32,7 +32,8 @@
 #define OC_PATH_BYTES          64u
 #define OC_UNSYNCED_VALUES_MAX 4096u /* value files whose sync is left to the next log sync */
 /* After a host crash, a start verifies all that was not synced. The tick syncs at so many bytes, or
- * at this age. An upload waits for a sync if the value files alone have reached the maximum. */
+ * at this age. An upload waits for a sync if the value files alone have reached the maximum, and
+ * any put if the records alone have. */
 #define OC_UNSYNCED_BYTES     (UINT64_C(1) << 30)
 #define OC_UNSYNCED_NS        (45 * OC_NS_PER_S) /* the kernel writes after 30 s */
 #define OC_UNSYNCED_BYTES_MAX (4 * OC_UNSYNCED_BYTES)
@@ -540,6 +541,8 @@ bool oc_seglog_sync_fails(struct oc_seglog *log);
  */
 bool oc_seglog_backlog(struct oc_seglog *log);
 uint64_t oc_seglog_unsynced_bytes(struct oc_seglog *log); /* of records and value files */
+/* append_mu held: whether puts must wait until the tick has begun its next sync. */
+bool oc_seglog_outruns_sync(const struct oc_seglog *log);
 bool oc_seglog_is_durable(struct oc_seglog *log, struct oc_log_pos pos);
 /* Let a recovery know that the log is durable up to there: with `force` sync, append a MARK and
  * sync that, when need be. BLOCKS with `force`. */

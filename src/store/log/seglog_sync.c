@@ -235,6 +235,11 @@ uint64_t oc_seglog_unsynced_bytes(struct oc_seglog *log) {
     return bytes + value_bytes;
 }
 
+/* After a failed sync the next one may be far off, and nothing waits for it. */
+bool oc_seglog_outruns_sync(const struct oc_seglog *log) {
+    return log->unsynced_bytes >= OC_UNSYNCED_BYTES_MAX && !log->stalled;
+}
+
 bool oc_seglog_backlog(struct oc_seglog *log) {
     uint64_t value_bytes;
 

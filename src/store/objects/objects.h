@@ -167,9 +167,9 @@ struct oc_write {
     uint32_t expires_at_s;    /* 0 = never */
     uint16_t expiry_detail;   /* core/seglog/expiry.h */
     struct oc_upload *upload; /* non-NULL: commit this finished upload instead of `value` */
-    /* After commit: 0 or OC_E_…. OC_AGAIN: there is no space now, but reclaim will make some, or
-     * the write that beat this one failed or is gone; the write may be given to the store once
-     * more. */
+    /* After commit: 0 or OC_E_…. OC_AGAIN: there is no space now, but reclaim will make some; too
+     * much waits for a sync; or the write that beat this one failed or is gone. The write may be
+     * given to the store once more. */
     int result;
     /* Of a deletion: only if the key's entry has this stamp, or sequence number, and no write of
      * the key is in flight (else OC_E_PRECONDITION). 0: any. */

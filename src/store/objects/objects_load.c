@@ -326,7 +326,9 @@ static void settle_files(struct loader *l) {
         oc_space_force(&log->space, size > whole ? size : whole);
         /* What could not be read may have named it. And a record that was superseded may still
          * have: so an orphan goes the way of every superseded file (I21), not at once. */
-        if (expects == 0 && !atomic_load(&log->suspect)) {
+        if (expects == 0 && atomic_load(&log->suspect)) {
+            oc_n_add(&log->n.leaked_files, 1);
+        } else if (expects == 0) {
             oc_valfile_doom_orphan(log, f->id, f->size);
         }
     }

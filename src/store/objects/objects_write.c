@@ -192,6 +192,10 @@ static void append_one(struct oc_objects *s, struct oc_batch *b, struct oc_write
         w->result = OC_E_ABORTED;
         return;
     }
+    if (!w->is_delete && oc_seglog_outruns_sync(&s->log)) {
+        w->result = OC_AGAIN;
+        return;
+    }
     if (!meets_condition(s, b, w)) {
         return;
     }
@@ -396,6 +400,25 @@ static void settle_tombstone(struct oc_objects *s, const struct oc_write *w) {
     pthread_mutex_unlock(&shard->mu);
 }
 
+/* shard->mu held. */
+static void drop_listed(struct oc_objects *s, struct oc_shard *shard) {
+    /* Under the lock: an earlier horizon would not cover a tombstone that was added since. */
+    uint64_t horizon = oc_seglog_horizon(&s->log);
+
+    while (!oc_list_empty(&shard->tombstones)) {
+        struct oc_tombstone *t = OC_CONTAINER(shard->tombstones.next, struct oc_tombstone, link);
+
+        if (t->version >= horizon) {
+            break;
+        }
+        (void)oc_index_remove(shard->index, oc_span(t->key, t->key_len), t->version);
+        oc_list_remove(&t->link);
+        shard->tombstone_count--;
+        atomic_fetch_sub(&s->tombstones_waiting, 1);
+        free(t);
+    }
+}
+
 static int drop_any(void *arg, struct oc_span key, const struct oc_entry *e) {
     uint64_t horizon = *(const uint64_t *)arg;
 
@@ -423,6 +446,7 @@ static void drop_lost(struct oc_objects *s, struct oc_shard *shard,
         between(s);
         pthread_mutex_lock(&shard->mu);
     }
+    drop_listed(s, shard); /* the sweep has removed some of them from the index */
     oc_index_stats(shard->index, &st);
     if (st.tombstones <= shard->tombstone_count) {
         shard->tombstones_lost = false;
@@ -436,22 +460,7 @@ void oc_objects_prune(struct oc_objects *s, void (*between)(struct oc_objects *s
         struct oc_shard *shard = &s->shards[i];
 
         pthread_mutex_lock(&shard->mu);
-        /* Under the lock: an earlier horizon would not cover a tombstone that was added since. */
-        uint64_t horizon = oc_seglog_horizon(&s->log);
-
-        while (!oc_list_empty(&shard->tombstones)) {
-            struct oc_tombstone *t =
-                OC_CONTAINER(shard->tombstones.next, struct oc_tombstone, link);
-
-            if (t->version >= horizon) {
-                break;
-            }
-            (void)oc_index_remove(shard->index, oc_span(t->key, t->key_len), t->version);
-            oc_list_remove(&t->link);
-            shard->tombstone_count--;
-            atomic_fetch_sub(&s->tombstones_waiting, 1);
-            free(t);
-        }
+        drop_listed(s, shard);
         bool lost = shard->tombstones_lost;
 
         pthread_mutex_unlock(&shard->mu);

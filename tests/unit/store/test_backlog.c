@@ -196,6 +196,29 @@ static void test_files_that_cannot_be_removed_are_reported(void **state) {
     assert_int_equal(rig_stats(&rig).leaked_files, 3);
 }
 
+static int64_t fail_reads(struct oc_file *file, void *dst, size_t len, uint64_t offset, bool nowait,
+                          struct oc_error *err) {
+    if (offset > 0) {
+        return OC_E_UNAVAILABLE;
+    }
+    return rig.disk->pread(file, dst, len, offset, nowait, err);
+}
+
+static void use_failing_host(struct oc_disk *disk) {
+    use_host(disk);
+    disk->pread = fail_reads;
+}
+
+static void test_files_that_a_start_with_read_errors_keeps_are_reported(void **state) {
+    (void)state;
+    rig_open(&rig);
+    assert_int_equal(rig_put(&rig, "large", 1, LARGE), 0);
+    rig.change = use_failing_host;
+    rig_reopen(&rig, false);
+    assert_int_equal(rig_count_values(&rig), 1);
+    assert_int_equal(rig_stats(&rig).leaked_files, 1);
+}
+
 /* ---- syncing ---- */
 
 static uint64_t bytes_read_after_host_crash(void) {
@@ -246,6 +269,18 @@ static void test_unsynced_bytes_and_files_have_limits(void **state) {
         finish_file(LARGE);
     }
     assert_int_equal(rig_stats(&rig).syncs, 3);
+}
+
+static void test_puts_that_outrun_the_tick_wait_for_its_sync(void **state) {
+    (void)state;
+    rig_open(&rig);
+    rig.s->log.unsynced_bytes = 4096 * MIB - 1;
+    assert_int_equal(rig_put(&rig, "last", 1, 10), 0);
+    assert_int_equal(rig_put(&rig, "waits", 2, 10), OC_AGAIN);
+    assert_int_equal(rig_delete(&rig, "last"), 0);
+    tick_after(100);
+    assert_int_equal(rig_put(&rig, "waits", 2, 10), 0);
+    rig_expect(&rig, "waits", 2, 10);
 }
 
 static struct oc_now skip_two_minutes(void *ctx) {
@@ -310,6 +345,49 @@ static void test_more_tombstones_than_a_shard_lists_are_pruned(void **state) {
     assert_int_equal(rig_stats(&rig).keys, 0);
 }
 
+/* They exceed a tick's sweep and a batch of drops, and both seconds have the same slot. */
+static void test_a_mass_expiry_removes_all_that_is_due_and_nothing_else(void **state) {
+    (void)state;
+    rig_open(&rig);
+    uint32_t due_s = oc_objects_time_s(rig.s) + 10;
+
+    for (unsigned i = 0; i < MANY + 300; i++) {
+        uint32_t expires_s = i < MANY ? due_s : due_s + OC_EXPIRY_SLOTS;
+
+        assert_int_equal(rig_put_ttl(&rig, key_of(i), i, 1, expires_s), 0);
+    }
+    run_background();
+    assert_int_equal(rig_stats(&rig).keys, 300);
+    rig_pass_ms(&rig, OC_EXPIRY_SLOTS * UINT64_C(1000));
+    run_background();
+    assert_int_equal(rig_stats(&rig).keys, 0);
+}
+
+static void test_a_compaction_moves_more_values_than_wait_for_one_sync(void **state) {
+    const unsigned count = OC_RECLAIM_MOVES_MAX + 1000;
+
+    (void)state;
+    rig.cfg.segment_bytes = 8 * MIB;
+    rig.cfg.fragmentation_threshold = 0.5;
+    rig.cfg.sync = OC_SYNC_INTERVAL;
+    rig_open(&rig);
+    for (unsigned i = 0; i < count; i++) {
+        assert_int_equal(rig_put(&rig, key_of(i), i, 1), 0);
+    }
+    for (unsigned i = 0; i < 40; i++) {
+        assert_int_equal(rig_put(&rig, "overwritten", i, OC_INLINE_MAX), 0);
+    }
+    for (unsigned i = 0; i < 3; i++) { /* a later record marks the segment as synced */
+        assert_int_equal(rig_put(&rig, "later", i, 1), 0);
+        run_background();
+    }
+    assert_true(rig_stats(&rig).compactions > 0);
+    rig_reopen(&rig, false);
+    for (unsigned i = 0; i < count; i++) {
+        rig_expect(&rig, key_of(i), i, 1);
+    }
+}
+
 #define TEST(fn) cmocka_unit_test_setup_teardown(fn, set_up, tear_down)
 
 int main(void) {
@@ -321,11 +399,15 @@ int main(void) {
         TEST(test_a_backlog_on_a_full_disk_evicts_nothing),
         TEST(test_a_full_index_does_not_wait_for_a_backlog),
         TEST(test_files_that_cannot_be_removed_are_reported),
+        TEST(test_files_that_a_start_with_read_errors_keeps_are_reported),
         TEST(test_a_start_verifies_only_recent_writes),
         TEST(test_unsynced_bytes_and_files_have_limits),
+        TEST(test_puts_that_outrun_the_tick_wait_for_its_sync),
         TEST(test_an_upload_behind_a_slow_sync_raises_no_suspicion),
         TEST(test_a_restart_on_a_full_volume_keeps_the_segment_size),
         TEST(test_more_tombstones_than_a_shard_lists_are_pruned),
+        TEST(test_a_mass_expiry_removes_all_that_is_due_and_nothing_else),
+        TEST(test_a_compaction_moves_more_values_than_wait_for_one_sync),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);
