@@ -7,7 +7,7 @@ COPY tools/deps tools/deps-system tools/
 RUN tools/deps build
 COPY . .
 RUN meson setup /build --prefix=/usr -Dtests=disabled \
-    && ninja -C /build \
+    && ninja -C /build -j "$(tools/jobs)" \
     && DESTDIR=/out meson install -C /build --no-rebuild
 
 FROM debian:12-slim

@@ -9,6 +9,7 @@ import time
 
 from cluster import Member, free_ports
 from harness import ROOT, wait_for
+from launch import with_parent
 
 LONG = os.environ.get("OC_LONG") == "1"
 KINDS = ("get", "multi", "list", "put", "ttl", "delete")
@@ -33,9 +34,7 @@ class Load:
         path.touch()
         self.file = path.open()
         command = [
-            "setpriv",
-            "--pdeathsig",
-            "KILL",
+            *with_parent(),
             program(),
             path,
             keys,

@@ -28,6 +28,22 @@ def write(path, text):
     path.chmod(0o755)
 
 
+PARENT = """
+import launch, subprocess, sys
+child = subprocess.Popen([*launch.with_parent(), "sh", "-c", "echo >&2; exec sleep 300"], stderr=-1)
+sys.exit(child.stderr.readline() != b"\\n")
+"""
+
+
+def test_a_server_ends_with_its_test_if_setpriv_is_too_old(tmp_path):
+    """`run` returns only when the child has closed its standard output too."""
+    write(tmp_path / "setpriv", "#!/bin/sh\nexit 1")
+    path = f"{tmp_path}:{os.environ['PATH']}"
+    assert (
+        run(sys.executable, "-c", PARENT, PATH=path, PYTHONPATH=str(ROOT / "tests/support")) == ""
+    )
+
+
 @pytest.mark.parametrize(
     ("cgroup", "files", "available_gib", "jobs"),
     [
@@ -36,6 +52,8 @@ def write(path, text):
         ("0::/", {"cpu.max": "10000 100000"}, 2000, 1),
         ("0::/job/step", {"job/cpu.max": "200 100", "job/step/cpu.max": "500 100"}, 2000, 2),
         ("0::/", {"memory.max": 6 * GIB}, 2000, 3),
+        ("0::/", {"pids.max": 2048}, 2000, 2),
+        ("7:pids:/", {"pids/pids.max": 4096}, 2000, 4),
         ("0::/", {}, 10, 5),
         ("", {}, 0, 1),
         (

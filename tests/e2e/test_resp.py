@@ -17,6 +17,7 @@ from cluster import LONGEST_LEASE, Member, all_see, free_ports, stop_all
 from golang import go_install
 from harness import ROOT, Node, http_get, pattern, wait_for
 from history import LONG
+from launch import with_parent
 from resp import MARK, PORT, TIMEOUT_S, Conn, Error, encode, valkey
 from test_http_types import ask
 from writes import Writer, is_steady
@@ -78,7 +79,7 @@ def valkey_port(tmp_path_factory):
             return True
 
     with subprocess.Popen(
-        ["setpriv", "--pdeathsig", "KILL", *command],
+        [*with_parent(), *command],
         cwd=tmp_path_factory.mktemp("valkey"),
         stdout=subprocess.DEVNULL,
     ) as process:

@@ -5,11 +5,13 @@ Start processes from the main thread: each is killed when the thread that starte
 
 import abc
 import contextlib
+import functools
 import os
 import re
 import signal
 import ssl
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from http.client import HTTPConnection, HTTPSConnection
@@ -20,6 +22,16 @@ ROOT = Path(__file__).resolve().parents[2]
 DEADLINE_S = int(os.environ.get("KV_TEST_DEADLINE_S", "60"))
 POLL_S = 0.01 if DEADLINE_S <= 60 else 1  # In an emulated machine, polling takes the CPU.
 T = TypeVar("T")
+
+
+@functools.cache
+def with_parent() -> tuple[str, ...]:
+    """The start of a command that is killed when the thread that started it ends."""
+    setpriv = "setpriv", "--pdeathsig", "KILL"
+    with contextlib.suppress(FileNotFoundError):
+        if subprocess.run([*setpriv, "true"], capture_output=True, check=False).returncode == 0:
+            return setpriv
+    return sys.executable, "-IS", str(Path(__file__).with_name("with_parent.py"))
 
 
 def bypass_proxy() -> None:
@@ -111,7 +123,7 @@ class Launcher(abc.ABC):
         """The options are those of subprocess.Popen."""
         assert self.process is None, "it is already running"
         command, env = self.invocation()
-        command = [*self.inside, "setpriv", "--pdeathsig", "KILL", *command]
+        command = [*self.inside, *with_parent(), *command]
         with open(self.log_path, "ab") as log:
             options = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log, **options}
             self.process = subprocess.Popen(command, env=env, **options)

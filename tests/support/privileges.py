@@ -24,6 +24,11 @@ def may_configure_networks():
     return succeeds("unshare", "--net", "ip", "link", "set", "lo", "up")
 
 
+def has_pidfds():
+    open_own = "import ctypes, os; exit(ctypes.CDLL(None).syscall(434, os.getpid(), 0) < 0)"
+    return succeeds(sys.executable, "-c", open_own)
+
+
 def can_load_mooncake():
     libraries = ["libibverbs.so.1", "libnuma.so.1", f"libpython3.{sys.version_info.minor}.so.1.0"]
     load = f"import ctypes; [ctypes.CDLL(name) for name in {libraries}]"
@@ -35,6 +40,7 @@ PROBES = {
     "mounts": ("mount namespaces", lambda: may_mount("unshare", "--mount")),
     "user_mounts": ("mounts in a user namespace", lambda: may_mount("unshare", "-rm")),
     "users": ("acting as another user", lambda: succeeds("setpriv", "--reuid=54321", "true")),
+    "pidfd": ("pidfd_open, of Linux 5.3", has_pidfds),
     "mooncake": ("a Mooncake wheel for this Python, or `tools/deps mooncake`", can_load_mooncake),
 }
 

@@ -227,6 +227,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.needs("pidfd")
 def test_a_killed_engine_releases_all_that_it_held(manager):
     env = {**os.environ, "PYTHONPATH": f"{ROOT}/python:{ROOT}/tests/kv"}
     command = [sys.executable, "-c", ENGINE, manager.socket]
