@@ -6,7 +6,9 @@ namespace, and all use the same page hashes as keys.
 
 from __future__ import annotations
 
+import collections
 import logging
+import threading
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
@@ -33,6 +35,7 @@ FIRST_POOL = "kv"
 MAX_PENDING_CHECKS = 256
 MAX_QUEUED_S = 10
 _MIN_PAGE_TOKENS = 16
+_MAX_COUNTED_REQUESTS = 8192
 
 _T = TypeVar("_T")
 
@@ -76,6 +79,8 @@ class PageCache:
         # The pools of which a hit needs every page. SGLang's lookups name them.
         self._chained_pools = frozenset([FIRST_POOL])
         self._page_tokens = 0
+        self._counted: collections.OrderedDict[object, None] = collections.OrderedDict()
+        self._counted_lock = threading.Lock()
         self.drops = DropGuard(self._cache.drop_mark)
 
     @property
@@ -146,16 +151,23 @@ class PageCache:
             return failed
         return or_else(call, failed)
 
-    def _count_lookup(self, wanted_pages: int, usable_pages: int) -> None:
-        """SGLang loads only what it has found, so the manager's counts of loads have no misses."""
-        config, tokens = self._config, self._page_tokens
-        if config.tp_rank == 0 and config.pp_rank == 0 and config.attn_cp_rank == 0:
-            self._cache.count_prompt(wanted_pages * tokens, usable_pages * tokens)
+    def _count_lookup(self, request_id: object, wanted_pages: int, usable_pages: int) -> None:
+        """SGLang loads only what it has found, so the manager's counts of loads have no misses.
 
-    def _find_in_first_pool(self, keys: list[bytes]) -> int:
-        pages = self._pools[FIRST_POOL].lookup(keys)
-        self._count_lookup(len(keys), pages)
-        return pages
+        Only a request's first lookup counts, because SGLang repeats a miss while it is queued.
+        """
+        config, tokens = self._config, self._page_tokens
+        if config.tp_rank != 0 or config.pp_rank != 0 or config.attn_cp_rank != 0:
+            return
+        if request_id is not None:
+            with self._counted_lock:
+                if request_id in self._counted:
+                    return
+                self._counted[request_id] = None
+                if len(self._counted) > _MAX_COUNTED_REQUESTS:
+                    self._counted.popitem(last=False)
+        wanted, usable = wanted_pages * tokens, usable_pages * tokens
+        self._call(lambda: self._cache.count_prompt(wanted, usable), None)
 
     def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> Any:
         """SGLang takes the longest prefix that all ranks can restore, so this lists them all."""
@@ -175,9 +187,7 @@ class PageCache:
             lengths = _restorable(hits[:pages], reach)
             common.intersection_update(lengths)
             longest[name] = max(lengths, default=0)
-        usable = max(common, default=0)
-        self._count_lookup(len(keys), usable)
-        return PoolTransferResult(usable, longest, sorted(common))
+        return PoolTransferResult(max(common, default=0), longest, sorted(common))
 
     def _intact_pages(self, keys: list[bytes]) -> int:
         firsts = dict.fromkeys(self._chained_pools, 0)

@@ -31,6 +31,10 @@ def _chain(keys: Sequence[str], extra_info: object) -> Chain:
     return Chain(encoded(keys))
 
 
+def _metadata(extra_info: object) -> dict[str, Any]:
+    return getattr(extra_info, "extra_info", None) or {}
+
+
 class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
     """SGLang makes one for each rank, and calls the batch methods from threads of its own."""
 
@@ -84,21 +88,24 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
                 reaches[transfer.name] = max(known, trailing_pages(transfer))
             else:
                 self._chained_pools |= {transfer.name}
-        metadata = getattr(extra_info, "extra_info", None) or {}
-        if envelope := metadata.get("kv_hints"):
+        if envelope := _metadata(extra_info).get("kv_hints"):
             self.apply_hints(envelope, getattr(extra_info, "prefix_keys", None) or [], keys)
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
         self._note_lookup(keys, None, extra_info)
-        return self._call(lambda: self._find_in_first_pool(encoded(keys)), 0)
+        pages = self._call(lambda: self._pools[FIRST_POOL].lookup(encoded(keys)), 0)
+        self._count_lookup(_metadata(extra_info).get("request_id"), len(keys), pages)
+        return pages
 
     def batch_exists_v2(
         self, keys: Sequence[str], pool_transfers: Any = None, extra_info: object = None
     ) -> Any:
         self._note_lookup(keys, pool_transfers, extra_info)
-        return self._call(
+        found = self._call(
             lambda: self._find(encoded(keys), pool_transfers or []), PoolTransferResult(0, {}, [])
         )
+        self._count_lookup(_metadata(extra_info).get("request_id"), len(keys), found.kv_hit_pages)
+        return found
 
     def batch_get_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None

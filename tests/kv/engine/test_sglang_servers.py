@@ -139,6 +139,14 @@ def test_the_token_hit_rate_counts_misses(site):
             manager.wait_metric(name, earlier + added)
 
 
+def test_a_queued_miss_is_counted_once(site):
+    manager, name = site.managers[0], "orbitkv_prompt_wanted_tokens_total"
+    before = manager.metric(name)
+    with ThreadPoolExecutor(30) as threads:
+        list(threads.map(site.a.generate, [tokens(f"missed {n}", 260) for n in range(30)]))
+    manager.wait_metric(name, before + 30 * 256)
+
+
 def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
     manager, prompt = site.managers[0], tokens("lost", 330)
     publish(site)
