@@ -1,6 +1,7 @@
 """A changed token file reaches the nodes of a running cluster one by one."""
 
 import signal
+import time
 
 import pytest
 from cluster import LONGEST_LEASE
@@ -180,5 +181,6 @@ def test_a_node_that_missed_the_rotation_does_not_suspend_the_others(start):
     write(a, "second")
     c.start(wait_ready=False)
     a.wait_until(lambda: REJECTED in a.log(), "the rejection")
+    time.sleep(7)  # For 5 s, any rejection after a refused connection is excused.
     assert read(a) == {"second"}
     assert "not serving" not in a.log() + b.log()

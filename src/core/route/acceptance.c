@@ -17,14 +17,17 @@ void oc_acceptance_step(struct oc_acceptance *a, enum oc_acceptance_event event,
         break;
     case OC_ACCEPTANCE_REFUSED:
         a->refused = true;
+        a->excused_until_ns = 0;
         a->yields = false;
         break;
     case OC_ACCEPTANCE_REJECTED:
-        if (a->refused) {
-            a->refused = false;
+        if (a->refused && a->excused_until_ns == 0) {
             a->excused_until_ns = now_ns + OC_ACCEPTANCE_RESTART_NS;
         }
         a->yields = version != a->agreed_version && now_ns >= a->excused_until_ns;
+        break;
+    case OC_ACCEPTANCE_REJECTED_UNHEARD:
+        a->yields = version != a->agreed_version && !a->refused;
         break;
     case OC_ACCEPTANCE_ACCEPTED:
     case OC_ACCEPTANCE_LOST:

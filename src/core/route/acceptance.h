@@ -15,21 +15,23 @@ enum oc_acceptance_event {
     /* It has only accepted the tokens. It may still take this node for dead and serve alone. */
     OC_ACCEPTANCE_ACCEPTED,
     OC_ACCEPTANCE_REJECTED,
-    OC_ACCEPTANCE_SILENT,   /* no answer, but the peer may be running */
-    OC_ACCEPTANCE_LOST,     /* no answer, and its heartbeat has timed out */
-    OC_ACCEPTANCE_STARTING, /* admission keeps it from serving until the two agree */
+    OC_ACCEPTANCE_REJECTED_UNHEARD, /* likewise, and its heartbeat has timed out */
+    OC_ACCEPTANCE_SILENT,           /* no answer, but the peer may be running */
+    OC_ACCEPTANCE_LOST,             /* no answer, and its heartbeat has timed out */
+    OC_ACCEPTANCE_STARTING,         /* admission keeps it from serving until the two agree */
     /* It has probably stopped. But a firewall or a proxy can refuse in front of one that serves. */
     OC_ACCEPTANCE_REFUSED,
 };
 
-/* After a refusal, gossip gets this long to show that the rejecting peer has restarted. */
+/* After a refusal, a peer that rejects is taken to have restarted, unless it has a heartbeat and
+ * gossip does not show it as starting within this time. */
 #define OC_ACCEPTANCE_RESTART_NS (5 * OC_NS_PER_S)
 
 /* For one peer. It starts zeroed. */
 struct oc_acceptance {
     uint64_t agreed_version;
-    uint64_t excused_until_ns; /* its rejections until then are taken for a restart */
-    bool refused;              /* since it last answered */
+    uint64_t excused_until_ns; /* 0 until its first rejection after a refusal */
+    bool refused;              /* since it last agreed */
     bool yields;
 };
 

@@ -101,6 +101,8 @@ static bool is_starting(struct sighting peer) {
 }
 
 static enum oc_acceptance_event event_of(struct sighting peer, int code, struct oc_span text) {
+    bool has_heartbeat = peer.in_ring != NULL && peer.in_ring->fresh;
+
     if (is_starting(peer)) {
         return OC_ACCEPTANCE_STARTING;
     }
@@ -108,7 +110,7 @@ static enum oc_acceptance_event event_of(struct sighting peer, int code, struct 
         return OC_ACCEPTANCE_REFUSED;
     }
     if (is_rejection(code, text)) {
-        return OC_ACCEPTANCE_REJECTED;
+        return has_heartbeat ? OC_ACCEPTANCE_REJECTED : OC_ACCEPTANCE_REJECTED_UNHEARD;
     }
     switch (code) {
     case 0:
@@ -119,8 +121,7 @@ static enum oc_acceptance_event event_of(struct sighting peer, int code, struct 
     case OC_E_PRECONDITION:
         return OC_ACCEPTANCE_ACCEPTED; /* a server checks the tokens first */
     default:
-        return peer.in_ring != NULL && peer.in_ring->fresh ? OC_ACCEPTANCE_SILENT
-                                                           : OC_ACCEPTANCE_LOST;
+        return has_heartbeat ? OC_ACCEPTANCE_SILENT : OC_ACCEPTANCE_LOST;
     }
 }
 

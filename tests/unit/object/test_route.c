@@ -403,8 +403,11 @@ static void test_a_refused_connection_excuses_only_a_restart(void **state) {
 
     oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, late_ns);
     assert_true(a.yields);
-    oc_acceptance_step(&a, OC_ACCEPTANCE_REFUSED, 2, late_ns);
+    /* As after a restart with an old gossip key. */
+    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED_UNHEARD, 2, late_ns);
     assert_false(a.yields);
+    oc_acceptance_step(&restarted, OC_ACCEPTANCE_REJECTED_UNHEARD, 3, late_ns);
+    assert_true(restarted.yields);
 }
 
 int main(void) {
