@@ -88,7 +88,9 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         (keys,) = (encoded(each.keys) for each in transfers if each.name == FIRST_POOL)
         others = [each for each in transfers if each.name != FIRST_POOL]
         self.drops.looked_up(keys)
-        lengths = self._call(lambda: list(self._find(keys, others).restorable_prefix_pages), [])
+        lengths: list[int] = self._call(
+            lambda: list(self._find(keys, others).restorable_prefix_pages), []
+        )
         self._count_lookup(rid, len(keys), max(lengths, default=0))
         return lengths
 
