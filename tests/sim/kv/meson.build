@@ -34,10 +34,8 @@ test('KV simulator, a short failover delay waits for peers after an outage of et
   args: ['--first', '744188926', '--seeds', '1', '--outages'], suite: ['sim', 'kv'], timeout: 120)
 test('KV simulator, a failed first attempt does not cut a prefix', sim_kv,
   args: ['--first', '744188971', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
-# The spared copy becomes surplus before it is superseded, so its keeper is not told.
-test('KV cache, an earlier state is superseded on the host that has it on SSD', find_program('sh'),
-  args: [fails_with, 'its first and its newest state', sim_kv, '--first', '307053400', '--seeds', '1'],
-  suite: ['sim', 'kv'], timeout: 120, should_fail: true)
+test('KV simulator, a spared state that became surplus is superseded on its keeper', sim_kv,
+  args: ['--first', '307053400', '--seeds', '1'], suite: ['sim', 'kv'], timeout: 120)
 # Such a queue can drop every ping for the whole stall time.
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '176', '--seeds', '1', '--load', '--packet-queues'],

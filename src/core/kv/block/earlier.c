@@ -68,14 +68,22 @@ static void remove_record(struct oc_kv_earlier *e, struct earlier_record *r) {
     free(r);
 }
 
-void oc_kv_copies_supersede(struct oc_kv_copies c) {
+static void supersede_everywhere(struct oc_kv_copies c) {
     const struct oc_kv_store_event e = {.ns = oc_kv_copies_namespace(c),
                                         .hash = oc_kv_copies_hash(c)};
 
-    if (!oc_kv_copies_superseded(c) && !oc_kv_copies_surplus(c)) {
+    if (!oc_kv_copies_superseded(c)) {
         oc_kv_store_notify(e.ns->store, OC_KV_ON_SUPERSEDED, &e);
     }
     oc_kv_copies_set_age(c, OC_KV_SUPERSEDED_AGE, false);
+}
+
+void oc_kv_copies_supersede(struct oc_kv_copies c) {
+    if (oc_kv_copies_surplus(c)) {
+        oc_kv_copies_set_age(c, OC_KV_SUPERSEDED_AGE, false); /* its keeper decides for itself */
+    } else {
+        supersede_everywhere(c);
+    }
 }
 
 static bool spares_too_much(const struct oc_kv_store *s, size_t number) {
@@ -92,8 +100,9 @@ static void supersede_oldest(struct oc_kv_store *s, struct oc_kv_earlier_share *
 
     share->earned_bytes = oc_excess(share->earned_bytes, r->bytes / UNREAD_PART);
     remove_record(&s->earlier, r);
+    /* The copy may have become surplus meanwhile, and then its keeper has no record of it. */
     if (oc_kv_copies_exist(c) && !oc_kv_copies_junction(c)) {
-        oc_kv_copies_supersede(c);
+        supersede_everywhere(c);
     }
 }
 
