@@ -68,21 +68,30 @@ static void remove_record(struct oc_kv_earlier *e, struct earlier_record *r) {
     free(r);
 }
 
-static void supersede_everywhere(struct oc_kv_copies c) {
+void oc_kv_copies_supersede(struct oc_kv_copies c) {
     const struct oc_kv_store_event e = {.ns = oc_kv_copies_namespace(c),
                                         .hash = oc_kv_copies_hash(c)};
 
-    if (!oc_kv_copies_superseded(c)) {
+    if (!oc_kv_copies_superseded(c) && !oc_kv_copies_surplus(c)) {
         oc_kv_store_notify(e.ns->store, OC_KV_ON_SUPERSEDED, &e);
     }
     oc_kv_copies_set_age(c, OC_KV_SUPERSEDED_AGE, false);
 }
 
-void oc_kv_copies_supersede(struct oc_kv_copies c) {
-    if (oc_kv_copies_surplus(c)) {
-        oc_kv_copies_set_age(c, OC_KV_SUPERSEDED_AGE, false); /* its keeper decides for itself */
-    } else {
-        supersede_everywhere(c);
+/* A spared copy that has migrated is surplus here, and its new keeper has no record of it. Surplus
+ * copies are not in the order of age, so only their age changes, for the notice to carry. */
+static void supersede_at_keeper(struct oc_kv_copies c) {
+    const struct oc_kv_store_event e = {.ns = oc_kv_copies_namespace(c),
+                                        .hash = oc_kv_copies_hash(c)};
+    struct oc_kv_store *s = e.ns->store;
+    struct oc_kv_node *n = oc_kv_copies_node(c);
+
+    if (n->surplus && !oc_kv_copies_superseded(c)) {
+        const struct oc_kv_order *order =
+            c.block != NULL ? oc_kv_store_order(s, n->share) : oc_kv_store_entry_order(s, n->share);
+
+        n->idle_since = order->clock - OC_KV_SUPERSEDED_AGE;
+        oc_kv_store_notify(s, OC_KV_ON_SUPERSEDED, &e);
     }
 }
 
@@ -100,9 +109,9 @@ static void supersede_oldest(struct oc_kv_store *s, struct oc_kv_earlier_share *
 
     share->earned_bytes = oc_excess(share->earned_bytes, r->bytes / UNREAD_PART);
     remove_record(&s->earlier, r);
-    /* The copy may have become surplus meanwhile, and then its keeper has no record of it. */
     if (oc_kv_copies_exist(c) && !oc_kv_copies_junction(c)) {
-        supersede_everywhere(c);
+        supersede_at_keeper(c);
+        oc_kv_copies_supersede(c);
     }
 }
 
