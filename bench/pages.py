@@ -1,0 +1,57 @@
+"""Reads and replaces the tables in a section of a performance page."""
+
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[1]
+TABLE = re.compile(r"(?:^\|.*\n)+", re.M)
+ORIGIN = re.compile(r"^Measured on .*", re.M)
+SPREAD = re.compile(r"([\d,.]+) \(([\d,.]+) to ([\d,.]+)\)")
+
+
+def path_of(cache: str) -> Path:
+    return ROOT / f"docs/reference/{cache}/performance.md"
+
+
+def section_of(page: str, heading: str) -> str:
+    """Its text up to the next heading of any level."""
+    found = re.search(rf"^#+ {re.escape(heading)}\n(?:(?!#).*\n)*", page, re.M)
+    if found is None:
+        raise ValueError(f"the performance page has no section '{heading}'")
+    return found[0]
+
+
+def tables_of(page: str, heading: str) -> list[str]:
+    return TABLE.findall(section_of(page, heading))
+
+
+def rows_of(table: str) -> list[list[str]]:
+    """The cells, with the header first."""
+    header, _rule, *rows = table.splitlines()
+    return [[cell.strip() for cell in row[1:-1].split("|")] for row in (header, *rows)]
+
+
+def number(text: str) -> float:
+    return float(text.split()[0].replace(",", ""))
+
+
+def with_tables(page: str, heading: str, tables: list[str], origin: str) -> str:
+    """Replaces the section's first tables, and the line that says where they were measured."""
+    old, remaining = section_of(page, heading), iter(tables)
+    new, count = TABLE.subn(lambda _: next(remaining), old, count=len(tables))
+    if count < len(tables):
+        raise ValueError(f"the section '{heading}' has {count} tables instead of {len(tables)}")
+    return page.replace(old, ORIGIN.sub(lambda _: origin, new))
+
+
+def checked_figures(published: str, measured: str) -> Iterator[tuple[bool, str]]:
+    """For each published figure with a range: whether the measured median is in it, and both."""
+    (header, *old_rows), (_, *new_rows) = rows_of(published), rows_of(measured)
+    if [row[0] for row in old_rows] != [row[0] for row in new_rows]:
+        raise ValueError(f"the table of {', '.join(header)} has other rows than were measured")
+    for old_row, new_row in zip(old_rows, new_rows, strict=True):
+        for title, old, new in zip(header, old_row, new_row, strict=True):
+            if spread := SPREAD.match(old):
+                agrees = number(spread[2]) <= number(new) <= number(spread[3])
+                yield agrees, f"{old_row[0]}; {title}: published {old}, measured {new}"

@@ -1,0 +1,204 @@
+"""The tables of the manual's performance pages, made from the outputs of the benchmarks."""
+
+import json
+import re
+import statistics
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+import rounds
+
+Outputs = dict[str, str]  # by benchmark
+
+CONTROL_LABEL = "A/A control"
+GPUS = {"gpu": "50 GB/s", "slow-link": "12 GB/s"}
+OPERATIONS = {"get": "Get", "mget": "Get 100 keys of", "put": "Put"}
+PROTOCOLS = {"resp": "RESP", "grpc": "gRPC"}
+FULL_TIMINGS = {
+    "cpu_us": "CPU per request, µs",
+    "get_p99_ms": "p99 of hits, ms",
+    "put_p99_ms": "p99 of misses with their fills, ms",
+}
+FULL_COUNTS = {
+    "hits": "Hit rate ÷ that of an exact LRU cache of the same size",
+    "read": "Disk bytes read per byte served",
+    "written": "Write amplification",
+    "peak_disk": "Peak disk usage ÷ the disk limit",
+    "refused_percent": "Requests whose fill was rejected, %",
+}
+
+
+def table(header: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    if not rows:
+        raise ValueError(f"a benchmark gave no rows for the table of {', '.join(header)}")
+    lines = [f"| {' | '.join(map(str, row))} |" for row in (header, *rows)]
+    lines.insert(1, "|---" * len(header) + "|")
+    return "\n".join(lines) + "\n"
+
+
+def results_of(outputs: Outputs, benchmark: str) -> rounds.Results:
+    results: rounds.Results = json.loads(outputs[benchmark])
+    return results
+
+
+def spread_of(measured: rounds.Rounds, name: str, figure: str) -> str:
+    return rounds.spread(rounds.column(measured, name, figure))
+
+
+def noise_of(measured: rounds.Rounds, figure: str, ours: str) -> str:
+    return f"{100 * (rounds.noise(measured, figure, ours) - 1):.0f} %"
+
+
+def resume_tables(outputs: Outputs) -> list[str]:
+    tables = []
+    for event, title in ("moved", "On a second host"), ("restarted", "After an engine restart"):
+        rows = []
+        for benchmark, release in ("resume", "0.36"), ("resume-lmcache", "0.32"):
+            measured = results_of(outputs, benchmark)[event]
+            for name in measured:
+                label = CONTROL_LABEL if name == rounds.CONTROL else name
+                ratio = rounds.over_ours(measured, "ttft_ms", "orbitkv", name)
+                tokens = statistics.fmean(rounds.column(measured, name, "prefill_tokens"))
+                figures = [spread_of(measured, name, "ttft_ms"), "" if name == "orbitkv" else ratio]
+                rows.append([label, release, *figures, f"{tokens:,.0f}"])
+        tables.append(table([title, "vLLM", "TTFT, ms", "÷ orbitkv's", "Prefill tokens"], rows))
+    return tables
+
+
+def serving_tables(outputs: Outputs) -> list[str]:
+    """A row for each model and workload, from the text that `serving` printed."""
+    rows, contenders = [], []
+    for model in ("dense", "windows"):
+        for section in re.findall(r"^\w+ +median ms.*\n(?:.+\n)+", outputs[model], re.M):
+            header, *lines = (re.split(r" {2,}", line.strip()) for line in section.splitlines())
+            contenders = [line[0] for line in lines]
+            tokens = [f"{int(line[header.index('computed')]):,}" for line in lines]
+            rows.append([f"{header[0]}, {model}", *tokens])
+    return [table(["Workload and model", *contenders], rows)]
+
+
+def modelled_tables(outputs: Outputs) -> list[str]:
+    sources = {"pool": "", "ssd": " from the SSD", "peer": " from a peer"}
+    rows: dict[str, dict[str, object]] = {}
+    for gpu in GPUS:
+        measured = results_of(outputs, gpu)["modelled"]
+        for source in filter(measured.get, sources):
+            for case in measured[source][0]:
+                ratios = rounds.ratios(measured, case, source, "offloading")
+                ratio = rounds.Comparison(ratios, rounds.noise(measured, case, "pool"))
+                rows.setdefault(case + sources[source], dict.fromkeys(GPUS, ""))[gpu] = ratio
+    lines = [[case, *columns.values()] for case, columns in rows.items()]
+    return [table(["Modelled link to the GPU", *GPUS.values()], lines)]
+
+
+def file_tier_tables(outputs: Outputs) -> list[str]:
+    rows = []
+    for figure in ("read", "write"):
+        for size, measured in results_of(outputs, "file-tier").items():
+            rates = [spread_of(measured, name, figure) for name in ("orbitkv", "file tier")]
+            ratio = rounds.ours_over(measured, figure, "orbitkv", "file tier")
+            noise = noise_of(measured, figure, "orbitkv")
+            rows.append([f"{figure.title()} {size}", *rates, ratio, noise])
+    header = ["Blocks", "SSD tier, GB/s", "vLLM's file tier, GB/s", "Speedup", "A/A noise"]
+    return [table(header, rows)]
+
+
+def full_tables(outputs: Outputs) -> list[str]:
+    results, servers = results_of(outputs, "full"), ("ocache", "memcached", "nginx")
+    measured = results["fills"]
+    if min(min(rounds.column(measured, s, "p99_requests")) for s in servers) < (
+        rounds.MIN_P99_REQUESTS
+    ):
+        raise ValueError("the run of the full cache has too few requests for a p99")
+    figures: list[list[str]] = [
+        [label, *(spread_of(measured, name, figure) for name in servers)]
+        for figure, label in FULL_TIMINGS.items()
+    ]
+    for figure, label in FULL_COUNTS.items():
+        medians = (rounds.median_of(measured, name, figure) for name in servers)
+        figures.append([label, *map(rounds.rounded, medians)])
+    written = rounds.rounded(rounds.median_of(results["updates"], "ocache", "written"))
+    figures.append(["Write amplification with 32 KB values and 30 % updates", written, "", ""])
+    ratios = [
+        [
+            label.partition(",")[0],
+            *(rounds.over_ours(measured, figure, "ocache", name) for name in servers[1:]),
+            noise_of(measured, figure, "ocache"),
+        ]
+        for figure, label in FULL_TIMINGS.items()
+    ]
+    return [
+        table(["", "OCache", "memcached", "nginx"], figures),
+        table(["", "memcached ÷ OCache", "nginx ÷ OCache", "A/A noise"], ratios),
+    ]
+
+
+def versus_cases(outputs: Outputs) -> list[tuple[str, rounds.Rounds]]:
+    """With their titles, those over RESP first."""
+    cases = []
+    results = results_of(outputs, "versus")
+    for case in sorted(results, key=lambda name: not name.startswith("resp")):
+        protocol, operation, size, clients = case.split("-")
+        size, clients = re.sub(r"(?<=\d)(?=\D)", " ", size), clients.replace("x", " \u00d7 ")
+        title = f"{OPERATIONS[operation]} {size}, {clients}, {PROTOCOLS[protocol]}"
+        cases.append((title, results[case]))
+    return cases
+
+
+def valkey_of(measured: rounds.Rounds) -> str:
+    return "valkey-aof" if "valkey-aof" in measured else "valkey"
+
+
+def valkey_tables(outputs: Outputs) -> list[str]:
+    rates, latencies = [], []
+    for title, measured in versus_cases(outputs):
+        valkey = valkey_of(measured)
+        rate = rounds.rounded(rounds.median_of(measured, "ocache", "keys_per_s"))
+        ratios = [rounds.ours_over(measured, f, "ocache", valkey) for f in ("keys_per_s", "cpu_us")]
+        rates.append(
+            [title, rate, ratios[0], noise_of(measured, "keys_per_s", "ocache"), ratios[1]]
+        )
+        fewest = min(min(rounds.column(measured, name, "requests")) for name in measured)
+        if title.endswith("RESP") and fewest >= rounds.MIN_P99_REQUESTS:
+            medians = (rounds.median_of(measured, name, "p99_us") for name in ("ocache", valkey))
+            ratio = rounds.ours_over(measured, "p99_us", "ocache", valkey)
+            noise = noise_of(measured, "p99_us", "ocache")
+            latencies.append([title, *map(rounds.rounded, medians), ratio, noise])
+    return [
+        table(["Case", "Keys/s", "÷ Valkey's", "A/A noise", "CPU per key ÷ Valkey's"], rates),
+        table(["p99 latency", "OCache, µs", "Valkey, µs", "÷ Valkey's", "A/A noise"], latencies),
+    ]
+
+
+def memcached_tables(outputs: Outputs) -> list[str]:
+    figures = ("keys_per_s", "cpu_us", "p99_us")
+    rows = [
+        [title, *(rounds.ours_over(measured, f, "ocache", "memcached") for f in figures)]
+        for title, measured in versus_cases(outputs)
+        if title.endswith("RESP") and " 100 B" in title
+    ]
+    return [table(["OCache ÷ memcached", "Throughput", "CPU per key", "p99 latency"], rows)]
+
+
+@dataclass(frozen=True)
+class Section:
+    cache: str
+    heading: str
+    benchmarks: tuple[str, ...]
+    tables: Callable[[Outputs], list[str]]  # that come first under the heading
+
+
+SECTIONS = [
+    Section(
+        "kv",
+        "TTFT after rerouting or an engine restart",
+        ("resume", "resume-lmcache"),
+        resume_tables,
+    ),
+    Section("kv", "Prefill tokens under concurrent traffic", ("dense", "windows"), serving_tables),
+    Section("kv", "TTFT on a modelled GPU", tuple(GPUS), modelled_tables),
+    Section("kv", "Compared with vLLM's file tier", ("file-tier",), file_tier_tables),
+    Section("object", "A full cache on disk", ("full",), full_tables),
+    Section("object", "Throughput and latency beside Valkey", ("versus",), valkey_tables),
+    Section("object", "Small values beside memcached", ("versus",), memcached_tables),
+]
