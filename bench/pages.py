@@ -42,15 +42,21 @@ def with_tables(page: str, heading: str, tables: list[str], origin: str) -> str:
     new, count = TABLE.subn(lambda _: next(remaining), old, count=len(tables))
     if count < len(tables):
         raise ValueError(f"the section '{heading}' has {count} tables instead of {len(tables)}")
+    if not ORIGIN.search(new):
+        raise ValueError(f"the section '{heading}' has no line that begins with 'Measured on'")
     return page.replace(old, ORIGIN.sub(lambda _: origin, new))
 
 
 def checked_figures(published: str, measured: str) -> Iterator[tuple[bool, str]]:
     """For each published figure with a range: whether the measured median is in it, and both."""
     (header, *old_rows), (_, *new_rows) = rows_of(published), rows_of(measured)
-    if [row[0] for row in old_rows] != [row[0] for row in new_rows]:
-        raise ValueError(f"the table of {', '.join(header)} has other rows than were measured")
-    for old_row, new_row in zip(old_rows, new_rows, strict=True):
+    for old_row in old_rows:
+        # A name can recur, and the order is the same in both tables.
+        new_row = next((row for row in new_rows if row[0] == old_row[0]), None)
+        if new_row is None:
+            yield False, f"{old_row[0]}: not measured"
+            continue
+        new_rows.remove(new_row)
         for title, old, new in zip(header, old_row, new_row, strict=True):
             if spread := SPREAD.match(old):
                 agrees = number(spread[2]) <= number(new) <= number(spread[3])

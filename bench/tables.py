@@ -158,7 +158,7 @@ def valkey_tables(outputs: Outputs) -> list[str]:
         rates.append(
             [title, rate, ratios[0], noise_of(measured, "keys_per_s", "ocache"), ratios[1]]
         )
-        fewest = min(min(rounds.column(measured, name, "requests")) for name in measured)
+        fewest = min(min(rounds.column(measured, name, "requests")) for name in ("ocache", valkey))
         if title.endswith("RESP") and fewest >= rounds.MIN_P99_REQUESTS:
             medians = (rounds.median_of(measured, name, "p99_us") for name in ("ocache", valkey))
             ratio = rounds.ours_over(measured, "p99_us", "ocache", valkey)
