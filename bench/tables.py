@@ -14,6 +14,12 @@ CONTROL_LABEL = "A/A control"
 GPUS = {"gpu": "50 GB/s", "slow-link": "12 GB/s"}
 OPERATIONS = {"get": "Get", "mget": "Get 100 keys of", "put": "Put"}
 PROTOCOLS = {"resp": "RESP", "grpc": "gRPC"}
+FULL_SERVERS = {
+    "ocache": "OCache",
+    "memcached": "memcached",
+    "nginx": "nginx",
+    "nginx-aio": "nginx with `aio threads`",
+}
 FULL_TIMINGS = {
     "cpu_us": "CPU per request, µs",
     "get_p99_ms": "p99 of hits, ms",
@@ -104,32 +110,32 @@ def file_tier_tables(outputs: Outputs) -> list[str]:
 
 
 def full_tables(outputs: Outputs) -> list[str]:
-    results, servers = results_of(outputs, "full"), ("ocache", "memcached", "nginx")
+    results, (_ocache, *rivals) = results_of(outputs, "full"), FULL_SERVERS
     measured = results["fills"]
-    if min(min(rounds.column(measured, s, "p99_requests")) for s in servers) < (
-        rounds.MIN_P99_REQUESTS
-    ):
+    fewest = min(min(rounds.column(measured, name, "p99_requests")) for name in FULL_SERVERS)
+    if fewest < rounds.MIN_P99_REQUESTS:
         raise ValueError("the run of the full cache has too few requests for a p99")
     figures: list[list[str]] = [
-        [label, *(spread_of(measured, name, figure) for name in servers)]
+        [label, *(spread_of(measured, name, figure) for name in FULL_SERVERS)]
         for figure, label in FULL_TIMINGS.items()
     ]
     for figure, label in FULL_COUNTS.items():
-        medians = (rounds.median_of(measured, name, figure) for name in servers)
+        medians = (rounds.median_of(measured, name, figure) for name in FULL_SERVERS)
         figures.append([label, *map(rounds.rounded, medians)])
     written = rounds.rounded(rounds.median_of(results["updates"], "ocache", "written"))
-    figures.append(["Write amplification with 32 KB values and 30 % updates", written, "", ""])
+    label = "Write amplification with 32 KB values and 30 % updates"
+    figures.append([label, written, *("" for _ in rivals)])
     ratios = [
         [
             label.partition(",")[0],
-            *(rounds.over_ours(measured, figure, "ocache", name) for name in servers[1:]),
+            *(rounds.over_ours(measured, figure, "ocache", name) for name in rivals),
             noise_of(measured, figure, "ocache"),
         ]
         for figure, label in FULL_TIMINGS.items()
     ]
     return [
-        table(["", "OCache", "memcached", "nginx"], figures),
-        table(["", "memcached ÷ OCache", "nginx ÷ OCache", "A/A noise"], ratios),
+        table(["", *FULL_SERVERS.values()], figures),
+        table(["Rival ÷ OCache", *map(FULL_SERVERS.__getitem__, rivals), "A/A noise"], ratios),
     ]
 
 
@@ -171,11 +177,12 @@ def valkey_tables(outputs: Outputs) -> list[str]:
 
 
 def memcached_tables(outputs: Outputs) -> list[str]:
+    """Without pipelined gets: memcached flushes after each, so its clients use one multi-get."""
     figures = ("keys_per_s", "cpu_us", "p99_us")
     rows = [
         [title, *(rounds.ours_over(measured, f, "ocache", "memcached") for f in figures)]
         for title, measured in versus_cases(outputs)
-        if title.endswith("RESP") and " 100 B" in title
+        if re.search(r" 100 B, .*RESP", title) and not title.startswith("Get 100 B, 8 ")
     ]
     return [table(["OCache ÷ memcached", "Throughput", "CPU per key", "p99 latency"], rows)]
 
