@@ -259,19 +259,19 @@ def lmcache_plugin(socket):
     }
 
 
-def lmcache_redis(kv):
+def lmcache_redis(kv, name="redis"):
     """Starts Redis, and returns the value of --l2-adapter."""
     port = kv.reserve_port()
     flags = ["--bind", "127.0.0.1", "--port", port, "--save", ""]
     command = [TOOL, "in", "lmcache", "redis-server", *flags]
-    server = kv.own(Process(kv.directory / "redis.log", command))
+    server = kv.own(Process(kv.directory / f"{name}.log", command))
     server.spawn()
     server.wait_until(lambda: create_connection(("127.0.0.1", port)), "Redis").close()
     return {"type": "resp", "host": "127.0.0.1", "port": port}
 
 
 class LmcacheServer(Process):
-    def __init__(self, kv, name, adapter, memory_mib=256):
+    def __init__(self, kv, name, adapter, memory_mib=256, chunk_tokens=256):
         self.port, self.http_port = kv.reserve_port(), kv.reserve_port()
         flags = {
             "host": "127.0.0.1",
@@ -279,6 +279,7 @@ class LmcacheServer(Process):
             "http-host": "127.0.0.1",
             "http-port": self.http_port,
             "l1-size-gb": memory_mib / 1024,
+            "chunk-size": chunk_tokens,
             "shm-name": "",
             "eviction-policy": "LRU",
             "l2-prefetch-policy": "retain",
