@@ -14,6 +14,10 @@ CONTROL_LABEL = "A/A control"
 GPUS = {"gpu": "50 GB/s", "slow-link": "12 GB/s"}
 OPERATIONS = {"get": "Get", "mget": "Get 100 keys of", "put": "Put"}
 PROTOCOLS = {"resp": "RESP", "grpc": "gRPC"}
+# The A/A control shows that the disk's writeback decides the throughput of large puts, and that
+# the p99 of most other cases is noise.
+NOISY_RATES = re.compile(r"Put \d+ [KM]iB")
+STEADY_LATENCIES = re.compile(r"(Get|Put) 100 B, \d+ . 1, RESP|Put 64 KiB, .*RESP")
 FULL_SERVERS = {
     "ocache": "OCache",
     "memcached": "memcached",
@@ -135,7 +139,7 @@ def full_tables(outputs: Outputs) -> list[str]:
     ]
     return [
         table(["", *FULL_SERVERS.values()], figures),
-        table(["Rival ÷ OCache", *map(FULL_SERVERS.__getitem__, rivals), "A/A noise"], ratios),
+        table(["Alternative ÷ OCache", *(FULL_SERVERS[n] for n in rivals), "A/A noise"], ratios),
     ]
 
 
@@ -161,11 +165,11 @@ def valkey_tables(outputs: Outputs) -> list[str]:
         valkey = valkey_of(measured)
         rate = rounds.rounded(rounds.median_of(measured, "ocache", "keys_per_s"))
         ratios = [rounds.ours_over(measured, f, "ocache", valkey) for f in ("keys_per_s", "cpu_us")]
-        rates.append(
-            [title, rate, ratios[0], noise_of(measured, "keys_per_s", "ocache"), ratios[1]]
-        )
+        if not NOISY_RATES.match(title):
+            noise = noise_of(measured, "keys_per_s", "ocache")
+            rates.append([title, rate, ratios[0], noise, ratios[1]])
         fewest = min(min(rounds.column(measured, name, "requests")) for name in ("ocache", valkey))
-        if title.endswith("RESP") and fewest >= rounds.MIN_P99_REQUESTS:
+        if STEADY_LATENCIES.match(title) and fewest >= rounds.MIN_P99_REQUESTS:
             medians = (rounds.median_of(measured, name, "p99_us") for name in ("ocache", valkey))
             ratio = rounds.ours_over(measured, "p99_us", "ocache", valkey)
             noise = noise_of(measured, "p99_us", "ocache")
