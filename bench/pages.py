@@ -54,7 +54,7 @@ def checked_figures(published: str, measured: str) -> Iterator[tuple[bool, str]]
         # A name can recur, and the order is the same in both tables.
         new_row = next((row for row in new_rows if row[0] == old_row[0]), None)
         if new_row is None:
-            yield False, f"{old_row[0]}: not measured"
+            yield False, f"{old_row[0]}: not measured, or only noise"
             continue
         new_rows.remove(new_row)
         for title, old, new in zip(header, old_row, new_row, strict=True):

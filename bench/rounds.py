@@ -13,6 +13,7 @@ from pathlib import Path
 
 CONTROL = "control"
 MIN_P99_REQUESTS = 200
+MAX_NOISE_OF_A_TIE = 1.25
 
 Figures = dict[str, float]  # of one contender in one round
 Rounds = dict[str, list[Figures]]  # by contender
@@ -39,7 +40,11 @@ def column(rounds: Rounds, name: str, figure: str) -> list[float]:
 
 def rounded(number: float) -> str:
     """To three significant digits."""
-    return f"{float(f'{number:.3g}'):,.10g}"
+    if number == 0:
+        return "0"
+    short = float(f"{number:.3g}")
+    decimals = max(0, 2 - math.floor(math.log10(abs(short))))
+    return f"{short:,.{decimals}f}"
 
 
 def median_of(rounds: Rounds, name: str, figure: str) -> float:
@@ -81,6 +86,11 @@ class Comparison:
         """The difference is within the noise, or over a quarter of the rounds contradict it."""
         low, high = quartiles(self.ratios)
         return abs(math.log(self.median)) <= math.log(self.noise) or low <= 1 <= high
+
+    @property
+    def is_only_noise(self) -> bool:
+        """It is a tie, but the noise could hide a large difference."""
+        return self.is_tie and self.noise > MAX_NOISE_OF_A_TIE
 
     def __str__(self) -> str:
         text = spread(self.ratios, "{:.2f}".format)

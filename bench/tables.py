@@ -14,10 +14,7 @@ CONTROL_LABEL = "A/A control"
 GPUS = {"gpu": "50 GB/s", "slow-link": "12 GB/s"}
 OPERATIONS = {"get": "Get", "mget": "Get 100 keys of", "put": "Put"}
 PROTOCOLS = {"resp": "RESP", "grpc": "gRPC"}
-# The A/A control shows that the disk's writeback decides the throughput of large puts, and that
-# the p99 of most other cases is noise.
-NOISY_RATES = re.compile(r"Put \d+ [KM]iB")
-STEADY_LATENCIES = re.compile(r"(Get|Put) 100 B, \d+ . 1, RESP|Put 64 KiB, .*RESP")
+VERSUS_FIGURES = ("keys_per_s", "cpu_us", "p99_us")
 FULL_SERVERS = {
     "ocache": "OCache",
     "memcached": "memcached",
@@ -55,8 +52,12 @@ def spread_of(measured: rounds.Rounds, name: str, figure: str) -> str:
     return rounds.spread(rounds.column(measured, name, figure))
 
 
+def percent(noise: float) -> str:
+    return f"{100 * (noise - 1):.0f} %"
+
+
 def noise_of(measured: rounds.Rounds, figure: str, ours: str) -> str:
-    return f"{100 * (rounds.noise(measured, figure, ours) - 1):.0f} %"
+    return percent(rounds.noise(measured, figure, ours))
 
 
 def resume_tables(outputs: Outputs) -> list[str]:
@@ -66,11 +67,15 @@ def resume_tables(outputs: Outputs) -> list[str]:
         for benchmark, release in ("resume", "0.36"), ("resume-lmcache", "0.32"):
             measured = results_of(outputs, benchmark)[event]
             for name in measured:
-                label = CONTROL_LABEL if name == rounds.CONTROL else name
-                ratio = rounds.over_ours(measured, "ttft_ms", "orbitkv", name)
+                label, ratio = name, str(rounds.over_ours(measured, "ttft_ms", "orbitkv", name))
+                if name == "orbitkv":
+                    ratio = ""
+                elif name == rounds.CONTROL:
+                    label = CONTROL_LABEL
+                    ratio = f"noise of {noise_of(measured, 'ttft_ms', 'orbitkv')}"
+                ttft = spread_of(measured, name, "ttft_ms")
                 tokens = statistics.fmean(rounds.column(measured, name, "prefill_tokens"))
-                figures = [spread_of(measured, name, "ttft_ms"), "" if name == "orbitkv" else ratio]
-                rows.append([label, release, *figures, f"{tokens:,.0f}"])
+                rows.append([label, release, ttft, ratio, f"{tokens:,.0f}"])
         tables.append(table([title, "vLLM", "TTFT, ms", "÷ orbitkv's", "Prefill tokens"], rows))
     return tables
 
@@ -159,21 +164,22 @@ def valkey_of(measured: rounds.Rounds) -> str:
     return "valkey-aof" if "valkey-aof" in measured else "valkey"
 
 
+def has_p99(measured: rounds.Rounds, rival: str) -> bool:
+    fewest = min(min(rounds.column(measured, name, "requests")) for name in ("ocache", rival))
+    return fewest >= rounds.MIN_P99_REQUESTS
+
+
 def valkey_tables(outputs: Outputs) -> list[str]:
     rates, latencies = [], []
     for title, measured in versus_cases(outputs):
         valkey = valkey_of(measured)
-        rate = rounds.rounded(rounds.median_of(measured, "ocache", "keys_per_s"))
-        ratios = [rounds.ours_over(measured, f, "ocache", valkey) for f in ("keys_per_s", "cpu_us")]
-        if not NOISY_RATES.match(title):
-            noise = noise_of(measured, "keys_per_s", "ocache")
-            rates.append([title, rate, ratios[0], noise, ratios[1]])
-        fewest = min(min(rounds.column(measured, name, "requests")) for name in ("ocache", valkey))
-        if STEADY_LATENCIES.match(title) and fewest >= rounds.MIN_P99_REQUESTS:
+        speed, cpu, p99 = (rounds.ours_over(measured, f, "ocache", valkey) for f in VERSUS_FIGURES)
+        if not speed.is_only_noise:
+            rate = rounds.rounded(rounds.median_of(measured, "ocache", "keys_per_s"))
+            rates.append([title, rate, speed, percent(speed.noise), cpu])
+        if has_p99(measured, valkey) and not p99.is_only_noise:
             medians = (rounds.median_of(measured, name, "p99_us") for name in ("ocache", valkey))
-            ratio = rounds.ours_over(measured, "p99_us", "ocache", valkey)
-            noise = noise_of(measured, "p99_us", "ocache")
-            latencies.append([title, *map(rounds.rounded, medians), ratio, noise])
+            latencies.append([title, *map(rounds.rounded, medians), p99, percent(p99.noise)])
     return [
         table(["Case", "Keys/s", "÷ Valkey's", "A/A noise", "CPU per key ÷ Valkey's"], rates),
         table(["p99 latency", "OCache, µs", "Valkey, µs", "÷ Valkey's", "A/A noise"], latencies),
@@ -182,13 +188,14 @@ def valkey_tables(outputs: Outputs) -> list[str]:
 
 def memcached_tables(outputs: Outputs) -> list[str]:
     """Without pipelined gets: memcached flushes after each, so its clients use one multi-get."""
-    figures = ("keys_per_s", "cpu_us", "p99_us")
-    rows = [
-        [title, *(rounds.ours_over(measured, f, "ocache", "memcached") for f in figures)]
-        for title, measured in versus_cases(outputs)
-        if re.search(r" 100 B, .*RESP", title) and not title.startswith("Get 100 B, 8 ")
-    ]
-    return [table(["OCache ÷ memcached", "Throughput", "CPU per key", "p99 latency"], rows)]
+    rows = []
+    for title, measured in versus_cases(outputs):
+        if title.endswith("RESP") and not title.startswith("Get 100 B, 8 "):
+            speed = rounds.ours_over(measured, "keys_per_s", "ocache", "memcached")
+            cpu = rounds.ours_over(measured, "cpu_us", "ocache", "memcached")
+            if not speed.is_only_noise:
+                rows.append([title, speed, percent(speed.noise), cpu])
+    return [table(["OCache ÷ memcached", "Throughput", "A/A noise", "CPU per key"], rows)]
 
 
 @dataclass(frozen=True)
@@ -211,5 +218,5 @@ SECTIONS = [
     Section("kv", "Compared with vLLM's file tier", ("file-tier",), file_tier_tables),
     Section("object", "A full cache on disk", ("full",), full_tables),
     Section("object", "Throughput and latency beside Valkey", ("versus",), valkey_tables),
-    Section("object", "Small values beside memcached", ("versus",), memcached_tables),
+    Section("object", "Beside memcached in memory", ("versus",), memcached_tables),
 ]

@@ -53,6 +53,18 @@ def test_a_difference_counts_beyond_the_noise_and_if_most_rounds_agree(rival, pu
     assert rounds.ours_over(measured, "ms", "ours", "rival").is_tie == published.endswith("tie")
 
 
+@pytest.mark.parametrize(
+    ("ratio", "noise", "hidden"), [(1.1, 1.2, False), (1.1, 1.3, True), (0.5, 1.3, False)]
+)
+def test_large_noise_hides_a_tie_but_never_a_loss(ratio, noise, hidden):
+    assert rounds.Comparison([ratio] * 5, noise).is_only_noise == hidden
+
+
+def test_figures_have_three_significant_digits():
+    shown = [rounds.rounded(number) for number in (0, 0.17123, 2, 9.996, 1261269)]
+    assert shown == ["0", "0.171", "2.00", "10.0", "1,260,000"]
+
+
 def test_a_round_ends_before_the_next_begins_and_the_order_varies():
     calls = []
 
