@@ -55,6 +55,7 @@ TENSORS = {
     "kimi_k3": tensors("kimi_k3", 128),
     "kimi_k3_context": tensors("kimi_k3", 128, context=2),
     "kimi_k3_dspark": tensors("kimi_k3_dspark", 64, context=2),
+    "fp8": tensors("fp8", 32, layout="LBHNC", kv_cache_dtype="fp8"),
     "nvfp4": tensors("nvfp4", 32, layout="LBHNC"),
     "draft_window": tensors("dflash", 32, ranks=1, layout="LBNHC"),
     "minimax_m3": tensors("minimax_m3", 128),

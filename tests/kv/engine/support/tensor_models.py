@@ -110,6 +110,11 @@ def glm5next(block):
     return [state(block), full(latent(block, 656)), full(index), ring()]
 
 
+def fp8(block):
+    spec = heads(block, dtype=torch.uint8, kv_quant_mode=get_kv_quant_mode("fp8"))
+    return [full(spec), window(spec, sliding_window=96)]
+
+
 def nvfp4(block):
     kernels = ("flashinfer", "flashinfer.decode", "flashinfer.prefill", "flashinfer.utils")
     sys.modules.update(dict.fromkeys(kernels, mock.MagicMock()))
