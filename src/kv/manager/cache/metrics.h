@@ -33,7 +33,7 @@ enum oc_kv_tier_label {
     X(COUNTER, MISS_REASONS, "orbitkv_cache_block_miss_reasons_total",                             \
       "Blocks that queries did not get, by reason.", .labels = {&by_reason})                       \
     X(COUNTER, TIER_REQUESTS, "orbitkv_cache_tier_block_requests_total",                           \
-      "Queried blocks, by the tier that served them.", .labels = {&by_tier})                       \
+      "Queried blocks, by the tier that served them, or miss.", .labels = {&by_tier})              \
     X(COUNTER, LOOKUP_HITS, "orbitkv_cache_candidate_hits_total",                                  \
       "Blocks that lookups found on any tier or at a peer.")                                       \
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
