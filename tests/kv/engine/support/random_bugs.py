@@ -5,7 +5,12 @@ from unittest import mock
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 
 from orbitkv import Namespace
-from orbitkv.vllm._internals import media
+from orbitkv.vllm._internals.media_hashes import MediaHashes
+
+
+def replace(owner, name, value):
+    """Unlike an assignment, this fails if the attribute has moved."""
+    mock.patch.object(owner, name, value).start()
 
 
 def blocks_are_freed_at_once(run):
@@ -14,14 +19,14 @@ def blocks_are_freed_at_once(run):
     The connector would evict them, so it does not learn of preemptions.
     """
     scheduler = run.engine.scheduler
-    scheduler.defer_block_free = False
+    replace(scheduler, "defer_block_free", False)
     plan = scheduler.connector.build_connector_meta
 
     def plan_without_preemptions(step):
         with mock.patch.object(step, "preempted_req_ids", set()):
             return plan(step)
 
-    scheduler.connector.build_connector_meta = plan_without_preemptions
+    replace(scheduler.connector, "build_connector_meta", plan_without_preemptions)
 
 
 def failed_loads_count_as_done(run):
@@ -38,8 +43,8 @@ def failed_loads_count_as_done(run):
         results.failed_recving.clear()
         return results
 
-    connector.get_block_ids_with_load_errors = no_errors
-    connector.get_transfer_results = no_failures
+    replace(connector, "get_block_ids_with_load_errors", no_errors)
+    replace(connector, "get_transfer_results", no_failures)
 
 
 def keys_lack_the_adapters_contents(run):
@@ -51,11 +56,11 @@ def keys_lack_the_adapters_contents(run):
         add(request)
         request.lora_request = adapter
 
-    connector.on_new_request = add_without_adapter
+    replace(connector, "on_new_request", add_without_adapter)
 
 
 def all_pictures_have_one_name(run):
-    media._contents = lambda items, algorithm: "picture"
+    replace(MediaHashes, "contents", lambda self, items: "picture")
 
 
 def two_blocks_of_a_save_change_places(run):
@@ -65,4 +70,4 @@ def two_blocks_of_a_save_change_places(run):
     def save_swapped(self, keys, layout, block_ids):
         return save(self, keys, layout, [*block_ids[:-2], *reversed(block_ids[-2:])])
 
-    Namespace.start_save = save_swapped
+    replace(Namespace, "start_save", save_swapped)
