@@ -130,6 +130,8 @@ def test_a_pause_and_a_flush_during_a_load(site):
     with site.gate.holding(server, history) as held:
         server.post("/pause_generation", mode="retract")
         try:
+            # SGLang answers a pause before its scheduler has seen it, but a flush only afterwards.
+            assert not flushes()
             held.release()
             wait_for(flushes, "the load to end", 60)
         finally:
