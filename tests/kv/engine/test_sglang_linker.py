@@ -117,25 +117,17 @@ def test_a_failed_load_is_a_miss(site):
 
 
 def test_a_pause_and_a_flush_during_a_load(site):
-    """The flush takes the prefix that the request had, so it is looked up again."""
+    """The flush cancels the load and takes the request's prefix, so it is looked up again."""
     history, server = tokens("paused", 700), site.server
-
-    def flushes():
-        """A flush with a timeout would also wait for the paused request."""
-        with contextlib.closing(server.send("/flush_cache")) as connection:
-            return connection.getresponse().status == 200
-
     cold = stored(server, history)
     server.generate(history[:330])
     with site.gate.holding(server, history) as held:
         server.post("/pause_generation", mode="retract")
-        try:
-            # SGLang answers a pause before its scheduler has seen it, but a flush only afterwards.
-            assert not flushes()
+        with contextlib.closing(server.send("/flush_cache")) as flush:
             held.release()
-            wait_for(flushes, "the load to end", 60)
-        finally:
-            server.post("/continue_generation")
+            status = flush.getresponse().status
+        server.post("/continue_generation")
+    assert status == 200
     assert held.reply.result().loaded == 640
     assert held.reply.result().matches(cold)
     server.flush()
@@ -164,6 +156,22 @@ def test_requests_outlast_a_load_that_hangs(sglang_launcher, kv, ranks):
     manager.wait_metric(LOADED, 896 * TOKEN_BYTES)
     assert server.generate(other).matches(right)
     server.flush()
+
+
+def test_a_flush_gives_up_on_a_load_that_hangs(sglang_launcher, kv):
+    """The manual's remedy then works."""
+    gate, prompt = Gate(kv.directory / "gate"), tokens("hangs", 330)
+    server = Server(sglang_launcher, kv, linker(kv.manager()) | ADMIN, gate.env)
+    cold = stored(server, prompt)
+    with gate.holding(server, prompt) as held:
+        server.post("/pause_generation", mode="retract")
+        statuses = [server.status("/flush_cache")]
+        held.release()
+        statuses.append(server.status("/flush_cache"))
+        server.post("/continue_generation")
+    assert statuses == [400, 200]
+    assert "a copy has not ended within 30 s" in server.log()
+    assert held.reply.result().matches(cold)
 
 
 def test_a_frozen_manager_is_a_miss(sglang_launcher, kv):

@@ -5,6 +5,7 @@
     registry.py    installs those hooks, and tells which have failed
     release.py     the check of SGLang's version
     resave.py      makes the radix tree save a prefix again that the managers have lost
+    transfers.py   ends the pending loads and saves before a flush
     scheduler.py   what is read from the scheduler
     controller.py  what portable blocks need from the cache controller
 

@@ -7,7 +7,6 @@ unless it returns None. An AROUND hook gets the function first.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -21,18 +20,19 @@ from .._lora import ADAPTERS
 from .._options import names_this_backend, options_of, startup_config
 from .._storage import OrbitKVStorage
 from .._weights import WEIGHTS
-from . import linking, resave
+from . import linking, resave, transfers
 from .registry import Hook, add_for_linker, add_optional, add_safeguards
 from .scheduler import SchedulerView, hicache_settings
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
 _UPDATER = "sglang.srt.managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
+_CHECKPOINTS = (
+    "sglang.srt.managers.scheduler_components.checkpoint_manager.SchedulerCheckpointManager"
+)
 _OFFLOADER = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVCacheOffloadManager"
 _CONTROLLER = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
 _HOST_POOLS = "sglang.srt.mem_cache.pool_host.common"
 _REQUEST = "sglang.srt.managers.req.Req"
-# Ranks must poll equally often, so a count limits the wait to about 10 s.
-_DRAIN_POLLS, _DRAIN_POLL_S = 2000, 0.005
 
 _logger = logging.getLogger("orbitkv")
 
@@ -63,6 +63,10 @@ def install() -> None:
         Hook(after, f"{_SCHEDULER}.handle_pd_role_switch", _after_request),
         # A flush removes the KV of older weights. A call of the backend would replace this.
         Hook(after, f"{_SCHEDULER}.flush_cache", _after_flush),
+        # SGLang refuses these while a transfer is pending. Every weight update calls the first.
+        Hook(before, f"{_SCHEDULER}.flush_cache", _before_idle_check),
+        Hook(before, f"{_UPDATER}.release_memory_occupation", _before_idle_check),
+        Hook(before, f"{_SCHEDULER}.handle_pd_role_switch", _before_idle_check),
         # It stores pages under wrong keys. The same check in SGLang would replace this.
         Hook(around, f"{_OFFLOADER}.offload_kv_cache", _offload_if_cacheable),
         # A LoRA adapter's id does not cover its contents. An id that does would replace this.
@@ -70,6 +74,12 @@ def install() -> None:
     ]
     add_safeguards(safeguards)
     add_for_linker(linking.HOOKS)
+    # A pause that ends the transfers would replace these.
+    for hook in (
+        Hook(after, f"{_SCHEDULER}.process_paused_linker_io", transfers.poll_while_paused),
+        Hook(before, f"{_CHECKPOINTS}.handle", _before_checkpoint),
+    ):
+        add_optional(hook, otherwise="a paused engine can refuse a checkpoint or a delayed flush")
     # An allocator that a dynamic backend's class can name would replace this.
     add_optional(
         Hook(after, f"{_HOST_POOLS}._get_allocator_class_from_storage", _choose_allocator),
@@ -125,34 +135,19 @@ def _after_lora_update(result: Any, scheduler: Any, _update: object, request: An
         ADAPTERS.after_update(SchedulerView(scheduler), request.lora_id)
 
 
-def _before_write(updater: Any, *_args: object, **_kwargs: object) -> None:
+def _before_write(*_args: object, **_kwargs: object) -> None:
     WEIGHTS.before_write()
-    try:
-        _drain_saves(updater.scheduler)
-    except AttributeError as error:
-        _logger.warning("OrbitKV cannot wait for its saves before a weight update: %s", error)
 
 
-def _drain_saves(scheduler: Any) -> None:
-    """SGLang's update waits only for requests. With a save pending, it would then refuse its own
-    flush, and the new weights would use the KV cache of the old ones.
-    """
-    tree = scheduler.tree_cache
-    # The transfers of a queued request would not end here, and pipeline stages poll in turn.
-    if not _has_transfers(tree) or scheduler.waiting_queue or tree.pp_size > 1:
-        return
-    for _ in range(_DRAIN_POLLS):
-        tree.check_hicache_events()
-        if not _has_transfers(tree):
-            return
-        time.sleep(_DRAIN_POLL_S)
+def _before_idle_check(*_args: object, **_kwargs: object) -> None:
+    if WEIGHTS.scheduler is not None:
+        transfers.end_transfers(WEIGHTS.scheduler.scheduler)
 
 
-def _has_transfers(tree: Any) -> bool:
-    """All ranks agree on this."""
-    if linking.linker_of(tree):
-        return bool(tree.linker.pending_offloads)
-    return resave.backend_of(tree) is not None and bool(tree.transfers_in_flight())
+def _before_checkpoint(*_args: object, **_kwargs: object) -> None:
+    """SGLang waits for the transfers itself, unless it is paused."""
+    if WEIGHTS.scheduler is not None and WEIGHTS.scheduler.scheduler.pause_state.paused:
+        _before_idle_check()
 
 
 def _after_request(*_args: object, **_kwargs: object) -> None:
@@ -180,9 +175,10 @@ def _on_version(_scheduler: object, new_version: str | None) -> None:
         WEIGHTS.set_version(new_version)
 
 
-def _after_flush(succeeded: bool, *_args: object, **_kwargs: object) -> None:
+def _after_flush(succeeded: bool, scheduler: Any, *_args: object, **_kwargs: object) -> None:
     if succeeded:
         WEIGHTS.after_flush()
+        transfers.look_up_again(scheduler)
 
 
 def _choose_allocator(chosen: type, allocator_type: str) -> type:

@@ -54,6 +54,10 @@ def linker_of(tree: Any) -> OrbitKVLinker | None:
     return linker if isinstance(linker, OrbitKVLinker) else None
 
 
+def forget_lookups(request: Any) -> None:
+    _lookups.pop(request, None)
+
+
 def _on_arrival(
     prefetch: Callable[..., object], scheduler: Any, request: Any, *args: Any, **kwargs: Any
 ) -> object:
@@ -62,7 +66,7 @@ def _on_arrival(
     linker = linker_of(tree)
     if linker is None:
         return prefetch(scheduler, request, *args, **kwargs)
-    _lookups.pop(request, None)
+    forget_lookups(request)
     if request.kv_hints is not None:
         request.init_next_round_input(tree, cow_mamba=False)
         key = RadixKey.from_req(request, request.full_untruncated_fill_ids)
@@ -182,18 +186,10 @@ def _before_offload(wrapper: Any, node: int, *_args: object, **_kwargs: object) 
         linker.set_parent(tree.get_last_hash_value(tree.tree_core.get_parent_node_id(node)))
 
 
-def _while_paused(_result: object, scheduler: Any) -> None:
-    """A paused SGLang never ends its loads, and refuses a flush while it has one."""
-    if linker_of(scheduler.tree_cache):
-        scheduler.tree_cache.linker.check_prefetch_events()
-
-
 HOOKS = (
     # A load mode that begins at admission would replace these two.
     Hook(HookType.AROUND, f"{_SCHEDULER}._prefetch_kvcache", _on_arrival),
     Hook(HookType.AFTER, f"{_ADDER}._select_prefill_admission", _on_turn),
     # The parent's key as an argument of offload() would replace this.
     Hook(HookType.BEFORE, f"{_WRAPPER}._offload_node", _before_offload),
-    # The same poll in SGLang would replace this.
-    Hook(HookType.AFTER, f"{_SCHEDULER}.process_paused_linker_io", _while_paused),
 )

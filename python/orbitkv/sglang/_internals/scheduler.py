@@ -28,12 +28,12 @@ class SchedulerView:
     """It is made when the scheduler's constructor begins, which later makes the backend."""
 
     def __init__(self, scheduler: Any) -> None:
-        self._scheduler = scheduler
+        self.scheduler = scheduler
         self.began_ns = time.time_ns()
 
     def model_runner(self) -> Any:
         """None if there is none. Only this and the next method work during the constructor."""
-        worker = getattr(self._scheduler, "tp_worker", None)
+        worker = getattr(self.scheduler, "tp_worker", None)
         return getattr(worker, "model_runner", None)
 
     def lora_manager(self) -> Any:
@@ -44,7 +44,7 @@ class SchedulerView:
         missing = []
         for name in _NAMES:
             try:
-                operator.attrgetter(name)(self._scheduler)
+                operator.attrgetter(name)(self.scheduler)
             except AttributeError:
                 missing.append(f"Scheduler.{name}")
         if missing:
@@ -53,23 +53,23 @@ class SchedulerView:
 
     def models(self) -> list[Any]:
         """The target and then its drafts. Stored keys depend on this order."""
-        updater = self._scheduler.weight_updater
+        updater = self.scheduler.weight_updater
         runners = list(updater.tp_worker.weight_update_runners())
         if updater.draft_worker is not None:
             runners += updater.draft_worker.weight_update_runners()
         return [runner.model for _role, runner in runners]
 
     def has_update_session(self) -> bool:
-        return self._scheduler.weight_updater._session is not None
+        return self.scheduler.weight_updater._session is not None
 
     def has_released_weights(self) -> bool:
-        return "weights" in self._scheduler.weight_updater.offload_tags
+        return "weights" in self.scheduler.weight_updater.offload_tags
 
     def forward_passes(self) -> int:
-        return int(self._scheduler.forward_ct)
+        return int(self.scheduler.forward_ct)
 
     def offloads_decoded_pages(self) -> bool:
-        return self._scheduler.decode_offload_manager is not None
+        return self.scheduler.decode_offload_manager is not None
 
 
 def hicache_settings(scheduler: Any) -> HiCacheSettings:

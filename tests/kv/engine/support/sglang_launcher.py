@@ -1,15 +1,18 @@
 """Imports SGLang once, and forks HTTP servers. sglang_servers.py controls it."""
 
+import base64
 import contextlib
 import fcntl
 import functools
 import json
 import multiprocessing
 import os
+import pickle
 import runpy
 import shutil
 import signal
 import sys
+import time
 import traceback
 from pathlib import Path
 
@@ -24,9 +27,12 @@ from safetensors.torch import load_file, save
 from sglang.launch_server import run_server
 from sglang.srt.managers import scheduler
 from sglang.srt.mem_cache.pool_host import base
+from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
 from sglang.srt.models.deepseek_common import attention_backend_handler as mla
 from sglang.srt.plugins import load_plugins
 from sglang.srt.server_args import prepare_server_args
+
+CHANGED = "model.layers.0.self_attn.v_proj.weight"
 
 servers = set()
 
@@ -60,6 +66,21 @@ def log_parents(path, owner):
     owner.save = logged
 
 
+def delay(seconds, owner, name):
+    method = getattr(owner, name)
+
+    def delayed(*args):
+        time.sleep(seconds)
+        return method(*args)
+
+    setattr(owner, name, delayed)
+
+
+def update_from_a_folder(updater, request):
+    """The checkpoint engine needs a GPU. The scheduler's part of the call remains SGLang's own."""
+    return updater.update_weights_from_disk(request.zmq_handles["folder"], "auto")
+
+
 def install_gates():
     from orbitkv.sglang import OrbitKVStorage
     from orbitkv.sglang._exact import ExactPool
@@ -70,6 +91,8 @@ def install_gates():
         hold_while_locked(path, ExactPool, "restore")
     if path := os.environ.get("PARENT_LOG"):
         log_parents(path, ExactPool)
+    if seconds := os.environ.get("COPY_DELAY_S"):
+        delay(float(seconds), ExactPool, "copy")
 
 
 def run_script(arguments):
@@ -89,6 +112,7 @@ def run(arguments):
     # torch_native computes MLA only in the absorbed form.
     mla.AttentionBackendRegistry.register("torch_native", lambda *_: mla.AttnForwardMethod.MLA)
     scheduler.TEST_RETRACT = "SGLANG_TEST_RETRACT" in os.environ  # It was read before the fork.
+    WeightUpdater.update_weights_from_ipc = update_from_a_folder
     load_plugins()
     install_gates()
     run_server(prepare_server_args(arguments))
@@ -130,9 +154,14 @@ class Driver:
         """A copy with other weights."""
         shutil.copytree(source, folder)
         tensors = load_file(Path(source, "model.safetensors"))
-        tensors["model.layers.0.self_attn.v_proj.weight"] *= -1
+        tensors[CHANGED] *= -1
         Path(folder, "model.safetensors").write_bytes(save(tensors))
         return folder
+
+    def serialize_changed_weights(self, folder):
+        """Those in which write_model() differs, for /update_weights_from_tensor."""
+        tensor = load_file(Path(folder, "model.safetensors"))[CHANGED]
+        return base64.b64encode(pickle.dumps([(CHANGED, tensor)])).decode()
 
     def write_adapter(self, folder, seed, alpha=8):
         """A LoRA adapter for the tiny Qwen3. Files that exist are overwritten in place."""

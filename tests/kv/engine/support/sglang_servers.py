@@ -130,6 +130,10 @@ class Client:
             assert reply.status == 200, reply.read()
             return reply.read()
 
+    def status(self, path, **fields):
+        with contextlib.closing(self.send(path, **fields)) as connection:
+            return connection.getresponse().status
+
     def generate(self, prompt, max_tokens=4, **fields):
         sampling = {"temperature": 0, "max_new_tokens": max_tokens, "ignore_eos": True}
         fields |= {"input_ids": prompt, "sampling_params": sampling, "return_logprob": True}
