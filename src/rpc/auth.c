@@ -503,6 +503,31 @@ void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret) {
     (void)pthread_rwlock_unlock(&a->lock);
 }
 
+/* The token of OC_AUTH_PEER_HEADER that begins at *at, which moves on to the next. */
+static struct oc_span next_presented(struct oc_span tokens, size_t *at) {
+    struct oc_span token = oc_span(tokens.p + *at, tokens.len - *at);
+    const uint8_t *space = memchr(token.p, ' ', token.len);
+
+    if (space != NULL) {
+        token.len = (size_t)(space - token.p);
+    }
+    *at += token.len + 1;
+    return token;
+}
+
+bool oc_auth_has_first(struct oc_auth *a, struct oc_span tokens) {
+    bool found = false;
+    size_t at = 0;
+
+    (void)pthread_rwlock_rdlock(&a->lock);
+    OC_CHECK(a->tokens->own_count > 0);
+    for (unsigned n = 0; n < OC_AUTH_PEER_TOKENS && at < tokens.len && !found; n++) {
+        found = same(next_presented(tokens, &at), own_token(a->tokens, 0));
+    }
+    (void)pthread_rwlock_unlock(&a->lock);
+    return found;
+}
+
 bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret) {
     bool allowed = false;
     size_t at = 0;
@@ -511,13 +536,8 @@ bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_gran
     const struct tokens *t = a->tokens;
 
     for (unsigned n = 0; n < OC_AUTH_PEER_TOKENS && at < tokens.len && !allowed; n++) {
-        struct oc_span token = oc_span(tokens.p + at, tokens.len - at);
-        const uint8_t *space = memchr(token.p, ' ', token.len);
+        struct oc_span token = next_presented(tokens, &at);
 
-        if (space != NULL) {
-            token.len = (size_t)(space - token.p);
-        }
-        at += token.len + 1;
         for (unsigned i = 0; i < t->own_count; i++) {
             if (same(token, own_token(t, i))) {
                 *ret = t->grants[t->own[i]];

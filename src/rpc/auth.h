@@ -65,6 +65,8 @@ struct oc_credentials {
 void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret);
 /* As oc_auth_grant, for the value of that header. */
 bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret);
+/* Whether that value has this node's first token. Only after oc_auth_require_own. Any thread. */
+bool oc_auth_has_first(struct oc_auth *a, struct oc_span tokens);
 
 uint64_t oc_auth_refused(const struct oc_auth *a);
 /* Counts the calls whose credentials a peer has rejected. Any thread. */

@@ -30,6 +30,7 @@ struct oc_peer_call {
     bool fresh_channel; /* not one that was failing already */
     bool sent_more;     /* than the first message */
     bool stalled;
+    bool rejected; /* the peer has refused our tokens, before it began the call */
 };
 
 static uint64_t now_ns(const struct oc_peers *p) {
@@ -449,7 +450,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         if (cfg->auth != NULL) {
             oc_auth_note_rejected(cfg->auth);
         }
-        tell_unreached(pc, OC_E_INTERNAL,
+        pc->rejected = true;
+        /* A user that watches the peer will find it down, and can then ask another. */
+        tell_unreached(pc, pc->peer->session != 0 ? OC_E_UNAVAILABLE : OC_E_INTERNAL,
                        OC_SPAN_LIT(OC_PEERS_REJECTED ": use the same token file on all nodes"));
     } else if (answered) {
         if (code == 0 && !pc->dropped && pc->rq.events->headers != NULL) {
@@ -542,7 +545,7 @@ struct oc_span oc_peer_call_header(const struct oc_peer_call *pc, const char *na
 
 bool oc_peer_call_unstarted(const struct oc_peer_call *pc) {
     /* Without a call it is between two attempts, and only an unprocessed one is repeated. */
-    return pc->call == NULL || oc_client_call_unprocessed(pc->call) ||
+    return pc->call == NULL || pc->rejected || oc_client_call_unprocessed(pc->call) ||
            oc_peer_call_header(pc, "x-not-started").len > 0;
 }
 

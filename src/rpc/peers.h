@@ -107,8 +107,8 @@ struct oc_peers_config {
     const char *incarnation_header;
     const char *hop_header; /* carries oc_peer_request.hops + 1; NULL: not sent */
     struct oc_auth *auth;   /* has the credentials for calls; NULL: none */
-    /* A peer's UNAUTHENTICATED becomes INTERNAL. For calls made on behalf of a client, who would
-     * otherwise take it for a refusal of its own token. */
+    /* A peer's UNAUTHENTICATED becomes INTERNAL, or UNAVAILABLE if it has a session. For calls
+     * made on behalf of a client, who would otherwise take it for a refusal of its own token. */
     bool hide_unauthenticated;
     /* For protocols that name the peer in their messages: after FAILED_PRECONDITION or
      * UNIMPLEMENTED, look its host name up again, because another process may have answered. */

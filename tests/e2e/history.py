@@ -176,6 +176,7 @@ RELEASES = {
     "object-0.3": "previous-object-0.3",
     "object-0.4": "previous-object-0.4",
     "object-0.5": "previous-object-0.5",
+    "object-0.6": "previous-object-0.6",
 }
 FIRST = {"object": "previous-object"}
 

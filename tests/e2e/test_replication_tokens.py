@@ -3,9 +3,10 @@
 import signal
 import time
 
+import netns
 import pytest
 from cluster import LONGEST_LEASE
-from history import close_all, replicas, start_together, verdicts, wait_for_verdicts
+from history import build_release, close_all, replicas, start_together, verdicts, wait_for_verdicts
 from launch import request
 
 KEYS = [f"{i}/key" for i in range(24)]
@@ -54,8 +55,8 @@ def replace_token(node, *others):
 def start(tmp_path):
     nodes = []
 
-    def start_cluster(factor, flags):
-        nodes.extend(replicas(tmp_path, 3, "-workers", "1", "-replication-factor", factor, *flags))
+    def start_cluster(factor, flags, make=replicas):
+        nodes.extend(make(tmp_path, 3, "-workers", "1", "-replication-factor", factor, *flags))
         for node in nodes:
             node.token_file = tmp_path / f"{node.node_id}.tokens"
             node.args += ["-auth-token-file", str(node.token_file)]
@@ -95,12 +96,15 @@ def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(st
         assert (status, REJECTED in body, b.http("GET", path)[0]) == (503, True, 200)
     assert all(REJECTED in node.log() for node in nodes)
 
-    replace_token(b, c)
-    b.wait_until(lambda: not b.ready(), "the suspension")
-    assert read(a) == read(b) == {503}, "they are a majority, but the third node may still serve"
+    replace_token(b)
+    c.wait_until(lambda: not c.ready(), "the suspension")
+    a.wait_until(a.ready, "the end of the suspension")
+    assert read(c) == {503}, "the other two are a majority now"
+    assert read(a) | read(b) <= {"second", 404}
+    assert "not serving" not in b.log()
 
     publish(c, "new")
-    assert read(a) <= {"second", 404, 503}
+    assert read(c) <= {"second", 404, 503}
     settle(nodes)
     # Two nodes were absent at once, so each may doubt its values and send markers in their place.
     assert [read(node) - {404} for node in nodes] == [{"second"}] * 3
@@ -116,6 +120,110 @@ def test_the_suspension_of_one_node_loses_no_value(start):
     publish(c, "old", "new")
     settle(nodes)
     assert [read(node) for node in nodes] == [{"second"}] * 3
+
+
+def rotate(*nodes):
+    """The three steps of the manual."""
+    for admins in (["old", "new"], ["new", "old"], ["new"]):
+        for node in nodes:
+            publish(node, *admins)
+
+
+def check_that_only_the_minority_stops(majority, minority):
+    minority.wait_until(lambda: "not serving" in minority.log(), "the suspension")
+    for node in majority:
+        node.wait_until(lambda n=node: REJECTED in n.log(), "the rejection")
+    wait_for_verdicts(majority, [minority])
+    assert (read(minority), minority.ready()) == ({503}, False)
+    assert [read(node) for node in majority] == [{"second"}] * 2
+    write(majority[1], "third")
+    publish(minority, "new")
+    settle([*majority, minority])
+    assert read(minority) == {"third"}
+    assert not any("not serving" in node.log() for node in majority)
+
+
+@pytest.mark.parametrize("factor", ["2", pytest.param("3", marks=pytest.mark.long)])
+def test_a_node_that_was_paused_during_a_rotation_stops_alone(start, factor):
+    a, b, c = start(factor, LEASE)
+    c.signal(signal.SIGSTOP)
+    wait_for_verdicts([a, b], [c])
+    rotate(a, b)
+    write(a, "second")
+    c.signal(signal.SIGCONT)
+    assert read(c) == {503}
+    check_that_only_the_minority_stops([a, b], c)
+
+
+@pytest.mark.parametrize("factor", [pytest.param("2", marks=pytest.mark.long), "3"])
+def test_a_node_whose_file_never_updates_stops_alone(start, factor):
+    a, b, c = start(factor, LEASE)
+    write(a, "second")
+    for admins in (["old", "new"], ["new", "old"]):
+        publish(a, *admins)
+        publish(b, *admins)
+    publish(a, "new")
+    assert read(a) == {"second"}, "requests that the third node rejects fail over"
+    c.wait_until(lambda: not c.ready(), "the suspension, while one node still agrees with both")
+    publish(b, "new")
+    check_that_only_the_minority_stops([a, b], c)
+
+
+@pytest.mark.long
+@netns.in_namespace
+def test_a_node_that_was_cut_off_during_a_rotation_stops_alone(start):
+    network = netns.Network()
+
+    def on_hosts(directory, count, *args):
+        numbers = range(1, count + 1)
+        return [
+            netns.Inhabitant(directory / f"n{i}", f"node{i}", network[i], numbers, *args)
+            for i in numbers
+        ]
+
+    try:
+        a, b, c = start("2", LEASE, on_hosts)
+        c.place.cable(False)
+        wait_for_verdicts([a, b], [c])
+        wait_for_verdicts([c], [a, b])
+        rotate(a, b)
+        write(a, "second")
+        c.place.cable(True)
+        check_that_only_the_minority_stops([a, b], c)
+    finally:
+        network.close()
+
+
+@pytest.mark.long
+def test_a_node_of_the_majority_restarts_beside_a_stopped_minority(start):
+    a, b, c = start("3", LEASE)
+    write(a, "second")
+    rotate(a, b)
+    c.wait_until(lambda: not c.ready(), "the suspension")
+    assert a.stop() == 0
+    a.start(wait_ready=False)
+    a.wait_until(a.ready, "the admission")
+    assert read(a) | read(b) <= {"second", 404}
+    write(a, "second")
+    check_that_only_the_minority_stops([a, b], c)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+def test_a_majority_stops_for_a_node_of_an_earlier_release(start):
+    def last_is_earlier(*args):
+        nodes = replicas(*args)
+        nodes[-1].program = build_release("object-0.6")
+        return nodes
+
+    a, b, c = nodes = start("2", LEASE, last_is_earlier)
+    rotate(a, b)
+    wait_for_verdicts([c], [a, b])
+    write(c, "second")
+    assert read(a) == read(b) == {503}
+    publish(c, "new")
+    settle(nodes)
+    assert [read(node) - {404} for node in nodes] == [{"second"}] * 3
 
 
 def test_a_node_that_does_not_replicate_logs_the_rejection(tmp_path):

@@ -308,6 +308,7 @@ int oc_replication_new(struct oc_svc *s, const struct oc_replica_options *option
     rep->svc = s;
     rep->options = *options;
     rep->zone = zone;
+    atomic_init(&rep->stance, OC_STANCE_STARTING);
     oc_hellos_init(&rep->hellos);
     pthread_mutex_init(&rep->lock, NULL);
     pthread_mutex_init(&rep->stop_lock, NULL);

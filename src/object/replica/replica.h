@@ -43,6 +43,10 @@ void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms);
 /* Ends the ticks and the writes in progress. */
 void oc_replication_close(struct oc_svc *s);
 
+/* For every call, before its tokens are checked. The answer to a hello gets the headers from which
+ * its sender decides whether to serve. */
+void oc_replica_show_stance(struct oc_svc *s, struct oc_call *call);
+
 /* ---- a worker's thread; only with s->replication ---- */
 
 int oc_replica_worker_new(struct oc_svc_worker *w);

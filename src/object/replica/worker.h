@@ -2,6 +2,7 @@
 #ifndef OC_OBJECT_REPLICA_WORKER_H
 #define OC_OBJECT_REPLICA_WORKER_H
 
+#include "core/route/acceptance.h"
 #include "object/remote/forward.h"
 #include "object/replica/replica.h"
 
@@ -13,9 +14,9 @@
 struct oc_hellos {
     struct oc_list standings; /* one for each greeted peer, if there are tokens */
     struct oc_map by_id;      /* the same */
-    struct oc_list
-        withheld;       /* hellos that ended during the suspension; one for each peer at most */
-    uint64_t resume_ns; /* the suspension ends no sooner */
+    /* Hellos that ended while this node was suspended or undecided; one for each peer at most. */
+    struct oc_list withheld;
+    struct oc_suspension suspension;
 };
 
 struct oc_replication {
@@ -25,8 +26,9 @@ struct oc_replication {
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
     _Atomic bool alone;
-    _Atomic bool suspended; /* a peer rejects this node's new tokens: see hello.c */
-    _Atomic bool withdrawn; /* as in struct oc_replica_status */
+    _Atomic bool suspended;         /* a peer rejects this node's tokens: see hello.c */
+    _Atomic(enum oc_stance) stance; /* of hellos.suspension, for the workers */
+    _Atomic bool withdrawn;         /* as in struct oc_replica_status */
     _Atomic(const char *) probe_failures[OC_PROBES];
 
     pthread_mutex_t lock;    /* the machine's; the store's locks come after it */

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "object/remote/forward.h"
+#include "object/replica/replica.h"
 #include "object/route/route.h"
 
 #define FORWARDS_KEPT 256u
@@ -28,7 +29,7 @@ bool oc_svc_route_misdirected(void *service, const struct oc_call *call) {
 void oc_svc_route_begun(void *service, struct oc_call *call) {
     const struct oc_svc_worker *w = oc_svc_worker_of(call);
 
-    (void)service; /* reached through the worker */
+    oc_replica_show_stance(service, call);
     if (w->routes->epoch[0] != '\0') {
         const char *name = oc_call_is_http(call) ? "grpc-metadata-x-ring-epoch" : "x-ring-epoch";
 

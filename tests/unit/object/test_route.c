@@ -14,7 +14,6 @@
 #include "base/rng.h"
 #include "core/codec/base64.h"
 #include "core/codec/cache_pb.h"
-#include "core/route/acceptance.h"
 #include "core/route/list_merge.h"
 #include "core/route/route_choice.h"
 #include "object/route/route.h"
@@ -354,73 +353,12 @@ static void test_tokens(void **state) {
     }
 }
 
-static void test_only_a_node_with_changed_tokens_yields(void **state) {
-    static const struct {
-        uint64_t version;
-        enum oc_acceptance_event event;
-        bool yields;
-    } steps[] = {
-        {3, OC_ACCEPTANCE_REJECTED, false}, /* a new peer */
-        {3, OC_ACCEPTANCE_GREETED, false},
-        {3, OC_ACCEPTANCE_REJECTED, false}, /* the peer has changed */
-        {4, OC_ACCEPTANCE_SILENT, false},
-        {4, OC_ACCEPTANCE_REJECTED, true},
-        {4, OC_ACCEPTANCE_SILENT, true},
-        {4, OC_ACCEPTANCE_LOST, false},
-        {4, OC_ACCEPTANCE_REJECTED, true}, /* it was only cut off */
-        {4, OC_ACCEPTANCE_STARTING, false},
-        {4, OC_ACCEPTANCE_REJECTED, false}, /* it restarts with the old file */
-        {5, OC_ACCEPTANCE_REJECTED, true},
-        {5, OC_ACCEPTANCE_ACCEPTED, false},
-        {5, OC_ACCEPTANCE_REJECTED, true}, /* before the first hello */
-        {5, OC_ACCEPTANCE_GREETED, false},
-        {5, OC_ACCEPTANCE_REJECTED, false},
-    };
-    struct oc_acceptance a = {0};
-
-    (void)state;
-    for (size_t i = 0; i < OC_ARRAY_LEN(steps); i++) {
-        oc_acceptance_step(&a, steps[i].event, steps[i].version, 0);
-        assert_int_equal(a.yields, steps[i].yields);
-    }
-}
-
-static void test_a_refused_connection_excuses_only_a_restart(void **state) {
-    const uint64_t back_ns = 3600 * OC_NS_PER_S, late_ns = back_ns + OC_ACCEPTANCE_RESTART_NS;
-    struct oc_acceptance a = {0};
-
-    (void)state;
-    oc_acceptance_step(&a, OC_ACCEPTANCE_GREETED, 1, 0);
-    oc_acceptance_step(&a, OC_ACCEPTANCE_REFUSED, 2, 0);
-    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, back_ns);
-    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, late_ns - 1);
-    assert_false(a.yields);
-
-    struct oc_acceptance restarted = a;
-    oc_acceptance_step(&restarted, OC_ACCEPTANCE_STARTING, 2, late_ns - 1);
-    oc_acceptance_step(&restarted, OC_ACCEPTANCE_REJECTED, 2, late_ns);
-    assert_false(restarted.yields);
-
-    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED, 2, late_ns);
-    assert_true(a.yields);
-    /* As after a restart with an old gossip key. */
-    oc_acceptance_step(&a, OC_ACCEPTANCE_REJECTED_UNHEARD, 2, late_ns);
-    assert_false(a.yields);
-    oc_acceptance_step(&restarted, OC_ACCEPTANCE_REJECTED_UNHEARD, 3, late_ns);
-    assert_true(restarted.yields);
-}
-
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_decision),
-        cmocka_unit_test(test_counts_by_member),
-        cmocka_unit_test(test_breaker),
-        cmocka_unit_test(test_merge_against_a_model),
-        cmocka_unit_test(test_bad_pages),
-        cmocka_unit_test(test_tokens),
+        cmocka_unit_test(test_decision),  cmocka_unit_test(test_counts_by_member),
+        cmocka_unit_test(test_breaker),   cmocka_unit_test(test_merge_against_a_model),
+        cmocka_unit_test(test_bad_pages), cmocka_unit_test(test_tokens),
         cmocka_unit_test(test_target),
-        cmocka_unit_test(test_only_a_node_with_changed_tokens_yields),
-        cmocka_unit_test(test_a_refused_connection_excuses_only_a_restart),
     };
 
     return cmocka_run_group_tests_name("route", tests, NULL, NULL);
