@@ -255,6 +255,20 @@ uint64_t oc_kv_files_room(const struct oc_kv_files *f) {
     return oc_excess(available, reserve + min_free_bytes(f, &fs));
 }
 
+bool oc_kv_files_lack_inodes(const struct oc_kv_files *f) {
+    OC_DEVICE_CALL();
+    struct statvfs fs;
+
+    return fstatvfs(f->fd, &fs) == 0 && fs.f_files > 0 && fs.f_favail == 0;
+}
+
+bool oc_kv_files_lack_state(const struct oc_kv_files *f) {
+    OC_DEVICE_CALL();
+    struct stat st;
+
+    return fstatat(f->fd, STATE, &st, AT_SYMLINK_NOFOLLOW) != 0 && errno == ENOENT;
+}
+
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state) {
     OC_DEVICE_CALL();
     OC_CLEANUP(close_file) int fd = open_file(f, NEW_STATE, O_WRONLY | O_CREAT | O_TRUNC);

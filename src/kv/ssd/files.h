@@ -36,6 +36,10 @@ int oc_kv_files_recover(struct oc_kv_files *f, struct oc_kv_ssd_index *x, struct
 uint64_t oc_kv_files_room(const struct oc_kv_files *f);
 /* By how much the free space is below `free_percent`. */
 uint64_t oc_kv_files_shortfall(const struct oc_kv_files *f);
+/* Whether the file system can create no file, whatever its free space. */
+bool oc_kv_files_lack_inodes(const struct oc_kv_files *f);
+/* Whether somebody has deleted the state file. */
+bool oc_kv_files_lack_state(const struct oc_kv_files *f);
 /* Both are durable when they return 0. */
 int oc_kv_files_save_state(const struct oc_kv_files *f, struct oc_span state);
 int oc_kv_files_delete_state(const struct oc_kv_files *f);

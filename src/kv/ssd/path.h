@@ -33,6 +33,7 @@ struct oc_kv_path {
 
     uint64_t capacity_bytes; /* as configured; the volume has less while the disk lacks the space */
     uint64_t probe_ns;       /* when to look at the free space again */
+    uint64_t check_ns;       /* when to look for the state file, if no write does so earlier */
     bool writing;
     int write_errno;    /* of the last failed write; 0 once blocks have been written again */
     uint64_t resume_ns; /* after a failure */
@@ -47,13 +48,14 @@ struct oc_kv_path {
     uint8_t *move_buffer; /* for compaction */
     size_t move_buffer_bytes;
     uint64_t start_ns, state_version;
-    size_t state_bytes; /* 0: the state file is current */
-    uint8_t state[OC_KV_STATE_BYTES_MAX];
+    size_t state_bytes;
+    uint8_t state[OC_KV_STATE_BYTES_MAX]; /* of that version */
+    bool state_due;                       /* the file has an older one */
     int error;
     bool probes;
     uint64_t room_bytes;      /* the free space, after a probe or a failure */
     uint64_t shortfall_bytes; /* likewise */
-    bool state_saved, state_deleted;
+    bool state_saved, state_deleted, lacks_inodes;
 };
 
 /* ---- ssd.c ---- */

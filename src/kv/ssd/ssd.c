@@ -9,6 +9,7 @@
 #include "kv/ssd/path.h"
 
 #define PAUSE_MS           1000u /* after a failed write, and between looks at the free space */
+#define CHECK_MS           5000u /* between looks for the state file of an idle directory */
 #define STOP_FLUSH_NS      (5 * OC_NS_PER_S)
 #define STALLED_WRITE_NS   (30 * OC_NS_PER_S)
 #define READ_BATCH_BYTES   (UINT64_C(16) << 20)
@@ -125,7 +126,8 @@ static void run_write(struct oc_job *job) {
     for (size_t i = 0; i < p->write.retired_count; i++) {
         oc_kv_files_delete(&p->files, p->write.retired[i]);
     }
-    if (p->state_bytes > 0) {
+    /* Cleaners delete old files, and without this one the next start would keep no block. */
+    if (p->state_due || oc_kv_files_lack_state(&p->files)) {
         p->error = oc_kv_files_save_state(&p->files, oc_span(p->state, p->state_bytes));
         p->state_saved = p->error == 0;
         /* Without a state the next start keeps no block, so that also makes a drop last. */
@@ -139,6 +141,7 @@ static void run_write(struct oc_job *job) {
     if (p->probes || p->error != 0) {
         p->room_bytes = oc_kv_files_room(&p->files);
         p->shortfall_bytes = oc_kv_files_shortfall(&p->files);
+        p->lacks_inodes = oc_kv_files_lack_inodes(&p->files);
     }
 }
 
@@ -147,6 +150,15 @@ static void write_failed(struct oc_kv_path *p, uint64_t unwritten_bytes, uint64_
 
     oc_kv_count(p->ssd->metrics, OC_KV_S_WRITE_FAILURES, full ? OC_KV_DISK_FULL : OC_KV_WRITE_ERROR,
                 1);
+    /* Somebody has deleted the open segment. Its blocks are queued again, for a new one. */
+    if (p->error == ENOENT && unwritten_bytes > 0 && p->write.data_offset > 0) {
+        return;
+    }
+    if (full && p->lacks_inodes) {
+        oc_log_limited(OC_LOG_WARN,
+                       "the file system has no free inodes, so the SSD cache evicts early",
+                       OC_F_STR("path", p->files.path));
+    }
     if (full) {
         set_capacity(p,
                      oc_min(p->volume.capacity, p->volume.used - unwritten_bytes + p->room_bytes));
@@ -165,6 +177,12 @@ static void on_written(struct oc_job *job) {
     uint64_t now_ns = oc_mono_ns();
 
     p->writing = false;
+    if (p->state_saved && !p->state_due) {
+        oc_log_limited(
+            OC_LOG_WARN,
+            "restored the SSD cache's deleted state file; exclude the directory from cleaners",
+            OC_F_STR("path", p->files.path));
+    }
     p->saved_version = p->state_saved ? p->state_version : p->saved_version;
     p->durable_version = p->state_saved || p->state_deleted ? p->state_version : p->durable_version;
     if (p->write.count > 0 && p->error == 0) {
@@ -196,10 +214,13 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     p->probes = watches_free_space(p) && now_ns >= p->probe_ns && p->ssd->stop_ns == 0;
     p->probe_ns = p->probes ? now_ns + PAUSE_MS * OC_NS_PER_MS : p->probe_ns;
     p->state_version = oc_kv_store_epochs_version(store);
-    p->state_bytes = p->saved_version != p->state_version
-                         ? oc_kv_state_encode(oc_kv_store_epochs(store), p->state)
-                         : 0;
-    if (planned || p->state_bytes > 0 || p->probes) {
+    p->state_due = p->saved_version != p->state_version;
+    if (p->state_due) {
+        p->state_bytes = oc_kv_state_encode(oc_kv_store_epochs(store), p->state);
+    }
+    OC_CHECK(p->state_bytes > 0); /* each start saves the state */
+    if (planned || p->state_due || p->probes || now_ns >= p->check_ns) {
+        p->check_ns = p->ssd->stop_ns == 0 ? now_ns + CHECK_MS * OC_NS_PER_MS : UINT64_MAX;
         p->writing = true;
         p->start_ns = now_ns;
         p->error = 0;
@@ -247,6 +268,8 @@ static void on_work(struct oc_timer *timer) {
         OC_TAKE(ssd->stopped)(ssd->stopped_arg);
     } else if (!again && (sweeping || paused > 0 || limited > 0)) {
         wake_in(ssd, sweeping ? 0 : PAUSE_MS);
+    } else if (!again && ssd->path_count > 0) {
+        wake_in(ssd, CHECK_MS);
     }
 }
 
@@ -487,6 +510,7 @@ void oc_kv_ssd_stop(struct oc_kv_ssd *ssd, void (*stopped)(void *arg), void *arg
     ssd->stopped = stopped;
     ssd->stopped_arg = arg;
     for (size_t i = 0; i < ssd->path_count; i++) {
+        ssd->paths[i].check_ns = 0;
         oc_kv_path_give_up(&ssd->paths[i]);
     }
     oc_kv_ssd_wake(ssd);

@@ -506,6 +506,53 @@ def test_a_failing_disk_leaves_the_pool_working_and_is_used_again(kv, disk, faul
     wait_idle(manager)
 
 
+@pytest.mark.parametrize("pattern", ["orbitkv.state", "orbitkv*"])
+def test_a_cleaner_costs_neither_later_blocks_nor_a_drop(kv, disk, pattern):
+    manager = kv.manager(*ssd(disk))
+    on_ssd_only(manager, 4, "dropped")
+    segments = {path: path.read_bytes() for path in disk.glob("orbitkv-*")}
+    model(manager).drop()
+    on_ssd_only(manager, 4, "earlier")
+    for path in disk.glob(pattern):
+        path.unlink()
+    keys, data = on_ssd_only(manager, 4, "later")
+    manager.kill()
+    for path, contents in segments.items():  # As if the manager had not yet deleted them.
+        if not path.exists():
+            path.write_bytes(contents)
+    assert restored(model(manager.start()), keys) == data
+    assert model(manager).lookup(hashes(4, "dropped")) == 0
+    assert "deleted state file" in manager.log()
+
+
+@pytest.mark.parametrize("when", ["stopping", pytest.param("idle", marks=pytest.mark.long)])
+def test_the_state_file_is_restored_without_a_write(kv, disk, when):
+    manager = kv.manager(*ssd(disk))
+    keys, data = on_ssd_only(manager, 4)
+    (disk / "orbitkv.state").unlink()
+    if when == "idle":
+        wait_for((disk / "orbitkv.state").exists, "the state file")
+    assert manager.stop() == 0
+    assert restored(model(manager.start()), keys) == data
+
+
+def test_a_disk_without_free_inodes_evicts_and_records_drops(kv, disk):
+    disk.mkdir()
+    script = 'mount -t tmpfs -o size=64m,nr_inodes=18 ssd "$0" && exec "$@"'
+    wrap = [*private_mounts(), "sh", "-c", script, disk]
+    manager = kv.manager(*ssd(disk, capacity="16mb"), wrap=wrap)
+    blocks = model(manager)
+    for seed in range(24):  # Each fills a segment, which has two files.
+        keys, data = on_ssd_only(manager, 4, seed)
+        assert restored(blocks, keys) == data
+    assert manager.metric(ON_SSD) == 8 * 4  # The directory and the state take two inodes.
+    assert manager.metric(FAILING) == 0 and "no free inodes" in manager.log()
+    blocks.drop()
+    keys, data = on_ssd_only(manager, 4, "after the drop")
+    assert restored(blocks, keys) == data
+    assert Path(f"/proc/{manager.pid}/root{disk}/orbitkv.state").exists()
+
+
 def test_a_full_disk_evicts(kv, disk):
     disk.mkdir()
     script = 'mount -t tmpfs -o size=8m ssd "$0" && exec "$@"'
