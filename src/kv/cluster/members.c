@@ -256,12 +256,8 @@ static bool awaits_successors(const struct oc_kv_members *m) {
 static void on_handover(struct oc_timer *timer) {
     struct oc_kv_members *m = OC_CONTAINER(timer, struct oc_kv_members, handover.timer);
 
-    if (awaits_successors(m)) {
-        if (oc_mono_ns() < m->handover.deadline_ns) {
-            return;
-        }
-        oc_log(OC_LOG_WARN,
-               "stopping before other members have taken the catalog; raise --drain-timeout-secs");
+    if (awaits_successors(m) && oc_mono_ns() < m->handover.deadline_ns) {
+        return;
     }
     oc_timer_stop(timer);
     m->handover.done(m->handover.arg);
@@ -349,6 +345,10 @@ int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_membe
 
 void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg) {
     OC_CHECK(m->stopped == NULL && stopped != NULL);
+    if (awaits_successors(m)) {
+        oc_log(OC_LOG_WARN,
+               "stopping before other members have taken the catalog; raise --drain-timeout-secs");
+    }
     m->stopped = stopped;
     m->stopped_arg = arg;
     oc_timer_stop(&m->failover_timer);

@@ -545,7 +545,7 @@ static void hand_over(void *arg, unsigned index) {
     }
 }
 
-/* The blocks that the engines were still using or saving, and then the older ones on SSD. */
+/* The blocks that the engines were still using or saving. */
 static void hand_over_rest(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
@@ -555,16 +555,29 @@ static void hand_over_rest(void *arg, unsigned index) {
     }
 }
 
+static void await_successors(struct oc_kv_manager *m, uint64_t deadline_ns) {
+    if (m->transfer.members != NULL) {
+        oc_kv_members_await_successors(m->transfer.members, deadline_ns, oc_workers_finished,
+                                       m->control);
+    } else {
+        oc_workers_finished(m->control);
+    }
+}
+
+/* The engines are served meanwhile, so this wait must leave time for the drain's last pass. */
 static void hand_over_catalog(void *arg, unsigned index) {
     struct oc_kv_manager *m = arg;
 
     (void)index; /* there is one */
-    if (m->transfer.members != NULL) {
-        oc_kv_members_await_successors(m->transfer.members, m->handover_deadline_ns,
-                                       oc_workers_finished, m->control);
-    } else {
-        oc_workers_finished(m->control);
-    }
+    await_successors(m,
+                     m->handover_deadline_ns - oc_kv_last_pass_ms(m->cfg.drain_ms) * OC_NS_PER_MS);
+}
+
+static void finish_handover(void *arg, unsigned index) {
+    struct oc_kv_manager *m = arg;
+
+    (void)index; /* there is one */
+    await_successors(m, m->handover_deadline_ns);
 }
 
 static void leave_cluster(void *arg, unsigned index) {
@@ -627,9 +640,10 @@ static bool drain(struct oc_kv_manager *m, const struct oc_kv_port *port) {
 bool oc_kv_manager_stop(struct oc_kv_manager *m) {
     if (m->control != NULL) {
         if (!oc_workers_await(m->control, hand_over, m, m->cfg.drain_ms + STOP_MS) ||
+            !oc_workers_await(m->control, hand_over_catalog, m, m->cfg.drain_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_engines, m, STOP_MS) || !drain(m, &m->http) ||
             !oc_workers_await(m->control, hand_over_rest, m, m->cfg.drain_ms + STOP_MS) ||
-            !oc_workers_await(m->control, hand_over_catalog, m, m->cfg.drain_ms + STOP_MS) ||
+            !oc_workers_await(m->control, finish_handover, m, m->cfg.drain_ms + STOP_MS) ||
             !oc_workers_await(m->control, leave_cluster, m, STOP_MS) || !drain(m, &m->peer) ||
             !oc_workers_await(m->control, stop_shared, m, m->cfg.shared.flush_ms + STOP_MS) ||
             !oc_workers_await(m->control, stop_ssd, m, STOP_MS)) {

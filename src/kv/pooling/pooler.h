@@ -22,11 +22,21 @@ enum oc_kv_drain_state {
     OC_KV_DRAIN_NO_PEER,
 };
 
+/* What a drain is moving. A stop serves its engines in all passes but the last. */
+enum oc_kv_pass {
+    OC_KV_PASS_ALL, /* the only pass of an operator's drain */
+    OC_KV_PASS_RECENT,
+    OC_KV_PASS_OLDER,
+    OC_KV_PASS_LAST, /* what the engines have held */
+};
+
 struct oc_kv_drain {
     enum oc_kv_drain_state state;
+    enum oc_kv_pass pass;
+    enum oc_kv_drain_state result; /* if this pass moves all that it may */
     uint64_t moved_bytes, duplicate_bytes, refused_bytes;
-    uint64_t deadline_ns;
-    uint64_t etcd_deadline_ns; /* until then it pauses while etcd is away */
+    uint64_t deadline_ns, last_pass_ms; /* the first is of this pass */
+    uint64_t etcd_deadline_ns;          /* until then it pauses while etcd is away */
     struct oc_kv_drain_search search;
     struct oc_timer timer;
     void (*stopped)(void *arg);
@@ -61,10 +71,10 @@ struct oc_kv_job {
         struct oc_kv_call *call; /* NULL once it has ended */
     } calls[OC_KV_OFFER_PEERS];
     size_t call_count, open_calls;
-    bool busy, failed;    /* one of these calls' peers is; one of the calls has */
-    bool passed_stalled;  /* a peer was not called because it is stalled */
-    bool has_busy_room;   /* see struct oc_kv_probes */
-    struct oc_kv_bid bid; /* the best, which is from `target` */
+    bool busy, failed;                  /* one of these calls' peers is; one of the calls has */
+    bool passed_stalled;                /* a peer was not called because it is stalled */
+    bool has_busy_room, awaits_failing; /* see struct oc_kv_probes */
+    struct oc_kv_bid bid;               /* the best, which is from `target` */
     struct oc_kv_uuid target;
     uint32_t coldest; /* the greatest of all bids */
     uint64_t placed_bytes;
@@ -130,10 +140,11 @@ bool oc_kv_pooler_busy(const struct oc_kv_pooler *p); /* an offer is under way o
 extern const struct oc_method oc_kv_offer_method;
 
 /* Hands the last copies to peers. It replaces an earlier drain. If `stopped` is not
- * NULL, the manager is stopping (see core/kv/pooling/drain.h), and that is called at the end. */
+ * NULL, the manager is stopping (see core/kv/pooling/drain.h), and that is called when it is time
+ * to disconnect the engines. */
 void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopped)(void *arg),
                        void *arg);
-/* Lets a drain that is done move what is left, by its old deadline. False if it does not go on. */
+/* Starts a stop's last pass, after the engines have been disconnected. False if it needs none. */
 bool oc_kv_drain_resume(struct oc_kv_pooler *p, void (*stopped)(void *arg), void *arg);
 void oc_kv_drain_cancel(struct oc_kv_pooler *p);
 uint64_t oc_kv_drain_left_bytes(const struct oc_kv_pooler *p);
@@ -158,6 +169,10 @@ void oc_kv_pooler_drop_received(struct oc_kv_pooler *p);
 void oc_kv_drain_init(struct oc_kv_pooler *p);
 /* Whether it pauses for an outage of etcd. Call it after each round of probes. */
 bool oc_kv_drain_awaits_etcd(struct oc_kv_pooler *p);
+/* Whether it needs another round after the one that the job has just made. */
+bool oc_kv_drain_probes_again(struct oc_kv_pooler *p, bool awaits_etcd);
+/* The pass has nothing more to offer. */
+void oc_kv_drain_end_pass(struct oc_kv_pooler *p);
 void oc_kv_drain_end(struct oc_kv_pooler *p, enum oc_kv_drain_state state);
 
 #endif

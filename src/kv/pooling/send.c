@@ -10,15 +10,15 @@
 #include "kv/pooling/pooler.h"
 #include "kv/transfer/source.h"
 
-#define YIELD_MS       2u
-#define RETRY_MS       10u
-#define PROBES         4u
-#define NOTICES_MAX    8u /* in a row, while a move is due */
-#define FAILURES_MAX   3u /* of a peer, before it gets no blocks for AVOID_NS */
-#define AVOID_NS       (2 * OC_NS_PER_S)
-#define CONTESTED_NS   (10 * OC_NS_PER_S)
-#define LENDER_WAIT_NS (200 * OC_NS_PER_MS)
-#define MOVES_PER_S    20u /* at the rate limit */
+#define YIELD_MS        2u
+#define RETRY_MS        10u
+#define PROBES          4u
+#define NOTICES_MAX     8u /* in a row, while a move is due */
+#define REVOCATIONS     3u /* attempts to tell a peer of one */
+#define REVOKE_PAUSE_NS (2 * OC_NS_PER_S)
+#define CONTESTED_NS    (10 * OC_NS_PER_S)
+#define LENDER_WAIT_NS  (200 * OC_NS_PER_MS)
+#define MOVES_PER_S     20u /* at the rate limit */
 
 static bool is_draining(const struct oc_kv_pooler *p) {
     return p->drain.state == OC_KV_DRAIN_RUNNING;
@@ -123,9 +123,12 @@ static void note_failure(struct oc_kv_pooler *p, const struct oc_kv_uuid *id, in
             peer->unpooled = true;
         }
         /* A drain has its own limit for stalls. */
-        if (!(is_draining(p) && oc_kv_peer_stalled(peer)) &&
-            ++peer->failed_offers >= FAILURES_MAX) {
-            peer->offer_ns = oc_kv_pooler_now(p) + AVOID_NS;
+        if (!(is_draining(p) && oc_kv_peer_stalled(peer))) {
+            /* So it has for outages of etcd, in which no offer is sent. */
+            bool refused = code == OC_E_PRECONDITION || !oc_kv_members_admits(p->transfer->members);
+
+            oc_kv_failed_offers_add(&peer->failed_offers, refused, is_draining(p),
+                                    oc_kv_pooler_now(p));
         }
     }
 }
@@ -166,7 +169,7 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     c->call = NULL;
     if (told != NULL) {
         told->revocations = code != 0 && told->revocations > 0 ? told->revocations - 1 : 0;
-        told->revoke_ns = code != 0 ? oc_kv_pooler_now(p) + AVOID_NS : 0;
+        told->revoke_ns = code != 0 ? oc_kv_pooler_now(p) + REVOKE_PAUSE_NS : 0;
     }
     if (code != 0) {
         note_failure(p, &c->peer, code);
@@ -202,12 +205,16 @@ static void add_peer(struct oc_kv_pooler *p, const struct oc_kv_uuid *id) {
         }
     }
     const struct oc_kv_peer *peer = peer_of(p, id);
-    if (peer != NULL && !peer->unpooled && oc_kv_peer_stalled(peer)) {
-        e->passed_stalled = true;
+    if (peer == NULL || peer->unpooled) {
+        return;
     }
-    if (e->call_count < OC_KV_OFFER_PEERS && peer != NULL && !peer->unpooled &&
-        !oc_kv_peer_stalled(peer) &&
-        (e->stage != OC_KV_PROBING || oc_kv_pooler_now(p) >= peer->offer_ns)) {
+    if (oc_kv_peer_stalled(peer)) {
+        e->passed_stalled = true;
+    } else if (e->stage == OC_KV_PROBING && oc_kv_pooler_now(p) < peer->failed_offers.retry_ns) {
+        if (oc_kv_pooler_now(p) < peer->failed_offers.patience_ns) {
+            e->awaits_failing = true;
+        }
+    } else if (e->call_count < OC_KV_OFFER_PEERS) {
         e->calls[e->call_count++] = (struct oc_kv_job_call){.pooler = p, .peer = *id};
     }
 }
@@ -351,22 +358,6 @@ static void probe(struct oc_kv_pooler *p, size_t most) {
     call_peers(p, OC_KV_OFFER(PROBE));
 }
 
-/* A round that is not full has reached every peer. One call may have gone to the favourite. */
-static bool drain_asks_again(struct oc_kv_pooler *p, bool awaits_etcd) {
-    const struct oc_kv_job *e = &p->job;
-    size_t peers = oc_kv_members_count(p->transfer->members);
-    const struct oc_kv_probes round = {
-        .has_bid = e->bid.accepted_bytes > 0,
-        .evicts = e->bid.coldness != UINT32_MAX,
-        .has_busy_room = e->has_busy_room,
-        .passed_stalled = e->passed_stalled,
-        .asked = e->call_count < OC_KV_OFFER_PEERS ? peers : e->call_count - 1,
-        .peers = peers,
-        .in_outage = awaits_etcd};
-
-    return oc_kv_drain_asks_again(&p->drain.search, round, oc_kv_pooler_now(p));
-}
-
 /* It grows, because a peer whose disk hangs stays busy. */
 static uint64_t busy_pause_ms(const struct oc_kv_pooler *p) {
     return oc_min(YIELD_MS + p->busy_rounds / 16, OC_KV_POOLER_LATER_MS);
@@ -380,7 +371,7 @@ static void after_probe(struct oc_kv_pooler *p) {
     p->busy_rounds = bytes == 0 && e->busy ? p->busy_rounds + 1 : 0;
     oc_kv_reserve_note_peers(e->area, e->coldest);
     if ((bytes == 0 && (e->busy || e->failed)) ||
-        (is_draining(p) && drain_asks_again(p, awaits_etcd))) {
+        (is_draining(p) && oc_kv_drain_probes_again(p, awaits_etcd))) {
         if (e->busy) {
             note_yield(p);
         }
@@ -516,7 +507,7 @@ static void end_move(struct oc_kv_pooler *p) {
         }
     } else if (e->placed_bytes > 0 && peer != NULL) {
         p->favourite = e->target;
-        peer->failed_offers = 0;
+        peer->failed_offers = (struct oc_kv_failed_offers){0};
     }
     end_job(p, e->placed_bytes > 0);
 }
@@ -670,7 +661,7 @@ static bool revoke_promises(struct oc_kv_pooler *p) {
         struct oc_kv_peer *peer = is_peer(members, m) ? peer_of(p, &m->incarnation) : NULL;
 
         if (peer != NULL && !peer->unpooled && (p->core.revoked || peer->revocations > 0)) {
-            peer->revocations = p->core.revoked ? FAILURES_MAX : peer->revocations;
+            peer->revocations = p->core.revoked ? REVOCATIONS : peer->revocations;
             p->revoking = true;
             if (oc_kv_pooler_now(p) >= peer->revoke_ns) {
                 add_peer(p, &m->incarnation);
@@ -765,7 +756,7 @@ static void begin_job(struct oc_kv_pooler *p) {
     } else if (is_draining(p) && drain_awaits_unpin(p)) {
         step_in(p, RETRY_MS);
     } else if (is_draining(p)) {
-        oc_kv_drain_end(p, OC_KV_DRAIN_DONE);
+        oc_kv_drain_end_pass(p);
     } else if (p->notices > 0) {
         p->notices = 0;
         step_in(p, 0);

@@ -2,6 +2,7 @@
 #ifndef OC_KV_TRANSFER_PEERS_H
 #define OC_KV_TRANSFER_PEERS_H
 
+#include "core/kv/pooling/drain.h"
 #include "core/kv/ticket/speed.h"
 #include "kv/transfer/transfer.h"
 
@@ -24,10 +25,9 @@ struct oc_kv_peer {
 
     /* These belong to kv/pooling. */
     bool unpooled; /* it is older, or has pooling off */
-    unsigned failed_offers;
+    struct oc_kv_failed_offers failed_offers;
     unsigned revocations; /* the attempts that are left to tell it of one */
     uint64_t revoke_ns;   /* the next of them is not before this time */
-    uint64_t offer_ns;    /* move nothing to it before this time */
 
     /* The rest belongs to the fetcher. */
     unsigned fetches;       /* they keep it from being freed */

@@ -474,15 +474,6 @@ def test_a_stop_goes_on_while_a_peer_has_free_space_and_logs_what_stays(kv, peer
     assert re.findall(r"state=done .*left_bytes=(\d+)", a.log())[-1] == str((48 - kept) * CHAIN)
 
 
-def test_a_stop_sends_older_blocks_only_after_its_engines_have_released_theirs(kv):
-    """The first pass ends with the recent blocks, so older ones cannot use up the time."""
-    a, b = start(kv, ssd(kv.directory / "ssd"), ["--pool-size=16mb"])
-    write(a, range(48))
-    assert a.stop() == 0 and not missing(b, range(48))
-    passes = re.findall(r"state=done moved_bytes=(\d+)", a.log())
-    assert passes == [str(FULL * CHAIN), str(48 * CHAIN)]
-
-
 @pytest.mark.xfail(strict=True, reason="a host is not told that a peer has lost a part of a chain")
 def test_the_end_of_a_chain_that_was_cut_on_another_host_is_not_moved(kv):
     a, b = start(kv, [], [])

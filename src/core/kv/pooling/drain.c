@@ -9,6 +9,13 @@
 /* For so long, a drain rather waits for a peer with room than makes another evict. */
 #define BUSY_ROOM_NS (500 * OC_NS_PER_MS)
 #define RECENT_PART  3u /* of an SSD: the most that counts as recent */
+#define LAST_PASS_MS 4000u
+#define FAILURES_MAX 3u /* of a peer, before its probes pause */
+#define PAUSE_NS     (2 * OC_NS_PER_S)
+/* For so long, a drain waits for a peer with errors, and makes only short pauses. A dead peer stays
+ * a member until its lease ends, so this is also the most that it delays a stop. */
+#define ERRORS_NS      (5 * OC_NS_PER_S)
+#define SHORT_PAUSE_NS (100 * OC_NS_PER_MS)
 
 /* ---- a stop ---- */
 
@@ -27,10 +34,14 @@ void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p) {
     }
 }
 
-void oc_kv_pooling_include_older(struct oc_kv_pooling *p) {
+void oc_kv_pooling_include_older(struct oc_kv_pooling *p, bool include) {
     for (size_t i = 0; i < oc_kv_store_share_count(p->store); i++) {
-        p->areas[OC_KV_LEVEL_SSD][i].leaves_older = false;
+        p->areas[OC_KV_LEVEL_SSD][i].leaves_older = !include;
     }
+}
+
+uint64_t oc_kv_last_pass_ms(uint64_t timeout_ms) {
+    return oc_min(LAST_PASS_MS, timeout_ms / 2);
 }
 
 void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all) {
@@ -278,6 +289,23 @@ void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o) {
 
 /* ---- peers ---- */
 
+void oc_kv_failed_offers_add(struct oc_kv_failed_offers *f, bool refused, bool in_drain,
+                             uint64_t now_ns) {
+    if (++f->count < FAILURES_MAX) {
+        return;
+    }
+    if (refused || !in_drain) {
+        f->patience_ns = 0;
+    } else if (f->patience_ns == 0) {
+        f->patience_ns = now_ns + ERRORS_NS;
+    }
+    if (now_ns < f->patience_ns) {
+        f->retry_ns = now_ns + SHORT_PAUSE_NS;
+    } else {
+        f->retry_ns = now_ns + PAUSE_NS;
+    }
+}
+
 bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
                             uint64_t now_ns) {
     if (round.has_bid && !round.evicts) {
@@ -288,7 +316,7 @@ bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes ro
     s->asked += round.asked;
     if (round.has_bid) {
         s->bid_ns = now_ns;
-    } else if (round.in_outage || s->asked < round.peers ||
+    } else if (round.in_outage || s->asked < round.peers || round.awaits_failing ||
                (round.passed_stalled && now_ns - s->bid_ns < s->patience_ns)) {
         return true;
     }

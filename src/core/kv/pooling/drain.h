@@ -18,12 +18,20 @@ struct oc_kv_drain_search {
     size_t asked;         /* peers that have made none */
 };
 
+/* The offers to one peer that have failed since it last took blocks. It starts zeroed. */
+struct oc_kv_failed_offers {
+    unsigned count;
+    uint64_t retry_ns;    /* it gets no probe before this time */
+    uint64_t patience_ns; /* until this time a drain expects it back; 0 if it has said no */
+};
+
 /* What one round of probes has found. */
 struct oc_kv_probes {
     bool has_bid;
     bool evicts;         /* the best bid does */
     bool has_busy_room;  /* a peer would evict nothing, but is still writing earlier blocks */
     bool passed_stalled; /* a peer was not asked because it is stalled */
+    bool awaits_failing; /* a peer has errors, which may be brief */
     size_t asked;        /* peers whose turn it was */
     size_t peers;        /* that could be asked, or more */
     bool in_outage;      /* of etcd, after which peers will return */
@@ -31,9 +39,10 @@ struct oc_kv_probes {
 
 /* The drain that follows is a stop's. This cannot be undone. */
 void oc_kv_pooling_begin_stop(struct oc_kv_pooling *p);
-/* The stop now takes the older blocks too. They can use up its time, so call this only when the
- * engines have released theirs. */
-void oc_kv_pooling_include_older(struct oc_kv_pooling *p);
+/* Whether the stop takes the older blocks too. At first it does not. */
+void oc_kv_pooling_include_older(struct oc_kv_pooling *p, bool include);
+/* How much of a stop's time is kept for its last pass, which follows the engines' disconnection. */
+uint64_t oc_kv_last_pass_ms(uint64_t timeout_ms);
 /* In a stop: ends the retentions and handoffs, whose blocks go first. */
 void oc_kv_pooling_release_pins(struct oc_kv_pooling *p, struct oc_kv_retentions *all);
 /* Whether the drain has nothing more to offer, not even blocks that are pinned now. */
@@ -53,6 +62,10 @@ void oc_kv_drain_take(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t by
                       struct oc_kv_offer *o);
 /* The blocks that are left in that offer will be taken again. */
 void oc_kv_drain_refund(struct oc_kv_pooling *p, const struct oc_kv_offer *o);
+/* Counts a failed offer. A peer that has `refused` it has answered, for example that it drains too.
+ * Any other failure is an error. */
+void oc_kv_failed_offers_add(struct oc_kv_failed_offers *f, bool refused, bool in_drain,
+                             uint64_t now_ns);
 /* Whether a drain probes again. It gives blocks up only after every peer has had its chance. */
 bool oc_kv_drain_asks_again(struct oc_kv_drain_search *s, struct oc_kv_probes round,
                             uint64_t now_ns);
