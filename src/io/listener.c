@@ -14,6 +14,7 @@
 #define BACKLOG        4096        /* cut by net.core.somaxconn */
 #define ACCEPTS_TURN   64          /* per turn: those connected already want service too */
 #define PAUSE_MS       100         /* when the system cannot give us connections */
+#define ROOM_MS        2           /* between two calls of `make_room` */
 #define STALLED_NS     (2 * OC_NS_PER_MS * OC_STALL_SAMPLE_MS)
 
 struct oc_listener {
@@ -30,6 +31,7 @@ struct oc_listener {
     uint16_t port;
     unsigned next; /* where the search for the least loaded worker starts */
     struct oc_listener_counts *counts;
+    void (*make_room)(void *user);
     unsigned worker_count;
     struct oc_worker_slot workers[];
 };
@@ -247,10 +249,14 @@ static void refuse(struct oc_listener *l, int fd) {
     (void)close(fd); /* nobody has used it */
 }
 
+static bool is_full(const struct oc_listener *l) {
+    return l->counts->max > 0 && relaxed(&l->counts->open) >= l->counts->max;
+}
+
 static void hand_over(struct oc_listener *l, int fd, const union oc_sockaddr *addr) {
     struct oc_listener_counts *c = l->counts;
 
-    if (c->max > 0 && relaxed(&c->open) >= c->max) {
+    if (is_full(l)) {
         refuse(l, fd);
         return;
     }
@@ -275,8 +281,8 @@ static void hand_over(struct oc_listener *l, int fd, const union oc_sockaddr *ad
 }
 
 /* The socket stays readable while nobody can be accepted: rest, or the loop would spin. */
-static void pause_accepting(struct oc_listener *l) {
-    if (!l->paused && oc_timer_start(&l->pause, PAUSE_MS, 0) == 0) {
+static void pause_accepting(struct oc_listener *l, uint64_t ms) {
+    if (!l->paused && oc_timer_start(&l->pause, ms, 0) == 0) {
         l->paused = true;
         oc_loop_poll_change(l->loop, l->fd, 0, &l->poll);
     }
@@ -306,7 +312,7 @@ static bool refuse_one(struct oc_listener *l) {
         l->reserve_fd = open_reserve();
     }
     if (l->reserve_fd < 0) {
-        pause_accepting(l);
+        pause_accepting(l, PAUSE_MS);
     }
     return fd >= 0;
 }
@@ -316,6 +322,13 @@ static void listener_event(struct oc_poll *p, uint32_t events) {
 
     (void)events; /* whatever it is, accept says */
     for (int i = 0; i < ACCEPTS_TURN && !l->closing && !l->paused; i++) {
+        if (l->make_room != NULL && is_full(l)) {
+            if (i == 0) { /* Otherwise only the next event shows that a connection waits. */
+                l->make_room(l->workers[0].user);
+                pause_accepting(l, ROOM_MS);
+            }
+            return;
+        }
         union oc_sockaddr addr;
         socklen_t len = sizeof addr;
         int fd = accept4(l->fd, &addr.any, &len, SOCK_NONBLOCK | SOCK_CLOEXEC);
@@ -335,7 +348,7 @@ static void listener_event(struct oc_poll *p, uint32_t events) {
             break;
         case ENOBUFS:
         case ENOMEM:
-            pause_accepting(l);
+            pause_accepting(l, PAUSE_MS);
             break;
         default:
             break; /* that one connection is gone (accept(2) passes its errors on); take the next */
@@ -386,6 +399,7 @@ int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
     l->magic = LISTENER_MAGIC;
     l->poll.ready = listener_event;
     l->loop = loop;
+    l->make_room = cfg->make_room;
     l->worker_count = cfg->worker_count;
     memcpy(l->workers, cfg->workers, slots_bytes);
     oc_list_init(&l->link);

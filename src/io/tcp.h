@@ -96,6 +96,9 @@ struct oc_listener_config {
     /* Accept from this listener's socket; `addr` then only names it. It may be on another loop, but
      * must stay open during the call. NULL: a new socket. */
     const struct oc_listener *shared_with;
+    /* If set, connections beyond the limit wait in the kernel's backlog, and meanwhile this is
+     * called every few milliseconds, on the listener's loop, with the first worker's `user`. */
+    void (*make_room)(void *user);
 };
 
 int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,

@@ -357,6 +357,25 @@ static void tick_conn(struct server_conn *conn) {
     }
 }
 
+void oc_rpc_worker_close_idle(struct oc_rpc_worker *w, uint64_t idle_ms) {
+    struct server_conn *oldest = NULL;
+
+    server_worker_now(w);
+    oc_list_each (link, &w->conns) {
+        struct server_conn *conn = OC_CONTAINER(link, struct server_conn, link);
+        bool is_leaving =
+            conn->closing || conn->dead || conn->draining || conn->ending || conn->lingering;
+
+        if (!is_leaving && conn->call_count == 0 &&
+            (oldest == NULL || conn->active_ns < oldest->active_ns)) {
+            oldest = conn;
+        }
+    }
+    if (oldest != NULL && passed(w, oldest->active_ns, idle_ms)) {
+        server_conn_drain(oldest);
+    }
+}
+
 void server_tick(struct oc_timer *timer) {
     struct oc_rpc_worker *w = OC_CONTAINER(timer, struct oc_rpc_worker, tick);
 

@@ -2,6 +2,7 @@
  * without retries and without its circuit breaker. */
 #include "kv/cluster/calls.h"
 
+#include <limits.h>
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -20,6 +21,7 @@
 struct oc_kv_calls {
     struct oc_kv_members *members;
     struct oc_peers peers;
+    unsigned max_connections;
 };
 
 struct oc_kv_ping {
@@ -68,6 +70,7 @@ int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct 
         return OC_E_EXHAUSTED;
     }
     c->members = members;
+    c->max_connections = UINT_MAX;
     int r = oc_peers_init(&c->peers, &cfg);
     if (r < 0) {
         oc_kv_calls_free(c);
@@ -94,7 +97,8 @@ void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls) {
     oc_peers_retain(&c->peers, keep_none, NULL);
 }
 
-void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms) {
+void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms, unsigned max_connections) {
+    c->max_connections = max_connections;
     c->peers.cfg.channel.connect_timeout_ms = timeout_ms;
     c->peers.cfg.channel.keepalive_timeout_ms =
         timeout_ms > KEEPALIVE_TIMEOUT_MS ? timeout_ms : KEEPALIVE_TIMEOUT_MS;
@@ -153,6 +157,29 @@ static void keep_backoff_short(struct oc_peer *peer) {
     }
 }
 
+/* Each peer has one connection. Those of the peers that were called least recently are closed. */
+static void close_idle_connections(struct oc_kv_calls *c, const struct oc_peer *wanted) {
+    while (c->peers.live.count > c->max_connections) {
+        struct oc_peer *oldest = NULL;
+
+        oc_list_each (it, &c->peers.all) {
+            struct oc_peer *peer = OC_CONTAINER(it, struct oc_peer, link);
+
+            if (peer != wanted && !peer->gone && peer->calls == 0 &&
+                (oldest == NULL || peer->turn_ns < oldest->turn_ns)) {
+                oldest = peer;
+            }
+        }
+        if (oldest == NULL) {
+            return;
+        }
+        oc_log_limited(OC_LOG_WARN,
+                       "calls to peers have reached their limit on connections; closing idle ones",
+                       OC_F_STR("advice", "raise the limit on open files (ulimit -n)"));
+        oc_peer_retire(oldest);
+    }
+}
+
 static int send_request(struct oc_peer *peer, const char *path, const ProtobufCMessage *request,
                         struct oc_kv_call *call) {
     static const struct oc_peer_events events = {.message = on_message, .closed = on_closed};
@@ -191,6 +218,7 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
         return c->peers.closed ? OC_E_UNAVAILABLE : OC_E_EXHAUSTED;
     }
     *call = (struct oc_kv_call){.reply_type = reply_type, .fn = fn, .arg = arg};
+    close_idle_connections(c, peer);
     int r = send_request(peer, path, request, call);
     if (r < 0) {
         free(call);

@@ -30,8 +30,9 @@ int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct 
 /* Later calls go over new connections with this TLS. A peer's certificate must be for its node id.
  */
 void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls);
-/* Sets the deadline of calls, pings and connection attempts. Before the first call. */
-void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms);
+/* Sets the deadline of calls, pings and connection attempts, and the number of connections beyond
+ * which idle ones are closed. Before the first call. */
+void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms, unsigned max_connections);
 /* Closes the channels to incarnations that have left the view, each after its last call. */
 void oc_kv_calls_members_changed(struct oc_kv_calls *c);
 /* Every call must have ended or been dropped. Closes the channels, which takes loop iterations. */

@@ -263,7 +263,11 @@ int oc_kv_gate_listen(struct oc_kv_gate *g, const char *addr, const char *flag,
     resolve_interface(host, sizeof host);
     (void)snprintf(resolved, sizeof resolved, addr[0] == '[' ? "[%s]:%u" : "%s:%u",
                    listener_host(host), port);
-    const struct oc_listener_config cfg = {resolved, flag, g->max_connections, &slot, 1, NULL};
+    const struct oc_listener_config cfg = {.addr = resolved,
+                                           .flag = flag,
+                                           .max_connections = g->max_connections,
+                                           .workers = &slot,
+                                           .worker_count = 1};
     r = oc_listener_open(g->loop, &cfg, &listener, err);
     g->port = r == 0 ? oc_listener_port(listener) : 0;
     return r;

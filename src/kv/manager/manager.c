@@ -35,6 +35,13 @@ static void on_accepted(void *user, struct oc_tcp *tcp) {
     oc_rpc_worker_accept(user, tcp);
 }
 
+static void make_room_for_peers(void *worker) {
+    oc_log_limited(OC_LOG_WARN,
+                   "the peer port has reached its limit on connections; closing idle ones",
+                   OC_F_STR("advice", "raise the limit on open files (ulimit -n)"));
+    oc_rpc_worker_close_idle(worker, OC_KV_CROWDED_IDLE_MS);
+}
+
 static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,
                      const struct oc_rpc_config *rpc, const char *addr, const char *flag,
                      struct oc_error *err) {
@@ -47,7 +54,14 @@ static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,
         return no_memory(err);
     }
     struct oc_worker_slot slot = {m->loop, on_accepted, port->worker};
-    const struct oc_listener_config listener = {addr, flag, m->max_connections, &slot, 1, NULL};
+    struct oc_listener_config listener = {.addr = addr,
+                                          .flag = flag,
+                                          .max_connections = m->max_connections,
+                                          .workers = &slot,
+                                          .worker_count = 1};
+    if (port == &m->peer) {
+        listener.make_room = make_room_for_peers;
+    }
     r = oc_listener_open(m->loop, &listener, &port->listener, err);
     port->number = r == 0 ? oc_listener_port(port->listener) : 0;
     return r;
@@ -201,7 +215,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     if (oc_kv_calls_new(m->loop, t->members, &t->calls) != 0) {
         return no_memory(err);
     }
-    oc_kv_calls_limit(t->calls, t->limits.retry_ms);
+    oc_kv_calls_limit(t->calls, t->limits.retry_ms, m->max_connections);
     const struct oc_kv_catalog_config catalog = {.loop = m->loop,
                                                  .members = t->members,
                                                  .calls = t->calls,

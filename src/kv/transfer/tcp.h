@@ -14,6 +14,8 @@
 
 /* A requester closes an idle lane after this long, and a source after twice as long. */
 #define OC_KV_LANE_IDLE_MS 30000u
+/* While others wait at a full port, a connection may be closed after it has idled this long. */
+#define OC_KV_CROWDED_IDLE_MS 20u
 
 #define OC_KV_READ_MAGIC 0x52564b4fu /* "OKVR" */
 struct oc_kv_read_request {
@@ -30,7 +32,10 @@ struct oc_kv_tcp_thread {
     struct oc_loop *loop;
     struct oc_list idle; /* the requester's lanes, least recently used first */
     size_t idle_count;
-    struct oc_list serial; /* those that work on a series */
+    struct oc_list serial;  /* those that work on a series */
+    struct oc_list resting; /* the source's lanes that have no read, least recently used first */
+    struct oc_letter make_room;
+    _Atomic bool making_room; /* that message is on its way */
 };
 
 struct oc_kv_tcp {
@@ -43,6 +48,9 @@ struct oc_kv_tcp {
     _Atomic unsigned reloads; /* of the certificates: the requester reuses no older lane */
     struct oc_kv_tcp_thread threads[OC_KV_LANES_MAX];
     unsigned thread_count, next_thread;
+    /* Of the source. The requester keeps as many idle, and divides reads to use twice as many. */
+    unsigned max_lanes;
+    unsigned running_parts; /* of the requester's reads */
     struct oc_listener *listener;
     uint16_t port;
     pthread_mutex_t lock; /* guards `exports`; no other lock is taken under it */

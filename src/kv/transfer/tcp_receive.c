@@ -25,7 +25,8 @@ struct receive_lane {
     unsigned reloads; /* the transport's, when the lane was made */
     struct oc_connect *connect;
     struct oc_tcp *tcp;
-    bool ready; /* connected, and past the TLS handshake */
+    bool ready;        /* connected, and past the TLS handshake */
+    bool may_be_stale; /* it has idled since its last byte, so the source may have closed it */
     struct oc_timer timer;
     struct oc_kv_read_part *part;
     uint64_t at; /* in the current block */
@@ -40,6 +41,7 @@ static void read_done(struct oc_letter *letter) {
     size_t verified = 0;
     int code = 0;
 
+    read->parts[0].thread->tcp->running_parts -= read->part_count;
     for (unsigned i = 0; i < read->part_count && code == 0; i++) {
         verified += read->parts[i].verified;
         code = read->parts[i].code;
@@ -101,11 +103,7 @@ static void fail(struct receive_lane *l, int code) {
 
 static void start_part(struct oc_letter *letter);
 
-/* Only the lane's current part is given up. Those that wait for it move to another lane. */
-static void abandon_part(struct receive_lane *l) {
-    struct oc_kv_read_part *p = OC_TAKE(l->part->next);
-
-    fail(l, OC_E_DEADLINE);
+static void restart_parts(struct oc_kv_read_part *p) {
     for (struct oc_kv_read_part *next; p != NULL; p = next) {
         next = OC_TAKE(p->next);
         if (atomic_load(&p->read->cancelled)) {
@@ -114,6 +112,27 @@ static void abandon_part(struct receive_lane *l) {
             start_part(&p->letter);
         }
     }
+}
+
+/* Only the lane's current part is given up. Those that wait for it move to another lane. */
+static void abandon_part(struct receive_lane *l) {
+    struct oc_kv_read_part *waiting = OC_TAKE(l->part->next);
+
+    fail(l, OC_E_DEADLINE);
+    restart_parts(waiting);
+}
+
+/* The connection has ended. A request that may have crossed the source's closing of an idle lane is
+ * sent again. Each retry uses up such a lane, so the last one is on a new connection. */
+static void lose(struct receive_lane *l) {
+    struct oc_kv_read_part *unanswered = NULL;
+
+    if (l->may_be_stale) {
+        oc_list_remove(&l->serial_link);
+        unanswered = OC_TAKE(l->part);
+    }
+    fail(l, OC_E_UNAVAILABLE);
+    restart_parts(unanswered);
 }
 
 static void on_timer(struct oc_timer *timer) {
@@ -128,14 +147,26 @@ static void on_timer(struct oc_timer *timer) {
     }
 }
 
+static void log_lane_limit(const struct oc_kv_tcp *tcp) {
+    oc_log_limited(OC_LOG_WARN, "reads from peers have reached their limit on connections",
+                   OC_F_U64("connections", tcp->max_lanes),
+                   OC_F_STR("advice", "raise the limit on open files (ulimit -n)"));
+}
+
 static void become_idle(struct receive_lane *l) {
     struct oc_kv_tcp_thread *thread = l->thread;
 
-    if (thread->idle_count == IDLE_LANES_MAX) {
+    uint64_t most = oc_max(thread->tcp->max_lanes / thread->tcp->thread_count, 1);
+
+    if (thread->idle_count == oc_min(most, IDLE_LANES_MAX)) {
+        if (most < IDLE_LANES_MAX) {
+            log_lane_limit(thread->tcp);
+        }
         fail(OC_CONTAINER(thread->idle.next, struct receive_lane, link), 0);
     }
     oc_list_push_back(&thread->idle, &l->link);
     thread->idle_count++;
+    l->may_be_stale = true;
     if (oc_timer_start(&l->timer, OC_KV_LANE_IDLE_MS, 0) != 0) {
         fail(l, 0);
     }
@@ -152,7 +183,7 @@ static void send_request(struct receive_lane *l) {
 
     /* The socket's send buffer is empty, so it takes all or has failed. */
     if (oc_tcp_try_writev(l->tcp, &iov, 1) != (int64_t)sizeof request) {
-        fail(l, OC_E_UNAVAILABLE);
+        lose(l);
     }
 }
 
@@ -201,6 +232,7 @@ static void on_read(void *user, struct oc_span bytes) {
         return;
     }
     l->silent_ms = 0;
+    l->may_be_stale = false;
     atomic_fetch_add_explicit(&l->part->read->received_bytes, bytes.len, memory_order_relaxed);
     oc_kv_count(l->thread->tcp->metrics, OC_KV_T_RECEIVED_BYTES, 0, (int64_t)bytes.len);
     while (bytes.len > 0 && l->part->verified < l->part->count) {
@@ -218,6 +250,7 @@ static void on_read(void *user, struct oc_span bytes) {
     }
     struct oc_kv_read_part *next = end_lane_part(l, 0);
     if (next != NULL) {
+        l->may_be_stale = true; /* for the source it idles until the request arrives */
         begin_part(l, next);
     } else {
         become_idle(l);
@@ -233,7 +266,7 @@ static void on_ended(void *user, int code) {
         oc_log_limited(OC_LOG_WARN, "TLS to a peer's transfer port failed",
                        OC_F_STR("node_id", l->node_id), OC_F_STR("reason", why));
     }
-    fail(l, OC_E_UNAVAILABLE);
+    lose(l);
 }
 
 static void on_ready(void *user) {
@@ -357,6 +390,12 @@ void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
     unsigned parts = tcp->thread_count < read->count ? tcp->thread_count : (unsigned)read->count;
 
     parts = (unsigned)oc_min(parts, oc_max(worth, 1));
+    uint64_t spare = oc_max(oc_excess(2 * (uint64_t)tcp->max_lanes, tcp->running_parts), 1);
+    if (parts > spare) {
+        log_lane_limit(tcp);
+        parts = (unsigned)spare;
+    }
+    tcp->running_parts += parts;
     read->part_count = parts;
     atomic_init(&read->running, parts);
     for (unsigned i = 0; i < parts; i++) {

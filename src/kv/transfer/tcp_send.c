@@ -7,10 +7,13 @@
 #include "core/kv/ticket/windows.h"
 #include "kv/transfer/tcp.h"
 
-#define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
-#define CHECKS     6u                  /* of a full socket within the retry time */
+#define TURN_BYTES   (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
+#define CHECKS       6u                  /* of a full socket within the retry time */
+#define CLOSED_LANES 4u /* of each thread, each time that the full port asks for room */
 
 struct send_lane {
+    struct oc_list link; /* in the thread's `resting` between reads */
+    struct oc_kv_tcp_thread *thread;
     struct oc_kv_tcp *owner;
     struct oc_tcp *tcp;
     struct oc_timer timer;
@@ -19,6 +22,7 @@ struct send_lane {
     struct oc_kv_export *export; /* NULL between reads */
     uint64_t at, end;            /* positions in the export's blocks, laid end to end */
     uint64_t untaken;            /* in the socket at the last check; 0 after a write */
+    uint64_t rests_since_ns;
     unsigned silent_checks;
 };
 
@@ -74,15 +78,26 @@ static void export_unref(struct send_lane *l) {
 
 /* ---- lanes ---- */
 
-static void abort_lane(struct send_lane *l) {
+static void close_lane(struct send_lane *l, bool reset) {
+    oc_list_remove(&l->link);
+    oc_tcp_close(l->tcp, reset);
     export_unref(l);
-    oc_tcp_close(l->tcp, true);
+}
+
+static void abort_lane(struct send_lane *l) {
+    close_lane(l, true);
 }
 
 static void allow_ms(struct send_lane *l, uint64_t ms) {
     if (oc_timer_start(&l->timer, ms, 0) != 0) {
         abort_lane(l);
     }
+}
+
+static void rest(struct send_lane *l) {
+    l->rests_since_ns = oc_loop_now(l->thread->loop).mono_ns;
+    oc_list_push_back(&l->thread->resting, &l->link);
+    allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
 }
 
 /* Returns the bytes that the socket took, or a failure. The kernel copies them: sendfile would keep
@@ -120,7 +135,7 @@ static void pump(void *user) {
     atomic_store(&l->export->active_ns, oc_loop_now(l->timer.loop).mono_ns);
     if (l->at == l->end) {
         export_unref(l);
-        allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
+        rest(l);
     } else {
         oc_tcp_want_write(l->tcp);
         l->untaken = l->silent_checks = 0;
@@ -146,6 +161,7 @@ static bool accept_request(struct send_lane *l) {
     l->at = rq->first * block_bytes;
     l->end = l->at + rq->count * block_bytes;
     l->request_bytes = 0;
+    oc_list_remove(&l->link);
     return true;
 }
 
@@ -172,14 +188,14 @@ static void on_ended(void *user, int code) {
     struct send_lane *l = user;
     bool refused = l->owner->server_tls != NULL && oc_tcp_tls_error(l->tcp) != NULL;
 
-    (void)code; /* the requester reports failures */
-    export_unref(l);
-    oc_tcp_close(l->tcp, !refused); /* a reset could overtake the alert that says why */
+    (void)code;              /* the requester reports failures */
+    close_lane(l, !refused); /* a reset could overtake the alert that says why */
 }
 
 static void on_closed(void *user) {
     struct send_lane *l = user;
 
+    oc_list_remove(&l->link);
     export_unref(l);
     oc_timer_done(&l->timer);
     free(l);
@@ -213,12 +229,51 @@ static void on_accepted(void *user, struct oc_tcp *tcp) {
         oc_tcp_close(tcp, true);
         return;
     }
+    l->thread = thread;
     l->owner = thread->tcp;
     l->tcp = tcp;
     oc_timer_init(&l->timer, thread->loop, on_timeout);
     oc_tcp_set_user(tcp, &events, l);
     oc_tcp_read_start(tcp);
-    allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
+    rest(l);
+}
+
+/* ---- a full port ---- */
+
+/* A requester whose next request crosses the close sends it again on another lane. */
+static void close_idle_lanes(struct oc_letter *letter) {
+    struct oc_kv_tcp_thread *thread = OC_CONTAINER(letter, struct oc_kv_tcp_thread, make_room);
+    uint64_t now_ns = oc_loop_now(thread->loop).mono_ns;
+    unsigned closed = 0;
+
+    atomic_store(&thread->making_room, false);
+    oc_list_each_safe (it, tmp, &thread->resting) {
+        struct send_lane *l = OC_CONTAINER(it, struct send_lane, link);
+
+        if (closed == CLOSED_LANES ||
+            now_ns < l->rests_since_ns + OC_KV_CROWDED_IDLE_MS * OC_NS_PER_MS) {
+            return;
+        }
+        if (oc_tcp_untaken(l->tcp) == 0) {
+            close_lane(l, false);
+            closed++;
+        }
+    }
+}
+
+static void make_room(void *first_thread) {
+    struct oc_kv_tcp *tcp = ((struct oc_kv_tcp_thread *)first_thread)->tcp;
+
+    oc_log_limited(OC_LOG_WARN,
+                   "the transfer port has reached its limit on connections; closing idle ones",
+                   OC_F_U64("connections", tcp->max_lanes),
+                   OC_F_STR("advice", "raise the limit on open files (ulimit -n)"));
+    for (struct oc_kv_tcp_thread *t = tcp->threads; t < tcp->threads + tcp->thread_count; t++) {
+        if (!atomic_exchange(&t->making_room, true)) {
+            t->make_room.fn = close_idle_lanes;
+            oc_loop_post(t->loop, &t->make_room);
+        }
+    }
 }
 
 /* ---- the transport ---- */
@@ -235,9 +290,15 @@ static bool accept_window(struct oc_kv_transport *t,
 int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connections,
                    struct oc_error *err) {
     struct oc_worker_slot slots[OC_KV_LANES_MAX];
-    const struct oc_listener_config cfg = {addr,  "--transfer-port", max_connections,
-                                           slots, tcp->thread_count, NULL};
+    const struct oc_listener_config cfg = {.addr = addr,
+                                           .flag = "--transfer-port",
+                                           .max_connections = max_connections,
+                                           .workers = slots,
+                                           .worker_count = tcp->thread_count,
+                                           .make_room = make_room};
 
+    OC_CHECK(max_connections > 0);
+    tcp->max_lanes = max_connections;
     tcp->transport = (struct oc_kv_transport){
         .accept = accept_window, .attach = oc_kv_tcp_attach, .read = oc_kv_tcp_read};
     OC_CHECK(pthread_mutex_init(&tcp->lock, NULL) == 0);
@@ -246,6 +307,7 @@ int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connect
         tcp->threads[i].tcp = tcp;
         oc_list_init(&tcp->threads[i].idle);
         oc_list_init(&tcp->threads[i].serial);
+        oc_list_init(&tcp->threads[i].resting);
         slots[i] = (struct oc_worker_slot){tcp->threads[i].loop, on_accepted, &tcp->threads[i]};
     }
     int r = oc_listener_open(tcp->control, &cfg, &tcp->listener, err);

@@ -372,7 +372,7 @@ static void side_open(struct side *s) {
                      .timeout_ns = 20 * OC_NS_PER_S,
                      .limits = {100, 3000, 500}}};
     OC_CHECK(oc_kv_store_init(&s->store, POOL_BYTES, 1) == 0 &&
-             oc_kv_tcp_open(&s->tcp, "", 0, NULL) == 0);
+             oc_kv_tcp_open(&s->tcp, "", MOST, NULL) == 0);
     OC_CHECK(oc_kv_namespace_ref(&s->store, &(struct oc_kv_digest){{7}}, (uint64_t[]){100, 200}, 2,
                                  &s->ns, NULL) == 0);
 }

@@ -266,7 +266,7 @@ void sim_manager_start(struct sim_host *host) {
                                    .retry_ms = t->limits.retry_ms,
                                    .threads = {{.loop = t->loop}, {.loop = t->loop}},
                                    .thread_count = 2};
-    OC_CHECK(oc_kv_tcp_open(&m->kv.tcp, m->kv.endpoint, 0, NULL) == 0);
+    OC_CHECK(oc_kv_tcp_open(&m->kv.tcp, m->kv.endpoint, 8192, NULL) == 0);
     t->transports[OC_TRANSPORT_TCP] = &m->kv.tcp.transport;
     t->transports[OC_TRANSPORT_MOONCAKE] = sim.one_sided ? sim_one_sided_new() : NULL;
     join_cluster(m);
