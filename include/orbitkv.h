@@ -218,8 +218,9 @@ int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, 
 int orbitkv_save_linked(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                         const struct orbitkv_keys *parents, const void *data, size_t *ret_blocks,
                         struct orbitkv_error *err);
-/* Fills the first *ret_blocks blocks of `out`, fetching from other managers as needed. The rest of
- * `out` is not written, unless a block fails its checksum or the call fails. */
+/* Fills the first *ret_blocks blocks of `out`, fetching from other managers as needed. It copies
+ * while later blocks arrive, and a source that fails shortens the prefix. The rest of `out` is not
+ * written, unless a block fails its checksum or the call fails. */
 int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out,
                     size_t *ret_blocks, struct orbitkv_error *err);
 
@@ -333,9 +334,9 @@ int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part
  * would arrive in half of the time that is left. Restores then copy while the manager reads. They
  * end early if a read fails or the time runs out.
  *
- * It has an effect only if every part has ORBITKV_PART_PREFIX, and the set has at most 256 parts
- * and fits the limits of one query. Unlinked parts are read before the report, so put them first.
- */
+ * It has an effect only if every part has ORBITKV_PART_PREFIX or, with a manager after 0.6, none.
+ * The set must have at most 256 parts and fit the limits of one query. Unlinked parts are read
+ * before the report, so put them first. */
 #define ORBITKV_LEASE_OVERLAP 4u
 
 /* As orbitkv_lease_start, with ORBITKV_LEASE_* flags. A manager that lacks them ignores them. */

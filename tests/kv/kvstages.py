@@ -6,11 +6,11 @@ from kvpeers import NO_PROGRESS_LIMIT, PATIENT, wait_members
 from kvssd import ssd
 
 
-def reader_and_peer(kv, disk, faults):
-    """The reader has the catalog and an SSD. Only a closed connection makes it give up the peer."""
+def reader_and_peer(kv, disk, faults, catalog="b"):
+    """The reader "b" has an SSD. Only a closed connection makes either give up the other."""
     etcd, flags = kv.etcd(), (*PATIENT, NO_PROGRESS_LIMIT, "--transport=tcp", "--pooling=off")
-    reader = kv.member(etcd, "b", ["b"], *flags, *ssd(disk), env=faults.env)
-    peer = kv.member(etcd, "a", ["b"], *flags)
+    reader = kv.member(etcd, "b", catalog, *flags, *ssd(disk), env=faults.env)
+    peer = kv.member(etcd, "a", catalog, *flags)
     wait_members(reader, peer)
     return reader, peer
 

@@ -125,8 +125,10 @@ class Store:
         return done
 
     def _lease(self, part: Keys) -> SetOperation:
-        """It has ended, or is about to."""
-        lease = self._cache.start_lease([part], sliding=True, within=self._query_timeout_s)
+        """It has ended, or is about to. Its hits may still be arriving, so a copy can be short."""
+        lease = self._cache.start_lease(
+            [part], sliding=True, within=self._query_timeout_s, overlap=True
+        )
         if lease.wait(self._query_timeout_s) is None:
             _log.warn("a query has not ended within %s", "orbitkv.query_timeout_ms")
             lease.finish()

@@ -571,8 +571,9 @@ class Cache(_Resource):
         Of the blocks that a sliding lease does not pin, it reports those that would arrive `within`
         so many seconds, at the speed of its own reads. If it has read nothing, it reports them all.
 
-        With `overlap`, a sliding lease of prefixes reports its hits after its first read, so that
-        restores copy while the rest is read. They end early if that fails or exceeds `within`.
+        With `overlap`, a sliding lease reports its hits after its first read, so that restores copy
+        while the rest is read. They end early if that fails or exceeds `within`. Either all parts
+        must be prefixes, or none.
         """
         if within is not None and not within > 0:
             raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")

@@ -95,7 +95,7 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_SAVING 64u
 /* Flag of a SAVE or RESTORE: see ORBITKV_DEVICE_NO_BATCH. */
 #define OC_KV_NO_BATCH 128u
-/* Flag of a sliding LEASE that no other will add to: see ORBITKV_LEASE_OVERLAP. */
+/* Flag of a sliding QUERY, or LEASE that no other will add to: see ORBITKV_LEASE_OVERLAP. */
 #define OC_KV_OVERLAP 256u
 /* Flag of a RETAIN: another one continues it. */
 #define OC_KV_UNFINISHED 512u

@@ -307,6 +307,7 @@ static void query(struct oc_kv_session *s, const struct oc_kv_request *rq,
         return;
     }
     struct oc_kv_waiter *w = occupy_for_load(s, h, lease_kind(h), lease);
+    w->overlaps = (h->flags & OC_KV_OVERLAP) != 0;
     note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, &lease->lease, w);
     predict(s, OC_KV_USE_QUERY, handle->ns, rq->keys, rq->parents, true);

@@ -179,13 +179,18 @@ static struct oc_kv_result count_keys(struct oc_kv_load *l) {
 
 /* ---- answers ---- */
 
+/* The part's leading keys among which its hits are. */
+static size_t span_of_hits(const struct load_part *p) {
+    return p->given.chain ? p->known : p->given.keys.count;
+}
+
 /* Whether the hits that are still to be read need at most 1 / `margin` of the time left. */
 static bool rest_arrives_in_time(struct oc_kv_load *l, unsigned margin) {
     const struct oc_kv_lease_time *t = &l->lease->time;
     uint64_t bytes = 0;
 
     for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
-        for (size_t i = 0; i < p->known; i++) {
+        for (size_t i = 0; i < span_of_hits(p); i++) {
             if (p->keys[i].found > OC_KV_FROM_DRAM) {
                 bytes += p->given.ns->block_bytes;
             }
@@ -246,6 +251,16 @@ static bool only_prefixes_are_left(struct oc_kv_load *l) {
     return true;
 }
 
+/* Keys that are neither a prefix nor needed by one are useful one by one. */
+static bool has_only_plain_keys(struct oc_kv_load *l) {
+    for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
+        if (p->given.chain || p->given.ns->dropped) {
+            return false;
+        }
+    }
+    return true;
+}
+
 /* Until then, nothing shows that a source works, or how fast. */
 static bool has_read_blocks(const struct oc_kv_load *l) {
     return l->run.leased > 0 && l->lease->time.read_bytes > 0 && l->lease->time.read_ns > 0;
@@ -255,7 +270,7 @@ static bool record_found_keys(struct oc_kv_load *l) {
     for (const struct load_part *p = l->parts; p < parts_end(l); p++) {
         struct oc_kv_keys keys = p->given.keys;
 
-        keys.count = p->known;
+        keys.count = span_of_hits(p);
         if (!oc_kv_slider_record(l->requests, l->lease, p->given.ns, keys, is_linked(p))) {
             oc_kv_slider_end(l->lease);
             return false;
@@ -268,8 +283,8 @@ void oc_kv_load_answer_early(struct oc_kv_load *l) {
     struct oc_kv_waiter *engine = l->waiter;
     bool is_whole_set = l->lease->slider == NULL && continued_part(l) == NULL;
 
-    if (!is_whole_set || !only_prefixes_are_left(l) || !has_read_blocks(l) ||
-        !rest_arrives_in_time(l, OVERLAP_MARGIN) || !record_found_keys(l)) {
+    if (!is_whole_set || !(only_prefixes_are_left(l) || has_only_plain_keys(l)) ||
+        !has_read_blocks(l) || !rest_arrives_in_time(l, OVERLAP_MARGIN) || !record_found_keys(l)) {
         return;
     }
     for (size_t i = 0; i < l->key_count; i++) {
