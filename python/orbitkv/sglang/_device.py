@@ -12,17 +12,23 @@ from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
 from .._client.errors import Error
 from .._client.layout import Piece
 
-WINDOW_POOL = "swa"
+# These have slots of their own, and a hit needs only their last pages. All other pools use the
+# slots of the first, and a hit needs each of their pages.
+WINDOW_POOL, STATE_POOL = TRAILING_POOLS = "swa", "mamba"
 # Subclasses of these keep scales or indexes beside the pages, or place the pages differently.
 _MHA, _MLA, _WINDOWED = "MHATokenToKVPool", "MLATokenToKVPool", "SWAKVPool"
+_SPARSE, _RECURRENT = "DSATokenToKVPool", "HybridLinearKVPool"
 _ALLOCATORS = ("TokenToKVPoolAllocator", "PagedTokenToKVPoolAllocator", "SWATokenToKVPoolAllocator")
+_EAGLE = ("EAGLE", "EAGLE3")  # SGLang resolves NEXTN, its name for MTP, to the first.
 # The settings that the linker supports only with these values.
 _SETTINGS: dict[str, tuple[str, tuple[object, ...]]] = {
-    "speculative_algorithm": ("speculative decoding", (None,)),
+    "speculative_algorithm": ("speculative decoding other than EAGLE and MTP", (None, *_EAGLE)),
+    "enable_multi_layer_eagle": ("--enable-multi-layer-eagle", (False,)),
+    "enable_linear_replayssm": ("--enable-linear-replayssm", (False,)),
+    "enable_linear_replayssm_spec": ("--enable-linear-replayssm-spec", (False,)),
     "disaggregation_mode": ("disaggregated prefill", ("null",)),
     "dllm_algorithm": ("diffusion models", (None,)),
     "pp_size": ("pipeline parallelism", (1,)),
-    "attn_dp_size": ("data-parallel attention", (1,)),
     "attn_cp_size": ("context parallelism", (1,)),
     "dcp_size": ("decode context parallelism", (1,)),
 }
@@ -44,7 +50,7 @@ class DevicePool(NamedTuple):
     layer_num: int
     buffers: list[Any]
     page_rows: int
-    is_mla: bool
+    is_mla: bool  # If so, all tensor ranks hold the same bytes.
 
     def pieces(self) -> list[Piece]:
         return [Piece(buffer, buffer[0].nbytes * self.page_rows) for buffer in self.buffers]
@@ -65,8 +71,8 @@ def _described(pool: Any, kinds: tuple[str, ...]) -> DevicePool:
         refuse(f"the KV pool {kind}")
     if pool.post_capture_active:
         refuse("SGLANG_ENABLE_POST_CAPTURE_KV_SIZING")
-    if kind == _MLA:
-        buffers, order = list(pool.kv_buffer), "mla"
+    if kind in (_MLA, _SPARSE):
+        buffers, order = [buffer for buffer in pool.kv_buffer if len(buffer)], "mla"
         has_scales = pool.kv_scale_buffer is not None
     else:
         buffers, order = [*pool.k_buffer, *pool.v_buffer], pool.kv_cache_layout
@@ -89,7 +95,7 @@ def _described(pool: Any, kinds: tuple[str, ...]) -> DevicePool:
         layer_num=pool.layer_num,
         buffers=buffers,
         page_rows=1 if order == "hnd" else pool.page_size,
-        is_mla=kind == _MLA,
+        is_mla=order == "mla",
     )
 
 
@@ -101,9 +107,6 @@ def device_pools(params: Any, components: set[Any]) -> dict[str, DevicePool]:
     if envs.SGLANG_VIT_ENABLE_CUDA_GRAPH.get():
         # It captures graphs while serving, which a wait in another thread can invalidate.
         refuse("SGLANG_VIT_ENABLE_CUDA_GRAPH")
-    names = {component.name for component in components}
-    if "MAMBA" in names:
-        refuse("recurrent (Mamba) state")
     allocator = params.token_to_kv_pool_allocator
     cache = allocator.get_kvcache()
     if type(cache).__name__ == _WINDOWED:
@@ -114,15 +117,76 @@ def device_pools(params: Any, components: set[Any]) -> dict[str, DevicePool]:
             WINDOW_POOL: _described(cache.swa_kv_pool, (_MHA,)),
         }
         expected = {"FULL", "SWA"}
+    elif type(cache).__name__ == _RECURRENT:
+        pools, expected = {"kv": _described(cache.full_kv_pool, (_MHA, _MLA))}, {"FULL", "MAMBA"}
     else:
-        pools, expected = {"kv": _described(cache, (_MHA, _MLA))}, {"FULL"}
+        pools, expected = _with_index(cache, "kv", "indexer"), {"FULL"}
     if type(allocator).__name__ not in _ALLOCATORS:
         refuse(f"the allocator {type(allocator).__name__}")
-    if names != expected:
+    if (names := {component.name for component in components}) != expected:
         refuse(f"a radix tree with the components {', '.join(sorted(names))}")
+    pools |= _draft_pools(params)
     if any(pool.page_size != params.page_size for pool in pools.values()):
         refuse("a KV pool whose page size differs from the radix tree's")
+    if "MAMBA" in names:
+        pools[STATE_POOL] = _states(allocator.state)
     return pools
+
+
+def _with_index(pool: Any, name: str, index_name: str) -> dict[str, DevicePool]:
+    """A sparse attention keeps an index, with one row for each of the pool's pages."""
+    pages = _described(pool, (_MHA, _MLA, _SPARSE))
+    if type(pool).__name__ != _SPARSE:
+        return {name: pages}
+    if pool.index_kpool != 1:
+        refuse("an index cache with pooled keys")
+    # A layer that reuses the selection or the KV of another has a buffer without rows.
+    rows = [buffer for buffer in pool.index_k_with_scale_buffer if len(buffer)]
+    formats = [pool.kv_scale_ue8m0, pool.fp8_cast_on_write, pool.use_fp4_indexer]
+    layout = [*pages.layout, formats, pool.skip_kv_layers, pool.skip_topk_layers]
+    pools = {name: pages._replace(layout=layout)}
+    if rows:
+        pools[index_name] = pages._replace(layout=layout, buffers=rows, page_rows=1)
+    return pools
+
+
+def _draft_pools(params: Any) -> dict[str, DevicePool]:
+    """A draft model keeps its KV in the slots of the target's."""
+    if runtime_context.get_spec().speculative_algorithm is None:
+        return {}
+    drafts = [*params.mtp_draft_device_pools, *params.sidecar_draft_device_pools]
+    if len(drafts) != 1:
+        refuse(f"speculative decoding with {len(drafts)} draft KV pools")
+    if params.mtp_draft_mamba_pools:
+        refuse("a draft model with recurrent state")
+    (draft,) = drafts
+    if type(draft).__name__ == _RECURRENT:
+        draft = draft.full_kv_pool
+    if getattr(draft, "follows_target_swa_ids", False):
+        refuse("a draft model that uses the slots of the sliding window")
+    return _with_index(draft, "draft", "draft_indexer")
+
+
+def _states(state: Any) -> DevicePool:
+    """A state is a page of one row. Each rank has its own part of it, even beside MLA."""
+    if state.ckpt_pool is not None:
+        refuse("--enable-int8-mamba-checkpoint")
+    if state.short_conv_pool.enabled or state.ngram_pool.enabled:
+        refuse("recurrent state with side states")
+    tensors = [state.pool.mamba_cache.temporal, *state.pool.mamba_cache.conv]
+    if not all(tensor.is_contiguous() for tensor in tensors):
+        refuse("recurrent state in a strided layout")
+    buffers = [layer for tensor in tensors if tensor.numel() for layer in tensor]
+    return DevicePool(
+        layout=["device", [(str(tensor.dtype), *tensor.shape[2:]) for tensor in tensors]],
+        dtype=buffers[0].dtype,
+        page_size=1,
+        start_layer=0,
+        layer_num=len(tensors[0]),
+        buffers=buffers,
+        page_rows=1,
+        is_mla=False,
+    )
 
 
 def window_pages(params: Any) -> int:
@@ -135,8 +199,8 @@ def rank_config(first_pool: DevicePool) -> Any:
     """This rank, as SGLang would describe it to a HiCache backend."""
     parallel = runtime_context.get_parallel()
     return HiCacheStorageConfig(
-        tp_rank=parallel.tp_rank,
-        tp_size=parallel.tp_size,
+        tp_rank=parallel.attn_tp_rank,
+        tp_size=parallel.attn_tp_size,
         pp_rank=0,
         pp_size=1,
         attn_cp_rank=0,

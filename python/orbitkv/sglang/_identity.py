@@ -92,7 +92,7 @@ def pool_identity(config: Any, name: str, pool: Any, settings: dict[str, str]) -
         # A pool's count of layers does not tell which ones its stage has.
         "stages": os.environ.get("SGLANG_PP_LAYER_PARTITION") if config.pp_size > 1 else None,
     }
-    if name == "mamba":
+    if name == "mamba" and not isinstance(pool, DevicePool):
         state = pool.buffer_info
         entries["state"] = [[t.dtype, t.shape[2:]] for t in (state.temporal, *state.conv)]
     if is_of_deepseek_v4(pool):
@@ -100,9 +100,15 @@ def pool_identity(config: Any, name: str, pool: Any, settings: dict[str, str]) -
         entries["rows"] = [pool.layer_num, pool.size_per_token, bool(torch.version.hip)]
         entries["state"] = [[s.dtype, s.ring_size] for s in getattr(pool, "state_infos", ())]
     # Every rank has its own part of these and saves it, even beside a pool that is replicated.
-    if name == "mamba" or (name.startswith("draft") and isinstance(pool, MHATokenToKVPoolHost)):
+    if name == "mamba" or (name.startswith("draft") and _has_heads(pool)):
         entries["tensor_rank"] = [config.tp_rank, config.tp_size]
     return entries
+
+
+def _has_heads(pool: Any) -> bool:
+    if isinstance(pool, DevicePool):
+        return not pool.is_mla
+    return isinstance(pool, MHATokenToKVPoolHost)
 
 
 def is_of_deepseek_v4(pool: Any) -> bool:

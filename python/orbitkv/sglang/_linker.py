@@ -7,14 +7,17 @@ they begin.
 from __future__ import annotations
 
 import collections
+import dataclasses
 import logging
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import torch
 from sglang.srt import runtime_context
+from sglang.srt.mem_cache.hicache_storage import PoolTransfer, PoolTransferResult
 from sglang.srt.mem_cache.unified_cache.linker_factory import get_startup_linker_config
 from sglang.srt.mem_cache.unified_cache.unified_cache_linker import UnifiedCacheLinker
 
@@ -22,7 +25,14 @@ from .._adapter.store import or_else
 from .._client.cache import Registration
 from .._client.chains import Chain
 from .._client.errors import Error
-from ._device import WINDOW_POOL, device_pools, rank_config, window_pages
+from ._device import (
+    STATE_POOL,
+    TRAILING_POOLS,
+    WINDOW_POOL,
+    device_pools,
+    rank_config,
+    window_pages,
+)
 from ._exact import ExactPool
 from ._identity import pool_identity, settings_with_pools
 from ._internals.registry import check_hooks, check_linker_hooks
@@ -34,6 +44,13 @@ from ._weights import WEIGHTS
 _LOOKUP_THREADS, _LOAD_THREADS, _SAVE_THREADS = 2, 4, 1
 
 _logger = logging.getLogger("orbitkv")
+
+
+@dataclasses.dataclass
+class AttentionHit:
+    """The pages that a lookup has found, whether or not a window or a state follows them."""
+
+    pages: int = 0
 
 
 class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
@@ -69,6 +86,17 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         self.window_pages = 0
         if WINDOW_POOL in self.pools:
             self.window_pages = self._hints.reaches[WINDOW_POOL] = window_pages(params)
+        if STATE_POOL in self.pools:
+            self._hints.reaches[STATE_POOL] = 1
+        self._chained_pools = frozenset(self.pools).difference(TRAILING_POOLS)
+        # It publishes nothing, but only with this does SGLang count the free state slots before an
+        # admission. Otherwise it would crash once pending copies have locked them.
+        self.publishes_inserted_kv = STATE_POOL in self.pools
+        self.is_hybrid = bool(self._hints.reaches)
+        # By request id. A caller that wants one puts it here, and keeps it alive.
+        self.attention_hits: weakref.WeakValueDictionary[str, AttentionHit] = (
+            weakref.WeakValueDictionary()
+        )
         self._device = device = first.buffers[0].device
         self._device_module = torch.get_device_module(device)
         self._stream = None
@@ -86,11 +114,13 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
     def lookup(self, rid: str, transfers: Sequence[Any]) -> list[int]:
         (keys,) = (encoded(each.keys) for each in transfers if each.name == FIRST_POOL)
-        others = [each for each in transfers if each.name != FIRST_POOL]
+        others = [each for each in self._for_all_pools(transfers) if each.name != FIRST_POOL]
         self.drops.looked_up(keys)
-        lengths: list[int] = self._call(
-            lambda: list(self._find(keys, others).restorable_prefix_pages), []
-        )
+        found = self._call(lambda: self._find(keys, others), PoolTransferResult(0, {}, []))
+        lengths = list(found.restorable_prefix_pages)
+        if hit := self.attention_hits.get(rid):
+            pages = min(found.extra_pool_hit_pages.get(name, 0) for name in self._chained_pools)
+            hit.pages = max(hit.pages, pages)  # SGLang can look up a shorter prefix again.
         self._count_lookup(rid, len(keys), max(lengths, default=0))
         return lengths
 
@@ -101,7 +131,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
     def prefetch(self, transfers: Sequence[Any]) -> Future[bool]:
         """SGLang frees no slot until the result is done, and cannot cancel a running load."""
-        copies = [_pages_of(each, b"") for each in transfers]
+        copies = [_pages_of(each, b"") for each in self._for_all_pools(transfers)]
         ready = self.record_transfer_ready()
 
         def load() -> bool:
@@ -116,7 +146,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         self._parent = key.encode() if key else b""
 
     def offload(self, transfers: Sequence[Any], session_id: str | None = None) -> bool:
-        copies = [_pages_of(each, self._parent) for each in transfers]
+        copies = [_pages_of(each, self._parent) for each in self._for_all_pools(transfers)]
         ready = self.record_transfer_ready()
 
         def save() -> None:
@@ -128,6 +158,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
     def save_lost_pages(self, keys: Sequence[str], slots: dict[str, Any]) -> None:
         """It completes like an offload(). `slots` has each pool's slots of the prefix's end."""
+        slots = dict.fromkeys(sorted(self._chained_pools), slots[FIRST_POOL]) | slots
         ready = self.record_transfer_ready()
 
         def save() -> None:
@@ -165,6 +196,9 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
     def finish_layer_wise_loading(self, counter_index: int) -> bool:
         return True
 
+    def draft_layer_counter(self) -> None:
+        return None
+
     # Start and end.
 
     def reset(self) -> None:
@@ -190,6 +224,15 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
             pieces, span = pool.pieces(), pool.page_size
             self._add(name, ExactPool(self._cache, self._options, own, pieces, span, self._copier))
         self._log_identities()
+
+    def _for_all_pools(self, transfers: Sequence[Any]) -> list[Any]:
+        """SGLang names no transfers for the pools that use the slots of the first."""
+        (first,) = (each for each in transfers if each.name == FIRST_POOL)
+        followers = [
+            PoolTransfer(name, keys=first.keys, device_indices=first.device_indices)
+            for name in sorted(self._chained_pools - {FIRST_POOL})
+        ]
+        return [*transfers, *followers]
 
     def _register(self) -> list[Registration]:
         buffers = [buffer for pool in self.pools.values() for buffer in pool.buffers]
@@ -219,8 +262,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         deadline_s = time.monotonic() + MAX_QUEUED_S
 
         def run() -> None:
-            is_writer = self._config.tp_rank == 0 or not self._config.is_rank_replicated
-            if not is_writer and not self.requires_rank_local_backup:
+            if not any(map(self._saves_pool, self.pools)):
                 return
             if time.monotonic() > deadline_s:
                 self._log.warn("a save is skipped, because it has queued for %d s", MAX_QUEUED_S)
@@ -229,8 +271,15 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
         self._saves.append(self._saver.submit(run))
 
+    def _saves_pool(self, name: str) -> bool:
+        """The first rank saves what all ranks hold, unless they have different keys."""
+        is_replicated = self._config.is_rank_replicated and self.pools[name].is_mla
+        return not is_replicated or self._config.tp_rank == 0 or self.requires_rank_local_backup
+
     def _copy_when(self, ready: Any, name: str, keys: Chain, slots: Any, load: bool) -> bool:
         """A forward pass in flight may still fill a saved page, or use one that was just freed."""
+        if not load and not self._saves_pool(name):
+            return True
         self._device_module.set_device(self._device)  # A new thread would use the first GPU.
         ready.synchronize()
         with self._device_module.stream(self._stream):
@@ -258,8 +307,8 @@ def _check_policy() -> None:
 
 
 def _linked(name: str, keys: list[bytes], parent: bytes) -> Chain:
-    """A window's pages are useful without the pages before them."""
-    return Chain(keys, parent) if name == FIRST_POOL else Chain.unlinked(keys)
+    """A window or a state is useful without those before it."""
+    return Chain.unlinked(keys) if name in TRAILING_POOLS else Chain(keys, parent)
 
 
 def _pages_of(transfer: Any, parent: bytes) -> tuple[str, Chain, Any]:

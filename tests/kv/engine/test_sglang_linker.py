@@ -1,16 +1,15 @@
 """Real SGLang servers with the linker: its models, long queues, and loads that fail or hang."""
 
 import contextlib
-import fcntl
 import json
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
-from engines import tiny_model, tokens
-from kvharness import Deployment, hashes, wait_for
-from sglang_engines import MAMBA, make_mla, make_olmo3
-from sglang_servers import PAGE, TOKEN_BYTES, Server, linker, recommended
+from engines import tokens
+from kvharness import Deployment, hashes
+from sglang_engines import make_mla, make_olmo3
+from sglang_servers import PAGE, TOKEN_BYTES, Gate, Server, linker, recommended
 from sharing import LOADED, SAVED
 
 pytestmark = pytest.mark.alone
@@ -27,24 +26,6 @@ ENGINES = {
     "mla": lambda folder: {"model_path": make_mla(folder)},
     "mla-tp": lambda folder: {"model_path": make_mla(folder), "tp_size": 2},
 }
-
-
-class Gate:
-    """Holds a server's loads between their lookup and their copy."""
-
-    def __init__(self, path):
-        self.path, self.env = path, {"LOAD_GATE": str(path)}
-        path.touch()
-
-    @contextlib.contextmanager
-    def holding(self, server, prompt):
-        """Sends the prompt, and gives its future reply once its load is held."""
-        with ThreadPoolExecutor(1) as thread, open(self.path) as file:
-            fcntl.flock(file, fcntl.LOCK_EX)
-            before = self.path.stat().st_size
-            reply = thread.submit(server.generate, prompt)
-            wait_for(lambda: self.path.stat().st_size > before, "the load", 120)
-            yield SimpleNamespace(reply=reply, release=file.close)
 
 
 @pytest.fixture(scope="module", params=ENGINES)
@@ -237,14 +218,6 @@ def test_a_linker_that_is_attached_again(sglang_launcher, kv):
     restored = server.generate(history)
     assert restored.loaded == 640
     assert restored.matches(cold)
-
-
-def test_a_recurrent_model_is_refused(sglang_launcher, kv):
-    options = linker(kv.manager()) | {"model_path": tiny_model("nemotron_h"), **MAMBA}
-    with pytest.raises(
-        AssertionError, match=r"support recurrent \(Mamba\) state \(use the HiCache"
-    ):
-        Server(sglang_launcher, kv, options)
 
 
 def test_the_mode_that_aborts_requests_is_refused(sglang_launcher, kv):

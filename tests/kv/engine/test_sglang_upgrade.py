@@ -5,8 +5,8 @@ import subprocess
 import pytest
 from engines import private_network, tiny_model, tokens
 from kvharness import ROOT, Deployment, wait_for
-from sglang_engines import MAMBA, start_sglang
-from sglang_servers import LORA, Server, hicache_defaults, launching, recommended
+from sglang_engines import MAMBA, make_mla, make_olmo3, start_sglang
+from sglang_servers import LORA, PATHS, Server, hicache_defaults, launching, recommended
 
 pytestmark = pytest.mark.alone
 
@@ -82,3 +82,24 @@ def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
             for cold, restored in zip(*replies, strict=True):
                 assert (cold.cached, restored.loaded) == (0, 256), options
                 assert restored.matches(cold)
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_pages_of_0_6_0_hit(tmp_path, path):
+    unpack_release(tmp_path / "python", "126533ed")
+    env = {"PYTHONPATH": str(tmp_path / "python")}
+    models = [{}, {"tp_size": 2}, {"model_path": make_olmo3(tmp_path)}]
+    models.append({"model_path": make_mla(tmp_path), "tp_size": 2})
+    with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
+        manager, prompt = kv.manager(), tokens(1, 270)
+        for options in models:
+            replies = []
+            for package in "released", "orbitkv":
+                flags = PATHS[path](manager, package=package)
+                server = Server(launcher, kv, flags | options, {"SGLANG_PLUGINS": package})
+                replies.append(server.generate(prompt))
+                server.flush()
+                server.stop()
+            cold, restored = replies
+            assert (cold.cached, restored.loaded) == (0, 256), options
+            assert restored.matches(cold)

@@ -22,8 +22,8 @@ from sglang.srt.mem_cache.utils import get_storage_hash_str
 from sglang.srt.plugins.hook_registry import HookType
 from sglang.srt.session.streaming_session import is_virtual_node
 
-from .._device import WINDOW_POOL
-from .._linker import OrbitKVLinker
+from .._device import STATE_POOL, WINDOW_POOL
+from .._linker import AttentionHit, OrbitKVLinker
 from .._pages import FIRST_POOL, MAX_PENDING_CHECKS
 from .registry import Hook
 from .resave import nodes_with_last, pages_through
@@ -44,6 +44,10 @@ class _Lookups:
     # At the latest one: the request's prefix on the device, and what SGLang charged it.
     prefix_tokens: int = 0
     charged_tokens: int = 0
+    # For a hybrid model: the latest one's result on this rank, until the ranks have compared it.
+    hit: AttentionHit | None = None
+    # The length after which the prompt leaves the stored pages of full attention.
+    branch_tokens: int = 0
 
 
 _lookups: weakref.WeakKeyDictionary[Any, _Lookups] = weakref.WeakKeyDictionary()
@@ -69,7 +73,9 @@ def _on_arrival(
     forget_lookups(request)
     if request.kv_hints is not None:
         request.init_next_round_input(tree, cow_mamba=False)
-        key = RadixKey.from_req(request, request.full_untruncated_fill_ids)
+        key = RadixKey.from_req(
+            request, request.full_untruncated_fill_ids, is_bigram=tree.tree_core.is_eagle
+        )
         key = key.page_aligned(tree.page_size)
         pages = get_storage_hash_str(key, None, page_size=tree.page_size) if len(key) else []
         cached = request.prefix_len // tree.page_size
@@ -77,16 +83,46 @@ def _on_arrival(
     return None
 
 
-def _on_turn(admission: object, adder: Any, request: Any, *_args: object, **charges: Any) -> Any:
-    """SGLang has decided whether the request fits. A result replaces its admission."""
-    if linker := linker_of(adder.tree_cache):
-        return _load_first(linker, admission, adder, request, charges["total_tokens"])
-    return None
+def _on_turn(select: Callable[..., object], adder: Any, request: Any, **charges: Any) -> object:
+    """`select` decides whether the request fits, and returns its admission or a refusal."""
+    linker = linker_of(adder.tree_cache)
+    if linker is None:
+        return select(adder, request, **charges)
+    _keep_branch_point(adder, request)
+    admission = select(adder, request, **charges)
+    postponement = _load_first(linker, admission, adder, request, charges)
+    return admission if postponement is None else postponement
+
+
+def _keep_branch_point(adder: Any, request: Any) -> None:
+    """Makes SGLang keep a window or a state where the prompt leaves the stored pages.
+
+    Other prompts with the same document can hit only there. SGLang itself sees only the branch
+    points of its radix tree, and sets them anew before each attempt to admit the request.
+    """
+    lookups, tree = _lookups.get(request), adder.tree_cache
+    if lookups is None:
+        return
+    if lookups.hit is not None:
+        pages = torch.tensor([lookups.hit.pages], dtype=torch.int)
+        tree._all_reduce_attn_groups(pages, torch.distributed.ReduceOp.MIN)
+        lookups.hit = None
+        if found_tokens := int(pages) * tree.page_size:
+            lookups.branch_tokens = lookups.prefix_tokens + found_tokens
+    grid = adder.mamba_branch_checkpoint_grid or tree.page_size
+    branch = lookups.branch_tokens // grid * grid
+    if branch <= request.prefix_len:
+        return
+    if tree.supports_mamba():
+        request.mamba_branching_seqlen = max(branch, request.mamba_branching_seqlen or 0)
+    else:
+        request.swa_branching_seqlen = max(branch, request.swa_branching_seqlen or 0)
 
 
 def _load_first(
-    linker: OrbitKVLinker, admission: object, adder: Any, request: Any, total_tokens: int
-) -> Any:
+    linker: OrbitKVLinker, admission: object, adder: Any, request: Any, charges: dict[str, Any]
+) -> object:
+    """Returns what the scheduler shall do instead of admitting the request, if anything."""
     from sglang.srt.managers.scheduler_components.prefill_admission import AddReqResult
 
     if isinstance(admission, AddReqResult):
@@ -99,11 +135,15 @@ def _load_first(
         loading = [each.req for each in tree.linker.prefetches.values() if not each.discard]
         if any(_begin_alike(request, other, tree.page_size) for other in loading):
             return AddReqResult.CONTINUE  # It will find the other's pages on the device.
-        if loading and not _fits_beside(loading, total_tokens, adder, linker):
+        if loading and not _fits_beside(loading, charges, adder, linker):
             # The scheduler stops here, so it may not reach the oldest load to check its timeout.
             tree.check_prefetch_progress(loading[0].cache_request_handle)
             return AddReqResult.OTHER
-    _lookups[request] = _Lookups(lookups.count + 1, request.prefix_len, total_tokens)
+    hit = None
+    if linker.is_hybrid:
+        hit = linker.attention_hits[request.rid] = AttentionHit()
+    total_tokens = charges["total_tokens"]
+    _lookups[request] = _Lookups(lookups.count + 1, request.prefix_len, total_tokens, hit)
     _queue_check(tree, linker, request.last_node)
     tree.linker.prefetch(request)
     if request.cache_request_handle in tree.linker.prefetches:
@@ -134,15 +174,21 @@ def _begin_alike(request: Any, other: Any, page: int) -> bool:
     return first_missing(request) == first_missing(other)
 
 
-def _fits_beside(loading: list[Any], tokens: int, adder: Any, linker: OrbitKVLinker) -> bool:
+def _fits_beside(
+    loading: list[Any], charges: dict[str, Any], adder: Any, linker: OrbitKVLinker
+) -> bool:
     """A load that already has its slots is charged twice, which only delays this request."""
     budget = adder.memory_budget
+    tokens = charges["total_tokens"]
     tokens += sum(_lookups.get(each, _Lookups()).charged_tokens for each in loading)
     window_tokens = (len(loading) + 1) * linker.window_pages * adder.tree_cache.page_size
+    # Each request needs its own states, and the loaded one beside them.
+    state_slots = (len(loading) + 1) * (charges["state_slots"] + 1)
     return bool(
         len(loading) < _MAX_PREFETCHES
         and tokens < budget.remaining_total
         and window_tokens <= budget.remaining_window_tokens
+        and budget.state_slots_fit(state_slots)
     )
 
 
@@ -162,6 +208,10 @@ def _queue_check(tree: Any, linker: OrbitKVLinker, node: int) -> None:
     slots = {FIRST_POOL: tree.path_device_indices(node)}
     if linker.window_pages and (window := _window_slots(tree, node, linker.window_pages)):
         slots[WINDOW_POOL] = torch.cat(window)[-linker.window_pages * tree.page_size :]
+    if STATE_POOL in linker.pools:
+        state = tree.tree_core.get_component_device_value(node, ComponentType.MAMBA)
+        if state is not None:
+            slots[STATE_POOL] = state
     lock = tree.inc_lock_ref(node).to_dec_params()
     linker.save_lost_pages(pages_through(tree, node), slots)
     pending.append(unified_cache_linker._PendingOffload(node, lock, [], time.perf_counter()))
@@ -186,10 +236,19 @@ def _before_offload(wrapper: Any, node: int, *_args: object, **_kwargs: object) 
         linker.set_parent(tree.get_last_hash_value(tree.tree_core.get_parent_node_id(node)))
 
 
+def _after_insert(_result: object, wrapper: Any, node: int | None) -> None:
+    """SGLang does not offer a window or a state that it adds to stored nodes at a branch point."""
+    linker = linker_of(wrapper.cache)
+    if linker is not None and linker.is_hybrid and node is not None:
+        _queue_check(wrapper.cache, linker, node)
+
+
 HOOKS = (
     # A load mode that begins at admission would replace these two.
     Hook(HookType.AROUND, f"{_SCHEDULER}._prefetch_kvcache", _on_arrival),
-    Hook(HookType.AFTER, f"{_ADDER}._select_prefill_admission", _on_turn),
+    Hook(HookType.AROUND, f"{_ADDER}._select_prefill_admission", _on_turn),
     # The parent's key as an argument of offload() would replace this.
     Hook(HookType.BEFORE, f"{_WRAPPER}._offload_node", _before_offload),
+    # An offload of each new window or state would replace this.
+    Hook(HookType.AFTER, f"{_WRAPPER}.publish_inserted_kv", _after_insert),
 )

@@ -19,6 +19,14 @@ changes = {"rope_parameters": yarn, "first_k_dense_replace": 4, "moe_layer_freq"
 tiny.KINDS["mla"] = config, settings | changes
 tiny.make("mla", sys.argv[1])"""
 
+MAKE_EAGLE = """import json, sys, torch, tiny_models as tiny
+folder = tiny.make("eagle", sys.argv[1])
+config, weights = folder / "config.json", folder / "model.safetensors"
+changes = {"architectures": ["LlamaForCausalLMEagle"]}
+config.write_text(json.dumps(json.loads(config.read_text()) | changes))
+tensors = {name: tensor.clone() for name, tensor in tiny.load_file(weights).items()}
+tiny.save_file(tensors | {"fc.bias": torch.zeros(128)}, weights)"""
+
 
 def _make(script, parent, name):
     command = ["env", f"TMPDIR={parent}", TOOL, "run", "-c", script, parent]
@@ -34,6 +42,11 @@ def make_olmo3(parent):
 def make_mla(parent):
     """A DeepSeek V3 without experts. On a CPU, SGLang runs it only with YaRN."""
     return _make(MAKE_MLA, parent, "mla")
+
+
+def make_eagle(parent):
+    """A draft for the tiny Qwen3, with the architecture and the bias that SGLang expects."""
+    return _make(MAKE_EAGLE, parent, "eagle")
 
 
 def with_linker(manager):

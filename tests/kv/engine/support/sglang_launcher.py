@@ -66,6 +66,37 @@ def log_parents(path, owner):
     owner.save = logged
 
 
+def skip_loads(path, owner):
+    """The file names a pool, whose loads then succeed without a copy."""
+    method = owner._copy
+
+    def copy(cache, name, keys, slots, load):
+        if load and name == Path(path).read_text():
+            return [True] * len(keys)
+        return method(cache, name, keys, slots, load)
+
+    owner._copy = copy
+
+
+def log_drafts(path):
+    """Each prefill adds a line with its tokens and the draft model's last hidden state."""
+    from sglang.srt.speculative.eagle_worker_v2 import EagleDraftWorker
+
+    method = EagleDraftWorker._draft_extend_for_prefill
+
+    def logged(worker, batch, *args, **kwargs):
+        draft = method(worker, batch, *args, **kwargs)
+        with open(path, "ab", buffering=0) as log:
+            for req, length, state in zip(
+                batch.reqs, batch.seq_lens, draft.hidden_states, strict=True
+            ):
+                line = [str(list(req.full_untruncated_fill_ids[:length])), state.tolist()]
+                log.write(json.dumps(line).encode() + b"\n")
+        return draft
+
+    EagleDraftWorker._draft_extend_for_prefill = logged
+
+
 def delay(seconds, owner, name):
     method = getattr(owner, name)
 
@@ -82,7 +113,7 @@ def update_from_a_folder(updater, request):
 
 
 def install_gates():
-    from orbitkv.sglang import OrbitKVStorage
+    from orbitkv.sglang import OrbitKVLinker, OrbitKVStorage
     from orbitkv.sglang._exact import ExactPool
 
     if path := os.environ.get("CHECK_GATE"):
@@ -91,6 +122,10 @@ def install_gates():
         hold_while_locked(path, ExactPool, "restore")
     if path := os.environ.get("PARENT_LOG"):
         log_parents(path, ExactPool)
+    if path := os.environ.get("SKIPPED_POOL"):
+        skip_loads(path, OrbitKVLinker)
+    if path := os.environ.get("DRAFT_LOG"):
+        log_drafts(path)
     if seconds := os.environ.get("COPY_DELAY_S"):
         delay(float(seconds), ExactPool, "copy")
 

@@ -6,6 +6,7 @@ FOLDER has the fake driver. torch has no CUDA here, so its streams and events ca
 import collections
 import contextlib
 import ctypes
+import hashlib
 import itertools
 import sys
 import threading
@@ -18,12 +19,18 @@ from sglang_pools import PAGE, attach, refused, slots
 
 # isort: split
 from sglang.srt import runtime_context
+from sglang.srt.configs.mamba_utils import (
+    KimiLinearCacheParams,
+    KimiLinearStateShape,
+    Mamba2StateDType,
+)
 from sglang.srt.mem_cache import memory_pool
 from sglang.srt.mem_cache.allocator import PagedTokenToKVPoolAllocator
 from sglang.srt.mem_cache.allocator.swa import SWATokenToKVPoolAllocator
 from sglang.srt.mem_cache.cache_init_params import CacheInitParams
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransfer
 from sglang.srt.mem_cache.kv.plan import TreeSlot
+from sglang.srt.mem_cache.kv.state_storage import StateStorage
 from sglang.srt.mem_cache.swa_memory_pool import SWAKVPool
 from sglang.srt.mem_cache.unified_cache import unified_cache_linker
 from sglang.srt.mem_cache.unified_cache.component_type import ComponentType
@@ -69,24 +76,73 @@ def contents(pool):
     return torch.cat(parts, 1).tolist()
 
 
-def link(cache, rank=(0, 1), extra=None, forward_stream=None, **settings):
+def sparse(layers=3, dtype=torch.float8_e4m3fn, **options):
+    """Its pages must have 64 tokens."""
+    width = 656 if dtype == torch.float8_e4m3fn else 576
+    return memory_pool.DSATokenToKVPool(
+        (PAGES - 1) * 64, 64, 512, dtype, 64, layers, "cpu", 128, False, width, **options
+    )
+
+
+def recurrent(attention, ssm=torch.float32, **options):
+    """The states are those of Kimi Linear."""
+    shape = KimiLinearStateShape.create(tp_world_size=1, num_heads=2, head_dim=8)
+    states = memory_pool.MambaPool(
+        size=PAGES - 1,
+        spec_state_size=0,
+        cache_params=KimiLinearCacheParams(
+            shape=shape, layers=[3, 4], dtype=Mamba2StateDType(conv=torch.bfloat16, temporal=ssm)
+        ),
+        mamba_layer_ids=[3, 4],
+        device="cpu",
+        **options,
+    )
+    return memory_pool.HybridLinearKVPool(
+        *(attention.size, attention.dtype, PAGE, 2, 8, [0, 1, 2], "cpu", states),
+        use_mla=isinstance(attention, memory_pool.MLATokenToKVPool),
+        full_kv_pool=attention,
+    )
+
+
+def tensors_of(cache):
+    """All that SGLang's pool holds. The first axis of each divides into the pages."""
+    if isinstance(cache, SWAKVPool):
+        return [*buffers_of(cache.full_kv_pool), *buffers_of(cache.swa_kv_pool)]
+    if isinstance(cache, memory_pool.HybridLinearKVPool):
+        states = cache.mamba_pool.mamba_cache
+        return [*buffers_of(cache.full_kv_pool), *states.temporal, *itertools.chain(*states.conv)]
+    index = getattr(cache, "index_k_with_scale_buffer", [])
+    return [each for each in (*buffers_of(cache), *index) if len(each)]
+
+
+def link(cache, rank=(0, 1), extra=None, forward_stream=None, drafts=(), **settings):
     """A linker on these pools, which it fills with random bytes."""
     args = ServerArgs(model_path=MODEL, device="cpu", attention_backend="torch_native")
-    runtime_context.publish(args, role="scheduler").override("test", page_size=PAGE, **settings)
+    page, size = cache.page_size, (PAGES - 1) * cache.page_size
+    if drafts:
+        settings = {"speculative_algorithm": "EAGLE"} | settings
+    runtime_context.publish(args, role="scheduler").override("test", page_size=page, **settings)
     components, tree_slots = {ComponentType.FULL}, [TreeSlot(component="FULL", family="token")]
-    size, pools = (PAGES - 1) * PAGE, [cache]
     if isinstance(cache, SWAKVPool):
-        allocator = SWATokenToKVPoolAllocator(size, size, PAGE, cache.dtype, "cpu", cache, False)
+        allocator = SWATokenToKVPoolAllocator(size, size, page, cache.dtype, "cpu", cache, False)
         components.add(ComponentType.SWA)
-        tree_slots.append(TreeSlot(component="SWA", family="window", window=PAGE + 1))
-        pools = [cache.full_kv_pool, cache.swa_kv_pool]
+        tree_slots.append(TreeSlot(component="SWA", family="window", window=page + 1))
     else:
-        allocator = PagedTokenToKVPoolAllocator(size, PAGE, cache.dtype, "cpu", cache, False)
-    for buffer in itertools.chain(*map(buffers_of, pools)):
+        allocator = PagedTokenToKVPoolAllocator(size, page, cache.dtype, "cpu", cache, False)
+    if isinstance(cache, memory_pool.HybridLinearKVPool):
+        components.add(ComponentType.MAMBA)
+        allocator.state = StateStorage.empty("mamba")
+        allocator.state.pool = cache.mamba_pool
+        allocator.state.short_conv_pool = allocator.state.ngram_pool = SimpleNamespace(
+            enabled=False
+        )
+    for buffer in itertools.chain(*map(tensors_of, (cache, *drafts))):
         buffer.view(torch.uint8).random_()
-    params = CacheInitParams(False, None, allocator, PAGE, tree_slots=tuple(tree_slots))
+    params = CacheInitParams(False, None, allocator, page, tree_slots=tuple(tree_slots))
+    params.sidecar_draft_device_pools = drafts
     options = {"orbitkv.bootstrap_socket": SOCKET, "orbitkv.timeout_ms": 30000, **(extra or {})}
-    parallel = SimpleNamespace(tp_rank=rank[0], tp_size=rank[1])
+    parallel = SimpleNamespace(attn_tp_rank=rank[0], attn_tp_size=rank[1])
+    parallel.tp_rank, parallel.tp_size = rank
     with mock.patch.object(_device.runtime_context, "get_parallel", lambda: parallel):
         return OrbitKVLinker(
             args, params, components=components, extra_config=options, forward_stream=forward_stream
@@ -144,6 +200,95 @@ def check_the_bytes_of_each_pool():
         round_trip(lambda dtype=dtype: mla(dtype))
     round_trip(lambda: mha(v_head_dim=4))
     round_trip(lambda: mha(kv_cache_layout="hnd"))
+
+
+def pages_of(*caches):
+    """A row of bytes for each page."""
+    tensors = itertools.chain(*map(tensors_of, caches))
+    return torch.cat([torch.Tensor.view(t, torch.uint8).reshape(PAGES, -1) for t in tensors], 1)
+
+
+def one_page(linker, keys, page=None):
+    """The transfers that SGLang names. The state has the number of the page."""
+    transfers = [PoolTransfer("kv", keys=keys)]
+    if "mamba" in linker.pools:
+        transfers.append(PoolTransfer("mamba", keys=keys, hit_policy=PoolHitPolicy.TRAILING_PAGES))
+    for each in transfers if page else ():
+        size = linker.pools[each.name].page_size
+        each.device_indices = torch.arange(size) + page * size
+    return transfers
+
+
+def copy_every_pool(make, *make_drafts, **settings):
+    """All tensors of the page must arrive, also after they were lost, and no others may change."""
+    source, target = ([each() for each in (make, *make_drafts)] for _ in range(2))
+    writer, reader = (link(first, drafts=rest, **settings) for first, *rest in (source, target))
+    offered, lost, expected = new_keys(1), new_keys(1), pages_of(*target)
+    save(writer, *one_page(writer, offered, PAGES - 1))
+    writer.save_lost_pages(lost, {t.name: t.device_indices for t in one_page(writer, lost, 1)})
+    finish_save(writer)
+    for keys, page in (offered, 2), (lost, 4):
+        assert found(reader, *one_page(reader, keys)) == [1]
+        assert load(reader, *one_page(reader, keys, page))
+    expected[[2, 4]] = pages_of(*source)[[PAGES - 1, 1]]
+    assert torch.equal(pages_of(*target), expected)
+
+
+def check_states_drafts_and_indexes():
+    shared = {"skip_topk_layers": [False, True, False]}
+    copy_every_pool(lambda: recurrent(mha()))
+    copy_every_pool(lambda: recurrent(mla()))
+    copy_every_pool(lambda: recurrent(mha()), mha)
+    copy_every_pool(mla, mla)
+    copy_every_pool(mla, mha, speculative_algorithm="EAGLE3")
+    copy_every_pool(lambda: sparse(dtype=torch.bfloat16))
+    copy_every_pool(lambda: sparse(use_fp4_indexer=True))
+    copy_every_pool(lambda: sparse(**shared, skip_kv_layers=[False, True, False]))
+    copy_every_pool(lambda: sparse(**shared), lambda: sparse(1))
+
+
+def check_what_separates_the_further_pools():
+    """Each pair has pages of equal size."""
+    for first, second in (
+        (link(recurrent(mha(), torch.float16)), link(recurrent(mha(), torch.bfloat16))),
+        (link(mha(), drafts=[mha()]), link(mha(), drafts=[mha(torch.bfloat16)])),
+        (link(mha()), link(mha(), drafts=[mha()])),
+        (link(sparse()), link(sparse(kv_scale_ue8m0=True))),
+        [link(sparse(2, skip_topk_layers=skips)) for skips in ([False, True], [True, False])],
+    ):
+        keys = new_keys(1)
+        save(first, *one_page(first, keys, 1))
+        assert found(first, *one_page(first, keys)) == [1]
+        assert found(second, *one_page(second, keys)) == []
+
+
+def check_each_rank_of_mla_saves_its_state_and_its_draft():
+    for make, drafts in (lambda: recurrent(mla()), list), (mla, lambda: [mha()]):
+        first, second = (link(make(), rank=(rank, 2), drafts=drafts()) for rank in (0, 1))
+        keys, others = new_keys(1), new_keys(1)
+        save(first, *one_page(first, keys, 1))
+        assert [found(each, *one_page(each, keys)) for each in (first, second)] == [[1], []]
+        save(second, *one_page(second, keys, 1))
+        assert found(second, *one_page(second, keys)) == [1]
+        save(second, *one_page(second, others, 1))
+        assert found(second, *one_page(second, others)) == []
+
+
+def check_the_identities_of_0_6_0():
+    """A difference means that users lose their stored pages when they upgrade."""
+    extra = {"orbitkv.model_fingerprint": "golden"}
+    digests = {}
+    for make, rank in itertools.product((mha, mla, windowed), ((0, 1), (1, 2))):
+        identities = [pool.identity for pool in link(make(), rank, extra)._pools.values()]
+        digests[make.__name__, rank[1]] = hashlib.sha256(str(identities).encode()).hexdigest()[:16]
+    assert digests == {
+        ("mha", 1): "80e6abdb680f27f7",
+        ("mha", 2): "d1a60f6990b0aa7a",
+        ("mla", 1): "dcd4dad1be76c6ee",
+        ("mla", 2): "dcd4dad1be76c6ee",
+        ("windowed", 1): "a2da2e27fa4061db",
+        ("windowed", 2): "35f6517a38538ed3",
+    }, digests
 
 
 def check_a_window():
@@ -218,9 +363,12 @@ def check_slots_that_are_no_page():
 
 def check_refusals():
     for settings, text in (
-        ({"speculative_algorithm": "EAGLE"}, "speculative decoding (use the HiCache backend"),
+        ({"speculative_algorithm": "DFLASH"}, "other than EAGLE and MTP (use the HiCache backend"),
+        ({"speculative_algorithm": "EAGLE"}, "with 0 draft KV pools"),
+        ({"drafts": [mha(), mha()]}, "with 2 draft KV pools"),
+        ({"drafts": [windowed()]}, "the KV pool SWAKVPool"),
+        ({"enable_linear_replayssm": True}, "--enable-linear-replayssm"),
         ({"disaggregation_mode": "prefill"}, "disaggregated prefill"),
-        ({"attn_dp_size": 2}, "data-parallel attention"),
         ({"attn_cp_size": 2}, "context parallelism"),
         ({"dcp_size": 2}, "decode context parallelism"),
         ({"extra": {"orbitkv.share": "engines"}}, "must be 'exact'"),
@@ -233,6 +381,7 @@ def check_refusals():
         assert refused(lambda: link(mha()), "SGLANG_VIT_ENABLE_CUDA_GRAPH")
     fp4 = mha(kind=memory_pool.MHATokenToKVPoolFP4, size=16)
     assert refused(lambda: link(fp4), "the KV pool MHATokenToKVPoolFP4")
+    assert refused(lambda: link(recurrent(mha(), envelope_layout=True)), "in a strided layout")
     for hook in linking.HOOKS:
         with mock.patch.object(HookRegistry, "_patched", HookRegistry._patched - {hook.target}):
             assert refused(lambda: link(mha()), hook.target)
@@ -334,6 +483,24 @@ def check_the_manager_opens_gpu_memory(cuda):
     assert driver_log()["open"] == 2 * 3, "these two are staged"
 
 
+def check_the_manager_opens_states(cuda):
+    """The layers of each kind of state are parts of one allocation."""
+
+    def make():
+        cache = recurrent(cuda.mha())
+        states = cache.mamba_pool.mamba_cache
+        temporal, *conv = (
+            cuda.empty(each.shape, each.dtype).as_subclass(CudaTensor)
+            for each in (states.temporal, *states.conv)
+        )
+        cache.mamba_pool.mamba_cache = type(states)(conv=conv, temporal=temporal)
+        return cache
+
+    before = driver_log()["open"]
+    copy_every_pool(make, forward_stream=cuda.forward)
+    assert driver_log()["open"] - before == 2 * (3 + 2)
+
+
 def check_copies_wait_for_the_forward_pass(cuda):
     pool, keys = cuda.mha(), new_keys(1)
     linker = link(pool, forward_stream=cuda.forward)
@@ -381,6 +548,10 @@ def check_copies_do_not_wait_for_later_work(cuda):
 
 
 check_the_bytes_of_each_pool()
+check_the_identities_of_0_6_0()
+check_states_drafts_and_indexes()
+check_what_separates_the_further_pools()
+check_each_rank_of_mla_saves_its_state_and_its_draft()
 check_a_window()
 check_lost_pages_are_saved_from_their_own_slots()
 check_what_separates_pages()
@@ -390,6 +561,7 @@ check_refusals()
 fake = FakeCuda()
 with fake.installed():
     check_the_manager_opens_gpu_memory(fake)
+    check_the_manager_opens_states(fake)
     check_copies_wait_for_the_forward_pass(fake)
     check_copies_wait_for_their_slots(fake)
     check_copies_do_not_wait_for_later_work(fake)

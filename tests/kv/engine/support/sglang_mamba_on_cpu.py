@@ -69,6 +69,10 @@ def track(conv_states, ssm_states, slots, mask, targets, *_, **__):
         states[targets[mask]] = states[slots[mask]]
 
 
+def track_all_layers(conv_states, ssm_states, *args, **_):
+    track(conv_states.transpose(0, 1), ssm_states.transpose(0, 1), *args)
+
+
 def to_host(src_ptrs, dst_ptrs, src_indices, dst_indices, page_size):
     for layer, source in enumerate(src_ptrs):
         dst_ptrs[0][dst_indices, layer, 0] = source[src_indices]
@@ -80,11 +84,9 @@ def install(to_device):
     from sglang.srt.layers.attention.mamba import mamba
     from sglang.srt.mem_cache.pool_host import mamba as pool
 
-    # SGLang looks these up for every model with a state, but only a gated delta net calls them.
-    for name in ("fused_gdn_gating_cpu", "fused_sigmoid_gating_delta_rule_update_cpu"):
-        setattr(torch.ops.sgl_kernel, name, None)
     mamba_hook._platform_supports_mamba_cache_extra_buffer = lambda: True
     hybrid_linear_attn_backend.track_mamba_states_if_needed = track
+    hybrid_linear_attn_backend.track_mamba_states_all_layers = track_all_layers
     mamba.causal_conv1d_fn_triton, mamba.causal_conv1d_update_triton = conv_prefill, conv_decode
     mamba.mamba_chunk_scan_combined, mamba.selective_state_update = scan, update
     pool.transfer_kv_all_layer_direct_lf_pf = to_host

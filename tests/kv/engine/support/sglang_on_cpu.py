@@ -10,6 +10,9 @@ import os
 import sys
 import types
 
+import sglang_delta_net_on_cpu
+import sglang_drafts_on_cpu
+import sglang_index_on_cpu
 import sglang_mamba_on_cpu
 import torch
 
@@ -59,6 +62,8 @@ def install():
     for name in ("sgl_kernel", "sgl_kernel.kvcacheio", "sgl_kernel.mamba"):
         module = sys.modules[name] = Absent(name)
         module.__path__, module.__spec__ = [], importlib.machinery.ModuleSpec(name, None)
+    sglang_delta_net_on_cpu.provide_kernels(sys.modules["sgl_kernel.mamba"])
+    sglang_drafts_on_cpu.provide_kernels(sys.modules["sgl_kernel"])
     torch.Tensor.pin_memory = lambda self: self
     torch.cpu.Stream.synchronize = lambda self: None
 
@@ -67,11 +72,15 @@ def install():
 
     Backend._run_sdpa_forward_extend = with_window_slots(Backend._run_sdpa_forward_extend)
     Backend._run_sdpa_forward_decode = with_window_slots(Backend._run_sdpa_forward_decode)
+    Backend.get_cpu_graph_seq_len_fill_value = lambda self: 1  # DP attention pads its batches.
     common._cuda_host_register = common._cuda_host_unregister = lambda *args, **kwargs: None
     mha._cuda_host_unregister = common._cuda_host_unregister
     mha.transfer_kv_all_layer_direct_lf_pf = to_host
     mha.transfer_kv_per_layer_direct_pf_lf = to_device
     sglang_mamba_on_cpu.install(to_device)
+    sglang_delta_net_on_cpu.install()
+    sglang_drafts_on_cpu.install()
+    sglang_index_on_cpu.install()
 
 
 # SGLang's child processes import the main module again, and so run this too.

@@ -1,12 +1,15 @@
 """SGLang's HTTP servers with tiny models. Each starts in seconds once the launcher runs."""
 
 import contextlib
+import fcntl
 import itertools
 import json
 import os
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
+from types import SimpleNamespace
 from typing import NamedTuple
 
 from engines import DEADLINE_S, NO_COMPILER, Driven, adapter_options, private_network, tiny_model
@@ -64,10 +67,11 @@ def recommended(manager, **extra):
     }
 
 
-def linker(manager, policy="wait_complete"):
+def linker(manager, policy="wait_complete", package="orbitkv", **extra):
     """The manual's flags have SGLang's policy, `timeout`, which depends on the machine's speed."""
-    config = {"linker": "OrbitKVLinker", "linker_module_path": "orbitkv.sglang"}
-    config |= {"linker_extra_config": adapter_options(manager.socket), "prefetch_policy": policy}
+    config = {"linker": "OrbitKVLinker", "linker_module_path": f"{package}.sglang"}
+    config |= {"linker_extra_config": adapter_options(manager.socket) | extra}
+    config |= {"prefetch_policy": policy}
     return {
         "enable_unified_cache_external_linker": True,
         "unified_cache_external_linker_backend": "dynamic",
@@ -139,9 +143,9 @@ class Client:
         fields |= {"input_ids": prompt, "sampling_params": sampling, "return_logprob": True}
         reply = json.loads(self.post("/generate", **fields))
         meta = reply["meta_info"]
-        logprobs = [entry[0] for entry in meta["output_token_logprobs"]]
+        logprobs = [entry[0] for entry in meta.get("output_token_logprobs", ())]
         loaded = (meta.get("cached_tokens_details") or {}).get("storage", 0)
-        return Reply(reply["output_ids"], logprobs, meta["cached_tokens"], loaded)
+        return Reply(reply["output_ids"], logprobs, meta.get("cached_tokens", 0), loaded)
 
 
 class Server(Client):
@@ -189,3 +193,21 @@ class Server(Client):
         if self._pid:
             self._launcher.call("stop", self._pid)
             self._pid = None
+
+
+class Gate:
+    """Holds a server's loads between their lookup and their copy."""
+
+    def __init__(self, path):
+        self.path, self.env = path, {"LOAD_GATE": str(path)}
+        path.touch()
+
+    @contextlib.contextmanager
+    def holding(self, server, prompt, **fields):
+        """Sends the prompt, and gives its future reply once its load is held."""
+        with ThreadPoolExecutor(1) as thread, open(self.path) as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            before = self.path.stat().st_size
+            reply = thread.submit(server.generate, prompt, **fields)
+            wait_for(lambda: self.path.stat().st_size > before, "the load", 120)
+            yield SimpleNamespace(reply=reply, release=file.close)
