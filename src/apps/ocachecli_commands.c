@@ -303,7 +303,10 @@ int cli_list(struct cli *cli) {
     if (l.json) {
         puts("]");
     }
-    return cli_flush();
+    if (cli_flush() != 0 || (l.missing[0] != 0 && !cli->opt->allow_partial)) {
+        return CLI_FAILED;
+    }
+    return 0;
 }
 
 /* ---- version ---- */

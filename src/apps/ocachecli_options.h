@@ -75,9 +75,8 @@
     X(UINT64, limit, "limit", "0", "Stop after this many keys. 0 means no limit.",                 \
       .commands = "list ls")                                                                       \
     X(BOOL, allow_partial, "allow-partial", "false",                                               \
-      "If some cluster nodes do not answer, list the keys of the others and name the missing "     \
-      "nodes on standard error. Nodes that are marked down are always skipped, and are named "     \
-      "if keys may be missing.",                                                                   \
+      "If some cluster nodes are down or do not answer, list the keys of the others, name the "    \
+      "missing nodes on standard error, and exit with 0. Otherwise an incomplete list fails.",     \
       .commands = "list ls")                                                                       \
     X(UINT64, count, "count", "0",                                                                 \
       "Stop 'cluster watch' after this many changes. 0 means at Ctrl-C.", .commands = "cluster")   \

@@ -66,8 +66,11 @@ def test_every_kind_of_list_names_a_crashed_owner(cluster, tmp_path):
         assert c("SCAN", 0) == c("KEYS", "*") == REFUSAL + "node2"
     cli = Cli(f"{a.host}:{a.port}")
     listed = cli("ls")
-    assert listed.returncode == 0
+    assert listed.returncode == 1
     assert listed.stderr == "The list is incomplete; these nodes did not answer: node2\n"
+    allowed = cli("ls", "--allow-partial")
+    assert (allowed.returncode, allowed.stdout, allowed.stderr) == (0, listed.stdout, listed.stderr)
+    assert cli("ls", "--json", "--long").returncode == 1
     assert "did not answer: node2" in cli.fails("cp", "-r", "ocache:page/", str(tmp_path / "copy"))
     with ocache.Client(cli.address) as cache, pytest.warns(RuntimeWarning, match="node2"):
         assert list(cache.keys()) == listed.stdout.decode().split()
