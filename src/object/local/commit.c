@@ -64,6 +64,9 @@ bool oc_svc_write_later(struct oc_svc_write *op) {
         !OC_COUNT(oc_timer_start(&w->full_timer, SPACE_RETRY_MS, 0) == 0)) {
         return false;
     }
+    if (w->svc->cfg.needs_room != NULL) {
+        w->svc->cfg.needs_room(w->svc->cfg.wrote_arg);
+    }
     op->no_space = true; /* whoever ends the call leaves the write to the timer */
     oc_list_push_back(&w->full, &op->link);
     return true;

@@ -243,6 +243,7 @@ static int open_service(struct ocache_local_node *n, struct oc_error *err) {
         .max_waiters = MAX_WAITERS,
         .wait_ms = WAIT_MS,
         .wrote = oc_node_wrote,
+        .needs_room = oc_node_needs_room,
         .wrote_arg = n,
         .on_call = n->cfg.on_call == NULL ? NULL : on_call,
         .on_call_user = n,

@@ -59,6 +59,7 @@ struct ocache_local_node {
     struct oc_error load_error;
     uint64_t load_ms;
     _Atomic bool wrote, tick_sleeps;
+    _Atomic bool put_waits; /* for room, since the reclaimer last looked */
 };
 
 static inline uint64_t oc_node_now_ns(const struct ocache_local_node *n) {
@@ -79,5 +80,7 @@ void *oc_node_background(void *node);
 int oc_node_start_renewal(struct ocache_local_node *n, struct oc_error *err);
 /* After every commit. Any thread. */
 void oc_node_wrote(void *node);
+/* Whenever a put has to wait for room. Any thread. */
+void oc_node_needs_room(void *node);
 
 #endif

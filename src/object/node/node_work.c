@@ -1,5 +1,6 @@
 /* What a node does in the background: it loads the store, then one thread does the periodic work
  * and another one reclaims space. A third reads changed certificates and tokens. */
+#include "base/minmax.h"
 #include "object/admin/admin.h"
 #include "object/node/node_int.h"
 #include "object/route/route.h"
@@ -26,6 +27,16 @@ void oc_node_wrote(void *arg) {
     if (atomic_load(&n->tick_sleeps)) {
         pthread_mutex_lock(&n->lock);
         atomic_store(&n->tick_sleeps, false);
+        pthread_cond_broadcast(&n->changed);
+        pthread_mutex_unlock(&n->lock);
+    }
+}
+
+void oc_node_needs_room(void *arg) {
+    struct ocache_local_node *n = (struct ocache_local_node *)arg;
+
+    if (!atomic_exchange(&n->put_waits, true)) {
+        pthread_mutex_lock(&n->lock);
         pthread_cond_broadcast(&n->changed);
         pthread_mutex_unlock(&n->lock);
     }
@@ -121,19 +132,33 @@ static void tick_until_stopped(struct ocache_local_node *n) {
     }
 }
 
-/* With the lock held. A long look is to be only a part of the time; but it may have waited for a
- * lock or the disk, so where space is wanted the next one comes soon, unless the node is idle. */
+/* A long look is to be only a part of the time; but it may have waited for a lock or the disk, so
+ * where space is wanted the next one comes soon, unless the node is idle. */
+static uint64_t reclaim_pause_ns(struct ocache_local_node *n, uint64_t look_ns, bool idle) {
+    uint64_t pause_ns = look_ns * RECLAIM_LOOK_SHARE + (idle ? RECLAIM_IDLE_NS : RECLAIM_LOOK_NS);
+
+    if (atomic_load(&n->put_waits)) {
+        return oc_min(look_ns, RECLAIM_WANTED_NS); /* a look holds locks that writes need */
+    }
+    if (oc_objects_reclaim_wanted(n->objects)) {
+        return oc_min(pause_ns, idle ? RECLAIM_IDLE_NS : RECLAIM_WANTED_NS);
+    }
+    return pause_ns;
+}
+
+/* With the lock held. The first write to an idle node wakes it, and so does a put that waits. */
 static void wait_to_reclaim(struct ocache_local_node *n, uint64_t look_ns) {
-    uint64_t begin = oc_node_now_ns(n), now = begin;
-    uint64_t until = begin + look_ns * RECLAIM_LOOK_SHARE +
-                     (atomic_load(&n->wrote) ? RECLAIM_LOOK_NS : RECLAIM_IDLE_NS);
+    uint64_t begin = oc_node_now_ns(n);
 
-    while (!n->stopping && now < until &&
-           (now - begin < RECLAIM_WANTED_NS || !oc_objects_reclaim_wanted(n->objects))) {
-        uint64_t step = now + (atomic_load(&n->wrote) ? RECLAIM_LOOK_NS : RECLAIM_IDLE_NS);
+    while (!n->stopping) {
+        bool idle = atomic_load(&n->tick_sleeps);
+        uint64_t until = begin + reclaim_pause_ns(n, look_ns, idle);
+        uint64_t now = oc_node_now_ns(n);
 
-        (void)oc_node_wait(n, step < until ? step : until);
-        now = oc_node_now_ns(n);
+        if (now >= until) {
+            return;
+        }
+        (void)oc_node_wait(n, oc_min(until, now + (idle ? RECLAIM_IDLE_NS : RECLAIM_LOOK_NS)));
     }
 }
 
@@ -147,6 +172,7 @@ static void *reclaim_main(void *arg) {
     (void)pthread_setname_np(pthread_self(), "oc-reclaim"); /* a name for people */
     while (!stopping) {
         oc_objects_prepare(n->objects); /* this thread wakes far more often than the other */
+        atomic_store(&n->put_waits, false);
         uint64_t begin = oc_node_now_ns(n);
         bool more = oc_objects_reclaim(n->objects);
         uint64_t look_ns = oc_node_now_ns(n) - begin;

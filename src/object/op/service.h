@@ -59,6 +59,7 @@ struct oc_svc_config {
     size_t max_waiters;       /* operations of one worker waiting for a buffer; more are refused */
     uint64_t wait_ms;         /* how long one waits before it is refused */
     void (*wrote)(void *arg); /* after every commit, on any thread; may be NULL */
+    void (*needs_room)(void *arg); /* likewise, when a put has to wait for the reclaimer */
     void *wrote_arg;
     /* After every call, on its worker's thread; may be NULL. */
     void (*on_call)(void *user, const struct oc_method *method, const char *peer, int code,
