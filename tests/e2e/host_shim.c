@@ -4,6 +4,7 @@
  *   NOWAIT_ERROR      what a read with RWF_NOWAIT fails with; large blocking reads are reported
  *   BARE_FILE_SYSTEM  no size, no fallocate and no fsync of directories
  *   WALL_AHEAD_S      by how much the wall clock is ahead
+ *   STALL_WHILE       the path of a file; while it exists, fdatasync does not return
  *
  * The headers that declare these functions are left out, because they rename some of them. */
 #include <errno.h>
@@ -86,5 +87,17 @@ int clock_gettime(int clock, long *time) {
 
     time[0] += rc == 0 && clock == 0 ? WALL_AHEAD_S : 0; /* CLOCK_REALTIME */
     return rc;
+}
+#endif
+
+#ifdef STALL_WHILE
+int access(const char *path, int mode);
+int usleep(unsigned us);
+
+int fdatasync(int fd) {
+    while (access(STALL_WHILE, 0) == 0) {
+        usleep(10000);
+    }
+    return (int)syscall(SYS_fdatasync, fd);
 }
 #endif

@@ -5,6 +5,7 @@ import socket
 import subprocess
 import threading
 
+import grpc
 import pytest
 from harness import binary, pattern, wait_for
 from privileges import private_mounts
@@ -119,3 +120,21 @@ def test_the_index_stays_within_the_memory_limit(new_node, tmp_path):
         assert n.metrics()["ocache_index_limit_bytes"] == 24 * MIB
         assert is_sanitized() or peak_bytes(n) < limit
         assert n.stop() == 0
+
+
+@pytest.mark.long
+def test_a_put_that_times_out_behind_a_stalled_fsync_says_so(shimmed_node, tmp_path):
+    """The disk limit is small, because only then does a put soon depend on a sync."""
+    stall = tmp_path / "stall"
+    n = shimmed_node([f'-DSTALL_WHILE="{stall}"'], "-max-disk-usage", "32MiB")
+    with n.client() as c:
+        c.put("key", b"first")
+        stall.touch()
+        try:
+            with pytest.raises(grpc.RpcError) as failure:
+                for _ in range(400):
+                    c.put("key", bytes(200_000), timeout=120)
+        finally:
+            stall.unlink()
+        assert failure.value.details() == "timed out waiting for a stalled fsync: check the disk"
+        c.put("key", b"last")

@@ -72,6 +72,17 @@ bool oc_svc_write_later(struct oc_svc_write *op) {
     return true;
 }
 
+void oc_svc_write_give_up(struct oc_svc_write *op, int code) {
+    bool timed_out = code == OC_E_UNAVAILABLE || (code == OC_E_EXHAUSTED && op->no_space_ns != 0);
+
+    if (op->caller == NULL || !timed_out || !oc_objects_sync_is_stalled(op->w->svc->cfg.objects)) {
+        oc_svc_write_fail(op, code, NULL);
+        return;
+    }
+    oc_svc_count_error(op->w->svc, op->caller->method);
+    oc_svc_write_fail(op, code, "timed out waiting for a stalled fsync: check the disk");
+}
+
 int oc_svc_commit_init(struct oc_svc_worker *w) {
     w->commit = (struct oc_svc_commit *)calloc(1, sizeof *w->commit);
     if (w->commit == NULL) {
@@ -137,7 +148,7 @@ static void answer(struct oc_svc_write *op) {
     bytes = op->meta.same_value ? 0 : bytes - op->write.type_len;
     oc_svc_count_write(w->svc, op->is_delete, file, r, bytes);
     if (caller == NULL || r != 0) {
-        oc_svc_write_fail(op, r, NULL);
+        oc_svc_write_give_up(op, r);
         return;
     }
     if (!op->is_delete) {

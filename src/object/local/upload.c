@@ -69,7 +69,7 @@ static void chunks_done(struct oc_job *job) {
     if (op->caller == NULL) {
         oc_svc_write_release(op);
     } else if (op->task_result != 0) {
-        oc_svc_write_fail(op, op->task_result, NULL);
+        oc_svc_write_give_up(op, op->task_result);
     } else if (op->finishing) {
         op->write.upload = op->upload;
         oc_svc_commit_add(op);

@@ -83,6 +83,8 @@ void oc_svc_write_credit(struct oc_svc_write *op);
 /* The store has no space for it now: keep it and try again, as an upload or a commit. False: it
  * waited long enough, or its call is over. */
 bool oc_svc_write_later(struct oc_svc_write *op);
+/* As oc_svc_write_fail, for the store's result. It names a stalled fsync if that is the cause. */
+void oc_svc_write_give_up(struct oc_svc_write *op, int code);
 /* The upload's task, once more. */
 void oc_svc_upload_again(struct oc_svc_write *op);
 

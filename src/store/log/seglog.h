@@ -364,6 +364,7 @@ struct oc_seglog {
     pthread_cond_t sync_cond;
     /* -- under sync_mu -- */
     bool syncing;
+    uint64_t round_began_ns;
     uint64_t rounds_started, rounds_done, last_failed_round;
 
     /* By how much expiry's time is ahead of the monotonic clock: only grows, so that it neither
@@ -543,6 +544,7 @@ bool oc_seglog_backlog(struct oc_seglog *log);
 uint64_t oc_seglog_unsynced_bytes(struct oc_seglog *log); /* of records and value files */
 /* append_mu held: whether puts must wait until the tick has begun its next sync. */
 bool oc_seglog_outruns_sync(const struct oc_seglog *log);
+bool oc_seglog_sync_is_stalled(struct oc_seglog *log); /* a round has run for 10 s */
 bool oc_seglog_is_durable(struct oc_seglog *log, struct oc_log_pos pos);
 /* Let a recovery know that the log is durable up to there: with `force` sync, append a MARK and
  * sync that, when need be. BLOCKS with `force`. */

@@ -18,6 +18,7 @@
 
 #define WAIT_STEP_NS     OC_NS_PER_S
 #define WAIT_DEADLINE_NS (60 * OC_NS_PER_S)
+#define STALLED_NS       (10 * OC_NS_PER_S)
 /* A round behind so much takes about half a second on a slow device, or a busy machine. */
 #define BACKLOG_BYTES (UINT64_C(64) << 20)
 #define BACKLOG_FILES 128u
@@ -307,6 +308,7 @@ static int join_rounds(struct oc_seglog *log, const struct need *need, struct oc
             uint64_t round = ++log->rounds_started;
 
             log->syncing = true;
+            log->round_began_ns = oc_clock_now(log->cfg.clock).mono_ns;
             pthread_mutex_unlock(&log->sync_mu);
             int result = run_round(log, err);
             pthread_mutex_lock(&log->sync_mu);
@@ -333,6 +335,14 @@ bool oc_seglog_sync_fails(struct oc_seglog *log) {
     bool failed = log->rounds_done > 0 && log->last_failed_round == log->rounds_done;
     pthread_mutex_unlock(&log->sync_mu);
     return failed;
+}
+
+bool oc_seglog_sync_is_stalled(struct oc_seglog *log) {
+    pthread_mutex_lock(&log->sync_mu);
+    bool stalled =
+        log->syncing && oc_clock_now(log->cfg.clock).mono_ns >= log->round_began_ns + STALLED_NS;
+    pthread_mutex_unlock(&log->sync_mu);
+    return stalled;
 }
 
 int oc_seglog_sync(struct oc_seglog *log, struct oc_error *err) {

@@ -108,6 +108,8 @@ bool oc_objects_reclaim(struct oc_objects *s);
 /* A write was refused since the last step, or space is short: do not wait long. Any thread, no
  * lock. */
 bool oc_objects_reclaim_wanted(struct oc_objects *s);
+/* A sync of the log has been running for 10 s. Puts and reclaim may wait for it. Any thread. */
+bool oc_objects_sync_is_stalled(struct oc_objects *s);
 
 /* About how many bytes can be written before a value is evicted; rather too few. No lock. */
 uint64_t oc_objects_room(struct oc_objects *s);

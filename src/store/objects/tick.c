@@ -58,6 +58,10 @@ void oc_objects_prepare(struct oc_objects *s) {
     oc_segments_prepare_spare(&s->log);
 }
 
+bool oc_objects_sync_is_stalled(struct oc_objects *s) {
+    return oc_seglog_sync_is_stalled(&s->log);
+}
+
 /* ---- checkpoints ---- */
 
 /* A checkpoint syncs the log, and writers stall while the disk is that busy. A start reads keys and
