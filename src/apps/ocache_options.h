@@ -56,7 +56,7 @@
       .min = 1048576)                                                                              \
     X(UINT64, workers, "workers", "0",                                                             \
       "Number of event loop threads. 0 means one per available CPU, by affinity and cgroup "       \
-      "quota.",                                                                                    \
+      "quota, but at most 64.",                                                                    \
       .max = 64)                                                                                   \
     X(STRING, listen_addr, "listen-addr", ":9000",                                                 \
       "Address for gRPC. An empty host means all addresses; port 0 picks a free port.",            \
