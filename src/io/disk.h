@@ -26,6 +26,8 @@ enum oc_open_flags {
 struct oc_disk_space {
     uint64_t total_bytes; /* of the volume */
     uint64_t free_bytes;  /* available to this user */
+    /* Inodes, likewise. A total of 0: the file system has no limit, or does not report it. */
+    uint64_t total_files, free_files;
 };
 
 /* One of many reads. */

@@ -612,6 +612,8 @@ static int posix_space(void *ctx, struct oc_disk_space *ret, struct oc_error *er
     }
     ret->total_bytes = vfs.f_blocks * unit;
     ret->free_bytes = vfs.f_bavail * unit;
+    ret->total_files = vfs.f_files <= INT64_MAX && vfs.f_favail <= vfs.f_files ? vfs.f_files : 0;
+    ret->free_files = vfs.f_favail;
     return 0;
 }
 

@@ -195,3 +195,27 @@ def test_a_hog_on_the_volume(new_node, shared_volume, size):
         check(c)
         assert put(c)
 
+
+
+@pytest.fixture
+def few_inodes(tmp_path):
+    """The directories of the value files take 256 of them."""
+    with tmpfs(tmp_path, "size=600m,nr_inodes=500") as path:
+        yield path
+
+
+def test_a_volume_without_inodes_evicts_as_a_full_one_does(new_node, few_inodes):
+    n = new_node("-memory", "0", "-max-disk-usage", "0", "-eviction-policy", "fifo", directory=few_inodes / "data")
+    value = pattern(300_000, 1)
+    for life in range(2):
+        with n.client() as c:
+            keys = [f"{life}/{i:03}" for i in range(400)]
+            for key in keys:
+                c.put(key, value)
+            kept = c.list_all()
+            assert kept == keys[-len(kept):], "the oldest go first"
+            assert len(kept) >= 50, "about 200 fit, less the headroom of eviction"
+            assert c.find(keys[-1]) == value
+        wait_for(lambda: "the volume is short of inodes" in n.log(), 30, "the warning")
+        assert n.stop() == 0
+        n.start()

@@ -28,6 +28,8 @@ static const struct row {
      "check the disk; they take up space until the next start"},
     {STORE(refused), "writes found no space and nothing to evict",
      "free space on the volume, or raise -max-disk-usage"},
+    {STORE(inode_shortages), "the volume is short of inodes, so values are evicted early",
+     "each value over 256 KiB takes one; remove other files, or use a file system with more"},
     {STORE(cut_bytes), "bytes at the end of the log were lost in a power failure",
      "-sync controls how much can be lost"},
     {offsetof(struct oc_watch_figures, connections_refused),

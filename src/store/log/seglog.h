@@ -112,6 +112,9 @@ struct oc_space {
     _Atomic uint64_t cap;
     _Atomic uint64_t volume_free; /* as seen last */
     _Atomic uint64_t over; /* the least used since it is more than the cap; UINT64_MAX: it is not */
+    const _Atomic uint64_t *value_files; /* how many there are */
+    _Atomic int64_t files_left;          /* inodes that new value files may take */
+    _Atomic uint64_t file_shortages;     /* refreshes at which inodes, not bytes, were short */
 };
 /* Each may go further than the one before. LAST is for what must find room so that anything can
  * go at all: MARKs, and the tombstones and commit records of a victim. */
@@ -122,8 +125,11 @@ enum oc_space_for {
     OC_SPACE_MOVES,
     OC_SPACE_LAST
 };
-void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes);
+void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes,
+                   const _Atomic uint64_t *value_files);
 void oc_space_refresh(struct oc_space *s); /* BLOCKS */
+/* An inode for a value file; it need not be given back. BLOCKS when they are short. */
+bool oc_space_take_file(struct oc_space *s);
 bool oc_space_take(struct oc_space *s, uint64_t bytes, enum oc_space_for what);
 /* `want`, halved until there is room for it, but no less than `least`. What was taken; 0: nothing.
  */

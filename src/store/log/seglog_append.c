@@ -85,7 +85,7 @@ int oc_seglog_init(struct oc_seglog *log, const struct oc_seglog_config *cfg,
     oc_list_init(&log->flights);
     atomic_init(&log->horizon, UINT64_MAX);
     log->disk->boot_id(log->disk->ctx, log->boot_id);
-    oc_space_init(&log->space, cfg->disk, cfg->max_disk_bytes);
+    oc_space_init(&log->space, cfg->disk, cfg->max_disk_bytes, &log->n.value_files);
     oc_seglog_size_segments(log);
     log->iov_count = 1; /* entry 0 is the header's */
     log->stage = malloc(STAGE_BYTES);

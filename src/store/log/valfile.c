@@ -108,6 +108,9 @@ int oc_valfile_create(struct oc_seglog *log, struct oc_valfile *ret, struct oc_e
     for (int i = 0; i < CREATE_TRIES && rc == OC_E_EXISTS; i++) {
         ret->id = atomic_fetch_add(&log->next_file, 1) + 1;
         rc = create_from_spare(log, ret->id, &h);
+        if (rc != 0 && !oc_space_take_file(&log->space)) {
+            return oc_error_set(err, OC_E_EXHAUSTED, "the volume has no free inodes");
+        }
         if (rc != 0) {
             rc = oc_files_create(&log->files, OC_KIND_VALUE, ret->id, 0, &h, err);
         }
@@ -119,6 +122,9 @@ int oc_valfile_create(struct oc_seglog *log, struct oc_valfile *ret, struct oc_e
         if (rc != OC_E_EXISTS) {
             /* It may have been made before it failed; what stays is removed by the next load. */
             (void)log->disk->unlink(log->disk->ctx, path, NULL);
+        }
+        if (rc == OC_E_EXHAUSTED) {
+            oc_space_refresh(&log->space); /* others fill the volume: reclaim must know */
         }
         return rc == OC_E_EXHAUSTED ? rc : OC_E_UNAVAILABLE;
     }

@@ -322,6 +322,7 @@ static void reclaim_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
     ret->walked_bytes = oc_n_get(&r->walked_bytes);
     ret->carried_tombstones = oc_n_get(&r->carried);
     ret->refused = oc_n_get(&r->refused);
+    ret->inode_shortages = oc_n_get(&s->log.space.file_shortages);
 }
 
 void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {

@@ -396,7 +396,8 @@ struct oc_objects_stats {
     uint64_t unreadable;                            /* entries dropped because their record was */
     uint64_t floored;                               /* … because they lay below the floor */
     uint64_t walked_bytes, carried_tombstones;
-    uint64_t refused; /* writes that found no space and nothing to reclaim */
+    uint64_t refused;         /* writes that found no space and nothing to reclaim */
+    uint64_t inode_shortages; /* looks at the volume that found inodes shorter than bytes */
 };
 void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret);
 /* For tests: are the live bytes of every segment what a walk of the index says? Nothing else may
