@@ -6,7 +6,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
 TABLE = re.compile(r"(?:^\|.*\n)+", re.M)
-ORIGIN = re.compile(r"^Measured on .*", re.M)
+ORIGIN = re.compile(r"^Measured on (.*), at commits (\w+) to \w+\.$", re.M)
 SPREAD = re.compile(r"([\d,.]+) \(([\d,.]+) to ([\d,.]+)\)")
 
 
@@ -36,15 +36,24 @@ def number(text: str) -> float:
     return float(text.split()[0].replace(",", ""))
 
 
-def with_tables(page: str, heading: str, tables: list[str], origin: str) -> str:
-    """Replaces the section's first tables, and the line that says where they were measured."""
+def with_tables(page: str, heading: str, tables: list[str]) -> str:
+    """Replaces the section's first tables."""
     old, remaining = section_of(page, heading), iter(tables)
     new, count = TABLE.subn(lambda _: next(remaining), old, count=len(tables))
     if count < len(tables):
         raise ValueError(f"the section '{heading}' has {count} tables instead of {len(tables)}")
-    if not ORIGIN.search(new):
-        raise ValueError(f"the section '{heading}' has no line that begins with 'Measured on'")
-    return page.replace(old, ORIGIN.sub(lambda _: origin, new))
+    return page.replace(old, new)
+
+
+def with_origin(page: str, machine: str, commit: str) -> str:
+    """Adds a run to the page's line on hardware and commits, which also covers older tables."""
+    found = ORIGIN.search(page)
+    if found is None:
+        raise ValueError("the performance page has no line 'Measured on …, at commits … to ….'")
+    machines, oldest = found.groups()
+    if machine not in machines.split(" and on "):
+        machines += f" and on {machine}"
+    return page.replace(found[0], f"Measured on {machines}, at commits {oldest} to {commit}.")
 
 
 def checked_figures(published: str, measured: str) -> Iterator[tuple[bool, str]]:

@@ -5,6 +5,7 @@ import re
 import statistics
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 import rounds
 
@@ -60,48 +61,35 @@ def noise_of(measured: rounds.Rounds, figure: str, ours: str) -> str:
     return percent(rounds.noise(measured, figure, ours))
 
 
-def resume_tables(outputs: Outputs) -> list[str]:
-    tables = []
-    for event, title in ("moved", "On a second host"), ("restarted", "After an engine restart"):
-        rows = []
-        for benchmark, release in ("resume", "0.36"), ("resume-lmcache", "0.32"):
-            measured = results_of(outputs, benchmark)[event]
-            for name in measured:
-                label, ratio = name, str(rounds.over_ours(measured, "ttft_ms", "orbitkv", name))
-                if name == "orbitkv":
-                    ratio = ""
-                elif name == rounds.CONTROL:
-                    label = CONTROL_LABEL
-                    ratio = f"noise of {noise_of(measured, 'ttft_ms', 'orbitkv')}"
-                ttft = spread_of(measured, name, "ttft_ms")
-                tokens = statistics.fmean(rounds.column(measured, name, "prefill_tokens"))
-                rows.append([label, release, ttft, ratio, f"{tokens:,.0f}"])
-        tables.append(table([title, "vLLM", "TTFT, ms", "÷ orbitkv's", "Prefill tokens"], rows))
-    return tables
+def resume_cells(measured: rounds.Rounds, name: str) -> list[str]:
+    if name == "orbitkv":
+        ratio = ""
+    elif name == rounds.CONTROL:
+        ratio = f"noise of {noise_of(measured, 'ttft_ms', 'orbitkv')}"
+    else:
+        ratio = str(rounds.over_ours(measured, "ttft_ms", "orbitkv", name))
+    tokens = statistics.fmean(rounds.column(measured, name, "prefill_tokens"))
+    return [spread_of(measured, name, "ttft_ms"), ratio, f"{tokens:,.0f}"]
 
 
-def serving_tables(outputs: Outputs) -> list[str]:
-    """A row for each model and workload, from the text that `serving` printed."""
-    rows, contenders = [], []
-    for model in ("dense", "windows"):
-        for section in re.findall(r"^\w+ +median ms.*\n(?:.+\n)+", outputs[model], re.M):
-            header, *lines = (re.split(r" {2,}", line.strip()) for line in section.splitlines())
-            contenders = [line[0] for line in lines]
-            tokens = [f"{int(line[header.index('computed')]):,}" for line in lines]
-            rows.append([f"{header[0]}, {model}", *tokens])
-    return [table(["Workload and model", *contenders], rows)]
+def resume_tables(benchmark: str, release: str, outputs: Outputs) -> list[str]:
+    results = results_of(outputs, benchmark)
+    header = [f"vLLM {release}"]
+    rows = {name: [CONTROL_LABEL if name == rounds.CONTROL else name] for name in results["moved"]}
+    for event, when in ("moved", "on a second host"), ("restarted", "after a restart"):
+        header += [f"TTFT {when}, ms", "÷ orbitkv's", "Prefill tokens"]
+        for name, row in rows.items():
+            row += resume_cells(results[event], name)
+    return [table(header, list(rows.values()))]
 
 
 def modelled_tables(outputs: Outputs) -> list[str]:
-    sources = {"pool": "", "ssd": " from the SSD", "peer": " from a peer"}
     rows: dict[str, dict[str, object]] = {}
     for gpu in GPUS:
         measured = results_of(outputs, gpu)["modelled"]
-        for source in filter(measured.get, sources):
-            for case in measured[source][0]:
-                ratios = rounds.ratios(measured, case, source, "offloading")
-                ratio = rounds.Comparison(ratios, rounds.noise(measured, case, "pool"))
-                rows.setdefault(case + sources[source], dict.fromkeys(GPUS, ""))[gpu] = ratio
+        for case in measured["pool"][0]:
+            ratio = rounds.ours_over(measured, case, "pool", "offloading")
+            rows.setdefault(case, dict.fromkeys(GPUS, ""))[gpu] = ratio
     lines = [[case, *columns.values()] for case, columns in rows.items()]
     return [table(["Modelled link to the GPU", *GPUS.values()], lines)]
 
@@ -210,10 +198,15 @@ SECTIONS = [
     Section(
         "kv",
         "TTFT after rerouting or an engine restart",
-        ("resume", "resume-lmcache"),
-        resume_tables,
+        ("resume",),
+        partial(resume_tables, "resume", "0.36"),
     ),
-    Section("kv", "Prefill tokens under concurrent traffic", ("dense", "windows"), serving_tables),
+    Section(
+        "kv",
+        "Compared with LMCache",
+        ("resume-lmcache",),
+        partial(resume_tables, "resume-lmcache", "0.32"),
+    ),
     Section("kv", "TTFT on a modelled GPU", tuple(GPUS), modelled_tables),
     Section("kv", "Compared with vLLM's file tier", ("file-tier",), file_tier_tables),
     Section("object", "A full cache on disk", ("full",), full_tables),

@@ -1,5 +1,6 @@
 """The rules by which the benchmarks' rounds become published figures."""
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -17,21 +18,19 @@ import tables  # noqa: E402
 CONTROL = [101, 102, 103, 105, 140]
 PAGE = """# Title
 
+Measured on 2 cores, at commits aaa to bbb.
+
 ## Speed
 
 | Case | Rate |
 |---|---|
 | get | 1,200 (900 to 1,300) |
 
-Measured on a slow machine.
-
 ## Size
 
 | Case | Bytes |
 |---|---|
 | get | 7 |
-
-Measured on a small machine.
 """
 
 
@@ -80,11 +79,40 @@ def test_a_round_ends_before_the_next_begins_and_the_order_varies():
 
 def test_a_new_table_changes_only_its_own_section():
     table = tables.table(["Case", "Rate"], [["put", 5]])
-    page = pages.with_tables(PAGE, "Speed", [table], "Measured on a fast machine.")
     expected = PAGE.replace("| get | 1,200 (900 to 1,300) |", "| put | 5 |")
-    assert page == expected.replace("slow", "fast")
+    assert pages.with_tables(PAGE, "Speed", [table]) == expected
     with pytest.raises(ValueError, match="has 1 tables instead of 2"):
-        pages.with_tables(PAGE, "Speed", [table, table], "")
+        pages.with_tables(PAGE, "Speed", [table, table])
+
+
+@pytest.mark.parametrize(
+    ("machine", "named"), [("2 cores", "2 cores"), ("192 cores", "2 cores and on 192 cores")]
+)
+def test_a_new_run_keeps_the_origin_of_the_other_tables(machine, named):
+    page = pages.with_origin(pages.with_origin(PAGE, machine, "ccc"), machine, "ddd")
+    assert page == PAGE.replace("2 cores", named).replace("bbb", "ddd")
+
+
+@pytest.mark.parametrize("cache", ["kv", "object"])
+def test_a_page_gives_its_origin_once_and_has_the_generated_sections(cache):
+    page = pages.path_of(cache).read_text()
+    assert len(pages.ORIGIN.findall(page)) == page.count("Measured on") == 1
+    assert all(pages.tables_of(page, s.heading) for s in tables.SECTIONS if s.cache == cache)
+
+
+@pytest.mark.parametrize("section", tables.SECTIONS[:2], ids=lambda section: section.heading)
+def test_resumed_conversations_fill_the_published_columns(section):
+    def event(ours_ms):
+        times = {"orbitkv": ours_ms, rounds.CONTROL: ours_ms, "no connector": 800}
+        return {name: [{"ttft_ms": ms, "prefill_tokens": ms / 10}] for name, ms in times.items()}
+
+    output = json.dumps({"moved": event(100), "restarted": event(200)})
+    (table,) = section.tables(dict.fromkeys(section.benchmarks, output))
+    header, ours, _control, alone = pages.rows_of(table)
+    (published,) = pages.tables_of(pages.path_of("kv").read_text(), section.heading)
+    assert header == pages.rows_of(published)[0]
+    assert ours == ["orbitkv", "100 (100 to 100)", "", "10", "200 (200 to 200)", "", "20"]
+    assert (alone[2], alone[5]) == ("8.00 (8.00 to 8.00)", "4.00 (4.00 to 4.00)")
 
 
 @pytest.mark.parametrize(("median", "agrees"), [("899", False), ("1,300", True), ("1,310", False)])
