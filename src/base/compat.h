@@ -5,6 +5,7 @@
 #define OC_BASE_COMPAT_H
 
 #include <fcntl.h>
+#include <netinet/tcp.h>
 #include <semaphore.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
@@ -21,6 +22,12 @@
 #endif
 #ifndef MADV_COLLAPSE
 #define MADV_COLLAPSE 25 /* Linux 6.1 */
+#endif
+#ifndef TCP_RTO_MIN_US
+#define TCP_RTO_MIN_US 45 /* Linux 6.15 */
+#endif
+#ifndef TCP_DELACK_MAX_US
+#define TCP_DELACK_MAX_US 46 /* Linux 6.15 */
 #endif
 
 #if __GLIBC_PREREQ(2, 30)

@@ -94,6 +94,32 @@ uint32_t oc_crc32c_copy(uint32_t crc, void *dst, const void *src, size_t len) {
     return crc;
 }
 
+/* Of two polynomials, modulo the CRC's. They are reflected, so the top bit stands for 1. */
+static uint32_t crc_product(uint32_t a, uint32_t b) {
+    uint32_t product = 0;
+
+    for (uint32_t bit = UINT32_C(1) << 31; bit != 0; bit >>= 1) {
+        if ((a & bit) != 0) {
+            product ^= b;
+        }
+        b = (b & 1) != 0 ? (b >> 1) ^ UINT32_C(0x82f63b78) : b >> 1; /* times x */
+    }
+    return product;
+}
+
+/* Each further byte multiplies by x^8, and the powers come from repeated squaring. */
+uint32_t oc_crc32c_shift(uint32_t crc, uint64_t bytes_after) {
+    uint32_t power = UINT32_C(1) << (31 - 8);
+
+    for (uint64_t left = bytes_after; left != 0; left >>= 1) {
+        if ((left & 1) != 0) {
+            crc = crc_product(crc, power);
+        }
+        power = crc_product(power, power);
+    }
+    return crc;
+}
+
 const char *oc_crc32c_name(void) {
 #ifdef OC_HAVE_ISAL
     return "isal";

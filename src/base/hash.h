@@ -21,6 +21,10 @@ uint32_t oc_crc32c(uint32_t crc, const void *data, size_t len);
 /* As oc_crc32c, while copying: dst and src do not overlap. */
 uint32_t oc_crc32c_copy(uint32_t crc, void *dst, const void *src, size_t len);
 
+/* The CRC of a piece as a term in that of a longer range, in which `bytes_after` follow it. The
+ * range's CRC is the xor of the terms of all its pieces. */
+uint32_t oc_crc32c_shift(uint32_t crc, uint64_t bytes_after);
+
 /* Which implementation the machine got: "isal", "sse42", "table". */
 const char *oc_crc32c_name(void);
 

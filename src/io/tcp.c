@@ -9,9 +9,11 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
+#include <sys/sendfile.h>
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/compat.h"
 #include "io/tls_impl.h"
 
 /* Bytes that one connection may read per turn, so that one fast peer does not starve the others,
@@ -22,6 +24,12 @@
 #define CLOSE_DISCARD_ROUNDS 4
 /* How long a closed connection may take for what TLS has encrypted already. */
 #define CLOSE_FLUSH_MS 5000u
+/* The kernel refuses timers below two of its ticks, which are 1 to 10 ms long. */
+#define SHORT_ACK_MS        5u
+#define COARSE_SHORT_ACK_MS 15u
+/* A retransmission waits this many times the peer's limit, which its kernel rounds up to ticks. */
+#define RTO_ACKS       2u
+#define DEFAULT_RTO_MS 200u
 
 static void make_ready(struct oc_tcp *t) {
     if (oc_list_empty(&t->ready_link) && !t->closing) {
@@ -441,6 +449,35 @@ int64_t oc_tcp_raw_writev(struct oc_tcp *t, const struct iovec *iov, int iov_cou
     return read_errno(errno);
 }
 
+int64_t oc_tcp_try_sendfile(struct oc_tcp *t, int fd, uint64_t offset, size_t len) {
+    off_t at = (off_t)offset;
+    ssize_t n;
+
+    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
+    OC_CHECK(t->tls == NULL && len > 0);
+    if (t->closing) {
+        return OC_E_CANCELLED;
+    }
+    if (!t->writable) {
+        return 0;
+    }
+    do {
+        n = sendfile(t->fd, fd, &at, len);
+    } while (n < 0 && errno == EINTR);
+    if (n > 0) {
+        return n; /* A short count does not prove that the socket is full, so the next call asks. */
+    }
+    if (n < 0 && errno == EAGAIN) {
+        t->writable = false;
+        return 0;
+    }
+    if (n == 0 || errno == EINVAL || errno == ENOSYS || errno == EOPNOTSUPP || errno == EPERM ||
+        errno == EACCES) {
+        return OC_E_UNIMPLEMENTED;
+    }
+    return read_errno(errno);
+}
+
 void oc_tcp_want_write(struct oc_tcp *t) {
     OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
     OC_CHECK(t->events != NULL);
@@ -484,6 +521,39 @@ uint64_t oc_tcp_rtt_ns(struct oc_tcp *t) {
     return !t->closing && getsockopt(t->fd, IPPROTO_TCP, TCP_INFO, &info, &len) == 0
                ? info.tcpi_rtt * UINT64_C(1000)
                : 0;
+}
+
+static bool set_timer(int fd, int option, unsigned ms) {
+    const unsigned us = ms * 1000;
+
+    return setsockopt(fd, IPPROTO_TCP, option, &us, sizeof us) == 0;
+}
+
+unsigned oc_tcp_short_ack_ms(void) {
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
+    unsigned ms = 0;
+
+    if (fd < 0) {
+        return 0;
+    }
+    if (set_timer(fd, TCP_DELACK_MAX_US, SHORT_ACK_MS)) {
+        ms = SHORT_ACK_MS;
+    } else if (set_timer(fd, TCP_DELACK_MAX_US, COARSE_SHORT_ACK_MS)) {
+        ms = COARSE_SHORT_ACK_MS;
+    }
+    (void)close(fd); /* never used */
+    return ms;
+}
+
+void oc_tcp_shorten_timers(struct oc_tcp *t, unsigned own_ack_ms, unsigned peer_ack_ms) {
+    OC_MAGIC_CHECK(t, OC_TCP_MAGIC);
+    if (t->closing || own_ack_ms == 0) {
+        return;
+    }
+    (void)set_timer(t->fd, TCP_DELACK_MAX_US, own_ack_ms); /* it has worked on another socket */
+    if (peer_ack_ms > 0 && peer_ack_ms < DEFAULT_RTO_MS / RTO_ACKS) {
+        (void)set_timer(t->fd, TCP_RTO_MIN_US, RTO_ACKS * peer_ack_ms); /* or the default stays */
+    }
 }
 
 uint64_t oc_tcp_untaken(struct oc_tcp *t) {

@@ -34,6 +34,11 @@ void oc_tcp_read_stop(struct oc_tcp *tcp);
 /* Send as much as the kernel takes at once. Returns bytes taken (0 when the socket is full or
  * earlier bytes are still queued) or a negative OC_E_…; nothing is kept. */
 int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_count);
+/* The same for a range of a file, without TLS. The kernel copies nothing, but refers to the file's
+ * pages until the peer has acknowledged them, or on one host until it has read them. The process
+ * must ignore SIGPIPE. OC_E_UNIMPLEMENTED: this file or this system cannot, and nothing was sent.
+ */
+int64_t oc_tcp_try_sendfile(struct oc_tcp *tcp, int fd, uint64_t offset, size_t len);
 /* When the connection fails, `read` first gets all that the kernel has received, even if reading
  * was stopped. */
 void oc_tcp_keep_input(struct oc_tcp *tcp);
@@ -57,6 +62,13 @@ uint64_t oc_tcp_untaken(struct oc_tcp *tcp);
 void oc_tcp_stall_limit(struct oc_tcp *tcp, uint64_t ms);
 /* Has the kernel probe a silent peer, at the system's intervals. */
 void oc_tcp_keep_alive(struct oc_tcp *tcp);
+/* A short time to which this kernel can limit its delay of ACKs. 0: it cannot, as before
+ * Linux 6.15. */
+unsigned oc_tcp_short_ack_ms(void);
+/* Recovers sooner from the loss of a burst's last packets. It delays ACKs by at most `own_ack_ms`,
+ * and lowers the minimum retransmission timeout as far as the peer's limit allows. Each is a result
+ * of oc_tcp_short_ack_ms; with 0 the kernel's default stays. */
+void oc_tcp_shorten_timers(struct oc_tcp *tcp, unsigned own_ack_ms, unsigned peer_ack_ms);
 /* The kernel's estimate of the round trip; 0 if it has none. */
 uint64_t oc_tcp_rtt_ns(struct oc_tcp *tcp);
 

@@ -84,6 +84,12 @@ def digest(identity, block_bytes, tenant=b"default"):
     return hashlib.sha256(b"orbitkv namespace 1\0%s\0" % tenant + identity.join(sizes)).digest()
 
 
+def read_request(token, first, count, version=1, stripe=(0, 0), ack_ms=0):
+    """With the defaults, it is as releases up to 0.6 send it."""
+    fields = (token, first, count, *stripe, ack_ms)
+    return struct.pack("<4sIQ16sIIQQI4x", b"OKVR", version, 1 << 63, *fields)
+
+
 class Requester:
     """Talks to `source` in the name of the member "b"."""
 
@@ -138,15 +144,15 @@ class Requester:
         reply = self.call("CloseTransfer", ticket=ticket)
         return reply if isinstance(reply, Code) else reply.released_blocks
 
-    def lane(self, token, first, count, version=1):
+    def lane(self, token, first, count, version=1, **fields):
         lane = connect(self.window.tcp_port, self.tls)
-        lane.sendall(struct.pack("<4sIQ16sII24x", b"OKVR", version, 1 << 63, token, first, count))
+        lane.sendall(read_request(token, first, count, version, **fields))
         return lane
 
-    def read(self, token, first, count, nbytes, version=1):
+    def read(self, token, first, count, nbytes, version=1, **fields):
         """Up to `nbytes`; less if the source resets the connection."""
         data = bytearray()
-        with self.lane(token, first, count, version) as lane:
+        with self.lane(token, first, count, version, **fields) as lane:
             try:
                 while len(data) < nbytes and (more := lane.recv(MIB)):
                     data += more

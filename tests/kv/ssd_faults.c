@@ -1,5 +1,5 @@
 /* Preloaded into a manager, this makes its disk misbehave. A fault lasts while a file of its name
- * exists in the directory $SSD_FAULTS. It applies to the segments' data files. */
+ * exists in the directory $SSD_FAULTS. It applies to the segments' data files, or to sendfile. */
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/sendfile.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -33,11 +34,8 @@ static bool is_on(const char *fault) {
 }
 
 /* Creates the file "stalled" to show that a request has got here. */
-static void delay(void) {
-    if (is_on("slow")) {
-        (void)poll(NULL, 0, 5); /* a pause */
-    }
-    for (bool first = true; is_on(writing ? "stall_write" : "stall_read"); first = false) {
+static void stall(const char *fault) {
+    for (bool first = true; is_on(fault); first = false) {
         if (first) {
             (void)close(creat(path_of("stalled"), 0600)); /* the test notices a failure */
         }
@@ -45,7 +43,23 @@ static void delay(void) {
     }
 }
 
+static void delay(void) {
+    if (is_on("slow")) {
+        (void)poll(NULL, 0, 5); /* a pause */
+    }
+    stall(writing ? "stall_write" : "stall_read");
+}
+
 /* NOLINTBEGIN(readability-inconsistent-declaration-parameter-name): glibc's are reserved. */
+ssize_t sendfile64(int socket, int file, off64_t *offset, size_t bytes) {
+    if (is_on("no_sendfile")) {
+        errno = EINVAL;
+        return -1;
+    }
+    stall("stall_sendfile");
+    return REAL(sendfile64)(socket, file, offset, bytes);
+}
+
 int openat64(int dir, const char *name, int flags, ...) {
     va_list args;
 

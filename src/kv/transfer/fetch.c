@@ -472,6 +472,8 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     f->ticket.window = f->read.window = f->source->window;
     f->read.source = f->owner.incarnation;
     f->read.node_id = f->owner.node_id;
+    f->read.stripes = f->source->tcp_stripes ? f->plan.stripes : 1;
+    f->read.source_ack_ms = f->source->tcp_ack_ms;
     f->transport = oc_book_transport(f->source, now_ns(f));
     oc_kv_addr_at_port(f->owner.endpoint,
                        f->transport == OC_TRANSPORT_TCP ? f->source->port
@@ -513,6 +515,8 @@ static void choose_transport(const struct oc_kv_fetch *f,
     struct oc_book_source *source = f->source;
 
     source->port = (uint16_t)reply->tcp_port;
+    source->tcp_stripes = reply->tcp_stripes;
+    source->tcp_ack_ms = reply->tcp_ack_ms;
     source->transport_port = 0;
     for (unsigned i = OC_TRANSPORT_COUNT; source->transport_port == 0 && i-- > 0;) {
         struct oc_kv_transport *t = transfer_of(f)->transports[i];

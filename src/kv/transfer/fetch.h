@@ -40,6 +40,7 @@ struct oc_kv_plan {
     struct oc_speed_query query;
     struct oc_span last; /* of the query's keys that the owner has; may be empty */
     uint64_t series;     /* see struct oc_kv_read */
+    unsigned stripes;    /* likewise */
     bool insists;        /* it accepts no referral */
     bool trial;          /* it only measures the peer, so nobody finds or joins it */
     bool moved_in;       /* the peer moves these blocks here; no engine has asked for them */

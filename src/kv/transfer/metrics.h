@@ -49,6 +49,10 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
       "Payload bytes received, before verification.")                                              \
     X(COUNTER, SENT_BYTES, "orbitkv_transfer_sent_bytes_total",                                    \
       "Payload bytes sent to peers over TCP, or granted for another transport.")                   \
+    X(COUNTER, STRIPED_BYTES, "orbitkv_transfer_striped_bytes_total",                              \
+      "Received bytes of blocks that were each spread over several TCP connections.")              \
+    X(COUNTER, ZERO_COPY_BYTES, "orbitkv_transfer_zero_copy_bytes_total",                          \
+      "Payload bytes sent to peers over TCP without a copy.")                                      \
     X(COUNTER, READ_BY, "orbitkv_transport_read_bytes_total",                                      \
       "Verified bytes fetched from peers, by transport.", .labels = {&by_transport})               \
     X(COUNTER, GRANTED_BY, "orbitkv_transport_granted_bytes_total",                                \

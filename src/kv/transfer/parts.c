@@ -273,6 +273,7 @@ static void make_plan(const struct parts_walk *w, struct oc_kv_plan *plan) {
         plan->series = p->query.number;
     }
     if (plan->keys.count > 0) {
+        plan->stripes = oc_speed_stripes(&holders[best], w->ns->block_bytes, p->query.left_bytes);
         plan->last = last_held(w, &plan->owner);
         start_trials(w, found, usable, &holders[best]);
     }

@@ -67,12 +67,12 @@ static void grant_free(struct oc_kv_export *e) {
 }
 
 /* The budget is free at once. The blocks stay pinned until the last lane has let go of them. */
-static void end_grant(struct oc_kv_source *s, struct oc_hold *hold) {
+static void end_grant(struct oc_kv_source *s, struct oc_hold *hold, bool abandoned) {
     struct grant *g = OC_CONTAINER(hold, struct grant, hold);
 
     oc_windows_release(&s->windows, hold);
     if (hold->transport == OC_TRANSPORT_TCP) {
-        oc_kv_tcp_revoke(s->transfer->tcp, &g->export);
+        oc_kv_tcp_revoke(s->transfer->tcp, &g->export, abandoned);
     } else {
         grant_free(&g->export);
     }
@@ -87,7 +87,7 @@ void oc_kv_source_unlinked(struct oc_kv_source *s, const struct oc_kv_uuid *wind
     struct oc_hold *hold;
 
     while ((hold = oc_windows_unlinked(&s->windows, window)) != NULL) {
-        end_grant(s, hold);
+        end_grant(s, hold, true);
     }
 }
 
@@ -113,7 +113,7 @@ static void sweep(struct oc_timer *timer) {
         if (verdict == OC_HOLD_REVOKE) {
             oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
                            OC_F_U64("bytes", g->hold.bytes));
-            end_grant(s, &g->hold);
+            end_grant(s, &g->hold, true);
         } else if (verdict == OC_HOLD_OVERDUE) {
             oc_log_limited(OC_LOG_WARN, "a transfer is overdue; its blocks stay pinned",
                            OC_F_STR("transport", oc_kv_transport_name(g->hold.transport)),
@@ -595,7 +595,7 @@ static void close_ticket(struct oc_call *call, const struct oc_kv_services *serv
     }
     if (hold != NULL) {
         reply.released_blocks = (uint32_t)OC_CONTAINER(hold, struct grant, hold)->export.count;
-        end_grant(services->source, hold);
+        end_grant(services->source, hold, false);
     }
     oc_kv_reply(call, &reply.base);
 }
@@ -645,7 +645,7 @@ void oc_kv_source_done(struct oc_kv_source *s) {
         on_waiter_closed(&OC_CONTAINER(it, struct waiting, request.link)->parked);
     }
     oc_list_each_safe (it, tmp, &s->windows.holds) {
-        end_grant(s, OC_CONTAINER(it, struct oc_hold, link));
+        end_grant(s, OC_CONTAINER(it, struct oc_hold, link), false);
     }
     oc_timer_done(&s->sweep);
     oc_timer_done(&s->dispatch);

@@ -23,7 +23,10 @@ struct oc_kv_read_request {
     uint64_t features;
     struct oc_kv_uuid token;
     uint32_t first, count; /* blocks of the grant */
-    uint8_t reserved[24];
+    /* Releases up to 0.6 send zeros for the rest, and ignore it. */
+    uint64_t from, to; /* unless both are 0: only these bytes of one block; see `tcp_stripes` */
+    uint32_t ack_ms;   /* the longest that the requester delays an ACK; 0: unknown */
+    uint8_t reserved[4];
 };
 static_assert(sizeof(struct oc_kv_read_request) == 64, "wire format");
 
@@ -53,6 +56,8 @@ struct oc_kv_tcp {
     unsigned running_parts; /* of the requester's reads */
     struct oc_listener *listener;
     uint16_t port;
+    unsigned ack_ms;      /* see oc_tcp_short_ack_ms */
+    _Atomic bool copies;  /* the source cannot send without a copy */
     pthread_mutex_t lock; /* guards `exports`; no other lock is taken under it */
     struct oc_map exports;
 };
@@ -83,7 +88,11 @@ struct oc_kv_export {
 };
 
 int oc_kv_tcp_export(struct oc_kv_tcp *tcp, struct oc_kv_export *e);
-void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e);
+/* Sockets may still refer to the blocks' pages. A requester that has closed its ticket wants no
+ * more bytes. If it has `abandoned` the ticket instead, those sockets are reset before the release.
+ * A requester on this host can even then read a page that has been reused, which fails its
+ * checksum. */
+void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e, bool abandoned);
 
 /* ---- the requester ---- */
 

@@ -9,10 +9,10 @@
 #include "base/plant.h"
 #include "base/stream_copy.h"
 #include "core/kv/member/member.h"
+#include "core/kv/ticket/speed.h"
 #include "kv/transfer/tcp.h"
 
-#define PART_BYTES_MIN (UINT64_C(512) << 10)
-#define CHECK_MS       50u /* how soon a silent lane sees that its read is cancelled */
+#define CHECK_MS 50u /* how soon a silent lane sees that its read is cancelled */
 /* Opened ahead of the first read. Only large reads need more, and open them. */
 #define PREPARED_LANES 8u
 #define IDLE_LANES_MAX 64u /* of one thread */
@@ -26,11 +26,10 @@ struct receive_lane {
     struct oc_connect *connect;
     struct oc_tcp *tcp;
     bool ready;        /* connected, and past the TLS handshake */
+    bool has_timers;   /* oc_tcp_shorten_timers has been called */
     bool may_be_stale; /* it has idled since its last byte, so the source may have closed it */
     struct oc_timer timer;
     struct oc_kv_read_part *part;
-    uint64_t at; /* in the current block */
-    uint32_t slot, crc;
     uint64_t silent_ms; /* counted in checks, so a pause of this process does not count */
 };
 
@@ -43,9 +42,12 @@ static void read_done(struct oc_letter *letter) {
 
     read->parts[0].thread->tcp->running_parts -= read->part_count;
     for (unsigned i = 0; i < read->part_count && code == 0; i++) {
-        verified += read->parts[i].verified;
         code = read->parts[i].code;
     }
+    while (verified < read->count && atomic_load(&read->complete[verified])) {
+        verified++;
+    }
+    OC_CHECK(code != 0 || verified == read->count);
     read->done(read, verified, code);
 }
 
@@ -178,9 +180,18 @@ static void send_request(struct receive_lane *l) {
                                          .features = OC_KV_PEER_FEATURES,
                                          .token = l->part->read->token,
                                          .first = l->part->first,
-                                         .count = l->part->count};
+                                         .count = l->part->count,
+                                         .ack_ms = l->thread->tcp->ack_ms};
     const struct iovec iov = {&request, sizeof request};
 
+    if (l->part->read->stripes > 1) {
+        request.from = l->part->stripe.from;
+        request.to = l->part->stripe.to;
+    }
+    if (!l->has_timers) {
+        l->has_timers = true;
+        oc_tcp_shorten_timers(l->tcp, request.ack_ms, l->part->read->source_ack_ms);
+    }
     /* The socket's send buffer is empty, so it takes all or has failed. */
     if (oc_tcp_try_writev(l->tcp, &iov, 1) != (int64_t)sizeof request) {
         lose(l);
@@ -200,27 +211,45 @@ static void begin_part(struct receive_lane *l, struct oc_kv_read_part *part) {
     }
 }
 
-/* Takes bytes up to the end of the current slot. False if that slot's checksum is wrong. */
-static bool consume(struct receive_lane *l, struct oc_span *bytes) {
-    const struct oc_kv_block *b = l->part->read->blocks[l->part->first + l->part->verified];
-    uint8_t *to = l->thread->tcp->pool->base + b->extent.offset + l->at;
-    uint64_t left = b->ns->slot_offsets[l->slot + 1] - l->at;
-    size_t n = bytes->len < left ? bytes->len : left;
+/* The lane that brings a block's last stripe verifies the slots that its stripes share. */
+static bool end_stripe(struct oc_kv_read *read, size_t block) {
+    uint32_t sum = 0;
 
-    l->crc = oc_stream_copy_crc32c(l->crc, to, bytes->p, n);
-    l->at += n;
-    *bytes = oc_span(bytes->p + n, bytes->len - n);
-    if (n < left) {
+    if (atomic_fetch_sub(&read->stripes_left[block], 1) > 1) {
         return true;
     }
-    if (l->crc != b->crcs[l->slot] && !OC_PLANT(KV_NO_VERIFY)) {
+    for (size_t i = block * read->stripes; i < (block + 1) * read->stripes; i++) {
+        if (!oc_stripe_join(&read->parts[i].stripe, &sum)) {
+            return false;
+        }
+    }
+    atomic_store(&read->complete[block], true);
+    return true;
+}
+
+/* Takes bytes up to the end of the current slot or stripe. False if a checksum is wrong. */
+static bool consume(struct oc_kv_read_part *p, struct oc_span *bytes) {
+    size_t block = p->first + p->arrived;
+    const struct oc_kv_block *b = p->read->blocks[block];
+    const struct oc_stripe_slots slots = {b->ns->slot_offsets, b->crcs};
+    struct oc_stripe *s = &p->stripe;
+    size_t n = oc_min(bytes->len, oc_stripe_run(s, slots));
+
+    s->crc = oc_stream_copy_crc32c(s->crc, p->thread->tcp->pool->base + b->extent.offset + s->at,
+                                   bytes->p, n);
+    *bytes = oc_span(bytes->p + n, bytes->len - n);
+    if (!oc_stripe_advance(s, slots, n) && !OC_PLANT(KV_NO_VERIFY)) {
         return false;
     }
-    l->crc = 0;
-    if (++l->slot == b->ns->slot_count) {
-        l->at = l->slot = 0;
-        atomic_store(&l->part->read->complete[l->part->first + l->part->verified++], true);
+    if (s->at < s->to) {
+        return true;
     }
+    p->arrived++;
+    if (p->read->stripes > 1) {
+        return end_stripe(p->read, block);
+    }
+    oc_stripe_init(s, b->ns->block_bytes, 0, 1);
+    atomic_store(&p->read->complete[block], true);
     return true;
 }
 
@@ -235,13 +264,16 @@ static void on_read(void *user, struct oc_span bytes) {
     l->may_be_stale = false;
     atomic_fetch_add_explicit(&l->part->read->received_bytes, bytes.len, memory_order_relaxed);
     oc_kv_count(l->thread->tcp->metrics, OC_KV_T_RECEIVED_BYTES, 0, (int64_t)bytes.len);
-    while (bytes.len > 0 && l->part->verified < l->part->count) {
-        if (!consume(l, &bytes)) {
+    if (l->part->read->stripes > 1) {
+        oc_kv_count(l->thread->tcp->metrics, OC_KV_T_STRIPED_BYTES, 0, (int64_t)bytes.len);
+    }
+    while (bytes.len > 0 && l->part->arrived < l->part->count) {
+        if (!consume(l->part, &bytes)) {
             fail(l, OC_E_DATA_LOSS);
             return;
         }
     }
-    if (l->part->verified < l->part->count) {
+    if (l->part->arrived < l->part->count) {
         return;
     }
     if (bytes.len > 0) {
@@ -384,33 +416,56 @@ static void start_part(struct oc_letter *letter) {
 
 /* ---- from the control loop ---- */
 
+/* Sets `stripes` and `part_count`, for at most so many lanes. */
+static void divide(struct oc_kv_read *read, uint64_t lanes) {
+    uint64_t worth = read->count * read->blocks[0]->ns->block_bytes / OC_SPEED_PART_BYTES;
+
+    read->stripes = (unsigned)oc_max(oc_min(read->stripes, lanes / read->count), 1);
+    if (read->stripes > 1) {
+        read->part_count = read->stripes * (unsigned)read->count;
+    } else {
+        read->part_count = (unsigned)oc_min(oc_min(lanes, read->count), oc_max(worth, 1));
+    }
+}
+
+static void init_part(struct oc_kv_read *read, unsigned i, struct oc_kv_tcp_thread *thread) {
+    struct oc_kv_read_part *p = &read->parts[i];
+
+    *p = (struct oc_kv_read_part){.letter = {.fn = start_part},
+                                  .read = read,
+                                  .thread = thread,
+                                  .first = (uint32_t)(read->count * i / read->part_count)};
+    if (read->stripes > 1) {
+        p->count = 1;
+        atomic_init(&read->stripes_left[p->first], read->stripes);
+    } else {
+        p->count = (uint32_t)(read->count * (i + 1) / read->part_count) - p->first;
+    }
+    oc_stripe_init(&p->stripe, read->blocks[0]->ns->block_bytes, i % read->stripes, read->stripes);
+}
+
 void oc_kv_tcp_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
     struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
-    uint64_t worth = read->count * read->blocks[0]->ns->block_bytes / PART_BYTES_MIN;
-    unsigned parts = tcp->thread_count < read->count ? tcp->thread_count : (unsigned)read->count;
-
-    parts = (unsigned)oc_min(parts, oc_max(worth, 1));
     uint64_t spare = oc_max(oc_excess(2 * (uint64_t)tcp->max_lanes, tcp->running_parts), 1);
-    if (parts > spare) {
-        log_lane_limit(tcp);
-        parts = (unsigned)spare;
-    }
-    tcp->running_parts += parts;
-    read->part_count = parts;
-    atomic_init(&read->running, parts);
-    for (unsigned i = 0; i < parts; i++) {
-        uint32_t first = (uint32_t)(read->count * i / parts);
+    bool is_small = read->count * read->blocks[0]->ns->block_bytes < OC_SPEED_PART_BYTES;
 
-        read->parts[i] = (struct oc_kv_read_part){
-            .letter = {.fn = start_part},
-            .read = read,
-            .thread = &tcp->threads[(tcp->next_thread + i) % tcp->thread_count],
-            .first = first,
-            .count = (uint32_t)(read->count * (i + 1) / parts) - first};
+    divide(read, tcp->thread_count);
+    if (read->part_count > spare) {
+        log_lane_limit(tcp);
+        divide(read, spare);
+    }
+    tcp->running_parts += read->part_count;
+    atomic_init(&read->running, read->part_count);
+    for (unsigned i = 0; i < read->part_count; i++) {
+        init_part(read, i, &tcp->threads[(tcp->next_thread + i) % tcp->thread_count]);
+    }
+    for (unsigned i = 0; i < read->part_count; i++) {
         oc_loop_post(read->parts[i].thread->loop, &read->parts[i].letter);
     }
     /* Small reads stay on one thread, whose lane is open. Large ones take turns. */
-    tcp->next_thread += worth > 0 ? parts : 0;
+    if (!is_small) {
+        tcp->next_thread += read->part_count;
+    }
 }
 
 struct preparation {

@@ -1,15 +1,22 @@
 /* The source's lanes. The source does the sending, so it knows when it has stopped reading the
- * pool: revoking an export is safe whatever became of the requester. */
+ * pool: revoking an export is safe whatever became of the requester.
+ *
+ * Without TLS, a socket gets references to the pool's pages instead of a copy. A lane has then
+ * "lent" them until its bytes are acknowledged. The grant's pins cover that time. */
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "core/kv/member/member.h"
 #include "core/kv/ticket/windows.h"
 #include "kv/transfer/tcp.h"
 
-#define TURN_BYTES   (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
-#define CHECKS       6u                  /* of a full socket within the retry time */
-#define CLOSED_LANES 4u /* of each thread, each time that the full port asks for room */
+#define IDLE_MS    (2 * (uint64_t)OC_KV_LANE_IDLE_MS)
+#define TURN_BYTES (UINT64_C(4) << 20) /* then the thread's other lanes get their turn */
+#define CHECKS     6u                  /* of a full socket within the retry time */
+/* Shorter runs of the pool are copied, many with one system call. */
+#define LENT_BYTES_MIN (UINT64_C(64) << 10)
+#define CLOSED_LANES   4u /* of each thread, each time that the full port asks for room */
 
 struct send_lane {
     struct oc_list link; /* in the thread's `resting` between reads */
@@ -24,6 +31,9 @@ struct send_lane {
     uint64_t untaken;            /* in the socket at the last check; 0 after a write */
     uint64_t rests_since_ns;
     unsigned silent_checks;
+    struct oc_kv_uuid token; /* of its last read */
+    bool has_lent;           /* pages for that read, which the socket may still have */
+    bool has_timers;         /* oc_tcp_shorten_timers has been called */
 };
 
 static struct oc_span token_span(const struct oc_kv_uuid *token) {
@@ -39,16 +49,6 @@ int oc_kv_tcp_export(struct oc_kv_tcp *tcp, struct oc_kv_export *e) {
     int r = oc_map_put(&tcp->exports, token_span(&e->token), e, NULL);
     OC_CHECK(pthread_mutex_unlock(&tcp->lock) == 0);
     return r;
-}
-
-void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e) {
-    OC_CHECK(pthread_mutex_lock(&tcp->lock) == 0);
-    OC_CHECK(oc_map_remove(&tcp->exports, token_span(&e->token)) == e);
-    OC_CHECK(pthread_mutex_unlock(&tcp->lock) == 0);
-    atomic_store(&e->revoked, true);
-    if (atomic_fetch_sub(&e->refs, 1) == 1) {
-        e->released(e);
-    }
 }
 
 static struct oc_kv_export *export_ref(struct oc_kv_tcp *tcp, const struct oc_kv_uuid *token) {
@@ -67,13 +67,15 @@ static void report_released(struct oc_letter *letter) {
     e->released(e);
 }
 
-static void export_unref(struct send_lane *l) {
-    struct oc_kv_export *e = OC_TAKE(l->export);
-
+static void release_on_thread(struct oc_kv_tcp *tcp, struct oc_kv_export *e) {
     if (e != NULL && atomic_fetch_sub(&e->refs, 1) == 1) {
         e->letter.fn = report_released;
-        oc_loop_post(l->owner->control, &e->letter);
+        oc_loop_post(tcp->control, &e->letter);
     }
+}
+
+static void export_unref(struct send_lane *l) {
+    release_on_thread(l->owner, OC_TAKE(l->export));
 }
 
 /* ---- lanes ---- */
@@ -97,23 +99,66 @@ static void allow_ms(struct send_lane *l, uint64_t ms) {
 static void rest(struct send_lane *l) {
     l->rests_since_ns = oc_loop_now(l->thread->loop).mono_ns;
     oc_list_push_back(&l->thread->resting, &l->link);
-    allow_ms(l, 2 * (uint64_t)OC_KV_LANE_IDLE_MS);
+    l->untaken = l->silent_checks = 0;
+    allow_ms(l, l->has_lent ? l->owner->retry_ms / CHECKS : IDLE_MS);
 }
 
-/* Returns the bytes that the socket took, or a failure. The kernel copies them: sendfile would keep
- * referring to pages after the export is revoked, and is slower with 4 KiB pages. */
-static int64_t send_some(struct send_lane *l) {
-    const struct oc_shm *pool = l->owner->pool;
-    uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
-    struct iovec iov[OC_TICKET_KEYS];
-    int count = 0;
+/* The lane's bytes from `at` on that are neighbours in the pool. */
+static struct iovec run_at(const struct send_lane *l, uint64_t at) {
+    struct oc_kv_block *const *blocks = l->export->blocks;
+    uint64_t block_bytes = blocks[0]->ns->block_bytes;
+    size_t first = at / block_bytes, end = first + 1;
 
-    for (uint64_t at = l->at; at < l->end; at += iov[count++].iov_len) {
-        uint64_t offset = l->export->blocks[at / block_bytes]->extent.offset + at % block_bytes;
-
-        iov[count] = (struct iovec){pool->base + offset, block_bytes - at % block_bytes};
+    while (end * block_bytes < l->end &&
+           blocks[end]->extent.offset == blocks[end - 1]->extent.offset + block_bytes) {
+        end++;
     }
-    return oc_tcp_try_writev(l->tcp, iov, count);
+    return (struct iovec){l->owner->pool->base + blocks[first]->extent.offset + at % block_bytes,
+                          oc_min(end * block_bytes, l->end) - at};
+}
+
+static bool is_worth_lending(const struct send_lane *l, struct iovec run) {
+    return run.iov_len >= LENT_BYTES_MIN && !atomic_load(&l->owner->copies);
+}
+
+/* As oc_tcp_try_sendfile. */
+static int64_t lend(struct send_lane *l, struct iovec run) {
+    const struct oc_shm *pool = l->owner->pool;
+    int64_t n =
+        oc_tcp_try_sendfile(l->tcp, pool->fd, (uint64_t)((uint8_t *)run.iov_base - pool->base),
+                            oc_min(run.iov_len, TURN_BYTES));
+
+    if (n > 0) {
+        l->has_lent = true;
+        oc_kv_count(l->owner->metrics, OC_KV_T_ZERO_COPY_BYTES, 0, n);
+    } else if (n == OC_E_UNIMPLEMENTED && !atomic_exchange(&l->owner->copies, true)) {
+        oc_log(OC_LOG_INFO,
+               "sendfile does not work for the pool, so blocks are copied to the sockets",
+               OC_F_U64("pool_bytes", pool->bytes));
+    }
+    return n;
+}
+
+/* Returns the bytes that the socket took, or a failure. */
+static int64_t send_some(struct send_lane *l) {
+    struct iovec runs[OC_TICKET_KEYS];
+    int count = 1;
+
+    runs[0] = run_at(l, l->at);
+    if (is_worth_lending(l, runs[0])) {
+        int64_t n = lend(l, runs[0]);
+
+        if (n != OC_E_UNIMPLEMENTED) {
+            return n;
+        }
+    }
+    for (uint64_t at = l->at + runs[0].iov_len; at < l->end; at += runs[count++].iov_len) {
+        runs[count] = run_at(l, at);
+        if (is_worth_lending(l, runs[count])) {
+            break;
+        }
+    }
+    return oc_tcp_try_writev(l->tcp, runs, count);
 }
 
 static void pump(void *user) {
@@ -160,6 +205,19 @@ static bool accept_request(struct send_lane *l) {
     uint64_t block_bytes = l->export->blocks[0]->ns->block_bytes;
     l->at = rq->first * block_bytes;
     l->end = l->at + rq->count * block_bytes;
+    if (rq->from != 0 || rq->to != 0) {
+        if (rq->count != 1 || rq->from >= rq->to || rq->to > block_bytes) {
+            return false;
+        }
+        l->end = l->at + rq->to;
+        l->at += rq->from;
+    }
+    if (!l->has_timers) {
+        l->has_timers = true;
+        oc_tcp_shorten_timers(l->tcp, l->owner->ack_ms, rq->ack_ms);
+    }
+    l->token = rq->token;
+    l->has_lent = false; /* the requester has read the previous answer */
     l->request_bytes = 0;
     oc_list_remove(&l->link);
     return true;
@@ -202,9 +260,7 @@ static void on_closed(void *user) {
 }
 
 /* On a slow link a full socket takes no more for seconds, while its bytes are leaving. */
-static void on_timeout(struct oc_timer *timer) {
-    struct send_lane *l = OC_CONTAINER(timer, struct send_lane, timer);
-
+static void check_progress(struct send_lane *l) {
     if (l->export == NULL || atomic_load(&l->export->revoked) || ++l->silent_checks > CHECKS) {
         abort_lane(l);
         return;
@@ -212,10 +268,27 @@ static void on_timeout(struct oc_timer *timer) {
     uint64_t untaken = oc_tcp_untaken(l->tcp);
     if (untaken < l->untaken) {
         l->silent_checks = 0;
-        atomic_store(&l->export->active_ns, oc_loop_now(timer->loop).mono_ns);
+        atomic_store(&l->export->active_ns, oc_loop_now(l->thread->loop).mono_ns);
     }
     l->untaken = untaken;
     allow_ms(l, l->owner->retry_ms / CHECKS);
+}
+
+static void on_timeout(struct oc_timer *timer) {
+    struct send_lane *l = OC_CONTAINER(timer, struct send_lane, timer);
+
+    if (l->export != NULL || !l->has_lent) {
+        check_progress(l);
+    } else if (oc_tcp_untaken(l->tcp) == 0) {
+        l->has_lent = false;
+        allow_ms(l, IDLE_MS);
+    } else {
+        /* The grant must last while lent pages are leaving. A resting lane keeps no reference,
+         * which would delay the release after every close. */
+        l->export = export_ref(l->owner, &l->token);
+        check_progress(l);
+        export_unref(l);
+    }
 }
 
 static void on_accepted(void *user, struct oc_tcp *tcp) {
@@ -236,6 +309,51 @@ static void on_accepted(void *user, struct oc_tcp *tcp) {
     oc_tcp_set_user(tcp, &events, l);
     oc_tcp_read_start(tcp);
     rest(l);
+}
+
+/* ---- revocations ---- */
+
+/* It has a reference to the export until the thread has reset the lanes that have lent its pages.
+ * A lane that still sends has a reference of its own, and ends at its next step. */
+struct recall {
+    struct oc_letter letter;
+    struct oc_kv_tcp_thread *thread;
+    struct oc_kv_export *export;
+};
+
+static void recall_pages(struct oc_letter *letter) {
+    struct recall *r = OC_CONTAINER(letter, struct recall, letter);
+
+    oc_list_each_safe (it, tmp, &r->thread->resting) {
+        struct send_lane *l = OC_CONTAINER(it, struct send_lane, link);
+
+        if (l->has_lent && oc_kv_uuid_equal(&l->token, &r->export->token)) {
+            abort_lane(l);
+        }
+    }
+    release_on_thread(r->thread->tcp, r->export);
+    free(r);
+}
+
+void oc_kv_tcp_revoke(struct oc_kv_tcp *tcp, struct oc_kv_export *e, bool abandoned) {
+    bool recalls = abandoned && tcp->listener != NULL; /* after the close, the threads stop */
+
+    OC_CHECK(pthread_mutex_lock(&tcp->lock) == 0);
+    OC_CHECK(oc_map_remove(&tcp->exports, token_span(&e->token)) == e);
+    OC_CHECK(pthread_mutex_unlock(&tcp->lock) == 0);
+    atomic_store(&e->revoked, true);
+    for (unsigned i = 0; recalls && i < tcp->thread_count; i++) {
+        struct recall *r = malloc(sizeof *r);
+
+        if (r != NULL) { /* Otherwise the lanes' next checks reset them. */
+            *r = (struct recall){{.fn = recall_pages}, &tcp->threads[i], e};
+            atomic_fetch_add(&e->refs, 1);
+            oc_loop_post(r->thread->loop, &r->letter);
+        }
+    }
+    if (atomic_fetch_sub(&e->refs, 1) == 1) {
+        e->released(e);
+    }
 }
 
 /* ---- a full port ---- */
@@ -282,8 +400,12 @@ static bool accept_window(struct oc_kv_transport *t,
                           const Orbitkv__V1__OpenTransferWindowRequest *rq,
                           const struct oc_kv_uuid *window,
                           Orbitkv__V1__OpenTransferWindowReply *reply) {
+    const struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
+
     (void)rq, (void)window; /* every requester has TCP */
-    reply->tcp_port = OC_CONTAINER(t, struct oc_kv_tcp, transport)->port;
+    reply->tcp_port = tcp->port;
+    reply->tcp_stripes = true;
+    reply->tcp_ack_ms = tcp->ack_ms;
     return true;
 }
 
@@ -299,6 +421,8 @@ int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connect
 
     OC_CHECK(max_connections > 0);
     tcp->max_lanes = max_connections;
+    tcp->ack_ms = oc_tcp_short_ack_ms();
+    atomic_init(&tcp->copies, tcp->server_tls != NULL);
     tcp->transport = (struct oc_kv_transport){
         .accept = accept_window, .attach = oc_kv_tcp_attach, .read = oc_kv_tcp_read};
     OC_CHECK(pthread_mutex_init(&tcp->lock, NULL) == 0);

@@ -8,6 +8,7 @@
 
 #include "core/kv/block/store.h"
 #include "core/kv/member/member.h"
+#include "core/kv/ticket/stripe.h"
 #include "core/kv/ticket/ticket.h"
 #include "io/loop.h"
 #include "kv/transfer/metrics.h"
@@ -16,14 +17,15 @@
 #define OC_KV_LANES_MAX  32u
 #define OC_KV_ADDR_BYTES 80u
 
-/* One TCP lane's share of a read. */
+/* One TCP lane's share of a read: whole blocks, or a stripe of one. */
 struct oc_kv_read_part {
     struct oc_letter letter;
     struct oc_kv_read *read;
     struct oc_kv_tcp_thread *thread;
     struct oc_kv_read_part *next; /* that waits for its lane */
     uint32_t first, count;
-    uint32_t verified; /* leading blocks */
+    uint32_t arrived;        /* leading blocks of those */
+    struct oc_stripe stripe; /* of the block that is arriving */
     int code;
 };
 
@@ -32,7 +34,9 @@ struct oc_kv_read {
     const char *node_id;         /* the source's */
     struct oc_kv_uuid source, window;
     uint64_t deadline_ns; /* monotonic */
-    uint64_t series; /* unless it is 0, the read may wait for earlier ones with the same number */
+    uint64_t series;  /* unless it is 0, the read may wait for earlier ones with the same number */
+    unsigned stripes; /* TCP may spread each block over so many lanes; 0 is like 1 */
+    unsigned source_ack_ms; /* see oc_tcp_shorten_timers */
     /* The grant has a token for TCP, and each block's address for the other transports. */
     struct oc_kv_uuid token;
     uint64_t addresses[OC_TICKET_KEYS];
@@ -53,6 +57,7 @@ struct oc_kv_read {
     struct oc_letter letter;
     struct oc_kv_read_part parts[OC_KV_LANES_MAX];
     unsigned part_count;
+    _Atomic unsigned stripes_left[OC_KV_LANES_MAX]; /* of each block, if they have several */
 };
 
 struct oc_kv_transport {

@@ -45,7 +45,7 @@ static struct world {
     struct oc_kv_ping pings[MOST];
     struct oc_tcp ends[2 * MOST]; /* a requester's, then the source's */
     struct oc_timer *timers[MOST];
-    struct oc_letter *mail[4 * MOST];
+    struct oc_letter *mail[16 * MOST];
     size_t call_count, ping_count, end_count, posted, delivered;
     struct oc_worker_slot acceptor;
     struct oc_kv_services services;
@@ -242,12 +242,13 @@ static void step_call(struct oc_kv_call *call, struct oc_span *in, bool lost) {
 
 int oc_listener_open(struct oc_loop *loop, const struct oc_listener_config *cfg,
                      struct oc_listener **ret, struct oc_error *err) {
-    (void)loop, (void)ret, (void)err;
+    (void)loop, (void)err;
     w.acceptor = cfg->workers[0];
+    *ret = (void *)&w.acceptor;
     return 0;
 }
 uint16_t oc_listener_port(const struct oc_listener *l) {
-    return l == NULL;
+    return l != NULL;
 }
 void oc_listener_close(struct oc_listener *l) {
     (void)l;
@@ -297,6 +298,16 @@ void oc_tcp_read_start(struct oc_tcp *tcp) {
 uint64_t oc_tcp_untaken(struct oc_tcp *tcp) {
     return tcp->sent_len;
 }
+unsigned oc_tcp_short_ack_ms(void) {
+    return 5;
+}
+void oc_tcp_shorten_timers(struct oc_tcp *tcp, unsigned own_ack_ms, unsigned peer_ack_ms) {
+    (void)tcp, (void)own_ack_ms, (void)peer_ack_ms;
+}
+int64_t oc_tcp_try_sendfile(struct oc_tcp *tcp, int fd, uint64_t offset, size_t len) {
+    (void)tcp, (void)fd, (void)offset, (void)len;
+    abort(); /* the whole pool is too small to be lent */
+}
 void oc_tcp_want_write(struct oc_tcp *tcp) {
     tcp->wants_write = true;
 }
@@ -307,7 +318,7 @@ void oc_tcp_close(struct oc_tcp *tcp, bool reset) {
 int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_count) {
     size_t room = sizeof tcp->sent - tcp->sent_len, n = iov->iov_len < room ? iov->iov_len : room;
 
-    OC_CHECK(iov_count > 0 && !tcp->closed);
+    OC_CHECK(iov_count > 0 && iov->iov_len > 0 && !tcp->closed);
     memcpy(tcp->sent + tcp->sent_len, iov->iov_base, n);
     tcp->sent_len += n;
     return (int64_t)n;
@@ -364,7 +375,7 @@ static void side_open(struct side *s) {
     OC_CHECK(metrics != NULL || oc_kv_transfer_metrics_new(&metrics) == 0);
     *s = (struct side){
         .pool = {s->memory, POOL_BYTES, -1},
-        .tcp = {.pool = &s->pool, .metrics = metrics, .retry_ms = 3000, .thread_count = 1},
+        .tcp = {.pool = &s->pool, .metrics = metrics, .retry_ms = 3000, .thread_count = 7},
         .transfer = {.store = &s->store,
                      .tcp = &s->tcp,
                      .transports = {&s->tcp.transport},
@@ -401,9 +412,11 @@ static void save_blocks(struct side *s) {
     }
 }
 
-static void start_fetch(struct oc_kv_fetcher *fetcher, struct oc_kv_namespace *ns, size_t first) {
+static void start_fetch(struct oc_kv_fetcher *fetcher, struct oc_kv_namespace *ns, size_t first,
+                        unsigned stripes) {
     struct oc_kv_plan plan = {.owner = member.incarnation,
                               .keys = {lengths, hashes + first, BLOCKS - first},
+                              .stripes = stripes,
                               .last = oc_span(hashes + BLOCKS - 1, 1)};
     struct oc_kv_fetch *fetch;
 
@@ -457,7 +470,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         uint8_t op = take_byte(&in) % 8, arg = take_byte(&in);
 
         if (op == 0) {
-            start_fetch(&fetcher, requester.ns, arg % BLOCKS);
+            start_fetch(&fetcher, requester.ns, arg % BLOCKS, arg / BLOCKS % 8);
         } else if (op <= 2 && w.call_count > 0) {
             step_call(&w.calls[w.call_count - 1 - arg % w.call_count], &in, op == 2);
         } else if (op <= 5 && w.end_count > 0) {
@@ -490,6 +503,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     for (size_t i = 0; i < 2 * MOST && source.windows.hold_count + source.queue.count > 0; i++) {
         pass_time(5000); /* a request that waited may be granted, and then becomes an orphan */
     }
+    deliver_mail();
     OC_CHECK(source.windows.hold_count == 0 && owner.store.stats.referenced_bytes == 0);
     oc_kv_source_done(&source);
     oc_kv_fetcher_done(&fetcher);

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvpeers import KIB, PATIENT, join, new_chain, restored, wait_members
-from kvssd import empty_pool, ssd
+from kvssd import empty_pool, ssd, wait_idle
 
 BLOCK = 512 * KIB
 FLAGS = [*PATIENT, "--transport=tcp", "--transfer-threads=32", "--pooling=off"]
@@ -70,6 +70,7 @@ def test_a_reader_of_many_peers_keeps_descriptors_for_its_ssd(kv):
     for source in sources:
         chains.append(new_chain(source, 8, BLOCK))
         assert restored(blocks, chains[-1][0]) == chains[-1][1]
+        wait_idle(reader)  # Or the next chains could evict this one before it is written.
     empty_pool(reader)
     assert all(restored(blocks, keys) == data for keys, data in chains)
     assert reader.metric("orbitkv_cache_tier_block_requests_total", tier="ssd") == 20 * 8

@@ -72,6 +72,13 @@ def first_descriptors():
     return ROOT / ".deps/previous-kv-0.5"
 
 
+@pytest.fixture(scope="session")
+def last_unstriped():
+    """Release 0.6.0, the last that sends each block on one connection."""
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.6"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.6"
+
+
 @pytest.fixture(params=["previous", "released"])
 def older(request):
     return request.getfixturevalue(request.param)
@@ -456,3 +463,21 @@ def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest,
         socket.send_fds(engine, [bytes([1 << 3 | 2, len(hello)]) + hello], fds)
         welcome = engine.recv(KIB)
     assert welcome == b"\x08\x01" if accepted else b"install matching releases" in welcome
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("older", ["previous", "first_pooled", "last_unstriped"], indirect=True)
+def test_only_new_managers_stripe_between_them(kv, older):
+    kv.control_clock()
+    etcd, flags = kv.etcd(), [LONG_LEASE, "--transfer-threads=4"]
+    a, b = (kv.member(etcd, node, "a", *flags, "--transport=tcp") for node in "ab")
+    old = kv.member(etcd, "c", "a", LONG_LEASE, start=False)
+    start_as(old, older_binary(older))
+    for source, reader, stripes in (old, b, False), (a, old, False), (a, b, True):
+        blocks = reader.connect().namespace("model", 2048 * KIB)
+        read_in_mixed_cluster(blocks, *new_chain(source, 1, 2048 * KIB))
+        for keys, data in [new_chain(source, 1, 2048 * KIB) for _ in range(2)]:
+            with kv.clock.slowed(100):  # The link then seems fast.
+                read_in_mixed_cluster(blocks, keys, data)
+        assert (b.metric("orbitkv_transfer_striped_bytes_total") > 0) == stripes
+    assert a.metric("orbitkv_transfer_zero_copy_bytes_total") > 5 * 2048 * KIB

@@ -89,6 +89,22 @@ int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_c
     return (int64_t)(tcp->unread - before);
 }
 
+/* The bytes are copied at once, so only the tests with real sockets cover lent pages. */
+int64_t oc_tcp_try_sendfile(struct oc_tcp *tcp, int fd, uint64_t offset, size_t len) {
+    const struct iovec iov = {sim.managers[tcp->flow.from->index]->kv.pool.base + offset, len};
+
+    (void)fd;
+    return oc_tcp_try_writev(tcp, &iov, 1);
+}
+
+unsigned oc_tcp_short_ack_ms(void) {
+    return 0;
+}
+
+void oc_tcp_shorten_timers(struct oc_tcp *tcp, unsigned own_ack_ms, unsigned peer_ack_ms) {
+    (void)tcp, (void)own_ack_ms, (void)peer_ack_ms;
+}
+
 void oc_tcp_set_user(struct oc_tcp *tcp, const struct oc_tcp_events *events, void *user) {
     tcp->events = events;
     tcp->user = user;

@@ -245,6 +245,54 @@ static void test_tenants_share_the_time_of_a_fetch(void **state) {
     assert_int_equal(beside_two, 2);
 }
 
+/* The example in src/core/kv/ticket/README.md. */
+static void test_a_long_query_gets_fetches_and_a_short_one_stripes(void **state) {
+    const struct oc_speed_holder idle = {
+        .speed = {.bytes = 250000000, .ns = 20 * MS, .grant_ns = MS / 10},
+        .rtt_ns = MS / 10,
+        .threads = THREADS};
+    struct oc_speed_holder h = idle;
+    size_t blocks;
+
+    (void)state;
+    while (oc_speed_divide(&h, 1, 8 * MIB, 160 - 8 * h.own_fetches, &blocks) == 0 && blocks > 0) {
+        assert_int_equal(blocks, 8);
+        assert_int_equal(oc_speed_stripes(&h, 8 * MIB, 160 * (8 * MIB)), 1);
+        h.own_fetches++;
+        h.pending_bytes = h.own_bytes += blocks * 8 * MIB;
+    }
+    assert_int_equal(h.own_fetches, 10);
+    assert_int_equal(oc_speed_divide(&idle, 1, 8 * MIB, 4, &blocks), 0);
+    assert_int_equal(blocks, 4);
+    assert_int_equal(oc_speed_stripes(&idle, 8 * MIB, 4 * (8 * MIB)), 16);
+}
+
+static void test_stripes_need_a_fast_idle_link_and_large_blocks(void **state) {
+    static const struct {
+        uint64_t gbit, block_bytes, pending_bytes;
+        unsigned threads, stripes;
+    } cases[] = {
+        {0, 8 * MIB, 0, THREADS, 1}, /* not measured */
+        {2, 8 * MIB, 0, THREADS, 1},
+        {5, 8 * MIB, 0, THREADS, 16}, /* one capped flow was measured */
+        {100, 8 * MIB, 0, 2, 2},
+        {100, 2 * MIB, 0, THREADS, 4},
+        {100, MIB - 1, 0, THREADS, 1},
+        {100, 8 * MIB, 512 * MIB, THREADS, 1},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        const struct oc_speed_holder h = {
+            .speed = {.bytes = cases[i].gbit * 1250000, .ns = 10 * MS},
+            .pending_bytes = cases[i].pending_bytes,
+            .threads = cases[i].threads};
+
+        assert_int_equal(oc_speed_stripes(&h, cases[i].block_bytes, cases[i].block_bytes),
+                         cases[i].stripes);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_one_query_fills_a_link_with_a_limited_number_of_flows),
@@ -254,6 +302,8 @@ int main(void) {
         cmocka_unit_test(test_new_room_goes_to_the_oldest_query_that_waits_for_it),
         cmocka_unit_test(test_a_query_from_the_pool_passes_one_that_waits_for_the_disk),
         cmocka_unit_test(test_tenants_share_the_time_of_a_fetch),
+        cmocka_unit_test(test_a_long_query_gets_fetches_and_a_short_one_stripes),
+        cmocka_unit_test(test_stripes_need_a_fast_idle_link_and_large_blocks),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,8 +1,11 @@
 /* Rates are in bytes for each nanosecond. */
 #include "core/kv/ticket/speed.h"
 
+#include <math.h>
+
 #include "base/check.h"
 #include "base/clock.h"
+#include "base/minmax.h"
 
 #define MIB             1048576.0
 #define MEMORY_NS       (400 * OC_NS_PER_MS)
@@ -21,9 +24,16 @@
 /* Clouds cap a flow at 5 to 10 Gbit/s. With a flow for each 1.25 Gbit/s that was measured, their
  * number quadruples until the link is the limit. */
 #define FLOW_RATE 0.15625
+/* A short query cannot try more flows as it goes, and its round trips lower the measured rate. So
+ * it gets four times as many, from 2.5 Gbit/s on, below which no cap is the limit. */
+#define STRIPE_RATE      (FLOW_RATE / 4)
+#define STRIPED_RATE_MIN (2 * FLOW_RATE)
 /* 12 Gbit/s. A thread needs three capped flows for that, and from there on it counts as busy. */
 #define THREAD_RATE  1.5
 #define THREAD_FLOWS 3
+#define STRIPED_FLOWS                                                                              \
+    2                   /* for each thread: a query that has so many blocks left needs no stripes  \
+                         */
 #define DEPTH_MAX    8  /* fetches that cover the latency */
 #define SHORT_RATIO  4u /* a query passes those that have so many times as much left */
 #define YIELDED_PART 32 /* of a fetch: what a query gets while older ones fill the link */
@@ -37,7 +47,10 @@ static double most(double a, double b) {
 }
 
 static double rate_of(uint64_t bytes, uint64_t ns) {
-    return most((double)bytes / most((double)ns, 1), RATE_MIN);
+    double rate = most((double)bytes / most((double)ns, 1), RATE_MIN);
+
+    OC_CHECK(rate > 0 && isfinite(rate));
+    return rate;
 }
 
 /* A few small fetches show only the round trip. */
@@ -133,7 +146,7 @@ static double fetch_bytes(const struct oc_speed_holder *h, double rate, double b
  *
  * The bytes that have yet to arrive should be a fetch and four times the bandwidth-delay product of
  * its grant and its read, within two fetches' time. It may have more if the link needs more flows
- * than those bytes make, since a block travels on only one. */
+ * than those bytes make, since a long query's blocks each travel on only one. */
 static double allowed_bytes(const struct oc_speed_holder *h, double rate, double block) {
     double fetch = fetch_bytes(h, rate, block), threads = most(h->threads, 1);
     double in_flight = (double)(h->own_bytes + h->ahead_bytes);
@@ -203,7 +216,29 @@ size_t oc_speed_divide(const struct oc_speed_holder *holders, size_t count, uint
 
     blocks = least(blocks, least((double)left, OC_TICKET_KEYS));
     *ret_blocks = bytes > 0 ? (size_t)blocks : 0;
+    OC_CHECK(*ret_blocks > 0 || h->own_fetches > 0);
+    OC_CHECK(*ret_blocks <= left && *ret_blocks <= OC_TICKET_KEYS);
+    OC_CHECK(*ret_blocks <= 1 ||
+             *ret_blocks * block_bytes <= OC_SPEED_FETCH_BYTES + block_bytes / 2);
     return best;
+}
+
+unsigned oc_speed_stripes(const struct oc_speed_holder *h, uint64_t block_bytes,
+                          uint64_t left_bytes) {
+    OC_CHECK(block_bytes > 0 && left_bytes >= block_bytes);
+    uint64_t blocks = (left_bytes + oc_excess(h->pending_bytes, h->own_bytes)) / block_bytes;
+    double rate = rate_or(&h->speed, 0);
+
+    if (rate < STRIPED_RATE_MIN) {
+        return 1;
+    }
+    uint64_t stripes = (uint64_t)least(rate / STRIPE_RATE, STRIPED_FLOWS * h->threads) / blocks;
+
+    stripes = oc_min(stripes, oc_min(h->threads, block_bytes / OC_SPEED_PART_BYTES));
+    stripes = oc_max(stripes, 1);
+    OC_CHECK(stripes == 1 ||
+             (stripes <= h->threads && block_bytes / stripes >= OC_SPEED_PART_BYTES));
+    return (unsigned)stripes;
 }
 
 uint64_t oc_speed_replan_ms(const struct oc_speed_holder *h) {

@@ -5,14 +5,23 @@
  *
  * A tenant has a limit on the bytes in flight from each holder, which follows its measured rate and
  * latency. The oldest query uses as much of it as it can, and later ones get the rest once it has
- * asked for all its blocks. Every query may have one small fetch in any case, so none starves. */
+ * asked for all its blocks. Every query may have one small fetch in any case, so none starves.
+ *
+ * Invariants, which speed.c asserts:
+ * 1. A rate is positive and finite, also for a source that has sent nothing.
+ * 2. A query without a fetch at the chosen holder gets at least one block, whatever is in flight.
+ * 3. A fetch has no more blocks than the query has left, and than one ticket names.
+ * 4. A fetch has one block, or exceeds OC_SPEED_FETCH_BYTES by at most half a block.
+ * 5. A block has one stripe, or stripes of at least OC_SPEED_PART_BYTES, at most one for each
+ * thread. */
 #ifndef OC_CORE_KV_TICKET_SPEED_H
 #define OC_CORE_KV_TICKET_SPEED_H
 
 #include "core/kv/ticket/ticket.h"
 
 #define OC_SPEED_TRIAL_BYTES (UINT64_C(2) << 20)
-#define OC_SPEED_FETCH_BYTES (UINT64_C(64) << 20) /* the largest fetch, rounded to whole blocks */
+#define OC_SPEED_FETCH_BYTES (UINT64_C(64) << 20)  /* the largest fetch, rounded to whole blocks */
+#define OC_SPEED_PART_BYTES  (UINT64_C(512) << 10) /* the least that is worth a flow of its own */
 
 /* What a source has delivered lately, and for how long it had work for us meanwhile. That includes
  * waits for its disk and its budget. It starts zeroed. */
@@ -73,6 +82,11 @@ void oc_speed_count_ahead(struct oc_speed_holder *h, const struct oc_speed_query
  * first. *ret_blocks is how many to ask it for, or 0 if the query has enough under way there. */
 size_t oc_speed_divide(const struct oc_speed_holder *holders, size_t count, uint64_t block_bytes,
                        size_t left, size_t *ret_blocks);
+/* Over how many flows each block should be spread, because the query's `left_bytes` and the
+ * holder's other work are too few blocks to fill the link. It is 1 on a slow link or one not yet
+ * measured. */
+unsigned oc_speed_stripes(const struct oc_speed_holder *h, uint64_t block_bytes,
+                          uint64_t left_bytes);
 /* When a query that has enough in flight should ask again. Fetches that share a link end together,
  * so waiting for one's end would leave the link idle. */
 uint64_t oc_speed_replan_ms(const struct oc_speed_holder *h);
