@@ -3,7 +3,7 @@
 #   docker run -p 9000:9000 -p 9001:9001 -v ocache:/data ocache
 FROM debian:12-slim AS build
 WORKDIR /src
-COPY tools/deps tools/deps-system tools/
+COPY tools/deps tools/deps-apt tools/deps-system tools/
 RUN tools/deps build
 COPY . .
 RUN meson setup /build --prefix=/usr -Dtests=disabled \

@@ -41,7 +41,11 @@ def system_has_tools() -> bool:
 def run_meson(build: Path, targets: list[str]) -> None:
     if not shutil.which("meson"):
         raise SystemExit("Without build isolation, run `pip install meson ninja` first.")
-    env = system_env() if system_has_tools() else os.environ
+    env = system_env() if system_has_tools() else dict(os.environ)
+    variables = subprocess.check_output(["bash", ROOT / "tools/cache-env"], text=True)
+    for line in variables.splitlines():
+        name, _, value = line.partition("=")
+        env[name] = value
     setup = ["meson", "setup", "-Dtests=disabled", str(build), str(ROOT)]
     done = subprocess.run(setup, env=env, stdout=subprocess.PIPE, text=True, check=False)
     if ours := re.search(r"ERROR: Problem encountered: (.*)", done.stdout):

@@ -3,7 +3,7 @@
 #   docker run --network host --ipc host --cap-add SYS_NICE -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
 FROM debian:12-slim AS build
 WORKDIR /src
-COPY tools/deps tools/deps-system tools/
+COPY tools/deps tools/deps-apt tools/deps-system tools/
 RUN tools/deps venv
 COPY . .
 RUN python3 -m venv /opt/orbitkv && /opt/orbitkv/bin/pip install --no-cache-dir ".[mooncake]"

@@ -25,10 +25,10 @@ def quickstart(tmp_path):
     os.symlink(os.path.dirname(os.path.dirname(os.path.dirname(binary()))), tmp_path / "build")
     env = clean_env(OCACHE_QUICKSTART_BUILT="1", ETCD_BIN=os.environ.get("ETCD_BIN", os.path.join(ROOT, ".deps/bin/etcd")))
 
-    def run(*args, code=0):
+    def run(*args, code=0, **variables):
         # Its nodes keep what they were given for their output: a file, so that nobody waits for its end.
         with open(tmp_path / "out", "w+") as out:
-            done = subprocess.run([str(tmp_path / "quickstart"), *args], cwd=tmp_path, env=env, stdout=out, stderr=out,
+            done = subprocess.run([str(tmp_path / "quickstart"), *args], cwd=tmp_path, env=env | variables, stdout=out, stderr=out,
                                   stdin=subprocess.DEVNULL, timeout=150)
             out.seek(0)
             text = out.read()
@@ -128,6 +128,15 @@ def test_stop_works_where_process_1_reaps_nothing(quickstart, tmp_path):
     assert re.findall(r"^\d+ \((?:ocache|etcd|orbitkv.*)\) (\w)", done.stdout, re.M) == ["Z"] * 4
 
 
+def test_it_fails_with_the_cause_if_it_gets_no_etcd(quickstart, tmp_path):
+    (tmp_path / "tools").unlink()
+    shutil.copytree(os.path.join(ROOT, "tools"), tmp_path / "tools")
+    (tmp_path / "tools/deps").write_text("#!/bin/sh\necho the real cause >&2; exit 1\n")
+    text = quickstart(code=1, ETCD_BIN="")
+    assert "\nhello, world\n" in text
+    assert "the real cause\nthe KV cache did not start" in text
+
+
 def test_what_it_does_not_know(quickstart):
     assert "usage: ./quickstart" in quickstart("--clusters", code=2)
     assert "usage: ./quickstart" in quickstart("--cluster", "stop", code=2)
@@ -146,7 +155,8 @@ def test_a_build_made_elsewhere_begins_anew(tmp_path, moved):
         path.parent.mkdir(exist_ok=True)
         path.write_text(f"#!/bin/sh\necho {tool} $* >>'{tmp_path}/ran'\nexit {code}\n")
         path.chmod(0o755)
-    shutil.copy(os.path.join(ROOT, "tools/jobs"), tmp_path / "tools")
+    for tool in ("tools/jobs", "tools/cache-env"):
+        shutil.copy(os.path.join(ROOT, tool), tmp_path / "tools")
     r = subprocess.run([str(tmp_path / "quickstart")], env=clean_env(OC_JOBS="3", PATH=f"{tmp_path}/bin:{os.environ['PATH']}"), timeout=60)
     assert r.returncode == 1
     assert (tmp_path / "ran").read_text().splitlines() == \
