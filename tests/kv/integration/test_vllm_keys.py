@@ -199,3 +199,14 @@ def test_the_window_before_a_templates_last_tokens_stays_needed(prompt_of, token
     retained = resume.retention(SimpleNamespace(prompt=prompt, hit=None), None).keys[1]
     assert retained == [*map(key_at, (160, 192, 224, 256))][-windows:]
     assert resume.resume_point(prompt).needed[1] == windows + 1
+
+
+@pytest.mark.parametrize(("branch", "first"), [(0, 0), (128, 128)])
+def test_the_readmes_resume_point(prompt_of, branch, first):
+    prompt = prompt_of(FULL, WINDOW, tokens=321)
+    prompt.request.shared_prefix_boundary = branch
+    prompt.progress.loaded_tokens, prompt.offered.saved_tokens = 128, 320
+    report = module("_scheduler.resume").resume_point(prompt)
+    assert report.keys[0] == [*map(key_at, range(first + 64, 321, 64))]
+    assert report.keys[1] == [*map(key_at, range(first + 32, 321, 32))]
+    assert report.needed == {0: 0, 1: 5}

@@ -1,4 +1,7 @@
-"""Tells the managers which of a finished request's windows and states later prompts can use."""
+"""Tells the managers which of a finished request's windows and states later prompts can use.
+
+"Resume points" in ../README.md states the invariants, and has a worked example.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +31,10 @@ def retention(request: TrackedRequest, hint: Hint) -> Question:
         )
     }
     shorter = min(rules.before_template(prompt.request.num_prompt_tokens), end)
+    # A prompt without the template's last tokens, the same prompt and a longer one resume in
+    # this order, each where a hit can end.
+    assert 0 <= shorter <= same <= end <= prompt.shareable()
+    assert shorter % rules.step == same % rules.step == end % rules.step == 0
     keys = prompt.keys_to_resume({shorter, same, end}, states)
 
     chain = rules.chains[0]
@@ -71,6 +78,8 @@ def passed_partial_block(prompt: Prompt) -> list[Question]:
     old, new = prompt.progress.resumed_tokens, rules.last_point(prompt.request.num_prompt_tokens)
     if old % rules.step == 0 or not old < new <= prompt.keyed():
         return []
+    # A hash names the new point, and the prompt has a token left to compute after it.
+    assert new % rules.hash_tokens == 0 and new < prompt.request.num_prompt_tokens
     reports = []
     for chain, groups in (rules.chains[0], rules.states), (rules.states[0], rules.chains):
         keys = dict.fromkeys(groups, prompt.partial_keys([old, new]))
@@ -99,13 +108,19 @@ def resume_point(prompt: Prompt) -> Question | None:
     if resumed := max(prompt.progress.own_hit_tokens, prompt.progress.loaded_tokens):
         first = min(first, resumed - span - _REPLY_TOKENS)
     keys_in_step = sum(rules.step // group.block_tokens for group in rules.groups.values())
-    first = max(first, end - _MAX_KEYS // keys_in_step * rules.step)
+    longest_run = _MAX_KEYS // keys_in_step * rules.step
+    first = max(first, end - longest_run)
     branch = prompt.progress.passed_branch_tokens or request.shared_prefix_boundary
     if branch < same:  # The other branch may be on another host.
         first = max(first, branch)
     first = rules.floor(first)
     if first >= end:
         return None
+    # The run begins at a block's edge in every group, has keys throughout, and fits one request.
+    assert first % rules.step == 0 and 0 <= first < end <= prompt.shareable()
+    assert rules.floor(end) - first <= longest_run
+    # It leaves out the windows and states that the other branch needs.
+    assert branch >= same or first >= rules.floor(branch)
 
     keys, needed = {}, dict.fromkeys(rules.chains, 0)
     for number in rules.tails + rules.chains:
@@ -116,4 +131,6 @@ def resume_point(prompt: Prompt) -> Question | None:
             # A branch inside a step resumes from that step's beginning.
             tokens = end - same + (group.span or 1) + rules.step - size
             needed[number] = -(-tokens // size)
+            # It covers the window or state at `same` and at `end`. A 0 would mean a chain.
+            assert needed[number] * size >= end - same + (group.span or 1) > 0
     return Question(keys, lease=False, needed=needed)
