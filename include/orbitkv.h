@@ -350,6 +350,28 @@ int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv
 int orbitkv_lease_start_within(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                size_t part_count, uint32_t flags, uint32_t limit_ms,
                                struct orbitkv_op **ret, struct orbitkv_error *err);
+/* The same, but it declines to read if a source is known to deliver less than `min_bytes_per_s`,
+ * counting the wait for reads that are under way. It then leases nothing and has 0 blocks, while
+ * its sources and forecasts are those of a find. Only its misses are counted, so lease what is
+ * worth reading, up to the last hit at most. It never declines if the rate is below 1,024, the set
+ * exceeds the limits of one query, or the manager is of 0.6 or before. */
+int orbitkv_lease_start_unless_slow(struct orbitkv_client *client, const struct orbitkv_part *parts,
+                                    size_t part_count, uint32_t flags, uint32_t limit_ms,
+                                    uint64_t min_bytes_per_s, struct orbitkv_op **ret,
+                                    struct orbitkv_error *err);
+
+/* What the manager's recent reads predict for the keys before `end`, from the previous forecast's
+ * `end` on, that were found outside its pool. Keys are numbered part after part. */
+struct orbitkv_forecast {
+    uint32_t end;
+    uint32_t source;      /* tells the SSD, the shared tier and each peer apart; 0: unmeasured */
+    uint64_t bytes_per_s; /* 0: unmeasured */
+    uint64_t wait_us;     /* for the reads of that source that are under way */
+};
+
+/* The number of forecasts of a find that has ended, or of a lease that has declined to read, and
+ * otherwise 0. *ret is then valid until the operation is freed. */
+size_t orbitkv_op_forecasts(const struct orbitkv_op *op, const struct orbitkv_forecast **ret);
 /* An enum orbitkv_source for each key, part after part, valid until the operation is freed. NULL
  * before orbitkv_op_wait has reported its end, and for other operations. */
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op);

@@ -96,9 +96,14 @@ class Engine:
         self._cache.close()
 
     def serve(
-        self, hashes: list[bytes], block_s: float, hands_off: bool = False, announced: Any = None
+        self,
+        hashes: list[bytes],
+        block_s: float,
+        hands_off: bool = False,
+        announced: Any = None,
+        **fields: object,
     ) -> Served:
-        """Computing a block takes `block_s`."""
+        """Computing a block takes `block_s`. The `fields` replace those of the request."""
         name, tokens = str(next(_numbers)), len(hashes) * BLOCK_TOKENS + 1
         request = SimpleNamespace(
             request_id=name,
@@ -112,6 +117,7 @@ class Engine:
             lora_request=None,
             kv_transfer_params={"do_remote_decode": hands_off},
         )
+        vars(request).update(fields)
         deadline_s = time.monotonic() + STUCK_S
         self._scheduler.add(request, announced)
         table, groups = self._table, len(self._model.groups)

@@ -1,10 +1,12 @@
 /* Preloaded into a manager, this makes its disk misbehave. A fault lasts while a file of its name
- * exists in the directory $SSD_FAULTS. It applies to the segments' data files, or to sendfile. */
+ * exists in the directory $SSD_FAULTS. It applies to the segments' data files, or to sendfile.
+ * With $SSD_READ_BYTES_PER_S, the reads of the thread backend share that rate. */
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
 #include <poll.h>
+#include <pthread.h>
 #include <stdarg.h>
 #include <stdbool.h>
 #include <stdio.h>
@@ -50,6 +52,17 @@ static void delay(void) {
     stall(writing ? "stall_write" : "stall_read");
 }
 
+static void pace(ssize_t bytes) {
+    static pthread_mutex_t drive = PTHREAD_MUTEX_INITIALIZER;
+    const char *rate = getenv("SSD_READ_BYTES_PER_S");
+
+    if (rate != NULL && bytes > 0) {
+        pthread_mutex_lock(&drive);
+        (void)usleep((useconds_t)(1e6 * (double)bytes / strtod(rate, NULL))); /* a pause */
+        pthread_mutex_unlock(&drive);
+    }
+}
+
 /* NOLINTBEGIN(readability-inconsistent-declaration-parameter-name): glibc's are reserved. */
 ssize_t sendfile64(int socket, int file, off64_t *offset, size_t bytes) {
     if (is_on("no_sendfile")) {
@@ -86,7 +99,9 @@ ssize_t preadv64(int fd, const struct iovec *memory, int count, off64_t offset) 
         (void)REAL(preadv64)(fd, &half, 1, offset); /* the whole is read below */
     }
     delay();
-    return REAL(preadv64)(fd, memory, count, offset);
+    ssize_t bytes = REAL(preadv64)(fd, memory, count, offset);
+    pace(bytes);
+    return bytes;
 }
 
 ssize_t pwritev64(int fd, const struct iovec *memory, int count, off64_t offset) {

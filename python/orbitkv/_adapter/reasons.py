@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import enum
 
+# With this entry of kv_transfer_params set to true, a request loads even a slow hit.
+ALWAYS_LOAD = "orbitkv.always_load"
+
 
 class Reason(enum.Enum):
     """Each value has the cause and the cure."""
@@ -50,6 +53,14 @@ class Reason(enum.Enum):
     )
     UNALIGNED_HIT = "vLLM's own hit ends inside a block (leave out --prefix-match-unit)"
     MIN_LOAD_TOKENS = "they are fewer than orbitkv.min_load_tokens (lower it)"
+    SLOW_SOURCE = (
+        "a prefill was faster than a read from their SSD, peer or shared tier (use a faster link "
+        "or disk; to load them anyway, set orbitkv.recompute_slow_hits to false)"
+    )
+    REQUEST_LIMIT = (
+        "the request has limited them (leave max_load_tokens and max_offload_tokens out of its "
+        "kv_transfer_params)"
+    )
 
     @property
     def label(self) -> str:

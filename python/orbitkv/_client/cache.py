@@ -27,6 +27,7 @@ from .errors import (
     RateLimitedLog,
     error_for,
 )
+from .forecasts import Forecast, forecasts_of
 from .layout import Layout
 from .native import Failure, Handle, library
 
@@ -233,6 +234,8 @@ class SetOperation(Operation):
         self._counts = counts
         self._sources: list[bytes] | None = None
         self._limited = False
+        # For each part, once a find has ended or a lease has declined to read.
+        self.forecasts: list[list[Forecast]] = [[] for _ in counts]
         super().__init__(handle, parent)
         for namespace in namespaces:
             self._belong_to(namespace)
@@ -257,6 +260,7 @@ class SetOperation(Operation):
                 sources.append(ctypes.string_at(address, count))
                 address += count
             self._limited = bool(library().orbitkv_op_limited(handle.pointer))
+            self.forecasts = forecasts_of(handle, self._counts)
             self._sources = sources
 
 
@@ -559,6 +563,7 @@ class Cache(_Resource):
         wait: bool = True,
         within: float | None = None,
         overlap: bool = False,
+        min_rate: int = 0,
     ) -> SetOperation:
         """Brings the keys that exist into the local pool, and pins them until it is closed.
 
@@ -574,6 +579,8 @@ class Cache(_Resource):
         With `overlap`, a sliding lease reports its hits after its first read, so that restores copy
         while the rest is read. They end early if that fails or exceeds `within`. Either all parts
         must be prefixes, or none.
+
+        If a source has less than `min_rate` bytes per second, it leases nothing and has forecasts.
         """
         if within is not None and not within > 0:
             raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")
@@ -581,7 +588,8 @@ class Cache(_Resource):
         flags = (native.LEASE_SLIDING if sliding else 0) | (0 if wait else native.LEASE_NO_WAIT)
         if overlap:
             flags |= native.LEASE_OVERLAP
-        return self._start_set(library().orbitkv_lease_start_within, parts, flags, limit_ms)
+        start, rate = library().orbitkv_lease_start_unless_slow, integer(min_rate, "min_rate", 0)
+        return self._start_set(start, parts, flags, limit_ms, rate)
 
     def start_prefetch(self, parts: Sequence[Keys]) -> SetOperation:
         """Brings the keys that exist into the local pool, and does not pin them.

@@ -88,6 +88,15 @@ class Description(ctypes.Structure):
     )
 
 
+class Forecast(ctypes.Structure):
+    _fields_ = (
+        ("end", c_uint32),
+        ("source", c_uint32),
+        ("bytes_per_s", c_uint64),
+        ("wait_us", c_uint64),
+    )
+
+
 class Piece(ctypes.Structure):
     _fields_ = (("base", c_void_p), ("bytes", c_uint64), ("stride", c_uint64))
 
@@ -139,6 +148,7 @@ def library() -> ctypes.CDLL:
     layout = ctypes.POINTER(Layout)
     sizes = ctypes.POINTER(c_uint64)
     label = ctypes.POINTER(Label)
+    parts = ctypes.POINTER(Part)
     fallible: dict[str, list[type]] = {
         "connect": [ctypes.POINTER(Config), ret],
         "get_capacity": [handle, ctypes.POINTER(Capacity)],
@@ -156,14 +166,14 @@ def library() -> ctypes.CDLL:
         "save_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
         "save_linked_start": [handle, keys, keys, layout, ctypes.POINTER(c_uint32), ret],
         "restore_start": [handle, keys, layout, ctypes.POINTER(c_uint32), ret],
-        "find_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
-        "lease_start_within": [handle, ctypes.POINTER(Part), c_size_t, c_uint32, c_uint32, ret],
-        "prefetch_start": [handle, ctypes.POINTER(Part), c_size_t, ret],
-        "retain_start": [handle, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
+        "find_start": [handle, parts, c_size_t, ret],
+        "lease_start_unless_slow": [handle, parts, c_size_t, c_uint32, c_uint32, c_uint64, ret],
+        "prefetch_start": [handle, parts, c_size_t, ret],
+        "retain_start": [handle, c_char_p, parts, c_size_t, c_uint32, ret],
         "release_start": [handle, c_char_p, ret],
         "handoff_source": [handle, c_char_p],
-        "handoff_start": [handle, c_int, c_char_p, ctypes.POINTER(Part), c_size_t, c_uint32, ret],
-        "resume_point_start": [handle, ctypes.POINTER(Part), c_size_t, c_void_p, ret],
+        "handoff_start": [handle, c_int, c_char_p, parts, c_size_t, c_uint32, ret],
+        "resume_point_start": [handle, parts, c_size_t, c_void_p, ret],
         "describe": [handle, keys, ctypes.POINTER(Description), count],
         "feed_open": [handle, ret],
         "feed_find_start": [handle, keys, ret],
@@ -190,6 +200,8 @@ def library() -> ctypes.CDLL:
     lib.orbitkv_op_send.argtypes = [handle, c_int]
     lib.orbitkv_op_sources.argtypes = lib.orbitkv_op_limited.argtypes = [handle]
     lib.orbitkv_op_sources.restype = c_void_p
+    lib.orbitkv_op_forecasts.argtypes = [handle, ctypes.POINTER(ctypes.POINTER(Forecast))]
+    lib.orbitkv_op_forecasts.restype = c_size_t
     return lib
 
 

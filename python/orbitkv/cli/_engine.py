@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
+from .._adapter.reasons import ALWAYS_LOAD
 from ._manager import Failure
 
 _DEADLINE_S = 300
@@ -72,6 +73,8 @@ class Engine:
         if self.is_sglang:
             fields |= {"return_cached_tokens_details": True}
             result.cached_tokens = result.loaded_tokens = 0  # It sends no details for a miss.
+        else:
+            fields |= {"kv_transfer_params": {ALWAYS_LOAD: True}}
         try:
             for line in self._lines("/v1/completions", json.dumps(fields)):
                 if line.startswith(b"data: {"):

@@ -39,12 +39,24 @@ from ._internals.media import named_tokens
 from ._internals.name_checks import check_names, is_available, warn_if_lost
 from ._internals.release import naming_the_releases
 from ._internals.scheduling import end_stale_reservations, end_walks_early, find_scheduler
-from ._scheduler.announcement import announcement_in, asks_for_handoff
+from ._scheduler.announcement import (
+    announcement_in,
+    asks_for_handoff,
+    is_transfer_of_another_connector,
+)
 from ._scheduler.batching import batching_of
 from ._scheduler.encoders import Encoders, why_not_rename
 from ._scheduler.side import Scheduler
 from ._start.capacity import pool_warnings, repeated_heads_warning
-from ._start.config import LAYERWISE_LOADS, Options, check_flags, check_supported, refuse, rules_of
+from ._start.config import (
+    LAYERWISE_LOADS,
+    REPORT_PREFILL_HITS,
+    Options,
+    check_flags,
+    check_supported,
+    refuse,
+    rules_of,
+)
 from ._start.fingerprints import follow_fingerprint
 from ._start.geometry import geometries, portable_geometries
 from ._start.gpu_access import choose_access, uses_descriptors
@@ -82,6 +94,13 @@ _SOURCES: dict[int, CacheHitSource] = {
     Source.DRAM: CacheHitSource.HOST,
     Source.SSD: CacheHitSource.DISK,
     Source.PEER: CacheHitSource.P2P,
+}
+# vLLM's connectors that never set do_remote_prefill in a reply.
+_NO_TRANSFERS = {
+    "ExampleConnector",
+    "MooncakeStoreConnector",
+    "OffloadingConnector",
+    "SimpleCPUOffloadConnector",
 }
 
 
@@ -148,6 +167,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     _worker: Worker
     _step_watch: StepWatch
     _bound_plan: Plan | None = None  # of the step that a worker is in
+    _reports_hits = False  # see Announcement.to_params
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
@@ -290,7 +310,20 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         if engine and renames_media:
             encoders = Encoders(config, self._scheduler.adapters, options.query_timeout_s)
             engine.rename_media(encoders.name)
+        self._reports_hits = options.report_prefill_hits and self._may_report_hits()
         self._warn_of_client_inputs()
+
+    def _may_report_hits(self) -> bool:
+        """MultiConnector stops the engine if two of its children set do_remote_prefill."""
+        children = _children(self._vllm_scheduler.connector) if self._vllm_scheduler else [None]
+        others = {type(each).__name__ for each in children if each is not self} - _NO_TRANSFERS
+        if others:
+            _logger.warning(
+                "%s has no effect beside %s, which may report the prefill engine's hit itself",
+                REPORT_PREFILL_HITS,
+                ", ".join(sorted(others)),
+            )
+        return not others
 
     def _is_only_connector(self) -> bool:
         return self._vllm_scheduler is not None and self._vllm_scheduler.connector is self
@@ -378,7 +411,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         params = request.kv_transfer_params
         if len(self._connectors) == 1 or not isinstance(params, dict):
             return False
-        if params.get("do_remote_prefill"):
+        if is_transfer_of_another_connector(params):
             return True
         if announcement_in(params) is None:
             return False
@@ -413,7 +446,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         announcement = self._scheduler.announce(request.request_id) if hands_off else None
         self._scheduler.remove(request.request_id)
         # vLLM may free the blocks now, because saves hold their own references.
-        return False, announcement.to_params() if announcement else None
+        return False, announcement.to_params(self._reports_hits) if announcement else None
 
     request_finished_all_groups = request_finished
 

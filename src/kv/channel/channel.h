@@ -99,8 +99,12 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_OVERLAP 256u
 /* Flag of a RETAIN: another one continues it. */
 #define OC_KV_UNFINISHED 512u
+/* Flag of a FIND: its result has forecasts. Flag of a LEASE: it has `min_kib_per_s`. */
+#define OC_KV_FORECAST 1024u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
+/* Result flag: the cell has `forecasts`. */
+#define OC_KV_HAS_FORECASTS 2u
 
 /* A request is this header, the pieces, a 32-bit block id for each hash if there are pieces, the
  * hashes' lengths, the hashes, the parts, perhaps the parents' lengths (0: none) and hashes, and
@@ -128,7 +132,11 @@ struct oc_kv_header {
         } load;
     };
     uint32_t key_count, hash_bytes;
-    uint32_t piece_count, first_slot;
+    uint32_t piece_count;
+    union {
+        uint32_t first_slot;
+        uint32_t min_kib_per_s; /* see orbitkv_lease_start_unless_slow */
+    };
     uint32_t drops; /* the channel's, when the operation began */
     uint32_t part_count;
     uint32_t parent_bytes; /* of their hashes */
@@ -152,13 +160,23 @@ struct __attribute__((packed)) oc_kv_wire_part {
 };
 static_assert(sizeof(struct oc_kv_wire_part) == 16, "wire format");
 
+#define OC_KV_CELL_FORECASTS 14u
+
+/* See struct orbitkv_forecast. An `end` of 0 ends a list that is not full. */
+struct oc_kv_wire_forecast {
+    uint32_t end, source, kib_per_s, wait_us;
+};
+
 struct oc_kv_cell {
     _Atomic uint32_t tag;      /* the request's, once the result is complete; a futex */
     _Atomic uint32_t sleeping; /* the engine waits on the futex */
     int32_t code;              /* enum oc_err */
     uint32_t flags;
     uint64_t blocks;
-    char text[232]; /* if code is not 0 */
+    union {
+        char text[232]; /* if code is not 0 */
+        struct oc_kv_wire_forecast forecasts[OC_KV_CELL_FORECASTS];
+    };
 };
 static_assert(sizeof(struct oc_kv_cell) == 256, "wire format");
 

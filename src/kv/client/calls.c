@@ -2,6 +2,7 @@
 #include <poll.h>
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "io/loop.h"
 #include "kv/client/op.h"
 
@@ -351,6 +352,7 @@ struct purpose {
     struct oc_span retention;
     uint32_t ttl_ms;
     uint32_t limit_ms; /* of a sliding lease; 0: none */
+    uint32_t min_kib_per_s;
     enum oc_kv_op request;
     uint32_t feed_id;
     const uint32_t *needed; /* for each part, or NULL */
@@ -389,7 +391,8 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
                                      .request = purpose.request,
                                      .feed_id = purpose.feed_id,
                                      .ttl_ms = purpose.ttl_ms,
-                                     .limit_ms = purpose.limit_ms};
+                                     .limit_ms = purpose.limit_ms,
+                                     .min_kib_per_s = purpose.min_kib_per_s};
     uint8_t *lengths = (uint8_t *)memset(set->sources, OC_KV_NOWHERE, count) + count;
     uint8_t *at = lengths + count;
     *op = (struct orbitkv_op){
@@ -425,11 +428,10 @@ static int start_set(struct orbitkv_client *c, struct purpose purpose,
 
 int orbitkv_find_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
                        size_t part_count, struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    const struct purpose purpose = {.kind = OC_KV_OP_FIND, .flags = OC_KV_FORECAST};
     struct oc_error err;
 
-    return oc_kv_public_error(
-        start_set(c, (struct purpose){.kind = OC_KV_OP_FIND}, parts, part_count, ret, &err), &err,
-        ret_err);
+    return oc_kv_public_error(start_set(c, purpose, parts, part_count, ret, &err), &err, ret_err);
 }
 
 int orbitkv_lease_start(struct orbitkv_client *c, const struct orbitkv_part *parts,
@@ -464,10 +466,21 @@ static int read_lease_flags(uint32_t flags, uint16_t *wire, struct oc_error *err
 int orbitkv_lease_start_within(struct orbitkv_client *c, const struct orbitkv_part *parts,
                                size_t part_count, uint32_t flags, uint32_t limit_ms,
                                struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    return orbitkv_lease_start_unless_slow(c, parts, part_count, flags, limit_ms, 0, ret, ret_err);
+}
+
+int orbitkv_lease_start_unless_slow(struct orbitkv_client *c, const struct orbitkv_part *parts,
+                                    size_t part_count, uint32_t flags, uint32_t limit_ms,
+                                    uint64_t min_bytes_per_s, struct orbitkv_op **ret,
+                                    struct orbitkv_error *ret_err) {
     struct purpose purpose = {.kind = OC_KV_OP_LEASE, .limit_ms = limit_ms};
     struct oc_error err;
     int r = read_lease_flags(flags, &purpose.flags, &err);
 
+    if (min_bytes_per_s > 0) {
+        purpose.flags |= OC_KV_FORECAST;
+        purpose.min_kib_per_s = (uint32_t)oc_min(min_bytes_per_s / 1024, UINT32_MAX);
+    }
     if (r == 0) {
         r = start_set(c, purpose, parts, part_count, ret, &err);
     }
@@ -639,6 +652,14 @@ void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,
 
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {
     return op->ended && op->set != NULL ? op->set->sources : NULL;
+}
+
+size_t orbitkv_op_forecasts(const struct orbitkv_op *op, const struct orbitkv_forecast **ret) {
+    if (!op->ended || op->set == NULL || op->error.code != 0) {
+        return 0;
+    }
+    *ret = op->set->forecasts;
+    return op->set->forecast_count;
 }
 
 int orbitkv_op_limited(const struct orbitkv_op *op) {

@@ -212,7 +212,9 @@ void oc_kv_link_collect(struct oc_kv_link *l, struct oc_kv_receipt *answer) {
         answer->code = cell->code;
         answer->flags = cell->flags;
         answer->blocks = cell->blocks;
-        memcpy(answer->text, cell->text, answer->code != 0 ? sizeof answer->text : 0);
+        if (answer->code != 0 || (answer->flags & OC_KV_HAS_FORECASTS) != 0) {
+            memcpy(answer->text, cell->text, sizeof answer->text);
+        }
         oc_kv_sources_read((void *)l->channel, answer->cell, answer->sources, answer->source_count);
     }
 }

@@ -16,7 +16,10 @@ struct oc_kv_receipt {
     uint64_t blocks;
     uint8_t *sources; /* of a set: where to put its result */
     size_t source_count;
-    char text[sizeof((struct oc_kv_cell *)NULL)->text];
+    union {
+        char text[sizeof((struct oc_kv_cell *)NULL)->text];
+        struct oc_kv_wire_forecast forecasts[OC_KV_CELL_FORECASTS];
+    };
 };
 
 struct oc_kv_link {

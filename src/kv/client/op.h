@@ -59,14 +59,17 @@ struct orbitkv_op {
 
 /* The progress of an operation on a set. It has one request under way at a time. */
 struct oc_kv_client_set {
-    uint8_t *sources;           /* for each of the operation's keys */
-    size_t lease_count;         /* ids from op->lease on that hold blocks */
-    unsigned restarts;          /* of the current part, for a manager without sets */
-    struct oc_span retention;   /* the name, if it retains or releases */
-    enum oc_kv_op request;      /* 0, or what it sends in place of a FIND */
-    uint32_t feed_id;           /* of a FEED_FIND, the only such request that reports keys */
-    uint32_t ttl_ms;            /* 0: it releases */
-    uint32_t limit_ms;          /* of a sliding lease; 0: none */
+    uint8_t *sources;         /* for each of the operation's keys */
+    size_t lease_count;       /* ids from op->lease on that hold blocks */
+    unsigned restarts;        /* of the current part, for a manager without sets */
+    struct oc_span retention; /* the name, if it retains or releases */
+    enum oc_kv_op request;    /* 0, or what it sends in place of a FIND */
+    uint32_t feed_id;         /* of a FEED_FIND, the only such request that reports keys */
+    uint32_t ttl_ms;          /* 0: it releases */
+    uint32_t limit_ms;        /* of a sliding lease; 0: none */
+    uint32_t min_kib_per_s;   /* of a lease with OC_KV_FORECAST */
+    struct orbitkv_forecast forecasts[OC_KV_CELL_FORECASTS];
+    size_t forecast_count;
     struct oc_list link;        /* in the client's `retains`, until a release overtakes it */
     size_t current, part_count; /* the current part has the first unsent key */
     struct oc_kv_client_part {

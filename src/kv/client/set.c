@@ -82,8 +82,9 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
     rq.header.lease = op->lease;
     rq.header.time_ms = set->limit_ms;
+    rq.header.min_kib_per_s = set->min_kib_per_s;
     if (part->count < op->keys.count) {
-        rq.header.flags &= (uint16_t)~OC_KV_OVERLAP;
+        rq.header.flags &= (uint16_t) ~(OC_KV_OVERLAP | OC_KV_FORECAST);
     }
     if (set->request != 0) {
         rq.header.op = (uint16_t)set->request;
@@ -135,6 +136,21 @@ static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_op_part *par
                : part->first + blocks + 1;
 }
 
+static void take_forecasts(struct oc_kv_client_set *set, const struct oc_kv_receipt *answer) {
+    size_t count = 0;
+
+    for (; count < OC_KV_CELL_FORECASTS && answer->forecasts[count].end > 0; count++) {
+        const struct oc_kv_wire_forecast *f = &answer->forecasts[count];
+
+        set->forecasts[count] =
+            (struct orbitkv_forecast){.end = f->end,
+                                      .source = f->source,
+                                      .bytes_per_s = (uint64_t)f->kib_per_s * 1024,
+                                      .wait_us = f->wait_us};
+    }
+    set->forecast_count = count;
+}
+
 void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *part) {
     struct oc_kv_client_set *set = op->set;
     const struct oc_kv_receipt *answer = &part->answer;
@@ -162,6 +178,9 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *pa
     op->blocks += blocks;
     if ((answer->flags & OC_KV_LIMITED) != 0) {
         op->limited = true;
+    }
+    if ((answer->flags & OC_KV_HAS_FORECASTS) != 0) {
+        take_forecasts(set, answer);
     }
     if (has_sets(op)) {
         set->lease_count = op->blocks > 0 ? 1 : 0;

@@ -126,20 +126,39 @@ static int read_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
 
 /* ---- running ---- */
 
+static_assert(OC_KV_FORECASTS_MAX == OC_KV_CELL_FORECASTS, "a cell has room for all");
+
+static void write_forecasts(struct oc_kv_cell *cell, const struct oc_kv_result *result) {
+    memset(cell->forecasts, 0, sizeof cell->forecasts);
+    for (size_t i = 0; i < result->forecast_count; i++) {
+        const struct oc_kv_forecast *f = &result->forecasts[i];
+
+        cell->forecasts[i] = (struct oc_kv_wire_forecast){
+            .end = f->end,
+            .source = f->source,
+            .kib_per_s = (uint32_t)oc_min((f->bytes_per_s + 1023) / 1024, UINT32_MAX),
+            .wait_us = (uint32_t)oc_min(f->wait_ns / 1000, UINT32_MAX)};
+    }
+}
+
 static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
     static const struct oc_error closed = {OC_E_UNAVAILABLE, "the manager closed the connection"};
     struct oc_kv_slot *slot = OC_CONTAINER(w, struct oc_kv_slot, waiter);
     struct oc_kv_session *s = OC_TAKE(slot->session);
     struct oc_kv_session_lease *lease = OC_TAKE(slot->lease);
     const struct oc_error *error = s->closing ? &closed : result.error;
+    struct oc_kv_cell *cell = &s->channel->cells[slot - s->slots];
+    uint32_t flags = oc_kv_is_limit(result.miss) ? OC_KV_LIMITED : 0;
 
+    if (error == NULL && result.forecast_count > 0) {
+        write_forecasts(cell, &result);
+        flags |= OC_KV_HAS_FORECASTS;
+    }
     if (s->sets != NULL) {
         oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources,
                             result.source_count);
     }
-    oc_kv_cell_complete(&s->channel->cells[slot - s->slots], slot->tag,
-                        error != NULL ? error->code : 0, result.blocks,
-                        oc_kv_is_limit(result.miss) ? OC_KV_LIMITED : 0,
+    oc_kv_cell_complete(cell, slot->tag, error != NULL ? error->code : 0, result.blocks, flags,
                         error != NULL ? error->msg : NULL);
     s->pending_bytes -= slot->bytes;
     oc_kv_ration_give(&s->engines->request_bytes, s->tenant, slot->bytes);
@@ -413,6 +432,7 @@ static void find_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     const struct oc_kv_header *h = &rq->header;
     struct oc_kv_waiter *w = occupy_for_load(s, h, OC_KV_LOAD_LOOKUP, NULL);
 
+    w->forecasts = (h->flags & OC_KV_FORECAST) != 0;
     note_set_use(s->engines->cache, parts, h->part_count);
     oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, NULL, w);
     predict_set(s, OC_KV_USE_LOOKUP, parts, h->part_count);
@@ -435,6 +455,9 @@ static void lease_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     struct oc_kv_waiter *w = occupy_for_load(s, h, kind, lease);
     w->overlaps = (h->flags & OC_KV_OVERLAP) != 0;
     w->background = kind == OC_KV_LOAD_PREFETCH;
+    if ((h->flags & OC_KV_FORECAST) != 0) {
+        w->min_bytes_per_s = (uint64_t)h->min_kib_per_s * 1024;
+    }
     note_set_use(s->engines->cache, parts, h->part_count);
     oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, &lease->lease, w);
     if (kind != OC_KV_LOAD_PREFETCH) {

@@ -8,8 +8,14 @@ import pytest
 from kvharness import hashes, wait_for
 from test_vllm_scheduler import configure, import_parts
 
-IMAGE = [SimpleNamespace(mm_position=SimpleNamespace(offset=13))]
+IMAGE = [SimpleNamespace(mm_position=SimpleNamespace(offset=13, length=4))]
 ADAPTER = SimpleNamespace(lora_int_id=1, lora_name="name", lora_path="/no/such/adapter")
+
+
+def limits(**params):
+    return {"kv_transfer_params": params}
+
+
 # A prompt has 42 tokens in blocks of 4, and the manager has the first 8.
 CASES = {
     "nothing": ({}, {}, []),
@@ -23,6 +29,9 @@ CASES = {
     "logprobs": ({}, {"skip_reading_external_kv": True}, [("load", "request", 40)]),
     "short hit": ({"min_load_tokens": 9}, {}, [("load", "min_load_tokens", 8)]),
     "no search": ({"min_load_tokens": 41}, {}, [("load", "min_load_tokens", 40)]),
+    "load limit": ({}, limits(max_load_tokens=7), [("load", "request_limit", 36)]),
+    "save limit": ({}, limits(max_offload_tokens=19), [("save", "request_limit", 24)]),
+    "malformed limits": ({}, limits(max_load_tokens=-1, max_offload_tokens=True), []),
     "foreign and unaligned own hit": (
         {"own_hit": 14},
         {},
@@ -62,8 +71,8 @@ def test_each_request_is_counted_once_and_each_reason_is_logged_once(
 
     for is_preempted in (False, True):
         request = SimpleNamespace(request_id="r", block_hashes=hashes(10), num_tokens=42)
-        vars(request).update({"mm_features": [], "lora_request": None, **fields})
-        request.num_prompt_tokens, request.kv_transfer_params = request.num_tokens, None
+        vars(request).update({"mm_features": [], "lora_request": None, **limits(), **fields})
+        request.num_prompt_tokens = request.num_tokens
         side.add(request)
         compute(request)
         if is_preempted:

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from ... import Cache, Error, Keys, Source
 from ..._client.errors import RateLimitedLog
+from ..._client.forecasts import Forecast
 from ..._identity.label import Label
 from .messages import Geometry, Plan, Question
 
@@ -28,6 +29,9 @@ _PAUSE_S = 0.00005
 class Answer(Protocol):
     def poll(self) -> list[bytes] | None:
         """A Source for each key of each group, or None if they are not yet known."""
+
+    def forecasts(self) -> list[list[Forecast]]:
+        """For each group, after poll() has returned. A lease has some only if it holds nothing."""
 
     def finish(self) -> None:
         """Asks for an answer now, with the blocks that have arrived."""
@@ -77,6 +81,12 @@ def _combined(sources: Sequence[bytes]) -> bytes:
     return bytes(Source.MISS if Source.MISS in found else max(found) for found in by_key)
 
 
+def _of_whole_blocks(forecast: Forecast, parts: int) -> Forecast:
+    """A block belongs to the forecast that has its first part."""
+    first, end = -(-forecast.keys.start // parts), -(-forecast.keys.stop // parts)
+    return forecast._replace(keys=range(first, end))
+
+
 class _LocalAnswer:
     def __init__(self, host: Host, question: Question) -> None:
         self._host, self._question = host, question
@@ -106,6 +116,7 @@ class _LocalAnswer:
                 wait=question.wait,
                 within=question.within_s,
                 overlap=question.overlap,
+                min_rate=question.min_rate,
             )
         else:
             self._operation = host.cache.start_find(parts)
@@ -133,6 +144,13 @@ class _LocalAnswer:
             sources.get(group, bytes([Source.DRAM]) * len(keys))
             for group, keys in self._question.keys.items()
         ]
+
+    def forecasts(self) -> list[list[Forecast]]:
+        by_group = {
+            g.group: [_of_whole_blocks(forecast, g.parts) for forecast in forecasts]
+            for g, forecasts in zip(self._geometries, self._operation.forecasts, strict=True)
+        }
+        return [by_group.get(group, []) for group in self._question.keys]
 
     def finish(self) -> None:
         self._operation.finish()
@@ -190,6 +208,9 @@ class _RelayedAnswer:
         if len(answers) < self._hosts.count:
             return None
         return [_combined(group) for group in zip(*answers, strict=True)]
+
+    def forecasts(self) -> list[list[Forecast]]:
+        return []
 
     def finish(self) -> None:
         self._hosts.finish(self._number)

@@ -143,6 +143,7 @@ class Question(NamedTuple):
     needed: dict[int, int] | None = None  # makes it a report; see Cache.start_resume_point
     overlap: bool = False  # see Cache.start_lease
     turn: Turn | None = None  # of a hint that retains
+    min_rate: int = 0  # see Cache.start_lease
 
 
 @dataclass

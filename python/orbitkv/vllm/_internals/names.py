@@ -227,7 +227,10 @@ MEDIA = {
     "vllm.v1.engine.core:EngineCore": "reset_encoder_cache",
     "vllm.v1.request:Request": "mm_features",
 }
-CONNECTOR_MEDIA = {"vllm.config:MultiModalConfig": "enable_mm_embeds"}
+CONNECTOR_MEDIA = {
+    "vllm.config:MultiModalConfig": "enable_mm_embeds",
+    "vllm.multimodal.inputs:PlaceholderRange": "length",
+}
 DRAFTS = {
     "vllm.config:SpeculativeConfig": """
         draft_load_config draft_model_config draft_tensor_parallel_size method quantization revision

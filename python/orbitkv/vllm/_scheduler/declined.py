@@ -17,7 +17,14 @@ from .prompt import Prompt
 from .request import TrackedRequest
 
 # The others can surprise an operator, so they are warnings.
-_EXPECTED = (Reason.ROLE, Reason.SHORT_PROMPT, Reason.REQUEST, Reason.MIN_LOAD_TOKENS)
+_EXPECTED = (
+    Reason.ROLE,
+    Reason.SHORT_PROMPT,
+    Reason.REQUEST,
+    Reason.REQUEST_LIMIT,
+    Reason.MIN_LOAD_TOKENS,
+    Reason.SLOW_SOURCE,
+)
 
 
 class DeclinedTokens:
@@ -42,7 +49,14 @@ class DeclinedTokens:
             self._count("load", Reason.UNALIGNED_HIT, len(rest))
         else:
             self._count_unkeyed("load", prompt, rest)
-            end = request.hit.tokens if request.hit else min(rest.stop, prompt.shareable())
+            self._count("load", Reason.SLOW_SOURCE, request.skipped_tokens)
+            end = min(rest.stop, prompt.shareable())
+            if request.announcement is None:
+                allowed = min(prompt.rules.floor(request.own_hit + prompt.max_load_tokens), end)
+                self._count("load", Reason.REQUEST_LIMIT, end - max(allowed, cached))
+                end = allowed
+            if request.hit:
+                end = request.hit.tokens
             if end - cached < self._options.min_load_tokens:
                 self._count("load", Reason.MIN_LOAD_TOKENS, end - cached)
 
@@ -64,6 +78,9 @@ class DeclinedTokens:
             self._count("save", Reason.UNKNOWN_ORIGIN, whole.stop - max(whole.start, saved))
         else:
             self._count_unkeyed("save", prompt, whole)
+            keyed = min(whole.stop, prompt.shareable())
+            allowed = max(whole.start, prompt.last_savable_point())
+            self._count("save", Reason.REQUEST_LIMIT, keyed - allowed)
 
     def take(self) -> list[tuple[str, str, int]]:
         """The operation, the reason and the tokens since the last call."""

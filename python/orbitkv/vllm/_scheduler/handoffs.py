@@ -72,7 +72,7 @@ class Handoffs:
         if self.is_wanted_for(prompt):
             prompt.offers_all = True
             reusable = prompt.rules.reusable(prompt.request.num_prompt_tokens)
-            self._keep(prompt, min(reusable, prompt.shareable()))
+            self._keep(prompt, min(reusable, prompt.last_savable_point()))
 
     def announce(self, prompt: Prompt) -> Announcement | None:
         """The hit that the request's saves are making possible."""

@@ -30,6 +30,7 @@ from .request import State, TrackedRequest
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
 from .shared_loads import SharedLoads
+from .slow_hits import SlowHits
 
 # Each takes some of the connection's requests. lookahead.py limits their size.
 _MAX_LEASES = 64
@@ -47,10 +48,11 @@ class Loads:
         managers: Managers,
         handoffs: Handoffs,
         routers: Routers,
+        slow_hits: SlowHits,
         record: Callable[[float, bool], None],
     ) -> None:
         self._options, self._managers, self._record = options, managers, record
-        self._handoffs, self._routers = handoffs, routers
+        self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
         self._open_searches: set[Search] = set()
         self._new_searchers: list[TrackedRequest] = []  # since the last step
         # A layerwise load runs at once, in its request's own place.
@@ -217,6 +219,9 @@ class Loads:
         if not self._options.is_consumer or skips_reading(prompt.request) or start % rules.step:
             return range(0)
         end, cached = prompt.longest_hit(), start
+        if request.announcement is None and end - start > prompt.max_load_tokens:
+            unit = rules.hash_tokens if rules.partial_blocks else rules.step
+            end = start + prompt.max_load_tokens // unit * unit
         if start == rules.floor(end) < end:  # vLLM does not tell us of its own partial block.
             cached = max(start, self._batching.own_hit_of(prompt.request))
         if not self._is_worth_loading(request, end - cached):
@@ -227,7 +232,7 @@ class Loads:
         """A handoff always is: the decode engine may lack the images to compute it from."""
         if request.announcement:
             return tokens > 0
-        return tokens >= max(self._options.min_load_tokens, 1)
+        return max(self._options.min_load_tokens, 1) <= tokens <= request.prompt.max_load_tokens
 
     def _may_lease(self) -> bool:
         if len(self._open_searches) < _MAX_LEASES:
@@ -255,6 +260,7 @@ class Loads:
             request.handoff,
             sliding,
             overlap=sliding and not request.repeats_load,
+            judge=self._slow_hits.judge_of(request),
         )
         self._open_searches.add(request.search)
         self._poll(request)  # This sends the question, before the new state ends the prefetch.
@@ -309,7 +315,7 @@ class Loads:
             request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
             wanted = request.search.tokens.stop - request.own_hit
             usable = self._usable_hit(request).tokens - request.own_hit
-            self._managers.local.cache.count_prompt(wanted, usable)
+            self._managers.local.cache.count_prompt(wanted - request.skipped_tokens, usable)
         request.load = tokens
         if not tokens:
             self.run(request)
@@ -436,7 +442,7 @@ def _keep_branch_point(prompt: Prompt, hit: Hit) -> None:
     if hit.seen_tokens > hit.tokens:  # An earlier prompt was the same up to there.
         point = hit.seen_tokens
     elif prompt.is_cut_short():
-        point = prompt.shareable()
+        point = prompt.last_savable_point()
     elif rules.states and rules.hash_tokens < rules.step:
         # With finer hashes, vLLM would keep only a state inside a block.
         point = rules.reusable(prompt.request.num_prompt_tokens)

@@ -8,6 +8,7 @@ from ..._adapter.hints import Hint, Sender
 from ..._client.chains import Chain
 from .._common.hosts import Answer, Host, Hosts
 from .._common.messages import Geometry, Plan, Question
+from .._common.rules import Rules
 from .._start.config import Options
 
 
@@ -32,6 +33,18 @@ class Managers:
         if self._relay and self._relay.has_news:
             return True
         return bool(self._sender)
+
+    def block_bytes(self, group: int) -> int:
+        """Of one of vLLM's blocks, in the pool of this host."""
+        geometry = self.local.geometries.get(group)
+        return geometry.parts * sum(geometry.slot_bytes) if geometry else 0
+
+    def bytes_of(self, rules: Rules, tokens: range) -> int:
+        """Of a hit with these tokens, likewise."""
+        return sum(
+            len(group.blocks(tokens.stop, tokens.start)) * self.block_bytes(number)
+            for number, group in rules.groups.items()
+        )
 
     def ask(self, question: Question) -> Answer:
         return (self._relay or self.local).ask(question)

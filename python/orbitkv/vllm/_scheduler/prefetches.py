@@ -14,7 +14,6 @@ from ..._adapter.hints import Hint
 from ..._client.errors import Error, RateLimitedLog
 from .._common.hosts import Answer
 from .._common.messages import Question
-from .._common.rules import Rules
 from .batching import Batching
 from .managers import Managers
 from .request import State, TrackedRequest
@@ -98,7 +97,7 @@ class Prefetches:
             if request.prompt.awaits_adapter():
                 continue
             tokens = self._tokens_within(request, limit)
-            nbytes = self._bytes_of(request.prompt.rules, tokens) if tokens else 0
+            nbytes = self._managers.bytes_of(request.prompt.rules, tokens) if tokens else 0
             if not self._has_room(nbytes, limit):
                 self._needs_room = nbytes
                 return
@@ -112,10 +111,10 @@ class Prefetches:
         prompt, rules = request.prompt, request.prompt.rules
         tokens = self._wanted(request, rules.floor(self._batching.own_hit_of(prompt.request)))
         tokens = range(tokens.start, rules.floor(tokens.stop))
-        if not tokens or self._bytes_of(rules, tokens) <= limit:
+        if not tokens or self._managers.bytes_of(rules, tokens) <= limit:
             return tokens
         lengths = range(rules.step, len(tokens), rules.step)
-        steps = bisect.bisect(lengths, limit, key=lambda n: self._bytes_of(rules, tokens[:n]))
+        steps = bisect.bisect(lengths, limit, key=lambda n: self._managers.bytes_of(rules, tokens[:n]))
         return tokens[: steps * rules.step]
 
     def _start(self, request: TrackedRequest, tokens: range) -> None:
@@ -128,7 +127,7 @@ class Prefetches:
         self._open[request] = Search(
             self._ask, prompt, tokens, self._timeout_s, NO_HANDOFF, sliding=False
         )
-        self._bytes_ahead[request] = self._bytes_of(rules, tokens)
+        self._bytes_ahead[request] = self._managers.bytes_of(rules, tokens)
         self._poll(request)
 
     def _ask(self, question: Question) -> Answer:
@@ -150,12 +149,4 @@ class Prefetches:
         if hit and hit.seen_tokens > hit.start:
             request.prefetched = hit
             tokens = range(hit.start, hit.seen_tokens)
-            self._bytes_ahead[request] = self._bytes_of(request.prompt.rules, tokens)
-
-    def _bytes_of(self, rules: Rules, tokens: range) -> int:
-        """In the pool of this host."""
-        total = 0
-        for number, geometry in self._managers.local.geometries.items():
-            blocks = rules.groups[number].blocks(tokens.stop, tokens.start)
-            total += len(blocks) * geometry.parts * sum(geometry.slot_bytes)
-        return total
+            self._bytes_ahead[request] = self._managers.bytes_of(request.prompt.rules, tokens)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from ..._client.cache import Namespace
 from ..._client.chains import Chain
 from ..._client.errors import RateLimitedLog
+from .._common import request_params
 from .._common.hubs import is_hub_adapter
 from .._common.messages import Adapter
 from .._common.rules import Rules
@@ -109,9 +110,26 @@ class Prompt:
             tokens = min(tokens, named_tokens(self.request) - gap)
         return max(tokens - tokens % self.rules.hash_tokens, 0)
 
+    @functools.cached_property
+    def max_load_tokens(self) -> int:
+        return request_params.max_load_tokens(self.request)
+
+    @functools.cached_property
+    def max_offload_tokens(self) -> int:
+        return request_params.max_offload_tokens(self.request)
+
+    def savable(self) -> int:
+        """The leading tokens that have keys, and that the request allows to be saved."""
+        limit = self.max_offload_tokens
+        return min(self.keyed(), limit - limit % self.rules.hash_tokens)
+
+    def last_savable_point(self) -> int:
+        """The longest hit that its saves can give to another request."""
+        return self.rules.floor(self.savable())
+
     def is_cut_short(self) -> bool:
-        """Whether an image ends the part that can be shared."""
-        return self.shareable() < self.rules.reusable(self.request.num_tokens)
+        """Whether an image or the request's limit ends the part that is saved."""
+        return self.last_savable_point() < self.rules.reusable(self.request.num_tokens)
 
     def _suffix(self) -> bytes:
         adapter = self.adapter.result() if self.adapter else b""

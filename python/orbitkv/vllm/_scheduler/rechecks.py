@@ -34,7 +34,7 @@ class Rechecks:
 
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
-        if request.state is State.ANSWERED and request.search and not request.search.timed_out:
+        if request.state is State.ANSWERED and _may_grow(request):
             self._waiting.add(request)
             return
         self._waiting.discard(request)
@@ -84,6 +84,13 @@ class Rechecks:
         if self._answer is not None:
             self._answer.close()
             self._answer = None
+
+
+def _may_grow(request: TrackedRequest) -> bool:
+    """Not if the blocks that follow its hit are known, and too slow."""
+    if request.search is None or request.search.timed_out:
+        return False
+    return request.hit is None or not request.hit.skipped_tokens
 
 
 def _missing_blocks(request: TrackedRequest) -> list[_Block]:

@@ -46,3 +46,11 @@ class TrackedRequest:
     slow_steps: int = 0  # in which vLLM passed it over; see admission.py
     yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
+
+    @property
+    def skipped_tokens(self) -> int:
+        """Those of its hit that it recomputes because their source is slow."""
+        if self.hit is None:
+            return 0
+        end = self.hit.tokens + self.hit.skipped_tokens
+        return max(end - max(self.hit.tokens, self.own_hit), 0)

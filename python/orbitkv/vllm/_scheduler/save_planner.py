@@ -143,7 +143,7 @@ def _keep_state_after_branch(prompt: Prompt, computed: int) -> None:
     """
     request, rules = prompt.request, prompt.rules
     if rules.states and rules.hash_tokens < rules.step:
-        end = min(rules.reusable(request.num_prompt_tokens), prompt.shareable())
+        end = min(rules.reusable(request.num_prompt_tokens), prompt.last_savable_point())
         if rules.floor(request.shared_prefix_boundary) <= computed < end:
             prompt.progress.passed_branch_tokens = request.shared_prefix_boundary
             keep_state_at(request, end)

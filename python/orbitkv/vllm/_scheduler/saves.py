@@ -99,7 +99,7 @@ class Saves:
             self._new[adapter] = _Save(self._ranks, Transfer(adapter=adapter))
         save = self._new[adapter]
         computed -= computed % rules.hash_tokens
-        first, end = prompt.offered.saved_tokens, min(computed, prompt.keyed())
+        first, end = prompt.offered.saved_tokens, min(computed, prompt.savable())
         stops = self._resume_points(prompt) if rules.sparse else []
         if stops and rules.retention_tokens == 0:
             end = min(end, rules.floor(max(stops)))  # Later blocks are left to finish().
@@ -131,7 +131,7 @@ class Saves:
         Its last block is offered all the same. That counts as a use of every block before it.
         """
         size = self._rules.groups[group].block_tokens
-        end = min(prompt.progress.own_hit_tokens, prompt.keyed()) // size
+        end = min(prompt.progress.own_hit_tokens, prompt.savable()) // size
         skipped = min(prompt.lookup.stored_tokens // size, end)
         if skipped < end and (under_way := self._keys_under_way(group)):
             for key in prompt.keys(group, range(skipped, end)):
@@ -157,7 +157,8 @@ class Saves:
         request, end = prompt.request, prompt.offered.partial_state_tokens
         if end <= prompt.progress.loaded_tokens:
             return
-        if end > min(request.num_computed_tokens - request.num_in_flight_tokens, prompt.keyed()):
+        computed = request.num_computed_tokens - request.num_in_flight_tokens
+        if end > min(computed, prompt.savable()):
             return
         tables = self._block_manager.get_blocks(request.request_id).blocks
         save = _Save(self._ranks, Transfer(adapter=prompt.named_adapter()))
@@ -172,7 +173,8 @@ class Saves:
         if not rules.states or rules.floor(request.num_computed_tokens) <= newest_state:
             return
         end = rules.floor(request.num_computed_tokens - request.num_in_flight_tokens)
-        if not max(request.num_prompt_tokens, prompt.offered.saved_tokens) < end <= prompt.keyed():
+        offered = max(request.num_prompt_tokens, prompt.offered.saved_tokens)
+        if not offered < end <= prompt.savable():
             return
         tables = self._block_manager.get_blocks(request.request_id).blocks
         # A draft's window has moved on, but the next turn's begins later still.
@@ -250,7 +252,7 @@ class Saves:
         tokens = prompt.request.num_prompt_tokens
         points = [self._rules.reusable(tokens), tokens, prompt.request.shared_prefix_boundary]
         points.append(self._rules.before_template(tokens))
-        return [*points, prompt.shareable()] if prompt.is_cut_short() else points
+        return [*points, prompt.last_savable_point()] if prompt.is_cut_short() else points
 
     def _add_blocks(
         self,
@@ -282,7 +284,7 @@ class Saves:
     def _add_states(self, save: _Save, prompt: Prompt, offers: Sequence[Offer]) -> None:
         rules = self._rules
         for group, block_id, tokens in dict.fromkeys(offers):
-            if group in rules.states and tokens <= prompt.keyed() and tokens % rules.step == 0:
+            if group in rules.states and tokens <= prompt.savable() and tokens % rules.step == 0:
                 if tokens > prompt.progress.loaded_tokens:
                     block = self._block_manager.block_pool.blocks[block_id]
                     save.add(prompt, group, rules.groups[group].blocks(tokens), [block])
@@ -291,7 +293,8 @@ class Saves:
     def _add_partial_states(self, save: _Save, prompt: Prompt, offers: Sequence[Offer]) -> None:
         """Only the prompt's last, because each also takes a whole block of full attention."""
         end = self._rules.last_point(prompt.request.num_prompt_tokens)
-        if end % self._rules.step == 0 or not prompt.progress.loaded_tokens < end <= prompt.keyed():
+        is_partial = end % self._rules.step != 0
+        if not is_partial or not prompt.progress.loaded_tokens < end <= prompt.savable():
             return
         for group, block_id, tokens in dict.fromkeys(offers):
             if tokens == end:

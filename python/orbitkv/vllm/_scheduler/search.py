@@ -2,19 +2,21 @@
 
 The groups that need the whole prefix come first, so a cold prompt costs one question. The other
 groups are usually cached where that prefix ends. Only if not are they searched below it.
-Last, a partial block may extend the hit.
+Last, a partial block may extend the hit. If a manager finds a source too slow and leases nothing, a
+judge says how much of the hit is worth its reads.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Generator, Mapping
-from typing import NamedTuple, TypeVar
+from collections.abc import Callable, Generator, Mapping, Sequence
+from typing import NamedTuple, Protocol, TypeVar
 
 from ..._adapter.hints import Hint
 from ..._client.cache import HandoffStep, Source
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
+from ..._client.forecasts import Forecast
 from ..._client.groups import longest_hit
 from .._common.hosts import Answer
 from .._common.messages import Question
@@ -42,6 +44,22 @@ class Hit(NamedTuple):
     tokens: int  # counted from the start of the prompt
     seen_tokens: int  # the hit of the groups that need the whole prefix
     sources: bytes = b""  # of the first such group's blocks, from `start` on
+    skipped_tokens: int = 0  # that follow and are cached too, but are faster to recompute
+
+
+class Found(NamedTuple):
+    """The blocks of one group, from the search's first token on."""
+
+    sources: bytes
+    forecasts: Sequence[Forecast] = ()
+
+
+class Judge(Protocol):
+    def min_rate(self, tokens: range) -> int:
+        """The bytes per second from which such a hit is loaded without a choice."""
+
+    def choose(self, start: int, found: Mapping[int, Found], asked_s: float) -> range:
+        """The end of the hit that should be recomputed. It may be empty."""
 
 
 class Handoff(NamedTuple):
@@ -71,14 +89,17 @@ class Search:
         handoff: Handoff,
         sliding: bool,
         overlap: bool = False,
+        judge: Judge | None = None,
     ) -> None:
         self.tokens = tokens
+        self.expected_tokens = tokens.start  # where the hit will probably end, as far as is known
         self.timed_out = False
         self.started_s = time.monotonic()
         self._ask, self._rules, self._keys = ask, prompt.rules, prompt.keys
         self._partial_keys = prompt.partial_keys
         self._start, self._end = tokens.start, prompt.rules.floor(tokens.stop)
         self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
+        self._judge = judge  # until it has chosen
         self._answers: list[Answer] = []
         self._steps = self._run(handoff)
 
@@ -92,6 +113,7 @@ class Search:
             next(self._steps)
         except StopIteration as end:
             hit: Hit = end.value
+            self.expected_tokens = hit.tokens
             return hit
         return None
 
@@ -102,7 +124,7 @@ class Search:
 
     def _run(self, handoff: Handoff) -> _Steps[Hit]:
         hit = yield from self._lease_whole_blocks(handoff)
-        if self._rules.partial_blocks and not self.timed_out:
+        if self._rules.partial_blocks and not self.timed_out and not hit.skipped_tokens:
             try:
                 return (yield from self._lease_partial_block(hit))
             except Error as error:
@@ -164,13 +186,46 @@ class Search:
 
     def _lease_longest(self) -> _Steps[Hit]:
         rules = self._rules
-        found = yield from self._question(self._needed(rules.chains, self._end))
+        found, forecasts = yield from self._lease_unless_slow(rules.chains, self._end)
         tokens = seen = self._longest(rules.chains, found)
+        if any(forecasts):
+            return (yield from self._lease_worthwhile(seen, [*map(Found, found, forecasts)]))
         if rules.tails and tokens > self._start:
-            leased = yield from self._question(self._needed(rules.tails, tokens))
+            leased, forecasts = yield from self._lease_unless_slow(rules.tails, tokens)
+            if any(forecasts):
+                return (yield from self._lease_worthwhile(seen, [*map(Found, found)]))
             if any(Source.MISS in sources for sources in leased):
                 tokens = yield from self._lease_shorter(tokens - rules.step)
         return Hit(self._start, tokens, seen, found[0])
+
+    def _lease_unless_slow(
+        self, numbers: list[int], tokens: int
+    ) -> _Steps[tuple[list[bytes], list[list[Forecast]]]]:
+        """If there are forecasts, the blocks were only found."""
+        min_rate = self._judge.min_rate(range(self._start, tokens)) if self._judge else 0
+        sources = yield from self._question(self._needed(numbers, tokens), min_rate=min_rate)
+        return sources, self._answers[-1].forecasts() if min_rate and any(sources) else []
+
+    def _lease_worthwhile(self, seen: int, chains: list[Found]) -> _Steps[Hit]:
+        """A hit can be cut only where its windows and states are cached, so it finds them all."""
+        rules, judge, self._judge = self._rules, self._judge, None
+        assert judge is not None
+        found = dict(zip(rules.chains, chains, strict=True))
+        self._release()
+        if seen == self._start:
+            return Hit(seen, seen, seen)
+        if rules.tails:
+            below = {number: self._all(number, seen) for number in rules.tails}
+            sources = yield from self._question(below, lease=False)
+            tails = map(Found, sources, self._answers[-1].forecasts())
+            found.update(zip(rules.tails, tails, strict=True))
+            self._release()
+        skipped = judge.choose(self._start, found, self.started_s)
+        self._end = self.expected_tokens = skipped.start if skipped else seen
+        hit = yield from self._lease_longest()
+        if skipped and skipped.stop < seen:  # The prompt branches off there.
+            hit = hit._replace(seen_tokens=seen)
+        return hit._replace(skipped_tokens=len(skipped))
 
     def _lease_shorter(self, tokens: int) -> _Steps[int]:
         """The tails come first in these leases, so a full budget shortens the prefix instead."""
@@ -201,22 +256,23 @@ class Search:
         size = self._rules.groups[number].block_tokens
         return range(self._start // size, end // size)
 
-    def _question(self, blocks: Mapping[int, range], lease: bool = True) -> _Steps[list[bytes]]:
+    def _question(
+        self, blocks: Mapping[int, range], lease: bool = True, min_rate: int = 0
+    ) -> _Steps[list[bytes]]:
         """A lease ends at a group's first miss. At the timeout it gets what has arrived."""
         if not any(blocks.values()):
             return [b""] * len(blocks)
         keys = {number: self._keys(number, some) for number, some in blocks.items()}
         overlap = self._overlap and self._rules.chains[0] in blocks
-        return (yield from self._send(keys, lease, overlap))
+        return (yield from self._send(keys, lease, overlap, min_rate))
 
     def _send(
-        self, keys: dict[int, Chain], lease: bool, overlap: bool = False
+        self, keys: dict[int, Chain], lease: bool, overlap: bool = False, min_rate: int = 0
     ) -> _Steps[list[bytes]]:
         # Leases that held a part of the budget and waited for more could block each other.
         wait = not self._answers
-        answer = self._ask(
-            Question(keys, lease, self._sliding, wait, within_s=self._timeout_s, overlap=overlap)
-        )
+        question = Question(keys, lease, self._sliding, wait, within_s=self._timeout_s)
+        answer = self._ask(question._replace(overlap=overlap, min_rate=min_rate))
         self._answers.append(answer)
         if (sources := (yield from self._await(answer))) is None:
             self.timed_out = True

@@ -38,6 +38,7 @@ from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
 from .save_planner import SavePlanner
 from .saves import Saves
+from .slow_hits import SlowHits
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -91,7 +92,10 @@ class Scheduler:
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
-        self._loads = Loads(options, self._batching, managers, self._handoffs, self.routers, record)
+        self._slow_hits = SlowHits(options, self._batching, managers, self._requests)
+        self._loads = Loads(
+            options, self._batching, managers, self._handoffs, self.routers, self._slow_hits, record
+        )
         self._layerwise = LayerwiseLoads(rules.step, blocks, self.saves)
 
         events = getattr(vllm_config, "kv_events_config", None)
@@ -231,6 +235,7 @@ class Scheduler:
         scheduled = step.num_scheduled_tokens
         if scheduled:
             self._follow_weights()
+        self._slow_hits.begin_step(step)
         self._lost_prefixes.poll()
         loads = self._loads.end_step()
         plan = self._managers.new_plan()
@@ -320,6 +325,7 @@ class Scheduler:
         self._loads.poll()
 
     def take_events(self) -> Sequence[Any]:
+        self._slow_hits.end_step()  # vLLM calls no other hook after every step.
         return self.routers.take_events(busy=bool(self._requests))
 
     # Weights.

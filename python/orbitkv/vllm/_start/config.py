@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING, NoReturn
 
+from ..._adapter import break_even
 from ..._adapter.options import Options as CommonOptions
 from ..._adapter.reasons import Reason
 from ..._client.errors import Error
@@ -36,6 +37,7 @@ _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
 _HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
 _MIN_LOAD_TOKENS = "orbitkv.min_load_tokens"
+REPORT_PREFILL_HITS = "orbitkv.report_prefill_hits"
 _SCHEDULER_WAIT = "orbitkv.scheduler_wait_ms"
 _WINDOWS = {"SlidingWindowManager": Group, "DFlashSlidingWindowManager": DraftWindow}
 
@@ -56,6 +58,8 @@ class Options(CommonOptions):
             _HANDOFF_TTL: 60000,
             _MIN_LOAD_TOKENS: 0,
             _SCHEDULER_WAIT: 2,
+            break_even.OPTION: True,
+            REPORT_PREFILL_HITS: False,
         }
         given = dict(config.kv_connector_extra_config)
         given.pop(CHOSE_DESCRIPTORS, None)
@@ -76,6 +80,8 @@ class Options(CommonOptions):
         self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
         self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]
         self.scheduler_wait_s: float = self._switches[_SCHEDULER_WAIT] / 1000
+        self.recompute_slow_hits: bool = self._switches[break_even.OPTION]
+        self.report_prefill_hits: bool = self._switches[REPORT_PREFILL_HITS]
         # The next step would already compute on a failed load, and vLLM would keep its result.
         if self.layerwise_loads and (
             vllm_config.scheduler_config.async_scheduling

@@ -48,9 +48,13 @@ void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
     if (l->state > LOAD_FINISH && l->lease != NULL) {
         charge_wait(l);
     }
+    uint64_t earlier_bytes = l->lease != NULL ? l->lease->time.read_bytes : 0;
     l->state = state;
     while (l->state < LOAD_FINISH) {
         l->state = steps[l->state](l);
+    }
+    if (l->lease != NULL) {
+        oc_kv_load_measure(l, l->lease->time.read_bytes - earlier_bytes);
     }
     if (l->state == LOAD_FINISH) {
         finish(l);

@@ -6,6 +6,8 @@
 
 #include "core/kv/request/requests.h"
 
+#define OC_KV_FORECASTS_MAX 14u
+
 enum oc_kv_load_kind {
     OC_KV_LOAD_LOOKUP,   /* only reports where the keys are */
     OC_KV_LOAD_LEASE,    /* a limit ends one part */
@@ -31,6 +33,10 @@ struct oc_kv_result {
     const struct oc_error *error; /* NULL, or why the request failed */
     const uint8_t *sources;       /* of oc_kv_load_start: an enum orbitkv_source for each key */
     size_t source_count;
+    /* Of a lookup that asked for them. A lease has some only if it has declined to read: it then
+     * holds nothing, and `sources` are those of a lookup. */
+    const struct oc_kv_forecast *forecasts;
+    size_t forecast_count;
 };
 
 /* `done` is called once for each operation, possibly before the function that starts it returns. */
@@ -41,6 +47,8 @@ struct oc_kv_waiter {
     bool overlaps;             /* of a sliding lease: it may be answered before its reads end */
     bool background; /* of a prefetch: it yields to other loads, and waits for earlier ones of its
                         connection */
+    bool forecasts;  /* of a lookup */
+    uint64_t min_bytes_per_s; /* of a lease: it declines to read if a source is slower; 0: never */
     /* While the operation waits: what ends it now, for a reason. */
     void (*interrupt)(void *operation, enum oc_kv_reason why);
     void *operation;

@@ -61,10 +61,18 @@ struct load_run {
     struct oc_span parent;   /* of the next key; empty if it has none */
     enum oc_kv_where origin; /* the tier on another host that it last waited for, or expects to */
     uint64_t sequence; /* the store's before the first such wait; later blocks came from there */
+    enum oc_kv_where reading; /* the tier that it waits for in LOAD_READING */
     struct oc_kv_pace pace;
     size_t paced_end;    /* it may read until it has leased so many blocks */
     uint64_t give_up_ns; /* 0, or the end of its wait for pinned blocks */
     struct load_sample sample;
+};
+
+/* A load's wait for one source. */
+struct load_read {
+    struct oc_kv_rate *rate; /* NULL: it does not wait, or its source is not measured */
+    uint64_t queued_bytes;
+    bool has_failed;
 };
 
 /* A load's dealings with one tier. */
@@ -103,6 +111,9 @@ struct oc_kv_load {
     uint64_t passed_bytes; /* that a prefetch has brought and no longer leases */
     struct oc_kv_wait wait;
     struct load_run run;
+    struct load_read read;
+    struct oc_kv_forecast forecasts[OC_KV_FORECASTS_MAX];
+    size_t forecast_count;
 
     /* Room for all keys once more, which holds the lists of a locate, or the run. */
     struct oc_kv_sought *sought;
@@ -198,6 +209,13 @@ enum load_state oc_kv_load_survey(struct oc_kv_load *l);
 /* The first key of the run has failed, and was taken off it. */
 enum load_state oc_kv_load_relocate(struct oc_kv_load *l);
 enum load_state oc_kv_load_review(struct oc_kv_load *l);
+
+/* ---- forecast.c ---- */
+
+/* Call it whenever the steps of a lease have ended, with the bytes that they took from tiers. */
+void oc_kv_load_measure(struct oc_kv_load *l, uint64_t received_bytes);
+/* Fills l->forecasts after the survey. True if a source is below the waiter's least rate. */
+bool oc_kv_load_forecast(struct oc_kv_load *l);
 
 /* ---- budget.c ---- */
 

@@ -6,6 +6,7 @@
 
 #include "core/kv/lease/admission.h"
 #include "core/kv/pooling/reserve.h"
+#include "core/kv/request/rates.h"
 #include "core/kv/request/tier.h"
 
 /* A load's place in the queue for the query budgets. */
@@ -45,6 +46,7 @@ struct oc_kv_requests {
 
     struct oc_map arrivals; /* the table of reads in flight; see fill.h */
     size_t running_fills;
+    struct oc_kv_rates rates;
 
     struct oc_kv_admission admission;
     struct oc_kv_wait next_admission;

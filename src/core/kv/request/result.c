@@ -177,6 +177,23 @@ static struct oc_kv_result count_keys(struct oc_kv_load *l) {
     return result;
 }
 
+/* Its misses are final, and count now. Its hits count when a later lease takes them, if one does.
+ */
+static struct oc_kv_result count_declined(struct oc_kv_load *l) {
+    struct oc_kv_result result = {.sources = l->hits, .source_count = l->key_count};
+    struct oc_kv_tally tally = {.kind = l->kind};
+
+    for (size_t i = 0; i < l->key_count; i++) {
+        l->hits[i] = l->keys[i].found;
+    }
+    for (struct load_part *p = l->parts; p < parts_end(l); p++) {
+        (void)tally_part(p, &tally); /* the lease holds none of these hits */
+    }
+    memset(tally.hits, 0, sizeof tally.hits);
+    l->requests->ops->count_load(l->requests, &tally);
+    return result;
+}
+
 /* ---- answers ---- */
 
 /* The part's leading keys among which its hits are. */
@@ -229,11 +246,17 @@ void oc_kv_load_answer(struct oc_kv_load *l) {
         settle_lease(l);
     }
     count_tier_misses(l);
+    struct oc_kv_result result;
     if (l->kind == OC_KV_LOAD_REST) {
-        l->waiter->done(l->waiter, result_of_rest(l));
+        result = result_of_rest(l);
+    } else if (l->kind != OC_KV_LOAD_LOOKUP && l->forecast_count > 0) {
+        result = count_declined(l);
     } else {
-        l->waiter->done(l->waiter, count_keys(l));
+        result = count_keys(l);
     }
+    result.forecasts = l->forecasts;
+    result.forecast_count = l->forecast_count;
+    l->waiter->done(l->waiter, result);
 }
 
 /* A prefix that fails to arrive is only shorter, but without a window or a state an engine can use

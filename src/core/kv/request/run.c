@@ -298,6 +298,7 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
                                 &t->read)) {
         return LOAD_LEASE;
     }
+    l->run.reading = ops->source;
     if (!oc_kv_tier_is_local(t->tier)) {
         l->run.sequence = oc_min(l->run.sequence, sequence);
         l->run.origin = ops->source;
@@ -328,6 +329,7 @@ static enum load_state read_next(struct oc_kv_load *l, uint64_t max_blocks) {
         }
         if (oc_kv_is_failure(t->read.miss)) {
             why = oc_kv_tier_reason(t->tier, t->read.miss);
+            l->read.has_failed = true;
         }
     }
     if (why == OC_KV_POOL_FULL && awaits_unpin(l)) {

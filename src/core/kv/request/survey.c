@@ -175,15 +175,33 @@ static void refresh(struct oc_kv_load *l) {
     }
 }
 
+/* Only a lease that holds nothing yet may decline. It keeps its forecasts only if it does. */
+static bool declines_reads(struct oc_kv_load *l) {
+    bool is_new = l->lease->count == 0 && l->lease->slider == NULL;
+
+    if (is_new && l->waiter->min_bytes_per_s > 0 && oc_kv_load_forecast(l)) {
+        return true;
+    }
+    l->forecast_count = 0;
+    return false;
+}
+
 static enum load_state end_survey(struct oc_kv_load *l) {
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
         explain_part(l, p);
     }
     if (l->kind == OC_KV_LOAD_LOOKUP) {
+        if (l->waiter->forecasts) {
+            (void)oc_kv_load_forecast(l); /* a lookup has no least rate */
+        }
         return LOAD_FINISH;
     }
     if (needs_reads(l)) {
         refresh(l);
+        if (declines_reads(l)) {
+            l->current = parts_end(l);
+            return LOAD_FINISH;
+        }
     }
     if (l->lease->slider != NULL) {
         return LOAD_PLAN; /* a later request of a sliding lease has what the first one reserved */

@@ -30,6 +30,7 @@ LAYERS, BLOCK_TOKENS, BLOCK_BYTES, SCALE = 32, 16, 4096, 512
 TOKEN_S, PAIR_S = 27e-6, 1e-9
 # The runner prepares a step's inputs before it launches the kernels.
 PREPARE_S = 0.001
+NO_CONNECTOR = SimpleNamespace(wait_for_layer_load=len, save_kv_layer=lambda *_: None)
 
 
 def sleep_until(end_s):
@@ -161,10 +162,11 @@ class Runner:
         if prefill_s == 0:  # A full CUDA graph calls no hooks of layers.
             self._launch(self.step_s)
         else:
+            connector = getattr(self._hooks, "kv_connector", NO_CONNECTOR)
             for layer in self._layers:
-                self._hooks.kv_connector.wait_for_layer_load(layer)
+                connector.wait_for_layer_load(layer)
                 self._launch((self.step_s + prefill_s) / LAYERS)
-                self._hooks.kv_connector.save_kv_layer(layer, None, None)
+                connector.save_kv_layer(layer, None, None)
         self._hooks.finish_forward()
         return None
 

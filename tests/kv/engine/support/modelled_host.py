@@ -45,28 +45,28 @@ def engine_config(folder, transfer):
         max_num_batched_tokens=8192,
         kv_cache_memory_bytes=GPU_BLOCKS * BLOCK_BYTES,
         gpu_memory_utilization=0.05,
-        kv_transfer_config=KVTransferConfig(kv_role="kv_both", **transfer),
+        kv_transfer_config=transfer and KVTransferConfig(kv_role="kv_both", **transfer),
     ).create_engine_config()
     config.kernel_config.enable_jit_warmup = False
     return config
 
 
 class Host:
-    """The `source` of hits is vLLM's "offloading", or our "pool", "ssd" or "peer"."""
+    """The `source` of hits is vLLM's "offloading", or our "pool", "ssd" or "peer", or "none"."""
 
-    def __init__(self, kv, source, step_s, link_bytes_per_s):
+    def __init__(self, kv, source, step_s, link_bytes_per_s, options=None):
         self.source, speed = source, int(link_bytes_per_s / SCALE)
-        if source == "offloading":
+        if source in ("offloading", "none"):
             self.runner, extra = Runner(step_s, speed), {"cpu_bytes_to_use": HOST_BYTES}
             transfer = {"kv_connector": "OffloadingConnector"}
         else:
             self._start_managers(kv, speed)
             self.runner = Runner(step_s, speed, kv.directory / "libcuda.so.1")
             extra = {"orbitkv.bootstrap_socket": self._manager.socket}
-            extra["orbitkv.model_fingerprint"] = "modelled"
+            extra |= {"orbitkv.model_fingerprint": "modelled", **(options or {})}
             transfer = {"kv_connector": "OrbitKVConnector"}
         transfer["kv_connector_extra_config"] = extra
-        config = engine_config(kv.directory / "model", transfer)
+        config = engine_config(kv.directory / "model", None if source == "none" else transfer)
         self._core = EngineCore(config, UniProcExecutor, True)
         self.scheduler = self._core.scheduler
         self.runner.requests = self.scheduler.requests
@@ -79,7 +79,10 @@ class Host:
         driver = Driver(library, kv.directory / "gpu", "no-bytes")
         driver.set_times(0, 0, speed)
         os.environ["FAKE_CUDA_DIR"] = str(driver.folder)
-        flags, env = [f"--pool-size={HOST_BYTES}"], {**driver.env, "CUDA_VISIBLE_DEVICES": "0"}
+        self._start_hosts(kv, {**driver.env, "CUDA_VISIBLE_DEVICES": "0"})
+
+    def _start_hosts(self, kv, env):
+        flags = [f"--pool-size={HOST_BYTES}"]
         if self.source == "ssd":
             flags += ssd(kv.directory / "ssd", capacity="1gb")
         if self.source == "peer":
