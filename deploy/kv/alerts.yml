@@ -138,3 +138,10 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses TCP instead of RDMA"
           description: "`orbitkv doctor` gives the reason; fix it and restart the manager. If TCP is intended, set --transport tcp."
+      - alert: OrbitkvEngineNotInFullMode
+        expr: vllm:orbitkv_mode{mode!="full"} > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The connector in {{ $labels.instance }} is in {{ $labels.mode }} mode"
+          description: "It does not know this release of the engine, whose log has the cause. Upgrade orbitkv, or go back to a supported release."

@@ -57,6 +57,27 @@ def test_the_manual_lists_exactly_the_patches_that_exist(tmp_path, code, name):
     assert f"list `{name}` in" in output and "`hook.removed`, which does not exist" in output
 
 
+@pytest.mark.parametrize(
+    "code",
+    [
+        "from .._internals.names import ANY",
+        "from .. import _internals",
+        "import orbitkv.vllm._internals.names",
+        "def late():\n from .._common import shared",
+    ],
+)
+def test_basic_mode_imports_no_internals(tmp_path, code):
+    for folder in "_basic", "_common":
+        (tmp_path / "vllm" / folder).mkdir(parents=True)
+    (tmp_path / "vllm/_common/shared.py").write_text("from .._internals import names")
+    command = [ROOT / "tools/tidy-engines", tmp_path]
+    (tmp_path / "vllm/_basic/side.py").write_text("if TYPE_CHECKING:\n from .. import _internals")
+    subprocess.run(command, check=True)
+    (tmp_path / "vllm/_basic/side.py").write_text(code)
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert done.returncode == 1 and "must not import _internals" in done.stdout
+
+
 def test_only_its_owner_writes_a_position(tmp_path):
     folder = tmp_path / "vllm/_scheduler"
     folder.mkdir(parents=True)

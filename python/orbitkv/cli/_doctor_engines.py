@@ -11,6 +11,7 @@ import statistics
 import time
 from typing import Any
 
+from .._adapter.modes import Mode
 from .._adapter.reasons import Reason
 from ._engine import OUTPUT_TOKENS, Completion, Engine
 from ._identities import differences
@@ -34,6 +35,10 @@ _NO_SGLANG_HIT = (
     "the same identity ('OrbitKV pages have'), that neither logs 'OrbitKV loses hits' or 'storage "
     "is off', and that `orbitkv doctor` passes on both hosts. After a weight update, both need the "
     "same weights and the same weight version."
+)
+_OFF = (
+    "OrbitKV is off in {}, which does not work with this release of the engine. The engine's log "
+    "has the cause. Upgrade orbitkv, or go back to a supported release."
 )
 _OWN_HIT = "the hit came from the server's own prefix cache; do both URLs lead to one server?"
 _UNKNOWN_HIT = (
@@ -161,8 +166,11 @@ def run(args: argparse.Namespace) -> int:
     runs = {"first": (source, first), "second": (target, second), "cold": (target, cold)}
     hits = {title: _hit_tokens(each, length) for title, (_, each) in runs.items()}
     difference, tolerance = _difference(second, cold), _tolerance(first, cold, repeated)
+    modes = {each.url: each.mode() for each in (source, target)}
     problem = None
-    if hits["cold"]:
+    if off := [url for url, mode in modes.items() if mode is Mode.OFF]:
+        problem = printable(_OFF.format(" and ".join(off)))
+    elif hits["cold"]:
         problem = "the cold run had a hit; does a proxy remove cache_salt from requests?"
     elif hits["second"] == 0:
         problem = _why_no_hit(args, target)
@@ -180,10 +188,14 @@ def run(args: argparse.Namespace) -> int:
         result = {"prompt_tokens": length, "difference": difference, "tolerance": tolerance}
         times = {title: round(1000 * each.first_token_s, 1) for title, (_, each) in runs.items()}
         more = {"hit_tokens": hits, "first_token_ms": times, "problem": problem}
-        print(json.dumps({**result, **more, "declined": declined}, indent=2))
+        labels = {url: mode.label if mode else None for url, mode in modes.items()}
+        print(json.dumps({**result, **more, "declined": declined, "modes": labels}, indent=2))
     else:
         for title, (engine, each) in runs.items():
             _print_run(title, engine.url, hits[title], each)
+        for url, mode in modes.items():
+            if mode:
+                print(printable(f"mode     {url}: {mode.label}, so {mode.value}"))
         for row in declined:
             _print_declined(**row)
         print(f"log probabilities differ by {difference:.4f} (tolerance {tolerance:.4f})")

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
+from .._adapter.modes import Mode
 from .._adapter.reasons import ALWAYS_LOAD
 from ._manager import Failure
 
@@ -117,6 +118,12 @@ class Engine:
             with contextlib.suppress(*_MALFORMED):
                 totals[labels["operation"], labels["reason"]] += int(float(value))
         return +totals  # without the zeros
+
+    def mode(self) -> Mode | None:
+        """The least of its engines. None if its adapter is older, or it has no metrics."""
+        series = r"^vllm:orbitkv_mode\{(?:.*,)?mode=\"(\w+)\".*\} 1(?:\.0)?$"
+        labels = re.findall(series, self._metrics(), re.M)
+        return next((mode for mode in reversed(Mode) if mode.label in labels), None)
 
     def _metrics(self) -> str:
         try:

@@ -5,22 +5,14 @@
 """
 
 from .._client.errors import Error as _Error
-from ._internals import name_checks as _name_checks
-from ._internals import names as _names
 from ._internals import release as _release
+from ._modes import choose_connector as _choose_connector
 
 _release.join_vllms_log()
-_release.check_version()
-_name_checks.check_names(_names.ANY)
 
 _refusal: _Error | None = None
 try:
-    _name_checks.check_names(_names.CONNECTOR)
-    with _release.naming_the_releases():
-        from ._start.config import check_platform as _check_platform
-
-        _check_platform()  # vLLM 0.33 calls no hook before it loads the weights.
-        from ._connector import OrbitKVConnector
+    OrbitKVConnector = _choose_connector()
 except _Error as _error:
     # The tier is part of this package, and works without the connector.
     _refusal = _error
@@ -31,7 +23,8 @@ def __getattr__(name: str) -> object:
         raise _refusal
     # vLLM 0.33 calls no hook before that flag replaces the class's name, and keeps our module.
     if name in ("OffloadingConnector", "SimpleCPUOffloadConnector", "LMCacheMPConnector"):
-        from ._start.config import OFFLOADING_FLAG, refuse
+        from ._common.options import refuse
+        from ._start.config import OFFLOADING_FLAG
 
         refuse(OFFLOADING_FLAG)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -5,11 +5,10 @@ from __future__ import annotations
 import contextlib
 import copy
 import functools
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from vllm.distributed.kv_transfer import get_kv_transfer_group
-from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorBase_V1,
     KVConnectorTransferResults,
@@ -19,16 +18,19 @@ from vllm.logger import init_logger
 from vllm.v1.metrics.cache_hit_source import CacheHitSource
 
 from .. import Cache, Source
+from .._adapter.modes import Mode
 from .._adapter.reasons import Reason
 from .._client.errors import RateLimitedLog
 from .._identity.model import digest
 from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
+from ._basic import off
 from ._common.adapters import LoadedAdapters
 from ._common.messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._common.metrics import Prometheus, Recorder, Stats
+from ._common.options import LAYERWISE_LOADS, REPORT_PREFILL_HITS, refuse
 from ._common.rules import Rules
-from ._internals import features, names
+from ._internals import features, names, release
 from ._internals.allocator import HostAllocator
 from ._internals.callers import config_being_made
 from ._internals.engine import Engine, find_engine
@@ -37,8 +39,8 @@ from ._internals.load_failures import recompute_failed_loads
 from ._internals.lora import wrap_adapter_loads
 from ._internals.media import named_tokens
 from ._internals.name_checks import check_names, is_available, warn_if_lost
-from ._internals.release import naming_the_releases
 from ._internals.scheduling import end_stale_reservations, end_walks_early, find_scheduler
+from ._modes import register
 from ._scheduler.announcement import (
     announcement_in,
     asks_for_handoff,
@@ -48,15 +50,7 @@ from ._scheduler.batching import batching_of
 from ._scheduler.encoders import Encoders, why_not_rename
 from ._scheduler.side import Scheduler
 from ._start.capacity import pool_warnings, repeated_heads_warning
-from ._start.config import (
-    LAYERWISE_LOADS,
-    REPORT_PREFILL_HITS,
-    Options,
-    check_flags,
-    check_supported,
-    refuse,
-    rules_of,
-)
+from ._start.config import Options, check_flags, check_supported, rules_of
 from ._start.fingerprints import follow_fingerprint
 from ._start.geometry import geometries, portable_geometries
 from ._start.gpu_access import choose_access, uses_descriptors
@@ -104,13 +98,6 @@ _NO_TRANSFERS = {
 }
 
 
-def _register(connector: type) -> None:
-    """MultiConnector finds the class for a child's statistics by its name alone."""
-    with contextlib.suppress(ValueError):  # The user has registered it.
-        name = connector.__name__
-        KVConnectorFactory.register_connector(name, connector.__module__, name)
-
-
 def _children(connector: Any) -> list[Any]:
     """The connectors in a MultiConnector, or this one."""
     if not hasattr(connector, "sub_connectors"):
@@ -128,6 +115,24 @@ def _checked_options(vllm_config: VllmConfig) -> Options:
     check_identifiable(vllm_config, options)
     options.label.model = vllm_config.model_config.served_model_name
     return options
+
+
+@contextlib.contextmanager
+def _tolerating_the_release(
+    transfer: KVTransferConfig, fall_back: Callable[[str], None]
+) -> Iterator[None]:
+    """For the start. A failure that the release of vLLM may explain does not stop the engine."""
+    try:
+        with release.naming_the_releases():
+            yield
+    except Exception as error:
+        if not release.explains(error):
+            raise
+        reason = str(error)
+        if not isinstance(error, release.ReleaseError):
+            reason += f" ({release.supported_releases()})"
+        off.check_fallback(transfer, reason)
+        fall_back(reason)
 
 
 def _watch_adapters() -> LoadedAdapters | None:
@@ -171,9 +176,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
-        _register(cls)
+        register(cls)
 
-    @naming_the_releases()
     def __init__(
         self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
     ) -> None:
@@ -181,16 +185,28 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         assert vllm_config.kv_transfer_config is not None
         self._config, self._cache_config = vllm_config, kv_cache_config
         self._transfer_config = vllm_config.kv_transfer_config
-        self._options = _checked_options(vllm_config)
-        check_names(*features.of_layers(kv_cache_config))
-        check_supported(vllm_config, kv_cache_config)
-        check_shared_layers(kv_cache_config, self._options.share)
+        self._is_scheduler = role.name == "SCHEDULER"
         self._side: Scheduler | Worker | None = None
         self._recorder = Recorder()
         self._log = RateLimitedLog()
         self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
         self._vllm_scheduler: Any = None
-        recompute_failed_loads(self._transfer_config)
+        self._unreported_mode: Mode | None = None
+        off.options_of(self._transfer_config)  # A mistake in them fails on every release.
+        with self._off_on_failure():
+            self._options = _checked_options(vllm_config)
+            check_names(*features.of_layers(kv_cache_config))
+            check_supported(vllm_config, kv_cache_config)
+            check_shared_layers(kv_cache_config, self._options.share)
+            recompute_failed_loads(self._transfer_config)
+
+    def _off_on_failure(self) -> contextlib.AbstractContextManager[None]:
+        return _tolerating_the_release(self._transfer_config, self._turn_off)
+
+    def _turn_off(self, reason: str) -> None:
+        """Afterwards this is an object of another class."""
+        self.shutdown()
+        off.turn_off(self, self._is_scheduler, reason)
 
     @property
     def requires_kv_delivery(self) -> bool:
@@ -216,10 +232,14 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         if config := config_being_made():
             own = copy.copy(config)
             own.kv_transfer_config = kv_transfer_config
-            with naming_the_releases():
+            off.options_of(kv_transfer_config)
+            failures: list[str] = []
+            with _tolerating_the_release(kv_transfer_config, failures.append):
                 _checked_options(own)
                 if config.device_config.device_type == "cuda" and is_available(names.DESCRIPTORS):
                     choose_access(config, kv_transfer_config, cls)
+            if failures:  # The connector will fail in the same way when it is made, and turn off.
+                return super().kv_cache_access(kv_transfer_config)
         if uses_descriptors(kv_transfer_config):
             return KVCacheAccess.EXPORTS_FD
         return KVCacheAccess.LEGACY_IPC
@@ -228,9 +248,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_required_kvcache_layout(cls, vllm_config: VllmConfig) -> str | None:
         transfer = vllm_config.kv_transfer_config
         assert transfer is not None
-        if not is_available(names.LAYOUT):
-            return None
-        return preferred_layout(transfer.get_from_extra_config(SHARE, EXACT) != EXACT)
+        with _tolerating_the_release(transfer, lambda reason: None):
+            if is_available(names.LAYOUT):
+                return preferred_layout(transfer.get_from_extra_config(SHARE, EXACT) != EXACT)
+        return None
 
     @classmethod
     def requires_piecewise_for_cudagraph(cls, extra_config: dict[str, Any]) -> bool:
@@ -239,7 +260,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def get_kv_connector_stats(self) -> Stats | None:
         declined = self._side.declined.take() if isinstance(self._side, Scheduler) else []
-        return self._recorder.take(declined)
+        mode, self._unreported_mode = self._unreported_mode, None
+        return self._recorder.take(declined, mode)
 
     @classmethod
     def build_kv_connector_stats(cls, data: dict[str, Any] | None = None) -> Stats:
@@ -266,12 +288,21 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._block_manager = kv_cache_manager
         self._vllm_scheduler = find_scheduler()
 
-    @naming_the_releases()
     def set_xfer_handshake_metadata_pp_aware(
         self, metadata: Mapping[RankId, KVConnectorHandshakeMetadata]
     ) -> None:
         if self._side:  # vLLM repeats the handshake when it wakes up.
             return
+        with self._off_on_failure():
+            self._start_scheduler(metadata)
+            self._unreported_mode = Mode.FULL
+            if not release.is_supported():
+                _logger.warning("OrbitKV is in full mode: %s", release.supported_releases())
+
+    def _start_scheduler(self, metadata: Mapping[RankId, KVConnectorHandshakeMetadata]) -> None:
+        for entry in metadata.values():
+            if isinstance(entry, off.NoRank):
+                raise release.ReleaseError(entry.reason)
         ranks = {rank: entry for rank, entry in metadata.items() if isinstance(entry, Rank)}
         if len(ranks) < len(metadata):
             refuse("running beside another connector that has a handshake")
@@ -473,8 +504,11 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         on_cpu = self._config.device_config.device_type == "cpu"
         return HostAllocator(self._cache) if on_cpu else None
 
-    @naming_the_releases()
     def register_kv_caches(self, kv_caches: dict[str, torch.Tensor]) -> None:
+        with self._off_on_failure():
+            self._start_worker(kv_caches)
+
+    def _start_worker(self, kv_caches: dict[str, torch.Tensor]) -> None:
         check_names(*features.of_worker(self._config, has_connector=True))
         config, layout, record = self._config, self._cache_config, self._recorder.record
         _warn_of_unproven_backends(config, kv_caches)
@@ -497,7 +531,9 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
-        assert isinstance(connector_metadata, Plan)
+        if not isinstance(connector_metadata, Plan):
+            self._turn_off("the scheduler's connector is off")
+            return
         self._bound_plan, self._step_watch = connector_metadata, StepWatch()
         # vLLM calls start_load_kv before the forward pass only for loads that this pass needs.
         # The others start here, so that they run during the pass.
@@ -538,6 +574,3 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     def build_connector_worker_meta(self) -> EndedSaves | None:
         return self._worker.take_ended_saves()
-
-
-_register(OrbitKVConnector)

@@ -41,7 +41,7 @@ def test_vllm(check, tmp_path, engine):
 
 
 @pytest.mark.parametrize("engine", RELEASES)
-def test_a_vllm_that_lacks_a_name_is_refused_with_that_name(check, engine):
+def test_without_a_name_the_connector_picks_a_mode_and_the_tier_refuses(check, engine):
     check(engine, "vllm_name_checks.py")
 
 

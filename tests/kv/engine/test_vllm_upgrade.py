@@ -71,7 +71,7 @@ def test_stored_blocks_still_hit(kv, released_manager, adapter, kind, has_lora):
         assert reader.stop() == 0
 
 
-@pytest.fixture(scope="module", params=["kv-0.3", "kv-0.4", "kv-0.5"])
+@pytest.fixture(scope="module", params=["kv-0.3", "kv-0.4", "kv-0.5", "kv-0.6"])
 def release(request):
     subprocess.run([ROOT / "tools/build-previous", request.param], check=True, timeout=3600)
     return ROOT / f".deps/previous-{request.param}"

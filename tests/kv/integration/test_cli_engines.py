@@ -42,7 +42,7 @@ def doctor(capsys, monkeypatch):
             pass
 
     def run(*completions, models=MODELS, metrics=""):
-        replies["/metrics"] = [metrics] * 10 if metrics else []
+        replies["/metrics"] = [metrics] * 12 if metrics else []
         replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
         code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
         return code, "".join(capsys.readouterr())
@@ -94,6 +94,25 @@ def test_declined_tokens_are_summed_over_a_servers_engines(doctor):
     assert "did not save 640 prompt tokens" in media
     assert "set orbitkv.share_multimodal" in media
     assert newer.endswith("7 prompt tokens, because of 'newer'")
+
+
+@pytest.mark.parametrize(
+    ("modes", "code", "message"),
+    [
+        (["full"], 0, ": full, so all features are on"),
+        (["full", "basic"], 0, ": basic, so it caches only text requests"),
+        (["full", "off"], 1, "FAILED   OrbitKV is off in 127.0.0.1"),
+    ],
+)
+def test_the_least_mode_of_a_servers_engines_is_shown(doctor, modes, code, message):
+    metrics = "".join(
+        f'vllm:orbitkv_mode{{engine="{n}",mode="{each}",model_name="m"}} {float(each == mode)}\n'
+        for n, mode in enumerate(modes)
+        for each in ("full", "basic", "off")
+    )
+    result, text = doctor(*[stream()] * 3, stream(cached=64), metrics=metrics)
+    assert result == code, text
+    assert message in text
 
 
 @pytest.mark.parametrize("models", ["<html>", "[]", '{"data": []}', "[" * 5000], ids=range(4))

@@ -30,7 +30,8 @@ def test_alerts_and_dashboard_are_valid_and_use_metrics_that_exist(kv, tmp_path)
     manager = kv.member(kv.etcd(), "a", ["a"], f"--ssd-cache-path={tmp_path}/ssd")
     exposed = {series.split("{")[0] for series in manager.metrics()}
     for name in ("alerts.yml", "dashboard.json"):
-        used = set(re.findall(r"orbitkv_\w+", (DEPLOY / name).read_text()))
+        # The tests of real engines check the metrics that those export.
+        used = set(re.findall(r"(?<!:)orbitkv_\w+", (DEPLOY / name).read_text()))
         assert len(used) > 9 and used - exposed == set()
     panels = json.loads((DEPLOY / "dashboard.json").read_text())["panels"]
     rules = [

@@ -5,15 +5,16 @@ from __future__ import annotations
 import collections
 from typing import Any
 
-from prometheus_client import Counter, Histogram
+from prometheus_client import Counter, Gauge, Histogram
 from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
     KVConnectorPromMetrics,
     KVConnectorStats,
 )
 
+from ..._adapter.modes import Mode
 from ..._adapter.reasons import Reason
 
-_DECLINED = "declined"
+_DECLINED, _MODE = "declined", "mode"
 _OPERATIONS = ("query", "load", "save")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
 # vLLM takes the samples after every step.
@@ -23,7 +24,8 @@ _MAX_SAMPLES = 65536
 class Stats(KVConnectorStats):  # type: ignore[misc]
     """`data` has a list of [seconds, bytes, failed] for each operation.
 
-    Under "declined" it has a list of [operation, reason, tokens].
+    Under "declined" it has a list of [operation, reason, tokens], and under "mode" the labels of
+    the modes that the engine has entered.
     """
 
     data: dict[str, Any]
@@ -44,6 +46,8 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
         for operation, reason, tokens in self.data.get(_DECLINED, ()):
             name = f"{operation} declined tokens ({reason})"
             figures[name] = figures.get(name, 0) + tokens
+        if _MODE in self.data:
+            figures[f"{self.data[_MODE][-1]} mode"] = 1
         for operation in _OPERATIONS:
             if not (samples := self.data.get(operation)):
                 continue
@@ -68,8 +72,10 @@ class Recorder:
     def record(self, operation: str, nbytes: int, seconds: float, failed: bool) -> None:
         self._samples.append((operation, seconds, nbytes, failed))
 
-    def take(self, declined: list[tuple[str, str, int]]) -> Stats | None:
+    def take(self, declined: list[tuple[str, str, int]], mode: Mode | None = None) -> Stats | None:
         data: dict[str, Any] = {_DECLINED: declined} if declined else {}
+        if mode:
+            data[_MODE] = [mode.label]
         while self._samples:
             operation, *sample = self._samples.popleft()
             data.setdefault(operation, []).append(sample)
@@ -122,8 +128,19 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
             for operation in ("load", "save")
             for reason in Reason
         }
+        self._label_values = per_engine_labelvalues
+        self._mode = metric_types[Gauge](
+            name="vllm:orbitkv_mode",
+            documentation="1 for the mode of the connector, from the engine's first step on.",
+            labelnames=[*labelnames, "mode"],
+            multiprocess_mode="mostrecent",
+        )
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
+        for label in transfer_stats_data.get(_MODE, ()):
+            for mode in Mode:
+                series = self._mode.labels(*self._label_values[engine_idx], mode.label)
+                series.set(1 if mode.label == label else 0)
         for operation, reason, tokens in transfer_stats_data.get(_DECLINED, ()):
             self._declined[engine_idx, operation, reason].inc(tokens)
         for operation in _OPERATIONS:

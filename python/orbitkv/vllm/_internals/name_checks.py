@@ -8,14 +8,13 @@ import inspect
 import logging
 import operator
 
-from ..._client.errors import Error
 from .names import Names, Speedup
-from .release import is_within, supported_releases
+from .release import ReleaseError, is_within, supported_releases
 
 
 def check_names(*tables: Names) -> None:
     if missing := ", ".join(name for table in tables for name in _missing_from(table)):
-        raise Error(f"vLLM lacks {missing}, which OrbitKV needs ({supported_releases()})")
+        raise ReleaseError(f"vLLM lacks {missing}, which OrbitKV needs ({supported_releases()})")
 
 
 def is_available(speedup: Speedup) -> bool:

@@ -12,13 +12,14 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ..._client.errors import Error
+from ..._client.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.request import Request
 
 _OLDEST, _NEWEST = (0, 33), (0, 36)
+_OLDEST_FOR_BASIC_MODE = (0, 24)
 
 # vLLM's kinds of cache that are served, each with the manager that it had before vLLM 0.35.
 # A subclass may mean anything, so only these very classes count.
@@ -43,6 +44,10 @@ KNOWN_KINDS = {
 PRIMARY_TIER_KEYWORDS = ("primary_kv_view", "parent_ctx")
 
 
+class ReleaseError(Error):
+    """The installed vLLM differs from the releases that we know."""
+
+
 class _ToVllm(logging.Handler):
     """vLLM's handlers print only the loggers below its own."""
 
@@ -60,12 +65,26 @@ def join_vllms_log() -> None:
 
 
 def check_version() -> None:
-    """Refuses an older vLLM. A newer one, or a build without a version, gets a warning."""
+    """Refuses an older vLLM. A newer one, or a build without a version, is tried."""
     # A checkout without tags calls itself 0.1.dev.
     if (0, 1) < _version() < _OLDEST:
-        raise Error(supported_releases())
-    if not _OLDEST <= _version() <= _NEWEST:
-        logging.getLogger("orbitkv").warning("%s", supported_releases())
+        raise ReleaseError(supported_releases())
+
+
+def check_version_for_basic_mode() -> None:
+    if (0, 1) < _version() < _OLDEST_FOR_BASIC_MODE:
+        raise ReleaseError("it needs vLLM {}.{} or later".format(*_OLDEST_FOR_BASIC_MODE))
+
+
+def is_supported() -> bool:
+    return _OLDEST <= _version() <= _NEWEST
+
+
+def explains(error: Exception) -> bool:
+    """Whether a failure at the start may be due to the release, and not to the user."""
+    if isinstance(error, InvalidArgumentError):
+        return False
+    return isinstance(error, ReleaseError) or not is_supported()
 
 
 def is_within(releases: str) -> bool:
@@ -84,7 +103,7 @@ def naming_the_releases() -> Iterator[None]:
     try:
         yield
     except (ImportError, AttributeError, TypeError) as error:
-        raise Error(f"{error} ({supported_releases()})") from error
+        raise ReleaseError(f"{error} ({supported_releases()})") from error
 
 
 def _version() -> tuple[int, ...]:

@@ -114,7 +114,9 @@ class Prefetches:
         if not tokens or self._managers.bytes_of(rules, tokens) <= limit:
             return tokens
         lengths = range(rules.step, len(tokens), rules.step)
-        steps = bisect.bisect(lengths, limit, key=lambda n: self._managers.bytes_of(rules, tokens[:n]))
+        steps = bisect.bisect(
+            lengths, limit, key=lambda n: self._managers.bytes_of(rules, tokens[:n])
+        )
         return tokens[: steps * rules.step]
 
     def _start(self, request: TrackedRequest, tokens: range) -> None:

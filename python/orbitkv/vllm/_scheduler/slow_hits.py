@@ -77,7 +77,9 @@ class SlowHits:
         if len(self._open_steps) == _MAX_OPEN_STEPS:
             self._open_steps.clear()
         position = positions / max(tokens, 1)
-        self._open_steps.append(_Step(time.monotonic(), len(scheduled), tokens, position, has_media))
+        self._open_steps.append(
+            _Step(time.monotonic(), len(scheduled), tokens, position, has_media)
+        )
 
     def end_step(self) -> None:
         """Steps end in their order. One that was planned early began when the one before ended."""

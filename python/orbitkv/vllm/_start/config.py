@@ -1,17 +1,14 @@
-"""The connector's options, the engines that it refuses, and the rules of those that it serves."""
+"""The engines that the connector refuses, and the rules of those that it serves."""
 
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
-from ..._adapter import break_even
-from ..._adapter.options import Options as CommonOptions
 from ..._adapter.reasons import Reason
-from ..._client.errors import Error
 from ..._client.groups import Group
-from ..._portable.format import MODES
 from .._common.media_keys import item_gap_tokens, why_not_share
+from .._common.options import LAYERWISE_LOADS, ConnectorOptions, refuse
 from .._common.rules import DraftWindow, Rules
 from .._internals.release import (
     KNOWN_KINDS,
@@ -28,70 +25,26 @@ if TYPE_CHECKING:
     from vllm.config import VllmConfig
     from vllm.v1.kv_cache_interface import KVCacheConfig
 
-LAYERWISE_LOADS = "orbitkv.layerwise_loads"
-FORCE_CUDA_IPC = "orbitkv.force_cuda_ipc"
-CHOSE_DESCRIPTORS = "orbitkv.chose_descriptors"  # not an option: gpu_access.py writes it
 OFFLOADING_FLAG = "--kv-offloading-size, with which vLLM replaces the connector (leave it out)"
-_DROP_ON_RESET = "orbitkv.drop_on_reset"
-_SHARE_MULTIMODAL = "orbitkv.share_multimodal"
-_HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
-_HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
-_MIN_LOAD_TOKENS = "orbitkv.min_load_tokens"
-REPORT_PREFILL_HITS = "orbitkv.report_prefill_hits"
-_SCHEDULER_WAIT = "orbitkv.scheduler_wait_ms"
 _WINDOWS = {"SlidingWindowManager": Group, "DFlashSlidingWindowManager": DraftWindow}
 
 
-class Options(CommonOptions):
-    """The entries of kv_connector_extra_config."""
+class Options(ConnectorOptions):
+    """With what follows from vLLM's own settings."""
 
     def __init__(self, vllm_config: VllmConfig) -> None:
-        config = vllm_config.kv_transfer_config
-        assert config is not None
-        engine = f"vllm-{config.engine_id:.64}"
-        switches = {
-            LAYERWISE_LOADS: False,
-            FORCE_CUDA_IPC: False,
-            _DROP_ON_RESET: False,
-            _SHARE_MULTIMODAL: False,
-            _HANDOFF_TIMEOUT: 5000,
-            _HANDOFF_TTL: 60000,
-            _MIN_LOAD_TOKENS: 0,
-            _SCHEDULER_WAIT: 2,
-            break_even.OPTION: True,
-            REPORT_PREFILL_HITS: False,
-        }
-        given = dict(config.kv_connector_extra_config)
-        given.pop(CHOSE_DESCRIPTORS, None)
-        super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)
-        self.is_consumer: bool = config.is_kv_consumer
-        self.is_producer: bool = config.is_kv_producer
-        self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
-        self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
-        # A restart gives new weights a new digest, but they would keep their fingerprint.
-        self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
-        self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
-        self.renames_media = _SHARE_MULTIMODAL not in given  # where the engine allows it
+        assert vllm_config.kv_transfer_config is not None
+        super().__init__(vllm_config.kv_transfer_config)
         # Why vLLM's name of a media item must not be part of a key. None if it may.
         self.media_refusal: Reason | None = Reason.MEDIA
         if self.share_multimodal:
             self.media_refusal = why_not_share(vllm_config)
-        self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
-        self.handoff_ttl_s: float = self._switches[_HANDOFF_TTL] / 1000
-        self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]
-        self.scheduler_wait_s: float = self._switches[_SCHEDULER_WAIT] / 1000
-        self.recompute_slow_hits: bool = self._switches[break_even.OPTION]
-        self.report_prefill_hits: bool = self._switches[REPORT_PREFILL_HITS]
         # The next step would already compute on a failed load, and vLLM would keep its result.
         if self.layerwise_loads and (
             vllm_config.scheduler_config.async_scheduling
             or vllm_config.parallel_config.pipeline_parallel_size > 1
         ):
             refuse(f"{LAYERWISE_LOADS} with pipeline parallelism or without --no-async-scheduling")
-
-
-def refuse(feature: str) -> NoReturn:
-    raise Error(f"OrbitKVConnector does not support {feature}")
 
 
 def check_platform() -> None:

@@ -15,13 +15,13 @@ import sys
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..._client.errors import Error
+from .._common.options import CHOSE_DESCRIPTORS, FORCE_CUDA_IPC
 from .._internals.extensible_cache import (
     Configured,
     connectors_in,
     is_on_without_connectors,
     is_only_a_frontend,
 )
-from .config import CHOSE_DESCRIPTORS, FORCE_CUDA_IPC
 
 if TYPE_CHECKING:
     from vllm.config import KVTransferConfig, VllmConfig

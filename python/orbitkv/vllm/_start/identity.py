@@ -6,8 +6,6 @@ An entry that most engines do not need is left out for them, so that their store
 from __future__ import annotations
 
 import importlib.metadata
-import os
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from ..._adapter.options import Options
@@ -17,22 +15,13 @@ from ..._identity.model import (
     portable_config,
     rope_depends_on_length,
 )
-from ..._identity.named_files import NamedFiles
 from .._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
-from .settings import CONFIGS, DRAFT_FREE_METHODS, ENVIRONMENT, SPECS, spec_fields
-from .weight_sources import Loader, configured_ns, has_separate_draft, weight_sources
+from .changed_settings import changed_settings
+from .settings import DRAFT_FREE_METHODS, SPECS, spec_fields
+from .weight_sources import Loader, has_separate_draft, weight_sources
 
 if TYPE_CHECKING:
     from .._internals.engine import Engine, Repository
-
-# What vLLM reads for these variables when they are not set. For the others it is false or empty.
-_ENVIRONMENT_DEFAULTS = {
-    "VLLM_FP8_MOE_REQUANT": "none",
-    "VLLM_FP8_MOE_REQUANT_ACT": "a8w4",
-    "VLLM_ROCM_USE_AITER_MHA": True,
-    "VLLM_ROCM_USE_AITER_MLA": True,
-    "VLLM_VIDEO_LOADER_BACKEND": "opencv",
-}
 
 
 def model_identity(
@@ -65,7 +54,7 @@ def model_identity(
         identity.update(_draft_entries(vllm_config, options, engine))
     if conditions["state"]:
         identity["conv_layout"] = _conv_layout()
-    if settings := _changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
+    if settings := changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
         identity["settings"] = settings
     return identity
 
@@ -82,7 +71,7 @@ def encoder_identity(vllm_config: Any) -> str:
     if model.multimodal_config.mm_device_do_normalize:
         configs = get_processor_config(model.model, model.revision), model.hf_image_processor_config
         normalization = [portable_config(each) for each in configs]
-    return digest([_changed_settings(vllm_config, ["media"]), normalization])
+    return digest([changed_settings(vllm_config, ["media"]), normalization])
 
 
 def cache_identity(kv_cache_config: Any) -> dict[str, Any]:
@@ -204,28 +193,6 @@ def _conv_layout() -> str:
     from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
 
     return str(get_conv_state_layout())
-
-
-def _changed_settings(vllm_config: Any, conditions: list[str]) -> dict[str, str]:
-    files = NamedFiles(configured_ns(vllm_config))
-    changed = ENVIRONMENT.changed(_environment(conditions), conditions, files)
-    sections = [value for _, value, _ in fields_of(vllm_config)]
-    for config in (vllm_config, *sections, vllm_config.model_config.multimodal_config):
-        # A platform may have put a subclass in its place.
-        if name := next((c.__name__ for c in type(config).__mro__ if c.__name__ in CONFIGS), None):
-            fields = CONFIGS[name].changed(fields_of(config), conditions, files)
-            changed.update({f"{name}.{field}": value for field, value in fields.items()})
-    return dict(sorted(changed.items()))
-
-
-def _environment(conditions: list[str]) -> Iterator[tuple[str, Any, Any]]:
-    """vLLM does not give the default of a variable, so an unknown one counts whenever it is set."""
-    from vllm.envs import environment_variables
-
-    for name, read in environment_variables.items():
-        if name in os.environ and ENVIRONMENT.matters(name, conditions):
-            value = (read() or None) if name in ENVIRONMENT.kinds else os.environ[name]
-            yield name, value, _ENVIRONMENT_DEFAULTS.get(name)
 
 
 def _describe(spec: Any) -> dict[str, Any]:

@@ -14,8 +14,9 @@ from ..._portable.engines import (
     stored_config,
 )
 from ..._portable.format import BLOCK_TOKENS, ENGINES, EXACT, refuse
+from .._common.options import LAYERWISE_LOADS
 from .._internals.release import cache_groups
-from .config import LAYERWISE_LOADS, Options
+from .config import Options
 from .settings import DRAFT_FREE_METHODS
 
 

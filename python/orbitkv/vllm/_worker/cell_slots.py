@@ -128,7 +128,7 @@ class CellSlots(Slots):
         )
         contents = {
             "kernel": kernel,
-            "device": self._memory.describe(),
+            "device": self._describe_device(),
             "heads": total,
             "spec": {n: value for n, value in spec_fields(spec).items() if n not in _DIVISION},
             "shape": tuple(tensor.shape[-2:]),

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import platform
 import time
 
 import torch
 
 from ..._client.cache import Cache, Registration
 from ..._client.layout import Piece
-from .._internals.kernels import cpu_kernel
-from .._start.config import refuse
+from .._common.options import refuse
 
 # Asking a registration for its state takes the model's thread a call, and each layer can have one.
 _CHECKS_PER_S = 1000
@@ -62,11 +60,8 @@ class Memory:
                 self._registrations += [cache.register(whole)] if self.on_gpu else []
             self.pieces.append(_piece(buffers[storage.data_ptr()], tensor, blocks, kernel_view))
 
-    def describe(self) -> list[object]:
-        if self.on_gpu:
-            return ["cuda", torch.cuda.get_device_capability(self._device)]
-        kernel = cpu_kernel()
-        return [kernel.module, platform.machine(), kernel.instruction_set, kernel.has_amx]
+    def describe_gpu(self) -> list[object]:
+        return ["cuda", torch.cuda.get_device_capability(self._device)]
 
     def staging_reason(self) -> str | None:
         if (now_s := time.monotonic()) >= self._next_check_s:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import platform
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,6 +12,7 @@ from ..._client.cache import Cache
 from ..._client.layout import Layout, Piece
 from ..._identity.model import digest, portable_config
 from .._common.messages import MARKS, Geometry, Rank, RankId
+from .._internals.kernels import cpu_kernel
 from .._internals.release import cache_groups, context_ranks, layer_specs, max_shards
 from .._start.config import Options
 from .._start.identity import cache_identity
@@ -136,7 +138,7 @@ class Slots:
             # Loading the model changes this, which the scheduler sees only in the same process.
             "config": digest(portable_config(self._config.model_config.hf_config.to_dict())),
             "layers": self._describe_layers(),
-            "device": self._memory.describe(),
+            "device": self._describe_device(),
             **cache,
         }
         parallel = self._config.parallel_config
@@ -158,6 +160,13 @@ class Slots:
             # Stored blocks of plain full attention have slots for every rank.
             {group: self._replicas(group) for group in self._groups if cache},
         )
+
+    def _describe_device(self) -> list[object]:
+        assert self._memory is not None
+        if self._memory.on_gpu:
+            return self._memory.describe_gpu()
+        kernel = cpu_kernel()
+        return [kernel.module, platform.machine(), kernel.instruction_set, kernel.has_amx]
 
     def _describe_layers(self) -> list[list[object]]:
         """Nothing here may depend on how vLLM has allocated the cache."""

@@ -31,6 +31,7 @@ def install():
     torch.ops._C.greedy_argmax = lambda logits: logits.argmax(-1)  # for the older model runner
 
     import cpu_layers
+    import cpu_older
     import gpu_order
     import last_logits
     import vllm
@@ -45,12 +46,17 @@ def install():
     for function in KERNELS + (gpu_order.KERNELS if os.environ.get("CPU_GPU_ORDER") else []):
         assert older or hasattr(operations, function.__name__), f"no kernel {function.__name__}"
         setattr(operations, function.__name__, function)
-    cpu_layers.install()
+    if vllm.__version__ < "0.33":
+        cpu_older.install(operations)
+    else:
+        cpu_layers.install()
     last_logits.install()
     if os.environ.get("TRITON_INTERPRET"):
         accept_integer_masks()
     if os.environ.get("CPU_ASYNC_SCHEDULING"):
         schedule_asynchronously(CpuPlatform)
+    if os.environ.get("CPU_PREFIX_CACHING"):
+        keep_prefix_caching(CpuPlatform)
 
 
 def accept_integer_masks():
@@ -75,6 +81,17 @@ def schedule_asynchronously(platform):
     def update_then_enable(cls, config):
         update(cls, config)
         config.scheduler_config.async_scheduling = os.environ.get("CPU_ASYNC_SCHEDULING") != ""
+
+    platform.check_and_update_config = classmethod(update_then_enable)
+
+
+def keep_prefix_caching(platform):
+    """For MLA, vLLM's CPU platform turns that off, and chunked prefill too."""
+    update = platform.check_and_update_config.__func__
+
+    def update_then_enable(cls, config):
+        update(cls, config)
+        config.cache_config.enable_prefix_caching = True
 
     platform.check_and_update_config = classmethod(update_then_enable)
 

@@ -25,12 +25,14 @@ import torch
 import transformers
 
 import orbitkv
+from orbitkv.vllm._connector import _tolerating_the_release as tolerating_the_release
 from orbitkv.vllm._internals import name_checks, names, release
 
 PACKAGE = pathlib.Path(orbitkv.__file__).parent
 REQUIRED = {n: table for n, table in vars(names).items() if n.isupper() and type(table) is dict}
 SPEEDUPS = [each for each in vars(names).values() if isinstance(each, names.Speedup)]
 TABLES = [*REQUIRED.values(), *(speedup.names for speedup in SPEEDUPS)]
+MODES = collections.Counter()  # by the module of the connector
 
 
 def refusal(function, *args):
@@ -42,14 +44,28 @@ def refusal(function, *args):
 
 
 def import_again(module, name):
-    for each in "orbitkv.vllm", "orbitkv.vllm.tier":
-        sys.modules.pop(each, None)
+    """Every module that a mode needs is executed again, and sees what vLLM has now."""
+    for each in list(sys.modules):
+        if each.startswith("orbitkv.vllm") and "._internals" not in each:
+            del sys.modules[each]
     with mock.patch.object(release, "join_vllms_log"):
-        getattr(importlib.import_module(module), name)
+        return getattr(importlib.import_module(module), name)
 
 
-def refusal_of_connector():
-    return refusal(import_again, "orbitkv.vllm", "OrbitKVConnector")
+def reason_for_fallback():
+    """Empty in full mode. The class of any mode must be one that vLLM can make."""
+    connector = import_again("orbitkv.vllm", "OrbitKVConnector")
+    assert not inspect.isabstract(connector)
+    MODES[connector.__module__.rpartition(".")[2]] += 1
+    return getattr(connector, "why_not_full", "")
+
+
+def late_failure(table):
+    """What a connector that has been made does with it; test_vllm_modes.py has real engines."""
+    reasons, transfer = [], types.SimpleNamespace()
+    with tolerating_the_release(transfer, reasons.append):
+        name_checks.check_names(table)
+    return "".join(reasons)
 
 
 def refusal_of_tier():
@@ -128,24 +144,30 @@ def check_missed(table, report):
 
 def check_that_each_name_is_missed():
     """test_vllm_names.py shows which lists a real engine checks, after its imports."""
-    imports = {"ANY": refusal_of_tier, "TIER": refusal_of_tier, "CONNECTOR": refusal_of_connector}
     for title, table in REQUIRED.items():
-        direct = functools.partial(refusal, name_checks.check_names, table)
-        check_missed(table, imports.get(title, direct))
+        if title in ("ANY", "TIER"):
+            check_missed(table, refusal_of_tier)
+        if title in ("ANY", "CONNECTOR", "PREEMPTIONS"):
+            check_missed(table, reason_for_fallback)
+        elif title != "TIER":
+            check_missed(table, functools.partial(late_failure, table))
+    assert MODES["connector"] > MODES["off"] > 0, MODES
     for speedup in SPEEDUPS:
         check_missed(speedup.names, warnings)
     with mock.patch.dict(sys.modules, {"vllm.v1.metrics.cache_hit_source": None}):
-        assert "vllm.v1.metrics.cache_hit_source" in refusal_of_connector()
+        assert "vllm.v1.metrics.cache_hit_source" in reason_for_fallback()
 
 
 def check_that_each_adapter_imports_without_the_other():
     with mock.patch.dict(sys.modules, {"vllm.v1.kv_offload.tiering.base": None}):
-        assert refusal_of_tier() and not refusal_of_connector()
+        assert refusal_of_tier() and not reason_for_fallback()
     base = "vllm.distributed.kv_transfer.kv_connector.v1.base"
     with mock.patch.dict(sys.modules, {base: None}):
         for name in [name for name in sys.modules if name.startswith("orbitkv.vllm")]:
             del sys.modules[name]
-        assert refusal_of_connector() and not refusal_of_tier()
+        with mock.patch.dict(vars(sys.modules[base.rpartition(".")[0]])) as package:
+            del package["base"]
+            assert refusal(reason_for_fallback) and not refusal_of_tier()
 
 
 def defined_in(tree):
@@ -202,7 +224,9 @@ def check_that_the_lists_are_complete():
     for path, tree in trees.items():
         imports = (node for node in ast.walk(tree) if isinstance(node, ast.Import))
         modules = {alias.name.split(".")[0] for node in imports for alias in node.names}
-        for node in ast.walk(tree) if path.is_relative_to(PACKAGE / "vllm") else ():
+        # Basic mode turns itself off on any error, so it needs no list.
+        is_listed = path.is_relative_to(PACKAGE / "vllm") and path.parent.name != "_basic"
+        for node in ast.walk(tree) if is_listed else ():
             if isinstance(node, ast.Attribute) and ast.unparse(node).split(".")[0] not in modules:
                 unlisted |= {node.attr} - known
     assert not unlisted, f"add these to orbitkv/vllm/_internals/names.py: {sorted(unlisted)}"

@@ -1,0 +1,21 @@
+"""How much of an engine adapter runs on a release of the engine that it does not know."""
+
+from __future__ import annotations
+
+import enum
+
+# If true, an engine fails at startup instead of running in another mode than FULL.
+OPTION = "orbitkv.require_full_mode"
+
+
+class Mode(enum.Enum):
+    """Each value says what it means for a user."""
+
+    FULL = "all features are on"
+    BASIC = "it caches only text requests of models with full attention or MLA"
+    OFF = "the engine serves without a cache"
+
+    @property
+    def label(self) -> str:
+        """Its name in metrics."""
+        return self.name.lower()

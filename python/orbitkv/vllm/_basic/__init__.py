@@ -1,0 +1,1 @@
+"""Basic mode and off mode, which use only the public hooks of vLLM. See ../README.md."""

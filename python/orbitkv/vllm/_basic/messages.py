@@ -1,0 +1,42 @@
+"""What the scheduler and the workers send each other in basic mode."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from vllm.distributed.kv_transfer.kv_connector.v1 import base
+
+from ..._client.chains import Chain
+
+
+class Transfer(NamedTuple):
+    keys: Chain
+    block_ids: list[int]
+
+
+@dataclass
+class Rank(base.KVConnectorHandshakeMetadata):  # type: ignore[misc]
+    host: str
+    block_bytes: int
+    description: list[object]  # for the identity
+
+
+@dataclass
+class Plan(base.KVConnectorMetadata):  # type: ignore[misc]
+    """One step's new loads, by request id, and its new saves, by number."""
+
+    identity: str
+    slot_bytes: list[int]  # of each rank
+    loads: dict[str, Transfer] = field(default_factory=dict)
+    saves: dict[int, Transfer] = field(default_factory=dict)
+    urgent_saves: list[int] = field(default_factory=list)  # This step overwrites their blocks.
+
+
+@dataclass
+class EndedSaves(base.KVConnectorWorkerMetadata):  # type: ignore[misc]
+    numbers: list[int]  # once for each rank
+
+    def aggregate(self, other: base.KVConnectorWorkerMetadata) -> EndedSaves:
+        assert isinstance(other, EndedSaves)
+        return EndedSaves(self.numbers + other.numbers)

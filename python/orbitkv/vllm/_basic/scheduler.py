@@ -1,0 +1,215 @@
+"""The scheduler's side of basic mode. Each request loads at most once, in the order of arrival."""
+
+from __future__ import annotations
+
+import array
+import hashlib
+import itertools
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from ..._client.cache import Keys, SetOperation
+from ..._client.chains import Chain
+from ..._client.errors import Error, RateLimitedLog
+from .._common.options import ConnectorOptions
+from .._common.request_params import max_load_tokens, max_offload_tokens
+from .checks import PlainRequests
+from .messages import Plan, Transfer
+
+if TYPE_CHECKING:
+    from vllm.v1.core.kv_cache_utils import KVCacheBlock
+    from vllm.v1.request import Request
+
+_MAX_LEASES = 8
+_MAX_SAVES = 256
+
+
+@dataclass
+class _Tracked:
+    request: Request
+    keys: list[bytes]  # The first stands for the cache salt, and the others for one block each.
+    lease: SetOperation | None = None
+    leased: range = range(0)  # blocks
+    deadline_s: float = 0
+    own_blocks: int = 0  # of vLLM's own hit, when it last asked
+    saved_blocks: int = 0
+
+
+@dataclass
+class _Save:
+    ranks_left: int
+    # vLLM's blocks, each with its hash. vLLM removes that before it uses a block again.
+    blocks: list[tuple[KVCacheBlock, object]] = field(default_factory=list)
+
+
+class Scheduler:
+    def __init__(
+        self, options: ConnectorOptions, identity: str, slot_bytes: list[int], block_tokens: int
+    ) -> None:
+        self._options, self._size, self._plain = options, block_tokens, PlainRequests()
+        self._cache = options.connect("scheduler")
+        self._namespace = options.label.open(self._cache, identity, slot_bytes)
+        self._plan, self._log = Plan(identity, slot_bytes), RateLimitedLog()
+        self._requests: dict[str, _Tracked] = {}  # only the plain ones
+        self._unadmitted: dict[str, None] = {}  # all of them, oldest first
+        self._leases: set[str] = set()
+        self._unrun: set[str] = set()  # They have had a load, and no step yet.
+        self._has_failure = False  # among those
+        self._prefilling: dict[str, Sequence[KVCacheBlock]] = {}
+        self.saves: dict[int, _Save] = {}
+        self._numbers = itertools.count()
+
+    def add(self, request: Request) -> None:
+        self._unadmitted[request.request_id] = None
+        if request in self._plain:
+            salt = hashlib.sha256(repr(request.cache_salt).encode()).digest()
+            self._requests[request.request_id] = _Tracked(request, [salt])
+
+    def _keys(self, tracked: _Tracked, blocks: range) -> Chain:
+        """vLLM's own hashes may differ from process to process."""
+        keys, size = tracked.keys, self._size
+        for start in range((len(keys) - 1) * size, blocks.stop * size, size):
+            tokens = array.array("q", tracked.request.all_token_ids[start : start + size])
+            assert len(tokens) == size
+            keys.append(hashlib.sha256(keys[-1] + tokens.tobytes()).digest())
+        parent = keys[blocks.start] if blocks.start else b""
+        return Chain(keys[blocks.start + 1 : blocks.stop + 1], parent)
+
+    # Loads.
+
+    def match(self, request: Request, own_hit: int) -> int | None:
+        """The tokens to load, or None if vLLM must ask again."""
+        name, tracked = request.request_id, self._requests.get(request.request_id)
+        # vLLM reserves room for a failed load until its request runs. A load that does not fit
+        # beside that would stop the queue forever, but a request that loads nothing ignores it.
+        self._has_failure &= bool(self._unrun)
+        if tracked is None or name not in self._unadmitted or self._has_failure:
+            return 0
+        first = tracked.own_blocks = own_hit // self._size
+        last = min(request.num_tokens - 1, own_hit + max_load_tokens(request)) // self._size
+        if own_hit % self._size or first >= last or not self._may_load(request):
+            return 0
+        is_next = name == next(iter(self._unadmitted))
+        if first < tracked.leased.start:
+            self._release(name)
+        if name not in self._leases and len(self._leases) >= _MAX_LEASES and not is_next:
+            return None
+        try:
+            found = self._find(tracked, range(first, last), is_next)
+        except Error as error:
+            self._log.warn("a query failed, so the prefix is computed: %s", error)
+            return 0
+        if found is None:
+            return None
+        tokens = (min(tracked.leased.start + found, last) - first) * self._size
+        if tokens < max(self._options.min_load_tokens, 1):
+            return 0
+        # A load that overtook a request could take its room, and then wait behind it forever.
+        if is_next:
+            return tokens
+        return None if time.monotonic() < tracked.deadline_s else 0
+
+    def _may_load(self, request: Request) -> bool:
+        skips = ("skip_reading_prefix_cache", "skip_reading_external_kv")
+        return self._options.is_consumer and not any(getattr(request, n, False) for n in skips)
+
+    def _find(self, tracked: _Tracked, blocks: range, may_wait: bool) -> int | None:
+        timeout_s = self._options.query_timeout_s
+        if tracked.lease is None:
+            part = Keys(self._namespace, self._keys(tracked, blocks), prefix=True)
+            tracked.lease = self._cache.start_lease([part], sliding=True, within=timeout_s)
+            tracked.leased, tracked.deadline_s = blocks, time.monotonic() + timeout_s
+            self._leases.add(tracked.request.request_id)
+            if may_wait:  # An answer now saves the request a step.
+                return tracked.lease.wait(self._options.scheduler_wait_s)
+        if time.monotonic() >= tracked.deadline_s:
+            tracked.lease.finish()
+        return tracked.lease.poll()
+
+    def _release(self, name: str) -> None:
+        self._leases.discard(name)
+        if (tracked := self._requests.get(name)) and tracked.lease:
+            tracked.lease.close()
+            tracked.lease, tracked.leased = None, range(0)
+
+    def admit(self, name: str, table: Sequence[KVCacheBlock], tokens: int) -> None:
+        self._unadmitted.pop(name, None)
+        if not tokens:
+            self._unrun.discard(name)
+            self._release(name)
+            if name in self._requests:
+                self._prefilling[name] = table
+            return
+        tracked = self._requests[name]
+        blocks = range(tracked.own_blocks, tracked.own_blocks + tokens // self._size)
+        ids = [table[index].block_id for index in blocks]
+        self._plan.loads[name] = Transfer(self._keys(tracked, blocks), ids)
+        self._unrun.add(name)
+
+    def end_loads(self, names: set[str], has_failure: bool) -> None:
+        self._has_failure |= has_failure
+        for name in names:
+            self._release(name)
+
+    # Saves. They hold no blocks, so that vLLM can always reset its prefix cache.
+
+    def save_prompts(self) -> None:
+        """Call it between two steps. A request that has sampled a token has computed its prompt."""
+        for name in list(self._prefilling):
+            tracked = self._requests[name]
+            if tracked.request.num_tokens > tracked.request.num_prompt_tokens:
+                self._save(tracked, self._prefilling.pop(name))
+
+    def _save(self, tracked: _Tracked, table: Sequence[KVCacheBlock]) -> None:
+        """Only blocks that vLLM offers to other requests, under this request's hashes."""
+        request, first = tracked.request, tracked.saved_blocks
+        end = min(request.num_tokens - 1, max_offload_tokens(request)) // self._size
+        blocks: list[tuple[KVCacheBlock, object]] = []
+        for block, wanted in zip(table[first:end], request.block_hashes[first:end], strict=False):
+            if block.block_hash is None or not block.block_hash.startswith(wanted):
+                break
+            blocks.append((block, block.block_hash))
+        if blocks and self._options.is_producer and len(self.saves) < _MAX_SAVES:
+            number, tracked.saved_blocks = next(self._numbers), first + len(blocks)
+            keys = self._keys(tracked, range(first, tracked.saved_blocks))
+            self._plan.saves[number] = Transfer(keys, [block.block_id for block, _ in blocks])
+            self.saves[number] = _Save(len(self._plan.slot_bytes), blocks)
+
+    def end_saves(self, numbers: list[int]) -> None:
+        for number in numbers:
+            self.saves[number].ranks_left -= 1
+            if self.saves[number].ranks_left == 0:
+                del self.saves[number]
+
+    def remove(self, request: Request, table: Sequence[KVCacheBlock]) -> None:
+        name = request.request_id
+        has_sampled = request.status.name in ("FINISHED_STOPPED", "FINISHED_LENGTH_CAPPED")
+        if name in self._requests and has_sampled:
+            self._save(self._requests[name], table)
+        self._release(name)
+        self._unrun.discard(name)
+        for requests in self._requests, self._unadmitted, self._prefilling:
+            requests.pop(name, None)
+
+    def stop(self) -> None:
+        """It starts no more transfers. Those that the workers have still end."""
+        for name in list(self._leases):
+            self._release(name)
+        for number in self._plan.saves:
+            del self.saves[number]
+        self._plan.saves.clear()
+        self._requests.clear()
+        self._prefilling.clear()
+
+    def take_plan(self) -> Plan:
+        plan, self._plan = self._plan, Plan(self._plan.identity, self._plan.slot_bytes)
+        for number, save in self.saves.items():
+            if any(block.block_hash is not before for block, before in save.blocks):
+                plan.urgent_saves.append(number)
+                save.blocks.clear()
+        return plan
+
+    def close(self) -> None:
+        self._cache.close()

@@ -1,0 +1,61 @@
+"""Chooses the first mode that the installed vLLM allows: full, basic or off. See README.md."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import inspect
+
+from ._internals import callers, name_checks, names, release
+
+
+def choose_connector() -> type:
+    """Raises only for what a supported release refuses, or if vLLM has no connectors."""
+    try:
+        release.check_version()
+        name_checks.check_names(names.ANY, names.CONNECTOR, names.PREEMPTIONS)
+        with release.naming_the_releases():
+            from ._start.config import check_platform
+
+            check_platform()  # vLLM 0.33 calls no hook before it loads the weights.
+            return _load("._connector")
+    except Exception as error:
+        if not release.explains(error):
+            raise
+        reason = str(error)
+    try:
+        release.check_version_for_basic_mode()
+        connector = _load("._basic.connector")
+    except Exception as error:  # In an unknown release, anything may have changed.
+        reason += f", and basic mode cannot start: {error}"
+        with release.naming_the_releases():
+            connector = _load("._basic.off")
+    from ._basic.off import Idle
+
+    Idle.why_not_full, Idle.is_extensible_cache_required = reason, _is_extensible_cache_required
+    return connector
+
+
+def _is_extensible_cache_required() -> bool:
+    """vLLM then refuses a connector that asks for CUDA IPC, while it makes its configuration."""
+    with contextlib.suppress(Exception):  # This release may have none of these names.
+        return callers.config_being_made().cache_config.enable_extensible_kv_cache is True
+    return False
+
+
+def register(connector: type) -> None:
+    """MultiConnector finds the class for a child's statistics by its name alone."""
+    with contextlib.suppress(ImportError, AttributeError, TypeError, ValueError):
+        from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
+
+        name = connector.__name__  # It raises ValueError if the user has registered that.
+        KVConnectorFactory.register_connector(name, connector.__module__, name)
+
+
+def _load(module: str) -> type:
+    connector: type = importlib.import_module(module, __package__).OrbitKVConnector
+    if inspect.isabstract(connector):
+        hooks = ", ".join(sorted(vars(connector)["__abstractmethods__"]))
+        raise release.ReleaseError(f"vLLM requires {hooks} ({release.supported_releases()})")
+    register(connector)
+    return connector

@@ -1,0 +1,70 @@
+"""Cases of traffic_driver.py for the modes of the connector."""
+
+import time
+
+import torch
+from engines import tokens
+from vllm.distributed.kv_transfer import get_kv_transfer_group
+from vllm.sampling_params import SamplingParams
+
+
+def mode_and_hit(engine, prompt_tokens=260):
+    result = engine.ask(tokens(1, prompt_tokens), 6)
+    series = [m for m in engine.llm.get_metrics() if m.name == "vllm:orbitkv_mode" and m.value]
+    return [[each.labels["mode"] for each in series], result["cached"], result["tokens"]]
+
+
+def evict_everything(engine):
+    """A reset would turn basic mode off."""
+    for n in range(2):
+        engine.ask(tokens(time.monotonic(), 300 + n), handoff={"max_offload_tokens": 0})
+
+
+def new_weights(engine):
+    """As a trainer does it. The reset must succeed while saves are under way."""
+    prompt = tokens("weights", 260)
+    engine.ask(prompt, 4)
+    engine.add(tokens("last", 260), 1)
+    engine.finish()
+    with torch.inference_mode():
+        engine.llm.apply_model(lambda model: [each.mul_(1.2) for each in model.parameters()])
+    assert engine.reset()
+    saved = engine.manager.metric("orbitkv_save_bytes_total")
+    engine.ask(tokens("after", 260), 4)
+    saved = engine.manager.metric("orbitkv_save_bytes_total") - saved
+    return [engine.ask(prompt, 4)["cached"], saved]
+
+
+def slow_saves(engine):
+    """The next request overwrites the blocks of each save, which is still waiting for its turn."""
+    worker, prompts = get_kv_transfer_group()._worker, [tokens(n, 300) for n in range(4)]
+    finish = worker._finish
+    worker._finish = lambda *args: time.sleep(0.3) or finish(*args)
+    for prompt in prompts:
+        engine.add(prompt, 1)
+    cold = engine.finish()
+    engine.drain()
+    warm = [engine.ask(prompt) for prompt in prompts[:3]]
+    assert [each["tokens"] for each in warm] == [each["tokens"] for each in cold[:3]]
+    return [each["cached"] for each in warm]
+
+
+def requests(engine):
+    """The hit of a second request, for pairs that differ from plain ones."""
+
+    def hit(seed, first=None, second=None):
+        engine.ask(tokens(seed, 260), **(first or {}))
+        evict_everything(engine)
+        return engine.ask(tokens(seed, 260), **(second or {}))["cached"]
+
+    hits = {
+        "plain": hit(1),
+        "one salt": hit(2, {"salt": "a"}, {"salt": "a"}),
+        "two salts": hit(3, {"salt": "a"}, {"salt": "b"}),
+        "save limit": hit(4, {"handoff": {"max_offload_tokens": 100}}),
+        "load limit": hit(5, None, {"handoff": {"max_load_tokens": 70}}),
+    }
+    # As if this release had added the field, which the tests' requests set.
+    plain = engine.scheduler.connector._scheduler._plain
+    plain._parameters["ignore_eos"] = SamplingParams().ignore_eos
+    return {**hits, "unknown parameter": hit(6)}
