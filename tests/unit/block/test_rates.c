@@ -90,6 +90,19 @@ static void test_concurrent_reads_share_their_time_and_make_a_queue(void **state
     assert_int_equal(oc_kv_rates_forecast(&c.rates, &ssd, c.now_ns + 700 * MS).wait_ns, 0);
 }
 
+static void test_a_read_that_is_overdue_lowers_the_rate(void **state) {
+    static struct clocked c;
+
+    (void)state;
+    read_alone(&c, ssd, 100, 100);
+    read_alone(&c, ssd, 100, 100);
+    assert_non_null(oc_kv_rate_enter(&c.rates, &ssd, 100 * MB, c.now_ns));
+    c.now_ns += 200 * MS;
+    assert_int_equal(mb_per_s(&c, ssd), 1000);
+    c.now_ns += 300 * MS;
+    assert_int_equal(mb_per_s(&c, ssd), 200);
+}
+
 static void test_the_time_of_a_failed_read_is_no_sample(void **state) {
     static struct clocked c;
 
@@ -116,7 +129,7 @@ static void test_a_full_table_forgets_the_source_that_was_idle_the_longest(void 
         read_alone(&c, peer(i), 100, 300);
         read_alone(&c, peer(i), 100, 300);
     }
-    assert_true(mb_per_s(&c, busy) > 0);
+    assert_int_equal(oc_kv_rates_forecast(&c.rates, &busy, c.now_ns).source, 1);
     assert_int_equal(mb_per_s(&c, peer(1)), 0);
     assert_int_equal(mb_per_s(&c, peer(2)), 333);
     for (unsigned i = 2; i <= OC_KV_RATES_MAX; i++) {
@@ -132,6 +145,7 @@ int main(void) {
         cmocka_unit_test(test_the_faster_of_the_last_two_samples_counts),
         cmocka_unit_test(test_a_short_read_can_only_raise_a_rate),
         cmocka_unit_test(test_concurrent_reads_share_their_time_and_make_a_queue),
+        cmocka_unit_test(test_a_read_that_is_overdue_lowers_the_rate),
         cmocka_unit_test(test_the_time_of_a_failed_read_is_no_sample),
         cmocka_unit_test(test_a_full_table_forgets_the_source_that_was_idle_the_longest),
     };

@@ -59,6 +59,7 @@ class SlowHits:
         self._open_steps: collections.deque[_Step] = collections.deque()
         self._ended_s = 0.0  # of the latest step
         self._decode_s = 0.0  # of the latest step without a prefill
+        self._prefill_s = 0.0  # of the latest one that was measured
 
     def begin_step(self, step: SchedulerOutput) -> None:
         if not self._is_on:
@@ -89,6 +90,7 @@ class SlowHits:
         seconds, self._ended_s = now_s - max(step.planned_s, self._ended_s), now_s
         if step.prefill_tokens >= self._min_tokens and not step.has_media:
             self._rule.prefills.note(step.prefill_tokens, step.position, seconds)
+            self._prefill_s = seconds
         elif step.requests and not step.prefill_tokens:
             self._decode_s = seconds
 
@@ -114,6 +116,8 @@ class SlowHits:
         cuts = cuts_of(located, start, rules.step, asked_s, shortest)
         backlog_tokens, is_running = self._other_work(request)
         delay_s = self._decode_s * (_STEPS_FOR_A_LOAD if is_running else 1)
+        if backlog_tokens >= self._min_tokens:  # The load may end in a step of a prefill.
+            delay_s = max(delay_s, self._prefill_s)
         choice = self._rule.choose(cuts, time.monotonic(), backlog_tokens, delay_s)
         skipped = range(choice.tokens, cuts[-1].tokens)
         if choice.probe:

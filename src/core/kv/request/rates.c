@@ -18,6 +18,10 @@ static uint64_t at_most(double value, double limit) {
     return (uint64_t)(value < limit ? value : limit);
 }
 
+static uint64_t per_second(uint64_t bytes, uint64_t ns) {
+    return oc_max(at_most((double)bytes * (double)OC_NS_PER_S / (double)ns, MAX_BYTES_PER_S), 1);
+}
+
 /* OC_KV_RATES_MAX if it has no entry. */
 static size_t place_of(const struct oc_kv_rates *rates, const struct oc_kv_source_name *name) {
     size_t place = 0;
@@ -62,8 +66,7 @@ static void end_sample(struct oc_kv_rate *rate, uint64_t now_ns) {
     uint64_t sample_ns = now_ns - rate->sample_began_ns;
 
     if (rate->sample_bytes > 0 && sample_ns > 0) {
-        double exact = (double)rate->sample_bytes * (double)OC_NS_PER_S / (double)sample_ns;
-        uint64_t bytes_per_s = oc_max(at_most(exact, MAX_BYTES_PER_S), 1);
+        uint64_t bytes_per_s = per_second(rate->sample_bytes, sample_ns);
 
         if (sample_ns >= MIN_SAMPLE_NS) {
             rate->bytes_per_s[1] = rate->bytes_per_s[0];
@@ -87,8 +90,10 @@ struct oc_kv_rate *oc_kv_rate_enter(struct oc_kv_rates *rates, const struct oc_k
     }
     if (rate->readers == 0) {
         OC_CHECK(rate->queued_bytes == 0);
-        rate->progress_ns = now_ns;
         oc_kv_rate_discard_sample(rate, now_ns);
+    }
+    if (rate->queued_bytes == 0) {
+        rate->progress_ns = now_ns;
     }
     rate->readers++;
     rate->queued_bytes += queued_bytes;
@@ -125,11 +130,16 @@ struct oc_kv_forecast oc_kv_rates_forecast(const struct oc_kv_rates *rates,
     }
     const struct oc_kv_rate *rate = &rates->sources[place];
     uint64_t bytes_per_s = oc_max(rate->bytes_per_s[0], rate->bytes_per_s[1]);
+    uint64_t silent_ns = now_ns - rate->progress_ns;
+
+    /* A link that has slowed shows here, long before its reads end. */
+    if (rate->queued_bytes > 0 && silent_ns >= SAMPLE_NS) {
+        bytes_per_s = oc_min(bytes_per_s, per_second(rate->queued_bytes, silent_ns));
+    }
     double queue_ns = (double)rate->queued_bytes * (double)OC_NS_PER_S / (double)bytes_per_s;
 
     /* The reads have gone on since their last delivery. */
-    return (struct oc_kv_forecast){
-        .source = (uint32_t)place + 1,
-        .bytes_per_s = bytes_per_s,
-        .wait_ns = oc_excess(at_most(queue_ns, MAX_WAIT_NS), now_ns - rate->progress_ns)};
+    return (struct oc_kv_forecast){.source = (uint32_t)place + 1,
+                                   .bytes_per_s = bytes_per_s,
+                                   .wait_ns = oc_excess(at_most(queue_ns, MAX_WAIT_NS), silent_ns)};
 }

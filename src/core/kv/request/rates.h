@@ -18,7 +18,7 @@ struct oc_kv_rate {
     struct oc_kv_source_name name; /* its tier is OC_KV_NOWHERE while the entry is free */
     uint32_t readers;
     uint64_t queued_bytes; /* that they have yet to receive */
-    uint64_t progress_ns;  /* when it last delivered, or became busy */
+    uint64_t progress_ns;  /* when it last delivered, or its queue began */
     uint64_t sample_began_ns, sample_bytes;
     uint64_t bytes_per_s[2]; /* of the last two samples, the newer one first; 0: no sample */
 };

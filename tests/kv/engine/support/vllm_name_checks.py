@@ -4,6 +4,7 @@ import ast
 import collections
 import concurrent.futures
 import contextlib
+import dataclasses
 import dis
 import enum
 import functools
@@ -25,6 +26,7 @@ import torch
 import transformers
 
 import orbitkv
+from orbitkv._adapter import break_even
 from orbitkv.vllm._connector import _tolerating_the_release as tolerating_the_release
 from orbitkv.vllm._internals import name_checks, names, release
 
@@ -206,7 +208,13 @@ def check_that_the_lists_are_complete():
     others += [collections.deque, concurrent.futures.Future, concurrent.futures.ThreadPoolExecutor]
     others += [logging.getLogger(), logging.makeLogRecord({}), os.stat_result, pathlib.Path]
     others += [StopIteration, struct.Struct, dis.Instruction, numpy.ndarray]
-    others += [collections.OrderedDict, re.Pattern, threading.Semaphore]
+    others += [
+        break_even,
+        collections.OrderedDict,
+        dataclasses.Field,
+        re.Pattern,
+        threading.Semaphore,
+    ]
     others += [torch.Tensor, torch.UntypedStorage, torch.device, transformers.PretrainedConfig]
     known |= {name for other in others for name in dir(other)}
     known |= {"inc", "labels", "__version__"}  # Prometheus's, and every package's
@@ -223,7 +231,7 @@ def check_that_the_lists_are_complete():
     unlisted = set()
     for path, tree in trees.items():
         imports = (node for node in ast.walk(tree) if isinstance(node, ast.Import))
-        modules = {alias.name.split(".")[0] for node in imports for alias in node.names}
+        modules = {a.asname or a.name.split(".")[0] for node in imports for a in node.names}
         # Basic mode turns itself off on any error, so it needs no list.
         is_listed = path.is_relative_to(PACKAGE / "vllm") and path.parent.name != "_basic"
         for node in ast.walk(tree) if is_listed else ():
