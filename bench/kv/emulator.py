@@ -1,5 +1,6 @@
 """Two real managers on a datacenter link, on a clock slow enough for a small machine to fill it."""
 
+import math
 import subprocess
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -9,6 +10,8 @@ import kvhosts
 
 BYTES_PER_GBIT = 125e6
 DRIVE_BYTES_PER_S = 7e9
+REAL_GBIT = 2  # the most that the machine has to carry
+REAL_S = 0.5  # the least that a restore takes, so that it dwarfs the machine's own delays
 CONGESTION_CONTROL = "cubic"
 CALL_PORT, DATA_PORT = 7000, 7001  # as in link_model.h
 
@@ -17,6 +20,11 @@ class Link(NamedTuple):
     gbit: float
     flow_gbit: float
     rtt_ms: float = 0.1
+
+
+def slowdown_for(link: Link, restore_bytes: int) -> int:
+    restore_s = restore_bytes / (link.gbit * BYTES_PER_GBIT)
+    return math.ceil(max(link.gbit / REAL_GBIT, REAL_S / restore_s))
 
 
 def set_congestion_control(host: Any, route: str = "local 127.0.0.1 dev lo table local") -> None:
@@ -66,7 +74,10 @@ def on_relay(kv: Any, link: Link, flags: list[list[str]]) -> list[Any]:
 def on_kernel_tcp(
     kv: Any, link: Link, flags: list[list[str]], slowdown: int, loss_percent: int
 ) -> list[Any]:
-    """The same with paced TCP through a token bucket. Only its queue adds to the round trip."""
+    """The same with paced TCP through a token bucket. Only its queue adds to the round trip.
+
+    Each manager has its host as `place`, and as `link_env` what caps another program's flows.
+    """
     hub, hosts = kvhosts.bridged_hosts(kv, len(flags))
     kv.enter_context(hub.entered())
     env, etcd, managers = _preload(kv), kv.etcd("10.0.0.254"), []
@@ -79,4 +90,5 @@ def on_kernel_tcp(
             kvhosts.drop(host, f"ip saddr != 10.0.0.254 numgen random mod 100 < {loss_percent}")
         with host.entered():
             managers.append(_join(kv, etcd, node, host.address, own, env))
+        managers[-1].place, managers[-1].link_env = host, env
     return managers

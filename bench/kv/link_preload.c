@@ -1,6 +1,7 @@
 /* Preloaded into a manager, this connects it to its peers through link_relay.c, or has the kernel
  * pace its flows. It also limits the read rate of each SSD directory that is named driveN. */
 #include <dlfcn.h>
+#include <errno.h>
 #include <liburing.h>
 #include <limits.h>
 #include <netinet/in.h>
@@ -24,8 +25,8 @@ int socket(int domain, int type, int protocol) {
     int fd = (int)syscall(SYS_socket, domain, type, protocol);
     uint64_t rate = (uint64_t)link_setting("LINK_PACING_BYTES_PER_S");
 
-    /* An accepted socket inherits the rate of its listener. */
-    if (fd >= 0 && domain == AF_INET && rate > 0 &&
+    /* An accepted socket inherits the rate of its listener. Mooncake's is for IPv6. */
+    if (fd >= 0 && (domain == AF_INET || domain == AF_INET6) && rate > 0 &&
         setsockopt(fd, SOL_SOCKET, SO_MAX_PACING_RATE, &rate, sizeof rate) != 0) {
         abort();
     }
@@ -54,6 +55,17 @@ int getsockopt(int fd, int level, int name, void *value, socklen_t *len) {
         ((struct tcp_info *)value)->tcpi_rtt = (uint32_t)(rtt_s * 1e6);
     }
     return r;
+}
+
+/* The fake GPU driver sleeps until a time of the slowed clock, which the kernel takes for past. */
+int clock_nanosleep(clockid_t clock, int flags, const struct timespec *end, struct timespec *rest) {
+    if (clock != CLOCK_MONOTONIC || flags != TIMER_ABSTIME) {
+        return syscall(SYS_clock_nanosleep, clock, flags, end, rest) == 0 ? 0 : errno;
+    }
+    while (link_now_s() < (double)end->tv_sec + (double)end->tv_nsec / 1e9) {
+        (void)usleep(500); /* the loop covers an early return */
+    }
+    return 0;
 }
 /* NOLINTEND(readability-inconsistent-declaration-parameter-name) */
 
