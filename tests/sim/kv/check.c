@@ -30,19 +30,31 @@ static const struct oc_kv_block *next_block(const struct sim_manager *m,
     return e == NULL ? NULL : OC_CONTAINER(e, struct oc_kv_block, extent);
 }
 
-void sim_check_pinned(const struct sim_manager *m, const void *at, size_t bytes) {
-    uint64_t offset = (uintptr_t)at - (uintptr_t)m->kv.pool.base;
-
-    if (offset >= m->kv.pool.bytes) {
-        return;
-    }
+/* Where the pinned block ends that has this offset. */
+static uint64_t pinned_end(const struct sim_manager *m, uint64_t offset) {
     for (const struct oc_kv_block *b = next_block(m, NULL); b != NULL; b = next_block(m, b)) {
-        if (offset >= b->extent.offset && offset + bytes <= b->extent.offset + b->extent.bytes &&
+        if (offset >= b->extent.offset && offset < b->extent.offset + b->extent.bytes &&
             b->refs > 0) {
-            return;
+            return b->extent.offset + b->extent.bytes;
         }
     }
     sim_fail(SIM_PINNED, "a transfer touches offset %" PRIu64 ", which is not pinned", offset);
+}
+
+void sim_check_pinned(const struct sim_manager *m, const void *at, size_t bytes) {
+    uint64_t offset = (uintptr_t)at - (uintptr_t)m->kv.pool.base;
+
+    if (offset < m->kv.pool.bytes && pinned_end(m, offset) < offset + bytes) {
+        sim_fail(SIM_PINNED, "a transfer at offset %" PRIu64 " leaves its pinned block", offset);
+    }
+}
+
+void sim_check_pinned_run(const struct sim_manager *m, const void *at, size_t bytes) {
+    uint64_t offset = (uintptr_t)at - (uintptr_t)m->kv.pool.base;
+
+    for (uint64_t end = offset + bytes; offset < m->kv.pool.bytes && offset < end;) {
+        offset = pinned_end(m, offset);
+    }
 }
 
 /* Word `i` of a block is this, plus `i` times WORD_STEP. */

@@ -231,6 +231,8 @@ void sim_ranks_save(const struct sim_manager *m, unsigned chain, size_t first, s
 __attribute__((noreturn, format(printf, 2, 3))) void sim_fail(enum sim_promise promise,
                                                               const char *format, ...);
 void sim_check_pinned(const struct sim_manager *m, const void *at, size_t bytes);
+/* The same for a range that may span neighbouring blocks. */
+void sim_check_pinned_run(const struct sim_manager *m, const void *at, size_t bytes);
 /* Writes, or compares with, the right bytes of a block. */
 void sim_fill(const struct oc_kv_namespace *ns, const uint8_t *hash, uint8_t *dst);
 void sim_check_block(const struct oc_kv_namespace *ns, const uint8_t *hash, const uint8_t *bytes);

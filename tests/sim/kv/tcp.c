@@ -80,7 +80,7 @@ int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_c
 
     OC_CHECK(!tcp->flow.closed);
     for (const struct iovec *v = iov; v < iov + iov_count && tcp->unread < sim.socket_bytes; v++) {
-        sim_check_pinned(sim.managers[tcp->flow.from->index], v->iov_base, v->iov_len);
+        sim_check_pinned_run(sim.managers[tcp->flow.from->index], v->iov_base, v->iov_len);
         for (size_t at = 0, n; at < v->iov_len && tcp->unread < sim.socket_bytes; at += n) {
             n = v->iov_len - at < sim.segment_bytes ? v->iov_len - at : sim.segment_bytes;
             send_segment(tcp, (const uint8_t *)v->iov_base + at, n);
