@@ -11,11 +11,15 @@ dynamic, and this to --unified-cache-external-linker-config:
 {"linker": "OrbitKVLinker", "linker_module_path": "orbitkv.sglang"}
 """
 
-from ._internals.release import checked_release
+from typing import TYPE_CHECKING
 
-with checked_release():
+if TYPE_CHECKING:
     from ._internals.hooks import install
     from ._linker import OrbitKVLinker
     from ._storage import OrbitKVStorage
+else:
+    from ._start import exports
+
+    globals().update(exports())
 
 __all__ = ["OrbitKVLinker", "OrbitKVStorage", "install"]

@@ -11,6 +11,7 @@ from sglang.srt.mem_cache.hicache_storage import HiCacheStorageConfig
 
 from .._client.errors import Error
 from .._client.layout import Piece
+from ._internals.release import UnsupportedFeature
 
 # These have slots of their own, and a hit needs only their last pages. All other pools use the
 # slots of the first, and a hit needs each of their pages.
@@ -35,7 +36,7 @@ _SETTINGS: dict[str, tuple[str, tuple[object, ...]]] = {
 
 
 def refuse(feature: str) -> NoReturn:
-    raise Error(
+    raise UnsupportedFeature(
         f"OrbitKVLinker does not support {feature} (use the HiCache backend, OrbitKVStorage)"
     )
 

@@ -13,9 +13,9 @@ from sglang.srt.mem_cache.pool_host.common import HostTensorAllocator
 from .._adapter.options import Options
 from .._adapter.store import Store, view_at
 from .._client.cache import Cache
-from .._client.errors import Error
 from .._client.layout import Layout, Piece
 from ._identity import is_of_deepseek_v4
+from ._internals.release import UnsupportedFeature
 from ._options import options_of, startup_config
 
 _MARKER_BYTES = 64
@@ -40,7 +40,7 @@ class RegisteredAllocator(HostTensorAllocator):  # type: ignore[misc]
 
 
 def refuse(feature: str) -> NoReturn:
-    raise Error(f"OrbitKVStorage does not support {feature}")
+    raise UnsupportedFeature(f"OrbitKVStorage does not support {feature}")
 
 
 def _flattened(values: list[Any]) -> list[int]:

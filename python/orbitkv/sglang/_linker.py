@@ -35,8 +35,11 @@ from ._device import (
 )
 from ._exact import ExactPool
 from ._identity import pool_identity, settings_with_pools
-from ._internals.registry import check_hooks, check_linker_hooks
-from ._options import linker_options_of
+from ._internals.registry import check_hooks, check_linker_hooks, check_plugin
+from ._internals.release import UnsupportedRelease
+from ._mode import off_if_incompatible
+from ._off import idle_linker
+from ._options import SGLangOptions, linker_options_of
 from ._pages import FIRST_POOL, MAX_QUEUED_S, PageCache, encoded
 from ._weights import WEIGHTS
 
@@ -70,14 +73,22 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         components: set[Any],
         extra_config: dict[str, Any] | None = None,
         forward_stream: Any = None,
+        **_kwargs: object,
     ) -> None:
-        if reason := check_hooks() or check_linker_hooks():
-            raise Error(f"OrbitKVLinker cannot start, because {reason}")
-        _check_policy()
+        options = linker_options_of(extra_config or {})
         self.forward_stream = forward_stream
+        with off_if_incompatible(self, idle_linker, options):
+            if reason := check_plugin():
+                raise Error(f"OrbitKVLinker cannot start, because {reason}")
+            if reason := check_hooks() or check_linker_hooks():
+                raise UnsupportedRelease(reason)
+            _check_policy()
+            self._start(params, components, options)
+
+    def _start(self, params: Any, components: set[Any], options: SGLangOptions) -> None:
         self.pools = device_pools(params, components)
         first = self.pools[FIRST_POOL]
-        super().__init__(rank_config(first), linker_options_of(extra_config or {}))
+        super().__init__(rank_config(first), options)
         # A GPU copy can block its connection, which must not delay lookups and hints.
         self._copier = self._options.connect("pool")
         self._open_pools()
@@ -223,7 +234,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
                 own |= pool_identity(self._config, name, pool, settings)
             pieces, span = pool.pieces(), pool.page_size
             self._add(name, ExactPool(self._cache, self._options, own, pieces, span, self._copier))
-        self._log_identities()
+        self._report_start()
 
     def _for_all_pools(self, transfers: Sequence[Any]) -> list[Any]:
         """SGLang names no transfers for the pools that use the slots of the first."""

@@ -16,7 +16,6 @@ from sglang.srt import runtime_context
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransferResult
 
 from .._adapter.hints import read_hints
-from .._adapter.options import Options
 from .._adapter.store import find, or_else
 from .._client.chains import Chain
 from .._client.errors import RateLimitedLog
@@ -26,6 +25,8 @@ from ._exact import ExactPool, refuse
 from ._hints import PageHints
 from ._identity import engine_identity, loaded_files
 from ._lora import ADAPTERS
+from ._mode import report_full
+from ._options import SGLangOptions
 from ._portable import PortablePool
 from ._weights import WEIGHTS
 
@@ -70,7 +71,7 @@ def _restorable(found: list[bool], reach: int) -> list[int]:
 class PageCache:
     """The stored pages of one rank, which `config` describes as a HiCacheStorageConfig."""
 
-    def __init__(self, config: Any, options: Options) -> None:
+    def __init__(self, config: Any, options: SGLangOptions) -> None:
         self._config, self._options = config, options
         self._cache = options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
         self._log = RateLimitedLog()
@@ -116,7 +117,7 @@ class PageCache:
         self._page_tokens = first_pool.page_size
         has_fingerprint = bool(self._options.model_fingerprint)
         adapters = ADAPTERS.attach(has_fingerprint)
-        WEIGHTS.attach([*loaded_files(identity), *adapters], has_fingerprint)
+        WEIGHTS.attach([*loaded_files(identity), *adapters], self._options)
         if first_pool.page_size < _MIN_PAGE_TOKENS:
             _logger.warning(
                 "the page size is %d, and OrbitKV stores and looks up each page on its own "
@@ -129,9 +130,11 @@ class PageCache:
         self._pools[name] = pool
         WEIGHTS.add(pool)
 
-    def _log_identities(self) -> None:
+    def _report_start(self) -> None:
         for pool in self._pools.values():
             _logger.info("OrbitKV pages have the identity %s", pool.identity)
+        if self._pools:
+            report_full()
 
     def _off_reason(self) -> str | None:
         if reason := WEIGHTS.off_reason:

@@ -16,6 +16,8 @@ from .._client.chains import Chain
 from .._portable.format import EXACT
 from ._exact import RegisteredAllocator, exact_host_pool
 from ._identity import pool_identity, settings_with_pools
+from ._mode import off_if_incompatible
+from ._off import idle_storage
 from ._options import options_of
 from ._pages import FIRST_POOL, PageCache, encoded, trailing_pages
 from ._portable import PortablePool
@@ -41,14 +43,24 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
     # Otherwise only the first rank of an MLA model would save its part of the draft's pages.
     rank_keyed_mha_drafts = True
 
-    def __init__(self, config: Any, _kwargs: object = None) -> None:
-        super().__init__(config, options_of(config.extra_config))
+    def __init__(self, config: Any, *_args: object, **_kwargs: object) -> None:
+        options = options_of(config.extra_config)
         # SGLang reads this after it has made the backend.
         config.extra_config["interface_v1"] = 1
+        with off_if_incompatible(self, idle_storage, options):
+            super().__init__(config, options)
 
     def register_mem_pool_host(self, pool: Any) -> None:
         super().register_mem_pool_host(pool)
-        if not WEIGHTS.check_safeguards():
+        with off_if_incompatible(self, idle_storage, self._options):
+            self._open_first_pool(pool)
+
+    def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
+        with off_if_incompatible(self, idle_storage, self._options):
+            self._open_further_pool(host_pool, str(host_pool_name))
+
+    def _open_first_pool(self, pool: Any) -> None:
+        if not WEIGHTS.check_safeguards(self._options):
             return
         self._identity = self._identify(pool)
         self._open(FIRST_POOL, pool, {})
@@ -59,10 +71,10 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
                 "the backend at start-up)"
             )
 
-    def register_mem_host_pool_v2(self, host_pool: Any, host_pool_name: Any) -> None:
+    def _open_further_pool(self, host_pool: Any, name: str) -> None:
         if not self._pools:
             return  # A safeguard is missing, so storage is off.
-        if (name := str(host_pool_name)) == FIRST_POOL:
+        if name == FIRST_POOL:
             return
         if len(self._pools) == 1:
             # More settings matter with several pools, so the first one gets a new identity too.
@@ -73,7 +85,7 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
         self._open_one_of_several(name, host_pool)
 
     def on_host_pools_registered(self) -> None:
-        self._log_identities()
+        self._report_start()
 
     def consumes_kv_hints(self) -> bool:
         return True

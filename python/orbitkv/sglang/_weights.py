@@ -17,8 +17,11 @@ from sglang.srt import runtime_context
 from .._adapter.store import Store, or_else
 from .._identity.weight_checksum import checksum, covers_all_weights
 from .._identity.weights import Checksums, Weights
+from ._internals import release
 from ._internals.registry import check_hooks
 from ._internals.scheduler import SchedulerView, from_all_ranks, from_control_group
+from ._mode import report_off
+from ._options import SGLangOptions
 
 _NO_CHECKSUMS = Checksums((), complete=False)
 
@@ -58,6 +61,7 @@ class WeightWatcher:
         self._weights = Weights(self._engine, renames_original=False)
         self._stores: weakref.WeakSet[Store] = weakref.WeakSet()
         self._missing_safeguard: str | None = None
+        self._options: SGLangOptions | None = None  # Those of the latest backend or linker.
         self._loaded_files: object = None  # None until a backend is attached.
         self._can_compare = False  # Whether all ranks can exchange their checksums.
         # These two take effect when the weights are next complete.
@@ -75,22 +79,22 @@ class WeightWatcher:
             return None
         return self.scheduler.began_ns
 
-    def check_safeguards(self) -> bool:
-        """Whether all are installed. If not, this warns and turns storage off permanently."""
+    def check_safeguards(self, options: SGLangOptions) -> bool:
+        """Whether all are installed. If not, this reports it and turns storage off permanently."""
         self._missing_safeguard = self._missing_safeguard or check_hooks()
         if self._missing_safeguard is None:
             return True
-        _logger.warning("OrbitKV loads and saves nothing, because %s", self._missing_safeguard)
+        report_off(options, self._missing_safeguard)
         self._publish()
         return False
 
-    def attach(self, loaded_files: object, has_fingerprint: bool) -> None:
+    def attach(self, loaded_files: object, options: SGLangOptions) -> None:
         """`loaded_files` is the part of the identity that must be equal on all ranks."""
         is_first = self._loaded_files is None
-        self._loaded_files = loaded_files
+        self._loaded_files, self._options = loaded_files, options
         if is_first:
             self.after_request()  # A running engine may have changed its weights already.
-        if runtime_context.get_model().weight_cache_mode != "off" and not has_fingerprint:
+        if runtime_context.get_model().weight_cache_mode != "off" and not options.model_fingerprint:
             self._distrust("a weight cache daemon has read the model's files at an unknown time")
         self._publish()
 
@@ -116,10 +120,19 @@ class WeightWatcher:
         self._missing_safeguard = self._missing_safeguard or self.scheduler.why_unsupported()
         if self._missing_safeguard is None:
             self._engine.scheduler = self.scheduler
-        if self._loaded_files is None:
+        if self._options is None:
             return  # The engine has another backend, or gets this one later.
-        if not self.check_safeguards():
+        if not self.check_safeguards(self._options):
             return
+        try:
+            self._compare_original_weights()
+        except Exception as error:
+            if not release.explains(error):
+                raise
+            self._missing_safeguard = release.describe(error)
+            self.check_safeguards(self._options)
+
+    def _compare_original_weights(self) -> None:
         if runtime_context.get_exec().moe.elastic_ep_backend:
             return  # A rank can start while the others are serving, so it must not wait for them.
 

@@ -141,7 +141,8 @@ def alone(run_cases, tmp_path_factory):
 
 def long_case(path, cases, **ranks):
     marks = pytest.mark.long, pytest.mark.timeout(900)
-    return pytest.param(path, cases, ranks, marks=marks, id=f"{path}-all-{ranks}")
+    ((name, size),) = ranks.items()
+    return pytest.param(path, cases, ranks, marks=marks, id=f"{path}-{name}-{size}")
 
 
 @pytest.mark.parametrize(

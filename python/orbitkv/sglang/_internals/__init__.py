@@ -2,6 +2,7 @@
 
     hooks.py       the functions of SGLang that the plug-in wraps
     linking.py     the hooks of the linker: when loads begin, parents, and lost prefixes
+    names.py       the names that they use, which are checked at the start
     registry.py    installs those hooks, and tells which have failed
     release.py     the check of SGLang's version
     resave.py      makes the radix tree save a prefix again that the managers have lost

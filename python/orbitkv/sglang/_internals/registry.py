@@ -6,14 +6,17 @@ HookRegistry._patched. A public query, or an option to require a hook, would rep
 
 from __future__ import annotations
 
+import functools
+import inspect
 import logging
+import pkgutil
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from sglang.srt import runtime_context
-from sglang.srt.mem_cache.unified_cache import unified_cache_linker
 from sglang.srt.plugins.hook_registry import HookRegistry, HookType
 
+from . import names
 from .release import SUPPORTED
 
 
@@ -28,60 +31,111 @@ class Hook(NamedTuple):
 _safeguards: set[str] = set()
 _optional: dict[str, str] = {}
 _for_linker: set[str] = set()
+_hooks: list[Hook] = []
 
 
 def add_safeguards(hooks: Iterable[Hook]) -> None:
     """Without any one of these, the engine could store wrong pages."""
     for hook in hooks:
         _safeguards.add(hook.target)
-        HookRegistry.register(hook.target, hook.function, hook.when)
+        _register(hook)
 
 
 def add_optional(hook: Hook, otherwise: str) -> None:
     _optional[hook.target] = otherwise
-    HookRegistry.register(hook.target, hook.function, hook.when)
+    _register(hook)
 
 
 def add_for_linker(hooks: Iterable[Hook]) -> None:
     """The linker needs all of these, and the HiCache backend none."""
     for hook in hooks:
         _for_linker.add(hook.target)
-        HookRegistry.register(hook.target, hook.function, hook.when)
+        _register(hook)
+
+
+def _register(hook: Hook) -> None:
+    """A hook that could fail on this release leaves its function as it is."""
+
+    def guarded(*args: object, **kwargs: object) -> object:
+        if not _missing_names() and _takes_the_arguments(hook):
+            return hook.function(*args, **kwargs)
+        if hook.when is HookType.AROUND:
+            original, *rest = args
+            assert callable(original)
+            return original(*rest, **kwargs)
+        return None
+
+    _hooks.append(hook)
+    HookRegistry.register(hook.target, guarded, hook.when)
+
+
+@functools.cache
+def _missing_names() -> list[str]:
+    return names.missing(names.PLUGIN)
+
+
+@functools.cache
+def _takes_the_arguments(hook: Hook) -> bool:
+    given = inspect.signature(pkgutil.resolve_name(hook.target)).parameters.values()
+    positions = [each.name for each in given if each.kind is each.POSITIONAL_OR_KEYWORD]
+    keywords = {each.name: None for each in given if each.kind is each.KEYWORD_ONLY}
+    if hook.when is not HookType.BEFORE:
+        positions.insert(0, "the result or the function")
+    try:
+        inspect.signature(hook.function).bind(*positions, **keywords)
+    except TypeError:
+        return False
+    return True
+
+
+def _working_targets() -> set[str]:
+    applied: set[str] = getattr(HookRegistry, "_patched", set())
+    ours = (hook for hook in _hooks if hook.target in applied)
+    return applied - {hook.target for hook in ours if not _takes_the_arguments(hook)}
 
 
 def are_applied(hooks: Iterable[Hook]) -> bool:
-    return all(hook.target in getattr(HookRegistry, "_patched", ()) for hook in hooks)
+    return all(
+        hook.target in getattr(HookRegistry, "_patched", ()) and _takes_the_arguments(hook)
+        for hook in hooks
+    )
+
+
+def check_plugin() -> str | None:
+    """Returns why the plug-in has not run, if it has not."""
+    if _safeguards:
+        return None
+    if runtime_context.get_context().config_leaf("use_ray"):
+        return (
+            "SGLang loads no plug-in in Ray's actors, so weight updates would go unnoticed "
+            "(start SGLang without --use-ray)"
+        )
+    return (
+        "it cannot see weight updates without its plug-in (install orbitkv with pip, and "
+        "allow it in SGLANG_PLUGINS)"
+    )
 
 
 def check_hooks() -> str | None:
     """Returns why storage must stay off, if it must. A missing optional hook only warns."""
-    if not _safeguards:
-        if runtime_context.get_context().config_leaf("use_ray"):
-            return (
-                "SGLang loads no plug-in in Ray's actors, so weight updates would go unnoticed "
-                "(start SGLang without --use-ray)"
-            )
-        return (
-            "it cannot see weight updates without its plug-in (install orbitkv with pip, and "
-            "allow it in SGLANG_PLUGINS)"
-        )
+    if reason := check_plugin():
+        return reason
     if not hasattr(HookRegistry, "_patched"):
         return lacks(["HookRegistry._patched"])
-    if missing := _safeguards - HookRegistry._patched:
+    working = _working_targets()
+    if missing := [*_missing_names(), *_safeguards - working]:
         return lacks(missing)
     for target, cost in _optional.items():
-        if target not in HookRegistry._patched:
+        if target not in working:
             logging.getLogger("orbitkv").warning("%s, because %s", cost, lacks([target]))
     return None
 
 
 def check_linker_hooks() -> str | None:
-    """Returns why the linker cannot start, if it cannot. Call check_hooks() first."""
-    missing = _for_linker - HookRegistry._patched
-    if not hasattr(unified_cache_linker, "_PendingOffload"):
-        missing.add("unified_cache_linker._PendingOffload")
+    """Returns why the linker must stay off, if it must. Call check_hooks() first."""
+    missing = [*names.missing(names.LINKER), *_for_linker - _working_targets()]
     return lacks(missing) if missing else None
 
 
-def lacks(names: Iterable[str]) -> str:
-    return f"this SGLang lacks {', '.join(sorted(names))} (OrbitKV supports SGLang {SUPPORTED})"
+def lacks(missing: Iterable[str]) -> str:
+    return f"this SGLang lacks {', '.join(sorted(missing))} (OrbitKV supports SGLang {SUPPORTED})"

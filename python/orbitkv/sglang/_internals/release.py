@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import importlib.metadata
 import logging
 import re
-from collections.abc import Iterator
 
-from ..._client.errors import Error
+from ..._client.errors import Error, InvalidArgumentError
 
 SUPPORTED = "1.0.1"
 
@@ -17,25 +15,48 @@ class UnsupportedRelease(Error, ImportError):
     """It is an ImportError too, for programs that import the backend only if they can."""
 
 
-@contextlib.contextmanager
-def checked_release() -> Iterator[None]:
-    """Encloses the imports of SGLang. It refuses an older release, and warns about a newer one."""
+class UnsupportedFeature(Error):
+    """On another release, it may be a supported one under a new name."""
+
+
+def check_release() -> None:
+    """Refuses an older release, and warns about a newer one."""
+    installed = _numbers(_installed())
+    # A checkout without tags calls itself 0.0.0.
+    if (0, 0, 0) < installed < _numbers(SUPPORTED):
+        raise UnsupportedRelease(_mismatch())
+    if installed != _numbers(SUPPORTED):
+        logging.getLogger("orbitkv").warning("%s", _mismatch())
+
+
+def explains(error: Exception) -> bool:
+    """Whether a failure at the start may be due to the release, and not to the user or the host.
+
+    All ranks fail alike then. They would wait for each other forever if only some were off.
+    """
+    if isinstance(error, UnsupportedRelease):
+        return True
+    if isinstance(error, InvalidArgumentError) or _numbers(_installed()) == _numbers(SUPPORTED):
+        return False
+    changes = ImportError, AttributeError, LookupError, TypeError, ValueError, UnsupportedFeature
+    return isinstance(error, changes)
+
+
+def describe(error: Exception) -> str:
+    if isinstance(error, UnsupportedRelease):
+        return str(error)
+    return f"{error} ({_mismatch()})"
+
+
+def _installed() -> str:
     try:
-        installed = importlib.metadata.version("sglang")
+        return importlib.metadata.version("sglang")
     except importlib.metadata.PackageNotFoundError:
         raise UnsupportedRelease(f"orbitkv.sglang needs SGLang {SUPPORTED}; install it") from None
-    mismatch = f"orbitkv supports SGLang {SUPPORTED}, but this is SGLang {installed}"
-    # A checkout without tags calls itself 0.0.0.
-    if (0, 0, 0) < _numbers(installed) < _numbers(SUPPORTED):
-        raise UnsupportedRelease(mismatch)
-    if _numbers(installed) == _numbers(SUPPORTED):
-        yield
-        return
-    logging.getLogger("orbitkv").warning("%s", mismatch)
-    try:
-        yield
-    except (ImportError, AttributeError) as error:
-        raise UnsupportedRelease(f"{error} ({mismatch})") from error
+
+
+def _mismatch() -> str:
+    return f"orbitkv supports SGLang {SUPPORTED}, but this is SGLang {_installed()}"
 
 
 def _numbers(version: str) -> tuple[int, ...]:

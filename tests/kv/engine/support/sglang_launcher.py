@@ -148,6 +148,7 @@ def run(arguments):
     mla.AttentionBackendRegistry.register("torch_native", lambda *_: mla.AttnForwardMethod.MLA)
     scheduler.TEST_RETRACT = "SGLANG_TEST_RETRACT" in os.environ  # It was read before the fork.
     WeightUpdater.update_weights_from_ipc = update_from_a_folder
+    exec(os.environ.get("CHANGE_OF_SGLANG", ""), {})
     load_plugins()
     install_gates()
     run_server(prepare_server_args(arguments))

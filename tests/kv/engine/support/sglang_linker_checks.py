@@ -39,7 +39,7 @@ from sglang.srt.server_args import ServerArgs
 
 from orbitkv.cli._cuda import Gpu, GpuBuffer
 from orbitkv.sglang import OrbitKVLinker, _device
-from orbitkv.sglang._internals import linking
+from orbitkv.sglang._internals import linking, names, registry
 
 MODEL, SOCKET, FOLDER = sys.argv[1:]
 PAGES = 6  # Of each pool, with SGLang's page 0.
@@ -382,9 +382,27 @@ def check_refusals():
     fp4 = mha(kind=memory_pool.MHATokenToKVPoolFP4, size=16)
     assert refused(lambda: link(fp4), "the KV pool MHATokenToKVPoolFP4")
     assert refused(lambda: link(recurrent(mha(), envelope_layout=True)), "in a strided layout")
+
+
+def is_off(name):
+    """It also checks the other choice: a failure that names the cause."""
+    registry._missing_names.cache_clear()
+    linker, required = link(mha()), {"orbitkv.require_full_mode": True}
+    is_idle = linker.lookup("id", [full(new_keys(1))]) == [] and not linker.offload([])
+    return is_idle and refused(lambda: link(mha(), extra=required), name)
+
+
+def check_each_missing_name_turns_the_linker_off():
     for hook in linking.HOOKS:
         with mock.patch.object(HookRegistry, "_patched", HookRegistry._patched - {hook.target}):
-            assert refused(lambda: link(mha()), hook.target)
+            assert is_off(hook.target), hook.target
+    for table in names.PLUGIN, names.LINKER:
+        for key, entries in table.items():
+            for name in entries.split():
+                # Most are attributes of instances, which cannot be removed from their class.
+                with mock.patch.dict(table, clear=True, values={key: f"{name}_renamed"}):
+                    assert is_off(f"{name}_renamed"), name
+    registry._missing_names.cache_clear()
 
 
 class CudaTensor(torch.Tensor):
@@ -558,6 +576,7 @@ check_what_separates_pages()
 check_the_first_rank_of_mla_saves_for_all()
 check_slots_that_are_no_page()
 check_refusals()
+check_each_missing_name_turns_the_linker_off()
 fake = FakeCuda()
 with fake.installed():
     check_the_manager_opens_gpu_memory(fake)

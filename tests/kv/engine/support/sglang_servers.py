@@ -5,6 +5,7 @@ import fcntl
 import itertools
 import json
 import os
+import re
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -179,6 +180,11 @@ class Server(Client):
     def metric(self, name):
         lines = request("127.0.0.1", self.port, "GET", "/metrics")[1].splitlines()
         return sum(float(line.split()[-1]) for line in lines if line.startswith(f"sglang:{name}{{"))
+
+    def modes(self):
+        text = request("127.0.0.1", self.port, "GET", "/metrics")[1]
+        series = re.findall(r'^sglang:orbitkv_mode\{mode="(\w+)"\} (\S+)$', text, re.M)
+        return {mode: float(value) for mode, value in series}
 
     def cold(self, prompt, **fields):
         reply = self.generate(prompt, cache_salt=os.urandom(8).hex(), **fields)

@@ -1,0 +1,91 @@
+"""What the hooks and the linker use of SGLang while it serves, when a failure would stop it.
+
+A key is a module, or a class or function in one. A function's names are its local variables.
+Imported names, and those that only the start uses, need no entry: _mode.py catches their errors.
+"""
+
+from __future__ import annotations
+
+from ..._adapter.names import missing_from
+
+_MANAGERS, _CACHE = "sglang.srt.managers", "sglang.srt.mem_cache"
+_PARTS = f"{_MANAGERS}.scheduler_components"
+_TREE = f"{_CACHE}.unified_radix_cache:UnifiedRadixCache"
+_TREE_CORE = f"{_CACHE}.unified_cache.unified_tree_core_interface:UnifiedTreeCoreInterface"
+_LINKER = f"{_CACHE}.unified_cache.unified_cache_linker"
+
+# Without one of these, no hook runs.
+PLUGIN = {
+    f"{_MANAGERS}.scheduler:Scheduler": """
+        is_fully_idle pause_state request_lists tree_cache waiting_queue
+    """,
+    f"{_MANAGERS}.scheduler:Scheduler.is_fully_idle": "for_health_check ignore_waiting",
+    f"{_MANAGERS}.scheduler:Scheduler.record_weight_version_change": "new_version",
+    f"{_MANAGERS}.req:Req": """
+        advance_cache_request_handle cache_request_handle extra_key input_embeds lora_id rid
+        skip_radix_cache_insert storage_prefetch_retry_attempts
+    """,
+    f"{_MANAGERS}.io_struct:CheckWeightsReqInput": "action",
+    f"{_MANAGERS}.io_struct:EndWeightUpdateReqOutput": "success",
+    f"{_MANAGERS}.io_struct:LoRAUpdateOutput": "success",
+    f"{_MANAGERS}.cache_controller:StorageOperation": """
+        completed_tokens enqueue_time hash_value id
+    """,
+    f"{_PARTS}.pause_state:PauseState": "paused",
+    f"{_PARTS}.request_list:ListKind": "PD_HELD",
+    f"{_CACHE}.base_prefix_cache:CacheRequestOutcome": "ABORT",
+    f"{_CACHE}.hicache_storage:PoolHitPolicy": "ALL_PAGES TRAILING_PAGES",
+    f"{_CACHE}.hicache_storage:PoolTransfer": "device_indices hit_policy host_indices keys name",
+    f"{_CACHE}.hicache_storage:PoolTransferResult": """
+        extra_pool_hit_pages kv_hit_pages restorable_prefix_pages
+    """,
+    f"{_CACHE}.hybrid_cache.hybrid_cache_controller:HybridCacheController": """
+        backup_queue backup_skip mem_pool_host page_size pp_prefetch_states storage_backend
+        storage_stop_event
+    """,
+    f"{_CACHE}.storage_prefetch:StoragePrefetchRetries": "refetch",
+    _TREE: """
+        _invalidate_absent_from_hit_query buffer_pipeline cache_controller check_hicache_events
+        enable_storage finish get_last_hash_value get_prefix_hash_values is_backuped is_root linker
+        ongoing_backup ongoing_write_through page_size pp_size request_buffer_backup
+        storage_existence_cache storage_prefetch_retries transfers_in_flight tree_core
+        write_backup_storage
+    """,
+    f"{_TREE}._finish_backup_ack": "agreed_tokens",
+    _TREE_CORE: "get_hash_values get_parent_node_id",
+}
+
+LINKER = {
+    f"{_MANAGERS}.req:Req": """
+        cache_salt full_untruncated_fill_ids init_next_round_input kv_hints last_node
+        mamba_branching_seqlen prefix_len storage_hit_length storage_hit_start swa_branching_seqlen
+    """,
+    f"{_PARTS}.prefill_admission:AddReqResult": "CONTINUE OTHER",
+    f"{_PARTS}.prefill_admission:PrefillAdder": """
+        mamba_branch_checkpoint_grid memory_budget tree_cache
+    """,
+    f"{_PARTS}.prefill_admission:PrefillAdder._select_prefill_admission": """
+        state_slots total_tokens
+    """,
+    f"{_CACHE}.prefill_budget:PrefillBudget": """
+        remaining_total remaining_window_tokens state_slots_fit
+    """,
+    f"{_CACHE}.radix_cache:RadixKey": "from_req page_aligned",
+    f"{_CACHE}.unified_cache.component_type:ComponentType": "MAMBA SWA",
+    _LINKER: "_PendingOffload",
+    f"{_LINKER}:_ExternalCachePrefetch": "discard req",
+    f"{_LINKER}:_PendingOffload": "lock_node_id lock_params publish_node_ids queued_at",
+    f"{_LINKER}:UnifiedCacheLinker": "publishes_inserted_kv record_transfer_ready",
+    f"{_LINKER}:UnifiedCacheLinkerWrapper": """
+        cache cache_linker pending_offloads prefetch prefetches
+    """,
+    _TREE: """
+        _all_reduce_attn_groups check_prefetch_progress inc_lock_ref path_device_indices
+        supports_mamba
+    """,
+    _TREE_CORE: "build_external_linker_offload_transfers get_component_device_value is_eagle",
+}
+
+
+def missing(table: dict[str, str]) -> list[str]:
+    return missing_from({key: names.split() for key, names in table.items()})
