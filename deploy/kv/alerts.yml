@@ -139,7 +139,7 @@ groups:
           summary: "{{ $labels.instance }} uses TCP instead of RDMA"
           description: "`orbitkv doctor` gives the reason; fix it and restart the manager. If TCP is intended, set --transport tcp."
       - alert: OrbitkvEngineNotInFullMode
-        expr: vllm:orbitkv_mode{mode!="full"} > 0
+        expr: vllm:orbitkv_mode{mode!="full"} > 0 or sglang:orbitkv_mode{mode!="full"} > 0
         for: 5m
         labels: {severity: ticket}
         annotations:

@@ -183,7 +183,8 @@ tests:
       - {series: 'vllm:orbitkv_mode{mode="basic", instance="bad"}', values: 1x40}
       - {series: 'vllm:orbitkv_mode{mode="basic", instance="good"}', values: 0x40}
       - {series: 'vllm:orbitkv_mode{mode="full", instance="good"}', values: 1x40}
+      - {series: 'sglang:orbitkv_mode{mode="off", instance="off"}', values: 1x40}
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvEngineNotInFullMode", alertstate="firing"})
         eval_time: 30m
-        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+        exp_samples: [{labels: '{instance="bad"}', value: 1}, {labels: '{instance="off"}', value: 1}]

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import enum
 
-# With this entry of kv_transfer_params set to true, a request loads even a slow hit.
+# With this entry of kv_transfer_params set to true, a request loads even a slow hit. In SGLang,
+# its id begins with it instead.
 ALWAYS_LOAD = "orbitkv.always_load"
 
 

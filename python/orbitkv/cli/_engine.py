@@ -73,6 +73,7 @@ class Engine:
         before, result, start_s = self._counters(), Completion(), time.perf_counter()
         if self.is_sglang:
             fields |= {"return_cached_tokens_details": True}
+            fields |= {"rid": f"{ALWAYS_LOAD}-{os.urandom(8).hex()}"}
             result.cached_tokens = result.loaded_tokens = 0  # It sends no details for a miss.
         else:
             fields |= {"kv_transfer_params": {ALWAYS_LOAD: True}}
@@ -112,7 +113,7 @@ class Engine:
     def declined_tokens(self) -> Counter[tuple[str, str]]:
         """What its connector has declined since the start, by operation and reason."""
         totals: Counter[tuple[str, str]] = Counter()
-        series = r"^vllm:orbitkv_declined_tokens_total\{(.*)\} (\S+)$"
+        series = r"^(?:vllm|sglang):orbitkv_declined_tokens_total\{(.*)\} (\S+)$"
         for text, value in re.findall(series, self._metrics(), re.M):
             labels = dict(re.findall(r'(?:^|,)(operation|reason)="(\w{1,64})"', text))
             with contextlib.suppress(*_MALFORMED):
@@ -121,7 +122,7 @@ class Engine:
 
     def mode(self) -> Mode | None:
         """The least of its engines. None if its adapter is older, or it has no metrics."""
-        series = r"^vllm:orbitkv_mode\{(?:.*,)?mode=\"(\w+)\".*\} 1(?:\.0)?$"
+        series = r"^(?:vllm|sglang):orbitkv_mode\{(?:.*,)?mode=\"(\w+)\".*\} 1(?:\.0)?$"
         labels = re.findall(series, self._metrics(), re.M)
         return next((mode for mode in reversed(Mode) if mode.label in labels), None)
 

@@ -105,7 +105,9 @@ class ExactPool(Store):
         span: int,
         copier: Cache | None,
     ) -> None:
-        super().__init__(cache, options, identity, sum(p.nbytes for p in pieces), copier)
+        self.page_bytes = sum(piece.nbytes for piece in pieces)
+        self.is_per_rank = identity["tensor_rank"] is not None
+        super().__init__(cache, options, identity, self.page_bytes, copier)
         self._layout, self._span = Layout(pieces), span
 
     def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:

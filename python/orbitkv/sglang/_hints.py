@@ -65,6 +65,9 @@ class PageHints:
         for hint, keys in wanted.items():
             self._send(hint, [self._pools[pool].part(keys, prefix=False)])
 
+    def prefetch(self, parts: list[Keys]) -> None:
+        self._send(Hint("prefetch"), parts)
+
     def _await(self, hint: Hint, pages: Sequence[bytes]) -> None:
         """Of a page that many retentions share, only the latest few wait for it."""
         end_s = time.monotonic() + hint.ttl_s

@@ -7,17 +7,15 @@ they begin.
 from __future__ import annotations
 
 import collections
-import dataclasses
 import logging
 import time
-import weakref
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import torch
 from sglang.srt import runtime_context
-from sglang.srt.mem_cache.hicache_storage import PoolTransfer, PoolTransferResult
+from sglang.srt.mem_cache.hicache_storage import PoolTransfer
 from sglang.srt.mem_cache.unified_cache.linker_factory import get_startup_linker_config
 from sglang.srt.mem_cache.unified_cache.unified_cache_linker import UnifiedCacheLinker
 
@@ -47,13 +45,6 @@ from ._weights import WEIGHTS
 _LOOKUP_THREADS, _LOAD_THREADS, _SAVE_THREADS = 2, 4, 1
 
 _logger = logging.getLogger("orbitkv")
-
-
-@dataclasses.dataclass
-class AttentionHit:
-    """The pages that a lookup has found, whether or not a window or a state follows them."""
-
-    pages: int = 0
 
 
 class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
@@ -104,10 +95,6 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         # admission. Otherwise it would crash once pending copies have locked them.
         self.publishes_inserted_kv = STATE_POOL in self.pools
         self.is_hybrid = bool(self._hints.reaches)
-        # By request id. A caller that wants one puts it here, and keeps it alive.
-        self.attention_hits: weakref.WeakValueDictionary[str, AttentionHit] = (
-            weakref.WeakValueDictionary()
-        )
         self._device = device = first.buffers[0].device
         self._device_module = torch.get_device_module(device)
         self._stream = None
@@ -127,13 +114,13 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         (keys,) = (encoded(each.keys) for each in transfers if each.name == FIRST_POOL)
         others = [each for each in self._for_all_pools(transfers) if each.name != FIRST_POOL]
         self.drops.looked_up(keys)
-        found = self._call(lambda: self._find(keys, others), PoolTransferResult(0, {}, []))
-        lengths = list(found.restorable_prefix_pages)
-        if hit := self.attention_hits.get(rid):
-            pages = min(found.extra_pool_hit_pages.get(name, 0) for name in self._chained_pools)
-            hit.pages = max(hit.pages, pages)  # SGLang can look up a shorter prefix again.
-        self._count_lookup(rid, len(keys), max(lengths, default=0))
-        return lengths
+        # SGLang looks up a shorter prefix again if the ranks differ. That must not be cut further.
+        lookup = self.lookups.pop(rid, None)
+        found = self._look_up(rid, keys, others, lookup)
+        if lookup is not None:
+            pools = found.extra_pool_hit_pages
+            lookup.attention_pages = min(pools.get(name, 0) for name in self._chained_pools)
+        return list(found.restorable_prefix_pages)
 
     def submit_lookup(
         self, rid: str, transfers: Sequence[Any], peer_hint: str | None = None

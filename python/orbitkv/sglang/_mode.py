@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import logging
-import os
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from .._adapter import modes
 from .._adapter.modes import Mode
 from .._client.errors import Error
 from ._internals import release
-
-if TYPE_CHECKING:
-    from prometheus_client import Gauge
-
-    from ._options import SGLangOptions
+from ._metrics import set_mode
+from ._options import SGLangOptions
 
 
 def report_full() -> None:
-    _export(Mode.FULL)
+    set_mode(Mode.FULL)
 
 
 def report_off(options: SGLangOptions, reason: str) -> None:
@@ -31,7 +25,7 @@ def report_off(options: SGLangOptions, reason: str) -> None:
     logging.getLogger("orbitkv").warning(
         "OrbitKV is in off mode, so it loads and saves nothing, because %s", reason
     )
-    _export(Mode.OFF)
+    set_mode(Mode.OFF)
 
 
 @contextlib.contextmanager
@@ -47,18 +41,3 @@ def off_if_incompatible(
         report_off(options, release.describe(error))
         vars(adapter).clear()
         adapter.__class__ = idle_class()
-
-
-def _export(mode: Mode) -> None:
-    # SGLang sets this with --enable-metrics, and then serves the metrics of all its processes.
-    if "PROMETHEUS_MULTIPROC_DIR" in os.environ:
-        for each in Mode.FULL, Mode.OFF:
-            _gauge().labels(each.label).set(int(each is mode))
-
-
-@functools.cache
-def _gauge() -> Gauge:
-    from prometheus_client import Gauge
-
-    text = "1 for the mode of OrbitKV: full or off"
-    return Gauge("sglang:orbitkv_mode", text, ["mode"], multiprocess_mode="max")

@@ -6,14 +6,16 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
-from .._adapter import modes
+from .._adapter import break_even, modes
 from .._adapter.options import Options
 from .._portable.format import EXACT, MODES
 
 
 class SGLangOptions(Options):
     def __init__(self, given: dict[str, Any], where: str, shares: Sequence[str] = (EXACT,)) -> None:
-        super().__init__(f"sglang-{os.getpid()}", given, where, {modes.OPTION: False}, shares)
+        switches = {modes.OPTION: False, break_even.OPTION: True}
+        super().__init__(f"sglang-{os.getpid()}", given, where, switches, shares)
+        self.recompute_slow_hits: bool = self._switches[break_even.OPTION]
         self.require_full_mode: bool = self._switches[modes.OPTION]
 
 

@@ -7,27 +7,35 @@ namespace, and all use the same page hashes as keys.
 from __future__ import annotations
 
 import collections
+import dataclasses
 import logging
+import math
 import threading
+import weakref
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from sglang.srt import runtime_context
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransferResult
 
+from .._adapter.cuts import Located
 from .._adapter.hints import read_hints
 from .._adapter.store import find, or_else
 from .._client.chains import Chain
 from .._client.errors import RateLimitedLog
+from .._client.forecasts import Forecast
+from .._client.groups import Group
 from .._portable.format import EXACT
 from ._drops import DropGuard
 from ._exact import ExactPool, refuse
 from ._hints import PageHints
 from ._identity import engine_identity, loaded_files
 from ._lora import ADAPTERS
+from ._metrics import count_skipped_tokens
 from ._mode import report_full
 from ._options import SGLangOptions
 from ._portable import PortablePool
+from ._slow_hits import SlowHits
 from ._weights import WEIGHTS
 
 # SGLang's name for the pool whose pages every other pool follows.
@@ -41,6 +49,28 @@ _MAX_COUNTED_REQUESTS = 8192
 _T = TypeVar("_T")
 
 _logger = logging.getLogger("orbitkv")
+
+
+@dataclasses.dataclass
+class Lookup:
+    """What the plug-in knows of a request's next lookup, and learns from it."""
+
+    start_tokens: int
+    may_skip: bool = False  # Whether a slow hit is recomputed.
+    attention_pages: int = 0  # Those found, whether or not a window or a state follows them.
+
+
+class _Found(NamedTuple):
+    """The result of a lookup in one pool."""
+
+    name: str
+    reach: int
+    sources: bytes
+    forecasts: Sequence[Forecast]
+
+    @property
+    def pages(self) -> int:
+        return len(self.sources) - self.sources.count(0)
 
 
 def encoded(keys: Sequence[str]) -> list[bytes]:
@@ -68,6 +98,16 @@ def _restorable(found: list[bool], reach: int) -> list[int]:
     return lengths
 
 
+def _restorable_by_all(found: list[_Found], limit: int) -> Any:
+    pages = min(found[0].pages, limit)  # No prefix is longer than that of the first pool.
+    common, longest = set(range(1, pages + 1)), {}
+    for each in found:
+        lengths = _restorable(list(map(bool, each.sources[:pages])), each.reach)
+        common.intersection_update(lengths)
+        longest[each.name] = max(lengths, default=0)
+    return PoolTransferResult(max(common, default=0), longest, sorted(common))
+
+
 class PageCache:
     """The stored pages of one rank, which `config` describes as a HiCacheStorageConfig."""
 
@@ -83,6 +123,12 @@ class PageCache:
         self._counted: collections.OrderedDict[object, None] = collections.OrderedDict()
         self._counted_lock = threading.Lock()
         self.drops = DropGuard(self._cache.drop_mark)
+        # By request id. The plug-in keeps each alive as long as its request.
+        self.lookups: weakref.WeakValueDictionary[object, Lookup] = weakref.WeakValueDictionary()
+        self.slow_hits: SlowHits | None = None
+        # The bytes that a rank reads of a portable block are not those of its page.
+        if options.recompute_slow_hits and options.share == EXACT:
+            self.slow_hits = SlowHits(runtime_context.get_schedule().chunked_prefill_size)
 
     @property
     def requires_rank_local_backup(self) -> bool:
@@ -154,7 +200,9 @@ class PageCache:
             return failed
         return or_else(call, failed)
 
-    def _count_lookup(self, request_id: object, wanted_pages: int, usable_pages: int) -> None:
+    def _count_lookup(
+        self, request_id: object, wanted_pages: int, usable_pages: int, found_pages: int
+    ) -> None:
         """SGLang loads only what it has found, so the manager's counts of loads have no misses.
 
         Only a request's first lookup counts, because SGLang repeats a miss while it is queued.
@@ -169,11 +217,25 @@ class PageCache:
                 self._counted[request_id] = None
                 if len(self._counted) > _MAX_COUNTED_REQUESTS:
                     self._counted.popitem(last=False)
-        wanted, usable = wanted_pages * tokens, usable_pages * tokens
+        if skipped_pages := found_pages - usable_pages:
+            count_skipped_tokens(skipped_pages * tokens)
+        wanted, usable = (wanted_pages - skipped_pages) * tokens, usable_pages * tokens
         self._call(lambda: self._cache.count_prompt(wanted, usable), None)
 
-    def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> Any:
+    def _look_up(
+        self, request_id: object, keys: list[bytes], transfers: Sequence[Any], lookup: Lookup | None
+    ) -> Any:
         """SGLang takes the longest prefix that all ranks can restore, so this lists them all."""
+        found = self._call(lambda: self._find(keys, transfers), [_Found(FIRST_POOL, 0, b"", ())])
+        whole = result = _restorable_by_all(found, len(keys))
+        if lookup is not None and lookup.may_skip and found[0].sources:
+            limit = or_else(lambda: self._pages_worth_loading(keys, found, lookup), len(keys))
+            if limit < whole.kv_hit_pages:
+                result = _restorable_by_all(found, limit)
+        self._count_lookup(request_id, len(keys), result.kv_hit_pages, whole.kv_hit_pages)
+        return result
+
+    def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> list[_Found]:
         reaches = [(FIRST_POOL, len(keys))]
         for transfer in transfers:
             if transfer.hit_policy == PoolHitPolicy.TRAILING_PAGES:
@@ -183,14 +245,37 @@ class PageCache:
             else:
                 refuse(f"the hit policy {transfer.hit_policy} of the pool '{transfer.name}'")
         parts = [self._pools[name].part(keys, prefix=reach >= len(keys)) for name, reach in reaches]
-        found = find(self._cache, parts)
-        pages = found[0].count(True)  # No prefix is longer than that of the first pool.
-        common, longest = set(range(1, pages + 1)), {}
-        for (name, reach), hits in zip(reaches, found, strict=True):
-            lengths = _restorable(hits[:pages], reach)
-            common.intersection_update(lengths)
-            longest[name] = max(lengths, default=0)
-        return PoolTransferResult(max(common, default=0), longest, sorted(common))
+        with self._cache.start_find(parts) as operation:
+            operation.wait()
+            results = zip(reaches, operation.sources(), operation.forecasts, strict=True)
+            return [_Found(*pool, sources, forecasts) for pool, sources, forecasts in results]
+
+    def _pages_worth_loading(self, keys: list[bytes], found: list[_Found], lookup: Lookup) -> int:
+        assert self.slow_hits is not None
+        page, start = self._page_tokens, lookup.start_tokens
+        located = []
+        for each in found:
+            group = Group(page)
+            if each.reach < len(keys):
+                group = Group(page, "window", each.reach * page)
+            located.append(
+                Located(group, self._host_bytes(each.name), each.sources, each.forecasts)
+            )
+        choice = self.slow_hits.choose(located, range(start, start + len(keys) * page))
+        pages = (choice.tokens - start) // page
+        if choice.probe:
+            # Otherwise a source that has become faster would never be measured again.
+            skipped = keys[pages : found[0].pages]
+            probed = skipped[: math.ceil(choice.probe * len(skipped))]
+            self._hints.prefetch([self._pools[FIRST_POOL].part(probed, prefix=True)])
+        return pages
+
+    def _host_bytes(self, name: str) -> int:
+        """Those of a page on all ranks of this host, which share their manager's sources."""
+        pool, config = self._pools[name], self._config
+        assert isinstance(pool, ExactPool)
+        ranks = config.pp_size * (config.tp_size if pool.is_per_rank else 1)
+        return pool.page_bytes * int(max(ranks // runtime_context.get_parallel().nnodes, 1))
 
     def _intact_pages(self, keys: list[bytes]) -> int:
         firsts = dict.fromkeys(self._chained_pools, 0)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 from collections.abc import Sequence
 from typing import Any
 
-from sglang.srt.mem_cache.hicache_storage import (
-    HiCacheStorage,
-    PoolHitPolicy,
-    PoolTransferResult,
-)
+from sglang.srt.mem_cache.hicache_storage import HiCacheStorage, PoolHitPolicy
 
 from .._client.chains import Chain
 from .._portable.format import EXACT
@@ -104,20 +101,17 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
             self.apply_hints(envelope, getattr(extra_info, "prefix_keys", None) or [], keys)
 
     def batch_exists(self, keys: Sequence[str], extra_info: object = None) -> int:
-        self._note_lookup(keys, None, extra_info)
-        pages = self._call(lambda: self._pools[FIRST_POOL].lookup(encoded(keys)), 0)
-        self._count_lookup(_metadata(extra_info).get("request_id"), len(keys), pages)
-        return pages
+        return int(self.batch_exists_v2(keys, None, extra_info).kv_hit_pages)
 
     def batch_exists_v2(
         self, keys: Sequence[str], pool_transfers: Any = None, extra_info: object = None
     ) -> Any:
         self._note_lookup(keys, pool_transfers, extra_info)
-        found = self._call(
-            lambda: self._find(encoded(keys), pool_transfers or []), PoolTransferResult(0, {}, [])
-        )
-        self._count_lookup(_metadata(extra_info).get("request_id"), len(keys), found.kv_hit_pages)
-        return found
+        request_id = _metadata(extra_info).get("request_id")
+        if lookup := self.lookups.get(request_id):
+            before = getattr(extra_info, "prefix_keys", None) or ()
+            lookup = dataclasses.replace(lookup, start_tokens=len(before) * self._page_tokens)
+        return self._look_up(request_id, encoded(keys), pool_transfers or [], lookup)
 
     def batch_get_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None

@@ -3,8 +3,9 @@
 The first server computes each prompt, and the second restores it through its peer.
 """
 
+import fcntl
 import json
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from types import SimpleNamespace
 
 import pytest
@@ -90,8 +91,11 @@ def site(request, sglang_launcher, tmp_path_factory):
         site = SimpleNamespace(managers=peers(kv, "--pool-size=512mb"), pools=pools)
         site.gate, site.skipped = Gate(kv.directory / "gate"), kv.directory / "skipped"
         site.skipped.touch()
+        site.save_gate = kv.directory / "save-gate"
+        site.save_gate.touch()
         site.drafts = [kv.directory / f"drafts-{name}" for name in "ab"]
         faults = site.gate.env | {"SKIPPED_POOL": str(site.skipped), "SGLANG_TEST_RETRACT": "1"}
+        faults["SAVE_GATE"] = str(site.save_gate)
         site.a, site.b = (
             Server(
                 sglang_launcher,
@@ -186,13 +190,14 @@ def test_a_shared_document_hits_from_its_third_use(site, second, question_tokens
 
 def test_slow_saves_do_not_exhaust_the_engine(site):
     """A pending save locks its state, and SGLang has few of those."""
-    prompts = [tokens(f"slow saves {number}", 270) for number in range(24)]
-    cold = at_once(site.a, prompts, 2)
-    site.managers[1].pause()
-    try:
-        replies = at_once(site.b, prompts, 2)
-    finally:
-        site.managers[1].resume()
+    prompts = [tokens(f"slow saves {number}", 130) for number in range(24)]
+    cold = [site.a.cold(prompt, max_tokens=2) for prompt in prompts]
+    with ThreadPoolExecutor(1) as thread, open(site.save_gate) as gate:
+        fcntl.flock(gate, fcntl.LOCK_EX)
+        burst = thread.submit(at_once, site.b, prompts, 2)
+        wait([burst], timeout=8)  # With states, the last requests need the saves to end.
+        gate.close()
+        replies = burst.result()
     assert all(reply.matches(right) for reply, right in zip(replies, cold, strict=True))
 
 

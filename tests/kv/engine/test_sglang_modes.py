@@ -1,10 +1,14 @@
 """Real servers start with the cache off on a release of SGLang that OrbitKV cannot serve."""
 
+import json
+
 import pytest
-from engines import tiny_model, tokens
+from engines import model, tiny_model, tokens
 from sglang_engines import MAMBA, make_olmo3
 from sglang_servers import PATHS, Server
 from sharing import SAVED
+
+from orbitkv import cli
 
 pytestmark = pytest.mark.alone
 
@@ -81,12 +85,12 @@ def test_the_server_starts_with_the_cache_off(sglang_launcher, kv, path, change)
 @pytest.mark.parametrize("path", PATHS)
 def test_hybrid_models_on_two_ranks_start_too(sglang_launcher, kv, tmp_path, path):
     manager = kv.manager()
-    for model in (
+    for kind in (
         {"model_path": make_olmo3(tmp_path)},
         {"model_path": tiny_model("nemotron_h"), **MAMBA},
     ):
         code = CHANGES["start"][0]
-        server = start(sglang_launcher, kv, PATHS[path](manager), code, tp_size=2, **model)
+        server = start(sglang_launcher, kv, PATHS[path](manager), code, tp_size=2, **kind)
         assert_serves_without_a_cache(server, manager)
         server.stop()
 
@@ -104,3 +108,19 @@ def test_a_mistake_in_the_options_still_fails(sglang_launcher, kv, path):
     flags = PATHS[path](kv.manager(), **{"orbitkv.timeout": 1})
     with pytest.raises(AssertionError, match=r"unknown option 'orbitkv\.timeout'"):
         start(sglang_launcher, kv, flags, CHANGES["import"][0])
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_the_doctor_fails(sglang_launcher, kv, path, capsys):
+    manager, with_tokenizer = (
+        kv.manager(),
+        {"tokenizer_path": model(), "skip_tokenizer_init": False},
+    )
+    server = start(
+        sglang_launcher, kv, PATHS[path](manager), CHANGES["import"][0], **with_tokenizer
+    )
+    arguments = ["--prompt-tokens=130", *[f"--engine={server.url}"] * 2]
+    assert cli.main(["doctor", "--json", *arguments]) == 1
+    report = json.loads(capsys.readouterr().out)
+    assert report["modes"] == {server.url: "off"}
+    assert report["problem"].startswith("OrbitKV is off in")

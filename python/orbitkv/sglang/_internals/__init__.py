@@ -7,6 +7,7 @@
     release.py     the check of SGLang's version
     resave.py      makes the radix tree save a prefix again that the managers have lost
     transfers.py   ends the pending loads and saves before a flush
+    workload.py    the speed of prefills and the queue, for slow hits
     scheduler.py   what is read from the scheduler
     controller.py  what portable blocks need from the cache controller
 

@@ -1,4 +1,4 @@
-"""The hooks of the linker. They do nothing in an engine with another linker or none.
+"""The hooks of the linker. Only _on_arrival() does anything in an engine without it.
 
 SGLang loads a request's pages when it arrives, into device memory that a long queue overflows. Here
 a load begins only when SGLang would otherwise prefill the request, so there is room for it.
@@ -23,10 +23,12 @@ from sglang.srt.plugins.hook_registry import HookType
 from sglang.srt.session.streaming_session import is_virtual_node
 
 from .._device import STATE_POOL, WINDOW_POOL
-from .._linker import AttentionHit, OrbitKVLinker
-from .._pages import FIRST_POOL, MAX_PENDING_CHECKS
+from .._linker import OrbitKVLinker
+from .._pages import FIRST_POOL, MAX_PENDING_CHECKS, Lookup
+from .._weights import WEIGHTS
 from .registry import Hook
-from .resave import nodes_with_last, pages_through
+from .resave import backend_of, nodes_with_last, pages_through
+from .workload import announce_lookup
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
 _ADDER = "sglang.srt.managers.scheduler_components.prefill_admission.PrefillAdder"
@@ -45,7 +47,7 @@ class _Lookups:
     prefix_tokens: int = 0
     charged_tokens: int = 0
     # For a hybrid model: the latest one's result on this rank, until the ranks have compared it.
-    hit: AttentionHit | None = None
+    hit: Lookup | None = None
     # The length after which the prompt leaves the stored pages of full attention.
     branch_tokens: int = 0
 
@@ -69,6 +71,8 @@ def _on_arrival(
     tree = scheduler.tree_cache
     linker = linker_of(tree)
     if linker is None:
+        if backend := backend_of(tree):
+            announce_lookup(backend, scheduler, request)
         return prefetch(scheduler, request, *args, **kwargs)
     forget_lookups(request)
     if request.kv_hints is not None:
@@ -104,7 +108,7 @@ def _keep_branch_point(adder: Any, request: Any) -> None:
     if lookups is None:
         return
     if lookups.hit is not None:
-        pages = torch.tensor([lookups.hit.pages], dtype=torch.int)
+        pages = torch.tensor([lookups.hit.attention_pages], dtype=torch.int)
         tree._all_reduce_attn_groups(pages, torch.distributed.ReduceOp.MIN)
         lookups.hit = None
         if found_tokens := int(pages) * tree.page_size:
@@ -139,9 +143,9 @@ def _load_first(
             # The scheduler stops here, so it may not reach the oldest load to check its timeout.
             tree.check_prefetch_progress(loading[0].cache_request_handle)
             return AddReqResult.OTHER
-    hit = None
-    if linker.is_hybrid:
-        hit = linker.attention_hits[request.rid] = AttentionHit()
+    assert WEIGHTS.scheduler is not None
+    lookup = announce_lookup(linker, WEIGHTS.scheduler.scheduler, request)
+    hit = lookup if linker.is_hybrid else None
     total_tokens = charges["total_tokens"]
     _lookups[request] = _Lookups(lookups.count + 1, request.prefix_len, total_tokens, hit)
     _queue_check(tree, linker, request.last_node)

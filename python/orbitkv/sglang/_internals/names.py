@@ -22,8 +22,8 @@ PLUGIN = {
     f"{_MANAGERS}.scheduler:Scheduler.is_fully_idle": "for_health_check ignore_waiting",
     f"{_MANAGERS}.scheduler:Scheduler.record_weight_version_change": "new_version",
     f"{_MANAGERS}.req:Req": """
-        advance_cache_request_handle cache_request_handle extra_key input_embeds lora_id rid
-        skip_radix_cache_insert storage_prefetch_retry_attempts
+        advance_cache_request_handle cache_request_handle extra_key input_embeds lora_id
+        prefix_len rid skip_radix_cache_insert storage_prefetch_retry_attempts
     """,
     f"{_MANAGERS}.io_struct:CheckWeightsReqInput": "action",
     f"{_MANAGERS}.io_struct:EndWeightUpdateReqOutput": "success",
@@ -58,7 +58,7 @@ PLUGIN = {
 LINKER = {
     f"{_MANAGERS}.req:Req": """
         cache_salt full_untruncated_fill_ids init_next_round_input kv_hints last_node
-        mamba_branching_seqlen prefix_len storage_hit_length storage_hit_start swa_branching_seqlen
+        mamba_branching_seqlen storage_hit_length storage_hit_start swa_branching_seqlen
     """,
     f"{_PARTS}.prefill_admission:AddReqResult": "CONTINUE OTHER",
     f"{_PARTS}.prefill_admission:PrefillAdder": """
@@ -84,6 +84,15 @@ LINKER = {
         supports_mamba
     """,
     _TREE_CORE: "build_external_linker_offload_transfers get_component_device_value is_eagle",
+}
+
+# Without one of these, every hit is loaded.
+WORKLOAD = {
+    f"{_MANAGERS}.scheduler:Scheduler": """
+        chunked_req total_prefill_busy_us total_prefill_steps total_prefill_uncached_tokens
+    """,
+    f"{_MANAGERS}.req:Req": "multimodal_inputs num_matched_prefix_tokens seqlen",
+    _TREE: "waiting_storage_span",
 }
 
 

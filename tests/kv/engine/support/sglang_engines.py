@@ -3,8 +3,8 @@
 import json
 import subprocess
 
-from engines import DEADLINE_S, TOOL, Driven, adapter_options, model
-from sglang_servers import linker
+from engines import DEADLINE_S, TOOL, Driven, model
+from sglang_servers import linker, own_options
 
 # SGLang's name for Nemotron-H's n_groups.
 MAMBA = {"max_mamba_cache_size": 32, "json_model_override_args": json.dumps({"mamba_n_groups": 2})}
@@ -61,7 +61,7 @@ def start_sglang(kv, manager, name=None, env=None, share="exact", package="orbit
     """Mark its tests `alone`: SGLang refuses to start unless 10 GiB of memory stay free."""
     backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
     backend |= {"class_name": "OrbitKVStorage", "orbitkv.share": share}
-    backend |= adapter_options(manager.socket)
+    backend |= own_options(manager, package)
     options = {
         "model_path": model(),
         "device": "cpu",

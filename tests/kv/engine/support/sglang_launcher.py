@@ -120,6 +120,8 @@ def install_gates():
         hold_while_locked(path, OrbitKVStorage, "intact_pages")
     if path := os.environ.get("LOAD_GATE"):
         hold_while_locked(path, ExactPool, "restore")
+    if path := os.environ.get("SAVE_GATE"):
+        hold_while_locked(path, ExactPool, "save")
     if path := os.environ.get("PARENT_LOG"):
         log_parents(path, ExactPool)
     if path := os.environ.get("SKIPPED_POOL"):

@@ -47,9 +47,15 @@ LORA = {
 _ports = itertools.count(12000, 20)
 
 
+def own_options(manager, package):
+    """No verdict may depend on the machine's speed. Earlier releases load every hit anyway."""
+    every_hit = {"orbitkv.recompute_slow_hits": False} if package == "orbitkv" else {}
+    return adapter_options(manager.socket) | every_hit
+
+
 def hicache_defaults(manager, package="orbitkv", **extra):
     backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
-    backend |= {"class_name": "OrbitKVStorage", **adapter_options(manager.socket)}
+    backend |= {"class_name": "OrbitKVStorage", **own_options(manager, package)}
     # No verdict may depend on the machine's speed.
     backend |= {"prefetch_timeout_base": 60, **extra}
     return {
@@ -71,7 +77,7 @@ def recommended(manager, **extra):
 def linker(manager, policy="wait_complete", package="orbitkv", **extra):
     """The manual's flags have SGLang's policy, `timeout`, which depends on the machine's speed."""
     config = {"linker": "OrbitKVLinker", "linker_module_path": f"{package}.sglang"}
-    config |= {"linker_extra_config": adapter_options(manager.socket) | extra}
+    config |= {"linker_extra_config": own_options(manager, package) | extra}
     config |= {"prefetch_policy": policy}
     return {
         "enable_unified_cache_external_linker": True,
@@ -84,11 +90,11 @@ PATHS = {"hicache": recommended, "linker": linker}
 
 
 @contextlib.contextmanager
-def launching(directory, env=None):
+def launching(directory, env=None, network=private_network):
     """Enters a network namespace, and gives the launcher for its servers."""
     # Without AMX nothing is bound, but SGLang wants a list of cores for each rank.
     env = {**NO_COMPILER, "SGLANG_CPU_OMP_THREADS_BIND": "0|0", "no_proxy": "*", **(env or {})}
-    with private_network():
+    with network():
         launcher = Driven(directory / "launcher.log", "sglang", "sglang_launcher.py", {}, env)
         try:
             yield launcher
