@@ -70,9 +70,9 @@ static bool above_high(const struct oc_call *call) {
 }
 
 /* Whoever does not read what it asked for gets nothing more to ask while memory is short. A few
- * slow readers among the calls of one client are no reason. */
+ * slow readers among the calls of one client are no reason, nor those of another node's clients. */
 bool server_send_refuses(const struct server_conn *conn) {
-    return conn->queued > SERVER_SEND_CONN && over_budget(conn);
+    return !conn->relays && conn->queued > SERVER_SEND_CONN && over_budget(conn);
 }
 
 /* ---- queueing ---- */

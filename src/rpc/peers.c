@@ -105,14 +105,14 @@ static void peer_check(struct oc_peer *peer) {
     if (!peer->gone || peer->calls > 0 || peer->closing > 0) {
         return;
     }
-    for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
+    for (unsigned i = 0; i < OC_ARRAY_LEN(peer->channels); i++) {
         peer->closing += peer->channels[i] != NULL;
     }
     if (peer->closing == 0) {
         peer_free(peer);
         return;
     }
-    for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
+    for (unsigned i = 0; i < OC_ARRAY_LEN(peer->channels); i++) {
         if (peer->channels[i] != NULL) {
             oc_channel_free(OC_TAKE(peer->channels[i]), channel_freed, peer);
         }
@@ -157,7 +157,7 @@ static void retry_channels(struct oc_peer *peer) {
         return;
     }
     peer->renewed = renewed;
-    for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
+    for (unsigned i = 0; i < OC_ARRAY_LEN(peer->channels); i++) {
         if (peer->channels[i] != NULL) {
             oc_channel_retry(peer->channels[i]);
         }
@@ -176,20 +176,31 @@ static void prefer_fallback(void *arg, bool fallback) {
     oc_peer_board_prefer(peer->peers->cfg.board, oc_span_str(peer->id), fallback);
 }
 
-static struct oc_channel *channel_of(struct oc_peer *peer, bool same) {
+static unsigned choose_channel(struct oc_peer *peer, const struct oc_peer_request *rq) {
+    uint64_t turn_ns = now_ns(peer->peers);
+
+    if (rq->narrow) {
+        return OC_PEER_CHANNELS + peer->next_narrow++ % OC_PEER_NARROW;
+    }
+    /* Calls of one turn share a connection, and with it a system call each way. */
+    peer->next += !rq->same_channel && peer->turn_ns != turn_ns;
+    peer->turn_ns = turn_ns;
+    return peer->next % peer->peers->cfg.channels;
+}
+
+static struct oc_channel *channel_of(struct oc_peer *peer, const struct oc_peer_request *rq) {
     struct oc_peers *p = peer->peers;
-    uint64_t turn_ns = now_ns(p);
 
     retry_channels(peer);
-    /* Calls of one turn share a connection, and with it a system call each way. */
-    peer->next += !same && peer->turn_ns != turn_ns;
-    peer->turn_ns = turn_ns;
-    struct oc_channel **slot = &peer->channels[peer->next % p->cfg.channels];
+    struct oc_channel **slot = &peer->channels[choose_channel(peer, rq)];
     if (*slot != NULL) {
         return *slot;
     }
     struct oc_channel_config cfg = p->cfg.channel;
 
+    if (rq->narrow) {
+        cfg.stream_window = p->cfg.narrow_window;
+    }
     cfg.addr = peer->addr;
     cfg.fallback = (struct oc_channel_fallback){find_fallback, prefer_fallback, peer};
     cfg.tls_server_name = peer->tls_name;
@@ -218,7 +229,7 @@ void oc_peers_renew_credentials(struct oc_peers *p) {
     oc_list_each (it, &p->all) {
         struct oc_peer *peer = OC_CONTAINER(it, struct oc_peer, link);
 
-        for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
+        for (unsigned i = 0; i < OC_ARRAY_LEN(peer->channels); i++) {
             if (peer->channels[i] != NULL) {
                 OC_CHECK(oc_channel_set_authorization(peer->channels[i],
                                                       p->credentials.authorization) == 0);
@@ -297,7 +308,7 @@ static struct oc_span decimal(char text[DECIMAL_MAX], uint32_t v) {
 
 static int begin(struct oc_peer_call *pc) {
     struct oc_peers *p = pc->peer->peers;
-    struct oc_channel *ch = channel_of(pc->peer, pc->rq.same_channel);
+    struct oc_channel *ch = channel_of(pc->peer, &pc->rq);
     struct oc_metadata md[OC_PEER_METADATA + 2];
     char hops[DECIMAL_MAX];
     unsigned n = 0;
@@ -419,7 +430,7 @@ static bool tell_breaker(struct oc_peer_call *pc, enum oc_peer_end end) {
 }
 
 static void resolve_again(const struct oc_peer *peer) {
-    for (unsigned i = 0; i < OC_PEER_CHANNELS; i++) {
+    for (unsigned i = 0; i < OC_ARRAY_LEN(peer->channels); i++) {
         if (peer->channels[i] != NULL && oc_channel_named(peer->channels[i])) {
             oc_channel_reconnect(peer->channels[i]);
         }
@@ -507,6 +518,20 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
     atomic_fetch_add_explicit(&peer->stats->calls, 1, memory_order_relaxed);
     *ret = pc;
     return 0;
+}
+
+int oc_peer_call_narrow(struct oc_peer_call **pc, char text[256]) {
+    struct oc_peer_call *wide = *pc;
+    struct oc_peer_request rq = wide->rq;
+
+    OC_CHECK(rq.whole && !rq.narrow && wide->peer->peers->cfg.narrow_window > 0);
+    rq.narrow = true;
+    int r = oc_peer_call_new(wide->peer, &rq, pc, text);
+
+    if (r == 0) {
+        oc_peer_call_drop(wide);
+    }
+    return r;
 }
 
 void oc_peer_call_drop(struct oc_peer_call *pc) {

@@ -117,26 +117,17 @@ def test_F14_slow_writers_hold_little_memory(new_node, tmp_path):
                     stop.wait(60)
                     yield c.pb.PutRequest(data=b"end")
                 calls.append((c, f"k{i}-{k}", c.stub.Put.future(messages())))
-        # 200 uploads that hold half a chunk each need more than there are large buffers.
-        wait_for(lambda: n.metrics()["ocache_buffer_waiting"] > 0, 60, "uploads to wait for a buffer")
-        m = n.metrics()
-        assert m["ocache_rpc_receive_used_bytes"] > 0 and m['ocache_buffer_mapped_bytes{size="bulk"}'] > 0
+        # 200 uploads that held half a chunk each would need more than there are large buffers.
+        wait_for(lambda: len(n.disk_files()[1]) == 200, 120, "every upload to have its file")
+        assert n.metrics()['ocache_buffer_mapped_bytes{size="bulk"}'] > 0
         with n.client() as c:
             c.put("small", b"still served")
             assert c.get("small") == b"still served"
         stop.set()
         wait_for(lambda: all(call.done() for _, _, call in calls), 120, "the uploads to end")
-    done = refused = 0
     for c, k, call in calls:
-        try:
-            assert call.result(timeout=60).success
-            done += 1
-            assert c.get(k) == begin + b"end"
-        except grpc.RpcError as e:
-            assert e.code() == Code.RESOURCE_EXHAUSTED
-            refused += 1
-            assert c.find(k) is None
-    assert done >= 80 and done + refused == 200
+        assert call.result(timeout=60).success
+        assert c.get(k) == begin + b"end"
     assert peak_rss(n) - base < LITTLE_BYTES
     for c in clients:
         c.close()

@@ -26,7 +26,8 @@ static struct oc_slice with_head(struct oc_slice slice, const uint8_t *head, siz
 /* ---- Get ---- */
 
 static void get_found(struct oc_op *op, const struct oc_op_value *value) {
-    if (op->want_version && !value->unsized) {
+    /* A node that forwards a large value must know that before the first byte. */
+    if ((op->want_version || (op->forwarded && value->len > OC_INLINE_MAX)) && !value->unsized) {
         oc_grpc_tell(oc_grpc_of(op)->call, "x-object-version", value->version);
         oc_grpc_tell(oc_grpc_of(op)->call, "x-object-length", value->len);
     }

@@ -2,9 +2,12 @@
  * one task at a time, and stop while the peer takes nothing.
  *
  * Bytes are handed on where they were read: the value lies behind a record's or chunk's header in
- * the buffer, and the sink may write its own header over that. */
+ * the buffer, and the sink may write its own header over that. A buffer on loan (op/slow.h) only
+ * serves to verify a chunk. Its bytes are then read again, a part at a time, into the outlet. */
 #include <stdlib.h>
 
+#include "base/hash.h"
+#include "base/minmax.h"
 #include "object/local/get_answer.h"
 
 /* Chunks that one task reads: read while the ones before them are being sent. */
@@ -25,8 +28,10 @@
 struct buffer {
     struct oc_ref ref;
     struct oc_svc_get *op; /* NULL: the get is over, the block goes back */
+    struct oc_svc *svc;
     struct oc_block *block;
     struct oc_list link; /* op->idle or op->out */
+    bool pinned;         /* else it is on loan, and the get's only buffer */
 };
 #define BUFFER_AT (OC_SVC_BULK_BLOCK - 128)
 static_assert(sizeof(struct buffer) <= 128 && BUFFER_AT >= OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES,
@@ -49,9 +54,13 @@ struct oc_svc_get {
     struct oc_reader *reader;
     struct oc_svc_task task;
     struct oc_svc_waiter waiter;
-    struct oc_list resume;    /* in the worker's list of gets to look at */
-    struct oc_list idle, out; /* struct buffer.link: free ones, those with the send queue */
-    unsigned held;            /* buffers, wherever they are */
+    struct oc_list resume;        /* in the worker's list of gets to look at */
+    struct oc_list idle, out;     /* struct buffer.link: free ones, those with the send queue */
+    unsigned held;                /* buffers, wherever they are */
+    struct oc_svc_outlet *outlet; /* NULL unless the last buffer was on loan */
+    bool outlet_out;              /* it is with the send queue */
+    uint64_t parts_end; /* from `pos` up to here, the outlet has the checksum of each part */
+    unsigned next_part;
     struct piece work[READ_AHEAD], ready[READ_AHEAD];
     unsigned work_count, read_count, ready_first, ready_count;
     bool bulk; /* its blocks are BULK ones with a struct buffer; else one LARGE block */
@@ -110,37 +119,99 @@ static struct buffer *buffer_of(const struct oc_block *block) {
     return (struct buffer *)(void *)(block->data + BUFFER_AT);
 }
 
-/* On the worker's thread: the send queue has let go of it. Nothing is sent from here, as this may
- * run deep inside the sending of something else. */
-static void buffer_released(struct oc_ref *ref) {
-    struct buffer *b = OC_CONTAINER(ref, struct buffer, ref);
-    struct oc_svc_get *op = b->op;
-
-    oc_list_remove(&b->link);
-    if (op == NULL) {
-        oc_block_put(b->block);
-        return;
+static struct oc_block *buffer_unpin(struct buffer *b) {
+    if (b->pinned) {
+        oc_svc_unpin(b->svc);
     }
-    oc_list_push_back(&op->idle, &b->link);
+    return b->block;
+}
+
+/* Nothing is sent from where the send queue lets go of memory, as that may be deep inside the
+ * sending of something else. */
+static void resume_later(struct oc_svc_get *op) {
     if (oc_list_empty(&op->resume)) {
         oc_list_push_back(&op->w->resume, &op->resume);
         oc_loop_again(op->w->loop);
     }
 }
 
-static void buffer_add(struct oc_svc_get *op, struct oc_block *block) {
+/* On the worker's thread: the send queue has let go of it. */
+static void buffer_released(struct oc_ref *ref) {
+    struct buffer *b = OC_CONTAINER(ref, struct buffer, ref);
+    struct oc_svc_get *op = b->op;
+
+    oc_list_remove(&b->link);
+    if (op == NULL) {
+        oc_block_put(buffer_unpin(b));
+        return;
+    }
+    oc_list_push_back(&op->idle, &b->link);
+    resume_later(op);
+}
+
+static void outlet_released(struct oc_ref *ref) {
+    struct oc_svc_outlet *outlet = OC_CONTAINER(ref, struct oc_svc_outlet, ref);
+    struct oc_svc_get *op = (struct oc_svc_get *)outlet->user;
+
+    if (op == NULL) {
+        oc_svc_outlet_put(outlet);
+        return;
+    }
+    op->outlet_out = false;
+    resume_later(op);
+}
+
+static void outlet_drop(struct oc_svc_get *op) {
+    if (op->outlet_out) {
+        op->outlet->user = NULL;
+    } else if (op->outlet != NULL) {
+        oc_svc_outlet_put(op->outlet);
+    }
+    op->outlet = NULL;
+    op->outlet_out = false;
+}
+
+static void buffer_add(struct oc_svc_get *op, struct oc_block *block, bool pinned) {
     struct buffer *b = buffer_of(block);
 
-    *b = (struct buffer){.op = op, .block = block};
+    *b = (struct buffer){.op = op, .svc = op->w->svc, .block = block, .pinned = pinned};
     oc_list_init(&b->link);
     oc_list_push_back(&op->idle, &b->link);
     op->held++;
 }
 
-static void buffer_drop(struct oc_svc_get *op, struct buffer *b) {
+/* Makes the block the get's only buffer, pinned or on loan. Or else it becomes outlets, and the get
+ * needs another one. */
+static void buffer_add_first(struct oc_svc_get *op, struct oc_block *block) {
+    OC_CHECK(op->held == 0 && !op->outlet_out);
+    if (oc_svc_pin(op->w->svc)) {
+        outlet_drop(op);
+        buffer_add(op, block, true);
+        return;
+    }
+    if (op->outlet == NULL) {
+        op->outlet = oc_svc_outlet_take(op->w);
+    }
+    if (op->outlet != NULL) {
+        buffer_add(op, block, false);
+        return;
+    }
+    op->outlet = oc_svc_outlet_make(op->w, block);
+    if (op->outlet == NULL) {
+        oc_svc_pin_anyway(op->w->svc);
+        buffer_add(op, block, true);
+    }
+}
+
+/* The caller owns the block. */
+static struct oc_block *buffer_remove(struct oc_svc_get *op, struct buffer *b) {
     oc_list_remove(&b->link);
     op->held--;
-    oc_block_put(b->block);
+    return buffer_unpin(b);
+}
+
+static void buffer_drop(struct oc_svc_get *op, struct buffer *b) {
+    oc_block_put(buffer_remove(op, b));
 }
 
 /* Blocks that the get itself holds, in `work` or `ready`. */
@@ -162,6 +233,28 @@ static void buffers_free(struct oc_svc_get *op) {
         oc_list_remove(&b->link);
         b->op = NULL;
     }
+    outlet_drop(op);
+}
+
+static void add_buffer_if_free(struct oc_svc_get *op, bool scarce) {
+    struct oc_block *block;
+
+    if (op->held > 0) {
+        if (scarce || op->held >= BUFFERS_MAX || op->outlet != NULL || !oc_svc_pin(op->w->svc)) {
+            return;
+        }
+        block = oc_svc_block_get(op->w, OC_SVC_BULK);
+        if (block != NULL) {
+            buffer_add(op, block, true);
+        } else {
+            oc_svc_unpin(op->w->svc);
+        }
+        return;
+    }
+    /* Twice at most: after the first block the get has an outlet. */
+    while (op->held == 0 && (block = oc_svc_block_get(op->w, OC_SVC_BULK)) != NULL) {
+        buffer_add_first(op, block);
+    }
 }
 
 /* A block to read into, or NULL: then all are out, or `held` is 0 and one must be waited for. */
@@ -169,12 +262,11 @@ static struct oc_block *block_take(struct oc_svc_get *op, bool scarce) {
     if (!op->bulk) {
         return oc_svc_block_get(op->w, OC_SVC_LARGE);
     }
-    if (oc_list_empty(&op->idle) && (op->held == 0 || (!scarce && op->held < BUFFERS_MAX))) {
-        struct oc_block *block = oc_svc_block_get(op->w, OC_SVC_BULK);
-
-        if (block != NULL) {
-            buffer_add(op, block);
-        }
+    if (op->held == 1 && !oc_list_empty(&op->idle) && oc_svc_too_many_pinned(op->w->svc)) {
+        buffer_add_first(op, buffer_remove(op, OC_CONTAINER(op->idle.next, struct buffer, link)));
+    }
+    if (oc_list_empty(&op->idle)) {
+        add_buffer_if_free(op, scarce);
     }
     struct oc_list *first = oc_list_pop_front(&op->idle);
     return first == NULL ? NULL : OC_CONTAINER(first, struct buffer, link)->block;
@@ -358,8 +450,11 @@ static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
 
     op->waiting = false;
     if (op->bulk) {
-        buffer_add(op, block);
-        (void)oc_list_pop_front(&op->idle); /* the same one: it was empty */
+        buffer_add_first(op, block);
+        if (oc_list_pop_front(&op->idle) == NULL) { /* else it is the same one */
+            pump(op);
+            return;
+        }
     }
     op->work[0].block = block;
     op->work_count = 1;
@@ -436,6 +531,7 @@ static void read_next(struct oc_svc_get *op) {
     }
     op->waiter.got = got_block;
     op->waiter.gave_up = gave_up;
+    op->waiter.begun = op->sent;
     op->waiting = true;
     int r = oc_svc_wait(op->w, &op->waiter, op->caller, op->bulk ? OC_SVC_BULK : OC_SVC_LARGE);
     if (r != 0) {
@@ -444,22 +540,81 @@ static void read_next(struct oc_svc_get *op) {
     }
 }
 
+static void send_owned(struct oc_svc_get *op, struct oc_span bytes, struct oc_ref *owner) {
+    if (!op->sent) {
+        op->sent = true;
+        found(op->caller, &op->obj, oc_span(op->type, needs_type(op) ? op->obj.type_len : 0));
+    }
+    op->blocked = op->caller != NULL && !send_bytes(op->caller, bytes, owner);
+    oc_ref_put(owner);
+}
+
+static void send_outlet(struct oc_svc_get *op, size_t len) {
+    struct oc_svc_outlet *outlet = op->outlet;
+
+    op->outlet_out = true;
+    outlet->user = op;
+    oc_ref_init(&outlet->ref, outlet_released);
+    send_owned(op, oc_span(outlet->bytes, len), &outlet->ref);
+}
+
+/* Sends the first part of a piece whose buffer is on loan, and keeps only checksums of the others.
+ */
+static void send_first_part(struct oc_svc_get *op, const struct piece *p) {
+    size_t len = oc_min(p->bytes.len, OC_SVC_OUTLET_BYTES);
+
+    OC_CHECK(op->ready_count == 0 && !op->task_runs && !op->outlet_out);
+    for (size_t at = len; at < p->bytes.len; at += OC_SVC_OUTLET_BYTES) {
+        op->outlet->crcs[at / OC_SVC_OUTLET_BYTES] =
+            oc_crc32c(0, p->bytes.p + at, oc_min(p->bytes.len - at, OC_SVC_OUTLET_BYTES));
+    }
+    op->next_part = 1;
+    op->parts_end = op->pos;
+    op->pos -= p->bytes.len - len;
+    memcpy(op->outlet->bytes, p->bytes.p, len);
+    buffer_drop(op, buffer_of(p->block));
+    send_outlet(op, len);
+}
+
+/* False: there is no such part, or it is not in the page cache as it was. Then the whole chunk is
+ * to be read. */
+static bool send_next_part(struct oc_svc_get *op) {
+    if (op->pos >= op->parts_end) {
+        return false;
+    }
+    size_t len = oc_min(op->parts_end - op->pos, OC_SVC_OUTLET_BYTES);
+
+    if (!oc_reader_try_part(op->reader, op->pos, op->outlet->bytes, len,
+                            op->outlet->crcs[op->next_part++])) {
+        op->parts_end = 0;
+        return false;
+    }
+    op->pos += len;
+    op->pumping = true;
+    send_outlet(op, len);
+    op->pumping = false;
+    return true;
+}
+
 static void send_piece(struct oc_svc_get *op, const struct piece *p) {
     struct oc_ref *owner = &p->block->ref;
 
     if (op->bulk) {
         struct buffer *b = buffer_of(p->block);
 
+        if (!b->pinned && op->reader != NULL) {
+            send_first_part(op, p);
+            return;
+        }
+        if (!b->pinned) { /* the value has become a record, which cannot be read in parts */
+            b->pinned = true;
+            oc_svc_pin_anyway(op->w->svc);
+        }
         oc_ref_init(&b->ref, buffer_released);
         oc_list_push_back(&op->out, &b->link);
         owner = &b->ref;
     }
-    if (!op->sent) {
-        op->sent = true;
-        found(op->caller, &op->obj, oc_span(op->type, needs_type(op) ? op->obj.type_len : 0));
-    }
-    op->blocked = op->caller != NULL && !send_bytes(op->caller, p->bytes, owner);
-    oc_ref_put(owner);
+    send_owned(op, p->bytes, owner);
 }
 
 static void send_ready(struct oc_svc_get *op) {
@@ -507,18 +662,20 @@ static void pump(struct oc_svc_get *op) {
             get_end(op);
             return;
         }
-    } while (!op->blocked && read_inline(op)); /* bounded by the worker's share of the turn */
-    if (!op->blocked) {
-        read_next(op);
-    }
+        if (op->blocked || op->outlet_out) {
+            return;
+        }
+        /* Bounded by the worker's share of the turn, and by what the sink takes. */
+    } while (send_next_part(op) || read_inline(op));
+    read_next(op);
 }
 
 void oc_svc_get_turn(struct oc_svc_worker *w) {
     struct oc_list *first;
 
     w->inline_left = INLINE_TURN_BYTES;
-    /* Bounded: a get joins again only when a buffer of it was released, which happens after the
-     * turn. */
+    /* Bounded: a get joins again only when a buffer of it was released. That happens after the
+     * turn, or at once if its sink copies, but then the sink soon asks for a pause. */
     while ((first = oc_list_pop_front(&w->resume)) != NULL) {
         pump(OC_CONTAINER(first, struct oc_svc_get, resume));
     }

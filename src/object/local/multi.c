@@ -362,6 +362,7 @@ static void send_made(struct oc_svc_multi *op) {
     }
     oc_svc_count_download(op->w->svc, bytes);
     op->pumping = false;
+    op->waiter.begun = op->waiter.begun || op->made_count > 0;
     op->made_count = 0;
 }
 

@@ -65,6 +65,7 @@ static struct oc_svc_write *write_new(struct oc_op *caller, const struct oc_op_m
     oc_list_init(&op->link);
     oc_list_init(&op->waiter.link);
     oc_list_init(&op->task.link);
+    oc_list_init(&op->loan.link);
     oc_buf_init(&op->spill, OC_SVC_SPILL_MAX);
     op->meta = *meta;
     oc_op_attach(caller, driver, op);
@@ -72,6 +73,10 @@ static struct oc_svc_write *write_new(struct oc_op *caller, const struct oc_op_m
 }
 
 static void drop_buffers(struct oc_svc_write *op) {
+    if (op->pinned) {
+        op->pinned = false;
+        oc_svc_unpin(op->w->svc);
+    }
     if (op->block != NULL) {
         oc_block_put(OC_TAKE(op->block));
     }
@@ -100,6 +105,7 @@ void oc_svc_write_free(struct oc_svc_write *op) {
 void oc_svc_write_release(struct oc_svc_write *op) {
     op->caller = NULL;
     oc_svc_wait_cancel(op->w, &op->waiter);
+    oc_svc_loan_end(&op->loan);
     if (op->pending) {
         oc_svc_commit_cancel(op);
     }
@@ -146,7 +152,28 @@ void oc_svc_write_credit(struct oc_svc_write *op) {
 
 /* ---- collecting the value ---- */
 
-static void use_block(struct oc_svc_write *op, struct oc_block *block, size_t cap) {
+/* A value that may still fit in one record cannot go to a file. */
+static bool needs_file(const struct oc_svc_write *op) {
+    return op->flushed > 0 || op->expected > OC_INLINE_MAX || op->meta.size_hint > OC_INLINE_MAX;
+}
+
+/* The client is slow, so what it has sent goes to the file without waiting for the whole chunk. */
+static void recall(struct oc_svc_loan *loan) {
+    struct oc_svc_write *op = OC_CONTAINER(loan, struct oc_svc_write, loan);
+
+    OC_CHECK(op->block != NULL && !op->half_closed);
+    if (op->task_runs) {
+        oc_svc_loan_begin(op->w, loan); /* the next bytes would only take one more buffer */
+    } else if (op->fill_len == 0) {
+        oc_block_put(OC_TAKE(op->block));
+        op->fill = NULL;
+        op->fill_cap = 0;
+    } else if (oc_svc_upload_chunk(op) != 0) {
+        oc_svc_write_fail(op, OC_E_EXHAUSTED, oc_svc_no_upload_buffer);
+    }
+}
+
+static void use_block(struct oc_svc_write *op, struct oc_block *block, enum oc_svc_block size) {
     if (op->fill_len > 0) {
         memcpy(block->data, op->fill, op->fill_len);
     }
@@ -155,13 +182,36 @@ static void use_block(struct oc_svc_write *op, struct oc_block *block, size_t ca
     }
     op->block = block;
     op->fill = block->data;
-    op->fill_cap = cap;
+    if (size == OC_SVC_SMALL) {
+        op->fill_cap = OC_SVC_SMALL_BLOCK;
+        return;
+    }
+    op->fill_cap = OC_CHUNK_BYTES - op->flushed % OC_CHUNK_BYTES;
+    if (op->pinned && oc_svc_too_many_pinned(op->w->svc)) {
+        op->pinned = false;
+        oc_svc_unpin(op->w->svc);
+    }
+    op->pinned = op->pinned || oc_svc_pin(op->w->svc);
+    if (op->pinned) {
+        return;
+    }
+    if (needs_file(op)) {
+        op->loan.recall = recall;
+        oc_svc_loan_begin(op->w, &op->loan);
+    } else {
+        op->pinned = true;
+        oc_svc_pin_anyway(op->w->svc);
+    }
+}
+
+static bool fills_chunk(const struct oc_svc_write *op) {
+    return op->fill_len > 0 && (op->flushed + op->fill_len) % OC_CHUNK_BYTES == 0;
 }
 
 /* More room behind fill_len. 0, OC_AGAIN when the caller must spill (a buffer is being waited for),
  * or OC_E_EXHAUSTED. */
 static int make_room(struct oc_svc_write *op, size_t wanted) {
-    if (op->fill_len == OC_CHUNK_BYTES) {
+    if (fills_chunk(op)) {
         int r = oc_svc_upload_chunk(op);
 
         if (r != 0) {
@@ -169,19 +219,19 @@ static int make_room(struct oc_svc_write *op, size_t wanted) {
         }
     }
     size_t need = op->fill_len + wanted;
-    bool small =
-        op->flushed == 0 && need <= OC_SVC_SMALL_BLOCK && op->fill_cap < OC_SVC_SMALL_BLOCK;
+    bool small = !needs_file(op) && need <= OC_SVC_SMALL_BLOCK && op->fill_cap < OC_SVC_SMALL_BLOCK;
     enum oc_svc_block size = small ? OC_SVC_SMALL : OC_SVC_BULK;
     struct oc_block *block = op->spare != NULL ? OC_TAKE(op->spare) : oc_svc_block_get(op->w, size);
     if (block == NULL) {
         op->waiter.got = got_block;
         op->waiter.gave_up = gave_up;
+        op->waiter.begun = op->flushed > 0;
         int r = oc_svc_wait(op->w, &op->waiter, op->caller, size);
 
         op->waiting = r == 0;
         return r == 0 ? OC_AGAIN : r;
     }
-    use_block(op, block, small ? OC_SVC_SMALL_BLOCK : OC_CHUNK_BYTES);
+    use_block(op, block, size);
     return 0;
 }
 
@@ -212,6 +262,7 @@ static int store(struct oc_svc_write *op, struct oc_span piece) {
 
 /* Everything is here: commit it, or first the rest of an upload. */
 static void complete(struct oc_svc_write *op) {
+    oc_svc_loan_end(&op->loan);
     if (op->meta.same_value) {
         op->write.upload = op->upload = oc_upload_same(op->w->svc->cfg.objects);
         if (op->upload == NULL) {
@@ -219,6 +270,10 @@ static void complete(struct oc_svc_write *op) {
         } else {
             oc_svc_commit_add(op);
         }
+        return;
+    }
+    if (op->flushed > 0 && op->flushed + op->fill_len <= OC_INLINE_MAX) {
+        oc_svc_write_fail(op, OC_E_INVALID, "the value is shorter than its announced length");
         return;
     }
     if (op->flushed > 0) {
@@ -234,7 +289,7 @@ static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
     struct oc_buf spill = op->spill;
 
     op->waiting = false;
-    use_block(op, block, waiter->size == OC_SVC_SMALL ? OC_SVC_SMALL_BLOCK : OC_CHUNK_BYTES);
+    use_block(op, block, waiter->size);
     oc_buf_init(&op->spill, OC_SVC_SPILL_MAX);
     int r = store(op, oc_buf_span(&spill));
     oc_buf_done(&spill);
@@ -253,11 +308,12 @@ static void got_block(struct oc_svc_waiter *waiter, struct oc_block *block) {
 }
 
 void oc_svc_write_recycle(struct oc_svc_write *op, struct oc_block *block) {
-    if (op->caller != NULL && op->waiting) {
+    if (op->caller != NULL && op->pinned && op->waiting) {
         oc_svc_wait_cancel(op->w, &op->waiter);
         op->waiter.size = OC_SVC_BULK;
         got_block(&op->waiter, block);
-    } else if (op->caller != NULL && op->block == NULL && op->spare == NULL && !op->all_queued) {
+    } else if (op->caller != NULL && op->pinned && op->block == NULL && op->spare == NULL &&
+               !op->all_queued) {
         op->spare = block;
     } else {
         oc_block_put(block);

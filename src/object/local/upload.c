@@ -106,6 +106,7 @@ static int queue_fill(struct oc_svc_write *op) {
     }
     struct oc_block *block = OC_TAKE(op->block);
 
+    oc_svc_loan_end(&op->loan);
     block->len = op->fill_len;
     op->chunks[(op->chunk_first + op->chunk_count) % OC_SVC_CHUNKS] = block;
     op->chunk_count++;

@@ -45,14 +45,15 @@ struct oc_svc_write {
     uint8_t *fill;          /* where bytes go: `local` or block->data */
     struct oc_block *block; /* NULL: local */
     size_t fill_len, fill_cap;
-    uint64_t flushed; /* value bytes in chunks already queued */
+    uint64_t flushed;        /* value bytes in chunks already queued */
+    bool pinned;             /* it counts as one pinned buffer; else its buffers are on loan */
+    struct oc_svc_loan loan; /* of `block` */
 
     /* upload.c: a value larger than one chunk */
     struct oc_upload *upload;
     struct oc_svc_task task;
     bool task_runs;
-    struct oc_block
-        *spare; /* kept for the next chunk: an upload that has begun never waits for one */
+    struct oc_block *spare; /* if pinned, kept for the next chunk, so that it never waits for one */
     unsigned chunk_first;   /* counts up; the slot is its remainder */
     unsigned chunk_count;   /* queued, those at work included */
     unsigned chunks_taken;  /* at work: by the task that runs */
@@ -92,7 +93,7 @@ void oc_svc_upload_again(struct oc_svc_write *op);
  * end in the write's failure and release. */
 void oc_svc_write_recycle(struct oc_svc_write *op, struct oc_block *block);
 
-/* The fill buffer is a full chunk and more is coming: queue it. OC_E_EXHAUSTED. */
+/* Queues the fill buffer, which is full or was recalled, while more is coming. OC_E_EXHAUSTED. */
 int oc_svc_upload_chunk(struct oc_svc_write *op);
 /* Everything was received and flushed > 0: write the rest, finish, then commit. */
 void oc_svc_upload_end(struct oc_svc_write *op);

@@ -17,7 +17,7 @@
 
 #define READ_MOVERS 4u
 #define BULK_MOVERS 8u
-#define MAX_WAITERS 1024u
+#define MAX_WAITERS 4096u
 #define WAIT_MS     10000u
 /* After the drain: what movers still do for calls that were cut off. */
 #define QUIESCE_MS 10000u

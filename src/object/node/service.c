@@ -13,6 +13,7 @@
 #include "object/op/guard.h"
 #include "object/op/update.h"
 #include "object/remote/find_cursor.h"
+#include "object/remote/relay.h"
 #include "object/replica/replica.h"
 #include "object/route/route.h"
 #include "rpc/reflection.h"
@@ -134,6 +135,7 @@ int oc_svc_new(const struct oc_svc_config *cfg, struct oc_svc **ret, struct oc_e
     s->pools[OC_SVC_SMALL] = oc_blockpool_new(OC_SVC_SMALL_BLOCK, s->cfg.buffer_bytes / 8);
     s->pools[OC_SVC_LARGE] = oc_blockpool_new(OC_SVC_LARGE_BLOCK, s->cfg.buffer_bytes / 4);
     s->pools[OC_SVC_BULK] = oc_blockpool_new(OC_SVC_BULK_BLOCK, s->cfg.buffer_bytes / 8 * 5);
+    s->bulk_blocks = (unsigned)(s->cfg.buffer_bytes / 8 * 5 / OC_SVC_BULK_BLOCK);
     oc_budget_init(&s->keys.budget, s->cfg.buffer_bytes / 8);
     s->workers = (struct oc_svc_worker **)calloc(cfg->workers, sizeof *s->workers);
     s->shares =
@@ -206,9 +208,7 @@ void oc_svc_free(struct oc_svc *s) {
 bool oc_svc_pressed(void *service) {
     const struct oc_svc *s = (const struct oc_svc *)service;
 
-    return atomic_load_explicit(&s->waiting, memory_order_relaxed) > 0 ||
-           atomic_load_explicit(&s->forward.budget.used, memory_order_relaxed) >
-               s->forward.budget.limit / 2;
+    return atomic_load_explicit(&s->starving, memory_order_relaxed) > 0 || oc_forward_is_pressed(s);
 }
 
 void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,

@@ -25,7 +25,7 @@ const char *const *oc_svc_names(const struct oc_svc *s);
 /* What only a node of a cluster serves is listed if `in_cluster`, and described always. */
 struct oc_reflection oc_svc_reflection(bool in_cluster);
 
-bool oc_svc_pressed(void *service); /* somebody waits for a buffer */
+bool oc_svc_pressed(void *service); /* somebody has waited a second for a buffer */
 
 /* Sources of figures that the metrics page shows and that exist later than the service. */
 void oc_svc_attach(struct oc_svc *s, struct oc_rpc_server *rpc, const struct oc_listener *grpc,

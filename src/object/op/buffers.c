@@ -1,9 +1,13 @@
 /* Buffers and jobs that are not there at once. A bounded list of waiters per worker is served, the
  * connections in turns, at the end of each turn and, as buffers also come back on other threads, by
  * a timer that runs only while somebody waits. */
+#include "base/minmax.h"
 #include "object/op/service.h"
 
-#define RETRY_MS 5
+#define RETRY_MS    5
+#define TURN_PART   16u
+#define STARVING_NS OC_NS_PER_S
+#define BEGUN_WAITS 60u /* times as long */
 
 static void timer_fired(struct oc_timer *timer) {
     oc_svc_buffers_turn(OC_CONTAINER(timer, struct oc_svc_worker, timer));
@@ -15,20 +19,24 @@ void oc_svc_buffers_init(struct oc_svc_worker *w) {
     }
     oc_list_init(&w->refused);
     oc_list_init(&w->dropped);
+    oc_list_init(&w->loans);
+    oc_list_init(&w->outlets);
     oc_timer_init(&w->timer, w->loop, timer_fired);
 }
 
 void oc_svc_buffers_done(struct oc_svc_worker *w) {
     OC_CHECK(w->waiting_count == 0 && oc_list_empty(&w->refused));
+    OC_CHECK(oc_list_empty(&w->loans) && oc_list_empty(&w->outlets));
     oc_timer_done(&w->timer);
 }
 
 static bool somebody_waits(const struct oc_svc_worker *w) {
-    return w->waiting_count > 0 || !oc_list_empty(&w->refused) || !oc_list_empty(&w->dropped);
+    return w->waiting_count > 0 || !oc_list_empty(&w->refused) || !oc_list_empty(&w->dropped) ||
+           !oc_list_empty(&w->loans);
 }
 
 /* Without the timer (out of memory for it) the turns themselves are what serves. */
-static void want_timer(struct oc_svc_worker *w) {
+void oc_svc_buffers_due(struct oc_svc_worker *w) {
     if (!oc_timer_running(&w->timer)) {
         (void)OC_COUNT(oc_timer_start(&w->timer, RETRY_MS, RETRY_MS) == 0);
     }
@@ -66,9 +74,12 @@ static uint64_t least_of_others(const struct oc_svc_worker *w, enum oc_svc_block
 
 /* Buffers come back where they were used, so without turns a worker whose peers take the most would
  * keep them all. Who is not at its turn leaves the buffer to the other, which looks within
- * RETRY_MS. */
+ * RETRY_MS. A turn lasts for a part of the pool, or buffers that come back at once would be handed
+ * out only one per look. */
 static bool my_turn(const struct oc_svc_worker *w, enum oc_svc_block size) {
-    return served(share_of(w->svc, w->index, size)) <= least_of_others(w, size);
+    uint64_t lead = size == OC_SVC_BULK ? w->svc->bulk_blocks / TURN_PART : 0;
+
+    return oc_excess(served(share_of(w->svc, w->index, size)), lead) <= least_of_others(w, size);
 }
 
 static void join(struct oc_svc_worker *w, enum oc_svc_block size) {
@@ -129,6 +140,9 @@ static void leave(struct oc_svc_worker *w, struct oc_svc_waiter *waiter) {
         --*waiter->token_others;
     }
     w->waiting_count--;
+    if (waiter->begun) {
+        w->begun_count--;
+    }
     atomic_fetch_sub_explicit(&share_of(w->svc, w->index, waiter->size)->waiting, 1,
                               memory_order_relaxed);
     atomic_fetch_sub_explicit(&w->svc->waiting, 1, memory_order_relaxed);
@@ -137,13 +151,18 @@ static void leave(struct oc_svc_worker *w, struct oc_svc_waiter *waiter) {
 
 /* False: nobody has waiting calls to spare. */
 static bool make_place(struct oc_svc_worker *w, struct oc_list *list, uint64_t round) {
-    if (w->waiting_count < w->svc->cfg.max_waiters) {
+    struct oc_list *link = list->prev;
+
+    if (w->waiting_count - w->begun_count < w->svc->cfg.max_waiters) {
         return true;
     }
-    if (oc_list_empty(list) || waiter_of(list->prev)->round <= round) {
+    while (link != list && waiter_of(link)->begun) {
+        link = link->prev;
+    }
+    if (link == list || waiter_of(link)->round <= round) {
         return false;
     }
-    struct oc_svc_waiter *last = waiter_of(list->prev);
+    struct oc_svc_waiter *last = waiter_of(link);
     leave(w, last);
     last->dropped = true;
     oc_list_push_back(&w->dropped, &last->link);
@@ -160,7 +179,7 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
     waiter->others = op->waiting != NULL ? op->waiting : &w->own_waiting;
     waiter->round = *waiter->others + w->token_waiting[op->holder.slot] +
                     (oc_list_empty(list) ? 0 : waiter_of(list->next)->round);
-    if (!make_place(w, list, waiter->round)) {
+    if (!waiter->begun && !make_place(w, list, waiter->round)) {
         oc_svc_count(w->svc, OC_SVC_X_buffer_refused, 1);
         return OC_E_EXHAUSTED;
     }
@@ -168,7 +187,9 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
     waiter->size = size;
     waiter->dropped = false;
     join(w, size);
-    waiter->deadline_ns = oc_loop_now(w->loop).mono_ns + w->svc->cfg.wait_ms * OC_NS_PER_MS;
+    waiter->since_ns = oc_loop_now(w->loop).mono_ns;
+    waiter->deadline_ns =
+        waiter->since_ns + w->svc->cfg.wait_ms * OC_NS_PER_MS * (waiter->begun ? BEGUN_WAITS : 1);
     before = list->prev;
     while (before != list && waiter_of(before)->round > waiter->round) {
         before = before->prev;
@@ -180,8 +201,11 @@ int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const str
         ++*waiter->token_others;
     }
     w->waiting_count++;
+    if (waiter->begun) {
+        w->begun_count++;
+    }
     oc_svc_count(w->svc, OC_SVC_X_buffer_waiting, 1);
-    want_timer(w);
+    oc_svc_buffers_due(w);
     return 0;
 }
 
@@ -200,7 +224,7 @@ void oc_svc_submit(struct oc_svc_worker *w, struct oc_movers *movers, struct oc_
     task->movers = movers;
     if (!oc_list_empty(&w->refused) || oc_movers_submit(movers, w->loop, &task->job) != 0) {
         oc_list_push_back(&w->refused, &task->link);
-        want_timer(w);
+        oc_svc_buffers_due(w);
     }
 }
 
@@ -223,21 +247,24 @@ static void give_up(struct oc_svc_worker *w, struct oc_svc_waiter *waiter) {
     waiter->gave_up(waiter);
 }
 
-/* The first whose time is over; they stand in the order of rounds, not of time. */
-static struct oc_svc_waiter *overdue(struct oc_list *list, uint64_t now_ns) {
+/* The first whose time is over; they stand in the order of rounds, not of time. Sets *starving if
+ * one before it has waited long. */
+static struct oc_svc_waiter *overdue(struct oc_list *list, uint64_t now_ns, bool *starving) {
     oc_list_each (link, list) {
         if (now_ns >= waiter_of(link)->deadline_ns) {
             return waiter_of(link);
         }
+        *starving = *starving || now_ns >= waiter_of(link)->since_ns + STARVING_NS;
     }
     return NULL;
 }
 
 /* A waiter may begin to wait anew when it is served: whoever joins meanwhile is left for the next
- * turn. */
-static void serve(struct oc_svc_worker *w, enum oc_svc_block size, uint64_t now_ns) {
+ * turn. Returns whether one has long waited for what slow clients hold. */
+static bool serve(struct oc_svc_worker *w, enum oc_svc_block size, uint64_t now_ns) {
     struct oc_list *list = &w->waiting[size];
     struct oc_svc_waiter *late;
+    bool starving = false;
 
     for (size_t n = w->waiting_count; n > 0 && !oc_list_empty(list) && my_turn(w, size); n--) {
         struct oc_svc_waiter *waiter = waiter_of(list->next);
@@ -251,22 +278,36 @@ static void serve(struct oc_svc_worker *w, enum oc_svc_block size, uint64_t now_
                                   memory_order_relaxed);
         waiter->got(waiter, block);
     }
-    while ((late = overdue(list, now_ns)) != NULL) {
+    while ((late = overdue(list, now_ns, &starving)) != NULL) {
         give_up(w, late);
     }
+    return starving && (size != OC_SVC_BULK || oc_svc_nearly_all_pinned(w->svc));
+}
+
+static void set_starving(struct oc_svc_worker *w, bool starving) {
+    if (starving && !w->starving) {
+        atomic_fetch_add_explicit(&w->svc->starving, 1, memory_order_relaxed);
+    } else if (!starving && w->starving) {
+        atomic_fetch_sub_explicit(&w->svc->starving, 1, memory_order_relaxed);
+    }
+    w->starving = starving;
 }
 
 void oc_svc_buffers_turn(struct oc_svc_worker *w) {
-    if (!somebody_waits(w)) {
+    bool starving = false;
+
+    if (!somebody_waits(w) && !oc_timer_running(&w->timer)) {
         return;
     }
+    oc_svc_loans_turn(w);
     submit_refused(w);
     while (!oc_list_empty(&w->dropped)) {
         give_up(w, waiter_of(w->dropped.next));
     }
     for (int size = 0; size < OC_SVC_BLOCKS; size++) {
-        serve(w, (enum oc_svc_block)size, oc_loop_now(w->loop).mono_ns);
+        starving = serve(w, (enum oc_svc_block)size, oc_loop_now(w->loop).mono_ns) || starving;
     }
+    set_starving(w, starving);
     if (!somebody_waits(w)) {
         oc_timer_stop(&w->timer);
     }

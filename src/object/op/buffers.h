@@ -7,8 +7,8 @@
 
 /* Buffers. A small one holds a record of up to 64 KiB with a usual key, a large one any record, a
  * bulk one a chunk. SMALL and LARGE are for what comes and goes with a turn or one read. BULK ones
- * are held by transfers for as long as their peer takes, and have a pool of their own: however many
- * of them there are, an object of one record finds a buffer. */
+ * can be held by transfers for as long as their peer takes (slow.h), and have a pool of their own:
+ * however many of them there are, an object of one record finds a buffer. */
 enum oc_svc_block { OC_SVC_SMALL, OC_SVC_LARGE, OC_SVC_BULK, OC_SVC_BLOCKS };
 #define OC_SVC_SMALL_BLOCK ((size_t)68 << 10)
 #define OC_SVC_LARGE_BLOCK ((size_t)324 << 10)
@@ -26,7 +26,10 @@ struct oc_svc_waiter {
     uint32_t *token_others; /* likewise connections of its token; NULL if it is not counted there */
     uint64_t round;         /* served in the order of these */
     bool dropped;           /* it lost its place; gave_up is due */
-    uint64_t deadline_ns;
+    /* Set by the user: the transfer has begun, and cannot be repeated. It waits far longer, and
+     * does not count against the limit of waiters, because it holds other limited memory. */
+    bool begun;
+    uint64_t since_ns, deadline_ns;
     /* It needs so many buffers besides the first, and finds them in `extras`. All come at once, so
      * that no waiter holds some while it waits for others. */
     unsigned extra_count;
@@ -57,7 +60,9 @@ bool oc_svc_buffers_scarce(struct oc_svc_worker *w);
 int oc_svc_wait(struct oc_svc_worker *w, struct oc_svc_waiter *waiter, const struct oc_op *op,
                 enum oc_svc_block size);
 void oc_svc_wait_cancel(struct oc_svc_worker *w, struct oc_svc_waiter *waiter);
-/* The end of a turn, or the timer: serve who waits, submit what was refused. */
+/* Makes sure that oc_svc_buffers_turn runs within a few milliseconds. */
+void oc_svc_buffers_due(struct oc_svc_worker *w);
+/* The end of a turn, or the timer: recall loans, serve who waits, submit what was refused. */
 void oc_svc_buffers_turn(struct oc_svc_worker *w);
 /* `done` runs on w's loop. Never fails: a refused task is submitted again until it is taken. */
 void oc_svc_submit(struct oc_svc_worker *w, struct oc_movers *movers, struct oc_svc_task *task);

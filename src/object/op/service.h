@@ -19,6 +19,7 @@
 #include "object/op/metrics.h"
 #include "object/op/op.h"
 #include "object/op/races.h"
+#include "object/op/slow.h"
 #include "rpc/peers.h"
 #include "rpc/server.h"
 #include "store/objects/objects.h"
@@ -115,9 +116,12 @@ struct oc_svc {
     struct oc_svc_config cfg;
     _Atomic int phase;
     struct oc_blockpool *pools[OC_SVC_BLOCKS];
-    struct oc_svc_account keys;  /* long keys of calls in progress */
-    _Atomic unsigned waiting;    /* operations that wait for a buffer, of all workers */
-    struct oc_svc_share *shares; /* cfg.workers times OC_SVC_BLOCKS of them */
+    struct oc_svc_account keys; /* long keys of calls in progress */
+    _Atomic unsigned waiting;   /* operations that wait for a buffer, of all workers */
+    _Atomic unsigned starving;  /* workers with an operation that has long waited for one */
+    unsigned bulk_blocks;       /* in that pool */
+    _Atomic unsigned pinned, outlet_blocks; /* of these: slow.h */
+    struct oc_svc_share *shares;            /* cfg.workers times OC_SVC_BLOCKS of them */
     struct oc_movers *read_movers;
     struct oc_movers *bulk_movers;
     struct oc_movers *write_movers;
@@ -150,6 +154,7 @@ struct oc_svc {
     struct oc_ring_snapshot *view;     /* the last one; under `attached` */
     struct oc_peer_board board;
     struct oc_svc_account forward; /* bytes on their way between clients and other nodes */
+    _Atomic uint64_t relay_bytes;  /* of these, reserved for downloads: remote/relay.h */
     struct oc_metrics *metrics;
     struct oc_ui *ui;
 };
@@ -160,14 +165,17 @@ struct oc_svc_worker {
     struct oc_loop *loop;
     struct oc_turn_hook hook;
     uint64_t hook_ns;      /* the loop's time when the hook last ran */
-    struct oc_timer timer; /* runs while somebody waits or a task was refused */
+    struct oc_timer timer; /* runs while somebody waits, has a loan, or a task was refused */
 
     struct oc_list waiting[OC_SVC_BLOCKS]; /* struct oc_svc_waiter.link */
-    size_t waiting_count;
+    size_t waiting_count, begun_count;     /* all of them; those with `begun` */
+    bool starving;
     uint32_t token_waiting[OC_SHARE_SLOTS]; /* only if there are several tokens */
     uint32_t own_waiting;                   /* for operations without oc_op.waiting */
     struct oc_list dropped;                 /* struct oc_svc_waiter.link */
     struct oc_list refused;                 /* struct oc_svc_task.link */
+    struct oc_list loans;                   /* struct oc_svc_loan.link, the oldest first */
+    struct oc_list outlets;                 /* slow.c: the groups with a free one */
 
     struct oc_svc_early *early; /* gets.c: gets that wait for others of their turn */
     unsigned early_count;

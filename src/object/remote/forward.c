@@ -1,10 +1,13 @@
 /* Gets from other nodes. The bytes of a response that came in one small piece are handed on as they
  * are; those of a larger one in counted buffers. What the caller does not take keeps the peer's
- * window shut. */
+ * window shut; for a large value, so does what it has not sent yet (relay.h). */
 #include "object/remote/forward.h"
 
 #include <inttypes.h>
 #include <stdio.h>
+
+#include "base/minmax.h"
+#include "object/remote/relay.h"
 
 #define COPY_MAX    4096u
 #define LOCAL_BYTES 256u
@@ -21,7 +24,9 @@ struct forward {
     bool asked; /* the peer is to tell version and length */
     bool told;  /* the caller has had `found` */
     bool blocked;
-    bool busy; /* a callback may be running */
+    bool busy;              /* a callback may be running */
+    bool narrow;            /* the call was repeated with the narrow window */
+    struct oc_relay *relay; /* NULL unless much of a value is to come */
     struct oc_svc_want want;
     size_t owed; /* received, window held back */
     struct oc_pb_stream pb;
@@ -43,6 +48,7 @@ static void forward_free(struct forward *op) {
     if (op->pc != NULL) {
         oc_peer_call_drop(op->pc);
     }
+    oc_relay_close(op->relay);
     oc_forward_buffer_put(op->fill);
     oc_pb_stream_done(&op->pb);
     oc_forward_buffer_put(op->big);
@@ -78,6 +84,9 @@ static void hand_on(struct forward *op, const struct oc_slice *slice) {
 static void flush(struct forward *op) {
     struct oc_forward_buffer *b = OC_TAKE(op->fill);
 
+    if (op->relay != NULL) {
+        oc_relay_count_out(b);
+    }
     hand_on(op, &(struct oc_slice){oc_forward_bytes(b), b->len, &b->ref});
     oc_ref_put(&b->ref);
 }
@@ -92,14 +101,20 @@ static int value_begin(void *user, uint64_t total) {
     return 0;
 }
 
+/* With the narrow window, bytes are handed on as they arrive. */
+static struct oc_forward_buffer *fill_new(const struct forward *op, size_t at_hand) {
+    size_t cap = op->narrow ? at_hand : oc_min(op->left, OC_FORWARD_BYTES);
+
+    return op->relay != NULL ? oc_relay_buffer_new(op->relay, cap)
+                             : oc_forward_buffer_new(op->w->svc, op->caller, cap);
+}
+
 static int value_piece(void *user, struct oc_span piece) {
     struct forward *op = (struct forward *)user;
 
     while (piece.len > 0) {
         if (op->fill == NULL) {
-            size_t cap = op->left < OC_FORWARD_BYTES ? (size_t)op->left : OC_FORWARD_BYTES;
-
-            op->fill = oc_forward_buffer_new(op->w->svc, op->caller, cap);
+            op->fill = fill_new(op, piece.len);
             if (op->fill == NULL) {
                 return OC_E_EXHAUSTED;
             }
@@ -118,10 +133,17 @@ static int value_piece(void *user, struct oc_span piece) {
     return 0;
 }
 
-static void give_back(struct forward *op) {
-    size_t n = op->owed;
+static void give_back(void *user) {
+    struct forward *op = (struct forward *)user;
 
-    op->owed = 0;
+    if (op->pc == NULL || op->busy) {
+        return;
+    }
+    size_t kept = op->relay != NULL ? oc_min(op->relay->out_bytes, op->owed) : 0;
+    size_t n = op->blocked ? 0 : op->owed - kept;
+
+    op->owed -= n;
+    oc_peer_call_patient(op->pc, op->blocked || kept > 0);
     oc_peer_call_consumed(op->pc, n);
 }
 
@@ -171,11 +193,31 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
         return;
     }
     op->owed += bytes.len;
-    if (op->blocked) {
-        oc_peer_call_patient(op->pc, true);
-    } else {
-        give_back(op);
+    give_back(op);
+}
+
+/* Before the response begins. False: the call was repeated, or the operation has ended. */
+static bool reserve(struct forward *op, const struct oc_op_value *value) {
+    uint64_t begin, stop;
+    char text[256];
+
+    oc_svc_want_range(&op->want, value->version, value->len, &begin, &stop);
+    if (op->relay != NULL || stop - begin <= OC_INLINE_MAX) {
+        return true;
     }
+    op->relay = oc_relay_new(op->caller, false, give_back, op);
+    if (op->relay != NULL) {
+        return true;
+    }
+    op->narrow = true;
+    op->relay = oc_relay_new(op->caller, true, give_back, op);
+    int r = op->relay != NULL ? oc_peer_call_narrow(&op->pc, text) : OC_E_EXHAUSTED;
+
+    if (r != 0) {
+        oc_svc_count_routing_error(op->w->svc, r);
+        end(op, r, oc_span_str(op->relay != NULL ? text : oc_forward_no_room));
+    }
+    return false;
 }
 
 static void get_headers(void *user, struct oc_peer_call *pc) {
@@ -191,8 +233,12 @@ static void get_headers(void *user, struct oc_peer_call *pc) {
         value.default_expiry = detail == OC_EXPIRY_DEFAULT;
         value.content_type = oc_peer_call_header(pc, OC_OP_TYPE_HEADER);
     }
-    if (op->asked && !op->told && oc_forward_number(pc, "x-object-version", &value.version) &&
-        oc_forward_number(pc, "x-object-length", &value.len) && !tell(op, &value)) {
+    /* An owner of this kind tells the length of a large value even if it was not asked. */
+    if (op->told || !oc_forward_number(pc, "x-object-version", &value.version) ||
+        !oc_forward_number(pc, "x-object-length", &value.len) || !reserve(op, &value)) {
+        return;
+    }
+    if (op->asked && !tell(op, &value)) {
         end(op, 0, OC_SPAN_EMPTY);
     }
 }
@@ -281,11 +327,8 @@ static int make_request(struct forward *op, struct oc_span key, struct oc_peer_r
 static void resume(void *state) {
     struct forward *op = (struct forward *)state;
 
-    if (op->pc != NULL) {
-        op->blocked = false;
-        oc_peer_call_patient(op->pc, false);
-        give_back(op);
-    }
+    op->blocked = false;
+    give_back(op);
 }
 
 static void cancel(void *state) {

@@ -15,6 +15,8 @@ struct oc_forward_buffer {
     struct oc_list link; /* its user's */
     struct oc_svc *svc;
     struct oc_svc_charge charged;
+    struct oc_relay *relay; /* instead of the charge: relay.h */
+    size_t out_bytes;       /* as counted there */
     size_t cap, len;
     uint8_t data[]; /* OC_FORWARD_ROOM bytes, then cap */
 };

@@ -11,6 +11,7 @@
 #include <inttypes.h>
 #include <stdio.h>
 
+#include "base/minmax.h"
 #include "object/op/rewrite.h"
 #include "object/op/update.h"
 #include "object/op/wire.h"
@@ -19,6 +20,8 @@
 enum { PUT_TTL = 2, PUT_DATA }; /* cache.PutRequest */
 /* Of the value, so much may be in the first message. */
 #define FIRST_MAX ((size_t)64 << 10)
+/* The least that a buffer takes while the forwarding budget is short. */
+#define SHORT_FILL_BYTES ((size_t)8 << 10)
 /* Between key and value in the first message: for the other fields and the lengths. */
 #define GAP_BYTES   ((size_t)2 * (1 + OC_PB_VARINT_MAX) + OC_WIRE_META_MAX)
 #define LOCAL_BYTES (256u + GAP_BYTES)
@@ -295,22 +298,37 @@ static bool first_room(struct forwarded_put *op, size_t used, size_t more) {
     return true;
 }
 
+/* A slow client keeps its buffer for long. So once a quarter of the budget is used, the buffers of
+ * large values hold little more than the bytes at hand. */
+static size_t fill_limit(const struct forwarded_put *op, size_t at_hand, uint64_t coming) {
+    const struct oc_budget *budget = &op->w->svc->forward.budget;
+    bool large = op->pc != NULL || oc_max(coming, op->meta.size_hint) > OC_FORWARD_BYTES;
+
+    if (!large || atomic_load_explicit(&budget->used, memory_order_relaxed) <= budget->limit / 4) {
+        return OC_FORWARD_BYTES;
+    }
+    return oc_min(oc_max(at_hand, SHORT_FILL_BYTES), OC_FORWARD_BYTES);
+}
+
 /* After a buffer that is full, or the first. That one grows with the value, so that many puts of
  * middle size take little. */
-static bool make_room(struct forwarded_put *op, uint64_t coming) {
-    if (op->fill != NULL && op->fill->cap == OC_FORWARD_BYTES && !flush(op, coming)) {
+static bool make_room(struct forwarded_put *op, size_t at_hand, uint64_t coming) {
+    size_t limit = fill_limit(op, at_hand, coming);
+
+    if (op->fill != NULL && (op->fill->cap >= limit || op->pc != NULL) && !flush(op, coming)) {
         return false;
     }
     struct oc_span keep =
         op->fill == NULL ? OC_SPAN_EMPTY : oc_span(oc_forward_bytes(op->fill), op->fill->len);
     uint64_t want = op->sent + 2 * keep.len + coming;
-    return grow(op, &op->fill, want < OC_FORWARD_BYTES ? (size_t)want : OC_FORWARD_BYTES, keep);
+    return grow(op, &op->fill, oc_min(want, limit), keep);
 }
 
 static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
     struct forwarded_put *op = (struct forwarded_put *)state;
 
     if (bytes.len > 0 && op->pc == NULL && op->fill == NULL &&
+        op->meta.size_hint <= OC_FORWARD_BYTES &&
         op->first_value_len + bytes.len + more <= FIRST_MAX) {
         size_t used = op->key_end + GAP_BYTES + op->first_value_len;
 
@@ -322,7 +340,7 @@ static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
     }
     while (bytes.len > 0) {
         if ((op->fill == NULL || op->fill->len == op->fill->cap) &&
-            !make_room(op, bytes.len + more)) {
+            !make_room(op, bytes.len, bytes.len + more)) {
             return true;
         }
         struct oc_forward_buffer *b = op->fill;

@@ -47,6 +47,7 @@ struct oc_forward_buffer *oc_forward_buffer_new(struct oc_svc *s, const struct o
     oc_list_init(&b->link);
     b->svc = s;
     b->charged = charged;
+    b->relay = NULL;
     b->cap = cap;
     b->len = 0;
     return b;

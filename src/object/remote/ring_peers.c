@@ -19,7 +19,6 @@
 #define STALL_MS 60000u
 /* A member that is stopped, or whose machine is gone, is noticed within twice this. */
 #define KEEPALIVE_MS     5000u
-#define STREAM_WINDOW    (512u << 10)
 #define CONNECT_MS       3000u
 #define QUEUED_CALLS_MAX 16384u
 
@@ -32,6 +31,7 @@ int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_confi
         .board = cfg->board,
         .breaker = true,
         .channels = OC_PEER_CHANNELS,
+        .narrow_window = OC_RING_PEERS_NARROW_WINDOW,
         .retries = RETRIES,
         .unary_ms = UNARY_MS,
         .stall_ms = STALL_MS,
@@ -39,7 +39,7 @@ int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_confi
                     .keepalive_ms = KEEPALIVE_MS,
                     .keepalive_timeout_ms = KEEPALIVE_MS,
                     .ping_sparingly = true,
-                    .stream_window = STREAM_WINDOW,
+                    .stream_window = OC_RING_PEERS_WINDOW,
                     .stream_flow_only = true,
                     .before_server = true,
                     .max_queued_calls = QUEUED_CALLS_MAX,

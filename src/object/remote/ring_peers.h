@@ -8,6 +8,10 @@
 #include "core/route/target.h"
 #include "rpc/peers.h"
 
+/* What a peer may send for one call before it gets window back; see relay.h. */
+#define OC_RING_PEERS_WINDOW        (512u << 10)
+#define OC_RING_PEERS_NARROW_WINDOW (16u << 10)
+
 struct oc_ring_peers_config {
     struct oc_loop *loop;
     struct oc_peer_board *board;

@@ -621,12 +621,13 @@ int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable);
 struct oc_valfile { /* one being written */
     struct oc_seglog *log;
     struct oc_handle *handle;
-    uint64_t id, len, chunks;
+    uint64_t id, len;
     uint64_t charged;
     uint32_t chunks_crc;
-    bool ended;   /* a chunk shorter than the others was written */
-    bool failed;  /* one was not written */
-    bool refused; /* for the last one there was no space */
+    uint32_t full_chunks_crc; /* the same without a last chunk that can still grow */
+    uint32_t last_bytes_crc;  /* of the bytes in that chunk */
+    bool failed;              /* one was not written */
+    bool refused;             /* for the last one there was no space */
 };
 int oc_valfile_create(struct oc_seglog *log, struct oc_valfile *ret, struct oc_error *err);
 int oc_valfile_append(struct oc_valfile *f, const void *bytes, size_t len, struct oc_error *err);
@@ -635,6 +636,9 @@ int oc_valfile_finish(struct oc_valfile *f, bool sync, struct oc_error *err);
 void oc_valfile_ref(const struct oc_valfile *f, struct oc_file_ref *ret);
 void oc_valfile_discard(struct oc_valfile *f); /* removes the file */
 void oc_valfile_release(struct oc_valfile *f); /* the file stays */
+/* Bytes within one chunk, without waiting. False unless they have this CRC32C. */
+bool oc_valfile_try_read_part(struct oc_handle *h, uint64_t offset, void *dst, size_t len,
+                              uint32_t crc);
 static inline uint64_t oc_valfile_bytes(uint64_t value_len) {
     uint64_t chunks = (value_len + OC_CHUNK_BYTES - 1) / OC_CHUNK_BYTES;
 

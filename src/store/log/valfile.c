@@ -146,24 +146,40 @@ static bool charge(struct oc_valfile *f, uint64_t file_bytes) {
     return true;
 }
 
-int oc_valfile_append(struct oc_valfile *f, const void *bytes, size_t len, struct oc_error *err) {
-    struct oc_chunk_header h;
+/* Writes bytes after the `begun` ones of a chunk, and its header. */
+static int write_chunk(struct oc_valfile *f, struct oc_chunk_header *h, size_t begun,
+                       struct oc_span bytes, struct oc_error *err) {
+    const struct oc_disk *disk = f->log->disk;
+    uint64_t at = h->index * (OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES);
     void *writable;
 
-    if (f->ended || f->failed || len == 0 || len > OC_CHUNK_BYTES) {
-        return oc_error_set(err, OC_E_INVALID, "a chunk of %zu bytes behind %llu others", len,
-                            (unsigned long long)f->chunks);
+    /* struct iovec has no const; the bytes are only read. */
+    memcpy(&writable, &bytes.p, sizeof writable);
+    struct iovec iov[2] = {{h, sizeof *h}, {writable, bytes.len}};
+
+    if (begun == 0) {
+        return disk->pwritev(f->handle->file, iov, 2, at, err);
+    }
+    int rc = disk->pwritev(f->handle->file, &iov[1], 1, at + sizeof *h + begun, err);
+
+    return rc != 0 ? rc : disk->pwritev(f->handle->file, &iov[0], 1, at, err);
+}
+
+int oc_valfile_append(struct oc_valfile *f, const void *bytes, size_t len, struct oc_error *err) {
+    size_t begun = f->len % OC_CHUNK_BYTES;
+    struct oc_chunk_header h;
+
+    if (f->failed || len == 0 || len > OC_CHUNK_BYTES - begun) {
+        return oc_error_set(err, OC_E_INVALID, "%zu bytes for a chunk that has %zu", len, begun);
     }
     f->refused = !charge(f, oc_valfile_bytes(f->len + len));
     if (f->refused) { /* nothing was written: the same chunk may come again */
         return oc_error_set(err, OC_E_EXHAUSTED, "storage capacity exceeded");
     }
-    oc_chunk_encode(&h, f->id, f->chunks, (uint32_t)len, oc_crc32c(0, bytes, len));
-    /* struct iovec has no const; the bytes are only read. */
-    memcpy(&writable, &bytes, sizeof writable);
-    struct iovec iov[2] = {{&h, sizeof h}, {writable, len}};
-    int rc = f->log->disk->pwritev(f->handle->file, iov, 2,
-                                   f->chunks * (OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES), err);
+    uint32_t bytes_crc = oc_crc32c(begun > 0 ? f->last_bytes_crc : 0, bytes, len);
+
+    oc_chunk_encode(&h, f->id, f->len / OC_CHUNK_BYTES, (uint32_t)(begun + len), bytes_crc);
+    int rc = write_chunk(f, &h, begun, oc_span(bytes, len), err);
     if (rc != 0) {
         oc_n_add(&f->log->n.write_failures, 1);
         /* Without space the chunk may be written over whatever of it was. */
@@ -174,10 +190,12 @@ int oc_valfile_append(struct oc_valfile *f, const void *bytes, size_t len, struc
         }
         return rc == OC_E_EXHAUSTED ? rc : OC_E_UNAVAILABLE;
     }
-    f->chunks_crc = oc_crc32c(f->chunks_crc, &h.crc, sizeof h.crc);
-    f->chunks++;
+    f->last_bytes_crc = bytes_crc;
+    f->chunks_crc = oc_crc32c(f->full_chunks_crc, &h.crc, sizeof h.crc);
     f->len += len;
-    f->ended = len < OC_CHUNK_BYTES;
+    if (begun + len == OC_CHUNK_BYTES) {
+        f->full_chunks_crc = f->chunks_crc;
+    }
     return 0;
 }
 
@@ -317,6 +335,15 @@ int oc_valfile_read(struct oc_handle *h, uint64_t value_len, uint64_t chunk, voi
     }
     *ret = value;
     return 0;
+}
+
+bool oc_valfile_try_read_part(struct oc_handle *h, uint64_t offset, void *dst, size_t len,
+                              uint32_t crc) {
+    uint64_t at = offset + (offset / OC_CHUNK_BYTES + 1) * OC_CHUNK_HEADER_BYTES;
+
+    OC_CHECK(offset % OC_CHUNK_BYTES + len <= OC_CHUNK_BYTES);
+    return h->owner->disk->pread(h->file, dst, len, at, true, NULL) == (int64_t)len &&
+           oc_crc32c(0, dst, len) == crc;
 }
 
 /* ---- durability ---- */

@@ -228,9 +228,9 @@ struct oc_upload;
 /* BLOCKS (creates the file). OC_AGAIN when there is no space now but reclaim will make some;
  * OC_E_EXHAUSTED when the disk or the cap is full. */
 int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_error *err);
-/* Exactly OC_CHUNK_BYTES but for the last. In order, one at a time, from any thread. OC_AGAIN: as
- * above, and the same chunk may be written once more. OC_E_EXHAUSTED: also when the value is
- * greater than the cap. BLOCKS. */
+/* The next bytes, up to the end of their chunk of OC_CHUNK_BYTES. Whole chunks cost least. In
+ * order, one at a time, from any thread. OC_AGAIN: as above, and the same chunk may be written once
+ * more. OC_E_EXHAUSTED: also when the value is greater than the cap. BLOCKS. */
 int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct oc_error *err);
 /* All bytes were written; under OC_SYNC_ALWAYS makes the file durable. Then commit with a struct
  * oc_write. BLOCKS. */
@@ -343,6 +343,9 @@ int oc_reader_try_open(struct oc_objects *s, struct oc_span key, const struct oc
  * nowait. */
 int oc_reader_chunk(struct oc_reader *r, uint64_t offset, void *dst, bool nowait,
                     struct oc_span *ret);
+/* Reads bytes again that oc_reader_chunk has returned, and whose CRC32C the caller has kept. Never
+ * waits. False: they are not in the page cache, or not the same. */
+bool oc_reader_try_part(struct oc_reader *r, uint64_t offset, void *dst, size_t len, uint32_t crc);
 void oc_reader_close(struct oc_reader *r); /* BLOCKS when it is the last user of a removed file */
 /* Closes without waiting and returns true, or returns false and does nothing. */
 bool oc_reader_try_close(struct oc_reader *r);

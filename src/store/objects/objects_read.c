@@ -364,6 +364,11 @@ static void reader_free(struct oc_reader *r) {
     free(r);
 }
 
+bool oc_reader_try_part(struct oc_reader *r, uint64_t offset, void *dst, size_t len, uint32_t crc) {
+    OC_MAGIC_CHECK(r, OC_READER_MAGIC);
+    return oc_valfile_try_read_part(r->handle, r->obj.type_len + offset, dst, len, crc);
+}
+
 void oc_reader_close(struct oc_reader *r) {
     OC_MAGIC_CHECK(r, OC_READER_MAGIC);
     oc_handle_put(r->handle);

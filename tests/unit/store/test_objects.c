@@ -3,6 +3,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/hash.h"
 #include "rig.h"
 #include "store/objects/store.h" /* only for the inside of an upload */
 
@@ -270,6 +271,45 @@ static void test_tombstone_waits_for_older_flights(void **state) {
 
 /* ---- uploads and readers ---- */
 
+static void test_an_upload_in_parts_of_chunks(void **state) {
+    static const size_t parts[] = {1, 4095, OC_CHUNK_BYTES - 4096, OC_CHUNK_BYTES, 70000, 3};
+    static uint8_t value[2 * OC_CHUNK_BYTES + 70003];
+    struct oc_write w = {.key = oc_span_str("k")};
+    struct oc_batch b;
+    struct rig r;
+    size_t at = 0;
+
+    (void)state;
+    rig_init(&r);
+    rig_open(&r);
+    value_fill(7, value, sizeof value);
+    assert_int_equal(oc_upload_begin(r.s, &w.upload, NULL), 0);
+    for (size_t i = 0; i < OC_ARRAY_LEN(parts); at += parts[i++]) {
+        assert_int_equal(oc_upload_write(w.upload, value + at, parts[i], NULL), 0);
+    }
+    assert_int_equal(oc_upload_finish(w.upload, NULL), 0);
+    oc_batch_init(&b);
+    oc_batch_add(&b, &w);
+    assert_int_equal(oc_objects_commit(r.s, &b), 0);
+    uint32_t chunks_crc = 0;
+
+    /* Only a start after a power loss checks this, so compare it with that of whole chunks. */
+    for (size_t i = 0; i < 3; i++) {
+        size_t len = i < 2 ? OC_CHUNK_BYTES : sizeof value - 2 * OC_CHUNK_BYTES;
+        struct oc_chunk_header h;
+
+        oc_chunk_encode(&h, w.upload->ref.file, i, (uint32_t)len,
+                        oc_crc32c(0, value + i * OC_CHUNK_BYTES, len));
+        chunks_crc = oc_crc32c(chunks_crc, &h.crc, sizeof h.crc);
+    }
+    assert_int_equal(w.upload->ref.chunks_crc, chunks_crc);
+    oc_upload_free(w.upload);
+    rig_expect(&r, "k", 7, sizeof value);
+    rig_reopen(&r, false);
+    rig_expect(&r, "k", 7, sizeof value);
+    rig_done(&r);
+}
+
 static void test_upload_rules(void **state) {
     static uint8_t chunk[OC_CHUNK_BYTES];
     struct oc_upload *u = NULL;
@@ -284,8 +324,8 @@ static void test_upload_rules(void **state) {
     assert_int_equal(oc_upload_begin(r.s, &u, NULL), 0);
     assert_int_equal(oc_upload_write(u, chunk, sizeof chunk, NULL), 0);
     assert_int_equal(oc_upload_write(u, chunk, 10, NULL), 0);
-    /* Behind a short chunk there is no other. */
-    assert_int_equal(oc_upload_write(u, chunk, 10, NULL), OC_E_INVALID);
+    /* No write goes past the end of its chunk. */
+    assert_int_equal(oc_upload_write(u, chunk, sizeof chunk - 9, NULL), OC_E_INVALID);
     w.upload = u;
     oc_batch_init(&b);
     oc_batch_add(&b, &w);
@@ -595,6 +635,7 @@ int main(void) {
         cmocka_unit_test(test_delete_of_absent_writes_nothing),
         cmocka_unit_test(test_tombstone_waits_for_older_flights),
         cmocka_unit_test(test_upload_rules),
+        cmocka_unit_test(test_an_upload_in_parts_of_chunks),
         cmocka_unit_test(test_reader_outlives_its_object),
         cmocka_unit_test(test_open_files_are_bounded),
         cmocka_unit_test(test_floor),

@@ -1,0 +1,159 @@
+"""Far more clients stand still in large transfers than there are buffers. Nothing fails."""
+
+import contextlib
+import http.client
+import socket
+
+import h2raw
+import pytest
+from cluster import LONGEST_LEASE
+from harness import pattern, wait_for
+from history import close_all, replicas, start_together
+from resp import PORT
+from slow_clock import SlowClock
+from writes import is_steady
+
+CLIENTS = 200  # 32 MiB are 78 bulk buffers, or 64 chunks on their way to another node
+ARGS = ("-buffer-memory", "32MiB", "-memory", "0", "-stall-timeout", "10m", "-workers", "2", *PORT)
+VALUE = pattern(2_000_003, 1)
+BULK = 'ocache_buffer_used_bytes{size="bulk"}'
+STREAMS = "ocache_streams_active"
+
+
+def connect(port):
+    """The kernel keeps little for this client."""
+    s = socket.socket()
+    s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 32768)
+    s.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+    s.settimeout(120)
+    s.connect(("127.0.0.1", port))
+    return s
+
+
+def response_on(s):
+    response = http.client.HTTPResponse(s)
+    response.begin()
+    return response.status, response.read()
+
+
+def put_typed(node, key):
+    with contextlib.closing(
+        http.client.HTTPConnection(node.host, node.http_port, timeout=120)
+    ) as c:
+        c.request("PUT", f"/v1/objects/{key}", VALUE, {"Content-Type": "video/mp4"})
+        return c.getresponse().status
+
+
+# Each transfer is a generator that begins, stands still at its `yield`, and then ends.
+
+
+def http_download(node, key):
+    with connect(node.http_port) as s:
+        s.sendall(f"GET /v1/objects/{key} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        assert s.recv(12, socket.MSG_PEEK | socket.MSG_WAITALL) == b"HTTP/1.1 200"
+        yield
+        assert response_on(s) == (200, VALUE)
+
+
+def resp_download(node, key):
+    with connect(node.resp_port) as s, s.makefile("rb") as replies:
+        s.sendall(f"GET {key}\r\n".encode())
+        assert replies.readline() == b"$%d\r\n" % len(VALUE)
+        yield
+        assert replies.read(len(VALUE) + 2) == VALUE + b"\r\n"
+
+
+def data_of(body):
+    """The bytes in a stream of GetResponse messages."""
+    at, pieces = 0, []
+    while at < len(body):
+        end = at + 5 + int.from_bytes(body[at + 1 : at + 5], "big")
+        at += 6  # and the field's tag
+        while body[at] >= 0x80:
+            at += 1
+        pieces.append(body[at + 1 : end])
+        at = end
+    return b"".join(pieces)
+
+
+def grpc_download(node, key):
+    with h2raw.Peer(node.grpc_port, (h2raw.INITIAL_WINDOW_SIZE, 1000)) as peer:
+        peer.call(1, "/cache.CacheService/Get", h2raw.field(1, key.encode()))
+        peer.read(lambda: 1 in peer.answers and peer.answers[1].data, 120)
+        yield
+        peer.send(h2raw.window_update(0, 1 << 30) + h2raw.window_update(1, 1 << 30))
+        answer = peer.answer(1, 120)
+        assert (answer.status, data_of(answer.data)) == (0, VALUE)
+
+
+def http_upload(node, key):
+    """It stops in its first chunk, and the rest does not begin at the edge of one."""
+    value = VALUE[:600_000]
+    head = f"PUT /v1/objects/{key} HTTP/1.1\r\nHost: a\r\nContent-Length: {len(value)}\r\n\r\n"
+    with connect(node.http_port) as s:
+        s.sendall(head.encode() + value[:100_001])
+        yield
+        s.sendall(value[100_001:])
+        assert response_on(s)[0] // 100 == 2
+    with node.client() as c:
+        assert c.get(key) == value
+
+
+@pytest.fixture
+def clock(tmp_path):
+    return SlowClock(tmp_path)
+
+
+@pytest.fixture(params=["direct", pytest.param("forwarded", marks=pytest.mark.cluster)])
+def route(request, new_node, tmp_path, clock):
+    """The node that the clients use, the one that has their keys, and two such keys."""
+    if request.param == "direct":
+        node = new_node(*ARGS, env=clock.env())
+        yield node, node, "slow", "other"
+        assert node.stop() == 0
+        return
+    entry, owner = nodes = replicas(tmp_path, 2, *ARGS, *LONGEST_LEASE)
+    try:
+        for node in nodes:
+            node.env = clock.env()
+        start_together(nodes)
+        wait_for(lambda: all(is_steady(n, 2) for n in nodes), 90, "both nodes")
+        keys = []
+        with entry.client() as c:
+            for i in range(100):
+                if len(keys) < 2:
+                    before = owner.keys()
+                    c.put(f"{i}/key", b"")
+                    keys += [f"{i}/key"] * (owner.keys() - before)
+        yield entry, owner, *keys
+    finally:
+        close_all(nodes)
+
+
+@pytest.mark.parametrize("transfer", [http_download, resp_download, grpc_download, http_upload])
+def test_slow_clients_make_no_request_fail(route, clock, transfer):
+    entry, owner, slow_key, other_key = route
+    with contextlib.ExitStack() as stack:
+        c = stack.enter_context(entry.client())
+        # A content type shifts the value within the chunks of its file.
+        assert put_typed(entry, slow_key) // 100 == 2
+        # Otherwise a pause of the machine could count as starvation, which ends idle transfers.
+        stack.enter_context(clock.slowed(10))
+        transfers = [
+            stack.enter_context(contextlib.closing(transfer(entry, slow_key)))
+            for _ in range(CLIENTS)
+        ]
+        for t in transfers:
+            next(t)
+        if transfer is http_upload:
+            wait_for(lambda: entry.metrics()[STREAMS] >= CLIENTS, 120, "all uploads")
+        elif (transfer, entry) != (resp_download, owner):
+            assert owner.metrics()[STREAMS] >= CLIENTS, "the kernel has taken whole values"
+
+        c.put(other_key, VALUE[::-1], timeout=120)
+        assert c.get(other_key) == VALUE[::-1]
+        assert 0 < owner.metrics()[BULK] <= 20 << 20
+
+        for t in transfers[::13]:  # the others are reset
+            assert next(t, "ended") == "ended"
+    wait_for(lambda: owner.metrics()[BULK] == 0, 60, "all buffers to return")
