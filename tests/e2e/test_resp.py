@@ -652,10 +652,13 @@ def test_a_delete_by_prefix_takes_keys_that_are_not_text(nodes, c, key):
 
 def test_the_limit_of_keys(c, key):
     keys = [f"{key}{i}".ljust(60_000, "k") for i in range(290)]
-    assert c("MSET", *(x for k in keys for x in (k, 1))) == "OK"
+    # Each write has seconds to reach its replica, however many bytes are queued before it.
+    batches = [keys[at : at + 10] for at in range(0, len(keys), 10)]
+    for batch in batches:
+        assert c("MSET", *(x for k in batch for x in (k, 1))) == "OK"
     assert len(c("KEYS", key + "1*")) == 111  # many pages
     assert "KEYS returns at most" in c("KEYS", key + "*")
-    assert c("DEL", *keys) == len(keys)
+    assert [c("DEL", *batch) for batch in batches] == [10] * 29
 
 
 # ---- concurrent clients ----

@@ -15,6 +15,7 @@ import pytest
 from certs import Certificates
 from cli import Cli
 from harness import error_of, stubs, wait_for
+from slow_clock import SlowClock
 
 MIB = 1 << 20
 
@@ -236,8 +237,10 @@ def test_tls_to_a_plain_port_is_said(node):
     assert "TLS: the port does not speak TLS" in Cli(f"localhost:{node.grpc_port}").fails("--tls", "get", "k")
 
 
-def test_slow_handshake_is_cut(new_node, pki):
-    n = start(new_node, pki, "-handshake-timeout", "500ms")
+def test_slow_handshake_is_cut(new_node, pki, tmp_path_factory):
+    clock = SlowClock(tmp_path_factory.mktemp("clock"))
+    with clock.slowed():
+        n = start(new_node, pki, "-handshake-timeout", "500ms", env=clock.env())
     hello = ssl.create_default_context()
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = hello.wrap_bio(incoming, outgoing, server_hostname="localhost")
@@ -253,7 +256,8 @@ def test_slow_handshake_is_cut(new_node, pki):
             except ConnectionError:
                 pass
         assert time.monotonic() - begin > 0.4
-    wait_for(lambda: handshakes(n)["incomplete"] >= 3, 20, "the count")
+    with clock.slowed():  # the timeout applies to the scrape's own handshake too
+        wait_for(lambda: handshakes(n)["incomplete"] >= 3, 20, "the count")
     assert n.stop() == 0
 
 
