@@ -6,7 +6,7 @@ import contextlib
 import importlib
 import inspect
 
-from ._internals import callers, name_checks, names, release
+from ._internals import name_checks, names, release
 
 
 def choose_connector() -> type:
@@ -32,15 +32,8 @@ def choose_connector() -> type:
             connector = _load("._basic.off")
     from ._basic.off import Idle
 
-    Idle.why_not_full, Idle.is_extensible_cache_required = reason, _is_extensible_cache_required
+    Idle.why_not_full = reason
     return connector
-
-
-def _is_extensible_cache_required() -> bool:
-    """vLLM then refuses a connector that asks for CUDA IPC, while it makes its configuration."""
-    with contextlib.suppress(Exception):  # This release may have none of these names.
-        return callers.config_being_made().cache_config.enable_extensible_kv_cache is True
-    return False
 
 
 def register(connector: type) -> None:

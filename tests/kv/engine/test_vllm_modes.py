@@ -84,6 +84,18 @@ def test_basic_mode_turns_off_when_the_prefix_cache_is_reset(call, in_turn):
     assert "its weights may have changed" in call.log
 
 
+def test_basic_mode_turns_off_if_the_weights_change_before_the_first_request(call, in_turn):
+    engine = applying("mode_cases:new_weights_at_once")
+    assert in_turn("dense", engine, before_start=BASIC, **STATS) == [[[["off"], 0, 0]]]
+    assert "weights have changed" in call.log
+
+
+@pytest.mark.parametrize("was_preempted", [False, True])
+def test_basic_mode_neither_waits_for_nor_overtakes_a_skipped_request(in_turn, was_preempted):
+    engine = applying("mode_cases:behind_a_skipped_request", was_preempted=was_preempted)
+    assert in_turn("dense", engine, **TIGHT) == [[[0] * 10]]
+
+
 def test_basic_mode_ends_a_save_before_its_blocks_are_overwritten(in_turn):
     assert in_turn("dense", applying("mode_cases:slow_saves"), **TIGHT) == [[[288] * 3]]
 

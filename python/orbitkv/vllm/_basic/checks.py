@@ -29,7 +29,6 @@ _MUST_BE_OFF = """
     speculative_config diffusion_config engram_config model_share_config weight_transfer_config
     aux_output_config.enabled attention_config.use_non_causal attention_config.hisparse_config
     cache_config.kv_sharing_fast_prefill cache_config.kv_offloading_size
-    cache_config.enable_extensible_kv_cache
     model_config.enable_sleep_mode model_config.multimodal_config model_config.is_encoder_decoder
     model_config.is_hybrid model_config.is_attention_free model_config.has_inner_state
     parallel_config.worker_extension_cls parallel_config.enable_fault_tolerance

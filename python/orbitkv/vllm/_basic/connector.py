@@ -24,11 +24,11 @@ from .worker import Worker
 
 if TYPE_CHECKING:
     import torch
-    from vllm.config import KVTransferConfig, VllmConfig
-    from vllm.config.kv_transfer import KVCacheAccess
+    from vllm.config import VllmConfig
     from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorMetadata
     from vllm.v1.core.block_pool import BlockPool
     from vllm.v1.core.kv_cache_manager import KVCacheBlocks
+    from vllm.v1.core.sched.output import SchedulerOutput
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
@@ -81,15 +81,6 @@ class OrbitKVConnector(off.Idle):
             elif self.mode is Mode.BASIC:  # Its transfers must still end.
                 self._scheduler.stop()
                 self.enter_mode(Mode.OFF, reason)
-
-    @classmethod
-    def kv_cache_access(cls, kv_transfer_config: KVTransferConfig) -> KVCacheAccess:
-        """CUDA IPC turns the extensible KV cache off. A user who insists on it gets off mode."""
-        from vllm.config.kv_transfer import KVCacheAccess
-
-        if cls.is_extensible_cache_required() or not hasattr(KVCacheAccess, "LEGACY_IPC"):
-            return super().kv_cache_access(kv_transfer_config)
-        return KVCacheAccess.LEGACY_IPC
 
     def get_kv_connector_stats(self) -> Stats | None:
         return self._worker.recorder.take([]) if self._worker else super().get_kv_connector_stats()
@@ -186,25 +177,28 @@ class OrbitKVConnector(off.Idle):
         """An error must stop the engine if vLLM waits for a load."""
         with contextlib.nullcontext() if num_external_tokens else self._off_on_failure():
             if scheduler := self._active():
-                scheduler.admit(request.request_id, blocks.blocks[0], num_external_tokens)
+                scheduler.admit(request, blocks.blocks[0], num_external_tokens)
                 self._note_hashes()
 
-    def build_connector_meta(self, scheduler_output: object) -> Plan | off.NoPlan:
+    def build_connector_meta(self, scheduler_output: SchedulerOutput) -> Plan | off.NoPlan:
         if self._scheduler is None:
             return off.NoPlan()
         with self._off_on_failure():
             self._check_for_reset()
             self._note_hashes()
+            self._scheduler.requeue(scheduler_output.preempted_req_ids or ())
         return self._scheduler.take_plan()
 
     def update_connector_output(self, connector_output: KVConnectorOutput) -> None:
         if self._scheduler is None:
             return
         with self._off_on_failure():
-            if isinstance(ended := connector_output.kv_connector_worker_meta, EndedSaves):
-                self._scheduler.end_saves(ended.numbers)
             names = connector_output.finished_recving or set()
             self._scheduler.end_loads(names, bool(connector_output.invalid_block_ids))
+            if isinstance(ended := connector_output.kv_connector_worker_meta, EndedSaves):
+                self._scheduler.end_saves(ended.numbers)
+                if ended.has_new_weights:
+                    raise Error("vLLM's weights have changed")
 
     def take_events(self) -> tuple[()]:
         """vLLM calls it after each step."""

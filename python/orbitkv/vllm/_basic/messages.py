@@ -36,7 +36,9 @@ class Plan(base.KVConnectorMetadata):  # type: ignore[misc]
 @dataclass
 class EndedSaves(base.KVConnectorWorkerMetadata):  # type: ignore[misc]
     numbers: list[int]  # once for each rank
+    has_new_weights: bool
 
     def aggregate(self, other: base.KVConnectorWorkerMetadata) -> EndedSaves:
         assert isinstance(other, EndedSaves)
-        return EndedSaves(self.numbers + other.numbers)
+        has_new_weights = self.has_new_weights or other.has_new_weights
+        return EndedSaves(self.numbers + other.numbers, has_new_weights)

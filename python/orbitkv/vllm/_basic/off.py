@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from vllm.distributed.kv_transfer.kv_connector.v1 import base
@@ -54,11 +53,12 @@ def check_fallback(transfer: KVTransferConfig, reason: str) -> None:
 
 
 class Idle(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
-    """What off mode and basic mode have in common."""
+    """What off mode and basic mode have in common.
 
-    # The package sets these two when it chooses a mode.
-    why_not_full = ""
-    is_extensible_cache_required: Callable[[], bool] = staticmethod(lambda: False)
+    Neither overrides kv_cache_access(), because vLLM refuses to start if it cannot comply.
+    """
+
+    why_not_full = ""  # The package sets it when it chooses a mode.
     requires_kv_delivery = False
     has_unordered_loads = False
     mode = Mode.OFF

@@ -6,7 +6,7 @@ import array
 import hashlib
 import itertools
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -53,7 +53,10 @@ class Scheduler:
         self._namespace = options.label.open(self._cache, identity, slot_bytes)
         self._plan, self._log = Plan(identity, slot_bytes), RateLimitedLog()
         self._requests: dict[str, _Tracked] = {}  # only the plain ones
-        self._unadmitted: dict[str, None] = {}  # all of them, oldest first
+        # All requests without blocks, in vLLM's order. Each has the last step that we deferred it.
+        self._waiting: dict[str, int] = {}
+        self._step = 1
+        self._admitted: dict[str, Request] = {}  # at any time
         self._leases: set[str] = set()
         self._unrun: set[str] = set()  # They have had a load, and no step yet.
         self._has_failure = False  # among those
@@ -62,7 +65,7 @@ class Scheduler:
         self._numbers = itertools.count()
 
     def add(self, request: Request) -> None:
-        self._unadmitted[request.request_id] = None
+        self._waiting[request.request_id] = 0
         if request in self._plain:
             salt = hashlib.sha256(repr(request.cache_salt).encode()).digest()
             self._requests[request.request_id] = _Tracked(request, [salt])
@@ -81,17 +84,26 @@ class Scheduler:
 
     def match(self, request: Request, own_hit: int) -> int | None:
         """The tokens to load, or None if vLLM must ask again."""
+        tokens = self._match(request, own_hit)
+        if tokens is None:
+            self._waiting[request.request_id] = self._step
+        return tokens
+
+    def _match(self, request: Request, own_hit: int) -> int | None:
         name, tracked = request.request_id, self._requests.get(request.request_id)
         # vLLM reserves room for a failed load until its request runs. A load that does not fit
         # beside that would stop the queue forever, but a request that loads nothing ignores it.
         self._has_failure &= bool(self._unrun)
-        if tracked is None or name not in self._unadmitted or self._has_failure:
+        if tracked is None or name in self._admitted or self._has_failure:
             return 0
         first = tracked.own_blocks = own_hit // self._size
         last = min(request.num_tokens - 1, own_hit + max_load_tokens(request)) // self._size
         if own_hit % self._size or first >= last or not self._may_load(request):
             return 0
-        is_next = name == next(iter(self._unadmitted))
+        oldest = next(iter(self._waiting))
+        is_next = name == oldest
+        if not is_next and self._waiting[oldest] != self._step:
+            return 0  # vLLM has skipped that request, and it may do so for long.
         if first < tracked.leased.start:
             self._release(name)
         if name not in self._leases and len(self._leases) >= _MAX_LEASES and not is_next:
@@ -134,8 +146,18 @@ class Scheduler:
             tracked.lease.close()
             tracked.lease, tracked.leased = None, range(0)
 
-    def admit(self, name: str, table: Sequence[KVCacheBlock], tokens: int) -> None:
-        self._unadmitted.pop(name, None)
+    def requeue(self, preempted: Iterable[str]) -> None:
+        """vLLM puts them behind the requests that it has skipped, and ahead of the others."""
+        requests = (self._admitted.get(name) for name in preempted)
+        if again := [(r.request_id, 0) for r in requests if r and r.status.name == "PREEMPTED"]:
+            queue = list(self._waiting.items())
+            skipped = max((n + 1 for n, (_, step) in enumerate(queue) if step), default=0)
+            self._waiting = dict(queue[:skipped] + again + queue[skipped:])
+
+    def admit(self, request: Request, table: Sequence[KVCacheBlock], tokens: int) -> None:
+        name = request.request_id
+        self._waiting.pop(name, None)
+        self._admitted[name] = request
         if not tokens:
             self._unrun.discard(name)
             self._release(name)
@@ -190,7 +212,7 @@ class Scheduler:
             self._save(self._requests[name], table)
         self._release(name)
         self._unrun.discard(name)
-        for requests in self._requests, self._unadmitted, self._prefilling:
+        for requests in self._requests, self._waiting, self._admitted, self._prefilling:
             requests.pop(name, None)
 
     def stop(self) -> None:
@@ -205,6 +227,7 @@ class Scheduler:
 
     def take_plan(self) -> Plan:
         plan, self._plan = self._plan, Plan(self._plan.identity, self._plan.slot_bytes)
+        self._step += 1
         for number, save in self.saves.items():
             if any(block.block_hash is not before for block, before in save.blocks):
                 plan.urgent_saves.append(number)

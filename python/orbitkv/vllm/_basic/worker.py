@@ -22,6 +22,7 @@ from .._common.options import ConnectorOptions
 from .._worker.memory import Memory
 from .checks import block_views, layer_specs
 from .messages import EndedSaves, Plan, Rank, Transfer
+from .weights import Weights
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -47,6 +48,8 @@ class Worker:
             views += block_views(tensor, specs[name], blocks)
             kernel, view = portable(type(modules[name].impl)), views[-1]
             layers.append([name, kernel, view.shape[1:], view.stride()[1:], str(view.dtype)])
+        self._weights = Weights()
+        self._has_new_weights: bool | None = None  # unknown until the first transfer
         self._rank = get_tp_group().rank_in_group
         self._cache, self._label = options.connect(f"worker-0-{self._rank}"), options.label
         self._memory = Memory(self._cache, views, blocks, [None] * len(views))
@@ -81,7 +84,11 @@ class Worker:
 
     def _start(self, kind: str, plan: Plan, transfer: Transfer) -> Future[int]:
         threads = self._load_threads if kind == "load" else self._save_thread
+        if self._has_new_weights is None:  # From now on, the scheduler can see a reset.
+            self._has_new_weights = self._weights.have_changed()
         try:
+            if self._has_new_weights:
+                raise Error("vLLM's weights have changed")
             if self._namespace is None:
                 self._namespace = self._label.open(self._cache, plan.identity, plan.slot_bytes)
             start: Callable[..., Operation] = self._namespace.start_save
@@ -119,7 +126,7 @@ class Worker:
         ended = [number for number, save in self._saves.items() if save.done()]
         for number in ended:
             del self._saves[number]
-        return EndedSaves(ended) if ended else None
+        return EndedSaves(ended, bool(self._has_new_weights)) if ended else None
 
     def close(self) -> None:
         self._load_threads.shutdown()

@@ -133,12 +133,28 @@ def check_staging(manager):
     rank.worker.close()
 
 
+def check_without_descriptors(manager):
+    """Basic mode asks for nothing, so a segment is several allocations that cannot be exported."""
+    layout = KVCacheLayout.LBNHC
+    plan = pad_kv_cache_segments(plan_of(CAPACITY, layout), layout, GRANULE, registers_memory=False)
+    memory = ExtensibleKVCache(plan, torch.device("cuda", 0), layout)
+    memory.allocate(memory.size)
+    memory.commit(2)
+    memory.commit(BLOCKS, shrink=True)
+    plan.num_blocks = BLOCKS
+    rank = Rank(manager, plan, memory.committed_views(plan, layout))
+    assert torch.equal(rank.save("a"), rank.load("a"))
+    assert manager.metric(DIRECT) == 0
+    rank.worker.close()
+
+
 if __name__ == "__main__":
     arguments = EngineArgs(sys.argv[1], skip_tokenizer_init=True, kv_transfer_config=OURS)
     CONFIG = arguments.create_engine_config()
     with Deployment(sys.argv[2]) as kv:
         check_direct_copies(kv.manager(), KVCacheLayout.LBNHC, LAYERS)
         check_direct_copies(kv.manager(), KVCacheLayout.BLNHC, 1)
+        check_without_descriptors(kv.manager())
         older = kv.manager(start=False)
         older.command[0] = sys.argv[3]
         check_staging(older.start())

@@ -35,6 +35,34 @@ def new_weights(engine):
     return [engine.ask(prompt, 4)["cached"], saved]
 
 
+def new_weights_at_once(engine):
+    """Before the first request, and so without a reset."""
+    with torch.inference_mode():
+        engine.llm.apply_model(lambda model: list(model.parameters())[-1].mul_(1.2))
+    saved = engine.manager.metric("orbitkv_save_bytes_total")
+    return [*mode_and_hit(engine)[:2], engine.manager.metric("orbitkv_save_bytes_total") - saved]
+
+
+def behind_a_skipped_request(engine, was_preempted):
+    """vLLM skips the oldest request, as for lack of a LoRA slot. Returns the hits of later ones."""
+    prompts, scheduler = [tokens(n, 40) for n in range(10)], engine.scheduler
+    for prompt in prompts:
+        engine.ask(prompt)
+    evict_everything(engine)
+    skipped = engine.add(tokens("skipped", 10), 200)
+    (request,) = scheduler.requests.values()
+    if was_preempted:
+        engine.preempt()
+    is_ready = scheduler._handle_blocked_waiting_request
+    scheduler._handle_blocked_waiting_request = lambda each: each is not request and is_ready(each)
+    names = [engine.add(prompt, 1) for prompt in prompts]
+    for _ in range(20):
+        engine.step()
+    assert request.status.name == ("PREEMPTED" if was_preempted else "WAITING")
+    engine.abort(skipped)
+    return [engine.results[name].get("cached") for name in names]
+
+
 def slow_saves(engine):
     """The next request overwrites the blocks of each save, which is still waiting for its turn."""
     worker, prompts = get_kv_transfer_group()._worker, [tokens(n, 300) for n in range(4)]
