@@ -89,7 +89,8 @@ def test_pages_of_0_6_0_hit(tmp_path, path):
     unpack_release(tmp_path / "python", "126533ed")
     env = {"PYTHONPATH": str(tmp_path / "python")}
     models = [{}, {"tp_size": 2}, {"model_path": make_olmo3(tmp_path)}]
-    models.append({"model_path": make_mla(tmp_path), "tp_size": 2})
+    if path == "linker":  # HiCache has no CPU kernel that copies MLA pages to the host.
+        models.append({"model_path": make_mla(tmp_path), "tp_size": 2})
     with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
         manager, prompt = kv.manager(), tokens(1, 270)
         for options in models:
