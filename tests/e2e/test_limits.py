@@ -219,3 +219,18 @@ def test_a_volume_without_inodes_evicts_as_a_full_one_does(new_node, few_inodes)
         wait_for(lambda: "the volume is short of inodes" in n.log(), 30, "the warning")
         assert n.stop() == 0
         n.start()
+
+
+def test_small_values_stay_when_others_take_the_reserve_of_inodes(new_node, tmp_path):
+    with tmpfs(tmp_path, "size=600m,nr_inodes=4000") as path:
+        n = new_node("-memory", "0", "-max-disk-usage", "0", directory=path / "data")
+        with n.client() as c:
+            c.put("old", b"value")
+        assert n.stop() == 0
+        for i in range(os.statvfs(path).f_ffree - 100):  # The reserve is 250.
+            (path / str(i)).touch()
+        n.start()
+        with n.client() as c:
+            c.put("new", b"value")
+            assert c.list_all() == ["new", "old"]
+        assert n.stop() == 0

@@ -35,7 +35,8 @@ void oc_node_wrote(void *arg) {
 void oc_node_needs_room(void *arg) {
     struct ocache_local_node *n = (struct ocache_local_node *)arg;
 
-    if (!atomic_exchange(&n->put_waits, true)) {
+    /* A put also waits when the log outruns its sync, which the reclaimer cannot help. */
+    if (oc_objects_reclaim_wanted(n->objects) && !atomic_exchange(&n->put_waits, true)) {
         pthread_mutex_lock(&n->lock);
         pthread_cond_broadcast(&n->changed);
         pthread_mutex_unlock(&n->lock);

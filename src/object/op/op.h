@@ -69,7 +69,7 @@ struct oc_op_meta {
     int64_t ttl_s;          /* from the start of the commit's second on; 0 or less: not set */
     /* Marks the default TTL, or expires_at_ms, as an expiry that no client set. */
     bool default_expiry;
-    uint64_t size_hint; /* the value has at least so many bytes; only used to refuse early */
+    uint64_t size_hint; /* at least so many bytes: to refuse early, and to choose a file */
     enum oc_op_if condition;
     uint64_t if_version;
     /* rewrite.c: a put without bytes that keeps the value file of `if_version`. Not forwarded. */

@@ -19,7 +19,8 @@
 /* Inodes that value files leave to segments, checkpoints and other users of the volume. */
 #define FILE_RESERVE_PART 16u
 #define FILE_RESERVE_MAX  4096u
-#define FILES_LOW_PART    8u /* with fewer of the inodes free, they limit the cap */
+#define FILES_LOW_PART    8u  /* with fewer of the inodes free, they limit the cap */
+#define FILES_FOR_LOG     64u /* with so many free, segments and checkpoints can go on */
 
 void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes,
                    const _Atomic uint64_t *value_files) {
@@ -70,8 +71,13 @@ static uint64_t cap_by_files(const struct oc_space *s, const struct oc_disk_spac
     if (left > (int64_t)(v->total_files / FILES_LOW_PART)) {
         return UINT64_MAX;
     }
+    uint64_t files = atomic_load(s->value_files);
+
+    if (left + (int64_t)files <= 0 && v->free_files >= FILES_FOR_LOG) {
+        return UINT64_MAX; /* others have taken the reserve, and no eviction brings it back */
+    }
     uint64_t used = atomic_load(&s->used);
-    uint64_t mean = used / oc_max(atomic_load(s->value_files), 1);
+    uint64_t mean = used / oc_max(files, 1);
     uint64_t segment_bytes = atomic_load(&s->moves) / 2;
 
     /* Without value files an inode holds a segment. A value file has more than a chunk. */
