@@ -14,12 +14,13 @@ class Weights:
     """Every parameter in this process, because a connector has no public way to the model."""
 
     def __init__(self) -> None:
+        gc.collect()  # A parameter that is freed later would count as changed.
         was_frozen = gc.get_freeze_count() > 0  # vLLM hides its objects from the collector.
         gc.unfreeze()
-        gc.collect()
-        found = [each for each in gc.get_objects() if issubclass(type(each), torch.nn.Parameter)]
+        objects = gc.get_objects()
         if was_frozen:
             gc.freeze()
+        found = [each for each in objects if issubclass(type(each), torch.nn.Parameter)]
         self._sums = [(weakref.ref(each), _checksum(each)) for each in found if not each.is_meta]
         if not self._sums:
             raise Error("basic mode cannot find the weights")
