@@ -205,12 +205,20 @@ static size_t tries_of(const struct cl_op *op) {
     return pinned || nodes < 2 ? 2 : nodes < CL_TRIES ? nodes : CL_TRIES;
 }
 
+/* A node that has missed a rotation rejects a token that the others accept. */
+static bool is_rejected_by_member(const struct cl_op *op, int code) {
+    return code == OC_E_UNAUTHENTICATED && op->client->cluster.node_count > 1 &&
+           op->addr == SIZE_MAX && !op->fed;
+}
+
 /* `delivered` covers reads; a put from memory or a deletion leaves the same behind when it is done
  * twice. For the others the second time would answer something else than the first. */
 static bool should_repeat(const struct cl_op *op, const struct oc_client_call *call, int code) {
-    if (code != OC_E_UNAVAILABLE || op->tries >= tries_of(op) || op->delivered || op->internal ||
-        op->client->freeing) {
+    if (op->tries >= tries_of(op) || op->delivered || op->internal || op->client->freeing) {
         return false;
+    }
+    if (code != OC_E_UNAVAILABLE) {
+        return is_rejected_by_member(op, code);
     }
     switch (op->kind) {
     case CL_PUT:
@@ -303,6 +311,8 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
     if (code == OC_E_UNAVAILABLE) {
         cl_failover_note(op, oc_client_call_answered(call));
         message = best_reason(op, call, message);
+    } else if (is_rejected_by_member(op, code)) {
+        cl_failover_note(op, true);
     }
     if (op->forced_code != 0) {
         cl_op_set_end(op, op->forced_code, oc_span_str(op->forced_text));
@@ -313,7 +323,7 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         return;
     } else if (should_repeat(op, call, code)) {
         forget_answer(op);
-        if (op->tries > 1 || !cl_cluster_park(op)) {
+        if (op->tries > 1 || code != OC_E_UNAVAILABLE || !cl_cluster_park(op)) {
             op_try(op);
         }
         return;

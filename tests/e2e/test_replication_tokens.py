@@ -5,6 +5,7 @@ import time
 
 import netns
 import pytest
+from cli import Cli
 from cluster import LONGEST_LEASE
 from history import build_release, close_all, replicas, start_together, verdicts, wait_for_verdicts
 from launch import request
@@ -136,6 +137,11 @@ def check_that_only_the_minority_stops(majority, minority):
     wait_for_verdicts(majority, [minority])
     assert (read(minority), minority.ready()) == ({503}, False)
     assert [read(node) for node in majority] == [{"second"}] * 2
+    # It routes to the minority, which rejects the new token.
+    cli, token = Cli(f"{majority[0].host}:{majority[0].grpc_port}"), majority[0].token_file
+    for key in KEYS:
+        cli.ok("--token-file", str(token), "put", key, "by a client")
+        assert cli.ok("--token-file", str(token), "get", key) == b"by a client"
     write(majority[1], "third")
     publish(minority, "new")
     settle([*majority, minority])
