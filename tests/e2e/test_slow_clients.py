@@ -143,8 +143,11 @@ def test_slow_clients_make_no_request_fail(route, clock, transfer):
             stack.enter_context(contextlib.closing(transfer(entry, slow_key)))
             for _ in range(CLIENTS)
         ]
-        for t in transfers:
+        for begun, t in enumerate(transfers, 1):
             next(t)
+            if transfer is http_upload and begun % 20 == 0:
+                # A burst may be refused. About 40 uploads still gather a chunk at the entry.
+                wait_for(lambda n=begun: owner.metrics()[STREAMS] >= n - 50, 120, "the uploads")
         if transfer is http_upload:
             wait_for(lambda: entry.metrics()[STREAMS] >= CLIENTS, 120, "all uploads")
         elif (transfer, entry) != (resp_download, owner):

@@ -298,8 +298,8 @@ static bool first_room(struct forwarded_put *op, size_t used, size_t more) {
     return true;
 }
 
-/* A slow client keeps its buffer for long. So once a quarter of the budget is used, the buffers of
- * large values hold little more than the bytes at hand. */
+/* A slow client keeps its last buffer for long. So once a quarter of the budget is used, a large
+ * value keeps only the end of the bytes at hand, in a small buffer, and the others leave. */
 static size_t fill_limit(const struct forwarded_put *op, size_t at_hand, uint64_t coming) {
     const struct oc_budget *budget = &op->w->svc->forward.budget;
     bool large = op->pc != NULL || oc_max(coming, op->meta.size_hint) > OC_FORWARD_BYTES;
@@ -307,7 +307,7 @@ static size_t fill_limit(const struct forwarded_put *op, size_t at_hand, uint64_
     if (!large || atomic_load_explicit(&budget->used, memory_order_relaxed) <= budget->limit / 4) {
         return OC_FORWARD_BYTES;
     }
-    return oc_min(oc_max(at_hand, SHORT_FILL_BYTES), OC_FORWARD_BYTES);
+    return oc_min(oc_max(oc_excess(at_hand, SHORT_FILL_BYTES), SHORT_FILL_BYTES), OC_FORWARD_BYTES);
 }
 
 /* After a buffer that is full, or the first. That one grows with the value, so that many puts of
