@@ -6,6 +6,6 @@ endif
 foreach name : names
   exe = executable('test_object_' + name, 'test_' + name + '.c', include_directories: inc,
     implicit_include_directories: false, dependencies: [object_dep, client_dep, cmocka_dep])
-  suites = ['unit', 'object'] + {'machine': ['kernel'], 'acceptance': ['slow']}.get(name, [])
+  suites = ['unit', 'object'] + {'machine': ['kernel'], 'acceptance': ['slow', 'one_thread']}.get(name, [])
   test('object ' + name, exe, suite: suites, timeout: name == 'acceptance' ? 600 : 120)
 endforeach
