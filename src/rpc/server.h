@@ -250,8 +250,9 @@ struct oc_loop *oc_rpc_worker_loop(const struct oc_rpc_worker *w);
 /* Hand a fresh connection over. */
 void oc_rpc_worker_accept(struct oc_rpc_worker *w, struct oc_tcp *tcp);
 /* Makes room for a new connection: ends the one that has had no call for the longest time, if that
- * is at least `idle_ms`. A request that is on its way over HTTP/2 is still served. */
-void oc_rpc_worker_close_idle(struct oc_rpc_worker *w, uint64_t idle_ms);
+ * is at least `idle_ms`, or `new_ms` before its first call. A request that is on its way over
+ * HTTP/2 is still served. */
+void oc_rpc_worker_close_idle(struct oc_rpc_worker *w, uint64_t idle_ms, uint64_t new_ms);
 /* GOAWAY on every connection; new streams are refused; `done` is called (once) when the last call
  * has ended or after timeout_ms, when what is left has been reset. */
 void oc_rpc_worker_drain(struct oc_rpc_worker *w, uint64_t timeout_ms, void (*done)(void *arg),

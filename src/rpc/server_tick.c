@@ -357,7 +357,7 @@ static void tick_conn(struct server_conn *conn) {
     }
 }
 
-void oc_rpc_worker_close_idle(struct oc_rpc_worker *w, uint64_t idle_ms) {
+void oc_rpc_worker_close_idle(struct oc_rpc_worker *w, uint64_t idle_ms, uint64_t new_ms) {
     struct server_conn *oldest = NULL;
 
     server_worker_now(w);
@@ -365,13 +365,15 @@ void oc_rpc_worker_close_idle(struct oc_rpc_worker *w, uint64_t idle_ms) {
         struct server_conn *conn = OC_CONTAINER(link, struct server_conn, link);
         bool is_leaving =
             conn->closing || conn->dead || conn->draining || conn->ending || conn->lingering;
+        bool is_new = conn->active_ns == conn->opened_ns;
 
         if (!is_leaving && conn->call_count == 0 &&
+            passed(w, conn->active_ns, is_new ? new_ms : idle_ms) &&
             (oldest == NULL || conn->active_ns < oldest->active_ns)) {
             oldest = conn;
         }
     }
-    if (oldest != NULL && passed(w, oldest->active_ns, idle_ms)) {
+    if (oldest != NULL) {
         server_conn_drain(oldest);
     }
 }

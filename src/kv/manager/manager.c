@@ -39,7 +39,7 @@ static void make_room_for_peers(void *worker) {
     oc_log_limited(OC_LOG_WARN,
                    "the peer port has reached its limit on connections; closing idle ones",
                    OC_F_STR("advice", "raise the limit on open files (ulimit -n)"));
-    oc_rpc_worker_close_idle(worker, OC_KV_CROWDED_IDLE_MS);
+    oc_rpc_worker_close_idle(worker, OC_KV_CROWDED_IDLE_MS, OC_KV_CROWDED_NEW_MS);
 }
 
 static int port_open(struct oc_kv_manager *m, struct oc_kv_port *port,

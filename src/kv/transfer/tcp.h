@@ -16,6 +16,8 @@
 #define OC_KV_LANE_IDLE_MS 30000u
 /* While others wait at a full port, a connection may be closed after it has idled this long. */
 #define OC_KV_CROWDED_IDLE_MS 20u
+/* The same before its first request, which follows a TLS handshake and is not sent again. */
+#define OC_KV_CROWDED_NEW_MS 500u
 
 #define OC_KV_READ_MAGIC 0x52564b4fu /* "OKVR" */
 struct oc_kv_read_request {

@@ -33,7 +33,7 @@ struct send_lane {
     unsigned silent_checks;
     struct oc_kv_uuid token; /* of its last read */
     bool has_lent;           /* pages for that read, which the socket may still have */
-    bool has_timers;         /* oc_tcp_shorten_timers has been called */
+    bool has_served;         /* a request */
 };
 
 static struct oc_span token_span(const struct oc_kv_uuid *token) {
@@ -212,8 +212,8 @@ static bool accept_request(struct send_lane *l) {
         l->end = l->at + rq->to;
         l->at += rq->from;
     }
-    if (!l->has_timers) {
-        l->has_timers = true;
+    if (!l->has_served) {
+        l->has_served = true;
         oc_tcp_shorten_timers(l->tcp, l->owner->ack_ms, rq->ack_ms);
     }
     l->token = rq->token;
@@ -367,12 +367,12 @@ static void close_idle_lanes(struct oc_letter *letter) {
     atomic_store(&thread->making_room, false);
     oc_list_each_safe (it, tmp, &thread->resting) {
         struct send_lane *l = OC_CONTAINER(it, struct send_lane, link);
+        uint64_t idle_ms = l->has_served ? OC_KV_CROWDED_IDLE_MS : OC_KV_CROWDED_NEW_MS;
 
-        if (closed == CLOSED_LANES ||
-            now_ns < l->rests_since_ns + OC_KV_CROWDED_IDLE_MS * OC_NS_PER_MS) {
+        if (closed == CLOSED_LANES) {
             return;
         }
-        if (oc_tcp_untaken(l->tcp) == 0) {
+        if (now_ns >= l->rests_since_ns + idle_ms * OC_NS_PER_MS && oc_tcp_untaken(l->tcp) == 0) {
             close_lane(l, false);
             closed++;
         }

@@ -2,12 +2,15 @@
 
 import os
 import resource
+import select
 import socket
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvpeers import KIB, PATIENT, join, new_chain, restored, wait_members
 from kvssd import empty_pool, ssd, wait_idle
+from kvtls import Pki
 
 BLOCK = 512 * KIB
 FLAGS = [*PATIENT, "--transport=tcp", "--transfer-threads=32", "--pooling=off"]
@@ -46,10 +49,28 @@ def test_idle_connections_keep_no_reader_out(kv, port):
     assert f"the {port} port has reached its limit" in a.log()
 
 
-def test_readers_that_need_more_connections_than_the_source_has_take_turns(kv):
-    etcd = kv.etcd()
-    source = kv.member(etcd, "s", "s", *FLAGS, **limited(256))
-    readers = join(kv, etcd, "abc", "s", *FLAGS)
+@pytest.mark.parametrize("port", ["peer", "transfer"])
+def test_a_full_port_gives_a_new_connection_time_for_its_handshake(kv, tmp_path, port):
+    transfer_port, tls = kv.reserve_port(), Pki(tmp_path).node("a").peer_flags("a")
+    flags = [*FLAGS, *tls, f"--transfer-port={transfer_port}"]
+    a = kv.member(kv.etcd(), "a", "a", *flags, **limited(256))
+    address = (a.host, a.grpc_port if port == "peer" else transfer_port)
+    start, ended = time.monotonic(), select.poll()
+    for _ in range(40):
+        ended.register(kv.enter_context(socket.create_connection(address)), select.POLLIN)
+    assert ended.poll(60_000)
+    assert time.monotonic() - start > 0.49  # OC_KV_CROWDED_NEW_MS, less a tick of the loop's clock
+
+
+@pytest.mark.parametrize("secure", [False, True], ids=["plain", "tls"])
+def test_readers_that_need_more_connections_than_the_source_has_take_turns(kv, tmp_path, secure):
+    etcd, pki = kv.etcd(), Pki(tmp_path)
+
+    def member(name, **options):
+        tls = pki.node(name).peer_flags(name) if secure else []
+        return kv.member(etcd, name, "s", *FLAGS, *tls, **options)
+
+    source, readers = member("s", **limited(256)), [member(name) for name in "abc"]
     wait_members(source, *readers)
     with ThreadPoolExecutor(len(readers)) as threads:
         for _ in range(2):
