@@ -357,6 +357,25 @@ static const char *given(const char *text) {
     return text[0] != '\0' ? text : NULL;
 }
 
+static struct oc_kv_security_config to_security_config(const struct orbitkv_options *v) {
+    return (struct oc_kv_security_config){
+        .peer_cert = v->peer_cert,
+        .peer_key = v->peer_key,
+        .peer_ca = v->peer_ca,
+        .node_id = v->node_id,
+        .http_cert = v->http_cert,
+        .http_key = v->http_key,
+        .http_token_file = v->http_token_file,
+        .etcd_tls = has_etcd_tls(v),
+        .etcd_cert = v->etcd_cert,
+        .etcd_key = v->etcd_key,
+        .etcd_ca = v->etcd_ca,
+        .etcd_user = v->etcd_user,
+        .etcd_password_file = v->etcd_password_file,
+        .events_token_file = v->events_token_file,
+    };
+}
+
 static struct oc_kv_shared_config to_shared_config(const struct orbitkv_options *v) {
     return (struct oc_kv_shared_config){.client = {.addrs = v->shared_addrs.items,
                                                    .addr_count = v->shared_addrs.count,
@@ -413,9 +432,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         .allowed_hosts = v->allowed_hosts,
         .metrics = v->metrics != 0,
         .remote_admin = v->remote_admin,
-        .security = {v->peer_cert, v->peer_key, v->peer_ca, v->node_id, v->http_cert, v->http_key,
-                     v->http_token_file, has_etcd_tls(v), v->etcd_cert, v->etcd_key, v->etcd_ca,
-                     v->etcd_user, v->etcd_password_file, v->events_token_file},
+        .security = to_security_config(v),
         .events = {has_events(v),
                    {v->events_addr, v->events_replay_addr, v->events_routers.items,
                     v->events_routers.count, NULL, 0},
