@@ -1,4 +1,12 @@
-/* The two sides of a move. */
+/* The two sides of a move. The README has a worked example. These invariants are asserted:
+ *
+ * 1. An area has one move at a time.
+ * 2. A move has at most the bytes that the rate limit and the sender's credit allow, or one block.
+ * 3. Only bytes that a peer has promised use up credit.
+ * 4. A bid is for whole blocks, and for at most one offer.
+ * 5. A bid exceeds the receiver's room only up to what the sender lacks. So a peer never evicts
+ *    just to even out room.
+ */
 #include "core/kv/pooling/moves.h"
 
 #include "base/clock.h"
@@ -6,9 +14,9 @@
 #include "base/plant.h"
 #include "core/kv/pooling/reserve.h"
 
-/* A chain stays with one peer unless another would evict blocks that are so many times as cold. */
+/* A chain stays with one peer unless another would evict blocks that are this much colder. */
 #define CHAIN_COLDER 1.25
-/* Of an area: the most that moves early, only to keep a conversation together. */
+/* To keep a conversation together, up to this fraction of an area moves before it has to. */
 #define REST_PART 4u
 /* Blocks move in while less than this part of the pool waits for the SSD. */
 #define UNWRITTEN_PART 4u
@@ -17,7 +25,8 @@
 
 /* ---- the sender ---- */
 
-/* It asks before it needs any, which tells the peers to send their notices. */
+/* An area probes its peers as soon as it is half full, because a probe also makes them start to
+ * send notices. After a refusal, it first admits enough new blocks to be worth another message. */
 bool oc_kv_area_wants_room(const struct oc_kv_area *a) {
     uint64_t capacity = oc_kv_area_capacity(a);
 
@@ -29,11 +38,19 @@ bool oc_kv_area_wants_room(const struct oc_kv_area *a) {
 }
 
 struct oc_kv_need oc_kv_area_need(const struct oc_kv_area *a, bool draining) {
-    return (struct oc_kv_need){oc_kv_area_capacity(a), oc_kv_area_room(a), draining,
-                               a->wanted_bytes > 0 ? a->wanted_bytes : oc_kv_reserve_bytes(a)};
+    struct oc_kv_need need = {.capacity_bytes = oc_kv_area_capacity(a),
+                              .room_bytes = oc_kv_area_room(a),
+                              .draining = draining,
+                              .wanted_bytes = a->wanted_bytes};
+
+    if (need.wanted_bytes == 0) { /* No request waits, so the goal is the reserve. */
+        need.wanted_bytes = oc_kv_reserve_bytes(a);
+    }
+    return need;
 }
 
-/* A request that waits may borrow, since its own blocks repay that. */
+/* The bytes that may move now. Each block that this host's engines save or fetch earns credit.
+ * While a request waits, one more pool may be spent, since that request's blocks will repay it. */
 static uint64_t credit_of(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
     int64_t credit = p->credit_bytes[a->share];
 
@@ -61,8 +78,8 @@ bool oc_kv_area_has_rest(const struct oc_kv_area *a) {
     return n != NULL && n->idle_since == a->moved_idle_since;
 }
 
-/* Where the SSD takes only some blocks, those hide the last copies after them. Evicting them a
- * little early loses nothing. */
+/* Only the coldest block can move. If that one also has a copy on an SSD, it is in the way of the
+ * last copies behind it. Evicting it a little early loses nothing. */
 static void evict_backed(const struct oc_kv_area *a) {
     if (a->level != OC_KV_LEVEL_POOL || oc_kv_area_last_level(a) != OC_KV_LEVEL_POOL) {
         return;
@@ -90,7 +107,7 @@ void oc_kv_pooling_update_need(struct oc_kv_pooling *p, struct oc_kv_area *a) {
 }
 
 bool oc_kv_pooling_sample(struct oc_kv_pooling *p, struct oc_kv_area *a, struct oc_kv_offer *o) {
-    OC_CHECK(o->count == 0 && a->moving_bytes == 0);
+    OC_CHECK(o->count == 0 && a->moving_bytes == 0); /* Invariant 1 */
     oc_kv_pooling_update_need(p, a);
     if (!oc_kv_area_wants_room(a) && !oc_kv_area_has_rest(a)) {
         return false;
@@ -174,12 +191,14 @@ void oc_kv_pooling_take_coldest(struct oc_kv_pooling *p, struct oc_kv_area *a, u
         oc_kv_copies_set_surplus(c, true);
         a->moving_bytes += oc_kv_pool_bytes(oc_kv_copies_namespace(c));
     }
+    OC_CHECK(o->count <= 1 || o->count * o->ns->block_bytes <= most_bytes); /* Invariant 2 */
     oc_kv_offer_reverse(o);
     oc_kv_offer_set_moving(o, true);
 }
 
 void oc_kv_pooling_moved(struct oc_kv_pooling *p, struct oc_kv_area *a, uint64_t placed_bytes,
                          uint64_t sent_bytes) {
+    OC_CHECK(sent_bytes <= placed_bytes); /* Invariant 3 */
     p->credit_bytes[a->share] -= (int64_t)sent_bytes;
     a->moving_bytes = oc_excess(a->moving_bytes, placed_bytes);
     oc_kv_pooling_wake_requests(p);
@@ -225,7 +244,8 @@ static const struct oc_kv_area *area_for_moves_in(const struct oc_kv_pooling *p,
     return &p->areas[oc_kv_area_last_level(&p->areas[OC_KV_LEVEL_POOL][ns->share])][ns->share];
 }
 
-/* The open questions are answered before a move can arrive. */
+/* Blocks that this host is about to ask a keeper about count as room, because they will be surplus
+ * before a move can arrive. */
 static uint64_t expected_room(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
     uint64_t room = oc_excess(oc_kv_area_room(a), oc_kv_area_unready(a));
 
@@ -265,7 +285,8 @@ static uint64_t evening_bytes(struct oc_kv_need need, uint64_t room_bytes, uint6
     return bytes >= oc_min(need.capacity_bytes / OC_KV_STEP_PART, most) ? bytes : 0;
 }
 
-/* After a restart it has evicted nothing yet, and its room is what its stop has copied. */
+/* A restarted host has evicted nothing yet. Its SSD is full if most of the room is surplus, which
+ * is what it sent to its peers at shutdown. */
 static bool is_full_ssd(const struct oc_kv_area *a) {
     uint64_t free_bytes = oc_excess(oc_kv_area_room(a), oc_kv_area_surplus(a));
 
@@ -304,6 +325,8 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
     uint64_t bytes = oc_max(oc_min(bid.room_bytes + colder.bytes, lack),
                             evening_bytes(need, bid.room_bytes, block));
 
+    OC_CHECK(bytes <= OC_KV_OFFER_BLOCKS * block);      /* Invariant 4 */
+    OC_CHECK(bytes <= bid.room_bytes || bytes <= lack); /* Invariant 5 */
     bid.coldness = colder.warmest;
     bid.accepted_bytes = bytes / block * o->ns->block_bytes;
     return bid;
