@@ -76,14 +76,14 @@ def data_of(body):
     return b"".join(pieces)
 
 
-def grpc_download(node, key):
+def grpc_download(node, key, value=VALUE):
     with h2raw.Peer(node.grpc_port, (h2raw.INITIAL_WINDOW_SIZE, 1000)) as peer:
         peer.call(1, "/cache.CacheService/Get", h2raw.field(1, key.encode()))
         peer.read(lambda: 1 in peer.answers and peer.answers[1].data, 120)
         yield
         peer.send(h2raw.window_update(0, 1 << 30) + h2raw.window_update(1, 1 << 30))
         answer = peer.answer(1, 120)
-        assert (answer.status, data_of(answer.data)) == (0, VALUE)
+        assert (answer.status, data_of(answer.data)) == (0, value)
 
 
 def http_upload(node, key):
@@ -160,3 +160,19 @@ def test_slow_clients_make_no_request_fail(route, clock, transfer):
         for t in transfers[::13]:  # the others are reset
             assert next(t, "ended") == "ended"
     wait_for(lambda: owner.metrics()[BULK] == 0, 60, "all buffers to return")
+
+
+@pytest.mark.long
+@pytest.mark.xfail(strict=True, reason="a value of one record cannot be sent in parts")
+def test_slow_downloads_of_medium_values_are_not_cut_off(new_node):
+    node, value = new_node(*ARGS), VALUE[:200_000]  # There are 25 buffers for such values.
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(node.client()).put("image", value)
+        transfers = [
+            stack.enter_context(contextlib.closing(grpc_download(node, "image", value)))
+            for _ in range(40)
+        ]
+        for t in transfers:
+            next(t)
+        for t in transfers:
+            assert next(t, "ended") == "ended"
