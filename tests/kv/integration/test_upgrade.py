@@ -86,7 +86,15 @@ def older(request):
 
 EVERY_RELEASE = pytest.mark.parametrize(
     "older",
-    ["previous", "released", "first_shared", "first_pooled", "first_lending", "first_descriptors"],
+    [
+        "previous",
+        "released",
+        "first_shared",
+        "first_pooled",
+        "first_lending",
+        "first_descriptors",
+        "last_unstriped",
+    ],
     indirect=True,
 )
 
@@ -466,7 +474,7 @@ def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest,
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("older", ["previous", "first_pooled", "last_unstriped"], indirect=True)
+@EVERY_RELEASE
 def test_only_new_managers_stripe_between_them(kv, older):
     kv.control_clock()
     etcd, flags = kv.etcd(), [LONG_LEASE, "--transfer-threads=4"]
