@@ -16,7 +16,7 @@ from typing import Any
 
 from .._client.cache import Namespace
 from .._client.errors import Error
-from . import _doctor_engines, _identities
+from . import _doctor_engines, _identities, _peer_reads
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
 from ._status import address_problems, stray_problem
 
@@ -171,10 +171,12 @@ def _check_catalog(manager: Manager, cluster: dict[str, Any]) -> None:
     manager.at(manager.address, timeout_s=40).call("POST", "/cache/sync")
 
 
-def _check_peer(manager: Manager, node_id: str) -> None:
+def _check_peer(manager: Manager, node_id: str, reads: _peer_reads.Reads | None) -> str | None:
+    """The test block is too small to show a peer's speed, so the engines' reads tell that."""
     reply = manager.call("POST", f"/cache/probe?node={node_id}", accept=(200, 502))
     if "step" in reply:
         raise Failure(f"{_ADVICE[reply['step']]} ({reply['error']})")
+    return _peer_reads.slowness(reads)
 
 
 def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Check]]:
@@ -205,8 +207,10 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
         yield "shared tier", lambda: _check_shared(manager, blocks())
     if (cluster := status["cluster"]) and not status["problem"]:
         yield "catalog", lambda: _check_catalog(manager, cluster)
-        for node_id in sorted({m["node_id"] for m in cluster["members"]} - {cluster["node_id"]}):
-            yield f"peer {node_id}", functools.partial(_check_peer, manager, node_id)
+        reads = {member["node_id"]: member.get("recent_reads") for member in cluster["members"]}
+        for node_id in sorted(reads.keys() - {cluster["node_id"]}):
+            check = functools.partial(_check_peer, manager, node_id, reads[node_id])
+            yield f"peer {node_id}", check
 
 
 def run(args: argparse.Namespace) -> int:

@@ -194,6 +194,12 @@ def printable(value: object) -> str:
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in str(value))
 
 
+def name_list(nodes: list[str], shown: int = 5) -> str:
+    if len(nodes) > shown:
+        return f"{', '.join(sorted(nodes)[:shown])} and {len(nodes) - shown} more"
+    return ", ".join(sorted(nodes))
+
+
 def size(nbytes: float) -> str:
     for unit in ("B", "KiB", "MiB", "GiB"):
         if nbytes < 1024:

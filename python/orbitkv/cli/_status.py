@@ -14,10 +14,19 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from ._manager import Failure, Manager, percent, print_table, printable, shards_by_node, size
+from . import _peer_reads
+from ._manager import (
+    Failure,
+    Manager,
+    name_list,
+    percent,
+    print_table,
+    printable,
+    shards_by_node,
+    size,
+)
 from ._placement import print_hosts
 
-_NAMES_SHOWN = 5
 _NAMESPACES_SHOWN = 20
 _GAUGES = {
     "pool_used_bytes": "pool_used_bytes",
@@ -45,7 +54,7 @@ def address_problems(cluster: dict[str, Any]) -> list[str]:
     for member in cluster["members"]:
         nodes[member["endpoint"]].append(member["node_id"])
     return [
-        f"{_names(names)} have the same address, {address}; give each an --addr that peers reach"
+        f"{name_list(names)} have the same address, {address}; give each an --addr that peers reach"
         for address, names in sorted(nodes.items())
         if len(names) > 1
     ]
@@ -55,15 +64,9 @@ def stray_problem(cluster: dict[str, Any] | None) -> str | None:
     if not cluster or not (nodes := cluster.get("placement", {}).get("never_joined")):
         return None
     return (
-        f"none of the listed catalog nodes ({_names(nodes)}) has ever joined the cluster "
+        f"none of the listed catalog nodes ({name_list(nodes)}) has ever joined the cluster "
         f"'{cluster['name']}'; check --cluster-name, --etcd-endpoints and --catalog-nodes"
     )
-
-
-def _names(nodes: list[str]) -> str:
-    if len(nodes) > _NAMES_SHOWN:
-        return f"{', '.join(sorted(nodes)[:_NAMES_SHOWN])} and {len(nodes) - _NAMES_SHOWN} more"
-    return ", ".join(sorted(nodes))
 
 
 def _reported_problems(members: Iterable[dict[str, Any]]) -> list[str]:
@@ -73,7 +76,7 @@ def _reported_problems(members: Iterable[dict[str, Any]]) -> list[str]:
             reporters[problem].append(member["node_id"])
         if problem := member.get("stray_problem"):
             reporters[problem].append(member["node_id"])
-    return [f"{text} (seen from {_names(nodes)})" for text, nodes in sorted(reporters.items())]
+    return [f"{text} (seen from {name_list(nodes)})" for text, nodes in sorted(reporters.items())]
 
 
 def _count_engines(instances: Iterable[str]) -> int:
@@ -96,6 +99,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
             for peer in (status["cluster"] or {}).get("members", [])
             if "link_problem" in peer
         ],
+        "peer_reads": _peer_reads.reads_by_peer((status["cluster"] or {}).get("members", [])),
         "stray_problem": stray_problem(status["cluster"]),
         "ssd_problems": status.get("ssd_problems", []),
         "shared_tier": status.get("shared"),
@@ -154,6 +158,9 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     own = members.setdefault(cluster["node_id"], {"node_id": cluster["node_id"]})
     own.update(_figures(manager, status))
     namespaces = [row for member in members.values() for row in member.pop("namespaces", [])]
+    readers = {name: member.pop("peer_reads", None) for name, member in members.items()}
+    for member in members.values():
+        member.pop("recent_reads", None)  # That is only one reader's view of it.
     return {
         "version": status["version"],
         "cluster": cluster["name"],
@@ -163,6 +170,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
         "catalog_nodes": shards_by_node(cluster),
         "next_placement": cluster.get("placement", {}).get("next"),
         "absent_catalog_nodes": absent,
+        "peer_reads": _peer_reads.summarize(readers),
         "sharing_problems": address_problems(cluster) + _reported_problems(members.values()),
     }
 
@@ -255,6 +263,7 @@ def _print(result: dict[str, Any]) -> None:
         if misses := sum((Counter(m.get(key, {})) for m in members), Counter[str]()):
             print()
             print_table([("MISS REASON", unit), *misses.most_common()])
+    _peer_reads.print_summary(result["peer_reads"])
     for problem in result["sharing_problems"]:
         print("\n" + printable(problem))
     for member in members:

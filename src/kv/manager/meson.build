@@ -9,6 +9,6 @@ kv_manager_lib = static_library('oc_kv_manager',
   files('drop.c', 'engines.c', 'feed.c', 'footprint.c', 'handoff.c', 'leases.c', 'manager.c', 'notifier.c', 'probe.c', 'requests.c',
     'retention_wire.c', 'security.c', 'session.c', 'stage.c', 'tenants.c'),
   files('cache/cache.c', 'cache/copies.c', 'cache/hints.c', 'cache/metrics.c', 'cache/restore.c', 'cache/upkeep.c'),
-  files('http/hint_routes.c', 'http/http.c', 'http/namespaces.c', 'http/placement.c', 'http/prefix.c', 'http/status.c'), kv_ui_sources,
+  files('http/hint_routes.c', 'http/http.c', 'http/namespaces.c', 'http/peer_reads.c', 'http/placement.c', 'http/prefix.c', 'http/status.c'), kv_ui_sources,
   include_directories: inc, implicit_include_directories: false, dependencies: kv_manager_deps)
 kv_manager_dep = declare_dependency(link_with: kv_manager_lib, dependencies: kv_manager_deps)

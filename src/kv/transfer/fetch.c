@@ -156,6 +156,7 @@ static enum oc_kv_attempt report(struct oc_kv_fetch *f, enum oc_kv_miss miss) {
                        OC_F_STR("reason", oc_kv_miss_name(miss)));
     }
     oc_kv_peer_account(peer);
+    oc_history_count_fetch(&peer->history, status == OC_KV_FETCH_ERROR, now_ns(f));
     if (status == OC_KV_FETCH_OK) {
         oc_speed_fetched(&peer->speed, f->read.count * f->fill.ns->block_bytes,
                          now_ns(f) - f->start_ns, false);
@@ -378,6 +379,9 @@ static void start_read(struct oc_kv_fetch *f) {
         oc_kv_fetch_finish(f, OC_KV_MISS_POOL_FULL);
         return;
     }
+    oc_kv_peer_account(f->peer);
+    oc_history_begin_read(&f->peer->history, f->peer->pulse.rtt_ns);
+    f->peer->transport = f->transport;
     enter(f, OC_KV_READ);
     f->read.done = on_read;
     f->read.series = f->plan.series;

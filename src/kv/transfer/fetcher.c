@@ -55,6 +55,8 @@ void oc_kv_peer_account(struct oc_kv_peer *peer) {
     peer->pending_bytes -= bytes;
     oc_speed_add(&peer->speed, bytes, now_ns - peer->busy_ns, peer->pulse.rtt_ns, now_ns);
     peer->busy_ns = now_ns;
+    peer->peers->received_bytes += bytes;
+    oc_history_add(&peer->history, bytes, peer->peers->received_bytes, now_ns);
 }
 
 void oc_kv_fetcher_measure(struct oc_kv_fetcher *fetcher, const struct oc_kv_uuid *owner) {
@@ -68,6 +70,9 @@ void oc_kv_fetcher_measure(struct oc_kv_fetcher *fetcher, const struct oc_kv_uui
 void oc_kv_fetch_retire(struct oc_kv_fetch *f) {
     oc_kv_fill_unlist(&f->fill);
     if (f->peer != NULL) {
+        if (f->stage == OC_KV_READ) {
+            oc_history_end_read(&f->peer->history); /* its report has counted the time */
+        }
         oc_list_remove(&f->peer_link);
         f->peer->pending_bytes -= f->pending_bytes;
         if (f->polls) {

@@ -41,6 +41,8 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
       "Connections opened to check whether a peer responds.")                                      \
     X(COUNTER, STALLS, "orbitkv_peer_stalls_total",                                                \
       "Times that a peer stopped answering (--peer-stall-ms).")                                    \
+    X(GAUGE, SLOW_PEERS, "orbitkv_slow_peers",                                                     \
+      "Peers that send much more slowly than the others. /status names them.")                     \
     X(COUNTER, GRANT_WAITS, "orbitkv_transfer_grant_waits_total",                                  \
       "Authorizations that waited for the transfer budget.")                                       \
     X(GAUGE, GRANT_QUEUE, "orbitkv_transfer_grant_queue",                                          \

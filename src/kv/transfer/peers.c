@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/minmax.h"
 #include "base/plant.h"
+#include "kv/transfer/review.h"
 
 /* Beyond either limit, a peer's new ping takes the place of its oldest. */
 #define PEER_PINGS_MAX   32u
@@ -276,6 +277,7 @@ static void on_survey(struct oc_timer *timer) {
             send_ping(oldest[i]);
         }
     }
+    oc_kv_peers_review(p);
 }
 
 void oc_kv_peers_survey(struct oc_kv_peers *p) {

@@ -3,6 +3,7 @@
 #define OC_KV_TRANSFER_PEERS_H
 
 #include "core/kv/pooling/drain.h"
+#include "core/kv/ticket/history.h"
 #include "core/kv/ticket/speed.h"
 #include "kv/transfer/transfer.h"
 
@@ -29,6 +30,10 @@ struct oc_kv_peer {
     unsigned revocations; /* the attempts that are left to tell it of one */
     uint64_t revoke_ns;   /* the next of them is not before this time */
 
+    /* These belong to review.c. */
+    struct oc_history_verdict verdict;
+    bool logged_slow;
+
     /* The rest belongs to the fetcher. */
     unsigned fetches;       /* they keep it from being freed */
     unsigned polling;       /* of those: it has refused them, so it owes them no progress */
@@ -39,6 +44,8 @@ struct oc_kv_peer {
     uint64_t avoid_ns;       /* do not use it before this time */
     uint64_t suspect_ns;     /* its last fetch failed: prefer other owners until then */
     unsigned failed_fetches; /* since the last successful one */
+    struct oc_history history;
+    enum oc_transport transport; /* of its last read */
 };
 
 struct oc_kv_peers {
@@ -46,6 +53,7 @@ struct oc_kv_peers {
     struct oc_map by_incarnation;
     struct oc_list all, watched;
     unsigned ping_count;
+    uint64_t received_bytes; /* from all of them, ever */
     struct oc_timer survey;
     bool stopped;
 };

@@ -489,3 +489,20 @@ def test_only_new_managers_stripe_between_them(kv, older):
                 read_in_mixed_cluster(blocks, keys, data)
         assert (b.metric("orbitkv_transfer_striped_bytes_total") > 0) == stripes
     assert a.metric("orbitkv_transfer_zero_copy_bytes_total") > 5 * 2048 * KIB
+
+
+def test_the_figures_on_peers_are_partial_beside_a_manager_that_has_none(kv, last_unstriped):
+    etcd = kv.etcd()
+    new = kv.member(etcd, "new", ["new"], *PATIENT)
+    old = kv.member(etcd, "old", ["new"], *PATIENT, start=False)
+    start_as(old, older_binary(last_unstriped))
+    for source, reader in (old, new), (new, old):
+        reader.wait_metric("orbitkv_membership_members", 2)
+        source.wait_metric("orbitkv_membership_members", 2)
+        read_new_chain(source, reader)
+    for asked in (new, old):
+        reads = json.loads(run(asked, "status", "--json").stdout)["peer_reads"]
+        assert (reads["partial"], reads["missing"]) == (True, ["old"])
+        assert [(peer["node_id"], peer["bytes"]) for peer in reads["peers"]] == [("old", 4 * KIB)]
+        assert "peers are partial: they lack the reads of old\n" in run(asked, "status").stdout
+    assert [run(asked, "doctor").returncode for asked in (new, old)] == [0, 0]

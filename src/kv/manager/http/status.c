@@ -3,6 +3,7 @@
 
 #include <sys/resource.h>
 
+#include "kv/manager/http/peer_reads.h"
 #include "kv/manager/http/placement.h"
 #include "kv/manager/session.h"
 #include "server/build_info.h"
@@ -65,10 +66,11 @@ static json_t *member_list(const struct oc_kv_manager *m) {
 
     for (size_t at = 0; (member = oc_kv_members_next(members, &at)) != NULL;) {
         (void)json_array_append_new(
-            list, json_pack("{s:s,s:s,s:I,s:i,s:i,s:o*}", "node_id", member->node_id, "endpoint",
-                            member->endpoint, "epoch", (json_int_t)member->epoch, "http_port",
-                            (int)member->http_port, "protocol", (int)oc_kv_member_version(member),
-                            "link_problem", link_problem(m, member)));
+            list, json_pack("{s:s,s:s,s:I,s:i,s:i,s:o*,s:o}", "node_id", member->node_id,
+                            "endpoint", member->endpoint, "epoch", (json_int_t)member->epoch,
+                            "http_port", (int)member->http_port, "protocol",
+                            (int)oc_kv_member_version(member), "link_problem",
+                            link_problem(m, member), "recent_reads", oc_kv_peer_reads(m, member)));
     }
     return list;
 }
