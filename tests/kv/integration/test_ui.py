@@ -59,6 +59,35 @@ def test_a_browser_shows_members_hits_and_names_as_text(kv):
 
 
 @pytest.mark.browser
+def test_a_phone_leads_with_the_token_hit_rate_and_counts_each_miss_once(kv):
+    etcd = kv.etcd()
+    manager = kv.member(etcd, "a", "a", f"--ssd-cache-path={kv.directory}/ssd")
+    cache, keys = manager.connect(instance="engine-" * 8), hashes(4)
+    blocks = cache.namespace("model", 1024, model="organization/" + "Long-Name" * 8)
+    blocks.save(keys[:3], bytes(3072))
+    assert blocks.restore(keys, bytearray(4096)) == 3
+    cache.count_prompt(80, 48)
+    manager.wait_metric("orbitkv_prompt_wanted_tokens_total", 80)
+    for tier in ("ssd", "remote"):
+        assert manager.metric(f"orbitkv_{tier}_misses_total", reason="not_found") == 1
+    page_of = runpy.run_path(str(ROOT / "tests/e2e/browser_page.py"))["Page"]
+    with page_of(f"http://{manager.host}:{manager.http_port}/ui", 390) as page:
+        figures = wait_for(lambda: page.text("#figures"), "the figures")
+        assert figures.startswith("Token hit rate 60.0 % Block hit rate 75.0 % From DRAM 75.0 %")
+        assert re.fullmatch(r"not_cached [^\d]+ 1 100.0 %", page.text("#misses tbody"))
+        assert "not_found" not in page.text()
+        for width in (320, 390, 1280):
+            page.resize(width)
+            assert page.overflowing() == []
+
+
+def test_the_page_explains_every_reason_for_a_miss(manager):
+    reasons = re.findall(r'miss_reasons_total\{reason="(\w+)"', manager.get("/metrics")[1])
+    table = re.search(r"MISS_REASONS = \{(.*?)\};", manager.get("/ui/page.js")[1], re.DOTALL)[1]
+    assert re.findall(r'(\w+): "', table) == reasons
+
+
+@pytest.mark.browser
 def test_a_browser_asks_for_a_token(kv):
     browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
     (kv.directory / "tokens").write_text("secret\n")

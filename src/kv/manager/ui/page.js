@@ -3,6 +3,10 @@
   const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300, NAMESPACES = 20;
   const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
+  const MISS_REASONS = { not_cached: "No tier had the block, or an earlier one of its prefix.", budget: "The query budget had no room.",
+    pool_full: "The whole pool was pinned.", deadline: "The block would have arrived too late.", cancelled: "The engine cancelled the query.",
+    ssd_failed: "The SSD tier failed or stalled.", peer_failed: "A peer failed or stalled.", shared_failed: "The shared tier failed or was skipped." };
+  const speed = (v) => bytes(v) + "/s";
   let samples = [], token = "";
   try { token = sessionStorage.getItem("orbitkv-token") || ""; } catch { /* storage is turned off */ }
 
@@ -21,9 +25,12 @@
     return (name) => series.get(name) || [];
   }
   const total = (metrics, name) => sum(metrics(name).map(([, value]) => value));
+  // On a phone, a table of the class "stack" shows each cell with the title of its column.
   function fill(id, rows) {
+    const titles = [...$(id).tHead.rows[0].cells].map((cell) => cell.textContent);
     $(id).tBodies[0].replaceChildren(...rows.map((cells) => {
       const row = node("tr");
+      cells.forEach((cell, i) => cell.setAttribute("data-label", titles[i]));
       row.append(...cells);
       return row;
     }));
@@ -34,30 +41,43 @@
     const share = (blocks) => (asked > 0 ? percent(blocks / asked) : "–");
     const hits = metrics(TIERS).filter(([tier]) => tier !== "miss" && (shared || tier !== "shared"));
     const wanted = value("prompt_wanted_tokens_total");
-    const usable = wanted > 0 ? [["Usable hits, of prompt tokens", percent(value("prompt_usable_tokens_total") / wanted)]] : [];
-    facts($("figures"), [["Blocks queried", count(asked)], ["Hit ratio", share(sum(hits.map(([, blocks]) => blocks)))],
-      ...usable, ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
+    facts($("figures"), [["Token hit rate", wanted > 0 ? percent(value("prompt_usable_tokens_total") / wanted) : "–"],
+      ["Block hit rate", share(sum(hits.map(([, blocks]) => blocks)))], ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
+    const tokens = wanted > 0 ? `Engines looked up ${count(wanted)} prompt tokens that they lacked.` : "No engine has reported its prompt tokens.";
+    $("figures-note").textContent = `${tokens} The sources are shares of ${count(asked)} queried blocks.`;
     const ssdBytes = value("ssd_capacity_bytes");
     facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
       ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],
       ["Retained", `${bytes(value("pool_retained_bytes"))} in ${count(value("retentions"))} retention(s)`], ["Blocks evicted", count(value("cache_block_evictions_total"))],
       ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"], ["GPUs", count(value("gpus"))],
       ...(shared ? [["Shared tier", `${bytes(value("shared_read_bytes_total"))} read, ${bytes(value("shared_write_bytes_total"))} written`]] : [])]);
-    const misses = [...metrics("orbitkv_remote_misses_total"),
-      ...["ssd", "shared"].flatMap((tier) => metrics(`orbitkv_${tier}_misses_total`).map(([reason, n]) => [`${tier}_${reason}`, n]))]
-      .filter(([, queries]) => queries > 0);
+  }
+
+  function drawMisses(metrics) {
+    const misses = metrics("orbitkv_cache_block_miss_reasons_total").filter(([, blocks]) => blocks > 0), all = sum(misses.map(([, blocks]) => blocks));
     $("misses-box").hidden = misses.length === 0;
-    facts($("misses"), misses.map(([reason, queries]) => [reason, count(queries)]));
+    fill("misses", misses.sort((a, b) => b[1] - a[1]).map(([reason, blocks]) => {
+      const name = node("td", { class: "name" }, reason);
+      name.append(node("span", { class: "addr" }, MISS_REASONS[reason] || ""));
+      return [name, node("td", { class: "num" }, count(blocks)), node("td", { class: "num" }, percent(blocks / all))];
+    }));
+    // Each tier counts a block that it lacks as not_found, which is no failure.
+    const failures = ["remote", "ssd", "shared"].flatMap((tier) => metrics(`orbitkv_${tier}_misses_total`)
+      .filter(([reason, queries]) => reason !== "not_found" && queries > 0).map(([reason, queries]) => [`${TIER_NAMES[tier]}: ${reason}`, count(queries)]));
+    $("failures-box").hidden = failures.length === 0;
+    facts($("failures"), failures);
   }
 
   function drawTraffic(metrics) {
-    const names = [TIERS, "orbitkv_cache_block_hits_total", "orbitkv_load_bytes_total", "orbitkv_save_bytes_total", "orbitkv_remote_fetch_bytes_total"];
+    const names = [TIERS, "orbitkv_cache_block_hits_total", "orbitkv_load_bytes_total", "orbitkv_save_bytes_total", "orbitkv_remote_fetch_bytes_total",
+      "orbitkv_prompt_wanted_tokens_total", "orbitkv_prompt_usable_tokens_total"];
     const sample = [performance.now(), ...names.map((name) => total(metrics, name))];
     const restarted = samples.length > 0 && samples.at(-1).some((value, i) => value > sample[i]);
     samples = restarted ? [sample] : [...samples.slice(-SAMPLES), sample];
-    const growth = (i) => samples.slice(1).map((s, k) => s[i] - samples[k][i]), ms = growth(0), asked = growth(1);
-    const rate = (i) => growth(i).map((value, k) => (1000 * value) / Math.max(ms[k], 1)), speed = (v) => bytes(v) + "/s";
-    drawChart("hits", [growth(2).map((hits, k) => (asked[k] > 0 ? hits / asked[k] : null))], ms, percent, 1);
+    const growth = (i) => samples.slice(1).map((s, k) => s[i] - samples[k][i]), ms = growth(0);
+    const rate = (i) => growth(i).map((value, k) => (1000 * value) / Math.max(ms[k], 1));
+    const ratio = (hits, asked) => asked.map((all, k) => (all > 0 ? Math.min(hits[k] / all, 1) : null));
+    drawChart("hits", [ratio(growth(7), growth(6)), ratio(growth(2), growth(1))], ms, percent, 1);
     drawChart("engines", [rate(3), rate(4)], ms, speed);
     drawChart("peers", [rate(5)], ms, speed);
   }
@@ -83,6 +103,11 @@
         ["Already on peers", bytes(drain.duplicate_bytes)], ["Refused by peers", bytes(drain.refused_bytes)], ["Left", bytes(drain.left_bytes)]] : [])]);
   }
 
+  function stateOf(member) {
+    if (!member) return node("td", { class: "state bad" }, "✕ absent");
+    return member.recent_reads.slow ? node("td", { class: "state bad" }, "▲ slow") : node("td", { class: "state" }, "● member");
+  }
+
   // Returns the catalog nodes that are absent.
   function drawMembers(cluster) {
     const members = new Map(cluster.members.map((m) => [m.node_id, m]));
@@ -96,9 +121,12 @@
         addr.append(member.http_port && id !== cluster.node_id ? node("a", { href, rel: "noreferrer" }, member.endpoint) : member.endpoint);
       }
       name.append(addr);
-      return [name, node("td", { class: member ? "state" : "state bad" }, member ? "● member" : "✕ absent"),
-        node("td", { class: "num" }, String(shards.get(id) || 0))];
+      const reads = member?.recent_reads, figures = [String(shards.get(id) || 0), reads?.bytes ? bytes(reads.bytes) : "–",
+        reads?.bytes_per_second ? speed(reads.bytes_per_second) : "–", reads?.fetches ? `${count(reads.failures)} of ${count(reads.fetches)}` : "–"];
+      return [name, stateOf(member), ...figures.map((text) => node("td", { class: "num" }, text))];
     }));
+    const seconds = cluster.members[0]?.recent_reads.window_seconds;
+    $("members-note").textContent = seconds ? `The figures cover this manager's reads from each member in the last ${ago(seconds)}.` : "";
     return ids.filter((id) => !members.has(id));
   }
 
@@ -118,6 +146,9 @@
     const warnings = [...(gpus?.problems || []).map((p) => "GPU: " + p), ...(rdma?.problems || []).map((p) => "Peers: " + p)];
     warnings.push(...(shared?.problems || []).map((p) => "Shared tier: " + p));
     warnings.push(...(ssd_problems || []).map((p) => "SSD tier: " + p));
+    for (const { node_id, recent_reads: reads } of (cluster?.members || []).filter((m) => m.recent_reads.slow)) {
+      warnings.push(`${node_id} is slow: it sends ${speed(reads.bytes_per_second)}, and the median peer ${speed(reads.median_bytes_per_second)}; check its network link and its load`);
+    }
     if (cluster?.placement.never_joined) warnings.push(`None of the listed catalog nodes (${cluster.placement.never_joined.join(", ")}) has ever joined this cluster; check --cluster-name`);
     if (staging) warnings.push(`Staging: ${staging.engines} engine process(es) copy through host memory, which is slower: ${staging.reason}`);
     $("warnings").hidden = warnings.length === 0;
@@ -140,6 +171,7 @@
       notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
       drawWarnings(status);
       drawFigures(metrics, status.shared);
+      drawMisses(metrics);
       drawTraffic(metrics);
       drawCurve(metrics);
       drawPooling(cluster?.pooling, metrics);
