@@ -11,6 +11,7 @@ import dataclasses
 import logging
 import math
 import threading
+import time
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, TypeVar
@@ -20,6 +21,8 @@ from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransferResu
 
 from .._adapter.cuts import Located
 from .._adapter.hints import read_hints
+from .._adapter.reasons import Reason
+from .._adapter.request_line import Stop
 from .._adapter.store import find, or_else
 from .._client.chains import Chain
 from .._client.errors import RateLimitedLog
@@ -35,6 +38,7 @@ from ._metrics import count_skipped_tokens
 from ._mode import report_full
 from ._options import SGLangOptions
 from ._portable import PortablePool
+from ._request_log import LookupResult, RequestLog, RequestTrace
 from ._slow_hits import SlowHits
 from ._weights import WEIGHTS
 
@@ -58,6 +62,7 @@ class Lookup:
     start_tokens: int
     may_skip: bool = False  # Whether a slow hit is recomputed.
     attention_pages: int = 0  # Those found, whether or not a window or a state follows them.
+    trace: RequestTrace | None = None
 
 
 class _Found(NamedTuple):
@@ -67,6 +72,7 @@ class _Found(NamedTuple):
     reach: int
     sources: bytes
     forecasts: Sequence[Forecast]
+    has_failed: bool = False
 
     @property
     def pages(self) -> int:
@@ -119,9 +125,11 @@ class PageCache:
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
         # The pools of which a hit needs every page. SGLang's lookups name them.
         self._chained_pools = frozenset([FIRST_POOL])
-        self._page_tokens = 0
+        self.page_tokens = 0
         self._counted: collections.OrderedDict[object, None] = collections.OrderedDict()
         self._counted_lock = threading.Lock()
+        self._is_first_rank = config.tp_rank == config.pp_rank == config.attn_cp_rank == 0
+        self.request_log = RequestLog(self._is_first_rank)
         self.drops = DropGuard(self._cache.drop_mark)
         # By request id. The plug-in keeps each alive as long as its request.
         self.lookups: weakref.WeakValueDictionary[object, Lookup] = weakref.WeakValueDictionary()
@@ -160,7 +168,7 @@ class PageCache:
     def _identify(self, first_pool: Any) -> dict[str, object]:
         """Returns the engine's identity, and begins to follow its weights and adapters."""
         identity = engine_identity(self._config, first_pool, self._options, WEIGHTS.loaded_after_ns)
-        self._page_tokens = first_pool.page_size
+        self.page_tokens = first_pool.page_size
         has_fingerprint = bool(self._options.model_fingerprint)
         adapters = ADAPTERS.attach(has_fingerprint)
         WEIGHTS.attach([*loaded_files(identity), *adapters], self._options)
@@ -207,8 +215,8 @@ class PageCache:
 
         Only a request's first lookup counts, because SGLang repeats a miss while it is queued.
         """
-        config, tokens = self._config, self._page_tokens
-        if config.tp_rank != 0 or config.pp_rank != 0 or config.attn_cp_rank != 0:
+        tokens = self.page_tokens
+        if not self._is_first_rank:
             return
         if request_id is not None:
             with self._counted_lock:
@@ -226,14 +234,36 @@ class PageCache:
         self, request_id: object, keys: list[bytes], transfers: Sequence[Any], lookup: Lookup | None
     ) -> Any:
         """SGLang takes the longest prefix that all ranks can restore, so this lists them all."""
-        found = self._call(lambda: self._find(keys, transfers), [_Found(FIRST_POOL, 0, b"", ())])
+        started_s, failure = time.monotonic(), _Found(FIRST_POOL, 0, b"", (), has_failed=True)
+        found = self._call(lambda: self._find(keys, transfers), [failure])
         whole = result = _restorable_by_all(found, len(keys))
         if lookup is not None and lookup.may_skip and found[0].sources:
             limit = or_else(lambda: self._pages_worth_loading(keys, found, lookup), len(keys))
             if limit < whole.kv_hit_pages:
                 result = _restorable_by_all(found, limit)
         self._count_lookup(request_id, len(keys), result.kv_hit_pages, whole.kv_hit_pages)
+        if lookup is not None and lookup.trace is not None:
+            pages, seconds = result.kv_hit_pages, time.monotonic() - started_s
+            stop = self._why_no_more(found[0], len(keys), whole.kv_hit_pages, pages)
+            offered = keys[:pages], found[0].sources[:pages]
+            self.request_log.note_lookup(
+                lookup.trace, LookupResult(lookup.start_tokens, *offered, stop, seconds)
+            )
         return result
+
+    def _why_no_more(
+        self, first: _Found, wanted: int, restorable: int, offered: int
+    ) -> Stop | Reason:
+        """The numbers are the pages of one lookup."""
+        if first.has_failed:
+            return Reason.UNSAFE_ENGINE if self._off_reason() else Stop.UNAVAILABLE
+        if offered < restorable:
+            return Reason.SLOW_SOURCE
+        if restorable < first.pages and self._hints.reaches:
+            return Stop.NO_WINDOW_OR_STATE
+        if restorable < wanted:
+            return Stop.NOT_CACHED
+        return Stop.ENGINE_CHOICE
 
     def _find(self, keys: list[bytes], transfers: Sequence[Any]) -> list[_Found]:
         reaches = [(FIRST_POOL, len(keys))]
@@ -248,11 +278,14 @@ class PageCache:
         with self._cache.start_find(parts) as operation:
             operation.wait()
             results = zip(reaches, operation.sources(), operation.forecasts, strict=True)
-            return [_Found(*pool, sources, forecasts) for pool, sources, forecasts in results]
+            return [
+                _Found(*pool, sources, forecasts, operation.unavailable)
+                for pool, sources, forecasts in results
+            ]
 
     def _pages_worth_loading(self, keys: list[bytes], found: list[_Found], lookup: Lookup) -> int:
         assert self.slow_hits is not None
-        page, start = self._page_tokens, lookup.start_tokens
+        page, start = self.page_tokens, lookup.start_tokens
         located = []
         for each in found:
             group = Group(page)
@@ -306,6 +339,9 @@ class PageCache:
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
         if load:
             WEIGHTS.note_load()
+        started_s = time.monotonic()
         done = self._call(lambda: self._guarded_copy(name, keys, slots, load), 0)
+        if load:
+            self.request_log.note_load(name, keys, done, time.monotonic() - started_s)
         self._call(lambda: self._hints.copied(name, keys[:done]), None)
         return [index < done for index in range(len(keys))]

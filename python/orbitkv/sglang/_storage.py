@@ -110,7 +110,7 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
         request_id = _metadata(extra_info).get("request_id")
         if lookup := self.lookups.get(request_id):
             before = getattr(extra_info, "prefix_keys", None) or ()
-            lookup = dataclasses.replace(lookup, start_tokens=len(before) * self._page_tokens)
+            lookup = dataclasses.replace(lookup, start_tokens=len(before) * self.page_tokens)
         return self._look_up(request_id, encoded(keys), pool_transfers or [], lookup)
 
     def batch_get_v1(

@@ -8,6 +8,7 @@ import pytest
 from engines import SUPPORT, model, tokens
 from fakegpu import Driver, build_driver
 from kvharness import Deployment
+from kvrequests import Line, line_of, logged
 from sglang_servers import LORA, PATHS, TOKEN_BYTES, Server, run_script
 from sharing import FETCHED, LOADED, SAVED, peers, saving
 
@@ -28,6 +29,7 @@ def site(request, sglang_launcher, tmp_path_factory):
             # Both have this name and path, but with other contents.
             startup = {"lora_paths": f"startup={adapter('startup', seed)}"}
             options = PATHS[request.param](manager) | LORA | startup
+            options["log_level"] = "debug" if servers else "info"
             env = {} if servers else {"PARENT_LOG": str(parent_log)}
             servers.append(Server(sglang_launcher, kv, options, env))
         a, b = servers
@@ -47,12 +49,29 @@ def test_a_conversation_is_restored_through_a_peer(site):
         cold = site.a.generate(history[:length])
         publish(site)
         before = {name: site.managers[1].metric(name) for name in (FETCHED, LOADED)}
-        restored = site.b.generate(history[:length])
+        restored = site.b.generate(history[:length], rid=f"turn-{length}")
         assert restored.loaded == loaded
+        own_hit = restored.cached - loaded
+        assert line_of(site.b, f"turn-{length}") == Line(length, "complete", own_hit, remote=loaded)
         assert restored.matches(cold)
         for name, nbytes in before.items():
             assert site.managers[1].metric(name) - nbytes == loaded * TOKEN_BYTES, name
     assert restored.matches(site.b.cold(history))
+
+
+def test_each_request_has_one_debug_line(site):
+    history = tokens("logged", 330)
+    site.b.generate(history[:200], rid="new\n\x1b[2J")
+    assert line_of(site.b, "new%0A%1B%5B2J") == Line(200, "not_cached")
+    site.b.generate(history[:200], rid="own")
+    assert line_of(site.b, "own") == Line(200, "complete", engine_hit=192)
+    site.b.generate(history[:10], rid="short")
+    assert line_of(site.b, "short") == Line(10, "short_prompt")
+    site.b.flush()
+    site.b.generate(history, rid="longer")
+    assert line_of(site.b, "longer") == Line(330, "not_cached", ram=192)
+    site.a.generate(history[:10])
+    assert logged(site.a.log()) == []
 
 
 def test_each_saved_page_names_the_one_before_it(site):
@@ -76,7 +95,8 @@ def test_a_queue_longer_than_the_buffer_keeps_its_hits(site):
     cold = [site.a.generate(prompt) for prompt in prompts]
     publish(site)
     with ThreadPoolExecutor(30) as threads:
-        replies = list(threads.map(site.b.generate, prompts))
+        replies = list(threads.map(lambda n: site.b.generate(prompts[n], rid=f"q{n}"), range(30)))
+    assert {line_of(site.b, f"q{n}") for n in range(30)} == {Line(260, "complete", remote=256)}
     assert [reply.loaded for reply in replies] == [256] * 30
     assert all(reply.matches(right) for reply, right in zip(replies, cold, strict=True))
 

@@ -6,6 +6,7 @@ import pytest
 from engines import tokens
 from kvharness import Deployment
 from kvhosts import Lan, limit
+from kvrequests import Line, line_of
 from sglang_engines import make_olmo3
 from sglang_servers import PAGE, PATHS, Server, launching
 
@@ -13,7 +14,7 @@ pytestmark = pytest.mark.alone
 
 # A prompt takes 2 s on this link, and a few hundredths of a second to prefill.
 SLOW_MBIT, HIT = 4, 512
-OPTIONS = {"chunked_prefill_size": 640, "enable_metrics": True}
+OPTIONS = {"chunked_prefill_size": 640, "enable_metrics": True, "log_level": "debug"}
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +52,8 @@ def test_a_slow_hit_is_recomputed(site, kv, tmp_path, path, kind):
     assert [is_loaded(0), is_loaded(1)] == [True, True]
     for number in range(3):
         reader.generate(tokens(f"measures a prefill {number}", HIT + 10))
-    assert not is_loaded(2)
+    assert not is_loaded(2, rid="slow")
+    assert line_of(reader, "slow") == Line(HIT + 10, "slow_source")
     assert reader.metric("orbitkv_declined_tokens_total") == HIT
     assert is_loaded(3, rid="orbitkv.always_load-1")
     # The host's own pool now has both the loaded prompt and the recomputed one.

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import kinds
 import pytest
 from engines import DEADLINE_S, TOOL, Server, connector_config, tiny_model, tokens
+from kvrequests import Line, lines, logged
 from sharing import FETCHED, SAVED, two_managers
 
 from orbitkv import cli
@@ -37,7 +38,7 @@ def start(kv, name, manager, environment, model, **options):
     transfer = connector_config(manager.socket)
     if environment == "vllm":
         transfer["kv_connector_module_path"] = "later_release"
-    env = {"CPU_ASYNC_SCHEDULING": "1", "CPU_PREFIX_CACHING": "1"}
+    env = {"CPU_ASYNC_SCHEDULING": "1", "CPU_PREFIX_CACHING": "1", "VLLM_LOGGING_LEVEL": "DEBUG"}
     return Server(kv, name, transfer, environment, env, model=tiny_model(model), **SMALL, **options)
 
 
@@ -85,6 +86,8 @@ def test_a_second_host_restores_a_prefix_through_a_peer(site, capsys):
     assert site.b.metric(FETCHED) == site.a.metric(SAVED) > 0
     assert site.reader.metric("orbitkv_mode", '"basic"') == 1
     assert site.reader.log().count("OrbitKV is in basic mode") == 1
+    assert lines(site.writer.log()) == [Line(260, "not_cached")]
+    assert lines(site.reader.log()) == [Line(260, "complete", remote=256)]
 
     urls = [f"--engine=127.0.0.1:{each.port}" for each in (site.writer, site.reader)]
     assert cli.main(["doctor", *urls, "--prompt-tokens=200"]) == 0
@@ -159,6 +162,8 @@ def test_replies_match_a_cold_run(site, fault):
         play(site, seed, fault)
     preemptions, hits = (site.reader.metric(n) - b for n, b in zip(names, before, strict=True))
     print(f"{fault}: {preemptions:.0f} preemptions, {hits:.0f} tokens loaded")
+    ids = [name for name, _, _ in logged(site.reader.log())]
+    assert len(ids) == len(set(ids))
     assert preemptions > 0 and hits > 64 * SEEDS
     assert site.reader.metric("orbitkv_mode", '"basic"') == 1
     site.b.wait_metric("orbitkv_query_reserved_bytes", 0)

@@ -3,11 +3,13 @@
 import pytest
 from engines import TOKEN_BYTES, Engine, private_network
 from kvharness import Deployment, wait_for
+from kvrequests import Line, lines, logged
 
 BLOCK = 32
 BLOCK_BYTES = BLOCK * TOKEN_BYTES
 RESERVED = "orbitkv_query_reserved_bytes"
 LOADED = "orbitkv_load_bytes_total"
+DEBUG = {"VLLM_LOGGING_LEVEL": "DEBUG"}
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -29,8 +31,10 @@ def site(network, tmp_path_factory):
             kv_cache_memory_bytes=17 * BLOCK_BYTES,
             max_num_batched_tokens=50,
             enable_lora=True,
+            env=DEBUG,
         )
         kv.own(engine).generate(list(range(2 * BLOCK)))
+        assert lines(engine.log()) == [Line(2 * BLOCK, "unavailable")]
         yield manager.start(), engine
 
 
@@ -46,6 +50,8 @@ def engine(site):
     yield engine
     forget(engine)
     manager.wait_metric(RESERVED, 0)
+    names = [name for name, _, _ in logged(engine.log())]
+    assert len(names) == len(set(names)) == engine.call("request_count")
 
 
 def forget(engine):
@@ -103,6 +109,11 @@ def test_a_load_continues_the_prefix_that_vllm_has(engine, manager):
     loaded = manager.metric(LOADED)
     assert run(engine, prompt)["tokens"] == cold["tokens"]
     assert manager.metric(LOADED) - loaded == 3 * BLOCK_BYTES
+    assert lines(engine.log())[-3:] == [
+        Line(len(prompt), "not_cached"),
+        Line(2 * BLOCK + 1, "complete", ram=2 * BLOCK),
+        Line(len(prompt), "complete", engine_hit=2 * BLOCK, ram=3 * BLOCK),
+    ]
 
 
 @pytest.mark.parametrize("steps", [0, 1])
@@ -114,6 +125,7 @@ def test_an_abort_before_or_during_the_load_releases_the_lease(engine, manager, 
     for _ in range(steps):
         engine.call("step")
     engine.call("abort", name)
+    assert lines(engine.log())[-1] == Line(len(prompt), "cancelled")
     manager.resume()
     manager.wait_metric(RESERVED, 0)
     assert run(engine, prompt)["tokens"] == cold["tokens"]
@@ -132,6 +144,7 @@ def test_a_failed_load_is_recomputed_and_only_right_blocks_are_saved(engine, man
     assert "Recovered from KV load failure" in engine.log()
     assert recomputed["tokens"] == cold["tokens"]
     assert manager.metric(LOADED) == 0
+    assert lines(engine.log())[-1] == Line(len(prompt), "load_failed")
 
     # The second request offers all blocks again, in case the client had not yet reconnected.
     run(engine, prompt)
@@ -147,6 +160,7 @@ def test_preempted_requests_resume_from_the_manager(engine, manager):
     results = engine.generate(*prompts, max_tokens=70)
     assert engine.call("metric", "num_preemptions") > preemptions
     assert [result["cached"] for result in results] == [0, 0]
+    assert lines(engine.log())[-2:] == [Line(len(prompts[0]), "not_cached")] * 2
     assert manager.metric(LOADED) > loaded
     assert [result["tokens"] for result in results] == expected
 
@@ -220,7 +234,7 @@ def layerwise(network, tmp_path_factory):
     with Deployment(tmp_path_factory.mktemp("layerwise")) as kv:
         manager = kv.manager("--pool-size=256mb")
         extra = {"orbitkv.layerwise_loads": True}
-        options = {"extra": extra, "block_size": BLOCK, "async_scheduling": False}
+        options = {"extra": extra, "block_size": BLOCK, "async_scheduling": False, "env": DEBUG}
         yield manager, kv.own(Engine(kv.directory / "engine.log", manager.socket, **options))
 
 
@@ -230,6 +244,7 @@ def test_blocks_computed_in_the_step_of_a_layerwise_load_are_saved(layerwise):
     cold = run(engine, prompt, salt="reference")
     run(engine, prompt[: 2 * BLOCK + 1], max_tokens=1)
     assert run(engine, prompt, max_tokens=1)["cached"] == 2 * BLOCK
+    assert lines(engine.log())[-1] == Line(len(prompt), "not_cached", ram=2 * BLOCK)
     warm = run(engine, prompt)
     assert (warm["cached"], warm["tokens"]) == (4 * BLOCK, cold["tokens"])
     manager.wait_metric(RESERVED, 0)
@@ -251,6 +266,7 @@ def test_a_failed_layerwise_load_reaches_no_request_and_no_cache(layerwise, abor
     if abort:
         engine.call("abort", first)
     assert [result["tokens"] for result in engine.call("finish")] == [cold["tokens"]] * (2 - abort)
+    assert lines(engine.log())[-2] == Line(len(prompt), "load_failed")
     forget(engine)
     warm = run(engine, prompt)
     assert (warm["cached"], warm["tokens"]) == (4 * BLOCK, cold["tokens"])

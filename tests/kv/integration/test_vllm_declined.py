@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 from kvharness import hashes, wait_for
+from kvrequests import lines
 from test_vllm_scheduler import configure, import_parts
 
 IMAGE = [SimpleNamespace(mm_position=SimpleNamespace(offset=13, length=4))]
@@ -38,13 +39,25 @@ CASES = {
         [("load", "unaligned_hit", 26), ("save", "unknown_origin", 26)],
     ),
 }
+# In a request's debug line. The others end at the manager's last block, even before an image.
+STOPS = {
+    "producer": "role",
+    "short": "short_prompt",
+    "adapter": "adapter",
+    "logprobs": "request",
+    "short hit": "min_load_tokens",
+    "no search": "min_load_tokens",
+    "load limit": "request_limit",
+    "foreign and unaligned own hit": "unaligned_hit",
+}
 
 
-@pytest.mark.parametrize(("engine", "fields", "expected"), CASES.values(), ids=CASES)
+@pytest.mark.parametrize("case", CASES)
 def test_each_request_is_counted_once_and_each_reason_is_logged_once(
-    kv, manager, monkeypatch, caplog, engine, fields, expected
+    kv, manager, monkeypatch, caplog, case
 ):
-    caplog.set_level(logging.INFO)
+    engine, fields, expected = CASES[case]
+    caplog.set_level(logging.DEBUG)
     parts, own_hit = import_parts(monkeypatch), engine.get("own_hit", 0)
     config, options = configure(parts, manager, writes=True)
     config.cache_config.block_size = 4
@@ -81,6 +94,7 @@ def test_each_request_is_counted_once_and_each_reason_is_logged_once(
         side.remove("r")
         assert side.declined.take() == expected
     assert caplog.text.count("OrbitKV does not") == len({reason for _, reason, _ in expected})
+    assert [line.stop for line in lines(caplog.text)] == [STOPS.get(case, "not_cached")] * 2
 
 
 @pytest.mark.parametrize(

@@ -55,6 +55,8 @@ def configure(parts, manager, writes=False):
         kv_transfer_config=SimpleNamespace(kv_connector_extra_config=extra, **transfer),
         cache_config=SimpleNamespace(block_size=TOKENS),
         model_config=SimpleNamespace(enable_sleep_mode=False),
+        scheduler_config=SimpleNamespace(async_scheduling=False),
+        parallel_config=SimpleNamespace(pipeline_parallel_size=1),
     )
     return config, parts.Options(config)
 
@@ -97,18 +99,21 @@ def test_an_abort_at_any_step_and_in_any_order_of_the_hooks_frees_the_pool(sched
         manager.wait_metric("orbitkv_query_reserved_bytes", 0)
 
 
-def with_options(kv, parts, **changes):
+def with_options(kv, parts, flags=(), block_bytes=8, **changes):
     """A scheduler with these options, its manager, and a request with 6 of 9 blocks there."""
-    manager = kv.manager()
+    manager = kv.manager(*flags)
     config, _ = configure(parts, manager)
     config.kv_transfer_config.kv_connector_extra_config |= {
         f"orbitkv.{name}": value for name, value in changes.items()
     }
-    side = parts.Scheduler(config, parts.Options(config), parts.Geometry("model", {}, [8]), None)
+    geometry = parts.Geometry("model", {}, [block_bytes])
+    side = parts.Scheduler(config, parts.Options(config), geometry, None)
     kv.callback(side.close)
     request = SimpleNamespace(request_id="r", num_tokens=9 * TOKENS + 1, block_hashes=hashes(9))
     request.mm_features = request.lora_request = None
-    assert manager.connect().namespace("model", 8).save(hashes(6), bytes(48)) == 6
+    request.num_prompt_tokens = request.num_tokens
+    blocks = manager.connect().namespace("model", block_bytes)
+    assert blocks.save(hashes(6), bytes(6 * block_bytes)) == 6
     side.add(request)
     return side, manager, request
 

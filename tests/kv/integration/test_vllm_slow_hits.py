@@ -4,6 +4,7 @@ The managers, their links and the connector's scheduler side are real. bench/kv/
 vLLM, and the test gives it its prefill rate.
 """
 
+import logging
 import sys
 from types import SimpleNamespace
 from unittest import mock
@@ -12,6 +13,7 @@ import kvssd
 import pytest
 from kvharness import ROOT, hashes
 from kvhosts import Lan, limit
+from kvrequests import Line, lines
 from kvshared import Node, SlowLink, shared, wait_written
 
 from orbitkv import Group, Keys
@@ -70,7 +72,8 @@ def stored(kv, manager, model, count):
 
 @pytest.mark.needs("network")
 @MODELS
-def test_a_slow_peer_is_skipped_and_a_fast_one_is_not(kv, lan, model):
+def test_a_slow_peer_is_skipped_and_a_fast_one_is_not(kv, lan, model, caplog):
+    caplog.set_level(logging.DEBUG, "vllm")
     reader = engine_on(kv, lan.own, model)
     slow, fast = stored(kv, lan.slow, model, 4), stored(kv, lan.fast, model, 3)
     assert reader.serve(slow.pop(), 0).hits == BLOCKS
@@ -83,6 +86,7 @@ def test_a_slow_peer_is_skipped_and_a_fast_one_is_not(kv, lan, model):
     fetched, misses, wanted = (lan.own.metric(n) - b for n, b in zip(names, before, strict=True))
     assert fetched <= BLOCKS * BLOCK_BYTES / 4  # in the background, to measure the peer again
     assert (misses, wanted) == (0, 0)
+    assert lines(caplog.text)[-1] == Line(BLOCKS * TOKENS + 1, "slow_source")
     assert [reader.serve(prompt, 0).hits for prompt in fast] == [BLOCKS] * 3
     assert (
         reader.serve(slow.pop(), 0, kv_transfer_params={"orbitkv.always_load": True}).hits == BLOCKS

@@ -20,7 +20,7 @@ from .._lora import ADAPTERS
 from .._options import names_this_backend, options_of, startup_config
 from .._storage import OrbitKVStorage
 from .._weights import WEIGHTS
-from . import linking, resave, transfers
+from . import linking, requests, resave, transfers
 from .registry import Hook, add_for_linker, add_optional, add_safeguards
 from .scheduler import SchedulerView, hicache_settings
 
@@ -97,6 +97,8 @@ def install() -> None:
     )
     for hook in resave.HOOKS:
         add_optional(hook, otherwise="a prefix that the managers have lost is not saved again")
+    for hook in requests.HOOKS:
+        add_optional(hook, otherwise="OrbitKV's debug log misses requests")
     # An adapter id that covers the contents would replace this too.
     add_optional(
         Hook(after, f"{_SCHEDULER}._run_lora_update", _after_lora_update),

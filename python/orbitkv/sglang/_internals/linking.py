@@ -26,6 +26,7 @@ from .._device import STATE_POOL, WINDOW_POOL
 from .._linker import OrbitKVLinker
 from .._pages import FIRST_POOL, MAX_PENDING_CHECKS, Lookup
 from .._weights import WEIGHTS
+from . import requests
 from .registry import Hook
 from .resave import backend_of, nodes_with_last, pages_through
 from .workload import announce_lookup
@@ -75,6 +76,7 @@ def _on_arrival(
             announce_lookup(backend, scheduler, request)
         return prefetch(scheduler, request, *args, **kwargs)
     forget_lookups(request)
+    requests.follow(linker, request)
     if request.kv_hints is not None:
         request.init_next_round_input(tree, cow_mamba=False)
         key = RadixKey.from_req(

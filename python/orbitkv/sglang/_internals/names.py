@@ -95,6 +95,14 @@ WORKLOAD = {
     _TREE: "waiting_storage_span",
 }
 
+# Without one of these, requests have no debug line.
+REQUEST_LOG = {
+    f"{_MANAGERS}.req:Req": """
+        _cache_breakdown_computed cached_tokens_device cached_tokens_host cached_tokens_storage
+        origin_input_ids
+    """,
+}
+
 
 def missing(table: dict[str, str]) -> list[str]:
     return missing_from({key: names.split() for key, names in table.items()})

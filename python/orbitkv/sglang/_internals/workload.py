@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from ..._adapter.reasons import ALWAYS_LOAD
 from .._pages import Lookup, PageCache
 from .._slow_hits import Workload
-from . import names
+from . import names, requests
 from .registry import lacks
 
 if TYPE_CHECKING:
@@ -35,7 +35,8 @@ def announce_lookup(cache: PageCache, scheduler: Scheduler, request: Req) -> Loo
         # The time of an encoder is not measured.
         has_media = request.multimodal_inputs is not None
         may_skip = not has_media and not request.rid.startswith(ALWAYS_LOAD)
-    lookup = _lookups[request] = cache.lookups[request.rid] = Lookup(request.prefix_len, may_skip)
+    lookup = Lookup(request.prefix_len, may_skip, trace=requests.follow(cache, request))
+    _lookups[request] = cache.lookups[request.rid] = lookup
     return lookup
 
 

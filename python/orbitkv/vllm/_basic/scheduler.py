@@ -10,6 +10,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ..._adapter.reasons import Reason
+from ..._adapter.request_line import Stop
 from ..._client.cache import Keys, SetOperation
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
@@ -17,6 +19,7 @@ from .._common.options import ConnectorOptions
 from .._common.request_params import max_load_tokens, max_offload_tokens
 from .checks import PlainRequests
 from .messages import Plan, Transfer
+from .request_log import RequestLog
 
 if TYPE_CHECKING:
     from vllm.v1.core.kv_cache_utils import KVCacheBlock
@@ -33,6 +36,8 @@ class _Tracked:
     lease: SetOperation | None = None
     leased: range = range(0)  # blocks
     deadline_s: float = 0
+    found: int | None = None  # the blocks that the lease has, once it has ended
+    has_timed_out: bool = False
     own_blocks: int = 0  # of vLLM's own hit, when it last asked
     saved_blocks: int = 0
 
@@ -63,9 +68,11 @@ class Scheduler:
         self._prefilling: dict[str, Sequence[KVCacheBlock]] = {}
         self.saves: dict[int, _Save] = {}
         self._numbers = itertools.count()
+        self._request_log = RequestLog(block_tokens)
 
     def add(self, request: Request) -> None:
         self._waiting[request.request_id] = 0
+        self._request_log.add(request)
         if request in self._plain:
             salt = hashlib.sha256(repr(request.cache_salt).encode()).digest()
             self._requests[request.request_id] = _Tracked(request, [salt])
@@ -87,7 +94,24 @@ class Scheduler:
         tokens = self._match(request, own_hit)
         if tokens is None:
             self._waiting[request.request_id] = self._step
+        if request.request_id in self._request_log:
+            self._log_answer(request, own_hit, own_hit + (tokens or 0))
         return tokens
+
+    def _log_answer(self, request: Request, own_hit: int, cached: int) -> None:
+        name, sources = request.request_id, b""
+        stop: Stop | Reason = Stop.ENGINE_CHOICE  # Basic mode has no declined tokens.
+        tracked = self._requests.get(name)
+        if tracked and tracked.lease and tracked.found is not None:
+            sources = tracked.lease.sources()[0][own_hit // self._size - tracked.leased.start :]
+            end = tracked.leased.start + tracked.found
+            if end < tracked.leased.stop and end * self._size <= cached:
+                stop = _why_short(tracked.lease, tracked.has_timed_out)
+        if request.num_tokens <= self._size:
+            stop = Reason.SHORT_PROMPT
+        elif request.num_tokens - cached <= self._size:
+            stop = Stop.COMPLETE
+        self._request_log.answer(name, own_hit, stop, sources)
 
     def _match(self, request: Request, own_hit: int) -> int | None:
         name, tracked = request.request_id, self._requests.get(request.request_id)
@@ -115,6 +139,8 @@ class Scheduler:
             return 0
         if found is None:
             return None
+        tracked.found = found
+        self._request_log.end_wait(name)
         tokens = (min(tracked.leased.start + found, last) - first) * self._size
         if tokens < max(self._options.min_load_tokens, 1):
             return 0
@@ -133,10 +159,13 @@ class Scheduler:
             part = Keys(self._namespace, self._keys(tracked, blocks), prefix=True)
             tracked.lease = self._cache.start_lease([part], sliding=True, within=timeout_s)
             tracked.leased, tracked.deadline_s = blocks, time.monotonic() + timeout_s
+            tracked.found, tracked.has_timed_out = None, False
             self._leases.add(tracked.request.request_id)
+            self._request_log.begin_wait(tracked.request.request_id)
             if may_wait:  # An answer now saves the request a step.
                 return tracked.lease.wait(self._options.scheduler_wait_s)
         if time.monotonic() >= tracked.deadline_s:
+            tracked.has_timed_out |= tracked.lease.poll() is None
             tracked.lease.finish()
         return tracked.lease.poll()
 
@@ -158,6 +187,7 @@ class Scheduler:
         name = request.request_id
         self._waiting.pop(name, None)
         self._admitted[name] = request
+        self._request_log.admit(request, tokens)
         if not tokens:
             self._unrun.discard(name)
             self._release(name)
@@ -174,6 +204,7 @@ class Scheduler:
         self._has_failure |= has_failure
         for name in names:
             self._release(name)
+            self._request_log.end_wait(name)
 
     # Saves. They hold no blocks, so that vLLM can always reset its prefix cache.
 
@@ -212,6 +243,7 @@ class Scheduler:
             self._save(self._requests[name], table)
         self._release(name)
         self._unrun.discard(name)
+        self._request_log.finish(name)
         for requests in self._requests, self._waiting, self._admitted, self._prefilling:
             requests.pop(name, None)
 
@@ -236,3 +268,11 @@ class Scheduler:
 
     def close(self) -> None:
         self._cache.close()
+
+
+def _why_short(lease: SetOperation, has_timed_out: bool) -> Stop:
+    if lease.unavailable:
+        return Stop.UNAVAILABLE
+    if has_timed_out:
+        return Stop.DEADLINE
+    return Stop.BUDGET if lease.limited else Stop.NOT_CACHED

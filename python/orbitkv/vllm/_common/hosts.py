@@ -33,6 +33,9 @@ class Answer(Protocol):
     def forecasts(self) -> list[list[Forecast]]:
         """For each group, after poll() has returned. A lease has some only if it holds nothing."""
 
+    def is_limited(self) -> bool:
+        """Whether a budget or a full pool is known to have left out keys that exist."""
+
     def finish(self) -> None:
         """Asks for an answer now, with the blocks that have arrived."""
 
@@ -152,6 +155,9 @@ class _LocalAnswer:
         }
         return [by_group.get(group, []) for group in self._question.keys]
 
+    def is_limited(self) -> bool:
+        return self._operation.limited
+
     def finish(self) -> None:
         self._operation.finish()
 
@@ -211,6 +217,9 @@ class _RelayedAnswer:
 
     def forecasts(self) -> list[list[Forecast]]:
         return []
+
+    def is_limited(self) -> bool:
+        return False
 
     def finish(self) -> None:
         self._hosts.finish(self._number)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import logging
+from collections.abc import Iterator
 
 from ..._adapter.reasons import Reason
 from .._internals.release import skips_reading
@@ -38,27 +39,9 @@ class DeclinedTokens:
         """`cached` is vLLM's own hit together with what is being loaded."""
         if request.id in self._to_compute:
             return
-        prompt, tokens = request.prompt, request.prompt.request.num_tokens
-        self._to_compute[request.id] = range(cached, tokens)
-        rest = range(cached, prompt.rules.reusable(tokens))
-        if not self._options.is_consumer:
-            self._count("load", Reason.ROLE, len(rest))
-        elif skips_reading(prompt.request):
-            self._count("load", Reason.REQUEST, len(rest))
-        elif request.own_hit % prompt.rules.step:
-            self._count("load", Reason.UNALIGNED_HIT, len(rest))
-        else:
-            self._count_unkeyed("load", prompt, rest)
-            self._count("load", Reason.SLOW_SOURCE, request.skipped_tokens)
-            end = min(rest.stop, prompt.shareable())
-            if request.announcement is None:
-                allowed = min(prompt.rules.floor(request.own_hit + prompt.max_load_tokens), end)
-                self._count("load", Reason.REQUEST_LIMIT, end - max(allowed, cached))
-                end = allowed
-            if request.hit:
-                end = request.hit.tokens
-            if end - cached < self._options.min_load_tokens:
-                self._count("load", Reason.MIN_LOAD_TOKENS, end - cached)
+        self._to_compute[request.id] = range(cached, request.prompt.request.num_tokens)
+        for reason, tokens in declined_loads(self._options, request, cached):
+            self._count("load", reason, tokens)
 
     def finish(self, request: TrackedRequest) -> None:
         computed = self._to_compute.pop(request.id, None)
@@ -77,7 +60,8 @@ class DeclinedTokens:
         elif prompt.progress.basis is Basis.UNKNOWN:
             self._count("save", Reason.UNKNOWN_ORIGIN, whole.stop - max(whole.start, saved))
         else:
-            self._count_unkeyed("save", prompt, whole)
+            for reason, tokens in _unkeyed(self._options, prompt, whole):
+                self._count("save", reason, tokens)
             keyed = min(whole.stop, prompt.shareable())
             allowed = max(whole.start, prompt.last_savable_point())
             self._count("save", Reason.REQUEST_LIMIT, keyed - allowed)
@@ -87,13 +71,6 @@ class DeclinedTokens:
         taken = [(what, reason.label, tokens) for (what, reason), tokens in self._counts.items()]
         self._counts.clear()
         return taken
-
-    def _count_unkeyed(self, operation: str, prompt: Prompt, tokens: range) -> None:
-        if prompt.adapter and not prompt.named_adapter():
-            self._count(operation, Reason.ADAPTER, len(tokens))
-        elif prompt.request.mm_features and self._options.media_refusal:
-            first = max(tokens.start, prompt.shareable())
-            self._count(operation, self._options.media_refusal, tokens.stop - first)
 
     def _count(self, operation: str, reason: Reason, tokens: int) -> None:
         if tokens <= 0:
@@ -112,3 +89,36 @@ class DeclinedTokens:
             self._block_tokens,
             reason.label,
         )
+
+
+def declined_loads(
+    options: Options, request: TrackedRequest, cached: int
+) -> Iterator[tuple[Reason, int]]:
+    """The tokens after `cached` that are not loaded for each reason. A count may be 0 or less."""
+    prompt = request.prompt
+    rest = range(cached, prompt.rules.reusable(prompt.request.num_tokens))
+    if not options.is_consumer:
+        yield Reason.ROLE, len(rest)
+    elif skips_reading(prompt.request):
+        yield Reason.REQUEST, len(rest)
+    elif request.own_hit % prompt.rules.step:
+        yield Reason.UNALIGNED_HIT, len(rest)
+    else:
+        yield from _unkeyed(options, prompt, rest)
+        yield Reason.SLOW_SOURCE, request.skipped_tokens
+        end = min(rest.stop, prompt.shareable())
+        if request.announcement is None:
+            allowed = min(prompt.rules.floor(request.own_hit + prompt.max_load_tokens), end)
+            yield Reason.REQUEST_LIMIT, end - max(allowed, cached)
+            end = allowed
+        if request.hit:
+            end = request.hit.tokens
+        if end - cached < options.min_load_tokens:
+            yield Reason.MIN_LOAD_TOKENS, end - cached
+
+
+def _unkeyed(options: Options, prompt: Prompt, tokens: range) -> Iterator[tuple[Reason, int]]:
+    if prompt.adapter and not prompt.named_adapter():
+        yield Reason.ADAPTER, len(tokens)
+    elif prompt.request.mm_features and options.media_refusal:
+        yield options.media_refusal, tokens.stop - max(tokens.start, prompt.shareable())

@@ -27,6 +27,7 @@ from .prefetches import Prefetches
 from .prompt import Prompt
 from .rechecks import Rechecks
 from .request import State, TrackedRequest
+from .request_log import RequestLog
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
 from .shared_loads import SharedLoads
@@ -68,6 +69,7 @@ class Loads:
         )
         self._batching = batching
         self._own_hits = OwnHits(managers)
+        self._request_log = RequestLog(options)
         self._transfers: dict[str, Transfer] = {}  # for the next plan, by request id
         self._log = RateLimitedLog()
 
@@ -76,6 +78,7 @@ class Loads:
         return self._admission.has_running_requests
 
     def add(self, request: TrackedRequest, stand_back: bool) -> None:
+        self._request_log.add(request)
         self._admission.follow(request)
         self._handoffs.add(request)
         # The blocks of a handoff are pinned at their source, and may not all be saved yet.
@@ -250,6 +253,7 @@ class Loads:
         if request.own_hit and self._options.is_producer:
             self._own_hits.ask(request)
         request.hit = None
+        self._request_log.begin_search(request)
         # A sliding lease pins a part of the hit at a time, so each layer would read it all again.
         sliding = not self._options.layerwise_loads
         request.search = Search(
@@ -289,6 +293,7 @@ class Loads:
         except Error as error:
             self._log.warn("a query failed, so the prefix is computed: %s", error)
             hit, failed = _nothing_after(search.tokens.start), True
+            self._request_log.fail_search(request)
         self._record(time.monotonic() - search.started_s, failed)
         if not self._is_worth_loading(request, hit.tokens - hit.start):
             self._release_leases(request)
@@ -317,6 +322,7 @@ class Loads:
             usable = self._usable_hit(request).tokens - request.own_hit
             self._managers.local.cache.count_prompt(wanted - request.skipped_tokens, usable)
         request.load = tokens
+        self._request_log.admit(request)
         if not tokens:
             self.run(request)
             return
@@ -372,6 +378,7 @@ class Loads:
 
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
+        self._request_log.finish(request)
         if request.load:
             self._handoffs.release(request)
         else:  # The client's next try may still want the handoff.
@@ -395,6 +402,7 @@ class Loads:
         self._rechecks.follow(request)
         self._shared_loads.follow(request)
         self._prefetches.follow(request)
+        self._request_log.follow(request)
         if (stored := self._own_hits.follow(request)) is not None:
             request.prompt.lookup.stored_tokens = stored
 

@@ -54,3 +54,21 @@ class TrackedRequest:
             return 0
         end = self.hit.tokens + self.hit.skipped_tokens
         return max(end - max(self.hit.tokens, self.own_hit), 0)
+
+    @property
+    def source_block_tokens(self) -> int:
+        """The size of the blocks whose sources a hit lists."""
+        rules = self.prompt.rules
+        return rules.groups[rules.chains[0]].block_tokens
+
+    def load_sources(self) -> bytes:
+        """The Source of each such block, from the first of its latest load on."""
+        hit, prefetched, size = self.hit, self.prefetched, self.source_block_tokens
+        if hit is None:
+            return b""
+        # By the number of the block in the prompt.
+        sources = bytearray(hit.start // size) + hit.sources
+        if prefetched:  # The search has found these in the pool.
+            first, end = prefetched.start // size, prefetched.seen_tokens // size
+            sources[first:end] = prefetched.sources[: end - first]
+        return bytes(sources[self.load.start // size :])

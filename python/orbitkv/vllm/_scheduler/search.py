@@ -94,6 +94,7 @@ class Search:
         self.tokens = tokens
         self.expected_tokens = tokens.start  # where the hit will probably end, as far as is known
         self.timed_out = False
+        self.was_limited = False  # by the query budget or a full pool
         self.started_s = time.monotonic()
         self._ask, self._rules, self._keys = ask, prompt.rules, prompt.keys
         self._partial_keys = prompt.partial_keys
@@ -279,6 +280,7 @@ class Search:
             answer.finish()
             if (sources := (yield from self._await(answer))) is None:
                 raise Error(f"no result within orbitkv.query_timeout_ms ({self._timeout_s} s)")
+        self.was_limited |= answer.is_limited()
         return sources
 
     def _await(self, answer: Answer) -> _Steps[list[bytes] | None]:

@@ -186,14 +186,8 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None or request.hit is None:
             return {}
-        size = self._rules.groups[self._rules.chains[0]].block_tokens
-        hit, prefetched = request.hit, request.prefetched
-        # By the number of the block in the prompt.
-        sources = bytearray(hit.start // size) + hit.sources
-        if prefetched:  # The search has found these in the pool.
-            first, end = prefetched.start // size, prefetched.seen_tokens // size
-            sources[first:end] = prefetched.sources[: end - first]
-        sources = sources[request.load.start // size :][: -(-tokens // size)]
+        size = request.source_block_tokens
+        sources = request.load_sources()[: -(-tokens // size)]
         counts = {source: sources.count(source) * size for source in set(sources)}
         if tokens % size:
             counts[sources[-1]] -= size - tokens % size

@@ -97,6 +97,9 @@ class Driver(Training):
         )
         return name
 
+    def request_count(self):
+        return self.count
+
     def abort(self, name):
         self.engine.abort_request([name])
         del self.results[name]

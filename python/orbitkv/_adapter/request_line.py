@@ -1,0 +1,70 @@
+"""The line that an adapter logs at debug level for each request, when that request ends.
+
+It describes the first prefill, so it leaves out what a preempted request loads later.
+"""
+
+from __future__ import annotations
+
+import enum
+import logging
+import urllib.parse
+from dataclasses import dataclass
+
+from .._client.cache import Source
+from .reasons import Reason
+
+# As in orbitkv_cache_tier_block_requests_total.
+_TIERS = {Source.DRAM: "ram", Source.SSD: "ssd", Source.PEER: "remote"}
+_MAX_ID_CHARS = 256
+
+
+class Stop(enum.Enum):
+    """Why a request has loaded no more, unless the adapter has declined to for a Reason."""
+
+    COMPLETE = enum.auto()  # No block was left to load.
+    # These four are also miss reasons of the manager. It tells an engine only whether a limit
+    # applied, so BUDGET includes pool_full, and NOT_CACHED a tier that fails during the lookup.
+    NOT_CACHED = enum.auto()
+    BUDGET = enum.auto()
+    DEADLINE = enum.auto()
+    CANCELLED = enum.auto()
+    NO_WINDOW_OR_STATE = enum.auto()  # A hybrid model's full attention is cached beyond the hit.
+    UNAVAILABLE = enum.auto()  # The lookup has failed.
+    LOAD_FAILED = enum.auto()  # Blocks were found, but did not arrive.
+    ENGINE_CHOICE = enum.auto()  # The engine has not asked for the rest, or has not used it.
+
+
+@dataclass(eq=False)
+class RequestLine:
+    request_id: str
+    prompt_tokens: int
+    engine_hit: int = 0
+    loaded: int = 0
+    # The Source of each block from the first loaded one on. There may be more than were loaded.
+    sources: bytes = b""
+    block_tokens: int = 1
+    wait_s: float = 0  # in lookups and loads
+    stop: Stop | Reason = Stop.CANCELLED
+
+    def log(self, logger: logging.Logger) -> None:
+        logger.debug(
+            "OrbitKV request id=%s prompt_tokens=%d engine_hit=%d loaded=%d %s wait_ms=%.1f "
+            "stop=%s",
+            _as_word(self.request_id),
+            self.prompt_tokens,
+            self.engine_hit,
+            self.loaded,
+            " ".join(f"{tier}={self._tokens_from(source)}" for source, tier in _TIERS.items()),
+            1000 * self.wait_s,
+            self.stop.name.lower(),
+        )
+
+    def _tokens_from(self, source: Source) -> int:
+        whole, rest = divmod(self.loaded, self.block_tokens)
+        tokens = self.sources.count(source, 0, whole) * self.block_tokens
+        return tokens + self.sources.count(source, whole, whole + 1) * rest
+
+
+def _as_word(request_id: str) -> str:
+    """A client chooses the id. Percent-encoded, it cannot add a field, a line or an escape."""
+    return urllib.parse.quote(str(request_id)[:_MAX_ID_CHARS], safe=":/", errors="replace")
