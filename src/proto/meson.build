@@ -41,7 +41,7 @@ descriptor_dep = declare_dependency(link_with: descriptor_lib)
 
 # The KV cache's messages, a library for each file: kv_proto_deps['name']. Include as "proto/name.pb-c.h".
 kv_proto_deps = {}
-foreach name : ['etcd', 'orbitkv_catalog', 'orbitkv_channel', 'orbitkv_drop', 'orbitkv_pooling', 'orbitkv_retention', 'orbitkv_transfer']
+foreach name : ['etcd', 'orbitkv_catalog', 'orbitkv_ceiling', 'orbitkv_channel', 'orbitkv_drop', 'orbitkv_pooling', 'orbitkv_retention', 'orbitkv_transfer']
   generated = custom_target(name + '.pb-c',
     input: name + '.proto',
     output: ['@BASENAME@.pb-c.c', '@BASENAME@.pb-c.h'],

@@ -194,6 +194,8 @@ class Peers(ManagerListener):
         ("Retentions/Notify", 128 * KIB),
         ("Retentions/FindHandoff", 68 * KIB),
         ("Diagnosis/StoreProbe", KIB),
+        ("Ceiling/ReportDemand", KIB),
+        ("Ceiling/FindEvicted", 81 * KIB),
     )
 
     def call(self, method, body):

@@ -1,7 +1,7 @@
 """Show members, catalog shards, pools, hit rates by tier and misses by reason.
 
-It also shows models, retentions, and the predicted hit rate of smaller and larger pools. Counts
-are totals since each manager started. It queries every member's HTTP port.
+It also shows the cluster's recent hit rate beside its ceiling with unlimited capacity, models and
+retentions. Other counts are totals since each manager started. It queries every member's HTTP port.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from . import _peer_reads
+from . import _ceiling, _peer_reads
 from ._manager import (
     Failure,
     Manager,
@@ -110,6 +110,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
         "missed_blocks": metrics.by_label("cache_block_miss_reasons_total"),
         "predicted_hit_ratio": metrics.ratios("predicted_hit_ratio") if predicts else {},
+        "has_ceiling": bool(metrics.by_label("demand_blocks_total")),
         "catalog_copies": metrics.total("catalog_block_owners"),
         "namespaces": _namespaces_of(manager),
     }
@@ -161,8 +162,11 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     readers = {name: member.pop("peer_reads", None) for name, member in members.items()}
     for member in members.values():
         member.pop("recent_reads", None)  # That is only one reader's view of it.
+    with_ceiling = [manager.peer(m) for m in peers if m.pop("has_ceiling", False)]
+    del own["has_ceiling"]
     return {
         "version": status["version"],
+        "ceiling": _ceiling.collect(manager, with_ceiling, local),
         "cluster": cluster["name"],
         "members": [members[name] for name in sorted(members)],
         "namespaces": _merge_namespaces(namespaces),
@@ -208,6 +212,7 @@ def _print_pools(members: list[dict[str, Any]]) -> None:
         rows = [[name, *(percent(c.get(s, 0), 1) for s in scales)] for name, c in curves.items()]
         print()
         print_table([["DRAM HITS WITH A POOL OF", *(f"{scale}x" for scale in scales)], *rows])
+        print("Each row is one pool alone. SSDs and peers may already supply these hits.")
     if retaining := [member for member in members if member.get("retentions")]:
         rows = [["NODE", "RETENTIONS", "RETAINED"]]
         for m in retaining:
@@ -243,6 +248,7 @@ def _print(result: dict[str, Any]) -> None:
     tiers["miss"] = "MISSES"
     titles = ["NODE", "ADDRESS", "STATE", "ENGINES", "POOL", "SSD", "QUERIED BLOCKS"]
     print_table([[*titles, *tiers.values()], *(_member_row(m, list(tiers)) for m in members)])
+    _ceiling.show(result["ceiling"])
     _print_pools(members)
     if result["namespaces"]:
         _print_namespaces(result["namespaces"])

@@ -159,7 +159,8 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     for (unsigned i = 0; i < m->tcp.thread_count; i++) {
         m->tcp.threads[i].loop = oc_workers_loop(m->lanes, i);
     }
-    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + 5, sizeof *m->methods)) == NULL) {
+    if ((m->methods = calloc(count + OC_KV_SOURCE_METHODS + OC_KV_CENSUS_METHODS + 5,
+                             sizeof *m->methods)) == NULL) {
         return no_memory(err);
     }
     memcpy(m->methods, oc_kv_catalog_methods, count * sizeof *m->methods);
@@ -168,6 +169,8 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     m->methods[count++] = oc_kv_offer_method;
     m->methods[count++] = oc_kv_notify_method;
     m->methods[count++] = oc_kv_handoff_method;
+    memcpy(m->methods + count, oc_kv_census_methods, sizeof oc_kv_census_methods);
+    count += OC_KV_CENSUS_METHODS;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
     const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
                                       .recheck_clients = m->tcp.server_tls != NULL,
@@ -240,6 +243,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
     oc_kv_calls_secure(t->calls, m->tcp.client_tls);
     oc_kv_notifier_start(&m->notifier, &m->cache.hints, &m->fetcher, &m->engines.tenants);
+    oc_kv_census_taker_join(&m->census, members->node_id, t->members, t->calls);
     oc_kv_cache_add_peers(&m->cache, &m->fetcher);
     if (m->cfg.pooling) {
         if (start_pooling(m) != 0) {
@@ -257,6 +261,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     m->engines.loop = m->loop;
     oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
     oc_kv_hints_start(&m->cache.hints, m->cache.store, m->loop, m->cfg.retain_limit_bytes);
+    oc_kv_census_taker_init(&m->census, m->loop, &m->cache.demand);
     oc_kv_questions_init(&m->questions, m->loop);
     oc_kv_events_start(&m->events, m->loop, m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);
@@ -273,6 +278,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     m->cache.shared.ssd = &m->cache.ssd.tier;
     oc_kv_shared_start(&m->cache.shared, m->loop);
     oc_kv_upkeep_start(&m->upkeep, m->cache.store, m->loop);
+    oc_kv_evictions_start(&m->evictions, &m->cache);
     oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,
                        m->transfer.calls);
     return r;
@@ -349,7 +355,9 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
     c->copier.thread_count = m->cfg.copy_threads;
     oc_kv_checks_init(&c->copier.checks, m->cfg.unverified_percent, oc_random_seed());
     c->query_budget.limit = m->cfg.query_budget_bytes;
-    if (oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
+    if (!oc_kv_demand_init(&c->demand, OC_KV_HISTORY_SETS, m->cfg.members.etcd_endpoint_count > 0,
+                           oc_kv_demand_ms(oc_mono_ns())) ||
+        oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
         oc_kv_transfer_metrics_new(&m->transfer.metrics) != 0) {
         return no_memory(err);
     }
@@ -515,6 +523,7 @@ static void stop_engines(void *arg, unsigned index) {
 
     (void)index; /* there is one */
     oc_watchdog_release_port(m->watchdog);
+    oc_kv_census_taker_stop(&m->census);
     port_close(&m->http);
     oc_kv_dropper_stop(&m->dropper);
     if (m->pooler.core.stopping) { /* Engines may have made new ones during the drain. */
@@ -630,6 +639,7 @@ static void stop_ssd(void *arg, unsigned index) {
     (void)index; /* there is one */
     oc_kv_cache_stop(&m->cache);
     oc_kv_upkeep_stop(&m->upkeep);
+    oc_kv_evictions_stop(&m->evictions);
     oc_kv_ssd_stop(&m->cache.ssd, oc_workers_finished, m->control);
 }
 
@@ -687,6 +697,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         oc_kv_ssd_close(&m->cache.ssd);
         oc_kv_checks_done(&m->cache.copier.checks);
         oc_kv_curve_done(&m->cache.curve);
+        oc_kv_demand_done(&m->cache.demand);
         oc_kv_store_free(m->cache.store);
     }
     oc_metrics_free(m->transfer.metrics);

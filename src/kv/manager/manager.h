@@ -4,7 +4,9 @@
 #ifndef OC_KV_MANAGER_MANAGER_H
 #define OC_KV_MANAGER_MANAGER_H
 
+#include "kv/manager/cache/evictions.h"
 #include "kv/manager/cache/upkeep.h"
+#include "kv/manager/census.h"
 #include "kv/manager/drop.h"
 #include "kv/manager/http/prefix.h"
 #include "kv/manager/notifier.h"
@@ -71,6 +73,8 @@ struct oc_kv_manager {
     struct oc_loop *loop; /* the control thread's */
     struct oc_kv_cache cache;
     struct oc_kv_upkeep upkeep;
+    struct oc_kv_evictions evictions;
+    struct oc_kv_census_taker census;
     struct oc_kv_engines engines;
     struct oc_kv_dropper dropper;
     struct oc_kv_events events;

@@ -1,14 +1,14 @@
 kv_manager_deps = [server_dep, curve_dep, kv_channel_dep, kv_device_dep, kv_events_dep, kv_pool_dep, kv_pooling_dep, kv_shared_dep, kv_ssd_dep, kv_transfer_dep,
-  kv_proto_deps['orbitkv_drop'], kv_proto_deps['orbitkv_retention'], jansson_dep, ssl_dep]
+  kv_proto_deps['orbitkv_ceiling'], kv_proto_deps['orbitkv_drop'], kv_proto_deps['orbitkv_retention'], jansson_dep, ssl_dep]
 kv_ui_sources = []
 foreach kind, input : {'html': files('ui/page.html'), 'js': ui_common_js + files('ui/page.js')}
   kv_ui_sources += custom_target('kv_ui_' + kind + '.c', input: input, output: 'ui_' + kind + '.c',
     command: embed + ['oc_kv_ui_' + kind])
 endforeach
 kv_manager_lib = static_library('oc_kv_manager',
-  files('drop.c', 'engines.c', 'feed.c', 'footprint.c', 'handoff.c', 'leases.c', 'manager.c', 'notifier.c', 'probe.c', 'requests.c',
+  files('ceiling_wire.c', 'census.c', 'drop.c', 'engines.c', 'feed.c', 'footprint.c', 'handoff.c', 'leases.c', 'manager.c', 'notifier.c', 'probe.c', 'requests.c',
     'retention_wire.c', 'security.c', 'session.c', 'stage.c', 'tenants.c'),
-  files('cache/cache.c', 'cache/copies.c', 'cache/hints.c', 'cache/metrics.c', 'cache/restore.c', 'cache/upkeep.c'),
-  files('http/hint_routes.c', 'http/http.c', 'http/namespaces.c', 'http/peer_reads.c', 'http/placement.c', 'http/prefix.c', 'http/status.c'), kv_ui_sources,
+  files('cache/cache.c', 'cache/copies.c', 'cache/evictions.c', 'cache/hints.c', 'cache/metrics.c', 'cache/restore.c', 'cache/upkeep.c'),
+  files('http/ceiling.c', 'http/hint_routes.c', 'http/http.c', 'http/namespaces.c', 'http/peer_reads.c', 'http/placement.c', 'http/prefix.c', 'http/status.c'), kv_ui_sources,
   include_directories: inc, implicit_include_directories: false, dependencies: kv_manager_deps)
 kv_manager_dep = declare_dependency(link_with: kv_manager_lib, dependencies: kv_manager_deps)

@@ -207,6 +207,31 @@ static struct oc_kv_waiter *occupy_for_load(struct oc_kv_session *s, const struc
     return &slot->waiter;
 }
 
+static_assert(OC_KV_DEMANDED_KEYS >= OC_KV_REQUEST_KEYS, "a request is counted at once");
+
+static enum oc_kv_demanded demand_of_prefix(struct oc_kv_session *s, struct oc_kv_keys keys) {
+    if (keys.count > 0) { /* an empty lookup only checks a new namespace */
+        s->uses_chains = true;
+    }
+    return OC_KV_DEMANDS_CHAINS;
+}
+
+/* An engine that asks for prefixes looks up independent keys only to check on its earlier requests,
+ * or to search for windows and states, most of which it never saved. */
+static enum oc_kv_demanded demand_of_set(struct oc_kv_session *s,
+                                         const struct oc_kv_set_part *parts, size_t count,
+                                         enum oc_kv_load_kind kind) {
+    if (kind == OC_KV_LOAD_PREFETCH) {
+        return OC_KV_DEMANDS_NOTHING;
+    }
+    for (size_t i = 0; i < count; i++) {
+        if (parts[i].chain) {
+            s->uses_chains = true;
+        }
+    }
+    return kind == OC_KV_LOAD_LOOKUP && s->uses_chains ? OC_KV_DEMANDS_CHAINS : OC_KV_DEMANDS_ALL;
+}
+
 static enum oc_kv_load_kind lease_kind(const struct oc_kv_header *h) {
     return (h->flags & OC_KV_SLIDING) != 0 ? OC_KV_LOAD_SLIDING : OC_KV_LOAD_LEASE;
 }
@@ -310,6 +335,7 @@ static void lookup(struct oc_kv_session *s, const struct oc_kv_request *rq,
                    const struct oc_kv_handle *handle) {
     struct oc_kv_waiter *w = occupy_for_load(s, &rq->header, OC_KV_LOAD_LOOKUP, NULL);
 
+    w->demands = demand_of_prefix(s, rq->keys);
     note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, NULL, w);
     predict(s, OC_KV_USE_LOOKUP, handle->ns, rq->keys, rq->parents, true);
@@ -327,6 +353,7 @@ static void query(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     struct oc_kv_waiter *w = occupy_for_load(s, h, lease_kind(h), lease);
     w->overlaps = (h->flags & OC_KV_OVERLAP) != 0;
+    w->demands = demand_of_prefix(s, rq->keys);
     note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, &lease->lease, w);
     predict(s, OC_KV_USE_QUERY, handle->ns, rq->keys, rq->parents, true);
@@ -365,6 +392,7 @@ static void save(struct oc_kv_session *s, const struct oc_kv_request *rq,
         oc_kv_cache_save(cache, request, &target, rq->block_ids, w);
     }
     if (counts_as_use(&target)) {
+        oc_kv_demand_note_save(&cache->demand, handle->ns, rq->keys);
         predict(s, OC_KV_USE_SAVE, handle->ns, rq->keys, rq->parents, true);
     }
 }
@@ -388,6 +416,7 @@ static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
     oc_kv_cache_restore(s->engines->cache, handle->ns, rq->keys, &target, rq->block_ids,
                         &s->channel->reading, w);
     if (counts_as_use(&target)) {
+        oc_kv_demand_note_restore(&s->engines->cache->demand, handle->ns, rq->keys);
         predict(s, OC_KV_USE_RESTORE, handle->ns, rq->keys, rq->parents, true);
     }
 }
@@ -433,6 +462,7 @@ static void find_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     struct oc_kv_waiter *w = occupy_for_load(s, h, OC_KV_LOAD_LOOKUP, NULL);
 
     w->forecasts = (h->flags & OC_KV_FORECAST) != 0;
+    w->demands = demand_of_set(s, parts, h->part_count, OC_KV_LOAD_LOOKUP);
     note_set_use(s->engines->cache, parts, h->part_count);
     oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, NULL, w);
     predict_set(s, OC_KV_USE_LOOKUP, parts, h->part_count);
@@ -455,6 +485,7 @@ static void lease_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     struct oc_kv_waiter *w = occupy_for_load(s, h, kind, lease);
     w->overlaps = (h->flags & OC_KV_OVERLAP) != 0;
     w->background = kind == OC_KV_LOAD_PREFETCH;
+    w->demands = demand_of_set(s, parts, h->part_count, kind);
     if ((h->flags & OC_KV_FORECAST) != 0) {
         w->min_bytes_per_s = (uint64_t)h->min_kib_per_s * 1024;
     }

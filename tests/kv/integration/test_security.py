@@ -115,6 +115,8 @@ def test_a_ticket_works_only_with_the_certificate_of_its_requester(kv, pki):
     for path, field in (
         ("Catalog/SyncInventory", 4),
         ("Catalog/LocateBlocks", 4),
+        ("Ceiling/ReportDemand", 1),
+        ("Ceiling/FindEvicted", 1),
         ("Drops/ExchangeEpochs", 2),
         ("Retentions/Notify", 1),
         ("Retentions/FindHandoff", 1),

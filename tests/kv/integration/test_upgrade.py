@@ -506,3 +506,17 @@ def test_the_figures_on_peers_are_partial_beside_a_manager_that_has_none(kv, las
         assert [(peer["node_id"], peer["bytes"]) for peer in reads["peers"]] == [("old", 4 * KIB)]
         assert "peers are partial: they lack the reads of old\n" in run(asked, "status").stdout
     assert [run(asked, "doctor").returncode for asked in (new, old)] == [0, 0]
+
+
+def test_the_ceiling_is_partial_beside_an_older_manager(kv, last_unstriped):
+    etcd = kv.etcd()
+    new, old = kv.member(etcd, "a", "a"), kv.member(etcd, "b", "a", start=False)
+    start_as(old, older_binary(last_unstriped))
+    everyone_reads_everyone([new, old])
+    for asked in new, old:
+        text = run(asked, "status").stdout
+        assert "HIT RATE  CEILING" in text
+        assert "Partial: the queries of 1 of 2 managers are missing" in text
+        assert "Missing: b (older release)" in text
+    assert new.stop() == 0
+    assert "The ceiling is unknown" in run(old, "status", "--local").stdout

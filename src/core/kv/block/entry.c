@@ -179,6 +179,7 @@ void oc_kv_entry_remove(struct oc_kv_store *s, struct oc_kv_entry *e) {
 
 void oc_kv_entry_evict(struct oc_kv_store *s, struct oc_kv_entry *e) {
     s->stats.entry_evictions++;
+    oc_kv_store_notify(s, OC_KV_ON_ENTRY_EVICTED, &(struct oc_kv_store_event){.entry = e});
     oc_kv_entry_remove(s, e);
 }
 

@@ -35,6 +35,7 @@ enum oc_kv_store_event_kind {
     OC_KV_ON_GAP,        /* blocks here follow this one, which only another host may still have */
     OC_KV_ON_NAMESPACE,  /* `ns` was dropped, or has moved to another share */
     OC_KV_ON_ENTRY_LEAVING, /* `entry` is about to leave its group */
+    OC_KV_ON_ENTRY_EVICTED, /* `entry` is about to be removed for lack of room, or as unreachable */
     OC_KV_ON_ENTRY_DAMAGED, /* `entry` cannot be read, and is about to be removed */
     /* These have no fields. */
     OC_KV_ON_EPOCHS,     /* their version has risen */

@@ -211,6 +211,19 @@ void oc_kv_load_start(struct oc_kv_requests *r, const struct oc_kv_set_part *par
 
 /* ---- prefixes that the pool answers ---- */
 
+static void count_prefix(struct oc_kv_requests *r, const struct oc_kv_set_part *part,
+                         const struct oc_kv_waiter *w, const struct oc_kv_tally *tally,
+                         size_t hits) {
+    const struct oc_kv_query_outcome outcome = {.ns = part->ns,
+                                                .keys = part->keys,
+                                                .is_lookup = tally->kind == OC_KV_LOAD_LOOKUP,
+                                                .hits = hits,
+                                                .absent = (size_t)tally->misses[OC_KV_NOT_CACHED]};
+
+    r->ops->count_load(r, tally);
+    oc_kv_count_demand(r, w, &outcome);
+}
+
 /* False if a load is needed. */
 static bool lease_at_once(struct oc_kv_requests *r, const struct oc_kv_set_part *part,
                           struct oc_kv_lease *lease, struct oc_kv_waiter *w) {
@@ -240,7 +253,7 @@ static bool lease_at_once(struct oc_kv_requests *r, const struct oc_kv_set_part 
     }
     tally.misses[OC_KV_BUDGET] = (int64_t)(found - result.blocks);
     tally.misses[OC_KV_NOT_CACHED] = (int64_t)(part->keys.count - found);
-    r->ops->count_load(r, &tally);
+    count_prefix(r, part, w, &tally, result.blocks);
     oc_kv_lease_unreserve(lease);
     oc_kv_queue_leave(r, &applicant);
     w->done(w, result);
@@ -257,7 +270,7 @@ static bool look_up_at_once(struct oc_kv_requests *r, const struct oc_kv_set_par
     }
     tally.hits[OC_KV_FROM_DRAM] = (int64_t)found;
     tally.misses[OC_KV_NOT_CACHED] = (int64_t)(part->keys.count - found);
-    r->ops->count_load(r, &tally);
+    count_prefix(r, part, w, &tally, found);
     w->done(w, (struct oc_kv_result){.blocks = found});
     return true;
 }

@@ -17,6 +17,10 @@ enum oc_kv_load_kind {
     OC_KV_LOAD_REST,     /* what a sliding load becomes if it answers before its reads end */
 };
 
+/* Which parts of a load count as an engine's demand; see core/kv/demand. */
+enum oc_kv_demanded { OC_KV_DEMANDS_NOTHING, OC_KV_DEMANDS_CHAINS, OC_KV_DEMANDS_ALL };
+#define OC_KV_DEMANDED_KEYS 16384u /* in one such part */
+
 /* The keys of a load that are in one namespace. */
 struct oc_kv_set_part {
     struct oc_kv_namespace *ns;
@@ -43,8 +47,9 @@ struct oc_kv_result {
 struct oc_kv_waiter {
     void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
     enum oc_kv_load_kind kind; /* of a load */
-    bool no_wait;              /* see ORBITKV_LEASE_NO_WAIT */
-    bool overlaps;             /* of a sliding lease: it may be answered before its reads end */
+    enum oc_kv_demanded demands;
+    bool no_wait;    /* see ORBITKV_LEASE_NO_WAIT */
+    bool overlaps;   /* of a sliding lease: it may be answered before its reads end */
     bool background; /* of a prefetch: it yields to other loads, and waits for earlier ones of its
                         connection */
     bool forecasts;  /* of a lookup */

@@ -4,6 +4,7 @@
 #ifndef OC_CORE_KV_REQUEST_REQUESTS_H
 #define OC_CORE_KV_REQUEST_REQUESTS_H
 
+#include "core/kv/demand/demand.h"
 #include "core/kv/lease/admission.h"
 #include "core/kv/pooling/reserve.h"
 #include "core/kv/request/rates.h"
@@ -40,6 +41,7 @@ struct oc_kv_requests {
     struct oc_kv_tier *tiers[OC_KV_TIERS_MAX]; /* nearest first */
     size_t tier_count;
     struct oc_kv_pooling *pooling; /* NULL: off */
+    struct oc_kv_demand *demand;   /* the same; the driver sets it */
     /* Kept by whoever asks the catalog about the store's gaps: its lookups that saves wait for. */
     size_t open_gaps;
     struct oc_kv_lag gap_lag;

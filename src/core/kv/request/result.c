@@ -144,6 +144,48 @@ static size_t tally_part(struct load_part *p, struct oc_kv_tally *t) {
     return hits;
 }
 
+void oc_kv_count_demand(struct oc_kv_requests *r, const struct oc_kv_waiter *w,
+                        const struct oc_kv_query_outcome *outcome) {
+    bool is_chain = outcome->is_absent == NULL;
+
+    if (r->demand != NULL &&
+        (w->demands == OC_KV_DEMANDS_ALL || (w->demands == OC_KV_DEMANDS_CHAINS && is_chain))) {
+        oc_kv_demand_count(r->demand, outcome, oc_kv_demand_ms(oc_kv_requests_now(r)));
+    }
+}
+
+static bool is_absent(const struct load_part *p, size_t place) {
+    return p->hits[place] == OC_KV_NOWHERE && p->keys[place].why == OC_KV_NOT_CACHED;
+}
+
+/* Call it after tally_part, with the part's hits. */
+static void count_part_demand(struct oc_kv_load *l, const struct load_part *p, size_t hits,
+                              bool is_lookup) {
+    size_t count = p->given.keys.count;
+    bool absent[OC_KV_DEMANDED_KEYS];
+    struct oc_kv_query_outcome outcome = {
+        .ns = p->given.ns, .keys = p->given.keys, .is_lookup = is_lookup, .hits = hits};
+
+    if (l->waiter->demands == OC_KV_DEMANDS_NOTHING) {
+        return;
+    }
+    OC_CHECK(count <= OC_KV_DEMANDED_KEYS);
+    if (p->given.chain) {
+        while (outcome.absent < count && is_absent(p, count - 1 - outcome.absent)) {
+            outcome.absent++;
+        }
+    } else {
+        for (size_t i = 0; i < count; i++) {
+            absent[i] = is_absent(p, i);
+            if (absent[i]) {
+                outcome.absent++;
+            }
+        }
+        outcome.is_absent = absent;
+    }
+    oc_kv_count_demand(l->requests, l->waiter, &outcome);
+}
+
 static void count_tier_misses(const struct oc_kv_load *l) {
     for (const struct load_tier *t = l->tiers; t < l->tiers + l->tier_count; t++) {
         /* A lookup asks nothing of a local tier. */
@@ -170,7 +212,10 @@ static struct oc_kv_result count_keys(struct oc_kv_load *l) {
     struct oc_kv_tally tally = {.kind = l->kind};
 
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
-        result.blocks += tally_part(p, &tally);
+        size_t hits = tally_part(p, &tally);
+
+        count_part_demand(l, p, hits, l->kind == OC_KV_LOAD_LOOKUP);
+        result.blocks += hits;
     }
     result.miss = main_reason(&tally);
     l->requests->ops->count_load(l->requests, &tally);
@@ -187,7 +232,7 @@ static struct oc_kv_result count_declined(struct oc_kv_load *l) {
         l->hits[i] = l->keys[i].found;
     }
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
-        (void)tally_part(p, &tally); /* the lease holds none of these hits */
+        count_part_demand(l, p, tally_part(p, &tally), true); /* it holds none of these hits */
     }
     memset(tally.hits, 0, sizeof tally.hits);
     l->requests->ops->count_load(l->requests, &tally);

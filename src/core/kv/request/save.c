@@ -197,6 +197,17 @@ static bool claim_slots(struct oc_kv_save *s, struct oc_kv_item *item) {
     return true;
 }
 
+/* With more capacity, these next keys would have been stored. */
+static void note_refusal(const struct oc_kv_save *s, size_t count) {
+    struct oc_kv_requests *r = s->requests;
+    struct oc_kv_keys rest = s->request.keys;
+
+    for (size_t i = 0; r->demand != NULL && i < count; i++) {
+        oc_kv_demand_note_eviction(r->demand, s->request.ns, oc_kv_keys_next(&rest),
+                                   oc_kv_demand_ms(oc_kv_requests_now(r)));
+    }
+}
+
 /* Gives the next key its item. */
 static enum oc_kv_save_state add_item(struct oc_kv_save *s) {
     struct oc_kv_item *item = &s->items[s->item_count];
@@ -214,7 +225,9 @@ static enum oc_kv_save_state add_item(struct oc_kv_save *s) {
         return OC_KV_SAVE_PAUSED;
     } else if (s->chain->claim == OC_KV_CLAIM_FREE) {
         s->chain->refused = true; /* later chains may still evict */
+        note_refusal(s, 1);
     } else {
+        note_refusal(s, s->request.keys.count);
         return OC_KV_SAVE_COPYING;
     }
     (void)pop_key(&s->request); /* it has its item */

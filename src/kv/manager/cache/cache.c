@@ -107,6 +107,7 @@ void oc_kv_cache_start(struct oc_kv_cache *c, struct oc_loop *loop, struct oc_kv
     c->query_budget.on_room = on_refund;
     oc_timer_init(&c->timer, loop, on_timer);
     oc_kv_requests_init(&c->requests, &ops, c->store, cfg);
+    c->requests.demand = &c->demand;
     oc_kv_requests_add_tier(&c->requests, &c->ssd.tier);
     oc_kv_requests_add_tier(&c->requests, &c->shared.tier);
 }

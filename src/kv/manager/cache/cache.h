@@ -20,6 +20,7 @@ struct oc_kv_cache {
     struct oc_timer timer; /* for `requests` */
     struct oc_kv_hints hints;
     struct oc_kv_curve curve;
+    struct oc_kv_demand demand;
     struct oc_kv_copier copier;
     struct oc_kv_gpus gpus;
     struct oc_kv_ssd ssd;

@@ -11,6 +11,12 @@ static_assert(OC_ARRAY_LEN(reasons) == OC_KV_REASONS, "a name for each");
 static const char *const events[] = {"granted", "refused", "released", "expired", "dropped"};
 static_assert(OC_ARRAY_LEN(events) == OC_KV_RETENTION_EVENTS, "a name for each");
 static const char *const scales[OC_KV_CURVE_POINTS] = {"0.25", "0.5", "1", "2", "4", "8"};
+static const char *const demands[] = {"hit", "evicted", "new", "failed"};
+static const uint64_t age_limits_ms[] = {1000,     3000,     10000,    30000,     60000,    120000,
+                                         300000,   600000,   1200000,  1800000,   3600000,  7200000,
+                                         14400000, 28800000, 86400000, 259200000, 604800000};
+static const struct oc_metric_buckets ages = {age_limits_ms, OC_ARRAY_LEN(age_limits_ms)};
+static const struct oc_metric_label by_demand = {"outcome", demands, OC_ARRAY_LEN(demands)};
 static const struct oc_metric_label by_scale = {"pool_scale", scales, OC_ARRAY_LEN(scales)};
 static const struct oc_metric_label by_event = {"event", events, OC_ARRAY_LEN(events)};
 static const struct oc_metric_label by_reason = {"reason", reasons, OC_ARRAY_LEN(reasons)};
@@ -30,6 +36,17 @@ static void collect_curve(struct oc_metrics *m, const struct oc_kv_curve *curve)
     oc_kv_gauge(m, OC_KV_M_PREDICTED_BLOCKS,
                 oc_kv_curve_ratio(curve, 0) < 0 ? 0 : (uint64_t)(curve->asked + 0.5));
     oc_kv_gauge(m, OC_KV_M_PREDICTION_BYTES, oc_kv_curve_bytes(curve));
+}
+
+static void collect_demand(struct oc_metrics *m, const struct oc_kv_demand_counts *totals) {
+    const uint64_t blocks[] = {totals->hits, totals->evicted, totals->absent - totals->evicted,
+                               totals->failed};
+    static_assert(OC_ARRAY_LEN(blocks) == OC_ARRAY_LEN(demands), "one for each label");
+
+    for (unsigned i = 0; i < OC_ARRAY_LEN(blocks); i++) {
+        oc_metrics_set(m, OC_KV_M_DEMAND, oc_metrics_series(m, OC_KV_M_DEMAND, i, 0, 0),
+                       (int64_t)blocks[i]);
+    }
 }
 
 static void collect(struct oc_metrics *m, void *arg) {
@@ -69,6 +86,7 @@ static void collect(struct oc_metrics *m, void *arg) {
                        (int64_t)c->hints.retentions.events[OC_KV_HANDOFF][i]);
     }
     collect_curve(m, &c->curve);
+    collect_demand(m, &c->demand.totals);
     size_t handles = 0;
     for (size_t i = 0; i < c->gpus.count; i++) {
         handles += c->gpus.items[i].handles;

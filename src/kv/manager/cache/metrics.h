@@ -38,8 +38,14 @@ enum oc_kv_tier_label {
       "Blocks that lookups found on any tier or at a peer.")                                       \
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
       "Blocks that lookups did not find.")                                                         \
+    X(COUNTER, DEMAND, "orbitkv_demand_blocks_total",                                              \
+      "Blocks that engines wanted, with a retried query counted once. A missing block is evicted " \
+      "if this host evicted or refused it in the last 24 hours, and otherwise new, even if a "     \
+      "peer "                                                                                      \
+      "evicted it. All other misses are failed.",                                                  \
+      .labels = {&by_demand})                                                                      \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
-      "Predicted hit rate of recently queried blocks for a pool of this multiple of the current "  \
+      "Predicted hit rate of this pool alone, without SSDs or peers, at this multiple of its "     \
       "size. 0 until there are 100 recent queries.",                                               \
       .labels = {&by_scale}, .decimals = 4)                                                        \
     X(GAUGE, PREDICTED_BLOCKS, "orbitkv_prediction_queried_blocks",                                \
@@ -51,6 +57,10 @@ enum oc_kv_tier_label {
     X(COUNTER, EVICTIONS, "orbitkv_cache_block_evictions_total", "Blocks evicted.")                \
     X(COUNTER, EVICTED_BYTES, "orbitkv_cache_eviction_reclaimed_bytes_total",                      \
       "Bytes freed by eviction.")                                                                  \
+    X(HISTOGRAM, EVICTION_AGE, "orbitkv_eviction_age_seconds",                                     \
+      "How long a block had been idle when a tier evicted it, at most since the manager started. " \
+      "Surplus copies, and superseded windows and states, are left out.",                          \
+      .labels = {&by_local_tier}, .buckets = &ages, .decimals = 3)                                 \
     X(COUNTER, CORRUPT, "orbitkv_cache_block_corruptions_total",                                   \
       "Blocks dropped because of a checksum mismatch on restore.")                                 \
     X(GAUGE, INFLIGHT_BYTES, "orbitkv_inflight_bytes",                                             \

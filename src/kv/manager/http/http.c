@@ -6,6 +6,7 @@
 
 #include "base/parse.h"
 #include "core/codec/percent.h"
+#include "kv/manager/http/ceiling.h"
 #include "kv/manager/http/hint_routes.h"
 #include "kv/manager/http/namespaces.h"
 #include "kv/manager/http/placement.h"
@@ -537,6 +538,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/ready", .handle = ready},
         {.path = "/metrics", .handle = metrics},
         {.path = "/status", .handle = status},
+        {.path = "/ceiling", .calls = &oc_kv_ceiling_calls},
         {.path = "/ui", .handle = oc_kv_ui_page},
         {.path = "/ui/page.js", .handle = oc_kv_ui_script},
         {.path = "/ui/page.css", .handle = oc_ui_style},

@@ -1,13 +1,13 @@
-// Polls status, instances, namespaces and metrics. Whatever comes from the manager is set as text, never as markup.
+// Polls status, instances, namespaces, metrics and the ceiling. Whatever comes from the manager is set as text, never as markup.
 (() => {
-  const PERIOD_MS = 2000, TIMEOUT_MS = 10000, SAMPLES = 300, NAMESPACES = 20;
+  const PERIOD_MS = 2000, CEILING_MS = 10000, TIMEOUT_MS = 10000, SAMPLES = 300, NAMESPACES = 20;
   const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
   const MISS_REASONS = { not_cached: "No tier had the block, or an earlier one of its prefix.", budget: "The query budget had no room.",
     pool_full: "The whole pool was pinned.", deadline: "The block would have arrived too late.", cancelled: "The engine cancelled the query.",
     ssd_failed: "The SSD tier failed or stalled.", peer_failed: "A peer failed or stalled.", shared_failed: "The shared tier failed or was skipped." };
   const speed = (v) => bytes(v) + "/s";
-  let samples = [], token = "";
+  let samples = [], token = "", ceilingDue = 0;
   try { token = sessionStorage.getItem("orbitkv-token") || ""; } catch { /* storage is turned off */ }
 
   async function get(path) {
@@ -155,6 +155,24 @@
     $("warnings").replaceChildren(...warnings.flatMap((text) => [node("br"), text + "."]).slice(1));
   }
 
+  // The manager asks its peers for this, which can take seconds, so the rest of the page does not wait.
+  async function refreshCeiling(inCluster) {
+    ceilingDue = Infinity;
+    try {
+      const c = JSON.parse(await get("ceiling")), share = (blocks) => (c.blocks > 0 ? percent(blocks / c.blocks) : "–");
+      $("ceiling-title").textContent = `${inCluster ? "The whole cluster" : "This manager"} in the last ${c.window_seconds / 60} minutes${c.partial ? " (partial)" : ""}`;
+      facts($("ceiling"), [["Hit rate", share(c.hit_blocks)], ["Ceiling", share(c.hit_blocks + c.evicted_blocks)],
+        ["Evicted", share(c.evicted_blocks)], ["New", share(c.new_blocks)], ["Failed", share(c.failed_blocks)]]);
+      $("ceiling-conclusion").textContent = c.conclusion;
+      const missing = c.missing.length ? [`Missing: ${c.missing.map((m) => `${m.node_id} (${m.reason})`).join(", ")}${c.missing_members > c.missing.length ? " and others" : ""}.`] : [];
+      $("ceiling-note").textContent = [`Shares of ${count(c.blocks)} blocks. The ceiling is the hit rate with unlimited capacity.`, ...c.notes, ...missing].join(" ");
+      $("ceiling-box").hidden = false;
+    } catch (e) {
+      $("ceiling-note").textContent = `These figures are out of date (${e.message}).`;
+    }
+    ceilingDue = performance.now() + CEILING_MS;
+  }
+
   function notify(text) {
     $("notice").hidden = !text;
     $("notice").textContent = text;
@@ -171,6 +189,7 @@
       notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
       drawWarnings(status);
       drawFigures(metrics, status.shared);
+      if (performance.now() >= ceilingDue) refreshCeiling(Boolean(cluster));
       drawMisses(metrics);
       drawTraffic(metrics);
       drawCurve(metrics);

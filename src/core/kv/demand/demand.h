@@ -1,0 +1,91 @@
+/* What engines have asked one manager for in the last quarter of an hour, and why it missed.
+ *
+ * An engine may poll, retry, or look a prompt up and then lease only what exists. So a lookup
+ * counts its misses and leaves its hits to the lease. A query stays open until its last key is
+ * saved or restored, or it has not been repeated for a minute. Until then, another with the same
+ * last key replaces its outcome. */
+#ifndef OC_CORE_KV_DEMAND_DEMAND_H
+#define OC_CORE_KV_DEMAND_DEMAND_H
+
+#include "core/kv/demand/history.h"
+#include "core/kv/demand/sample.h"
+
+#define OC_KV_WINDOW_MINUTES 15u /* and the current one */
+
+/* The time for this folder's functions. It begins at a day, so that a peer's miss from before this
+ * host's boot has a time too. */
+static inline uint64_t oc_kv_demand_ms(uint64_t mono_ns) {
+    return mono_ns / 1000000 + UINT64_C(1000) * OC_KV_HISTORY_S;
+}
+
+/* All but `queries` are blocks. */
+struct oc_kv_demand_counts {
+    uint64_t queries;
+    uint64_t hits;
+    uint64_t absent;  /* missed, because no tier had them or their prefix */
+    uint64_t evicted; /* the part of `absent` that this host had evicted */
+    uint64_t failed;  /* missed for any other reason */
+};
+
+static inline void oc_kv_demand_add(struct oc_kv_demand_counts *sum,
+                                    const struct oc_kv_demand_counts *more) {
+    sum->queries += more->queries;
+    sum->hits += more->hits;
+    sum->absent += more->absent;
+    sum->evicted += more->evicted;
+    sum->failed += more->failed;
+}
+
+/* The outcome of a lookup or lease in one namespace. */
+struct oc_kv_query_outcome {
+    const struct oc_kv_namespace *ns;
+    struct oc_kv_keys keys;
+    bool is_lookup;
+    size_t hits, absent; /* the other keys have failed */
+    /* For each key. NULL if the keys are a prefix, whose absent keys are the last ones. */
+    const bool *is_absent;
+};
+
+/* Zeroed, it ignores everything. */
+struct oc_kv_demand {
+    struct oc_kv_history history;
+    struct oc_kv_demand_minute *minutes;
+    struct oc_kv_open_queries *open;
+    bool has_peers; /* only then are misses sampled */
+    uint64_t started_ms;
+    uint64_t carried; /* estimated evicted blocks that exceeded the misses of their query */
+    struct oc_kv_demand_counts totals; /* since the start; they never fall */
+};
+
+/* One manager's part of the ceiling. */
+struct oc_kv_demand_report {
+    struct oc_kv_demand_counts counts;
+    uint64_t uptime_s;
+    uint64_t history_threshold;
+    struct oc_kv_miss_sample misses; /* of `counts.absent` */
+};
+
+/* False without memory; `d` is then zeroed. */
+bool oc_kv_demand_init(struct oc_kv_demand *d, size_t history_sets, bool has_peers,
+                       uint64_t now_ms);
+void oc_kv_demand_done(struct oc_kv_demand *d);
+/* The memory that it has allocated. */
+size_t oc_kv_demand_bytes(const struct oc_kv_demand *d);
+
+void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
+                        uint64_t now_ms);
+/* An engine saves these keys, which ends the queries for them. */
+void oc_kv_demand_note_save(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
+                            struct oc_kv_keys keys);
+/* The same for a restore, of which only the last key matters. */
+void oc_kv_demand_note_restore(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
+                               struct oc_kv_keys keys);
+/* A block has left this host for lack of room, or a save has found none for it. */
+void oc_kv_demand_note_eviction(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
+                                struct oc_span hash, uint64_t now_ms);
+
+/* It leaves out the misses that are not below `threshold`. */
+void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint64_t now_ms,
+                         struct oc_kv_demand_report *ret);
+
+#endif
