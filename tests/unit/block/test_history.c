@@ -271,6 +271,19 @@ static void test_a_requester_that_slows_down_blames_nobody(void **state) {
     }
 }
 
+static void test_a_requester_that_recovers_blames_nobody(void **state) {
+    (void)state;
+    ROUNDS(20, FAST / 30, FAST / 30, FAST / 30);
+    /* The last source is not read again, so its samples stay as they were. */
+    assert_int_equal(ROUNDS(20, FAST, FAST), 0);
+}
+
+static void test_the_slow_source_may_be_read_first(void **state) {
+    (void)state;
+    assert_int_equal(ROUNDS(20, 0, FAST / 30), 0);
+    assert_int_equal(ROUNDS(1, FAST), 0x2);
+}
+
 static void test_it_forgets_after_ten_minutes(void **state) {
     (void)state;
     ROUNDS(5, FAST, 10 * MIB);
@@ -314,6 +327,8 @@ int main(void) {
         TEST(test_a_source_slows_down_and_recovers),
         TEST(test_probes_clear_nobody),
         TEST(test_a_requester_that_slows_down_blames_nobody),
+        TEST(test_a_requester_that_recovers_blames_nobody),
+        TEST(test_the_slow_source_may_be_read_first),
         TEST(test_it_forgets_after_ten_minutes),
     };
 

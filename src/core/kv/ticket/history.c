@@ -171,11 +171,17 @@ static bool is_slow_sample(const struct oc_history_sample *s, uint64_t rate) {
     return (double)oc_excess(s->ns, s->latency_ns) > bytes * (double)OC_NS_PER_S / (double)rate;
 }
 
-static bool is_slow(const struct oc_history *h, uint64_t rate) {
+/* The median of its own time excuses a sample from when the requester was slow. */
+static bool judge(struct oc_history *h, uint64_t median_rate) {
     size_t count = sample_count(h), slow = 0;
 
     for (size_t i = 0; i < count; i++) {
-        if (is_slow_sample(&h->samples[i], rate)) {
+        struct oc_history_sample *s = &h->samples[i];
+
+        if (s->median_rate == 0) {
+            s->median_rate = median_rate;
+        }
+        if (is_slow_sample(s, oc_min(s->median_rate, median_rate))) {
             slow++;
         }
     }
@@ -217,7 +223,7 @@ static void compare_path(const struct oc_history_source *sources, size_t count) 
 
     for (size_t i = 0; i < count; i++) {
         sources[i].verdict->median_rate = median;
-        sources[i].verdict->slow = is_slow(sources[i].history, median);
+        sources[i].verdict->slow = judge(sources[i].history, median);
     }
 }
 

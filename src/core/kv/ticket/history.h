@@ -4,10 +4,10 @@
  *
  * The time of a source runs while it has a granted read. A sample is about a second of the clock in
  * which it was read, and is slow if the median source would have sent OC_HISTORY_FACTOR times the
- * bytes in that time. Two allowances keep a healthy source's samples from being slow: each read
- * gets time for its latency, and other sources' bytes get time on the requester's link. A source is
- * slow if OC_HISTORY_SLOW_SAMPLES and three quarters of its samples are, so one pause is not
- * enough, and five good samples always clear it. */
+ * bytes in that time, both then and now. Two allowances keep a healthy source's samples from being
+ * slow: each read gets time for its latency, and other sources' bytes get time on the requester's
+ * link. A source is slow if OC_HISTORY_SLOW_SAMPLES and three quarters of its samples are, so one
+ * pause is not enough, and five good samples always clear it. */
 #ifndef OC_CORE_KV_TICKET_HISTORY_H
 #define OC_CORE_KV_TICKET_HISTORY_H
 
@@ -23,6 +23,7 @@ struct oc_history_sample {
     uint64_t latency_ns;  /* the allowance for its reads */
     uint64_t other_bytes; /* that other sources delivered in its time */
     uint64_t ended_ns;
+    uint64_t median_rate; /* in its first comparison; 0 before that */
 };
 
 struct oc_history_counts {
@@ -61,7 +62,7 @@ struct oc_history_verdict {
 };
 
 struct oc_history_source {
-    const struct oc_history *history;
+    struct oc_history *history;
     unsigned path; /* only sources with the same number are compared */
     struct oc_history_verdict *verdict;
 };
