@@ -79,6 +79,21 @@ terminationGracePeriodSeconds: null
 serviceAccountName: ""
 podLabels: {}
 podAnnotations: {}
+# For the Prometheus Operator. `labels` must match the selectors of your Prometheus, such as {release: prometheus}.
+podMonitor:
+  enabled: false
+  labels: {}
+  # Further fields of the endpoint, such as interval, authorization and tlsConfig.
+  endpoint: {}
+prometheusRule:
+  enabled: false
+  labels: {}
+  # The job that scrapes this release. "" is the PodMonitor's, or without one "orbitkv".
+  job: ""
+  # Names of alerts to leave out.
+  without: []
+  # The SSDs' rated endurance, for OrbitkvSsdWear.
+  driveWritesPerDay: 1
 # Their fields replace those that the chart sets for the pod and the container.
 podSecurityContext: {}
 securityContext: {}
