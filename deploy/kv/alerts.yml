@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} fails more than a tenth of its reads from peers"
           description: "`orbitkv doctor` names the peer and the step."
+      - alert: OrbitkvPeerSlow
+        expr: avg_over_time(orbitkv_slow_peers[5m]) > 0.5
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} reads from a peer that is much slower than the others"
+          description: "`orbitkv status` names the peer. Check its network link and its load."
       - alert: OrbitkvPoolPinned
         expr: (orbitkv_pool_pinned_bytes - orbitkv_pool_retained_bytes or orbitkv_pool_pinned_bytes) / orbitkv_pool_capacity_bytes > 0.7
         for: 15m
@@ -84,6 +91,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to an SSD"
           description: "Its log names the directory and the error."
+      # The last number is the drives' rating in drive writes per day.
+      - alert: OrbitkvSsdWear
+        expr: (increase(orbitkv_ssd_write_bytes_total[1d]) + increase(orbitkv_ssd_moved_bytes_total[1d])) / (orbitkv_ssd_filesystem_bytes > 0) > 1
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} makes {{ $value | humanize }} drive writes per day"
+          description: "Compare that with the SSDs' rating. Add drives, or set --ssd-write-policy reuse."
       - alert: OrbitkvSharedTierFailing
         expr: avg_over_time(orbitkv_shared_failing[5m]) > 0.5
         for: 10m

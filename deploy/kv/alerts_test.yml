@@ -74,6 +74,15 @@ tests:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvPeerReadsFail", alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  # The verdict on a short episode lasts for ten minutes.
+  - interval: 1m
+    input_series:
+      - {series: 'orbitkv_slow_peers{instance="bad"}', values: 1x20 0 1x20}
+      - {series: 'orbitkv_slow_peers{instance="good"}', values: 0x16 1x10 0x13}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvPeerSlow", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
   - interval: 1m
     input_series:
       - {series: 'orbitkv_pool_pinned_bytes{instance="bad"}', values: 75x40}
@@ -108,6 +117,22 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvSsdFailing", alertstate="firing"})
         eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}]
+  # `bad` exceeds its size only with compaction. `good` writes 0.86 of it in a burst, and `unknown` has no size.
+  - interval: 5m
+    input_series:
+      - {series: 'orbitkv_ssd_write_bytes_total{instance="bad"}', values: 0+3x20 60x20}
+      - {series: 'orbitkv_ssd_moved_bytes_total{instance="bad"}', values: 0+1x20 20x20}
+      - {series: 'orbitkv_ssd_filesystem_bytes{instance="bad"}', values: 70x40}
+      - {series: 'orbitkv_ssd_write_bytes_total{instance="good"}', values: 0+3x20 60x20}
+      - {series: 'orbitkv_ssd_moved_bytes_total{instance="good"}', values: 0x40}
+      - {series: 'orbitkv_ssd_filesystem_bytes{instance="good"}', values: 70x40}
+      - {series: 'orbitkv_ssd_write_bytes_total{instance="unknown"}', values: 0+3x20 60x20}
+      - {series: 'orbitkv_ssd_moved_bytes_total{instance="unknown"}', values: 0x40}
+      - {series: 'orbitkv_ssd_filesystem_bytes{instance="unknown"}', values: 0x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvSsdWear", alertstate="firing"})
+        eval_time: 3h
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
   - interval: 1m
     input_series:

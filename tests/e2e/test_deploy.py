@@ -8,7 +8,6 @@ import runpy
 import shutil
 import subprocess
 import sys
-import urllib.parse
 
 import grpc
 import pytest
@@ -17,6 +16,7 @@ import yaml
 from cli import tool
 from cluster import free_ports
 from harness import ROOT, binary, http_get, wait_for
+from prometheus import Prometheus
 from test_multi import Objects
 
 DEPLOY = os.path.join(ROOT, "deploy")
@@ -250,32 +250,12 @@ def test_the_dashboard_is_in_order():
 
 @pytest.mark.timeout(180)
 def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_node, tmp_path):
-    program = need("prometheus")
     n = new_node()
-    [port] = free_ports(1)  # Prometheus does not tell which port it took
-    config = yaml.safe_load(read("deploy", "prometheus", "prometheus.yml"))
-    config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
-    config["rule_files"] = [RULES]
-    config["scrape_configs"][0]["static_configs"][0]["targets"] = [f"127.0.0.1:{n.http_port}"]
-    (tmp_path / "prometheus.yml").write_text(yaml.safe_dump(config))
-    with open(tmp_path / "log", "w") as log:
-        p = subprocess.Popen([program, f"--config.file={tmp_path}/prometheus.yml", f"--storage.tsdb.path={tmp_path}/db",
-                              f"--web.listen-address=127.0.0.1:{port}"], stdout=log, stderr=log)
-    api = f"http://127.0.0.1:{port}/api/v1/"
-
-    def query(expr):
-        status, _, body = http_get(api + "query?" + urllib.parse.urlencode({"query": expr}))
-        answer = json.loads(body)
-        assert status == 200 and answer["status"] == "success", (expr, answer)
-        return answer["data"]["result"]
-    try:
-        def up():
-            assert p.poll() is None, (tmp_path / "log").read_text()
-            try:
-                return http_get(f"http://127.0.0.1:{port}/-/ready")[0] == 200
-            except OSError:
-                return False
-        wait_for(up, 60, "Prometheus")
+    [port] = free_ports(1)
+    jobs = yaml.safe_load(read("deploy", "prometheus", "prometheus.yml"))["scrape_configs"]
+    jobs[0]["static_configs"][0]["targets"] = [f"127.0.0.1:{n.http_port}"]
+    with Prometheus(tmp_path, port, jobs, [RULES]) as prometheus:
+        query = prometheus.query
         with n.client() as c:
             def seen():
                 c.put("k", b"v" * 1000)
@@ -292,16 +272,9 @@ def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_
         silent = {title for title, exprs in expressions().items() if not all([query(plain(e)) for e in exprs])}
         assert silent <= quiet, silent - quiet
         assert [question for question, [e] in guide(cluster=False).items() if not query(e)] == []
-
-        def evaluated():
-            found = json.loads(http_get(api + "rules")[2])["data"]["groups"][0]["rules"]
-            return all(r["health"] != "unknown" for r in found) and found
-        rules = wait_for(evaluated, 60, "every rule to be evaluated")
+        rules = wait_for(prometheus.rules, 60, "every rule to be evaluated")
         assert len(rules) > 10 and all(r["health"] == "ok" for r in rules)
         assert [r["name"] for r in rules if r["state"] != "inactive"] == []
-    finally:
-        p.terminate()
-        p.wait(30)
 
 
 # ---- the image ----

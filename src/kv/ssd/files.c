@@ -141,7 +141,7 @@ int oc_kv_files_open(struct oc_kv_files *f, const char *path, struct oc_kv_epoch
         return unusable(f, errno, "use the directory", err);
     }
     f->device = st.st_dev;
-    f->size = fstatvfs(f->fd, &fs) == 0 ? fs.f_blocks : 0;
+    f->size = fstatvfs(f->fd, &fs) == 0 ? fs.f_blocks * fs.f_frsize : 0;
     if (flock(f->fd, LOCK_EX | LOCK_NB) != 0) {
         if (errno != EWOULDBLOCK) {
             return unusable(f, errno, "lock", err);

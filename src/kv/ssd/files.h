@@ -12,7 +12,7 @@
 struct oc_kv_files {
     const char *path;
     int fd;                    /* of the directory; it carries the lock */
-    uint64_t device, size;     /* of its file system; a project quota has a size of its own */
+    uint64_t device, size;     /* of its file system, in bytes; a project quota has its own size */
     _Atomic bool buffered;     /* the file system has refused O_DIRECT */
     _Atomic uint64_t progress; /* reads and writes of payload that have ended */
     unsigned free_percent;     /* of the file system, which stays free; the owner sets it */

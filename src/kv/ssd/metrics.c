@@ -12,6 +12,23 @@ static const struct oc_metric_label by_skip = {"reason", skips, OC_ARRAY_LEN(ski
 
 static const struct oc_metric table[] = {OC_KV_SSD_METRICS(OC_METRIC_ROW)};
 
+/* Directories may share a file system. */
+static uint64_t filesystem_bytes(const struct oc_kv_ssd *ssd) {
+    uint64_t total = 0;
+
+    for (const struct oc_kv_path *p = ssd->paths; p < ssd->paths + ssd->path_count; p++) {
+        const struct oc_kv_path *first = ssd->paths;
+
+        while (first->files.device != p->files.device || first->files.size != p->files.size) {
+            first++;
+        }
+        if (first == p) {
+            total += p->files.size;
+        }
+    }
+    return total;
+}
+
 static void collect(struct oc_metrics *m, void *arg) {
     const struct oc_kv_ssd *ssd = arg;
     const struct oc_kv_ssd_index *index = &ssd->index;
@@ -27,6 +44,7 @@ static void collect(struct oc_metrics *m, void *arg) {
         writing += p->write.count;
     }
     oc_kv_gauge(m, OC_KV_S_CAPACITY, capacity);
+    oc_kv_gauge(m, OC_KV_S_FILESYSTEM, filesystem_bytes(ssd));
     oc_kv_gauge(m, OC_KV_S_USED, used);
     oc_kv_gauge(m, OC_KV_S_FAILING, failing);
     oc_kv_gauge(m, OC_KV_S_WRITING, writing);

@@ -9,6 +9,8 @@ enum oc_kv_write_failure { OC_KV_DISK_FULL, OC_KV_WRITE_ERROR };
 
 #define OC_KV_SSD_METRICS(X)                                                                       \
     X(GAUGE, CAPACITY, "orbitkv_ssd_capacity_bytes", "Space that the SSD tier may use.")           \
+    X(GAUGE, FILESYSTEM, "orbitkv_ssd_filesystem_bytes",                                           \
+      "Total size of the file systems that held the SSD tier's directories at startup.")           \
     X(GAUGE, USED, "orbitkv_ssd_used_bytes", "Size of the SSD tier's files.")                      \
     X(GAUGE, BLOCKS, "orbitkv_ssd_resident_blocks", "Blocks that have a copy on SSD.")             \
     X(GAUGE, BYTES, "orbitkv_ssd_resident_bytes", "Bytes of those copies.")                        \
