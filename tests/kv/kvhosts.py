@@ -79,11 +79,11 @@ class Lan:
         """The first node has the catalog, unless `catalog` names others."""
         self.hub, hosts = bridged_hosts(kv, len(nodes))
         kv.enter_context(self.hub.entered())
-        etcd, self.managers = kv.etcd("10.0.0.254"), []
+        self.etcd, self.managers = kv.etcd("10.0.0.254"), []
         flags = ("--http-remote-admin", "--membership-ttl-secs=600", "--transport=tcp", *flags)
         for node, host in zip(nodes, hosts, strict=True):
             with host.entered():
-                manager = kv.member(etcd, node, catalog or nodes[:1], *flags, host=host.address)
+                manager = kv.member(self.etcd, node, catalog or nodes[:1], *flags, host=host.address)
             manager.place = host
             self.managers.append(manager)
         for manager in self.managers:

@@ -103,6 +103,9 @@ def test_prometheus_answers_every_panel_and_alert(kv, last_unstriped):  # noqa: 
     assert serving.metric("orbitkv_ssd_misses_total", reason="not_found") > 0
     assert panel("Queries that a tier failed") == {}
     assert panel("Predicted hit rate of each pool alone")["8 x"] == pytest.approx(0.75, abs=0.2)
+    demand = panel("Evicted or new")
+    assert [demand["hit"], demand["new"]] == pytest.approx([0.75, 0.25], abs=0.05)
+    assert panel("Eviction age, median")["ram"] > 0
     assert panel("Slow peers") == {"seen by reader": 1}
     assert panel("Managers with partial figures") == {"older managers": 1}
     assert panel("Managers with partial figures", "reader|serving") == {}

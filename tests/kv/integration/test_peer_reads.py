@@ -10,7 +10,7 @@ import kvssd
 import pytest
 from kvharness import ROOT, wait_for
 from kvhosts import Lan, drop, limit
-from kvpeers import KIB, MIB, NO_PROGRESS_LIMIT, PATIENT, join, new_chain, restored
+from kvpeers import KIB, MIB, NO_PROGRESS_LIMIT, PATIENT, join, new_chain, restored, wait_members
 from test_cli import run
 
 from orbitkv.cli import _peer_reads
@@ -88,6 +88,26 @@ def test_failed_fetches_are_counted_for_their_peer(kv):
     errors = reader.metric("orbitkv_remote_fetch_total", status="error")
     assert reads["broken"]["failures"] == errors > 0 and reads["idle"]["fetches"] == 0
     assert not reads["broken"]["slow"] and reads["broken"]["bytes_per_second"] is None
+
+
+@pytest.mark.needs("network")
+def test_a_peer_on_the_readers_host_is_not_compared_with_those_on_others(kv):
+    flags = (*PATIENT[:2], "--pooling=off")
+    lan = Lan(kv, ["reader", "far", "other"], *flags)
+    reader, far, other = lan.managers
+    with reader.place.entered():
+        flags += ("--transport=tcp", "--http-remote-admin", PATIENT[2])
+        near = kv.member(lan.etcd, "near", ["reader"], *flags, host=reader.host)
+    wait_members(reader, near)
+
+    def compared_after_reading(*sources):
+        for source in sources:
+            read(source, reader, 48)
+            wait_for(lambda s=source: reads_of(reader)[s.node_id]["bytes_per_second"], "a sample")
+        return {name for name, r in reads_of(reader).items() if r["median_bytes_per_second"]}
+
+    assert compared_after_reading(near, far) == set()
+    assert compared_after_reading(other) == {"far", "other"}
 
 
 def test_the_wait_for_a_peers_ssd_is_not_part_of_its_throughput(kv):

@@ -81,6 +81,18 @@ def test_a_phone_leads_with_the_token_hit_rate_and_counts_each_miss_once(kv):
             assert page.overflowing() == []
 
 
+@pytest.mark.browser
+def test_a_browser_shows_the_eviction_age_of_the_tiers_that_evict(kv):
+    manager = kv.manager("--pool-size=4mb")
+    blocks = manager.connect().namespace("model", 65536)
+    for seed in range(100):
+        assert blocks.save(hashes(4, seed), bytes(4 * 65536)) == 4
+    page_of = runpy.run_path(str(ROOT / "tests/e2e/browser_page.py"))["Page"]
+    with page_of(f"http://{manager.host}:{manager.http_port}/ui", 390) as page:
+        storage = wait_for(lambda: page.text("#store"), "the figures")
+    assert re.findall(r"Mean eviction age, (\w+) \d+ s", storage) == ["DRAM"]
+
+
 def test_the_page_explains_every_reason_for_a_miss(manager):
     reasons = re.findall(r'miss_reasons_total\{reason="(\w+)"', manager.get("/metrics")[1])
     table = re.search(r"MISS_REASONS = \{(.*?)\};", manager.get("/ui/page.js")[1], re.DOTALL)[1]

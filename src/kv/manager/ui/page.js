@@ -45,10 +45,12 @@
       ["Block hit rate", share(sum(hits.map(([, blocks]) => blocks)))], ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
     const tokens = wanted > 0 ? `Engines looked up ${count(wanted)} prompt tokens that they lacked.` : "No engine has reported its prompt tokens.";
     $("figures-note").textContent = `${tokens} The sources are shares of ${count(asked)} queried blocks.`;
-    const ssdBytes = value("ssd_capacity_bytes");
+    const ssdBytes = value("ssd_capacity_bytes"), idleSeconds = new Map(metrics("orbitkv_eviction_age_seconds_sum"));
+    const ages = metrics("orbitkv_eviction_age_seconds_count").filter(([, blocks]) => blocks > 0)
+      .map(([tier, blocks]) => [`Mean eviction age, ${TIER_NAMES[tier]}`, ago(Math.round(idleSeconds.get(tier) / blocks))]);
     facts($("store"), [["Pool", `${bytes(value("pool_used_bytes"))} of ${bytes(value("pool_capacity_bytes"))}`],
       ["Blocks in the pool", count(value("cache_resident_blocks"))], ["Pinned", bytes(value("pool_pinned_bytes"))],
-      ["Retained", `${bytes(value("pool_retained_bytes"))} in ${count(value("retentions"))} retention(s)`], ["Blocks evicted", count(value("cache_block_evictions_total"))],
+      ["Retained", `${bytes(value("pool_retained_bytes"))} in ${count(value("retentions"))} retention(s)`], ["Blocks evicted", count(value("cache_block_evictions_total"))], ...ages,
       ["SSD", ssdBytes > 0 ? `${bytes(value("ssd_used_bytes"))} of ${bytes(ssdBytes)}` : "not configured"], ["GPUs", count(value("gpus"))],
       ...(shared ? [["Shared tier", `${bytes(value("shared_read_bytes_total"))} read, ${bytes(value("shared_write_bytes_total"))} written`]] : [])]);
   }
@@ -61,9 +63,9 @@
       name.append(node("span", { class: "addr" }, MISS_REASONS[reason] || ""));
       return [name, node("td", { class: "num" }, count(blocks)), node("td", { class: "num" }, percent(blocks / all))];
     }));
-    // Each tier counts a block that it lacks as not_found, which is no failure.
+    // Each tier counts a block that it lacks as not_found, or as stale if it has just left. Neither is a failure.
     const failures = ["remote", "ssd", "shared"].flatMap((tier) => metrics(`orbitkv_${tier}_misses_total`)
-      .filter(([reason, queries]) => reason !== "not_found" && queries > 0).map(([reason, queries]) => [`${TIER_NAMES[tier]}: ${reason}`, count(queries)]));
+      .filter(([reason, queries]) => reason !== "not_found" && reason !== "stale" && queries > 0).map(([reason, queries]) => [`${TIER_NAMES[tier]}: ${reason}`, count(queries)]));
     $("failures-box").hidden = failures.length === 0;
     facts($("failures"), failures);
   }
