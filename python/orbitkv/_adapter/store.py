@@ -8,6 +8,7 @@ import json
 import os
 import queue
 import threading
+import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Generic, Literal, TypeVar
 
@@ -146,15 +147,21 @@ class Store:
             count = self.restore(keys, layout, block_ids)
             return [index < count for index in range(len(keys))]
         keys, restored = self._named(keys), [False] * len(keys)
+        deadline_s = time.monotonic() + self._query_timeout_s
 
-        def copy(places: list[int]) -> None:
+        def copy(places: list[int]) -> list[int]:
+            """Returns those after a failure that are not in the pool, and need a new lease."""
+            unread: set[int] = set()
             while places:  # A restore stops at a block that is corrupt or gone.
                 names, ids = [keys[i] for i in places], [block_ids[i] for i in places]
                 with self._copies.start_restore(names, layout, ids) as restore:
                     copied = restore.wait() or 0
                 for place in places[:copied]:
                     restored[place] = True
-                places = self._existing(keys, places[copied + 1 :], Source.DRAM)
+                later = places[copied + 1 :]
+                places = self._existing(keys, later, Source.DRAM)
+                unread.update(set(later).difference(places))
+            return list(unread)
 
         for first in range(0, len(keys), _QUERY_BLOCKS):
             wanted = list(range(first, min(first + _QUERY_BLOCKS, len(keys))))
@@ -162,12 +169,14 @@ class Store:
                 with self._lease(Keys(self._queries, [keys[i] for i in wanted])) as lease:
                     leased = lease.wait()
                     sources = dict(zip(wanted, lease.sources()[0], strict=True))
-                    copy([i for i in wanted if sources[i]])
+                    unread = copy([i for i in wanted if sources[i]])
                 left = [i for i in wanted if not sources[i]] if lease.limited else []
                 if leased == 0:
                     # If others hold the whole budget, local blocks can be copied without a lease.
                     copy(self._existing(keys, left, Source.DRAM))
                     break
+                if time.monotonic() < deadline_s:  # A source that hangs could fail each in turn.
+                    left = sorted(left + unread)
                 wanted = self._existing(keys, left, Source.PEER)
         return restored
 

@@ -4,9 +4,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import hashes, payload
-from kvssd import empty_pool
+from kvssd import empty_pool, ssd
 from kvstages import reader_and_peer
 from test_adapters import Plugin, names
+from test_ssd import flip
 
 from orbitkv import Layout, Piece
 from orbitkv._adapter.options import Options
@@ -92,3 +93,26 @@ def test_the_head_is_copied_while_the_rest_is_read(kv, disk, faults, kind, peer_
 def test_chunks_overlap_in_any_order_and_around_misses(kv, disk, faults, peer_recovers):
     order = [COUNT, 1, 0, 2, 3, COUNT + 1, 7, 5, 6, 4, 20, COUNT + 2, 9]
     restore_from_a_stalled_peer(kv, disk, faults, LmCache, peer_recovers, order)
+
+
+@pytest.mark.parametrize("budget", ["2mb", "64mb"])
+@pytest.mark.parametrize("corrupt", [{1}, {10}, {2, 3, 9}])
+def test_a_corrupt_chunk_costs_no_unrelated_one(kv, disk, budget, corrupt):
+    """Each chunk is of another group of layers, so none continues a corrupt one.
+
+    With the small budget, the later chunks are still on the SSD when a copy fails.
+    """
+    manager = kv.manager(*ssd(disk), "--pool-size=128mb", f"--query-budget={budget}")
+    plugin, keys = Plugin(kv, manager, query_timeout_ms=600_000), []
+    for group in range(COUNT):
+        keys += names(1, group=group)
+    assert plugin.set(keys, BLOCKS)
+    empty_pool(manager)
+    for path in disk.glob("*.blocks"):
+        offsets = [path.read_bytes().find(BLOCKS[i][:64]) for i in corrupt]
+        for offset in offsets:
+            if offset >= 0:
+                flip(path, offset)
+    restored = plugin.get(keys, BLOCK)
+    assert {i for i in range(COUNT) if restored[i] != BLOCKS[i]} == corrupt
+    assert {restored[i] for i in corrupt} == {None}
