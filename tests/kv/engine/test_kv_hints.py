@@ -4,9 +4,11 @@ import random
 
 import kinds
 import pytest
+from driver import envelope
 from engines import private_network, start_with_tier, tiny_model, tokens
-from kvharness import Deployment, hashes, wait_for
-from sglang_engines import MAMBA, make_olmo3, start_sglang, with_linker
+from kvharness import Deployment, hashes
+from sglang_engines import MAMBA, make_olmo3
+from sglang_servers import Server, host_cache, launcher_of, linker
 
 MIB = 1 << 20
 POOL_MIB = 128
@@ -80,19 +82,13 @@ def test_the_vllm_tier(site):
 )
 def test_sglang(site, kind, path):
     kv, manager = site
-    engine = start_sglang(
-        kv,
-        manager,
-        model_path=make_olmo3(kv.directory) if kind == "olmo3" else tiny_model(kind),
-        skip_tokenizer_init=True,
-        max_total_tokens=4096,
-        **({} if kind == "olmo3" else MAMBA),
-        **(with_linker(manager) if path == "linker" else {}),
-    )
+    options = {"hicache": host_cache, "linker": linker}[path](manager)
+    options["model_path"] = make_olmo3(kv.directory) if kind == "olmo3" else tiny_model(kind)
+    engine = Server(launcher_of(kv), kv, options | ({} if kind == "olmo3" else MAMBA))
 
     def run(prompt, hint):
-        result = engine.call("run", prompt, hint)
-        wait_for(lambda: engine.call("reset"), "SGLang to be idle")
+        result = engine.run(prompt, kv_hints=envelope(hint))
+        engine.flush()
         return result
 
     retain_scan_and_release(manager, run)

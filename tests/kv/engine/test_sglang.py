@@ -1,11 +1,12 @@
 """Two real SGLang engines share prefixes through two managers. The tests run in order."""
 
+import functools
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from kvharness import wait_for
-from sglang_engines import start_sglang
+from engines import model
+from sglang_servers import ADMIN, Server, host_cache, launcher_of
 from sharing import (
     LOADED,
     PREFIX_TOKENS,
@@ -22,29 +23,29 @@ pytestmark = pytest.mark.alone
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     with two_managers(tmp_path_factory.mktemp("sglang")) as (kv, a, b):
-        # One at a time: SGLang picks a free port long before it binds it.
-        engine_a = start_sglang(kv, a)
-        prompt = engine_a.call("prompt", 1, PREFIX_TOKENS)
-        engine_b = start_sglang(kv, b)
-        yield SimpleNamespace(kv=kv, a=a, b=b, engine_a=engine_a, engine=engine_b, prompt=prompt)
+        launcher = launcher_of(kv)
+        options = ADMIN | {"model_path": model(), "max_total_tokens": 2048}
+        site = SimpleNamespace(kv=kv, a=a, b=b)
+        site.engine_a, site.engine = (Server(launcher, kv, host_cache(m) | options) for m in (a, b))
+        site.new_prompt = functools.partial(launcher.call, "prompt", model())
+        site.prompt = site.new_prompt(1, PREFIX_TOKENS)
+        yield site
 
 
 def run_afresh(site):
-    wait_for(lambda: site.engine.call("reset"), "SGLang to be idle")
-    return site.engine.call("run", site.prompt)
+    site.engine.flush()
+    return site.engine.run(site.prompt)
 
 
 def test_a_second_engine_restores_through_a_peer(site):
     def compute_on_a(seed):
-        prompt = site.engine_a.call("prompt", seed, PREFIX_TOKENS)
+        prompt = site.new_prompt(seed, PREFIX_TOKENS)
         with saving(site.a):
-            cold = site.engine_a.call("run", prompt)
+            cold = site.engine_a.run(prompt)
         assert cold["cached"] == 0
         return prompt, cold["tokens"]
 
-    site.prompt, site.tokens = share_through_a_peer(
-        site.b, compute_on_a, lambda prompt: site.engine.call("run", prompt)
-    )
+    site.prompt, site.tokens = share_through_a_peer(site.b, compute_on_a, site.engine.run)
 
 
 def test_the_manager_copies_straight_to_the_host_pool(site):
@@ -58,7 +59,7 @@ def test_the_manager_copies_straight_to_the_host_pool(site):
 def test_a_dead_manager_is_a_miss_and_a_new_one_is_used(site):
     site.b.kill()
     assert run_afresh(site) == {"cached": 0, "tokens": site.tokens}
-    wait_for(lambda: site.engine.call("reset"), "the failed saves to end")
+    site.engine.flush()
     site.b = standalone_in_place_of(site.kv, site.b)
     with saving(site.b):
         assert run_afresh(site) == {"cached": 0, "tokens": site.tokens}
@@ -66,10 +67,10 @@ def test_a_dead_manager_is_a_miss_and_a_new_one_is_used(site):
 
 
 def test_nothing_is_shared_after_a_weight_update(site):
-    wait_for(lambda: site.engine.call("reset"), "SGLang to be idle")
+    site.engine.flush()
     before = [site.b.metric(name) for name in (SAVED, LOADED)]
-    assert site.engine.call("reload_weights")
+    site.engine.update(model())
     assert run_afresh(site) == {"cached": 0, "tokens": site.tokens}
-    site.engine.call("run", site.engine.call("prompt", 2, 64))
-    wait_for(lambda: site.engine.call("reset"), "SGLang's saves to end")
+    site.engine.run(site.new_prompt(2, 64))
+    site.engine.flush()
     assert [site.b.metric(name) for name in (SAVED, LOADED)] == before

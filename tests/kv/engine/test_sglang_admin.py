@@ -120,7 +120,7 @@ def run_cases(sglang_launcher, tmp_path_factory):
         folders = itertools.cycle([second, first])
         for number, (moment, call) in enumerate(cases):
             folder = first if call in (flush, release) else next(folders)
-            tensors = [sglang_launcher.call("serialize_changed_weights", folder)] * tp_size
+            tensors = [sglang_launcher.call("serialize_weights", folder)] * tp_size
             weights = SimpleNamespace(folder=folder, tensors=tensors, version=str(number))
             results.append(run_case(server, moment, call, weights))
         server.stop()

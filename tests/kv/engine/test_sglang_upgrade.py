@@ -3,10 +3,19 @@
 import subprocess
 
 import pytest
-from engines import private_network, tiny_model, tokens
-from kvharness import ROOT, Deployment, wait_for
-from sglang_engines import MAMBA, make_mla, make_olmo3, start_sglang
-from sglang_servers import LORA, PATHS, Server, hicache_defaults, launching, recommended
+from engines import tiny_model, tokens
+from kvharness import ROOT, Deployment
+from sglang_engines import MAMBA, make_mla, make_olmo3
+from sglang_servers import (
+    ADMIN,
+    LORA,
+    PATHS,
+    Server,
+    hicache_defaults,
+    host_cache,
+    launching,
+    recommended,
+)
 
 pytestmark = pytest.mark.alone
 
@@ -26,33 +35,32 @@ def unpack_release(folder, release=RELEASE):
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
 
 
-def answers(kv, manager, package, model):
+def answers(launcher, kv, manager, package, model):
     """One for the original weights, one after they got a name, and one after a named update."""
-    env = {"PYTHONPATH": str(kv.directory / "python"), "SGLANG_PLUGINS": package}
-    options = {"model_path": model, "skip_tokenizer_init": True}
-    engine = start_sglang(kv, manager, package, env, package=package, **options)
+    engine = Server(launcher, kv, host_cache(manager, package) | ADMIN, {"SGLANG_PLUGINS": package})
 
     def answer(seed):
-        result = engine.call("run", tokens(seed, HIT + 10))
-        wait_for(lambda: engine.call("reset"), "SGLang's saves to end")
+        result = engine.run(tokens(seed, HIT + 10))
+        engine.flush()
         return result
 
     original = answer(1)
-    engine.call("name", "only a name")
+    engine.name("only a name")
     named = answer(2)
-    assert engine.call("update", model, "1")
+    engine.update(model, "1")
     updated = answer(3)
-    engine.kill()
+    engine.stop()
     return original, named, updated
 
 
 def test_stored_pages_still_hit(tmp_path):
     model = tiny_model("qwen3")
     unpack_release(tmp_path / "python")
-    with private_network(), Deployment(tmp_path) as kv:
+    env = {"PYTHONPATH": str(tmp_path / "python")}
+    with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
         manager = kv.manager("--pool-size=128mb")
-        cold = answers(kv, manager, "released", model)
-        restored = answers(kv, manager, "orbitkv", model)
+        cold = answers(launcher, kv, manager, "released", model)
+        restored = answers(launcher, kv, manager, "orbitkv", model)
     assert [result["cached"] for result in cold] == [0, 0, 0]
     assert list(restored) == [{"cached": HIT, "tokens": result["tokens"]} for result in cold]
 

@@ -5,8 +5,7 @@ import itertools
 import kinds
 import numpy
 from engines import NO_COMPILER, Driven, Engine, tokens
-from kvharness import wait_for
-from sglang_engines import start_sglang
+from sglang_servers import Server, host_cache, launcher_of
 from sharing import FETCHED, LOADED, PREFIX_TOKENS
 
 TOLERANCE = 1e-3  # of the logits, in float32
@@ -48,13 +47,13 @@ class Vllm(Sharer):
 class Sglang(Sharer):
     def __init__(self, kv, manager, share, model, **options):
         super().__init__(kv, manager)
-        options |= {"model_path": model, "skip_tokenizer_init": True, "max_total_tokens": 4096}
-        self.engine = start_sglang(kv, manager, self.name, self.env, share, **options)
-        self.engine.call("reset")  # SGLang picks a free port long before it binds it.
+        options |= {"model_path": model, "max_total_tokens": 4096}
+        options |= host_cache(manager, **{"orbitkv.share": share})
+        self.engine = Server(launcher_of(kv), kv, options, self.env)
 
     def run(self, prompt, salt=None):
-        result = self.engine.call("run", prompt, salt=salt, max_tokens=1)
-        wait_for(lambda: self.engine.call("reset"), "SGLang's saves to end")
+        result = self.engine.run(prompt, cache_salt=salt, max_tokens=1)
+        self.engine.flush()
         return result["cached"]
 
 

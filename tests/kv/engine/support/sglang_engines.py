@@ -1,10 +1,9 @@
-"""Starts SGLang with OrbitKVStorage, and makes the hybrid models that it runs."""
+"""Makes the tiny models that only SGLang runs."""
 
 import json
 import subprocess
 
-from engines import DEADLINE_S, TOOL, Driven, model
-from sglang_servers import linker, own_options
+from engines import DEADLINE_S, TOOL
 
 # SGLang's name for Nemotron-H's n_groups.
 MAMBA = {"max_mamba_cache_size": 32, "json_model_override_args": json.dumps({"mamba_n_groups": 2})}
@@ -47,46 +46,3 @@ def make_mla(parent):
 def make_eagle(parent):
     """A draft for the tiny Qwen3, with the architecture and the bias that SGLang expects."""
     return _make(MAKE_EAGLE, parent, "eagle")
-
-
-def with_linker(manager):
-    """The changes with which start_sglang() uses the linker."""
-    options = linker(manager) | {"enable_hierarchical_cache": False}
-    options |= {"hicache_storage_backend": None, "hicache_storage_backend_extra_config": None}
-    config = "unified_cache_external_linker_config"
-    return options | {config: json.loads(options[config])}
-
-
-def start_sglang(kv, manager, name=None, env=None, share="exact", package="orbitkv", **changes):
-    """Mark its tests `alone`: SGLang refuses to start unless 10 GiB of memory stay free."""
-    backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
-    backend |= {"class_name": "OrbitKVStorage", "orbitkv.share": share}
-    backend |= own_options(manager, package)
-    options = {
-        "model_path": model(),
-        "device": "cpu",
-        "dtype": "float32",
-        "attention_backend": "torch_native",
-        "sampling_backend": "pytorch",
-        "grammar_backend": "none",
-        "disable_overlap_schedule": True,
-        "page_size": 64,
-        "max_total_tokens": 2048,
-        "context_length": 1024,
-        "max_running_requests": 4,
-        "watchdog_timeout": 1800,
-        "sleep_on_idle": True,
-        "hicache_storage_prefetch_retry_poll_interval": 0,
-        "log_level": "info",
-        "enable_hierarchical_cache": True,
-        "hicache_io_backend": "direct",
-        "hicache_mem_layout": "page_first_direct",
-        "hicache_write_policy": "write_through",
-        "hicache_storage_prefetch_policy": "wait_complete",
-        "hicache_storage_backend": "dynamic",
-        "hicache_storage_backend_extra_config": json.dumps(backend),
-    }
-    log = kv.directory / f"sglang-{name or manager.name}.log"
-    # Without AMX nothing is bound, but SGLang wants a NUMA node or a list of cores for each rank.
-    env = {"SGLANG_CPU_OMP_THREADS_BIND": "0|0", **(env or {})}
-    return kv.own(Driven(log, "sglang", "sglang_driver.py", options | changes, env))

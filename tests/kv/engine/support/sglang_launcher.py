@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import ctypes
 import fcntl
 import functools
 import json
@@ -19,18 +20,23 @@ from pathlib import Path
 import sglang_on_cpu  # noqa: F401
 
 # isort: split
+import last_logits
 import sglang.srt.entrypoints.http_server
 import sglang.srt.models.registry  # noqa: F401
 import torch
-from driver import serve
+from driver import prompt, serve
 from safetensors.torch import load_file, save
 from sglang.launch_server import run_server
 from sglang.srt.managers import scheduler
+from sglang.srt.managers.scheduler_components import weight_updater
 from sglang.srt.mem_cache.pool_host import base
+from sglang.srt.model_executor.model_runner import ModelRunner
 from sglang.srt.model_executor.model_runner_components.weight_updater import WeightUpdater
 from sglang.srt.models.deepseek_common import attention_backend_handler as mla
 from sglang.srt.plugins import load_plugins
+from sglang.srt.runtime_context import get_parallel
 from sglang.srt.server_args import prepare_server_args
+from transformers import AutoTokenizer
 
 CHANGED = "model.layers.0.self_attn.v_proj.weight"
 
@@ -76,6 +82,54 @@ def skip_loads(path, owner):
         return method(cache, name, keys, slots, load)
 
     owner._copy = copy
+
+
+def zero_loads(path, owner):
+    """The file names a host pool, whose pages are then zeroed after their load."""
+    method = owner._copy
+
+    def copy(storage, name, keys, slots, load):
+        copied = method(storage, name, keys, slots, load)
+        if load and name == Path(path).read_text():
+            regions = host_pools[str(name)].get_page_buffer_meta(slots)
+            for address, size in zip(*regions, strict=True):
+                ctypes.memset(address, 0, size)
+        return copied
+
+    def remember(storage, pool, name):
+        host_pools[str(name)] = pool
+        register(storage, pool, name)
+
+    host_pools, register = {}, owner.register_mem_host_pool_v2
+    owner._copy, owner.register_mem_host_pool_v2 = copy, remember
+
+
+def lose_weights_in_a_release(path):
+    """A CPU has no memory saver, so a release keeps the weights.
+
+    Once the file exists, the last rank loses some of them.
+    """
+    import_state = weight_updater._import_static_state
+
+    def resume(model, state):
+        import_state(model, state)
+        if Path(path).exists() and get_parallel().tp_rank == get_parallel().tp_size - 1:
+            model.model.layers[0].mlp.down_proj.weight.data.zero_()
+
+    weight_updater._import_static_state = resume
+
+
+def roll_out_after_loading(target):
+    """The model's path is a link, which then points to `target`."""
+    load_model = ModelRunner.load_model
+
+    def load_and_roll_out(runner):
+        load_model(runner)
+        link = Path(runner.model_config.model_path)
+        link.with_suffix(".new").symlink_to(target)
+        link.with_suffix(".new").replace(link)
+
+    ModelRunner.load_model = load_and_roll_out
 
 
 def log_drafts(path):
@@ -126,6 +180,12 @@ def install_gates():
         log_parents(path, ExactPool)
     if path := os.environ.get("SKIPPED_POOL"):
         skip_loads(path, OrbitKVLinker)
+    if path := os.environ.get("ZEROED_POOL"):
+        zero_loads(path, OrbitKVStorage)
+    if path := os.environ.get("LOST_WEIGHTS"):
+        lose_weights_in_a_release(path)
+    if target := os.environ.get("ROLL_OUT"):
+        roll_out_after_loading(target)
     if path := os.environ.get("DRAFT_LOG"):
         log_drafts(path)
     if seconds := os.environ.get("COPY_DELAY_S"):
@@ -153,6 +213,7 @@ def run(arguments):
     exec(os.environ.get("CHANGE_OF_SGLANG", ""), {})
     load_plugins()
     install_gates()
+    last_logits.install()
     run_server(prepare_server_args(arguments))
 
 
@@ -196,10 +257,13 @@ class Driver:
         Path(folder, "model.safetensors").write_bytes(save(tensors))
         return folder
 
-    def serialize_changed_weights(self, folder):
-        """Those in which write_model() differs, for /update_weights_from_tensor."""
-        tensor = load_file(Path(folder, "model.safetensors"))[CHANGED]
-        return base64.b64encode(pickle.dumps([(CHANGED, tensor)])).decode()
+    def prompt(self, model, seed, length):
+        return prompt(AutoTokenizer.from_pretrained(model), seed, length)
+
+    def serialize_weights(self, folder, names=(CHANGED,)):
+        """For /update_weights_from_tensor. By default, those in which write_model() differs."""
+        tensors = load_file(Path(folder, "model.safetensors"))
+        return base64.b64encode(pickle.dumps([(name, tensors[name]) for name in names])).decode()
 
     def write_adapter(self, folder, seed, alpha=8):
         """A LoRA adapter for the tiny Qwen3. Files that exist are overwritten in place."""

@@ -7,9 +7,11 @@ import json
 import os
 import re
 import socket
+import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
+from pathlib import Path
 from types import SimpleNamespace
 from typing import NamedTuple
 
@@ -36,8 +38,9 @@ ON_CPU = {
     "context_length": 2048,
     "max_total_tokens": 8192,
 }
+ADMIN = {"admin_api_key": "admin"}
 LORA = {
-    "admin_api_key": "admin",
+    **ADMIN,
     "enable_lora": True,
     "lora_backend": "torch_native",
     "max_lora_rank": 8,
@@ -74,6 +77,15 @@ def recommended(manager, **extra):
     }
 
 
+def host_cache(manager, package="orbitkv", **extra):
+    """HiCache's default mode, with settings under which each request has one lookup and waits."""
+    return hicache_defaults(manager, package, **extra) | {
+        "hicache_write_policy": "write_through",
+        "hicache_storage_prefetch_policy": "wait_complete",
+        "hicache_storage_prefetch_retry_poll_interval": 0,
+    }
+
+
 def linker(manager, policy="wait_complete", package="orbitkv", **extra):
     """The manual's flags have SGLang's policy, `timeout`, which depends on the machine's speed."""
     config = {"linker": "OrbitKVLinker", "linker_module_path": f"{package}.sglang"}
@@ -100,6 +112,12 @@ def launching(directory, env=None, network=private_network):
             yield launcher
         finally:
             launcher.kill()
+
+
+def launcher_of(kv, env=None):
+    """For a deployment that has entered a network namespace. It ends with the deployment."""
+    folder = Path(tempfile.mkdtemp(prefix="launcher-", dir=kv.directory))
+    return kv.enter_context(launching(folder, env, network=contextlib.nullcontext))
 
 
 def run_script(launcher, log, *arguments, env):
@@ -191,6 +209,17 @@ class Server(Client):
         text = request("127.0.0.1", self.port, "GET", "/metrics")[1]
         series = re.findall(r'^sglang:orbitkv_mode\{mode="(\w+)"\} (\S+)$', text, re.M)
         return {mode: float(value) for mode, value in series}
+
+    def run(self, prompt, max_tokens=12, **fields):
+        """The result has the form of vLLM's driver, but `cached` counts only loaded tokens."""
+        reply = self.generate(prompt, max_tokens, **fields)
+        return {"tokens": reply.tokens, "cached": reply.loaded}
+
+    def update(self, model, version=None, **fields):
+        self.post("/update_weights_from_disk", model_path=model, weight_version=version, **fields)
+
+    def name(self, version):
+        self.post("/update_weight_version", new_version=version, abort_all_requests=False)
 
     def cold(self, prompt, **fields):
         reply = self.generate(prompt, cache_salt=os.urandom(8).hex(), **fields)
