@@ -8,11 +8,12 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from conversations import Conversations, Ideal, Turn
+from kvharness import wait_for
 from stand_in import BLOCK_TOKENS, Census, Engine, Model
 
 import orbitkv
@@ -35,14 +36,6 @@ def model_of(name: str) -> Model:
     if name == "mamba":
         return Model([full] + [(group(BLOCK_TOKENS, "state"), 16 * PAGE)] * 2)
     return Model([(group(BLOCK_TOKENS), 2 * PAGE)], readers=4 if name == "mla" else 1)
-
-
-def wait_until(condition: Callable[[], object], what: str) -> None:
-    deadline_s = time.monotonic() + SETTLE_S
-    while not condition():
-        if time.monotonic() > deadline_s:
-            sys.exit(f"waited {SETTLE_S} s for {what}")
-        time.sleep(0.02)
 
 
 class Host:
@@ -127,7 +120,7 @@ class Fleet:
 
     def await_members(self) -> None:
         up = self.running()
-        wait_until(lambda: all(host.members() == len(up) for host in up), "the members")
+        wait_for(lambda: all(host.members() == len(up) for host in up), "the members", SETTLE_S)
         for host in up:
             host.manager.post("/cache/sync")
 

@@ -4,9 +4,10 @@ import importlib
 import itertools
 import sys
 import time
-import types
 from types import SimpleNamespace
 from typing import Any, NamedTuple
+
+from kvconnector import stand_in_modules, vllm_config
 
 import orbitkv
 
@@ -17,24 +18,12 @@ _numbers = itertools.count()
 
 def connector(*names: str) -> tuple[Any, ...]:
     """The connector's modules that need neither vLLM nor torch."""
-    base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
-    for kind in ("", "Handshake", "Worker"):
-        setattr(base, f"KVConnector{kind}Metadata", object)
-    adapter = types.ModuleType("orbitkv.vllm")
-    adapter.__path__ = [f"{orbitkv.__path__[0]}/vllm"]
-    sys.modules |= {module.__name__: module for module in (base, adapter)}
+    sys.modules |= stand_in_modules()
     return tuple(importlib.import_module(f"orbitkv.vllm.{name}") for name in names)
 
 
 def config_of(manager: Any) -> Any:
-    """What the scheduler's side reads of a VllmConfig."""
-    transfer = SimpleNamespace(is_kv_consumer=True, is_kv_producer=True, engine_id="bench")
-    transfer.kv_connector_extra_config = {"orbitkv.bootstrap_socket": manager.socket}
-    return SimpleNamespace(
-        cache_config=SimpleNamespace(block_size=BLOCK_TOKENS),
-        model_config=SimpleNamespace(enable_sleep_mode=False),
-        kv_transfer_config=transfer,
-    )
+    return vllm_config(manager, BLOCK_TOKENS)
 
 
 class Model(NamedTuple):

@@ -62,6 +62,15 @@ def program_env(env: Mapping[str, str] | None = None) -> dict[str, str]:
     return {k: v for k, v in (env or os.environ).items() if k not in ("OCACHE_BIN", "OCACHE_BUILD")}
 
 
+def cpu_seconds(pid: int) -> float:
+    """Of the threads that the process has now, to the nanosecond."""
+    total_ns = 0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # It has just ended.
+            total_ns += int((task / "schedstat").read_text().split()[0])
+    return total_ns / 1e9
+
+
 def wait_for(
     condition: Callable[[], T | None],
     what: str,
@@ -188,9 +197,7 @@ class Launcher(abc.ABC):
             self.wait()
 
     def cpu_seconds(self) -> float:
-        """Of the threads that it has now, to the nanosecond."""
-        tasks = Path(f"/proc/{self.pid}/task").glob("*/schedstat")
-        return sum(int(task.read_text().split()[0]) for task in tasks) / 1e9
+        return cpu_seconds(self.pid)
 
 
 class Process(Launcher):

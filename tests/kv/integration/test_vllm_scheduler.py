@@ -4,10 +4,10 @@ import importlib.util
 import itertools
 import sys
 import time
-import types
 from types import SimpleNamespace
 
 import pytest
+from kvconnector import stand_in_modules, vllm_config
 from kvharness import hashes, wait_for
 from kvpeers import PATIENT, join
 from kvssd import empty_pool, ssd
@@ -29,13 +29,8 @@ def parts(monkeypatch):
 
 def import_parts(monkeypatch):
     """The connector's modules that need neither vLLM nor torch."""
-    base = types.ModuleType("vllm.distributed.kv_transfer.kv_connector.v1.base")
-    for kind in ("", "Handshake", "Worker"):
-        setattr(base, f"KVConnector{kind}Metadata", object)
-    package = types.ModuleType("orbitkv.vllm")
-    package.__path__ = [f"{orbitkv.__path__[0]}/vllm"]
-    for module in (base, package):
-        monkeypatch.setitem(sys.modules, module.__name__, module)
+    for name, module in stand_in_modules().items():
+        monkeypatch.setitem(sys.modules, name, module)
     names = {}
     modules = ["_scheduler.side", "_start.geometry", "_scheduler.announcement", "_common.hosts"]
     if not importlib.util.find_spec("orbitkv.vllm._start"):  # The upgrade tests pass releases.
@@ -47,17 +42,8 @@ def import_parts(monkeypatch):
 
 
 def configure(parts, manager, writes=False):
-    extra = {"orbitkv.bootstrap_socket": manager.socket}
     waits = ["orbitkv.timeout_ms", "orbitkv.query_timeout_ms", "orbitkv.handoff_timeout_ms"]
-    extra |= dict.fromkeys(waits, 60000)
-    transfer = {"engine_id": "e", "is_kv_consumer": True, "is_kv_producer": writes}
-    config = SimpleNamespace(
-        kv_transfer_config=SimpleNamespace(kv_connector_extra_config=extra, **transfer),
-        cache_config=SimpleNamespace(block_size=TOKENS),
-        model_config=SimpleNamespace(enable_sleep_mode=False),
-        scheduler_config=SimpleNamespace(async_scheduling=False),
-        parallel_config=SimpleNamespace(pipeline_parallel_size=1),
-    )
+    config = vllm_config(manager, TOKENS, dict.fromkeys(waits, 60000), writes, "e")
     return config, parts.Options(config)
 
 
