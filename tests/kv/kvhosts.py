@@ -83,7 +83,9 @@ class Lan:
         flags = ("--http-remote-admin", "--membership-ttl-secs=600", "--transport=tcp", *flags)
         for node, host in zip(nodes, hosts, strict=True):
             with host.entered():
-                manager = kv.member(self.etcd, node, catalog or nodes[:1], *flags, host=host.address)
+                manager = kv.member(
+                    self.etcd, node, catalog or nodes[:1], *flags, host=host.address
+                )
             manager.place = host
             self.managers.append(manager)
         for manager in self.managers:
