@@ -195,7 +195,7 @@ class Peers(ManagerListener):
         ("Retentions/FindHandoff", 68 * KIB),
         ("Diagnosis/StoreProbe", KIB),
         ("Ceiling/ReportDemand", KIB),
-        ("Ceiling/FindEvicted", 81 * KIB),
+        ("Ceiling/FindEvicted", 97 * KIB),
     )
 
     def call(self, method, body):

@@ -24,6 +24,7 @@ class Ceiling(TypedDict):
     evicted_blocks: int
     new_blocks: int
     failed_blocks: int
+    skipped_blocks: int
     conclusion: str
     missing_members: int
     missing: list[Missing]
@@ -50,10 +51,16 @@ def show(ceiling: Ceiling | None) -> None:
         return
     minutes, blocks = ceiling["window_seconds"] // 60, ceiling["blocks"]
     if blocks:
-        hits, evicted = ceiling["hit_blocks"], ceiling["evicted_blocks"]
-        parts = hits, hits + evicted, evicted, ceiling["new_blocks"], ceiling["failed_blocks"]
-        titles = [f"BLOCKS IN {minutes} MIN", "HIT RATE", "CEILING", "EVICTED", "NEW", "FAILED"]
-        print_table([titles, [blocks, *(percent(part, blocks) for part in parts)]])
+        parts = {
+            "HIT RATE": ceiling["hit_blocks"],
+            "CEILING": ceiling["hit_blocks"] + ceiling["evicted_blocks"],
+            "EVICTED": ceiling["evicted_blocks"],
+            "NEW": ceiling["new_blocks"],
+            "SKIPPED": ceiling["skipped_blocks"],
+            "FAILED": ceiling["failed_blocks"],
+        }
+        shares = [percent(part, blocks) for part in parts.values()]
+        print_table([[f"BLOCKS IN {minutes} MIN", *parts], [blocks, *shares]])
         print(printable(ceiling["conclusion"]))
     else:
         print(f"No blocks were queried in the last {minutes} minutes.")

@@ -15,6 +15,7 @@ ProtobufCBinaryData oc_kv_write_misses(const struct oc_kv_miss_sample *misses, u
         oc_store64(record, missed->block);
         oc_store64(record + 8, missed->first);
         oc_store32(record + 16, (uint32_t)oc_min(oc_excess(now_ms, missed->at_ms), UINT32_MAX));
+        oc_store32(record + 20, missed->weight);
     }
     return (ProtobufCBinaryData){misses->count * OC_KV_MISS_BYTES, bytes};
 }
@@ -28,6 +29,9 @@ Orbitkv__V1__DemandReport oc_kv_write_report(const struct oc_kv_demand_report *r
     message.absent = report->counts.absent;
     message.evicted = report->counts.evicted;
     message.failed = report->counts.failed;
+    message.skipped = report->counts.skipped;
+    message.wanted_tokens = report->counts.wanted_tokens;
+    message.usable_tokens = report->counts.usable_tokens;
     message.uptime_s = report->uptime_s;
     message.history_threshold = report->history_threshold;
     message.threshold = report->misses.threshold;
@@ -42,20 +46,25 @@ static bool are_records(ProtobufCBinaryData misses) {
 static struct oc_kv_missed read_miss(const uint8_t *record, uint64_t now_ms) {
     return (struct oc_kv_missed){.block = oc_load64(record),
                                  .first = oc_load64(record + 8),
-                                 .at_ms = oc_excess(now_ms, oc_load32(record + 16))};
+                                 .at_ms = oc_excess(now_ms, oc_load32(record + 16)),
+                                 .weight = oc_load32(record + 20)};
 }
 
 bool oc_kv_read_report(const Orbitkv__V1__DemandReport *message, uint64_t asked_ms,
                        struct oc_kv_demand_report *ret) {
     if (!are_records(message->misses) || message->evicted > message->absent ||
-        (message->queries | message->hits | message->absent | message->failed) >= COUNT_MAX) {
+        (message->queries | message->hits | message->absent | message->failed | message->skipped |
+         message->wanted_tokens | message->usable_tokens) >= COUNT_MAX) {
         return false;
     }
     ret->counts = (struct oc_kv_demand_counts){.queries = message->queries,
                                                .hits = message->hits,
                                                .absent = message->absent,
                                                .evicted = message->evicted,
-                                               .failed = message->failed};
+                                               .failed = message->failed,
+                                               .skipped = message->skipped,
+                                               .wanted_tokens = message->wanted_tokens,
+                                               .usable_tokens = message->usable_tokens};
     ret->uptime_s = message->uptime_s;
     ret->history_threshold = message->history_threshold;
     oc_kv_miss_sample_init(&ret->misses, message->threshold);

@@ -5,7 +5,7 @@
 #include "core/kv/demand/ceiling.h"
 #include "proto/orbitkv_ceiling.pb-c.h"
 
-#define OC_KV_MISS_BYTES   20u
+#define OC_KV_MISS_BYTES   24u
 #define OC_KV_MISSES_BYTES (OC_KV_MISS_SAMPLES * OC_KV_MISS_BYTES)
 
 /* The results of these two point to `bytes`. */

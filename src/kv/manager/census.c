@@ -11,7 +11,7 @@
 #define EVICTED_PATH "/orbitkv.v1.Ceiling/FindEvicted"
 #define CALLS_MAX    64u
 #define ROUND_MS     3000u
-/* An outcome is reused for so long for each peer, which limits the traffic to about 8 MB/s. */
+/* An outcome is reused for so long for each peer, which limits the traffic to about 10 MB/s. */
 #define REUSE_MS 20u
 
 enum round { ROUND_REPORTS, ROUND_ANSWERS };

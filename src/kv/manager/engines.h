@@ -26,6 +26,7 @@ struct oc_kv_engines {
     struct oc_list sessions;
     struct oc_list polled; /* sessions that are served at the end of each loop iteration */
     size_t session_count;
+    uint8_t next_asker;
     /* What the tenants share. */
     struct oc_kv_ration connections, request_bytes;
     struct oc_kv_lease_rations leased;

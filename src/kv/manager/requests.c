@@ -199,6 +199,7 @@ static struct oc_kv_waiter *occupy_for_load(struct oc_kv_session *s, const struc
     struct oc_kv_slot *slot = occupy(s, h);
 
     slot->waiter.kind = kind;
+    slot->waiter.asker = s->asker;
     if (lease != NULL) {
         lease->filling = slot;
         slot->lease = lease;
@@ -297,6 +298,8 @@ static void count_prompt(struct oc_kv_session *s, const struct oc_kv_header *h) 
     oc_kv_count(s->engines->cache->metrics, OC_KV_M_WANTED_TOKENS, 0, h->wanted_tokens);
     oc_kv_count(s->engines->cache->metrics, OC_KV_M_USABLE_TOKENS, 0,
                 (int64_t)oc_min(h->usable_tokens, h->wanted_tokens));
+    oc_kv_demand_count_tokens(&s->engines->cache->demand, h->wanted_tokens, h->usable_tokens,
+                              oc_kv_demand_ms(oc_loop_now(s->engines->loop).mono_ns));
 }
 
 static void finish(struct oc_kv_session *s, const struct oc_kv_header *h) {
@@ -415,8 +418,8 @@ static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
     target.later_blocks = h->load.later_keys;
     oc_kv_cache_restore(s->engines->cache, handle->ns, rq->keys, &target, rq->block_ids,
                         &s->channel->reading, w);
+    oc_kv_demand_note_restore(&s->engines->cache->demand, handle->ns, rq->keys);
     if (counts_as_use(&target)) {
-        oc_kv_demand_note_restore(&s->engines->cache->demand, handle->ns, rq->keys);
         predict(s, OC_KV_USE_RESTORE, handle->ns, rq->keys, rq->parents, true);
     }
 }

@@ -58,6 +58,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     add_answers(oc_span(data + 1, data[0]));
     const struct oc_kv_ceiling c = oc_kv_census_result(&census);
     OC_CHECK(c.evicted <= census.sum.counts.absent && c.blocks <= INT64_MAX);
-    OC_CHECK(c.blocks == c.hits + c.evicted + c.fresh + c.failed);
+    OC_CHECK(c.blocks == c.hits + c.evicted + c.fresh + c.failed + c.skipped);
     return 0;
 }

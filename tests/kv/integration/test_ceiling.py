@@ -5,11 +5,14 @@ import os
 import random
 import re
 import runpy
-import signal
 import time
 
 import pytest
+import test_pooling as pooling
 from kvharness import ROOT, hashes, wait_for
+from kvpeers import PATIENT
+from kvstages import paused
+from test_catalog import revoke
 from test_cli import run
 
 from orbitkv import Keys
@@ -91,6 +94,75 @@ def test_prefetches_and_an_engines_own_checks_are_no_demand(manager):
     assert blocks.prefetch(hashes(8, "hint")) == 0
     assert cache.start_find([Keys(blocks, hashes(8, "states"))]).wait() == 0
     assert outcomes(manager) == [0, 0, LENGTH, 0]
+
+
+def test_ranks_that_share_a_namespace_keep_the_hit_rate(manager):
+    ranks, keys = [manager.connect() for _ in range(8)], hashes(LENGTH)
+    blocks = [cache.namespace("model", BLOCK) for cache in ranks]
+    blocks[0].save(keys[:8], bytes(8 * BLOCK))
+    for cache, own in zip(ranks, blocks, strict=True):
+        assert cache.start_find([Keys(own, keys, prefix=True)]).wait() == 8
+    assert ceiling_of(manager)["skipped_blocks"] == 64
+    for own in blocks:
+        assert own.restore(keys[:8], bytearray(8 * BLOCK)) == 8
+    ceiling = ceiling_of(manager)
+    assert (ceiling["hit_ratio"], ceiling["skipped_blocks"]) == (0.5, 0)
+
+
+def test_a_prompt_of_several_requests_counts_whole(manager):
+    cache, keys = manager.connect(), hashes(40000)
+    blocks = cache.namespace("model", 256)
+    for hits in 0, len(keys):
+        with cache.start_lease([Keys(blocks, keys, prefix=True)]) as lease:
+            assert lease.wait() == hits
+        assert blocks.save(keys, bytes(256 * len(keys))) == len(keys)
+    assert outcomes(manager) == [len(keys), 0, len(keys), 0]
+
+
+def test_hits_on_a_slow_source_are_skipped_and_not_new(kv):
+    etcd = kv.etcd()
+    b, a = (kv.member(etcd, node, "b", "--pooling=off", *PATIENT) for node in "ba")
+    cache, source = b.connect(), blocks_of(a)
+    blocks = cache.namespace("model", BLOCK)
+    for prompt in range(110):
+        source.save(hashes(9, prompt), bytes(9 * BLOCK))
+    a.sync()
+    for prompt in range(10):  # These measure the source, which pauses in each.
+        with paused(a):
+            lease = blocks.start_query(hashes(9, prompt))
+            assert lease.wait(0.1) is None
+        with lease:
+            assert lease.wait() == 9
+    for prompt in range(10, 110):
+        part = Keys(blocks, hashes(10, prompt), prefix=True)
+        with cache.start_lease([part], sliding=True, min_rate=10**12) as lease:
+            assert lease.wait() == 0
+    ceiling = ceiling_of(a)
+    assert [ceiling[f"{kind}_blocks"] for kind in ("hit", "skipped", "new")] == [90, 900, 100]
+    assert "look for a slow source" in ceiling["conclusion"]
+
+
+def test_hits_that_engines_cannot_use_allow_no_conclusion(manager):
+    cache = manager.connect()
+    blocks = cache.namespace("model", BLOCK)
+    for _ in range(101):
+        cache.count_prompt(16 * LENGTH, 0)
+        serve(blocks, "prompt")
+    assert ceiling_of(manager)["conclusion"].startswith("Engines could use only 0.0 %")
+
+
+def test_blocks_that_a_crashed_peer_had_taken_over_were_not_evicted(kv):
+    a, server = pooling.start(kv, [], ["--pool-size=16mb"], catalog="a")
+    prompts = range(3 * pooling.FULL)
+    pooling.save(a, prompts)
+    pooling.settle(a, server)
+    server.kill()
+    revoke(a.etcd, "b")
+    wait_for(lambda: len(pooling.cluster_of(a)["members"]) == 1, "the peer to leave")
+    assert len(pooling.missing(a, prompts)) >= 2 * pooling.FULL
+    ceiling = ceiling_of(a)
+    assert ceiling["evicted_blocks"] == 0
+    assert ceiling["new_blocks"] >= 2 * pooling.FULL * pooling.LENGTH
 
 
 def test_a_limit_is_no_gain(kv):
@@ -205,11 +277,8 @@ def test_a_phone_shows_the_whole_cluster_through_one_port(pair):
 
 def test_a_silent_member_makes_it_partial(pair):
     a, b = pair
-    a.process.send_signal(signal.SIGSTOP)
-    try:
+    with paused(a):
         ceiling = ceiling_of(b)
-    finally:
-        a.process.send_signal(signal.SIGCONT)
     assert ceiling["partial"] and ceiling["blocks"] == 64 * LENGTH
     assert [member["node_id"] for member in ceiling["missing"]] == ["a"]
     assert ceiling["notes"][0].startswith("Partial: the queries of 1 of 2 managers are missing")

@@ -21,7 +21,7 @@ static struct oc_kv_demand *const a = &hosts[0], *const b = &hosts[1];
 static struct oc_kv_demand_report report;
 static struct oc_kv_census census;
 static uint64_t now, hashes[LENGTH];
-static uint8_t lengths[LENGTH];
+static uint8_t lengths[LENGTH], asker;
 
 static void assert_near(double value, double wanted, double tolerance) {
     if (value > wanted + tolerance || value < wanted - tolerance) {
@@ -55,10 +55,11 @@ static struct oc_kv_keys keys_of(uint64_t prompt, size_t first, size_t end) {
 }
 
 static void ask(struct oc_kv_demand *d, uint64_t prompt, size_t length, size_t hits,
-                bool is_lookup) {
+                enum oc_kv_query_kind kind) {
     const struct oc_kv_query_outcome q = {.ns = &model,
                                           .keys = keys_of(prompt, 0, length),
-                                          .is_lookup = is_lookup,
+                                          .kind = kind,
+                                          .asker = asker,
                                           .hits = hits,
                                           .absent = length - hits};
 
@@ -67,7 +68,7 @@ static void ask(struct oc_kv_demand *d, uint64_t prompt, size_t length, size_t h
 
 /* A lease, and the restore and the save that follow it. */
 static void serve(struct oc_kv_demand *d, uint64_t prompt, size_t length, size_t hits) {
-    ask(d, prompt, length, hits, false);
+    ask(d, prompt, length, hits, OC_KV_QUERY_LEASE);
     oc_kv_demand_note_restore(d, &model, keys_of(prompt, 0, hits));
     oc_kv_demand_note_save(d, &model, keys_of(prompt, hits, length));
 }
@@ -155,8 +156,12 @@ static void test_independent_keys_count_one_by_one(void **state) {
     (void)state;
     start_hosts(64);
     evict(a, 1, 1, 3);
-    const struct oc_kv_query_outcome q = {
-        .ns = &model, .keys = keys_of(1, 0, 5), .hits = 1, .absent = 3, .is_absent = absent};
+    const struct oc_kv_query_outcome q = {.ns = &model,
+                                          .keys = keys_of(1, 0, 5),
+                                          .kind = OC_KV_QUERY_LEASE,
+                                          .hits = 1,
+                                          .absent = 3,
+                                          .is_absent = absent};
     oc_kv_demand_count(a, &q, ++now);
     assert_blocks(1, 1, 2, 1);
 }
@@ -176,10 +181,10 @@ static void test_polls_and_retries_count_once(void **state) {
     start_hosts(64);
     evict(a, 1, 4, 10);
     for (size_t i = 0; i < 20; i++) { /* for ten minutes */
-        ask(a, 1, 16, 4, i % 2 == 0);
+        ask(a, 1, 16, 4, i % 2 == 0 ? OC_KV_QUERY_FORECAST : OC_KV_QUERY_LEASE);
         now += MINUTE / 2;
     }
-    ask(a, 1, 16, 4, true);
+    ask(a, 1, 16, 4, OC_KV_QUERY_LOOKUP);
     assert_blocks(4, 6, 6, 0);
     assert_int_equal(a->totals.hits + a->totals.absent, 16);
     serve(a, 1, 16, 16); /* a peer has saved the rest meanwhile */
@@ -192,21 +197,65 @@ static void test_a_lookup_leaves_its_hits_to_the_lease(void **state) {
     (void)state;
     start_hosts(64);
     for (uint64_t prompt = 0; prompt < 3; prompt++) {
-        ask(a, prompt, 16, 10, true);
-        ask(a, prompt, 10, 10, true);
+        ask(a, prompt, 16, 10, OC_KV_QUERY_LOOKUP);
+        ask(a, prompt, 10, 10, OC_KV_QUERY_LOOKUP);
         serve(a, prompt, 10, 10);
     }
     assert_blocks(30, 0, 18, 0);
 }
 
+static void test_hits_that_no_lease_takes_are_skipped(void **state) {
+    (void)state;
+    start_hosts(64);
+    for (size_t poll = 0; poll < 3; poll++) {
+        ask(a, 1, 20, 18, OC_KV_QUERY_FORECAST);
+    }
+    assert_int_equal(ceiling_of(1).skipped, 18);
+    ask(a, 2, 8, 8, OC_KV_QUERY_FIRST_LEASE); /* another request */
+    assert_int_equal(ceiling_of(1).skipped, 18);
+    now += MINUTE;
+    serve(a, 1, 5, 5); /* the part that is worth loading */
+    const struct oc_kv_ceiling c = ceiling_of(1);
+    assert_true(c.hits == 13 && c.skipped == 13 && c.fresh == 2 && c.blocks == 28);
+}
+
+static void test_ranks_that_each_ask_keep_the_shares(void **state) {
+    (void)state;
+    start_hosts(64);
+    for (asker = 0; asker < 8; asker++) {
+        ask(a, 1, 16, 8, OC_KV_QUERY_FORECAST);
+        ask(a, 1, 16, 8, OC_KV_QUERY_FORECAST);
+    }
+    for (asker = 0; asker < 8; asker++) { /* Some leases overlap, and some follow a restore. */
+        ask(a, 1, 8, 8, OC_KV_QUERY_LEASE);
+        if (asker % 3 == 0) {
+            oc_kv_demand_note_restore(a, &model, keys_of(1, 0, 8));
+        }
+    }
+    assert_blocks(64, 0, 64, 0);
+}
+
+static void test_the_unsent_keys_of_a_long_prompt_miss_too(void **state) {
+    struct oc_kv_query_outcome q = {
+        .ns = &model, .kind = OC_KV_QUERY_LEASE, .absent = 10, .beyond = 90};
+
+    (void)state;
+    start_hosts(64);
+    evict(b, 1, 0, 10);
+    q.keys = keys_of(1, 0, 10);
+    oc_kv_demand_count(a, &q, ++now);
+    serve(a, 2, 30, 0);
+    assert_blocks(0, 100, 30, 0);
+}
+
 static void test_a_query_ends_with_a_save_or_a_pause(void **state) {
     (void)state;
     start_hosts(64);
-    ask(a, 1, 8, 0, false);
+    ask(a, 1, 8, 0, OC_KV_QUERY_LEASE);
     oc_kv_demand_note_save(a, &model, keys_of(1, 0, 12));
-    ask(a, 1, 8, 0, false);
+    ask(a, 1, 8, 0, OC_KV_QUERY_LEASE);
     now += MINUTE;
-    ask(a, 1, 8, 0, false);
+    ask(a, 1, 8, 0, OC_KV_QUERY_LEASE);
     assert_blocks(0, 0, 24, 0);
 }
 
@@ -233,7 +282,7 @@ static void test_a_query_that_is_polled_beyond_the_window_counts_again(void **st
     (void)state;
     start_hosts(64);
     for (size_t i = 0; i < 100; i++) {
-        ask(a, 1, 8, 2, false);
+        ask(a, 1, 8, 2, OC_KV_QUERY_LEASE);
         assert_blocks(2, 0, 6, 0);
         now += MINUTE / 2;
     }
@@ -249,6 +298,9 @@ static void test_the_verdict_names_the_largest_cause(void **state) {
         {{.queries = 100, .hits = 10, .absent = 9, .evicted = 5, .failed = 4}, OC_KV_CAPACITY},
         {{.queries = 100, .hits = 10, .absent = 9, .evicted = 4, .failed = 4}, OC_KV_NEW_PROMPTS},
         {{.queries = 100, .hits = 10, .absent = 9, .evicted = 4, .failed = 6}, OC_KV_FAILURES},
+        {{.queries = 100, .absent = 1, .skipped = 9, .wanted_tokens = 16}, OC_KV_SKIPPED_HITS},
+        {{.queries = 100, .hits = 10, .wanted_tokens = 170, .usable_tokens = 160}, OC_KV_NO_MISSES},
+        {{.queries = 100, .hits = 10, .wanted_tokens = 170}, OC_KV_UNUSABLE_HITS},
     };
 
     (void)state;
@@ -361,6 +413,9 @@ int main(void) {
         cmocka_unit_test(test_namespaces_do_not_share_their_history),
         cmocka_unit_test(test_polls_and_retries_count_once),
         cmocka_unit_test(test_a_lookup_leaves_its_hits_to_the_lease),
+        cmocka_unit_test(test_hits_that_no_lease_takes_are_skipped),
+        cmocka_unit_test(test_ranks_that_each_ask_keep_the_shares),
+        cmocka_unit_test(test_the_unsent_keys_of_a_long_prompt_miss_too),
         cmocka_unit_test(test_a_query_ends_with_a_save_or_a_pause),
         cmocka_unit_test(test_the_window_moves_on_and_the_history_stays_for_a_day),
         cmocka_unit_test(test_a_query_that_is_polled_beyond_the_window_counts_again),

@@ -5,6 +5,8 @@
 
 /* With fewer, the standard error can exceed 3 % of the misses. */
 #define SAMPLES_MIN 256u
+/* Partial blocks make the token hit rate a little lower than that of the blocks. */
+#define UNUSABLE_GAP 0.2
 
 void oc_kv_census_init(struct oc_kv_census *c) {
     memset(c, 0, sizeof *c);
@@ -65,17 +67,18 @@ static bool would_have_hit(const struct oc_kv_census *c, size_t i) {
  */
 static uint64_t evicted_blocks(const struct oc_kv_census *c) {
     const struct oc_kv_demand_counts *counts = &c->sum.counts;
-    size_t samples = c->sum.misses.count, evicted = 0;
+    uint64_t all = 0, evicted = 0;
 
-    for (size_t i = 0; i < samples; i++) {
+    for (size_t i = 0; i < c->sum.misses.count; i++) {
+        all += c->sum.misses.items[i].weight;
         if (would_have_hit(c, i)) {
-            evicted++;
+            evicted += c->sum.misses.items[i].weight;
         }
     }
     if (evicted == 0) {
         return counts->evicted;
     }
-    double estimate = (double)counts->absent * (double)evicted / (double)samples;
+    double estimate = (double)counts->absent * (double)evicted / (double)all;
     return oc_max(counts->evicted, oc_min((uint64_t)(estimate + 0.5), counts->absent));
 }
 
@@ -83,22 +86,35 @@ static enum oc_kv_verdict verdict_of(const struct oc_kv_ceiling *c) {
     if (c->queries < OC_KV_CEILING_QUERIES_MIN || c->blocks == 0) {
         return OC_KV_TOO_FEW_QUERIES;
     }
+    /* Engines leave the tokens that they skip out of their report. */
+    double hit_rate = (double)c->hits / (double)oc_max(c->blocks - c->skipped, 1);
+    if ((double)c->usable_tokens < (hit_rate - UNUSABLE_GAP) * (double)c->wanted_tokens) {
+        return OC_KV_UNUSABLE_HITS;
+    }
     if ((double)(c->blocks - c->hits) < 0.01 * (double)c->blocks) {
         return OC_KV_NO_MISSES;
     }
-    if (c->evicted >= c->fresh && c->evicted >= c->failed) {
+    uint64_t most = oc_max(oc_max(c->evicted, c->fresh), oc_max(c->failed, c->skipped));
+    if (c->evicted == most) {
         return OC_KV_CAPACITY;
     }
-    return c->fresh >= c->failed ? OC_KV_NEW_PROMPTS : OC_KV_FAILURES;
+    if (c->fresh == most) {
+        return OC_KV_NEW_PROMPTS;
+    }
+    return c->failed == most ? OC_KV_FAILURES : OC_KV_SKIPPED_HITS;
 }
 
 struct oc_kv_ceiling oc_kv_census_result(const struct oc_kv_census *c) {
     const struct oc_kv_demand_counts *counts = &c->sum.counts;
     struct oc_kv_ceiling result = {.queries = counts->queries,
-                                   .blocks = counts->hits + counts->absent + counts->failed,
+                                   .blocks = counts->hits + counts->absent + counts->failed +
+                                             counts->skipped,
                                    .hits = counts->hits,
                                    .evicted = evicted_blocks(c),
-                                   .failed = counts->failed};
+                                   .failed = counts->failed,
+                                   .skipped = counts->skipped,
+                                   .wanted_tokens = counts->wanted_tokens,
+                                   .usable_tokens = counts->usable_tokens};
     double sampled = (double)counts->absent * (double)c->sum.history_threshold / 0x1p64;
 
     result.fresh = counts->absent - result.evicted;

@@ -29,12 +29,17 @@ enum oc_kv_verdict {
     OC_KV_CAPACITY,
     OC_KV_NEW_PROMPTS,
     OC_KV_FAILURES,
+    OC_KV_SKIPPED_HITS,
+    /* Engines could use far fewer tokens than the blocks suggest, as when a hybrid model lacks the
+     * window or state at the end of a hit. */
+    OC_KV_UNUSABLE_HITS,
 };
 
 struct oc_kv_ceiling {
     uint64_t queries;
-    uint64_t blocks; /* the sum of the next four */
-    uint64_t hits, evicted, fresh, failed;
+    uint64_t blocks; /* the sum of the next five */
+    uint64_t hits, evicted, fresh, failed, skipped;
+    uint64_t wanted_tokens, usable_tokens;
     enum oc_kv_verdict verdict;
     bool is_rough; /* it rests on few samples */
 };

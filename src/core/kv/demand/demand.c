@@ -6,22 +6,28 @@
 
 #include "base/minmax.h"
 
-#define MINUTE_MS UINT64_C(60000)
-#define MINUTES   (OC_KV_WINDOW_MINUTES + 1)
-#define OPEN_MS   MINUTE_MS
-#define OPEN_SETS 4096u
-#define OPEN_WAYS 4u
+#define MINUTE_MS       UINT64_C(60000)
+#define MINUTES         (OC_KV_WINDOW_MINUTES + 1)
+#define OPEN_MS         MINUTE_MS
+#define OPEN_SETS       4096u
+#define OPEN_WAYS       4u
+#define NAMESPACE_SLOTS 64u
+#define BEYOND_MAX      (1u << 20) /* so that no engine can overflow a count or a weight */
 
 struct oc_kv_demand_minute {
     uint64_t number;
-    struct oc_kv_demand_counts counts; /* without a query, the minute is unused */
+    struct oc_kv_demand_counts counts;
+    uint64_t skipped[NAMESPACE_SLOTS]; /* the parts of `counts.skipped` */
     struct oc_kv_miss_sample misses;
 };
 
 struct open_query {
     uint64_t asked_ms; /* the last time */
     uint64_t minute;   /* in which it counts */
+    uint64_t askers;   /* a bit for each */
+    /* What the latest of them has added to that minute. */
     uint32_t hits, absent, evicted, failed;
+    uint32_t found; /* the most that it has had as skipped or leased */
 };
 
 /* The tags lie together, because each saved key is searched for among them. */
@@ -87,20 +93,21 @@ static void close_query(struct oc_kv_demand *d, uint64_t fingerprint) {
     }
 }
 
-static void count_query(struct oc_kv_demand *d, uint64_t number) {
+static struct oc_kv_demand_minute *current_minute(struct oc_kv_demand *d, uint64_t now_ms) {
+    uint64_t number = now_ms / MINUTE_MS;
     struct oc_kv_demand_minute *minute = &d->minutes[number % MINUTES];
 
-    if (minute->number != number || minute->counts.queries == 0) {
+    if (minute->number != number) {
         minute->number = number;
         minute->counts = (struct oc_kv_demand_counts){0};
+        memset(minute->skipped, 0, sizeof minute->skipped);
         oc_kv_miss_sample_init(&minute->misses, UINT64_MAX);
     }
-    minute->counts.queries++;
-    d->totals.queries++;
+    return minute;
 }
 
 /* The open query with this last key, or a new one in place of the oldest. */
-static struct open_query *open_query(struct oc_kv_demand *d, uint64_t fingerprint,
+static struct open_query *open_query(struct oc_kv_demand *d, uint64_t fingerprint, uint8_t asker,
                                      uint64_t now_ms) {
     uint32_t *tags = d->open->tags[fingerprint % OPEN_SETS];
     struct open_query *ways = d->open->queries[fingerprint % OPEN_SETS];
@@ -119,8 +126,12 @@ static struct open_query *open_query(struct oc_kv_demand *d, uint64_t fingerprin
     if (tags[way] != open_tag(fingerprint) || now_ms - q->asked_ms > OPEN_MS ||
         !is_in_window(q->minute, now_ms)) {
         tags[way] = open_tag(fingerprint);
-        *q = (struct open_query){.minute = now_ms / MINUTE_MS};
-        count_query(d, q->minute);
+        q->askers = 0;
+    }
+    uint64_t bit = UINT64_C(1) << asker % 64;
+    if ((q->askers & bit) == 0) {
+        *q = (struct open_query){.minute = now_ms / MINUTE_MS, .askers = q->askers | bit};
+        current_minute(d, now_ms)->counts.queries++;
     }
     q->asked_ms = now_ms;
     return q;
@@ -154,6 +165,7 @@ struct miss_search {
     const struct oc_kv_history *history;
     const struct oc_kv_namespace *ns;
     uint64_t stride, threshold, now_ms;
+    uint32_t weight;
 };
 
 /* Removes the keys up to the first sampled one, and gives its fingerprint. False if there is none.
@@ -162,6 +174,23 @@ static bool next_sampled(const struct miss_search *s, struct oc_kv_keys *keys, u
     while (keys->count > 0) {
         uint64_t fingerprint = oc_kv_fingerprint(s->ns, oc_kv_keys_next(keys));
 
+        if (fingerprint < s->threshold) {
+            *ret = fingerprint;
+            return true;
+        }
+    }
+    return false;
+}
+
+/* The same from the end. */
+static bool last_sampled(const struct miss_search *s, struct oc_kv_keys *keys, uint64_t *ret) {
+    const uint8_t *at = keys->hashes + oc_kv_keys_bytes(*keys);
+
+    while (keys->count > 0) {
+        size_t len = keys->lengths[--keys->count];
+
+        at -= len;
+        uint64_t fingerprint = oc_kv_fingerprint(s->ns, oc_span(at, len));
         if (fingerprint < s->threshold) {
             *ret = fingerprint;
             return true;
@@ -184,6 +213,10 @@ static uint64_t evicted_of_prefix(const struct miss_search *s, struct oc_kv_keys
         return 0;
     }
     size_t known = missed.count - unknown.count;
+    /* An evicted conversation usually returns with too few new blocks for a sample. */
+    if (last_sampled(s, &unknown, &fingerprint) && was_evicted(s, fingerprint)) {
+        return known + unknown.count + s->stride;
+    }
     while (unknown.count > 0) {
         struct oc_kv_keys later = unknown;
         const struct oc_kv_keys earlier = oc_kv_keys_take(&later, unknown.count / 2);
@@ -208,16 +241,20 @@ static void sample_prefix(const struct miss_search *s, struct oc_kv_keys missed,
     fingerprint = first;
     do {
         if (fingerprint < sample->threshold) {
-            oc_kv_miss_sample_add(sample, (struct oc_kv_missed){fingerprint, first, s->now_ms});
+            oc_kv_miss_sample_add(sample,
+                                  (struct oc_kv_missed){fingerprint, first, s->now_ms, s->weight});
         }
     } while (next_sampled(s, &missed, &fingerprint));
 }
 
-/* Samples the absent keys, and estimates how many of them this host has evicted. */
+/* Samples the absent keys, and estimates how many this host has evicted. With the keys beyond the
+ * request, there are `absent`. */
 static uint32_t examine_misses(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
-                               struct oc_kv_miss_sample *sample, uint64_t now_ms) {
+                               uint64_t absent, struct oc_kv_miss_sample *sample, uint64_t now_ms) {
     uint64_t stride = oc_kv_history_stride(&d->history, now_ms);
-    const struct miss_search s = {&d->history, q->ns, stride, oc_kv_threshold_of(stride), now_ms};
+    const struct miss_search s = {&d->history, q->ns,
+                                  stride,      oc_kv_threshold_of(stride),
+                                  now_ms,      (uint32_t)(OC_KV_MISS_WEIGHT * absent / q->absent)};
     struct oc_kv_keys keys = q->keys;
 
     oc_kv_miss_sample_limit(sample, s.threshold);
@@ -234,12 +271,12 @@ static uint32_t examine_misses(struct oc_kv_demand *d, const struct oc_kv_query_
                 continue;
             }
         }
-        d->carried += evicted_of_prefix(&s, missed);
+        d->carried += evicted_of_prefix(&s, missed) * absent / q->absent;
         if (d->has_peers) {
             sample_prefix(&s, missed, sample);
         }
     }
-    uint64_t evicted = oc_min(d->carried, q->absent);
+    uint64_t evicted = oc_min(d->carried, absent);
     d->carried -= evicted;
     return (uint32_t)evicted;
 }
@@ -254,29 +291,88 @@ static void replace_count(uint64_t *in_minute, uint64_t *total, uint32_t *counte
     *counted = (uint32_t)blocks;
 }
 
+static size_t slot_of(const struct oc_kv_namespace *ns) {
+    return ns->digest.bytes[0] % NAMESPACE_SLOTS;
+}
+
+/* A lease follows its lookup closely, so only this minute and the last are searched. */
+static void take_skipped(struct oc_kv_demand *d, size_t slot, uint64_t blocks, uint64_t now_ms) {
+    for (uint64_t age = 0; age < 2; age++) {
+        uint64_t number = now_ms / MINUTE_MS - age;
+        struct oc_kv_demand_minute *minute = &d->minutes[number % MINUTES];
+        uint64_t taken = minute->number == number ? oc_min(blocks, minute->skipped[slot]) : 0;
+
+        minute->skipped[slot] -= taken;
+        minute->counts.skipped -= taken;
+        blocks -= taken;
+    }
+}
+
+static bool is_lease(const struct oc_kv_query_outcome *q) {
+    return q->kind == OC_KV_QUERY_LEASE || q->kind == OC_KV_QUERY_FIRST_LEASE;
+}
+
+/* Call it before the hits and failures in `open` are replaced. */
+static void count_skipped(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
+                          struct open_query *open, uint64_t now_ms) {
+    uint64_t found = is_lease(q) ? q->keys.count - q->absent : q->hits;
+
+    if (q->kind == OC_KV_QUERY_LOOKUP) {
+        return;
+    }
+    if (q->kind == OC_KV_QUERY_FORECAST) {
+        struct oc_kv_demand_minute *minute = current_minute(d, now_ms);
+
+        minute->skipped[slot_of(q->ns)] += oc_excess(found, open->found);
+        minute->counts.skipped += oc_excess(found, open->found);
+    } else {
+        uint64_t leased = (uint64_t)open->hits + open->failed;
+        /* A first lease can only be a retry of one that was declined. */
+        uint64_t chosen = q->kind == OC_KV_QUERY_LEASE ? found : oc_min(found, open->found);
+
+        take_skipped(d, slot_of(q->ns), oc_excess(chosen, leased), now_ms);
+    }
+    open->found = (uint32_t)oc_max(open->found, found);
+}
+
 void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
                         uint64_t now_ms) {
     OC_CHECK(q->hits + q->absent <= q->keys.count);
-    if (!is_on(d) || q->keys.count == 0 || (q->is_lookup && q->hits == q->keys.count)) {
+    if (!is_on(d) || q->keys.count == 0 ||
+        (q->kind == OC_KV_QUERY_LOOKUP && q->hits == q->keys.count)) {
         return;
     }
-    struct open_query *open = open_query(d, last_fingerprint(q->ns, q->keys), now_ms);
+    uint64_t absent = q->absent, failed = q->keys.count - q->hits - q->absent;
+    if (absent > 0) {
+        absent += oc_min(q->beyond, BEYOND_MAX);
+    } else if (failed > 0) {
+        failed += oc_min(q->beyond, BEYOND_MAX);
+    }
+    struct open_query *open = open_query(d, last_fingerprint(q->ns, q->keys), q->asker, now_ms);
     struct oc_kv_demand_minute *minute = &d->minutes[open->minute % MINUTES];
     struct oc_kv_demand_counts *counts = &minute->counts;
-    uint64_t evicted = oc_min(open->evicted, q->absent), hits = q->hits;
+    uint64_t evicted = oc_min(open->evicted, absent);
+    uint64_t hits = is_lease(q) ? q->hits : oc_min(q->hits, open->hits);
 
     OC_CHECK(minute->number == open->minute);
-    if (open->absent == 0 && q->absent > 0) {
-        evicted = examine_misses(d, q, &minute->misses, now_ms);
+    if (open->absent == 0 && absent > 0) {
+        evicted = examine_misses(d, q, absent, &minute->misses, now_ms);
     }
-    if (q->is_lookup) {
-        hits = oc_min(hits, open->hits); /* only those that a lease has counted */
-    }
+    count_skipped(d, q, open, now_ms);
     replace_count(&counts->hits, &d->totals.hits, &open->hits, hits);
-    replace_count(&counts->absent, &d->totals.absent, &open->absent, q->absent);
+    replace_count(&counts->absent, &d->totals.absent, &open->absent, absent);
     replace_count(&counts->evicted, &d->totals.evicted, &open->evicted, evicted);
-    replace_count(&counts->failed, &d->totals.failed, &open->failed,
-                  q->keys.count - q->hits - q->absent);
+    replace_count(&counts->failed, &d->totals.failed, &open->failed, failed);
+}
+
+void oc_kv_demand_count_tokens(struct oc_kv_demand *d, uint64_t wanted, uint64_t usable,
+                               uint64_t now_ms) {
+    if (is_on(d)) {
+        struct oc_kv_demand_counts *counts = &current_minute(d, now_ms)->counts;
+
+        counts->wanted_tokens += wanted;
+        counts->usable_tokens += oc_min(usable, wanted);
+    }
 }
 
 void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint64_t now_ms,
@@ -288,7 +384,7 @@ void oc_kv_demand_report(const struct oc_kv_demand *d, uint64_t threshold, uint6
     for (size_t i = 0; is_on(d) && i < MINUTES; i++) {
         const struct oc_kv_demand_minute *minute = &d->minutes[i];
 
-        if (minute->counts.queries == 0 || !is_in_window(minute->number, now_ms)) {
+        if (!is_in_window(minute->number, now_ms)) {
             continue;
         }
         oc_kv_demand_add(&ret->counts, &minute->counts);

@@ -3,7 +3,11 @@
  * An engine may poll, retry, or look a prompt up and then lease only what exists. So a lookup
  * counts its misses and leaves its hits to the lease. A query stays open until its last key is
  * saved or restored, or it has not been repeated for a minute. Until then, another with the same
- * last key replaces its outcome. */
+ * last key from the same connection replaces its outcome. Ranks that each ask all count, which
+ * keeps the shares.
+ *
+ * An engine may also recompute a hit whose source is slow. What it has found counts as skipped
+ * until a lease of that namespace takes as many blocks. */
 #ifndef OC_CORE_KV_DEMAND_DEMAND_H
 #define OC_CORE_KV_DEMAND_DEMAND_H
 
@@ -18,13 +22,14 @@ static inline uint64_t oc_kv_demand_ms(uint64_t mono_ns) {
     return mono_ns / 1000000 + UINT64_C(1000) * OC_KV_HISTORY_S;
 }
 
-/* All but `queries` are blocks. */
 struct oc_kv_demand_counts {
     uint64_t queries;
-    uint64_t hits;
-    uint64_t absent;  /* missed, because no tier had them or their prefix */
-    uint64_t evicted; /* the part of `absent` that this host had evicted */
-    uint64_t failed;  /* missed for any other reason */
+    uint64_t hits;                         /* blocks, like the next four */
+    uint64_t absent;                       /* missed, because no tier had them or their prefix */
+    uint64_t evicted;                      /* the part of `absent` that this host had evicted */
+    uint64_t failed;                       /* missed for any other reason */
+    uint64_t skipped;                      /* found, but not leased */
+    uint64_t wanted_tokens, usable_tokens; /* as engines report them */
 };
 
 static inline void oc_kv_demand_add(struct oc_kv_demand_counts *sum,
@@ -34,14 +39,26 @@ static inline void oc_kv_demand_add(struct oc_kv_demand_counts *sum,
     sum->absent += more->absent;
     sum->evicted += more->evicted;
     sum->failed += more->failed;
+    sum->skipped += more->skipped;
+    sum->wanted_tokens += more->wanted_tokens;
+    sum->usable_tokens += more->usable_tokens;
 }
+
+enum oc_kv_query_kind {
+    OC_KV_QUERY_LOOKUP,
+    OC_KV_QUERY_FORECAST,    /* a lookup or a declined lease, after which the engine chooses */
+    OC_KV_QUERY_LEASE,       /* it may be such a choice */
+    OC_KV_QUERY_FIRST_LEASE, /* it could have been declined, so it is none */
+};
 
 /* The outcome of a lookup or lease in one namespace. */
 struct oc_kv_query_outcome {
     const struct oc_kv_namespace *ns;
     struct oc_kv_keys keys;
-    bool is_lookup;
+    enum oc_kv_query_kind kind;
+    uint8_t asker;       /* tells connections apart, modulo 64 */
     size_t hits, absent; /* the other keys have failed */
+    uint32_t beyond;     /* further keys of a prefix; they miss as its last key does, if it does */
     /* For each key. NULL if the keys are a prefix, whose absent keys are the last ones. */
     const bool *is_absent;
 };
@@ -54,7 +71,8 @@ struct oc_kv_demand {
     bool has_peers; /* only then are misses sampled */
     uint64_t started_ms;
     uint64_t carried; /* estimated evicted blocks that exceeded the misses of their query */
-    struct oc_kv_demand_counts totals; /* since the start; they never fall */
+    struct oc_kv_demand_counts
+        totals; /* since the start; they never fall, and have only blocks that hit or missed */
 };
 
 /* One manager's part of the ceiling. */
@@ -74,6 +92,8 @@ size_t oc_kv_demand_bytes(const struct oc_kv_demand *d);
 
 void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome *q,
                         uint64_t now_ms);
+void oc_kv_demand_count_tokens(struct oc_kv_demand *d, uint64_t wanted, uint64_t usable,
+                               uint64_t now_ms);
 /* An engine saves these keys, which ends the queries for them. */
 void oc_kv_demand_note_save(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
                             struct oc_kv_keys keys);

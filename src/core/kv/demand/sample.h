@@ -7,6 +7,7 @@
 #include <stdint.h>
 
 #define OC_KV_MISS_SAMPLES 4096u
+#define OC_KV_MISS_WEIGHT  256u
 
 struct oc_kv_missed {
     uint64_t block; /* its fingerprint */
@@ -14,6 +15,8 @@ struct oc_kv_missed {
      */
     uint64_t first;
     uint64_t at_ms;
+    /* OC_KV_MISS_WEIGHT, or more if it also stands for keys that the engine never sent. */
+    uint32_t weight;
 };
 
 struct oc_kv_miss_sample {

@@ -158,19 +158,32 @@ static bool is_absent(const struct load_part *p, size_t place) {
     return p->hits[place] == OC_KV_NOWHERE && p->keys[place].why == OC_KV_NOT_CACHED;
 }
 
+static enum oc_kv_query_kind query_kind(const struct oc_kv_load *l, const struct load_part *p) {
+    if (l->kind == OC_KV_LOAD_LOOKUP) {
+        return l->waiter->forecasts && p->given.chain ? OC_KV_QUERY_FORECAST : OC_KV_QUERY_LOOKUP;
+    }
+    if (l->forecast_count > 0) {
+        return OC_KV_QUERY_FORECAST; /* it has declined to read */
+    }
+    return l->waiter->min_bytes_per_s > 0 ? OC_KV_QUERY_FIRST_LEASE : OC_KV_QUERY_LEASE;
+}
+
 /* Call it after tally_part, with the part's hits. */
-static void count_part_demand(struct oc_kv_load *l, const struct load_part *p, size_t hits,
-                              bool is_lookup) {
+static void count_part_demand(struct oc_kv_load *l, const struct load_part *p, size_t hits) {
     size_t count = p->given.keys.count;
     bool absent[OC_KV_DEMANDED_KEYS];
-    struct oc_kv_query_outcome outcome = {
-        .ns = p->given.ns, .keys = p->given.keys, .is_lookup = is_lookup, .hits = hits};
+    struct oc_kv_query_outcome outcome = {.ns = p->given.ns,
+                                          .keys = p->given.keys,
+                                          .kind = query_kind(l, p),
+                                          .asker = l->waiter->asker,
+                                          .hits = hits};
 
     if (l->waiter->demands == OC_KV_DEMANDS_NOTHING) {
         return;
     }
     OC_CHECK(count <= OC_KV_DEMANDED_KEYS);
     if (p->given.chain) {
+        outcome.beyond = p->given.beyond;
         while (outcome.absent < count && is_absent(p, count - 1 - outcome.absent)) {
             outcome.absent++;
         }
@@ -214,7 +227,7 @@ static struct oc_kv_result count_keys(struct oc_kv_load *l) {
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
         size_t hits = tally_part(p, &tally);
 
-        count_part_demand(l, p, hits, l->kind == OC_KV_LOAD_LOOKUP);
+        count_part_demand(l, p, hits);
         result.blocks += hits;
     }
     result.miss = main_reason(&tally);
@@ -232,7 +245,7 @@ static struct oc_kv_result count_declined(struct oc_kv_load *l) {
         l->hits[i] = l->keys[i].found;
     }
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
-        count_part_demand(l, p, tally_part(p, &tally), true); /* it holds none of these hits */
+        count_part_demand(l, p, tally_part(p, &tally)); /* it holds none of these hits */
     }
     memset(tally.hits, 0, sizeof tally.hits);
     l->requests->ops->count_load(l->requests, &tally);

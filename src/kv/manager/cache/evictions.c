@@ -20,10 +20,15 @@ static void on_unpinned(void *evictions, const struct oc_kv_store_event *event) 
     oc_kv_idle_note(&c->ssd.idle, c->ssd.order->clock, oc_kv_demand_ms(now_ns));
 }
 
-/* A surplus block lives on at a peer, and a superseded one has no true age. */
+/* Its keeper records it when it leaves the cluster. */
+static bool lives_on_at_peer(const struct oc_kv_node *n) {
+    return n->surplus && !n->moving;
+}
+
+/* A superseded block has no true age. */
 static void observe_age(const struct oc_kv_evictions *e, enum oc_kv_tier_label tier,
                         const struct oc_kv_tier_clock *c, const struct oc_kv_node *n) {
-    if (!n->surplus && !oc_kv_order_superseded(c->order, n)) {
+    if (!lives_on_at_peer(n) && !oc_kv_order_superseded(c->order, n)) {
         oc_kv_observe(e->cache->metrics, OC_KV_M_EVICTION_AGE, tier,
                       oc_kv_idle_ms(&c->idle, c->order->clock, n->idle_since, now_ms(e)));
     }
@@ -37,7 +42,7 @@ static void on_removal(void *evictions, const struct oc_kv_store_event *event) {
         return;
     }
     observe_age(e, OC_KV_TIER_RAM, &e->shares[b->node.share].pool, &b->node);
-    if (!b->node.backed) {
+    if (!b->node.backed && !oc_kv_block_has_lender(b) && !lives_on_at_peer(&b->node)) {
         oc_kv_demand_note_eviction(&e->cache->demand, b->ns, oc_kv_block_hash(b), now_ms(e));
     }
 }
@@ -46,7 +51,7 @@ static void on_entry_evicted(void *evictions, const struct oc_kv_store_event *ev
     struct oc_kv_evictions *e = evictions;
     const struct oc_kv_entry *entry = event->entry;
 
-    if (!entry->ns->dropped) {
+    if (!entry->ns->dropped && !lives_on_at_peer(&entry->node)) {
         observe_age(e, OC_KV_TIER_SSD, &e->shares[entry->node.share].ssd, &entry->node);
         oc_kv_demand_note_eviction(&e->cache->demand, entry->ns, oc_kv_entry_hash(entry),
                                    now_ms(e));

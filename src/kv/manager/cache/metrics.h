@@ -42,7 +42,7 @@ enum oc_kv_tier_label {
       "Blocks that engines wanted, with a retried query counted once. A missing block is evicted " \
       "if this host evicted or refused it in the last 24 hours, and otherwise new, even if a "     \
       "peer "                                                                                      \
-      "evicted it. All other misses are failed.",                                                  \
+      "evicted it. Other misses are failed. Hits that engines skip are left out.",                 \
       .labels = {&by_demand})                                                                      \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
       "Predicted hit rate of this pool alone, without SSDs or peers, at this multiple of its "     \

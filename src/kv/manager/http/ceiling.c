@@ -18,18 +18,27 @@ static const char *const verdict_names[] = {[OC_KV_TOO_FEW_QUERIES] = "too_few_q
                                             [OC_KV_NO_MISSES] = "no_misses",
                                             [OC_KV_CAPACITY] = "capacity",
                                             [OC_KV_NEW_PROMPTS] = "new_prompts",
-                                            [OC_KV_FAILURES] = "failures"};
+                                            [OC_KV_FAILURES] = "failures",
+                                            [OC_KV_SKIPPED_HITS] = "skipped_hits",
+                                            [OC_KV_UNUSABLE_HITS] = "unusable_hits"};
 
 static json_t *conclusion_of(const struct oc_kv_ceiling *c) {
     static const char *const causes[] = {
         [OC_KV_NO_MISSES] = "nearly every block hits",
         [OC_KV_CAPACITY] = "most misses are evicted blocks",
         [OC_KV_NEW_PROMPTS] = "most misses are new prompts",
-        [OC_KV_FAILURES] = "most misses are timeouts, limits or failures; see the miss reasons"};
+        [OC_KV_FAILURES] = "most misses are timeouts, limits or failures; see the miss reasons",
+        [OC_KV_SKIPPED_HITS] = "most misses are hits that engines skipped; look for a slow source"};
 
     if (c->verdict == OC_KV_TOO_FEW_QUERIES) {
         return json_sprintf("There were too few queries for a conclusion, which needs %u.",
                             OC_KV_CEILING_QUERIES_MIN);
+    }
+    if (c->verdict == OC_KV_UNUSABLE_HITS) {
+        return json_sprintf(
+            "Engines could use only %.1f %% of their tokens. If they lack windows or "
+            "states, more capacity may gain more than the ceiling shows.",
+            100.0 * (double)c->usable_tokens / (double)c->wanted_tokens);
     }
     double points = 100.0 * (double)c->evicted / (double)c->blocks;
     if (points < 1) { /* If those are the largest kind, nearly nothing has missed. */
@@ -98,16 +107,17 @@ static void reply(struct oc_call *call, const struct oc_kv_census_outcome *o) {
 
     oc_kv_http_reply(
         call, 200,
-        json_pack("{s:i,s:i,s:I,s:I,s:I,s:I,s:I,s:I,s:o,s:o,s:s,s:o,s:i,s:b,s:i,s:o,s:o}",
+        json_pack("{s:i,s:i,s:I,s:I,s:I,s:I,s:I,s:I,s:I,s:o,s:o,s:s,s:o,s:i,s:b,s:i,s:o,s:o}",
                   "window_seconds", (int)(60 * OC_KV_WINDOW_MINUTES), "history_seconds",
                   (int)oc_min(o->uptime_s, OC_KV_HISTORY_S), "queries", (json_int_t)c->queries,
                   "blocks", (json_int_t)c->blocks, "hit_blocks", (json_int_t)c->hits,
                   "evicted_blocks", (json_int_t)c->evicted, "new_blocks", (json_int_t)c->fresh,
-                  "failed_blocks", (json_int_t)c->failed, "hit_ratio", ratio_of(c->hits, c->blocks),
-                  "ceiling_ratio", ratio_of(c->hits + c->evicted, c->blocks), "verdict",
-                  verdict_names[c->verdict], "conclusion", conclusion_of(c), "members",
-                  (int)o->members, "partial", o->missing > 0, "missing_members", (int)o->missing,
-                  "missing", missing_of(o), "notes", notes_of(o)));
+                  "failed_blocks", (json_int_t)c->failed, "skipped_blocks", (json_int_t)c->skipped,
+                  "hit_ratio", ratio_of(c->hits, c->blocks), "ceiling_ratio",
+                  ratio_of(c->hits + c->evicted, c->blocks), "verdict", verdict_names[c->verdict],
+                  "conclusion", conclusion_of(c), "members", (int)o->members, "partial",
+                  o->missing > 0, "missing_members", (int)o->missing, "missing", missing_of(o),
+                  "notes", notes_of(o)));
 }
 
 /* ---- the call ---- */

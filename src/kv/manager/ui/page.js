@@ -164,7 +164,7 @@
       const c = JSON.parse(await get("ceiling")), share = (blocks) => (c.blocks > 0 ? percent(blocks / c.blocks) : "–");
       $("ceiling-title").textContent = `${inCluster ? "The whole cluster" : "This manager"} in the last ${c.window_seconds / 60} minutes${c.partial ? " (partial)" : ""}`;
       facts($("ceiling"), [["Hit rate", share(c.hit_blocks)], ["Ceiling", share(c.hit_blocks + c.evicted_blocks)],
-        ["Evicted", share(c.evicted_blocks)], ["New", share(c.new_blocks)], ["Failed", share(c.failed_blocks)]]);
+        ["Evicted", share(c.evicted_blocks)], ["New", share(c.new_blocks)], ["Skipped", share(c.skipped_blocks)], ["Failed", share(c.failed_blocks)]]);
       $("ceiling-conclusion").textContent = c.conclusion;
       const missing = c.missing.length ? [`Missing: ${c.missing.map((m) => `${m.node_id} (${m.reason})`).join(", ")}${c.missing_members > c.missing.length ? " and others" : ""}.`] : [];
       $("ceiling-note").textContent = [`Shares of ${count(c.blocks)} blocks. The ceiling is the hit rate with unlimited capacity.`, ...c.notes, ...missing].join(" ");
