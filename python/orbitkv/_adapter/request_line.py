@@ -6,16 +6,39 @@ It describes the first prefill, so it leaves out what a preempted request loads 
 from __future__ import annotations
 
 import enum
+import functools
 import logging
 import urllib.parse
+from collections.abc import Callable
 from dataclasses import dataclass
+from typing import ParamSpec, TypeVar
 
 from .._client.cache import Source
+from .._client.errors import RateLimitedLog
 from .reasons import Reason
 
 # As in orbitkv_cache_tier_block_requests_total.
 _TIERS = {Source.DRAM: "ram", Source.SSD: "ssd", Source.PEER: "remote"}
 _MAX_ID_CHARS = 256
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+_log = RateLimitedLog()
+
+
+def never_raises(gather: Callable[_P, _T]) -> Callable[_P, _T | None]:
+    """For each entry into the code that gathers a line. An exception would stop the engine."""
+
+    @functools.wraps(gather)
+    def guarded(*args: _P.args, **kwargs: _P.kwargs) -> _T | None:
+        try:
+            return gather(*args, **kwargs)
+        except Exception as error:
+            _log.warn("the request log has failed (please report this bug): %r", error)
+            return None
+
+    return guarded
 
 
 class Stop(enum.Enum):

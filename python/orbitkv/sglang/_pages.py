@@ -22,7 +22,7 @@ from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransferResu
 from .._adapter.cuts import Located
 from .._adapter.hints import read_hints
 from .._adapter.reasons import Reason
-from .._adapter.request_line import Stop
+from .._adapter.request_line import Stop, never_raises
 from .._adapter.store import find, or_else
 from .._client.chains import Chain
 from .._client.errors import RateLimitedLog
@@ -243,13 +243,25 @@ class PageCache:
                 result = _restorable_by_all(found, limit)
         self._count_lookup(request_id, len(keys), result.kv_hit_pages, whole.kv_hit_pages)
         if lookup is not None and lookup.trace is not None:
-            pages, seconds = result.kv_hit_pages, time.monotonic() - started_s
-            stop = self._why_no_more(found[0], len(keys), whole.kv_hit_pages, pages)
-            offered = keys[:pages], found[0].sources[:pages]
-            self.request_log.note_lookup(
-                lookup.trace, LookupResult(lookup.start_tokens, *offered, stop, seconds)
-            )
+            pages = whole.kv_hit_pages, result.kv_hit_pages
+            self._trace_lookup(lookup, keys, found[0], *pages, time.monotonic() - started_s)
         return result
+
+    @never_raises
+    def _trace_lookup(
+        self,
+        lookup: Lookup,
+        keys: list[bytes],
+        first: _Found,
+        restorable: int,
+        offered: int,
+        seconds: float,
+    ) -> None:
+        assert lookup.trace is not None
+        stop = self._why_no_more(first, len(keys), restorable, offered)
+        pages = keys[:offered], first.sources[:offered]
+        result = LookupResult(lookup.start_tokens, *pages, stop, seconds)
+        self.request_log.note_lookup(lookup.trace, result)
 
     def _why_no_more(
         self, first: _Found, wanted: int, restorable: int, offered: int
@@ -314,9 +326,9 @@ class PageCache:
         firsts = dict.fromkeys(self._chained_pools, 0)
         for name, reach in self._hints.reaches.copy().items():
             firsts[name] = max(len(keys) - reach, 0)
+        # The manager would count the misses of a prefix as those of a request.
         parts = [
-            self._pools[name].part(keys[first:], prefix=name in self._chained_pools)
-            for name, first in firsts.items()
+            self._pools[name].part(keys[first:], prefix=False) for name, first in firsts.items()
         ]
         intact = len(keys)
         for first, hits in zip(firsts.values(), find(self._cache, parts), strict=True):

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from .._adapter.reasons import Reason
-from .._adapter.request_line import RequestLine, Stop
+from .._adapter.request_line import RequestLine, Stop, never_raises
 
 _logger = logging.getLogger("orbitkv.requests")
 
@@ -57,6 +57,7 @@ class RequestLog:
             trace.line.wait_s += result.seconds
             self._traces.add(trace)
 
+    @never_raises
     def note_load(self, pool: str, keys: Sequence[bytes], done: int, seconds: float) -> None:
         """If several requests load the same pages, each counts the first such copy."""
         if not self._traces or not keys:

@@ -57,6 +57,7 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
             self._open_further_pool(host_pool, str(host_pool_name))
 
     def _open_first_pool(self, pool: Any) -> None:
+        self.page_tokens = pool.page_size  # Lookups arrive even if storage stays off.
         if not WEIGHTS.check_safeguards(self._options):
             return
         self._identity = self._identify(pool)

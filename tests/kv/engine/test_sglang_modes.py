@@ -4,6 +4,7 @@ import json
 
 import pytest
 from engines import model, tiny_model, tokens
+from kvrequests import Line, lines
 from sglang_engines import MAMBA, make_olmo3
 from sglang_servers import PATHS, Server
 from sharing import SAVED
@@ -74,8 +75,11 @@ def test_a_newer_release_with_every_name_keeps_the_cache(sglang_launcher, kv, pa
 @pytest.mark.parametrize("path", PATHS)
 def test_the_server_starts_with_the_cache_off(sglang_launcher, kv, path, change):
     manager, (code, cause) = kv.manager(), CHANGES[change]
-    server = start(sglang_launcher, kv, PATHS[path](manager), code)
+    server = start(sglang_launcher, kv, PATHS[path](manager), code, log_level="debug")
     assert_serves_without_a_cache(server, manager)
+    assert "request log has failed" not in server.log()
+    if (path, change) == ("hicache", "argument"):  # The other hooks still run.
+        assert lines(server.log())[0] == Line(330, "unsafe_engine")
     server.post("/update_weights_from_disk", model_path=tiny_model("qwen3"), weight_version="2")
     (warning,) = (line for line in server.log().splitlines() if "is in off mode" in line)
     assert cause in warning

@@ -173,8 +173,13 @@ def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
     with saving(manager, 320 * TOKEN_BYTES):
         cold = site.a.generate(prompt)
     assert manager.post("/cache/memory/cleanup")[0] == 200
+    demand = manager.metric("orbitkv_demand_blocks_total", outcome="evicted")
+    absent = manager.metric("orbitkv_demand_blocks_total", outcome="new")
     with saving(manager, 320 * TOKEN_BYTES):
         site.a.generate(prompt)
+    # The request has hit in SGLang, so the check for lost pages is no miss.
+    assert manager.metric("orbitkv_demand_blocks_total", outcome="evicted") == demand
+    assert manager.metric("orbitkv_demand_blocks_total", outcome="new") == absent
     restored = site.b.generate(prompt)
     assert restored.loaded == 320
     assert restored.matches(cold)

@@ -12,7 +12,9 @@ from kvssd import empty_pool, ssd
 from test_vllm_scheduler import TOKENS, Hybrid, import_parts, with_options
 
 from orbitkv import Group, Source
+from orbitkv._adapter import request_line
 from orbitkv._adapter.request_line import RequestLine
+from orbitkv._client.errors import RateLimitedLog
 
 sys.path.append(str(ROOT / "bench/kv"))
 import stand_in
@@ -129,3 +131,12 @@ def test_a_full_query_budget(kv, monkeypatch, caplog):
         side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens={}))
     side.remove("r")
     assert lines(caplog.text) == [Line(145, "budget", ram=4 * TOKENS)]
+
+
+def test_a_fault_in_the_log_costs_only_the_line(kv, monkeypatch, caplog):
+    side, _, request = with_options(kv, import_parts(monkeypatch))
+    monkeypatch.setattr(request_line, "_log", RateLimitedLog())
+    monkeypatch.setattr(RequestLine, "log", lambda *_: 1 / 0)
+    assert admit(side, request) == 6 * TOKENS
+    side.remove("r")
+    assert "the request log has failed" in caplog.text

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 from sglang.srt.plugins.hook_registry import HookType
 
+from ..._adapter.request_line import never_raises
 from .._pages import PageCache
 from .._request_log import RequestLog, RequestTrace
 from . import names
@@ -26,6 +27,7 @@ _traces: weakref.WeakKeyDictionary[Req, tuple[RequestLog, RequestTrace]]
 _traces = weakref.WeakKeyDictionary()
 
 
+@never_raises
 def follow(cache: PageCache, request: Req) -> RequestTrace | None:
     """None if nothing is logged, or if the request has already been prefilled once."""
     log = cache.request_log
@@ -41,6 +43,7 @@ def follow(cache: PageCache, request: Req) -> RequestTrace | None:
     return _traces[request][1]
 
 
+@never_raises
 def _on_end(_retirer: object, request: Req, *_args: object, **_kwargs: object) -> None:
     if not _traces or request not in _traces:
         return

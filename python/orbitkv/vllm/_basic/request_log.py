@@ -7,7 +7,7 @@ import time
 from typing import TYPE_CHECKING
 
 from ..._adapter.reasons import Reason
-from ..._adapter.request_line import RequestLine, Stop
+from ..._adapter.request_line import RequestLine, Stop, never_raises
 
 if TYPE_CHECKING:
     from vllm.v1.request import Request
@@ -26,6 +26,7 @@ class RequestLog:
         """Whether the request has a line that is still being gathered."""
         return name in self._before_first_step
 
+    @never_raises
     def add(self, request: Request) -> None:
         if _logger.isEnabledFor(logging.DEBUG):
             name = request.request_id
@@ -45,6 +46,7 @@ class RequestLog:
         line = self._before_first_step[name]
         line.engine_hit, line.stop, line.sources = own_hit, stop, sources
 
+    @never_raises
     def admit(self, request: Request, tokens: int) -> None:
         """After a load, vLLM admits the request again, without tokens."""
         name = request.request_id
@@ -62,6 +64,7 @@ class RequestLog:
         if kept < line.loaded:
             line.loaded, line.stop = kept, Stop.LOAD_FAILED
 
+    @never_raises
     def finish(self, name: str) -> None:
         self.end_wait(name)
         if line := self._before_first_step.pop(name, None):

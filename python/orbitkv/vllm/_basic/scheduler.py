@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from ..._adapter.reasons import Reason
-from ..._adapter.request_line import Stop
+from ..._adapter.request_line import Stop, never_raises
 from ..._client.cache import Keys, SetOperation
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
@@ -98,6 +98,7 @@ class Scheduler:
             self._log_answer(request, own_hit, own_hit + (tokens or 0))
         return tokens
 
+    @never_raises
     def _log_answer(self, request: Request, own_hit: int, cached: int) -> None:
         name, sources = request.request_id, b""
         stop: Stop | Reason = Stop.ENGINE_CHOICE  # Basic mode has no declined tokens.

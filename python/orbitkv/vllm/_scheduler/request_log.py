@@ -7,7 +7,7 @@ import time
 from dataclasses import dataclass
 
 from ..._adapter.reasons import Reason
-from ..._adapter.request_line import RequestLine, Stop
+from ..._adapter.request_line import RequestLine, Stop, never_raises
 from .._start.config import Options
 from .declined import declined_loads
 from .request import State, TrackedRequest
@@ -40,6 +40,7 @@ class RequestLog:
         self._lines: dict[TrackedRequest, RequestLine] = {}
         self._before_first_step: dict[TrackedRequest, _Entry] = {}
 
+    @never_raises
     def add(self, request: TrackedRequest) -> None:
         if _logger.isEnabledFor(logging.DEBUG):
             line = RequestLine(request.id, request.prompt.request.num_prompt_tokens)
@@ -55,6 +56,7 @@ class RequestLog:
         if entry := self._before_first_step.get(request):
             entry.search_has_failed = True
 
+    @never_raises
     def admit(self, request: TrackedRequest) -> None:
         """vLLM has given it blocks for `request.load`. That repeats after a discarded load."""
         if entry := self._before_first_step.get(request):
@@ -65,6 +67,7 @@ class RequestLog:
             if not self._options.layerwise_loads:  # Those are a part of the first step.
                 entry.waits_since_s = time.monotonic()
 
+    @never_raises
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
         entry = self._before_first_step.get(request)
@@ -72,25 +75,24 @@ class RequestLog:
             _end_wait(entry)
             entry.line.engine_hit = request.own_hit
             if request.state is State.RUNNING:
-                self._conclude(request)
+                self._conclude(request, self._before_first_step.pop(request))
 
+    @never_raises
     def finish(self, request: TrackedRequest) -> None:
         """Call it before the request's state is ENDED."""
-        if entry := self._before_first_step.get(request):
+        line, entry = self._lines.pop(request, None), self._before_first_step.pop(request, None)
+        if entry:
             _end_wait(entry)
             entry.line.engine_hit = request.own_hit
             # A request can end in the very step of its layerwise load.
             is_in_step = self._options.layerwise_loads and request.state is State.LOADING
             if is_in_step and request.prompt.request.status.name != "FINISHED_ABORTED":
-                self._conclude(request)
-            else:
-                del self._before_first_step[request]
-        if line := self._lines.pop(request, None):
+                self._conclude(request, entry)
+        if line:
             line.log(_logger)
 
-    def _conclude(self, request: TrackedRequest) -> None:
-        entry, load = self._before_first_step.pop(request), request.load
-        line = entry.line
+    def _conclude(self, request: TrackedRequest, entry: _Entry) -> None:
+        line, load = entry.line, request.load
         if load:  # After a failure, vLLM has lowered this count to what it keeps.
             kept = min(request.prompt.request.num_computed_tokens, load.stop)
             line.loaded = max(kept - load.start, 0)
