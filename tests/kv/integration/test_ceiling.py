@@ -224,7 +224,7 @@ def test_eviction_ages_are_times_since_the_last_use(kv, tmp_path):
 
 
 def test_a_cluster_whose_peers_supply_the_hits_gains_nothing(kv):
-    managers = kv.cluster("a", "b", "c", "d", flags=[f"--pool-size={32 * PROMPT}"])
+    managers = kv.cluster("a", "b", "c", "d", flags=[f"--pool-size={32 * PROMPT}", *PATIENT])
     engines, chance, hits = list(map(blocks_of, managers)), random.Random(1), 0
     for request in range(400):
         hits += serve(engines[host := chance.randrange(4)], request % 48)
@@ -240,7 +240,7 @@ def test_a_cluster_whose_peers_supply_the_hits_gains_nothing(kv):
 @pytest.fixture
 def pair(kv):
     """Host b has missed 64 prompts that only host a has evicted, and a has missed 128 new ones."""
-    etcd, flags = kv.etcd(), ("--pooling=off", f"--pool-size={8 * PROMPT}")
+    etcd, flags = kv.etcd(), ("--pooling=off", f"--pool-size={8 * PROMPT}", *PATIENT)
     b, a = (kv.member(etcd, node, "b", *flags) for node in "ba")
     for manager, prompts in (a, 128), (b, 64):
         blocks = blocks_of(manager)
