@@ -52,7 +52,9 @@ class RequestLog:
     def note_lookup(self, trace: RequestTrace, result: LookupResult) -> None:
         with self._lock:
             first_page = result.start_tokens // trace.line.block_tokens
-            trace.sources.update(enumerate(result.sources, first_page))
+            for page, source in enumerate(result.sources, first_page):
+                # SGLang may evict a queued request's pages, and then finds them in the pool.
+                trace.sources.setdefault(page, source)
             trace.stop, trace.keys, trace.copies = result.stop, set(result.keys), set()
             trace.line.wait_s += result.seconds
             self._traces.add(trace)

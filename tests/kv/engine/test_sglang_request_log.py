@@ -6,6 +6,7 @@ import pytest
 from engines import tokens
 from kvrequests import Line, line_of, logged
 from sglang_servers import PATHS, Gate, Server
+from sharing import peers
 
 pytestmark = pytest.mark.alone
 
@@ -41,3 +42,17 @@ def test_requests_that_do_not_run_straight_through(kv, sglang_launcher, tmp_path
     waits_ms = {name: wait_ms for name, _, wait_ms in logged(server.log())}
     assert len(waits_ms) == len(logged(server.log())) == 14 + 12 + 3
     assert waits_ms["failed"] > 0
+
+
+def test_pages_that_are_loaded_twice_keep_their_first_source(kv, sglang_launcher):
+    """SGLang evicts the loaded pages of some queued requests. They are in the pool by then."""
+    managers, small = peers(kv), {"log_level": "debug", "max_total_tokens": 2048}
+    a, b = (Server(sglang_launcher, kv, PATHS["linker"](each) | small) for each in managers)
+    prompts = [tokens(number, 260) for number in range(30)]
+    for prompt in prompts:
+        a.generate(prompt, 1)
+    a.flush()
+    managers[0].sync()
+    with ThreadPoolExecutor(30) as threads:
+        list(threads.map(lambda n: b.generate(prompts[n], rid=f"q{n}"), range(30)))
+    assert {line_of(b, f"q{n}") for n in range(30)} == {Line(260, "complete", remote=256)}
