@@ -107,6 +107,12 @@ def summarize(readers: dict[str, dict[str, Reads] | None]) -> Summary:
     }
 
 
+def print_slow_peers(summary: Summary) -> None:
+    for peer in summary["peers"]:
+        if peer["problem"]:
+            print("\n" + printable(peer["problem"]))
+
+
 def print_summary(summary: Summary) -> None:
     if peers := summary["peers"]:
         minutes = (summary["window_seconds"] or 0) // 60
@@ -121,9 +127,6 @@ def print_summary(summary: Summary) -> None:
             rows.append([f"and {len(peers) - _PEERS_SHOWN} more, which --json lists"])
         print()
         print_table(rows)
-    for peer in peers:
-        if peer["problem"]:
-            print("\n" + printable(peer["problem"]))
     if summary["partial"]:
         names = name_list(summary["missing"])
         print("\n" + printable(f"the figures on peers are partial: they lack the reads of {names}"))

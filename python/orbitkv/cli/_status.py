@@ -248,6 +248,7 @@ def _print(result: dict[str, Any]) -> None:
     tiers["miss"] = "MISSES"
     titles = ["NODE", "ADDRESS", "STATE", "ENGINES", "POOL", "SSD", "QUERIED BLOCKS"]
     print_table([[*titles, *tiers.values()], *(_member_row(m, list(tiers)) for m in members)])
+    _peer_reads.print_slow_peers(result["peer_reads"])
     _ceiling.show(result["ceiling"])
     _print_pools(members)
     if result["namespaces"]:
@@ -265,10 +266,13 @@ def _print(result: dict[str, Any]) -> None:
         print_hosts("NEXT CATALOG NODE", result["next_placement"])
     if older := [member["node_id"] for member in members if member.get("protocol") == 1]:
         print("\n" + printable(f"on version 1 of the peer protocol: {' '.join(older)}"))
-    for key, unit in (("missed_blocks", "BLOCKS"), ("misses_by_reason", "QUERIES")):
+    for key, *header in (
+        ("missed_blocks", "MISS REASON", "BLOCKS"),
+        ("misses_by_reason", "PER-TIER MISS REASON", "QUERIES"),
+    ):
         if misses := sum((Counter(m.get(key, {})) for m in members), Counter[str]()):
             print()
-            print_table([("MISS REASON", unit), *misses.most_common()])
+            print_table([header, *misses.most_common()])
     _peer_reads.print_summary(result["peer_reads"])
     for problem in result["sharing_problems"]:
         print("\n" + printable(problem))

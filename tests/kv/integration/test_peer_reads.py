@@ -140,15 +140,17 @@ def test_the_table_of_a_large_cluster_is_short_and_plain_text(capsys):
     peers = {f"peer-{i}": fine for i in range(100)}
     peers["z\x1b[2J"] = {**fine, "slow": True, "bytes_per_second": MIB}
     readers = {f"reader-{i}": peers for i in range(7)} | {"old\n": None}
-    _peer_reads.print_summary(_peer_reads.summarize(readers))
+    summary = _peer_reads.summarize(readers)
+    _peer_reads.print_summary(summary)
+    _peer_reads.print_slow_peers(summary)
     lines = [" ".join(line.split()) for line in capsys.readouterr().out.splitlines() if line]
     assert lines[1] == r"z\x1b[2J 7.0 MiB 1.0 MiB/s 0 of 14 7 of 7 readers"
     assert lines[21:] == [
         "and 81 more, which --json lists",
+        r"the figures on peers are partial: they lack the reads of old\n",
         r"z\x1b[2J is slow: it sends 1.0 MiB/s, and the median peer 100.0 MiB/s; check its "
         "network link and its load (seen from reader-0, reader-1, reader-2, reader-3, reader-4 "
         "and 2 more)",
-        r"the figures on peers are partial: they lack the reads of old\n",
     ]
 
 
