@@ -80,8 +80,9 @@ def test_the_job_and_the_alerts_can_be_chosen(chart):
         assert done.returncode != 0 and says in done.stderr
 
 
-def test_the_drives_rating_changes_only_its_alert():
-    usual, rated = rendered_rules("orbitkv"), rendered_rules("orbitkv", driveWritesPerDay=3)
+@pytest.mark.parametrize("rating", [3, "0.3"])  # Helm's --set makes a string of a fraction.
+def test_the_drives_rating_changes_only_its_alert(rating):
+    usual, rated = rendered_rules("orbitkv"), rendered_rules("orbitkv", driveWritesPerDay=rating)
     assert usual.pop("OrbitkvSsdWear")["expr"].endswith(" > 0) > 1")
-    assert rated.pop("OrbitkvSsdWear")["expr"].endswith(" > 0) > 3")
+    assert rated.pop("OrbitkvSsdWear")["expr"].endswith(f" > 0) > {rating}")
     assert usual == rated
