@@ -28,8 +28,8 @@ static json_t *conclusion_of(const struct oc_kv_ceiling *c) {
         [OC_KV_CAPACITY] = "most misses are evicted blocks",
         [OC_KV_NEW_PROMPTS] = "most misses are new prompts",
         [OC_KV_FAILURES] = "most misses are timeouts, limits or failures; see the miss reasons",
-        [OC_KV_SKIPPED_HITS] = "most misses are hits that engines skipped; look for a slow source, "
-                               "or for missing windows or states"};
+        [OC_KV_SKIPPED_HITS] =
+            "most misses are skipped hits; look for a slow source, or missing windows or states"};
 
     if (c->verdict == OC_KV_TOO_FEW_QUERIES) {
         return json_sprintf("There were too few queries for a conclusion, which needs %u.",
