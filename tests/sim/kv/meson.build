@@ -40,7 +40,8 @@ test('KV simulator, a spared state that became surplus is superseded on its keep
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
   args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '176', '--seeds', '1', '--load', '--packet-queues'],
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)
-# A restarted host keeps the blocks whose parent is on a peer, even if the peer's own prefix is lost.
-test('KV cache, a crash beside a lost peer leaves no unreachable blocks', find_program('sh'),
+# A power loss can take the beginning of a chain whose end has moved to a peer. The restarted host then finds its old
+# copies of that end, and keeps them, because the catalog lists their parent.
+test('KV cache, a power loss leaves no unreachable blocks', find_program('sh'),
   args: [fails_with, 'no prefix reaches', sim_kv, '--first', '870073', '--seeds', '1', '--load'],
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)
