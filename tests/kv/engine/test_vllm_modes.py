@@ -30,6 +30,9 @@ def ci(*values):
     ("kind", "change", "options", "mode", "cause"),
     [
         ("dense", "with_every_name", {}, "full", "but this is vLLM 0.99.0"),
+        ("dense", "built_without_tags", {}, "full", "but this is vLLM 0.1.dev7"),
+        ("dense", "called_0_32", {}, "basic", "supports vLLM 0.33 to 0.36, but this is vLLM 0.32"),
+        ("dense", "called_0_23", {}, "off", "it needs vLLM 0.24 or later"),
         ("dense", "without_CONNECTOR", {}, "basic", "removed_name"),
         ("dense", "without_PREEMPTIONS", {}, "basic", "removed_name"),
         ci("dense", "without_CONNECTOR_WORKER", {}, "off", "removed_name"),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import kinds
 import pytest
-from engines import DEADLINE_S, TOOL, Vllm, connector_config, private_network, tokens
+from engines import DEADLINE_S, Vllm, connector_config, private_network, tokens
 from kvharness import ROOT, Deployment
 from sharing import FETCHED, LOADED, two_managers
 
@@ -92,15 +92,6 @@ def test_older_releases(kv, release, kind):
     assert f'"vllm {release}"' in engine.log()
     assert restored["cached"] >= 640 and manager.metric(LOADED) > 0
     assert restored["tokens"] == cold["tokens"]
-
-
-@pytest.mark.parametrize(("version", "status"), [("0.32.0", 1), ("0.37.0", 0), ("0.1.dev7", 0)])
-def test_another_release_is_told_the_supported_range(version, status):
-    code = f"import vllm; vllm.__version__ = '{version}'; import orbitkv.vllm"
-    with private_network():
-        done = subprocess.run([TOOL, "run", "-c", code], capture_output=True, text=True)
-    assert done.returncode == status
-    assert f"supports vLLM 0.33 to 0.36, but this is vLLM {version}" in done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(

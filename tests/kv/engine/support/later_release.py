@@ -27,12 +27,28 @@ def knowing_only_0_35():
     return import_after(lambda names, release: setattr(release, "_NEWEST", (0, 35)))
 
 
-def with_every_name():
-    """Only its version is new."""
+def called(version):
+    """Only its version differs."""
     import vllm
 
-    vllm.__version__ = "0.99.0"
+    vllm.__version__ = version
     import_after(lambda names, release: None)
+
+
+def with_every_name():
+    called("0.99.0")
+
+
+def built_without_tags():
+    called("0.1.dev7")
+
+
+def called_0_32():
+    called("0.32.0")
+
+
+def called_0_23():
+    called("0.23.0")
 
 
 def with_a_new_setting():
