@@ -59,7 +59,8 @@ class Page(contextlib.ExitStack):
                 command,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                env={**os.environ, "HOME": profile},
+                # A killed browser leaves its socket in the temporary folder.
+                env={**os.environ, "HOME": profile, "TMPDIR": profile},
                 start_new_session=True,
             )
         )
