@@ -201,13 +201,14 @@ def test_kill_9_in_mid_write_loses_only_unwritten_blocks(kv, disk):
 def test_it_serves_100000_blocks_after_kill_9(kv, disk, member):
     """A member serves its own engines before its old lease has expired."""
     flags = ssd(disk, capacity="1gb")
+    disk.mkdir()
+    kv.callback(shutil.rmtree, disk)  # After the manager's end, or that rewrites its state file.
     if member:
         etcd, ttl = kv.etcd(), "--membership-ttl-secs=600"
         kv.member(etcd, "a", ["a"], ttl)
         manager = kv.member(etcd, "b", ["a"], ttl, f"--addr=127.0.0.1:{kv.reserve_port()}", *flags)
     else:
         manager = kv.manager(*flags)
-    kv.callback(shutil.rmtree, disk)
     blocks, keys = model(manager, 8), hashes(100_000)
     data = payload(8 * len(keys))
     for i in range(0, len(keys), 10_000):
