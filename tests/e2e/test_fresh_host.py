@@ -120,8 +120,9 @@ def test_etcd_is_unpacked_for_a_user_without_a_name(host):
         ({"HOME": "/dev/null"}, True),
         ({"XDG_CACHE_HOME": "/dev/null/cache"}, True),
         ({"HOME": "/dev/null", "CCACHE_DIR": "/dev/null/ccache"}, False),
+        ({"HOME": "/dev/null", "CCACHE_DIR": "/dev/null/ccache", "CC": "ccache cc"}, False),
     ],
-    ids=["home", "no-home", "ccache-dir"],
+    ids=["home", "no-home", "ccache-dir", "ccache-as-cc"],
 )
 @pytest.mark.parametrize("command", [["./quickstart"], ["./check", "build"]], ids=" ".join)
 def test_ccache_compiles_without_a_writable_home(host, command, variables, is_cached):
