@@ -137,6 +137,9 @@ def check_that_only_the_minority_stops(majority, minority):
     wait_for_verdicts(majority, [minority])
     assert (read(minority), minority.ready()) == ({503}, False)
     assert [read(node) for node in majority] == [{"second"}] * 2
+    own = Cli(f"{minority.host}:{minority.grpc_port}")
+    topology = own.ok("--token-file", str(minority.token_file), "cluster", "topology")
+    assert b"Unavailable: 100.0% of the ring" in topology
     # It routes to the minority, which rejects the new token.
     cli, token = Cli(f"{majority[0].host}:{majority[0].grpc_port}"), majority[0].token_file
     for key in KEYS:

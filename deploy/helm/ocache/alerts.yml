@@ -219,7 +219,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot serve {{ $value | humanizePercentage }} of the keys"
-          description: "It sees no majority of their owners, or fewer nodes than -min-members."
+          description: "It sees no majority of their owners or fewer nodes than -min-members, or its peers reject its token."
       - alert: OcacheReplicationOff
         expr: max by (job) (ocache_replication_fallback) == 1
         for: 30m

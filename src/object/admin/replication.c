@@ -93,6 +93,9 @@ static void take_shares(struct oc_svc *s, struct oc_report *report) {
     }
     report->under_replicated_ppm = shares & PPM_MASK;
     report->unavailable_ppm = shares >> PPM_BITS & PPM_MASK;
+    if (oc_svc_is_suspended(s)) { /* its layout does not show that */
+        report->unavailable_ppm = (uint32_t)to_ppm(RING_SIZE);
+    }
 }
 
 /* ---- members ---- */

@@ -324,7 +324,9 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "while members are filling, as after a removal.",                                            \
       .decimals = 6)                                                                               \
     X(GAUGE, replica_unavailable, "ocache_replication_unavailable_ratio",                          \
-      "Share of the ring that lacks a majority of its owners, or -min-members.", .decimals = 6)    \
+      "Share of the ring that lacks a majority of its owners, or -min-members. It is 1 while a "   \
+      "rejected token stops this node.",                                                           \
+      .decimals = 6)                                                                               \
     X(GAUGE, replica_copy_left, "ocache_replication_copy_remaining_entries",                       \
       "Entries that this node's current copy pass has yet to check.")                              \
     X(GAUGE, replica_copy_total, "ocache_replication_copy_entries",                                \

@@ -344,6 +344,10 @@ bool oc_replication_is_ready(const struct oc_svc *s) {
     return s->replication == NULL || atomic_load(&s->replication->ready);
 }
 
+bool oc_svc_is_suspended(const struct oc_svc *s) {
+    return s->replication != NULL && oc_replication_is_suspended(s->replication);
+}
+
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe) {
     if (s->replication == NULL) {
         return NULL;

@@ -33,6 +33,8 @@ struct oc_replica *oc_svc_replica(const struct oc_svc *s);
 bool oc_replication_is_ready(const struct oc_svc *s);
 /* Why the probe fails, as a literal; NULL if it passes. */
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe);
+/* Whether it serves nothing, because its peers reject its tokens. */
+bool oc_svc_is_suspended(const struct oc_svc *s);
 /* Whether it reaches no other member, although some may be running. */
 bool oc_replication_is_alone(const struct oc_svc *s);
 /* Whether this node replicates and sees that member as down. *ret_more: there is a third member. */

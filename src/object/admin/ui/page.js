@@ -152,7 +152,7 @@
     const r = data.replication, failing = r ? r.notable.filter((m) => m.health > 0) : [];
     if (failing.length) list.push(`Replicas that do not answer: ${failing.map((m) => `${m.id} (${HEALTHS[m.health]})`).join(", ")}.`);
     if (r && r.fallback) list.push("Replication is off, because a node of the ring does not replicate. Each key has one copy.");
-    if (r && r.unavailablePpm > 0) list.push(`${percent(r.unavailablePpm / 1e6)} of the keys cannot be served: too few nodes are up.`);
+    if (r && r.unavailablePpm > 0) list.push(`${percent(r.unavailablePpm / 1e6)} of the keys cannot be served: too few nodes are up, or they reject this node's token.`);
     return list.join(" ");
   }
   function draw() {
