@@ -257,6 +257,9 @@ static int check_cluster(const struct ocache_app_options *app, struct oc_error *
 /* Why an option that was changed has no effect; NULL: it has one. */
 static const char *without_effect(const struct ocache_app_options *app, const struct oc_opt *opt,
                                   const char *group) {
+    if (strcmp(opt->name, "rejoin") == 0 && app->rejoin == OCACHE_REJOIN_KEEP) {
+        return NULL; /* it also applies after a power loss */
+    }
     if (!app->cluster_enabled && (strcmp(group, "Cluster") == 0 || strcmp(group, "Gossip") == 0)) {
         return "has no effect without -cluster-enabled: this node runs standalone";
     }

@@ -21,16 +21,15 @@
       "(oldest write) or s3fifo (scan-resistant).",                                                \
       .words = "lru|fifo|s3fifo")                                                                  \
     X(SIZE, max_value_size, "max-value-size", "0",                                                 \
-      "Largest value that a put may store. An upload of unknown length evicts other values until " \
-      "it reaches this size. 0 means what fits on the disk.")                                      \
+      "Largest value that a put may store. 0 means what fits on the disk.")                        \
     X(INT64, ttl_s, "ttl", "0",                                                                    \
       "Time to live for puts that do not set one, in seconds or as a duration such as 24h. 0 "     \
       "means that they never expire.",                                                             \
       .min = 0, .max = INT32_MAX, .arg = "SECONDS", .seconds = true)                               \
     X(ENUM, sync, "sync", "none",                                                                  \
       "When to fsync writes: none (left to the kernel), interval, or always (before the "          \
-      "acknowledgement). This matters for power loss only; a process crash loses nothing in any "  \
-      "mode.",                                                                                     \
+      "acknowledgement). A power loss empties the node if it may have taken an overwrite or a "    \
+      "delete. A process crash loses nothing in any mode.",                                        \
       .words = "none|interval|always")                                                             \
     X(DURATION, sync_interval_ns, "sync-interval", "1s",                                           \
       "Time between fsyncs with -sync interval.", .min = 1000000, .max = 3600000000000)            \
@@ -156,7 +155,8 @@
     X(ENUM, rejoin, "rejoin", "sync",                                                              \
       "What to do with old values when this node rejoins after others served its keys: sync "      \
       "(bring them up to date), keep (serve them, though they may be stale) or drop (treat them "  \
-      "as misses). At factor 1, keep and drop turn off handover and migration.",                   \
+      "as misses). At factor 1, keep and drop turn off handover and migration. On any node, keep " \
+      "also keeps the values that a power loss may have left stale.",                              \
       .words = "keep|drop|sync")                                                                   \
     X(STRING, zone, "zone", "", "Failure domain of this node. Copies are spread over the zones.")  \
     X(UINT64, min_members, "min-members", "0",                                                     \

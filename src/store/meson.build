@@ -1,7 +1,7 @@
 store_sources = files(
   'log/files.c', 'log/live.c', 'log/moved.c', 'log/recover.c', 'log/recover_tail.c',
-  'log/salvage.c', 'log/seglog_append.c', 'log/seglog_sync.c', 'log/segments.c', 'log/segscan.c',
-  'log/space.c', 'log/valfile.c', 'log/vclock.c',
+  'log/replaced.c', 'log/salvage.c', 'log/seglog_append.c', 'log/seglog_sync.c', 'log/segments.c', 'log/segscan.c',
+  'log/space.c', 'log/spares.c', 'log/valfile.c', 'log/vclock.c',
   'tier/tier.c', 'tier/tier_mem.c', 'tier/tier_table.c',
   'objects/admit.c', 'objects/checkpoint.c', 'objects/format.c', 'objects/load_limit.c',
   'objects/objects.c', 'objects/objects_hot.c',
@@ -9,6 +9,7 @@ store_sources = files(
   'objects/objects_scan.c', 'objects/objects_upload.c', 'objects/objects_write.c', 'objects/reclaim.c',
   'objects/reclaim_drop.c', 'objects/reclaim_files.c', 'objects/reclaim_policy.c', 'objects/reclaim_room.c',
   'objects/reclaim_choose.c', 'objects/reclaim_walk.c', 'objects/sweep.c', 'objects/tick.c',
+  'objects/upload_limit.c',
 )
 store_lib = static_library('oc_store', store_sources,
   include_directories: inc, implicit_include_directories: false,

@@ -1,15 +1,20 @@
-"""The writes behind the directories in released/. Run it to add missing files with $OCACHE_BIN."""
+"""The writes behind the directories in released/, whose README says how to record them."""
 
 import json
 import pathlib
+import sys
 import tarfile
 import tempfile
 import urllib.parse
 import urllib.request
+import uuid
 
+import redis
 from harness import Node, drop_stubs, wait_for
 
 FOLDER = pathlib.Path(__file__).parent / "released"
+FORMATS = {"1ee113f": 1, "82e14b4": 2, "e8d8fe0": 3, "d0ba52f7": 3}
+PRECISE = "ttl/milliseconds"  # makes a directory one of format 3
 ARGS = ("-segment-size", "1MiB", "-max-disk-usage", "256MiB", "-sync", "always")
 LONG_TTL_S = 2_000_000_000
 SIZES = (0, 1, 100, 5000, 60_000, 262_144, 262_145, 700_000)
@@ -45,9 +50,10 @@ def writes(life):
             yield key, None, 0
 
 
-def expected():
+def expected(commit=None):
     """Returns {key: value, or None if it must be missing}."""
-    return {key: None if ttl == 1 else data for life in (0, 1) for key, data, ttl in writes(life)}
+    values = {key: None if ttl == 1 else data for n in (0, 1) for key, data, ttl in writes(n)}
+    return values | ({PRECISE: b"value"} if FORMATS.get(commit) == 3 else {})
 
 
 def write(client, life):
@@ -58,13 +64,17 @@ def write(client, life):
             client.put(key, data, ttl)
 
 
-def make(ending):
+def make(commit, ending):
+    resp = ("-listen-resp", "127.0.0.1:0") if FORMATS[commit] == 3 else ()
     with tempfile.TemporaryDirectory() as directory:
-        node = Node(directory, *ARGS)
+        node = Node(directory, *ARGS, *resp)
         try:
             for life in (0, 1):
                 with node.start().client() as c:
                     write(c, life)
+                if resp:
+                    with redis.Redis(node.host, node.resp_port) as r:
+                        r.set(PRECISE, "value", pxat=2 * LONG_TTL_S * 1000 + 123)
                 wait_for(lambda: settled(node), 120, "expiry and a compaction")
                 if life == 1 and ending == "killed":
                     node.kill()
@@ -72,7 +82,7 @@ def make(ending):
                     assert node.stop() == 0
         finally:
             node.close()
-        with tarfile.open(FOLDER / f"{ending}.tar.xz", "w:xz") as archive:
+        with tarfile.open(FOLDER / commit / f"{ending}.tar.xz", "w:xz") as archive:
             archive.add(directory, "data")
 
 
@@ -83,9 +93,9 @@ def settled(node):
     return expired >= len(SIZES) and m["ocache_moved_segments"] > 0
 
 
-def unpack(ending, directory):
+def unpack(commit, ending, directory):
     """Returns the data directory."""
-    with tarfile.open(FOLDER / f"{ending}.tar.xz") as tar:
+    with tarfile.open(FOLDER / commit / f"{ending}.tar.xz") as tar:
         for member in tar:
             path = directory / member.name
             if member.isdir():
@@ -93,6 +103,12 @@ def unpack(ending, directory):
             else:
                 path.write_bytes(tar.extractfile(member).read())
     return directory / "data"
+
+
+def boot_id(data):
+    """Of the kernel under which the last segment was written."""
+    last = max(path for path in data.glob("seg/*.seg") if path.stat().st_size > 0)
+    return uuid.UUID(bytes=last.read_bytes()[24:40])
 
 
 def etag(node, key):
@@ -108,20 +124,19 @@ def etags(node):
         return {key: etag(node, key) for key in c.list_all()}
 
 
-def record_etags(ending):
+def record_etags(commit, ending):
     with tempfile.TemporaryDirectory() as directory:
-        node = Node(unpack(ending, pathlib.Path(directory)), *ARGS)
+        node = Node(unpack(commit, ending, pathlib.Path(directory)), *ARGS)
         try:
             text = json.dumps(etags(node.start()), indent=0)
         finally:
             node.close()
-    (FOLDER / f"{ending}.etags.json").write_text(text + "\n")
+    (FOLDER / commit / f"{ending}.etags.json").write_text(text + "\n")
 
 
 if __name__ == "__main__":
+    (FOLDER / sys.argv[1]).mkdir()
     for name in ("clean", "killed"):
-        if not (FOLDER / f"{name}.tar.xz").exists():
-            make(name)
-        if not (FOLDER / f"{name}.etags.json").exists():
-            record_etags(name)
+        make(sys.argv[1], name)
+        record_etags(sys.argv[1], name)
     drop_stubs()

@@ -1,11 +1,14 @@
 """A process that may open few files, and a volume that another process fills and frees."""
 
 import concurrent.futures
+import contextlib
+import http.client
 import os
 import shutil
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 
 import grpc
@@ -221,16 +224,51 @@ def test_a_volume_without_inodes_evicts_as_a_full_one_does(new_node, few_inodes)
         n.start()
 
 
-def test_small_values_stay_when_others_take_the_reserve_of_inodes(new_node, tmp_path):
-    with tmpfs(tmp_path, "size=600m,nr_inodes=4000") as path:
-        n = new_node("-memory", "0", "-max-disk-usage", "0", directory=path / "data")
+def take_all_inodes(path):
+    """As a neighbour does that keeps trying."""
+    with contextlib.suppress(OSError):
+        while True:
+            os.close(tempfile.mkstemp(dir=path)[0])
+
+
+@pytest.mark.parametrize("size", [20_000, 300_000])
+def test_a_neighbour_that_takes_every_inode_costs_only_what_new_values_replace(new_node, tmp_path, size):
+    with tmpfs(tmp_path, "size=600m,nr_inodes=1000") as path:
+        n = new_node("-memory", "0", "-max-disk-usage", "0", "-segment-size", "1MiB", directory=path / "data")
+        value, count = pattern(size, 1), (60 * MIB) // size
         with n.client() as c:
-            c.put("old", b"value")
+            for i in range(count):
+                c.put(f"old/{i}", value)
+            for i in range(count // 10):
+                take_all_inodes(path)
+                c.put(f"new/{i}", value)
+            assert len(c.list_all("new/")) == count // 10
+            assert len(c.list_all()) >= count * 0.9
+            if size < CHUNK:  # no segment is evicted for a value file
+                with pytest.raises(grpc.RpcError) as e:
+                    c.put("large", bytes(MIB))
+                assert e.value.code() == Code.RESOURCE_EXHAUSTED
+                assert len(c.list_all()) >= count * 0.9
         assert n.stop() == 0
-        for i in range(os.statvfs(path).f_ffree - 100):  # The reserve is 250.
-            (path / str(i)).touch()
-        n.start()
-        with n.client() as c:
-            c.put("new", b"value")
-            assert c.list_all() == ["new", "old"]
-        assert n.stop() == 0
+
+
+def test_uploads_of_unknown_length_evict_an_eighth_of_the_cache_at_most(new_node):
+    n = new_node("-memory", "0", "-max-disk-usage", "64MiB")
+
+    def upload(mib, headers):
+        with contextlib.closing(http.client.HTTPConnection(n.host, n.http_port, timeout=60)) as conn:
+            with contextlib.suppress(ConnectionError):
+                conn.request("PUT", "/v1/objects/dump", (bytes(MIB) for _ in range(mib)), headers)
+            response = conn.getresponse()
+            return response.status, response.read()
+
+    with n.client() as c:
+        for i in range(1600):
+            c.put(f"small/{i}", bytes(50_000))
+        full = len(c.list_all())
+        for _ in range(4):  # a retry does not get what the last attempt has evicted
+            status, body = upload(30, {})
+            assert status == 429 and b"Content-Length" in body
+        assert (full - len(c.list_all())) * 50_000 <= 10 * MIB, "an eighth, and two segments"
+    assert upload(6, {})[0] == 204
+    assert upload(30, {"Content-Length": str(30 * MIB)})[0] == 204

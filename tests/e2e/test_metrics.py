@@ -22,7 +22,7 @@ QUIET = {
         r"_(failures|refused|errors|conflicts|dropped|denied)_total", r'result="failed"|reason="unreadable"',
         r"(corrupt_records|gossip_failed|refutations|suspicions|deaths|probes_failed|resets_received|_closed)_total",
         r"clock_offset_seconds|gossip_foreign_total|misdirected_calls_total",
-        r"lost_entries|quarantined_segments|recovery_cut_bytes|isolated"],
+        r"lost_entries|quarantined_segments|recovery_(cut_bytes|dropped_values)|isolated"],
     "answers that a method gives in trouble, or never": [r'rpc_requests_total.*status="(error|invalid|not_found)"'],
     "moments that a look may miss": [
         r"buffer_(used_bytes|waiting|waits_total)|mover_queue|_queue_depth|streams_active|tombstones|breaker_state",

@@ -1,11 +1,12 @@
 """Data directories that earlier releases wrote keep opening with every value, ETag and TTL."""
 
 import json
+import uuid
 
 import pytest
 import released_data
-from harness import Node, wait_for
-from history import FIRST, RELEASES, build_release
+from harness import Node
+from test_lost_writes import booted
 from test_multi import Objects
 from writes import Code, Writer, code_of
 
@@ -23,17 +24,27 @@ def check(node, expected, etags):
 
 @pytest.mark.parametrize("checkpoint", [True, False])
 @pytest.mark.parametrize("ending", ["clean", "killed"])
-def test_every_value_is_found(new_node, tmp_path, ending, checkpoint):
-    data = released_data.unpack(ending, tmp_path)
-    etags = json.loads((released_data.FOLDER / f"{ending}.etags.json").read_text())
-    assert (data / "FORMAT").read_text() == "ocache objects 1\n"
+@pytest.mark.parametrize("commit", released_data.FORMATS)
+def test_every_value_is_found(tmp_path, commit, ending, checkpoint):
+    data = released_data.unpack(commit, ending, tmp_path)
+    boot_id = released_data.boot_id(data) if ending == "killed" else uuid.uuid4()
+    n = booted(Node(data, *released_data.ARGS), tmp_path, boot_id)
+    try:
+        check_directory(n, data, commit, ending, checkpoint)
+    finally:
+        n.close()
+
+
+def check_directory(n, data, commit, ending, checkpoint):
+    version = released_data.FORMATS[commit]
+    etags = json.loads((released_data.FOLDER / commit / f"{ending}.etags.json").read_text())
+    assert (data / "FORMAT").read_text() == f"ocache objects {version}\n"
     assert (data / "checkpoint").exists()
     assert len(list(data.glob("seg/*.seg"))) > 3
     if not checkpoint:
         (data / "checkpoint").unlink()
-    expected = released_data.expected()
-    n = new_node(*released_data.ARGS, directory=data)
-    check(n, expected, etags)
+    expected = released_data.expected(commit)
+    check(n.start(), expected, etags)
 
     with n.client() as c:
         c.put("overwritten/0", b"new")
@@ -47,11 +58,11 @@ def test_every_value_is_found(new_node, tmp_path, ending, checkpoint):
     for _ in ("after a kill", "from a new checkpoint"):
         check(n.start(), expected, etags)
         assert n.stop() == 0
-    assert (data / "FORMAT").read_text() == "ocache objects 2\n"
+    assert (data / "FORMAT").read_text() == f"ocache objects {max(version, 2)}\n"
 
 
 def test_a_condition_takes_the_version_of_a_released_value(new_node, tmp_path):
-    n = new_node(*released_data.ARGS, directory=released_data.unpack("clean", tmp_path))
+    n = new_node(*released_data.ARGS, directory=released_data.unpack("1ee113f", "clean", tmp_path))
     values = {key: data for key, data in released_data.expected().items() if data is not None}
     with Writer(n) as w:
         for key in (
@@ -63,29 +74,3 @@ def test_a_condition_takes_the_version_of_a_released_value(new_node, tmp_path):
             new = w.set_ttl(key, {"ttl_seconds": 9999}, {"version": old})
             assert w.get(key) == (values[key], new) and new > old
             assert code_of(w.delete, key, {"version": old}) == Code.FAILED_PRECONDITION
-
-
-def expiries(node):
-    with node.client() as c:
-        return {key: Objects(c).stat(key).expires_at_seconds for key in c.list_all()}
-
-
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("ending", ["stop", "kill"])
-@pytest.mark.parametrize("release", FIRST | RELEASES)
-def test_the_data_of_each_release_opens_with_its_ttls(tmp_path, release, ending):
-    n = Node(tmp_path / "data", *released_data.ARGS)
-    n.program = build_release(release)
-    try:
-        for life in (0, 1):
-            with n.start().client() as c:
-                released_data.write(c, life)
-                wait_for(lambda c=c: not c.list_all("expired/"), 30, "expiry")
-            etags, before = released_data.etags(n), expiries(n)
-            getattr(n, ending)()
-        n.program = None
-        check(n.start(), released_data.expected(), etags)
-        assert expiries(n) == before
-    finally:
-        n.close()

@@ -4,7 +4,7 @@ fails_with = ['-c', '! "$@" 2>&1 | grep -F "$0"']
 # The simulator; see README.md. The first links the objects that ship; the second the same sources built
 # with planted bugs, which only ./check --long builds.
 if is_variable('store_lib')
-sim_sources = files('sim_main.c', 'sim_store.c', 'sim_read.c', 'sim_scene.c', 'sim_stamps.c', 'sim_upgrade.c',
+sim_sources = files('sim_main.c', 'sim_store.c', 'sim_loss.c', 'sim_read.c', 'sim_scene.c', 'sim_stamps.c', 'sim_upgrade.c',
   'sim_aging.c', 'sim_aging_loads.c', 'sim_unlinks.c', 'sim_disk.c', 'model.c')
 sim_store_wraps = ['-Wl,--wrap=oc_valfile_doom,--wrap=oc_drops_add']
 sim_store = executable('sim_store', sim_sources, include_directories: inc, link_args: sim_store_wraps,

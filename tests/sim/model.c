@@ -139,10 +139,21 @@ enum expiry { LIVE, EXPIRED, UNSURE };
 /* A clock that stepped back leaves a range in which the store may know or not know of the later
  * time. */
 static enum expiry expiry_of(const struct model *m, const struct model_write *w) {
+    if (w->expires_at_s != 0 && w->ttl_void) {
+        return UNSURE; /* the process may have died before the correction was durable */
+    }
     if (w->expires_at_s == 0 || w->expires_at_s > m->wall_max_ns / OC_NS_PER_S) {
         return LIVE;
     }
     return w->expires_at_s <= m->wall_ns / OC_NS_PER_S ? EXPIRED : UNSURE;
+}
+
+void model_correct_clock(struct model *m) {
+    for (struct model_key *k = m->keys; k < m->keys + MODEL_KEYS; k++) {
+        for (size_t i = 0; i < k->count; i++) {
+            k->writes[i].ttl_void = true;
+        }
+    }
 }
 
 /* Seen as a miss though the value lives: evicted, then. */

@@ -20,6 +20,7 @@ struct model_write {
     uint32_t len;
     uint32_t expires_at_s;
     bool acked;
+    bool ttl_void; /* the clock was corrected since, so it has expired if it ever does */
     bool nothing; /* a deletion that found nothing to delete: it changed nothing and has no place in
                      the log */
 };
@@ -82,6 +83,9 @@ bool model_check_ever(struct model *m, struct model_key *k, const struct model_s
 /* After a power loss: is there one point in the log such that every key shows its state at that
  * point, and is it behind every write with seq <= floor_seq? */
 bool model_check_prefix(struct model *m, const struct model_seen *seen, uint64_t floor_seq);
+
+/* The wall clock is so far behind that the store may end every TTL. */
+void model_correct_clock(struct model *m);
 
 void model_fault(struct model *m, const char *fmt, ...) __attribute__((format(printf, 2, 3)));
 

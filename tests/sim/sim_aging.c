@@ -336,7 +336,7 @@ static int note_stray(void *arg, struct oc_span key, const struct oc_object *obj
     const struct slot *slot = &a->slots[(uint32_t)name];
 
     if (obj->seq != slot->seq) {
-        require(a, a->may_lose || slot->in_doubt, "an old or deleted value came back");
+        require(a, slot->in_doubt, "an old or deleted value came back");
         require(a, a->stray_count < a->count, "more keys came back than ever lived at once");
         if (runs(a)) {
             a->strays[a->stray_count++] = name;

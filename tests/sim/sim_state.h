@@ -72,6 +72,8 @@ struct sim {
     uint64_t acked_put;         /* newest acknowledged put of this life */
     uint64_t tick_ns, tick_seq; /* an earlier tick and what was acknowledged before it */
     uint64_t floor_seq;         /* what the sync mode promises to survive a power loss */
+    uint64_t replaced_seq;      /* newest write of a key that had one before, or deletion */
+    bool keeps;                 /* the store keeps values that lost writes may have replaced */
     uint64_t evicted;           /* values that the store said it evicted, in earlier lives */
     uint64_t physical_floor;    /* the least bytes since the start */
     uint64_t sync_failures;
@@ -115,6 +117,10 @@ void sim_stamps_published(struct sim *s, const struct writer *w, size_t i);
 /* Of an entry that the store has shown. */
 void sim_stamps_check(struct sim *s, const struct model_key *k, const struct oc_object *obj);
 void sim_stamps_restarted(struct sim *s, enum sim_ending end);
+
+/* sim_loss.c: what a start may show after writes were lost */
+void sim_check_power_loss(struct sim *s);
+void sim_check_flip(struct sim *s, const struct sim_flip *flip);
 
 /* sim_upgrade.c */
 bool sim_upgrades(const struct sim *s); /* the run's first life stands for format 1 */

@@ -42,7 +42,7 @@ static struct oc_now sim_now(void *ctx) {
 static void advance(struct sim *s, uint64_t ns) {
     s->mono_ns += ns;
     s->model.wall_ns += ns;
-    s->model.wall_max_ns += ns; /* it goes on where the wall clock was set back */
+    s->model.wall_max_ns += ns - ns / 11; /* after a step back it goes on, a tenth slower */
     if (s->model.wall_ns > s->model.wall_max_ns) {
         s->model.wall_max_ns = s->model.wall_ns;
     }
@@ -148,6 +148,9 @@ static void writer_append(struct sim *s, struct writer *w) {
         w->may_miss[i] = model_may_miss(&s->model, w->keys[i]);
         w->index[i] = model_begin(&s->model, w->keys[i], o->is_delete ? 0 : o->version,
                                   (uint32_t)w->index[i], o->expires_at_s);
+        if (o->is_delete || w->index[i] > 1 || w->keys[i]->ever_count > 1 || s->cfg.stamped) {
+            s->replaced_seq = s->model.next_seq - 1;
+        }
         o->version = 0;
         oc_batch_add(&w->batch, o);
     }
@@ -193,10 +196,18 @@ static void writer_publish(struct sim *s, struct writer *w) {
 
 /* ---- running ---- */
 
+/* Before a tick or a start. */
+static void note_clock_step(struct sim *s) {
+    if (s->model.wall_max_ns > s->model.wall_ns + 5 * OC_NS_PER_S) {
+        model_correct_clock(&s->model);
+    }
+}
+
 static void tick(struct sim *s) {
     struct oc_objects_stats st;
     uint64_t acked = s->acked_seq, at = s->mono_ns;
 
+    note_clock_step(s);
     oc_objects_tick(s->store);
     oc_objects_stats(s->store, &st);
     if (st.sync_failures != s->sync_failures) {
@@ -360,6 +371,7 @@ static void config(struct sim *s) {
         .max_open_files = 8,
         .checkpoint_bytes = 1u << 20,
         .stamped = sim_upgrades(s) || s->seed % 7 == 6,
+        .keep_outdated = s->keeps,
     };
     /* A third without reclaim; a third with space enough, where nothing may be evicted; a third
      * with too little. */
@@ -377,7 +389,8 @@ static void config(struct sim *s) {
 }
 
 static void faults(struct sim *s, bool on) {
-    struct sim_faults f = {.space_bytes = UINT64_C(1) << 40};
+    /* By default, a log that ends anywhere else counts as damaged. */
+    struct sim_faults f = {.space_bytes = UINT64_C(1) << 40, .whole_pages = !s->keeps};
 
     if (on && sim_below(s, 3) == 0) {
         f.write_eio = (unsigned)sim_below(s, 1500);
@@ -399,6 +412,7 @@ static void faults(struct sim *s, bool on) {
 static bool start(struct sim *s) {
     struct oc_error err = {0};
 
+    note_clock_step(s);
     sim_scene_start(s);
     sim_unlinks_watch(s->disk, s->model.fault, sizeof s->model.fault);
     int r = oc_objects_open(&s->cfg, &s->store, &err);
@@ -437,33 +451,6 @@ static bool look_at_all(struct sim *s) {
 static const char *const ending_names[] = {"the process dies", "power is lost", "clean end",
                                            "clean end and a flipped bit"};
 
-/* One flipped bit costs one record, or everything in a segment whose header it hits; a checkpoint,
- * a footer or a clock costs nothing. */
-static void check_flip(struct sim *s, const struct sim_flip *flip) {
-    size_t wrong = 0, last = 0;
-    bool header = strncmp(flip->path, "seg/", 4) == 0 && flip->offset < OC_SEG_HEADER_BYTES;
-    bool data = strncmp(flip->path, "seg/", 4) == 0 || strncmp(flip->path, "val/", 4) == 0;
-
-    for (size_t i = 0; i < MODEL_KEYS; i++) {
-        struct model_key *k = &s->model.keys[i];
-
-        if (!model_check_ever(&s->model, k, &s->seen[i])) {
-            return;
-        }
-        if (!model_check_read(&s->model, k, &s->seen[i])) {
-            sim_tell(s, "  %s", s->model.fault);
-            s->model.fault[0] = 0;
-            wrong++;
-            last = i;
-        }
-    }
-    if (!header && wrong > (data ? 1u : 0u)) {
-        model_fault(&s->model, "one bit in %s at %llu of %llu cost %zu keys (the last is %zu)",
-                    flip->path, (unsigned long long)flip->offset, (unsigned long long)flip->size,
-                    wrong, last);
-    }
-}
-
 static void check_after(struct sim *s, enum sim_ending end, const struct sim_flip *flip) {
     uint64_t missed = s->model.missed;
 
@@ -484,11 +471,12 @@ static void check_after(struct sim *s, enum sim_ending end, const struct sim_fli
             (void)model_check_ever(&s->model, k, &s->seen[i]);
         }
     }
-    if (end == SIM_POWER && !sim_failed(s) && !(s->sync_faults && s->cfg.sync != OC_SYNC_ALWAYS)) {
-        (void)model_check_prefix(&s->model, s->seen, s->floor_seq);
+    if (end == SIM_POWER && !sim_failed(s)) {
+        sim_check_power_loss(s);
+        s->model.missed = s->keeps ? s->model.missed : missed; /* dropped, not evicted */
     }
     if (end == SIM_FLIP && !sim_failed(s)) {
-        check_flip(s, flip);
+        sim_check_flip(s, flip);
         s->model.missed = missed; /* what the bit cost was not evicted */
     }
     if (s->died_reclaiming && s->model.evicts) {
@@ -611,12 +599,13 @@ static void live(struct sim *s, enum sim_ending end) {
     }
 }
 
-bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
+static bool run(uint64_t seed, bool keeps, bool verbose, char *why, size_t why_len) {
     struct sim *s = calloc(1, sizeof *s);
 
     OC_CHECK(s != NULL);
     s->seed = seed;
     s->scene = sim_scene_of(seed);
+    s->keeps = keeps;
     s->verbose = verbose;
     oc_rng_init(&s->rng, seed * 2 + 1);
     s->mono_ns = OC_NS_PER_S;
@@ -630,7 +619,7 @@ bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
     }
     model_init(&s->model, UINT64_C(1700000000) * OC_NS_PER_S);
     config(s);
-    sim_tell(s, "sync mode %d", (int)s->cfg.sync);
+    sim_tell(s, "sync mode %d, keep_outdated %d", (int)s->cfg.sync, keeps);
     bool up = start(s);
     for (unsigned n = 0; up && n < LIVES && !sim_failed(s); n++) {
         s->life = n;
@@ -654,7 +643,7 @@ bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
         if (up) {
             sim_stamps_restarted(s, end);
             check_after(s, end, &flip);
-            s->acked_seq = s->floor_seq = s->tick_ns = s->tick_seq = 0;
+            s->acked_seq = s->floor_seq = s->replaced_seq = s->tick_ns = s->tick_seq = 0;
             s->sync_faults = false;
             s->model.next_seq = 1;
         }
@@ -663,4 +652,10 @@ bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
     (void)snprintf(why, why_len, "%s", s->model.fault);
     sim_free(s);
     return ok;
+}
+
+/* By default most power losses empty the store, which would hide a faulty recovery. So each seed
+ * also runs with keep_outdated. */
+bool sim_run_seed(uint64_t seed, bool verbose, char *why, size_t why_len) {
+    return run(seed, true, verbose, why, why_len) && run(seed, false, verbose, why, why_len);
 }

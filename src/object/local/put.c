@@ -363,6 +363,9 @@ static bool write_bytes(void *state, struct oc_span bytes, uint64_t more) {
     uint64_t coming = bytes.len + more, len = oc_svc_write_len(op) + coming;
     int r = 0;
 
+    if (op->expected == 0) {
+        op->first_expected = len;
+    }
     if (len > op->expected) {
         op->expected = len;
         if (!admit(op, len, coming > OC_CHUNK_BYTES)) {

@@ -4,7 +4,12 @@
  * so many buffers, the one being filled, and what the peer's window allowed. */
 #include "object/local/write.h"
 
+#include "base/minmax.h"
+
 #define CHUNKS_AT_WORK (OC_SVC_CHUNKS_AHEAD / 2)
+#define NEEDS_LENGTH                                                                               \
+    "storage capacity exceeded: uploads of unknown length may use the free space and an eighth "   \
+    "of the cache; send the length first, as Content-Length or as the gRPC metadata x-value-bytes"
 
 static void start(struct oc_svc_write *op);
 
@@ -18,6 +23,7 @@ static int write_chunks(struct oc_svc_write *op) {
             return r;
         }
     }
+    oc_upload_expect(op->upload, op->task_expected);
     for (unsigned i = op->chunks_stored; i < op->chunks_taken; i++) {
         const struct oc_block *b = op->chunks[(op->chunk_first + i) % OC_SVC_CHUNKS];
         int r = oc_upload_write(op->upload, b->data, b->len, NULL);
@@ -68,6 +74,8 @@ static void chunks_done(struct oc_job *job) {
     op->task_runs = false;
     if (op->caller == NULL) {
         oc_svc_write_release(op);
+    } else if (op->task_result == OC_E_RANGE) {
+        oc_svc_write_fail(op, OC_E_EXHAUSTED, NEEDS_LENGTH);
     } else if (op->task_result != 0) {
         oc_svc_write_give_up(op, op->task_result);
     } else if (op->finishing) {
@@ -79,12 +87,18 @@ static void chunks_done(struct oc_job *job) {
     }
 }
 
+/* What is announced bit by bit, as by each message of a stream, is no known length. */
+static uint64_t announced_len(const struct oc_svc_write *op) {
+    return oc_max(op->meta.size_hint, op->first_expected) + op->write.type_len;
+}
+
 static void start(struct oc_svc_write *op) {
     if (op->task_runs || (op->chunk_count == 0 && !op->all_queued)) {
         return;
     }
     op->chunks_taken = op->chunk_count < CHUNKS_AT_WORK ? op->chunk_count : CHUNKS_AT_WORK;
     op->finishing = op->all_queued && op->chunks_taken == op->chunk_count;
+    op->task_expected = announced_len(op);
     op->task_runs = true;
     op->task.job.run = run_chunks;
     op->task.job.done = chunks_done;

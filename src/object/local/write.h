@@ -30,15 +30,16 @@ struct oc_svc_write {
     uint8_t *big_key;
     struct oc_svc_charge key_held; /* oc_svc_hold_key */
     bool is_delete;
-    bool pending;         /* in the pending list */
-    bool committing;      /* in a commit on a mover */
-    bool kept;            /* by oc_op_sink.keep: complete, and not in the store */
-    bool half_closed;     /* the client has sent everything */
-    bool waiting;         /* for a buffer; bytes go to `spill` meanwhile */
-    bool no_space;        /* in the worker's list of those that wait for reclaim */
-    uint64_t no_space_ns; /* since when the store refused it; 0: it did not */
-    bool blocked;         /* the caller waits for `writable` */
-    uint64_t expected;    /* bytes that the value is known to reach */
+    bool pending;            /* in the pending list */
+    bool committing;         /* in a commit on a mover */
+    bool kept;               /* by oc_op_sink.keep: complete, and not in the store */
+    bool half_closed;        /* the client has sent everything */
+    bool waiting;            /* for a buffer; bytes go to `spill` meanwhile */
+    bool no_space;           /* in the worker's list of those that wait for reclaim */
+    uint64_t no_space_ns;    /* since when the store refused it; 0: it did not */
+    bool blocked;            /* the caller waits for `writable` */
+    uint64_t expected;       /* bytes that the value is known to reach */
+    uint64_t first_expected; /* … when its first bytes came */
     struct oc_svc_waiter waiter;
     struct oc_buf spill;
 
@@ -60,6 +61,7 @@ struct oc_svc_write {
     bool all_queued;        /* nothing comes behind what is in the ring */
     bool finishing;         /* the task at work is the last one */
     unsigned chunks_stored; /* of those taken, when the store refused the next */
+    uint64_t task_expected; /* for oc_upload_expect */
     int task_result;
 
     /* From here on a new write is not zeroed: the small ones would pay for it. */

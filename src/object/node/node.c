@@ -209,6 +209,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
         .checkpoint_delay_ms = 30000, /* when Linux writes dirty pages by itself */
         .reclaim = true,
         .stamped = oc_cluster_replicates(&n->cfg),
+        .keep_outdated = n->cfg.rejoin == OCACHE_REJOIN_KEEP,
         .policy = (enum oc_evict_policy)n->cfg.eviction_policy,
         .no_compaction = n->cfg.disable_compaction,
         .compaction_bytes_per_second = n->cfg.compaction_bytes_per_second,

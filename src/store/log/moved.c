@@ -59,7 +59,7 @@ static int make_file(struct oc_seglog *log, uint64_t id, const struct oc_seg_hea
     struct oc_file *f = NULL;
 
     (void)disk->unlink(disk->ctx, TEMP_NAME, NULL); /* of an attempt that failed */
-    int rc = disk->open(disk->ctx, TEMP_NAME, OC_OPEN_CREATE | OC_OPEN_EXCL, &f, err);
+    int rc = oc_spares_create(log, TEMP_NAME, OC_OPEN_CREATE | OC_OPEN_EXCL, &f, err);
     if (rc != 0) {
         return rc;
     }

@@ -9,7 +9,7 @@
 #include "base/check.h"
 #include "base/event.h"
 #include "base/minmax.h"
-#include "store/log/seglog.h"
+#include "store/log/recover.h"
 
 #define PAGE_BYTES 4096u /* the smallest; larger ones are a multiple */
 
@@ -269,6 +269,7 @@ struct reading { /* one segment by one thread */
     struct oc_handle *handle;
     struct oc_footer_builder *footer;
     uint64_t from, end;
+    uint64_t version; /* of the last record that was read */
     bool has_footer;
     bool checks_values; /* it may end with copies that a power loss tore */
     bool damaged;       /* it must not get a footer, which would hide that from the next start */
@@ -292,6 +293,29 @@ static int note_file(struct reading *g, uint64_t offset, uint64_t file) {
     return 0;
 }
 
+/* No record of the segment, and none that was copied into it, is newer than this. */
+static uint64_t newest_possible(const struct oc_foundvec *found, const struct oc_found *seg) {
+    for (const struct oc_found *next = seg + 1; next < found->v + found->count; next++) {
+        if (next->readable && !next->moved && !next->is_void) {
+            return next->header.version_base;
+        }
+    }
+    return UINT64_MAX;
+}
+
+/* Records in front of `end` are missing, and no footer lists them. Unless the checkpoint has their
+ * keys, they may have replaced any older value (I42). */
+static void note_unknown_keys(struct reading *g, uint64_t end) {
+    if (end <= g->from) {
+        return;
+    }
+    if (g->seg->moved) {
+        oc_n_raise(&g->p->log->outdated, newest_possible(g->p->found, g->seg));
+    } else {
+        oc_n_raise(&g->p->log->outdated, oc_max(g->version, g->seg->header.version_base));
+    }
+}
+
 static bool was_unsynced(const struct reading *g, uint64_t offset, uint64_t end) {
     return !g->has_footer &&
            oc_recover_was_unsynced(g->p->log, g->p->rec, g->seg, g->handle, offset, end);
@@ -312,6 +336,7 @@ static int replay_record(void *arg, uint64_t offset, const struct oc_record *r) 
     int rc = 0;
 
     g->end = offset + r->total_len;
+    g->version = r->version;
     oc_segment_note(g->table, r);
     if (g->footer != NULL && oc_footer_add(g->footer, offset, r) != 0) {
         oc_footer_free(OC_TAKE(g->footer));
@@ -374,6 +399,7 @@ static void replay_bad(void *arg, uint64_t offset, uint64_t bytes) {
     }
     oc_event(OC_EV_QUARANTINE, g->seg->id, offset);
     g->damaged = true;
+    note_unknown_keys(g, offset + bytes);
     oc_vclock_note_damage(g->p->log, g->seg->id, offset, bytes);
     oc_n_add(&g->p->log->n.corrupt_records, 1);
 }
@@ -433,6 +459,10 @@ static int read_segment(struct reading *g, struct oc_segment *seg) {
         g->end = OC_SEG_HEADER_BYTES;
         rc = oc_segment_walk(log, g->handle, OC_SEG_HEADER_BYTES, footer ? info.data_end : end,
                              g->checks_values, g->lane->buffer, &walk);
+    }
+    if (!footer && g->seg->limit != UINT64_MAX && g->end < g->seg->limit) {
+        note_unknown_keys(g, g->seg->limit); /* the next segment says that it was longer */
+        g->damaged = true;
     }
     if (!footer && g->damaged) {
         /* Nobody closes it. Failing leaves the blocks that were reserved behind its end. */
@@ -516,6 +546,7 @@ static int make_table(struct replay *p) {
     }
     for (size_t i = 0; i < p->found->count; i++) {
         struct oc_found *f = &p->found->v[i];
+        struct oc_log_pos end = {f->id, oc_min(f->size, f->limit)};
         struct oc_segment *seg = calloc(1, sizeof *seg);
 
         if (seg == NULL) {
@@ -525,7 +556,7 @@ static int make_table(struct replay *p) {
                                    .salt = f->readable ? f->header.salt : 0,
                                    .state = OC_SEGMENT_DONE,
                                    .trimmed = true,
-                                   .end = f->size < f->limit ? f->size : f->limit,
+                                   .end = end.offset,
                                    .charged = oc_space_round(f->size),
                                    .moved = f->moved,
                                    .kept = f->moved && (f->header.flags & OC_SEG_KEPT) != 0,
@@ -543,6 +574,9 @@ static int make_table(struct replay *p) {
         }
         if (f->blank) { /* the cut has removed those that were never synced */
             note_bad_header(log, f);
+        }
+        if (!f->readable && !f->is_void && oc_log_pos_compare(end, p->rec->from) > 0) {
+            oc_n_raise(&log->outdated, newest_possible(p->found, f));
         }
         oc_space_force(&log->space, seg->charged);
         p->segments[i] = seg;

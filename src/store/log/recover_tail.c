@@ -8,7 +8,7 @@
 #include "base/check.h"
 #include "base/minmax.h"
 #include "core/seglog/cut.h"
-#include "store/log/seglog.h"
+#include "store/log/recover.h"
 
 #define IO_TRIES 3
 

@@ -112,9 +112,6 @@ struct oc_space {
     _Atomic uint64_t cap;
     _Atomic uint64_t volume_free; /* as seen last */
     _Atomic uint64_t over; /* the least used since it is more than the cap; UINT64_MAX: it is not */
-    const _Atomic uint64_t *value_files; /* how many there are */
-    _Atomic int64_t files_left;          /* inodes that new value files may take */
-    _Atomic uint64_t file_shortages;     /* refreshes at which inodes, not bytes, were short */
 };
 /* Each may go further than the one before. LAST is for what must find room so that anything can
  * go at all: MARKs, and the tombstones and commit records of a victim. */
@@ -125,11 +122,8 @@ enum oc_space_for {
     OC_SPACE_MOVES,
     OC_SPACE_LAST
 };
-void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes,
-                   const _Atomic uint64_t *value_files);
+void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes);
 void oc_space_refresh(struct oc_space *s); /* BLOCKS */
-/* An inode for a value file; it need not be given back. BLOCKS when they are short. */
-bool oc_space_take_file(struct oc_space *s);
 bool oc_space_take(struct oc_space *s, uint64_t bytes, enum oc_space_for what);
 /* `want`, halved until there is room for it, but no less than `least`. What was taken; 0: nothing.
  */
@@ -279,7 +273,8 @@ struct oc_seglog_config {
     uint64_t segment_key_cost; /* a segment is also full at this sum of oc_key_cost; 0: never */
     uint64_t max_disk_bytes;
     unsigned max_open_files;
-    bool reclaim; /* space is kept back for moving */
+    bool reclaim;       /* space is kept back for moving */
+    bool keep_outdated; /* see oc_objects_config */
 };
 
 struct oc_seglog_counters {
@@ -288,6 +283,23 @@ struct oc_seglog_counters {
     _Atomic uint64_t write_failures, corrupt_records, quarantined_segments, leaked_files;
     _Atomic uint64_t value_files, recovered_records, recovered_bytes, cut_bytes;
     _Atomic uint64_t bytes_done, bytes_total; /* of the recovery */
+};
+
+/* Overwrites and deletes that may be unsynced (replaced.c). */
+struct oc_replaced {
+    _Atomic uint64_t newest;         /* the version of the last one */
+    _Atomic bool marked;             /* the mark is durable; changed under clock_mu */
+    bool in_clock;                   /* the next write of CLOCK has the mark; under clock_mu */
+    uint64_t clock_marks;            /* how often it was set, for the next write; under clock_mu */
+    _Atomic uint64_t marks;          /* the same, durable */
+    uint64_t seen, seen_ns, cleared; /* the tick's: values of `newest`, and when it changed */
+};
+
+/* Creates that failed for lack of inodes (spares.c). */
+struct oc_inodes {
+    _Atomic uint64_t shortages, short_until_ns;
+    _Atomic bool wanted;    /* one found no spare file; reclaim clears it */
+    _Atomic bool log_waits; /* for its next segment */
 };
 
 struct oc_seglog {
@@ -313,6 +325,10 @@ struct oc_seglog {
     bool lost_writes;          /* the start found that acknowledged writes may be missing */
     _Atomic bool loss_pending; /* CLOCK passes lost_writes on to the next start */
     _Atomic uint64_t damage;   /* the sum of the hashes of what the start could not read */
+    _Atomic uint64_t outdated; /* … which may have replaced any value up to this version */
+    _Atomic uint64_t durable_version; /* no record up to this one is unsynced */
+    struct oc_replaced replaced;
+    struct oc_inodes inodes;
 
     pthread_mutex_t append_mu;
     /* -- under append_mu -- */
@@ -336,7 +352,7 @@ struct oc_seglog {
     uint64_t void_epoch; /* counts the times that the log behind `durable` was given up */
     struct oc_log_pos void_from;
     struct oc_hlc hlc;
-    uint64_t last_written; /* the newest version on the disk */
+    _Atomic uint64_t last_written; /* the newest version on the disk; may be read without it */
     uint64_t retry_at_ns;
     int retry_code;
     struct oc_now now;        /* of the batch */
@@ -373,10 +389,11 @@ struct oc_seglog {
     uint64_t round_began_ns;
     uint64_t rounds_started, rounds_done, last_failed_round;
 
-    /* By how much expiry's time is ahead of the monotonic clock: only grows, so that it neither
-     * runs backwards nor stands still, whatever is done to the wall clock. */
+    /* The least time of expiry, relative to a slowed monotonic clock (vclock.c). */
     _Atomic int64_t time_ahead_us;
-    _Atomic uint64_t time_durable_us; /* … as CLOCK has it */
+    _Atomic uint64_t time_durable_us; /* the time of expiry as CLOCK has it */
+    _Atomic uint64_t expired_through; /* values up to this version have expired if they ever do */
+    _Atomic uint64_t clock_corrections;
     /* From this version on, a record with an expiry has an odd version exactly if its detail is
      * OC_EXPIRY_DEFAULT. So that detail needs no new format. 0: no record has had it. */
     _Atomic uint64_t odd_from;
@@ -386,6 +403,7 @@ struct oc_seglog {
     uint64_t clock_sequence;
     uint64_t clock_ceiling;         /* the last one written */
     uint64_t clock_put;             /* newest_put, as last written */
+    uint64_t clock_expired;         /* expired_through, for the next write */
     uint64_t clock_at_ns;           /* when that was tried */
     struct oc_log_pos clock_marked; /* CLOCK says that this much is durable */
     bool clock_safe;                /* a power loss would take no acknowledged write */
@@ -590,6 +608,11 @@ uint64_t oc_vclock_cut_off(const struct oc_disk *disk);
 /* Before oc_vclock_open, from any thread: records are missing here. */
 void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t offset,
                            uint64_t bytes);
+/* Before oc_vclock_open: 0, or a version above all of the store's if an acknowledged overwrite or
+ * delete may have been lost with the unsynced end of the log. `newest` is the newest one found. */
+uint64_t oc_vclock_outdated(struct oc_seglog *log, uint64_t newest);
+/* clock_mu held. Writes CLOCK, which also learns that the log is durable up to there. BLOCKS. */
+int oc_vclock_write(struct oc_seglog *log, struct oc_log_pos durable);
 /* `clean`: let the next start go on without a gap. BLOCKS. */
 void oc_vclock_close(struct oc_seglog *log, bool clean);
 /* append_mu held. OC_E_UNAVAILABLE: the ceiling cannot be raised. */
@@ -603,8 +626,7 @@ uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s
 /* Raise the ceiling before it is needed, and write down how far the log is durable (the tick).
  * BLOCKS. */
 void oc_vclock_tick(struct oc_seglog *log);
-/* What expiry goes by, in whole seconds: the wall clock, but once that was set back, what it would
- * have shown. */
+/* What expiry goes by, in whole seconds: the wall clock, except shortly after a step back. */
 uint32_t oc_vclock_time_s(struct oc_seglog *log, const struct oc_now *now);
 uint64_t oc_vclock_time_ms(struct oc_seglog *log, const struct oc_now *now);
 /* The part of it that every later start will know too. */
@@ -616,6 +638,28 @@ int oc_vclock_persist(struct oc_seglog *log);
 int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through);
 /* Let both slots say that the log is durable up to there. BLOCKS. */
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable);
+
+/* ---- the replace mark (replaced.c) ---- */
+/* Call it before a write of this version that replaces a value is acknowledged. BLOCKS for the
+ * first one after a sync. OC_E_UNAVAILABLE: it must not be acknowledged. */
+int oc_replaced_mark(struct oc_seglog *log, uint64_t version);
+void oc_replaced_tick(struct oc_seglog *log); /* BLOCKS */
+
+/* ---- spare files (spares.c); all but the first two BLOCK ---- */
+enum oc_inode_for { OC_INODE_LOG, OC_INODE_OTHER };
+unsigned oc_spares_count(struct oc_seglog *log, enum oc_inode_for what);
+bool oc_spares_short(struct oc_seglog *log); /* a create has just failed for lack of inodes */
+/* True: an empty file now has this path. */
+bool oc_spares_rename(struct oc_seglog *log, const char *path, enum oc_inode_for what);
+/* The same after a create has returned OC_E_EXHAUSTED. Without a spare, it asks reclaim for one. */
+bool oc_spares_after_failure(struct oc_seglog *log, const char *path, enum oc_inode_for what);
+/* The disk's `open` with OC_OPEN_CREATE among the flags, and the above if that fails. */
+int oc_spares_create(struct oc_seglog *log, const char *path, unsigned flags, struct oc_file **ret,
+                     struct oc_error *err);
+/* Make a spare of an obsolete file, if that is possible. False: the caller unlinks it. */
+bool oc_spares_keep_value(struct oc_seglog *log, uint64_t id);
+void oc_spares_keep_segment(struct oc_seglog *log, uint64_t id); /* which it unlinks in any case */
+void oc_spares_drop(struct oc_seglog *log);
 
 /* ---- value files (valfile.c) ---- */
 struct oc_valfile { /* one being written */
@@ -653,8 +697,6 @@ int oc_valfile_read(struct oc_handle *h, uint64_t value_len, uint64_t chunk, voi
 void oc_valfile_doom(struct oc_seglog *log, uint64_t file, uint64_t value_len);
 /* The same for a file that a load found and nothing names, of `size` bytes. */
 void oc_valfile_doom_orphan(struct oc_seglog *log, uint64_t file, uint64_t size);
-/* Remove the emptied files that wait for another value (a clean close). */
-void oc_valfile_drop_spares(struct oc_seglog *log);
 size_t oc_valfile_doomed_count(struct oc_seglog *log);
 struct oc_reaped {
     size_t files;
@@ -708,22 +750,6 @@ static inline void oc_segment_raise(struct oc_segment *seg, uint64_t version) {
     }
 }
 
-/* ---- recovery (recover.c, recover_tail.c) ---- */
-struct oc_replay {
-    void *arg;
-    /* Every record from `from` to the log's end, in any order; `thread` is below the number of
-     * threads. A FILE without a value is one whose value cannot be read. Non-zero stops. */
-    int (*record)(void *arg, unsigned thread, uint32_t segment, uint64_t offset,
-                  const struct oc_record *r);
-};
-struct oc_recovery {           /* in, with short ids, which the recovery widens: */
-    struct oc_log_pos from;    /* replay from here, … */
-    uint64_t moved_from;       /* … moved segments from this id on, … */
-    struct oc_log_pos through; /* … and this much is known to be durable (a checkpoint) */
-    uint64_t doubt;            /* see oc_ckpt_header */
-    uint64_t newest_version;   /* in: known so far; out: with what was found */
-    unsigned threads;          /* 1 to OC_THREADS_MAX */
-};
 /* May the disk hold what the index does not know of? */
 static inline bool oc_seglog_suspects(const struct oc_seglog *log) {
     return atomic_load(&log->suspect) || atomic_load(&log->doubt) != 0;
@@ -734,40 +760,6 @@ uint64_t oc_seglog_doubt(struct oc_seglog *log, bool more);
 /* Limits `suspect` to the segments that exist now, as a checkpoint and a restart would. No
  * eviction or checkpoint may be in progress. */
 void oc_seglog_limit_doubt(struct oc_seglog *log);
-/* List the segments, find the end of the log, make the cut durable, replay. On success the log is
- * ready for appends but for oc_vclock_open. BLOCKS. */
-int oc_seglog_recover(struct oc_seglog *log, struct oc_recovery *rec,
-                      const struct oc_replay *replay, struct oc_error *err);
-#define OC_THREADS_MAX 64u
-/* Run fn(arg, 0 … threads - 1), each once: the last, and those for which the system has no thread,
- * on this one; with 1 no thread is made. At most OC_THREADS_MAX. A failure is returned. */
-int oc_run_threads(unsigned threads, int (*fn)(void *arg, unsigned thread), void *arg);
-
-/* A segment as found. */
-struct oc_found {
-    uint64_t id;
-    bool readable;   /* the header is good */
-    bool blank;      /* or it is missing or zeros, as if it was never written */
-    bool maybe_open; /* the last moved one of its stream under its kernel */
-    bool is_void;    /* given up by a later segment */
-    bool moved;      /* no part of the log's order */
-    uint64_t size;   /* of the file */
-    uint64_t limit;  /* records end here at most */
-    struct oc_seg_header header;
-};
-struct oc_foundvec {
-    struct oc_found *v;
-    size_t count, cap;
-};
-/* Where the log ends after a power loss; makes the cut durable and takes what is behind it out of
- * `found`. */
-int oc_recover_cut(struct oc_seglog *log, const struct oc_recovery *rec, struct oc_foundvec *found,
-                   struct oc_error *err);
-/* Whether a power loss explains that [offset, end) of a segment without a footer is unreadable.
- * BLOCKS. */
-bool oc_recover_was_unsynced(struct oc_seglog *log, const struct oc_recovery *rec,
-                             const struct oc_found *seg, struct oc_handle *h, uint64_t offset,
-                             uint64_t end);
 
 static inline void oc_n_add(_Atomic uint64_t *counter, uint64_t n) {
     atomic_fetch_add_explicit(counter, n, memory_order_relaxed);

@@ -85,7 +85,7 @@ int oc_seglog_init(struct oc_seglog *log, const struct oc_seglog_config *cfg,
     oc_list_init(&log->flights);
     atomic_init(&log->horizon, UINT64_MAX);
     log->disk->boot_id(log->disk->ctx, log->boot_id);
-    oc_space_init(&log->space, cfg->disk, cfg->max_disk_bytes, &log->n.value_files);
+    oc_space_init(&log->space, cfg->disk, cfg->max_disk_bytes);
     oc_seglog_size_segments(log);
     log->iov_count = 1; /* entry 0 is the header's */
     log->stage = malloc(STAGE_BYTES);
@@ -257,7 +257,7 @@ static void written(struct oc_seglog *log) {
     for (uint32_t i = 0; i < log->pending_count; i++) {
         const struct oc_pending *p = &log->pending[i];
 
-        log->last_written = p->record.version;
+        atomic_store_explicit(&log->last_written, p->record.version, memory_order_relaxed);
         key_cost += oc_key_cost(p->record.key.len);
         oc_segment_note(seg, &p->record);
         if (seg->footer != NULL && oc_footer_add(seg->footer, p->offset, &p->record) != 0) {

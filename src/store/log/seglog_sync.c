@@ -26,6 +26,7 @@
 struct round {
     struct oc_log_pos target;
     struct oc_log_pos mark; /* of the newest MARK in front of that */
+    uint64_t version;       /* of the last record in front of it */
     uint64_t bytes;
     bool sync_dir;
     struct oc_idvec segments;
@@ -42,6 +43,7 @@ static int snapshot(struct oc_seglog *log, struct round *r) {
     }
     *r = (struct round){.target = log->end,
                         .mark = log->mark_value,
+                        .version = log->last_written,
                         .bytes = log->unsynced_bytes,
                         .sync_dir = log->seg_dir_dirty,
                         .segments = log->unsynced};
@@ -178,6 +180,7 @@ static void round_succeeded(struct oc_seglog *log, const struct round *r) {
         log->durable = r->target;
         log->mark_due = true;
     }
+    oc_n_raise(&log->durable_version, r->version);
     log->marked = oc_log_pos_max(log->marked, r->mark);
     /* Until a later segment voids abandoned records, a start finds them and must rewrite them. */
     bool abandoned = log->void_epoch > 0 && oc_log_pos_compare(log->durable, log->void_from) <= 0;

@@ -169,6 +169,21 @@ int oc_seglog_segment(struct oc_seglog *log, uint64_t id, bool nowait, struct oc
     return oc_files_get(&log->files, OC_KIND_SEGMENT, id, salt, ret, err);
 }
 
+static int open_new(struct oc_seglog *log, uint64_t id, uint64_t salt, struct oc_handle **ret,
+                    struct oc_error *err) {
+    char path[OC_PATH_BYTES];
+    int rc = oc_files_create(&log->files, OC_KIND_SEGMENT, id, salt, ret, err);
+
+    oc_file_path(path, OC_KIND_SEGMENT, id);
+    if (rc == OC_E_EXHAUSTED && oc_spares_after_failure(log, path, OC_INODE_LOG)) {
+        rc = oc_files_get(&log->files, OC_KIND_SEGMENT, id, salt, ret, err);
+    }
+    if (rc == 0) {
+        atomic_store(&log->inodes.log_waits, false);
+    }
+    return rc;
+}
+
 /* Make the file of a new segment, of at least so many bytes. No lock is needed; `id` and `salt`
  * were given out by the caller. OC_AGAIN if the disk limit leaves no room for it. */
 static int create_file(struct oc_seglog *log, uint64_t id, uint64_t salt, uint64_t least,
@@ -188,7 +203,7 @@ static int create_file(struct oc_seglog *log, uint64_t id, uint64_t salt, uint64
     struct oc_segment *seg = calloc(1, sizeof *seg);
     int rc = seg == NULL || oc_live_ensure(&log->live, id) != 0
                  ? oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a segment")
-                 : oc_files_create(&log->files, OC_KIND_SEGMENT, id, salt, &h, err);
+                 : open_new(log, id, salt, &h, err);
     if (rc == 0) {
         rc = log->disk->reserve(h->file, capacity, err);
         if (rc != 0) {

@@ -1,8 +1,7 @@
 /* Physical bytes. Segments count with what is reserved for them, value files with whole blocks.
  *
  * The cap is what was configured, or all of the volume; in both cases less when others leave so
- * little of the volume that its reserve is touched. It is also less when the volume runs out of
- * inodes, so that eviction frees files as it frees bytes.
+ * little of the volume that its reserve is touched.
  *
  * So more may be used than the cap allows: after a start with a smaller one, or when others come.
  * Getting below it again takes tombstones and moved records, and these a segment to be in. What
@@ -16,14 +15,7 @@
  * be next, and two that are moved into. */
 #define OVER_MOVES 2u
 
-/* Inodes that value files leave to segments, checkpoints and other users of the volume. */
-#define FILE_RESERVE_PART 16u
-#define FILE_RESERVE_MAX  4096u
-#define FILES_LOW_PART    8u  /* with fewer of the inodes free, they limit the cap */
-#define FILES_FOR_LOG     64u /* with so many free, segments and checkpoints can go on */
-
-void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes,
-                   const _Atomic uint64_t *value_files) {
+void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_disk_bytes) {
     uint64_t cap = max_disk_bytes != 0 ? max_disk_bytes : NO_CAP;
     struct oc_disk_space v = {0};
     bool known = disk->space(disk->ctx, &v, NULL) == 0;
@@ -31,10 +23,7 @@ void oc_space_init(struct oc_space *s, const struct oc_disk *disk, uint64_t max_
     s->size = known && v.total_bytes < cap ? v.total_bytes : cap;
     s->disk = disk;
     s->configured = max_disk_bytes;
-    s->value_files = value_files;
     s->moves = 0;
-    atomic_init(&s->files_left, INT64_MAX);
-    atomic_init(&s->file_shortages, 0);
     atomic_init(&s->held, 0);
     atomic_init(&s->used, 0);
     atomic_init(&s->cap, cap);
@@ -55,39 +44,6 @@ static void note_over(struct oc_space *s, uint64_t cap) {
     }
 }
 
-/* Negative: so many inodes of the reserve are taken. */
-static int64_t files_left(const struct oc_disk_space *v) {
-    if (v->total_files == 0) {
-        return INT64_MAX;
-    }
-    return (int64_t)v->free_files -
-           (int64_t)oc_min(v->total_files / FILE_RESERVE_PART, FILE_RESERVE_MAX);
-}
-
-/* What would be used at the last inode before the reserve, if files keep their mean size. */
-static uint64_t cap_by_files(const struct oc_space *s, const struct oc_disk_space *v) {
-    int64_t left = files_left(v);
-
-    if (left > (int64_t)(v->total_files / FILES_LOW_PART)) {
-        return UINT64_MAX;
-    }
-    uint64_t files = atomic_load(s->value_files);
-
-    if (left + (int64_t)files <= 0 && v->free_files >= FILES_FOR_LOG) {
-        return UINT64_MAX; /* others have taken the reserve, and no eviction brings it back */
-    }
-    uint64_t used = atomic_load(&s->used);
-    uint64_t mean = used / oc_max(files, 1);
-    uint64_t segment_bytes = atomic_load(&s->moves) / 2;
-
-    /* Without value files an inode holds a segment. A value file has more than a chunk. */
-    mean = oc_max(oc_min(mean, segment_bytes), OC_CHUNK_BYTES);
-    if (left < 0) {
-        return oc_excess(used, (uint64_t)-left * mean);
-    }
-    return used + oc_min((uint64_t)left, NO_CAP / mean) * mean;
-}
-
 void oc_space_refresh(struct oc_space *s) {
     struct oc_disk_space v = {0};
 
@@ -103,24 +59,8 @@ void oc_space_refresh(struct oc_space *s) {
 
     atomic_store(&s->volume_free, v.free_bytes);
     cap = s->configured != 0 && s->configured < cap ? s->configured : cap;
-    uint64_t by_files = cap_by_files(s, &v);
-
-    /* It is worth a warning once eviction is near. */
-    if (by_files < cap && atomic_load(&s->used) >= by_files / 2) {
-        oc_n_add(&s->file_shortages, 1);
-    }
-    cap = oc_min(cap, by_files);
-    atomic_store(&s->files_left, files_left(&v));
     atomic_store(&s->cap, cap);
     note_over(s, cap);
-}
-
-bool oc_space_take_file(struct oc_space *s) {
-    if (atomic_fetch_sub(&s->files_left, 1) > 0) {
-        return true;
-    }
-    oc_space_refresh(s); /* some may have come back; if not, reclaim must know */
-    return atomic_fetch_sub(&s->files_left, 1) > 0;
 }
 
 /* Bytes at the end of `room` that it may not take. */

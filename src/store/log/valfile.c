@@ -1,11 +1,7 @@
 /* Value files: written chunk by chunk, read chunk by chunk, unlinked when nothing needs them.
  *
  * Ids ascend from the version clock's start, so an id is never given twice in the life of a
- * directory; chunks are bound to the id, so a file can never pass for another.
- *
- * A few of the files that nothing needs are emptied and kept, and get a new name when the next one
- * is created: file systems take long over a new inode where many were freed a moment before (ext4
- * looks at each of those in turn), which is what a cache that overwrites large values does. */
+ * directory; chunks are bound to the id, so a file can never pass for another. */
 #include <stdlib.h>
 #include <string.h>
 
@@ -34,67 +30,20 @@ static void dir_path(char ret[8], unsigned dir) {
     ret[6] = '\0';
 }
 
-static bool spare_take(struct oc_seglog *log, uint64_t *ret) {
-    pthread_mutex_lock(&log->unlink_mu);
-    bool any = log->spare_value_count > 0;
-
-    if (any) {
-        *ret = log->spare_values[--log->spare_value_count];
-    }
-    pthread_mutex_unlock(&log->unlink_mu);
-    return any;
-}
-
-static bool spare_add(struct oc_seglog *log, uint64_t id) {
-    pthread_mutex_lock(&log->unlink_mu);
-    bool room = log->spare_value_count < OC_SPARE_VALUES_MAX;
-
-    if (room) {
-        log->spare_values[log->spare_value_count++] = id;
-    }
-    pthread_mutex_unlock(&log->unlink_mu);
-    return room;
-}
-
-static void unlink_path(struct oc_seglog *log, uint64_t id) {
+/* From a spare file if there is one. */
+static int create(struct oc_seglog *log, uint64_t id, struct oc_handle **ret,
+                  struct oc_error *err) {
     char path[OC_PATH_BYTES];
 
     oc_file_path(path, OC_KIND_VALUE, id);
-    (void)log->disk->unlink(log->disk->ctx, path, NULL); /* what stays, the next load removes */
-}
+    if (!oc_spares_rename(log, path, OC_INODE_OTHER)) {
+        int rc = oc_files_create(&log->files, OC_KIND_VALUE, id, 0, ret, err);
 
-static bool is_there(struct oc_seglog *log, const char *path) {
-    struct oc_file *f = NULL;
-    int rc = log->disk->open(log->disk->ctx, path, OC_OPEN_READ, &f, NULL);
-
-    if (rc == 0) {
-        log->disk->close(f);
+        if (rc != OC_E_EXHAUSTED || !oc_spares_after_failure(log, path, OC_INODE_OTHER)) {
+            return rc;
+        }
     }
-    return rc != OC_E_NOT_FOUND;
-}
-
-/* Give a spare file the new name. OC_E_NOT_FOUND: there is none, or it would not be renamed. A file
- * that has the name is never replaced, should CLOCK be lost and the wall clock be behind: then the
- * creation meets it too and goes on to the next id. */
-static int create_from_spare(struct oc_seglog *log, uint64_t id, struct oc_handle **ret) {
-    char from[OC_PATH_BYTES], to[OC_PATH_BYTES];
-    uint64_t spare;
-
-    if (!spare_take(log, &spare)) {
-        return OC_E_NOT_FOUND;
-    }
-    oc_file_path(from, OC_KIND_VALUE, spare);
-    oc_file_path(to, OC_KIND_VALUE, id);
-    if ((!OC_PLANT(FILE_ID_AGAIN) && is_there(log, to)) ||
-        log->disk->rename(log->disk->ctx, from, to, NULL) != 0) {
-        unlink_path(log, spare);
-        return OC_E_NOT_FOUND;
-    }
-    int rc = oc_files_get(&log->files, OC_KIND_VALUE, id, 0, ret, NULL);
-    if (rc != 0) {
-        unlink_path(log, id);
-    }
-    return rc == 0 ? 0 : OC_E_NOT_FOUND;
+    return oc_files_get(&log->files, OC_KIND_VALUE, id, 0, ret, err);
 }
 
 int oc_valfile_create(struct oc_seglog *log, struct oc_valfile *ret, struct oc_error *err) {
@@ -107,13 +56,7 @@ int oc_valfile_create(struct oc_seglog *log, struct oc_valfile *ret, struct oc_e
     *ret = (struct oc_valfile){.log = log};
     for (int i = 0; i < CREATE_TRIES && rc == OC_E_EXISTS; i++) {
         ret->id = atomic_fetch_add(&log->next_file, 1) + 1;
-        rc = create_from_spare(log, ret->id, &h);
-        if (rc != 0 && !oc_space_take_file(&log->space)) {
-            return oc_error_set(err, OC_E_EXHAUSTED, "the volume has no free inodes");
-        }
-        if (rc != 0) {
-            rc = oc_files_create(&log->files, OC_KIND_VALUE, ret->id, 0, &h, err);
-        }
+        rc = create(log, ret->id, &h, err);
     }
     if (rc != 0) {
         char path[OC_PATH_BYTES];
@@ -252,28 +195,12 @@ void oc_valfile_ref(const struct oc_valfile *f, struct oc_file_ref *ret) {
         .file = f->id, .len = f->len, .chunk_bytes = OC_CHUNK_BYTES, .chunks_crc = f->chunks_crc};
 }
 
-/* Empty it and keep it for another value. A reader that has it open keeps its bytes, so then not;
- * one that opens it at this very moment finds chunks of another id, or none, and looks the key up
- * again. Nor one that this process did not make: a power loss may have left two names of one file,
- * and an old record that names the one by which it had been before. */
-static bool keep_as_spare(struct oc_seglog *log, uint64_t id) {
-    struct oc_handle *h =
-        id <= log->found_files ? NULL : oc_files_take_unused(&log->files, OC_KIND_VALUE, id);
-
-    if (h == NULL) {
-        return false;
-    }
-    bool kept = log->disk->truncate(h->file, 0, NULL) == 0;
-    oc_handle_put(h);
-    return kept && spare_add(log, id);
-}
-
 static void unlink_now(struct oc_seglog *log, uint64_t id, uint64_t bytes) {
     char path[OC_PATH_BYTES];
     int rc = 0;
 
     oc_event(OC_EV_UNLINK, id, 0);
-    if (!keep_as_spare(log, id)) {
+    if (!oc_spares_keep_value(log, id)) {
         oc_file_path(path, OC_KIND_VALUE, id);
         oc_files_forget(&log->files, OC_KIND_VALUE, id);
         rc = log->disk->unlink(log->disk->ctx, path, NULL);
@@ -512,14 +439,6 @@ void oc_valfile_doom(struct oc_seglog *log, uint64_t file, uint64_t value_len) {
 
 void oc_valfile_doom_orphan(struct oc_seglog *log, uint64_t file, uint64_t size) {
     doom(log, (struct oc_doomed){file, oc_space_round(size)});
-}
-
-void oc_valfile_drop_spares(struct oc_seglog *log) {
-    uint64_t id;
-
-    while (spare_take(log, &id)) {
-        unlink_path(log, id);
-    }
 }
 
 size_t oc_valfile_doomed_count(struct oc_seglog *log) {

@@ -1,12 +1,14 @@
 /* Versions and time.
  *
  * The file CLOCK holds the ceiling of versions (core/seglog/hlc.h) and, behind each of its slots,
- * the time that expiry goes by: the wall clock, and after a step back what it would have shown, so
- * that nothing revives, and what is put then lives as long as it should. It is never that of
- * versions: after a start that found the ceiling above the wall clock they run ahead of it, and
- * objects would die early. A clock that is set back between two processes can therefore show again
- * what expired since CLOCK was last written (a minute at most), but never what was removed: expired
- * objects are removed only once the time that condemned them is durable (I23).
+ * the time that expiry goes by. That is the wall clock, and never the time of versions, which run
+ * ahead of it after a crash. When the wall clock steps back, no expired value may return (I23):
+ * - After a small step, the time of expiry runs a tenth slower until the wall clock has caught up.
+ * - After a larger one, all values that have an expiry count as expired, and the time follows the
+ *   wall clock at once. Nothing tells which of them were written under the wrong time.
+ * A clock that is set back between two processes can show again what expired since CLOCK was last
+ * written (a minute at most), but never what was removed: expired objects are removed only once the
+ * time that condemned them is durable.
  *
  * Behind that stands how far the log is durable. MARKs in the log say the same, but never of the
  * last records, and only where there is space for one more: a clean end writes it here, and so does
@@ -18,6 +20,7 @@
 
 #include "base/check.h"
 #include "base/hash.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "store/log/seglog.h"
 
@@ -32,6 +35,14 @@
 #define ODD_MAGIC  UINT64_C(0x3144444f434f) /* "OCODD1" */
 #define PUT_MAGIC  UINT64_C(0x31545550434f) /* "OCPUT1" */
 #define MARK_EVERY (5 * OC_NS_PER_S)
+
+#define REPLACED_MAGIC UINT64_C(0x31504552434f) /* "OCREP1" */
+#define EXPIRED_MAGIC  UINT64_C(0x31505845434f) /* "OCEXP1" */
+#define MARKS_MAGIC    UINT64_C(0x31534b4d434f) /* "OCMKS1" */
+
+#define SLOWER_PART   10u
+#define STEP_MAX_US   5000000u /* the largest step back that is made up for, which takes 50 s */
+#define TIME_SLACK_US 100      /* spares most readers of the time a write to shared memory */
 
 struct time_slot {
     uint64_t magic;
@@ -75,8 +86,9 @@ static_assert(sizeof(struct run_slot) == 48, "disk layout");
 
 #define SLOT_BYTES (RUN_AT + sizeof(struct run_slot))
 
-/* Two of these follow the others: oc_seglog.odd_from once it is set, and oc_seglog.newest_put. An
- * earlier release keeps to neither, but it also leaves `sequence` behind, which voids the slot. */
+/* Five of these follow the others: odd_from once it is set, newest_put, the replace mark,
+ * expired_through and the number of replace marks. An earlier release does not keep to them, but it
+ * also leaves `sequence` behind, which voids the slot. */
 struct version_slot {
     uint64_t magic;
     uint64_t sequence;
@@ -88,23 +100,31 @@ static_assert(sizeof(struct version_slot) == 32, "disk layout");
 
 #define ODD_AT      SLOT_BYTES
 #define PUT_AT      (ODD_AT + sizeof(struct version_slot))
-#define WRITE_BYTES (PUT_AT + sizeof(struct version_slot))
+#define REPLACED_AT (PUT_AT + sizeof(struct version_slot))
+#define EXPIRED_AT  (REPLACED_AT + sizeof(struct version_slot))
+#define MARKS_AT    (EXPIRED_AT + sizeof(struct version_slot))
+#define WRITE_BYTES (MARKS_AT + sizeof(struct version_slot))
 #define FILE_BYTES  (OC_CLOCK_STRIDE + WRITE_BYTES)
 
-static void time_seen(struct oc_seglog *log, const struct oc_now *now, uint64_t wall_us) {
-    int64_t ahead_us = (int64_t)(wall_us - now->mono_ns / OC_NS_PER_US);
-    int64_t seen = atomic_load_explicit(&log->time_ahead_us, memory_order_relaxed);
+static int64_t slowed_us(const struct oc_now *now) {
+    uint64_t mono_us = now->mono_ns / OC_NS_PER_US;
 
-    while (seen < ahead_us &&
-           !atomic_compare_exchange_weak_explicit(&log->time_ahead_us, &seen, ahead_us,
-                                                  memory_order_relaxed, memory_order_relaxed)) {
+    return (int64_t)(mono_us - mono_us / SLOWER_PART);
+}
+
+/* The time of expiry, which is `least_us` or later from now on. */
+static uint64_t time_at_least(struct oc_seglog *log, const struct oc_now *now, uint64_t least_us) {
+    int64_t slow_us = slowed_us(now), ahead_us = (int64_t)least_us - slow_us;
+    int64_t seen = atomic_load_explicit(&log->time_ahead_us, memory_order_acquire);
+
+    while (seen < ahead_us - TIME_SLACK_US &&
+           !atomic_compare_exchange_weak(&log->time_ahead_us, &seen, ahead_us)) {
     }
+    return seen > ahead_us ? (uint64_t)(slow_us + seen) : least_us;
 }
 
 static uint64_t time_us(struct oc_seglog *log, const struct oc_now *now) {
-    time_seen(log, now, now->wall_ns / OC_NS_PER_US);
-    return now->mono_ns / OC_NS_PER_US +
-           (uint64_t)atomic_load_explicit(&log->time_ahead_us, memory_order_relaxed);
+    return time_at_least(log, now, now->wall_ns / OC_NS_PER_US);
 }
 
 static uint32_t whole_s(uint64_t us) {
@@ -143,6 +163,11 @@ static void encode_version(uint64_t magic, uint64_t sequence, uint64_t version, 
     memcpy(to, &v, sizeof v);
 }
 
+/* 0 without the mark. Otherwise a version that the log has reached. */
+static uint64_t replace_mark(struct oc_seglog *log) {
+    return log->replaced.in_clock ? oc_max(atomic_load(&log->replaced.newest), 1) : 0;
+}
+
 /* clock_mu held. Makes `ceiling` durable, and that the log is so up to `durable`. */
 static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_pos durable,
                        struct oc_error *err) {
@@ -177,6 +202,9 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         encode_version(ODD_MAGIC, slot.sequence, odd_from, bytes + ODD_AT);
     }
     encode_version(PUT_MAGIC, slot.sequence, newest_put, bytes + PUT_AT);
+    encode_version(REPLACED_MAGIC, slot.sequence, replace_mark(log), bytes + REPLACED_AT);
+    encode_version(EXPIRED_MAGIC, slot.sequence, log->clock_expired, bytes + EXPIRED_AT);
+    encode_version(MARKS_MAGIC, slot.sequence, log->replaced.clock_marks, bytes + MARKS_AT);
     log->clock_at_ns = now.mono_ns;
     int rc = log->disk->pwritev(log->clock_file, &iov, 1, oc_clock_slot_offset(slot.sequence), err);
     if (rc == 0) {
@@ -188,6 +216,15 @@ static int write_clock(struct oc_seglog *log, uint64_t ceiling, struct oc_log_po
         log->clock_marked = mark;
         log->clock_put = newest_put;
         atomic_store(&log->time_durable_us, t.wall_us);
+    }
+    return rc;
+}
+
+int oc_vclock_write(struct oc_seglog *log, struct oc_log_pos durable) {
+    int rc = write_clock(log, log->clock_ceiling, durable, NULL);
+
+    if (rc != 0) {
+        oc_n_add(&log->n.write_failures, 1);
     }
     return rc;
 }
@@ -250,22 +287,32 @@ uint32_t oc_vclock_format(const struct oc_disk *disk) {
     return read_time(read_file(disk, bytes)).format;
 }
 
+/* The newest intact one of the two; zero when there is none. */
+static struct version_slot read_version_slot(struct oc_span file, uint64_t magic, uint64_t offset) {
+    struct version_slot best = {0};
+
+    for (uint64_t i = 0; i < 2; i++) {
+        uint64_t at = oc_clock_slot_offset(i) + offset;
+        struct version_slot v;
+
+        if (file.len < at + sizeof v) {
+            continue;
+        }
+        memcpy(&v, file.p + at, sizeof v);
+        if (v.magic == magic && v.crc == oc_crc32c(0, &v, offsetof(struct version_slot, crc)) &&
+            v.sequence > best.sequence) {
+            best = v;
+        }
+    }
+    return best;
+}
+
 /* From beside the newest time slot; `otherwise` if it is missing or void. */
 static uint64_t read_version(struct oc_span file, uint64_t magic, uint64_t offset,
                              uint64_t otherwise) {
-    uint64_t sequence = read_time(file).sequence;
-    uint64_t at = oc_clock_slot_offset(sequence) + offset;
-    struct version_slot v;
+    struct version_slot v = read_version_slot(file, magic, offset);
 
-    if (file.len < at + sizeof v) {
-        return otherwise;
-    }
-    memcpy(&v, file.p + at, sizeof v);
-    if (v.magic != magic || v.sequence != sequence ||
-        v.crc != oc_crc32c(0, &v, offsetof(struct version_slot, crc))) {
-        return otherwise;
-    }
-    return v.version;
+    return v.sequence != 0 && v.sequence == read_time(file).sequence ? v.version : otherwise;
 }
 
 static uint64_t read_odd_from(struct oc_span file) {
@@ -351,6 +398,46 @@ static struct run_slot read_run(struct oc_span file) {
     return best;
 }
 
+static bool is_same_boot(const struct oc_seglog *log, const struct run_slot *r) {
+    if (r->sequence == 0) {
+        return log->same_boot;
+    }
+    return memcmp(r->boot_id, log->boot_id, sizeof r->boot_id) == 0;
+}
+
+/* As replace_mark. Where an earlier release wrote CLOCK, any unsynced write may have been an
+ * overwrite. Format 1 shows a clean stop only by a ceiling that is not ahead of the time. */
+static uint64_t read_replace_mark(struct oc_span file, uint64_t ceiling) {
+    struct version_slot v = read_version_slot(file, REPLACED_MAGIC, REPLACED_AT);
+    struct time_slot t = read_time(file);
+    struct run_slot r = read_run(file);
+
+    if (v.sequence != 0 && v.sequence >= t.sequence && v.sequence >= r.sequence) {
+        return v.version;
+    }
+    if (t.format == OC_FORMAT_OLDEST) {
+        return oc_hlc_wall_s(ceiling) <= t.wall_us / 1000000 + 1 ? 0 : 1;
+    }
+    return (r.flags & RUN_SAFE) != 0 ? 0 : 1;
+}
+
+uint64_t oc_vclock_outdated(struct oc_seglog *log, uint64_t newest) {
+    uint8_t bytes[FILE_BYTES];
+    struct oc_span file = read_file(log->disk, bytes);
+    struct run_slot r = read_run(file);
+    struct oc_clock_slot slot = {0};
+
+    (void)oc_clock_decode(file, &slot); /* without it, only the log has versions */
+    uint64_t mark = read_replace_mark(file, slot.ceiling);
+    bool is_new = newest == 0 && file.len == 0;
+
+    /* A volume can also lose its unsynced writes without a reboot, when it is detached. */
+    if (mark == 0 || is_new || (is_same_boot(log, &r) && mark <= oc_max(newest, 1))) {
+        return 0;
+    }
+    return oc_max(slot.ceiling, newest);
+}
+
 void oc_vclock_note_damage(struct oc_seglog *log, uint64_t segment, uint64_t offset,
                            uint64_t bytes) {
     uint64_t place[] = {segment, offset, bytes};
@@ -369,13 +456,12 @@ static uint32_t digest_damage(struct oc_seglog *log, uint32_t reported) {
 static void resume_run(struct oc_seglog *log, struct oc_span file) {
     struct run_slot r = read_run(file);
     bool safe = (r.flags & RUN_SAFE) != 0, is_new = file.len == 0 && log->end.segment == 0;
-    bool same_boot =
-        r.sequence != 0 ? memcmp(r.boot_id, log->boot_id, sizeof r.boot_id) == 0 : log->same_boot;
+    bool same_boot = is_same_boot(log, &r);
 
     oc_n_raise(&log->newest_stamp, r.newest_stamp);
     log->clock_damage = digest_damage(log, r.flags >> RUN_DAMAGE_SHIFT);
     /* After a safe run, a cut takes only writes that were never acknowledged. */
-    log->lost_writes = (r.flags & RUN_LOST) != 0 ||
+    log->lost_writes = (r.flags & RUN_LOST) != 0 || oc_n_get(&log->outdated) > read_cut_off(file) ||
                        log->clock_damage != r.flags >> RUN_DAMAGE_SHIFT ||
                        (!safe && (oc_n_get(&log->n.cut_bytes) > 0 || !(same_boot || is_new)));
     atomic_store(&log->loss_pending, log->lost_writes);
@@ -402,10 +488,34 @@ static int read_clock(struct oc_seglog *log, struct oc_clock_slot *slot, struct 
     }
     *t = read_time(oc_span(bytes, (size_t)n));
     resume_run(log, oc_span(bytes, (size_t)n));
+    log->replaced.clock_marks =
+        read_version_slot(oc_span(bytes, (size_t)n), MARKS_MAGIC, MARKS_AT).version;
+    atomic_store(&log->replaced.marks, log->replaced.clock_marks);
+    log->replaced.in_clock = read_replace_mark(oc_span(bytes, (size_t)n), slot->ceiling) != 0;
+    log->clock_expired =
+        read_version_slot(oc_span(bytes, (size_t)n), EXPIRED_MAGIC, EXPIRED_AT).version;
+    atomic_store(&log->expired_through, log->clock_expired);
     /* An earlier release may have removed the newest put. Only the ceiling is sure to cover it. */
     oc_n_raise(&log->newest_put,
                read_version(oc_span(bytes, (size_t)n), PUT_MAGIC, PUT_AT, slot->ceiling));
     return 0;
+}
+
+/* The last process's mark stays while anything is unsynced. With keep_outdated it is always there,
+ * for a later start without that. */
+static void resume_replaced(struct oc_seglog *log, uint64_t newest_version) {
+    struct oc_replaced *r = &log->replaced;
+
+    if (oc_log_pos_compare(log->durable, log->end) >= 0) {
+        atomic_store(&log->durable_version, newest_version);
+        r->in_clock = false;
+    } else if (r->in_clock) {
+        atomic_store(&r->newest, newest_version);
+    }
+    if (log->cfg.keep_outdated && !log->cfg.ack_after_sync) {
+        r->in_clock = true;
+        atomic_store(&r->marked, true);
+    }
 }
 
 int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_error *err) {
@@ -424,7 +534,7 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
     pthread_mutex_lock(&log->clock_mu);
     rc = read_clock(log, &slot, &t, err);
     if (rc == 0) {
-        time_seen(log, &now, t.wall_us);
+        (void)time_at_least(log, &now, t.wall_us);
         log->clock_sequence = slot.sequence > t.sequence ? slot.sequence : t.sequence;
         oc_hlc_resume(&log->hlc, slot.ceiling);
         oc_hlc_see(&log->hlc, newest_version);
@@ -438,6 +548,8 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
                                           : oc_hlc_at(now.wall_ns));
         log->found_files = atomic_load(&log->next_file);
         uint64_t ceiling = oc_hlc_new_ceiling(&log->hlc, now.wall_ns);
+
+        resume_replaced(log, newest_version);
         rc = write_clock(log, ceiling, log->durable, err);
         if (rc == 0 && (oc_n_get(&log->cut_off) != 0 || log->clock_detailed)) {
             rc = write_clock(log, ceiling, log->durable, err); /* into both slots */
@@ -455,11 +567,44 @@ int oc_vclock_open(struct oc_seglog *log, uint64_t newest_version, struct oc_err
     return rc;
 }
 
-void oc_vclock_settled(struct oc_seglog *log) {
-    if (log->cfg.ack_after_sync && !log->clock_safe) {
-        log->clock_safe = true;
-        (void)oc_vclock_persist(log); /* or with the next ceiling */
+/* Nothing is appended meanwhile, so that every later version has the corrected time. The sweep may
+ * remove values without a tombstone once they count as expired, so CLOCK must say that first. */
+static void correct_time(struct oc_seglog *log) {
+    struct oc_now now = oc_clock_now(log->cfg.clock);
+    uint64_t wall_us = now.wall_ns / OC_NS_PER_US;
+
+    if (time_us(log, &now) <= wall_us + STEP_MAX_US) {
+        return;
     }
+    pthread_mutex_lock(&log->append_mu);
+    pthread_mutex_lock(&log->clock_mu);
+    log->clock_expired = log->hlc.last;
+    if (oc_vclock_write(log, log->durable) == 0) {
+        atomic_store(&log->expired_through, log->clock_expired);
+        atomic_store(&log->time_durable_us, wall_us);
+        atomic_store(&log->time_ahead_us, (int64_t)wall_us - slowed_us(&now));
+        oc_n_add(&log->clock_corrections, 1);
+        (void)oc_vclock_write(log, log->durable); /* or the next start corrects it again */
+    }
+    pthread_mutex_unlock(&log->clock_mu);
+    pthread_mutex_unlock(&log->append_mu);
+}
+
+void oc_vclock_settled(struct oc_seglog *log) {
+    struct oc_replaced *r = &log->replaced;
+    bool synced = oc_n_get(&r->newest) <= oc_n_get(&log->durable_version);
+
+    correct_time(log);
+    if (log->cfg.ack_after_sync && (!log->clock_safe || r->in_clock)) {
+        log->clock_safe = true;
+    } else if (!r->in_clock || !synced || log->cfg.keep_outdated) {
+        return;
+    }
+    r->in_clock = false;
+    r->cleared = oc_n_get(&r->newest);
+    pthread_mutex_lock(&log->clock_mu);
+    (void)oc_vclock_write(log, log->durable); /* or with the next ceiling */
+    pthread_mutex_unlock(&log->clock_mu);
 }
 
 void oc_vclock_close(struct oc_seglog *log, bool clean) {
@@ -474,6 +619,7 @@ void oc_vclock_close(struct oc_seglog *log, bool clean) {
         }
         pthread_mutex_lock(&log->clock_mu);
         log->clock_safe = log->clock_safe || oc_log_pos_compare(log->durable, log->end) >= 0;
+        log->replaced.in_clock = log->replaced.in_clock && !log->clock_safe;
         /* Failing leaves the higher ceiling: the next start only skips some versions. */
         (void)write_clock(log, log->hlc.last, log->durable, NULL);
         pthread_mutex_unlock(&log->clock_mu);
@@ -540,11 +686,8 @@ uint16_t oc_vclock_detail(struct oc_seglog *log, uint64_t version, uint32_t at_s
 
 int oc_vclock_persist(struct oc_seglog *log) {
     pthread_mutex_lock(&log->clock_mu);
-    int rc = write_clock(log, log->clock_ceiling, log->clock_marked, NULL);
+    int rc = oc_vclock_write(log, log->clock_marked);
     pthread_mutex_unlock(&log->clock_mu);
-    if (rc != 0) {
-        oc_n_add(&log->n.write_failures, 1);
-    }
     return rc;
 }
 
@@ -559,12 +702,9 @@ int oc_vclock_keep_newest_put(struct oc_seglog *log, uint64_t through) {
 
 int oc_vclock_mark_twice(struct oc_seglog *log, struct oc_log_pos durable) {
     pthread_mutex_lock(&log->clock_mu);
-    int rc = write_clock(log, log->clock_ceiling, durable, NULL);
-    rc = rc == 0 ? write_clock(log, log->clock_ceiling, durable, NULL) : rc;
+    int rc = oc_vclock_write(log, durable);
+    rc = rc == 0 ? oc_vclock_write(log, durable) : rc;
     pthread_mutex_unlock(&log->clock_mu);
-    if (rc != 0) {
-        oc_n_add(&log->n.write_failures, 1);
-    }
     return rc;
 }
 
@@ -578,7 +718,7 @@ int oc_vclock_set_detailed(struct oc_seglog *log) {
 void oc_vclock_tick(struct oc_seglog *log) {
     struct oc_now now = oc_clock_now(log->cfg.clock);
 
-    (void)oc_vclock_time_s(log, &now);
+    correct_time(log);
     pthread_mutex_lock(&log->append_mu);
     /* The next start takes file ids from the ceiling on, so it must stay above these too. The
      * newest version of a store that was never written must stay 0. */

@@ -235,7 +235,7 @@ static int write_and_sync(struct oc_objects *s, struct oc_ckpt_header *h, struct
     h->salt = oc_rng_next(&s->log.rng);
     h->version_ceiling = s->log.hlc.last;
     pthread_mutex_unlock(&s->log.append_mu);
-    int rc = out->disk->open(out->disk->ctx, NEW_NAME, OC_OPEN_CREATE, &out->file, err);
+    int rc = oc_spares_create(&s->log, NEW_NAME, OC_OPEN_CREATE, &out->file, err);
     if (rc != 0) {
         return rc;
     }

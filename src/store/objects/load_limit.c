@@ -3,7 +3,7 @@
  * A directory may hold more keys than fit, for example after the memory limit was lowered. The load
  * then raises a cut-off version and ignores every record up to it. That never uncovers an older
  * value, because older records are ignored too. The cut-off is stored in CLOCK before the store is
- * used (I35). */
+ * used (I35). The same cut-off drops the values that lost writes may have replaced (I41, I42). */
 #include <stdlib.h>
 
 #include "store/objects/store.h"
@@ -13,6 +13,7 @@
 struct trim {
     struct oc_objects *s;
     uint64_t step, since; /* index bytes between two samples, and since the last one */
+    uint64_t removed;     /* values */
     size_t count;
     uint64_t versions[SAMPLES];
     struct oc_index_cursor cursor;
@@ -52,6 +53,9 @@ static int remove_old(void *arg, struct oc_span key, const struct oc_entry *e) {
 
     if (!oc_load_skips(t->s, e)) {
         return OC_SWEEP_NEXT;
+    }
+    if ((e->flags & OC_ENTRY_TOMBSTONE) == 0 && e->marker == 0) {
+        t->removed++;
     }
     oc_objects_account(t->s, key.len, e, NULL);
     atomic_fetch_sub(&t->s->load.index_bytes, oc_key_cost(key.len));
@@ -106,4 +110,23 @@ int oc_load_make_room(struct oc_objects *s) {
         pthread_mutex_unlock(&s->reclaim.mu);
     }
     return rc;
+}
+
+int oc_load_drop_outdated(struct oc_objects *s, uint64_t version) {
+    if (version <= oc_n_get(&s->log.cut_off)) {
+        return 0;
+    }
+    struct trim *t = calloc(1, sizeof *t);
+
+    if (t == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    t->s = s;
+    atomic_store(&s->log.cut_off, version);
+    sweep(t, remove_old);
+    s->load.outdated = t->removed;
+    /* Later starts then neither replay these records nor judge the same damage again. */
+    atomic_store(&s->checkpoint_wanted, true);
+    free(t);
+    return 0;
 }

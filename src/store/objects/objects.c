@@ -34,6 +34,8 @@ static void shard_done(struct oc_shard *shard) {
     }
     oc_index_free(shard->index);
     oc_guard_free(shard->guard);
+    oc_departed_done(&shard->unsynced_evictions);
+    oc_departed_done(&shard->silent_evictions);
     pthread_mutex_destroy(&shard->mu);
 }
 
@@ -48,6 +50,7 @@ static void store_free(struct oc_objects *s) {
     free(s->shards);
     free(s->sweep);
     pthread_mutex_destroy(&s->sweep_mu);
+    pthread_mutex_destroy(&s->upload_limit.mu);
     free(s->dump);
     s->magic = 0;
     free(s);
@@ -112,6 +115,7 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
     s->cfg = *cfg;
     fill_in(&s->cfg);
     pthread_mutex_init(&s->sweep_mu, NULL);
+    pthread_mutex_init(&s->upload_limit.mu, NULL);
     if ((s->cfg.shards & (s->cfg.shards - 1)) != 0 || s->cfg.shards > OC_SHARDS_MAX) {
         rc = oc_error_set(err, OC_E_INVALID, "%u shards: must be a power of two up to %u",
                           s->cfg.shards, OC_SHARDS_MAX);
@@ -138,7 +142,8 @@ int oc_objects_open(const struct oc_objects_config *cfg, struct oc_objects **ret
                                        .segment_key_cost = cfg->index_bytes / INDEX_SEGMENTS,
                                        .max_disk_bytes = cfg->max_disk_bytes,
                                        .max_open_files = s->cfg.max_open_files,
-                                       .reclaim = cfg->reclaim};
+                                       .reclaim = cfg->reclaim,
+                                       .keep_outdated = cfg->keep_outdated};
 
         rc = oc_seglog_init(&s->log, &log, err);
         s->log.clock_detailed = s->format == OC_FORMAT_DETAILED;
@@ -178,7 +183,7 @@ void oc_objects_close(struct oc_objects *s, bool clean) {
             (void)oc_seglog_sync(&s->log, NULL);
         }
         reap_before_close(s);
-        oc_valfile_drop_spares(&s->log);
+        oc_spares_drop(&s->log);
     }
     oc_vclock_close(&s->log, clean);
     oc_seglog_done(&s->log);
@@ -322,7 +327,7 @@ static void reclaim_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
     ret->walked_bytes = oc_n_get(&r->walked_bytes);
     ret->carried_tombstones = oc_n_get(&r->carried);
     ret->refused = oc_n_get(&r->refused);
-    ret->inode_shortages = oc_n_get(&s->log.space.file_shortages);
+    ret->inode_shortages = oc_n_get(&s->log.inodes.shortages);
 }
 
 void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
@@ -356,6 +361,8 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
         .recovered_bytes = oc_n_get(&log->n.recovered_bytes),
         .recovery_ms = oc_n_get(&s->recovery_ms),
         .cut_bytes = oc_n_get(&log->n.cut_bytes),
+        .outdated = s->load.outdated,
+        .clock_corrections = oc_n_get(&log->clock_corrections),
     };
     segment_stats(s, ret);
     reclaim_stats(s, ret);

@@ -12,9 +12,8 @@
  * stamp
  * (`version` in the structs below) orders the writes of one key across nodes.
  *
- * Time is passed in; expiry compares with the greatest wall clock seen (persisted with the version
- * ceiling), so a clock that steps back never revives a key, and versions that run ahead of the
- * clock after a restart never expire one early. */
+ * Time is passed in. Expiry follows the wall clock, and a clock that steps back never revives a
+ * key (log/vclock.c). */
 #ifndef OC_STORE_OBJECTS_H
 #define OC_STORE_OBJECTS_H
 
@@ -69,6 +68,8 @@ struct oc_objects_config {
     /* Guard against late copies. When an entry that was written less than 60 s ago is evicted,
      * expires or is dropped as damaged, its stamp refuses smaller ones for 60 s more. */
     bool stamped;
+    /* After lost writes, keep the values that those may have overwritten or deleted. */
+    bool keep_outdated;
 };
 
 struct oc_objects;
@@ -124,6 +125,10 @@ uint64_t oc_objects_newest_stamp(struct oc_objects *s);
  * puts raise it, and it falls only if they are lost. So it tells whether a copy of the directory
  * lacks one. It can be too great after a run of an earlier release. No lock. */
 uint64_t oc_objects_newest_put(struct oc_objects *s);
+/* How often the replace mark was set (log/replaced.c). It survives any crash or power loss. A copy
+ * of the directory without the mark has a lower number if it lacks an acknowledged overwrite or
+ * delete. It stands still with OC_SYNC_ALWAYS or keep_outdated. No lock. */
+uint64_t oc_objects_marks(const struct oc_objects *s);
 /* After load: acknowledged writes may be missing, because the last process did not stop cleanly
  * before a reboot and ran without OC_SYNC_ALWAYS, or because the log is damaged. A stamped store
  * says so at every start until the loss is acknowledged. */
@@ -188,7 +193,8 @@ struct oc_write {
     uint64_t version, seq;
     bool superseded; /* after commit: not admitted; result is 0, and what beat it is published */
     /* internal: */
-    bool evicts; /* a deletion whose entry the guard remembers */
+    bool evicts;   /* a deletion whose entry the guard remembers */
+    bool replaces; /* its loss could uncover an older value */
     uint32_t segment, value_crc;
     uint64_t offset, hash;
     uint64_t beaten_by; /* the sequence number of a write in flight */
@@ -228,6 +234,9 @@ struct oc_upload;
 /* BLOCKS (creates the file). OC_AGAIN when there is no space now but reclaim will make some;
  * OC_E_EXHAUSTED when the disk or the cap is full. */
 int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_error *err);
+/* Only so many bytes of the value were announced. Those beyond count against the limit for uploads
+ * of unknown length, at which oc_upload_write fails with OC_E_RANGE. */
+void oc_upload_expect(struct oc_upload *u, uint64_t len);
 /* The next bytes, up to the end of their chunk of OC_CHUNK_BYTES. Whole chunks cost least. In
  * order, one at a time, from any thread. OC_AGAIN: as above, and the same chunk may be written once
  * more. OC_E_EXHAUSTED: also when the value is greater than the cap. BLOCKS. */
@@ -268,8 +277,8 @@ struct oc_object {
 static inline struct oc_span oc_object_type(const struct oc_object *obj, const uint8_t *first) {
     return obj->type_len > 0 ? oc_span(first - obj->type_len, obj->type_len) : OC_SPAN_EMPTY;
 }
-/* The time that expiry compares with, in whole seconds: the wall clock, or the highest seen so far
- * (also by earlier processes) when that is greater. */
+/* The time that expiry compares with, in whole seconds: the wall clock, except shortly after a
+ * step back. */
 uint32_t oc_objects_time_s(struct oc_objects *s);
 uint64_t oc_objects_time_ms(struct oc_objects *s);
 /* Memory only. OC_E_NOT_FOUND when absent, expired or unreadable. */
@@ -400,7 +409,10 @@ struct oc_objects_stats {
     uint64_t floored;                               /* … because they lay below the floor */
     uint64_t walked_bytes, carried_tombstones;
     uint64_t refused;         /* writes that found no space and nothing to reclaim */
-    uint64_t inode_shortages; /* looks at the volume that found inodes shorter than bytes */
+    uint64_t inode_shortages; /* creates that failed for lack of inodes */
+    uint64_t
+        outdated; /* values that the start dropped, because lost writes may have replaced them */
+    uint64_t clock_corrections; /* steps back that made values expire */
 };
 void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret);
 /* For tests: are the live bytes of every segment what a walk of the index says? Nothing else may

@@ -67,7 +67,7 @@ static int serve(struct oc_objects *s, struct oc_shard *shard, const struct oc_t
         }
     }
     pthread_mutex_unlock(&shard->mu);
-    if (oc_objects_expired(s, hit->expires_at_s, hit->expiry_detail) ||
+    if (oc_objects_expired(s, hit->version, hit->expires_at_s, hit->expiry_detail) ||
         oc_objects_below_floor(s, hit->version)) {
         oc_hot_done(hot);
         return OC_E_NOT_FOUND;

@@ -74,7 +74,8 @@ static int remember(struct list_cursor *c, struct oc_span key, bool exclusive) {
 
 static bool is_live(const struct key_listing *l, const struct oc_entry *e) {
     return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 && e->marker == 0 &&
-           (e->expires_at_s == 0 || l->now_ms < oc_expiry_ms(e->expires_at_s, e->expiry_detail)) &&
+           (e->expires_at_s == 0 || (l->now_ms < oc_expiry_ms(e->expires_at_s, e->expiry_detail) &&
+                                     !oc_objects_ttl_void(l->s, e->version))) &&
            e->version > l->floor;
 }
 

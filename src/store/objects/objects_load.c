@@ -8,6 +8,7 @@
 #include <unistd.h>
 
 #include "base/check.h"
+#include "base/minmax.h"
 #include "store/objects/store.h"
 
 #define BUCKET_BYTES (48u << 10)
@@ -365,7 +366,18 @@ static void note_missing_records(struct oc_seglog *log, const struct oc_recovery
     if (oc_log_pos_compare(log->end, durable) < 0) {
         oc_vclock_note_damage(log, log->end.segment, log->end.offset, 0);
         oc_vclock_note_damage(log, durable.segment, durable.offset, 0);
+        oc_n_raise(&log->outdated, rec->newest_version);
     }
+}
+
+/* Drops the values that a lost write may have replaced. */
+static int drop_outdated(struct oc_objects *s, const struct oc_recovery *rec) {
+    struct oc_seglog *log = &s->log;
+    uint64_t by_damage = oc_min(oc_n_get(&log->outdated), rec->newest_version);
+    uint64_t version = oc_max(by_damage, oc_vclock_outdated(log, rec->newest_version));
+
+    atomic_store(&log->outdated, s->cfg.keep_outdated ? 0 : version);
+    return oc_load_drop_outdated(s, oc_n_get(&log->outdated));
 }
 
 static int load(struct loader *l, struct oc_error *err) {
@@ -377,6 +389,10 @@ static int load(struct loader *l, struct oc_error *err) {
     int rc = oc_checkpoint_load(s, &rec, err);
     if (rc == 0) {
         rc = replay_log(l, &rec, err);
+    }
+    if (rc == 0) {
+        note_missing_records(&s->log, &rec);
+        rc = drop_outdated(s, &rec);
     }
     if (rc == 0) {
         base_checkpoint(s, &rec);
@@ -394,7 +410,6 @@ static int load(struct loader *l, struct oc_error *err) {
         (void)oc_seglog_doubt(&s->log, false);
     }
     if (rc == 0) {
-        note_missing_records(&s->log, &rec);
         rc = oc_vclock_open(&s->log, rec.newest_version, err);
     }
     if (!s->cfg.stamped) {

@@ -51,6 +51,10 @@ uint64_t oc_objects_newest_put(struct oc_objects *s) {
     return atomic_load(&s->log.newest_put);
 }
 
+uint64_t oc_objects_marks(const struct oc_objects *s) {
+    return atomic_load(&s->log.replaced.marks);
+}
+
 bool oc_objects_lost_writes(struct oc_objects *s) {
     OC_CHECK(s->loaded);
     return s->log.lost_writes;
@@ -71,7 +75,7 @@ void oc_objects_set_floor(struct oc_objects *s, uint64_t seq, bool for_good) {
 
 static bool is_live(struct oc_objects *s, const struct oc_entry *e) {
     return (e->flags & (OC_ENTRY_TOMBSTONE | OC_ENTRY_LOST)) == 0 &&
-           !oc_objects_expired(s, e->expires_at_s, e->expiry_detail) &&
+           !oc_objects_expired(s, e->version, e->expires_at_s, e->expiry_detail) &&
            !oc_objects_below_floor(s, e->version);
 }
 

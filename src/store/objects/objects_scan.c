@@ -65,7 +65,8 @@ static int take(void *arg, struct oc_span key, const struct oc_entry *e) {
     }
     struct oc_entry seen = *e;
 
-    if (scan->expired && oc_objects_expired(scan->s, e->expires_at_s, e->expiry_detail)) {
+    if (scan->expired &&
+        oc_objects_expired(scan->s, e->version, e->expires_at_s, e->expiry_detail)) {
         seen.expires_at_s = 0;
         seen.expiry_detail = 0;
         seen.marker = OC_OBJECT_MISSING;

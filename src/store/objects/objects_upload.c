@@ -4,7 +4,14 @@
 
 #include "base/check.h"
 #include "base/event.h"
+#include "base/minmax.h"
 #include "store/objects/store.h"
+
+/* Only another value file is evicted for the inode of one. */
+static bool is_out_of_inodes(struct oc_objects *s) {
+    return atomic_load(&s->log.inodes.wanted) && oc_n_get(&s->log.n.value_files) == 0 &&
+           oc_spares_count(&s->log, OC_INODE_OTHER) == 0 && !oc_reclaim_disk_short(s);
+}
 
 int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_error *err) {
     struct oc_upload *u = calloc(1, sizeof *u);
@@ -13,13 +20,18 @@ int oc_upload_begin(struct oc_objects *s, struct oc_upload **ret, struct oc_erro
     if (u == NULL) {
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for an upload");
     }
+    if (oc_n_get(&s->log.n.appended_bytes) == 0) {
+        /* The log's first segment must not lose the last inode to this file. */
+        (void)oc_seglog_mark(&s->log); /* the commit tries again */
+    }
     int rc = oc_valfile_create(&s->log, &u->file, err);
     if (rc != 0) {
         free(u);
-        return rc == OC_E_EXHAUSTED ? oc_reclaim_refused(s) : rc;
+        return rc == OC_E_EXHAUSTED && !is_out_of_inodes(s) ? oc_reclaim_refused(s) : rc;
     }
     u->magic = OC_UPLOAD_MAGIC;
     u->store = s;
+    u->expected = UINT64_MAX;
     atomic_fetch_add(&s->uploads, 1);
     oc_event(OC_EV_UPLOAD, u->file.id, 0);
     *ret = u;
@@ -42,10 +54,23 @@ static void stop_waiting(const struct oc_upload *u) {
     }
 }
 
+void oc_upload_expect(struct oc_upload *u, uint64_t len) {
+    OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
+    u->expected = len;
+}
+
 int oc_upload_write(struct oc_upload *u, const void *bytes, size_t len, struct oc_error *err) {
     OC_MAGIC_CHECK(u, OC_UPLOAD_MAGIC);
     OC_CHECK(!u->finished);
     struct oc_objects *s = u->store;
+    uint64_t unplanned = oc_excess(u->file.len + len, u->expected);
+
+    if (unplanned > u->unplanned) {
+        if (!oc_upload_limit_take(s, unplanned - u->unplanned)) {
+            return oc_error_set(err, OC_E_RANGE, "uploads of unknown length take too much space");
+        }
+        u->unplanned = unplanned;
+    }
     stop_waiting(u);
     int rc = oc_valfile_append(&u->file, bytes, len, err);
 
@@ -94,6 +119,7 @@ uint64_t oc_upload_len(const struct oc_upload *u) {
 static void release(struct oc_upload *u) {
     if (!u->same) {
         stop_waiting(u);
+        oc_upload_limit_give(u->store, u->unplanned);
         atomic_fetch_sub(&u->store->uploads, 1);
     }
     u->magic = 0;

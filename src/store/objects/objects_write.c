@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/check.h"
+#include "base/minmax.h"
 #include "base/plant.h"
 #include "store/objects/store.h"
 
@@ -121,7 +122,7 @@ static size_t prepare(struct oc_objects *s, struct oc_batch *b) {
         struct oc_write *w = write_of(l);
 
         w->version = w->seq = w->beaten_by = 0;
-        w->superseded = w->contended = w->was_absent = false;
+        w->superseded = w->contended = w->was_absent = w->replaces = false;
         w->segment = 0;
         w->result = check_write(w);
         if (w->result == 0 && !w->is_delete && index_full) {
@@ -326,6 +327,13 @@ static uint8_t recency_of_new(struct oc_objects *s, uint64_t hash) {
     return (uint8_t)((unsigned)recency << OC_ENTRY_RECENCY_SHIFT);
 }
 
+/* With the shard's mutex: could a power loss bring back a value that the index does not have? */
+static bool may_return(struct oc_objects *s, const struct oc_shard *shard, uint64_t hash) {
+    return oc_seglog_suspects(&s->log) ||
+           oc_departed_has(&shard->unsynced_evictions, hash, oc_n_get(&s->log.durable_version)) ||
+           oc_departed_has(&shard->silent_evictions, hash, oc_n_get(&s->reclaim.segments));
+}
+
 static void publish_one(struct oc_objects *s, struct oc_write *w) {
     struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e = entry_of(w), old;
@@ -341,6 +349,12 @@ static void publish_one(struct oc_objects *s, struct oc_write *w) {
         }
         oc_hot_publish(shard, w);
         oc_objects_applied(s, w->key.len, present ? &old : NULL, &e);
+    }
+    if (w->evicts) {
+        oc_departed_add(&shard->unsynced_evictions, w->hash, w->seq,
+                        oc_n_get(&s->log.durable_version));
+    } else {
+        w->replaces = w->is_delete || present || rc != 1 || may_return(s, shard, w->hash);
     }
     pthread_mutex_unlock(&shard->mu);
     if (w->upload != NULL) {
@@ -509,8 +523,28 @@ static void raise_newest_put(struct oc_objects *s, struct oc_batch *b) {
     oc_n_raise(&s->log.newest_put, newest);
 }
 
+/* A delete that found nothing relies on whatever has removed the key, which may be unsynced. */
+static bool relies_on_log(const struct oc_write *w) {
+    return w->result == 0 && w->is_delete && w->seq == 0;
+}
+
+/* Before the batch is acknowledged (I41). After a failure its outcome is unknown. */
+static void mark_replaced(struct oc_objects *s, struct oc_batch *b, uint64_t version) {
+    if (version == 0 || oc_replaced_mark(&s->log, version) == 0) {
+        return;
+    }
+    oc_list_each (l, &b->writes) {
+        struct oc_write *w = write_of(l);
+
+        if (w->replaces || relies_on_log(w)) {
+            w->result = OC_E_UNAVAILABLE;
+        }
+    }
+}
+
 static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
     size_t failed = 0;
+    uint64_t replacing = 0; /* the newest version whose loss would uncover a value */
     bool deleted = false;
 
     raise_newest_put(s, b);
@@ -527,16 +561,22 @@ static size_t publish(struct oc_objects *s, struct oc_batch *b, bool wait) {
         } else if (w->superseded) {
             confirm_superseded(s, w);
         }
+        if (w->replaces) {
+            replacing = oc_max(replacing, w->seq);
+        } else if (relies_on_log(w)) {
+            replacing = oc_max(replacing, oc_n_get(&s->log.last_written));
+        }
     }
     if (b->flight.active) {
         b->flight.active = false;
         oc_seglog_land(&s->log, &b->flight);
     }
+    mark_replaced(s, b, replacing);
     struct oc_list *l;
     while ((l = oc_list_pop_front(&b->writes)) != NULL) {
         struct oc_write *w = write_of(l);
 
-        if (deleted && w->is_delete && is_written(w)) {
+        if (deleted && w->is_delete && (is_written(w) || w->replaces)) {
             settle_tombstone(s, w);
         }
         if (wait && w->beaten_by != 0 && !w->superseded) {

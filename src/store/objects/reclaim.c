@@ -164,6 +164,9 @@ static int unlink_victim(struct oc_objects *s) {
 
     /* On a full volume CLOCK may need this very space. A failure risks only a needless reset. */
     (void)oc_vclock_keep_newest_put(&s->log, oc_n_get(&r->victim->newest));
+    if (oc_spares_short(&s->log)) {
+        oc_spares_keep_segment(&s->log, r->victim->id);
+    }
     oc_file_path(path, OC_KIND_SEGMENT, r->victim->id);
     oc_files_forget(&s->log.files, OC_KIND_SEGMENT, r->victim->id);
     oc_event(OC_EV_UNLINK, r->victim->id, r->victim->end);

@@ -146,6 +146,9 @@ int oc_reclaim_refused_chunk(struct oc_objects *s);
 /* -- reclaim_room.c; no lock -- */
 uint64_t oc_reclaim_disk_shortage(struct oc_objects *s); /* bytes missing from the headroom */
 bool oc_reclaim_index_full(struct oc_objects *s);        /* puts are refused */
+/* What the values would take after compaction, and the room for puts beside so many bytes. */
+uint64_t oc_reclaim_compacted_bytes(struct oc_objects *s);
+uint64_t oc_reclaim_room_beside(struct oc_objects *s, uint64_t bytes);
 bool oc_reclaim_disk_short(struct oc_objects *s);
 bool oc_reclaim_index_short(struct oc_objects *s);
 bool oc_reclaim_short(struct oc_objects *s); /* of either */
@@ -190,7 +193,7 @@ enum oc_files_result {
 };
 /* Judges some files of these queues whose place is at most `until`, up to `most_bytes`. */
 enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uint64_t until,
-                                      uint64_t most_bytes);
+                                      uint64_t most_bytes, size_t most_files);
 void oc_reclaim_files_done(struct oc_objects *s);
 
 /* ---- verdicts (reclaim_policy.c); with reclaim.mu unless stated ---- */

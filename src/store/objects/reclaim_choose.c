@@ -10,6 +10,7 @@
 #define BARRIERS_MAX        256u /* footers that one step reads */
 #define DEVICE_FULL_NS      OC_NS_PER_S
 #define GIVEN_UP_NS         (2 * OC_NS_PER_S) /* until a waiting write has failed victims retried */
+#define INODE_FILES_PART    32u /* of the value files are evicted at once for their inodes */
 
 struct choice {
     struct oc_objects *s;
@@ -259,7 +260,8 @@ static bool evict_from(struct oc_objects *s, const struct choice *c, unsigned qu
         oc_seglog_mark_up_to(&s->log, c->unmarked, true)) {
         return true;
     }
-    enum oc_files_result files = oc_reclaim_files(s, queues, place_of(seg), most);
+    enum oc_files_result files =
+        oc_reclaim_files(s, queues, place_of(seg), most, OC_RECLAIM_DROPS_MAX);
 
     if (files != OC_FILES_NONE) {
         return files == OC_FILES_PROGRESS;
@@ -440,6 +442,37 @@ static bool choose_when_short(struct oc_objects *s, struct choice *c,
     return free_more(s, c, choice);
 }
 
+/* ---- a volume without inodes ---- */
+
+/* Evicts only what becomes a spare file: value files, or else one segment for the log's next. */
+static bool free_inodes(struct oc_objects *s, struct choice *c) {
+    struct oc_seglog *log = &s->log;
+    struct oc_segment *young = c->oldest[0], *kept = c->oldest[1];
+    uint64_t files = oc_n_get(&log->n.value_files) / INODE_FILES_PART + 1;
+    bool log_waits = atomic_load(&log->inodes.log_waits), progress = false;
+
+    if (oc_spares_count(log, log_waits ? OC_INODE_LOG : OC_INODE_OTHER) > 0) {
+        return false;
+    }
+    if (oc_valfile_doomed_count(log) > 0) {
+        return reap_files(s, c, &progress) && progress;
+    }
+    oc_reclaim_look_at_writes(s);
+    if (oc_n_get(&log->live.files) > 0 &&
+        oc_reclaim_files(s, OC_FILES_YOUNG | OC_FILES_KEPT, UINT64_MAX, UINT64_MAX,
+                         oc_min(files, OC_SPARE_VALUES_MAX)) == OC_FILES_PROGRESS) {
+        return true;
+    }
+    if (!log_waits || s->reclaim.raced) {
+        return false;
+    }
+    if (young == NULL && kept == NULL) {
+        return make_ready(s, c);
+    }
+    oc_reclaim_begin(s, place_of(kept) < place_of(young) ? kept : young, true, false);
+    return true;
+}
+
 /* ---- segments that must go whatever they yield ---- */
 
 /* Where the records end that the footer lists, or else the synced file; 0: unknown. */
@@ -550,6 +583,10 @@ static bool choose(struct oc_objects *s, struct choice *c) {
     if ((c->barred && lower_barriers(s)) || retire_old_ids(s, c)) {
         return true;
     }
+    if (atomic_exchange(&s->log.inodes.wanted, false) && free_inodes(s, c)) {
+        atomic_store(&s->log.inodes.wanted, true); /* until there is a spare file */
+        return true;
+    }
     struct oc_gain_choice choice = oc_gain_choose(&c->store);
 
     /* While the disk has room, only the index is a reason to evict: see free_more. */
@@ -591,6 +628,9 @@ bool oc_reclaim_choose(struct oc_objects *s) {
                        .refused = atomic_exchange(&r->wanted, false)};
 
     OC_CHECK(r->victim == NULL);
+    if (oc_spares_short(&s->log) && !oc_reclaim_short(s)) {
+        c.refused = false; /* for lack of inodes, which free bytes do not cure */
+    }
     prepare(s, &c);
     measure(&c);
     r->raced = false;

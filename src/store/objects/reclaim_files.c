@@ -24,6 +24,7 @@ struct reclaim_pass {
     unsigned queues;
     uint64_t until;      /* files with a later place stay */
     uint64_t most_bytes; /* that may still be judged */
+    size_t most_files;   /* that may be dropped */
     uint64_t want_bytes, freed_bytes, seen_bytes;
     unsigned kept_left;
     struct oc_list dropped; /* kept files whose tombstones are not written yet */
@@ -84,8 +85,7 @@ static enum verdict judge(struct reclaim_pass *p, enum oc_evict_queue queue, str
         return UNJUDGED;
     }
     p->freed_bytes += bytes;
-    p->done =
-        p->freed_bytes >= p->want_bytes || oc_drops_count(s->reclaim.drops) == OC_RECLAIM_DROPS_MAX;
+    p->done = p->freed_bytes >= p->want_bytes || oc_drops_count(s->reclaim.drops) >= p->most_files;
     return DROPPED;
 }
 
@@ -241,12 +241,13 @@ static size_t drop_files(struct reclaim_pass *p, uint64_t cursor, uint64_t curso
 }
 
 enum oc_files_result oc_reclaim_files(struct oc_objects *s, unsigned queues, uint64_t until,
-                                      uint64_t most_bytes) {
+                                      uint64_t most_bytes, size_t most_files) {
     struct oc_live *live = &s->log.live;
     struct reclaim_pass p = {.s = s,
                              .queues = queues,
                              .until = until,
                              .most_bytes = most_bytes,
+                             .most_files = most_files,
                              .kept_left = KEPT_PER_STEP};
     uint64_t version = UINT64_MAX, end = 0, cursor = 0, cursor_version = 0;
 

@@ -79,24 +79,33 @@ bool oc_reclaim_index_has_room(struct oc_objects *s) {
 }
 
 bool oc_objects_reclaim_wanted(struct oc_objects *s) {
-    return s->cfg.reclaim && (atomic_load(&s->reclaim.wanted) || oc_reclaim_short(s));
+    return s->cfg.reclaim && (atomic_load(&s->reclaim.wanted) ||
+                              atomic_load(&s->log.inodes.wanted) || oc_reclaim_short(s));
+}
+
+/* Garbage is compacted before a value is evicted. Footers, the open segments and an incomplete
+ * batch of dropped files remain. */
+uint64_t oc_reclaim_compacted_bytes(struct oc_objects *s) {
+    struct oc_seglog *log = &s->log;
+
+    return (uint64_t)((double)oc_n_get(&log->live.total) / (1 - OC_GAIN_FULL_YIELD)) +
+           oc_n_get(&log->live.files) + 2 * oc_n_get(&log->live.key_cost) +
+           (OC_STREAMS + 2) * log->segment_bytes + oc_reclaim_batch_bytes(s);
+}
+
+uint64_t oc_reclaim_room_beside(struct oc_objects *s, uint64_t bytes) {
+    uint64_t cap = oc_n_get(&s->log.space.cap);
+
+    /* Any write may reserve the next segment. */
+    return oc_excess(cap, bytes + headroom(s, cap) + s->log.segment_bytes);
 }
 
 uint64_t oc_objects_room(struct oc_objects *s) {
-    struct oc_seglog *log = &s->log;
-    uint64_t cap = oc_n_get(&log->space.cap), used = oc_n_get(&log->space.used);
-    /* Garbage is compacted before a value is evicted. Footers, the open segments and an incomplete
-     * batch of dropped files remain. */
-    uint64_t compacted = (uint64_t)((double)oc_n_get(&log->live.total) / (1 - OC_GAIN_FULL_YIELD)) +
-                         oc_n_get(&log->live.files) + 2 * oc_n_get(&log->live.key_cost) +
-                         (OC_STREAMS + 2) * log->segment_bytes + oc_reclaim_batch_bytes(s);
-    /* Any write may reserve the next segment. */
-    uint64_t taken = (compacted < used ? compacted : used) + headroom(s, cap) + log->segment_bytes;
-
-    if (taken >= cap || (s->cfg.index_bytes != 0 && !oc_reclaim_index_has_room(s))) {
+    if (s->cfg.index_bytes != 0 && !oc_reclaim_index_has_room(s)) {
         return 0;
     }
-    return cap - taken;
+    return oc_reclaim_room_beside(
+        s, oc_min(oc_reclaim_compacted_bytes(s), oc_n_get(&s->log.space.used)));
 }
 
 /* `may_end`: an upload holds space that can be reclaimed once it has ended. */

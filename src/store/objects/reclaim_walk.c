@@ -245,6 +245,7 @@ static int drop(struct oc_objects *s, struct oc_span key, const struct oc_entry 
         if (reason != OC_DROP_FLOORED) {
             oc_admit_remember(s, key, &now);
         }
+        oc_objects_note_silent(s, key);
         oc_hot_forget(shard, key);
         oc_objects_account(s, key.len, &now, NULL);
     }
@@ -256,7 +257,8 @@ static int drop(struct oc_objects *s, struct oc_span key, const struct oc_entry 
 }
 
 static bool is_expired(struct oc_objects *s, const struct oc_entry *e) {
-    return e->expires_at_s != 0 && oc_vclock_durable_s(&s->log) >= e->expires_at_s;
+    return e->expires_at_s != 0 &&
+           (oc_vclock_durable_s(&s->log) >= e->expires_at_s || oc_objects_ttl_void(s, e->version));
 }
 
 static bool is_usable(struct oc_objects *s, const struct oc_entry *e, enum oc_drop_reason *reason) {
@@ -591,6 +593,7 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
     }
     oc_n_add(&r->unreadable, 1);
     oc_admit_remember(s, key, e);
+    oc_objects_note_silent(s, key);
     oc_hot_forget(oc_shard_of(s, key), key);
     oc_objects_account(s, key.len, e, NULL);
     return OC_SWEEP_REMOVE;

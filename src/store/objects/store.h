@@ -7,11 +7,12 @@
 #define OC_STORE_STORE_H
 
 #include "base/hash.h"
+#include "core/index/departed.h"
 #include "core/index/guard.h"
 #include "core/index/index.h"
 #include "store/objects/objects.h"
 #include "store/objects/reclaim.h"
-#include "store/log/seglog.h"
+#include "store/log/recover.h"
 #include "store/tier/tier.h"
 
 #define OC_OBJECTS_MAGIC     UINT32_C(0x4f424a53)
@@ -38,6 +39,8 @@ struct oc_shard {
     bool tombstones_lost;     /* some are in the index only */
     struct oc_tier_part *hot; /* values in memory; NULL: there is no tier */
     struct oc_guard *guard;   /* NULL without cfg.stamped */
+    /* Evicted keys: until their tombstones are durable, or else until their segment is gone. */
+    struct oc_departed unsynced_evictions, silent_evictions;
 };
 
 /* Which sequence numbers were given more than OC_GUARD_S ago, by the monotonic clock. */
@@ -50,6 +53,15 @@ struct oc_ages {
     uint64_t taken, used;
 };
 
+/* Of the uploads of unknown length (upload_limit.c). */
+struct oc_upload_limit {
+    pthread_mutex_t mu; /* a leaf */
+    uint64_t bytes;     /* that they hold */
+    uint64_t values_unevicted;
+    uint64_t values, evicted; /* as seen last */
+    uint64_t refused_until_ns;
+};
+
 struct oc_objects {
     uint32_t magic;
     bool loaded;
@@ -60,6 +72,7 @@ struct oc_objects {
     struct oc_tier *tier; /* NULL: none */
     struct oc_reclaim reclaim;
     struct oc_ages ages;
+    struct oc_upload_limit upload_limit;
     /* By hash, a stamp that no entry or write in flight exceeds. Under append_mu. */
     uint64_t stamp_ceilings[1024];
     uint32_t format;       /* of the directory. Under append_mu */
@@ -72,6 +85,7 @@ struct oc_objects {
     struct {
         _Atomic uint64_t index_bytes; /* by oc_key_cost, tombstones included */
         _Atomic bool trimmed;         /* this load raised the cut-off */
+        uint64_t outdated;            /* values that it dropped after lost writes */
     } load;
     _Atomic uint64_t uploads, uploads_waiting; /* with a file; of those, refused their last chunk */
     /* The size of the last checkpoint, even if it found no room, and live.key_cost at that time. */
@@ -111,8 +125,15 @@ static inline _Atomic uint64_t *oc_expiry_slot(struct oc_objects *s, uint64_t at
     return &s->expiring[at_s % OC_EXPIRY_SLOTS];
 }
 
-static inline bool oc_objects_expired(struct oc_objects *s, uint32_t at_s, uint16_t detail) {
-    return at_s != 0 && oc_objects_time_ms(s) >= oc_expiry_ms(at_s, detail);
+/* Whether a correction of the clock has ended the TTL of the value with this version. */
+static inline bool oc_objects_ttl_void(struct oc_objects *s, uint64_t version) {
+    return version <= atomic_load(&s->log.expired_through);
+}
+
+static inline bool oc_objects_expired(struct oc_objects *s, uint64_t version, uint32_t at_s,
+                                      uint16_t detail) {
+    return at_s != 0 &&
+           (oc_objects_time_ms(s) >= oc_expiry_ms(at_s, detail) || oc_objects_ttl_void(s, version));
 }
 
 static inline struct oc_shard *oc_shard_at(struct oc_objects *s, uint64_t hash) {
@@ -152,6 +173,13 @@ static inline void oc_objects_applied(struct oc_objects *s, size_t key_len,
     oc_objects_account(s, key_len, was, &now);
 }
 
+/* With the shard's mutex: the key leaves the index, and the victim still has its record. */
+static inline void oc_objects_note_silent(struct oc_objects *s, struct oc_span key) {
+    uint64_t hash = oc_hash_key(key), gone = oc_n_get(&s->reclaim.segments);
+
+    oc_departed_add(&oc_shard_at(s, hash)->silent_evictions, hash, gone + 1, gone);
+}
+
 /* Hidden by oc_objects_set_floor. */
 static inline bool oc_objects_below_floor(struct oc_objects *s, uint64_t version) {
     return version <= atomic_load_explicit(&s->floor, memory_order_relaxed);
@@ -173,9 +201,11 @@ static inline void oc_entry_set_file(struct oc_entry *e, uint64_t file) {
 struct oc_upload {
     uint32_t magic;
     bool finished;
-    bool committed; /* the file belongs to the index */
-    bool same;      /* oc_upload_same: it never owns the file */
-    bool in_doubt;  /* the commit failed, and its record may be in the log all the same */
+    bool committed;     /* the file belongs to the index */
+    bool same;          /* oc_upload_same: it never owns the file */
+    bool in_doubt;      /* the commit failed, and its record may be in the log all the same */
+    uint64_t expected;  /* oc_upload_expect */
+    uint64_t unplanned; /* bytes taken from the limit for uploads of unknown length */
     struct oc_objects *store;
     struct oc_valfile file;
     struct oc_file_ref ref;
@@ -246,6 +276,12 @@ bool oc_load_skips(struct oc_objects *s, const struct oc_entry *e);
 bool oc_load_is_full(struct oc_objects *s);
 /* Drops the oldest entries if the index is full. No shard's mutex may be held. */
 int oc_load_make_room(struct oc_objects *s);
+/* After the replay: raises the cut-off to this version, and drops the entries up to it. */
+int oc_load_drop_outdated(struct oc_objects *s, uint64_t version);
+
+/* upload_limit.c */
+bool oc_upload_limit_take(struct oc_objects *s, uint64_t bytes);
+void oc_upload_limit_give(struct oc_objects *s, uint64_t bytes);
 
 /* sweep.c: expired entries, and those below the floor */
 void oc_sweep_tick(struct oc_objects *s); /* BLOCKS */

@@ -35,10 +35,15 @@ static int sweep_one(void *arg, struct oc_span key, const struct oc_entry *e) {
     if (e->version <= w->floor && (e->flags & OC_ENTRY_TOMBSTONE) == 0) {
         return sweep_floored(w, key, e);
     }
-    if (e->expires_at_s == 0 || w->now_s < e->expires_at_s || e->version >= w->horizon) {
+    if (e->expires_at_s == 0 || e->version >= w->horizon) {
         return OC_SWEEP_NEXT;
     }
-    if (w->durable_s < e->expires_at_s) {
+    uint32_t at_s = oc_objects_ttl_void(w->s, e->version) ? 0 : e->expires_at_s;
+
+    if (w->now_s < at_s) {
+        return OC_SWEEP_NEXT;
+    }
+    if (w->durable_s < at_s) {
         w->waiting = true;
         return OC_SWEEP_NEXT;
     }

@@ -52,6 +52,7 @@ static void tick_urgent(struct oc_objects *s) {
     } else if (sync_for_recovery(s, now.mono_ns) || sync_for_reclaim(s)) {
         (void)oc_seglog_throttle(&s->log); /* likewise */
     }
+    oc_replaced_tick(&s->log);
 }
 
 void oc_objects_prepare(struct oc_objects *s) {

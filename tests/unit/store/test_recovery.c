@@ -78,6 +78,7 @@ static void test_torn_tail(void **state) {
 
     (void)state;
     rig_init(&r);
+    r.cfg.keep_outdated = true; /* to see what the damage itself costs */
     rig_open(&r);
     put_keys(&r, 0, KEYS);
     rig_close(&r, false);
@@ -119,6 +120,7 @@ static void test_flipped_bytes_in_a_segment(void **state) {
 
     (void)state;
     rig_init(&r);
+    r.cfg.keep_outdated = true; /* to see what the damage itself costs */
     rig_open(&r);
     put_keys(&r, 0, KEYS);
     rig_close(&r, false);
