@@ -20,6 +20,7 @@ from orbitkv._identity.file_digests import file_digest
 from orbitkv._identity.model import (
     Settings,
     fields_of,
+    identify_weights,
     model_digest,
     portable,
     portable_config,
@@ -88,7 +89,7 @@ def test_only_changed_settings_that_matter_enter_an_identity():
 
 
 def entry_for(name, value, **files):
-    settings = Settings(paths="scales", weights="experts", always="experts scales serde")
+    settings = Settings(paths="scales experts", always="experts scales serde")
     return settings.changed([(name, value, None)], files=NamedFiles(**files))[name]
 
 
@@ -131,13 +132,16 @@ def test_a_named_folder_is_read_through_its_links(tmp_path):
     assert entry_for("experts", tmp_path / "named") != first
 
 
-def test_a_fingerprint_stands_for_weights_but_not_for_other_files(tmp_path):
-    released = hashlib.sha256(b'"owner/adapter"').hexdigest()[:32]
-    assert entry_for("experts", "owner/adapter", has_fingerprint=True) == released
-    path = folder_with(tmp_path, {"file": b"1"}) / "file"
-    first = entry_for("scales", path, has_fingerprint=True)
-    path.write_bytes(b"2")
-    assert entry_for("scales", path, has_fingerprint=True) != first
+def test_a_fingerprint_separates_weights_but_never_joins_them(caplog):
+    def unknown():
+        raise orbitkv.Error("they are in a bucket")
+
+    assert identify_weights("m", None, unknown, lambda: "old") == "old"
+    pairs = [(name, contents) for name in (None, "a", "b") for contents in ("old", "new")]
+    assert len({identify_weights("m", name, contents.strip) for name, contents in pairs}) == 6
+    assert not caplog.text
+    assert len({identify_weights("m", "a", unknown) for _ in "12"}) == 2
+    assert "keeps its blocks to itself: they are in a bucket" in caplog.text
 
 
 @pytest.mark.parametrize("text", ["fp8", ".", "", pytest.param("x" * 5000, id="long")])
@@ -226,12 +230,12 @@ def test_unused_weight_files_are_logged_and_stay_in_the_identity(tmp_path, caplo
     caplog.set_level(logging.INFO)
     index = b'{"weight_map": {"a": "a.safetensors"}}'
     folder_with(tmp_path, {"a.safetensors": b"1", "model.safetensors.index.json": index})
-    lean = model_digest(str(tmp_path), None, None, None)
+    lean = model_digest(str(tmp_path), None, None)
     folder_with(tmp_path, {"original/b.pth": b"2"})
-    assert model_digest(str(tmp_path), None, None, None, originals=False) == lean
+    assert model_digest(str(tmp_path), None, None, originals=False) == lean
     assert not caplog.text
     folder_with(tmp_path, {"old-1-of-2.safetensors": b"3", "old-2-of-2.safetensors": b"4"})
-    assert model_digest(str(tmp_path), None, None, None) != lean
+    assert model_digest(str(tmp_path), None, None) != lean
     assert "checkpoint: 'old-*-of-2.safetensors', 'original/b.pth'." in caplog.text
 
 
@@ -313,7 +317,7 @@ def deployed(tmp_path):
     (tmp_path / "v1/model/b.bin").symlink_to("../../blob")
     (tmp_path / "current").symlink_to(tmp_path / "v1")
     start_ns = now_ns(tmp_path)
-    return lambda: model_digest(str(tmp_path / "current/model"), None, None, None, start_ns)
+    return lambda: model_digest(str(tmp_path / "current/model"), None, None, start_ns)
 
 
 @pytest.mark.parametrize("rollout", ROLLOUTS)

@@ -9,6 +9,8 @@ import inspect
 from collections.abc import Iterator
 from typing import Any
 
+_RESUMABLE = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+
 
 def _variables() -> Iterator[tuple[str, Any]]:
     """The names and values in all calling frames, from the innermost outwards."""
@@ -29,3 +31,15 @@ def from_caller(class_name: str) -> Any:
         if any(base.__name__ == class_name for base in type(value).__mro__):
             return value
     return None
+
+
+def outermost_call(*packages: str) -> object:
+    """Stands for the call by which other code has entered these packages. Compare it with `is`."""
+    frame = inspect.currentframe()
+    while frame and frame.f_back:
+        if frame.f_back.f_globals.get("__name__", "").partition(".")[0] not in packages:
+            break
+        frame = frame.f_back
+    if frame is None or frame.f_code.co_flags & _RESUMABLE:
+        return object()  # The other code can run while such a call is suspended.
+    return frame

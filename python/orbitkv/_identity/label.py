@@ -7,17 +7,9 @@ import hashlib
 import json
 import re
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
 
 from .._client.cache import Cache, Namespace
 from .._client.native import MAX_DETAILS_BYTES, MAX_MODEL_BYTES
-
-
-class HeldWeights(NamedTuple):
-    """What an engine with a fingerprint had in memory at its start."""
-
-    form: str  # a digest of its ranks and tensors; only checksums of one form can be compared
-    checksum: str
 
 
 @dataclasses.dataclass
@@ -25,14 +17,12 @@ class Label:
     model: object = ""
     # The digest of each weight file, by its path in the model's folder.
     files: dict[str, str] = dataclasses.field(default_factory=dict)
-    held: HeldWeights | None = None  # in place of the files, which a fingerprint leaves unread
 
     def open(self, cache: Cache, identity: str, block_bytes: int | Sequence[int]) -> Namespace:
         """No label is refused. Of a long name it keeps the end, which tells paths apart."""
         name = str(self.model).replace("\0", "").encode(errors="replace")[-MAX_MODEL_BYTES:]
         model = name.decode(errors="ignore")
-        details = json.dumps({"held": self.held}) if self.held else _details(self.files)
-        return cache.namespace(identity, block_bytes, model=model, details=details)
+        return cache.namespace(identity, block_bytes, model=model, details=_details(self.files))
 
 
 def without_shard_number(name: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import enum
 import hashlib
@@ -10,7 +9,7 @@ import json
 import logging
 import os
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -66,14 +65,12 @@ class Settings:
     `covered` and `irrelevant` settings never enter the identity. The others, and those that are not
     listed, enter it when they differ from their defaults, so that most identities have none.
 
-    A file that a setting names enters by its contents. `paths` and `weights` are not kinds. They
-    list the settings that are known to be paths, for which a folder and a missing file are noticed
-    too. A fingerprint stands for those of `weights`.
+    A file that a setting names enters by its contents. `paths` is not a kind. It lists the
+    settings that are known to be paths, for which a folder and a missing file are noticed too.
     """
 
-    def __init__(self, *, paths: str = "", weights: str = "", **names: str) -> None:
-        self.weights = set(weights.split())
-        self.paths = self.weights | set(paths.split())
+    def __init__(self, *, paths: str = "", **names: str) -> None:
+        self.paths = set(paths.split())
         self.kinds = {name: kind for kind, text in names.items() for name in text.split()}
 
     def matters(self, name: str, conditions: Collection[str] = ()) -> bool:
@@ -94,8 +91,6 @@ class Settings:
         }
 
     def _describe(self, name: str, value: Any, files: NamedFiles) -> object:
-        if name in self.weights and value:
-            return files.weights_at(value)
         if name in self.paths and value:
             return files.contents_of(value)
         return files.replace_paths(value)
@@ -154,33 +149,28 @@ def model_digest(
     model: str,
     revision: str | None,
     download_dir: str | None,
-    other_format: str | None,
     loaded_after_ns: int | None = None,
     originals: bool = True,
     label: Label | None = None,
 ) -> str:
     """The digest of a folder or of a downloaded Hugging Face model.
 
-    `other_format` names the engine's load format if that does not read the model's weight files.
     `loaded_after_ns` is a wall-clock time before the engine began to load them. If they may have
     changed since, this warns and returns a random name, so that the engine shares nothing.
     Without `originals` it leaves out the folder "original", which engines do not download or load.
     `label` gets the list of files.
     """
-    with asking_for_a_fingerprint(model):
-        if other_format:
-            raise Error(f"they are loaded from elsewhere (load format '{other_format}')")
-        folder = model_folder(model, revision, download_dir)
-        files = weight_files(folder)
-        if not originals:
-            files = [file for file in files if folder / "original" not in file.parents] or files
-        _log_unused(folder, files)
-        contents = _digest_of(folder, files, label)
-        if os.path.isdir(model):
-            sources = _sources_of_folder(folder)
-        else:
-            sources = _sources_of_snapshot(folder, revision)
-        return _unless_changed(contents, sources, loaded_after_ns)
+    folder = model_folder(model, revision, download_dir)
+    files = weight_files(folder)
+    if not originals:
+        files = [file for file in files if folder / "original" not in file.parents] or files
+    _log_unused(folder, files)
+    contents = _digest_of(folder, files, label)
+    if os.path.isdir(model):
+        sources = _sources_of_folder(folder)
+    else:
+        sources = _sources_of_snapshot(folder, revision)
+    return _unless_changed(contents, sources, loaded_after_ns)
 
 
 def digest_of_files(files: list[Path], loaded_after_ns: int, label: Label | None) -> str:
@@ -191,15 +181,28 @@ def digest_of_files(files: list[Path], loaded_after_ns: int, label: Label | None
     return _unless_changed(contents, [*files, *folders], loaded_after_ns)
 
 
-@contextlib.contextmanager
-def asking_for_a_fingerprint(model: str) -> Iterator[None]:
-    try:
-        yield
-    except (Error, OSError, ValueError) as error:
-        raise Error(
-            f"cannot identify the weights of {model}: {error} "
-            "(set orbitkv.model_fingerprint to a name that changes whenever they do)"
-        ) from None
+def identify_weights(model: str, fingerprint: str | None, *ways: Callable[[], str]) -> str:
+    """The result of the first way that does not raise. Without one, no other engine matches it.
+
+    A fingerprint only separates engines, because nothing makes a user change it with the weights.
+    """
+    reasons = []
+    for way in ways:
+        try:
+            return with_fingerprint(way(), fingerprint)
+        except (Error, OSError, ValueError) as error:
+            reasons.append(str(error))
+    logging.getLogger("orbitkv").warning(
+        "OrbitKV cannot confirm that other engines have the same weights of %s, so this engine "
+        "keeps its blocks to itself: %s (load them from local files)",
+        model,
+        "; ".join(reasons),
+    )
+    return f"unknown {os.urandom(16).hex()}"
+
+
+def with_fingerprint(contents: str, fingerprint: str | None) -> str:
+    return f"{fingerprint} {contents}" if fingerprint else contents
 
 
 def _unless_changed(contents: str, sources: list[Path], loaded_after_ns: int | None) -> str:

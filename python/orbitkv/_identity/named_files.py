@@ -20,7 +20,6 @@ from .file_digests import file_digest
 class NamedFiles:
     # A wall-clock time before the engine began to read the files, if one is known.
     read_after_ns: int | None = None
-    has_fingerprint: bool = False
 
     def contents_of(self, name: str) -> object:
         """Describes a file or folder. If what the engine read is unknown, nothing matches this."""
@@ -40,10 +39,6 @@ class NamedFiles:
         except OSError as error:
             return _unknown(name, f"cannot be read ({error.strerror})")
         return {"contents": contents}
-
-    def weights_at(self, name: str) -> object:
-        """A fingerprint stands for all weights, also for those that are named by a hub's id."""
-        return name if self.has_fingerprint else self.contents_of(name)
 
     def replace_paths(self, value: Any) -> Any:
         """Replaces each text within a JSON value that is the path of a regular file."""

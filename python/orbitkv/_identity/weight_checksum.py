@@ -9,8 +9,9 @@ from __future__ import annotations
 import functools
 import hashlib
 import logging
+import re
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -18,6 +19,9 @@ import torch
 # The temporary memory is 16 bytes for each of these 32-bit words.
 _CHUNK_WORDS = 1 << 20
 _SLOW_S = 10
+# A layer's attributes that hold no weights, or only those that state_checksum() covers.
+_NO_WEIGHTS = re.compile("kv_cache|workspace|scratch|^_parameters$|^_modules$|hooks|vllm_config")
+_MAX_DEPTH = 8
 
 
 class _Adder:
@@ -44,10 +48,23 @@ def state_checksum(models: Iterable[Any]) -> bytes:
     return _checksum(entry for model in models for entry in _state(model))
 
 
-def tensors_digest(models: Iterable[Any]) -> str:
-    """Of the names, types and shapes of what checksum() covers."""
-    described = [(name, each.dtype, each.shape, each.stride()) for name, each in _weights(models)]
-    return hashlib.sha256(repr(described).encode()).hexdigest()
+def tensor_checksum(tensor: Any) -> bytes:
+    return _checksum(plain_tensors("", tensor))
+
+
+def quantized_checksum(models: Sequence[Any]) -> bytes:
+    """Covers what the kernels of quantized layers keep outside the model's state too.
+
+    A scratch tensor that is not recognized gives equal weights different checksums, which is safe.
+    """
+    sha256 = hashlib.sha256(state_checksum(models))
+    for model in models:
+        for name, module in model.named_modules():
+            if _is_quantized(module):
+                numbers = [item for item in vars(module).items() if type(item[1]) is float]
+                sha256.update(repr(sorted(numbers)).encode())
+                sha256.update(_checksum(_reachable(name, vars(module), set())))
+    return sha256.digest()
 
 
 def _checksum(tensors: Iterable[tuple[str, Any]]) -> bytes:
@@ -55,7 +72,8 @@ def _checksum(tensors: Iterable[tuple[str, Any]]) -> bytes:
     adders: dict[Any, _Adder] = {}
     log_at_s = time.monotonic() + _SLOW_S
     with torch.inference_mode():
-        for name, tensor in tensors:
+        for name, holder in tensors:
+            tensor = holder.data
             sha256.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
             if tensor.numel() == 0 or tensor.is_meta:
                 continue
@@ -80,21 +98,27 @@ def _log_slow(name: str, tensor: Any) -> None:
     )
 
 
-def hidden_weight(models: Iterable[Any]) -> str | None:
-    """The name of a weight that state_checksum() may miss.
+def hidden_weight(models: Iterable[Any], quantized: bool = False) -> str | None:
+    """The name of a weight that state_checksum() may miss, or else quantized_checksum().
 
     This is stricter than covers_all_weights(), because no file stands behind such a checksum.
     """
     for model in models:
         addresses = set()
         for name, parameter in model.named_parameters():
-            for _, tensor in _plain_tensors(name, parameter):
+            for _, tensor in plain_tensors(name, parameter):
+                # A quantized layer has empty indices or zero points if its format needs none.
+                if tensor.numel() == 0 and quantized and not name.endswith(("weight", "packed")):
+                    continue
                 # Offloaded layers take turns in one buffer.
                 if tensor.numel() == 0 or tensor.data_ptr() in addresses:
                     return str(name)
                 addresses.add(tensor.data_ptr())
         for name, module in model.named_modules():
-            if _has_unregistered_weights(module):
+            if quantized and _is_quantized(module):
+                if not all(any(_reachable("", each, set())) for each in _weight_attributes(module)):
+                    return str(name)
+            elif next(module.parameters(), None) is None and _weight_attributes(module):
                 return str(name)
         for name, tensor in _state(model):
             if tensor.is_meta:
@@ -102,14 +126,35 @@ def hidden_weight(models: Iterable[Any]) -> str | None:
     return None
 
 
-def _has_unregistered_weights(module: Any) -> bool:
-    """Some layers replace all their parameters with a kernel's own form of them."""
-    if next(module.parameters(), None) is not None:
-        return False
-    return any(
-        name.endswith(("weight", "weights")) and not isinstance(value, (int, float, type(None)))
+def _weight_attributes(module: Any) -> list[Any]:
+    """Some layers replace their parameters with a kernel's own form of them."""
+    return [
+        value
         for name, value in vars(module).items()
-    )
+        if name.endswith(("weight", "weights")) and not isinstance(value, (int, float, type(None)))
+    ]
+
+
+def _is_quantized(module: Any) -> bool:
+    """vLLM and SGLang give every such layer this attribute."""
+    method = getattr(module, "quant_method", None)
+    return method is not None and not type(method).__name__.startswith("Unquantized")
+
+
+def _reachable(name: str, value: Any, seen: set[int], depth: int = 0) -> Iterator[tuple[str, Any]]:
+    """The tensors in an object. Other layers are left out."""
+    if isinstance(value, torch.Tensor):
+        yield from plain_tensors(name, value)
+        return
+    if id(value) in seen or depth == _MAX_DEPTH or callable(value):
+        return
+    seen.add(id(value))
+    entries = value if isinstance(value, dict) else getattr(value, "__dict__", {})
+    if isinstance(value, (list, tuple)):
+        entries = dict(enumerate(value))
+    for key, entry in entries.items():
+        if not _NO_WEIGHTS.search(str(key)):
+            yield from _reachable(f"{name}.{key}", entry, seen, depth + 1)
 
 
 def covers_all_weights(models: Iterable[Any]) -> bool:
@@ -127,7 +172,7 @@ def _weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:
             (name, buffer) for name, buffer in model.named_buffers() if name.endswith("scale")
         ]
         for name, tensor in (*model.named_parameters(), *scales):
-            yield from _plain_tensors(name, tensor)
+            yield from plain_tensors(name, tensor)
 
 
 def _state(model: Any) -> Iterator[tuple[str, Any]]:
@@ -135,19 +180,19 @@ def _state(model: Any) -> Iterator[tuple[str, Any]]:
     for prefix, module in model.named_modules():
         for name, buffer in module.named_buffers(recurse=False):
             if name not in module._non_persistent_buffers_set:
-                yield from _plain_tensors(f"{prefix}.{name}", buffer)
+                yield from plain_tensors(f"{prefix}.{name}", buffer)
 
 
-def _plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:
+def plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:
     """Some quantized and shared parameters keep their bytes in inner tensors."""
     if hasattr(tensor, "partitions"):
         for index, part in tensor.partitions.items():
-            yield from _plain_tensors(f"{name}.{index}", part)
+            yield from plain_tensors(f"{name}.{index}", part)
     elif hasattr(tensor, "__tensor_flatten__"):
         for attribute in tensor.__tensor_flatten__()[0]:
-            yield from _plain_tensors(f"{name}.{attribute}", getattr(tensor, attribute))
+            yield from plain_tensors(f"{name}.{attribute}", getattr(tensor, attribute))
     else:
-        yield name, tensor.data
+        yield name, tensor
 
 
 def _chunks(tensor: Any) -> Iterator[Any]:

@@ -1,4 +1,4 @@
-"""Finds the engines that have one model but share no blocks, or one fingerprint for two models."""
+"""Finds the engines that have one model but share no blocks."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
-from .._identity.label import HeldWeights
 from ._manager import Failure, Manager
 
 _MAX_DIFFERENCES = 8
@@ -35,7 +34,6 @@ class _Engine(NamedTuple):
     settings: dict[str, str]
     model: str
     files: dict[str, str]  # a digest of each weight file, if it has reported them
-    held: HeldWeights | None
 
 
 def differences(manager: Manager, status: dict[str, Any]) -> list[str]:
@@ -46,27 +44,8 @@ def differences(manager: Manager, status: dict[str, Any]) -> list[str]:
         managers.setdefault(member["node_id"], manager.peer(member))
     with ThreadPoolExecutor(32) as pool:
         engines = list(itertools.chain(*pool.map(_engines, managers, managers.values())))
-    sentences = itertools.chain(
-        _other_weights(engines), _other_settings(engines), _other_files(engines)
-    )
+    sentences = itertools.chain(_other_settings(engines), _other_files(engines))
     return list(itertools.islice(sentences, _MAX_DIFFERENCES))
-
-
-def _other_weights(engines: list[_Engine]) -> Iterator[str]:
-    groups: dict[tuple[str, str, str], dict[str, _Engine]] = {}
-    for engine in engines:
-        if engine.held:
-            key = engine.settings["weights"], engine.settings["tenant"], engine.held.form
-            groups.setdefault(key, {}).setdefault(engine.held.checksum, engine)
-    for (fingerprint, _, _), by_checksum in groups.items():
-        first, *others = by_checksum.values()
-        for other in others:
-            yield (
-                f"{first.name} and {other.name} hold different weights under the fingerprint "
-                f"{fingerprint[:_SHOWN_CHARACTERS]!r}, and may load wrong blocks (unless only "
-                "their kernels differ, give each its own orbitkv.model_fingerprint or none, and "
-                "run `orbitkv drop`)"
-            )
 
 
 def _other_settings(engines: list[_Engine]) -> Iterator[str]:
@@ -112,14 +91,11 @@ def _engines(node: str, manager: Manager) -> list[_Engine]:
         try:
             settings = _settings({**json.loads(row["identity"]), "tenant": row["tenant"]})
             details = json.loads(row.get("details", "{}"))
-            held = HeldWeights(*map(str, details["held"])) if "held" in details else None
             listed = details.get("files", {})
             files = {name: str(contents) for name, contents in listed.items()}
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             continue  # The identity is not an adapter's.
-        engines.append(
-            _Engine(f"{row['id']} on {node}", settings, row.get("model", ""), files, held)
-        )
+        engines.append(_Engine(f"{row['id']} on {node}", settings, row.get("model", ""), files))
     return engines
 
 

@@ -2,7 +2,8 @@
 
 LMCache passes a plug-in only its adapter_params, but the adapter's serde and the server's blend
 settings change the bytes of a chunk too. So both configurations are found in the callers' frames.
-Passing them to the plug-in's constructor would replace this file.
+So are a chunk's shapes and data types, in each lookup. Passing all these to the plug-in would
+replace this file.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import pkgutil
 import traceback
 from typing import Any
 
-from .._adapter.frames import from_caller
+from .._adapter.frames import from_caller, of_callers
 from .._identity.model import fields_of
 
 _ADAPTER_CONFIG = "NativePluginL2AdapterConfig"
@@ -39,6 +40,16 @@ def settings_of_caller() -> list[tuple[str, Any, Any]]:
         for name, value in vars(adapter).items():
             settings.append((name, value, getattr(type(adapter), name, None)))
     return settings
+
+
+def tensors_of_lookup() -> list[tuple[tuple[int, ...], str]]:
+    """The shape and the data type of each tensor in a chunk. Empty if LMCache is not the caller."""
+    layouts: dict[int, Any] = next(iter(of_callers("group_layout_descs")), {})
+    return [
+        (tuple(shape), str(dtype))
+        for layout in layouts.values()
+        for shape, dtype in zip(layout.shapes, layout.dtypes, strict=True)
+    ]
 
 
 def _is_called_by_lmcache() -> bool:

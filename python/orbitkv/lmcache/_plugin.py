@@ -15,13 +15,14 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from .._adapter.options import Options
-from .._adapter.store import Jobs, Lane, Store, view_at
+from .._adapter.store import Jobs, Lane, Store, or_else, view_at
 from .._client.buffers import region_of
 from .._client.chains import Chain
 from .._client.errors import InvalidArgumentError
 from .._client.layout import Layout, Piece
 from .._identity.model import Settings
-from ._internals import HiddenSettingsError, settings_of_caller
+from ._internals import HiddenSettingsError, settings_of_caller, tensors_of_lookup
+from ._layouts import Layouts
 from ._sizes import RECORD_BYTES, ChunkSizes, Family
 
 _MAX_GAP = 4
@@ -105,7 +106,7 @@ class OrbitKVPlugin:
         if not options.model_fingerprint:
             raise InvalidArgumentError(
                 "LMCache's keys name only the model: set orbitkv.model_fingerprint to a name that "
-                "changes with the weights, the KV data type, and the engine's version and kernels"
+                "changes with the weights, and with the engine's version and kernels"
             )
         identity: dict[str, object] = {
             "engine": f"lmcache {_version()}",
@@ -129,6 +130,7 @@ class OrbitKVPlugin:
             self._cache, options, {**identity, "holds": "sizes"}, RECORD_BYTES
         )
         self._sizes = ChunkSizes(self._size_blocks)
+        self._layouts = Layouts()
         self._parents: collections.OrderedDict[bytes, bytes] = collections.OrderedDict()
         self._ids = itertools.count(1)
         self._ready, self._signal = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
@@ -141,13 +143,14 @@ class OrbitKVPlugin:
         return self._ready
 
     def submit_batch_exists(self, keys: Sequence[str]) -> int:
-        return self._submit("lookup", keys, lambda: self._exists(keys))
+        self._layouts.note(keys, or_else(tensors_of_lookup, []))
+        return self._submit("lookup", keys, self._exists)
 
     def submit_batch_get(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
-        return self._submit("load", keys, lambda: self._get(keys, views))
+        return self._submit("load", keys, lambda names: self._get(names, views))
 
     def submit_batch_set(self, keys: Sequence[str], views: Sequence[memoryview]) -> int:
-        return self._submit("store", keys, lambda: self._set(keys, views))
+        return self._submit("store", keys, lambda names: self._set(names, views))
 
     def drain_completions(self) -> list[_Completion]:
         with self._lock:
@@ -171,13 +174,17 @@ class OrbitKVPlugin:
                 os.write(self._signal, b"x")
                 self._signalled = True
 
-    def _submit(self, lane: Lane, keys: Sequence[str], call: Callable[[], list[bool]]) -> int:
-        job = next(self._ids)
+    def _submit(
+        self, lane: Lane, keys: Sequence[str], call: Callable[[list[str]], list[bool]]
+    ) -> int:
+        job, names = next(self._ids), self._layouts.complete(keys)
 
         def run() -> _Completion:
             results = [False] * len(keys)
+            if names is None:  # The log has said why, and LMCache would repeat an error.
+                return job, True, "", results
             if self._off_reason is None:
-                results = call()
+                results = call(names)
             if lane == "store" and not all(results):
                 error = self._off_reason or "the manager is unavailable or has no room"
                 return job, False, error, results

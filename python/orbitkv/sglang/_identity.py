@@ -6,9 +6,10 @@ most engines do not need is left out for them, so that their stored pages stay v
 
 from __future__ import annotations
 
+import functools
 import importlib.metadata
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +19,12 @@ from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 
 from .._adapter.options import Options
+from .._client.errors import Error
 from .._identity.checkpoints import other_checkpoint
 from .._identity.label import Label
 from .._identity.model import (
     digest,
+    identify_weights,
     model_digest,
     model_folder,
     portable_config,
@@ -31,6 +34,7 @@ from .._identity.named_files import NamedFiles
 from .._portable.format import EXACT
 from ._device import DevicePool
 from ._settings import ARGUMENTS, ENVIRONMENT
+from ._weights import WEIGHTS
 
 # Formats that read nothing but the weight files of the model's folder.
 _FILE_FORMATS = ("auto", "safetensors", "fastsafetensors", "mistral", "pt")
@@ -45,7 +49,7 @@ def engine_identity(
     weights = _weights(
         model.model_path, model.revision, model.load_format, options, loaded_after_ns, options.label
     )
-    files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
+    files = NamedFiles(loaded_after_ns)
     scales = model.quantization_param_path
     settings = portable_config(runtime_context.process_model_config().hf_config.to_dict())
     # The pool holds all 8-bit types as uint8. The real one ends the model's name.
@@ -76,12 +80,9 @@ def engine_identity(
     return identity
 
 
-def settings_with_pools(
-    identity: dict[str, Any], options: Options, loaded_after_ns: int | None
-) -> dict[str, str]:
+def settings_with_pools(identity: dict[str, Any], loaded_after_ns: int | None) -> dict[str, str]:
     """The settings of engine_identity(), and those that matter only with several pools."""
-    files = NamedFiles(loaded_after_ns, bool(options.model_fingerprint))
-    return _changed_settings(files, identity.get("settings", {}), "pools")
+    return _changed_settings(NamedFiles(loaded_after_ns), identity.get("settings", {}), "pools")
 
 
 def pool_identity(config: Any, name: str, pool: Any, settings: dict[str, str]) -> dict[str, object]:
@@ -137,14 +138,30 @@ def _weights(
     loaded_after_ns: int | None,
     label: Label | None = None,
 ) -> str:
-    if options.model_fingerprint:
-        fingerprint: str = options.model_fingerprint
-        return fingerprint
-    other_format = None if load_format in _FILE_FORMATS else load_format
-    downloads, originals = runtime_context.get_model().download_dir, options.share == EXACT
-    contents = model_digest(
-        path, revision, downloads, other_format, loaded_after_ns, originals, label
+    """An engine with a fingerprint spares itself the hash of the files where that loses nothing."""
+    in_files = functools.partial(
+        _in_files, path, revision, load_format, options, loaded_after_ns, label
     )
+    ways: list[Callable[[], str]] = [in_files, WEIGHTS.identify_by_memory]
+    if options.model_fingerprint and options.share == EXACT and WEIGHTS.has_plain_weights():
+        ways.reverse()
+    return identify_weights(path, options.model_fingerprint, *ways)
+
+
+def _in_files(
+    path: str,
+    revision: str | None,
+    load_format: str,
+    options: Options,
+    loaded_after_ns: int | None,
+    label: Label | None,
+) -> str:
+    if load_format not in _FILE_FORMATS:
+        raise Error(f"they are loaded from elsewhere (load format '{load_format}')")
+    if runtime_context.get_model().weight_cache_mode != "off":
+        raise Error("a weight cache daemon has read the model's files at an unknown time")
+    downloads, originals = runtime_context.get_model().download_dir, options.share == EXACT
+    contents = model_digest(path, revision, downloads, loaded_after_ns, originals, label)
     if load_format not in ("mistral", "pt"):  # The others read the same files.
         return contents
     checkpoint = other_checkpoint(model_folder(path, revision, downloads), load_format, "hf")

@@ -214,7 +214,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
         identity = self._identify(self.pools[FIRST_POOL])
         settings = None
         if len(self.pools) > 1:
-            settings = settings_with_pools(identity, self._options, WEIGHTS.loaded_after_ns)
+            settings = settings_with_pools(identity, WEIGHTS.loaded_after_ns)
         for name, pool in self.pools.items():
             own = dict(identity)
             if settings is not None:

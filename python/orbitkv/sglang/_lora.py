@@ -14,7 +14,6 @@ import torch
 from sglang.srt import runtime_context
 
 from .._adapter.store import or_else
-from .._client.errors import Error
 from .._identity.model import digest, portable
 from ._internals.scheduler import SchedulerView, from_control_group
 from ._weights import WEIGHTS
@@ -30,19 +29,20 @@ class AdapterKeys:
         self._content_ids: dict[str, str] = {}  # By SGLang's id.
         self._covers_startup_adapters = False
 
-    def attach(self, has_fingerprint: bool) -> list[str]:
+    def attach(self) -> list[str]:
         """Returns the content ids of the startup adapters, which must be equal on all ranks."""
         settings = runtime_context.get_lora()
         if not settings.enable_lora or not settings.lora_paths:
             return []
-        if has_fingerprint or self._covers_startup_adapters:
+        if self._covers_startup_adapters:
             return []
         if WEIGHTS.scheduler is None or WEIGHTS.has_started:
             # The radix tree may hold pages under SGLang's ids already.
-            raise Error(
-                "OrbitKVStorage cannot key the LoRA adapters of --lora-paths in a running engine "
-                "(choose the backend at start-up, or set orbitkv.model_fingerprint)"
+            WEIGHTS.distrust(
+                "the adapters of --lora-paths cannot be keyed by their contents in a running "
+                "engine (choose the backend at start-up)"
             )
+            return []
         manager = WEIGHTS.scheduler.lora_manager()
         self._content_ids = {each: _content_id(manager, each) for each in manager.loras}
         self._covers_startup_adapters = True

@@ -114,6 +114,11 @@ def _restorable_by_all(found: list[_Found], limit: int) -> Any:
     return PoolTransferResult(max(common, default=0), longest, sorted(common))
 
 
+def _is_decode_engine() -> bool:
+    """It builds on the KV of prefill engines, and does not learn which weights those have."""
+    return bool(runtime_context.get_disagg().disaggregation_mode == "decode")
+
+
 class PageCache:
     """The stored pages of one rank, which `config` describes as a HiCacheStorageConfig."""
 
@@ -169,8 +174,7 @@ class PageCache:
         """Returns the engine's identity, and begins to follow its weights and adapters."""
         identity = engine_identity(self._config, first_pool, self._options, WEIGHTS.loaded_after_ns)
         self.page_tokens = first_pool.page_size
-        has_fingerprint = bool(self._options.model_fingerprint)
-        adapters = ADAPTERS.attach(has_fingerprint)
+        adapters = ADAPTERS.attach()
         WEIGHTS.attach([*loaded_files(identity), *adapters], self._options)
         if first_pool.page_size < _MIN_PAGE_TOKENS:
             _logger.warning(
@@ -351,6 +355,8 @@ class PageCache:
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:
         if load:
             WEIGHTS.note_load()
+        elif _is_decode_engine():
+            return [False] * len(keys)
         started_s = time.monotonic()
         done = self._call(lambda: self._guarded_copy(name, keys, slots, load), 0)
         if load:

@@ -14,8 +14,10 @@ Moving a setting to or from the first two kinds changes the identity of the engi
 from .._identity.model import Settings
 
 ARGUMENTS = Settings(
-    paths="dllm_algorithm_config rl_quant_profile",
-    weights="kt_weight_path modelopt_checkpoint_restore_path uno_lora_path",
+    paths="""
+        dllm_algorithm_config kt_weight_path modelopt_checkpoint_restore_path rl_quant_profile
+        uno_lora_path
+    """,
     covered="""
         attention_backend attn_cp_size attn_dp_size context_length dcp_size decode_attention_backend
         decrypted_config_file decrypted_draft_config_file device disable_hybrid_swa_memory

@@ -76,9 +76,7 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
             return
         if len(self._pools) == 1:
             # More settings matter with several pools, so the first one gets a new identity too.
-            self._settings = settings_with_pools(
-                self._identity, self._options, WEIGHTS.loaded_after_ns
-            )
+            self._settings = settings_with_pools(self._identity, WEIGHTS.loaded_after_ns)
             self._open_one_of_several(FIRST_POOL, self.mem_pool_host)
         self._open_one_of_several(name, host_pool)
 

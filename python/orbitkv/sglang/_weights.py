@@ -9,21 +9,27 @@ another, so they have no checksums.
 from __future__ import annotations
 
 import logging
+import os
 import weakref
 from typing import Any
 
 from sglang.srt import runtime_context
 
 from .._adapter.store import Store, or_else
+from .._client.errors import Error
+from .._identity.model import digest
 from .._identity.weight_checksum import checksum, covers_all_weights
+from .._identity.weight_signs import Signs, signs_of, tensors_of
 from .._identity.weights import Checksums, Weights
 from ._internals import release
 from ._internals.registry import check_hooks
 from ._internals.scheduler import SchedulerView, from_all_ranks, from_control_group
+from ._memory import has_second_source, is_plain, loaded_checksum
 from ._mode import report_off
 from ._options import SGLangOptions
 
 _NO_CHECKSUMS = Checksums((), complete=False)
+_ORIGIN_BYTES = 16
 
 _logger = logging.getLogger("orbitkv")
 
@@ -43,8 +49,6 @@ class _Engine:
     def holds_kv(self) -> bool:
         if self.scheduler is None:
             return False
-        if self.scheduler.offloads_decoded_pages():
-            return True  # That has a queue of saves of its own, which a flush does not empty.
         return self.loaded_since_flush or self.scheduler.forward_passes() != self.passes_at_flush
 
 
@@ -64,6 +68,10 @@ class WeightWatcher:
         self._options: SGLangOptions | None = None  # Those of the latest backend or linker.
         self._loaded_files: object = None  # None until a backend is attached.
         self._can_compare = False  # Whether all ranks can exchange their checksums.
+        # If the identity does not name all weights, every key has the ranks' first checksums.
+        self._needs_origin = False
+        self._origin = b""
+        self._own_state: bytes | Signs | None = None  # this rank's checksum, or else its signs
         # These two take effect when the weights are next complete.
         self._pending_version: str | None = None
         self._pending_clear = False
@@ -88,19 +96,50 @@ class WeightWatcher:
         self._publish()
         return False
 
+    def has_plain_weights(self) -> bool:
+        return self.scheduler is not None and is_plain(self.scheduler.target_models())
+
+    def identify_by_memory(self) -> str:
+        """Returns an entry for the identity. The checksums follow when all ranks have started."""
+        if not self._origin and not self._can_still_gather():
+            raise Error(
+                "the ranks compare checksums only at start-up, and not with elastic expert "
+                "parallelism"
+            )
+        self._needs_origin = True
+        return "in memory"
+
+    def _can_still_gather(self) -> bool:
+        if self.scheduler is None or self.has_started:
+            return False
+        return not runtime_context.get_exec().moe.elastic_ep_backend
+
     def attach(self, loaded_files: object, options: SGLangOptions) -> None:
         """`loaded_files` is the part of the identity that must be equal on all ranks."""
         is_first = self._loaded_files is None
         self._loaded_files, self._options = loaded_files, options
         if is_first:
             self.after_request()  # A running engine may have changed its weights already.
-        if runtime_context.get_model().weight_cache_mode != "off" and not options.model_fingerprint:
-            self._distrust("a weight cache daemon has read the model's files at an unknown time")
+        if (
+            self.scheduler
+            and not self._origin
+            and has_second_source(self.scheduler.target_models())
+        ):
+            if self._can_still_gather():
+                self._needs_origin = True
+            else:
+                self.distrust("the model has loaded weights from a second folder or repository")
         self._publish()
+
+    def distrust(self, reason: str) -> None:
+        """The identity may not name what was loaded."""
+        if self._weights.is_original:
+            _logger.warning("%s, so this engine keeps its pages to itself", reason)
+            self._weights.make_private()
 
     def add(self, store: Store) -> None:
         self._stores.add(store)
-        store.use_suffix(self._weights.suffix)
+        store.use_suffix(self._origin + self._weights.suffix)
 
     def note_load(self) -> None:
         """Call it before reading off_reason, so that a load during an update counts as older KV."""
@@ -136,9 +175,13 @@ class WeightWatcher:
         if runtime_context.get_exec().moe.elastic_ep_backend:
             return  # A rank can start while the others are serving, so it must not wait for them.
 
-        ranks = from_all_ranks((self._weights.is_named, self._loaded_files))
-        if any(rank != ranks[0] for rank in ranks):
-            self._distrust("the ranks may have loaded different files")
+        own = self._weights.is_named, self._loaded_files, self._needs_origin
+        ranks, loaded = zip(*from_all_ranks((own, self._loaded_checksum())), strict=True)
+        # Only the stage that has a vision tower knows of its source.
+        if any(rank[:2] != own[:2] for rank in ranks):
+            self.distrust("the ranks may have loaded different files")
+        if any(needs_origin for *_, needs_origin in ranks):
+            self._note_origin([each for rank, each in zip(ranks, loaded, strict=True) if rank[2]])
         self.controls_all_ranks = len(from_control_group(None)) == len(ranks)
         # The checksums travel in the control group, and do not cover LoRA adapters.
         self._can_compare = self.controls_all_ranks and not runtime_context.get_lora().enable_lora
@@ -150,6 +193,18 @@ class WeightWatcher:
         if not is_trusted:
             self._weights.make_private()
         self._publish()
+
+    def _loaded_checksum(self) -> bytes | None:
+        assert self.scheduler is not None
+        return loaded_checksum(self.scheduler.models()) if self._needs_origin else None
+
+    def _note_origin(self, checksums: list[bytes | None]) -> None:
+        if None in checksums:
+            self.distrust("neither their files nor a checksum in memory cover all weights")
+            self._origin = os.urandom(_ORIGIN_BYTES)  # A version must not share either.
+        else:
+            self._origin = bytes.fromhex(digest(checksums))[:_ORIGIN_BYTES]
+            _logger.info("the weights in memory have the checksum %s", self._origin.hex())
 
     def before_write(self) -> None:
         if not self._weights.is_updating:
@@ -196,9 +251,21 @@ class WeightWatcher:
         self._engine.passes_at_flush = scheduler.forward_passes()
         self._engine.loaded_since_flush = False
         self._weights.verify()
+        if self._has_unreported_write(scheduler):
+            self.before_write()
         self._publish()
 
     # Helpers.
+
+    def _has_unreported_write(self, scheduler: SchedulerView) -> bool:
+        """Each rank looks on its own, because they need not flush in the same step."""
+        if self._own_state is None or self._weights.is_updating or not self._weights.is_verified:
+            return False
+        if runtime_context.get_exec().moe.enable_eplb:
+            return False  # It moves experts between the ranks, which changes no page.
+        if isinstance(self._own_state, Signs):
+            return signs_of(tensors_of(scheduler.models())) != self._own_state
+        return or_else(lambda: _full_checksum(scheduler.models()), None) != self._own_state
 
     def _verify(self) -> None:
         """The weights are complete, so their checksums decide the keys."""
@@ -224,9 +291,14 @@ class WeightWatcher:
     def _exchange(self) -> tuple[Checksums, str | None]:
         """The checksums of all ranks, and the pending version unless they disagree on it."""
         scheduler = self._engine.scheduler
-        if scheduler is None or not self._can_compare:
+        if scheduler is None:
             return _NO_CHECKSUMS, self._pending_version
-        own = or_else(lambda: _full_checksum(scheduler.models()), None)
+        own = None
+        if self._can_compare:
+            own = or_else(lambda: _full_checksum(scheduler.models()), None)
+        self._own_state = own or or_else(lambda: signs_of(tensors_of(scheduler.models())), None)
+        if not self._can_compare:
+            return _NO_CHECKSUMS, self._pending_version
         checksums, versions = zip(*from_control_group((own, self._pending_version)), strict=True)
         version = self._pending_version
         if len(set(versions)) > 1:
@@ -235,29 +307,18 @@ class WeightWatcher:
             return _NO_CHECKSUMS, version
         return Checksums(checksums, complete=True), version
 
-    def _distrust(self, reason: str) -> None:
-        """The identity may name other files than those that were loaded."""
-        if self._weights.is_original:
-            _logger.warning(
-                "%s, so this engine shares no pages (orbitkv.model_fingerprint can name the "
-                "weights instead)",
-                reason,
-            )
-            self._weights.make_private()
-
     def _why_off(self) -> str | None:
         weights = self._weights
         if self._missing_safeguard is not None:
             return self._missing_safeguard
+        if self._needs_origin and not self._origin:
+            return "the engine has not started"
         if weights.is_updating:
             return "a weight update has begun (end it, and give it a weight version)"
         if not weights.is_verified:
             return "the memory of the weights is released"
         if weights.holds_older_kv:
-            return (
-                "the engine may hold KV of older weights (flush its cache, or restart it if it "
-                "uses decode offloading)"
-            )
+            return "the engine may hold KV of older weights (flush its cache)"
         if not weights.is_named and weights.epoch != self._final_epoch:
             return "the weights may have changed (give them a weight version)"
         return None
@@ -267,7 +328,7 @@ class WeightWatcher:
         reason = self._why_off()
         if reason is None:
             for store in self._stores:
-                store.use_suffix(self._weights.suffix)
+                store.use_suffix(self._origin + self._weights.suffix)
             self.has_private_keys = not self._weights.is_named
         self.off_reason = reason
 

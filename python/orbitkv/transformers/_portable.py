@@ -11,7 +11,8 @@ from typing import Any
 import torch
 
 from .._adapter.options import Options
-from .._identity.model import model_digest, model_folder, portable_config
+from .._client.errors import Error
+from .._identity.model import model_digest, model_folder, portable_config, with_fingerprint
 from .._portable.engines import (
     BLOCK_SIZES,
     check_listed,
@@ -37,7 +38,10 @@ def identity_of(model: Any, options: Options, block_tokens: int) -> dict[str, An
     # The model does not keep its revision. Another one than the default fails the comparison.
     name = model.name_or_path
     stored = stored_config(name, None, None)
-    weights = options.model_fingerprint or model_digest(name, None, None, None, originals=False)
+    try:
+        contents = model_digest(name, None, None, originals=False)
+    except (Error, OSError, ValueError) as error:
+        refuse(ENGINES, f"a model whose files cannot be read: {error}", "load it from a folder")
     _check_weights(model)
     unchanged = portable_config(type(model.config).from_dict(copy.deepcopy(stored)).to_dict())
     overrides = {
@@ -46,7 +50,7 @@ def identity_of(model: Any, options: Options, block_tokens: int) -> dict[str, An
         if entry not in _NO_OVERRIDES and value != unchanged.get(entry)
     }
     return common_identity(
-        weights=weights,
+        weights=with_fingerprint(contents, options.model_fingerprint),
         stored=stored,
         overrides=overrides,
         config=config,

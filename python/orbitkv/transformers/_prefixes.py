@@ -14,9 +14,9 @@ from transformers.cache_utils import DynamicCache, DynamicLayer
 
 from .._adapter.options import Options
 from .._client.buffers import integer
-from .._client.cache import Cache
-from .._client.errors import Error, InvalidArgumentError
-from .._identity.model import digest, portable_config, rope_depends_on_length
+from .._client.cache import Cache, Namespace
+from .._client.errors import Error, InvalidArgumentError, RateLimitedLog
+from .._identity.model import digest, portable_config, rope_depends_on_length, with_fingerprint
 from .._portable.format import (
     BLOCK_TOKENS,
     ENGINES,
@@ -29,14 +29,15 @@ from .._portable.format import (
 )
 from .._portable.tensors import states_in
 from ._portable import identity_of
+from ._state import ModelWatch, State, WatchedCache
 
 
 class PrefixCache:
     """Saves and restores the DynamicCache of one unpadded text sequence, in whole blocks.
 
-    The identity covers the model's weights as they are now, which takes one pass over them. Make a
-    new PrefixCache after changing them. `salt` separates users of the same model, and must name
-    anything else that changes its output, such as the active adapter.
+    The identity covers the model's weights and its active PEFT adapters, and follows them when they
+    change. Each change of the weights takes one pass over them. `salt` separates users of the same
+    model, and must name anything else that changes its output, such as a forward hook.
 
     With `share="engines"`, vLLM and SGLang use the same blocks, and `salt` is their cache salt.
     A block then has 64 tokens by default, and otherwise 128.
@@ -53,11 +54,26 @@ class PrefixCache:
     ) -> None:
         options = Options("transformers", {SHARE: share}, "PrefixCache", modes=(EXACT, ENGINES))
         options.label.model = model.config.name_or_path
-        self._model, self._salt, self._is_portable = model, salt, share == ENGINES
+        self._cache, self._options, self._model, self._salt = cache, options, model, salt
+        self._is_portable = share == ENGINES
         if block_tokens is None:
             block_tokens = BLOCK_TOKENS if self._is_portable else 128
         self._block_tokens = integer(block_tokens, "block_tokens", 1)
-        common = identity_of(model, options, self._block_tokens) if self._is_portable else {}
+        self._common = identity_of(model, options, self._block_tokens) if self._is_portable else {}
+        self._watch, self._log = ModelWatch(model), RateLimitedLog()
+        self._first_state = self._state = self._watch.state()
+        self._has_changed = False
+        self._blocks = self._open(self._state)
+
+    def _follow_model(self) -> None:
+        state = self._watch.state()
+        if state != self._state:
+            blocks = self._open(state)
+            self._blocks.close()
+            self._blocks, self._state, self._has_changed = blocks, state, True
+
+    def _open(self, state: State) -> Namespace:
+        model, options = self._model, self._options
         config = portable_config(model.config.to_dict())
         if rope_depends_on_length(config):
             raise Error("models whose rotary embedding depends on the length are not supported")
@@ -66,49 +82,73 @@ class PrefixCache:
         self._dtype = probe.dtype
         self._shape = (len(self._new_past().layers), 2, heads, self._block_tokens, head_size)
         block_bytes = torch.Size(self._shape).numel() * probe.element_size()
+        # Other engines have the weights of the model's files.
+        self._is_portable = bool(self._common) and state == (self._first_state.weights, "", False)
         if self._is_portable:
             cells = cells_of(range(heads), range(self._shape[0]))
-            form = Form(share, dict.fromkeys(cells, block_bytes // len(cells)))
-            common |= {**form.identity, "scope": options.cache_scope}
-            self._blocks = options.label.open(cache, json.dumps(common), form.slot_bytes)
-            return
+            form = Form(ENGINES, dict.fromkeys(cells, block_bytes // len(cells)))
+            common = {**self._common, **form.identity, "scope": options.cache_scope}
+            return options.label.open(self._cache, json.dumps(common), form.slot_bytes)
         identity = {
             "engine": f"transformers {transformers.__version__}",
-            "weights": _state_digest(model),
+            "weights": with_fingerprint(state.weights, options.model_fingerprint),
+            "adapters": state.adapters,
+            "training": state.is_training,
             "config": digest(config),
             "attention": model.config._attn_implementation,
             "device": model.device.type,
             "dtype": str(self._dtype),
             "shape": self._shape,
-            "salt": digest(salt),
+            "salt": digest(self._salt),
+            "scope": options.cache_scope,
         }
-        self._blocks = options.label.open(cache, json.dumps(identity), block_bytes)
+        return options.label.open(self._cache, json.dumps(identity), block_bytes)
 
     def restore(self, input_ids: Any) -> Any:
         """A DynamicCache with the longest cached prefix. It leaves one token or more to compute."""
+        self._follow_model()
         hashes = self._hashes(_tokens(input_ids)[:-1])
         blocks, halves = self._new_blocks(len(hashes))
         count = self._blocks.restore(hashes, blocks)
-        past = self._new_past()
+        past = WatchedCache(config=self._model.config)
         for layer in range(self._shape[0] if count else 0):
             # From (block, head, token, size) to (1, head, all tokens, size).
             keys, values = (h[:count, layer].transpose(0, 1).flatten(1, 2)[None] for h in halves)
             past.update(keys.to(self._model.device), values.to(self._model.device), layer)
+        past.state, past.is_still = self._state, self._watch.is_still
         return past
 
     def save(self, input_ids: Any, past: Any) -> int:
-        """Saves the whole blocks of `past`, computed from `input_ids`. Returns the tokens saved."""
+        """Saves the whole blocks of `past`, computed from `input_ids`. Returns the tokens saved.
+
+        It saves nothing if other weights or adapters may have computed a part of `past`.
+        """
+        self._follow_model()
         hashes = self._hashes(_tokens(input_ids)[: past.get_seq_length()])
         if not hashes:
             return 0
         if len(past.layers) != self._shape[0] or past.layers[0].keys.shape[0] != 1:
             raise InvalidArgumentError("past must hold one sequence of this model")
+        if not self._is_of_current_state(past):
+            self._log.warn(
+                "PrefixCache saves nothing, because %s (pass the model the result of restore())",
+                "other weights or adapters may have computed these tokens",
+            )
+            return 0
+        if self._blocks.lookup(hashes) == len(hashes):
+            return len(hashes) * self._block_tokens
         blocks, halves = self._new_blocks(len(hashes))
         for index, layer in enumerate(past.layers):
             for half, states in zip(halves, (layer.keys, layer.values), strict=True):
                 whole = states.detach()[0, :, : len(hashes) * self._block_tokens]
                 half[:, index] = whole.unflatten(1, (len(hashes), -1)).transpose(0, 1)
         return self._blocks.save(hashes, blocks) * self._block_tokens
+
+    def _is_of_current_state(self, past: Any) -> bool:
+        if isinstance(past, WatchedCache):
+            return past.state == self._state
+        # An adapter can be switched and back between two calls.
+        return not self._has_changed and not self._state.adapters
 
     def _new_blocks(self, count: int) -> tuple[Any, list[Any]]:
         """Memory for stored blocks, and views of its K and V: (block, layer, head, token, size)."""
@@ -154,11 +194,3 @@ def _tokens(input_ids: Any) -> list[int]:
     if ids.dim() == 0 or ids.numel() != ids.shape[-1]:
         raise InvalidArgumentError(f"input_ids must be one sequence, not {tuple(ids.shape)}")
     return list(ids.flatten().tolist())
-
-
-def _state_digest(model: Any) -> str:
-    sha256 = hashlib.sha256()
-    for name, tensor in model.state_dict().items():
-        sha256.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
-        sha256.update(tensor.cpu().contiguous().flatten().view(torch.uint8).numpy())
-    return sha256.hexdigest()

@@ -26,11 +26,12 @@ from .._identity.weights import UnseenEngine, Weights
 from .._portable.format import ENGINES, EXACT, SHARE
 from ._basic import off
 from ._common.adapters import LoadedAdapters
+from ._common.client_inputs import clean_request, is_transfer_of_another_connector
 from ._common.messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._common.metrics import Prometheus, Recorder, Stats
-from ._common.options import LAYERWISE_LOADS, REPORT_PREFILL_HITS, refuse
+from ._common.options import LAYERWISE_LOADS, refuse
 from ._common.rules import Rules
-from ._internals import features, names, release
+from ._internals import features, frontend, names, release
 from ._internals.allocator import HostAllocator
 from ._internals.callers import config_being_made
 from ._internals.engine import Engine, find_engine
@@ -41,20 +42,15 @@ from ._internals.media import named_tokens
 from ._internals.name_checks import check_names, is_available, warn_if_lost
 from ._internals.scheduling import end_stale_reservations, end_walks_early, find_scheduler
 from ._modes import register
-from ._scheduler.announcement import (
-    announcement_in,
-    asks_for_handoff,
-    is_transfer_of_another_connector,
-)
+from ._scheduler.announcement import announcement_in, asks_for_handoff
 from ._scheduler.batching import batching_of
 from ._scheduler.encoders import Encoders, why_not_rename
 from ._scheduler.side import Scheduler
 from ._start.capacity import pool_warnings, repeated_heads_warning
 from ._start.config import Options, check_flags, check_supported, rules_of
-from ._start.fingerprints import follow_fingerprint
 from ._start.geometry import geometries, portable_geometries
 from ._start.gpu_access import choose_access, uses_descriptors
-from ._start.identity import check_identifiable, model_identity, weights_on_host
+from ._start.identity import entries_of_hosts, model_identity
 from ._start.kv_layout import preferred_layout
 from ._start.portability import (
     check_shared_layers,
@@ -112,7 +108,6 @@ def _checked_options(vllm_config: VllmConfig) -> Options:
     options = Options(vllm_config)
     check_names(*features.of_options(options.share, options.layerwise_loads))
     check_sharing(vllm_config, options)
-    check_identifiable(vllm_config, options)
     options.label.model = vllm_config.model_config.served_model_name
     return options
 
@@ -177,6 +172,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def __init_subclass__(cls) -> None:
         super().__init_subclass__()
         register(cls)
+        frontend.close_inputs()
 
     def __init__(
         self, vllm_config: VllmConfig, role: KVConnectorRole, kv_cache_config: KVCacheConfig
@@ -192,6 +188,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._connectors: list[Any] = [self]  # all of the engine, in MultiConnector's order
         self._vllm_scheduler: Any = None
         self._unreported_mode: Mode | None = None
+        self.has_other_consumer = frontend.check_engine(vllm_config)
         off.options_of(self._transfer_config)  # A mistake in them fails on every release.
         with self._off_on_failure():
             self._options = _checked_options(vllm_config)
@@ -316,7 +313,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         hosts = len({rank.host for rank in ranks.values()})
         identity = model_identity(config, options, engine, media=options.share_multimodal)
         if engine and hosts > 1:
-            identity.update(self._weights_of_hosts(engine, identity))
+            identity.update(entries_of_hosts(config, options, engine, identity))
         first, *others = self._geometries(identity, rules, ranks)
         _logger.info("OrbitKV blocks have %d bytes: %s", sum(first.slot_bytes), first.identity)
         if others:
@@ -328,7 +325,6 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             _logger.warning("%s", repeated)
         record = functools.partial(self._recorder.record, "query", 0)
         weights = Weights(engine or UnseenEngine())
-        follow_fingerprint(config, options, engine, weights)
         may_save = engine is not None and engine.can_save()
         batching = batching_of(config, blocks, lambda: engine is None or engine.is_paused())
         self._side = self._scheduler = Scheduler(
@@ -342,19 +338,11 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             encoders = Encoders(config, self._scheduler.adapters, options.query_timeout_s)
             engine.rename_media(encoders.name)
         self._reports_hits = options.report_prefill_hits and self._may_report_hits()
-        self._warn_of_client_inputs()
 
     def _may_report_hits(self) -> bool:
         """MultiConnector stops the engine if two of its children set do_remote_prefill."""
         children = _children(self._vllm_scheduler.connector) if self._vllm_scheduler else [None]
-        others = {type(each).__name__ for each in children if each is not self} - _NO_TRANSFERS
-        if others:
-            _logger.warning(
-                "%s has no effect beside %s, which may report the prefill engine's hit itself",
-                REPORT_PREFILL_HITS,
-                ", ".join(sorted(others)),
-            )
-        return not others
+        return {type(each).__name__ for each in children if each is not self} <= _NO_TRANSFERS
 
     def _is_only_connector(self) -> bool:
         return self._vllm_scheduler is not None and self._vllm_scheduler.connector is self
@@ -378,29 +366,6 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             identity = identity_among_engines(self._config, identity)
         return portable_geometries(identity, scope, rules, ranks, mode)
 
-    def _weights_of_hosts(self, engine: Engine, identity: dict[str, Any]) -> dict[str, Any]:
-        """An entry for the identity, unless every host has the files that this one has."""
-        own = [identity["weights"], *identity.get("draft_model", [])[:1]]
-        answers = engine.ask_workers(weights_on_host, self._options, own, engine.repositories)
-        found = [answer for answer in answers if answer]
-        return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
-
-    def _warn_of_client_inputs(self) -> None:
-        """vLLM accepts these for disaggregated prefill, and expects a trusted proxy before it."""
-        _logger.warning(
-            "With this connector, vLLM lets a client replace a chat's messages, including the "
-            "system prompt, through kv_transfer_params.prompt_token_ids. If clients are not "
-            "trusted, have your gateway remove kv_transfer_params from their requests"
-        )
-        media = self._config.model_config.multimodal_config
-        if media and media.enable_mm_embeds and self._transfer_config.is_kv_consumer:
-            _logger.warning(
-                "With a connector that loads, vLLM accepts embeddings in place of images "
-                "(--enable-mm-embeds). A malformed one can crash it. To refuse them and keep "
-                "images, pass --limit-mm-per-prompt '%s' (vLLM 0.35 or later)",
-                '{"image":{"allow_embeds":false}}',
-            )
-
     def _before_reset(self, engine: Engine) -> None:
         self._finish_saves(engine)
         self._scheduler.routers.note_reset()
@@ -416,6 +381,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._scheduler.saves.end_all()
 
     def on_new_request(self, request: Request) -> None:
+        clean_request(request, self.has_other_consumer)
         announcement = announcement_in(request.kv_transfer_params)
         refusal = self._options.media_refusal
         if announcement and refusal and named_tokens(request) < request.num_tokens:

@@ -6,11 +6,13 @@ import contextlib
 import importlib
 import inspect
 
-from ._internals import name_checks, names, release
+from ._common.client_inputs import OWN_NAMES
+from ._internals import frontend, name_checks, names, release
 
 
 def choose_connector() -> type:
-    """Raises only for what a supported release refuses, or if vLLM has no connectors."""
+    """Raises for what a supported release refuses, for open inputs, or without connectors."""
+    frontend.close_inputs()
     try:
         release.check_version()
         name_checks.check_names(names.ANY, names.CONNECTOR, names.PREEMPTIONS)
@@ -32,12 +34,13 @@ def choose_connector() -> type:
             connector = _load("._basic.off")
     from ._basic.off import Idle
 
-    Idle.why_not_full = reason
+    Idle.why_not_full, Idle.check_engine = reason, staticmethod(frontend.check_engine)
     return connector
 
 
 def register(connector: type) -> None:
     """MultiConnector finds the class for a child's statistics by its name alone."""
+    OWN_NAMES.add(connector.__name__)
     with contextlib.suppress(ImportError, AttributeError, TypeError, ValueError):
         from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
 

@@ -75,6 +75,7 @@ def test_two_engines_restore_each_others_recurrent_state(kv):
     for seed, (writer, reader) in enumerate([servers, servers[::-1]]):
         prompt = tokens(seed, 900)
         prefill = writer.complete(prompt, kv_transfer_params={"do_remote_decode": True})
+        del prefill["handoff"]["remote_prefill_cached_tokens"]  # `cached` then shows the load.
         # A hit in vLLM's own cache computes the same tokens as a restore, and so rounds alike.
         own = writer.complete(prompt, max_tokens=4)
         restored = reader.complete(prompt, max_tokens=4, kv_transfer_params=prefill["handoff"])

@@ -46,6 +46,7 @@ class TestFourHeads:
         for prompt in [new_prompt() for _ in range(10)]:
             (first,) = prefill.generate(prompt, max_tokens=1, handoff={"do_remote_decode": True})
             assert first["handoff"]["orbitkv"]["tokens"] == PREFIX_TOKENS
+            del first["handoff"]["remote_prefill_cached_tokens"]  # `cached` then shows the load.
             decode.call("add", prompt, max_tokens=1, handoff=first["handoff"])
             decode.call("step")
             prefill.call("drain")  # Several ranks save only in a later step.

@@ -5,12 +5,13 @@ CI runs the calls of a paused RL step on one rank.
 
 import functools
 import itertools
+import json
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from types import SimpleNamespace
 
 import pytest
 from engines import tiny_model, tokens
-from kvharness import Deployment
+from kvharness import Deployment, wait_for
 from sglang_servers import Server, hicache_defaults, linker, recommended
 from sharing import LOADED
 
@@ -67,7 +68,11 @@ ALL = [
     *itertools.product(["unpaused"], UPDATES),
     ("in_place", without_a_flush),
 ]
-PIPELINE = [("abort", after_a_delayed_flush)] * 3
+PIPELINE = [
+    *itertools.product(("retract", "abort", "idle-paused"), (from_disk, from_tensors)),
+    ("abort", after_a_delayed_flush),
+    ("retract", from_disk),
+]
 
 
 def run_case(server, moment, call, weights):
@@ -150,7 +155,6 @@ def long_case(path, cases, **ranks):
     [
         *(pytest.param(path, SHORT, {}, id=path) for path in ("hicache", "linker")),
         *(long_case(path, ALL, tp_size=size) for size in (1, 2) for path in PATHS),
-        # The manual's steps for pipeline parallelism.
         *(long_case(path, PIPELINE, pp_size=2) for path in ("hicache", "hicache-defaults")),
     ],
 )
@@ -183,3 +187,40 @@ def test_cancelled_loads_begin_again(sglang_launcher, kv, path):
     assert status == 200
     assert [reply.result().cached for reply in replies] == [128] * 8
     assert all(reply.result().matches(right) for reply, right in zip(replies, cold, strict=True))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("path", ["hicache", "hicache-defaults"])
+def test_requests_that_a_pipeline_queues_during_an_update_use_the_new_weights(
+    sglang_launcher, kv, tmp_path, path
+):
+    """The pause meets pending saves. Those requests find the old pages in SGLang and in storage."""
+    tuned = sglang_launcher.call("write_model", tiny_model("qwen3"), str(tmp_path / "tuned"))
+    options = OPTIONS | PATHS[path](kv.manager()) | {"pp_size": 2}
+    server = Server(sglang_launcher, kv, options, {"COPY_DELAY_S": "1"})
+    stored, held = tokens("stored", 200), tokens("held", 200)
+    server.generate(stored)
+    server.flush()
+    old = server.generate(held)
+    # They are in the scheduler's queue, behind requests that take all places.
+    blockers = [tokens(n, 20) for n in range(OPTIONS["max_running_requests"])]
+    with ThreadPoolExecutor(8) as threads:
+        running = [threads.submit(server.generate, each, 300) for each in blockers]
+        wait_for(lambda: load_of(server) == len(blockers), "the running requests")
+        queued = [threads.submit(server.generate, prompt) for prompt in (stored, held)]
+        wait_for(lambda: load_of(server) == len(blockers) + 2, "the queued requests")
+        server.post("/pause_generation", mode="retract")
+        server.update(tuned, "tuned")
+        server.post("/continue_generation")
+        replies = [each.result() for each in queued]
+        for each in running:
+            each.result()
+    assert not replies[1].matches(old)
+    for prompt, reply in zip((stored, held), replies, strict=True):
+        assert reply.matches(server.cold(prompt))
+        assert server.generate(prompt).matches(reply)
+
+
+def load_of(server):
+    (load,) = json.loads(server.post("/v1/loads", method="GET"))["loads"]
+    return load["num_running_reqs"] + load["num_waiting_reqs"]

@@ -70,26 +70,17 @@ def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
     env = {"PYTHONPATH": str(tmp_path / "python")}
     with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
         manager, prompt = kv.manager(), tokens(1, 270)
-        adapter = launcher.call("write_adapter", str(tmp_path / "adapter"), 1)
-        for options, extra, adapters in (
-            ({}, {}, [None]),
-            ({"model_path": tiny_model("nemotron_h"), **MAMBA}, {}, [None]),
-            (
-                LORA | {"lora_paths": f"a={adapter}"},
-                {"orbitkv.model_fingerprint": "1"},
-                [None, "a"],
-            ),
-        ):
+        for options in {}, {"model_path": tiny_model("nemotron_h"), **MAMBA}, LORA:
             replies = []
             for package, flags in ("released", hicache_defaults), ("orbitkv", recommended):
-                backend = flags(manager, package=package, **extra)
+                backend = flags(manager, package=package)
                 server = Server(launcher, kv, backend | options, {"SGLANG_PLUGINS": package})
-                replies.append([server.generate(prompt, lora_path=name) for name in adapters])
+                replies.append(server.generate(prompt))
                 server.flush()
                 server.stop()
-            for cold, restored in zip(*replies, strict=True):
-                assert (cold.cached, restored.loaded) == (0, 256), options
-                assert restored.matches(cold)
+            cold, restored = replies
+            assert (cold.cached, restored.loaded) == (0, 256), options
+            assert restored.matches(cold)
 
 
 @pytest.mark.parametrize("path", PATHS)

@@ -103,6 +103,32 @@ def test_a_rollout_during_the_start_shares_nothing(sglang_launcher, kv, tmp_path
     assert ["changed while" in engine.log() for engine in (old, new)] == [True, False]
 
 
+@pytest.mark.parametrize(
+    ("flags", "options"),
+    [(host_cache, {"pp_size": 2}), (linker, {"tp_size": 2}), (host_cache, {})],
+    ids=["stages", "linker", "hicache"],
+)
+def test_a_fingerprint_only_separates_engines(sglang_launcher, kv, steps, flags, options):
+    options = options | flags(kv.manager(), **{"orbitkv.model_fingerprint": "forgotten"})
+    prompt, hits = new_prompt(), []
+    for step in 0, 1, 0:
+        server = Server(sglang_launcher, kv, options | {"model_path": steps[step]})
+        hits.append(server.run(prompt)["cached"])
+        server.flush()
+        server.stop()
+    assert hits == [0, 0, HIT]
+
+
+def test_a_tower_from_a_second_folder_counts_by_its_weights(sglang_launcher, kv, steps):
+    options, prompt, hits = host_cache(kv.manager()), new_prompt(), []
+    for step in 1, 2, 1:
+        server = Server(sglang_launcher, kv, options, {"TOWER": steps[step]})
+        hits.append(server.run(prompt)["cached"])
+        server.flush()
+        server.stop()
+    assert hits == [0, 0, HIT]
+
+
 def test_unchanged_weights_stay_shared(pair):
     assert clears(pair.a) == pair.clears
     assert_shared(pair.a, pair.b)

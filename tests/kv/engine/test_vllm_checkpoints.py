@@ -9,6 +9,7 @@ from forked import asking
 from kvharness import ROOT
 
 REQUEST = {"prompt": tokens(1, 100)}
+NAMED = {"orbitkv.model_fingerprint": "prod"}
 RELEASE = "70b0847"
 
 
@@ -38,28 +39,23 @@ def test_a_second_repository_counts_by_its_contents(call, in_turn, tmp_path):
     assert copy == [96, first[1]]
 
 
-@pytest.mark.parametrize("adapter", ["connector", "tier"])
-def test_an_engine_with_a_fingerprint_reports_its_weights(call, in_turn, folder, adapter):
-    options = {"extra": {"orbitkv.model_fingerprint": "prod"}, "adapter": adapter, "model": folder}
-    engines = ({"load_format": name} for name in ("auto", "safetensors", "pt"))
-    results = in_turn("dense", *engines, calls=[("reply", REQUEST), ("labels", {})], **options)
-    forms, checksums = zip(*(labels[-1]["held"] for _, labels in results), strict=True)
-    assert len(set(forms)) == 1
-    assert checksums[0] == checksums[1] != checksums[2]
-    assert call.log.count("does not need orbitkv.model_fingerprint") == 3
-
-
-def test_engines_that_load_other_parts_of_a_model_are_not_compared(in_turn):
-    options = {"extra": {"orbitkv.model_fingerprint": "prod"}}
-    options["calls"] = [("reply", REQUEST), ("labels", {})]
-    results = in_turn("images", {}, {"language_model_only": True}, **options)
-    assert len({labels[-1]["held"][0] for _, labels in results}) == 2
-
-
-def test_a_fingerprint_that_is_needed_gets_no_warning(call, in_turn):
-    extra = {"orbitkv.model_fingerprint": "prod"}
-    in_turn("dense", asking(adapter="tier", extra=extra, enable_lora=True))
-    assert "does not need" not in call.log
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param({}, marks=pytest.mark.ci),
+        {"adapter": "tier"},
+        {"before_start": "later_release:knowing_only_0_35", "max_model_len": 320},
+        {"extra": {**NAMED, "orbitkv.share": "ranks"}, "block_size": 32},
+    ],
+    ids=["full", "tier", "basic", "ranks"],
+)
+def test_a_fingerprint_only_separates_engines(in_turn, folder, options):
+    extra = options.get("extra", NAMED)
+    first, tuned = ({"calls": [("ask", REQUEST)], "load_format": name} for name in ("auto", "pt"))
+    renamed = {**first, "extra": {**extra, "orbitkv.model_fingerprint": "next"}}
+    options = {**options, "extra": extra, "model": folder}
+    results = in_turn("dense", first, tuned, renamed, first, **options)
+    assert [result["cached"] for (result,) in results] == [0, 0, 0, 96]
 
 
 @pytest.mark.parametrize(
@@ -67,7 +63,7 @@ def test_a_fingerprint_that_is_needed_gets_no_warning(call, in_turn):
     [
         pytest.param("dense", {}, 288, marks=pytest.mark.ci),
         ("dense", {"adapter": "tier"}, 288),
-        ("dense", {"extra": {"orbitkv.model_fingerprint": "prod"}}, 288),
+        ("dense", {"extra": {"orbitkv.model_fingerprint": "prod"}}, 0),
         ("gemma3", {"load_format": "safetensors"}, 288),
         ("mamba", {"prefix_match_unit": 16}, 288),
         ("images", {"mm_processor_kwargs": {"do_resize": True}}, 288),

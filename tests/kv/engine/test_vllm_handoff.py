@@ -16,7 +16,10 @@ DEADLINE_MS = 8000
 
 def start_servers(kv, a, b, **options):
     deadline = {"orbitkv.handoff_timeout_ms": DEADLINE_MS}
-    prefill = Server(kv, "prefill", connector_config(a.socket, "kv_producer"), **options)
+    own_hits = {"orbitkv.report_prefill_hits": False}  # `cached` then shows what was loaded.
+    prefill = Server(
+        kv, "prefill", connector_config(a.socket, "kv_producer", **own_hits), **options
+    )
     decode = Server(kv, "decode", connector_config(b.socket, "kv_consumer", **deadline), **options)
     prefill.wait_ready()
     decode.wait_ready()

@@ -16,17 +16,32 @@ PHOTO = {"prompt": [*tokens(1, 40), IMAGE, *tokens(2, 30)], "image": 0}  # of 13
 TRUSTING = {"extra": {"orbitkv.share_multimodal": True}}
 
 
-@pytest.mark.parametrize(
-    "options",
-    [TRUSTING, pytest.param({"adapter": "tier"}, marks=pytest.mark.ci)],
-    ids=["connector", "tier"],
-)
-def test_only_the_text_before_a_numbered_image_is_shared(call, in_turn, options):
+def test_only_the_text_before_a_numbered_image_is_shared(call, in_turn):
     engines = (asking(*[{"prompt": tokens(1, 140), "image": angle}] * 2) for angle in (0, 90))
-    first, other = in_turn("images", *engines, image_at=40, **NUMBERED, **options)
+    first, other = in_turn("images", *engines, image_at=40, **NUMBERED, **TRUSTING)
     assert [hit for hit, _ in first + other] == [0, 32, 32, 32]
     assert first[0][1] != other[0][1]
     assert call.log.count("numbers instead of hashing") == 2  # once in each engine
+
+
+@pytest.mark.ci
+def test_the_tier_shares_only_the_text_before_an_image(in_turn):
+    """A client can give another image the same identifier."""
+    engines = (asking({**PHOTO, "image": angle, "uuid": "photo"}) for angle in (0, 90))
+    (first,), (other,) = in_turn("images", *engines, adapter="tier")
+    assert other[0] == 32 and other[1] != first[1]
+
+
+def test_the_tier_shares_nothing_of_an_adapter(in_turn, tmp_path):
+    """It can be retrained in place."""
+    plain = {"prompt": tokens(1, 100)}
+    tuned = {**plain, "lora": ["tuned", 1, str(tmp_path)]}
+    engines = [asking(plain, tuned) for _ in range(2)]
+    for seed, engine in enumerate(engines):
+        engine["calls"].insert(0, ("write_adapter", {"folder": str(tmp_path), "seed": seed}))
+    first, second = in_turn("dense", *engines, adapter="tier", enable_lora=True)
+    assert [hit for hit, _ in second[1:]] == [96, 0]
+    assert second[2][1] != first[2][1]
 
 
 @pytest.mark.ci
@@ -118,7 +133,6 @@ def test_an_item_that_is_not_named_ends_the_caching(call, in_turn, options, reas
     ((cold, warm),) = in_turn("images", asking(PHOTO, PHOTO), **options)
     assert warm == [32, cold[1]]
     assert call.log.count(f"as '{reason}'") == 1
-    assert """--limit-mm-per-prompt '{"image":{"allow_embeds":false}}'""" in call.log
 
 
 def test_what_the_processor_cache_makes_of_a_reused_identifier_stays_in_its_engine(in_turn):
@@ -154,16 +168,17 @@ def test_with_pruning_only_the_text_before_an_item_is_shared(call, in_turn, opti
     engines = asking(*requests), asking(*requests)
     cold, warm = in_turn("images", *engines, model=tiny_model("qwen_vl"), pruning=True, **options)
     assert [hit for hit, _ in cold + warm] == [0, 0, 32, 64]
-    assert "leave out --video-pruning-rate" in call.log
+    assert ("leave out --video-pruning-rate" in call.log) == ("adapter" not in options)
 
 
-@pytest.mark.parametrize("adapter", ["connector", "tier"])
-def test_text_at_shifted_positions_is_not_shared(in_turn, adapter):
+@pytest.mark.parametrize(("adapter", "hit"), [("connector", 96), ("tier", 0)])
+def test_text_at_shifted_positions_is_not_shared(in_turn, adapter, hit):
+    """The connector takes the shift from the request. vLLM's offloading allows it."""
     plain, shifted = ({"prompt": tokens(seed, 100)} for seed in (1, 2))
     writer = asking(plain, {**shifted, "handoff": {"mrope_position_delta": -12}})
     options = {"adapter": adapter, "model": tiny_model("qwen_vl")}
     _, results = in_turn("images", writer, asking(plain, shifted), **options)
-    assert [hit for hit, _ in results] == [96, 0]
+    assert [found for found, _ in results] == [96, hit]
 
 
 def test_an_engine_in_its_own_process_names_the_items(tmp_path):

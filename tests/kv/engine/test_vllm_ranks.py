@@ -30,16 +30,21 @@ def test_mla_is_stored_and_sent_once_for_all_tensor_ranks(tmp_path):
         assert b.metric(LOADED) == 2 * 320 * MLA_TOKEN_BYTES
 
 
-def test_data_parallel_ranks_with_their_own_experts_share_until_an_update(tmp_path):
+@pytest.mark.parametrize(
+    ("load_format", "extra"),
+    [("auto", {}), ("auto", {"orbitkv.model_fingerprint": "f"}), ("dummy", {})],
+    ids=["files", "fingerprint", "memory"],
+)
+def test_data_parallel_ranks_with_their_own_experts_share(tmp_path, load_format, extra):
     """While one rank loads or computes, the other runs passes without a request."""
     with private_network(), Deployment(tmp_path) as kv:
         manager = kv.manager()
         options = {**kinds.TINY, "model": tiny_model("glm4_mtp"), "api_server_count": 1}
         options |= {"data_parallel_size": 2, "enable_expert_parallel": True}
-        options["distributed_executor_backend"] = "uni"
+        options |= {"distributed_executor_backend": "uni", "load_format": load_format}
         env = {"CPU_EXPERT_PARALLEL": "1", "VLLM_SERVER_DEV_MODE": "1"}
         env |= {"VLLM_CPU_SIM_MULTI_NUMA": "1", "VLLM_ENABLE_V1_MULTIPROCESSING": "0"}
-        server = Server(kv, "engine", connector_config(manager.socket), env=env, **options)
+        server = Server(kv, "engine", connector_config(manager.socket, **extra), env=env, **options)
         server.wait_ready()
         for rank in (0, 1):
             prompt = tokens(rank, 320 + 2)
@@ -55,6 +60,15 @@ def test_data_parallel_ranks_with_their_own_experts_share_until_an_update(tmp_pa
             server.post("/collective_rpc", method=method)
             server.post("/reset_prefix_cache")
             assert server.complete(prompt, 0)["cached"] == 0
+
+        # A version has the checksums of both ranks, so they share again.
+        server.post("/reset_prefix_cache")
+        server.post("/update_weight_version", new_version="2")
+        blocks, prompt = manager.metric("orbitkv_cache_resident_blocks"), tokens("named", 322)
+        cold = server.complete(prompt, 0)
+        manager.wait_metric("orbitkv_cache_resident_blocks", blocks + 10)
+        restored = server.complete(prompt, 1)
+        assert (restored["cached"], restored["tokens"]) == (320, cold["tokens"])
 
 
 # The second stage of the Mamba model has no attention layer.

@@ -36,12 +36,3 @@ def test_a_hit_keeps_its_adapter_slot(in_turn, tmp_path, options):
 def test_the_offloading_flag_is_refused_by_its_name(in_turn, options):
     with pytest.raises(AssertionError, match="does not support --kv-offloading-size"):
         in_turn("dense", asking(), kv_offloading_size=0.1, **options)
-
-
-@pytest.mark.parametrize(
-    ("adapter", "count"),
-    [pytest.param("connector", 1, marks=pytest.mark.ci), ("multi", 1), ("tier", 0)],
-)
-def test_the_start_warns_that_clients_can_replace_a_chat(call, in_turn, adapter, count):
-    in_turn("dense", asking(), adapter=adapter)
-    assert call.log.count("kv_transfer_params.prompt_token_ids") == count

@@ -2,20 +2,29 @@
 
 import contextlib
 import http.client
+import itertools
 import json
 import subprocess
 
 import kinds
 import pytest
-from engines import DEADLINE_S, Server, connector_config, model, private_network, tokens
-from forked import asking
-from kvharness import ROOT, Deployment
+from engines import (
+    DEADLINE_S,
+    TOOL,
+    Server,
+    connector_config,
+    model,
+    private_network,
+    tiny_model,
+    tokens,
+)
+from forked import applying, asking, passed
+from kvharness import Deployment
 from sharing import two_managers
 
 pytestmark = pytest.mark.timeout(1200)
 
 REAL = {"max_model_len": 512, "block_size": 32, "kv_cache_memory_bytes": 64 << 20}
-REPORTING = {"orbitkv.report_prefill_hits": True}
 
 
 def text(seed):
@@ -143,7 +152,7 @@ def beside_offloading(transfer):
 def test_a_decode_engine_reports_the_hit_of_the_prefill_engine(tmp_path, wrap):
     with two_managers(tmp_path, "--pool-size=256mb") as (kv, a, b):
         options = {**REAL, "model": model()}
-        prefill = Server(kv, "prefill", wrap(connector_config(a.socket, **REPORTING)), **options)
+        prefill = Server(kv, "prefill", wrap(connector_config(a.socket)), **options)
         decode = Server(kv, "decode", wrap(connector_config(b.socket)), **options)
         prefill.wait_ready()
         decode.wait_ready()
@@ -164,33 +173,108 @@ def test_a_decode_engine_reports_the_hit_of_the_prefill_engine(tmp_path, wrap):
             assert hits[0] == 0 and hits[1] >= 96, path
 
 
-@pytest.mark.parametrize(
-    ("packages", "options", "loaded"),
-    [
-        (("orbitkv", "earlier"), {}, 256),
-        (("earlier", "orbitkv"), {}, 256),
-        (("orbitkv", "orbitkv"), REPORTING, 256),
-        (("orbitkv", "earlier"), REPORTING, 0),  # That is why it is not the default.
-    ],
-)
-def test_a_handoff_between_releases_in_a_multi_connector(tmp_path, packages, options, loaded):
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.6"], check=True, timeout=3600)
-    (tmp_path / "earlier").symlink_to(ROOT / ".deps/previous-kv-0.6/python/orbitkv")
+@pytest.mark.parametrize("mode", ["orbitkv.vllm", "later_release"], ids=["full", "off"])
+def test_nixl_does_not_take_a_handoff_for_its_own(in_turn, mode):
+    """It would fail on the missing fields. Its scheduler side runs without the library."""
+    engine = applying("request_cases:hand_off_beside_nixl")
+    before = {} if mode == "orbitkv.vllm" else {"before_start": "later_release:called_0_23"}
+    assert in_turn("dense", engine, **before) == [[{"unchanged": [256], "arrived": [0]}]]
+
+
+def test_a_client_cannot_fill_the_pool_with_handoffs(tmp_path):
+    """It asks for handoffs of four times the pool, and reads none."""
     with private_network(), Deployment(tmp_path) as kv:
-        manager, servers = kv.manager(), []
-        for package, own in zip(packages, (options, {}), strict=True):
-            transfer = beside_offloading(kinds.config_of("connector", manager, package, **own))
-            env, name = {"PYTHONPATH": str(tmp_path)}, str(len(servers))
-            servers.append(Server(kv, name, transfer, env=env, **kinds.options_of("dense")))
-        for server in servers:
+        engine = kinds.start(kv, "dense", kv.manager("--pool-size=8mb"))
+        for seed in range(64):
+            engine.generate(tokens(seed, 260), max_tokens=1, handoff={"do_remote_decode": True})
+        hits = []
+        for _ in range(2):
+            hits += engine.generate(tokens("another client", 260), max_tokens=1)
+            engine.call("drain")
+            assert engine.call("reset")
+        assert [each["cached"] for each in hits] == [0, 256]
+
+
+def trusted_inputs():
+    """Requests with what vLLM accepts only from a trusted proxy, and then an ordinary one."""
+    script = "import base64, io, torch\n"
+    script += "for each in torch.ones(16, 64), torch.tensor([1, 8, 8]):\n"  # of the wrong width
+    script += "    torch.save(each, file := io.BytesIO())\n"
+    script += "    print(base64.b64encode(file.getvalue()).decode())"
+    embeds, grid = subprocess.check_output([TOOL, "run", "-c", script], text=True).split()
+    image = {
+        "type": "image_embeds",
+        "image_embeds": {"image_embeds": embeds, "image_grid_thw": grid},
+    }
+    ids, shift = {"prompt_token_ids": [5, 6, 7]}, {"mrope_position_delta": 10**9}
+    return [
+        *((path, {**on_route(path, text(path)), "kv_transfer_params": ids}) for path in ROUTES),
+        ("/v1/chat/completions", on_route("/v1/chat/completions", [image])),
+        ("/v1/completions", {"prompt": text(1), "max_tokens": 4, "kv_transfer_params": shift}),
+        ("/v1/completions", {"prompt": text(1), "max_tokens": 4}),
+    ]
+
+
+@pytest.fixture(scope="module")
+def vision(tmp_path_factory):
+    """Starts a Qwen-VL server, and gives its answers to trusted_inputs()."""
+    with private_network(), Deployment(tmp_path_factory.mktemp("vision")) as kv:
+        requests, manager, names = trusted_inputs(), kv.manager(), itertools.count()
+
+        def ask(wrap):
+            options = {
+                **REAL,
+                "model": tiny_model("qwen_vl"),
+                "distributed_executor_backend": "uni",
+            }
+            options["chat_template"] = "{% for m in messages %}{{m.content}}{% endfor %}"
+            server = Server(kv, str(next(names)), wrap(connector_config(manager.socket)), **options)
             server.wait_ready()
-        prompt, (prefill, decode) = tokens(1, 260), servers
-        first = prefill.complete(
-            prompt, max_tokens=1, kv_transfer_params={"do_remote_decode": True}
-        )
-        second = decode.complete(prompt, max_tokens=1, kv_transfer_params=first["handoff"])
-        assert second["tokens"] == first["tokens"]
-        assert decode.metric("external_prefix_cache_hits_total") == loaded
+            salted = [(path, {**body, "cache_salt": str(server.port)}) for path, body in requests]
+            found = answers(server, salted)
+            server.kill()
+            return found, server.log()
+
+        yield ask(lambda _: None)[0], ask
+
+
+def later_release(transfer):
+    return {**transfer, "kv_connector_module_path": "later_release"}
+
+
+def in_multi(transfer):
+    children = {"kv_connector_extra_config": {"connectors": [transfer]}}
+    return {"kv_connector": "MultiConnector", "kv_role": "kv_both", **children}
+
+
+@pytest.mark.parametrize(
+    ("wrap", "mode"),
+    [(dict, "full"), (later_release, "off"), (in_multi, "full")],
+    ids=["full", "off", "MultiConnector"],
+)
+def test_a_client_can_do_only_what_it_can_without_the_connector(vision, wrap, mode):
+    alone, ask = vision
+    found, log = ask(wrap)
+    assert found == alone
+    assert [status for status, _ in found] == [200, 200, 200, 200, 400, 200, 200]
+    assert ("in off mode" in log) == (mode == "off")
+
+
+def test_a_client_cannot_replace_a_chat_in_basic_mode(tmp_path):
+    forged = {"kv_transfer_params": {"prompt_token_ids": [5, 6, 7]}}
+    requests = [(path, {**on_route(path, text(path)), **forged}) for path in ROUTES]
+    with private_network(), Deployment(tmp_path) as kv:
+        transfers = {"alone": None, "basic": later_release(connector_config(kv.manager().socket))}
+        alone, basic = (Server(kv, *each, **REAL, model=model()) for each in transfers.items())
+        alone.wait_ready()
+        basic.wait_ready()
+        assert answers(basic, requests) == answers(alone, requests)
+        assert "in basic mode" in basic.log()
+
+
+@pytest.mark.ci
+def test_only_the_operator_or_another_connector_opens_vllms_inputs(call):
+    passed(call("input_checks", "images", {}))
 
 
 @pytest.mark.parametrize(

@@ -53,9 +53,9 @@ def test_identities_and_keys_are_the_golden_ones(in_turn, tmp_path, kind):
         ((result,),) = in_turn(
             kind,
             applying("identity_cases:stored_names", folder=str(tmp_path)),
-            before_start="identity_cases:hide_the_cpus_features",
+            before_start="identity_cases:hide_the_host",
             enable_lora=kind in WITH_LORA,
-            extra={"orbitkv.model_fingerprint": "tiny"},  # Random weights depend on the CPU.
+            extra={"orbitkv.model_fingerprint": "tiny"},
             **package,
         )
         return result

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import kinds
 import pytest
 from engines import tiny_model, tokens
+from forked import applying, asking
 from sharing import FETCHED, LOADED, two_managers
 
 HIT = 288
@@ -162,11 +163,10 @@ def test_a_direct_write_is_found_at_a_plain_reset(site):
 @pytest.mark.parametrize(
     ("extra", "after_pause", "after_update"),
     [
-        ({"orbitkv.model_fingerprint": "f"}, True, False),
-        ({"orbitkv.model_fingerprint": "f", "orbitkv.drop_on_reset": False}, True, True),
+        ({"orbitkv.model_fingerprint": "f"}, True, True),
         ({"orbitkv.drop_on_reset": True}, False, False),
     ],
-    ids=["fingerprint", "never", "always"],
+    ids=["fingerprint", "always"],
 )
 def test_which_resets_keep_the_stored_blocks(site, extra, after_pause, after_update):
     manager = site.kv.manager()
@@ -249,3 +249,46 @@ def test_an_engine_whose_files_change_at_its_start_shares_nothing(site, tmp_path
     assert manager.metric(LOADED) > 0
     assert "has changed while the engine was starting" in unsure.log()
     assert "has changed" not in sure.log()
+
+
+def ci(*values):
+    return pytest.param(*values, marks=pytest.mark.ci)
+
+
+@pytest.mark.parametrize(
+    ("mode", "moment", "write"),
+    [
+        ci("connector", "between steps", "dense"),
+        *(("connector", moment, "dense") for moment in ("at the start", "after a reset", "queued")),
+        ("connector", "between batches", "sparse"),
+        ("tier", "at the start", "dense"),
+        ("tier", "between steps", "dense"),
+        ci("basic", "between batches", "dense"),
+        ("basic", "between steps", "dense"),
+        ("basic", "between batches", "sparse"),
+    ],
+)
+def test_a_write_in_the_engines_process_is_noticed_at_once(in_turn, mode, moment, write):
+    """The trained engine loads nothing of the original weights, and saves nothing for them."""
+    stored, new = tokens("stored", 300), tokens("new", 300)
+    options = {"before_start": "later_release:knowing_only_0_35"}
+    if mode != "basic":
+        options = {"adapter": mode}
+
+    def original(*prompts):
+        return {"calls": [("ask", {"prompt": prompt}) for prompt in prompts]}
+
+    trained = applying("weight_cases:train", moment=moment, write=write, prompts=[stored, new])
+    _, (hits,), later = in_turn(
+        "dense", original(stored), trained, original(stored, new), **options
+    )
+    assert hits == [0, 0]
+    assert [result["cached"] for result in later] == [HIT, 0]
+
+
+@pytest.mark.ci
+def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
+    request = {"prompt": tokens(1, 300)}
+    engine = applying("weight_cases:count_samples", **request)
+    _, (result,) = in_turn("dense", asking(request), engine)
+    assert result == {"samples": [1, 1], "cached": HIT}

@@ -233,12 +233,6 @@ class Rank:
         self.gate, wait, calls = threading.Event(), self.worker._wait, itertools.count()
         self.worker._wait = lambda op: (next(calls) < count or self.gate.wait()) and wait(op)
 
-    def drops_on_reset(self, extra):
-        """Whether every reset drops, and whether one around an unnamed update does."""
-        self.config.kv_transfer_config.kv_connector_extra_config = extra
-        options = Options(self.config)
-        return [options.drop_on_reset, options.drop_unnamed]
-
     def sleep(self):
         self.worker.unregister()
         self.memory.close()

@@ -798,15 +798,6 @@ def test_layerwise_saves_complete_in_a_full_pool(site):
     assert engine.call("load", keys, ids) == [[], ids]
 
 
-def test_by_default_only_an_engine_with_a_fingerprint_drops(site):
-    engine = Ranks(site, site.manager(), count=1)
-    named, option = {"orbitkv.model_fingerprint": "f"}, "orbitkv.drop_on_reset"
-    assert engine.call("drops_on_reset", {}) == [False, False]
-    assert engine.call("drops_on_reset", named) == [False, True]
-    assert engine.call("drops_on_reset", {**named, option: False}) == [False, False]
-    assert engine.call("drops_on_reset", {option: True}) == [True, False]
-
-
 @pytest.mark.parametrize("exportable", [True, False])
 def test_the_worker_hits_after_sleep_and_wake_at_new_addresses(site, exportable):
     manager = site.manager()

@@ -8,7 +8,7 @@ from test_cli import run, warnings
 from test_drop import namespaces
 
 import orbitkv
-from orbitkv._identity.label import HeldWeights, Label
+from orbitkv._identity.label import Label
 from orbitkv._identity.model import model_digest
 
 MODEL = 'org/"modèle"\\\x1b[2J'
@@ -73,7 +73,7 @@ def test_the_doctor_names_the_files_that_differ(kv, manager, tmp_path, model, ch
     for label, written in ((Label("model"), files), (Label(model), changes)):
         for name, text in written.items():
             (tmp_path / name).write_text(text)
-        weights = model_digest(str(tmp_path), None, None, None, label=label)
+        weights = model_digest(str(tmp_path), None, None, label=label)
         identity = json.dumps({"engine": "vllm", "weights": weights})
         kv.enter_context(label.open(manager.connect(), identity, 8))
     found = warnings(manager)
@@ -81,19 +81,3 @@ def test_the_doctor_names_the_files_that_differ(kv, manager, tmp_path, model, ch
         assert expected in found["engines"]
     else:
         assert "engines" not in found
-
-
-@pytest.mark.parametrize(
-    ("fingerprint", "held", "warns"),
-    [
-        ("prod", ("one rank", "new"), True),
-        ("prod", ("one rank", "old"), False),
-        ("prod", ("two ranks", "new"), False),
-        ("next", ("one rank", "new"), False),
-    ],
-)
-def test_the_doctor_finds_two_models_under_one_fingerprint(kv, manager, fingerprint, held, warns):
-    for weights, each in ("prod", ("one rank", "old")), (fingerprint, held):
-        identity = json.dumps({"engine": "vllm", "weights": weights})
-        kv.enter_context(Label(held=HeldWeights(*each)).open(manager.connect(), identity, 8))
-    assert ("under the fingerprint 'prod'" in warnings(manager).get("engines", "")) == warns

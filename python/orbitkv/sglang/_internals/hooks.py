@@ -23,6 +23,7 @@ from .._weights import WEIGHTS
 from . import linking, requests, resave, transfers
 from .registry import Hook, add_for_linker, add_optional, add_safeguards
 from .scheduler import SchedulerView, hicache_settings
+from .stale import STALE
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
 _UPDATER = "sglang.srt.managers.scheduler_components.weight_updater.SchedulerWeightUpdaterManager"
@@ -63,14 +64,14 @@ def install() -> None:
         Hook(after, f"{_SCHEDULER}.handle_pd_role_switch", _after_request),
         # A flush removes the KV of older weights. A call of the backend would replace this.
         Hook(after, f"{_SCHEDULER}.flush_cache", _after_flush),
+        # An update that tells all stages whether its flush has failed would replace this.
+        Hook(around, f"{_UPDATER}.flush_cache_after_weight_update", STALE.flush_after_update),
         # SGLang refuses these while a transfer is pending. Every weight update calls the first.
         Hook(before, f"{_SCHEDULER}.flush_cache", _before_idle_check),
         Hook(before, f"{_UPDATER}.release_memory_occupation", _before_idle_check),
         Hook(before, f"{_SCHEDULER}.handle_pd_role_switch", _before_idle_check),
-        # It stores pages under wrong keys. The same check in SGLang would replace this.
-        Hook(around, f"{_OFFLOADER}.offload_kv_cache", _offload_if_cacheable),
         # A LoRA adapter's id does not cover its contents. An id that does would replace this.
-        Hook(after, f"{_REQUEST}.__init__", _key_by_adapter),
+        Hook(after, f"{_REQUEST}.__init__", _rekey),
     ]
     add_safeguards(safeguards)
     add_for_linker(linking.HOOKS)
@@ -80,6 +81,11 @@ def install() -> None:
         Hook(before, f"{_CHECKPOINTS}.handle", _before_checkpoint),
     ):
         add_optional(hook, otherwise="a paused engine can refuse a checkpoint or a delayed flush")
+    # A way for a backend to say that it takes no pages would replace this.
+    add_optional(
+        Hook(around, f"{_OFFLOADER}.offload_kv_cache", _skip_offload),
+        otherwise="decode offloading copies pages that are not stored",
+    )
     # An allocator that a dynamic backend's class can name would replace this.
     add_optional(
         Hook(after, f"{_HOST_POOLS}._get_allocator_class_from_storage", _choose_allocator),
@@ -127,8 +133,9 @@ def _after_start(_result: object, scheduler: Any, *_args: object, **_kwargs: obj
         _logger.warning("OrbitKV loses hits: %s", text)
 
 
-def _key_by_adapter(_result: object, request: Any, *_args: object, **_kwargs: object) -> None:
+def _rekey(_result: object, request: Any, *_args: object, **_kwargs: object) -> None:
     ADAPTERS.rekey(request)
+    STALE.rekey(request)
 
 
 def _after_lora_update(result: Any, scheduler: Any, _update: object, request: Any) -> None:
@@ -177,8 +184,9 @@ def _on_version(_scheduler: object, new_version: str | None) -> None:
         WEIGHTS.set_version(new_version)
 
 
-def _after_flush(succeeded: bool, scheduler: Any, *_args: object, **_kwargs: object) -> None:
+def _after_flush(succeeded: bool, scheduler: Any, *_args: object, **kwargs: object) -> None:
     if succeeded:
+        STALE.after_flush(scheduler, has_voted=bool(kwargs.get("pp_all_idle")))
         WEIGHTS.after_flush()
         transfers.look_up_again(scheduler)
 
@@ -218,14 +226,9 @@ def _on_request(prefetch: Callable[..., object], tree: Any, *args: Any, **kwargs
     return prefetch(tree, request, node, tokens, last_hash, list(cached), *others, **kwargs)
 
 
-def _offload_if_cacheable(offload: Callable[..., bool], manager: Any, req: Any) -> bool:
-    """SGLang keeps a request out of its own cache if its tokens do not determine its KV.
-
-    Its decode offloading would still store that request's pages under the hashes of the tokens.
-    """
+def _skip_offload(offload: Callable[..., bool], manager: Any, req: Any) -> bool:
+    """A decode engine saves nothing; see PageCache._copy()."""
     backend = getattr(manager.cache_controller, "storage_backend", None)
-    # A prompt of embeddings has placeholders for tokens.
-    is_cacheable = not req.skip_radix_cache_insert and req.input_embeds is None
-    if isinstance(backend, OrbitKVStorage) and not is_cacheable:
+    if isinstance(backend, OrbitKVStorage):
         return False
     return offload(manager, req)

@@ -19,20 +19,23 @@ PLUGIN = {
     f"{_MANAGERS}.scheduler:Scheduler": """
         is_fully_idle pause_state request_lists tree_cache waiting_queue
     """,
+    f"{_MANAGERS}.scheduler:Scheduler.flush_cache": "pp_all_idle",
     f"{_MANAGERS}.scheduler:Scheduler.is_fully_idle": "for_health_check ignore_waiting",
     f"{_MANAGERS}.scheduler:Scheduler.record_weight_version_change": "new_version",
     f"{_MANAGERS}.req:Req": """
-        advance_cache_request_handle cache_request_handle extra_key input_embeds lora_id
-        prefix_len rid skip_radix_cache_insert storage_prefetch_retry_attempts
+        advance_cache_request_handle cache_request_handle extra_key lora_id prefix_len rid
+        storage_prefetch_last_match_len storage_prefetch_retry_attempts
     """,
     f"{_MANAGERS}.io_struct:CheckWeightsReqInput": "action",
     f"{_MANAGERS}.io_struct:EndWeightUpdateReqOutput": "success",
     f"{_MANAGERS}.io_struct:LoRAUpdateOutput": "success",
+    f"{_MANAGERS}.io_struct:UpdateWeightFromDiskReqInput": "flush_cache",
+    "sglang.srt.session.streaming_session:StreamingSession": "slots",
     f"{_MANAGERS}.cache_controller:StorageOperation": """
         completed_tokens enqueue_time hash_value id
     """,
     f"{_PARTS}.pause_state:PauseState": "paused",
-    f"{_PARTS}.request_list:ListKind": "PD_HELD",
+    f"{_PARTS}.request_list:ListKind": "DEFERRED PD_HELD WAITING",
     f"{_CACHE}.base_prefix_cache:CacheRequestOutcome": "ABORT",
     f"{_CACHE}.hicache_storage:PoolHitPolicy": "ALL_PAGES TRAILING_PAGES",
     f"{_CACHE}.hicache_storage:PoolTransfer": "device_indices hit_policy host_indices keys name",
@@ -40,16 +43,16 @@ PLUGIN = {
         extra_pool_hit_pages kv_hit_pages restorable_prefix_pages
     """,
     f"{_CACHE}.hybrid_cache.hybrid_cache_controller:HybridCacheController": """
-        backup_queue backup_skip mem_pool_host page_size pp_prefetch_states storage_backend
-        storage_stop_event
+        backup_queue backup_skip mem_pool_host page_size pp_prefetch_command_group
+        pp_prefetch_states storage_backend storage_stop_event
     """,
     f"{_CACHE}.storage_prefetch:StoragePrefetchRetries": "refetch",
     _TREE: """
-        _invalidate_absent_from_hit_query buffer_pipeline cache_controller check_hicache_events
-        enable_storage finish get_last_hash_value get_prefix_hash_values is_backuped is_root linker
-        ongoing_backup ongoing_write_through page_size pp_size request_buffer_backup
-        storage_existence_cache storage_prefetch_retries transfers_in_flight tree_core
-        write_backup_storage
+        _invalidate_absent_from_hit_query bind_prefetch_ticket buffer_pipeline cache_controller
+        check_hicache_events enable_storage finish get_last_hash_value get_prefix_hash_values
+        is_backuped is_root linker ongoing_backup ongoing_write_through page_size pp_rank pp_size
+        request_buffer_backup session storage_existence_cache storage_prefetch_retries
+        transfers_in_flight tree_core write_backup_storage
     """,
     f"{_TREE}._finish_backup_ack": "agreed_tokens",
     _TREE_CORE: "get_hash_values get_parent_node_id",

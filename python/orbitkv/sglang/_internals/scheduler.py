@@ -18,9 +18,8 @@ _NAMES = (
     # Whether the weights are complete. An event for that would replace these.
     "weight_updater._session",
     "weight_updater.offload_tags",
-    # Whether KV of older weights may remain. A weight version on each save would replace these.
+    # Whether KV of older weights may remain. A weight version on each save would replace this.
     "forward_ct",
-    "decode_offload_manager",
 )
 
 
@@ -32,9 +31,13 @@ class SchedulerView:
         self.began_ns = time.time_ns()
 
     def model_runner(self) -> Any:
-        """None if there is none. Only this and the next method work during the constructor."""
+        """None if there is none. Only this and the next two methods work during the constructor."""
         worker = getattr(self.scheduler, "tp_worker", None)
         return getattr(worker, "model_runner", None)
+
+    def target_models(self) -> list[Any]:
+        runner = self.model_runner()
+        return [] if runner is None else [runner.model]
 
     def lora_manager(self) -> Any:
         return self.model_runner().lora_manager
@@ -67,9 +70,6 @@ class SchedulerView:
 
     def forward_passes(self) -> int:
         return int(self.scheduler.forward_ct)
-
-    def offloads_decoded_pages(self) -> bool:
-        return self.scheduler.decode_offload_manager is not None
 
 
 def hicache_settings(scheduler: Any) -> HiCacheSettings:

@@ -27,13 +27,10 @@ _POLLS, _POLL_S = 6000, 0.005
 
 def end_transfers(scheduler: Scheduler) -> None:
     """Cancels the loads and waits for the saves, unless SGLang has another reason to refuse."""
-    if not _has_transfers(scheduler) or _has_work(scheduler):
+    if not _has_transfers(scheduler) or has_work(scheduler):
         return
     tree = scheduler.tree_cache
-    for request in scheduler.waiting_queue:
-        # Even a complete load holds its memory until the request runs.
-        tree.finish(request.cache_request_handle, CacheRequestOutcome.ABORT)
-        request.advance_cache_request_handle()
+    cancel_loads(scheduler)
     look_up_again(scheduler)
     for _ in range(_POLLS):
         tree.check_hicache_events()
@@ -42,9 +39,16 @@ def end_transfers(scheduler: Scheduler) -> None:
         time.sleep(_POLL_S)
     logging.getLogger("orbitkv").warning(
         "a copy has not ended within %d s, so SGLang cannot flush its cache (resume or restart "
-        "the manager, and call /flush_cache before generation continues)",
+        "the manager, and call /flush_cache)",
         _POLLS * _POLL_S,
     )
+
+
+def cancel_loads(scheduler: Scheduler) -> None:
+    """Of the queued requests. Even a complete load holds its memory until the request runs."""
+    for request in scheduler.waiting_queue:
+        scheduler.tree_cache.finish(request.cache_request_handle, CacheRequestOutcome.ABORT)
+        request.advance_cache_request_handle()
 
 
 def look_up_again(scheduler: Scheduler) -> None:
@@ -81,7 +85,7 @@ def _has_transfers(scheduler: Scheduler) -> bool:
     return bool(tree.transfers_in_flight())
 
 
-def _has_work(scheduler: Scheduler) -> bool:
+def has_work(scheduler: Scheduler) -> bool:
     """The test for a health check leaves out the transfers, and the queues of P/D."""
     is_paused = scheduler.pause_state.paused
     if not scheduler.is_fully_idle(for_health_check=True, ignore_waiting=is_paused):

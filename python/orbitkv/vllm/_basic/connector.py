@@ -150,7 +150,8 @@ class OrbitKVConnector(off.Idle):
     def _active(self) -> Scheduler | None:
         return self._scheduler if self.mode is Mode.BASIC else None
 
-    def on_new_request(self, request: Request) -> None:
+    def on_new_request(self, request: Request, *args: object, **kwargs: object) -> None:
+        super().on_new_request(request)
         with self._off_on_failure():
             if self._scheduler is None:
                 raise Error("vLLM has made no handshake")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from vllm.distributed.kv_transfer.kv_connector.v1 import base
@@ -10,12 +11,14 @@ from vllm.distributed.kv_transfer.kv_connector.v1 import base
 from ..._adapter import modes
 from ..._adapter.modes import Mode
 from ..._client.errors import Error, InvalidArgumentError
+from .._common.client_inputs import clean_request
 from .._common.options import ConnectorOptions
 
 if TYPE_CHECKING:
     from vllm.config import KVTransferConfig, VllmConfig
     from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorMetadata, SupportsHMA
     from vllm.v1.kv_cache_interface import KVCacheConfig
+    from vllm.v1.request import Request
 
     from .._common.metrics import Prometheus, Stats
 else:
@@ -58,7 +61,9 @@ class Idle(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     Neither overrides kv_cache_access(), because vLLM refuses to start if it cannot comply.
     """
 
-    why_not_full = ""  # The package sets it when it chooses a mode.
+    # The package sets these two when it chooses a mode.
+    why_not_full = ""
+    check_engine: Callable[[VllmConfig], bool]
     requires_kv_delivery = False
     has_unordered_loads = False
     mode = Mode.OFF
@@ -72,10 +77,14 @@ class Idle(base.KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         assert vllm_config.kv_transfer_config is not None
         check_fallback(vllm_config.kv_transfer_config, self.why_not_full)
         self.is_scheduler = getattr(role, "name", "SCHEDULER") == "SCHEDULER"
+        self.has_other_consumer = self.check_engine(vllm_config)
         self._start(vllm_config, kv_cache_config)
 
     def _start(self, vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
         self.enter_mode(Mode.OFF, self.why_not_full)
+
+    def on_new_request(self, request: Request, *args: object, **kwargs: object) -> None:
+        clean_request(request, self.has_other_consumer)
 
     def enter_mode(self, mode: Mode, reason: str) -> None:
         self.mode = mode

@@ -71,6 +71,8 @@ class Scheduler:
         self._request_log = RequestLog(block_tokens)
 
     def add(self, request: Request) -> None:
+        if not self._waiting and not self._admitted:
+            self._plan.follows_idleness = True
         self._waiting[request.request_id] = 0
         self._request_log.add(request)
         if request in self._plain:

@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 import gc
+import multiprocessing
+import time
 import weakref
 
 import torch
 
 from ..._client.errors import Error
+from ..._identity.weight_checksum import tensor_checksum
+from ..._identity.weight_signs import plain, signs_of, versions_of
+
+# A sample waits for the GPU, so a busy server takes one only after this many times its duration.
+# An update that takes longer than that is always followed by one.
+_SAMPLE_SPACING = 200
+_MAX_SPACING_S = 1
 
 
 class Weights:
@@ -21,16 +30,38 @@ class Weights:
         if was_frozen:
             gc.freeze()
         found = [each for each in objects if issubclass(type(each), torch.nn.Parameter)]
-        self._sums = [(weakref.ref(each), _checksum(each)) for each in found if not each.is_meta]
-        if not self._sums:
+        tensors = [each for each in plain(found) if not each.is_meta]
+        if not tensors:
             raise Error("basic mode cannot find the weights")
+        self._references = [weakref.ref(each) for each in tensors]
+        self._checksums = list(map(tensor_checksum, tensors))
+        self._signs = signs_of(tensors)
+        # vLLM's own processes are children. Any other can write to the model between two steps.
+        self._is_exposed = multiprocessing.parent_process() is None
+        self._next_sample_s = 0.0
+        self._is_verified = False  # Before the first transfer, the scheduler cannot see a reset.
+        self.have_changed = False  # It stays true.
 
-    def have_changed(self) -> bool:
-        """It reads all of them."""
-        return any((now := ref()) is None or _checksum(now) != then for ref, then in self._sums)
+    def suspect(self) -> None:
+        """The engine has been idle, which is when programs update it."""
+        self._next_sample_s = 0
 
+    def check(self) -> None:
+        """Call it in each step that starts a transfer."""
+        if self.have_changed:
+            return
+        tensors = [tensor for each in self._references if (tensor := each()) is not None]
+        if len(tensors) < len(self._references):
+            self.have_changed = True
+        elif not self._is_verified or self._have_signs(tensors):
+            self.have_changed = list(map(tensor_checksum, tensors)) != self._checksums
+            self._signs, self._is_verified = signs_of(tensors), True
 
-def _checksum(parameter: torch.Tensor) -> int:
-    """A sum in the storage's own words needs no memory on the device."""
-    words = torch.empty(0, dtype=torch.int64, device=parameter.device)
-    return int(words.set_(parameter.untyped_storage()).sum())
+    def _have_signs(self, tensors: list[torch.Tensor]) -> bool:
+        start_s = time.monotonic()
+        if start_s < self._next_sample_s and not self._is_exposed:
+            return versions_of(tensors) != self._signs.versions
+        signs = signs_of(tensors)
+        spacing_s = (time.monotonic() - start_s) * _SAMPLE_SPACING
+        self._next_sample_s = start_s + min(spacing_s, _MAX_SPACING_S)
+        return signs != self._signs

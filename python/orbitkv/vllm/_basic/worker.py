@@ -49,7 +49,6 @@ class Worker:
             kernel, view = portable(type(modules[name].impl)), views[-1]
             layers.append([name, kernel, view.shape[1:], view.stride()[1:], str(view.dtype)])
         self._weights = Weights()
-        self._has_new_weights: bool | None = None  # unknown until the first transfer
         self._rank = get_tp_group().rank_in_group
         self._cache, self._label = options.connect(f"worker-0-{self._rank}"), options.label
         self._memory = Memory(self._cache, views, blocks, [None] * len(views))
@@ -70,6 +69,11 @@ class Worker:
 
     def before_step(self, plan: Plan) -> None:
         """vLLM has not yet written to the blocks that this step uses again."""
+        if plan.follows_idleness:
+            self._weights.suspect()
+            plan.follows_idleness = False
+        if plan.saves:
+            self._weights.check()
         while plan.saves:
             number = next(iter(plan.saves))
             self._saves[number] = self._start("save", plan, plan.saves.pop(number))
@@ -79,15 +83,15 @@ class Worker:
     def start_loads(self, plan: Plan) -> None:
         if plan.saves or plan.urgent_saves:
             raise Error("vLLM has not called handle_preemptions(), so a saved block may be wrong")
+        if plan.loads:
+            self._weights.check()
         for name, transfer in plan.loads.items():
             self._loads[name] = self._start("load", plan, transfer), transfer.block_ids
 
     def _start(self, kind: str, plan: Plan, transfer: Transfer) -> Future[int]:
         threads = self._load_threads if kind == "load" else self._save_thread
-        if self._has_new_weights is None:  # From now on, the scheduler can see a reset.
-            self._has_new_weights = self._weights.have_changed()
         try:
-            if self._has_new_weights:
+            if self._weights.have_changed:
                 raise Error("vLLM's weights have changed")
             if self._namespace is None:
                 self._namespace = self._label.open(self._cache, plan.identity, plan.slot_bytes)
@@ -126,7 +130,7 @@ class Worker:
         ended = [number for number, save in self._saves.items() if save.done()]
         for number in ended:
             del self._saves[number]
-        return EndedSaves(ended, bool(self._has_new_weights)) if ended else None
+        return EndedSaves(ended, self._weights.have_changed) if ended else None
 
     def close(self) -> None:
         self._load_threads.shutdown()

@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 LAYERWISE_LOADS = "orbitkv.layerwise_loads"
 FORCE_CUDA_IPC = "orbitkv.force_cuda_ipc"
-REPORT_PREFILL_HITS = "orbitkv.report_prefill_hits"
 CHOSE_DESCRIPTORS = "orbitkv.chose_descriptors"  # not an option: gpu_access.py writes it
+_REPORT_PREFILL_HITS = "orbitkv.report_prefill_hits"
 _DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
@@ -41,7 +41,7 @@ class ConnectorOptions(CommonOptions):
             _MIN_LOAD_TOKENS: 0,
             _SCHEDULER_WAIT: 2,
             break_even.OPTION: True,
-            REPORT_PREFILL_HITS: False,
+            _REPORT_PREFILL_HITS: True,
             modes.OPTION: False,
         }
         given = dict(config.kv_connector_extra_config)
@@ -51,8 +51,6 @@ class ConnectorOptions(CommonOptions):
         self.is_producer: bool = config.is_kv_producer
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
         self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
-        # A restart gives new weights a new digest, but they would keep their fingerprint.
-        self.drop_unnamed = bool(self.model_fingerprint) and _DROP_ON_RESET not in given
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
         self.renames_media = _SHARE_MULTIMODAL not in given  # where the engine allows it
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000
@@ -60,5 +58,5 @@ class ConnectorOptions(CommonOptions):
         self.min_load_tokens: int = self._switches[_MIN_LOAD_TOKENS]
         self.scheduler_wait_s: float = self._switches[_SCHEDULER_WAIT] / 1000
         self.recompute_slow_hits: bool = self._switches[break_even.OPTION]
-        self.report_prefill_hits: bool = self._switches[REPORT_PREFILL_HITS]
+        self.report_prefill_hits: bool = self._switches[_REPORT_PREFILL_HITS]
         self.require_full_mode: bool = self._switches[modes.OPTION]

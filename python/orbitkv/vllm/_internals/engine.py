@@ -10,19 +10,22 @@ from __future__ import annotations
 
 import functools
 import logging
+import os
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ..._adapter.frames import from_caller
+from ..._adapter.frames import from_caller, outermost_call
 from ..._identity.weight_checksum import (
     checksum,
     covers_all_weights,
     hidden_weight,
+    quantized_checksum,
     state_checksum,
-    tensors_digest,
 )
+from ..._identity.weight_signs import Signs, signs_of, tensors_of
 from ..._identity.weights import Checksums, Weights
 from . import features, media
+from .expert_ranks import ExpertRanks, from_expert_ranks
 from .name_checks import check_names
 
 # A worker's methods by what they do to the weights. Any other method or function may change them.
@@ -75,7 +78,13 @@ class Engine:
     def __init__(self, core: Any, shares_media: bool) -> None:
         has_media = core.vllm_config.model_config.multimodal_config is not None
         self._core, self._shares_media = core, shares_media and has_media
-        self.ask_workers(_check_worker)
+        self._loaded_weights: dict[tuple[bool, bool], list[LoadedWeights]] = {}
+        processes = self.ask_workers(_check_worker)
+        # A program that has the engine's model in its own process can write to it at any time.
+        is_server = any(each.__name__ == "EngineCoreProc" for each in type(core).__mro__)
+        self._is_exposed = not is_server and os.getpid() in processes
+        self._signs: list[Signs] = []  # at the latest checksum
+        self._program_call: object = None  # The program has waited in it since the last comparison.
 
     @property
     def scheduler(self) -> Any:
@@ -96,23 +105,24 @@ class Engine:
     def checksums(self) -> Checksums | None:
         if "weights" in self._core.model_executor.sleeping_tags:
             return None
+        if self._is_exposed:
+            self._signs = self.ask_workers(_signs_in_worker)
         sums, complete = zip(*self.ask_workers(_checksum_in_worker), strict=True)
         return Checksums(sums, all(complete))
 
-    @functools.cached_property
-    def loaded_weights(self) -> list[LoadedWeights]:
-        """Of each rank, at the start."""
-        return [LoadedWeights(*answer) for answer in self.ask_workers(_loaded_in_worker)]
+    def loaded_weights(self, quantized: bool, all_experts: bool) -> list[LoadedWeights]:
+        """Of each rank, at the start. With `all_experts`, every data-parallel rank must call it."""
+        if (quantized, all_experts) not in self._loaded_weights:
+            answers = self.ask_workers(_loaded_in_worker, quantized, all_experts)
+            found = [LoadedWeights(*each) for answer in answers for each in answer]
+            self._loaded_weights[quantized, all_experts] = found
+        return self._loaded_weights[quantized, all_experts]
 
     @functools.cached_property
     def repositories(self) -> list[Repository]:
         """Those that any rank has loaded. Missing hook: a list in the model's configuration."""
         answers = self.ask_workers(_repositories_in_worker)
         return list(dict.fromkeys(Repository(*each) for answer in answers for each in answer))
-
-    def tensor_digests(self) -> list[str]:
-        """For each rank. Only the checksums of engines with equal ones can be compared."""
-        return self.ask_workers(_tensors_in_worker)
 
     def holds_kv(self) -> bool:
         """The outputs of an image encoder count if blocks that they go into are shared."""
@@ -135,6 +145,7 @@ class Engine:
 
     def watch(self, weights: Weights, before_reset: Callable[[], None] = lambda: None) -> None:
         """Reports the engine's calls to `weights`."""
+        experts = ExpertRanks(self._core, weights) if self._has_unseen_experts() else None
 
         def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
             if method in _BEGIN_UPDATE and failed:  # No update is open, unless an earlier one.
@@ -155,9 +166,23 @@ class Engine:
                 weights.touched()
 
         def after_naming(failed: bool, weight_version: str) -> None:
-            if not failed and weight_version != _NO_VERSION:
+            if failed or weight_version == _NO_VERSION:
+                return
+            if experts:
+                experts.name(weight_version)
+            else:
                 weights.name(weight_version)
                 weights.verify()
+
+        def before_step() -> None:
+            if self._is_exposed:
+                self._look_for_writes(weights)
+            if experts:
+                experts.poll()
+
+        def after_step(_failed: bool) -> None:
+            if self._program_call and not self.scheduler.get_num_unfinished_requests():
+                self._program_call = None  # It keeps the program's variables alive.
 
         def begin_reset() -> None:
             """A trainer in the engine's process writes to the model directly, and then resets."""
@@ -171,6 +196,21 @@ class Engine:
             self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
         # A deep sleep discards the weights.
         self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
+        if self._is_exposed or experts:
+            self._wrap("step", after_step, before_step)
+            self._wrap("step_with_batch_queue", after_step, before_step)
+
+    def _look_for_writes(self, weights: Weights) -> None:
+        """Once for each call of the program, such as generate(), and not in each of its steps."""
+        call = outermost_call("vllm", "orbitkv")
+        if call is self._program_call or not weights.is_verified or weights.is_updating:
+            return
+        if "weights" in self._core.model_executor.sleeping_tags:
+            return
+        self._program_call = call
+        if self.ask_workers(_signs_in_worker) != self._signs:
+            weights.replaced()
+            weights.verify()
 
     def _end_update(self, weights: Weights) -> None:
         weights.end_update()
@@ -202,8 +242,10 @@ class Engine:
         setattr(self._core, name, wrapped)
 
 
-def _check_worker(worker: Any) -> None:
+def _check_worker(worker: Any) -> int:
+    """Returns the id of its process."""
     check_names(*features.of_worker(worker.vllm_config, has_connector=False))
+    return os.getpid()
 
 
 def _models(worker: Any) -> list[Any]:
@@ -215,13 +257,17 @@ def _checksum_in_worker(worker: Any) -> tuple[bytes, bool]:
     return checksum(models), covers_all_weights(models)
 
 
-def _tensors_in_worker(worker: Any) -> str:
-    return tensors_digest(_models(worker))
+def _signs_in_worker(worker: Any) -> Signs:
+    return signs_of(tensors_of(_models(worker)))
 
 
-def _loaded_in_worker(worker: Any) -> tuple[str, str | None, bool]:
+def _loaded_in_worker(
+    worker: Any, quantized: bool, all_experts: bool
+) -> list[tuple[str, str | None, bool]]:
     models = _models(worker)
-    return state_checksum(models).hex(), hidden_weight(models), len(models) > 1
+    found = quantized_checksum(models) if quantized else state_checksum(models)
+    own = found.hex(), hidden_weight(models, quantized), len(models) > 1
+    return from_expert_ranks(own) if all_experts else [own]
 
 
 def _repositories_in_worker(worker: Any) -> list[tuple[str, str | None, str, str]]:

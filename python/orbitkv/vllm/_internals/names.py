@@ -53,10 +53,10 @@ ANY = {
         cached_block_hash_to_block get_num_free_blocks num_gpu_blocks
     """,
     "vllm.v1.core.kv_cache_manager:KVCacheManager": "block_pool",
-    "vllm.v1.core.sched.scheduler:Scheduler": "kv_cache_manager",
+    "vllm.v1.core.sched.scheduler:Scheduler": "get_num_unfinished_requests kv_cache_manager",
     "vllm.v1.engine.core:EngineCore": """
         collective_rpc model_executor reset_prefix_cache scheduler set_weight_version vllm_config
-        wake_up
+        step step_with_batch_queue wake_up
     """,
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",
     f"{_GROUPS}:AttentionSpec": "dtype kv_quant_mode",
@@ -156,6 +156,7 @@ TIER = {
     "vllm.config:ModelConfig": "uses_mrope",
     "vllm.platforms": "current_platform",
     "vllm.platforms.interface:Platform": "get_device_name is_cpu",
+    "vllm.v1.request:Request": "lora_request mm_features",
     "vllm.v1.core.sched.scheduler:Scheduler": "hash_block_size requests running",
     f"{_OFFLOADING}.base": "OffloadKey get_offload_group_idx",
     f"{_OFFLOADING}.base:LookupResult": "HIT MISS RETRY",
@@ -197,8 +198,11 @@ STORED_CONFIG = {
 OTHER_LOADERS = {"vllm.config:VllmConfig": "engram_config"}
 EXPERTS = {
     "vllm.config:ParallelConfig": """
-        data_parallel_rank enable_expert_parallel expert_placement_strategy
+        data_parallel_rank enable_elastic_ep enable_expert_parallel expert_placement_strategy
     """,
+    "vllm.distributed.parallel_state": "get_dp_group",
+    "vllm.distributed.parallel_state:GroupCoordinator": "cpu_group world_size",
+    "vllm.v1.engine.core:DPEngineCoreProc": "dp_store",
 }
 CONTEXT_RANKS = {
     "vllm.config:ParallelConfig": "cp_kv_cache_interleave_size",

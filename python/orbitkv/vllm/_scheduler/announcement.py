@@ -6,10 +6,10 @@ import re
 from typing import Any, NamedTuple
 
 from ..._identity.model import digest
+from .._common.client_inputs import REMOTE_PREFILL, SETS_REMOTE_PREFILL
 from .._common.messages import Geometry
 from .prompt import Prompt
 
-_REMOTE_PREFILL, _SETS_FLAG = "do_remote_prefill", "sets_remote_prefill"
 _PROMISE = re.compile(r"([A-Za-z0-9_.-]{0,128}/)?[0-9a-f]{32}")
 
 
@@ -27,16 +27,8 @@ class Announcement(NamedTuple):
         if self.requests == 1:
             del entry["requests"]
         if reports_hit:
-            return {"orbitkv": {**entry, _SETS_FLAG: True}, _REMOTE_PREFILL: True}
+            return {"orbitkv": {**entry, SETS_REMOTE_PREFILL: True}, REMOTE_PREFILL: True}
         return {"orbitkv": entry}
-
-
-def is_transfer_of_another_connector(params: object) -> bool:
-    """NIXL and others mark their transfers with the flag that Announcement.to_params() may set."""
-    if not isinstance(params, dict) or not params.get(_REMOTE_PREFILL):
-        return False
-    entry = params.get("orbitkv")
-    return not isinstance(entry, dict) or not entry.get(_SETS_FLAG)
 
 
 def asks_for_handoff(params: object) -> bool:

@@ -81,7 +81,6 @@ class Scheduler:
 
         self.weights = weights or Weights(UnseenEngine())
         self._generation = self.weights.suffix
-        self._may_drop = False  # from a reset that has dropped nothing until the engine goes on
         self.adapters = Adapters()
 
         self._managers = managers = Managers(options, [geometry, *others])
@@ -326,13 +325,10 @@ class Scheduler:
 
     def reset(self) -> None:
         """By default, a pause and a sleep reset the connector. A weight update alone does not."""
-        self._may_drop = False
         self.weights.replaced()
         self._follow_weights()
-        if self._options.drop_on_reset or self._has_stale_fingerprint():
+        if self._options.drop_on_reset:
             self._drop()
-        else:
-            self._may_drop = True  # A pause resets before the update.
 
     def _follow_weights(self) -> None:
         """Gives all requests the keys of the weights that the workers have now."""
@@ -344,12 +340,6 @@ class Scheduler:
                 request.prompt.generation = self._generation
                 self.saves.change_keys(request.prompt)
                 self._loads.change_keys(request)
-        may_drop, self._may_drop = self._may_drop, False
-        if may_drop and self._has_stale_fingerprint():
-            self._drop()
-
-    def _has_stale_fingerprint(self) -> bool:
-        return self._options.drop_unnamed and not self.weights.is_named
 
     def _drop(self) -> None:
         try:

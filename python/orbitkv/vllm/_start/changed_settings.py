@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from ..._identity.model import fields_of, portable
+from ..._identity.model import digest, fields_of, portable
 from ..._identity.named_files import NamedFiles
 from .settings import CONFIGS, ENVIRONMENT
 from .weight_sources import configured_ns
@@ -40,6 +40,17 @@ def changed_settings(vllm_config: VllmConfig, conditions: list[str]) -> dict[str
         fields = CONFIGS[name].changed(fields_of(config), conditions, files)
         changed.update({f"{name}.{field}": value for field, value in fields.items()})
     return dict(sorted(changed.items()))
+
+
+def named_files(vllm_config: VllmConfig) -> list[str]:
+    """A digest of each file that a setting names, such as FP8 scales, as this host has it."""
+    files = NamedFiles(configured_ns(vllm_config))
+    return [
+        digest(files.contents_of(value))
+        for name, config in _sections(vllm_config)
+        for field, value, _ in fields_of(config)
+        if field in CONFIGS[name].paths and value
+    ]
 
 
 def unknown_settings(vllm_config: VllmConfig) -> Iterator[str]:

@@ -16,9 +16,9 @@ from ..._identity.model import (
     rope_depends_on_length,
 )
 from .._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
-from .changed_settings import changed_settings
+from .changed_settings import changed_settings, named_files
 from .settings import DRAFT_FREE_METHODS, SPECS, spec_fields
-from .weight_sources import Loader, has_separate_draft, weight_sources
+from .weight_sources import has_separate_draft, weight_sources
 
 if TYPE_CHECKING:
     from .._internals.engine import Engine, Repository
@@ -119,27 +119,36 @@ def stored_config(model: Any) -> Any:
     return portable_config(config.to_dict())
 
 
-def check_identifiable(vllm_config: Any, options: Options) -> None:
-    target, *drafts = weight_sources(vllm_config)
-    target.check(options)
-    if has_separate_draft(vllm_config, options):
-        drafts[0].check(options)
+def entries_of_hosts(
+    vllm_config: Any, options: Options, engine: Engine, identity: dict[str, Any]
+) -> dict[str, Any]:
+    """More entries for the identity, unless every host has the files that this one has."""
+    weights = [identity["weights"], *identity.get("draft_model", [])[:1]]
+    # A checksum in memory already covers every host.
+    sources = weight_sources(vllm_config)
+    are_files = [source.uses_files(options, engine) for source in sources[: len(weights)]]
+    own = [*weights, *named_files(vllm_config)]
+    answers = engine.ask_workers(_files_on_host, options, weights, are_files, engine.repositories)
+    found = [answer for answer in answers if answer]
+    return {} if all(answer == own for answer in found) else {"weights_of_hosts": found}
 
 
-def weights_on_host(
-    worker: Any, options: Options, own: list[str], repositories: list[Repository]
+def _files_on_host(
+    worker: Any,
+    options: Options,
+    weights: list[str],
+    are_files: list[bool],
+    repositories: list[Repository],
 ) -> list[str] | None:
-    """Runs in a worker. Another host may have other files under the same path.
-
-    `own` is what the scheduler has found. A checksum in memory already covers every host.
-    """
+    """Runs in a worker. Another host may have other files under the same path."""
     if worker.local_rank != 0:
         return None
     sources = weight_sources(worker.vllm_config, repositories)
-    return [
-        known if source.loader is Loader.OTHER else source.identify(options, None)
-        for source, known in zip(sources, own, strict=False)
+    found = [
+        source.identify(options, None) if is_file else known
+        for source, known, is_file in zip(sources, weights, are_files, strict=False)
     ]
+    return [*found, *named_files(worker.vllm_config)]
 
 
 def _common_entries(vllm_config: Any, options: Options, engine: Engine | None) -> dict[str, Any]:
@@ -173,7 +182,7 @@ def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) ->
     entries: dict[str, Any] = {
         "speculation": [speculation.method, vllm_config.num_hash_lookahead_tokens]
     }
-    if has_separate_draft(vllm_config, options):
+    if has_separate_draft(vllm_config):
         config = stored_config(draft)
         settings = [
             config,
@@ -184,7 +193,7 @@ def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) ->
             speculation.draft_tensor_parallel_size,
         ]
         entries["draft_model"] = [source.identify(options, engine), digest(settings)]
-    elif not options.model_fingerprint and source.other_checkpoint() != target.other_checkpoint():
+    elif source.other_checkpoint() != target.other_checkpoint():
         entries["draft_checkpoint"] = source.other_checkpoint()
     return entries
 

@@ -2,11 +2,15 @@
 
 Loaders take different files from one folder, so each but the default one is part of the identity.
 So is a checkpoint other than the one that vLLM would choose.
+
+A checksum of the memory depends on how the weights are divided and packed, so files allow more
+sharing. An engine with a fingerprint spares itself their hash wherever that loses nothing.
 """
 
 from __future__ import annotations
 
 import enum
+import functools
 import re
 from collections.abc import Sequence
 from pathlib import Path
@@ -17,20 +21,19 @@ from ..._client.errors import Error
 from ..._identity.checkpoints import other_checkpoint
 from ..._identity.label import Label
 from ..._identity.model import (
-    asking_for_a_fingerprint,
     digest,
     digest_of_files,
+    identify_weights,
     model_digest,
     model_folder,
     unused_files,
-    weight_files,
 )
-from ..._portable.format import EXACT, SHARE
+from ..._portable.format import EXACT
 from .._common.hubs import from_modelscope
 from .settings import DRAFT_FREE_METHODS
 
 if TYPE_CHECKING:
-    from .._internals.engine import Engine, Repository
+    from .._internals.engine import Engine, LoadedWeights, Repository
 
 _PLAIN_FORMATS = ("auto", "hf", "safetensors", "fastsafetensors", "instanttensor", "mistral", "pt")
 # With other methods, vLLM's kernels can keep weights or scales outside the model's parameters.
@@ -70,31 +73,45 @@ class WeightSource(NamedTuple):
             return Loader.TENSORIZER
         return Loader.OTHER
 
-    def check(self, options: Options) -> None:
-        """Raises what identify() would, as far as the flags show it."""
-        if not options.model_fingerprint and self.loader is Loader.OTHER:
-            with asking_for_a_fingerprint(self._name()):
-                self._check_checksum(options)
-
     def identify(self, options: Options, engine: Engine | None, label: Label | None = None) -> str:
-        if options.model_fingerprint:
-            fingerprint: str = options.model_fingerprint
-            return fingerprint
-        with asking_for_a_fingerprint(self._name()):
-            if self.loader is Loader.OTHER:
-                return digest(
-                    [self.loader.value, self._checksums(options, engine), self._experts()]
-                )
-            after_ns = configured_ns(self.config)
-            if after_ns is None:
-                raise Error("VllmConfig.instance_id does not say when vLLM loaded them")
-            if self.loader is Loader.TENSORIZER:
-                return self._with_loader(digest_of_files(self._tensorizer_files(), after_ns, label))
-            name = self._local_name()
-            checkpoint = self.other_checkpoint()
+        ways = [functools.partial(self._in_memory, engine)]
+        if self.uses_files(options, engine):
+            ways.insert(0, functools.partial(self._in_files, options, label))
+        return identify_weights(self._name(), options.model_fingerprint, *ways)
+
+    def uses_files(self, options: Options, engine: Engine | None) -> bool:
+        if self.loader is Loader.OTHER:
+            return False
+        if not options.model_fingerprint or engine is None or options.share != EXACT:
+            return True
+        if self._is_quantized() or self._has_unseen_experts():
+            return True
+        return self._gap_in(engine.loaded_weights(False, False)) is not None
+
+    def other_checkpoint(self) -> list[str]:
+        """The files that the default loader has read, unless "auto" reads the same."""
+        if self.loader is not Loader.DEFAULT:
+            return []
+        try:
+            folder = self._folder()
+        except (OSError, ValueError):
+            return []  # Then the files do not identify the weights.
+        return other_checkpoint(folder, self.load.load_format, "auto")
+
+    def _name(self) -> str:
+        return str(self.model.model_weights or self.model.model)
+
+    # Files.
+
+    def _in_files(self, options: Options, label: Label | None) -> str:
+        after_ns = configured_ns(self.config)
+        if after_ns is None:
+            raise Error("VllmConfig.instance_id does not say when vLLM loaded the files")
+        if self.loader is Loader.TENSORIZER:
+            return self._with_loader(digest_of_files(self._tensorizer_files(), after_ns, label))
+        name, checkpoint = self._local_name(), self.other_checkpoint()
         revision, originals = self.model.revision, options.share == EXACT
-        downloads = self.load.download_dir
-        contents = model_digest(name, revision, downloads, None, after_ns, originals, label)
+        contents = model_digest(name, revision, self.load.download_dir, after_ns, originals, label)
         others = [
             self._identify_repository(each, after_ns, originals)
             for each in self._other_repositories()
@@ -102,31 +119,6 @@ class WeightSource(NamedTuple):
         if checkpoint or others:
             return digest([contents, checkpoint, others])
         return self._with_loader(contents)
-
-    def needs_fingerprint(self, options: Options, engine: Engine | None) -> bool:
-        """Whether identify() would raise without one. This reads no weight file."""
-        try:
-            if self.loader is Loader.OTHER:
-                self._checksums(options, engine)
-                return False
-            if self.loader is not Loader.TENSORIZER:
-                weight_files(self._folder())
-            for each in self._other_repositories():
-                weight_files(self._folder_of(each))
-        except (Error, OSError, ValueError):
-            return True
-        return configured_ns(self.config) is None
-
-    def other_checkpoint(self) -> list[str]:
-        """The files that the default loader has read, unless "auto" reads the same."""
-        if self.loader is not Loader.DEFAULT:
-            return []
-        return other_checkpoint(self._folder(), self.load.load_format, "auto")
-
-    def _name(self) -> str:
-        return str(self.model.model_weights or self.model.model)
-
-    # Files.
 
     def _local_name(self) -> str:
         """A folder, or a model in the Hugging Face cache."""
@@ -150,20 +142,14 @@ class WeightSource(NamedTuple):
         own = self.model.model, self.model.revision
         return [each for each in self.repositories if (each.name, each.revision) != own]
 
-    def _folder_of(self, repository: Repository) -> Path:
-        name, revision = repository.name, repository.revision
-        name = from_modelscope(name, revision) or name
-        return model_folder(name, revision, self.load.download_dir)
-
     def _identify_repository(
         self, repository: Repository, after_ns: int, originals: bool
     ) -> list[object]:
         name, revision, subfolder, prefix = repository
-        with asking_for_a_fingerprint(name):
-            name = from_modelscope(name, revision) or name
-            folder = self._folder_of(repository) / subfolder
-            checkpoint = other_checkpoint(folder, self.load.load_format, "auto")
-        contents = model_digest(name, revision, self.load.download_dir, None, after_ns, originals)
+        name, downloads = from_modelscope(name, revision) or name, self.load.download_dir
+        folder = model_folder(name, revision, downloads) / subfolder
+        checkpoint = other_checkpoint(folder, self.load.load_format, "auto")
+        contents = model_digest(name, revision, downloads, after_ns, originals)
         return [prefix, subfolder, contents, checkpoint]
 
     def _with_loader(self, contents: str) -> str:
@@ -200,35 +186,38 @@ class WeightSource(NamedTuple):
 
     # Memory.
 
-    def _check_checksum(self, options: Options) -> None:
-        if options.share != EXACT:
-            raise self._no_checksum(f"needs {SHARE} '{EXACT}'")
-        if self.config.engram_config is not None:
-            raise self._no_checksum("may miss Engram tables")
-        # The target's identity may stand for its draft too.
-        for model in (source.model for source in weight_sources(self.config)):
-            if model.quantization not in _QUANTIZATIONS_IN_PARAMETERS:
-                raise self._no_checksum(f"may miss weights of the type '{model.quantization}'")
-            if model.is_moe and self.config.parallel_config.data_parallel_size > 1:
-                raise self._no_checksum("would miss the experts of other data-parallel ranks")
-
-    def _checksums(self, options: Options, engine: Engine | None) -> list[str]:
-        self._check_checksum(options)
+    def _in_memory(self, engine: Engine | None) -> str:
         if engine is None:
-            raise self._no_checksum("needs vLLM's EngineCore")
-        ranks = engine.loaded_weights
+            raise Error("a checksum in memory needs vLLM's EngineCore")
+        is_collective = self._has_unseen_experts()
+        # The data-parallel ranks wait for each other, so only their common flags may lead here.
+        if is_collective and (
+            self.loader is not Loader.OTHER or self.config.parallel_config.enable_elastic_ep
+        ):
+            raise Error("a checksum in memory would miss the experts of other data-parallel ranks")
+        ranks = engine.loaded_weights(self._is_quantized(), is_collective)
+        if gap := self._gap_in(ranks):
+            raise Error(f"a checksum in memory may miss {gap}")
+        return digest([Loader.OTHER.value, [rank.checksum for rank in ranks], self._experts()])
+
+    def _gap_in(self, ranks: Sequence[LoadedWeights]) -> str | None:
+        if getattr(self.config, "engram_config", None) is not None:
+            return "Engram tables"
         for rank in ranks:
             if rank.hidden is not None:
-                raise self._no_checksum(f"may miss {rank.hidden!r}")
+                return repr(rank.hidden)
         if len(weight_sources(self.config)) > 1 and not any(rank.has_draft for rank in ranks):
-            raise self._no_checksum("would miss the draft model")
-        return [rank.checksum for rank in ranks]
+            return "the draft model"
+        return None
 
-    def _no_checksum(self, reason: str) -> Error:
-        return Error(
-            f"they are loaded from elsewhere (load format '{self.load.load_format}'), and a "
-            f"checksum in memory {reason}"
-        )
+    def _is_quantized(self) -> bool:
+        """The target's identity may stand for its draft too."""
+        methods = (source.model.quantization for source in weight_sources(self.config))
+        return any(method not in _QUANTIZATIONS_IN_PARAMETERS for method in methods)
+
+    def _has_unseen_experts(self) -> bool:
+        has_experts = any(source.model.is_moe for source in weight_sources(self.config))
+        return has_experts and self.config.parallel_config.data_parallel_size > 1
 
 
 def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) -> list[WeightSource]:
@@ -243,7 +232,7 @@ def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) ->
     return [target, WeightSource(vllm_config, model or target.model, load or target.load)]
 
 
-def has_separate_draft(vllm_config: Any, options: Options) -> bool:
+def has_separate_draft(vllm_config: Any) -> bool:
     """An MTP head is in the target's files, so the target's identity describes it."""
     target, *drafts = weight_sources(vllm_config)
     if not drafts:
@@ -253,7 +242,7 @@ def has_separate_draft(vllm_config: Any, options: Options) -> bool:
     for name in ("revision", "quantization"):
         if getattr(vllm_config.speculative_config, name) not in (None, getattr(target.model, name)):
             return True
-    if options.model_fingerprint or target.loader is Loader.DEFAULT:
+    if target.loader is Loader.DEFAULT:
         return False  # Stored blocks have identities without the draft's loader.
     return drafts[0].load is not target.load
 

@@ -41,10 +41,9 @@ from .._internals.release import (
     primary_memory,
 )
 from .._internals.scheduling import evict_uncomputed
-from .._start.fingerprints import follow_fingerprint
 from .._start.identity import cache_identity, has_only_attention, model_identity, stored_config
 from .._start.launchers import TORCHRUN, has_scheduler_in_each_rank
-from .media import MediaGuard
+from .contents import ContentGuard
 from .requests import TierRequest
 from .taint import TaintWatch
 
@@ -69,11 +68,6 @@ def _identity(
     options: Options,
     engine: Engine | None = None,
 ) -> dict[str, object]:
-    if vllm_config.lora_config and not options.model_fingerprint:
-        raise Error(
-            "OrbitKVTier does not support LoRA unless orbitkv.model_fingerprint names the weights "
-            "and all adapters"
-        )
     parallel, draft = config.parallel, vllm_config.speculative_config
     model = vllm_config.model_config
     common = model_identity(vllm_config, options, engine, sees_workers=False)
@@ -133,18 +127,16 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 "--decode-context-parallel-size"
             )
         options.label.model = vllm_config.model_config.served_model_name
-        self._engine = find_engine(shares_media=True)
+        self._engine = find_engine(shares_media=False)
         identity = _identity(vllm_config, kv_cache_config, config, options, self._engine)
         self._holder = _OffloadingEngine(self._engine or UnseenEngine())
         self._weights = Weights(self._holder)
-        has_lora = vllm_config.lora_config is not None
-        follow_fingerprint(vllm_config, options, self._engine, self._weights, has_lora)
         self._cache = options.connect("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
         self._windowed = {g.group_id for g in config.groups if g.sliding_window_size_in_chunks}
-        self._media = MediaGuard(vllm_config, self._engine)
+        self._contents = ContentGuard(vllm_config, self._engine)
         self._taint = TaintWatch(vllm_config.model_config)
         self._retains, self._hints = Retains(), Sender()
         self._requests: dict[str, TierRequest] = {}
@@ -166,7 +158,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def on_new_request(self, req_context: Any) -> Any:
         """A prefetch needs nothing: vLLM gives no keys before it looks them up and loads them."""
         self._requests[req_context.req_id] = TierRequest()
-        self._media.add(req_context.req_id)
+        self._contents.add(req_context.req_id)
         for hint in self._retains.arrive(req_context.req_id, req_context.kv_hints):
             if hint.action == "release":
                 self._send(hint, [])
@@ -175,7 +167,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
     def on_request_finished(self, req_context: Any) -> None:
         """Retains the prefix of each full-attention group, and the other chunks that were used."""
         request = self._requests.pop(req_context.req_id, None) or TierRequest()
-        self._media.remove(req_context.req_id)
+        self._contents.remove(req_context.req_id)
         if not (hints := self._retains.end(req_context.req_id)):
             return
         groups: dict[int, list[bytes]] = {}
@@ -190,7 +182,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._hints.send(hint, lambda: hint.start(self._cache, parts))
 
     def lookup(self, key: OffloadKey, req_context: Any) -> Any:
-        if not self._media.may_share(key, req_context):
+        if not self._contents.may_share(key, req_context):
             return LookupResult.MISS
         if req_context.req_id not in self._requests:
             self._requests[req_context.req_id] = TierRequest()
@@ -205,7 +197,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def on_schedule_end(self, context: Any) -> None:
         self._follow_weights()
-        self._media.find_requests()
+        self._contents.find_requests()
         if self._engine:
             self._taint.check(self._engine.scheduler.running)
         if self._engine and self._withdraws:
@@ -320,7 +312,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         return answers, dict(zip(itertools.chain(*groups.values()), found, strict=True))
 
     def _may_store(self, key: bytes, job: Any) -> bool:
-        return key not in self._loaded and self._media.may_share(key, job.req_context)
+        return key not in self._loaded and self._contents.may_share(key, job.req_context)
 
     def _submit(
         self, lane: Lane, copy: Callable[[list[bytes], Layout, list[int]], int], job: Any

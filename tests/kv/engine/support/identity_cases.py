@@ -25,6 +25,14 @@ def hide_the_cpus_features():
     torch.cpu._is_amx_tile_supported = lambda: False
 
 
+def hide_the_host():
+    """Random weights depend on the CPU too. The released packages take a fingerprint for them."""
+    from orbitkv.vllm._start.weight_sources import WeightSource
+
+    hide_the_cpus_features()
+    WeightSource.identify = lambda _source, options, *_: options.model_fingerprint
+
+
 def stored_names(engine, folder):
     """The identities, and for each kind of request the last key that each group has saved."""
     config, prompt = engine.engine.vllm_config, tokens(1, 260)

@@ -4,10 +4,13 @@ import argparse
 import dataclasses
 import json
 import sys
+import time
 from unittest import TestCase, mock
 
-from lmcache.v1.distributed.api import ObjectKeyIdentity
+import torch
+from lmcache.v1.distributed.api import MemoryLayoutDesc, ObjectKey, ObjectKeyIdentity
 from lmcache.v1.distributed.l2_adapters import config, create_l2_adapter
+from lmcache.v1.distributed.l2_adapters.native_connector_l2_adapter import encode_storage_key
 from lmcache.v1.multiprocess.config import MPServerConfig
 
 from orbitkv.lmcache import _internals
@@ -68,6 +71,35 @@ def stores(server):
     ((_job, succeeded, _error, _results),) = plugin.drain_completions()
     return succeeded
 
+
+def is_found(server, shape, dtype, stored=False):
+    """Looks a chunk up as LMCache does, and with `stored` stores it first."""
+    adapter = create_l2_adapter(adapter_config())
+    plugin, key = adapter._client, ObjectKey(b"hash", f"model-{shape[-1]}", 0)
+    layouts = {0: MemoryLayoutDesc([torch.Size(shape)], [dtype])}
+
+    def look_up():
+        task = adapter.submit_lookup_and_lock_task([key], layouts)
+        while (found := adapter.query_lookup_and_lock_result(task)) is None:
+            time.sleep(0.01)
+        return found.test(0)
+
+    try:
+        if stored:
+            look_up()
+            plugin.submit_batch_set([encode_storage_key(key)], [memoryview(b"data")])
+            plugin._jobs.drain()
+        return look_up()
+    finally:
+        adapter.close()
+
+
+assert is_found(MPServerConfig(), (4, 256, 384), torch.float16, stored=True)
+assert is_found(MPServerConfig(), (4, 256, 384), torch.float16)
+assert not is_found(MPServerConfig(), (4, 256, 384), torch.bfloat16)
+with TestCase().assertLogs("orbitkv", "WARNING") as logs:
+    assert not is_found(MPServerConfig(), (4, 256, 576), torch.float16, stored=True)
+assert ["multi-head latent attention" in line for line in logs.output] == [True]
 
 assert stores(MPServerConfig())
 with TestCase().assertLogs("orbitkv", "WARNING") as logs:

@@ -1,5 +1,7 @@
 """Cases for traffic_driver.py with streaming input, and with more LoRA adapters than slots."""
 
+import copy
+
 import torch
 from engines import tokens
 from vllm import SamplingParams
@@ -49,3 +51,23 @@ def compete_for_one_slot(engine, folder):
     started = sum("tokens" in each for each in others)
     engine.finish()
     return [started, hit["cached"]]
+
+
+def hand_off_beside_nixl(engine):
+    """The tokens that NIXL would wait for, before and after a handoff has arrived in the engine."""
+    from vllm.distributed.kv_transfer.kv_connector.v1.nixl.pull_scheduler import (
+        NixlPullConnectorScheduler,
+    )
+
+    from orbitkv.vllm._scheduler.announcement import Announcement
+
+    nixl = NixlPullConnectorScheduler(
+        engine.engine.vllm_config, "decode", engine.scheduler.kv_cache_config
+    )
+    params = Announcement(256, "name").to_params(reports_hit=True)
+    engine.add(tokens(1, 256), 1, handoff=params)
+    (request,) = engine.scheduler.requests.values()
+    unchanged = copy.copy(request)
+    unchanged.kv_transfer_params = params
+    found = {"unchanged": unchanged, "arrived": request}
+    return {name: nixl.get_num_new_matched_tokens(each, 0)[:1] for name, each in found.items()}

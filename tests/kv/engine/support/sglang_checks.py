@@ -275,10 +275,11 @@ def offloads_output(backend, **request):
     return manager.cache_controller.write.called
 
 
-assert offloads_output(attach())
-assert not offloads_output(attach(), positional_embed_overrides=object())
-assert not offloads_output(attach(), input_embeds=[[0.5]] * PAGE)
-assert offloads_output("another backend", positional_embed_overrides=object())
+assert not offloads_output(attach())
+assert offloads_output("another backend")
+# A decode engine's pages may be built on the KV of other weights.
+decoder = attach(disaggregation_mode="decode")
+assert not saves(decoder, "decoded") and decoder.batch_exists(["decoded"]) == 0
 
 backend = attach()
 assert backend.batch_get_v1(KEYS, slots(0, 99)) == [False, False]
@@ -289,6 +290,8 @@ assert not backend.exists(KEYS[0])
 backend.close()
 assert backend.batch_exists(KEYS) == 0
 assert saves(attach(enable_lora=True))
-assert refused(lambda: attach(enable_lora=True, lora_paths=["a"]), "in a running engine")
+with starting_scheduler(), warns("keeps its pages to itself"):
+    WEIGHTS.after_start()
+    assert not attach(enable_lora=True, lora_paths=["a"]).exists("saved")
 assert refused(lambda: attach(extra={"orbitkv.socket": "x"}), "unknown option 'orbitkv.socket'")
 print("passed")

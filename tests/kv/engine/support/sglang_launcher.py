@@ -36,7 +36,7 @@ from sglang.srt.models.deepseek_common import attention_backend_handler as mla
 from sglang.srt.plugins import load_plugins
 from sglang.srt.runtime_context import get_parallel
 from sglang.srt.server_args import prepare_server_args
-from transformers import AutoTokenizer
+from transformers import AutoModel, AutoTokenizer
 
 CHANGED = "model.layers.0.self_attn.v_proj.weight"
 
@@ -132,6 +132,17 @@ def roll_out_after_loading(target):
     ModelRunner.load_model = load_and_roll_out
 
 
+def load_a_tower(folder):
+    """The model then has a part from that folder, as LLaVA has its vision tower."""
+    load_model = ModelRunner.load_model
+
+    def load_with_tower(runner):
+        load_model(runner)
+        runner.model.vision_tower = AutoModel.from_pretrained(folder)
+
+    ModelRunner.load_model = load_with_tower
+
+
 def log_drafts(path):
     """Each prefill adds a line with its tokens and the draft model's last hidden state."""
     from sglang.srt.speculative.eagle_worker_v2 import EagleDraftWorker
@@ -186,6 +197,8 @@ def install_gates():
         lose_weights_in_a_release(path)
     if target := os.environ.get("ROLL_OUT"):
         roll_out_after_loading(target)
+    if folder := os.environ.get("TOWER"):
+        load_a_tower(folder)
     if path := os.environ.get("DRAFT_LOG"):
         log_drafts(path)
     if seconds := os.environ.get("COPY_DELAY_S"):

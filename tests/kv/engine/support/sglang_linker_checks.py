@@ -276,10 +276,10 @@ def check_each_rank_of_mla_saves_its_state_and_its_draft():
 
 def check_the_identities_of_0_6_0():
     """A difference means that users lose their stored pages when they upgrade."""
-    extra = {"orbitkv.model_fingerprint": "golden"}
     digests = {}
     for make, rank in itertools.product((mha, mla, windowed), ((0, 1), (1, 2))):
-        identities = [pool.identity for pool in link(make(), rank, extra)._pools.values()]
+        with mock.patch("orbitkv.sglang._identity._weights", return_value="golden"):
+            identities = [pool.identity for pool in link(make(), rank)._pools.values()]
         digests[make.__name__, rank[1]] = hashlib.sha256(str(identities).encode()).hexdigest()[:16]
     assert digests == {
         ("mha", 1): "80e6abdb680f27f7",

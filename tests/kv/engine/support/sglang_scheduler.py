@@ -16,9 +16,7 @@ def starting_scheduler():
     updater = SimpleNamespace(
         tp_worker=worker, draft_worker=None, _session=None, offload_tags=set()
     )
-    scheduler = SimpleNamespace(
-        tp_worker=worker, weight_updater=updater, forward_ct=0, decode_offload_manager=None
-    )
+    scheduler = SimpleNamespace(tp_worker=worker, weight_updater=updater, forward_ct=0)
     with (
         mock.patch.dict(vars(WEIGHTS), vars(_weights.WeightWatcher())),
         mock.patch.object(_weights, "from_all_ranks", lambda value: [value, value]),

@@ -1,5 +1,6 @@
 """Checks of numpy arrays, torch tensors and the transformers helper. The argument is a socket."""
 
+import copy
 import sys
 import tempfile
 import warnings
@@ -9,10 +10,10 @@ from unittest import TestCase
 
 import numpy
 import torch
-from transformers import AutoModelForCausalLM, LlamaConfig, MistralConfig
+from transformers import AutoModelForCausalLM, DynamicCache, LlamaConfig, MistralConfig
 
 import orbitkv
-from orbitkv._identity.weight_checksum import hidden_weight, state_checksum
+from orbitkv._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
 from orbitkv.transformers import PrefixCache
 from orbitkv.vllm._common.adapters import Adapters
 
@@ -86,6 +87,89 @@ def check_transformers(cache):
         PrefixCache(cache, tiny_model(1, rope_parameters={"rope_type": "dynamic", "factor": 2.0}))
 
 
+class Adapted(torch.nn.Module):
+    """A layer with the switches of PEFT's LoRA layers."""
+
+    def __init__(self, base):
+        super().__init__()
+        self.base, self._active_adapter, self._disable_adapters = base, "a", False
+        self.scaling = {"a": 2.0, "b": 3.0}
+
+    def forward(self, states):
+        factor = 1 if self._disable_adapters else self.scaling[self._active_adapter]
+        return self.base(states) * factor
+
+
+def check_changing_models(cache):
+    model, ids = tiny_model(3), torch.arange(25)[None]
+    attention = model.model.layers[0].self_attn
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+
+    @torch.no_grad()
+    def compute(past):
+        return model(ids[:, past.get_seq_length() :], past_key_values=past).logits[0, -1]
+
+    def hit():
+        past = prefixes.restore(ids)
+        count = past.get_seq_length()
+        torch.testing.assert_close(compute(past), compute(DynamicCache()))
+        assert prefixes.save(ids, past) == 24
+        return count
+
+    def write_one_number():
+        with torch.no_grad():
+            model.model.embed_tokens.weight[3, 1] += 1
+
+    def train():
+        model(ids, labels=ids).loss.backward()
+        torch.optim.SGD(model.parameters(), lr=1).step()
+
+    compute(own := DynamicCache())
+    assert prefixes.save(ids, own) == 24 == hit()
+    for change in (
+        write_one_number,
+        train,
+        lambda: attention.v_proj.weight.data.mul_(2),
+        lambda: setattr(attention, "v_proj", Adapted(attention.v_proj)),
+        lambda: setattr(attention.v_proj, "_active_adapter", "b"),
+        lambda: attention.v_proj.scaling.update(b=4.0),
+    ):
+        compute(before := prefixes.restore(ids))
+        change()
+        assert prefixes.save(ids, before) == prefixes.save(ids, own) == 0
+        assert (hit(), hit()) == (0, 24)
+    attention.v_proj._active_adapter, attention.v_proj.scaling["b"] = "a", 3.0
+    assert hit() == 24
+
+    # The adapter is off only while the model runs.
+    ids = ids + 1
+    past = prefixes.restore(ids)
+    attention.v_proj._disable_adapters = True
+    compute(past)
+    attention.v_proj._disable_adapters = False
+    assert prefixes.save(ids, past) == hit() == 0
+    assert type(copy.deepcopy(past)) is DynamicCache
+    assert copy.deepcopy(past).get_seq_length() == 25
+
+
+def check_quantized_weights():
+    """Kernels keep weights and scales in objects of their own, beside scratch memory."""
+    layer = torch.nn.Linear(4, 4)
+    layer.g_idx = torch.nn.Parameter(torch.empty(0))
+    kernel = SimpleNamespace(scales=[torch.ones(4)], workspace=torch.zeros(4))
+    layer.quant_method = SimpleNamespace(kernel=kernel)
+    del layer.weight
+    layer.weight = SimpleNamespace(storage=torch.ones(4, 4))
+    assert (hidden_weight([layer]), hidden_weight([layer], quantized=True)) == ("g_idx", None)
+    sums = [quantized_checksum([layer])]
+    for tensor in kernel.workspace, kernel.scales[0], layer.weight.storage:
+        tensor += 1
+        sums.append(quantized_checksum([layer]))
+    assert sums[0] == sums[1] and len(set(sums)) == 3
+    layer.weight = object()  # a handle of a library
+    assert hidden_weight([layer], quantized=True) == ""
+
+
 def check_adapters(folder):
     """Engines that start after an adapter was written identify it by its contents."""
     lora = SimpleNamespace(lora_int_id=1, lora_name="name", lora_path=folder)
@@ -124,7 +208,9 @@ if __name__ == "__main__":
     with orbitkv.connect(sys.argv[1], timeout=30) as connection:
         check_buffers(connection)
         check_transformers(connection)
+        check_changing_models(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
     check_weights_in_memory()
+    check_quantized_weights()
     print("passed")

@@ -3,7 +3,6 @@
 import contextlib
 import gc
 import itertools
-import json
 import os
 import pkgutil
 import random
@@ -136,10 +135,6 @@ class Engine(Driver):
 
     def fetched_bytes(self):
         return self.manager.metric("orbitkv_remote_fetch_bytes_total")
-
-    def labels(self):
-        rows = json.loads(self.manager.get("/identities")[1])["identities"]
-        return [json.loads(row["details"]) for row in rows if "held" in row.get("details", "")]
 
     def burst(self, aborts=False):
         """Eight prompts continue one prefix by more than a block. Returns the copies of it."""
@@ -280,6 +275,7 @@ class Engine(Driver):
         second = first + self.ask(first, 9)["tokens"] + tokens("second", 120)
         reply = self.ask(second, 9, handoff={"do_remote_decode": True})
         third = second + reply["tokens"] + tokens("third", 120)
+        reply.get("handoff", {}).pop("remote_prefill_cached_tokens", None)  # `cached` shows loads.
         self.forget()
         return {"second": second, "third": third, "handoff": reply.get("handoff")}
 
@@ -497,6 +493,11 @@ class Cases(Seeds):
         import media_checks
 
         return in_child(lambda: getattr(media_checks, name)() or {})
+
+    def input_checks(self, options):
+        import input_checks
+
+        return in_child(lambda: input_checks.run(options["model"]) or {})
 
     def write_tuned(self, options, path, seed):
         """Other weights for the model, in the format that the path's suffix names."""

@@ -1,5 +1,6 @@
 """Checks identities on vLLM's real configurations, without running a model. usage: MODEL FOLDER"""
 
+import contextlib
 import dataclasses
 import json
 import os
@@ -20,13 +21,20 @@ from vllm.v1.core import single_type_kv_cache_manager
 from orbitkv import Error
 from orbitkv._adapter.options import Options
 from orbitkv.vllm._internals.engine import LoadedWeights
-from orbitkv.vllm._start.identity import model_identity
+from orbitkv.vllm._start.identity import entries_of_hosts, model_identity
 from orbitkv.vllm._start.settings import CONFIGS, ENVIRONMENT, SPECS
 from orbitkv.vllm._start.weight_sources import weight_sources
 
 MODEL, FOLDER = sys.argv[1], Path(sys.argv[2])
 OPTIONS = Options("test", {}, "test")
 raises = TestCase().assertRaisesRegex
+
+
+@contextlib.contextmanager
+def is_private(reason):
+    with TestCase().assertLogs("orbitkv", "WARNING") as logs:
+        yield
+    assert any("keeps its blocks to itself" in each and reason in each for each in logs.output)
 
 
 def unclassified(settings, *classes):
@@ -191,10 +199,10 @@ def check_loaders():
         ("tensorizer", {"tensorizer_uri": "s3://bucket/model.tensors"}),
         ("npcache", {}),
     ):
-        with raises(Error, "a checksum in memory needs vLLM's EngineCore"):
+        with is_private("a checksum in memory needs vLLM's EngineCore"):
             loaded(load_format, **extra)
     Path(model, "model.safetensors.index.json").write_text('{"weight_map": {"a": "a.safetensors"}}')
-    with raises(Error, "which is not in the index"):
+    with is_private("which is not in the index"):
         loaded("runai_streamer")
 
 
@@ -210,23 +218,55 @@ def check_shards_of_experts():
     )
 
 
-def check_incomplete_checksums():
-    def identify(hidden=None):
-        engine = SimpleNamespace(loaded_weights=[LoadedWeights("sum", hidden, has_draft=False)])
-        return weight_sources(config)[0].identify(OPTIONS, engine)
+def check_checksums_in_memory():
+    def identify(hidden=None, options=OPTIONS, checksum="sum"):
+        def loaded_weights(*kind):
+            asked.append(kind)
+            return [LoadedWeights(checksum, hidden, has_draft=False)]
 
-    config = configure(load_format="dummy")
-    assert identify()
-    with raises(Error, "may miss 'layer'"):
-        identify("layer")
+        engine = SimpleNamespace(loaded_weights=loaded_weights)
+        return weight_sources(config)[0].identify(options, engine)
+
+    config, asked = configure(load_format="dummy"), []
+    named = Options("test", {"orbitkv.model_fingerprint": "f"}, "test")
+    assert identify() == identify() != identify(options=named) != identify(None, named, "other")
+    with is_private("may miss 'layer'"):
+        identify("layer", named)
     draft = SimpleNamespace(method="eagle", draft_model_config=None, draft_load_config=None)
-    for owner, name, value, reason in (
-        (config, "speculative_config", draft, "the draft model"),
-        (config, "engram_config", object(), "Engram tables"),
-        (config.model_config, "quantization", "awq", "the type 'awq'"),
+    for name, value, reason in (
+        ("speculative_config", draft, "the draft model"),
+        ("engram_config", object(), "Engram tables"),
     ):
-        with mock.patch.object(owner, name, value), raises(Error, reason):
+        with mock.patch.object(config, name, value), is_private(reason):
             identify()
+    with mock.patch.object(config.model_config, "quantization", "awq"):
+        assert identify() == identify() and asked[-1] == (True, False)
+
+    # With local files, a fingerprint takes the checksum only where that loses no sharing.
+    config = configure()
+    by_files = f"f {identify()}"
+    assert identify(options=named) != by_files == identify("layer", named)
+    with mock.patch.object(config.model_config, "quantization", "awq"):
+        assert identify(options=named) == by_files
+
+
+def check_files_of_hosts():
+    """The other host has other FP8 scales under the same path."""
+    scales = FOLDER / "scales.json"
+    config = configure(folder_with("scales", transformers.LlavaConfig()))
+    config.model_config.multimodal_config.mm_encoder_fp8_scale_path = str(scales)
+    config.instance_id = str(2 * 10**18)  # The files were written long before.
+
+    def entries(others):
+        def ask_workers(function, *args):
+            scales.write_text(others)
+            return [function(SimpleNamespace(local_rank=0, vllm_config=config), *args)]
+
+        scales.write_text("1")
+        engine = SimpleNamespace(ask_workers=ask_workers, repositories=[])
+        return entries_of_hosts(config, OPTIONS, engine, model_identity(config, OPTIONS))
+
+    assert entries("1") == {} != entries("2") != entries("3")
 
 
 def check_early_refusals():
@@ -245,12 +285,7 @@ def check_early_refusals():
         return {"kv_connector": "MultiConnector", "kv_role": "kv_both", **children}
 
     start(several(connector()), load_format="dummy")
-    start(connector(share="ranks", model_fingerprint="f"), load_format="dummy")
-    with raises(Error, "needs orbitkv.share 'exact'.*set orbitkv.model_fingerprint"):
-        start(several(connector(share="ranks")), load_format="dummy")
-    experts = folder_with("moe", transformers.Qwen3MoeConfig(architectures=["Qwen3MoeForCausalLM"]))
-    with raises(Error, "the experts of other data-parallel ranks"):
-        start(connector(), model=experts, load_format="dummy", data_parallel_size=2)
+    start(several(connector(share="ranks")), load_format="dummy")
     with raises(Error, "does not support pooling models"):
         start(connector(), runner="pooling")
     with raises(ValueError, "unknown option 'orbitkv.shar'"):
@@ -268,7 +303,8 @@ check_speculation()
 check_media()
 check_loaders()
 check_shards_of_experts()
-check_incomplete_checksums()
+check_checksums_in_memory()
+check_files_of_hosts()
 if not vllm.__version__.startswith("0.33"):  # It first calls a connector after the load.
     check_early_refusals()
 print("passed")
