@@ -30,7 +30,7 @@ HEALTHCHECK --interval=30s --timeout=5s --start-period=10s \
     CMD ["wget", "-q", "--spider", "http://127.0.0.1:9001/health"]
 # SIGTERM drains and writes a checkpoint.
 STOPSIGNAL SIGTERM
-# Arguments of `docker run` replace CMD, so the directory is a variable too. A -config file may still name another.
-ENV OCACHE_DISK=/data OCACHE_ENV_DEFAULTS=disk
+# Arguments of `docker run` replace CMD, so the directory and the address are variables. A -config file may still name others.
+ENV OCACHE_DISK=/data OCACHE_LISTEN_ADDR=:9000 OCACHE_ENV_DEFAULTS=disk,listen-addr
 ENTRYPOINT ["ocache"]
 CMD ["-disk", "/data"]

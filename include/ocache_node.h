@@ -87,10 +87,13 @@ enum ocache_rejoin {
 #define OCACHE_NONE UINT64_MAX
 
 struct ocache_node_config {
-    const char *disk;        /* data directory; made if missing */
-    const char *listen_addr; /* "host:port" for gRPC; ":0" is any free port on every address */
-    const char *listen_http; /* "host:port" for HTTP; both ports speak both */
-    uint64_t ttl_s;          /* of puts that give none; 0: they never expire */
+    const char *disk; /* data directory; made if missing */
+    /* "host:port" for gRPC; ":0" is any free port on every address. Empty: port 9000, on loopback
+     * unless the node is in a cluster or has auth_token_file or tls_client_ca. */
+    const char *listen_addr;
+    /* For HTTP; both ports speak both. Empty: port 9001 on the host of listen_addr. */
+    const char *listen_http;
+    uint64_t ttl_s; /* of puts that give none; 0: they never expire */
     enum ocache_sync sync;
     uint64_t sync_interval_ms; /* 0: 1000 */
     uint64_t
@@ -185,8 +188,9 @@ int ocache_node_start(const struct ocache_node_config *cfg, struct ocache_local_
  * rest to zero first: later releases append fields. */
 struct ocache_node_extras {
     size_t size;
-    /* [any] "name,*.example.com": HTTP requests under other host names get 403. IP addresses
-     * always pass. It keeps web pages away from a node without tokens (DNS rebinding). */
+    /* "name,*.example.com" or "*": HTTP requests under other host names get 403. IP addresses
+     * always pass. It keeps web pages away (DNS rebinding). The default is localhost for a node on
+     * loopback without TLS or tokens, and otherwise any name. */
     const char *allowed_hosts;
     /* [0] If not 0, `seeds` resolves to every node, this one included. A new node then waits
      * beyond join_timeout_ms, until it finds a serving node or all of them. */

@@ -142,7 +142,7 @@ static enum outcome ask_memcached(FILE *f, uint32_t id, char *buffer) {
 static enum outcome ask_http(FILE *f, uint32_t id, char *buffer) {
     enum outcome outcome = FILLED;
 
-    dprintf(fileno(f), "GET /%016u HTTP/1.1\r\nHost: cache\r\n\r\n", id);
+    dprintf(fileno(f), "GET /%016u HTTP/1.1\r\nHost: localhost\r\n\r\n", id);
     read_line(f, buffer);
     require(starts(buffer, "HTTP/1.1 200"), buffer);
     while (!starts(buffer, "\r\n")) {

@@ -143,6 +143,10 @@ static uint64_t or_none(uint64_t value) {
     return value != 0 ? value : OCACHE_NONE;
 }
 
+static const char *unless_auto(const char *addr) {
+    return strcmp(addr, "auto") == 0 ? "" : addr;
+}
+
 static void set_callbacks(struct ocache_node_config *cfg, const struct ocache_app_options *app) {
     cfg->on_cluster = log_cluster;
     cfg->on_notice = log_notice;
@@ -156,8 +160,8 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
 
     ocache_node_config_init(&cfg);
     cfg.disk = app->disk;
-    cfg.listen_addr = app->listen_addr;
-    cfg.listen_http = app->listen_http;
+    cfg.listen_addr = unless_auto(app->listen_addr);
+    cfg.listen_http = unless_auto(app->listen_http);
     cfg.listen_resp = app->listen_resp;
     cfg.ttl_s = (uint64_t)app->ttl_s;
     cfg.sync = (enum ocache_sync)app->sync;
@@ -219,14 +223,16 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     return cfg;
 }
 
-static void log_started(const struct ocache_local_node *node,
+static void log_started(const struct ocache_local_node *node, struct ocache_node_config cfg,
                         const struct ocache_app_options *app) {
     static const char *const sync_names[] = {"none", "interval", "always"};
+    char http[OC_NODE_ADDR_BYTES];
 
+    oc_node_default_addresses(&cfg, http);
     oc_log(OC_LOG_INFO, "listening", OC_F_STR("version", OC_VERSION),
            OC_F_U64("grpc_port", ocache_node_grpc_port(node)),
            OC_F_U64("http_port", ocache_node_http_port(node)),
-           OC_F_STR("listen_addr", app->listen_addr), OC_F_STR("listen_http", app->listen_http),
+           OC_F_STR("listen_addr", cfg.listen_addr), OC_F_STR("listen_http", cfg.listen_http),
            OC_F_STR("disk", app->disk), OC_F_STR("sync", sync_names[app->sync]),
            OC_F_U64("workers", ocache_node_workers(node)));
     if (ocache_node_resp_port(node) != 0) {
@@ -338,7 +344,7 @@ int main(int argc, char **argv) {
         oc_opts_done(&o);
         return 1;
     }
-    log_started(node, &app);
+    log_started(node, cfg, &app);
     if (app.ports_file[0] != 0 && write_ports(app.ports_file, node) != 0) {
         oc_log(OC_LOG_ERROR, "cannot write the ports file", OC_F_STR("path", app.ports_file),
                OC_F_STR("reason", strerror(errno)));

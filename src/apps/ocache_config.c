@@ -223,7 +223,7 @@ static int check_address(struct oc_opts *o, const char *name, const char *addr,
     char host[256];
     uint16_t port;
 
-    return oc_addr_split(addr, host, sizeof host, &port, &why) == 0
+    return strcmp(addr, "auto") == 0 || oc_addr_split(addr, host, sizeof host, &port, &why) == 0
                ? 0
                : oc_error_set(err, OC_E_INVALID, "%s: %s", oc_opts_origin(o, name), why.msg);
 }
@@ -381,7 +381,7 @@ int ocache_config_load(struct oc_opts *o, struct ocache_app_options *app, int ar
     }
     /* Once for the path of the file, and once for the paths in it. */
     if (oc_path_resolve_options(o, &err) != 0 || load_config(o, app, &err) != 0 ||
-        oc_path_resolve_options(o, &err) != 0) {
+        oc_path_resolve_options(o, &err) != 0 || oc_opts_check_protection(o, envp, &err) != 0) {
         fprintf(stderr, "ocache: %s\n", OC_SHOWN(err.msg));
         return BAD_USAGE;
     }

@@ -57,11 +57,14 @@
       "Number of event loop threads. 0 means one per available CPU, by affinity and cgroup "       \
       "quota, but at most 64.",                                                                    \
       .max = 64)                                                                                   \
-    X(STRING, listen_addr, "listen-addr", ":9000",                                                 \
-      "Address for gRPC. An empty host means all addresses; port 0 picks a free port.",            \
+    X(STRING, listen_addr, "listen-addr", "auto",                                                  \
+      "Address for gRPC. An empty host means all addresses; port 0 picks a free port. auto means " \
+      ":9000 in a cluster or with tokens or mutual TLS, and otherwise 127.0.0.1:9000.",            \
       .arg = "HOST:PORT", .group = "Network")                                                      \
-    X(STRING, listen_http, "listen-http", ":9001",                                                 \
-      "Address for the HTTP API, health checks, metrics and /ui.", .arg = "HOST:PORT")             \
+    X(STRING, listen_http, "listen-http", "auto",                                                  \
+      "Address for the HTTP API, health checks, metrics and /ui. auto means port 9001 on the "     \
+      "host of -listen-addr.",                                                                     \
+      .arg = "HOST:PORT")                                                                          \
     X(STRING, listen_resp, "listen-resp", "",                                                      \
       "Address for the Redis protocol, such as 127.0.0.1:6379. Empty means off.",                  \
       .arg = "HOST:PORT")                                                                          \
@@ -98,23 +101,24 @@
     X(DURATION, drain_timeout_ns, "drain-timeout", "10s",                                          \
       "Time that requests in progress get to finish at shutdown.", .max = 3600000000000)           \
     X(STRING, tls_cert, "tls-cert", "",                                                            \
-      "PEM certificate chain. Enables TLS on the gRPC, HTTP and Redis ports.",                     \
+      "PEM certificate chain. Enables TLS on the gRPC, HTTP and Redis ports.", .protects = true,   \
       .hint = OC_OPT_HINT_FILE, .group = "TLS and authentication")                                 \
-    X(STRING, tls_key, "tls-key", "", "PEM private key for -tls-cert.", .hint = OC_OPT_HINT_FILE)  \
+    X(STRING, tls_key, "tls-key", "", "PEM private key for -tls-cert.", .protects = true,          \
+      .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, tls_client_ca, "tls-client-ca", "",                                                  \
       "PEM CA certificates. Requires clients to present a certificate signed by one of them "      \
       "(mutual TLS).",                                                                             \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
     X(ENUM, tls_min_version, "tls-min-version", "1.3", "Oldest TLS version to accept.",            \
       .words = "1.2|1.3")                                                                          \
     X(STRING, auth_token_file, "auth-token-file", "",                                              \
       "File of bearer tokens, one per line, each with an optional scope: read, write, metrics, "   \
       "admin, prefix=TEXT. Requires a token on all requests except health checks.",                \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
     X(STRING, allowed_hosts, "allowed-hosts", "",                                                  \
       "Host names under which HTTP requests are served, such as localhost,*.example.com. It "      \
-      "keeps "                                                                                     \
-      "web pages out (DNS rebinding). IP addresses always pass. Empty means any name.",            \
+      "keeps web pages out (DNS rebinding). IP addresses always pass, and * allows any name. "     \
+      "Empty means localhost on loopback without TLS or tokens, and otherwise any name.",          \
       .arg = "NAME,...", .commas = true)                                                           \
     X(BOOL, cluster_enabled, "cluster-enabled", "false",                                           \
       "Join a cluster. The other cluster and gossip flags need this one.", .group = "Cluster")     \
@@ -198,7 +202,7 @@
     X(STRING, gossip_keys, "gossip-keys", "",                                                      \
       "File of base64 AES keys, one per line, mode 0600 or 0440. The first key encrypts gossip; "  \
       "any of them decrypts.",                                                                     \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
     X(BOOL, gossip_tls, "gossip-tls", "false",                                                     \
       "Use mutual TLS for gossip, with -tls-cert, -tls-key and -tls-client-ca. Needs the tcp "     \
       "transport.")                                                                                \
@@ -215,7 +219,7 @@
     X(BOOL, request_logging, "request-logging", "false",                                           \
       "Log every request with its method, client address, duration and status.")                   \
     X(STRING, config, "config", "",                                                                \
-      "YAML file of options. Flags and environment variables override it.",                        \
+      "YAML file of options. Flags and environment variables override it.", .protects = true,      \
       .hint = OC_OPT_HINT_FILE, .not_in_file = true, .group = "Configuration and tools")           \
     X(LIST, env_defaults, "env-defaults", "",                                                      \
       "Options whose variables rank below the -config file. For container images.",                \

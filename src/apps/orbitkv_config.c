@@ -491,7 +491,8 @@ int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int a
     if (r == 0 && values->version) {
         return printf("%s %s (%s)\n", table.program, oc_build_version, oc_build_commit) < 0;
     }
-    if (r != 0 || oc_path_resolve_options(o, &err) != 0 || check(o, values, &err) != 0) {
+    if (r != 0 || oc_opts_check_protection(o, environ, &err) != 0 ||
+        oc_path_resolve_options(o, &err) != 0 || check(o, values, &err) != 0) {
         (void)fprintf(stderr, "%s: %s\nRun '%s --help' for the flags.\n", table.program,
                       OC_SHOWN(err.msg), table.program);
         return BAD_USAGE;

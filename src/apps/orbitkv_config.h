@@ -244,15 +244,15 @@
       .words = "map|array")                                                                        \
     X(STRING, events_token_file, "kv-events-token-file", "",                                       \
       "File of tokens. A subscriber must send one as its ZeroMQ PLAIN password.",                  \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
     X(STRING, peer_cert, "peer-tls-cert", "",                                                      \
       "Certificate for mutual TLS between managers. It must be issued for --node-id. SIGHUP "      \
       "reloads all files in this group.",                                                          \
-      .hint = OC_OPT_HINT_FILE, .group = "Security")                                               \
-    X(STRING, peer_key, "peer-tls-key", "", "Private key for --peer-tls-cert.",                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE, .group = "Security")                             \
+    X(STRING, peer_key, "peer-tls-key", "", "Private key for --peer-tls-cert.", .protects = true,  \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, peer_ca, "peer-tls-ca", "", "CA certificates for verifying other managers.",         \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
     X(STRING, etcd_ca, "etcd-ca", "",                                                              \
       "CA certificates for https:// etcd endpoints. If unset, the system's are used.",             \
       .hint = OC_OPT_HINT_FILE)                                                                    \
@@ -263,13 +263,13 @@
     X(STRING, etcd_password_file, "etcd-password-file", "",                                        \
       "File with the password of --etcd-user.", .hint = OC_OPT_HINT_FILE)                          \
     X(STRING, http_cert, "http-tls-cert", "", "Certificate for serving HTTPS on --http-addr.",     \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
-    X(STRING, http_key, "http-tls-key", "", "Private key for --http-tls-cert.",                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
+    X(STRING, http_key, "http-tls-key", "", "Private key for --http-tls-cert.", .protects = true,  \
       .hint = OC_OPT_HINT_FILE)                                                                    \
     X(STRING, http_token_file, "http-token-file", "",                                              \
       "File of bearer tokens, one per line. Every HTTP request except /health and /ready then "    \
       "requires one.",                                                                             \
-      .hint = OC_OPT_HINT_FILE)                                                                    \
+      .protects = true, .hint = OC_OPT_HINT_FILE)                                                  \
     X(STRING, http_addr, "http-addr", ":9091",                                                     \
       "Address for health checks, metrics and administration. Without a host, the manager "        \
       "listens on all IPv4 and IPv6 addresses.",                                                   \

@@ -65,6 +65,7 @@ static const struct oc_opt *find_letter(const struct oc_opts *o, char letter) {
 
 /* ---- suggestions: edit distance with swaps of neighbours ---- */
 #define NEAR_MAX 48
+#define SLIP_MAX 2 /* edits in the name of a variable */
 
 static size_t min3(size_t a, size_t b, size_t c) {
     size_t m = a < b ? a : b;
@@ -358,6 +359,79 @@ bool oc_opts_next_stray(const struct oc_opts *o, char *const *envp, size_t *at,
         return true;
     }
     return false;
+}
+
+/* How many words of `name` are among those of `other`, and how many it has. */
+static size_t shared_words(const char *name, const char *other, size_t *ret_count) {
+    size_t shared = 0;
+
+    for (*ret_count = 0; *name != 0; name += strspn(name, "_")) {
+        size_t len = strcspn(name, "_");
+        const char *at = other;
+
+        while (*at != 0 && (strcspn(at, "_") != len || strncmp(at, name, len) != 0)) {
+            at += strcspn(at, "_");
+            at += strspn(at, "_");
+        }
+        shared += *at != 0 ? 1 : 0;
+        ++*ret_count;
+        name += len;
+    }
+    return shared;
+}
+
+/* Whether the variable, which is no option's, is `env` with a slip, in another case, or with its
+ * words reordered, one of them left out or one added. */
+static bool looks_like(const char *var, const char *env, const char *prefix) {
+    char name[OC_OPT_ENV_MAX];
+    size_t len = strcspn(var, "="), skip = strlen(prefix), count, env_count;
+
+    if (len >= sizeof name) {
+        return false;
+    }
+    for (size_t i = 0; i < len; i++) {
+        name[i] = var[i] == '-' ? '_' : (char)toupper((unsigned char)var[i]);
+    }
+    name[len] = 0;
+    if (strncmp(name, prefix, skip) != 0) { /* it may well be another program's */
+        return name[0] == prefix[0] && edit_distance(name, env) <= 1;
+    }
+    if (edit_distance(name, env) <= SLIP_MAX) {
+        return true;
+    }
+    size_t shared = shared_words(name + skip, env + skip, &count);
+
+    (void)shared_words(env + skip, name + skip, &env_count); /* only its number of words */
+    return shared >= 2 && (count - shared) + (env_count - shared) <= 1;
+}
+
+int oc_opts_check_protection(struct oc_opts *o, char *const *envp, struct oc_error *err) {
+    for (size_t i = 0; i < o->table->count; i++) {
+        const struct oc_opt *opt = &o->table->opts[i];
+        char env[OC_OPT_ENV_MAX];
+
+        if (!opt->protects || oc_opts_is_changed(o, opt)) {
+            continue;
+        }
+        if (o->sources[i] == OC_OPT_FROM_ENV || o->sources[i] == OC_OPT_FROM_FLAG) {
+            return oc_error_set(err, OC_E_INVALID,
+                                "%s is empty, which could leave the server unprotected: give it a "
+                                "file, or remove it",
+                                oc_opts_origin(o, opt->name));
+        }
+        (void)oc_opt_env_name(o, opt, env); /* it returns `env` */
+        for (char *const *var = envp; var != NULL && *var != NULL; var++) {
+            struct oc_span name = oc_span(*var, strcspn(*var, "="));
+
+            if (!is_variable(o, name) && looks_like(*var, env, o->table->env_prefix)) {
+                return oc_error_set(err, OC_E_INVALID,
+                                    "environment %.*s is not an option, which could leave the "
+                                    "server unprotected: did you mean %s?",
+                                    (int)name.len, *var, env);
+            }
+        }
+    }
+    return OC_OK;
 }
 
 static void load_defaults(struct oc_opts *o) {

@@ -120,6 +120,7 @@ struct oc_opt {
     bool repeats;     /* LIST: a repeated flag adds its items instead of replacing them */
     bool ignored;     /* accepted for compatibility, has no effect; see oc_opts_next_ignored */
     bool hidden;      /* not in the help */
+    bool protects;    /* STRING: without it, authentication or TLS may be off */
     bool not_in_file; /* how the file is found, for one */
     bool flag_only;   /* what to do instead of running: neither a variable nor in the file */
 };
@@ -190,6 +191,10 @@ const struct oc_opt *oc_opts_next_ignored(const struct oc_opts *o, size_t *at);
  * false at the end. */
 bool oc_opts_next_stray(const struct oc_opts *o, char *const *envp, size_t *at,
                         struct oc_error *ret);
+
+/* After the file is loaded. An option that `protects` must not be lost by a slip: OC_E_INVALID if a
+ * flag or variable gives it an empty value, or if it has no value and a variable looks like it. */
+int oc_opts_check_protection(struct oc_opts *o, char *const *envp, struct oc_error *err);
 
 /* The help, wrapped at 80 columns; with a command only its options, its own first. */
 int oc_opts_help(const struct oc_opts *o, const char *command, struct oc_buf *out);

@@ -52,9 +52,9 @@ struct oc_tls_stats {
 void oc_tls_stats(struct oc_tls *tls, struct oc_tls_stats *ret); /* any thread */
 
 /* Speak TLS on a connection that has not been used yet, before its user is set. Clients name the
- * server that the certificate must be for (a DNS name or an IP address). Nothing can be written
- * before the handshake is done: oc_tcp_try_writev takes 0 bytes, and `drained` comes after it.
- * OC_E_EXHAUSTED when out of memory; the connection can then only be closed. */
+ * server that the certificate must be for (a DNS name or an IP address; NULL: any). Nothing can be
+ * written before the handshake is done: oc_tcp_try_writev takes 0 bytes, and `drained` comes after
+ * it. OC_E_EXHAUSTED when out of memory; the connection can then only be closed. */
 int oc_tcp_secure(struct oc_tcp *tcp, struct oc_tls *tls, const char *server_name);
 /* For `ended`: what TLS had against the connection; NULL: nothing, or there is no TLS. */
 const char *oc_tcp_tls_error(const struct oc_tcp *tcp);

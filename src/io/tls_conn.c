@@ -459,7 +459,7 @@ int oc_tcp_secure(struct oc_tcp *t, struct oc_tls *tls, const char *server_name)
         SSL_CTX_free(ctx);
     }
     if (ctx == NULL || c->ssl == NULL || !attach_memory(c) ||
-        (!tls->server && name_server(c->ssl, server_name) != 0)) {
+        (!tls->server && server_name != NULL && name_server(c->ssl, server_name) != 0)) {
         ERR_clear_error();
         if (c != NULL) {
             SSL_free(c->ssl);

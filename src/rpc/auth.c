@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <openssl/hmac.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -27,9 +28,8 @@ struct tokens {
     unsigned doubtful_line; /* the first whose token may be a mistake, or 0 */
     unsigned doubtful_count;
     unsigned template_line; /* the first that was skipped as a variable or heading, or 0 */
-    unsigned own[OC_AUTH_PEER_TOKENS]; /* in `list`: the admin tokens that peers are shown */
+    unsigned own[OC_AUTH_PEER_TOKENS]; /* in `list`: the admin tokens for peers */
     unsigned own_count;
-    uint64_t own_version;
     struct oc_span list[TOKENS_MAX];
     struct oc_grant grants[TOKENS_MAX];
     uint8_t text[FILE_BYTES_MAX + 1];
@@ -198,17 +198,6 @@ static void add_own(struct tokens *t, unsigned index) {
     }
 }
 
-/* Whether every peer that accepted `before` accepts `t`, even one that sees only the first token.
- */
-static bool extends_own(const struct tokens *t, const struct tokens *before) {
-    for (unsigned i = 0; i < before->own_count; i++) {
-        if (!is_own(t, own_token(before, i))) {
-            return false;
-        }
-    }
-    return before->own_count == 0 || oc_span_equal(own_token(t, 0), own_token(before, 0));
-}
-
 /* The parser has chosen the first. `before` is NULL at the start. */
 static void choose_own(struct tokens *t, const struct tokens *before) {
     for (unsigned old = 0; before != NULL && old < before->own_count; old++) {
@@ -220,12 +209,6 @@ static void choose_own(struct tokens *t, const struct tokens *before) {
     }
     for (unsigned i = 0; i < t->count; i++) {
         add_own(t, i);
-    }
-    if (before != NULL) {
-        t->own_version = before->own_version;
-    }
-    if (before == NULL || !extends_own(t, before)) {
-        t->own_version++;
     }
 }
 
@@ -482,68 +465,48 @@ int oc_auth_require_own(struct oc_auth *a, struct oc_error *err) {
     return check_own(a, a->tokens, err);
 }
 
-void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret) {
-    char *at = ret->tokens;
+static bool mac(struct oc_span token, struct oc_span message, uint8_t ret[OC_AUTH_MAC_BYTES]) {
+    return HMAC(EVP_sha256(), token.p, (int)token.len, message.p, message.len, ret, NULL) != NULL;
+}
+
+bool oc_auth_sign(struct oc_auth *a, struct oc_span message, struct oc_auth_macs *ret) {
+    bool ok = true;
 
     (void)pthread_rwlock_rdlock(&a->lock);
-    const struct tokens *t = a->tokens;
-
-    OC_CHECK(t->own_count > 0);
-    ret->version = t->own_version;
-    (void)snprintf(ret->authorization, sizeof ret->authorization, "Bearer %.*s",
-                   (int)own_token(t, 0).len, (const char *)own_token(t, 0).p);
-    for (unsigned i = 0; i < t->own_count; i++) {
-        struct oc_span token = own_token(t, i);
-
-        memcpy(at, token.p, token.len);
-        at += token.len;
-        *at++ = ' ';
+    ret->count = a->tokens->own_count;
+    for (unsigned i = 0; i < ret->count && ok; i++) {
+        ok = mac(own_token(a->tokens, i), message, ret->v[i]);
     }
-    at[-1] = '\0';
     (void)pthread_rwlock_unlock(&a->lock);
+    return ok;
 }
 
-/* The token of OC_AUTH_PEER_HEADER that begins at *at, which moves on to the next. */
-static struct oc_span next_presented(struct oc_span tokens, size_t *at) {
-    struct oc_span token = oc_span(tokens.p + *at, tokens.len - *at);
-    const uint8_t *space = memchr(token.p, ' ', token.len);
-
-    if (space != NULL) {
-        token.len = (size_t)(space - token.p);
-    }
-    *at += token.len + 1;
-    return token;
-}
-
-bool oc_auth_has_first(struct oc_auth *a, struct oc_span tokens) {
+static bool has_mac(const struct oc_auth_macs *macs, struct oc_span token, struct oc_span message) {
+    uint8_t own[OC_AUTH_MAC_BYTES];
     bool found = false;
-    size_t at = 0;
 
-    (void)pthread_rwlock_rdlock(&a->lock);
-    OC_CHECK(a->tokens->own_count > 0);
-    for (unsigned n = 0; n < OC_AUTH_PEER_TOKENS && at < tokens.len && !found; n++) {
-        found = same(next_presented(tokens, &at), own_token(a->tokens, 0));
+    if (!mac(token, message, own)) {
+        return false;
     }
-    (void)pthread_rwlock_unlock(&a->lock);
+    for (unsigned i = 0; i < macs->count && !found; i++) {
+        found = same(oc_span(macs->v[i], sizeof own), oc_span(own, sizeof own));
+    }
     return found;
 }
 
-bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret) {
+bool oc_auth_verify(struct oc_auth *a, struct oc_span message, const struct oc_auth_macs *macs,
+                    struct oc_auth_reply *reply) {
     bool allowed = false;
-    size_t at = 0;
 
     (void)pthread_rwlock_rdlock(&a->lock);
     const struct tokens *t = a->tokens;
 
-    for (unsigned n = 0; n < OC_AUTH_PEER_TOKENS && at < tokens.len && !allowed; n++) {
-        struct oc_span token = next_presented(tokens, &at);
-
-        for (unsigned i = 0; i < t->own_count; i++) {
-            if (same(token, own_token(t, i))) {
-                *ret = t->grants[t->own[i]];
-                ret->token_count = (uint16_t)t->count;
-                allowed = true;
-            }
+    for (unsigned i = 0; i < t->own_count && !allowed; i++) {
+        allowed = has_mac(macs, own_token(t, i), message);
+        if (allowed && reply != NULL) {
+            reply->grant = t->grants[t->own[i]];
+            reply->grant.token_count = (uint16_t)t->count;
+            allowed = mac(own_token(t, i), reply->message, reply->mac);
         }
     }
     (void)pthread_rwlock_unlock(&a->lock);

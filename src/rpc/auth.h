@@ -48,25 +48,27 @@ bool oc_auth_grant_header(struct oc_auth *a, struct oc_span authorization, struc
  * reload from now on. Call it before other threads use `a`. */
 int oc_auth_require_own(struct oc_auth *a, struct oc_error *err);
 
-/* Nodes get a changed file at different times, so each presents several admin tokens to its peers:
- * the first of its file, those that it presented before, and then the others. A peer accepts a call
- * if it presents one of them itself. So two nodes accept each other in both directions, or in
- * neither. */
+/* Nodes get a changed file at different times, so each uses several admin tokens with its peers:
+ * the first of its file, those that it used before, and then the others. Two nodes accept each
+ * other if they share one of these, so in both directions or in neither. */
 #define OC_AUTH_TOKEN_MAX   512u
 #define OC_AUTH_PEER_TOKENS 8u
-#define OC_AUTH_PEER_HEADER "x-peer-tokens"
-struct oc_credentials {
-    uint64_t version; /* changes when a token goes or another becomes the first */
-    /* The first token alone, for peers that do not know the header. */
-    char authorization[sizeof "Bearer " + OC_AUTH_TOKEN_MAX];
-    char tokens[OC_AUTH_PEER_TOKENS * (OC_AUTH_TOKEN_MAX + 1)]; /* separated by spaces */
+#define OC_AUTH_MAC_BYTES   32u
+struct oc_auth_macs {
+    unsigned count;
+    uint8_t v[OC_AUTH_PEER_TOKENS][OC_AUTH_MAC_BYTES];
 };
-/* Only after oc_auth_require_own. Any thread. */
-void oc_auth_credentials(struct oc_auth *a, struct oc_credentials *ret);
-/* As oc_auth_grant, for the value of that header. */
-bool oc_auth_grant_peer(struct oc_auth *a, struct oc_span tokens, struct oc_grant *ret);
-/* Whether that value has this node's first token. Only after oc_auth_require_own. Any thread. */
-bool oc_auth_has_first(struct oc_auth *a, struct oc_span tokens);
+/* HMAC-SHA256 of the message under each of those tokens. False: out of memory. Any thread. */
+bool oc_auth_sign(struct oc_auth *a, struct oc_span message, struct oc_auth_macs *ret);
+struct oc_auth_reply {
+    struct oc_span message;         /* in */
+    uint8_t mac[OC_AUTH_MAC_BYTES]; /* out: of that message, under the token that matched */
+    struct oc_grant grant;          /* out */
+};
+/* Whether one of `macs` is that of the message under one of those tokens. Counts what is refused.
+ * `reply` may be NULL. Any thread. */
+bool oc_auth_verify(struct oc_auth *a, struct oc_span message, const struct oc_auth_macs *macs,
+                    struct oc_auth_reply *reply);
 
 uint64_t oc_auth_refused(const struct oc_auth *a);
 /* Counts the calls whose credentials a peer has rejected. Any thread. */

@@ -159,7 +159,8 @@ static void assign(struct oc_channel *ch) {
         } else if (ch->state == OC_CHANNEL_FAILING) {
             fail_queue(ch);
         }
-        if (ch->current == NULL || !client_conn_has_room(ch->current)) {
+        if (ch->current == NULL || !client_conn_has_room(ch->current) ||
+            (ch->cfg.auth != NULL && !client_proof_holds(ch->current))) {
             return;
         }
         int rv = client_conn_start(ch->current, call);
@@ -307,11 +308,13 @@ static bool copy_texts(struct oc_channel *ch, const struct oc_channel_config *cf
 
     ch->addr = strdup(cfg->addr);
     ch->tls_name = strdup(name);
-    size_t len = cfg->authorization != NULL ? strlen(cfg->authorization) : 0;
-    ch->authorization_max = cfg->authorization_max > len ? cfg->authorization_max : len;
-    ch->authorization = calloc(1, ch->authorization_max + 1);
-    return ch->addr != NULL && ch->tls_name != NULL && ch->authorization != NULL &&
-           oc_channel_set_authorization(ch, cfg->authorization) == 0;
+    if (cfg->authorization != NULL && cfg->authorization[0] != '\0') {
+        ch->authorization = strdup(cfg->authorization);
+        if (ch->authorization == NULL) {
+            return false;
+        }
+    }
+    return ch->addr != NULL && ch->tls_name != NULL;
 }
 
 void oc_channel_set_timeouts(struct oc_channel *ch, const struct oc_channel_config *cfg) {
@@ -330,21 +333,7 @@ void oc_channel_set_timeouts(struct oc_channel *ch, const struct oc_channel_conf
     }
 }
 
-int oc_channel_set_authorization(struct oc_channel *ch, const char *authorization) {
-    size_t len = authorization != NULL ? strlen(authorization) : 0;
-
-    if (len > ch->authorization_max) {
-        return OC_E_INVALID;
-    }
-    if (len > 0) {
-        memcpy(ch->authorization, authorization, len);
-    }
-    ch->authorization_len = len;
-    return 0;
-}
-
-/* All of it lives as long as the channel, so nghttp2 need not copy it. Not so the authorization:
- * see client_conn_start. */
+/* All of it lives as long as the channel, so nghttp2 need not copy it. */
 static void add_header(struct oc_channel *ch, const char *name, const char *value) {
     OC_CHECK(ch->header_count < CLIENT_HEADERS_MAX);
     ch->headers[ch->header_count++] =
@@ -361,6 +350,9 @@ static bool make_headers(struct oc_channel *ch, const struct oc_channel_config *
     add_header(ch, "content-type", "application/grpc");
     add_header(ch, "te", "trailers");
     add_header(ch, "user-agent", "ocache-c/" OC_VERSION);
+    if (ch->authorization != NULL) { /* nghttp2 keeps it out of the compression table */
+        add_header(ch, "authorization", ch->authorization);
+    }
     for (size_t i = 0; i < OC_CHANNEL_METADATA && cfg->metadata[i].name != NULL; i++) {
         struct oc_span value = cfg->metadata[i].value;
 

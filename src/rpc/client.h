@@ -23,6 +23,7 @@
 #include "io/loop.h"
 #include "io/tls.h"
 
+struct oc_auth;
 struct oc_channel;
 struct oc_client_call;
 
@@ -70,7 +71,9 @@ struct oc_channel_config {
     struct oc_tls *tls;          /* NULL: plain; else of a client; referenced */
     const char *tls_server_name; /* whose certificate it must be; NULL: addr's host; copied */
     const char *authorization;   /* the header of every call, "Bearer …"; may be NULL; copied */
-    size_t authorization_max;    /* as long may one be that takes its place; 0: as long as it is */
+    /* The server and we prove one of these tokens to each other before any call (peer_proof.h).
+     * Otherwise calls end with UNAUTHENTICATED. May be NULL; must outlive the channel. */
+    struct oc_auth *auth;
     /* What else every call carries; ends at a name that is NULL. Lower-case; copied. */
     struct oc_metadata metadata[OC_CHANNEL_METADATA];
     struct oc_channel_fallback fallback; /* optional */
@@ -100,9 +103,6 @@ struct oc_client_events {
 
 int oc_channel_new(struct oc_loop *loop, const struct oc_channel_config *cfg,
                    struct oc_channel **ret, struct oc_error *err);
-/* Calls that go out from now on show this one; NULL: none. Copied, without allocating: it is
- * certain to work within authorization_max bytes, and OC_E_INVALID beyond (all is as before). */
-int oc_channel_set_authorization(struct oc_channel *ch, const char *authorization);
 /* Takes the connect timeout and the keepalive settings of `cfg`, also for open connections. */
 void oc_channel_set_timeouts(struct oc_channel *ch, const struct oc_channel_config *cfg);
 /* Calls still open end with CANCELLED (closed is called); then frees itself on the loop, which must

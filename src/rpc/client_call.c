@@ -438,7 +438,7 @@ struct oc_span oc_client_call_header(const struct oc_client_call *call, const ch
 }
 
 bool oc_client_call_misdirected(const struct oc_client_call *call) {
-    return oc_client_call_header(call, "x-misdirected").len > 0;
+    return call->misdirected;
 }
 
 bool oc_client_call_ended(const struct oc_client_call *call) {
@@ -593,7 +593,9 @@ void client_call_on_end_stream(struct oc_client_call *call) {
             call->end_message = oc_span(text, oc_percent_decode_grpc(text, call->grpc_message));
         }
     }
-    call->unprocessed = call->grpc_status != 0 && oc_client_call_misdirected(call);
+    call->misdirected =
+        call->grpc_status != 0 && oc_client_call_header(call, "x-misdirected").len > 0;
+    call->unprocessed = call->misdirected;
     call->answered = !call->unprocessed;
     /* A node of another cluster may reject our token before it looks at the call's target. */
     bool maybe_stranger =

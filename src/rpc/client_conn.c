@@ -9,9 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "rpc/auth.h"
 #include "rpc/client_internal.h"
-#include "rpc/h2_shared.h"
 
 #define WRITE_ROUNDS                                                                               \
     64u /* of filling and writing the chain before other connections get their turn */
@@ -322,8 +320,13 @@ static void on_goaway(struct client_conn *conn, const nghttp2_goaway *goaway) {
 
 static void on_settings(struct client_conn *conn, const nghttp2_settings *settings) {
     for (size_t i = 0; i < settings->niv; i++) {
+        int32_t part = settings->iv[i].settings_id - H2_SETTINGS_NONCE;
+
         if (settings->iv[i].settings_id == H2_SETTINGS_PINGS_WELCOME) {
             conn->pings_welcome = settings->iv[i].value == 1;
+        } else if (part >= 0 && part < H2_SETTINGS_NONCE_PARTS && !conn->ready) {
+            oc_store32(conn->proof.server_nonce + 4 * (size_t)part, settings->iv[i].value);
+            conn->nonce_parts |= 1u << part;
         }
     }
     client_channel_ready(conn->ch, conn);
@@ -578,8 +581,8 @@ int client_conn_start(struct client_conn *conn, struct oc_client_call *call) {
     nghttp2_nv *nv = stack;
     size_t count = ch->header_count;
 
-    if (count + 1 + call->metadata_count > NV_STACK) {
-        nv = oc_arena_alloc(&call->arena, (count + 1 + call->metadata_count) * sizeof *nv);
+    if (count + call->metadata_count > NV_STACK) {
+        nv = oc_arena_alloc(&call->arena, (count + call->metadata_count) * sizeof *nv);
         if (nv == NULL) {
             return OC_E_EXHAUSTED;
         }
@@ -587,18 +590,10 @@ int client_conn_start(struct client_conn *conn, struct oc_client_call *call) {
     memcpy(nv, ch->headers, count * sizeof *nv);
     nv[CLIENT_HEADER_PATH].value = (uint8_t *)(uintptr_t)call->path;
     nv[CLIENT_HEADER_PATH].valuelen = strlen(call->path);
-    if (ch->authorization_len > 0) { /* it may be replaced while this waits for a stream */
-        nv[count++] = (nghttp2_nv){(uint8_t *)(uintptr_t) "authorization",
-                                   (uint8_t *)(uintptr_t)ch->authorization, 13,
-                                   ch->authorization_len, NGHTTP2_NV_FLAG_NO_COPY_NAME};
-    }
     for (const struct client_header *h = call->metadata; h != NULL; h = h->next) {
-        /* nghttp2 keeps `authorization` out of the compression table by itself. */
-        bool secret = oc_span_equal(h->name, OC_SPAN_LIT(OC_AUTH_PEER_HEADER));
-
-        nv[count++] = (nghttp2_nv){(uint8_t *)(uintptr_t)h->name.p,
-                                   (uint8_t *)(uintptr_t)h->value.p, h->name.len, h->value.len,
-                                   secret ? NGHTTP2_NV_FLAG_NO_INDEX : NGHTTP2_NV_FLAG_NONE};
+        nv[count++] =
+            (nghttp2_nv){(uint8_t *)(uintptr_t)h->name.p, (uint8_t *)(uintptr_t)h->value.p,
+                         h->name.len, h->value.len, NGHTTP2_NV_FLAG_NONE};
     }
     int32_t id = nghttp2_submit_request(conn->session, NULL, nv, count, &provider, call);
     if (id == NGHTTP2_ERR_STREAM_ID_NOT_AVAILABLE) {

@@ -11,11 +11,13 @@
 #include "io/tcp.h"
 #include "rpc/client.h"
 #include "rpc/h2_mem.h"
+#include "rpc/h2_shared.h"
+#include "rpc/peer_proof.h"
 
 #define CLIENT_CHANNEL_MAGIC 0x6f634368u
 #define CLIENT_CALL_MAGIC    0x6f63436cu
 
-#define CLIENT_HEADERS_MAX (7 + OC_CHANNEL_METADATA)
+#define CLIENT_HEADERS_MAX (8 + OC_CHANNEL_METADATA)
 #define CLIENT_HEADER_PATH 2
 
 #define CLIENT_NO_RST UINT32_MAX /* client_call_end: the stream is gone already */
@@ -84,7 +86,7 @@ struct oc_client_call {
     bool want_writable; /* oc_client_call_send answered false */
     bool writable_due;
     bool request_sent; /* HEADERS reached the out chain */
-    bool unprocessed, abandoned;
+    bool unprocessed, abandoned, misdirected;
     bool answered; /* the end is the server's status */
 
     bool headers_done; /* the final response HEADERS were seen */
@@ -141,6 +143,12 @@ struct client_conn {
     bool pings_welcome; /* H2_SETTINGS_PINGS_WELCOME */
     unsigned pings;     /* sent since the server's last HEADERS or DATA */
 
+    struct oc_proof proof;
+    unsigned nonce_parts;              /* a bit for each that has come */
+    struct oc_client_call *proof_call; /* NULL: none is under way */
+    uint64_t proof_generation;         /* of the tokens in the last one */
+    bool trusted;                      /* it has succeeded */
+
     struct client_segment segments[CLIENT_OUT_SEGMENTS]; /* a ring */
     size_t seg_head, seg_count;
     size_t out_bytes;
@@ -168,8 +176,7 @@ struct oc_channel {
     struct oc_loop *loop;
     struct oc_channel_config cfg;
     char *addr, *tls_name;
-    char *authorization; /* authorization_len bytes of it; 0: none */
-    size_t authorization_len, authorization_max;
+    char *authorization; /* NULL: none */
     enum oc_channel_state state;
     struct oc_list queue;
     unsigned queued;
@@ -222,6 +229,10 @@ void client_dial_cancel(struct client_dial *d);
 bool client_dial_has_fallback(const struct oc_channel *ch);
 /* The latest connection may lead to the wrong server. */
 void client_dial_misled(struct oc_channel *ch);
+
+/* ---- client_proof.c ---- */
+/* Whether the connection may carry calls. If not, it begins a proof or ends the queued calls. */
+bool client_proof_holds(struct client_conn *conn);
 
 /* ---- client_conn.c ---- */
 int client_conn_new(struct oc_channel *ch, struct oc_tcp *tcp, struct client_conn **ret);

@@ -273,6 +273,7 @@ void server_conn_closed(struct server_conn *conn) {
     w->conn_count--;
     server_uncount(&w->counts.connections, 1);
     conn->magic = 0;
+    free(conn->peer_proof);
     free(conn);
     server_worker_check_drained(w);
 }

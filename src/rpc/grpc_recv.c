@@ -251,14 +251,11 @@ static int authorize(struct oc_call *call) {
     /* Which of several counts nobody can say: none does. */
     struct oc_span shown =
         server_two_tokens(call) ? OC_SPAN_EMPTY : oc_call_header(call, "authorization");
-    struct oc_span peer_tokens = OC_SPAN_EMPTY;
     int r;
 
-    if (call->content == CONTENT_GRPC && call->conn->w->s->cfg.authorize_peer != NULL) {
-        peer_tokens = oc_call_header(call, OC_AUTH_PEER_HEADER);
-    }
-    if (peer_tokens.len > 0) {
-        r = server_authorize_peer(call->conn, peer_tokens, &grant);
+    if (call->content == CONTENT_GRPC && call->conn->peer_proof != NULL) {
+        grant.rights = OC_RIGHTS_ALL; /* the rest is not read then */
+        r = server_authorize_peer(call->conn);
     } else {
         r = server_authorize(call->conn, oc_http_call_path(call), shown, &grant);
     }
@@ -318,6 +315,11 @@ static void begin_grpc(struct oc_call *call) {
                                "the address leads to another node: check DNS and -advertise-addr");
         return;
     }
+    if (method == NULL && w->s->cfg.peer_auth != NULL &&
+        oc_span_equal(rcbuf_span(call->path), OC_SPAN_LIT(OC_PROOF_PATH))) {
+        server_proof_answer(call);
+        return;
+    }
     if (w->s->cfg.begun != NULL) {
         w->s->cfg.begun(w->s->cfg.service, call);
     }
@@ -365,8 +367,7 @@ static void begin_grpc(struct oc_call *call) {
 
 /* The head stays until the call ends, and many calls of one peer may keep long ones. */
 static bool head_fits(struct oc_call *call) {
-    if (server_window_head(call, call->header_bytes + call->credential_bytes) &&
-        server_window_state(call, true)) {
+    if (server_window_head(call, call->header_bytes) && server_window_state(call, true)) {
         return true;
     }
     static const char text[] = "the server's receive buffer is full";

@@ -7,6 +7,9 @@
 /* A private SETTINGS identifier; other implementations ignore it (RFC 9113, 6.5.2). With the value
  * 1, the server accepts keepalive pings at any interval, also without calls. */
 #define H2_SETTINGS_PINGS_WELCOME 0xf0ca
+/* So many private identifiers from this one on carry the server's nonce (peer_proof.h). */
+#define H2_SETTINGS_NONCE       0xf0d0
+#define H2_SETTINGS_NONCE_PARTS 4
 
 /* Turns off the rate limits that some versions of nghttp2 have. They count ordinary traffic, such
  * as frames that were in flight when a stream was reset, and then end the whole connection. The

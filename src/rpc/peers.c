@@ -204,8 +204,6 @@ static struct oc_channel *channel_of(struct oc_peer *peer, const struct oc_peer_
     cfg.addr = peer->addr;
     cfg.fallback = (struct oc_channel_fallback){find_fallback, prefer_fallback, peer};
     cfg.tls_server_name = peer->tls_name;
-    cfg.authorization = p->credentials.authorization;
-    cfg.authorization_max = sizeof p->credentials.authorization - 1;
     if (p->cfg.incarnation_header != NULL) {
         unsigned at = 0;
 
@@ -219,23 +217,6 @@ static struct oc_channel *channel_of(struct oc_peer *peer, const struct oc_peer_
         atomic_fetch_add(&peer->stats->connections, 1);
     }
     return *slot;
-}
-
-void oc_peers_renew_credentials(struct oc_peers *p) {
-    if (p->cfg.auth == NULL) {
-        return;
-    }
-    oc_auth_credentials(p->cfg.auth, &p->credentials);
-    oc_list_each (it, &p->all) {
-        struct oc_peer *peer = OC_CONTAINER(it, struct oc_peer, link);
-
-        for (unsigned i = 0; i < OC_ARRAY_LEN(peer->channels); i++) {
-            if (peer->channels[i] != NULL) {
-                OC_CHECK(oc_channel_set_authorization(peer->channels[i],
-                                                      p->credentials.authorization) == 0);
-            }
-        }
-    }
 }
 
 /* ---- calls ---- */
@@ -309,7 +290,7 @@ static struct oc_span decimal(char text[DECIMAL_MAX], uint32_t v) {
 static int begin(struct oc_peer_call *pc) {
     struct oc_peers *p = pc->peer->peers;
     struct oc_channel *ch = channel_of(pc->peer, &pc->rq);
-    struct oc_metadata md[OC_PEER_METADATA + 2];
+    struct oc_metadata md[OC_PEER_METADATA + 1];
     char hops[DECIMAL_MAX];
     unsigned n = 0;
     uint64_t left_ms = pc->rq.unary ? p->cfg.unary_ms : 0;
@@ -325,9 +306,6 @@ static int begin(struct oc_peer_call *pc) {
     }
     if (p->cfg.hop_header != NULL) {
         md[n++] = (struct oc_metadata){p->cfg.hop_header, decimal(hops, pc->rq.hops + 1)};
-    }
-    if (p->cfg.auth != NULL) {
-        md[n++] = (struct oc_metadata){OC_AUTH_PEER_HEADER, oc_span_str(p->credentials.tokens)};
     }
     for (unsigned i = 0; i < pc->rq.metadata_count; i++) {
         md[n++] = pc->rq.metadata[i];
@@ -458,8 +436,8 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         resolve_again(pc->peer);
     }
     if (answered && code == OC_E_UNAUTHENTICATED && cfg->hide_unauthenticated) {
-        if (cfg->auth != NULL) {
-            oc_auth_note_rejected(cfg->auth);
+        if (cfg->channel.auth != NULL) {
+            oc_auth_note_rejected(cfg->channel.auth);
         }
         pc->rejected = true;
         /* A user that watches the peer will find it down, and can then ask another. */
@@ -606,7 +584,6 @@ int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg) {
     p->cfg.board = cfg->board != NULL ? cfg->board : &p->own_board;
     oc_map_init(&p->live, PEERS_MAX, oc_random_seed());
     oc_list_init(&p->all);
-    oc_peers_renew_credentials(p);
     oc_list_init(&p->calls);
     oc_pool_init(&p->pool, sizeof(struct oc_peer_call), 0, CALLS_KEPT);
     oc_rng_init(&p->rng, oc_random_seed());

@@ -101,14 +101,13 @@ struct oc_peers_config {
     unsigned retries;       /* of a call that the peer certainly has not begun */
     uint64_t unary_ms;      /* the deadline of unary calls that have none; 0: none */
     uint64_t stall_ms;      /* a call without progress for this long fails; 0: never */
-    /* The timeouts, limits, TLS and metadata of every channel. The pool sets `addr`,
-     * `tls_server_name` and the authorization. */
+    /* The timeouts, limits, TLS and metadata of every channel. The pool sets `addr` and
+     * `tls_server_name`. */
     struct oc_channel_config channel;
     /* Carries the peer's incarnation, which must then be printable text; NULL: not sent. Needs a
      * free place in channel.metadata. */
     const char *incarnation_header;
     const char *hop_header; /* carries oc_peer_request.hops + 1; NULL: not sent */
-    struct oc_auth *auth;   /* has the credentials for calls; NULL: none */
     /* A peer's UNAUTHENTICATED becomes INTERNAL, or UNAVAILABLE if it has a session. For calls
      * made on behalf of a client, who would otherwise take it for a refusal of its own token. */
     bool hide_unauthenticated;
@@ -119,7 +118,6 @@ struct oc_peers_config {
 
 struct oc_peers {
     struct oc_peers_config cfg;
-    struct oc_credentials credentials; /* all zero without cfg.auth */
     struct oc_peer_board own_board;
     struct oc_map live;   /* by oc_peer.key: those that are not retired */
     struct oc_list all;   /* the gone ones included */
@@ -135,8 +133,6 @@ struct oc_peers {
 /* Call oc_peers_done also if this fails. */
 int oc_peers_init(struct oc_peers *p, const struct oc_peers_config *cfg);
 void oc_peers_done(struct oc_peers *p); /* closed, and everything has ended */
-/* Call it after cfg.auth has been reloaded. */
-void oc_peers_renew_credentials(struct oc_peers *p);
 /* No new calls; channels are closed as soon as theirs have ended. */
 void oc_peers_close(struct oc_peers *p);
 /* Peers and calls that still exist. */

@@ -212,13 +212,10 @@ int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_sp
     return claim(conn, ret);
 }
 
-int server_authorize_peer(struct server_conn *conn, struct oc_span tokens, struct oc_grant *ret) {
-    const struct oc_rpc_config *cfg = &conn->w->s->cfg;
+int server_authorize_peer(struct server_conn *conn) {
+    const struct oc_grant *grant = server_proof_grant(conn);
 
-    if (!cfg->authorize_peer(cfg->service, tokens, ret)) {
-        return OC_E_UNAUTHENTICATED;
-    }
-    return claim(conn, ret);
+    return grant == NULL ? OC_E_UNAUTHENTICATED : claim(conn, grant);
 }
 
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant) {

@@ -17,6 +17,7 @@
 #include "io/tls.h"
 
 struct oc_call; /* one gRPC call */
+struct oc_auth;
 struct oc_grant;
 
 struct oc_method {
@@ -215,8 +216,9 @@ struct oc_rpc_config {
      * NULL: everybody may. */
     int (*authorize)(void *service, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret);
-    /* Asked instead for a gRPC call with OC_AUTH_PEER_HEADER, with its value. May be NULL. */
-    bool (*authorize_peer)(void *service, struct oc_span tokens, struct oc_grant *ret);
+    /* A connection that proves one of these tokens (peer_proof.h) may make any gRPC call. May be
+     * NULL. */
+    struct oc_auth *peer_auth;
     /* Plain HTTP requests under another name get 403; see core/codec/http_origin.h. Browsers cannot
      * make gRPC calls, so those pass. NULL or empty: any name. Must outlive the server. */
     const char *allowed_hosts;

@@ -28,6 +28,7 @@
 #include "core/codec/grant.h"
 #include "core/codec/grpc_frame.h"
 #include "rpc/h2_mem.h"
+#include "rpc/peer_proof.h"
 #include "rpc/server.h"
 
 #define SERVER_WORKER_MAGIC 0x53725677u
@@ -165,9 +166,8 @@ struct oc_call {
     int refused;                  /* plain HTTP that is not authorized: why */
     const struct oc_grant *grant; /* arena; NULL: everything */
     size_t header_bytes;
-    size_t credential_bytes; /* of header values that header_bytes leaves out */
-    uint64_t head_held;      /* its part of conn.heads */
-    uint32_t state_held;     /* its part of conn.states */
+    uint64_t head_held;  /* its part of conn.heads */
+    uint32_t state_held; /* its part of conn.states */
     nghttp2_rcbuf *path, *verb, *authority;
     unsigned header_count;
     uint32_t initials; /* a bit for the first letter of each name; most lookups find nothing */
@@ -271,6 +271,9 @@ struct server_conn {
     uint64_t relayed_resets;               /* since `relays` was set */
     uint64_t reset_grace; /* it drains because of its resets: how many more it may send */
     uint64_t junk_tokens_ns, junk_at_ns;
+
+    uint8_t nonce[OC_PROOF_NONCE_BYTES];
+    struct server_peer *peer_proof; /* NULL: the client has offered none */
 
     struct http1 *h1;
 };
@@ -381,7 +384,7 @@ const struct oc_http_route *server_route_find(const struct oc_rpc_server *s, str
 #define SERVER_E_SHARE OC_E_UNAVAILABLE
 int server_authorize(struct server_conn *conn, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret);
-int server_authorize_peer(struct server_conn *conn, struct oc_span tokens, struct oc_grant *ret);
+int server_authorize_peer(struct server_conn *conn);
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant);
 /* 0, or SERVER_E_HOST if `host` is not among the allowed ones. */
 #define SERVER_E_HOST OC_E_PRECONDITION
@@ -392,6 +395,11 @@ const char *server_refusal_text(int code);
 bool server_serving(const struct oc_rpc_worker *w);
 void server_worker_check_drained(struct oc_rpc_worker *w);
 const char *server_date(struct oc_rpc_worker *w);
+
+/* ---- server_proof.c ---- */
+void server_proof_answer(struct oc_call *call);
+/* Of a connection with a peer_proof. NULL: it proves none of the tokens. */
+const struct oc_grant *server_proof_grant(struct server_conn *conn);
 
 /* ---- server_tick.c ---- */
 uint64_t server_tick_ms(const struct oc_rpc_config *cfg);

@@ -47,7 +47,7 @@ def literal(name, value, indexed=False):
 
 def request(path, *extra, method="POST", content="application/grpc", table=False):
     """The header block of a request; `extra` are (name, value)."""
-    fields = [(":method", method), (":scheme", "http"), (":authority", "t"), (":path", path)]
+    fields = [(":method", method), (":scheme", "http"), (":authority", "localhost"), (":path", path)]
     if content:
         fields += [("content-type", content), ("te", "trailers")]
     return b"".join(literal(n, v, table) for n, v in fields + list(extra))

@@ -304,7 +304,7 @@ class Http(NodeListener):
         return ask
 
     def hog_half_batches(self):
-        head = b"POST /v1/batch/get HTTP/1.1\r\nHost: a\r\nContent-Length: 4000000\r\n\r\n"
+        head = b"POST /v1/batch/get HTTP/1.1\r\nHost: localhost\r\nContent-Length: 4000000\r\n\r\n"
         return self.offer(head + b" " * (2 * MIB + 1))
 
     def hog_streams(self):
@@ -314,7 +314,7 @@ class Http(NodeListener):
         return self.offer(h2raw.PREFACE + h2raw.settings() + b"".join(frames))
 
     def hog_unread_pages(self):
-        return self.offer(b"GET /ui/page.js HTTP/1.1\r\nHost: a\r\n\r\n" * 10000)
+        return self.offer(b"GET /ui/page.js HTTP/1.1\r\nHost: localhost\r\n\r\n" * 10000)
 
     def oversized_requests(self):
         assert self.status("GET", "/v1/objects/" + "k" * 8 * KIB) == 414
@@ -352,7 +352,7 @@ class Http(NodeListener):
     def costly_pipeline(self):
         def make():
             with socket.create_connection(("127.0.0.1", self.port), timeout=120) as s:
-                s.sendall(b"GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n" * 500)
+                s.sendall(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n" * 500)
                 s.shutdown(socket.SHUT_WR)
                 assert s.makefile("rb").read().count(b"HTTP/1.1 200") == 500
 
@@ -375,7 +375,7 @@ class Http(NodeListener):
 
     def share_of_batches(self):
         self.with_tokens("-buffer-memory", "8MiB", "-stall-timeout", "10m")
-        head = b"POST /v1/batch/get HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer one\r\n"
+        head = b"POST /v1/batch/get HTTP/1.1\r\nHost: localhost\r\nAuthorization: Bearer one\r\n"
         hogs = [
             self.offer(head + b"Content-Length: 200001\r\n\r\n" + b" " * 200000) for _ in range(25)
         ]

@@ -113,7 +113,7 @@ def test_a_graceful_leave_is_seen_at_once(members):
     all_see([one, two, three], active=3)
     # A call in progress holds LEAVING up, so that it can be seen.
     hold = socket.create_connection(("127.0.0.1", three.http_port), timeout=30)
-    hold.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
+    hold.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream\r\n"
                  b"Content-Length: 10\r\n\r\n12345")
     wait_for(lambda: three.metrics()["ocache_streams_active"] > 0, 30, "the call")
     three.signal()
@@ -278,7 +278,7 @@ def test_a_length_that_can_never_fit_is_refused_before_the_value_is_sent(members
     message = field(1, b"big") + varint(3 << 3 | 2) + varint(size)
     for n in nodes:
         with socket.create_connection(("127.0.0.1", n.http_port), timeout=30) as s:
-            s.sendall(b"PUT /v1/cache/big HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
+            s.sendall(b"PUT /v1/cache/big HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream\r\n"
                       b"Content-Length: %d\r\n\r\n" % size + bytes(sent))
             assert s.recv(4096).startswith(b"HTTP/1.1 429 ")
         with Peer(n.grpc_port) as p:

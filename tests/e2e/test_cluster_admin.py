@@ -113,7 +113,7 @@ def test_leave_is_as_good_as_sigterm(members):
     assert "exactly one address" in cli_of(one, two).fails("cluster", "leave")
     # A call in progress holds LEAVING up, so that it can be seen.
     hold = socket.create_connection(("127.0.0.1", three.http_port), timeout=30)
-    hold.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
+    hold.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream\r\n"
                  b"Content-Length: 10\r\n\r\n12345")
     wait_for(lambda: three.metrics()["ocache_streams_active"] > 0, 30, "the call")
     with three.client() as c:

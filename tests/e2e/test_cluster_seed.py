@@ -173,7 +173,7 @@ def test_C10_the_commands_of_the_guide_are_taken_as_they_are(tmp_path):
 def test_C11_C19_defaults_and_what_is_required():
     code, out, _ = run("-print-config")
     assert code == 0
-    for line in ("cluster-enabled: false", 'cluster-addr: ":7000"', 'listen-addr: ":9000"', 'seeds: ""',
+    for line in ("cluster-enabled: false", 'cluster-addr: ":7000"', 'listen-addr: "auto"', 'seeds: ""',
                  "heartbeat-interval: 1s", "heartbeat-timeout: 1m", "tokens: 512", "replication-factor: 1", "rejoin: sync"):
         name, value = line.split(": ", 1)
         found = re.search(rf"^#? ?{name}: *(\S+)", out, re.M)

@@ -66,7 +66,7 @@ def test_a_stale_page_is_reported_and_repaired(tmp_path):
     command = [sys.executable, tool, "--build", build(), "--plane", "object"]
     page = tmp_path / "docs/reference/object/options.md"
     current = page.read_text()
-    page.write_text(current.replace("`:9000`", "`:9999`"))
+    page.write_text(current.replace("`:7000`", "`:9999`"))
     done = run(*command, "--check")
     assert done.returncode == 1 and "docs/reference/object/options.md" in done.stderr
     assert run(*command).returncode == 0 and page.read_text() == current

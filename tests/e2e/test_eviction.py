@@ -144,7 +144,7 @@ def test_the_start_names_the_minimum_cap(new_node, tmp_path):
 def test_E10_a_known_size_is_refused_at_once(new_node):
     """A length that can never fit is refused before the value is sent: by HTTP, and by one message."""
     n = new_node("-max-disk-usage", "32MiB", "-memory", "0")
-    head = (b"PUT /v1/cache/big HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
+    head = (b"PUT /v1/cache/big HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream\r\n"
             b"Content-Length: 1073741824\r\n\r\n")
     with socket.create_connection(("127.0.0.1", n.http_port), timeout=20) as s:
         s.sendall(head)  # and nothing of the body

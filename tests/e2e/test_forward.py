@@ -293,7 +293,7 @@ def test_a_raw_put_longer_than_any_store(ring):
     owner, via = ring.nodes[:2]
     key = ring.key_of(owner, "endless")
     path = "/v1/cache/" + key.replace("/", "%2F")
-    head = f"PUT {path} HTTP/1.1\r\nHost: x\r\nContent-Length: 9000000000000000000\r\n\r\n".encode()
+    head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9000000000000000000\r\n\r\n".encode()
     # Forwarding begins at the latest after a first message of 64 KiB and one chunk, however the bytes arrive.
     for node, sent in ((owner, 0), (via, (64 << 10) + (256 << 10) + 1)):
         with raw_connection(node.http_port) as s:

@@ -87,7 +87,7 @@ def same_owners(peer, node, directory):
 def leaves_slowly(node):
     """SIGTERM; a call in progress holds LEAVING up until the function that is returned is called."""
     call = socket.create_connection(("127.0.0.1", node.http_port), timeout=60)
-    call.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Type: application/octet-stream\r\n"
+    call.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/octet-stream\r\n"
                  b"Content-Length: 2\r\n\r\n1")
     wait_for(lambda: node.metrics()["ocache_streams_active"] > 0, 30, "the call")
     node.signal()

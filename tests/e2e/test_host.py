@@ -29,9 +29,9 @@ def shimmed_node(new_node, tmp_path):
 
 def pipeline(node, verb, keys, body=""):
     """Sends one HTTP request for each key, and returns how many were answered with 200."""
-    head = f"HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+    head = f"HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(body)}\r\n\r\n{body}"
     text = "".join(f"{verb} /v1/cache/{key} {head}" for key in keys)
-    text += "GET /none HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
+    text += "GET /none HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
     with socket.create_connection((node.host, node.http_port), timeout=120) as s:
         sender = threading.Thread(target=s.sendall, args=[text.encode()])
         sender.start()

@@ -175,7 +175,7 @@ def test_slow_readers_get_all(new_node):
     with Peer(n.grpc_port, BIG_WINDOW, receive_buffer=64 * KIB) as h2, \
             Peer(n.http_port, greet=False, receive_buffer=64 * KIB) as h1:
         h2.send(window_update(0, (1 << 31) - 1 - 65535) + calls(GET, 1, body=grpc_message(field(1, b"big"))))
-        h1.send(b"GET /v1/cache/big HTTP/1.1\r\nHost: a\r\nAccept: application/octet-stream\r\n\r\n")
+        h1.send(b"GET /v1/cache/big HTTP/1.1\r\nHost: localhost\r\nAccept: application/octet-stream\r\n\r\n")
         for _ in range(120):
             for p in (h1, h2):
                 p.buffer += p.socket.recv(20 * KIB)
@@ -567,7 +567,7 @@ def test_stop_with_peers_of_every_kind(new_node):
     n = new_node("-drain-timeout", "1s")
     put_big(n)
     held = [raw_connection(n.grpc_port) for _ in range(20)]
-    for text in (b"P", PREFACE, b"GET / HT", b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 5\r\n\r\nab"):
+    for text in (b"P", PREFACE, b"GET / HT", b"POST / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 5\r\n\r\nab"):
         c = raw_connection(n.http_port)
         c.sendall(text)
         held.append(c)

@@ -94,7 +94,7 @@ BAD_HEADS = {
     "an empty :path": literal(":method", "POST") + literal(":scheme", "http") + literal(":path", ""),
     ":status in a request": literal(":status", "200") + request(PUT),
     "a pseudo field of no kind": literal(":what", "x") + request(PUT),
-    "a pseudo field behind others": request(PUT) + literal(":authority", "x"),
+    "a pseudo field behind others": request(PUT) + literal(":authority", "localhost"),
     "an upper-case name": request(PUT) + literal("X-Upper", "x"),
     "a line feed in a value": request(PUT) + literal("x", b"a\nb"),
     "a zero byte in a value": request(PUT) + literal("x", b"a\x00b"),

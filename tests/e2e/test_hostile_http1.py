@@ -11,7 +11,7 @@ from harness import raw_connection, wait_for
 from siege import KIB, MIB, Siege
 
 STALLED, ERRORS = "ocache_rpc_stalled_closed_total", "ocache_rpc_protocol_errors_total"
-HOST = b"Host: a\r\n"
+HOST = b"Host: localhost\r\n"
 HEALTH = b'{"status":"ok"}'
 
 
@@ -148,7 +148,7 @@ def test_request_lines_that_are_wrong(port, start):
     (b"GET * HTTP/1.1\r\n" + HOST + b"\r\n", [404]), (b"OPTIONS * HTTP/1.1\r\n" + HOST + b"\r\n", [404]),
     (b"HEAD /health HTTP/1.1\r\n" + HOST + b"\r\n", [200]), (b"DELETE /health HTTP/1.1\r\n" + HOST + b"\r\n", [200]),
     (b"PATCH /nothing HTTP/1.1\r\n" + HOST + b"\r\n", [404]), (b"GET /health HTTP/1.0\r\n\r\n", [200]),
-    (b"GET /health HTTP/1.1\r\n\r\n", [400]), (b"GET /health HTTP/1.1\r\nHost: a\r\nHost: a\r\n\r\n", [400]),
+    (b"GET /health HTTP/1.1\r\n\r\n", [400]), (b"GET /health HTTP/1.1\r\nHost: localhost\r\nHost: localhost\r\n\r\n", [400]),
     (b"POST /health HTTP/1.0\r\n" + CHUNKED + b"\r\n0\r\n\r\n", [400]),
     (b"POST /health HTTP/1.1\r\n" + HOST + CHUNKED + b"\r\n3;a=b\r\nabc\r\n0\r\nTrailer: x\r\n\r\n", [200]),
     (b"POST /health HTTP/1.1\r\n" + HOST + b"Expect: 100-continue\r\nContent-Length: 3\r\n\r\nabc", [100, 200]),

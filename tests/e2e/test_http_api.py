@@ -375,7 +375,7 @@ def test_deadlines(api, name):
 
 def test_deadline_while_the_body_is_awaited(node):
     c = raw_connection(node.http_port)
-    c.sendall(b"POST /v1/cache/late HTTP/1.1\r\nHost: a\r\nGrpc-Timeout: 200m\r\nContent-Length: 100\r\n\r\n{")
+    c.sendall(b"POST /v1/cache/late HTTP/1.1\r\nHost: localhost\r\nGrpc-Timeout: 200m\r\nContent-Length: 100\r\n\r\n{")
     answer = c.recv(4096)
     assert answer.startswith(b"HTTP/1.1 504 ") and b'"code":4' in answer
     c.close()
@@ -598,7 +598,7 @@ def test_json_upload_in_little_memory(new_node):
     before, peak = n.rss_bytes(), 0
     line = b"A" * MIB
     c = raw_connection(n.http_port)
-    c.sendall(b'POST /v1/cache/j HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n{"data":"' % (100 * MIB + 11))
+    c.sendall(b'POST /v1/cache/j HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n{"data":"' % (100 * MIB + 11))
     for _ in range(100):
         c.sendall(line)
         peak = max(peak, n.rss_bytes())
@@ -611,7 +611,7 @@ def test_json_upload_in_little_memory(new_node):
 
 def test_json_beyond_the_limit_of_a_message(node):
     c = raw_connection(node.http_port)
-    c.sendall(b'POST /v1/cache/j HTTP/1.1\r\nHost: a\r\nContent-Length: %d\r\n\r\n{"data":"' % (200 * MIB))
+    c.sendall(b'POST /v1/cache/j HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n{"data":"' % (200 * MIB))
     line, answer = b"A" * MIB, b""
     try:
         for _ in range(200):
@@ -644,7 +644,7 @@ def test_F7_upload_cut_off_keeps_the_old_value(node, name, size, how):
             return total
         before = on_disk()
         s = raw_connection(node.http_port)
-        s.sendall(f"PUT /v1/cache/{name} HTTP/1.1\r\nHost: a\r\nContent-Length: {size + 10}\r\n\r\n".encode() + bytes(size))
+        s.sendall(f"PUT /v1/cache/{name} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {size + 10}\r\n\r\n".encode() + bytes(size))
         if how == "reset":
             s.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         s.close()
@@ -657,7 +657,7 @@ def test_F7_chunks_that_break_off(node, name):
     with node.client() as c:
         c.put(name, b"before")
         s = raw_connection(node.http_port)
-        s.sendall(f"PUT /v1/cache/{name} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabcdeX".encode())
+        s.sendall(f"PUT /v1/cache/{name} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nabcdeX".encode())
         assert s.recv(4096).startswith(b"HTTP/1.1 400 ")
         s.close()
         assert c.get(name) == b"before"
@@ -667,7 +667,7 @@ def test_slow_writer(node, name):
     """Byte by byte, through every state of both parsers."""
     value = pattern(200, 9)
     body = json.dumps({"x": [1.5e3, None, "\u00fc\ud83d\ude00"], "data": base64.b64encode(value).decode(), "ttlSeconds": "77"}).encode()
-    text = (f"POST /v1/cache/{name} HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n".encode()
+    text = (f"POST /v1/cache/{name} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n".encode()
             + b"".join(b"1;e=1\r\n" + body[i:i + 1] + b"\r\n" for i in range(len(body))) + b"0\r\nT: x\r\n\r\n")
     s = raw_connection(node.http_port)
     for i in range(len(text)):
@@ -687,7 +687,7 @@ def test_slow_reader(node, name):
         s = socket.socket()
         s.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
         s.connect(("127.0.0.1", node.http_port))
-        s.sendall(f"GET /v1/cache/{name} HTTP/1.1\r\nHost: a\r\nAccept: {accept}\r\nConnection: close\r\n\r\n".encode())
+        s.sendall(f"GET /v1/cache/{name} HTTP/1.1\r\nHost: localhost\r\nAccept: {accept}\r\nConnection: close\r\n\r\n".encode())
         for _ in range(20):  # nothing is taken for a while; what the node has ready meanwhile is bounded
             assert node.metrics()["ocache_rpc_send_used_bytes"] < 4 * MIB
         response = http.client.HTTPResponse(s)
@@ -705,10 +705,10 @@ def test_pipelined_calls(node, name):
         c.put_stream(f"{name}-big", [big])
     requests = b""
     for i in range(50):
-        requests += f"PUT /v1/cache/{name}-{i} HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\n{i:03}".encode()
-        requests += f"GET /v1/cache/{name}-{i} HTTP/1.1\r\nHost: a\r\nAccept: {RAW}\r\n\r\n".encode()
-    requests += f"GET /v1/cache/{name}-big HTTP/1.1\r\nHost: a\r\nAccept: {RAW}\r\n\r\n".encode()
-    requests += b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n"
+        requests += f"PUT /v1/cache/{name}-{i} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 3\r\n\r\n{i:03}".encode()
+        requests += f"GET /v1/cache/{name}-{i} HTTP/1.1\r\nHost: localhost\r\nAccept: {RAW}\r\n\r\n".encode()
+    requests += f"GET /v1/cache/{name}-big HTTP/1.1\r\nHost: localhost\r\nAccept: {RAW}\r\n\r\n".encode()
+    requests += b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
     s = raw_connection(node.http_port)
     s.sendall(requests)
     s.shutdown(socket.SHUT_WR)
@@ -739,7 +739,7 @@ def test_pipelined_writes_do_not_wait(node, name):
     f = s.makefile("rb")
     begun = time.monotonic()
     for _ in range(20):
-        s.sendall(f"DELETE /v1/cache/{name} HTTP/1.1\r\nHost: a\r\n\r\n".encode() * 2)
+        s.sendall(f"DELETE /v1/cache/{name} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode() * 2)
         for _ in range(2):
             while (line := f.readline()) != b"\r\n":
                 assert line
@@ -753,13 +753,13 @@ def test_answered_before_the_body(node, expect):
     """A refused upload says so at once; a short rest is read over, a long one ends the connection."""
     for length, keeps in ((100, not expect), (50 * MIB, False)):
         s = raw_connection(node.http_port)
-        head = f"PUT /v1/cache/ HTTP/1.1\r\nHost: a\r\nContent-Length: {length}\r\n"
+        head = f"PUT /v1/cache/ HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n"
         s.sendall((head + ("Expect: 100-continue\r\n" if expect else "") + "\r\n").encode())
         answer = s.recv(4096)
         assert answer.startswith(b"HTTP/1.1 400 ") and b"missing key" in answer
         assert (b"Connection: close" not in answer) == keeps
         if keeps:
-            s.sendall(bytes(length) + b"GET /health HTTP/1.1\r\nHost: a\r\n\r\n")
+            s.sendall(bytes(length) + b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n")
             assert s.recv(4096).endswith(b'{"status":"ok"}')
         else:
             assert s.recv(4096) == b""
@@ -768,8 +768,8 @@ def test_answered_before_the_body(node, expect):
 
 def test_absolute_form(node, name):
     s = raw_connection(node.http_port)
-    s.sendall(f"PUT http://some.host:1/v1/cache/{name}?ttl_seconds=60 HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi"
-              f"HEAD HTTP://x/v1/cache/{name} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n".encode())
+    s.sendall(f"PUT http://a.localhost:1/v1/cache/{name}?ttl_seconds=60 HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\nhi"
+              f"HEAD HTTP://localhost/v1/cache/{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
     got = b""
     while part := s.recv(65536):
         got += part
@@ -852,9 +852,9 @@ def test_F14_many_slow_peers(new_node):
     for i in range(60):
         s = raw_connection(n.http_port)
         if i % 2:
-            s.sendall(f"PUT /v1/cache/up{i} HTTP/1.1\r\nHost: a\r\nContent-Length: {64 * MIB}\r\n\r\n".encode() + bytes(700 << 10))
+            s.sendall(f"PUT /v1/cache/up{i} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {64 * MIB}\r\n\r\n".encode() + bytes(700 << 10))
         else:
-            s.sendall(f"GET /v1/cache/big HTTP/1.1\r\nHost: a\r\nAccept: {RAW if i % 4 else '*/*'}\r\n\r\n".encode())
+            s.sendall(f"GET /v1/cache/big HTTP/1.1\r\nHost: localhost\r\nAccept: {RAW if i % 4 else '*/*'}\r\n\r\n".encode())
         peers.append(s)
     api = Api(n, n.http_port, "1.1")
     for i in range(20):

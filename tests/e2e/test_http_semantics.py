@@ -220,7 +220,7 @@ def test_transfer_codings(node, client, verb, coding, status):
     body = gzip.compress(b"hello")
     with raw_connection(node.http_port) as s:
         s.sendall(
-            f"{verb} /v1/cache/coded HTTP/1.1\r\nHost: x\r\n".encode()
+            f"{verb} /v1/cache/coded HTTP/1.1\r\nHost: localhost\r\n".encode()
             + f"Transfer-Encoding: {coding}\r\n\r\n{len(body):x}\r\n".encode()
             + body
             + b"\r\n0\r\n\r\n"

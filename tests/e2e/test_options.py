@@ -15,7 +15,7 @@ from test_faults import small_volume  # noqa: F401
 # The flags of OCache in Go that have an effect here, and their defaults; docs/reference/compatibility.md has the differences.
 SEED_FLAGS = {
     "disk": None,  # the default depends on the machine: see test_default_directory
-    "ttl": "0", "max-disk-usage": "0", "listen-addr": '":9000"', "listen-http": '":9001"', "v": "false",
+    "ttl": "0", "max-disk-usage": "0", "listen-addr": '"auto"', "listen-http": '"auto"', "v": "false",
     "request-logging": "false", "segment-size": "0", "cluster-enabled": "false", "node-id": '""',
     "cluster-addr": '":7000"', "seeds": '""', "advertise-addr": '""', "eviction-policy": "lru",
     "compaction-bytes-per-second": "16MiB", "fragmentation-threshold": "0.5", "disable-recompaction": "false",
@@ -143,8 +143,9 @@ def test_file_precedence(tmp_path):
     assert now["sync"] == ("interval", "environment OCACHE_SYNC")
     assert now["max-disk-usage"] == ("30GiB", f"{file}:3")
     assert now["workers"] == ("0", "default")
-    # The flag -config wins over the variable, and an empty one means no file.
-    assert printed("-config", "", env=env)["max-disk-usage"] == ("0", "default")
+    # The flag -config wins over the variable.
+    (other := tmp_path / "other.yaml").write_text("ttl: 1\n")
+    assert printed("-config", str(other), env=env)["max-disk-usage"] == ("0", "default")
 
 
 def test_printed_configuration_reads_back(tmp_path):

@@ -291,7 +291,9 @@ def test_a_write_that_arrives_after_its_primary_has_stopped_goes_to_the_next(clu
         key = next(key for key, owner in owners(a).items() if owner == b.node_id)
         with a.client() as c, raw_connection(b.http_port) as upload:
             # This request keeps the node from exiting.
-            upload.sendall(b"PUT /v1/cache/slow HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n1")
+            upload.sendall(
+                b"PUT /v1/cache/slow HTTP/1.1\r\nHost: localhost\r\nContent-Length: 2\r\n\r\n1"
+            )
             wait_for(lambda: b.metrics()["ocache_streams_active"] > 0, 60, "the upload")
             put = c.stub.PutObject.future(c.pb.PutRequest(key=key, data=b"late" * 9), timeout=60)
             assert held.wait(60)

@@ -49,7 +49,7 @@ def put_typed(node, key):
 
 def http_download(node, key):
     with connect(node.http_port) as s:
-        s.sendall(f"GET /v1/objects/{key} HTTP/1.1\r\nHost: a\r\n\r\n".encode())
+        s.sendall(f"GET /v1/objects/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
         assert s.recv(12, socket.MSG_PEEK | socket.MSG_WAITALL) == b"HTTP/1.1 200"
         yield
         assert response_on(s) == (200, VALUE)
@@ -89,7 +89,9 @@ def grpc_download(node, key, value=VALUE):
 def http_upload(node, key):
     """It stops in its first chunk, and the rest does not begin at the edge of one."""
     value = VALUE[:600_000]
-    head = f"PUT /v1/objects/{key} HTTP/1.1\r\nHost: a\r\nContent-Length: {len(value)}\r\n\r\n"
+    head = (
+        f"PUT /v1/objects/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len(value)}\r\n\r\n"
+    )
     with connect(node.http_port) as s:
         s.sendall(head.encode() + value[:100_001])
         yield

@@ -36,7 +36,7 @@ HOSTS = {
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory):
-    names = "localhost, Cache.Example,*.internal"
+    names = "localhost, Cache.Example,*.internal,app"
     n = Node(tmp_path_factory.mktemp("guarded"), "-allowed-hosts", names)
     try:
         yield n.start()
@@ -59,8 +59,8 @@ def guarded(tmp_path_factory):
         ({"Origin": "http://app", "X-Forwarded-Host": "app, proxy"}, False),
     ],
 )
-def test_a_post_from_another_origin_changes_nothing(node, version, headers, refused):
-    api = Objects(node, node.http_port, version)
+def test_a_post_from_another_origin_changes_nothing(guarded, version, headers, refused):
+    api = Objects(guarded, guarded.http_port, version)
     for path, kind, body in WRITES:
         api.ask("PUT", "k", b"good")
         answer = api("POST", path, data=body, headers={"Content-Type": kind, **headers})
@@ -82,7 +82,7 @@ def test_only_allowed_names_and_addresses_are_served(guarded, node, version):
     served = {host: api("GET", "/v1/objects", headers={"Host": host}).status for host in HOSTS}
     assert served == {host: 200 if passes else 403 for host, passes in HOSTS.items()}
     unset = Objects(node, node.http_port, version)
-    assert unset("GET", "/v1/objects", headers={"Host": "other.example"}).status == 200
+    assert unset("GET", "/v1/objects", headers={"Host": "other.example"}).status == 403
 
 
 @pytest.mark.parametrize("version", PROTOCOLS)

@@ -63,7 +63,7 @@ class H2:
         stream = self.conn.get_next_available_stream_id()
         self.conn.send_headers(stream, [
             (":method", "POST"), (":scheme", "http"), (":path", f"/cache.CacheService/{method}"),
-            (":authority", "test"), ("content-type", "application/grpc"), ("te", "trailers"), *extra],
+            (":authority", "localhost"), ("content-type", "application/grpc"), ("te", "trailers"), *extra],
             end_stream=end)
         self.flush()
         return stream
@@ -353,7 +353,7 @@ def test_half_open_and_silent_connections(node, client, key):
     """Connections that say nothing, half a preface, or half a request line keep nobody waiting."""
     silent = [raw_connection(node.grpc_port) for _ in range(50)]
     for i, s in enumerate(silent):
-        s.sendall([b"", b"PRI * HT", b"GET /hea", b"GET /health HTTP/1.1\r\nHost: x\r\n"][i % 4])
+        s.sendall([b"", b"PRI * HT", b"GET /hea", b"GET /health HTTP/1.1\r\nHost: localhost\r\n"][i % 4])
     for i in range(20):
         client.put(key, b"%d" % i)
         assert client.get(key) == b"%d" % i

@@ -6,9 +6,12 @@
 
 #define STREAM_HEAD 5
 
+static size_t seal_bytes(const struct oc_envelope *e) {
+    return e->cipher != NULL ? OC_ENVELOPE_SEAL_BYTES + e->cipher->more_bytes : 0;
+}
+
 size_t oc_envelope_overhead(const struct oc_envelope *e) {
-    return (e->label.len > 0 ? e->label.len + 2 : 0) +
-           (e->cipher != NULL ? OC_ENVELOPE_SEAL_BYTES : 0);
+    return (e->label.len > 0 ? e->label.len + 2 : 0) + seal_bytes(e);
 }
 
 static int put_label(const struct oc_envelope *e, struct oc_buf *out) {
@@ -90,10 +93,10 @@ int oc_envelope_stream_put(const struct oc_envelope *e, struct oc_span message, 
     if (r != OC_OK || e->cipher == NULL) {
         return r == OC_OK ? oc_buf_append(out, message.p, message.len) : r;
     }
-    if (message.len > UINT32_MAX - OC_ENVELOPE_SEAL_BYTES) {
+    if (message.len > UINT32_MAX - seal_bytes(e)) {
         return OC_E_EXHAUSTED;
     }
-    size_t n = stream_aad(e, (uint32_t)(message.len + OC_ENVELOPE_SEAL_BYTES), aad);
+    size_t n = stream_aad(e, (uint32_t)(message.len + seal_bytes(e)), aad);
 
     r = oc_buf_append(out, aad, STREAM_HEAD);
     return r == OC_OK ? e->cipher->seal(e->cipher->ctx, oc_span(aad, n), message, out) : r;

@@ -16,6 +16,7 @@ struct oc_envelope_cipher {
     int (*seal)(void *ctx, struct oc_span aad, struct oc_span plain, struct oc_buf *out);
     int (*open)(void *ctx, struct oc_span aad, struct oc_span sealed, struct oc_buf *out);
     void *ctx;
+    size_t more_bytes; /* that seal adds to each message, beyond OC_ENVELOPE_SEAL_BYTES */
 };
 
 struct oc_envelope {

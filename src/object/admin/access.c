@@ -100,7 +100,3 @@ int oc_svc_authorize(void *service, struct oc_span path, struct oc_span authoriz
     }
     return 0;
 }
-
-bool oc_svc_authorize_peer(void *service, struct oc_span tokens, struct oc_grant *ret) {
-    return oc_auth_grant_peer(((struct oc_svc *)service)->cfg.auth, tokens, ret);
-}

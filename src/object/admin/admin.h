@@ -22,7 +22,6 @@ void oc_svc_observe(void *service, const struct oc_method *method, int code, uin
 /* ---- access.c: for oc_rpc_config, with cfg.auth ---- */
 int oc_svc_authorize(void *service, struct oc_span path, struct oc_span authorization,
                      struct oc_grant *ret);
-bool oc_svc_authorize_peer(void *service, struct oc_span tokens, struct oc_grant *ret);
 
 /* ---- status.c ---- */
 /* For readiness and the metrics page; NULL before it is freed. A node that once had one is ready

@@ -497,6 +497,9 @@ static bool secure(const struct conn *c, struct oc_tcp *tcp) {
     if (cfg->tls_client == NULL) {
         return true;
     }
+    if (cfg->tls_any_name) {
+        return oc_tcp_secure(tcp, cfg->tls_client, NULL) == 0;
+    }
     (void)oc_swim_addr_format(text, &c->ask.to);
     return oc_addr_split(text, host, sizeof host, &port, NULL) == 0 &&
            oc_tcp_secure(tcp, cfg->tls_client, cfg->tls_name != NULL ? cfg->tls_name : host) == 0;

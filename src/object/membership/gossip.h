@@ -72,6 +72,7 @@ struct oc_gossip_config {
     /* Both or none, with an authority that both sides need a certificate of. */
     struct oc_tls *tls_server, *tls_client;
     const char *tls_name; /* that the others' certificates are for; NULL: their addresses */
+    bool tls_any_name;    /* instead: any certificate from the CA will do, as for a client */
 
     /* `from`: what the sender says its address is. */
     void (*packet)(void *user, struct oc_span from, struct oc_span payload);

@@ -3,6 +3,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <openssl/rand.h>
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,11 +13,13 @@
 #include "base/text.h"
 #include "core/codec/base64.h"
 #include "io/path.h"
+#include "rpc/auth.h"
 
 #define BLOCK_BYTES 16 /* what version 0 pads to */
 
 struct oc_gossip_keys {
-    char *path;
+    char *path; /* or: */
+    struct oc_auth *auth;
     pthread_rwlock_t lock; /* ring; a leaf */
     struct oc_gossip_ring ring;
     struct oc_envelope_cipher cipher;
@@ -162,6 +165,99 @@ static int open_sealed(void *ctx, struct oc_span aad, struct oc_span sealed, str
     return r == 0 && sealed.p[0] == 0 ? unpad(out, start) : r;
 }
 
+/* ---- seals under tokens ----
+ *
+ * During a rotation a sender cannot know which of its tokens the receiver has. So each message has
+ * a random key, which is sealed under the key of each token: a version byte, OC_AUTH_PEER_TOKENS
+ * slots, and the sealed message. Unused slots are zeros. */
+
+#define TOKENS_VERSION    2
+#define MESSAGE_KEY_BYTES 16u
+#define SLOT_BYTES        ((size_t)MESSAGE_KEY_BYTES + OC_AEAD_EXTRA_BYTES)
+#define SLOTS_BYTES       (OC_AUTH_PEER_TOKENS * SLOT_BYTES)
+
+static const uint8_t unused_slot[SLOT_BYTES];
+
+/* Returns how many; 0 when out of memory. */
+static unsigned token_keys(const struct oc_gossip_keys *k,
+                           struct oc_aead_key ret[OC_AUTH_PEER_TOKENS]) {
+    struct oc_auth_macs macs;
+    unsigned count =
+        oc_auth_sign(k->auth, OC_SPAN_LIT("ocache gossip key"), &macs) ? macs.count : 0;
+
+    for (unsigned i = 0; i < count; i++) {
+        memcpy(ret[i].bytes, macs.v[i], OC_AUTH_MAC_BYTES);
+        ret[i].len = OC_AUTH_MAC_BYTES;
+    }
+    explicit_bzero(&macs, sizeof macs);
+    return count;
+}
+
+static int seal_under_tokens(void *ctx, struct oc_span aad, struct oc_span plain,
+                             struct oc_buf *out) {
+    const uint8_t version = TOKENS_VERSION;
+    struct oc_aead_key keys[OC_AUTH_PEER_TOKENS], key = {.len = MESSAGE_KEY_BYTES};
+    unsigned count = token_keys(ctx, keys);
+    size_t start = out->len;
+    int r = OC_E_INTERNAL;
+
+    if (count > 0 && RAND_bytes(key.bytes, key.len) == 1) {
+        r = oc_buf_append(out, &version, 1);
+    }
+    for (unsigned i = 0; i < OC_AUTH_PEER_TOKENS && r == 0; i++) {
+        r = i < count ? oc_aead_seal(&keys[i], aad, oc_span(key.bytes, key.len), out)
+                      : oc_buf_append(out, unused_slot, SLOT_BYTES);
+    }
+    if (r == 0) {
+        r = oc_aead_seal(&key, aad, plain, out);
+    }
+    if (r != 0) {
+        out->len = start;
+    }
+    explicit_bzero(keys, sizeof keys);
+    explicit_bzero(&key, sizeof key);
+    return r;
+}
+
+/* Appends the message's key. */
+static int open_slots(const struct oc_gossip_keys *k, struct oc_span aad, const uint8_t *slots,
+                      struct oc_buf *out) {
+    struct oc_aead_key keys[OC_AUTH_PEER_TOKENS];
+    unsigned count = token_keys(k, keys);
+    int r = OC_E_UNAUTHENTICATED;
+
+    for (size_t at = 0; at < SLOTS_BYTES && memcmp(slots + at, unused_slot, SLOT_BYTES) != 0;
+         at += SLOT_BYTES) {
+        for (unsigned i = 0; i < count && r == OC_E_UNAUTHENTICATED; i++) {
+            r = oc_aead_open(&keys[i], aad, oc_span(slots + at, SLOT_BYTES), out);
+        }
+    }
+    explicit_bzero(keys, sizeof keys);
+    return r;
+}
+
+static int open_under_tokens(void *ctx, struct oc_span aad, struct oc_span sealed,
+                             struct oc_buf *out) {
+    struct oc_aead_key key = {.len = MESSAGE_KEY_BYTES};
+    size_t start = out->len;
+
+    if (sealed.len < 1 + SLOTS_BYTES || sealed.p[0] != TOKENS_VERSION) {
+        return OC_E_UNAUTHENTICATED;
+    }
+    int r = open_slots(ctx, aad, sealed.p + 1, out);
+
+    if (r != 0) {
+        return r;
+    }
+    memcpy(key.bytes, out->data + start, key.len);
+    explicit_bzero(out->data + start, key.len);
+    out->len = start;
+    r = oc_aead_open(&key, aad, oc_span_part(sealed, 1 + SLOTS_BYTES, sealed.len - 1 - SLOTS_BYTES),
+                     out);
+    explicit_bzero(&key, sizeof key);
+    return r;
+}
+
 /* ---- life ---- */
 
 int oc_gossip_keys_new(const char *path, struct oc_gossip_keys **ret, struct oc_error *err) {
@@ -179,12 +275,29 @@ int oc_gossip_keys_new(const char *path, struct oc_gossip_keys **ret, struct oc_
         return r;
     }
     pthread_rwlock_init(&k->lock, NULL);
-    k->cipher = (struct oc_envelope_cipher){seal, open_sealed, k};
+    k->cipher = (struct oc_envelope_cipher){.seal = seal, .open = open_sealed, .ctx = k};
+    *ret = k;
+    return 0;
+}
+
+int oc_gossip_keys_derive(struct oc_auth *auth, struct oc_gossip_keys **ret, struct oc_error *err) {
+    struct oc_gossip_keys *k = (struct oc_gossip_keys *)calloc(1, sizeof *k);
+
+    if (k == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the gossip keys");
+    }
+    k->auth = auth;
+    pthread_rwlock_init(&k->lock, NULL);
+    k->cipher = (struct oc_envelope_cipher){
+        .seal = seal_under_tokens, .open = open_under_tokens, .ctx = k, .more_bytes = SLOTS_BYTES};
     *ret = k;
     return 0;
 }
 
 int oc_gossip_keys_reload(struct oc_gossip_keys *k, struct oc_error *err) {
+    if (k->auth != NULL) {
+        return 0;
+    }
     struct oc_gossip_ring ring;
     int r = load(k->path, &ring, err);
 

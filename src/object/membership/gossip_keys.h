@@ -20,9 +20,13 @@ struct oc_gossip_ring {
 /* The text of a file. 0, or OC_E_INVALID and the line that is wrong (0: there is no key at all). */
 int oc_gossip_ring_parse(struct oc_span text, struct oc_gossip_ring *ret, unsigned *ret_line);
 
+struct oc_auth;
 struct oc_gossip_keys;
 
 int oc_gossip_keys_new(const char *path, struct oc_gossip_keys **ret, struct oc_error *err);
+/* Keys from the node's admin tokens, which follow each reload of those. Nodes that share one token
+ * can read each other's gossip. `auth` outlives them. */
+int oc_gossip_keys_derive(struct oc_auth *auth, struct oc_gossip_keys **ret, struct oc_error *err);
 /* Read the file again; when it is not usable the keys stay as they are. Any thread. */
 int oc_gossip_keys_reload(struct oc_gossip_keys *k, struct oc_error *err);
 void oc_gossip_keys_free(struct oc_gossip_keys *k); /* NULL is fine */

@@ -267,7 +267,9 @@ static int open_parts(struct oc_membership *m, struct oc_error *err) {
     gossip.label = oc_span_str(m->cfg.options.gossip_label);
     gossip.label_mode = m->cfg.options.gossip_label_mode;
     gossip.cipher = m->cfg.cipher;
-    if (m->cfg.options.gossip_tls) {
+    /* With mutual TLS and no keys, only a certificate can keep strangers out of the gossip. */
+    if (m->cfg.options.gossip_tls || (m->cfg.options.tls_mutual && m->cfg.cipher == NULL)) {
+        gossip.tls_any_name = !m->cfg.options.gossip_tls;
         gossip.tls_server = m->cfg.tls_server;
         gossip.tls_client = m->cfg.tls_client;
     }

@@ -286,9 +286,9 @@ static int open_server(struct ocache_local_node *n, struct oc_error *err) {
         .observe = oc_svc_observe,
         .tls = n->security.tls,
         .authorize = n->security.auth == NULL ? NULL : oc_svc_authorize,
-        .authorize_peer =
-            n->node_id == NULL || n->security.auth == NULL ? NULL : oc_svc_authorize_peer,
-        .allowed_hosts = n->allowed_hosts,
+        .peer_auth = n->node_id == NULL ? NULL : n->security.auth,
+        .allowed_hosts =
+            n->allowed_hosts != NULL ? n->allowed_hosts : oc_node_default_hosts(&n->cfg),
         .misdirected = oc_svc_route_misdirected,
         .begun = n->cluster.node_id == NULL ? NULL : oc_svc_route_begun,
     };
@@ -332,8 +332,11 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
     oc_node_config_defaults(&n->cfg);
     n->disk_path = oc_path_dup(cfg->disk);
     n->node_id = cfg->node_id == NULL ? NULL : strdup(cfg->node_id);
-    n->grpc_addr = strdup(cfg->listen_addr);
-    n->http_addr = strdup(cfg->listen_http);
+    char http[OC_NODE_ADDR_BYTES];
+
+    oc_node_default_addresses(&n->cfg, http);
+    n->cfg.listen_addr = n->grpc_addr = strdup(n->cfg.listen_addr);
+    n->cfg.listen_http = n->http_addr = strdup(n->cfg.listen_http);
     bool resp = cfg->listen_resp != NULL && cfg->listen_resp[0] != '\0';
     n->resp_addr = resp ? strdup(cfg->listen_resp) : NULL;
     n->workers = (struct worker *)calloc(n->cfg.workers + 1, sizeof *n->workers);
@@ -373,7 +376,7 @@ static int take_extras(struct ocache_local_node *n, const struct ocache_node_ext
         offsetof(struct ocache_node_extras, seeds_complete) + sizeof extras->seeds_complete) {
         n->member.seeds_complete = extras->seeds_complete != 0;
     }
-    if (extras->allowed_hosts == NULL) {
+    if (extras->allowed_hosts == NULL || extras->allowed_hosts[0] == '\0') {
         return 0;
     }
     n->allowed_hosts = strdup(extras->allowed_hosts);
@@ -400,7 +403,7 @@ static int start_parts(struct ocache_local_node *n, const struct ocache_node_con
     int r = oc_security_open(cfg, &n->security, err);
 
     if (r == 0) {
-        oc_security_warn_exposed(&n->security, cfg);
+        oc_security_warn_exposed(&n->security, &n->cfg);
         r = open_store(n, err);
     }
     if (r == 0) {
@@ -494,7 +497,6 @@ int ocache_node_reload(struct ocache_local_node *n, struct ocache_error *ret_err
     struct oc_error err;
     int r = oc_security_reload(&n->security, &err);
 
-    oc_svc_renew_credentials(n->svc); /* also after a failure: it may be that of another file */
     return r == 0 ? 0 : oc_node_error(ret_err, &err, r);
 }
 

@@ -25,4 +25,10 @@ struct oc_svc *oc_node_service(struct ocache_local_node *node);
 /* Whether the watchdog has found a stuck event loop. Also after a stop that has timed out. */
 bool oc_node_is_stuck(const struct ocache_local_node *n);
 
+/* Fills in the addresses that `cfg` leaves empty. It may point into `http` afterwards. */
+#define OC_NODE_ADDR_BYTES 272u
+void oc_node_default_addresses(struct ocache_node_config *cfg, char http[OC_NODE_ADDR_BYTES]);
+/* After that: the host names to serve if none are given; NULL: any. */
+const char *oc_node_default_hosts(const struct ocache_node_config *cfg);
+
 #endif

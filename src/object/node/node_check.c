@@ -22,9 +22,13 @@ static bool covers(const char *host, const char *other) {
 }
 
 static int check_addresses(const struct ocache_node_config *cfg, struct oc_error *err) {
+    struct ocache_node_config full = *cfg;
+    char http[OC_NODE_ADDR_BYTES];
+
+    oc_node_default_addresses(&full, http);
     struct endpoint all[] = {
-        {.flag = "-listen-addr", .addr = cfg->listen_addr},
-        {.flag = "-listen-http", .addr = cfg->listen_http},
+        {.flag = "-listen-addr", .addr = full.listen_addr},
+        {.flag = "-listen-http", .addr = full.listen_http},
         {0},
         {0},
     };

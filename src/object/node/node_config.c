@@ -1,8 +1,12 @@
 /* What a node's configuration may say, and what is filled in. */
 #include <inttypes.h>
+#include <stdio.h>
+#include <string.h>
 
+#include "base/minmax.h"
 #include "io/host/cpus.h"
 #include "io/host/memory.h"
+#include "io/names.h"
 #include "object/node/node.h"
 #include "store/objects/objects.h"
 
@@ -14,7 +18,40 @@
 
 void ocache_node_config_init(struct ocache_node_config *cfg) {
     *cfg = (struct ocache_node_config){
-        .listen_addr = ":9000", .listen_http = ":9001", .memory_bytes = OCACHE_MEMORY_AUTO};
+        .listen_addr = "", .listen_http = "", .memory_bytes = OCACHE_MEMORY_AUTO};
+}
+
+static bool given(const char *text) {
+    return text != NULL && text[0] != '\0';
+}
+
+static bool authenticates(const struct ocache_node_config *cfg) {
+    return given(cfg->auth_token_file) || given(cfg->tls_client_ca);
+}
+
+void oc_node_default_addresses(struct ocache_node_config *cfg, char http[OC_NODE_ADDR_BYTES]) {
+    if (!given(cfg->listen_addr)) {
+        cfg->listen_addr = cfg->cluster_enabled || authenticates(cfg) ? ":9000" : "127.0.0.1:9000";
+    }
+    if (!given(cfg->listen_http)) {
+        const char *colon = strrchr(cfg->listen_addr, ':'); /* without one, the start fails */
+        size_t host_len = colon == NULL ? 0 : (size_t)(colon - cfg->listen_addr);
+
+        (void)snprintf(http, OC_NODE_ADDR_BYTES, "%.*s:9001",
+                       (int)oc_min(host_len, OC_NODE_ADDR_BYTES - sizeof ":9001"),
+                       cfg->listen_addr);
+        cfg->listen_http = http;
+    }
+}
+
+/* Only a page in a browser would ask a loopback address under another name (DNS rebinding), and TLS
+ * or a token keeps that out. */
+const char *oc_node_default_hosts(const struct ocache_node_config *cfg) {
+    if (authenticates(cfg) || given(cfg->tls_cert) || !oc_addr_is_loopback(cfg->listen_addr) ||
+        !oc_addr_is_loopback(cfg->listen_http)) {
+        return NULL;
+    }
+    return "localhost,*.localhost";
 }
 
 void oc_node_config_defaults(struct ocache_node_config *cfg) {
@@ -43,9 +80,8 @@ static int check_enum(const char *field, int value, int last, struct oc_error *e
 }
 
 int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *err) {
-    if (cfg->disk == NULL || cfg->disk[0] == 0 || cfg->listen_addr == NULL ||
-        cfg->listen_http == NULL) {
-        return oc_error_set(err, OC_E_INVALID, "a node needs a data directory and two addresses");
+    if (cfg->disk == NULL || cfg->disk[0] == 0) {
+        return oc_error_set(err, OC_E_INVALID, "a node needs a data directory");
     }
     int r = check_enum("sync", (int)cfg->sync, OCACHE_SYNC_ALWAYS, err);
 

@@ -239,9 +239,7 @@ static void renew_secrets(struct oc_timer *timer) {
     OC_DEVICE_CALL();
 
     oc_security_renew(&n->security, oc_node_now_ns(n));
-    if (oc_security_renew_tokens(&n->security)) {
-        oc_svc_renew_credentials(n->svc);
-    }
+    oc_security_renew_tokens(&n->security);
 }
 
 static int init_renewal(void *arg, unsigned index, struct oc_loop *loop, struct oc_error *err) {

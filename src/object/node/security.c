@@ -58,11 +58,11 @@ static void warn_gossip(const struct oc_security *s, const struct ocache_node_co
     if (!cfg->cluster_enabled && given(cfg->seeds)) {
         notice(s, "seeds has no effect without cluster_enabled: this node runs standalone");
     }
-    if (cfg->cluster_enabled && s->gossip_keys == NULL && !cfg->gossip_tls &&
+    if (cfg->cluster_enabled && s->gossip_keys == NULL && !given(cfg->tls_client_ca) &&
         !oc_addr_is_loopback(addr)) {
         (void)snprintf(text, sizeof text,
                        "gossip on '%.100s' is not encrypted or authenticated: anyone who reaches "
-                       "it can change the ring (use -gossip-keys or -gossip-tls)",
+                       "it can change the ring (use -auth-token-file, mutual TLS or -gossip-keys)",
                        addr);
         notice(s, text);
     }
@@ -108,6 +108,14 @@ int oc_security_open(const struct ocache_node_config *cfg, struct oc_security *r
     }
     if (r == 0 && cfg->cluster_enabled && given(cfg->gossip_keys)) {
         r = oc_gossip_keys_new(cfg->gossip_keys, &s.gossip_keys, err);
+    } else if (r == 0 && cfg->cluster_enabled && s.auth != NULL) {
+        r = oc_gossip_keys_derive(s.auth, &s.gossip_keys, err);
+    }
+    if (r == 0 && cfg->cluster_enabled && given(cfg->tls_client_ca) && s.gossip_keys == NULL &&
+        cfg->gossip_transport == OCACHE_GOSSIP_UDP) {
+        r = oc_error_set(err, OC_E_INVALID,
+                         "mutual TLS cannot keep strangers out of UDP gossip: add -gossip-keys or "
+                         "-auth-token-file, or use -gossip-transport tcp");
     }
     if (r != 0) {
         oc_security_close(&s);
@@ -158,7 +166,7 @@ void oc_security_renew(struct oc_security *s, uint64_t now_ns) {
     }
 }
 
-bool oc_security_renew_tokens(struct oc_security *s) {
+void oc_security_renew_tokens(struct oc_security *s) {
     struct ocache_notice result = {.level = OCACHE_NOTICE_WARNING,
                                    .text = "read the changed token file"};
     struct oc_error why;
@@ -166,7 +174,7 @@ bool oc_security_renew_tokens(struct oc_security *s) {
         s->auth != NULL ? oc_auth_renew(s->auth, oc_clock_real(), &why) : OC_AUTH_UNCHANGED;
 
     if (renewal == OC_AUTH_UNCHANGED) {
-        return false;
+        return;
     }
     if (renewal == OC_AUTH_RENEWED) {
         warn(s);
@@ -177,7 +185,6 @@ bool oc_security_renew_tokens(struct oc_security *s) {
     if (s->on_notice != NULL) {
         s->on_notice(s->user, &result);
     }
-    return renewal == OC_AUTH_RENEWED;
 }
 
 int oc_security_reload(struct oc_security *s, struct oc_error *err) {
@@ -224,8 +231,8 @@ void oc_security_close(struct oc_security *s) {
     oc_tls_unref(s->tls);
     oc_tls_unref(s->peer_tls);
     oc_tls_watch_done(&s->tls_files);
-    oc_auth_free(s->auth);
     oc_gossip_keys_free(s->gossip_keys);
+    oc_auth_free(s->auth);
     s->tls = s->peer_tls = NULL;
     s->auth = NULL;
     s->gossip_keys = NULL;

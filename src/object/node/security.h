@@ -26,8 +26,8 @@ void oc_security_warn_exposed(const struct oc_security *s, const struct ocache_n
 int oc_security_reload(struct oc_security *s, struct oc_error *err);
 /* Reads the TLS files again if they have changed. One thread. */
 void oc_security_renew(struct oc_security *s, uint64_t now_ns);
-/* The same for the token file. True: the tokens have changed. */
-bool oc_security_renew_tokens(struct oc_security *s);
+/* The same for the token file. */
+void oc_security_renew_tokens(struct oc_security *s);
 /* Reports failed handshakes to on_notice, which must be set, at most once a minute. One thread. */
 void oc_security_watch(struct oc_security *s, uint64_t now_ns);
 void oc_security_close(struct oc_security *s);

@@ -44,11 +44,11 @@ int oc_ring_peers_init(struct oc_ring_peers *p, const struct oc_ring_peers_confi
                     .before_server = true,
                     .max_queued_calls = QUEUED_CALLS_MAX,
                     .tls = cfg->tls,
+                    .auth = cfg->auth,
                     .metadata = {{"x-forwarded", OC_SPAN_LIT("true")},
                                  {"x-origin", oc_span_str(cfg->node_id)}}},
         .incarnation_header = OC_TARGET_HEADER,
         .hop_header = "x-hop",
-        .auth = cfg->auth,
         .hide_unauthenticated = true,
     };
 

@@ -17,7 +17,7 @@ struct oc_ring_peers_config {
     struct oc_peer_board *board;
     const char *node_id;   /* ours, sent as x-origin */
     uint32_t label;        /* as in struct oc_target */
-    struct oc_auth *auth;  /* as in struct oc_peers_config */
+    struct oc_auth *auth;  /* as in struct oc_channel_config */
     struct oc_tls *tls;    /* may be NULL */
     const char *self_addr; /* how we reach ourselves; NULL or empty: as others do */
 };

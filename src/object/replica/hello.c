@@ -216,6 +216,10 @@ static enum oc_stance shown_stance(struct oc_svc_worker *w) {
     return stance;
 }
 
+static uint64_t tokens_version(const struct oc_svc_worker *w) {
+    return w->svc->cfg.auth == NULL ? 0 : oc_auth_generation(w->svc->cfg.auth);
+}
+
 static struct oc_tally start_tally(const struct oc_replication *rep, const struct oc_layout *l) {
     uint64_t lease_ns = rep->options.machine.lease_ms * OC_NS_PER_MS;
     /* A suspension lasts for at least a lease. The machine would not notice a shorter pause,
@@ -223,7 +227,7 @@ static struct oc_tally start_tally(const struct oc_replication *rep, const struc
     struct oc_tally t = {.now_ns = oc_boot_ns(),
                          .lease_ns = lease_ns,
                          .min_stop_ns = lease_ns,
-                         .version = rep->host->routes->peers.pool.credentials.version};
+                         .version = tokens_version(rep->host)};
 
     if (lease_ns == 0) {
         t.lease_ns = l != NULL && l->factor == 1 ? LEASE_DEFAULT_MAX_NS : LEASE_DEFAULT_MIN_NS;
@@ -287,9 +291,6 @@ void oc_replica_show_stance(struct oc_svc *s, struct oc_call *call) {
         return;
     }
     (void)OC_COUNT(oc_call_add_header(call, STANCE_HEADER, oc_span_str(stance_names[stance])) == 0);
-    if (oc_auth_has_first(s->cfg.auth, oc_call_header(call, OC_AUTH_PEER_HEADER))) {
-        (void)OC_COUNT(oc_call_add_header(call, BACKS_HEADER, OC_SPAN_LIT("true")) == 0);
-    }
 }
 
 static struct oc_acceptance_call outcome_of(const struct hello *h, int code, struct oc_span text) {
@@ -395,7 +396,7 @@ int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
     *h = (struct hello){.w = w,
                         .peer = peer,
                         .key = to->key,
-                        .version = peer->peers->credentials.version,
+                        .version = tokens_version(w),
                         .sent_ns = oc_boot_ns(),
                         .state = request.len > 0 ? HELLO_AWAITED : HELLO_PROBE};
     struct oc_peer_request rq = {

@@ -15,8 +15,6 @@ unsigned oc_svc_routes_live(const struct oc_svc_worker *w);
 /* The ring as clients see it is this one now; each worker gets a reference. Without any, a node
  * serves everything itself. Any thread, between the start of the workers and their end. */
 void oc_svc_set_ring(struct oc_svc *s, struct oc_ring_snapshot *view);
-/* Call it after cfg.auth has been reloaded. Any thread, as above. */
-void oc_svc_renew_credentials(struct oc_svc *s);
 /* Only with cfg.cluster: every reply says under which ring it was made. */
 bool oc_svc_route_misdirected(void *service, const struct oc_call *call);
 void oc_svc_route_begun(void *service, struct oc_call *call);

@@ -37,7 +37,7 @@ void oc_svc_route_begun(void *service, struct oc_call *call) {
     }
 }
 
-/* ---- what others have to say: the ring's picture, what peers are shown ----
+/* ---- what others have to say: the ring's picture ----
  *
  * It is left with the service; a worker has one letter, which needs no memory to be sent, and which
  * is underway at most once however much there is to say. */
@@ -53,7 +53,6 @@ static void take_news(struct oc_svc_worker *w) {
     }
     pthread_mutex_unlock(&s->attached);
 
-    oc_peers_renew_credentials(&r->peers.pool);
     r->behind = false;
     if (view != NULL && view != r->peers.view) {
         int taken = oc_ring_peers_set_view(&r->peers, view);
@@ -89,12 +88,6 @@ void oc_svc_set_ring(struct oc_svc *s, struct oc_ring_snapshot *view) {
     oc_ring_snapshot_ref(view);
     oc_ring_snapshot_unref(s->view);
     s->view = view;
-    tell_workers(s);
-    pthread_mutex_unlock(&s->attached);
-}
-
-void oc_svc_renew_credentials(struct oc_svc *s) {
-    pthread_mutex_lock(&s->attached);
     tell_workers(s);
     pthread_mutex_unlock(&s->attached);
 }

@@ -34,7 +34,7 @@ static void text(struct oc_span input) {
 }
 
 static void wire(struct oc_span input, bool labelled, bool sealed, bool initiator) {
-    static const struct oc_envelope_cipher cipher = {seal, open_sealed, NULL};
+    static const struct oc_envelope_cipher cipher = {.seal = seal, .open = open_sealed};
     struct oc_envelope e = {.label = labelled ? OC_SPAN_LIT("lbl") : OC_SPAN_EMPTY,
                             .cipher = sealed ? &cipher : NULL};
     struct oc_buf plain, again;

@@ -32,9 +32,6 @@ static void check_line(struct oc_auth *auth, struct oc_span line) {
     OC_CHECK(oc_auth_grant(auth, oc_span_part(line, 0, len), &grant));
     OC_CHECK(!oc_text_is(line, OC_SPAN_LIT("read")) && !oc_text_is(line, OC_SPAN_LIT("admin")));
     (void)oc_auth_grant_header(auth, line, &(struct oc_grant){0}); /* as a header */
-    struct oc_grant peer = {0};
-
-    OC_CHECK(!oc_auth_grant_peer(auth, line, &peer) || peer.rights == OC_RIGHTS_ALL);
     OC_CHECK(grant.rights != 0 && grant.prefix_count <= OC_GRANT_PREFIXES);
     OC_CHECK(!oc_grant_has(&grant, OC_RIGHT_WRITE) || oc_grant_has(&grant, OC_RIGHT_READ));
     OC_CHECK(len < line.len || grant.rights == OC_RIGHTS_ALL);

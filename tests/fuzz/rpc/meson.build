@@ -5,3 +5,4 @@ fuzz_targets += [
   ['http1_verdict', [files('fuzz_http1_verdict.c'), fuzz_rpc_parts], [rpc_dep, llhttp_dep]],
 ]
 fuzz_targets += [['token_file', files('fuzz_token_file.c'), [rpc_dep]]]
+fuzz_targets += [['peer_proof', files('fuzz_peer_proof.c'), [rpc_dep]]]

@@ -8,7 +8,6 @@ client_play = static_library('client_play', files('play.c'),
 foreach name : ['bounds', 'calls', 'change', 'channel', 'flow', 'library', 'repeat', 'threads']
   exe = executable('test_client_' + name, files('test_' + name + '.c'),
     include_directories: inc, c_args: conf_args, link_with: [client_play, client_rig],
-    link_args: name == 'calls' ? ['-Wl,--wrap=strdup'] : [],
     dependencies: [client_dep, rpc_dep, cmocka_dep])
   test('client_' + name, exe, suite: ['unit', 'client'], timeout: 120)
 endforeach

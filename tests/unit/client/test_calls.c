@@ -424,79 +424,6 @@ static void test_request_on_the_wire(void **state) {
     assert_true(raw_stop(r));
 }
 
-/* ---- another authorization; the linker sends strdup here ---- */
-
-static _Thread_local bool no_memory;
-char *__real_strdup(const char *s);
-char *__wrap_strdup(const char *s);
-char *__wrap_strdup(const char *s) {
-    return no_memory ? NULL : __real_strdup(s);
-}
-
-static bool check_authorizations(struct raw *r, void *arg) {
-    const char *const *shown = arg; /* ends at "" */
-
-    RAW(raw_accept(r));
-    RAW(raw_greet(r, NULL));
-    for (unsigned i = 0; shown[i] == NULL || shown[i][0] != '\0'; i++) {
-        uint32_t stream;
-
-        RAW(raw_request(r, &stream));
-        const char *have = raw_header(r, "authorization");
-        RAW(shown[i] == NULL ? have == NULL : have != NULL && strcmp(have, shown[i]) == 0);
-        RAW(raw_ok_headers(r, stream));
-        RAW(raw_trailers(r, stream, "0", NULL));
-    }
-    return true;
-}
-
-struct change {
-    struct oc_channel *ch;
-    const char *to;
-    int result;
-};
-
-static void do_change(void *arg) {
-    struct change *c = arg;
-
-    no_memory = true;
-    c->result = oc_channel_set_authorization(c->ch, c->to);
-    no_memory = false;
-}
-
-static void test_authorization_changes_without_memory(void **state) {
-    static const char *const shown[] = {"Bearer abc", "Bearer longer", NULL,
-                                        "Bearer x",   "Bearer x",      ""};
-    static const struct {
-        const char *to;
-        int result;
-    } steps[] = {{"Bearer longer", 0},
-                 {NULL, 0},
-                 {"Bearer x", 0},
-                 {"Bearer abcdefghijk", OC_E_INVALID}}; /* beyond what was said */
-    struct raw *r = raw_start(check_authorizations, (void *)(uintptr_t)shown, 0);
-    struct fx fx;
-
-    (void)state;
-    fx_open(&fx, raw_addr(r),
-            (struct oc_channel_config){.authorization = "Bearer abc", .authorization_max = 17});
-    for (unsigned i = 0; i <= OC_ARRAY_LEN(steps); i++) {
-        struct fx_call c;
-
-        fx_call_start(&fx, &c, 0, "q");
-        fx_expect(&c, 0, "");
-        if (i < OC_ARRAY_LEN(steps)) {
-            struct change change = {.ch = fx.ch, .to = steps[i].to};
-
-            fx_do(&fx, do_change, &change);
-            assert_int_equal(change.result, steps[i].result);
-        }
-    }
-    raw_wait(r);
-    fx_close(&fx);
-    assert_true(raw_stop(r));
-}
-
 static void test_metadata_is_bounded(void **state) {
     struct answer a = {.status = "0"};
     struct raw *r = raw_start(answer_one, &a, 0);
@@ -624,7 +551,6 @@ int main(void) {
         cmocka_unit_test(test_response_headers_are_bounded),
         cmocka_unit_test(test_resets),
         cmocka_unit_test(test_request_on_the_wire),
-        cmocka_unit_test(test_authorization_changes_without_memory),
         cmocka_unit_test(test_metadata_is_bounded),
         cmocka_unit_test(test_deadline),
         cmocka_unit_test(test_cancel),

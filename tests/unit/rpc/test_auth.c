@@ -9,7 +9,8 @@
 #include <cmocka.h>
 
 #include "base/clock.h"
-#include "rpc/auth.h"
+#include "core/codec/base64.h"
+#include "rpc/peer_proof.h"
 
 static int file;
 static uint64_t now_ms;
@@ -63,31 +64,65 @@ static void test_a_half_written_line_grants_nothing(void **state) {
     assert_int_equal(close(file), 0);
 }
 
-static bool accepts(struct oc_auth *server, struct oc_auth *caller) {
-    struct oc_credentials credentials;
-    struct oc_grant grant = {0};
+#define TARGET OC_SPAN_LIT("node2")
 
-    oc_auth_credentials(caller, &credentials);
-    bool accepted = oc_auth_grant_peer(server, oc_span_str(credentials.tokens), &grant);
+static bool accepts(struct oc_auth *server, struct oc_auth *caller) {
+    struct oc_proof asked = {0}, heard = {0};
+    struct oc_grant grant = {0};
+    char offer[OC_PROOF_TEXT_BYTES], answer[OC_PROOF_TEXT_BYTES];
+
+    assert_true(oc_proof_parse(&heard, oc_proof_offer(&asked, caller, TARGET, offer), TARGET));
+    bool accepted = oc_proof_accept(&heard, server, &grant, answer);
 
     assert_int_equal(oc_grant_has(&grant, OC_RIGHT_ADMIN), accepted);
-    return accepted;
+    return accepted && oc_proof_confirms(&asked, caller, oc_span_str(answer));
+}
+
+static void test_a_proof_holds_for_one_connection_target_and_direction(void **state) {
+    struct oc_proof asked = {0}, heard = {0};
+    char path[64], text[OC_PROOF_TEXT_BYTES], answer[OC_PROOF_TEXT_BYTES];
+    struct oc_grant grant;
+    struct oc_auth *auth;
+
+    (void)state;
+    file = memfd_create("tokens", MFD_CLOEXEC);
+    (void)snprintf(path, sizeof path, "/proc/self/fd/%d", file); /* fits */
+    set_text("a");
+    assert_int_equal(oc_auth_new(path, &auth, NULL), 0);
+    struct oc_span offer = oc_proof_offer(&asked, auth, TARGET, text);
+
+    assert_true(oc_proof_parse(&heard, offer, OC_SPAN_LIT("node3")));
+    assert_false(oc_proof_accept(&heard, auth, &grant, answer));
+    assert_true(oc_proof_parse(&heard, offer, TARGET));
+    heard.server_nonce[0] ^= 1;
+    assert_false(oc_proof_accept(&heard, auth, &grant, answer));
+    struct oc_span reflected = oc_span(asked.macs.v[0], OC_AUTH_MAC_BYTES);
+
+    assert_false(
+        oc_proof_confirms(&asked, auth, oc_span(answer, oc_base64_encode(answer, reflected))));
+    heard.server_nonce[0] ^= 1;
+    assert_true(oc_proof_accept(&heard, auth, &grant, answer));
+    assert_true(oc_proof_confirms(&asked, auth, oc_span_str(answer)));
+    assert_true(oc_proof_offer(&asked, auth, TARGET, text).len > 0);
+    assert_false(oc_proof_confirms(&asked, auth, oc_span_str(answer)));
+    oc_auth_free(auth);
+    assert_int_equal(close(file), 0);
 }
 
 static void test_peers_accept_each_other_both_ways_or_not_at_all(void **state) {
     static const struct {
-        const char *before, *after, *presented;
-        bool accepted, changed;
+        const char *before, *after;
+        bool accepted;
     } edits[] = {
-        {"a", "a\napp write", "a", true, false},
-        {"a", "a\nb", "a b", true, false},
-        {"a\nb", "a", "a", true, true},
-        {"a", "b\na\nb", "b a", true, true},
-        {"a\nb", "b", "b", true, true},
-        {"a", "ab", "ab", false, true},
-        {"a", "a write\nb", "b", false, true},
-        {"i", "a\nb\nc\nd\ne\nf\ng\nh\ni", "a i b c d e f g", true, true},
-        {"a\nb\nc\nd\ne\nf\ng\nh\ni", "i", "i", false, true},
+        {"a", "a\napp write", true},
+        {"a", "a\nb", true},
+        {"a\nb", "a", true},
+        {"a", "b\na\nb", true},
+        {"a\nb", "b", true},
+        {"a", "ab", false},
+        {"a", "a write\nb", false},
+        {"i", "a\nb\nc\nd\ne\nf\ng\nh\ni", true},
+        {"a\nb\nc\nd\ne\nf\ng\nh\ni", "i", false},
     };
     char path[64];
 
@@ -97,18 +132,12 @@ static void test_peers_accept_each_other_both_ways_or_not_at_all(void **state) {
     for (size_t i = 0; i < sizeof edits / sizeof *edits; i++) {
         struct oc_auth *early;
         struct oc_auth *late;
-        struct oc_credentials before;
-        struct oc_credentials after;
 
         set_text(edits[i].before);
         assert_int_equal(oc_auth_new(path, &early, NULL), 0);
         assert_int_equal(oc_auth_new(path, &late, NULL), 0);
-        oc_auth_credentials(early, &before);
         set_text(edits[i].after);
         assert_int_equal(oc_auth_reload(early, NULL), 0);
-        oc_auth_credentials(early, &after);
-        assert_string_equal(after.tokens, edits[i].presented);
-        assert_int_equal(after.version != before.version, edits[i].changed);
         assert_int_equal(accepts(early, late), edits[i].accepted);
         assert_int_equal(accepts(late, early), edits[i].accepted);
         oc_auth_free(early);
@@ -120,6 +149,7 @@ static void test_peers_accept_each_other_both_ways_or_not_at_all(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_half_written_line_grants_nothing),
+        cmocka_unit_test(test_a_proof_holds_for_one_connection_target_and_direction),
         cmocka_unit_test(test_peers_accept_each_other_both_ways_or_not_at_all),
     };
 

@@ -50,7 +50,7 @@ static int toy_open(void *ctx, struct oc_span aad, struct oc_span sealed, struct
     return same ? OC_OK : OC_E_UNAUTHENTICATED;
 }
 
-static const struct oc_envelope_cipher toy = {toy_seal, toy_open, NULL};
+static const struct oc_envelope_cipher toy = {.seal = toy_seal, .open = toy_open};
 
 static void test_envelope(void **state) {
     struct oc_envelope plain = {.label = OC_SPAN_EMPTY};
