@@ -14,11 +14,13 @@ FROM debian:12-slim
 RUN apt-get update \
     && apt-get install -y --no-install-recommends ibverbs-providers libcurl4 libisal2 libjansson4 \
        libnghttp2-14 libnuma1 libprotobuf-c1 libpython3.11 libsnappy1v5 libssl3 liburing2 \
-       libxxhash0 libzmq5 python3 etcd-server \
+       libxxhash0 libzmq5 python3 etcd-server openssl \
     && rm -rf /var/lib/apt/lists/* \
     && mkdir -p /run/orbitkv
 COPY --from=build /opt/orbitkv /opt/orbitkv
 ENV PATH=/opt/orbitkv/bin:$PATH ORBITKV_BOOTSTRAP_SOCKET=/run/orbitkv/manager.sock
+# A standalone manager then records its drops beside its socket.
+ENV XDG_STATE_HOME=/run
 # There is no USER: the manager must have the engines' uid, which is 0 in most of their images.
 # For others, pass --user, and give /run/orbitkv to that uid.
 EXPOSE 9091 50055

@@ -72,12 +72,12 @@ groups:
           summary: "{{ $labels.instance }} has most of its pool pinned"
           description: "Saves may be dropped. GET /instances shows the engines that hold leases."
       - alert: OrbitkvHoldsOverdue
-        expr: orbitkv_transfer_lock_overdue > 0
+        expr: orbitkv_transport_reads_overdue > 0
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} keeps blocks pinned for a silent peer"
-          description: "A Mooncake or shared-memory read cannot be proven to have stopped. Restart the manager if this grows."
+          summary: "{{ $labels.instance }} keeps buffers pinned for a stalled read"
+          description: "Mooncake has not ended a read from a peer, and may still write to its buffers. Restart the manager if this grows."
       - alert: OrbitkvCorruption
         expr: increase(orbitkv_cache_block_corruptions_total[1h]) > 0
         labels: {severity: page}

@@ -96,8 +96,8 @@ tests:
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
   - interval: 1m
     input_series:
-      - {series: 'orbitkv_transfer_lock_overdue{instance="bad"}', values: 1x40}
-      - {series: 'orbitkv_transfer_lock_overdue{instance="good"}', values: 1x3 0x37}
+      - {series: 'orbitkv_transport_reads_overdue{instance="bad"}', values: 1x40}
+      - {series: 'orbitkv_transport_reads_overdue{instance="good"}', values: 1x3 0x37}
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertname="OrbitkvHoldsOverdue", alertstate="firing"})
         eval_time: 30m

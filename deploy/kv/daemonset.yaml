@@ -73,7 +73,7 @@ spec:
                 chown -h "$uid" "$folder" || { [ "$uid" = 0 ] && continue; } || exit 1
                 find "$folder" -maxdepth 1 -links 1 \( -type s -path "$socket" -o -type f \
                   \( -name orbitkv.state -o -name orbitkv.state.new -o -name 'orbitkv-*.blocks' \
-                  -o -name 'orbitkv-*.index' \) \) -exec chown -h "$uid" {} +
+                  -o -name 'orbitkv-*.index' -o -name 'drops-*' \) \) -exec chown -h "$uid" {} +
               done
           args: ["0", /run/orbitkv/manager.sock, /run/orbitkv, /var/cache/orbitkv]
           resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 64Mi}}

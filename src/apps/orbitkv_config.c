@@ -280,9 +280,8 @@ static int check_security(struct orbitkv_options *v, struct oc_error *err) {
     if (v->tenant_texts.count > 0 && cluster[0] != '\0' && v->peer_cert[0] == '\0') {
         return oc_error_set(err, OC_E_INVALID,
                             "--tenant needs --peer-tls-cert in a cluster: without it, a tenant "
-                            "could read the blocks of others through the peer ports");
+                            "that can write to etcd could join and read the blocks of others");
     }
-    v->transports.guarded = v->peer_cert[0] != '\0';
     v->tenants = (struct oc_kv_tenants){0};
     return oc_kv_tenants_parse(v->tenant_texts.items, v->tenant_texts.count, v->pool_size,
                                &v->tenants, err);
@@ -335,6 +334,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     if ((r = apply_cluster_defaults(o, v, err)) != 0) {
         return r;
     }
+    oc_rpc_own_hosts(v->own_hosts);
     (void)snprintf(v->default_socket, sizeof v->default_socket, "/tmp/orbitkv-%u.sock", port);
     (void)snprintf(v->node_socket, sizeof v->node_socket, "/tmp/orbitkv-%u-%.128s.sock", port,
                    v->node_id);
@@ -429,7 +429,7 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
         /* Managers in different network namespaces can have the same port and the same /tmp. */
         .other_socket_path = v->socket[0] == '\0' && v->node_id[0] != '\0' ? v->node_socket : NULL,
         .http_addr = v->http_addr,
-        .allowed_hosts = v->allowed_hosts,
+        .allowed_hosts = v->allowed_hosts[0] != '\0' ? v->allowed_hosts : v->own_hosts,
         .metrics = v->metrics != 0,
         .remote_admin = v->remote_admin,
         .security = to_security_config(v),

@@ -201,7 +201,8 @@
       "further requesters to them. 0 disables redirects.",                                         \
       .min = 0, .max = OC_SPREAD_FANOUT_MAX)                                                       \
     X(INT64, transfer_timeout_s, "transfer-lock-timeout-secs", "120",                              \
-      "Timeout for one transfer between managers.", .min = 1, .max = 86400, .seconds = true)       \
+      "Timeout for one transfer between managers. The source then releases its blocks.", .min = 1, \
+      .max = 86400, .seconds = true)                                                               \
     X(INT64, peer_stall_ms, "peer-stall-ms", "200",                                                \
       "Queries stop waiting for a manager that does not respond, even to pings, for this long. "   \
       "The timeout grows with a long round-trip time.",                                            \
@@ -216,9 +217,9 @@
       "TCP port for block data, on the IP address of --addr. 0 picks a free port.", .max = 65535,  \
       .arg = "PORT")                                                                               \
     X(ENUM, transport, "transport", "auto",                                                        \
-      "Transport for blocks between managers. auto uses Mooncake if it is installed and the host " \
-      "has an RDMA device, and otherwise shared memory within a host and TCP between hosts. With " \
-      "MC_FORCE_TCP=1, auto uses TCP.",                                                            \
+      "Transport for blocks between managers. auto uses shared memory within a host and TCP "      \
+      "between hosts, or only TCP with MC_FORCE_TCP=1. mooncake uses RDMA, and its ports expose "  \
+      "the whole pool.",                                                                           \
       .words = "auto|tcp|shm|mooncake")                                                            \
     X(LIST, nics, "nics", "",                                                                      \
       "RDMA devices, such as mlx5_0,mlx5_1. This flag selects Mooncake, which otherwise uses all " \
@@ -276,10 +277,12 @@
       .arg = "HOST:PORT", .group = "Administration")                                               \
     X(STRING, allowed_hosts, "http-allowed-hosts", "",                                             \
       "Host names to accept in HTTP requests, such as localhost,*.example.com. This prevents DNS " \
-      "rebinding. IP addresses are always accepted, and an empty list accepts any name.",          \
+      "rebinding. The default is localhost and this host's name. IP addresses are always "         \
+      "accepted, and so is any name at /health, /ready and /metrics.",                             \
       .arg = "NAME,...", .commas = true)                                                           \
     X(BOOL, remote_admin, "http-remote-admin", "false",                                            \
-      "Accept POST requests from other hosts. Use it with --http-token-file.")                     \
+      "Without --http-token-file, accept POST requests from anyone, not only from root and the "   \
+      "manager's user on this host.")                                                              \
     X(ENUM, metrics, "enable-prometheus", "true", "Serve /metrics.", .words = "false|true")        \
     X(ENUM, log_level, "log-level", "info", "Minimum severity to log.",                            \
       .words = "debug|info|warn|error")                                                            \
@@ -298,6 +301,7 @@ struct orbitkv_options {
     struct oc_kv_transports_config transports;
     struct oc_kv_tenants tenants;
     char host_name[OC_KV_NODE_ID_MAX + 1];
+    char own_hosts[OC_OWN_HOSTS_BYTES];
     char default_socket[32], node_socket[32 + OC_KV_NODE_ID_MAX];
 };
 

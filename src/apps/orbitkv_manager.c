@@ -42,10 +42,16 @@ static void warn_of_unknown_variables(const struct oc_opts *o) {
 
 static void warn_of_open_ports(const struct orbitkv_options *v) {
     if (v->etcd_endpoints.count > 0 && v->peer_cert[0] == '\0' && !oc_addr_is_loopback(v->addr)) {
-        oc_log(OC_LOG_WARN,
-               "no TLS between managers: anyone on the network can read and forge blocks (see "
-               "--peer-tls-cert)",
+        oc_log(OC_LOG_INFO,
+               "no TLS between managers for block data: whoever can intercept that traffic can "
+               "read and change it (see --peer-tls-cert)",
                OC_F_STR("addr", v->addr));
+    }
+    if (v->remote_admin && v->http_token_file[0] == '\0') {
+        oc_log(OC_LOG_WARN,
+               "--http-remote-admin: whoever reaches the HTTP port can drop all blocks and test "
+               "whether a prompt is cached (see --http-token-file)",
+               OC_F_STR("http_addr", v->http_addr));
     }
     if (v->http_addr[0] != '\0' && v->http_cert[0] == '\0' && !oc_addr_is_loopback(v->http_addr)) {
         oc_log(OC_LOG_WARN,

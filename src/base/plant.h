@@ -66,7 +66,6 @@ enum oc_plant {
     OC_PLANT_REPLICA_STAMPS_ONLY,  /* notice a restore only if it loses the greatest stamp */
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,
-    OC_PLANT_KV_TIMEOUT_FREES,
     OC_PLANT_KV_NO_VERIFY,
     OC_PLANT_KV_FENCED_GRANT,
     OC_PLANT_KV_WHOLE_TTL,

@@ -130,8 +130,10 @@ uint32_t oc_stream_copy_crc32c(uint32_t crc, void *dst, const void *src, size_t 
         at += folded;
     }
     for (; len - at >= STEP; at += STEP) {
-        stream(to + at, from + at, STEP);
-        crc = oc_crc32c(crc, from + at, STEP);
+        uint8_t step[STEP]; /* `src` may change, so each of its bytes is read only once */
+
+        crc = oc_crc32c_copy(crc, step, from + at, STEP);
+        stream(to + at, step, STEP);
     }
     _mm_sfence();
     return oc_crc32c_copy(crc, to + at, from + at, len - at);

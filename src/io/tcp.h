@@ -53,6 +53,9 @@ void oc_tcp_shutdown(struct oc_tcp *tcp);
 void oc_tcp_close(struct oc_tcp *tcp, bool reset);
 /* "10.0.0.1:4711" or "[::1]:4711"; valid until close. */
 const char *oc_tcp_peer(struct oc_tcp *tcp);
+/* The user who has opened the other end. OC_E_NOT_FOUND unless a process in this network namespace
+ * has it open. */
+int oc_tcp_peer_user(struct oc_tcp *tcp, uint32_t *ret_uid, struct oc_error *err);
 /* Bytes given to try_writev and taken that the peer has not acknowledged yet; with TLS as they are
  * on the wire. */
 uint64_t oc_tcp_untaken(struct oc_tcp *tcp);

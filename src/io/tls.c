@@ -218,7 +218,7 @@ static int verify_server(X509_STORE_CTX *store, void *arg) {
 
 static int set_up(const struct oc_tls *tls, SSL_CTX *ctx) {
     static const unsigned char session[] = "ocache";
-    bool mutual = tls->server && tls->ca_file != NULL;
+    bool mutual = tls->server && (tls->ca_file != NULL || tls->pinned);
 
     (void)SSL_CTX_set_options(ctx, SSL_OP_NO_RENEGOTIATION | SSL_OP_CIPHER_SERVER_PREFERENCE |
                                        SSL_OP_NO_COMPRESSION | (mutual ? SSL_OP_NO_TICKET : 0));
@@ -366,6 +366,51 @@ int oc_tls_new(const struct oc_tls_config *cfg, struct oc_tls **ret, struct oc_e
     install(tls, &l);
     *ret = tls;
     return 0;
+}
+
+/* NULL on failure. */
+static struct oc_tls *new_pinned_side(bool server, EVP_PKEY *key, X509 *cert) {
+    struct oc_tls *tls = calloc(1, sizeof *tls);
+
+    if (tls == NULL) {
+        return NULL;
+    }
+    (void)pthread_mutex_init(&tls->lock, NULL);
+    atomic_init(&tls->refs, 1);
+    tls->server = server;
+    tls->pinned = true;
+    tls->ctx = SSL_CTX_new(server ? TLS_server_method() : TLS_client_method());
+    if (tls->ctx == NULL || set_up(tls, tls->ctx) != 0 ||
+        SSL_CTX_use_cert_and_key(tls->ctx, cert, key, NULL, 1) != 1) {
+        oc_tls_unref(tls);
+        return NULL;
+    }
+    (void)SSL_CTX_set_mode(tls->ctx, SSL_MODE_NO_AUTO_CHAIN); /* it returns the new mode */
+    SSL_CTX_set_cert_verify_callback(tls->ctx, oc_tls_key_verify, NULL);
+    return tls;
+}
+
+int oc_tls_new_pinned(struct oc_tls **ret_server, struct oc_tls **ret_client,
+                      struct oc_tls_digest *ret_digest, struct oc_error *err) {
+    struct oc_tls *server = NULL, *client = NULL;
+    EVP_PKEY *key = NULL;
+    X509 *cert = NULL;
+    int r = 0;
+
+    ERR_clear_error();
+    if (oc_tls_key_make(&key, &cert) && oc_tls_key_digest(cert, ret_digest) &&
+        (server = new_pinned_side(true, key, cert)) != NULL &&
+        (client = new_pinned_side(false, key, cert)) != NULL) {
+        *ret_server = server;
+        *ret_client = client;
+    } else {
+        r = oc_error_set(err, OC_E_INTERNAL, "cannot make a TLS key: %s", oc_tls_reason());
+        oc_tls_unref(server);
+    }
+    EVP_PKEY_free(key);
+    X509_free(cert);
+    ERR_clear_error();
+    return r;
 }
 
 struct oc_tls *oc_tls_ref(struct oc_tls *tls) {

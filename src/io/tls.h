@@ -33,6 +33,17 @@ struct oc_tls_config {
 /* Fails with a text that names the file and the reason. A certificate out of its time is no reason
  * to fail here: see oc_tls_warning. */
 int oc_tls_new(const struct oc_tls_config *cfg, struct oc_tls **ret, struct oc_error *err);
+
+/* The SHA-256 of a public key's SubjectPublicKeyInfo, in lower-case hexadecimal digits. */
+struct oc_tls_digest {
+    char text[65];
+};
+/* Both sides of mutual TLS 1.3 without files or a CA, with a new key. For them, a peer's name is
+ * the digest of its key. The server completes the handshake with any key, so its user must ask
+ * oc_tcp_peer_is. They cannot be reloaded. */
+int oc_tls_new_pinned(struct oc_tls **ret_server, struct oc_tls **ret_client,
+                      struct oc_tls_digest *ret_digest, struct oc_error *err);
+
 struct oc_tls *oc_tls_ref(struct oc_tls *tls);
 void oc_tls_unref(struct oc_tls *tls); /* NULL is fine */
 /* Read the files again, for connections from now on. When anything is wrong with them, expiry

@@ -37,6 +37,7 @@ struct oc_tls_conn {
     unsigned verified_load;
     uint64_t trusted_until_s;
     char *peer_name;
+    struct oc_tls_digest peer_key; /* with pinned keys; see oc_tls_key_verify */
 };
 
 /* ---- OpenSSL's side: memory ---- */
@@ -141,7 +142,9 @@ static int broke(struct oc_tls_conn *c) {
                      verify != X509_V_OK ? X509_verify_cert_error_string(verify) : oc_tls_reason());
         count(c, peer_certificate_failed(c) ? &c->tls->bad_client : &c->tls->failed);
     }
-    if (verify != X509_V_OK) {
+    if (verify == X509_V_ERR_APPLICATION_VERIFICATION) {
+        (void)snprintf(c->why, sizeof c->why, "the peer does not have the expected key");
+    } else if (verify != X509_V_OK) {
         (void)snprintf(c->why, sizeof c->why, "the certificate is not accepted: %s",
                        X509_verify_cert_error_string(verify));
     } else if (!c->tls->server && !c->established &&
@@ -441,6 +444,17 @@ static int name_server(SSL *ssl, const char *written) {
     return SSL_set1_host(ssl, name) == 1 && sent == 1 ? 0 : -1;
 }
 
+static bool expect_peer(struct oc_tls_conn *c, const struct oc_tls *tls, const char *server_name) {
+    if (!tls->pinned) {
+        return tls->server || server_name == NULL || name_server(c->ssl, server_name) == 0;
+    }
+    if (!tls->server) {
+        OC_CHECK(server_name != NULL);
+        (void)snprintf(c->peer_key.text, sizeof c->peer_key.text, "%s", server_name);
+    }
+    return SSL_set_app_data(c->ssl, &c->peer_key) == 1;
+}
+
 static bool buffers(struct oc_loop *loop) {
     if (loop->tls_buffers == NULL) {
         loop->tls_buffers = malloc(BUFFERS_BYTES);
@@ -458,8 +472,7 @@ int oc_tcp_secure(struct oc_tcp *t, struct oc_tls *tls, const char *server_name)
         c->ssl = SSL_new(ctx);
         SSL_CTX_free(ctx);
     }
-    if (ctx == NULL || c->ssl == NULL || !attach_memory(c) ||
-        (!tls->server && server_name != NULL && name_server(c->ssl, server_name) != 0)) {
+    if (ctx == NULL || c->ssl == NULL || !attach_memory(c) || !expect_peer(c, tls, server_name)) {
         ERR_clear_error();
         if (c != NULL) {
             SSL_free(c->ssl);
@@ -490,6 +503,9 @@ bool oc_tcp_peer_is(struct oc_tcp *t, const char *name) {
 
     if (cert == NULL) {
         return false;
+    }
+    if (c->tls->pinned) {
+        return name == NULL || strcmp(c->peer_key.text, name) == 0;
     }
     unsigned load = atomic_load(&c->tls->loads);
     if (c->verified_load != load) {

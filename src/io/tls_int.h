@@ -11,6 +11,7 @@
 struct oc_tls {
     _Atomic unsigned refs;
     bool server, allow_tls12;
+    bool pinned; /* see oc_tls_new_pinned */
     char *cert_file, *key_file, *ca_file;
     const char *own_name;
     _Atomic unsigned loads; /* of the files, so far */
@@ -34,6 +35,12 @@ bool oc_tls_certifies(X509 *cert, const char *name);
 /* Verifies the peer's chain against the CAs in use now. Returns the unix time at which its first
  * certificate expires, or 0 if it is not trusted. */
 uint64_t oc_tls_verify_again(struct oc_tls *tls, const SSL *ssl);
+/* tls_key.c. A new key with a certificate that it has signed itself. */
+bool oc_tls_key_make(EVP_PKEY **ret_key, X509 **ret_cert);
+bool oc_tls_key_digest(const X509 *cert, struct oc_tls_digest *ret);
+/* For SSL_CTX_set_cert_verify_callback. The connection's application data is a digest: a client's
+ * must be that of the server's key, and a server's becomes that of the client's key. */
+int oc_tls_key_verify(X509_STORE_CTX *store, void *arg);
 /* What OpenSSL has against it, in words; static. */
 const char *oc_tls_reason(void);
 

@@ -563,6 +563,11 @@ bool oc_call_peer_is(const struct oc_call *call, const char *name) {
     return call->conn->io == &tcp_io && oc_tcp_peer_is(call->conn->io_ctx, name);
 }
 
+int oc_call_peer_user(const struct oc_call *call, uint32_t *ret_uid, struct oc_error *err) {
+    OC_CHECK(call->conn->io == &tcp_io);
+    return oc_tcp_peer_user(call->conn->io_ctx, ret_uid, err);
+}
+
 bool server_conn_claim(struct server_conn *conn, const struct oc_grant *grant) {
     return conn->io != &tcp_io || oc_tcp_claim(conn->io_ctx, grant->token_id, grant->token_count);
 }

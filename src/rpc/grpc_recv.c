@@ -269,7 +269,7 @@ static int authorize(struct oc_call *call) {
 static void begin_plain(struct oc_call *call) {
     struct oc_rpc_server *s = call->conn->w->s;
 
-    call->refused = server_check_host(s, server_call_host(call));
+    call->refused = server_check_host(s, server_call_host(call), oc_http_call_path(call));
     if (call->refused == 0) {
         call->refused = server_two_tokens(call) ? OC_E_UNAUTHENTICATED : authorize(call);
     }

@@ -386,7 +386,7 @@ static int on_headers_complete(llhttp_t *parser) {
         return -1;
     }
     struct oc_grant grant;
-    h1->refused = server_check_host(h1->conn->w->s, http1_host(h1));
+    h1->refused = server_check_host(h1->conn->w->s, http1_host(h1), path);
     if (h1->refused == 0) {
         h1->refused = server_authorize(h1->conn, path, shown, &grant);
     }

@@ -1,8 +1,10 @@
 /* The server (tables, budgets, counts of all workers) and its workers (one per loop: connections,
  * the end-of-turn hook that sends, drain). */
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "base/event.h"
 #include "base/hash.h"
@@ -236,12 +238,21 @@ const struct oc_grant *oc_call_grant(const struct oc_call *call) {
     return call->grant;
 }
 
-int server_check_host(const struct oc_rpc_server *s, struct oc_span host) {
+void oc_rpc_own_hosts(char ret[static OC_OWN_HOSTS_BYTES]) {
+    char name[HOST_NAME_MAX + 1] = "";
+
+    (void)gethostname(name, sizeof name); /* every name fits */
+    (void)snprintf(ret, OC_OWN_HOSTS_BYTES, "localhost,%s", name);
+}
+
+int server_check_host(const struct oc_rpc_server *s, struct oc_span host, struct oc_span path) {
     const char *list = s->cfg.allowed_hosts;
 
-    return list == NULL || list[0] == '\0' || oc_http_host_allowed(oc_span_str(list), host)
-               ? 0
-               : SERVER_E_HOST;
+    if (list == NULL || list[0] == '\0' || oc_http_host_allowed(oc_span_str(list), host)) {
+        return 0;
+    }
+    const struct oc_http_route *route = server_route_find(s, path);
+    return route != NULL && route->any_host ? 0 : SERVER_E_HOST;
 }
 
 int server_refusal_status(int code) {

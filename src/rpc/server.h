@@ -59,6 +59,8 @@ struct oc_arena *oc_call_arena(struct oc_call *call); /* freed when the call clo
 uint64_t oc_call_deadline_ns(const struct oc_call *call); /* monotonic; UINT64_MAX = none */
 const char *oc_call_peer(const struct oc_call *call);
 bool oc_call_peer_is(const struct oc_call *call, const char *name); /* see oc_tcp_peer_is */
+/* As oc_tcp_peer_user. */
+int oc_call_peer_user(const struct oc_call *call, uint32_t *ret_uid, struct oc_error *err);
 /* What `authorize` gave the call; NULL: everything. Valid until closed. */
 const struct oc_grant *oc_call_grant(const struct oc_call *call);
 /* A number of the connection's for the service's own use; 0 at first. */
@@ -101,7 +103,8 @@ struct oc_http;
 struct oc_http_calls;
 struct oc_http_route {
     const char *path;
-    bool prefix; /* every path that begins so; exact ones come first */
+    bool prefix;   /* every path that begins so; exact ones come first */
+    bool any_host; /* `allowed_hosts` does not apply, as for a probe that reveals nothing */
     /* Pages: asked when the request is complete; its body is dropped. */
     void (*handle)(struct oc_http *req, void *service);
     /* Instead of `handle`: each request is a call. */
@@ -236,6 +239,10 @@ struct oc_rpc_config {
     void (*observe)(void *service, const struct oc_method *method, int code, uint64_t duration_ns,
                     const char *peer);
 };
+
+/* A default for `allowed_hosts`: localhost and this host's name. */
+#define OC_OWN_HOSTS_BYTES 80u
+void oc_rpc_own_hosts(char ret[static OC_OWN_HOSTS_BYTES]);
 
 struct oc_rpc_server;
 struct oc_rpc_worker;

@@ -388,7 +388,7 @@ int server_authorize_peer(struct server_conn *conn);
 int server_call_keep_grant(struct oc_call *call, const struct oc_grant *grant);
 /* 0, or SERVER_E_HOST if `host` is not among the allowed ones. */
 #define SERVER_E_HOST OC_E_PRECONDITION
-int server_check_host(const struct oc_rpc_server *s, struct oc_span host);
+int server_check_host(const struct oc_rpc_server *s, struct oc_span host, struct oc_span path);
 /* The HTTP status and the text for an error of these three. */
 int server_refusal_status(int code);
 const char *server_refusal_text(int code);

@@ -120,13 +120,15 @@ class Answer:
 class Peer:
     """`greet`: preface, SETTINGS, and the acknowledgement of the server's."""
 
-    def __init__(self, port, *pairs, greet=True, receive_buffer=None):
+    def __init__(self, port, *pairs, greet=True, receive_buffer=None, tls=None):
         self.socket = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         if receive_buffer is not None:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, receive_buffer)
         self.socket.settimeout(30)
         self.socket.connect(("127.0.0.1", port))
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket)
         self.buffer = bytearray()
         self.decoder = hpack.Decoder()
         self.decoder.max_header_list_size = 1 << 20

@@ -17,6 +17,7 @@ from h2raw import field
 from harness import wait_for
 from kvevents import ON, frame, port_of, raw_router
 from kvharness import Deployment
+from kvpeers import Key
 from listeners import KIB, MIB, Grpc, Http, Listener
 from memfds import sealed_memfd
 
@@ -198,8 +199,12 @@ class Peers(ManagerListener):
         ("Ceiling/FindEvicted", 97 * KIB),
     )
 
+    def start(self, directory):
+        super().start(directory)
+        self.tls = Key(directory).client
+
     def call(self, method, body):
-        with h2raw.Peer(self.port) as peer:
+        with h2raw.Peer(self.port, tls=self.tls) as peer:
             peer.call(1, f"/orbitkv.v1.{method}", end=False)
             message = h2raw.grpc_message(body)
             peer.upload(1, message)

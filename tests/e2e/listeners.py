@@ -37,6 +37,7 @@ class Listener(contextlib.ExitStack):
 
     row = None  # The first cell of its row in the table.
     port = pid = None
+    tls = None  # The client's context, if the port speaks TLS.
     max_connections = 32  # As the daemon is started here.
     hogs = 30  # So many connections of one hog_* case ...
     memory_bytes = None  # ... may add this much to the daemon's resident memory.
@@ -64,6 +65,8 @@ class Listener(contextlib.ExitStack):
     def offer(self, data):
         """A connection that has sent as much of `data` as the daemon takes."""
         s, rest = self.connect(), memoryview(data)
+        if self.tls:
+            s = self.enter_context(self.tls.wrap_socket(s))
         s.settimeout(0.05)
         with contextlib.suppress(OSError):
             while rest:
@@ -123,7 +126,7 @@ class Grpc(NodeListener):
         return "OK"
 
     def client(self):
-        peer = self.enter_context(h2raw.Peer(self.port))
+        peer = self.enter_context(h2raw.Peer(self.port, tls=self.tls))
 
         def ping():
             answered = peer.pongs

@@ -208,7 +208,7 @@ def test_the_managers_use_the_charts_etcd():
     for manifest in service, etcd:
         kubernetes_validate.validate(manifest, "1.33", strict=True)
     endpoint = manifests["ConfigMap/kv"]["data"]["ORBITKV_ETCD_ENDPOINTS"]
-    assert re.fullmatch(r"http://kv-etcd\.[\w-]+\.svc:2379", endpoint)
+    assert re.fullmatch(r"https://kv-etcd\.[\w-]+\.svc:2379", endpoint)
     managers = template_of(manifests)["metadata"]
     assert not service["spec"]["selector"].items() <= managers["labels"].items()
     assert etcd["spec"]["template"]["spec"]["imagePullSecrets"] == POD["imagePullSecrets"]

@@ -331,7 +331,7 @@ def test_denials_are_counted(server):
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        ("secret1 secret2", "line 2: word 2 is not read, write, metrics, admin or prefix=TEXT"),
+        ("secret1 secret2", "line 2: word 2 is not read, write, metrics, router, admin or prefix"),
         ("secret1 read,write", "word 2 is not"),
         ("secret1 # read", "before the comment"),
         ("secret1 read prefix=a write prefix=b", "all rights apply to all prefixes"),

@@ -25,6 +25,14 @@ while not os.path.exists("/tmp/stop"):
     time.sleep(0.1)
 assert hits > 0
 """
+STRANGER = """
+import socket, ssl
+address = "orbitkv-etcd.{}.svc", 2379
+try:
+    ssl._create_unverified_context().wrap_socket(socket.create_connection(address, 30)).recv(1)
+except ssl.SSLError as error:
+    print(error)
+"""
 
 
 @pytest.fixture
@@ -111,8 +119,12 @@ def test_the_charts_etcd_gives_a_cluster_that_outlasts_its_pod(ns, small):
     ns.rolled_out(MANAGERS)
     b, c = Engine(ns, "node-b"), Engine(ns, "node-c")
     assert_shared(b, c, b"before")
-    save(b, b"unread")
     before = managers()
+    credentials = ns.kubectl("get", "secret", "orbitkv-etcd", "-o", "jsonpath={.data}")
+    assert "ok      etcd" in ns.kubectl("exec", MANAGERS, "--", "orbitkv", "doctor")
+    assert "certificate" in b.python(STRANGER.format(ns.name))
+    b.python("blocks.drop()")
+    save(b, b"unread")
     assert len(before) == 3
 
     (etcd,) = (pod for pod in ns.pods() if pod.startswith("orbitkv-etcd-"))
@@ -126,6 +138,7 @@ def test_the_charts_etcd_gives_a_cluster_that_outlasts_its_pod(ns, small):
     ns.rolled_out(MANAGERS)
     assert [ns.address(pod).startswith("10.244.") for pod in managers()] == [True] * 3
     assert_shared(b, c, b"between pods")
+    assert ns.kubectl("get", "secret", "orbitkv-etcd", "-o", "jsonpath={.data}") == credentials
 
 
 def test_an_upgrade_from_the_last_release(ns, values, released):

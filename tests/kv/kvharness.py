@@ -35,6 +35,7 @@ from slow_clock import SlowClock
 
 import orbitkv
 
+DROPS_KEY = "/orbitkv/v1/orbitkv/invalidations"
 SANITIZER_REPORT = re.compile(r"(ERROR|WARNING|SUMMARY): \w+Sanitizer|: runtime error: ")
 
 
@@ -140,6 +141,7 @@ class Manager(Process):
         }
         given = {str(flag).split("=")[0] for flag in flags}
         rest = [word for item in defaults.items() if item[0] not in given for word in item]
+        env = {"XDG_STATE_HOME": str(directory / "state"), **(env or {})}
         super().__init__(directory / f"{name}.log", [*wrap, manager_binary(), *flags, *rest], env)
 
     def start(self, ready=True):
@@ -249,7 +251,8 @@ class Deployment(contextlib.ExitStack):
         holder.bind((host, 0))
         return holder.getsockname()[1]
 
-    def etcd_cluster(self, size, host="127.0.0.1"):
+    def etcd_cluster(self, size, host="127.0.0.1", new=False):
+        """Unless it is `new`, managers need not wait for its record of drops to be complete."""
         urls = {self._name("etcd"): f"http://{host}:{self.reserve_port(host)}" for _ in range(size)}
         members = []
         for name in urls:
@@ -258,10 +261,14 @@ class Deployment(contextlib.ExitStack):
             member = Etcd(self.directory, name, host, self.reserve_port(host), urls)
             members.append(self.own(member))
             member.spawn()
-        return [member.wait_ready() for member in members]
+        for member in members:
+            member.wait_ready()
+        if not new:
+            members[0].call("kv/put", key=DROPS_KEY.encode(), value=b"complete\n")
+        return members
 
-    def etcd(self, host="127.0.0.1"):
-        return self.etcd_cluster(1, host)[0]
+    def etcd(self, host="127.0.0.1", new=False):
+        return self.etcd_cluster(1, host, new)[0]
 
     def manager(self, *flags, start=True, **options):
         """A manager with a pool of 64 MiB; `flags` override the defaults.

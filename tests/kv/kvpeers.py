@@ -6,11 +6,14 @@ import importlib.util
 import json
 import os
 import socket
+import ssl
 import struct
+import subprocess
 import tempfile
 import time
 import uuid
 from pathlib import Path
+from urllib.parse import unquote
 
 import grpc
 import h2.connection
@@ -19,6 +22,7 @@ from kvharness import ROOT, hashes, payload, wait_for
 
 KIB, MIB = 1 << 10, 1 << 20
 Code = grpc.StatusCode
+PEER_VERSION = 3
 TRANSPORTS = ("tcp", "shm", "mooncake")
 
 LONG_LEASE = "--membership-ttl-secs=600"
@@ -50,13 +54,18 @@ def connect(port, tls=None):
     return tls.wrap_socket(stream) if tls else stream
 
 
-def unary_call(port, path, data, tls=None):
-    """The reply or a status code. grpcio would connect from a thread outside our namespace."""
+def unary_call(port, path, data, tls=None, texts=None):
+    """The reply or a status code, whose message is added to `texts`.
+
+    grpcio would connect from a thread outside our namespace.
+    """
     connection, body = h2.connection.H2Connection(), b""
     target = [(":method", "POST"), (":scheme", "http"), (":path", path), (":authority", "peer")]
     connection.initiate_connection()
     connection.send_headers(1, [*target, ("content-type", "application/grpc"), ("te", "trailers")])
-    connection.send_data(1, struct.pack(">BI", 0, len(data)) + data, end_stream=True)
+    data = struct.pack(">BI", 0, len(data)) + data
+    # Of a message beyond the first window, the header is enough for a refusal.
+    connection.send_data(1, data[:16384], end_stream=len(data) <= 16384)
     with connect(port, tls) as stream:
         while True:
             stream.sendall(connection.data_to_send())
@@ -67,6 +76,8 @@ def unary_call(port, path, data, tls=None):
                     body += event.data
                 elif status := dict(getattr(event, "headers", ())).get(b"grpc-status"):
                     code = next(code for code in Code if code.value[0] == int(status))
+                    if texts is not None:
+                        texts.append(unquote(dict(event.headers).get(b"grpc-message", b"")))
                     return body[5:] if code == Code.OK else code
 
 
@@ -79,22 +90,58 @@ def incarnation(etcd, node):
     return uuid.UUID(json.loads(registration(etcd, node)["value"])["owner"]["incarnation"]).bytes
 
 
+class Key:
+    """A TLS key like the one that a manager makes at startup."""
+
+    def __init__(self, directory):
+        path = Path(directory, f"{uuid.uuid4().hex}.pem")
+        kind = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+        self._openssl("req", "-x509", *kind, "-subj", "/CN=peer", "-keyout", path, "-out", path)
+        public = self._openssl("pkey", "-in", path, "-pubout", "-outform", "DER")
+        self.digest = hashlib.sha256(public).hexdigest()
+        self.client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self.client.check_hostname, self.client.verify_mode = False, ssl.CERT_NONE
+        self.server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        for context in self.client, self.server:
+            context.load_cert_chain(path)
+            context.set_alpn_protocols(["h2"])
+
+    @staticmethod
+    def _openssl(*words):
+        return subprocess.run(["openssl", *words], capture_output=True, check=True).stdout
+
+
+def register(kv, etcd, node, key, port=None):
+    """Makes the holder of `key` a member, and returns its incarnation. Nothing answers its port."""
+    chosen = uuid.uuid4()
+    owner = {"endpoint": f"127.0.0.1:{port or kv.reserve_port()}", "incarnation": chosen.hex}
+    record = {"version": PEER_VERSION, "node_id": node, "epoch": 1, "owner": owner}
+    value = json.dumps({**record, "key_sha256": key.digest}).encode()
+    lease = etcd.call("lease/grant", TTL=600)["ID"]
+    etcd.call(
+        "kv/put", key=f"/orbitkv/v1/orbitkv/members/{node}".encode(), value=value, lease=lease
+    )
+    return chosen.bytes
+
+
 def digest(identity, block_bytes, tenant=b"default"):
     sizes = struct.pack("<Q", len(identity)), struct.pack("<Q", block_bytes)
     return hashlib.sha256(b"orbitkv namespace 1\0%s\0" % tenant + identity.join(sizes)).digest()
 
 
 def read_request(token, first, count, version=1, stripe=(0, 0), ack_ms=0):
-    """With the defaults, it is as releases up to 0.6 send it."""
     fields = (token, first, count, *stripe, ack_ms)
     return struct.pack("<4sIQ16sIIQQI4x", b"OKVR", version, 1 << 63, *fields)
 
 
 class Requester:
-    """Talks to `source` in the name of the member "b"."""
+    """Talks to `source` as a member of its own, or with a certificate as the member "b"."""
 
     def __init__(self, kv, etcd, source, tls=None):
         self.pb, self.source, self.tls = messages(), source, tls
+        self.key = None if tls else Key(kv.directory)
+        self.node_id = "b" if tls else f"requester-{self.key.digest[:8]}"
+        own = incarnation(etcd, "b") if tls else register(kv, etcd, self.node_id, self.key)
         self.transport = TRANSPORTS.index(kv.transport or "tcp")
         self.proposal = {"mooncake": self.pb.MOONCAKE_TCP}
         if kv.transport == "shm":
@@ -103,7 +150,7 @@ class Requester:
             listener.settimeout(60)
             listener.bind(f"\0orbitkv-{self.proposal['shm_socket'].hex()}")
             listener.listen()
-        self.names = {"source": incarnation(etcd, "a"), "requester": incarnation(etcd, "b")}
+        self.names = {"source": incarnation(etcd, "a"), "requester": own}
         self.window = wait_for(self.try_open, "the source to see the requester")
         if kv.transport == "shm":
             self.link = kv.enter_context(listener.accept()[0])
@@ -111,7 +158,7 @@ class Requester:
             kv.callback(os.close, self.pool_fd)
 
     def call(self, method, **fields):
-        request = getattr(self.pb, f"{method}Request")(**{"version": 1, **fields})
+        request = getattr(self.pb, f"{method}Request")(**{"version": PEER_VERSION, **fields})
         reply = self.raw(method, request.SerializeToString() + b"\xf8\x7f\x01")  # An unknown field.
         return (
             reply
@@ -120,7 +167,8 @@ class Requester:
         )
 
     def raw(self, method, data):
-        return unary_call(self.source.grpc_port, f"/orbitkv.v1.Transfer/{method}", data, self.tls)
+        path = f"/orbitkv.v1.Transfer/{method}"
+        return unary_call(self.source.grpc_port, path, data, self.tls or self.key.client)
 
     def try_open(self):
         reply = self.call("OpenTransferWindow", **self.names, **self.proposal)
@@ -235,7 +283,7 @@ def count_remote_hits(manager, blocks, keys, count):
 
 def wait_idle(*managers):
     gauges = ("pool_pinned_bytes", "inflight_bytes", "transfer_reserved_bytes")
-    gauges += ("transfer_lock_overdue", "transport_reads_overdue")
+    gauges += ("transport_reads_overdue",)
     for manager in managers:
         for gauge in (*gauges, "transfer_lock_active", "transfer_completion_outstanding"):
             manager.wait_metric(f"orbitkv_{gauge}", 0)

@@ -23,7 +23,8 @@ config:
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
 
-# An etcd for this release, in place of ORBITKV_ETCD_ENDPOINTS: one pod, without a volume, TLS or login.
+# An etcd for this release, in place of ORBITKV_ETCD_ENDPOINTS: one pod without a volume. It needs a
+# client certificate, which its first pod makes and keeps in the Secret RELEASE-etcd.
 etcd:
   enabled: false
   # If empty, these two are the managers'.

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TypedDict, cast
 
-from ._manager import Failure, Manager, percent, print_table, printable
+from ._manager import Manager, percent, print_table, printable
 
 _NAMES_SHOWN = 5
-_PEERS_TRIED = 3
 
 
 class Missing(TypedDict):
     node_id: str
     reason: str
+    registered: bool
 
 
 class Ceiling(TypedDict):
@@ -31,24 +31,12 @@ class Ceiling(TypedDict):
     notes: list[str]
 
 
-def collect(manager: Manager, peers: list[Manager], local: bool) -> Ceiling | None:
-    """If the manager is too old to have it, a few of `peers` are asked. None if all fail."""
-    for each in [manager, *peers[:_PEERS_TRIED]]:
-        try:
-            patient = each.at(each.address, manager.timeout_s)
-            return cast(Ceiling, patient.call("GET", "/ceiling?local" if local else "/ceiling"))
-        except Failure:
-            continue
-    return None
+def collect(manager: Manager, local: bool) -> Ceiling:
+    return cast(Ceiling, manager.call("GET", "/ceiling?local" if local else "/ceiling"))
 
 
-def show(ceiling: Ceiling | None) -> None:
+def show(ceiling: Ceiling) -> None:
     print()
-    if ceiling is None:
-        print(
-            "The ceiling is unknown: no manager that was asked reports it (0.6 and older cannot)."
-        )
-        return
     minutes, blocks = ceiling["window_seconds"] // 60, ceiling["blocks"]
     if blocks:
         parts = {

@@ -16,7 +16,7 @@ from typing import Any
 
 from .._client.cache import Namespace
 from .._client.errors import Error
-from . import _doctor_engines, _identities, _peer_reads
+from . import _doctor_engines, _etcd, _identities, _peer_reads
 from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
 from ._status import address_problems, stray_problem
 
@@ -25,8 +25,8 @@ _SSD_WAIT_S = 10
 _SHARED_WAIT_S = 10
 _SECURITY_FEATURES = ("peer_tls", "http_tls", "http_tokens", "etcd_tls", "etcd_login", "tenants")
 _ADVICE = {
-    "control": "its --addr does not answer; check that it runs, that firewalls allow the port, "
-    "and this manager's log for a TLS error",
+    "control": "its --addr does not answer, or another manager answers there; check that it runs, "
+    "that firewalls allow the port, and this manager's log for a TLS error",
     "catalog": "its block did not appear in the catalog; check the catalog nodes and its log",
     "transfer": "its block could not be read; check its log, the budgets, and that firewalls allow "
     "--transfer-port and Mooncake's ports",
@@ -118,8 +118,8 @@ def _check_security(status: dict[str, Any]) -> None:
     problems = [f"the {use} certificate has expired" for use in security["expired"]]
     if security["reload_failed"]:
         problems.append("the last reload could not use a file; see the manager's log")
-    if security["tenants"] and not security["http_tokens"]:
-        problems.append("tenants can use the HTTP port to drop all blocks (--http-token-file)")
+    if security["tenants"] and security.get("http_remote_admin") and not security["http_tokens"]:
+        problems.append("tenants can use the HTTP port to drop all blocks (--http-remote-admin)")
     if security["tenants"] and status["cluster"] and not security["etcd_login"]:
         problems.append("tenants can change the members in etcd (--etcd-user or --etcd-cert)")
     if security["tenants"] and security["mooncake"]:
@@ -137,6 +137,11 @@ def _check_devices(devices: dict[str, Any]) -> str | None:
     problems = "; ".join(devices["problems"])
     if devices.get("lost"):
         raise Failure(problems)
+    if devices.get("unused"):
+        return (
+            "blocks move over TCP, although this host has RDMA; --transport mooncake or --nics "
+            "uses it through Mooncake, whose ports expose the whole pool without authentication"
+        )
     return problems or None
 
 
@@ -206,6 +211,8 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
     if status.get("shared"):
         yield "shared tier", lambda: _check_shared(manager, blocks())
     if (cluster := status["cluster"]) and not status["problem"]:
+        if _etcd.remote_addresses(status):
+            yield "etcd", lambda: _etcd.warning(status)
         yield "catalog", lambda: _check_catalog(manager, cluster)
         reads = {member["node_id"]: member.get("recent_reads") for member in cluster["members"]}
         for node_id in sorted(reads.keys() - {cluster["node_id"]}):

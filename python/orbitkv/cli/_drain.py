@@ -17,7 +17,7 @@ _POLL_S = 0.1
 _TIMEOUT_S_MAX = 86400
 _PROBLEMS = {
     "timed_out": "the drain ran out of time; run it again, or raise --timeout",
-    "no_peer": "no peer takes blocks: the others are absent, draining, older or have --pooling off",
+    "no_peer": "no peer takes blocks: the others are absent, draining or have --pooling off",
 }
 
 
@@ -68,8 +68,6 @@ def _await_catalog(manager: Manager, deadline_s: float) -> None:
 
 def run(args: argparse.Namespace) -> int:
     manager = Manager.of(args)
-    if (cluster := manager.status()["cluster"]) and "pooling" not in cluster:
-        raise Failure(f"{manager.address} is too old to drain; upgrade it first")
     if args.cancel:
         reply = manager.call("POST", "/drain/cancel")
         print(json.dumps(reply) if args.json else "the manager takes blocks from peers again")
@@ -78,12 +76,14 @@ def run(args: argparse.Namespace) -> int:
     deadline_s = time.monotonic() + args.timeout
     drain = _follow(manager)
     print(json.dumps(drain, indent=2) if args.json else _describe(drain))
-    if drain["refused_bytes"]:
-        print("the refused blocks will be lost when this manager stops", file=sys.stderr)
     _await_catalog(manager, deadline_s)
-    if drain["state"] in _PROBLEMS:
+    problems = [_PROBLEMS[drain["state"]]] if drain["state"] in _PROBLEMS else []
+    if drain["refused_bytes"]:
+        lost = f"{drain.get('refused_blocks', 'some')} blocks ({size(drain['refused_bytes'])})"
+        problems.append(f"the peers have no room for {lost}, which leave with this host")
+    if problems:
         raise Failure(
-            f"{_PROBLEMS[drain['state']]}. "
+            f"{'; '.join(problems)}. "
             "This manager takes no blocks from peers until `orbitkv drain --cancel`"
         )
     return 0

@@ -1,4 +1,4 @@
-"""Invalidate a namespace's blocks on every manager and tier, or list the namespaces.
+"""Invalidate a model's blocks on every manager and tier, or list the namespaces.
 
 Without a name, it only lists them. Use it when cached blocks are incorrect. An ordinary weight
 update needs no drop.
@@ -8,37 +8,50 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
 import sys
 from typing import Any
+from urllib.parse import quote
 
 from ._manager import Failure, Manager, print_table, printable, size
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("name", nargs="?", help="a namespace or a model as listed, or `all`")
+    parser.add_argument("name", nargs="?", help="a model, a namespace as listed, or `all`")
 
 
-def _names_for(given: str, namespaces: list[dict[str, Any]]) -> list[str]:
+def _query_for(given: str, namespaces: list[dict[str, Any]]) -> str:
     if re.fullmatch("all|[0-9a-fA-F]{64}", given):
-        return [given]
+        return f"namespace={given.lower()}"
     # `orbitkv status` shows 12 digits.
-    names = [n["name"] for n in namespaces if given in (n["name"][:12], n.get("model"))]
-    if not given or not names:
+    if names := [n["name"] for n in namespaces if given == n["name"][:12]]:
+        return f"namespace={names[0]}"
+    if re.fullmatch("|[0-9a-f]{12}", given) and all(n.get("model") != given for n in namespaces):
         raise Failure(f"{given!r} is not a name that `orbitkv drop` lists")
-    return names
+    return f"model={quote(os.fsencode(given), safe='')}"
+
+
+def _drop(manager: Manager, given: str, namespaces: list[dict[str, Any]], as_json: bool) -> None:
+    query = _query_for(given, namespaces)
+    reply = manager.call("POST", f"/cache/drop?{query}")
+    if reply.get("unknown"):
+        raise Failure(
+            f"{given!r} is not a name that `orbitkv drop` lists on any registered manager; the "
+            "drop is recorded in case an absent one has that model"
+        )
+    print(json.dumps(reply) if as_json else "dropped on every registered manager")
+    kind, _, name = query.partition("=")
+    if given != "all" and not any(name == n["name"] or given == n.get("model") for n in namespaces):
+        warning = f"{manager.address} had no such {kind}; check the name"
+        print(printable(f"orbitkv: warning: {warning}"), file=sys.stderr)
 
 
 def run(args: argparse.Namespace) -> int:
     manager = Manager.of(args, timeout_s=30)
     namespaces = manager.call("GET", "/namespaces")["namespaces"]
     if args.name is not None:
-        names = _names_for(args.name, namespaces)
-        replies = [manager.call("POST", f"/cache/drop?namespace={name}") for name in names]
-        print(json.dumps(replies[-1]) if args.json else "dropped on every registered manager")
-        if names[0].lower() not in ("all", *(n["name"] for n in namespaces)):
-            warning = f"{manager.address} had no such namespace; check the name"
-            print(printable(f"orbitkv: warning: {warning}"), file=sys.stderr)
+        _drop(manager, args.name, namespaces, args.json)
         return 0
     if args.json:
         print(json.dumps(namespaces, indent=2))

@@ -175,12 +175,9 @@ class Manager:
 
 
 def shards_by_node(cluster: dict[str, Any]) -> dict[str, list[int]]:
-    """The catalog nodes that have shards. An older manager lists one node for each shard."""
-    if "placement" in cluster:
-        nodes = cluster["placement"]["current"]["nodes"]
-        return {node["node_id"]: node["shards"] for node in nodes if node["shards"]}
-    hosts = cluster["shards"]
-    return {host: [i for i, each in enumerate(hosts) if each == host] for host in sorted(hosts)}
+    """The catalog nodes that have shards."""
+    nodes = cluster["placement"]["current"]["nodes"] if "placement" in cluster else []
+    return {node["node_id"]: node["shards"] for node in nodes if node["shards"]}
 
 
 def add_socket_argument(parser: argparse.ArgumentParser) -> None:

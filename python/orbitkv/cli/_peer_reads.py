@@ -48,10 +48,8 @@ class Summary(TypedDict):
     missing: list[str]
 
 
-def reads_by_peer(members: list[Member]) -> dict[str, Reads] | None:
-    """The peers that a manager has fetched from, or None if it is too old to report them."""
-    if any("recent_reads" not in member for member in members):
-        return None
+def reads_by_peer(members: list[Member]) -> dict[str, Reads]:
+    """The peers that a manager has fetched from."""
     reads = {member["node_id"]: member["recent_reads"] for member in members}
     return {name: r for name, r in reads.items() if r["fetches"] or r["bytes"] or r["slow"]}
 
@@ -89,7 +87,7 @@ def _merge(node_id: str, by_reader: dict[str, Reads]) -> Peer:
 
 
 def summarize(readers: dict[str, dict[str, Reads] | None]) -> Summary:
-    """A reader is None if it is older, did not answer or was not asked. Slow peers come first."""
+    """A reader is None if it did not answer or was not asked. Slow peers come first."""
     by_peer: dict[str, dict[str, Reads]] = defaultdict(dict)
     window_seconds = None
     for reader, peers in readers.items():

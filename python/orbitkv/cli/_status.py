@@ -91,6 +91,8 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
     for reason, count in metrics.by_label("shared_misses_total").items():
         misses[f"shared_{reason}"] = count
     instances = manager.call("GET", "/instances")["instances"]
+    demand = metrics.by_label("demand_blocks_total")
+    missed = sum(demand.values()) - demand.get("hit", 0)
     predicts = metrics.total("prediction_queried_blocks") > 0
     return {
         "problem": status["problem"],
@@ -106,21 +108,14 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
         "engines": _count_engines(row["id"] for row in instances),
-        "blocks_by_tier": metrics.by_label("cache_tier_block_requests_total"),
+        "blocks_by_tier": metrics.by_label("demand_hit_blocks_total") | {"miss": missed},
+        "queried_blocks": sum(demand.values()),
         "misses_by_reason": {reason: count for reason, count in misses.items() if count},
-        "missed_blocks": metrics.by_label("cache_block_miss_reasons_total"),
+        "missed_blocks": metrics.by_label("demand_missed_blocks_total"),
         "predicted_hit_ratio": metrics.ratios("predicted_hit_ratio") if predicts else {},
-        "has_ceiling": bool(metrics.by_label("demand_blocks_total")),
         "catalog_copies": metrics.total("catalog_block_owners"),
-        "namespaces": _namespaces_of(manager),
+        "namespaces": manager.call("GET", "/namespaces")["namespaces"],
     }
-
-
-def _namespaces_of(manager: Manager) -> list[dict[str, Any]]:
-    try:
-        return list(manager.call("GET", "/namespaces").get("namespaces", []))
-    except Failure:  # It is older.
-        return []
 
 
 def _merge_namespaces(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -162,11 +157,9 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     readers = {name: member.pop("peer_reads", None) for name, member in members.items()}
     for member in members.values():
         member.pop("recent_reads", None)  # That is only one reader's view of it.
-    with_ceiling = [manager.peer(m) for m in peers if m.pop("has_ceiling", False)]
-    del own["has_ceiling"]
     return {
         "version": status["version"],
-        "ceiling": _ceiling.collect(manager, with_ceiling, local),
+        "ceiling": _ceiling.collect(manager, local),
         "cluster": cluster["name"],
         "members": [members[name] for name in sorted(members)],
         "namespaces": _merge_namespaces(namespaces),
@@ -183,8 +176,7 @@ def _member_row(member: dict[str, Any], shown: list[str]) -> list[object]:
     row = [member["node_id"], member.get("endpoint", "-")]
     if "blocks" not in member:
         return [*row, member.get("error", "not asked")]
-    tiers = member["blocks_by_tier"]
-    asked = sum(tiers.values())
+    tiers, asked = member["blocks_by_tier"], member["queried_blocks"]
     return [
         *row,
         "not ready" if member["problem"] else "draining" if member["drain"] else "ready",
@@ -195,7 +187,7 @@ def _member_row(member: dict[str, Any], shown: list[str]) -> list[object]:
             for capacity in [member[f"{tier}_capacity_bytes"]]
         ),
         asked,
-        *(percent(tiers.get(tier, 0), asked) for tier in shown),
+        *(percent(tiers[tier], asked) if tier in tiers else "-" for tier in shown),
     ]
 
 
@@ -264,8 +256,6 @@ def _print(result: dict[str, Any]) -> None:
     if result["next_placement"]:
         print()
         print_hosts("NEXT CATALOG NODE", result["next_placement"])
-    if older := [member["node_id"] for member in members if member.get("protocol") == 1]:
-        print("\n" + printable(f"on version 1 of the peer protocol: {' '.join(older)}"))
     for key, *header in (
         ("missed_blocks", "MISS REASON", "BLOCKS"),
         ("misses_by_reason", "PER-TIER MISS REASON", "QUERIES"),
@@ -273,6 +263,8 @@ def _print(result: dict[str, Any]) -> None:
         if misses := sum((Counter(m.get(key, {})) for m in members), Counter[str]()):
             print()
             print_table([header, *misses.most_common()])
+    if unread := [member["node_id"] for member in members if "blocks" not in member]:
+        print("\n" + printable(f"the namespaces and miss reasons lack {name_list(unread)}"))
     _peer_reads.print_summary(result["peer_reads"])
     for problem in result["sharing_problems"]:
         print("\n" + printable(problem))
@@ -292,4 +284,5 @@ def run(args: argparse.Namespace) -> int:
     else:
         _print(result)
     faulty = any(m.get("problem") or m.get("ssd_problems") for m in result["members"])
-    return bool(faulty or result["absent_catalog_nodes"] or result["sharing_problems"])
+    silent = not args.local and any(m.get("registered") for m in result["ceiling"]["missing"])
+    return bool(faulty or silent or result["absent_catalog_nodes"] or result["sharing_problems"])

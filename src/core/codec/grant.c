@@ -29,9 +29,8 @@ static unsigned rights_named(struct oc_span word) {
         const char *name;
         unsigned rights;
     } scopes[] = {
-        {"read", OC_RIGHT_READ},
-        {"write", OC_RIGHT_READ | OC_RIGHT_WRITE},
-        {"metrics", OC_RIGHT_METRICS},
+        {"read", OC_RIGHT_READ},       {"write", OC_RIGHT_READ | OC_RIGHT_WRITE},
+        {"metrics", OC_RIGHT_METRICS}, {"router", OC_RIGHT_ROUTER},
         {"admin", OC_RIGHTS_ALL},
     };
 
@@ -224,7 +223,7 @@ int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *
         } else if (!is_prefix(word)) {
             return oc_error_set(
                 err, OC_E_INVALID,
-                "word %u is not read, write, metrics, admin or prefix=TEXT (a token "
+                "word %u is not read, write, metrics, router, admin or prefix=TEXT (a token "
                 "has no spaces)",
                 n);
         } else if (add_prefix(&grant, oc_span_part(word, skip, word.len - skip), err) != 0) {

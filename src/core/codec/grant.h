@@ -13,7 +13,8 @@ enum oc_right {
     OC_RIGHT_WRITE = 2,   /* put, delete and change TTLs; never without OC_RIGHT_READ */
     OC_RIGHT_METRICS = 4, /* figures about the node and the cluster, but no keys */
     OC_RIGHT_ADMIN = 8,   /* everything else; never without all others, or with a prefix */
-    OC_RIGHTS_ALL = 15,
+    OC_RIGHT_ROUTER = 16, /* ask a KV cache manager who has a prefix */
+    OC_RIGHTS_ALL = 31,
 };
 
 #define OC_GRANT_PREFIXES     16u
@@ -30,9 +31,9 @@ struct oc_grant {
     uint8_t prefixes[OC_GRANT_PREFIX_BYTES];
 };
 
-/* `words` is what follows the token on its line: read, write, metrics, admin and prefix=TEXT
- * (percent-encoded), separated by blanks, then perhaps a # comment. No words at all mean admin.
- * The error does not quote the words, since they may be a misplaced secret. */
+/* `words` is what follows the token on its line: read, write, metrics, router, admin and
+ * prefix=TEXT (percent-encoded), separated by blanks, then perhaps a # comment. No words at all
+ * mean admin. The error does not quote the words, since they may be a misplaced secret. */
 int oc_grant_parse(struct oc_span words, struct oc_grant *ret, struct oc_error *err);
 
 /* Is the first word of this line a scope or a separator, such as `read`, `prefix=a`, `read-only` or

@@ -6,8 +6,10 @@
 #include <stdlib.h>
 
 #include "base/log.h"
+#include "base/minmax.h"
 #include "io/tcp.h"
 #include "kv/channel/unpack.h"
+#include "kv/cluster/catalog_wire.h"
 #include "rpc/peers.h"
 
 #define MESSAGE_BYTES_MAX (4u << 20)
@@ -17,11 +19,14 @@
  * than waiting for TCP's retransmission timer. */
 #define KEEPALIVE_MS         10000u
 #define KEEPALIVE_TIMEOUT_MS 5000u
+/* In a larger cluster, a connection between every two members would cost more than it saves. */
+#define AHEAD_MAX 128u
 
 struct oc_kv_calls {
     struct oc_kv_members *members;
     struct oc_peers peers;
     unsigned max_connections;
+    bool certified;
 };
 
 struct oc_kv_ping {
@@ -92,7 +97,8 @@ static bool keep_none(void *arg, const struct oc_peer *peer) {
     return false;
 }
 
-void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls) {
+void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls, bool certified) {
+    c->certified = certified;
     c->peers.cfg.channel.tls = tls;
     oc_peers_retain(&c->peers, keep_none, NULL);
 }
@@ -104,8 +110,41 @@ void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms, unsigned max_
         timeout_ms > KEEPALIVE_TIMEOUT_MS ? timeout_ms : KEEPALIVE_TIMEOUT_MS;
 }
 
+/* NULL without memory, or after the close. */
+static struct oc_peer *peer_of(struct oc_kv_calls *c, const struct oc_kv_member *member) {
+    return oc_peers_find(&c->peers, oc_span_str(member->node_id), oc_span_str(member->endpoint),
+                         oc_span(&member->incarnation, sizeof member->incarnation));
+}
+
+static void on_greeted(void *arg, int code, const ProtobufCMessage *reply) {
+    (void)arg, (void)code, (void)reply; /* a call that needs the connection reports its failure */
+}
+
+/* A TLS handshake takes milliseconds, which the first read from a peer should not wait for. */
+static void connect_ahead(struct oc_kv_calls *c) {
+    Orbitkv__V1__HeartbeatRequest rq = ORBITKV__V1__HEARTBEAT_REQUEST__INIT;
+    const struct oc_kv_member *self = oc_kv_members_self(c->members), *member;
+    size_t most = oc_min(AHEAD_MAX, c->max_connections / 2);
+
+    if (!oc_kv_members_admits(c->members) || oc_kv_members_count(c->members) > most) {
+        return;
+    }
+    rq.requester = (ProtobufCBinaryData){sizeof self->incarnation, (uint8_t *)&self->incarnation};
+    for (size_t at = 0; (member = oc_kv_members_next(c->members, &at)) != NULL;) {
+        const struct oc_peer *peer =
+            strcmp(member->node_id, self->node_id) == 0 ? NULL : peer_of(c, member);
+
+        if (peer != NULL && peer->channels[0] == NULL) {
+            (void)oc_kv_call_start(c, member, OC_KV_HEARTBEAT_PATH, &rq.base, /* as above */
+                                   &orbitkv__v1__heartbeat_response__descriptor, on_greeted, NULL,
+                                   NULL);
+        }
+    }
+}
+
 void oc_kv_calls_members_changed(struct oc_kv_calls *c) {
     oc_peers_retain(&c->peers, is_member, c->members);
+    connect_ahead(c);
 }
 
 void oc_kv_calls_close(struct oc_kv_calls *c) {
@@ -206,11 +245,11 @@ static int send_request(struct oc_peer *peer, const char *path, const ProtobufCM
 int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const char *path,
                      const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
                      oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret) {
-    struct oc_peer *peer =
-        oc_peers_find(&c->peers, oc_span_str(to->node_id), oc_span_str(to->endpoint),
-                      oc_span(&to->incarnation, sizeof to->incarnation));
+    struct oc_peer *peer = peer_of(c, to);
 
-    if (peer != NULL && peer->tls_name == NULL && (peer->tls_name = strdup(to->node_id)) == NULL) {
+    OC_CHECK(c->peers.cfg.channel.tls != NULL);
+    if (peer != NULL && peer->tls_name == NULL &&
+        (peer->tls_name = strdup(oc_kv_member_tls_name(to, c->certified))) == NULL) {
         return OC_E_EXHAUSTED;
     }
     struct oc_kv_call *call = peer == NULL ? NULL : malloc(sizeof *call);
@@ -322,7 +361,14 @@ int oc_kv_ping_start(struct oc_kv_calls *c, const struct oc_kv_member *to, oc_kv
 
 /* ---- the server ---- */
 
-/* Refuses the call unless the sender that its request names, if any, is the caller. */
+bool oc_kv_caller_is(const struct oc_call *call, const struct oc_kv_member *member) {
+    const struct oc_kv_services *services = oc_rpc_worker_user(oc_call_worker(call));
+
+    return member != NULL &&
+           oc_call_peer_is(call, oc_kv_member_tls_name(member, services->certified));
+}
+
+/* Refuses the call unless the sender that its request names is the caller. */
 static bool is_from_sender(struct oc_call *call, const struct oc_kv_members *members,
                            const ProtobufCMessage *request) {
     const ProtobufCFieldDescriptor *field =
@@ -333,6 +379,7 @@ static bool is_from_sender(struct oc_call *call, const struct oc_kv_members *mem
         field = protobuf_c_message_descriptor_get_field_by_name(request->descriptor, "owner");
     }
     if (field == NULL) {
+        OC_CHECK(strcmp(request->descriptor->short_name, "CloseTransferRequest") == 0);
         return true;
     }
     OC_CHECK(field->type == PROTOBUF_C_TYPE_BYTES && field->label != PROTOBUF_C_LABEL_REPEATED);
@@ -345,12 +392,10 @@ static bool is_from_sender(struct oc_call *call, const struct oc_kv_members *mem
         oc_kv_refuse(call, OC_E_PRECONDITION, "the requester is not a member");
         return false;
     }
-    if (!oc_call_peer_is(call, sender->node_id)) {
-        oc_log_limited(OC_LOG_WARN,
-                       "refused a call: the certificate is not for the caller's node id",
+    if (!oc_kv_caller_is(call, sender)) {
+        oc_log_limited(OC_LOG_WARN, "refused a call: the caller is not the member that it names",
                        OC_F_STR("peer", oc_call_peer(call)), OC_F_STR("node_id", sender->node_id));
-        oc_kv_refuse(call, OC_E_PERMISSION,
-                     "your certificate is not for the node id of that incarnation");
+        oc_kv_refuse(call, OC_E_PERMISSION, "your key or certificate is not that member's");
         return false;
     }
     return true;
@@ -370,7 +415,7 @@ void oc_kv_serve(struct oc_call *call, struct oc_span message,
         return;
     }
     const struct oc_kv_services *services = oc_rpc_worker_user(oc_call_worker(call));
-    if (services->certified == NULL || is_from_sender(call, services->certified, request)) {
+    if (is_from_sender(call, services->members, request)) {
         handle(call, services, request);
     }
     protobuf_c_message_free_unpacked(request, NULL);

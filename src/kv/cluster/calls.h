@@ -23,17 +23,19 @@ struct oc_kv_services {
     struct oc_kv_hints *hints;
     struct oc_kv_notifier *notifier;
     struct oc_kv_manager *manager;
-    const struct oc_kv_members *certified; /* with mutual TLS, else NULL; see oc_kv_serve */
+    const struct oc_kv_members *members;
+    bool certified; /* see oc_kv_member_tls_name */
 };
 
 int oc_kv_calls_new(struct oc_loop *loop, struct oc_kv_members *members, struct oc_kv_calls **ret);
-/* Later calls go over new connections with this TLS. A peer's certificate must be for its node id.
- */
-void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls);
+/* Before the first call. Later calls go over new connections with this TLS, on which a peer must
+ * prove its oc_kv_member_tls_name. */
+void oc_kv_calls_secure(struct oc_kv_calls *c, struct oc_tls *tls, bool certified);
 /* Sets the deadline of calls, pings and connection attempts, and the number of connections beyond
  * which idle ones are closed. Before the first call. */
 void oc_kv_calls_limit(struct oc_kv_calls *c, uint64_t timeout_ms, unsigned max_connections);
-/* Closes the channels to incarnations that have left the view, each after its last call. */
+/* Closes the channels to incarnations that have left the view, each after its last call, and
+ * connects to new ones. */
 void oc_kv_calls_members_changed(struct oc_kv_calls *c);
 /* Every call must have ended or been dropped. Closes the channels, which takes loop iterations. */
 void oc_kv_calls_close(struct oc_kv_calls *c);
@@ -65,12 +67,14 @@ ProtobufCMessage *oc_kv_decode(const ProtobufCMessageDescriptor *type, struct oc
 
 /* Serves a unary method, from its `message` callback: decodes the request and passes it to
  * `handle`, which ends the call with oc_kv_reply or oc_kv_refuse. A request that cannot be decoded
- * gets INVALID_ARGUMENT. With mutual TLS, a bytes field named `requester` or `owner` must be the
- * incarnation of a member that the caller's certificate is for. */
+ * gets INVALID_ARGUMENT. A bytes field named `requester` or `owner` must be the incarnation of the
+ * member that calls. Only a close has none, and its handler checks the caller. */
 void oc_kv_serve(struct oc_call *call, struct oc_span message,
                  const ProtobufCMessageDescriptor *request_type,
                  void (*handle)(struct oc_call *call, const struct oc_kv_services *services,
                                 const ProtobufCMessage *request));
+/* Whether the connection proves that the call is from this member. False for NULL. */
+bool oc_kv_caller_is(const struct oc_call *call, const struct oc_kv_member *member);
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply);
 void oc_kv_refuse(struct oc_call *call, int code, const char *text);
 

@@ -95,7 +95,7 @@ static int send_batch(struct oc_kv_layout *l, struct oc_kv_batch *b) {
         return OC_OK;
     }
     const struct oc_kv_envelope envelope = {l->placement.fingerprint, &c->incarnation,
-                                            &host->incarnation, oc_kv_member_version(host)};
+                                            &host->incarnation};
     oc_kv_locate_request_init(&request, &envelope, b);
     int r = oc_kv_call_start(c->cfg.calls, host, OC_KV_LOCATE_PATH, &request.message.base,
                              &orbitkv__v1__locate_blocks_response__descriptor, on_reply, b, &call);

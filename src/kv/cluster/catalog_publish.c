@@ -152,7 +152,7 @@ static int call_host(struct oc_kv_host_link *link, const struct oc_kv_member *ho
                      const struct oc_kv_update *update, oc_kv_reply_fn fn) {
     struct oc_kv_catalog *c = link->layout->catalog;
     const struct oc_kv_envelope envelope = {link->layout->placement.fingerprint, &c->incarnation,
-                                            &host->incarnation, oc_kv_member_version(host)};
+                                            &host->incarnation};
     struct oc_kv_sync_request request;
 
     oc_kv_sync_request_init(&request, &envelope, link->publisher.shards, update);

@@ -44,7 +44,7 @@ void oc_kv_sync_request_init(struct oc_kv_sync_request *r, const struct oc_kv_en
         touched |= oc_kv_shard_bit(update->ids[i]);
     }
     orbitkv__v1__sync_inventory_request__init(m);
-    m->version = envelope->version;
+    m->version = OC_KV_PEER_VERSION;
     m->features = OC_KV_PEER_FEATURES;
     m->n_routes = routes_init(&r->routes, envelope, touched);
     m->routes = r->routes.pointers;
@@ -65,7 +65,7 @@ void oc_kv_locate_request_init(struct oc_kv_locate_request *r,
     Orbitkv__V1__LocateBlocksRequest *m = &r->message;
 
     orbitkv__v1__locate_blocks_request__init(m);
-    m->version = envelope->version;
+    m->version = OC_KV_PEER_VERSION;
     m->features = OC_KV_PEER_FEATURES;
     m->n_routes = routes_init(&r->routes, envelope, batch->shards);
     m->routes = r->routes.pointers;
@@ -77,7 +77,7 @@ void oc_kv_locate_request_init(struct oc_kv_locate_request *r,
 
 int oc_kv_sync_reply_read(const Orbitkv__V1__SyncInventoryResponse *reply,
                           const struct oc_kv_update *update, struct oc_kv_ack *ret) {
-    if (!oc_kv_version_spoken(reply->version) || reply->generation != update->generation ||
+    if (reply->version != OC_KV_PEER_VERSION || reply->generation != update->generation ||
         reply->index != update->index || (reply->has_room && reply->missing == 0)) {
         return OC_E_INTERNAL;
     }
@@ -92,7 +92,7 @@ static bool locate_reply_valid(const Orbitkv__V1__LocateBlocksResponse *reply, s
     size_t owners = reply->owners.len / sizeof(struct oc_kv_uuid);
     size_t replicas = 0;
 
-    if (!oc_kv_version_spoken(reply->version) || reply->counts.len != count ||
+    if (reply->version != OC_KV_PEER_VERSION || reply->counts.len != count ||
         reply->owners.len % sizeof(struct oc_kv_uuid) != 0) {
         return false;
     }
@@ -164,11 +164,11 @@ static int check_routes(const struct oc_kv_host *host, uint32_t version,
                         struct oc_error *err) {
     int shards = 0;
 
-    if (!oc_kv_version_spoken(version)) {
+    if (version != OC_KV_PEER_VERSION) {
         return oc_error_set(err, OC_E_PRECONDITION,
                             "peer protocol version %" PRIu32
-                            " is not supported; this manager speaks %u to %u",
-                            version, OC_KV_PEER_VERSION, OC_KV_PEER_VERSION_MAX);
+                            " is not supported; this manager speaks %u",
+                            version, OC_KV_PEER_VERSION);
     }
     if (count == 0 || count > OC_KV_SHARDS) {
         return oc_error_set(err, OC_E_INVALID, "a request has 1 to %u routes", OC_KV_SHARDS);

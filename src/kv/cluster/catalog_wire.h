@@ -18,7 +18,6 @@
 struct oc_kv_envelope {
     uint64_t placement; /* the fingerprint */
     const struct oc_kv_uuid *from, *to;
-    uint32_t version; /* of the peer protocol */
 };
 
 struct oc_kv_routes {

@@ -1,6 +1,7 @@
 /* Runs the membership machine of core/kv/member against etcd, and logs and exports what it does. */
 #include "kv/cluster/members.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/check.h"
@@ -32,7 +33,7 @@ static const struct oc_metric_label by_skip = {"reason", skip_names, OC_ARRAY_LE
     X(GAUGE, MEMBERS, "orbitkv_membership_members", "Members in the last complete view.")          \
     X(GAUGE, EPOCH, "orbitkv_membership_epoch", "Epoch of the current or last registration.")      \
     X(GAUGE, OLDER, "orbitkv_membership_older_members",                                            \
-      "Members that speak only older versions of the peer protocol.")                              \
+      "Registered managers that speak another version of the peer protocol.")                      \
     X(GAUGE, GENERATION, "orbitkv_placement_generation",                                           \
       "Updates of the catalog placement in etcd that this manager has seen.")                      \
     X(GAUGE, CHANGING, "orbitkv_placement_changing",                                               \
@@ -229,18 +230,6 @@ static void set_metric(struct oc_metrics *metrics, unsigned id, unsigned label, 
     oc_metrics_set(metrics, id, oc_metrics_series(metrics, id, label, 0, 0), (int64_t)value);
 }
 
-static size_t older_members(const struct oc_kv_members *m) {
-    const struct oc_kv_member *member;
-    size_t count = 0;
-
-    for (size_t at = 0; (member = oc_kv_members_next(m, &at)) != NULL;) {
-        if (oc_kv_member_version(member) < OC_KV_PEER_VERSION_MAX) {
-            count++;
-        }
-    }
-    return count;
-}
-
 static bool awaits_successors(const struct oc_kv_members *m) {
     const struct oc_kv_placement_record *record = &m->machine.placement;
     struct oc_kv_hosts successors;
@@ -249,7 +238,7 @@ static bool awaits_successors(const struct oc_kv_members *m) {
         !oc_kv_hosts_contain(&record->next, m->cfg.node_id)) {
         return false;
     }
-    return m->drained && oc_kv_members_admits(m) && !m->contact.cut_off && older_members(m) == 0 &&
+    return m->drained && oc_kv_members_admits(m) && !m->contact.cut_off &&
            oc_kv_members_successors(m, &successors);
 }
 
@@ -269,7 +258,7 @@ int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out) {
     set_metric(m->metrics, M_ADMITTING, 0, oc_kv_members_admits(m));
     set_metric(m->metrics, M_MEMBERS, 0, m->machine.view.by_node.count);
     set_metric(m->metrics, M_EPOCH, 0, m->machine.self.epoch);
-    set_metric(m->metrics, M_OLDER, 0, older_members(m));
+    set_metric(m->metrics, M_OLDER, 0, m->machine.view.incompatible.count);
     set_metric(m->metrics, M_GENERATION, 0, m->machine.placement.generation);
     set_metric(m->metrics, M_CHANGING, 0, m->machine.placement.next.count > 0);
     set_metric(m->metrics, M_REGISTRATIONS, 0, stats->registrations);
@@ -296,6 +285,7 @@ static int init_machine(struct oc_kv_members *m, struct oc_error *err) {
                                           .ttl_s = m->cfg.ttl_s,
                                           .http_port = m->cfg.http_port};
 
+    (void)snprintf(cfg.key, sizeof cfg.key, "%s", m->cfg.key);
     /* An incarnation has 128 bits, so one 64-bit seed is not enough. */
     for (size_t i = 0; i < OC_ARRAY_LEN(cfg.rng.s); i++) {
         cfg.rng.s[i] = oc_random_seed();
@@ -418,6 +408,14 @@ const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, siz
     return oc_map_next(&m->machine.view.by_node, at, &node_id, &member) ? member : NULL;
 }
 
+const struct oc_kv_member *oc_kv_members_next_incompatible(const struct oc_kv_members *m,
+                                                           size_t *at) {
+    struct oc_span node_id;
+    void *member;
+
+    return oc_map_next(&m->machine.view.incompatible, at, &node_id, &member) ? member : NULL;
+}
+
 size_t oc_kv_members_count(const struct oc_kv_members *m) {
     return m->machine.view.by_node.count;
 }
@@ -500,4 +498,28 @@ bool oc_kv_members_excuses(const struct oc_kv_members *m, const struct oc_kv_mem
 bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret) {
     return oc_kv_failover_choose(&m->failover, &m->machine.placement, &m->machine.view,
                                  m->cfg.node_id, oc_mono_ns(), ret);
+}
+
+bool oc_kv_members_drops(const struct oc_kv_members *m, struct oc_span *ret) {
+    *ret = oc_buf_span(&m->machine.drops.value);
+    return oc_kv_membership_follows_drops(&m->machine);
+}
+
+void oc_kv_members_write_drops(struct oc_kv_members *m, struct oc_span value) {
+    if (m->stopped == NULL) {
+        oc_kv_membership_write_drops(&m->machine, value);
+        set_timer(m, 0);
+    }
+}
+
+uint64_t oc_kv_members_departure_ns(const struct oc_kv_members *m) {
+    return m->machine.departure_ns;
+}
+
+uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m) {
+    return m->machine.predecessor.is_registered ? m->machine.predecessor.expiry_ns : 0;
+}
+
+unsigned oc_kv_members_ttl_s(const struct oc_kv_members *m) {
+    return m->cfg.ttl_s;
 }

@@ -19,14 +19,15 @@ struct oc_kv_members_config {
     const struct oc_etcd_access *etcd_access; /* may be NULL */
     const char *cluster_name, *node_id;
     const char *endpoint;             /* ours: "ip:port" */
+    const char *key;                  /* the digest of our TLS key */
     const char *const *catalog_nodes; /* valid, distinct and sorted */
     size_t catalog_node_count;
     unsigned catalog_replicas; /* 0 is 1, or 2 with an automatic placement */
     unsigned failover_s;       /* the delay of core/kv/member/failover.h; 0: a fixed placement */
     unsigned ttl_s;
     uint16_t http_port;
-    /* The view, the placement, our incarnation or the result of oc_kv_members_admits has changed.
-     */
+    /* The view, the placement, the drops, our incarnation or the result of oc_kv_members_admits
+     * has changed. */
     void (*changed)(void *arg);
     /* The first registration is impossible: the node id is in use, or the placement or format
      * differs. The message names the cause. The process should exit. An etcd that cannot be reached
@@ -59,8 +60,7 @@ const char *oc_kv_members_etcd_error(const struct oc_kv_members *m);
 /* The results of these three are valid until control returns to the loop. */
 /* Our current or last registration. Its incarnation is all zero before the first. */
 const struct oc_kv_member *oc_kv_members_self(const struct oc_kv_members *m);
-/* A member of the last complete view, or NULL. The view includes us or, before our first
- * registration, the dead process whose lease we wait for. Both take constant time. */
+/* A member of the last complete view, or NULL. The view includes us. Both take constant time. */
 const struct oc_kv_member *oc_kv_members_by_node(const struct oc_kv_members *m,
                                                  const char *node_id);
 const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_members *m,
@@ -69,6 +69,9 @@ const struct oc_kv_member *oc_kv_members_by_incarnation(const struct oc_kv_membe
 size_t oc_kv_members_count(const struct oc_kv_members *m);
 /* Walks the view in no order. Start with *at = 0. NULL at the end. */
 const struct oc_kv_member *oc_kv_members_next(const struct oc_kv_members *m, size_t *at);
+/* The same for the registered managers of another peer version, which are no members. */
+const struct oc_kv_member *oc_kv_members_next_incompatible(const struct oc_kv_members *m,
+                                                           size_t *at);
 
 /* The newest placement that we know. */
 const struct oc_kv_placement_record *oc_kv_members_placement(const struct oc_kv_members *m);
@@ -93,6 +96,16 @@ void oc_kv_members_tick_contact(struct oc_kv_members *m, bool hosts_shards);
 bool oc_kv_members_excuses(const struct oc_kv_members *m, const struct oc_kv_member *member);
 /* The catalog hosts that could serve without this manager. False if there are none. */
 bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret);
+
+/* etcd's record of drops as last seen, until control returns to the loop. True if it is current. */
+bool oc_kv_members_drops(const struct oc_kv_members *m, struct oc_span *ret);
+/* Starts one attempt to replace that value. Success shows as a change. */
+void oc_kv_members_write_drops(struct oc_kv_members *m, struct oc_span value);
+/* When a member last left the view, or 0. */
+uint64_t oc_kv_members_departure_ns(const struct oc_kv_members *m);
+/* While we wait for a crashed predecessor's lease: by when it should have expired. Otherwise 0. */
+uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m);
+unsigned oc_kv_members_ttl_s(const struct oc_kv_members *m);
 
 /* Appends its metrics in Prometheus text format. */
 int oc_kv_members_write_metrics(struct oc_kv_members *m, struct oc_buf *out);

@@ -10,6 +10,7 @@
 #define REPORT_PATH  "/orbitkv.v1.Ceiling/ReportDemand"
 #define EVICTED_PATH "/orbitkv.v1.Ceiling/FindEvicted"
 #define CALLS_MAX    64u
+#define SEEN_MAX     (3 * (size_t)OC_KV_MEMBERS_MAX)
 #define ROUND_MS     3000u
 /* An outcome is reused for so long for each peer, which limits the traffic to about 10 MB/s. */
 #define REUSE_MS 20u
@@ -22,6 +23,11 @@ struct census_peer {
     struct oc_kv_call *call;
     uint64_t asked_ms;
     int code; /* of its first failure */
+};
+
+struct seen_member {
+    char node_id[OC_KV_NODE_ID_MAX + 1];
+    uint64_t left_ms; /* 0 while it is registered */
 };
 
 /* Room for one report, and for its sample on the wire. */
@@ -73,6 +79,40 @@ static struct oc_kv_census_run *run_new(struct oc_kv_census_taker *t) {
     return run;
 }
 
+static void add_missing(struct oc_kv_census_outcome *o, const char *node_id, int code) {
+    o->missing++;
+    if (o->named_count < OC_KV_MISSING_NAMED) {
+        struct oc_kv_missing_member *named = &o->named[o->named_count++];
+
+        memcpy(named->node_id, node_id, sizeof named->node_id);
+        named->code = code;
+    }
+}
+
+static bool is_outdated(const struct oc_kv_census_taker *t, const struct seen_member *seen) {
+    return seen->left_ms != 0 && now_ms(t) - seen->left_ms > OC_KV_WINDOW_MINUTES * UINT64_C(60000);
+}
+
+/* The managers that had queries in the window, but cannot be asked. */
+static void add_non_members(const struct oc_kv_census_taker *t, struct oc_kv_census_outcome *o) {
+    const struct oc_kv_member *member;
+    struct oc_span node_id;
+    void *item;
+
+    for (size_t at = 0; (member = oc_kv_members_next_incompatible(t->members, &at)) != NULL;) {
+        o->members++;
+        add_missing(o, member->node_id, OC_E_UNIMPLEMENTED);
+    }
+    for (size_t at = 0; oc_map_next(&t->seen, &at, &node_id, &item);) {
+        const struct seen_member *seen = item;
+
+        if (seen->left_ms != 0 && !is_outdated(t, seen)) {
+            o->members++;
+            add_missing(o, seen->node_id, OC_E_NOT_FOUND);
+        }
+    }
+}
+
 /* Adds this manager's answers. */
 static struct oc_kv_census_outcome conclude(struct oc_kv_census_run *run) {
     struct oc_kv_census *census = &run->census;
@@ -88,16 +128,12 @@ static struct oc_kv_census_outcome conclude(struct oc_kv_census_run *run) {
                                            .members = run->peer_count + 1,
                                            .recent = census->recent};
     for (const struct census_peer *p = run->peers; p < run->peers + run->peer_count; p++) {
-        if (p->code == 0) {
-            continue;
+        if (p->code != 0) {
+            add_missing(&outcome, p->node_id, p->code);
         }
-        outcome.missing++;
-        if (outcome.named_count < OC_KV_MISSING_NAMED) {
-            struct oc_kv_missing_member *named = &outcome.named[outcome.named_count++];
-
-            memcpy(named->node_id, p->node_id, sizeof named->node_id);
-            named->code = p->code;
-        }
+    }
+    if (run->taker->members != NULL) {
+        add_non_members(run->taker, &outcome);
     }
     return outcome;
 }
@@ -253,7 +289,7 @@ bool oc_kv_census_take_local(struct oc_kv_census_taker *t, struct oc_kv_census_o
         return false;
     }
     *ret = conclude(run);
-    ret->missing = run->peer_count;
+    ret->missing += run->peer_count;
     free(run);
     return true;
 }
@@ -266,9 +302,58 @@ void oc_kv_census_taker_init(struct oc_kv_census_taker *t, struct oc_loop *loop,
 
 void oc_kv_census_taker_join(struct oc_kv_census_taker *t, const char *node_id,
                              const struct oc_kv_members *members, struct oc_kv_calls *calls) {
+    oc_map_init(&t->seen, SEEN_MAX, oc_random_seed());
     t->node_id = node_id;
     t->members = members;
     t->calls = calls;
+}
+
+/* Without memory, a member that leaves is not named. */
+static void note_member(struct oc_kv_census_taker *t, const struct oc_kv_member *member) {
+    struct seen_member *seen = calloc(1, sizeof *seen);
+
+    if (seen != NULL) {
+        memcpy(seen->node_id, member->node_id, sizeof seen->node_id);
+        if (oc_map_put(&t->seen, oc_span_str(seen->node_id), seen, NULL) != 0) {
+            free(seen);
+        }
+    }
+}
+
+void oc_kv_census_members_changed(struct oc_kv_census_taker *t) {
+    const struct oc_kv_member *member;
+    struct oc_map earlier = t->seen;
+    struct oc_span node_id;
+    void *item;
+
+    t->last_expires_ms = 0;
+    oc_map_init(&t->seen, SEEN_MAX, earlier.seed);
+    for (size_t at = 0; (member = oc_kv_members_next(t->members, &at)) != NULL;) {
+        note_member(t, member);
+    }
+    for (size_t at = 0; (member = oc_kv_members_next_incompatible(t->members, &at)) != NULL;) {
+        note_member(t, member);
+    }
+    for (size_t at = 0; oc_map_next(&earlier, &at, &node_id, &item);) {
+        struct seen_member *seen = item;
+
+        seen->left_ms = seen->left_ms != 0 ? seen->left_ms : now_ms(t);
+        if (is_outdated(t, seen) || oc_map_find(&t->seen, node_id) != NULL ||
+            oc_map_put(&t->seen, node_id, seen, NULL) != 0) {
+            free(seen);
+        }
+    }
+    oc_map_done(&earlier);
+}
+
+void oc_kv_census_taker_done(struct oc_kv_census_taker *t) {
+    struct oc_span node_id;
+    void *seen;
+
+    for (size_t at = 0; oc_map_next(&t->seen, &at, &node_id, &seen);) {
+        free(seen);
+    }
+    oc_map_done(&t->seen);
 }
 
 void oc_kv_census_taker_stop(struct oc_kv_census_taker *t) {

@@ -10,13 +10,13 @@
 
 struct oc_kv_missing_member {
     char node_id[OC_KV_NODE_ID_MAX + 1];
-    int code; /* of its call; OC_E_UNIMPLEMENTED from an older release */
+    int code; /* of its call; OC_E_NOT_FOUND: it has left; OC_E_UNIMPLEMENTED: another version */
 };
 
 struct oc_kv_census_outcome {
     struct oc_kv_ceiling ceiling;
     uint64_t uptime_s; /* the least */
-    size_t members;    /* with this manager */
+    size_t members;    /* with this manager, and those that have left within the window */
     size_t recent;     /* those that started within the window */
     size_t missing;    /* those that did not answer both rounds, or were not asked */
     size_t named_count;
@@ -36,6 +36,7 @@ struct oc_kv_census_taker {
     struct oc_kv_calls *calls;
     struct oc_kv_census_run *run; /* NULL, or the one census that all waiters share */
     struct oc_list waiters;
+    struct oc_map seen; /* by node id: the members, and those that have left within the window */
     struct oc_kv_census_outcome last;
     uint64_t last_expires_ms;
 };
@@ -47,8 +48,10 @@ void oc_kv_census_taker_init(struct oc_kv_census_taker *t, struct oc_loop *loop,
                              const struct oc_kv_demand *demand);
 void oc_kv_census_taker_join(struct oc_kv_census_taker *t, const char *node_id,
                              const struct oc_kv_members *members, struct oc_kv_calls *calls);
+void oc_kv_census_members_changed(struct oc_kv_census_taker *t);
 /* Ends a running census with what has arrived. Also for a zeroed taker. */
 void oc_kv_census_taker_stop(struct oc_kv_census_taker *t);
+void oc_kv_census_taker_done(struct oc_kv_census_taker *t); /* after the loop has stopped */
 
 /* Calls `w->done` within 6 s, possibly before it returns. False without memory. */
 bool oc_kv_census_take(struct oc_kv_census_taker *t, struct oc_kv_census_waiter *w);

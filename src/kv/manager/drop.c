@@ -1,21 +1,31 @@
-/* One timer drives the exchanges and the waiting drops. It runs only while one of them is due. */
+/* One timer drives the writes to etcd, the exchanges and the waiting drops. It runs only while one
+ * of them is due. */
 #include "kv/manager/drop.h"
 
+#include <inttypes.h>
+#include <openssl/sha.h>
 #include <stdlib.h>
 
 #include "base/log.h"
-#include "core/kv/ssd/format.h"
+#include "base/minmax.h"
 #include "kv/manager/manager.h"
+#include "kv/manager/probe.h"
 #include "kv/manager/session.h"
+#include "orbitkv.h"
 #include "proto/orbitkv_drop.pb-c.h"
 
 #define EXCHANGE_PATH "/orbitkv.v1.Drops/ExchangeEpochs"
 #define DROPS_MAX     256u
 #define CALLS_MAX     64u
-#define DEADLINE_NS   (10 * OC_NS_PER_S) /* of a drop, and of withholding */
+#define DEADLINE_NS   (10 * OC_NS_PER_S) /* of a drop */
 #define POLL_MS       5u                 /* while a drop waits */
 #define RETRY_MS      50u                /* doubles up to 64 times */
-#define NAMES_MAX     200u               /* bytes of node ids in a message */
+#define SPREAD_MS     500u /* of write-backs, so that one manager's spares the others theirs */
+/* The successor of a member whose lease has just expired may be serving its SSD, and needs this
+ * long to read the drops or to register. */
+#define DEPARTURE_NS OC_NS_PER_S
+#define MODELS_MAX   256u /* in a reply */
+#define NAMES_MAX    200u /* bytes of node ids in a message */
 
 struct drop_peer {
     struct oc_list link;
@@ -35,8 +45,9 @@ struct oc_kv_drop {
     struct oc_kv_digest name_bytes;
     uint64_t epoch, version, deadline_ns;
     uint8_t tenant;
-    bool repeated;
-    void (*fn)(void *arg, const struct oc_error *err);
+    bool repeated, is_model;
+    bool is_known; /* a member has, or may have, blocks of the model */
+    oc_kv_drop_fn fn;
     void *arg;
 };
 
@@ -65,10 +76,100 @@ static void wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {
     }
 }
 
+/* ---- models ---- */
+
+/* A model's drop is recorded under a name of its own, from which every manager derives the same
+ * epoch for each of the model's namespaces when it learns the label. */
+static struct oc_kv_digest name_of_model(struct oc_span model) {
+    static const char domain[] = "orbitkv model 1";
+    uint8_t text[sizeof domain + ORBITKV_MAX_MODEL_BYTES];
+    struct oc_kv_digest name;
+
+    OC_CHECK(model.len <= ORBITKV_MAX_MODEL_BYTES);
+    memcpy(text, domain, sizeof domain);
+    memcpy(text + sizeof domain, model.p, model.len);
+    OC_CHECK(SHA256(text, sizeof domain + model.len, name.bytes) != NULL);
+    return name;
+}
+
+static const struct oc_kv_namespace *next_namespace(const struct oc_kv_dropper *d, size_t *at) {
+    struct oc_span digest;
+    void *ns;
+
+    return oc_map_next(oc_kv_store_namespaces(store_of(d)), at, &digest, &ns) ? ns : NULL;
+}
+
+static void remember_model(struct oc_kv_dropper *d, uint64_t model) {
+    if (d->dropped_models[0] != model) {
+        memmove(d->dropped_models + 1, d->dropped_models,
+                sizeof d->dropped_models - sizeof *d->dropped_models);
+        d->dropped_models[0] = model;
+    }
+}
+
+static void follow_models(struct oc_kv_dropper *d) {
+    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
+    const struct oc_kv_namespace *ns;
+
+    for (size_t at = 0; (ns = next_namespace(d, &at)) != NULL;) {
+        if (ns->model != NULL) {
+            const struct oc_kv_digest model = name_of_model(oc_span_str(ns->model));
+
+            if (oc_kv_epochs_raise(epochs, &ns->name, oc_kv_epochs_get(epochs, &model))) {
+                remember_model(d, oc_load64(model.bytes));
+            }
+        }
+    }
+}
+
+static bool lists_model(const Orbitkv__V1__Epochs *message, uint64_t model) {
+    for (size_t i = 0; i < message->n_models; i++) {
+        if (message->models[i] == model) {
+            return true;
+        }
+    }
+    return false;
+}
+
+static void note_model(Orbitkv__V1__Epochs *message, const char *label) {
+    uint64_t model = oc_load64(name_of_model(oc_span_str(label)).bytes);
+
+    if (message->n_models == MODELS_MAX) {
+        message->has_other_models = true;
+    } else if (!lists_model(message, model)) {
+        message->models[message->n_models++] = model;
+    }
+}
+
+/* `ret->models` has room for MODELS_MAX. A drop may already have removed a model's namespaces, so
+ * the models that were dropped last count too. */
+static void list_models(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *ret) {
+    const struct oc_kv_namespace *ns;
+
+    ret->has_other_models = oc_kv_shared_on(shared_of(d));
+    for (size_t at = 0; (ns = next_namespace(d, &at)) != NULL;) {
+        if (ns->model != NULL) {
+            note_model(ret, ns->model);
+        } else if (!oc_kv_is_probe_namespace(&ns->name)) {
+            ret->has_other_models = true;
+        }
+    }
+    for (size_t i = 0; i < OC_ARRAY_LEN(d->dropped_models); i++) {
+        if (d->dropped_models[i] != 0 && ret->n_models < MODELS_MAX) {
+            ret->models[ret->n_models++] = d->dropped_models[i];
+        }
+    }
+}
+
+static bool may_have_model(const Orbitkv__V1__Epochs *message, const struct oc_kv_digest *model) {
+    return message->has_other_models || lists_model(message, oc_load64(model->bytes));
+}
+
 static void epochs_changed(void *dropper) {
     struct oc_kv_dropper *d = dropper;
-    const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
 
+    follow_models(d);
+    const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
     oc_kv_store_apply_epochs(store_of(d));
     oc_kv_shared_epochs_changed(shared_of(d));
     oc_list_each (it, &d->engines->sessions) {
@@ -83,17 +184,79 @@ static void epochs_changed(void *dropper) {
     wake_in(d, 0);
 }
 
+static void learn(struct oc_kv_dropper *d, const struct oc_kv_epochs *theirs) {
+    if (oc_kv_epochs_merge(oc_kv_store_edit_epochs(store_of(d)), theirs)) {
+        if (oc_kv_epochs_dropped(theirs, NULL, 0)) {
+            oc_log_limited(OC_LOG_INFO, "another manager has dropped a namespace");
+        }
+        epochs_changed(d);
+    }
+}
+
+/* ---- etcd ---- */
+
+/* Returns whether the record needs another look. */
+static bool write_record(struct oc_kv_dropper *d, uint64_t now_ns) {
+    const struct oc_kv_epochs *ours = oc_kv_store_epochs(store_of(d));
+    uint8_t value[OC_KV_DROP_RECORD_BYTES_MAX];
+
+    if (!oc_kv_drop_record_is_behind(&d->record, ours, now_ns)) {
+        d->write_ns = 0;
+        return d->record.state == OC_KV_DROPS_PARTIAL;
+    }
+    if (d->write_ns == 0) {
+        d->write_ns = now_ns + (RETRY_MS + oc_random_seed() % SPREAD_MS) * OC_NS_PER_MS;
+    }
+    if (now_ns >= d->write_ns) {
+        oc_kv_members_write_drops(
+            d->members, oc_span(value, oc_kv_drop_record_encode(&d->record, ours, now_ns, value)));
+        d->write_ns = d->drop_count > 0 ? now_ns + RETRY_MS * OC_NS_PER_MS : 0;
+    }
+    return true;
+}
+
+static void release_withheld(struct oc_kv_dropper *d) {
+    if (d->members != NULL && !d->record.was_complete) {
+        return;
+    }
+    shared_of(d)->withheld = false;
+    if (oc_kv_shared_informed(shared_of(d))) {
+        oc_kv_store_withhold_entries(store_of(d), false);
+    }
+}
+
+const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d) {
+    if (!oc_kv_store_withholds_entries(store_of(d)) && !shared_of(d)->withheld) {
+        return NULL;
+    }
+    if (d->members == NULL || d->record.was_complete) {
+        return "asking the shared tier for dropped namespaces";
+    }
+    if (d->record.state == OC_KV_DROPS_PARTIAL) {
+        return "etcd's record of dropped namespaces is new; giving the members time to restore it";
+    }
+    if (d->record.state == OC_KV_DROPS_FOREIGN) {
+        return "a newer release has written etcd's record of dropped namespaces; upgrade this one";
+    }
+    return "asking etcd for dropped namespaces";
+}
+
+const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d) {
+    if ((d->members == NULL || d->record.was_complete) &&
+        oc_mono_ns() > d->started_ns + DEADLINE_NS) {
+        return NULL;
+    }
+    return oc_kv_dropper_awaits(d);
+}
+
 /* ---- exchanges ---- */
 
 static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
     struct oc_kv_epochs theirs;
     int r = oc_kv_state_parse(oc_kv_field_span(message->state), &theirs);
 
-    if (r == 0 && oc_kv_epochs_merge(oc_kv_store_edit_epochs(store_of(d)), &theirs)) {
-        if (oc_kv_epochs_dropped(&theirs, NULL, 0)) {
-            oc_log_limited(OC_LOG_INFO, "another manager has dropped a namespace");
-        }
-        epochs_changed(d);
+    if (r == 0) {
+        learn(d, &theirs);
     }
     return r;
 }
@@ -104,13 +267,10 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
     struct oc_kv_dropper *d = &services->manager->dropper;
     Orbitkv__V1__Epochs reply = ORBITKV__V1__EPOCHS__INIT;
     uint8_t state[OC_KV_STATE_BYTES_MAX];
-    struct oc_kv_uuid requester;
+    uint64_t models[MODELS_MAX];
 
     if (d->stopped) {
         oc_kv_refuse(call, OC_E_UNAVAILABLE, "this manager is shutting down");
-    } else if (!oc_kv_uuid_parse(oc_kv_field_span(request->requester), &requester) ||
-               oc_kv_members_by_incarnation(d->members, &requester) == NULL) {
-        oc_kv_refuse(call, OC_E_PRECONDITION, "the requester is not a member");
     } else if (merge(d, request) != 0) {
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
@@ -120,6 +280,8 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
                         (request->has_shared_tier ||
                          !oc_kv_epochs_dropped(oc_kv_store_epochs(store_of(d)), NULL, 0) ||
                          oc_kv_shared_holds(shared_of(d), oc_kv_store_epochs_version(store_of(d))));
+        reply.models = models;
+        list_models(d, &reply);
         oc_kv_reply(call, &reply.base);
     }
 }
@@ -141,6 +303,13 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     p->call = NULL;
     d->call_count--;
     code = code != 0 ? code : merge(d, reply);
+    oc_list_each (it, &d->drops) {
+        struct oc_kv_drop *drop = OC_CONTAINER(it, struct oc_kv_drop, link);
+
+        if (code == 0 && drop->is_model && may_have_model(reply, drop->name)) {
+            drop->is_known = true;
+        }
+    }
     if (code == 0 && reply->durable) {
         p->confirmed = p->sent;
     } else if (code != 0 && code != OC_E_PRECONDITION) { /* else it has yet to see us register */
@@ -150,20 +319,9 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
     wake_in(d, 0);
 }
 
-/* As whom we may call the members, or NULL. After a crash they know this manager by its old
- * registration until that expires. */
-static const struct oc_kv_member *caller(const struct oc_kv_dropper *d) {
-    const struct oc_kv_member *self = d->members != NULL ? oc_kv_members_self(d->members) : NULL;
-
-    if (self != NULL && self->epoch == 0) {
-        return oc_kv_members_by_node(d->members, self->node_id);
-    }
-    return self != NULL && oc_kv_members_admits(d->members) ? self : NULL;
-}
-
-static void exchange(struct drop_peer *p, const struct oc_kv_member *self,
-                     const struct oc_kv_member *member) {
+static void exchange(struct drop_peer *p, const struct oc_kv_member *member) {
     struct oc_kv_dropper *d = p->dropper;
+    const struct oc_kv_member *self = oc_kv_members_self(d->members);
     Orbitkv__V1__Epochs request = ORBITKV__V1__EPOCHS__INIT;
     uint8_t state[OC_KV_STATE_BYTES_MAX];
 
@@ -221,29 +379,22 @@ static const struct oc_kv_member *next_member(const struct oc_kv_dropper *d, siz
     return NULL;
 }
 
-/* Returns whether a member has yet to confirm. */
-static bool send_epochs(struct oc_kv_dropper *d, const struct oc_kv_member *self, uint64_t now_ns) {
-    const struct oc_kv_store *store = store_of(d);
+/* Members that do not get this call find the drop in etcd. */
+static void send_epochs(struct oc_kv_dropper *d, uint64_t now_ns) {
+    uint64_t version = oc_kv_store_epochs_version(store_of(d)), wanted = 0;
     const struct oc_kv_member *member;
-    bool unconfirmed = false;
 
-    if (self == NULL || (oc_kv_epochs_get(oc_kv_store_epochs(store), NULL) == 0 &&
-                         !oc_kv_store_withholds_entries(store))) {
-        return false;
+    oc_list_each (it, &d->drops) {
+        wanted = oc_max(wanted, OC_CONTAINER(it, struct oc_kv_drop, link)->version);
     }
     for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
         struct drop_peer *p = peer_of(d, member);
 
-        if (p != NULL && p->confirmed < oc_kv_store_epochs_version(store) && p->call == NULL &&
-            d->call_count < CALLS_MAX &&
-            (p->sent < oc_kv_store_epochs_version(store) || now_ns >= p->retry_ns)) {
-            exchange(p, self, member);
-        }
-        if (p == NULL || p->confirmed < oc_kv_store_epochs_version(store)) {
-            unconfirmed = true;
+        if (p != NULL && p->confirmed < wanted && p->call == NULL && d->call_count < CALLS_MAX &&
+            (p->sent < version || now_ns >= p->retry_ns)) {
+            exchange(p, member);
         }
     }
-    return unconfirmed;
 }
 
 /* Returns whether every member has confirmed this version or has failed to. Lists in `names` as
@@ -262,6 +413,10 @@ static bool all_answered(struct oc_kv_dropper *d, uint64_t version, struct oc_bu
             (void)oc_buf_printf(names, " %s", member->node_id); /* the rest is left out */
         }
     }
+    for (size_t at = 0; d->members != NULL &&
+                        (member = oc_kv_members_next_incompatible(d->members, &at)) != NULL;) {
+        (void)oc_buf_printf(names, " %s (of another release)", member->node_id); /* likewise */
+    }
     return answered;
 }
 
@@ -279,6 +434,57 @@ static void advance(struct oc_kv_dropper *d, struct oc_kv_drop *drop) {
     OC_CHECK(oc_kv_epochs_raise(oc_kv_store_edit_epochs(store), drop->name, drop->epoch));
     epochs_changed(d);
     drop->version = oc_kv_store_epochs_version(store);
+    d->write_ns = oc_loop_now(d->timer.loop).mono_ns;
+}
+
+/* Without an SSD tier the file is only a precaution, for a manager that gets one again. */
+static int check_file(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, bool is_late,
+                      struct oc_error *err) {
+    struct oc_error why = {OC_E_DEADLINE, "the write has not finished"};
+    int r = oc_kv_drop_file_save(d->file, d->engines->background, oc_kv_store_epochs(store_of(d)),
+                                 oc_kv_store_epochs_version(store_of(d)), drop->version, &why);
+
+    if (r == 0 || (r == OC_AGAIN && !is_late)) {
+        return r;
+    }
+    if (d->engines->cache->ssd.path_count == 0) {
+        return 0;
+    }
+    return oc_error_set(err, OC_E_PRECONDITION,
+                        "dropped, but an SSD that is absent now could undo that: %.220s (set "
+                        "XDG_STATE_HOME to a writable directory)",
+                        why.msg);
+}
+
+static int check_etcd(const struct oc_kv_dropper *d, const struct oc_kv_drop *drop, uint64_t now_ns,
+                      struct oc_error *err) {
+    uint64_t predecessor_ns = oc_kv_members_predecessor_ns(d->members);
+    uint64_t departure_ns = oc_kv_members_departure_ns(d->members);
+    bool recorded = oc_kv_drop_record_has(&d->record, drop->name, drop->epoch);
+
+    if (predecessor_ns == 0 && !oc_kv_members_admits(d->members)) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "dropped on this manager, but it is not registered in etcd, so others "
+                            "may not know yet");
+    }
+    if (!recorded && now_ns < drop->deadline_ns) {
+        return OC_AGAIN;
+    }
+    if (!recorded) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "dropped on this manager, but not yet recorded in etcd");
+    }
+    if (predecessor_ns != 0) {
+        return oc_error_set(err, OC_E_PRECONDITION,
+                            "dropped and recorded in etcd, but this manager has restarted after a "
+                            "crash, and can confirm a drop only when its old lease has expired; "
+                            "repeat the drop in %" PRIu64 " s",
+                            (uint64_t)(oc_excess(predecessor_ns, now_ns) / OC_NS_PER_S + 2));
+    }
+    if (departure_ns != 0 && now_ns < oc_min(departure_ns, drop->deadline_ns) + DEPARTURE_NS) {
+        return OC_AGAIN;
+    }
+    return 0;
 }
 
 /* 0, OC_AGAIN, or what has not confirmed. */
@@ -287,23 +493,25 @@ static int check_drop(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, ui
     const char *lagging = oc_kv_shared_holds(shared_of(d), drop->version)
                               ? unrecorded(d, drop->version)
                               : "the shared tier";
-    bool isolated = d->members != NULL && !oc_kv_members_admits(d->members);
+    bool is_late = now_ns >= drop->deadline_ns;
+    int r =
+        d->members != NULL ? check_etcd(d, drop, now_ns, err) : check_file(d, drop, is_late, err);
     OC_CLEANUP(oc_buf_done) struct oc_buf names;
 
     oc_buf_init(&names, NAMES_MAX);
-    bool answered = all_answered(d, drop->version, &names);
-    if (now_ns < drop->deadline_ns && !(lagging == NULL && (answered || isolated) &&
-                                        oc_kv_store_swept_version(store_of(d)) >= drop->version)) {
+    if (!is_late && (lagging != NULL || oc_kv_store_swept_version(store_of(d)) < drop->version)) {
         return OC_AGAIN;
     }
-    if (isolated) {
-        return oc_error_set(err, OC_E_PRECONDITION,
-                            "dropped on this manager, but it is not registered in etcd, so others "
-                            "may not know yet");
+    if (r != 0) {
+        return r;
     }
     if (lagging != NULL) {
         return oc_error_set(err, OC_E_PRECONDITION,
                             "dropped on this manager, but not yet recorded in %s", lagging);
+    }
+    bool answered = all_answered(d, drop->version, &names);
+    if (!answered && !is_late) {
+        return OC_AGAIN;
     }
     if (answered && names.len == 0) {
         return 0;
@@ -321,7 +529,7 @@ static void end_drop(struct oc_kv_dropper *d, struct oc_kv_drop *drop, const str
         oc_log_limited(OC_LOG_WARN, "a drop is incomplete", OC_F_STR("reason", err->msg));
     }
     if (drop->fn != NULL) {
-        drop->fn(drop->arg, err);
+        drop->fn(drop->arg, err, drop->is_model && !drop->is_known);
     }
     free(drop);
 }
@@ -339,35 +547,44 @@ static void on_timer(struct oc_timer *timer) {
 
         /* A member had a higher epoch, from a clock that is ahead. Its blocks must go too. */
         if (r != OC_AGAIN && !drop->repeated &&
-            oc_kv_epochs_dropped(oc_kv_store_epochs(store), drop->name, drop->epoch)) {
+            oc_kv_epochs_dropped(oc_kv_store_epochs(store), drop->is_model ? NULL : drop->name,
+                                 drop->epoch)) {
             drop->repeated = true;
             advance(d, drop);
         } else if (r != OC_AGAIN) {
             end_drop(d, drop, r != 0 ? &err : NULL);
         }
     }
-    const struct oc_kv_member *self = caller(d);
-    bool unconfirmed = send_epochs(d, self, now_ns);
-    if (now_ns > d->withhold_until_ns || ((d->members == NULL || (self != NULL && !unconfirmed)) &&
-                                          oc_kv_shared_informed(shared_of(d)))) {
-        oc_kv_store_withhold_entries(store, false);
+    if (d->drop_count > 0 && d->members != NULL && oc_kv_members_admits(d->members)) {
+        send_epochs(d, now_ns);
     }
+    bool is_recording = write_record(d, now_ns);
+    release_withheld(d);
     if (sweeping) {
         wake_in(d, 0);
-    } else if (unconfirmed || oc_kv_store_withholds_entries(store) || d->drop_count > 0) {
+    } else if (is_recording || oc_kv_store_withholds_entries(store) || d->drop_count > 0) {
         wake_in(d, d->drop_count > 0 ? POLL_MS : RETRY_MS);
     }
 }
 
-int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
-                     void (*fn)(void *arg, const struct oc_error *err), void *arg,
-                     struct oc_kv_drop **ret, struct oc_error *err) {
-    /* A name that does not fit the table of epochs drops the blocks of every tenant. */
-    if (tenant != 0 && !oc_kv_epochs_admit(oc_kv_store_edit_epochs(store_of(d)), name,
-                                           tag_of(d, tenant), d->engines->tenants.others)) {
+/* A name that does not fit the table of epochs drops the blocks of every tenant. */
+static int admit(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
+                 struct oc_error *err) {
+    if (tenant != 0 && !oc_kv_epochs_admit(oc_kv_store_epochs(store_of(d)), name, tag_of(d, tenant),
+                                           d->engines->tenants.others)) {
         return oc_error_set(
             err, OC_E_EXHAUSTED,
             "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
+    }
+    return 0;
+}
+
+int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
+                     oc_kv_drop_fn fn, void *arg, struct oc_kv_drop **ret, struct oc_error *err) {
+    int r = admit(d, name, tenant, err);
+
+    if (r != 0) {
+        return r;
     }
     struct oc_kv_drop *drop =
         d->stopped || oc_kv_ration_room(&d->waiting, tenant) == 0 ? NULL : malloc(sizeof *drop);
@@ -396,6 +613,38 @@ int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, u
     return 0;
 }
 
+int oc_kv_drop_model(struct oc_kv_dropper *d, struct oc_span model, oc_kv_drop_fn fn, void *arg,
+                     struct oc_kv_drop **ret, struct oc_error *err) {
+    const struct oc_kv_digest name = name_of_model(model);
+    Orbitkv__V1__Epochs own = ORBITKV__V1__EPOCHS__INIT;
+    uint64_t models[MODELS_MAX];
+
+    own.models = models;
+    list_models(d, &own);
+    int r = oc_kv_drop_start(d, &name, 0, fn, arg, ret, err);
+    if (r == 0) {
+        (*ret)->is_model = true;
+        (*ret)->is_known = may_have_model(&own, &name);
+    }
+    return r;
+}
+
+int oc_kv_dropper_label(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
+                        struct oc_span model, uint8_t tenant, struct oc_error *err) {
+    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
+    const struct oc_kv_digest dropped = name_of_model(model);
+    uint64_t epoch = oc_kv_epochs_get(epochs, &dropped);
+
+    if (epoch <= oc_kv_epochs_get(epochs, name)) {
+        return 0;
+    }
+    int r = admit(d, name, tenant, err);
+    if (r == 0 && oc_kv_epochs_raise(epochs, name, epoch)) {
+        epochs_changed(d);
+    }
+    return r;
+}
+
 void oc_kv_drop_cancel(struct oc_kv_drop *drop) {
     drop->fn = NULL;
 }
@@ -403,11 +652,17 @@ void oc_kv_drop_cancel(struct oc_kv_drop *drop) {
 /* ---- life ---- */
 
 void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
-                        struct oc_kv_members *members, struct oc_kv_calls *calls) {
+                        struct oc_kv_members *members, struct oc_kv_calls *calls,
+                        struct oc_kv_drop_file *file) {
     *d = (struct oc_kv_dropper){.engines = engines,
                                 .members = members,
                                 .calls = calls,
-                                .withhold_until_ns = oc_mono_ns() + DEADLINE_NS};
+                                .file = file,
+                                .started_ns = oc_mono_ns()};
+    if (members != NULL) {
+        oc_kv_drop_record_init(&d->record, oc_kv_members_ttl_s(members));
+        shared_of(d)->withheld = oc_kv_shared_on(shared_of(d));
+    }
     oc_map_init(&d->by_incarnation, OC_KV_MEMBERS_MAX, oc_random_seed());
     oc_kv_ration_init(&d->waiting, DROPS_MAX, engines->tenants.others + 1);
     oc_list_init(&d->peers);
@@ -421,6 +676,12 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
 }
 
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
+    struct oc_span value;
+
+    bool is_current = oc_kv_members_drops(d->members, &value);
+    oc_kv_drop_record_observe(&d->record, value, is_current, oc_mono_ns());
+    learn(d, &d->record.epochs);
+    release_withheld(d);
     oc_list_each_safe (it, tmp, &d->peers) {
         struct drop_peer *p = OC_CONTAINER(it, struct drop_peer, link);
 

@@ -1,11 +1,12 @@
-/* Drops namespaces, here and on the other managers. A manager that knows of any drop sends its
- * epochs to each member until that member has confirmed the current ones, so a drop also reaches
- * those that join or return later. docs/how-to/kv/drop.md states the guarantees. It
- * belongs to the control loop. */
+/* Drops namespaces, here and on the other managers. A drop goes into etcd's record, or a standalone
+ * manager's file, and the members confirm it in calls. docs/how-to/kv/drop.md states the
+ * guarantees, and core/kv/drops/README.md the rules. It belongs to the control loop. */
 #ifndef OC_KV_MANAGER_DROP_H
 #define OC_KV_MANAGER_DROP_H
 
+#include "core/kv/drops/record.h"
 #include "kv/cluster/calls.h"
+#include "kv/manager/drop_file.h"
 #include "kv/manager/engines.h"
 
 struct oc_kv_drop;
@@ -19,27 +20,47 @@ struct oc_kv_dropper {
     size_t drop_count, call_count;
     struct oc_kv_ration waiting; /* the drops */
     struct oc_timer timer;
-    uint64_t withhold_until_ns;
+    struct oc_kv_drop_record record;
+    uint64_t write_ns; /* 0, or when the record that is behind will be written */
+    struct oc_kv_drop_file *file;
+    uint64_t dropped_models[4]; /* the last ones that had namespaces here, as in a reply */
+    uint64_t started_ns;
     bool stopped;
 };
 
-/* It withholds the blocks that were recovered from SSD until it has asked the members and the
- * shared tier. */
+/* It withholds the blocks on SSD and in the shared tier until it has read the drops. `file` is open
+ * if there are no `members`. */
 void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
-                        struct oc_kv_members *members, struct oc_kv_calls *calls);
+                        struct oc_kv_members *members, struct oc_kv_calls *calls,
+                        struct oc_kv_drop_file *file);
+/* Applies etcd's record, so it precedes whatever serves peers. */
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d);
 /* Ends the waiting drops with an error, and frees everything. */
 void oc_kv_dropper_stop(struct oc_kv_dropper *d);
+/* What it waits for before it serves the withheld blocks, or NULL. */
+const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d);
+/* The same as a reason not to be ready. A shared tier that is down counts only at first. */
+const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d);
 
 extern const struct oc_method oc_kv_drop_method;
 
-/* Drops a name, or with NULL all of them, on this manager before it returns. `fn` is called later:
- * with NULL if all members and disks have confirmed, or else with OC_E_PRECONDITION. If this fails,
- * nothing was dropped. The operator is tenant 0. `ret` may be NULL. */
+/* With `err` NULL, etcd, all members and their disks have confirmed. Otherwise its code is
+ * OC_E_PRECONDITION. `is_unknown`: it was of a model, of which no member can have blocks. */
+typedef void (*oc_kv_drop_fn)(void *arg, const struct oc_error *err, bool is_unknown);
+
+/* Drops a name, or with NULL all of them, on this manager before it returns. `fn` is called later.
+ * If this fails, nothing was dropped. The operator is tenant 0. `ret` may be NULL. */
 int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
-                     void (*fn)(void *arg, const struct oc_error *err), void *arg,
+                     oc_kv_drop_fn fn, void *arg, struct oc_kv_drop **ret, struct oc_error *err);
+/* The same for an operator's drop of every namespace that has this label, or gets it later. `ret`
+ * is required. */
+int oc_kv_drop_model(struct oc_kv_dropper *d, struct oc_span model, oc_kv_drop_fn fn, void *arg,
                      struct oc_kv_drop **ret, struct oc_error *err);
 /* `fn` is not called. The drop goes on. */
 void oc_kv_drop_cancel(struct oc_kv_drop *drop);
+/* Call it before a namespace is opened with this label: it applies the model's last drop. If it
+ * fails, the namespace must not be used. */
+int oc_kv_dropper_label(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
+                        struct oc_span model, uint8_t tenant, struct oc_error *err);
 
 #endif

@@ -132,12 +132,13 @@ static void on_members_changed(void *arg) {
     struct oc_kv_manager *m = arg;
 
     if (m->transfer.catalog != NULL) {
+        oc_kv_dropper_members_changed(&m->dropper);
         oc_kv_calls_members_changed(m->transfer.calls);
         oc_kv_catalog_members_changed(m->transfer.catalog);
         oc_kv_peers_survey(&m->fetcher.peers);
         oc_kv_pooler_members_changed(&m->pooler);
         oc_kv_notifier_wake(&m->notifier);
-        oc_kv_dropper_members_changed(&m->dropper);
+        oc_kv_census_members_changed(&m->census);
         (void)oc_timer_start(&m->absent_timer, ABSENT_MS, 0); /* it only logs */
     }
 }
@@ -172,7 +173,7 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     memcpy(m->methods + count, oc_kv_census_methods, sizeof oc_kv_census_methods);
     count += OC_KV_CENSUS_METHODS;
     memcpy(m->methods + count, oc_kv_source_methods, sizeof oc_kv_source_methods);
-    const struct oc_rpc_config rpc = {.tls = m->tcp.server_tls,
+    const struct oc_rpc_config rpc = {.tls = m->security.calls_server,
                                       .recheck_clients = m->tcp.server_tls != NULL,
                                       .methods = m->methods,
                                       .method_count = count + OC_KV_SOURCE_METHODS};
@@ -206,6 +207,7 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
     t->limits = m->cfg.peer_limits;
     oc_timer_init(&m->absent_timer, m->loop, report_absent_hosts);
     members->endpoint = m->endpoint;
+    members->key = m->security.key.text;
     members->http_port = m->http.number;
     members->etcd_access = &m->security.etcd;
     members->changed = on_members_changed;
@@ -239,9 +241,10 @@ static int join_cluster(struct oc_kv_manager *m, struct oc_error *err) {
                                           .pooler = &m->pooler,
                                           .notifier = &m->notifier,
                                           .hints = &m->cache.hints,
-                                          .manager = m};
-    m->services.certified = m->tcp.server_tls != NULL ? t->members : NULL;
-    oc_kv_calls_secure(t->calls, m->tcp.client_tls);
+                                          .manager = m,
+                                          .members = t->members,
+                                          .certified = m->tcp.server_tls != NULL};
+    oc_kv_calls_secure(t->calls, m->security.calls_client, m->services.certified);
     oc_kv_notifier_start(&m->notifier, &m->cache.hints, &m->fetcher, &m->engines.tenants);
     oc_kv_census_taker_join(&m->census, members->node_id, t->members, t->calls);
     oc_kv_cache_add_peers(&m->cache, &m->fetcher);
@@ -280,7 +283,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     oc_kv_upkeep_start(&m->upkeep, m->cache.store, m->loop);
     oc_kv_evictions_start(&m->evictions, &m->cache);
     oc_kv_dropper_init(&m->dropper, &m->engines, r == 0 ? m->transfer.members : NULL,
-                       m->transfer.calls);
+                       m->transfer.calls, &m->drop_file);
     return r;
 }
 
@@ -290,6 +293,7 @@ static void control_done(void *arg, unsigned index) {
     (void)index; /* there is one */
     oc_kv_engines_done(&m->engines);
     oc_kv_events_stop(&m->events);
+    oc_kv_census_taker_done(&m->census);
     port_done(&m->http);
     port_done(&m->peer);
     if (m->transfer.catalog != NULL) {
@@ -360,6 +364,11 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
         oc_kv_manager_metrics_new(c, &c->metrics) != 0 ||
         oc_kv_transfer_metrics_new(&m->transfer.metrics) != 0) {
         return no_memory(err);
+    }
+    if (m->cfg.members.etcd_endpoint_count == 0 &&
+        (r = oc_kv_drop_file_open(&m->drop_file, m->cfg.socket_path,
+                                  oc_kv_store_edit_epochs(c->store), err)) != 0) {
+        return r;
     }
     m->cfg.shared.lanes = clamp(cpus / 2, 1, OC_KV_SHARED_LANES_MAX);
     if ((r = oc_kv_ssd_open(&c->ssd, &m->cfg.ssd, c->store, m->pool.base, err)) != 0 ||
@@ -476,7 +485,7 @@ static int use_certificates(void *arg, struct oc_error *err) {
 
     (void)err; /* cannot fail */
     if (m->tcp.client_tls != NULL) {
-        oc_kv_calls_secure(m->transfer.calls, m->tcp.client_tls);
+        oc_kv_calls_secure(m->transfer.calls, m->tcp.client_tls, true);
         atomic_fetch_add(&m->tcp.reloads, 1);
     }
     return 0;

@@ -77,6 +77,7 @@ struct oc_kv_manager {
     struct oc_kv_census_taker census;
     struct oc_kv_engines engines;
     struct oc_kv_dropper dropper;
+    struct oc_kv_drop_file drop_file;
     struct oc_kv_events events;
     struct oc_kv_port http, peer;
     struct oc_kv_questions questions;

@@ -50,8 +50,8 @@ static void on_reply(void *arg, int code, const ProtobufCMessage *message) {
 
     c->call = NULL;
     oc_kv_notifier_wake(n);
-    if (peer == NULL || code == OC_E_UNIMPLEMENTED) {
-        return; /* it has left or is older, and is not called again */
+    if (peer == NULL) {
+        return; /* it has left, and is not called again */
     }
     if (code != 0) {
         peer->notify_ns = now_of(n) + RETRY_NS;

@@ -42,6 +42,17 @@ size_t oc_kv_probe_namespaces(struct oc_kv_digest ret[static 2]) {
     return r == 0 ? 2 : 1;
 }
 
+bool oc_kv_is_probe_namespace(const struct oc_kv_digest *name) {
+    struct oc_kv_digest probes[2];
+
+    for (size_t i = oc_kv_probe_namespaces(probes); i-- > 0;) {
+        if (memcmp(&probes[i], name, sizeof *name) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 static int open_namespace(struct oc_kv_store *store, struct oc_kv_namespace **ret) {
     return oc_kv_namespace_ref(store, &probe_namespace, &(const uint64_t){BLOCK_BYTES}, 1, ret,
                                NULL);
@@ -155,8 +166,7 @@ static void attempt(struct oc_timer *timer) {
 
 static bool is_from_another(const struct oc_kv_probe *p,
                             const Orbitkv__V1__StoreProbeReply *reply) {
-    return reply->incarnation.len > 0 &&
-           !oc_span_equal(oc_kv_field_span(reply->incarnation), oc_span(&p->peer, sizeof p->peer));
+    return !oc_span_equal(oc_kv_field_span(reply->incarnation), oc_span(&p->peer, sizeof p->peer));
 }
 
 static void on_stored(void *arg, int code, const ProtobufCMessage *reply) {
@@ -187,6 +197,8 @@ int oc_kv_probe_start(struct oc_kv_manager *m, const struct oc_kv_member *peer, 
     p->fn = fn;
     p->arg = arg;
     p->name = rq.name = oc_random_seed();
+    rq.requester =
+        oc_kv_field(&oc_kv_members_self(m->transfer.members)->incarnation, sizeof p->peer);
     oc_kv_remote_init(&p->remote, &m->fetcher, advance);
     oc_timer_init(&p->retry, m->loop, attempt);
     int r = oc_kv_call_start(m->transfer.calls, peer, PATH, &rq.base,

@@ -19,5 +19,6 @@ void oc_kv_probe_cancel(struct oc_kv_probe *p);
 size_t oc_kv_probe_namespaces(struct oc_kv_digest ret[static 2]);
 
 extern const struct oc_method oc_kv_probe_method;
+bool oc_kv_is_probe_namespace(const struct oc_kv_digest *name);
 
 #endif

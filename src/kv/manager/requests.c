@@ -424,7 +424,8 @@ static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
 }
 
-static void on_dropped(void *waiter, const struct oc_error *err) {
+static void on_dropped(void *waiter, const struct oc_error *err, bool is_unknown) {
+    (void)is_unknown; /* only a model can be */
     on_done(waiter, (struct oc_kv_result){.error = err});
 }
 
@@ -439,7 +440,7 @@ static void drop(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     struct oc_kv_waiter *w = &occupy(s, &rq->header)->waiter;
     if (oc_kv_drop_start(dropper, &handle->ns->name, s->tenant, on_dropped, w, NULL, &err) != 0) {
-        on_dropped(w, &err);
+        on_dropped(w, &err, false);
     }
 }
 

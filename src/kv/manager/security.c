@@ -38,10 +38,11 @@ static uint64_t unix_now_s(void) {
 }
 
 static struct oc_tls_stats stats_of(const struct oc_kv_security *s, unsigned use) {
+    struct oc_tls *tls = use == OC_KV_TLS_PEER_SERVER ? s->calls_server : s->tls[use];
     struct oc_tls_stats stats = {0};
 
-    if (s->tls[use] != NULL) {
-        oc_tls_stats(s->tls[use], &stats);
+    if (tls != NULL) {
+        oc_tls_stats(tls, &stats);
     }
     return stats;
 }
@@ -122,6 +123,18 @@ static void warn(const struct oc_kv_security *s) {
     }
 }
 
+static int secure_calls(struct oc_kv_security *s, struct oc_error *err) {
+    int r = oc_tls_new_pinned(&s->calls_server, &s->calls_client, &s->key, err);
+
+    if (r == 0 && s->tls[OC_KV_TLS_PEER_SERVER] != NULL) {
+        oc_tls_unref(s->calls_server);
+        oc_tls_unref(s->calls_client);
+        s->calls_server = oc_tls_ref(s->tls[OC_KV_TLS_PEER_SERVER]);
+        s->calls_client = oc_tls_ref(s->tls[OC_KV_TLS_PEER_CLIENT]);
+    }
+    return r;
+}
+
 int oc_kv_security_open(struct oc_kv_security *s, const struct oc_kv_security_config *cfg,
                         struct oc_error *err) {
     const struct oc_tls_config tls[] = {
@@ -142,6 +155,9 @@ int oc_kv_security_open(struct oc_kv_security *s, const struct oc_kv_security_co
                 r = oc_tls_new(&tls[use], &s->tls[use], err);
             }
         }
+    }
+    if (r == 0 && given(cfg->node_id)) {
+        r = secure_calls(s, err);
     }
     if (r == 0 && given(cfg->http_token_file)) {
         r = oc_auth_new(cfg->http_token_file, &s->tokens, err);
@@ -278,6 +294,8 @@ void oc_kv_security_close(struct oc_kv_security *s) {
     for (unsigned use = 0; use < OC_KV_TLS_USES; use++) {
         oc_tls_unref(s->tls[use]);
     }
+    oc_tls_unref(s->calls_server);
+    oc_tls_unref(s->calls_client);
     oc_tls_watch_done(&s->tls_files);
     oc_tls_watch_done(&s->shared_files);
     oc_auth_free(s->tokens);

@@ -29,8 +29,11 @@ enum oc_kv_tls_use {
 struct oc_kv_security {
     struct oc_kv_security_config cfg;
     struct oc_tls *tls[OC_KV_TLS_USES]; /* NULL: plain */
-    struct oc_auth *tokens;             /* NULL: HTTP needs none */
-    struct oc_auth *event_tokens;       /* NULL: nor do subscribers to events */
+    /* Of the calls between managers: the peer certificate's, or else with a key made at startup. */
+    struct oc_tls *calls_server, *calls_client;
+    struct oc_tls_digest key;
+    struct oc_auth *tokens;       /* NULL: HTTP needs none */
+    struct oc_auth *event_tokens; /* NULL: nor do subscribers to events */
     struct oc_etcd_access etcd;
     char
         password[OC_ETCD_PASSWORD_MAX + 1]; /* as last read; the control loop copies it to `etcd` */

@@ -121,8 +121,7 @@ static bool has_first(const struct staged *s) {
 static void pass_on(struct staged *s) {
     struct oc_call *call = take_call(s);
 
-    if (call != NULL && s->waiter.miss == OC_KV_MISS_POOL_FULL && s->rq->wait_ms > 0 &&
-        !has_first(s)) {
+    if (call != NULL && s->waiter.miss == OC_KV_MISS_POOL_FULL && !has_first(s)) {
         oc_kv_source_defer(call, s->manager->source.progress); /* until something is unpinned */
     } else if (call != NULL) {
         oc_kv_source_authorize(call, oc_span(s->message, s->len));
@@ -204,7 +203,7 @@ static bool needs_ssd(struct staged *s) {
         (s->ns = oc_kv_namespace_find(store, (const void *)rq->namespace_digest.data)) == NULL ||
         !oc_kv_members_admits(members) ||
         !oc_kv_uuid_parse(oc_kv_field_span(rq->requester), &requester) ||
-        oc_kv_members_by_incarnation(members, &requester) == NULL ||
+        !oc_kv_caller_is(s->call, oc_kv_members_by_incarnation(members, &requester)) ||
         !oc_kv_keys_parse(oc_kv_field_span(rq->hash_lengths), oc_kv_field_span(rq->hashes),
                           &s->keys) ||
         s->keys.count > OC_TICKET_KEYS) {
@@ -227,7 +226,7 @@ static void enqueue(struct oc_kv_stage_queue *q, struct staged *s) {
     q->count++;
 }
 
-/* Every request of a restore names its last block here, unless the requester is too old. */
+/* Every request of a restore names its last block here. */
 static uint64_t series_of(const Orbitkv__V1__AuthorizeTransferRequest *rq) {
     return rq->last_hash.len > 0 ? oc_hash_key(oc_kv_field_span(rq->last_hash)) : 0;
 }
@@ -248,8 +247,7 @@ static void on_request(struct oc_call *call, struct oc_span message) {
     if (s->rq == NULL || !needs_ssd(s)) {
         oc_kv_source_authorize(call, message);
     } else if (m->stage.count == STAGED_MAX ||
-               (s->rq->wait_ms > 0 &&
-                oc_timer_start(&s->timer, oc_kv_source_wait_ms(&m->source, s->rq), 0) != 0)) {
+               oc_timer_start(&s->timer, oc_kv_source_wait_ms(&m->source, s->rq), 0) != 0) {
         oc_kv_refuse(call, OC_E_EXHAUSTED, "too many requests wait for the SSD");
     } else {
         oc_kv_source_expect(&m->source, s->rq);

@@ -144,7 +144,7 @@ void oc_kv_drain_start(struct oc_kv_pooler *p, uint64_t timeout_ms, void (*stopp
             d->etcd_deadline_ns = oc_kv_pooler_now(p) + STOP_ETCD_NS;
         }
     }
-    d->moved_bytes = d->duplicate_bytes = d->refused_bytes = 0;
+    d->moved_bytes = d->duplicate_bytes = d->refused_bytes = d->refused_blocks = 0;
     d->search = (struct oc_kv_drain_search){.patience_ns =
                                                 p->transfer->limits.progress_ms / 2 * OC_NS_PER_MS,
                                             .bid_ns = oc_kv_pooler_now(p),

@@ -34,7 +34,7 @@ struct oc_kv_drain {
     enum oc_kv_drain_state state;
     enum oc_kv_pass pass;
     enum oc_kv_drain_state result; /* if this pass moves all that it may */
-    uint64_t moved_bytes, duplicate_bytes, refused_bytes;
+    uint64_t moved_bytes, duplicate_bytes, refused_bytes, refused_blocks;
     uint64_t deadline_ns, last_pass_ms; /* the first is of this pass */
     uint64_t etcd_deadline_ns;          /* until then it pauses while etcd is away */
     struct oc_kv_drain_search search;

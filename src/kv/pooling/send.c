@@ -145,8 +145,7 @@ static void note_bid(struct oc_kv_pooler *p, const struct oc_kv_uuid *peer,
                             reply->coldest,
                             continues_chain(p) && oc_kv_uuid_equal(peer, &p->chain_peer)};
 
-    /* An older manager does not say, and may have room. */
-    e->coldest = bid.coldest == 0 ? UINT32_MAX : (uint32_t)oc_max(e->coldest, bid.coldest);
+    e->coldest = (uint32_t)oc_max(e->coldest, bid.coldest);
     if (reply->busy && bid.coldness == UINT32_MAX) {
         e->has_busy_room = true;
     }
@@ -425,9 +424,9 @@ static void recall_handoff(struct oc_kv_pooler *p) {
     }
 }
 
-/* Whether a peer is reading from us. An overdue hold may never end. */
+/* Whether a peer is reading from us. */
 static bool serves_peers(const struct oc_kv_pooler *p) {
-    return p->source->windows.hold_count > p->source->windows.overdue_count;
+    return p->source->windows.hold_count > 0;
 }
 
 /* If urgent work needs the next job, the blocks are written here. */
@@ -476,6 +475,7 @@ static void after_asking(struct oc_kv_pooler *p) {
     uint64_t promised_bytes = oc_kv_offer_remove_promised(&p->offer);
     p->drain.duplicate_bytes += is_draining(p) ? promised_bytes : 0;
     if (e->purpose == OC_KV_JOB_MOVE && e->bid.accepted_bytes == 0) {
+        p->drain.refused_blocks += p->offer.count;
         p->drain.refused_bytes += p->offer.count * p->offer.ns->block_bytes;
         p->offer.count = 0; /* they stay surplus, so that the drain gets past them */
     }

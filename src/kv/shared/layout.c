@@ -89,7 +89,7 @@ bool oc_kv_shared_open_namespace(struct oc_kv_shared *s, const struct oc_kv_dige
         }
         count++;
     }
-    if (!oc_kv_shared_usable(s) || count == READS_MAX || (r = calloc(1, sizeof *r)) == NULL) {
+    if (!oc_kv_shared_readable(s) || count == READS_MAX || (r = calloc(1, sizeof *r)) == NULL) {
         w->miss = oc_kv_shared_on(s) ? OC_KV_MISS_UNREACHABLE : OC_KV_MISS_NOT_FOUND;
         return false;
     }

@@ -66,6 +66,10 @@ static inline bool oc_kv_shared_usable(const struct oc_kv_shared *s) {
     return s->link != NULL && oc_kv_root_usable(&s->root, oc_loop_now(s->loop).mono_ns);
 }
 
+static inline bool oc_kv_shared_readable(const struct oc_kv_shared *s) {
+    return !s->withheld && oc_kv_shared_usable(s);
+}
+
 /* ---- layout.c ---- */
 
 /* Does nothing if it was put lately. The tier must have a link. */

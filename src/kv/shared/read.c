@@ -82,7 +82,7 @@ static void send_lookups(struct oc_kv_shared *s) {
         struct lookup *l = OC_CONTAINER(oc_list_pop_front(&s->lookups), struct lookup, link);
 
         s->waiting_keys -= l->survey.roster.count;
-        if (oc_list_empty(&l->locate->waiters) || !oc_kv_shared_usable(s)) {
+        if (oc_list_empty(&l->locate->waiters) || !oc_kv_shared_readable(s)) {
             lookup_end(l, OC_KV_MISS_UNREACHABLE);
         } else {
             s->lookups_sent++;
@@ -139,7 +139,7 @@ bool oc_kv_shared_locate(struct oc_kv_tier *tier, const struct oc_kv_sought *lis
     struct oc_kv_shared *s = shared_of(tier);
 
     w->miss = OC_KV_MISS_UNREACHABLE;
-    struct locate *locate = oc_kv_shared_usable(s) ? malloc(sizeof *locate) : NULL;
+    struct locate *locate = oc_kv_shared_readable(s) ? malloc(sizeof *locate) : NULL;
     if (locate == NULL) {
         return false;
     }
@@ -216,7 +216,7 @@ static void wake_starved(struct oc_kv_shared *s) {
 
     oc_list_insert_before(&s->starved, &due);
     oc_list_remove(&s->starved);
-    while (!oc_list_empty(&due) && (has_free_fetch(s) || !oc_kv_shared_usable(s))) {
+    while (!oc_list_empty(&due) && (has_free_fetch(s) || !oc_kv_shared_readable(s))) {
         struct oc_kv_tier_waiter *w =
             OC_CONTAINER(oc_list_pop_front(&due), struct oc_kv_tier_waiter, link);
 
@@ -438,7 +438,7 @@ bool oc_kv_shared_read(struct oc_kv_tier *tier, struct oc_kv_namespace *ns, stru
     if (oc_kv_is_failure(w->miss)) {
         return false;
     }
-    if (!oc_kv_shared_usable(s)) {
+    if (!oc_kv_shared_readable(s)) {
         w->miss = OC_KV_MISS_UNREACHABLE;
         return false;
     }

@@ -52,6 +52,7 @@ struct oc_kv_shared {
     /* shared.c */
     struct oc_kv_root root;
     bool polling, settled; /* settled: the first attempt to read the root has ended */
+    bool withheld;         /* its owner does not know the cluster's drops yet, so nothing is read */
     unsigned puts;         /* of the root, in a row */
     uint64_t poll_ns;
     bool outage;                             /* it has been logged */

@@ -112,7 +112,7 @@ static void send_close(struct oc_kv_fetch *f) {
         return;
     }
     fill_ticket(f, &ticket);
-    rq.version = oc_kv_member_version(to);
+    rq.version = OC_KV_PEER_VERSION;
     rq.features = OC_KV_PEER_FEATURES;
     rq.ticket = &ticket;
     int r =
@@ -476,7 +476,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     f->ticket.window = f->read.window = f->source->window;
     f->read.source = f->owner.incarnation;
     f->read.node_id = f->owner.node_id;
-    f->read.stripes = f->source->tcp_stripes ? f->plan.stripes : 1;
+    f->read.stripes = f->plan.stripes;
     f->read.source_ack_ms = f->source->tcp_ack_ms;
     f->transport = oc_book_transport(f->source, now_ns(f));
     oc_kv_addr_at_port(f->owner.endpoint,
@@ -484,7 +484,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
                                                         : f->source->transport_port,
                        f->read.addr);
     fill_ticket(f, &ticket);
-    rq.version = oc_kv_member_version(&f->owner);
+    rq.version = OC_KV_PEER_VERSION;
     rq.features = OC_KV_PEER_FEATURES;
     rq.source = oc_kv_field(&f->owner.incarnation, sizeof(struct oc_kv_uuid));
     rq.requester =
@@ -496,7 +496,7 @@ static enum oc_kv_miss authorize(struct oc_kv_fetch *f) {
     rq.last_hash = oc_kv_field(f->plan.last.p, f->plan.last.len);
     rq.n_sequences = f->plan.keys.count;
     rq.sequences = f->plan.sequences;
-    rq.accepts_referral = rq.version >= OC_KV_REFERRAL_VERSION && !f->plan.insists;
+    rq.accepts_referral = !f->plan.insists;
     rq.transport = (Orbitkv__V1__Transport)f->transport;
     rq.wait_ms = (uint32_t)(t->limits.retry_ms < t->limits.progress_ms ? t->limits.retry_ms
                                                                        : t->limits.progress_ms) /
@@ -519,7 +519,6 @@ static void choose_transport(const struct oc_kv_fetch *f,
     struct oc_book_source *source = f->source;
 
     source->port = (uint16_t)reply->tcp_port;
-    source->tcp_stripes = reply->tcp_stripes;
     source->tcp_ack_ms = reply->tcp_ack_ms;
     source->transport_port = 0;
     for (unsigned i = OC_TRANSPORT_COUNT; source->transport_port == 0 && i-- > 0;) {
@@ -570,7 +569,7 @@ static enum oc_kv_miss open_window(struct oc_kv_fetch *f) {
     const struct oc_kv_transfer *t = transfer_of(f);
     Orbitkv__V1__OpenTransferWindowRequest rq = ORBITKV__V1__OPEN_TRANSFER_WINDOW_REQUEST__INIT;
 
-    rq.version = oc_kv_member_version(&f->owner);
+    rq.version = OC_KV_PEER_VERSION;
     rq.features = OC_KV_PEER_FEATURES;
     rq.source = oc_kv_field(&f->owner.incarnation, sizeof(struct oc_kv_uuid));
     rq.requester =

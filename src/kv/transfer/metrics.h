@@ -67,13 +67,11 @@ enum oc_kv_rejection { OC_KV_REJECTED_BYTES, OC_KV_REJECTED_SESSIONS };
     X(COUNTER, RETURNS, "orbitkv_transfer_returns_total",                                          \
       "Grants to requesters that returned after a failed referral.")                               \
     X(COUNTER, RELEASES, "orbitkv_transfer_releases_total", "Granted transfers that have ended.")  \
-    X(GAUGE, OVERDUE_HOLDS, "orbitkv_transfer_lock_overdue",                                       \
-      "Mooncake and shared-memory grants that have timed out and stay pinned.")                    \
     X(COUNTER, WINDOWS, "orbitkv_transfer_windows_opened_total", "Windows issued to peers.")       \
     X(GAUGE, HELD_BYTES, "orbitkv_transfer_reserved_bytes", "Bytes pinned for peers.")             \
     X(GAUGE, HOLDS, "orbitkv_transfer_lock_active", "Transfers that peers have been granted.")     \
     X(COUNTER, EXPIRED, "orbitkv_transfer_lock_timeouts_total",                                    \
-      "Grants that were revoked or became overdue.")                                               \
+      "Grants that were revoked after a timeout.  ")                                               \
     X(COUNTER, REJECTIONS, "orbitkv_transfer_lock_rejections_total",                               \
       "Authorizations refused by a budget.", .labels = {&by_rejection})                            \
     X(COUNTER, MOVED_IN_BYTES, "orbitkv_pooling_received_bytes_total",                             \

@@ -25,7 +25,7 @@ struct oc_kv_peer {
     uint64_t notify_ns; /* no call begins before this time */
 
     /* These belong to kv/pooling. */
-    bool unpooled; /* it is older, or has pooling off */
+    bool unpooled; /* it has pooling off */
     struct oc_kv_failed_offers failed_offers;
     unsigned revocations; /* the attempts that are left to tell it of one */
     uint64_t revoke_ns;   /* the next of them is not before this time */

@@ -14,8 +14,6 @@
 
 #define SWEEP_MS      500u
 #define REQUEST_BYTES (128u << 10)
-/* A requester that does not know deferrals gives up after 200 ms. */
-#define SHORT_WAIT_MS 100u
 
 struct grant {
     struct oc_hold hold;
@@ -47,7 +45,6 @@ enum turn {
 static void update_gauges(const struct oc_kv_source *s) {
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_HOLDS, s->windows.hold_count);
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_HELD_BYTES, s->windows.held_bytes);
-    oc_kv_gauge(s->transfer->metrics, OC_KV_T_OVERDUE_HOLDS, s->windows.overdue_count);
     oc_kv_gauge(s->transfer->metrics, OC_KV_T_GRANT_QUEUE, s->queue.count);
 }
 
@@ -101,24 +98,16 @@ static void sweep(struct oc_timer *timer) {
     oc_list_each_safe (it, tmp, &s->windows.holds) {
         struct grant *g = OC_CONTAINER(it, struct grant, hold.link);
         uint64_t active_ns = atomic_load(&g->export.active_ns);
-        enum oc_hold_verdict verdict =
-            oc_windows_judge(&s->windows, &g->hold, now_ns, active_ns, s->transfer->timeout_ns);
 
         if (active_ns + SWEEP_MS * OC_NS_PER_MS > now_ns) {
             s->progress++;
         }
-        if (verdict != OC_HOLD_KEEP) {
+        if (oc_windows_expired(&s->windows, &g->hold, now_ns, active_ns, s->transfer->timeout_ns)) {
             oc_kv_count(s->transfer->metrics, OC_KV_T_EXPIRED, 0, 1);
-        }
-        if (verdict == OC_HOLD_REVOKE) {
             oc_log_limited(OC_LOG_WARN, "revoked a transfer that its requester did not finish",
-                           OC_F_U64("bytes", g->hold.bytes));
-            end_grant(s, &g->hold, true);
-        } else if (verdict == OC_HOLD_OVERDUE) {
-            oc_log_limited(OC_LOG_WARN, "a transfer is overdue; its blocks stay pinned",
                            OC_F_STR("transport", oc_kv_transport_name(g->hold.transport)),
                            OC_F_U64("bytes", g->hold.bytes));
-            update_gauges(s);
+            end_grant(s, &g->hold, true);
         }
     }
     if (s->windows.hold_count == 0) {
@@ -135,7 +124,7 @@ static bool admit(struct oc_call *call, const struct oc_kv_source *s, uint32_t v
     const struct oc_kv_members *members = s->transfer->members;
     struct oc_kv_uuid source;
 
-    if (!oc_kv_version_spoken(version)) {
+    if (version != OC_KV_PEER_VERSION) {
         oc_kv_refuse(call, OC_E_UNIMPLEMENTED, "unsupported peer protocol version");
     } else if (!oc_kv_uuid_parse(oc_kv_field_span(source_field), &source) ||
                !oc_kv_uuid_parse(oc_kv_field_span(requester_field), ret_requester)) {
@@ -149,6 +138,10 @@ static bool admit(struct oc_call *call, const struct oc_kv_source *s, uint32_t v
         return true;
     }
     return false;
+}
+
+static const char *tls_name(const struct oc_kv_source *s, const struct oc_kv_member *member) {
+    return oc_kv_member_tls_name(member, s->transfer->tcp->server_tls != NULL);
 }
 
 static void open_window(struct oc_call *call, const struct oc_kv_services *services,
@@ -165,7 +158,7 @@ static void open_window(struct oc_call *call, const struct oc_kv_services *servi
         return;
     }
     oc_windows_bind(&s->windows, &window,
-                    oc_kv_members_by_incarnation(s->transfer->members, &requester)->node_id);
+                    tls_name(s, oc_kv_members_by_incarnation(s->transfer->members, &requester)));
     Orbitkv__V1__OpenTransferWindowReply reply = ORBITKV__V1__OPEN_TRANSFER_WINDOW_REPLY__INIT;
     reply.window = oc_kv_field(&window, sizeof window);
     /* TCP is always offered, and the others until one matches. */
@@ -199,8 +192,7 @@ static size_t find_copies(const struct oc_kv_store *store,
     size_t sealed = ns == NULL ? 0 : oc_kv_store_prefix(store, ns, keys, blocks), count = 0;
 
     while (count < sealed &&
-           (blocks[count]->sequence == rq->sequences[count] ||
-            (rq->sequences[count] == 0 && rq->version >= OC_KV_REFERRAL_VERSION))) {
+           (blocks[count]->sequence == rq->sequences[count] || rq->sequences[count] == 0)) {
         count++;
     }
     return count;
@@ -223,7 +215,7 @@ static void grant(struct oc_call *call, struct oc_kv_source *s, const struct oc_
     if (g != NULL) {
         g->store = s->transfer->store;
         g->export.token = oc_kv_random_uuid();
-        memcpy(g->export.reader, oc_windows_node(&s->windows, &ticket->window),
+        memcpy(g->export.reader, oc_windows_reader(&s->windows, &ticket->window),
                sizeof g->export.reader);
         g->export.released = grant_free;
         g->export.count = count;
@@ -321,12 +313,11 @@ static size_t count_allowed(const struct oc_kv_source *s,
     return count;
 }
 
-static void refuse_budget(struct oc_call *call, struct oc_kv_source *s,
-                          const Orbitkv__V1__AuthorizeTransferRequest *rq, uint64_t block_bytes) {
+static void refuse_budget(struct oc_call *call, struct oc_kv_source *s, uint64_t block_bytes) {
     oc_kv_count(
         s->transfer->metrics, OC_KV_T_REJECTIONS,
         s->windows.hold_count == OC_HOLDS_MAX ? OC_KV_REJECTED_SESSIONS : OC_KV_REJECTED_BYTES, 1);
-    if (rq->wait_ms > 0 && block_bytes > s->windows.budget_bytes) {
+    if (block_bytes > s->windows.budget_bytes) {
         oc_kv_refuse(call, OC_E_RANGE, "one block is larger than the transfer budget");
     } else {
         oc_kv_refuse(call, OC_E_EXHAUSTED, "the transfer budget is full");
@@ -338,13 +329,11 @@ static void note_readers(struct oc_kv_source *s, const Orbitkv__V1__AuthorizeTra
                          size_t count) {
     uint64_t now_ns = oc_loop_now(s->transfer->loop).mono_ns;
 
-    if (rq->version >= OC_KV_REFERRAL_VERSION) { /* an older reader could not serve a referral */
-        if (!rq->accepts_referral) {
-            oc_kv_count(s->transfer->metrics, OC_KV_T_RETURNS, 0, 1);
-        }
-        for (size_t i = 0; i < count; i++) {
-            oc_spread_granted(&s->spread, blocks[i]->sequence, requester, now_ns);
-        }
+    if (!rq->accepts_referral) {
+        oc_kv_count(s->transfer->metrics, OC_KV_T_RETURNS, 0, 1);
+    }
+    for (size_t i = 0; i < count; i++) {
+        oc_spread_granted(&s->spread, blocks[i]->sequence, requester, now_ns);
     }
 }
 
@@ -420,7 +409,7 @@ static void attempt(struct oc_call *call, const struct oc_kv_services *services,
     }
     uint64_t room =
         waits || turn == PASSED ? 0 : oc_grant_queue_allowance(&s->queue, &s->windows, bytes);
-    if (turn != ARRIVED && rq->wait_ms > 0 &&
+    if (turn != ARRIVED &&
         (found == 0 ? has_moved(s->transfer->store, rq, keys) : count > 0 && room == 0)) {
         oc_kv_source_defer(call, s->progress);
     } else if (found == 0) {
@@ -431,7 +420,7 @@ static void attempt(struct oc_call *call, const struct oc_kv_services *services,
         oc_kv_count(s->transfer->metrics, OC_KV_T_REFERRALS, 0, 1);
         refer(call, &peer, 0);
     } else if (room == 0) {
-        refuse_budget(call, s, rq, bytes);
+        refuse_budget(call, s, bytes);
     } else {
         count = count < room ? count : room;
         note_readers(s, rq, &requester, blocks, count);
@@ -448,9 +437,6 @@ static void authorize(struct oc_call *call, const struct oc_kv_services *service
 
 uint64_t oc_kv_source_wait_ms(const struct oc_kv_source *s,
                               const Orbitkv__V1__AuthorizeTransferRequest *rq) {
-    if (rq->wait_ms == 0) {
-        return SHORT_WAIT_MS; /* the requester does not know deferrals */
-    }
     return oc_min(rq->wait_ms, s->transfer->limits.retry_ms);
 }
 
@@ -562,11 +548,22 @@ static void on_call_closed(struct oc_call *call, int code) {
 
 /* ---- closing ---- */
 
-/* A close names no requester, because it must work after that has left the cluster. */
+/* A close names no requester, because it must work after that has left the cluster. Any member may
+ * close a ticket of a window that is gone, which changes nothing. */
 static bool may_close(const struct oc_call *call, const struct oc_kv_source *s,
                       const struct oc_ticket *ticket) {
-    return s->transfer->tcp->server_tls == NULL ||
-           oc_call_peer_is(call, oc_windows_node(&s->windows, &ticket->window));
+    const char *reader = oc_windows_reader(&s->windows, &ticket->window);
+    const struct oc_kv_member *member;
+
+    if (reader != NULL) {
+        return oc_call_peer_is(call, reader);
+    }
+    for (size_t at = 0; (member = oc_kv_members_next(s->transfer->members, &at)) != NULL;) {
+        if (oc_call_peer_is(call, tls_name(s, member))) {
+            return true;
+        }
+    }
+    return false;
 }
 
 static void close_ticket(struct oc_call *call, const struct oc_kv_services *services,
@@ -577,7 +574,7 @@ static void close_ticket(struct oc_call *call, const struct oc_kv_services *serv
     struct oc_ticket ticket;
     int r;
 
-    if (!oc_kv_version_spoken(rq->version)) {
+    if (rq->version != OC_KV_PEER_VERSION) {
         r = OC_E_UNIMPLEMENTED;
     } else if (!read_ticket(rq->ticket, &ticket)) {
         r = OC_E_INVALID;
@@ -589,7 +586,7 @@ static void close_ticket(struct oc_call *call, const struct oc_kv_services *serv
     if (r != 0) {
         oc_kv_refuse(call, r,
                      r == OC_E_PERMISSION
-                         ? "the ticket belongs to a manager that your certificate is not for"
+                         ? "the ticket belongs to another manager"
                          : "unsupported version, or a malformed or premature ticket");
         return;
     }

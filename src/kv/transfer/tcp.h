@@ -19,15 +19,15 @@
 /* The same before its first request, which follows a TLS handshake and is not sent again. */
 #define OC_KV_CROWDED_NEW_MS 500u
 
-#define OC_KV_READ_MAGIC 0x52564b4fu /* "OKVR" */
+#define OC_KV_READ_MAGIC   0x52564b4fu /* "OKVR" */
+#define OC_KV_READ_VERSION 1u
 struct oc_kv_read_request {
     uint32_t magic, version;
     uint64_t features;
     struct oc_kv_uuid token;
     uint32_t first, count; /* blocks of the grant */
-    /* Releases up to 0.6 send zeros for the rest, and ignore it. */
-    uint64_t from, to; /* unless both are 0: only these bytes of one block; see `tcp_stripes` */
-    uint32_t ack_ms;   /* the longest that the requester delays an ACK; 0: unknown */
+    uint64_t from, to;     /* unless both are 0: only these bytes of one block */
+    uint32_t ack_ms;       /* the longest that the requester delays an ACK; 0: unknown */
     uint8_t reserved[4];
 };
 static_assert(sizeof(struct oc_kv_read_request) == 64, "wire format");

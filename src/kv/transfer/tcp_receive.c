@@ -22,6 +22,7 @@ struct receive_lane {
     struct oc_list serial_link;
     struct oc_kv_tcp_thread *thread;
     char addr[OC_KV_ADDR_BYTES], node_id[OC_KV_NODE_ID_MAX + 1];
+    struct oc_kv_uuid source;
     unsigned reloads; /* the transport's, when the lane was made */
     struct oc_connect *connect;
     struct oc_tcp *tcp;
@@ -176,7 +177,7 @@ static void become_idle(struct receive_lane *l) {
 
 static void send_request(struct receive_lane *l) {
     struct oc_kv_read_request request = {.magic = OC_KV_READ_MAGIC,
-                                         .version = OC_KV_PEER_VERSION,
+                                         .version = OC_KV_READ_VERSION,
                                          .features = OC_KV_PEER_FEATURES,
                                          .token = l->part->read->token,
                                          .first = l->part->first,
@@ -339,11 +340,13 @@ static void on_connected(void *arg, struct oc_tcp *tcp, const struct oc_error *e
     }
 }
 
-/* A lane that may not be used stays idle until its timer closes it. */
-static bool leads_to(struct receive_lane *l, const char *addr, const char *node_id) {
+/* A lane that may not be used stays idle until its timer closes it. One that was opened for an
+ * earlier incarnation may lead to whoever had the address in between, who must get no token. */
+static bool leads_to(struct receive_lane *l, const char *addr, const char *node_id,
+                     const struct oc_kv_uuid *source) {
     const struct oc_kv_tcp *tcp = l->thread->tcp;
 
-    return strcmp(l->addr, addr) == 0 &&
+    return strcmp(l->addr, addr) == 0 && oc_kv_uuid_equal(&l->source, source) &&
            (tcp->client_tls == NULL ||
             (l->reloads == atomic_load(&tcp->reloads) &&
              (l->ready ? oc_tcp_peer_is(l->tcp, node_id) : strcmp(l->node_id, node_id) == 0)));
@@ -351,11 +354,11 @@ static bool leads_to(struct receive_lane *l, const char *addr, const char *node_
 
 /* An idle lane to `addr`, or a new one that is connecting. NULL on failure. */
 static struct receive_lane *take_lane(struct oc_kv_tcp_thread *thread, const char *addr,
-                                      const char *node_id) {
+                                      const char *node_id, const struct oc_kv_uuid *source) {
     for (struct oc_list *it = thread->idle.prev; it != &thread->idle; it = it->prev) {
         struct receive_lane *idle = OC_CONTAINER(it, struct receive_lane, link);
 
-        if (leads_to(idle, addr, node_id)) {
+        if (leads_to(idle, addr, node_id, source)) {
             leave_idle(idle);
             return idle;
         }
@@ -367,6 +370,7 @@ static struct receive_lane *take_lane(struct oc_kv_tcp_thread *thread, const cha
         return NULL;
     }
     l->thread = thread;
+    l->source = *source;
     (void)snprintf(l->addr, sizeof l->addr, "%s", addr);
     (void)snprintf(l->node_id, sizeof l->node_id, "%s", node_id);
     l->reloads = atomic_load(&thread->tcp->reloads);
@@ -385,7 +389,8 @@ static bool follow_series(struct oc_kv_read_part *part) {
         struct oc_kv_read_part *last = l->part;
         bool wanted = !atomic_load(&last->read->cancelled);
 
-        if (last->read->series != read->series || !leads_to(l, read->addr, read->node_id)) {
+        if (last->read->series != read->series ||
+            !leads_to(l, read->addr, read->node_id, &read->source)) {
             continue;
         }
         while (last->next != NULL) {
@@ -406,7 +411,8 @@ static void start_part(struct oc_letter *letter) {
     if (part->read->series != 0 && follow_series(part)) {
         return;
     }
-    struct receive_lane *l = take_lane(part->thread, part->read->addr, part->read->node_id);
+    struct receive_lane *l =
+        take_lane(part->thread, part->read->addr, part->read->node_id, &part->read->source);
     if (l == NULL) {
         part_end(part, OC_E_UNAVAILABLE);
     } else {
@@ -472,11 +478,12 @@ struct preparation {
     struct oc_letter letter;
     struct oc_kv_tcp_thread *thread;
     char addr[OC_KV_ADDR_BYTES], node_id[OC_KV_NODE_ID_MAX + 1];
+    struct oc_kv_uuid source;
 };
 
 static void prepare(struct oc_letter *letter) {
     struct preparation *p = OC_CONTAINER(letter, struct preparation, letter);
-    struct receive_lane *l = take_lane(p->thread, p->addr, p->node_id);
+    struct receive_lane *l = take_lane(p->thread, p->addr, p->node_id, &p->source);
 
     if (l != NULL) {
         become_idle(l);
@@ -494,6 +501,7 @@ uint16_t oc_kv_tcp_attach(struct oc_kv_transport *t, const struct oc_kv_member *
         if (p != NULL) {
             *p = (struct preparation){
                 .letter = {.fn = prepare},
+                .source = source->incarnation,
                 .thread = &tcp->threads[(tcp->next_thread + i) % tcp->thread_count]};
             oc_kv_addr_at_port(source->endpoint, (uint16_t)reply->tcp_port, p->addr);
             memcpy(p->node_id, source->node_id, sizeof p->node_id);

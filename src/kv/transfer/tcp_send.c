@@ -191,7 +191,7 @@ static void pump(void *user) {
 static bool accept_request(struct send_lane *l) {
     const struct oc_kv_read_request *rq = &l->request;
 
-    if (rq->magic != OC_KV_READ_MAGIC || rq->version != OC_KV_PEER_VERSION ||
+    if (rq->magic != OC_KV_READ_MAGIC || rq->version != OC_KV_READ_VERSION ||
         (l->export = export_ref(l->owner, &rq->token)) == NULL || rq->count == 0 ||
         (uint64_t)rq->first + rq->count > l->export->count) {
         return false;
@@ -404,7 +404,6 @@ static bool accept_window(struct oc_kv_transport *t,
 
     (void)rq, (void)window; /* every requester has TCP */
     reply->tcp_port = tcp->port;
-    reply->tcp_stripes = true;
     reply->tcp_ack_ms = tcp->ack_ms;
     return true;
 }

@@ -11,8 +11,6 @@
 #define OC_KV_AUTHORIZE_PATH   "/orbitkv.v1.Transfer/AuthorizeTransfer"
 #define OC_KV_CLOSE_PATH       "/orbitkv.v1.Transfer/CloseTransfer"
 
-#define OC_KV_REFERRAL_VERSION 2u /* of the peer protocol */
-
 struct oc_kv_transfer {
     struct oc_loop *loop;
     struct oc_kv_store *store;

@@ -6,13 +6,10 @@
 
 #define VERIFY_JOBS_MAX ((size_t)OC_BOOK_RECORDS_MAX * OC_KV_LANES_MAX)
 
-/* RDMA is expected with --transport mooncake, and with auto on a host that has an active device. */
 static void note_missing_devices(struct oc_kv_transports *t) {
     const struct oc_kv_transports_config *cfg = &t->cfg;
-    bool expected = cfg->choice == OC_KV_CHOOSE_MOONCAKE ||
-                    (cfg->choice == OC_KV_CHOOSE_AUTO && cfg->nics.denied && !cfg->guarded);
 
-    if (expected && !cfg->force_tcp && cfg->nics.count == 0) {
+    if (!cfg->force_tcp && cfg->nics.count == 0) {
         (void)oc_error_set(&t->no_rdma, OC_E_PRECONDITION, "%s",
                            cfg->nics.denied
                                ? "this host has an active RDMA device, but the manager cannot open "
@@ -23,39 +20,31 @@ static void note_missing_devices(struct oc_kv_transports *t) {
     }
 }
 
-/* An error only if Mooncake was asked for. */
-static int go_without_mooncake(struct oc_kv_transports *t, const struct oc_error *why,
-                               struct oc_error *err) {
-    if (t->cfg.choice == OC_KV_CHOOSE_MOONCAKE) {
-        return oc_error_set(err, why->code, "cannot use Mooncake: %s", why->msg);
-    }
-    oc_log(OC_LOG_WARN, "this host has RDMA, but Mooncake cannot be used",
-           OC_F_STR("reason", why->msg));
-    (void)oc_error_set(&t->no_rdma, why->code, "cannot use Mooncake: %.300s", why->msg);
-    return 0;
+static int refuse_mooncake(const struct oc_error *why, struct oc_error *err) {
+    return oc_error_set(err, why->code, "cannot use Mooncake: %s", why->msg);
 }
 
 int oc_kv_transports_load(struct oc_kv_transports *t, const struct oc_kv_transports_config *cfg,
                           const char *addr, struct oc_error *err) {
-    bool required = cfg->choice == OC_KV_CHOOSE_MOONCAKE;
     struct oc_error why;
 
     t->cfg = *cfg;
     t->cfg.nics.count = cfg->force_tcp ? 0 : cfg->nics.count;
+    t->rdma_unused = cfg->choice == OC_KV_CHOOSE_AUTO && !cfg->force_tcp &&
+                     (cfg->nics.count > 0 || cfg->nics.denied);
+    if (t->rdma_unused) {
+        oc_log(OC_LOG_INFO,
+               "this host has RDMA, but blocks move over TCP. --transport mooncake or --nics uses "
+               "RDMA through Mooncake, whose ports expose the whole pool without authentication");
+    }
+    if (cfg->choice != OC_KV_CHOOSE_MOONCAKE) {
+        return 0;
+    }
     note_missing_devices(t);
-    if (!required && (cfg->choice != OC_KV_CHOOSE_AUTO || t->cfg.nics.count == 0)) {
-        return 0;
-    }
-    if (cfg->guarded) {
-        oc_log(OC_LOG_WARN, required ? "Mooncake's ports expose the whole pool, despite TLS"
-                                     : "not using RDMA, because Mooncake's ports would expose the "
-                                       "whole pool (--transport mooncake accepts that)");
-    }
-    if (cfg->guarded && !required) {
-        return 0;
-    }
+    oc_log(OC_LOG_WARN, "Mooncake's ports expose the whole pool without authentication, even with "
+                        "TLS; keep them on a trusted network");
     t->te_loaded = oc_te_load(&t->te, addr, t->cfg.nics.count > 0, &why) == 0;
-    return t->te_loaded ? 0 : go_without_mooncake(t, &why, err);
+    return t->te_loaded ? 0 : refuse_mooncake(&why, err);
 }
 
 int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_shm *pool,
@@ -66,7 +55,7 @@ int oc_kv_transports_start(struct oc_kv_transports *t, const struct oc_shm *pool
         return 0;
     }
     if (oc_te_start(&t->te, &t->cfg.nics, pool, &why) != 0) {
-        return go_without_mooncake(t, &why, err);
+        return refuse_mooncake(&why, err);
     }
     oc_log(OC_LOG_INFO, "started Mooncake", OC_F_STR("protocol", t->te.rdma ? "rdma" : "tcp"),
            OC_F_U64("devices", t->cfg.nics.count), OC_F_U64("port", t->te.port));

@@ -18,7 +18,6 @@ enum oc_kv_transport_choice {
 struct oc_kv_transports_config {
     enum oc_kv_transport_choice choice;
     bool force_tcp;         /* MC_FORCE_TCP */
-    bool guarded;           /* there is peer TLS, which Mooncake's ports would bypass */
     struct oc_kv_nics nics; /* the RDMA devices to use */
     unsigned verify_threads;
 };
@@ -28,6 +27,7 @@ struct oc_kv_transports {
     struct oc_te te; /* `engine` is NULL unless Mooncake runs */
     bool te_loaded;  /* its code and threads are in the process, even if it failed to start */
     struct oc_error no_rdma; /* unless its code is 0: why it lacks the RDMA that was expected */
+    bool rdma_unused;        /* the host has RDMA, and no transport was chosen */
     struct oc_kv_verifier verifier;
     struct oc_kv_shm shm;
 };

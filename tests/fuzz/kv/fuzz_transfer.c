@@ -283,7 +283,7 @@ bool oc_tcp_peer_is(struct oc_tcp *tcp, const char *name) {
 }
 bool oc_call_peer_is(const struct oc_call *call, const char *name) {
     (void)call, (void)name;
-    abort();
+    return true;
 }
 void oc_tcp_connect_cancel(struct oc_connect *c) {
     ((struct oc_tcp *)(void *)c)->connected = NULL;

@@ -89,6 +89,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct oc_span token = oc_etcd_decode_token(oc_span(data, size), &arena);
     OC_CHECK(token.len == 0 || memchr(token.p, '\n', token.len) == NULL);
     oc_arena_done(&arena);
+    memset(cfg.key, 'a', OC_KV_KEY_DIGITS);
     oc_rng_init(&cfg.rng, 1);
     OC_CHECK(oc_kv_membership_init(&r.machine, &cfg, NULL) == 0);
     for (size_t at = 0; at + 2 <= size && at + 2 + data[at + 1] <= size; at += 2u + data[at + 1]) {

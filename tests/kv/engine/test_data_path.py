@@ -1,12 +1,9 @@
 """Real engines restore a prefix through a peer in stripes, and beside a manager of 0.6.0."""
 
-import subprocess
-
 import kinds
 import pytest
 from engines import tokens
-from kvharness import ROOT
-from kvpeers import LONG_LEASE, NO_STALLS, join, wait_members
+from kvpeers import LONG_LEASE, NO_STALLS, join
 from sglang_servers import TOKEN_BYTES, Server, linker
 from sharing import FETCHED
 
@@ -41,8 +38,7 @@ class Sglang:
 
 
 @pytest.mark.parametrize("kind", [Vllm, Sglang])
-def test_a_prefix_comes_in_stripes_and_whole_from_or_to_an_older_manager(kv, sglang_launcher, kind):
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.6"], check=True, timeout=3600)
+def test_a_prefix_comes_in_stripes(kv, sglang_launcher, kind):
     kv.control_clock()
     flags = [LONG_LEASE, NO_STALLS, "--transport=tcp", "--transfer-threads=8"]
     b, a = join(kv, kv.etcd(), "ba", "b", *flags, "--drain-timeout-secs=0")
@@ -62,12 +58,3 @@ def test_a_prefix_comes_in_stripes_and_whole_from_or_to_an_older_manager(kv, sgl
     share(a, b, "striped")
     striped = b.metric(STRIPED)
     assert striped == PREFIX * TOKEN_BYTES and a.metric(LENT) > striped
-
-    assert a.stop() == 0
-    a.command[0] = str(ROOT / ".deps/previous-kv-0.6/build/src/apps/orbitkv-cache-manager")
-    wait_members(a.start(), b)
-    engines[a].run(tokens("reconnects", PREFIX + 10))
-    for seed in range(2):
-        share(a, b, f"from the older one {seed}")
-        share(b, a, f"to the older one {seed}")
-    assert b.metric(STRIPED) == striped and b.metric(LENT) > 0

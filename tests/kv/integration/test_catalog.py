@@ -1,13 +1,21 @@
 """The embedded catalog, with real managers and a real etcd."""
 
-import json
 import re
 import struct
 
-import grpc
 import pytest
-from kvharness import DEADLINE_S, hashes, wait_for
-from kvpeers import LONG_LEASE, PATIENT, join, wait_members
+from kvharness import hashes, wait_for
+from kvpeers import (
+    LONG_LEASE,
+    PATIENT,
+    PEER_VERSION,
+    Key,
+    incarnation,
+    join,
+    register,
+    unary_call,
+    wait_members,
+)
 
 from orbitkv import Chain, Keys
 
@@ -351,27 +359,22 @@ def test_malformed_requests_get_errors_and_do_no_harm(kv):
     keys = hashes(10)
     save(owner, keys)
     owner.sync()
-    host_id, owner_id = (
-        bytes.fromhex(json.loads(entry["value"])["owner"]["incarnation"])
-        for _, entry in sorted(etcd.entries(MEMBERS).items())
-    )
-    channel = kv.enter_context(
-        grpc.insecure_channel(f"{host.host}:{host.grpc_port}", [("grpc.enable_http_proxy", 0)])
-    )
+    key = Key(kv.directory)
+    host_id, owner_id = incarnation(etcd, "a"), register(kv, etcd, "tester", key)
+    host.wait_metric("orbitkv_membership_members", 3)
+    texts = []
 
     def call(method, request):
         message = request if isinstance(request, bytes) else encode(request)
-        try:
-            channel.unary_unary(f"/orbitkv.v1.Catalog/{method}")(message, timeout=DEADLINE_S)
-        except grpc.RpcError as error:
-            return f"{error.code().name}: {error.details()}"
-        return "OK"
+        path = f"/orbitkv.v1.Catalog/{method}"
+        reply = unary_call(host.grpc_port, path, message, key.client, texts)
+        return "OK" if isinstance(reply, bytes) else f"{reply.name}: {texts[-1]}"
 
-    refusal = call("LocateBlocks", {1: 1, 3: route(0, 1, host_id)})
+    refusal = call("LocateBlocks", {1: PEER_VERSION, 3: route(0, 1, host_id), 4: owner_id})
     placement = int(re.match(r"FAILED_PRECONDITION: .*placement is (\w+);", refusal)[1], 16)
     routes = [route(shard, placement, host_id) for shard in range(16)]
-    locate = {1: 1, 3: routes, 4: b"r" * 16, 5: bytes(32), 6: b"\1", 7: b"k"}
-    update = {1: 1, 3: routes, 4: owner_id, 5: 99, 7: 1}  # would withdraw the inventory
+    locate = {1: PEER_VERSION, 3: routes, 4: owner_id, 5: bytes(32), 6: b"\1", 7: b"k"}
+    update = {1: PEER_VERSION, 3: routes, 4: owner_id, 5: 99, 7: 1}
     assert call("LocateBlocks", {**locate, 2: 1 << 63, 99: b"unknown field"}) == "OK"
 
     for method, valid in (("LocateBlocks", locate), ("SyncInventory", update)):
@@ -379,11 +382,11 @@ def test_malformed_requests_get_errors_and_do_no_harm(kv):
             (b"\xff\xff\xff", "INVALID_ARGUMENT"),
             (encode(valid)[:-1], "INVALID_ARGUMENT"),
             (b"", "FAILED_PRECONDITION"),
-            ({**valid, 1: 3}, "FAILED_PRECONDITION"),
+            ({**valid, 1: 2}, "FAILED_PRECONDITION"),
             ({**valid, 3: []}, "INVALID_ARGUMENT"),
             ({**valid, 3: route(16, placement, host_id)}, "INVALID_ARGUMENT"),
             ({**valid, 3: [*routes[1:], route(0, placement, owner_id)]}, "FAILED_PRECONDITION"),
-            ({**valid, 4: b"short"}, "INVALID_ARGUMENT"),
+            ({**valid, 4: b"short"}, "FAILED_PRECONDITION"),
             ({**valid, 99: bytes(100_000)}, "RESOURCE_EXHAUSTED"),
         ]:
             assert call(method, request).startswith(status), (method, request)

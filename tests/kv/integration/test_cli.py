@@ -149,7 +149,7 @@ def test_a_probe_names_the_step_that_failed_and_can_be_abandoned(kv):
     for query, expected in {"": 404, "?node=a": 404, "?node=x": 404, "?peer=b": 400}.items():
         assert a.post(f"/cache/probe{query}")[0] == expected
     with socket.create_connection((a.host, a.http_port)) as caller:
-        caller.sendall(b"POST /cache/probe?node=b HTTP/1.1\r\nHost: x\r\n\r\n")
+        caller.sendall(b"POST /cache/probe?node=b HTTP/1.1\r\nHost: localhost\r\n\r\n")
         wait_for(lambda: b.metric("orbitkv_cache_resident_blocks") > stored, "the probe's block")
     a.wait_metric("orbitkv_transfer_completion_outstanding", 0)
 
@@ -160,7 +160,9 @@ def test_drop_lists_namespaces_and_drops_one(manager):
     assert old.save([b"a"], bytes(256)) + other.save([b"a"], bytes(512)) == 2
     [row] = [line.split() for line in run(manager, "drop").stdout.splitlines() if "256 B" in line]
     assert row[1:] == ["256", "B", "1", "0", "engine"]
-    assert [run(manager, "drop", name).returncode for name in ("a b", "abc", row[0])] == [1, 1, 0]
+    # A namespace without a model's name may yet get this one.
+    assert "had no such model" in run(manager, "drop", "a b").stderr
+    assert [run(manager, "drop", name).returncode for name in ("0" * 12, row[0])] == [1, 0]
     assert (old.lookup([b"a"]), other.lookup([b"a"])) == (0, 1)
 
 

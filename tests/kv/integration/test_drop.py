@@ -7,9 +7,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from kvharness import hashes, payload, wait_for
+from kvharness import DROPS_KEY, hashes, payload, wait_for
 from kvpeers import LONG_LEASE, NO_RETRIES, NO_STALLS, PATIENT, join, restored, wait_members
 from kvssd import empty_pool, record, ssd, wait_idle
+from test_cli import run
 
 import orbitkv
 
@@ -226,8 +227,11 @@ def test_a_killed_member_serves_its_ssd_while_its_old_lease_lasts(kv, disk):
     wait_for(lambda: other.lookup(KEYS), "b to learn of the drops and serve its SSD")
     assert restored(other, KEYS) == OLD
     assert is_absent(model(b))
-    drop_confirmed(model(a, "third"))
+    with pytest.raises(orbitkv.Error, match=r"recorded in etcd.* repeat the drop in \d+ s$"):
+        model(b, "third").drop()
     assert is_absent(model(b, "third"))
+    mark = b.connect().drop_mark()
+    wait_for(lambda: a.connect().drop_mark() == mark, "a to learn of b's drop")
     status, text = b.get("/ready")
     assert status == 503 and "previous process" in text
     assert etcd.entries(key)[key] == old
@@ -236,6 +240,7 @@ def test_a_killed_member_serves_its_ssd_while_its_old_lease_lasts(kv, disk):
     wait_members(a, b)
     b.sync()
     assert restored(model(a, "other"), KEYS) == OLD
+    drop_confirmed(model(b, "third"))
 
 
 def test_a_manager_that_does_not_answer_is_named_and_drops_later(kv):
@@ -280,3 +285,99 @@ def test_a_drop_beats_an_earlier_one_from_a_clock_that_is_ahead(kv, disk):
         b.resume()
     assert reply.result()[0] == 200
     assert is_absent(model(b))
+
+
+def lose_data(etcd):
+    etcd.kill()
+    shutil.rmtree(next(word for word in etcd.command if "data-dir" in word).partition("=")[2])
+
+
+def test_a_host_that_was_away_serves_no_dropped_block_after_etcd_has_lost_its_data(kv, disk):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "b", *ssd(disk), "--drain-timeout-secs=0")
+    b = kv.member(etcd, "b", "b")
+    assert model(a).save(KEYS, OLD) == model(a, "other").save(KEYS, OLD) == 8
+    wait_idle(a)
+    assert a.stop() == 0
+    drop_confirmed(model(b))
+    record = etcd.entries(DROPS_KEY)[DROPS_KEY]["value"]
+    assert len(record) == len(b"complete\n") + 24 + 40, "one name and its epoch, and no hash"
+
+    lose_data(etcd)
+    b.pause()
+    a.start(ready=False)
+    assert model(a, "new").save(KEYS, NEW) == 8 and restored(model(a, "new"), KEYS) == NEW
+    assert is_absent(model(a)) and is_absent(model(a, "other"))
+    etcd.start()
+    wait_for(lambda: "time to restore it" in a.get("/ready")[1], "a to find the empty record")
+    assert is_absent(model(a))
+    b.resume()
+    a.wait_until(a.is_ready, "the record to be complete")
+    assert etcd.entries(DROPS_KEY)[DROPS_KEY]["value"] == record
+    assert is_absent(model(a))
+    assert restored(model(a, "other"), KEYS) == OLD
+
+
+def test_a_drop_is_not_confirmed_while_etcd_lacks_it(kv):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "a", LONG_LEASE)
+    etcd.pause()
+    status, text = a.post("/cache/drop?namespace=all")
+    assert status == 503 and "etcd" in text
+    etcd.resume()
+    wait_for(lambda: len(etcd.entries(DROPS_KEY)[DROPS_KEY]["value"]) > 9, "the write")
+
+
+def test_a_drop_of_a_model_covers_namespaces_that_the_asked_manager_has_never_seen(kv, disk):
+    def labelled(manager, identity, label="org/model ü"):
+        return manager.connect().namespace(identity, BLOCK, model=label)
+
+    etcd, flags = kv.etcd(), [*PATIENT, "--drain-timeout-secs=0"]
+    a, b = join(kv, etcd, "ab", "a", *flags)
+    assert labelled(b, "running").save(KEYS, OLD) == 8
+    assert labelled(b, "kept", "org/other").save(KEYS, OLD) == 8
+    mistyped = run(a, "drop", "org/modle")
+    assert mistyped.returncode == 1 and "on any registered manager" in mistyped.stderr
+    away = kv.member(etcd, "c", "a", *ssd(disk), *flags)
+    assert labelled(away, "away").save(KEYS, OLD) == 8
+    wait_idle(away)
+    assert away.stop() == 0
+    a.wait_metric("orbitkv_membership_members", 2)
+
+    assert run(a, "drop", "org/model ü").returncode == 0
+    assert is_absent(model(b, "running"))
+    assert restored(model(b, "kept"), KEYS) == OLD
+    blocks = labelled(away.start(), "away")
+    assert blocks.save(KEYS[:4], NEW[: 4 * BLOCK]) == 4
+    assert restored(blocks, KEYS) == NEW[: 4 * BLOCK]
+
+
+@pytest.mark.parametrize("in_cluster", [False, True])
+def test_a_directory_that_was_absent_during_a_drop_brings_nothing_back(kv, disk, in_cluster):
+    manager = kv.member(kv.etcd(), "a", "a", *ssd(disk)) if in_cluster else kv.manager(*ssd(disk))
+    assert model(manager).save(KEYS, OLD) == model(manager, "other").save(KEYS, OLD) == 8
+    wait_idle(manager)
+    assert manager.stop() == 0
+    unmounted = disk.rename(disk.with_name("unmounted"))
+    model(manager.start()).drop()
+    assert manager.stop() == 0
+    shutil.rmtree(disk)
+    unmounted.rename(disk)
+    assert is_absent(model(manager.start()))
+    assert restored(model(manager, "other"), KEYS) == OLD
+
+
+def test_a_standalone_manager_with_an_ssd_needs_its_record_of_drops(kv, disk):
+    (kv.directory / "file").touch()
+    env = {"XDG_STATE_HOME": str(kv.directory / "file")}
+    model(kv.manager(env=env)).drop()
+    with pytest.raises(orbitkv.Error, match="set XDG_STATE_HOME"):
+        model(kv.manager(*ssd(disk), env=env)).drop()
+
+    manager = kv.manager()
+    model(manager).drop()
+    assert manager.stop() == 0
+    (path,) = (kv.directory / "state/orbitkv").iterdir()
+    path.write_bytes(path.read_bytes()[:-1])
+    manager.spawn()
+    assert manager.wait() == 1 and f"'{path}' is damaged" in manager.log()

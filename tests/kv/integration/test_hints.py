@@ -4,12 +4,11 @@ import json
 import random
 import socket
 import struct
-import subprocess
 import time
 from types import SimpleNamespace
 
 import pytest
-from kvharness import ROOT, hashes, manager_binary, payload, wait_for
+from kvharness import hashes, payload, wait_for
 from kvshared import Node, shared, wait_written
 from kvssd import empty_pool, ssd, tiers, wait_idle
 from test_pooling import PATIENT, cluster_of
@@ -248,7 +247,8 @@ def test_a_prefetch_that_waits_for_the_budget_ends_with_its_caller_or_the_manage
     name = json.loads(manager.get("/namespaces")[1])["namespaces"][0]["name"]
     body = json.dumps({"namespace": name, "hashes": [key.hex() for key in keys]})
     request = (
-        f"POST /cache/prefetch HTTP/1.1\r\nHost: a\r\nContent-Length: {len(body)}\r\n\r\n{body}"
+        "POST /cache/prefetch HTTP/1.1\r\nHost: localhost\r\n"
+        f"Content-Length: {len(body)}\r\n\r\n{body}"
     )
     with blocks.start_query(held) as query:
         assert query.wait() == blocks.retain("resident", keys) == 7
@@ -274,22 +274,6 @@ def test_bad_arguments_and_limits_are_named(kv):
     manager = kv.manager("--retain-limit=49mb", start=False)
     manager.spawn()
     assert manager.wait() == 2 and "--retain-limit is more than 75 %" in manager.log()
-
-
-@pytest.mark.long
-def test_an_older_manager_prefetches_and_refuses_to_retain(kv):
-    subprocess.run([ROOT / "tools/build-previous"], check=True, timeout=3600)
-    manager = kv.manager(start=False)
-    assert manager.command[0] == manager_binary()
-    manager.command[0] = str(ROOT / ".deps/previous/build/src/apps/orbitkv-cache-manager")
-    cache = manager.start().connect()
-    blocks, keys = cache.namespace("model", BLOCK), hashes(4)
-    assert blocks.save(keys, bytes(4 * BLOCK)) == blocks.prefetch(keys) == 4
-    for call in (lambda: blocks.retain("a", keys), lambda: cache.release("a")):
-        with pytest.raises(orbitkv.Error, match="too old"):
-            call()
-    wait_for(lambda: manager.metric("orbitkv_pool_pinned_bytes") == 0, "the end of the lease")
-    assert blocks.lookup(keys) == 4
 
 
 def envelope(*actions, message="m", version="0.1"):

@@ -18,11 +18,11 @@ def start(kv, *commands):
     manager.wait_until(lambda: request("127.0.0.1", 9091, "GET", "/ready")[0] == 200, "/ready")
 
 
-def test_both_families_are_served_and_only_loopback_may_post(kv):
+def test_both_families_are_served_and_the_managers_user_may_post_on_each(kv):
     start(kv, "ip addr add 10.0.0.1/24 dev lo", "ip addr add fd00::1/64 dev lo nodad")
-    for ip, status in {"127.0.0.1": 200, "::1": 200, "10.0.0.1": 403, "fd00::1": 403}.items():
+    for ip in "127.0.0.1", "::1", "10.0.0.1", "fd00::1":
         assert request(ip, 9091, "GET", "/health")[0] == 200
-        assert request(ip, 9091, "POST", "/cache/sync")[0] == status
+        assert request(ip, 9091, "POST", "/cache/sync")[0] == 200
 
 
 def test_a_host_with_ipv6_turned_off_starts(kv):

@@ -75,7 +75,7 @@ def test_the_help_begins_with_the_flags_of_its_examples():
 
 
 def test_peers_may_pin_half_of_the_pool(kv):
-    kv.use("shm")  # Its holds do not end by time.
+    kv.use("shm")
     etcd = kv.etcd()
     a, _ = members(kv, etcd, "ab", ["a"], "--pool-size=8mb")
     keys = hashes(6)
@@ -85,7 +85,7 @@ def test_peers_may_pin_half_of_the_pool(kv):
     assert a.metric("orbitkv_pool_pinned_bytes") == 0, "a window pins nothing"
     assert peer.authorize(peer.ticket(0, 1), keys[:1], MIB).blocks == 1
     assert peer.authorize(peer.ticket(1, 1), keys, MIB).blocks == 3, "each grant counts in full"
-    assert peer.authorize(peer.ticket(2, 1), keys, MIB) == Code.RESOURCE_EXHAUSTED
+    assert peer.authorize(peer.ticket(2, 1), keys, MIB).deferred
 
 
 def test_etcd_sees_no_block_and_no_lookup(kv):

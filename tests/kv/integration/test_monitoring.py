@@ -11,7 +11,6 @@ from kvharness import DEADLINE_S, ROOT, hashes, wait_for
 from kvpeers import KIB
 from prometheus import Prometheus
 from test_peer_reads import cluster_with_slow_peer
-from test_upgrade import last_unstriped, older_binary, start_as  # noqa: F401
 
 JOB = "serving/cache"
 PROMPTS = 600  # The prediction samples them, and needs 100.
@@ -72,12 +71,11 @@ def test_the_dashboard_leads_with_hits_and_misses_and_no_panels_overlap():
 
 
 @pytest.mark.needs("network")
-def test_prometheus_answers_every_panel_and_alert(kv, last_unstriped):  # noqa: F811
+def test_prometheus_answers_every_panel_and_alert(kv):
     reader, fast, slow = cluster_with_slow_peer(kv)
     disks = kvssd.ssd(kv.directory / "ssd1", kv.directory / "ssd2")
-    serving, old = kv.manager("--pool-size=4mb", *disks), kv.manager(start=False)
-    start_as(old, older_binary(last_unstriped))
-    managers = {"reader": reader, "fast": fast, "slow": slow, "serving": serving, "old": old}
+    serving = kv.manager("--pool-size=4mb", *disks)
+    managers = {"reader": reader, "fast": fast, "slow": slow, "serving": serving}
     # The same managers in another job stand for another release, which must raise no alert here.
     jobs = [job(JOB, managers), job("other", {"other-reader": reader, "other-serving": serving})]
     rules = [chart_rules(kv.directory)]
@@ -91,10 +89,10 @@ def test_prometheus_answers_every_panel_and_alert(kv, last_unstriped):  # noqa: 
         (found,) = (each for each in PANELS if each["title"] == title)
         return {name: v for name, v in shown(prometheus, found, instance).items() if v != 0}
 
-    scraped_twice("up == 1", 7)
+    scraped_twice("up == 1", 6)
     serve(serving)
     now_s = prometheus.query("vector(time())")[0]["value"][1]
-    scraped_twice(f"timestamp(orbitkv_pool_used_bytes) > {now_s}", 7)
+    scraped_twice(f"timestamp(orbitkv_pool_used_bytes) > {now_s}", 6)
 
     assert [each["title"] for each in PANELS if not shown(prometheus, each)] == []
     assert panel("Token hit rate") == {"tokens": pytest.approx(0.6, rel=0.01)}
@@ -107,8 +105,7 @@ def test_prometheus_answers_every_panel_and_alert(kv, last_unstriped):  # noqa: 
     assert [demand["hit"], demand["new"]] == pytest.approx([0.75, 0.25], abs=0.05)
     assert panel("Eviction age, median")["ram"] > 0
     assert panel("Slow peers") == {"seen by reader": 1}
-    assert panel("Managers with partial figures") == {"older managers": 1}
-    assert panel("Managers with partial figures", "reader|serving") == {}
+    assert panel("Managers of another release") == {}
     assert list(panel("Drive writes per day")) == ["serving"]
     # The two directories share one file system.
     assert serving.metric("orbitkv_ssd_filesystem_bytes") == shutil.disk_usage(kv.directory).total

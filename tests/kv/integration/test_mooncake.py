@@ -1,7 +1,6 @@
 """The Mooncake transport under faults, with the makers' wheel over its TCP."""
 
 import json
-import os
 import re
 import socket
 import subprocess
@@ -100,31 +99,26 @@ def test_a_source_that_returns_on_the_same_port_is_opened_anew(kv):
     wait_idle(a, b)
 
 
-def test_a_dead_requesters_hold_stays_and_a_stopping_one_closes_its_own(kv):
+def test_a_dead_requesters_hold_ends_and_a_stopping_one_closes_its_own(kv):
     kv.use("mooncake")
     etcd = kv.etcd()
-    a = kv.member(etcd, "a", ["a"], LONG_LEASE, "--transfer-lock-timeout-secs=1")
+    a = kv.member(etcd, "a", ["a"], LONG_LEASE, "--transfer-lock-timeout-secs=5")
     b = kv.member(etcd, "b", ["a"], LONG_LEASE)
 
     def closes_on_sigterm():
         """A requester waits only 3 s for its tickets, which a stall can use up."""
-        before = a.metric("orbitkv_transfer_lock_active")
+        before = a.metric("orbitkv_transfer_lock_timeouts_total")
         leave_holding("mooncake", a, b)
         assert b.stop() == 0
         b.start()
-        return a.metric("orbitkv_transfer_lock_active") == before
+        a.wait_metric("orbitkv_transfer_lock_active", 0)
+        return a.metric("orbitkv_transfer_lock_timeouts_total") == before
 
     wait_for(closes_on_sigterm, "a stop that leaves no hold")
     leave_holding("mooncake", a, b)
-    holds = a.metric("orbitkv_transfer_lock_active")
     b.kill()
-    etcd.call("lease/revoke", ID=registration(etcd, "b")["lease"])
-    b.start()
-    a.wait_metric("orbitkv_transfer_lock_overdue", holds)
-    wait_readable(a, b, "mooncake")
-    a.post("/cache/memory/cleanup")
-    a.wait_metric("orbitkv_pool_pinned_bytes", holds * 4 * KIB)
-    assert "a transfer is overdue" in a.log()
+    wait_idle(a)
+    assert "revoked a transfer" in a.log()
 
 
 @pytest.mark.parametrize(("own", "other"), [("127.0.0.1", "127.0.0.2"), ("fd00::1", "::1")])
@@ -199,18 +193,24 @@ touch /dev/infiniband/uverbs0) && exec "$0" "$@"
 @pytest.mark.parametrize(
     ("tls", "flag", "starts", "warning"),
     [
-        (False, "--transport=auto", True, ""),
-        (True, "--transport=auto", False, "not using RDMA"),
-        (True, "--nics=mlx5_0", True, "expose the whole pool, despite TLS"),
+        (False, "--transport=auto", False, "--transport mooncake or --nics uses RDMA"),
+        (True, "--transport=auto", False, "--transport mooncake or --nics uses RDMA"),
+        (
+            True,
+            "--nics=mlx5_0",
+            True,
+            "expose the whole pool without authentication, even with TLS",
+        ),
     ],
 )
-def test_with_peer_tls_it_starts_only_if_asked_for(kv, stuck_library, tls, flag, starts, warning):
+def test_it_starts_only_if_asked_for(kv, stuck_library, tls, flag, starts, warning):
     flags = Pki(kv.directory).node("a").peer_flags("a") if tls else []
     env = {"LD_LIBRARY_PATH": str(stuck_library), "STUCK_FAULT": "waiting", "MC_FORCE_TCP": "0"}
     wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE]
     manager = kv.member(kv.etcd(), "a", ["a"], flag, *flags, env=env, wrap=wrap)
     assert json.loads(manager.get("/status")[1])["security"]["mooncake"] == starts
     assert warning in manager.log()
+    assert starts or "expose the whole pool" in warnings(manager)["RDMA"]
 
 
 @pytest.mark.parametrize(
@@ -224,7 +224,7 @@ def test_with_peer_tls_it_starts_only_if_asked_for(kv, stuck_library, tls, flag,
 def test_rdma_stays_on_one_rail_by_default(kv, stuck_library, env, affinity):
     env = {"LD_LIBRARY_PATH": str(stuck_library), "MC_FORCE_TCP": "0", **env}
     wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE]
-    manager = kv.member(kv.etcd(), "a", ["a"], env=env, wrap=wrap)
+    manager = kv.member(kv.etcd(), "a", ["a"], "--transport=mooncake", env=env, wrap=wrap)
     assert f"installed rdma, affinity {affinity}" in manager.log()
     assert "loaded beside 0 other threads" in manager.log(), "setenv is not safe beside a thread"
     assert warnings(manager)["RDMA"] is None
@@ -234,17 +234,14 @@ def test_rdma_stays_on_one_rail_by_default(kv, stuck_library, env, affinity):
 @pytest.mark.parametrize(
     ("change", "flag", "cause"),
     [
-        ("rm /dev/infiniband/*", "--transport=auto", "cannot open its file in /dev/infiniband"),
+        ("rm /dev/infiniband/*", "--transport=mooncake", "cannot open its file in /dev/infiniband"),
         ("rm /dev/infiniband/*", "--transport=tcp", None),
         ("rm -r /sys/class/*", "--transport=auto", None),
         ("rm -r /sys/class/*", "--transport=mooncake", "no RDMA device with an active port"),
-        ("export LD_LIBRARY_PATH=$EMPTY", "--transport=auto", "Mooncake"),
     ],
 )
 def test_missing_rdma_is_reported_where_it_was_expected(kv, stuck_library, change, flag, cause):
-    empty = ["-shared", "-xc", os.devnull, "-o", kv.directory / "libtransfer_engine.so"]
-    subprocess.run(["gcc", *empty], check=True)
-    env = {"LD_LIBRARY_PATH": str(stuck_library), "EMPTY": str(kv.directory), "MC_FORCE_TCP": "0"}
+    env = {"LD_LIBRARY_PATH": str(stuck_library), "MC_FORCE_TCP": "0"}
     wrap = ["unshare", "--mount", "sh", "-c", ONE_RDMA_DEVICE.replace("exec", f"{change} && exec")]
     manager = kv.member(kv.etcd(), "a", ["a"], flag, env=env, wrap=wrap)
     assert manager.metric("orbitkv_rdma_missing") == bool(cause)

@@ -42,13 +42,13 @@ def test_peer_gate(kv, transport):
     refused = Code.FAILED_PRECONDITION
     assert peer.authorize(peer.ticket(0, 1), keys, KIB, source=bytes(range(16))) == refused
     assert peer.authorize(peer.ticket(0, 1), keys, KIB, requester=bytes(range(16))) == refused
-    assert peer.authorize(peer.ticket(0, 1), keys, KIB, version=3) == Code.UNIMPLEMENTED
+    assert peer.authorize(peer.ticket(0, 1), keys, KIB, version=2) == Code.UNIMPLEMENTED
     assert peer.authorize(peer.ticket(0, 1), keys, KIB, first_sequence=2) == refused
     assert peer.authorize(peer.ticket(0, 1), keys, KIB) == refused, "the failure spent the ticket"
     grant = peer.authorize(peer.ticket(0, 2), keys, KIB)
     assert (grant.blocks, len(grant.checksums)) == (4, 4)
     assert peer.authorize(peer.ticket(0, 2), keys, KIB) == refused
-    assert peer.authorize(peer.ticket(1, 1), keys, KIB) == Code.RESOURCE_EXHAUSTED
+    assert peer.authorize(peer.ticket(1, 1), keys, KIB).deferred
     if transport == "tcp":
         assert peer.read(grant.token, 1, 3, 3 * KIB) == data[KIB:]
     else:

@@ -284,7 +284,7 @@ def test_a_drain_does_not_guess_the_tenant_of_recovered_blocks(kv):
 def test_a_browser_shows_moves_and_a_drain(kv):
     a, b = start(kv, [], ["--pool-size=1mb"])
     save(a, range(12))
-    assert run(a, "drain").returncode == 0
+    assert run(a, "drain").returncode == 1
     browser = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))
     urls = [f"http://{manager.host}:{manager.http_port}/ui" for manager in (a, b)]
     drained, peer = (re.sub(r"(<.*?>|&nbsp;)+", " ", browser["text_of"](url)) for url in urls)
@@ -352,6 +352,7 @@ def test_a_drain_hands_over_last_copies_and_can_be_cancelled(kv):
         "state": "done",
         "moved_bytes": 6 * CHAIN,
         "duplicate_bytes": 4 * CHAIN,
+        "refused_blocks": 0,
         "refused_bytes": 0,
         "left_bytes": 0,
     }
@@ -567,3 +568,22 @@ def test_a_restore_removes_the_wrongly_guessed_parent_of_a_first_block(kv):
         elif seed > 1:
             assert restores(manager, 1) and restores(manager, seed)
     assert missing(manager, [0, 1]) == [0]
+
+
+@pytest.mark.parametrize("smaller_blocks", [0, 3])
+def test_a_drain_that_leaves_blocks_behind_fails(kv, smaller_blocks):
+    """The smaller blocks leave a gap in the peer's pool that has room for bytes, but no block."""
+    a, b = start(kv, ["--pool-size=64mb"], ["--pool-size=16mb"])
+    other = b.connect().namespace("other", 192 * KIB)
+    for key in hashes(smaller_blocks, "small"):
+        assert other.save([key], bytes(192 * KIB)) == 1
+    here, there = (m.connect().namespace("model", MIB) for m in (a, b))
+    chains = [hashes(4, seed) for seed in range(8)]
+    for keys in chains:
+        assert here.save(keys, bytes(4 * MIB)) == 4
+    done = run(a, "drain", "--json")
+    a.kill()
+    kept = sum(there.restore(keys, bytearray(4 * MIB)) for keys in chains)
+    report = json.loads(done.stdout)
+    assert done.returncode == 1 and 0 < kept == 32 - report["refused_blocks"] < 32
+    assert report["moved_bytes"] == kept * MIB

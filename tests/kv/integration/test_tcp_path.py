@@ -109,7 +109,6 @@ def test_a_source_sends_the_stripe_that_is_asked_for_and_nothing_outside_its_blo
     keys, data = new_chain(a, 3, 256 * KIB)
     peer, size = Requester(kv, kv.server, a), 256 * KIB
     token = peer.authorize(peer.ticket(0, 1), keys, size).token
-    assert peer.window.tcp_stripes
     for begin, end in (0, 1), (5, 200 * KIB), (size - 1, size), (0, size):
         assert peer.read(token, 1, 1, end - begin, stripe=(begin, end)) == data[size:][begin:end]
     wrong = [(1, 0), (7, 7), (9, 8), (0, size + 1), (size, size + 1), (1, 2**64 - 1)]

@@ -63,7 +63,7 @@ def pools_mapped_by(pid):
     return {line.split()[4] for line in lines if "orbitkv-pool" in line}
 
 
-def test_only_configured_users_and_groups_are_admitted(kv, capsys):
+def test_only_configured_users_and_groups_are_admitted(kv):
     manager = kv.manager(*TENANTS)
     engine(manager, 4001, gid=5000)
     engine(manager, 4002, gid=5000)
@@ -74,8 +74,7 @@ def test_only_configured_users_and_groups_are_admitted(kv, capsys):
         engine(manager, 4001, 5 * MIB).lookup(hashes(1))
     instances = json.loads(manager.get("/instances")[1])["instances"]
     assert [each["tenant"] for each in instances] == ["search", "ads", "ads", "search"]
-    assert cli.main(["doctor", f"--manager=127.0.0.1:{manager.http_port}"]) == 1
-    assert "tenants can use the HTTP port" in capsys.readouterr().out
+    assert cli.main(["doctor", f"--manager=127.0.0.1:{manager.http_port}"]) == 0
 
 
 def test_a_tenant_sees_and_drops_only_its_own_blocks(kv):

@@ -117,7 +117,7 @@ def test_a_peer_maps_the_pool_read_only_until_the_source_ends(kv):
     wait_for(lambda: pool_mappings(b) == ["rw-s"], "the dead source's memory to be released")
 
 
-def test_a_shared_memory_hold_ends_with_its_link_and_not_by_time(kv):
+def test_a_shared_memory_hold_ends_at_its_timeout(kv):
     kv.use("shm")
     etcd = kv.etcd()
     flags = ["--transfer-lock-timeout-secs=1", "--pool-size=1mb", LONG_LEASE]
@@ -131,15 +131,41 @@ def test_a_shared_memory_hold_ends_with_its_link_and_not_by_time(kv):
     with pytest.raises(PermissionError):
         os.pwrite(peer.pool_fd, b"x", 0)
 
-    a.wait_metric("orbitkv_transfer_lock_overdue", 1)
-    a.post("/cache/memory/cleanup")
-    for _ in range(3):  # More than the pool holds.
-        new_chain(a, 400, KIB)
     assert b"".join(os.pread(peer.pool_fd, KIB, at) for at in grant.addresses) == data
-    assert a.metric("orbitkv_transfer_lock_timeouts_total") == 1
+    a.wait_metric("orbitkv_transfer_lock_timeouts_total", 1)
+    wait_idle(a)
+    assert peer.close(peer.ticket(0, 1)) == 0
+    assert peer.authorize(peer.ticket(1, 1), keys, KIB).blocks == 2
     peer.link.close()
     wait_idle(a)
-    assert peer.authorize(peer.ticket(1, 1), keys, KIB) == Code.NOT_FOUND
+    assert peer.authorize(peer.ticket(2, 1), keys, KIB) == Code.NOT_FOUND
+
+
+def test_a_reader_that_thaws_after_the_timeout_gets_no_overwritten_block(kv):
+    kv.use("shm")
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "a", *PATIENT, "--transfer-lock-timeout-secs=1", "--pool-size=1mb")
+    b = kv.member(etcd, "b", "a", *PATIENT)
+    wait_members(a, b)
+    read_through("shm", a, b)
+    wait_idle(a, b)
+    keys, _ = new_chain(a)
+    blocks = b.connect().namespace("model", KIB)
+    assert blocks.lookup(keys) == 4
+    a.pause()
+    with blocks.start_query(keys) as query:
+        query.send()
+        b.wait_metric("orbitkv_transfer_completion_outstanding", 1)
+        b.pause()
+        a.resume()
+        a.wait_metric("orbitkv_transfer_lock_timeouts_total", 1)
+        a.post("/cache/memory/cleanup")
+        with a.connect() as client:
+            assert client.namespace("model", KIB).save(hashes(1000), bytes(1000 * KIB)) == 1000
+        b.resume()
+        assert query.wait() == 0
+    assert b.metric("orbitkv_cache_resident_blocks") == 4
+    assert "reason=checksum" in b.log()
 
 
 def test_shared_memory_holds_end_with_the_requesters_process(kv):

@@ -1,24 +1,35 @@
 """The two-host commands of docs/how-to/kv/share.md, run as printed in two network namespaces."""
 
+import json
 import re
 import shlex
+import subprocess
 import threading
 from pathlib import Path
 
 import pytest
-from kvharness import ROOT, Etcd, Manager, hashes, manager_binary, payload, request, wait_for
+from kvharness import ROOT, Manager, etcd_binary, hashes, manager_binary, payload, request, wait_for
 from kvhosts import two_hosts
 from kvpeers import assert_readable
+from launch import Process
+
+from orbitkv.cli import _etcd
 
 pytestmark = pytest.mark.needs("network", "mounts")
 MIB = 1 << 20
 
 
-def printed_commands():
+def printed(before):
     text = (ROOT / "docs/how-to/kv/share.md").read_text().replace("\\\n", " ")
-    lines = re.findall(r"^On host [AB]:\s+orbitkv-cache-manager +(.*)$", text, re.MULTILINE)
-    assert len(lines) == 2
-    return [[*shlex.split(line), "--pool-size=64mb"] for line in lines]
+    return [shlex.split(line) for line in re.findall(rf"^{before} +(.*)$", text, re.MULTILINE)]
+
+
+def start_etcd(kv):
+    (make,), (flags,) = printed(" +openssl"), printed(" +.deps/bin/etcd")
+    subprocess.run(["openssl", *make], cwd=kv.directory, check=True, capture_output=True)
+    flags = [flag.replace("~", str(kv.directory)) for flag in flags]
+    etcd = kv.own(Process(kv.directory / "etcd.log", [etcd_binary(), *flags], {"NO_PROXY": "*"}))
+    etcd.spawn(cwd=kv.directory)
 
 
 @pytest.fixture
@@ -28,8 +39,8 @@ def hosts(kv):
     hosts = two_hosts(kv)
     hosts[0].run("ip addr add 10.0.0.101/24 dev wire")
     with hosts[0].entered():
-        urls = {"etcd": "http://127.0.0.1:2380"}
-        kv.own(Etcd(kv.directory, "etcd", "10.0.0.101", 2379, urls)).start()
+        start_etcd(kv)
+    commands = printed(r"On host [AB]:\s+orbitkv-cache-manager")
     # The program is opened first, in case it lies below /tmp.
     script = (
         'exec 3<"$1" && mount --bind "$0" /tmp && hostname "$2" && shift 2 && '
@@ -38,14 +49,14 @@ def hosts(kv):
     wrap = ["unshare", "--mount", "--uts", "sh", "-c", script, str(kv.sockets), manager_binary()]
     names = ("orbitkv-50055.sock", "orbitkv-50055-cache-b.sock")
     managers = []
-    for host, flags, name, letter in zip(hosts, printed_commands(), names, "ab", strict=True):
+    for host, flags, name, letter in zip(hosts, commands, names, "ab", strict=True):
         manager = kv.own(Manager(kv.directory, name, kv.sockets / name, [], env=kv.clock.env()))
         manager.clock = kv.clock
         kv.callback(manager.finish)
         manager.node_id, manager.http_port, manager.place = f"cache-{letter}", 9091, host
-        manager.command = [*wrap, manager.node_id, *flags]
+        manager.command = [*wrap, manager.node_id, *flags, "--pool-size=64mb"]
         with host.entered():
-            manager.spawn()
+            manager.spawn(cwd=kv.directory)
             manager.wait_until(manager.is_ready, "the manager to be ready")
         managers.append(manager)
     wait_for(lambda: metric(managers[0], "orbitkv_membership_members") == 2, "both members")
@@ -61,6 +72,11 @@ def save_at(manager, keys, data):
     assert manager.connect().namespace("model", MIB).save(keys, data) == len(keys)
     with manager.place.entered():
         manager.sync()
+
+
+def test_the_doctor_finds_that_etcd_needs_credentials(hosts):
+    with hosts[0].place.entered():
+        assert _etcd.warning(json.loads(hosts[0].get("/status")[1])) is None
 
 
 def test_a_prefix_crosses_the_network(hosts):

@@ -7,7 +7,7 @@ from kvharness import wait_for
 from kvhosts import Lan, bridged_hosts, drop
 from kvpeers import NO_STALLS, PATIENT, read_new_chain, wait_members
 from kvplacement import set_placement, wait_settled
-from test_cli import problems, run
+from test_cli import problems, run, warnings
 
 pytestmark = pytest.mark.needs("network")
 
@@ -84,3 +84,12 @@ def test_a_change_ends_although_its_nodes_do_not_reach_each_other(kv):
     ).managers
     drop(c.place, f"ip saddr {d.host}")
     set_placement(a, "c,d", 2)
+
+
+def test_the_doctor_warns_of_an_etcd_that_other_hosts_can_write_to(kv):
+    hub, (host,) = bridged_hosts(kv, 1)
+    with hub.entered():
+        etcd = kv.etcd("10.0.0.254")
+    kv.enter_context(host.entered())
+    manager = kv.member(etcd, "a", "a", *PATIENT)
+    assert f"10.0.0.254:{etcd.port} needs no credentials" in warnings(manager)["etcd"]

@@ -3,6 +3,7 @@
 import base64
 import contextlib
 import runpy
+import socket
 import subprocess
 from http.client import HTTPConnection
 
@@ -24,8 +25,13 @@ def test_only_allowed_names_and_addresses_are_served(kv, manager):
     for route in ROUTES:
         for host in ("localhost:9091", "kv.example", "10.0.0.1:9091", "[::1]:9091"):
             assert status_of(guarded, *route, Host=host) == 200
+        for host in ("localhost:9091", socket.gethostname(), "10.0.0.1:9091", "[::1]:9091"):
+            assert status_of(manager, *route, Host=host) == 200
         assert status_of(guarded, *route, Host="other.example") == 403
-        assert status_of(manager, *route, Host="other.example") == 200
+        assert status_of(manager, *route, Host="other.example") == 403
+    for path in "/health", "/ready", "/metrics":
+        assert status_of(manager, "GET", path, Host="other.example") == 200
+    assert status_of(manager, "POST", "/prefix", Origin="http://other.example") == 403
 
 
 def test_a_list_that_would_never_match_is_refused():
@@ -45,7 +51,7 @@ def test_a_token_is_accepted_as_a_basic_password(kv, tmp_path):
 @pytest.mark.browser
 def test_a_rebound_name_reads_nothing(kv, manager):
     result_of = runpy.run_path(str(ROOT / "tests/e2e/browser.py"))["result_of"]
-    guarded = kv.manager("--http-allowed-hosts", "localhost")
+    opened = kv.manager("--http-allowed-hosts", "*")
     script = "return (await fetch('/namespaces')).status;"
-    assert result_of(script, "other.example", rebind_to=manager.http_port) == "200"
-    assert result_of(script, "other.example", rebind_to=guarded.http_port) == "403"
+    assert result_of(script, "other.example", rebind_to=opened.http_port) == "200"
+    assert result_of(script, "other.example", rebind_to=manager.http_port) == "403"

@@ -117,29 +117,21 @@ void sim_check_counts(void) {
 static void check_registered(const struct sim_manager *m, const char *action) {
     const struct oc_kv_uuid *self = &oc_kv_members_self(m->kv.transfer.members)->incarnation;
 
+    if (sim.etcd_lost_ns != 0 && sim_world.now_ns < sim.etcd_lost_ns + sim.ttl_s * OC_NS_PER_S) {
+        return; /* the leases have ended early */
+    }
     if (!sim_etcd_has(m, self) && !oc_kv_uuid_equal(self, &m->revoked)) {
         sim_fail(SIM_FENCED, "it %s after its lease had ended", action);
     }
 }
 
-/* Who took each hold, newest first. */
-static struct grant {
-    struct grant *next;
-    const struct oc_hold *hold;
-    struct oc_kv_uuid source;
-    uint32_t host, life;
-} * grants;
-
-void sim_check_grant(uint32_t host, uint32_t life, uint8_t family) {
+void sim_check_grant(uint8_t family) {
     struct sim_manager *m = sim.managers[sim_world.current->index];
-    struct grant *g = sim_alloc(sizeof *g);
 
     check_registered(m, "granted a read");
-    *g = (struct grant){grants, OC_CONTAINER(m->kv.source.windows.holds.prev, struct oc_hold, link),
-                        oc_kv_members_self(m->kv.transfer.members)->incarnation, host, life};
-    grants = g;
     sim.grants++;
-    m->granted_bytes[family] += g->hold->bytes;
+    m->granted_bytes[family] +=
+        OC_CONTAINER(m->kv.source.windows.holds.prev, struct oc_hold, link)->bytes;
 }
 
 static void check_budget(const char *name, uint64_t count, uint64_t real, uint64_t limit) {
@@ -289,27 +281,12 @@ static void check_member(const struct sim_manager *m) {
     }
 }
 
-/* Nothing proves the end of a one-sided read whose requester has died, or has given up on a source
- * that left the cluster. Such a hold must stay, and be reported as overdue. */
-static bool must_stay(const struct sim_manager *m, const struct oc_hold *hold) {
-    const struct grant *g = grants;
-
-    while (g->hold != hold) {
-        g = g->next;
-    }
-    return hold->transport == OC_TRANSPORT_MOONCAKE && hold->overdue &&
-           (sim_world.hosts[g->host].life != g->life || !sim_etcd_has(m, &g->source));
-}
-
 static void check_holds(const struct sim_manager *m) {
-    oc_list_each (it, &m->kv.source.windows.holds) {
-        if (!must_stay(m, OC_CONTAINER(it, struct oc_hold, link))) {
-            sim_fail(SIM_HOLDS_END, "a hold is left");
-        }
+    if (m->kv.source.windows.hold_count > 0) {
+        sim_fail(SIM_HOLDS_END, "a hold is left");
     }
     OC_CHECK(m->kv.cache.requests.arrivals.count == 0 && m->kv.cache.requests.running_fills == 0);
-    if (m->kv.fetcher.book.records > 0 ||
-        m->kv.cache.store->stats.referenced_bytes > m->kv.source.windows.held_bytes) {
+    if (m->kv.fetcher.book.records > 0 || m->kv.cache.store->stats.referenced_bytes > 0) {
         sim_fail(SIM_HOLDS_END, "%zu tickets and %" PRIu64 " pinned bytes are left",
                  m->kv.fetcher.book.records, m->kv.cache.store->stats.referenced_bytes);
     }
@@ -364,10 +341,6 @@ void sim_check_catalog(void) {
         sim_check_counts();
         const struct oc_kv_layout *l = settled_layout(m);
         for (const struct oc_kv_block *b = next_block(m, NULL); b != NULL; b = next_block(m, b)) {
-            /* A hold that must stay keeps the memory of a dropped block; see check_holds. */
-            if (b->state == OC_KV_PRIVATE && b->ns->dropped) {
-                continue;
-            }
             if (b->state == OC_KV_PARTIAL) {
                 continue; /* it waits for an aborted rank until it expires, and is not listed */
             }

@@ -23,6 +23,7 @@ struct oc_etcd {
 struct call {
     struct oc_etcd *client;
     struct oc_etcd_request request;
+    uint64_t lost_ns; /* sim.etcd_lost_ns when it was sent; a later loss breaks its connection */
     /* A Watch. */
     size_t next_event;
     uint64_t arrival_ns; /* of its last reply, which the next must not overtake */
@@ -94,7 +95,7 @@ int oc_etcd_send(struct oc_etcd *e, const struct oc_etcd_request *request) {
     struct oc_etcd_request *r = &call->request;
 
     OC_CHECK(e->slots[oc_etcd_slot_of(request->method)] == NULL);
-    *call = (struct call){.client = e, .request = *request};
+    *call = (struct call){.client = e, .request = *request, .lost_ns = sim.etcd_lost_ns};
     for (size_t i = 0; i < OC_ETCD_TXN_MAX; i++) {
         keep(&r->guards[i].key), keep(&r->puts[i].key), keep(&r->puts[i].value);
         keep(&r->ranges[i].key), keep(&r->ranges[i].end);
@@ -156,6 +157,7 @@ static void pump_watch(struct sim_host *at, const struct sim_event *e) {
     struct packet p = {0};
 
     if (w->client->slots[OC_ETCD_SLOT_WATCH] != w || w->client->life != w->client->host->life ||
+        w->lost_ns != sim.etcd_lost_ns ||
         (e->number == 0 && (w->arrival_ns == 0 || w->next_event == etcd.event_count))) {
         return;
     }
@@ -311,6 +313,9 @@ static void on_request(struct sim_host *at, const struct sim_event *e) {
     struct packet p = {0};
 
     (void)at;
+    if (call->lost_ns != sim.etcd_lost_ns) {
+        return;
+    }
     switch (r->method) {
     case OC_ETCD_TXN:
         transact(r, &p);
@@ -349,6 +354,19 @@ void sim_etcd_put(const char *key, struct oc_span value) {
     keep(&value);
     etcd.revision++;
     write_key((struct oc_etcd_kv){.key = oc_span_str(key), .value = value});
+}
+
+/* Some clients get a reset. The others notice at their next request. */
+void sim_etcd_lose_data(void) {
+    for (size_t i = 0; i < sim.count; i++) {
+        if (etcd.watches[i] != NULL && sim_chance(0.5)) {
+            sim_send(
+                reply_event(etcd.watches[i], &(struct packet){.reply.code = OC_E_UNAVAILABLE}));
+        }
+    }
+    memset(&etcd, 0, sizeof etcd);
+    etcd.revision = 1;
+    sim.etcd_lost_ns = sim_world.now_ns;
 }
 
 void sim_etcd_compact(void) {

@@ -374,11 +374,25 @@ static void draw_chain(unsigned chain) {
     }
 }
 
+static bool has_duplicate(const struct sim_manager *m, unsigned chain, struct oc_span hash) {
+    for (size_t i = 0; i < sim.count; i++) {
+        const struct sim_manager *other = sim.managers[i];
+
+        if (other != NULL && other != m &&
+            oc_kv_store_has(other->kv.cache.store, other->namespaces[chain % SIM_NAMESPACES],
+                            hash)) {
+            return true;
+        }
+    }
+    return false;
+}
+
 /* Of the bytes of these chains in the pool and on SSD, 5 % may lie after a block that is on neither
- * tier. Of those on SSD, 5 % may lie after one that is not there, and so be lost at a restart. */
-static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
+ * tier. Of those on SSD, 5 % may lie after one that is not there, and so be lost at a restart.
+ * After a power loss, duplicates of a peer's blocks cost only space, and are counted apart. */
+static void check_chains(struct sim_manager *m, unsigned first, unsigned end, bool lost_power) {
     const struct oc_kv_store *store = m->kv.cache.store;
-    uint64_t bytes[2] = {0}, lost[2] = {0};
+    uint64_t bytes[2] = {0}, lost[2] = {0}, duplicate_bytes = 0;
     struct sim_keys k;
 
     for (unsigned chain = first; chain < end; chain++) {
@@ -394,9 +408,14 @@ static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
             for (size_t tier = 0; tier < 2; tier++) {
                 bytes[tier] += has[tier] ? ns->block_bytes : 0;
                 /* Surplus blocks are room. */
-                lost[tier] += has[tier] && gap[tier] && !(tier == 0 ? b->node : e->node).surplus
-                                  ? ns->block_bytes
-                                  : 0;
+                if (!has[tier] || !gap[tier] || (tier == 0 ? b->node : e->node).surplus) {
+                    continue;
+                }
+                if (tier == 1 && lost_power && has_duplicate(m, chain, hash)) {
+                    duplicate_bytes += ns->block_bytes;
+                } else {
+                    lost[tier] += ns->block_bytes;
+                }
             }
             if (sim.pooling && !has[1] && !gap[0] && is_elsewhere(m, chain, hash, keys)) {
                 continue;
@@ -404,6 +423,9 @@ static void check_chains(struct sim_manager *m, unsigned first, unsigned end) {
             gap[0] |= !has[0] && !has[1];
             gap[1] |= !has[1];
         }
+    }
+    if (duplicate_bytes > 0) {
+        printf("%" PRIu64 " KiB of duplicates on SSD after a power loss\n", duplicate_bytes / KIB);
     }
     for (size_t tier = 0; tier < 2; tier++) {
         if (20 * lost[tier] > (tier == 0 ? sim.pool_bytes : sim.ssd_bytes)) {
@@ -495,11 +517,12 @@ static void overfill(void) {
         }
         sim_world_run(5 + sim_below(15));
         if (sim_chance(0.25)) {
-            check_chains(m, first, next_chain);
+            check_chains(m, first, next_chain, false);
         }
     }
     sim_host_enter(m->host);
-    sim_manager_exit(m, 0, sim_chance(0.5));
+    bool loses_power = sim_chance(0.5);
+    sim_manager_exit(m, 0, loses_power);
     sim_host_leave();
     sim_world_run(1000);
     for (unsigned chain = next_chain - 8; chain < next_chain; chain++) { /* torn blocks are found */
@@ -509,7 +532,7 @@ static void overfill(void) {
     }
     await_search_for_parents(sim.managers[sim.count - 1]);
     sim_world_run(1000);
-    check_chains(sim.managers[sim.count - 1], first, next_chain);
+    check_chains(sim.managers[sim.count - 1], first, next_chain, loses_power);
 }
 
 void sim_load(uint64_t seed) {

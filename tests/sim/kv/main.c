@@ -159,9 +159,6 @@ static const char *process_fault(struct sim_manager *m) {
 static void check_sharing(void) {
     struct sim_manager *pair[] = {sim.managers[0], sim.managers[sim.count - 1]};
 
-    if (pair[0]->kv.source.windows.hold_count + pair[1]->kv.source.windows.hold_count > 0) {
-        return; /* holds that must stay may fill a budget */
-    }
     for (size_t i = 0; i < 2; i++) {
         sim.leased_blocks = 0;
         sim_host_enter(pair[i]->host);
@@ -269,7 +266,6 @@ static bool find_planted(void) {
         enum sim_promise promise;
     } plants[] = {
         {"a grant drops its pins", OC_PLANT_KV_UNPINNED, SIM_PINNED},
-        {"a timeout frees a one-sided hold", OC_PLANT_KV_TIMEOUT_FREES, SIM_PINNED},
         {"checksums are not verified", OC_PLANT_KV_NO_VERIFY, SIM_BYTES},
         {"a fenced manager grants", OC_PLANT_KV_FENCED_GRANT, SIM_FENCED},
         {"the whole TTL is trusted", OC_PLANT_KV_WHOLE_TTL, SIM_FENCED},
@@ -367,7 +363,7 @@ static const struct {
     void (*run)(uint64_t seed);
 } choices[] = {{"--faults", run_faults}, {"--faults", sim_hints},  {"--pooling", sim_pooling},
                {"--fleet", sim_fleet},   {"--shared", sim_shared}, {"--outages", sim_outages},
-               {"--load", sim_load}};
+               {"--drops", sim_drops},   {"--load", sim_load}};
 
 static bool is_scenario(const char *flag) {
     for (size_t i = 0; i < OC_ARRAY_LEN(choices); i++) {
@@ -417,7 +413,7 @@ int main(int argc, char **argv) {
             (void)fprintf(
                 stderr,
                 "usage: %s [--first S] [--seeds N] [--faults | --load | --pooling | --shared | "
-                "--fleet | --outages] [--packet-queues] [--verbose] | --planted | "
+                "--fleet | --outages | --drops] [--packet-queues] [--verbose] | --planted | "
                 "--capacity MANAGERS NODES REPLICAS BLOCKS\n",
                 argv[0]);
             return 2;

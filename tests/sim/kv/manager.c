@@ -4,6 +4,8 @@
 
 #include "sim.h"
 
+#define KEY "0000000000000000000000000000000000000000000000000000000000000000"
+
 uint64_t oc_mono_ns(void) {
     return sim_world_now(sim_world.current).mono_ns;
 }
@@ -124,10 +126,10 @@ void sim_manager_stop(struct sim_manager *m) {
 static void on_members_changed(void *arg) {
     struct sim_manager *m = arg;
 
+    oc_kv_dropper_members_changed(&m->kv.dropper);
     oc_kv_catalog_members_changed(m->kv.transfer.catalog);
     oc_kv_notifier_wake(&m->kv.notifier);
     oc_kv_pooler_members_changed(&m->kv.pooler);
-    oc_kv_dropper_members_changed(&m->kv.dropper);
     if (sim.streams) {
         oc_kv_peers_survey(&m->kv.fetcher.peers);
     }
@@ -200,6 +202,7 @@ static void join_cluster(struct sim_manager *m) {
                                                  .cluster_name = "sim",
                                                  .node_id = sim.node_ids[m->host->index],
                                                  .endpoint = m->kv.endpoint,
+                                                 .key = KEY,
                                                  .catalog_nodes = sim.node_ids,
                                                  .catalog_node_count = sim.catalog_nodes,
                                                  .catalog_replicas = sim.catalog_replicas,
@@ -276,7 +279,7 @@ void sim_manager_start(struct sim_host *host) {
     m->kv.engines.cache = &m->kv.cache;
     m->kv.engines.loop = t->loop;
     oc_list_init(&m->kv.engines.sessions);
-    oc_kv_dropper_init(&m->kv.dropper, &m->kv.engines, t->members, t->calls);
+    oc_kv_dropper_init(&m->kv.dropper, &m->kv.engines, t->members, t->calls, NULL);
     sim_engine_start(m);
 }
 
@@ -300,6 +303,8 @@ void sim_start_all(void) {
         (void)snprintf(names[i], sizeof names[i], "n%03u", i % SIM_MANAGERS_MAX);
         sim.node_ids[i] = names[i];
     }
+    sim_etcd_put("/orbitkv/v1/sim/invalidations",
+                 OC_SPAN_LIT("complete\n")); /* not a new cluster */
     for (uint32_t i = 0; i < sim.count; i++) {
         sim_host_enter(&sim_world.hosts[i]);
         sim_manager_start(&sim_world.hosts[i]);

@@ -1,5 +1,5 @@
 # The simulator's definitions of the loop, TCP, peer calls, etcd and libocache take the place of those in the libraries.
-kv_sim_sources = files('capacity.c', 'check.c', 'drills.c', 'engine.c', 'etcd.c', 'fleet.c', 'hints.c', 'link.c', 'load.c', 'main.c', 'manager.c',
+kv_sim_sources = files('capacity.c', 'check.c', 'drills.c', 'drops.c', 'engine.c', 'etcd.c', 'fleet.c', 'hints.c', 'link.c', 'load.c', 'main.c', 'manager.c',
   'network.c', 'objects.c', 'one_sided.c', 'outages.c', 'pooling.c', 'ranks.c', 'shared.c', 'ssd.c', 'ssd_files.c', 'tcp.c', '../sim_disk.c', '../sim_world.c')
 kv_sim = {'include_directories': inc, 'dependencies': [kv_manager_dep, m_dep],
   'link_args': ['-Wl,-z,muldefs', '-Wl,--wrap=oc_metrics_new,--wrap=oc_movers_new,--wrap=oc_movers_submit',
@@ -42,6 +42,5 @@ test('KV cache, a peer behind a full packet queue is not taken for dead', find_p
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)
 # A power loss can take the beginning of a chain whose end has moved to a peer. The restarted host then finds its old
 # copies of that end, and keeps them, because the catalog lists their parent.
-test('KV cache, a power loss leaves no unreachable blocks', find_program('sh'),
-  args: [fails_with, 'no prefix reaches', sim_kv, '--first', '870073', '--seeds', '1', '--load'],
-  suite: ['sim', 'kv'], timeout: 120, should_fail: true)
+test('KV simulator, duplicates on SSD after a power loss are counted', sim_kv,
+  args: ['--first', '870073', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)

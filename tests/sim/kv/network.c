@@ -161,6 +161,17 @@ bool oc_call_finished(const struct oc_call *call) {
     return false;
 }
 
+/* The simulated network has no impostors. */
+bool oc_call_peer_is(const struct oc_call *call, const char *name) {
+    (void)call, (void)name;
+    return true;
+}
+
+bool oc_kv_caller_is(const struct oc_call *call, const struct oc_kv_member *member) {
+    (void)call;
+    return member != NULL;
+}
+
 void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
     OC_CHECK(code < 0 && text != NULL);
     answer(call, code, NULL);
@@ -169,7 +180,7 @@ void oc_kv_refuse(struct oc_call *call, int code, const char *text) {
 void oc_kv_reply(struct oc_call *call, const ProtobufCMessage *reply) {
     if (strcmp(call->caller->path, OC_KV_AUTHORIZE_PATH) == 0 &&
         ((const Orbitkv__V1__AuthorizeTransferReply *)reply)->blocks > 0) {
-        sim_check_grant(call->caller->host, call->caller->life, call->family);
+        sim_check_grant(call->family);
     }
     answer(call, 0, reply);
 }

@@ -1,11 +1,15 @@
 /* A transport with the rules of Mooncake: the requester reads the source's memory directly, at any
- * later time, and nobody can stop the read. */
+ * later time, and nobody can stop the read. The source keeps the blocks for its timeout. After that
+ * they may change, which the checksums must turn into a miss. */
+#include "base/minmax.h"
+#include "kv/transfer/fetch_int.h"
 #include "sim.h"
 
 struct progress {
     struct oc_kv_read *read;
     const struct sim_manager *source;
     size_t verified;
+    uint64_t pinned_until_ns; /* at least, on the world's clock */
 };
 
 static void read_block(struct sim_host *at, const struct sim_event *e);
@@ -41,14 +45,19 @@ static void read_block(struct sim_host *at, const struct sim_event *e) {
     }
     const uint8_t *from = p->source->kv.pool.base + (uint32_t)read->addresses[p->verified];
     uint8_t *to = self->kv.pool.base + b->extent.offset;
-    sim_check_pinned(p->source, from, b->ns->block_bytes);
+    bool is_late = sim_world.now_ns > p->pinned_until_ns;
+    if (!is_late) {
+        sim_check_pinned(p->source, from, b->ns->block_bytes);
+    }
     sim_check_pinned(self, to, b->ns->block_bytes);
     memcpy(to, from, b->ns->block_bytes);
     read->received_bytes += b->ns->block_bytes;
-    if (!is_intact(b, to)) {
+    if (!is_intact(b, to) && !is_late) {
         sim_fail(SIM_PINNED, "a block changed while it was granted");
     }
-    if (++p->verified == read->count) {
+    if (!is_intact(b, to)) {
+        read->done(read, p->verified, OC_E_DATA_LOSS);
+    } else if (++p->verified == read->count) {
         read->done(read, p->verified, 0);
     } else {
         schedule(p);
@@ -72,7 +81,13 @@ static void start_read(struct oc_kv_transport *t, struct oc_kv_read *read) {
         sim_after(0, refuse, read, 0);
         return;
     }
-    *p = (struct progress){.read = read, .source = source};
+    /* The grant came after the start of the fetch, and clocks are up to a tenth apart. */
+    const struct oc_kv_fetch *f = OC_CONTAINER(read, struct oc_kv_fetch, read);
+    uint64_t left_ns = oc_excess(sim.transfer_timeout_ns, oc_mono_ns() - f->start_ns);
+    *p = (struct progress){.read = read,
+                           .source = source,
+                           .pinned_until_ns =
+                               sim_world.now_ns + oc_excess(left_ns, sim.transfer_timeout_ns / 8)};
     schedule(p);
 }
 

@@ -149,6 +149,7 @@ struct sim {
     /* Faults; the others are in sim_world. */
     double late, corrupt;
     bool cut_from_etcd[SIM_MANAGERS_MAX];
+    uint64_t etcd_lost_ns;    /* when it last lost its data; 0: never */
     uint64_t extra_delay_ns;  /* of every message */
     uint64_t slow_updates_ms; /* the last manager's inventory updates take this much longer */
     uint64_t slow_watch_ms;   /* and the first manager's Watch events */
@@ -201,6 +202,7 @@ struct oc_kv_transport *sim_one_sided_new(void);
 /* etcd.c. These run on etcd's host. */
 bool sim_etcd_has(const struct sim_manager *m, const struct oc_kv_uuid *incarnation);
 void sim_etcd_compact(void);
+void sim_etcd_lose_data(void); /* as when its pod is replaced */
 void sim_etcd_put(const char *key, struct oc_span value);
 void sim_etcd_revoke(const struct sim_manager *m);
 
@@ -238,8 +240,8 @@ void sim_fill(const struct oc_kv_namespace *ns, const uint8_t *hash, uint8_t *ds
 void sim_check_block(const struct oc_kv_namespace *ns, const uint8_t *hash, const uint8_t *bytes);
 void sim_check_counts(void);
 void sim_check_bytes(const struct sim_manager *m, const struct oc_kv_block *b);
-/* The current manager has just granted a read to this life of a host. */
-void sim_check_grant(uint32_t host, uint32_t life, uint8_t family);
+/* The current manager has just granted a read. */
+void sim_check_grant(uint8_t family);
 void sim_check_step(struct sim_host *host);
 void sim_check_at_rest(void);
 void sim_check_catalog(void);
@@ -276,6 +278,9 @@ void sim_fleet(uint64_t seed);
 
 /* outages.c */
 void sim_outages(uint64_t seed);
+
+/* drops.c */
+void sim_drops(uint64_t seed);
 
 /* load.c */
 void sim_load(uint64_t seed);

@@ -139,7 +139,7 @@ static void test_close_retries_back_off_to_five_seconds(void **state) {
     assert_int_equal(oc_book_backoff_ms(1000), 5000);
 }
 
-static void test_time_revokes_only_tcp_holds(void **state) {
+static void test_every_hold_ends_at_its_timeout(void **state) {
     const uint64_t second = 1000000000, timeout = 120 * second;
     struct oc_hold holds[OC_TRANSPORT_COUNT];
     struct oc_windows w;
@@ -154,20 +154,15 @@ static void test_time_revokes_only_tcp_holds(void **state) {
         assert_int_equal(open_window(&w, i + 1), 0);
         assert_int_equal(spend(&w, i + 1, 1, h), 0);
         h->transport = (enum oc_transport)i;
-        assert_int_equal(oc_windows_judge(&w, h, 4 * second, 0, timeout), OC_HOLD_KEEP);
-        assert_int_equal(oc_windows_judge(&w, h, 5 * second, 0, timeout),
-                         tcp ? OC_HOLD_REVOKE : OC_HOLD_KEEP);
-        assert_int_equal(oc_windows_judge(&w, h, timeout + 1, timeout, timeout),
-                         tcp ? OC_HOLD_REVOKE : OC_HOLD_OVERDUE);
-        assert_int_equal(oc_windows_judge(&w, h, UINT64_MAX, 0, timeout),
-                         tcp ? OC_HOLD_REVOKE : OC_HOLD_KEEP);
+        assert_false(oc_windows_expired(&w, h, 4 * second, 0, timeout));
+        assert_int_equal(oc_windows_expired(&w, h, 5 * second, 0, timeout), tcp);
+        assert_false(oc_windows_expired(&w, h, timeout, timeout, timeout));
+        assert_true(oc_windows_expired(&w, h, timeout + 1, timeout, timeout));
         assert_ptr_equal(oc_windows_unlinked(&w, &window), i == OC_TRANSPORT_SHM ? h : NULL);
     }
-    assert_int_equal(w.overdue_count, 2);
     for (unsigned i = 0; i < OC_TRANSPORT_COUNT; i++) {
         oc_windows_release(&w, &holds[i]);
     }
-    assert_int_equal(w.overdue_count, 0);
     oc_windows_done(&w);
 }
 
@@ -176,7 +171,7 @@ int main(void) {
         cmocka_unit_test(test_only_idle_windows_are_evicted),
         cmocka_unit_test(test_a_window_belongs_to_its_requester),
         cmocka_unit_test(test_records_are_limited_for_each_source_and_in_all),
-        cmocka_unit_test(test_time_revokes_only_tcp_holds),
+        cmocka_unit_test(test_every_hold_ends_at_its_timeout),
         cmocka_unit_test(test_a_long_query_leaves_tickets_for_another_to_read_ahead),
         cmocka_unit_test(test_close_retries_back_off_to_five_seconds),
     };

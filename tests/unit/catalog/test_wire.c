@@ -40,11 +40,11 @@ static void reset_requests(void) {
         batch.shards |= oc_kv_shard_bit(ids[i]);
     }
     oc_kv_sync_request_init(&sync_request,
-                            &(struct oc_kv_envelope){PLACEMENT, &uuids[OWNER], &uuids[HOST], 1},
+                            &(struct oc_kv_envelope){PLACEMENT, &uuids[OWNER], &uuids[HOST]},
                             batch.shards, &update);
-    oc_kv_locate_request_init(
-        &locate_request, &(struct oc_kv_envelope){PLACEMENT, &uuids[REQUESTER], &uuids[HOST], 1},
-        &batch);
+    oc_kv_locate_request_init(&locate_request,
+                              &(struct oc_kv_envelope){PLACEMENT, &uuids[REQUESTER], &uuids[HOST]},
+                              &batch);
 }
 
 static int set_up(void **state) {
@@ -106,7 +106,7 @@ static void test_rows_follow_the_keys_and_unknown_features_are_ignored(void **st
 
 /* The faults are in the last route, so every route must be checked. */
 #define REFUSES_BAD_ROUTES(serve, m)                                                               \
-    REFUSED(serve, (m)->version = OC_KV_PEER_VERSION_MAX + 1, OC_E_PRECONDITION);                  \
+    REFUSED(serve, (m)->version = OC_KV_PEER_VERSION + 1, OC_E_PRECONDITION);                      \
     REFUSED(serve, host.incarnation = NULL, OC_E_PRECONDITION);                                    \
     REFUSED(serve, (m)->routes[(m)->n_routes - 1]->placement++, OC_E_PRECONDITION);                \
     REFUSED(serve, (m)->routes[(m)->n_routes - 1]->incarnation.data = uuids[OWNER].bytes,          \
@@ -156,11 +156,11 @@ static void test_bad_replies_are_not_used(void **state) {
     struct oc_kv_ack ack;
 
     (void)state;
-    BAD_ACK(sync_reply.version = OC_KV_PEER_VERSION_MAX + 1);
+    BAD_ACK(sync_reply.version = OC_KV_PEER_VERSION + 1);
     BAD_ACK(sync_reply.generation++);
     BAD_ACK(sync_reply.index++);
     BAD_ACK(sync_reply.has_room = true);
-    BAD_ROWS(m->version = OC_KV_PEER_VERSION_MAX + 1);
+    BAD_ROWS(m->version = OC_KV_PEER_VERSION + 1);
     BAD_ROWS(m->counts.len--);
     BAD_ROWS(m->counts.data[1]++);
     BAD_ROWS(m->owners.len++);

@@ -20,6 +20,7 @@
 #undef stop /* a macro of cmocka 2 */
 
 #define PREFIX    "/orbitkv/v1/inference/"
+#define KEY       "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
 #define PLACEMENT "{\"version\":1,\"features\":0,\"nodes\":[\"a\",\"b\"]}"
 /* With the long TTL, a slow machine does not end a registration. Tests that use the short one
  * accept additional registrations. */
@@ -108,6 +109,7 @@ static void start(struct manager *m, const char *node_id, unsigned ttl_s) {
     assert_int_equal(oc_loop_new(&m->loop, NULL), 0);
 
     const struct oc_kv_members_config cfg = {.loop = m->loop,
+                                             .key = KEY,
                                              .etcd_endpoints = endpoints,
                                              .etcd_endpoint_count = endpoint_count,
                                              .cluster_name = "inference",
@@ -218,11 +220,12 @@ static void assert_fails(const char *node_id, int code, const char *part) {
 /* A record of node "n<number>", with a field and feature bits that this version does not know. */
 static json_t *record_request(unsigned number, unsigned version, int64_t lease) {
     char key[64];
-    char value[256];
+    char value[384];
 
     (void)snprintf(key, sizeof key, PREFIX "members/n%u", number);
     (void)snprintf(value, sizeof value,
                    "{\"version\":%u,\"features\":6,\"zone\":[],\"node_id\":\"n%u\",\"epoch\":1,"
+                   "\"key_sha256\":\"" KEY "\","
                    "\"owner\":{\"endpoint\":\"127.0.0.1:3\",\"incarnation\":\"%032x\"}}",
                    version, number, number + 1);
     return put_request(key, value, lease);
@@ -297,13 +300,13 @@ static void test_compaction_is_repaired(void **state) {
     (void)state;
     int64_t lease = server_grant(etcd);
 
-    server_call(etcd, "kv/put", record_request(1, 1, lease));
+    server_call(etcd, "kv/put", record_request(1, OC_KV_PEER_VERSION, lease));
     a->pause_after_snapshot = true;
     start(a, "a", LONG_TTL_S);
     wait_for(a->paused); /* its Watch is not on the wire before the loop continues */
     assert_non_null(oc_kv_members_by_node(a->members, "n1"));
     server_delete(etcd, PREFIX "members/n1");
-    server_call(etcd, "kv/put", record_request(2, 1, lease));
+    server_call(etcd, "kv/put", record_request(2, OC_KV_PEER_VERSION, lease));
 
     json_int_t revision = server_get(etcd, PREFIX "format").revision;
     server_call(etcd, "kv/compaction", json_pack("{s:I s:b}", "revision", revision, "physical", 1));
@@ -312,7 +315,7 @@ static void test_compaction_is_repaired(void **state) {
     assert_false(sees_node(a, "n1"));
     assert_int_equal(metric(a, "compactions_total"), 1);
     assert_int_equal(self(a).epoch, 1);
-    server_call(etcd, "kv/put", record_request(3, 1, lease));
+    server_call(etcd, "kv/put", record_request(3, OC_KV_PEER_VERSION, lease));
     wait_for(sees_node(a, "n3"));
 }
 
@@ -451,10 +454,10 @@ static void test_bad_records_are_skipped(void **state) {
     int64_t lease = server_grant(etcd);
 
     server_put(etcd, PREFIX "members/junk", "{", lease);
-    server_call(etcd, "kv/put", record_request(1, OC_KV_PEER_VERSION_MAX + 1, lease));
+    server_call(etcd, "kv/put", record_request(1, OC_KV_PEER_VERSION + 1, lease));
     join(a, "a", LONG_TTL_S);
-    server_call(etcd, "kv/put", record_request(2, 1, 0));
-    server_call(etcd, "kv/put", record_request(3, 1, lease));
+    server_call(etcd, "kv/put", record_request(2, OC_KV_PEER_VERSION, 0));
+    server_call(etcd, "kv/put", record_request(3, OC_KV_PEER_VERSION, lease));
     wait_for(sees_node(a, "n3"));
     assert_true(admits(a));
     assert_int_equal(metric(a, "members"), 2);
@@ -470,8 +473,8 @@ static void test_membership_limit(void **state) {
         json_t *puts = json_array();
 
         for (unsigned n = first; n < first + 128; n++) {
-            json_array_append_new(puts,
-                                  json_pack("{s:o}", "requestPut", record_request(n, 1, lease)));
+            json_array_append_new(puts, json_pack("{s:o}", "requestPut",
+                                                  record_request(n, OC_KV_PEER_VERSION, lease)));
         }
         server_call(etcd, "kv/txn", json_pack("{s:o}", "success", puts));
     }
@@ -482,7 +485,7 @@ static void test_membership_limit(void **state) {
     server_delete(etcd, PREFIX "members/n0");
     wait_for(admits(a));
     assert_int_equal(metric(a, "members"), 4096);
-    server_call(etcd, "kv/put", record_request(0, 1, lease));
+    server_call(etcd, "kv/put", record_request(0, OC_KV_PEER_VERSION, lease));
     wait_for(has_problem(a, "more than 4096 members"));
     server_revoke(etcd, lease);
     wait_for(admits(a) && metric(a, "members") == 1);

@@ -25,8 +25,7 @@ static void view_of(const char *letters, struct oc_kv_member_view *ret) {
     for (const char *at = letters; *at != '\0'; at++) {
         const struct oc_kv_member member = {.node_id = {(char)tolower(*at)},
                                             .incarnation = {{(uint8_t)*at}},
-                                            .drained = isupper(*at) != 0,
-                                            .max_version = OC_KV_PEER_VERSION_MAX};
+                                            .drained = isupper(*at) != 0};
 
         assert_int_equal(oc_kv_member_view_add(ret, &member), 0);
     }

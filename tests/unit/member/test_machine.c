@@ -14,8 +14,10 @@
 #define PREFIX                    "/orbitkv/v1/c/"
 #define RECORD(version, node, id) RECORD_AT("10.0.0.2:1", version, node, id)
 #define RECORD_AT(endpoint, version, node, id)                                                     \
-    "{\"version\":" #version ",\"node_id\":\"" node "\",\"epoch\":1,\"owner\":{\"endpoint\":"      \
-    "\"" endpoint "\",\"incarnation\":\"0000000000000000000000000000000" #id "\"}}"
+    "{\"version\":" #version ",\"node_id\":\"" node "\",\"epoch\":1,\"key_sha256\":\"" KEY         \
+    "\",\"owner\":{\"endpoint\":\"" endpoint                                                       \
+    "\",\"incarnation\":\"0000000000000000000000000000000" #id "\"}}"
+#define KEY            "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
 #define CLAIM_REVISION 10
 
 enum sent { NOTHING, READ, GRANT, CLAIM, PAGE, WATCH, RENEW, REVOKE };
@@ -46,6 +48,7 @@ static const char *const nodes[] = {"a", "b"};
 static const struct oc_kv_membership_config config = {.cluster_name = "c",
                                                       .node_id = "a",
                                                       .endpoint = "10.0.0.1:1",
+                                                      .key = KEY,
                                                       .catalog_nodes = nodes,
                                                       .catalog_node_count = 2,
                                                       .ttl_s = 30,
@@ -73,17 +76,19 @@ static struct oc_etcd_kv key_for(char letter) {
         {'a', PREFIX "members/a", claimed, granted_lease, CLAIM_REVISION},
         {'r', PREFIX "members/a", claimed, granted_lease, 12}, /* written again */
         {'l', PREFIX "members/a", claimed, 99, CLAIM_REVISION},
-        {'o', PREFIX "members/a", RECORD(1, "a", 9), 99, 4},                  /* another process */
-        {'d', PREFIX "members/a", RECORD_AT("10.0.0.1:1", 1, "a", 9), 99, 4}, /* at our address */
-        {'n', PREFIX "members/a", RECORD(1, "a", 9), 0, 4},
+        {'o', PREFIX "members/a", RECORD(3, "a", 9), 99, 4},                  /* another process */
+        {'d', PREFIX "members/a", RECORD_AT("10.0.0.1:1", 3, "a", 9), 99, 4}, /* at our address */
+        {'D', PREFIX "members/a", RECORD_AT("10.0.0.1:1", 1, "a", 9), 99, 4}, /* and of 0.7.0 */
+        {'i', PREFIX "invalidations", "complete\n", 0, 7},
+        {'n', PREFIX "members/a", RECORD(3, "a", 9), 0, 4},
         {'x', PREFIX "members/a", NULL, 0, 12},
-        {'b', PREFIX "members/b", RECORD(1, "b", 1), 98, 5},
+        {'b', PREFIX "members/b", RECORD(3, "b", 1), 98, 5},
         {'y', PREFIX "members/b", NULL, 0, 12},
         {'j', PREFIX "members/b", "junk", 98, 12},
-        {'v', PREFIX "members/b", RECORD(3, "b", 1), 98, 12},
-        {'w', PREFIX "members/b", RECORD(1, "c", 1), 98, 12}, /* under the wrong key */
-        {'c', PREFIX "members/c", RECORD(1, "c", 1), 97, 6},  /* with b's incarnation */
-        {'z', PREFIX "members/b", RECORD(1, "b", 1), 0, 12},
+        {'v', PREFIX "members/b", RECORD(2, "b", 1), 98, 12},
+        {'w', PREFIX "members/b", RECORD(3, "c", 1), 98, 12}, /* under the wrong key */
+        {'c', PREFIX "members/c", RECORD(3, "c", 1), 97, 6},  /* with b's incarnation */
+        {'z', PREFIX "members/b", RECORD(3, "b", 1), 0, 12},
         {'0', PREFIX "members/0", claimed_copy, 96, 6},
         {'u', PREFIX "other", "", 0, 6},
     };
@@ -224,18 +229,27 @@ static struct script scripts[] = {
                            .notice = "'a' already has a live registration (at 10.0.0.2:1)")}},
     {"a crashed predecessor is waited for",
      FRESH,
-     {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "efdp", .notice = "previous process"),
-      ROW(WAKE, PAGE), ROW(ANSWER, NOTHING, .code = OC_E_UNAVAILABLE), ROW(WAKE, PAGE),
-      ROW(ANSWER, NOTHING, .keys = "fdbp", .changed = true, .view = "ab"), ROW(WAKE, READ),
-      ROW(ANSWER, NOTHING, .keys = "efdp", .problem = "previous process"), ROW(WAKE, READ),
-      ROW(ANSWER, GRANT, .keys = "efp"), ROW(ANSWER, CLAIM),
+     {ROW(WAKE, READ),
+      ROW(ANSWER, NOTHING, .keys = "efdp", .changed = true, .notice = "previous process"),
+      ROW(WAKE, READ, .at_ms = 200),
+      ROW(ANSWER, NOTHING, .keys = "efdp", .problem = "previous process"),
+      ROW(WAKE, READ, .at_ms = 400), ROW(ANSWER, NOTHING, .keys = "efdpi", .changed = true),
+      ROW(WAKE, READ), ROW(ANSWER, GRANT, .keys = "efpi", .changed = true), ROW(ANSWER, CLAIM),
       ROW(ANSWER, PAGE, .changed = true, .epoch = 8)}},
     {"a holder at our address that outlives its lease is a duplicate",
      FRESH,
-     {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "fdp"), ROW(WAKE, PAGE),
-      ROW(ANSWER, NOTHING, .keys = "fdp", .changed = true), ROW(WAKE, READ),
+     {ROW(WAKE, READ), ROW(ANSWER, NOTHING, .keys = "fdp", .changed = true), ROW(WAKE, READ),
       ROW(ANSWER, NOTHING, .keys = "fdp", .at_ms = 63100), ROW(WAKE, READ),
-      ROW(ANSWER, NOTHING, .keys = "fdp", .failed = true, .notice = "live registration")}},
+      ROW(ANSWER, NOTHING, .keys = "fdp", .changed = true, .failed = true,
+          .notice = "live registration")}},
+    {"a predecessor of another peer version is waited for",
+     FRESH,
+     {ROW(WAKE, READ),
+      ROW(ANSWER, NOTHING, .keys = "efDp", .changed = true, .problem = "previous process")}},
+    {"a drop in the Watch is a change",
+     JOINED,
+     {ROW(EVENTS, NOTHING, .keys = "i", .admits = true, .changed = true),
+      ROW(EVENTS, NOTHING, .keys = "i", .admits = true)}},
     {"a key without a lease is named",
      FRESH,
      {ROW(WAKE, READ),
@@ -355,7 +369,7 @@ static struct script scripts[] = {
       ROW(EVENTS, NOTHING, .keys = "j", .admits = true, .changed = true, .view = "a",
           .notice = "'b': its record is malformed"),
       ROW(EVENTS, NOTHING, .keys = "bv", .admits = true, .changed = true, .view = "a",
-          .notice = "peer version"),
+          .notice = "another version of the peer protocol"),
       ROW(EVENTS, NOTHING, .keys = "bw", .admits = true, .changed = true, .view = "a"),
       ROW(EVENTS, NOTHING, .keys = "bz", .admits = true, .changed = true, .view = "a"),
       ROW(EVENTS, NOTHING, .keys = "byc", .admits = true, .changed = true, .view = "ac")}},

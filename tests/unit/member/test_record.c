@@ -10,7 +10,8 @@
 #include "core/kv/member/record.h"
 
 static const char record[] =
-    "{\"version\":1,\"features\":5,\"node_id\":\"cache-a\",\"epoch\":3,\"owner\":{\"endpoint\":"
+    "{\"version\":3,\"features\":5,\"node_id\":\"cache-a\",\"epoch\":3,\"key_sha256\":"
+    "\"fedc2233445566778899aabbccddeeff00112233445566778899aabbccddeeff\",\"owner\":{\"endpoint\":"
     "\"10.0.0.1:50055\",\"incarnation\":\"01ab00000000000000000000000000ff\"}}";
 
 static void test_member_round_trip(void **state) {
@@ -42,10 +43,13 @@ static void test_member_variants(void **state) {
         {"\"epoch\"", "\"zone\":{\"x\":[1.5]},\"epoch\"", 0},
         {"\"endpoint\"", "\"nics\":null,\"endpoint\"", 0},
         {"10.0.0.1", "[fd00::1]", 0},
-        {"\"version\":1", "\"version\":3", OC_E_UNIMPLEMENTED},
-        {"\"version\":1", "\"version\":2,\"max_version\":1", OC_E_INVALID},
-        {"\"version\":1", "\"version\":1,\"max_version\":\"2\"", OC_E_INVALID},
-        {"\"version\":1,", "", OC_E_INVALID},
+        {"\"version\":3", "\"version\":4", OC_E_UNIMPLEMENTED},
+        {"\"version\":3", "\"version\":1,\"max_version\":2", OC_E_UNIMPLEMENTED},
+        {"\"version\":3", "\"version\":3,\"max_version\":4", 0},
+        {"\"version\":3,", "", OC_E_INVALID},
+        {"key_sha256", "key", OC_E_INVALID},
+        {"fedc", "fed", OC_E_INVALID},
+        {"fedc", "FEDC", OC_E_INVALID},
         {"\"epoch\":3", "\"epoch\":0", OC_E_INVALID},
         {"\"epoch\":3", "\"epoch\":\"3\"", OC_E_INVALID},
         {"\"epoch\":3", "\"epoch\":3,\"epoch\":4", OC_E_INVALID},
@@ -146,9 +150,8 @@ static void test_an_edited_or_copied_placement_is_rejected(void **state) {
     assert_false(oc_kv_placement_decode(oc_kv_value_span(&value), "c", &found));
 }
 
-static void add_member(struct oc_kv_member_view *view, char name, uint32_t max_version) {
-    const struct oc_kv_member member = {
-        .node_id = {name}, .incarnation = {{(uint8_t)name}}, .max_version = max_version};
+static void add_member(struct oc_kv_member_view *view, char name) {
+    const struct oc_kv_member member = {.node_id = {name}, .incarnation = {{(uint8_t)name}}};
 
     assert_int_equal(oc_kv_member_view_add(view, &member), 0);
 }
@@ -160,10 +163,10 @@ static void test_the_steps_of_a_change(void **state) {
 
     (void)state;
     oc_kv_member_view_init(&view, 1);
-    add_member(&view, 'b', 2);
+    add_member(&view, 'b');
     assert_int_equal(oc_kv_placement_begin(&first, &ab, &view, &second, NULL), OC_E_EXISTS);
     assert_int_equal(oc_kv_placement_begin(&first, &bc, &view, &second, NULL), OC_E_PRECONDITION);
-    add_member(&view, 'c', 9);
+    add_member(&view, 'c');
     assert_int_equal(oc_kv_placement_begin(&first, &bc, &view, &second, NULL), 0);
     assert_true(oc_kv_hosts_equal(&second.current, &ab) && second.next.replicas == 2);
     assert_int_equal(oc_kv_placement_begin(&second, &bc, &view, &third, NULL), OC_E_EXISTS);
@@ -173,28 +176,9 @@ static void test_the_steps_of_a_change(void **state) {
     assert_true(oc_kv_placement_follows(&first, &third));
     assert_false(oc_kv_placement_follows(&third, &second));
 
-    add_member(&view, 'd', 1);
-    assert_int_equal(oc_kv_placement_begin(&first, &bc, &view, &third, NULL), OC_E_PRECONDITION);
     assert_int_equal(oc_kv_placement_begin(&second, &ab, &view, &third, NULL), 0); /* cancels */
     assert_true(third.generation == 2 && third.next.count == 0);
     oc_kv_member_view_clear(&view);
-}
-
-static void test_the_newest_common_version_is_used(void **state) {
-    static const struct {
-        const char *versions;
-        uint32_t common;
-    } cases[] = {{"1", 1}, {"1,\"max_version\":2", 2}, {"2", 2}, {"2,\"max_version\":7", 2}};
-    struct oc_kv_member member;
-    char text[512];
-
-    (void)state;
-    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
-        (void)snprintf(text, sizeof text, "{\"version\":%s%s", cases[i].versions,
-                       strchr(record, ','));
-        assert_int_equal(oc_kv_member_decode(oc_span_str(text), &member), 0);
-        assert_int_equal(oc_kv_member_version(&member), cases[i].common);
-    }
 }
 
 static void test_epoch(void **state) {
@@ -216,7 +200,6 @@ int main(void) {
         cmocka_unit_test(test_largest_placement),
         cmocka_unit_test(test_an_edited_or_copied_placement_is_rejected),
         cmocka_unit_test(test_the_steps_of_a_change),
-        cmocka_unit_test(test_the_newest_common_version_is_used),
         cmocka_unit_test(test_epoch),
     };
 

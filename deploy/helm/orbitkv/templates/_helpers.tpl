@@ -118,7 +118,7 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- end }}
 
 {{- define "orbitkv.etcdUrl" -}}
-http://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
+https://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
 {{- end }}
 
 {{- /* The chart's own etcd replaces the default endpoint of values.yaml. Any other is an error. */}}
@@ -134,6 +134,9 @@ http://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
 {{- end }}
 {{- end }}
 {{- $_ := set $config "ORBITKV_ETCD_ENDPOINTS" (include "orbitkv.etcdUrl" .) }}
+{{- $_ := set $config "ORBITKV_ETCD_CA" "/etc/orbitkv-etcd/etcd.pem" }}
+{{- $_ := set $config "ORBITKV_ETCD_CERT" "/etc/orbitkv-etcd/etcd.pem" }}
+{{- $_ := set $config "ORBITKV_ETCD_KEY" "/etc/orbitkv-etcd/etcd.key" }}
 {{- end }}
 {{- toJson $config }}
 {{- end }}

@@ -103,7 +103,7 @@ spec:
                 chown -h "$uid" "$folder" || { [ "$uid" = 0 ] && continue; } || exit 1
                 find "$folder" -maxdepth 1 -links 1 \( -type s -path "$socket" -o -type f \
                   \( -name orbitkv.state -o -name orbitkv.state.new -o -name 'orbitkv-*.blocks' \
-                  -o -name 'orbitkv-*.index' \) \) -exec chown -h "$uid" {} +
+                  -o -name 'orbitkv-*.index' -o -name 'drops-*' \) \) -exec chown -h "$uid" {} +
               done
           args: {{ concat (list (toString (int64 $security.runAsUser)) (clean $socket)) $folders | toJson }}
           resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 64Mi}}
@@ -163,6 +163,9 @@ spec:
             - {name: socket, mountPath: /run/orbitkv}
             - {name: ssd, mountPath: /var/cache/orbitkv}
             - {name: credentials, mountPath: /etc/orbitkv, readOnly: true}
+            {{- if dig "etcd" "enabled" false .Values.AsMap }}
+            - {name: etcd-credentials, mountPath: /etc/orbitkv-etcd, readOnly: true}
+            {{- end }}
             {{- if .Values.hostRdmaDevices }}
             - {name: rdma, mountPath: /dev/infiniband}
             {{- end }}
@@ -176,6 +179,14 @@ spec:
           hostPath: {path: {{ quote $paths.socket }}, type: DirectoryOrCreate}
         - name: ssd
           hostPath: {path: {{ quote $paths.ssd }}, type: DirectoryOrCreate}
+        {{- if dig "etcd" "enabled" false .Values.AsMap }}
+        # With its items named, the pod waits until etcd's first pod has filled the Secret.
+        - name: etcd-credentials
+          secret:
+            secretName: {{ .Release.Name }}-etcd
+            items: [{key: etcd.pem, path: etcd.pem}, {key: etcd.key, path: etcd.key}]
+            defaultMode: {{ eq (int64 $security.runAsUser) 0 | ternary 0400 0444 }}
+        {{- end }}
         {{- if .Values.hostRdmaDevices }}
         - name: rdma
           hostPath: {path: /dev/infiniband, type: DirectoryOrCreate}

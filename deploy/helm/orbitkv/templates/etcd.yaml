@@ -1,7 +1,38 @@
-{{- /* One member without a volume: after a loss of its data, the managers register again. */}}
+{{- /* One member without a volume: after a loss of its data, the managers register again and
+write their drops back. */}}
 {{- if dig "etcd" "enabled" false .Values.AsMap }}
 {{- $etcd := .Values.etcd }}
 {{- $labels := dict "app.kubernetes.io/name" "orbitkv-etcd" "app.kubernetes.io/instance" .Release.Name }}
+{{- $account := .Values.serviceAccountName | default (printf "%s-etcd" .Release.Name) }}
+# etcd's first pod fills it. A key that Helm made would change with every `helm template`.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ .Release.Name }}-etcd
+---
+{{- if not .Values.serviceAccountName }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $account }}
+automountServiceAccountToken: false
+---
+{{- end }}
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ .Release.Name }}-etcd
+rules:
+  - {apiGroups: [""], resources: [secrets], resourceNames: [{{ .Release.Name }}-etcd], verbs: [get, patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ .Release.Name }}-etcd
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ .Release.Name }}-etcd}
+subjects:
+  - {kind: ServiceAccount, name: {{ quote $account }}, namespace: {{ quote .Release.Namespace }} }
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -26,11 +57,12 @@ spec:
     metadata:
       labels: {{ toJson $labels }}
     spec:
-      {{- range $name := list "imagePullSecrets" "priorityClassName" "serviceAccountName" }}
+      {{- range $name := list "imagePullSecrets" "priorityClassName" }}
       {{- with get $.Values $name }}
       {{ $name }}: {{ toJson . }}
       {{- end }}
       {{- end }}
+      serviceAccountName: {{ quote $account }}
       # It may run where the managers do, but must soon leave a dead node.
       tolerations:
         {{- range list "unreachable" "not-ready" }}
@@ -51,6 +83,23 @@ spec:
       automountServiceAccountToken: false
       # A Service named etcd would otherwise add variables with etcd's prefix.
       enableServiceLinks: false
+      initContainers:
+        - name: credentials
+          image: {{ include "orbitkv.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          command: [python3, -c, {{ .Files.Get "etcd_credentials.py" | toJson }}]
+          args: [{{ quote .Release.Namespace }}, {{ .Release.Name }}-etcd]
+          workingDir: /credentials
+          resources: {requests: {cpu: 100m, memory: 64Mi}, limits: {memory: 64Mi}}
+          securityContext: &unprivileged
+            runAsUser: 65534
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: credentials, mountPath: /credentials}
+            - {name: api, mountPath: /api, readOnly: true}
       containers:
         - name: etcd
           image: {{ $etcd.image | default (include "orbitkv.image" .) | quote }}
@@ -58,7 +107,13 @@ spec:
           command:
             - etcd
             - --data-dir=/data/etcd
-            - --listen-client-urls=http://0.0.0.0:2379
+            - --listen-client-urls=https://0.0.0.0:2379
+            - --cert-file=/credentials/etcd.pem
+            - --key-file=/credentials/etcd.key
+            - --trusted-ca-file=/credentials/etcd.pem
+            - --client-cert-auth
+            # It serves only /health and /metrics.
+            - --listen-metrics-urls=http://0.0.0.0:2381
             - --advertise-client-urls={{ include "orbitkv.etcdUrl" . }}
             - --auto-compaction-retention=1h
           env:
@@ -66,22 +121,26 @@ spec:
             - {name: ETCD_UNSUPPORTED_ARCH, value: arm64}
           ports:
             - {name: client, containerPort: 2379}
+            - {name: health, containerPort: 2381}
           resources: {{ $etcd.resources | default (dict "requests" (dict "cpu" "100m" "memory" "256Mi")) | toJson }}
-          securityContext:
-            runAsUser: 65534
-            runAsNonRoot: true
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+          securityContext: *unprivileged
           readinessProbe:
-            httpGet: {path: /health, port: client}
+            httpGet: {path: /health, port: health}
             timeoutSeconds: 5
           livenessProbe:
-            httpGet: {path: /health, port: client}
+            httpGet: {path: /health, port: health}
             timeoutSeconds: 5
             failureThreshold: 12
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: credentials, mountPath: /credentials, readOnly: true}
       volumes:
         - {name: data, emptyDir: {} }
+        - {name: credentials, emptyDir: {medium: Memory} }
+        # Only the init container may call the Kubernetes API.
+        - name: api
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
 {{- end }}

@@ -3,7 +3,8 @@
 
 #define CLASS_BITS 3u
 /* Gaps of the request's own class may be too small; this many are tried before a larger class. */
-#define FIT_TRIES 8u
+#define COUNTED_GAPS 256u /* twice the blocks of one move between managers */
+#define FIT_TRIES    8u
 
 static unsigned class_of(uint64_t bytes) {
     unsigned top = 63u - (unsigned)__builtin_clzll(bytes);
@@ -172,4 +173,18 @@ const struct oc_extent *oc_extents_before_largest(const struct oc_extents *a) {
 
 uint64_t oc_extents_largest(const struct oc_extents *a) {
     return oc_extents_gap_after(a, oc_extents_before_largest(a));
+}
+
+uint64_t oc_extents_usable(const struct oc_extents *a, uint64_t bytes) {
+    uint64_t count = 0, gaps = 0;
+
+    for (unsigned c = class_of(bytes); c < OC_EXTENT_CLASSES; c++) {
+        oc_list_each (it, &a->classes[c]) {
+            if (++gaps > COUNTED_GAPS) {
+                return a->capacity - a->used;
+            }
+            count += oc_extents_gap_after(a, OC_CONTAINER(it, struct oc_extent, gap)) / bytes;
+        }
+    }
+    return count * bytes;
 }

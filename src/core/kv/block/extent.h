@@ -50,5 +50,8 @@ uint64_t oc_extents_gap_after(const struct oc_extents *a, const struct oc_extent
 /* The largest gap, to within its size class, and the extent before it. */
 uint64_t oc_extents_largest(const struct oc_extents *a);
 const struct oc_extent *oc_extents_before_largest(const struct oc_extents *a);
+/* How many of the free bytes could be allocated in extents of `bytes`. It looks at a limited number
+ * of gaps, and if there are more of that size, all free bytes count. */
+uint64_t oc_extents_usable(const struct oc_extents *a, uint64_t bytes);
 
 #endif

@@ -79,3 +79,7 @@ uint64_t oc_kv_store_dropped_version(const struct oc_kv_store *s) {
 uint64_t oc_kv_store_swept_version(const struct oc_kv_store *s) {
     return s->swept_version;
 }
+
+uint64_t oc_kv_store_scattered(const struct oc_kv_store *s, uint64_t bytes) {
+    return s->extents.capacity - s->extents.used - oc_extents_usable(&s->extents, bytes);
+}

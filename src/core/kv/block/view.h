@@ -33,6 +33,8 @@ struct oc_kv_store_stats {
 uint64_t oc_kv_store_capacity(const struct oc_kv_store *s);
 uint64_t oc_kv_store_used(const struct oc_kv_store *s);
 uint64_t oc_kv_store_largest_gap(const struct oc_kv_store *s);
+/* The free bytes that are in pieces too small for a block of `bytes`. */
+uint64_t oc_kv_store_scattered(const struct oc_kv_store *s, uint64_t bytes);
 /* Of the blocks and of the entries that no prefix reaches. */
 uint64_t oc_kv_store_lost_bytes(const struct oc_kv_store *s);
 uint64_t oc_kv_store_lost_entry_bytes(const struct oc_kv_store *s);

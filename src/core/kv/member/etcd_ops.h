@@ -5,7 +5,7 @@
 
 #include "base/span.h"
 
-#define OC_ETCD_TXN_MAX    4u
+#define OC_ETCD_TXN_MAX    5u
 #define OC_ETCD_TIMEOUT_MS 3000u /* the deadline of every request except a Watch */
 
 enum oc_etcd_method {

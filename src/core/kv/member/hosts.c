@@ -75,18 +75,6 @@ bool oc_kv_placement_follows(const struct oc_kv_placement_record *known,
 
 static int check_members(const struct oc_kv_hosts *wanted, const struct oc_kv_member_view *view,
                          struct oc_error *err) {
-    struct oc_span node_id;
-    void *item;
-
-    for (size_t at = 0; oc_map_next(&view->by_node, &at, &node_id, &item);) {
-        const struct oc_kv_member *member = item;
-
-        if (oc_kv_member_version(member) < OC_KV_PEER_VERSION_MAX) {
-            return oc_error_set(err, OC_E_PRECONDITION,
-                                "the manager '%s' cannot follow a change; upgrade it first",
-                                member->node_id);
-        }
-    }
     for (size_t i = 0; i < wanted->count; i++) {
         const struct oc_kv_member *host =
             oc_kv_member_view_by_node(view, oc_span_str(wanted->nodes[i]));

@@ -12,6 +12,8 @@
 #define TIMEOUT_NS     (OC_ETCD_TIMEOUT_MS * OC_NS_PER_MS)
 #define BACKOFF_MIN_NS (50 * OC_NS_PER_MS)
 #define BACKOFF_MAX_NS (3 * OC_NS_PER_S)
+#define POLL_NS        (200 * OC_NS_PER_MS) /* while a predecessor's key remains */
+#define DROPS_SEEN     (1u << (OC_KV_KEY_COUNT + 1))
 #define NEVER          UINT64_MAX
 
 #define PLACEMENT_DIFFERS                                                                          \
@@ -87,6 +89,7 @@ static void abandon(const struct step *s, enum oc_kv_membership_phase next, cons
     }
     m->candidate.epoch = 0;
     m->proposal.len = 0;
+    m->predecessor.is_registered = false;
     m->phase = next;
     m->problem = problem;
     back_off(s, &m->work);
@@ -195,6 +198,24 @@ static void view_interrupted(const struct step *s, int code) {
     repair_view(s, "the member view is incomplete; reading it again from etcd");
 }
 
+/* False without memory. */
+static bool note_drops(const struct step *s, const struct oc_etcd_kv *kv) {
+    struct oc_kv_membership *m = s->m;
+    struct oc_span value = kv->deleted ? OC_SPAN_EMPTY : kv->value;
+
+    m->drops.revision = kv->deleted ? 0 : kv->mod_revision;
+    if (oc_span_equal(value, oc_buf_span(&m->drops.value))) {
+        return true;
+    }
+    s->fx->changed = true;
+    m->drops.value.len = 0;
+    return value.len == 0 || oc_buf_append(&m->drops.value, value.p, value.len) == 0;
+}
+
+static bool is_drops(const struct oc_kv_membership *m, const struct oc_etcd_kv *kv) {
+    return oc_span_equal(kv->key, oc_span_str(m->drops.key));
+}
+
 /* ---- registration ---- */
 
 static void become_member(const struct step *s, int64_t revision) {
@@ -222,19 +243,21 @@ static bool await_predecessor(const struct step *s, const struct oc_etcd_kv *kv)
 
     /* With a lease we have seen the key absent, so the holder has registered since. */
     if (m->self.epoch != 0 || m->lease != 0 || kv->lease == 0 ||
-        oc_kv_member_decode(kv->value, &holder) != 0 ||
+        oc_kv_member_decode(kv->value, &holder) == OC_E_INVALID ||
         strcmp(holder.endpoint, m->self.endpoint) != 0) {
         return false;
     }
     if (m->predecessor.until_ns == 0) {
         /* A new etcd leader starts every lease again. */
         m->predecessor.until_ns = s->now_ns + 2 * OC_NS_PER_S * m->cfg.ttl_s + TIMEOUT_NS;
-        m->predecessor.view_due = true;
+        m->predecessor.expiry_ns = s->now_ns + OC_NS_PER_S * m->cfg.ttl_s;
         oc_error_set(&s->fx->notice, OC_E_EXISTS, "%s", predecessor_text);
     } else if (m->request.sent_ns > m->predecessor.until_ns) {
         return false;
     }
     abandon(s, OC_KV_PHASE_READ, predecessor_text);
+    m->predecessor.is_registered = true;
+    m->work = (struct oc_kv_retry){.due_ns = s->now_ns + POLL_NS};
     return true;
 }
 
@@ -252,8 +275,8 @@ static void refuse_duplicate(const struct step *s, const struct oc_etcd_kv *kv) 
                      "own --node-id. If that manager was killed, its lease expires within the "
                      "membership TTL (%u s here)",
                      m->self.node_id,
-                     oc_kv_member_decode(kv->value, &holder) == 0 ? holder.endpoint
-                                                                  : "an unknown address",
+                     oc_kv_member_decode(kv->value, &holder) != OC_E_INVALID ? holder.endpoint
+                                                                             : "an unknown address",
                      m->cfg.ttl_s);
     }
     refuse(s, "another process has registered this node id; retrying");
@@ -292,10 +315,15 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_etcd_kv found[OC_KV_KEY_COUNT + 1] = {0};
     const struct oc_etcd_kv *member = &found[OC_KV_KEY_MEMBER];
     const struct oc_etcd_kv *counter = &found[OC_KV_KEY_EPOCH];
+    const struct oc_etcd_kv *drops = &found[OC_KV_KEY_COUNT]; /* the only other key */
     uint64_t epoch = 0;
 
     for (size_t i = 0; i < reply->kv_count; i++) {
         found[classify(m, reply->kvs[i].key)] = reply->kvs[i];
+    }
+    if (!note_drops(s, drops)) {
+        back_off(s, &m->work);
+        return;
     }
     for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
         m->revisions[key] = found[key].mod_revision;
@@ -333,6 +361,7 @@ static void lease_acknowledged(struct oc_kv_membership *m, int64_t ttl_s) {
 static void on_registration_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
 
+    m->predecessor.is_registered = false;
     if (reply->code == 0 && m->phase == OC_KV_PHASE_READ) {
         on_read(s, reply);
     } else if (reply->code == 0 && m->phase == OC_KV_PHASE_GRANT && reply->ttl_s > 0) {
@@ -370,7 +399,7 @@ static int add_member(struct oc_kv_membership *m, struct oc_kv_member_view *view
     struct oc_kv_member member;
     int rv = oc_kv_member_decode(kv->value, &member);
 
-    if (rv != 0) {
+    if (rv == OC_E_INVALID) {
         return rv;
     }
     /* A record that copies our incarnation must not displace ours. */
@@ -379,6 +408,9 @@ static int add_member(struct oc_kv_membership *m, struct oc_kv_member_view *view
         return OC_E_INVALID;
     }
     oc_kv_listed_note_member(&m->listed, member.node_id);
+    if (rv == OC_E_UNIMPLEMENTED) {
+        return oc_kv_member_view_add_incompatible(view, &member) == 0 ? rv : OC_E_EXHAUSTED;
+    }
     return oc_kv_member_view_add(view, &member);
 }
 
@@ -395,6 +427,9 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
     struct oc_span node_id = oc_span_part(kv->key, prefix.len, kv->key.len - prefix.len);
     if (view == &m->view) {
         s->fx->changed = true;
+    }
+    if (kv->deleted) {
+        m->departure_ns = s->now_ns;
     }
     oc_kv_member_view_remove(view, node_id);
 
@@ -415,7 +450,8 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
             m->stats.malformed_records++;
         }
         oc_error_set(&s->fx->notice, rv, "ignoring member '%s': %s", excerpt(node_id).text,
-                     unsupported ? "its peer version is not supported" : "its record is malformed");
+                     unsupported ? "it speaks another version of the peer protocol"
+                                 : "its record is malformed");
     }
     return true;
 }
@@ -470,22 +506,17 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
             fence(s, OC_KV_FENCE_KEY_CHANGED);
             return false;
         }
-        m->keys_seen |= 1u << key;
+        if (is_drops(m, kv) && !note_drops(s, kv)) {
+            view_interrupted(s, OC_E_EXHAUSTED);
+            return false;
+        }
+        m->keys_seen |= is_drops(m, kv) ? DROPS_SEEN : 1u << key;
         apply_drain(s, view, kv);
         if (!apply_member(s, view, kv)) {
             return false;
         }
     }
     return true;
-}
-
-/* This view admits nothing. It tells the manager whom to ask for the drops that it has missed. */
-static void on_early_view(const struct step *s, const struct oc_etcd_reply *reply) {
-    s->m->predecessor.view_due = reply->code != 0;
-    for (size_t i = 0; i < oc_min(reply->kv_count, OC_KV_MEMBERS_MAX); i++) {
-        (void)apply_member(s, &s->m->view, &reply->kvs[i]); /* it fails only without memory */
-    }
-    abandon(s, OC_KV_PHASE_READ, predecessor_text);
 }
 
 static void finish_snapshot(const struct step *s) {
@@ -498,6 +529,9 @@ static void finish_snapshot(const struct step *s) {
                (m->keys_seen & 1u << OC_KV_KEY_FORMAT) == 0) {
         fence(s, OC_KV_FENCE_CONFIGURATION);
     } else {
+        if ((m->keys_seen & DROPS_SEEN) == 0) {
+            (void)note_drops(s, &(struct oc_etcd_kv){0}); /* it needs no memory */
+        }
         m->view = m->staged;
         m->staged = old;
         oc_kv_member_view_clear(&m->staged);
@@ -589,6 +623,9 @@ static void send_next(const struct step *s) {
     } else if (m->proposal.len > 0 && !m->request.open) {
         oc_kv_membership_build_proposal(m, r);
         errand = OC_KV_WRITES_PLACEMENT;
+    } else if (m->drops.proposal.len > 0 && !m->request.open) {
+        oc_kv_membership_build_drops(m, r);
+        errand = OC_KV_WRITES_DROPS;
     } else if (drain_due_ns(m) <= s->now_ns) {
         oc_kv_membership_build_drain(m, r);
         errand = OC_KV_WRITES_DRAIN;
@@ -624,6 +661,8 @@ static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
         back_off(s, &m->drain.retry);
     } else if (m->request.errand == OC_KV_WRITES_PLACEMENT) {
         m->proposal.len = 0; /* the Watch brings the result */
+    } else if (m->request.errand == OC_KV_WRITES_DROPS) {
+        m->drops.proposal.len = 0; /* likewise, or the next READ */
     } else if (m->request.errand == OC_KV_READS_LISTED && reply->code != 0) {
         back_off(s, &m->listed_retry);
     } else if (m->request.errand == OC_KV_READS_LISTED) {
@@ -638,8 +677,6 @@ static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
         }
     } else if (m->phase == OC_KV_PHASE_SNAPSHOT) {
         on_page(s, reply);
-    } else if (m->predecessor.view_due) {
-        on_early_view(s, reply);
     } else {
         on_registration_reply(s, reply);
     }
@@ -679,6 +716,7 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
                            struct oc_kv_membership_effects *ret) {
     const struct step s = {m, ret, now_ns};
     bool admitted = m->phase == OC_KV_PHASE_WATCH;
+    bool followed = oc_kv_membership_follows_drops(m);
 
     *ret = (struct oc_kv_membership_effects){0};
     on_event(&s, event, reply);
@@ -691,8 +729,12 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
         m->old_lease = 0;
         ret->stopped = true;
     }
+    if (!oc_kv_membership_follows_drops(m)) {
+        m->drops.proposal.len = 0;
+    }
     send_next(&s);
-    if (admitted != (m->phase == OC_KV_PHASE_WATCH)) {
+    if (admitted != (m->phase == OC_KV_PHASE_WATCH) ||
+        followed != oc_kv_membership_follows_drops(m)) {
         ret->changed = true;
     }
     ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
@@ -717,6 +759,17 @@ int oc_kv_membership_propose(struct oc_kv_membership *m,
     oc_kv_placement_encode(record, m->cfg.cluster_name, &m->proposal);
     m->proposal_revision = m->revisions[OC_KV_KEY_PLACEMENT];
     return 0;
+}
+
+bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m) {
+    return m->phase == OC_KV_PHASE_WATCH || m->predecessor.is_registered;
+}
+
+void oc_kv_membership_write_drops(struct oc_kv_membership *m, struct oc_span value) {
+    if (m->drops.proposal.len == 0) {
+        m->drops.proposal_revision = m->drops.revision;
+        (void)oc_buf_append(&m->drops.proposal, value.p, value.len); /* the caller repeats it */
+    }
 }
 
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns) {

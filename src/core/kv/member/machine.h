@@ -15,6 +15,7 @@
 
 struct oc_kv_membership_config {
     const char *cluster_name, *node_id, *endpoint;
+    char key[OC_KV_KEY_DIGITS + 1];
     const char *const *catalog_nodes; /* distinct */
     size_t catalog_node_count;
     unsigned catalog_replicas; /* 0 is 1, or 2 with an automatic placement */
@@ -68,8 +69,8 @@ struct oc_kv_membership_effects {
     struct oc_etcd_request request; /* valid until the next step */
     uint64_t wake_ns;               /* when the next TIMER is due; UINT64_MAX: never */
     bool registered;                /* `self` is a new incarnation */
-    bool changed;                   /* the view, `self`, the placement or the admission */
-    bool failed;                    /* the first registration is impossible; see `notice` */
+    bool changed; /* the view, `self`, the placement, the drops or the admission */
+    bool failed;  /* the first registration is impossible; see `notice` */
     bool stopped;
     struct oc_error notice; /* if its code is not 0: something that the operator should know */
 };
@@ -89,6 +90,7 @@ enum oc_kv_membership_errand {
     OC_KV_NO_ERRAND,
     OC_KV_WRITES_PLACEMENT,
     OC_KV_WRITES_DRAIN,
+    OC_KV_WRITES_DROPS,
     OC_KV_READS_LISTED,
 };
 
@@ -100,6 +102,14 @@ struct oc_kv_membership {
     struct oc_kv_placement_record placement; /* from the flags until etcd has a newer one */
     struct oc_kv_membership_stats stats;
     struct oc_kv_listed_nodes listed;
+    struct {
+        char key[OC_KV_NODE_ID_MAX + 32];
+        struct oc_buf value; /* as last seen; see core/kv/drops/record.h. Empty: there was none */
+        int64_t revision;
+        struct oc_buf proposal; /* a value to write; empty: none */
+        int64_t proposal_revision;
+    } drops;
+    uint64_t departure_ns; /* when a member last left the view; 0: never */
 
     struct oc_kv_membership_config cfg;
     struct oc_kv_placement_record configured; /* the flags */
@@ -111,9 +121,10 @@ struct oc_kv_membership {
     int64_t claim_revision;
     const char *problem;
     struct {
-        uint64_t until_ns; /* 0, or when we stop waiting for its lease to expire */
-        bool view_due;     /* READ gets the members instead of our keys */
-    } predecessor;         /* a dead process that had our node id and address */
+        uint64_t until_ns;  /* 0, or when we stop waiting for its lease to expire */
+        uint64_t expiry_ns; /* by when its lease should have expired */
+        bool is_registered; /* the last READ found its key */
+    } predecessor;          /* a dead process that had our node id and address */
 
     struct {
         bool open;
@@ -165,6 +176,11 @@ int oc_kv_membership_propose(struct oc_kv_membership *m,
 
 /* Makes the next steps publish `drained` of our member, also after a new registration. */
 void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained);
+
+/* Whether `drops` is up to date: we admit, or we poll while a predecessor's key remains. */
+bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m);
+/* Makes the next step try once to replace `drops.value`, if that is still what etcd has. */
+void oc_kv_membership_write_drops(struct oc_kv_membership *m, struct oc_span value);
 
 /* NULL if new remote work is allowed, otherwise a constant text. It does not rely on the timer. */
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns);

@@ -12,7 +12,7 @@
 #include "base/parse.h"
 
 #define FORMAT_VERSION 1
-/* Managers of peer version 1 read only the first, so they cannot join with the second. */
+/* The first is for a placement with one replica that has never changed. */
 #define PLACEMENT_FIXED_VERSION 1
 #define PLACEMENT_VERSION       2
 
@@ -92,9 +92,7 @@ static bool parse_incarnation(const char *text, struct oc_kv_uuid *ret) {
 void oc_kv_member_encode(const struct oc_kv_member *member, struct oc_kv_value *ret) {
     begin_object(ret, OC_KV_PEER_VERSION, member->features);
     append(ret, ",\"node_id\":\"%s\",\"epoch\":%" PRIu64, member->node_id, member->epoch);
-    if (member->max_version > OC_KV_PEER_VERSION) {
-        append(ret, ",\"max_version\":%" PRIu32, member->max_version);
-    }
+    append(ret, ",\"key_sha256\":\"%s\"", member->key);
     if (member->http_port != 0) {
         append(ret, ",\"http_port\":%u", member->http_port);
     }
@@ -105,35 +103,37 @@ void oc_kv_member_encode(const struct oc_kv_member *member, struct oc_kv_value *
     append(ret, "\"}}");
 }
 
+static bool is_key_digest(const char *text) {
+    return strlen(text) == OC_KV_KEY_DIGITS && strspn(text, hex_digits) == OC_KV_KEY_DIGITS;
+}
+
 int oc_kv_member_decode(struct oc_span value, struct oc_kv_member *ret) {
     json_auto_t *root = NULL;
     struct oc_kv_member member = {0};
-    const char *node_id;
-    const char *endpoint;
-    const char *incarnation;
-    json_int_t epoch;
-    json_int_t features = 0;
-    int rv = load_object(value, OC_KV_PEER_VERSION_MAX, &root);
+    const char *node_id, *endpoint, *incarnation, *key = "";
+    json_int_t epoch, features = 0;
 
-    if (rv != 0) {
-        return rv;
-    }
-    json_int_t version = json_integer_value(json_object_get(root, "version"));
-    json_int_t max_version = version;
-    if (json_unpack(root, "{s?I s?I s:s s:I s:{s:s s:s}}", "max_version", &max_version, "features",
-                    &features, "node_id", &node_id, "epoch", &epoch, "owner", "endpoint", &endpoint,
+    if (load_object(value, INT32_MAX, &root) != 0 ||
+        json_unpack(root, "{s?I s?s s:s s:I s:{s:s s:s}}", "features", &features, "key_sha256",
+                    &key, "node_id", &node_id, "epoch", &epoch, "owner", "endpoint", &endpoint,
                     "incarnation", &incarnation) != 0 ||
-        max_version < version || max_version > UINT32_MAX || epoch < 1 ||
-        !oc_kv_label_valid(node_id) || !oc_kv_endpoint_valid(endpoint) ||
+        epoch < 1 || !oc_kv_label_valid(node_id) || !oc_kv_endpoint_valid(endpoint) ||
         !parse_incarnation(incarnation, &member.incarnation)) {
         return OC_E_INVALID;
     }
     memcpy(member.node_id, node_id, strlen(node_id) + 1);
     memcpy(member.endpoint, endpoint, strlen(endpoint) + 1);
     member.epoch = (uint64_t)epoch;
-    member.max_version = (uint32_t)max_version;
     member.features = (uint64_t)features;
     member.http_port = (uint16_t)json_integer_value(json_object_get(root, "http_port"));
+    if (json_integer_value(json_object_get(root, "version")) != OC_KV_PEER_VERSION) {
+        *ret = member;
+        return OC_E_UNIMPLEMENTED;
+    }
+    if (!is_key_digest(key)) {
+        return OC_E_INVALID;
+    }
+    memcpy(member.key, key, sizeof member.key);
     *ret = member;
     return 0;
 }
@@ -187,7 +187,7 @@ void oc_kv_placement_encode(const struct oc_kv_placement_record *record, const c
 
         append(ret, ",\"checksum\":%" PRId64, checksum);
     }
-    /* Older managers compute the checksum without this field. */
+    /* The checksum does not cover this field. */
     if (record->goal.count > 0) {
         append(ret, ",\"goal\":{\"nodes\":%zu,\"replicas\":%u}", record->goal.count,
                record->goal.replicas);

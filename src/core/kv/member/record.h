@@ -23,7 +23,8 @@ bool oc_kv_endpoint_valid(const char *text);
 
 /* The node id and the endpoint must be valid. */
 void oc_kv_member_encode(const struct oc_kv_member *member, struct oc_kv_value *ret);
-/* OC_E_UNIMPLEMENTED if it speaks none of our versions, OC_E_INVALID for a malformed record. */
+/* OC_E_INVALID for a malformed record. OC_E_UNIMPLEMENTED for one of another peer version, and *ret
+ * then has all but the key. */
 int oc_kv_member_decode(struct oc_span value, struct oc_kv_member *ret);
 
 void oc_kv_format_encode(struct oc_kv_value *ret);

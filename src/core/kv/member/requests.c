@@ -9,6 +9,7 @@ static void build_read(const struct oc_kv_membership *m, struct oc_etcd_request 
     for (enum oc_kv_membership_key key = 0; key < OC_KV_KEY_COUNT; key++) {
         r->ranges[r->range_count++].key = oc_span_str(m->keys[key]);
     }
+    r->ranges[r->range_count++].key = oc_span_str(m->drops.key);
 }
 
 static void build_claim(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
@@ -25,8 +26,9 @@ static void build_claim(const struct oc_kv_membership *m, struct oc_etcd_request
     }
 }
 
-/* From the format to the placement. The members sort between them; the epochs, which accumulate,
- * sort before. The end includes the terminating zero, so that the placement is inside. */
+/* From the format to the placement. The drops and the members sort between them; the epochs, which
+ * accumulate, sort before. The end includes the terminating zero, so that the placement is inside.
+ */
 static struct oc_etcd_range view_range(const struct oc_kv_membership *m) {
     struct oc_span last = oc_span_str(m->keys[OC_KV_KEY_PLACEMENT]);
 
@@ -36,10 +38,7 @@ static struct oc_etcd_range view_range(const struct oc_kv_membership *m) {
 
 void oc_kv_membership_build_phase(struct oc_kv_membership *m, struct oc_etcd_request *r) {
     r->method = OC_ETCD_TXN;
-    if (m->predecessor.view_due) {
-        r->ranges[r->range_count++] = view_range(m);
-        r->ranges[0].limit = OC_KV_MEMBERS_MAX;
-    } else if (m->phase == OC_KV_PHASE_READ) {
+    if (m->phase == OC_KV_PHASE_READ) {
         build_read(m, r);
     } else if (m->phase == OC_KV_PHASE_GRANT) {
         /* With a random id, revoking it on a replaced etcd cannot hit another process. */
@@ -77,4 +76,17 @@ void oc_kv_membership_build_drain(const struct oc_kv_membership *m, struct oc_et
     r->puts[r->put_count++] = (struct oc_etcd_kv){.key = oc_span_str(m->drain.key),
                                                   .value = oc_span_str(m->drain.wanted ? "1" : "0"),
                                                   .lease = m->lease};
+}
+
+/* Revisions start again in an etcd that has lost its data, which the second guard reveals. */
+void oc_kv_membership_build_drops(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+    r->method = OC_ETCD_TXN;
+    r->guards[r->guard_count++] = r->puts[r->put_count++] =
+        (struct oc_etcd_kv){.key = oc_span_str(m->drops.key),
+                            .value = oc_buf_span(&m->drops.proposal),
+                            .mod_revision = m->drops.proposal_revision};
+    r->guards[r->guard_count++] = (struct oc_etcd_kv){
+        .key = oc_span_str(m->keys[OC_KV_KEY_MEMBER]),
+        .mod_revision =
+            m->predecessor.is_registered ? m->revisions[OC_KV_KEY_MEMBER] : m->claim_revision};
 }

@@ -6,6 +6,7 @@
 void oc_kv_member_view_init(struct oc_kv_member_view *v, uint64_t seed) {
     oc_map_init(&v->by_node, OC_KV_MEMBERS_MAX, seed);
     oc_map_init(&v->by_incarnation, OC_KV_MEMBERS_MAX, seed);
+    oc_map_init(&v->incompatible, OC_KV_MEMBERS_MAX, seed);
 }
 
 void oc_kv_member_view_clear(struct oc_kv_member_view *v) {
@@ -16,6 +17,10 @@ void oc_kv_member_view_clear(struct oc_kv_member_view *v) {
     for (size_t at = 0; oc_map_next(&v->by_node, &at, &key, &member);) {
         free(member);
     }
+    for (size_t at = 0; oc_map_next(&v->incompatible, &at, &key, &member);) {
+        free(member);
+    }
+    oc_map_done(&v->incompatible);
     oc_map_done(&v->by_node);
     oc_map_done(&v->by_incarnation);
     oc_kv_member_view_init(v, seed);
@@ -44,9 +49,25 @@ int oc_kv_member_view_add(struct oc_kv_member_view *v, const struct oc_kv_member
     return 0;
 }
 
+int oc_kv_member_view_add_incompatible(struct oc_kv_member_view *v,
+                                       const struct oc_kv_member *member) {
+    struct oc_kv_member *copy = malloc(sizeof *copy);
+
+    if (copy == NULL) {
+        return OC_E_EXHAUSTED;
+    }
+    *copy = *member;
+    if (oc_map_put(&v->incompatible, oc_span_str(copy->node_id), copy, NULL) != 0) {
+        free(copy);
+        return OC_E_EXHAUSTED;
+    }
+    return 0;
+}
+
 void oc_kv_member_view_remove(struct oc_kv_member_view *v, struct oc_span node_id) {
     struct oc_kv_member *member = oc_map_remove(&v->by_node, node_id);
 
+    free(oc_map_remove(&v->incompatible, node_id));
     if (member != NULL) {
         oc_map_remove(&v->by_incarnation, incarnation_key(member));
         free(member);

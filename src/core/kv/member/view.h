@@ -8,6 +8,7 @@
 struct oc_kv_member_view {
     struct oc_map by_node; /* owns the members */
     struct oc_map by_incarnation;
+    struct oc_map incompatible; /* by node id: registered managers of another peer version */
 };
 
 void oc_kv_member_view_init(struct oc_kv_member_view *v, uint64_t seed);
@@ -17,6 +18,9 @@ void oc_kv_member_view_clear(struct oc_kv_member_view *v);
 /* Adds a copy. OC_E_EXISTS if its node id or incarnation is present, OC_E_EXHAUSTED at the limit
  * or without memory. */
 int oc_kv_member_view_add(struct oc_kv_member_view *v, const struct oc_kv_member *member);
+/* Adds a copy to `incompatible`. The node id must be absent. */
+int oc_kv_member_view_add_incompatible(struct oc_kv_member_view *v,
+                                       const struct oc_kv_member *member);
 void oc_kv_member_view_remove(struct oc_kv_member_view *v, struct oc_span node_id);
 
 static inline const struct oc_kv_member *

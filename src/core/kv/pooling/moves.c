@@ -246,9 +246,13 @@ static const struct oc_kv_area *area_for_moves_in(const struct oc_kv_pooling *p,
 
 /* Blocks that this host is about to ask a keeper about count as room, because they will be surplus
  * before a move can arrive. */
-static uint64_t expected_room(const struct oc_kv_pooling *p, const struct oc_kv_area *a) {
+static uint64_t expected_room(const struct oc_kv_pooling *p, const struct oc_kv_area *a,
+                              uint64_t block) {
     uint64_t room = oc_excess(oc_kv_area_room(a), oc_kv_area_unready(a));
 
+    if (a->level == OC_KV_LEVEL_POOL) { /* To use small gaps, an allocation would evict. */
+        room = oc_excess(room, oc_kv_store_scattered(a->store, block));
+    }
     oc_list_each (it, &p->questions) {
         const struct oc_kv_offer *o = OC_CONTAINER(it, struct oc_kv_offer, link);
 
@@ -308,7 +312,7 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
     const struct oc_kv_area *a = area_for_moves_in(p, o->ns);
     uint64_t block = oc_kv_pool_bytes(o->ns), lack = lack_of(need, block);
     double limit = oc_kv_area_coldness(a, o->blocks[0].idle_since, o->blocks[0].reused);
-    struct oc_kv_bid bid = {.room_bytes = expected_room(p, a), .coldest = UINT32_MAX};
+    struct oc_kv_bid bid = {.room_bytes = expected_room(p, a, block), .coldest = UINT32_MAX};
 
     if (!need.draining) {
         limit *= oc_kv_area_margin(a);
@@ -335,7 +339,7 @@ struct oc_kv_bid oc_kv_pooling_bid(const struct oc_kv_pooling *p, const struct o
 void oc_kv_pooling_trim(const struct oc_kv_pooling *p, struct oc_kv_offer *o,
                         uint64_t pending_bytes) {
     const struct oc_kv_area *a = area_for_moves_in(p, o->ns);
-    uint64_t block = oc_kv_pool_bytes(o->ns), room = expected_room(p, a);
+    uint64_t block = oc_kv_pool_bytes(o->ns), room = expected_room(p, a, block);
     uint32_t limit = oc_kv_area_coldness(a, o->blocks[0].idle_since, o->blocks[0].reused);
 
     room += oc_kv_area_colder(a, limit, oc_excess(o->count * block + pending_bytes, room)).bytes;

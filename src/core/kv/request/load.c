@@ -223,7 +223,7 @@ static void count_prefix(struct oc_kv_requests *r, const struct oc_kv_set_part *
         .absent = (size_t)tally->misses[OC_KV_NOT_CACHED]};
 
     r->ops->count_load(r, tally);
-    oc_kv_count_demand(r, w, &outcome);
+    oc_kv_count_demand(r, w, &outcome, tally);
 }
 
 /* False if a load is needed. */

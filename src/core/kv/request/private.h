@@ -249,7 +249,7 @@ enum oc_kv_where oc_kv_load_take(struct oc_kv_lease *lease, struct oc_kv_block *
 
 /* Counts a prefix or a part as demand, if the waiter asks for that. */
 void oc_kv_count_demand(struct oc_kv_requests *r, const struct oc_kv_waiter *w,
-                        const struct oc_kv_query_outcome *outcome);
+                        const struct oc_kv_query_outcome *outcome, const struct oc_kv_tally *tally);
 /* Settles the lease, counts the load and answers its waiter. */
 void oc_kv_load_answer(struct oc_kv_load *l);
 /* For a load that waits for a read. If the rest of its hits will arrive in time, it answers its

@@ -42,6 +42,9 @@ struct oc_kv_requests {
     size_t tier_count;
     struct oc_kv_pooling *pooling; /* NULL: off */
     struct oc_kv_demand *demand;   /* the same; the driver sets it */
+    struct {
+        uint64_t hits[OC_KV_SOURCES], misses[OC_KV_REASONS];
+    } demanded; /* the totals of `demand`, by tier and by reason */
     /* Kept by whoever asks the catalog about the store's gaps: its lookups that saves wait for. */
     size_t open_gaps;
     struct oc_kv_lag gap_lag;

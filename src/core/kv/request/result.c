@@ -144,14 +144,33 @@ static size_t tally_part(struct load_part *p, struct oc_kv_tally *t) {
     return hits;
 }
 
+/* A retry adds only the blocks that its query had not counted, which are taken from the end of
+ * `parts`: the slowest tiers. */
+static void divide(uint64_t added, const int64_t *parts, size_t count, uint64_t *totals) {
+    for (size_t i = count; i-- > 1;) {
+        uint64_t part = oc_min(added, (uint64_t)parts[i]);
+
+        totals[i] += part;
+        added -= part;
+    }
+    totals[0] += added;
+}
+
 void oc_kv_count_demand(struct oc_kv_requests *r, const struct oc_kv_waiter *w,
-                        const struct oc_kv_query_outcome *outcome) {
+                        const struct oc_kv_query_outcome *outcome, const struct oc_kv_tally *t) {
     bool is_chain = outcome->is_absent == NULL;
 
-    if (r->demand != NULL &&
-        (w->demands == OC_KV_DEMANDS_ALL || (w->demands == OC_KV_DEMANDS_CHAINS && is_chain))) {
-        oc_kv_demand_count(r->demand, outcome, oc_kv_demand_ms(oc_kv_requests_now(r)));
+    if (r->demand == NULL ||
+        (w->demands != OC_KV_DEMANDS_ALL && !(w->demands == OC_KV_DEMANDS_CHAINS && is_chain))) {
+        return;
     }
+    const struct oc_kv_demand_counts before = r->demand->totals, *after = &r->demand->totals;
+
+    oc_kv_demand_count(r->demand, outcome, oc_kv_demand_ms(oc_kv_requests_now(r)));
+    divide(after->hits - before.hits, t->hits + OC_KV_FROM_DRAM, OC_KV_SOURCES - OC_KV_FROM_DRAM,
+           r->demanded.hits + OC_KV_FROM_DRAM);
+    divide(after->failed - before.failed, t->misses, OC_KV_REASONS, r->demanded.misses);
+    r->demanded.misses[OC_KV_NOT_CACHED] += after->absent - before.absent;
 }
 
 static bool is_absent(const struct load_part *p, size_t place) {
@@ -168,8 +187,9 @@ static enum oc_kv_query_kind query_kind(const struct oc_kv_load *l, const struct
     return l->waiter->min_bytes_per_s > 0 ? OC_KV_QUERY_FIRST_LEASE : OC_KV_QUERY_LEASE;
 }
 
-/* Call it after tally_part, with the part's hits. */
-static void count_part_demand(struct oc_kv_load *l, const struct load_part *p, size_t hits) {
+/* Call it after tally_part, with the part's own tally and its hits. */
+static void count_part_demand(struct oc_kv_load *l, const struct load_part *p,
+                              const struct oc_kv_tally *t, size_t hits) {
     size_t count = p->given.keys.count;
     bool absent[OC_KV_DEMANDED_KEYS];
     struct oc_kv_query_outcome outcome = {.ns = p->given.ns,
@@ -196,7 +216,22 @@ static void count_part_demand(struct oc_kv_load *l, const struct load_part *p, s
         }
         outcome.is_absent = absent;
     }
-    oc_kv_count_demand(l->requests, l->waiter, &outcome);
+    oc_kv_count_demand(l->requests, l->waiter, &outcome, t);
+}
+
+/* Adds the part to `sum` and to the demand, and returns its hits. */
+static size_t count_part(struct oc_kv_load *l, struct load_part *p, struct oc_kv_tally *sum) {
+    struct oc_kv_tally own = {0};
+    size_t hits = tally_part(p, &own);
+
+    count_part_demand(l, p, &own, hits);
+    for (size_t i = 0; i < OC_KV_SOURCES; i++) {
+        sum->hits[i] += own.hits[i];
+    }
+    for (size_t i = 0; i < OC_KV_REASONS; i++) {
+        sum->misses[i] += own.misses[i];
+    }
+    return hits;
 }
 
 static void count_tier_misses(const struct oc_kv_load *l) {
@@ -225,10 +260,7 @@ static struct oc_kv_result count_keys(struct oc_kv_load *l) {
     struct oc_kv_tally tally = {.kind = l->kind};
 
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
-        size_t hits = tally_part(p, &tally);
-
-        count_part_demand(l, p, hits);
-        result.blocks += hits;
+        result.blocks += count_part(l, p, &tally);
     }
     result.miss = main_reason(&tally);
     l->requests->ops->count_load(l->requests, &tally);
@@ -245,7 +277,7 @@ static struct oc_kv_result count_declined(struct oc_kv_load *l) {
         l->hits[i] = l->keys[i].found;
     }
     for (struct load_part *p = l->parts; p < parts_end(l); p++) {
-        count_part_demand(l, p, tally_part(p, &tally)); /* it holds none of these hits */
+        (void)count_part(l, p, &tally); /* it holds none of these hits */
     }
     memset(tally.hits, 0, sizeof tally.hits);
     l->requests->ops->count_load(l->requests, &tally);

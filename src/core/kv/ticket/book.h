@@ -17,9 +17,8 @@ struct oc_book_source {
     uint64_t generations[OC_TICKET_SLOTS];
     /* The rest belongs to the driver, and starts as zero. */
     struct oc_kv_uuid window, requester;
-    uint16_t port;    /* for TCP; 0: there is no window */
-    bool tcp_stripes; /* these two are from the window's reply */
-    unsigned tcp_ack_ms;
+    uint16_t port;               /* for TCP; 0: there is no window */
+    unsigned tcp_ack_ms;         /* from the window's reply */
     enum oc_transport transport; /* the best one that the window has */
     uint16_t transport_port;
     unsigned overdue;      /* reads that we have given up, but that may still be running */

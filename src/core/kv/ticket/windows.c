@@ -3,12 +3,10 @@
 
 #include <stdlib.h>
 
-#include "base/plant.h"
-
 struct oc_window {
     struct oc_list link; /* in `idle` while it has no hold */
     struct oc_kv_uuid id, requester;
-    char node_id[OC_KV_NODE_ID_MAX + 1];
+    char reader[OC_KV_NODE_ID_MAX + 1];
     unsigned hold_count;
     uint64_t held_bytes;
     struct {
@@ -63,18 +61,18 @@ int oc_windows_open(struct oc_windows *w, const struct oc_kv_uuid *id,
     return 0;
 }
 
-void oc_windows_bind(struct oc_windows *w, const struct oc_kv_uuid *id, const char *node_id) {
+void oc_windows_bind(struct oc_windows *w, const struct oc_kv_uuid *id, const char *reader) {
     struct oc_window *window = oc_map_find(&w->by_id, key_of(id));
-    size_t len = strlen(node_id);
+    size_t len = strlen(reader);
 
-    OC_CHECK(window != NULL && len < sizeof window->node_id);
-    memcpy(window->node_id, node_id, len + 1);
+    OC_CHECK(window != NULL && len < sizeof window->reader);
+    memcpy(window->reader, reader, len + 1);
 }
 
-const char *oc_windows_node(const struct oc_windows *w, const struct oc_kv_uuid *id) {
+const char *oc_windows_reader(const struct oc_windows *w, const struct oc_kv_uuid *id) {
     const struct oc_window *window = oc_map_find(&w->by_id, key_of(id));
 
-    return window != NULL ? window->node_id : NULL;
+    return window != NULL ? window->reader : NULL;
 }
 
 static bool is_valid(const struct oc_ticket *t) {
@@ -160,25 +158,15 @@ void oc_windows_release(struct oc_windows *w, struct oc_hold *hold) {
     }
     oc_list_remove(&hold->link);
     w->hold_count--;
-    if (hold->overdue) {
-        w->overdue_count--;
-    }
     w->held_bytes -= hold->bytes;
 }
 
-enum oc_hold_verdict oc_windows_judge(struct oc_windows *w, struct oc_hold *hold, uint64_t now_ns,
-                                      uint64_t active_ns, uint64_t timeout_ns) {
-    bool late = now_ns > hold->created_ns + timeout_ns;
-
-    if (hold->transport == OC_TRANSPORT_TCP || OC_PLANT(KV_TIMEOUT_FREES)) {
-        return late || now_ns > active_ns + w->orphan_ns ? OC_HOLD_REVOKE : OC_HOLD_KEEP;
+bool oc_windows_expired(const struct oc_windows *w, const struct oc_hold *hold, uint64_t now_ns,
+                        uint64_t active_ns, uint64_t timeout_ns) {
+    if (hold->transport == OC_TRANSPORT_TCP && now_ns > active_ns + w->orphan_ns) {
+        return true;
     }
-    if (!late || hold->overdue) {
-        return OC_HOLD_KEEP;
-    }
-    hold->overdue = true;
-    w->overdue_count++;
-    return OC_HOLD_OVERDUE;
+    return now_ns > hold->created_ns + timeout_ns;
 }
 
 struct oc_hold *oc_windows_unlinked(const struct oc_windows *w, const struct oc_kv_uuid *id) {

@@ -19,27 +19,20 @@ struct oc_hold {
     struct oc_window *window;
     uint32_t slot;
     uint64_t bytes;
-    /* oc_windows_hold zeroes the rest. The driver sets the first two. */
+    /* oc_windows_hold zeroes the rest. The driver sets them. */
     enum oc_transport transport;
     uint64_t created_ns;
-    bool overdue;
 };
 
 /* A TCP hold that nobody has read for this long is an orphan: its requester's deadlines have
  * passed. */
 #define OC_HOLD_ORPHAN_NS UINT64_C(4000000000)
 
-enum oc_hold_verdict {
-    OC_HOLD_KEEP,
-    OC_HOLD_REVOKE, /* release it, and stop sending before the blocks are unpinned */
-    OC_HOLD_OVERDUE /* report it and keep it; said once for a hold */
-};
-
 struct oc_windows {
     struct oc_map by_id;
     struct oc_list idle;  /* windows without a hold, least recently used first */
     struct oc_list holds; /* oldest first */
-    size_t hold_count, overdue_count;
+    size_t hold_count;
     uint64_t held_bytes, budget_bytes;
     uint64_t orphan_ns; /* OC_HOLD_ORPHAN_NS, unless the driver changes it */
 };
@@ -50,10 +43,10 @@ void oc_windows_done(struct oc_windows *w); /* no hold may be left */
 /* `id` is fresh and random. At the limit it evicts an idle window. OC_E_EXHAUSTED if none is. */
 int oc_windows_open(struct oc_windows *w, const struct oc_kv_uuid *id,
                     const struct oc_kv_uuid *requester);
-/* Records the node id of an open window's requester, which outlives its membership. */
-void oc_windows_bind(struct oc_windows *w, const struct oc_kv_uuid *id, const char *node_id);
-/* That node id, or NULL if there is no such window. */
-const char *oc_windows_node(const struct oc_windows *w, const struct oc_kv_uuid *id);
+/* Records the TLS name of an open window's requester, which outlives its membership. */
+void oc_windows_bind(struct oc_windows *w, const struct oc_kv_uuid *id, const char *reader);
+/* That name, or NULL if there is no such window. */
+const char *oc_windows_reader(const struct oc_windows *w, const struct oc_kv_uuid *id);
 /* Spends the ticket. OC_E_INVALID: it is malformed. OC_E_NOT_FOUND: this requester has no such
  * window. OC_E_PRECONDITION: it is spent, or its slot has a hold. */
 int oc_windows_spend(struct oc_windows *w, const struct oc_ticket *t,
@@ -70,11 +63,11 @@ void oc_windows_hold(struct oc_windows *w, const struct oc_ticket *t, struct oc_
 int oc_windows_close(struct oc_windows *w, const struct oc_ticket *t, struct oc_hold **ret);
 void oc_windows_release(struct oc_windows *w, struct oc_hold *hold);
 
-/* What time does to a hold. Only a TCP hold is ever revoked: with the other transports the source
- * cannot stop a read, and no timeout proves that it has stopped. `active_ns` is when a TCP hold was
- * created or last sent from. */
-enum oc_hold_verdict oc_windows_judge(struct oc_windows *w, struct oc_hold *hold, uint64_t now_ns,
-                                      uint64_t active_ns, uint64_t timeout_ns);
+/* Whether the caller must revoke the hold. With shared memory and Mooncake the source cannot stop a
+ * read, but one that comes later finds either the granted bytes or a wrong checksum. `active_ns` is
+ * when a TCP hold was created or last sent from. */
+bool oc_windows_expired(const struct oc_windows *w, const struct oc_hold *hold, uint64_t now_ns,
+                        uint64_t active_ns, uint64_t timeout_ns);
 /* The requester has provably stopped reading this window through shared memory: its process or its
  * link has ended. Returns a hold that the caller must therefore release, or NULL if none is left.
  */

@@ -21,6 +21,7 @@ static const struct oc_metric_label by_scale = {"pool_scale", scales, OC_ARRAY_L
 static const struct oc_metric_label by_event = {"event", events, OC_ARRAY_LEN(events)};
 static const struct oc_metric_label by_reason = {"reason", reasons, OC_ARRAY_LEN(reasons)};
 static const struct oc_metric_label by_tier = {"tier", tiers, OC_ARRAY_LEN(tiers)};
+static const struct oc_metric_label by_source = {"tier", tiers, OC_KV_TIER_MISS};
 static const struct oc_metric_label by_local_tier = {"tier", tiers, OC_KV_TIER_REMOTE};
 static const struct oc_metric_label by_outcome = {"outcome", outcomes, OC_ARRAY_LEN(outcomes)};
 
@@ -38,15 +39,26 @@ static void collect_curve(struct oc_metrics *m, const struct oc_kv_curve *curve)
     oc_kv_gauge(m, OC_KV_M_PREDICTION_BYTES, oc_kv_curve_bytes(curve));
 }
 
-static void collect_demand(struct oc_metrics *m, const struct oc_kv_demand_counts *totals) {
+static void set_series(struct oc_metrics *m, unsigned id, const uint64_t *values, unsigned count) {
+    for (unsigned i = 0; i < count; i++) {
+        oc_metrics_set(m, id, oc_metrics_series(m, id, i, 0, 0), (int64_t)values[i]);
+    }
+}
+
+static void collect_demand(struct oc_metrics *m, const struct oc_kv_cache *c) {
+    const struct oc_kv_demand_counts *totals = &c->demand.totals;
+    const uint64_t *from = c->requests.demanded.hits;
+    const uint64_t hits[] = {[OC_KV_TIER_RAM] = from[OC_KV_FROM_DRAM],
+                             [OC_KV_TIER_SSD] = from[OC_KV_FROM_SSD],
+                             [OC_KV_TIER_REMOTE] = from[OC_KV_FROM_PEER],
+                             [OC_KV_TIER_SHARED] = from[OC_KV_FROM_SHARED]};
     const uint64_t blocks[] = {totals->hits, totals->evicted, totals->absent - totals->evicted,
                                totals->failed};
     static_assert(OC_ARRAY_LEN(blocks) == OC_ARRAY_LEN(demands), "one for each label");
 
-    for (unsigned i = 0; i < OC_ARRAY_LEN(blocks); i++) {
-        oc_metrics_set(m, OC_KV_M_DEMAND, oc_metrics_series(m, OC_KV_M_DEMAND, i, 0, 0),
-                       (int64_t)blocks[i]);
-    }
+    set_series(m, OC_KV_M_DEMAND, blocks, OC_ARRAY_LEN(blocks));
+    set_series(m, OC_KV_M_DEMAND_HITS, hits, OC_ARRAY_LEN(hits));
+    set_series(m, OC_KV_M_DEMAND_MISSES, c->requests.demanded.misses, OC_KV_REASONS);
 }
 
 static void collect(struct oc_metrics *m, void *arg) {
@@ -86,7 +98,7 @@ static void collect(struct oc_metrics *m, void *arg) {
                        (int64_t)c->hints.retentions.events[OC_KV_HANDOFF][i]);
     }
     collect_curve(m, &c->curve);
-    collect_demand(m, &c->demand.totals);
+    collect_demand(m, c);
     size_t handles = 0;
     for (size_t i = 0; i < c->gpus.count; i++) {
         handles += c->gpus.items[i].handles;

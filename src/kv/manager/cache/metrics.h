@@ -33,7 +33,9 @@ enum oc_kv_tier_label {
     X(COUNTER, MISS_REASONS, "orbitkv_cache_block_miss_reasons_total",                             \
       "Blocks that queries did not get, by reason.", .labels = {&by_reason})                       \
     X(COUNTER, TIER_REQUESTS, "orbitkv_cache_tier_block_requests_total",                           \
-      "Queried blocks, by the tier that served them, or miss.", .labels = {&by_tier})              \
+      "Blocks of leases and restores, by the tier that served them, or miss. It lacks the misses " \
+      "of lookups, so compute hit rates from orbitkv_demand_blocks_total.",                        \
+      .labels = {&by_tier})                                                                        \
     X(COUNTER, LOOKUP_HITS, "orbitkv_cache_candidate_hits_total",                                  \
       "Blocks that lookups found on any tier or at a peer.")                                       \
     X(COUNTER, LOOKUP_MISSES, "orbitkv_cache_candidate_misses_total",                              \
@@ -44,6 +46,12 @@ enum oc_kv_tier_label {
       "peer "                                                                                      \
       "evicted it. Other misses are failed. Hits that engines skip are left out.",                 \
       .labels = {&by_demand})                                                                      \
+    X(COUNTER, DEMAND_HITS, "orbitkv_demand_hit_blocks_total",                                     \
+      "The hits of orbitkv_demand_blocks_total, by the tier that served them.",                    \
+      .labels = {&by_source})                                                                      \
+    X(COUNTER, DEMAND_MISSES, "orbitkv_demand_missed_blocks_total",                                \
+      "The other blocks of orbitkv_demand_blocks_total, by the reason for the miss.",              \
+      .labels = {&by_reason})                                                                      \
     X(GAUGE, PREDICTED, "orbitkv_predicted_hit_ratio",                                             \
       "Predicted hit rate of this pool alone, without SSDs or peers, at this multiple of its "     \
       "size. 0 until there are 100 recent queries.",                                               \

@@ -54,7 +54,9 @@ static json_t *conclusion_of(const struct oc_kv_ceiling *c) {
 static const char *reason_of(int code) {
     switch (code) {
     case OC_E_UNIMPLEMENTED:
-        return "older release";
+        return "another release";
+    case OC_E_NOT_FOUND:
+        return "has left the cluster";
     case OC_E_DEADLINE:
         return "no answer in time";
     case OC_E_UNAVAILABLE:
@@ -70,8 +72,10 @@ static json_t *missing_of(const struct oc_kv_census_outcome *o) {
     json_t *list = json_array();
 
     for (size_t i = 0; i < o->named_count; i++) {
-        (void)json_array_append_new(list, json_pack("{s:s,s:s}", "node_id", o->named[i].node_id,
-                                                    "reason", reason_of(o->named[i].code)));
+        (void)json_array_append_new(list,
+                                    json_pack("{s:s,s:s,s:b}", "node_id", o->named[i].node_id,
+                                              "reason", reason_of(o->named[i].code), "registered",
+                                              o->named[i].code != OC_E_NOT_FOUND));
     }
     return list;
 }

@@ -1,4 +1,4 @@
-/* The HTTP routes. Those that change something take POST, and by default only from this host. */
+/* The HTTP routes. Those that change something take POST. access.c decides who may call them. */
 #include "kv/manager/http/http.h"
 
 #include <jansson.h>
@@ -6,6 +6,7 @@
 
 #include "base/parse.h"
 #include "core/codec/percent.h"
+#include "kv/manager/http/access.h"
 #include "kv/manager/http/ceiling.h"
 #include "kv/manager/http/hint_routes.h"
 #include "kv/manager/http/namespaces.h"
@@ -13,6 +14,7 @@
 #include "kv/manager/http/prefix.h"
 #include "kv/manager/probe.h"
 #include "kv/manager/session.h"
+#include "orbitkv.h"
 #include "kv/manager/http/status.h"
 #include "server/metrics.h"
 #include "server/ui.h"
@@ -251,22 +253,41 @@ static void probe_peer(struct oc_call *call, struct oc_kv_manager *m) {
     }
 }
 
-static void drop_namespace(struct oc_call *call, struct oc_kv_manager *m) {
+static void on_dropped(void *call, const struct oc_error *err, bool is_unknown) {
+    if (err == NULL && is_unknown) {
+        oc_call_set_user(call, NULL);
+        oc_kv_http_reply(call, 200, json_pack("{s:s,s:b}", "status", "ok", "unknown", true));
+    } else {
+        on_synced(call, err);
+    }
+}
+
+static void drop_blocks(struct oc_call *call, struct oc_kv_manager *m) {
+    bool is_model = oc_span_starts_with(oc_http_call_query(call), OC_SPAN_LIT("model="));
     uint8_t text[VALUE_MAX];
     struct oc_kv_digest name;
     struct oc_kv_drop *drop;
     struct oc_error err;
     size_t len;
+    int r;
 
-    if (!read_parameter(call, "namespace=", text, &len)) {
+    if (!read_parameter(call, is_model ? "model=" : "namespace=", text, &len)) {
         return;
     }
-    bool all = oc_span_equal(oc_span(text, len), OC_SPAN_LIT("all"));
-    if (!all && !oc_kv_digest_parse(oc_span(text, len), &name)) {
+    const struct oc_span given = oc_span(text, len);
+    if (is_model && len <= ORBITKV_MAX_MODEL_BYTES) {
+        r = oc_kv_drop_model(&m->dropper, given, on_dropped, call, &drop, &err);
+    } else if (oc_span_equal(given, OC_SPAN_LIT("all"))) {
+        r = oc_kv_drop_start(&m->dropper, NULL, 0, on_dropped, call, &drop, &err);
+    } else if (oc_kv_digest_parse(given, &name)) {
+        r = oc_kv_drop_start(&m->dropper, &name, 0, on_dropped, call, &drop, &err);
+    } else {
         oc_kv_http_error(call, 400,
-                         "pass namespace=all, or a name from /namespaces (64 hex digits)");
-    } else if (oc_kv_drop_start(&m->dropper, all ? NULL : &name, 0, on_synced, call, &drop, &err) !=
-               0) {
+                         "pass namespace=all, namespace= with a name from /namespaces (64 hex "
+                         "digits), or model= with at most 255 bytes");
+        return;
+    }
+    if (r != 0) {
         oc_kv_http_error(call, 429, err.msg);
     } else {
         oc_call_set_user(call, drop);
@@ -402,14 +423,6 @@ static void drain(struct oc_call *call, struct oc_kv_manager *m, bool cancel) {
     oc_kv_http_reply(call, cancel ? 200 : 202, oc_kv_pooling_page(m));
 }
 
-static bool is_loopback(const char *peer) {
-    struct oc_span text = oc_span_str(peer);
-
-    return oc_span_starts_with(text, OC_SPAN_LIT("127.")) ||
-           oc_span_starts_with(text, OC_SPAN_LIT("[::1]")) ||
-           oc_span_starts_with(text, OC_SPAN_LIT("[::ffff:127."));
-}
-
 static bool is_probe(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/probe"));
 }
@@ -420,20 +433,6 @@ static bool is_drop(struct oc_call *call) {
 
 static bool is_cleanup(struct oc_call *call) {
     return oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/cache/memory/cleanup"));
-}
-
-bool oc_kv_http_admit(struct oc_call *call, const struct oc_kv_manager *m) {
-    if (!oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"))) {
-        (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
-        oc_kv_http_error(call, 405, "use POST");
-    } else if (!m->cfg.remote_admin && !is_loopback(oc_call_peer(call))) {
-        oc_kv_http_error(call, 403, "POST is accepted from loopback only (--http-remote-admin)");
-    } else if (oc_call_header(call, "origin").len > 0) {
-        oc_kv_http_error(call, 403, "POST is not accepted from web pages");
-    } else {
-        return true;
-    }
-    return false;
 }
 
 static void admin_start(struct oc_call *call, void *service) {
@@ -454,7 +453,7 @@ static void admin_start(struct oc_call *call, void *service) {
     } else if (oc_span_starts_with(path, OC_SPAN_LIT("/drain"))) {
         drain(call, m, oc_span_equal(path, OC_SPAN_LIT("/drain/cancel")));
     } else if (is_drop(call)) {
-        drop_namespace(call, m);
+        drop_blocks(call, m);
     } else if (is_probe(call)) {
         probe_peer(call, m);
     } else {
@@ -498,32 +497,18 @@ static void admin_finish(struct oc_call *call, int code, struct oc_span text) {
     oc_kv_http_abort(call, code);
 }
 
-/* Probes need no token. Nor do the page's files: it must load before it can ask for one. */
-static int authorize(void *service, struct oc_span path, struct oc_span authorization,
-                     struct oc_grant *ret) {
-    static const char *const open[] = {"/health", "/ready", "/ui", "/ui/page.js", "/ui/page.css"};
-    const struct oc_kv_manager *m = service;
-
-    for (size_t i = 0; i < OC_ARRAY_LEN(open); i++) {
-        if (oc_span_equal(path, oc_span_str(open[i]))) {
-            return 0;
-        }
-    }
-    if (!oc_auth_grant_header(m->security.tokens, authorization, ret)) {
-        return OC_E_UNAUTHENTICATED;
-    }
-    bool scrape = oc_span_equal(path, OC_SPAN_LIT("/metrics"));
-
-    if (!oc_grant_has(ret, scrape ? OC_RIGHT_METRICS : OC_RIGHT_ADMIN)) {
-        return OC_E_PERMISSION;
-    }
-    return 0;
-}
-
 static void not_found(struct oc_http *req, void *service) {
     (void)service;
     oc_http_reply(req, 404, "text/plain; charset=utf-8",
                   OC_SPAN_LIT("not found: the status page is at /ui"));
+}
+
+/* The page names its files and the routes by relative paths, so that it works behind a proxy. */
+static void to_page(struct oc_http *req, void *service) {
+    static const struct oc_http_field location = {"location", "../ui"};
+
+    (void)service;
+    oc_http_reply_with(req, 308, "text/plain", &location, 1, OC_SPAN_EMPTY);
 }
 
 struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
@@ -534,12 +519,13 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
                                                .writable = admin_ignore,
                                                .closed = admin_closed};
     static const struct oc_http_route routes[] = {
-        {.path = "/health", .handle = health},
-        {.path = "/ready", .handle = ready},
-        {.path = "/metrics", .handle = metrics},
+        {.path = "/health", .any_host = true, .handle = health},
+        {.path = "/ready", .any_host = true, .handle = ready},
+        {.path = "/metrics", .any_host = true, .handle = metrics},
         {.path = "/status", .handle = status},
         {.path = "/ceiling", .calls = &oc_kv_ceiling_calls},
         {.path = "/ui", .handle = oc_kv_ui_page},
+        {.path = "/ui/", .handle = to_page},
         {.path = "/ui/page.js", .handle = oc_kv_ui_script},
         {.path = "/ui/page.css", .handle = oc_ui_style},
         {.path = "/cache/probe", .calls = &admin},
@@ -567,5 +553,6 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
                                   .service = m,
                                   .allowed_hosts = m->cfg.allowed_hosts,
                                   .tls = m->security.tls[OC_KV_TLS_HTTP],
-                                  .authorize = m->security.tokens != NULL ? authorize : NULL};
+                                  .authorize =
+                                      m->security.tokens != NULL ? oc_kv_http_authorize : NULL};
 }

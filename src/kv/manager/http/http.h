@@ -13,7 +13,5 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m);
 void oc_kv_http_reply(struct oc_call *call, int status, json_t *value);
 void oc_kv_http_error(struct oc_call *call, int status, const char *message);
 void oc_kv_http_abort(struct oc_call *call, int code);
-/* Whether the call may change something. If not, it has been answered. */
-bool oc_kv_http_admit(struct oc_call *call, const struct oc_kv_manager *m);
 
 #endif

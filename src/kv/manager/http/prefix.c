@@ -5,6 +5,7 @@
 
 #include "core/kv/events/holders.h"
 #include "core/kv/events/question.h"
+#include "kv/manager/http/access.h"
 #include "kv/manager/http/hint_routes.h"
 
 #define BODY_BYTES (1u << 20)
@@ -225,16 +226,14 @@ static void on_request(struct oc_call *call) {
 
 static void on_start(struct oc_call *call, void *service) {
     struct oc_kv_manager *m = service;
-    bool post = oc_span_equal(oc_http_call_verb(call), OC_SPAN_LIT("POST"));
     bool is_hint = !oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT("/prefix"));
 
-    if (is_hint && !oc_kv_http_admit(call, m)) {
+    if (!oc_kv_http_admit(call, m)) {
         return;
     }
-    struct question *q = post && m->questions.bytes < ALL_BYTES ? calloc(1, sizeof *q) : NULL;
+    struct question *q = m->questions.bytes < ALL_BYTES ? calloc(1, sizeof *q) : NULL;
     if (q == NULL) {
-        (void)oc_call_add_header(call, "allow", OC_SPAN_LIT("POST")); /* the body says it too */
-        oc_kv_http_error(call, post ? 503 : 405, post ? BUSY : "use POST");
+        oc_kv_http_error(call, 503, BUSY);
         return;
     }
     m->questions.bytes += sizeof *q;

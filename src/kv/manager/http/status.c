@@ -30,10 +30,8 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
     if (problem == NULL && oc_kv_shared_on(&m->cache.shared) && !m->cache.shared.settled) {
         problem = "connecting to the shared tier";
     }
-    if (problem == NULL && oc_kv_store_withholds_entries(m->cache.store)) {
-        problem = oc_kv_shared_informed(&m->cache.shared)
-                      ? "asking the other members for dropped namespaces"
-                      : "asking the shared tier for dropped namespaces";
+    if (problem == NULL) {
+        problem = oc_kv_dropper_problem(&m->dropper);
     }
     if (oc_watchdog_stuck(m->watchdog)) {
         problem = OC_WATCHDOG_STUCK;
@@ -66,11 +64,11 @@ static json_t *member_list(const struct oc_kv_manager *m) {
 
     for (size_t at = 0; (member = oc_kv_members_next(members, &at)) != NULL;) {
         (void)json_array_append_new(
-            list, json_pack("{s:s,s:s,s:I,s:i,s:i,s:o*,s:o}", "node_id", member->node_id,
-                            "endpoint", member->endpoint, "epoch", (json_int_t)member->epoch,
-                            "http_port", (int)member->http_port, "protocol",
-                            (int)oc_kv_member_version(member), "link_problem",
-                            link_problem(m, member), "recent_reads", oc_kv_peer_reads(m, member)));
+            list,
+            json_pack("{s:s,s:s,s:I,s:i,s:i,s:o*,s:o}", "node_id", member->node_id, "endpoint",
+                      member->endpoint, "epoch", (json_int_t)member->epoch, "http_port",
+                      (int)member->http_port, "protocol", (int)OC_KV_PEER_VERSION, "link_problem",
+                      link_problem(m, member), "recent_reads", oc_kv_peer_reads(m, member)));
     }
     return list;
 }
@@ -94,6 +92,18 @@ static json_t *events_of(const struct oc_kv_events *e) {
 }
 
 /* An error of etcd that is not UTF-8 becomes null. */
+static json_t *etcd_addresses(const struct oc_kv_members_config *cfg) {
+    json_t *list = json_array();
+    char addr[OC_ETCD_ADDR_MAX];
+
+    for (size_t i = 0; i < cfg->etcd_endpoint_count; i++) {
+        if (oc_etcd_parse_endpoint(cfg->etcd_endpoints[i], addr, NULL) == 0) {
+            (void)json_array_append_new(list, json_string(addr));
+        }
+    }
+    return list;
+}
+
 static json_t *security_of(const struct oc_kv_manager *m) {
     const struct oc_kv_security *s = &m->security;
     const char *etcd_error =
@@ -106,7 +116,8 @@ static json_t *security_of(const struct oc_kv_manager *m) {
         }
     }
     return json_pack(
-        "{s:o,s:b,s:b,s:b,s:b,s:b,s:b,s:b,s:I,s:o?}", "expired", expired, "reload_failed",
+        "{s:o,s:o,s:b,s:b,s:b,s:b,s:b,s:b,s:b,s:b,s:I,s:o?}", "expired", expired, "etcd_addresses",
+        etcd_addresses(&m->cfg.members), "http_remote_admin", m->cfg.remote_admin, "reload_failed",
         (int)s->reload_failed, "peer_tls", s->tls[OC_KV_TLS_PEER_SERVER] != NULL, "http_tls",
         s->tls[OC_KV_TLS_HTTP] != NULL, "http_tokens", s->tokens != NULL, "etcd_tls",
         s->etcd.tls != NULL, "etcd_login",
@@ -122,9 +133,13 @@ static void add_problem(json_t *list, const char *what, const char *why) {
     (void)json_array_append_new(list, text != NULL ? text : json_string(what));
 }
 
-static json_t *ssd_problems(const struct oc_kv_ssd *ssd) {
+static json_t *ssd_problems(const struct oc_kv_manager *m) {
+    const struct oc_kv_ssd *ssd = &m->cache.ssd;
     json_t *problems = json_array();
 
+    if (oc_kv_store_withholds_entries(m->cache.store)) {
+        add_problem(problems, "its blocks are not served yet", oc_kv_dropper_awaits(&m->dropper));
+    }
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_error why;
 
@@ -188,21 +203,22 @@ static json_t *copies_of(const struct oc_kv_manager *m) {
                      "gpu_batch", !m->cfg.gpu.no_batch, "pool_nodes", nodes);
 }
 
-/* NULL if it does not use RDMA and was not expected to. */
+/* NULL if it does not use RDMA, was not expected to, and was not able to. */
 static json_t *rdma_of(const struct oc_kv_transports *t) {
     bool used = t->te.engine != NULL && t->te.rdma;
 
-    if (!used && t->no_rdma.code == 0) {
+    if (!used && t->no_rdma.code == 0 && !t->rdma_unused) {
         return NULL;
     }
     json_t *names = json_array(), *problems = json_array();
     for (size_t i = 0; used && i < t->cfg.nics.count; i++) {
         (void)json_array_append_new(names, json_string(t->cfg.nics.names[i]));
     }
-    if (!used) {
+    if (t->no_rdma.code != 0) {
         add_problem(problems, "blocks move over TCP instead of RDMA", t->no_rdma.msg);
     }
-    return json_pack("{s:o,s:o}", "devices", names, "problems", problems);
+    return json_pack("{s:o,s:o,s:b}", "devices", names, "problems", problems, "unused",
+                     t->rdma_unused);
 }
 
 /* NULL if no engine has fallen back to staging. /instances has the reason of each. */
@@ -247,10 +263,11 @@ static json_t *drain_of(const struct oc_kv_pooler *p) {
     if (d->state == OC_KV_DRAIN_NONE) {
         return NULL;
     }
-    return json_pack("{s:s,s:I,s:I,s:I,s:I}", "state", oc_kv_drain_state_name(d->state),
+    return json_pack("{s:s,s:I,s:I,s:I,s:I,s:I}", "state", oc_kv_drain_state_name(d->state),
                      "moved_bytes", (json_int_t)d->moved_bytes, "duplicate_bytes",
                      (json_int_t)d->duplicate_bytes, "refused_bytes", (json_int_t)d->refused_bytes,
-                     "left_bytes", (json_int_t)oc_kv_drain_left_bytes(p));
+                     "refused_blocks", (json_int_t)d->refused_blocks, "left_bytes",
+                     (json_int_t)oc_kv_drain_left_bytes(p));
 }
 
 json_t *oc_kv_pooling_page(const struct oc_kv_manager *m) {
@@ -282,5 +299,5 @@ json_t *oc_kv_manager_status(const struct oc_kv_manager *m) {
                      security_of(m), "events", events_of(&m->events), "gpus",
                      gpus_of(&m->cache.gpus), "rdma", rdma_of(&m->transports), "staging",
                      staging_of(&m->engines), "shared", shared_of(&m->cache.shared), "copies",
-                     copies_of(m), "ssd_problems", ssd_problems(&m->cache.ssd));
+                     copies_of(m), "ssd_problems", ssd_problems(m));
 }

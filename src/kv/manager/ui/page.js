@@ -1,7 +1,8 @@
 // Polls status, instances, namespaces, metrics and the ceiling. Whatever comes from the manager is set as text, never as markup.
 (() => {
-  const PERIOD_MS = 2000, CEILING_MS = 10000, TIMEOUT_MS = 10000, SAMPLES = 300, NAMESPACES = 20;
-  const TIERS = "orbitkv_cache_tier_block_requests_total", TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
+  const PERIOD_MS = 2000, CEILING_MS = 10000, TIMEOUT_MS = 10000, STATUS_MS = 3000, SAMPLES = 300, NAMESPACES = 20;
+  const DEMAND = "orbitkv_demand_blocks_total", HITS = "orbitkv_demand_hit_blocks_total";
+  const TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
   const MISS_REASONS = { not_cached: "No tier had the block, or an earlier one of its prefix.", budget: "The query budget had no room.",
     pool_full: "The whole pool was pinned.", deadline: "The block would have arrived too late.", cancelled: "The engine cancelled the query.",
@@ -10,9 +11,9 @@
   let samples = [], token = "", ceilingDue = 0;
   try { token = sessionStorage.getItem("orbitkv-token") || ""; } catch { /* storage is turned off */ }
 
-  async function get(path) {
+  async function get(path, timeoutMs = TIMEOUT_MS) {
     const headers = token ? { Authorization: "Bearer " + token } : {};
-    const reply = await fetch(path, { headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const reply = await fetch(path, { headers, cache: "no-store", signal: AbortSignal.timeout(timeoutMs) });
     if (!reply.ok) throw new Error(`/${path}: status ${reply.status}`, { cause: reply.status });
     return reply.text();
   }
@@ -37,9 +38,9 @@
   }
 
   function drawFigures(metrics, shared) {
-    const value = (name) => total(metrics, "orbitkv_" + name), asked = total(metrics, TIERS);
+    const value = (name) => total(metrics, "orbitkv_" + name), asked = total(metrics, DEMAND);
     const share = (blocks) => (asked > 0 ? percent(blocks / asked) : "–");
-    const hits = metrics(TIERS).filter(([tier]) => tier !== "miss" && (shared || tier !== "shared"));
+    const hits = metrics(HITS).filter(([tier]) => shared || tier !== "shared");
     const wanted = value("prompt_wanted_tokens_total");
     facts($("figures"), [["Token hit rate", wanted > 0 ? percent(value("prompt_usable_tokens_total") / wanted) : "–"],
       ["Block hit rate", share(sum(hits.map(([, blocks]) => blocks)))], ...hits.map(([tier, blocks]) => ["From " + (TIER_NAMES[tier] || tier), share(blocks)])]);
@@ -56,7 +57,7 @@
   }
 
   function drawMisses(metrics) {
-    const misses = metrics("orbitkv_cache_block_miss_reasons_total").filter(([, blocks]) => blocks > 0), all = sum(misses.map(([, blocks]) => blocks));
+    const misses = metrics("orbitkv_demand_missed_blocks_total").filter(([, blocks]) => blocks > 0), all = sum(misses.map(([, blocks]) => blocks));
     $("misses-box").hidden = misses.length === 0;
     fill("misses", misses.sort((a, b) => b[1] - a[1]).map(([reason, blocks]) => {
       const name = node("td", { class: "name" }, reason);
@@ -71,7 +72,7 @@
   }
 
   function drawTraffic(metrics) {
-    const names = [TIERS, "orbitkv_cache_block_hits_total", "orbitkv_load_bytes_total", "orbitkv_save_bytes_total", "orbitkv_remote_fetch_bytes_total",
+    const names = [DEMAND, HITS, "orbitkv_load_bytes_total", "orbitkv_save_bytes_total", "orbitkv_remote_fetch_bytes_total",
       "orbitkv_prompt_wanted_tokens_total", "orbitkv_prompt_usable_tokens_total"];
     const sample = [performance.now(), ...names.map((name) => total(metrics, name))];
     const restarted = samples.length > 0 && samples.at(-1).some((value, i) => value > sample[i]);
@@ -107,6 +108,7 @@
 
   function stateOf(member) {
     if (!member) return node("td", { class: "state bad" }, "✕ absent");
+    if (member.link_problem) return node("td", { class: "state bad" }, "✕ link problem");
     return member.recent_reads.slow ? node("td", { class: "state bad" }, "▲ slow") : node("td", { class: "state" }, "● member");
   }
 
@@ -148,6 +150,7 @@
     const warnings = [...(gpus?.problems || []).map((p) => "GPU: " + p), ...(rdma?.problems || []).map((p) => "Peers: " + p)];
     warnings.push(...(shared?.problems || []).map((p) => "Shared tier: " + p));
     warnings.push(...(ssd_problems || []).map((p) => "SSD tier: " + p));
+    warnings.push(...(cluster?.members || []).filter((m) => m.link_problem).map((m) => `${m.node_id} at ${m.endpoint} ${m.link_problem}`));
     for (const { node_id, recent_reads: reads } of (cluster?.members || []).filter((m) => m.recent_reads.slow)) {
       warnings.push(`${node_id} is slow: it sends ${speed(reads.bytes_per_second)}, and the median peer ${speed(reads.median_bytes_per_second)}; check its network link and its load`);
     }
@@ -181,8 +184,11 @@
   }
   async function refresh() {
     try {
-      const [statusText, instances, namespaces, metricsText] = await Promise.all(["status", "instances", "namespaces", "metrics"].map(get));
+      const [statusText, instances, namespaces, metricsText] = await Promise.all([get("status", STATUS_MS), get("instances"), get("namespaces"),
+        get("metrics").catch((e) => (e.cause === 404 ? "" : Promise.reject(e)))]);
       const status = JSON.parse(statusText), cluster = status.cluster, metrics = parseMetrics(metricsText);
+      for (const id of ["hits", "traffic", "store"]) $(id + "-title").parentNode.hidden = !metricsText;
+      $("no-metrics").hidden = Boolean(metricsText);
       const absent = cluster ? drawMembers(cluster) : [];
       $("main").hidden = false;
       $("members-box").hidden = !cluster;
@@ -195,7 +201,7 @@
       drawMisses(metrics);
       drawTraffic(metrics);
       drawCurve(metrics);
-      drawPooling(cluster?.pooling, metrics);
+      drawPooling(metricsText ? cluster?.pooling : null, metrics);
       drawNamespaces(JSON.parse(namespaces).namespaces);
       fill("engines", JSON.parse(instances).instances.map((e) => [node("td", { class: "name" }, e.id + (e.staging ? " (staging)" : "")),
         node("td", { class: "num" }, String(e.pid)), node("td", { class: "num" }, bytes(e.leased_bytes))]));
@@ -204,9 +210,10 @@
         $("login").hidden = false;
         $("main").hidden = true;
         $("summary").textContent = "a token is needed";
-        return notify(token ? "The manager rejected this token." : "");
+        return notify(e.cause === 403 ? "This page needs a token with the admin scope." : token ? "The manager rejected this token." : "");
       }
-      notify(`Cannot read from the manager (${e.message}).`);
+      $("summary").textContent = "not answering";
+      notify(`Cannot read from the manager (${e.message}).${$("main").hidden ? "" : " The figures below are out of date."}`);
     }
     setTimeout(refresh, PERIOD_MS);
   }
