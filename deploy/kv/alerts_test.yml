@@ -205,6 +205,15 @@ tests:
         exp_samples: [{labels: '{instance="bad"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'vllm:orbitkv_connected{instance="bad"}', values: 0x40}
+      - {series: 'sglang:orbitkv_connected{instance="lost"}', values: 1x3 0x37}
+      - {series: 'vllm:orbitkv_connected{instance="good"}', values: 0x3 1x37}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvEngineWithoutManager", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}, {labels: '{instance="lost"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'vllm:orbitkv_mode{mode="basic", instance="bad"}', values: 1x40}
       - {series: 'vllm:orbitkv_mode{mode="basic", instance="good"}', values: 0x40}
       - {series: 'vllm:orbitkv_mode{mode="full", instance="good"}', values: 1x40}

@@ -57,6 +57,18 @@ def test_a_version_is_shared_only_with_its_name_and_its_weights(a, b):
     assert len({first, b.update(b"new", "2"), b.update(b"another run", "1")}) == 3
 
 
+def test_ranks_with_their_own_experts_share_by_the_checksums_of_all(a, b):
+    for engine, own in (a, b"first"), (b, b"second"):
+        engine.values = own
+        engine.weights.replaced()
+        engine.weights.verify()
+        engine.weights.name("1", [b"first", b"second"])
+    assert a.suffix() == b.suffix()
+    b.values = b"changed since"
+    b.weights.name("1", [b"first", b"second"])
+    assert a.suffix() != b.suffix()
+
+
 def test_an_update_without_a_name_is_private(a, b):
     named = a.update(b"one", "1")
     suffixes = [a.update(b"two"), b.update(b"two"), a.update(b"three"), named, b""]

@@ -154,6 +154,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses TCP instead of RDMA"
           description: "`orbitkv doctor` gives the reason; fix it and restart the manager. If TCP is intended, set --transport tcp."
+      - alert: OrbitkvEngineWithoutManager
+        expr: vllm:orbitkv_connected == 0 or sglang:orbitkv_connected == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The engine {{ $labels.instance }} cannot reach its manager, and caches nothing"
+          description: "Its log has the socket and the cause. Run `orbitkv doctor` in the engine's environment."
       - alert: OrbitkvEngineNotInFullMode
         expr: vllm:orbitkv_mode{mode!="full"} > 0 or sglang:orbitkv_mode{mode!="full"} > 0
         for: 5m

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import logging
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from .._client.buffers import integer
 from .._client.cache import Cache, connect
-from .._client.errors import InvalidArgumentError
+from .._client.errors import Error, InvalidArgumentError
 from .._identity.label import Label
 from .._portable.format import EXACT, SHARE
+from .startup import ManagerWatch, warn_of_misspelt_variables
 
 
 class Options:
@@ -64,7 +66,26 @@ class Options:
                 raise InvalidArgumentError(f"{name} must be true or false, not {value!r}")
 
     def connect(self, role: str, pinned: bool = False) -> Cache:
+        """For a further connection of a process. It says nothing if the manager is away."""
+        return self._connect(role, pinned=pinned, lazy=True)
+
+    def connect_and_watch(
+        self, role: str, report: Callable[[bool], None] = lambda is_connected: None
+    ) -> Cache:
+        """For the connection that looks blocks up. `report` is as for ManagerWatch."""
+        warn_of_misspelt_variables()
+        logger, is_connected = logging.getLogger("orbitkv"), True
+        try:
+            cache = self._connect(role, pinned=False, lazy=False)
+            logger.info("OrbitKV has connected to its manager")
+        except Error as error:
+            cache, is_connected = self.connect(role), False
+            logger.warning("OrbitKV caches nothing until it can reach a manager: %s", error)
+        ManagerWatch(cache, is_connected, report)
+        return cache
+
+    def _connect(self, role: str, pinned: bool, lazy: bool) -> Cache:
         instance = f"{self._engine}-{role}"
         return connect(
-            self.socket, instance=instance, timeout=self._timeout_s, lazy=True, pinned=pinned
+            self.socket, instance=instance, timeout=self._timeout_s, lazy=lazy, pinned=pinned
         )

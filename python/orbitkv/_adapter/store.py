@@ -18,6 +18,11 @@ from .._client.errors import RateLimitedLog
 from .._client.layout import Layout
 from .options import Options
 
+KEEPS_BLOCKS = (
+    "this reset drops no blocks, because the engine is paused, has slept, or has had its weights "
+    "or adapters updated (use `orbitkv drop`)"
+)
+
 _QUERY_BLOCKS = 1024
 _MAX_WAITING_JOBS = 4096
 _THREADS = {"lookup": 2, "load": 4, "store": 2}
@@ -188,6 +193,10 @@ class Store:
     def _existing(self, names: Sequence[bytes], places: list[int], farthest: Source) -> list[int]:
         sources = self._sources([names[i] for i in places]) if places else b""
         return [i for i, source in zip(places, sources, strict=True) if 0 < source <= farthest]
+
+    def drop(self) -> None:
+        """Under every suffix. Raises unless all managers and tiers confirm it."""
+        self._queries.drop()
 
     def close(self) -> None:
         self._queries.close()

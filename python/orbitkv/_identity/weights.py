@@ -68,6 +68,7 @@ class Weights:
         # The latest weights that other engines can have too, and their suffix.
         self._shared_checksums, self._shared_suffix = self._checksums, b""
         self._version: str | None = None  # a name for the weights that the next check finds
+        self._with_peers: Sequence[bytes] = ()
         self._secret = os.urandom(16)
         # The reported calls are counted. These are the counts at two events.
         self._calls = 0
@@ -127,8 +128,9 @@ class Weights:
         self.replaced()
         self._state = _State.REPLACED
 
-    def name(self, version: str) -> None:
-        self._version = version
+    def name(self, version: str, with_peers: Sequence[bytes] = ()) -> None:
+        """`with_peers` stands for the latest checksums and those of ranks in other processes."""
+        self._version, self._with_peers = version, with_peers
         self.touched()
 
     def make_private(self) -> None:
@@ -159,9 +161,9 @@ class Weights:
     def _apply_version(self, version: str, found: Checksums) -> None:
         if self.is_original and not self._renames_original:
             return
-        if found.complete:
+        if found.complete and (not self._with_peers or found == self._checksums):
             self._shared_checksums = found
-            self._shared_suffix = version_suffix(version, found.ranks)
+            self._shared_suffix = version_suffix(version, self._with_peers or found.ranks)
         else:
             self._shared_checksums = None  # Another engine may use this name for other weights.
 

@@ -122,7 +122,7 @@ class OrbitKVPlugin:
                 "(it supports LMCache 0.5.7)"
             )
             logging.getLogger("orbitkv").warning("%s", self._off_reason)
-        self._cache = options.connect("server")
+        self._cache = options.connect_and_watch("server")
         self._chunks = functools.lru_cache(_MAX_OPEN_SIZES)(
             functools.partial(Store, self._cache, options, identity)
         )

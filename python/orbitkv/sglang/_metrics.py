@@ -19,6 +19,11 @@ def set_mode(mode: Mode) -> None:
             _mode().labels(each.label).set(int(each is mode))
 
 
+def set_connected(is_connected: bool) -> None:
+    if _is_enabled():
+        _connected().set(int(is_connected))
+
+
 def count_skipped_tokens(tokens: int) -> None:
     if _is_enabled():
         _declined_tokens().labels("load", Reason.SLOW_SOURCE.label).inc(tokens)
@@ -35,6 +40,14 @@ def _mode() -> Gauge:
 
     text = "1 for the mode of OrbitKV: full or off"
     return Gauge("sglang:orbitkv_mode", text, ["mode"], multiprocess_mode="max")
+
+
+@functools.cache
+def _connected() -> Gauge:
+    from prometheus_client import Gauge
+
+    text = "1 if every rank is connected to its OrbitKV manager"
+    return Gauge("sglang:orbitkv_connected", text, multiprocess_mode="livemin")
 
 
 @functools.cache

@@ -14,6 +14,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple, TypeVar
 
 from sglang.srt import runtime_context
@@ -25,7 +26,7 @@ from .._adapter.reasons import Reason
 from .._adapter.request_line import Stop, never_raises
 from .._adapter.store import find, or_else
 from .._client.chains import Chain
-from .._client.errors import RateLimitedLog
+from .._client.errors import Error, RateLimitedLog
 from .._client.forecasts import Forecast
 from .._client.groups import Group
 from .._portable.format import EXACT
@@ -34,7 +35,7 @@ from ._exact import ExactPool, refuse
 from ._hints import PageHints
 from ._identity import engine_identity, loaded_files
 from ._lora import ADAPTERS
-from ._metrics import count_skipped_tokens
+from ._metrics import count_skipped_tokens, set_connected
 from ._mode import report_full
 from ._options import SGLangOptions
 from ._portable import PortablePool
@@ -124,7 +125,9 @@ class PageCache:
 
     def __init__(self, config: Any, options: SGLangOptions) -> None:
         self._config, self._options = config, options
-        self._cache = options.connect(f"rank-{config.pp_rank}-{config.tp_rank}")
+        self._cache = options.connect_and_watch(
+            f"rank-{config.pp_rank}-{config.tp_rank}", set_connected
+        )
         self._log = RateLimitedLog()
         self._pools: dict[str, ExactPool | PortablePool] = {}
         self._hints = PageHints(self._cache, self._pools, config.tp_size * config.pp_size)
@@ -164,6 +167,16 @@ class PageCache:
 
     def expect_again(self, keys: Sequence[str]) -> None:
         self.drops.ask_again(encoded(keys))
+
+    def drop(self) -> bool:
+        """Whether this rank's namespaces are gone from all managers and tiers."""
+        try:
+            with ThreadPoolExecutor() as threads:  # Each waits over a second for a shared tier.
+                list(threads.map(lambda pool: pool.drop(), self._pools.values()))
+        except Error as error:
+            _logger.warning("the storage was not cleared: %s", error)
+            return False
+        return True
 
     def close(self) -> None:
         self._cache.close()
@@ -356,7 +369,7 @@ class PageCache:
         if load:
             WEIGHTS.note_load()
         elif _is_decode_engine():
-            return [False] * len(keys)
+            return [True] * len(keys)  # SGLang would log each failed save, and offer it again.
         started_s = time.monotonic()
         done = self._call(lambda: self._guarded_copy(name, keys, slots, load), 0)
         if load:

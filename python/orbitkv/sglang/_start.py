@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import logging
 from collections.abc import Callable
 
 from . import _off
@@ -13,7 +12,6 @@ from ._internals import release
 
 def exports() -> dict[str, Callable[..., object]]:
     """A class is missing if SGLang lacks its base. This raises if both are."""
-    logging.getLogger("orbitkv").addFilter(_name_the_sender)
     try:
         return _full()
     except Exception as error:
@@ -28,13 +26,6 @@ def exports() -> dict[str, Callable[..., object]]:
     if not classes:
         raise release.UnsupportedRelease(reason)
     return classes | {"install": lambda: None}
-
-
-def _name_the_sender(record: logging.LogRecord) -> bool:
-    """SGLang's log does not show the logger, so each message begins with our name."""
-    if not str(record.msg).startswith("OrbitKV"):
-        record.msg = f"OrbitKV: {record.msg}"
-    return True
 
 
 def _full() -> dict[str, Callable[..., object]]:

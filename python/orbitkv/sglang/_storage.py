@@ -132,7 +132,10 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
         return self.batch_exists([key]) == 1
 
     def clear(self) -> None:
-        """It removes nothing. Weights that are not shown to be known get private keys."""
+        """Weights that are not shown to be known get private keys.
+
+        A switch of the P/D role calls it too, so the drop is in the hook of the HTTP call.
+        """
         WEIGHTS.clear()
 
     # The older interface, which SGLang does not call once interface_v1 is set.

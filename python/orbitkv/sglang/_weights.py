@@ -60,6 +60,7 @@ class WeightWatcher:
         self.off_reason: str | None = None  # Why nothing may be loaded or saved now.
         self.has_private_keys = False  # If so, even the other ranks have other keys.
         self.has_started = False
+        self.is_trained = False  # Whether it has released, written or named weights or adapters.
         self.controls_all_ranks = False  # Whether all handle a control request in the same step.
         self._engine = _Engine()
         self._weights = Weights(self._engine, renames_original=False)
@@ -207,6 +208,7 @@ class WeightWatcher:
             _logger.info("the weights in memory have the checksum %s", self._origin.hex())
 
     def before_write(self) -> None:
+        self.is_trained = True
         if not self._weights.is_updating:
             self._weights.begin_update()
             # An update can write buffers that no checksum covers, so it always needs a version.
@@ -214,7 +216,7 @@ class WeightWatcher:
         self._publish()
 
     def set_version(self, version: str | None) -> None:
-        self._pending_version = version
+        self._pending_version, self.is_trained = version, True
 
     def after_request(self) -> None:
         """A control request has ended that may have written, named or released the weights."""
@@ -236,6 +238,7 @@ class WeightWatcher:
         scheduler = self._engine.scheduler
         if scheduler is None:
             return
+        self.is_trained = True
         are_released = scheduler.has_released_weights()
         were_released = self._engine.last_checksums is None
         if are_released and self._loaded_files is None:
@@ -283,7 +286,10 @@ class WeightWatcher:
             weights.touched()
         if version is not None:
             weights.name(version)
+        epoch = weights.epoch
         weights.verify()
+        if checksums.complete and weights.epoch != epoch:
+            self.is_trained = True
         if is_final:
             self._final_epoch = weights.epoch
         self._pending_version, self._pending_clear = None, False

@@ -160,6 +160,11 @@ def _finish_saves_in_worker(_worker: object, place: int, plan: Plan, last: int) 
     worker.finish_saves(plan, last)
 
 
+def _drop_in_worker(_worker: object, place: int, plan: Plan) -> str | None:
+    worker: Worker = _children(get_kv_transfer_group())[place]._worker
+    return worker.drop(plan)
+
+
 class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     """vLLM makes one for its scheduler and one for each worker."""
 
@@ -192,6 +197,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         off.options_of(self._transfer_config)  # A mistake in them fails on every release.
         with self._off_on_failure():
             self._options = _checked_options(vllm_config)
+            self._options.report_connection = self._recorder.note_connection
             check_names(*features.of_layers(kv_cache_config))
             check_supported(vllm_config, kv_cache_config)
             check_shared_layers(kv_cache_config, self._options.share)
@@ -309,7 +315,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         config, options, blocks = self._config, self._options, self._block_manager
         rules = rules_of(config, self._cache_config, options)
         renames_media = self._choose_media_names()
-        engine = find_engine(options.share_multimodal or renames_media)
+        self._engine = engine = find_engine(options.share_multimodal or renames_media)
         hosts = len({rank.host for rank in ranks.values()})
         identity = model_identity(config, options, engine, media=options.share_multimodal)
         if engine and hosts > 1:
@@ -332,7 +338,8 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         )
         end_walks_early(self._vllm_scheduler, self._scheduler.wants_questions)
         if engine:
-            engine.watch(weights, functools.partial(self._before_reset, engine))
+            drop = self._drop if options.drops_when_asked else None
+            engine.watch(weights, drop, functools.partial(self._before_reset, engine))
             self._connectors = _children(engine.scheduler.connector)
         if engine and renames_media:
             encoders = Encoders(config, self._scheduler.adapters, options.query_timeout_s)
@@ -457,8 +464,17 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._scheduler.needs_steps
 
     def reset_cache(self) -> bool:
+        """vLLM raises if a pause fails here, so Engine.watch() drops for a client's reset."""
         self._scheduler.reset()
+        if self._options.drop_on_reset:
+            return self._drop() or self._engine is None or self._engine.is_paused()
         return True
+
+    def _drop(self) -> bool:
+        engine, place = self._engine, self._connectors.index(self)
+        return self._scheduler.drop(
+            functools.partial(engine.ask_workers, _drop_in_worker, place) if engine else None
+        )
 
     # The workers' hooks.
 

@@ -130,10 +130,17 @@ def test_a_tower_from_a_second_folder_counts_by_its_weights(sglang_launcher, kv,
 
 
 def test_unchanged_weights_stay_shared(pair):
+    prompt = new_prompt()
+    compute(pair.b, prompt)
     assert clears(pair.a) == pair.clears
+    assert pair.b.run(prompt)["cached"] == (0 if pair.clears else HIT)
+    pair.b.flush()
     assert_shared(pair.a, pair.b)
     pair.a.post("/release_memory_occupation")
     pair.a.post("/resume_memory_occupation")
+    assert clears(pair.a) == pair.clears  # as a trainer does after each wake-up
+    assert pair.a.run(prompt)["cached"] == HIT
+    pair.a.flush()
     assert_shared(pair.a, pair.b)
     pair.a.name("only a new name")
     assert_shared(pair.b, pair.a)

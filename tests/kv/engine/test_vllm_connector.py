@@ -199,7 +199,7 @@ def test_an_adapter_written_after_the_start_is_named_by_its_contents(engine, tmp
 def test_a_reset_waits_for_the_saves_and_keeps_their_blocks(engine):
     prompt = engine.call("prompt", 11, BLOCK)
     engine.generate(prompt, max_tokens=1)
-    assert engine.call("reset", connector=True)
+    assert engine.call("reset")
     assert run(engine, prompt)["cached"] == BLOCK
 
 

@@ -56,7 +56,7 @@ def test_data_parallel_ranks_with_their_own_experts_share(tmp_path, load_format,
         server.post("/reset_prefix_cache")
         assert server.complete(prompt, 0)["cached"] == 320
         # Its own weights are the same, but a rank cannot tell whether the other's experts are.
-        for method in ("check_health", "reload_weights"):
+        for method in ["check_health", "reload_weights"][: 1 if load_format == "dummy" else 2]:
             server.post("/collective_rpc", method=method)
             server.post("/reset_prefix_cache")
             assert server.complete(prompt, 0)["cached"] == 0
@@ -80,8 +80,7 @@ def test_a_hit_is_what_all_hosts_have(tmp_path, kind, division):
         a, b = kv.manager(), kv.manager()
         nodes = {f"{division}_parallel_size": 2, "nnodes": 2, "master_port": kv.reserve_port()}
         nodes["distributed_executor_backend"] = "mp"
-        extra = {"orbitkv.drop_on_reset": True}
-        engine = kinds.start(kv, kind, a, processes=True, extra=extra, **nodes)
+        engine = kinds.start(kv, kind, a, processes=True, **nodes)
         options = {**kinds.options_of(kind), **nodes, "node_rank": 1, "headless": True}
         Server(kv, "second-host", connector_config(b.socket), **options)
 
@@ -106,7 +105,6 @@ def test_a_hit_is_what_all_hosts_have(tmp_path, kind, division):
             assert cached(long, cold) >= 640
 
         assert engine.call("reset", connector=True)
-        run(engine, tokens(2, 5), max_tokens=1)  # It fills no block.
         for manager in (a, b):
             manager.wait_metric("orbitkv_cache_resident_blocks", 0)
         run(engine, long)

@@ -51,7 +51,7 @@ def test_a_chunk_that_priorities_withdraw_from_a_step_is_never_used(kv, adapter)
         engine.call("add", tokens(length + 1, length), 3, priority=0)
         assert engine.call("finish")[0]["tokens"] == right
         engine.call("drain")
-        assert engine.call("reset", connector=True)
+        assert engine.call("reset")
         later = run(engine, prompt, max_tokens=3)
         assert (later["cached"], later["tokens"]) == (896, right)
     assert engine.call("metric", "num_preemptions") > 0

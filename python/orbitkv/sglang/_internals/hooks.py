@@ -13,6 +13,7 @@ from typing import Any
 from sglang.srt import runtime_context
 from sglang.srt.plugins.hook_registry import HookType
 
+from ..._adapter.store import KEEPS_BLOCKS
 from ..._portable.format import EXACT
 from .._advice import advice
 from .._exact import RegisteredAllocator
@@ -22,7 +23,7 @@ from .._storage import OrbitKVStorage
 from .._weights import WEIGHTS
 from . import linking, requests, resave, transfers
 from .registry import Hook, add_for_linker, add_optional, add_safeguards
-from .scheduler import SchedulerView, hicache_settings
+from .scheduler import SchedulerView, from_control_group, hicache_settings
 from .stale import STALE
 
 _SCHEDULER = "sglang.srt.managers.scheduler.Scheduler"
@@ -60,7 +61,7 @@ def install() -> None:
         Hook(after, f"{_SCHEDULER}.handle_update_weight_version", _after_request),
         # These call the backend's clear(), after which the ranks compare their weights. A promise
         # that all ranks call clear() in the same step would replace them.
-        Hook(after, f"{_SCHEDULER}.clear_hicache_storage_wrapped", _after_request),
+        Hook(after, f"{_SCHEDULER}.clear_hicache_storage_wrapped", _after_clear),
         Hook(after, f"{_SCHEDULER}.handle_pd_role_switch", _after_request),
         # A flush removes the KV of older weights. A call of the backend would replace this.
         Hook(after, f"{_SCHEDULER}.flush_cache", _after_flush),
@@ -140,6 +141,7 @@ def _rekey(_result: object, request: Any, *_args: object, **_kwargs: object) -> 
 
 def _after_lora_update(result: Any, scheduler: Any, _update: object, request: Any) -> None:
     tree = scheduler.tree_cache
+    WEIGHTS.is_trained = True
     if result.success and (resave.backend_of(tree) or linking.linker_of(tree)):
         ADAPTERS.after_update(SchedulerView(scheduler), request.lora_id)
 
@@ -161,6 +163,22 @@ def _before_checkpoint(*_args: object, **_kwargs: object) -> None:
 
 def _after_request(*_args: object, **_kwargs: object) -> None:
     WEIGHTS.after_request()
+
+
+def _after_clear(result: Any, scheduler: Any, *_args: object, **_kwargs: object) -> None:
+    """A trainer clears after each step, when other engines may already use the new keys."""
+    WEIGHTS.after_request()
+    backend = resave.backend_of(scheduler.tree_cache)
+    if backend is None:
+        return
+    has_succeeded = True
+    if WEIGHTS.is_trained or scheduler.pause_state.paused:
+        _logger.info("%s", KEEPS_BLOCKS)
+    else:
+        has_succeeded = backend.drop()
+    if WEIGHTS.controls_all_ranks:  # Only the first one replies.
+        has_succeeded = all(from_control_group(has_succeeded))
+    result.success = result.success and has_succeeded
 
 
 def _after_session(result: Any, *_args: object, **_kwargs: object) -> None:

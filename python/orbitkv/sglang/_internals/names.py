@@ -27,6 +27,7 @@ PLUGIN = {
         storage_prefetch_last_match_len storage_prefetch_retry_attempts
     """,
     f"{_MANAGERS}.io_struct:CheckWeightsReqInput": "action",
+    f"{_MANAGERS}.io_struct:ClearHiCacheReqOutput": "success",
     f"{_MANAGERS}.io_struct:EndWeightUpdateReqOutput": "success",
     f"{_MANAGERS}.io_struct:LoRAUpdateOutput": "success",
     f"{_MANAGERS}.io_struct:UpdateWeightFromDiskReqInput": "flush_cache",

@@ -13,6 +13,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import KVConnectorBase_V1
 from ..._adapter.modes import Mode
 from ..._client.errors import Error
 from ..._identity.model import digest, portable, portable_config
+from .._common.metrics import Recorder, Stats
 from .._common.options import ConnectorOptions
 from .._start.changed_settings import changed_settings
 from .._start.weight_sources import weight_sources
@@ -32,8 +33,6 @@ if TYPE_CHECKING:
     from vllm.v1.kv_cache_interface import KVCacheConfig
     from vllm.v1.outputs import KVConnectorOutput
     from vllm.v1.request import Request
-
-    from .._common.metrics import Stats
 
 # vLLM would no longer call one of these if its base class lacked it.
 _HOOKS = """
@@ -56,6 +55,7 @@ class OrbitKVConnector(off.Idle):
 
     def _start(self, vllm_config: VllmConfig, kv_cache_config: KVCacheConfig) -> None:
         self._config, self._cache_config = vllm_config, kv_cache_config
+        self._recorder = Recorder()
         with self._off_on_failure():
             if missing := [n for n in _HOOKS.split() if not hasattr(KVConnectorBase_V1, n)]:
                 raise Error(f"basic mode needs the hooks {', '.join(missing)}")
@@ -63,6 +63,7 @@ class OrbitKVConnector(off.Idle):
             assert transfer is not None and transfer.kv_load_failure_policy in ("fail", "recompute")
             transfer.kv_load_failure_policy = "recompute"
             self._options = ConnectorOptions(transfer)
+            self._options.report_connection = self._recorder.note_connection
             self._options.label.model = vllm_config.model_config.served_model_name
             check_settings(vllm_config, self._options)
             layer_specs(vllm_config, kv_cache_config)
@@ -83,7 +84,10 @@ class OrbitKVConnector(off.Idle):
                 self.enter_mode(Mode.OFF, reason)
 
     def get_kv_connector_stats(self) -> Stats | None:
-        return self._worker.recorder.take([]) if self._worker else super().get_kv_connector_stats()
+        if self._worker:
+            return self._worker.recorder.take([])
+        mode, connection = super().get_kv_connector_stats(), self._recorder.take([])
+        return mode.aggregate(connection) if mode and connection else mode or connection
 
     def shutdown(self) -> None:
         if side := self._scheduler or self._worker:

@@ -54,7 +54,7 @@ class Scheduler:
         self, options: ConnectorOptions, identity: str, slot_bytes: list[int], block_tokens: int
     ) -> None:
         self._options, self._size, self._plain = options, block_tokens, PlainRequests()
-        self._cache = options.connect("scheduler")
+        self._cache = options.connect_and_watch("scheduler", options.report_connection)
         self._namespace = options.label.open(self._cache, identity, slot_bytes)
         self._plan, self._log = Plan(identity, slot_bytes), RateLimitedLog()
         self._requests: dict[str, _Tracked] = {}  # only the plain ones

@@ -177,7 +177,7 @@ class Hosts:
     @property
     def has_news(self) -> bool:
         plan = self._outbox
-        return bool(plan.questions or plan.finishes or plan.releases or plan.drop)
+        return bool(plan.questions or plan.finishes or plan.releases)
 
     def ask(self, question: Question) -> Answer:
         number = next(self._numbers)
@@ -191,9 +191,6 @@ class Hosts:
         del self.answers[number]
         if self._outbox.questions.pop(number, None) is None:
             self._outbox.releases.append(number)
-
-    def drop(self) -> None:
-        self._outbox.drop = True
 
     def take_plan(self) -> Plan:
         plan, self._outbox = self._outbox, Plan()

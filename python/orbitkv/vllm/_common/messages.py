@@ -151,7 +151,7 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     """One step's new loads, by request id, and saves, by number. `geometries` come with any work.
 
     If the ranks are on several hosts, the lowest rank of each also asks its manager the questions,
-    keeps their leases until they are released, and drops the blocks if `drop` is set.
+    and keeps their leases until they are released.
     """
 
     geometries: list[Geometry] = field(default_factory=list)
@@ -169,7 +169,6 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     questions: dict[int, Question] = field(default_factory=dict)
     finishes: list[int] = field(default_factory=list)  # the questions to answer now
     releases: list[int] = field(default_factory=list)
-    drop: bool = False
 
 
 @dataclass

@@ -14,7 +14,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
 from ..._adapter.modes import Mode
 from ..._adapter.reasons import Reason
 
-_DECLINED, _MODE = "declined", "mode"
+_CONNECTED, _DECLINED, _MODE = "connected", "declined", "mode"
 _OPERATIONS = ("query", "load", "save")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
 # vLLM takes the samples after every step.
@@ -25,7 +25,8 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
     """`data` has a list of [seconds, bytes, failed] for each operation.
 
     Under "declined" it has a list of [operation, reason, tokens], and under "mode" the labels of
-    the modes that the engine has entered.
+    the modes that the engine has entered. "connected" has each new state of the scheduler's
+    connection to its manager.
     """
 
     data: dict[str, Any]
@@ -68,6 +69,10 @@ class Recorder:
         self._samples: collections.deque[tuple[str, float, int, bool]] = collections.deque(
             maxlen=_MAX_SAMPLES
         )
+        self._states: collections.deque[bool] = collections.deque(maxlen=1)
+
+    def note_connection(self, is_connected: bool) -> None:
+        self._states.append(is_connected)
 
     def record(self, operation: str, nbytes: int, seconds: float, failed: bool) -> None:
         self._samples.append((operation, seconds, nbytes, failed))
@@ -76,6 +81,8 @@ class Recorder:
         data: dict[str, Any] = {_DECLINED: declined} if declined else {}
         if mode:
             data[_MODE] = [mode.label]
+        if self._states:
+            data[_CONNECTED] = [self._states.pop()]
         while self._samples:
             operation, *sample = self._samples.popleft()
             data.setdefault(operation, []).append(sample)
@@ -135,8 +142,16 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
             labelnames=[*labelnames, "mode"],
             multiprocess_mode="mostrecent",
         )
+        self._connected = metric_types[Gauge](
+            name="vllm:orbitkv_connected",
+            documentation="1 if the scheduler was connected to its manager in its latest step.",
+            labelnames=labelnames,
+            multiprocess_mode="mostrecent",
+        )
 
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
+        for is_connected in transfer_stats_data.get(_CONNECTED, ()):
+            self._connected.labels(*self._label_values[engine_idx]).set(int(is_connected))
         for label in transfer_stats_data.get(_MODE, ()):
             for mode in Mode:
                 series = self._mode.labels(*self._label_values[engine_idx], mode.label)

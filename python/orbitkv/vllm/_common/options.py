@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, NoReturn
 
 from ..._adapter import break_even, modes
@@ -47,10 +48,12 @@ class ConnectorOptions(CommonOptions):
         given = dict(config.kv_connector_extra_config)
         given.pop(CHOSE_DESCRIPTORS, None)
         super().__init__(engine, given, "kv_connector_extra_config", switches, MODES)
+        self.report_connection: Callable[[bool], None] = lambda is_connected: None
         self.is_consumer: bool = config.is_kv_consumer
         self.is_producer: bool = config.is_kv_producer
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
         self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
+        self.drops_when_asked = given.get(_DROP_ON_RESET) is None
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
         self.renames_media = _SHARE_MULTIMODAL not in given  # where the engine allows it
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000

@@ -9,12 +9,13 @@ for its scheduler side to call the workers between two steps.
 from __future__ import annotations
 
 import functools
+import inspect
 import logging
-import os
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller, outermost_call
+from ..._adapter.store import KEEPS_BLOCKS
 from ..._identity.weight_checksum import (
     checksum,
     covers_all_weights,
@@ -79,10 +80,9 @@ class Engine:
         has_media = core.vllm_config.model_config.multimodal_config is not None
         self._core, self._shares_media = core, shares_media and has_media
         self._loaded_weights: dict[tuple[bool, bool], list[LoadedWeights]] = {}
-        processes = self.ask_workers(_check_worker)
-        # A program that has the engine's model in its own process can write to it at any time.
-        is_server = any(each.__name__ == "EngineCoreProc" for each in type(core).__mro__)
-        self._is_exposed = not is_server and os.getpid() in processes
+        self.ask_workers(_check_worker)
+        # A program that has the engine in its own process can write to the model at any time.
+        self._is_exposed = all(each.__name__ != "EngineCoreProc" for each in type(core).__mro__)
         self._signs: list[Signs] = []  # at the latest checksum
         self._program_call: object = None  # The program has waited in it since the last comparison.
 
@@ -143,8 +143,13 @@ class Engine:
         )
         return False
 
-    def watch(self, weights: Weights, before_reset: Callable[[], None] = lambda: None) -> None:
-        """Reports the engine's calls to `weights`."""
+    def watch(
+        self,
+        weights: Weights,
+        drop: Callable[[], bool] | None,
+        before_reset: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Reports the engine's calls to `weights`. `drop` serves a client's external reset."""
         experts = ExpertRanks(self._core, weights) if self._has_unseen_experts() else None
 
         def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
@@ -196,9 +201,40 @@ class Engine:
             self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
         # A deep sleep discards the weights.
         self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
+        if drop:
+            self._drop_when_asked(weights, drop)
         if self._is_exposed or experts:
             self._wrap("step", after_step, before_step)
             self._wrap("step_with_batch_queue", after_step, before_step)
+
+    def _drop_when_asked(self, weights: Weights, drop: Callable[[], bool]) -> None:
+        """A trainer makes the same call after each wake-up, when other engines use the blocks."""
+        reset, is_trained = self._core.reset_prefix_cache, False
+
+        def note_training(*_args: object, **_kwargs: object) -> None:
+            nonlocal is_trained
+            is_trained = True
+
+        def note_adapter(*_args: object, **_kwargs: object) -> None:
+            """A server loads the adapters of --lora-modules before its first step."""
+            if self.scheduler.current_step > 0:
+                note_training()
+
+        @functools.wraps(reset)
+        def reset_and_drop(*args: object, **kwargs: object) -> bool:
+            has_succeeded = bool(reset(*args, **kwargs))
+            given = inspect.signature(reset).bind(*args, **kwargs).arguments
+            if not has_succeeded or not given.get("reset_connector") or self.is_paused():
+                return has_succeeded
+            if is_trained or not weights.is_original:
+                _logger.info("%s", KEEPS_BLOCKS)
+                return True
+            return drop()
+
+        for name in "sleep", "wake_up", "remove_lora":
+            self._wrap(name, note_training)
+        self._wrap("add_lora", note_adapter)
+        self._core.reset_prefix_cache = reset_and_drop
 
     def _look_for_writes(self, weights: Weights) -> None:
         """Once for each call of the program, such as generate(), and not in each of its steps."""
@@ -242,10 +278,8 @@ class Engine:
         setattr(self._core, name, wrapped)
 
 
-def _check_worker(worker: Any) -> int:
-    """Returns the id of its process."""
+def _check_worker(worker: Any) -> None:
     check_names(*features.of_worker(worker.vllm_config, has_connector=False))
-    return os.getpid()
 
 
 def _models(worker: Any) -> list[Any]:

@@ -67,9 +67,9 @@ class ExpertRanks:
         if self._weights.epoch != self._epoch:
             self._keys = []
         elif store.check(self._keys):
-            checksums = [store.get(key).decode() for key in self._keys]
+            checksums = [store.get(key) for key in self._keys]
             self._keys = []
-            self._weights.name(f"{self._version} {digest(checksums)[:16]}")
+            self._weights.name(self._version, checksums)
             self._weights.verify()
         elif now_s > self._deadline_s:
             self._keys = []

@@ -53,11 +53,14 @@ ANY = {
         cached_block_hash_to_block get_num_free_blocks num_gpu_blocks
     """,
     "vllm.v1.core.kv_cache_manager:KVCacheManager": "block_pool",
-    "vllm.v1.core.sched.scheduler:Scheduler": "get_num_unfinished_requests kv_cache_manager",
-    "vllm.v1.engine.core:EngineCore": """
-        collective_rpc model_executor reset_prefix_cache scheduler set_weight_version vllm_config
-        step step_with_batch_queue wake_up
+    "vllm.v1.core.sched.scheduler:Scheduler": """
+        current_step get_num_unfinished_requests kv_cache_manager
     """,
+    "vllm.v1.engine.core:EngineCore": """
+        add_lora collective_rpc is_scheduler_paused model_executor remove_lora reset_prefix_cache
+        scheduler set_weight_version sleep step step_with_batch_queue vllm_config wake_up
+    """,
+    "vllm.v1.engine.core:EngineCore.reset_prefix_cache": "reset_connector",
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",
     f"{_GROUPS}:AttentionSpec": "dtype kv_quant_mode",
     f"{_GROUPS}:KVCacheConfig": "has_mamba_layers kv_cache_groups",
@@ -127,7 +130,6 @@ CONNECTOR = {
     "vllm.v1.core.sched.scheduler:Scheduler": """
         _inflight_prefills _parked_reservations@34- _unreserve_parked@34- connector
     """,
-    "vllm.v1.engine.core:EngineCore": "is_scheduler_paused",
     f"{_GROUPS}:AttentionSpec": "block_size",
     f"{_GROUPS}:FullAttentionSpec": "non_causal@-34",
     f"{_GROUPS}:KVCacheConfig": """

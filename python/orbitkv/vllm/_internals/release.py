@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ..._adapter.startup import name_the_sender
 from ..._client.errors import Error, InvalidArgumentError
 
 if TYPE_CHECKING:
@@ -59,6 +60,7 @@ class _ToVllm(logging.Handler):
 
 def join_vllms_log() -> None:
     logger = logging.getLogger("orbitkv")
+    logging.getLogger("vllm.orbitkv").addFilter(name_the_sender)
     logger.addHandler(_ToVllm())
     logger.setLevel(logger.level or logging.INFO)
     logger.propagate = False

@@ -18,7 +18,8 @@ class Managers:
     def __init__(self, options: Options, geometries: list[Geometry]) -> None:
         self.geometry, self.geometries = geometries[0], geometries
         own = [each for each in geometries if each.host == self.geometry.host]
-        self.local = Host(options.connect("scheduler"), own, options.label)
+        cache = options.connect_and_watch("scheduler", options.report_connection)
+        self.local = Host(cache, own, options.label)
         self.local.patience_s = self._wait_s = options.scheduler_wait_s
         host_count = len({each.host for each in geometries})
         self._relay = Hosts(host_count) if host_count > 1 else None
@@ -63,7 +64,8 @@ class Managers:
         self.send(Question(keys, lease=True, hint=hint))
 
     def drop(self) -> None:
-        (self._relay or self.local).drop()
+        """Only the namespaces of this host."""
+        self.local.drop()
 
     def new_plan(self) -> Plan:
         """Call it once in each step. The plan has the questions that the workers must pass on."""

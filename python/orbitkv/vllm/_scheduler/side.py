@@ -245,7 +245,7 @@ class Scheduler:
         if self._writes:
             self._plan_saves(plan, step)
         self.routers.step(scheduled)
-        if plan.loads or plan.saves or plan.questions or plan.drop:
+        if plan.loads or plan.saves or plan.questions:
             plan.geometries = self._managers.geometries
         return plan
 
@@ -327,8 +327,20 @@ class Scheduler:
         """By default, a pause and a sleep reset the connector. A weight update alone does not."""
         self.weights.replaced()
         self._follow_weights()
-        if self._options.drop_on_reset:
-            self._drop()
+
+    def drop(self, on_hosts: Callable[[Plan], list[str | None]] | None) -> bool:
+        """Whether it is confirmed. `on_hosts` calls each worker's drop(), if they can be called."""
+        failures: list[str | None] = []
+        try:
+            if on_hosts and self._managers.are_several:
+                failures = on_hosts(Plan(self._managers.geometries))
+            else:
+                self._managers.drop()
+        except Error as error:
+            failures = [str(error)]
+        for failure in filter(None, failures):
+            self._log.warn("engines may still get blocks from before the reset: %s", failure)
+        return not any(failures)
 
     def _follow_weights(self) -> None:
         """Gives all requests the keys of the weights that the workers have now."""
@@ -340,12 +352,6 @@ class Scheduler:
                 request.prompt.generation = self._generation
                 self.saves.change_keys(request.prompt)
                 self._loads.change_keys(request)
-
-    def _drop(self) -> None:
-        try:
-            self._managers.drop()
-        except Error as error:
-            self._log.warn("other engines may still get blocks from before the reset: %s", error)
 
     def _model(self, request: Request) -> Model:
         lora = request.lora_request

@@ -131,7 +131,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         identity = _identity(vllm_config, kv_cache_config, config, options, self._engine)
         self._holder = _OffloadingEngine(self._engine or UnseenEngine())
         self._weights = Weights(self._holder)
-        self._cache = options.connect("tier")
+        self._cache = options.connect_and_watch("tier")
         self._store = Store(self._cache, options, identity, self.block_size_bytes)
         self._layout = Layout([Piece(primary_memory(self), self.block_size_bytes)])
         # vLLM needs a prefix of a full-attention group, but only some chunks of a windowed one.
@@ -149,7 +149,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._saves = self._engine is not None and self._engine.can_save()
         self._suffix = self._weights.suffix
         if self._engine:
-            self._engine.watch(self._weights)
+            self._engine.watch(self._weights, self._drop)
         # Only a scheduler with priorities withdraws requests from a step.
         self._withdraws = vllm_config.scheduler_config.policy != "fcfs"
         self._processed: dict[str, int] = {}  # the tokens of each running request
@@ -254,6 +254,14 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._holder.has_offloaded = False
         self._weights.replaced()
         self._follow_weights()
+
+    def _drop(self) -> bool:
+        try:
+            self._store.drop()
+        except Error as error:
+            _logger.warning("engines may still get chunks from before the reset: %s", error)
+            return False
+        return True
 
     def shutdown(self) -> None:
         self._lookups.close()

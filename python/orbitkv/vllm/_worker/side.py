@@ -142,7 +142,7 @@ class Worker:
     # Loads.
 
     def start_loads(self, plan: Plan) -> None:
-        if plan.questions or plan.finishes or plan.releases or plan.drop:
+        if plan.questions or plan.finishes or plan.releases:
             self._serve_scheduler(plan)
         every_slot = range(self._slots.count)
         if not self._loads_layers:
@@ -160,14 +160,25 @@ class Worker:
 
     def _serve_scheduler(self, plan: Plan) -> None:
         host = self._open(plan)
-        ranks = [rank for geometry in self._geometries.values() for rank in geometry.first_slots]
-        if self._rank == min(ranks, default=None):
+        if self._is_first_on_host():
             self._relay.start(host, plan)
-            try:
-                if host and plan.drop:
-                    host.drop()
-            except Error as error:
-                _logger.warning("other engines may get blocks from before the reset: %s", error)
+
+    def _is_first_on_host(self) -> bool:
+        ranks = [rank for geometry in self._geometries.values() for rank in geometry.first_slots]
+        return self._rank == min(ranks, default=None)
+
+    def drop(self, plan: Plan) -> str | None:
+        """Drops the namespaces of this host, if no other rank does. Returns why it has failed."""
+        host = self._open(plan)
+        if not self._is_first_on_host():
+            return None
+        if host is None:
+            return "a namespace cannot be opened"
+        try:
+            host.drop()
+        except Error as error:
+            return str(error)
+        return None
 
     def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
         if not self._has_adapter_of(transfer, may_come_later=True):

@@ -51,6 +51,10 @@ def engine_config(folder, transfer):
     return config
 
 
+class EngineCoreProc(EngineCore):
+    """It stands for a server's core, in which the connector looks for no direct writes."""
+
+
 class Host:
     """The `source` of hits is vLLM's "offloading", or our "pool", "ssd" or "peer", or "none"."""
 
@@ -67,7 +71,7 @@ class Host:
             transfer = {"kv_connector": "OrbitKVConnector"}
         transfer["kv_connector_extra_config"] = extra
         config = engine_config(kv.directory / "model", None if source == "none" else transfer)
-        self._core = EngineCore(config, UniProcExecutor, True)
+        self._core = EngineCoreProc(config, UniProcExecutor, True)
         self.scheduler = self._core.scheduler
         self.runner.requests = self.scheduler.requests
         self._coming, self._live = collections.deque(), {}

@@ -279,7 +279,7 @@ assert not offloads_output(attach())
 assert offloads_output("another backend")
 # A decode engine's pages may be built on the KV of other weights.
 decoder = attach(disaggregation_mode="decode")
-assert not saves(decoder, "decoded") and decoder.batch_exists(["decoded"]) == 0
+assert saves(decoder, "decoded") and decoder.batch_exists(["decoded"]) == 0
 
 backend = attach()
 assert backend.batch_get_v1(KEYS, slots(0, 99)) == [False, False]

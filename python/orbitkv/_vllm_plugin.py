@@ -1,0 +1,13 @@
+"""vLLM's plug-in entry point. With it, --kv-transfer-config needs no kv_connector_module_path."""
+
+import contextlib
+
+
+def register() -> None:
+    """Every process of vLLM calls it, so it only notes a name, and imports no adapter."""
+    # ValueError: the user has registered it, or vLLM loads its plug-ins again.
+    with contextlib.suppress(ImportError, AttributeError, TypeError, ValueError):
+        from vllm.distributed.kv_transfer.kv_connector.factory import KVConnectorFactory
+
+        name = "OrbitKVConnector"
+        KVConnectorFactory.register_connector(name, "orbitkv.vllm", name)
