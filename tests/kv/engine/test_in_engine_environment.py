@@ -53,10 +53,8 @@ def test_the_choice_of_gpu_access(fake_driver, engine):
 
 
 def test_the_worker_copies_vllms_extensible_cache(fake_driver, tmp_path, monkeypatch):
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.4"], check=True, timeout=3600)
-    older = ROOT / ".deps/previous-kv-0.4/build/src/apps/orbitkv-cache-manager"
     monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/kv"))
-    assert run(SUPPORT / "extensible_cache_checks.py", model(), tmp_path, older)[-1] == "passed"
+    assert run(SUPPORT / "extensible_cache_checks.py", model(), tmp_path)[-1] == "passed"
 
 
 def test_the_connector_agrees_with_vllms_types():

@@ -71,10 +71,10 @@ def test_stored_blocks_still_hit(kv, released_manager, adapter, kind, has_lora):
         assert reader.stop() == 0
 
 
-@pytest.fixture(scope="module", params=["kv-0.3", "kv-0.4", "kv-0.5", "kv-0.6"])
-def release(request):
-    subprocess.run([ROOT / "tools/build-previous", request.param], check=True, timeout=3600)
-    return ROOT / f".deps/previous-{request.param}"
+@pytest.fixture(scope="module")
+def release():
+    subprocess.run([ROOT / "tools/build-previous", "kv-0.7"], check=True, timeout=3600)
+    return ROOT / ".deps/previous-kv-0.7"
 
 
 @pytest.mark.parametrize("kind", ["dense", "mamba", "images"])

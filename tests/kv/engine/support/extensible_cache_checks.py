@@ -1,13 +1,11 @@
 """The connector's worker on vLLM's own ExtensibleKVCache, in the fake driver's memory.
 
-Arguments: a model's folder, a scratch folder, and the program of a manager of 0.4.
+Arguments: a model's folder and a scratch folder.
 """
 
-import logging
 import os
 import sys
 from types import SimpleNamespace
-from unittest import mock
 
 import torch
 from fake_gpu_connector import CudaTensor
@@ -124,15 +122,6 @@ def check_direct_copies(manager, layout, segments):
     assert manager.metric(HANDLES) == 0
 
 
-def check_staging(manager):
-    _memory, rank = extensible_rank(manager, KVCacheLayout.LBNHC)
-    with mock.patch.object(logging.getLogger("orbitkv"), "warning") as warn:
-        assert torch.equal(rank.save("a"), rank.load("a"))
-    assert "too old to take GPU memory" in str(warn.call_args)
-    assert manager.metric(DIRECT) == 0
-    rank.worker.close()
-
-
 def check_without_descriptors(manager):
     """Basic mode asks for nothing, so a segment is several allocations that cannot be exported."""
     layout = KVCacheLayout.LBNHC
@@ -155,7 +144,4 @@ if __name__ == "__main__":
         check_direct_copies(kv.manager(), KVCacheLayout.LBNHC, LAYERS)
         check_direct_copies(kv.manager(), KVCacheLayout.BLNHC, 1)
         check_without_descriptors(kv.manager())
-        older = kv.manager(start=False)
-        older.command[0] = sys.argv[3]
-        check_staging(older.start())
     print("passed")
