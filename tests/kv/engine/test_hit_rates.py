@@ -1,6 +1,7 @@
 """For known traffic through each real adapter, `orbitkv status` shows the true hit rate."""
 
 import json
+from collections import Counter
 
 import pytest
 from engines import Engine, LmcacheServer, lmcache_plugin, private_network, start_with_tier, tokens
@@ -23,11 +24,12 @@ def tier(kv, manager):
 
 
 def on_vllm(engine):
-    def forget():
+    def cached(prompt):
+        (result,) = engine.generate(prompt, max_tokens=2)
         engine.call("drain")
-        wait_for(lambda: engine.call("reset", True), "vLLM to be idle")
+        return result["cached"]
 
-    return lambda prompt: engine.generate(prompt, max_tokens=1)[0]["cached"], forget
+    return cached, lambda: wait_for(lambda: engine.call("reset", True), "vLLM to be idle")
 
 
 def lmcache(kv, manager):
@@ -35,7 +37,7 @@ def lmcache(kv, manager):
     engine = server.start_vllm(kv)
 
     def forget():
-        assert server.request("POST", "/cache/clear")[0] == 200
+        assert engine.call("reset") and server.request("POST", "/cache/clear")[0] == 200
 
     return lambda prompt: engine.generate(prompt, max_tokens=1)[0]["cached"], forget
 
@@ -52,23 +54,36 @@ ADAPTERS = {"connector": connector, "tier": tier, "lmcache": lmcache}
 ADAPTERS |= {path: sglang(path) for path in PATHS}
 
 
+def figures(manager, capsys):
+    capsys.readouterr()
+    assert cli.main(["status", "--json", f"--manager={manager.host}:{manager.http_port}"]) == 0
+    status = json.loads(capsys.readouterr().out)
+    (member,), ceiling = status["members"], status["ceiling"]
+    asked, tiers = member["queried_blocks"], member["blocks_by_tier"]
+    assert (ceiling["blocks"], ceiling["hit_blocks"]) == (asked, tiers["ram"])
+    return Counter(asked=asked, **tiers, **member["missed_blocks"])
+
+
 @pytest.mark.parametrize("adapter", ADAPTERS)
 def test_a_conversation_of_two_turns(tmp_path, capsys, adapter):
     with private_network(), Deployment(tmp_path) as kv:
         manager = kv.manager("--pool-size=256mb")
         cached, forget = ADAPTERS[adapter](kv, manager)
-        history = tokens("history", SECOND + 1)
-        assert cached(history[: FIRST + 1]) == 0
-        wait_for(lambda: manager.metric(SAVED) > 1024, "the save")
-        forget()
+
+        def save(prompt):
+            saved = manager.metric(SAVED)
+            assert cached(prompt) == 0
+            wait_for(lambda: manager.metric(SAVED) > saved + 1024, "the save")
+            forget()
+
+        # LMCache looks nothing up until the size of its chunks is known.
+        save(tokens("other", FIRST + 1))
+        before, history = figures(manager, capsys), tokens("history", SECOND + 1)
+        save(history[: FIRST + 1])
         assert cached(history) == FIRST
 
-        capsys.readouterr()
-        assert cli.main(["status", "--json", f"--manager={manager.host}:{manager.http_port}"]) == 0
-        status = json.loads(capsys.readouterr().out)
-        (member,) = status["members"]
-        asked, hits = member["queried_blocks"], member["blocks_by_tier"]["ram"]
-        assert hits / asked == FIRST / (FIRST + SECOND), member
-        misses = {reason: count for reason, count in member["missed_blocks"].items() if count}
-        assert misses == {"not_cached": asked - hits}
-        assert (status["ceiling"]["blocks"], status["ceiling"]["hit_blocks"]) == (asked, hits)
+        added = figures(manager, capsys) - before
+        block = (FIRST + SECOND) / added["asked"]
+        assert block in (16, 32, 64, 128, 256), added
+        hits, misses = FIRST / block, SECOND / block
+        assert added == {"asked": hits + misses, "ram": hits, "miss": misses, "not_cached": misses}

@@ -9,6 +9,8 @@ from kvharness import ROOT, hashes, wait_for
 from kvpeers import KIB, PATIENT, join
 from test_cli import run
 
+from orbitkv.lmcache._sizes import RECORD_BYTES
+
 
 def page_of(manager, path="/ui"):
     page = runpy.run_path(str(ROOT / "tests/e2e/browser_page.py"))["Page"]
@@ -27,6 +29,13 @@ def test_the_hit_rate_counts_what_a_lookup_missed_once(manager):
         "ram": 40,
         "miss": 120,
     }
+
+
+def test_reads_of_metadata_are_not_in_the_hit_rate(manager):
+    sizes = manager.connect().namespace("sizes", RECORD_BYTES)
+    assert sizes.save([b"a"], bytes(RECORD_BYTES)) == 1
+    assert sizes.restore([b"a", b"b"], bytearray(2 * RECORD_BYTES)) == 1
+    assert manager.metric("orbitkv_demand_blocks_total") == 0
 
 
 def test_the_clusters_figures_name_a_frozen_and_a_departed_member(kv):

@@ -15,6 +15,8 @@
 #include "core/kv/demand/sample.h"
 
 #define OC_KV_WINDOW_MINUTES 15u /* and the current one */
+/* Blocks this small hold no KV. The LMCache plug-in reads one, a chunk's size, with every store. */
+#define OC_KV_METADATA_BYTES_MAX 8u
 
 /* The time for this folder's functions. It begins at a day, so that a peer's miss from before this
  * host's boot has a time too. */

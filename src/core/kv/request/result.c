@@ -160,7 +160,7 @@ void oc_kv_count_demand(struct oc_kv_requests *r, const struct oc_kv_waiter *w,
                         const struct oc_kv_query_outcome *outcome, const struct oc_kv_tally *t) {
     bool is_chain = outcome->is_absent == NULL;
 
-    if (r->demand == NULL ||
+    if (r->demand == NULL || outcome->ns->block_bytes <= OC_KV_METADATA_BYTES_MAX ||
         (w->demands != OC_KV_DEMANDS_ALL && !(w->demands == OC_KV_DEMANDS_CHAINS && is_chain))) {
         return;
     }
