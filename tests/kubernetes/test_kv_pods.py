@@ -141,8 +141,9 @@ def test_the_charts_etcd_gives_a_cluster_that_outlasts_its_pod(ns, small):
     assert ns.kubectl("get", "secret", "orbitkv-etcd", "-o", "jsonpath={.data}") == credentials
 
 
-def test_an_upgrade_from_the_last_release(ns, values, released):
-    ns.install("orbitkv", **values, **released)
+def test_an_upgrade_from_the_last_release(ns, small, released):
+    """Its chart's etcd had no credentials."""
+    ns.install("orbitkv", "--set", "etcd.enabled=true", **small, **released)
     ns.rolled_out(MANAGERS)
     b = Engine(ns, "node-b", released["tag"], "/run/orbitkv/manager.sock")
     c = Engine(ns, "node-c")
