@@ -37,13 +37,13 @@ def _drop(manager: Manager, given: str, namespaces: list[dict[str, Any]], as_jso
     reply = manager.call("POST", f"/cache/drop?{query}")
     if reply.get("unknown"):
         raise Failure(
-            f"{given!r} is not a name that `orbitkv drop` lists on any registered manager; the "
-            "drop is recorded in case an absent one has that model"
+            f"{given!r} is not a name that `orbitkv drop` lists on any registered manager. If "
+            "it is right, you are done: the drop is recorded, and applies when an engine uses it"
         )
     print(json.dumps(reply) if as_json else "dropped on every registered manager")
     kind, _, name = query.partition("=")
-    if given != "all" and not any(name == n["name"] or given == n.get("model") for n in namespaces):
-        warning = f"{manager.address} had no such {kind}; check the name"
+    if kind == "namespace" and name not in ("all", *(n["name"] for n in namespaces)):
+        warning = f"{manager.address} had no such namespace; check the name"
         print(printable(f"orbitkv: warning: {warning}"), file=sys.stderr)
 
 

@@ -46,7 +46,7 @@ struct oc_kv_drop {
     uint64_t epoch, version, deadline_ns;
     uint8_t tenant;
     bool repeated, is_model;
-    bool is_known; /* a member has, or may have, blocks of the model */
+    bool is_known; /* a member lists the model */
     oc_kv_drop_fn fn;
     void *arg;
 };
@@ -78,9 +78,7 @@ static void wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms) {
 
 /* ---- models ---- */
 
-/* A model's drop is recorded under a name of its own, from which every manager derives the same
- * epoch for each of the model's namespaces when it learns the label. */
-static struct oc_kv_digest name_of_model(struct oc_span model) {
+struct oc_kv_digest oc_kv_name_of_model(struct oc_span model) {
     static const char domain[] = "orbitkv model 1";
     uint8_t text[sizeof domain + ORBITKV_MAX_MODEL_BYTES];
     struct oc_kv_digest name;
@@ -107,18 +105,42 @@ static void remember_model(struct oc_kv_dropper *d, uint64_t model) {
     }
 }
 
-static void follow_models(struct oc_kv_dropper *d) {
-    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
+typedef void (*label_fn)(void *arg, const struct oc_kv_digest *name,
+                         const struct oc_kv_digest *model);
+
+/* The store has only a namespace's last label, and none for one that is dropped and idle since. */
+static void each_label(const struct oc_kv_dropper *d, label_fn fn, void *arg) {
     const struct oc_kv_namespace *ns;
 
     for (size_t at = 0; (ns = next_namespace(d, &at)) != NULL;) {
         if (ns->model != NULL) {
-            const struct oc_kv_digest model = name_of_model(oc_span_str(ns->model));
+            const struct oc_kv_digest model = oc_kv_name_of_model(oc_span_str(ns->model));
 
-            if (oc_kv_epochs_raise(epochs, &ns->name, oc_kv_epochs_get(epochs, &model))) {
-                remember_model(d, oc_load64(model.bytes));
+            fn(arg, &ns->name, &model);
+        }
+    }
+    oc_list_each (it, &d->engines->sessions) {
+        const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+        struct oc_span id;
+        void *value;
+
+        for (size_t at = 0; oc_map_next(&s->namespaces, &at, &id, &value);) {
+            const struct oc_kv_handle *h = value;
+
+            if (h->has_model) {
+                fn(arg, &h->ns->name, &h->model);
             }
         }
+    }
+}
+
+static void follow_model(void *dropper, const struct oc_kv_digest *name,
+                         const struct oc_kv_digest *model) {
+    struct oc_kv_dropper *d = dropper;
+    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
+
+    if (oc_kv_epochs_raise(epochs, name, oc_kv_epochs_get(epochs, model))) {
+        remember_model(d, oc_load64(model->bytes));
     }
 }
 
@@ -131,29 +153,22 @@ static bool lists_model(const Orbitkv__V1__Epochs *message, uint64_t model) {
     return false;
 }
 
-static void note_model(Orbitkv__V1__Epochs *message, const char *label) {
-    uint64_t model = oc_load64(name_of_model(oc_span_str(label)).bytes);
+static void note_model(void *arg, const struct oc_kv_digest *name,
+                       const struct oc_kv_digest *model) {
+    Orbitkv__V1__Epochs *message = arg;
 
+    (void)name;
     if (message->n_models == MODELS_MAX) {
         message->has_other_models = true;
-    } else if (!lists_model(message, model)) {
-        message->models[message->n_models++] = model;
+    } else if (!lists_model(message, oc_load64(model->bytes))) {
+        message->models[message->n_models++] = oc_load64(model->bytes);
     }
 }
 
 /* `ret->models` has room for MODELS_MAX. A drop may already have removed a model's namespaces, so
  * the models that were dropped last count too. */
 static void list_models(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *ret) {
-    const struct oc_kv_namespace *ns;
-
-    ret->has_other_models = oc_kv_shared_on(shared_of(d));
-    for (size_t at = 0; (ns = next_namespace(d, &at)) != NULL;) {
-        if (ns->model != NULL) {
-            note_model(ret, ns->model);
-        } else if (!oc_kv_is_probe_namespace(&ns->name)) {
-            ret->has_other_models = true;
-        }
-    }
+    each_label(d, note_model, ret);
     for (size_t i = 0; i < OC_ARRAY_LEN(d->dropped_models); i++) {
         if (d->dropped_models[i] != 0 && ret->n_models < MODELS_MAX) {
             ret->models[ret->n_models++] = d->dropped_models[i];
@@ -168,7 +183,7 @@ static bool may_have_model(const Orbitkv__V1__Epochs *message, const struct oc_k
 static void epochs_changed(void *dropper) {
     struct oc_kv_dropper *d = dropper;
 
-    follow_models(d);
+    each_label(d, follow_model, d);
     const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
     oc_kv_store_apply_epochs(store_of(d));
     oc_kv_shared_epochs_changed(shared_of(d));
@@ -615,7 +630,7 @@ int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, u
 
 int oc_kv_drop_model(struct oc_kv_dropper *d, struct oc_span model, oc_kv_drop_fn fn, void *arg,
                      struct oc_kv_drop **ret, struct oc_error *err) {
-    const struct oc_kv_digest name = name_of_model(model);
+    const struct oc_kv_digest name = oc_kv_name_of_model(model);
     Orbitkv__V1__Epochs own = ORBITKV__V1__EPOCHS__INIT;
     uint64_t models[MODELS_MAX];
 
@@ -630,14 +645,14 @@ int oc_kv_drop_model(struct oc_kv_dropper *d, struct oc_span model, oc_kv_drop_f
 }
 
 int oc_kv_dropper_label(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
-                        struct oc_span model, uint8_t tenant, struct oc_error *err) {
+                        const struct oc_kv_digest *model, uint8_t tenant, struct oc_error *err) {
     struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
-    const struct oc_kv_digest dropped = name_of_model(model);
-    uint64_t epoch = oc_kv_epochs_get(epochs, &dropped);
+    uint64_t epoch = oc_kv_epochs_get(epochs, model);
 
     if (epoch <= oc_kv_epochs_get(epochs, name)) {
         return 0;
     }
+    epoch += (uint16_t)(tag_of(d, tenant) - epoch); /* the entry counts as the tenant's */
     int r = admit(d, name, tenant, err);
     if (r == 0 && oc_kv_epochs_raise(epochs, name, epoch)) {
         epochs_changed(d);

@@ -45,7 +45,7 @@ const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d);
 extern const struct oc_method oc_kv_drop_method;
 
 /* With `err` NULL, etcd, all members and their disks have confirmed. Otherwise its code is
- * OC_E_PRECONDITION. `is_unknown`: it was of a model, of which no member can have blocks. */
+ * OC_E_PRECONDITION. `is_unknown`: it was of a model, which no member lists. */
 typedef void (*oc_kv_drop_fn)(void *arg, const struct oc_error *err, bool is_unknown);
 
 /* Drops a name, or with NULL all of them, on this manager before it returns. `fn` is called later.
@@ -58,9 +58,12 @@ int oc_kv_drop_model(struct oc_kv_dropper *d, struct oc_span model, oc_kv_drop_f
                      struct oc_kv_drop **ret, struct oc_error *err);
 /* `fn` is not called. The drop goes on. */
 void oc_kv_drop_cancel(struct oc_kv_drop *drop);
+/* A model's drop is recorded under a name of its own, from which every manager derives the same
+ * epoch for each of the model's namespaces when it learns the label. */
+struct oc_kv_digest oc_kv_name_of_model(struct oc_span model);
 /* Call it before a namespace is opened with this label: it applies the model's last drop. If it
  * fails, the namespace must not be used. */
 int oc_kv_dropper_label(struct oc_kv_dropper *d, const struct oc_kv_digest *name,
-                        struct oc_span model, uint8_t tenant, struct oc_error *err);
+                        const struct oc_kv_digest *model, uint8_t tenant, struct oc_error *err);
 
 #endif

@@ -11,6 +11,9 @@ struct oc_kv_handle {
     uint32_t id;
     struct oc_kv_namespace *ns;
     uint32_t drops; /* a save that began before the session's count reached this is too old */
+    /* The name under which its model is dropped. Engines can give one namespace several labels. */
+    bool has_model;
+    struct oc_kv_digest model;
     struct oc_kv_topic *topic;
     struct oc_kv_region *region;
     struct oc_kv_feed *feed; /* that writes to the region, or NULL */

@@ -160,9 +160,11 @@ def test_drop_lists_namespaces_and_drops_one(manager):
     assert old.save([b"a"], bytes(256)) + other.save([b"a"], bytes(512)) == 2
     [row] = [line.split() for line in run(manager, "drop").stdout.splitlines() if "256 B" in line]
     assert row[1:] == ["256", "B", "1", "0", "engine"]
-    # A namespace without a model's name may yet get this one.
-    assert "had no such model" in run(manager, "drop", "a b").stderr
-    assert [run(manager, "drop", name).returncode for name in ("0" * 12, row[0])] == [1, 0]
+    assert [run(manager, "drop", name).returncode for name in ("a b", "0" * 12, row[0])] == [
+        1,
+        1,
+        0,
+    ]
     assert (old.lookup([b"a"]), other.lookup([b"a"])) == (0, 1)
 
 

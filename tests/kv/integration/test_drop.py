@@ -352,6 +352,31 @@ def test_a_drop_of_a_model_covers_namespaces_that_the_asked_manager_has_never_se
     assert restored(blocks, KEYS) == NEW[: 4 * BLOCK]
 
 
+def test_a_models_drop_follows_every_label_of_a_namespace(manager):
+    prod, canary = (manager.connect().namespace("m", BLOCK, model=n) for n in ("prod", "canary"))
+    assert prod.save(KEYS, OLD) == canary.lookup(KEYS) == 8
+    assert run(manager, "drop", "prod").returncode == 0
+    assert is_absent(prod) and is_absent(canary)
+
+
+def test_a_models_drop_reaches_an_engine_that_has_been_idle_since_the_last(kv, disk):
+    etcd, flags = kv.etcd(), [*PATIENT, "--drain-timeout-secs=0"]
+    a = kv.member(etcd, "a", "a", *flags)
+    b = kv.member(etcd, "b", "a", *ssd(disk), *flags)
+    wait_members(a, b)
+    idle, busy = (m.connect().namespace("m", BLOCK, model="name") for m in (a, b))
+    assert is_absent(idle) and is_absent(busy)
+    assert run(a, "drop", "name").returncode == 0
+    assert busy.save(KEYS, OLD) == 8
+    wait_idle(b)
+    assert b.stop() == 0
+    a.wait_metric("orbitkv_membership_members", 1)
+    assert run(a, "drop", "name").returncode == 0
+    wait_members(a, b.start())
+    b.sync()
+    assert is_absent(idle)
+
+
 @pytest.mark.parametrize("in_cluster", [False, True])
 def test_a_directory_that_was_absent_during_a_drop_brings_nothing_back(kv, disk, in_cluster):
     manager = kv.member(kv.etcd(), "a", "a", *ssd(disk)) if in_cluster else kv.manager(*ssd(disk))
