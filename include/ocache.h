@@ -226,8 +226,7 @@ struct ocache_list {
     const char *token; /* continue here; token_len bytes; empty unless has_more */
     size_t token_len;
     /* The ids of the nodes whose keys this page lacks, separated by commas (as many as a node says:
-     * a kilobyte of them); never NULL, empty when nothing is missing. Nodes that the cluster has
-     * marked down can appear without allow_partial. */
+     * a kilobyte of them); never NULL, empty when nothing is missing. See allow_partial. */
     const char *missing;
 };
 
@@ -239,7 +238,7 @@ struct ocache_list_query {
     const void *token;
     size_t token_len;
     int32_t limit; /* entries per page; <= 0 or above 1000: 1000 */
-    /* A node of a cluster that cannot answer is an error, which names it. With this the others'
+    /* A node whose keys are missing is an error, which names it. With this the others'
      * keys are listed all the same, unless there are none. */
     bool allow_partial;
     /* For the lists of all pages: called with the caller's `user` and `missing` of each page that

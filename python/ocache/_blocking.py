@@ -87,9 +87,14 @@ class Client:
     delete_prefix = _blocking(AsyncClient.delete_prefix)
 
     def keys(
-        self, prefix: str = "", *, after: str = "", timeout: float | None = None
+        self,
+        prefix: str = "",
+        *,
+        after: str = "",
+        allow_partial: bool = False,
+        timeout: float | None = None,
     ) -> Iterator[str]:
         """The keys with a prefix that sort after `after`, in byte order. `timeout` is per page."""
-        keys = self._client.keys(prefix, after=after, timeout=timeout)
+        keys = self._client.keys(prefix, after=after, allow_partial=allow_partial, timeout=timeout)
         while (key := _finish(anext(keys, None))) is not None:
             yield key

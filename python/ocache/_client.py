@@ -443,13 +443,19 @@ class AsyncClient:
         return await self._call("ocache_delete_prefix_async", args, _deleted, timeout)
 
     async def keys(
-        self, prefix: str = "", *, after: str = "", timeout: float | None = None
+        self,
+        prefix: str = "",
+        *,
+        after: str = "",
+        allow_partial: bool = False,
+        timeout: float | None = None,
     ) -> AsyncIterator[str]:
         """The keys with a prefix that sort after `after`, in byte order. `timeout` is per page."""
         name, start = arguments.text(prefix, "the prefix"), arguments.text(after, "after")
         token: bytes | None = b""
         while token is not None:
             query = native.ListQuery(name, len(name), start, len(start), token, len(token))
+            query.allow_partial = allow_partial
             args, previous = [ctypes.byref(query)], token
             keys, token, missing = await self._call("ocache_list_page_async", args, _page, timeout)
             if missing:

@@ -505,14 +505,6 @@ static int check_write(struct oc_opts *opts, const struct command *command,
     return 0;
 }
 
-/* Scripts that set OCACHECLI_JSON rely on these commands printing no JSON. */
-static bool ignores_json_variable(const struct oc_opts *opts, const struct command *command) {
-    int (*f)(struct cli * cli) = command->run;
-
-    return f == cli_put || f == cli_get || f == cli_mget || f == cli_delete || f == cli_version ||
-           f == print_completion || (f == cli_cluster && strcmp(opts->args[1], "watch") == 0);
-}
-
 static int run(struct oc_opts *opts, struct cli_options *values) {
     const struct command *command = find_command(opts->args[0]);
     struct oc_error err = {0};
@@ -530,9 +522,6 @@ static int run(struct oc_opts *opts, struct cli_options *values) {
     rv = rv == 0 ? check_write(opts, command, values) : rv;
     if (rv != 0) {
         return rv;
-    }
-    if (ignores_json_variable(opts, command) && !is_flag(opts, "json")) {
-        values->json = false;
     }
     if (values->addr.count == 0) {
         return usage_error(command, "--addr is empty");

@@ -12,7 +12,7 @@
 #include "base/check.h"
 
 #define TIME_BYTES 48
-#define COLUMNS    5
+#define COLUMNS    4
 #define ANSWER_MS  2000u /* for one address, before the next is tried */
 
 int cli_topology(struct cli *cli, struct ocache_topology **ret, struct ocache_error *err) {
@@ -195,8 +195,7 @@ static void row_of(const struct ocache_node *n, char time_dst[TIME_BYTES],
     cells[0] = n->id;
     cells[1] = status_name(n->status);
     cells[2] = n->listen_address;
-    cells[3] = n->address;
-    cells[4] = time_text(n->joined_at_s, time_dst);
+    cells[3] = time_text(n->joined_at_s, time_dst);
 }
 
 static void print_row(const char *const cells[COLUMNS], const int widths[COLUMNS]) {
@@ -209,10 +208,8 @@ static void print_row(const char *const cells[COLUMNS], const int widths[COLUMNS
 }
 
 static void print_table(const struct ocache_topology *t) {
-    static const char *const head[COLUMNS] = {"NODE ID", "STATUS", "LISTEN ADDRESS",
-                                              "CLUSTER ADDRESS", "JOINED AT"};
-    static const char *const rule[COLUMNS] = {"-------", "------", "--------------",
-                                              "---------------", "---------"};
+    static const char *const head[COLUMNS] = {"NODE ID", "STATUS", "LISTEN ADDRESS", "JOINED AT"};
+    static const char *const rule[COLUMNS] = {"-------", "------", "--------------", "---------"};
     const char *cells[COLUMNS];
     char when[TIME_BYTES];
     int widths[COLUMNS];
@@ -310,10 +307,10 @@ static int print_node(const struct cli *cli, const struct ocache_topology *t) {
         print_json_node(n, 0, &survey);
         putchar('\n');
     } else {
-        printf("Node: %s\nStatus: %s\nListen Address: %s\nCluster Address: %s\nJoined At: %s\n"
+        printf("Node: %s\nStatus: %s\nListen Address: %s\nJoined At: %s\n"
                "Tokens: %zu\n",
                OC_SHOWN(n->id), status_name(n->status), OC_SHOWN(n->listen_address),
-               OC_SHOWN(n->address), time_text(n->joined_at_s, when), n->token_count);
+               time_text(n->joined_at_s, when), n->token_count);
         cli_member_print(member);
     }
     return cli_flush();

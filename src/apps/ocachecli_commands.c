@@ -51,7 +51,7 @@ static int report_write(const struct cli *cli, const char *what, int rv, uint64_
     }
     cli_print_json_text("{\"key\": ", cli->args[0]);
     if (version != 0) {
-        printf(", \"version\": %" PRIu64, version);
+        printf(", \"version\": \"%" PRIu64 "\"", version);
     }
     puts("}");
     return cli_flush();

@@ -47,8 +47,8 @@ static int print_json_piece(void *user, const struct ocache_multi_piece *p) {
         if (!p->found) {
             return printf(", \"found\": false}") < 0;
         }
-        printf(", \"found\": true, \"size\": %" PRIu64 ", \"version\": %" PRIu64
-               ", \"value_base64\": \"",
+        printf(", \"found\": true, \"size\": %" PRIu64 ", \"version\": \"%" PRIu64
+               "\", \"value_base64\": \"",
                p->value_length, p->version);
     }
     if (cli_interrupted() || cli_base64_add(&v->base64, p->data, p->len) != 0) {
@@ -150,8 +150,8 @@ int cli_print_long(const struct ocache_entry *entry, const struct ocache_object_
     fputs("{\"key\": ", stdout);
     int rv = cli_print_json_string(entry->key, entry->key_len);
 
-    printf(", \"size\": %" PRIu64 ", \"version\": %" PRIu64 ", \"expires\": ", info->value_length,
-           info->version);
+    printf(", \"size\": %" PRIu64 ", \"version\": \"%" PRIu64 "\", \"expires\": ",
+           info->value_length, info->version);
     print_expiry(info->expires_at_s, true);
     if (content_type[0] != 0) {
         cli_print_json_text(", \"content_type\": ", content_type);
@@ -197,7 +197,7 @@ int cli_stat(struct cli *cli) {
     if (rv != 0) {
         return cli_failed("Stat", &err);
     }
-    printf(json ? "{\"size\": %" PRIu64 ", \"version\": %" PRIu64 ", \"expires\": "
+    printf(json ? "{\"size\": %" PRIu64 ", \"version\": \"%" PRIu64 "\", \"expires\": "
                 : "size     %" PRIu64 "\nversion  %" PRIu64 "\nexpires  ",
            st.value_length, st.version);
     if (st.version == 0 && !json) { /* a key of a Go node */

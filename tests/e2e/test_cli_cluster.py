@@ -56,14 +56,14 @@ def test_topology_texts_and_json():
         servers[0].tell(cluster)
         cli, address = servers[0].cli, servers[0].address
         env = {"TZ": "UTC", "PATH": os.environ["PATH"]}
-        width = max(len(address), 15)
+        width = max(len(address), 14)
         assert cli.ok("cluster", "topology", env=env).decode() == (
             f"Cluster Topology (Epoch: {(1 << 63) + 5})\n\nRing Configuration:\n"
             "  Replication Factor: 1\n  Total Tokens: 2\n\nNodes:\n"
-            f"{'NODE ID':16}  STATUS   {'LISTEN ADDRESS':{width}}  {'CLUSTER ADDRESS':{width}}  JOINED AT\n"
-            f"{'-------':16}  ------   {'--------------':{width}}  {'---------------':{width}}  ---------\n"
-            f"{'node1':16}  ACTIVE   {address:{width}}  {address:{width}}  2023-11-14T22:13:20Z\n"
-            f"{'a-long-node-name':16}  JOINING  {'h:1':{width}}  {'h:1':{width}}  -\n")
+            f"{'NODE ID':16}  STATUS   {'LISTEN ADDRESS':{width}}  JOINED AT\n"
+            f"{'-------':16}  ------   {'--------------':{width}}  ---------\n"
+            f"{'node1':16}  ACTIVE   {address:{width}}  2023-11-14T22:13:20Z\n"
+            f"{'a-long-node-name':16}  JOINING  {'h:1':{width}}  -\n")
         text = cli.ok("cluster", "topology", "--json").decode()
         want = {"epoch": (1 << 63) + 5,
                 "nodes": [{"id": "node1", "address": address, "joined_at": 1700000000,

@@ -246,10 +246,11 @@ def test_json(cli, client, key, tmp_path):
     assert parsed("--version")["version"] == cli.ok("version").split()[2].decode()
 
 
-def test_the_json_variable_changes_only_what_it_did_before(cli, key):
+def test_the_json_variable_is_the_flag(cli, key):
     env = clean_env(OCACHECLI_JSON="true")
-    assert cli.ok("put", key, "v", env=env) == b"OK\n"
-    assert cli.ok("get", key, env=env) == b"v"
+    assert isinstance(json.loads(cli.ok("put", key, "v", env=env))["version"], str)
+    for command in (["get", key], ["mget", key], ["version"], ["completion", "bash"]):
+        assert cli.ok(*command, env=env) == cli.ok(*command, "--json")
     assert json.loads(cli.ok("stat", key, env=env))["size"] == 1
 
 

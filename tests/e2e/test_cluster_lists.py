@@ -1,5 +1,7 @@
 """A list that lacks keys which can return names the node that is missing."""
 
+import json
+
 import pytest
 from cli import Cli
 from cluster import LONG_LEASE, all_see
@@ -46,9 +48,9 @@ def only_up(*nodes):
 
 
 def missing(node):
-    status, headers, body = http_get(node.url("/v1/objects?prefix=page/"))
-    assert status == 200, body
-    return {name.lower(): value for name, value in headers.items()}.get("grpc-metadata-x-partial")
+    status, _, body = http_get(node.url("/v1/objects?prefix=page/"))
+    assert status == 200 or (status == 503 and b"keys are missing" in body), body
+    return None if status == 200 else json.loads(body)["message"].rpartition(" ")[2]
 
 
 def keys(node):
@@ -63,17 +65,19 @@ def test_every_kind_of_list_names_a_crashed_owner(cluster, tmp_path):
     only_up(a, b)
     assert missing(a) == "node2"
     with Conn(a.resp_port) as c:
-        assert c("SCAN", 0) == c("KEYS", "*") == REFUSAL + "node2"
+        assert c("SCAN", 0) == c("KEYS", "*") == c("DBSIZE") == REFUSAL + "node2"
     cli = Cli(f"{a.host}:{a.port}")
-    listed = cli("ls")
-    assert listed.returncode == 1
+    for command in (["ls"], ["del", "--prefix", "page/", "--dry-run"]):
+        assert "node2" in cli.fails(*command)
+    assert "node2" in cli.fails("cp", "-r", "ocache:page/", str(tmp_path / "copy"))
+    listed = cli("ls", "--allow-partial")
+    assert listed.returncode == 0
     assert listed.stderr == "The list is incomplete; these nodes did not answer: node2\n"
-    allowed = cli("ls", "--allow-partial")
-    assert (allowed.returncode, allowed.stdout, allowed.stderr) == (0, listed.stdout, listed.stderr)
-    assert cli("ls", "--json", "--long").returncode == 1
-    assert "did not answer: node2" in cli.fails("cp", "-r", "ocache:page/", str(tmp_path / "copy"))
-    with ocache.Client(cli.address) as cache, pytest.warns(RuntimeWarning, match="node2"):
-        assert list(cache.keys()) == listed.stdout.decode().split()
+    with ocache.Client(cli.address) as cache:
+        with pytest.raises(ocache.Unavailable, match="node2"):
+            list(cache.keys())
+        with pytest.warns(RuntimeWarning, match="node2"):
+            assert list(cache.keys(allow_partial=True)) == listed.stdout.decode().split()
     crashed.start()
     settle(nodes)
     assert (missing(a), keys(a)) == (None, KEYS)
@@ -86,6 +90,8 @@ def test_a_stopped_owner_is_named_until_it_is_forgotten(cluster):
     assert stopped.wait() == 0
     only_up(a)
     assert keys(a) == REFUSAL + "node1"
+    with Conn(a.resp_port) as c:
+        assert c("DBSIZE") == REFUSAL + "node1"
     wait_for(lambda: a.sees(active=1), 60, "the node to leave the ring")
     assert Cli(f"{a.host}:{a.port}")("cluster", "forget", "node1").returncode == 0
     settle([a])

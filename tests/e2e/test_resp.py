@@ -820,6 +820,18 @@ def test_a_watch_sees_other_clients_and_expiry(nodes, c, key):
     assert transact(c, ("INCR", key)) == [1]
 
 
+def test_a_watch_of_an_absent_key_sees_a_put_and_a_delete(nodes, c, key):
+    with Conn(nodes[-1].resp_port) as other:
+        for name in (f"{key}/{i}" for i in range(12)):
+            for queued in (("SET", name, "outdated"), ("GET", name)):
+                assert c("WATCH", name) == other("SET", name, "filled") == "OK"
+                assert other("DEL", name) == 1
+                assert c.pipeline([("MULTI",), queued, ("EXEC",)])[-1] is None
+            assert c("WATCH", name) == other("WATCH", name) == "OK"
+            assert c.pipeline([("MULTI",), ("INCR", name), ("EXEC",)])[-1] == [1]
+            assert other.pipeline([("MULTI",), ("INCR", name), ("EXEC",)])[-1] is None
+
+
 def test_a_watch_that_cannot_hold_fails_its_transaction(c, key):
     other, write = key + "b", ("SET", key, 1)
     for watches, error in (

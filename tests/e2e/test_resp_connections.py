@@ -214,14 +214,25 @@ def test_limits_of_a_transaction(new_node):
         assert n.stop() == 0
 
 
-def test_a_transaction_reads_a_value_that_is_too_long_to_hold(node, c, key):
-    before = node.metrics().get("ocache_resp_unisolated_keys_total", 0)
+def test_a_transaction_reads_a_value_that_is_too_long_to_hold(c, key):
     commands = [("MULTI",), ("GETRANGE", key, 0, 1), ("DEL", key), ("EXEC",)]
     assert c("SET", key, bytes(65 * MIB)) == "OK"
     assert c.pipeline([("WATCH", key), *commands])[-1].startswith("ERR RESOURCE_EXHAUSTED: ")
-    assert c.pipeline(commands)[-1] == [bytes(2), 1]
-    assert node.metrics()["ocache_resp_unisolated_keys_total"] == before + 1
-    wait_for(lambda: "transactions were not isolated" in node.log(), 60, "the warning")
+    assert all(r.startswith("ERR RESOURCE_EXHAUSTED: ") for r in c.pipeline(commands)[-1])
+    assert c.pipeline([*commands[:2], ("EXEC",)])[-1] == [bytes(2)]
+    assert c("DEL", key) == 1
+
+
+def test_a_key_that_cannot_be_isolated_fails_and_stays(new_node):
+    n = new_node(*PORT)
+    with Conn(n.resp_port) as c:
+        pages = [f"page{i}" for i in range(80)]
+        for name in ("token", *pages):
+            assert c("SET", name, bytes(MIB)) == "OK"
+        reads = [("GET", name) for name in ("token", *pages)]
+        got, *rest, deleted = c.pipeline([("MULTI",), *reads, ("DEL", "token"), ("EXEC",)])[-1]
+        assert got == deleted and got.startswith("ERR RESOURCE_EXHAUSTED: ")
+        assert rest == [bytes(MIB)] * 80 and c("EXISTS", "token") == 1
 
 
 def test_a_command_past_a_limit_fails_its_transaction(new_node):

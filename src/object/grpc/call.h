@@ -44,6 +44,7 @@ struct oc_grpc_call {
         struct oc_grpc_put put;
         struct oc_grpc_upload upload;
         struct oc_grpc_batch batch;
+        uint64_t absence; /* of a Stat that watches: from before its read; else 0 */
     };
 };
 

@@ -131,8 +131,22 @@ static void stat_found(struct oc_op *op, const struct oc_op_value *value) {
     (void)oc_call_send_copy(oc_grpc_of(op)->call, oc_span(reply, (size_t)(w.p - reply)));
 }
 
+static void stat_end(struct oc_op *op, const struct oc_op_result *result) {
+    if (result->code != OC_E_NOT_FOUND || oc_grpc_of(op)->absence == 0) {
+        oc_grpc_end(op, result);
+        return;
+    }
+    uint8_t reply[OC_PB_VARINT_MAX + 1];
+    struct oc_pb_writer w = oc_pb_writer(reply, sizeof reply);
+
+    oc_pb_put_int64_opt(&w, STAT_VERSION, (int64_t)oc_grpc_of(op)->absence);
+    /* The only message. */
+    (void)oc_call_send_copy(oc_grpc_of(op)->call, oc_span(reply, (size_t)(w.p - reply)));
+    oc_grpc_end(op, &(struct oc_op_result){0});
+}
+
 void oc_grpc_stat(struct oc_call *call, struct oc_span message) {
-    static const struct oc_op_sink sink = {.found = stat_found, .end = oc_grpc_end};
+    static const struct oc_op_sink sink = {.found = stat_found, .end = stat_end};
     struct oc_span key;
 
     if (oc_cache_delete_request_decode(message, &key) != 0) { /* it has the same shape */
@@ -141,8 +155,12 @@ void oc_grpc_stat(struct oc_call *call, struct oc_span message) {
     }
     struct oc_grpc_call *c = oc_grpc_call_new(call, &sink);
     if (c != NULL) {
-        c->op.w->svc->ops->get(&c->op, key,
-                               &(struct oc_op_read){.stat = true, .want.details = true});
+        const struct oc_op_read read = {.stat = true,
+                                        .watch = oc_call_header(call, OC_OP_WATCH_HEADER).len > 0,
+                                        .want.details = true};
+
+        c->absence = read.watch ? oc_op_absence(c->op.w, key) : 0;
+        c->op.w->svc->ops->get(&c->op, key, &read);
     }
 }
 
@@ -201,7 +219,9 @@ void oc_grpc_multi_get(struct oc_call *call, struct oc_span message) {
 static void list_page(struct oc_op *op, const struct oc_op_page *page) {
     struct oc_call *call = oc_grpc_of(op)->call;
 
-    oc_svc_tell_missing(call, page->missing);
+    if (!oc_svc_tell_missing(op, call, page->missing)) {
+        return;
+    }
     if (page->count == 0) {
         (void)oc_call_send_copy(call, OC_SPAN_EMPTY); /* an empty page is an empty message */
     } else {

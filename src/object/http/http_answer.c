@@ -281,11 +281,13 @@ static bool on_data(struct oc_op *op, const struct oc_op_data *data) {
 static void on_page(struct oc_op *op, const struct oc_op_page *page) {
     struct oc_svc_http *h = http_of(op);
 
+    if (!oc_svc_tell_missing(op, h->call, page->missing)) {
+        return;
+    }
     if (oc_svc_page_new(page->slices, page->count, h->kind == OC_SVC_HTTP_ENTRIES, &h->page) < 0) {
         oc_http_call_reset(h->call);
         return;
     }
-    oc_svc_tell_missing(h->call, page->missing);
     oc_svc_http_begin_json(h->call, 200, oc_svc_page_len(h->page));
 }
 

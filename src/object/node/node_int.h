@@ -44,10 +44,9 @@ struct ocache_local_node {
     struct oc_listener *grpc, *http, *resp;
     uint16_t grpc_port, http_port, resp_port;
     struct oc_cluster member;
-    struct oc_watch watch;                          /* the background thread's */
-    struct oc_disk_watch disk_watch;                /* likewise */
-    uint64_t watch_ns;                              /* when to look again */
-    uint64_t unisolated_logged, unisolated_next_ns; /* of watch_transactions */
+    struct oc_watch watch;           /* the background thread's */
+    struct oc_disk_watch disk_watch; /* likewise */
+    uint64_t watch_ns;               /* when to look again */
 
     struct oc_workers *renewal; /* NULL without certificates and tokens */
     struct oc_timer renew_timer;

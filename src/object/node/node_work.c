@@ -13,7 +13,6 @@
 #define RECLAIM_WANTED_NS  (100 * OC_NS_PER_MS) /* … but no more than this where space is wanted */
 
 #define WATCH_NS (500 * OC_NS_PER_MS) /* between looks at the counters */
-#define WARN_NS  (60 * OC_NS_PER_S)   /* between warnings about transactions */
 #define RENEW_MS 550u                 /* the files are polled at every second call */
 
 void oc_node_wrote(void *arg) {
@@ -72,23 +71,6 @@ static void watch_disk(struct ocache_local_node *n, const struct oc_objects_stat
     }
 }
 
-static void watch_transactions(struct ocache_local_node *n, uint64_t now_ns, bool last) {
-    uint64_t count = (uint64_t)oc_metrics_value(n->svc->metrics, OC_SVC_X_resp_unisolated, 0);
-
-    if (count == n->unisolated_logged || (now_ns < n->unisolated_next_ns && !last)) {
-        return;
-    }
-    const struct ocache_notice notice = {
-        .level = OCACHE_NOTICE_WARNING,
-        .text = "keys of Redis transactions were not isolated",
-        .count = count - n->unisolated_logged,
-        .advice = "keep their values under 64 MiB, raise -receive-memory, or replace the Go nodes"};
-
-    n->cfg.on_notice(n->cfg.user, &notice);
-    n->unisolated_logged = count;
-    n->unisolated_next_ns = now_ns + WARN_NS;
-}
-
 /* Counters that rose are told to the user. */
 static void watch(struct ocache_local_node *n, bool last) {
     uint64_t now_ns = oc_node_now_ns(n);
@@ -102,7 +84,6 @@ static void watch(struct ocache_local_node *n, bool last) {
     if (n->cfg.on_notice != NULL) {
         oc_watch_look(&n->watch, &figures, now_ns, last, n->cfg.on_notice, n->cfg.user);
         oc_security_watch(&n->security, now_ns);
-        watch_transactions(n, now_ns, last);
     }
     if (!last) {
         watch_disk(n, &figures.store, now_ns);

@@ -84,9 +84,6 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       .labels = {&oc_svc_by_command}, .sparse = true)                                              \
     X(COUNTER, resp_errors, "ocache_resp_errors_total", "Redis commands that got an error reply.", \
       .sparse = true)                                                                              \
-    X(COUNTER, resp_unisolated, "ocache_resp_unisolated_keys_total",                               \
-      "Keys whose commands in a Redis transaction ran one by one, without isolation.",             \
-      .sparse = true)                                                                              \
     X(HISTOGRAM, resp_duration, "ocache_resp_duration_ms",                                         \
       "Time until the reply to a Redis command on keys is complete, in milliseconds.",             \
       .buckets = &oc_svc_duration_buckets, .decimals = 6, .sparse = true)                          \

@@ -23,6 +23,10 @@ bool oc_op_meets(const struct oc_op_meta *meta, uint64_t version) {
     }
 }
 
+uint64_t oc_op_absence(const struct oc_svc_worker *w, struct oc_span key) {
+    return oc_objects_name_absence(w->svc->cfg.objects, key, oc_random_seed());
+}
+
 const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *meta) {
     oc_svc_count(w->svc, OC_SVC_X_conditions_failed, 1);
     if (meta->condition == OC_IF_VERSION) {

@@ -45,6 +45,9 @@ struct oc_op_read {
     struct oc_svc_want want; /* range and conditions; all zero: the whole value */
     bool stat;  /* only `found`; of `want` only `details` counts. Neither hit nor miss */
     bool quiet; /* local only: not a use of the key, and no hit or miss */
+    /* With `stat`: another node reports an absent key as found, with oc_op_absence as its version.
+     * After OC_E_NOT_FOUND the caller asks that function itself. */
+    bool watch;
 };
 
 /* When a write takes place. Otherwise it ends with OC_E_PRECONDITION and changes nothing. The key's
@@ -54,7 +57,7 @@ enum oc_op_if {
     OC_IF_ALWAYS,
     OC_IF_ABSENT,
     OC_IF_PRESENT,
-    OC_IF_VERSION, /* present, with the version `if_version` */
+    OC_IF_VERSION, /* present, with the version `if_version`; or see oc_op_absence */
 };
 
 #define OC_OP_TYPE_MAX OC_STORED_TYPE_MAX /* bytes of a content type */
@@ -91,6 +94,9 @@ struct oc_op_meta {
 
 /* Whether the condition holds for a value with this version; 0: for an absent key. */
 bool oc_op_meets(const struct oc_op_meta *meta, uint64_t version);
+/* oc_objects_name_absence, for a key that this node has found absent. */
+uint64_t oc_op_absence(const struct oc_svc_worker *w, struct oc_span key);
+#define OC_OP_WATCH_HEADER "x-watch"
 /* Counts a failed condition, and returns the text for OC_E_PRECONDITION. */
 const char *oc_op_unmet(const struct oc_svc_worker *w, const struct oc_op_meta *meta);
 extern const char oc_op_absent_text[]; /* that of OC_IF_PRESENT */

@@ -173,23 +173,34 @@ void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_
     }
 }
 
+static bool allows_partial(const struct oc_call *call) {
+    return oc_span_equal(oc_call_header(call, "x-allow-partial"), OC_SPAN_LIT("true"));
+}
+
 void oc_svc_scan_headers(const struct oc_call *call, struct oc_op_scan *scan) {
     uint64_t bytes;
 
     if (oc_svc_worker_of(call)->routes == NULL) {
         return;
     }
-    scan->partial = oc_span_equal(oc_call_header(call, "x-allow-partial"), OC_SPAN_LIT("true"));
+    scan->partial = allows_partial(call);
     scan->epoch = oc_call_header(call, "x-list-epoch");
     if (oc_parse_uint64(oc_call_header(call, "x-page-bytes"), &bytes) == 0) {
         scan->page_bytes = bytes > 0 ? bytes : 1;
     }
 }
 
-void oc_svc_tell_missing(struct oc_call *call, struct oc_span missing) {
+bool oc_svc_tell_missing(const struct oc_op *op, struct oc_call *call, struct oc_span missing) {
     const char *name = oc_call_is_http(call) ? "grpc-metadata-x-partial" : "x-partial";
+    char text[OC_SVC_MISSING_BYTES];
 
+    /* A node that merges pages decides for its own client. */
+    if (missing.len > 0 && !op->forwarded && op->hops == 0 && !allows_partial(call)) {
+        oc_call_finish(call, OC_E_UNAVAILABLE, oc_svc_missing_text(text, missing));
+        return false;
+    }
     if (missing.len > 0) {
         (void)OC_COUNT(oc_call_add_header(call, name, missing) != OC_E_PRECONDITION);
     }
+    return true;
 }

@@ -6,6 +6,7 @@
 #ifndef OC_OBJECT_SERVICE_H
 #define OC_OBJECT_SERVICE_H
 
+#include <stdio.h>
 #include <pthread.h>
 #include <stdbool.h>
 #include <stddef.h>
@@ -255,7 +256,17 @@ extern const char oc_svc_malformed_text[], oc_svc_no_buffer[], oc_svc_no_memory[
 
 /* ---- headers that gRPC and HTTP calls have in common ---- */
 void oc_svc_scan_headers(const struct oc_call *call, struct oc_op_scan *scan);
-/* Names the members that a partial page lacks. */
-void oc_svc_tell_missing(struct oc_call *call, struct oc_span missing);
+/* Names the members that a page lacks. False: the client did not ask for a partial list, and the
+ * call has been finished with an error. */
+bool oc_svc_tell_missing(const struct oc_op *op, struct oc_call *call, struct oc_span missing);
+#define OC_SVC_MISSING_BYTES 400u
+/* The text of that error, and of a count's. */
+static inline struct oc_span oc_svc_missing_text(char dst[OC_SVC_MISSING_BYTES],
+                                                 struct oc_span missing) {
+    (void)snprintf(dst, OC_SVC_MISSING_BYTES,
+                   "keys are missing until these nodes return (see 'cluster topology'): %.*s",
+                   (int)missing.len, (const char *)missing.p);
+    return oc_span_str(dst);
+}
 
 #endif

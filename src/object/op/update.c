@@ -64,6 +64,7 @@ struct oc_update_lane {
     struct oc_op get, write;
     struct oc_key_state read, changed;
     uint64_t now_ms, read_max_bytes, received;
+    uint64_t absence;         /* as read, if the leader watches one */
     uint8_t *into;            /* where the value is read to; NULL: it is not needed */
     struct oc_list *applying; /* in the batch */
     uint32_t applied, cursor; /* of that update */
@@ -83,6 +84,10 @@ static struct oc_update *leader(const struct oc_update_lane *l) {
 
 static struct oc_span key_of(const struct oc_update_lane *l) {
     return oc_span(l->key, l->key_len);
+}
+
+static bool watches_absence(const struct oc_update *u) {
+    return u->condition == OC_IF_VERSION && oc_is_absence(u->if_version);
 }
 
 static struct bucket *bucket_of(const struct oc_svc_worker *w, uint64_t hash) {
@@ -248,7 +253,7 @@ static enum oc_op_if write_condition(const struct oc_update_lane *l, enum oc_key
         return OC_IF_ALWAYS;
     }
     if (l->read.version == 0) {
-        return OC_IF_ABSENT;
+        return l->absence != 0 ? OC_IF_VERSION : OC_IF_ABSENT;
     }
     if (kind == OC_KEY_PUT && u->needs.replaced && !u->needs.inspects &&
         u->condition == OC_IF_ALWAYS) {
@@ -267,7 +272,7 @@ static void start_write(struct oc_update_lane *l, enum oc_key_write kind) {
     }
     meta.condition = write_condition(l, kind);
     if (meta.condition == OC_IF_VERSION) {
-        meta.if_version = l->read.version;
+        meta.if_version = l->absence != 0 ? l->absence : l->read.version;
     }
     l->state = LANE_WRITING;
     init_op(l, &l->write, &sink);
@@ -314,6 +319,9 @@ void oc_update_upload_end(struct oc_update *u, const struct oc_op_result *result
 /* ---- applying ---- */
 
 static uint64_t read_max_bytes(const struct oc_update *u) {
+    if (watches_absence(u)) {
+        return 0;
+    }
     return u->needs.get ? u->get_max_bytes : u->needs.read_bytes;
 }
 
@@ -343,7 +351,7 @@ static int admit(struct oc_update_lane *l, struct oc_update *u) {
     u->key = l->changed;
     u->key.value.p = NULL;
     u->now_ms = l->now_ms;
-    if (!oc_op_meets(&condition, u->key.version)) {
+    if (!oc_op_meets(&condition, l->absence != 0 ? l->absence : u->key.version)) {
         return OC_E_PRECONDITION;
     }
     if (value.len > read_max_bytes(u)) {
@@ -419,6 +427,10 @@ static void start_applying(struct oc_update_lane *l, enum basis basis) {
 static void on_found(struct oc_op *get, const struct oc_op_value *value) {
     struct oc_update_lane *l = OC_CONTAINER(get, struct oc_update_lane, get);
 
+    if (oc_is_absence(value->version)) {
+        l->absence = value->version;
+        return;
+    }
     l->local = value->seq != 0;
     if (value->version == 0) {
         end_batch(l, failure(OC_E_UNIMPLEMENTED,
@@ -463,6 +475,9 @@ static bool on_data(struct oc_op *get, const struct oc_op_data *data) {
 static void on_read(struct oc_op *get, const struct oc_op_result *result) {
     struct oc_update_lane *l = OC_CONTAINER(get, struct oc_update_lane, get);
 
+    if (result->code == OC_E_NOT_FOUND && watches_absence(leader(l))) {
+        l->absence = oc_op_absence(l->w, key_of(l));
+    }
     if (result->code != 0 && (result->code != OC_E_NOT_FOUND || l->read.version != 0)) {
         end_batch(l, *result);
     } else if (l->into != NULL && l->received != l->read.value.len) {
@@ -493,6 +508,7 @@ static bool peek(struct oc_update_lane *l) {
 static void start_read(struct oc_update_lane *l) {
     static const struct oc_op_sink sink = {.found = on_found, .data = on_data, .end = on_read};
     const struct oc_op_read read = {.stat = l->read_max_bytes == 0,
+                                    .watch = watches_absence(leader(l)),
                                     .quiet = leader(l)->store != NULL,
                                     .want = {.details = true, .end = (int64_t)l->read_max_bytes}};
 
@@ -507,7 +523,8 @@ static void start_read(struct oc_update_lane *l) {
 /* ---- the start of an attempt ---- */
 
 static bool is_shareable(const struct oc_update *u) {
-    return u->upload == NULL && !u->own_version && u->needs.put_bytes <= SHARED_BYTES;
+    return u->upload == NULL && !u->own_version && !watches_absence(u) &&
+           u->needs.put_bytes <= SHARED_BYTES;
 }
 
 /* One write must be routed and checked in the same way for both. */
@@ -564,6 +581,7 @@ static void attempt(struct oc_update_lane *l) {
     }
     take_batch(l);
     l->read = (struct oc_key_state){0};
+    l->absence = 0;
     if (mono_ns(l) >= first->give_up_ns) {
         cut_batch(l, l->batch.next);
         end_batch(l, failure(OC_E_ABORTED, oc_update_aborted_text));

@@ -37,8 +37,8 @@ struct oc_update {
     uint64_t get_max_bytes; /* with needs.get, a longer value ends it with OC_E_EXHAUSTED */
     uint8_t *room;          /* of needs.room_bytes */
     enum oc_op_if condition;
-    uint64_t if_version;
-    bool own_version; /* the version in its result must be that of its own changes */
+    uint64_t if_version; /* it may name an absence */
+    bool own_version;    /* the version in its result must be that of its own changes */
     /* Optional: an unfinished put that holds the value of the only change. Its sink calls the two
      * oc_update_upload functions, and the caller cancels it after `end`. */
     struct oc_op *upload;

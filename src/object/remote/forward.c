@@ -347,7 +347,7 @@ void oc_forward_get(struct oc_op *caller, struct oc_span key, const struct oc_op
     char text[256];
 
     if (read->stat) {
-        oc_forward_stat(caller, key);
+        oc_forward_stat(caller, key, read->watch);
         return;
     }
     struct forward *op = (struct forward *)oc_pool_get_raw(&w->forwards);

@@ -38,7 +38,7 @@ bool oc_forward_number(const struct oc_peer_call *pc, const char *name, uint64_t
 
 /* ---- the operations ---- */
 void oc_forward_get(struct oc_op *caller, struct oc_span key, const struct oc_op_read *read);
-void oc_forward_stat(struct oc_op *caller, struct oc_span key);
+void oc_forward_stat(struct oc_op *caller, struct oc_span key, bool watch);
 void oc_forward_put(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
 void oc_forward_delete(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);
 void oc_forward_set_ttl(struct oc_op *caller, struct oc_span key, const struct oc_op_meta *meta);

@@ -5,6 +5,7 @@
 
 #include "core/route/route_choice.h"
 #include "object/remote/fan.h"
+#include "object/remote/missing.h"
 
 #define PAGE_KEYS        128
 #define PAGE_MESSAGE_MAX ((uint64_t)12 << 20)
@@ -123,6 +124,18 @@ static bool leg_ended(struct deletion *d, struct oc_fan_leg *leg, struct prefix_
     return true;
 }
 
+/* A count cannot say that it is partial. */
+static bool refuse_partial_count(struct oc_fan *fan) {
+    struct oc_missing missing = {0};
+    char text[OC_SVC_MISSING_BYTES];
+
+    oc_missing_add_fan(&missing, fan);
+    if (missing.len > 0) {
+        oc_fan_end(fan, OC_E_UNAVAILABLE, oc_svc_missing_text(text, oc_missing_ids(&missing)));
+    }
+    return missing.len > 0;
+}
+
 static void progress(struct oc_fan *fan) {
     struct deletion *d = (struct deletion *)fan->more;
     bool all_done = true;
@@ -137,6 +150,9 @@ static void progress(struct oc_fan *fan) {
     }
     if (!all_done) {
         return; /* also when one has failed: the others' deletions are to be complete */
+    }
+    if (d->dry_run && refuse_partial_count(fan)) {
+        return;
     }
     for (uint32_t i = 0; i < fan->leg_count; i++) {
         if (fan->legs[i].code != 0) {

@@ -111,7 +111,7 @@ static const struct oc_fan_kind stat_kind = {.path = "/ocache.v1.Objects/Stat",
                                              .unary = true,
                                              .progress = progress};
 
-void oc_forward_stat(struct oc_op *caller, struct oc_span key) {
+void oc_forward_stat(struct oc_op *caller, struct oc_span key, bool watch) {
     struct oc_fan *fan = oc_fan_new(caller, &stat_kind, key.len);
 
     if (fan == NULL) {
@@ -120,6 +120,9 @@ void oc_forward_stat(struct oc_op *caller, struct oc_span key) {
     if (oc_fan_key_request(&fan->request, key) != 0) {
         oc_fan_end(fan, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
         return;
+    }
+    if (watch) {
+        fan->metadata[0] = (struct oc_metadata){OC_OP_WATCH_HEADER, OC_SPAN_LIT("1")};
     }
     (void)oc_fan_add(fan, oc_fan_owner(fan, key));
     oc_fan_run(fan);

@@ -115,11 +115,7 @@ static struct oc_span name_missing(const struct oc_fan *fan) {
             oc_missing_add(&l->missing, oc_span_str(oc_fan_id(&fan->legs[i])));
         }
     }
-    if (fan->layout != NULL) {
-        oc_missing_add_layout(&l->missing, fan->layout);
-    } else if (fan->only == OC_RING_NOBODY && !fan->w->svc->cfg.drop_stale) {
-        oc_missing_add_ring(&l->missing, fan->view);
-    }
+    oc_missing_add_fan(&l->missing, fan);
     return oc_missing_ids(&l->missing);
 }
 

@@ -1,6 +1,8 @@
 /* Who is missing from a list. Keys are hashed, so the answer is the same for every prefix. */
 #include "object/remote/missing.h"
 
+#include "object/remote/fan.h"
+
 static struct oc_span take_id(struct oc_span *ids) {
     const uint8_t *comma = memchr(ids->p, ',', ids->len);
     struct oc_span id = *ids;
@@ -90,5 +92,13 @@ void oc_missing_add_ring(struct oc_missing *m, const struct oc_ring_snapshot *vi
         if (!view->members[i].fresh && view->members[i].token_count > 0) {
             oc_missing_add(m, view->members[i].id);
         }
+    }
+}
+
+void oc_missing_add_fan(struct oc_missing *m, const struct oc_fan *fan) {
+    if (fan->layout != NULL) {
+        oc_missing_add_layout(m, fan->layout);
+    } else if (fan->only == OC_RING_NOBODY && !fan->w->svc->cfg.drop_stale) {
+        oc_missing_add_ring(m, fan->view);
     }
 }

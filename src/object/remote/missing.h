@@ -8,6 +8,8 @@
 #define OC_MISSING_BYTES 1024u
 
 /* Distinct ids with commas between them, as many as fit. All zero is empty. */
+struct oc_fan;
+
 struct oc_missing {
     size_t len;
     char text[OC_MISSING_BYTES];
@@ -20,6 +22,9 @@ void oc_missing_add(struct oc_missing *m, struct oc_span ids);
 void oc_missing_add_layout(struct oc_missing *m, const struct oc_layout *l);
 /* Without replication: adds the members that have timed out, and have not left. */
 void oc_missing_add_ring(struct oc_missing *m, const struct oc_ring_snapshot *view);
+
+/* By the layout or ring that the fan goes by. */
+void oc_missing_add_fan(struct oc_missing *m, const struct oc_fan *fan);
 
 static inline struct oc_span oc_missing_ids(const struct oc_missing *m) {
     return oc_span(m->text, m->len);

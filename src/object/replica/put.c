@@ -199,7 +199,12 @@ static bool check_condition(struct put *p, const struct oc_key_route *route) {
         (verdict == OC_READ_ARRIVING && oc_request_wait_for_value(rq))) {
         return false;
     }
-    if (oc_op_meets(&p->meta, verdict == OC_READ_SERVE ? obj.version : 0) ||
+    uint64_t version = verdict == OC_READ_SERVE ? obj.version : 0;
+
+    if (version == 0 && p->meta.condition == OC_IF_VERSION && oc_is_absence(p->meta.if_version)) {
+        version = oc_op_absence(rq->w, rq->key);
+    }
+    if (oc_op_meets(&p->meta, version) ||
         (p->kind == KIND_DELETE && p->meta.condition == OC_IF_PRESENT)) {
         return true;
     }

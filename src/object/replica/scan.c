@@ -77,6 +77,19 @@ static void on_page(struct oc_op *inner, const struct oc_op_page *page) {
     }
 }
 
+static bool refuse_partial_count(struct oc_replica_request *rq) {
+    struct oc_missing missing = {0};
+    char text[OC_SVC_MISSING_BYTES];
+
+    oc_missing_add_layout(&missing, rq->w->replica->layout);
+    if (missing.len > 0) {
+        oc_request_end(rq, &(struct oc_op_result){
+                               .code = OC_E_UNAVAILABLE,
+                               .text = oc_svc_missing_text(text, oc_missing_ids(&missing))});
+    }
+    return missing.len > 0;
+}
+
 static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
     struct scan *s = scan_of(inner);
     /* The ring has no failover, but a fallback does not end on all nodes at once. */
@@ -84,6 +97,9 @@ static void on_end(struct oc_op *inner, const struct oc_op_result *result) {
                     (result->text.len > 0 && memmem(result->text.p, result->text.len, disagreement,
                                                     sizeof disagreement - 1) != NULL);
 
+    if (s->counting && s->local && result->code == 0 && refuse_partial_count(&s->rq)) {
+        return;
+    }
     if (s->local || result->code != OC_E_UNAVAILABLE || !may_pass ||
         !oc_request_fail_over(&s->rq)) {
         oc_request_end(&s->rq, result);

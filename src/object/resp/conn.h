@@ -149,6 +149,7 @@ struct oc_resp_watch {
     } state;
     uint64_t hash;
     uint64_t version; /* 0: the key was absent */
+    uint64_t absence; /* then this is its name */
     struct oc_buf name;
 };
 

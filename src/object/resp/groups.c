@@ -246,8 +246,12 @@ static bool charge(struct oc_update *u, size_t bytes) {
     return oc_resp_hold(run_of(u)->conn, &run_of(u)->value_held, bytes);
 }
 
-/* A Go node owns the key, or its value is too long to hold. Nothing has changed. */
-static bool is_impossible(const struct oc_resp_run *run) {
+/* A Go node owns the key, or its value is too long to hold. Nothing has changed, and a single step
+ * can run as a plain command. */
+static bool must_run_alone(const struct oc_resp_run *run) {
+    if (run->update.needs.count != 1) {
+        return false;
+    }
     return run->code == OC_E_UNIMPLEMENTED ||
            (run->code == OC_E_EXHAUSTED && oc_update_is_too_long(&run->update));
 }
@@ -264,7 +268,7 @@ static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
             run->error = strdup(line);
         }
     }
-    if (is_impossible(run) && run->first != NONE) {
+    if (must_run_alone(run)) {
         t->unpassable =
             (uint32_t)oc_max(t->unpassable, group_at(t, step_at(t, run->first)->group)->place);
     }
@@ -281,7 +285,8 @@ static void close_for_memory(struct oc_resp_conn *c) {
     c->out.failed = true;
 }
 
-static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span name) {
+/* False: the connection is closed. */
+static bool add_run(struct oc_resp_conn *c, struct group *g) {
     static const struct oc_update_source source = {
         .next = next_change, .charge = charge, .end = on_updated};
     struct oc_resp_transaction *t = &c->transaction;
@@ -293,7 +298,7 @@ static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span na
     }
     if (run == NULL) {
         close_for_memory(c);
-        return;
+        return false;
     }
     oc_resp_op_init(c, &t->parent, NULL);
     *run = (struct oc_resp_run){.conn = c, .first = g->first, .held = held};
@@ -304,13 +309,30 @@ static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span na
                                      .get_max_bytes = OLD_VALUE_MAX,
                                      .room = run->room};
     if (c->watch.state == OC_RESP_WATCH_SET) {
-        run->update.condition = c->watch.version != 0 ? OC_IF_VERSION : OC_IF_ABSENT;
-        run->update.if_version = c->watch.version;
+        run->update.condition = OC_IF_VERSION;
+        run->update.if_version = c->watch.version != 0 ? c->watch.version : c->watch.absence;
     }
     g->run = run;
     g->run->code = OC_AGAIN;
     t->running++;
-    oc_update_start(&run->update, name);
+    return true;
+}
+
+static void start_run(struct oc_resp_conn *c, struct group *g, struct oc_span name) {
+    if (add_run(c, g)) {
+        oc_update_start(&g->run->update, name);
+    }
+}
+
+/* Its update would have to pass other keys, whose replies cannot be held meanwhile. */
+static void refuse_run(struct oc_resp_conn *c, struct group *g) {
+    static const char text[] = "the commands on this key did not run, because the replies between "
+                               "them are too large to hold: put them next to each other";
+
+    if (add_run(c, g)) {
+        on_updated(&g->run->update,
+                   &(struct oc_op_result){.code = OC_E_EXHAUSTED, .text = oc_span_str(text)});
+    }
 }
 
 static void drop_value(struct oc_resp_run *run) {
@@ -366,8 +388,8 @@ static bool may_run_early(const struct oc_resp_conn *c, const struct key_step *s
     return c->w->draining || (has_group(s) && !group_at(&c->transaction, s->group)->needs.get);
 }
 
-/* Whether the next update must wait for the replies before it: it would overtake steps that run one
- * by one, or too many results are held. A node that stops keeps no order. */
+/* Whether the next update must wait for the replies before it: it would overtake a step that runs
+ * alone, or too many results are held. A node that stops keeps no order. */
 static bool is_blocked(const struct oc_resp_conn *c) {
     const struct oc_resp_transaction *t = &c->transaction;
     uint32_t group = step_at(t, t->ahead)->group;
@@ -418,16 +440,9 @@ static void run_ahead(struct oc_resp_conn *c, uint32_t due) {
 
 /* ---- replies ---- */
 
-/* Its steps run one by one. */
+/* Its only step runs as a plain command. */
 static void dissolve(struct oc_resp_conn *c, struct group *g) {
-    struct oc_resp_transaction *t = &c->transaction;
-
-    if (g->needs.count > 1) {
-        oc_svc_count(c->svc, OC_SVC_X_resp_unisolated, 1);
-    }
-    for (uint32_t index = g->first; index != NONE; index = step_at(t, index)->next) {
-        step_at(t, index)->group = DISSOLVED;
-    }
+    step_at(&c->transaction, g->first)->group = DISSOLVED;
     run_free(OC_TAKE(g->run));
 }
 
@@ -474,13 +489,16 @@ enum oc_resp_outcome oc_resp_groups_step(struct oc_resp_conn *c, struct oc_resp_
     struct oc_resp_change asked = parse(t, t->step);
 
     if (!c->yielded && !c->out.failed && g->run == NULL && !is_busy(c) && is_blocked(c)) {
-        dissolve(c, g);
-        return OC_RESP_PASSED;
+        if (g->needs.count == 1) {
+            dissolve(c, g);
+            return OC_RESP_PASSED;
+        }
+        refuse_run(c, g);
     }
     if (c->yielded || g->run == NULL || g->run->code == OC_AGAIN) {
         return OC_RESP_WAITS;
     }
-    if (is_impossible(g->run)) {
+    if (must_run_alone(g->run)) {
         dissolve(c, g);
         return OC_RESP_PASSED;
     }

@@ -36,8 +36,8 @@ struct scan_task {
     struct oc_span prefix; /* of the pattern */
     int64_t matches;       /* in the request's reply */
     bool more;
-    char incomplete[ERROR_BYTES]; /* not empty: why the command fails */
-    uint8_t bytes[];              /* the pattern, and then its prefix */
+    char incomplete[OC_SVC_MISSING_BYTES]; /* not empty: why the command fails */
+    uint8_t bytes[];                       /* the pattern, and then its prefix */
 };
 
 /* ---- positions ---- */
@@ -114,9 +114,7 @@ static void scan_page(struct oc_op *op, const struct oc_op_page *page) {
 
     /* A reply cannot say that it is partial, and a client that deletes what it finds must know. */
     if (page->missing.len > 0) {
-        (void)snprintf(m.scan->incomplete, sizeof m.scan->incomplete,
-                       "keys are missing until these nodes return (see 'cluster topology'): %.*s",
-                       (int)page->missing.len, (const char *)page->missing.p);
+        (void)oc_svc_missing_text(m.scan->incomplete, page->missing);
         return;
     }
     oc_resp_glob_compile(m.scan->options.pattern, m.scan->prefix, &m.glob);

@@ -12,7 +12,13 @@ bool oc_resp_is_watched(const struct oc_resp_conn *c, unsigned db, struct oc_spa
 }
 
 static void on_found(struct oc_op *op, const struct oc_op_value *value) {
-    oc_resp_request_of(op)->conn->watch.version = value->version;
+    struct oc_resp_watch *watch = &oc_resp_request_of(op)->conn->watch;
+
+    if (oc_is_absence(value->version)) {
+        watch->absence = value->version;
+    } else {
+        watch->version = value->version;
+    }
 }
 
 static void on_end(struct oc_op *op, const struct oc_op_result *result) {
@@ -20,7 +26,10 @@ static void on_end(struct oc_op *op, const struct oc_op_result *result) {
     struct oc_resp_watch *watch = &rq->conn->watch;
     char line[OC_RESP_ERROR_BYTES];
 
-    if (result->code == 0 && watch->version == 0) {
+    if (result->code == OC_E_NOT_FOUND) {
+        watch->absence = oc_op_absence(op->w, oc_buf_span(&watch->name));
+    }
+    if (result->code == 0 && watch->version == 0 && watch->absence == 0) {
         oc_resp_reject(rq, OC_E_UNIMPLEMENTED,
                        "NOWATCH a Go node owns this key: it has no versions");
     } else if (result->code == 0 || result->code == OC_E_NOT_FOUND) {
@@ -91,7 +100,7 @@ enum oc_resp_outcome oc_resp_watch(struct oc_resp_conn *c, struct oc_resp_args a
     c->barrier = rq;
     c->watch.hash = rq->hash;
     rq->op.want_version = true;
-    c->svc->ops->get(&rq->op, name, &(struct oc_op_read){.stat = true});
+    c->svc->ops->get(&rq->op, name, &(struct oc_op_read){.stat = true, .watch = true});
     return OC_RESP_SERVED;
 }
 

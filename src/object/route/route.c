@@ -158,6 +158,9 @@ static void route_delete_prefix(struct oc_op *op, const struct oc_op_prefix *pre
         oc_op_end(op,
                   &(struct oc_op_result){.code = OC_E_UNIMPLEMENTED,
                                          .text = OC_SPAN_LIT("these nodes delete only by prefix")});
+    } else if (ops != NULL && prefix->dry_run && !op->forwarded && op->hops == 0 &&
+               lacks_members(op->w)) {
+        oc_remote_ops.delete_prefix(op, prefix); /* which names them */
     } else if (ops != NULL) {
         ours.share.view = share_of(op);
         ops->delete_prefix(op, &ours);

@@ -166,12 +166,16 @@ bool oc_admit_in_flight(struct oc_objects *s, struct oc_batch *b, struct oc_writ
 
 /* ---- conditions ---- */
 
+static bool wants_absence(const struct oc_write *w) {
+    return w->condition == OC_WRITE_IF_VERSION && oc_is_absence(w->if_version);
+}
+
 static bool holds(struct oc_objects *s, const struct oc_write *w, bool there,
                   const struct oc_entry *e) {
     struct oc_object obj;
     bool present = oc_objects_found(s, there, e, &obj) == 0 && obj.seq > w->ignore_through;
 
-    return w->condition == OC_WRITE_IF_ABSENT
+    return w->condition == OC_WRITE_IF_ABSENT || wants_absence(w)
                ? !present
                : present && (w->condition == OC_WRITE_IF_PRESENT || obj.version == w->if_version);
 }
@@ -208,8 +212,9 @@ int oc_admit_condition(struct oc_objects *s, struct oc_batch *own, struct oc_wri
     /* In this order: a write is in the index before it leaves the flights. */
     pthread_mutex_lock(&shard->mu);
     bool there = oc_index_find(shard->index, w->key, &e);
+    bool interrupted = wants_absence(w) && oc_absent_key_name(s, shard, w->hash) != w->if_version;
     pthread_mutex_unlock(&shard->mu);
-    bool met = holds(s, w, there, &e);
+    bool met = !interrupted && holds(s, w, there, &e);
 
     w->beaten_by = newest[!met];
     return w->beaten_by != 0 ? OC_AGAIN : met ? 0 : OC_E_PRECONDITION;

@@ -34,6 +34,7 @@ static void shard_done(struct oc_shard *shard) {
     }
     oc_index_free(shard->index);
     oc_guard_free(shard->guard);
+    free(shard->absences);
     oc_departed_done(&shard->unsynced_evictions);
     oc_departed_done(&shard->silent_evictions);
     pthread_mutex_destroy(&shard->mu);

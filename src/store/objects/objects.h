@@ -286,6 +286,14 @@ int oc_objects_find(struct oc_objects *s, struct oc_span key, struct oc_object *
 /* The same, but it finds markers too and counts no use. */
 int oc_objects_peek(struct oc_objects *s, struct oc_span key, struct oc_object *ret);
 
+/* Names the absence of a key that the caller has found absent. The name stays the same until the
+ * key is written, or rarely ends sooner. As `if_version` it means "absent ever since". */
+#define OC_ABSENCE_BIT ((uint64_t)1 << 63)
+uint64_t oc_objects_name_absence(struct oc_objects *s, struct oc_span key, uint64_t random);
+static inline bool oc_is_absence(uint64_t version) {
+    return version >> 62 == OC_ABSENCE_BIT >> 62;
+}
+
 /* ---- values in memory ---- */
 #define OC_HOT_COPY_MAX   (12u << 10) /* longer values are not copied but referred to */
 #define OC_HOT_SLICES_MAX 40u

@@ -350,6 +350,9 @@ static void publish_one(struct oc_objects *s, struct oc_write *w) {
         oc_hot_publish(shard, w);
         oc_objects_applied(s, w->key.len, present ? &old : NULL, &e);
     }
+    if (shard->absences != NULL && (!w->is_delete || present)) {
+        oc_absent_key_written(shard, w->hash);
+    }
     if (w->evicts) {
         oc_departed_add(&shard->unsynced_evictions, w->hash, w->seq,
                         oc_n_get(&s->log.durable_version));

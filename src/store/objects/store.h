@@ -41,6 +41,7 @@ struct oc_shard {
     struct oc_guard *guard;   /* NULL without cfg.stamped */
     /* Evicted keys: until their tombstones are durable, or else until their segment is gone. */
     struct oc_departed unsynced_evictions, silent_evictions;
+    struct oc_absent_key *absences; /* NULL until an absent key is watched */
 };
 
 /* Which sequence numbers were given more than OC_GUARD_S ago, by the monotonic clock. */
@@ -234,6 +235,10 @@ int oc_admit_condition(struct oc_objects *s, struct oc_batch *b, struct oc_write
 bool oc_admit_refused(struct oc_objects *s, const struct oc_write *w);
 /* With the shard's mutex: the entry leaves the index by eviction, expiry or damage. */
 void oc_admit_remember(struct oc_objects *s, struct oc_span key, const struct oc_entry *e);
+
+/* absence.c, with the shard's mutex. */
+uint64_t oc_absent_key_name(struct oc_objects *s, const struct oc_shard *shard, uint64_t hash);
+void oc_absent_key_written(struct oc_shard *shard, uint64_t hash); /* needs shard->absences */
 
 void oc_object_of(const struct oc_entry *e, struct oc_object *ret);
 /* With the shard's mutex: 0 and *ret as oc_objects_peek gives it, or OC_E_NOT_FOUND. */
