@@ -61,6 +61,9 @@ struct oc_channel_config {
     uint64_t idle_keepalive_ms; /* without calls, PING only after this much silence */
     uint64_t max_message_bytes; /* of a response. 0: 128 MiB */
     uint32_t stream_window, connection_window; /* bytes we let the server send. 0: 4 MiB, 16 MiB */
+    /* Not 0: each call starts with this window, and gets `stream_window` when it has used half.
+     * See oc_client_call_set_window. */
+    uint32_t first_window;
     /* What `piece` hands out goes back into the connection's window at once, and only the stream's
      * waits for oc_client_call_consumed: a call that is not read holds no other one up. */
     bool stream_flow_only;
@@ -145,6 +148,9 @@ void oc_client_call_half_close(struct oc_client_call *call);
 void oc_client_call_cancel(struct oc_client_call *call);
 /* `piece` only: give n received bytes' window back. */
 void oc_client_call_consumed(struct oc_client_call *call, size_t n);
+/* With cfg.first_window only. A larger window opens at once, a smaller one as bytes are consumed.
+ * Returns how many bytes may still arrive. */
+size_t oc_client_call_set_window(struct oc_client_call *call, uint32_t window);
 /* A response header or trailer by lower-case name; len 0 when absent. Valid until `closed` returns.
  */
 struct oc_span oc_client_call_header(const struct oc_client_call *call, const char *name);

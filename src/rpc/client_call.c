@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/minmax.h"
 #include "core/codec/percent.h"
 #include "rpc/client_internal.h"
 
@@ -423,6 +424,20 @@ void oc_client_call_consumed(struct oc_client_call *call, size_t n) {
         client_conn_consume_connection(call->conn, n);
     }
     client_conn_consume_stream(call, n);
+}
+
+size_t oc_client_call_set_window(struct oc_client_call *call, uint32_t window) {
+    OC_MAGIC_CHECK(call, CLIENT_CALL_MAGIC);
+    OC_CHECK(call->ch->cfg.first_window != 0);
+    call->window = window;
+    if (call->state != CLIENT_CALL_OPEN || !call->request_sent || call->conn->session == NULL) {
+        return 0;
+    }
+    if (window > call->granted) {
+        client_conn_resize_stream(call);
+        client_conn_dirty(call->conn);
+    }
+    return oc_excess(call->granted, call->credit + call->unconsumed);
 }
 
 struct oc_span oc_client_call_header(const struct oc_client_call *call, const char *name) {

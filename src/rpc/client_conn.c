@@ -251,6 +251,10 @@ static int on_before_frame_send(nghttp2_session *session, const nghttp2_frame *f
 
         if (call != NULL) {
             call->request_sent = true;
+            call->granted = call->ch->cfg.first_window;
+            if (call->window > call->granted) { /* the stream exists only from here on */
+                client_conn_resize_stream(call);
+            }
         }
     }
     return 0;
@@ -428,7 +432,8 @@ static int session_greet(struct client_conn *conn) {
     const struct oc_channel_config *cfg = &conn->ch->cfg;
     nghttp2_settings_entry iv[] = {
         {NGHTTP2_SETTINGS_ENABLE_PUSH, 0},
-        {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, cfg->stream_window},
+        {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE,
+         cfg->first_window != 0 ? cfg->first_window : cfg->stream_window},
         {NGHTTP2_SETTINGS_MAX_FRAME_SIZE, CLIENT_FRAME_BYTES},
         {NGHTTP2_SETTINGS_MAX_HEADER_LIST_SIZE, CLIENT_CALL_HEADER_BYTES},
     };
@@ -649,10 +654,29 @@ void client_conn_resume(struct client_conn *conn, struct oc_client_call *call) {
     client_conn_dirty(conn);
 }
 
+void client_conn_resize_stream(struct oc_client_call *call) {
+    uint32_t window = call->window != 0 ? call->window : call->ch->cfg.stream_window;
+    int64_t more = (int64_t)call->credit + window - call->granted;
+
+    call->granted = more > 0 ? window : call->granted - (uint32_t)call->credit;
+    call->credit = 0;
+    if (more > 0 && nghttp2_submit_window_update(call->conn->session, NGHTTP2_FLAG_NONE,
+                                                 call->stream_id, (int32_t)more) != 0) {
+        client_conn_kill(call->conn, "out of memory");
+    }
+}
+
 void client_conn_consume_stream(struct oc_client_call *call, size_t n) {
     struct client_conn *conn = call->conn;
 
     call->credit += n;
+    if (conn->ch->cfg.first_window != 0) {
+        if (conn->session != NULL && call->credit >= call->granted / 2) {
+            client_conn_resize_stream(call);
+            client_conn_dirty(conn);
+        }
+        return;
+    }
     if (conn->session == NULL || call->credit < conn->ch->cfg.stream_window / CREDIT_PART) {
         return;
     }

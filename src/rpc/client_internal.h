@@ -103,6 +103,8 @@ struct oc_client_call {
     struct oc_buf message; /* only what spans frames */
     uint64_t unconsumed;   /* bytes handed out by `piece` */
     size_t credit;         /* of the stream's window: due to the server, not told yet */
+    /* With cfg.first_window; 0 until they are set. `granted` includes the two above. */
+    uint32_t window, granted;
 
     int end_code;
     struct oc_span end_message;
@@ -250,6 +252,7 @@ void client_conn_resume(struct client_conn *conn, struct oc_client_call *call);
 /* Give window back, of the call's stream or of the connection. What is small is told later, with
  * more: far below what the server needs to go on. */
 void client_conn_consume_stream(struct oc_client_call *call, size_t n);
+void client_conn_resize_stream(struct oc_client_call *call);
 void client_conn_consume_connection(struct client_conn *conn, size_t n);
 
 /* ---- client_call.c ---- */

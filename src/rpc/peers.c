@@ -179,9 +179,6 @@ static void prefer_fallback(void *arg, bool fallback) {
 static unsigned choose_channel(struct oc_peer *peer, const struct oc_peer_request *rq) {
     uint64_t turn_ns = now_ns(peer->peers);
 
-    if (rq->narrow) {
-        return OC_PEER_CHANNELS + peer->next_narrow++ % OC_PEER_NARROW;
-    }
     /* Calls of one turn share a connection, and with it a system call each way. */
     peer->next += !rq->same_channel && peer->turn_ns != turn_ns;
     peer->turn_ns = turn_ns;
@@ -198,9 +195,6 @@ static struct oc_channel *channel_of(struct oc_peer *peer, const struct oc_peer_
     }
     struct oc_channel_config cfg = p->cfg.channel;
 
-    if (rq->narrow) {
-        cfg.stream_window = p->cfg.narrow_window;
-    }
     cfg.addr = peer->addr;
     cfg.fallback = (struct oc_channel_fallback){find_fallback, prefer_fallback, peer};
     cfg.tls_server_name = peer->tls_name;
@@ -319,6 +313,9 @@ static int begin(struct oc_peer_call *pc) {
         return r;
     }
     pc->attempts++;
+    if (pc->rq.wide) {
+        (void)oc_client_call_set_window(pc->call, p->cfg.channel.stream_window);
+    }
     if (pc->rq.whole) {
         (void)oc_client_call_send_copy(pc->call, pc->rq.first);
         oc_client_call_half_close(pc->call);
@@ -498,20 +495,6 @@ int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
     return 0;
 }
 
-int oc_peer_call_narrow(struct oc_peer_call **pc, char text[256]) {
-    struct oc_peer_call *wide = *pc;
-    struct oc_peer_request rq = wide->rq;
-
-    OC_CHECK(rq.whole && !rq.narrow && wide->peer->peers->cfg.narrow_window > 0);
-    rq.narrow = true;
-    int r = oc_peer_call_new(wide->peer, &rq, pc, text);
-
-    if (r == 0) {
-        oc_peer_call_drop(wide);
-    }
-    return r;
-}
-
 void oc_peer_call_drop(struct oc_peer_call *pc) {
     pc->dropped = true;
     if (pc->call != NULL) {
@@ -540,6 +523,10 @@ void oc_peer_call_consumed(struct oc_peer_call *pc, size_t n) {
     if (pc->call != NULL) {
         oc_client_call_consumed(pc->call, n);
     }
+}
+
+size_t oc_peer_call_set_window(struct oc_peer_call *pc, uint32_t window) {
+    return pc->call != NULL ? oc_client_call_set_window(pc->call, window) : 0;
 }
 
 struct oc_span oc_peer_call_header(const struct oc_peer_call *pc, const char *name) {

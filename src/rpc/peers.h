@@ -64,7 +64,6 @@ bool oc_peer_stats_ended(struct oc_peer_board *b, struct oc_peer_stats *s, enum 
 
 /* ---- peers ---- */
 #define OC_PEER_CHANNELS  2u    /* at most, for one peer */
-#define OC_PEER_NARROW    4u    /* further ones, for oc_peer_call_narrow */
 #define OC_PEER_KEY_BYTES 2048u /* at most, for id, address and incarnation together */
 
 struct oc_peer {
@@ -78,8 +77,8 @@ struct oc_peer {
     char *tls_name;
     /* The user's. Not 0: the user judges itself whether the peer is up, so there is no breaker. */
     uint64_t session;
-    struct oc_channel *channels[OC_PEER_CHANNELS + OC_PEER_NARROW];
-    unsigned next, next_narrow, closing;
+    struct oc_channel *channels[OC_PEER_CHANNELS];
+    unsigned next, closing;
     uint64_t turn_ns; /* of the last call: the loop's time */
     unsigned renewed; /* of the breaker, as the channels know it */
     unsigned calls;
@@ -96,11 +95,10 @@ struct oc_peers_config {
     struct oc_loop *loop;
     struct oc_peer_board *board; /* shared with other workers; NULL: one of its own */
     bool breaker;
-    unsigned channels;      /* for each peer, up to OC_PEER_CHANNELS; 0: 1 */
-    uint32_t narrow_window; /* the stream window of calls made by oc_peer_call_narrow */
-    unsigned retries;       /* of a call that the peer certainly has not begun */
-    uint64_t unary_ms;      /* the deadline of unary calls that have none; 0: none */
-    uint64_t stall_ms;      /* a call without progress for this long fails; 0: never */
+    unsigned channels; /* for each peer, up to OC_PEER_CHANNELS; 0: 1 */
+    unsigned retries;  /* of a call that the peer certainly has not begun */
+    uint64_t unary_ms; /* the deadline of unary calls that have none; 0: none */
+    uint64_t stall_ms; /* a call without progress for this long fails; 0: never */
     /* The timeouts, limits, TLS and metadata of every channel. The pool sets `addr` and
      * `tls_server_name`. */
     struct oc_channel_config channel;
@@ -175,7 +173,7 @@ struct oc_peer_request {
     /* Use the channel of the previous call, so that the peer reads and answers a series of small
      * calls with fewer system calls. Otherwise the channels alternate by loop iteration. */
     bool same_channel;
-    bool narrow;   /* set by oc_peer_call_narrow */
+    bool wide;     /* the whole stream window from the start, whatever channel.first_window is */
     unsigned hops; /* of the call that this one is made for */
     struct oc_span
         first;  /* the first message; with retries it must stay until the call has ended */
@@ -191,15 +189,13 @@ uint64_t oc_peer_pause_ms(struct oc_rng *rng, unsigned attempts);
 /* 0, or why it cannot be begun, with a text in `text`; then no callback comes. */
 int oc_peer_call_new(struct oc_peer *peer, const struct oc_peer_request *rq,
                      struct oc_peer_call **ret, char text[256]);
-/* Drops the call, whose request must be whole, and repeats it on a channel with the narrow window.
- * As oc_peer_call_new; after a failure *pc is the call as it was. */
-int oc_peer_call_narrow(struct oc_peer_call **pc, char text[256]);
 /* Cancel it, if it has not ended; no callback comes any more. */
 void oc_peer_call_drop(struct oc_peer_call *pc);
 /* More messages; it cannot be repeated from now on. False: wait for `writable`. */
 bool oc_peer_call_send(struct oc_peer_call *pc, const struct oc_slice *slices, size_t count);
 void oc_peer_call_half_close(struct oc_peer_call *pc);
 void oc_peer_call_consumed(struct oc_peer_call *pc, size_t n);
+size_t oc_peer_call_set_window(struct oc_peer_call *pc, uint32_t window); /* as in client.h */
 struct oc_span oc_peer_call_header(const struct oc_peer_call *pc, const char *name);
 /* For `closed`: the peer has certainly done nothing of this call. */
 bool oc_peer_call_unstarted(const struct oc_peer_call *pc);

@@ -223,18 +223,6 @@ def test_a_transaction_reads_a_value_that_is_too_long_to_hold(c, key):
     assert c("DEL", key) == 1
 
 
-def test_a_key_that_cannot_be_isolated_fails_and_stays(new_node):
-    n = new_node(*PORT)
-    with Conn(n.resp_port) as c:
-        pages = [f"page{i}" for i in range(80)]
-        for name in ("token", *pages):
-            assert c("SET", name, bytes(MIB)) == "OK"
-        reads = [("GET", name) for name in ("token", *pages)]
-        got, *rest, deleted = c.pipeline([("MULTI",), *reads, ("DEL", "token"), ("EXEC",)])[-1]
-        assert got == deleted and got.startswith("ERR RESOURCE_EXHAUSTED: ")
-        assert rest == [bytes(MIB)] * 80 and c("EXISTS", "token") == 1
-
-
 def test_a_command_past_a_limit_fails_its_transaction(new_node):
     n, large = new_node(*PORT, "-max-value-size", "1KiB"), bytes(1025)
     with Conn(n.resp_port) as c:
@@ -539,28 +527,26 @@ def test_a_stop_completes_a_transaction_that_runs(new_node):
     assert n.wait() == 0
 
 
-def test_a_flag_does_not_overtake_a_value_that_is_too_long_to_hold(node, c, key):
-    """The client reads no reply, which holds the transaction up before it writes the data."""
+def test_a_flag_does_not_overtake_a_value_that_is_too_long_to_hold(c, key):
     flag = key + "flag"
     assert c("SET", key, bytes(65 * MIB)) == "OK"
-    c.pipeline([("MULTI",), ("DEL", flag), ("GET", key), ("SET", key, 1), ("SET", flag, 1)])
-    c.send(encode("EXEC"))
-    assert [c.file.readline(), c.read()] == [b"*4\r\n", 0]
-    with Conn(node.resp_port) as other:
-        assert not other("EXISTS", flag) or other("STRLEN", key) == 1
-    assert [len(c.read()), c.read(), c.read()] == [65 * MIB, "OK", "OK"]
+    commands = [("MULTI",), ("DEL", flag), ("GET", key), ("SET", flag, 1), ("EXEC",)]
+    deleted, value, stored = c.pipeline(commands)[-1]
+    assert isinstance(deleted, Error) and deleted == stored
+    assert (len(value), c("EXISTS", flag)) == (65 * MIB, 0)
 
 
-def test_the_commands_under_a_lock_may_exceed_the_memory(new_node):
+def test_a_key_around_replies_that_exceed_the_memory_fails_and_stays(new_node):
     n = new_node(*PORT, "-receive-memory", str(32 * MIB))
     keys, value = range(48), pattern(MIB)
     counters = [("INCRBYFLOAT", f"n{i}", 1) for i in range(8000)]
     with Conn(n.resp_port) as c:
-        assert all(c("SET", k, value) == "OK" for k in keys)
+        assert all(c("SET", k, value) == "OK" for k in (*keys, "token"))
         for part, replies in ([("MGET", *keys)], [[value] * 48]), (counters, [b"1"] * 8000):
-            got = c.pipeline([("MULTI",), ("SET", "lock", 1), *part, ("DEL", "lock"), ("EXEC",)])
-            same = got[-1] == ["OK", *replies, 1]
-            assert same, [x for x in got[-1] if isinstance(x, Error)][:1]
+            commands = [("MULTI",), ("GET", "token"), *part, ("DEL", "token"), ("EXEC",)]
+            got, *rest, deleted = c.pipeline(commands)[-1]
+            assert got[:24] == deleted[:24] == "ERR RESOURCE_EXHAUSTED: "
+            assert (rest == replies, c("EXISTS", "token")) == (True, 1)
 
 
 def puts(node):

@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import json
 import socket
 
 import h2raw
@@ -164,17 +165,36 @@ def test_slow_clients_make_no_request_fail(route, clock, transfer):
     wait_for(lambda: owner.metrics()[BULK] == 0, 60, "all buffers to return")
 
 
-@pytest.mark.long
-@pytest.mark.xfail(strict=True, reason="a value of one record cannot be sent in parts")
 def test_slow_downloads_of_medium_values_are_not_cut_off(new_node):
     node, value = new_node(*ARGS), VALUE[:200_000]  # There are 25 buffers for such values.
     with contextlib.ExitStack() as stack:
         stack.enter_context(node.client()).put("image", value)
         transfers = [
             stack.enter_context(contextlib.closing(grpc_download(node, "image", value)))
-            for _ in range(40)
+            for _ in range(CLIENTS)
         ]
         for t in transfers:
             next(t)
         for t in transfers:
             assert next(t, "ended") == "ended"
+
+
+def test_slow_lists_and_batches_leave_buffers_for_others(new_node):
+    node, keys = new_node(*ARGS), [f"row{i}" for i in range(400)]
+    with contextlib.ExitStack() as stack:
+        c = stack.enter_context(node.client())
+        for key in keys:
+            c.put(key, VALUE[:10_000])
+        batch = json.dumps({"keys": keys})
+        requests = ["GET /v1/cache-entries?limit=1000 HTTP/1.1\r\nHost: localhost\r\n\r\n"] * 40
+        requests += [
+            "POST /v1/batch/get HTTP/1.1\r\nHost: localhost\r\n"
+            f"Content-Length: {len(batch)}\r\n\r\n{batch}"
+        ] * 6
+        sockets = [stack.enter_context(connect(node.http_port)) for _ in requests]
+        for s, request in zip(sockets, requests, strict=True):
+            s.sendall(request.encode())
+            s.recv(1, socket.MSG_PEEK)
+        for s in sockets:
+            status, body = response_on(s)
+            assert status == 200 and json.loads(body)

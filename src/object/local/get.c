@@ -9,6 +9,7 @@
 #include "base/hash.h"
 #include "base/minmax.h"
 #include "object/local/get_answer.h"
+#include "object/op/pace.h"
 
 /* Chunks that one task reads: read while the ones before them are being sent. */
 #define READ_AHEAD 2u
@@ -61,6 +62,8 @@ struct oc_svc_get {
     bool outlet_out;              /* it is with the send queue */
     uint64_t parts_end; /* from `pos` up to here, the outlet has the checksum of each part */
     unsigned next_part;
+    size_t value_at; /* in its record */
+    struct oc_client_pace pace;
     struct piece work[READ_AHEAD], ready[READ_AHEAD];
     unsigned work_count, read_count, ready_first, ready_count;
     bool bulk; /* its blocks are BULK ones with a struct buffer; else one LARGE block */
@@ -126,6 +129,10 @@ static struct oc_block *buffer_unpin(struct buffer *b) {
     return b->block;
 }
 
+static enum oc_svc_pin_limit pin_limit(struct oc_svc_get *op) {
+    return oc_pace_add(&op->pace, op->w->loop, 0) >= OC_CHUNK_BYTES ? OC_PIN_FAST : OC_PIN_SLOW;
+}
+
 /* Nothing is sent from where the send queue lets go of memory, as that may be deep inside the
  * sending of something else. */
 static void resume_later(struct oc_svc_get *op) {
@@ -146,6 +153,7 @@ static void buffer_released(struct oc_ref *ref) {
         return;
     }
     oc_list_push_back(&op->idle, &b->link);
+    (void)oc_pace_add(&op->pace, op->w->loop, OC_CHUNK_BYTES);
     resume_later(op);
 }
 
@@ -158,6 +166,7 @@ static void outlet_released(struct oc_ref *ref) {
         return;
     }
     op->outlet_out = false;
+    (void)oc_pace_add(&op->pace, op->w->loop, OC_SVC_OUTLET_BYTES);
     resume_later(op);
 }
 
@@ -184,7 +193,7 @@ static void buffer_add(struct oc_svc_get *op, struct oc_block *block, bool pinne
  * needs another one. */
 static void buffer_add_first(struct oc_svc_get *op, struct oc_block *block) {
     OC_CHECK(op->held == 0 && !op->outlet_out);
-    if (oc_svc_pin(op->w->svc)) {
+    if (oc_svc_pin(op->w->svc, pin_limit(op))) {
         outlet_drop(op);
         buffer_add(op, block, true);
         return;
@@ -240,7 +249,8 @@ static void add_buffer_if_free(struct oc_svc_get *op, bool scarce) {
     struct oc_block *block;
 
     if (op->held > 0) {
-        if (scarce || op->held >= BUFFERS_MAX || op->outlet != NULL || !oc_svc_pin(op->w->svc)) {
+        if (scarce || op->held >= BUFFERS_MAX || op->outlet != NULL ||
+            !oc_svc_pin(op->w->svc, pin_limit(op))) {
             return;
         }
         block = oc_svc_block_get(op->w, OC_SVC_BULK);
@@ -262,7 +272,8 @@ static struct oc_block *block_take(struct oc_svc_get *op, bool scarce) {
     if (!op->bulk) {
         return oc_svc_block_get(op->w, OC_SVC_LARGE);
     }
-    if (op->held == 1 && !oc_list_empty(&op->idle) && oc_svc_too_many_pinned(op->w->svc)) {
+    if (op->held == 1 && !oc_list_empty(&op->idle) &&
+        oc_svc_too_many_pinned(op->w->svc, pin_limit(op))) {
         buffer_add_first(op, buffer_remove(op, OC_CONTAINER(op->idle.next, struct buffer, link)));
     }
     if (oc_list_empty(&op->idle)) {
@@ -352,12 +363,24 @@ static int read_first_chunk(struct oc_svc_get *op, struct piece *p) {
     return oc_reader_chunk(op->reader, op->pos, p->block->data, false, &p->bytes);
 }
 
+/* The whole record, whichever part is still to be sent. */
+static int read_record(struct oc_svc_get *op, struct piece *p) {
+    struct oc_span value;
+    int r =
+        oc_objects_read(op->w->svc->cfg.objects, op->key, &op->obj, p->block->data, false, &value);
+
+    if (r == 0) {
+        op->value_at = (size_t)(value.p - p->block->data);
+        p->bytes = oc_span(value.p + op->pos, (size_t)(op->end - op->pos));
+    }
+    return r;
+}
+
 /* On a mover: the first bytes of what the index names. */
 static int read_first(void *arg) {
     struct oc_svc_get *op = (struct oc_svc_get *)arg;
     struct piece *p = &op->work[0];
     struct oc_objects *objects = op->w->svc->cfg.objects;
-    struct oc_span value;
     int r;
 
     if (op->pos == op->end &&
@@ -371,10 +394,9 @@ static int read_first(void *arg) {
              * again. */
             return OC_E_UNAVAILABLE;
         }
-        r = oc_objects_read(objects, op->key, &op->obj, p->block->data, false, &value);
+        r = read_record(op, p);
         if (r == 0) {
-            keep_type(op, value.p);
-            p->bytes = oc_span(value.p + op->pos, (size_t)(op->end - op->pos));
+            keep_type(op, p->block->data + op->value_at);
         }
         return r;
     }
@@ -401,6 +423,12 @@ static int find_again(void *arg) {
     return r;
 }
 
+static int read_further(struct oc_svc_get *op, struct piece *p) {
+    return op->reader == NULL
+               ? read_record(op, p)
+               : oc_reader_chunk(op->reader, op->pos, p->block->data, false, &p->bytes);
+}
+
 static void run_read(struct oc_job *job) {
     struct oc_svc_task *task = OC_CONTAINER(job, struct oc_svc_task, job);
     struct oc_svc_get *op = OC_CONTAINER(task, struct oc_svc_get, task);
@@ -411,9 +439,7 @@ static void run_read(struct oc_job *job) {
         struct piece *p = &op->work[op->read_count];
         bool opened = op->opened || op->read_count > 0;
 
-        op->result = !opened
-                         ? oc_local_read(read_first, find_again, op)
-                         : oc_reader_chunk(op->reader, op->pos, p->block->data, false, &p->bytes);
+        op->result = !opened ? oc_local_read(read_first, find_again, op) : read_further(op, p);
         if (op->result == 0) {
             if (p->bytes.len > op->end - op->pos) {
                 p->bytes.len = (size_t)(op->end - op->pos);
@@ -472,7 +498,8 @@ static void gave_up(struct oc_svc_waiter *waiter) {
 static bool read_inline(struct oc_svc_get *op) {
     struct piece p = {0};
 
-    if (!op->bulk || op->w->inline_left < OC_CHUNK_BYTES || op->end - op->pos > INLINE_REST_BYTES) {
+    if (!op->bulk || oc_object_is_small(&op->obj) || op->w->inline_left < OC_CHUNK_BYTES ||
+        op->end - op->pos > INLINE_REST_BYTES) {
         return false;
     }
     if (!op->opened && needs_type(op) && (op->pos > 0 || op->end == 0)) {
@@ -583,9 +610,13 @@ static bool send_next_part(struct oc_svc_get *op) {
         return false;
     }
     size_t len = oc_min(op->parts_end - op->pos, OC_SVC_OUTLET_BYTES);
+    uint32_t crc = op->outlet->crcs[op->next_part++];
+    bool same = op->reader != NULL
+                    ? oc_reader_try_part(op->reader, op->pos, op->outlet->bytes, len, crc)
+                    : oc_objects_try_part(op->w->svc->cfg.objects, &op->obj, op->value_at + op->pos,
+                                          op->outlet->bytes, len, crc);
 
-    if (!oc_reader_try_part(op->reader, op->pos, op->outlet->bytes, len,
-                            op->outlet->crcs[op->next_part++])) {
+    if (!same) {
         op->parts_end = 0;
         return false;
     }
@@ -602,13 +633,9 @@ static void send_piece(struct oc_svc_get *op, const struct piece *p) {
     if (op->bulk) {
         struct buffer *b = buffer_of(p->block);
 
-        if (!b->pinned && op->reader != NULL) {
+        if (!b->pinned) {
             send_first_part(op, p);
             return;
-        }
-        if (!b->pinned) { /* the value has become a record, which cannot be read in parts */
-            b->pinned = true;
-            oc_svc_pin_anyway(op->w->svc);
         }
         oc_ref_init(&b->ref, buffer_released);
         oc_list_push_back(&op->out, &b->link);
@@ -731,7 +758,9 @@ void oc_svc_get_start(struct oc_svc_worker *w, struct oc_op *caller,
     oc_list_init(&op->resume);
     oc_list_init(&op->idle);
     oc_list_init(&op->out);
-    op->bulk = !oc_object_is_small(&op->obj);
+    op->bulk =
+        !oc_object_is_small(&op->obj) ||
+        (oc_objects_read_room(op->key, &op->obj) <= BUFFER_AT && oc_svc_large_scarce(w->svc));
     op->quiet = rq->quiet;
     oc_op_attach(caller, &driver, op);
     pump(op);

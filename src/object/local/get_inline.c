@@ -52,6 +52,9 @@ static int send_inline(struct oc_svc_worker *w, struct oc_op *caller,
     uint8_t *dst = w->scratch;
     struct oc_span value;
 
+    if (room > OC_SVC_SMALL_BLOCK && oc_svc_large_scarce(w->svc)) {
+        return OC_AGAIN; /* get.c can send it in parts */
+    }
     if (rq->obj.len > COPY_MAX || room > OC_SVC_SMALL_BLOCK) {
         block = oc_svc_block_get(w, room <= OC_SVC_SMALL_BLOCK ? OC_SVC_SMALL : OC_SVC_LARGE);
         if (block == NULL) {

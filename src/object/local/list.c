@@ -3,17 +3,19 @@
  * the store's locks) and encoded into pooled buffers that are sent as they are. It ends at the
  * limit asked for, or early at a number of bytes; then has_more and the token say where it goes on.
  *
- * A list starts with all the buffers that its first entry needs. If it finds no more, the page ends
- * early. */
+ * A list starts with all the buffers that its first entry needs. If more are scarce, the page
+ * ends early. If they are so from the start, it is short and leaves as a copy, because its client
+ * may be slow. */
 #include <stdlib.h>
 
 #include "core/codec/cache_pb.h"
 #include "object/local/read.h"
 
-#define PAGE_BYTES      ((uint64_t)8 << 20)
-#define VALUE_BYTES_MAX ((uint64_t)1 << 20) /* larger ones are left out of a page */
-#define SLICES          192u
-#define LOOK_AHEAD      64u /* keys beyond the limit in one walk, where some may be left out */
+#define PAGE_BYTES       ((uint64_t)8 << 20)
+#define VALUE_BYTES_MAX  ((uint64_t)1 << 20) /* larger ones are left out of a page */
+#define SHORT_PAGE_BYTES ((uint64_t)16 << 10)
+#define SLICES           192u
+#define LOOK_AHEAD       64u /* keys beyond the limit in one walk, where some may be left out */
 
 /* Buffers for the first entry besides the batch: the message, and the value or its chunks. */
 #define SPARES_KEYS   1u
@@ -27,6 +29,7 @@ struct oc_svc_list {
     struct oc_svc_waiter waiter;
     bool task_runs;
     bool values;
+    bool scarce;
     bool batch_full; /* the walk stopped because the batch block was full: a key follows */
     size_t limit;
     uint8_t *names; /* the prefix, then OC_KEY_MAX bytes for `after` */
@@ -54,8 +57,10 @@ size_t oc_svc_list_bytes(void) {
 /* ---- the message under construction ---- */
 
 static struct oc_block *new_block(struct oc_svc_list *op) {
-    return op->spare_count > 0 ? op->spares[--op->spare_count]
-                               : oc_block_get(op->w->svc->pools[OC_SVC_LARGE]);
+    if (op->spare_count > 0) {
+        return op->spares[--op->spare_count];
+    }
+    return oc_svc_large_scarce(op->w->svc) ? NULL : oc_block_get(op->w->svc->pools[OC_SVC_LARGE]);
 }
 
 /* A block that is no longer needed is kept for the next use. */
@@ -402,6 +407,47 @@ static void run_list(struct oc_job *job) {
     drop_blocks(op); /* the slices keep what is sent */
 }
 
+struct page_copy {
+    struct oc_ref ref;
+    struct oc_svc *svc;
+    struct oc_svc_charge charged;
+    uint8_t bytes[];
+};
+
+static void copy_free(struct oc_ref *ref) {
+    struct page_copy *copy = OC_CONTAINER(ref, struct page_copy, ref);
+
+    oc_svc_discharge(&copy->svc->forward, &copy->charged);
+    free(copy);
+}
+
+/* Frees the page's buffers, unless there is no room for a copy. */
+static void copy_page(struct oc_svc_list *op) {
+    struct oc_svc *s = op->w->svc;
+    size_t len = 0;
+
+    for (unsigned i = 0; i < op->slice_count; i++) {
+        len += op->slices[i].len;
+    }
+    if (len == 0 || atomic_load(&s->forward.budget.used) > s->forward.budget.limit / 2) {
+        return;
+    }
+    struct page_copy *copy = calloc(1, sizeof *copy + len);
+
+    if (copy == NULL || !oc_svc_charge(&s->forward, op->caller, &copy->charged, len)) {
+        free(copy);
+        return;
+    }
+    oc_ref_init(&copy->ref, copy_free);
+    copy->svc = s;
+    for (size_t i = 0, at = 0; i < op->slice_count; at += op->slices[i++].len) {
+        memcpy(copy->bytes + at, op->slices[i].p, op->slices[i].len);
+        oc_ref_put(op->slices[i].owner);
+    }
+    op->slices[0] = (struct oc_slice){copy->bytes, len, &copy->ref};
+    op->slice_count = 1;
+}
+
 static void acquire(struct oc_svc_list *op, unsigned spares);
 
 static void list_done(struct oc_job *job) {
@@ -425,6 +471,9 @@ static void list_done(struct oc_job *job) {
         return;
     }
     oc_svc_count(w->svc, OC_SVC_X_values_omitted, (int64_t)op->omitted);
+    if (op->scarce) {
+        copy_page(op);
+    }
     oc_op_detach(caller);
     caller->sink->page(caller,
                        &(struct oc_op_page){.slices = op->slices, .count = op->slice_count});
@@ -435,6 +484,10 @@ static void list_done(struct oc_job *job) {
 static void start_list(struct oc_svc_list *op, struct oc_block *batch) {
     struct oc_svc *s = op->w->svc;
 
+    op->scarce = oc_svc_large_scarce(s);
+    if (op->scarce && op->page_bytes > SHORT_PAGE_BYTES) {
+        op->page_bytes = SHORT_PAGE_BYTES;
+    }
     op->batch = batch;
     op->spare_count = op->waiter.extra_count;
     op->task_runs = true;

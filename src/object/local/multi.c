@@ -7,11 +7,13 @@
  * though it is overwritten meanwhile, so all chunks of a key are of one version. */
 #include <stdlib.h>
 
+#include "base/minmax.h"
 #include "object/local/read.h"
 
-#define MESSAGES_MAX 64u /* made before they are sent */
-#define INLINE_MAX   16u /* … on the worker's thread */
-#define PREFETCHED   16u /* keys at a time */
+#define MESSAGES_MAX 64u  /* made before they are sent */
+#define INLINE_MAX   16u  /* … on the worker's thread */
+#define PAUSE_MAX_MS 128u /* between looks at whether a slow client has taken its buffer */
+#define PREFETCHED   16u  /* keys at a time */
 /* The least that a key takes of the worker's share of the turn (get.c): one that is looked up, and
  * one that is read from the page cache. */
 #define LOOKUP_BYTES 256u
@@ -45,6 +47,8 @@ struct oc_svc_multi {
     struct oc_object obj;
     uint64_t pos;
     struct oc_block *out; /* filled up to out->len */
+    struct oc_timer pause;
+    unsigned pause_ms;
     struct oc_op_item made[MESSAGES_MAX];
     unsigned made_count;
     enum place place; /* of the filling in progress */
@@ -260,6 +264,7 @@ static void multi_free(struct oc_svc_multi *op) {
     struct oc_svc_worker *w = op->w;
 
     oc_svc_discharge(&w->svc->keys, &op->held);
+    oc_timer_done(&op->pause);
     free(op);
     w->live--;
 }
@@ -299,6 +304,7 @@ static void submit(struct oc_svc_multi *op, enum place place, void (*run)(struct
 static void release(struct oc_svc_multi *op) {
     op->caller = NULL;
     oc_svc_wait_cancel(op->w, &op->waiter);
+    oc_timer_stop(&op->pause);
     if (op->task_runs || op->pumping) {
         return; /* they look at `caller` when they come back */
     }
@@ -366,8 +372,26 @@ static void send_made(struct oc_svc_multi *op) {
     op->made_count = 0;
 }
 
+static void pause_over(struct oc_timer *timer) {
+    pump(OC_CONTAINER(timer, struct oc_svc_multi, pause));
+}
+
+/* While buffers are scarce, a call gets no second one. */
+static bool waits_for_client(struct oc_svc_multi *op) {
+    if (atomic_load(&op->out->ref.refs) == 1 || !oc_svc_large_scarce(op->w->svc)) {
+        oc_timer_stop(&op->pause);
+        op->pause_ms = 0;
+        return false;
+    }
+    op->pause_ms = (unsigned)oc_min(2 * op->pause_ms + 1, PAUSE_MAX_MS);
+    return oc_timer_start(&op->pause, op->pause_ms, 0) == 0;
+}
+
 /* A buffer to fill: false when one must be waited for, or the call has failed. */
 static bool has_out(struct oc_svc_multi *op) {
+    if (op->stopped == FULL && op->out != NULL && waits_for_client(op)) {
+        return false;
+    }
     if (op->stopped == FULL) {
         drop_out(op);
     }
@@ -479,6 +503,7 @@ void oc_local_multi_get(struct oc_op *caller, const struct oc_span *keys, size_t
     }
     oc_list_init(&op->task.link);
     oc_list_init(&op->waiter.link);
+    oc_timer_init(&op->pause, w->loop, pause_over);
     w->live++;
     oc_op_attach(caller, &driver, op);
     pump(op);

@@ -187,11 +187,11 @@ static void use_block(struct oc_svc_write *op, struct oc_block *block, enum oc_s
         return;
     }
     op->fill_cap = OC_CHUNK_BYTES - op->flushed % OC_CHUNK_BYTES;
-    if (op->pinned && oc_svc_too_many_pinned(op->w->svc)) {
+    if (op->pinned && oc_svc_too_many_pinned(op->w->svc, OC_PIN_UPLOAD)) {
         op->pinned = false;
         oc_svc_unpin(op->w->svc);
     }
-    op->pinned = op->pinned || oc_svc_pin(op->w->svc);
+    op->pinned = op->pinned || oc_svc_pin(op->w->svc, OC_PIN_UPLOAD);
     if (op->pinned) {
         return;
     }

@@ -122,11 +122,19 @@ struct oc_block *oc_svc_blocks_get(struct oc_svc_worker *w, struct oc_svc_waiter
     return others_wait(w, size) ? NULL : take_all(w->svc->pools[size], waiter);
 }
 
-bool oc_svc_buffers_scarce(struct oc_svc_worker *w) {
+static bool is_scarce(struct oc_blockpool *pool) {
     struct oc_blockpool_stats stats;
 
-    oc_blockpool_stats(w->svc->pools[OC_SVC_BULK], &stats);
+    oc_blockpool_stats(pool, &stats);
     return stats.in_use_bytes > stats.limit_bytes / 2;
+}
+
+bool oc_svc_buffers_scarce(struct oc_svc_worker *w) {
+    return is_scarce(w->svc->pools[OC_SVC_BULK]);
+}
+
+bool oc_svc_large_scarce(const struct oc_svc *s) {
+    return is_scarce(s->pools[OC_SVC_LARGE]);
 }
 
 static struct oc_svc_waiter *waiter_of(struct oc_list *link) {

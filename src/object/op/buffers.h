@@ -5,6 +5,8 @@
 #include "core/seglog/format.h"
 #include "object/op/op.h"
 
+struct oc_svc;
+
 /* Buffers. A small one holds a record of up to 64 KiB with a usual key, a large one any record, a
  * bulk one a chunk. SMALL and LARGE are for what comes and goes with a turn or one read. BULK ones
  * can be held by transfers for as long as their peer takes (slow.h), and have a pool of their own:
@@ -54,6 +56,8 @@ struct oc_block *oc_svc_blocks_get(struct oc_svc_worker *w, struct oc_svc_waiter
                                    enum oc_svc_block size);
 /* More than half of the bulk buffers are in use: read ahead less. */
 bool oc_svc_buffers_scarce(struct oc_svc_worker *w);
+/* Likewise the large ones: responses then keep as few as they can. Any thread. */
+bool oc_svc_large_scarce(const struct oc_svc *s);
 /* Wait for one on behalf of `op`. OC_E_EXHAUSTED when too many wait already; then nothing will be
  * called. Connections and tokens have turns, and when the list is full the one with the most in it
  * yields, so that many calls of one peer do not shut out the few of another. */

@@ -5,7 +5,6 @@
 
 /* Of the bulk pool, in eighths. Pinned buffers give way to outlets as their downloads go on, and
  * the rest is for loans. */
-#define PINNED_EIGHTHS     5u
 #define OUTLETS_EIGHTHS    6u
 #define NEARLY_ALL_EIGHTHS 7u
 
@@ -36,8 +35,8 @@ static bool count_up(const struct oc_svc *s, _Atomic unsigned *count, unsigned e
 
 /* ---- pinned buffers ---- */
 
-bool oc_svc_pin(struct oc_svc *s) {
-    return count_up(s, &s->pinned, PINNED_EIGHTHS);
+bool oc_svc_pin(struct oc_svc *s, enum oc_svc_pin_limit limit) {
+    return count_up(s, &s->pinned, limit);
 }
 
 void oc_svc_pin_anyway(struct oc_svc *s) {
@@ -48,9 +47,8 @@ void oc_svc_unpin(struct oc_svc *s) {
     OC_CHECK(atomic_fetch_sub_explicit(&s->pinned, 1, memory_order_relaxed) > 0);
 }
 
-bool oc_svc_too_many_pinned(const struct oc_svc *s) {
-    return atomic_load_explicit(&s->pinned, memory_order_relaxed) >
-           s->bulk_blocks * PINNED_EIGHTHS / 8;
+bool oc_svc_too_many_pinned(const struct oc_svc *s, enum oc_svc_pin_limit limit) {
+    return atomic_load_explicit(&s->pinned, memory_order_relaxed) > s->bulk_blocks * limit / 8;
 }
 
 bool oc_svc_nearly_all_pinned(const struct oc_svc *s) {

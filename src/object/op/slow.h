@@ -16,12 +16,15 @@ struct oc_svc;
 
 /* ---- pinned buffers ---- */
 
+/* How much of the pool may be pinned, in eighths, before such a transfer gives way. */
+enum oc_svc_pin_limit { OC_PIN_SLOW = 3, OC_PIN_UPLOAD = 5, OC_PIN_FAST = 6 };
+
 /* False: no more may be pinned. */
-bool oc_svc_pin(struct oc_svc *s);
+bool oc_svc_pin(struct oc_svc *s, enum oc_svc_pin_limit limit);
 /* Beyond the limit, for a transfer that has no other way. */
 void oc_svc_pin_anyway(struct oc_svc *s);
 void oc_svc_unpin(struct oc_svc *s);
-bool oc_svc_too_many_pinned(const struct oc_svc *s);
+bool oc_svc_too_many_pinned(const struct oc_svc *s, enum oc_svc_pin_limit limit);
 /* So few are left for loans that a request may wait for a slow client. */
 bool oc_svc_nearly_all_pinned(const struct oc_svc *s);
 

@@ -12,6 +12,9 @@
 #define COPY_MAX    4096u
 #define LOCAL_BYTES 256u
 
+/* After a long response, so many gets ask for the wide window. Short ones are cheaper without. */
+#define WIDE_WANTED_GETS 64u
+
 /* The values of a request's headers. */
 struct want_text {
     char range[48], if_range[OC_SVC_TAG_BYTES + 1], none[OC_SVC_WANT_TAGS * (OC_SVC_TAG_BYTES + 1)];
@@ -24,8 +27,9 @@ struct forward {
     bool asked; /* the peer is to tell version and length */
     bool told;  /* the caller has had `found` */
     bool blocked;
-    bool busy;              /* a callback may be running */
-    bool narrow;            /* the call was repeated with the narrow window */
+    bool busy; /* a callback may be running */
+    bool wide; /* it started with the wide window, and has no answer yet */
+
     struct oc_relay *relay; /* NULL unless much of a value is to come */
     struct oc_svc_want want;
     size_t owed; /* received, window held back */
@@ -42,12 +46,22 @@ static int value_piece(void *user, struct oc_span piece);
 static const struct oc_pb_stream_config value_stream = {
     .bulk_field = OC_CACHE_GET_RESPONSE_DATA, .bulk_begin = value_begin, .bulk = value_piece};
 
+/* Returns whether it started with the wide window. */
+static bool end_wide_start(struct forward *op) {
+    bool wide = op->wide;
+
+    op->w->routes->wide_starts -= wide;
+    op->wide = false;
+    return wide;
+}
+
 static void forward_free(struct forward *op) {
     struct oc_svc_worker *w = op->w;
 
     if (op->pc != NULL) {
         oc_peer_call_drop(op->pc);
     }
+    (void)end_wide_start(op);
     oc_relay_close(op->relay);
     oc_forward_buffer_put(op->fill);
     oc_pb_stream_done(&op->pb);
@@ -101,9 +115,10 @@ static int value_begin(void *user, uint64_t total) {
     return 0;
 }
 
-/* With the narrow window, bytes are handed on as they arrive. */
+/* With less than the wide window, bytes are handed on as they arrive. */
 static struct oc_forward_buffer *fill_new(const struct forward *op, size_t at_hand) {
-    size_t cap = op->narrow ? at_hand : oc_min(op->left, OC_FORWARD_BYTES);
+    bool narrow = op->relay != NULL && op->relay->window < OC_RING_PEERS_WINDOW;
+    size_t cap = narrow ? at_hand : oc_min(op->left, OC_FORWARD_BYTES);
 
     return op->relay != NULL ? oc_relay_buffer_new(op->relay, cap)
                              : oc_forward_buffer_new(op->w->svc, op->caller, cap);
@@ -144,7 +159,17 @@ static void give_back(void *user) {
 
     op->owed -= n;
     oc_peer_call_patient(op->pc, op->blocked || kept > 0);
+    if (op->relay == NULL || op->caller == NULL) {
+        oc_peer_call_consumed(op->pc, n);
+        return;
+    }
+    oc_relay_pace(op->relay, op->caller, n);
+    (void)oc_peer_call_set_window(op->pc, op->relay->window);
     oc_peer_call_consumed(op->pc, n);
+    size_t coming = oc_peer_call_set_window(op->pc, op->relay->window);
+
+    /* Window that was consumed and not told yet opens again only up to relay->window. */
+    oc_relay_trim(op->relay, coming + (op->fill != NULL ? op->fill->cap : 0));
 }
 
 /* 0, or why the stream cannot go on. */
@@ -173,6 +198,9 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
                       bool last) {
     struct forward *op = (struct forward *)user;
 
+    if (message_len > OC_RING_PEERS_NARROW_WINDOW) {
+        op->w->routes->wide_wanted = WIDE_WANTED_GETS;
+    }
     /* It was not asked, or is another kind of node, which does not tell. */
     if (!op->told && (!tell(op, &(struct oc_op_value){.unsized = true}) || op->want.head)) {
         end(op, 0, OC_SPAN_EMPTY);
@@ -196,28 +224,23 @@ static void get_piece(void *user, struct oc_span bytes, uint64_t message_len, bo
     give_back(op);
 }
 
-/* Before the response begins. False: the call was repeated, or the operation has ended. */
+/* Before the response begins. False: the operation has ended. */
 static bool reserve(struct forward *op, const struct oc_op_value *value) {
+    bool wide = end_wide_start(op) || oc_relay_has_room(op->w);
     uint64_t begin, stop;
-    char text[256];
 
     oc_svc_want_range(&op->want, value->version, value->len, &begin, &stop);
-    if (op->relay != NULL || stop - begin <= OC_INLINE_MAX) {
+    if (op->relay != NULL || stop - begin <= (wide ? OC_INLINE_MAX : OC_RING_PEERS_NARROW_WINDOW)) {
         return true;
     }
-    op->relay = oc_relay_new(op->caller, false, give_back, op);
-    if (op->relay != NULL) {
-        return true;
+    op->relay = oc_relay_new(op->caller, wide, give_back, op);
+    if (op->relay == NULL) {
+        oc_svc_count_routing_error(op->w->svc, OC_E_EXHAUSTED);
+        end(op, OC_E_EXHAUSTED, oc_span_str(oc_forward_no_room));
+        return false;
     }
-    op->narrow = true;
-    op->relay = oc_relay_new(op->caller, true, give_back, op);
-    int r = op->relay != NULL ? oc_peer_call_narrow(&op->pc, text) : OC_E_EXHAUSTED;
-
-    if (r != 0) {
-        oc_svc_count_routing_error(op->w->svc, r);
-        end(op, r, oc_span_str(op->relay != NULL ? text : oc_forward_no_room));
-    }
-    return false;
+    (void)oc_peer_call_set_window(op->pc, op->relay->window);
+    return true;
 }
 
 static void get_headers(void *user, struct oc_peer_call *pc) {
@@ -309,6 +332,12 @@ static int make_request(struct forward *op, struct oc_span key, struct oc_peer_r
         rq->first = oc_span(oc_forward_bytes(op->big),
                             oc_cache_get_request_encode(oc_forward_bytes(op->big), n, &m));
     }
+    struct oc_svc_routes *routes = op->w->routes;
+    bool room = oc_relay_has_room(op->w);
+
+    rq->wide = op->wide = room && routes->wide_wanted > 0;
+    routes->wide_wanted -= op->wide;
+    routes->wide_starts += op->wide;
     op->asked = !plain || want->if_match || want->if_unmodified || want->details ||
                 op->caller->want_version;
     if (want->details) {
@@ -316,7 +345,7 @@ static int make_request(struct forward *op, struct oc_span key, struct oc_peer_r
     }
     if (!plain) {
         add_wants(rq, want, &op->text);
-    } else if (op->asked) {
+    } else if (op->asked || !room) { /* `reserve` needs the length */
         add_header(rq, "x-want-version", "1");
     }
     return 0;

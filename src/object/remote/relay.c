@@ -4,14 +4,17 @@
 #include <stdlib.h>
 
 #define OVERHEAD_BYTES 1024u /* the headers of the buffers */
-/* A download with the usual window also gathers one message. */
-#define WIDE_BYTES   (OC_RING_PEERS_WINDOW + OC_FORWARD_BYTES + OVERHEAD_BYTES)
-#define NARROW_BYTES (OC_RING_PEERS_NARROW_WINDOW + OVERHEAD_BYTES)
 
 /* Of the forwarding budget, in sixteenths, what all reservations together may take. */
-#define WIDE_SIXTEENTHS    6u
+#define NEW_SIXTEENTHS     3u  /* for a wide start; as much again may be on its way */
+#define FAST_SIXTEENTHS    11u /* for a window to grow */
 #define PRESSED_SIXTEENTHS 13u
 #define NARROW_SIXTEENTHS  14u
+
+/* A download with the wide window also gathers one message. */
+static uint64_t need(uint32_t window) {
+    return window + (window == OC_RING_PEERS_WINDOW ? OC_FORWARD_BYTES : 0) + OVERHEAD_BYTES;
+}
 
 static uint64_t sixteenths(const struct oc_svc *s, unsigned count) {
     return s->forward.budget.limit / 16 * count;
@@ -27,27 +30,66 @@ static void relay_free(struct oc_ref *ref) {
     free(relay);
 }
 
-struct oc_relay *oc_relay_new(const struct oc_op *op, bool narrow, void (*drained)(void *user),
+/* False: the reservation stays as it was. */
+static bool reserve(struct oc_relay *relay, const struct oc_op *op, uint32_t window,
+                    unsigned part) {
+    struct oc_svc *s = relay->svc;
+    uint64_t more = oc_excess(need(window), relay->charged.bytes);
+
+    if (more > 0 && (atomic_fetch_add(&s->relay_bytes, more) + more > sixteenths(s, part) ||
+                     !oc_svc_charge(&s->forward, op, &relay->charged, need(window)))) {
+        atomic_fetch_sub(&s->relay_bytes, more);
+        return false;
+    }
+    relay->window = window;
+    return true;
+}
+
+bool oc_relay_has_room(const struct oc_svc_worker *w) {
+    const struct oc_svc *s = w->svc;
+    uint64_t room = sixteenths(s, NEW_SIXTEENTHS);
+
+    return atomic_load_explicit(&s->forward.budget.used, memory_order_relaxed) < room &&
+           w->routes->wide_starts * need(OC_RING_PEERS_WINDOW) * s->cfg.workers < room;
+}
+
+struct oc_relay *oc_relay_new(const struct oc_op *op, bool wide, void (*drained)(void *user),
                               void *user) {
-    struct oc_svc *s = op->w->svc;
-    uint64_t bytes = narrow ? NARROW_BYTES : WIDE_BYTES;
-    uint64_t limit = sixteenths(s, narrow ? NARROW_SIXTEENTHS : WIDE_SIXTEENTHS);
+    uint32_t window = wide ? OC_RING_PEERS_WINDOW : OC_RING_PEERS_NARROW_WINDOW;
     struct oc_relay *relay = calloc(1, sizeof *relay);
 
     if (relay == NULL) {
         return NULL;
     }
-    if (atomic_fetch_add(&s->relay_bytes, bytes) + bytes > limit ||
-        !oc_svc_charge(&s->forward, op, &relay->charged, bytes)) {
-        atomic_fetch_sub(&s->relay_bytes, bytes);
+    relay->svc = op->w->svc;
+    if (!reserve(relay, op, window, NARROW_SIXTEENTHS)) {
         free(relay);
         return NULL;
     }
     oc_ref_init(&relay->ref, relay_free);
-    relay->svc = s;
     relay->drained = drained;
     relay->user = user;
+    (void)oc_pace_add(&relay->pace, op->w->loop, window);
     return relay;
+}
+
+void oc_relay_pace(struct oc_relay *relay, const struct oc_op *op, size_t bytes) {
+    uint64_t taken = oc_pace_add(&relay->pace, op->w->loop, bytes);
+    uint32_t window = OC_RING_PEERS_NARROW_WINDOW;
+
+    while (window < OC_RING_PEERS_WINDOW && (uint64_t)2 * window <= taken) {
+        window *= 2;
+    }
+    (void)reserve(relay, op, window, FAST_SIXTEENTHS); /* else it keeps its window */
+}
+
+void oc_relay_trim(struct oc_relay *relay, size_t coming) {
+    uint64_t keep = oc_max(need(relay->window), coming + relay->out_bytes + OVERHEAD_BYTES);
+
+    if (keep < relay->charged.bytes) {
+        atomic_fetch_sub(&relay->svc->relay_bytes, relay->charged.bytes - keep);
+        OC_CHECK(oc_svc_charge(&relay->svc->forward, NULL, &relay->charged, keep));
+    }
 }
 
 void oc_relay_close(struct oc_relay *relay) {

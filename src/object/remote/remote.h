@@ -17,6 +17,8 @@ struct oc_svc_routes {
     struct oc_ring_peers peers;
     unsigned live;           /* forwards of forward.h and fans of fan.h */
     unsigned lists_retrying; /* list_cluster.c */
+    unsigned wide_starts;    /* forward.c: gets with the wide window that have no answer yet */
+    unsigned wide_wanted;    /* so many more gets are expected to need it */
     struct oc_letter letter; /* there is another picture of the ring, or another token */
     _Atomic bool told;       /* it is on its way */
     bool behind;             /* the last picture could not be taken for want of memory */

@@ -294,6 +294,11 @@ static inline bool oc_is_absence(uint64_t version) {
     return version >> 62 == OC_ABSENCE_BIT >> 62;
 }
 
+/* Bytes of a small object's record that were read before, from the page cache. False: they are not
+ * there, or not as they were. */
+bool oc_objects_try_part(struct oc_objects *s, const struct oc_object *obj, uint64_t offset,
+                         void *dst, size_t len, uint32_t crc);
+
 /* ---- values in memory ---- */
 #define OC_HOT_COPY_MAX   (12u << 10) /* longer values are not copied but referred to */
 #define OC_HOT_SLICES_MAX 40u

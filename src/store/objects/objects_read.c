@@ -233,6 +233,19 @@ int oc_objects_read(struct oc_objects *s, struct oc_span key, const struct oc_ob
     return OC_E_NOT_FOUND;
 }
 
+bool oc_objects_try_part(struct oc_objects *s, const struct oc_object *obj, uint64_t offset,
+                         void *dst, size_t len, uint32_t crc) {
+    struct oc_handle *h;
+
+    if (oc_seglog_segment(&s->log, oc_segments_id(&s->log, obj->segment), true, &h, NULL) != 0) {
+        return false;
+    }
+    int64_t n = s->log.disk->pread(h->file, dst, len, offset_of(obj) + offset, true, NULL);
+
+    oc_handle_put(h);
+    return n == (int64_t)len && oc_crc32c(0, dst, len) == crc;
+}
+
 static void read_all(const struct oc_disk *disk, struct oc_disk_read *reads, unsigned count) {
     if (disk->pread_many != NULL) {
         disk->pread_many(disk->ctx, reads, count);
