@@ -16,6 +16,8 @@ from typing import Any
 
 import torch
 
+from .._client.errors import Error
+
 # The temporary memory is 16 bytes for each of these 32-bit words.
 _CHUNK_WORDS = 1 << 20
 _SLOW_S = 10
@@ -50,6 +52,15 @@ def state_checksum(models: Iterable[Any]) -> bytes:
 
 def tensor_checksum(tensor: Any) -> bytes:
     return _checksum(plain_tensors("", tensor))
+
+
+def state_dict_checksum(model: Any) -> bytes:
+    """Covers what a layer exports without being a parameter or a buffer, as bitsandbytes does."""
+    entries = model.state_dict()
+    for name, entry in entries.items():
+        if not isinstance(entry, torch.Tensor) or entry.is_meta or entry.is_quantized:
+            raise Error(f"cannot identify the weights: {name} is offloaded, or no plain tensor")
+    return _checksum(each for item in entries.items() for each in plain_tensors(*item))
 
 
 def quantized_checksum(models: Sequence[Any]) -> bytes:

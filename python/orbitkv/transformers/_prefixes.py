@@ -37,7 +37,7 @@ class PrefixCache:
 
     The identity covers the model's weights and its active PEFT adapters, and follows them when they
     change. Each change of the weights takes one pass over them. `salt` separates users of the same
-    model, and must name anything else that changes its output, such as a forward hook.
+    model, and must name anything else that changes its output, such as a hook's own settings.
 
     With `share="engines"`, vLLM and SGLang use the same blocks, and `salt` is their cache salt.
     A block then has 64 tokens by default, and otherwise 128.

@@ -292,3 +292,11 @@ def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
     engine = applying("weight_cases:count_samples", **request)
     _, (result,) = in_turn("dense", asking(request), engine)
     assert result == {"samples": [1, 1], "cached": HIT}
+
+
+@pytest.mark.parametrize("options", [{}, {"before_start": "later_release:knowing_only_0_35"}])
+def test_weights_that_are_in_place_for_one_request_save_nothing(in_turn, options):
+    request = {"prompt": tokens(1, 300)}
+    scoring = applying("weight_cases:score_with_other_weights", **request)
+    _, (later,) = in_turn("dense", scoring, {"calls": [("ask", request)]}, **options)
+    assert later["cached"] == 0

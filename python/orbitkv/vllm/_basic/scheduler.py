@@ -190,6 +190,7 @@ class Scheduler:
         name = request.request_id
         self._waiting.pop(name, None)
         self._admitted[name] = request
+        self._plan.starts_requests = True
         self._request_log.admit(request, tokens)
         if not tokens:
             self._unrun.discard(name)

@@ -37,7 +37,7 @@ class Weights:
         self._checksums = list(map(tensor_checksum, tensors))
         self._signs = signs_of(tensors)
         # vLLM's own processes are children. Any other can write to the model between two steps.
-        self._is_exposed = multiprocessing.parent_process() is None
+        self.is_exposed = multiprocessing.parent_process() is None
         self._next_sample_s = 0.0
         self._is_verified = False  # Before the first transfer, the scheduler cannot see a reset.
         self.have_changed = False  # It stays true.
@@ -47,7 +47,7 @@ class Weights:
         self._next_sample_s = 0
 
     def check(self) -> None:
-        """Call it in each step that starts a transfer."""
+        """Call it in each step that starts a request or a transfer, and in all if `is_exposed`."""
         if self.have_changed:
             return
         tensors = [tensor for each in self._references if (tensor := each()) is not None]
@@ -59,7 +59,7 @@ class Weights:
 
     def _have_signs(self, tensors: list[torch.Tensor]) -> bool:
         start_s = time.monotonic()
-        if start_s < self._next_sample_s and not self._is_exposed:
+        if start_s < self._next_sample_s and not self.is_exposed:
             return versions_of(tensors) != self._signs.versions
         signs = signs_of(tensors)
         spacing_s = (time.monotonic() - start_s) * _SAMPLE_SPACING

@@ -72,8 +72,10 @@ class Worker:
         if plan.follows_idleness:
             self._weights.suspect()
             plan.follows_idleness = False
-        if plan.saves:
+        # Other weights may compute a prompt, and be gone before its save.
+        if plan.saves or plan.starts_requests or self._weights.is_exposed:
             self._weights.check()
+            plan.starts_requests = False
         while plan.saves:
             number = next(iter(plan.saves))
             self._saves[number] = self._start("save", plan, plan.saves.pop(number))

@@ -5,8 +5,8 @@ Its blocks depend on all of them, so the ranks combine their checksums.
 
 from __future__ import annotations
 
-import collections
 import logging
+import os
 import time
 from typing import Any, TypeVar
 
@@ -38,24 +38,31 @@ class ExpertRanks:
 
     def __init__(self, core: Any, weights: Weights) -> None:
         self._core, self._weights = core, weights
-        self._uses: collections.Counter[str] = collections.Counter()  # of each version name
+        self._published: dict[str, str] = {}  # this rank's checksum for each version
         self._keys: list[str] = []  # of the ranks, while a version is pending
         self._version, self._epoch = "", 0
         self._next_poll_s = self._deadline_s = 0.0
 
     def name(self, version: str) -> None:
         weights, parallel = self._weights, self._core.vllm_config.parallel_config
-        self._uses[version] += 1
         self._keys = []
         weights.touched()
         weights.verify()
         if weights.is_updating or not weights.is_verified or weights.checksums is None:
             _log_unnamed(version, "it was set while the weights were incomplete")
             return
-        prefix = f"orbitkv/{digest(version)}/{self._uses[version]}"
-        self._keys = [f"{prefix}/{rank}" for rank in range(parallel.data_parallel_size)]
+        if not hasattr(self._core, "dp_store"):
+            _log_unnamed(version, "this engine cannot reach its data-parallel ranks")
+            return
+        keys = [f"orbitkv/{digest(version)}/{n}" for n in range(parallel.data_parallel_size)]
         own = digest([each.hex() for each in weights.checksums.ranks])
-        self._core.dp_store.set(self._keys[parallel.data_parallel_rank], own)
+        if self._published.setdefault(version, own) != own:
+            # Another rank may still read the key, and must not take it for the present weights.
+            self._core.dp_store.set(keys[parallel.data_parallel_rank], os.urandom(16).hex())
+            _log_unnamed(version, "it has stood for other weights")
+            return
+        self._core.dp_store.set(keys[parallel.data_parallel_rank], own)
+        self._keys = keys
         self._version, self._epoch = version, weights.epoch
         self._next_poll_s, self._deadline_s = 0, time.monotonic() + _NAMING_S
 
@@ -78,7 +85,7 @@ class ExpertRanks:
 
 def _log_unnamed(version: str, reason: str) -> None:
     logging.getLogger("orbitkv").warning(
-        "OrbitKV ignores the weight version %r, because %s (set it again on all ranks)",
+        "OrbitKV ignores the weight version %r, because %s (set a new one on all ranks)",
         version,
         reason,
     )

@@ -130,6 +130,7 @@ def check_changing_models(cache):
         write_one_number,
         train,
         lambda: attention.v_proj.weight.data.mul_(2),
+        lambda: attention.k_proj.register_forward_hook(lambda _layer, _inputs, keys: keys * 2),
         lambda: setattr(attention, "v_proj", Adapted(attention.v_proj)),
         lambda: setattr(attention.v_proj, "_active_adapter", "b"),
         lambda: attention.v_proj.scaling.update(b=4.0),
@@ -148,8 +149,32 @@ def check_changing_models(cache):
     compute(past)
     attention.v_proj._disable_adapters = False
     assert prefixes.save(ids, past) == hit() == 0
+    # Other weights are in place only while the model runs, as with a moving average.
+    ids = ids + 1
+    past = prefixes.restore(ids)
+    attention.k_proj.weight.data.neg_()
+    compute(past)
+    attention.k_proj.weight.data.neg_()
+    assert prefixes.save(ids, past) == hit() == 0
     assert type(copy.deepcopy(past)) is DynamicCache
     assert copy.deepcopy(past).get_seq_length() == 25
+
+
+def check_exported_weights(cache):
+    """Some quantized layers have weights that only state_dict() shows."""
+
+    def exporting(value):
+        model = tiny_model(4)
+        model.register_state_dict_post_hook(lambda _model, state, *_: state.update(absmax=value))
+        return PrefixCache(cache, model, block_tokens=8)
+
+    ids, first = torch.arange(9)[None], exporting(torch.ones(1))
+    first._model(ids, past_key_values=(past := first.restore(ids)))
+    assert first.save(ids, past) == 8
+    hits = [exporting(torch.full([1], n)).restore(ids).get_seq_length() for n in (1.0, 2.0)]
+    assert hits == [8, 0]
+    with raises(orbitkv.Error, "absmax is offloaded, or no plain tensor"):
+        exporting(("packed", "weights"))
 
 
 def check_quantized_weights():
@@ -209,6 +234,7 @@ if __name__ == "__main__":
         check_buffers(connection)
         check_transformers(connection)
         check_changing_models(connection)
+        check_exported_weights(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
     check_weights_in_memory()

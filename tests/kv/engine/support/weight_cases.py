@@ -44,3 +44,13 @@ def count_samples(engine, prompt):
         samples.append(signs_of.call_count)
         hits.append(outputs[0].num_cached_tokens)
     return {"samples": samples, "cached": hits[0]}
+
+
+def score_with_other_weights(engine, prompt):
+    """The original weights are back before the step in which basic mode would start the save."""
+    engine.ask(tokens("earlier", 100))
+    engine.overwrite(1)
+    engine.add(prompt, 1)
+    engine.finish()
+    engine.overwrite(0)
+    engine.ask(tokens("later", 100))
