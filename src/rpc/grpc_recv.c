@@ -305,6 +305,11 @@ static bool refuse_if_closed(struct oc_call *call) {
     return closed != NULL;
 }
 
+bool oc_call_is_proof(const struct oc_call *call) {
+    return call->conn->w->s->cfg.peer_auth != NULL &&
+           oc_span_equal(rcbuf_span(call->path), OC_SPAN_LIT(OC_PROOF_PATH));
+}
+
 static void begin_grpc(struct oc_call *call) {
     struct oc_rpc_worker *w = call->conn->w;
     const struct oc_method *method = server_method_find(w->s, rcbuf_span(call->path));
@@ -315,8 +320,7 @@ static void begin_grpc(struct oc_call *call) {
                                "the address leads to another node: check DNS and -advertise-addr");
         return;
     }
-    if (method == NULL && w->s->cfg.peer_auth != NULL &&
-        oc_span_equal(rcbuf_span(call->path), OC_SPAN_LIT(OC_PROOF_PATH))) {
+    if (method == NULL && oc_call_is_proof(call)) {
         server_proof_answer(call);
         return;
     }

@@ -97,6 +97,8 @@ void oc_call_consumed(struct oc_call *call, size_t n);
  * steps than that client: it gets 64 stall times (1 MiB for the client's 16 KiB), unless `pressed`.
  * Its connection may reset 64 times as many streams. */
 void oc_call_set_relayed(struct oc_call *call);
+/* For `misdirected`: the call offers a proof of peer_proof.h. */
+bool oc_call_is_proof(const struct oc_call *call);
 
 /* ---- plain HTTP, spoken over HTTP/1.1 or HTTP/2 ---- */
 struct oc_http;

@@ -1,10 +1,12 @@
 """With default options a node is closed to strangers, and no slip in its settings opens it."""
 
+import json
 import os
 import secrets
 import socket
 import subprocess
 
+import h2raw
 import pytest
 from certs import Certificates
 from cluster import Member, free_ports
@@ -114,6 +116,30 @@ def test_a_node_without_the_token_cannot_join(tmp_path, tokens):
         wait_for(lambda: refusals() > before, 60, "the stranger's gossip to be refused")
         assert "node1" in ask("/v1/topology")
         assert "node2" not in ask("/v1/topology")
+    finally:
+        close_all(nodes)
+
+
+def test_a_proof_for_another_member_is_not_looked_at(tmp_path, tokens):
+    own = ("-auth-token-file", str(tokens))
+    first, _ = nodes = members(tmp_path, own, own)
+    token = tokens.read_text()
+
+    def is_misdirected(node_id):
+        name = 0x811C9DC5
+        for byte in node_id.encode():
+            name = (name ^ byte) * 0x01000193 % 2**32
+        _, text = request(first.host, first.http_port, "GET", "/v1/topology", None, token=token)[:2]
+        owners = json.loads(text)["topology"]["ringConfig"]["nodeTokens"]
+        lowest = min(next(x["tokens"] for x in owners if x["nodeId"] == node_id))
+        target = ("x-ocache-target", f"{name | 1:08x}{lowest:08x}{0:08x}")
+        with h2raw.Peer(first.grpc_port) as peer:
+            peer.call(1, "/ocache.v1.Peer/Prove", extra=[target])
+            return peer.answer(1).header("x-misdirected") is not None
+
+    try:
+        start_together(nodes)
+        assert not is_misdirected("node0") and is_misdirected("node1")
     finally:
         close_all(nodes)
 

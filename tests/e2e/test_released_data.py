@@ -27,7 +27,9 @@ def check(node, expected, etags):
 @pytest.mark.parametrize("commit", released_data.FORMATS)
 def test_every_value_is_found(tmp_path, commit, ending, checkpoint):
     data = released_data.unpack(commit, ending, tmp_path)
-    boot_id = released_data.boot_id(data) if ending == "killed" else uuid.uuid4()
+    # Format 1 does not record -sync always, so a crash and a reboot count as a power loss.
+    same_boot = ending == "killed" and released_data.FORMATS[commit] == 1
+    boot_id = released_data.boot_id(data) if same_boot else uuid.uuid4()
     n = booted(Node(data, *released_data.ARGS), tmp_path, boot_id)
     try:
         check_directory(n, data, commit, ending, checkpoint)

@@ -150,3 +150,49 @@ def test_a_dead_replica_shows_before_the_heartbeat_timeout(tmp_path):
     assert f"Replicas that do not answer: {escaped} (down)." in dom and "✕ down" in dom
     assert f"<strong>{escaped}</strong>: down, zone &lt;i&gt;z, 7 hints wait for it." in dom
     assert "<dt>Under-replicated</dt><dd>100.0&nbsp;% of the ring</dd>" in dom and "<img" not in dom
+
+
+def test_with_one_copy_a_dead_nodes_share_is_unavailable(tmp_path):
+    gossip, keys = free_ports(3), [f"{i}/key" for i in range(600)]
+    args = ("-lease-duration", "4s", "-heartbeat-timeout", "10m")
+    nodes = [Member(tmp_path / str(i), f"node{i}", gossip[i], gossip, *args) for i in range(3)]
+    try:
+        for n in nodes:
+            n.start(wait_ready=False)
+        all_see(nodes, active=3)
+        settled(nodes)
+        with nodes[0].client() as c:
+            for key in keys:
+                c.put(key, b"v")
+            nodes[2].kill()
+            wait_for(lambda: nodes[0].metrics()['ocache_replication_members{health="down"}'] == 1, 60, "the verdict")
+            missed = sum(c.find(key) is None for key in keys) / len(keys)
+        dom = browser.text_of(nodes[0].url("/ui"))
+    finally:
+        for n in nodes:
+            n.close()
+    shown = float(re.search(r"<dt>Unavailable</dt><dd>([\d.]+)", dom)[1]) / 100
+    assert abs(shown - missed) < 0.1 and "2 of 3" in dom
+    assert "node2. Their values cannot be read until they return." in dom
+
+
+def test_a_wrong_token_can_be_replaced(new_node, tmp_path):
+    (tmp_path / "tokens").write_text("secret-of-the-admin\nsecret-of-the-page metrics\nsecret-of-a-reader read\n")
+    n = new_node("-auth-token-file", str(tmp_path / "tokens"))
+    script = """const seen = [], $ = (id) => document.getElementById(id);
+        const pause = () => new Promise((done) => setTimeout(done, 1000));
+        const page = await (await fetch("/ui")).text(); // which refuses to be in a frame
+        await pause();
+        document.write(page);
+        document.close();
+        for (const token of ["\\u201csecret-of-the-page\\u201d", "secret-of-a-reader", "secret-of-the-page"]) {
+            await pause();
+            $("token").value = token;
+            $("login").requestSubmit();
+            await pause();
+            seen.push($("login").hidden ? "shown" : $("notice").textContent);
+        }
+        window.fetch = () => new Promise(() => {}); // the next answer would set the title
+        return seen.join("|");"""
+    quoted, reader, right = browser.result_of(script, "localhost", n.http_port).split("|")
+    assert "without quotes" in quoted and "scope metrics" in reader and right == "shown"

@@ -20,14 +20,17 @@ static bool has_dropped(struct sim *s) {
     return st.outdated > 0;
 }
 
+/* Format 1 has no replace mark, and a power loss in the upgrade may have dropped the values. */
+static bool is_upgraded(const struct sim *s) {
+    return sim_upgrades(s) && s->life == 0;
+}
+
 void sim_check_power_loss(struct sim *s) {
     bool always = s->cfg.sync == OC_SYNC_ALWAYS;
-    /* Format 1 has no replace mark, and the upgrade's own starts may have dropped the values. */
-    bool upgraded = sim_upgrades(s) && s->life == 0;
 
     if (!s->keeps) {
         check_no_old_value(s);
-        if (upgraded) {
+        if (is_upgraded(s)) {
             return;
         }
     }
@@ -51,6 +54,9 @@ void sim_check_flip(struct sim *s, const struct sim_flip *flip) {
 
     if (!s->keeps) {
         check_no_old_value(s);
+        if (is_upgraded(s)) {
+            return;
+        }
     }
     for (size_t i = 0; i < MODEL_KEYS && !sim_failed(s); i++) {
         struct model_key *k = &s->model.keys[i];

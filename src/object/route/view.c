@@ -17,9 +17,14 @@ bool oc_svc_route_misdirected(void *service, const struct oc_call *call) {
     struct oc_svc *s = (struct oc_svc *)service;
     const struct oc_svc_routes *routes = oc_svc_worker_of(call)->routes;
     struct oc_target target;
+    /* Whoever has a dead member's address could pass on a proof that was meant for it. */
+    bool proof = oc_call_is_proof(call);
 
-    if (!oc_target_parse(oc_call_header(call, OC_TARGET_HEADER), &target) ||
-        (routes != NULL && oc_ring_peers_admit(&routes->peers, target, was_forwarded(call)))) {
+    if (!oc_target_parse(oc_call_header(call, OC_TARGET_HEADER), &target)) {
+        return proof;
+    }
+    if (routes != NULL &&
+        oc_ring_peers_admit(&routes->peers, target, proof || was_forwarded(call))) {
         return false;
     }
     oc_svc_count(s, OC_SVC_X_misdirected, 1);

@@ -116,7 +116,7 @@
     }
     const minutes = span > 0 ? ago(Math.round(span / 1000)) : "";
     const n = data.node, pairs = [["Keys on this node", count(n.keys)], ["Hit ratio" + (minutes && ", " + minutes), ratio], ["Calls per second", count(perSecond(h.calls))], ["Failed calls" + (minutes && ", " + minutes), count(recent(h.errors))]];
-    if (data.cluster) pairs.unshift(["Active nodes", `${data.cluster.nodes.filter((m) => m.routed).length} of ${data.cluster.members}`]);
+    if (data.cluster) pairs.unshift(["Active nodes", `${data.cluster.nodes.filter((m) => m.routed && m.state !== "down").length} of ${data.cluster.members}`]);
     facts($("figures"), pairs);
     facts($("store"), [["Values", bytes(n.valueBytes)], ["On disk", n.diskCapBytes > 0 ? `${bytes(n.diskBytes)} of ${bytes(n.diskCapBytes)}` : bytes(n.diskBytes) + ", no limit"], ["Garbage and overhead", bytes(n.garbageBytes)],
       ["Values in memory", `${bytes(n.memoryBytes)} of ${bytes(n.memoryLimitBytes)}`], ["Process memory", bytes(n.residentBytes)], ["Evicted since start", count(n.evicted)]]);
@@ -148,15 +148,23 @@
     if (data.node.phase !== "ready") list.push(`This node is not ready: ${data.node.phase}.`);
     if (c && c.isolated) list.push("Isolated: this node expects peers and sees none. It serves every key alone and cannot read their values.");
     const down = c ? c.nodes.filter((n) => n.state === "down") : [];
-    if (down.length) list.push(`No heartbeat from: ${down.map((n) => n.id).join(", ")}. Other nodes serve their keys.`);
+    if (down.length) list.push(`No heartbeat from: ${down.map((n) => n.id).join(", ")}.` + (data.replication?.fallback || c.replication < 2 ? " Their values cannot be read until they return." : ""));
     const r = data.replication, failing = r ? r.notable.filter((m) => m.health > 0) : [];
     if (failing.length) list.push(`Replicas that do not answer: ${failing.map((m) => `${m.id} (${HEALTHS[m.health]})`).join(", ")}.`);
     if (r && r.fallback) list.push("Replication is off, because a node of the ring does not replicate. Each key has one copy.");
     if (r && r.unavailablePpm > 0) list.push(`${percent(r.unavailablePpm / 1e6)} of the keys cannot be served: too few nodes are up, or they reject this node's token.`);
     return list.join(" ");
   }
+  // Replication knows of a dead member long before the ring. With one copy, its keys miss meanwhile.
+  function reconcile({ cluster: c, replication: r }) {
+    if (!c || !r || r.fallback) return;
+    for (const n of c.nodes) if (r.notable.some((m) => m.id === n.id && HEALTHS[m.health] === "down")) n.state = "down";
+    const lost = c.nodes.filter((n) => n.state === "down").reduce((sum, n) => sum + n.owned / 4294967296, 0);
+    if (r.factor === 1) r.unavailablePpm = Math.max(r.unavailablePpm, 1e6 * lost);
+  }
   function draw() {
     const data = last, c = data.cluster;
+    reconcile(data);
     $("main").hidden = false;
     $("login").hidden = true;
     $("node-id").textContent = c ? data.node.id : "single node";
@@ -184,13 +192,14 @@
     asking = true;
     clearTimeout(timer);
     try {
-      const headers = token ? { Authorization: "Bearer " + token } : {};
+      // A header cannot hold other characters, and no token has them.
+      const headers = /^[!-~]+$/.test(token) ? { Authorization: "Bearer " + token } : {};
       const reply = await fetch("ui/data", { headers, cache: "no-store", signal: AbortSignal.timeout(TIMEOUT_MS) });
       if (reply.status === 401 || reply.status === 403) {
         $("login").hidden = false;
         $("main").hidden = true;
         $("notice").hidden = !token;
-        $("notice").textContent = reply.status === 401 ? "The node rejected this token." : "This token lacks the scope metrics.";
+        $("notice").textContent = reply.status === 401 ? "The node rejected this token. Paste only the token, without quotes or its scope. It needs the scope metrics or admin." : "This token lacks the scope metrics.";
         $("summary").textContent = "a token is needed";
         return; // asks again when there is one
       }
