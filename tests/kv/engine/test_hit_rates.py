@@ -16,20 +16,22 @@ FIRST, SECOND = 256, 768
 
 
 def connector(kv, manager):
-    return on_vllm(kv.own(Engine(kv.directory / "vllm.log", manager.socket)))
+    every_hit = {"orbitkv.recompute_slow_hits": False}
+    engine = kv.own(Engine(kv.directory / "vllm.log", manager.socket, extra=every_hit))
+    return on_vllm(engine, has_offload=False)
 
 
 def tier(kv, manager):
-    return on_vllm(start_with_tier(kv, manager, False))
+    return on_vllm(start_with_tier(kv, manager, False), has_offload=True)
 
 
-def on_vllm(engine):
+def on_vllm(engine, has_offload):
     def cached(prompt):
         (result,) = engine.generate(prompt, max_tokens=2)
         engine.call("drain")
         return result["cached"]
 
-    return cached, lambda: wait_for(lambda: engine.call("reset", True), "vLLM to be idle")
+    return cached, lambda: wait_for(lambda: engine.call("reset", has_offload), "vLLM to be idle")
 
 
 def lmcache(kv, manager):
