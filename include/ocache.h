@@ -411,7 +411,8 @@ const struct ocache_node *ocache_topology_owner(const struct ocache_topology *to
                                                 const void *key, size_t key_len);
 
 /* A node that will not come back goes out of the ring, on all nodes. OCACHE_FAILED_PRECONDITION
- * while it is alive, OCACHE_NOT_FOUND when no node or replica has this id. */
+ * while it is alive, OCACHE_NOT_FOUND when no node or replica has this id, OCACHE_UNAVAILABLE
+ * from a node that does not serve. It returns once a majority has removed the node. */
 int ocache_cluster_forget(struct ocache_client *client, const char *node_id,
                           const struct ocache_options *opt, struct ocache_error *err);
 /* The same, sent to `address` instead of any node. OCACHE_INVALID_ARGUMENT unless that is one of
@@ -434,6 +435,13 @@ int ocache_cluster_leave(struct ocache_client *client, const struct ocache_optio
  * replication is not on, or no other node can take the keys. */
 int ocache_cluster_drain(struct ocache_client *client, const struct ocache_options *opt,
                          struct ocache_error *err);
+
+/* The node at the client's only address serves again without a majority, and removes the members
+ * that it does not reach. Only for members that are lost permanently: if they still run, both sides
+ * serve, and reads return stale values. OCACHE_FAILED_PRECONDITION unless the node refuses requests
+ * because it has no majority, or has not found its cluster. */
+int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
+                           struct ocache_error *err);
 
 /* ---- replication: fields of type int may hold numbers that this version does not know ---- */
 
@@ -470,6 +478,9 @@ enum ocache_wait {
     OCACHE_WAIT_HINTS = 4    /* it has hints to deliver */
 };
 
+/* Among an even number of voters, the half with the tie-breaker is a majority. */
+enum ocache_vote { OCACHE_VOTE_NONE = 0, OCACHE_VOTE_VOTER = 1, OCACHE_VOTE_TIE_BREAKER = 2 };
+
 struct ocache_member {
     const char *id, *address, *zone;  /* never NULL */
     int role, presence, health, wait; /* of the enums above */
@@ -490,7 +501,7 @@ struct ocache_replication {
     int role; /* enum ocache_role */
     uint32_t factor, next_factor;
     /* Millionths of the ring with fewer up-to-date owners up than the factor (an upper bound while
-     * members are filling), and millionths that cannot be served. */
+     * members are filling), and millionths that it refuses: all or none. */
     uint32_t under_replicated_ppm, unavailable_ppm;
     uint64_t copy_done, copy_total;   /* entries of its current copy pass; 0 without one */
     uint64_t values_sent, bytes_sent; /* in the background, since it started */
@@ -498,6 +509,8 @@ struct ocache_replication {
     size_t member_count;
     const struct ocache_absence *absences; /* one for each of `members` */
     uint32_t ownerless_ppm;                /* millionths of the ring whose owners are all down */
+    const int *votes;                      /* enum ocache_vote, one for each of `members` */
+    const char *refusal;                   /* why it refuses requests; "" if it does not */
 };
 
 /* Asks the node at `address`, which is one of the client's addresses or of an active node of its

@@ -78,9 +78,10 @@ enum ocache_gossip_label_mode {
 
 /* What becomes of values that a node stored before others owned its ranges while it was away. */
 enum ocache_rejoin {
-    OCACHE_REJOIN_KEEP = 0, /* served, and counted: others may have overwritten them meanwhile */
-    OCACHE_REJOIN_DROP = 1, /* misses, and removed */
-    OCACHE_REJOIN_SYNC = 2  /* brought up to date; also turns on handover and migration */
+    OCACHE_REJOIN_DEFAULT = 0, /* as OCACHE_REJOIN_SYNC */
+    OCACHE_REJOIN_DROP = 1,    /* misses, and removed */
+    OCACHE_REJOIN_SYNC = 2,    /* brought up to date; also turns on handover and migration */
+    OCACHE_REJOIN_KEEP = 3     /* served, though they may be stale; likewise after a power loss */
 };
 
 /* For a limit or a time whose 0 means the default: no limit, or never. */
@@ -156,14 +157,15 @@ struct ocache_node_config {
     void (*on_notice)(void *user, const struct ocache_notice *notice);
     void *user;
     uint64_t max_value_bytes; /* larger puts are refused; 0: what fits on the disk */
-    /* How long a starting node stays JOINING while it cannot find its cluster. 0: 30 s, or 10 s
-     * with a new data directory. */
+    /* How long a starting node looks for its cluster in the gossip ring. It then goes on with the
+     * members that it remembers, and serves if they are a majority. 0: 30 s, or 10 s with a new
+     * data directory. */
     uint64_t join_timeout_ms;
     enum ocache_gossip_label_mode gossip_label_mode;
 
     /* Replication: with OCACHE_REJOIN_SYNC, or a factor above 1. */
     const char *zone;            /* [none] copies go to different zones */
-    unsigned min_members;        /* [0] serve only while so many nodes are up */
+    unsigned reserved;           /* unused */
     uint64_t lease_ms;           /* [3000 at factor 1, else 1000] of read leases */
     uint64_t handoff_timeout_ms; /* [20000] for handing keys over at a stop; OCACHE_NONE: 0 */
     uint64_t migration_bytes_per_second; /* [64 MiB] of background copies; OCACHE_NONE: no limit */
@@ -173,8 +175,9 @@ struct ocache_node_config {
     const char *listen_resp; /* [none] "host:port" for the Redis protocol */
 };
 
-/* Everything zero but the addresses (:9000, :9001) and memory_bytes (OCACHE_MEMORY_AUTO). The
- * caller sets `disk`. */
+/* The defaults of the program `ocache`. Everything is zero but the addresses (empty),
+ * memory_bytes (OCACHE_MEMORY_AUTO), compaction_bytes_per_second (16 MiB) and rejoin
+ * (OCACHE_REJOIN_SYNC). The caller sets `disk`. */
 void ocache_node_config_init(struct ocache_node_config *cfg);
 
 /* Open the data directory and the ports; the strings are copied. Returns once the ports are bound:
@@ -192,8 +195,8 @@ struct ocache_node_extras {
      * always pass. It keeps web pages away (DNS rebinding). The default is localhost for a node on
      * loopback without TLS or tokens, and otherwise any name. */
     const char *allowed_hosts;
-    /* [0] If not 0, `seeds` resolves to every node, this one included. A new node then waits
-     * beyond join_timeout_ms, until it finds a serving node or all of them. */
+    /* [0] If not 0, `seeds` resolves to every node, this one included. A new cluster then starts
+     * only once each node finds itself in the answer. */
     uint64_t seeds_complete;
 };
 

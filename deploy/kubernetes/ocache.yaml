@@ -64,10 +64,12 @@ kind: StatefulSet
 metadata:
   name: ocache
   labels: {app.kubernetes.io/name: ocache}
+  # Nodes of 0.7.0 and earlier speak another protocol. Scale them to 0 before you apply this.
+  annotations: {ocache/replication-protocol: "2"}
 spec:
   serviceName: ocache-nodes
   replicas: 3
-  # All start together: none waits for another to join.
+  # All start together, because a node is ready only with a majority.
   podManagementPolicy: Parallel
   # Updates go one by one, each once the one before is ready. A pod with a new disk is ready once it has its copies.
   updateStrategy: {type: RollingUpdate}

@@ -168,7 +168,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} expects other nodes and sees none"
-          description: "It serves every key alone. Check its network and -seeds."
+          description: "It refuses requests unless it has a majority or replication is off. Check its network and -seeds."
       - alert: OcacheMemberUnreachable
         expr: max by (job, node_id) (ocache_cluster_circuit_breaker_state) == 2
         for: 5m
@@ -217,22 +217,22 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} cannot serve {{ $value | humanizePercentage }} of the keys"
-          description: "It sees no majority of their owners or fewer nodes than -min-members, or its peers reject its token."
+          summary: "{{ $labels.instance }} refuses requests"
+          description: "It is cut off from the majority, or has not found its cluster. Its /ready endpoint has the cause."
       - alert: OcacheReplicationOff
         expr: max by (job) (ocache_replication_fallback) == 1
         for: 30m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.job }} runs without replication"
-          description: "A Go node, an earlier release or a node with -rejoin keep or drop is in the ring. Each key has one copy and may be stale."
+          description: "A Go node or a node with -rejoin keep or drop is in the ring. Each key has one copy and may be stale."
       - alert: OcacheDependsOnOneZone
         expr: max by (job) (ocache_replication_depends_on_one_zone) == 1
         for: 30m
         labels: {severity: ticket}
         annotations:
-          summary: "The loss of one zone would make keys of {{ $labels.job }} unavailable"
-          description: "One zone has at least half of each key's copies. Add a zone, or use -replication-factor 2."
+          summary: "The loss of one zone could stop {{ $labels.job }}"
+          description: "One zone has at least half of the votes. Spread the nodes evenly over three or more zones."
       - alert: OcacheMigrationStuck
         expr: sum by (job) (ocache_replication_awaited_members) > 0 and sum by (job) (rate(ocache_replication_keys_offered_total[5m])) == 0
         for: 15m

@@ -291,7 +291,7 @@ tests:
   - name: OcacheKeysUnavailable fires for a and not for b
     interval: 1m
     input_series:
-      - {series: 'ocache_replication_unavailable_ratio{job="a", instance="a"}', values: "0.1x40"}
+      - {series: 'ocache_replication_unavailable_ratio{job="a", instance="a"}', values: "1x40"}
       - {series: 'ocache_replication_unavailable_ratio{job="b", instance="b"}', values: "0x40"}
     promql_expr_test:
       - expr: sum by (job) (ALERTS{alertname="OcacheKeysUnavailable", alertstate="firing"})

@@ -154,6 +154,12 @@ static void set_callbacks(struct ocache_node_config *cfg, const struct ocache_ap
     cfg->on_call = app->request_logging ? log_call : is_debug(app) ? log_failed_call : NULL;
 }
 
+static const enum ocache_rejoin rejoin_modes[] = {
+    [OCACHE_APP_REJOIN_KEEP] = OCACHE_REJOIN_KEEP,
+    [OCACHE_APP_REJOIN_DROP] = OCACHE_REJOIN_DROP,
+    [OCACHE_APP_REJOIN_SYNC] = OCACHE_REJOIN_SYNC,
+};
+
 static struct ocache_node_config node_config(const struct oc_opts *o,
                                              const struct ocache_app_options *app) {
     struct ocache_node_config cfg;
@@ -205,9 +211,8 @@ static struct ocache_node_config node_config(const struct oc_opts *o,
     cfg.tokens = (unsigned)app->tokens;
     cfg.replication_factor = (unsigned)app->replication_factor;
     cfg.epoch_compat = app->epoch_compat;
-    cfg.rejoin = (enum ocache_rejoin)app->rejoin;
+    cfg.rejoin = rejoin_modes[app->rejoin];
     cfg.zone = app->zone;
-    cfg.min_members = (unsigned)app->min_members;
     cfg.lease_ms = (uint64_t)app->lease_ns / OC_NS_PER_MS;
     cfg.handoff_timeout_ms = or_none((uint64_t)app->handoff_timeout_ns / OC_NS_PER_MS);
     cfg.migration_bytes_per_second = or_none(app->migration_bytes_per_second);

@@ -257,7 +257,7 @@ static int check_cluster(const struct ocache_app_options *app, struct oc_error *
 /* Why an option that was changed has no effect; NULL: it has one. */
 static const char *without_effect(const struct ocache_app_options *app, const struct oc_opt *opt,
                                   const char *group) {
-    if (strcmp(opt->name, "rejoin") == 0 && app->rejoin == OCACHE_REJOIN_KEEP) {
+    if (strcmp(opt->name, "rejoin") == 0 && app->rejoin == OCACHE_APP_REJOIN_KEEP) {
         return NULL; /* it also applies after a power loss */
     }
     if (!app->cluster_enabled && (strcmp(group, "Cluster") == 0 || strcmp(group, "Gossip") == 0)) {
@@ -318,7 +318,7 @@ static void print_warning(void *user, const struct ocache_notice *notice) {
 
 static int check_paths(const struct oc_opts *o, const struct ocache_app_options *app,
                        struct oc_error *err) {
-    int r = oc_node_check_disk(app->disk, err);
+    int r = oc_node_check_disk(app->disk, app->cluster_enabled, err);
 
     /* The unit or image that starts the node often names the directory, and has another user. */
     if (r == OC_E_PERMISSION && !oc_opts_is_set(o, "disk")) {

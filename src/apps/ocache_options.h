@@ -144,12 +144,13 @@
       "-heartbeat-interval.",                                                                      \
       .min = 1000000000, .max = 86400000000000)                                                    \
     X(DURATION, join_timeout_ns, "join-timeout", "30s",                                            \
-      "How long a starting node stays JOINING while it cannot reach its seeds or the members it "  \
-      "remembers. If this is not set, a node with a new data directory waits 10s.",                \
+      "How long a starting node looks for its cluster in the gossip ring. It then serves only if " \
+      "the members that it remembers give it a majority; a new node keeps waiting for its seeds. " \
+      "If this is not set, a node with a new data directory waits 10s.",                           \
       .max = 86400000000000)                                                                       \
     X(BOOL, seeds_complete, "seeds-complete", "false",                                             \
       "The seeds resolve to every node, this one included, as a headless Service does. A new "     \
-      "node then waits beyond -join-timeout, until it finds a serving node or all of them.")       \
+      "cluster then starts only once each node finds itself in the answer.")                       \
     X(UINT64, tokens, "tokens", "512",                                                             \
       "Number of virtual nodes (ring tokens). More spread the keys more evenly.", .min = 1,        \
       .max = 4096)                                                                                 \
@@ -163,10 +164,6 @@
       "also keeps the values that a power loss may have left stale.",                              \
       .words = "keep|drop|sync")                                                                   \
     X(STRING, zone, "zone", "", "Failure domain of this node. Copies are spread over the zones.")  \
-    X(UINT64, min_members, "min-members", "0",                                                     \
-      "Refuse requests while fewer nodes than this are up, so that the small side of a partition " \
-      "stops serving.",                                                                            \
-      .max = 4096)                                                                                 \
     X(DURATION, lease_ns, "lease-duration", "0s",                                                  \
       "Duration of read leases, from 400ms to 1m. A node that is silent for half of it is down. "  \
       "0 means 3s at factor 1, and 1s otherwise.",                                                 \
@@ -253,6 +250,9 @@
  * it is there. */
 #define OCACHE_IGNORED(X, kind, field, name, initial)                                              \
     X(kind, field, name, initial, "accepted and ignored", .ignored = true, .hidden = true)
+
+/* In the order of the words of -rejoin. */
+enum { OCACHE_APP_REJOIN_KEEP, OCACHE_APP_REJOIN_DROP, OCACHE_APP_REJOIN_SYNC };
 
 struct ocache_app_options {
     OCACHE_OPTIONS(OC_OPT_FIELD)

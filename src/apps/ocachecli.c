@@ -135,9 +135,13 @@ static const struct command commands[] = {
       "key's owner, 'owner' shows a key's owner, 'epoch' prints the ring epoch, and 'watch' prints "
       "changes. 'forget' removes a dead node from the ring. 'leave' stops the node at --addr "
       "gracefully; its keys stay assigned to it for ten minutes. 'drain' moves the keys of the "
-      "node at --addr to other nodes, shows the progress, and removes the node permanently.",
-      "topology|node|epoch|owner|watch|forget|leave|drain"},
-     "cluster topology|node <id or key>|epoch|owner <key>|watch|forget <id>|leave|drain [flags]",
+      "node at --addr to other nodes, shows the progress, and removes the node permanently. "
+      "'recover' makes the node at --addr serve again after a majority of the nodes is lost "
+      "permanently. Stop those nodes first: if they still run, both sides serve and reads return "
+      "stale values.",
+      "topology|node|epoch|owner|watch|forget|leave|drain|recover"},
+     "cluster topology|node <id or key>|epoch|owner <key>|watch|forget <id>|leave|drain|recover "
+     "[flags]",
      1,
      2,
      cli_cluster,

@@ -471,6 +471,31 @@ static int leave(struct cli *cli) {
     return cli_flush();
 }
 
+static int recover(struct cli *cli) {
+    struct ocache_options opt = cli_operation(cli);
+    struct ocache_error err = {0};
+
+    if (cli->opt->addr.count != 1) {
+        fprintf(stderr, "Error: 'cluster recover' needs exactly one address in --addr.\n");
+        return CLI_FAILED;
+    }
+    if (ocache_cluster_recover(cli->client, &opt, &err) != 0) {
+        return cli_failed("Recover", &err);
+    }
+    fprintf(stderr,
+            "Warning: this node now serves without the members that it does not reach, and their "
+            "values are lost. If they still run, both sides serve and reads return stale values: "
+            "stop them, and empty their data directories before they start again.\n");
+    if (cli->opt->json) {
+        printf("{\n  \"recovered\": ");
+        print_string(cli->opt->addr.items[0]);
+        printf("\n}\n");
+    } else {
+        puts("OK");
+    }
+    return cli_flush();
+}
+
 /* ---- which of them ---- */
 
 static const struct {
@@ -487,6 +512,7 @@ static const struct {
     {"forget", 2, NULL, cli_forget},
     {"leave", 1, NULL, leave},
     {"drain", 1, NULL, cli_drain},
+    {"recover", 1, NULL, recover},
 };
 
 static bool unreached(int rv) {
@@ -540,7 +566,7 @@ int cli_cluster(struct cli *cli) {
     if (cli->arg_count != kinds[k].args) {
         fprintf(stderr, "Error: accepts %zu arg(s), received %zu\n", kinds[k].args - 1,
                 cli->arg_count - 1);
-        if (kinds[k].act == leave || kinds[k].act == cli_drain) {
+        if (kinds[k].act == leave || kinds[k].act == cli_drain || kinds[k].act == recover) {
             fprintf(stderr, "Name the node by its address: ocachecli cluster %s --addr HOST:PORT\n",
                     kinds[k].name);
         }

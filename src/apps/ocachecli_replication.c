@@ -17,6 +17,7 @@ static const char *const modes[] = {"off", "starting", "on", "fallback"};
 static const char *const roles[] = {"joining", "full", "draining", "removed"};
 static const char *const presences[] = {"ready", "catching_up", "filling", "stopping", "stopped"};
 static const char *const healths[] = {"up", "suspect", "down"};
+static const char *const votes[] = {"none", "voter", "tie_breaker"};
 
 const char *cli_wait_name(int wait) {
     static const char *const names[] = {"none", "down", "restart", "copies", "hints"};
@@ -38,15 +39,24 @@ unsigned cli_percent(uint64_t done, uint64_t total) {
 
 /* ---- asking ---- */
 
-/* NULL unless the node has members. */
-static struct ocache_replication *ask(const struct cli *cli, const char *address) {
+/* NULL: no answer. */
+static struct ocache_replication *ask_any(const struct cli *cli, const char *address) {
     struct ocache_options opt = cli_operation(cli);
     struct ocache_replication *report = NULL;
 
     opt.deadline_ms = opt.deadline_ms != 0 ? opt.deadline_ms : ASK_MS;
-    if (!cli_interrupted() &&
-        ocache_replication_get(cli->client, address, &opt, &report, NULL) == 0 &&
-        report->member_count == 0) {
+    if (cli_interrupted() ||
+        ocache_replication_get(cli->client, address, &opt, &report, NULL) != 0) {
+        return NULL;
+    }
+    return report;
+}
+
+/* NULL unless the node has members. */
+static struct ocache_replication *ask(const struct cli *cli, const char *address) {
+    struct ocache_replication *report = ask_any(cli, address);
+
+    if (report != NULL && report->member_count == 0) {
         ocache_replication_free(OC_TAKE(report));
     }
     return report;
@@ -94,8 +104,11 @@ static void add_report(struct cli_survey *s, const struct ocache_replication *re
 
 struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t) {
     const char *first = cli->node;
-    struct cli_survey s = {.report = ask(cli, first)};
+    struct cli_survey s = {.asked = ask_any(cli, first)};
 
+    if (s.asked != NULL && s.asked->member_count > 0) {
+        s.report = OC_TAKE(s.asked);
+    }
     for (size_t i = 0; i < t->node_count && i < FIRST_MAX && s.report == NULL; i++) {
         first = t->nodes[i].listen_address;
         s.report = ask(cli, first);
@@ -112,6 +125,7 @@ struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_top
         struct ocache_replication *report = other ? ask(cli, m->address) : NULL;
 
         s.members[i].seen = m;
+        s.members[i].vote = s.report->votes[i];
         if (report != NULL) {
             add_report(&s, report);
             s.members[i].report = report;
@@ -131,6 +145,7 @@ void cli_survey_done(struct cli_survey *s) {
         }
     }
     ocache_replication_free(s->report);
+    ocache_replication_free(s->asked);
     free(s->members);
 }
 
@@ -233,9 +248,34 @@ static void print_shares(const struct ocache_replication *r) {
     print_share("Unavailable", r->unavailable_ppm, "", " (errors, not misses)");
 }
 
+static void print_voters(const struct ocache_replication *r) {
+    const char *separator = "  Voters: ";
+    bool any = false;
+
+    for (size_t i = 0; i < r->member_count; i++) {
+        if (r->votes[i] != OCACHE_VOTE_NONE) {
+            printf("%s%s%s", separator, OC_SHOWN(r->members[i].id),
+                   r->votes[i] == OCACHE_VOTE_TIE_BREAKER ? " (breaks a tie)" : "");
+            separator = ", ";
+            any = true;
+        }
+    }
+    if (any) {
+        putchar('\n');
+    }
+}
+
+static void print_refusal(const struct ocache_replication *r) {
+    if (r != NULL && r->refusal[0] != 0) {
+        printf("\n%s refuses requests: %s\n", OC_SHOWN(r->node_id), OC_SHOWN(r->refusal));
+    }
+}
+
 void cli_survey_print(const struct cli_survey *s) {
     const struct ocache_replication *r = s->report;
 
+    print_refusal(s->asked);
+    print_refusal(r);
     if (r == NULL) {
         return;
     }
@@ -248,6 +288,7 @@ void cli_survey_print(const struct cli_survey *s) {
     } else {
         putchar('\n');
         print_shares(r);
+        print_voters(r);
     }
     for (size_t i = 0; i < r->member_count; i++) {
         print_hidden(&s->members[i]);
@@ -281,6 +322,7 @@ void cli_member_print_json(const struct cli_member *m) {
     printf(", \"health\": \"%s\", \"role\": \"%s\", \"presence\": \"%s\", \"wait\": \"%s\"",
            NAME_IN(healths, seen->health), NAME_IN(roles, seen->role),
            NAME_IN(presences, seen->presence), cli_wait_name(seen->wait));
+    printf(", \"vote\": \"%s\"", NAME_IN(votes, m->vote));
     printf(", \"hiding_nodes\": %u, \"removal_in_ms\": %" PRIu64, m->hiding_nodes,
            m->removal_in_ms);
     printf(", \"hints\": %" PRIu64 ", \"copy_done\": %" PRIu64 ", \"copy_total\": %" PRIu64 "}",
@@ -293,6 +335,7 @@ void cli_survey_print_json(const struct cli_survey *s) {
     cli_print_json_text("{\n    \"node_id\": ", r->node_id);
     printf(",\n    \"mode\": \"%s\",\n    \"factor\": %" PRIu32 ",\n    \"next_factor\": %" PRIu32,
            NAME_IN(modes, r->mode), r->factor, r->next_factor);
+    cli_print_json_text(",\n    \"refusal\": ", r->refusal);
     printf(",\n    \"ownerless\": %g", r->ownerless_ppm / 1e6);
     printf(",\n    \"under_replicated\": %g,\n    \"unavailable\": %g,\n    \"members\": [",
            r->under_replicated_ppm / 1e6, r->unavailable_ppm / 1e6);

@@ -6,6 +6,7 @@
 
 struct cli_member {
     const struct ocache_member *seen;  /* as the first node reports it */
+    int vote;                          /* likewise */
     uint64_t hints;                    /* that all nodes which answered hold for it */
     uint64_t copy_done, copy_total;    /* as it reports itself */
     unsigned hiding_nodes;             /* that hide values because it is absent */
@@ -18,6 +19,7 @@ struct cli_member {
 struct cli_survey {
     struct ocache_replication *report; /* NULL: no node that was asked has replication */
     struct cli_member *members;        /* report->member_count of them */
+    struct ocache_replication *asked;  /* of the node at --addr, if that knows no members yet */
 };
 
 struct cli_survey cli_survey_take(const struct cli *cli, const struct ocache_topology *t);

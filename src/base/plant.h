@@ -49,21 +49,10 @@ enum oc_plant {
     OC_PLANT_REPLICA_KEEP_LEFTOVERS,    /* trust old entries when a range comes back */
     OC_PLANT_REPLICA_OWN_CLOCK,         /* ignore the clocks of other members */
     OC_PLANT_REPLICA_EARLY_JOIN,        /* become an owner before the copies have arrived */
-    OC_PLANT_REPLICA_NO_SPLIT_LOG,      /* forget the writes during a split */
     OC_PLANT_REPLICA_HELD_READ,         /* answer a waiting read after a change of primary */
-    OC_PLANT_REPLICA_KEEP_GAINS,        /* trust copies that were made during a split */
-    OC_PLANT_REPLICA_NO_REPLAY,         /* end a short split without replaying its log */
     OC_PLANT_REPLICA_NO_RESET,          /* trust a data directory that went back in time */
     OC_PLANT_REPLICA_LOST_HINTS,        /* trust entries whose hints such a directory has lost */
-    OC_PLANT_REPLICA_KEEP_REFILLS,      /* trust a refill that was made during a split */
-    OC_PLANT_REPLICA_TRUST_MERGE,       /* keep values that a separate cluster may have replaced */
     OC_PLANT_REPLICA_ANY_WITNESS,       /* take the word of a member that was absent too */
-    OC_PLANT_REPLICA_TRUST_STOPPED,     /* assume that a member that was down has not run */
-    OC_PLANT_REPLICA_TRUST_STAMPS, /* let stamps order writes although no clock has kept running */
-    OC_PLANT_REPLICA_ADMIT_ALL,    /* serve after a start, whoever can be reached */
-    OC_PLANT_REPLICA_NO_FENCE,     /* a value on its way to the store escapes an invalidation */
-    OC_PLANT_REPLICA_EARLY_REFILL, /* take copies from a member that has yet to drop them */
-    OC_PLANT_REPLICA_STAMPS_ONLY,  /* notice a restore only if it loses the greatest stamp */
     /* Of the KV cache; tests/sim/kv/main.c describes and finds these. */
     OC_PLANT_KV_UNPINNED = 200,
     OC_PLANT_KV_NO_VERIFY,

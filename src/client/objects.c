@@ -481,6 +481,17 @@ int ocache_cluster_drain(struct ocache_client *client, const struct ocache_optio
     return rv != 0 ? rv : tell(client, CL_DRAIN, OC_SPAN_EMPTY, 0, opt, err);
 }
 
+int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
+                           struct ocache_error *err) {
+    int rv = cl_refuse_on_loop(client, err);
+
+    if (rv == 0 && client->pool_count != 1) {
+        rv = cl_error_set(err, OCACHE_FAILED_PRECONDITION,
+                          "to recover a cluster, the client must have exactly one address");
+    }
+    return rv != 0 ? rv : tell(client, CL_RECOVER, OC_SPAN_EMPTY, 0, opt, err);
+}
+
 static int ask_node(struct ocache_client *client, enum cl_kind kind, const char *address,
                     const struct ocache_options *opt, struct cl_waiter *w,
                     struct ocache_error *err) {

@@ -40,6 +40,8 @@ static const char *path_of(const struct cl_op *op) {
         return "/ocache.v1.Cluster/KeepValues";
     case CL_LEAVE:
         return "/ocache.v1.Cluster/Leave";
+    case CL_RECOVER:
+        return "/ocache.v1.Cluster/Recover";
     case CL_DRAIN:
         return "/ocache.v1.Cluster/Drain";
     case CL_REPLICATION:

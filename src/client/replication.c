@@ -4,7 +4,8 @@
 #include "client/client_internal.h"
 
 #define MEMBERS_FIELD 12u
-#define FIELDS        14u /* field numbers of both messages that are not repeated are below this */
+#define REFUSAL_FIELD 14u
+#define FIELDS        14u /* the fields of `struct fields` are below this */
 
 /* A message whose first fields are texts and whose others are numbers. */
 struct fields {
@@ -12,8 +13,18 @@ struct fields {
     uint64_t numbers[FIELDS];
 };
 
-/* Copies the texts to *at, and advances it. A text and its zero byte are shorter than its field. */
-static int read_fields(struct oc_span message, uint32_t texts, uint32_t last, char **at,
+/* Copies the text to *at, and advances it. A text and its zero byte are shorter than its field. */
+static int read_text(const struct oc_pb_field *f, char **at, const char **ret) {
+    struct oc_span text = OC_SPAN_EMPTY;
+    int rc = oc_pb_as_string(f, &text);
+
+    *ret = text.len > 0 ? memcpy(*at, text.p, text.len) : "";
+    *at += text.len + 1;
+    return rc;
+}
+
+/* The field with the number `skipped` is neither. */
+static int read_fields(struct oc_span message, uint32_t texts, uint32_t skipped, char **at,
                        struct fields *ret) {
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field f;
@@ -24,17 +35,13 @@ static int read_fields(struct oc_span message, uint32_t texts, uint32_t last, ch
         ret->numbers[i] = 0;
     }
     while (rc == 0 && (rc = oc_pb_next(&r, &f)) == 1) {
-        struct oc_span text = OC_SPAN_EMPTY;
-
-        if (f.number > texts) {
-            rc = f.number <= last && f.number != MEMBERS_FIELD
-                     ? oc_pb_as_uint64(&f, &ret->numbers[f.number])
-                     : 0;
-            continue;
+        if (f.number <= texts) {
+            rc = read_text(&f, at, &ret->texts[f.number]);
+        } else if (f.number < FIELDS && f.number != skipped) {
+            rc = oc_pb_as_uint64(&f, &ret->numbers[f.number]);
+        } else {
+            rc = 0;
         }
-        rc = oc_pb_as_string(&f, &text);
-        ret->texts[f.number] = text.len > 0 ? memcpy(*at, text.p, text.len) : "";
-        *at += text.len + 1;
     }
     return rc;
 }
@@ -44,9 +51,9 @@ static int as_enum(uint64_t number) {
 }
 
 static int read_member(struct oc_span message, char **at, struct ocache_member *ret,
-                       struct ocache_absence *ret_absence) {
+                       struct ocache_absence *ret_absence, int *ret_vote) {
     struct fields f;
-    int rc = read_fields(message, 3, 11, at, &f);
+    int rc = read_fields(message, 3, 13, at, &f);
 
     *ret = (struct ocache_member){
         .id = f.texts[1],
@@ -61,6 +68,7 @@ static int read_member(struct oc_span message, char **at, struct ocache_member *
     *ret_absence = (struct ocache_absence){.hides_values = f.numbers[9] != 0,
                                            .missed_writes = f.numbers[11] != 0,
                                            .removal_in_ms = f.numbers[10]};
+    *ret_vote = as_enum(f.numbers[12]);
     return rc;
 }
 
@@ -81,7 +89,8 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
 
     if (count <= CL_TOPOLOGY_NODES && message.len <= CL_TOPOLOGY_BYTES) {
         report = calloc(1, sizeof *report +
-                               count * (sizeof *report->members + sizeof *report->absences) +
+                               count * (sizeof *report->members + sizeof *report->absences +
+                                        sizeof *report->votes) +
                                message.len);
     }
     if (report == NULL) {
@@ -89,11 +98,12 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
     }
     struct ocache_member *members = (struct ocache_member *)(report + 1);
     struct ocache_absence *absences = (struct ocache_absence *)(members + count);
-    char *at = (char *)(absences + count);
+    int *votes = (int *)(absences + count);
+    char *at = (char *)(votes + count);
     struct oc_pb_reader r = oc_pb_reader(message);
     struct oc_pb_field field;
     struct fields f;
-    int rc = read_fields(message, 1, FIELDS - 1, &at, &f);
+    int rc = read_fields(message, 1, MEMBERS_FIELD, &at, &f);
 
     *report = (struct ocache_replication){
         .node_id = f.texts[1],
@@ -110,12 +120,17 @@ struct ocache_replication *cl_replication_parse(struct oc_span message) {
         .members = members,
         .absences = absences,
         .ownerless_ppm = (uint32_t)f.numbers[13],
+        .votes = votes,
+        .refusal = "",
     };
     while (rc == 0 && oc_pb_next(&r, &field) == 1) {
         if (field.number == MEMBERS_FIELD) {
             rc = field.wire == OC_PB_LEN
-                     ? read_member(field.bytes, &at, &members[report->member_count++], absences++)
+                     ? read_member(field.bytes, &at, &members[report->member_count++], absences++,
+                                   votes++)
                      : OC_E_INVALID;
+        } else if (field.number == REFUSAL_FIELD) {
+            rc = read_text(&field, &at, &report->refusal);
         }
     }
     if (rc != 0) {

@@ -188,6 +188,7 @@ void cl_on_message(struct oc_client_call *call, struct oc_span message) {
     case CL_KEEP_VALUES:
     case CL_LEAVE:
     case CL_DRAIN:
+    case CL_RECOVER:
     case CL_INFO:
         on_numbers(op, message);
         break;

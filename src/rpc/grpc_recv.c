@@ -325,7 +325,7 @@ static void begin_grpc(struct oc_call *call) {
         return;
     }
     if (w->s->cfg.begun != NULL) {
-        w->s->cfg.begun(w->s->cfg.service, call);
+        w->s->cfg.begun(call);
     }
     int refused = authorize(call);
     if (refused != 0) {

@@ -117,7 +117,7 @@ void server_http_call_start(struct oc_call *call, const struct oc_http_calls *ca
     call->http = calls;
     call->started = true;
     if (w->s->cfg.begun != NULL) {
-        w->s->cfg.begun(w->s->cfg.service, call);
+        w->s->cfg.begun(call);
     }
     server_count(&w->counts.calls_total, 1);
     if (server_deadline_add(call) < 0) {

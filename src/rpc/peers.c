@@ -438,8 +438,9 @@ static void on_closed(struct oc_client_call *call, int code, struct oc_span mess
         }
         pc->rejected = true;
         /* A user that watches the peer will find it down, and can then ask another. */
-        tell_unreached(pc, pc->peer->session != 0 ? OC_E_UNAVAILABLE : OC_E_INTERNAL,
-                       OC_SPAN_LIT(OC_PEERS_REJECTED ": use the same token file on all nodes"));
+        tell_unreached(
+            pc, pc->peer->session != 0 ? OC_E_UNAVAILABLE : OC_E_INTERNAL,
+            OC_SPAN_LIT("it rejects this node's token: use the same token file on all nodes"));
     } else if (answered) {
         if (code == 0 && !pc->dropped && pc->rq.events->headers != NULL) {
             pc->rq.events->headers(pc->rq.user, pc);

@@ -87,7 +87,6 @@ struct oc_peer {
 };
 
 /* In the text of a call that failed under `hide_unauthenticated`. */
-#define OC_PEERS_REJECTED "it rejects this node's token"
 
 /* Only `loop` is required. With the rest zero a call is sent once, over one channel, with no
  * metadata but its own, and ends with the peer's own status. Strings must outlive the pool. */

@@ -229,7 +229,7 @@ struct oc_rpc_config {
     const char *allowed_hosts;
     /* Called for every request that is a call, before anything is said: it may add headers. May be
      * NULL. */
-    void (*begun)(void *service, struct oc_call *call);
+    void (*begun)(struct oc_call *call);
     /* Asked first for every gRPC call: is it meant for another server? It then gets UNAVAILABLE
      * with the header x-misdirected, on which our client reconnects. May be NULL. */
     bool (*misdirected)(void *service, const struct oc_call *call);

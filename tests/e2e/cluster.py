@@ -106,6 +106,14 @@ def all_joined(members):
                  120, f"{m.node_id} to see the end of all joins")
 
 
+def start_together(nodes):
+    """A new node is not ready before its seeds answer, nor a member without a majority."""
+    for node in nodes:
+        node.start(wait_ready=False)
+    for node in nodes:
+        wait_for(node.ready, 90, f"{node.node_id} to be ready")
+
+
 def stop_all(members):
     """All at once; each must end in order."""
     for m in members:
@@ -123,8 +131,7 @@ def seen_by_all(tmp_path, *always):
         nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", ports[i], [p for p in ports if p != ports[i]], *LONG_LEASE, *always, *args)
                  for i in range(count)]
         made.extend(nodes)
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         all_joined(nodes)
         return nodes
     yield make

@@ -133,11 +133,10 @@ def replicas(tmp_path, count, *args):
     ]
 
 
-def start_together(nodes):
+def seed_each_other(*nodes):
+    """Lets these nodes found the cluster without the others."""
     for node in nodes:
-        node.start(wait_ready=False)
-    for node in nodes:
-        wait_for(node.ready, 90, f"{node.node_id} to be ready")
+        node.args += ["-seeds", ",".join(f"127.0.0.1:{n.gossip}" for n in nodes if n is not node)]
 
 
 def verdicts(nodes):
@@ -177,6 +176,7 @@ RELEASES = {
     "object-0.4": "previous-object-0.4",
     "object-0.5": "previous-object-0.5",
     "object-0.6": "previous-object-0.6",
+    "object-0.7": "previous-object-0.7",
 }
 FIRST = {"object": "previous-object"}
 

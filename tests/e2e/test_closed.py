@@ -9,9 +9,9 @@ import subprocess
 import h2raw
 import pytest
 from certs import Certificates
-from cluster import Member, free_ports
+from cluster import Member, free_ports, start_together
 from harness import wait_for
-from history import close_all, start_together
+from history import close_all
 from launch import request
 from privileges import require
 

@@ -172,15 +172,24 @@ def test_tokens_stay_after_a_graceful_restart(members):
     assert len(two.tokens()) == 64 and two.tokens() != before
 
 
-def test_isolation_is_told_and_does_not_make_unready(members):
+def test_a_new_node_waits_for_its_seeds(members):
     one, two = members(2, start=False)
-    one.start()
-    assert one.readiness() == (200, {"status": "ready", "isolated": True})
-    assert one.metrics()["ocache_cluster_isolated"] == 1
+    one.start(wait_ready=False)
+    cause = "a new cluster starts once all its -seeds answer"
+    wait_for(lambda: cause in one.readiness()[1]["reason"], 60, "the cause")
+    wait_for(lambda: one.metrics()["ocache_cluster_isolated"] == 1, 60, "the gauge")
+    with one.client() as c:
+        code, text = error_of(lambda: c.delete("key"))
+    assert (code, cause in text, one.ready()) == (grpc.StatusCode.UNAVAILABLE, True, False)
     two.start()
     all_see([one, two], active=2)
-    assert one.readiness() == (200, {"status": "ready"})
+    wait_for(lambda: one.readiness() == (200, {"status": "ready"}), 60, "readiness")
     assert one.metrics()["ocache_cluster_isolated"] == 0
+
+
+def test_without_replication_an_isolated_node_is_ready_and_says_so(members):
+    one, _ = members(2, "-rejoin", "keep", start=False)
+    assert one.start().readiness() == (200, {"status": "ready", "isolated": True})
 
 
 def test_joining_and_not_ready_until_the_store_is_loaded(members, tmp_path):

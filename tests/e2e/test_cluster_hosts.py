@@ -196,8 +196,8 @@ def test_the_first_node_learns_from_the_second_where_it_is_reached(network, gues
 def test_seeds_whose_names_come_later_decide(network, guests, tmp_path):
     instead("/etc/hosts", "127.0.0.1 localhost\n", tmp_path)
     elsewhere(network[1])
-    one, two = guests(1, f"later:{GOSSIP}").start(), guests(2, "").start()
-    all_see([one], active=1)
+    one, two = guests(1, f"later:{GOSSIP}").start(wait_ready=False), guests(2, "").start()
+    wait_for(lambda: one.told(), 60, "its own entry")
     assert one.told() == {"node1": "10.78.0.1:9000"}
     assert one.metrics()['ocache_cluster_seed_lookups_total{result="failed"}'] > 0
     with open("/etc/hosts", "a") as f:

@@ -8,10 +8,10 @@ import threading
 import time
 
 import pytest
-from cluster import LONGEST_LEASE, all_see
+from cluster import LONGEST_LEASE, all_see, start_together
 from faultload import owners
 from harness import ROOT, pattern, wait_for
-from history import replicas, start_together
+from history import replicas
 from writes import is_steady
 
 sys.path.append(f"{ROOT}/python")

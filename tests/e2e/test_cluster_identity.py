@@ -225,10 +225,12 @@ def test_the_first_node_waits_for_the_members_it_remembers(tmp_path, keep):
     wait_for(one.ready, 60, "readiness")
     assert "node1" in one.states()
 
+    # The first id breaks the tie between two voters, so that node serves alone.
+    all_joined([one, two])
     two.kill()
     one.kill()
     one.args += ["-join-timeout", "0"]
-    assert one.start().readiness() == (200, {"status": "ready", "isolated": True})
+    put_all(one.start(), b"alone")
     assert "not found within -join-timeout" in one.log()
 
 

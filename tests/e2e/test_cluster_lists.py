@@ -4,9 +4,9 @@ import json
 
 import pytest
 from cli import Cli
-from cluster import LONG_LEASE, all_see
+from cluster import LONG_LEASE, all_see, start_together
 from harness import http_get, wait_for
-from history import replicas, start_together
+from history import replicas
 from resp import PORT, Conn
 from test_cluster_python import ocache
 from writes import is_steady
@@ -106,7 +106,15 @@ def test_a_second_copy_keeps_a_list_complete_unless_it_is_hidden(cluster):
     assert (missing(a), keys(a)) == (None, KEYS)
     a.kill()
     b.kill()
-    start_together([a, b])  # neither can know whether the third has run meanwhile
+    start_together([a, b])  # no write can have skipped both
+    only_up(a, b)
+    assert keys(a) == keys(b) == KEYS
+    crashed.start()
+    settle(nodes)
+    assert b.stop() == 0
+    crashed.kill()  # it may have hints for b
+    only_up(a)
+    b.start()
     only_up(a, b)
     assert keys(a) == keys(b) == REFUSAL + "node2"
 

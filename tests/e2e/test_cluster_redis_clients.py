@@ -3,18 +3,16 @@
 import contextlib
 import itertools
 import random
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import django_redis.cache
 import grpc
 import pytest
 import redis
-from cluster import LONG_LEASE, LONGEST_LEASE, all_see, free_ports
+from cluster import LONG_LEASE, LONGEST_LEASE, all_see, free_ports, start_together
 from django.conf import settings
 from harness import error_of, stubs, wait_for
-from history import build_release, replicas, start_together, wait_for_verdicts
+from history import replicas, wait_for_verdicts
 from launch import ROOT, Process
 from resp import PORT, Conn, encode
 from writes import is_steady
@@ -34,10 +32,9 @@ def settle(nodes):
 
 @pytest.fixture
 def cluster(tmp_path, stack):
-    def start(*args, program=None):
+    def start(*args):
         nodes = replicas(tmp_path, 3, *PORT, *LONGEST_LEASE, "-workers", "1", *args)
         for node in nodes:
-            node.program = program
             stack.callback(node.close)
         start_together(nodes)
         return nodes
@@ -202,47 +199,3 @@ def test_redis_py_holds_a_lock_for_three_times_its_ttl(cluster, stack, tmp_path)
         with pytest.raises(redis.exceptions.LockNotOwnedError):
             renew()
     assert rival.owned() and client.pexpiretime("job") == expiry
-
-
-def write_list_and_scan(node, name, stop):
-    """Until `stop` is set. Nobody else writes its keys, so it knows each right answer."""
-    rng, values, rounds = random.Random(name), {}, 0
-    with Conn(node.resp_port) as conn, node.client() as client:
-        while not stop.is_set() or rounds < 20:
-            put, deleted = (f"{name}/{i}".encode() for i in rng.sample(range(60), 2))
-            values[put] = rng.randbytes(100)
-            replies = conn.pipeline([("SET", put, values[put]), ("DEL", deleted)])
-            assert replies == ["OK", int(values.pop(deleted, None) is not None)]
-            assert scan_in_turn([conn], "MATCH", f"{name}/*") == sorted(values)
-            request = stubs().cache_pb2.ListRequest(prefix=f"{name}/")
-            entries = client.stub.ListWithValues(request, timeout=60).entries
-            assert [(e.key.encode(), e.value) for e in entries] == sorted(values.items())
-            rounds += 1
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("factor", [2, 3])
-def test_lists_and_scans_during_an_upgrade_from_0_4(cluster, stack, factor):
-    nodes = cluster("-replication-factor", factor, program=build_release("object-0.4"))
-    settle(nodes)
-    for node in nodes:
-        stop = threading.Event()
-        with ThreadPoolExecutor() as pool:
-            loads = [
-                pool.submit(write_list_and_scan, other, f"{node.node_id}-{other.node_id}-{i}", stop)
-                for other in nodes
-                for i in range(2)
-                if other is not node
-            ]
-            try:
-                assert node.stop() == 0
-                node.program = None
-                node.start()
-                settle(nodes)
-            finally:
-                stop.set()
-            write_list_and_scan(node, node.node_id, stop)
-            for load in loads:
-                load.result()
-    conns = connect(stack, nodes)
-    assert scan_in_turn(conns) == conns[0]("KEYS", "*") != []

@@ -5,7 +5,6 @@ import contextlib
 import json
 import re
 import signal
-import socket
 import threading
 import time
 
@@ -211,32 +210,18 @@ def test_C12_inspection_commands(trio):
 # ---- life ----
 
 def test_C13_C14_C15_joining_until_it_can_serve(cluster):
-    """JOINING: in the ring, and nobody sends it anything. Here the node waits for a seed that does not answer, then for
-    nothing more; with a store that takes its time: test_cluster.py."""
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
-        [port] = free_ports(1)
-        n = Member(cluster.directory / "a", "a", port, [nobody.getsockname()[1]], "-workers", "1")
-        cluster.nodes.append(n)
-        began = time.monotonic()
-        n.start(wait_ready=False)
-        bodies = {path: set() for path in ("/ready", "/readyz")}
-        while True:
-            seen = {path: http_get(n.url(path)) for path in bodies}
-            if all(status == 200 for status, _, _ in seen.values()):
-                break
-            for path, (status, _, body) in seen.items():
-                if status != 200:
-                    assert status == 503
-                    bodies[path].add(body)
-            assert http_get(n.url("/health"))[0] == http_get(n.url("/healthz"))[0] == 200
-            assert time.monotonic() < began + 60
-            time.sleep(0.02)  # the pace of the probes
-        waiting = b'{"status":"not_ready","reason":"coordinator not active"}'
-        if time.monotonic() - began < 6:
-            assert all(waiting in b for b in bodies.values()), bodies
-        assert all(b <= {waiting} or b"load" in b"".join(b) for b in bodies.values()), bodies
-        wait_for(lambda: n.states() == {"a": "ACTIVE"}, 60, "the topology, which follows readiness")
+    """JOINING: in the ring, and nobody sends it anything. Here the node waits for a seed that has not started;
+    with a store that takes its time: test_cluster.py."""
+    seed = cluster.add([], start=False)
+    n = cluster.add([seed], start=False).start(wait_ready=False)
+    wait_for(lambda: n.states() == {"node2": "JOINING"}, 60, "the topology")
+    for path in ("/ready", "/readyz"):
+        status, _, body = http_get(n.url(path))
+        assert (status, json.loads(body)["status"]) == (503, "not_ready")
+    assert http_get(n.url("/health"))[0] == http_get(n.url("/healthz"))[0] == 200
+    seed.start()
+    wait_for(n.ready, 60, "readiness")
+    wait_for(lambda: n.states() == {"node1": "ACTIVE", "node2": "ACTIVE"}, 60, "the topology, which follows readiness")
 
 
 def test_C17_a_node_that_cannot_listen_never_becomes_routable(cluster):

@@ -6,9 +6,9 @@ import os
 import subprocess
 from pathlib import Path
 
-from cluster import LONGEST_LEASE
+from cluster import LONGEST_LEASE, start_together
 from harness import wait_for
-from history import replicas, start_together, verdicts
+from history import replicas, verdicts
 from launch import binary, program_env
 from writes import is_steady
 

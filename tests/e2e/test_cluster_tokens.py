@@ -3,7 +3,7 @@
 import signal
 import urllib.request
 
-from cluster import Member, free_ports, stop_all
+from cluster import Member, free_ports, stop_all, start_together
 from harness import wait_for
 
 
@@ -36,8 +36,7 @@ def test_what_other_nodes_are_shown_is_reloaded(tmp_path):
                     c.stub.PutObject(c.pb.PutRequest(key=f"k{i}", data=b"v"), timeout=30,
                                      metadata=[("authorization", f"Bearer {token}")])
     try:
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         for n in nodes:
             wait_for(lambda n=n: n.readiness() == (200, {"status": "ready"}), 60, "a ring of two")
         works("first-token")

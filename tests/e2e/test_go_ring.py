@@ -1,14 +1,16 @@
 """One ring with a node on the real dskit and memberlist (tests/interop/goring): members, states, owners, epoch, leaving and
 dying, both ways. Needs Go."""
 
+import concurrent.futures
 import json
 import os
 import socket
 import subprocess
 
+import grpc
 import pytest
 
-from cluster import Member, all_see, free_ports
+from cluster import LONG_LEASE, Member, all_joined, all_see, free_ports, start_together
 from gossip_keys import key, write_keys
 from golang import go_install
 from harness import ROOT, binary, wait_for
@@ -56,6 +58,16 @@ def program(tmp_path_factory):
     return folder / "goring"
 
 
+@pytest.fixture
+def go_address():
+    """Like a Go node for the replication service, it answers UNIMPLEMENTED."""
+    server = grpc.server(concurrent.futures.ThreadPoolExecutor(1))
+    port = server.add_insecure_port("127.0.0.1:0")
+    server.start()
+    yield f"127.0.0.1:{port}"
+    server.stop(0).wait()
+
+
 def held(node):
     """The node, not started yet, stays JOINING until `release`: it cannot write down that it is back."""
     for name in ("presence", "presence.new"):
@@ -100,20 +112,20 @@ def leaves_slowly(node):
 
 
 @pytest.mark.timeout(1100)
-def test_one_ring_with_a_go_node(program, tmp_path):
+def test_one_ring_with_a_go_node(program, go_address, tmp_path):
     """Each sees the other's JOINING, ACTIVE, LEAVING, that it left, and that it was killed."""
     ports = free_ports(3)
-    nodes = [Member(tmp_path / f"n{i}", f"node{i}", ports[i], [p for p in ports if p != ports[i]], "-epoch-compat",
+    nodes = [Member(tmp_path / f"n{i}", f"node{i}", ports[i], ports[:i], "-epoch-compat",
                     "-heartbeat-timeout", "3s") for i in (0, 1)]
     peer = None
 
     def go_node():
-        return GoNode(program, "gonode", ports[2], ports[:2], "-heartbeat-timeout", "3s")
+        return GoNode(program, "gonode", ports[2], ports[:2], "-heartbeat-timeout", "3s", "-addr", go_address)
 
     def seen_there(**states):
         wait_for(lambda: peer.states() == {"gonode": "ACTIVE", **states}, 60, f"the Go node sees {states}")
     try:
-        nodes[0].start(wait_ready=False)
+        nodes[0].start()
         held(nodes[1]).start(wait_ready=False)
         peer = go_node()
         all_see(nodes, active=1, joining=2)
@@ -155,6 +167,34 @@ def test_one_ring_with_a_go_node(program, tmp_path):
             n.close()
 
 
+@pytest.mark.timeout(1100)
+def test_our_nodes_take_over_a_ring_of_go_nodes(program, go_address, tmp_path):
+    """Their only seed leaves, and they found a cluster with the values that they have."""
+    seed, *ports = free_ports(3)
+    nodes = [Member(tmp_path / f"n{i}", f"node{i}", port, [seed], *LONG_LEASE) for i, port in enumerate(ports)]
+    peer = GoNode(program, "gonode", seed, [], "-addr", go_address)
+    try:
+        peer.ask("ready")
+        start_together(nodes)
+        all_see(nodes, active=3)
+        stored = []
+        with nodes[0].client() as c:
+            for name in (f"{i}/key" for i in range(60)):
+                try:
+                    c.put(name, b"kept")
+                    stored.append(name)
+                except grpc.RpcError as e:
+                    assert e.code() == grpc.StatusCode.UNIMPLEMENTED  # the Go node's key
+        peer.ask("leave")
+        all_joined(nodes)
+        with nodes[1].client() as c:
+            assert {c.find(name) for name in stored} == {b"kept"}
+    finally:
+        peer.close()
+        for n in nodes:
+            n.close()
+
+
 # The key with which the Go node seals comes second here: each opens what the other seals with another key.
 @pytest.mark.timeout(1100)
 @pytest.mark.parametrize("label,ours,theirs", [("", [], []), ("cluster-a", [], []), ("cluster-a", [1, 2], [2, 1]),
@@ -168,8 +208,7 @@ def test_memberlist_over_udp(program, tmp_path, label, ours, theirs):
              for i in (0, 1)]
     peer = None
     try:
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         plain = ["-plain", "-label", label] + (["-keys", ",".join(map(key, theirs))] if theirs else [])
         peer = GoNode(program, "gonode", ports[2], ports[:1], *plain)
         everybody = {"gonode": 0, "node0": 0, "node1": 0}

@@ -106,10 +106,13 @@ def test_keys_are_changed_without_a_pause(members, tmp_path, transport):
 @pytest.mark.parametrize("transport", ["tcp", "udp"])
 def test_another_label_or_none_is_another_cluster(members, transport):
     labels = ["a", "b", ""]
-    nodes = members(3, "-gossip-transport", transport, options=lambda i: ["-gossip-label", labels[i]])
+    nodes = members(3, "-gossip-transport", transport, start=False, options=lambda i: ["-gossip-label", labels[i]])
+    for n in nodes:
+        n.start(wait_ready=False)
     for n in nodes:
         wait_for(lambda: refused(n, "label") > 0, 60, "the counter")
-        assert n.sees(active=1)
+        wait_for(lambda: n.sees(joining=1), 60, "a ring of its own, in which it waits for its seeds")
+        assert not n.ready()
 
 
 @pytest.mark.parametrize("name", ["", "localhost"])

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from cli import Cli
-from cluster import LONGEST_LEASE
+from cluster import LONGEST_LEASE, start_together
 from harness import CHUNK, pattern
-from history import build_release, replicas, start_together
+from history import replicas
 
 BODY = gzip.compress(b"[1]")
 GZIPPED = {"Content-Type": "application/json", "Content-Encoding": "gzip"}
@@ -56,10 +56,8 @@ def test_an_encoding_that_cannot_be_stored_gives_a_warning(node, given):
 
 
 @pytest.mark.cluster
-@pytest.mark.parametrize("release", [None, pytest.param("object-0.4", marks=pytest.mark.long)])
-def test_the_encoding_passes_through_any_owner(tmp_path, release):
+def test_the_encoding_passes_through_any_owner(tmp_path):
     a, b, other = nodes = replicas(tmp_path, 3, *LONGEST_LEASE, "-replication-factor", 2)
-    other.program = release and build_release(release)
     with contextlib.ExitStack() as stack:
         for node in nodes:
             stack.callback(node.close)

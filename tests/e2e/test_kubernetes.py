@@ -22,6 +22,7 @@ pytestmark = pytest.mark.kubernetes
 RELEASED = "82e14b4"
 CLASSES = "/apis/node.k8s.io/v1/runtimeclasses"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
+SCALE = "/apis/apps/v1/namespaces/ocache/statefulsets/cache/scale"
 OPERATOR = {
     "metadata": {"name": "clusterpolicies.nvidia.com"},
     "spec": {
@@ -169,6 +170,12 @@ def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
     before = api.apply("install", chart, released / chart, values=EVERYTHING[chart])
     if chart == "ocache":
         before["containers"][0]["env"].append({"name": "OCACHE_SEEDS_COMPLETE", "value": "true"})
+        with pytest.raises(AssertionError, match="scale statefulset cache --replicas=0"):
+            api.apply("upgrade", chart, DEPLOY / "helm" / chart, "--reuse-values")
+        scale = json.loads(api.ask("GET", SCALE)[1]) | {"spec": {"replicas": 0}}
+        assert api.ask("PUT", SCALE, scale)[0] == 200
+        api.apply("upgrade", chart, DEPLOY / "helm" / chart, "--reuse-values")
+        assert json.loads(api.ask("GET", SCALE)[1])["spec"]["replicas"] > 1
     for flag in ("--reuse-values", "--reset-then-reuse-values"):
         after = api.apply("upgrade", chart, DEPLOY / "helm" / chart, flag)
         assert "runtimeClassName" not in after

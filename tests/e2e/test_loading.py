@@ -61,7 +61,7 @@ def node(request, tmp_path):
     else:
         ports = free_ports(2)
         nodes = [HeldMember(tmp_path / "n", "loads", ports[0], ports[1:]),
-                 Member(tmp_path / "other", "other", ports[1], ports[:1]).start()]
+                 Member(tmp_path / "other", "other", ports[1], []).start()]
     nodes[0].other = nodes[1] if len(nodes) > 1 else None
     yield nodes[0].loading()
     for n in nodes:
@@ -115,7 +115,7 @@ def test_every_method(node, port):
             assert said == (grpc.StatusCode.INVALID_ARGUMENT, "the request has no cursor")
         elif method.endswith("/Hello"):
             assert said == (grpc.StatusCode.UNAVAILABLE, "replication has not started")
-        elif method.endswith("/Drain"):
+        elif method.endswith(("/Drain", "/Recover")):
             assert said[0] in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.FAILED_PRECONDITION), said
         elif method.endswith("/GetReplication"):
             assert b"loads" in said

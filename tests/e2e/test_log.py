@@ -7,7 +7,7 @@ import resource
 import grpc
 import pytest
 
-from cluster import Member, free_ports
+from cluster import Member, free_ports, start_together
 from harness import pattern, raw_connection, wait_for
 from test_faults import damage, small_volume  # noqa: F401
 
@@ -102,8 +102,7 @@ def test_verbose(tmp_path, verbose):
     nodes = [Member(tmp_path / f"n{i}", f"n{i}", gossip[i], gossip, "-sync", "interval", "-max-disk-usage", "8MiB", "-ttl", "7",
                     *["-v"] * verbose) for i in range(2)]
     try:
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         wait_for(lambda: nodes[0].sees(active=2), 60, "the other node")
         with nodes[0].client() as c:
             for i in range(200):

@@ -11,7 +11,7 @@ import time
 import grpc
 import pytest
 
-from cluster import all_see
+from cluster import all_joined, all_see, start_together
 from faultload import Load, busy, stale_reads
 from harness import wait_for
 from netns import Inhabitant, Network, in_namespace, known_to_all
@@ -35,7 +35,8 @@ class Trio:
 
     def start(self, directory=None, *args):
         for i in (1, 2, 3):
-            self.add(i, f"node{i}", directory if i == 3 and directory else self.tmp_path / f"n{i}", *args).start()
+            self.add(i, f"node{i}", directory if i == 3 and directory else self.tmp_path / f"n{i}", *args)
+        start_together(self.nodes)
         all_see(self.nodes, active=3)
         return list(self.nodes)
 
@@ -121,7 +122,7 @@ def test_one_way_partition_of_connections(trio):
 
 @in_namespace
 def test_replicas_serve_while_one_node_cannot_open_connections_to_another(trio):
-    """Node 1 reaches node 3, which cannot reach node 1 and so grants it no lease."""
+    """Node 1 reaches node 3, which cannot reach node 1 . One of the two is put out."""
     one, two, three = trio.start(None, "-rejoin", "sync", "-replication-factor", "3")
     keys = [f"key/{i}" for i in range(30)]
     with two.client() as c:
@@ -138,6 +139,7 @@ def test_replicas_serve_while_one_node_cannot_open_connections_to_another(trio):
             for key in keys:
                 c.put(key, b"after", timeout=15)
         one.place.drop()
+    all_joined([one, two, three])
     with three.client() as c:
         assert [c.get(key, timeout=20) for key in keys] == [b"after"] * len(keys)
 

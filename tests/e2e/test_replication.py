@@ -168,12 +168,13 @@ def test_a_minority_does_not_serve(replicas):
     r.wait_for_copies(r.nodes, 3)
     for node in r.nodes[1:]:
         node.kill()
-    wait_for(lambda: r.nodes[0].log().count("replica is down") >= 2, 60, "the verdicts")
+    wait_for(lambda: not r.nodes[0].ready(), 60, "the refusal")
     with r.nodes[0].client() as c:
         for call in (lambda: c.get("k/0004"), lambda: c.put("k/0004", b"x")):
             code, text = error_of(call)
             assert (code, "majority" in text) == (grpc.StatusCode.UNAVAILABLE, True)
     r.nodes[1].start()
+    wait_for(r.nodes[0].ready, 60, "the majority")
     r.check(r.nodes[0])
 
 
@@ -185,30 +186,3 @@ def test_running_without_replication_removes_the_journal(replicas):
     node.args += ["-rejoin", "keep"]
     node.start()
     assert not os.path.exists(journal)
-
-
-@pytest.mark.faults
-def test_a_node_whose_id_is_taken_serves_no_old_value(replicas):
-    r = replicas(3, 2)
-    one, _, three = r.nodes
-    r.write(one, count=60)
-    r.wait_for_copies(r.nodes, 2)
-    twin = r.add("-node-id", three.node_id)
-    wait_for(lambda: "joined with this node's id" in three.log(), 60, "the warning")
-    with three.client() as c:
-        assert error_of(lambda: c.get("k/0004"))[0] == grpc.StatusCode.UNAVAILABLE
-    assert three.readiness() == (
-        503,
-        {"status": "not_ready", "reason": "another process has this -node-id"},
-    )
-    twin.kill()
-
-    def serves():
-        try:
-            r.check(three)
-        except (AssertionError, grpc.RpcError):
-            return False
-        return True
-
-    wait_for(serves, 120, "the first process to serve again")
-    wait_for(three.ready, 60, "the first process to be ready again")

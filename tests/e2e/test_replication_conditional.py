@@ -91,7 +91,7 @@ def test_a_delete_if_present_reaches_an_owner_that_is_down(replicas):  # noqa: F
 
 
 def test_a_ttl_change_reaches_every_replica(replicas):  # noqa: F811
-    a, b = replicas(2, 2, *LONG_LEASE).nodes
+    b, a = replicas(2, 2, *LONG_LEASE).nodes  # The first node outlives the other.
     settle([a, b])
     at = int(time.time()) + 9999
     values = {f"k{i}": pattern((10, 100_000, 600_000)[i % 3], i) for i in range(24)}

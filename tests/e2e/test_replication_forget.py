@@ -5,12 +5,12 @@ import re
 
 import grpc
 import pytest
-from cluster import LONG_LEASE, stop_all
+from cluster import LONG_LEASE
 from harness import error_of, wait_for
-from history import build_release, start_together
+from history import wait_for_verdicts
 from test_replication_admin import call, cli_of, members, settled
 from test_replication_operations import form
-from test_replication_recovery import cluster, read, values, write  # noqa: F401 (a fixture)
+from test_replication_recovery import cluster, local_values, read, values, write  # noqa: F401 (a fixture)
 
 # ruff: noqa: F811
 
@@ -18,70 +18,53 @@ ARGS = (*LONG_LEASE, "-heartbeat-timeout", "10s", "-join-timeout", "3s")
 KEEP = ("cluster", "forget", "--keep-values")
 
 
-def restart_without(rest, gone):
-    """Returns the values, which are hidden now."""
-    wanted = write(form(rest + gone)[0], values("kept"))
-    for node in gone:
-        assert node.stop() == 0
-    stop_all(rest)
-    start_together(rest)
-    for node in rest:
-        wait_for(
-            lambda n=node: all("ready up" in members(n)[other.node_id] for other in rest),
-            90,
-            "the nodes to meet",
-        )
-    assert read(rest[0], wanted) == dict.fromkeys(wanted)
-    return wanted
+def restart_during_a_crash(node, rest, gone):
+    """Returns the values that it hides, because only the crashed nodes stood in for it."""
+    wanted = write(form([*rest, node, *gone])[0], values("kept", [f"{i}/key" for i in range(300)]))
+    own = local_values(node)
+    assert node.stop() == 0
+    for other in gone:
+        other.kill()
+    wait_for_verdicts(rest, gone)
+    node.start()
+    hidden = {key: wanted[key] for key, value in read(node, own).items() if value is None}
+    assert 0 < len(hidden) < len(own)
+    return hidden
 
 
 def test_hidden_values_are_reported_and_forget_drops_them(cluster):
-    a, b = cluster(2, 1, *ARGS)
-    wanted = restart_without([a], [b])
-    warning = r"hiding values .* dropped in \d+ s.*node1"
-    wait_for(lambda: re.search(warning, a.log()), 60, "the warning")
-    text = cli_of(a).ok("cluster", "topology").decode()
-    left = re.search(r"Hidden: values that node1 .* on 1 node.* dropped in (\d+) s", text)
-    assert 0 < int(left[1]) <= 600
-    done = cli_of(a)("cluster", "forget", "node1")
+    a, b, c = cluster(3, 1, *ARGS)
+    hidden = restart_during_a_crash(b, [a], [c])
+    wait_for(lambda: re.search(r"hiding values .*node2", b.log()), 60, "the warning")
+    text = cli_of(b).ok("cluster", "topology").decode()
+    left = re.search(r"Hidden: values that node2 .* on 1 node.* dropped in (\d+) s", text)
+    assert 600 < int(left[1]) <= 86400
+    done = cli_of(b)("cluster", "forget", "node2")
     assert (done.returncode, done.stdout) == (0, b"OK\n")
-    assert "Warning: this removal drops the values that node1 may have replaced" in done.stderr
-    settled([a])
-    assert read(a, wanted) == dict.fromkeys(wanted)
-    wait_for(lambda: "a removal drops the values" in a.log(), 60, "the log line")
+    assert "Warning: this removal drops the values that node2 may have replaced" in done.stderr
+    settled([a, b])
+    assert read(a, hidden) == dict.fromkeys(hidden)
+    wait_for(lambda: "dropping the values that a removed" in b.log(), 60, "the log line")
 
 
-@pytest.mark.parametrize("factor", [1, *(pytest.param(f, marks=pytest.mark.long) for f in (2, 3))])
-def test_an_operator_keeps_the_values(cluster, factor):
-    a, b, *gone = cluster(4, factor, *ARGS)
-    wanted = restart_without([a, b], gone)
+def test_an_operator_keeps_the_values(cluster):
+    a, b, c, *gone = cluster(5, 1, *ARGS)
+    hidden = restart_during_a_crash(b, [a, c], gone)
     cli = cli_of(a)
-    assert "node3 cannot be reached" in cli.fails(*KEEP, "node2")
-    assert "node1 is alive" in cli.fails(*KEEP, "node1,node2,node3")
-    assert "node4 is not a member" in cli.fails(*KEEP, "node2,node3,node4")
-    assert "nod3 is not a member" in cli.fails(*KEEP, "node2,nod3")
+    assert "node4 cannot be reached" in cli.fails(*KEEP, "node3")
+    assert "node1 is alive" in cli.fails(*KEEP, "node1,node3,node4")
+    assert "node5 is not a member" in cli.fails(*KEEP, "node3,node4,node5")
+    assert "nod4 is not a member" in cli.fails(*KEEP, "node3,nod4")
     refusal = error_of(lambda: call(a, "KeepValues", node_id="node1"))
     assert refusal[0] == grpc.StatusCode.FAILED_PRECONDITION
     # One member's word does not stand for the other's.
-    call(a, "KeepValues", node_id="node2")
-    assert (len(members(a)), read(a, wanted)) == (4, dict.fromkeys(wanted))
-    done = cli(*KEEP, "node2,node3")
+    call(b, "KeepValues", node_id="node3")
+    assert (len(members(a)), None in read(a, hidden).values()) == (5, True)
+    done = cli(*KEEP, "node3,node4")
     assert (done.returncode, done.stdout) == (0, b"OK\n")
-    assert "node1 no longer hides values because of node3" in done.stderr
-    settled([a, b])
-    assert read(b, wanted) == wanted
-
-
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-def test_nothing_is_removed_beside_an_earlier_release(cluster):
-    a, b, c = nodes = cluster(3, 2)
-    b.program = build_release("released")
-    form(nodes)
-    assert c.stop() == 0
-    wait_for(lambda: all(" down " in members(n)["node2"] for n in (a, b)), 60, "the stop")
-    assert "node1 runs a release without --keep-values" in cli_of(a).fails(*KEEP, "node2")
-    assert len(members(a)) == 3
+    assert "node1 no longer hides values because of node4" in done.stderr
+    settled([a, b, c])
+    assert read(a, hidden) == hidden
 
 
 def test_topology_shows_the_share_that_misses_after_a_crash(cluster):

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from cluster import LONG_LEASE, all_joined
 from harness import stubs, wait_for
+from history import seed_each_other
 from test_replication_admin import call, members, settled
 from test_replication_operations import form
 from test_replication_recovery import cluster, read, write  # noqa: F401 (a fixture)
@@ -108,6 +109,7 @@ def test_a_drain_displaces_no_read_values(cluster):
 @pytest.mark.parametrize("factor", [1, 2])
 def test_a_join_keeps_the_values(cluster, factor):
     *old, new = nodes = cluster(3, factor, *ARGS)
+    seed_each_other(*old)
     before = fill(old, factor=factor)
     new.start()
     all_joined(nodes)

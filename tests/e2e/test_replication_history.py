@@ -8,14 +8,13 @@ import time
 
 import grpc
 import pytest
-from cluster import all_see
+from cluster import all_see, start_together
 from golang import go_install
 from harness import ROOT, pattern, wait_for
-from history import LONG, Load, close_all, start_together, wait_for_verdicts
+from history import LONG, Load, close_all, wait_for_verdicts
 from netns import Inhabitant, Network, in_namespace
 
-# The promise covers partitions that are shorter than the heartbeat timeout.
-ARGS = ("-replication-factor", "3", "-workers", "2", "-heartbeat-timeout", "9m")
+ARGS = ("-replication-factor", "3", "-workers", "2")
 SMALL_DISK = ("-max-disk-usage", "16MiB", "-segment-size", "1MiB")
 KEYS = 200
 

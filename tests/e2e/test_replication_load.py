@@ -11,18 +11,16 @@ import subprocess
 import time
 
 import pytest
-from cluster import all_see
+from cluster import all_see, start_together
 from harness import ROOT, wait_for
 from history import (
     LONG,
-    RELEASES,
     Load,
     Op,
-    build_release,
     close_all,
     judge,
     replicas,
-    start_together,
+    seed_each_other,
     verdicts,
     wait_for_verdicts,
 )
@@ -38,6 +36,7 @@ class Scenario:
     def __init__(self, tmp_path, factor):
         self.factor, self.rows, self.failures = factor, [], []
         self.nodes = replicas(tmp_path, 4, "-replication-factor", str(factor), *ARGS)
+        seed_each_other(*self.nodes[:3])
         self.load = Load(tmp_path / "history", KEYS, deadline_s=5 if LONG else 60)
         self.up, self.since, self.restarted_at, self.killed = [], 0.0, 0.0, None
         self.deserved = set()  # verdicts on the killed node
@@ -212,50 +211,6 @@ def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
         )
         s.end("rolling restart from factor 1")
         s.crash()
-
-
-@pytest.mark.long
-@pytest.mark.alone
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_rolling_upgrade_at_factor_3(tmp_path, capsys, release):
-    """The release's journals are read while they hold hints."""
-    released = build_release(release)
-    with scenario(tmp_path, capsys, 3) as s:
-        for node in s.nodes:
-            node.program = released
-        s.fill()
-        for event, program in (("rolling upgrade", None), ("rolling downgrade", released)):
-            s.rolling_restart(lambda node, program=program: setattr(node, "program", program))
-            s.end(event)
-        s.begin()
-        s.stop(s.nodes[0])
-        s.load.sweep(put=9, delete=1)
-        s.end("writes that one node misses")
-        for node in s.nodes[1:3]:
-            s.stop(node)
-        for node in s.nodes:
-            node.program = None
-        s.up = s.nodes[:3]
-        start_together(s.up)
-        s.deserved = set(verdicts(s.nodes))
-        s.begin()
-        s.end("all upgrade at once")
-        assert not any("lost writes" in n.log() or "joining again" in n.log() for n in s.up)
-
-
-@pytest.mark.long
-@pytest.mark.alone
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("factor", [1, 2])
-def test_a_rolling_upgrade_from_0_3_at_lower_factors(tmp_path, capsys, factor):
-    released = build_release("object-0.3")
-    with scenario(tmp_path, capsys, factor) as s:
-        for node in s.nodes:
-            node.program = released
-        s.fill()
-        s.rolling_restart(lambda node: setattr(node, "program", None))
-        s.end("rolling upgrade")
 
 
 def test_keys_that_are_written_all_the_time_can_be_read(tmp_path):

@@ -3,9 +3,10 @@
 import shutil
 
 import pytest
-from cluster import LONG_LEASE, all_joined, stop_all
+from cluster import LONG_LEASE, all_joined, start_together, stop_all
 from harness import wait_for
-from history import close_all, replicas, start_together
+from history import close_all, replicas
+from test_replication_admin import cli_of
 
 KEYS = [f"{i}/key" for i in range(60)]
 NO_SEEDS = "-seeds names no other node"
@@ -49,11 +50,14 @@ def test_the_last_writer_loses_its_disk(nodes, rejoin, found):
     shutil.rmtree(writer.directory)
     for node in nodes:
         node.args += ["-rejoin", rejoin]
-    form(nodes)
+        node.start(wait_ready=False)
+    # It had the only vote.
+    wait_for(lambda: all("cannot reach a majority" in n.log() for n in away), 60, "the refusal")
+    assert not any(node.ready() for node in nodes)
+    assert cli_of(away[0])("cluster", "recover").returncode == 0
+    all_joined(nodes)
     assert read(writer) == {found}
     stop_all(nodes)
-    for node in away:
-        assert ("has returned as a new member" in node.log()) == (rejoin == "sync")
 
 
 def test_a_member_warns_until_it_has_seeds(nodes):

@@ -10,9 +10,9 @@ import threading
 import time
 
 import pytest
-from cluster import LONGEST_LEASE, Member, all_joined, free_ports
+from cluster import all_joined, free_ports, start_together
 from harness import http_get, pattern, stubs, wait_for
-from history import close_all, start_together
+from history import seed_each_other
 from privileges import require
 from test_replication import objects
 from test_replication_recovery import (
@@ -44,6 +44,10 @@ def count(node, name):
 def probe_failure(node, path="/ready"):
     status, _, body = http_get(node.url(path))
     return None if status == 200 else json.loads(body)["reason"]
+
+
+def wait_to_refuse(node, cause="this node cannot reach a majority of the cluster"):
+    wait_for(lambda: cause in (probe_failure(node) or ""), 90, f"{node.node_id} to say: {cause}")
 
 
 def in_mount_namespace(node, script, argument):
@@ -121,7 +125,7 @@ def test_nothing_returns_from_a_node_whose_hints_were_lost(cluster, tmp_path):
     form([a, b])
     assert_nothing_older(a, wanted)
     assert count(a, "range_drops_total") == 1
-    wait_for(lambda: "dropping the values shared with it" in a.log(), 30, "the warning")
+    wait_for(lambda: "a removed or reset node may have replaced" in a.log(), 30, "the warning")
 
 
 def test_a_factor_that_is_not_in_effect_costs_no_value(cluster, tmp_path):
@@ -152,7 +156,7 @@ def test_nothing_returns_from_a_journal_that_lost_a_rise_of_the_factor(cluster, 
 
 def test_a_directory_that_was_never_replicated_survives_a_power_loss(cluster, tmp_path):
     (a,) = cluster(1, 1)
-    args, a.args = a.args, [*a.args, "-rejoin", "keep"]
+    args, a.args = a.args, [*a.args, "-rejoin", "drop"]
     wanted = write(a.start(), values("kept"))
     with lost_writes(a, tmp_path, reboot=True):
         a.args = [*args, "-replication-factor", "2"]
@@ -250,6 +254,7 @@ def test_the_restart_probe_sees_a_dead_member_while_replication_is_off(cluster, 
 
 def test_a_node_that_is_being_filled_takes_traffic(cluster):
     a, b = cluster(2, 2, "-migration-bytes-per-second", "1KiB", "-join-timeout", "1s")
+    seed_each_other(a)
     wanted = write(a.start(), values("kept"))
     b.start(wait_ready=False)
     wait_for(lambda: probe_failure(b, "/ready/traffic") is None, 60, "the traffic probe")
@@ -263,9 +268,7 @@ def test_a_node_that_is_cut_off_one_way_stops_serving(cluster):
         write(form(nodes)[0], values("old"))
         link.cut = True
         wanted = write(a, values("new"))
-        wait_for(
-            lambda: probe_failure(c) == "this node is cut off from the others", 90, "the reason"
-        )
+        wait_to_refuse(c, "it cannot call this node")
         with c.client() as client:
             assert code_of(client.get, KEYS[0]) == Code.UNAVAILABLE
         assert probe_failure(a) is None
@@ -295,18 +298,6 @@ def test_a_node_behind_a_slow_link_is_passed_over_and_catches_up(cluster):
         wait_for_copies(nodes, wanted, 3)
 
 
-@pytest.mark.faults
-@pytest.mark.parametrize(("factor", "least"), [(3, 1), (2, 2)], ids=["majority", "min-members"])
-def test_a_slow_node_stays_if_the_other_cannot_serve_alone(cluster, factor, least):
-    nodes = a, b = cluster(2, factor, "-min-members", str(least), "-lease-duration", "4s")
-    with link_to(b) as link:
-        form(nodes)
-        link.rate = 100_000
-        for i in range(24):
-            write(a, {f"{i}/k": pattern(50_000, i)})
-        assert count(b, "passed_over_total") == 0
-
-
 def test_a_node_that_started_alone_is_ready_only_with_the_writes_that_it_missed(cluster):
     a, b, c = form(cluster(3, 3, "-join-timeout", "1s", "-heartbeat-timeout", "10m"))
     assert a.stop() == 0
@@ -315,39 +306,16 @@ def test_a_node_that_started_alone_is_ready_only_with_the_writes_that_it_missed(
         assert node.stop() == 0
         node.args += ["-migration-bytes-per-second", "200000"]
     a.start(wait_ready=False)
-    wait_for(lambda: probe_failure(a) == "most nodes are out of reach", 90, "a start alone")
+    wait_to_refuse(a)
     for node in (b, c):
         node.start(wait_ready=False)
     wait_for(a.ready, 90, "readiness")
     assert local_values(a) == wanted
 
 
-def test_a_majority_that_starts_gives_the_last_node_a_moment_before_it_is_ready(cluster):
-    """The third node may be starting too, and only it may know of writes that the first missed."""
-    a, b, c = form(cluster(3, 3, "-join-timeout", "1s", "-heartbeat-timeout", "10m"))
-    write(a, values("kept"))  # an empty node would also wait to be filled
-    for node in (a, b, c):
-        node.kill()
-    a.start(wait_ready=False)
-    wait_for(lambda: probe_failure(a) == "most nodes are out of reach", 90, "a start alone")
-    without_majority = time.monotonic()
-    b.start(wait_ready=False)
-
-    def has_majority():
-        nonlocal without_majority
-        asked = time.monotonic()
-        if probe_failure(a, "/ready/traffic") is None:
-            return True
-        without_majority = asked
-        return False
-
-    wait_for(has_majority, 90, "a majority")
-    wait_for(a.ready, 90, "readiness without the third node")
-    assert time.monotonic() - without_majority >= 3
-
-
 def test_a_new_node_replaces_one_that_was_stopped(cluster):
     a, b, c, new = cluster(4, 2, "-heartbeat-timeout", "5s")
+    seed_each_other(a, b, c)
     wanted = write(form([a, b, c])[0], values("kept"))
     assert c.stop() == 0
     all_joined([a, b, new.start()])
@@ -361,92 +329,3 @@ def test_a_majority_in_one_zone_is_reported(cluster, zones, warns):
         node.args += ["-zone", zone]
     assert count(form(nodes)[0], "depends_on_one_zone") == warns
     wait_for(lambda: ("the loss of one zone" in nodes[0].log()) == warns, 30, "the warning")
-
-
-def merge(nodes, lone, seed):
-    """Restarts the lone node with a seed."""
-    assert lone.stop() == 0
-    lone.args += ["-seeds", f"127.0.0.1:{seed}"]
-    all_joined([*nodes, lone.start()])
-    for node in (*nodes, lone):
-        wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "readiness")
-
-
-@contextlib.contextmanager
-def started_apart(tmp_path, size, *args):
-    """A cluster, a lone node, and the cluster's gossip port."""
-    ports = free_ports(size + 1)
-    *nodes, lone = (
-        Member(tmp_path / str(i), f"n{i}", port, seeds, *LONGEST_LEASE, *args)
-        for i, port in enumerate(ports)
-        for seeds in [ports[:1] if 0 < i < size else []]
-    )
-    try:
-        yield form(nodes), form([lone])[0], ports[0]
-    finally:
-        close_all([*nodes, lone])
-
-
-def write_and_expire(node, keys):
-    with node.client() as c:
-        for key in keys:
-            c.put(key, b"brief", ttl=1)
-    wait_for(lambda: not any(read(node, keys).values()), 60, "the expiry")
-    return dict.fromkeys(keys)
-
-
-def test_a_merge_keeps_the_last_write_of_every_key(tmp_path):
-    with started_apart(tmp_path, 1, "-replication-factor", "2") as (nodes, lone, seed):
-        wanted = write(nodes[0], values("old"))
-        wanted |= write(lone, values("new", KEYS[::2]))
-        wanted |= write(nodes[0], values("newest", KEYS[::4]))
-        merge(nodes, lone, seed)
-        assert read(lone, KEYS) == wanted
-
-
-@pytest.mark.parametrize(("size", "factor"), [(1, 1), (2, 1), (3, 3)])
-def test_a_lone_node_costs_a_cluster_only_the_keys_that_it_wrote(tmp_path, size, factor):
-    with started_apart(tmp_path, size, "-replication-factor", str(factor)) as (nodes, lone, seed):
-        wanted = write(nodes[0], values("old"))
-        wanted |= write_and_expire(lone, KEYS[::2])
-        wanted |= write(nodes[0], values("newest", KEYS[::4]))
-        merge(nodes, lone, seed)
-        assert read(lone, KEYS) == wanted
-
-
-@pytest.mark.parametrize("factor", [1, 3])
-def test_a_stray_group_costs_a_cluster_only_the_keys_that_it_wrote(cluster, tmp_path, factor):
-    nodes = form(cluster(2, factor))
-    *ports, silent_seed = free_ports(3)
-    args = ("-replication-factor", str(factor), *LONGEST_LEASE)
-    strays = [
-        Member(tmp_path / f"stray{i}", f"stray{i}", port, [*ports, silent_seed], *args)
-        for i, port in enumerate(ports)
-    ]
-    try:
-        form(strays)
-        wanted = write(nodes[0], values("old"))
-        wanted |= write_and_expire(strays[0], KEYS[::2])
-        wanted |= write(nodes[0], values("newest", KEYS[::4]))
-        assert count(strays[0], "hint_bytes") > 0
-        wait_for(lambda: count(nodes[0], "hint_bytes") == 0, 30, "the end of the cluster's log")
-        for node in strays:
-            assert node.stop() == 0
-            node.args += ["-seeds", f"127.0.0.1:{nodes[0].gossip}"]
-        start_together(strays)
-        all_joined(nodes + strays)
-        for node in nodes + strays:
-            wait_for(lambda n=node: probe_failure(n, "/ready/restart") is None, 90, "readiness")
-        assert read(strays[1], KEYS) == wanted
-    finally:
-        close_all(strays)
-
-
-def test_nothing_returns_after_a_lone_node_has_outgrown_its_log(tmp_path):
-    with started_apart(tmp_path, 2, "-hint-memory", "1MiB") as (nodes, lone, seed):
-        write(nodes[0], values("old"))
-        write(lone, {f"{i}/" + "k" * 4000: b"filler" for i in range(300)})
-        wanted = write_and_expire(lone, KEYS[::2])
-        merge(nodes, lone, seed)
-        assert read(lone, wanted) == wanted
-        assert count(nodes[0], "range_drops_total") == 1

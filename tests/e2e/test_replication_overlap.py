@@ -12,11 +12,11 @@ import time
 
 import grpc
 import pytest
-from cluster import all_joined
+from cluster import all_joined, start_together
 from harness import stubs, wait_for
-from history import LONG, RELEASES, build_release, wait_for_verdicts
+from history import LONG, wait_for_verdicts
 from test_replication import objects
-from test_replication_admin import cli_of, settled
+from test_replication_admin import cli_of, members, settled
 from test_replication_operations import count, form, in_mount_namespace, probe_failure
 from test_replication_recovery import (
     KEYS,
@@ -74,12 +74,23 @@ def keep_writing(nodes, versions, done):
             versions.write(client, key)
 
 
-def check_and_overwrite(node, versions, keys):
+def check_and_overwrite(node, versions, keys, may_refuse=False):
+    """It ends early if the node has no majority and `may_refuse` is set."""
+
+    def attempt(call, key):
+        try:
+            call(client, key)
+        except grpc.RpcError as e:
+            if may_refuse and "cannot reach a majority" in e.details():
+                return False
+            raise
+        return True
+
+    steps = [(versions.check, key) for key in KEYS] + [(versions.write, key) for key in keys]
     with node.client() as client:
-        for key in KEYS:
-            answer(lambda key=key: versions.check(client, key))
-        for key in keys:
-            answer(lambda key=key: versions.write(client, key))
+        for step in steps:
+            if not answer(lambda step=step: attempt(*step)):
+                return
 
 
 @pytest.mark.parametrize("factor", [1, 2, 3])
@@ -103,16 +114,24 @@ def test_no_order_of_stops_and_starts_returns_an_old_value(cluster, factor):
                 else:
                     assert node.stop() == 0
                 if running := [n for n in nodes if n.process is not None]:
-                    check_and_overwrite(choice.choice(running), versions, choice.sample(KEYS, 40))
+                    node, keys = choice.choice(running), choice.sample(KEYS, 40)
+                    check_and_overwrite(node, versions, keys, may_refuse=running != nodes)
         finally:
             done.set()
         writer.result()
+    start_together([node for node in nodes if node.process is None])
+    for node in nodes:
+        check_and_overwrite(node, versions, [])
     assert versions.hits > len(KEYS)
+
+
+def is_out(node, observer):
+    return observer.ready() and " up " not in members(observer).get(node.node_id, "")
 
 
 class Operator:
     """Stops, kills and pauses nodes, replaces their disks and forgets them. One node keeps running
-    in each round, so that no new or removed node serves alone."""
+    in each round, and takes the commands."""
 
     def __init__(self, nodes, seed):
         self.nodes, self.rng, self.paused = nodes, random.Random(seed), set()
@@ -140,7 +159,8 @@ class Operator:
             self.paused.add(node)
             node.signal(signal.SIGSTOP)
         else:
-            if what == "erase":
+            # The nodes that serve have a majority without it. Other disks hold needed votes.
+            if what == "erase" and is_out(node, keeper):
                 shutil.rmtree(node.directory)
             elif what == "forget":  # It is refused until the node counts as down.
                 print(cli_of(keeper)("cluster", "forget", node.node_id))
@@ -203,7 +223,7 @@ def test_a_restart_beside_a_dead_node_keeps_the_majority_and_the_values(cluster)
     c.kill()
     wait_for_verdicts([a, b], [c])
     assert a.stop() == 0
-    wait_for(lambda: probe_failure(b) == "no key has a majority of its owners", 60, "the probe")
+    assert read(b, wanted) == wanted
     a.start()
     assert read(a, wanted) == wanted
 
@@ -224,46 +244,18 @@ def test_rejoin_keep_keeps_the_values_when_all_nodes_lose_power(cluster, tmp_pat
         wait_for(lambda: "may be lost" in nodes[0].log(), 30, "the warning")
 
 
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("factor", [1, 3])
-@pytest.mark.parametrize("release", RELEASES)
-def test_a_rollback_after_a_crash_of_all_nodes_keeps_values_and_hints(cluster, release, factor):
-    """Earlier releases skip the journal's updates, and start from its last base."""
-    program = build_release(release)
-    nodes = form(cluster(3, factor))
-    wanted = write(nodes[0], values("old"))
-    assert nodes[2].stop() == 0
-    wanted |= write(nodes[0], values("new", KEYS[::2]))
-    for node in nodes[:2]:
-        node.kill()
-    for node in nodes:
-        node.program = program
-    for node in form(nodes):
-        wait_for(lambda n=node: n.metrics()["ocache_replication_hints"] == 0, 60, "the hints")
-    assert read(nodes[2], wanted) == wanted
-
-
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize(
-    "rollback", [None, *(pytest.param(r, marks=pytest.mark.long) for r in RELEASES)]
-)
-def test_a_restart_is_not_taken_for_a_restore_if_the_last_value_is_gone(cluster, rollback):
+def test_a_restart_is_not_taken_for_a_restore_if_the_last_value_is_gone(cluster):
     """The other node has seen that value's sequence number, which the store no longer has."""
     a, b = form(cluster(2, 2, "-segment-size", "1MiB"))
-    programs = [b.program]
-    if rollback:
-        programs.insert(0, build_release(rollback))
     wanted = write(a, values("kept"))
     # Their tombstones fill a segment, so a start replays none that has a value.
     gone = write(a, {f"gone/{i:0995}": b"last" for i in range(1200)})
     with a.client() as c:
         request = stubs().ocache_pb2.DeletePrefixRequest(prefix="gone")
         assert objects(c).DeletePrefix(request, timeout=60).deleted == len(gone)
-    # The second start of this release reads what the first has saved.
-    for program in [*programs, programs[-1]]:
+    # The second start reads what the first has saved.
+    for _ in range(2):
         assert b.stop() == 0
-        b.program = program
         all_joined([a, b.start()])
         assert read(b, wanted) == wanted
         assert "may have lost writes" not in b.log()

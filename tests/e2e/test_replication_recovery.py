@@ -16,13 +16,12 @@ import threading
 import grpc
 import pytest
 from cli import Cli
-from cluster import LONGEST_LEASE, all_see, free_ports
+from cluster import LONGEST_LEASE, all_see, free_ports, start_together
 from harness import http_get, pattern, raw_connection, stubs, wait_for
-from history import close_all, replicas, start_together, wait_for_verdicts
+from history import close_all, replicas, seed_each_other
 from netns import Inhabitant, Network, in_namespace
 from test_absence import owners
-from test_go_ring import GoNode, program  # noqa: F401 (a fixture)
-from test_replication import objects
+from test_go_ring import GoNode, go_address, program  # noqa: F401 (a fixture)
 from test_replication_admin import settled
 from writes import is_steady
 
@@ -115,59 +114,6 @@ def wait_for_copies(nodes, wanted, factor):
     )
 
 
-def converge(tmp_path, factor, *args):
-    """Both sides write during a partition. Afterwards each key has the later write, or none."""
-    network = Network()
-    args = ("-replication-factor", str(factor), *ARGS, *args)
-    nodes = [
-        Inhabitant(tmp_path / f"n{i}", f"node{i}", network[i], [1, 2, 3], *args) for i in (1, 2, 3)
-    ]
-    try:
-        start(nodes)
-        last = write(nodes[0], values("old"))
-        wait_for_copies(nodes, last, factor)
-        left, right = nodes[:2], nodes[2:]
-        for side, others in ((left, right), (right, left)):
-            for node in side:
-                node.place.drop(*(f"ip saddr {o.host}" for o in others))
-        wait_for_verdicts(left, right)
-        wait_for_verdicts(right, left)
-        last |= write(left[0], values("left", KEYS[:60], deleting=True))
-        last |= write(right[0], values("right", KEYS[30:90], deleting=True))
-        last |= write(left[1], values("left again", KEYS[52:72], deleting=True))
-        for node in nodes:
-            node.place.drop()
-        wait_for(
-            lambda: all(local_values(n).items() <= last.items() for n in nodes),
-            90,
-            "older values to go",
-        )
-        for node in nodes:
-            assert_nothing_older(node, last)
-        wait_for_values(nodes, {key: last[key] for key in KEYS[90:]})
-    finally:
-        close_all(nodes)
-        network.close()
-
-
-@pytest.mark.faults
-@in_namespace
-def test_factor_1_converges_after_a_partition(tmp_path):
-    converge(tmp_path, 1)
-
-
-@pytest.mark.faults
-@in_namespace
-def test_factor_2_converges_after_a_partition(tmp_path):
-    converge(tmp_path, 2)
-
-
-@pytest.mark.faults
-@in_namespace
-def test_factor_3_converges_after_a_partition_beyond_the_heartbeat_timeout(tmp_path):
-    converge(tmp_path, 3, "-heartbeat-timeout", "5s")
-
-
 @in_namespace
 def test_a_put_that_failed_in_a_partition_does_not_replace_a_later_one(tmp_path):
     """The kernel delivers it when the partition ends, on a connection that is already closed."""
@@ -205,32 +151,6 @@ def test_a_put_that_failed_in_a_partition_does_not_replace_a_later_one(tmp_path)
     finally:
         close_all(nodes)
         network.close()
-
-
-def test_a_side_below_min_members_does_not_serve(cluster):
-    a, b, c = cluster(3, 2, "-min-members", "2", "-join-timeout", "1s")
-    too_few = (503, {"status": "not_ready", "reason": "fewer nodes are up than -min-members"})
-    a.start(wait_ready=False)
-    wait_for(lambda: a.readiness() == too_few, 60, "the reason")
-    start_together([b, c])
-    wait_for(a.ready, 60, "the first node to be ready")
-    all_see([a, b, c], active=3)
-    c.kill()
-    wanted = write(a, values("two of three"))
-    b.kill()
-    wait_for_verdicts([a], [b, c])
-    with a.client() as client:
-        for call in (
-            lambda: client.get(KEYS[0]),
-            lambda: client.put(KEYS[0], b"x"),
-            client.list_all,
-        ):
-            with pytest.raises(grpc.RpcError, match="fewer nodes are up than -min-members"):
-                call()
-    assert (a.readiness(), a.metrics()["ocache_ready"]) == (too_few, 0)
-    start_together([b, c])
-    wait_for(a.ready, 60, "the first node to be ready again")
-    wait_for_values([a, b, c], wanted)
 
 
 @pytest.mark.parametrize("factor", [1, 2])
@@ -386,9 +306,9 @@ def test_each_zone_has_a_copy(cluster):
     wanted = write(start(nodes)[0], values("zoned"))
     wait_for_copies(nodes[:2], wanted, 1)
     wait_for_copies(nodes[2:], wanted, 1)
-    for node in nodes[:2]:
+    for node in nodes[2:]:  # The other half has the first id, which breaks the tie.
         node.kill()
-    wait_for_values(nodes[2:], wanted)
+    wait_for_values(nodes[:2], wanted)
 
 
 def test_values_regain_their_copies_after_forget(cluster):
@@ -401,39 +321,6 @@ def test_values_regain_their_copies_after_forget(cluster):
         lambda: cli("cluster", "forget", c.node_id).returncode == 0, 90, "the node to be forgotten"
     )
     wait_for_copies([a, b], wanted, 2)
-
-
-@pytest.mark.parametrize("overflow", [False, True])
-def test_a_removed_node_outdates_values_with_writes_that_it_has_lost(cluster, overflow):
-    """The sides of the split take turns. The later writes expire before the sides meet."""
-    memory = "4KiB" if overflow else "1MiB"
-    a, b, c = start(cluster(3, 2, "-hint-memory", memory, "-join-timeout", "3s"))
-    wanted = write(a, values("old"))
-    wait_for_copies([a, b, c], wanted, 2)
-    c.kill()
-    cli = Cli(f"{a.host}:{a.grpc_port}")
-    wait_for(
-        lambda: cli("cluster", "forget", c.node_id).returncode == 0, 90, "the node to be forgotten"
-    )
-    wait_for_copies([a, b], wanted, 2)
-    settled([a, b])
-    assert (a.stop(), b.stop()) == (0, 0)
-
-    start_together([c])
-    with c.client() as client:
-        for key in KEYS[:60]:
-            answer(lambda key=key: client.put(key, b"new", ttl=1))
-        request = stubs().ocache_pb2.DeletePrefixRequest(prefix="k/11")
-        answer(lambda: objects(client).DeletePrefix(request, timeout=60))
-    wait_for(lambda: b"new" not in local_values(c).values(), 90, "the values to expire")
-    c.kill()
-
-    start_together([a, b])
-    assert read(a, wanted) == wanted
-    start_together([c])
-    wanted |= dict.fromkeys(KEYS if overflow else KEYS[:60] + KEYS[110:])
-    wait_for_values([a, b, c], wanted)
-    assert ("the other side will drop its values" in c.log()) == overflow
 
 
 def test_digests_find_what_no_hint_names(cluster, tmp_path):
@@ -457,6 +344,7 @@ def test_digests_find_what_no_hint_names(cluster, tmp_path):
 def test_a_migration_resumes_after_a_crash(cluster, victim):
     size = 100_000
     nodes = old, new = cluster(2, 1, "-migration-bytes-per-second", "2MB", "-join-timeout", "1s")
+    seed_each_other(old)
     wanted = write(old.start(), {key: pattern(size, seed) for seed, key in enumerate(KEYS)})
     new.start()
     wait_for(lambda: new.keys() >= 20, 60, "a part of the values")
@@ -494,15 +382,11 @@ def test_a_stand_in_supersedes_an_owner_whose_clock_was_ahead(cluster, tmp_path)
 
 
 @pytest.mark.timeout(1100)
-def test_replication_is_off_while_a_go_node_is_in_the_ring(cluster, program):  # noqa: F811
+def test_replication_is_off_while_a_go_node_is_in_the_ring(cluster, program, go_address):  # noqa: F811
     nodes = a, b = start(cluster(2, 2))
     wanted = write(a, values("old"))
     wait_for_copies(nodes, wanted, 2)
-    # Like a Go node for the replication service, it answers UNIMPLEMENTED.
-    server = grpc.server(concurrent.futures.ThreadPoolExecutor(1))
-    port = server.add_insecure_port("127.0.0.1:0")
-    server.start()
-    peer = GoNode(program, "gonode", free_ports(1)[0], [a.gossip], "-addr", f"127.0.0.1:{port}")
+    peer = GoNode(program, "gonode", free_ports(1)[0], [a.gossip], "-addr", go_address)
     try:
         peer.ask("ready")
         for node in nodes:
@@ -522,7 +406,6 @@ def test_replication_is_off_while_a_go_node_is_in_the_ring(cluster, program):  #
         peer.ask("leave")
     finally:
         peer.close()
-        server.stop(0).wait()
     for node in nodes:
         wait_for(
             lambda node=node: node.metrics()["ocache_replication_fallback"] == 0,

@@ -54,7 +54,7 @@ class Secrets:
         def is_held():
             reason = self.reason(node)
             assert reason is not None, "the node is ready"
-            return reason.startswith("waiting for node 'node") and cause in reason
+            return "waiting for node 'node" in reason and cause in reason
 
         wait_for(lambda: is_held() and cause in node.log(), 60, cause)
 
@@ -85,7 +85,7 @@ def secrets(tmp_path, factor):
     [
         (1, OLD, NEW, "it rejects this node's token"),
         pytest.param(3, OLD, NEW, "it rejects this node's token", marks=pytest.mark.long),
-        pytest.param(2, None, NEW, "this node rejects its token", marks=pytest.mark.long),
+        pytest.param(2, None, NEW, "it cannot call this node", marks=pytest.mark.long),
         pytest.param(2, None, "tls", "does not speak TLS", marks=pytest.mark.long),
         pytest.param(2, "tls", None, "requires TLS", marks=pytest.mark.long),
         pytest.param(
@@ -99,7 +99,7 @@ def test_a_changed_secret_stops_the_rollout_until_it_is_undone(secrets, before, 
         secrets.start(node, before)
     secrets.wait_until_ready(a, b, c, path="/ready/restart")
     secrets.write(a, "first")
-    for node in (c, b):  # the second makes them a majority
+    for node in (c, b):  # each gives up its vote as it stops
         secrets.restart(node, after)
         secrets.wait_until_held(node, cause)
     assert secrets.read(a) == {(200, "first")}
@@ -112,15 +112,15 @@ def test_a_changed_secret_stops_the_rollout_until_it_is_undone(secrets, before, 
 
 @pytest.mark.long
 @pytest.mark.parametrize("factor", [2])
-def test_held_nodes_serve_once_the_last_old_node_has_stopped(secrets):
+def test_the_nodes_serve_once_the_last_has_the_new_secret(secrets):
     a, b, c = secrets.nodes
-    secrets.start(a, OLD)
-    secrets.wait_until_ready(a)
+    for node in (a, b, c):
+        secrets.start(node, OLD)
+    secrets.wait_until_ready(a, b, c, path="/ready/restart")
     for node in (b, c):
-        secrets.start(node, NEW)
+        secrets.restart(node, NEW)
         secrets.wait_until_held(node, "it rejects this node's token")
     secrets.write(a, "first")
-    assert a.stop() == 0
-    secrets.wait_until_ready(b, c)
-    secrets.write(b, "second")
-    assert secrets.read(c) == {(200, "second")}
+    secrets.restart(a, NEW)
+    secrets.wait_until_ready(a, b, c)
+    assert secrets.read(c) == {(200, "first")}

@@ -1,17 +1,17 @@
 """A changed token file reaches the nodes of a running cluster one by one."""
 
 import signal
-import time
 
 import netns
 import pytest
 from cli import Cli
-from cluster import LONGEST_LEASE
-from history import build_release, close_all, replicas, start_together, verdicts, wait_for_verdicts
+from cluster import LONGEST_LEASE, start_together
+from history import close_all, replicas, verdicts, wait_for_verdicts
 from launch import request
 
 KEYS = [f"{i}/key" for i in range(24)]
-REJECTED = "authentication failed: a peer rejects this node's token; use the same token file"
+REJECTED = "it rejects this node's token: use the same token file on all nodes"
+NO_MAJORITY = "this node cannot reach a majority of the cluster"
 # The tests of a replacement wait for leases to end.
 LEASE = ("-lease-duration", "4s")
 
@@ -50,6 +50,8 @@ def replace_token(node, *others):
     publish(node, "new")
     assert ask(node, "GET", KEYS[0], token="old")[0] == 401
     wait_for_verdicts(others, [node])
+    if others:
+        node.wait_until(lambda: not node.ready(), "the refusal")
 
 
 @pytest.fixture
@@ -95,14 +97,13 @@ def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(st
     for path in ("/ready", "/ready/traffic"):
         status, body = a.http("GET", path)
         assert (status, REJECTED in body, b.http("GET", path)[0]) == (503, True, 200)
-    assert all(REJECTED in node.log() for node in nodes)
+    a.wait_until(lambda: REJECTED in a.log(), "the warning")
 
     replace_token(b)
-    c.wait_until(lambda: not c.ready(), "the suspension")
-    a.wait_until(a.ready, "the end of the suspension")
+    c.wait_until(lambda: not c.ready(), "the refusal")
+    a.wait_until(a.ready, "readiness")
     assert read(c) == {503}, "the other two are a majority now"
     assert read(a) | read(b) <= {"second", 404}
-    assert "not serving" not in b.log()
 
     publish(c, "new")
     assert read(c) <= {"second", 404, 503}
@@ -113,7 +114,7 @@ def test_a_node_with_a_replaced_token_serves_nothing_until_the_others_have_it(st
     assert [read(node) for node in nodes] == [{"third"}] * 3
 
 
-def test_the_suspension_of_one_node_loses_no_value(start):
+def test_the_rejection_of_one_node_loses_no_value(start):
     a, b, c = nodes = start("2", LEASE)
     replace_token(a, b, c)
     write(b, "second")
@@ -131,9 +132,7 @@ def rotate(*nodes):
 
 
 def check_that_only_the_minority_stops(majority, minority):
-    minority.wait_until(lambda: "not serving" in minority.log(), "the suspension")
-    for node in majority:
-        node.wait_until(lambda n=node: REJECTED in n.log(), "the rejection")
+    minority.wait_until(lambda: REJECTED in minority.log(), "the refusal")
     wait_for_verdicts(majority, [minority])
     assert (read(minority), minority.ready()) == ({503}, False)
     assert [read(node) for node in majority] == [{"second"}] * 2
@@ -149,7 +148,6 @@ def check_that_only_the_minority_stops(majority, minority):
     publish(minority, "new")
     settle([*majority, minority])
     assert read(minority) == {"third"}
-    assert not any("not serving" in node.log() for node in majority)
 
 
 @pytest.mark.parametrize("factor", ["2", pytest.param("3", marks=pytest.mark.long)])
@@ -173,7 +171,6 @@ def test_a_node_whose_file_never_updates_stops_alone(start, factor):
         publish(b, *admins)
     publish(a, "new")
     assert read(a) == {"second"}, "requests that the third node rejects fail over"
-    c.wait_until(lambda: not c.ready(), "the suspension, while one node still agrees with both")
     publish(b, "new")
     check_that_only_the_minority_stops([a, b], c)
 
@@ -194,7 +191,6 @@ def test_a_node_that_was_cut_off_during_a_rotation_stops_alone(start):
         a, b, c = start("2", LEASE, on_hosts)
         c.place.cable(False)
         wait_for_verdicts([a, b], [c])
-        wait_for_verdicts([c], [a, b])
         rotate(a, b)
         write(a, "second")
         c.place.cable(True)
@@ -208,31 +204,13 @@ def test_a_node_of_the_majority_restarts_beside_a_stopped_minority(start):
     a, b, c = start("3", LEASE)
     write(a, "second")
     rotate(a, b)
-    c.wait_until(lambda: not c.ready(), "the suspension")
+    c.wait_until(lambda: not c.ready(), "the refusal")
     assert a.stop() == 0
     a.start(wait_ready=False)
     a.wait_until(a.ready, "the admission")
     assert read(a) | read(b) <= {"second", 404}
     write(a, "second")
     check_that_only_the_minority_stops([a, b], c)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-def test_a_majority_stops_for_a_node_of_an_earlier_release(start):
-    def last_is_earlier(*args):
-        nodes = replicas(*args)
-        nodes[-1].program = build_release("object-0.6")
-        return nodes
-
-    a, b, c = nodes = start("2", LEASE, last_is_earlier)
-    rotate(a, b)
-    wait_for_verdicts([c], [a, b])
-    write(c, "second")
-    assert read(a) == read(b) == {503}
-    publish(c, "new")
-    settle(nodes)
-    assert [read(node) - {404} for node in nodes] == [{"second"}] * 3
 
 
 def test_a_node_that_does_not_replicate_logs_the_rejection(tmp_path):
@@ -253,11 +231,11 @@ def test_a_node_that_does_not_replicate_logs_the_rejection(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("factor", "23")
-def test_a_suspension_outlasts_the_heartbeat_timeout_and_can_be_undone(start, factor):
+def test_a_rejection_outlasts_the_heartbeat_timeout_and_can_be_undone(start, factor):
     a, b, c = nodes = start(factor, (*LEASE, "-heartbeat-timeout", "20s"))
     replace_token(a, b, c)
     write(b, "second")
-    a.wait_until(lambda: a.log().count(REJECTED) > 2, "the warning after a minute", 120)
+    a.wait_until(lambda: a.log().count(REJECTED) > 1, "the warning after a minute", 120)
     assert read(a) == {503}
     publish(a, "new", "old")
     settle(nodes)
@@ -265,18 +243,7 @@ def test_a_suspension_outlasts_the_heartbeat_timeout_and_can_be_undone(start, fa
 
 
 @pytest.mark.long
-def test_old_values_stay_hidden_when_the_rejecting_nodes_die(start):
-    a, b, c = start("2", (*LEASE, "-heartbeat-timeout", "10m"))
-    replace_token(a, b, c)
-    write(b, "second")
-    b.kill()
-    c.kill()
-    a.wait_until(a.ready, "the end of the suspension")
-    assert read(a) == {404}
-
-
-@pytest.mark.long
-def test_a_suspended_node_stops_and_starts_with_an_added_token(start):
+def test_a_rejected_node_stops_and_starts_with_an_added_token(start):
     a, b, c = nodes = start("2", LEASE)
     replace_token(a, b, c)
     write(b, "second")
@@ -288,7 +255,7 @@ def test_a_suspended_node_stops_and_starts_with_an_added_token(start):
 
 
 @pytest.mark.long
-def test_a_node_that_missed_the_rotation_does_not_suspend_the_others(start):
+def test_a_node_that_missed_the_rotation_does_not_stop_the_others(start):
     a, b, c = start("2", LEASE)
     c.kill()
     wait_for_verdicts([a, b], [c])
@@ -297,7 +264,6 @@ def test_a_node_that_missed_the_rotation_does_not_suspend_the_others(start):
         publish(b, *admins)
     write(a, "second")
     c.start(wait_ready=False)
-    a.wait_until(lambda: REJECTED in a.log(), "the rejection")
-    time.sleep(7)  # For 5 s, any rejection after a refused connection is excused.
+    c.wait_until(lambda: REJECTED in c.log(), "the refusal")
     assert read(a) == {"second"}
-    assert "not serving" not in a.log() + b.log()
+    assert NO_MAJORITY not in a.log() + b.log()

@@ -8,8 +8,8 @@ from harness import ROOT, stubs
 
 # Fields with a small range. All others get a value of their own.
 SMALL = {"op": 5, "kind": 2, "reads": 3, "answer": 4, "factor": 5, "role": 3, "presence": 4}
-SMALL |= {"wanted_factor": 5, "split": 2, "expiry_detail": 999}
-C_NAMES = {"side_owners": "side.owners", "side_least": "side.least", "number": "clock"}
+SMALL |= {"wanted_factor": 5, "protocol": 2, "expiry_detail": 999}
+C_NAMES = {"number": "clock"}
 C_NAMES |= {"progress": "progress.stamp", "put_seq": "progress.put_seq"}
 C_NAMES |= {"to_progress": "to_progress.stamp", "to_put_seq": "to_progress.put_seq"}
 C_NAMES |= {"from_progress": "from_progress.stamp", "from_put_seq": "from_progress.put_seq"}
@@ -26,8 +26,10 @@ def filled(name, flag=None):
             field.TYPE_BOOL: field.name == flag,
             field.TYPE_UINT64: SMALL.get(field.name, 1000 + field.number),
         }
-        if field.message_type:
-            getattr(message, field.name).extend([filled(field.message_type.name)] * 2)
+        if field.name == "rows":
+            message.rows.extend([filled("Row")] * 2)
+        elif field.message_type:
+            getattr(message, field.name).CopyFrom(filled(field.message_type.name))
         else:
             setattr(message, field.name, by_type[field.type])
     return message
@@ -37,7 +39,7 @@ def as_text(value):
     return value.decode() if isinstance(value, bytes) else str(value * 1)
 
 
-@pytest.mark.parametrize("name", ["Greeting", "Row", "Item", "Reply"])
+@pytest.mark.parametrize("name", ["Greeting", "Table", "Row", "Item", "Reply"])
 def test_both_codecs_agree_on_every_field(name):
     build = os.environ.get("OCACHE_BUILD", os.path.join(ROOT, "build"))
     command = [os.path.join(build, "tests", "unit", "replica", "replica_wire_echo"), name]

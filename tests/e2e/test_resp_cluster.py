@@ -1,10 +1,8 @@
-"""Redis commands in a cluster that loses a node, or is half upgraded."""
-
-import subprocess
+"""Redis commands in a cluster that loses a node."""
 
 import pytest
 from cluster import LONGEST_LEASE, all_joined, free_ports
-from harness import ROOT, http_get, wait_for
+from harness import http_get, wait_for
 from history import LONG, Replica
 from resp import PORT, Conn, Error, encode
 from test_resp import on_clients
@@ -16,10 +14,9 @@ pytestmark = pytest.mark.cluster
 def cluster(tmp_path):
     ports, nodes = free_ports(3), []
 
-    def start(*args, programs=(None,) * 3):
-        for port, program in zip(ports, programs, strict=True):
+    def start(*args):
+        for port in ports:
             nodes.append(Replica(tmp_path / str(port), f"n{port}", port, ports, *PORT, *args))
-            nodes[-1].program = program
             nodes[-1].start(wait_ready=False)
         for n in nodes:
             wait_for(n.ready, 90, "readiness")
@@ -99,57 +96,3 @@ def test_large_values_with_options_need_no_room_in_memory(cluster):
         return []
 
     on_clients(nodes[:1], 3, work)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("factor", [1, 2, 3])
-def test_a_half_upgraded_cluster_loses_no_increment(cluster, factor):
-    subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
-    old = f"{ROOT}/.deps/released/build/src/apps/ocache"
-    nodes = cluster("-replication-factor", str(factor), *LONGEST_LEASE, programs=(None, None, old))
-    keys = [start + b"%d" % i for start in (b"n", b"\xff") for i in range(12)]
-    expiry = 4 * 10**9
-
-    def work(conn, i):
-        commands = [("INCR", k) for k in keys for _ in range(3)]
-        if i == 0:
-            commands += [("EXPIREAT", k, expiry) for k in keys]
-        assert conn("SELECT", i % 4 // 2) == "OK"
-        replies = conn.pipeline(commands * 2)
-        assert [r for r in replies if isinstance(r, Error)] == []
-        return replies
-
-    on_clients(nodes[:2], 16, work)
-    assert nodes[2].keys() > 0
-    with Conn(nodes[0].resp_port) as new, Conn(nodes[2].resp_port) as earlier:
-        assert earlier("INCR", keys[0]).startswith("ERR unknown command")
-        assert earlier("MGET", *keys[:12]) == [b"48"] * 12
-        assert new.pipeline([("EXPIRETIME", k) for k in keys]) == [expiry] * len(keys)
-        assert new("FLUSHDB") == "OK" and new("EXISTS", *keys) == 0
-        assert new("SELECT", 1) == "OK" and new("MGET", *keys) == [b"48"] * len(keys)
-
-
-@pytest.mark.long
-def test_a_flush_reaches_the_replicas_on_an_earlier_node(cluster):
-    subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
-    old = f"{ROOT}/.deps/released/build/src/apps/ocache"
-    nodes = cluster("-replication-factor", "2", *LONGEST_LEASE, programs=(None, None, old))
-    with Conn(nodes[0].resp_port) as c:
-        assert c.pipeline([("SET", chr(0x410 + i) * 9, 1) for i in range(40)]) == ["OK"] * 40
-        assert nodes[2].keys() > 0 and c("FLUSHDB") == "OK"
-    wait_for(lambda: nodes[2].keys() == 0, 30, "the earlier node to be empty")
-
-
-@pytest.mark.long
-def test_a_node_that_missed_a_flush_brings_no_key_back_after_a_rollback(cluster):
-    subprocess.run([f"{ROOT}/tools/build-previous", "released"], check=True, timeout=3000)
-    nodes = cluster("-replication-factor", "2", *LONGEST_LEASE)
-    keys = [f"{i}k" for i in range(90)]
-    with Conn(nodes[0].resp_port) as c:
-        assert c.pipeline([("SET", k, 1) for k in keys]) == ["OK"] * len(keys)
-        assert nodes[2].stop() == 0
-        assert c("FLUSHDB") == "OK"
-        nodes[2].program = f"{ROOT}/.deps/released/build/src/apps/ocache"
-        nodes[2].start()
-        all_joined(nodes)
-        assert c("EXISTS", *keys) == 0

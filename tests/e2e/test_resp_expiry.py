@@ -1,19 +1,16 @@
 """Expiry in milliseconds and the mark of the default TTL: on other nodes, after a restart, and
 beside the release that knows only seconds."""
 
-import collections
 import itertools
 import subprocess
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from cluster import LONGEST_LEASE, all_joined
+from cluster import LONGEST_LEASE
 from harness import wait_for
 from history import LONG, build_release
-from resp import PORT, Conn, Error
+from resp import PORT, Conn
 from test_multi import Objects
 from test_resp_cluster import cluster  # noqa: F401
 
@@ -105,85 +102,3 @@ def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
     refused = subprocess.run([old, *n.command()[1:]], capture_output=True, text=True, timeout=60)
     assert refused.returncode != 0 and "has format 3" in refused.stderr
     check(n.start(), {"plain": AT_MS})
-
-
-@pytest.mark.long
-@pytest.mark.cluster
-@pytest.mark.parametrize("factor", [1, 2])
-def test_no_value_expires_early_beside_an_earlier_release(cluster, factor):  # noqa: F811
-    programs = (None, None, build_release("replica"))
-    nodes = cluster("-replication-factor", str(factor), *LONGEST_LEASE, programs=programs)
-    expected = write_every_kind(nodes[0], late_ms=2000)
-    assert nodes[1].stop() == 0
-    for node in (nodes[0], nodes[2]):
-        with Conn(node.resp_port) as c:
-            for key, at_ms in expected.items():
-                assert at_ms <= c("PEXPIRETIME", key) < at_ms + 1000
-
-
-class Writers:
-    """Clients that increment shared counters and write new values, through the nodes in `up`."""
-
-    COUNTERS = tuple(f"counter{i}" for i in range(12))
-
-    def __init__(self, nodes):
-        self.up, self.done = list(nodes), threading.Event()
-        self.counts, self.values, self.unknown = [], [], []
-
-    def run(self, client):
-        for i in itertools.count(client):
-            if self.done.wait(0.005):
-                return
-            up, counter, key = self.up, self.COUNTERS[i % 12], f"value{client}/{i}"
-            try:
-                with Conn(up[i // 12 % len(up)].resp_port) as c:
-                    count, stored = c.pipeline([("INCR", counter), ("SET", key, key, "EX", 9999)])
-            except (OSError, AssertionError):  # the node has just stopped
-                count = stored = Error("no reply")
-            if isinstance(count, Error):
-                print(counter, count)
-                self.unknown.append(counter)
-            else:
-                self.counts.append((counter, count))
-            if stored == "OK":
-                self.values.append(key)
-
-    def wait(self):
-        goal = len(self.counts) + 500
-        wait_for(lambda: len(self.counts) > goal, 120, "more increments")
-
-
-@pytest.mark.long
-@pytest.mark.cluster
-@pytest.mark.parametrize("factor", [1, 2, 3])
-def test_a_rolling_upgrade_loses_no_value_and_no_increment(cluster, factor):  # noqa: F811
-    nodes = cluster("-replication-factor", str(factor), programs=[build_release("replica")] * 3)
-    load = Writers(nodes)
-    with Conn(nodes[0].resp_port) as c:
-        assert {c("SET", key, 0, "EXAT", AT_MS // 1000) for key in load.COUNTERS} == {"OK"}
-    with ThreadPoolExecutor(6) as pool:
-        clients = [pool.submit(load.run, i) for i in range(6)]
-        try:
-            for node in nodes:
-                load.wait()
-                load.up = [n for n in nodes if n is not node]
-                assert node.stop() == 0
-                load.wait()
-                node.program = None
-                node.start()
-                load.up = nodes
-                all_joined(nodes)
-            load.wait()
-        finally:
-            load.done.set()
-        for client in clients:
-            client.result()
-    print(f"{len(load.counts)} increments, {len(load.unknown)} unknown, {len(load.values)} values")
-    assert len(set(load.counts)) == len(load.counts)
-    assert len(load.unknown) < len(load.counts) / 100
-    with Conn(nodes[0].resp_port) as c:
-        for key, count in collections.Counter(key for key, _ in load.counts).items():
-            assert count <= int(c("GET", key)) <= count + load.unknown.count(key)
-            assert c("EXPIRETIME", key) == AT_MS // 1000
-        assert c("MGET", *load.values) == [key.encode() for key in load.values]
-        assert all(9000 < s <= 10_001 for s in c.pipeline([("TTL", key) for key in load.values]))

@@ -7,9 +7,9 @@ import socket
 
 import h2raw
 import pytest
-from cluster import LONGEST_LEASE
+from cluster import LONGEST_LEASE, start_together
 from harness import pattern, wait_for
-from history import close_all, replicas, start_together
+from history import close_all, replicas
 from resp import PORT
 from slow_clock import SlowClock
 from writes import is_steady

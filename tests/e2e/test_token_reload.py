@@ -3,8 +3,8 @@
 import contextlib
 
 import pytest
-from cluster import LONGEST_LEASE
-from history import replicas, start_together
+from cluster import LONGEST_LEASE, start_together
+from history import replicas
 from launch import request
 from token_files import MountedSecret, check_reloads
 

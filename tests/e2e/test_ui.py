@@ -9,7 +9,7 @@ import urllib.request
 
 import pytest
 
-from cluster import Member, all_joined, all_see, free_ports
+from cluster import Member, all_joined, all_see, free_ports, start_together
 from harness import ROOT, http_get, wait_for
 from ring import Ring
 
@@ -85,8 +85,7 @@ def test_three_nodes_one_of_them_with_markup_for_a_name(tmp_path):
     ids = ["node1", "node2", HOSTILE]
     nodes = [Member(tmp_path / f"n{i}", ids[i], gossip[i], [p for p in gossip if p != gossip[i]]) for i in range(3)]
     try:
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         all_joined(nodes)
         # What it shows of the ring may be a second old.
         wait_for(lambda: all(int(data(n)["cluster"].get("epoch", "0"), 16) & ((1 << 53) - 1) == n.epoch()
@@ -125,9 +124,9 @@ def test_a_node_that_expects_others_and_sees_none_says_so(tmp_path):
     gossip = free_ports(2)
     n = Member(tmp_path / "n", "lonely", gossip[0], [gossip[1]])
     try:
-        n.start()
-        wait_for(lambda: data(n)["cluster"]["isolated"], 60, "isolation")
-        ring_of(n, lambda c: [m["state"] for m in c["nodes"]] == ["active"])
+        n.start(wait_ready=False)
+        wait_for(lambda: data(n).get("cluster", {}).get("isolated"), 60, "isolation")
+        ring_of(n, lambda c: [m["state"] for m in c["nodes"]] == ["joining"])
     finally:
         n.close()
 

@@ -10,7 +10,7 @@ import zlib
 import pytest
 
 import browser
-from cluster import Member, all_see, free_ports
+from cluster import Member, all_see, free_ports, start_together
 from harness import wait_for
 from test_replication_admin import settled
 from test_ui import HOSTILE, data
@@ -33,8 +33,7 @@ def ring(tmp_path_factory):
     folder = tmp_path_factory.mktemp("ring")
     nodes = [Member(folder / str(i), ids[i], gossip[i], [p for p in gossip if p != gossip[i]]) for i in range(3)]
     try:
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         all_see(nodes, active=3)
         with nodes[0].client() as c:
             for i in range(300):
@@ -133,8 +132,7 @@ def test_a_dead_replica_shows_before_the_heartbeat_timeout(tmp_path):
     args = ("-replication-factor", "2", "-lease-duration", "4s", "-heartbeat-timeout", "10m", "-zone", "<i>z")
     one, two = nodes = [Member(tmp_path / str(i), name, gossip[i], gossip, *args) for i, name in enumerate(["node-1", HOSTILE])]
     try:
-        for n in nodes:
-            n.start()
+        start_together(nodes)
         all_see(nodes, active=2)
         settled(nodes)
         two.kill()

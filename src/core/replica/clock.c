@@ -17,16 +17,16 @@ uint64_t oc_clock_wall(const struct oc_replica *r) {
 }
 
 uint64_t oc_clock_peek(struct oc_replica *r) {
-    return oc_greater(running_us(r), atomic_load(&r->last_us)) << 8;
+    return oc_max(running_us(r), atomic_load(&r->last_us)) << 8;
 }
 
 uint64_t oc_clock_read(struct oc_replica *r) {
     uint64_t now = running_us(r);
     uint64_t last = atomic_load_explicit(&r->last_us, memory_order_relaxed);
 
-    while (!atomic_compare_exchange_weak(&r->last_us, &last, oc_greater(now, last + 1))) {
+    while (!atomic_compare_exchange_weak(&r->last_us, &last, oc_max(now, last + 1))) {
     }
-    return oc_greater(now, last + 1) << 8;
+    return oc_max(now, last + 1) << 8;
 }
 
 uint64_t oc_clock_see(struct oc_replica *r, uint64_t stamp) {

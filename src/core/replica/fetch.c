@@ -75,15 +75,6 @@ static void on_reply(struct oc_ask *ask) {
     }
 }
 
-static bool may_take_copies(struct oc_replica *r, const struct oc_layout *l) {
-    oc_replica_lock(r);
-    bool resolved = oc_members_phase(r->members).resolved;
-
-    oc_replica_unlock(r);
-    /* The member that dropped its hints for us may be out of reach, with some for the lender. */
-    return resolved && (l->cut_off == 0 || atomic_load(&r->overflow_stamp) == 0);
-}
-
 bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fetch_wait *wait) {
     struct oc_replica *r = io->replica;
     const struct oc_layout *l = oc_replica_layout(io);
@@ -94,9 +85,9 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
         return false;
     }
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    uint32_t lenders = oc_plan_lenders(l, &plan);
+    uint32_t lenders = plan.owners & plan.up & ~oc_plan_bit(&plan, l->self);
     bool wanted = lenders != 0 && oc_plan_bit(&plan, l->self) != 0 &&
-                  atomic_load(&r->fetch_bytes) < FETCH_BYTES_MAX && may_take_copies(r, l);
+                  atomic_load(&r->fetch_bytes) < FETCH_BYTES_MAX;
     struct fetch *f = wanted ? malloc(sizeof *f + key.len) : NULL;
     struct oc_list running;
 
@@ -105,7 +96,7 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
     }
     atomic_fetch_add(&r->fetch_bytes, sizeof *f + key.len);
     *f = (struct fetch){
-        .ask = {.item = {.op = OC_ITEM_FETCH, .from = r->key, .epoch = l->epoch}, .done = on_reply},
+        .ask = {.item = {.op = OC_ITEM_FETCH, .from = r->key, .view = l->view}, .done = on_reply},
         .timer.fire = ask_next,
         .io = io,
         .plan = plan,
@@ -172,7 +163,7 @@ static struct loan *open_loan(struct oc_replica *r, struct oc_ask *ask, bool cur
         }
         count++;
     }
-    if (item->op == OC_ITEM_AWAIT || !oc_members_phase(r->members).resolved) {
+    if (item->op == OC_ITEM_AWAIT) {
         return NULL;
     }
     struct loan *loan = current && count < LOANS_MAX ? malloc(sizeof *loan + item->key.len) : NULL;
@@ -200,8 +191,7 @@ void oc_fetch_serve(struct oc_ask *ask, const struct oc_layout *l) {
         own.kind == OC_COPY_VALUE && own.stamp >= ask->item.stamp &&
         own.seq > oc_layout_trusted_after(l, &plan, OC_USE_SERVE)) {
         /* The same proof as for a read: leases from the members that the primary relies on. */
-        bool current = ask->item.epoch == l->epoch && oc_plan_quorum(l, &plan, plan.up) &&
-                       oc_replica_is_current(r, l->generation);
+        bool current = ask->item.view == l->view && oc_replica_is_current(r, l->generation);
 
         oc_replica_lock(r);
         loan = open_loan(r, ask, current);

@@ -13,7 +13,6 @@ static struct oc_task *add_hint(struct oc_replica_job *job, uint32_t member, str
 
     if (t != NULL) {
         t->ask.item.key = oc_hint_key(t->ask.item.key);
-        oc_task_adapt_purge(t);
     }
     return t;
 }
@@ -124,6 +123,7 @@ static int hand_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     struct oc_replica_item item = {
         .op = ops[hint.p[0]],
         .stamp = e->version,
+        .view = job->slice.layout->view,
         .skipped = oc_span(&job->member, sizeof job->member),
     };
 
@@ -156,7 +156,7 @@ static bool end_hand(struct oc_replica_job *job, bool complete) {
     if (complete && turn_to(job, job->member, OC_OWED_DOWN)) {
         return true;
     }
-    if (complete || job->slice.layout == r->layout) {
+    if (job->slice.layout == r->layout) {
         enum oc_members_event_type type =
             complete ? OC_MEMBERS_HINTS_HANDED : OC_MEMBERS_HINTS_REFUSED;
 
@@ -176,6 +176,9 @@ const struct oc_job_kind *oc_choose_hint_job(struct oc_replica_job *job) {
     static const struct oc_job_kind hand = {.fill = fill_hand, .end = end_hand};
     struct oc_replica *r = job->r;
 
+    if (!oc_members_phase(r->members).admitted) {
+        return NULL;
+    }
     if (turn_to_next_up(job, OC_OWED_UNTOLD)) {
         job->urgent = true;
         return &tell;
@@ -189,6 +192,7 @@ const struct oc_job_kind *oc_choose_hint_job(struct oc_replica_job *job) {
     if (!oc_members_phase(r->members).hands_hints) {
         return NULL;
     }
+    oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_HINTS_HANDING});
     if (turn_to(job, 0, OC_OWED_DOWN)) {
         return &hand;
     }

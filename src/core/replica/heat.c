@@ -35,7 +35,7 @@ void oc_heat_tick(struct oc_heat *heat, uint64_t now_ns) {
     uint64_t touched = heat->touched;
     uint32_t words = WORDS_MIN;
 
-    if (touched == 0 || now_ns - heat->began_ns < oc_greater(PERIOD_MIN_NS, touched * TOUCH_NS)) {
+    if (touched == 0 || now_ns - heat->began_ns < oc_max(PERIOD_MIN_NS, touched * TOUCH_NS)) {
         return;
     }
     while (words < touched / 2 && words < WORDS_MAX) {
@@ -95,10 +95,10 @@ void oc_heat_serve(struct oc_replica_io *io, const struct oc_replica_item *item)
         return;
     }
     uint64_t now_ns = oc_replica_now_ns(r);
-    uint64_t at_ns = oc_greater(r->heat->fetch_at_ns, now_ns);
+    uint64_t at_ns = oc_max(r->heat->fetch_at_ns, now_ns);
 
     if (item->reads >= STEADY_READS && at_ns < now_ns + PERIOD_MIN_NS &&
         oc_replica_fetch(io, item->key, NULL)) {
-        r->heat->fetch_at_ns = at_ns + oc_greater(item->len, FETCH_COST_MIN) * BYTE_NS;
+        r->heat->fetch_at_ns = at_ns + oc_max(item->len, FETCH_COST_MIN) * BYTE_NS;
     }
 }

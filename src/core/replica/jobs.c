@@ -183,11 +183,6 @@ static bool complete_one(struct oc_replica_io *io) {
         /* A read may still return the value, so older copies must go even without it. */
         copy = (struct oc_copy){.stamp = c->overdue.awaited, .kind = OC_COPY_MISSING};
     } else if (copy.seq <= oc_layout_trusted_after(l, &plan, OC_USE_SERVE)) {
-        /* The members that bring a majority may also end the doubt. */
-        if (!oc_plan_quorum(l, &plan, plan.up)) {
-            on_completed(w, OC_E_UNAVAILABLE);
-            return true;
-        }
         copy.kind = OC_COPY_MISSING; /* it is served if the doubt ends, so older copies must go */
     }
     /* Its rival has not come, and would keep it pending until that rival's node returns. */

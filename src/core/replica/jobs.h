@@ -34,14 +34,12 @@ struct oc_replica_job {
     uint64_t member; /* the seat key of the member that it is for */
     uint32_t peer;   /* the same as an index into the layout, in a pass */
     uint64_t scanned;
-    bool merges;           /* the pass over the leftovers ends a merge */
-    enum oc_entry_use use; /* of the entries that this pass offers */
     struct oc_purge *purge;
 };
 
 struct oc_jobs {
     struct oc_replica_job hints, pass, purge;
-    struct oc_index_cursor cursor, split_cursor; /* of `hints`, and of `pass` */
+    struct oc_index_cursor cursor; /* of `hints` */
     uint64_t send_at_ns;
     uint64_t repair_at_ns;
     uint32_t repair_turn;

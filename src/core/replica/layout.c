@@ -5,7 +5,6 @@
 
 #include "base/err.h"
 #include "base/hash.h"
-#include "base/plant.h"
 
 #define HASH_END (UINT64_C(1) << 32)
 
@@ -124,27 +123,19 @@ static uint32_t count_zones(const struct oc_layout *l) {
 
 int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
     bool same_seats = before != NULL && before->count == l->count;
-    bool has_owners = false;
 
     l->steady = l->factor == l->next_factor;
     l->changing = !l->steady;
     l->all_up = true;
-    l->epoch = l->view;
     for (uint32_t i = 0; i < l->count; i++) {
         const struct oc_layout_member *m = &l->members[i];
 
-        l->steady = l->steady && m->up && m->voter && m->role == OC_ROLE_FULL &&
-                    m->presence == OC_PRESENCE_READY;
+        l->steady =
+            l->steady && m->up && m->role == OC_ROLE_FULL && m->presence == OC_PRESENCE_READY;
         l->changing = l->changing || m->role != OC_ROLE_FULL;
-        has_owners = has_owners || m->role != OC_ROLE_JOINING;
         l->all_up = l->all_up && m->up;
-        l->cut_off = !m->up && m->presence != OC_PRESENCE_STOPPED ? m->seat->key : l->cut_off;
-        l->epoch += m->up ? m->seat->key : 0;
+        l->has_lost = l->has_lost || (!m->up && m->presence != OC_PRESENCE_STOPPED);
         same_seats = same_seats && before->members[i].seat == m->seat;
-    }
-    /* In a new cluster the future owners serve, so they must not change as they get known. */
-    for (uint32_t i = 0; i < l->count && !has_owners; i++) {
-        l->members[i].newcomer = false;
     }
     l->zones = count_zones(l);
     if (!same_seats) {
@@ -152,27 +143,20 @@ int oc_layout_finish(struct oc_layout *l, const struct oc_layout *before) {
     }
     l->same_owners = l->factor == before->factor && l->next_factor == before->next_factor;
     for (uint32_t i = 0; i < l->count; i++) {
-        l->same_owners = l->same_owners && l->members[i].role == before->members[i].role &&
-                         l->members[i].newcomer == before->members[i].newcomer;
+        l->same_owners = l->same_owners && l->members[i].role == before->members[i].role;
     }
     l->tokens = before->tokens;
     oc_ref_get(&l->tokens->ref);
     return 0;
 }
 
+static uint64_t key_at(const void *l, uint32_t at) {
+    return ((const struct oc_layout *)l)->members[at].seat->key;
+}
+
 uint32_t oc_layout_find(const struct oc_layout *l, uint64_t key) {
-    uint32_t low = 0;
-    uint32_t high = l->count;
+    uint32_t low = oc_seat_position(l, l->count, key, key_at);
 
-    while (low < high) {
-        uint32_t mid = low + (high - low) / 2;
-
-        if (l->members[mid].seat->key < key) {
-            low = mid + 1;
-        } else {
-            high = mid;
-        }
-    }
     return low < l->count && l->members[low].seat->key == key ? low : OC_NO_MEMBER;
 }
 
@@ -229,15 +213,6 @@ uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member) {
     return 0;
 }
 
-uint32_t oc_plan_lenders(const struct oc_layout *l, const struct oc_plan *p) {
-    uint32_t bits = 0;
-
-    for (uint32_t i = 0; i < p->count; i++) {
-        bits |= (uint32_t)l->members[p->parties[i]].lends << i;
-    }
-    return bits & p->owners & p->up;
-}
-
 /* Returns the member's bit; 0 if the plan is full. */
 static uint32_t add_party(const struct oc_layout *l, struct oc_plan *p, uint32_t member) {
     uint32_t bit = oc_plan_bit(p, member);
@@ -267,7 +242,7 @@ static uint32_t add_owners(struct walk *w, struct oc_plan *p, uint32_t want, enu
              count < want && count - first < l->zones && (member = walk_at(w, i)) != OC_NO_MEMBER;
              i++) {
             const struct oc_layout_member *m = &l->members[member];
-            bool taken = m->role == except || m->newcomer || (left >> i & 1) == 0;
+            bool taken = m->role == except || (left >> i & 1) == 0;
 
             for (uint32_t z = first; z < count; z++) {
                 taken = taken || zones[z] == m->seat->zone_key;
@@ -341,9 +316,8 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     if (p->primary == OC_NO_MEMBER) {
         p->primary = add_stand_in(w, p, running | STATE(STOPPING));
     }
-    for (uint32_t i = 0; i < p->count && p->primary == OC_NO_MEMBER; i++) {
-        p->primary =
-            l->members[p->parties[i]].newcomer ? OC_NO_MEMBER : first_of(l, p, 1u << i, ANY_STATE);
+    if (p->primary == OC_NO_MEMBER) {
+        p->primary = first_of(l, p, UINT32_MAX, ANY_STATE);
     }
     if (p->primary != OC_NO_MEMBER && l->members[p->primary].presence == OC_PRESENCE_STOPPING &&
         first_of(l, p, p->owners | future, (usable | running) & ~STATE(STOPPING)) == OC_NO_MEMBER) {
@@ -351,33 +325,20 @@ static void choose_primary(struct walk *w, struct oc_plan *p) {
     }
 }
 
-static uint64_t greater(uint64_t a, uint64_t b) {
-    return a > b ? a : b;
-}
-
 /* Each party of a write keeps a hint for those that it skipped. So the doubt about members that are
  * down ends with the word of a witness that every write of the key had to reach. */
 static uint64_t find_doubt(struct walk *w, const struct oc_plan *p) {
     const struct oc_layout *l = w->l;
     uint64_t doubt_seq = 0;
-    uint32_t witnesses = 0;
-    uint32_t doubted = 0;
     uint32_t member;
 
     for (uint32_t i = 0; i < p->count; i++) {
         const struct oc_layout_member *m = &l->members[p->parties[i]];
-        bool owner = (p->owners & 1u << i) != 0;
 
-        doubt_seq = greater(doubt_seq, m->doubt_seq);
-        if (owner && m->witness) {
-            witnesses++;
-        } else if (owner && m->doubt_seq != 0) {
-            doubted++;
+        if ((p->owners & 1u << i) != 0 && m->witness) {
+            return 0;
         }
-    }
-    if (witnesses > 0) {
-        /* If the doubted owners are more, they could form a majority in a short split. */
-        return doubted > witnesses ? doubt_seq : 0;
+        doubt_seq = oc_max(doubt_seq, m->doubt_seq);
     }
     /* Every member before the first witness may have stood in for the owners. */
     for (uint32_t i = 0; (member = walk_at(w, i)) != OC_NO_MEMBER; i++) {
@@ -386,7 +347,7 @@ static uint64_t find_doubt(struct walk *w, const struct oc_plan *p) {
         if (m->witness && m->role != OC_ROLE_JOINING) {
             break;
         }
-        doubt_seq = greater(doubt_seq, m->doubt_seq);
+        doubt_seq = oc_max(doubt_seq, m->doubt_seq);
     }
     return doubt_seq;
 }
@@ -407,12 +368,12 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
         return;
     }
     ret->future = l->changing ? add_owners(&w, ret, l->next_factor, OC_ROLE_DRAINING) : ret->owners;
-    ret->owners = ret->owners != 0 ? ret->owners : ret->future; /* a new cluster */
+    ret->owners = ret->owners != 0 ? ret->owners : ret->future; /* all owners were removed */
     ret->primary = OC_NO_MEMBER;
     choose_primary(&w, ret);
     for (uint32_t i = 0; i < ret->count; i++) {
         ret->write_after_ns =
-            greater(ret->write_after_ns, l->members[ret->parties[i]].lease_ends_ns);
+            oc_max(ret->write_after_ns, l->members[ret->parties[i]].lease_ends_ns);
     }
     if (l->doubts) {
         ret->doubt_seq = find_doubt(&w, ret);
@@ -426,137 +387,28 @@ uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key) {
     return plan.primary;
 }
 
-static bool most_voters_are_up(const struct oc_layout *l) {
-    uint32_t up = 0;
-    uint32_t down = 0;
-
-    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
-        if (!m->voter || m->role == OC_ROLE_JOINING) {
-            continue;
-        }
-        if (m->up) {
-            up++;
-        } else {
-            down++;
-        }
-    }
-    return down == 0 || up > down;
-}
-
-static bool majority_of(const struct oc_layout *l, const struct oc_plan *p, uint32_t set,
-                        uint32_t parties) {
-    uint32_t voters = 0;
-    uint32_t votes = 0;
-
-    for (uint32_t i = 0; i < p->count; i++) {
-        if ((set & 1u << i) != 0 && l->members[p->parties[i]].voter) {
-            voters++;
-            votes += (parties & 1u << i) != 0;
-        }
-    }
-    if (voters == 0) {
-        return most_voters_are_up(l); /* otherwise both sides of a split would stand in */
-    }
-    return votes > voters / 2;
-}
-
-bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties) {
-    if (parties == 0 || l->refusal != NULL) {
-        return false;
-    }
-    if (parties == (1u << p->count) - 1 || OC_PLANT(REPLICA_NO_MAJORITY)) {
-        return true;
-    }
-    return (l->factor < 3 || majority_of(l, p, p->owners, parties)) &&
-           (l->next_factor < 3 || majority_of(l, p, p->future, parties));
-}
-
-/* For the owners, or the future owners: the members that do not have the role `except`. */
-static bool all_have_majority(const struct oc_layout *l, uint32_t factor, enum oc_role except,
-                              uint32_t missing) {
-    uint32_t count = 0;
-    uint32_t abstain = 0;
-
-    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
-        if (m->role != except && !m->newcomer) {
-            count++;
-            missing += !m->up && m->voter;
-            abstain += !m->voter;
-        }
-    }
-    /* The worst key has all that are missing or do not vote among its owners. */
-    return factor < 3 || count == 0 || missing == 0 ||
-           2 * missing + abstain < (count < factor ? count : factor);
-}
-
-/* A newcomer is never a primary. It may not know all owners yet, and they may not know of it. */
-static uint32_t count_possible_primaries(const struct oc_layout *l) {
-    uint32_t count = 0;
-
-    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
-        if (m->up && !m->newcomer) {
-            count++;
-        }
-    }
-    return count;
-}
-
-bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed) {
-    if (count_possible_primaries(l) <= failed) {
-        return false;
-    }
-    return l->refusal == NULL && all_have_majority(l, l->factor, OC_ROLE_JOINING, failed) &&
-           all_have_majority(l, l->next_factor, OC_ROLE_DRAINING, failed);
-}
-
-bool oc_layout_covers_any(const struct oc_layout *l) {
-    uint32_t votes = 0;
-    uint32_t missing = 0;
-    uint32_t abstain = 0;
-
-    if (count_possible_primaries(l) == 0) {
-        return false;
-    }
-    for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
-        if (m->role == OC_ROLE_JOINING) {
-            continue;
-        }
-        if (!m->voter) {
-            abstain++;
-        } else if (m->up) {
-            votes++;
-        } else {
-            missing++;
-        }
-    }
-    /* The best key has as few of the missing voters among its owners as possible. */
-    uint32_t places = l->factor > votes + abstain ? l->factor - votes - abstain : 0;
-
-    missing = missing < places ? missing : places;
-    return l->factor < 3 || missing == 0 || votes > missing;
-}
-
 bool oc_layout_depends_on_a_zone(const struct oc_layout *l) {
-    struct oc_plan plan;
+    uint32_t voters = 0;
+    uint32_t most = 0;
 
-    if (l->factor < 3 || l->zones < 2 || l->count < l->factor) {
-        return false;
-    }
-    /* Owners are dealt to the zones in rounds, so the largest share is the same for every key. */
-    oc_layout_plan(l, 0, &plan);
-    for (uint32_t i = 0; i < plan.count; i++) {
-        uint64_t zone = l->members[plan.parties[i]].seat->zone_key;
-        uint32_t share = 0;
+    for (uint32_t i = 0; i < l->count && l->zones > 1; i++) {
+        uint64_t zone = l->members[i].seat->zone_key;
+        uint32_t votes = 0;
+        uint32_t j = 0;
 
-        for (uint32_t j = 0; j < plan.count; j++) {
-            share +=
-                (plan.owners & 1u << j) != 0 && l->members[plan.parties[j]].seat->zone_key == zone;
+        /* Each zone is counted at its first member. */
+        while (l->members[j].seat->zone_key != zone) {
+            j++;
         }
-        if (2 * share >= l->factor) {
-            return true;
+        for (bool first = j == i; first && j < l->count; j++) {
+            if (l->members[j].voter && l->members[j].seat->zone_key == zone) {
+                votes++;
+            }
         }
+        voters += votes;
+        most = votes > most ? votes : most;
     }
-    return false;
+    return voters > 0 && 2 * most >= voters;
 }
 
 /* ---- held ranges ---- */
@@ -581,7 +433,7 @@ void oc_layout_index_held(struct oc_layout *l) {
 
 uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan *p,
                                  enum oc_entry_use use) {
-    uint64_t held = greater(oc_layout_since(l, p->hash), p->doubt_seq);
+    uint64_t held = oc_max(oc_layout_since(l, p->hash), p->doubt_seq);
 
     switch (use) {
     case OC_USE_SERVE:
@@ -589,24 +441,21 @@ uint64_t oc_layout_trusted_after(const struct oc_layout *l, const struct oc_plan
     case OC_USE_FINISH:
         /* A drained node hears of no later write or purge, which a new party may lack too. */
         if (l->self == OC_NO_MEMBER) {
-            return greater(l->absent_seq, p->doubt_seq);
+            return oc_max(l->absent_seq, p->doubt_seq);
         }
         /* A node that has stopped only finishes the writes that it began with its leases. But a
          * member that is lost may have stood in meanwhile, unknown to the next stand-in. */
-        if (!l->members[l->self].up && l->cut_off == 0) {
+        if (!l->members[l->self].up && !l->has_lost) {
             return 0;
         }
         return p->doubt_seq;
     case OC_USE_RETURN:
         /* At factor 1 a stand-in may have given the range back already. If it has run since the
          * write and sees all members, the owner learns of any later write before it serves. */
-        if (l->factor == 1 && l->all_up && greater(l->distrust_seq, l->absent_seq) < held) {
-            return greater(l->distrust_seq, l->absent_seq);
+        if (l->factor == 1 && l->all_up && oc_max(l->distrust_seq, l->absent_seq) < held) {
+            return oc_max(l->distrust_seq, l->absent_seq);
         }
         break;
-    case OC_USE_MERGE:
-        /* Neither cluster has lost a write, so the receiver has any later one. */
-        return greater(l->distrust_seq, p->doubt_seq);
     }
     return held;
 }
@@ -640,16 +489,13 @@ static bool needs_no_stand_in(const struct oc_layout *l, uint32_t slot) {
 }
 
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
-                   size_t before_count,
-                   void (*update)(void *arg, const struct oc_plan *plan,
-                                  struct oc_held_range *range),
-                   void *arg, struct oc_buf *out) {
+                   size_t before_count, oc_hold_fn *update, void *arg, struct oc_buf *out) {
     struct oc_held_range last = {0};
     size_t old = 0;
     uint32_t slot = 0;
 
     for (uint64_t hash = 0; hash < HASH_END;) {
-        struct oc_held_range range = {(uint32_t)hash, before[old].tentative, before[old].since};
+        struct oc_held_range range = {.first = (uint32_t)hash, .since = before[old].since};
 
         while (slot < l->tokens->count && l->tokens->slots[slot].token <= hash) {
             slot++;
@@ -660,7 +506,7 @@ int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before
             oc_layout_plan(l, (uint32_t)hash, &plan);
             update(arg, &plan, &range);
         }
-        if ((hash == 0 || range.since != last.since || range.tentative != last.tentative) &&
+        if ((hash == 0 || range.since != last.since) &&
             oc_buf_append(out, &range, sizeof range) != 0) {
             return OC_E_EXHAUSTED;
         }

@@ -1,15 +1,18 @@
 /* A layout says which members hold a key, and which of them serves it. It is an immutable, counted
- * snapshot of the member table, of the members' liveness as this node sees it, and of the ranges
- * that this node holds. Any thread may read it. See docs/design/replication.md. */
+ * snapshot of the member table, of this node's doubts and of the ranges that it holds.
+ * Any thread may read it. See docs/design/replication.md. */
 #ifndef OC_CORE_REPLICA_LAYOUT_H
 #define OC_CORE_REPLICA_LAYOUT_H
 
 #include "base/mem.h"
+#include "base/minmax.h"
 
-#define OC_FACTOR_MAX  5u
-#define OC_PARTIES_MAX 24u
-#define OC_NO_MEMBER   UINT32_MAX
-#define OC_NOT_HELD    UINT64_MAX
+#define OC_FACTOR_MAX   5u
+#define OC_PARTIES_MAX  24u
+#define OC_MEMBERS_MAX  4096u
+#define OC_LEASE_MAX_MS 60000u
+#define OC_NO_MEMBER    UINT32_MAX
+#define OC_NOT_HELD     UINT64_MAX
 
 /* Within one `birth` a role only advances. The numbers of both enums are on the wire. */
 enum oc_role {
@@ -48,16 +51,33 @@ uint64_t oc_seat_key(struct oc_span id);
 struct oc_seat *oc_seat_new(struct oc_span id, struct oc_span addr, struct oc_span zone,
                             struct oc_span tokens);
 
+/* The first position in a sorted array whose seat key is not below `key`. */
+static inline uint32_t oc_seat_position(const void *array, uint32_t count, uint64_t key,
+                                        uint64_t (*key_at)(const void *array, uint32_t at)) {
+    uint32_t low = 0;
+
+    for (uint32_t high = count; low < high;) {
+        uint32_t mid = low + (high - low) / 2;
+
+        if (key_at(array, mid) < key) {
+            low = mid + 1;
+        } else {
+            high = mid;
+        }
+    }
+    return low;
+}
+
 struct oc_layout_member {
     struct oc_seat *seat;
     enum oc_role role;
     enum oc_presence_state presence;
-    bool up;                 /* it answers us and has not stopped */
-    bool voter;              /* it counts for majorities */
-    bool lends, evicts;      /* as in enum oc_hello_flags; false for this node */
-    bool replaces, newcomer; /* as in struct oc_row */
-    bool witness;            /* it ran throughout our absences, and has told us its hints */
-    uint64_t session;        /* changes when it comes up: connect anew */
+    bool up; /* it takes part in reads and writes; else it is *out*, or down */
+    bool voter;
+    bool evicts;      /* as in enum oc_hello_flags; false for this node */
+    bool replaces;    /* as in struct oc_row */
+    bool witness;     /* it was up throughout our absences, and has told us its hints */
+    uint64_t session; /* changes when it comes in or restarts: connect anew */
     /* Of a member that is down: */
     uint64_t lease_ends_ns; /* the read lease that we gave it */
     uint64_t doubt_seq;     /* it may have hints for our entries up to this sequence number */
@@ -76,9 +96,7 @@ struct oc_token_table {
  * Older ones date from before this node last began to receive the range's writes. */
 struct oc_held_range {
     uint32_t first; /* a hash */
-    /* It was gained, and the members have not all been in touch since. Used under the machine's
-     * lock only, which clears it in place. */
-    uint32_t tentative;
+    uint32_t unused;
     uint64_t since; /* or OC_NOT_HELD */
 };
 
@@ -87,22 +105,22 @@ struct oc_held_range {
 struct oc_layout {
     struct oc_ref ref;
     uint64_t generation;
-    uint64_t view;  /* hash of the member table; equal on nodes that agree */
-    uint64_t epoch; /* hash of the view and of who is up */
+    uint64_t view, epoch; /* of the member table */
     uint32_t factor, next_factor;
     uint32_t self; /* OC_NO_MEMBER once this node is removed */
     uint32_t count, zones;
-    bool steady;   /* every member is FULL, READY, up and a voter, and the factor is not changing */
+    bool steady;   /* every member is FULL, READY and up, and the factor is not changing */
     bool changing; /* a join, a drain or another factor is pending */
     bool fallback; /* a node without replication is in the ring: route by the ring alone */
     bool all_up;
-    bool same_owners;      /* every key has the owners and future owners of the layout before */
-    bool doubts;           /* some member has a doubt_seq */
-    bool hides;            /* ... and that covers entries which this node holds */
+    bool starting;    /* it may have gone back in time, so it must take and show no progress yet */
+    bool same_owners; /* every key has the owners and future owners of the layout before */
+    bool doubts;      /* some member has a doubt_seq */
+    bool hides;       /* ... and that covers entries which this node holds */
     const char *refusal;   /* why this node serves no key, as a literal; NULL if it does */
-    uint64_t cut_off;      /* the seat key of a member that is down and may be serving; 0: none */
+    bool has_lost;         /* a member is down without having stopped gracefully */
     uint64_t distrust_seq; /* the values of entries up to here must reach no other node */
-    uint64_t absent_seq;   /* the newest entry when this node was last off, paused or stopped */
+    uint64_t absent_seq;   /* the newest entry when this node was last out */
     uint64_t ready_seq;    /* the newest entry when this node last caught up, in this run */
     struct oc_token_table *tokens;
     struct oc_held_range *held;
@@ -135,19 +153,8 @@ void oc_layout_plan(const struct oc_layout *l, uint32_t hash, struct oc_plan *re
 uint32_t oc_layout_primary(const struct oc_layout *l, struct oc_span key); /* or OC_NO_MEMBER */
 /* The bit of `member` in the plan's sets; 0 if it is no party. */
 uint32_t oc_plan_bit(const struct oc_plan *p, uint32_t member);
-/* The other owners (bits) that are up and lend their copies. */
-uint32_t oc_plan_lenders(const struct oc_layout *l, const struct oc_plan *p);
-/* Whether these parties (bits) may acknowledge a write, or vouch for a read. */
-bool oc_plan_quorum(const struct oc_layout *l, const struct oc_plan *p, uint32_t parties);
 
-/* Whether every key has a primary and a quorum, although `failed` more members take no part.
- * Newcomers must not be counted in that. */
-bool oc_layout_covers_all(const struct oc_layout *l, uint32_t failed);
-
-/* Whether some key may have a primary and a quorum. */
-bool oc_layout_covers_any(const struct oc_layout *l);
-
-/* Whether one zone has so many of a key's owners that the rest are no majority. */
+/* Whether there are several zones, and one of them has at least half of the votes. */
 bool oc_layout_depends_on_a_zone(const struct oc_layout *l);
 
 uint64_t oc_held_since(const struct oc_held_range *held, uint32_t count, uint32_t hash);
@@ -164,7 +171,6 @@ enum oc_entry_use {
     OC_USE_SERVE,  /* a read, or a copy for any member */
     OC_USE_FINISH, /* a write that this node began in an earlier layout */
     OC_USE_RETURN, /* the value of a hint, for an owner of the key */
-    OC_USE_MERGE,  /* a leftover, for its parties in a cluster that started apart */
 };
 /* The rule for trust: only an entry with a greater sequence number may be served, or have its value
  * sent to another node. The node must also be fresh. */
@@ -175,13 +181,11 @@ bool oc_layout_may_deliver(const struct oc_layout *l, uint32_t hash, uint64_t se
 /* Whether this node is the primary of `key`, and its entry with this sequence number is trusted. */
 bool oc_layout_serves(const struct oc_layout *l, struct oc_span key, uint64_t seq);
 
+typedef void oc_hold_fn(void *arg, const struct oc_plan *plan, struct oc_held_range *range);
 /* Appends new held ranges to the empty `out`. `update` gets each stretch of hashes with one plan
  * in `l` and one range in `before`, and may change it. It may leave out stretches that were not
  * held and of which this node has not become a party. OC_E_EXHAUSTED. */
 int oc_layout_hold(const struct oc_layout *l, const struct oc_held_range *before,
-                   size_t before_count,
-                   void (*update)(void *arg, const struct oc_plan *plan,
-                                  struct oc_held_range *range),
-                   void *arg, struct oc_buf *out);
+                   size_t before_count, oc_hold_fn *update, void *arg, struct oc_buf *out);
 
 #endif

@@ -1,4 +1,4 @@
-/* The membership: the member table, leases, and the hints and logs for members that are away.
+/* The membership: the member table, leases, and the hints for members that are out.
  *
  * It publishes a layout and the times of its leases in struct oc_replica. The data path reads
  * those, reports what it has learnt or done as events, and asks which background work is due. The
@@ -24,11 +24,10 @@ enum oc_members_event_type {
     OC_MEMBERS_PURGED,           /* `purge` is done on this node */
     OC_MEMBERS_DECLINED,         /* this node had no room for a copy */
     OC_MEMBERS_HINTS_TOLD,       /* `member` knows of all hints from before `stamp` */
-    OC_MEMBERS_HINTS_HANDED,     /* at a stop, other members have taken our hints */
+    OC_MEMBERS_HINTS_HANDING,    /* at a stop, this node begins to hand its hints over */
+    OC_MEMBERS_HINTS_HANDED,     /* other members have taken them */
     OC_MEMBERS_HINTS_REFUSED,    /* ... or have not */
     OC_MEMBERS_COPIED,           /* the duty is done for `layout` */
-    OC_MEMBERS_OFFERED,          /* likewise */
-    OC_MEMBERS_REPLAYED,         /* likewise; NULL if it has failed */
 };
 struct oc_members_event {
     enum oc_members_event_type type;
@@ -49,27 +48,24 @@ bool oc_progress_take_reply(struct oc_members *m, uint64_t member, uint64_t aske
 /* What changes between two layouts. */
 struct oc_members_phase {
     bool published; /* the layout is the current one */
+    bool admitted;  /* the table has this run as up */
     bool stopping;
-    bool hands_hints; /* it stops, and must now pass on its hints for members that are down */
-    bool resolved;    /* no split or merge is waiting for its older values to be outdated */
-    enum oc_item_op leftover_op; /* how leftovers are offered before they go; 0: they are not */
-    bool leftovers_current;  /* there was no outage or lapse since the merge, so their values may
-                                spread */
-    uint64_t unlogged_stamp; /* at factor 1: of our last write in a split that no log has */
+    bool hands_hints;    /* it stops, and must now pass on its hints for members that are down */
+    bool has_handed;     /* ... and has said that it has none, so it takes no more */
+    uint64_t lost_stamp; /* at factor 1: when hints for this node were last lost */
 };
 struct oc_members_phase oc_members_phase(const struct oc_members *m);
 
 enum oc_duty {
     OC_DUTY_NONE,
     OC_DUTY_COPY,      /* offer entries to the members that need them */
-    OC_DUTY_REPLAY,    /* send the split log */
-    OC_DUTY_LEFTOVERS, /* offer them if the phase says so, then drop them */
+    OC_DUTY_LEFTOVERS, /* drop them */
     OC_DUTY_REPAIR,    /* nothing is urgent: compare digests */
 };
 /* The next pass over the store, which the caller must start. */
 enum oc_duty oc_members_next_duty(struct oc_members *m, bool fresh);
 
-/* ---- hints and the split log; members are named by their seat keys ---- */
+/* ---- hints; members are named by their seat keys ---- */
 
 /* The first byte of a hint, before its key. Hints are delivered in this order. */
 enum oc_hint_type { OC_HINT_DIRTY, OC_HINT_PURGE, OC_HINT_KEY };
@@ -80,12 +76,12 @@ static inline enum oc_hint_type oc_hint_type_of(const struct oc_replica_item *it
 static inline struct oc_span oc_hint_key(struct oc_span hint) {
     return oc_span(hint.p + 1, hint.len - 1);
 }
-/* Records and journals a hint for each member in `members` (seat keys). Returns the clock reading
- * for oc_hints_lease_end, or 0 on failure. */
+/* Records and journals a hint for each member in `members` (seat keys). Returns the clock reading,
+ * or 0 on failure. */
 uint64_t oc_hints_record(struct oc_members *m, struct oc_span members, enum oc_hint_type type,
                          struct oc_span key, uint64_t stamp);
-/* Until when one of `members` may serve reads without knowing of the hints recorded `at`. */
-uint64_t oc_hints_lease_end(const struct oc_members *m, struct oc_span members, uint64_t at);
+/* Until when one of `members` may serve reads by an earlier table. */
+uint64_t oc_hints_lease_end(const struct oc_members *m, struct oc_span members);
 enum oc_owed { OC_OWED_DOWN, OC_OWED_UP, OC_OWED_UNTOLD /* and up */ };
 /* The first such member after `after` for which there are hints, or 0. */
 uint64_t oc_hints_next_member(const struct oc_members *m, uint64_t after, enum oc_owed which);
@@ -95,18 +91,11 @@ void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hi
 /* Our entries up to this sequence number may be older than this member's hints, whatever their
  * stamps say: no member has kept the clock running through our absence. 0: stamps decide. */
 uint64_t oc_absence_unordered_seq(const struct oc_members *m, uint64_t member);
-/* A member has told us of a write. It may lose its own log before the split ends. */
-void oc_split_note_hinted(struct oc_members *m, const struct oc_replica_item *item);
 /* To be read only, and only under the lock; NULL if empty. */
 struct oc_index *oc_hints_of(const struct oc_members *m, uint64_t member);
-struct oc_index *oc_split_log(const struct oc_members *m);
 
 /* ---- without the lock ---- */
 
-/* For each write and purge. */
-void oc_split_note_stored(struct oc_members *m, const struct oc_replica_item *item);
-/* Before this node coordinates one: until when its entry lasts; 0 if it leaves none. */
-void oc_merge_note_write(struct oc_members *m, uint64_t until_s);
 /* Brackets a call of a write to a member or the store. The result is for oc_pace_end. */
 uint32_t oc_pace_begin(struct oc_load *to, uint64_t bytes);
 void oc_pace_end(struct oc_load *to, uint32_t weight, bool failed);

@@ -29,7 +29,6 @@ static struct oc_task *offer(struct oc_replica_job *job, uint32_t member, enum o
 
     if (t != NULL) {
         t->len = copy->len;
-        oc_task_adapt_purge(t);
     }
     return t;
 }
@@ -102,9 +101,8 @@ static bool needs_copy(const struct oc_layout *l, const struct oc_plan *plan, ui
     if ((plan->owners & bit) != 0) {
         return m->presence == OC_PRESENCE_FILLING;
     }
-    /* The majority may be writing without knowing of this future owner, and so without hints. */
     if ((plan->future & bit) != 0) {
-        return l->all_up || oc_plan_quorum(l, plan, plan->up);
+        return true;
     }
     return plan->primary == l->self && l->members[l->self].presence == OC_PRESENCE_STOPPING &&
            m->presence != OC_PRESENCE_STOPPING;
@@ -143,33 +141,10 @@ static bool end_copy(struct oc_replica_job *job, bool complete) {
 
 /* ---- leftovers ---- */
 
-/* The key's other parties get the value if it is trusted. Otherwise they drop their older ones. */
-static void tell_parties(struct oc_replica_job *job, struct oc_span key,
-                         const struct oc_copy *copy) {
-    const struct oc_layout *l = job->slice.layout;
-    enum oc_item_op op = OC_ITEM_OUTDATE;
-    struct oc_plan plan;
-
-    oc_layout_plan(l, oc_fnv1a32(key), &plan);
-    if (copy->seq > oc_layout_trusted_after(l, &plan, job->use)) {
-        op = OC_ITEM_OFFER;
-    }
-    for (uint32_t i = 0; i < plan.count; i++) {
-        if (plan.parties[i] != l->self && (plan.up & 1u << i) != 0) {
-            offer(job, plan.parties[i], op, key, copy);
-        }
-    }
-}
-
-/* In a merge the first phase covers the held entries too. It runs while all members are up, whereas
- * a fill ends without those that are down. */
 static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *copy) {
     struct oc_replica_job *job = arg;
-    bool leftover = copy->seq <= oc_layout_since(job->slice.layout, oc_fnv1a32(key));
 
-    if (job->phase == 0 && (leftover || job->merges)) {
-        tell_parties(job, key, copy);
-    } else if (leftover) {
+    if (copy->seq <= oc_layout_since(job->slice.layout, oc_fnv1a32(key))) {
         /* An open write needs its entry to push the value, and to see that nothing has replaced it.
          * The pass is then tried again. */
         job->slice.failed |= oc_pending_hold(job->r, key, copy->stamp) != 0;
@@ -186,90 +161,10 @@ static void reap_leftovers(struct oc_replica_job *job) {
     }
 }
 
-static void begin_leftovers(struct oc_replica_job *job) {
-    struct oc_members_phase phase = oc_members_phase(job->r->members);
-
-    job->r->leftovers = false;
-    job->phase = phase.leftover_op != 0 ? 0 : 1;
-    job->merges = phase.leftover_op == OC_ITEM_OFFER;
-    job->use = job->merges && phase.leftovers_current ? OC_USE_MERGE : OC_USE_SERVE;
-}
-
 static bool end_leftovers(struct oc_replica_job *job, bool complete) {
-    struct oc_replica *r = job->r;
-
     if (!complete) {
-        r->leftovers = true;
+        job->r->leftovers = true;
     }
-    if (complete && job->phase == 0) {
-        oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_OFFERED,
-                                                              .layout = job->slice.layout});
-    }
-    return complete && job->phase == 0;
-}
-
-/* ---- the split log: writes that may have left no entry here ---- */
-
-static void offer_purge(struct oc_replica_job *job, struct oc_span prefix, uint64_t stamp) {
-    for (uint32_t i = 0; i < job->slice.layout->count; i++) {
-        if (job->slice.layout->members[i].up) {
-            offer(job, i, OC_ITEM_PURGE, prefix, &(struct oc_copy){.stamp = stamp});
-        }
-    }
-}
-
-static int replay_write(void *arg, struct oc_span hint, const struct oc_entry *e) {
-    struct oc_replica_job *job = arg;
-    struct oc_copy copy = {.stamp = e->version, .kind = OC_COPY_MISSING};
-    struct oc_plan plan;
-
-    if (hint.p[0] == OC_HINT_PURGE) {
-        offer_purge(job, oc_hint_key(hint), e->version);
-        return OC_SWEEP_STOP;
-    }
-    /* Its completion brings the value; a marker ahead of that would be a miss. */
-    if (oc_members_phase(job->r->members).leftover_op == 0 &&
-        oc_pending_rely_on(job->r, oc_hint_key(hint), e->version)) {
-        return OC_SWEEP_NEXT;
-    }
-    oc_layout_plan(job->slice.layout, oc_fnv1a32(oc_hint_key(hint)), &plan);
-    for (uint32_t i = 0; i < plan.count; i++) {
-        if ((plan.up & 1u << i) != 0) {
-            offer(job, plan.parties[i], OC_ITEM_OUTDATE, oc_hint_key(hint), &copy);
-        }
-    }
-    return OC_SWEEP_NEXT;
-}
-
-static bool fill_replay(struct oc_replica_job *job) {
-    struct oc_replica *r = job->r;
-    struct oc_index_cursor *cursor = &r->jobs->split_cursor;
-
-    oc_replica_lock(r);
-    struct oc_index *log = oc_split_log(r->members);
-    bool more = log != NULL;
-
-    if (more) {
-        (void)oc_index_sweep(log, cursor, OC_SLICE_ENTRIES, replay_write, job);
-        more = !cursor->done;
-    }
-    oc_list_each (it, &r->purges) {
-        const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
-
-        if (!more && oc_members_phase(r->members).leftover_op ==
-                         OC_ITEM_OFFER) { /* a separate cluster has kept no log */
-            offer_purge(job, oc_span(p->prefix, p->len), p->stamp);
-        }
-    }
-    oc_replica_unlock(r);
-    return more;
-}
-
-static bool end_replay(struct oc_replica_job *job, bool complete) {
-    const struct oc_layout *l = complete ? job->slice.layout : NULL;
-
-    oc_members_step(job->r->members,
-                    (struct oc_members_event){.type = OC_MEMBERS_REPLAYED, .layout = l});
     return false;
 }
 
@@ -311,8 +206,8 @@ static bool fill_digest(struct oc_replica_job *job) {
         return true;
     }
     jobs->repair_at_ns =
-        oc_greater(jobs->repair_at_ns,
-                   job->started_ns + (oc_replica_now_ns(job->r) - job->started_ns) * REPAIR_SHARE);
+        oc_max(jobs->repair_at_ns,
+               job->started_ns + (oc_replica_now_ns(job->r) - job->started_ns) * REPAIR_SHARE);
     (void)oc_slice_add(&job->slice, job->peer, &item); /* the slice knows of a failure */
     return false;
 }
@@ -321,8 +216,8 @@ static bool end_digest(struct oc_replica_job *job, bool complete) {
     struct oc_jobs *jobs = job->r->jobs;
 
     (void)complete;
-    jobs->repair_at_ns = oc_greater(
-        jobs->repair_at_ns, job->started_ns + job->r->cfg.repair_interval_ms * OC_NS_PER_MS);
+    jobs->repair_at_ns =
+        oc_max(jobs->repair_at_ns, job->started_ns + job->r->cfg.repair_interval_ms * OC_NS_PER_MS);
     return false;
 }
 
@@ -372,7 +267,6 @@ const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh)
         .fill = oc_job_scan, .visit = visit_copy, .reap = reap_offers, .end = end_copy};
     static const struct oc_job_kind leftovers = {
         .fill = oc_job_scan, .visit = visit_leftover, .reap = reap_leftovers, .end = end_leftovers};
-    static const struct oc_job_kind replay = {.fill = fill_replay, .end = end_replay};
     struct oc_replica *r = job->r;
     const struct oc_layout *l = r->layout;
 
@@ -384,12 +278,9 @@ const struct oc_job_kind *oc_choose_pass(struct oc_replica_job *job, bool fresh)
     case OC_DUTY_COPY:
         job->scanned = r->stats.pass_scanned = 0;
         return &copy;
-    case OC_DUTY_REPLAY:
-        oc_index_cursor_reset(&r->jobs->split_cursor);
-        return &replay;
     case OC_DUTY_LEFTOVERS:
-        begin_leftovers(job);
-        return l->held_count > 1 || l->held[0].since != 0 || job->phase == 0 ? &leftovers : NULL;
+        r->leftovers = false;
+        return l->held_count > 1 || l->held[0].since != 0 ? &leftovers : NULL;
     case OC_DUTY_REPAIR:
         return choose_repair(job);
     default:

@@ -71,9 +71,9 @@ int oc_pending_add(struct oc_replica *r, struct oc_span key, uint64_t stamp, boo
     }
     p->rivalled = p->rivalled || oc_is_rival(stamp, p->first) || oc_is_rival(stamp, p->last) ||
                   oc_is_rival(p->last, stamp);
-    p->first = oc_lesser(p->first, stamp);
-    p->last = oc_greater(p->last, stamp);
-    p->stored = driven ? p->stored : oc_greater(p->stored, stamp);
+    p->first = oc_min(p->first, stamp);
+    p->last = oc_max(p->last, stamp);
+    p->stored = driven ? p->stored : oc_max(p->stored, stamp);
     p->drivers += driven;
     requeue(r, p);
     return 0;
@@ -101,7 +101,7 @@ bool oc_pending_release(struct oc_replica *r, struct oc_span key, uint64_t stamp
     OC_CHECK(p != NULL && p->drivers > 0);
     bool contested = p->contested;
 
-    p->stored = oc_greater(p->stored, stamp);
+    p->stored = oc_max(p->stored, stamp);
     p->drivers--;
     requeue(r, p);
     return contested;
@@ -113,16 +113,6 @@ static bool is_open(const struct pending *p, uint64_t stamp) {
 
 bool oc_pending_has(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
     return is_open(oc_map_find(&r->pending, key), stamp);
-}
-
-bool oc_pending_rely_on(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
-    struct pending *p = oc_map_find(&r->pending, key);
-
-    if (!is_open(p, stamp)) {
-        return false;
-    }
-    p->awaited = oc_greater(p->awaited, stamp);
-    return true;
 }
 
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp) {
@@ -161,7 +151,7 @@ void oc_pending_overtake(struct oc_replica *r, struct oc_span key, uint64_t stam
 
     if (p != NULL && p->first < stamp) {
         p->rivalled = true;
-        p->hinted = oc_greater(p->hinted, stamp);
+        p->hinted = oc_max(p->hinted, stamp);
     }
 }
 
@@ -182,7 +172,7 @@ bool oc_pending_await(struct oc_replica *r, struct oc_span key, uint64_t stamp) 
     struct pending *p = oc_map_find(&r->pending, key);
 
     if (p != NULL) {
-        p->awaited = oc_greater(p->awaited, stamp);
+        p->awaited = oc_max(p->awaited, stamp);
     }
     oc_replica_unlock(r);
     return p != NULL;
@@ -209,7 +199,7 @@ uint64_t oc_replica_prefix_hold(struct oc_replica *r, struct oc_span prefix, uin
          !open && r->pending.count > 0 && oc_map_next(&r->pending, &at, &key, &value);) {
         const struct pending *p = value;
 
-        open = p->first <= stamp && p->committed < oc_lesser(p->last, stamp) &&
+        open = p->first <= stamp && p->committed < oc_min(p->last, stamp) &&
                oc_span_starts_with(key, prefix);
     }
     oc_replica_unlock(r);
@@ -228,7 +218,7 @@ struct oc_span oc_pending_take_overdue(struct oc_replica *r, uint64_t now_ns,
     }
     p->drivers++;
     oc_list_remove(&p->link);
-    *ret = (struct oc_overdue){oc_greater(p->first, p->committed + 1), p->last,
+    *ret = (struct oc_overdue){oc_max(p->first, p->committed + 1), p->last,
                                p->awaited > p->committed ? p->awaited : 0};
     return oc_span(p->key, p->len);
 }
@@ -241,7 +231,7 @@ uint64_t oc_pending_oldest_stamp(const struct oc_replica *r) {
     for (size_t at = 0; r->pending.count > 0 && oc_map_next(&r->pending, &at, &key, &value);) {
         const struct pending *p = value;
 
-        oldest = oc_lesser(oldest, oc_greater(p->first, p->committed));
+        oldest = oc_min(oldest, oc_max(p->first, p->committed));
     }
     return oldest;
 }

@@ -1,32 +1,12 @@
 /* When a node is ready, and what its probes answer. */
 #include "core/replica/probes.h"
 
-struct head_count {
-    uint32_t up, lost_voters;
-};
-
-static struct head_count count_members(const struct oc_layout *l) {
-    struct head_count count = {0};
-
-    for (uint32_t i = 0; i < l->count; i++) {
-        count.up += l->members[i].up;
-        count.lost_voters += !l->members[i].up && l->members[i].voter;
-    }
-    return count;
-}
-
-static const char *why_no_traffic(const struct oc_layout *l, const struct oc_replica_status *status,
-                                  struct head_count count) {
+static const char *why_no_traffic(const struct oc_layout *l,
+                                  const struct oc_replica_status *status) {
     if (l->refusal != NULL) {
         return l->refusal;
     }
-    if (status->aside) {
-        return "this node cannot keep up with writes";
-    }
-    if (l->factor >= 3 && count.up < count.lost_voters) {
-        return "most nodes are out of reach";
-    }
-    return oc_layout_covers_any(l) ? NULL : "no key has a majority of its owners";
+    return status->aside ? "this node cannot keep up with writes" : NULL;
 }
 
 /* Whether `condition` has held for the whole wait. *since_ns is when it began to hold, or 0. */
@@ -54,8 +34,7 @@ static void update_filled(struct oc_probes *p, const struct oc_layout *l,
 
 void oc_probes_update(struct oc_probes *p, const struct oc_layout *l,
                       const struct oc_replica_status *status, uint32_t live, uint64_t now_ns) {
-    struct head_count count = count_members(l);
-    const char *why = why_no_traffic(l, status, count);
+    const char *why = why_no_traffic(l, status);
 
     update_filled(p, l, status, why == NULL, now_ns);
     p->failures[OC_PROBE_TRAFFIC] = l->fallback ? NULL : why;
@@ -67,8 +46,6 @@ void oc_probes_update(struct oc_probes *p, const struct oc_layout *l,
         why = OC_PROBE_MEMBER_DOWN;
     }
     p->failures[OC_PROBE_RESTART] = l->fallback ? NULL : why;
-    p->alone =
-        !l->fallback && l->cut_off != 0 && count.up == 1 && status->presence != OC_PRESENCE_STOPPED;
     if (status->ready && !p->ready) {
         p->ready = has_waited(&p->caught_up_ns, true, now_ns) || l->fallback || live <= l->count;
     }

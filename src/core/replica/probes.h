@@ -20,7 +20,6 @@ enum oc_probe {
 /* All zero at the start. */
 struct oc_probes {
     bool ready;                      /* it has caught up once */
-    bool alone;                      /* it reaches no other member, although some may be running */
     const char *failures[OC_PROBES]; /* why each fails, as a literal; NULL if it passes */
     /* Private: */
     bool filled;           /* it has had all its copies since it started or was passed over */

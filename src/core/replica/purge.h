@@ -1,6 +1,6 @@
 /* What a purge deletes: the keys that begin with its prefix or, if the prefix begins with
  * OC_PURGE_ALL_BUT, those that do not begin with the rest of it. Keys are UTF-8, so none has that
- * mark, and nodes of version 0.1 delete nothing for it. The mark is stored in journals. */
+ * mark. The mark is stored in journals. */
 #ifndef OC_CORE_REPLICA_PURGE_H
 #define OC_CORE_REPLICA_PURGE_H
 

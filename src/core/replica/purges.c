@@ -29,7 +29,7 @@ static void trim_purges(struct oc_replica *r) {
             return;
         }
         if (r->ticked_ns < keep_ns) {
-            r->forgotten_stamp = oc_greater(r->forgotten_stamp, p->stamp);
+            r->forgotten_stamp = oc_max(r->forgotten_stamp, p->stamp);
             r->forgotten_until_ns = keep_ns;
         }
         oc_list_remove(it);
@@ -58,7 +58,7 @@ struct oc_purge *oc_purge_add(struct oc_replica *r, const struct oc_replica_item
         }
         oc_list_push_back(&r->purges, &p->link);
         r->purge_count++;
-        r->purged_stamp = oc_greater(r->purged_stamp, p->stamp);
+        r->purged_stamp = oc_max(r->purged_stamp, p->stamp);
     }
     return p;
 }

@@ -17,7 +17,8 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
     }
     r->env = *env;
     r->cfg = *cfg;
-    r->cfg.id = r->cfg.addr = r->cfg.zone = r->cfg.tokens = r->cfg.journal = OC_SPAN_EMPTY;
+    r->cfg.id = r->cfg.addr = r->cfg.zone = r->cfg.tokens = r->cfg.journal = r->cfg.vote =
+        OC_SPAN_EMPTY;
     r->cfg.remove_after_ms = cfg->remove_after_ms != 0 ? cfg->remove_after_ms : REMOVE_AFTER_MS;
     r->cfg.replace_after_ms =
         cfg->replace_after_ms != 0 ? cfg->replace_after_ms : cfg->heartbeat_timeout_ms;
@@ -26,7 +27,7 @@ int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_
     r->fence = 1;
     r->started_stamp = cfg->newest_stamp;
     (void)oc_clock_see(
-        r, oc_greater(oc_clock_wall(r), cfg->newest_stamp)); /* there is nobody to tell yet */
+        r, oc_max(oc_clock_wall(r), cfg->newest_stamp)); /* there is nobody to tell yet */
     oc_map_init(&r->pending, PENDING_MAX, oc_clock_peek(r));
     oc_list_init(&r->pending_list);
     oc_list_init(&r->purges);
@@ -118,6 +119,12 @@ bool oc_replica_is_current(struct oc_replica *r, uint64_t generation) {
            atomic_load(&r->generation) == generation;
 }
 
+/* A primary refuses the writes of a node that has been put out, which one without leases may be. */
+static bool may_forward_writes(struct oc_replica *r, const struct oc_layout *l) {
+    return l->self == OC_NO_MEMBER || l->members[l->self].presence == OC_PRESENCE_STOPPED ||
+           oc_replica_is_fresh(r);
+}
+
 enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool write,
                              struct oc_key_route *ret) {
     struct oc_replica *r = io->replica;
@@ -130,13 +137,10 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
     oc_layout_plan(l, oc_fnv1a32(key), plan);
     ret->generation = l->generation;
     if (plan->primary == OC_NO_MEMBER || l->refusal != NULL) {
-        return OC_WAY_NO_QUORUM;
+        return l->refusal != NULL ? OC_WAY_REFUSE : OC_WAY_WAIT;
     }
     if (plan->primary != l->self) {
-        return OC_WAY_FORWARD;
-    }
-    if (!l->steady && !oc_plan_quorum(l, plan, plan->up)) {
-        return OC_WAY_NO_QUORUM;
+        return !write || may_forward_writes(r, l) ? OC_WAY_FORWARD : OC_WAY_WAIT;
     }
     ret->since = oc_layout_since(l, plan->hash);
     ret->trusted_after = oc_layout_trusted_after(l, plan, OC_USE_SERVE);
@@ -147,7 +151,7 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
     /* The stamp is taken only when no member that is down can still write. */
     uint64_t now_ns = oc_replica_now_ns(r);
     bool may = now_ns < atomic_load(&r->fresh_ns) && now_ns >= atomic_load(&r->barrier_ns) &&
-               (now_ns >= plan->write_after_ns || OC_PLANT(REPLICA_NO_LEASE_WAIT));
+               now_ns >= plan->write_after_ns && !atomic_load(&r->open_writes.closed);
 
     return may ? OC_WAY_HERE : OC_WAY_WAIT;
 }
@@ -162,8 +166,8 @@ enum oc_way oc_replica_route_all(struct oc_replica_io *io) {
     if (l == NULL || l->fallback) {
         return l == NULL ? OC_WAY_WAIT : OC_WAY_FALLBACK;
     }
-    if (!oc_layout_covers_all(l, 0)) {
-        return OC_WAY_NO_QUORUM;
+    if (l->refusal != NULL || l->epoch == 0) {
+        return l->refusal != NULL ? OC_WAY_REFUSE : OC_WAY_WAIT;
     }
     bool serves = l->self != OC_NO_MEMBER && l->members[l->self].up;
 
@@ -202,7 +206,7 @@ enum oc_verdict oc_replica_check_read(struct oc_replica_io *io, const struct oc_
     if (copy.kind == OC_COPY_DELETED || settled) {
         return OC_READ_MISS;
     }
-    /* With majorities, a member that is up has the value; a miss would look like a lost write. */
+    /* With three copies, a member that is up should have the value. */
     return l->factor >= 3 && l->members[l->self].presence == OC_PRESENCE_CATCHING_UP
                ? OC_READ_RETRY
                : OC_READ_ARRIVING;

@@ -15,12 +15,12 @@
 #include "core/replica/layout.h"
 #include "core/replica/wire.h"
 
-#define OC_REPLICA_TICK_MS    50u
-#define OC_REPLICA_HELLO_MS   2000u       /* the driver's deadline for a hello */
-#define OC_REPLICA_ASK_MS     1000u       /* ... for a worker's ask */
-#define OC_REPLICA_JOB_ASK_MS 2000u       /* ... for an ask of the replica thread */
-#define OC_REPLICA_INLINE_MAX (64u << 10) /* longer values are pushed from the store */
-#define OC_REPLICA_MARKER_S   900u        /* lifetime of a marker; more than remove_after_ms */
+#define OC_REPLICA_TICK_MS      50u
+#define OC_REPLICA_HELLO_MS     2000u       /* the driver's deadline for a hello */
+#define OC_REPLICA_JOB_ASK_MS   2000u       /* ... for an ask of the replica thread */
+#define OC_REPLICA_INLINE_MAX   (64u << 10) /* longer values are pushed from the store */
+#define OC_REPLICA_MARKER_S     900u        /* lifetime of a marker */
+#define OC_LEASE_DEFAULT_MAX_MS 3000u       /* at factor 1 */
 
 struct oc_replica;
 
@@ -41,7 +41,6 @@ struct oc_store_space {
 
 enum oc_journal_mode {
     OC_JOURNAL_APPEND,
-    OC_JOURNAL_NOTE, /* an append that need not survive a power loss, whatever -sync says */
     OC_JOURNAL_REPLACE,
 };
 
@@ -125,13 +124,15 @@ struct oc_replica_io {
     /* Replica thread only, under the lock: `to` runs oc_replica_hello, and the outcome goes to
      * oc_replica_hello_done later. Copies the request. */
     int (*hello)(struct oc_replica_io *io, const struct oc_seat *to, struct oc_span request);
+    /* Likewise, one at a time: replaces the vote file so that it survives a power loss. The outcome
+     * goes to oc_replica_vote_saved later. Copies the bytes. */
+    int (*save_vote)(struct oc_replica_io *io, struct oc_span bytes);
 };
 
 struct oc_replica_config {
     struct oc_span id, addr, zone;
     struct oc_span tokens; /* 32 bits each */
     uint32_t factor;
-    uint32_t min_members;
     uint64_t lease_ms;             /* 0: 3 s at factor 1, else 1 s */
     uint64_t heartbeat_timeout_ms; /* a member that is down for longer does not vote */
     uint64_t remove_after_ms;      /* ... is removed; 0: ten minutes */
@@ -141,7 +142,7 @@ struct oc_replica_config {
     uint64_t hint_bytes;           /* memory for hints */
     bool keep_doubted;             /* serve entries that a member that is down may have outdated */
     /* What the node found at its start: */
-    struct oc_span journal;
+    struct oc_span journal, vote;
     uint64_t newest_stamp;
     uint64_t wall_limit; /* as a stamp: no earlier run wrote at a later wall-clock time */
     bool empty;          /* the store has no entries */
@@ -151,6 +152,8 @@ struct oc_replica_config {
 /* Copies both. OC_E_EXHAUSTED. */
 int oc_replica_new(const struct oc_replica_config *cfg, const struct oc_replica_env *env,
                    struct oc_replica **ret);
+/* How many other members the table in this journal has. OC_E_EXHAUSTED. */
+int oc_replica_count_members(struct oc_span journal);
 /* Starts no more work. Callbacks that are due must still be delivered before oc_replica_free. */
 void oc_replica_close(struct oc_replica *r);
 void oc_replica_free(struct oc_replica *r);
@@ -161,11 +164,10 @@ void oc_replica_check(struct oc_replica *r);
 
 /* Every OC_REPLICA_TICK_MS and after `wake`, always with the same `io`. */
 void oc_replica_tick(struct oc_replica_io *io);
-/* After a failure, `response` says why in words. These codes have a meaning:
- * - OC_E_UNIMPLEMENTED: the node does not replicate.
- * - OC_E_UNAUTHENTICATED: it rejects our token, or the TLS handshake fails.
- * - OC_E_PERMISSION: the same if gossip has the node; a proxy or a stranger would look alike. */
+/* After a failure, `response` says why in words. OC_E_UNIMPLEMENTED: the node does not replicate.
+ */
 void oc_replica_hello_done(struct oc_replica *r, uint64_t key, int code, struct oc_span response);
+void oc_replica_vote_saved(struct oc_replica *r, int code);
 
 /* ---- membership and operators ---- */
 
@@ -175,21 +177,28 @@ struct oc_contact {
 };
 /* The other nodes of the gossip ring. Call it before the first tick, and on every change. */
 void oc_replica_set_contacts(struct oc_replica *r, const struct oc_contact *contacts, size_t count);
-/* How many nodes gossip sees alive, with this one. Call it before each tick until there is a
- * layout. */
-void oc_replica_set_live(struct oc_replica *r, uint32_t count);
+enum oc_seeds {
+    OC_SEEDS_MISSING,
+    OC_SEEDS_FOUND, /* each is among the contacts */
+    OC_SEEDS_NONE,  /* this node has none */
+};
+/* It matters until there is a table. */
+void oc_replica_set_seeds(struct oc_replica *r, enum oc_seeds seeds);
 #define OC_REPLICA_REASON_MAX 512u
-/* Whether this node is starting and cannot talk to the others. The reason needs no JSON escapes. */
-bool oc_replica_is_held(struct oc_replica *r, char ret_reason[OC_REPLICA_REASON_MAX]);
+/* Whether this node refuses requests because it is out of touch with its cluster. The reason needs
+ * no JSON escapes. */
+bool oc_replica_refuses(struct oc_replica *r, char ret_reason[OC_REPLICA_REASON_MAX]);
 void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span tokens);
-/* Removes a member that is down. OC_E_NOT_FOUND; OC_E_PRECONDITION while it is up. */
+/* Has the majority remove a member that is down. OC_E_NOT_FOUND; OC_E_PRECONDITION while it is up;
+ * OC_E_UNAVAILABLE if this node does not serve. */
 int oc_replica_forget(struct oc_replica *r, struct oc_span id);
+/* Makes this node serve without a majority, and removes the members that it does not reach.
+ * OC_E_PRECONDITION unless it refuses requests for that reason, or has no table; OC_E_EXHAUSTED. */
+int oc_replica_recover(struct oc_replica *r);
 /* The operator knows that this member, which is down, has taken no write that this node missed. So
  * the values that were hidden for it are served again, and outlast its removal. OC_E_NOT_FOUND;
  * OC_E_PRECONDITION if it is up or has announced such writes; OC_E_UNAVAILABLE: try again. */
 int oc_replica_keep_values(struct oc_replica *r, struct oc_span id);
-/* Whether this member has announced such writes. */
-bool oc_replica_missed_writes_of(struct oc_replica *r, uint64_t key);
 /* Moves everything to other members; then the role is REMOVED. OC_E_PRECONDITION without any. */
 int oc_replica_drain(struct oc_replica *r);
 /* Hands keys and hints over for at most `timeout_ms`; then the status says `stopped`. The node
@@ -199,16 +208,15 @@ void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms);
 void oc_replica_set_writable(struct oc_replica *r, bool writable);
 /* The store is filling up. From now on the other members tell this node which keys are read. */
 void oc_replica_expect_eviction(struct oc_replica *r);
-/* Every seed is a member. Until all its nodes know that, a new cluster logs its writes. */
-void oc_replica_found_seeds(struct oc_replica *r);
 
 struct oc_replica_status {
-    bool ready;     /* it has the leases and the hints of all members that are up */
-    bool stopped;   /* stopped or drained, and all members that are up know it */
-    bool refilling; /* it still lacks copies, and the other members do not have enough of them */
-    bool aside;     /* it is passed over because it held up writes */
-    bool withdrawn; /* it is held, and must show that as JOINING in the gossip ring */
-    bool saved;     /* the journal has the held ranges, and so any reset */
+    bool ready;       /* it has the leases and the hints of all members that are up */
+    bool stopped;     /* stopped or drained, and all members that are up know it */
+    bool refilling;   /* it still lacks copies, and the other members do not have enough of them */
+    bool aside;       /* it is passed over because it held up writes */
+    bool withdrawn;   /* it refuses requests, and must show that as JOINING in the gossip ring */
+    bool saved;       /* the journal has the held ranges, and so any reset */
+    uint64_t cluster; /* its id; 0 while this node would join any cluster */
     enum oc_role role;
     enum oc_presence_state presence;
     uint64_t hints, hint_bytes, pending_writes;
@@ -221,13 +229,15 @@ struct oc_replica_status {
     uint64_t resets, range_drops, values_lent, times_aside;
 };
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret);
-/* The number of hints that wait for this member, and whether it has missed a hello. */
-uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_suspect);
-/* The time until this node removes a member that stays down; at least 1. */
-uint64_t oc_replica_removal_in_ms(struct oc_replica *r, uint64_t key);
-/* What this member last announced in the current view (enum oc_hello_flags). */
-uint64_t oc_replica_member_flags(struct oc_replica *r, uint64_t key);
-/* A reference to the current layout; NULL until every member has answered or is down. */
+struct oc_member_status {
+    uint64_t hints;         /* that wait for it */
+    uint64_t flags;         /* enum oc_hello_flags, as it last announced them in the current view */
+    uint64_t removal_in_ms; /* if it stays down */
+    bool suspect;           /* it has missed a hello */
+    bool owes;              /* it has announced writes that this node missed */
+};
+struct oc_member_status oc_replica_member_status(struct oc_replica *r, uint64_t key);
+/* A reference to the current layout; NULL until this node has a table. */
 struct oc_layout *oc_replica_layout_ref(struct oc_replica *r);
 
 /* ---- requests of other nodes ---- */
@@ -260,10 +270,10 @@ struct oc_layout *oc_replica_layout(struct oc_replica_io *io);
 
 enum oc_way {
     OC_WAY_HERE,
-    OC_WAY_FORWARD,   /* to plan.primary */
-    OC_WAY_WAIT,      /* ask again shortly */
-    OC_WAY_NO_QUORUM, /* the same, but it may last */
-    OC_WAY_FALLBACK,  /* by the gossip ring, without replication */
+    OC_WAY_FORWARD,  /* to plan.primary */
+    OC_WAY_WAIT,     /* ask again shortly */
+    OC_WAY_REFUSE,   /* with the layout's `refusal` */
+    OC_WAY_FALLBACK, /* by the gossip ring, without replication */
 };
 
 struct oc_key_route {
@@ -274,14 +284,14 @@ struct oc_key_route {
 };
 enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool write,
                              struct oc_key_route *ret);
-/* For a write that the member `from` has forwarded in its oc_layout_member.session for us; call it
- * after each routing. 0: go on. OC_AGAIN: that member is down, so wait. OC_E_ABORTED: it has told
- * its client of a failure, and the key may have been written again since. */
-int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t session);
+/* For a write that the member `from` has forwarded by the table of this epoch; call it after each
+ * routing. 0: go on. OC_AGAIN: we lack that table, so wait. OC_E_ABORTED: one of us has been put
+ * out since, so it has told its client of a failure, and the key may have been written again. */
+int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t epoch);
 uint64_t oc_replica_key(const struct oc_replica *r); /* this node's seat key */
 /* Whether the layout is still this one, and this node has its read leases. */
 bool oc_replica_is_current(struct oc_replica *r, uint64_t generation);
-/* For operations on all keys: HERE, WAIT, NO_QUORUM or FALLBACK. */
+/* For operations on all keys: HERE, WAIT, REFUSE or FALLBACK. */
 enum oc_way oc_replica_route_all(struct oc_replica_io *io);
 
 enum oc_verdict {
@@ -334,6 +344,7 @@ struct oc_replica_write {
     struct oc_write_target *targets;
     uint64_t *skipped;
     uint64_t generation, deadline_ns, wait_ms;
+    uint64_t sent_view; /* see struct oc_open_writes */
     uint64_t after_seq; /* doubts about entries up to here are older than this write */
     uint32_t count, skipped_count, waiting, rounds;
     unsigned ticket;

@@ -58,7 +58,7 @@ void oc_room_tick(struct oc_replica *r) {
         oc_room_reset(r);
     } else if (!r->env.scan_next(room->scan, COUNT_ENTRIES, count_entry, r)) {
         r->env.scan_free(OC_TAKE(room->scan));
-        room->unread_bytes -= oc_lesser(room->unread_bytes, r->env.space(r->env.ctx).favored_bytes);
+        room->unread_bytes -= oc_min(room->unread_bytes, r->env.space(r->env.ctx).favored_bytes);
         room->counted = true;
     }
 }
@@ -78,16 +78,9 @@ static bool is_stand_in(const struct oc_layout *l, struct oc_span key) {
     return (oc_plan_bit(&plan, l->self) & (plan.owners | plan.future)) == 0;
 }
 
-/* Only the copy pass states a length. That of release 0.3 does not, but a stop shows it too. */
-static bool is_from_copy_pass(const struct oc_layout *l, const struct oc_replica_item *item) {
-    if (item->op != OC_ITEM_OFFER) {
-        return false;
-    }
-    uint32_t from = oc_layout_find(l, item->from);
-
-    return item->len != 0 ||
-           (from != OC_NO_MEMBER && l->members[from].presence == OC_PRESENCE_STOPPING &&
-            is_stand_in(l, item->key));
+/* Only the copy pass states a length. */
+static bool is_from_copy_pass(const struct oc_replica_item *item) {
+    return item->op == OC_ITEM_OFFER && item->len != 0;
 }
 
 /* An older value must be replaced, whether it is in the store or on its way there. A claim may be
@@ -95,7 +88,7 @@ static bool is_from_copy_pass(const struct oc_layout *l, const struct oc_replica
 static bool may_decline(struct oc_replica *r, struct oc_span key, const struct oc_claim *claim) {
     struct oc_copy own;
 
-    if (oc_members_phase(r->members).leftover_op == OC_ITEM_OFFER || oc_pending_last(r, key) != 0) {
+    if (oc_pending_last(r, key) != 0) {
         return false;
     }
     if (r->ticked_ns < claim->ends_ns) {
@@ -129,7 +122,7 @@ static bool replaces_removed(const struct oc_replica *r, struct oc_span key, uin
 }
 
 static void note_decline(struct oc_replica *r, struct oc_claim *claim, uint64_t stamp) {
-    claim->declined_stamp = oc_greater(claim->declined_stamp, stamp);
+    claim->declined_stamp = oc_max(claim->declined_stamp, stamp);
     claim->declined_at = oc_clock_peek(r);
     oc_members_step(r->members, (struct oc_members_event){.type = OC_MEMBERS_DECLINED});
     if (!r->room.logged) {
@@ -146,7 +139,7 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
         may_decline(r, item->key, claim)) {
         return OC_ANSWER_DONE;
     }
-    if (r->env.space == NULL || !is_from_copy_pass(r->layout, item)) {
+    if (r->env.space == NULL || !is_from_copy_pass(item)) {
         return OC_ANSWER_WANT;
     }
     if (r->room.generation != r->layout->generation) {
@@ -167,7 +160,7 @@ enum oc_answer oc_room_admit(struct oc_replica *r, const struct oc_replica_item 
         answer = exchange(r, item, bytes);
     } else {
         /* The free room may be that of invalid entries which were removed after the count. */
-        r->room.invalid_bytes -= oc_lesser(r->room.invalid_bytes, bytes);
+        r->room.invalid_bytes -= oc_min(r->room.invalid_bytes, bytes);
     }
     if (answer == OC_ANSWER_WANT) {
         claim->bytes += bytes;

@@ -2,7 +2,6 @@
 #include <stdlib.h>
 
 #include "base/hash.h"
-#include "base/plant.h"
 #include "core/replica/members.h"
 
 #define CLAIM_NS (2 * OC_NS_PER_S)
@@ -57,15 +56,6 @@ static int admit(struct oc_replica *r, struct oc_span key, uint64_t stamp, bool 
     return pending && oc_pending_add(r, key, stamp, false) != 0 ? OC_E_UNAVAILABLE : 0;
 }
 
-/* With the lock. After a rejoin or a merge, an entry that is no longer valid must first outdate the
- * others' older copies. Until then nothing older takes its place. */
-static bool keeps_later(struct oc_replica *r, struct oc_span key, uint64_t stamp, uint64_t since) {
-    struct oc_copy own;
-
-    return oc_members_phase(r->members).leftover_op != 0 && r->env.peek(r->env.ctx, key, &own) &&
-           own.seq <= since && own.stamp > stamp;
-}
-
 static struct oc_claim *claim_of(struct oc_replica *r, uint64_t hash) {
     return &r->claims[hash % OC_CLAIMS];
 }
@@ -101,12 +91,17 @@ static uint64_t hint_skipped(struct oc_replica *r, struct oc_ask *ask, uint64_t 
     const struct oc_replica_item *item = &ask->item;
 
     oc_replica_lock(r);
+    /* The write is sent again by a later table, in which other members may be out. */
+    if (item->view != r->layout->view || oc_members_phase(r->members).has_handed) {
+        oc_replica_unlock(r);
+        return 1;
+    }
     uint64_t at = item->hinted_at != 0
                       ? item->hinted_at
                       : oc_hints_record(r->members, item->skipped, oc_hint_type_of(item), item->key,
                                         item->stamp);
 
-    uint64_t until_ns = oc_greater(now_ns, oc_hints_lease_end(r->members, item->skipped, at));
+    uint64_t until_ns = oc_max(now_ns, oc_hints_lease_end(r->members, item->skipped));
     uint64_t last = item->op == OC_ITEM_WRITE ? oc_pending_last(r, item->key) : 0;
 
     oc_replica_unlock(r);
@@ -153,7 +148,6 @@ static void acknowledge(struct oc_ask *ask) {
         fail(ask, OC_E_UNAVAILABLE);
         return;
     }
-    oc_split_note_stored(r->members, &ask->item);
     bool fresh = !ask->item.primary || oc_replica_is_fresh(r);
     const struct oc_layout *l = oc_replica_layout(ask->io);
     bool agreed =
@@ -168,7 +162,7 @@ static void acknowledge(struct oc_ask *ask) {
     if (ask->item.op == OC_ITEM_WRITE) {
         ask->reply.progress.put_seq = oc_progress_own(r).put_seq;
     }
-    ask->reply.wait_ms = oc_lesser(wait_ns / OC_NS_PER_MS, 50);
+    ask->reply.wait_ms = oc_min(wait_ns / OC_NS_PER_MS, 50);
     answer(ask, fresh && agreed && wait_ns == 0 ? OC_ANSWER_DONE : OC_ANSWER_LATER);
 }
 
@@ -220,7 +214,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
     }
     ask->ticket = oc_storing_begin(r, l->generation);
     oc_replica_lock(r);
-    bool takes = since != OC_NOT_HELD && !keeps_later(r, item->key, item->stamp, since);
+    bool takes = since != OC_NOT_HELD;
     int rc = takes ? admit(r, item->key, item->stamp, true) : OC_E_EXISTS;
     uint64_t fence = r->fence;
     bool outdated =
@@ -252,7 +246,7 @@ static void serve_write(struct oc_ask *ask, const struct oc_layout *l) {
 
 /* ---- offers and pushes ---- */
 
-/* The sender may now drop its hint or its log, so it must notice if we lose their effect. */
+/* The sender may now drop its hint, so it must notice if we lose their effect. */
 static void answer_with_progress(struct oc_ask *ask, enum oc_answer what) {
     struct oc_replica *r = ask->io->replica;
 
@@ -268,11 +262,6 @@ static void want(struct oc_ask *ask) {
     uint64_t hash = oc_hash_key(ask->item.key);
     struct oc_claim *claim = claim_of(r, hash);
 
-    /* The node that lost its hints for us may have some for the sender, and be unable to say so. */
-    if (ask->item.unreachable.len > 0 && ask->item.stamp < atomic_load(&r->overflow_stamp)) {
-        answer_with_progress(ask, OC_ANSWER_DONE);
-        return;
-    }
     oc_replica_lock(r);
     bool taken =
         r->ticked_ns < claim->ends_ns && ask->item.from != 0 && claim->from != ask->item.from;
@@ -306,30 +295,18 @@ static void report(struct oc_replica *r, enum oc_members_event_type type,
     oc_replica_unlock(r);
 }
 
-/* Whether we may have taken a later write than the hinted one while both sides of a split served
- * the key, and have lost it since. The split log lacks such writes; an older value shows that we
- * have not, and so does the marker that replaced it when we were told of the hint. */
+/* Whether a later write than the hinted one may have been among the hints that were lost. An older
+ * value shows that there was none, and so does the marker that replaced it when we were told of the
+ * hint. */
 static bool may_have_lost_later(struct oc_replica *r, const struct oc_replica_item *item,
                                 const struct oc_copy *own) {
     bool unsure = own == NULL || (own->kind != OC_COPY_VALUE && own->stamp != item->stamp);
 
     oc_replica_lock(r);
-    bool lost = unsure && item->stamp < oc_members_phase(r->members).unlogged_stamp;
+    bool lost = unsure && item->stamp < oc_members_phase(r->members).lost_stamp;
 
     oc_replica_unlock(r);
     return lost;
-}
-
-/* Whether an earlier write, or a copy of an older value, may still be on its way to this node. */
-static bool needs_fence(const struct oc_layout *l, const struct oc_replica_item *item) {
-    struct oc_plan plan;
-
-    if (item->op != OC_ITEM_OUTDATE || l->self == OC_NO_MEMBER) {
-        return item->op == OC_ITEM_OFFER && item->kind == OC_COPY_DELETED;
-    }
-    oc_layout_plan(l, oc_fnv1a32(item->key), &plan);
-    return (oc_plan_bit(&plan, l->self) & plan.owners) == 0 ||
-           l->members[l->self].presence != OC_PRESENCE_READY || !l->all_up;
 }
 
 /* With the lock. If stamps cannot order a hint and our entry, neither value may be served. The hint
@@ -337,8 +314,7 @@ static bool needs_fence(const struct oc_layout *l, const struct oc_replica_item 
 static void outrank_if_unordered(struct oc_replica *r, struct oc_replica_item *hint,
                                  const struct oc_copy *own) {
     if (own->stamp > hint->stamp && own->seq <= oc_absence_unordered_seq(r->members, hint->from)) {
-        hint->stamp =
-            oc_lesser((own->stamp | UINT8_MAX) + 1, OC_STAMP_MAX); /* the next microsecond */
+        hint->stamp = oc_min((own->stamp | UINT8_MAX) + 1, OC_STAMP_MAX); /* the next microsecond */
         hint->kind = OC_COPY_MISSING;
     }
 }
@@ -354,28 +330,24 @@ static void serve_offer(struct oc_ask *ask, const struct oc_layout *l) {
     if (item->op == OC_ITEM_HINTED && have) {
         outrank_if_unordered(r, &ask->item, &own);
     }
-    bool keeps = keeps_later(r, item->key, item->stamp, since);
-    /* Leftovers that are offered as values come after the copies, which must not wait for them. */
-    bool defers = keeps && oc_members_phase(r->members).leftover_op == OC_ITEM_OUTDATE;
-
     if (item->op == OC_ITEM_HINTED) {
         oc_pending_overtake(r, item->key, item->stamp);
-        oc_split_note_hinted(r->members, item);
     }
     oc_replica_unlock(r);
-    bool news = since != OC_NOT_HELD && !keeps &&
-                (!have || own.stamp < item->stamp ||
-                 (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
-    bool outdates = item->kind != OC_COPY_VALUE || item->op == OC_ITEM_OUTDATE;
+    bool news = since != OC_NOT_HELD && (!have || own.stamp < item->stamp ||
+                                         (own.stamp == item->stamp && own.kind == OC_COPY_MISSING));
+    bool outdates = item->kind != OC_COPY_VALUE;
+    /* An earlier write, or a copy of an older value, may still be on its way to this node. */
+    bool fences = item->op == OC_ITEM_OFFER && item->kind == OC_COPY_DELETED;
 
     (void)oc_clock_see(r, item->stamp); /* hellos spread a step of the clock */
     if (item->op == OC_ITEM_HINTED && have && oc_is_rival(own.stamp, item->stamp)) {
         ask->reply.rival = oc_pending_hold(r, item->key, own.stamp);
         oc_pending_contest(r, item->key);
     }
-    if (item->op == OC_ITEM_OFFER && (since == OC_NOT_HELD || defers)) {
+    if (item->op == OC_ITEM_OFFER && since == OC_NOT_HELD) {
         answer(ask, OC_ANSWER_LATER);
-    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || needs_fence(l, item))) {
+    } else if (news && (item->op == OC_ITEM_HINTED || (have && outdates) || fences)) {
         ask->ticket = oc_storing_begin(r, l->generation);
         if (item->op == OC_ITEM_HINTED) {
             report(r, OC_MEMBERS_MISSED_WRITES, item);
@@ -405,19 +377,10 @@ bool oc_replica_push_is_recent(struct oc_replica *r, const struct oc_push_header
 /* With the lock. */
 static bool was_sent_too_early(struct oc_replica *r, struct oc_span key, uint64_t stamp,
                                uint64_t sent_at) {
-    uint64_t dirty_stamp = atomic_load(&r->dirty_stamp);
-
-    /* A later write may have overtaken it, and been among the entries that were invalidated. */
-    if (sent_at < dirty_stamp) {
-        return true;
-    }
-    /* Or a later copy has overtaken it, and was declined. */
-    if (may_have_declined_later(r, key, stamp) &&
-        sent_at <= claim_of(r, oc_hash_key(key))->declined_at) {
-        return true;
-    }
-    /* It may come from a range that its sender was about to drop. */
-    return stamp < dirty_stamp && sent_at < r->agreed_stamp && !OC_PLANT(REPLICA_EARLY_REFILL);
+    /* A later write may have overtaken it, and been among the entries that were invalidated or the
+     * writes that this node missed. Or a later copy has overtaken it, and was declined. */
+    return sent_at < r->copies_from || (may_have_declined_later(r, key, stamp) &&
+                                        sent_at <= claim_of(r, oc_hash_key(key))->declined_at);
 }
 
 int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t stamp,
@@ -426,7 +389,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
     struct oc_replica *r = io->replica;
     const struct oc_layout *l = oc_replica_layout(io);
 
-    if (l == NULL || stamp == 0 || stamp > OC_STAMP_MAX) {
+    if (l == NULL || l->starting || stamp == 0 || stamp > OC_STAMP_MAX) {
         return OC_E_UNAVAILABLE;
     }
     uint64_t since = oc_layout_since(l, oc_fnv1a32(key));
@@ -438,7 +401,7 @@ int oc_replica_receive(struct oc_replica_io *io, struct oc_span key, uint64_t st
     uint64_t fence = r->fence;
     bool outdated = stamp < dirty_stamp || may_have_declined_later(r, key, stamp);
     /* As in serve_write; the write's marker follows. */
-    bool doubtful = (header->pending && outdated) || keeps_later(r, key, stamp, since);
+    bool doubtful = header->pending && outdated;
     int rc;
 
     if (since == OC_NOT_HELD || doubtful) {
@@ -527,6 +490,10 @@ static enum oc_answer serve_locked(struct oc_replica *r, const struct oc_replica
     if (oc_members_phase(r->members).stopping || item->stamp == 0) {
         return OC_ANSWER_FAILED;
     }
+    /* Their member must be out, or it may have our lease already and not ask again. */
+    if (item->view != r->layout->view) {
+        return OC_ANSWER_LATER;
+    }
     return oc_hints_record(r->members, item->skipped, type, item->key, item->stamp) != 0
                ? OC_ANSWER_DONE
                : OC_ANSWER_FAILED;
@@ -538,8 +505,8 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
 
     ask->io = io;
     ask->reply = (struct oc_reply){0};
-    if (l == NULL || r->closed) {
-        answer(ask, l == NULL ? OC_ANSWER_LATER : OC_ANSWER_FAILED);
+    if (l == NULL || l->starting || r->closed) {
+        answer(ask, r->closed ? OC_ANSWER_FAILED : OC_ANSWER_LATER);
         return;
     }
     switch (ask->item.op) {
@@ -549,7 +516,6 @@ void oc_replica_serve(struct oc_replica_io *io, struct oc_ask *ask) {
     case OC_ITEM_OFFER:
     case OC_ITEM_REPAIR:
     case OC_ITEM_HINTED:
-    case OC_ITEM_OUTDATE:
         serve_offer(ask, l);
         break;
     case OC_ITEM_PURGE:

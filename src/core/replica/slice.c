@@ -2,8 +2,6 @@
  * the slice is obsolete or has made no progress for a while. */
 #include "core/replica/slice.h"
 
-#include "core/replica/purge.h"
-
 #define PUSHES_MAX     32u
 #define PUSH_BYTES_MAX (8u << 20)
 #define PUSH_COST_MIN  4096u /* bytes: small values cost CPU time rather than bandwidth */
@@ -28,21 +26,6 @@ void oc_slice_clear(struct oc_job_slice *s) {
     s->failed = false;
 }
 
-void oc_task_adapt_purge(struct oc_task *t) {
-    const struct oc_layout *l = t->slice->layout;
-    struct oc_replica_item *item = &t->ask.item;
-
-    if (t->member == l->self || l->members[t->member].lends || !oc_purge_is_inverse(item->key)) {
-        return;
-    }
-    if (item->op == OC_ITEM_PURGE) {
-        item->op = OC_ITEM_DIRTY;
-    } else if (item->op == OC_ITEM_HINT_PURGE) {
-        item->op = OC_ITEM_HINT_DIRTY;
-        item->key.len = 0;
-    }
-}
-
 struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member,
                              const struct oc_replica_item *item) {
     struct oc_task *t = oc_arena_alloc(&s->arena, sizeof *t);
@@ -54,9 +37,6 @@ struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member,
     }
     *t = (struct oc_task){.ask.item = *item, .slice = s, .member = member};
     t->ask.item.key = key;
-    if (item->op >= OC_ITEM_OFFER && item->op <= OC_ITEM_HINTED && s->layout->cut_off != 0) {
-        t->ask.item.unreachable = oc_span(&s->layout->cut_off, sizeof s->layout->cut_off);
-    }
     *s->tail = t;
     s->tail = &t->next;
     s->open++;
@@ -67,7 +47,7 @@ static void charge(struct oc_job_slice *s, uint64_t bytes) {
     uint64_t rate = s->io->replica->cfg.bytes_per_second;
 
     if (s->send_at_ns != NULL && rate != 0) {
-        *s->send_at_ns = oc_greater(*s->send_at_ns, oc_replica_now_ns(s->io->replica)) +
+        *s->send_at_ns = oc_max(*s->send_at_ns, oc_replica_now_ns(s->io->replica)) +
                          (uint64_t)((double)bytes / (double)rate * (double)OC_NS_PER_S);
     }
 }
@@ -146,7 +126,7 @@ static void on_pushed(struct oc_ask *ask) {
         oc_replica_unlock(r);
     }
     /* A value that the member cannot store, or that we cannot read, is a miss there. */
-    bool lost = code == OC_E_EXHAUSTED || code == OC_E_INVALID || code == OC_E_DATA_LOSS;
+    bool lost = oc_is_lasting_refusal(code);
 
     task_ended(t, ask->reply.answer == OC_ANSWER_DONE || lost ? OC_TASK_DONE : OC_TASK_TO_ASK);
 }
@@ -175,7 +155,7 @@ static void start_pushes(struct oc_job_slice *s) {
         }
         s->push_from = t->next;
         if (t->state == OC_TASK_TO_PUSH) {
-            charge(s, oc_greater(t->len, PUSH_COST_MIN));
+            charge(s, oc_max(t->len, PUSH_COST_MIN));
             t->state = OC_TASK_BUSY;
             s->busy++;
             s->pushes++;
@@ -221,7 +201,7 @@ static uint64_t throttle_ms(struct oc_job_slice *s) {
         return 0;
     }
     s->progress_ns = oc_replica_now_ns(s->io->replica);
-    return oc_lesser(ns / OC_NS_PER_MS + 1, 100);
+    return oc_min(ns / OC_NS_PER_MS + 1, 100);
 }
 
 static void pump(struct oc_job_slice *s) {
@@ -246,5 +226,5 @@ static void pump(struct oc_job_slice *s) {
 void oc_slice_run(struct oc_job_slice *s, uint64_t delay_ms) {
     s->push_from = NULL;
     s->progress_ns = oc_replica_now_ns(s->io->replica);
-    wait_ms(s, oc_greater(delay_ms, s->open > 0 ? throttle_ms(s) : 0));
+    wait_ms(s, oc_max(delay_ms, s->open > 0 ? throttle_ms(s) : 0));
 }

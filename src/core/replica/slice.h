@@ -40,9 +40,6 @@ void oc_slice_clear(struct oc_job_slice *s);
 /* Copies the item's key. NULL when out of memory; the slice will then not complete. */
 struct oc_task *oc_slice_add(struct oc_job_slice *s, uint32_t member,
                              const struct oc_replica_item *item);
-/* A node of version 0.1 deletes nothing for an inverse purge, and a member may have been rolled
- * back since the purge. Such a member is told to trust none of its entries instead. */
-void oc_task_adapt_purge(struct oc_task *t);
 /* Starts after `delay_ms`; `done` comes from the loop. */
 void oc_slice_run(struct oc_job_slice *s, uint64_t delay_ms);
 

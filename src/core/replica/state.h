@@ -26,6 +26,14 @@ struct oc_purge {
     uint8_t prefix[];
 };
 
+/* The writes that this node has stamped and is replicating. */
+struct oc_open_writes {
+    unsigned count;
+    unsigned sent; /* those that were begun in `view`, or have been sent to its parties */
+    uint64_t view;
+    _Atomic bool closed; /* the node stops once they have ended, and stamps no more */
+};
+
 struct oc_jobs;
 struct oc_members;
 
@@ -38,13 +46,13 @@ struct oc_replica {
     /* Without the lock: */
     _Atomic uint64_t generation;      /* of `layout` */
     _Atomic uint64_t fresh_ns;        /* until then we hold the leases of all members that are up */
-    _Atomic uint64_t barrier_ns;      /* until then a member may serve reads in an older view */
+    _Atomic uint64_t barrier_ns;      /* until then a member may serve reads by an earlier table */
     _Atomic uint64_t offset_us;       /* of the clock from monotonic time */
     _Atomic uint64_t last_us;         /* of the last stamp */
     _Atomic uint64_t held_generation; /* of the last layout that changed the held ranges */
     _Atomic bool leftovers;           /* the store may have entries that are not valid */
-    _Atomic uint64_t dirty_stamp, dirty_generation; /* when entries were last invalidated */
-    _Atomic uint64_t overflow_stamp; /* when a member last dropped its hints for us */
+    _Atomic uint64_t dirty_stamp;     /* when entries were last invalidated */
+    _Atomic uint64_t dirty_generation; /* writes that were begun in an earlier layout fail */
     _Atomic bool closed;
     struct oc_load store_load;          /* of the writes that we coordinate, on our own store */
     _Atomic unsigned coordinating;      /* writes and purges in their rounds */
@@ -57,10 +65,9 @@ struct oc_replica {
     struct oc_members *members;
     struct oc_layout *layout; /* the last that `members` has published */
     uint64_t ticked_ns;
-    uint64_t fence; /* for the values that are admitted now; see oc_self_fence */
-    /* After ranges were dropped: from this clock reading on, every sender has heard of the cause
-     * and dropped its own. UINT64_MAX until that is so. */
-    uint64_t agreed_stamp;
+    uint64_t fence;       /* for the values that are admitted now; see oc_self_fence */
+    uint64_t copies_from; /* copies that were sent before this clock reading are refused */
+    struct oc_open_writes open_writes;
 
     struct oc_map pending;       /* pending.c */
     struct oc_list pending_list; /* oldest first */
@@ -120,12 +127,6 @@ static inline uint64_t oc_replica_now_ns(struct oc_replica *r) {
 static inline bool oc_replica_is_fresh(struct oc_replica *r) {
     return oc_replica_now_ns(r) < atomic_load(&r->fresh_ns);
 }
-static inline uint64_t oc_greater(uint64_t a, uint64_t b) {
-    return a > b ? a : b;
-}
-static inline uint64_t oc_lesser(uint64_t a, uint64_t b) {
-    return a < b ? a : b;
-}
 
 /* Returns by how much the value rose. */
 static inline uint64_t oc_raise_to(_Atomic uint64_t *value, uint64_t least) {
@@ -140,6 +141,11 @@ static inline uint64_t oc_raise_to(_Atomic uint64_t *value, uint64_t least) {
 static inline bool oc_is_rival(uint64_t later, uint64_t stamp) {
     return later > stamp && (later & OC_STAMP_CONDITIONAL) != 0 &&
            (later ^ stamp) % OC_STAMP_CONDITIONAL != 0;
+}
+
+/* Whether a member will not take this value however often it is sent, or we cannot read it. */
+static inline bool oc_is_lasting_refusal(int code) {
+    return code == OC_E_EXHAUSTED || code == OC_E_INVALID || code == OC_E_DATA_LOSS;
 }
 
 /* clock.c. A reading is a stamp with a low byte of 0, and greater than all before it. */
@@ -218,8 +224,6 @@ bool oc_pending_is_overtaken(struct oc_replica *r, struct oc_span key, uint64_t 
  * itself, and only if it has to. */
 uint64_t oc_pending_hold(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 bool oc_pending_has(struct oc_replica *r, struct oc_span key, uint64_t stamp);
-/* The same. If so, its completion replaces older copies even if the entry has gone by then. */
-bool oc_pending_rely_on(struct oc_replica *r, struct oc_span key, uint64_t stamp);
 /* The greatest stamp in question, or 0. */
 uint64_t oc_pending_last(struct oc_replica *r, struct oc_span key);
 /* Notes that a read will return this value once it is committed. False: it is not pending, or not

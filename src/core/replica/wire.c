@@ -9,6 +9,7 @@
 
 #define TOKENS_MAX 4096u
 #define SKIPPED    SIZE_MAX /* as an offset */
+#define KEYS_MAX   (UINT64_C(8) * OC_MEMBERS_MAX)
 
 /* A field's number is its position plus one. `max` limits a number, or the length of bytes. */
 struct wire_field {
@@ -21,6 +22,10 @@ struct wire_field {
     { offsetof(struct type, name), false, max }
 #define BYTES(type, name, max)                                                                     \
     { offsetof(struct type, name), true, max }
+
+/* Rows, or a field that an earlier journal may have. */
+#define UNUSED                                                                                     \
+    { .offset = SKIPPED }
 
 static const struct wire_field item_fields[] = {
     NUMBER(oc_replica_item, op, OC_ITEM_LAST),
@@ -36,7 +41,6 @@ static const struct wire_field item_fields[] = {
     NUMBER(oc_replica_item, age_us, OC_STAMP_MAX),
     NUMBER(oc_replica_item, from, UINT64_MAX),
     BYTES(oc_replica_item, content_type, UINT8_MAX),
-    NUMBER(oc_replica_item, epoch, UINT64_MAX),
     NUMBER(oc_replica_item, reads, 3),
     NUMBER(oc_replica_item, len, UINT64_C(1) << 50),
     NUMBER(oc_replica_item, expiry_detail, OC_EXPIRY_DEFAULT),
@@ -59,17 +63,37 @@ static const struct wire_field row_fields[] = {
     NUMBER(oc_row, presence, OC_PRESENCE_STOPPED),
     NUMBER(oc_row, wanted_factor, OC_FACTOR_MAX),
     NUMBER(oc_row, voter, 1),
-    NUMBER(oc_row, served, OC_STAMP_MAX),
+    UNUSED,
     NUMBER(oc_row, handed, 1),
-    NUMBER(oc_row, doubted, 1),
+    NUMBER(oc_row, incomplete, 1),
     NUMBER(oc_row, replaces, 1),
-    NUMBER(oc_row, newcomer, 1),
-    NUMBER(oc_row, split, OC_SPLIT_UNLOGGED),
-    NUMBER(oc_row, lapses, OC_STAMP_MAX),
-    NUMBER(oc_row, missed, 1),
-    NUMBER(oc_row, foreign, 1),
+    UNUSED,
+    UNUSED,
+    UNUSED,
+    UNUSED,
+    UNUSED,
     NUMBER(oc_row, run, UINT64_MAX),
-    NUMBER(oc_row, overlapped, 1),
+    UNUSED,
+    NUMBER(oc_row, lease_ms, OC_LEASE_MAX_MS),
+    NUMBER(oc_row, reset_at, OC_STAMP_MAX),
+    NUMBER(oc_row, up, 1),
+    NUMBER(oc_row, outs, OC_STAMP_MAX),
+    NUMBER(oc_row, in_epoch, OC_STAMP_MAX),
+    NUMBER(oc_row, out_epoch, OC_STAMP_MAX),
+    NUMBER(oc_row, added, OC_STAMP_MAX),
+    NUMBER(oc_row, seated, OC_STAMP_MAX),
+};
+static const struct wire_field table_fields[] = {
+    NUMBER(oc_table_head, cluster, UINT64_MAX),
+    NUMBER(oc_table_head, term, OC_STAMP_MAX),
+    NUMBER(oc_table_head, term_epoch, OC_STAMP_MAX),
+    NUMBER(oc_table_head, epoch, OC_STAMP_MAX),
+    NUMBER(oc_table_head, view, UINT64_MAX),
+    NUMBER(oc_table_head, factor, OC_FACTOR_MAX),
+    NUMBER(oc_table_head, shape_epoch, OC_STAMP_MAX),
+    NUMBER(oc_table_head, lost_epoch, OC_STAMP_MAX),
+    NUMBER(oc_table_head, changes, OC_STAMP_MAX),
+    NUMBER(oc_table_head, moves, OC_STAMP_MAX),
 };
 static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, from, UINT64_MAX),
@@ -77,53 +101,72 @@ static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, run, UINT64_MAX),
     NUMBER(oc_hello, clock, OC_STAMP_MAX),
     NUMBER(oc_hello, view, UINT64_MAX),
-    NUMBER(oc_hello, factor, OC_FACTOR_MAX),
-    NUMBER(oc_hello, factor_epoch, OC_STAMP_MAX),
-    NUMBER(oc_hello, side.owners, UINT32_MAX),
+    UNUSED, /* Without this field, a node of 0.7.0 rejects the hello as invalid. */
+    NUMBER(oc_hello, epoch, OC_STAMP_MAX),
+    NUMBER(oc_hello, serial, UINT64_MAX),
     NUMBER(oc_hello, flags, UINT64_MAX),
-    NUMBER(oc_hello, removed_birth, OC_STAMP_MAX),
-    NUMBER(oc_hello, lease_ms, 60000),
+    NUMBER(oc_hello, cluster, UINT64_MAX),
+    NUMBER(oc_hello, lease_ms, OC_LEASE_MAX_MS),
     NUMBER(oc_hello, to_birth, OC_STAMP_MAX),
-    NUMBER(oc_hello, side.least, UINT64_MAX),
+    NUMBER(oc_hello, factor, OC_FACTOR_MAX),
     NUMBER(oc_hello, birth, OC_STAMP_MAX),
-    {.offset = SKIPPED}, /* OC_ROWS_FIELD */
-    NUMBER(oc_hello, session, OC_STAMP_MAX),
+    UNUSED, /* OC_ROWS_FIELD */
+    NUMBER(oc_hello, term, OC_STAMP_MAX),
     NUMBER(oc_hello, progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, to_progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
-    NUMBER(oc_hello, founded, OC_STAMP_MAX),
+    NUMBER(oc_hello, circle, UINT64_MAX),
     NUMBER(oc_hello, progress.put_seq, UINT64_MAX),
     NUMBER(oc_hello, to_progress.put_seq, UINT64_MAX),
     NUMBER(oc_hello, to_run, UINT64_MAX),
+    NUMBER(oc_hello, protocol, UINT32_MAX),
+    BYTES(oc_hello, table, UINT32_MAX),
+    BYTES(oc_hello, unreached, KEYS_MAX),
+    BYTES(oc_hello, forget, KEYS_MAX),
+    NUMBER(oc_hello, ballot, OC_STAMP_MAX),
+    BYTES(oc_hello, proposal, UINT32_MAX),
+    NUMBER(oc_hello, promised, OC_STAMP_MAX),
+    NUMBER(oc_hello, accepted, OC_STAMP_MAX),
+    BYTES(oc_hello, accepted_table, UINT32_MAX),
 };
 static const struct wire_field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
     NUMBER(oc_journal_record, factor, OC_FACTOR_MAX),
-    NUMBER(oc_journal_record, factor_epoch, OC_STAMP_MAX),
+    UNUSED,
     NUMBER(oc_journal_record, settled, OC_STAMP_MAX),
     NUMBER(oc_journal_record, hint_for, UINT64_MAX),
     BYTES(oc_journal_record, hint, OC_KEY_MAX),
     NUMBER(oc_journal_record, stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, self, UINT64_MAX),
-    NUMBER(oc_journal_record, leftover_op, OC_ITEM_OUTDATE),
-    NUMBER(oc_journal_record, apart_stamp, OC_STAMP_MAX),
-    NUMBER(oc_journal_record, split, 1),
-    NUMBER(oc_journal_record, disputed, 1),
+    UNUSED,
+    UNUSED,
+    UNUSED,
+    UNUSED,
     NUMBER(oc_journal_record, progress, OC_STAMP_MAX),
     NUMBER(oc_journal_record, reset_at, OC_STAMP_MAX),
-    {.offset = SKIPPED}, /* OC_ROWS_FIELD */
+    UNUSED, /* OC_ROWS_FIELD */
     BYTES(oc_journal_record, witnessed, UINT32_MAX),
     NUMBER(oc_journal_record, distrust_seq, UINT64_MAX),
-    NUMBER(oc_journal_record, stored_until_s, UINT64_MAX),
-    NUMBER(oc_journal_record, lone, 1),
-    NUMBER(oc_journal_record, ownerless_stamp, OC_STAMP_MAX),
+    UNUSED,
+    UNUSED,
+    UNUSED,
     NUMBER(oc_journal_record, lead, OC_STAMP_MAX),
-    NUMBER(oc_journal_record, stray, 1),
+    UNUSED,
     NUMBER(oc_journal_record, update, 1),
-    NUMBER(oc_journal_record, found_seeds, 1),
+    UNUSED,
     BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
     NUMBER(oc_journal_record, purged_stamp, OC_STAMP_MAX),
-    NUMBER(oc_journal_record, discarded_stamp, OC_STAMP_MAX),
+    UNUSED,
+    BYTES(oc_journal_record, table, UINT32_MAX),
+    BYTES(oc_journal_record, doubts, UINT32_MAX),
+    NUMBER(oc_journal_record, birth, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, absent_seq, UINT64_MAX),
+    NUMBER(oc_journal_record, lost_stamp, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, unordered, 1),
+    NUMBER(oc_journal_record, incomplete, 1),
+    NUMBER(oc_journal_record, promised, OC_STAMP_MAX),
+    NUMBER(oc_journal_record, accepted, OC_STAMP_MAX),
+    BYTES(oc_journal_record, accepted_table, UINT32_MAX),
 };
 
 static const struct {
@@ -137,6 +180,7 @@ static const struct {
     [OC_WIRE_HELLO] = {hello_fields, OC_ARRAY_LEN(hello_fields), sizeof(struct oc_hello)},
     [OC_WIRE_RECORD] = {record_fields, OC_ARRAY_LEN(record_fields),
                         sizeof(struct oc_journal_record)},
+    [OC_WIRE_TABLE] = {table_fields, OC_ARRAY_LEN(table_fields), sizeof(struct oc_table_head)},
 };
 
 /* Returns the size; writes too unless `w` is NULL. */
@@ -202,6 +246,7 @@ static bool is_valid(enum oc_wire_type type, const void *message) {
     const struct oc_replica_item *item = message;
     const struct oc_row *row = message;
     const struct oc_hello *hello = message;
+    const struct oc_table_head *table = message;
 
     switch (type) {
     case OC_WIRE_ITEM:
@@ -215,7 +260,10 @@ static bool is_valid(enum oc_wire_type type, const void *message) {
                row->birth != 0 && oc_ring_id_ok(row->addr) &&
                (row->zone.len == 0 || oc_ring_id_ok(row->zone));
     case OC_WIRE_HELLO:
-        return hello->factor > 0;
+        return hello->protocol == OC_HELLO_PROTOCOL && hello->factor > 0 &&
+               hello->unreached.len % 8 == 0 && hello->forget.len % 8 == 0;
+    case OC_WIRE_TABLE:
+        return table->cluster != 0 && table->epoch != 0 && table->view != 0 && table->factor > 0;
     default:
         return true;
     }

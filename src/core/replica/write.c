@@ -1,6 +1,6 @@
-/* The coordinator of a write or a purge. It works in rounds: each asks every target that has not
- * acknowledged. A target that fails is skipped like one that is down, and then all others must
- * acknowledge again, with a hint for it. A new layout starts over. */
+/* The coordinator of a write or a purge. It works in rounds: each asks every target that is up and
+ * has not acknowledged. They record hints for the targets that are out. One that fails is asked
+ * again, until it answers or a table puts it out. A new layout starts over. */
 #include <stdlib.h>
 
 #include "base/hash.h"
@@ -17,8 +17,7 @@ struct oc_write_target {
     uint32_t member;
     enum target_state state;
     bool pushed;
-    bool failed;     /* in this round */
-    bool deferred;   /* likewise; see must_defer */
+    bool refuses;    /* it cannot store the value, so it gets a marker */
     uint32_t weight; /* from oc_pace_begin; 0 for this node */
     uint64_t hinted_at;
     uint64_t asked_ns; /* the start of the last round that asked it */
@@ -29,6 +28,33 @@ static void start_round(struct oc_replica_write *w);
 
 static bool is_purge(const struct oc_replica_write *w) {
     return w->item.op != OC_ITEM_WRITE;
+}
+
+/* With the lock. The parties of this view have been sent the write, or none has taken over yet. */
+static void note_sent(struct oc_replica_write *w, uint64_t view) {
+    struct oc_replica *r = w->io->replica;
+    struct oc_open_writes *open = &r->open_writes;
+
+    if (view != r->layout->view || view == w->sent_view) {
+        return;
+    }
+    if (open->view != view) {
+        open->view = view;
+        open->sent = 0;
+    }
+    open->sent++;
+    w->sent_view = view;
+}
+
+/* With the lock. Returns whether the key is contested. */
+static bool untrack(const struct oc_replica_write *w, uint64_t stored) {
+    struct oc_replica *r = w->io->replica;
+
+    r->open_writes.count--;
+    if (w->sent_view != 0 && w->sent_view == r->open_writes.view) {
+        r->open_writes.sent--;
+    }
+    return oc_pending_release(r, w->item.key, stored);
 }
 
 static void free_targets(struct oc_replica_write *w) {
@@ -52,7 +78,7 @@ static bool take_replies(struct oc_replica_write *w) {
         struct oc_progress shown = t->ask.reply.progress;
 
         if (is_purge(w) || t->ask.reply.replaced_by == 0) {
-            shown.stamp = oc_greater(shown.stamp, w->item.stamp);
+            shown.stamp = oc_max(shown.stamp, w->item.stamp);
         }
         if (!oc_progress_take_reply(r->members, w->layout->members[t->member].seat->key,
                                     t->asked_ns, shown)) {
@@ -96,7 +122,7 @@ static void finish(struct oc_replica_write *w, int code) {
     if (code == 0 && !is_purge(w)) {
         oc_pending_commit(r, w->item.key, w->item.stamp);
     }
-    if (w->tracked && oc_pending_release(r, w->item.key, w->item.stamp)) {
+    if (w->tracked && untrack(w, w->item.stamp)) {
         w->contested = true;
     }
     oc_replica_unlock(r);
@@ -115,26 +141,23 @@ static void on_timer(struct oc_replica_timer *timer) {
 }
 
 static void pause_round(struct oc_replica_write *w) {
-    uint64_t backoff_ms = oc_lesser(1 + w->rounds * (uint64_t)w->rounds / 4, PAUSE_MAX_MS);
+    uint64_t backoff_ms = oc_min(1 + w->rounds * (uint64_t)w->rounds / 4, PAUSE_MAX_MS);
 
     w->timer.fire = on_timer;
-    if (w->io->after(w->io, &w->timer, oc_greater(w->wait_ms, backoff_ms)) != 0) {
+    if (w->io->after(w->io, &w->timer, oc_max(w->wait_ms, backoff_ms)) != 0) {
         finish(w, OC_E_EXHAUSTED);
     }
 }
 
 /* Every target that is up is to be asked again. */
-static void reset_targets(struct oc_replica_write *w, bool retry_failed) {
+static void reset_targets(struct oc_replica_write *w) {
     w->skipped_count = 0;
-    for (uint32_t i = 0; i < w->count; i++) {
-        struct oc_write_target *t = &w->targets[i];
+    for (struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
         const struct oc_layout_member *m = &w->layout->members[t->member];
-        bool skip = !m->up || (!retry_failed && (t->failed || t->state == TARGET_SKIPPED));
 
-        t->state = skip ? TARGET_SKIPPED : TARGET_TO_ASK;
-        t->failed = false;
+        t->state = m->up ? TARGET_TO_ASK : TARGET_SKIPPED;
         t->hinted_at = 0;
-        if (skip) {
+        if (!m->up) {
             w->skipped[w->skipped_count++] = m->seat->key;
         }
     }
@@ -212,41 +235,11 @@ static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
         w->targets[i].w = w;
         w->targets[i].member = is_purge(w) ? i : w->plan.parties[i];
         w->targets[i].deleted = 0;
+        w->targets[i].refuses = false;
         w->targets[i].pushed = w->targets[i].member == l->self;
     }
-    reset_targets(w, true);
+    reset_targets(w);
     return 0;
-}
-
-static bool has_quorum(const struct oc_replica_write *w) {
-    uint32_t bits = 0;
-    uint32_t failed = 0;
-
-    for (uint32_t i = 0; i < w->count; i++) {
-        const struct oc_layout_member *member = &w->layout->members[w->targets[i].member];
-        bool skipped = w->targets[i].state == TARGET_SKIPPED;
-
-        bits |= !skipped && i < OC_PARTIES_MAX ? 1u << i : 0;
-        if (skipped && member->up && !member->newcomer) {
-            failed++;
-        }
-    }
-    return is_purge(w) ? oc_layout_covers_all(w->layout, failed)
-                       : oc_plan_quorum(w->layout, &w->plan, bits);
-}
-
-/* A hint makes its member drop the older value. So this node records its own only once a majority
- * has the write, or the key would miss if this node were cut off. */
-static bool must_defer(const struct oc_replica_write *w, const struct oc_write_target *t) {
-    uint32_t stored = 0;
-
-    if (w->skipped_count == 0 || t->member != w->layout->self || is_purge(w)) {
-        return false;
-    }
-    for (uint32_t i = 0; i < w->count; i++) {
-        stored |= (uint32_t)(&w->targets[i] == t || w->targets[i].hinted_at != 0) << i;
-    }
-    return !oc_plan_quorum(w->layout, &w->plan, stored);
 }
 
 /* A write is stored here before it is sent, but a purge runs on all members at once. So one more
@@ -272,32 +265,29 @@ static void finish_or_repeat(struct oc_replica_write *w) {
 }
 
 static void end_round(struct oc_replica_write *w) {
-    bool failed = false;
     bool acked = true;
-    bool due = false;
 
-    for (uint32_t i = 0; i < w->count; i++) {
-        const struct oc_write_target *t = &w->targets[i];
+    for (const struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
+        const struct oc_reply *reply = &t->ask.reply;
 
-        if (t->failed && t->member == w->layout->self) {
-            finish(w, t->ask.reply.error != 0 ? -(int)t->ask.reply.error : OC_E_UNAVAILABLE);
+        if (t->state == TARGET_TO_ASK && t->member == w->layout->self &&
+            reply->answer == OC_ANSWER_FAILED) {
+            finish(w, reply->error != 0 ? -(int)reply->error : OC_E_UNAVAILABLE);
             return;
         }
-        failed = failed || t->failed;
         acked = acked && t->state != TARGET_TO_ASK;
-        due = due || (t->deferred && !must_defer(w, t));
     }
-    if (failed) {
-        reset_targets(w, false);
-    }
-    if (failed || due) {
-        start_round(w);
-    } else if (!acked) {
+    if (!acked) {
+        if (w->tracked && w->sent_view != w->layout->view) {
+            oc_replica_lock(w->io->replica);
+            note_sent(w, w->layout->view);
+            oc_replica_unlock(w->io->replica);
+        }
         pause_round(w);
     } else if (w->item.op == OC_ITEM_CLOCK) {
         w->item.op = OC_ITEM_PURGE;
         w->item.stamp = oc_clock_read(w->io->replica);
-        reset_targets(w, false);
+        reset_targets(w);
         w->rounds = 0;
         start_round(w);
     } else if (w->item.op == OC_ITEM_PURGE && w->item.from == 0) {
@@ -318,13 +308,15 @@ static void on_reply(struct oc_ask *ask) {
     struct oc_write_target *t = OC_CONTAINER(ask, struct oc_write_target, ask);
     struct oc_replica_write *w = t->w;
 
-    t->failed = ask->reply.answer == OC_ANSWER_FAILED;
+    bool failed = ask->reply.answer == OC_ANSWER_FAILED;
+
+    t->refuses = t->refuses || (failed && oc_is_lasting_refusal(-(int)ask->reply.error));
     if (t->weight != 0) {
-        oc_pace_end(&w->layout->members[t->member].seat->load, t->weight, t->failed);
+        oc_pace_end(&w->layout->members[t->member].seat->load, t->weight, failed);
     }
     t->state = ask->reply.answer == OC_ANSWER_DONE ? TARGET_ACKED : TARGET_TO_ASK;
-    t->hinted_at = oc_greater(t->hinted_at, ask->reply.hinted_at);
-    w->wait_ms = oc_greater(w->wait_ms, ask->reply.wait_ms);
+    t->hinted_at = oc_max(t->hinted_at, ask->reply.hinted_at);
+    w->wait_ms = oc_max(w->wait_ms, ask->reply.wait_ms);
     if (t->state == TARGET_ACKED && !is_purge(w) && ask->reply.replaced_by != 0 &&
         ((w->item.stamp | ask->reply.replaced_by) & OC_STAMP_CONDITIONAL) != 0) {
         w->contested = true;
@@ -334,7 +326,7 @@ static void on_reply(struct oc_ask *ask) {
         w->contested = true;
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_PURGE) {
-        t->deleted = oc_greater(t->deleted, ask->reply.deleted);
+        t->deleted = oc_max(t->deleted, ask->reply.deleted);
     }
     if (t->state == TARGET_ACKED && w->item.op == OC_ITEM_CLOCK) {
         (void)oc_clock_see(w->io->replica, ask->reply.clock); /* the purge spreads a step */
@@ -363,11 +355,14 @@ static void send_item(struct oc_write_target *t) {
     *item = w->item;
     /* Taken anew each time, or a step of the clock would make the write look late for good. */
     item->age_us = now > item->stamp ? (now - item->stamp) >> 8 : 0;
-    item->kind = w->push ? OC_COPY_MISSING : item->kind; /* the pushed value has that stamp */
+    if (w->push || (t->refuses && item->kind == OC_COPY_VALUE)) {
+        item->kind = OC_COPY_MISSING; /* a pushed value has that stamp, and stays */
+        item->value = item->content_type = OC_SPAN_EMPTY;
+    }
     item->view = w->layout->view;
     item->skipped = oc_span(w->skipped, w->skipped_count * sizeof *w->skipped);
     item->hinted_at = t->hinted_at;
-    item->primary = !is_purge(w) && is_primary(w, t);
+    item->primary = is_primary(w, t);
     t->ask.done = on_reply;
     if (t->member == w->layout->self && w->generation == w->layout->generation) {
         oc_serve_stored_write(w->io, &t->ask);
@@ -384,8 +379,8 @@ static void on_pushed(struct oc_ask *ask) {
         w->io->push(w->io, &w->layout->members[t->member], ask);
     } else if (ask->reply.answer == OC_ANSWER_DONE) {
         /* A long transfer does not count against the deadline. */
-        w->deadline_ns = oc_greater(w->deadline_ns, oc_replica_now_ns(w->io->replica) +
-                                                        TIMEOUT_MS / 2 * OC_NS_PER_MS);
+        w->deadline_ns = oc_max(w->deadline_ns,
+                                oc_replica_now_ns(w->io->replica) + TIMEOUT_MS / 2 * OC_NS_PER_MS);
         t->pushed = true;
         send_item(t);
     } else {
@@ -400,7 +395,7 @@ static void on_pushed(struct oc_ask *ask) {
 static void send_to(struct oc_write_target *t) {
     struct oc_replica_write *w = t->w;
     const struct oc_replica_env *env = &w->io->replica->env;
-    bool pushes = w->push && !t->pushed;
+    bool pushes = w->push && !t->pushed && !t->refuses;
     struct oc_copy own;
     uint64_t bytes = pushes && env->peek(env->ctx, w->item.key, &own) ? own.len : 0;
 
@@ -418,15 +413,6 @@ static void send_to(struct oc_write_target *t) {
     oc_ask_member(w->io, w->layout, t->member, &t->ask);
 }
 
-static bool all_have_stopped(const struct oc_layout *l) {
-    for (uint32_t i = 0; i < l->count; i++) {
-        if (l->members[i].presence != OC_PRESENCE_STOPPED) {
-            return false;
-        }
-    }
-    return true;
-}
-
 static void start_round(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
     struct oc_layout *l = oc_replica_layout(w->io);
@@ -435,7 +421,7 @@ static void start_round(struct oc_replica_write *w) {
     /* Once entries here are invalid, nothing tells whether a newer write has replaced it. */
     bool doubtful = !is_purge(w) && w->generation < atomic_load(&r->dirty_generation);
 
-    if (r->closed || l->fallback || doubtful || all_have_stopped(l) || now_ns >= w->deadline_ns) {
+    if (r->closed || l->fallback || doubtful || l->refusal != NULL || now_ns >= w->deadline_ns) {
         finish(w, OC_E_UNAVAILABLE);
         return;
     }
@@ -447,16 +433,9 @@ static void start_round(struct oc_replica_write *w) {
     }
     w->rounds++;
     w->wait_ms = 0;
-    if (!has_quorum(w)) {
-        reset_targets(w, true);
-        w->wait_ms = PAUSE_MAX_MS;
-        pause_round(w);
-        return;
-    }
     w->waiting = 1;
     for (struct oc_write_target *t = w->targets; t < w->targets + w->count; t++) {
-        t->deferred = t->state == TARGET_TO_ASK && must_defer(w, t);
-        if (t->state == TARGET_TO_ASK && !t->deferred) {
+        if (t->state == TARGET_TO_ASK) {
             w->waiting++;
             t->asked_ns = now_ns;
             send_to(t);
@@ -488,15 +467,31 @@ static void end_storing(struct oc_replica_write *w) {
     }
 }
 
+static int track(struct oc_replica_write *w) {
+    struct oc_replica *r = w->io->replica;
+    int rc = OC_AGAIN;
+
+    oc_replica_lock(r);
+    if (!w->conditional || !atomic_load(&r->open_writes.closed)) {
+        rc = oc_pending_add(r, w->item.key, w->item.stamp, true);
+    }
+    if (rc == 0) {
+        r->open_writes.count++;
+        w->sent_view = 0;
+        note_sent(w, w->io->layout->view);
+    }
+    oc_replica_unlock(r);
+    return rc;
+}
+
 int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
                      struct oc_replica_write *w) {
     struct oc_replica *r = io->replica;
     int rc = 0;
 
-    oc_merge_note_write(r->members, w->item.expires_at_s != 0 ? w->item.expires_at_s : UINT32_MAX);
     w->io = io;
     w->generation = route->generation;
-    w->after_seq = oc_greater(route->plan.doubt_seq, io->layout->absent_seq);
+    w->after_seq = oc_max(route->plan.doubt_seq, io->layout->absent_seq);
     w->unordered = route->plan.doubt_seq != 0;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
     w->origin = route->plan.primary == io->layout->self ? OC_WRITE_AT_PRIMARY : OC_WRITE_ELSEWHERE;
@@ -513,9 +508,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     if (w->conditional && !oc_replica_is_current(r, route->generation)) {
         rc = OC_AGAIN; /* another primary may have written before this stamp */
     } else if (w->tracked) {
-        oc_replica_lock(r);
-        rc = oc_pending_add(r, w->item.key, w->item.stamp, true);
-        oc_replica_unlock(r);
+        rc = track(w);
     }
     if (rc != 0) {
         end_storing(w);
@@ -527,7 +520,6 @@ void oc_replica_replicate(struct oc_replica_write *w) {
     struct oc_replica *r = w->io->replica;
 
     end_storing(w);
-    oc_split_note_stored(r->members, &w->item);
     oc_progress_advance(r, w->item.stamp);
     w->item.from = r->key;
     w->item.from_progress.put_seq = oc_progress_own(r).put_seq;
@@ -544,7 +536,7 @@ static void give_up(struct oc_replica_write *w, uint64_t stored) {
     end_storing(w);
     if (w->tracked) {
         oc_replica_lock(r);
-        (void)oc_pending_release(r, w->item.key, stored); /* it has failed anyway */
+        (void)untrack(w, stored); /* it has failed anyway */
         oc_replica_unlock(r);
     }
 }
@@ -570,6 +562,6 @@ void oc_replica_purge(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->item = (struct oc_replica_item){.op = OC_ITEM_CLOCK, .key = w->item.key};
     w->push = w->tracked = w->unordered = false;
     w->generation = 0;
-    oc_merge_note_write(io->replica->members, 0);
+    w->plan.primary = OC_NO_MEMBER;
     start(io, w);
 }

@@ -13,6 +13,9 @@ int oc_identity_encode(const struct oc_identity *id, struct oc_buf *out) {
         out, "node %.*s\ncluster %" PRIu64 "\nseeds %" PRIu64 "\ndiscard_before %" PRIu64 "\n",
         (int)id->node.len, (const char *)id->node.p, id->cluster, id->seeds, id->discard_before);
 
+    if (r == OC_OK && id->home != 0) {
+        r = oc_buf_printf(out, "home %" PRIu64 "\n", id->home);
+    }
     for (uint32_t i = 0; i < id->peer_count && r == OC_OK; i++) {
         const struct oc_swim_peer *p = &id->peers[i];
         char addr[OC_SWIM_ADDR_TEXT_MAX];
@@ -54,6 +57,7 @@ static bool read_line(struct oc_span line, struct oc_identity *id) {
     struct oc_span key = cut(&line, ' ');
     bool left = oc_span_equal(key, OC_SPAN_LIT("left"));
     uint64_t *number = oc_span_equal(key, OC_SPAN_LIT("cluster"))          ? &id->cluster
+                       : oc_span_equal(key, OC_SPAN_LIT("home"))           ? &id->home
                        : oc_span_equal(key, OC_SPAN_LIT("seeds"))          ? &id->seeds
                        : oc_span_equal(key, OC_SPAN_LIT("discard_before")) ? &id->discard_before
                                                                            : NULL;

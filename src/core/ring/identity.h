@@ -11,6 +11,7 @@
 struct oc_identity {
     struct oc_span node;     /* its id; empty: unknown */
     uint64_t cluster;        /* as in struct oc_swim_config */
+    uint64_t home;           /* likewise */
     uint64_t seeds;          /* a hash of -seeds; 0: none */
     uint64_t discard_before; /* values up to this version are another node's */
     struct oc_swim_peer peers[OC_SWIM_PEERS_MAX];

@@ -207,6 +207,9 @@ void swim_alive(struct oc_swim *s, const struct oc_ml_msg *fact, struct oc_now n
     }
     if (!oc_swim_addr_same(&m->addr, &addr)) {
         if (!may_move(s, m, now)) {
+            if (m == s->self) {
+                swim_twin_reported(s, &addr, now);
+            }
             return;
         }
         moved = true;

@@ -84,7 +84,7 @@ static void handle_decoded(struct oc_swim *s, enum oc_ml_type type, const struct
         swim_on_indirect(s, in->from, m, in->now);
         break;
     case OC_ML_ACK:
-        swim_on_ack(s, m);
+        swim_on_ack(s, m, in->now);
         break;
     case OC_ML_NACK:
         swim_on_nack(s, m);

@@ -151,7 +151,7 @@ void swim_probe_tick(struct oc_swim *s, struct oc_now now) {
     }
 }
 
-void swim_on_ack(struct oc_swim *s, const struct oc_ml_msg *m) {
+void swim_on_ack(struct oc_swim *s, const struct oc_ml_msg *m, struct oc_now now) {
     if (s->probe.active && m->seq_no == s->probe.seq_no) {
         s->probe.active = false;
         s->stats.acks++;
@@ -170,6 +170,7 @@ void swim_on_ack(struct oc_swim *s, const struct oc_ml_msg *m) {
         }
     }
     swim_contact_acked(s, m->seq_no);
+    swim_twin_acked(s, m->seq_no, now);
 }
 
 void swim_on_nack(struct oc_swim *s, const struct oc_ml_msg *m) {
@@ -206,7 +207,7 @@ void swim_on_ping(struct oc_swim *s, const struct oc_swim_addr *from, const stru
         s->stats.misdirected++;
         return;
     }
-    if (!reply_address(from, m, &to)) {
+    if (!reply_address(from, m, &to) || swim_twin_is_self(s, m->seq_no, &to)) {
         return;
     }
     struct oc_swim_member *peer = m->source_node.len == 0 ? NULL : swim_find(s, m->source_node);

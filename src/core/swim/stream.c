@@ -131,6 +131,14 @@ static int stream_ping(struct oc_swim *s, struct oc_span body, struct oc_buf *re
     return put(reply, OC_ML_ACK, &ack);
 }
 
+/* A reply with our tag and no state, so that the peer sees why. */
+static int refuse_other_home(struct oc_swim *s, struct oc_buf *reply) {
+    uint8_t tag[SWIM_TAG_BYTES];
+    struct oc_ml_msg head = {.payload = swim_tag(s, OC_SPAN_EMPTY, false, tag)};
+
+    return put(reply, OC_ML_PUSH_PULL, &head);
+}
+
 /* Our state goes out as it was before theirs came in. */
 static int stream_push_pull(struct oc_swim *s, struct oc_span body, struct oc_span user_state,
                             struct oc_buf *reply, struct oc_span *ret_user_state,
@@ -139,7 +147,8 @@ static int stream_push_pull(struct oc_swim *s, struct oc_span body, struct oc_sp
     int r = split(s, body, &p);
 
     if (r == OC_OK && !swim_tag_admits(s, p.head.payload, false)) {
-        return OC_E_PERMISSION;
+        return swim_tag_has_other_home(s, p.head.payload) ? refuse_other_home(s, reply)
+                                                          : OC_E_PERMISSION;
     }
     r = r == OC_OK ? oc_swim_push_pull(s, NULL, p.head.join, user_state, reply) : r;
     if (r == OC_OK) {
@@ -197,10 +206,13 @@ int oc_swim_push_pull_reply(struct oc_swim *s, struct oc_span message,
     swim_begin(s);
     *ret_user_state = OC_SPAN_EMPTY;
     if (unwrap(s, &message) != OC_OK || message.p[0] != OC_ML_PUSH_PULL ||
-        split(s, oc_span(message.p + 1, message.len - 1), &p) != OC_OK ||
-        !swim_tag_admits(s, p.head.payload, true)) {
+        split(s, oc_span(message.p + 1, message.len - 1), &p) != OC_OK) {
         s->stats.push_pulls_failed++;
         return OC_E_INVALID;
+    }
+    if (!swim_tag_admits(s, p.head.payload, true)) {
+        s->stats.push_pulls_failed++;
+        return swim_tag_has_other_home(s, p.head.payload) ? OC_E_PERMISSION : OC_E_INVALID;
     }
     swim_heard(s, now);
     merge(s, &p, now);
@@ -222,5 +234,5 @@ void oc_swim_stream_ack(struct oc_swim *s, struct oc_span message, struct oc_now
         return;
     }
     swim_heard(s, now);
-    swim_on_ack(s, &m);
+    swim_on_ack(s, &m, now);
 }

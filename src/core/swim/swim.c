@@ -354,6 +354,7 @@ void oc_swim_tick(struct oc_swim *s, struct oc_now now) {
     swim_suspicions(s, now);
     swim_probe_tick(s, now);
     swim_join_tick(s, now);
+    swim_twin_tick(s, now);
     push_pull_tick(s, now);
     if (now.mono_ns >= s->next_gossip_ns) {
         next_after(&s->next_gossip_ns, s->cfg.gossip_interval_ns, now);

@@ -54,6 +54,8 @@ struct oc_swim_config {
     /* Tells our cluster's gossip from that of others (tag.c): the value of the last run, or a
      * random one. 0: gossip is neither tagged nor checked. */
     uint64_t cluster;
+    /* The established cluster that this node is a member of; 0: none. Gossip never joins two. */
+    uint64_t home;
     struct oc_span label; /* tagged gossip with another label is refused; may be empty */
 
     uint64_t probe_interval_ns;
@@ -189,7 +191,8 @@ int oc_swim_stream(struct oc_swim *s, struct oc_span message, struct oc_span use
 /* For the effect PUSH_PULL: append what to write on the connection. */
 int oc_swim_push_pull(struct oc_swim *s, const struct oc_swim_addr *to, bool join,
                       struct oc_span user_state, struct oc_buf *out);
-/* The peer's whole answer. 0 and its user state, or OC_E_INVALID, nothing merged then. */
+/* The peer's whole answer. 0 and its user state; otherwise nothing is merged: OC_E_INVALID, or
+ * OC_E_PERMISSION if the peer has another `home`. */
 int oc_swim_push_pull_reply(struct oc_swim *s, struct oc_span message,
                             struct oc_span *ret_user_state, struct oc_now now);
 void oc_swim_push_pull_failed(struct oc_swim *s);
@@ -208,6 +211,8 @@ void oc_swim_recall(struct oc_swim *s, const struct oc_swim_peer *peers, uint32_
 
 /* This node has no way to find a cluster, so one that calls it by name may claim it. */
 void oc_swim_set_unattached(struct oc_swim *s, bool unattached);
+
+void oc_swim_set_home(struct oc_swim *s, uint64_t home); /* as in struct oc_swim_config */
 
 /* Send a user message to everybody. A queued message with the same key is replaced. `own`: before
  * those that are only passed on. OC_E_RANGE: larger than user_max_bytes or than a packet;
@@ -244,6 +249,13 @@ bool oc_swim_joined(const struct oc_swim *s); /* a push/pull with somebody else 
 bool oc_swim_found_most(const struct oc_swim *s);
 /* Whether a member, live or not, has this address. */
 bool oc_swim_knows(const struct oc_swim *s, const struct oc_swim_addr *addr);
+enum oc_swim_twin {
+    OC_SWIM_TWIN_NONE,
+    OC_SWIM_TWIN_ASKED, /* peers have our name at another address, which has yet to answer */
+    OC_SWIM_TWIN_ALIVE, /* another process answers to our name there */
+};
+/* *ret_addr is that address, unless there is none. */
+enum oc_swim_twin oc_swim_twin(const struct oc_swim *s, struct oc_swim_addr *ret_addr);
 /* What to remember for the next run. The names are valid until the next event. */
 uint32_t oc_swim_peers(const struct oc_swim *s, struct oc_swim_peer ret[OC_SWIM_PEERS_MAX]);
 uint64_t oc_swim_cluster(const struct oc_swim *s);

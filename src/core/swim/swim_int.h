@@ -34,7 +34,7 @@ struct relay {
 };
 
 #define SWIM_CONTACTS  64u
-#define SWIM_TAG_BYTES 22u
+#define SWIM_TAG_BYTES 30u
 
 struct contact {
     struct oc_swim_addr addr; /* len 0: a free place */
@@ -43,6 +43,15 @@ struct contact {
     uint32_t seq_no; /* of an unanswered ping; 0: none */
     bool missing;    /* recalled, and not found yet */
     bool expected;   /* recalled, and it had not left */
+};
+
+/* Another address that has our name. */
+struct twin {
+    struct oc_swim_addr addr; /* len 0: none */
+    uint32_t seq_no;          /* of our pings to it */
+    uint64_t ping_ns;         /* when the next is due */
+    uint64_t until_ns;        /* it is gone unless it answers by then; 0: it is gone */
+    bool answered;
 };
 
 struct oc_swim {
@@ -70,7 +79,9 @@ struct oc_swim {
     uint64_t join_pause_ns;
     bool joined;
     bool unattached;
-    uint32_t label; /* its hash */
+    uint32_t label;      /* its hash */
+    uint64_t peers_home; /* the last `home` in a tag that we accepted */
+    struct twin twin;
     uint64_t started_ns;
     struct contact contacts[SWIM_CONTACTS];
     uint32_t next_contact;
@@ -146,7 +157,7 @@ void swim_on_ping(struct oc_swim *s, const struct oc_swim_addr *from, const stru
                   struct oc_now now);
 void swim_on_indirect(struct oc_swim *s, const struct oc_swim_addr *from, const struct oc_ml_msg *m,
                       struct oc_now now);
-void swim_on_ack(struct oc_swim *s, const struct oc_ml_msg *m);
+void swim_on_ack(struct oc_swim *s, const struct oc_ml_msg *m, struct oc_now now);
 void swim_on_nack(struct oc_swim *s, const struct oc_ml_msg *m);
 struct oc_swim_addr swim_addr_of(struct oc_span bytes, uint16_t port); /* len 0: not an address */
 static inline struct oc_span swim_addr_bytes(const struct oc_swim_addr *a) {
@@ -178,6 +189,16 @@ struct oc_span swim_tag(const struct oc_swim *s, struct oc_span to, bool seed,
 bool swim_is_tag(struct oc_span bytes);
 /* Whether to accept what came with this tag, or with none. `reply`: to a push/pull of ours. */
 bool swim_tag_admits(struct oc_swim *s, struct oc_span tag, bool reply);
+/* Whether the tag's sender and this node are members of two established clusters. */
+bool swim_tag_has_other_home(const struct oc_swim *s, struct oc_span tag);
+
+/* twin.c */
+/* A peer holds our name as alive at this other address. */
+void swim_twin_reported(struct oc_swim *s, const struct oc_swim_addr *addr, struct oc_now now);
+void swim_twin_tick(struct oc_swim *s, struct oc_now now);
+void swim_twin_acked(struct oc_swim *s, uint32_t seq_no, struct oc_now now);
+/* Whether this ping, whose answer would go to `source`, is our own to the twin's address. */
+bool swim_twin_is_self(struct oc_swim *s, uint32_t seq_no, const struct oc_swim_addr *source);
 
 /* packet.c */
 /* The content of a compress message, in s->plain. */

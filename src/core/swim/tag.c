@@ -2,7 +2,11 @@
  * our gossip and would answer it. So every packet and state exchange carries a tag, in a form that
  * memberlist ignores. It names the sender's cluster: a random number on which members agree as they
  * meet. Only a seed request joins two clusters. Input without a tag is from another implementation
- * or an earlier release, and is accepted. */
+ * or an earlier release, and is accepted.
+ *
+ * Not even a seed request joins two established clusters, which the tag's `home` tells apart. A
+ * node without a home takes that of its peers, or it would carry gossip from one cluster to the
+ * other. */
 #include "core/swim/swim_int.h"
 
 #include "base/hash.h"
@@ -10,7 +14,7 @@
 #define MAGIC 0x4f
 
 enum { TAG_JOINED = 1, TAG_SEED = 2 };
-enum { AT_FLAGS = 1, AT_CLUSTER = 2, AT_LABEL = 10, AT_TO = 14, AT_FROM = 18 };
+enum { AT_FLAGS = 1, AT_CLUSTER = 2, AT_LABEL = 10, AT_TO = 14, AT_FROM = 18, AT_HOME = 22 };
 
 uint32_t swim_tag_hash(struct oc_span text) {
     return text.len == 0 ? 0 : oc_fnv1a32(text) | 1;
@@ -20,6 +24,18 @@ static uint32_t sender_hash(const struct oc_swim_member *m) {
     const uint8_t *ip_end = m->addr.ip + m->addr.len - 4; /* alike in both forms of IPv4 */
 
     return (uint32_t)oc_hash_seeded(m->name, (uint64_t)m->addr.port << 32 | oc_load32(ip_end));
+}
+
+static uint64_t home_of(const struct oc_swim *s) {
+    if (s->cfg.home != 0) {
+        return s->cfg.home;
+    }
+    return s->live > 1 ? s->peers_home : 0;
+}
+
+/* The tags of 0.7.0 end before it. */
+static uint64_t home_in(struct oc_span tag) {
+    return tag.len >= SWIM_TAG_BYTES ? oc_load64(tag.p + AT_HOME) : 0;
 }
 
 struct oc_span swim_tag(const struct oc_swim *s, struct oc_span to, bool seed,
@@ -33,12 +49,16 @@ struct oc_span swim_tag(const struct oc_swim *s, struct oc_span to, bool seed,
     oc_store32(dst + AT_LABEL, s->label);
     oc_store32(dst + AT_TO, swim_tag_hash(to));
     oc_store32(dst + AT_FROM, sender_hash(s->self));
+    oc_store64(dst + AT_HOME, home_of(s));
     return oc_span(dst, SWIM_TAG_BYTES);
 }
 
 bool swim_is_tag(struct oc_span bytes) {
-    return bytes.len >= SWIM_TAG_BYTES && bytes.p[0] == MAGIC &&
-           oc_load64(bytes.p + AT_CLUSTER) != 0;
+    return bytes.len >= AT_HOME && bytes.p[0] == MAGIC && oc_load64(bytes.p + AT_CLUSTER) != 0;
+}
+
+bool swim_tag_has_other_home(const struct oc_swim *s, struct oc_span tag) {
+    return swim_is_tag(tag) && home_in(tag) != 0 && home_of(s) != 0 && home_in(tag) != home_of(s);
 }
 
 static bool knows_sender(const struct oc_swim *s, uint32_t from) {
@@ -73,10 +93,11 @@ bool swim_tag_admits(struct oc_swim *s, struct oc_span tag, bool reply) {
     if (s->cfg.cluster == 0 || !swim_is_tag(tag)) {
         return true;
     }
-    if (!belongs(s, tag.p, reply)) {
+    if (swim_tag_has_other_home(s, tag) || !belongs(s, tag.p, reply)) {
         s->stats.foreign++;
         return false;
     }
+    s->peers_home = home_in(tag) != 0 ? home_in(tag) : home_of(s);
     uint64_t theirs = oc_load64(tag.p + AT_CLUSTER);
     bool joined = (tag.p[AT_FLAGS] & TAG_JOINED) != 0;
 
@@ -93,4 +114,9 @@ uint64_t oc_swim_cluster(const struct oc_swim *s) {
 
 void oc_swim_set_unattached(struct oc_swim *s, bool unattached) {
     s->unattached = unattached;
+}
+
+void oc_swim_set_home(struct oc_swim *s, uint64_t home) {
+    s->cfg.home = home;
+    s->peers_home = 0;
 }

@@ -11,7 +11,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-#define REQUEST_MAX 1024u
+#define REQUEST_MAX     1024u
+#define REMOVAL_NS      (20 * OC_NS_PER_S)
+#define REMOVAL_POLL_MS 20u
+#define NOT_SERVING                                                                                \
+    "this node does not serve: ask one that is ready, or see 'ocachecli cluster recover'"
 
 enum { NODE_ID = 1 };
 
@@ -21,6 +25,8 @@ struct forget {
     struct oc_letter back;
     struct oc_svc_worker *w;
     struct oc_call *call; /* NULL: it is over */
+    struct oc_timer poll; /* until a majority has removed the replica */
+    uint64_t deadline_ns;
 };
 
 bool oc_svc_admin_peer_is_local(const char *peer) {
@@ -51,30 +57,59 @@ static void answer(struct oc_call *call, int code, struct oc_span text) {
 
 /* ---- Forget ---- */
 
-/* A node that stopped gracefully has left the ring, but is still a replica. */
-static void forget_replica(struct oc_replica *replica, struct oc_membership_ask *ask) {
-    if (replica == NULL || (ask->result != 0 && ask->result != OC_E_NOT_FOUND)) {
-        return;
+/* On the membership thread. */
+static int forget_replica(struct oc_membership_ask *ask) {
+    struct oc_replica *replica = oc_svc_replica(OC_CONTAINER(ask, struct forget, ask)->w->svc);
+
+    if (replica == NULL) {
+        return OC_E_NOT_FOUND;
     }
     int rc = oc_replica_forget(replica, oc_span(ask->node, ask->node_len));
 
-    if (rc != OC_E_NOT_FOUND) {
-        ask->result = rc;
-        (void)snprintf(ask->text, sizeof ask->text, "%s",
-                       rc == 0 ? "" : "the node is alive as a replica: stop it and try again");
+    if (rc == OC_E_UNAVAILABLE) {
+        (void)snprintf(ask->text, sizeof ask->text, NOT_SERVING);
+    } else if (rc == OC_E_PRECONDITION) {
+        (void)snprintf(ask->text, sizeof ask->text,
+                       "the node is alive as a replica: stop it and try again");
+    }
+    return rc;
+}
+
+static void end_forget(struct forget *f, int code, const char *text) {
+    oc_timer_done(&f->poll);
+    f->w->live--;
+    if (f->call != NULL) {
+        oc_call_set_user(f->call, NULL);
+        answer(f->call, code, oc_span_str(text));
+    }
+    free(f);
+}
+
+static void await_removal(struct oc_timer *timer) {
+    struct forget *f = OC_CONTAINER(timer, struct forget, poll);
+    struct oc_span id = oc_span(f->ask.node, f->ask.node_len);
+    bool more;
+
+    if (f->call == NULL || !oc_replication_sees_down(f->w->svc, id, &more)) {
+        end_forget(f, 0, "");
+    } else if (oc_mono_ns() >= f->deadline_ns ||
+               oc_timer_start(&f->poll, REMOVAL_POLL_MS, 0) != 0) {
+        end_forget(f, OC_E_DEADLINE,
+                   "a majority has not agreed on the removal yet: 'cluster topology' shows when it "
+                   "has");
     }
 }
 
 static void forget_back(struct oc_letter *letter) {
     struct forget *f = OC_CONTAINER(letter, struct forget, back);
 
-    forget_replica(oc_svc_replica(f->w->svc), &f->ask);
-    f->w->live--;
-    if (f->call != NULL) {
-        oc_call_set_user(f->call, NULL);
-        answer(f->call, f->ask.result, oc_span_str(f->ask.text));
+    oc_timer_init(&f->poll, f->w->loop, await_removal);
+    if (f->ask.result != 0) {
+        end_forget(f, f->ask.result, f->ask.text);
+        return;
     }
-    free(f);
+    f->deadline_ns = oc_mono_ns() + REMOVAL_NS;
+    await_removal(&f->poll);
 }
 
 /* On the membership thread. */
@@ -128,12 +163,20 @@ static void forget_message(struct oc_call *call, struct oc_span message) {
     if (!take_node_id(call, message, &id)) {
         return;
     }
+    if (oc_replication_refuses(w->svc)) { /* it cannot tell who is down */
+        oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT(NOT_SERVING));
+        return;
+    }
     struct forget *f = (struct forget *)calloc(1, sizeof *f);
     if (f == NULL) {
         oc_call_finish(call, OC_E_EXHAUSTED, OC_SPAN_LIT("out of memory"));
         return;
     }
-    *f = (struct forget){.ask.done = forgotten, .back.fn = forget_back, .w = w, .call = call};
+    *f = (struct forget){.ask.forget_replica = forget_replica,
+                         .ask.done = forgotten,
+                         .back.fn = forget_back,
+                         .w = w,
+                         .call = call};
     f->ask.down = oc_replication_sees_down(w->svc, id, &f->ask.more_replicas);
     f->ask.node_len = id.len;
     memcpy(f->ask.node, id.p, id.len);
@@ -173,7 +216,34 @@ static void keep_values_message(struct oc_call *call, struct oc_span message) {
     } else if (code == OC_E_PRECONDITION) {
         why = "the node is alive, or has reported writes that this node missed";
     } else if (code != 0) {
-        why = "replication has not started";
+        why = NOT_SERVING;
+    }
+    answer(call, code, oc_span_str(why));
+}
+
+/* ---- Recover ---- */
+
+static void recover_message(struct oc_call *call, struct oc_span message) {
+    const struct oc_svc *s = oc_svc_worker_of(call)->svc;
+    struct oc_replica *replica = oc_svc_replica(s);
+    const char *why = "";
+
+    (void)message; /* has no fields */
+    if (!may(call)) {
+        return;
+    }
+    int code = replica != NULL ? oc_replica_recover(replica) : OC_E_UNAVAILABLE;
+
+    if (s->replication == NULL) {
+        code = OC_E_PRECONDITION;
+        why = "this node runs without replication, and needs no majority";
+    } else if (replica == NULL) {
+        why = "this node is still loading or within its -join-timeout: try again when /ready names "
+              "another cause";
+    } else if (code == OC_E_PRECONDITION) {
+        why = "this node does not refuse requests for lack of a majority: /ready has its state";
+    } else if (code != 0) {
+        why = "out of memory";
     }
     answer(call, code, oc_span_str(why));
 }
@@ -291,6 +361,11 @@ const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS] = {
      .always = true,
      .max_message_bytes = REQUEST_MAX,
      .message = keep_values_message,
+     .closed = leave_closed},
+    {.path = "/ocache.v1.Cluster/Recover",
+     .always = true,
+     .max_message_bytes = REQUEST_MAX,
+     .message = recover_message,
      .closed = leave_closed},
     {.path = "/ocache.v1.Cluster/Leave",
      .always = true,

@@ -2,10 +2,11 @@
 #ifndef OC_OBJECT_ADMIN_H
 #define OC_OBJECT_ADMIN_H
 
+#include "core/replica/replica.h"
 #include "core/replica/probes.h"
 #include "object/op/service.h"
 
-#define OC_SVC_ADMIN_METHODS 5u
+#define OC_SVC_ADMIN_METHODS 6u
 extern const struct oc_method oc_svc_admin_methods[OC_SVC_ADMIN_METHODS];
 /* ocache.v1.Objects/Info, which a node outside a cluster has too. */
 extern const struct oc_method oc_svc_info_method;
@@ -46,5 +47,9 @@ void oc_svc_collect(struct oc_metrics *m, void *arg);
 /* What the membership says. */
 void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s);
 void oc_svc_collect_replication(struct oc_metrics *m, struct oc_svc *s);
+
+/* Whether this node refuses requests because it is out of touch with its cluster. The reason needs
+ * no JSON escapes. */
+bool oc_svc_refuses(struct oc_svc *s, char ret_reason[OC_REPLICA_REASON_MAX]);
 
 #endif

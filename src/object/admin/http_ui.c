@@ -214,6 +214,22 @@ static bool is_ordinary(const struct oc_report_member *m) {
            m->presence == OC_PRESENCE_READY && m->wait == OC_WAIT_NONE && m->hints == 0;
 }
 
+static void put_votes(struct oc_json *j, const struct oc_report *report) {
+    struct oc_span tie_breaker = OC_SPAN_EMPTY;
+    uint32_t voters = 0;
+
+    for (uint32_t i = 0; i < report->count; i++) {
+        if (report->members[i].vote != OC_VOTE_NONE) {
+            voters++;
+        }
+        if (report->members[i].vote == OC_VOTE_TIE_BREAKER) {
+            tie_breaker = report->members[i].seat->id;
+        }
+    }
+    oc_json_number(j, ",\"voters\":", voters);
+    oc_json_string(j, ",\"tieBreaker\":", tie_breaker);
+}
+
 /* Lists only the members that need attention, as many as fit. */
 static void put_replication(struct oc_json *j, struct oc_svc *s) {
     OC_CLEANUP(oc_report_done) struct oc_report report = {0};
@@ -221,6 +237,7 @@ static void put_replication(struct oc_json *j, struct oc_svc *s) {
     const char *comma = "";
 
     j->r = j->r == 0 ? r : j->r;
+    oc_json_string(j, ",\"refusal\":", oc_span_str(report.refusal));
     if (report.layout == NULL) {
         oc_json_put(j, ",\"replication\":null");
         return;
@@ -235,6 +252,7 @@ static void put_replication(struct oc_json *j, struct oc_svc *s) {
     oc_json_number(j, ",\"copyTotal\":", report.copy_total);
     oc_json_number(j, ",\"bytesSent\":", report.status.bytes_pushed);
     oc_json_number(j, ",\"members\":", report.count);
+    put_votes(j, &report);
     oc_json_put(j, ",\"notable\":[");
     for (uint32_t i = 0; i < report.count && j->buf.len < REPLICAS_BYTES; i++) {
         const struct oc_report_member *m = &report.members[i];
@@ -249,6 +267,7 @@ static void put_replication(struct oc_json *j, struct oc_svc *s) {
         oc_json_number(j, ",\"role\":", m->role);
         oc_json_number(j, ",\"presence\":", m->presence);
         oc_json_number(j, ",\"wait\":", m->wait);
+        oc_json_number(j, ",\"vote\":", m->vote);
         oc_json_number(j, ",\"hints\":", m->hints);
         oc_json_put(j, "}");
         comma = ",";

@@ -78,7 +78,7 @@ void oc_svc_collect_cluster(struct oc_metrics *m, struct oc_svc *s) {
     collect_gossip(m, &st);
     collect_messages(m, &st);
     set(m, OC_SVC_X_cluster_members, st.live);
-    set(m, OC_SVC_X_cluster_isolated, st.isolated || oc_replication_is_alone(s));
+    set(m, OC_SVC_X_cluster_isolated, st.isolated || oc_replication_refuses(s));
     oc_metrics_set(m, OC_SVC_X_cluster_clock_offset, 0, st.clock_offset_s);
     set(m, OC_SVC_X_gossip_foreign, st.swim.foreign);
     set(m, OC_SVC_X_cluster_probes, st.swim.probes);

@@ -30,14 +30,12 @@ static void health(struct oc_http *req, void *service) {
     }
 }
 
-static void answer_no_member(struct oc_http *req, const struct oc_svc *s) {
-    struct oc_replica *replica = oc_svc_replica(s);
+static void answer_unready(struct oc_http *req, struct oc_svc *s, const char *otherwise) {
     char reason[OC_REPLICA_REASON_MAX];
     char body[OC_REPLICA_REASON_MAX + 64];
-    bool held = replica != NULL && oc_replica_is_held(replica, reason);
 
     (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
-                   held ? reason : "coordinator not active");
+                   oc_svc_refuses(s, reason) ? reason : otherwise);
     reply_json(req, 503, body);
 }
 
@@ -57,14 +55,12 @@ static void answer_probe(struct oc_http *req, void *service, enum oc_probe probe
     }
     switch (oc_svc_part(s, &isolated)) {
     case OC_SVC_NO_MEMBER:
-        answer_no_member(req, s);
+        answer_unready(req, s, "coordinator not active");
         return;
     case OC_SVC_MEMBER:
         refusal = oc_svc_probe_failure(s, probe);
         if (refusal != NULL) {
-            (void)snprintf(body, sizeof body, "{\"status\":\"not_ready\",\"reason\":\"%s\"}",
-                           refusal);
-            reply_json(req, 503, body);
+            answer_unready(req, s, refusal);
             return;
         }
         if (isolated && oc_svc_get_phase(s) == OC_SVC_READY) {

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "core/codec/pb.h"
+#include "object/admin/admin.h"
 #include "object/replica/replica.h"
 
 #define RING_SIZE    (UINT64_C(1) << 32)
@@ -64,11 +65,9 @@ static uint64_t measure_ownerless(const struct oc_layout *l) {
     return to_ppm(hashes);
 }
 
-/* The under-replicated share, and the unavailable one above it. */
-static uint64_t measure_shares(const struct oc_layout *l) {
+static uint64_t measure_under_replicated(const struct oc_layout *l) {
     const struct oc_token_table *t = l->tokens;
     uint64_t under = 0;
-    uint64_t unavailable = 0;
 
     for (uint32_t i = 0; i < t->count; i++) {
         uint32_t first = t->slots[i].token;
@@ -77,25 +76,20 @@ static uint64_t measure_shares(const struct oc_layout *l) {
 
         oc_layout_plan(l, first, &plan);
         under += complete_owners(l, &plan) < l->factor ? end - first : 0;
-        unavailable += oc_plan_quorum(l, &plan, plan.up) ? 0 : end - first;
     }
-    return to_ppm(under) | to_ppm(unavailable) << PPM_BITS;
+    return to_ppm(under);
 }
 
 /* Measuring plans every token, so the result is kept until the layout changes. */
 static void take_shares(struct oc_svc *s, struct oc_report *report) {
-    uint64_t generation = report->layout->generation << 2 * PPM_BITS;
+    uint64_t generation = report->layout->generation << PPM_BITS;
     uint64_t shares = atomic_load(&s->ring_shares);
 
-    if ((shares ^ generation) >> 2 * PPM_BITS != 0) {
-        shares = generation | measure_shares(report->layout);
+    if ((shares ^ generation) >> PPM_BITS != 0) {
+        shares = generation | measure_under_replicated(report->layout);
         atomic_store(&s->ring_shares, shares);
     }
     report->under_replicated_ppm = shares & PPM_MASK;
-    report->unavailable_ppm = shares >> PPM_BITS & PPM_MASK;
-    if (oc_svc_is_suspended(s)) { /* its layout does not show that */
-        report->unavailable_ppm = (uint32_t)to_ppm(RING_SIZE);
-    }
 }
 
 /* ---- members ---- */
@@ -109,15 +103,13 @@ static bool change_is_pending(const struct oc_layout *l) {
     return pending && !l->fallback;
 }
 
-static enum oc_wait wait_of(struct oc_replica *replica, const struct oc_layout_member *m) {
+static enum oc_wait wait_of(const struct oc_layout_member *m, uint64_t flags) {
     if (!m->up) {
         return OC_WAIT_DOWN;
     }
     if (m->presence != OC_PRESENCE_READY && m->presence != OC_PRESENCE_FILLING) {
         return OC_WAIT_RESTART;
     }
-    uint64_t flags = oc_replica_member_flags(replica, m->seat->key);
-
     if ((flags & OC_HELLO_COPIED) == 0) {
         return OC_WAIT_COPIES;
     }
@@ -131,6 +123,25 @@ static int compare_ids(const void *a, const void *b) {
     return strcmp((const char *)x->seat->id.p, (const char *)y->seat->id.p);
 }
 
+/* As oc_table_has_majority chooses it. The members are in the order of their ids. */
+static void mark_tie_breaker(struct oc_report *report) {
+    struct oc_report_member *first_up = NULL;
+    uint32_t voters = 0;
+
+    for (struct oc_report_member *m = report->members; m < report->members + report->count; m++) {
+        if (m->vote == OC_VOTE_NONE) {
+            continue;
+        }
+        voters++;
+        if (first_up == NULL && m->health != OC_HEALTH_DOWN) {
+            first_up = m;
+        }
+    }
+    if (voters % 2 == 0 && first_up != NULL) {
+        first_up->vote = OC_VOTE_TIE_BREAKER;
+    }
+}
+
 static int take_members(struct oc_replica *replica, struct oc_report *report) {
     const struct oc_layout *l = report->layout;
     bool pending = change_is_pending(l);
@@ -141,9 +152,8 @@ static int take_members(struct oc_replica *replica, struct oc_report *report) {
     }
     for (uint32_t i = 0; i < l->count; i++) {
         const struct oc_layout_member *m = &l->members[i];
-        bool suspect = false;
-        uint64_t hints = oc_replica_member_status(replica, m->seat->key, &suspect);
-        enum oc_health health = suspect ? OC_HEALTH_SUSPECT : OC_HEALTH_UP;
+        struct oc_member_status status = oc_replica_member_status(replica, m->seat->key);
+        enum oc_health health = status.suspect ? OC_HEALTH_SUSPECT : OC_HEALTH_UP;
 
         report->members[i] = (struct oc_report_member){
             .seat = m->seat,
@@ -151,15 +161,17 @@ static int take_members(struct oc_replica *replica, struct oc_report *report) {
             .presence = m->presence,
             .health = m->up ? health : OC_HEALTH_DOWN,
             /* The others cannot finish while a member is down, so only that one is named. */
-            .wait = pending && (l->all_up || !m->up) ? wait_of(replica, m) : OC_WAIT_NONE,
-            .hints = hints,
+            .wait = pending && (l->all_up || !m->up) ? wait_of(m, status.flags) : OC_WAIT_NONE,
+            .vote = m->voter && !l->fallback ? OC_VOTE_VOTER : OC_VOTE_NONE,
+            .hints = status.hints,
             .hides_values = l->hides && m->doubt_seq != 0,
-            .missed_writes = !m->up && oc_replica_missed_writes_of(replica, m->seat->key),
-            .removal_in_ms = m->up ? 0 : oc_replica_removal_in_ms(replica, m->seat->key),
+            .missed_writes = !m->up && status.owes,
+            .removal_in_ms = m->up ? 0 : oc_max(status.removal_in_ms, 1),
         };
     }
     report->count = l->count;
     qsort(report->members, report->count, sizeof *report->members, compare_ids);
+    mark_tie_breaker(report);
     return 0;
 }
 
@@ -184,6 +196,7 @@ int oc_report_take(struct oc_svc *s, struct oc_report *ret) {
         oc_replica_status(replica, &ret->status);
     }
     ret->mode = mode_of(s, ret->layout);
+    ret->unavailable_ppm = oc_svc_refuses(s, ret->refusal) ? (uint32_t)to_ppm(RING_SIZE) : 0;
     if (ret->layout == NULL) {
         return 0;
     }
@@ -205,8 +218,8 @@ void oc_report_done(struct oc_report *report) {
 
 /* ---- ocache.v1.Replication: both messages have their texts first, then their numbers ---- */
 
-enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 8, REPORT_NUMBERS = 10 };
-enum { MEMBERS_FIELD = 12, OWNERLESS_FIELD = 13 };
+enum { MEMBER_TEXTS = 3, MEMBER_NUMBERS = 9, REPORT_NUMBERS = 10 };
+enum { MEMBERS_FIELD = 12, OWNERLESS_FIELD = 13, REFUSAL_FIELD = 14 };
 
 /* Texts come from other nodes, and a parser refuses a whole message for one that is not UTF-8. */
 static struct oc_span as_string(struct oc_span text) {
@@ -217,9 +230,9 @@ static struct oc_span as_string(struct oc_span text) {
 static size_t put_member(struct oc_pb_writer *w, const struct oc_report_member *m) {
     const struct oc_span texts[MEMBER_TEXTS] = {as_string(m->seat->id), as_string(m->seat->addr),
                                                 as_string(m->seat->zone)};
-    const uint64_t numbers[MEMBER_NUMBERS] = {m->role,          m->presence,     m->health,
-                                              m->wait,          m->hints,        m->hides_values,
-                                              m->removal_in_ms, m->missed_writes};
+    const uint64_t numbers[MEMBER_NUMBERS] = {m->role,          m->presence,      m->health,
+                                              m->wait,          m->hints,         m->hides_values,
+                                              m->removal_in_ms, m->missed_writes, m->vote};
     size_t size = 0;
 
     for (uint32_t i = 0; i < MEMBER_TEXTS; i++) {
@@ -250,7 +263,8 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
         report->status.values_pushed,
         report->status.bytes_pushed,
     };
-    size_t size = report->node_id.len + (2 + REPORT_NUMBERS) * NUMBER_BYTES;
+    struct oc_span refusal = oc_span_str(report->refusal);
+    size_t size = report->node_id.len + refusal.len + (3 + REPORT_NUMBERS) * NUMBER_BYTES;
 
     for (uint32_t i = 0; i < report->count; i++) {
         size += NUMBER_BYTES + put_member(NULL, &report->members[i]);
@@ -273,6 +287,7 @@ void *oc_report_encode(const struct oc_report *report, size_t *ret_len) {
     if (report->mode == OC_REPORT_ON) {
         oc_pb_put_uint64(&w, OWNERLESS_FIELD, measure_ownerless(report->layout));
     }
+    oc_pb_put_bytes_opt(&w, REFUSAL_FIELD, refusal);
     *ret_len = (size_t)(w.p - bytes);
     return bytes;
 }

@@ -10,6 +10,8 @@ enum oc_report_mode { OC_REPORT_OFF, OC_REPORT_STARTING, OC_REPORT_ON, OC_REPORT
 enum oc_health { OC_HEALTH_UP, OC_HEALTH_SUSPECT, OC_HEALTH_DOWN };
 /* Why a join, a drain or a change of the factor waits for a member. */
 enum oc_wait { OC_WAIT_NONE, OC_WAIT_DOWN, OC_WAIT_RESTART, OC_WAIT_COPIES, OC_WAIT_HINTS };
+/* Among an even number of voters, the half with the tie-breaker is a majority. */
+enum oc_vote { OC_VOTE_NONE, OC_VOTE_VOTER, OC_VOTE_TIE_BREAKER };
 
 struct oc_report_member {
     const struct oc_seat *seat;
@@ -17,6 +19,7 @@ struct oc_report_member {
     enum oc_presence_state presence;
     enum oc_health health;
     enum oc_wait wait;
+    enum oc_vote vote;
     uint64_t hints;         /* that this node holds for it */
     bool hides_values;      /* this node does, because the member may have replaced them */
     bool missed_writes;     /* it is down, and has reported writes that this node missed */
@@ -32,7 +35,8 @@ struct oc_report {
     uint64_t copy_done, copy_total;                 /* entries; 0 without a copy pass */
     struct oc_report_member *members;               /* by id */
     uint32_t count;
-    struct oc_layout *layout; /* keeps the seats */
+    struct oc_layout *layout;            /* keeps the seats */
+    char refusal[OC_REPLICA_REASON_MAX]; /* empty unless this node refuses requests */
 };
 
 enum oc_report_mode oc_report_mode(const struct oc_svc *s);

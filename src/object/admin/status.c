@@ -1,4 +1,6 @@
 /* Readiness, and what the service shows of its membership. */
+#include <stdio.h>
+
 #include "object/admin/admin.h"
 #include "object/admin/replication.h"
 #include "object/membership/membership.h"
@@ -25,6 +27,20 @@ static struct oc_membership_stats membership_stats(struct oc_svc *s) {
 
 uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
     return membership_stats(s).file_failures;
+}
+
+bool oc_svc_refuses(struct oc_svc *s, char ret_reason[OC_REPLICA_REASON_MAX]) {
+    struct oc_replica *replica = oc_svc_replica(s);
+
+    if (replica != NULL) {
+        return oc_replica_refuses(replica, ret_reason);
+    }
+    const char *refusal = membership_stats(s).refusal;
+
+    if (refusal != NULL) {
+        (void)snprintf(ret_reason, OC_REPLICA_REASON_MAX, "%s", refusal);
+    }
+    return refusal != NULL;
 }
 
 const char *oc_svc_probe_failure(struct oc_svc *s, enum oc_probe probe) {
@@ -81,7 +97,7 @@ enum oc_svc_part oc_svc_part(struct oc_svc *s, bool *ret_isolated) {
 
         part = active ? OC_SVC_MEMBER : OC_SVC_NO_MEMBER;
         *ret_isolated =
-            active && (oc_membership_isolated(s->membership) || oc_replication_is_alone(s));
+            oc_replication_refuses(s) || (active && oc_membership_isolated(s->membership));
     }
     pthread_mutex_unlock(&s->attached);
     return part;

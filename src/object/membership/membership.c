@@ -193,7 +193,9 @@ static void begin_end(struct oc_letter *letter) {
     if (m->lookup != NULL) {
         oc_lookup_cancel(OC_TAKE(m->lookup));
     }
-    if (m->swim == NULL || oc_timer_start(&m->hurry, END_MS, 0) != 0) {
+    /* A twin's farewell would be taken for that of the node whose id it has. */
+    if (m->swim == NULL || (m->life.phase == OC_LIFE_IDLE && oc_join_has_twin(m)) ||
+        oc_timer_start(&m->hurry, END_MS, 0) != 0) {
         oc_membership_end(m);
         return;
     }

@@ -29,6 +29,7 @@ struct oc_membership_options {
     uint64_t tokens;
     uint64_t replication_factor;
     bool catches_up;     /* replication brings the values up to date after an absence */
+    bool replicates;     /* it serves only with a majority */
     bool seeds_complete; /* the seeds resolve to every node, this one included */
     bool epoch_compat;
     const char *gossip_label; /* empty: none */
@@ -68,7 +69,9 @@ struct oc_membership_stats {
     uint64_t file_failures;                /* of the presence file */
     int64_t clock_offset_s;                /* of the system clock from the ring's */
     bool isolated;
-    bool found_seeds; /* every seed resolves to addresses of members */
+    bool has_seeds;
+    bool found_seeds;    /* every address of every seed has answered, or is a member's */
+    const char *refusal; /* why this node does not enter the ring, as a literal; or NULL */
 };
 
 /* What a person may want to know. Texts are valid during the call. */
@@ -123,6 +126,9 @@ void oc_membership_set_writable(struct oc_membership *m, bool writable);
 /* While replication cannot talk to the other nodes, this one shows as JOINING. */
 void oc_membership_set_held(struct oc_membership *m, bool held);
 
+/* The cluster that replication has made this node a member of, or 0; see struct oc_swim_config. */
+void oc_membership_set_home(struct oc_membership *m, uint64_t home);
+
 /* Show LEAVING, and give that `wait_ms` to get around; less when there is nobody to tell. */
 void oc_membership_leave(struct oc_membership *m, uint64_t wait_ms);
 
@@ -137,6 +143,9 @@ struct oc_membership_ask {
     size_t node_len;
     bool down;          /* replication sees it as down, so gossip need not have declared it dead */
     bool more_replicas; /* there are others besides it and this node */
+    /* On the membership thread, unless the ring knows the node as alive. The ring keeps the node if
+     * this fails with another code than OC_E_NOT_FOUND, which then comes with `text`. */
+    int (*forget_replica)(struct oc_membership_ask *ask);
     /* The answer: 0, OC_E_NOT_FOUND, OC_E_PRECONDITION (it is alive, or this node itself) or
      * OC_E_UNAVAILABLE, and why. */
     int result;

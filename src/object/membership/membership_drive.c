@@ -97,7 +97,9 @@ static void seeds_found(void *arg, const struct oc_host_addr *addrs, size_t coun
     if (m->guessed || oc_swim_live(m->swim) <= 1) { /* with company our address is as good as any */
         fx = oc_membership_locate(m, addrs, count, failed);
     }
+    m->sought_own_family = false;
     for (size_t i = 0; i < count; i++) {
+        m->sought_own_family = m->sought_own_family || addrs[i].len == m->own.len;
         list[i] = (struct oc_swim_addr){.len = addrs[i].len, .port = addrs[i].port};
         memcpy(list[i].ip, addrs[i].ip, addrs[i].len);
         others = others || !oc_swim_addr_same(&list[i], &m->own);
@@ -239,7 +241,7 @@ static uint32_t start_life(struct oc_membership *m) {
     uint32_t fx = 0;
     bool waited = oc_join_step(m);
 
-    if (m->life.phase != OC_LIFE_IDLE || m->leaving ||
+    if (m->life.phase != OC_LIFE_IDLE || m->leaving || oc_join_has_twin(m) ||
         (!waited && (now.mono_ns < m->start_life_ns || !oc_join_owns_directory(m)))) {
         return 0;
     }
@@ -368,10 +370,10 @@ static void warn(struct oc_membership *m) {
             "another process has this -node-id, or peers remember an earlier run of this node",
             oc_span_str(m->cfg.options.node_id), "");
     } else if (future == m->future_seen) {
-        oc_membership_event(
-            m, true,
-            "refused gossip from another cluster, which may have had a node at this address",
-            OC_SPAN_EMPTY, "");
+        oc_membership_event(m, true,
+                            "refused gossip from another cluster, which has this address in its "
+                            "-seeds or had a node here",
+                            OC_SPAN_EMPTY, "");
     } else {
         oc_membership_event(m, true,
                             "rejected a heartbeat from the future: check the clocks of both nodes",
@@ -389,19 +391,13 @@ static bool ring_has_others(const struct oc_membership *m) {
     return s != NULL && s->member_count > (s->self != OC_RING_NOBODY ? 1u : 0u);
 }
 
-static bool found_seeds(struct oc_membership *m) {
-    while (m->sought_count > 0 && oc_swim_knows(m->swim, &m->sought[m->sought_count - 1])) {
-        m->sought_count--;
-    }
-    return m->seed_count == 0 || (m->seeds_resolved && m->sought_count == 0);
-}
-
 static void show(struct oc_membership *m) {
     m->stats.swim = *oc_swim_stats(m->swim);
     m->stats.ring = m->ring.stats;
     m->stats.life = m->life.stats;
     m->stats.live = oc_swim_live(m->swim);
-    m->stats.found_seeds = found_seeds(m);
+    m->stats.has_seeds = m->seed_count > 0;
+    m->stats.found_seeds = oc_join_found_seeds(m);
     m->forgot_all = m->forgot_all && !ring_has_others(m);
     m->stats.isolated = !m->forgot_all &&
                         (oc_swim_unheard(m->swim, oc_membership_now(m)) ||
@@ -541,9 +537,7 @@ void oc_membership_tick(struct oc_membership *m) {
         fx |= look_around(m);
         fx |= oc_away_check_disk(m);
         oc_away_meet(m);
-        if (m->seed_count == 0) {
-            oc_join_check_seeds(m);
-        }
+        oc_join_tick(m);
     }
     oc_away_silent(m);
     fx |= oc_lifecycle_tick(&m->life, &m->ring, now);
@@ -614,7 +608,12 @@ void oc_membership_on_answer(void *user, const struct oc_gossip_ask *ask, struct
         if (OC_PLANT(DRIVE_AGAIN)) {
             oc_gossip_ask(m->gossip, ask);
         }
-    } else if (oc_swim_push_pull_reply(m->swim, message, &theirs, oc_membership_now(m)) == 0) {
+        return;
+    }
+    int result = oc_swim_push_pull_reply(m->swim, message, &theirs, oc_membership_now(m));
+
+    oc_join_answered(m, &ask->to, result);
+    if (result == 0) {
         oc_membership_settle(m, merge_state(m, theirs));
     }
 }
@@ -652,29 +651,38 @@ static const char *keeps(const struct oc_membership *m, const struct oc_ring_nod
     return NULL;
 }
 
+static int forget_node(struct oc_membership *m, struct oc_membership_ask *ask) {
+    struct oc_span id = oc_span(ask->node, ask->node_len);
+    char text[512];
+    int in_ring = 0;
+    const char *why = keeps(m, oc_ring_find(&m->ring, id), ask->down, &in_ring, text);
+
+    (void)snprintf(ask->text, sizeof ask->text, "%s", why != NULL ? why : "");
+    if (why != NULL && in_ring != OC_E_NOT_FOUND) {
+        return in_ring;
+    }
+    /* A node that has stopped is in no ring, and is forgotten as a replica only. */
+    int rc = ask->forget_replica(ask);
+
+    if (rc != 0 && (rc != OC_E_NOT_FOUND || why != NULL)) {
+        return rc;
+    }
+    rc = why == NULL ? oc_ring_forget(&m->ring, id, oc_membership_now(m)) : 0;
+    oc_membership_event(m, false, "forgotten at an operator's request", id, "");
+    m->forgot_all = !ask->more_replicas;
+    oc_membership_settle(m, 0);
+    return rc;
+}
+
 static void forget(struct oc_letter *letter) {
     struct oc_membership_ask *ask = OC_CONTAINER(letter, struct oc_membership_ask, letter);
     struct oc_membership *m = ask->m;
-    struct oc_span id = oc_span(ask->node, ask->node_len);
 
     if (m->swim == NULL || m->ended) {
         ask->result = OC_E_UNAVAILABLE;
         (void)snprintf(ask->text, sizeof ask->text, "this node is not currently a cluster member");
     } else {
-        char text[512];
-        const char *why = keeps(m, oc_ring_find(&m->ring, id), ask->down, &ask->result, text);
-
-        if (why == NULL) {
-            ask->result = oc_ring_forget(&m->ring, id, oc_membership_now(m));
-            oc_membership_event(m, false, "forgotten at an operator's request", id, "");
-        } else {
-            (void)snprintf(ask->text, sizeof ask->text, "%s", why);
-        }
-        /* A node that has stopped is in no ring, and is forgotten as a replica only. */
-        if (why == NULL || (ask->result == OC_E_NOT_FOUND && ask->down)) {
-            m->forgot_all = !ask->more_replicas;
-            oc_membership_settle(m, 0);
-        }
+        ask->result = forget_node(m, ask);
     }
     ask->done(ask);
 }

@@ -73,6 +73,12 @@ struct oc_join {
     bool upgraded;           /* it had peers that it cannot call: upgraded or renamed */
     bool ring_outdated;      /* the clock jumped, and no peer's state has come since */
     bool warned_of_seeds;
+    uint64_t home;                                /* as swim has it */
+    uint64_t twin_warning_ns, foreign_warning_ns; /* when the next may be given */
+    bool is_copy; /* of the directory of a member that was running */
+    /* Seeds that have answered; the oldest give way. A seed's address need not be a member's. */
+    struct oc_swim_addr answered[OC_MEMBERSHIP_SEEDS_MAX];
+    uint64_t answered_count;
     /* With complete seeds: */
     bool listed, expected_peers; /* as in struct oc_seed_facts */
     uint64_t timeout_ns;
@@ -92,6 +98,7 @@ struct oc_membership {
     bool seeds_resolved;
     struct oc_swim_addr sought[OC_LOOKUP_ADDRS_MAX];
     size_t sought_count;
+    bool sought_own_family; /* some address was of the family of `own` */
 
     struct oc_loop *loop;
     pthread_t thread;
@@ -141,6 +148,7 @@ struct oc_membership {
     _Atomic int phase;
     _Atomic bool isolated;
     _Atomic bool unwritable, held;
+    _Atomic uint64_t home;
 };
 
 /* With the ring's time in place of the system clock's. */
@@ -187,6 +195,14 @@ bool oc_join_expects_peers(const struct oc_membership *m);
 void oc_join_check_seeds(struct oc_membership *m);
 /* A lookup of the seeds has filled `sought`. */
 void oc_join_seeds_found(struct oc_membership *m);
+/* A push/pull with `to` has ended with the result of oc_swim_push_pull_reply. */
+void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, int result);
+/* Whether no seed is left that could belong to a cluster that this node has not met. */
+bool oc_join_found_seeds(struct oc_membership *m);
+/* Once a second. */
+void oc_join_tick(struct oc_membership *m);
+/* Whether another process may have this node's id. Our entry would then replace its own. */
+bool oc_join_has_twin(struct oc_membership *m);
 /* True once the wait for the cluster is over. */
 bool oc_join_step(struct oc_membership *m);
 /* True if the directory is certainly ours. Otherwise only the ring can tell. */

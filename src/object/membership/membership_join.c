@@ -48,6 +48,9 @@ void oc_join_load(struct oc_membership *m) {
         j->file.cluster = renamed_seed ? j->file.cluster : 0;
         j->file.peer_count = 0;
     }
+    /* Replication corrects it, should the directory have lost its member table. */
+    j->home = m->cfg.options.replicates ? j->file.home : 0;
+    atomic_store(&m->home, j->home);
     j->upgraded = renamed_seed || (j->file.node.len == 0 && m->away.file.others);
     tell_discard(m);
 }
@@ -63,6 +66,7 @@ void oc_join_configure(struct oc_membership *m, struct oc_swim_config *swim) {
     }
     swim->join_timeout_ns = ms * OC_NS_PER_MS;
     swim->cluster = j->file.cluster != 0 ? j->file.cluster : oc_rng_next(&m->rng) | 1;
+    swim->home = j->home;
     swim->label = oc_span_str(m->cfg.options.gossip_label);
     j->deadline_ns = oc_membership_now(m).mono_ns + swim->join_timeout_ns;
     j->timeout_ns = swim->join_timeout_ns;
@@ -126,6 +130,69 @@ void oc_join_seeds_found(struct oc_membership *m) {
         j->deadline_ns = oc_membership_now(m).mono_ns + j->timeout_ns;
     }
     j->listed = listed;
+}
+
+static bool has_answered(const struct oc_join *j, const struct oc_swim_addr *addr) {
+    for (size_t i = 0; i < OC_ARRAY_LEN(j->answered) && i < j->answered_count; i++) {
+        if (oc_swim_addr_same(&j->answered[i], addr)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, int result) {
+    struct oc_join *j = &m->join;
+    uint64_t now_ns = oc_membership_now(m).mono_ns;
+    char addr[OC_SWIM_ADDR_TEXT_MAX];
+
+    if (result == 0 && !oc_swim_knows(m->swim, to) && !has_answered(j, to)) {
+        j->answered[j->answered_count++ % OC_ARRAY_LEN(j->answered)] = *to;
+    }
+    if (result == OC_E_PERMISSION && now_ns >= j->foreign_warning_ns) {
+        j->foreign_warning_ns = now_ns + WARNING_NS;
+        (void)oc_swim_addr_format(addr, to);
+        oc_membership_event(m, true,
+                            "refusing a node of another cluster; correct -seeds, or empty the data "
+                            "directory of the node that is to move",
+                            OC_SPAN_EMPTY, addr);
+    }
+}
+
+/* A name may have addresses of both families, and its node listen on only one. */
+static bool is_sought_family(const struct oc_membership *m, const struct oc_swim_addr *addr) {
+    return addr->len == m->own.len || !m->sought_own_family;
+}
+
+bool oc_join_found_seeds(struct oc_membership *m) {
+    for (; m->sought_count > 0; m->sought_count--) {
+        const struct oc_swim_addr *last = &m->sought[m->sought_count - 1];
+
+        if (is_sought_family(m, last) && !oc_swim_knows(m->swim, last) &&
+            !has_answered(&m->join, last)) {
+            return false;
+        }
+    }
+    return m->seed_count == 0 ||
+           (m->seeds_resolved && (m->join.listed || !m->cfg.options.seeds_complete));
+}
+
+void oc_join_tick(struct oc_membership *m) {
+    struct oc_join *j = &m->join;
+    uint64_t home = atomic_load(&m->home);
+
+    if (home != j->home) {
+        j->home = home;
+        j->changed = true;
+        oc_swim_set_home(m->swim, home);
+    }
+    /* Gossip asks only about once a minute, and a new cluster waits for all its seeds. */
+    if (atomic_load(&m->held) && !m->stats.found_seeds) {
+        oc_membership_look(m);
+    }
+    if (m->seed_count == 0) {
+        oc_join_check_seeds(m);
+    }
 }
 
 /* A node with addresses of both families gossips from only one of them. */
@@ -199,11 +266,37 @@ bool oc_join_step(struct oc_membership *m) {
         j->state = expects ? OC_JOIN_TIMED_OUT : OC_JOIN_DONE;
     }
     if (j->state == OC_JOIN_TIMED_OUT) {
-        oc_membership_event(m, true,
-                            "the cluster was not found within -join-timeout: starting without it",
-                            OC_SPAN_EMPTY, "");
+        oc_membership_event(
+            m, true,
+            m->cfg.options.replicates
+                ? "the cluster was not found within -join-timeout: this node stays "
+                  "unready until it has a majority"
+                : "the cluster was not found within -join-timeout: starting without it",
+            OC_SPAN_EMPTY, "");
     }
     return j->state != OC_JOIN_WAITING;
+}
+
+bool oc_join_has_twin(struct oc_membership *m) {
+    static const char refusal[] = "another process has this -node-id; stop one of them, or give "
+                                  "this one an id and a data directory of its own";
+    uint64_t now_ns = oc_membership_now(m).mono_ns;
+    char text[OC_SWIM_ADDR_TEXT_MAX];
+    struct oc_swim_addr addr;
+    enum oc_swim_twin twin = oc_swim_twin(m->swim, &addr);
+
+    /* The silence of the other process may be a partition, in which its vote would count twice. */
+    m->join.is_copy = m->join.is_copy || (twin == OC_SWIM_TWIN_ALIVE && m->join.home != 0);
+    if (m->join.is_copy) {
+        twin = OC_SWIM_TWIN_ALIVE;
+    }
+    m->stats.refusal = twin == OC_SWIM_TWIN_ALIVE ? refusal : NULL;
+    if (twin == OC_SWIM_TWIN_ALIVE && now_ns >= m->join.twin_warning_ns) {
+        m->join.twin_warning_ns = now_ns + WARNING_NS;
+        (void)oc_swim_addr_format(text, &addr);
+        oc_membership_event(m, true, refusal, m->life.cfg.id, text);
+    }
+    return twin != OC_SWIM_TWIN_NONE;
 }
 
 bool oc_join_owns_directory(const struct oc_membership *m) {
@@ -291,6 +384,7 @@ void oc_join_save(struct oc_membership *m) {
     s->loaded = m->marked_ready;
     s->file = (struct oc_identity){.node = m->life.cfg.id,
                                    .cluster = oc_swim_cluster(m->swim),
+                                   .home = j->home,
                                    .seeds = seeds_hash(m),
                                    .discard_before = j->file.discard_before};
     s->file.peer_count = oc_swim_peers(m->swim, s->file.peers);

@@ -47,6 +47,10 @@ void oc_membership_set_held(struct oc_membership *m, bool held) {
     atomic_store(&m->held, held);
 }
 
+void oc_membership_set_home(struct oc_membership *m, uint64_t home) {
+    atomic_store(&m->home, home);
+}
+
 static bool wait_until(struct oc_membership *m, uint64_t deadline_ns) {
     struct timespec at = {.tv_sec = (time_t)(deadline_ns / OC_NS_PER_S),
                           .tv_nsec = (long)(deadline_ns % OC_NS_PER_S)};

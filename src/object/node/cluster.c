@@ -24,6 +24,7 @@ struct oc_membership_options oc_cluster_options(const struct ocache_node_config 
         .tokens = cfg->tokens == 0 ? 512 : cfg->tokens,
         .replication_factor = cfg->replication_factor == 0 ? 1 : cfg->replication_factor,
         .catches_up = cfg->rejoin == OCACHE_REJOIN_SYNC,
+        .replicates = oc_cluster_replicates(cfg),
         .epoch_compat = cfg->epoch_compat,
         .gossip_label = text(cfg->gossip_label, ""),
         .gossip_label_mode = (enum oc_gossip_label_mode)cfg->gossip_label_mode,
@@ -76,7 +77,6 @@ struct oc_replica_options oc_cluster_replica_options(struct oc_cluster *c) {
         .machine =
             {
                 .factor = (uint32_t)ring.replication_factor,
-                .min_members = cfg->min_members,
                 .lease_ms = cfg->lease_ms,
                 .heartbeat_timeout_ms = ring.heartbeat_timeout_ms,
                 .repair_interval_ms = or_default(cfg->repair_interval_ms, 60000),

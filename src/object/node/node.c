@@ -195,6 +195,11 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
     if (r != 0 || (r = oc_disk_posix_open(n->disk_path, &n->disk, err)) != 0) {
         return r;
     }
+    r = n->cfg.cluster_enabled ? 0 : oc_node_check_standalone(n->disk, n->disk_path, err);
+    if (r != 0) {
+        oc_disk_posix_discard(OC_TAKE(n->disk));
+        return r;
+    }
     struct oc_objects_config cfg = {
         .disk = n->disk,
         .clock = n->clock,
@@ -349,7 +354,7 @@ static int node_new(const struct ocache_node_config *cfg, struct ocache_local_no
         return oc_error_set(err, OC_E_EXHAUSTED, "out of memory for a node");
     }
     n->worker_count = n->cfg.workers;
-    n->thread_count = n->worker_count + oc_cluster_replicates(cfg);
+    n->thread_count = n->worker_count + oc_cluster_replicates(&n->cfg);
     return 0;
 }
 

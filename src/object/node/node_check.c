@@ -5,6 +5,7 @@
 #include "io/disk.h"
 #include "io/path.h"
 #include "object/node/node_int.h"
+#include "object/replica/replica.h"
 
 struct endpoint {
     const char *flag, *addr;
@@ -75,7 +76,25 @@ int oc_node_check(const struct ocache_node_config *cfg, struct oc_error *err) {
     return r;
 }
 
-int oc_node_check_disk(const char *dir, struct oc_error *err) {
+int oc_node_check_standalone(const struct oc_disk *disk, const char *dir, struct oc_error *err) {
+    int others = oc_replication_count_members(disk);
+
+    if (others < 0) {
+        return oc_error_set(err, others, "cannot read '%.200s/coordinator/replica'", dir);
+    }
+    if (others == 0) {
+        return 0;
+    }
+    return oc_error_set(
+        err, OC_E_PRECONDITION,
+        "'%.130s' belongs to a cluster whose other nodes may have replaced its values: "
+        "start with -cluster-enabled. To run standalone, first drain the other nodes, "
+        "or empty the directory. Deleting only coordinator/ in it keeps values that "
+        "may be stale",
+        dir);
+}
+
+int oc_node_check_disk(const char *dir, bool cluster_enabled, struct oc_error *err) {
     struct oc_disk *disk;
     int errnum = oc_path_check_writable(dir, true);
 
@@ -87,6 +106,9 @@ int oc_node_check_disk(const char *dir, struct oc_error *err) {
         return r == OC_E_NOT_FOUND ? 0 : r;
     }
     r = oc_objects_check_format(disk, err);
+    if (r == 0 && !cluster_enabled) {
+        r = oc_node_check_standalone(disk, dir, err);
+    }
     oc_disk_posix_close(disk);
     return r;
 }

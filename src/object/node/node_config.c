@@ -16,9 +16,16 @@
 #define PROCESS_BYTES_MAX ((uint64_t)576 << 20)
 #define MAX_CONNECTIONS   16384u
 
+#define COMPACTION_BYTES_PER_S ((uint64_t)16 << 20)
+
 void ocache_node_config_init(struct ocache_node_config *cfg) {
     *cfg = (struct ocache_node_config){
-        .listen_addr = "", .listen_http = "", .memory_bytes = OCACHE_MEMORY_AUTO};
+        .listen_addr = "",
+        .listen_http = "",
+        .memory_bytes = OCACHE_MEMORY_AUTO,
+        .compaction_bytes_per_second = COMPACTION_BYTES_PER_S,
+        .rejoin = OCACHE_REJOIN_SYNC,
+    };
 }
 
 static bool given(const char *text) {
@@ -58,6 +65,9 @@ void oc_node_config_defaults(struct ocache_node_config *cfg) {
     if (cfg->sync_interval_ms == 0) {
         cfg->sync_interval_ms = 1000;
     }
+    if (cfg->rejoin == OCACHE_REJOIN_DEFAULT) {
+        cfg->rejoin = OCACHE_REJOIN_SYNC;
+    }
     if (cfg->buffer_bytes == 0) {
         cfg->buffer_bytes = BUFFER_BYTES;
     }
@@ -89,7 +99,7 @@ int oc_node_config_check(const struct ocache_node_config *cfg, struct oc_error *
         r = check_enum("eviction_policy", (int)cfg->eviction_policy, OCACHE_EVICT_S3FIFO, err);
     }
     if (r == 0) {
-        r = check_enum("rejoin", (int)cfg->rejoin, OCACHE_REJOIN_SYNC, err);
+        r = check_enum("rejoin", (int)cfg->rejoin, OCACHE_REJOIN_KEEP, err);
     }
     if (r == 0 && cfg->zone != NULL && cfg->zone[0] != 0 &&
         !oc_ring_id_ok(oc_span_str(cfg->zone))) {

@@ -160,7 +160,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(GAUGE, cluster_members, "ocache_cluster_gossip_members",                                     \
       "Nodes that take part in the gossip, this one included.")                                    \
     X(GAUGE, cluster_isolated, "ocache_cluster_isolated",                                          \
-      "1 while this node expects peers and sees none.")                                            \
+      "1 while this node expects peers and sees none, or refuses requests.")                       \
     X(COUNTER, misdirected, "ocache_cluster_misdirected_calls_total",                              \
       "Calls refused because they were meant for another node or cluster.")                        \
     X(GAUGE, cluster_clock_offset, "ocache_cluster_clock_offset_seconds",                          \
@@ -323,8 +323,8 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "while members are filling, as after a removal.",                                            \
       .decimals = 6)                                                                               \
     X(GAUGE, replica_unavailable, "ocache_replication_unavailable_ratio",                          \
-      "Share of the ring that lacks a majority of its owners, or -min-members. It is 1 while a "   \
-      "rejected token stops this node.",                                                           \
+      "1 while this node refuses requests, for example without a majority; otherwise 0. /ready "   \
+      "has the cause.",                                                                            \
       .decimals = 6)                                                                               \
     X(GAUGE, replica_copy_left, "ocache_replication_copy_remaining_entries",                       \
       "Entries that this node's current copy pass has yet to check.")                              \
@@ -332,8 +332,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
       "All entries of this node's current copy pass; 0 if there is none.")                         \
     X(GAUGE, replica_hints, "ocache_replication_hints",                                            \
       "Hints that this node holds for other members.")                                             \
-    X(GAUGE, replica_hint_bytes, "ocache_replication_hint_bytes",                                  \
-      "Memory used by hints and the split log.")                                                   \
+    X(GAUGE, replica_hint_bytes, "ocache_replication_hint_bytes", "Memory used by hints.")         \
     X(GAUGE, replica_pending, "ocache_replication_pending_writes",                                 \
       "Writes stored here and not yet known to be committed.")                                     \
     X(GAUGE, replica_markers, "ocache_replication_markers",                                        \
@@ -370,7 +369,7 @@ extern const struct oc_metric_buckets oc_svc_duration_buckets, oc_svc_size_bucke
     X(COUNTER, replica_aside, "ocache_replication_passed_over_total",                              \
       "Times that this node was passed over because it held up writes.")                           \
     X(GAUGE, replica_zone_risk, "ocache_replication_depends_on_one_zone",                          \
-      "1 if the loss of one zone would leave keys without a majority.")                            \
+      "1 if there are several zones, and one of them has at least half of the votes.")             \
     X(COUNTER, replica_rejoins, "ocache_replication_rejoins_total",                                \
       "Times that this node was removed and joined again.")
 

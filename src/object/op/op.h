@@ -136,12 +136,12 @@ static inline int64_t oc_op_ttl_seconds(const struct oc_op_meta *meta) {
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]);
 bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta);
 
-/* The member that has forwarded a write, and its session (oc_replica_check_forwarded). In the
+/* The member that has forwarded a write, and its epoch (oc_replica_check_forwarded). In the
  * header the two numbers have a comma between them. */
 #define OC_OP_SENDER_HEADER "x-sender"
 struct oc_op_sender {
     uint64_t key; /* 0: none */
-    uint64_t session;
+    uint64_t epoch;
 };
 /* None if the text is malformed. */
 struct oc_op_sender oc_op_sender_parse(struct oc_span text);
@@ -165,7 +165,6 @@ struct oc_op_scan {
 struct oc_op_prefix {
     struct oc_span prefix; /* empty: every key */
     bool dry_run;
-    bool if_understood;    /* an inverse purge: OC_E_UNIMPLEMENTED unless every node can do it */
     struct oc_share share; /* local only: count just these keys, delete all */
 };
 

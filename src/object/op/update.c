@@ -532,7 +532,7 @@ static bool may_share(const struct oc_update *a, const struct oc_update *b) {
     return is_shareable(a) && is_shareable(b) && a->ops == b->ops && a->store == b->store &&
            a->parent->forwarded == b->parent->forwarded && a->parent->hops == b->parent->hops &&
            a->parent->sender.key == b->parent->sender.key &&
-           a->parent->sender.session == b->parent->sender.session;
+           a->parent->sender.epoch == b->parent->sender.epoch;
 }
 
 static void take_batch(struct oc_update_lane *l) {

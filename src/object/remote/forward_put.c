@@ -220,7 +220,7 @@ static bool begin(struct forwarded_put *op, const char *path, bool whole, uint64
             (struct oc_metadata){OC_OP_COPY_HEADER, oc_op_copy_format(&op->meta, op->replica)};
     } else if (op->caller->by_layout) {
         int n = snprintf(op->sender, sizeof op->sender, "%" PRIu64 ",%" PRIu64,
-                         op->caller->sender.key, op->caller->sender.session);
+                         op->caller->sender.key, op->caller->sender.epoch);
 
         rq.metadata[rq.metadata_count++] =
             (struct oc_metadata){OC_OP_SENDER_HEADER, oc_span(op->sender, (size_t)n)};

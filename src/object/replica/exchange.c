@@ -222,11 +222,6 @@ static struct oc_replica_io *io_of(struct oc_call *call) {
 
     if (io == NULL) {
         oc_call_finish(call, OC_E_UNAVAILABLE, OC_SPAN_LIT("replication has not started"));
-    } else if (oc_replication_is_suspended(oc_svc_worker_of(call)->svc->replication)) {
-        /* Unlike UNAVAILABLE, this code shows the caller that its tokens were accepted. */
-        oc_call_finish(call, OC_E_PRECONDITION,
-                       OC_SPAN_LIT("it waits for other nodes to get its token file"));
-        return NULL;
     }
     return io;
 }

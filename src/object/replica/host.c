@@ -4,7 +4,6 @@
 #include "object/membership/membership.h"
 #include "object/replica/worker.h"
 
-#define JOURNAL_MAX (UINT64_C(1) << 33)
 #define ANNOUNCE_MS 2000u /* after a handover, for the other members to hear of it */
 #define LINGER_MS   200u
 #define STATS_EVERY 20u /* ticks between two looks at the store's counters */
@@ -64,10 +63,12 @@ static struct oc_replica *start(struct oc_replication *rep, struct oc_span addr,
     struct oc_objects_stats stats;
     struct oc_replica *machine = NULL;
     struct oc_buf journal;
+    struct oc_buf vote;
 
     oc_replica_storage_env(&env);
     oc_objects_stats(s->cfg.objects, &stats);
-    oc_buf_init(&journal, JOURNAL_MAX);
+    oc_buf_init(&journal, OC_REPLICA_FILE_MAX);
+    oc_buf_init(&vote, OC_REPLICA_FILE_MAX);
     int rc = oc_replica_read_journal(s->cfg.disk, &journal);
 
     cfg.id = oc_span_str(s->cluster_cfg.node_id);
@@ -80,10 +81,15 @@ static struct oc_replica *start(struct oc_replication *rep, struct oc_span addr,
     cfg.empty = stats.keys == 0;
     /* Values from before replication are the only copies, so they are kept. */
     cfg.lost_writes = rc == 0 && oc_objects_lost_writes(s->cfg.objects);
-    rc = rc != 0 && rc != OC_E_NOT_FOUND ? rc : oc_replica_new(&cfg, &env, &machine);
+    rc = rc != 0 && rc != OC_E_NOT_FOUND ? rc : oc_replica_read_vote(rep, &vote);
+    cfg.vote = oc_buf_span(&vote);
+    rc = rc != 0 ? rc : oc_replica_new(&cfg, &env, &machine);
+    oc_buf_done(&vote);
     oc_buf_done(&journal);
     if (rc != 0 && !rep->start_failed) {
-        event(rep, true, "cannot read coordinator/replica; this node is not ready", OC_SPAN_EMPTY);
+        event(rep, true,
+              "cannot read coordinator/replica or coordinator/vote-*; this node is not ready",
+              OC_SPAN_EMPTY);
     }
     rep->start_failed = rc != 0;
     return machine;
@@ -121,6 +127,7 @@ static bool follow_ring(struct oc_replication *rep, const struct oc_ring_snapsho
         }
     }
     oc_replica_set_contacts(machine, contacts, count);
+    rep->contacts = (uint32_t)count;
     atomic_store(&rep->machine, machine);
     return true;
 }
@@ -138,14 +145,18 @@ static struct oc_membership_stats gossip_stats(struct oc_replication *rep) {
     return stats;
 }
 
-static void show_withdrawal(struct oc_replication *rep, bool withdrawn) {
-    if (withdrawn == atomic_load(&rep->withdrawn)) {
+static void tell_gossip(struct oc_replication *rep, const struct oc_replica_status *status) {
+    if (status->withdrawn == atomic_load(&rep->withdrawn) && rep->told_gossip &&
+        status->cluster == rep->told_cluster) {
         return;
     }
     pthread_mutex_lock(&rep->svc->attached);
     if (rep->svc->membership != NULL) {
-        oc_membership_set_held(rep->svc->membership, withdrawn);
-        atomic_store(&rep->withdrawn, withdrawn);
+        oc_membership_set_held(rep->svc->membership, status->withdrawn);
+        oc_membership_set_home(rep->svc->membership, status->cluster);
+        atomic_store(&rep->withdrawn, status->withdrawn);
+        rep->told_cluster = status->cluster;
+        rep->told_gossip = true;
     }
     pthread_mutex_unlock(&rep->svc->attached);
 }
@@ -158,22 +169,17 @@ static void publish_probes(struct oc_replication *rep, const struct oc_layout *l
     for (size_t i = 0; i < OC_PROBES; i++) {
         atomic_store(&rep->probe_failures[i], rep->probes.failures[i]);
     }
-    atomic_store(&rep->alone, rep->probes.alone);
     atomic_store(&rep->ready, rep->probes.ready);
 }
 
-/* Gossip finds a seed before the member tables merge. */
-static void check_seeds(struct oc_replication *rep, struct oc_replica *machine,
-                        const struct oc_layout *l) {
-    if (rep->found_seeds || !l->all_up) {
-        return;
-    }
+/* Gossip finds a node before the ring has it. */
+static enum oc_seeds seeds_of(struct oc_replication *rep) {
     struct oc_membership_stats stats = gossip_stats(rep);
 
-    if (stats.found_seeds && stats.live <= l->count) {
-        rep->found_seeds = true;
-        oc_replica_found_seeds(machine);
+    if (!stats.found_seeds || stats.live > rep->contacts + 1) {
+        return OC_SEEDS_MISSING;
     }
+    return stats.has_seeds ? OC_SEEDS_FOUND : OC_SEEDS_NONE;
 }
 
 static void publish_status(struct oc_replication *rep, struct oc_replica_io *io) {
@@ -183,13 +189,12 @@ static void publish_status(struct oc_replication *rep, struct oc_replica_io *io)
     oc_replica_status(io->replica, &status);
     const struct oc_layout *l = oc_replica_layout(io); /* not older than the status */
 
-    show_withdrawal(rep, status.withdrawn);
+    tell_gossip(rep, &status);
     if (status.saved) {
         /* The journal needs no sync first: a power loss that takes its end is reported anew. */
         oc_objects_acknowledge_loss(cfg->objects);
     }
     if (l != NULL) {
-        check_seeds(rep, io->replica, l);
         publish_probes(rep, l, &status);
     }
     if (l != NULL && l->generation != rep->told_generation) {
@@ -220,11 +225,7 @@ static void tick(struct oc_replication *rep) {
     struct oc_ring_snapshot *view = oc_svc_view(rep->host);
 
     if (atomic_load(&rep->closed)) {
-        oc_hellos_release(&rep->hellos);
         oc_timer_stop(&rep->tick);
-        return;
-    }
-    if (!oc_hellos_review(rep)) {
         return;
     }
     if (view != NULL && view != rep->seen && follow_ring(rep, view)) {
@@ -242,7 +243,7 @@ static void tick(struct oc_replication *rep) {
         oc_replica_set_writable(io->replica, !rep->unwritable);
     }
     if (io->layout == NULL) {
-        oc_replica_set_live(io->replica, (uint32_t)gossip_stats(rep).live);
+        oc_replica_set_seeds(io->replica, seeds_of(rep));
     }
     oc_replica_tick(io);
     publish_status(rep, io);
@@ -282,8 +283,7 @@ int oc_replica_host_start(struct oc_svc_worker *w) {
 }
 
 void oc_replica_host_turn(struct oc_replication *rep) {
-    if (oc_svc_view(rep->host) != rep->seen && !rep->start_failed &&
-        !oc_replication_is_suspended(rep)) {
+    if (oc_svc_view(rep->host) != rep->seen && !rep->start_failed) {
         wake(rep);
     }
 }
@@ -300,7 +300,7 @@ int oc_replication_new(struct oc_svc *s, const struct oc_replica_options *option
     char *zone = strdup(options->zone != NULL ? options->zone : "");
     pthread_condattr_t attr;
 
-    if (rep == NULL || zone == NULL) {
+    if (rep == NULL || zone == NULL || oc_movers_new(&rep->vote_writer, 1, 1, NULL) != 0) {
         free(rep);
         free(zone);
         return OC_E_EXHAUSTED;
@@ -308,8 +308,6 @@ int oc_replication_new(struct oc_svc *s, const struct oc_replica_options *option
     rep->svc = s;
     rep->options = *options;
     rep->zone = zone;
-    atomic_init(&rep->stance, OC_STANCE_STARTING);
-    oc_hellos_init(&rep->hellos);
     pthread_mutex_init(&rep->lock, NULL);
     pthread_mutex_init(&rep->stop_lock, NULL);
     pthread_condattr_init(&attr);
@@ -328,7 +326,7 @@ void oc_replication_free(struct oc_svc *s) {
     }
     oc_replica_free(atomic_load(&rep->machine));
     oc_replica_close_journal(rep);
-    oc_hellos_done(&rep->hellos);
+    oc_movers_free(rep->vote_writer);
     pthread_cond_destroy(&rep->stop_changed);
     pthread_mutex_destroy(&rep->stop_lock);
     pthread_mutex_destroy(&rep->lock);
@@ -344,22 +342,15 @@ bool oc_replication_is_ready(const struct oc_svc *s) {
     return s->replication == NULL || atomic_load(&s->replication->ready);
 }
 
-bool oc_svc_is_suspended(const struct oc_svc *s) {
-    return s->replication != NULL && oc_replication_is_suspended(s->replication);
-}
-
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe) {
     if (s->replication == NULL) {
         return NULL;
     }
-    if (oc_replication_is_suspended(s->replication)) {
-        return OC_REPLICA_REJECTED;
-    }
     return atomic_load(&s->replication->probe_failures[probe]);
 }
 
-bool oc_replication_is_alone(const struct oc_svc *s) {
-    return s->replication != NULL && atomic_load(&s->replication->alone);
+bool oc_replication_refuses(const struct oc_svc *s) {
+    return s->replication != NULL && atomic_load(&s->replication->withdrawn);
 }
 
 bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more) {
@@ -385,13 +376,12 @@ void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms) {
     struct timespec at = {.tv_sec = (time_t)(deadline_ns / OC_NS_PER_S),
                           .tv_nsec = (long)(deadline_ns % OC_NS_PER_S)};
 
-    if (machine == NULL || oc_replication_is_suspended(rep)) {
+    if (machine == NULL) {
         return;
     }
     oc_replica_stop(machine, timeout_ms);
     pthread_mutex_lock(&rep->stop_lock);
-    while (!rep->stopped && !oc_replication_is_suspended(rep) &&
-           pthread_cond_timedwait(&rep->stop_changed, &rep->stop_lock, &at) == 0) {
+    while (!rep->stopped && pthread_cond_timedwait(&rep->stop_changed, &rep->stop_lock, &at) == 0) {
     }
     pthread_mutex_unlock(&rep->stop_lock);
 }

@@ -201,7 +201,7 @@ static void route_multi(struct oc_replica_request *rq) {
 
     m->first = m->due;
     m->local = way == OC_WAY_HERE;
-    if (way == OC_WAY_WAIT || way == OC_WAY_NO_QUORUM) {
+    if (way == OC_WAY_WAIT || way == OC_WAY_REFUSE) {
         oc_request_wait_for(rq, way);
         return;
     }

@@ -64,7 +64,6 @@ static bool gives_way(struct put *p) {
 static void on_replicated(struct oc_replica_write *write, int code) {
     struct put *p = OC_CONTAINER(write, struct put, write);
 
-    code = oc_request_write_result(&p->rq, code);
     if (code == 0 && p->was_absent) { /* which the local operation has counted */
         oc_request_refuse(&p->rq, OC_E_PRECONDITION, oc_op_absent_text);
     } else if (code == 0) {
@@ -265,7 +264,7 @@ static bool stamp(struct put *p, const struct oc_key_route *route, uint64_t sinc
 static void finish_local(struct put *p, enum oc_way way, const struct oc_key_route *route) {
     struct oc_op_meta meta;
 
-    if (way == OC_WAY_WAIT || way == OC_WAY_NO_QUORUM) {
+    if (way == OC_WAY_WAIT || way == OC_WAY_REFUSE) {
         oc_request_wait_for(&p->rq, way);
     } else if (way != OC_WAY_HERE && p->meta.condition != OC_IF_ALWAYS) {
         oc_request_refuse(&p->rq, OC_E_UNAVAILABLE,
@@ -284,13 +283,13 @@ static void on_down(struct oc_watched *watched) {
                       "the key's primary is down; the write may still take effect");
 }
 
-/* A write that a split or a pause has held up must not replace later ones. False: it waits or has
- * ended. */
+/* A write that a partition or a pause has held up must not replace later ones. False: it waits or
+ * has ended. */
 static bool is_still_wanted(struct oc_replica_request *rq) {
     struct oc_op_sender sender = rq->caller->sender;
     int rc = sender.key == 0
                  ? 0
-                 : oc_replica_check_forwarded(rq->w->replica->replica, sender.key, sender.session);
+                 : oc_replica_check_forwarded(rq->w->replica->replica, sender.key, sender.epoch);
 
     if (rc == OC_AGAIN) {
         oc_request_wait_for(rq, OC_WAY_WAIT);
@@ -316,7 +315,7 @@ static void route_put(struct oc_replica_request *rq) {
         finish_local(p, way, &route);
         return;
     }
-    if (way == OC_WAY_WAIT || way == OC_WAY_NO_QUORUM) {
+    if (way == OC_WAY_WAIT || way == OC_WAY_REFUSE) {
         oc_request_wait_for(rq, way);
         return;
     }
@@ -341,7 +340,8 @@ static void route_put(struct oc_replica_request *rq) {
     } else if (oc_request_may_forward(rq)) {
         const struct oc_layout_member *to = &rq->w->replica->layout->members[route.plan.primary];
 
-        p->as_sender = (struct oc_op_sender){oc_replica_key(rq->w->replica->replica), to->session};
+        p->as_sender = (struct oc_op_sender){oc_replica_key(rq->w->replica->replica),
+                                             rq->w->replica->layout->epoch};
         /* An upload is not watched; the primary refuses it at its end if it was down meanwhile. */
         if (p->finished) {
             rq->watched.down = on_down;

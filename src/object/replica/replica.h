@@ -24,6 +24,8 @@ int oc_replication_new(struct oc_svc *s, const struct oc_replica_options *option
 void oc_replication_free(struct oc_svc *s);
 /* For a node that runs without replication: its journal would be out of date afterwards. */
 int oc_replication_remove_journal(const struct oc_disk *disk, struct oc_error *err);
+/* How many other members the directory's cluster has; 0 if it has never been in one. */
+int oc_replication_count_members(const struct oc_disk *disk);
 
 /* ---- any thread; all may be called for a service without replication ---- */
 
@@ -33,10 +35,8 @@ struct oc_replica *oc_svc_replica(const struct oc_svc *s);
 bool oc_replication_is_ready(const struct oc_svc *s);
 /* Why the probe fails, as a literal; NULL if it passes. */
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe);
-/* Whether it serves nothing, because its peers reject its tokens. */
-bool oc_svc_is_suspended(const struct oc_svc *s);
-/* Whether it reaches no other member, although some may be running. */
-bool oc_replication_is_alone(const struct oc_svc *s);
+/* Whether it refuses requests because it is out of touch with its cluster. */
+bool oc_replication_refuses(const struct oc_svc *s);
 /* Whether this node replicates and sees that member as down. *ret_more: there is a third member. */
 bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more);
 /* Hands over and waits until the other members know, for at most timeout_ms and 2 s more. Not on a
@@ -44,10 +44,6 @@ bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *r
 void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms);
 /* Ends the ticks and the writes in progress. */
 void oc_replication_close(struct oc_svc *s);
-
-/* For every call, before its tokens are checked. The answer to a hello gets the headers from which
- * its sender decides whether to serve. */
-void oc_replica_show_stance(struct oc_svc *s, struct oc_call *call);
 
 /* ---- a worker's thread; only with s->replication ---- */
 

@@ -5,11 +5,11 @@
 
 #include "core/route/route_choice.h"
 
-#define WAIT_MAX_MS   30000u /* in all; the caller's deadline usually comes first */
-#define FAILOVER_MS   3000u
-#define QUORUM_MAX_MS 1500u
-#define ARRIVING_MS   1000u
-#define PAUSE_MAX_MS  20u
+#define WAIT_MAX_MS  30000u /* in all; the caller's deadline usually comes first */
+#define FAILOVER_MS  3000u
+#define REFUSAL_MS   1500u
+#define ARRIVING_MS  1000u
+#define PAUSE_MAX_MS 20u
 
 const struct oc_ops oc_replica_ops = {
     .get = oc_replica_get,
@@ -237,37 +237,20 @@ void oc_request_wait_for_commit(struct oc_replica_request *rq) {
 }
 
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way) {
-    if (oc_replication_is_suspended(rq->w->svc->replication)) {
-        oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
-        oc_request_refuse(rq, OC_E_UNAVAILABLE, OC_REPLICA_REJECTED);
-        return;
-    }
     char reason[OC_REPLICA_REASON_MAX];
-    /* The flag lasts until the tick after the admission, but members forward requests at once. */
-    bool withdrawn = atomic_load(&rq->w->svc->replication->withdrawn) &&
-                     oc_replica_is_held(rq->w->replica->replica, reason);
+    struct oc_replica_io *io = rq->w->replica;
+    /* The flag lasts until the next tick, so the machine is asked too. */
+    bool refuses = (way == OC_WAY_REFUSE || atomic_load(&rq->w->svc->replication->withdrawn)) &&
+                   oc_replica_refuses(io->replica, reason);
+    /* A member that forwards a request may have a table that puts this node back in. */
+    bool forwarded = rq->caller != NULL && rq->caller->hops > 0;
 
-    if (!withdrawn && oc_request_wait(rq, way == OC_WAY_NO_QUORUM ? QUORUM_MAX_MS : WAIT_MAX_MS)) {
+    if ((!refuses || forwarded) && oc_request_wait(rq, refuses ? REFUSAL_MS : WAIT_MAX_MS)) {
         return;
     }
-    const struct oc_layout *l = rq->w->replica->layout;
-
     oc_svc_count_route(rq->w->svc, OC_SVC_ROUTE_NOBODY);
-    if (withdrawn) {
-        oc_request_refuse(rq, OC_E_UNAVAILABLE, "this node cannot talk to its cluster: see /ready");
-        return;
-    }
     oc_request_refuse(rq, OC_E_UNAVAILABLE,
-                      way != OC_WAY_NO_QUORUM ? "this node has no read leases: try again"
-                      : l->refusal != NULL    ? l->refusal
-                                              : "no majority of the key's replicas is up");
-}
-
-int oc_request_write_result(const struct oc_replica_request *rq, int code) {
-    if (code == 0 && oc_replication_is_suspended(rq->w->svc->replication)) {
-        return OC_E_UNAVAILABLE;
-    }
-    return code;
+                      refuses ? reason : "this node has no read leases: try again");
 }
 
 bool oc_request_may_forward(struct oc_replica_request *rq) {
@@ -290,7 +273,7 @@ enum oc_way oc_request_route(struct oc_svc_worker *w, struct oc_span key, bool w
                              struct oc_key_route *ret) {
     struct oc_replica_io *io = oc_replica_io_of(w);
 
-    if (io == NULL || oc_replication_is_suspended(w->svc->replication)) {
+    if (io == NULL) {
         return OC_WAY_WAIT;
     }
     return ret != NULL ? oc_replica_route(io, key, write, ret) : oc_replica_route_all(io);
@@ -301,8 +284,7 @@ bool oc_request_goes_by_ring(const struct oc_op *op) {
     const struct oc_layout *l = io == NULL ? NULL : oc_replica_layout(io);
 
     if (op->hops > OC_ROUTE_HOPS_MAX || l != NULL) {
-        return op->hops > OC_ROUTE_HOPS_MAX ||
-               (l->fallback && !oc_replication_is_suspended(op->w->svc->replication));
+        return op->hops > OC_ROUTE_HOPS_MAX || l->fallback;
     }
     if (io != NULL) {
         return false; /* it has been ACTIVE, and waits for its first layout */

@@ -69,9 +69,6 @@ bool oc_request_fetch(struct oc_replica_request *rq, const struct oc_span *keys,
 void oc_request_wait_for_commit(struct oc_replica_request *rq);
 /* The same for a way other than HERE and FORWARD, but it ends the request at the limit. */
 void oc_request_wait_for(struct oc_replica_request *rq, enum oc_way way);
-/* The status for a write that the machine has ended with `code`. A suspended node acknowledges
- * none, because the write may have skipped members that still serve. */
-int oc_request_write_result(const struct oc_replica_request *rq, int code);
 /* Whether to send the request on now. If not, it waits or has ended: a node that was sent a request
  * for another primary first gives the layouts time to agree. */
 bool oc_request_may_forward(struct oc_replica_request *rq);

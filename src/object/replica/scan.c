@@ -230,24 +230,13 @@ void oc_replica_scan(struct oc_op *caller, const struct oc_op_scan *scan) {
 struct purge {
     struct oc_replica_request rq;
     struct oc_replica_write write;
-    bool running, if_understood;
+    bool running;
 };
 static_assert(sizeof(struct purge) <= OC_REPLICA_REQUEST_BYTES, "one pool for all requests");
-
-/* Lending and inverse purges came with the same version. */
-static bool has_earlier_nodes(const struct oc_layout *l) {
-    for (uint32_t i = 0; i < l->count; i++) {
-        if (i != l->self && !l->members[i].lends) {
-            return true;
-        }
-    }
-    return false;
-}
 
 static void on_purged(struct oc_replica_write *write, int code) {
     struct purge *p = OC_CONTAINER(write, struct purge, write);
 
-    code = oc_request_write_result(&p->rq, code);
     if (code == 0) {
         oc_request_end(&p->rq, &(struct oc_op_result){.deleted = write->deleted});
     } else {
@@ -267,10 +256,6 @@ static void route_purge(struct oc_replica_request *rq) {
     }
     if (way != OC_WAY_HERE) {
         oc_request_wait_for(rq, way);
-        return;
-    }
-    if (p->if_understood && has_earlier_nodes(oc_replica_layout(rq->w->replica))) {
-        oc_request_refuse(rq, OC_E_UNIMPLEMENTED, "some nodes delete only by prefix");
         return;
     }
     uint64_t now_ns = oc_loop_now(rq->w->loop).mono_ns;
@@ -311,7 +296,6 @@ void oc_replica_delete_prefix(struct oc_op *caller, const struct oc_op_prefix *w
 
         if (p != NULL) {
             p->running = false;
-            p->if_understood = what->if_understood;
             p->rq.step = route_purge;
             route_purge(&p->rq);
         }

@@ -96,14 +96,14 @@ static void scan_free(void *scan) {
 
 /* Like the store's log, it is synced only under -sync always. */
 static int write_at(const struct oc_replication *rep, struct oc_file *file, struct oc_span bytes,
-                    uint64_t offset, bool sync) {
+                    uint64_t offset) {
     const struct oc_disk *disk = rep->svc->cfg.disk;
     struct iovec iov = {.iov_len = bytes.len};
 
     memcpy((void *)&iov.iov_base, (const void *)&bytes.p, sizeof iov.iov_base);
     int rc = disk->pwritev(file, &iov, 1, offset, NULL);
 
-    return rc == 0 && sync && rep->svc->cfg.sync == OC_SYNC_ALWAYS ? disk->sync(file, NULL) : rc;
+    return rc == 0 && rep->svc->cfg.sync == OC_SYNC_ALWAYS ? disk->sync(file, NULL) : rc;
 }
 
 static int replace_journal(struct oc_replication *rep, struct oc_span bytes) {
@@ -116,7 +116,7 @@ static int replace_journal(struct oc_replication *rep, struct oc_span bytes) {
         return rc;
     }
     rc = disk->truncate(file, 0, NULL);
-    rc = rc != 0 ? rc : write_at(rep, file, bytes, 0, true);
+    rc = rc != 0 ? rc : write_at(rep, file, bytes, 0);
     rc = rc != 0 ? rc : disk->rename(disk->ctx, JOURNAL_NEW, JOURNAL, NULL);
     if (rc != 0) {
         disk->close(file);
@@ -137,8 +137,7 @@ static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
         return replace_journal(rep, bytes);
     }
     rep->journal_bytes += bytes.len;
-    return write_at(rep, rep->journal, bytes, rep->journal_bytes - bytes.len,
-                    mode != OC_JOURNAL_NOTE);
+    return write_at(rep, rep->journal, bytes, rep->journal_bytes - bytes.len);
 }
 
 void oc_replica_close_journal(struct oc_replication *rep) {
@@ -164,14 +163,11 @@ static void create_journal(const struct oc_disk *disk) {
     }
 }
 
-int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out) {
+int oc_replica_read_file(const struct oc_disk *disk, const char *path, struct oc_buf *out) {
     struct oc_file *file;
     uint64_t size = 0;
-    int rc = disk->open(disk->ctx, JOURNAL, OC_OPEN_READ, &file, NULL);
+    int rc = disk->open(disk->ctx, path, OC_OPEN_READ, &file, NULL);
 
-    if (rc == OC_E_NOT_FOUND) {
-        create_journal(disk);
-    }
     if (rc != 0) {
         return rc;
     }
@@ -184,9 +180,30 @@ int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out) {
     return got < 0 ? (int)got : 0;
 }
 
-int oc_replication_remove_journal(const struct oc_disk *disk, struct oc_error *err) {
-    int rc = disk->unlink(disk->ctx, JOURNAL, err);
+int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out) {
+    int rc = oc_replica_read_file(disk, JOURNAL, out);
 
+    if (rc == OC_E_NOT_FOUND) {
+        create_journal(disk);
+    }
+    return rc;
+}
+
+int oc_replication_count_members(const struct oc_disk *disk) {
+    struct oc_buf journal;
+
+    oc_buf_init(&journal, OC_REPLICA_FILE_MAX);
+    int rc = oc_replica_read_file(disk, JOURNAL, &journal);
+
+    rc = rc != 0 ? rc : oc_replica_count_members(oc_buf_span(&journal));
+    oc_buf_done(&journal);
+    return rc == OC_E_NOT_FOUND ? 0 : rc;
+}
+
+int oc_replication_remove_journal(const struct oc_disk *disk, struct oc_error *err) {
+    int rc = oc_replica_remove_vote(disk, err);
+
+    rc = rc != 0 ? rc : disk->unlink(disk->ctx, JOURNAL, err);
     return rc == 0 ? disk->sync_dir(disk->ctx, JOURNAL_DIR, err) : rc == OC_E_NOT_FOUND ? 0 : rc;
 }
 

@@ -134,6 +134,7 @@ int oc_replica_worker_new(struct oc_svc_worker *w) {
         .store = oc_replica_store,
         .after = after,
         .hello = oc_replica_send_hello,
+        .save_vote = oc_replica_save_vote,
     };
     rw->w = w;
     rw->news.fn = on_news;

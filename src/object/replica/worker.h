@@ -2,22 +2,8 @@
 #ifndef OC_OBJECT_REPLICA_WORKER_H
 #define OC_OBJECT_REPLICA_WORKER_H
 
-#include "core/route/acceptance.h"
 #include "object/remote/forward.h"
 #include "object/replica/replica.h"
-
-#define OC_REPLICA_REJECTED                                                                        \
-    "authentication failed: a peer rejects this node's token; use the same token file on all "     \
-    "nodes"
-
-/* The state of hello.c. */
-struct oc_hellos {
-    struct oc_list standings; /* one for each greeted peer, if there are tokens */
-    struct oc_map by_id;      /* the same */
-    /* Hellos that ended while this node was suspended or undecided; one for each peer at most. */
-    struct oc_list withheld;
-    struct oc_suspension suspension;
-};
 
 struct oc_replication {
     struct oc_svc *svc;
@@ -25,10 +11,7 @@ struct oc_replication {
     char *zone;
     _Atomic(struct oc_replica *) machine;
     _Atomic bool ready, closed, evicted;
-    _Atomic bool alone;
-    _Atomic bool suspended;         /* a peer rejects this node's tokens: see hello.c */
-    _Atomic(enum oc_stance) stance; /* of hellos.suspension, for the workers */
-    _Atomic bool withdrawn;         /* as in struct oc_replica_status */
+    _Atomic bool withdrawn; /* as in struct oc_replica_status */
     _Atomic(const char *) probe_failures[OC_PROBES];
 
     pthread_mutex_t lock;    /* the machine's; the store's locks come after it */
@@ -46,15 +29,15 @@ struct oc_replication {
     struct oc_timer tick;
     struct oc_ring_snapshot *seen; /* a reference */
     uint64_t told_generation, stopped_ns;
+    uint64_t told_cluster;
+    bool told_gossip;
     struct oc_probes probes;
-    struct oc_hellos hellos;
+    struct oc_movers *vote_writer;
+    uint64_t vote_serial;
+    uint32_t contacts;
     unsigned ticks;
-    bool unwritable, start_failed, found_seeds;
+    bool unwritable, start_failed;
 };
-
-static inline bool oc_replication_is_suspended(const struct oc_replication *rep) {
-    return atomic_load(&rep->suspended);
-}
 
 /* Work for another member, to be given up when that member is down or this node closes. */
 #define OC_WATCH_ALL 0u
@@ -95,24 +78,26 @@ void oc_replica_host_turn(struct oc_replication *rep);
 void oc_replica_host_stop(struct oc_replication *rep);
 
 /* ---- hello.c: on the replica thread ---- */
-void oc_hellos_init(struct oc_hellos *all);
-void oc_hellos_done(struct oc_hellos *all);
-/* Before each tick. False: the node is suspended, and the machine must not run. */
-bool oc_hellos_review(struct oc_replication *rep);
-/* Reports the withheld hellos to the machine as timed out. */
-void oc_hellos_release(struct oc_hellos *all);
 int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
                           struct oc_span request);
 
 /* ---- storage.c ---- */
+#define OC_REPLICA_FILE_MAX (UINT64_C(1) << 33)
 /* Sets the members of `env` for the store and the journal; its `ctx` is the oc_replication. */
 void oc_replica_storage_env(struct oc_replica_env *env);
 /* OC_E_NOT_FOUND: the directory has never been replicated. It has an empty journal afterwards. */
 int oc_replica_read_journal(const struct oc_disk *disk, struct oc_buf *out);
 /* Syncs it, as the store does its log at a clean stop. */
 void oc_replica_close_journal(struct oc_replication *rep);
+int oc_replica_read_file(const struct oc_disk *disk, const char *path, struct oc_buf *out);
 void oc_replica_store(struct oc_replica_io *io, struct oc_ask *ask);
 size_t oc_replica_store_bytes(void);
+
+/* ---- vote.c ---- */
+/* Leaves `out` empty if this node has never voted. */
+int oc_replica_read_vote(struct oc_replication *rep, struct oc_buf *out);
+int oc_replica_save_vote(struct oc_replica_io *io, struct oc_span bytes);
+int oc_replica_remove_vote(const struct oc_disk *disk, struct oc_error *err);
 
 /* ---- exchange.c ---- */
 void oc_exchange_ask(struct oc_replica_io *io, const struct oc_layout_member *to,

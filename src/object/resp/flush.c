@@ -60,8 +60,7 @@ static void on_purged(struct oc_op *op, const struct oc_op_result *result) {
 /* A purge that only some nodes do must come last, as it hides the others' copies from the lists. */
 static void purge(struct flush *f) {
     static const struct oc_op_sink sink = {.end = on_purged};
-    const struct oc_op_prefix what = {.prefix = OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS),
-                                      .if_understood = f->fixed == 0};
+    const struct oc_op_prefix what = {.prefix = OC_SPAN_LIT(OC_PURGE_ALL_BUT OC_RESP_OTHERS)};
 
     oc_resp_request_again(f->task.rq, &sink);
     f->task.rq->conn->svc->ops->delete_prefix(&f->task.rq->op, &what);

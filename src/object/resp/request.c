@@ -292,10 +292,20 @@ void oc_resp_format_failure(char dst[OC_RESP_ERROR_BYTES], const char *prefix,
     }
 }
 
+/* The known scripts are django-redis's increments. After ERR it falls back on GET and SET, which
+ * can lose an increment, whereas redis-py raises LOADING as a connection error. Other commands keep
+ * ERR, because clients retry after LOADING, and the write may have taken effect. */
+static const char *failure_prefix(const struct oc_resp_request *rq, int code) {
+    bool script = rq->command == OC_RESP_EVAL || rq->command == OC_RESP_EVALSHA;
+    bool can_never_run = code == OC_E_UNIMPLEMENTED || code == OC_E_INVALID;
+
+    return script && !can_never_run ? "LOADING" : "ERR";
+}
+
 void oc_resp_fail(struct oc_resp_request *rq, const struct oc_op_result *result) {
     char line[OC_RESP_ERROR_BYTES];
 
-    oc_resp_format_failure(line, "ERR", result);
+    oc_resp_format_failure(line, failure_prefix(rq, result->code), result);
     oc_resp_reject(rq, result->code, line);
 }
 

@@ -17,6 +17,6 @@ unsigned oc_svc_routes_live(const struct oc_svc_worker *w);
 void oc_svc_set_ring(struct oc_svc *s, struct oc_ring_snapshot *view);
 /* Only with cfg.cluster: every reply says under which ring it was made. */
 bool oc_svc_route_misdirected(void *service, const struct oc_call *call);
-void oc_svc_route_begun(void *service, struct oc_call *call);
+void oc_svc_route_begun(struct oc_call *call);
 
 #endif

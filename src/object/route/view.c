@@ -31,10 +31,9 @@ bool oc_svc_route_misdirected(void *service, const struct oc_call *call) {
     return true;
 }
 
-void oc_svc_route_begun(void *service, struct oc_call *call) {
+void oc_svc_route_begun(struct oc_call *call) {
     const struct oc_svc_worker *w = oc_svc_worker_of(call);
 
-    oc_replica_show_stance(service, call);
     if (w->routes->epoch[0] != '\0') {
         const char *name = oc_call_is_http(call) ? "grpc-metadata-x-ring-epoch" : "x-ring-epoch";
 

@@ -16,6 +16,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         return 0;
     }
     check_text(report->node_id);
+    check_text(report->refusal);
     OC_CHECK(report->copy_done <= report->copy_total);
     for (size_t i = 0; i < report->member_count; i++) {
         check_text(report->members[i].id);

@@ -1,5 +1,5 @@
-/* What the replication machine reads: journal records, hellos, their responses, and items. The
- * input is a series of steps, each a type byte, a length byte and a message. The journal that the
+/* What the replication machine reads: journal records, votes, hellos, their responses, and items.
+ * The input is a series of steps, each a type byte, a length byte and a message. The files that the
  * node writes meanwhile must start a node again. */
 #include <stdlib.h>
 
@@ -12,7 +12,8 @@ enum step { RECORD, HELLO, RESPONSE, ITEM, TICK, STEPS };
 
 static struct {
     uint64_t now_ns;
-    struct oc_buf journal;
+    struct oc_buf journal, vote;
+    bool saving;
     uint64_t greeted[1024]; /* members with a hello out */
     struct oc_ask *asks;
     struct oc_replica_timer *timers[8];
@@ -111,6 +112,20 @@ static int hello(struct oc_replica_io *io, const struct oc_seat *to, struct oc_s
     return 0;
 }
 
+static int save_vote(struct oc_replica_io *io, struct oc_span bytes) {
+    (void)io;
+    world.saving = true;
+    world.vote.len = 0;
+    return oc_buf_append(&world.vote, bytes.p, bytes.len);
+}
+
+static void end_save(struct oc_replica_io *io) {
+    if (world.saving) {
+        world.saving = false;
+        oc_replica_vote_saved(io->replica, 0);
+    }
+}
+
 static void deliver_callbacks(uint64_t answer) {
     for (struct oc_ask *a = OC_TAKE(world.asks), *next; a != NULL; a = next) {
         next = a->next;
@@ -133,10 +148,16 @@ static void on_served(struct oc_ask *a) {
 static void address(struct oc_replica_io *io, uint64_t from, struct oc_span bytes, bool agree,
                     struct oc_buf *out) {
     const struct oc_layout *l = oc_replica_layout(io);
-    struct oc_hello h = {.from = from,
-                         .to = oc_seat_key(oc_span_str("a")),
-                         .view = agree && l != NULL ? l->view : 0};
+    struct oc_hello h = {
+        .protocol = OC_HELLO_PROTOCOL, .from = from, .to = oc_seat_key(oc_span_str("a"))};
+    struct oc_replica_status status;
 
+    oc_replica_status(io->replica, &status);
+    if (agree && l != NULL) {
+        h.cluster = status.cluster;
+        h.epoch = l->epoch;
+        h.view = l->view;
+    }
     OC_CHECK(oc_buf_append(out, bytes.p, bytes.len) == 0 &&
              oc_wire_put(out, 0, OC_WIRE_HELLO, &h) == 0);
 }
@@ -170,7 +191,9 @@ static void take_step(struct oc_replica_io *io, uint8_t type, struct oc_span byt
         OC_CHECK(world.answered);
     } else if (type % STEPS == TICK) {
         world.now_ns += (uint64_t)variant * 20 * OC_NS_PER_MS;
+        oc_replica_set_seeds(io->replica, (enum oc_seeds)(variant % 3));
         oc_replica_tick(io);
+        end_save(io);
         deliver_callbacks(bytes.len % (OC_ANSWER_COMING + 1));
     }
     oc_buf_done(&in);
@@ -191,7 +214,7 @@ static void run_node(struct oc_span input) {
     struct oc_replica_env env = {NULL,    now_ns, now_ns, nothing,     nothing,  nothing,   event,
                                  peek,    now_ns, time_s, has_evicted, scan_new, scan_next, nothing,
                                  journal, touch,  now_ns, raise_fence, space};
-    struct oc_replica_io io = {NULL, NULL, ask, tell, ask, store, after, hello};
+    struct oc_replica_io io = {NULL, NULL, ask, tell, ask, store, after, hello, save_vote};
     struct oc_replica_config cfg = {.id = oc_span_str("a"),
                                     .addr = oc_span_str("a"),
                                     .tokens = oc_span_str("two 1234"),
@@ -201,6 +224,7 @@ static void run_node(struct oc_span input) {
                                     .repair_interval_ms = 1000,
                                     .hint_bytes = 256,
                                     .journal = oc_buf_span(&world.journal),
+                                    .vote = oc_buf_span(&world.vote),
                                     .empty = true};
     struct oc_span bytes;
     uint8_t type;
@@ -211,6 +235,7 @@ static void run_node(struct oc_span input) {
         take_step(&io, type, bytes);
     }
     oc_replica_close(io.replica);
+    end_save(&io);
     while (world.asks != NULL || world.timer_count > 0) {
         deliver_callbacks(OC_ANSWER_FAILED);
     }
@@ -223,9 +248,8 @@ static void run_node(struct oc_span input) {
 }
 
 /* Frames the record, as one that this node wrote. */
-static void add_record(struct oc_span bytes) {
+static void add_record(struct oc_buf *j, struct oc_span bytes) {
     struct oc_journal_record own = {.self = oc_seat_key(oc_span_str("a"))};
-    struct oc_buf *j = &world.journal;
     size_t start = j->len + 8;
 
     OC_CHECK(oc_buf_append(j, (uint8_t[8]){0}, 8) == 0 &&
@@ -241,14 +265,16 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
 
     world.now_ns = OC_NS_PER_S;
     oc_buf_init(&world.journal, SIZE_MAX);
+    oc_buf_init(&world.vote, SIZE_MAX);
     for (struct oc_span rest = oc_span(data, size); next_step(&rest, &type, &bytes);) {
         if (type % STEPS == RECORD) {
-            add_record(bytes);
+            add_record(type / STEPS % 4 == 3 ? &world.vote : &world.journal, bytes);
         }
     }
     OC_CHECK(oc_buf_append(&world.journal, data, size) == 0); /* a damaged end */
     run_node(oc_span(data, size));
     run_node(oc_span(data, size));
     oc_buf_done(&world.journal);
+    oc_buf_done(&world.vote);
     return 0;
 }

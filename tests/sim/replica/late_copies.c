@@ -11,7 +11,7 @@ static void on_answer(struct oc_ask *ask) {
 
 static void overflow_hints(struct oc_replica_io *io) {
     struct oc_ask ask = {
-        .item = {.op = OC_ITEM_DIRTY, .from = world.last_hello.from, .stamp = 1},
+        .item = {.op = OC_ITEM_DIRTY, .from = PLAYED_KEY, .stamp = 1},
         .done = on_answer,
     };
 
@@ -23,11 +23,13 @@ static struct oc_push_header send_copy(struct oc_replica_io *io) {
     return oc_replica_push_header(io->replica, oc_span_str(key), 1);
 }
 
+static uint64_t admitted_fence;
+
 static int receive(struct oc_replica_io *io, struct oc_push_header header) {
     uint64_t ignore_through;
-    uint64_t fence;
     unsigned ticket;
-    int rc = oc_replica_receive(io, oc_span_str(key), 1, &header, &ignore_through, &fence, &ticket);
+    int rc = oc_replica_receive(io, oc_span_str(key), 1, &header, &ignore_through, &admitted_fence,
+                                &ticket);
 
     if (rc == 0) {
         oc_replica_received(io->replica, ticket);
@@ -78,7 +80,6 @@ static void check_decline(void) {
     OC_CHECK(offer_later_copy(&io, OC_ITEM_OFFER) == OC_ANSWER_LATER);
     oc_replica_tick(&io); /* counts the entries */
     OC_CHECK(offer_later_copy(&io, OC_ITEM_OFFER) == OC_ANSWER_DONE);
-    OC_CHECK(io.replica->members->stored_until_s == 0);
     OC_CHECK(offer_later_copy(&io, OC_ITEM_REPAIR) == OC_ANSWER_DONE);
     OC_CHECK(receive(&io, early) == OC_E_UNAVAILABLE);
     OC_CHECK(receive(&io, send_copy(&io)) == 0);
@@ -96,6 +97,7 @@ static void check_refill(void) {
     r->env.space = no_space;
     r->env.peek = no_entry;
     overflow_hints(&io);
+    play_presence(&io, OC_PRESENCE_READY);
     oc_replica_tick(&io);
     OC_CHECK(oc_room_admit(r, &item, &r->claims[0]) == OC_ANSWER_LATER);
     oc_room_note_removal(r, item.len);
@@ -114,6 +116,7 @@ int main(void) {
     OC_CHECK(receive(&io, early) == 0);
     world.now_ns += OC_NS_PER_MS;
     overflow_hints(&io);
+    OC_CHECK(world.fence > admitted_fence); /* so the store refuses what is on its way there */
     OC_CHECK(receive(&io, early) == OC_E_UNAVAILABLE);
     OC_CHECK(receive(&io, send_copy(&io)) == 0);
     stop_node(&io);

@@ -21,14 +21,12 @@ static const struct script random_faults = {.name = "random"};
 
 /* Of the seeds that passed. Their processes share it. */
 static struct totals {
-    uint64_t reads, excusable, excused, misses, falls;
+    uint64_t reads, misses, falls;
     uint64_t overlap_misses, overlap_errors;
 } * totals;
 
 void sim_add_totals(void) {
     totals->reads += sim.reads;
-    totals->excusable += sim.excusable;
-    totals->excused += sim.excused;
     totals->misses += sim.misses;
     totals->falls += sim.falls;
     totals->overlap_misses += sim.overlap_misses;
@@ -36,11 +34,7 @@ void sim_add_totals(void) {
 }
 
 static void print_totals(void) {
-    double percent = totals->reads > 0 ? 100 / (double)totals->reads : 0;
-
-    printf("%lu hits, of which %lu (%.2f %%) were allowed to be old and %lu (%.2f %%) were\n",
-           totals->reads, totals->excusable, (double)totals->excusable * percent, totals->excused,
-           (double)totals->excused * percent);
+    printf("%lu hits\n", totals->reads);
     printf("%lu allowed misses of values that were not deleted, expired or evicted\n",
            totals->misses);
     printf("%lu misses and %lu failed requests came after overlapping faults\n",
@@ -126,46 +120,23 @@ static const struct {
     uint64_t first; /* the seed that found it last */
 } plants[] = {
     {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, "random", 93},
-    {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, "random", 247},
+    {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, "random", 252},
     {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER,
-     "write_past_a_member/3", 6},
+     "write_past_a_member/3", 11},
     {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, "random", 1},
     {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, "random",
-     214},
+     228},
     {"leftovers are trusted", OC_PLANT_REPLICA_KEEP_LEFTOVERS, SIM_NOT_OLDER, "random", 1},
     {"other clocks are ignored", OC_PLANT_REPLICA_OWN_CLOCK, SIM_NOT_OLDER, "random", 6},
-    {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, "random", 2},
-    {"a split leaves no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES, "split_for_long/2", 4},
+    {"a join ends before the copies", OC_PLANT_REPLICA_EARLY_JOIN, SIM_NO_MISS, "random", 5},
     {"a waiting read outlasts its primary", OC_PLANT_REPLICA_HELD_READ, SIM_ATOMIC,
-     "race_on_two_primaries/3", 192},
-    {"ranges gained in a split are kept", OC_PLANT_REPLICA_KEEP_GAINS, SIM_CONVERGES,
-     "change_during_a_split/2", 220},
-    {"a short split's log is not replayed", OC_PLANT_REPLICA_NO_REPLAY, SIM_CONVERGES,
-     "evict_during_a_split/1", 8},
+     "race_on_two_primaries/3", 280},
     {"a restored volume is trusted", OC_PLANT_REPLICA_NO_RESET, SIM_NOT_OLDER, "restore_a_volume/2",
      3},
-    {"only stamps show a restore", OC_PLANT_REPLICA_STAMPS_ONLY, SIM_CONVERGES,
-     "restore_during_a_catch_up/2", 2},
     {"lost hints go unnoticed", OC_PLANT_REPLICA_LOST_HINTS, SIM_NOT_OLDER,
      "lose_power_with_hints/2", 1},
-    {"a refill during a split is trusted", OC_PLANT_REPLICA_KEEP_REFILLS, SIM_CONVERGES,
-     "overflow_during_a_change/5", 36},
-    {"a copy on its way to the store escapes a drop", OC_PLANT_REPLICA_NO_FENCE, SIM_CONVERGES,
-     "refill_slowly_after_an_overflow/5", 97},
-    {"a copy comes from a range that is about to be dropped", OC_PLANT_REPLICA_EARLY_REFILL,
-     SIM_CONVERGES, "refill_slowly_after_an_overflow/5", 147},
-    {"a merge keeps all values", OC_PLANT_REPLICA_TRUST_MERGE, SIM_CONVERGES,
-     "merge_after_expiry/1", 12},
-    {"a lone node keeps no log", OC_PLANT_REPLICA_NO_SPLIT_LOG, SIM_CONVERGES,
-     "replace_a_disk_apart/1", 1},
     {"an absent member is a witness", OC_PLANT_REPLICA_ANY_WITNESS, SIM_NOT_OLDER,
-     "return_before_the_last_writer/3", 5},
-    {"a stopped member is trusted", OC_PLANT_REPLICA_TRUST_STOPPED, SIM_NOT_OLDER,
-     "write_between_two_stops/1", 1},
-    {"stamps order all writes", OC_PLANT_REPLICA_TRUST_STAMPS, SIM_CONVERGES,
-     "take_turns_with_a_clock_set_back/2", 1},
-    {"a rejected node serves", OC_PLANT_REPLICA_ADMIT_ALL, SIM_NOT_OLDER,
-     "replace_the_token_by_force/2", 1},
+     "return_before_the_last_writer/1", 1},
 };
 
 /* A bug counts as found only if it breaks its own promise, in a seed that passes without it. */
@@ -208,9 +179,7 @@ static uint64_t run_all_scripts(const char *program, uint64_t seed) {
 
     for (const struct script *s = sim_scripts; s < sim_scripts + sim_script_count; s++) {
         OC_CHECK(find_script(s->name) == s); /* No other script has its name. */
-        if ((s->traits & UNFIXED) == 0) {
-            failed += run_script(program, seed, s);
-        }
+        failed += run_script(program, seed, s);
     }
     return failed;
 }

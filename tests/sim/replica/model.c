@@ -34,6 +34,7 @@ static struct key {
 static int purges_running[SIM_PREFIXES];
 static uint32_t latest_s, in_flight;
 static uint64_t last_id;
+static uint64_t set_back_ns; /* a store has then expired all its values that have a TTL */
 
 struct operation {
     struct sim_request request;
@@ -92,7 +93,6 @@ void sim_note_write(const struct sim_request *request, uint64_t stamp, uint32_t 
                       false, 0,           sim_world.now_ns, 0};
 
     raise_to(&keys[request->keys[0]].stamped, stamp);
-    sim_excuse_if_apart(request->keys[0], stamp, sim_world.now_ns);
     OC_CHECK(oc_buf_append(&keys[request->keys[0]].writes, &w, sizeof w) == 0);
 }
 
@@ -123,15 +123,32 @@ static const struct write *check_value(uint32_t key, uint64_t stamp, struct oc_s
     sim_fail(SIM_BYTES, "key %u has a value that was not written with stamp %lx", key, stamp);
 }
 
+static void watch_times(void) {
+    static uint32_t last_s[SIM_NODES_MAX];
+
+    sim_nodes_each (n) {
+        if (n->store == NULL) {
+            continue;
+        }
+        uint32_t time_s = oc_objects_time_s(n->store);
+
+        if (time_s < last_s[n->index]) {
+            set_back_ns = sim_world.now_ns;
+        }
+        last_s[n->index] = time_s;
+        sim_note_time(time_s);
+    }
+}
+
 /* Whether eviction, expiry or a purge may have removed a write from `floor` on. */
 static bool may_be_gone(uint32_t key, uint64_t floor) {
     bool gone = floor <= keys[key].lost || purges_running[key % SIM_PREFIXES] > 0;
 
-    sim_nodes_each (n) {
-        sim_note_time(n->store != NULL ? oc_objects_time_s(n->store) : 0);
-    }
+    watch_times();
     each_write (w, &keys[key]) {
-        gone = gone || (w->stamp >= floor && w->expires_at_s != 0 && w->expires_at_s <= latest_s);
+        bool expired = w->expires_at_s <= latest_s || w->stamped_ns <= set_back_ns;
+
+        gone = gone || (w->stamp >= floor && w->expires_at_s != 0 && expired);
     }
     return gone;
 }
@@ -180,7 +197,7 @@ static void check_miss(const struct operation *o, struct outcome result) {
     if (sim.overlap && deleted == UINT64_MAX) {
         sim.overlap_misses++;
     }
-    if (o->started_ns < sim.misses_until_ns || sim.splits || sim.overlap) {
+    if (o->started_ns < sim.misses_until_ns || sim.overlap) {
         return;
     }
     if (deleted == UINT64_MAX) {
@@ -238,7 +255,6 @@ static void lower_floor(uint32_t key, uint64_t stamp, uint64_t began_ns) {
             w->replaced = 0;
         }
     }
-    sim_note_fall(key, stamp, k->floor);
     k->floor = stamp;
     k->floor_ns = sim_world.now_ns;
     sim.falls++;
@@ -253,10 +269,20 @@ static bool is_outdated(uint32_t key, uint64_t stamp) {
     return false;
 }
 
-void sim_order_by_stamps(uint32_t key) {
-    each_write (w, &keys[key]) {
-        w->outdated_ns = 0;
+/* Whether outages overlap, a clock or a disk has gone wrong, and every node has been off or paused
+ * since this time. */
+static bool may_have_lost_clock(uint64_t since_ns) {
+    bool disturbed = false;
+
+    sim_nodes_each (n) {
+        disturbed =
+            disturbed || n->host->skew_ns != 0 || n->host->drift_percent != 0 || n->went_back;
+        if (n->state != SIM_OFF && n->state != SIM_CLOSING && n->admitted_ns < since_ns &&
+            n->host->paused_until_ns < since_ns) {
+            return false;
+        }
     }
+    return disturbed && !sim.rising && sim.misses_until_ns == UINT64_MAX;
 }
 
 /* `found` is the write that a read has found, or NULL. */
@@ -264,33 +290,21 @@ static void check_order(const struct operation *o, struct outcome result,
                         const struct write *found) {
     uint32_t key = result.key;
 
-    if (result.wrote || result.stamp > result.floor) {
-        /* In a split, stamps follow each side's clock. */
-        sim_excuse_if_apart(key, result.stamp > result.floor ? result.stamp : result.floor,
-                            o->started_ns);
-    }
-    if (o->request.op == SIM_PURGE) { /* the other nodes are noted as they answer */
-        sim_note_stored(o->node, key, result.stamp);
-    }
-    bool excusable = result.floor != 0 && sim_may_be_unknown(key, result.floor);
     uint64_t began_ns = found != NULL ? found->stamped_ns : o->started_ns;
     bool outdated = found != NULL && found->outdated_ns != 0;
     bool old = result.stamp < result.floor;
 
     if (outdated) {
         old = old || found->outdated_ns < o->started_ns;
-    } else if (old && !excusable && began_ns >= result.floor_ns &&
-               sim_may_have_lost_clock(result.floor_ns)) {
+    } else if (old && began_ns >= result.floor_ns && may_have_lost_clock(result.floor_ns)) {
         lower_floor(key, result.stamp, began_ns);
         old = false;
     }
-    sim.excusable += excusable && !result.wrote;
-    sim.excused += old && !result.wrote;
-    if (old && !excusable) {
+    if (old) {
         sim_fail(SIM_NOT_OLDER, "key %u was %s through %s with stamp %lx, after stamp %lx", key,
                  result.wrote ? "written" : "read", o->node->id, result.stamp, result.floor);
     }
-    if (o->request.op != SIM_PURGE && !sim_has_forked(key)) {
+    if (o->request.op != SIM_PURGE) {
         check_conditions(o, result);
     }
     if (result.stamp > keys[key].floor && !outdated) {
@@ -332,16 +346,22 @@ static void check_key(const struct operation *o, uint32_t index, struct sim_resu
 static void on_result(void *arg, struct sim_result result, struct oc_span entries) {
     struct operation *o = arg;
     const struct sim_request *q = &o->request;
+    bool answered =
+        result.code == 0 || result.code == OC_E_NOT_FOUND || result.code == OC_E_PRECONDITION;
+    bool lost = sim_is_dead(o->node) ||
+                (result.code == SIM_CONTESTED && sim.layout_changed_ns >= o->started_ns);
 
-    if (result.code == 0 || result.code == OC_E_NOT_FOUND || result.code == OC_E_PRECONDITION) {
+    if (!answered && !lost) {
+        sim_check_failure(o->node, o->started_ns);
+    }
+    if (answered) {
         for (uint32_t i = 0; i < q->count; i++) {
             check_key(o, i, result, entries);
         }
     } else if (sim.overlap) {
         sim.errors++;
         sim.overlap_errors++;
-    } else if (o->started_ns < sim.errors_until_ns || sim_is_dead(o->node) ||
-               (result.code == SIM_CONTESTED && sim.layout_changed_ns >= o->started_ns)) {
+    } else if (o->started_ns < sim.errors_until_ns || lost) {
         sim.errors++;
     } else {
         sim_fail(SIM_NO_ERROR, "%s of key %u from %.4f at %s failed: %s", op_names[q->op],
@@ -418,7 +438,8 @@ void sim_send_purge(struct sim_node *n, uint32_t key, void (*ended)(void)) {
 static void on_client(struct sim_host *at, const struct sim_event *e) {
     struct sim_node *n = &sim.nodes[sim_below(SIM_NODES_MAX)];
 
-    sim_watch_splits();
+    sim_watch_faults();
+    watch_times();
     for (unsigned i = 0; i < SIM_NODES_MAX && (!n->ready || n->state == SIM_CLOSING); i++) {
         n = &sim.nodes[(n->index + 1) % SIM_NODES_MAX];
     }
@@ -477,9 +498,6 @@ static uint64_t check_replica(struct sim_node *n, uint32_t key, bool *ret_owner)
 
 void sim_check_served(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
-        if (sim_may_be_unknown(key, keys[key].floor)) {
-            keys[key].floor = 0;
-        }
         sim_nodes_each (n) {
             struct oc_object obj;
 

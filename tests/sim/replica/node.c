@@ -4,8 +4,8 @@
 
 #include "sim.h"
 
-#define HANDOFF_MS 20000u
-#define DEATH_MS   20000u /* until gossip declares a silent node dead */
+#define HANDOFF_MS  20000u
+#define ANNOUNCE_MS 2000u /* then the process ends even if no member knows */
 
 static struct oc_now read_clock(void *ctx) {
     return sim_world_now(((struct sim_node *)ctx)->host);
@@ -54,14 +54,11 @@ static void wake(void *ctx) {
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
     (void)warning;
 
-    sim.flushed = sim.flushed || strstr(what, "the other side will drop") != NULL;
-    sim.dropped |= (uint32_t)(strstr(what, "dropping all") != NULL)
-                   << ((struct sim_node *)ctx)->index;
     if (strstr(what, "declines copies") != NULL) {
         sim.declines++;
     }
     if (strstr(what, "is passed over") != NULL) {
-        sim_note_outage(ctx);
+        sim.overlap = sim.overlap || sim.kind == SIM_PARTITIONS; /* it is a second outage */
     }
     if (!sim_is_dead(ctx)) {
         sim_log("%s: %s %.*s", ((struct sim_node *)ctx)->id, what, (int)member.len,
@@ -159,20 +156,13 @@ static int journal(void *ctx, struct oc_span bytes, enum oc_journal_mode mode) {
 
 int sim_store_put(struct sim_node *n, struct oc_write *w) {
     struct oc_batch batch;
-    struct oc_object old;
 
     if (sim_is_dead(n)) {
         return OC_E_UNAVAILABLE;
     }
-    if (w->is_delete && oc_objects_peek(n->store, w->key, &old) == 0 && old.seq == w->only_seq) {
-        sim_note_dropped(n, sim_key_number(w->key), &old);
-    }
     oc_batch_init(&batch);
     oc_batch_add(&batch, w);
     (void)oc_objects_commit(n->store, &batch); /* the write has its result */
-    if (w->result == 0 && !w->is_delete) {
-        sim_note_stored(n, sim_key_number(w->key), w->stamp);
-    }
     if (sim.traced_key >= 0 && oc_span_equal(w->key, sim_key((uint32_t)sim.traced_key))) {
         sim_log("  %s %s kind %d stamp %lx: %d, seq %lx%s", n->id,
                 w->is_delete ? "drops" : "stores", (int)w->kind, w->stamp, w->result, w->seq,
@@ -216,7 +206,6 @@ static void gossip(struct sim_node *n) {
     struct oc_contact contacts[SIM_NODES_MAX];
     uint32_t count = 0;
     uint32_t bits = 0;
-    uint32_t live = 1;
     uint32_t was_withdrawn = n->seen_withdrawn;
 
     sim_nodes_each (other) {
@@ -234,17 +223,16 @@ static void gossip(struct sim_node *n) {
         contacts[count++] = (struct oc_contact){oc_span_str(other->id), oc_span_str(other->id),
                                                 (n->seen_withdrawn & bit) != 0};
         bits |= bit;
-        if (sim_world.now_ns < *seen_ns + DEATH_MS * SIM_MS) {
-            live++;
-        }
     }
-    oc_replica_set_live(n->replica, live);
     if (bits != n->contacts || was_withdrawn != n->seen_withdrawn) {
         n->contacts = bits;
         oc_replica_set_contacts(n->replica, contacts, count);
     }
-    if (((n->seeds | bits) & ~n->in_touch) == 0) {
-        oc_replica_found_seeds(n->replica);
+    if (n->seeds == 0) {
+        oc_replica_set_seeds(n->replica, OC_SEEDS_NONE);
+    } else {
+        oc_replica_set_seeds(n->replica,
+                             (n->seeds & ~bits) == 0 ? OC_SEEDS_FOUND : OC_SEEDS_MISSING);
     }
 }
 
@@ -278,15 +266,17 @@ static void on_tick(void *arg) {
         oc_objects_acknowledge_loss(n->store);
     }
     n->replication.withdrawn = status.withdrawn;
-    n->rejoined = n->rejoined || status.rejoins > 0;
     if (status.resets > 0 && !n->went_back) {
         sim_fail(SIM_NO_MISS, "%s has dropped its values, but had lost no write", n->id);
     }
     if (status.ready && !n->ready) {
         sim_log("%s is ready", n->id);
         n->ready = true;
+        n->admitted_ns = sim_world.now_ns;
     }
-    if (status.stopped) { /* also after a restart in the middle of a drain */
+    n->votes_lost = n->votes_lost && !status.ready;
+    if (status.stopped ||
+        sim_world.now_ns >= n->exit_ns) { /* also after a restart in the middle of a drain */
         n->draining = status.role == OC_ROLE_REMOVED;
         n->state = SIM_CLOSING;
     }
@@ -297,6 +287,7 @@ static void open_store(struct sim_node *n) {
     if (n->disk == NULL) {
         n->disk = sim_disk_new(oc_rng_next(&sim_world.rng), UINT64_C(1) << 40);
         oc_buf_init(&n->journal, SIZE_MAX);
+        oc_buf_init(&n->vote, SIZE_MAX);
     }
     sim_disk_faults(n->disk,
                     &(struct sim_faults){.space_bytes = UINT64_C(1) << 40, .whole_pages = true});
@@ -318,9 +309,8 @@ static void open_store(struct sim_node *n) {
 }
 
 static void choose_seeds(struct sim_node *n) {
-    n->seeds = sim.dead_seed ? SIM_DEAD_SEED : 0;
     sim_nodes_each (other) {
-        if (other->state == SIM_RUNNING) {
+        if (other->disk != NULL) {
             n->seeds |= 1u << other->index;
         }
     }
@@ -352,6 +342,7 @@ void sim_node_start(struct sim_node *n) {
         .bytes_per_second = sim.bytes_per_second,
         .hint_bytes = sim.hint_bytes,
         .journal = oc_buf_span(&n->journal),
+        .vote = oc_buf_span(&n->vote),
         .newest_stamp = oc_objects_newest_stamp(n->store),
         .wall_limit = oc_objects_newest_version(n->store),
         .empty = stats.keys + stats.markers == 0,
@@ -362,8 +353,7 @@ void sim_node_start(struct sim_node *n) {
     n->ready = n->draining = n->woken = n->silent = n->checked = false;
     n->ticks = 0;
     n->started_ns = sim_world.now_ns;
-    n->admitted_ns = UINT64_MAX;
-    n->objectors = (1u << SIM_NODES_MAX) - 1;
+    n->admitted_ns = n->exit_ns = UINT64_MAX;
     n->contacts = UINT32_MAX;
     memset(n->seen_ns, 0, sizeof n->seen_ns);
     OC_CHECK(oc_replica_new(&cfg, &env, &n->replica) == 0);
@@ -374,7 +364,6 @@ void sim_node_start(struct sim_node *n) {
     sim_io_init(n, &n->thread);
     sim_io_init(n, n->worker.replica);
     sim_later(n, SIM_MS + sim_below(20 * SIM_MS), on_tick, n);
-    sim_review_objectors(n);
 }
 
 static void end_process(struct sim_node *n, bool clean) {
@@ -405,6 +394,7 @@ void sim_node_kill(struct sim_node *n) {
 void sim_node_stop(struct sim_node *n) {
     sim_log("%s stops", n->id);
     n->state = SIM_LEAVING;
+    n->exit_ns = sim_world.now_ns + sim_host_wait_ns(n->host, HANDOFF_MS + ANNOUNCE_MS);
     oc_replica_stop(n->replica, HANDOFF_MS);
 }
 
@@ -419,16 +409,21 @@ static void drop_snapshot(struct sim_node *n) {
     if (n->snapshot != NULL) {
         sim_disk_free(OC_TAKE(n->snapshot));
         oc_buf_done(&n->snapshot_journal);
+        oc_buf_done(&n->snapshot_vote);
     }
+}
+
+static void copy_file(struct oc_buf *to, const struct oc_buf *from) {
+    oc_buf_init(to, SIZE_MAX);
+    OC_CHECK(oc_buf_append(to, from->data, from->len) == 0);
 }
 
 void sim_node_snapshot(struct sim_node *n) {
     sim_log("%s's volume is copied", n->id);
     drop_snapshot(n);
     n->snapshot = sim_disk_copy(n->disk);
-    n->snapshot_members = n->members;
-    oc_buf_init(&n->snapshot_journal, SIZE_MAX);
-    OC_CHECK(oc_buf_append(&n->snapshot_journal, n->journal.data, n->journal.len) == 0);
+    copy_file(&n->snapshot_journal, &n->journal);
+    copy_file(&n->snapshot_vote, &n->vote);
 }
 
 void sim_node_restore(struct sim_node *n) {
@@ -437,10 +432,9 @@ void sim_node_restore(struct sim_node *n) {
     oc_buf_done(&n->journal);
     n->disk = OC_TAKE(n->snapshot);
     n->journal = n->snapshot_journal;
-    n->restored = true;
-    n->lost_members |= n->members & ~n->snapshot_members;
-    sim_note_going_back(n);
-    n->went_back = true;
+    oc_buf_done(&n->vote);
+    n->vote = n->snapshot_vote;
+    n->went_back = n->votes_lost = true;
 }
 
 void sim_node_lose_power(struct sim_node *n) {
@@ -450,8 +444,6 @@ void sim_node_lose_power(struct sim_node *n) {
         return;
     }
     n->journal.len -= sim_below(n->journal.len / (sim_chance(0.3) ? 1 : 8) + 1);
-    n->restored = n->restored || sim.factor == 1;
-    sim_note_going_back(n);
     n->went_back = true;
 }
 
@@ -461,9 +453,10 @@ void sim_node_erase(struct sim_node *n) {
         n->went_back = true;
         sim_disk_free(OC_TAKE(n->disk));
         oc_buf_done(&n->journal);
+        oc_buf_done(&n->vote);
         n->evicted = false;
-        n->members = n->in_touch = n->ever_members = n->lost_members = 0;
-        sim_note_going_back(n);
+        n->votes_lost = true;
+        n->seeds = 0;
     }
 }
 
@@ -475,8 +468,8 @@ static void log_layout(struct sim_node *n) {
 
     if (l != NULL && logged[n->index] != l->generation + l->view) {
         logged[n->index] = l->generation + l->view;
-        printf("%9.4f   %s view %04x, factor %u>%u:", (double)sim_world.now_ns / 1e9, n->id,
-               (unsigned)(l->view >> 48), l->factor, l->next_factor);
+        printf("%9.4f   %s epoch %lu, factor %u>%u:", (double)sim_world.now_ns / 1e9, n->id,
+               l->epoch, l->factor, l->next_factor);
         for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
             printf(" %s(%s%s%s%s%s%s)", (const char *)m->seat->id.p, roles[m->role],
                    presences[m->presence], m->up ? "" : " down", m->voter ? "" : " novote",

@@ -1,5 +1,4 @@
-/* The scripts in which the outages of several nodes overlap. No disk fails and no minority may
- * serve, so no read may go back. */
+/* The scripts in which the outages of several nodes overlap. */
 #include "scenarios.h"
 
 static void stop(struct sim_node *n) {
@@ -119,20 +118,25 @@ void keep_handed_values(void) {
     sim_world_run(3000);
 }
 
-/* Node 3 writes alone, and is off when the others return. It may be forgotten before one has. */
+/* Node 3 writes alone, and crashes before node 1 returns. It may be forgotten by then. */
 void return_before_the_last_writer(void) {
     begin_overlap();
     stop(&sim.nodes[1]);
     stop(&sim.nodes[2]);
     sim_world_run(3000);
-    stop(&sim.nodes[3]);
+    sim.idle = true;
     start(&sim.nodes[2]);
+    await(&sim.nodes[2], true);
+    sim_world_run(1000);
+    sim_node_kill(&sim.nodes[3]);
     if (sim_chance(0.3)) {
         sim_world_run(2000);
         forget(&sim.nodes[3]);
     }
     start(&sim.nodes[1]);
-    sim_world_run(sim.heartbeat_ms + 3000);
+    sim_world_run(6000);
+    sim.idle = false;
+    sim_world_run(3000);
 }
 
 /* Node 3 had stopped before the others, and writes while they are off. */
@@ -164,8 +168,7 @@ void restart_beside_a_dead_node(void) {
     }
 }
 
-/* The majority of a short split writes and stops. The others then hear that those nodes no longer
- * vote, and so become the majority of the voters. */
+/* The majority of a partition writes and stops. The others then hear from those nodes. */
 void stop_the_majority_of_a_split(void) {
     uint32_t majority = sim.factor / 2 + 1;
 
@@ -192,16 +195,6 @@ void stop_the_majority_of_a_split(void) {
     sim_world_run(3000);
 }
 
-/* A real process ends soon after -handoff-timeout, even if it could not tell every member. */
-static void await_exit(struct sim_node *n) {
-    for (uint64_t end_ns = in_ms(25000); n->state != SIM_OFF && sim_world.now_ns < end_ns;) {
-        sim_world_run(20);
-    }
-    if (n->state != SIM_OFF) {
-        sim_node_kill(n);
-    }
-}
-
 /* The majority stops, but node 3 loses touch with node 2 only shortly before the stops, or not at
  * all. */
 void stop_two_behind_one_cut_link(void) {
@@ -221,8 +214,8 @@ void stop_two_behind_one_cut_link(void) {
     sim_world_run(sim_below(300));
     sim.cut[2][3] = false;
     sim.cut[1][3] = sim_chance(0.5);
-    await_exit(&sim.nodes[1]);
-    await_exit(&sim.nodes[2]);
+    await(&sim.nodes[1], false);
+    await(&sim.nodes[2], false);
     sim.cut[1][3] = false;
     start(&sim.nodes[1]);
     sim_world_run(sim_below(300));
@@ -247,7 +240,7 @@ void restart_all_into_a_split(void) {
         sim_world_run(sim_below(sim_chance(0.7) ? 3 : 2000));
     }
     for (uint32_t i = 1; i <= 3; i++) {
-        await_exit(&sim.nodes[i]);
+        await(&sim.nodes[i], false);
     }
     cut_in_two(1u << (1 + sim_below(3)));
     for (uint32_t i = 1; i <= 3; i++) {
@@ -257,7 +250,7 @@ void restart_all_into_a_split(void) {
     sim_world_run(8000);
 }
 
-/* Node 3 serves alone before its join has ended, and forgets an owner that then returns. */
+/* Before the join of node 3 has ended, an owner crashes, may be forgotten, and returns. */
 void forget_an_owner_while_joining(void) {
     begin_overlap();
     stop(&sim.nodes[2]);
@@ -278,7 +271,7 @@ void forget_an_owner_while_joining(void) {
     sim_world_run(3000);
 }
 
-/* Nodes 1 and 2 each write while the other is off. */
+/* Node 1 writes alone, and node 2 starts when that is off. */
 static void take_turns(uint64_t back_ms) {
     begin_overlap();
     stop(&sim.nodes[2]);
@@ -297,14 +290,14 @@ void take_turns_with_a_slow_clock(void) {
     take_turns(0);
 }
 
-/* Node 2 cannot tell for how long it was off, so its stamps are below those of node 1. */
+/* Node 2 cannot tell for how long it was off. */
 void take_turns_with_a_clock_set_back(void) {
     take_turns(60000);
 }
 
 /* A cut holds up the hints that a stopping node hands over, until the cluster is at rest again. */
 void hold_up_a_hint(void) {
-    excuse_all();
+    allow_outages();
     sim.overlap = true;
     sim.busy = true;
     cut_in_two(1u << 1);
@@ -317,9 +310,60 @@ void hold_up_a_hint(void) {
     await(&sim.nodes[2], false);
     start(&sim.nodes[2]);
     settle();
-    sim_note_convergence();
-    sim.splits = false;
     allow_losses();
     sim.misses_until_ns = in_ms(1000);
     sim_world_run(7000);
+}
+
+/* Node 2 stops while it is filling, and writes past node 1 after it has handed its hints over. */
+void stop_while_filling(void) {
+    begin_overlap();
+    stop(&sim.nodes[1]);
+    stop(&sim.nodes[4]);
+    sim_world_run(2000);
+    sim.busy = true;
+    forget(&sim.nodes[4]);
+    for (unsigned ms = 0; ms < 1000; ms++) {
+        sim_world_run(1);
+        const struct oc_layout *l = sim.nodes[2].thread.layout;
+
+        if (l->members[l->self].presence == OC_PRESENCE_FILLING) {
+            break;
+        }
+    }
+    sim.nodes[3].reply_delay_ns = sim_below(20) * SIM_MS;
+    sim_node_stop(&sim.nodes[2]);
+    sim_world_run(100 + sim_below(100));
+    sim.busy = false;
+    sim.idle = true;
+    sim.nodes[3].reply_delay_ns = 0;
+    await(&sim.nodes[2], false);
+    start(&sim.nodes[1]);
+    sim_world_run(2000);
+    sim.idle = false;
+    sim_world_run(2000);
+}
+
+/* An owner is cut off as a join ends. It returns as the stand-in for the keys that it has lost. */
+void miss_the_end_of_a_join(void) {
+    struct sim_node *joiner = &sim.nodes[0];
+    uint32_t late = 0;
+
+    begin_overlap();
+    sim_world.max_delay_ns = 10 * SIM_MS;
+    start(joiner);
+    while (!joiner->owner) {
+        sim_world_run(1);
+    }
+    for (uint32_t i = 1; i <= 3; i++) {
+        late = sim.nodes[i].table.epoch < joiner->table.epoch ? 1u << i : late;
+    }
+    cut_in_two(late);
+    sim_world_run(20000);
+    stop(joiner);
+    sim.idle = true;
+    heal();
+    sim_world_run(3000);
+    sim.idle = false;
+    sim_world_run(3000);
 }

@@ -3,6 +3,9 @@
 
 #include "sim.h"
 
+/* A real worker waits for longer, but gives up when the member is put out. */
+#define WORKER_ASK_MS 1000u
+
 static struct sim_node *node_of(const struct oc_replica_io *io) {
     struct sim_node *n = sim.nodes;
 
@@ -38,15 +41,6 @@ static struct served *served_new(struct sim_node *n, struct sim_caller caller,
     return s;
 }
 
-/* The purge may come from its coordinator, from a hint or from a log. */
-static void note_purged(const struct sim_node *n, const struct oc_replica_item *purge) {
-    for (uint32_t key = 0; key < sim.keys; key++) {
-        if (oc_span_equal(sim_prefix(key), purge->key)) {
-            sim_note_stored(n, key, purge->stamp);
-        }
-    }
-}
-
 static void send_reply(struct oc_ask *ask) {
     struct served *s = OC_CONTAINER(ask, struct served, ask);
     struct oc_buf out = encode(OC_WIRE_REPLY, &ask->reply);
@@ -55,9 +49,6 @@ static void send_reply(struct oc_ask *ask) {
         sim_log("  %s answers %lu to n%u: op %lu kind %lu stamp %lx, %zu skipped", s->node->id,
                 ask->reply.answer, s->caller.node, ask->item.op, ask->item.kind, ask->item.stamp,
                 ask->item.skipped.len / 8);
-    }
-    if (ask->item.op == OC_ITEM_PURGE && ask->reply.answer == OC_ANSWER_DONE) {
-        note_purged(s->node, &ask->item);
     }
     sim_reply(s->node, s->caller, 0, oc_buf_span(&out));
     oc_buf_done(&out);
@@ -89,7 +80,7 @@ static void send_item(struct oc_replica_io *io, const struct oc_layout_member *t
     struct oc_buf out = encode(OC_WIRE_ITEM, item);
 
     sim_call(n, sim_node_of(to->seat), serve_item, oc_buf_span(&out),
-             io == &n->thread ? OC_REPLICA_JOB_ASK_MS : OC_REPLICA_ASK_MS,
+             io == &n->thread ? OC_REPLICA_JOB_ASK_MS : WORKER_ASK_MS,
              ask != NULL ? on_reply : NULL, ask);
     oc_buf_done(&out);
 }
@@ -201,7 +192,7 @@ void oc_replica_push(struct oc_replica_io *io, const struct oc_layout_member *to
     OC_CHECK(oc_buf_append(&out, &header, sizeof header) == 0 &&
              oc_wire_put(&out, 0, OC_WIRE_ITEM, &item) == 0);
     sim_call(n, sim_node_of(to->seat), serve_push, oc_buf_span(&out),
-             io == &n->thread ? OC_REPLICA_JOB_ASK_MS : OC_REPLICA_ASK_MS, on_reply, ask);
+             io == &n->thread ? OC_REPLICA_JOB_ASK_MS : WORKER_ASK_MS, on_reply, ask);
     oc_buf_done(&value);
     oc_buf_done(&out);
 }
@@ -255,8 +246,29 @@ int oc_replica_send_hello(struct oc_replica_io *io, const struct oc_seat *to,
     return 0;
 }
 
+/* A process that dies meanwhile leaves the old file or the new one. */
+static void on_vote_saved(void *arg) {
+    struct sim_node *n = arg;
+    bool written = !sim_is_dead(n) || sim_chance(0.5);
+
+    oc_buf_done(written ? &n->vote : &n->next_vote);
+    if (written) {
+        n->vote = n->next_vote;
+    }
+    oc_replica_vote_saved(n->replica, sim_is_dead(n) ? OC_E_UNAVAILABLE : 0);
+}
+
+int oc_replica_save_vote(struct oc_replica_io *io, struct oc_span bytes) {
+    struct sim_node *n = node_of(io);
+
+    oc_buf_init(&n->next_vote, SIZE_MAX);
+    OC_CHECK(oc_buf_append(&n->next_vote, bytes.p, bytes.len) == 0);
+    sim_later(n, sim_below(sim_chance(0.05) ? 100 * SIM_MS : 5 * SIM_MS), on_vote_saved, n);
+    return 0;
+}
+
 void sim_io_init(struct sim_node *n, struct oc_replica_io *io) {
     *io = (struct oc_replica_io){
-        n->replica,       NULL,  oc_exchange_ask,      oc_exchange_tell, oc_replica_push,
-        oc_replica_store, after, oc_replica_send_hello};
+        n->replica,       NULL,  oc_exchange_ask,       oc_exchange_tell,    oc_replica_push,
+        oc_replica_store, after, oc_replica_send_hello, oc_replica_save_vote};
 }

@@ -3,6 +3,7 @@
 #include <stdio.h>
 
 #include "base/rng.h"
+#include "core/replica/members/private.h"
 
 struct played_world world = {.now_ns = OC_NS_PER_S};
 
@@ -21,7 +22,8 @@ static void nothing(void *ctx) {
 }
 
 static void raise_fence(void *ctx, uint64_t fence) {
-    (void)ctx, (void)fence;
+    (void)ctx;
+    world.fence = fence;
 }
 
 static void event(void *ctx, bool warning, const char *what, struct oc_span member) {
@@ -55,16 +57,69 @@ static int hello(struct oc_replica_io *io, const struct oc_seat *to, struct oc_s
     return oc_wire_get(request, OC_WIRE_HELLO, &world.sent[world.count++]);
 }
 
-uint64_t greet(struct oc_replica *r, const struct oc_hello *h, struct oc_buf *request) {
-    struct oc_buf response;
-    struct oc_hello reply;
+/* It never ends, so the node never leads. */
+static int save_vote(struct oc_replica_io *io, struct oc_span bytes) {
+    (void)io, (void)bytes;
+    return 0;
+}
 
+static struct oc_hello hello_from(const struct oc_replica *r, uint64_t from,
+                                  const struct oc_table *t) {
+    return (struct oc_hello){.protocol = OC_HELLO_PROTOCOL,
+                             .from = from,
+                             .to = r->key,
+                             .birth = 1,
+                             .run = 1,
+                             .to_run = oc_own_wish(r->members)->run,
+                             .clock = 1,
+                             .cluster = t->head.cluster,
+                             .epoch = t->head.epoch,
+                             .view = t->head.view,
+                             .factor = t->head.factor,
+                             .lease_ms = LEASE_MS,
+                             .flags = OC_HELLO_COPIED | OC_HELLO_QUIET};
+}
+
+/* The hello stays in `request`. */
+static void greet(struct oc_replica *r, const struct oc_hello *h, struct oc_buf *request) {
+    struct oc_buf response;
+
+    oc_buf_init(request, SIZE_MAX);
     oc_buf_init(&response, SIZE_MAX);
     OC_CHECK(oc_wire_put(request, 0, OC_WIRE_HELLO, h) == 0 &&
-             oc_replica_hello(r, oc_buf_span(request), &response) == 0 &&
-             oc_wire_get(oc_buf_span(&response), OC_WIRE_HELLO, &reply) == 0);
+             oc_replica_hello(r, oc_buf_span(request), &response) == 0);
     oc_buf_done(&response);
-    return reply.lease_ms;
+}
+
+/* The members have chosen `t` as the next table, with the node's row as it wishes. Frees `t`. */
+static void announce(struct oc_replica *r, struct oc_table *t) {
+    struct oc_row own = *oc_own_wish(r->members);
+    struct oc_buf table;
+    struct oc_buf request;
+
+    own.role = OC_ROLE_FULL;
+    own.up = own.in_epoch = own.added = own.seated = 1;
+    OC_CHECK(oc_table_set(t, &own) != NULL);
+    t->head.epoch++;
+    oc_table_seal(t);
+    struct oc_hello h = hello_from(r, PLAYED_KEY, t);
+
+    oc_buf_init(&table, SIZE_MAX);
+    OC_CHECK(oc_table_put(&table, t, t->head.epoch - 1) == 0);
+    h.table = oc_buf_span(&table);
+    greet(r, &h, &request);
+    OC_CHECK(r->members->table->head.view == t->head.view);
+    oc_buf_done(&request);
+    oc_buf_done(&table);
+    oc_table_free(t);
+}
+
+void play_presence(struct oc_replica_io *io, enum oc_presence_state presence) {
+    struct oc_table *t = oc_table_copy(io->replica->members->table);
+
+    OC_CHECK(t != NULL);
+    oc_table_find(t, PLAYED_KEY)->row.presence = presence;
+    announce(io->replica, t);
 }
 
 static void draw_tokens(struct oc_rng *rng, uint32_t tokens[TOKENS]) {
@@ -73,14 +128,14 @@ static void draw_tokens(struct oc_rng *rng, uint32_t tokens[TOKENS]) {
     }
 }
 
-static void introduce(struct oc_replica *r, unsigned members) {
-    struct oc_hello h = {.to = oc_replica_key(r), .factor = 3, .birth = 1};
-    struct oc_buf request;
+static void found_cluster(struct oc_replica *r, unsigned members) {
+    struct oc_table *t = oc_table_new();
     struct oc_rng rng;
     char id[16];
 
+    OC_CHECK(t != NULL);
+    t->head = (struct oc_table_head){.cluster = 1, .factor = 3};
     oc_rng_init(&rng, 1);
-    oc_buf_init(&request, SIZE_MAX);
     for (unsigned i = 1; i < members; i++) {
         uint32_t tokens[TOKENS];
 
@@ -90,38 +145,36 @@ static void introduce(struct oc_replica *r, unsigned members) {
                              .addr = name,
                              .tokens = oc_span(tokens, sizeof tokens),
                              .birth = 1,
+                             .run = 1,
                              .role = OC_ROLE_FULL,
                              .wanted_factor = 3,
-                             .voter = true};
+                             .voter = true,
+                             .up = true,
+                             .in_epoch = 1,
+                             .added = 1,
+                             .seated = 1};
 
-        OC_CHECK(oc_wire_put(&request, OC_ROWS_FIELD, OC_WIRE_ROW, &row) == 0);
-        h.from = oc_seat_key(name);
+        OC_CHECK(oc_table_set(t, &row) != NULL);
     }
-    world.lease_ms = greet(r, &h, &request);
-    oc_buf_done(&request);
+    announce(r, t);
 }
 
 void play_members(struct oc_replica_io *io) {
+    struct oc_replica *r = io->replica;
+
     for (unsigned tick = 0; tick < SECONDS * 1000 / OC_REPLICA_TICK_MS; tick++) {
         world.now_ns += OC_REPLICA_TICK_MS * OC_NS_PER_MS;
         oc_replica_tick(io);
         while (world.count > 0) {
-            const struct oc_hello *sent = &world.sent[--world.count];
-            struct oc_hello h = {.from = sent->to,
-                                 .to = sent->from,
-                                 .clock = sent->clock,
-                                 .view = sent->view,
-                                 .factor = 3,
-                                 .birth = 1,
-                                 .lease_ms = world.lease_ms,
-                                 .flags = OC_HELLO_COPIED | OC_HELLO_QUIET | OC_HELLO_ALL_UP};
+            struct oc_hello h = hello_from(r, world.sent[--world.count].to, r->members->table);
             struct oc_buf bytes;
 
-            oc_buf_init(&bytes, SIZE_MAX);
-            world.last_hello = h;
-            world.lease_ms = greet(io->replica, &h, &bytes);
-            oc_replica_hello_done(io->replica, h.from, 0, oc_buf_span(&bytes));
+            greet(r, &h, &bytes);
+            oc_replica_hello_done(r, h.from, 0, oc_buf_span(&bytes));
             oc_buf_done(&bytes);
+        }
+        if (!oc_self_is_as_wished(r->members)) {
+            play_presence(io, OC_PRESENCE_READY);
         }
     }
 }
@@ -151,11 +204,11 @@ void start_node(struct oc_replica_io *io, unsigned members) {
                                     .empty = true};
 
     world.count = 0;
-    *io = (struct oc_replica_io){.after = after, .hello = hello};
+    *io = (struct oc_replica_io){.after = after, .hello = hello, .save_vote = save_vote};
     oc_rng_init(&rng, 2);
     draw_tokens(&rng, tokens);
     OC_CHECK(oc_replica_new(&cfg, &env, &io->replica) == 0);
-    introduce(io->replica, members);
+    found_cluster(io->replica, members);
     play_members(io);
 }
 

@@ -7,12 +7,13 @@
 #define MEMBERS_MAX 4000u
 #define SECONDS     60u
 #define TOKENS      512u /* the default of -tokens */
+#define LEASE_MS    1000u
+#define PLAYED_KEY  oc_seat_key(oc_span_str("n1"))
 
 struct played_world {
-    uint64_t now_ns, lease_ms, journal_bytes;
+    uint64_t now_ns, journal_bytes, fence;
     struct oc_hello sent[MEMBERS_MAX]; /* by the node, and not yet answered */
     unsigned count;
-    struct oc_hello last_hello; /* from a member */
 };
 extern struct played_world world;
 
@@ -21,7 +22,7 @@ void start_node(struct oc_replica_io *io, unsigned members);
 void stop_node(struct oc_replica_io *io);
 /* For SECONDS, each member agrees with the node, and greets it as often as it is greeted. */
 void play_members(struct oc_replica_io *io);
-/* `h` comes from a member. Returns the lease that it is granted. */
-uint64_t greet(struct oc_replica *r, const struct oc_hello *h, struct oc_buf *request);
+/* A new table has this presence for the member PLAYED_KEY. */
+void play_presence(struct oc_replica_io *io, enum oc_presence_state presence);
 
 #endif

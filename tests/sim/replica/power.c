@@ -7,9 +7,15 @@ void restore_a_volume(void) {
     struct sim_node *n = &sim.nodes[1];
 
     sim.errors_until_ns = ALWAYS;
+    sim.misses_until_ns = sim.factor == 1 ? ALWAYS : 0;
     for (unsigned i = 0; i < 6; i++) {
         sim_node_snapshot(n);
         sim_world_run(sim_below(i % 2 == 0 ? 100 : 3000));
+        if (sim.factor == 1) { /* No other node knows of its writes until a hello tells of them. */
+            sim.idle = true;
+            sim_world_run(1000);
+            sim.idle = false;
+        }
         sim_node_kill(n);
         sim_node_restore(n);
         start(n);
@@ -96,7 +102,7 @@ void restore_before_replies_arrive(void) {
 void restart_before_replies_arrive(void) {
     struct sim_node *n = &sim.nodes[1];
 
-    excuse_all();
+    allow_outages();
     sim.overlap = true;
     for (unsigned i = 0; i < 8; i++) {
         write_with_late_replies();
@@ -279,7 +285,6 @@ void lose_power_after_a_pause(void) {
     lose_power_and_time(10000);
 }
 
-/* Node 1 cannot tell this from a split, in which its clock must not jump. */
 void lose_power_and_start_alone(void) {
     begin_overlap();
     sim_node_snapshot(&sim.nodes[1]);

@@ -1,159 +1,200 @@
-/* Membership, leases and writes at factor 3, for one key. tools/check-model verifies it with spin.
+/* Tables, votes and leases, for one key on three nodes at FACTOR 1, 2 or 3. It shows that no node
+ * reads by an earlier table once a write has skipped it. tools/check-model verifies it.
  *
- * The ring's order is 3, 0, 1, 2. With CHANGES, node 3 joins and then node 0 drains, so node 2 loses the key and
- * gains it again. At any moment the key is overwritten once, and up to FAULTS of these happen: a node
- * crashes, a node or a link is cut off, or (as the only fault) a node loses power.
+ * The ring's order is 0, 1, 2. The leader may put out any members, and nothing forces a node to hear
+ * of a table. That covers all losses, pauses and partitions. Nodes restart at any moment, RESTARTS
+ * times. There is no limit on writes or tables, but no node is more than BEHIND tables behind.
  *
- * Time is left out. A lease that is not renewed can end at any moment, and a wait for it is a guard.
- * A node greets all others in one step, and takes leases once all in reach have its view.
- * Splits are shorter than the heartbeat timeout.
- * Each BUG_* macro removes one rule. */
-#define NONE 4
-#define ALL 15
+ * Paxos is one step, which needs the acceptances of a majority. Time is left out: a lease is renewed
+ * for as long as its grantor may do that, and then lasts until some node has waited for it. A node
+ * that was out drops its entry; trust.pml has the real rule. Owners do not change, so a write waits
+ * only for the leases of its key's parties. Each BUG_* macro removes one rule. */
+#define ALL 7
+#define NOT_YET 9
 #define BIT(n) (1 << (n))
 #define HAS(set, n) (((set) >> (n)) & 1)
-#define COUNT(set) (HAS(set, 0) + HAS(set, 1) + HAS(set, 2) + HAS(set, 3))
-#define FIRST(set) (HAS(set, 3) -> 3 : (HAS(set, 0) -> 0 : (HAS(set, 1) -> 1 : 2)))
+#define ADD(set, n) set = set | BIT(n)
+#define DEL(set, n) set = set & ~BIT(n)
+#define COUNT(set) (HAS(set, 0) + HAS(set, 1) + HAS(set, 2))
+#define LOWEST(set) ((set) & -(set))
+#define WHEN(condition, action) if :: condition -> action :: else fi
+#define LEASE(holder, grantor) ((holder) * 3 + (grantor))
+#define LEASES_OF(holder) (ALL << (holder) * 3)
 
-/* Views: 0 before the join, 1 during it, 2 after it, 3 during the drain, 4 after it. */
-#define OWNERS(v) ((v) < 2 -> 7 : ((v) < 4 -> 11 : 14))
-#define FUTURE(v) OWNERS((v) + (v) % 2)
-#define PARTIES(v) (OWNERS(v) | FUTURE(v))
-#define QUORUM(v, set) (BUG_MINORITY || (COUNT(OWNERS(v) & (set)) > 1 && COUNT(FUTURE(v) & (set)) > 1))
+/* The tables, counted from the oldest that a node has: */
+byte up[BEHIND + 1] = ALL;
+byte latest;
+byte voters = ALL; /* of the latest */
+byte accepted;     /* the voters that have accepted its successor */
 
-#define MISS 0
-#define OLD 1
-#define NEW 2
+byte epoch[3];
+byte run_epoch[3]; /* the first table that has the node's present run */
+byte binds;        /* it has accepted the successor of its table */
+byte stale;        /* its entry is older than an acknowledged write */
 
-byte view[4];
-byte value[4] = {OLD, OLD, OLD, MISS};
-byte up[4] = ALL;     /* the members that a node sees as up */
-byte leases[4] = ALL; /* ... whose lease it holds */
-byte hints[4];        /* ... for which it has a hint */
-byte dead, pending, filling; /* sets of nodes */
-byte side_a, side_b;  /* these cannot reach each other */
-byte faults;
-byte coordinator = NONE, acked;
-bool written, copied;
-byte least = OLD;     /* what clients were told */
-hidden byte j, before;
+/* Sets of LEASE: */
+short leases = 511; /* those in force */
+short renewed = 511;
+short outlasts[3];  /* these end before the node's assumed grants do */
 
-#define REACHES(a, b) (!HAS(dead, a) && !HAS(dead, b) && !((side_a & (BIT(a) | BIT(b))) && (side_b & (BIT(a) | BIT(b)))))
-#define GRANTS(by, to) (REACHES(by, to) && view[by] == view[to] && HAS(up[by], to) && !HAS(hints[by], to))
-#define LAGS(n) (REACHES(_pid, n) && view[n] < view[_pid])
-#define FRESH(n) (!HAS(dead, n) && (BUG_NO_LEASE || (leases[n] & up[n]) == up[n]))
-#define SERVES(n) (FRESH(n) && QUORUM(view[n], up[n]) && (OWNERS(view[n]) & up[n] & ~filling) && FIRST(OWNERS(view[n]) & up[n] & ~filling) == n)
-#define TARGETS (PARTIES(view[coordinator]) & up[coordinator])
-/* Whether `other` can still read with a lease from n, without knowing of the write. */
-#define BLOCKS(n, other) (HAS(leases[other], n) && ((!BUG_NO_LEASE_WAIT && HAS(hints[n], other)) || view[other] < view[n]))
-#define AGREED (view[0] == view[1] && view[1] == view[2] && view[2] == view[3])
-#define CALM ((up[0] & up[1] & up[2] & up[3]) == ALL && (hints[0] | hints[1] | hints[2] | hints[3]) == 0)
+/* For each node, sets of peers that may serve by an earlier table: */
+byte granted[3], assumed[3];
 
-inline start_over() {
-    acked = (coordinator == _pid -> 0 : acked);
-    copied = false
-}
+byte restarts;
+hidden byte n, p, e, next, since, was_out;
 
-inline enter(next) {
-    value[_pid] = (HAS(PARTIES(next), _pid) -> value[_pid] : MISS);
-    pending = pending & (PARTIES(next) | ~BIT(_pid));
-    view[_pid] = next;
-    leases[_pid] = BIT(_pid);
-    start_over()
-}
+#define UP(n) up[epoch[n]]
+#define PARTIES(up) (BIT(FACTOR) - 1 | 2 * LOWEST(up) - 1)
+#define IS_PRIMARY(n) (LOWEST(UP(n)) == BIT(n))
+#define ADMITTED(n) (HAS(UP(n), n) && run_epoch[n] <= epoch[n])
+#define MAY_GRANT(n) (ADMITTED(n) && (!HAS(binds, n) || BUG_VOTE_DOES_NOT_BIND))
+#define NEEDED(n) (BUG_OWN_LEASE_ONLY -> BIT(n) : UP(n))
+#define FRESH(n) (ADMITTED(n) && (leases >> (n) * 3 & NEEDED(n)) == NEEDED(n))
+#define CLEAR(n) (epoch[n] == latest && (granted[n] | assumed[n]) == 0)
+/* oc_table_has_majority */
+#define MAJORITY(voters, up, set) (2 * COUNT((voters) & (set)) > COUNT(voters) || \
+    2 * COUNT((voters) & (set)) == COUNT(voters) && (LOWEST((voters) & (up)) & (set)) != 0)
+#define ACKNOWLEDGES(n) (!HAS(PARTIES(UP(_pid)) & UP(_pid), n) || epoch[n] == epoch[_pid] && \
+    ((granted[n] & PARTIES(UP(n)) | assumed[n]) == 0 || BUG_NO_LEASE_WAIT))
 
-inline take_from(source) {
-    if
-    :: value[source] > value[_pid] && HAS(PARTIES(view[_pid]), _pid) ->
-        value[_pid] = value[source];
-        pending = pending | HAS(pending, source) << _pid
-    :: else
-    fi
-}
-
-inline greet() {
-    before = up[_pid];
-    for (j : 0 .. 3) {
-        if
-        :: REACHES(_pid, j) && view[j] > view[_pid] -> enter(view[j])
-        :: else
-        fi
+/* oc_lease_grant, for every pair. Then the promise: a read does not go back. */
+inline settle() {
+    renewed = 0;
+    for (n : 0 .. 2) {
+        for (p : 0 .. 2) {
+            WHEN(epoch[n] == epoch[p] && ADMITTED(n) && MAY_GRANT(p), ADD(renewed, LEASE(n, p)))
+        }
     }
-    for (j : 0 .. 3) {
-        if
-        :: !REACHES(_pid, j) -> up[_pid] = up[_pid] & ~BIT(j)
-        :: REACHES(_pid, j) && view[j] == view[_pid] -> up[_pid] = up[_pid] | BIT(j)
-        :: else
-        fi;
-        leases[_pid] = (leases[_pid] | (GRANTS(j, _pid) && !(LAGS(0) || LAGS(1) || LAGS(2) || LAGS(3))) << j) & up[_pid]
-    }
-    if
-    :: up[_pid] != before -> start_over()
-    :: else
-    fi
-}
-
-inline crash() {
-    dead = dead | BIT(_pid);
-    leases[_pid] = BIT(_pid);
-    up[_pid] = ALL; /* it serves again once each member has granted a lease or is down */
-    start_over();
-    coordinator = (coordinator == _pid -> NONE : coordinator)
-}
-
-active [4] proctype node() {
-    do
-    /* The promise: a read neither misses nor goes back. */
-    :: d_step { SERVES(_pid) && (BUG_READ_PENDING || !HAS(pending, _pid)) ->
-        assert(value[_pid] >= least);
-        least = value[_pid] }
-
-    /* Hellos, the end of leases, and hints. */
-    :: d_step { !HAS(dead, _pid) -> greet() }
-    :: d_step { for (j : 0 .. 3) { leases[_pid] = leases[_pid] & ~((j != _pid && !GRANTS(j, _pid)) << j) }; skip }
-    :: d_step {
-        for (j : 0 .. 3) {
+    leases = leases | renewed;
+    /* Not in the code: a node that lacks a lease for good has no use for the others. */
+    for (n : 0 .. 2) {
+        for (p : 0 .. 2) {
             if
-            :: HAS(hints[j] & up[j], _pid) && REACHES(j, _pid) -> take_from(j); hints[j] = hints[j] & ~BIT(_pid)
+            :: HAS(NEEDED(n), p) && !HAS(leases, LEASE(n, p)) && epoch[p] + HAS(binds, p) > epoch[n] ->
+                leases = leases & ~LEASES_OF(n)
             :: else
             fi
-        }; skip }
+        }
+        for (p : 0 .. 2) { WHEN(!HAS(leases, LEASE(n, p)), DEL(granted[p], n)) }
+    }
+    for (n : 0 .. 2) {
+        for (p : 0 .. 2) { WHEN(ADMITTED(n) && epoch[p] >= epoch[n], DEL(assumed[n], p)) } /* oc_lease_hear */
+        outlasts[n] = (assumed[n] != 0 -> outlasts[n] & leases & ~renewed : 0);
+        assert(!(IS_PRIMARY(n) && FRESH(n) && HAS(stale, n)))
+    }
+    skip /* a d_step cannot end in a loop */
+}
 
-    /* A write: its start or its completion by another node, a party's turn, and the commit. */
-    :: d_step { !written && SERVES(_pid) ->
-        written = true; value[_pid] = NEW; pending = BIT(_pid); coordinator = _pid }
-    :: d_step { coordinator == NONE && HAS(pending, _pid) && value[_pid] == NEW && FRESH(_pid) -> coordinator = _pid }
-    :: d_step { coordinator != NONE && HAS(TARGETS & ~acked, _pid) && REACHES(coordinator, _pid) &&
-                view[_pid] == view[coordinator] && QUORUM(view[_pid], TARGETS) ->
-        pending = pending | (value[_pid] != NEW) << _pid;
-        value[_pid] = NEW;
-        hints[_pid] = (BUG_NO_HINT -> 0 : hints[_pid] | PARTIES(view[_pid]) & ~TARGETS);
-        acked = acked | !(BLOCKS(_pid, 0) || BLOCKS(_pid, 1) || BLOCKS(_pid, 2) || BLOCKS(_pid, 3)) << _pid }
-    :: d_step { coordinator == _pid && acked != 0 && acked == TARGETS ->
-        for (j : 0 .. 3) { pending = pending & ~((HAS(acked, j) && REACHES(_pid, j)) << j) };
-        least = NEW; coordinator = NONE; acked = 0 }
+inline assume_grants(peers) {
+    assumed[_pid] = (peers) & ~BIT(_pid);
+    outlasts[_pid] = leases & ~renewed
+}
 
-    /* The join and the drain: the start, the copies, and the change of owners. */
-    :: d_step { CHANGES && view[_pid] == (_pid == 3 -> 0 : (_pid == 0 -> 2 : 5)) && FRESH(_pid) -> enter(view[_pid] + 1) }
-    :: d_step { AGREED && (HAS(FUTURE(view[_pid]) & ~OWNERS(view[_pid]) | filling, _pid)) && dead == 0 && side_a == 0 &&
-                CALM && FRESH(0) && FRESH(1) && FRESH(2) && FRESH(3) ->
-        for (j : 0 .. 3) { take_from(j) };
-        copied = copied || !HAS(filling, _pid);
-        filling = filling & ~BIT(_pid) }
-    :: d_step { view[_pid] == (_pid == 3 -> 1 : (_pid == 0 -> 3 : 5)) && FRESH(_pid) && AGREED && CALM &&
-                (BUG_EARLY_JOIN || copied) ->
-        enter(view[_pid] + 1) }
+/* Not in the code: forgets the tables that no node has. */
+inline renumber() {
+    do
+    :: epoch[0] > 0 && epoch[1] > 0 && epoch[2] > 0 ->
+        for (e : 1 .. BEHIND) { up[e - 1] = up[e] }
+        up[BEHIND] = ALL;
+        latest--;
+        for (n : 0 .. 2) {
+            epoch[n]--;
+            WHEN(run_epoch[n] > 0 && run_epoch[n] != NOT_YET, run_epoch[n]--)
+        }
+    :: else -> break
+    od;
+    for (n : 0 .. 2) { WHEN(run_epoch[n] <= epoch[n], run_epoch[n] = 0) }
+}
 
-    /* Faults and their repair. */
-    :: d_step { faults < FAULTS -> faults++; crash() }
-    :: d_step { faults == 0 && FAULTS > 0 && value[_pid] == NEW ->
-        faults = FAULTS; crash();
-        pending = pending & ~BIT(_pid);
-        value[_pid] = (BUG_NO_RESET -> OLD : MISS);
-        filling = (BUG_NO_RESET -> 0 : BIT(_pid)) }
-    :: d_step { faults < FAULTS && side_a == 0 -> faults++; side_a = BIT(_pid); side_b = ALL - side_a }
-    :: d_step { faults < FAULTS && side_a == 0 -> faults++; side_a = BIT(_pid); side_b = BIT((_pid + 1) % 4) }
-    :: d_step { HAS(dead, _pid) -> dead = dead & ~BIT(_pid) }
-    :: d_step { HAS(side_a, _pid) -> side_a = 0; side_b = 0 }
+/* oc_adopt, with oc_lease_enter_table. */
+inline adopt(new_epoch) {
+    next = new_epoch;
+    was_out = false;
+    since = 0; /* the members that were up in the last table without this node, or later */
+    for (e : epoch[_pid] .. next) {
+        WHEN(!HAS(up[e], _pid), was_out = true; since = 0);
+        since = since | up[e]
+    }
+    for (p : 0 .. 2) {
+        WHEN(p != _pid && epoch[p] == epoch[_pid] && HAS(leases, LEASE(p, _pid)), ADD(granted[_pid], p));
+        WHEN(HAS(leases, LEASE(p, _pid)), DEL(renewed, LEASE(p, _pid)))
+    }
+    leases = leases & ~LEASES_OF(_pid);
+    WHEN(was_out || !HAS(PARTIES(up[next]), _pid), DEL(stale, _pid));
+    if
+    :: !HAS(up[next], _pid) -> assume_grants(ALL) /* oc_lease_all_old_ended */
+    :: HAS(up[next], _pid) && was_out -> assume_grants((BUG_RETURN_ASSUMES_NOTHING -> 0 : since))
+    :: else
+    fi;
+    for (p : 0 .. 2) { outlasts[p] = outlasts[p] & leases }
+    epoch[_pid] = next;
+    DEL(binds, _pid);
+    renumber();
+    settle()
+}
+
+#define HAS_LATEST ((epoch[0] == latest) | (epoch[1] == latest) << 1 | (epoch[2] == latest) << 2)
+
+/* oc_next_table. A proposal may be older than a restart, so it need not admit the present runs. */
+inline next_table(set, keeps_votes, admits) {
+    latest++;
+    up[latest] = set;
+    for (n : 0 .. 2) {
+        WHEN(admits && HAS(set, n) && run_epoch[n] == NOT_YET && epoch[n] == latest - 1, run_epoch[n] = latest)
+    }
+    voters = (keeps_votes -> voters : 0) | (set);
+    WHEN(!MAJORITY(voters, set, set) && !BUG_OUT_MAJORITY, voters = set);
+    accepted = 0
+}
+
+#define end_grant(peer) \
+    HAS(granted[_pid], peer) -> DEL(granted[_pid], peer); DEL(leases, LEASE(peer, _pid)); settle()
+
+#define NEXT ((_pid + 1) % 3)
+#define LAST ((_pid + 2) % 3)
+
+active [3] proctype member() {
+    byte choice;
+end:
+    do
+    /* A write, which all parties that are up acknowledge. */
+    :: d_step { IS_PRIMARY(_pid) && FRESH(_pid) && ACKNOWLEDGES(0) && ACKNOWLEDGES(1) && ACKNOWLEDGES(2) ->
+        for (n : 0 .. 2) {
+            WHEN(epoch[n] <= epoch[_pid] && HAS(PARTIES(UP(n)) & UP(n), n), ADD(stale, n))
+        }
+        stale = stale & ~(PARTIES(UP(_pid)) & UP(_pid));
+        settle() }
+
+    :: d_step { epoch[_pid] == latest && latest < BEHIND && HAS(voters & ~accepted, _pid) ->
+        ADD(accepted, _pid); ADD(binds, _pid); settle() }
+    :: atomic { HAS(accepted, _pid) && (MAJORITY(voters, up[latest], accepted) || BUG_MINORITY) ->
+        select(choice : 4 .. 31); /* who is up, and two flags */
+        d_step {
+            since = choice / 4 & ~up[latest]; /* these come in */
+            if
+            :: since == 0 || (since & ~HAS_LATEST) == 0 && (CLEAR(_pid) || BUG_NOT_CLEAR) ->
+                next_table(choice / 4, HAS(choice, 0), HAS(choice, 1));
+                adopt(latest)
+            :: else
+            fi;
+            choice = 0 } }
+    :: atomic { epoch[_pid] < latest ->
+        select(choice : 0 .. 2); /* whose hello brings a table */
+        d_step { WHEN(epoch[choice] > epoch[_pid], adopt(epoch[choice])); choice = 0 } }
+
+    /* Time passes. */
+    :: d_step { end_grant(NEXT) }
+    :: d_step { end_grant(LAST) }
+    :: d_step { assumed[_pid] != 0 -> assumed[_pid] = 0; leases = leases & ~outlasts[_pid]; settle() }
+
+    /* A crash and a start. The vote file keeps `binds`. */
+    :: d_step { restarts < RESTARTS ->
+        restarts++;
+        run_epoch[_pid] = NOT_YET;
+        leases = leases & ~LEASES_OF(_pid);
+        granted[_pid] = 0;
+        settle();
+        assume_grants((BUG_START_ASSUMES_NOTHING -> 0 : ALL));
+        settle() }
     od
 }

@@ -14,7 +14,7 @@ static double time_layout_ms(struct oc_replica_io *io) {
 
     world.journal_bytes = 0;
     for (unsigned i = 0; i < CHANGES; i++) {
-        oc_replica_set_writable(io->replica, i % 2 != 0);
+        play_presence(io, i % 2 != 0 ? OC_PRESENCE_READY : OC_PRESENCE_CATCHING_UP);
         oc_replica_tick(io);
     }
     OC_CHECK(oc_replica_layout(io)->generation == generation + CHANGES);
@@ -42,10 +42,10 @@ int main(int argc, char **argv) {
     OC_CHECK(then.ready && io.layout->steady && io.layout->count == members);
     double layout_ms = time_layout_ms(&io);
 
-    printf("{\"cores\": %f, \"hellos_per_s\": %f, \"lease_ms\": %lu, \"layout_ms\": %f, "
+    printf("{\"cores\": %f, \"hellos_per_s\": %f, \"lease_ms\": %u, \"layout_ms\": %f, "
            "\"layout_bytes\": %lu}\n",
-           cpu_s / SECONDS, (double)(then.hellos - before.hellos) / SECONDS, world.lease_ms,
-           layout_ms, world.journal_bytes / CHANGES);
+           cpu_s / SECONDS, (double)(then.hellos - before.hellos) / SECONDS, LEASE_MS, layout_ms,
+           world.journal_bytes / CHANGES);
     (void)fflush(stdout);
     /* The tokens have not changed, so few of the records may have them. */
     OC_CHECK(world.journal_bytes / CHANGES < sizeof(uint32_t) * TOKENS * members / 2);

@@ -5,9 +5,7 @@
 
 #define FAULTS_MS         30000u
 #define SETTLE_MS         40000u
-#define FAILOVER_MS       2000u
-#define FAILOVER_1_MS     5000u /* at factor 1 */
-#define CHAOS_STEPS       20u   /* at least, at the default timers */
+#define CHAOS_STEPS       20u /* at least, at the default timers */
 #define DEFAULT_REMOVE_MS 600000u
 
 uint64_t in_ms(uint64_t ms) {
@@ -96,6 +94,16 @@ void await(const struct sim_node *n, bool ready) {
 void allow_losses(void) {
     for (uint32_t key = 0; key < sim.keys; key++) {
         sim_note_loss(key, UINT64_MAX);
+    }
+}
+
+static void log_end_of_purge(void) {
+    sim_log("a purge has ended");
+}
+
+void purge_every_prefix(struct sim_node *n) {
+    for (uint32_t key = 0; key < SIM_PREFIXES; key++) {
+        sim_send_purge(n, key, log_end_of_purge);
     }
 }
 
@@ -257,8 +265,7 @@ static void outage_step(void) {
     settle(); /* earlier pauses can have made a node step aside, which is an outage too */
     if (mixed) {
         join_or_drain();
-        /* A new node that reaches no seed starts a cluster of its own. */
-        sim_world_run((count_serving() < 2 ? 25 : 0) + sim_below(sim_chance(0.5) ? 100 : 1000));
+        sim_world_run(sim_below(sim_chance(0.5) ? 100 : 1000));
     }
     struct sim_node *n = pick(mixed && sim_chance(0.3) ? SIM_LEAVING : SIM_RUNNING, true);
     uint32_t owners = count_owners();
@@ -281,8 +288,8 @@ static void outage_step(void) {
             maybe_go_back(n);
         }
     }
-    if (count_serving() > 1 && (sim.factor < 3 || (count_serving() > 2u + mixed && owners > 2))) {
-        sim.errors_until_ns = in_ms(sim.factor > 1 ? FAILOVER_MS : FAILOVER_1_MS);
+    if (__builtin_popcount(n->table.voters) > 2 + mixed) {
+        sim.errors_until_ns = in_ms(sim_failover_ms());
     }
     sim_world_run(ms / 2);
     if (sim_chance(0.3)) {
@@ -296,7 +303,8 @@ static void outage_step(void) {
             sim_node_erase(n); /* it returns with a new disk */
         }
     }
-    if (n->state == SIM_OFF && count_serving() > 0 && ms < 8000 && sim_chance(0.3)) {
+    if (n->state == SIM_OFF && __builtin_popcount(n->table.voters) > 2 + mixed && ms < 8000 &&
+        sim_chance(0.3)) {
         start_out_of_touch_for(n, sim_below(6000));
     } else if (n->state == SIM_OFF) {
         start(n);
@@ -336,13 +344,14 @@ void cut_in_two(uint64_t side) {
     }
 }
 
-static void break_network(void) {
+void break_network(void) {
     static const char *const shapes[] = {"in two", "one way", "for calls one way", "at random"};
     uint64_t shape = sim_below(6);
     uint64_t side = sim_below(1u << SIM_NODES_MAX);
 
     if (shape >= OC_ARRAY_LEN(shapes)) {
         sim.loss = 0.01 * (double)sim_below(15);
+        sim.overlap = true; /* any number of nodes can go out in turn */
         sim.late = 0.01 * (double)sim_below(10);
         sim_log("calls are lost (%.2f) and late (%.2f)", sim.loss, sim.late);
         return;
@@ -362,40 +371,29 @@ static void break_network(void) {
     }
 }
 
-/* The cluster is at rest, so the next fault is a single one again. */
-static void end_overlap(void) {
-    if (sim.overlap && sim.misses_until_ns != ALWAYS) {
-        sim.misses_until_ns = in_ms(0);
-        allow_losses();
-    }
-    sim.overlap = false;
-}
-
-/* Several faults in a row, all within the heartbeat timeout. */
+/* Several faults in a row. */
 static void partition_step(void) {
-    end_overlap();
-    uint64_t misses_until_ns = sim.misses_until_ns;
-
-    sim.absent = 0;
+    sim.overlap = false;
+    sim.misses_until_ns = sim.hint_bytes >= 1u << 20 ? in_ms(0) : ALWAYS;
     if (sim_chance(0.3)) {
         join_or_drain();
-        sim_world_run(25 + sim_below(300)); /* a new node has reached its seeds */
+        sim_world_run(sim_below(300));
+        sim.overlap = true;
     }
     for (uint64_t i = 1 + sim_below(3); i > 0; i--) {
         struct sim_node *n = pick(SIM_RUNNING, true);
 
         break_network();
-        sim_world_run(sim_below(sim.heartbeat_ms / 10));
+        sim_world_run(sim_below(sim_chance(0.7) ? 3000 : 15000));
         if (n != NULL && n->state == SIM_RUNNING && sim_chance(0.3)) {
             sim.overlap = true;
-            sim_note_outage(n);
             crash(n);
             sim_world_run(sim_below(1000));
             start(n);
         } else if (sim_chance(0.3)) {
             step_clock();
         }
-        sim_world_run(sim_below(sim.heartbeat_ms / 10));
+        sim_world_run(sim_below(3000));
         if (i == 1 || sim_chance(0.7)) {
             heal();
         }
@@ -404,8 +402,7 @@ static void partition_step(void) {
         }
     }
     settle();
-    if (sim.misses_until_ns != misses_until_ns) {
-        sim.misses_until_ns = in_ms(0);
+    if (sim.misses_until_ns == ALWAYS || sim.overlap) {
         allow_losses();
     }
 }
@@ -431,8 +428,7 @@ static bool has_converged(void) {
     return sim_network_is_whole() && count_in(SIM_OFF) == 0 && unrest() == NULL;
 }
 
-/* A split that has converged excuses nothing in the faults that follow. */
-static void end_excuses_at_rest(void) {
+static void check_if_at_rest(void) {
     if (!has_converged()) {
         return;
     }
@@ -440,7 +436,6 @@ static void end_excuses_at_rest(void) {
     sim_world_run(200);
     if (has_converged()) { /* and no request from before is open */
         sim_log("the cluster has converged");
-        sim_note_convergence();
         sim_check_served();
     }
     sim.idle = false;
@@ -472,17 +467,14 @@ void chaos_step(void) {
         pause_node(n, sim_below(sim_chance(0.8) ? 5000 : 40000));
     } else if (choice == 12) {
         crash(n);
-        if (sim.forgets) {
-            maybe_go_back(n);
+        if (sim_chance(0.15)) {
+            sim_node_lose_power(n);
         }
     } else {
         sim_node_stop(n);
     }
-    if (sim.forgets && n != NULL && n->state == SIM_RUNNING && sim_chance(0.2)) {
-        sim_node_snapshot(n);
-    }
     wait_in_chaos();
-    end_excuses_at_rest();
+    check_if_at_rest();
 }
 
 /* ---- one seed ---- */
@@ -512,7 +504,6 @@ static void set_up(uint64_t seed, const struct script *script) {
     if (sim.kind == SIM_CHAOS && seed / (SIM_KINDS * OC_ARRAY_LEN(factors)) % 2 == 0) {
         use_default_timers();
     }
-    sim.dead_seed = seed % 7 == 0;
     sim.hint_bytes =
         (sim.kind != SIM_GRACEFUL || removes) && sim_chance(removes ? 0.4 : 0.2) ? 1500 : 1u << 20;
     sim.bytes_per_second = sim_chance(0.5) ? 0 : 2u << 20;
@@ -533,14 +524,20 @@ static void set_up(uint64_t seed, const struct script *script) {
         }
     }
     sim_model_init();
-    for (uint32_t i = 1; i <= script->nodes; i++) {
-        start(&sim.nodes[i]);
+    uint32_t count = 1 + (uint32_t)sim_below(sim_chance(0.8) ? 5 : SIM_NODES_MAX);
+    uint32_t founders = script->run != NULL ? (2u << script->nodes) - 2 : 0;
+
+    while (script->run == NULL && (uint32_t)__builtin_popcount(founders) < count) {
+        founders |= 1u << sim_below(SIM_NODES_MAX);
     }
-    if (script->run != NULL) {
-        return;
-    }
-    for (uint64_t i = 1 + sim_below(sim_chance(0.8) ? 5 : SIM_NODES_MAX); i > 0; i--) {
-        start(pick(SIM_OFF, false));
+    /* All name each other, or the first has no seeds. */
+    bool together = sim_chance(0.7);
+
+    sim_nodes_each (n) {
+        if ((founders >> n->index & 1) != 0) {
+            n->seeds = together ? founders & ~(1u << n->index) : 0;
+            start(n);
+        }
     }
 }
 
@@ -560,7 +557,7 @@ static uint64_t count_layouts(void) {
 }
 
 /* Each node greets each other one four times a second; the rest is for repair. The cluster is not
- * at rest while hints that a split has held up still arrive. */
+ * at rest while hints that a partition has held up still arrive. */
 static void check_traffic(void) {
     do {
         uint64_t before = sim.messages;
@@ -574,42 +571,21 @@ static void check_traffic(void) {
     sim_fail(SIM_TRAFFIC, "more than 1500 calls and wake-ups in 2 s at rest");
 }
 
-static bool has_strays(void) {
-    uint64_t flags = 0;
-
-    sim_nodes_each (a) {
-        sim_nodes_each (b) {
-            if (a->state != SIM_OFF && b->state != SIM_OFF) {
-                flags |= oc_replica_member_flags(a->replica, oc_replica_key(b->replica));
-            }
-        }
-    }
-    return (flags & OC_HELLO_STRAY) != 0;
-}
-
-/* A time does not count if a hint that a split has held up arrives in it, or if a stray group gives
- * up its full log. Each causes one layout. */
+/* A time does not count if a hint that a partition has held up arrives in it. */
 static void check_layouts(void) {
-    bool had_strays;
-
     do {
         uint64_t before = count_layouts();
 
-        had_strays = has_strays();
         sim.late_packets = 0;
         sim_world_run(2000);
         if (count_layouts() == before) {
             return;
         }
-        if (had_strays && sim.late_packets == 0) {
-            sim_world_run(1000); /* has_strays reads hellos, which are 750 ms apart at factor 1 */
-            sim.late_packets = 0;
-        }
-    } while (sim.late_packets > 0 || (had_strays && !has_strays()));
+    } while (sim.late_packets > 0);
     sim_fail(SIM_TRAFFIC, "requests have changed a layout");
 }
 
-/* Time to remove leftovers. It begins anew if a hint that a split has held up ends the rest. */
+/* Time to remove leftovers. It begins anew if a hint that a partition has held up ends the rest. */
 static void await_cleanup(void) {
     for (;;) {
         sim.late_packets = 0;
@@ -648,7 +624,6 @@ static void check_recovery(void) {
         sim_world_run(500);
     }
     settle();
-    sim_note_convergence();
     sim_check_served();
     await_cleanup();
     if (sim.misses_until_ns == ALWAYS || sim.overlap) {
@@ -656,7 +631,6 @@ static void check_recovery(void) {
     }
     sim_check_replicas();
     check_traffic();
-    sim.splits = false;
     sim.misses_until_ns = sim.errors_until_ns = in_ms(0);
     sim.idle = false;
     uint64_t counted = sim.overlap_misses + sim.overlap_errors;
@@ -674,12 +648,7 @@ void sim_run(uint64_t seed, const struct script *script) {
     settle();
     sim_world_run(2000);
     if (sim.kind >= SIM_PARTITIONS) {
-        bool holds = sim.kind == SIM_PARTITIONS && sim.factor >= 3;
-
-        sim.errors_until_ns = ALWAYS;
-        sim.misses_until_ns = holds && sim.hint_bytes >= 1u << 20 ? 0 : ALWAYS;
-        sim.splits = !holds;
-        sim.forgets = sim.kind == SIM_CHAOS && sim_chance(0.5);
+        allow_outages();
     }
     sim.overlap = sim.kind == SIM_CHAOS;
     if (script->run != NULL) {

@@ -9,8 +9,6 @@
 enum script_trait {
     /* Members are removed soon, and no digests hide a lack of hints. */
     REMOVES = 1,
-    /* It shows a fault that is not fixed, so --scripts leaves it out. */
-    UNFIXED = 2,
 };
 
 struct script {
@@ -37,12 +35,14 @@ void forget(const struct sim_node *gone);
 void heal(void);
 void allow_losses(void); /* of all writes so far */
 void cut_in_two(uint64_t side);
+void break_network(void);
+void purge_every_prefix(struct sim_node *n);
 void step_clock(void);
 void chaos_step(void);
 void use_default_timers(void); /* for the nodes that start from now on */
 
-/* scripts.c. Old values are excused only while the nodes are apart. */
-void excuse_all(void);
+/* scripts.c */
+void allow_outages(void); /* keys may miss, and requests may fail where no majority is in touch */
 /* Sets sim.overlap, for outages in which every node may be away. Stamps may then fall. */
 void begin_overlap(void);
 
@@ -53,26 +53,6 @@ void drain_after_drain(void);
 void change_a_full_cache(void);
 void drain_as_a_join_ends(void);
 void drain_as_a_join_ends_with_small_values(void);
-
-/* merges.c */
-void merge_after_expiry(void);
-void merge_without_gaps(void);
-void merge_a_lone_node(void);
-void merge_a_stray_group(void);
-void merge_a_group_into_one_node(void);
-void restart_a_group_into_the_cluster(void);
-void restart_a_group_into_two_nodes(void);
-void restart_a_smaller_group(void);
-void join_during_a_merge(void);
-void merge_a_group_in_chaos(void);
-void merge_with_a_split_cluster(void);
-void merge_one_way(void);
-void purge_and_restart_in_a_one_way_merge(void);
-void replace_a_disk_apart(void);
-void replace_a_disk_at_factor_1(void);
-void start_with_calls_one_way(void);
-void forget_in_a_circle(void);
-void merge_an_unused_node(void);
 
 /* new_members.c */
 void return_as_a_new_member(void);
@@ -91,19 +71,20 @@ void stop_two_behind_one_cut_link(void);
 void restart_all_into_a_split(void);
 void forget_an_owner_while_joining(void);
 void hold_up_a_hint(void);
+void stop_while_filling(void);
+void miss_the_end_of_a_join(void);
 void take_turns_with_a_slow_clock(void);
 void take_turns_with_a_clock_set_back(void);
 
-/* rejoins.c */
-void purge_every_prefix(struct sim_node *n);
-void purge_while_changing_sides(void);
-void remove_the_only_writer(void);
-void rejoin_with_overflowed_hints(void);
-void rejoin_with_hints_of_keys(void);
-void rejoin_beside_a_new_disk(void);
-void rejoin_after_forgetting_a_node(void);
-void rejoin_after_an_unheard_removal(void);
-void rejoin_long_after_a_new_disk(void);
+/* sizes.c */
+void scale_down_to_one(void);
+void replace_every_node_gracefully(void);
+void replace_every_node_after_a_crash(void);
+void recover_on_a_survivor(void);
+void return_late_after_a_full_stop(void);
+void start_without_the_seeds(void);
+void partition_for_long(void);
+void partition_in_every_shape(void);
 
 /* starts.c */
 /* Gives the node a name or token that keeps calls from passing, in one direction or in both. */
@@ -113,10 +94,7 @@ void start_out_of_touch_for(struct sim_node *n, uint64_t ms);
 void scale_up_out_of_touch(void);
 void restart_out_of_touch_until_removed(void);
 void replace_the_token_by_force(void);
-void change_the_token_before_admission(void);
 void return_beside_a_held_node(void);
-void forget_while_held(void);
-void hold_a_lone_node(void);
 void restart_behind_a_firewall(void);
 
 /* power.c */

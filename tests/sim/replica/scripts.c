@@ -1,8 +1,7 @@
 /* Situations that once went wrong. Node 0 is new; the others run. */
 #include "scenarios.h"
 
-void excuse_all(void) {
-    sim.splits = true;
+void allow_outages(void) {
     sim.misses_until_ns = sim.errors_until_ns = ALWAYS;
 }
 
@@ -23,7 +22,7 @@ static void join_while_an_owner_is_stopped(void) {
 }
 
 static void heal_with_hints(void) {
-    excuse_all();
+    allow_outages();
     for (unsigned i = 0; i < 4; i++) {
         sim.blocked[1][2] = true;
         sim.cut[2][1] = i % 2 == 0;
@@ -70,14 +69,14 @@ static void join_while_seen_as_down(void) {
     do {
         sim_world_run(1);
         l = oc_replica_layout(sim.nodes[1].worker.replica);
-    } while (l->count < 2 || l->members[1 - l->self].newcomer);
+    } while (l->count < 2 || !l->all_up);
     sim.errors_until_ns = ALWAYS;
     sim.blocked[1][0] = true;
     sim_world_run(2500);
 }
 
 static void evict_during_a_split(void) {
-    excuse_all();
+    allow_outages();
     sim.evicts = sim.expires = true;
     cut_in_two(1u << 1);
     sim_world_run(15000);
@@ -85,7 +84,7 @@ static void evict_during_a_split(void) {
     sim_world_run(70000); /* until the store has forgotten what it evicted */
 }
 
-/* Two owners have lost each other, and each has a majority with the third. */
+/* Two owners have lost each other, and each reaches the third. */
 static void race_on_two_primaries(void) {
     sim.errors_until_ns = ALWAYS;
     for (unsigned i = 0; i < 10; i++) {
@@ -123,108 +122,22 @@ static void write_past_a_member(void) {
     }
 }
 
-/* Both sides remove each other and go on, with joins, drains and restarts of their own. */
-static void split_for_long(void) {
-    /* Each side keeps one of the nodes 1 and 2, or they would become separate clusters. */
-    uint64_t side = (sim_below(1u << SIM_NODES_MAX) | 2) & ~UINT64_C(4);
-
-    excuse_all();
-    sim.overlap = true;
-    sim.evicts = sim.expires = true;
-    cut_in_two(side);
-    for (uint64_t end_ns = in_ms(sim.remove_ms + sim_below(sim.remove_ms));
-         sim_world.now_ns < end_ns; sim_world_run(sim_below(15000))) {
-        struct sim_node *n = pick(SIM_RUNNING, true);
-
-        if (sim_chance(0.2)) {
-            crash(n);
-            start(n);
-        } else if (sim_chance(0.15)) {
-            start(pick(SIM_OFF, false));
-        } else if (n->index > 2 && sim_chance(0.15)) {
-            (void)sim_node_drain(n); /* a refusal changes nothing */
-        }
-    }
-    sim.idle = true;
-    sim_world_run(sim_chance(0.5) ? 0 : 70000); /* until the store has forgotten what it evicted */
-    heal();
-    sim_world_run(16000); /* calls that the split has held up arrive */
-    if (sim.nodes[1].rejoined && sim.nodes[2].rejoined) {
-        sim_fail(SIM_NO_MISS, "both sides have lost their values");
-    }
-}
-
-/* Exactly these nodes (bits) must have to join again. */
-static void heal_and_expect(uint32_t rejoined) {
-    heal();
-    sim_world_run(16000 + sim.heartbeat_ms);
-    for (uint32_t i = 0; i < SIM_NODES_MAX; i++) {
-        if (sim.nodes[i].rejoined != (rejoined >> i & 1)) {
-            sim_fail(SIM_NO_MISS, "the wrong side has lost its values");
-        }
-    }
-}
-
-/* A restart begins the time to a removal anew. */
-static void smaller_side_removes_first(void) {
-    excuse_all();
-    sim.overlap = true;
-    cut_in_two(1u << 1);
-    sim_world_run(sim.remove_ms / 2);
-    for (uint32_t i = 2; i <= 3; i++) {
-        restart(&sim.nodes[i]);
-    }
-    sim_world_run(sim.remove_ms / 2 + 5000);
-    heal_and_expect(1u << 1);
-}
-
-static void larger_side_was_off(void) {
-    excuse_all();
-    sim.overlap = true;
-    sim_node_kill(&sim.nodes[2]);
-    sim_node_kill(&sim.nodes[3]);
-    sim_world_run(sim.remove_ms + 5000);
-    cut_in_two(1u << 1);
-    start(&sim.nodes[2]);
-    start(&sim.nodes[3]);
-    sim_world_run(3000);
-    heal_and_expect(1u << 2 | 1u << 3);
-}
-
-/* The same, and only the nodes 2 and 3, which were away, may lose their values. */
-static void expect_no_flush(uint32_t rejoined) {
-    heal_and_expect(rejoined);
-    if (sim.flushed || (sim.dropped & ~(1u << 2 | 1u << 3)) != 0) {
-        sim_fail(SIM_NO_MISS, "nodes have dropped their values without need");
-    }
-}
-
 static void scale_down_and_up(void) {
-    excuse_all();
+    allow_outages();
     stop(3);
     sim_world_run(15000);
     stop(2);
     sim_world_run(sim.remove_ms + 10000);
     start(&sim.nodes[2]);
-    expect_no_flush(1u << 2);
+    heal();
+    sim_world_run(16000);
     start(&sim.nodes[3]);
-    expect_no_flush(1u << 2 | 1u << 3);
-}
-
-static void restart_as_a_split_ends(void) {
-    excuse_all();
-    sim.overlap = true;
-    cut_in_two(1u << 1);
-    sim_world_run(sim.remove_ms + 10000);
-    for (uint32_t i = sim_chance(0.5) ? 1 : 4; i <= 4; i++) {
-        sim_node_kill(&sim.nodes[i]);
-        start(&sim.nodes[i]);
-    }
-    heal_and_expect(1u << 1);
+    heal();
+    sim_world_run(16000);
 }
 
 static void return_to_new_nodes(void) {
-    excuse_all();
+    allow_outages();
     sim.overlap = true;
     stop(2);
     stop(3);
@@ -238,20 +151,20 @@ static void return_to_new_nodes(void) {
     start(&sim.nodes[2]);
     start(&sim.nodes[3]);
     sim_world_run(1000);
-    expect_no_flush(1u << 2 | 1u << 3);
+    heal();
+    sim_world_run(16000);
 }
 
 static void return_after_an_earlier_removal(void) {
-    excuse_all();
+    allow_outages();
     sim_node_kill(&sim.nodes[4]);
     sim_node_erase(&sim.nodes[4]);
     sim_world_run(sim.remove_ms + 10000);
     return_to_new_nodes();
 }
 
-/* Node 2 takes the other, which has just started, for a cluster of one. */
 static void return_during_a_restart(void) {
-    excuse_all();
+    allow_outages();
     sim.overlap = true;
     stop(3);
     sim_world_run(15000);
@@ -261,7 +174,8 @@ static void return_during_a_restart(void) {
     sim_node_kill(&sim.nodes[3]);
     start(&sim.nodes[3]);
     start(&sim.nodes[2]);
-    expect_no_flush(1u << 2);
+    heal();
+    sim_world_run(16000);
 }
 
 /* The new node first hears only the one that has missed the writes and purges. */
@@ -279,12 +193,12 @@ static void join_the_minority(void) {
     sim_world_run(12000);
 }
 
-/* Keys get new parties on one side of a short split. The other side has no hints for them. */
+/* Keys get new parties during a partition. */
 static void change_during_a_split(void) {
     uint64_t choice = sim_below(3);
     uint32_t gainer = choice == 0 ? 0 : 2;
 
-    excuse_all();
+    allow_outages();
     sim.evicts = sim.expires = true;
     if (choice == 2) {
         sim_node_kill(&sim.nodes[4]);
@@ -297,13 +211,15 @@ static void change_during_a_split(void) {
     } else if (choice == 1) {
         OC_CHECK(sim_node_drain(&sim.nodes[4]));
     } else {
-        OC_CHECK(oc_replica_forget(sim.nodes[2].replica, oc_span_str(sim.nodes[4].id)) == 0);
-        sim_node_erase(&sim.nodes[4]);
+        forget(&sim.nodes[4]);
     }
     sim_world_run(6000);
     heal();
     cut_in_two(1u << gainer); /* meanwhile the newer writes are evicted or expire */
     sim_world_run(12000);
+    if (choice == 2) {
+        start(&sim.nodes[4]);
+    }
 }
 
 static void drain_as_a_split_ends(void) {
@@ -312,7 +228,7 @@ static void drain_as_a_split_ends(void) {
     sim_world_run(1000);
 }
 
-/* The log fills up after the split, because a member is still down. */
+/* The hints overflow after the partition, because a member is still down. */
 static void split_while_one_is_dead(void) {
     sim.hint_bytes = 12000;
     for (uint32_t i = 1; i <= 3; i++) {
@@ -329,7 +245,7 @@ static void split_while_one_is_dead(void) {
     sim.busy = false;
 }
 
-/* The gained ranges have the only copies, and are tentative while node 4 is off. */
+/* The gained ranges have the only copies. Node 4 misses the removal, and may drop its share. */
 static void split_briefly_after_a_removal(void) {
     stop(3);
     stop(4);
@@ -343,6 +259,7 @@ static void split_briefly_after_a_removal(void) {
     sim_world_run(2500);
     heal();
     sim_world_run(8000);
+    sim.overlap = true;
 }
 
 /* The second to stop has the last copy of some keys. */
@@ -369,14 +286,12 @@ static void stop_during_an_upload(void) {
     struct sim_node *sender = &sim.nodes[1];
     struct sim_node *primary = &sim.nodes[2];
     struct sim_node *leaver = sim_chance(0.5) ? sender : primary;
-    const struct oc_layout *l = oc_replica_layout(sender->worker.replica);
-    uint64_t session = l->members[oc_layout_find(l, oc_replica_key(primary->replica))].session;
+    uint64_t epoch = oc_replica_layout(sender->worker.replica)->epoch;
 
     leaver->requests++;
     sim_node_stop(leaver);
     sim_world_run(5000);
-    if (oc_replica_check_forwarded(primary->replica, oc_replica_key(sender->replica), session) !=
-        0) {
+    if (oc_replica_check_forwarded(primary->replica, oc_replica_key(sender->replica), epoch) != 0) {
         sim_fail(SIM_NO_ERROR, "the upload is refused");
     }
     leaver->requests--;
@@ -384,7 +299,7 @@ static void stop_during_an_upload(void) {
 }
 
 static void stop_all_at_once(void) {
-    excuse_all();
+    allow_outages();
     sim.busy = true;
     sim_world_run(100);
     for (uint32_t i = 1; i <= 5; i++) {
@@ -456,11 +371,11 @@ static void replace_a_stopped_node(void) {
     settle();
 }
 
-/* Both sides drop their values, while a joining node takes copies from each and passes them on. */
+/* Node 1 drops its values, while a joining node takes copies and passes them on. */
 static void overflow_and_cut_one_link(void) {
     sim.hint_bytes = 1500;
 
-    excuse_all();
+    allow_outages();
     for (uint32_t i = 1; i <= 3; i++) {
         restart(&sim.nodes[i]);
     }
@@ -505,9 +420,9 @@ static void refill_slowly_after_an_overflow(void) {
     sim.nodes[3].store_delay_ns = 0;
 }
 
-/* The new node may complete both changes, while the draining one serves on alone. */
+/* The draining node may not hear that both changes are complete. */
 static void cut_off_as_a_drain_ends(void) {
-    excuse_all();
+    allow_outages();
     start(&sim.nodes[0]);
     OC_CHECK(sim_node_drain(&sim.nodes[1]));
     while (status_of(0).role == OC_ROLE_JOINING) {
@@ -575,11 +490,11 @@ static void step_clocks_while_catching_up(void) {
 
 static void kill_and_forget(uint32_t gone, uint32_t through) {
     sim_node_kill(&sim.nodes[gone]);
-    sim_world_run(1000);
+    sim_world_run(sim_failover_ms());
     OC_CHECK(oc_replica_forget(sim.nodes[through].replica, oc_span_str(sim.nodes[gone].id)) == 0);
 }
 
-/* The only other owner has just joined again. */
+/* Another owner has just joined again. */
 static void forget_through_a_joining_node(void) {
     sim.errors_until_ns = ALWAYS;
     kill_and_forget(1, 2);
@@ -606,7 +521,8 @@ static void restore_among_strangers(void) {
     kill_and_forget(1, 0);
     sim_node_restore(&sim.nodes[1]);
     start(&sim.nodes[1]);
-    expect_no_flush(1u << 1);
+    heal();
+    sim_world_run(16000);
 }
 
 /* One node completes both drains. The other does not hear of it, and still has its leases. */
@@ -634,13 +550,12 @@ const struct script sim_scripts[] = {
     SCRIPT(change_during_a_split, 1, 4, REMOVES),
     SCRIPT(change_during_a_split, 2, 4, REMOVES),
     SCRIPT(change_during_a_split, 3, 5, REMOVES),
-    SCRIPT(change_the_token_before_admission, 2, 3, UNFIXED),
     SCRIPT(crash_beside_a_slow_node, 3, 3, 0),
     SCRIPT(cut_off_as_a_drain_ends, 1, 3, REMOVES),
     SCRIPT(cut_off_as_a_drain_ends, 2, 3, REMOVES),
     SCRIPT(cut_off_with_open_writes, 3, 3, 0),
     SCRIPT(drain_after_drain, 1, 4, 0),
-    SCRIPT(drain_as_a_join_ends, 1, 2, UNFIXED),
+    SCRIPT(drain_as_a_join_ends, 1, 2, 0),
     SCRIPT(drain_as_a_join_ends_with_small_values, 1, 2, 0),
     SCRIPT(drain_as_a_split_ends, 1, 3, 0),
     SCRIPT(drain_while_joining, 2, 1, 0),
@@ -649,15 +564,9 @@ const struct script sim_scripts[] = {
     SCRIPT(forget_an_owner_while_joining, 1, 2, 0),
     SCRIPT(forget_an_owner_while_joining, 2, 2, 0),
     SCRIPT(forget_an_owner_while_joining, 3, 2, 0),
-    SCRIPT(forget_in_a_circle, 2, 3, 0),
-    SCRIPT(forget_through_a_joining_node, 2, 2, 0),
-    SCRIPT(forget_while_held, 1, 2, 0),
+    SCRIPT(forget_through_a_joining_node, 2, 3, 0),
     SCRIPT(heal_with_hints, 2, 2, 0),
-    SCRIPT(hold_a_lone_node, 2, 3, 0),
     SCRIPT(hold_up_a_hint, 1, 3, 0),
-    SCRIPT(join_during_a_merge, 1, 3, 0),
-    SCRIPT(join_during_a_merge, 2, 3, 0),
-    SCRIPT(join_during_a_merge, 3, 4, 0),
     SCRIPT(join_the_minority, 3, 3, 0),
     SCRIPT(join_while_an_owner_is_stopped, 1, 3, 0),
     SCRIPT(join_while_draining, 1, 2, 0),
@@ -665,7 +574,6 @@ const struct script sim_scripts[] = {
     SCRIPT(keep_handed_values, 1, 4, 0),
     SCRIPT(keep_handed_values, 2, 5, 0),
     SCRIPT(keep_handed_values, 3, 6, 0),
-    SCRIPT(larger_side_was_off, 2, 3, REMOVES),
     SCRIPT(lose_a_disk_during_a_drain, 3, 4, 0),
     SCRIPT(lose_power_after_a_pause, 3, 4, 0),
     SCRIPT(lose_power_and_a_moment, 3, 4, 0),
@@ -674,24 +582,8 @@ const struct script sim_scripts[] = {
     SCRIPT(lose_power_everywhere, 3, 4, 0),
     SCRIPT(lose_power_with_hints, 2, 3, 0),
     SCRIPT(lose_power_with_syncs, 3, 3, 0),
-    SCRIPT(merge_a_group_in_chaos, 1, 2, REMOVES),
-    SCRIPT(merge_a_group_in_chaos, 2, 3, REMOVES),
-    SCRIPT(merge_a_group_in_chaos, 3, 3, REMOVES),
-    SCRIPT(merge_a_group_into_one_node, 1, 1, 0),
-    SCRIPT(merge_a_group_into_one_node, 3, 1, 0),
-    SCRIPT(merge_a_lone_node, 1, 3, 0),
-    SCRIPT(merge_a_lone_node, 3, 4, 0),
-    SCRIPT(merge_a_stray_group, 1, 3, 0),
-    SCRIPT(merge_a_stray_group, 2, 3, 0),
-    SCRIPT(merge_a_stray_group, 3, 4, 0),
-    SCRIPT(merge_after_expiry, 1, 2, REMOVES),
-    SCRIPT(merge_after_expiry, 3, 3, REMOVES),
-    SCRIPT(merge_an_unused_node, 1, 3, 0),
-    SCRIPT(merge_one_way, 1, 2, REMOVES),
-    SCRIPT(merge_one_way, 2, 3, REMOVES),
-    SCRIPT(merge_with_a_split_cluster, 2, 3, REMOVES),
-    SCRIPT(merge_without_gaps, 2, 3, 0),
     SCRIPT(miss_the_end_of_a_drain, 3, 5, 0),
+    SCRIPT(miss_the_end_of_a_join, 1, 3, 0),
     SCRIPT(operate_at_random, 1, 4, 0),
     SCRIPT(operate_at_random, 2, 4, 0),
     SCRIPT(operate_at_random, 3, 4, 0),
@@ -702,36 +594,29 @@ const struct script sim_scripts[] = {
     SCRIPT(overlap_with_clock_steps, 1, 2, 0),
     SCRIPT(overlap_with_clock_steps, 2, 2, 0),
     SCRIPT(overlap_with_clock_steps, 3, 3, 0),
-    SCRIPT(purge_and_restart_in_a_one_way_merge, 1, 2, REMOVES),
-    {"purge_and_restart_in_a_one_way_merge_with_digests/1", purge_and_restart_in_a_one_way_merge, 1,
-     2, 0},
-    SCRIPT(purge_while_changing_sides, 2, 3, REMOVES),
+    SCRIPT(partition_for_long, 1, 3, REMOVES),
+    SCRIPT(partition_for_long, 2, 5, REMOVES),
+    SCRIPT(partition_for_long, 3, 5, REMOVES),
+    SCRIPT(partition_in_every_shape, 1, 3, 0),
+    SCRIPT(partition_in_every_shape, 2, 4, 0),
+    SCRIPT(partition_in_every_shape, 3, 5, 0),
+    SCRIPT(partition_in_every_shape, 5, 7, 0),
     SCRIPT(purge_without_a_majority, 5, 2, 0),
     SCRIPT(race_on_two_primaries, 3, 3, 0),
+    SCRIPT(recover_on_a_survivor, 1, 3, 0),
+    SCRIPT(recover_on_a_survivor, 3, 3, 0),
     SCRIPT(refill_slowly_after_an_overflow, 5, 3, 0),
-    SCRIPT(rejoin_after_an_unheard_removal, 2, 3, REMOVES),
-    SCRIPT(rejoin_after_forgetting_a_node, 2, 3, REMOVES),
-    SCRIPT(rejoin_beside_a_new_disk, 2, 3, REMOVES),
-    SCRIPT(rejoin_long_after_a_new_disk, 2, 3, REMOVES),
-    SCRIPT(rejoin_with_hints_of_keys, 2, 3, REMOVES),
-    SCRIPT(rejoin_with_overflowed_hints, 2, 3, REMOVES),
-    SCRIPT(remove_the_only_writer, 2, 3, REMOVES),
-    SCRIPT(replace_a_disk_apart, 1, 3, REMOVES),
-    SCRIPT(replace_a_disk_apart, 3, 4, REMOVES),
-    SCRIPT(replace_a_disk_at_factor_1, 3, 4, 0),
     SCRIPT(replace_a_stopped_node, 1, 3, 0),
     SCRIPT(replace_a_stopped_node, 3, 3, 0),
+    SCRIPT(replace_every_node_after_a_crash, 2, 3, 0),
+    SCRIPT(replace_every_node_after_a_crash, 3, 3, 0),
+    SCRIPT(replace_every_node_gracefully, 2, 3, 0),
     SCRIPT(replace_the_token_by_force, 1, 3, 0),
     SCRIPT(replace_the_token_by_force, 2, 3, 0),
     SCRIPT(replace_the_token_by_force, 3, 3, 0),
-    SCRIPT(restart_a_group_into_the_cluster, 2, 3, 0),
-    SCRIPT(restart_a_group_into_the_cluster, 3, 4, 0),
-    SCRIPT(restart_a_group_into_two_nodes, 1, 2, 0),
-    SCRIPT(restart_a_smaller_group, 1, 2, 0),
     SCRIPT(restart_after_an_absurd_clock, 2, 3, 0),
     SCRIPT(restart_all_into_a_split, 3, 3, 0),
     SCRIPT(restart_among_late_writes, 3, 3, 0),
-    SCRIPT(restart_as_a_split_ends, 2, 4, REMOVES),
     SCRIPT(restart_before_replies_arrive, 2, 3, 0),
     SCRIPT(restart_behind_a_firewall, 2, 3, 0),
     SCRIPT(restart_beside_a_closing_node, 2, 3, 0),
@@ -740,6 +625,7 @@ const struct script sim_scripts[] = {
     SCRIPT(restart_out_of_touch_until_removed, 1, 3, REMOVES),
     SCRIPT(restart_out_of_touch_until_removed, 2, 2, REMOVES),
     SCRIPT(restart_out_of_touch_until_removed, 3, 3, REMOVES),
+    SCRIPT(restore_a_volume, 1, 3, 0),
     SCRIPT(restore_a_volume, 2, 3, 0),
     SCRIPT(restore_among_strangers, 2, 1, 0),
     SCRIPT(restore_before_replies_arrive, 2, 3, 0),
@@ -755,24 +641,25 @@ const struct script sim_scripts[] = {
     SCRIPT(return_before_the_last_writer, 3, 3, 0),
     SCRIPT(return_beside_a_held_node, 3, 3, 0),
     SCRIPT(return_during_a_restart, 2, 5, REMOVES),
+    SCRIPT(return_late_after_a_full_stop, 2, 3, REMOVES),
     SCRIPT(return_to_new_nodes, 2, 3, REMOVES),
+    SCRIPT(rolling_restart, 1, 2, 0),
+    SCRIPT(rolling_restart, 2, 2, 0),
     SCRIPT(scale_down_and_up, 2, 3, REMOVES),
+    SCRIPT(scale_down_to_one, 1, 5, 0),
+    SCRIPT(scale_down_to_one, 3, 5, 0),
     {"scale_five_nodes_down_and_up/2", scale_down_and_up, 2, 5, REMOVES},
     SCRIPT(scale_up_out_of_touch, 1, 1, REMOVES),
     SCRIPT(scale_up_out_of_touch, 2, 3, REMOVES),
     SCRIPT(scale_up_out_of_touch, 3, 3, REMOVES),
     SCRIPT(slow_down_a_disk, 2, 3, 0),
     SCRIPT(slow_down_a_disk, 3, 3, 0),
-    SCRIPT(smaller_side_removes_first, 2, 3, REMOVES),
     SCRIPT(split_briefly_after_a_removal, 1, 4, 0),
-    SCRIPT(split_for_long, 1, 3, REMOVES),
-    SCRIPT(split_for_long, 2, 5, REMOVES),
-    SCRIPT(split_for_long, 3, 5, REMOVES),
     SCRIPT(split_while_one_is_dead, 1, 4, 0),
     SCRIPT(stand_in_by_turns, 1, 4, 0),
     SCRIPT(stand_in_by_turns, 2, 5, 0),
     SCRIPT(stand_in_by_turns, 3, 6, 0),
-    SCRIPT(start_with_calls_one_way, 3, 3, 0),
+    SCRIPT(start_without_the_seeds, 2, 3, 0),
     SCRIPT(step_clocks_forward, 3, 3, 0),
     SCRIPT(step_clocks_while_catching_up, 3, 3, 0),
     SCRIPT(stop_all_at_once, 2, 5, 0),
@@ -781,6 +668,7 @@ const struct script sim_scripts[] = {
     SCRIPT(stop_the_majority_of_a_split, 3, 3, 0),
     SCRIPT(stop_the_majority_of_a_split, 5, 5, 0),
     SCRIPT(stop_two_behind_one_cut_link, 3, 3, 0),
+    SCRIPT(stop_while_filling, 2, 4, 0),
     SCRIPT(take_turns_with_a_clock_set_back, 2, 2, 0),
     SCRIPT(take_turns_with_a_slow_clock, 2, 2, 0),
     SCRIPT(write_between_two_stops, 1, 3, 0),

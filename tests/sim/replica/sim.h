@@ -12,7 +12,6 @@
 #define SIM_HOT_KEYS    4u
 #define SIM_PREFIXES    16u
 #define SIM_DEADLINE_MS 5000u /* of a client's request */
-#define SIM_DEAD_SEED   (1u << SIM_NODES_MAX)
 #define SIM_MS          OC_NS_PER_MS
 
 /* The exit status of a run that breaks the promise. */
@@ -43,6 +42,12 @@ struct sim_link {
     unsigned shows, accepts;                                        /* tokens */
 };
 
+/* Sets of nodes (bits) in a member table. */
+struct sim_table {
+    uint64_t epoch;
+    uint32_t up, voters, tie_breaker;
+};
+
 struct sim_node {
     uint32_t index;
     struct sim_host *host;
@@ -50,19 +55,18 @@ struct sim_node {
     uint32_t tokens[16], token_count;
     uint32_t factor;
     struct sim_disk *disk; /* NULL: it is no member */
-    struct oc_buf journal;
+    struct oc_buf journal, vote;
+    struct oc_buf next_vote;   /* on its way to the disk */
     struct sim_disk *snapshot; /* an earlier state of the disk, or NULL */
-    struct oc_buf snapshot_journal;
-    uint32_t snapshot_members;
-    uint32_t lost_members; /* nodes (bits) that its backup lacked, and that it has not met since */
-    bool went_back;        /* it has lost power, a disk, or was restored */
-    bool restored;         /* since its last layout; at factor 1 a power loss counts too */
+    struct oc_buf snapshot_journal, snapshot_vote;
+    bool went_back;          /* it has lost power, a disk, or was restored */
+    bool votes_lost;         /* with its disk or by a restore, and it has not served since */
     uint64_t store_delay_ns; /* of each copy that it writes */
     uint64_t reply_delay_ns; /* the most that each of its replies is held up on the way */
-    bool evicted, rejoined;
-    bool owner;                               /* in its last layout */
-    uint32_t members, in_touch, ever_members; /* nodes (bits) in its last layout, and in any */
-    uint32_t seeds;                           /* nodes (bits); SIM_DEAD_SEED never answers */
+    bool evicted;
+    bool owner;             /* in its last layout */
+    struct sim_table table; /* likewise */
+    uint32_t seeds;         /* nodes (bits) */
     struct sim_link link;
     bool silent; /* while it is off, calls time out instead of being refused */
 
@@ -79,9 +83,8 @@ struct sim_node {
     struct oc_svc_worker worker, *workers[2];
     struct oc_svc_routes routes;
     struct oc_list tasks; /* requests.c */
-    uint64_t started_ns;
-    uint64_t admitted_ns; /* of its first layout, or UINT64_MAX; a held node hears no clock */
-    uint32_t objectors;   /* nodes (bits) that have forbidden its admission since it started */
+    uint64_t started_ns, exit_ns;
+    uint64_t admitted_ns; /* when it was first ready, or UINT64_MAX */
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */
 };
@@ -107,20 +110,13 @@ struct sim {
 
     /* Requests that end before these times, or at all for UINT64_MAX, are excused: */
     uint64_t misses_until_ns, errors_until_ns;
-    bool splits;                /* both sides of a split may serve; see excuses.c */
-    bool dead_seed;             /* all nodes have SIM_DEAD_SEED */
-    bool forgets;               /* all nodes that know of a write may lose it */
     uint64_t layout_changed_ns; /* on any node */
     bool syncs;                 /* nodes start with -sync always */
     bool no_lists;              /* they show only what the primaries have */
-    bool flushed;               /* a node has made all others drop their values */
-    uint32_t dropped;           /* the nodes (bits) that have dropped theirs for lack of hints */
-    uint32_t absent;            /* the nodes (bits) that have had an outage in this partition */
     bool busy;                  /* clients send many requests, all for the hot keys */
     bool small_values;          /* none is large enough to be pushed */
     bool idle;                  /* clients send nothing */
     uint64_t reads, writes, misses, errors, falls;
-    uint64_t excusable, excused; /* reads that were allowed to be old, and that were */
 
     /* A fault has begun before the cluster recovered from another. Misses and failed requests are
      * then only counted. This excuses no old value. */
@@ -140,6 +136,9 @@ static inline bool sim_chance(double p) {
 }
 static inline bool sim_is_dead(const struct sim_node *n) {
     return n->state == SIM_OFF || n->state == SIM_DYING || sim_disk_dead(n->disk);
+}
+static inline uint64_t sim_failover_ms(void) {
+    return sim.factor > 1 ? 2000 : 5000;
 }
 
 /* main.c */
@@ -264,35 +263,17 @@ void sim_note_purge(uint32_t key, uint64_t stamp, int running);
 void sim_note_time(uint32_t time_s);
 /* Writes of the key up to this stamp may be missing. */
 void sim_note_loss(uint32_t key, uint64_t stamp);
-/* After a split, stamps alone order the writes of the key. */
-void sim_order_by_stamps(uint32_t key);
 /* No node would serve an old value. */
 void sim_check_served(void);
 /* Deletes the key's prefix through this node, as a client. One at a time. */
 void sim_send_purge(struct sim_node *n, uint32_t key, void (*ended)(void));
 void sim_check_replicas(void);
 
-/* excuses.c */
-void sim_review_objectors(struct sim_node *n);
+/* majority.c */
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l);
-void sim_watch_splits(void);
 bool sim_network_is_whole(void); /* and no node is paused */
-/* For a write that began at this time. */
-void sim_excuse_if_apart(uint32_t key, uint64_t stamp, uint64_t started_ns);
-void sim_note_convergence(void);
-void sim_note_stored(const struct sim_node *n, uint32_t key, uint64_t stamp);
-/* The node has dropped or evicted this entry. */
-void sim_note_dropped(const struct sim_node *n, uint32_t key, const struct oc_object *entry);
-void sim_note_outage(const struct sim_node *n); /* it crashes or steps aside */
-void sim_note_going_back(const struct sim_node *n);
-/* Whether outages overlap, a clock or a disk has gone wrong, and every node has been off or paused
- * since this time. */
-bool sim_may_have_lost_clock(uint64_t since_ns);
-/* A write with this stamp has replaced those with greater ones, up to `floor`. */
-void sim_note_fall(uint32_t key, uint64_t stamp, uint64_t floor);
-/* Whether the key was written in a split that has not converged, or all nodes have lost a write. */
-bool sim_has_forked(uint32_t key);
-/* Whether a node may serve the key without knowing of this write. */
-bool sim_may_be_unknown(uint32_t key, uint64_t stamp);
+void sim_watch_faults(void);
+/* A request that began at this time has failed at this node. */
+void sim_check_failure(const struct sim_node *n, uint64_t started_ns);
 
 #endif

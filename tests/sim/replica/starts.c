@@ -1,5 +1,4 @@
-/* The scripts in which a starting node cannot talk to the others, while gossip passes. None of this
- * is a split, so no read may go back. */
+/* The scripts in which a starting node cannot talk to the others, while gossip passes. */
 #include "scenarios.h"
 
 enum { OLD_TOKEN, NEW_TOKEN };
@@ -58,12 +57,9 @@ void restart_out_of_touch_until_removed(void) {
     stop(&sim.nodes[1]);
     start_out_of_touch_for(&sim.nodes[1], sim.remove_ms + 5000);
     settle();
-    if (sim.flushed || sim.nodes[2].rejoined) {
-        sim_fail(SIM_NO_MISS, "the nodes that served have lost their values");
-    }
 }
 
-/* The new token gets a majority, while node 1 still serves. Then the change is undone or ends. */
+/* Most nodes get the new token, while node 1 still serves. Then the change is undone or ends. */
 void replace_the_token_by_force(void) {
     struct sim_link changed = {.shows = NEW_TOKEN, .accepts = NEW_TOKEN};
 
@@ -86,19 +82,8 @@ void replace_the_token_by_force(void) {
     sim.errors_until_ns = ALWAYS;
     sim.overlap = true;
     stop(&sim.nodes[1]);
-    await(&sim.nodes[2], true);
     sim.nodes[1].link = changed;
     start(&sim.nodes[1]);
-}
-
-/* Calls between the nodes 0 and 1 pass one way, and then only the other way. */
-void change_the_token_before_admission(void) {
-    excuse_all();
-    sim.nodes[1].link.shows = NEW_TOKEN;
-    start(&sim.nodes[0]);
-    sim_world_run(50 + sim_below(300));
-    sim.nodes[0].link = (struct sim_link){.shows = NEW_TOKEN, .accepts = NEW_TOKEN};
-    sim_world_run(2000);
 }
 
 /* Node 3 runs throughout node 1's absence, but has missed the writes too. */
@@ -116,31 +101,7 @@ void return_beside_a_held_node(void) {
     sim_world_run(sim.heartbeat_ms + 3000);
 }
 
-/* Node 2 has written alone, and is forgotten through node 1 while that is held. */
-void forget_while_held(void) {
-    begin_overlap();
-    stop(&sim.nodes[2]);
-    stop(&sim.nodes[1]);
-    start(&sim.nodes[2]);
-    sim_world_run(5000);
-    sim.nodes[1].link = (struct sim_link){.shows = NEW_TOKEN, .accepts = NEW_TOKEN};
-    start(&sim.nodes[1]);
-    sim_world_run(4000);
-    OC_CHECK(oc_replica_forget(sim.nodes[1].replica, oc_span_str(sim.nodes[2].id)) == 0);
-    sim_node_kill(&sim.nodes[2]);
-    await(&sim.nodes[1], true);
-    sim_world_run(3000);
-}
-
-/* The cluster ignores its row, and must still call it back. */
-void hold_a_lone_node(void) {
-    merge_a_lone_node();
-    stop(&sim.nodes[0]);
-    heal();
-    start_out_of_touch_for(&sim.nodes[0], 8000);
-}
-
-/* Nodes 2 and 3 are a majority, and hear that node 1 serves. */
+/* Nodes 2 and 3 have given up their votes, and node 1 cannot call them. */
 void restart_behind_a_firewall(void) {
     sim.misses_until_ns = ALWAYS;
     for (uint32_t i = 2; i <= 3; i++) {

@@ -31,8 +31,8 @@ static inline struct ocache_node_config config(void) {
     struct ocache_node_config cfg;
 
     ocache_node_config_init(&cfg);
-    assert_string_equal(cfg.listen_addr, ":9000");
-    assert_string_equal(cfg.listen_http, ":9001");
+    assert_string_equal(cfg.listen_addr, "");
+    assert_string_equal(cfg.listen_http, "");
     cfg.disk = dir;
     cfg.listen_addr = cfg.listen_http = "127.0.0.1:0";
     return cfg;

@@ -316,6 +316,38 @@ static void test_two_nodes(void **state) {
     assert_int_equal(ocache_node_stop(two, 5000), 0);
 }
 
+static int replication_mode(const struct ocache_node_config *cfg) {
+    struct ocache_local_node *node = start(cfg);
+    struct ocache_replication *report = NULL;
+
+    wait_loaded(node);
+    struct ocache_client *client = client_of(node);
+
+    assert_int_equal(ocache_replication_get(client, NULL, NULL, &report, NULL), 0);
+    int mode = report->mode;
+
+    ocache_replication_free(report);
+    ocache_client_free(client);
+    assert_int_equal(ocache_node_stop(node, 5000), 0);
+    return mode;
+}
+
+static void test_a_zeroed_config_replicates(void **state) {
+    struct ocache_node_config cfg = {.disk = dir,
+                                     .listen_addr = "127.0.0.1:0",
+                                     .listen_http = "127.0.0.1:0",
+                                     .cluster_enabled = true,
+                                     .node_id = "a",
+                                     .cluster_addr = "127.0.0.1:0"};
+
+    (void)state;
+    assert_int_equal(config().rejoin, OCACHE_REJOIN_SYNC);
+    assert_int_equal(config().compaction_bytes_per_second, 16 << 20);
+    assert_int_not_equal(replication_mode(&cfg), OCACHE_REPLICATION_OFF);
+    cfg.rejoin = OCACHE_REJOIN_KEEP;
+    assert_int_equal(replication_mode(&cfg), OCACHE_REPLICATION_OFF);
+}
+
 /* Fields whose type does not say what they may be. Nothing is made on disk. */
 static void test_ranges(void **state) {
     static const int bad[] = {-1, 99, INT32_MAX};
@@ -359,6 +391,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_hold_ready, setup, teardown),
         cmocka_unit_test_setup_teardown(test_a_full_queue_is_shown, setup, teardown),
         cmocka_unit_test_setup_teardown(test_hold_ready_in_a_cluster, setup, teardown),
+        cmocka_unit_test_setup_teardown(test_a_zeroed_config_replicates, setup, teardown),
         cmocka_unit_test_setup_teardown(test_refused, setup, teardown),
         cmocka_unit_test_setup_teardown(test_ranges, setup, teardown),
         cmocka_unit_test_setup_teardown(test_stop_at_once, setup, teardown),

@@ -105,44 +105,6 @@ static void parties_and_primary(void **state) {
     }
 }
 
-static void majorities(void **state) {
-    static const struct {
-        const char *states;
-        uint32_t factor;
-        bool first_key, all_keys;
-    } cases[] = {
-        {"DRRRR", 2, true, true},   {"DDRRR", 2, true, true},   {"DRRRR", 3, true, true},
-        {"DDRRR", 3, false, false}, {"DRRDR", 3, true, false},  {"DDDRR", 3, false, false},
-        {"VVRRR", 3, true, true},   {"VDRRR", 3, false, false}, {"DDRRR", 5, true, true},
-        {"DDDRR", 5, false, false}, {"RD", 3, false, false},    {"RRDD", 5, false, false},
-        {"RRX", 3, true, true},     {"RDX", 3, false, false},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
-        struct oc_layout *l = make(cases[i].factor, cases[i].states, "");
-        struct oc_plan p;
-
-        oc_layout_plan(l, 0, &p);
-        assert_int_equal(oc_plan_quorum(l, &p, p.up), cases[i].first_key);
-        assert_int_equal(oc_layout_covers_all(l, 0), cases[i].all_keys);
-        oc_ref_put(&l->ref);
-    }
-}
-
-/* The owners are b, c and d; the future owners are a, b and c. */
-static void a_join_needs_both_majorities(void **state) {
-    struct oc_layout *l = make(3, "JRRRR", "");
-    struct oc_plan p;
-
-    (void)state;
-    oc_layout_plan(l, 0, &p);
-    assert_true(oc_plan_quorum(l, &p, oc_plan_bit(&p, 1) | oc_plan_bit(&p, 2)));
-    assert_false(oc_plan_quorum(l, &p, oc_plan_bit(&p, 2) | oc_plan_bit(&p, 3)));
-    assert_false(oc_plan_quorum(l, &p, oc_plan_bit(&p, 0) | oc_plan_bit(&p, 1)));
-    oc_ref_put(&l->ref);
-}
-
 static void hold_from_9(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
     (void)arg;
     range->since = oc_plan_bit(plan, 0) == 0     ? OC_NOT_HELD
@@ -153,9 +115,9 @@ static void hold_from_9(void *arg, const struct oc_plan *plan, struct oc_held_ra
 /* At factor 2, a owns the hashes below 100 and those from 400 on. */
 static void held_ranges(void **state) {
     static const struct oc_held_range before[] = {
-        {0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {250, 0, OC_NOT_HELD}, {450, 0, 3}};
+        {0, 0, 3}, {50, 0, 4}, {250, 0, OC_NOT_HELD}, {450, 0, 3}};
     static const struct oc_held_range after[] = {
-        {0, 0, 3}, {20, 1, 3}, {50, 0, 4}, {100, 0, OC_NOT_HELD}, {400, 0, 9}, {450, 0, 3}};
+        {0, 0, 3}, {50, 0, 4}, {100, 0, OC_NOT_HELD}, {400, 0, 9}, {450, 0, 3}};
     struct oc_layout *l = make(2, "RRRRR", "");
     struct oc_buf out;
 
@@ -164,11 +126,11 @@ static void held_ranges(void **state) {
     assert_int_equal(oc_layout_hold(l, before, OC_ARRAY_LEN(before), hold_from_9, NULL, &out), 0);
     assert_int_equal(out.len, sizeof after);
     assert_memory_equal(out.data, after, sizeof after);
-    assert_int_equal(oc_held_since(after, 6, 49), 3);
-    assert_int_equal(oc_held_since(after, 6, 50), 4);
-    assert_int_equal(oc_held_since(after, 6, 399), OC_NOT_HELD);
-    assert_int_equal(oc_held_since(after, 6, 400), 9);
-    assert_int_equal(oc_held_since(after, 6, UINT32_MAX), 3);
+    assert_int_equal(oc_held_since(after, 5, 49), 3);
+    assert_int_equal(oc_held_since(after, 5, 50), 4);
+    assert_int_equal(oc_held_since(after, 5, 399), OC_NOT_HELD);
+    assert_int_equal(oc_held_since(after, 5, 400), 9);
+    assert_int_equal(oc_held_since(after, 5, UINT32_MAX), 3);
     oc_buf_done(&out);
     oc_ref_put(&l->ref);
 }
@@ -186,62 +148,6 @@ static void an_old_owner_serves_after_a_removal(void **state) {
     oc_ref_put(&l->ref);
 }
 
-static void a_newcomer_displaces_no_future_owner(void **state) {
-    struct oc_layout *l = make(1, "LJR", "");
-    struct oc_plan plan;
-
-    (void)state;
-    l->members[1].newcomer = true;
-    oc_layout_plan(l, 50, &plan);
-    assert_parties(&plan, plan.future, "c");
-    oc_ref_put(&l->ref);
-}
-
-/* Member a is the newcomer. */
-static void a_newcomer_covers_no_key(void **state) {
-    static const struct {
-        const char *states;
-        uint32_t factor, failed;
-        bool all, any;
-    } cases[] = {
-        {"JD", 1, 0, false, false}, {"JD", 2, 0, false, false}, {"JV", 3, 0, false, false},
-        {"JR", 2, 0, true, true},   {"JR", 2, 1, false, true},  {"JRR", 2, 1, true, true},
-        {"JJD", 2, 0, true, true},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
-        struct oc_layout *l = make(cases[i].factor, cases[i].states, "");
-        struct oc_plan plan;
-
-        l->members[0].newcomer = true;
-        oc_layout_plan(l, 50, &plan);
-        assert_int_equal(plan.primary != OC_NO_MEMBER, cases[i].any);
-        assert_int_equal(oc_layout_covers_any(l), cases[i].any);
-        assert_int_equal(oc_layout_covers_all(l, cases[i].failed), cases[i].all);
-        oc_ref_put(&l->ref);
-    }
-}
-
-static void some_key_has_a_majority(void **state) {
-    static const struct {
-        const char *states;
-        uint32_t factor;
-        bool any;
-    } cases[] = {
-        {"RRD", 3, true},  {"RVD", 3, false},  {"RVV", 3, true},   {"RDD", 2, true},
-        {"RRDD", 3, true}, {"RRDD", 5, false}, {"RVVDD", 3, true}, {"RJDD", 3, false},
-    };
-
-    (void)state;
-    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
-        struct oc_layout *l = make(cases[i].factor, cases[i].states, "");
-
-        assert_int_equal(oc_layout_covers_any(l), cases[i].any);
-        oc_ref_put(&l->ref);
-    }
-}
-
 /* Member a has returned, and is the first owner. `others` has a letter for each member: Witness,
  * in Doubt, or neither. */
 static void doubt_ends_with_a_witness_that_every_write_reached(void **state) {
@@ -253,7 +159,7 @@ static void doubt_ends_with_a_witness_that_every_write_reached(void **state) {
         {"-WDDD", 1, false}, {"-DWWW", 1, true}, {"--DWW", 1, true},  {"----D", 1, true},
         {"-WDDD", 2, false}, {"-DWWW", 2, true}, {"--WDD", 2, false}, {"--DWW", 2, true},
         {"-WDDD", 3, false}, {"--DWW", 3, true}, {"---DW", 3, true},  {"-WWDD", 5, false},
-        {"-W-DD", 5, true},
+        {"-W-DD", 5, false}, {"---DD", 5, true},
     };
 
     (void)state;
@@ -291,18 +197,33 @@ static void a_leftover_follows_its_hint_only_to_the_owner(void **state) {
     oc_ref_put(&l->ref);
 }
 
+static void a_zone_with_half_of_the_votes_is_a_risk(void **state) {
+    static const struct {
+        const char *states, *zones;
+        bool risk;
+    } cases[] = {
+        {"RRR", "", false},      {"RRR", "xxx", false},    {"RRR", "xxy", true},
+        {"RRR", "xyz", false},   {"RRRR", "xxyz", true},   {"RRRRR", "xxyyz", false},
+        {"RVRR", "xxyz", false}, {"RRRVV", "xxyyz", true},
+    };
+
+    (void)state;
+    for (size_t i = 0; i < OC_ARRAY_LEN(cases); i++) {
+        struct oc_layout *l = make(2, cases[i].states, cases[i].zones);
+
+        assert_int_equal(oc_layout_depends_on_a_zone(l), cases[i].risk);
+        oc_ref_put(&l->ref);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(parties_and_primary),
-        cmocka_unit_test(majorities),
-        cmocka_unit_test(a_join_needs_both_majorities),
-        cmocka_unit_test(some_key_has_a_majority),
         cmocka_unit_test(doubt_ends_with_a_witness_that_every_write_reached),
         cmocka_unit_test(a_leftover_follows_its_hint_only_to_the_owner),
         cmocka_unit_test(held_ranges),
+        cmocka_unit_test(a_zone_with_half_of_the_votes_is_a_risk),
         cmocka_unit_test(an_old_owner_serves_after_a_removal),
-        cmocka_unit_test(a_newcomer_displaces_no_future_owner),
-        cmocka_unit_test(a_newcomer_covers_no_key),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -21,7 +21,7 @@ static void set_up_members(struct oc_layout *l, uint32_t up) {
     }
     l->steady = up == l->count;
     l->doubts = !l->steady;
-    l->cut_off = !l->steady;
+    l->refusal = up < 2 ? "no majority" : NULL;
 }
 
 static int make_layout(void **state) {
@@ -78,8 +78,7 @@ static void the_wait_for_a_doubted_member_counts_from_the_majority(void **state)
 
     set_up_members(*state, 1);
     oc_probes_update(&p, *state, &caught_up, 1, START_NS);
-    assert_string_equal(p.failures[OC_PROBE_TRAFFIC], "most nodes are out of reach");
-    assert_true(p.alone);
+    assert_string_equal(p.failures[OC_PROBE_TRAFFIC], "no majority");
     set_up_members(*state, 2);
     oc_probes_update(&p, *state, &caught_up, 2, majority_ns);
     oc_probes_update(&p, *state, &caught_up, 2, majority_ns + OC_PEERS_WAIT_NS - 1);

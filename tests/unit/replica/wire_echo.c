@@ -21,7 +21,6 @@ static void echo_item(struct oc_span in, struct oc_buf *out) {
     NUMBER(primary);
     NUMBER(age_us);
     NUMBER(from);
-    NUMBER(epoch);
     NUMBER(reads);
     NUMBER(len);
     NUMBER(from_progress.stamp);
@@ -55,16 +54,28 @@ static void echo_row(struct oc_span in, struct oc_buf *out) {
     NUMBER(presence);
     NUMBER(wanted_factor);
     NUMBER(voter);
-    NUMBER(served);
     NUMBER(handed);
+    NUMBER(incomplete);
     NUMBER(replaces);
-    NUMBER(newcomer);
-    NUMBER(split);
-    NUMBER(lapses);
+    NUMBER(run);
+    NUMBER(lease_ms);
+    NUMBER(reset_at);
+    NUMBER(up);
+    NUMBER(outs);
+    NUMBER(in_epoch);
+    NUMBER(out_epoch);
+    NUMBER(added);
+    NUMBER(seated);
     BYTES(id);
     BYTES(addr);
     BYTES(zone);
     BYTES(tokens);
+}
+
+static void put_rows(struct oc_span in, struct oc_buf *out) {
+    for (struct oc_row row; oc_wire_next(&in, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0;) {
+        OC_CHECK(oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row) == 0);
+    }
 }
 
 static void echo_hello(struct oc_span in, struct oc_buf *out) {
@@ -78,24 +89,46 @@ static void echo_hello(struct oc_span in, struct oc_buf *out) {
     NUMBER(clock);
     NUMBER(view);
     NUMBER(factor);
-    NUMBER(factor_epoch);
-    NUMBER(side.owners);
-    NUMBER(side.least);
+    NUMBER(epoch);
+    NUMBER(serial);
     NUMBER(flags);
-    NUMBER(removed_birth);
+    NUMBER(cluster);
     NUMBER(lease_ms);
     NUMBER(to_birth);
     NUMBER(birth);
-    NUMBER(session);
+    NUMBER(term);
     NUMBER(progress.stamp);
     NUMBER(progress.put_seq);
     NUMBER(to_progress.stamp);
     NUMBER(to_progress.put_seq);
     NUMBER(reset_at);
-    NUMBER(founded);
-    for (struct oc_row row; oc_wire_next(&in, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0;) {
-        OC_CHECK(oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row) == 0);
-    }
+    NUMBER(circle);
+    NUMBER(to_run);
+    NUMBER(protocol);
+    NUMBER(ballot);
+    NUMBER(promised);
+    NUMBER(accepted);
+    BYTES(unreached);
+    BYTES(forget);
+    put_rows(in, out);
+}
+
+static void echo_table(struct oc_span in, struct oc_buf *out) {
+    struct oc_table_head m;
+
+    OC_CHECK(oc_wire_get(in, OC_WIRE_TABLE, &m) == 0 &&
+             oc_wire_put(out, 0, OC_WIRE_TABLE, &m) == 0);
+    NUMBER(cluster);
+    NUMBER(term);
+    NUMBER(term_epoch);
+    NUMBER(epoch);
+    NUMBER(view);
+    NUMBER(factor);
+    NUMBER(shape_epoch);
+    NUMBER(lost_epoch);
+    NUMBER(changes);
+    NUMBER(moves);
+    put_rows(in, out);
 }
 
 int main(int argc, char **argv) {
@@ -108,6 +141,7 @@ int main(int argc, char **argv) {
     (strcmp(argv[1], "Item") == 0    ? echo_item
      : strcmp(argv[1], "Reply") == 0 ? echo_reply
      : strcmp(argv[1], "Row") == 0   ? echo_row
+     : strcmp(argv[1], "Table") == 0 ? echo_table
                                      : echo_hello)(in, &out);
     OC_CHECK(fwrite(out.data, 1, out.len, stdout) == out.len);
     oc_buf_done(&out);

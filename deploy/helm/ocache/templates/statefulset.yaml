@@ -4,11 +4,13 @@
 {{- if ne (len (uniq $used)) (len $used) }}
 {{- fail "ports.grpc, ports.http, ports.gossip and, if resp.enabled is set, ports.resp must differ" }}
 {{- end }}
+{{- include "ocache.checkUpgrade" (list . (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name)) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{ include "ocache.labels" . }}
+  annotations: {ocache/replication-protocol: "2"}
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ .Values.replicas }}

@@ -1,241 +1,337 @@
 /* Which members may know of writes that this node has missed.
  *
- * A node is absent while it is off, paused or stopped. Any member may take writes meanwhile, even
- * one that was down before, so after an absence each member is unheard until it grants a lease.
- * A member that has granted one and was not absent at the same time is a witness. Its table shows
- * which of the unheard members have run, and it has a hint for every write that reached it.
+ * A write skips only the members that are out, and each of its parties keeps a hint for them. So
+ * after an absence, every member that was up meanwhile may owe us hints until it grants a lease.
+ * One that was up throughout is a witness: it has a hint for every write that had to reach it.
  * oc_layout_trusted_after turns the result into a decision for each key. */
-#include <inttypes.h>
-#include <stdio.h>
-
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
-static bool is_witness(const struct oc_members *m, const struct peer *peer) {
-    return peer != m->self && oc_is_member(peer) && !peer->unheard && !peer->overlapped;
+static bool is_doubted(const struct peer *peer) {
+    return peer->may_owe || peer->doubt_seq != 0;
 }
 
-static bool has_witness(const struct oc_members *m) {
-    oc_table_each (peer, m) {
-        if (is_witness(m, peer)) {
+bool oc_absence_has_doubts(const struct oc_members *m) {
+    oc_known_each (peer, m) {
+        if (is_doubted(peer)) {
             return true;
         }
     }
     return false;
 }
 
-static bool has_unheard(const struct oc_members *m) {
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->unheard) {
+/* ---- a new table ---- */
+
+struct table_gap {
+    struct oc_members *m;
+    const struct oc_table *t; /* the new one */
+    const struct oc_row *own; /* in it */
+    uint64_t out_epoch;       /* the first in which this node may have been out; 0: none */
+    uint64_t changes;         /* of ownership, since our table */
+    bool forgetful;           /* a power loss may have taken later tables from the journal */
+    bool blind;               /* writes may have followed tables that we have not seen */
+    const struct oc_layout *sketch;
+    uint64_t newest_seq;
+    bool dropped;
+};
+
+static uint64_t first_epoch_out(const struct oc_members *m, const struct oc_row *now) {
+    const struct oc_row *was = m->self->row;
+    uint64_t unseen = m->table->head.epoch + 1;
+
+    /* Founders are up from the start. */
+    if (oc_has_table(m) && !was->up) {
+        return now->up && now->in_epoch == unseen && now->outs == was->outs ? 0 : unseen;
+    }
+    if (now->outs == was->outs) {
+        return 0;
+    }
+    return now->outs == was->outs + 1 ? now->out_epoch : unseen;
+}
+
+/* The member's row in the new table; NULL if it has gone, or is there with another directory. */
+static const struct oc_row *next_row(const struct table_gap *g, const struct peer *peer) {
+    const struct oc_member *next = oc_table_find(g->t, peer->key);
+
+    if (next == NULL || (oc_is_member(peer) && next->row.birth != peer->row->birth)) {
+        return NULL;
+    }
+    return &next->row;
+}
+
+static bool is_up_since(const struct oc_row *row, uint64_t epoch) {
+    return epoch != 0 && (row->up || row->out_epoch > epoch);
+}
+
+static bool may_have_been_up(const struct table_gap *g, const struct peer *peer) {
+    const struct oc_row *row = next_row(g, peer);
+
+    return row != NULL ? is_up_since(row, g->out_epoch) : g->out_epoch != 0 && oc_is_member(peer);
+}
+
+static bool was_up_throughout(const struct table_gap *g, const struct oc_row *row) {
+    bool to_the_end = row->up || (g->own->up && row->out_epoch >= g->own->in_epoch);
+
+    return (row->in_epoch <= g->out_epoch && to_the_end) || OC_PLANT(REPLICA_ANY_WITNESS);
+}
+
+static bool has_lost_hints(const struct table_gap *g, const struct peer *peer) {
+    const struct oc_row *row = next_row(g, peer);
+
+    /* A drain ends only when no member has hints. */
+    if (!oc_is_member(peer) || peer == g->m->self || OC_PLANT(REPLICA_LOST_HINTS) ||
+        (row != NULL && (row->reset_at == peer->row->reset_at || row->role == OC_ROLE_REMOVED))) {
+        return false;
+    }
+    return (is_doubted(peer) && !peer->row->handed) ||
+           (may_have_been_up(g, peer) && g->t->head.lost_epoch > g->out_epoch);
+}
+
+static void find_witnesses(const struct table_gap *g) {
+    bool had_doubts = oc_absence_has_doubts(g->m);
+    bool clock_kept = g->out_epoch == 0;
+
+    oc_known_each (peer, g->m) {
+        const struct oc_row *row = next_row(g, peer);
+
+        peer->overlapped = peer->overlapped && had_doubts;
+        if (row == NULL || row->reset_at != peer->row->reset_at ||
+            (g->out_epoch != 0 && !was_up_throughout(g, row))) {
+            peer->overlapped = true;
+        } else if (peer != g->m->self && row->run == peer->row->run) {
+            clock_kept = true;
+        }
+    }
+    g->m->unordered = (g->m->unordered && had_doubts) || !clock_kept;
+}
+
+/* Whether a member that comes before this stand-in may have served the range without it. */
+static bool may_have_been_passed(const struct table_gap *g, const struct oc_plan *plan,
+                                 uint32_t own) {
+    for (uint32_t i = 0; 1u << i < own; i++) {
+        const struct oc_layout_member *member = &g->sketch->members[plan->parties[i]];
+        bool can_serve = g->sketch->factor > 1 || member->role != OC_ROLE_JOINING;
+
+        if (can_serve && may_have_been_up(g, oc_known_find(g->m, member->seat->key))) {
             return true;
         }
     }
     return false;
 }
 
-static bool has_missed(const struct oc_members *m) {
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->missed && !oc_has_left(peer)) {
-            return true;
-        }
+/* Writes leave hints only for their parties. An owner stays one, but any other party may not. */
+static bool may_have_lapsed(const struct table_gap *g, const struct oc_plan *plan) {
+    uint32_t own = oc_plan_bit(plan, g->sketch->self);
+
+    if ((own & plan->owners) != 0) {
+        return false;
     }
-    return false;
+    if ((own & plan->future) != 0) {
+        return g->blind && g->changes > 0;
+    }
+    if (g->blind && (g->changes > 0 || g->forgetful)) {
+        return true;
+    }
+    return may_have_been_passed(g, plan, own);
 }
 
-/* Once every member is heard, earlier absences no longer matter. */
-static void forget_overlaps(struct oc_members *m) {
-    if (has_unheard(m)) {
+static void drop_unsure(void *arg, const struct oc_plan *plan, struct oc_held_range *range) {
+    struct table_gap *g = arg;
+
+    if (range->since == OC_NOT_HELD) {
         return;
     }
-    oc_table_each (peer, m) {
-        peer->overlapped = false;
+    if (may_have_lapsed(g, plan)) {
+        range->since = g->newest_seq;
+    } else if (plan->doubt_seq > range->since) {
+        range->since = plan->doubt_seq;
+        g->dropped = true;
     }
 }
 
-void oc_absence_note(struct oc_members *m) {
-    oc_table_each (peer, m) {
-        /* The doubt about a removed member must last until oc_absence_fold_all. */
-        if (oc_is_member(peer) || m->r->layout != NULL) {
-            peer->unheard = peer != m->self && oc_is_member(peer);
+/* In the sketch, only the members whose hints are lost have doubts. Those may include the hints
+ * that others have handed over. Returns whether there is such a member. */
+static bool describe_losses(const struct table_gap *g, struct oc_layout *l) {
+    for (struct oc_layout_member *member = l->members; member < l->members + l->count; member++) {
+        const struct peer *peer = oc_known_find(g->m, member->seat->key);
+        const struct oc_row *row = next_row(g, peer);
+        bool lost = has_lost_hints(g, peer) && !g->m->r->cfg.keep_doubted;
+        bool owes = peer->may_owe || may_have_been_up(g, peer);
+
+        if (lost || row == NULL || row->handed) {
+            member->doubt_seq = owes ? g->newest_seq : peer->doubt_seq;
+        }
+        member->witness = peer != g->m->self && !peer->overlapped && member->doubt_seq == 0;
+        l->doubts = l->doubts || lost;
+    }
+    l->steady = l->steady && !l->doubts;
+    return l->doubts;
+}
+
+static void drop_all(struct oc_members *m) {
+    oc_members_log(m, true, "dropping all values: a removed node may have replaced them",
+                   OC_SPAN_EMPTY);
+    m->r->stats.range_drops++;
+    oc_self_invalidate(m);
+    oc_self_note_lost_hints(m);
+}
+
+/* Whether a member that our table lacks has lost writes. */
+static bool has_unknown_reset(const struct table_gap *g) {
+    oc_table_each (member, g->t) {
+        if (member->row.added > g->m->table->head.epoch && member->row.reset_at != 0) {
+            return true;
         }
     }
-    m->absent_seq = m->r->env.newest_seq(m->r->env.ctx);
-    m->layout_due = true;
+    return false;
 }
 
-void oc_absence_end(struct oc_members *m) {
-    oc_absence_note(m);
-    m->run = oc_clock_read(m->r);
+/* Our table cannot say which ranges are affected once owners have moved, or after a loss among
+ * members that it does not show. */
+static bool must_drop_all(const struct table_gap *g) {
+    bool lost =
+        g->out_epoch != 0 && g->t->head.lost_epoch > g->out_epoch && !g->m->r->cfg.keep_doubted;
+
+    return g->blind && (g->t->head.moves != g->m->table->head.moves ||
+                        (lost && (g->changes > 1 || has_unknown_reset(g))));
 }
 
-void oc_absence_hear_run(struct peer *peer, uint64_t run) {
-    if (peer->unheard && run != peer->run && !OC_PLANT(REPLICA_ANY_WITNESS)) {
-        peer->overlapped = true;
+static void drop_ranges(struct table_gap *g) {
+    struct oc_members *m = g->m;
+    bool any_loss = false;
+
+    oc_known_each (peer, m) {
+        any_loss = any_loss || has_lost_hints(g, peer);
+    }
+    if ((!any_loss && g->out_epoch == 0 && !g->blind) || !oc_is_member(m->self)) {
+        return;
+    }
+    struct oc_layout *sketch = must_drop_all(g) ? NULL : oc_view_sketch(m);
+
+    if (sketch == NULL) {
+        drop_all(m);
+        return;
+    }
+    g->sketch = sketch;
+    g->newest_seq = oc_self_fence(m);
+    any_loss = describe_losses(g, sketch);
+    if (oc_view_hold(m, sketch, drop_unsure, g) != 0) {
+        drop_all(m);
+    }
+    oc_ref_put(&sketch->ref);
+    if (any_loss) {
+        oc_self_note_lost_hints(m);
+    }
+    if (g->dropped) {
+        oc_members_log(m, true,
+                       "dropping the values that a removed or reset node may have replaced",
+                       OC_SPAN_EMPTY);
+        m->r->stats.range_drops++;
+        m->refill_due = true;
     }
 }
+
+static void note_debtors(const struct table_gap *g) {
+    oc_known_each (peer, g->m) {
+        const struct oc_member *next = oc_table_find(g->t, peer->key);
+        bool is_member = next != NULL && next->row.role != OC_ROLE_REMOVED;
+
+        if (!is_member || next_row(g, peer) == NULL) {
+            peer->may_owe = false;
+            peer->doubt_seq = 0;
+        }
+        if (is_member && peer != g->m->self && is_up_since(&next->row, g->out_epoch)) {
+            peer->may_owe = true;
+        }
+        /* A key's new owner is no witness of its earlier writes. */
+        peer->overlapped = peer->overlapped || g->changes > 0;
+    }
+}
+
+bool oc_absence_enter_table(struct oc_members *m, const struct oc_table *t) {
+    const struct oc_row *own = &oc_table_find(t, m->r->key)->row;
+    struct table_gap g = {
+        .m = m,
+        .t = t,
+        .own = own,
+        .out_epoch = first_epoch_out(m, own),
+        .changes = t->head.changes - m->table->head.changes,
+        .forgetful = m->r->cfg.lost_writes && m->admitted_epoch == 0,
+    };
+    bool was_out = g.out_epoch != 0 || (oc_has_table(m) && !oc_is_up(m->self));
+
+    /* No write follows a table without a lease from each member that is up in it. */
+    g.blind = (g.out_epoch != 0 || g.forgetful) && t->head.epoch > m->table->head.epoch + 1;
+    find_witnesses(&g);
+    drop_ranges(&g);
+    note_debtors(&g);
+    if (!was_out) {
+        return false;
+    }
+    /* A copy that is on its way may have been replaced by a write whose hint is out of reach. */
+    m->absent_seq = oc_self_fence(m);
+    m->r->copies_from = oc_clock_read(m->r);
+    if (g.out_epoch != 0 && !oc_has_stopped(own)) {
+        oc_self_end_writes(m);
+    }
+    return true;
+}
+
+/* ---- leases and operators ---- */
 
 void oc_absence_take_lease(struct oc_members *m, struct peer *peer) {
-    bool was_doubted = peer->unheard || peer->may_owe || peer->doubt_seq != 0;
-
-    peer->may_owe = false;
-    peer->doubt_seq = 0;
-    if (peer->unheard) {
-        peer->unheard = false;
-        /* Its own absence has not ended, so its run is still the old one. */
-        peer->overlapped = peer->overlapped || peer->row.presence == OC_PRESENCE_STOPPED;
-        forget_overlaps(m);
-    }
-    /* Its word may end the doubt about members that are down. */
-    if (was_doubted && m->r->layout != NULL && !m->r->layout->all_up) {
+    /* Its word may end the doubt about members that are out. */
+    if (is_doubted(peer) && !m->r->layout->all_up) {
         m->layout_due = true;
     }
+    peer->may_owe = false;
+    peer->doubt_seq = 0;
 }
 
 void oc_absence_clear(struct oc_members *m, struct peer *peer) {
-    peer->unheard = peer->may_owe = false;
+    peer->may_owe = false;
     peer->doubt_seq = 0;
-    peer->overlapped = true; /* It is no witness for other members that are down. */
+    peer->overlapped = true; /* It is no witness for other members that are out. */
     m->layout_due = true;
 }
 
-/* A witness grants its lease in our view, so later news is not from our absence. */
-static bool may_have_run(const struct oc_members *m, const struct peer *peer) {
-    return peer->unheard && !has_witness(m);
-}
-
-void oc_absence_meet(struct oc_members *m, struct peer *peer) {
-    peer->unheard = has_unheard(m);
-    peer->overlapped = peer->unheard;
-    if (may_have_run(m, peer)) {
-        peer->doubt_seq = oc_greater(peer->doubt_seq, m->absent_seq);
-    }
-}
-
-/* One of us has seen the other as down, or it has hints for us that have not arrived. */
-static bool is_out_of_touch(const struct peer *peer) {
-    return peer->missed || peer->may_owe || peer->doubt_seq != 0 ||
-           (peer->flags & (OC_HELLO_OWES | OC_HELLO_MISSED)) != 0;
-}
-
-/* A majority shares a member with the one that took a write, but only while the voters stay the
- * same. If one leaves while we are out of touch with it, that time counts as an absence. Its hints
- * may be with any member by now. */
-static void note_lost_voter(struct oc_members *m) {
-    uint32_t out_of_touch = 0;
-    bool missed = false;
-
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && is_out_of_touch(peer)) {
-            out_of_touch++;
-            missed = missed || peer->missed;
-        }
-    }
-    if (!missed) {
-        return; /* each of them can still tell us its hints */
-    }
-    if (out_of_touch < 2) {
-        return; /* one member cannot outvote this node */
-    }
-    oc_absence_note(m);
-    oc_table_each (peer, m) {
-        peer->may_owe = peer->may_owe || peer->unheard;
-    }
-}
-
-void oc_absence_see_row(struct oc_members *m, struct peer *peer, const struct oc_row *row) {
-    if (m->factor >= 3 && is_out_of_touch(peer) && peer->row.voter && !row->voter &&
-        !oc_was_drained(row)) {
-        note_lost_voter(m);
-    }
-    if (!may_have_run(m, peer)) {
-        return;
-    }
-    peer->doubt_seq = oc_greater(peer->doubt_seq, m->absent_seq);
-    /* Writes that it served have left no hints for a stand-in. */
-    if (oc_may_have_served(m->factor, row->seq - peer->row.seq,
-                           (enum oc_presence_state)row->presence)) {
-        peer->served_alone = true;
-    }
-}
-
-bool oc_absence_doubts(const struct oc_members *m, const struct peer *peer) {
-    return peer->may_owe || peer->doubt_seq != 0 || may_have_run(m, peer);
-}
-
 uint64_t oc_absence_unordered_seq(const struct oc_members *m, uint64_t member) {
-    const struct peer *peer = oc_table_find(m, member);
+    const struct peer *peer = oc_known_find(m, member);
 
-    if (peer == NULL || !peer->overlapped || !may_have_run(m, peer) ||
-        OC_PLANT(REPLICA_TRUST_STAMPS)) {
+    if (peer == NULL || !is_doubted(peer) || !m->unordered) {
         return 0;
     }
     return m->absent_seq;
 }
 
-void oc_absence_remove(struct oc_members *m, struct peer *peer) {
-    /* Its keys get new owners, which are no witnesses of the earlier writes. */
-    m->fold_doubts = m->fold_doubts || peer->doubt_seq != 0 || peer->unheard || has_unheard(m);
-    forget_overlaps(m);
-}
-
-/* There is no earlier layout that could say which ranges the doubts were about. */
-void oc_absence_fold_all(struct oc_members *m) {
-    bool witness = false;
-    bool unheard = false;
-    bool owed = false;
-
-    oc_table_each (peer, m) {
-        if (oc_is_up(peer)) {
-            witness = witness || (peer != m->self && !peer->overlapped);
-        } else if (peer->row.birth != 0 && !oc_was_drained(&peer->row)) {
-            unheard = unheard || peer->unheard;
-            owed = owed || ((peer->may_owe || peer->doubt_seq != 0) && !oc_has_handed(peer));
-        }
-    }
-    if (m->fold_doubts && (owed || (unheard && !witness)) && m->absent_seq > m->distrust_seq &&
-        !m->r->cfg.keep_doubted) {
-        oc_members_log(m, true, "dropping all values: a removed node may have replaced them",
-                       OC_SPAN_EMPTY);
-        m->r->stats.range_drops++;
-        oc_self_invalidate(m);
-    }
-}
+/* ---- the layout ---- */
 
 /* A member that has stopped may have handed its hints to any other. */
 static bool has_heard_heirs(const struct oc_members *m) {
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && !oc_has_handed(peer) && (peer->may_owe || peer->doubt_seq != 0)) {
+    oc_known_each (peer, m) {
+        if (!peer->row->handed && is_doubted(peer)) {
             return false;
         }
     }
-    return true;
+    return oc_is_up(m->self);
 }
 
 void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t newest_seq) {
-    bool witnessed = has_witness(m) || OC_PLANT(REPLICA_TRUST_STOPPED);
     bool heirs_heard = has_heard_heirs(m);
 
-    /* A drained node gets no hints, so it cannot make up for a time out of touch. */
-    if (!oc_is_member(m->self) && has_missed(m)) {
-        m->absent_seq = newest_seq;
-    }
-    l->absent_seq = m->absent_seq;
     for (struct oc_layout_member *member = l->members; member < l->members + l->count; member++) {
-        struct peer *peer = oc_table_find(m, member->seat->key);
+        struct peer *peer = oc_known_find(m, member->seat->key);
 
-        if (!member->up && peer != m->self) {
-            if (m->r->cfg.keep_doubted || (oc_has_handed(peer) && heirs_heard)) {
+        if (!member->up) {
+            if (m->r->cfg.keep_doubted || (peer->row->handed && heirs_heard)) {
                 peer->doubt_seq = 0;
             } else if (peer->may_owe) {
-                peer->doubt_seq = newest_seq;
+                peer->doubt_seq = oc_max(newest_seq, 1);
             }
             peer->may_owe = false;
             member->doubt_seq = peer->doubt_seq;
-            if (peer->unheard && !witnessed && !m->r->cfg.keep_doubted) {
-                member->doubt_seq = oc_greater(member->doubt_seq, m->absent_seq);
-            }
         }
-        member->witness = is_witness(m, peer) && member->doubt_seq == 0;
+        member->witness = peer != m->self && !peer->overlapped && !is_doubted(peer);
         l->doubts = l->doubts || member->doubt_seq != 0;
     }
 }
@@ -245,39 +341,70 @@ static bool hides_entries(const struct oc_layout *l) {
         struct oc_plan plan;
 
         oc_layout_plan(l, l->tokens->slots[i].token, &plan);
-        if (plan.doubt_seq > oc_layout_since(l, plan.hash)) {
+        if (plan.doubt_seq > oc_max(oc_layout_since(l, plan.hash), 1)) {
             return true;
         }
     }
     return false;
 }
 
-static bool hides_for(const struct oc_layout *l, const struct peer *peer) {
-    if (l == NULL || !l->hides) {
-        return false;
+/* The leases of the members that are up come within moments, and may end the doubts. */
+static bool has_heard_all_up(const struct oc_members *m) {
+    oc_known_each (peer, m) {
+        if (oc_is_up(peer) && is_doubted(peer)) {
+            return false;
+        }
     }
-    uint32_t member = oc_layout_find(l, peer->seat->key);
-
-    return member != OC_NO_MEMBER && l->members[member].doubt_seq != 0;
+    return true;
 }
 
 void oc_absence_report(struct oc_members *m, struct oc_layout *l) {
-    /* A node that has stopped serves nothing anyway. */
     l->hides = oc_is_up(m->self) && !l->fallback && hides_entries(l);
-    oc_table_each (peer, m) {
-        bool hid = hides_for(m->r->layout, peer);
-        char text[256];
+    if (!has_heard_all_up(m)) {
+        return;
+    }
+    for (const struct oc_layout_member *member = l->members; member < l->members + l->count;
+         member++) {
+        struct peer *peer = oc_known_find(m, member->seat->key);
+        bool hides = l->hides && member->doubt_seq != 0;
 
-        if (hid && m->fold_doubts) {
+        if (!peer->hidden_for && hides) {
             oc_members_log(m, true,
-                           "a removal drops the values that an absent node may have replaced",
+                           "hiding values that an absent node may have replaced: start it, or see "
+                           "'cluster forget --keep-values'",
                            peer->seat->id);
-        } else if (!hid && hides_for(l, peer)) {
-            (void)snprintf(text, sizeof text,
-                           "hiding values that an absent node may have replaced; they are dropped "
-                           "in %" PRIu64 " s: start it, or see 'cluster forget --keep-values'",
-                           (uint64_t)(oc_removal_in_ns(m, peer) / OC_NS_PER_S));
-            oc_members_log(m, true, text, peer->seat->id);
+        }
+        peer->hidden_for = hides;
+    }
+}
+
+/* ---- the journal ---- */
+
+enum { MAY_OWE = 1, OVERLAPPED = 2 };
+
+int oc_absence_save(const struct oc_members *m, struct oc_buf *out) {
+    oc_known_each (peer, m) {
+        uint64_t row[] = {peer->key, peer->doubt_seq,
+                          (peer->may_owe ? MAY_OWE : 0) | (peer->overlapped ? OVERLAPPED : 0)};
+
+        if (oc_is_member(peer) && oc_buf_append(out, row, sizeof row) != 0) {
+            return OC_E_EXHAUSTED;
+        }
+    }
+    return 0;
+}
+
+void oc_absence_load(struct oc_members *m, struct oc_span bytes) {
+    uint64_t row[3];
+
+    for (size_t at = 0; at + sizeof row <= bytes.len; at += sizeof row) {
+        memcpy(row, bytes.p + at, sizeof row);
+        struct peer *peer = oc_known_find(m, row[0]);
+
+        if (peer != NULL && peer != m->self && oc_is_member(peer)) {
+            peer->doubt_seq = row[1];
+            peer->may_owe = (row[2] & MAY_OWE) != 0;
+            peer->overlapped = (row[2] & OVERLAPPED) != 0;
         }
     }
 }

@@ -1,60 +1,60 @@
 /* The invariants of the membership's state between two calls. */
 #include "core/replica/members/private.h"
 
-static void check_table(const struct oc_members *m) {
+static void check_peers(const struct oc_members *m) {
     const struct peer *before = NULL;
     uint64_t hints = 0;
     uint64_t hint_bytes = 0;
-    uint32_t unlogged = 0;
 
-    OC_CHECK(oc_table_find(m, m->r->key) == m->self && m->self->liveness == OC_PEER_UP);
-    OC_CHECK(m->self->row.birth != 0 && m->self->hint_count == 0);
-    OC_CHECK(m->self->row.presence != OC_PRESENCE_FILLING || m->incomplete);
-    OC_CHECK(m->self->row.presence != OC_PRESENCE_READY || !m->incomplete);
-    oc_table_each (peer, m) {
-        OC_CHECK(before == NULL || before->seat->key < peer->seat->key);
-        OC_CHECK(peer->changed <= m->changes && peer->acked_changes <= m->changes);
+    OC_CHECK(oc_known_find(m, m->r->key) == m->self && m->self->link == OC_LINK_WORKS);
+    OC_CHECK(oc_own_wish(m)->birth != 0 && m->self->hint_count == 0);
+    OC_CHECK(oc_own_wish(m)->presence != OC_PRESENCE_FILLING || m->incomplete);
+    OC_CHECK(oc_own_wish(m)->presence != OC_PRESENCE_READY || !m->incomplete);
+    oc_known_each (peer, m) {
+        const struct oc_member *member = oc_table_find(m->table, peer->key);
+
+        OC_CHECK(before == NULL || before->key < peer->key);
+        OC_CHECK(member != NULL ? peer->row == &member->row || peer == m->self
+                                : peer->row->birth == 0);
         OC_CHECK((peer->hint_count == 0) == (peer->hint_bytes == 0));
-        OC_CHECK(peer->hint_count == 0 ||
-                 (peer->hints != NULL && peer->row.role != OC_ROLE_REMOVED));
-        OC_CHECK(m->layout_due || peer->row.split != OC_SPLIT_LOGGED || m->split.logging);
+        OC_CHECK(peer->hint_count == 0 || (peer->hints != NULL && oc_is_member(peer)));
         hints += peer->hint_count;
         hint_bytes += peer->hint_bytes;
-        unlogged += peer->row.split == OC_SPLIT_UNLOGGED && oc_is_member(peer);
         before = peer;
     }
     OC_CHECK(hints == m->r->stats.hints && hint_bytes == m->r->stats.hint_bytes);
-    OC_CHECK(m->layout_due || unlogged == m->split.unlogged);
 }
 
 /* The published layout and leases follow from the table. */
 static void check_layout(const struct oc_members *m, const struct oc_layout *l) {
-    const struct oc_layout_member *member = l->members;
+    OC_CHECK(l->generation == m->r->generation && l->view == m->table->head.view);
+    OC_CHECK(l->held_count > 0 && l->held[0].first == 0);
+    OC_CHECK(m->r->fresh_ns == 0 || oc_self_is_admitted(m));
+    for (const struct oc_layout_member *member = l->members; member < l->members + l->count;
+         member++) {
+        const struct peer *peer = oc_known_find(m, member->seat->key);
 
-    OC_CHECK(l->generation == m->r->generation && l->view == m->view && l->factor == m->factor);
-    OC_CHECK(l->count == oc_table_members(m) && l->held_count > 0 && l->held[0].first == 0);
-    oc_table_each (peer, m) {
-        if (!oc_is_member(peer)) {
-            continue;
-        }
-        OC_CHECK(member->seat == peer->seat && member->role == peer->row.role &&
-                 member->presence == peer->row.presence);
-        OC_CHECK(member->up == oc_is_up(peer) && !peer->progress.was_reset);
         if (peer != m->self) {
+            OC_CHECK(member->up == oc_is_up(peer) && member->role == peer->row->role);
             OC_CHECK(!member->up || m->r->fresh_ns <= peer->lease_ends_ns);
-            OC_CHECK(member->up || member->lease_ends_ns >= peer->grant_ends_ns);
-            OC_CHECK(member->up || peer->row.split != OC_SPLIT_NONE);
+            OC_CHECK(member->up || member->lease_ends_ns >= oc_lease_old_until(m, peer));
         }
-        member++;
     }
 }
 
+static void check_vote(const struct oc_vote *v) {
+    OC_CHECK(v->accepted <= v->promised && (v->accepted != 0) == (v->table != NULL));
+    OC_CHECK(!v->binds || v->accepted != 0);
+    OC_CHECK((v->phase == OC_LEAD_IDLE) == (v->ballot == 0));
+    OC_CHECK(v->phase != OC_LEAD_PROPOSES || v->proposal != NULL);
+}
+
 void oc_members_check(const struct oc_members *m) {
-    check_table(m);
+    check_peers(m);
+    check_vote(&m->vote);
     if (!m->layout_due) {
         check_layout(m, m->r->layout);
     }
-    OC_CHECK(m->split.log != NULL || (m->split.count == 0 && !m->split.disputed));
-    OC_CHECK(m->split.open || !m->split.logging);
-    OC_CHECK(m->progress.reset_at <= m->r->progress);
+    OC_CHECK(!oc_has_table(m) || oc_table_has_majority_up(m->table));
+    OC_CHECK(oc_own_wish(m)->reset_at <= m->r->progress);
 }

@@ -3,6 +3,11 @@
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
+/* Its memory in an index. */
+static uint64_t hint_cost(struct oc_span hint) {
+    return hint.len + 64;
+}
+
 struct oc_span oc_hint_make(struct oc_members *m, enum oc_hint_type type, struct oc_span key) {
     /* No room for the type byte: delete by the key's beginning instead. */
     if (key.len == OC_INDEX_KEY_MAX) {
@@ -27,9 +32,9 @@ int oc_hints_add(struct oc_members *m, struct peer *peer, struct oc_span hint, u
 
     if (rc > 0 && !had) {
         peer->hint_count++;
-        peer->hint_bytes += oc_hint_cost(hint);
+        peer->hint_bytes += hint_cost(hint);
         m->r->stats.hints++;
-        m->r->stats.hint_bytes += oc_hint_cost(hint);
+        m->r->stats.hint_bytes += hint_cost(hint);
     }
     return rc < 0 ? rc : 0;
 }
@@ -45,21 +50,21 @@ void oc_hints_clear(struct oc_members *m, struct peer *peer) {
     if (peer->hints != NULL) {
         oc_hints_free(m, peer);
         /* Without this record the hints are delivered once more, which is harmless. */
-        (void)oc_journal_append(m, &(struct oc_journal_record){.hint_for = peer->seat->key});
+        (void)oc_journal_append(m, &(struct oc_journal_record){.hint_for = peer->key});
     }
 }
 
 void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hint,
                         uint64_t stamp) {
-    struct peer *peer = oc_table_find(m, member);
+    struct peer *peer = oc_known_find(m, member);
 
     if (peer == NULL || peer->hints == NULL || !oc_index_remove(peer->hints, hint, stamp)) {
         return;
     }
     peer->hint_count--;
-    peer->hint_bytes -= oc_hint_cost(hint);
+    peer->hint_bytes -= hint_cost(hint);
     m->r->stats.hints--;
-    m->r->stats.hint_bytes -= oc_hint_cost(hint);
+    m->r->stats.hint_bytes -= hint_cost(hint);
     m->r->stats.hints_delivered++;
     if (peer->hint_count == 0) {
         oc_hints_clear(m, peer);
@@ -69,7 +74,7 @@ void oc_hints_delivered(struct oc_members *m, uint64_t member, struct oc_span hi
 
 static int record(struct oc_members *m, struct peer *peer, struct oc_span hint, uint64_t stamp,
                   uint64_t now) {
-    struct oc_journal_record rec = {.hint_for = peer->seat->key, .hint = hint, .stamp = stamp};
+    struct oc_journal_record rec = {.hint_for = peer->key, .hint = hint, .stamp = stamp};
 
     if (hint.p[0] == OC_HINT_DIRTY) {
         rec.stamp = now;
@@ -91,7 +96,7 @@ static int overflow(struct oc_members *m, uint64_t now) {
     static const uint8_t dirty = OC_HINT_DIRTY;
     struct peer *most = m->self;
 
-    oc_table_each (peer, m) {
+    oc_known_each (peer, m) {
         most = peer->hint_bytes > most->hint_bytes ? peer : most;
     }
     m->r->stats.hint_overflows++;
@@ -115,30 +120,30 @@ uint64_t oc_hints_record(struct oc_members *m, struct oc_span members, enum oc_h
     uint64_t now = oc_clock_read(m->r);
     int rc = 0;
 
+    if (m->self->row->presence != OC_PRESENCE_STOPPING) {
+        m->has_later_hints = true;
+    }
     for (size_t at = 0; rc == 0 && at < members.len && !OC_PLANT(REPLICA_NO_HINT); at += 8) {
-        struct peer *peer = oc_table_find(m, oc_load64(members.p + at));
+        struct peer *peer = oc_known_find(m, oc_load64(members.p + at));
 
         if (peer != NULL && peer != m->self && oc_is_member(peer)) {
-            oc_split_lose(m, peer);
             rc = record(m, peer, oc_hint_make(m, type, key), stamp, now);
         }
     }
-    oc_split_note(m, type, key, stamp);
     if (rc == 0 && m->r->stats.hint_bytes > m->r->cfg.hint_bytes) {
         rc = overflow(m, now);
     }
     return rc == 0 ? now : 0;
 }
 
-uint64_t oc_hints_lease_end(const struct oc_members *m, struct oc_span members, uint64_t at) {
+uint64_t oc_hints_lease_end(const struct oc_members *m, struct oc_span members) {
     uint64_t until_ns = 0;
 
     for (size_t i = 0; i < members.len; i += 8) {
-        const struct peer *peer = oc_table_find(m, oc_load64(members.p + i));
+        const struct peer *peer = oc_known_find(m, oc_load64(members.p + i));
 
-        if (peer != NULL && peer->hint_count > 0 && peer->told_at < at &&
-            !OC_PLANT(REPLICA_NO_LEASE_WAIT)) {
-            until_ns = oc_greater(until_ns, peer->grant_ends_ns);
+        if (peer != NULL) {
+            until_ns = oc_max(until_ns, oc_lease_old_until(m, peer));
         }
     }
     return until_ns;
@@ -148,24 +153,24 @@ uint64_t oc_hints_next_member(const struct oc_members *m, uint64_t after, enum o
     if (m->r->stats.hints == 0) {
         return 0;
     }
-    oc_table_each (peer, m) {
-        if (peer->seat->key > after && peer->hint_count > 0 &&
+    oc_known_each (peer, m) {
+        if (peer->key > after && peer->hint_count > 0 &&
             oc_is_up(peer) == (which != OC_OWED_DOWN) &&
             (which != OC_OWED_UNTOLD || !oc_hints_are_told(peer))) {
-            return peer->seat->key;
+            return peer->key;
         }
     }
     return 0;
 }
 
 bool oc_hints_are_untold(const struct oc_members *m, uint64_t member) {
-    const struct peer *peer = oc_table_find(m, member);
+    const struct peer *peer = oc_known_find(m, member);
 
     return peer != NULL && !oc_hints_are_told(peer);
 }
 
 struct oc_index *oc_hints_of(const struct oc_members *m, uint64_t member) {
-    const struct peer *peer = oc_table_find(m, member);
+    const struct peer *peer = oc_known_find(m, member);
 
     return peer != NULL ? peer->hints : NULL;
 }

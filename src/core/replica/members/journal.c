@@ -1,10 +1,7 @@
 /* The journal: what a node must remember across a restart. It is a sequence of records, each a
  * 32-bit length, a CRC32C and a struct oc_journal_record. Reading stops at the first bad one.
  *
- * The state is saved as a base, which has the tokens and the held ranges, and an update, which has
- * the rows without tokens. While only the members' presence changes, only updates are added.
- * Earlier releases skip updates, so a base alone must be safe to start from. A clean stop saves the
- * whole state in one record, as they do. */
+ * A state record leaves out the tokens and the held ranges that the one before it has. */
 #include <stdlib.h>
 
 #include "base/hash.h"
@@ -15,78 +12,11 @@
 /* A write reaches the store within this time of its stamp, in the unit of stamps. */
 #define SETTLE_MARGIN (UINT64_C(2000000) << 8)
 
-/* Which rows follow a record. */
-enum rows { ROWS_NONE, ROWS_WHOLE, ROWS_BASE, ROWS_UPDATE };
-
-/* Leaves out what updates change, and assumes the worst of it. */
-static void make_base(struct oc_row *row, bool own) {
-    row->presence = OC_PRESENCE_READY;
-    row->handed = row->run = 0;
-    row->overlapped = true;
-    if (own) {
-        return;
-    }
-    row->seq = 0; /* the member's own row replaces this one */
-    row->voter = row->doubted = row->missed = true;
-    if (row->split == OC_SPLIT_NONE) {
-        row->split = OC_SPLIT_LOGGED;
-    }
-}
-
-static struct oc_row row_to_save(const struct oc_members *m, const struct peer *peer,
-                                 enum rows rows) {
-    struct oc_row row = peer->row;
-
-    row.doubted =
-        peer == m->self ? m->incomplete : oc_is_up(peer) || peer->may_owe || peer->doubt_seq != 0;
-    row.missed = peer->missed;
-    row.foreign = peer->foreign != OC_FOREIGN_NO;
-    row.run = peer->run;
-    row.overlapped = peer->overlapped;
-    if (rows == ROWS_UPDATE) {
-        row.tokens = OC_SPAN_EMPTY;
-    } else if (rows == ROWS_BASE && oc_is_member(peer)) {
-        make_base(&row, peer == m->self);
-    }
-    return row;
-}
-
-static int put_rows(struct oc_members *m, struct oc_buf *out, enum rows rows) {
-    oc_table_each (peer, m) {
-        struct oc_row row = row_to_save(m, peer, rows);
-
-        if (row.birth != 0 && oc_wire_put(out, OC_ROWS_FIELD, OC_WIRE_ROW, &row) != 0) {
-            return OC_E_EXHAUSTED;
-        }
-    }
-    return 0;
-}
-
-static int put_record(struct oc_members *m, struct oc_buf *out,
-                      const struct oc_journal_record *record, enum rows rows) {
-    struct oc_journal_record full = *record;
-    struct oc_buf witnessed;
-    struct oc_buf witnessed_seqs;
+int oc_journal_frame(struct oc_buf *out, const struct oc_journal_record *record) {
     size_t start = out->len;
-    /* While a layout is due, what we have heard has not yet changed the held ranges. */
-    bool with_members = (rows != ROWS_NONE || record->settled != 0) && !m->layout_due;
 
-    oc_buf_init(&witnessed, SIZE_MAX);
-    oc_buf_init(&witnessed_seqs, SIZE_MAX);
-    int rc = with_members ? oc_progress_save(m, &witnessed, &witnessed_seqs) : 0;
-
-    if (record->progress != 0) {
-        uint64_t wall = oc_clock_wall(m->r);
-
-        full.lead = oc_greater(oc_clock_peek(m->r), wall) - wall;
-    }
-    full.witnessed = oc_buf_span(&witnessed);
-    full.witnessed_seqs = oc_buf_span(&witnessed_seqs);
-    rc = rc != 0 ? rc : oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES);
-    rc = rc != 0 ? rc : oc_wire_put(out, 0, OC_WIRE_RECORD, &full);
-    oc_buf_done(&witnessed);
-    oc_buf_done(&witnessed_seqs);
-    if (rc != 0 || (rows != ROWS_NONE && put_rows(m, out, rows) != 0)) {
+    if (oc_buf_append(out, (uint8_t[FRAME_BYTES]){0}, FRAME_BYTES) != 0 ||
+        oc_wire_put(out, 0, OC_WIRE_RECORD, record) != 0) {
         return OC_E_EXHAUSTED;
     }
     size_t len = out->len - start - FRAME_BYTES;
@@ -96,61 +26,67 @@ static int put_record(struct oc_members *m, struct oc_buf *out,
     return 0;
 }
 
-static struct oc_journal_record state_record(struct oc_members *m) {
-    oc_progress_advance(m->r, oc_clock_read(m->r));
-    return (struct oc_journal_record){
-        .held =
-            oc_span(m->r->layout->held, m->r->layout->held_count * sizeof(struct oc_held_range)),
-        .factor = m->factor,
-        .factor_epoch = m->factor_epoch,
-        .settled = m->settled,
-        .self = m->r->key,
-        .distrust_seq = m->r->layout->distrust_seq,
-        .progress = m->r->progress,
-        .purged_stamp = m->r->purged_stamp,
-        .reset_at = m->progress.reset_at,
-        .stored_until_s = m->stored_until_s,
-        .lone = m->footing == OC_FOOTING_LONE,
-        .found_seeds = m->footing == OC_FOOTING_LONE && m->was_complete,
-        .stray = m->footing == OC_FOOTING_STRAY,
-        .leftover_op = m->leftover_op,
-        .disputed = m->split.disputed,
-        .discarded_stamp = m->split.discarded_stamp,
-        .apart_stamp = m->split.unlogged > 0 ? OC_STAMP_MAX : m->apart_stamp,
-        .ownerless_stamp = m->split.no_owner && m->self->row.role == OC_ROLE_JOINING
-                               ? OC_STAMP_MAX
-                               : m->split.ownerless_stamp,
-    };
-}
+static int put_record(struct oc_members *m, struct oc_buf *out,
+                      const struct oc_journal_record *record) {
+    struct oc_journal_record full = *record;
+    struct oc_buf witnessed;
+    struct oc_buf witnessed_seqs;
+    /* While a layout is due, what we have heard has not yet changed the held ranges. */
+    bool with_members = (record->table.len > 0 || record->settled != 0) && !m->layout_due;
 
-/* Equal as long as the last base will do. Never 0. */
-static uint64_t hash_base(const struct oc_members *m, struct oc_journal_record state) {
-    state.settled = state.progress = state.purged_stamp = 0;
-    uint64_t hash = oc_wire_hash(OC_WIRE_RECORD, &state, 0);
+    oc_buf_init(&witnessed, SIZE_MAX);
+    oc_buf_init(&witnessed_seqs, SIZE_MAX);
+    int rc = with_members ? oc_progress_save(m, &witnessed, &witnessed_seqs) : 0;
 
-    oc_table_each (peer, m) {
-        struct oc_row row = row_to_save(m, peer, ROWS_BASE);
+    if (record->progress != 0) {
+        uint64_t wall = oc_clock_wall(m->r);
 
-        row.seq = row.served = 0; /* the members tell us if ours are behind */
-        if (row.birth != 0) {
-            hash = oc_wire_hash(OC_WIRE_ROW, &row, hash);
-        }
+        full.lead = oc_max(oc_clock_peek(m->r), wall) - wall;
     }
-    return hash | 1;
+    full.witnessed = oc_buf_span(&witnessed);
+    full.witnessed_seqs = oc_buf_span(&witnessed_seqs);
+    rc = rc != 0 ? rc : oc_journal_frame(out, &full);
+    oc_buf_done(&witnessed);
+    oc_buf_done(&witnessed_seqs);
+    return rc;
 }
 
 /* If `out` does not reach the journal, that must be rewritten. */
 static int put_state(struct oc_members *m, struct oc_buf *out) {
-    struct oc_journal_record state = state_record(m);
-    struct oc_journal_record update = {
-        .update = 1, .settled = state.settled, .progress = state.progress};
-    uint64_t hash = hash_base(m, state);
+    const struct oc_table_head *head = &m->table->head;
+    uint64_t held = oc_hash_key(oc_buf_span(&m->held)) | 1;
+    struct oc_buf table;
+    struct oc_buf doubts;
 
-    if (hash != m->base_hash && put_record(m, out, &state, ROWS_BASE) != 0) {
-        return OC_E_EXHAUSTED;
-    }
-    m->base_hash = hash;
-    return put_record(m, out, &update, ROWS_UPDATE);
+    oc_buf_init(&table, SIZE_MAX);
+    oc_buf_init(&doubts, SIZE_MAX);
+    oc_progress_advance(m->r, oc_clock_read(m->r));
+    int rc = oc_table_put(&table, m->table, m->journal_epoch);
+
+    rc = rc != 0 ? rc : oc_absence_save(m, &doubts);
+    struct oc_journal_record state = {
+        .table = oc_buf_span(&table),
+        .held = held == m->journal_held ? OC_SPAN_EMPTY : oc_buf_span(&m->held),
+        .doubts = oc_buf_span(&doubts),
+        .self = m->r->key,
+        .birth = oc_own_wish(m)->birth,
+        .settled = m->settled,
+        .progress = m->r->progress,
+        .reset_at = oc_own_wish(m)->reset_at,
+        .distrust_seq = m->distrust_seq,
+        .absent_seq = m->absent_seq,
+        .lost_stamp = m->lost_stamp,
+        .unordered = m->unordered,
+        .incomplete = m->incomplete || m->refill_due,
+        .purged_stamp = m->r->purged_stamp,
+    };
+
+    rc = rc != 0 ? rc : put_record(m, out, &state);
+    m->journal_epoch = head->epoch;
+    m->journal_held = held;
+    oc_buf_done(&table);
+    oc_buf_done(&doubts);
+    return rc;
 }
 
 static int note_result(struct oc_members *m, int rc) {
@@ -168,9 +104,9 @@ static bool may_append(const struct oc_members *m) {
 }
 
 /* Frees `out`. `rc` is the result of filling it. */
-static int append(struct oc_members *m, int rc, struct oc_buf *out, enum oc_journal_mode mode) {
+static int append(struct oc_members *m, int rc, struct oc_buf *out) {
     if (rc == 0) {
-        rc = m->r->env.journal(m->r->env.ctx, oc_buf_span(out), mode);
+        rc = m->r->env.journal(m->r->env.ctx, oc_buf_span(out), OC_JOURNAL_APPEND);
     }
     m->journal_bytes += out->len;
     oc_buf_done(out);
@@ -178,18 +114,13 @@ static int append(struct oc_members *m, int rc, struct oc_buf *out, enum oc_jour
 }
 
 int oc_journal_append(struct oc_members *m, const struct oc_journal_record *record) {
-    /* The store has the write too, and a sync under the lock would hold up all others. */
-    enum oc_journal_mode mode =
-        record->split != 0 && record->hint.len > 0 && record->hint.p[0] == OC_HINT_KEY
-            ? OC_JOURNAL_NOTE
-            : OC_JOURNAL_APPEND;
     struct oc_buf out;
 
     if (!may_append(m)) {
         return OC_E_UNAVAILABLE;
     }
     oc_buf_init(&out, SIZE_MAX);
-    return append(m, put_record(m, &out, record, ROWS_NONE), &out, mode);
+    return append(m, put_record(m, &out, record), &out);
 }
 
 static struct oc_journal_record purge_record(const struct oc_members *m, const struct oc_purge *p) {
@@ -201,7 +132,7 @@ int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p) {
     struct oc_journal_record record = purge_record(m, p);
 
     /* Its own stamp would not raise the progress if a later write has overtaken it. */
-    oc_progress_advance(m->r, oc_greater(oc_clock_read(m->r), p->stamp));
+    oc_progress_advance(m->r, oc_max(oc_clock_read(m->r), p->stamp));
     record.progress = m->r->progress;
     return oc_journal_append(m, &record);
 }
@@ -209,16 +140,15 @@ int oc_journal_save_purge(struct oc_members *m, const struct oc_purge *p) {
 struct rewriting {
     struct oc_members *m;
     struct oc_buf out;
-    uint64_t member; /* 0: the split log */
+    uint64_t member;
     int rc;
 };
 
 static int put_hint(void *arg, struct oc_span hint, const struct oc_entry *e) {
     struct rewriting *w = arg;
-    struct oc_journal_record record = {
-        .hint_for = w->member, .split = w->member == 0, .hint = hint, .stamp = e->version};
+    struct oc_journal_record record = {.hint_for = w->member, .hint = hint, .stamp = e->version};
 
-    w->rc = put_record(w->m, &w->out, &record, ROWS_NONE);
+    w->rc = oc_journal_frame(&w->out, &record);
     return w->rc;
 }
 
@@ -226,14 +156,11 @@ static void rewrite(struct oc_members *m) {
     struct rewriting w = {.m = m};
 
     oc_buf_init(&w.out, SIZE_MAX);
-    m->base_hash = 0;
+    m->journal_epoch = m->journal_held = 0;
     w.rc = put_state(m, &w.out);
-    if (w.rc == 0 && m->split.log != NULL) {
-        oc_index_walk(m->split.log, OC_SPAN_EMPTY, false, put_hint, &w);
-    }
-    oc_table_each (peer, m) {
+    oc_known_each (peer, m) {
         if (w.rc == 0 && peer->hints != NULL) {
-            w.member = peer->seat->key;
+            w.member = peer->key;
             oc_index_walk(peer->hints, OC_SPAN_EMPTY, false, put_hint, &w);
         }
     }
@@ -242,7 +169,7 @@ static void rewrite(struct oc_members *m) {
         struct oc_journal_record record = purge_record(m, p);
 
         if (w.rc == 0 && p->done_ns != 0 && oc_purge_is_recent(m->r, p)) {
-            w.rc = put_record(m, &w.out, &record, ROWS_NONE);
+            w.rc = oc_journal_frame(&w.out, &record);
         }
     }
     w.rc = w.rc != 0 ? w.rc
@@ -253,35 +180,18 @@ static void rewrite(struct oc_members *m) {
     oc_buf_done(&w.out);
 }
 
+/* Until there is a table, a journal of 0.7.0 stays as it is, so that release can still open it. */
 void oc_journal_save_state(struct oc_members *m) {
     struct oc_buf out;
 
     oc_buf_init(&out, SIZE_MAX);
-    if (!may_append(m) || append(m, put_state(m, &out), &out, OC_JOURNAL_APPEND) != 0) {
+    if (oc_has_table(m) && (!may_append(m) || append(m, put_state(m, &out), &out) != 0)) {
         rewrite(m);
     }
 }
 
-void oc_journal_request_rewrite(struct oc_members *m) {
-    m->journal_base = 0;
-    m->layout_due = true;
-}
-
-void oc_journal_save_whole(struct oc_members *m) {
-    if (m->layout_due || !may_append(m)) {
-        return;
-    }
-    struct oc_journal_record state = state_record(m);
-    struct oc_buf out;
-
-    oc_buf_init(&out, SIZE_MAX);
-    m->base_hash = 0;
-    /* After a failure the last base and update remain. */
-    (void)append(m, put_record(m, &out, &state, ROWS_WHOLE), &out, OC_JOURNAL_APPEND);
-}
-
 void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
-    if (m->r->layout == NULL || m->layout_due || now_ns < m->settled_ns + OC_NS_PER_S) {
+    if (!oc_has_table(m) || m->layout_due || now_ns < m->settled_ns + OC_NS_PER_S) {
         return;
     }
     uint64_t seq = m->r->env.newest_seq(m->r->env.ctx);
@@ -291,15 +201,14 @@ void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
         /* It goes on for a few seconds after the last write, until the margin has passed. */
         m->settled_due = seq != m->settled_seq || m->r->pending.count > 0 ? 3 : m->settled_due - 1;
         m->settled_seq = seq;
-        m->settled = oc_lesser(oc_clock_peek(m->r) - SETTLE_MARGIN, oc_pending_oldest_stamp(m->r));
+        m->settled = oc_min(oc_clock_peek(m->r) - SETTLE_MARGIN, oc_pending_oldest_stamp(m->r));
         /* A failure is noted, and an earlier value only costs time. */
         (void)oc_journal_append(
             m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
     }
-    uint64_t hint_bytes = m->r->stats.hint_bytes + m->split.bytes;
-    uint64_t needed = oc_greater(hint_bytes, hint_bytes > 0 ? m->journal_base : 0) +
-                      (uint64_t)m->r->layout->tokens->count * 4 +
-                      m->r->layout->held_count * sizeof(struct oc_held_range);
+    uint64_t hint_bytes = m->r->stats.hint_bytes;
+    uint64_t needed = oc_max(hint_bytes, hint_bytes > 0 ? m->journal_base : 0) +
+                      (uint64_t)m->r->layout->tokens->count * 4 + m->held.len;
 
     if (m->journal_broken || m->journal_bytes > 2 * needed + SLACK_BYTES) {
         rewrite(m);
@@ -308,8 +217,8 @@ void oc_journal_tick(struct oc_members *m, uint64_t now_ns) {
 
 /* ---- loading ---- */
 
-static bool next_record(struct oc_span *rest, struct oc_span *ret_bytes,
-                        struct oc_journal_record *ret) {
+bool oc_journal_next(struct oc_span *rest, struct oc_span *ret_bytes,
+                     struct oc_journal_record *ret) {
     if (rest->len < FRAME_BYTES || oc_load32(rest->p) > rest->len - FRAME_BYTES) {
         return false;
     }
@@ -324,88 +233,111 @@ static bool next_record(struct oc_span *rest, struct oc_span *ret_bytes,
     return true;
 }
 
-static bool load_held(struct oc_members *m, struct oc_span bytes) {
-    struct oc_held_range *held = malloc(bytes.len);
-    size_t count = bytes.len / sizeof *held;
-    bool ok = held != NULL && bytes.len % sizeof *held == 0;
+/* What the records say up to some point. */
+struct loading {
+    struct oc_table *table;
+    struct oc_journal_record state;
+    struct oc_span held, witnessed, witnessed_seqs;
+};
 
-    if (ok) {
-        memcpy(held, bytes.p, bytes.len);
-    }
-    for (size_t i = 0; ok && i < count; i++) {
-        ok = i == 0 ? held[i].first == 0 : held[i].first > held[i - 1].first;
-    }
-    if (!ok) {
-        free(held);
-        return false;
-    }
-    free(m->loaded_held);
-    m->loaded_held = held;
-    m->loaded_count = (uint32_t)count;
-    return true;
-}
-
-static void load_rows(struct oc_members *m, struct oc_span bytes) {
+/* 0.7.0 had no agreed table. Its members make the first one; see found.c. */
+static int read_old_rows(struct loading *l, struct oc_span bytes, uint64_t self) {
     struct oc_row row;
 
     while (oc_wire_next(&bytes, OC_ROWS_FIELD, OC_WIRE_ROW, &row) > 0) {
-        struct peer *peer = oc_table_add(m, row.id, row.addr);
+        struct oc_member *known = oc_table_find(l->table, oc_seat_key(row.id));
 
-        if (peer != NULL && row.tokens.len == 0) {
-            row.tokens = peer->row.tokens; /* from the base */
+        if (oc_seat_key(row.id) == self) {
+            l->state.birth = row.role != OC_ROLE_REMOVED ? row.birth : 0;
+            l->state.incomplete = row.incomplete;
         }
-        if (peer == NULL || oc_table_set_row(m, peer, &row) != 0) {
-            continue;
+        if (known != NULL && row.tokens.len == 0) {
+            row.tokens = known->row.tokens;
         }
-        peer->may_owe = row.doubted != 0 && peer != m->self;
-        peer->missed = row.missed != 0;
-        peer->foreign = row.foreign != 0 ? OC_FOREIGN_UNHEARD : OC_FOREIGN_NO;
-        peer->run = row.run;
-        peer->overlapped = row.overlapped != 0;
-        m->incomplete = peer == m->self ? row.doubted != 0 : m->incomplete;
+        row.voter = row.handed = row.incomplete = row.up = row.added = row.outs = 0;
+        if (row.role == OC_ROLE_REMOVED && known != NULL) {
+            oc_table_delete(l->table, known);
+        } else if (row.role != OC_ROLE_REMOVED && oc_table_set(l->table, &row) == NULL) {
+            return OC_E_EXHAUSTED;
+        }
     }
+    return 0;
 }
 
-static void load_state(struct oc_members *m, struct oc_span bytes, struct oc_span update) {
-    struct oc_journal_record state;
+static int read_state(struct loading *l, const struct oc_journal_record *record,
+                      struct oc_span bytes) {
+    struct oc_table *t = NULL;
+    int rc = 0;
 
-    if (oc_wire_get(bytes, OC_WIRE_RECORD, &state) != 0 || state.factor == 0 ||
-        !load_held(m, state.held)) {
-        return;
+    if (record->table.len > 0) {
+        rc = oc_table_get(record->table, l->table, &t);
+    } else if (record->factor != 0) {
+        t = oc_table_new();
+        rc = t == NULL ? OC_E_EXHAUSTED : 0;
     }
-    if (state.self != m->r->key) {
-        return; /* the node was renamed: it keeps its ranges and joins as a new member */
+    if (t != NULL) {
+        oc_table_free(l->table);
+        l->table = t;
+        l->state = *record;
+        l->held = record->held.len > 0 ? record->held : l->held;
     }
-    m->factor = state.factor;
-    m->stored_until_s = state.stored_until_s;
-    if (state.lone != 0) {
-        m->footing = OC_FOOTING_LONE;
-        m->was_complete = state.found_seeds != 0;
-    } else if (state.stray != 0) {
-        m->footing = OC_FOOTING_STRAY;
+    if (rc == 0 && l->state.table.len == 0 && (record->factor != 0 || record->update != 0)) {
+        l->table->head.factor = l->state.factor;
+        rc = read_old_rows(l, bytes, l->state.self);
     }
-    m->distrust_seq = state.distrust_seq;
-    m->progress.reset_at = oc_lesser(state.reset_at, m->r->progress);
-    m->factor_epoch = state.factor_epoch;
-    m->apart_stamp = oc_lesser(state.apart_stamp, m->earlier_write_stamp);
-    m->split.ownerless_stamp = oc_lesser(state.ownerless_stamp, m->earlier_write_stamp);
-    if (state.leftover_op == OC_ITEM_OFFER || state.leftover_op == OC_ITEM_OUTDATE) {
-        m->leftover_op = (enum oc_item_op)state.leftover_op;
+    return rc;
+}
+
+static bool are_ranges(struct oc_span held) {
+    const size_t size = sizeof(struct oc_held_range);
+
+    for (size_t at = size; at + size <= held.len; at += size) {
+        if (oc_load32(held.p + at) <= oc_load32(held.p + at - size)) {
+            return false;
+        }
     }
-    load_rows(m, bytes);
-    load_rows(m, update);
+    return held.len > 0 && held.len % size == 0 && oc_load32(held.p) == 0;
+}
+
+static int take_state(struct oc_members *m, struct loading *l) {
+    const struct oc_journal_record *state = &l->state;
+
+    m->held.len = 0;
+    if (oc_buf_append(&m->held, l->held.p, l->held.len) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    m->distrust_seq = state->distrust_seq;
+    /* A renamed or drained node keeps its ranges, in case it founds a cluster. */
+    if (state->self != m->r->key || state->birth == 0) {
+        return 0;
+    }
+    if (oc_known_add_members(m, l->table) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    oc_table_free(m->table);
+    m->table = OC_TAKE(l->table);
+    oc_own_wish(m)->birth = state->birth;
+    /* The rows of 0.7.0 show no resets, so the members would take an old one for a new one. */
+    oc_own_wish(m)->reset_at = oc_has_table(m) ? oc_min(state->reset_at, m->r->progress) : 0;
+    oc_known_link_rows(m);
+    m->absent_seq = state->absent_seq;
+    m->lost_stamp = state->lost_stamp;
+    m->unordered = state->unordered != 0;
+    m->incomplete = state->incomplete != 0;
+    oc_absence_load(m, state->doubts);
+    oc_progress_load(m, l->witnessed, l->witnessed_seqs);
+    /* Any member of 0.7.0 may have served without this node. */
+    oc_known_each (peer, m) {
+        if (!oc_has_table(m) && peer != m->self) {
+            peer->may_owe = peer->overlapped = true;
+        }
+    }
+    return 0;
 }
 
 static void load_hint(struct oc_members *m, const struct oc_journal_record *record) {
-    struct peer *peer = oc_table_find(m, record->hint_for);
+    struct peer *peer = oc_known_find(m, record->hint_for);
 
-    if (record->split != 0 &&
-        (record->hint.len == 0 ||
-         (record->stamp != 0 &&
-          (record->hint.p[0] == OC_HINT_KEY ? record->hint.len > 1
-                                            : record->hint.p[0] == OC_HINT_PURGE)))) {
-        (void)oc_split_add(m, record->hint, record->stamp); /* it is in the journal already */
-    }
     if (peer == m->self && record->stamp + (OC_PURGE_KEEP_NS / OC_NS_PER_US << 8) >= m->settled) {
         oc_purge_restore(m->r, record->hint, record->stamp);
     }
@@ -413,63 +345,77 @@ static void load_hint(struct oc_members *m, const struct oc_journal_record *reco
         return;
     }
     if (record->hint.len == 0 || record->hint.p[0] == OC_HINT_DIRTY) {
-        oc_hints_clear(m, peer);
+        oc_hints_free(m, peer);
     }
     if (record->hint.len > 0 && record->hint.p[0] <= OC_HINT_KEY && record->stamp != 0) {
         peer->owed_at = 1;
-        oc_split_lose(m, peer);
         (void)OC_COUNT(oc_hints_add(m, peer, record->hint, record->stamp) == 0);
     }
 }
 
-void oc_journal_load(struct oc_members *m, struct oc_span bytes) {
+static void read_progress(struct oc_members *m, struct loading *l,
+                          const struct oc_journal_record *record) {
+    uint64_t purged = record->hint_for == m->r->key ? record->stamp : record->purged_stamp;
+
+    m->settled = record->settled != 0 ? record->settled : m->settled;
+    if (record->witnessed.len > 0) {
+        l->witnessed = record->witnessed;
+        l->witnessed_seqs = record->witnessed_seqs;
+    }
+    m->progress.lead = record->progress != 0 ? record->lead : m->progress.lead;
+    oc_progress_advance(m->r, record->progress);
+    m->r->purged_stamp = oc_max(m->r->purged_stamp, purged);
+}
+
+/* Reads up to the first record that is damaged or does not follow from those before it. `m` may be
+ * NULL. Leaves the part that it has read in *bytes. */
+static int read_records(struct oc_members *m, struct loading *l, struct oc_span *bytes) {
     struct oc_journal_record record;
-    struct oc_span state = OC_SPAN_EMPTY;
-    struct oc_span witnessed = OC_SPAN_EMPTY;
-    struct oc_span witnessed_seqs = OC_SPAN_EMPTY;
-    struct oc_span update = OC_SPAN_EMPTY;
+    struct oc_span rest = *bytes;
     struct oc_span one;
-    bool disputed = false;
-    uint64_t logged = 0;
 
-    for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
-        if (record.held.len > 0) {
-            state = one;
-            update = OC_SPAN_EMPTY;
-            disputed = record.disputed != 0;
-        } else if (record.update != 0) {
-            update = one;
-        }
-        if (record.held.len > 0 || record.discarded_stamp != 0) {
-            m->split.discarded_stamp = record.discarded_stamp;
-        }
-        m->settled = record.settled != 0 ? record.settled : m->settled;
-        if (record.witnessed.len > 0) {
-            witnessed = record.witnessed;
-            witnessed_seqs = record.witnessed_seqs;
-        }
-        m->progress.lead = record.progress != 0 ? record.lead : m->progress.lead;
-        oc_progress_advance(m->r, record.progress);
-        uint64_t purged = record.hint_for == m->r->key ? record.stamp : record.purged_stamp;
+    l->table = oc_table_new();
+    int rc = l->table == NULL ? OC_E_EXHAUSTED : 0;
 
-        m->r->purged_stamp = oc_greater(m->r->purged_stamp, purged);
+    bytes->len = 0;
+    while (rc == 0 && oc_journal_next(&rest, &one, &record) &&
+           (rc = read_state(l, &record, one)) == 0) {
+        bytes->len += FRAME_BYTES + one.len;
+        if (m != NULL) {
+            read_progress(m, l, &record);
+        }
     }
-    m->earlier_write_stamp = oc_greater(m->r->started_stamp, m->r->purged_stamp);
-    if (state.len > 0) {
-        load_state(m, state, update);
-        oc_progress_load(m, witnessed, witnessed_seqs);
+    return rc == OC_E_EXHAUSTED ? rc : 0;
+}
+
+int oc_journal_load(struct oc_members *m, struct oc_span bytes) {
+    struct oc_journal_record record;
+    struct loading l = {0};
+    struct oc_span one;
+    int rc = read_records(m, &l, &bytes);
+
+    if (rc == 0 && are_ranges(l.held)) {
+        rc = take_state(m, &l);
     }
-    for (struct oc_span rest = bytes; next_record(&rest, &one, &record);) {
+    oc_table_free(l.table);
+    while (rc == 0 && oc_journal_next(&bytes, &one, &record)) {
         load_hint(m, &record);
-        logged = oc_greater(logged, record.split != 0 ? record.stamp : 0);
     }
-    /* In a group the newest entry can be a copy, which is in the log of its sender. */
-    if (m->footing == OC_FOOTING_STRAY) {
-        logged = oc_greater(logged, m->settled);
+    return rc;
+}
+
+int oc_replica_count_members(struct oc_span journal) {
+    struct loading l = {0};
+    int rc = read_records(NULL, &l, &journal);
+    int others = 0;
+
+    if (rc == 0) {
+        oc_table_each (member, l.table) {
+            if (member->row.role != OC_ROLE_REMOVED && member->seat->key != l.state.self) {
+                others++;
+            }
+        }
     }
-    /* The store may have a write that did not reach the log. */
-    if (logged < m->r->started_stamp || m->r->cfg.lost_writes) {
-        m->footing = OC_FOOTING_ESTABLISHED;
-    }
-    m->split.disputed = disputed && m->split.log != NULL;
+    oc_table_free(l.table);
+    return rc != 0 ? rc : others;
 }

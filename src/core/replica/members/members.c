@@ -3,48 +3,70 @@
 
 #include "core/replica/members/private.h"
 
-/* Our row for this run, from the journal's or as a new member's. */
-static int start_self(struct oc_members *m, const struct oc_replica_config *cfg) {
-    struct oc_row row = m->self->row;
-    bool known = row.birth != 0;
+#define STEP_MAX_NS (100 * OC_NS_PER_MS) /* a longer wait between two ticks is our own */
 
-    if (oc_has_handed(m->self)) {
-        m->handed_stamp = m->r->progress;
+/* The wish of a node that has never been a member. The journal may replace parts of it. */
+static int make_wish(struct oc_members *m, const struct oc_replica_config *cfg) {
+    struct oc_row wish = {
+        .id = cfg->id,
+        .addr = cfg->addr,
+        .zone = cfg->zone,
+        .tokens = cfg->tokens,
+        .run = oc_clock_read(m->r),
+        .role = cfg->empty ? OC_ROLE_JOINING : OC_ROLE_FULL,
+        .presence = OC_PRESENCE_CATCHING_UP,
+        .wanted_factor = cfg->factor,
+        .lease_ms = cfg->lease_ms != 0 ? cfg->lease_ms : OC_LEASE_DEFAULT_MAX_MS,
+        .voter = true,
+    };
+
+    /* Values from before replication have one copy. */
+    m->table->head.factor = cfg->empty ? cfg->factor : 1;
+    m->longest_lease_ms = wish.lease_ms;
+    return oc_member_set(&m->self->wish, &wish);
+}
+
+static void start_self(struct oc_members *m, const struct oc_replica_config *cfg) {
+    struct oc_row *wish = oc_own_wish(m);
+    bool known = oc_is_member(m->self);
+
+    if (m->drained || wish->birth == 0 || m->self->row->role == OC_ROLE_REMOVED) {
+        m->drained = false;
+        wish->birth = oc_clock_read(m->r);
+        oc_known_link_rows(m);
     }
-    row.id = cfg->id;
-    row.addr = cfg->addr;
-    row.zone = cfg->zone;
-    row.tokens = cfg->tokens;
-    row.wanted_factor = cfg->factor;
-    row.presence = OC_PRESENCE_CATCHING_UP;
-    row.handed = false;
-    row.seq++;
-    if (!known) {
-        row.birth = oc_clock_read(m->r);
-        row.voter = true;
-        row.newcomer = cfg->empty;
-        m->footing = cfg->empty ? OC_FOOTING_LONE : OC_FOOTING_ESTABLISHED;
-        /* Values from before replication have one copy. */
-        m->factor = cfg->empty ? cfg->factor : 1;
+    if (m->vote.saved_birth != wish->birth && (oc_has_table(m) || m->table->count <= 1)) {
+        oc_vote_request_save(m);
     }
-    if (oc_table_set_row(m, m->self, &row) != 0) {
+    if (known) {
+        wish->role = m->self->row->role;
+    }
+    if (known && m->table->head.factor > 1 && m->settled <= cfg->newest_stamp) {
+        atomic_store(&m->r->recover_from, oc_max(m->settled, 1));
+    }
+    if (!known || m->incomplete || (cfg->empty && m->table->head.factor > 1)) {
+        oc_self_step(m, OC_SELF_LOST_RANGES);
+    } else if (m->table->head.factor == 1 && (oc_is_up(m->self) || !oc_has_table(m))) {
+        /* Unless it has been put out, no stand-in need take its keys. */
+        oc_self_step(m, OC_SELF_CAUGHT_UP);
+    }
+}
+
+static int load(struct oc_members *m, const struct oc_replica_config *cfg) {
+    const struct oc_held_range everything = {0};
+
+    if (make_wish(m, cfg) != 0 || oc_buf_append(&m->held, &everything, sizeof everything) != 0 ||
+        oc_journal_load(m, cfg->journal) != 0) {
         return OC_E_EXHAUSTED;
     }
-    if (row.role == OC_ROLE_REMOVED) {
-        oc_self_rejoin(m);
-        /* It was drained, so it has nothing newer, and the members have their own hints. */
-        m->leftover_op = 0;
-        oc_table_each (peer, m) {
-            oc_hints_free(m, peer);
-        }
+    (void)oc_clock_see(m->r, m->r->progress); /* there is nobody to tell yet */
+    oc_own_wish(m)->run = oc_clock_read(m->r);
+    oc_table_each (member, m->table) {
+        m->longest_lease_ms = oc_max(m->longest_lease_ms, member->row.lease_ms);
     }
-    if (!known || m->incomplete || ((cfg->lost_writes || cfg->empty) && m->factor > 1)) {
-        oc_self_step(m, OC_SELF_LOST_RANGES);
-    }
-    if (known && m->factor > 1 && m->settled <= cfg->newest_stamp) {
-        atomic_store(&m->r->recover_from, oc_greater(m->settled, 1));
-    }
-    oc_progress_start(m, known);
+    oc_progress_start(m);
+    oc_vote_load(m, cfg->vote);
+    start_self(m, cfg);
     return 0;
 }
 
@@ -55,39 +77,30 @@ int oc_members_open(struct oc_replica *r, const struct oc_replica_config *cfg) {
         return OC_E_EXHAUSTED;
     }
     m->r = r;
-    m->stored_until_s = OC_NO_WRITES;
-    m->run = oc_clock_read(r);
+    m->started_ns = m->adopted_ns = r->ticked_ns;
+    m->layout_due = true;
+    oc_buf_init(&m->held, SIZE_MAX);
+    oc_buf_init(&m->unreached, SIZE_MAX);
+    oc_buf_init(&m->forget, SIZE_MAX);
+    m->table = oc_table_new();
     m->peers = (struct peer **)calloc(OC_PEERS_MAX, sizeof(struct peer *));
-    m->loaded_held = calloc(1, sizeof *m->loaded_held); /* everything, since ever */
-    m->loaded_count = 1;
-    m->self = m->peers != NULL ? oc_table_add(m, cfg->id, cfg->addr) : NULL;
-    if (m->self == NULL || m->loaded_held == NULL) {
+    m->self = m->peers != NULL ? oc_known_add(m, cfg->id, cfg->addr) : NULL;
+    if (m->self == NULL || m->table == NULL ||
+        oc_buf_reserve(&m->unreached, OC_MEMBERS_MAX * sizeof(uint64_t)) != 0 ||
+        oc_buf_reserve(&m->forget, OC_MEMBERS_MAX * sizeof(uint64_t)) != 0) {
         return OC_E_EXHAUSTED;
     }
-    m->self->liveness = OC_PEER_UP;
-    oc_journal_load(m, cfg->journal);
-    (void)oc_clock_see(r, r->progress); /* there is nobody to tell yet */
-    oc_absence_note(m);
-    int rc = start_self(m, cfg);
-
-    m->others_voted = true;
-    oc_table_each (peer, m) {
-        if (peer == m->self || !oc_is_member(peer)) {
-            continue;
-        }
-        /* The last run may have granted leases until just now. */
-        peer->grant_ends_ns = r->ticked_ns + oc_lease_ns(m) / 4 * 5;
-        if (!peer->row.voter) {
-            m->others_voted = false;
-        }
-    }
-    return rc;
+    m->self->link = OC_LINK_WORKS;
+    return load(m, cfg);
 }
 
 void oc_members_close(struct oc_members *m) {
-    oc_journal_save_whole(m);
-    if (m->r->layout != NULL && atomic_load(&m->r->recover_from) == 0) {
-        m->settled = oc_lesser(oc_clock_read(m->r), oc_pending_oldest_stamp(m->r));
+    if (m->layout_due) {
+        return;
+    }
+    oc_journal_save_state(m);
+    if (atomic_load(&m->r->recover_from) == 0) {
+        m->settled = oc_min(oc_clock_read(m->r), oc_pending_oldest_stamp(m->r));
         /* Without this record the next start checks a few more writes. */
         (void)oc_journal_append(
             m, &(struct oc_journal_record){.settled = m->settled, .progress = m->r->progress});
@@ -98,33 +111,58 @@ void oc_members_free(struct oc_members *m) {
     if (m == NULL) {
         return;
     }
-    while (m->peers != NULL && m->peer_count > 0) {
-        oc_table_delete(m, m->peers[m->peer_count - 1]);
+    oc_vote_clear(m);
+    while (m->peer_count > 0) {
+        oc_known_delete(m, m->peers[m->peer_count - 1]);
     }
-    oc_index_free(m->split.log);
-    free(m->loaded_held);
+    oc_table_free(m->table);
+    oc_buf_done(&m->held);
+    oc_buf_done(&m->unreached);
+    oc_buf_done(&m->forget);
     free((void *)m->peers);
     free(m);
 }
 
+static bool is_alone(const struct oc_members *m) {
+    oc_known_each (peer, m) {
+        if (oc_is_up(peer) != (peer == m->self)) {
+            return false;
+        }
+    }
+    return true;
+}
+
 void oc_members_tick(struct oc_members *m, struct oc_replica_io *io) {
     uint64_t now_ns = oc_replica_now_ns(m->r);
+    uint64_t step_ns = oc_min(now_ns - m->r->ticked_ns, STEP_MAX_NS);
 
-    oc_lease_tick(io, now_ns);
+    m->r->ticked_ns = now_ns;
+    m->has_ticked = true;
+    if (is_alone(m)) {
+        (void)oc_clock_see(m->r, oc_clock_wall(m->r)); /* nobody to tell */
+    }
+    oc_hello_tick(m, now_ns, step_ns);
+    oc_pace_tick(m, step_ns);
+    oc_self_settle(m, now_ns);
+    oc_vote_save_due(io, now_ns);
+    oc_hello_send_due(io, now_ns);
     oc_journal_tick(m, now_ns);
 }
 
 /* ---- events ---- */
 
 static void fall_behind(struct oc_members *m, bool overflowed) {
+    uint64_t seq = oc_own_wish(m)->seq;
+
     if (overflowed) {
         oc_members_log(m, true, "dropping all values: another node lost its hints for them",
                        OC_SPAN_EMPTY);
-        oc_self_lose_hints(m);
+        oc_self_invalidate(m);
+        oc_self_note_lost_hints(m);
     } else {
         oc_self_step(m, OC_SELF_MISSED_WRITES);
     }
-    if (m->layout_due && !m->r->closed) {
+    if ((m->layout_due || oc_own_wish(m)->seq != seq) && !m->r->closed) {
         oc_self_settle(m, oc_replica_now_ns(m->r));
     }
 }
@@ -136,12 +174,12 @@ static bool is_new_overflow(struct peer *peer, uint64_t stamp) {
     }
     uint64_t last = peer->progress.overflow;
 
-    peer->progress.overflow = oc_greater(last, stamp);
+    peer->progress.overflow = oc_max(last, stamp);
     return stamp > last;
 }
 
 void oc_members_step(struct oc_members *m, struct oc_members_event event) {
-    struct peer *peer = oc_table_find(m, event.member);
+    struct peer *peer = oc_known_find(m, event.member);
 
     switch (event.type) {
     case OC_MEMBERS_MISSED_WRITES:
@@ -166,14 +204,15 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event) {
         (void)oc_journal_save_purge(m, event.purge); /* after a failure it is rewritten */
         break;
     case OC_MEMBERS_DECLINED:
-        /* It may have been the last copy, and its coordinator may leave before it hears of that. */
         m->evicts = true;
-        oc_merge_limit(m, 0);
         break;
     case OC_MEMBERS_HINTS_TOLD:
         if (peer != NULL) {
             peer->told_at = event.stamp;
         }
+        break;
+    case OC_MEMBERS_HINTS_HANDING:
+        m->has_later_hints = false;
         break;
     case OC_MEMBERS_HINTS_HANDED:
     case OC_MEMBERS_HINTS_REFUSED:
@@ -183,29 +222,20 @@ void oc_members_step(struct oc_members *m, struct oc_members_event event) {
     case OC_MEMBERS_COPIED:
         m->copied_generation = event.layout->generation;
         break;
-    case OC_MEMBERS_OFFERED:
-        if (event.layout == m->r->layout) {
-            m->leftover_op = 0;
-            oc_journal_save_state(m);
-        }
-        break;
-    case OC_MEMBERS_REPLAYED:
-        m->split.replayed = event.layout == m->r->layout;
-        m->split.disputed = m->split.disputed && !(m->split.replayed && m->r->layout->all_up);
-        break;
     }
 }
 
 struct oc_members_phase oc_members_phase(const struct oc_members *m) {
+    uint64_t presence = m->self->row->presence;
+
     return (struct oc_members_phase){
         .published = m->r->layout != NULL && !m->layout_due,
+        .admitted = oc_self_is_admitted(m),
         .stopping = m->stop_by_ns != 0,
         .hands_hints = m->stop_by_ns != 0 && m->hand == OC_HAND_DUE &&
-                       m->self->row.presence != OC_PRESENCE_CATCHING_UP,
-        .resolved = m->leftover_op == 0 && !m->split.disputed && !m->split.lapse_due,
-        .leftover_op = m->leftover_op,
-        .leftovers_current = m->leftovers_current,
-        .unlogged_stamp = m->factor == 1 ? m->apart_stamp : 0,
+                       (presence == OC_PRESENCE_STOPPING || presence == OC_PRESENCE_FILLING),
+        .has_handed = oc_own_wish(m)->handed != 0,
+        .lost_stamp = m->table->head.factor == 1 ? m->lost_stamp : 0,
     };
 }
 
@@ -222,22 +252,6 @@ static bool anyone_needs_copies(const struct oc_layout *l) {
     return needs && l->count > 1;
 }
 
-/* Hints may need their values, and a member that is down would miss the offers. So would owners
- * that we have yet to meet. If every node has given way to another, there are none to wait for. */
-static bool must_keep_leftovers(const struct oc_members *m) {
-    bool has_owners = false;
-    bool has_outsiders = false;
-
-    oc_table_each (peer, m) {
-        has_owners = has_owners || (oc_is_member(peer) && peer->row.role != OC_ROLE_JOINING);
-        has_outsiders = has_outsiders || (peer->in_ring && !oc_is_member(peer));
-        if (oc_is_up(peer) ? peer->hint_count > 0 : oc_is_member(peer) && m->leftover_op != 0) {
-            return true;
-        }
-    }
-    return m->leftover_op != 0 && !has_owners && has_outsiders;
-}
-
 enum oc_duty oc_members_next_duty(struct oc_members *m, bool fresh) {
     const struct oc_layout *l = m->r->layout;
 
@@ -248,25 +262,14 @@ enum oc_duty oc_members_next_duty(struct oc_members *m, bool fresh) {
     if (!fresh || l->fallback) {
         return OC_DUTY_NONE;
     }
-    bool stays = m->stop_by_ns == 0 && l->self != OC_NO_MEMBER;
-    /* This node defers offers until it has outdated. Two such nodes must not wait for each other.
-     */
-    bool outdates = stays && m->leftover_op == OC_ITEM_OUTDATE && !must_keep_leftovers(m);
-    bool replays = stays && !must_keep_leftovers(m) &&
-                   (m->leftover_op != 0 ? !m->split.replayed
-                                        : m->split.disputed && (!m->split.replayed || l->all_up));
-
-    if (m->copied_generation != l->generation && !outdates && !(replays && m->leftover_op == 0)) {
+    if (m->copied_generation != l->generation) {
         return OC_DUTY_COPY;
     }
-    if (!stays) {
+    if (m->stop_by_ns != 0) {
         return OC_DUTY_NONE;
     }
-    if (replays) {
-        oc_split_survey(m);
-        return OC_DUTY_REPLAY;
-    }
-    if ((m->r->leftovers || m->leftover_op != 0) && !must_keep_leftovers(m)) {
+    /* Hints may need the values of leftovers. */
+    if (m->r->leftovers && oc_hints_next_member(m, 0, OC_OWED_UP) == 0) {
         return OC_DUTY_LEFTOVERS;
     }
     return OC_DUTY_REPAIR;

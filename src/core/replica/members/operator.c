@@ -11,107 +11,134 @@ void oc_replica_set_contacts(struct oc_replica *r, const struct oc_contact *cont
                              size_t count) {
     struct oc_members *m = r->members;
 
-    oc_replica_lock(m->r);
-    oc_table_each (peer, m) {
-        peer->in_ring = peer->waiting = false;
+    oc_replica_lock(r);
+    oc_known_each (peer, m) {
+        /* Before the first table, a node that has fallen silent may belong to a cluster. */
+        bool stays = peer->in_ring && !oc_has_table(m) && !peer->was_legacy &&
+                     (peer->heard.flags & OC_HELLO_STOPS) == 0;
+
+        peer->left_ring_ns = stays && peer->left_ring_ns != 0 ? peer->left_ring_ns : r->ticked_ns;
+        peer->in_ring = stays;
+        peer->ring_active = false;
     }
     for (size_t i = 0; i < count; i++) {
-        if (contacts[i].waiting && r->layout != NULL) {
-            continue;
-        }
-        struct peer *peer = oc_table_add(m, contacts[i].id, contacts[i].addr);
+        struct peer *peer = oc_known_add(m, contacts[i].id, contacts[i].addr);
 
         if (peer == NULL || peer == m->self) {
             continue;
         }
-        peer->in_ring = !contacts[i].waiting;
-        peer->waiting = contacts[i].waiting;
-        /* Hellos go to the ring's address: a member that moved cannot tell us if we moved too. */
-        if (!oc_is_up(peer) && !oc_span_equal(peer->seat->addr, contacts[i].addr)) {
-            struct oc_seat *seat =
-                oc_seat_new(contacts[i].id, contacts[i].addr, OC_SPAN_EMPTY, OC_SPAN_EMPTY);
-
-            oc_ref_put(peer->moved_to != NULL ? &peer->moved_to->ref : NULL);
-            peer->moved_to = seat;
-        }
+        peer->in_ring = true;
+        peer->left_ring_ns = 0;
+        peer->ring_active = !contacts[i].waiting;
+        /* A member that moved cannot tell us if we moved too. */
+        oc_known_move(peer, contacts[i].addr, OC_SPAN_EMPTY);
     }
-    oc_table_each (peer, m) {
-        peer->legacy = peer->legacy && peer->in_ring;
+    oc_known_each (peer, m) {
+        peer->legacy = peer->legacy && peer->ring_active;
     }
     unlock_and_wake(m);
+}
+
+void oc_replica_set_seeds(struct oc_replica *r, enum oc_seeds seeds) {
+    oc_replica_lock(r);
+    r->members->seeds = seeds;
+    oc_replica_unlock(r);
 }
 
 void oc_replica_move(struct oc_replica *r, struct oc_span addr, struct oc_span tokens) {
     struct oc_members *m = r->members;
 
-    oc_replica_lock(m->r);
-    struct oc_row row = m->self->row;
+    oc_replica_lock(r);
+    struct oc_row row = *oc_own_wish(m);
 
     if (!oc_span_equal(row.addr, addr) || !oc_span_equal(row.tokens, tokens)) {
         row.addr = addr;
         row.tokens = tokens;
-        row.seq++;
-        (void)OC_COUNT(oc_table_set_row(m, m->self, &row) == 0);
+        (void)OC_COUNT(oc_member_set(&m->self->wish, &row) == 0);
+        oc_self_wish(m);
     }
     unlock_and_wake(m);
+}
+
+/* For a request about a member that must be out. */
+static int check_is_out(const struct oc_members *m, const struct peer *peer) {
+    /* While replication is off, the ring can do without a majority. */
+    if (peer == NULL || !oc_is_member(peer) ||
+        (m->fallback && oc_is_up(peer) && peer->link == OC_LINK_BROKEN)) {
+        return OC_E_NOT_FOUND;
+    }
+    if (peer != m->self && (!oc_is_up(m->self) || m->standing.trouble != OC_TROUBLE_NONE)) {
+        return OC_E_UNAVAILABLE;
+    }
+    return peer == m->self || oc_is_up(peer) ? OC_E_PRECONDITION : 0;
 }
 
 int oc_replica_forget(struct oc_replica *r, struct oc_span id) {
     struct oc_members *m = r->members;
 
-    oc_replica_lock(m->r);
-    struct peer *peer = oc_table_find(m, oc_seat_key(id));
-    int rc = peer == NULL || !oc_is_member(peer) ? OC_E_NOT_FOUND
-             : peer == m->self || oc_is_up(peer) ? OC_E_PRECONDITION
-                                                 : 0;
+    oc_replica_lock(r);
+    struct peer *peer = oc_known_find(m, oc_seat_key(id));
+    int rc = check_is_out(m, peer);
 
-    if (rc == 0 && oc_table_may_remove(m, peer)) {
-        oc_table_remove(m, peer);
-    } else if (rc == 0) {
-        oc_members_log(
-            m, true,
-            "this node is still joining: forget all absent members here, or this one on an owner",
-            peer->seat->id);
-        peer->down_ns = oc_remove_after_ns(m) + 1;
+    if (rc == 0) {
+        peer->forgotten = true;
+    }
+    unlock_and_wake(m);
+    return rc;
+}
+
+int oc_replica_recover(struct oc_replica *r) {
+    struct oc_members *m = r->members;
+    int rc = OC_E_PRECONDITION;
+
+    oc_replica_lock(r);
+    enum oc_trouble trouble =
+        m->standing.refuses && m->stop_by_ns == 0 && !oc_has_stopped(oc_own_wish(m)) && !r->closed
+            ? m->standing.trouble
+            : OC_TROUBLE_NONE;
+
+    if (trouble == OC_TROUBLE_NO_TABLE) {
+        rc = oc_found_by_force(m);
+    } else if (trouble == OC_TROUBLE_NO_MAJORITY) {
+        struct oc_table *t = oc_next_table_by_force(m);
+
+        rc = t != NULL && oc_adopt(m, t) ? 0 : OC_E_EXHAUSTED;
+    }
+    if (rc == 0) {
+        oc_vote_request_save(m);
+        oc_members_log(m, true,
+                       "an operator has made this node serve without a majority; values that only "
+                       "the missing nodes had replaced can return",
+                       OC_SPAN_EMPTY);
+        oc_self_settle(m, oc_replica_now_ns(r));
     }
     unlock_and_wake(m);
     return rc;
 }
 
 static bool has_reported_hints(const struct peer *peer) {
-    return (peer->flags & OC_HELLO_OWES) != 0 && !oc_has_handed(peer);
-}
-
-bool oc_replica_missed_writes_of(struct oc_replica *r, uint64_t key) {
-    oc_replica_lock(r);
-    const struct peer *peer = oc_table_find(r->members, key);
-    bool missed = peer != NULL && has_reported_hints(peer);
-
-    oc_replica_unlock(r);
-    return missed;
+    return (peer->heard.flags & OC_HELLO_OWES) != 0 && !peer->row->handed;
 }
 
 static int keep_values(struct oc_members *m, struct peer *peer) {
-    if (peer == NULL || !oc_is_member(peer)) {
-        return OC_E_NOT_FOUND;
+    int rc = check_is_out(m, peer);
+
+    if (rc != 0) {
+        return rc;
     }
-    if (peer == m->self || oc_is_up(peer) || has_reported_hints(peer)) {
+    if (has_reported_hints(peer)) {
         return OC_E_PRECONDITION;
-    }
-    if (m->r->layout == NULL) {
-        return OC_E_UNAVAILABLE;
     }
     oc_members_log(m, true, "an operator keeps the values that an absent node may have replaced",
                    peer->seat->id);
     oc_absence_clear(m, peer);
-    /* A removal drops what the published layout doubts, and may come before the next tick. */
     oc_view_publish(m, oc_replica_now_ns(m->r));
-    return m->layout_due ? OC_E_UNAVAILABLE : 0;
+    return 0;
 }
 
 int oc_replica_keep_values(struct oc_replica *r, struct oc_span id) {
     oc_replica_lock(r);
-    int rc = keep_values(r->members, oc_table_find(r->members, oc_seat_key(id)));
+    int rc = keep_values(r->members, oc_known_find(r->members, oc_seat_key(id)));
 
     unlock_and_wake(r->members);
     return rc;
@@ -121,11 +148,13 @@ int oc_replica_drain(struct oc_replica *r) {
     struct oc_members *m = r->members;
     int rc = OC_E_PRECONDITION;
 
-    oc_replica_lock(m->r);
-    oc_table_each (peer, m) {
-        rc = peer != m->self && oc_is_up(peer) && peer->row.role != OC_ROLE_DRAINING ? 0 : rc;
+    oc_replica_lock(r);
+    oc_known_each (peer, m) {
+        if (peer != m->self && oc_is_up(peer) && peer->row->role != OC_ROLE_DRAINING) {
+            m->drain_due = true;
+            rc = 0;
+        }
     }
-    m->drain_due = m->drain_due || rc == 0;
     unlock_and_wake(m);
     return rc;
 }
@@ -133,23 +162,16 @@ int oc_replica_drain(struct oc_replica *r) {
 void oc_replica_stop(struct oc_replica *r, uint64_t timeout_ms) {
     struct oc_members *m = r->members;
 
-    oc_replica_lock(m->r);
-    m->stop_by_ns = oc_replica_now_ns(m->r) + timeout_ms * OC_NS_PER_MS + 1;
-    if (m->self->row.role == OC_ROLE_REMOVED) {
-        m->stop_by_ns = 1;
-    }
-    if (m->self->row.role == OC_ROLE_JOINING) {
-        oc_self_changed(m); /* no member ends the join in the new view */
-    }
+    oc_replica_lock(r);
+    m->stop_ns = oc_replica_now_ns(r);
+    m->stop_by_ns = m->stop_ns + timeout_ms * OC_NS_PER_MS + 1;
     unlock_and_wake(m);
 }
 
 void oc_replica_set_writable(struct oc_replica *r, bool writable) {
-    struct oc_members *m = r->members;
-
-    oc_replica_lock(m->r);
-    m->unwritable = !writable;
-    unlock_and_wake(m);
+    oc_replica_lock(r);
+    r->members->unwritable = !writable;
+    unlock_and_wake(r->members);
 }
 
 void oc_replica_expect_eviction(struct oc_replica *r) {
@@ -158,42 +180,17 @@ void oc_replica_expect_eviction(struct oc_replica *r) {
     oc_replica_unlock(r);
 }
 
-void oc_replica_found_seeds(struct oc_replica *r) {
-    struct oc_members *m = r->members;
-
-    oc_replica_lock(r);
-    m->found_seeds = true;
-    if (m->footing == OC_FOOTING_LONE && !m->was_complete) {
-        m->was_complete = true;
-        if (!m->layout_due) { /* else the next layout saves it */
-            oc_journal_save_state(m);
-        }
-    }
-    oc_replica_unlock(r);
-}
-
-/* A node that ends its drain as it is cut off is the only one that knows of that. It stays until a
- * member knows too, or until it has removed them all, as they have removed it. */
-static bool is_drain_known(const struct oc_members *m) {
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->removed_birth >= m->self->row.birth) {
-            return true;
-        }
-    }
-    return oc_table_members(m) == 0;
-}
-
 static bool is_refilling(const struct oc_members *m) {
-    const struct oc_row *own = &m->self->row;
+    const struct oc_row *own = oc_own_wish(m);
     uint32_t complete = 0;
     bool thin = false;
 
-    if (m->r->layout == NULL || m->factor == 1 || own->role == OC_ROLE_REMOVED) {
+    if (!oc_is_member(m->self) || m->r->layout == NULL || m->table->head.factor == 1) {
         return false;
     }
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->row.role != OC_ROLE_JOINING) {
-            bool ready = oc_is_up(peer) && peer->row.presence == OC_PRESENCE_READY;
+    oc_known_each (peer, m) {
+        if (oc_is_member(peer) && peer->row->role != OC_ROLE_JOINING) {
+            bool ready = oc_is_up(peer) && peer->row->presence == OC_PRESENCE_READY;
 
             complete += ready;
             thin = thin || !ready;
@@ -201,88 +198,84 @@ static bool is_refilling(const struct oc_members *m) {
     }
     /* A join cannot end while a member is down, and that member may be waiting for our readiness.
      */
-    bool unfinished = own->presence != OC_PRESENCE_READY ||
+    bool unfinished = m->self->row->presence != OC_PRESENCE_READY ||
+                      own->presence != OC_PRESENCE_READY ||
                       (own->role == OC_ROLE_JOINING && m->r->layout->all_up);
 
-    return unfinished && (thin || complete < m->factor);
+    return unfinished && (thin || complete < m->table->head.factor);
+}
+
+/* The members that stop with us must know that we do, or they would put us out. */
+static bool has_stopped(const struct oc_members *m) {
+    const struct oc_row *row = m->self->row;
+
+    if (!m->drained && m->stop_by_ns == 0) {
+        return false;
+    }
+    if (!oc_has_table(m) || m->closing || m->standing.trouble == OC_TROUBLE_TWIN ||
+        (m->standing.refuses && m->standing.trouble == OC_TROUBLE_NO_MAJORITY)) {
+        return true;
+    }
+    /* A majority of the next voters must know the table in which we have no vote. */
+    return !row->up && !row->voter && !m->layout_due && oc_self_table_is_known(m) &&
+           (!oc_is_member(m->self) || oc_has_stopped(row));
 }
 
 void oc_replica_status(struct oc_replica *r, struct oc_replica_status *ret) {
-    struct oc_members *m = r->members;
+    const struct oc_members *m = r->members;
 
-    oc_replica_lock(m->r);
-    const struct oc_row *row = &m->self->row;
-
-    *ret = m->r->stats;
-    ret->role = (enum oc_role)row->role;
-    ret->presence = (enum oc_presence_state)row->presence;
-    /* The other side's older values are there until it has been told of ours. */
-    ret->hints += !oc_members_phase(m).resolved && !m->fallback ? oc_greater(m->split.count, 1) : 0;
-    ret->hint_bytes += m->split.bytes;
-    ret->refilling = is_refilling(m);
-    ret->withdrawn = m->admission.state == OC_ADMISSION_WITHDRAWN;
-    ret->aside = m->pace.aside;
-    ret->saved = m->r->layout != NULL && !m->layout_due && !m->journal_broken;
-    ret->pending_writes = m->r->pending.count;
-    ret->copying = m->r->layout != NULL && m->copied_generation != m->r->layout->generation;
-    ret->ready =
-        m->r->layout != NULL &&
-        (m->fallback || (oc_replica_is_fresh(m->r) && row->presence != OC_PRESENCE_CATCHING_UP &&
-                         !(row->role == OC_ROLE_JOINING && row->newcomer)));
-    /* A node that takes no more calls hears of no new view, which a write may need. */
-    ret->stopped = atomic_load(&m->r->coordinating) == 0 &&
-                   ((row->role == OC_ROLE_REMOVED && (m->stop_by_ns != 0 || is_drain_known(m))) ||
-                    (row->presence == OC_PRESENCE_STOPPED && m->stop_by_ns != 0)) &&
-                   (m->r->layout == NULL || (!m->layout_due && oc_view_is_known(m)));
-    oc_replica_unlock(m->r);
-}
-
-uint64_t oc_replica_member_status(struct oc_replica *r, uint64_t key, bool *ret_suspect) {
-    struct oc_members *m = r->members;
-
-    oc_replica_lock(m->r);
-    const struct peer *peer = oc_table_find(m, key);
-    uint64_t hints = peer != NULL ? peer->hint_count : 0;
-
-    *ret_suspect =
-        peer != NULL && oc_is_up(peer) && (peer->failed || peer->silent_ns >= oc_lease_ns(m) / 4);
-    oc_replica_unlock(m->r);
-    return hints;
-}
-
-uint64_t oc_replica_removal_in_ms(struct oc_replica *r, uint64_t key) {
     oc_replica_lock(r);
-    const struct peer *peer = oc_table_find(r->members, key);
-    uint64_t left_ns = peer != NULL ? oc_removal_in_ns(r->members, peer) : 0;
+    const struct oc_row *wish = oc_own_wish(m);
 
+    *ret = r->stats;
+    ret->role = m->drained ? OC_ROLE_REMOVED : (enum oc_role)m->self->row->role;
+    ret->presence = (enum oc_presence_state)wish->presence;
+    ret->refilling = is_refilling(m);
+    ret->withdrawn = m->standing.refuses;
+    ret->aside = m->pace.aside;
+    ret->saved = oc_has_table(m) && !m->layout_due && !m->journal_broken;
+    ret->pending_writes = r->pending.count;
+    ret->copying = r->layout != NULL && m->copied_generation != r->layout->generation;
+    ret->ready = m->fallback ||
+                 (oc_replica_is_fresh(r) && m->self->row->presence != OC_PRESENCE_CATCHING_UP);
+    /* A node that takes no more calls hears of no new table, which a write may need. */
+    ret->stopped = atomic_load(&r->coordinating) == 0 && has_stopped(m);
+    ret->cluster = oc_is_member(m->self) && !oc_found_is_unused(m) ? m->table->head.cluster : 0;
     oc_replica_unlock(r);
-    return oc_greater(left_ns / OC_NS_PER_MS, 1);
 }
 
-uint64_t oc_replica_member_flags(struct oc_replica *r, uint64_t key) {
-    struct oc_members *m = r->members;
+struct oc_member_status oc_replica_member_status(struct oc_replica *r, uint64_t key) {
+    const struct oc_members *m = r->members;
+    struct oc_member_status status = {0};
 
-    oc_replica_lock(m->r);
-    const struct peer *peer = oc_table_find(m, key);
-    uint64_t flags = peer != NULL && peer->heard_view == m->view ? peer->flags : 0;
+    oc_replica_lock(r);
+    const struct peer *peer = oc_known_find(m, key);
 
-    flags = peer == m->self ? m->hello_flags : flags;
-    oc_replica_unlock(m->r);
-    return flags;
+    if (peer != NULL) {
+        status.hints = peer->hint_count;
+        status.flags = oc_has_our_table(m, peer) ? oc_flags_of(m, peer) : 0;
+        status.removal_in_ms = oc_next_removal_in_ns(m, peer) / OC_NS_PER_MS;
+        status.suspect = peer->failed || peer->silent_ns >= oc_lease_ns(m) / 4;
+        status.owes = has_reported_hints(peer);
+    }
+    oc_replica_unlock(r);
+    return status;
 }
 
-int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t session) {
-    struct oc_members *m = r->members;
+int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t epoch) {
+    const struct oc_members *m = r->members;
 
-    oc_replica_lock(m->r);
-    const struct peer *peer = oc_table_find(m, from);
+    oc_replica_lock(r);
+    const struct peer *peer = oc_known_find(m, from);
+    bool lost = peer != NULL && oc_is_member(peer) && peer->row->out_epoch > epoch &&
+                !oc_has_stopped(peer->row);
     int rc = 0;
 
-    if (peer != NULL && session < peer->heard_session) {
-        rc = OC_E_ABORTED;
-    } else if (peer != NULL && peer->liveness == OC_PEER_DOWN && !oc_has_left(peer)) {
+    if (epoch > m->table->head.epoch) {
         rc = OC_AGAIN;
+    } else if (lost || epoch < m->self->row->in_epoch) {
+        rc = OC_E_ABORTED;
     }
-    oc_replica_unlock(m->r);
+    oc_replica_unlock(r);
     return rc;
 }

@@ -1,7 +1,7 @@
 /* A member that answers hellos can still hold up every write: its disk is full or slow, or its link
  * is. Each node measures how long its writes wait for each member, and says in its hellos if one is
- * much slower than the rest. That member steps aside for a while: it announces STOPPED, so writes
- * leave hints for it and wait for no lease.
+ * much slower than the rest. That member steps aside for a while: it wishes to be STOPPED, so
+ * writes leave hints for it and wait for no lease.
  *
  * It measures its own store in the same way, since no other node waits for that when it is the
  * primary.
@@ -20,7 +20,7 @@
 #define NEEDED_NS      (500 * OC_NS_PER_MS)
 
 uint32_t oc_pace_begin(struct oc_load *to, uint64_t bytes) {
-    uint32_t weight = (uint32_t)oc_greater(WEIGHT / (1 + bytes / CALL_BYTES), 1);
+    uint32_t weight = (uint32_t)oc_max(WEIGHT / (1 + bytes / CALL_BYTES), 1);
 
     atomic_fetch_add_explicit(&to->waiting, weight, memory_order_relaxed);
     return weight;
@@ -45,7 +45,7 @@ bool oc_pace_is_too_slow(const struct peer *peer) {
 /* ---- judging the members ---- */
 
 static struct oc_load *load_of(const struct oc_members *m, const struct peer *peer) {
-    return peer == m->self ? &m->r->store_load : &peer->seat->load;
+    return peer == m->self ? &m->r->store_load : peer->load;
 }
 
 static void measure(const struct oc_members *m, struct peer *peer) {
@@ -54,7 +54,7 @@ static void measure(const struct oc_members *m, struct peer *peer) {
     uint64_t failed_ns = atomic_exchange(&load_of(m, peer)->failed, 0) * WINDOW_NS;
 
     p->rate = atomic_exchange(&load_of(m, peer)->answered, 0);
-    p->latency_ns = (p->waited_ns + failed_ns) / oc_greater(p->rate, 1);
+    p->latency_ns = (p->waited_ns + failed_ns) / oc_max(p->rate, 1);
     p->busy_ns += failed_ns;
 }
 
@@ -63,13 +63,13 @@ static bool was_slow(const struct oc_members *m, const struct peer *peer) {
     uint64_t others_ns = UINT64_MAX;
 
     /* A distant member is not sick. */
-    if (p->busy_ns < WINDOW_NS / 4 || p->latency_ns < oc_greater(SLOW_NS, 4 * p->best_rtt_ns)) {
+    if (p->busy_ns < WINDOW_NS / 4 || p->latency_ns < oc_max(SLOW_NS, 4 * p->best_rtt_ns)) {
         return false;
     }
-    oc_table_each (other, m) {
+    oc_known_each (other, m) {
         if (other != peer && other != m->self &&
             (other->pace.rate > 0 || other->pace.busy_ns > 0)) {
-            others_ns = oc_lesser(others_ns, other->pace.latency_ns);
+            others_ns = oc_min(others_ns, other->pace.latency_ns);
         }
     }
     /* At full load the queue forms at the slowest member, however small the difference. So the rate
@@ -88,25 +88,27 @@ static bool was_slow(const struct oc_members *m, const struct peer *peer) {
 static void judge(const struct oc_members *m, struct peer *peer) {
     struct oc_pace *p = &peer->pace;
 
-    if (peer->row.presence == OC_PRESENCE_STOPPED) {
+    if (peer->row->presence == OC_PRESENCE_STOPPED) {
         /* On its return, one slow window is enough. */
-        p->score = (unsigned)oc_lesser(p->score, COMPLAIN_SCORE - 1);
+        p->score = (unsigned)oc_min(p->score, COMPLAIN_SCORE - 1);
     } else if (!was_slow(m, peer)) {
         p->score -= p->score > 0 && oc_is_up(peer);
-        p->peak_rate = oc_greater(p->rate, p->peak_rate - p->peak_rate / 16);
+        p->peak_rate = oc_max(p->rate, p->peak_rate - p->peak_rate / 16);
     } else if (p->greeted || peer == m->self) { /* a silent member is left to the leases */
-        p->score = (unsigned)oc_lesser(p->score + SLOW_SCORE, COMPLAIN_SCORE + 1);
+        p->score = (unsigned)oc_min(p->score + SLOW_SCORE, COMPLAIN_SCORE + 1);
     }
 }
 
 static void end_window(struct oc_members *m) {
-    oc_table_each (peer, m) {
-        measure(m, peer);
+    oc_known_each (peer, m) {
+        if (load_of(m, peer) != NULL) {
+            measure(m, peer);
+        }
     }
-    oc_table_each (peer, m) {
+    oc_known_each (peer, m) {
         judge(m, peer);
     }
-    oc_table_each (peer, m) {
+    oc_known_each (peer, m) {
         peer->pace.waited_ns = peer->pace.busy_ns = 0;
         peer->pace.greeted = peer->pace.greeted && !peer->asking && !peer->failed;
     }
@@ -122,7 +124,7 @@ static void step_aside(struct oc_members *m, const struct peer *accuser) {
     /* A time aside that was cut short, because this node was needed, does not double. */
     if (m->r->ticked_ns >= m->pace.until_ns) {
         m->pace.rest_ns =
-            oc_greater(relapse ? oc_lesser(2 * m->pace.rest_ns, longest_ns) : 0, REST_MIN_NS);
+            oc_max(relapse ? oc_min(2 * m->pace.rest_ns, longest_ns) : 0, REST_MIN_NS);
     }
     m->pace.until_ns = m->r->ticked_ns + m->pace.rest_ns;
     m->pace.aside = true;
@@ -133,29 +135,16 @@ static void step_aside(struct oc_members *m, const struct peer *accuser) {
                    accuser->seat->id);
 }
 
-/* Whether some key has no majority without us. Members with the role `except` own nothing. */
-static bool has_deciding_vote(const struct oc_members *m, uint64_t factor, enum oc_role except) {
-    uint64_t owners = 0;
-    uint64_t abstain = 0;
-
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->row.role != except && !peer->row.newcomer) {
-            owners++;
-            abstain += !peer->row.voter;
-        }
-    }
-    /* We keep our vote, so it takes two others. The worst key has all owners that do not vote. */
-    return factor >= 3 && m->self->row.role != except && oc_lesser(owners, factor) < abstain + 3;
-}
-
 void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
     const struct peer *accuser = oc_pace_is_too_slow(m->self) ? m->self : NULL;
-    bool needed = m->factor == 1; /* some keys would have no other owner */
-    bool covered = true;          /* the other owners have everything */
+    bool needed = m->table->head.factor == 1; /* some keys would have no other owner */
+    bool covered = true;                      /* the other owners have everything */
     uint32_t owners = 0;
-    uint32_t others = 0;
 
-    oc_table_each (peer, m) {
+    oc_known_each (peer, m) {
+        if (peer != m->self && peer->load == NULL) {
+            continue;
+        }
         uint64_t waiting = atomic_load_explicit(&load_of(m, peer)->waiting, memory_order_relaxed);
 
         peer->pace.waited_ns += waiting * step_ns / WEIGHT;
@@ -163,16 +152,15 @@ void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
         if (peer == m->self || !oc_is_member(peer)) {
             continue;
         }
-        needed = needed || peer->down_ns > NEEDED_NS || peer->row.presence >= OC_PRESENCE_STOPPING;
-        others++;
-        owners += peer->row.role != OC_ROLE_JOINING;
+        needed = needed || peer->down_ns > NEEDED_NS || peer->row->presence >= OC_PRESENCE_STOPPING;
+        owners += peer->row->role != OC_ROLE_JOINING;
         covered =
             covered &&
-            (peer->row.role == OC_ROLE_JOINING ||
-             (oc_is_up(peer) && peer->row.presence == OC_PRESENCE_READY && peer->hint_count == 0));
+            (peer->row->role == OC_ROLE_JOINING ||
+             (oc_is_up(peer) && peer->row->presence == OC_PRESENCE_READY && peer->hint_count == 0));
         /* Of two that complain of each other, only one goes. */
-        if (oc_is_up(peer) && (peer->flags & OC_HELLO_TOO_SLOW) != 0 &&
-            !(oc_pace_is_too_slow(peer) && peer->seat->key > m->r->key)) {
+        if (oc_is_up(peer) && (peer->heard.flags & OC_HELLO_TOO_SLOW) != 0 &&
+            !(oc_pace_is_too_slow(peer) && peer->key > m->r->key)) {
             accuser = peer;
         }
     }
@@ -180,12 +168,6 @@ void oc_pace_tick(struct oc_members *m, uint64_t step_ns) {
     if (m->pace.window_ns >= WINDOW_NS) {
         end_window(m);
     }
-    if (!m->pace.aside && accuser == NULL) {
-        return;
-    }
-    needed = needed || others < m->r->cfg.min_members ||
-             has_deciding_vote(m, m->factor, OC_ROLE_JOINING) ||
-             has_deciding_vote(m, oc_table_next_factor(m), OC_ROLE_DRAINING);
     if (m->pace.aside) {
         m->pace.aside = !needed && (m->r->ticked_ns < m->pace.until_ns || m->journal_broken);
     } else if (accuser != NULL && !needed && covered && owners > 0) {

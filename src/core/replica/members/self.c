@@ -1,265 +1,344 @@
-/* When this node changes its own row: the end of a join or a drain, catching up, and stopping. */
+/* What this node wishes for its own row: catching up, draining and stopping. */
 #include "base/plant.h"
 #include "core/replica/members/private.h"
 
-/* A node that is only starting has left the ring by then; see admission.c. */
-#define UNREACHABLE_NS (10 * OC_NS_PER_S)
+/* Nodes that are signalled within this time of each other stop together, and keep their votes. */
+#define STOP_TOGETHER_NS (200 * OC_NS_PER_MS)
 
-/* What the members that are up say in the current view. */
+/* ---- the wish ---- */
+
+void oc_self_wish(struct oc_members *m) {
+    oc_own_wish(m)->seq++;
+    oc_hello_greet_all(m);
+}
+
+bool oc_self_is_admitted(const struct oc_members *m) {
+    const struct oc_row *row = m->self->row;
+    const struct oc_row *wish = oc_own_wish(m);
+
+    return row->up && row->run == wish->run && row->reset_at == wish->reset_at;
+}
+
+bool oc_self_is_as_wished(const struct oc_members *m) {
+    return oc_self_is_admitted(m) && m->self->row->seq == oc_own_wish(m)->seq;
+}
+
+static enum oc_presence_state next_presence(enum oc_presence_state now,
+                                            enum oc_presence_event event, bool incomplete) {
+    enum oc_presence_state behind = incomplete ? OC_PRESENCE_FILLING : OC_PRESENCE_CATCHING_UP;
+
+    switch (event) {
+    case OC_SELF_MISSED_WRITES:
+    case OC_SELF_LOST_RANGES:
+        return now == OC_PRESENCE_STOPPED ? now : behind;
+    case OC_SELF_CAUGHT_UP:
+        OC_CHECK(now == OC_PRESENCE_CATCHING_UP || now == OC_PRESENCE_FILLING);
+        return OC_PRESENCE_READY;
+    case OC_SELF_HAND_OVER:
+        return now == OC_PRESENCE_READY ? OC_PRESENCE_STOPPING : now;
+    case OC_SELF_RESUME:
+        return now == OC_PRESENCE_STOPPED ? behind : now;
+    case OC_SELF_STOP:
+        break;
+    }
+    return OC_PRESENCE_STOPPED;
+}
+
+void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
+    struct oc_row *wish = oc_own_wish(m);
+
+    /* A fill that is due is remembered while the node is stopped, too. */
+    m->incomplete = event == OC_SELF_LOST_RANGES || (m->incomplete && event != OC_SELF_CAUGHT_UP);
+    enum oc_presence_state presence =
+        next_presence((enum oc_presence_state)wish->presence, event, m->incomplete);
+
+    /* Ranges that are lost during a fill need a new table, which makes every member copy again. */
+    if (wish->presence == presence &&
+        !(presence == OC_PRESENCE_FILLING && event == OC_SELF_LOST_RANGES)) {
+        return;
+    }
+    wish->presence = presence;
+    wish->handed = false;
+    wish->replaces = wish->replaces && presence != OC_PRESENCE_READY;
+    oc_self_wish(m);
+}
+
+/* ---- invalid entries ---- */
+
+uint64_t oc_self_fence(struct oc_members *m) {
+    m->r->fence++;
+    m->r->env.raise_fence(m->r->env.ctx, m->r->fence);
+    return m->r->env.newest_seq(m->r->env.ctx);
+}
+
+void oc_self_end_writes(struct oc_members *m) {
+    m->r->dirty_generation = m->r->generation + 1;
+    m->layout_due = true;
+}
+
+static void doubt_writes(struct oc_members *m) {
+    m->r->copies_from = oc_clock_read(m->r);
+    atomic_store(&m->r->dirty_stamp, m->r->copies_from);
+    oc_self_end_writes(m);
+}
+
+void oc_self_note_lost_hints(struct oc_members *m) {
+    doubt_writes(m);
+    m->lost_stamp = m->r->dirty_stamp;
+}
+
+void oc_self_invalidate(struct oc_members *m) {
+    m->distrust_seq = oc_self_fence(m);
+    doubt_writes(m);
+    oc_self_step(m, m->table->head.factor > 1 ? OC_SELF_LOST_RANGES : OC_SELF_MISSED_WRITES);
+}
+
+/* ---- transitions ---- */
+
+/* What the other members that are up say. */
 struct poll {
-    bool known;                  /* all of them have our view */
-    uint64_t all;                /* flags that all of them set */
-    bool behind;                 /* a member has hints for us */
-    uint32_t others;             /* how many they are */
-    uint32_t takers;             /* ... and of them are not stopping */
-    bool complete;               /* every member is up, and none is stopping or catching up */
-    bool accounted;              /* every member is up, timed out, or stopped without its vote */
-    bool all_heard;              /* every member is up or timed out */
-    bool voter_up;               /* another member is up and a voter */
-    bool all_vote;               /* every other member is a voter */
-    bool owed;                   /* we have hints for one of them */
-    bool stays;                  /* some member is not draining */
-    bool owners, owners_up;      /* another member is an owner; one that is up */
-    bool first, first_returning; /* no member has a smaller key; none that is up and no voter */
+    uint32_t takers; /* those that answer and are not stopping */
+    bool known;      /* all of them have our table */
+    bool copied;     /* ... and have offered their copies */
+    bool behind;     /* one has hints for us */
+    bool owed;       /* we have hints for one */
+    bool can_lead;   /* one, or this node, can have the table changed */
 };
 
 static struct poll take_poll(const struct oc_members *m) {
-    struct poll p = {.known = true, .all = UINT64_MAX, .complete = true, .accounted = true};
+    struct poll p = {.known = true, .copied = true};
 
-    p.first = p.first_returning = p.all_vote = p.all_heard = true;
-    oc_table_each (peer, m) {
-        p.stays = p.stays || (oc_is_member(peer) && peer->row.role != OC_ROLE_DRAINING);
-        if (peer == m->self || !oc_is_member(peer)) {
-            continue;
-        }
-        p.first = p.first && peer->seat->key > m->r->key;
-        p.all_vote = p.all_vote && peer->row.voter;
-        p.behind = p.behind || oc_owes_us(m, peer);
-        p.owners = p.owners || peer->row.role != OC_ROLE_JOINING;
-        p.owners_up = p.owners_up || (peer->row.role != OC_ROLE_JOINING && oc_is_up(peer));
+    oc_known_each (peer, m) {
+        uint64_t flags = oc_flags_of(m, peer);
+
         if (!oc_is_up(peer)) {
-            bool abstains = peer->row.presence == OC_PRESENCE_STOPPED && !peer->row.voter;
-
-            p.complete = false;
-            p.accounted = p.accounted && (peer->timed_out || abstains);
-            p.all_heard = p.all_heard && peer->timed_out;
             continue;
         }
-        p.voter_up = p.voter_up || peer->row.voter;
-        p.known = p.known && peer->heard_view == m->view;
-        p.all &= peer->flags;
-        p.others++;
-        p.takers += peer->row.presence != OC_PRESENCE_STOPPING;
-        p.complete =
-            p.complete && !peer->row.newcomer &&
-            (peer->row.presence == OC_PRESENCE_READY || peer->row.presence == OC_PRESENCE_FILLING);
+        bool answers = peer->link != OC_LINK_BROKEN;
+
+        p.can_lead = p.can_lead || (answers && (flags & OC_HELLO_CAN_LEAD) != 0);
+        if (peer == m->self) {
+            continue;
+        }
+        if (answers && (flags & OC_HELLO_STOPS) == 0 &&
+            (peer->wish.seat == NULL || !oc_has_stopped(&peer->wish.row))) {
+            p.takers++;
+        }
+        p.known = p.known && oc_has_our_table(m, peer);
+        p.copied = p.copied && (flags & OC_HELLO_COPIED) != 0;
+        p.behind = p.behind || (flags & OC_HELLO_OWES) != 0;
         p.owed = p.owed || peer->hint_count > 0;
-        p.first_returning = p.first_returning && (peer->row.voter || peer->seat->key > m->r->key);
     }
     return p;
 }
 
-bool oc_view_is_known(const struct oc_members *m) {
-    return take_poll(m).known;
-}
-
-/* Every pending change of ownership takes effect in one step, since the copies were made for the
- * layout that has them all. It waits for every member: one that is down may hold the only hint for
- * a copy that is about to count. */
-static void complete_changes(struct oc_members *m, const struct poll *p) {
-    uint32_t next = oc_table_next_factor(m);
-    uint64_t needed =
-        OC_PLANT(REPLICA_EARLY_JOIN) ? 0 : OC_HELLO_COPIED | OC_HELLO_QUIET | OC_HELLO_ALL_UP;
-    uint64_t role = m->self->row.role;
-    bool ours = role == OC_ROLE_JOINING || role == OC_ROLE_DRAINING ||
-                (role == OC_ROLE_FULL && p->first && next != m->factor);
-
-    if (!ours || !p->complete || !p->stays || oc_view_has_unknown(m) ||
-        (p->all & needed) != needed || (m->hello_flags & needed) != needed ||
-        m->self->row.presence == OC_PRESENCE_STOPPING) {
-        return;
-    }
-    oc_table_each (peer, m) {
-        if (oc_is_member(peer) && peer->row.role != OC_ROLE_FULL) {
-            peer->row.split = OC_SPLIT_NONE;
-            oc_table_set_role(m, peer, (enum oc_role)(peer->row.role + 1));
+bool oc_self_table_is_known(const struct oc_members *m) {
+    oc_known_each (peer, m) {
+        if (oc_is_up(peer) && peer->link != OC_LINK_BROKEN && !oc_has_our_table(m, peer)) {
+            return false;
         }
     }
-    if (next != m->factor || m->factor_epoch == 0) {
-        m->factor = next;
-        m->factor_epoch++;
-        m->layout_due = true;
-    }
-}
-
-/* Every member knows the ranges that we have gained, and none has missed a write. */
-static void confirm_ranges(struct oc_members *m, const struct poll *p) {
-    uint64_t needed = OC_HELLO_QUIET | OC_HELLO_ALL_UP;
-
-    if ((p->all & m->hello_flags & needed) != needed) {
-        return;
-    }
-    m->r->overflow_stamp = m->incomplete ? m->r->overflow_stamp : 0;
-    if (!m->tentative) {
-        return;
-    }
-    for (uint32_t i = 0; i < m->r->layout->held_count; i++) {
-        m->r->layout->held[i].tentative = false;
-    }
-    m->tentative = false;
-    oc_journal_save_state(m);
-}
-
-static bool may_drain(const struct oc_members *m) {
-    /* Not while it joins: another member may make it an owner at any moment. */
-    return m->drain_due && m->self->row.role == OC_ROLE_FULL &&
-           (m->leftover_op == 0 || m->fallback);
-}
-
-/* Every member knows that a join or a drain is coming. Before this, one might have completed
- * changes whose copies the new future owners would drop. */
-static void begin_change(struct oc_members *m, const struct poll *p) {
-    /* No owner would record hints for a node that it has never heard of. */
-    if (p->owners && !p->owners_up && m->self->row.role == OC_ROLE_JOINING) {
-        return;
-    }
-    m->self->row.newcomer = false;
-    if (may_drain(m)) {
-        oc_table_set_role(m, m->self, OC_ROLE_DRAINING);
-    }
-    oc_self_changed(m);
-}
-
-static bool may_vote_again(const struct oc_members *m, const struct poll *p) {
-    if (m->r->layout->next_factor + m->factor < 4) {
-        return true; /* no majority is needed */
-    }
-    /* If only this node has lacked its vote, those that are down need not hear of it: a majority of
-     * the other owners shares a member with any majority of all. */
-    if (p->all_vote && m->others_voted) {
-        return true;
-    }
-    /* Members that return vote again one at a time, so that they never form a majority that the
-     * voters have not heard of. Without a voter, those that have stopped may be doing the same on
-     * the other side of a split. */
-    return p->first_returning && (p->voter_up ? p->accounted : p->all_heard);
+    return true;
 }
 
 static void catch_up(struct oc_members *m, const struct poll *p) {
-    struct oc_row *row = &m->self->row;
+    uint64_t presence = oc_own_wish(m)->presence;
 
-    if (!row->voter && may_vote_again(m, p)) {
-        row->voter = true;
-        oc_self_changed(m);
-    }
     if (p->behind || atomic_load(&m->r->recover_from) != 0) {
         return;
     }
-    /* The lapse will drop what it has received, and fail the writes that it coordinates then. */
-    if (row->presence == OC_PRESENCE_FILLING && m->split.lapse_due && m->tentative) {
-        return;
-    }
-    if (row->presence == OC_PRESENCE_CATCHING_UP ||
-        (row->presence == OC_PRESENCE_FILLING &&
-         ((p->all & OC_HELLO_COPIED) != 0 || OC_PLANT(REPLICA_EARLY_JOIN)))) {
+    if (presence == OC_PRESENCE_CATCHING_UP ||
+        (presence == OC_PRESENCE_FILLING && (p->copied || OC_PLANT(REPLICA_EARLY_JOIN)))) {
         m->ready_seq = m->r->env.newest_seq(m->r->env.ctx);
         oc_self_step(m, OC_SELF_CAUGHT_UP);
     }
 }
 
-static void stop_or_resume(struct oc_members *m, const struct poll *p, uint64_t now_ns) {
-    uint64_t presence = m->self->row.presence;
-
-    if (m->stop_by_ns == 0) {
-        if ((m->unwritable || m->pace.aside) && p->takers > 0) {
-            oc_self_step(m, OC_SELF_STOP);
-        } else {
-            oc_self_step(m, OC_SELF_RESUME);
-        }
-        return;
-    }
-    bool copied = presence == OC_PRESENCE_STOPPING && (m->hello_flags & OC_HELLO_COPIED) != 0;
-    /* At factor 1, a node that is filling may already have the only copy of what it received. */
-    bool spare = presence == OC_PRESENCE_FILLING &&
-                 (m->factor > 1 || (m->self->row.role == OC_ROLE_JOINING && p->known &&
-                                    (p->all & OC_HELLO_COPIED) == 0));
-    bool done = (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
-
-    if (presence == OC_PRESENCE_STOPPED) {
-        if (m->self->row.voter && !oc_self_is_last_voter(m)) { /* it had only stepped aside */
-            m->self->row.voter = false;
-            oc_self_changed(m);
-        }
-        return;
-    }
-    if (done || now_ns >= m->stop_by_ns || p->others == 0 || m->r->layout == NULL || m->fallback) {
+static void step_aside_or_resume(struct oc_members *m, const struct poll *p) {
+    if ((m->unwritable || m->pace.aside) && p->takers > 0 && p->can_lead) {
         oc_self_step(m, OC_SELF_STOP);
-        m->self->row.handed = m->r->stats.hints == 0 || (done && m->hand == OC_HAND_DONE);
+    } else {
+        oc_self_step(m, OC_SELF_RESUME);
+    }
+}
+
+static bool has_handed_over(const struct oc_members *m, const struct poll *p) {
+    const struct oc_row *row = m->self->row;
+    bool copied = row->presence == OC_PRESENCE_STOPPING && (m->hello_flags & OC_HELLO_COPIED) != 0;
+    /* At factor 1, a node that is filling may already have the only copy of what it received. */
+    bool spare =
+        row->presence == OC_PRESENCE_FILLING &&
+        (m->table->head.factor > 1 || (row->role == OC_ROLE_JOINING && p->known && !p->copied));
+
+    return oc_self_is_as_wished(m) && (copied || spare) && m->hand != OC_HAND_DUE && !p->owed;
+}
+
+static void leave_table(struct oc_members *m, bool handed_over) {
+    struct oc_row *wish = oc_own_wish(m);
+    bool has_no_hints =
+        m->r->stats.hints == 0 || (handed_over && m->hand == OC_HAND_DONE && !m->has_later_hints);
+
+    oc_self_step(m, OC_SELF_STOP);
+    wish->handed = has_no_hints && oc_self_is_admitted(m) && oc_progress_is_compared(m);
+    wish->voter = false;
+    oc_self_wish(m);
+}
+
+static void stop(struct oc_members *m, const struct poll *p, uint64_t now_ns) {
+    bool serves = oc_is_up(m->self) && !m->standing.refuses && !m->fallback;
+
+    if (oc_is_up(m->self) && p->takers == 0) {
+        m->closing = true;
+    }
+    if (m->closing || !oc_own_wish(m)->voter) {
+        return;
+    }
+    if (now_ns < m->stop_ns + STOP_TOGETHER_NS && oc_is_up(m->self)) {
+        return;
+    }
+    bool handed_over = has_handed_over(m, p);
+
+    /* A write that outlasts the stop has two primaries, and may not learn whether it took effect.
+     */
+    atomic_store(&m->r->open_writes.closed, handed_over);
+    if ((handed_over && m->r->open_writes.count == 0) || !serves || now_ns >= m->stop_by_ns ||
+        oc_has_stopped(oc_own_wish(m))) {
+        leave_table(m, handed_over);
     } else {
         oc_self_step(m, OC_SELF_HAND_OVER);
     }
 }
 
-/* A node without replication writes to one owner only, so all other copies become stale. */
 static void choose_fallback(struct oc_members *m) {
-    bool alone = oc_table_members(m) <= 1;
+    struct oc_row *wish = oc_own_wish(m);
     bool fallback = false;
-    bool legacy = false;
 
-    oc_table_each (peer, m) {
-        /* A ring whose nodes cannot talk to each other must not look like a working cluster. This
-         * is for nodes that both served before gossip brought them together. */
-        bool unreachable = alone && m->r->layout != NULL && peer->row.birth == 0 &&
-                           peer->silent_ns >= UNREACHABLE_NS;
+    oc_known_each (peer, m) {
+        fallback = fallback || (peer->ring_active && peer->legacy);
+    }
+    if (fallback == m->fallback) {
+        return;
+    }
+    m->fallback = fallback;
+    m->layout_due = true;
+    wish->wanted_factor = fallback ? 1 : m->r->cfg.factor;
+    if (!oc_has_table(m)) { /* It is given values by the ring, each with one copy. */
+        m->had_fallback = true;
+        m->table->head.factor = 1;
+        wish->role = OC_ROLE_FULL;
+    }
+    oc_self_wish(m);
+    oc_members_log(m, fallback,
+                   fallback ? "replication is off: a node of the ring does not replicate"
+                            : "replication is on again",
+                   OC_SPAN_EMPTY);
+}
 
-        fallback = fallback || (peer->in_ring && (peer->legacy || unreachable));
-        legacy = legacy || (peer->in_ring && peer->legacy);
-    }
-    /* A node that only reaches nobody keeps its factor, which the others may adopt. */
-    uint64_t wanted = legacy ? 1 : m->r->cfg.factor;
+static void make_wishes(struct oc_members *m, uint64_t now_ns) {
+    struct oc_row *wish = oc_own_wish(m);
+    struct poll p = take_poll(m);
 
-    if (fallback != m->fallback || wanted != m->self->row.wanted_factor) {
-        m->self->row.wanted_factor = wanted;
-        oc_self_changed(m);
+    /* Not while it joins: the join must end first. */
+    if (m->drain_due && wish->role == OC_ROLE_FULL && oc_is_member(m->self)) {
+        wish->role = OC_ROLE_DRAINING;
+        oc_self_wish(m);
     }
-    if (fallback != m->fallback) {
-        m->fallback = fallback;
-        oc_members_log(m, fallback,
-                       fallback ? "replication is off: a node of the ring does not replicate, or "
-                                  "none can be reached"
-                                : "replication is on again",
-                       OC_SPAN_EMPTY);
+    if (oc_self_is_as_wished(m) && p.known && now_ns < atomic_load(&m->r->fresh_ns)) {
+        catch_up(m, &p);
     }
-    if (legacy && m->factor > 1) {
-        m->factor = 1;
-        m->factor_epoch += !alone;
-        m->layout_due = true;
+    if (m->stop_by_ns == 0) {
+        step_aside_or_resume(m, &p);
+    } else {
+        stop(m, &p, now_ns);
     }
 }
 
-void oc_self_settle(struct oc_members *m, uint64_t now_ns) {
-    choose_fallback(m);
-    if (may_drain(m) && !m->self->row.newcomer) {
-        m->self->row.newcomer = true;
-        oc_self_changed(m);
-    }
-    oc_view_publish(m, now_ns);
-    struct poll p = take_poll(m);
+/* ---- what all hellos say ---- */
 
-    bool agreed = m->r->layout != NULL && p.known && now_ns < atomic_load(&m->r->fresh_ns) &&
-                  m->self->row.presence != OC_PRESENCE_STOPPED;
+/* Lists the members for which `is_listed` holds. Returns whether the list has changed. */
+static bool list_members(const struct oc_members *m, struct oc_buf *keys,
+                         bool (*is_listed)(const struct peer *peer)) {
+    size_t len = 0;
+    bool changed = false;
 
-    if (agreed && m->self->row.newcomer) {
-        begin_change(m, &p);
-    } else if (agreed) {
-        confirm_ranges(m, &p);
-        catch_up(m, &p);
-        if (m->self->row.presence == OC_PRESENCE_READY) {
-            complete_changes(m, &p);
+    oc_known_each (peer, m) {
+        if (oc_is_member(peer) && is_listed(peer)) {
+            changed = changed || len >= keys->len || oc_load64(keys->data + len) != peer->key;
+            oc_store64(keys->data + len, peer->key); /* there is room for all members */
+            len += sizeof peer->key;
         }
     }
-    stop_or_resume(m, &p, now_ns);
-    if (m->layout_due) {
-        oc_view_publish(m, now_ns);
+    changed = changed || len != keys->len;
+    keys->len = len;
+    return changed;
+}
+
+static bool is_unreached(const struct peer *peer) {
+    return peer->link != OC_LINK_WORKS;
+}
+
+static bool is_forgotten(const struct peer *peer) {
+    return peer->forgotten;
+}
+
+static uint64_t find_flags(const struct oc_members *m, uint64_t now_ns) {
+    const struct oc_layout *l = m->layout_due ? NULL : m->r->layout;
+    const struct {
+        uint64_t flag;
+        bool holds;
+    } flags[] = {
+        {OC_HELLO_COPIED, l != NULL && m->copied_generation == l->generation},
+        {OC_HELLO_QUIET, m->r->stats.hints == 0},
+        {OC_HELLO_EVICTS, m->evicts},
+        {OC_HELLO_STOPS, m->stop_by_ns != 0},
+        {OC_HELLO_HIDES, m->r->layout != NULL && m->r->layout->hides},
+        {OC_HELLO_FALLBACK, m->fallback || (m->had_fallback && !oc_has_table(m))},
+        {OC_HELLO_MAY_FOUND, oc_found_may(m)},
+        {OC_HELLO_LONE, oc_has_table(m) && m->table->count == 1},
+    };
+    uint64_t all = oc_vote_flags(m, now_ns);
+
+    for (size_t i = 0; i < OC_ARRAY_LEN(flags); i++) {
+        all |= flags[i].holds ? flags[i].flag : 0;
+    }
+    return all;
+}
+
+static void update_hello(struct oc_members *m, uint64_t now_ns) {
+    uint64_t flags = find_flags(m, now_ns);
+    uint64_t circle = oc_has_table(m) ? 0 : oc_found_circle(m);
+    bool unreached = list_members(m, &m->unreached, is_unreached);
+    bool forget = list_members(m, &m->forget, is_forgotten);
+
+    /* The members need not know at once of more hints, or of another pass. */
+    uint64_t gone = m->hello_flags & ~flags & ~(uint64_t)(OC_HELLO_COPIED | OC_HELLO_QUIET);
+
+    if (unreached || forget || circle != m->circle || (flags & ~m->hello_flags) != 0 || gone != 0) {
+        oc_hello_greet_all(m);
+    }
+    m->hello_flags = flags;
+    m->circle = circle;
+}
+
+static void review(struct oc_members *m, uint64_t now_ns) {
+    oc_standing_review(m, now_ns);
+    oc_view_publish(m, now_ns);
+    make_wishes(m, now_ns);
+    oc_lease_publish(m, now_ns);
+    update_hello(m, now_ns);
+}
+
+void oc_self_settle(struct oc_members *m, uint64_t now_ns) {
+    uint64_t view = m->table->head.view;
+
+    choose_fallback(m);
+    review(m, now_ns);
+    if (oc_has_table(m)) {
+        oc_vote_review(m, now_ns);
+    } else {
+        oc_found_review(m);
+    }
+    if (m->table->head.view != view) {
+        review(m, now_ns);
     }
 }

@@ -84,11 +84,12 @@
     const share = (ppm) => (r.fallback ? "unknown" : percent(ppm / 1e6) + " of the ring");
     const filling = !r.fallback && r.notable.some((m) => PRESENCES[m.presence] === "receiving copies");
     facts($("replication-facts"), [["Factor", r.factor + (r.nextFactor !== r.factor ? ", changing to " + r.nextFactor : "")],
+      ["Voters", r.fallback ? "none" : `${r.voters} of ${r.members} members` + (r.tieBreaker ? `; ${r.tieBreaker} breaks a tie` : "")],
       ["Under-replicated", (filling ? "at most " : "") + share(r.underReplicatedPpm)], ["Unavailable", share(r.unavailablePpm)], ["Hints on this node", count(r.hints)],
       ["Copying from this node", r.copyTotal > 0 ? `${percent(r.copyDone / r.copyTotal)} of ${count(r.copyTotal)} keys` : "nothing"], ["Copied since start", bytes(r.bytesSent)]]);
     const lines = r.notable.map((m) => {
       const line = node("p", { class: "id" });
-      const words = [HEALTHS[m.health], ROLES[m.role], PRESENCES[m.presence], m.zone && "zone " + m.zone, m.hints > 0 && count(m.hints) + " hints wait for it"];
+      const words = [HEALTHS[m.health], ROLES[m.role], PRESENCES[m.presence], !r.fallback && !m.vote && "no vote", m.zone && "zone " + m.zone, m.hints > 0 && count(m.hints) + " hints wait for it"];
       line.append(node("strong", {}, m.id), `: ${words.filter(Boolean).join(", ")}.`, m.wait ? ` The pending change waits for it ${WAITS[m.wait]}.` : "");
       return line;
     });
@@ -146,13 +147,13 @@
   function notices(data) {
     const list = [], c = data.cluster;
     if (data.node.phase !== "ready") list.push(`This node is not ready: ${data.node.phase}.`);
-    if (c && c.isolated) list.push("Isolated: this node expects peers and sees none. It serves every key alone and cannot read their values.");
+    if (data.refusal) list.push(`Requests are refused: ${data.refusal}.`);
+    else if (c && c.isolated) list.push("Isolated: this node expects peers and sees none. It serves every key alone and cannot read their values.");
     const down = c ? c.nodes.filter((n) => n.state === "down") : [];
     if (down.length) list.push(`No heartbeat from: ${down.map((n) => n.id).join(", ")}.` + (data.replication?.fallback || c.replication < 2 ? " Their values cannot be read until they return." : ""));
     const r = data.replication, failing = r ? r.notable.filter((m) => m.health > 0) : [];
     if (failing.length) list.push(`Replicas that do not answer: ${failing.map((m) => `${m.id} (${HEALTHS[m.health]})`).join(", ")}.`);
     if (r && r.fallback) list.push("Replication is off, because a node of the ring does not replicate. Each key has one copy.");
-    if (r && r.unavailablePpm > 0) list.push(`${percent(r.unavailablePpm / 1e6)} of the keys cannot be served: too few nodes are up, or they reject this node's token.`);
     return list.join(" ");
   }
   // Replication knows of a dead member long before the ring. With one copy, its keys miss meanwhile.

@@ -1,0 +1,442 @@
+/* What the leader proposes: the next table, from the members' wishes and their links. */
+#include "base/plant.h"
+#include "core/replica/members/private.h"
+
+/* A removal waits this many times longer, a day by default, while it would drop hidden values. */
+#define HIDDEN_PATIENCE 144u
+
+struct table_draft {
+    struct oc_members *m;
+    struct oc_table *t;
+    uint64_t now_ns;
+    /* Each includes those before it; see struct oc_table_head. */
+    enum { DRAFT_SAME, DRAFT_EDITED, DRAFT_RESHAPED, DRAFT_CHANGED, DRAFT_MOVED } extent;
+    bool failed;
+};
+
+static void extend(struct table_draft *d, unsigned extent) {
+    d->extent = oc_max(d->extent, extent);
+}
+
+static struct peer *peer_of(const struct table_draft *d, const struct oc_member *member) {
+    return oc_known_find(d->m, member->seat->key);
+}
+
+/* Its wish, if it has one that our table lacks. */
+static const struct oc_row *wish_of(const struct oc_members *m, const struct peer *peer) {
+    if (peer == m->self) {
+        return oc_self_is_as_wished(m) || m->drained ? NULL : oc_own_wish(m);
+    }
+    bool current = peer->link == OC_LINK_WORKS && oc_has_our_table(m, peer);
+
+    return current && peer->wish.seat != NULL ? &peer->wish.row : NULL;
+}
+
+static uint32_t count_up(const struct oc_table *t) {
+    uint32_t count = 0;
+
+    oc_table_each (member, t) {
+        if (member->row.up) {
+            count++;
+        }
+    }
+    return count;
+}
+
+/* ---- in and out ---- */
+
+static void put_out(struct table_draft *d, struct oc_member *member) {
+    member->row.up = false;
+    member->row.outs++;
+    member->row.out_epoch = d->t->head.epoch;
+    extend(d, DRAFT_EDITED);
+}
+
+static void note_lost_hints(struct table_draft *d, const struct oc_row *row) {
+    struct oc_table_head *head = &d->t->head;
+
+    if (!row->handed) {
+        head->lost_epoch = oc_max(head->lost_epoch, row->up ? head->epoch : row->out_epoch);
+    }
+}
+
+static void grant_wish(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
+    struct oc_row row = member->row;
+
+    if (!oc_span_equal(row.tokens, wish->tokens) || !oc_span_equal(row.zone, wish->zone)) {
+        row.seated = d->t->head.epoch;
+        extend(d, row.role == OC_ROLE_JOINING ? DRAFT_CHANGED : DRAFT_MOVED);
+    }
+    if (row.role == OC_ROLE_FULL && wish->role == OC_ROLE_DRAINING) {
+        row.role = OC_ROLE_DRAINING;
+        extend(d, DRAFT_CHANGED);
+    }
+    if (row.reset_at != wish->reset_at) {
+        note_lost_hints(d, &row);
+    }
+    row.addr = wish->addr;
+    row.zone = wish->zone;
+    row.tokens = wish->tokens;
+    row.run = wish->run;
+    row.seq = wish->seq;
+    row.presence = wish->presence;
+    row.wanted_factor = wish->wanted_factor;
+    row.lease_ms = wish->lease_ms;
+    row.reset_at = wish->reset_at;
+    row.handed = wish->handed;
+    row.replaces = wish->replaces;
+    d->failed = d->failed || oc_member_set(member, &row) != 0;
+    extend(d, DRAFT_RESHAPED);
+}
+
+static void bring_in(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
+    grant_wish(d, member, wish);
+    member->row.up = true;
+    member->row.in_epoch = d->t->head.epoch;
+}
+
+static void put_out_unlinked(struct table_draft *d) {
+    struct oc_member *victim;
+
+    oc_table_each (member, d->t) {
+        if (member->row.up && !oc_is_reached(d->m, peer_of(d, member))) {
+            put_out(d, member);
+        }
+    }
+    victim = oc_links_find_victim(d->m, d->t);
+    if (victim == NULL) {
+        d->m->vote.conflict_ns = 0;
+    } else if (oc_links_are_known(d->m, d->t, d->now_ns)) {
+        for (; victim != NULL && count_up(d->t) > 1; victim = oc_links_find_victim(d->m, d->t)) {
+            put_out(d, victim);
+        }
+    }
+}
+
+/* A member that steps aside keeps its vote, so that it can restore a majority at once. */
+static void let_stop(struct table_draft *d, struct oc_member *member, const struct oc_row *wish) {
+    struct oc_row *row = &member->row;
+
+    if (row->up && count_up(d->t) > 1) {
+        grant_wish(d, member, wish);
+        put_out(d, member);
+    } else if (!row->up && (!oc_has_stopped(row) || row->voter > wish->voter)) {
+        row->presence = OC_PRESENCE_STOPPED;
+        extend(d, DRAFT_RESHAPED);
+    }
+    if (!row->up && !wish->voter) {
+        row->voter = false;
+    }
+}
+
+static void grant_wishes(struct table_draft *d) {
+    oc_table_each (member, d->t) {
+        const struct oc_row *wish = wish_of(d->m, peer_of(d, member));
+
+        if (wish == NULL || wish->birth != member->row.birth ||
+            member->row.role == OC_ROLE_REMOVED) {
+            continue;
+        }
+        if (oc_has_stopped(wish)) {
+            let_stop(d, member, wish);
+        } else if (member->row.up) {
+            grant_wish(d, member, wish);
+        }
+    }
+}
+
+static void bring_in_linked(struct table_draft *d) {
+    oc_table_each (member, d->t) {
+        const struct peer *peer = peer_of(d, member);
+
+        if (oc_wants_in(d->m, peer) && oc_links_reach_all(d->m, d->t, peer)) {
+            bring_in(d, member, &peer->wish.row);
+        }
+    }
+}
+
+/* ---- members ---- */
+
+static void remove_member(struct table_draft *d, struct oc_member *member) {
+    OC_CHECK(!member->row.up);
+    if (member->row.role != OC_ROLE_REMOVED) {
+        note_lost_hints(d, &member->row);
+        extend(d, DRAFT_CHANGED);
+    }
+    oc_table_delete(d->t, member);
+}
+
+/* It comes in with a later table, once every member has reported on its link. */
+static struct oc_member *add_member(struct table_draft *d, const struct oc_row *wish) {
+    struct oc_row row = *wish;
+
+    row.role = OC_ROLE_JOINING;
+    row.presence = OC_PRESENCE_STOPPED;
+    row.run = row.voter = row.handed = 0;
+    row.up = row.outs = row.in_epoch = row.out_epoch = 0;
+    row.added = row.seated = d->t->head.epoch;
+    struct oc_member *member = oc_table_set(d->t, &row);
+
+    d->failed = d->failed || member == NULL;
+    extend(d, DRAFT_CHANGED);
+    return member;
+}
+
+/* A node with a member's id and another directory takes that member's place. */
+static void add_applicants(struct table_draft *d) {
+    oc_known_each (peer, d->m) {
+        const struct oc_row *wish = wish_of(d->m, peer);
+        struct oc_member *former = oc_table_find(d->t, peer->key);
+
+        if (wish == NULL || wish->birth == peer->row->birth || oc_is_up(peer) ||
+            oc_has_stopped(wish) || wish->tokens.len == 0 ||
+            !oc_links_reach_all(d->m, d->t, peer)) {
+            continue;
+        }
+        if (former != NULL) {
+            remove_member(d, former);
+        }
+        (void)add_member(d, wish); /* the draft knows of a failure */
+    }
+}
+
+static bool any_up_has(const struct oc_members *m, uint64_t flag) {
+    oc_known_each (peer, m) {
+        if (oc_is_up(peer) && (oc_flags_of(m, peer) & flag) != 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
+uint64_t oc_next_removal_in_ns(const struct oc_members *m, const struct peer *peer) {
+    uint64_t after_ns = m->r->cfg.remove_after_ms * OC_NS_PER_MS;
+
+    if (any_up_has(m, OC_HELLO_HIDES)) {
+        after_ns *= HIDDEN_PATIENCE;
+    }
+    return oc_excess(after_ns, peer->down_ns);
+}
+
+static bool is_forgotten(const struct oc_members *m, const struct peer *gone) {
+    oc_known_each (peer, m) {
+        if (peer->link == OC_LINK_WORKS && oc_has_our_table(m, peer) &&
+            oc_keys_have(&peer->forget, gone->key)) {
+            return true;
+        }
+    }
+    return gone->forgotten;
+}
+
+/* A join waits for every member. If no more have gone than are joining, the new nodes replace them.
+ */
+static bool is_replaced(const struct oc_members *m, const struct peer *gone) {
+    uint32_t joining = 0;
+    uint32_t absent = 0;
+
+    oc_known_each (peer, m) {
+        if (oc_is_up(peer) && peer->row->role == OC_ROLE_JOINING) {
+            joining++;
+        } else if (oc_is_member(peer) && !oc_is_up(peer)) {
+            absent++;
+        }
+    }
+    return absent <= joining && gone->down_ns > m->r->cfg.replace_after_ms * OC_NS_PER_MS &&
+           !gone->ring_active && m->r->ticked_ns >= gone->heard_until_ns;
+}
+
+static void remove_absent(struct table_draft *d) {
+    const struct oc_members *m = d->m;
+
+    for (uint32_t i = d->t->count; i-- > 0;) {
+        struct oc_member *member = &d->t->members[i];
+        const struct peer *peer = peer_of(d, member);
+
+        if (member->row.up || oc_is_up(peer) || peer == m->self) {
+            continue;
+        }
+        /* The row of a drained member has stayed only for the sake of its last leases. */
+        if (member->row.role == OC_ROLE_REMOVED || is_forgotten(m, peer) || is_replaced(m, peer) ||
+            oc_next_removal_in_ns(m, peer) == 0) {
+            remove_member(d, member);
+        }
+    }
+}
+
+/* It waits for every member: one that is out may hold the only hint for a copy that is about to
+ * count. */
+static bool may_complete(const struct oc_members *m) {
+    uint64_t needed = OC_PLANT(REPLICA_EARLY_JOIN) ? 0 : OC_HELLO_COPIED | OC_HELLO_QUIET;
+    bool pending = oc_table_next_factor(m->table) != m->table->head.factor;
+    bool stays = false;
+
+    oc_known_each (peer, m) {
+        if (!oc_is_member(peer)) {
+            continue;
+        }
+        if (!oc_is_up(peer) || peer->row->presence != OC_PRESENCE_READY ||
+            !oc_has_our_table(m, peer) ||
+            (oc_flags_of(m, peer) & (needed | OC_HELLO_STOPS)) != needed) {
+            return false;
+        }
+        pending = pending || peer->row->role != OC_ROLE_FULL;
+        stays = stays || peer->row->role != OC_ROLE_DRAINING;
+    }
+    return pending && stays;
+}
+
+/* Every pending change of ownership takes effect in one step, since the copies were made for the
+ * table that has them all. */
+static void complete_changes(struct table_draft *d) {
+    d->t->head.factor = oc_table_next_factor(d->t);
+    oc_table_each (member, d->t) {
+        if (member->row.role == OC_ROLE_JOINING) {
+            member->row.role = OC_ROLE_FULL;
+        } else if (member->row.role == OC_ROLE_DRAINING) {
+            put_out(d, member);
+            member->row.role = OC_ROLE_REMOVED;
+            member->row.voter = false;
+        }
+    }
+    extend(d, DRAFT_MOVED);
+}
+
+/* A node without replication writes to one owner only, so all other copies become stale. */
+static void follow_fallback(struct table_draft *d) {
+    if (d->t->head.factor > 1 && any_up_has(d->m, OC_HELLO_FALLBACK)) {
+        d->t->head.factor = 1;
+        extend(d, DRAFT_MOVED);
+    }
+}
+
+/* ---- votes ---- */
+
+/* Takes the vote of the member that has been out for longest. False: all voters are up. */
+static bool take_a_vote(struct table_draft *d) {
+    struct oc_member *longest = NULL;
+
+    oc_table_each (member, d->t) {
+        if (member->row.voter && !member->row.up &&
+            (longest == NULL || member->row.out_epoch < longest->row.out_epoch)) {
+            longest = member;
+        }
+    }
+    if (longest == NULL) {
+        return false;
+    }
+    longest->row.voter = false;
+    extend(d, DRAFT_EDITED);
+    return true;
+}
+
+static void assign_votes(struct table_draft *d) {
+    uint64_t timeout_ns = d->m->r->cfg.heartbeat_timeout_ms * OC_NS_PER_MS;
+
+    oc_table_each (member, d->t) {
+        const struct peer *peer = peer_of(d, member);
+
+        if (member->row.up && !member->row.voter && oc_has_our_table(d->m, peer) &&
+            (oc_flags_of(d->m, peer) & OC_HELLO_CAN_VOTE) != 0) {
+            member->row.voter = true;
+            extend(d, DRAFT_EDITED);
+            (void)take_a_vote(d); /* if it replaces a member */
+        } else if (!member->row.up && member->row.voter && peer->down_ns > timeout_ns) {
+            member->row.voter = false;
+            extend(d, DRAFT_EDITED);
+        }
+    }
+    while (!oc_table_has_majority_up(d->t) && take_a_vote(d)) {
+    }
+}
+
+/* ---- drafts ---- */
+
+static bool open_draft(struct table_draft *d) {
+    d->t = oc_table_copy(d->m->table);
+    if (d->t != NULL) {
+        d->t->head.epoch++;
+    }
+    return d->t != NULL;
+}
+
+static struct oc_table *close_draft(struct table_draft *d) {
+    struct oc_table_head *head = &d->t->head;
+
+    if (d->failed || d->extent == DRAFT_SAME || !oc_table_has_majority_up(d->t)) {
+        oc_table_free(d->t);
+        return NULL;
+    }
+    if (oc_table_next_factor(d->t) != oc_table_next_factor(d->m->table)) {
+        extend(d, DRAFT_CHANGED);
+    }
+    if (d->extent >= DRAFT_RESHAPED) {
+        head->shape_epoch = head->epoch;
+    }
+    if (d->extent >= DRAFT_CHANGED) {
+        head->changes++;
+    }
+    if (d->extent == DRAFT_MOVED) {
+        head->moves++;
+    }
+    oc_table_seal(d->t);
+    return d->t;
+}
+
+struct oc_table *oc_next_table(struct oc_members *m, uint64_t now_ns) {
+    struct table_draft d = {.m = m, .now_ns = now_ns};
+
+    if (!open_draft(&d)) {
+        return NULL;
+    }
+    put_out_unlinked(&d);
+    grant_wishes(&d);
+    /* A node that comes in can then tell from the table whose leases may still be in force. */
+    if (oc_lease_all_old_ended(m, now_ns)) {
+        bring_in_linked(&d);
+        remove_absent(&d);
+        add_applicants(&d);
+    }
+    follow_fallback(&d);
+    if (d.extent == DRAFT_SAME && may_complete(m)) {
+        complete_changes(&d);
+    }
+    assign_votes(&d);
+    return close_draft(&d);
+}
+
+struct oc_table *oc_next_table_by_force(struct oc_members *m) {
+    struct table_draft d = {.m = m};
+
+    if (!open_draft(&d)) {
+        return NULL;
+    }
+    d.t->head.term = oc_clock_read(m->r);
+    d.t->head.term_epoch = d.t->head.epoch;
+    for (uint32_t i = d.t->count; i-- > 0;) {
+        struct oc_member *member = &d.t->members[i];
+        const struct peer *peer = peer_of(&d, member);
+
+        member->row.voter = false;
+        if (member->row.up && peer != m->self) {
+            put_out(&d, member);
+        }
+        if (!oc_is_member(peer) || !oc_is_reached(m, peer)) {
+            member->row.up = false;
+            remove_member(&d, member);
+        }
+    }
+    struct oc_member *own = oc_table_find(d.t, m->r->key);
+
+    if (own == NULL) {
+        own = add_member(&d, oc_own_wish(m));
+    }
+    if (own != NULL && own->row.up) {
+        grant_wish(&d, own, oc_own_wish(m));
+    } else if (own != NULL) {
+        bring_in(&d, own, oc_own_wish(m));
+    }
+    if (own != NULL) {
+        own->row.voter = true;
+    }
+    return close_draft(&d);
+}

@@ -1,0 +1,32 @@
+"""The chart refuses a rolling update from a release with another replication protocol."""
+
+import shutil
+
+import pytest
+from test_charts import DEPLOY, helm, render
+
+
+def upgrade_over(live, tmp_path):
+    """Without an API server `lookup` finds nothing, so the StatefulSet comes as a value."""
+    chart = shutil.copytree(DEPLOY / "helm" / "ocache", tmp_path / "chart")
+    (chart / "values.schema.json").unlink()
+    template = chart / "templates" / "statefulset.yaml"
+    lookup = '(lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name)'
+    template.write_text(template.read_text().replace(lookup, ".Values.live"))
+    return helm("template", "cache", chart, "--namespace=shop", values={"live": live})
+
+
+@pytest.mark.parametrize(
+    ("wanted", "running", "refused"), [(3, 3, True), (0, 2, True), (0, 0, False), (1, 1, False)]
+)
+def test_old_nodes_must_stop_first(tmp_path, wanted, running, refused):
+    live = {"metadata": {}, "spec": {"replicas": wanted}, "status": {"replicas": running}}
+    done = upgrade_over(live, tmp_path)
+    assert (done.returncode != 0) == refused, done.stderr
+    step = "kubectl --namespace shop scale statefulset cache --replicas=0"
+    assert (step in done.stderr) == refused
+
+
+def test_this_release_is_updated_in_place(tmp_path):
+    done = upgrade_over(render("ocache")["StatefulSet/ocache"], tmp_path)
+    assert done.returncode == 0, done.stderr
