@@ -8,7 +8,7 @@ import time
 
 import grpc
 import pytest
-from cluster import all_see, start_together
+from cluster import all_joined, all_see, start_together
 from golang import go_install
 from harness import ROOT, pattern, wait_for
 from history import LONG, Load, close_all, wait_for_verdicts
@@ -96,6 +96,7 @@ class Faults:
                 [(self.kill, d, e), (self.partition, e), (self.broken_link, a, c)] if LONG else []
             ):
                 fault(*victims)
+                all_joined(self.nodes)  # Faults that overlap may cause misses.
                 self.load.wait_for_successes(40)
                 between()
 
