@@ -86,7 +86,7 @@ def secrets(tmp_path, factor):
     [
         (1, OLD, NEW, "it rejects this node's token"),
         pytest.param(3, OLD, NEW, "it rejects this node's token", marks=pytest.mark.long),
-        pytest.param(2, None, NEW, "it cannot call this node", marks=pytest.mark.long),
+        pytest.param(2, None, NEW, "it rejects this node's token", marks=pytest.mark.long),
         pytest.param(2, None, "tls", "does not speak TLS", marks=pytest.mark.long),
         pytest.param(2, "tls", None, "requires TLS", marks=pytest.mark.long),
         pytest.param(
