@@ -438,8 +438,9 @@ int ocache_cluster_drain(struct ocache_client *client, const struct ocache_optio
 
 /* The node at the client's only address serves again without a majority, and removes the members
  * that it does not reach. Only for members that are lost permanently: if they still run, both sides
- * serve, and reads return stale values. OCACHE_FAILED_PRECONDITION unless the node refuses requests
- * because it has no majority, or has not found its cluster. */
+ * serve, and reads return stale values. Even if not, values that only they had replaced or deleted
+ * can return. OCACHE_FAILED_PRECONDITION unless the node refuses requests because it has no
+ * majority, or has not found its cluster. */
 int ocache_cluster_recover(struct ocache_client *client, const struct ocache_options *opt,
                            struct ocache_error *err);
 

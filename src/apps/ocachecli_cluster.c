@@ -484,7 +484,9 @@ static int recover(struct cli *cli) {
     }
     fprintf(stderr,
             "Warning: this node now serves without the members that it does not reach, and their "
-            "values are lost. If they still run, both sides serve and reads return stale values: "
+            "values are lost. Values that only they had replaced or deleted can return. During the "
+            "upgrade from 0.7.0, this node may also drop its own values. If those members still "
+            "run, both sides serve and reads return stale values: "
             "stop them, and empty their data directories before they start again.\n");
     if (cli->opt->json) {
         printf("{\n  \"recovered\": ");

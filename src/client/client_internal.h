@@ -190,6 +190,8 @@ struct cl_cluster {
     bool replicated; /* the factor is above 1 */
     bool fails_over; /* the last topology came with x-failover */
     bool reached;    /* some member has answered at the address that it advertises */
+    bool
+        given_inactive; /* an address that the caller gave is that of a member that is not ACTIVE */
     uint64_t epoch, generation;
     struct cl_slot *slots; /* by token */
     size_t slot_count;

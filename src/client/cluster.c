@@ -177,6 +177,15 @@ static int by_token(const void *a, const void *b) {
     return x->token < y->token ? -1 : x->token > y->token;
 }
 
+static bool is_given(const struct ocache_client *client, const char *addr) {
+    for (size_t i = 0; i < client->pool_count; i++) {
+        if (strcmp(client->pools[i].addr, addr) == 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology *t) {
     struct cl_cluster *c = &client->cluster;
     size_t tokens = 0, n = 0, nodes = 0;
@@ -193,6 +202,7 @@ int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology 
         return refuse(c, "out of memory");
     }
     c->generation++;
+    c->given_inactive = false;
     c->replicated = t->replication_factor > 1;
     bool replaceable = c->replicated || (c->fails_over && t->node_count > 1);
 
@@ -207,6 +217,8 @@ int cl_cluster_adopt(struct ocache_client *client, const struct ocache_topology 
         if (pool != NULL) {
             name_target(pool, node);
             pools[nodes++] = pool;
+        } else if (!routed(node) && is_given(client, node->listen_address)) {
+            c->given_inactive = true;
         }
     }
     qsort(slots, n, sizeof *slots, by_token);

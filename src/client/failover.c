@@ -139,6 +139,8 @@ struct cl_pool *cl_cluster_pick(struct ocache_client *client, const struct cl_op
 /* ---- members that cannot be reached from here ---- */
 
 void cl_failover_advise(struct cl_op *op) {
+    static const char not_active[] = "; the node at the given address does not serve: its /ready "
+                                     "and 'ocachecli cluster topology' give the cause";
     static const char advice[] =
         "; no member has answered at its advertised address: behind a proxy or a forwarded port, "
         "use the simple mode (--mode simple, OCACHE_MODE_SIMPLE, or route=False in Python)";
@@ -154,7 +156,9 @@ void cl_failover_advise(struct cl_op *op) {
             return;
         }
     }
-    size_t len = strnlen(op->message, sizeof op->message - sizeof advice);
+    const char *text = client->cluster.given_inactive ? not_active : advice;
+    size_t size = strlen(text) + 1;
+    size_t len = strnlen(op->message, sizeof op->message - size);
 
-    memcpy(op->message + len, advice, sizeof advice);
+    memcpy(op->message + len, text, size);
 }

@@ -53,6 +53,11 @@ def wait_for_refusal(node, cause):
     return wait_for(reason, 90, f"{node.node_id} to say: {cause}")
 
 
+def wait_for_home(node):
+    identity = pathlib.Path(node.directory, "coordinator/identity")
+    wait_for(lambda: "\nhome " in identity.read_text(), 90, "gossip to know its cluster")
+
+
 def ui_data(node):
     return json.loads(http_get(node.url("/ui/data"))[2])
 
@@ -116,6 +121,7 @@ def test_a_survivor_explains_its_refusal_and_is_recovered(make):
 
     a.kill()
     assert "ocachecli cluster recover" in wait_for_refusal(b, NO_MAJORITY)
+    assert "simple mode" not in cli.fails("get", "k")
     assert f"b refuses requests: {NO_MAJORITY}" in cli.ok("cluster", "topology").decode()
     report = json.loads(cli.ok("cluster", "topology", "--json"))["replication"]
     assert report["refusal"].startswith(NO_MAJORITY)
@@ -137,6 +143,7 @@ def test_a_survivor_explains_its_refusal_and_is_recovered(make):
     done = cli("cluster", "recover")
     assert (done.returncode, done.stdout) == (0, b"OK\n")
     assert "stale values" in done.stderr
+    assert "replaced or deleted can return" in done.stderr
     wait_for(b.ready, 90, "the survivor to serve")
     assert list(members(b)) == ["b"]
     assert read(b, wanted) == wanted
@@ -158,6 +165,9 @@ def test_new_nodes_wait_for_their_seeds(make):
         node.start(wait_ready=False)
     for node in (c, a):
         wait_for_refusal(node, "this node has not found its cluster")
+    silent = f"waiting for the seed 127.0.0.1:{b.gossip}: it does not answer"
+    wait_for(lambda: silent in c.readiness()[1]["reason"], 90, "the seed to be named")
+    assert "what=active" not in c.log()
     assert "c refuses requests: this node has not" in cli_of(c).ok("cluster", "topology").decode()
     b.start()
     all_joined(nodes)
@@ -193,15 +203,24 @@ def test_a_seed_of_another_cluster_is_refused(make):
     assert (read(b, wanted), read(x, foreign)) == (wanted, foreign)
 
 
+def test_a_member_whose_only_seed_is_foreign_says_so(make):
+    (a,), (x,) = make("a", *LONG_LEASE), make("x", *LONG_LEASE)
+    start_together([a, x])
+    for node in (a, x):
+        wait_for_home(node)
+    assert a.stop() == 0
+    a.args += ["-seeds", f"127.0.0.1:{x.gossip}"]
+    a.start(wait_ready=False)
+    reason = wait_for_refusal(a, "this node has not found its cluster")
+    assert f"127.0.0.1:{x.gossip}: it belongs to another cluster" in reason
+
+
 def test_a_new_node_with_seeds_of_two_clusters_joins_only_one(make):
     (a,), (x,) = make("a", *LONG_LEASE), make("x", *LONG_LEASE)
     start_together([a, x])
     wanted = {a: write(a, values("ours")), x: write(x, values("theirs"))}
     for node in (a, x):
-        identity = pathlib.Path(node.directory, "coordinator/identity")
-        wait_for(
-            lambda path=identity: "\nhome " in path.read_text(), 90, "gossip to know its cluster"
-        )
+        wait_for_home(node)
     (new,) = make("n", *LONG_LEASE, seeds=[a.gossip, x.gossip])
     new.start()
     wait_for(lambda: "refusing a node of another cluster" in new.log(), 90, "the warning")

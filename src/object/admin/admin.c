@@ -89,9 +89,13 @@ static void await_removal(struct oc_timer *timer) {
     struct forget *f = OC_CONTAINER(timer, struct forget, poll);
     struct oc_span id = oc_span(f->ask.node, f->ask.node_len);
     bool more;
+    enum oc_sighting seen = oc_replication_sees(f->w->svc, id, &more);
 
-    if (f->call == NULL || !oc_replication_sees_down(f->w->svc, id, &more)) {
+    if (f->call == NULL || seen == OC_SEEN_NO_MEMBER) {
         end_forget(f, 0, "");
+    } else if (seen == OC_SEEN_UP) {
+        end_forget(f, OC_E_PRECONDITION,
+                   "the node came back before it was removed: stop it and try again");
     } else if (oc_mono_ns() >= f->deadline_ns ||
                oc_timer_start(&f->poll, REMOVAL_POLL_MS, 0) != 0) {
         end_forget(f, OC_E_DEADLINE,
@@ -177,7 +181,7 @@ static void forget_message(struct oc_call *call, struct oc_span message) {
                          .back.fn = forget_back,
                          .w = w,
                          .call = call};
-    f->ask.down = oc_replication_sees_down(w->svc, id, &f->ask.more_replicas);
+    f->ask.down = oc_replication_sees(w->svc, id, &f->ask.more_replicas) == OC_SEEN_DOWN;
     f->ask.node_len = id.len;
     memcpy(f->ask.node, id.p, id.len);
     w->live++;

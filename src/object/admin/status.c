@@ -32,15 +32,25 @@ uint64_t oc_svc_cluster_write_failures(struct oc_svc *s) {
 bool oc_svc_refuses(struct oc_svc *s, char ret_reason[OC_REPLICA_REASON_MAX]) {
     struct oc_replica *replica = oc_svc_replica(s);
 
-    if (replica != NULL) {
-        return oc_replica_refuses(replica, ret_reason);
+    if (replica != NULL && !oc_replica_refuses(replica, ret_reason)) {
+        return false;
     }
-    const char *refusal = membership_stats(s).refusal;
+    struct oc_membership_stats stats = membership_stats(s);
 
-    if (refusal != NULL) {
-        (void)snprintf(ret_reason, OC_REPLICA_REASON_MAX, "%s", refusal);
+    if (replica == NULL) {
+        if (stats.refusal == NULL && stats.awaited[0] == 0) {
+            return false;
+        }
+        (void)snprintf(ret_reason, OC_REPLICA_REASON_MAX, "%s",
+                       stats.refusal != NULL ? stats.refusal
+                                             : "this node has not found its cluster");
     }
-    return refusal != NULL;
+    if (stats.awaited[0] != 0) {
+        size_t len = strlen(ret_reason);
+
+        (void)snprintf(ret_reason + len, OC_REPLICA_REASON_MAX - len, "; %s", stats.awaited);
+    }
+    return true;
 }
 
 const char *oc_svc_probe_failure(struct oc_svc *s, enum oc_probe probe) {

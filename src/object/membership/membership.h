@@ -72,6 +72,7 @@ struct oc_membership_stats {
     bool has_seeds;
     bool found_seeds;    /* every address of every seed has answered, or is a member's */
     const char *refusal; /* why this node does not enter the ring, as a literal; or NULL */
+    char awaited[160];   /* the address that keeps it from finding its cluster, and why; or empty */
 };
 
 /* What a person may want to know. Texts are valid during the call. */

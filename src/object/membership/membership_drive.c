@@ -272,7 +272,13 @@ static void take_life(struct oc_membership *m, uint32_t fx) {
     }
     if (atomic_exchange(&m->phase, phase) != phase) {
         if (m->life.phase == OC_LIFE_ACTIVE) {
-            oc_membership_event(m, false, "active", OC_SPAN_EMPTY, "");
+            /* Replication starts only now, and withdraws the node if it finds no majority. */
+            bool seeks = m->cfg.options.replicates && m->join.state == OC_JOIN_TIMED_OUT &&
+                         !m->join.was_active;
+
+            m->join.was_active = true;
+            oc_membership_event(m, false, seeks ? "looking for a majority" : "active",
+                                OC_SPAN_EMPTY, "");
         }
         if (m->cfg.phase_changed != NULL) {
             m->cfg.phase_changed(m->cfg.arg, m->life.phase);
@@ -371,8 +377,8 @@ static void warn(struct oc_membership *m) {
             oc_span_str(m->cfg.options.node_id), "");
     } else if (future == m->future_seen) {
         oc_membership_event(m, true,
-                            "refused gossip from another cluster, which has this address in its "
-                            "-seeds or had a node here",
+                            "refused gossip from another cluster: the -seeds of one side lead "
+                            "to the other, or it had a node at this address",
                             OC_SPAN_EMPTY, "");
     } else {
         oc_membership_event(m, true,
@@ -398,6 +404,7 @@ static void show(struct oc_membership *m) {
     m->stats.live = oc_swim_live(m->swim);
     m->stats.has_seeds = m->seed_count > 0;
     m->stats.found_seeds = oc_join_found_seeds(m);
+    oc_join_explain_wait(m);
     m->forgot_all = m->forgot_all && !ring_has_others(m);
     m->stats.isolated = !m->forgot_all &&
                         (oc_swim_unheard(m->swim, oc_membership_now(m)) ||

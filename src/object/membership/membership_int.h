@@ -73,7 +73,9 @@ struct oc_join {
     bool upgraded;           /* it had peers that it cannot call: upgraded or renamed */
     bool ring_outdated;      /* the clock jumped, and no peer's state has come since */
     bool warned_of_seeds;
-    uint64_t home;                                /* as swim has it */
+    bool was_active;
+    struct oc_swim_addr foreign; /* the last to answer from another cluster; len 0: none */
+    uint64_t home;               /* as swim has it */
     uint64_t twin_warning_ns, foreign_warning_ns; /* when the next may be given */
     bool is_copy; /* of the directory of a member that was running */
     /* Seeds that have answered; the oldest give way. A seed's address need not be a member's. */
@@ -199,6 +201,8 @@ void oc_join_seeds_found(struct oc_membership *m);
 void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, int result);
 /* Whether no seed is left that could belong to a cluster that this node has not met. */
 bool oc_join_found_seeds(struct oc_membership *m);
+/* Sets stats.awaited. Call it after oc_join_found_seeds. */
+void oc_join_explain_wait(struct oc_membership *m);
 /* Once a second. */
 void oc_join_tick(struct oc_membership *m);
 /* Whether another process may have this node's id. Our entry would then replace its own. */

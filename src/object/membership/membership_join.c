@@ -149,6 +149,11 @@ void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, in
     if (result == 0 && !oc_swim_knows(m->swim, to) && !has_answered(j, to)) {
         j->answered[j->answered_count++ % OC_ARRAY_LEN(j->answered)] = *to;
     }
+    if (result == OC_E_PERMISSION) {
+        j->foreign = *to;
+    } else if (oc_swim_addr_same(&j->foreign, to)) {
+        j->foreign.len = 0;
+    }
     if (result == OC_E_PERMISSION && now_ns >= j->foreign_warning_ns) {
         j->foreign_warning_ns = now_ns + WARNING_NS;
         (void)oc_swim_addr_format(addr, to);
@@ -175,6 +180,23 @@ bool oc_join_found_seeds(struct oc_membership *m) {
     }
     return m->seed_count == 0 ||
            (m->seeds_resolved && (m->join.listed || !m->cfg.options.seeds_complete));
+}
+
+void oc_join_explain_wait(struct oc_membership *m) {
+    const struct oc_join *j = &m->join;
+    bool founds = atomic_load(&m->held) && j->home == 0;
+    char addr[OC_SWIM_ADDR_TEXT_MAX];
+
+    m->stats.awaited[0] = 0;
+    if (j->foreign.len > 0 && (j->state == OC_JOIN_WAITING || founds)) {
+        (void)oc_swim_addr_format(addr, &j->foreign);
+        (void)snprintf(m->stats.awaited, sizeof m->stats.awaited,
+                       "waiting for %s: it belongs to another cluster; correct -seeds", addr);
+    } else if (founds && m->sought_count > 0) {
+        (void)oc_swim_addr_format(addr, &m->sought[m->sought_count - 1]);
+        (void)snprintf(m->stats.awaited, sizeof m->stats.awaited,
+                       "waiting for the seed %s: it does not answer", addr);
+    }
 }
 
 void oc_join_tick(struct oc_membership *m) {

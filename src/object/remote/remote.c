@@ -16,7 +16,8 @@ const struct oc_ops oc_remote_ops = {
     .delete_prefix = oc_forward_delete_prefix,
 };
 
-const char oc_remote_nobody[] = "no node of the cluster is ACTIVE: try again later";
+const char oc_remote_nobody[] = "no node of the cluster is ACTIVE as far as this node knows: see "
+                                "its /ready, or try again later";
 const char oc_remote_no_member[] = "the node is no longer in the cluster";
 const char oc_forward_no_room[] = "forwarding buffers are full: try again later";
 

@@ -353,20 +353,23 @@ bool oc_replication_refuses(const struct oc_svc *s) {
     return s->replication != NULL && atomic_load(&s->replication->withdrawn);
 }
 
-bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more) {
+enum oc_sighting oc_replication_sees(const struct oc_svc *s, struct oc_span id, bool *ret_more) {
     struct oc_replica *machine = oc_svc_replica(s);
     struct oc_layout *l = machine != NULL ? oc_replica_layout_ref(machine) : NULL;
 
     *ret_more = false;
     if (l == NULL) {
-        return false;
+        return OC_SEEN_NO_MEMBER;
     }
     uint32_t member = oc_layout_find(l, oc_seat_key(id));
-    bool down = !l->fallback && member != OC_NO_MEMBER && !l->members[member].up;
+    enum oc_sighting seen = OC_SEEN_NO_MEMBER;
 
+    if (!l->fallback && member != OC_NO_MEMBER) {
+        seen = l->members[member].up ? OC_SEEN_UP : OC_SEEN_DOWN;
+    }
     *ret_more = l->count > (member != OC_NO_MEMBER ? 2u : 1u);
     oc_ref_put(&l->ref);
-    return down;
+    return seen;
 }
 
 void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms) {

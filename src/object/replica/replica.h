@@ -37,8 +37,9 @@ bool oc_replication_is_ready(const struct oc_svc *s);
 const char *oc_replication_probe_failure(const struct oc_svc *s, enum oc_probe probe);
 /* Whether it refuses requests because it is out of touch with its cluster. */
 bool oc_replication_refuses(const struct oc_svc *s);
-/* Whether this node replicates and sees that member as down. *ret_more: there is a third member. */
-bool oc_replication_sees_down(const struct oc_svc *s, struct oc_span id, bool *ret_more);
+enum oc_sighting { OC_SEEN_NO_MEMBER, OC_SEEN_DOWN, OC_SEEN_UP };
+/* OC_SEEN_NO_MEMBER also while this node does not replicate. *ret_more: there is a third member. */
+enum oc_sighting oc_replication_sees(const struct oc_svc *s, struct oc_span id, bool *ret_more);
 /* Hands over and waits until the other members know, for at most timeout_ms and 2 s more. Not on a
  * loop. */
 void oc_replication_hand_over(struct oc_svc *s, uint64_t timeout_ms);

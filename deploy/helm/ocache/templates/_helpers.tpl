@@ -48,7 +48,8 @@ speak another protocol, so a rolling update would wait forever for the first new
 {{- $release := (first .).Release }}
 {{- $live := last . }}
 {{- $pods := max (dig "spec" "replicas" 0 $live) (dig "status" "replicas" 0 $live) }}
-{{- if and (gt $pods 1) (not (dig "metadata" "annotations" "ocache/replication-protocol" "" $live)) }}
+{{- $clustered := and (gt $pods 0) (gt (max $pods (first .).Values.replicas) 1) }}
+{{- if and $clustered (not (dig "metadata" "annotations" "ocache/replication-protocol" "" $live)) }}
 {{- $kubectl := printf "kubectl --namespace %s" $release.Namespace }}
 {{- fail (join "\n" (list
   "Nodes of 0.7.0 or earlier cannot be replaced one by one. Nothing was changed. Stop them all, which keeps their values:"
