@@ -3,6 +3,7 @@
 import json
 import pathlib
 import shutil
+import signal
 import time
 
 import grpc
@@ -260,4 +261,32 @@ def test_a_second_process_with_a_live_id_is_refused(make):
     all_see(nodes, active=2)
     assert "node left" not in a.log()
     assert a.topology() == ring
+    assert read(a, wanted) == wanted
+
+
+@pytest.mark.long
+def test_nodes_that_are_apart_when_replication_turns_on_found_one_cluster(make):
+    """Like a Go node, one with -rejoin keep turns replication off while it is in the ring."""
+    quick = ("-heartbeat-timeout", "3s", "-heartbeat-interval", "500ms")
+    (plain,) = make("p", *quick, "-rejoin", "keep")
+    a, b = nodes = make("ab", *quick)
+    plain.start()
+    for node in nodes:
+        node.args += ["-seeds", ",".join(f"127.0.0.1:{n.gossip}" for n in (a, b, plain))]
+    start_together(nodes)
+    all_see([a, b, plain], active=3)
+    wait_for(lambda: all("replication is off" in n.log() for n in nodes), 90, "the fallback")
+    write(a, values("before"))
+
+    b.signal(signal.SIGSTOP)
+    plain.kill()
+    wait_for_refusal(a, "this node has not found its cluster")
+    a.signal(signal.SIGSTOP)
+    b.signal(signal.SIGCONT)
+    wait_for_refusal(b, "this node has not found its cluster")
+    a.signal(signal.SIGCONT)
+
+    wait_for(lambda: all(n.ready() and set(members(n)) == {"a", "b"} for n in nodes), 90, "both")
+    write(a, values("old"))
+    wanted = write(b, values("new"))
     assert read(a, wanted) == wanted

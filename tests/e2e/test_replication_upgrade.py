@@ -1,12 +1,16 @@
 """A cluster is upgraded by a stop and start of all its nodes, which keeps every value."""
 
 import pytest
-from history import RELEASES, build_release, close_all
+from cluster import all_joined, free_ports, start_together, stop_all
+from harness import wait_for
+from history import RELEASES, Replica, build_release, close_all, replicas
 from netns import in_namespace, run
 from released_cluster import BEFORE, FACTORS, MISSED, fill_and_stop, make_nodes
 from released_data import unpack
 from test_replication_operations import form
 from test_replication_recovery import read, values, wait_for_copies, write
+
+HEARTBEATS = "ocache_cluster_heartbeats_total"
 
 
 def check_start(nodes, factor):
@@ -44,5 +48,40 @@ def test_every_release_that_replicates(tmp_path, release, factor):
         for node in nodes:
             node.program = None
         check_start(nodes, factor)
+    finally:
+        close_all(nodes)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("has_seeds", [True, False])
+def test_an_empty_node_that_starts_first_costs_no_values(tmp_path, has_seeds):
+    """With seeds it meets the old nodes before they stop. Without, it founds a cluster."""
+    args = ("-replication-factor", "2", "-workers", "1")
+    old = replicas(tmp_path, 2, *args)
+    seeds = [node.gossip for node in old] if has_seeds else []
+    empty = Replica(tmp_path / "empty", "empty", free_ports(1)[0], seeds, *args)
+    nodes = [*old, empty]
+    try:
+        for node in old:
+            node.program = build_release("object-0.7")
+        wanted = write(form(old)[0], values("old"))
+        if has_seeds:
+            empty.start(wait_ready=False)
+            wait_for(lambda: "0.7.0" in empty.readiness()[1]["reason"], 90, "the old release")
+            stop_all(old)
+            beats = empty.metrics()[HEARTBEATS]
+            wait_for(lambda: empty.metrics()[HEARTBEATS] > beats + 1, 90, "time to pass")
+            assert not empty.ready()
+        else:
+            stop_all(old)
+            empty.start()
+        for node in old:
+            node.program = None
+            node.args += ["-seeds", ",".join(f"127.0.0.1:{n.gossip}" for n in nodes)]
+        start_together(old)
+        all_joined(nodes)
+        for node in nodes:
+            assert read(node, wanted) == wanted
     finally:
         close_all(nodes)

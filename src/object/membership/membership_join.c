@@ -3,6 +3,8 @@
 #include "base/hash.h"
 #include "object/membership/membership_int.h"
 
+#include <stdio.h>
+
 #define JOIN_TIMEOUT_MS 30000u
 #define FIRST_START_MS  10000u
 /* An earlier release recorded no members. Without seeds the node can only wait to be called, and
