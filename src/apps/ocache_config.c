@@ -318,7 +318,7 @@ static void print_warning(void *user, const struct ocache_notice *notice) {
 
 static int check_paths(const struct oc_opts *o, const struct ocache_app_options *app,
                        struct oc_error *err) {
-    int r = oc_node_check_disk(app->disk, app->cluster_enabled, err);
+    int r = oc_node_check_disk(app->disk, app->cluster_enabled ? app->node_id : NULL, err);
 
     /* The unit or image that starts the node often names the directory, and has another user. */
     if (r == OC_E_PERMISSION && !oc_opts_is_set(o, "disk")) {

@@ -108,6 +108,20 @@ def test_a_members_directory_does_not_start_standalone(make, tmp_path):
     assert read_standalone(a.directory, wanted) == wanted
 
 
+def test_a_members_directory_does_not_start_under_another_id(make):
+    a, b = nodes = form(make("ab", *LONG_LEASE))
+    wanted = write(a, values("kept"))
+    stop_all(nodes)
+    before = files(b.directory)
+    local = ("-disk", str(b.directory), "-listen-addr=127.0.0.1:0", "-listen-http=127.0.0.1:0")
+    member = ("-cluster-enabled", "-node-id=bb", f"-cluster-addr=127.0.0.1:{b.gossip}")
+    for more, status in (((), 1), (("-check-config",), 2)):
+        code, _, text = run(*local, *member, *more)
+        assert (code, "belongs to the cluster member 'b'" in text) == (status, True)
+    assert files(b.directory) == before
+    assert read(form(nodes)[0], wanted) == wanted
+
+
 def test_a_survivor_explains_its_refusal_and_is_recovered(make):
     a, b = form(make("ab", *FAILOVER, "-replication-factor", "2"))
     wanted = write(a, values("kept"))

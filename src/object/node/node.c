@@ -195,7 +195,7 @@ static int open_store(struct ocache_local_node *n, struct oc_error *err) {
     if (r != 0 || (r = oc_disk_posix_open(n->disk_path, &n->disk, err)) != 0) {
         return r;
     }
-    r = n->cfg.cluster_enabled ? 0 : oc_node_check_standalone(n->disk, n->disk_path, err);
+    r = oc_node_check_owner(n->disk, n->disk_path, n->cfg.cluster_enabled ? n->node_id : NULL, err);
     if (r != 0) {
         oc_disk_posix_discard(OC_TAKE(n->disk));
         return r;

@@ -12,9 +12,11 @@ void oc_node_config_defaults(struct ocache_node_config *cfg);
 /* node_check.c: what a start would refuse in the options, files and addresses, and in the data
  * directory. Both change nothing. Warnings go to on_notice. */
 int oc_node_check(const struct ocache_node_config *cfg, struct oc_error *err);
-int oc_node_check_disk(const char *dir, bool cluster_enabled, struct oc_error *err);
-/* OC_E_PRECONDITION if the directory is that of a node with other members. */
-int oc_node_check_standalone(const struct oc_disk *disk, const char *dir, struct oc_error *err);
+int oc_node_check_disk(const char *dir, const char *node_id, struct oc_error *err);
+/* OC_E_PRECONDITION if the directory is that of a node with other members, and that node is
+ * not `node_id`. NULL stands for a standalone node, here and above. */
+int oc_node_check_owner(struct oc_disk *disk, const char *dir, const char *node_id,
+                        struct oc_error *err);
 
 /* The bound on values in memory; what "auto" (OCACHE_MEMORY_AUTO) means: a quarter of the usable
  * memory, none where that would be too little to be of use. */

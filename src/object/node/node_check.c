@@ -2,8 +2,10 @@
  * for may be running, so a locked directory and a port in use are no errors. */
 #include <string.h>
 
+#include "base/minmax.h"
 #include "io/disk.h"
 #include "io/path.h"
+#include "object/membership/membership.h"
 #include "object/node/node_int.h"
 #include "object/replica/replica.h"
 
@@ -76,7 +78,26 @@ int oc_node_check(const struct ocache_node_config *cfg, struct oc_error *err) {
     return r;
 }
 
-int oc_node_check_standalone(const struct oc_disk *disk, const char *dir, struct oc_error *err) {
+static int check_node_id(struct oc_disk *disk, const char *dir, const char *node_id,
+                         struct oc_error *err) {
+    struct oc_error unread = {0}; /* the membership reports it, and writes a new file */
+    struct oc_identity file;
+    struct oc_buf text;
+    int r = 0;
+
+    if (oc_identity_load(disk, &text, &file, &unread) == 0 && file.node.len > 0 &&
+        !oc_span_equal(file.node, oc_span_str(node_id))) {
+        r = oc_error_set(err, OC_E_PRECONDITION,
+                         "'%.130s' belongs to the cluster member '%.*s': start it with that "
+                         "-node-id, or give this node an empty directory",
+                         dir, (int)oc_min(file.node.len, 128), (const char *)file.node.p);
+    }
+    oc_buf_done(&text);
+    return r;
+}
+
+int oc_node_check_owner(struct oc_disk *disk, const char *dir, const char *node_id,
+                        struct oc_error *err) {
     int others = oc_replication_count_members(disk);
 
     if (others < 0) {
@@ -84,6 +105,9 @@ int oc_node_check_standalone(const struct oc_disk *disk, const char *dir, struct
     }
     if (others == 0) {
         return 0;
+    }
+    if (node_id != NULL) {
+        return check_node_id(disk, dir, node_id, err);
     }
     return oc_error_set(
         err, OC_E_PRECONDITION,
@@ -94,7 +118,7 @@ int oc_node_check_standalone(const struct oc_disk *disk, const char *dir, struct
         dir);
 }
 
-int oc_node_check_disk(const char *dir, bool cluster_enabled, struct oc_error *err) {
+int oc_node_check_disk(const char *dir, const char *node_id, struct oc_error *err) {
     struct oc_disk *disk;
     int errnum = oc_path_check_writable(dir, true);
 
@@ -106,8 +130,8 @@ int oc_node_check_disk(const char *dir, bool cluster_enabled, struct oc_error *e
         return r == OC_E_NOT_FOUND ? 0 : r;
     }
     r = oc_objects_check_format(disk, err);
-    if (r == 0 && !cluster_enabled) {
-        r = oc_node_check_standalone(disk, dir, err);
+    if (r == 0) {
+        r = oc_node_check_owner(disk, dir, node_id, err);
     }
     oc_disk_posix_close(disk);
     return r;
