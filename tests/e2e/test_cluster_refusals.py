@@ -208,6 +208,7 @@ def test_a_seed_of_another_cluster_is_refused(make):
     all_joined(ours)
     wanted = write(a, values("ours"))
     foreign = write(x, values("theirs"))
+    wait_for_home(x)
     stop_all([b])
     b.args += ["-seeds", f"127.0.0.1:{a.gossip},127.0.0.1:{x.gossip}"]
     b.start()
@@ -222,6 +223,7 @@ def test_a_member_whose_only_seed_is_foreign_says_so(make):
     (a,), (x,) = make("a", *LONG_LEASE), make("x", *LONG_LEASE)
     start_together([a, x])
     for node in (a, x):
+        write(node, values("kept"))
         wait_for_home(node)
     assert a.stop() == 0
     a.args += ["-seeds", f"127.0.0.1:{x.gossip}"]

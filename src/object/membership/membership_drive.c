@@ -273,12 +273,11 @@ static void take_life(struct oc_membership *m, uint32_t fx) {
     if (atomic_exchange(&m->phase, phase) != phase) {
         if (m->life.phase == OC_LIFE_ACTIVE) {
             /* Replication starts only now, and withdraws the node if it finds no majority. */
-            bool seeks = m->cfg.options.replicates && m->join.state == OC_JOIN_TIMED_OUT &&
-                         !m->join.was_active;
+            bool starts = m->cfg.options.replicates && !m->join.was_active;
 
             m->join.was_active = true;
-            oc_membership_event(m, false, seeks ? "looking for a majority" : "active",
-                                OC_SPAN_EMPTY, "");
+            oc_membership_event(m, false, starts ? "starting replication" : "active", OC_SPAN_EMPTY,
+                                "");
         }
         if (m->cfg.phase_changed != NULL) {
             m->cfg.phase_changed(m->cfg.arg, m->life.phase);
