@@ -262,7 +262,7 @@ def test_a_copy_of_a_running_member_does_not_replace_it_when_it_falls_silent(mak
     wait_for_refusal(twin, "another process has this -node-id")
     b.kill()
     time.sleep(15)  # an empty directory would be let in after 10 s
-    assert "another process has this -node-id" in twin.readiness()[1]["reason"]
+    assert "another process has this -node-id" in twin.readiness()[1].get("reason", ""), twin.log()
 
 
 def test_a_second_process_with_a_live_id_is_refused(make):

@@ -156,6 +156,19 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
     return may ? OC_WAY_HERE : OC_WAY_WAIT;
 }
 
+bool oc_replica_is_overtaken(struct oc_replica_io *io, struct oc_span key, uint64_t sent_at) {
+    struct oc_replica *r = io->replica;
+    uint64_t late_us = oc_excess(oc_clock_peek(r), sent_at) >> 8;
+    struct oc_copy own;
+
+    return late_us > oc_lease_ms(r, io->layout->factor) * 1000 / 2 &&
+           r->env.peek(r->env.ctx, key, &own) && own.stamp > sent_at;
+}
+
+uint64_t oc_replica_clock(struct oc_replica *r) {
+    return oc_clock_peek(r);
+}
+
 uint64_t oc_replica_key(const struct oc_replica *r) {
     return r->key;
 }

@@ -288,6 +288,10 @@ enum oc_way oc_replica_route(struct oc_replica_io *io, struct oc_span key, bool 
  * routing. 0: go on. OC_AGAIN: we lack that table, so wait. OC_E_ABORTED: one of us has been put
  * out since, so it has told its client of a failure, and the key may have been written again. */
 int oc_replica_check_forwarded(struct oc_replica *r, uint64_t from, uint64_t epoch);
+/* Whether a write that another member sent at this reading of the clock has taken over half a lease
+ * to arrive, and the key has been written since. */
+bool oc_replica_is_overtaken(struct oc_replica_io *io, struct oc_span key, uint64_t sent_at);
+uint64_t oc_replica_clock(struct oc_replica *r);
 uint64_t oc_replica_key(const struct oc_replica *r); /* this node's seat key */
 /* Whether the layout is still this one, and this node has its read leases. */
 bool oc_replica_is_current(struct oc_replica *r, uint64_t generation);

@@ -124,6 +124,11 @@ static inline void oc_replica_unlock(struct oc_replica *r) {
 static inline uint64_t oc_replica_now_ns(struct oc_replica *r) {
     return r->env.now_ns(r->env.ctx);
 }
+static inline uint64_t oc_lease_ms(const struct oc_replica *r, uint64_t factor) {
+    uint64_t usual = factor > 1 ? 1000 : OC_LEASE_DEFAULT_MAX_MS;
+
+    return r->cfg.lease_ms != 0 ? r->cfg.lease_ms : usual;
+}
 static inline bool oc_replica_is_fresh(struct oc_replica *r) {
     return oc_replica_now_ns(r) < atomic_load(&r->fresh_ns);
 }

@@ -310,7 +310,8 @@ bool oc_join_has_twin(struct oc_membership *m) {
     enum oc_swim_twin twin = oc_swim_twin(m->swim, &addr);
 
     /* The silence of the other process may be a partition, in which its vote would count twice. */
-    m->join.is_copy = m->join.is_copy || (twin == OC_SWIM_TWIN_ALIVE && m->join.home != 0);
+    m->join.is_copy =
+        m->join.is_copy || (twin == OC_SWIM_TWIN_ALIVE && m->join.file.peer_count > 0);
     if (m->join.is_copy) {
         twin = OC_SWIM_TWIN_ALIVE;
     }

@@ -91,10 +91,10 @@ static bool parse_numbers(struct oc_span text, uint64_t *numbers, size_t count) 
 }
 
 struct oc_op_sender oc_op_sender_parse(struct oc_span text) {
-    uint64_t numbers[2];
+    uint64_t numbers[3];
 
     return parse_numbers(text, numbers, OC_ARRAY_LEN(numbers))
-               ? (struct oc_op_sender){numbers[0], numbers[1]}
+               ? (struct oc_op_sender){numbers[0], numbers[1], numbers[2]}
                : (struct oc_op_sender){0};
 }
 

@@ -137,11 +137,12 @@ struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_C
 bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta);
 
 /* The member that has forwarded a write, and its epoch (oc_replica_check_forwarded). In the
- * header the two numbers have a comma between them. */
+ * header the numbers have commas between them. */
 #define OC_OP_SENDER_HEADER "x-sender"
 struct oc_op_sender {
     uint64_t key; /* 0: none */
     uint64_t epoch;
+    uint64_t sent_at; /* by the cluster's clock */
 };
 /* None if the text is malformed. */
 struct oc_op_sender oc_op_sender_parse(struct oc_span text);

@@ -44,7 +44,7 @@ struct forwarded_put {
     uint64_t sent;
     size_t type_len;
     /* Not zeroed. */
-    char announced[24], ttl_ms[24], sender[48], replica[OC_OP_COPY_BYTES];
+    char announced[24], ttl_ms[24], sender[64], replica[OC_OP_COPY_BYTES];
     uint8_t local[LOCAL_BYTES], type[OC_OP_TYPE_MAX];
 };
 
@@ -219,8 +219,9 @@ static bool begin(struct forwarded_put *op, const char *path, bool whole, uint64
         rq.metadata[rq.metadata_count++] =
             (struct oc_metadata){OC_OP_COPY_HEADER, oc_op_copy_format(&op->meta, op->replica)};
     } else if (op->caller->by_layout) {
-        int n = snprintf(op->sender, sizeof op->sender, "%" PRIu64 ",%" PRIu64,
-                         op->caller->sender.key, op->caller->sender.epoch);
+        int n =
+            snprintf(op->sender, sizeof op->sender, "%" PRIu64 ",%" PRIu64 ",%" PRIu64,
+                     op->caller->sender.key, op->caller->sender.epoch, op->caller->sender.sent_at);
 
         rq.metadata[rq.metadata_count++] =
             (struct oc_metadata){OC_OP_SENDER_HEADER, oc_span(op->sender, (size_t)n)};

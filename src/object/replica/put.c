@@ -31,6 +31,8 @@ struct put {
     bool was_absent;     /* a delete IF_PRESENT, which is replicated all the same */
     uint64_t hold;       /* the condition has failed on a write that is committed with this stamp */
     uint64_t generation; /* of the layout in which it failed */
+    uint64_t epoch;      /* of the table when the write began to wait here; or 0 */
+    bool routed, overtaken;
     struct oc_op_sender as_sender; /* this node, when it forwards */
     bool blocked;                  /* the caller waits for `writable` */
     uint64_t coming;               /* bytes that are known to follow */
@@ -283,14 +285,30 @@ static void on_down(struct oc_watched *watched) {
                       "the key's primary is down; the write may still take effect");
 }
 
+/* At its arrival. A write that needs a version, or none, fails by its condition instead. */
+static bool is_overtaken(const struct put *p) {
+    const struct oc_op_sender *sender = &p->rq.caller->sender;
+
+    return sender->key != 0 && p->rq.w->replica->layout != NULL &&
+           p->meta.condition != OC_IF_VERSION && p->meta.condition != OC_IF_ABSENT &&
+           oc_replica_is_overtaken(p->rq.w->replica, p->rq.key, sender->sent_at);
+}
+
 /* A write that a partition or a pause has held up must not replace later ones. False: it waits or
  * has ended. */
-static bool is_still_wanted(struct oc_replica_request *rq) {
+static bool is_still_wanted(struct put *p) {
+    struct oc_replica_request *rq = &p->rq;
+    struct oc_replica_io *io = rq->w->replica;
     struct oc_op_sender sender = rq->caller->sender;
-    int rc = sender.key == 0
-                 ? 0
-                 : oc_replica_check_forwarded(rq->w->replica->replica, sender.key, sender.epoch);
+    int rc = 0;
 
+    if (p->overtaken) {
+        rc = OC_E_ABORTED;
+    } else if (sender.key != 0) {
+        rc = oc_replica_check_forwarded(io->replica, sender.key, sender.epoch);
+    } else if (p->epoch != 0) {
+        rc = oc_replica_check_forwarded(io->replica, oc_replica_key(io->replica), p->epoch);
+    }
     if (rc == OC_AGAIN) {
         oc_request_wait_for(rq, OC_WAY_WAIT);
     } else if (rc != 0) {
@@ -300,15 +318,29 @@ static bool is_still_wanted(struct oc_replica_request *rq) {
     return rc == 0;
 }
 
+/* The write is given up if this node has to come back into the cluster before it can go on. */
+static void note_wait(struct put *p, const struct oc_layout *l) {
+    if (p->epoch == 0 && l != NULL && !l->starting && l->self != OC_NO_MEMBER &&
+        l->members[l->self].presence != OC_PRESENCE_STOPPED) {
+        p->epoch = l->epoch;
+    }
+}
+
 /* Called once the value is complete or large, and again after each wait. */
 static void route_put(struct oc_replica_request *rq) {
     struct put *p = (struct put *)rq;
     struct oc_key_route route;
     /* A large value may begin to arrive while writes still wait for a lease to end. */
     enum oc_way way = oc_request_route(rq->w, rq->key, p->finished, &route);
+    bool waits = way == OC_WAY_WAIT || way == OC_WAY_REFUSE;
     bool more;
 
-    if (way != OC_WAY_WAIT && !is_still_wanted(rq)) {
+    if (waits) {
+        note_wait(p, rq->w->replica->layout);
+    }
+    p->overtaken = p->overtaken || (!p->routed && is_overtaken(p));
+    p->routed = true;
+    if (!waits && !is_still_wanted(p)) {
         return;
     }
     if (p->state == PUT_LOCAL) {
@@ -341,7 +373,8 @@ static void route_put(struct oc_replica_request *rq) {
         const struct oc_layout_member *to = &rq->w->replica->layout->members[route.plan.primary];
 
         p->as_sender = (struct oc_op_sender){oc_replica_key(rq->w->replica->replica),
-                                             rq->w->replica->layout->epoch};
+                                             rq->w->replica->layout->epoch,
+                                             oc_replica_clock(rq->w->replica->replica)};
         /* An upload is not watched; the primary refuses it at its end if it was down meanwhile. */
         if (p->finished) {
             rq->watched.down = on_down;
@@ -483,6 +516,8 @@ static struct put *put_new(struct oc_op *caller, struct oc_span key, const struc
         p->kind = kind;
         p->finished = kind != KIND_PUT;
         p->blocked = false;
+        p->epoch = 0;
+        p->routed = p->overtaken = false;
         p->as_sender = (struct oc_op_sender){0};
         p->large = meta->size_hint > OC_REPLICA_INLINE_MAX;
         p->coming = p->len = 0;

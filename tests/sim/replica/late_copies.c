@@ -107,6 +107,34 @@ static void check_refill(void) {
     stop_node(&io);
 }
 
+static uint64_t entry_stamp;
+
+static bool one_entry(void *ctx, struct oc_span name, struct oc_copy *ret) {
+    (void)ctx;
+    (void)name;
+    *ret = (struct oc_copy){.stamp = entry_stamp};
+    return true;
+}
+
+/* A forwarded write fails only if it is late, and would replace a later one. */
+static void check_late_forward(void) {
+    struct oc_replica_io io;
+
+    start_node(&io, 2);
+    io.replica->env.peek = one_entry;
+    OC_CHECK(oc_replica_layout(&io) != NULL);
+    uint64_t sent_at = oc_replica_clock(io.replica);
+
+    world.now_ns += (LEASE_MS / 2 - 1) * OC_NS_PER_MS;
+    entry_stamp = oc_replica_clock(io.replica);
+    OC_CHECK(!oc_replica_is_overtaken(&io, oc_span_str(key), sent_at));
+    world.now_ns += 2 * OC_NS_PER_MS;
+    OC_CHECK(oc_replica_is_overtaken(&io, oc_span_str(key), sent_at));
+    entry_stamp = sent_at - 1;
+    OC_CHECK(!oc_replica_is_overtaken(&io, oc_span_str(key), sent_at));
+    stop_node(&io);
+}
+
 int main(void) {
     struct oc_replica_io io;
 
@@ -122,5 +150,6 @@ int main(void) {
     stop_node(&io);
     check_decline();
     check_refill();
+    check_late_forward();
     return 0;
 }

@@ -46,6 +46,11 @@ bool sim_network_is_whole(void) {
 void sim_note_layout(struct sim_node *n, const struct oc_layout *l) {
     const struct oc_layout_member *first = NULL;
 
+    if (l->self != OC_NO_MEMBER && !l->starting &&
+        l->members[l->self].presence != OC_PRESENCE_STOPPED && n->ready &&
+        (n->table.up >> n->index & 1) == 0) {
+        n->back_in_ns = sim_world.now_ns;
+    }
     n->table = (struct sim_table){.epoch = l->epoch};
     for (const struct oc_layout_member *m = l->members; m < l->members + l->count; m++) {
         n->table.voters |= (uint32_t)m->voter << sim_node_of(m->seat)->index;

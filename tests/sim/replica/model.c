@@ -348,7 +348,9 @@ static void on_result(void *arg, struct sim_result result, struct oc_span entrie
     const struct sim_request *q = &o->request;
     bool answered =
         result.code == 0 || result.code == OC_E_NOT_FOUND || result.code == OC_E_PRECONDITION;
-    bool lost = sim_is_dead(o->node) ||
+    /* A node that resumes gives up the writes that it took before it knew that it was out. */
+    bool lost = sim_is_dead(o->node) || o->started_ns < o->node->back_in_ns ||
+                o->started_ns < o->node->host->paused_until_ns + 20 * SIM_MS ||
                 (result.code == SIM_CONTESTED && sim.layout_changed_ns >= o->started_ns);
 
     if (!answered && !lost) {

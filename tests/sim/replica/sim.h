@@ -84,6 +84,7 @@ struct sim_node {
     struct oc_svc_routes routes;
     struct oc_list tasks; /* requests.c */
     uint64_t started_ns, exit_ns;
+    uint64_t back_in_ns;  /* when it last came in after a pause or a partition */
     uint64_t admitted_ns; /* when it was first ready, or UINT64_MAX */
     uint32_t requests, ticks, contacts;
     uint64_t seen_ns[SIM_NODES_MAX]; /* by gossip; 0: not in the ring */

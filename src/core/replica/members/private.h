@@ -222,9 +222,7 @@ static inline uint64_t oc_flags_of(const struct oc_members *m, const struct peer
     return peer == m->self ? m->hello_flags : peer->heard.flags;
 }
 static inline uint64_t oc_lease_ns(const struct oc_members *m) {
-    uint64_t usual = m->table->head.factor > 1 ? 1000 : OC_LEASE_DEFAULT_MAX_MS;
-
-    return (m->r->cfg.lease_ms != 0 ? m->r->cfg.lease_ms : usual) * OC_NS_PER_MS;
+    return oc_lease_ms(m->r, m->table->head.factor) * OC_NS_PER_MS;
 }
 #define oc_known_each(it, m)                                                                       \
     for (struct peer **at_ = (m)->peers, *(it);                                                    \
