@@ -31,7 +31,7 @@ struct put {
     bool was_absent;     /* a delete IF_PRESENT, which is replicated all the same */
     uint64_t hold;       /* the condition has failed on a write that is committed with this stamp */
     uint64_t generation; /* of the layout in which it failed */
-    uint64_t epoch;      /* of the table when the write began to wait here; or 0 */
+    uint64_t epoch;      /* of the table when the write arrived; or 0 */
     bool routed, overtaken;
     struct oc_op_sender as_sender; /* this node, when it forwards */
     bool blocked;                  /* the caller waits for `writable` */
@@ -319,7 +319,7 @@ static bool is_still_wanted(struct put *p) {
 }
 
 /* The write is given up if this node has to come back into the cluster before it can go on. */
-static void note_wait(struct put *p, const struct oc_layout *l) {
+static void note_epoch(struct put *p, const struct oc_layout *l) {
     if (p->epoch == 0 && l != NULL && !l->starting && l->self != OC_NO_MEMBER &&
         l->members[l->self].presence != OC_PRESENCE_STOPPED) {
         p->epoch = l->epoch;
@@ -335,14 +335,12 @@ static void route_put(struct oc_replica_request *rq) {
     bool waits = way == OC_WAY_WAIT || way == OC_WAY_REFUSE;
     bool more;
 
-    if (waits) {
-        note_wait(p, rq->w->replica->layout);
-    }
     p->overtaken = p->overtaken || (!p->routed && is_overtaken(p));
     p->routed = true;
     if (!waits && !is_still_wanted(p)) {
         return;
     }
+    note_epoch(p, rq->w->replica->layout);
     if (p->state == PUT_LOCAL) {
         finish_local(p, way, &route);
         return;
