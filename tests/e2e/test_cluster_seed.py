@@ -191,7 +191,7 @@ def test_C12_inspection_commands(trio):
     assert text.startswith(f"Cluster Topology (Epoch: {epoch})\n\nRing Configuration:\n  Replication Factor: 1\n"
                            "  Total Tokens: 1536\n\nNodes:\nNODE ID  STATUS  LISTEN ADDRESS")
     for n in trio:
-        assert re.search(rf"^{n.node_id} +ACTIVE +127\.0\.0\.1:{n.grpc_port} +127\.0\.0\.1:{n.grpc_port} +20", text, re.M)
+        assert re.search(rf"^{n.node_id} +ACTIVE +127\.0\.0\.1:{n.grpc_port} +20", text, re.M)
     assert cli.ok("cluster", "epoch").decode() == f"Epoch: {epoch}\n"
     assert json.loads(cli.ok("cluster", "epoch", "--json")) == {"epoch": epoch}
     node = cli.ok("cluster", "node", "node1").decode()
@@ -305,7 +305,10 @@ def test_C19_C20_C24_a_crash(cluster, client_of):
         for k in mine:
             c.put(k, b"new")
         assert all(c.get(k) == b"new" for k in mine)
-        assert c.list_all("key/") == sorted(mine + rest)
+        code, text = error_of(lambda: c.list_all("key/"))
+        assert code == grpc.StatusCode.UNAVAILABLE and "node3" in text
+        page = c.stub.List(c.pb.ListRequest(prefix="key/"), metadata=[("x-allow-partial", "true")], timeout=30)
+        assert list(page.keys) == sorted(mine + rest)
     with two.client() as c:
         assert all(c.get(k) == b"new" for k in mine)
 
