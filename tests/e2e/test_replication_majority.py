@@ -14,7 +14,7 @@ from history import close_all, seed_each_other, wait_for_verdicts
 from netns import Inhabitant, Network, in_namespace
 from resp import PORT, Conn
 from test_replication_admin import cli_of, members, settled
-from test_replication_operations import form, lost_writes, probe_failure, wait_to_refuse
+from test_replication_operations import count, form, lost_writes, probe_failure, wait_to_refuse
 from test_replication_recovery import (
     ARGS,
     KEYS,
@@ -156,6 +156,9 @@ def test_a_restored_volume_serves_nothing_old_at_factor_1(cluster, tmp_path):
     with lost_writes(c, tmp_path, reboot=False):
         wanted = write(a, values("new", deleting=True))
         others = wanted.keys() - local_values(c).keys()
+        # At factor 1 only hellos show a node's progress, and some node must have seen it further.
+        hellos = count(c, "hellos_total")
+        wait_for(lambda: count(c, "hellos_total") > hellos + 4, 60, "answered hellos")
     assert_nothing_older(c.start(), wanted)
     all_joined(nodes)
     assert_nothing_older(a, wanted)
