@@ -275,6 +275,7 @@ static int start_node(void **state) {
     *state = NULL; /* else it would replace each test's own */
     cfg.workers = 1;
     cfg.cluster_enabled = true;
+    cfg.rejoin = OCACHE_REJOIN_KEEP; /* the calls go by the ring, not by a member table */
     cfg.node_id = "a";
     cfg.cluster_addr = "127.0.0.1:0";
     node = start(&cfg);
