@@ -351,6 +351,7 @@ struct oc_replica_write {
     uint64_t sent_view; /* see struct oc_open_writes */
     uint64_t after_seq; /* doubts about entries up to here are older than this write */
     uint32_t count, skipped_count, waiting, rounds;
+    uint64_t since; /* of the key's range when the write began */
     unsigned ticket;
     uint32_t weight; /* of the write to our store, from oc_pace_begin; or 0 */
     bool tracked;

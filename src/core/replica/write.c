@@ -165,7 +165,8 @@ static void reset_targets(struct oc_replica_write *w) {
 
 /* A party that is new since the write began may lack a later write or purge of the key that is
  * already acknowledged. It must not get this value instead. */
-static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
+static void drop_value_if_replaced(struct oc_replica_write *w, const struct oc_layout *l) {
+    bool party = oc_plan_bit(&w->plan, l->self) != 0;
     struct oc_replica *r = w->io->replica;
     struct oc_copy own;
 
@@ -174,12 +175,20 @@ static void drop_value_if_replaced(struct oc_replica_write *w, bool party) {
     bool overtaken = w->tracked && !oc_pending_has(r, w->item.key, w->item.stamp);
 
     oc_replica_unlock(r);
-    /* Without an entry, a later write may have been evicted or have expired. */
-    bool replaced =
-        r->env.peek(r->env.ctx, w->item.key, &own)
-            ? own.stamp > w->item.stamp && oc_pending_hold(r, w->item.key, own.stamp) == 0
-            : party || overtaken;
+    bool replaced;
 
+    if (!r->env.peek(r->env.ctx, w->item.key, &own) || own.stamp < w->item.stamp) {
+        replaced = party || overtaken; /* a later write may have been evicted, or have expired */
+    } else if (own.stamp > w->item.stamp) {
+        replaced = overtaken || !w->tracked || oc_pending_hold(r, w->item.key, own.stamp) == 0;
+    } else {
+        replaced = false;
+    }
+    /* The key has left this node and returned, and its primary in between may be the lost member.
+     */
+    if (party && l->has_lost && w->since != oc_layout_since(l, w->plan.hash)) {
+        replaced = true;
+    }
     if (w->item.kind == OC_COPY_VALUE && (purged || replaced)) {
         w->item.kind = OC_COPY_MISSING;
         w->item.value = w->item.content_type = OC_SPAN_EMPTY;
@@ -216,7 +225,7 @@ static int plan_targets(struct oc_replica_write *w, struct oc_layout *l) {
         oc_layout_plan(l, oc_fnv1a32(w->item.key), &w->plan);
     }
     if (!is_purge(w) && l->generation != w->generation) {
-        drop_value_if_replaced(w, oc_plan_bit(&w->plan, l->self) != 0);
+        drop_value_if_replaced(w, l);
         if (is_in_doubt(w, l)) {
             return OC_E_UNAVAILABLE;
         }
@@ -492,6 +501,7 @@ int oc_replica_begin(struct oc_replica_io *io, const struct oc_key_route *route,
     w->io = io;
     w->generation = route->generation;
     w->after_seq = oc_max(route->plan.doubt_seq, io->layout->absent_seq);
+    w->since = oc_layout_since(io->layout, route->plan.hash);
     w->unordered = route->plan.doubt_seq != 0;
     w->tracked = route->plan.count > 1 || route->plan.primary != io->layout->self;
     w->origin = route->plan.primary == io->layout->self ? OC_WRITE_AT_PRIMARY : OC_WRITE_ELSEWHERE;
@@ -552,6 +562,7 @@ void oc_replica_withdraw(struct oc_replica_write *w) {
 void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w) {
     w->item.op = OC_ITEM_WRITE;
     w->generation = io->layout->generation;
+    w->since = oc_layout_since(io->layout, oc_fnv1a32(w->item.key));
     w->tracked = w->unordered = false;
     w->origin = OC_WRITE_COPY;
     start(io, w);

@@ -32,6 +32,7 @@ static void start_self(struct oc_members *m, const struct oc_replica_config *cfg
 
     if (m->drained || wish->birth == 0 || m->self->row->role == OC_ROLE_REMOVED) {
         m->drained = false;
+        wish->role = wish->role == OC_ROLE_REMOVED ? OC_ROLE_JOINING : wish->role;
         wish->birth = oc_clock_read(m->r);
         oc_known_link_rows(m);
     }
