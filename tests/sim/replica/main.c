@@ -122,7 +122,7 @@ static const struct {
     {"a minority serves", OC_PLANT_REPLICA_NO_MAJORITY, SIM_NOT_OLDER, "random", 93},
     {"reads need no lease", OC_PLANT_REPLICA_NO_LEASE, SIM_NOT_OLDER, "random", 252},
     {"writes do not wait for a lease", OC_PLANT_REPLICA_NO_LEASE_WAIT, SIM_NOT_OLDER,
-     "write_past_a_member/3", 11},
+     "write_past_a_member/3", 13},
     {"a skipped member gets no hint", OC_PLANT_REPLICA_NO_HINT, SIM_NOT_OLDER, "random", 1},
     {"uncommitted writes are read", OC_PLANT_REPLICA_UNCOMMITTED_READ, SIM_NOT_OLDER, "random",
      238},

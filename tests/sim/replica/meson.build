@@ -29,7 +29,7 @@ test('replication, every script', sim_replica, args: ['--scripts', '--seeds', '1
 
 # Pinned seeds: situation, script, seed. Each of these fails with a mutant in mutants.ini.
 replica_pinned = [
-  ['a key leaves its owner and returns during a small put', 'drain_as_a_join_ends_with_small_values/1', '15'],
+  ['a key leaves its owner and returns during a small put', 'drain_as_a_join_ends_with_small_values/1', '19'],
   ['a restore is noticed if it loses only writes whose replies are late', 'restore_before_replies_arrive/2', '1'],
   ['a restore is noticed if it loses only writes that were overtaken', 'restore_without_late_writes/2', '13'],
   ['a restore is noticed if it loses only a purge', 'restore_without_a_purge/2', '4'],
@@ -39,12 +39,14 @@ replica_pinned = [
   ['a quick restart causes no reset', 'random', '18'],
   ['a majority serves beside a broken link', 'partition_in_every_shape/3', '4'],
   ['new nodes wait for their seeds', 'start_without_the_seeds/2', '1'],
+  ['an open write does not replace a later one when its key returns', 'random', '5663'],
+  ['a drained node joins again after a power loss', 'random', '6752'],
   ['stamps rise if a power loss sets all clocks back', 'lose_power_after_a_pause/3', '1'],
 ]
 # Each of these fails with a planted bug in main.c. The tests above have the seeds of the other bugs.
 replica_pinned += [
   ['a node without a lease serves no read', 'random', '252'],
-  ['a write waits for the lease of a member that it skips', 'write_past_a_member/3', '11'],
+  ['a write waits for the lease of a member that it skips', 'write_past_a_member/3', '13'],
   ['an uncommitted write is not read', 'random', '238'],
   ['a waiting read does not outlast its primary', 'race_on_two_primaries/3', '307'],
   ['a restored volume is refilled', 'restore_a_volume/2', '3'],

@@ -107,17 +107,18 @@ static void deliver(struct sim_node *n, uint32_t from, const struct packet *p,
                     struct oc_span body) {
     struct sim_caller caller = {p->call, from};
     struct wait *w = find_wait(p->call);
+    bool own = from == n->index; /* a node needs no name or token to call itself */
 
     if (p->serve == NULL) {
         end_wait(w, p->code, body);
-    } else if (n->link.name == SIM_NAME_UNKNOWN) {
+    } else if (n->link.name == SIM_NAME_UNKNOWN && !own) {
         if (sim_chance(0.8)) { /* else the lookup times out */
             send_reply(n->index, caller, SIM_REFUSED, OC_SPAN_EMPTY);
         }
-    } else if (n->link.name == SIM_NAME_WRONG) {
+    } else if (n->link.name == SIM_NAME_WRONG && !own) {
         send_reply(n->index, caller, SIM_REFUSED, OC_SPAN_LIT("the address leads to another node"));
     } else if (!sim_is_dead(n) && n->state != SIM_CLOSING && p->life == n->host->life) {
-        if (sim.nodes[from].link.shows != n->link.accepts) {
+        if (sim.nodes[from].link.shows != n->link.accepts && !own) {
             send_reply(n->index, caller, OC_E_UNAUTHENTICATED, OC_SPAN_LIT("wrong token"));
             return;
         }
