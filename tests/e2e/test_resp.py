@@ -832,6 +832,12 @@ def test_a_watch_of_an_absent_key_sees_a_put_and_a_delete(nodes, c, key):
             assert other.pipeline([("MULTI",), ("INCR", name), ("EXEC",)])[-1] is None
 
 
+def test_a_watch_of_an_absent_key_ignores_deletes(c, key):
+    for name in (f"{key}/{i}" for i in range(12)):
+        assert c.pipeline([("WATCH", name), ("DEL", name), ("DEL", name)]) == ["OK", 0, 0]
+        assert c.pipeline([("MULTI",), ("INCR", name), ("EXEC",)])[-1] == [1]
+
+
 def test_a_watch_that_cannot_hold_fails_its_transaction(c, key):
     other, write = key + "b", ("SET", key, 1)
     for watches, error in (

@@ -334,6 +334,13 @@ static bool may_return(struct oc_objects *s, const struct oc_shard *shard, uint6
            oc_departed_has(&shard->silent_evictions, hash, oc_n_get(&s->reclaim.segments));
 }
 
+/* Such a delete still leaves a tombstone, or a marker for the replicas. */
+static bool deletes_nothing(const struct oc_write *w, const struct oc_entry *old) {
+    return (w->is_delete || w->kind == OC_OBJECT_DELETED) &&
+           (old == NULL || (old->flags & OC_ENTRY_TOMBSTONE) != 0 ||
+            old->marker == OC_OBJECT_DELETED);
+}
+
 static void publish_one(struct oc_objects *s, struct oc_write *w) {
     struct oc_shard *shard = oc_shard_at(s, w->hash);
     struct oc_entry e = entry_of(w), old;
@@ -350,7 +357,7 @@ static void publish_one(struct oc_objects *s, struct oc_write *w) {
         oc_hot_publish(shard, w);
         oc_objects_applied(s, w->key.len, present ? &old : NULL, &e);
     }
-    if (shard->absences != NULL && (!w->is_delete || present)) {
+    if (shard->absences != NULL && !deletes_nothing(w, present ? &old : NULL)) {
         oc_absent_key_written(shard, w->hash);
     }
     if (w->evicts) {
