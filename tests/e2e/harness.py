@@ -168,14 +168,14 @@ class Client:
         r = self.stub.Delete(self.pb.DeleteRequest(key=key), timeout=timeout)
         assert r.success and r.error == ""
 
-    def list_page(self, prefix="", limit=0, start_key="", token="", timeout=30):
+    def list_page(self, prefix="", limit=0, start_key="", token="", timeout=30, metadata=()):
         return self.stub.List(self.pb.ListRequest(prefix=prefix, limit=limit, start_key=start_key,
-                                                  continuation_token=token), timeout=timeout)
+                                                  continuation_token=token), timeout=timeout, metadata=metadata)
 
-    def list_all(self, prefix="", limit=0):
+    def list_all(self, prefix="", limit=0, metadata=()):
         keys, token = [], ""
         while True:
-            page = self.list_page(prefix, limit, token=token)
+            page = self.list_page(prefix, limit, token=token, metadata=metadata)
             keys += page.keys
             if not page.has_more:
                 assert page.continuation_token == ""

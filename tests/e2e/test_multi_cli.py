@@ -85,7 +85,7 @@ def test_del_wants_to_know_what(cli, client, key):
 def test_stat(cli, client, key):
     client.put(key, b"12345", ttl=3600)
     out = json.loads(cli.ok("stat", key, "--json"))
-    assert out["size"] == 5 and out["version"] > 0
+    assert out["size"] == 5 and int(out["version"]) > 0
     left = time.mktime(time.strptime(out["expires"], "%Y-%m-%dT%H:%M:%SZ")) - time.mktime(time.gmtime())
     assert 3590 <= left <= 3601
     text = cli.ok("stat", key).decode()

@@ -106,7 +106,7 @@ def test_two_managers_twice_in_a_row(quickstart, tmp_path):
         assert len(pids) == 3 and all(map(alive, pids)) and not any(map(alive, seen))
         seen = pids
         metrics_of_b = http_get(re.findall(r"http://127\S+/metrics", ends)[1])[-1]
-        assert status_under("other.example", re.findall(r"http://127\S+/metrics", ends)[1]) == 403
+        assert status_under("other.example", re.findall(r"(http://127\S+)/metrics", ends)[1] + "/ui") == 403
         assert re.search(rb"^orbitkv_remote_fetch_bytes_total 33554432$", metrics_of_b, re.M)
     # The lines that it suggests work.
     code = textwrap.dedent(re.search(r"^ +import orbitkv\n(?: {4,}.*\n)+", ends, re.M)[0])

@@ -223,8 +223,8 @@ def test_a_node_that_does_not_replicate_logs_the_rejection(tmp_path):
         start_together(nodes)
         a.wait_until(lambda: read(a) == read(b) == {404}, "the ring")
         publish(a, "new")
-        a.wait_until(lambda: read(a) == {404, 500}, "the rejection")
-        a.wait_until(lambda: "authentication failed in calls to" in a.log(), "the warning")
+        b.wait_until(lambda: read(b) == {404, 500}, "the rejection")
+        b.wait_until(lambda: "authentication failed in calls to" in b.log(), "the warning")
     finally:
         close_all(nodes)
 
