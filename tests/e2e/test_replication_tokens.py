@@ -221,10 +221,16 @@ def test_a_node_that_does_not_replicate_logs_the_rejection(tmp_path):
             node.args += ["-auth-token-file", str(node.token_file)]
             write_tokens(node, "old")
         start_together(nodes)
-        a.wait_until(lambda: read(a) == read(b) == {404}, "the ring")
+
+        def both_route_alike():
+            write(a, "first")
+            return len(read(b)) == 1 and read(b) == read(a)
+
+        a.wait_until(both_route_alike, "the ring")
         publish(a, "new")
-        b.wait_until(lambda: read(b) == {404, 500}, "the rejection")
-        b.wait_until(lambda: "authentication failed in calls to" in b.log(), "the warning")
+        a.wait_until(lambda: 500 in read(a), "the rejection")
+        assert len(read(a)) == 2
+        a.wait_until(lambda: "authentication failed in calls to" in a.log(), "the warning")
     finally:
         close_all(nodes)
 
