@@ -140,13 +140,13 @@ class Client:
         r = self.stub.PutObject(self.pb.PutRequest(key=key, data=value, ttl_seconds=ttl), timeout=timeout)
         assert r.success and r.error == ""
 
-    def put_stream(self, key, pieces, ttl=0, timeout=120):
+    def put_stream(self, key, pieces, ttl=0, timeout=120, metadata=None):
         """The first message carries the key and no data, the others one piece each."""
         def messages():
             yield self.pb.PutRequest(key=key, ttl_seconds=ttl)
             for piece in pieces:
                 yield self.pb.PutRequest(data=piece)
-        r = self.stub.Put(messages(), timeout=timeout)
+        r = self.stub.Put(messages(), timeout=timeout, metadata=metadata)
         assert r.success and r.error == ""
 
     def get_messages(self, key, start=0, end=0, timeout=120):
