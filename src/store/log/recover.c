@@ -251,7 +251,7 @@ struct recovery_lane { /* what one thread gathers */
 
 struct replay {
     struct oc_seglog *log;
-    const struct oc_recovery *rec;
+    struct oc_recovery *rec;
     const struct oc_replay *cb;
     struct oc_foundvec *found;
     struct oc_segment **segments; /* one per found */
@@ -537,6 +537,26 @@ static int replay_thread(void *arg, unsigned thread) {
 
 /* ---- the table, and where appending goes on ---- */
 
+/* A clean stop leaves one MARK behind its checkpoint. Without the segment's header its checksum
+ * cannot be verified, but it names its own position. */
+static bool is_last_mark(struct oc_seglog *log, struct oc_log_pos at, struct oc_log_pos end) {
+    struct {
+        struct oc_rec_header head;
+        struct oc_mark mark;
+    } r;
+    struct oc_handle *h = NULL;
+
+    if (end.segment != at.segment || end.offset != at.offset + sizeof r ||
+        oc_files_get(&log->files, OC_KIND_SEGMENT, at.segment, 0, &h, NULL) != 0) {
+        return false;
+    }
+    int64_t n = log->disk->pread(h->file, &r, sizeof r, at.offset, false, NULL);
+
+    oc_handle_put(h);
+    return n == (int64_t)sizeof r && r.head.kind == OC_REC_MARK &&
+           r.mark.segment == oc_id_short(at.segment) && r.mark.offset == at.offset;
+}
+
 static int make_table(struct replay *p) {
     struct oc_seglog *log = p->log;
 
@@ -576,7 +596,11 @@ static int make_table(struct replay *p) {
             note_bad_header(log, f);
         }
         if (!f->readable && !f->is_void && oc_log_pos_compare(end, p->rec->from) > 0) {
-            oc_n_raise(&log->outdated, newest_possible(p->found, f));
+            if (is_last_mark(log, p->rec->from, end)) {
+                p->rec->keys_known = end;
+            } else {
+                oc_n_raise(&log->outdated, newest_possible(p->found, f));
+            }
         }
         oc_space_force(&log->space, seg->charged);
         p->segments[i] = seg;

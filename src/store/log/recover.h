@@ -18,6 +18,8 @@ struct oc_recovery {           /* in, with short ids, which the recovery widens:
     uint64_t doubt;            /* see oc_ckpt_header */
     uint64_t newest_version;   /* in: known so far; out: with what was found */
     unsigned threads;          /* 1 to OC_THREADS_MAX */
+
+    struct oc_log_pos keys_known; /* out: what is unreadable from `from` to here has no key */
 };
 /* List the segments, find the end of the log, make the cut durable, replay. On success the log is
  * ready for appends but for oc_vclock_open. BLOCKS. */

@@ -366,6 +366,8 @@ static void note_missing_records(struct oc_seglog *log, const struct oc_recovery
     if (oc_log_pos_compare(log->end, durable) < 0) {
         oc_vclock_note_damage(log, log->end.segment, log->end.offset, 0);
         oc_vclock_note_damage(log, durable.segment, durable.offset, 0);
+    }
+    if (oc_log_pos_compare(oc_log_pos_max(log->end, rec->keys_known), durable) < 0) {
         oc_n_raise(&log->outdated, rec->newest_version);
     }
 }
