@@ -15,7 +15,9 @@ struct table_draft {
 };
 
 static void extend(struct table_draft *d, unsigned extent) {
-    d->extent = oc_max(d->extent, extent);
+    if (extent > d->extent) {
+        d->extent = extent;
+    }
 }
 
 static struct peer *peer_of(const struct table_draft *d, const struct oc_member *member) {
