@@ -179,11 +179,9 @@ static int send_request(struct request *r, struct ocache_error *err) {
     case MULTI:
         return ocache_multi_get(client, keys, r->count, on_piece, r, &opt, err);
     case LIST:
-        return ocache_list_values_all(client,
-                                      &(struct ocache_list_query){.prefix = names[0],
-                                                                  .prefix_len = KEY_LEN - 1,
-                                                                  .allow_partial = true},
-                                      on_entry, r, &opt, err);
+        return ocache_list_values_all(
+            client, &(struct ocache_list_query){.prefix = names[0], .prefix_len = KEY_LEN - 1},
+            on_entry, r, &opt, err);
     case DELETE:
         return ocache_delete(client, names[0], KEY_LEN, &opt, err);
     default:
