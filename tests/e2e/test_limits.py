@@ -265,10 +265,10 @@ def test_uploads_of_unknown_length_evict_an_eighth_of_the_cache_at_most(new_node
     with n.client() as c:
         for i in range(1600):
             c.put(f"small/{i}", bytes(50_000))
-        full = len(c.list_all())
         for _ in range(4):  # a retry does not get what the last attempt has evicted
             status, body = upload(30, {})
             assert status == 429 and b"Content-Length" in body
-        assert (full - len(c.list_all())) * 50_000 <= 10 * MIB, "an eighth, and two segments"
+        # Once the eviction for the puts has caught up, the cache holds 58 MiB.
+        assert len(c.list_all()) * 50_000 >= (58 - 10) * MIB, "an eighth, and two segments"
     assert upload(6, {})[0] == 204
     assert upload(30, {"Content-Length": str(30 * MIB)})[0] == 204

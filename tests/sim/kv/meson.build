@@ -38,7 +38,7 @@ test('KV simulator, a spared state that became surplus is superseded on its keep
   args: ['--first', '307053400', '--seeds', '1'], suite: ['sim', 'kv'], timeout: 120)
 # Such a queue can drop every ping for the whole stall time.
 test('KV cache, a peer behind a full packet queue is not taken for dead', find_program('sh'),
-  args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '176', '--seeds', '1', '--load', '--packet-queues'],
+  args: [fails_with, 'could arrive in time was cut', sim_kv, '--first', '189', '--seeds', '1', '--load', '--packet-queues'],
   suite: ['sim', 'kv'], timeout: 120, should_fail: true)
 # A power loss can take the beginning of a chain whose end has moved to a peer. The restarted host then finds its old
 # copies of that end, and keeps them, because the catalog lists their parent.
