@@ -66,7 +66,7 @@ inline settle() {
         }
     }
     leases = leases | renewed;
-    /* Not in the code: a node that lacks a lease for good has no use for the others. */
+    /* Not in the code: a node that can never get some lease has no use for the others. */
     for (n : 0 .. 2) {
         for (p : 0 .. 2) {
             if
