@@ -351,8 +351,8 @@ struct oc_read {
 #define OC_READ_MANY_MAX 16u
 void oc_objects_read_many(struct oc_objects *s, struct oc_read *reads, unsigned count);
 
-/* A reader of a large object: keeps its bytes readable though it is overwritten or deleted
- * meanwhile. */
+/* A reader keeps a large object readable though it is overwritten or deleted. If that happened
+ * before the opening, the opening or the first read may fail: then look the key up again. */
 struct oc_reader;
 int oc_reader_open(struct oc_objects *s, struct oc_span key, const struct oc_object *obj,
                    struct oc_reader **ret, struct oc_error *err); /* BLOCKS, shortly */

@@ -390,6 +390,35 @@ static void test_reader_outlives_its_object(void **state) {
     free(chunk);
 }
 
+/* Without a reader, the file of a replaced value is emptied and kept as a spare. */
+static void test_late_reader_of_a_replaced_value(void **state) {
+    uint8_t *chunk = malloc(OC_CHUNK_HEADER_BYTES + OC_CHUNK_BYTES);
+    struct oc_span k = oc_span_str("k"), piece;
+    struct oc_reader *reader = NULL;
+    struct oc_object obj;
+    struct rig r;
+
+    (void)state;
+    assert_non_null(chunk);
+    rig_init(&r);
+    r.cfg.sync = OC_SYNC_ALWAYS;
+    rig_open(&r);
+    assert_int_equal(rig_put(&r, "k", 1, OC_INLINE_MAX + 1), 0);
+    assert_int_equal(oc_objects_find(r.s, k, &obj), 0);
+    assert_int_equal(rig_put(&r, "k", 2, OC_INLINE_MAX + 1), 0);
+    for (int i = 0; i < 3; i++) {
+        rig_pass_ms(&r, 11000);
+        oc_objects_tick(r.s);
+    }
+    assert_int_equal(oc_reader_open(r.s, k, &obj, &reader, NULL), 0);
+    assert_int_equal(oc_reader_chunk(reader, 0, chunk, false, &piece), OC_E_DATA_LOSS);
+    oc_reader_close(reader);
+    rig_expect(&r, "k", 2, OC_INLINE_MAX + 1);
+    assert_int_equal(rig_stats(&r).corrupt_records, 0);
+    rig_done(&r);
+    free(chunk);
+}
+
 static void test_open_files_are_bounded(void **state) {
     struct oc_reader *readers[20] = {NULL};
     struct oc_objects_stats st;
@@ -637,6 +666,7 @@ int main(void) {
         cmocka_unit_test(test_upload_rules),
         cmocka_unit_test(test_an_upload_in_parts_of_chunks),
         cmocka_unit_test(test_reader_outlives_its_object),
+        cmocka_unit_test(test_late_reader_of_a_replaced_value),
         cmocka_unit_test(test_open_files_are_bounded),
         cmocka_unit_test(test_floor),
         cmocka_unit_test(test_floor_leaves_no_way_back),

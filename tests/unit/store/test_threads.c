@@ -87,11 +87,12 @@ static bool value_ok(const uint8_t *p, size_t len, uint64_t key, uint64_t *gener
     return head[0] == key;
 }
 
-static void expect(struct shared *sh, bool ok) {
-    if (!ok) {
-        atomic_fetch_add(&sh->failures, 1);
+static void expect_at(struct shared *sh, bool ok, int line) {
+    if (!ok && atomic_fetch_add(&sh->failures, 1) == 0) {
+        (void)fprintf(stderr, "the first failure is in line %d\n", line);
     }
 }
+#define expect(sh, ok) expect_at(sh, ok, __LINE__)
 
 static struct oc_upload *upload(struct shared *sh, const uint8_t *bytes, size_t len) {
     struct oc_upload *u = NULL;
@@ -173,6 +174,12 @@ static void *write_keys(void *arg) {
     return NULL;
 }
 
+static bool is_replaced(struct shared *sh, struct oc_span key, const struct oc_object *obj) {
+    struct oc_object now;
+
+    return oc_objects_peek(sh->r->s, key, &now) != 0 || now.seq != obj->seq;
+}
+
 /* Reads the key once; 0, or OC_E_NOT_FOUND. */
 static int read_key(struct shared *sh, size_t k, uint8_t *dst, uint64_t *generation) {
     struct oc_reader *reader = NULL;
@@ -190,6 +197,9 @@ static int read_key(struct shared *sh, size_t k, uint8_t *dst, uint64_t *generat
         if (rc == 0) {
             rc = oc_reader_chunk(reader, 0, dst, false, &value);
             oc_reader_close(reader);
+        }
+        if (rc == OC_E_DATA_LOSS && is_replaced(sh, key, &obj)) {
+            rc = OC_E_NOT_FOUND; /* its file became a spare before it was opened */
         }
     }
     if (rc == 0) {
