@@ -54,11 +54,6 @@ def wait_for_refusal(node, cause):
     return wait_for(reason, 90, f"{node.node_id} to say: {cause}")
 
 
-def wait_for_home(node):
-    identity = pathlib.Path(node.directory, "coordinator/identity")
-    wait_for(lambda: "\nhome " in identity.read_text(), 90, "gossip to know its cluster")
-
-
 def ui_data(node):
     return json.loads(http_get(node.url("/ui/data"))[2])
 
@@ -208,7 +203,6 @@ def test_a_seed_of_another_cluster_is_refused(make):
     all_joined(ours)
     wanted = write(a, values("ours"))
     foreign = write(x, values("theirs"))
-    wait_for_home(x)
     stop_all([b])
     b.args += ["-seeds", f"127.0.0.1:{a.gossip},127.0.0.1:{x.gossip}"]
     b.start()
@@ -224,7 +218,6 @@ def test_a_member_whose_only_seed_is_foreign_says_so(make):
     start_together([a, x])
     for node in (a, x):
         write(node, values("kept"))
-        wait_for_home(node)
     assert a.stop() == 0
     a.args += ["-seeds", f"127.0.0.1:{x.gossip}"]
     a.start(wait_ready=False)
@@ -236,8 +229,6 @@ def test_a_new_node_with_seeds_of_two_clusters_joins_only_one(make):
     (a,), (x,) = make("a", *LONG_LEASE), make("x", *LONG_LEASE)
     start_together([a, x])
     wanted = {a: write(a, values("ours")), x: write(x, values("theirs"))}
-    for node in (a, x):
-        wait_for_home(node)
     (new,) = make("n", *LONG_LEASE, seeds=[a.gossip, x.gossip])
     new.start()
     wait_for(lambda: "refusing a node of another cluster" in new.log(), 90, "the warning")

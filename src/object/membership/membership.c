@@ -171,6 +171,15 @@ static void become_ready(struct oc_letter *letter) {
     }
 }
 
+static void take_home(struct oc_letter *letter) {
+    struct oc_membership *m = OC_CONTAINER(letter, struct oc_membership, new_home);
+
+    atomic_store(&m->home_posted, false);
+    if (m->swim != NULL) {
+        oc_join_follow_home(m);
+    }
+}
+
 static void show_leaving(struct oc_letter *letter) {
     struct oc_membership *m = OC_CONTAINER(letter, struct oc_membership, leave);
     bool shown = m->swim != NULL && m->life.phase != OC_LIFE_IDLE;
@@ -305,6 +314,7 @@ static void set_up(struct oc_membership *m) {
     oc_rng_init(&m->rng, oc_random_seed());
     m->begin.fn = begin;
     m->ready.fn = become_ready;
+    m->new_home.fn = take_home;
     m->leave.fn = show_leaving;
     m->stop.fn = begin_end;
 }

@@ -107,7 +107,7 @@ struct oc_membership {
     struct oc_movers *movers; /* one thread, for the files beside the store */
     struct oc_gossip *gossip;
     struct oc_timer timer, hurry;
-    struct oc_letter begin, ready, leave, stop;
+    struct oc_letter begin, ready, new_home, leave, stop;
 
     struct oc_swim *swim; /* NULL until the loop runs */
     struct oc_ring ring;
@@ -146,7 +146,7 @@ struct oc_membership {
     pthread_cond_t changed;
     struct oc_membership_stats shown;
     bool leave_told, alone;
-    _Atomic bool ready_told;
+    _Atomic bool ready_told, home_posted;
     _Atomic int phase;
     _Atomic bool isolated;
     _Atomic bool unwritable, held;
@@ -203,6 +203,8 @@ void oc_join_answered(struct oc_membership *m, const struct oc_swim_addr *to, in
 bool oc_join_found_seeds(struct oc_membership *m);
 /* Sets stats.awaited. Call it after oc_join_found_seeds. */
 void oc_join_explain_wait(struct oc_membership *m);
+/* Gives gossip the id of this node's cluster, so that it refuses other clusters. */
+void oc_join_follow_home(struct oc_membership *m);
 /* Once a second. */
 void oc_join_tick(struct oc_membership *m);
 /* Whether another process may have this node's id. Our entry would then replace its own. */

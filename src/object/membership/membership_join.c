@@ -201,7 +201,7 @@ void oc_join_explain_wait(struct oc_membership *m) {
     }
 }
 
-void oc_join_tick(struct oc_membership *m) {
+void oc_join_follow_home(struct oc_membership *m) {
     struct oc_join *j = &m->join;
     uint64_t home = atomic_load(&m->home);
 
@@ -210,6 +210,9 @@ void oc_join_tick(struct oc_membership *m) {
         j->changed = true;
         oc_swim_set_home(m->swim, home);
     }
+}
+
+void oc_join_tick(struct oc_membership *m) {
     /* Gossip asks only about once a minute, and a new cluster waits for all its seeds. */
     if (atomic_load(&m->held) && !m->stats.found_seeds) {
         oc_membership_look(m);

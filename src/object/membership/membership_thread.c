@@ -49,6 +49,9 @@ void oc_membership_set_held(struct oc_membership *m, bool held) {
 
 void oc_membership_set_home(struct oc_membership *m, uint64_t home) {
     atomic_store(&m->home, home);
+    if (!atomic_exchange(&m->home_posted, true)) {
+        oc_loop_post(m->loop, &m->new_home);
+    }
 }
 
 static bool wait_until(struct oc_membership *m, uint64_t deadline_ns) {
