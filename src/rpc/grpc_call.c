@@ -369,6 +369,11 @@ uint64_t oc_call_deadline_ns(const struct oc_call *call) {
 uint32_t *oc_call_connection_number(const struct oc_call *call) {
     return &call->conn->service_number;
 }
+uint64_t oc_call_untaken(const struct oc_call *call) {
+    const struct server_conn *conn = call->conn;
+
+    return conn->closing ? 0 : conn->io->untaken(conn->io_ctx);
+}
 const char *oc_call_peer(const struct oc_call *call) {
     return call->conn->peer;
 }

@@ -65,6 +65,8 @@ int oc_call_peer_user(const struct oc_call *call, uint32_t *ret_uid, struct oc_e
 const struct oc_grant *oc_call_grant(const struct oc_call *call);
 /* A number of the connection's for the service's own use; 0 at first. */
 uint32_t *oc_call_connection_number(const struct oc_call *call);
+/* Bytes that the call's connection has written and its peer has not acknowledged. A system call. */
+uint64_t oc_call_untaken(const struct oc_call *call);
 /* A request header by lower-case name; len 0 when absent. Valid until closed. Not kept are what the
  * layer itself reads: :method, :scheme, :path, te, content-type, grpc-timeout,
  * grpc-accept-encoding; nor is :authority. */

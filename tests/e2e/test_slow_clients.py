@@ -198,3 +198,20 @@ def test_slow_lists_and_batches_leave_buffers_for_others(new_node):
         for s in sockets:
             status, body = response_on(s)
             assert status == 200 and json.loads(body)
+
+
+@pytest.mark.cluster
+@pytest.mark.parametrize("route", ["forwarded"], indirect=True)
+@pytest.mark.parametrize("transfer", [http_download, resp_download])
+def test_slow_downloads_leave_wide_windows_for_fast_ones(route, transfer):
+    entry, owner, key, _ = route
+    assert put_typed(owner, key) // 100 == 2
+    slow = [transfer(entry, key) for _ in range(100)]
+    for download in slow:
+        next(download)
+    with entry.client() as c:
+        assert c.get(key) == VALUE
+    # Windows may grow until 11 MiB are reserved, and a wide one takes 0.75 MiB.
+    assert entry.metrics()["ocache_cluster_forward_used_bytes"] < 10 << 20
+    for download in slow:
+        download.close()

@@ -129,6 +129,7 @@ void oc_op_init_child(struct oc_op *op, const struct oc_op *parent, const struct
     op->sender = parent->sender;
     op->method = parent->method;
     op->waiting = parent->waiting;
+    op->client = parent->client;
     op->holder = parent->holder;
     op->admitted = parent->admitted;
 }

@@ -252,6 +252,12 @@ struct oc_op_driver {
     bool (*store)(void *state, struct oc_span value); /* likewise optional */
 };
 
+/* The connection that takes the response. */
+struct oc_op_client {
+    uint64_t (*untaken)(void *conn); /* as oc_tcp_untaken; NULL: there is no connection */
+    void *conn;
+};
+
 struct oc_op {
     struct oc_svc_worker *w;
     const struct oc_op_sink *sink;
@@ -266,6 +272,7 @@ struct oc_op {
     /* Operations that share this counter, 0 at first, take turns with others when buffers are
      * short: one for each connection. NULL: the worker's own. */
     uint32_t *waiting;
+    struct oc_op_client client;
     /* What the client may do; NULL: everything. `svc->ops` checks it when the operation starts. */
     const struct oc_grant *grant;
     struct oc_holder holder; /* the token to whose shares its memory is charged */

@@ -149,6 +149,10 @@ void oc_op_fail(struct oc_op *op, int code) {
 
 /* ---- calls ---- */
 
+static uint64_t call_untaken(void *call) {
+    return oc_call_untaken(call);
+}
+
 void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_sink *sink) {
     struct oc_svc_worker *w = oc_svc_worker_of(call);
 
@@ -161,6 +165,7 @@ void oc_op_init_call(struct oc_op *op, struct oc_call *call, const struct oc_op_
     }
     op->method = oc_svc_method_index(w->svc, oc_call_method(call));
     op->waiting = oc_call_connection_number(call);
+    op->client = (struct oc_op_client){call_untaken, call};
     if (w->routes != NULL) {
         op->forwarded = oc_call_header(call, "x-forwarded").len > 0;
         op->hops = oc_route_hops(oc_call_header(call, "x-hop"));

@@ -200,7 +200,8 @@ struct oc_op_meta oc_update_meta(struct oc_lifetime lifetime) {
 
 static void init_op(struct oc_update_lane *l, struct oc_op *op, const struct oc_op_sink *sink) {
     oc_op_init_child(op, leader(l)->parent, sink);
-    if (l->batch.next != l->batch.prev) { /* it may outlive the leader and its connection */
+    op->client = (struct oc_op_client){0}; /* the lane takes what it reads */
+    if (l->batch.next != l->batch.prev) {  /* it may outlive the leader and its connection */
         op->waiting = NULL;
         op->deadline_ns = UINT64_MAX;
     }

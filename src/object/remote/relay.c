@@ -7,9 +7,13 @@
 
 /* Of the forwarding budget, in sixteenths, what all reservations together may take. */
 #define NEW_SIXTEENTHS     3u  /* for a wide start; as much again may be on its way */
-#define FAST_SIXTEENTHS    11u /* for a window to grow */
+#define MEDIUM_SIXTEENTHS  9u  /* for a window to grow */
+#define FAST_SIXTEENTHS    11u /* to FAST_WINDOW or more */
 #define PRESSED_SIXTEENTHS 13u
 #define NARROW_SIXTEENTHS  14u
+
+/* More than a client that does not read acknowledges, with the usual size of its socket buffer. */
+#define FAST_WINDOW (256u << 10)
 
 /* A download with the wide window also gathers one message. */
 static uint64_t need(uint32_t window) {
@@ -73,14 +77,26 @@ struct oc_relay *oc_relay_new(const struct oc_op *op, bool wide, void (*drained)
     return relay;
 }
 
-void oc_relay_pace(struct oc_relay *relay, const struct oc_op *op, size_t bytes) {
-    uint64_t taken = oc_pace_add(&relay->pace, op->w->loop, bytes);
+static uint32_t window_for(uint64_t taken) {
     uint32_t window = OC_RING_PEERS_NARROW_WINDOW;
 
     while (window < OC_RING_PEERS_WINDOW && (uint64_t)2 * window <= taken) {
         window *= 2;
     }
-    (void)reserve(relay, op, window, FAST_SIXTEENTHS); /* else it keeps its window */
+    return window;
+}
+
+void oc_relay_pace(struct oc_relay *relay, const struct oc_op *op, size_t bytes) {
+    uint64_t sent = oc_pace_add(&relay->pace, op->w->loop, bytes);
+    uint32_t window = window_for(sent);
+
+    /* Our socket takes hundreds of kilobytes at once, also from a slow client's download. */
+    if (window > relay->window && op->client.untaken != NULL) {
+        window = window_for(oc_excess(sent, op->client.untaken(op->client.conn)));
+        window = (uint32_t)oc_max(window, relay->window);
+    }
+    /* Without room, it keeps its window. */
+    (void)reserve(relay, op, window, window >= FAST_WINDOW ? FAST_SIXTEENTHS : MEDIUM_SIXTEENTHS);
 }
 
 void oc_relay_trim(struct oc_relay *relay, size_t coming) {

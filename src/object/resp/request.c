@@ -25,9 +25,16 @@ bool oc_resp_may_start(const struct oc_resp_conn *c) {
            (c->out.len < REPLY_BYTES_MAX && oc_resp_may_buffer(c));
 }
 
+static uint64_t conn_untaken(void *conn) {
+    const struct oc_resp_conn *c = conn;
+
+    return c->state == OC_RESP_CLOSED ? 0 : c->out.len + oc_tcp_untaken(c->tcp);
+}
+
 void oc_resp_op_init(struct oc_resp_conn *c, struct oc_op *op, const struct oc_op_sink *sink) {
     oc_op_init(op, c->w->svc, sink);
     op->waiting = &c->waiting;
+    op->client = (struct oc_op_client){conn_untaken, c};
     op->holder = c->holder;
 }
 
