@@ -200,7 +200,9 @@ static void check_budgets(const struct sim_manager *m) {
                  m->kv.stage.count > 0 ? sim.transfer_budget_bytes : 0);
     check_budget("transfers", windows->held_bytes, held, sim.transfer_budget_bytes);
     check_budget("holds", windows->hold_count, list_length(&windows->holds), OC_HOLDS_MAX);
-    check_budget("tickets", m->kv.fetcher.book.records + m->kv.fetcher.queued_count,
+    check_count("fetches without a ticket", m->kv.fetcher.queued_count,
+                list_length(&m->kv.fetcher.queued));
+    check_budget("tickets", m->kv.fetcher.book.records,
                  list_length(&m->kv.fetcher.fetches) + list_length(&m->kv.fetcher.closing),
                  OC_BOOK_RECORDS_MAX);
 }
