@@ -192,7 +192,6 @@ static int shorten_segment(struct oc_seglog *log, struct oc_found *seg, uint64_t
     if (rc == 0) {
         oc_n_add(&log->n.cut_bytes, seg->size > len ? seg->size - len : 0);
         seg->size = len;
-        seg->limit = len < seg->limit ? len : seg->limit;
     }
     return rc;
 }
@@ -214,6 +213,8 @@ static int make_cut(struct tail *t, struct oc_log_pos at) {
         }
         if (seg->id == at.segment && at.offset > OC_SEG_HEADER_BYTES && seg->readable) {
             rc = at.offset < seg->size ? shorten_segment(t->log, seg, at.offset, t->err) : 0;
+            /* Also if the file ends there: a header that the cut has removed promises nothing. */
+            seg->limit = oc_min(seg->limit, at.offset);
             break;
         }
         rc = remove_segment(t->log, seg, t->err);

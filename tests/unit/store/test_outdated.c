@@ -92,6 +92,32 @@ static void test_only_a_lost_overwrite_or_delete_drops_values(void **state) {
     }
 }
 
+/* The next segment's header has reached the disk, and the records in front of it have not. */
+static void test_new_keys_that_are_lost_as_a_segment_ends_drop_nothing(void **state) {
+    char path[512], key[16];
+    struct rig r;
+
+    (void)state;
+    init(&r);
+    r.cfg.segment_bytes = 1 << 20;
+    rig_open(&r);
+    assert_int_equal(rig_put(&r, "a", 1, 10), 0);
+    uint64_t synced = sync_and_rest(&r), segment = oc_seglog_end_pos(&r.s->log).segment;
+
+    last_segment(&r, path);
+    for (unsigned i = 0; oc_seglog_end_pos(&r.s->log).segment == segment; i++) {
+        (void)snprintf(key, sizeof key, "k%u", i);
+        assert_int_equal(rig_put(&r, key, i, 100000), 0);
+    }
+    rig_close(&r, false);
+    rig_truncate(path, synced);
+    boot++;
+    rig_open(&r);
+    rig_expect(&r, "a", 1, 10);
+    assert_int_equal(rig_stats(&r).keys, 1);
+    rig_done(&r);
+}
+
 static void test_a_stream_of_overwrites_sets_the_mark_once(void **state) {
     struct rig r;
 
@@ -269,6 +295,7 @@ static void test_departed_keys_are_exact_until_the_table_is_full(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_a_lost_overwrite_or_delete_drops_values),
+        cmocka_unit_test(test_new_keys_that_are_lost_as_a_segment_ends_drop_nothing),
         cmocka_unit_test(test_a_stream_of_overwrites_sets_the_mark_once),
         cmocka_unit_test(test_a_full_store_of_new_keys_keeps_its_values),
         cmocka_unit_test(test_a_write_of_a_key_that_was_just_evicted_sets_the_mark),
