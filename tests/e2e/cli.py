@@ -30,7 +30,12 @@ def manual(document, *headings):
         text = f.read()
     if not headings:
         return text
-    return "".join(text.split(f"\n## {heading}\n")[1].split("\n## ")[0] for heading in headings)
+    sections = []
+    for heading in headings:
+        start = re.search(rf"^(##+) {re.escape(heading)}\n", text, re.M)
+        assert start, f"{document} has no section '{heading}'"
+        sections.append(re.split(rf"^#{{2,{len(start[1])}}} ", text[start.end():], flags=re.M)[0])
+    return "".join(sections)
 
 
 def console_steps(document, *headings):

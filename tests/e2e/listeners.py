@@ -76,7 +76,7 @@ class Listener(contextlib.ExitStack):
 
 class NodeListener(Listener):
     port_name = None
-    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/how-to/object/deploy.md
+    memory_bytes = (16 + 32) * MIB + Listener.hogs * 256 * KIB  # docs/reference/object/limits.md
 
     def options(self):
         return [

@@ -1,4 +1,4 @@
-"""The Django example of docs/how-to/object/frameworks.md, run in a network namespace."""
+"""The guide's secured cluster with the manual's Django settings, run in a network namespace."""
 
 import contextlib
 import os
@@ -15,7 +15,7 @@ from namespaces import private_network
 
 pytestmark = pytest.mark.needs("network")
 
-DJANGO = "how-to/object/frameworks", "Django on a cluster with TLS"
+GUIDE = "guide/object-cache"
 
 
 def blocks(section, language):
@@ -78,20 +78,19 @@ def add_nodes(tmp_path, monkeypatch):
 
 
 def test_django_on_a_cluster_with_tls_and_on_a_node_with_a_later_certificate(add_nodes):
-    create_secrets, start_node = blocks(DJANGO, "sh")
-    [caches] = blocks(DJANGO, "python")
-    shell(create_secrets)
+    start_node, issue_certificate = blocks((GUIDE, "Secure a cluster"), "sh")
+    [caches] = blocks(("reference/object/frameworks",), "python")
+    for command, _ in console_steps(GUIDE, "Create the secrets"):
+        shell(command)
     add_nodes(start_node, 1, 2, 3)
     shell("python -m django startproject shop .")
     settings = Path("shop/settings.py")
     settings.write_text(settings.read_text() + caches)
-    topology, greeting = console_steps(*DJANGO)
-    for command, expected in (topology, greeting):
-        assert shell(command) == expected
+    write = 'from django.core.cache import cache; cache.set("greeting", "hello")'
+    shell(f"python manage.py shell -v 0 -c '{write}'")
 
-    [issue_certificate] = blocks(("how-to/object/secure", "In a cluster"), "sh")
     shell(issue_certificate)
-    add_nodes(start_node.replace(" node.", " node4."), 4)
+    add_nodes(start_node.replace(" node.pem", " node4.pem"), 4)
     settings.write_text(settings.read_text() + caches.replace("10.0.0.1", "10.0.0.4"))
     read = 'from django.core.cache import cache; print(cache.get("greeting"))'
     assert shell(f"python manage.py shell -v 0 -c '{read}'") == ["hello"]

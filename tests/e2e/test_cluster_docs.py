@@ -1,4 +1,4 @@
-"""docs/how-to/object and what is deployed for clusters: the guide's commands are run against three nodes, and nodes are started with
+"""docs/guide/object-cache.md and what is deployed for clusters: the guide's commands are run against three nodes, and nodes are started with
 the options of the StatefulSet and of the compose file."""
 
 import os
@@ -49,9 +49,9 @@ def test_the_commands_of_the_guide(tmp_path):
         all_see(nodes, active=3)
         wait_for(lambda: len({n.epoch() for n in nodes}) == 1, 30, "one epoch")
         settled(nodes)
-        env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"], HTTP1=nodes[0].url(""),
+        env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"],
                         **{f"NODE{i + 1}": f"127.0.0.1:{n.grpc_port}" for i, n in enumerate(nodes)})
-        steps = console_steps("how-to/object/cluster", "Check it", "Remove a running node")
+        steps = console_steps("guide/object-cache", "Start the nodes", "Add or remove a node")
         assert len(steps) >= 5
         for command, expected in steps:
             r = subprocess.run(["bash", "-c", command], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
@@ -67,7 +67,7 @@ def test_replacing_a_dead_node(tmp_path):
     options = "-replication-factor", "2", "-lease-duration", "4s"  # so that a busy machine makes no node suspect
     nodes = [Member(tmp_path / f"n{i}", f"node{i + 1}", gossip[i], gossip[:1], *options) for i in range(4)]
     first, second, dead, new = nodes
-    confirm, forget, roles, _ = console_steps("how-to/object/cluster", "Replace a dead node")
+    confirm, forget, roles = console_steps("guide/object-cache", "Replace a dead node")
 
     def run(command, expected):
         env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"], OCACHECLI_ADDR=f"127.0.0.1:{first.grpc_port}")

@@ -61,13 +61,6 @@ def expressions():
     return {p["title"]: [t["expr"] for t in p["targets"]] for p in board["panels"] if p["type"] != "row"}
 
 
-def guide(cluster=True):
-    """{question: [expr]} of docs/how-to/object/troubleshoot.md."""
-    rows = re.findall(r"^\| (.*?) \| `(.*ocache_.*)` \|$", read("docs", "how-to", "object", "troubleshoot.md"), re.M)
-    assert len(rows) >= 10
-    return {q: [e] for q, e in rows if cluster or "ocache_cluster_" not in e}
-
-
 def alerts():
     """{alert: [expr]}"""
     return {r["alert"]: [r["expr"]] for r in yaml.safe_load(read("deploy", "prometheus", "alerts.yml"))["groups"][0]["rules"]}
@@ -201,14 +194,14 @@ def test_every_metric_that_is_asked_for_is_exposed(node, path):
     assert len(names) > 10 and not names - exposed(node)
 
 
-@pytest.mark.parametrize("guide", ["reference/object/guarantees", "reference/object/cluster", "how-to/object/cluster",
-                                   "how-to/object/troubleshoot", "how-to/object/deploy", "how-to/object/migrate"])
+@pytest.mark.parametrize("guide", ["reference/object/guarantees", "reference/object/cluster", "guide/object-cache",
+                                   "reference/object/messages", "reference/object/limits", "reference/object/migrate"])
 def test_every_metric_in_the_guide_is_exposed(node, guide):
     prose = read("docs", f"{guide}.md")
     assert set(re.findall(NAME, prose)) - exposed(node) <= {"ocache_rpc_duration_ms"}
 
 
-@pytest.mark.parametrize("source", [guide, alerts, expressions])
+@pytest.mark.parametrize("source", [alerts, expressions])
 def test_every_label_that_is_asked_for_exists(node, source):
     """Of each metric with its labels, and of what is grouped or matched by."""
     has = {m.name: set(m.labels) for m in parse_metrics(page(node))} | {"up": set()}
@@ -249,7 +242,7 @@ def test_the_dashboard_is_in_order():
 
 
 @pytest.mark.timeout(180)
-def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_node, tmp_path):
+def test_a_prometheus_that_scrapes_a_node_answers_every_panel(new_node, tmp_path):
     n = new_node()
     [port] = free_ports(1)
     jobs = yaml.safe_load(read("deploy", "prometheus", "prometheus.yml"))["scrape_configs"]
@@ -271,7 +264,6 @@ def test_a_prometheus_that_scrapes_a_node_answers_every_panel_and_the_guide(new_
                  "Possibly stale reads"}
         silent = {title for title, exprs in expressions().items() if not all([query(plain(e)) for e in exprs])}
         assert silent <= quiet, silent - quiet
-        assert [question for question, [e] in guide(cluster=False).items() if not query(e)] == []
         rules = wait_for(prometheus.rules, 60, "every rule to be evaluated")
         assert len(rules) > 10 and all(r["health"] == "ok" for r in rules)
         assert [r["name"] for r in rules if r["state"] != "inactive"] == []

@@ -20,6 +20,7 @@ PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md", TOP /
 PAGES += sorted((TOP / "docs").rglob("*.md"))
 CODE_PAGES = [p for top in ("src", "python/orbitkv", "tests") for p in (TOP / top).rglob("*.md")]
 OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "start", "how-to", "reference")]
+OBJECT_PAGES.append(TOP / "docs/guide/object-cache.md")
 
 
 def build():
@@ -167,13 +168,10 @@ def test_example_command_lines_are_valid(tmp_path):
         assert done.returncode == 0, (command, done.stderr)
 
 
-def test_troubleshooting_has_every_alert_and_only_real_messages():
-    page = (TOP / "docs/how-to/object/troubleshoot.md").read_text()
-    rules = yaml.safe_load((TOP / "deploy/prometheus/alerts.yml").read_text())["groups"]
-    alerts = {rule["alert"] for group in rules for rule in group["rules"]}
-    assert set(re.findall(r"^\| `(Ocache\w+)`", page, re.M)) == {a for a in alerts if "Ocache" in a}
+def test_the_page_of_messages_has_only_real_ones():
+    page = (TOP / "docs/reference/object/messages.md").read_text()
     programs = Path(binary()).read_bytes() + (build() / "src/apps/ocachecli").read_bytes()
-    cells = re.findall(r"^\|(?: `Ocache\w+` \|)?([^|]*)\|", page, re.M)
+    cells = re.findall(r"^\|([^|]*)\|", page, re.M)
     messages = re.findall(r"`([^`]+)`", "".join(cells))
     assert len(messages) > 30
     assert [m for m in messages if m.encode() not in programs] == []

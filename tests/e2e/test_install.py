@@ -155,8 +155,8 @@ def test_unit(installed):
 
 
 def test_deployment_guide(installed):
-    """docs/how-to/object/deploy.md: the variables that it sets are options with values that can be read."""
-    with open(os.path.join(ROOT, "docs", "how-to", "object", "deploy.md"), encoding="utf-8") as f:
+    """docs/guide/object-cache.md: the variables that it sets are options with values that can be read."""
+    with open(os.path.join(ROOT, "docs", "guide", "object-cache.md"), encoding="utf-8") as f:
         blocks = re.findall(r"^```sh\n(.*?)^```", f.read(), re.M | re.S)
     found = [options(b, "") for b in blocks if "OCACHE_" in b]
     program = os.path.join(installed.under("bindir"), "ocache")
@@ -167,11 +167,11 @@ def test_deployment_guide(installed):
 
 
 def test_systemd_takes_the_unit(installed, tmp_path):
-    """… as it is, and with the changes that docs/how-to/object/deploy.md makes."""
+    """… as it is, and with the changes that docs/guide/object-cache.md makes."""
     if shutil.which("systemd-analyze") is None:
         pytest.fail("systemd-analyze is not installed")
     text, command = unit(installed)
-    with open(os.path.join(ROOT, "docs", "how-to", "object", "deploy.md"), encoding="utf-8") as f:
+    with open(os.path.join(ROOT, "docs", "guide", "object-cache.md"), encoding="utf-8") as f:
         changes = re.findall(r"^```ini\n(.*?)^```", f.read(), re.M | re.S)
     assert changes
     copy = tmp_path / "ocache.service"

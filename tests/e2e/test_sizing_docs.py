@@ -1,4 +1,4 @@
-"""docs/how-to/object/deploy.md: its blocks are run in order, in one shell, against a fresh node. Numbers may differ by a quarter,
+"""src/object/README.md: its blocks are run in order, in one shell, against a fresh node. Numbers may differ by a quarter,
 everything else by nothing."""
 
 import os
@@ -27,7 +27,7 @@ def test_blocks(new_node):
     node = new_node("-memory", "64MiB")
     env = clean_env(OCACHECLI_ADDR=f"127.0.0.1:{node.grpc_port}")
     env["PATH"] = os.path.dirname(tool("ocachecli")) + os.pathsep + env["PATH"]
-    commands = [c for c, _ in console_steps("how-to/object/deploy")]
+    commands = [c for c, _ in console_steps("../src/object/README")]
     assert len(commands) > 5
     script = "\nprintf '\\001'\n".join(commands).replace("localhost:9001", f"127.0.0.1:{node.http_port}")
     r = subprocess.run(["bash", "-c", script], env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
@@ -35,5 +35,5 @@ def test_blocks(new_node):
     assert r.returncode == 0, r.stdout
     shown = [part.splitlines() for part in r.stdout.split(MARK)]
     assert len(shown) == len(commands)
-    for (command, expected), lines in zip(console_steps("how-to/object/deploy"), shown):
+    for (command, expected), lines in zip(console_steps("../src/object/README"), shown):
         assert len(lines) == len(expected) and all(map(near, lines, expected)), (command, expected, lines)

@@ -1,4 +1,4 @@
-"""docs/how-to/object/secure.md and the tutorial show what really happens: every `console` block is run, in order. Only the ports are others than the
+"""docs/guide/object-cache.md and the security page show what really happens: every `console` block is run, in order. Only the ports are others than the
 page's, and a node that the page starts ends the one before it."""
 
 import os
@@ -12,8 +12,12 @@ from cli import clean_env, console_steps, tool
 from harness import wait_for
 
 
-@pytest.mark.parametrize(("page", "steps"), [("how-to/object/secure", 21), ("start/object-cache", 8)])
-def test_blocks(new_node, tmp_path, page, steps):
+FIRST = console_steps("guide/object-cache", "Run a node")
+SECURE = console_steps("guide/object-cache", "Secure it") + console_steps("reference/object/security")
+
+
+@pytest.mark.parametrize(("steps", "least"), [(FIRST, 7), (SECURE, 21)], ids=["first", "secure"])
+def test_blocks(new_node, tmp_path, steps, least):
     work = tmp_path / "work"
     work.mkdir()
     env = clean_env()
@@ -28,8 +32,8 @@ def test_blocks(new_node, tmp_path, page, steps):
         return subprocess.run(["bash", "-c", command], cwd=work, env=env, stdout=subprocess.PIPE,
                               stderr=subprocess.STDOUT, text=True, timeout=60, stdin=subprocess.DEVNULL).stdout
 
-    assert len(console_steps(page)) >= steps
-    for command, expected in console_steps(page):
+    assert len(steps) >= least
+    for command, expected in steps:
         if command.startswith("ocache "):
             if node is not None:
                 assert node.stop() == 0

@@ -24,7 +24,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} restarted {{ $value }} times in half an hour"
-          description: "Check its log, and the kernel log for out-of-memory kills."
+          description: "Check its log, and the kernel log for out-of-memory kills. After such kills, review the memory sizing."
 
       - alert: OcacheRequestErrors
         expr: |
@@ -41,7 +41,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has storage errors"
-          description: "Disk errors, a full volume, or a disk limit that cannot be met."
+          description: "Disk errors, a full volume, or a disk limit that cannot be met. Check the disk and its free space."
       - alert: OcacheSlowGets
         expr: |
           histogram_quantile(0.99, sum by (instance, le) (rate(ocache_rpc_duration_ms_bucket{method="Get"}[5m]))) > 100
@@ -58,7 +58,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The hit ratio of {{ $labels.instance }} is only {{ $value | humanizePercentage }}"
-          description: "The disk limit is too small, values expire too early, or clients read keys that were never written."
+          description: "The disk limit is too small, values expire too early, or clients read keys that were never written. If scans displace hot values, try -eviction-policy s3fifo."
 
       - alert: OcacheCorruptRecords
         expr: |
@@ -82,7 +82,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot write or fsync its log"
-          description: "Puts are failing, or acknowledged writes may not survive a power loss."
+          description: "Puts are failing, or acknowledged writes may not survive a power loss. Check the kernel log. If the disk has failed, stop the node so that its keys fail over."
       - alert: OcacheVolumeFull
         expr: ocache_filesystem_free_bytes < 1073741824
         for: 10m
@@ -109,14 +109,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} is refusing connections"
-          description: "It has reached -max-connections or the limit on open files."
+          description: "It has reached -max-connections or the limit on open files. Raise both."
       - alert: OcacheBuffersExhausted
         expr: increase(ocache_buffer_waits_refused_total[10m]) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} refused {{ $value | humanize }} operations because no buffer was free"
-          description: "More large transfers than -buffer-memory allows, or clients that read too slowly."
+          description: "More large transfers than -buffer-memory allows, or clients that read too slowly. Raise it, or find those clients."
       - alert: OcacheFileDescriptors
         expr: process_open_fds{job="ocache"} / process_max_fds{job="ocache"} > 0.85
         for: 10m
@@ -140,7 +140,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} has no space for writes"
-          description: "Puts wait or fail: space is not reclaimed as fast as it is written."
+          description: "Puts wait or fail: space is not reclaimed as fast as it is written. Free disk space, raise -max-disk-usage, or reduce the write rate."
       - alert: OcacheEvictsYoungValues
         expr: rate(ocache_cleaner_keys_deleted_total{reason="disk_limit"}[1h]) > 0 and on (instance) ocache_oldest_age_seconds < 3600
         for: 1h
@@ -155,7 +155,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} nodes of the cluster {{ $labels.job }} are down"
-          description: "Other nodes serve their keys, as misses at factor 1. A node stops counting ten minutes after its last heartbeat."
+          description: "Other nodes serve their keys, as misses at factor 1. A node stops counting ten minutes after its last heartbeat. Restart it, or run ocachecli cluster forget."
       - alert: OcacheRingsDiffer
         expr: max by (job) (ocache_cluster_epoch > 0) != min by (job) (ocache_cluster_epoch > 0)
         for: 10m
@@ -191,7 +191,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} disagrees with its peers about the time"
-          description: "This node's clock is far from the cluster's time, or it rejects another node's heartbeats as more than a minute ahead."
+          description: "This node's clock is far from the cluster's time, or it rejects another node's heartbeats as more than a minute ahead. Synchronize the clocks."
       - alert: OcacheTwoNodesWithOneId
         expr: increase(ocache_cluster_id_conflicts_total[15m]) > 3
         labels: {severity: page}
@@ -212,7 +212,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the keys of {{ $labels.job }} have too few copies"
-          description: "A node is down or still receiving copies, or there are fewer nodes than the factor."
+          description: "A node is down or still receiving copies, or there are fewer nodes than the factor. Check ocachecli cluster topology."
       - alert: OcacheKeysUnavailable
         expr: ocache_replication_unavailable_ratio > 0
         for: 1m
@@ -226,7 +226,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.job }} runs without replication"
-          description: "A Go node or a node with -rejoin keep or drop is in the ring. Each key has one copy and may be stale."
+          description: "A Go node or a node with -rejoin keep or drop is in the ring. Each key has one copy and may be stale. Finish the migration, and run every node with -rejoin sync."
       - alert: OcacheDependsOnOneZone
         expr: max by (job) (ocache_replication_depends_on_one_zone) == 1
         for: 30m
@@ -247,7 +247,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} has held hints for half an hour"
-          description: "A node keeps failing, or cannot store the writes that it missed."
+          description: "A node keeps failing, or cannot store the writes that it missed. Find it in ocachecli cluster topology, and read its log."
       - alert: OcacheHintsOverflowed
         expr: increase(ocache_replication_hint_overflows_total[1h]) > 0
         labels: {severity: ticket}
@@ -259,4 +259,4 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} cannot write its replication journal"
-          description: "Writes that need a hint fail. Check the disk and its free space."
+          description: "Writes that need a hint fail, and the node does not vote. Check the disk and its free space."

@@ -1,5 +1,5 @@
 /* The routes of the page at /ui: its three files, which are the same for everybody, and the data
- * that it asks for every few seconds (docs/how-to/object/troubleshoot.md). */
+ * that it asks for every few seconds (docs/guide/object-cache.md). */
 #include <inttypes.h>
 #include <stdlib.h>
 
