@@ -11,7 +11,6 @@ from pathlib import Path
 
 import browser
 import pytest
-import yaml
 from certs import Certificates
 from harness import ROOT, binary, program_env
 
