@@ -9,6 +9,10 @@
 #include "object/op/set_ttl.h"
 #include "object/replica/request.h"
 
+/* Rounds the clock down to about a millisecond, so that writes in a row have the same header, which
+ * HPACK then sends as an index. */
+#define SENT_AT_MASK (UINT64_MAX << 18)
+
 #define SHORT_VALUE 384u
 #define SPILL_MAX   ((size_t)16 << 20) /* what a caller may send after it was asked to wait */
 
@@ -370,9 +374,9 @@ static void route_put(struct oc_replica_request *rq) {
     } else if (oc_request_may_forward(rq)) {
         const struct oc_layout_member *to = &rq->w->replica->layout->members[route.plan.primary];
 
-        p->as_sender = (struct oc_op_sender){oc_replica_key(rq->w->replica->replica),
-                                             rq->w->replica->layout->epoch,
-                                             oc_replica_clock(rq->w->replica->replica)};
+        p->as_sender = (struct oc_op_sender){
+            oc_replica_key(rq->w->replica->replica), rq->w->replica->layout->epoch,
+            oc_replica_clock(rq->w->replica->replica) & SENT_AT_MASK};
         /* An upload is not watched; the primary refuses it at its end if it was down meanwhile. */
         if (p->finished) {
             rq->watched.down = on_down;
