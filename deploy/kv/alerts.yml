@@ -98,7 +98,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} makes {{ $value | humanize }} drive writes per day"
-          description: "Compare that with the SSDs' rating. Add drives, or set --ssd-write-policy reuse."
+          description: "Compare that with the SSDs' rating. Add drives, set --ssd-write-policy reuse, or raise this threshold."
       - alert: OrbitkvSharedTierFailing
         expr: avg_over_time(orbitkv_shared_failing[5m]) > 0.5
         for: 10m
@@ -118,7 +118,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} could not reload a certificate, token or password"
-          description: "It uses the old one. Its log names the file and the cause."
+          description: "It uses the old one. Its log names the file and the cause. For the etcd password, also send SIGHUP."
       - alert: OrbitkvNoRouter
         expr: orbitkv_events_topics > 0 and orbitkv_events_subscriptions == 0
         for: 15m

@@ -403,8 +403,9 @@ def test_nodes_with_all_secrets_form_a_cluster(tmp_path):
 
 
 def test_the_guides_engine_runs_as_the_managers_user_who_is_not_root():
-    page = Path(ROOT, "docs/how-to/kv/kubernetes.md").read_text()
-    values, pod = map(yaml.safe_load, re.findall(r"```yaml\n(.*?)```", page, re.S)[:2])
+    page = Path(ROOT, "docs/guide/kv-cache.md").read_text()
+    values = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", page, re.S)[0])
+    pod = yaml.safe_load(Path(ROOT, "deploy/kv/engine.yaml").read_text())
     (engine,) = pod["spec"]["containers"]
     managers = template_of(render("orbitkv", values))["spec"]
     uid = engine["securityContext"]["runAsUser"]

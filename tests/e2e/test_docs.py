@@ -11,6 +11,7 @@ from pathlib import Path
 
 import browser
 import pytest
+import yaml
 from certs import Certificates
 from harness import ROOT, binary, program_env
 
@@ -136,9 +137,10 @@ def test_every_table_of_the_site_fits_a_laptop(site):
 
 
 def test_every_kv_alert_has_a_remedy():
-    alerts = re.findall(r"alert: (\w+)", (TOP / "deploy/kv/alerts.yml").read_text())
-    rows = re.findall(r"^\| `(Orbitkv\w+)`", (TOP / "docs/how-to/kv/alerts.md").read_text(), re.M)
-    assert sorted(rows) == sorted(alerts)
+    groups = yaml.safe_load((TOP / "deploy/kv/alerts.yml").read_text())["groups"]
+    rules = [rule for group in groups for rule in group["rules"] if "alert" in rule]
+    assert len(rules) > 20
+    assert [rule["alert"] for rule in rules if not rule["annotations"].get("description")] == []
 
 
 def test_named_flags_and_files_exist():

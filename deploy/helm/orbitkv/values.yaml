@@ -3,7 +3,8 @@ image: {repository: orbitkv, tag: "", pullPolicy: IfNotPresent}
 imagePullSecrets: []
 
 # Options of the manager (docs/reference/kv/options.md). null removes one. A change restarts the managers,
-# one at a time. Certificates and token files go into each node's /etc/orbitkv.
+# one at a time. Certificates and token files go into each node's /etc/orbitkv, which runAsUser must be
+# able to read. On the command line, pass numbers with --set-string.
 config:
   ORBITKV_ETCD_ENDPOINTS: http://etcd:2379
   ORBITKV_CLUSTER_NAME: inference
@@ -13,18 +14,25 @@ config:
   ORBITKV_SSD_CACHE_PATH: /var/cache/orbitkv
   ORBITKV_SSD_CACHE_CAPACITY: 100gb
   # By default, the kubelet evicts pods when less than 15 % of the disk with its images is free.
+  # Set "0" for a dedicated disk.
   ORBITKV_SSD_MIN_FREE_PERCENT: "20"
   ORBITKV_TRANSFER_PORT: "50056"
   ORBITKV_LOG_FORMAT: json
   # With "all", a manager exits unless it can use every GPU. Set "none" on nodes without GPUs.
   # ORBITKV_DEVICES: all
-  # An object cache in which the blocks outlive these nodes (docs/how-to/kv/tiers.md).
+  # An object cache in which the blocks outlive these nodes (docs/reference/kv/tiers.md).
   # ORBITKV_SHARED_CACHE: ocache:9000
   # ORBITKV_SHARED_CACHE_TLS_CA: /etc/orbitkv/ocache-ca.pem
   # ORBITKV_SHARED_CACHE_TOKEN_FILE: /etc/orbitkv/ocache-token
 
 # An etcd for this release, in place of ORBITKV_ETCD_ENDPOINTS: one pod without a volume. It needs a
 # client certificate, which its first pod makes and keeps in the Secret RELEASE-etcd.
+# - While the pod is replaced, each host caches only locally, and a manual catalog placement is lost.
+# - Whoever can read the Secret can join the cluster, including every pod of serviceAccountName.
+# - The certificate is valid for 100 years. To replace it, remove the Secret's data and delete the pod.
+# - The chart declares the Secret without data, so upgrades, `helm template` and Argo CD keep it.
+#   `helm upgrade --force` and Argo CD's Replace=true empty it; then delete the pod.
+# Without any etcd, drops are recorded in hostPaths.socket, which by default does not outlast a reboot.
 etcd:
   enabled: false
   # If empty, these two are the managers'.
@@ -42,22 +50,28 @@ hostPaths: {socket: /run/orbitkv, ssd: /var/cache/orbitkv, credentials: /etc/orb
 # The runtime that shows the GPUs to the manager. "" is the nodes' default. With "auto", an
 # installation takes "nvidia" if the cluster has NVIDIA's GPU Operator, and an upgrade keeps the
 # class that it finds. Both do so only if that class exists, which takes the right to get
-# RuntimeClasses.
+# RuntimeClasses. GPU Operator 25.10 and later need "nvidia", unless the NRI plugin is enabled. Name it
+# to add it in an upgrade, or with `helm template` or Argo CD.
 runtimeClassName: ""
 # Lets the GPU Operator, from 26.7 on, stop the manager while it changes the driver or MIG. Only
-# nodes with GPUs are then chosen.
+# nodes with GPUs are then chosen. Without this, remove the node's label meanwhile, because the
+# manager keeps every GPU open.
 pauseForDriverUpgrades: false
 # Mounts /dev/infiniband, which needs a privileged container. If the cluster has a device plugin
-# for RDMA, ask for its resource in `resources` instead.
+# for RDMA, ask for its resource in `resources` instead. With a uid other than 0, the container runtime
+# must also lift the locked-memory limit.
 hostRdmaDevices: false
 
 # Without the host's network, peers use the pods' addresses.
 hostNetwork: true
-# For CUDA IPC. Engines that use only host memory need neither.
+# For CUDA IPC. Engines that use only host memory need neither. With GPUs, keep them unless
+# `orbitkv gpu-check` passes in an engine's pod without them.
 hostIPC: true
 hostPID: true
 
 # With hostNetwork, these are the nodes' own ports. The third port is ORBITKV_TRANSFER_PORT.
+# Calico also uses 9091. Linux may take 50055 and 50056 as ephemeral ports, so add them to
+# net.ipv4.ip_local_reserved_ports, or choose ports below 32768.
 ports: {http: 9091, peers: 50055}
 # The nodes' primary addresses are IPv6.
 ipv6: false

@@ -1,5 +1,5 @@
 /* Drops namespaces, here and on the other managers. A drop goes into etcd's record, or a standalone
- * manager's file, and the members confirm it in calls. docs/how-to/kv/drop.md states the
+ * manager's file, and the members confirm it in calls. docs/reference/kv/weights.md states the
  * guarantees, and core/kv/drops/README.md the rules. It belongs to the control loop. */
 #ifndef OC_KV_MANAGER_DROP_H
 #define OC_KV_MANAGER_DROP_H

@@ -20,9 +20,8 @@ SHORT = {"model": "model", "max_tokens": 6, "temperature": 0}
 
 
 def command_with(word):
-    """The one command in the routing guides that has this word."""
-    pages = (ROOT / f"docs/how-to/kv/{name}.md" for name in ("routing", "prefill-decode"))
-    lines = "".join(page.read_text() for page in pages).replace("\\\n", "").splitlines()
+    """The one command on the routing page that has this word."""
+    lines = (ROOT / "docs/reference/kv/routing.md").read_text().replace("\\\n", "").splitlines()
     (command,) = (line for line in lines if line.startswith("    vllm") and word in line)
     return command
 

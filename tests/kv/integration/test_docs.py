@@ -8,7 +8,8 @@ from kvharness import ROOT
 
 
 @pytest.mark.parametrize(
-    "page", ["docs/start/kv-cache.md", "docs/reference/kv/api.md", "docs/reference/kv/hints.md"]
+    "page",
+    ["docs/start/kv-cache.md", "python/orbitkv/_client/README.md", "docs/reference/kv/hints.md"],
 )
 def test_example(manager, page, capsys, monkeypatch):
     examples = re.findall(r"```python\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
@@ -23,7 +24,7 @@ def test_example(manager, page, capsys, monkeypatch):
 
 def test_the_certificates_of_the_security_page_work(kv):
     (script,) = re.findall(
-        r"```sh\n(.*?)```", (ROOT / "docs/how-to/kv/secure.md").read_text(), re.S
+        r"```sh\n(.*?)```", (ROOT / "docs/reference/kv/security.md").read_text(), re.S
     )
     subprocess.run(["sh", "-ec", script], cwd=kv.directory, check=True, timeout=60)
     files = {"cert": "cache-a.pem", "key": "cache-a.key", "ca": "ca.pem"}

@@ -1,4 +1,4 @@
-"""The `console` blocks of the how-to pages print what the pages show."""
+"""The `console` blocks of the guide and of the page on clusters print what they show."""
 
 import os
 import re
@@ -11,7 +11,7 @@ PROGRAMS = 'python3() { "$PYTHON" "$@"; }; orbitkv() { python3 -m orbitkv "$@"; 
 
 
 def blocks(page):
-    text = (ROOT / f"docs/how-to/kv/{page}.md").read_text()
+    text = (ROOT / f"docs/{page}.md").read_text()
     return re.findall(r"^```console\n(.*?)^```", text, re.M | re.S)
 
 
@@ -38,9 +38,9 @@ def test_sharing_a_block_and_removing_a_host(kv):
     a, b = kv.cluster("cache-a", "cache-b", flags=flags)
     for manager in a, b:
         manager.wait_metric("orbitkv_catalog_replicas_available", 2)
-    on_a, on_b = blocks("share")
+    on_a, on_b, drain = blocks("guide/kv-cache")
     run_on(a, on_a)
     run_on(b, on_b)
-    move_catalog, drain = blocks("remove-host")
+    (move_catalog,) = blocks("reference/kv/cluster")
     run_on(b, move_catalog)
     run_on(b, drain)

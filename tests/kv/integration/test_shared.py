@@ -106,7 +106,7 @@ def test_a_manager_prefetches_before_it_has_an_engine(kv, node):
 
 def test_the_example_of_the_manual(kv, node, capsys, monkeypatch):
     connect = orbitkv.connect
-    page = (ROOT / "docs/how-to/kv/tiers.md").read_text()
+    page = (ROOT / "docs/guide/kv-cache.md").read_text()
     for example in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
         manager = kv.manager(*shared(node))
         monkeypatch.setattr("orbitkv.connect", lambda m=manager: connect(m.socket, timeout=30))

@@ -1,4 +1,4 @@
-"""The two-host commands of docs/how-to/kv/share.md, run as printed in two network namespaces."""
+"""The two-host commands of docs/guide/kv-cache.md, run as printed in two network namespaces."""
 
 import json
 import re
@@ -20,7 +20,7 @@ MIB = 1 << 20
 
 
 def printed(before):
-    text = (ROOT / "docs/how-to/kv/share.md").read_text().replace("\\\n", " ")
+    text = (ROOT / "docs/guide/kv-cache.md").read_text().replace("\\\n", " ")
     return [shlex.split(line) for line in re.findall(rf"^{before} +(.*)$", text, re.MULTILINE)]
 
 
