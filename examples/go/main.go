@@ -1,5 +1,5 @@
 // OCache from Go, over gRPC: store, read, replace on a condition, delete.
-// docs/reference/object/grpc.md has the commands that generate cachepb and ocachepb.
+// README.md has the commands that generate cachepb and ocachepb.
 package main
 
 import (

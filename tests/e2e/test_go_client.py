@@ -28,9 +28,9 @@ def test_F1_F6_F8_go_client_uses_every_method(node, tmp_path):
 
 @pytest.mark.timeout(2000)
 def test_go_example(node, tmp_path):
-    """examples/go, by the commands of docs/reference/object/grpc.md. The builds get the flags that share the cache of the other tests."""
-    with open(os.path.join(ROOT, "docs", "reference", "object", "grpc.md"), encoding="utf-8") as f:
-        install, generate, start = re.search(r"## Go\n.*?```sh\n(.*?)```", f.read(), re.S)[1].splitlines()
+    """examples/go, by the commands of its README. The builds get the flags that share the cache of the other tests."""
+    with open(os.path.join(ROOT, "examples", "go", "README.md"), encoding="utf-8") as f:
+        install, generate, start = re.search(r"```sh\n(.*?)```", f.read(), re.S)[1].splitlines()
     module = shutil.copytree(os.path.join(ROOT, "examples", "go"), tmp_path / "module")
     for plugin in install.removeprefix("go install ").split():
         go_install(plugin, tmp_path, module)
