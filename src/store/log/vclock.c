@@ -411,8 +411,11 @@ static uint64_t read_replace_mark(struct oc_span file, uint64_t ceiling) {
     struct version_slot v = read_version_slot(file, REPLACED_MAGIC, REPLACED_AT);
     struct time_slot t = read_time(file);
     struct run_slot r = read_run(file);
+    /* Since format 2, a whole write has a run slot. A torn one has changed nothing. */
+    uint64_t last_write =
+        t.format == OC_FORMAT_OLDEST ? oc_max(t.sequence, r.sequence) : r.sequence;
 
-    if (v.sequence != 0 && v.sequence >= t.sequence && v.sequence >= r.sequence) {
+    if (v.sequence != 0 && v.sequence >= last_write) {
         return v.version;
     }
     if (t.format == OC_FORMAT_OLDEST) {

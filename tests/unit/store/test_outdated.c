@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "core/seglog/hlc.h"
 #include "rig.h"
 #include "store/objects/store.h"
 
@@ -116,6 +117,32 @@ static void test_new_keys_that_are_lost_as_a_segment_ends_drop_nothing(void **st
     rig_expect(&r, "a", 1, 10);
     assert_int_equal(rig_stats(&r).keys, 1);
     rig_done(&r);
+}
+
+static void test_a_torn_write_of_the_clock_file_drops_nothing(void **state) {
+    const uint64_t torn_at = 170, slot_bytes = 368; /* behind the time, and in the run slot */
+    char path[512];
+    struct rig r;
+
+    (void)state;
+    for (uint64_t slot = 0; slot < 2; slot++) {
+        init(&r);
+        r.cfg.sync = OC_SYNC_ALWAYS;
+        rig_open(&r);
+        assert_int_equal(rig_put(&r, "a", 1, 10), 0);
+        for (int start = 0; start < 3; start++) { /* each writes a slot */
+            rig_reopen(&r, false);
+        }
+        rig_close(&r, false);
+        rig_path(&r, "CLOCK", path);
+        for (uint64_t at = torn_at; at < slot_bytes; at++) {
+            rig_flip(path, slot * OC_CLOCK_STRIDE + at, 1);
+        }
+        boot++;
+        rig_open(&r);
+        rig_expect(&r, "a", 1, 10);
+        rig_done(&r);
+    }
 }
 
 static void test_a_stream_of_overwrites_sets_the_mark_once(void **state) {
@@ -296,6 +323,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_only_a_lost_overwrite_or_delete_drops_values),
         cmocka_unit_test(test_new_keys_that_are_lost_as_a_segment_ends_drop_nothing),
+        cmocka_unit_test(test_a_torn_write_of_the_clock_file_drops_nothing),
         cmocka_unit_test(test_a_stream_of_overwrites_sets_the_mark_once),
         cmocka_unit_test(test_a_full_store_of_new_keys_keeps_its_values),
         cmocka_unit_test(test_a_write_of_a_key_that_was_just_evicted_sets_the_mark),
