@@ -1,4 +1,4 @@
-# A cluster of three nodes; docs/reference/object/kubernetes.md says how to operate it.
+# A cluster of three nodes; deploy/helm/ocache/README.md says how to operate it.
 #
 # Where nodes find each other: one address for each pod, also of those that are not ready yet, since they are JOINING.
 apiVersion: v1

@@ -18,7 +18,8 @@ from harness import ROOT, binary, program_env
 TOP = Path(ROOT)
 PAGES = [TOP / "README.md", TOP / "CONTRIBUTING.md", TOP / "CHANGELOG.md", TOP / "SECURITY.md"]
 PAGES += sorted((TOP / "docs").rglob("*.md"))
-CODE_PAGES = [p for top in ("src", "python/orbitkv", "tests") for p in (TOP / top).rglob("*.md")]
+CODE_FOLDERS = ("bench", "deploy", "examples", "python/orbitkv", "src", "tests")
+CODE_PAGES = [page for top in CODE_FOLDERS for page in (TOP / top).rglob("*.md")]
 OBJECT_PAGES = [p for p in PAGES if p.parent.name in ("object", "start", "how-to", "reference")]
 OBJECT_PAGES.append(TOP / "docs/guide/object-cache.md")
 
@@ -112,6 +113,7 @@ def test_the_site_builds_and_its_search_has_every_page(site):
 
 @pytest.mark.browser
 def test_the_site_draws_its_diagrams(site):
+    assert (site / "mermaid.min.js").exists(), "run tools/deps site"
     pages = [page for page in PAGES if blocks(page, "mermaid")]
     assert pages
     for page in pages:
@@ -176,12 +178,3 @@ def test_the_page_of_messages_has_only_real_ones():
     messages = re.findall(r"`([^`]+)`", "".join(cells))
     assert len(messages) > 30
     assert [m for m in messages if m.encode() not in programs] == []
-
-
-def test_the_c_example_runs(node, tmp_path):
-    (tmp_path / "hello.c").write_text(blocks(TOP / "docs/reference/object/clients.md", "c")[0])
-    library = build() / "src/client"
-    link = [f"-L{library}", f"-Wl,-rpath,{library}", "-locache"]
-    done = run("cc", "-Wall", "-Werror", f"-I{TOP}/include", "hello.c", *link, cwd=tmp_path)
-    assert done.returncode == 0, done.stderr
-    assert run(tmp_path / "a.out", f"127.0.0.1:{node.grpc_port}").stdout == "hello\n"

@@ -14,7 +14,7 @@ from pods import CHARTS, ROOT, Load, request, until
 
 def steps(heading):
     """The manual's blocks of commands under this heading."""
-    text = (ROOT / "docs/reference/object/kubernetes.md").read_text()
+    text = (ROOT / "deploy/helm/ocache/README.md").read_text()
     section = text.split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"^```sh\n(.*?)^```$", section, re.M | re.S)
 

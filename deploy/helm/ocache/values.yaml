@@ -2,7 +2,7 @@
 image: {repository: ocache, tag: "", pullPolicy: IfNotPresent}
 imagePullSecrets: []
 
-# Read "Scale it" in docs/reference/object/kubernetes.md before you lower it.
+# Read "Scale it" in README.md before you lower it.
 # Nodes serve only with a majority: 3 survive the crash of any one, and 2 only that of the second.
 replicas: 3
 # Copies of each value. With 2, a crash of one node loses nothing.
