@@ -421,6 +421,10 @@ int orbitkv_resume_point_start(struct orbitkv_client *client, const struct orbit
  * never waits, and does nothing if the manager is away or too old. */
 void orbitkv_count_prompt(struct orbitkv_client *client, uint32_t wanted_tokens,
                           uint32_t usable_tokens);
+/* Likewise, once for each request: how many of its prompt tokens came from the engine's own cache,
+ * from the manager, and from a prefill. */
+void orbitkv_count_prefill(struct orbitkv_client *client, uint32_t engine_tokens,
+                           uint32_t loaded_tokens, uint32_t computed_tokens);
 
 /* ---- handoffs from one engine to another ---- */
 

@@ -8,9 +8,11 @@
 
 #include "base/text.h"
 #include "core/kv/catalog/directory.h"
+#include "core/kv/member/record.h"
 #include "core/codec/http_origin.h"
 #include "io/host/memory.h"
 #include "io/path.h"
+#include "kv/pool/size.h"
 #include "server/build_info.h"
 
 #define BAD_USAGE 2
@@ -56,7 +58,7 @@ static const struct oc_opt_table table = {
     .about = "Caches the KV blocks of this host's inference engines in memory and on SSD, and "
              "shares them with other hosts.",
     .examples = "orbitkv-cache-manager --pool-size 4gb\n"
-                "orbitkv-cache-manager --addr 10.0.0.1:50055 --etcd-endpoints "
+                "orbitkv-cache-manager --pool-size 50% --etcd-endpoints "
                 "http://10.0.0.101:2379\n",
     .env_prefix = "ORBITKV_",
     .opts = opts,
@@ -101,11 +103,40 @@ static bool is_concrete_ip(const char *host) {
            (inet_pton(AF_INET6, host, &v6) == 1 && !IN6_IS_ADDR_UNSPECIFIED(&v6));
 }
 
-/* With these, --addr and --etcd-endpoints are enough to join a cluster. */
-static int apply_cluster_defaults(const struct oc_opts *o, struct orbitkv_options *v,
+/* A member of etcd on this host gives a loopback address, so any other member is preferred. */
+static int route_to_etcd(struct orbitkv_options *v, uint16_t port, struct oc_error *err) {
+    char endpoint[OC_ETCD_ADDR_MAX], host[256];
+    struct oc_error why = {0};
+    uint16_t etcd_port;
+
+    for (size_t i = 0; i < v->etcd_endpoints.count && oc_addr_is_loopback(v->addr); i++) {
+        if (oc_etcd_parse_endpoint(v->etcd_endpoints.items[i], endpoint, &why) != 0 ||
+            oc_addr_split(endpoint, host, sizeof host, &etcd_port, &why) != 0) {
+            return oc_error_set(err, OC_E_INVALID, "--etcd-endpoints: %s", why.msg);
+        }
+        if (oc_route_source_text(host, port, v->routed_addr, &why) == 0) {
+            v->addr = v->routed_addr;
+        }
+    }
+    if (v->addr != v->routed_addr) {
+        return oc_error_set(err, OC_E_UNAVAILABLE,
+                            "cannot find the address that routes to etcd: %s (check "
+                            "--etcd-endpoints, or pass --addr)",
+                            why.msg);
+    }
+    return 0;
+}
+
+/* With these, --etcd-endpoints is enough to join a cluster. */
+static int apply_cluster_defaults(const struct oc_opts *o, struct orbitkv_options *v, uint16_t port,
                                   struct oc_error *err) {
+    int r;
+
     if (v->etcd_endpoints.count == 0) {
         return 0;
+    }
+    if (!oc_opts_is_set(o, "addr") && (r = route_to_etcd(v, port, err)) != 0) {
+        return r;
     }
     if (v->catalog_nodes.count == 0 && !oc_opts_is_set(o, "catalog-placement")) {
         v->catalog_placement = 1;
@@ -116,17 +147,41 @@ static int apply_cluster_defaults(const struct oc_opts *o, struct orbitkv_option
     if (v->node_id[0] != '\0') {
         return 0;
     }
-    if (!oc_opts_is_set(o, "addr")) {
-        return oc_error_set(err, OC_E_INVALID,
-                            "--etcd-endpoints needs an --addr that other managers can reach, such "
-                            "as 10.0.0.1:50055, or on one machine a --node-id");
-    }
     if (gethostname(v->host_name, sizeof v->host_name) != 0 || !oc_kv_label_valid(v->host_name)) {
         return oc_error_set(
             err, OC_E_INVALID,
             "the host name is not 1 to 128 letters, digits, '_', '.' or '-', so pass --node-id");
     }
     v->node_id = v->host_name;
+    return 0;
+}
+
+static int check_advertised(const struct orbitkv_options *v, uint16_t port, struct oc_error *err) {
+    char host[256];
+    uint16_t advertised_port = port;
+
+    if (v->advertise_addr[0] == '\0' && v->advertise_transfer_port == 0) {
+        return 0;
+    }
+    if (v->etcd_endpoints.count == 0 || v->transports.choice == OC_KV_CHOOSE_MOONCAKE) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--advertise-addr and --advertise-transfer-port need "
+                            "--etcd-endpoints, and do not work with Mooncake");
+    }
+    if (v->advertise_addr[0] != '\0' &&
+        (!oc_kv_endpoint_valid(v->advertise_addr) ||
+         oc_addr_split(v->advertise_addr, host, sizeof host, &advertised_port, NULL) != 0 ||
+         !is_concrete_ip(host))) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "--advertise-addr: '%.100s' must be an IP address and a port that "
+                            "other managers can reach, such as 10.0.0.1:50055",
+                            v->advertise_addr);
+    }
+    if (v->transfer_port == 0 && (advertised_port != port || v->advertise_transfer_port != 0)) {
+        return oc_error_set(err, OC_E_INVALID,
+                            "behind mapped ports, pass a --transfer-port and map it too; if it "
+                            "gets another number, pass that as --advertise-transfer-port");
+    }
     return 0;
 }
 
@@ -152,10 +207,11 @@ static int check_cluster(struct orbitkv_options *v, const char *host, uint16_t p
                             "--catalog-replicas %u needs at least as many --catalog-nodes",
                             (unsigned)v->catalog_replicas);
     }
-    if (!is_concrete_ip(host) || (port == 0 && v->ports_file[0] == '\0')) {
+    if ((!is_concrete_ip(host) && v->advertise_addr[0] == '\0') ||
+        (port == 0 && v->ports_file[0] == '\0')) {
         return oc_error_set(err, OC_E_INVALID,
                             "--addr: '%.100s' must be an IP address and a port that other managers "
-                            "can reach, such as 10.0.0.1:50055",
+                            "can reach, such as 10.0.0.1:50055 (or pass --advertise-addr)",
                             v->addr);
     }
     int r = check_label("node-id", v->node_id, err);
@@ -325,13 +381,18 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
                        (struct oc_kv_gpu_names){v->devices.items, v->devices.count}, err)) != 0) {
         return r;
     }
+    r = oc_kv_pool_size(v->pool_size_text, v->use_hugepages, oc_kv_host_memory_read(),
+                        &v->pool_size, err);
+    if (r != 0) {
+        return r;
+    }
     if (oc_addr_split(v->http_addr, host, sizeof host, &port, &why) != 0) {
         return oc_error_set(err, OC_E_INVALID, "--http-addr: %s", why.msg);
     }
     if (oc_addr_split(v->addr, host, sizeof host, &port, &why) != 0) {
         return oc_error_set(err, OC_E_INVALID, "--addr: %s", why.msg);
     }
-    if ((r = apply_cluster_defaults(o, v, err)) != 0) {
+    if ((r = apply_cluster_defaults(o, v, port, err)) != 0) {
         return r;
     }
     oc_rpc_own_hosts(v->own_hosts);
@@ -350,6 +411,7 @@ static int check(const struct oc_opts *o, struct orbitkv_options *v, struct oc_e
     r = r != 0 ? r
                : oc_http_hosts_check(oc_span_str(v->allowed_hosts), "--http-allowed-hosts", err);
     r = r != 0 ? r : check_events(o, v, err);
+    r = r != 0 ? r : check_advertised(v, port, err);
     return r != 0 ? r : check_cluster(v, host, port, err);
 }
 
@@ -450,7 +512,9 @@ static struct oc_kv_manager_config to_config(const struct orbitkv_options *v) {
                     .failover_s = v->catalog_placement != 0 ? (unsigned)v->catalog_failover_s : 0,
                     .ttl_s = (unsigned)v->ttl_s},
         .addr = v->addr,
+        .advertise_addr = given(v->advertise_addr),
         .transfer_port = (uint16_t)v->transfer_port,
+        .advertise_transfer_port = (uint16_t)v->advertise_transfer_port,
         .peer_limits = {(uint64_t)v->peer_stall_ms, (uint64_t)v->peer_retry_ms,
                         (uint64_t)v->peer_progress_ms},
         .transfer_fanout = (unsigned)v->transfer_fanout,
@@ -495,7 +559,8 @@ int orbitkv_config_load(struct oc_opts *o, struct orbitkv_options *values, int a
         oc_path_resolve_options(o, &err) != 0 || check(o, values, &err) != 0) {
         (void)fprintf(stderr, "%s: %s\nRun '%s --help' for the flags.\n", table.program,
                       OC_SHOWN(err.msg), table.program);
-        return BAD_USAGE;
+        /* The network may not be up yet, and systemd does not retry after BAD_USAGE. */
+        return err.code == OC_E_UNAVAILABLE ? 1 : BAD_USAGE;
     }
     *ret = to_config(values);
     return -1;

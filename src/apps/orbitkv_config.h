@@ -3,12 +3,16 @@
 #define OC_APPS_ORBITKV_CONFIG_H
 
 #include "base/opt.h"
+#include "io/names.h"
 #include "kv/manager/manager.h"
 
 #define ORBITKV_OPTIONS(X)                                                                         \
-    X(SIZE, pool_size, "pool-size", "30gb",                                                        \
-      "Size of the memory pool for KV blocks, allocated at startup.", .min = 1 << 20,              \
-      .group = "Memory")                                                                           \
+    X(STRING, pool_size_text, "pool-size", "auto",                                                 \
+      "Size of the memory pool for KV blocks, allocated at startup, or a share of the cgroup's "   \
+      "or "                                                                                        \
+      "machine's memory, such as 50%. auto is 30gb, or less, so that 24gb or three quarters of "   \
+      "the available memory remain.",                                                              \
+      .arg = "SIZE", .group = "Memory")                                                            \
     X(BOOL, use_hugepages, "use-hugepages", "false",                                               \
       "Allocate the pool from reserved huge pages (vm.nr_hugepages).")                             \
     X(BOOL, disable_numa, "disable-numa-affinity", "false",                                        \
@@ -133,8 +137,12 @@
       "standalone.",                                                                               \
       .arg = "URL,...", .group = "Cluster")                                                        \
     X(STRING, addr, "addr", "127.0.0.1:50055",                                                     \
-      "Address at which other managers reach this one. A standalone manager does not listen on "   \
+      "Address on which this manager listens for the others. A standalone manager does not "       \
+      "listen on "                                                                                 \
       "it.",                                                                                       \
+      .default_help = "the IP address that routes to etcd, with port 50055", .arg = "IP:PORT")     \
+    X(STRING, advertise_addr, "advertise-addr", "",                                                \
+      "Address at which other managers reach --addr, behind NAT or mapped ports.",                 \
       .arg = "IP:PORT")                                                                            \
     X(STRING, cluster_name, "cluster-name", "orbitkv",                                             \
       "Name of the cluster in etcd. It must be the same on every manager.", .arg = "NAME")         \
@@ -215,6 +223,9 @@
       .min = 500, .max = 86400000)                                                                 \
     X(INT64, transfer_port, "transfer-port", "0",                                                  \
       "TCP port for block data, on the IP address of --addr. 0 picks a free port.", .max = 65535,  \
+      .arg = "PORT")                                                                               \
+    X(INT64, advertise_transfer_port, "advertise-transfer-port", "0",                              \
+      "Port at which other managers reach --transfer-port. 0 means the same port.", .max = 65535,  \
       .arg = "PORT")                                                                               \
     X(ENUM, transport, "transport", "auto",                                                        \
       "Transport for blocks between managers. auto uses shared memory within a host and TCP "      \
@@ -298,6 +309,8 @@ struct orbitkv_options {
     ORBITKV_OPTIONS(OC_OPT_FIELD)
     const char *missing_text; /* where the flags of missing features are parsed to */
     bool missing_flag;
+    uint64_t pool_size;
+    char routed_addr[OC_ADDR_TEXT_MAX];
     struct oc_kv_transports_config transports;
     struct oc_kv_tenants tenants;
     char host_name[OC_KV_NODE_ID_MAX + 1];

@@ -1,9 +1,11 @@
 /* orbitkv-cache-manager. The main thread starts the manager and waits for signals. */
 #include <errno.h>
+#include <strings.h>
 #include <unistd.h>
 
 #include "apps/orbitkv_config.h"
 #include "base/log.h"
+#include "base/parse.h"
 #include "io/names.h"
 #include "server/build_info.h"
 #include "server/daemon.h"
@@ -37,6 +39,22 @@ static void warn_of_unknown_variables(const struct oc_opts *o) {
         if (!known) {
             oc_log(OC_LOG_WARN, "unknown environment variable", OC_F_STR("reason", stray.msg));
         }
+    }
+}
+
+static void report_defaults(const struct orbitkv_options *v) {
+    char size[OC_PARSE_TEXT_MAX];
+
+    if (strcasecmp(v->pool_size_text, "auto") == 0) {
+        (void)oc_format_size(size, v->pool_size); /* the text is terminated */
+        oc_log(OC_LOG_INFO, "chose a pool size that fits this host (see --pool-size)",
+               OC_F_STR("size", size));
+    }
+    if (v->addr == v->routed_addr && oc_addr_is_loopback(v->addr)) {
+        oc_log(OC_LOG_WARN,
+               "etcd is reached over loopback, so managers on other hosts cannot reach this one "
+               "(see --addr)",
+               OC_F_STR("addr", v->addr));
     }
 }
 
@@ -120,6 +138,7 @@ int main(int argc, char **argv) {
     oc_supervise();
     oc_raise_limits();
     warn_of_unknown_variables(&o);
+    report_defaults(&values);
     cfg.failed = on_failed;
     if (oc_kv_manager_start(&manager, &cfg, &err) == 0) {
         warn_of_open_ports(&values);

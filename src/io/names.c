@@ -7,8 +7,10 @@
 #include <net/if.h>
 #include <netdb.h>
 #include <pthread.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <strings.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -311,4 +313,34 @@ int oc_route_source(const struct oc_host_addr *to, struct oc_host_addr *ret) {
     }
     oc_sockaddr_set_port(&addr, to->port == 0 ? 9 : to->port);
     return source_of(&addr, ret) ? 0 : OC_E_UNAVAILABLE;
+}
+
+int oc_route_source_text(const char *host, uint16_t port, char ret[OC_ADDR_TEXT_MAX],
+                         struct oc_error *err) {
+    const struct addrinfo hints = {.ai_socktype = SOCK_DGRAM};
+    struct addrinfo *list = NULL;
+    struct oc_host_addr from = {0}, outward;
+    union oc_sockaddr addr;
+    char ip[INET6_ADDRSTRLEN] = "";
+    bool found = false;
+    const int status = getaddrinfo(host, NULL, &hints, &list);
+
+    if (status != 0) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "cannot resolve '%.100s': %s", host,
+                            gai_strerror(status));
+    }
+    for (const struct addrinfo *it = list; it != NULL && !found; it = it->ai_next) {
+        found = oc_sockaddr_take(it->ai_addr, 9, &addr) && source_of(&addr, &from);
+    }
+    freeaddrinfo(list);
+    if (!found) {
+        return oc_error_set(err, OC_E_UNAVAILABLE, "there is no route to '%.100s'", host);
+    }
+    if (oc_host_addr_is_loopback(&from) && !oc_sockaddr_parse(host, 0, &addr) &&
+        strcasecmp(host, "localhost") != 0 && oc_route_source(NULL, &outward) == 0) {
+        from = outward;
+    }
+    OC_CHECK(inet_ntop(from.len == 4 ? AF_INET : AF_INET6, from.ip, ip, sizeof ip) != NULL);
+    (void)snprintf(ret, OC_ADDR_TEXT_MAX, from.len == 4 ? "%s:%u" : "[%s]:%u", ip, port);
+    return 0;
 }

@@ -11,6 +11,7 @@
 
 #define OC_LOOKUP_NAMES_MAX 64u  /* of one lookup */
 #define OC_LOOKUP_ADDRS_MAX 256u /* that it gives */
+#define OC_ADDR_TEXT_MAX    56u  /* "[ip]:port" */
 
 struct oc_host_addr {
     uint8_t ip[16]; /* network order */
@@ -42,6 +43,11 @@ void oc_lookup_cancel(struct oc_lookup *l);
  * `to` NULL: to the world outside, by the default route, else by whichever interface there is but
  * loopback. The port is 0. */
 int oc_route_source(const struct oc_host_addr *to, struct oc_host_addr *ret);
+/* The same for a host name or an IP address, as "ip:port" with `port`. It blocks on the resolver.
+ * A name other than localhost that leads to loopback is this host's own in /etc/hosts, so the
+ * default route stands in for it. */
+int oc_route_source_text(const char *host, uint16_t port, char ret[OC_ADDR_TEXT_MAX],
+                         struct oc_error *err);
 
 /* Where it is bound; all zeros: at every address. */
 void oc_listener_host(const struct oc_listener *l, struct oc_host_addr *ret);

@@ -648,6 +648,13 @@ class Cache(_Resource):
         handle = self._open_handle()
         library().orbitkv_count_prompt(handle.pointer, wanted, usable)
 
+    def count_prefill(self, prompt_tokens: int, engine_hit: int, loaded: int) -> None:
+        """Reports what served a prompt. After a preemption, the hits may exceed it."""
+        prompt = integer(prompt_tokens, "prompt_tokens", 0, _U32)
+        own = min(integer(engine_hit, "engine_hit", 0, _U32), prompt)
+        ours = min(integer(loaded, "loaded", 0, _U32), prompt - own)
+        library().orbitkv_count_prefill(self._open_handle().pointer, own, ours, prompt - own - ours)
+
     def handoff_source(self) -> str | None:
         """The manager's node id, or "" if it is standalone. None if it is away or too old."""
         handle = self._open_handle()

@@ -184,6 +184,8 @@ def library() -> ctypes.CDLL:
         getattr(lib, f"orbitkv_{name}").argtypes = [*arguments, ctypes.POINTER(Failure)]
     lib.orbitkv_count_prompt.argtypes = [handle, c_uint32, c_uint32]
     lib.orbitkv_count_prompt.restype = None
+    lib.orbitkv_count_prefill.argtypes = [handle, c_uint32, c_uint32, c_uint32]
+    lib.orbitkv_count_prefill.restype = None
     for name in (
         "close",
         "namespace_close",

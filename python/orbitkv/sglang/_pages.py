@@ -225,6 +225,10 @@ class PageCache:
             return failed
         return or_else(call, failed)
 
+    def count_prefill(self, prompt_tokens: int, engine_hit: int, loaded: int) -> None:
+        if self._is_first_rank:
+            or_else(lambda: self._cache.count_prefill(prompt_tokens, engine_hit, loaded), None)
+
     def _count_lookup(
         self, request_id: object, wanted_pages: int, usable_pages: int, found_pages: int
     ) -> None:

@@ -40,8 +40,8 @@ uint64_t oc_memory_usable(void) {
     return limit != 0 && (machine == 0 || limit < machine) ? limit : machine;
 }
 
-uint64_t oc_meminfo(const char *key) {
-    FILE *f = fopen("/proc/meminfo", "re");
+static uint64_t number_after(const char *path, const char *key) {
+    FILE *f = fopen(path, "re");
     uint64_t value = 0;
     char line[128];
 
@@ -55,4 +55,36 @@ uint64_t oc_meminfo(const char *key) {
     }
     (void)fclose(f); /* only read */
     return value;
+}
+
+uint64_t oc_meminfo(const char *key) {
+    return number_after("/proc/meminfo", key);
+}
+
+/* At least 1 under a limit, because 0 means that there is none. */
+static uint64_t headroom_at(const char *dir, bool v2) {
+    char path[OC_CGROUP_PATH + 32];
+    uint64_t limit = limit_at(dir, v2);
+
+    if (limit == 0) {
+        return 0;
+    }
+    (void)snprintf(path, sizeof path, "%s/memory.stat", dir);
+    uint64_t used = number_after(path, v2 ? "anon " : "total_rss ") +
+                    number_after(path, v2 ? "shmem " : "total_shmem ");
+    return used < limit ? limit - used : 1;
+}
+
+uint64_t oc_memory_headroom(const char *membership, const char *root) {
+    return oc_cgroup_least(membership, root, "memory", headroom_at);
+}
+
+uint64_t oc_memory_available(void) {
+    uint64_t machine = oc_meminfo("MemAvailable:") << 10;
+    uint64_t cgroup = oc_memory_headroom(OC_CGROUP_MEMBERSHIP, OC_CGROUP_ROOT);
+
+    if (machine == 0) {
+        machine = oc_memory_usable();
+    }
+    return cgroup != 0 && cgroup < machine ? cgroup : machine;
 }

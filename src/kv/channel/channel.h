@@ -17,7 +17,7 @@
 #define OC_KV_CHANNEL_VERSION 1u
 #define OC_KV_CHANNEL_FEATURES                                                                     \
     (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS | OC_KV_HAS_REPORTS |                  \
-     OC_KV_HAS_CAPACITY | OC_KV_HAS_GPU_DESCRIPTORS)
+     OC_KV_HAS_CAPACITY | OC_KV_HAS_GPU_DESCRIPTORS | OC_KV_HAS_PREFILL_COUNTS)
 /* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
 #define OC_KV_HAS_SETS UINT64_C(1)
 /* Both ends know FINISH. */
@@ -30,6 +30,8 @@
 #define OC_KV_HAS_CAPACITY UINT64_C(16)
 /* The manager takes GPU memory as a descriptor. */
 #define OC_KV_HAS_GPU_DESCRIPTORS UINT64_C(32)
+/* The manager has COUNT_PREFILL. */
+#define OC_KV_HAS_PREFILL_COUNTS UINT64_C(64)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
@@ -74,6 +76,8 @@ enum oc_kv_op {
     /* A set of one part, which is looked for on this manager only. `id` is a memory with a struct
      * oc_kv_removals. From the first such request on, that receives the namespace's removals. */
     OC_KV_OP_FEED_FIND,
+    /* It reports where a prompt's tokens came from, and uses no cell. */
+    OC_KV_OP_COUNT_PREFILL,
 };
 
 static inline bool oc_kv_op_is_handoff(unsigned op) {
@@ -120,11 +124,15 @@ struct oc_kv_header {
         /* How long a RETAIN or BEGIN_HANDOFF lasts. The limit of an AWAIT_HANDOFF, or of a LEASE
          * unless 0. */
         uint32_t time_ms;
-        uint32_t wanted_tokens; /* COUNT_PROMPT */
+        uint32_t wanted_tokens;   /* COUNT_PROMPT */
+        uint32_t computed_tokens; /* COUNT_PREFILL */
     };
     union {
         uint64_t lease;         /* chosen by the engine; 0: none */
         uint64_t usable_tokens; /* COUNT_PROMPT */
+        struct {
+            uint32_t engine_tokens, loaded_tokens;
+        } cached; /* COUNT_PREFILL */
         /* A RESTORE's place among a GPU's loads. Earlier engines send zeros. */
         struct {
             uint32_t began_us;   /* of the whole operation, by the monotonic clock; it wraps */

@@ -650,6 +650,18 @@ void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,
     oc_kv_client_unlock(c);
 }
 
+void orbitkv_count_prefill(struct orbitkv_client *c, uint32_t engine_tokens, uint32_t loaded_tokens,
+                           uint32_t computed_tokens) {
+    oc_kv_client_lock(c);
+    if (c->link != NULL && (c->link->features & OC_KV_HAS_PREFILL_COUNTS) != 0) {
+        oc_kv_client_notify(c, c->link->serial,
+                            (struct oc_kv_header){.op = OC_KV_OP_COUNT_PREFILL,
+                                                  .computed_tokens = computed_tokens,
+                                                  .cached = {engine_tokens, loaded_tokens}});
+    }
+    oc_kv_client_unlock(c);
+}
+
 const uint8_t *orbitkv_op_sources(const struct orbitkv_op *op) {
     return op->ended && op->set != NULL ? op->set->sources : NULL;
 }

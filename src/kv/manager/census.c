@@ -39,6 +39,7 @@ struct scratch {
 struct oc_kv_census_run {
     struct oc_kv_census_taker *taker;
     struct oc_kv_census census;
+    struct oc_kv_identities identities;
     struct scratch scratch;
     struct oc_timer deadline;
     enum round round;
@@ -76,6 +77,8 @@ static struct oc_kv_census_run *run_new(struct oc_kv_census_taker *t) {
     oc_kv_census_init(&run->census);
     oc_kv_demand_report(t->demand, UINT64_MAX, now_ms(t), &run->scratch.report);
     oc_kv_census_add(&run->census, &run->scratch.report);
+    oc_kv_identities_add(&run->identities, t->members != NULL ? t->node_id : "this host",
+                         oc_kv_identities_page(t->engines));
     return run;
 }
 
@@ -113,7 +116,7 @@ static void add_non_members(const struct oc_kv_census_taker *t, struct oc_kv_cen
     }
 }
 
-/* Adds this manager's answers. */
+/* Adds this manager's answers. The outcome takes over the identities. */
 static struct oc_kv_census_outcome conclude(struct oc_kv_census_run *run) {
     struct oc_kv_census *census = &run->census;
     uint8_t answers[OC_KV_MISS_SAMPLES];
@@ -124,6 +127,7 @@ static struct oc_kv_census_outcome conclude(struct oc_kv_census_run *run) {
     }
     oc_kv_census_add_answers(census, answers);
     struct oc_kv_census_outcome outcome = {.ceiling = oc_kv_census_result(census),
+                                           .identities = run->identities,
                                            .uptime_s = census->sum.uptime_s,
                                            .members = run->peer_count + 1,
                                            .recent = census->recent};
@@ -143,6 +147,7 @@ static void finish(struct oc_kv_census_run *run) {
     struct oc_list *link;
 
     OC_CHECK(run->open_calls == 0);
+    oc_kv_identities_done(&t->last.identities);
     t->last = conclude(run);
     t->last_expires_ms = now_ms(t) + run->peer_count * REUSE_MS;
     oc_timer_done(&run->deadline);
@@ -167,7 +172,11 @@ static bool read_reply(struct census_peer *peer, const ProtobufCMessage *reply) 
     if (!oc_kv_read_report((const void *)reply, peer->asked_ms, &run->scratch.report)) {
         return false;
     }
+    const ProtobufCBinaryData page = ((const Orbitkv__V1__DemandReport *)reply)->identities;
+
     oc_kv_census_add(&run->census, &run->scratch.report);
+    oc_kv_identities_add(&run->identities, peer->node_id,
+                         json_loadb((const char *)page.data, page.len, 0, NULL));
     return true;
 }
 
@@ -295,8 +304,9 @@ bool oc_kv_census_take_local(struct oc_kv_census_taker *t, struct oc_kv_census_o
 }
 
 void oc_kv_census_taker_init(struct oc_kv_census_taker *t, struct oc_loop *loop,
-                             const struct oc_kv_demand *demand) {
-    *t = (struct oc_kv_census_taker){.loop = loop, .demand = demand};
+                             const struct oc_kv_demand *demand,
+                             const struct oc_kv_engines *engines) {
+    *t = (struct oc_kv_census_taker){.loop = loop, .demand = demand, .engines = engines};
     oc_list_init(&t->waiters);
 }
 
@@ -354,6 +364,7 @@ void oc_kv_census_taker_done(struct oc_kv_census_taker *t) {
         free(seen);
     }
     oc_map_done(&t->seen);
+    oc_kv_identities_done(&t->last.identities);
 }
 
 void oc_kv_census_taker_stop(struct oc_kv_census_taker *t) {
@@ -392,7 +403,14 @@ static void report_demand(struct oc_call *call, const struct oc_kv_services *ser
         return;
     }
     oc_kv_demand_report(t->demand, rq->threshold, now_ms(t), &s->report);
-    const Orbitkv__V1__DemandReport reply = oc_kv_write_report(&s->report, now_ms(t), s->bytes);
+    Orbitkv__V1__DemandReport reply = oc_kv_write_report(&s->report, now_ms(t), s->bytes);
+    json_t *page = oc_kv_identities_page(t->engines);
+    OC_CLEANUP(oc_free_ptr) char *text = json_dumps(page, JSON_COMPACT);
+
+    json_decref(page);
+    if (text != NULL) {
+        reply.identities = oc_kv_field(text, strlen(text));
+    }
     oc_kv_reply(call, &reply.base);
     free(s);
 }

@@ -5,6 +5,7 @@
 
 #include "core/kv/demand/ceiling.h"
 #include "kv/cluster/calls.h"
+#include "kv/manager/identities.h"
 
 #define OC_KV_MISSING_NAMED 16u
 
@@ -15,6 +16,7 @@ struct oc_kv_missing_member {
 
 struct oc_kv_census_outcome {
     struct oc_kv_ceiling ceiling;
+    struct oc_kv_identities identities;
     uint64_t uptime_s; /* the least */
     size_t members;    /* with this manager, and those that have left within the window */
     size_t recent;     /* those that started within the window */
@@ -31,6 +33,7 @@ struct oc_kv_census_waiter {
 struct oc_kv_census_taker {
     struct oc_loop *loop;
     const struct oc_kv_demand *demand;
+    const struct oc_kv_engines *engines;
     const struct oc_kv_members *members; /* NULL: standalone */
     const char *node_id;
     struct oc_kv_calls *calls;
@@ -45,7 +48,8 @@ struct oc_kv_census_taker {
 extern const struct oc_method oc_kv_census_methods[OC_KV_CENSUS_METHODS];
 
 void oc_kv_census_taker_init(struct oc_kv_census_taker *t, struct oc_loop *loop,
-                             const struct oc_kv_demand *demand);
+                             const struct oc_kv_demand *demand,
+                             const struct oc_kv_engines *engines);
 void oc_kv_census_taker_join(struct oc_kv_census_taker *t, const char *node_id,
                              const struct oc_kv_members *members, struct oc_kv_calls *calls);
 void oc_kv_census_members_changed(struct oc_kv_census_taker *t);
@@ -55,7 +59,7 @@ void oc_kv_census_taker_done(struct oc_kv_census_taker *t); /* after the loop ha
 
 /* Calls `w->done` within 6 s, possibly before it returns. False without memory. */
 bool oc_kv_census_take(struct oc_kv_census_taker *t, struct oc_kv_census_waiter *w);
-/* The same for this manager alone, at once. */
+/* The same for this manager alone, at once. The caller frees `ret->identities`. */
 bool oc_kv_census_take_local(struct oc_kv_census_taker *t, struct oc_kv_census_outcome *ret);
 
 #endif

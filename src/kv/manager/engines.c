@@ -136,24 +136,6 @@ static void on_connection(void *arg) {
     }
 }
 
-static void on_sweep(struct oc_timer *timer) {
-    static const struct oc_error silent = {OC_E_DEADLINE, "the engine sent no greeting"};
-    struct oc_kv_engines *e = OC_CONTAINER(timer, struct oc_kv_engines, sweep);
-    uint64_t now_ns = oc_loop_now(e->loop).mono_ns;
-
-    oc_list_each (it, &e->sessions) {
-        struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
-
-        if (s->channel == NULL && !s->readable && now_ns - s->opened_ns > GREETING_NS) {
-            oc_kv_session_close(s, &silent);
-        } else if (!s->closing) {
-            oc_kv_count(e->cache->metrics, OC_KV_M_LEASES_EXPIRED, 0,
-                        (int64_t)oc_kv_session_expire(s, now_ns));
-        }
-    }
-    on_connection(e);
-}
-
 /* ---- the socket file ---- */
 
 /* Removes a socket that a dead manager has left, and nothing else. */
@@ -211,22 +193,84 @@ int oc_kv_engines_check(const char *path, const char *other_path, struct oc_erro
     return r;
 }
 
+/* Replaces the listening socket, if there is one. On failure, `e` keeps it. */
 static int listen_at(struct oc_kv_engines *e, const char *path, struct oc_error *err) {
-    int r = oc_kv_socket_address(path, &e->address, err);
+    struct sockaddr_un address;
+    struct oc_fd_watch *watch = NULL;
+    struct stat file;
+    int r = oc_kv_socket_address(path, &address, err);
 
-    if (r != 0 || (r = clear_path(&e->address, err)) != 0) {
+    if (r != 0 || (r = clear_path(&address, err)) != 0) {
         return r;
     }
     /* Linux gives the file the mode of the socket, so it is never open to others. */
-    e->socket = oc_kv_socket_new();
-    if (e->socket < 0 || fchmod(e->socket, S_IRUSR | S_IWUSR) != 0 ||
-        bind(e->socket, (struct sockaddr *)&e->address, sizeof e->address) != 0 ||
-        lstat(path, &e->file) != 0 || listen(e->socket, BACKLOG) != 0 ||
+    int fd = oc_kv_socket_new();
+    if (fd < 0 || fchmod(fd, S_IRUSR | S_IWUSR) != 0 ||
+        bind(fd, (struct sockaddr *)&address, sizeof address) != 0 || lstat(path, &file) != 0 ||
+        listen(fd, BACKLOG) != 0 ||
         /* With tenants anyone may connect, and the session checks who it is. */
         (e->tenants.others > 0 && chmod(path, DEFFILEMODE) != 0)) {
-        return cannot_listen(path, err);
+        r = cannot_listen(path, err);
+    } else if (oc_fd_watch_new(e->loop, fd, on_connection, e, &watch) != 0) {
+        r = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the engine socket");
     }
+    if (r != 0) {
+        (void)close(fd); /* holds no data */
+        return r;
+    }
+    oc_fd_watch_free(e->watch);
+    if (e->socket >= 0) {
+        (void)close(e->socket); /* holds no data */
+    }
+    e->socket = fd;
+    e->watch = watch;
+    e->address = address;
+    e->file = file;
     return 0;
+}
+
+static bool has_own_file(const struct oc_kv_engines *e) {
+    struct stat now;
+
+    return e->file.st_ino != 0 && lstat(e->address.sun_path, &now) == 0 &&
+           now.st_ino == e->file.st_ino && now.st_dev == e->file.st_dev;
+}
+
+/* Connected engines do not notice a deleted file, but their successors would find no manager. */
+static void restore_socket(struct oc_kv_engines *e) {
+    struct oc_error err;
+
+    e->socket_lost = false;
+    if (has_own_file(e)) {
+        return;
+    }
+    if (listen_at(e, e->address.sun_path, &err) == 0) {
+        oc_log(OC_LOG_WARN, "the socket file was deleted; created it again",
+               OC_F_STR("socket", e->address.sun_path));
+    } else {
+        e->socket_lost = true;
+        oc_log_limited(OC_LOG_ERROR, "the socket file was deleted, so no new engine can connect",
+                       OC_F_STR("reason", err.msg));
+    }
+}
+
+static void on_sweep(struct oc_timer *timer) {
+    static const struct oc_error silent = {OC_E_DEADLINE, "the engine sent no greeting"};
+    struct oc_kv_engines *e = OC_CONTAINER(timer, struct oc_kv_engines, sweep);
+    uint64_t now_ns = oc_loop_now(e->loop).mono_ns;
+
+    oc_list_each (it, &e->sessions) {
+        struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
+
+        if (s->channel == NULL && !s->readable && now_ns - s->opened_ns > GREETING_NS) {
+            oc_kv_session_close(s, &silent);
+        } else if (!s->closing) {
+            oc_kv_count(e->cache->metrics, OC_KV_M_LEASES_EXPIRED, 0,
+                        (int64_t)oc_kv_session_expire(s, now_ns));
+        }
+    }
+    on_connection(e);
+    restore_socket(e);
 }
 
 static void divide_limits(struct oc_kv_engines *e) {
@@ -262,20 +306,16 @@ int oc_kv_engines_open(struct oc_kv_engines *e, const char *path, const char *ot
         r = listen_at(e, other_path, err);
     }
     if (r == 0 && (e->buffer == NULL || e->pieces == NULL ||
-                   oc_timer_start(&e->sweep, SWEEP_MS, SWEEP_MS) != 0 ||
-                   oc_fd_watch_new(e->loop, e->socket, on_connection, e, &e->watch) != 0)) {
+                   oc_timer_start(&e->sweep, SWEEP_MS, SWEEP_MS) != 0)) {
         r = oc_error_set(err, OC_E_EXHAUSTED, "out of memory for the engine socket");
     }
     return r;
 }
 
 void oc_kv_engines_stop(struct oc_kv_engines *e, void (*stopped)(void *arg), void *arg) {
-    struct stat now;
-
     oc_timer_done(&e->sweep);
     oc_fd_watch_free(OC_TAKE(e->watch));
-    if (e->file.st_ino != 0 && lstat(e->address.sun_path, &now) == 0 &&
-        now.st_ino == e->file.st_ino && now.st_dev == e->file.st_dev) {
+    if (has_own_file(e)) {
         (void)unlink(e->address.sun_path); /* otherwise the next start removes it */
     }
     if (e->socket >= 0) {

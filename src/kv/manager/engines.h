@@ -47,6 +47,7 @@ struct oc_kv_engines {
     struct oc_fd_watch *watch;
     struct sockaddr_un address;
     struct stat file; /* the socket file that we made */
+    bool socket_lost; /* that file is gone, and cannot be made again */
 
     /* Scratch space for one request. */
     uint8_t *buffer;

@@ -181,7 +181,12 @@ static int open_peer_ports(struct oc_kv_manager *m, struct oc_error *err) {
     if (r != 0) {
         return r;
     }
-    peer_address(m, m->peer.number, m->endpoint, sizeof m->endpoint);
+    if (m->cfg.advertise_addr != NULL) {
+        (void)snprintf(m->endpoint, sizeof m->endpoint, "%s", m->cfg.advertise_addr);
+    } else {
+        peer_address(m, m->peer.number, m->endpoint, sizeof m->endpoint);
+    }
+    m->tcp.advertised_port = m->cfg.advertise_transfer_port;
     peer_address(m, m->cfg.transfer_port, addr, sizeof addr);
     m->transfer.tcp = &m->tcp;
     r = oc_kv_tcp_open(&m->tcp, addr, m->max_connections, err);
@@ -264,7 +269,7 @@ static int start_serving(void *arg, struct oc_error *err) {
     m->engines.loop = m->loop;
     oc_kv_cache_start(&m->cache, m->loop, m->cfg.queue);
     oc_kv_hints_start(&m->cache.hints, m->cache.store, m->loop, m->cfg.retain_limit_bytes);
-    oc_kv_census_taker_init(&m->census, m->loop, &m->cache.demand);
+    oc_kv_census_taker_init(&m->census, m->loop, &m->cache.demand, &m->engines);
     oc_kv_questions_init(&m->questions, m->loop);
     oc_kv_events_start(&m->events, m->loop, m->cache.store);
     int r = oc_kv_engines_open(&m->engines, m->cfg.socket_path, m->cfg.other_socket_path, err);

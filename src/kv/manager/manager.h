@@ -41,8 +41,10 @@ struct oc_kv_manager_config {
     /* The rest applies if there are etcd endpoints. The manager fills in loop, endpoint and the
      * callbacks. */
     struct oc_kv_members_config members;
-    const char *addr; /* a concrete "ip:port" */
+    const char *addr;           /* to listen on */
+    const char *advertise_addr; /* a concrete "ip:port"; NULL if `addr` is that */
     uint16_t transfer_port;
+    uint16_t advertise_transfer_port; /* 0: the port that it listens on */
     unsigned transfer_fanout;
     bool pooling;
     uint64_t pooling_bytes_per_s, pooling_wait_ms, drain_ms; /* drain_ms: at a stop */

@@ -302,6 +302,15 @@ static void count_prompt(struct oc_kv_session *s, const struct oc_kv_header *h) 
                               oc_kv_demand_ms(oc_loop_now(s->engines->loop).mono_ns));
 }
 
+static void count_prefill(struct oc_kv_session *s, const struct oc_kv_header *h) {
+    const uint32_t tokens[] = {h->cached.engine_tokens, h->cached.loaded_tokens,
+                               h->computed_tokens};
+
+    for (unsigned source = 0; source < OC_ARRAY_LEN(tokens); source++) {
+        oc_kv_count(s->engines->cache->metrics, OC_KV_M_PROMPT_TOKENS, source, tokens[source]);
+    }
+}
+
 static void finish(struct oc_kv_session *s, const struct oc_kv_header *h) {
     if (s->slots[h->cell].session != NULL && s->slots[h->cell].tag == h->tag) {
         oc_kv_waiter_interrupt(&s->slots[h->cell].waiter, OC_KV_DEADLINE);
@@ -601,6 +610,7 @@ static const struct op_handler operations[] = {
     [OC_KV_OP_CLOSE_NAMESPACE] = {.without_result = close_namespace},
     [OC_KV_OP_UNREGISTER] = {.without_result = unregister},
     [OC_KV_OP_COUNT_PROMPT] = {.without_result = count_prompt},
+    [OC_KV_OP_COUNT_PREFILL] = {.without_result = count_prefill},
     [OC_KV_OP_FINISH] = {.without_result = finish},
     [OC_KV_OP_CLOSE_MEMORY] = {.on_session = close_memory},
     [OC_KV_OP_END_RETENTION] = {.on_session = end_retention},

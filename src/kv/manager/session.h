@@ -41,10 +41,11 @@ struct oc_kv_session {
     struct oc_list link, polled_link;
     struct oc_kv_engines *engines;
     char instance[OC_KV_INSTANCE_MAX + 1];
-    char staging[320]; /* why it has fallen back to staging, in ASCII; or empty */
-    char *identity;    /* the first that one of our engine adapters has opened, or NULL */
-    char *model;       /* of the label that came with it, or NULL */
-    char *details;     /* the same */
+    uint64_t largest_block_bytes; /* that it has asked for, also if that was refused */
+    char staging[320];            /* why it has fallen back to staging, in ASCII; or empty */
+    char *identity; /* the first that one of our engine adapters has opened, or NULL */
+    char *model;    /* of the label that came with it, or NULL */
+    char *details;  /* the same */
     pid_t pid;
     uint8_t tenant;
     uint64_t opened_ns;

@@ -58,9 +58,10 @@ struct oc_kv_tcp {
     unsigned running_parts; /* of the requester's reads */
     struct oc_listener *listener;
     uint16_t port;
-    unsigned ack_ms;      /* see oc_tcp_short_ack_ms */
-    _Atomic bool copies;  /* the source cannot send without a copy */
-    pthread_mutex_t lock; /* guards `exports`; no other lock is taken under it */
+    uint16_t advertised_port; /* the caller may set it; otherwise it becomes `port` */
+    unsigned ack_ms;          /* see oc_tcp_short_ack_ms */
+    _Atomic bool copies;      /* the source cannot send without a copy */
+    pthread_mutex_t lock;     /* guards `exports`; no other lock is taken under it */
     struct oc_map exports;
 };
 

@@ -403,7 +403,7 @@ static bool accept_window(struct oc_kv_transport *t,
     const struct oc_kv_tcp *tcp = OC_CONTAINER(t, struct oc_kv_tcp, transport);
 
     (void)rq, (void)window; /* every requester has TCP */
-    reply->tcp_port = tcp->port;
+    reply->tcp_port = tcp->advertised_port;
     reply->tcp_ack_ms = tcp->ack_ms;
     return true;
 }
@@ -435,6 +435,9 @@ int oc_kv_tcp_open(struct oc_kv_tcp *tcp, const char *addr, unsigned max_connect
     }
     int r = oc_listener_open(tcp->control, &cfg, &tcp->listener, err);
     tcp->port = r == 0 ? oc_listener_port(tcp->listener) : 0;
+    if (tcp->advertised_port == 0) {
+        tcp->advertised_port = tcp->port;
+    }
     return r;
 }
 

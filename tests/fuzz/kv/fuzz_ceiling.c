@@ -2,6 +2,7 @@
  * hit rate and 100 %. */
 #include "base/check.h"
 #include "kv/manager/ceiling_wire.h"
+#include "kv/manager/identities.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -19,6 +20,18 @@ static void add_report(struct oc_span in, uint64_t now_ms) {
         oc_kv_census_add(&census, &report);
     }
     orbitkv__v1__demand_report__free_unpacked(message, NULL);
+}
+
+static void add_identities(struct oc_span in) {
+    struct oc_kv_identities all = {0};
+
+    oc_kv_identities_add(&all, "a", json_loadb((const char *)in.p, in.len, 0, NULL));
+    const size_t count = json_object_size(all.rows);
+    oc_kv_identities_add(&all, "b", json_loadb((const char *)in.p, in.len, 0, NULL));
+    json_t *list = oc_kv_identities_list(&all);
+    OC_CHECK(json_array_size(list) == count);
+    json_decref(list);
+    oc_kv_identities_done(&all);
 }
 
 static void answer(struct oc_span in, uint64_t now_ms) {
@@ -55,6 +68,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     oc_kv_census_init(&census);
     add_report(rest, oc_kv_demand_ms(0));
     answer(rest, oc_kv_demand_ms(0));
+    add_identities(rest);
     add_answers(oc_span(data + 1, data[0]));
     const struct oc_kv_ceiling c = oc_kv_census_result(&census);
     OC_CHECK(c.evicted <= census.sum.counts.absent && c.blocks <= INT64_MAX);

@@ -419,7 +419,13 @@ JOIN = ("--etcd-endpoints=http://127.0.0.1:1", "--node-id=a", "--catalog-nodes=a
         (["--pool-size", "1000tb", "--use-hugepages"], "vm.nr_hugepages"),
         (["--query-budget", "2mb"], "--query-budget"),
         (["--node-id", "a"], "--etcd-endpoints"),
-        ([JOIN[0]], "--node-id"),
+        (["--pool-size", "100%"], "a share below 100%"),
+        (["--pool-size", "-5%"], "a share below 100%"),
+        (["--pool-size", "4kb"], "at least 1mb"),
+        (["--advertise-addr=127.0.0.1:50055"], "--etcd-endpoints"),
+        ([*JOIN, "--advertise-addr=host:50055"], "--advertise-addr"),
+        ([*JOIN, "--advertise-addr=0.0.0.0:50055"], "--advertise-addr"),
+        ([*JOIN, "--advertise-addr=127.0.0.1:31000"], "--transfer-port"),
         ([*JOIN, "--addr=0.0.0.0:50055"], "--addr"),
         ([*JOIN, "--addr=127.0.0.1:0"], "--addr"),
         ([*JOIN, "--catalog-nodes=a,b,a"], "'a' twice"),
@@ -432,6 +438,22 @@ def test_bad_flags_are_refused_by_name(kv, flags, cause):
     code, message = run(f"--bootstrap-socket={kv.sockets}/s", *flags)
     assert code in (1, 2)
     assert cause in message
+
+
+@pytest.mark.long
+def test_a_deleted_socket_returns_or_the_manager_is_unready(kv):
+    folder = kv.sockets / "folder"
+    folder.mkdir()
+    manager = kv.manager(f"--bootstrap-socket={folder}/s")
+    manager.socket = f"{folder}/s"
+    assert manager.connect().namespace("model", 4).save([b"key"], b"data") == 1
+    os.unlink(manager.socket)
+    folder.rmdir()
+    wait_for(lambda: "socket was deleted" in manager.get("/ready")[1], "the problem")
+    folder.mkdir()
+    wait_for(manager.is_ready, "the new socket")
+    assert manager.connect().namespace("model", 4).lookup([b"key"]) == 1
+    assert os.stat(manager.socket).st_mode & 0o777 == 0o600
 
 
 def test_a_mistyped_variable_is_reported(kv):

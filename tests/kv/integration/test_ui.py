@@ -1,6 +1,7 @@
 """The manager's page at /ui."""
 
 import html
+import json
 import os
 import re
 import runpy
@@ -107,3 +108,23 @@ def test_a_browser_asks_for_a_token(kv):
     page = browser["text_of"](f"http://{manager.host}:{manager.http_port}/ui")
     assert '<form id="login">' in page
     assert re.search("<main[^>]*hidden", page)
+
+
+@pytest.mark.browser
+def test_a_browser_shows_what_served_the_prompts_and_why_engines_differ(kv):
+    a, b = join(kv, kv.etcd(), "ab", "ab", *PATIENT)
+    for manager, rank, block_tokens in ((a, 0, 16), (a, 1, 16), (b, 0, 64), (b, 1, 64)):
+        identity = {"engine": "vllm", "weights": "w", "tensor_rank": [rank, 2]}
+        identity |= {"block_tokens": block_tokens}
+        cache = manager.connect(instance=HOSTILE)
+        kv.enter_context(cache.namespace(json.dumps(identity), 8))
+    cache.count_prefill(1000, 700, 200)
+    b.wait_metric("orbitkv_prompt_tokens_total", 1000)
+    page_of = runpy.run_path(str(ROOT / "tests/e2e/browser_page.py"))["Page"]
+    with page_of(f"http://{b.host}:{b.http_port}/ui", 390) as page:
+        assert wait_for(lambda: page.text("#differences"), "the comparison") == (
+            f"{HOSTILE} on b and {HOSTILE} on a run one model but share no blocks. "
+            "They differ in block_tokens (64 and 16)."
+        )
+        assert page.text("#prompts") == "Engine cache 70.0 % OrbitKV 20.0 % Prefill 10.0 %"
+        assert page.overflowing() == []

@@ -110,11 +110,15 @@ static void test_memory(void **state) {
     assert_int_equal(oc_memory_limit(membership, root), 536870912);
     put_file("a/memory.high", "134217728\n");
     assert_int_equal(oc_memory_limit(membership, root), 134217728);
+    put_file("a/memory.stat", "anon 1000\nanon_thp 7\nfile 5000\nshmem 728\n");
+    assert_int_equal(oc_memory_headroom(membership, root), 134216000);
     put_file("membership", "5:memory:/pod\n4:cpu,cpuacct:/pod\n");
     put_file("memory/memory.limit_in_bytes", "9223372036854771712\n"); /* "none" */
     assert_int_equal(oc_memory_limit(membership, root), 0);
     put_file("memory/memory.limit_in_bytes", "268435456\n");
     assert_int_equal(oc_memory_limit(membership, root), 268435456);
+    put_file("memory/memory.stat", "rss 1\ntotal_rss 268435456\ntotal_shmem 1\n");
+    assert_int_equal(oc_memory_headroom(membership, root), 1);
     assert_true(oc_memory_usable() > 100000000);
     long pages = sysconf(_SC_PHYS_PAGES);
     assert_true(oc_memory_usable() <= (uint64_t)pages * (uint64_t)sysconf(_SC_PAGESIZE));

@@ -1,4 +1,4 @@
-"""Follows each request from its arrival to its end, for its debug line.
+"""Follows each request from its arrival to its end, for its debug line and the manager's counts.
 
 A call of the backend or the linker at a request's end would replace this module.
 """
@@ -25,13 +25,17 @@ _RETIRER = "sglang.srt.managers.scheduler_components.request_retirer.RequestReti
 
 _traces: weakref.WeakKeyDictionary[Req, tuple[RequestLog, RequestTrace]]
 _traces = weakref.WeakKeyDictionary()
+_uncounted: weakref.WeakKeyDictionary[Req, PageCache] = weakref.WeakKeyDictionary()
 
 
 @never_raises
 def follow(cache: PageCache, request: Req) -> RequestTrace | None:
     """None if nothing is logged, or if the request has already been prefilled once."""
     log = cache.request_log
-    if not log.is_on or not _is_readable():
+    if not _is_readable():
+        return None
+    _uncounted[request] = cache
+    if not log.is_on:
         return None
     if request._cache_breakdown_computed:
         if request in _traces:
@@ -45,20 +49,25 @@ def follow(cache: PageCache, request: Req) -> RequestTrace | None:
 
 @never_raises
 def _on_end(_retirer: object, request: Req, *_args: object, **_kwargs: object) -> None:
-    if not _traces or request not in _traces:
+    if not _uncounted or request not in _uncounted:
         return
-    log, trace = _traces.pop(request)
-    if request._cache_breakdown_computed:
+    cache, has_run = _uncounted.pop(request), request._cache_breakdown_computed
+    if has_run:
         own_hit = request.cached_tokens_device + request.cached_tokens_host
-        log.finish(trace, own_hit, request.cached_tokens_storage, has_run=True)
+        loaded = request.cached_tokens_storage
+        cache.count_prefill(len(request.origin_input_ids), own_hit, loaded)
     else:
-        log.finish(trace, request.prefix_len, 0, has_run=False)
+        own_hit, loaded = request.prefix_len, 0
+    if request in _traces:
+        log, trace = _traces.pop(request)
+        log.finish(trace, own_hit, loaded, has_run)
 
 
 @functools.cache
 def _is_readable() -> bool:
     if missing := names.missing(names.REQUEST_LOG):
-        logging.getLogger("orbitkv").warning("OrbitKV logs no requests, because %s", lacks(missing))
+        template = "OrbitKV logs no requests, and counts no prompt tokens, because %s"
+        logging.getLogger("orbitkv").warning(template, lacks(missing))
     return not missing
 
 

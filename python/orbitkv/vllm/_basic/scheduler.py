@@ -69,12 +69,14 @@ class Scheduler:
         self.saves: dict[int, _Save] = {}
         self._numbers = itertools.count()
         self._request_log = RequestLog(block_tokens)
+        self._uncounted: dict[str, int] = {}  # Until its first step, each request has its own hit.
 
     def add(self, request: Request) -> None:
         if not self._waiting and not self._admitted:
             self._plan.follows_idleness = True
         self._waiting[request.request_id] = 0
         self._request_log.add(request)
+        self._uncounted[request.request_id] = 0
         if request in self._plain:
             salt = hashlib.sha256(repr(request.cache_salt).encode()).digest()
             self._requests[request.request_id] = _Tracked(request, [salt])
@@ -94,6 +96,8 @@ class Scheduler:
     def match(self, request: Request, own_hit: int) -> int | None:
         """The tokens to load, or None if vLLM must ask again."""
         tokens = self._match(request, own_hit)
+        if request.request_id in self._uncounted:
+            self._uncounted[request.request_id] = own_hit
         if tokens is None:
             self._waiting[request.request_id] = self._step
         if request.request_id in self._request_log:
@@ -193,6 +197,9 @@ class Scheduler:
         self._plan.starts_requests = True
         self._request_log.admit(request, tokens)
         if not tokens:
+            if (own_hit := self._uncounted.pop(name, None)) is not None:
+                loaded = max(request.num_computed_tokens - own_hit, 0)
+                self._cache.count_prefill(request.num_prompt_tokens, own_hit, loaded)
             self._unrun.discard(name)
             self._release(name)
             if name in self._requests:
@@ -248,6 +255,7 @@ class Scheduler:
         self._release(name)
         self._unrun.discard(name)
         self._request_log.finish(name)
+        self._uncounted.pop(name, None)
         for requests in self._requests, self._waiting, self._admitted, self._prefilling:
             requests.pop(name, None)
 

@@ -379,11 +379,20 @@ class Loads:
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
         self._request_log.finish(request)
+        if self._options.layerwise_loads and request.state is State.LOADING:
+            self._count_prefill(request)  # It has ended in the very step of its load.
         if request.load:
             self._handoffs.release(request)
         else:  # The client's next try may still want the handoff.
             self._handoffs.remove_reader(request)
         self._enter(request, State.ENDED)
+
+    def _count_prefill(self, request: TrackedRequest) -> None:
+        if not request.is_counted:
+            request.is_counted = True
+            prompt_tokens = request.prompt.request.num_prompt_tokens
+            cache = self._managers.local.cache
+            cache.count_prefill(prompt_tokens, request.own_hit, request.loaded_tokens)
 
     def _enter(self, request: TrackedRequest, state: State) -> None:
         request.state = state
@@ -392,6 +401,7 @@ class Loads:
         if state is State.QUEUED:
             request.prompt.lookup.stored_tokens = 0
         if state is State.RUNNING:
+            self._count_prefill(request)
             request.shrinks = request.slow_steps = request.yielded_steps = 0
             request.shared_load_deadline_s = None
             request.rechecked.clear()

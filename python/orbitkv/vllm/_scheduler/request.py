@@ -38,6 +38,7 @@ class TrackedRequest:
     handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
+    is_counted: bool = False  # The manager knows what served its prompt.
     # These start over whenever it has run.
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
@@ -54,6 +55,14 @@ class TrackedRequest:
             return 0
         end = self.hit.tokens + self.hit.skipped_tokens
         return max(end - max(self.hit.tokens, self.own_hit), 0)
+
+    @property
+    def loaded_tokens(self) -> int:
+        """Of its latest load. After a failure, vLLM has lowered its count to what it keeps."""
+        if not self.load:
+            return 0
+        kept = min(int(self.prompt.request.num_computed_tokens), self.load.stop)
+        return max(kept - self.load.start, 0)
 
     @property
     def source_block_tokens(self) -> int:

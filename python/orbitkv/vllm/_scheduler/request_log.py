@@ -93,10 +93,7 @@ class RequestLog:
 
     def _conclude(self, request: TrackedRequest, entry: _Entry) -> None:
         line, load = entry.line, request.load
-        if load:  # After a failure, vLLM has lowered this count to what it keeps.
-            kept = min(request.prompt.request.num_computed_tokens, load.stop)
-            line.loaded = max(kept - load.start, 0)
-        line.stop = entry.stop
+        line.loaded, line.stop = request.loaded_tokens, entry.stop
         if load.start + line.loaded < entry.promised_tokens:
             line.stop = Stop.LOAD_FAILED
 

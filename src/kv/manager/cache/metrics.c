@@ -16,6 +16,8 @@ static const uint64_t age_limits_ms[] = {1000,     3000,     10000,    30000,   
                                          300000,   600000,   1200000,  1800000,   3600000,  7200000,
                                          14400000, 28800000, 86400000, 259200000, 604800000};
 static const struct oc_metric_buckets ages = {age_limits_ms, OC_ARRAY_LEN(age_limits_ms)};
+static const char *const suppliers[] = {"engine", "orbitkv", "prefill"};
+static const struct oc_metric_label by_supplier = {"source", suppliers, OC_ARRAY_LEN(suppliers)};
 static const struct oc_metric_label by_demand = {"outcome", demands, OC_ARRAY_LEN(demands)};
 static const struct oc_metric_label by_scale = {"pool_scale", scales, OC_ARRAY_LEN(scales)};
 static const struct oc_metric_label by_event = {"event", events, OC_ARRAY_LEN(events)};

@@ -86,6 +86,10 @@ enum oc_kv_tier_label {
       "Queries truncated by a budget or a full pool.")                                             \
     X(COUNTER, LEASES_EXPIRED, "orbitkv_query_leases_expired_total",                               \
       "Leases that an engine did not release in time.")                                            \
+    X(COUNTER, PROMPT_TOKENS, "orbitkv_prompt_tokens_total",                                       \
+      "Prompt tokens by what served them: the engine's own cache, OrbitKV or a prefill. The vLLM " \
+      "connector and the SGLang adapters report them.",                                            \
+      .labels = {&by_supplier})                                                                    \
     X(COUNTER, WANTED_TOKENS, "orbitkv_prompt_wanted_tokens_total",                                \
       "Prompt tokens that engines lacked and searched for, as they report them.")                  \
     X(COUNTER, USABLE_TOKENS, "orbitkv_prompt_usable_tokens_total",                                \

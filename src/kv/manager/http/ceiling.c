@@ -107,7 +107,15 @@ static json_t *ratio_of(uint64_t part, uint64_t whole) {
     return whole > 0 ? json_real((double)part / (double)whole) : json_null();
 }
 
-static void reply(struct oc_call *call, const struct oc_kv_census_outcome *o) {
+static void reply_identities(struct oc_call *call, const struct oc_kv_census_outcome *o) {
+    oc_kv_http_reply(call, 200,
+                     json_pack("{s:o,s:b,s:i,s:o}", "identities",
+                               oc_kv_identities_list(&o->identities), "truncated",
+                               o->identities.truncated, "missing_members", (int)o->missing,
+                               "missing", missing_of(o)));
+}
+
+static void reply_ceiling(struct oc_call *call, const struct oc_kv_census_outcome *o) {
     const struct oc_kv_ceiling *c = &o->ceiling;
 
     oc_kv_http_reply(
@@ -126,6 +134,14 @@ static void reply(struct oc_call *call, const struct oc_kv_census_outcome *o) {
 }
 
 /* ---- the call ---- */
+
+static void reply(struct oc_call *call, const struct oc_kv_census_outcome *o) {
+    if (oc_span_equal(oc_http_call_path(call), OC_SPAN_LIT(OC_KV_CLUSTER_IDENTITIES_PATH))) {
+        reply_identities(call, o);
+    } else {
+        reply_ceiling(call, o);
+    }
+}
 
 static void stop_waiting(struct oc_call *call, int code) {
     struct waiting_call *w = oc_call_user(call);
@@ -178,6 +194,7 @@ static void start(struct oc_call *call, void *service) {
         oc_kv_http_error(call, 400, "the only parameter is local");
     } else if (oc_kv_census_take_local(taker, &outcome)) {
         reply(call, &outcome);
+        oc_kv_identities_done(&outcome.identities);
     } else {
         oc_kv_http_error(call, 503, "out of memory");
     }

@@ -19,8 +19,6 @@
 #include "server/metrics.h"
 #include "server/ui.h"
 
-#define IDENTITIES_BYTES (128u << 10) /* in one reply; an adapter has less than 1 KiB */
-
 #define VALUE_MAX      (3 * OC_KV_HASH_MAX + 1) /* of a query parameter, while it is encoded */
 #define DRAIN_S        600u
 #define CLEANUP_BLOCKS 4096u /* in one loop iteration */
@@ -107,6 +105,21 @@ static bool is_connected(const struct oc_kv_session *s) {
     return s->channel != NULL && !s->closing;
 }
 
+static json_t *instance_row(const struct oc_kv_manager *m, const struct oc_kv_session *s) {
+    uint64_t room_bytes = m->pool.bytes;
+
+    if (s->tenant != 0) {
+        room_bytes = oc_kv_store_share(m->cache.store, s->tenant)->quota_bytes;
+    }
+    return json_pack("{s:o,s:s,s:i,s:I,s:I,s:I,s:I,s:I,s:I,s:s*}", "id", instance_name(s), "tenant",
+                     oc_kv_tenant_name(&m->engines.tenants, s->tenant), "pid", (int)s->pid,
+                     "namespaces", (json_int_t)s->namespaces.count, "memory_regions",
+                     (json_int_t)s->regions.count, "leases", (json_int_t)s->leases.count,
+                     "leased_bytes", (json_int_t)s->budget.used, "largest_block_bytes",
+                     (json_int_t)s->largest_block_bytes, "pool_bytes", (json_int_t)room_bytes,
+                     "staging", s->staging[0] != '\0' ? s->staging : NULL);
+}
+
 static void instances(struct oc_http *req, void *service) {
     const struct oc_kv_manager *m = service;
     json_t *list = json_array();
@@ -115,45 +128,14 @@ static void instances(struct oc_http *req, void *service) {
         const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
 
         if (is_connected(s)) {
-            (void)json_array_append_new(/* fails only without memory */
-                                        list,
-                                        json_pack("{s:o,s:s,s:i,s:I,s:I,s:I,s:I,s:s*}", "id",
-                                                  instance_name(s), "tenant",
-                                                  oc_kv_tenant_name(&m->engines.tenants, s->tenant),
-                                                  "pid", (int)s->pid, "namespaces",
-                                                  (json_int_t)s->namespaces.count, "memory_regions",
-                                                  (json_int_t)s->regions.count, "leases",
-                                                  (json_int_t)s->leases.count, "leased_bytes",
-                                                  (json_int_t)s->budget.used, "staging",
-                                                  s->staging[0] != '\0' ? s->staging : NULL));
+            (void)json_array_append_new(list, instance_row(m, s)); /* fails only without memory */
         }
     }
     reply_page(req, 200, json_pack("{s:o}", "instances", list));
 }
 
-static size_t length_of(const char *text) {
-    return text != NULL ? strlen(text) : 0;
-}
-
-/* A row is left out if it is not UTF-8, or without memory. */
 static void identities(struct oc_http *req, void *service) {
-    const struct oc_kv_engines *e = &((const struct oc_kv_manager *)service)->engines;
-    json_t *list = json_array();
-    size_t bytes = 0;
-
-    oc_list_each (it, &e->sessions) {
-        const struct oc_kv_session *s = OC_CONTAINER(it, struct oc_kv_session, link);
-
-        if (is_connected(s) && s->identity != NULL && bytes < IDENTITIES_BYTES) {
-            json_t *row = json_pack("{s:o,s:s,s:s,s:s*,s:s*}", "id", instance_name(s), "tenant",
-                                    oc_kv_tenant_name(&e->tenants, s->tenant), "identity",
-                                    s->identity, "model", s->model, "details", s->details);
-
-            (void)json_array_append_new(list, row); /* see above */
-            bytes += strlen(s->identity) + length_of(s->model) + length_of(s->details);
-        }
-    }
-    reply_page(req, 200, json_pack("{s:o}", "identities", list));
+    reply_page(req, 200, oc_kv_identities_page(&((const struct oc_kv_manager *)service)->engines));
 }
 
 static void namespaces(struct oc_http *req, void *service) {
@@ -532,6 +514,7 @@ struct oc_rpc_config oc_kv_http_config(struct oc_kv_manager *m) {
         {.path = "/instances", .handle = instances},
         {.path = "/instances/cleanup", .calls = &admin},
         {.path = "/identities", .handle = identities},
+        {.path = OC_KV_CLUSTER_IDENTITIES_PATH, .calls = &oc_kv_ceiling_calls},
         {.path = "/namespaces", .handle = namespaces},
         {.path = "/cache/drop", .calls = &admin},
         {.path = "/placement", .calls = &admin},

@@ -33,6 +33,9 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
     if (problem == NULL) {
         problem = oc_kv_dropper_problem(&m->dropper);
     }
+    if (m->engines.socket_lost) {
+        problem = "the engine socket was deleted and cannot be created again; see the log";
+    }
     if (oc_watchdog_stuck(m->watchdog)) {
         problem = OC_WATCHDOG_STUCK;
     }

@@ -1,6 +1,6 @@
 // Polls status, instances, namespaces, metrics and the ceiling. Whatever comes from the manager is set as text, never as markup.
 (() => {
-  const PERIOD_MS = 2000, CEILING_MS = 10000, TIMEOUT_MS = 10000, STATUS_MS = 3000, SAMPLES = 300, NAMESPACES = 20;
+  const PERIOD_MS = 2000, CEILING_MS = 10000, TIMEOUT_MS = 10000, STATUS_MS = 3000, SAMPLES = 300, NAMESPACES = 20, DIFFERENCES = 8;
   const DEMAND = "orbitkv_demand_blocks_total", HITS = "orbitkv_demand_hit_blocks_total";
   const TIER_NAMES = { ram: "DRAM", ssd: "SSD", remote: "peers", shared: "the shared tier" };
   const DRAIN_STATES = { timed_out: "ran out of time", no_peer: "no peer takes blocks" };
@@ -35,6 +35,14 @@
       row.append(...cells);
       return row;
     }));
+  }
+
+  function drawPrompts(metrics) {
+    const tokens = new Map(metrics("orbitkv_prompt_tokens_total")), all = sum([...tokens.values()]);
+    $("prompts-box").hidden = all === 0;
+    if (all === 0) return;
+    facts($("prompts"), [["Engine cache", "engine"], ["OrbitKV", "orbitkv"], ["Prefill", "prefill"]].map(([name, source]) => [name, percent(tokens.get(source) / all)]));
+    $("prompts-note").textContent = `Shares of ${count(all)} prompt tokens. OrbitKV serves a prefix once an engine has evicted it, restarted, or never had it.`;
   }
 
   function drawFigures(metrics, shared) {
@@ -160,11 +168,40 @@
     $("warnings").replaceChildren(...warnings.flatMap((text) => [node("br"), text + "."]).slice(1));
   }
 
+  // An adapter's identity as a map of settings, without those that differ within one engine. cli/_identities.py does the same.
+  function settingsOf(row) {
+    const { settings, part, layers, pool, ...rest } = JSON.parse(row.identity), all = { share: "exact", ...settings, ...rest, tenant: row.tenant };
+    if (Array.isArray(all.weights)) [all.weights, all.weight_version] = all.weights;
+    for (const name of ["tensor_rank", "pipeline_rank", "context_rank"].filter((each) => all[each])) all[name] = all[name][1];
+    return new Map(Object.entries(all).map(([name, value]) => [name, JSON.stringify(value)]));
+  }
+
+  function drawDifferences({ identities, truncated }) {
+    const firsts = [], sentences = new Map();
+    for (const row of identities) {
+      let settings;
+      try { settings = settingsOf(row); } catch { continue; } // it is not an adapter's
+      if (!settings.has("weights")) continue;
+      const first = firsts.find((f) => f.settings.get("weights") === settings.get("weights")) || firsts.find((f) => f.model && f.model === row.model);
+      if (first?.settings.get("weights") !== settings.get("weights")) firsts.push({ ...row, settings });
+      const values = (name) => [first.settings, settings].map((each) => each.get(name) ?? "default");
+      const names = first ? [...new Set([...first.settings.keys(), ...settings.keys()])].filter((name) => values(name)[0] !== values(name)[1]) : [];
+      const what = names.map((name) => (values(name).some((v) => v.length > 60 || /[0-9a-f]{32}/.test(v)) ? name : `${name} (${values(name).join(" and ")})`)).join(", ");
+      const key = `${settings.get("weights")} ${what}`;
+      if (what && !sentences.has(key)) sentences.set(key, `${first.id} on ${first.node_id} and ${row.id} on ${row.node_id} run one model but share no blocks. They differ in ${what}.`);
+    }
+    const lines = [...[...sentences.values()].slice(0, DIFFERENCES), ...(truncated ? ["Some engines were not compared, because there are too many kinds."] : [])];
+    $("differences").hidden = lines.length === 0;
+    $("differences").replaceChildren(...lines.flatMap((text) => [node("br"), text]).slice(1));
+  }
+
   // The manager asks its peers for this, which can take seconds, so the rest of the page does not wait.
   async function refreshCeiling(inCluster) {
     ceilingDue = Infinity;
     try {
-      const c = JSON.parse(await get("ceiling")), share = (blocks) => (c.blocks > 0 ? percent(blocks / c.blocks) : "–");
+      const [c, engines] = (await Promise.all([get("ceiling"), get("identities/cluster")])).map((text) => JSON.parse(text));
+      drawDifferences(engines);
+      const share = (blocks) => (c.blocks > 0 ? percent(blocks / c.blocks) : "–");
       $("ceiling-title").textContent = `${inCluster ? "The whole cluster" : "This manager"} in the last ${c.window_seconds / 60} minutes${c.partial ? " (partial)" : ""}`;
       facts($("ceiling"), [["Hit rate", share(c.hit_blocks)], ["Ceiling", share(c.hit_blocks + c.evicted_blocks)],
         ["Evicted", share(c.evicted_blocks)], ["New", share(c.new_blocks)], ["Skipped", share(c.skipped_blocks)], ["Failed", share(c.failed_blocks)]]);
@@ -196,6 +233,7 @@
       $("summary").textContent = `${status.problem ? "not ready" : "ready"}, ${cluster?.pooling.drain ? "draining, " : ""}${cluster ? `cluster ${cluster.name}, ` : ""}version ${status.version}`;
       notify(status.problem ? `Not ready: ${status.problem}.` : absent.length ? `Absent catalog nodes: ${absent.join(", ")}. ${absent.length < cluster.placement.current.replicas ? "Other replicas answer" : "Most remote lookups miss"}.` : "");
       drawWarnings(status);
+      drawPrompts(metrics);
       drawFigures(metrics, status.shared);
       if (performance.now() >= ceilingDue) refreshCeiling(Boolean(cluster));
       drawMisses(metrics);
