@@ -19,6 +19,8 @@ from harness import ROOT, Node, wait_for
 DEPLOY = Path(ROOT, "deploy")
 PLAIN = {"ocache": "kubernetes/ocache.yaml", "orbitkv": "kv/daemonset.yaml"}
 OWN_ETCD = {"etcd": {"enabled": True}}
+NAMED_ETCD = {"config": {"ORBITKV_ETCD_ENDPOINTS": "http://etcd:2379"}}
+HTTPS = {f"ORBITKV_HTTP_TLS_{part}": f"/etc/orbitkv/{part}" for part in ("CERT", "KEY")}
 POD = {
     "image": {"repository": "registry.example/cache", "tag": "1"},
     "imagePullSecrets": [{"name": "pull"}],
@@ -48,6 +50,7 @@ CHANGED = {
     },
     "orbitkv": {
         **USUAL,
+        "etcd": {"enabled": False},
         "ipv6": True,
         "ports": {"http": 1001, "peers": 1002},
         "config": {"ORBITKV_TRANSFER_PORT": "1003"},
@@ -67,7 +70,7 @@ EVERYTHING = {
         "secrets": {"tokens": "a", "tls": "b", "gossip": "c"},
         "extraArgs": ["-ttl=24h"],
     },
-    "orbitkv": {**POD, "ipv6": True, "config": {"ORBITKV_HTTP_TLS_CERT": "/etc/orbitkv/tls.crt"}},
+    "orbitkv": {**POD, "ipv6": True, "config": HTTPS},
 }
 
 
@@ -203,7 +206,8 @@ def test_a_privileged_container_may_escalate(chart, context):
 
 
 def test_the_managers_use_the_charts_etcd():
-    manifests = render("orbitkv", POD | OWN_ETCD, "kv")
+    manifests = render("orbitkv", POD, "kv")
+    assert manifests == render("orbitkv", POD | OWN_ETCD | NAMED_ETCD, "kv")  # reused values
     service, etcd = manifests["Service/kv-etcd"], manifests["Deployment/kv-etcd"]
     for manifest in service, etcd:
         kubernetes_validate.validate(manifest, "1.33", strict=True)
@@ -216,7 +220,50 @@ def test_the_managers_use_the_charts_etcd():
     limits = [(each["effect"], each.get("tolerationSeconds")) for each in tolerations]
     assert limits == [("NoExecute", 30), ("NoExecute", 30), ("NoSchedule", None)]
     # Turning it on restarts the managers.
-    assert managers != template_of(render("orbitkv", POD, "kv"))["metadata"]
+    assert managers != template_of(render("orbitkv", POD | NAMED_ETCD, "kv"))["metadata"]
+
+
+@pytest.mark.parametrize(
+    ("values", "in_cluster"),
+    [
+        (NAMED_ETCD, True),
+        ({"extraEnv": [{"name": "ORBITKV_ETCD_ENDPOINTS", "value": "http://a:1"}]}, True),
+        ({"etcd": {"enabled": False}, "extraEnvFrom": USUAL["extraEnvFrom"]}, True),
+        ({"etcd": {"enabled": False}}, False),
+    ],
+)
+def test_a_release_can_name_another_etcd_or_none(values, in_cluster):
+    manifests = render("orbitkv", values)
+    assert manifests.keys() == {"ConfigMap/orbitkv", "DaemonSet/orbitkv"}
+    assert "ORBITKV_ETCD_CERT" not in manifests["ConfigMap/orbitkv"]["data"]
+    (container,) = template_of(manifests)["spec"]["containers"]
+    assert ("ORBITKV_NODE_ID" in str(container["env"])) == in_cluster
+
+
+def test_without_an_ssd_its_other_defaults_go_too():
+    manifests = render("orbitkv", {"config": {"ORBITKV_SSD_CACHE_PATH": None}})
+    assert "SSD" not in str(manifests["ConfigMap/orbitkv"])
+
+
+def pool(size, **resources):
+    given = {kind: {"memory": memory} for kind, memory in resources.items()}
+    return {"config": {"ORBITKV_POOL_SIZE": size}, "resources": given}
+
+
+@pytest.mark.parametrize(
+    ("values", "wanted", "limit"),
+    [
+        (pool("8gb"), "10Gi", "18Gi"),
+        (pool("530gb"), "532Gi", "550Gi"),
+        (pool("512gb", requests="32Gi", limits="522Gi"), "514Gi", "522Gi"),
+        (pool("8gb", requests="9Gi"), "9Gi", "18Gi"),
+        (pool("75%", limits="100Gi"), "77Gi", "100Gi"),
+        ({"config": {"ORBITKV_USE_HUGEPAGES": "true"}}, "2Gi", "10Gi"),
+    ],
+)
+def test_the_managers_memory_follows_its_pool(values, wanted, limit):
+    resources = template_of(render("orbitkv", values))["spec"]["containers"][0]["resources"]
+    assert (resources["requests"]["memory"], resources["limits"]["memory"]) == (wanted, limit)
 
 
 @pytest.mark.parametrize("off", ["hostNetwork", "hostIPC", "hostPID"])
@@ -256,7 +303,8 @@ def test_the_memory_limit_has_room_for_the_engines_of_a_large_host():
 def test_the_defaults_are_the_plain_manifests(chart):
     helm_only = ("app.kubernetes.io/instance", "checksum/config", "image", "imagePullPolicy")
     plain = by_name((DEPLOY / PLAIN[chart]).read_text())
-    assert without(render(chart), helm_only) == without(plain, helm_only)
+    values = NAMED_ETCD if chart == "orbitkv" else {}
+    assert without(render(chart, values), helm_only) == without(plain, helm_only)
     about = yaml.safe_load((DEPLOY / "helm" / chart / "Chart.yaml").read_text())
     version = re.search(r"^  version: '(.+)'", Path(ROOT, "meson.build").read_text(), re.M)[1]
     assert about["version"] == about["appVersion"] == version
@@ -273,11 +321,23 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("orbitkv", {"ports": {"peers": 50056}}, "must differ"),
         ("ocache", {"ports": {"http": 9000}}, "must differ"),
         ("ocache", {"ports": {"gossip": 6379}, "resp": {"enabled": True}}, "must differ"),
-        ("orbitkv", {"config": {"ORBITKV_POOL_SIZE": "40gb"}}, "(40gb) must be below"),
-        ("orbitkv", {"config": {"ORBITKV_POOL_SIZE": "0.5 TiB"}}, "limits.memory (40Gi)"),
+        ("orbitkv", pool("40gb", limits="40Gi"), "(40gb) must be below"),
+        ("orbitkv", pool("0.5 TiB", limits="40Gi"), "limits.memory (40Gi)"),
+        ("orbitkv", pool("lots"), "ORBITKV_POOL_SIZE (lots)"),
+        ("orbitkv", pool("50%"), "a share of resources.limits.memory"),
+        ("orbitkv", {"config": {"ORBITKV_SSD_CACHE_CAPACITY": "100"}}, "CAPACITY (100)"),
+        ("orbitkv", {"config": {"ORBITKV_SSD_CACHE_PATH": "/mnt/nvme"}}, "hostPaths.ssd"),
+        ("orbitkv", {"config": {"ORBITKV_HTTP_TLS_CERT": "/a"}}, "config.ORBITKV_HTTP_TLS_KEY"),
+        ("orbitkv", {"config": {"ORBITKV_CATALOG_PLACEMENT": "fixed"}}, "ORBITKV_CATALOG_NODES"),
+        ("orbitkv", {"extraEnvFrom": USUAL["extraEnvFrom"]}, "set etcd.enabled"),
         ("orbitkv", {"resources": {"limits": {"memory": "32G"}}}, "must be below"),
         ("orbitkv", {"resources": {"limits": {"memory": 30 << 30}}}, "must be below"),
-        ("orbitkv", {"extraEnv": [{"name": "ORBITKV_POOL_SIZE", "value": "1t"}]}, "must be below"),
+        (
+            "orbitkv",
+            pool("1gb", limits="9Gi")
+            | {"extraEnv": [{"name": "ORBITKV_POOL_SIZE", "value": "1t"}]},
+            "must be below",
+        ),
         ("orbitkv", {**OWN_ETCD, "config": {"ORBITKV_ETCD_ENDPOINTS": "http://a:1"}}, "not both"),
         ("orbitkv", {**OWN_ETCD, "extraEnv": [{"name": "ORBITKV_ETCD_ENDPOINTS"}]}, "not both"),
         ("orbitkv", {"hostPaths": {"ssd": "/"}}, "hostPaths.ssd"),
@@ -416,6 +476,7 @@ def test_the_guides_engine_runs_as_the_managers_user_who_is_not_root():
 
 
 DRAIN = "ORBITKV_DRAIN_TIMEOUT_SECS"
+SHARED = "ORBITKV_SHARED_CACHE"
 
 
 @pytest.mark.parametrize(
@@ -426,7 +487,7 @@ DRAIN = "ORBITKV_DRAIN_TIMEOUT_SECS"
         ({"config": {DRAIN: "300"}}, 340),
         ({"config": {DRAIN: "1h2m30s"}}, 3790),
         ({"config": {DRAIN: "1.5 minutes"}}, 130),
-        ({"config": {"ORBITKV_SHARED_CACHE_FLUSH_MS": "60500"}}, 116),
+        ({"config": {SHARED: "a:1", f"{SHARED}_FLUSH_MS": "60500"}}, 116),
         ({"config": {DRAIN: "300"}, "extraEnv": [{"name": DRAIN, "value": "100"}]}, 140),
         ({"config": {DRAIN: "300"}, "terminationGracePeriodSeconds": 45}, 45),
         ({"terminationGracePeriodSeconds": 0}, 0),

@@ -194,10 +194,11 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
         chosen("install", "forced", runtimeClassName="nvidia")
     api.create(CLASSES, {"metadata": {"name": "nvidia"}, "handler": "nvidia"})
     assert chosen("install", "class-only") is None
-    deployer = "--kube-token=deployer"
+    # That user may not create the objects of an etcd.
+    deployer, alone = "--kube-token=deployer", "--set=etcd.enabled=false"
     for namespace in ("plain", "limited", "older"):
         api.let_deploy(namespace)
-    assert "runtimeClassName" not in api.apply("install", "plain", chart, deployer)
+    assert "runtimeClassName" not in api.apply("install", "plain", chart, deployer, alone)
 
     api.create(DEFINITIONS, OPERATOR)
     wait_for(lambda: "ClusterPolicy" in api.ask("GET", "/apis/nvidia.com/v1")[1], 60, "the kind")
@@ -207,10 +208,12 @@ def test_the_runtime_class_is_chosen_with_the_gpu_operator(api, released):
 
     with pytest.raises(AssertionError, match="get RuntimeClasses, set runtimeClassName"):
         api.apply("install", "limited", chart, deployer, "--set=runtimeClassName=auto")
-    assert "runtimeClassName" not in api.apply("install", "limited", chart, deployer)
-    api.apply("upgrade", "limited", chart, deployer, "--set=runtimeClassName=nvidia")
+    assert "runtimeClassName" not in api.apply("install", "limited", chart, deployer, alone)
+    api.apply("upgrade", "limited", chart, deployer, alone, "--set=runtimeClassName=nvidia")
     api.apply("install", "older", released / "orbitkv", deployer)
     assert "runtimeClassName" not in api.apply("upgrade", "older", chart, deployer)
+    config = json.loads(api.ask("GET", "/api/v1/namespaces/older/configmaps/cache")[1])["data"]
+    assert config["ORBITKV_ETCD_ENDPOINTS"] == "http://etcd:2379", "it keeps the etcd that it had"
 
     assert api.ask("DELETE", f"{CLASSES}/nvidia")[0] == 200  # as the Operator's NRI plugin does
     assert chosen("upgrade", "older") is None

@@ -115,7 +115,7 @@ def test_the_charts_etcd_gives_a_cluster_that_outlasts_its_pod(ns, small):
     def managers():
         return {pod: run for pod, run in ns.ready().items() if re.fullmatch(r"orbitkv-\w+", pod)}
 
-    ns.install("orbitkv", "--set", "etcd.enabled=true", **small)
+    ns.install("orbitkv", **small)
     ns.rolled_out(MANAGERS)
     b, c = Engine(ns, "node-b"), Engine(ns, "node-c")
     assert_shared(b, c, b"before")

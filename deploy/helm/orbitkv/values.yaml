@@ -6,10 +6,12 @@ imagePullSecrets: []
 # one at a time. Certificates and token files go into each node's /etc/orbitkv, which runAsUser must be
 # able to read. On the command line, pass numbers with --set-string.
 config:
-  ORBITKV_ETCD_ENDPOINTS: http://etcd:2379
+  # Without it, the release brings its own etcd.
+  # ORBITKV_ETCD_ENDPOINTS: https://etcd.example:2379
   ORBITKV_CLUSTER_NAME: inference
   # The managers choose the catalog nodes, and replace those that go.
   ORBITKV_CATALOG_PLACEMENT: auto
+  # The requests and limits for memory follow it.
   ORBITKV_POOL_SIZE: 30gb
   ORBITKV_SSD_CACHE_PATH: /var/cache/orbitkv
   ORBITKV_SSD_CACHE_CAPACITY: 100gb
@@ -34,7 +36,9 @@ config:
 #   `helm upgrade --force` and Argo CD's Replace=true empty it; then delete the pod.
 # Without any etcd, drops are recorded in hostPaths.socket, which by default does not outlast a reboot.
 etcd:
-  enabled: false
+  # "auto" is true unless ORBITKV_ETCD_ENDPOINTS is set. With false and no endpoints, nodes share nothing.
+  # With extraEnvFrom, set false if that has the endpoints, and otherwise true.
+  enabled: auto
   # If empty, these two are the managers'.
   image: ""
   nodeSelector: {}
@@ -76,13 +80,15 @@ ports: {http: 9091, peers: 50055}
 # The nodes' primary addresses are IPv6.
 ipv6: false
 
-# The limit must cover the pool and 0.4 % more, a CUDA context for each GPU, and 2 MiB for each GiB
-# of the engines' host memory (docs/reference/kv/capacity.md).
+# Memory: "auto" requests the pool and 2Gi. Its limit is the pool, 10Gi, and 2 % of what the pool has
+# above 30gb (docs/reference/kv/capacity.md). A request below the pool counts as "auto".
+# A pool size such as 75% is a share of the limit, which must then be a size. Set both if the pool
+# size comes from extraEnvFrom or valueFrom, which Helm cannot read.
 # CPUs: 2, and one for each 10 GB/s of copies. This is for eight GPUs at
 # 10 GB/s each. Without a CPU limit, bursts use idle cores.
 resources:
-  requests: {cpu: "10", memory: 32Gi}
-  limits: {memory: 40Gi}
+  requests: {cpu: "10", memory: auto}
+  limits: {memory: auto}
 nodeSelector: {orbitkv: "true"}
 tolerations:
   - {key: nvidia.com/gpu, operator: Exists, effect: NoSchedule}

@@ -52,21 +52,6 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- int64 $bytes }}
 {{- end }}
 
-{{- /* The manager would exit at once. Huge pages have a limit of their own. */}}
-{{- define "orbitkv.checkPool" -}}
-{{- $env := deepCopy .Values.config }}
-{{- range .Values.extraEnv }}
-{{- $_ := set $env .name (.value | default "unknown") }}
-{{- end }}
-{{- $pool := $env.ORBITKV_POOL_SIZE | default "30gb" }}
-{{- $limit := get (get (.Values.resources | default dict) "limits" | default dict) "memory" }}
-{{- $allowed := include "orbitkv.bytes" (list $limit 1000) | int64 }}
-{{- $plain := regexMatch "^(?i)(0|f|false|n|no|off)$" ($env.ORBITKV_USE_HUGEPAGES | default "no") }}
-{{- if and $allowed $plain (not .Values.extraEnvFrom) (ge (include "orbitkv.bytes" (list $pool 1024) | int64) $allowed) }}
-{{- fail (printf "config.ORBITKV_POOL_SIZE (%s) must be below resources.limits.memory (%v); leave about 10Gi on a host with GPUs" $pool $limit) }}
-{{- end }}
-{{- end }}
-
 {{- /* The seconds of a number, or of a duration such as "1m30s". The manager rejects a bad one. */}}
 {{- define "orbitkv.seconds" -}}
 {{- $units := dict "" 1 "s" 1 "m" 60 "h" 3600 "d" 86400 "ms" 0.001 "u" 0.000001 "n" 0.000000001 }}
@@ -96,12 +81,58 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 {{- divf (toString . | trimSuffix "m" | float64) (toString . | hasSuffix "m" | ternary 1000 1) }}
 {{- end }}
 
-{{- /* Kubernetes rejects a request above the limit, so a lower limit also lowers the request. */}}
+{{- /* The bytes of the pool. A share is one of the memory limit. */}}
+{{- define "orbitkv.poolBytes" -}}
+{{- $pool := (include "orbitkv.options" . | fromJson).ORBITKV_POOL_SIZE | lower | nospace }}
+{{- $limit := get (get (.Values.resources | default dict) "limits" | default dict) "memory" }}
+{{- $allowed := include "orbitkv.bytes" (list $limit 1000) | int64 }}
+{{- if regexMatch "^[0-9]{1,2}([.][0-9]+)?%$" $pool }}
+{{- if not $allowed }}
+{{- fail (printf "config.ORBITKV_POOL_SIZE (%s) is a share of resources.limits.memory, so set that to a size" $pool) }}
+{{- end }}
+{{- mulf $allowed (trimSuffix "%" $pool | float64) 0.01 | int64 }}
+{{- else if eq $pool "unknown" }}
+{{- include "orbitkv.bytes" (list "30gb" 1024) }}
+{{- else }}
+{{- include "orbitkv.bytes" (list $pool 1024) }}
+{{- end }}
+{{- end }}
+
+{{- define "orbitkv.quantity" -}}
+{{- $mib := div (add . 1048575) 1048576 }}
+{{- if mod $mib 1024 }}{{ $mib }}Mi{{ else }}{{ div $mib 1024 }}Gi{{ end }}
+{{- end }}
+
+{{- /*
+The pool is resident from the start, so the scheduler must not give its memory to other pods. Huge
+pages are a resource of their own. Kubernetes rejects a request above the limit, so a lower limit
+also lowers the request.
+*/}}
 {{- define "orbitkv.resources" -}}
 {{- $all := deepCopy (.Values.resources | default dict) }}
+{{- $options := include "orbitkv.options" . | fromJson }}
+{{- $gib := 1073741824 }}
+{{- $pool := include "orbitkv.poolBytes" . | int64 }}
+{{- if lt $pool 1048576 }}
+{{- fail (printf "config.ORBITKV_POOL_SIZE (%s) must be a size from 1mb, such as 200gb, or a share such as 75%%" $options.ORBITKV_POOL_SIZE) }}
+{{- end }}
+{{- $plain := regexMatch "^(?i)(0|f|false|n|no|off)$" ($options.ORBITKV_USE_HUGEPAGES | default "no") }}
+{{- $resident := ternary $pool (int64 0) $plain }}
+{{- if eq (get ($all.limits | default dict) "memory" | toString) "auto" }}
+{{- $spare := add (mul 10 $gib) (div (max 0 (sub $pool (mul 30 $gib))) 50) }}
+{{- $_ := set $all.limits "memory" (include "orbitkv.quantity" (add $resident $spare)) }}
+{{- end }}
 {{- $limit := get ($all.limits | default dict) "memory" }}
-{{- $request := get ($all.requests | default dict) "memory" }}
 {{- $allowed := include "orbitkv.bytes" (list $limit 1000) | int64 }}
+{{- $certain := not (or .Values.extraEnvFrom (eq $options.ORBITKV_POOL_SIZE "unknown")) }}
+{{- if and $allowed $certain (ge $resident $allowed) }}
+{{- fail (printf "config.ORBITKV_POOL_SIZE (%s) must be below resources.limits.memory (%v); set that to auto, or leave about 10Gi on a host with GPUs" $options.ORBITKV_POOL_SIZE $limit) }}
+{{- end }}
+{{- $request := get ($all.requests | default dict) "memory" }}
+{{- if and $request (or (eq (toString $request) "auto") (lt (include "orbitkv.bytes" (list $request 1000) | int64) $resident)) }}
+{{- $request = include "orbitkv.quantity" (add $resident (mul 2 $gib)) }}
+{{- $_ := set $all.requests "memory" $request }}
+{{- end }}
 {{- if and $allowed (gt (include "orbitkv.bytes" (list $request 1000) | int64) $allowed) }}
 {{- $_ := set $all.requests "memory" $limit }}
 {{- end }}
@@ -115,28 +146,4 @@ Operator and the class must exist. Where Helm has no cluster, as in Argo CD, it 
 
 {{- define "orbitkv.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-{{- end }}
-
-{{- define "orbitkv.etcdUrl" -}}
-https://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
-{{- end }}
-
-{{- /* The chart's own etcd replaces the default endpoint of values.yaml. Any other is an error. */}}
-{{- define "orbitkv.config" -}}
-{{- $config := deepCopy .Values.config }}
-{{- if dig "etcd" "enabled" false .Values.AsMap }}
-{{- if not (has (get $config "ORBITKV_ETCD_ENDPOINTS") (list "" "http://etcd:2379")) }}
-{{- fail "set either etcd.enabled or config.ORBITKV_ETCD_ENDPOINTS, not both" }}
-{{- end }}
-{{- range .Values.extraEnv }}
-{{- if eq .name "ORBITKV_ETCD_ENDPOINTS" }}
-{{- fail "set either etcd.enabled or ORBITKV_ETCD_ENDPOINTS in extraEnv, not both" }}
-{{- end }}
-{{- end }}
-{{- $_ := set $config "ORBITKV_ETCD_ENDPOINTS" (include "orbitkv.etcdUrl" .) }}
-{{- $_ := set $config "ORBITKV_ETCD_CA" "/etc/orbitkv-etcd/etcd.pem" }}
-{{- $_ := set $config "ORBITKV_ETCD_CERT" "/etc/orbitkv-etcd/etcd.pem" }}
-{{- $_ := set $config "ORBITKV_ETCD_KEY" "/etc/orbitkv-etcd/etcd.key" }}
-{{- end }}
-{{- toJson $config }}
 {{- end }}

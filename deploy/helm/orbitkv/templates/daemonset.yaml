@@ -8,7 +8,7 @@
 {{- if ne (len (uniq $used)) 3 }}
 {{- fail "ports.http, ports.peers and config.ORBITKV_TRANSFER_PORT must differ" }}
 {{- end }}
-{{- include "orbitkv.checkPool" . }}
+{{- include "orbitkv.checkOptions" . }}
 {{- $paths := merge dict (.Values.hostPaths | default dict) (dict "socket" "/run/orbitkv" "ssd" "/var/cache/orbitkv" "credentials" "/etc/orbitkv") }}
 {{- range $name, $path := $paths }}
 {{- if eq (clean $path) "/" }}
@@ -126,8 +126,10 @@ spec:
             - {{ toJson . }}
             {{- end }}
           env:
+            {{- if or (include "orbitkv.options" . | fromJson).ORBITKV_ETCD_ENDPOINTS .Values.extraEnvFrom }}
             - name: ORBITKV_NODE_ID
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+            {{- end }}
             - name: {{ $ip.name }}
               valueFrom: {fieldRef: {fieldPath: {{ $ip.field }}}}
             - {name: ORBITKV_ADDR, value: "{{ printf (ternary "[$(%s)]" "$(%s)" .Values.ipv6) $ip.name }}:{{ $ports.peers }}"}
@@ -163,7 +165,7 @@ spec:
             - {name: socket, mountPath: /run/orbitkv}
             - {name: ssd, mountPath: /var/cache/orbitkv}
             - {name: credentials, mountPath: /etc/orbitkv, readOnly: true}
-            {{- if dig "etcd" "enabled" false .Values.AsMap }}
+            {{- if include "orbitkv.ownsEtcd" . }}
             - {name: etcd-credentials, mountPath: /etc/orbitkv-etcd, readOnly: true}
             {{- end }}
             {{- if .Values.hostRdmaDevices }}
@@ -179,7 +181,7 @@ spec:
           hostPath: {path: {{ quote $paths.socket }}, type: DirectoryOrCreate}
         - name: ssd
           hostPath: {path: {{ quote $paths.ssd }}, type: DirectoryOrCreate}
-        {{- if dig "etcd" "enabled" false .Values.AsMap }}
+        {{- if include "orbitkv.ownsEtcd" . }}
         # With its items named, the pod waits until etcd's first pod has filled the Secret.
         - name: etcd-credentials
           secret:

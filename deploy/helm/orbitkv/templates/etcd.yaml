@@ -1,6 +1,6 @@
 {{- /* One member without a volume: after a loss of its data, the managers register again and
 write their drops back. */}}
-{{- if dig "etcd" "enabled" false .Values.AsMap }}
+{{- if include "orbitkv.ownsEtcd" . }}
 {{- $etcd := .Values.etcd }}
 {{- $labels := dict "app.kubernetes.io/name" "orbitkv-etcd" "app.kubernetes.io/instance" .Release.Name }}
 {{- $account := .Values.serviceAccountName | default (printf "%s-etcd" .Release.Name) }}
