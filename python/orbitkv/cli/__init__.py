@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 
 from .._client.errors import Error
-from . import _bench, _doctor, _drain, _drop, _gpu_check, _placement, _status
+from . import _bench, _doctor, _drain, _drop, _gpu_check, _placement, _run, _status
 from ._manager import DEFAULT_ADDRESS, Failure, printable
 
 
@@ -23,11 +23,12 @@ def _version() -> str:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="orbitkv",
-        description="Inspect, test and benchmark a KV cache.",
+        description="Run, inspect, test and benchmark a KV cache.",
         epilog="Exit status: 0 on success, 1 if a problem is found, 2 for a usage error.",
     )
     parser.add_argument("--version", action="version", version=f"orbitkv {_version()}")
     commands = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
+    commands.add_parser("run", help=(_run.__doc__ or "").splitlines()[0])
     modules = {"status": _status, "doctor": _doctor, "bench": _bench, "drop": _drop}
     modules |= {"placement": _placement, "drain": _drain}
     for name, module in modules.items():
@@ -62,8 +63,10 @@ def main(argv: Sequence[str] | None = None) -> int:
     words = sys.argv[1:] if argv is None else list(argv)
     if words[:1] == ["gpu-check"]:
         return _gpu_check.main(words[1:])
-    args = _parser().parse_args(words)
     try:
+        if words[:1] == ["run"]:
+            return _run.main(words[1:])
+        args = _parser().parse_args(words)
         return int(args.run(args))
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

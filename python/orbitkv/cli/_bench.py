@@ -1,6 +1,7 @@
-"""Measure saves, lookups and restores, or replay a request trace.
+"""Measure an engine's time to first token, or the manager alone, or replay a request trace.
 
-It fills the manager's cache, which evicts other blocks. Run it on the manager's host.
+It fills the caches, which evicts other blocks, but it drops and resets nothing. Without --engine,
+run it on the manager's host.
 """
 
 from __future__ import annotations
@@ -10,16 +11,17 @@ import json
 import os
 import re
 import statistics
-import sys
 import time
-from collections.abc import Iterator, Sequence
 from typing import Any
 
 from .._client.cache import Cache, Namespace
+from . import _bench_engine
 from ._manager import Failure, Manager, add_socket_argument, percent, print_table, size
+from ._progress import with_progress
 from ._trace import read_trace
 
 _HASH_BYTES = 32
+_PROMPTS = 200
 
 
 def _block_size(text: str) -> int:
@@ -42,25 +44,31 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--trace", metavar="FILE", help="replay this trace (JSON lines with hash_ids; - for stdin)")
     add("--block-size", metavar="SIZE", type=_block_size, default="64KiB", help="default: 64KiB")
     add("--blocks", metavar="N", type=_positive, default=128, help="per prompt (default: 128)")
-    add("--prompts", metavar="N", type=_positive, default=200, help="default: 200")
-
-
-def _with_progress(requests: Sequence[list[bytes]]) -> Iterator[list[bytes]]:
-    """A terminal gets a bar, and a log a line every few seconds."""
-    terminal = sys.stderr.isatty()
-    period_s = 0.1 if terminal else 5.0
-    start_s = shown_s = time.monotonic()
-    for done, request in enumerate(requests, 1):
-        yield request
-        now_s = time.monotonic()
-        if now_s - shown_s >= period_s or done == len(requests):
-            shown_s, left_s = now_s, (now_s - start_s) / done * (len(requests) - done)
-            text = f"{done} of {len(requests)} requests, {left_s:.0f} s left"
-            bar = "#" * (30 * done // len(requests))
-            sys.stderr.write(f"\r[{bar:30}] {text}\x1b[K" if terminal else f"{text}\n")
-            sys.stderr.flush()
-    if terminal:
-        sys.stderr.write("\r\x1b[K")
+    add(
+        "--prompts",
+        metavar="N",
+        type=_positive,
+        help=f"default: {_PROMPTS}, or with --engine {_bench_engine.SAMPLES} of each kind",
+    )
+    add(
+        "--engine",
+        metavar="URL",
+        help="send conversations and documents to this vLLM or SGLang server, overflow its own "
+        "cache, and tell whether OrbitKV helps (API key: $VLLM_API_KEY)",
+    )
+    add(
+        "--prompt-tokens",
+        metavar="N",
+        type=_positive,
+        help=f"length of its documents (default: up to {_bench_engine.DOCUMENT_TOKENS})",
+    )
+    add(
+        "--cache-tokens",
+        metavar="N",
+        type=_positive,
+        help="size of its own cache (default: as it reports)",
+    )
+    parser.set_defaults(usage_error=parser.error)
 
 
 class _Engine:
@@ -128,15 +136,21 @@ def _print(result: dict[str, Any]) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
+    if args.engine and args.trace:
+        args.usage_error("give either --engine or --trace")
+    if args.engine:
+        return _bench_engine.run(args)
+    if args.prompt_tokens or args.cache_tokens:
+        args.usage_error("--prompt-tokens and --cache-tokens need --engine")
     requests = (
         [request for request in read_trace(args.trace) if request]
         if args.trace
-        else _random_chains(args.prompts, args.blocks)
+        else _random_chains(args.prompts or _PROMPTS, args.blocks)
     )
     with Manager.of(args).connect(args.socket, "orbitkv bench") as cache:
         blocks = cache.namespace(f"orbitkv bench {os.urandom(16).hex()}", args.block_size)
         engine = _Engine(cache, blocks, max(map(len, requests)))
-        for hashes in _with_progress(requests):
+        for hashes in with_progress(requests, "requests"):
             if args.trace:
                 engine.save(hashes, engine.restore(hashes))
             else:

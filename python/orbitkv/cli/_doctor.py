@@ -1,6 +1,6 @@
 """Test a round trip through each tier and to each peer, and diagnose problems.
 
-Run it on the manager's host, as the manager's user. It stores a few test blocks of 64 KiB and is
+Run it in an engine's environment and as its user. It stores a few test blocks of 64 KiB and is
 safe under load. With --engine, it checks two vLLM or SGLang servers instead, from any host.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 from .._client.cache import Namespace
 from .._client.errors import Error
 from . import _doctor_engines, _etcd, _identities, _peer_reads
-from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node
+from ._manager import Failure, Manager, add_socket_argument, printable, shards_by_node, size
 from ._status import address_problems, stray_problem
 
 _BLOCK_BYTES = 64 << 10
@@ -54,6 +54,33 @@ def _restore(blocks: Namespace, key: bytes, data: bytes, missing: str) -> None:
         raise Failure(missing)
     if out != data:
         raise Failure("a block came back with other bytes")
+
+
+def _check_socket(manager: Manager, status: dict[str, Any], socket_path: str | None) -> str | None:
+    """Connects as an engine in this environment would."""
+    try:
+        manager.connect_as_engine(socket_path, "orbitkv doctor").close()
+    except Failure as failure:
+        problem = (
+            f"{failure}. This manager listens on {status['socket']}: give that to engines in "
+            "ORBITKV_BOOTSTRAP_SOCKET, or pass their orbitkv.bootstrap_socket as --socket"
+        )
+        is_named = socket_path or os.environ.get("ORBITKV_BOOTSTRAP_SOCKET")
+        if is_named or not manager.call("GET", "/instances")["instances"]:
+            raise Failure(problem) from None
+        return f"engines are connected, but one that starts here would not be: {problem}"
+    return None
+
+
+def _check_engines(manager: Manager) -> str | None:
+    for row in manager.call("GET", "/instances")["instances"]:
+        if row.get("largest_block_bytes", 0) > row.get("pool_bytes", 0):
+            raise Failure(
+                f"{row['id']} caches nothing: its blocks have {size(row['largest_block_bytes'])}, "
+                f"but its pool only {size(row['pool_bytes'])} (--pool-size, or its tenant's quota)"
+            )
+    differences, gaps = _identities.compare(manager)
+    return "; ".join(differences + gaps) or None
 
 
 def _check_dram(blocks: Namespace) -> None:
@@ -203,14 +230,16 @@ def _checks(manager: Manager, socket_path: str | None) -> Iterator[tuple[str, Ch
             yield name, functools.partial(_check_devices, status[key])
     if status.get("staging"):
         yield "staging", lambda: _check_staging(status["staging"])
-    if differences := _identities.differences(manager, status):
-        yield "engines", lambda: "; ".join(differences)
+    yield "socket", lambda: _check_socket(manager, status, socket_path)
+    yield "engines", lambda: _check_engines(manager)
     yield "DRAM", lambda: _check_dram(blocks())
     if status["ssd"]:
         yield "SSD", lambda: _check_ssd(manager, blocks())
     if status.get("shared"):
         yield "shared tier", lambda: _check_shared(manager, blocks())
-    if (cluster := status["cluster"]) and not status["problem"]:
+    if (cluster := status["cluster"]) and status["problem"]:
+        yield "cluster", lambda: "etcd, the catalog and the peers are checked once it is ready"
+    elif cluster:
         if _etcd.remote_addresses(status):
             yield "etcd", lambda: _etcd.warning(status)
         yield "catalog", lambda: _check_catalog(manager, cluster)

@@ -6,22 +6,18 @@ import argparse
 import contextlib
 import json
 import os
-import random
-import statistics
 import time
 from typing import Any
 
 from .._adapter.modes import Mode
 from .._adapter.reasons import Reason
 from ._engine import OUTPUT_TOKENS, Completion, Engine
-from ._identities import differences
+from ._identities import compare
 from ._manager import Failure, Manager, printable
+from ._outputs import BFLOAT16_NOISE, MIN_TOLERANCE, difference, new_prompt
 
 # Saves and catalog updates run in the background, and no route of a server reports their end.
 _SAVE_WAIT_S = 2
-# Mean differences of log probabilities. With SmolLM2, rounding to bfloat16 causes about 0.06.
-_BFLOAT16_NOISE = 0.08
-_MIN_TOLERANCE = 0.02
 _MIN_PROMPT_TOKENS = 40
 
 _NO_HIT = (
@@ -74,36 +70,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.set_defaults(usage_error=parser.error)
 
 
-def _new_prompt(length: int) -> list[int]:
-    """Token ids that every vocabulary has. They repeat, so a model answers from distant blocks."""
-    return (random.choices(range(300, 1000), k=length // 2 - OUTPUT_TOKENS) * 10)[:length]
-
-
-def _difference(run: Completion, cold: Completion) -> float:
-    """The mean over the cold run's best tokens, up to the first position with another choice."""
-    errors = []
-    for position, (got, right) in enumerate(zip(run.logprobs, cold.logprobs, strict=False)):
-        for token, value in right.items():
-            # A token that is not listed is at most as likely as the last one that is.
-            errors.append(abs(value - got.get(token, min(value, *got.values()))))
-        for token in got.keys() - right.keys():
-            errors.append(max(got[token] - min(right.values()), 0))
-        if run.tokens[position] != cold.tokens[position]:
-            break
-    return statistics.fmean(errors)
-
-
 def _tolerance(first: Completion, cold: Completion, repeated: Completion) -> float:
     """Twice the rounding noise that these servers show without a restore.
 
     Other weights and wrong blocks must not pass as noise, so a sample that could include them
     counts only as much as bfloat16 explains.
     """
-    between_servers = min(_difference(first, cold), _BFLOAT16_NOISE)
-    after_own_hit = _difference(repeated, cold)
+    between_servers = min(difference(first, cold), BFLOAT16_NOISE)
+    after_own_hit = difference(repeated, cold)
     if repeated.loaded_tokens != 0:
-        after_own_hit = min(after_own_hit, _BFLOAT16_NOISE)
-    return _MIN_TOLERANCE + 2 * max(between_servers, after_own_hit)
+        after_own_hit = min(after_own_hit, BFLOAT16_NOISE)
+    return MIN_TOLERANCE + 2 * max(between_servers, after_own_hit)
 
 
 def _hit_tokens(run: Completion, prompt_tokens: int) -> int | None:
@@ -118,8 +95,7 @@ def _hit_tokens(run: Completion, prompt_tokens: int) -> int | None:
 def _why_no_hit(args: argparse.Namespace, target: Engine) -> str:
     advice = _NO_SGLANG_HIT if target.is_sglang else _NO_HIT
     with contextlib.suppress(Failure):  # This check also runs where no manager can be reached.
-        manager = Manager.of(args)
-        if found := differences(manager, manager.status()):
+        if found := compare(Manager.of(args)).differences:
             return f"{advice} In the manager's cluster, {'; '.join(found)}"
     return advice
 
@@ -155,7 +131,7 @@ def run(args: argparse.Namespace) -> int:
     if length < _MIN_PROMPT_TOKENS:
         flag = "--context-length" if target.is_sglang else "--max-model-len"
         raise Failure(f"the servers' {flag} is too short for this check")
-    prompt, salt = _new_prompt(length), os.urandom(16).hex()
+    prompt, salt = new_prompt(length), os.urandom(16).hex()
 
     first = source.complete(source_model, prompt)
     cold = target.complete(model, prompt, salt)
@@ -165,7 +141,7 @@ def run(args: argparse.Namespace) -> int:
 
     runs = {"first": (source, first), "second": (target, second), "cold": (target, cold)}
     hits = {title: _hit_tokens(each, length) for title, (_, each) in runs.items()}
-    difference, tolerance = _difference(second, cold), _tolerance(first, cold, repeated)
+    error, tolerance = difference(second, cold), _tolerance(first, cold, repeated)
     modes = {each.url: each.mode() for each in (source, target)}
     problem = None
     if off := [url for url, mode in modes.items() if mode is Mode.OFF]:
@@ -176,16 +152,16 @@ def run(args: argparse.Namespace) -> int:
         problem = _why_no_hit(args, target)
     elif second.loaded_tokens == 0:
         problem = _OWN_HIT
-    elif difference > tolerance and _difference(first, cold) > tolerance:
+    elif error > tolerance and difference(first, cold) > tolerance:
         problem = _OTHER_MODELS
-    elif difference > tolerance:
+    elif error > tolerance:
         problem = _WRONG_BLOCKS
     elif hits["second"] is None:
         problem = _UNKNOWN_HIT
 
     declined = _declined([source, target])
     if args.json:
-        result = {"prompt_tokens": length, "difference": difference, "tolerance": tolerance}
+        result = {"prompt_tokens": length, "difference": error, "tolerance": tolerance}
         times = {title: round(1000 * each.first_token_s, 1) for title, (_, each) in runs.items()}
         more = {"hit_tokens": hits, "first_token_ms": times, "problem": problem}
         labels = {url: mode.label if mode else None for url, mode in modes.items()}
@@ -198,6 +174,6 @@ def run(args: argparse.Namespace) -> int:
                 print(printable(f"mode     {url}: {mode.label}, so {mode.value}"))
         for row in declined:
             _print_declined(**row)
-        print(f"log probabilities differ by {difference:.4f} (tolerance {tolerance:.4f})")
+        print(f"log probabilities differ by {error:.4f} (tolerance {tolerance:.4f})")
         print(f"FAILED   {problem}" if problem else f"ok       a prompt of {length} tokens")
     return 1 if problem else 0

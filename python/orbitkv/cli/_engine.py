@@ -23,6 +23,8 @@ _DEADLINE_S = 300
 _REPLY_BYTES = 16 << 20
 _TOP_TOKENS = 20  # vLLM's default for --max-logprobs
 OUTPUT_TOKENS = 16
+_ASKED, _LOADED = "external_prefix_cache_queries", "external_prefix_cache_hits"
+_OWN_HITS, _PROMPTS = "prefix_cache_hits", "prompt_tokens"
 # What a reply of another shape raises while it is read.
 _MALFORMED = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
 
@@ -37,6 +39,9 @@ class Completion:
     # the loaded tokens of each request.
     asked_tokens: int | None = None
     loaded_tokens: int | None = None
+    # The tokens of this very request from each cache. None if other requests hide them.
+    engine_hit: int | None = None
+    orbitkv_hit: int | None = None
 
 
 class Engine:
@@ -65,7 +70,35 @@ class Engine:
         except _MALFORMED:
             raise Failure(f"{self.url} is not a vLLM or SGLang server: it lists no model") from None
 
-    def complete(self, model: str, prompt: list[int], salt: str | None = None) -> Completion:
+    def cache_tokens(self) -> int | None:
+        """What its own caches hold, in all data-parallel ranks. None if it does not tell."""
+        try:
+            return self._sglang_cache_tokens() if self.is_sglang else self._vllm_cache_tokens()
+        except (Failure, *_MALFORMED):
+            return None
+
+    def _sglang_cache_tokens(self) -> int:
+        info = json.loads(b"".join(self._lines("/server_info")))
+        tokens = int(info["max_total_num_tokens"]) * int(info.get("dp_size") or 1)
+        if info.get("enable_hierarchical_cache") and info["hicache_host_memory_mode"] == "cache":
+            tokens += int(tokens * (info.get("hicache_ratio") or 2))
+        return max(tokens, 0)
+
+    def _vllm_cache_tokens(self) -> int:
+        tokens = 0
+        for text in re.findall(r"^vllm:cache_config_info\{(.*)\}", self._metrics(), re.M):
+            sizes = {name: int(n) for name, n in re.findall(r'(\w+)="(\d{1,12})"', text)}
+            in_blocks = sizes["num_gpu_blocks"] * sizes["block_size"]
+            tokens += sizes.get("kv_cache_size_tokens", in_blocks)
+        return tokens
+
+    def prefill(self, model: str, prompt: list[int]) -> None:
+        fields = {"model": model, "prompt": prompt, "max_tokens": 1}
+        b"".join(self._lines("/v1/completions", json.dumps(fields)))
+
+    def complete(
+        self, model: str, prompt: list[int], salt: str | None = None, always_load: bool = True
+    ) -> Completion:
         fields = {"model": model, "prompt": prompt, "temperature": 0, "cache_salt": salt}
         fields |= {"max_tokens": OUTPUT_TOKENS, "ignore_eos": True, "logprobs": _TOP_TOKENS}
         fields |= {"return_tokens_as_token_ids": True}
@@ -73,9 +106,10 @@ class Engine:
         before, result, start_s = self._counters(), Completion(), time.perf_counter()
         if self.is_sglang:
             fields |= {"return_cached_tokens_details": True}
-            fields |= {"rid": f"{ALWAYS_LOAD}-{os.urandom(8).hex()}"}
             result.cached_tokens = result.loaded_tokens = 0  # It sends no details for a miss.
-        else:
+        if always_load and self.is_sglang:
+            fields |= {"rid": f"{ALWAYS_LOAD}-{os.urandom(8).hex()}"}
+        elif always_load:
             fields |= {"kv_transfer_params": {ALWAYS_LOAD: True}}
         try:
             for line in self._lines("/v1/completions", json.dumps(fields)):
@@ -88,9 +122,15 @@ class Engine:
         except _MALFORMED:
             raise Failure(f"{self.url} sent no usable log probabilities; see its log") from None
         after = self._counters()
-        if before and after:
-            result.asked_tokens = after[0] - before[0]
-            result.loaded_tokens = after[1] - before[1]
+        rise = {name: after[name] - before[name] for name in before.keys() & after.keys()}
+        if {_ASKED, _LOADED} <= rise.keys():
+            result.asked_tokens, result.loaded_tokens = rise[_ASKED], rise[_LOADED]
+        if rise.get(_PROMPTS) == len(prompt):
+            result.engine_hit, result.orbitkv_hit = rise.get(_OWN_HITS), rise.get(_LOADED)
+        elif self.is_sglang or result.loaded_tokens == 0 or result.cached_tokens == 0:
+            result.orbitkv_hit = (result.loaded_tokens or 0) if self.is_sglang else 0
+            if result.cached_tokens is not None:
+                result.engine_hit = result.cached_tokens - result.orbitkv_hit
         return result
 
     def _add_chunk(self, result: Completion, chunk: dict[str, Any]) -> None:
@@ -132,20 +172,14 @@ class Engine:
         except Failure:  # A proxy may pass on only /v1.
             return ""
 
-    def _counters(self) -> tuple[int, int] | None:
-        """The tokens that the server has asked its connector for, and those that it got."""
-        text = self._metrics()
-        totals = []
-        for name in ("queries", "hits"):
-            series = rf"^vllm:external_prefix_cache_{name}_total(?:\{{.*\}})? (\S+)$"
-            values = re.findall(series, text, re.M)
-            if not values:
-                return None
-            try:
-                totals.append(int(sum(map(float, values))))
-            except _MALFORMED:
-                return None
-        return totals[0], totals[1]
+    def _counters(self) -> dict[str, int]:
+        """Those of vLLM's counters of tokens that the server has."""
+        text, totals = self._metrics(), {}
+        for name in (_ASKED, _LOADED, _OWN_HITS, _PROMPTS):
+            if values := re.findall(rf"^vllm:{name}_total(?:\{{.*\}})? (\S+)$", text, re.M):
+                with contextlib.suppress(*_MALFORMED):
+                    totals[name] = int(sum(map(float, values)))
+        return totals
 
     def _lines(self, path: str, body: str | None = None) -> Iterator[bytes]:
         """Yields the lines of the reply as they arrive."""

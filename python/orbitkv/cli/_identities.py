@@ -6,10 +6,9 @@ import itertools
 import json
 import re
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
-from ._manager import Failure, Manager
+from ._manager import Failure, Manager, name_list
 
 _MAX_DIFFERENCES = 8
 _MAX_FILES = 4
@@ -36,16 +35,25 @@ class _Engine(NamedTuple):
     files: dict[str, str]  # a digest of each weight file, if it has reported them
 
 
-def differences(manager: Manager, status: dict[str, Any]) -> list[str]:
-    """A sentence for each kind of engine that differs from the first with its model."""
-    cluster = status["cluster"] or {"node_id": "this host", "members": []}
-    managers = {cluster["node_id"]: manager}
-    for member in cluster["members"]:
-        managers.setdefault(member["node_id"], manager.peer(member))
-    with ThreadPoolExecutor(32) as pool:
-        engines = list(itertools.chain(*pool.map(_engines, managers, managers.values())))
+class Comparison(NamedTuple):
+    differences: list[str]  # a sentence for each kind of engine that differs from its model's first
+    gaps: list[str]  # a sentence for each reason why engines were left out
+
+
+def compare(manager: Manager, local: bool = False) -> Comparison:
+    """The manager asks its peers itself, so their HTTP ports need not be open."""
+    try:
+        page = manager.call("GET", "/identities/cluster" + ("?local" if local else ""))
+    except Failure as failure:
+        return Comparison([], [f"the engines were not compared: {failure}"])
+    engines = _engines(page["identities"])
     sentences = itertools.chain(_other_settings(engines), _other_files(engines))
-    return list(itertools.islice(sentences, _MAX_DIFFERENCES))
+    gaps = []
+    if absent := [f"{m['node_id']} ({m['reason']})" for m in page["missing"] if m["registered"]]:
+        gaps.append(f"the engines on {name_list(absent)} were not compared")
+    if page["truncated"]:
+        gaps.append("some engines were not compared, because there are too many kinds")
+    return Comparison(list(itertools.islice(sentences, _MAX_DIFFERENCES)), gaps)
 
 
 def _other_settings(engines: list[_Engine]) -> Iterator[str]:
@@ -62,10 +70,13 @@ def _other_settings(engines: list[_Engine]) -> Iterator[str]:
 
 def _other_files(engines: list[_Engine]) -> Iterator[str]:
     """Two folders hold one model if it has one name, or if one has all files of the other."""
-    by_weights = {each.settings["weights"]: each for each in engines if each.files}
+    by_weights = {each.settings["weights"]: each for each in engines}
     for first, second in itertools.combinations(by_weights.values(), 2):
         left, right = first.files.items(), second.files.items()
-        if left == right:
+        if not left or not right:
+            if first.model and first.model == second.model:
+                yield f"{first.name} and {second.name} have the same model name, but other weights"
+        elif left == right:
             yield (
                 f"{first.name} and {second.name} have the same weight files, but differ in "
                 "--load-format or in a second repository, or a folder changed while one of them "
@@ -81,11 +92,7 @@ def _other_files(engines: list[_Engine]) -> Iterator[str]:
             )
 
 
-def _engines(node: str, manager: Manager) -> list[_Engine]:
-    try:
-        rows = manager.call("GET", "/identities").get("identities", [])
-    except Failure:  # It is older, or its port is closed to this host.
-        return []
+def _engines(rows: list[dict[str, Any]]) -> list[_Engine]:
     engines = []
     for row in rows:
         try:
@@ -95,7 +102,8 @@ def _engines(node: str, manager: Manager) -> list[_Engine]:
             files = {name: str(contents) for name, contents in listed.items()}
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             continue  # The identity is not an adapter's.
-        engines.append(_Engine(f"{row['id']} on {node}", settings, row.get("model", ""), files))
+        name = f"{row['id']} on {row['node_id']}"
+        engines.append(_Engine(name, settings, row.get("model", ""), files))
     return engines
 
 

@@ -160,18 +160,29 @@ class Manager:
             raise Failure(f"{self.address} serves no metrics (see --enable-prometheus)")
         return Metrics(text)
 
-    def connect(self, socket_path: str | None, instance: str) -> Cache:
+    def connect_as_engine(self, socket_path: str | None, instance: str) -> Cache:
         """Managers on different hosts have equal socket paths, so it checks who has answered."""
-        path, name = socket_path or self.status()["socket"], f"{instance} {os.urandom(8).hex()}"
-        advice = f"run this command on the host of {self.address}, or name its socket with --socket"
+        name = f"{instance} {os.urandom(8).hex()}"
         try:
-            cache = connect(path, instance=name, timeout=10)
+            cache = connect(socket_path, instance=name, timeout=10)
         except UnavailableError as error:
-            raise Failure(f"{error}; {advice}") from None
+            raise Failure(str(error)) from None
         if name not in (each["id"] for each in self.call("GET", "/instances")["instances"]):
             cache.close()
-            raise Failure(f"the socket {path} belongs to another manager; {advice}")
+            socket = f"the socket {socket_path}" if socket_path else "the default socket"
+            raise Failure(f"{socket} belongs to another manager")
         return cache
+
+    def connect(self, socket_path: str | None, instance: str) -> Cache:
+        """Without a path, it takes the manager's word for it."""
+        path = socket_path or self.status()["socket"]
+        try:
+            return self.connect_as_engine(path, instance)
+        except Failure as failure:
+            raise Failure(
+                f"{failure}; run this command on the host of {self.address}, or name its socket "
+                "with --socket"
+            ) from None
 
 
 def shards_by_node(cluster: dict[str, Any]) -> dict[str, list[int]]:

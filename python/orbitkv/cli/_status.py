@@ -1,4 +1,4 @@
-"""Show members, catalog shards, pools, hit rates by tier and misses by reason.
+"""Show what served the prompts, members, pools, hit rates by tier and misses by reason.
 
 It also shows the cluster's recent hit rate beside its ceiling with unlimited capacity, models and
 retentions. Other counts are totals since each manager started. It queries every member's HTTP port.
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from . import _ceiling, _peer_reads
+from . import _ceiling, _identities, _peer_reads
 from ._manager import (
     Failure,
     Manager,
@@ -107,6 +107,7 @@ def _figures(manager: Manager, status: dict[str, Any]) -> dict[str, Any]:
         "shared_tier": status.get("shared"),
         "drain": (status["cluster"] or {}).get("pooling", {}).get("drain"),
         **{key: metrics.total(name) for key, name in _GAUGES.items()},
+        "prompt_tokens": metrics.by_label("prompt_tokens_total"),
         "engines": _count_engines(row["id"] for row in instances),
         "blocks_by_tier": metrics.by_label("demand_hit_blocks_total") | {"miss": missed},
         "queried_blocks": sum(demand.values()),
@@ -160,6 +161,7 @@ def _collect(manager: Manager, local: bool) -> dict[str, Any]:
     return {
         "version": status["version"],
         "ceiling": _ceiling.collect(manager, local),
+        "identities": _identities.compare(manager, local)._asdict(),
         "cluster": cluster["name"],
         "members": [members[name] for name in sorted(members)],
         "namespaces": _merge_namespaces(namespaces),
@@ -191,9 +193,26 @@ def _member_row(member: dict[str, Any], shown: list[str]) -> list[object]:
     ]
 
 
+def _print_prompts(members: list[dict[str, Any]]) -> None:
+    counts = {m["node_id"]: Counter[str](m.get("prompt_tokens", {})) for m in members}
+    rows = [(name, tokens) for name, tokens in counts.items() if tokens.total()]
+    if len(rows) > 1:
+        rows.append(("(all)", sum((tokens for _, tokens in rows), Counter[str]())))
+    if not rows:
+        return
+    table: list[list[object]] = [["NODE", "PROMPT TOKENS", "ENGINE CACHE", "ORBITKV", "PREFILL"]]
+    for name, tokens in rows:
+        sources = (tokens[source] for source in ("engine", "orbitkv", "prefill"))
+        table.append([name, tokens.total(), *(percent(n, tokens.total()) for n in sources)])
+    print_table(table)
+    if not rows[-1][1]["orbitkv"]:
+        print("OrbitKV serves a prefix once an engine has evicted it, restarted, or never had it.")
+    print()
+
+
 def _print_pools(members: list[dict[str, Any]]) -> None:
     if reporting := [member for member in members if member.get("wanted_tokens")]:
-        rows = [["NODE", "PROMPT TOKENS", "USABLE HITS"]]
+        rows = [["NODE", "TOKENS LOOKED UP", "USABLE HITS"]]
         for m in reporting:
             wanted = m["wanted_tokens"]
             rows.append([m["node_id"], wanted, percent(m["usable_tokens"], wanted)])
@@ -234,6 +253,7 @@ def _print(result: dict[str, Any]) -> None:
     members, absent = result["members"], result["absent_catalog_nodes"]
     title = f"cluster {result['cluster']}" if result["cluster"] else "standalone manager"
     print(printable(f"{title}, version {result['version']}"), end="\n\n")
+    _print_prompts(members)
     tiers = {"ram": "DRAM HITS", "ssd": "SSD HITS", "remote": "PEER HITS"}
     if any(member.get("shared_tier") for member in members):
         tiers["shared"] = "SHARED HITS"
@@ -266,7 +286,9 @@ def _print(result: dict[str, Any]) -> None:
     if unread := [member["node_id"] for member in members if "blocks" not in member]:
         print("\n" + printable(f"the namespaces and miss reasons lack {name_list(unread)}"))
     _peer_reads.print_summary(result["peer_reads"])
-    for problem in result["sharing_problems"]:
+    for sentence in result["identities"]["differences"]:
+        print("\n" + printable(f"no shared blocks: {sentence}"))
+    for problem in result["identities"]["gaps"] + result["sharing_problems"]:
         print("\n" + printable(problem))
     for member in members:
         if member.get("problem"):

@@ -14,15 +14,21 @@ import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, payload, wait_for
 from kvpeers import PATIENT, count_remote_hits, join, registration
 
+import orbitkv
+
 TRACE = [[1, 2, 3], [1, 2, 4, 5], [], [9, 2], [1, 2, 4]]  # 12 blocks, of which 2 + 3 hit
 LINES = [json.dumps({"timestamp": 0, "hash_ids": ids}) for ids in TRACE]
+LOCAL_CHECKS = ["ready", "socket", "engines", "DRAM"]
 
 
 def run(manager, *words, **options):
     address = manager if isinstance(manager, str) else f"{manager.host}:{manager.http_port}"
+    env = {"PYTHONPATH": str(ROOT / "python")}
+    if not isinstance(manager, str):
+        env["ORBITKV_BOOTSTRAP_SOCKET"] = manager.socket
     done = subprocess.run(
         [sys.executable, "-m", "orbitkv", *map(str, words), "--manager", address],
-        env={**os.environ, "PYTHONPATH": str(ROOT / "python")},
+        env={**os.environ, **env, **options.pop("env", {})},
         **{"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **options},
         text=True,
         timeout=2 * DEADLINE_S,
@@ -87,7 +93,7 @@ def test_status_shows_every_member_and_where_hits_came_from(kv):
 
 def test_a_standalone_manager(manager):
     assert "standalone manager" in run(manager, "status").stdout
-    assert problems(manager) == {"ready": None, "DRAM": None}
+    assert problems(manager) == dict.fromkeys(LOCAL_CHECKS)
     assert manager.metric("orbitkv_load_bytes_total") == 64 << 10
     done = run(manager, "doctor", "--socket", "/nowhere/\x1b[2J")
     assert done.returncode == 1 and "FAILED  DRAM: cannot reach" in done.stdout
@@ -110,13 +116,13 @@ def test_a_local_socket_is_not_taken_for_a_remote_managers(kv):
 def test_doctor_reads_from_the_ssd(kv, tmp_path, policy):
     flags = ["--ssd-cache-capacity=64mb", "--ssd-read-timeout-ms=60000"]
     manager = kv.manager(f"--ssd-cache-path={tmp_path}/ssd", f"--ssd-write-policy={policy}", *flags)
-    assert problems(manager) == {"ready": None, "DRAM": None, "SSD": None}
+    assert problems(manager) == dict.fromkeys([*LOCAL_CHECKS, "SSD"])
     assert manager.metric("orbitkv_ssd_prefetch_bytes_total") == 64 << 10
 
 
 def test_doctor_reads_from_each_peer_and_names_what_is_wrong(kv):
     etcd, (a, b, c) = joined(kv, "a", "b", "c", catalog_nodes=["b"])
-    healthy = dict.fromkeys(["ready", "DRAM", "catalog", "peer b", "peer c"])
+    healthy = dict.fromkeys([*LOCAL_CHECKS, "catalog", "peer b", "peer c"])
     for manager in b, c:
         manager.sync()
     assert problems(a) == healthy
@@ -245,3 +251,59 @@ def test_a_wrong_address_is_named(kv):
     for address in (f"127.0.0.1:{kv.reserve_port()}", "127.0.0.1:x", "https://127.0.0.1"):
         done = run(address, "doctor")
         assert done.returncode == 1 and f"HTTP port at {address}" in done.stderr
+
+
+def test_the_doctor_connects_as_an_engine_would(kv, manager):
+    def socket_check(path):
+        done = run(manager, "doctor", env={"ORBITKV_BOOTSTRAP_SOCKET": path})
+        assert "ok      DRAM" in done.stdout
+        return done.returncode, next(line for line in done.stdout.splitlines() if "socket" in line)
+
+    for path in (f"{kv.sockets}/typo", kv.manager().socket, ""):
+        code, line = socket_check(path)
+        assert code == 1 and line.startswith("FAILED") and f"listens on {manager.socket}" in line
+    manager.connect()  # as an engine with orbitkv.bootstrap_socket
+    code, line = socket_check("")
+    assert code == 0 and line.startswith("WARNING")
+
+
+def test_the_doctor_fails_while_an_engines_block_exceeds_the_pool(kv):
+    manager = kv.manager("--pool-size=4mb")
+    with manager.connect(instance="large") as cache:
+        with pytest.raises(orbitkv.Error):
+            cache.namespace("model", [3 << 20, 2 << 20])
+        assert_problem(manager, "engines", "blocks have 5.0 MiB, but its pool only 4.0", "DRAM")
+
+
+def test_status_shows_what_served_the_prompts(kv):
+    a, b = join(kv, kv.etcd(), "ab", ["a"], *PATIENT)
+    a.connect().count_prefill(1000, 700, 0)
+    b.connect().count_prefill(1000, 100, 2000)
+    for manager in a, b:
+        manager.wait_metric("orbitkv_prompt_tokens_total", 1000)
+    lines = [" ".join(line.split()) for line in run(a, "status").stdout.splitlines()]
+    assert lines[2:6] == [
+        "NODE PROMPT TOKENS ENGINE CACHE ORBITKV PREFILL",
+        "a 1000 70.0 % 0.0 % 30.0 %",
+        "b 1000 10.0 % 90.0 % 0.0 %",
+        "(all) 2000 40.0 % 45.0 % 15.0 %",
+    ]
+
+
+def test_identities_are_compared_without_the_peers_http_ports(kv):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "a", *PATIENT)
+    b = kv.member(etcd, "b", "a", *PATIENT, "--http-addr=127.0.0.2:0", start=False)
+    b.host = "127.0.0.2"
+    b.start()
+    a.wait_metric("orbitkv_membership_members", 2)
+    for manager, block_tokens in ((a, 16), (b, 64), (b, 64)):
+        identity = {"engine": "vllm", "weights": "w", "block_tokens": block_tokens}
+        cache = manager.connect(instance="vllm")
+        kv.enter_context(cache.namespace(json.dumps(identity), 8))
+    sentence = "vllm on a and vllm on b have the same weights, but differ in block_tokens"
+    assert warnings(a)["engines"] == f"{sentence} ('16' and '64')"
+    assert sentence in run(a, "status").stdout
+    assert len(json.loads(a.get("/identities/cluster")[1])["identities"]) == 2
+    b.kill()
+    assert "the engines on b (unreachable) were not compared" in run(a, "doctor").stdout

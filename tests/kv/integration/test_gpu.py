@@ -352,7 +352,7 @@ def test_the_manager_reports_an_engine_that_falls_back_to_staging(site):
     Engine(manager).round_trip()
     unregistered = GpuBuffer(Gpu(0), KIB)
     assert manager.connect().namespace("other", KIB).save(hashes(1), unregistered) == 1
-    assert warnings(manager) == {"ready": None, "GPU": None, "DRAM": None}
+    assert warnings(manager) == dict.fromkeys(["ready", "GPU", "socket", "engines", "DRAM"])
 
     site.driver.set("vmm")
     engine = Engine(manager, piece=128 * KIB, instance="sleeper")

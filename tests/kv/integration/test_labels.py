@@ -80,4 +80,4 @@ def test_the_doctor_names_the_files_that_differ(kv, manager, tmp_path, model, ch
     if expected:
         assert expected in found["engines"]
     else:
-        assert "engines" not in found
+        assert found["engines"] is None

@@ -126,7 +126,7 @@ def test_the_doctor_names_what_keeps_two_engines_apart(kv):
     start(b, "other-model", json.dumps({**common, "weights": "v", "dtype": "float32"}))
     start(b, "other-program", "a secret")
     start(b, "broken", '{"engine": ')
-    assert "engines" not in warnings(a)
+    assert warnings(a)["engines"] is None
     assert "a secret" not in b.get("/identities")[1]
 
     changes = {

@@ -107,7 +107,7 @@ def test_a_block_is_announced_while_the_pool_or_the_ssd_has_it(kv, disk):
 
 def test_replay_and_the_doctor(kv, capsys):
     manager = kv.manager(*ON)
-    doctor = ["doctor", f"--manager=127.0.0.1:{manager.http_port}"]
+    doctor = ["doctor", f"--manager=127.0.0.1:{manager.http_port}", f"--socket={manager.socket}"]
     assert cli.main(doctor) == 1
     assert "FAILED  events: no router has subscribed" in capsys.readouterr().out
     router, blocks = Subscriber(kv, manager), manager.connect().namespace("model", 256)

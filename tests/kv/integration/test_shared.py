@@ -441,7 +441,7 @@ def test_prefixes_keep_deployments_apart_and_a_newer_format_is_left_alone(kv, no
     newer = record(b"OKVR", 0, b"")
     node.write("c/root", newer)
     manager = kv.manager(*shared(node, flush_ms=0), "--shared-cache-prefix=c")
-    code, out = run_cli(manager, capsys, "doctor")
+    code, out = run_cli(manager, capsys, "doctor", f"--socket={manager.socket}")
     assert code == 1
     assert "a newer release has written the shared tier" in out
     assert (node.keys("c/v"), node.read("c/root")) == ([], newer)
@@ -506,7 +506,7 @@ def test_a_manager_starts_without_its_object_cache_and_records_drops_later(kv, n
     assert b.stop() == 0
     c = kv.manager(*shared(node))
     assert (restored(model(c), keys), restored(model(c, name="old"), old)) == (data, b"")
-    code, out = run_cli(c, capsys, "doctor")
+    code, out = run_cli(c, capsys, "doctor", f"--socket={c.socket}")
     assert (code, "ok      shared tier" in out) == (0, True)
     assert "SHARED HITS" in run_cli(c, capsys, "status")[1]
 

@@ -74,7 +74,11 @@ def test_only_configured_users_and_groups_are_admitted(kv):
         engine(manager, 4001, 5 * MIB).lookup(hashes(1))
     instances = json.loads(manager.get("/instances")[1])["instances"]
     assert [each["tenant"] for each in instances] == ["search", "ads", "ads", "search"]
-    assert cli.main(["doctor", f"--manager=127.0.0.1:{manager.http_port}"]) == 0
+    where = f"--manager=127.0.0.1:{manager.http_port}", f"--socket={manager.socket}"
+    assert cli.main(["doctor", *where]) == 1, "an engine's blocks exceed its quota"
+    manager.clients.pop().close()
+    wait_for(lambda: manager.get("/instances")[1].count('"search"') == 1, "the engine to leave")
+    assert cli.main(["doctor", *where]) == 0
 
 
 def test_a_tenant_sees_and_drops_only_its_own_blocks(kv):

@@ -1,0 +1,161 @@
+"""Finds or starts the manager at the default socket.
+
+Its log is also a lock. The starter takes it, and the manager inherits it with its standard error,
+so the lock is held exactly while a manager from `orbitkv run` starts or runs.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import getpass
+import os
+import re
+import shutil
+import stat
+import subprocess
+import sys
+import sysconfig
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from .._client.cache import DEFAULT_SOCKET, connect
+from .._client.errors import UnavailableError
+from ._manager import DEFAULT_ADDRESS, Failure, printable, size
+
+_PROGRAM = "orbitkv-cache-manager"
+_LOG = Path(DEFAULT_SOCKET).with_suffix(".log")
+_LOG_TAIL_BYTES = 2000
+_START_S = 1200  # A pool of terabytes takes minutes.
+_SILENT_S = 20  # A manager first removes an old socket, and answers once it has made its own.
+_POLL_S = 0.05
+_UNIT_FOLDERS = ("/etc", "/usr/local/lib", "/usr/lib", "/lib")
+# The engine's choice of GPUs, and its line to systemd.
+_ENGINE_VARIABLES = ("CUDA_VISIBLE_DEVICES", "NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
+
+
+def say(text: str) -> None:
+    print(f"OrbitKV: {printable(text)}", file=sys.stderr, flush=True)
+
+
+def flag_value(flags: Sequence[str], name: str) -> str | None:
+    """A manager's option, from its flag or its variable."""
+    value = os.environ.get("ORBITKV_" + name.replace("-", "_").upper())
+    for at, word in enumerate(flags):
+        flag, equals, rest = word.partition("=")
+        if flag in (f"--{name}", f"-{name}"):
+            value = rest if equals else "".join(flags[at + 1 : at + 2])
+    return value or None
+
+
+def ensure(flags: Sequence[str]) -> None:
+    """Returns once a manager answers, and otherwise raises Failure or OSError."""
+    start_s = silent_since_s = time.monotonic()
+    pid, has_waited = None, False
+    while (pool_bytes := _pool_bytes()) is None:
+        _refuse_beside_service()
+        with os.fdopen(_open_log(), "ab") as log:
+            if _try_lock(log.fileno()):
+                if pid is not None:
+                    raise Failure(f"the manager did not start: {_last_error()}")
+                pid = _start(flags, log.fileno())
+                say(f"starting a manager, which logs to {_LOG}")
+            elif pid is None and not has_waited:
+                has_waited = True
+                say(f"waiting for the manager that logs to {_LOG}")
+        if not os.path.exists(DEFAULT_SOCKET):
+            silent_since_s = time.monotonic()
+        if time.monotonic() > min(start_s + _START_S, silent_since_s + _SILENT_S):
+            raise Failure(f"the manager does not answer; see {_LOG}")
+        time.sleep(_POLL_S)
+    if pid is not None:
+        say(f"the manager has a pool of {size(pool_bytes)} (--pool-size)")
+    else:
+        say(f"using this host's manager, which has a pool of {size(pool_bytes)}")
+        if flags and not has_waited:
+            say("warning: the flags before -- take effect only when a manager starts")
+    if pid := pid or _running_pid():
+        say(f"the manager outlives the engine; `kill {pid}` stops it")
+
+
+def _pool_bytes() -> int | None:
+    try:
+        with connect(instance="orbitkv run") as cache:
+            capacity = cache.capacity()
+    except UnavailableError:
+        return None
+    return capacity.pool_bytes if capacity else None
+
+
+def _refuse_beside_service() -> None:
+    """A manager of ours would take the socket and the memory of one that is restarting."""
+    if os.path.isdir("/run/orbitkv"):
+        raise Failure("/run/orbitkv belongs to a manager's container, which does not answer")
+    units = (Path(folder, f"systemd/system/{_PROGRAM}@.service") for folder in _UNIT_FOLDERS)
+    if os.path.isdir("/run/systemd/system") and any(map(os.path.exists, units)):
+        raise Failure(
+            "the manager is installed as a service, but does not answer. Start it with "
+            f"`sudo systemctl enable --now {_PROGRAM}@{getpass.getuser()}`"
+        )
+
+
+def _open_log() -> int:
+    """Any user can create files in that folder."""
+    mode = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
+    fd = os.open(_LOG, mode, 0o600)
+    found = os.fstat(fd)
+    if not stat.S_ISREG(found.st_mode) or found.st_uid != os.geteuid() or found.st_nlink != 1:
+        os.close(fd)
+        raise Failure(f"{_LOG} belongs to another user; remove it if their manager has stopped")
+    return fd
+
+
+def _try_lock(fd: int) -> bool:
+    try:
+        fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _read_log() -> str:
+    """Its beginning, which tells how the start went."""
+    with os.fdopen(_open_log(), "rb") as log:
+        return log.read(1 << 16).decode(errors="replace")
+
+
+def _last_error() -> str:
+    lines = [line for line in _read_log().splitlines() if not re.match("Run '|pid ", line)]
+    return lines[-1][:_LOG_TAIL_BYTES] if lines else "it was killed, perhaps for lack of memory"
+
+
+def _running_pid() -> int | None:
+    try:
+        found = re.search(r"^pid (\d{1,9})$", _read_log(), re.M) if _LOG.exists() else None
+        if found and os.path.samefile(f"/proc/{found[1]}/fd/2", _LOG):
+            return int(found[1])
+    except (OSError, Failure):  # The manager that answers was started in another way.
+        pass
+    return None
+
+
+def _find_program() -> str:
+    folders = [sysconfig.get_path("scripts"), os.path.dirname(sys.argv[0]), *os.get_exec_path()]
+    name = os.environ.get("ORBITKV_CACHE_MANAGER_BINARY") or _PROGRAM
+    if program := shutil.which(name, path=os.pathsep.join(filter(None, folders))):
+        return program
+    raise Failure(f"cannot find {name}; install the orbitkv package with pip")
+
+
+def _start(flags: Sequence[str], log: int) -> int:
+    """The manager is no descendant of the engine, which may kill those when it stops."""
+    command = [_find_program(), f"--bootstrap-socket={DEFAULT_SOCKET}", *flags]
+    if not flag_value(flags, "http-addr") and not flag_value(flags, "etcd-endpoints"):
+        command.append(f"--http-addr={DEFAULT_ADDRESS}")
+    env = {name: value for name, value in os.environ.items() if name not in _ENGINE_VARIABLES}
+    os.ftruncate(log, 0)
+    in_background = ["/bin/sh", "-c", '"$@" >&2 & echo "pid $!" >&2; echo $!', "sh", *command]
+    pid = subprocess.check_output(
+        in_background, stdin=subprocess.DEVNULL, stderr=log, env=env, start_new_session=True
+    )
+    return int(pid)

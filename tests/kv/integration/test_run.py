@@ -1,0 +1,175 @@
+"""`orbitkv run` with real managers. engine/test_one_command.py has the real engines."""
+
+import json
+import re
+import shlex
+import sys
+
+import pytest
+from kvharness import ROOT, manager_binary, wait_for
+from kvhosts import private_network
+from kvmachines import Machine
+
+from orbitkv import cli
+from orbitkv.cli._engine_flags import Command
+from orbitkv.cli._manager import Failure
+
+VLLM, SGLANG = "vllm serve m", "python -m sglang.launch_server --model-path m"
+TRANSFER, BACKEND = "--kv-transfer-config", "--hicache-storage-backend-extra-config"
+ENGINE = """
+import json, os, signal, sys, orbitkv
+blocks = orbitkv.connect(lazy=True, timeout=30).namespace("model", 4)
+found = blocks.lookup([b"key"])
+blocks.save([b"key"], b"data")
+children = open(f"/proc/self/task/{os.getpid()}/children").read()
+gpus = os.environ.get("CUDA_VISIBLE_DEVICES")
+print(json.dumps({"found": found, "words": sys.argv[1:], "children": children, "gpus": gpus}))
+"""
+
+
+def added(line):
+    return Command(shlex.split(line)).added
+
+
+def documented(start):
+    """The flags that the manual shows, from this word to the end of their block."""
+    page = "".join((ROOT / f"docs/reference/kv/{n}.md").read_text() for n in ("engines", "sglang"))
+    return re.search(rf"^ *{re.escape(start)}.*?(?=\n\n|\n```)", page, re.M | re.S)[0]
+
+
+def test_the_flags_are_those_of_the_manual():
+    assert added(VLLM) == [TRANSFER, documented('{"kv_connector": "OrbitKVConnector"')]
+    flags = shlex.split(documented("--page-size 64").replace("\\\n", ""))
+    assert added(SGLANG) == added("numactl -N 0 /opt/bin/sglang serve m") == flags
+
+
+@pytest.mark.parametrize("flag", [f"{TRANSFER} ", "--kv_transfer_config=", "--kv-transfer "])
+def test_the_users_connector_settings_are_completed(flag):
+    given = {"kv_role": "kv_producer", "kv_connector_extra_config": {"orbitkv.share": "ranks"}}
+    words = Command(shlex.split(f"{VLLM} {flag}'{json.dumps(given)}' --port 1")).words
+    assert words[:-1] == [*VLLM.split(), "--port", "1", TRANSFER]
+    assert json.loads(words[-1]) == json.loads(added(VLLM)[1]) | given
+
+
+def test_dotted_settings_and_nested_connectors_are_kept():
+    names = added(f"{VLLM} {TRANSFER}.kv_role kv_consumer")[::2]
+    assert names == [f"{TRANSFER}.kv_connector", f"{TRANSFER}.kv_connector_module_path"]
+    inner = {"connectors": [{"kv_connector": "OrbitKVConnector"}]}
+    outer = {"kv_connector": "MultiConnector", "kv_connector_extra_config": inner}
+    assert added(f"{VLLM} {TRANSFER} '{json.dumps(outer)}'") == []
+
+
+@pytest.mark.parametrize(
+    ("flags", "absent"),
+    [
+        ("--page-size=16", ["--page-size"]),
+        ("--hicache-size 20", ["--hicache-ratio"]),
+        ("--hicache-host-memory-mode cache", ["--hicache-ratio", "buffer_only"]),
+        ("--disaggregation-mode decode", ["--hicache-ratio", "buffer_only"]),
+        ("""--unified-cache-external-linker-config '{"linker": "OrbitKVLinker"}'""", [BACKEND]),
+    ],
+)
+def test_sglang_keeps_the_users_choices(flags, absent):
+    assert set(absent) <= set(added(SGLANG)) - set(added(f"{SGLANG} {flags}"))
+
+
+def test_the_engines_files_count_like_flags(tmp_path):
+    config, extra = tmp_path / "config.yaml", tmp_path / "extra.json"
+    config.write_bytes(b"\xef\xbb\xbfpage_size: 16\r\ndisable-radix-cache: false\r\n")
+    extra.write_text('{"orbitkv.bootstrap_socket": "/a"}')
+    command = Command([*SGLANG.split(), "--config", str(config), BACKEND, f"@{extra}"])
+    assert "--page-size" not in command.added and command.names_socket
+    assert json.loads(command.words[-1])["orbitkv.bootstrap_socket"] == "/a"
+    config.write_text("kv-transfer-config:\n  kv_connector: NixlConnector\n")
+    with pytest.raises(Failure, match="NixlConnector"):
+        added(f"{VLLM} --config {config}")
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        (f"""-- {VLLM} {TRANSFER} '{{"kv_connector": "NixlConnector"}}'""", "MultiConnector"),
+        (f"-- {VLLM} {TRANSFER}.kv_connector=NixlConnector", "MultiConnector"),
+        (f"-- {VLLM} {TRANSFER} '{{'", "not JSON"),
+        (f"-- {VLLM} {TRANSFER} []", "JSON object"),
+        (f"-- {VLLM} --kv_offloading_size 4", "--kv-offloading-size conflicts"),
+        (f"-- {VLLM} --config /absent.yaml", "/absent.yaml"),
+        (f"-- {SGLANG} --hicache-storage-backend mooncake", "--hicache-storage-backend conflicts"),
+        (f"""-- {SGLANG} {BACKEND} '{{"module_path": "other"}}'""", "another storage backend"),
+        (f"-- {SGLANG} --disable-radix-cache", "--disable-radix-cache conflicts"),
+        ("-- sh -c 'vllm serve m'", "separate words"),
+        ("-- /absent/vllm serve m", "cannot find '/absent/vllm'"),
+        (f"--pool-size 1gb {VLLM}", "usage: orbitkv run"),
+    ],
+)
+def test_a_command_that_cannot_work_is_refused_by_name(capsys, line, cause):
+    assert cli.main(["run", *shlex.split(line)]) == 2
+    assert cause in capsys.readouterr().err
+
+
+@pytest.fixture
+def machine(kv):
+    kv.enter_context(private_network())
+    machine = Machine(kv)
+    machine.env |= {"PYTHONPATH": str(ROOT / "python")}
+    machine.env |= {"ORBITKV_CACHE_MANAGER_BINARY": str(manager_binary())}
+    machine.env |= {"ORBITKV_POOL_SIZE": "16mb", "ORBITKV_DEVICES": "none"}
+    return machine
+
+
+def line(*flags):
+    orbitkv_run = [sys.executable, "-m", "orbitkv", "run", *flags, "--"]
+    return [*orbitkv_run, sys.executable, "-c", ENGINE, *VLLM.split()]
+
+
+def stop_command(log):
+    return re.search(r"`(kill \d+)` stops it", log)[1]
+
+
+@pytest.mark.needs("network", "mounts")
+def test_engines_share_one_manager_that_outlives_them(machine):
+    both = [machine.start(*line(), CUDA_VISIBLE_DEVICES="3") for _ in range(2)]
+    outputs, logs = zip(*(each.communicate(timeout=120) for each in both), strict=True)
+    assert "".join(logs).count("starting a manager") == 1, logs
+    assert stop_command(logs[0]) == stop_command(logs[1])
+    for output in outputs:
+        seen = json.loads(output)
+        assert seen["words"] == [*VLLM.split(), *added(VLLM)]
+        assert (seen["children"], seen["gpus"]) == ("", "3")
+    assert f"adding {shlex.join(added(VLLM))}" in logs[0]
+    pid = stop_command(logs[0]).split()[1]
+    assert "CUDA_VISIBLE_DEVICES" not in machine.run("cat", f"/proc/{pid}/environ")[0]
+
+    output, log = machine.run(*line("--pool-size=32mb"))
+    assert json.loads(output)["found"] == 1
+    assert "a pool of 16.0 MiB" in log and "take effect only when a manager starts" in log
+    machine.run("sh", "-c", stop_command(log))
+    wait_for(lambda: "sock" not in machine.run("ls", "/tmp")[0], "the manager to stop")
+    output, log = machine.run(*line("--pool-size=32mb", "--addr=127.0.0.1:20055"))
+    assert json.loads(output)["found"] == 0
+    assert "a pool of 32.0 MiB" in log
+
+
+SERVICE = """mkdir -p /run/systemd/system /run/etc/systemd/system; mount --bind /run/etc /etc
+echo root:x:0:0::/:/bin/sh >/etc/passwd; touch /etc/systemd/system/orbitkv-cache-manager@.service"""
+
+
+@pytest.mark.needs("network", "mounts")
+@pytest.mark.parametrize(
+    ("before", "flag", "says"),
+    [
+        ("", "--pool-size=1000tb", "did not start: .*pass a smaller --pool-size"),
+        ("", "--pool-sice=1gb", "did not start: .*did you mean --pool-size"),
+        ("", "--bootstrap-socket=/tmp/other", "starting no manager"),
+        ("mkdir /run/orbitkv", "--pooling=on", "a manager's container"),
+        (SERVICE, "--pooling=on", "systemctl enable --now orbitkv-cache-manager@"),
+        ("touch /tmp/a; ln /tmp/a /tmp/orbitkv-50055.log", "--pooling=on", "another user"),
+    ],
+    ids=["large", "misspelt", "socket", "container", "service", "linked log"],
+)
+def test_the_engine_runs_where_no_manager_starts(machine, before, flag, says):
+    machine.run("sh", "-ec", before)
+    output, log = machine.run(*line(flag))
+    assert re.search(says, log), log
+    assert json.loads(output)["words"][-2:] == added(VLLM)
+    assert "sock" not in machine.run("ls", "/tmp")[0]
