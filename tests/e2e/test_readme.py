@@ -77,7 +77,9 @@ def test_commands_of_the_documents(place, new_node, simulators):
         words = command.split()
         if words[0].startswith("build/tests/sim/") != simulators:
             continue
-        if words[0] == "curl" or words[0] == "build/src/apps/ocachecli":
+        if "/v1/completions" in command:
+            pass  # It needs an engine; tests/kv/engine/test_one_command.py has those.
+        elif words[0] == "curl" or words[0] == "build/src/apps/ocachecli":
             small = re.sub(
                 r"--num-ops \d+", "--num-ops 500", command.replace(":9001", f":{node.http_port}")
             )
