@@ -40,7 +40,7 @@ def hosts(kv):
     hosts[0].run("ip addr add 10.0.0.101/24 dev wire")
     with hosts[0].entered():
         start_etcd(kv)
-    commands = printed(r"On host [AB]:\s+orbitkv-cache-manager")
+    (flags,) = printed(r"Run this on both hosts.*\s+orbitkv-cache-manager")
     # The program is opened first, in case it lies below /tmp.
     script = (
         'exec 3<"$1" && mount --bind "$0" /tmp && hostname "$2" && shift 2 && '
@@ -49,7 +49,7 @@ def hosts(kv):
     wrap = ["unshare", "--mount", "--uts", "sh", "-c", script, str(kv.sockets), manager_binary()]
     names = ("orbitkv-50055.sock", "orbitkv-50055-cache-b.sock")
     managers = []
-    for host, flags, name, letter in zip(hosts, commands, names, "ab", strict=True):
+    for host, name, letter in zip(hosts, names, "ab", strict=True):
         manager = kv.own(Manager(kv.directory, name, kv.sockets / name, [], env=kv.clock.env()))
         manager.clock = kv.clock
         kv.callback(manager.finish)
