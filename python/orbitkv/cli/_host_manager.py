@@ -6,6 +6,7 @@ so the lock is held exactly while a manager from `orbitkv run` starts or runs.
 
 from __future__ import annotations
 
+import contextlib
 import fcntl
 import getpass
 import os
@@ -25,7 +26,9 @@ from ._manager import DEFAULT_ADDRESS, Failure, printable, size
 
 _PROGRAM = "orbitkv-cache-manager"
 _LOG = Path(DEFAULT_SOCKET).with_suffix(".log")
-_LOG_TAIL_BYTES = 2000
+_LINE_CHARACTERS = 2000
+_WARNING = re.compile(r'^(?:\S+ +WARN |.*"level":"warn").*', re.M | re.I)
+_WARNINGS_SHOWN = 10
 _START_S = 1200  # A pool of terabytes takes minutes.
 _SILENT_S = 20  # A manager first removes an old socket, and answers once it has made its own.
 _POLL_S = 0.05
@@ -69,12 +72,15 @@ def ensure(flags: Sequence[str]) -> None:
             raise Failure(f"the manager does not answer; see {_LOG}")
         time.sleep(_POLL_S)
     if pid is not None:
+        for line in _WARNING.findall(_read_log())[:_WARNINGS_SHOWN]:
+            say(f"the manager warns: {line[:_LINE_CHARACTERS]}")
         say(f"the manager has a pool of {size(pool_bytes)} (--pool-size)")
     else:
+        pid, arguments = _running()
         say(f"using this host's manager, which has a pool of {size(pool_bytes)}")
-        if flags and not has_waited:
+        if flags and "\0".join(["", *flags, ""]) not in arguments:
             say("warning: the flags before -- take effect only when a manager starts")
-    if pid := pid or _running_pid():
+    if pid is not None:
         say(f"the manager outlives the engine; `kill {pid}` stops it")
 
 
@@ -126,17 +132,16 @@ def _read_log() -> str:
 
 def _last_error() -> str:
     lines = [line for line in _read_log().splitlines() if not re.match("Run '|pid ", line)]
-    return lines[-1][:_LOG_TAIL_BYTES] if lines else "it was killed, perhaps for lack of memory"
+    return lines[-1][:_LINE_CHARACTERS] if lines else "it was killed, perhaps for lack of memory"
 
 
-def _running_pid() -> int | None:
-    try:
+def _running() -> tuple[int | None, str]:
+    """The process id and the command line of a manager from `orbitkv run`."""
+    with contextlib.suppress(OSError, Failure):  # The one that answers may be another kind.
         found = re.search(r"^pid (\d{1,9})$", _read_log(), re.M) if _LOG.exists() else None
         if found and os.path.samefile(f"/proc/{found[1]}/fd/2", _LOG):
-            return int(found[1])
-    except (OSError, Failure):  # The manager that answers was started in another way.
-        pass
-    return None
+            return int(found[1]), os.fsdecode(Path(f"/proc/{found[1]}/cmdline").read_bytes())
+    return None, ""
 
 
 def _find_program() -> str:

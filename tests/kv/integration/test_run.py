@@ -145,9 +145,11 @@ def test_engines_share_one_manager_that_outlives_them(machine):
     assert "a pool of 16.0 MiB" in log and "take effect only when a manager starts" in log
     machine.run("sh", "-c", stop_command(log))
     wait_for(lambda: "sock" not in machine.run("ls", "/tmp")[0], "the manager to stop")
-    output, log = machine.run(*line("--pool-size=32mb", "--addr=127.0.0.1:20055"))
+    larger = line("--pool-size=32mb", "--addr=127.0.0.1:20055")
+    output, log = machine.run(*larger, ORBITKV_POOLSIZE="1gb")
     assert json.loads(output)["found"] == 0
-    assert "a pool of 32.0 MiB" in log
+    assert "a pool of 32.0 MiB" in log and re.search("warns: .*ORBITKV_POOLSIZE", log)
+    assert "warning" not in machine.run(*larger)[1]
 
 
 SERVICE = """mkdir -p /run/systemd/system /run/etc/systemd/system; mount --bind /run/etc /etc
