@@ -220,6 +220,7 @@ struct ocache_entry {
 };
 
 struct ocache_list {
+    /* In a page without values, each key follows the zero byte of the one before. */
     const struct ocache_entry *entries;
     size_t count;
     bool has_more;
@@ -421,7 +422,7 @@ int ocache_cluster_forget_at(struct ocache_client *client, const char *address, 
                              const struct ocache_options *opt, struct ocache_error *err);
 /* The node at `address` (as for ocache_replication_get, but not NULL) serves the values again that
  * it hides because `node_id` is down, and keeps them when that member is forgotten. They are old if
- * the member took writes while the node was away. OCACHE_UNIMPLEMENTED from an earlier release. */
+ * the member took writes while the node was away. */
 int ocache_cluster_keep_values(struct ocache_client *client, const char *address,
                                const char *node_id, const struct ocache_options *opt,
                                struct ocache_error *err);
@@ -488,7 +489,7 @@ struct ocache_member {
     uint64_t hints;                   /* that the answering node holds for this member */
 };
 
-/* Zeros unless the member is down, and from a node of release 0.3 or earlier. */
+/* Zeros unless the member is down. */
 struct ocache_absence {
     int hides_values;       /* the answering node hides values that the member may have replaced */
     int missed_writes;      /* the member has reported writes that the node missed */
@@ -515,8 +516,8 @@ struct ocache_replication {
 };
 
 /* Asks the node at `address`, which is one of the client's addresses or of an active node of its
- * cluster; NULL asks any node. OCACHE_UNIMPLEMENTED from a single node, a Go node or an earlier
- * release. Free the result with ocache_replication_free. */
+ * cluster; NULL asks any node. OCACHE_UNIMPLEMENTED from a single node or a Go node.
+ * Free the result with ocache_replication_free. */
 int ocache_replication_get(struct ocache_client *client, const char *address,
                            const struct ocache_options *opt, struct ocache_replication **ret,
                            struct ocache_error *err);
@@ -532,8 +533,7 @@ struct ocache_node_info {
     uint64_t evicted, expired;                 /* values, since it started */
 };
 
-/* `address` is as for ocache_replication_get. OCACHE_UNIMPLEMENTED from a Go node or an earlier
- * release. */
+/* `address` is as for ocache_replication_get. OCACHE_UNIMPLEMENTED from a Go node. */
 int ocache_node_info_get(struct ocache_client *client, const char *address,
                          const struct ocache_options *opt, struct ocache_node_info *ret,
                          struct ocache_error *err);
@@ -565,6 +565,18 @@ struct ocache_result {
  * on return. */
 typedef void (*ocache_done_fn)(void *user, const struct ocache_result *result);
 
+/* A future keeps the result of one operation for one thread, which then needs no callback of its
+ * own. Start the operation with ocache_future_done as `done` and the future as `user`. */
+struct ocache_future;
+struct ocache_future *ocache_future_new(void); /* NULL without memory */
+/* Only the library may call it. */
+void ocache_future_done(void *future, const struct ocache_result *result);
+/* Waits for the operation's end; not from a callback. The result is valid until the future is
+ * freed. NULL: a signal handler has interrupted the wait. */
+const struct ocache_result *ocache_future_wait(struct ocache_future *future);
+/* After the wait has returned a result, or if no operation was started. NULL is fine. */
+void ocache_future_free(struct ocache_future *future);
+
 /* Each returns the operation's number (never 0, never used again), or 0 when it could not be
  * started for want of memory: then `done` is not called. Keys, queries and options are copied;
  * `value` must stay valid until `done`. */
@@ -589,14 +601,15 @@ uint64_t ocache_stat_async(struct ocache_client *client, const void *key, size_t
 uint64_t ocache_apply_async(struct ocache_client *client, const struct ocache_change *change,
                             const struct ocache_options *opt, ocache_done_fn done, void *user);
 
-/* The next three make one call to one node, so they end with OCACHE_INVALID_ARGUMENT in simple
+/* The next four make one call to one node, so they end with OCACHE_INVALID_ARGUMENT in simple
  * mode with several addresses. A batch has 1 to 1000 keys and is not atomic. It goes to the owner
- * of its first key, which forwards what it does not own; see ocache_client_addr_for. */
+ * of its first key, which forwards what it does not own; see ocache_split_batches. */
 uint64_t ocache_delete_prefix_async(struct ocache_client *client, const void *prefix,
                                     size_t prefix_len, unsigned flags,
                                     const struct ocache_options *opt, ocache_done_fn done,
                                     void *user);
-/* The values are gathered in memory, at most max_value_bytes in all. */
+/* The values are gathered in memory, at most max_value_bytes in all. The result's `value` has them
+ * one after another. */
 uint64_t ocache_get_batch_async(struct ocache_client *client, const struct ocache_key *keys,
                                 size_t count, const struct ocache_options *opt, ocache_done_fn done,
                                 void *user);
@@ -604,6 +617,26 @@ uint64_t ocache_get_batch_async(struct ocache_client *client, const struct ocach
 uint64_t ocache_apply_batch_async(struct ocache_client *client, const struct ocache_change *changes,
                                   size_t count, const struct ocache_options *opt,
                                   ocache_done_fn done, void *user);
+/* The same for changes that differ only in key and value. common->value has all values, one after
+ * another, and common->key is not used. Deletions need no value_lens. */
+uint64_t ocache_apply_packed_async(struct ocache_client *client, const struct ocache_change *common,
+                                   const struct ocache_key *keys, const size_t *value_lens,
+                                   size_t count, const struct ocache_options *opt,
+                                   ocache_done_fn done, void *user);
+
+/* The caller provides the arrays, each with room for one element per key. */
+struct ocache_batches {
+    struct ocache_key *keys; /* batch after batch; they point into the keys that were given */
+    size_t *indexes; /* for each of `keys`, its position among those given; ascending in a batch */
+    size_t *ends;    /* for each batch, the position in `keys` after its last key */
+    size_t count;    /* of batches */
+};
+/* Divides any number of keys into batches that each have one owner, at most 1000 keys, and at most
+ * 512 KiB of keys and values. A larger value is alone in its batch. `keys` has the keys one after
+ * another, and value_lens may be NULL. It sends nothing, and fails only without memory. */
+int ocache_split_batches(const struct ocache_client *client, const void *keys,
+                         const size_t *key_lens, const size_t *value_lens, size_t count,
+                         struct ocache_batches *batches);
 
 /* `piece` gets the value as it arrives, on the client's thread; non-zero stops the get. The pieces'
  * bytes count as consumed when `piece` returns. */

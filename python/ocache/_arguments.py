@@ -17,7 +17,7 @@ from ._errors import InvalidArgument
 from ._files import Path
 
 _INT64_MAX = 2**63 - 1
-_KEY_BYTES = 65535
+KEY_BYTES = 65535
 _LONGEST_TIMEOUT_S = 10**9
 
 
@@ -59,10 +59,14 @@ def c_string(value: str | None, what: str) -> bytes | None:
     return encoded
 
 
+def key_length(length: int) -> None:
+    if not 1 <= length <= KEY_BYTES:
+        raise InvalidArgument(f"a key has 1 to {KEY_BYTES} bytes, not {length}")
+
+
 def key(value: str) -> bytes:
     encoded = text(value, "the key")
-    if not 1 <= len(encoded) <= _KEY_BYTES:
-        raise InvalidArgument(f"a key has 1 to {_KEY_BYTES} bytes, not {len(encoded)}")
+    key_length(len(encoded))
     return encoded
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import Concatenate, ParamSpec, TypeVar
 
@@ -95,6 +96,5 @@ class Client:
         timeout: float | None = None,
     ) -> Iterator[str]:
         """The keys with a prefix that sort after `after`, in byte order. `timeout` is per page."""
-        keys = self._client.keys(prefix, after=after, allow_partial=allow_partial, timeout=timeout)
-        while (key := _finish(anext(keys, None))) is not None:
-            yield key
+        pages = self._client._pages(prefix, after, allow_partial, timeout)
+        return itertools.chain.from_iterable(iter(lambda: _finish(anext(pages, None)), None))

@@ -1,11 +1,13 @@
 """Operations of libocache as objects that a coroutine can wait for.
 
 The callbacks run on libocache's thread. They only copy bytes and wake the caller; user code, such
-as a file's `read`, never runs there, and neither do Python's signal handlers.
+as a file's `read`, never runs there, and neither do Python's signal handlers. A blocking call
+that streams nothing has no callback at all.
 """
 
 from __future__ import annotations
 
+import abc
 import asyncio
 import collections
 import contextlib
@@ -27,6 +29,10 @@ T = TypeVar("T")
 class Waiter(Protocol):
     """All that differs between the blocking client and the asyncio client."""
 
+    @staticmethod
+    def call(session: Session, parse: Callable[[native.Result], T]) -> Operation[T]:
+        """An operation that streams nothing."""
+
     def wake(self) -> None:
         """Ends the current or the next wait. Any thread may call it."""
 
@@ -41,6 +47,10 @@ class ThreadWaiter:
 
     def __init__(self) -> None:
         self._wakes: queue.SimpleQueue[None] = queue.SimpleQueue()
+
+    @staticmethod
+    def call(session: Session, parse: Callable[[native.Result], T]) -> Operation[T]:
+        return BlockingCall(session, parse)
 
     def wake(self) -> None:
         if self._wakes.empty():
@@ -57,6 +67,10 @@ class LoopWaiter:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._event = asyncio.Event()
+
+    @staticmethod
+    def call(session: Session, parse: Callable[[native.Result], T]) -> Operation[T]:
+        return Call(session, LoopWaiter(), parse)
 
     def wake(self) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed, so nobody waits
@@ -85,7 +99,7 @@ class Session:
         self.thread: int | None = None  # libocache's, once it has called back
         self._config = config
         self._token = token
-        self._library = native.library()
+        self.library = native.library()
         self._handle: int | None = None
         self._closed = False
         # Reentrant, because a signal handler or the garbage collector may make a call.
@@ -120,7 +134,7 @@ class Session:
         config = native.Config.from_buffer_copy(self._config)
         config.mode, config.detect_ms = mode, remaining_ms(deadline)
         handle, failure = ctypes.c_void_p(), native.Failure()
-        if self._library.ocache_client_new_with_token(
+        if self.library.ocache_client_new_with_token(
             ctypes.byref(config), self._token, ctypes.byref(handle), ctypes.byref(failure)
         ):
             message = failure.message.removeprefix(b"no node reported a cluster: ")
@@ -137,13 +151,25 @@ class Session:
         """Calls a function of libocache that returns at once."""
         with self._lock:
             self._check_open()
-            return getattr(self._library, name)(self._handle, *args)
+            return getattr(self.library, name)(self._handle, *args)
+
+    def start(self, name: str, *args: object) -> int:
+        """The number of a new operation, or 0 and refusal() has the cause.
+
+        If it raises, as a signal handler can make it do, the operation may have started.
+        """
+        with self._lock:
+            number: int = 0 if self._closed else getattr(self.library, name)(self._handle, *args)
+        return number
+
+    def refusal(self) -> Error:
+        return Error("the client is closed") if self._closed else ResourceExhausted("out of memory")
 
     def nudge(self, name: str, *args: object) -> None:
-        """The same for an operation in flight, which `close` ends by itself."""
+        """As invoke(), for an operation in flight, which `close` ends by itself."""
         if self.pid == os.getpid():
             with self._lock:
-                if not self._closed and getattr(self._library, name)(self._handle, *args):
+                if not self._closed and getattr(self.library, name)(self._handle, *args):
                     raise MemoryError
 
     def close(self) -> None:
@@ -156,11 +182,71 @@ class Session:
         with self._lock:
             self._closed = True
             handle, self._handle = self._handle, None
-        self._library.ocache_client_free(handle)
+        self.library.ocache_client_free(handle)
 
 
-class Call(Generic[T]):
-    """One operation. Leaving its `with` block cancels it unless it is done."""
+class Operation(abc.ABC, Generic[T]):
+    """Leaving its `with` block cancels it unless it is done."""
+
+    @abc.abstractmethod
+    def start(self, name: str, *args: object) -> Operation[T]: ...
+
+    @abc.abstractmethod
+    async def result(self) -> T: ...
+
+    def __enter__(self) -> Operation[T]:
+        return self
+
+    @abc.abstractmethod
+    def __exit__(self, *exception: object) -> None: ...
+
+
+class BlockingCall(Operation[T]):
+    """Waits in libocache. A callback would need the GIL, which costs several thread switches."""
+
+    def __init__(self, session: Session, parse: Callable[[native.Result], T]) -> None:
+        self._session, self._parse = session, parse
+        self._address: int | None = None  # of the result
+
+    def start(self, name: str, *args: object) -> BlockingCall[T]:
+        library = self._session.library
+        self._future = future = library.ocache_future_new()
+        if not future:
+            raise ResourceExhausted("out of memory")
+        _borrowed[future] = args
+        operation = self._session.start(name, *args, library.ocache_future_done, future)
+        if not operation:
+            self._free()
+            raise self._session.refusal()
+        self._id = operation
+        return self
+
+    def _wait(self) -> int:
+        while not self._address:  # Signal handlers run between the waits.
+            self._address = self._session.library.ocache_future_wait(self._future)
+        return self._address
+
+    def _free(self) -> None:
+        del _borrowed[self._future]
+        self._session.library.ocache_future_free(self._future)
+
+    async def result(self) -> T:
+        result = native.Result.from_address(self._wait())
+        if result.code:
+            raise error_of(result.code, result.message)
+        return self._parse(result)
+
+    def __exit__(self, *exception: object) -> None:
+        if not self._address:
+            if self._session.pid != os.getpid():
+                return
+            self._session.nudge("ocache_cancel", self._id)
+            self._wait()
+        self._free()
+
+
+class Call(Operation[T]):
+    """Its callbacks wake a waiter."""
 
     def __init__(
         self, session: Session, waiter: Waiter, parse: Callable[[native.Result], T]
@@ -180,13 +266,10 @@ class Call(Generic[T]):
         self._args = args  # libocache borrows a put's value until the end
         number = next(_numbers)
         _calls[number] = self
-        try:
-            self._id = self.session.invoke(name, *args, _on_done, number)
-            if not self._id:
-                raise ResourceExhausted("out of memory")
-        except Error:
+        self._id = self.session.start(name, *args, _on_done, number)
+        if not self._id:
             del _calls[number]
-            raise
+            raise self.session.refusal()
         return self
 
     def __enter__(self) -> Call[T]:
@@ -236,6 +319,9 @@ class Call(Generic[T]):
 
 _numbers = itertools.count(1)
 _calls: dict[int, Call[Any]] = {}
+# By future: the arguments, because libocache borrows a put's value until the end. An interrupt
+# just outside a call's `with` block leaves its entry here, which wastes memory but is safe.
+_borrowed: dict[int, object] = {}
 
 
 def _done(number: int, result: int) -> None:

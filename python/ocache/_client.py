@@ -2,33 +2,32 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import ctypes
 import dataclasses
 import datetime
+import functools
+import itertools
 import math
 import os
 import time
 import warnings
 import weakref
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple, TypeVar
 
 from . import _arguments as arguments
+from . import _batches as batches
 from . import _files as files
 from . import _native as native
 from ._arguments import Tls, Ttl, Value
-from ._call import Call, LoopWaiter, Session, Waiter, on_piece, on_read, remaining_ms
-from ._errors import NOT_FOUND, BatchError, Error, InvalidArgument, error_of
+from ._call import Call, LoopWaiter, Operation, Session, Waiter, on_piece, on_read, remaining_ms
+from ._errors import NOT_FOUND, BatchError, Error, InvalidArgument
 
 T = TypeVar("T")
-Request = TypeVar("Request", native.Key, native.Change)
 
 _CHUNK_BYTES = 256 << 10  # libocache's block size
 _CHUNKS_AHEAD = 4
-_BATCH_KEYS = 1000
-_BATCH_BYTES = 512 << 10  # half of what a node takes in a multi-get
 _BATCHES_IN_FLIGHT = 8
 
 
@@ -45,18 +44,21 @@ class Versioned(NamedTuple):
     version: int
 
 
-class _Item(NamedTuple):
-    code: int
-    version: int
-    data: bytes
-
-
 def _value(result: native.Result) -> bytes:
     return native.bytes_at(result.value, result.value_len)
 
 
 def _version(result: native.Result) -> int:
     return int(result.version)
+
+
+def _versioned(result: native.Result) -> Versioned | None:
+    item = result.items[0]
+    return None if item.code else Versioned(_value(result), item.version)
+
+
+def _written_alone(result: native.Result) -> batches.Written:
+    return batches.Written([result.version], {})
 
 
 def _deleted(result: native.Result) -> int:
@@ -73,41 +75,8 @@ def _stat(result: native.Result) -> Stat:
 def _page(result: native.Result) -> tuple[list[str], bytes | None, str]:
     """The keys, the token of the next page if there is one, and the missing nodes."""
     page = result.list.contents
-    keys = [native.bytes_at(e.key, e.key_len).decode() for e in page.entries[: page.count]]
     token = native.bytes_at(page.token, page.token_len) if page.has_more else None
-    return keys, token, page.missing.decode(errors="replace")
-
-
-def _items(count: int) -> Callable[[native.Result], list[_Item]]:
-    return lambda result: [
-        _Item(item.code, item.version, native.bytes_at(item.data, item.len))
-        for item in result.items[:count]
-    ]
-
-
-def _batches(session: Session, requests: Mapping[str, Request]) -> Iterator[list[str]]:
-    """The keys, grouped by owner and cut to the size of one call."""
-    by_owner = collections.defaultdict(list)
-    for key in requests:
-        encoded = key.encode()
-        by_owner[session.invoke("ocache_client_addr_for", encoded, len(encoded))].append(key)
-    for keys in by_owner.values():
-        batch: list[str] = []
-        size = 0
-        for key in keys:
-            more = requests[key].key_len + getattr(requests[key], "value_len", 0)
-            if batch and (len(batch) == _BATCH_KEYS or size + more > _BATCH_BYTES):
-                yield batch
-                batch, size = [], 0
-            batch.append(key)
-            size += more
-        yield batch
-
-
-def _distinct(keys: Iterable[str]) -> Iterable[str]:
-    if isinstance(keys, str):
-        raise TypeError("keys must be a collection of keys, not one str")
-    return dict.fromkeys(keys)
+    return batches.keys_of(page), token, page.missing.decode(errors="replace")
 
 
 class _MissIsNone:
@@ -130,7 +99,7 @@ class AsyncClient:
     Any thread and any event loop may use it. After a fork, the child opens its own connections.
     """
 
-    _waiter: Callable[[], Waiter] = LoopWaiter
+    _waiter: type[Waiter] = LoopWaiter
 
     def __init__(
         self,
@@ -193,7 +162,7 @@ class AsyncClient:
     ) -> T:
         session, deadline = await self._connect(timeout)
         options = ctypes.byref(native.Options(remaining_ms(deadline), 0, *byte_range))
-        with Call(session, self._waiter(), parse).start(name, *args, options) as call:
+        with self._waiter.call(session, parse).start(name, *args, options) as call:
             return await call.result()
 
     async def _apply(self, change: native.Change, timeout: float | None) -> int:
@@ -213,7 +182,9 @@ class AsyncClient:
 
     async def get_versioned(self, key: str, *, timeout: float | None = None) -> Versioned | None:
         """The value and its version, read together, for a write with `if_version`."""
-        return (await self._get_many([key], timeout))[key]
+        name = arguments.key(key)
+        args = ctypes.byref(native.Key(name, len(name))), 1
+        return await self._call("ocache_get_batch_async", args, _versioned, timeout)
 
     async def stat(self, key: str, *, timeout: float | None = None) -> Stat | None:
         """Size, version, expiry time and content type. None if the key is absent."""
@@ -337,73 +308,90 @@ class AsyncClient:
 
     # ---- many keys ----
 
-    def _start_batch(
-        self, session: Session, requests: list[Request], options: native.Options
-    ) -> Call[list[_Item]]:
-        kind, count = type(requests[0]), len(requests)
-        array = (kind * count)(*requests)
-        if kind is native.Change and count == 1:  # it may be too large for a batch
-            call = Call(session, self._waiter(), lambda result: [_Item(0, result.version, b"")])
-            return call.start("ocache_apply_async", array, ctypes.byref(options))
-        name = "ocache_get_batch_async" if kind is native.Key else "ocache_apply_batch_async"
-        call = Call(session, self._waiter(), _items(count))
-        return call.start(name, array, count, ctypes.byref(options))
-
     async def _batched(
-        self, requests: Mapping[str, Request], timeout: float | None
-    ) -> dict[str, _Item | Error]:
-        """The result of each key, or the error of the call that it was part of."""
+        self,
+        keys: batches.Keys,
+        values: list[bytes] | None,
+        start: Callable[[Session, batches.Batch, object], Operation[T]],
+        take: Callable[[list[str], T | Error], None],
+        timeout: float | None,
+    ) -> None:
+        """Makes a call for each batch, and passes its keys to `take` with its result or error."""
         session, deadline = await self._connect(timeout)
-        results: dict[str, _Item | Error] = {}
-        batches = list(_batches(session, requests))
-        for first in range(0, len(batches), _BATCHES_IN_FLIGHT):
+        left = keys.split(session, values)
+        while wave := list(itertools.islice(left, _BATCHES_IN_FLIGHT)):
+            # After the deadline each call still gets 1 ms, so that every key has a result.
+            options = native.Options(max(math.ceil((deadline - time.monotonic()) * 1000), 1))
             with contextlib.ExitStack() as stack:
-                # After the deadline each call still gets 1 ms, so that every key has a result.
-                options = native.Options(max(math.ceil((deadline - time.monotonic()) * 1000), 1))
-                calls = []
-                for keys in batches[first : first + _BATCHES_IN_FLIGHT]:
-                    call = self._start_batch(session, [requests[key] for key in keys], options)
-                    calls.append((keys, stack.enter_context(call)))
-                for keys, call in calls:
+                calls = [
+                    stack.enter_context(start(session, batch, ctypes.byref(options)))
+                    for batch in wave
+                ]
+                for batch, call in zip(wave, calls, strict=True):
+                    names = batch.pick(keys.names)
                     try:
-                        results.update(zip(keys, await call.result(), strict=True))
+                        result = await call.result()
                     except Error as error:
-                        results.update(dict.fromkeys(keys, error))
-        return {key: results[key] for key in requests}
-
-    async def _get_many(
-        self, keys: Iterable[str], timeout: float | None
-    ) -> dict[str, Versioned | None]:
-        names = {key: arguments.key(key) for key in _distinct(keys)}
-        requests = {key: native.Key(name, len(name)) for key, name in names.items()}
-        found: dict[str, Versioned | None] = {}
-        for key, item in (await self._batched(requests, timeout)).items():
-            if isinstance(item, Error):
-                raise item
-            found[key] = None if item.code else Versioned(item.data, item.version)
-        return found
+                        take(names, error)
+                    else:
+                        take(names, result)
 
     async def _apply_many(
-        self, changes: Mapping[str, native.Change], timeout: float | None
+        self,
+        change: Callable[[str, bytes], native.Change],
+        keys: batches.Keys,
+        values: list[bytes] | None,
+        timeout: float | None,
     ) -> dict[str, int]:
-        versions, errors = {}, {}
-        for key, item in (await self._batched(changes, timeout)).items():
-            if isinstance(item, Error):
-                errors[key] = item
-            elif item.code:
-                errors[key] = error_of(item.code, item.data)
+        versions = dict.fromkeys(keys.names, 0)
+        errors: dict[str, Error] = {}
+
+        def start(
+            session: Session, batch: batches.Batch, options: object
+        ) -> Operation[batches.Written]:
+            picked, count = batch.pick(values) if values else [], len(batch.indexes)
+            first = ctypes.byref(change(keys.names[batch.indexes[0]], b"".join(picked)))
+            if count == 1:  # it may be too large for a batch
+                call = self._waiter.call(session, _written_alone)
+                return call.start("ocache_apply_async", first, options)
+            lengths = batches.lengths(picked)
+            args = first, batch.keys, batches.address(lengths), count, options
+            call = self._waiter.call(session, functools.partial(batches.written, count))
+            return call.start("ocache_apply_packed_async", *args)
+
+        def take(names: list[str], result: batches.Written | Error) -> None:
+            if isinstance(result, Error):
+                errors.update(dict.fromkeys(names, result))
             else:
-                versions[key] = item.version
+                versions.update(zip(names, result.versions, strict=True))
+                errors.update({names[at]: error for at, error in result.errors.items()})
+
+        await self._batched(keys, values, start, take, timeout)
         if errors:
-            raise BatchError(errors, versions)
+            failed = {key: errors[key] for key in versions if key in errors}
+            raise BatchError(failed, {key: versions[key] for key in versions if key not in errors})
         return versions
 
     async def get_many(
         self, keys: Iterable[str], *, timeout: float | None = None
     ) -> dict[str, bytes | None]:
         """Each key's value, or None, in the order given. This is not a snapshot."""
-        found = await self._get_many(keys, timeout)
-        return {key: item.value if item else None for key, item in found.items()}
+        found = batches.distinct(keys)
+
+        def start(
+            session: Session, batch: batches.Batch, options: object
+        ) -> Operation[Sequence[bytes | None]]:
+            count = len(batch.indexes)
+            call = self._waiter.call(session, functools.partial(batches.values_of, count))
+            return call.start("ocache_get_batch_async", batch.keys, count, options)
+
+        def take(names: list[str], result: Sequence[bytes | None] | Error) -> None:
+            if isinstance(result, Error):
+                raise result
+            found.update(zip(names, result, strict=True))
+
+        await self._batched(batches.Keys(found), None, start, take, timeout)
+        return found
 
     async def put_many(
         self,
@@ -415,16 +403,18 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> dict[str, int]:
         """Stores values and returns their versions. Raises BatchError if any write fails."""
-        changes = {
-            key: arguments.change(native.PUT, key, arguments.data(v), ttl, content_type, if_absent)
-            for key, v in values.items()
-        }
-        return await self._apply_many(changes, timeout)
+
+        def change(key: str, value: bytes) -> native.Change:
+            return arguments.change(native.PUT, key, value, ttl, content_type, if_absent)
+
+        change("key", b"")  # A bad option raises here, even if no node can be reached.
+        keys, data = batches.Keys(values), batches.checked_values(values.values())
+        return await self._apply_many(change, keys, data, timeout)
 
     async def delete_many(self, keys: Iterable[str], *, timeout: float | None = None) -> None:
         """Deletes keys. Raises BatchError if any deletion fails."""
-        changes = {key: arguments.change(native.DELETE, key) for key in _distinct(keys)}
-        await self._apply_many(changes, timeout)
+        change = functools.partial(arguments.change, native.DELETE)
+        await self._apply_many(change, batches.Keys(batches.distinct(keys)), None, timeout)
 
     async def delete_prefix(
         self,
@@ -451,6 +441,13 @@ class AsyncClient:
         timeout: float | None = None,
     ) -> AsyncIterator[str]:
         """The keys with a prefix that sort after `after`, in byte order. `timeout` is per page."""
+        async for page in self._pages(prefix, after, allow_partial, timeout):
+            for key in page:
+                yield key
+
+    async def _pages(
+        self, prefix: str, after: str, allow_partial: bool, timeout: float | None
+    ) -> AsyncIterator[list[str]]:
         name, start = arguments.text(prefix, "the prefix"), arguments.text(after, "after")
         token: bytes | None = b""
         while token is not None:
@@ -460,8 +457,7 @@ class AsyncClient:
             keys, token, missing = await self._call("ocache_list_page_async", args, _page, timeout)
             if missing:
                 text = f"the list is incomplete; these nodes did not answer: {missing}"
-                warnings.warn(text, RuntimeWarning, stacklevel=2)
+                warnings.warn(text, RuntimeWarning, stacklevel=3)
             if token in (previous, b""):
                 raise Error("the server's list makes no progress from page to page")
-            for key in keys:
-                yield key
+            yield keys

@@ -7,6 +7,7 @@ import functools
 import os
 from ctypes import c_bool, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint, c_uint64, c_void_p
 from pathlib import Path
+from typing import Any, Final
 
 from ._errors import Error
 
@@ -17,6 +18,7 @@ DELETE_ALL, DELETE_DRY_RUN = 1, 2
 TTL_NEVER = -1
 READ_LATER = -2
 TLS_1_2 = 0x0303
+SIZE_CODE: Final = "L"  # size_t, for the module `array`
 
 _LIBRARY = "libocache.so"
 
@@ -75,6 +77,10 @@ class Change(ctypes.Structure):
 
 class Key(ctypes.Structure):
     _fields_ = (("key", c_char_p), ("key_len", c_size_t))
+
+
+class Batches(ctypes.Structure):
+    _fields_ = (("keys", c_void_p), ("indexes", c_void_p), ("ends", c_void_p), ("count", c_size_t))
 
 
 class ListQuery(ctypes.Structure):
@@ -148,6 +154,20 @@ def bytes_at(address: int | None, length: int) -> bytes:
     return data
 
 
+class Columns:
+    """A copy of an array of structures, which gives one field of all of them at once."""
+
+    def __init__(self, first: Any, count: int) -> None:
+        self._kind = first._type_
+        self._bytes = ctypes.string_at(first, count * ctypes.sizeof(self._kind))
+
+    def column(self, name: str) -> list[int]:
+        field = getattr(self._kind, name)
+        numbers = memoryview(self._bytes).cast(dict(self._kind._fields_)[name]._type_)
+        step = ctypes.sizeof(self._kind) // field.size
+        return numbers[field.offset // field.size :: step].tolist()
+
+
 def _library_path() -> Path:
     package = Path(__file__).resolve().parent
     if (package / _LIBRARY).exists():
@@ -170,20 +190,23 @@ def library() -> ctypes.CDLL:
         "stat": [*text, c_void_p],
         "apply": [c_void_p, c_void_p],
         "apply_stream": [c_void_p, ReadFn, c_void_p],
-        "apply_batch": [c_void_p, c_size_t, c_void_p],
+        "apply_packed": [c_void_p, c_void_p, c_void_p, c_size_t, c_void_p],
         "delete_prefix": [*text, c_uint, c_void_p],
         "list_page": [c_void_p, c_void_p],
     }
     functions: dict[str, tuple[type | None, list[type]]] = {
         "client_new_with_token": (c_int, [c_void_p, c_char_p, c_void_p, c_void_p]),
         "client_free": (None, [c_void_p]),
-        "client_addr_for": (c_char_p, [c_void_p, *text]),
+        "split_batches": (c_int, [c_void_p, c_char_p, c_void_p, c_void_p, c_size_t, c_void_p]),
+        "future_new": (c_void_p, []),
+        "future_wait": (c_void_p, [c_void_p]),
+        "future_free": (None, [c_void_p]),
         "cancel": (c_int, [c_void_p, c_uint64]),
         "resume": (c_int, [c_void_p, c_uint64]),
         "consumed": (c_int, [c_void_p, c_uint64, c_size_t]),
     }
     for name, arguments in operations.items():
-        functions[f"{name}_async"] = (c_uint64, [c_void_p, *arguments, DoneFn, c_void_p])
+        functions[f"{name}_async"] = (c_uint64, [c_void_p, *arguments, c_void_p, c_void_p])
     for name, (result, arguments) in functions.items():
         function = getattr(lib, f"ocache_{name}")
         function.restype, function.argtypes = result, arguments

@@ -10,7 +10,7 @@ ocachecli_load_src = files('ocachecli_bench_load.c')
 ocachecli = executable('ocachecli',
   files('ocachecli.c', 'ocachecli_bench.c', 'ocachecli_bench_report.c', 'ocachecli_cluster.c', 'ocachecli_commands.c',
     'ocachecli_copy.c', 'ocachecli_drain.c', 'ocachecli_files.c', 'ocachecli_info.c', 'ocachecli_replication.c',
-    'ocachecli_forget.c', 'ocachecli_objects.c', 'ocachecli_text.c'),
+    'ocachecli_forget.c', 'ocachecli_objects.c', 'ocachecli_pipeline.c', 'ocachecli_text.c'),
   ocachecli_load_src,
   include_directories: inc, c_args: [conf_args, version_args], implicit_include_directories: false,
   dependencies: [client_dep, io_dep, base_dep, jansson_dep, thread_dep, m_dep], install: true)

@@ -97,6 +97,9 @@ void cli_output_close(struct cli_output *out, bool keep);
 /* Stores what `read` gives, as the flags say. ret_version may be NULL. */
 int cli_store(const struct cli *cli, const char *key, uint64_t expected_bytes, ocache_read_fn read,
               void *user, uint64_t *ret_version, struct ocache_error *err);
+/* The same for a value in memory, as ocache_put_async. */
+uint64_t cli_store_async(const struct cli *cli, const char *key, const void *value, size_t len,
+                         ocache_done_fn done, void *user);
 
 /* ---- ocachecli_objects.c ---- */
 /* One line or JSON object of `ls -l`. */

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "apps/ocachecli.h"
+#include "apps/ocachecli_pipeline.h"
 #include "base/check.h"
 #include "base/span.h"
 
@@ -32,7 +33,7 @@ static struct ocache_change change_of(const struct cli *cli, enum ocache_action 
     };
 }
 
-/* A plain write uses cache.CacheService, which Go nodes and earlier releases have too. */
+/* A plain write uses cache.CacheService, which Go nodes have too. */
 static bool is_plain(const struct ocache_change *c) {
     return c->condition == OCACHE_ALWAYS && c->ttl_s >= 0 && c->content_type[0] == 0;
 }
@@ -68,6 +69,20 @@ int cli_store(const struct cli *cli, const char *key, uint64_t expected_bytes, o
                ? ocache_put_stream_sized(cli->client, key, change.key_len, expected_bytes, read,
                                          user, &opt, err)
                : ocache_apply_stream(cli->client, &change, read, user, &opt, ret_version, err);
+}
+
+uint64_t cli_store_async(const struct cli *cli, const char *key, const void *value, size_t len,
+                         ocache_done_fn done, void *user) {
+    struct ocache_change change = change_of(cli, OCACHE_PUT, key);
+    struct ocache_options opt = cli_operation(cli);
+
+    if (is_plain(&change)) {
+        opt.ttl_s = change.ttl_s;
+        return ocache_put_async(cli->client, key, change.key_len, value, len, &opt, done, user);
+    }
+    change.value = value;
+    change.value_len = len;
+    return ocache_apply_async(cli->client, &change, &opt, done, user);
 }
 
 int cli_put(struct cli *cli) {
@@ -217,7 +232,6 @@ int cli_get(struct cli *cli) {
 #define ID_BYTES 256
 
 struct listing {
-    const struct cli *cli;
     struct ocache_error stat_error;
     uint64_t count;
     uint64_t limit; /* 0: none */
@@ -242,37 +256,50 @@ static void note_missing(void *user, const char *missing) {
     }
 }
 
-static int print_key(void *user, const struct ocache_entry *entry) {
-    struct listing *l = user;
-    struct ocache_options opt = cli_operation(l->cli);
-    char content_type[OCACHE_CONTENT_TYPE_BYTES];
-    struct ocache_object_info info;
-    bool detailed = l->cli->opt->long_format;
-
-    if (detailed && ocache_stat_typed(l->cli->client, entry->key, entry->key_len, &opt, &info,
-                                      content_type, &l->stat_error) != 0) {
-        bool gone = l->stat_error.code == OCACHE_NOT_FOUND; /* since it was listed */
-
-        l->stat_error.code = gone ? 0 : l->stat_error.code;
-        return gone ? 0 : -1;
-    }
+static void begin_entry(const struct listing *l) {
     if (l->json && l->count > 0) {
         fputs(",\n ", stdout);
     }
-    int rv = detailed  ? cli_print_long(entry, &info, content_type, l->json)
-             : l->json ? cli_print_json_string(entry->key, entry->key_len)
-                       : cli_print_data(entry->key, entry->key_len, false);
-    if (rv != 0 || (!l->json && putchar('\n') == EOF)) {
+}
+
+/* `printed`: the result of printing the entry. Non-zero stops the list. */
+static int end_entry(struct listing *l, int printed) {
+    if (printed != 0 || (!l->json && putchar('\n') == EOF)) {
         return -1;
     }
     l->count++;
     return l->limit > 0 && l->count >= l->limit;
 }
 
+static int print_key(void *user, const struct ocache_entry *entry) {
+    struct listing *l = user;
+
+    begin_entry(l);
+    if (l->json) {
+        return end_entry(l, cli_print_json_string(entry->key, entry->key_len));
+    }
+    return end_entry(l, cli_print_data(entry->key, entry->key_len, false));
+}
+
+static int print_details(void *user, const struct cli_call *stat) {
+    struct listing *l = user;
+    struct ocache_entry entry = {.key = stat->name, .key_len = stat->name_len};
+
+    if (stat->err.code == OCACHE_NOT_FOUND) { /* deleted since it was listed */
+        return 0;
+    }
+    if (stat->err.code != 0) {
+        l->stat_error = stat->err;
+        return -1;
+    }
+    begin_entry(l);
+    return end_entry(l, cli_print_long(&entry, &stat->info, stat->received, l->json));
+}
+
 int cli_list(struct cli *cli) {
     struct ocache_options opt = cli_operation(cli);
     const char *prefix = cli->arg_count > 0 ? cli->args[0] : cli->opt->prefix;
-    struct listing l = {.cli = cli, .limit = cli->opt->limit, .json = cli->opt->json};
+    struct listing l = {.limit = cli->opt->limit, .json = cli->opt->json};
     struct ocache_list_query query = {.prefix = prefix,
                                       .prefix_len = strlen(prefix),
                                       .allow_partial = cli->opt->allow_partial,
@@ -288,7 +315,9 @@ int cli_list(struct cli *cli) {
     if (l.json) {
         putchar('[');
     }
-    int rv = ocache_list_all(cli->client, &query, print_key, &l, &opt, &err);
+    int rv = cli->opt->long_format
+                 ? cli_list_stats(cli, &query, l.limit, print_details, &l, &err)
+                 : ocache_list_all(cli->client, &query, print_key, &l, &opt, &err);
     cli_disconnect(cli);
     bool reached = l.limit > 0 && l.count >= l.limit;
     if (rv != 0 && !reached) {

@@ -1,7 +1,10 @@
 /* `cp`: files and folders to and from the cache.
  *
  * Keys come from other people, so a download never passes one to the kernel as a path. It opens one
- * folder after another, refuses names that could lead elsewhere, and follows no symbolic link. */
+ * folder after another, refuses names that could lead elsewhere, and follows no symbolic link.
+ *
+ * A recursive copy has many small values in flight. Files are still read and written one at a time
+ * and in order, and large values are streamed one at a time. */
 #include <errno.h>
 #include <fcntl.h>
 #include <fts.h>
@@ -13,6 +16,7 @@
 #include <unistd.h>
 
 #include "apps/ocachecli.h"
+#include "apps/ocachecli_pipeline.h"
 #include "base/mem.h"
 #include "io/loop.h"
 
@@ -23,6 +27,8 @@ struct copy {
     struct cli *cli;
     uint64_t files, bytes, failed;
     bool stopped; /* by a failure that the next file would meet as well */
+
+    struct cli_pipeline pipeline; /* of a recursive copy */
 
     /* The file in progress. */
     struct cli_input in;
@@ -81,7 +87,7 @@ static void finish_file(struct copy *c, const char *name, int errnum,
     if (errnum == 0 && err->code == 0) {
         c->files++;
         c->bytes += c->file_done;
-    } else if (cli_interrupted()) {
+    } else if (c->stopped || cli_interrupted()) { /* the cause is reported once */
         c->stopped = true;
     } else if (errnum != 0) {
         fail(c, name, strerror(errnum));
@@ -127,19 +133,68 @@ static ptrdiff_t read_file(void *user, void *buf, size_t cap) {
     return n;
 }
 
-/* `key` NULL: out of memory. */
-static void upload(struct copy *c, const char *path, int flags, const char *key) {
+static void finish_upload(void *user, const struct cli_call *call) {
+    struct copy *c = user;
+
+    c->file_size = call->reserved_bytes;
+    advance(c, call->reserved_bytes);
+    finish_file(c, call->name, 0, &call->err);
+}
+
+/* NULL unless the file is small, and has the size that it reports. Its offset stays. */
+static void *read_small(int fd, uint64_t size) {
+    OC_CLEANUP(oc_free_ptr) void *data = size <= CLI_PIPELINE_VALUE_BYTES ? malloc(size + 1) : NULL;
+
+    if (data == NULL || pread(fd, data, size + 1, 0) != (ssize_t)size) {
+        return NULL;
+    }
+    return OC_TAKE(data);
+}
+
+/* False: the file must be streamed. */
+static bool start_upload(struct copy *c, const char *path, const char *key, int fd) {
+    uint64_t size = cli_input_bytes(fd);
+    OC_CLEANUP(oc_free_ptr) void *data = read_small(fd, size);
+    struct cli_call *call =
+        data != NULL ? cli_pipeline_add(&c->pipeline, path, strlen(path), size) : NULL;
+
+    if (call == NULL) {
+        return false;
+    }
+    call->sent = OC_TAKE(data);
+    if (c->stopped) {
+        cli_call_end(call, OCACHE_CANCELLED, "");
+    } else {
+        cli_call_started(call, cli_store_async(c->cli, key, call->sent, size, cli_call_done, call));
+    }
+    return true;
+}
+
+static void stream_upload(struct copy *c, const char *path, const char *key, int fd) {
     struct ocache_error err = {0};
 
-    c->in = (struct cli_input){.fd = key != NULL ? open(path, O_RDONLY | O_CLOEXEC | flags) : -1};
-    if (c->in.fd < 0) {
-        finish_file(c, path, key != NULL ? errno : ENOMEM, &err);
+    cli_pipeline_drain(&c->pipeline);
+    if (c->stopped) {
         return;
     }
-    c->file_size = cli_input_bytes(c->in.fd);
+    c->in = (struct cli_input){.fd = fd};
+    c->file_size = cli_input_bytes(fd);
     (void)cli_store(c->cli, key, c->file_size, read_file, c, NULL, &err); /* err has the code */
-    (void)close(c->in.fd);                                                /* only read */
     finish_file(c, path, c->in.errnum, &err);
+}
+
+/* `key` NULL: out of memory. `in_tree`: the file was found in a folder, and not named. */
+static void upload(struct copy *c, const char *path, bool in_tree, const char *key) {
+    int fd = key != NULL ? open(path, O_RDONLY | O_CLOEXEC | (in_tree ? O_NOFOLLOW : 0)) : -1;
+
+    if (fd < 0) {
+        finish_file(c, path, key != NULL ? errno : ENOMEM, &(struct ocache_error){0});
+        return;
+    }
+    if (!in_tree || !start_upload(c, path, key, fd)) {
+        stream_upload(c, path, key, fd);
+    }
+    (void)close(fd); /* only read */
 }
 
 static void upload_entry(struct copy *c, const FTSENT *e, size_t root_len, const char *prefix) {
@@ -147,7 +202,7 @@ static void upload_entry(struct copy *c, const FTSENT *e, size_t root_len, const
         const char *relative = e->fts_path + root_len;
         OC_CLEANUP(oc_free_ptr) void *key = join(prefix, relative + strspn(relative, "/"));
 
-        upload(c, e->fts_path, O_NOFOLLOW, key);
+        upload(c, e->fts_path, true, key);
     } else if (e->fts_info == FTS_DNR || e->fts_info == FTS_ERR || e->fts_info == FTS_NS) {
         fail(c, e->fts_path, strerror(e->fts_errno));
     } else if (e->fts_info != FTS_D && e->fts_info != FTS_DP) {
@@ -190,7 +245,7 @@ static void copy_in(struct copy *c, const char *path, const char *key) {
         bool named = last_name(key)[0] != 0;
         OC_CLEANUP(oc_free_ptr) void *joined = named ? NULL : join(key, last_name(path));
 
-        upload(c, path, 0, named ? key : joined);
+        upload(c, path, false, named ? key : joined);
     } else if (!c->cli->opt->recursive) {
         fail(c, path, "it is a folder: add --recursive");
     } else {
@@ -198,6 +253,7 @@ static void copy_in(struct copy *c, const char *path, const char *key) {
             walk(c, path, NULL);
         }
         walk(c, path, key);
+        cli_pipeline_drain(&c->pipeline);
     }
 }
 
@@ -210,18 +266,31 @@ static int write_file(void *user, const void *data, size_t len) {
     return cli_output_write(&c->out, data, len);
 }
 
-/* Into c->out, which is open. */
-static void download(struct copy *c, const char *key) {
+static int stream_download(struct copy *c, const char *key, struct ocache_error *err) {
     struct ocache_options opt = cli_operation(c->cli);
     struct ocache_object_info info;
-    struct ocache_error err = {0};
 
     if (c->bar && ocache_stat(c->cli->client, key, strlen(key), &opt, &info, NULL) == 0) {
         c->file_size = info.value_length;
     }
-    int rv = ocache_get_stream(c->cli->client, key, strlen(key), write_file, c, &opt, &err);
+    return ocache_get_stream(c->cli->client, key, strlen(key), write_file, c, &opt, err);
+}
 
-    cli_output_close(&c->out, rv == 0);
+/* Into c->out, which is open. `fetched` has the whole value or an error; NULL streams the value. */
+static void download(struct copy *c, const char *key, const struct cli_call *fetched) {
+    struct ocache_error err = {0};
+
+    if (fetched == NULL) {
+        (void)stream_download(c, key, &err); /* err has the code */
+    } else if (fetched->err.code != 0) {
+        err = fetched->err;
+    } else {
+        c->file_size = fetched->received_len;
+        if (write_file(c, fetched->received, fetched->received_len) != 0) {
+            err.code = OCACHE_CANCELLED;
+        }
+    }
+    cli_output_close(&c->out, err.code == 0);
     finish_file(c, c->out.errnum != 0 ? c->out.path : key, c->out.errnum, &err);
 }
 
@@ -259,7 +328,8 @@ static int open_parent(int root, const char *path) {
 }
 
 /* The key becomes the file `path`, which is its end, under c->folder. */
-static void download_under(struct copy *c, const char *key, size_t key_len, const char *path) {
+static void download_under(struct copy *c, const char *key, size_t key_len, const char *path,
+                           const struct cli_call *fetched) {
     if (strlen(key) != key_len || !is_safe_path(path)) {
         fail(c, key, "this key is not a safe file name");
         return;
@@ -283,7 +353,7 @@ static void download_under(struct copy *c, const char *key, size_t key_len, cons
     if (cli_output_open_at(&c->out, dir, last_name(path)) != 0) {
         fail(c, key, strerror(c->out.errnum));
     } else {
-        download(c, key);
+        download(c, key, fetched);
     }
     (void)close(dir); /* nothing was written through it */
 }
@@ -294,11 +364,39 @@ static int count_key(void *user, const struct ocache_entry *entry) {
     return 0;
 }
 
-static int download_key(void *user, const struct ocache_entry *entry) {
+static void finish_download(void *user, const struct cli_call *call) {
     struct copy *c = user;
+    size_t skipped = call->name_len < c->prefix_len ? call->name_len : c->prefix_len;
+    /* Otherwise the value was not asked for, or it has grown since its stat. */
+    bool is_whole = call->received_len < call->reserved_bytes;
 
-    download_under(c, entry->key, entry->key_len,
-                   entry->key + (entry->key_len < c->prefix_len ? entry->key_len : c->prefix_len));
+    if (!c->stopped && !cli_interrupted()) {
+        download_under(c, call->name, call->name_len, call->name + skipped,
+                       is_whole || call->err.code != 0 ? call : NULL);
+    }
+}
+
+/* It asks for a range a little longer than the value. That limits the memory, and shows growth. */
+static int start_download(void *user, const struct cli_call *stat) {
+    struct copy *c = user;
+    struct ocache_options opt = cli_operation(c->cli);
+    bool is_small = stat->err.code == 0 && stat->info.value_length <= CLI_PIPELINE_VALUE_BYTES;
+    size_t room = is_small ? stat->info.value_length + 2 : 0; /* a range cannot end at byte 0 */
+    struct cli_call *call = cli_pipeline_add(&c->pipeline, stat->name, stat->name_len, room);
+
+    if (call == NULL) {
+        fail(c, stat->name, strerror(ENOMEM));
+    } else if (is_small && !c->stopped) {
+        opt.end = (int64_t)room - 1;
+        cli_call_started(call, ocache_get_async(c->cli->client, call->name, call->name_len, &opt,
+                                                cli_call_done, call));
+    } else {
+        /* Go nodes have no stat. */
+        int code = stat->err.code == OCACHE_UNIMPLEMENTED ? 0 : stat->err.code;
+
+        cli_call_end(call, code, stat->err.message);
+        cli_pipeline_drain(&c->pipeline);
+    }
     return c->stopped || cli_interrupted();
 }
 
@@ -327,7 +425,8 @@ static void download_all(struct copy *c, const char *under) {
     int rv = c->bar ? ocache_list_all(c->cli->client, &query, count_key, c, &opt, &err) : 0;
 
     query.partial = note_missing;
-    rv = rv == 0 ? ocache_list_all(c->cli->client, &query, download_key, c, &opt, &err) : rv;
+    rv = rv == 0 ? cli_list_stats(c->cli, &query, 0, start_download, c, &err) : rv;
+    cli_pipeline_drain(&c->pipeline);
     if (rv != 0 && !c->stopped && !cli_interrupted()) {
         fail(c, prefix, OC_SHOWN(err.message));
     } else if (c->incomplete[0] != 0) {
@@ -342,11 +441,11 @@ static void copy_out(struct copy *c, const char *key, const char *path) {
     if (c->cli->opt->recursive) {
         download_all(c, key);
     } else if (is_folder(path) || last_name(path)[0] == 0) {
-        download_under(c, key, strlen(key), last_name(key));
+        download_under(c, key, strlen(key), last_name(key), NULL);
     } else if (cli_output_open(&c->out, path) != 0) {
         fail(c, path, strerror(c->out.errnum));
     } else {
-        download(c, key);
+        download(c, key, NULL);
     }
     if (c->folder_fd >= 0) {
         (void)close(c->folder_fd); /* nothing was written through it */
@@ -378,8 +477,10 @@ int cli_copy(struct cli *cli) {
         return CLI_FAILED;
     }
     if (to_key != NULL) {
+        cli_pipeline_init(&c.pipeline, finish_upload, &c);
         copy_in(&c, cli->args[0], to_key);
     } else {
+        cli_pipeline_init(&c.pipeline, finish_download, &c);
         copy_out(&c, from_key, cli->args[1]);
     }
     cli_disconnect(cli);

@@ -5,7 +5,6 @@
 
 #include "client/client_internal.h"
 
-#define BATCH_KEYS    1000u
 #define REQUEST_BYTES (128u << 20)                   /* the largest message that a node takes */
 #define FIELD_BYTES   ((size_t)1 + OC_PB_VARINT_MAX) /* a tag and a number or length */
 
@@ -165,7 +164,7 @@ static struct cl_op *batch_new(struct ocache_client *client, enum cl_kind kind, 
         return NULL;
     }
     cl_need_one_node(op);
-    op->items = count >= 1 && count <= BATCH_KEYS ? calloc(count, sizeof *op->items) : NULL;
+    op->items = count >= 1 && count <= CL_BATCH_KEYS ? calloc(count, sizeof *op->items) : NULL;
     if (op->items == NULL) {
         op->refusal = "a batch needs 1 to 1000 keys, and memory for their results";
     } else {
@@ -174,20 +173,57 @@ static struct cl_op *batch_new(struct ocache_client *client, enum cl_kind kind, 
     return op;
 }
 
+static struct cl_op *change_batch_new(struct ocache_client *client, enum ocache_action action,
+                                      const struct ocache_options *opt, struct oc_span first_key,
+                                      size_t count) {
+    const char *path =
+        action == OCACHE_PUT ? "/ocache.v1.Objects/MultiPut" : "/ocache.v1.Objects/MultiDelete";
+
+    return batch_new(client, CL_CHANGE_BATCH, path, opt, first_key, count);
+}
+
+static void add_batch_change(struct cl_op *op, enum ocache_action action,
+                             const struct ocache_change *change) {
+    if (change->action != action || action == OCACHE_SET_TTL) {
+        op->refusal = "a batch is all puts or all deletions";
+    }
+    add_change(op, change);
+}
+
 uint64_t ocache_apply_batch_async(struct ocache_client *client, const struct ocache_change *changes,
                                   size_t count, const struct ocache_options *opt,
                                   ocache_done_fn done, void *user) {
-    bool puts = count > 0 && changes[0].action == OCACHE_PUT;
+    struct ocache_change first = count > 0 ? changes[0] : (struct ocache_change){0};
     struct cl_op *op =
-        batch_new(client, CL_CHANGE_BATCH,
-                  puts ? "/ocache.v1.Objects/MultiPut" : "/ocache.v1.Objects/MultiDelete", opt,
-                  count > 0 ? oc_span(changes[0].key, changes[0].key_len) : OC_SPAN_EMPTY, count);
+        change_batch_new(client, first.action, opt, oc_span(first.key, first.key_len), count);
 
     for (size_t i = 0; op != NULL && i < op->item_count; i++) {
-        if (changes[i].action != (puts ? OCACHE_PUT : OCACHE_DELETE)) {
-            op->refusal = "a batch is all puts or all deletions";
+        add_batch_change(op, first.action, &changes[i]);
+    }
+    return cl_op_start(op, done, user);
+}
+
+uint64_t ocache_apply_packed_async(struct ocache_client *client, const struct ocache_change *common,
+                                   const struct ocache_key *keys, const size_t *value_lens,
+                                   size_t count, const struct ocache_options *opt,
+                                   ocache_done_fn done, void *user) {
+    struct cl_op *op =
+        change_batch_new(client, common->action, opt,
+                         count > 0 ? oc_span(keys[0].key, keys[0].key_len) : OC_SPAN_EMPTY, count);
+    struct ocache_change change = *common;
+    size_t used = 0;
+
+    for (size_t i = 0; op != NULL && i < op->item_count; i++) {
+        change.key = keys[i].key;
+        change.key_len = keys[i].key_len;
+        change.value_len = common->action == OCACHE_PUT ? value_lens[i] : 0;
+        if (change.value_len > common->value_len - used) {
+            op->refusal = "the values' lengths add up to more than value_len";
+            break;
         }
-        add_change(op, &changes[i]);
+        change.value = change.value_len > 0 ? (const uint8_t *)common->value + used : NULL;
+        used += change.value_len;
+        add_batch_change(op, common->action, &change);
     }
     return cl_op_start(op, done, user);
 }

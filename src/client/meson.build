@@ -1,6 +1,6 @@
 client_lib = static_library('oc_client',
-  files('async.c', 'change.c', 'client.c', 'cluster.c', 'error.c', 'failover.c', 'objects.c', 'op.c', 'replication.c', 'request.c',
-    'response.c', 'secure.c', 'sync.c'),
+  files('async.c', 'change.c', 'client.c', 'cluster.c', 'error.c', 'failover.c', 'future.c', 'objects.c', 'op.c', 'replication.c', 'request.c',
+    'response.c', 'secure.c', 'split.c', 'sync.c'),
   include_directories: inc, c_args: conf_args, implicit_include_directories: false,
   dependencies: [base_dep, codec_dep, io_dep, route_dep, rpc_client_dep, proto_dep])
 client_dep = declare_dependency(link_with: client_lib,

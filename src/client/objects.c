@@ -7,9 +7,7 @@
 
 #include "client/client_wait.h"
 
-#define CALL_KEYS   1000u        /* the server's bound */
-#define CALL_BYTES  (512u << 10) /* half of what the server takes */
-#define MESSAGE_MAX (4u << 20)   /* of an answer; servers send chunks of 256 KiB */
+#define MESSAGE_MAX (4u << 20) /* of an answer; servers send chunks of 256 KiB */
 
 /* MultiGetRequest, MultiGetResponse */
 enum { KEYS = 1 };
@@ -196,11 +194,11 @@ static int encode(struct oc_buf *b, const struct ocache_key *keys, const size_t 
     size_t n = 0;
 
     b->len = 0;
-    while (n < left && n < CALL_KEYS) {
+    while (n < left && n < CL_BATCH_KEYS) {
         struct oc_span key = oc_span(keys[order[n]].key, keys[order[n]].key_len);
         size_t len = oc_pb_len_size(KEYS, key.len) + key.len;
 
-        if (n > 0 && b->len + len > CALL_BYTES) {
+        if (n > 0 && b->len + len > CL_BATCH_BYTES) {
             break;
         }
         if (oc_buf_reserve(b, len) != 0) {
@@ -222,7 +220,7 @@ static int multi_node(struct multi *m, const struct ocache_key *keys, const size
     struct oc_buf request;
     int rv = 0;
 
-    oc_buf_init(&request, (size_t)CALL_BYTES + OC_PB_VARINT_MAX + (1u << 20));
+    oc_buf_init(&request, (size_t)CL_BATCH_BYTES + OC_PB_VARINT_MAX + (1u << 20));
     for (size_t at = 0; at < count && rv == 0; at += m->count) {
         if (encode(&request, keys, order + at, count - at, &m->count) != 0) {
             rv = cl_no_memory(err);

@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import fcntl
 import json
 import os
 import pty
@@ -12,6 +13,7 @@ import subprocess
 
 import pytest
 from cli import Cli, clean_env
+from harness import wait_for
 
 MIB = 1 << 20
 
@@ -86,6 +88,58 @@ def test_a_folder_both_ways(cli, client, key, tmp_path):
     assert files_in(tmp_path / "target") == files
     assert "no key has this prefix" in cli.fails("cp", "-r", f"ocache:{key}e", tmp_path / "none")
     assert not (tmp_path / "none").exists()
+
+
+def test_more_files_and_bytes_than_fit_in_flight(cli, client, key, tmp_path):
+    sizes = [*range(200), *[MIB] * 6, MIB - 1, MIB + 1, 3 * MIB]
+    random.Random(1).shuffle(sizes)
+    files = {f"{number:03}": random.randbytes(size) for number, size in enumerate(sizes)}
+    (tmp_path / "source").mkdir()
+    for name, data in files.items():
+        (tmp_path / "source" / name).write_bytes(data)
+    counts = {"files": len(sizes), "bytes": sum(sizes), "failed": 0}
+    upload = "cp", "-r", tmp_path / "source", f"ocache:{key}", "--json"
+    assert json.loads(cli.ok(*upload, "--content-type=a/b")) == counts
+    assert json.loads(cli.ok("cp", "-r", f"ocache:{key}", tmp_path / "target", "--json")) == counts
+    assert files_in(tmp_path / "target") == files
+    listed = json.loads(cli.ok("ls", "-l", key, "--json"))
+    expected = [(key + name, len(data), "a/b") for name, data in files.items()]
+    assert [(each["key"], each["size"], each["content_type"]) for each in listed] == expected
+    for limit in (1, 64, 100):
+        assert json.loads(cli.ok("ls", "-l", key, "--json", f"--limit={limit}")) == listed[:limit]
+
+
+def test_an_outage_is_reported_once(dead, tmp_path):
+    for number in range(100):
+        (tmp_path / str(number)).touch()
+    r = dead("cp", "-r", tmp_path, "ocache:k", "--json")
+    assert json.loads(r.stdout) == {"files": 0, "bytes": 0, "failed": 1}
+    assert r.returncode == 1 and r.stderr.count("Copy failed") == 1
+
+
+def test_a_file_is_stored_whole_if_its_size_is_wrong(cli, client, key):
+    cli.ok("cp", "-r", "/proc/sys/kernel/random", f"ocache:{key}")
+    with open("/proc/sys/kernel/random/boot_id", "rb") as file:
+        assert client.find(key + "boot_id") == file.read()
+
+
+def test_a_value_that_grows_during_a_download_is_not_cut(node, cli, client, key, tmp_path):
+    """The errors for the first keys fill the pipe, after the stat of the last key."""
+    for number in range(10):
+        client.put(f"{key}a{number}/../{'x' * 1000}", bytes(MIB))
+    client.put(key + "last", b"short")
+    stats = 'ocache_rpc_requests_total{method="Stat",status="success"}'
+    before = node.metrics().get(stats, 0)
+    ours, theirs = os.pipe()
+    os.write(theirs, bytes(fcntl.fcntl(theirs, fcntl.F_GETPIPE_SZ)))
+    command = cli.command("cp", "-r", f"ocache:{key}", tmp_path)
+    with subprocess.Popen(command, stderr=theirs, env=clean_env()):
+        os.close(theirs)
+        with open(ours, "rb") as errors:
+            wait_for(lambda: node.metrics().get(stats) == before + 11)
+            client.put(key + "last", b"much longer than before")
+            errors.read()
+    assert files_in(tmp_path) == {"last": b"much longer than before"}
 
 
 def test_no_key_leads_out_of_the_folder(cli, client, key, tmp_path):

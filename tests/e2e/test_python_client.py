@@ -6,6 +6,7 @@ import datetime
 import gzip
 import inspect
 import io
+import itertools
 import os
 import random
 import re
@@ -188,6 +189,24 @@ def test_batches_and_lists(cache, key):
     assert cache.get_many(cache.keys(key)) == {key + "0000": b"0", key + "new": b"y"}
     assert cache.delete_prefix(key) == 2
     assert (list(cache.keys(key)), cache.get_many([]), cache.put_many({})) == ([], {}, {})
+
+
+@pytest.mark.parametrize("size", [0, 3, 5000])
+def test_batches_keep_odd_keys_and_values_apart(cache, key, size):
+    names = [key + name for name in ("\0", "\0\0a", "a", "a\0", "é", "\U0001f600")]
+    values = {name: random.randbytes(size) for name in names}
+    kinds = itertools.cycle((bytes, bytearray, memoryview))
+    assert list(cache.put_many({k: next(kinds)(v) for k, v in values.items()})) == names
+    asked = [names[2], key + "none", *names]
+    assert list(cache.get_many(asked).items()) == [(k, values.get(k)) for k in dict.fromkeys(asked)]
+    assert list(cache.keys(key)) == names
+
+
+@pytest.mark.parametrize("bad", ["", "k" * 65536, "\ud800", b"k"], ids=range(4))
+def test_one_bad_key_fails_a_batch_before_any_write(cache, key, bad):
+    with pytest.raises((TypeError, ocache.InvalidArgument), match="key"):
+        cache.put_many({key: b"v", bad: b"v"})
+    assert not cache.exists(key)
 
 
 def test_files(cache, key, tmp_path):

@@ -4,7 +4,7 @@
 #include "base/varint.h"
 
 /* 1: read, 0: at the end, negative: cut short or beyond 64 bits. */
-int oc_pb_next_varint(struct oc_pb_reader *r, uint64_t *ret) {
+static inline int next_varint(struct oc_pb_reader *r, uint64_t *ret) {
     const uint8_t *p = r->p;
 
     if (p == r->end) {
@@ -15,13 +15,19 @@ int oc_pb_next_varint(struct oc_pb_reader *r, uint64_t *ret) {
         r->p = p + 1;
         return 1;
     }
-    size_t n = oc_varint_read(p, (size_t)(r->end - p), ret);
+    uint64_t value; /* not *ret, so that a caller's variable can stay in a register */
+    size_t n = oc_varint_read(p, (size_t)(r->end - p), &value);
 
     if (n == 0) {
         return OC_E_INVALID;
     }
+    *ret = value;
     r->p = p + n;
     return 1;
+}
+
+int oc_pb_next_varint(struct oc_pb_reader *r, uint64_t *ret) {
+    return next_varint(r, ret);
 }
 
 static bool tag_ok(uint64_t tag) {
@@ -34,7 +40,7 @@ int oc_pb_next(struct oc_pb_reader *r, struct oc_pb_field *ret) {
     struct oc_pb_reader at = *r;
     struct oc_pb_field f = {0};
     uint64_t v;
-    int n = oc_pb_next_varint(&at, &v);
+    int n = next_varint(&at, &v);
 
     if (n <= 0) {
         return n;
@@ -46,7 +52,7 @@ int oc_pb_next(struct oc_pb_reader *r, struct oc_pb_field *ret) {
     f.wire = (enum oc_pb_wire)(v & 7);
     switch (f.wire) {
     case OC_PB_VARINT:
-        if (oc_pb_next_varint(&at, &f.value) != 1) {
+        if (next_varint(&at, &f.value) != 1) {
             return OC_E_INVALID;
         }
         break;
@@ -65,7 +71,7 @@ int oc_pb_next(struct oc_pb_reader *r, struct oc_pb_field *ret) {
         at.p += 4;
         break;
     case OC_PB_LEN:
-        if (oc_pb_next_varint(&at, &v) != 1 || v > (uint64_t)(at.end - at.p)) {
+        if (next_varint(&at, &v) != 1 || v > (uint64_t)(at.end - at.p)) {
             return OC_E_INVALID;
         }
         f.bytes = oc_span(at.p, (size_t)v);
