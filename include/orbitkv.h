@@ -89,14 +89,14 @@ struct orbitkv_capacity {
     uint32_t other_tiers; /* how many the manager has of the SSD, peers and the shared tier */
     uint32_t connections; /* that the tenant has now, with this one */
     /* It changes when the manager learns of a drop of any namespace. Managers that know of the same
-     * drops have the same mark, also across restarts. 1: it knows of none. 0: it is too old. */
+     * drops have the same mark, also across restarts. 1: it knows of none. */
     uint32_t drop_mark;
     uint32_t reserved[3];
 };
 
 /* The room that the manager has for this client and others. It never waits, but orbitkv_connect
  * has waited for a manager that was running. ORBITKV_UNAVAILABLE: it is not connected; ask again
- * later. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+ * later. */
 int orbitkv_get_capacity(struct orbitkv_client *client, struct orbitkv_capacity *ret,
                          struct orbitkv_error *err);
 
@@ -125,7 +125,7 @@ struct orbitkv_label {
 };
 
 /* orbitkv_namespace_open with a label, which may be NULL. The manager keeps the latest model name
- * that is not empty. A manager of 0.3 or earlier ignores the label. */
+ * that is not empty. */
 int orbitkv_namespace_open_labeled(struct orbitkv_client *client, const void *identity,
                                    size_t identity_bytes, const uint64_t *slot_bytes,
                                    size_t slot_count, const struct orbitkv_label *label,
@@ -166,8 +166,8 @@ void orbitkv_memory_free(struct orbitkv_client *client, void *memory);
 
 /* Do not export the memory. This suits a buffer that is used once. */
 #define ORBITKV_DEVICE_STAGED 1u
-/* Avoid cuMemcpyBatchAsync for the allocation, in this process and in the manager. Managers of 0.2
- * and before ignore it. ORBITKV_DISABLE_GPU_BATCH=true in the environment sets it for all memory.
+/* Avoid cuMemcpyBatchAsync for the allocation, in this process and in the manager.
+ * ORBITKV_DISABLE_GPU_BATCH=true in the environment sets it for all memory.
  */
 #define ORBITKV_DEVICE_NO_BATCH 2u
 
@@ -297,8 +297,7 @@ void orbitkv_op_free(struct orbitkv_op *op);
 /* Only for the first part of orbitkv_retain_start, which then retains one turn of a conversation.
  * The part has one key of the turn's chain, the last that the next turn is sure to repeat. The
  * call's parts that are no linked prefix, its windows and states, stay only until a later turn with
- * the same name has that key in its chain. Put them before the chain. A manager of 0.3 keeps them
- * all. */
+ * the same name has that key in its chain. Put them before the chain. */
 #define ORBITKV_PART_TURN 4u
 
 struct orbitkv_part {
@@ -334,7 +333,7 @@ int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part
  * would arrive in half of the time that is left. Restores then copy while the manager reads. They
  * end early if a read fails or the time runs out.
  *
- * It has an effect only if every part has ORBITKV_PART_PREFIX or, with a manager after 0.6, none.
+ * It has an effect only if every part has ORBITKV_PART_PREFIX or none.
  * The set must have at most 256 parts and fit the limits of one query. Unlinked parts are read
  * before the report, so put them first. */
 #define ORBITKV_LEASE_OVERLAP 4u
@@ -346,15 +345,15 @@ int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv
 /* The same, for a sliding lease that is worth only `limit_ms` of waiting (0: no limit). Of the
  * blocks that it does not pin, it reports those that would arrive in that time, at the speed of its
  * own reads. If it has read nothing, it reports them all. The lease itself still ends early only
- * through orbitkv_op_finish. Managers of 0.2 and before ignore the limit. */
+ * through orbitkv_op_finish. */
 int orbitkv_lease_start_within(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                size_t part_count, uint32_t flags, uint32_t limit_ms,
                                struct orbitkv_op **ret, struct orbitkv_error *err);
 /* The same, but it declines to read if a source is known to deliver less than `min_bytes_per_s`,
  * counting the wait for reads that are under way. It then leases nothing and has 0 blocks, while
  * its sources and forecasts are those of a find. Only its misses are counted, so lease what is
- * worth reading, up to the last hit at most. It never declines if the rate is below 1,024, the set
- * exceeds the limits of one query, or the manager is of 0.6 or before. */
+ * worth reading, up to the last hit at most. It never declines if the rate is below 1,024, or the
+ * set exceeds the limits of one query. */
 int orbitkv_lease_start_unless_slow(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                     size_t part_count, uint32_t flags, uint32_t limit_ms,
                                     uint64_t min_bytes_per_s, struct orbitkv_op **ret,
@@ -395,7 +394,7 @@ int orbitkv_prefetch_start(struct orbitkv_client *client, const struct orbitkv_p
  * of keys that are in the pool now.
  *
  * ORBITKV_RESOURCE_EXHAUSTED: the keys exceed the tenant's part of --retain-limit. None of them
- * was added. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+ * was added. */
 int orbitkv_retain_start(struct orbitkv_client *client, const char *name,
                          const struct orbitkv_part *parts, size_t part_count, uint32_t ttl_ms,
                          struct orbitkv_op **ret, struct orbitkv_error *err);
@@ -413,12 +412,12 @@ int orbitkv_release_start(struct orbitkv_client *client, const char *name, struc
  * Those blocks are then evicted together. The other windows and states are evicted first, unless
  * prompts branch there; *ret_blocks is their number. The keys must fit the limits of one query, in
  * at most 256 parts. A report without a whole-prefix group marks such a branch, as after a system
- * prompt. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+ * prompt. */
 int orbitkv_resume_point_start(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                size_t part_count, const uint32_t *needed, struct orbitkv_op **ret,
                                struct orbitkv_error *err);
 /* For the manager's statistics: a request searched for so many tokens, and can use so many. It
- * never waits, and does nothing if the manager is away or too old. */
+ * never waits, and does nothing if the manager is away. */
 void orbitkv_count_prompt(struct orbitkv_client *client, uint32_t wanted_tokens,
                           uint32_t usable_tokens);
 /* Likewise, once for each request: how many of its prompt tokens came from the engine's own cache,
@@ -447,11 +446,11 @@ enum orbitkv_handoff_step {
 };
 
 /* Writes the SOURCE for this client's manager: its node id, or "" if it is standalone. It never
- * waits. ORBITKV_UNAVAILABLE: it is not connected. ORBITKV_UNIMPLEMENTED: the manager is too old.
+ * waits. ORBITKV_UNAVAILABLE: it is not connected.
  */
 int orbitkv_handoff_source(struct orbitkv_client *client, char ret[ORBITKV_MAX_NODE_ID_BYTES + 1],
                            struct orbitkv_error *err);
-/* The operation reports no blocks. ORBITKV_UNIMPLEMENTED: the manager is too old. */
+/* The operation reports no blocks. */
 int orbitkv_handoff_start(struct orbitkv_client *client, enum orbitkv_handoff_step step,
                           const char *name, const struct orbitkv_part *parts, size_t part_count,
                           uint32_t time_ms, struct orbitkv_op **ret, struct orbitkv_error *err);
@@ -496,7 +495,7 @@ int orbitkv_feed_open(struct orbitkv_namespace *ns, struct orbitkv_feed **ret,
                       struct orbitkv_error *err);
 void orbitkv_feed_close(struct orbitkv_feed *feed); /* NULL is allowed */
 /* As orbitkv_find_start, but it asks no other manager and does not count as a use. The operation
- * ends with ORBITKV_UNIMPLEMENTED if the manager is too old, and with ORBITKV_RESOURCE_EXHAUSTED if
+ * ends with ORBITKV_RESOURCE_EXHAUSTED if
  * it has too many feeds. */
 int orbitkv_feed_find_start(struct orbitkv_feed *feed, const struct orbitkv_keys *keys,
                             struct orbitkv_op **ret, struct orbitkv_error *err);

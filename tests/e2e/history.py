@@ -115,7 +115,7 @@ class Replica(Member):
 
     def __init__(self, directory, node_id, gossip, seeds, *args):
         super().__init__(directory, node_id, gossip, seeds, *args)
-        at = self.args.index("-join-timeout")  # the previous release has no such option
+        at = self.args.index("-join-timeout")  # nodes wait for their seeds as by default
         del self.args[at : at + 2]
         self.port = free_ports(1)[0]
         pathlib.Path(self.log_path).touch()
@@ -168,19 +168,6 @@ def close_all(nodes):
     assert not any("Sanitizer" in log or "runtime error" in log for log in logs.values())
 
 
-# Those that replicate: the argument of tools/build-previous, and its folder.
-RELEASES = {
-    "released": "released",
-    "replica": "previous-replica",
-    "object-0.3": "previous-object-0.3",
-    "object-0.4": "previous-object-0.4",
-    "object-0.5": "previous-object-0.5",
-    "object-0.6": "previous-object-0.6",
-    "object-0.7": "previous-object-0.7",
-}
-FIRST = {"object": "previous-object"}
-
-
-def build_release(name):
-    subprocess.run([os.path.join(ROOT, "tools", "build-previous"), name], check=True, timeout=3000)
-    return os.path.join(ROOT, ".deps", (RELEASES | FIRST)[name], "build", "src", "apps", "ocache")
+def build_last_release():
+    subprocess.run([os.path.join(ROOT, "tools/build-previous"), "object"], check=True, timeout=3000)
+    return os.path.join(ROOT, ".deps/previous-object-0.7/build/src/apps/ocache")

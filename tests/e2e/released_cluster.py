@@ -5,7 +5,7 @@ import sys
 import tarfile
 import tempfile
 
-from cluster import LONG_LEASE, stop_all
+from cluster import LONG_LEASE, all_see, start_together, stop_all
 from harness import drop_stubs
 from history import close_all, replicas
 from released_data import FOLDER
@@ -13,6 +13,14 @@ from test_replication_operations import form
 from test_replication_recovery import KEYS, values, write
 
 FACTORS = (1, 2, 3)
+# By commit: the factors of its clusters that stopped cleanly, and of those that were killed.
+RECORDED = {
+    "1ee113f": ((1,), (1,)),
+    "82e14b4": ((1, 3), (3,)),
+    "e8d8fe0": ((1, 3), (3,)),
+    "d0ba52f7": (FACTORS, (1, 3)),
+}
+WITHOUT_REPLICATION = "1ee113f"
 BEFORE = values("old")
 MISSED = values("new", KEYS[::2], deleting=True)
 
@@ -22,26 +30,53 @@ def make_nodes(directory, factor):
     return replicas(directory, 3, *args, "-segment-size", "1MiB")
 
 
-def fill_and_stop(nodes):
+def archives(commit):
+    """{name: factor}"""
+    clean, killed = RECORDED[commit]
+    return {f"cluster-{f}": f for f in clean} | {f"cluster-{f}-killed": f for f in killed}
+
+
+def fill_and_stop(nodes, killed=False):
     """The last node misses writes, so the other journals have hints."""
     write(form(nodes)[0], BEFORE)
     assert nodes[2].stop() == 0
     write(nodes[0], MISSED)
-    stop_all(nodes[:2])
+    end(nodes[:2], killed)
 
 
-def record(commit, factor):
+def fill_and_stop_without_replication(nodes, killed):
+    """A node that missed writes would serve stale values. That release has no leases either."""
+    for node in nodes:
+        at = node.args.index("-lease-duration")
+        del node.args[at : at + 2]
+    start_together(nodes)
+    all_see(nodes, active=3)
+    write(nodes[0], BEFORE)
+    write(nodes[0], MISSED)
+    end(nodes, killed)
+
+
+def end(nodes, killed):
+    if not killed:
+        stop_all(nodes)
+    for node in nodes if killed else ():
+        node.kill()
+
+
+def record(commit, name, factor):
+    fill = fill_and_stop_without_replication if commit == WITHOUT_REPLICATION else fill_and_stop
     with tempfile.TemporaryDirectory() as directory:
         nodes = make_nodes(pathlib.Path(directory), factor)
         try:
-            fill_and_stop(nodes)
+            fill(nodes, name.endswith("killed"))
         finally:
             close_all(nodes)
-        with tarfile.open(FOLDER / commit / f"cluster-{factor}.tar.xz", "w:xz") as archive:
+        with tarfile.open(FOLDER / commit / f"{name}.tar.xz", "w:xz") as archive:
             archive.add(directory, "data")
 
 
 if __name__ == "__main__":
-    for each in FACTORS:
-        record(sys.argv[1], each)
+    for each in archives(sys.argv[1]).items():
+        if not (FOLDER / sys.argv[1] / f"{each[0]}.tar.xz").exists():
+            record(sys.argv[1], *each)
     drop_stubs()

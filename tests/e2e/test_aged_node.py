@@ -4,8 +4,6 @@ import os
 import time
 
 import pytest
-from harness import Node
-from history import build_release
 from resp import PORT, Conn
 
 LIMIT = 128 << 20
@@ -50,31 +48,3 @@ def test_garbage_goes_before_values(new_node, policy, key_bytes, size, fate):
                 time.sleep(0.002)
         assert c.pipeline([("EXISTS", key) for key in cold]).count(1) == len(cold)
     assert node.metrics()[USED] <= LIMIT
-
-
-def writes_succeed(node, megabytes, times):
-    """Puts each key so many times. A checkpoint takes half as much as the records."""
-    with Conn(node.resp_port) as c:
-        try:
-            batches = range(megabytes // times)
-            return all(puts(c, times * new_keys(500, 1000), 1000) for _ in batches)
-        except TimeoutError:
-            return False
-
-
-@pytest.mark.parametrize("ending", ["stop", "kill"])
-def test_a_directory_that_0_4_left_stuck_takes_writes(tmp_path, ending):
-    node = Node(tmp_path / "data", *ARGS)
-    node.program = build_release("object-0.4")
-    try:
-        assert writes_succeed(node.start(), 80, 1)
-        assert node.stop() == 0  # writes the checkpoint that pins all later tombstones
-        assert not writes_succeed(node.start(), 3000, 2)
-        getattr(node, ending)()
-        node.program = None
-        assert writes_succeed(node.start(), 300, 2)
-        metrics = node.metrics()
-        assert metrics[USED] <= LIMIT
-        assert metrics["ocache_corrupt_records_total"] == 0
-    finally:
-        node.close()

@@ -19,7 +19,7 @@ from test_charts import CHANGED, DEPLOY, EVERYTHING, PLAIN, PRIVILEGED, helm
 
 pytestmark = pytest.mark.kubernetes
 
-RELEASED = "82e14b4"
+RELEASED = "d0ba52f7"
 CLASSES = "/apis/node.k8s.io/v1/runtimeclasses"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
 SCALE = "/apis/apps/v1/namespaces/ocache/statefulsets/cache/scale"

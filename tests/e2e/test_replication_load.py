@@ -6,13 +6,11 @@ and errors fail it, and so does a running node that is declared down."""
 
 import contextlib
 import math
-import os
-import subprocess
 import time
 
 import pytest
 from cluster import all_see, start_together
-from harness import ROOT, wait_for
+from harness import wait_for
 from history import (
     LONG,
     Load,
@@ -38,7 +36,7 @@ class Scenario:
         self.nodes = replicas(tmp_path, 4, "-replication-factor", str(factor), *ARGS)
         seed_each_other(*self.nodes[:3])
         self.load = Load(tmp_path / "history", KEYS, deadline_s=5 if LONG else 60)
-        self.up, self.since, self.restarted_at, self.killed = [], 0.0, 0.0, None
+        self.up, self.since, self.killed = [], 0.0, None
         self.deserved = set()  # verdicts on the killed node
 
     def start(self, node):
@@ -62,7 +60,7 @@ class Scenario:
         self.load.mix(PAUSE_S, **MIX)
         self.run_for(0)
 
-    def end(self, event, errors_until=0.0, misses_until=0.0, may_be_stale=False):
+    def end(self, event, errors_until=0.0, misses_until=0.0):
         """Reads every key, and judges the requests since `begin`."""
         self.load.sweep(multi=1)
         self.load.use([])
@@ -79,7 +77,7 @@ class Scenario:
             f"{missed} keys missed, {len(found.errors)} errors"
         )
         self.failures += [(event, "wrong", op) for op in found.wrong[:3]]
-        self.failures += [(event, "stale", op) for op in found.stale[:3] if not may_be_stale]
+        self.failures += [(event, "stale", op) for op in found.stale[:3]]
         self.deserved |= {
             line for line in verdicts(self.nodes) if self.killed and self.killed.node_id in line
         }
@@ -91,8 +89,6 @@ class Scenario:
     def fill(self):
         self.up = self.nodes[:3]
         start_together(self.up)
-        if self.up[0].program:
-            all_see(self.up, active=3)  # the previous release loses earlier writes
         self.load.use(self.up)
         self.load.sweep(put=1)
         all_see(self.up, active=3)
@@ -129,7 +125,6 @@ class Scenario:
             self.run_for(DOWN_S)
             self.start(node)
             self.run_for(BETWEEN_S)
-        self.restarted_at = time.monotonic()
 
     def crash(self):
         self.begin()
@@ -187,23 +182,9 @@ def test_changes_under_load(tmp_path, capsys, factor):
 @pytest.mark.long
 @pytest.mark.alone
 @pytest.mark.timeout(3600)
-def test_a_rolling_upgrade_and_then_a_higher_factor(tmp_path, capsys):
-    """The previous release hands nothing over, so the upgrade may have misses and stale reads."""
-    subprocess.run(
-        [os.path.join(ROOT, "tools", "build-previous"), "object"], check=True, timeout=3000
-    )
+def test_a_higher_factor_under_load(tmp_path, capsys):
     with scenario(tmp_path, capsys, 1) as s:
-        for node in s.nodes:
-            node.program = os.path.join(
-                ROOT, ".deps", "previous-object", "build", "src", "apps", "ocache"
-            )
         s.fill()
-        s.rolling_restart(lambda node: setattr(node, "program", None))
-        found = s.end("rolling upgrade", misses_until=math.inf, may_be_stale=True)
-        assert len({op.key for op in found.missed if op.start > s.restarted_at}) < KEYS // 4
-        s.begin()
-        s.load.sweep(put=1)
-        s.load.use([])
         s.factor = 3
         s.rolling_restart(lambda node: node.args.extend(["-replication-factor", "3"]))
         wait_for(

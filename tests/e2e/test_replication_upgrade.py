@@ -3,10 +3,11 @@
 import pytest
 from cluster import all_joined, free_ports, start_together, stop_all
 from harness import wait_for
-from history import RELEASES, Replica, build_release, close_all, replicas
+from history import Replica, build_last_release, close_all, replicas
 from netns import in_namespace, run
-from released_cluster import BEFORE, FACTORS, MISSED, fill_and_stop, make_nodes
-from released_data import unpack
+from released_cluster import BEFORE, MISSED, RECORDED, archives, make_nodes
+from released_data import boot_id, unpack
+from test_lost_writes import booted
 from test_replication_operations import form
 from test_replication_recovery import read, values, wait_for_copies, write
 
@@ -22,31 +23,24 @@ def check_start(nodes, factor):
     assert read(nodes[2], wanted) == wanted
 
 
-@pytest.mark.usefixtures("factor")
-@pytest.mark.parametrize("factor", FACTORS)
+def recorded():
+    for commit in RECORDED:
+        for name, factor in archives(commit).items():
+            in_ci = commit == "d0ba52f7" and not name.endswith("killed")
+            yield pytest.param(commit, name, factor, marks=[] if in_ci else [pytest.mark.long])
+
+
+@pytest.mark.usefixtures("commit", "name", "factor")
+@pytest.mark.parametrize(("commit", "name", "factor"), list(recorded()))
 @in_namespace
-def test_recorded_directories_of_0_7_0(tmp_path, factor):
+def test_recorded_directories(tmp_path, commit, name, factor):
     """The directories remember ports, which other tests may have outside the namespace."""
     run("ip", "link", "set", "lo", "up")
-    nodes = make_nodes(unpack("d0ba52f7", f"cluster-{factor}", tmp_path), factor)
+    data = unpack(commit, name, tmp_path)
+    nodes = make_nodes(data, factor)
+    for node in nodes if name.endswith("killed") else ():
+        booted(node, tmp_path, boot_id(data / "n0"))  # Another id means a power loss.
     try:
-        check_start(nodes, factor)
-    finally:
-        close_all(nodes)
-
-
-@pytest.mark.long
-@pytest.mark.timeout(3600)
-@pytest.mark.parametrize("factor", [1, 3])
-@pytest.mark.parametrize("release", RELEASES)
-def test_every_release_that_replicates(tmp_path, release, factor):
-    nodes = make_nodes(tmp_path, factor)
-    try:
-        for node in nodes:
-            node.program = build_release(release)
-        fill_and_stop(nodes)
-        for node in nodes:
-            node.program = None
         check_start(nodes, factor)
     finally:
         close_all(nodes)
@@ -64,7 +58,7 @@ def test_an_empty_node_that_starts_first_costs_no_values(tmp_path, has_seeds):
     nodes = [*old, empty]
     try:
         for node in old:
-            node.program = build_release("object-0.7")
+            node.program = build_last_release()
         wanted = write(form(old)[0], values("old"))
         if has_seeds:
             empty.start(wait_ready=False)

@@ -1,15 +1,12 @@
-"""Expiry in milliseconds and the mark of the default TTL: on other nodes, after a restart, and
-beside the release that knows only seconds."""
+"""Expiry in milliseconds and the mark of the default TTL: on other nodes, and after a restart."""
 
 import itertools
-import subprocess
 import time
 from pathlib import Path
 
 import pytest
 from cluster import LONGEST_LEASE
-from harness import wait_for
-from history import LONG, build_release
+from history import LONG
 from resp import PORT, Conn
 from test_multi import Objects
 from test_resp_cluster import cluster  # noqa: F401
@@ -65,7 +62,6 @@ def test_a_restart_keeps_every_expiry(new_node):
     assert format_of(n) == 2
     expected = write_every_kind(n) | {"marked": -1}
     assert format_of(n) == 3
-    wait_for(lambda: "now has format 3" in n.log(), 30, "the log line")
     for end in (n.kill, n.stop):
         end()
         check(n.start(), expected)
@@ -79,26 +75,3 @@ def test_copies_and_handed_over_values_keep_every_expiry(cluster, factor):  # no
     check(nodes[1], expected)
     assert nodes[2].stop() == 0
     check(nodes[1], expected)
-
-
-@pytest.mark.long
-def test_a_rollback_works_until_the_first_expiry_in_milliseconds(new_node):
-    old, n = build_release("replica"), new_node(*PORT, *DAY)
-    with n.client() as grpc, Conn(n.resp_port) as c:
-        grpc.put("seconds", b"1", 999)
-        assert c("SET", "plain", 2) == "OK"
-    for program in (old, None):
-        assert n.stop() == 0
-        n.program = program
-        with Conn(n.start().resp_port) as c:
-            assert c("MGET", "seconds", "plain") == [b"1", b"2"]
-            # One batch has versions of both parities, and none of them is a mark.
-            c.pipeline([("SET", i, 1, "EXAT", AT_MS // 1000, "NX") for i in range(20)])
-            assert {c("EXPIRETIME", i) for i in range(20)} == {AT_MS // 1000}
-        assert n.metrics()["ocache_corrupt_records_total"] == 0
-    with Conn(n.resp_port) as c:
-        assert c("PEXPIREAT", "plain", AT_MS) == 1
-    n.kill()
-    refused = subprocess.run([old, *n.command()[1:]], capture_output=True, text=True, timeout=60)
-    assert refused.returncode != 0 and "has format 3" in refused.stderr
-    check(n.start(), {"plain": AT_MS})

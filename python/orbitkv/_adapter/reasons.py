@@ -19,7 +19,7 @@ class Reason(enum.Enum):
     SHORT_PROMPT = "the prompt does not fill a block (only longer prompts can hit)"
     MEDIA = (
         "they begin with an image, audio or video, and orbitkv.share_multimodal is false (leave it "
-        "out; with an older connector and trusted clients, set orbitkv.share_multimodal)"
+        "out)"
     )
     PRUNED_MEDIA = (
         "they begin with an image or video, and with pruning a hit would change this model's "

@@ -298,7 +298,7 @@ class Feed(_Resource):
     def start_find(self, hashes: Sequence[bytes]) -> SetOperation:
         """Finds which blocks are in the pool or on the SSD. That does not count as a use.
 
-        Waiting raises Error if the manager is too old, or has too many feeds.
+        Waiting raises Error if the manager has too many feeds.
         """
         handle, keys = self._open_handle(), keys_of(hashes)
         owner = Handle(library().orbitkv_op_free, handle)
@@ -535,7 +535,7 @@ class Cache(_Resource):
         return Namespace(owner, self, sum(slots))
 
     def capacity(self) -> Capacity | None:
-        """None if the manager is away or too old. It never waits: connect() has done that."""
+        """None if the manager is away. It never waits: connect() has done that."""
         handle, reported = self._open_handle(), native.Capacity()
         if library().orbitkv_get_capacity(handle.pointer, reported, Failure()) != OK:
             return None
@@ -544,12 +544,12 @@ class Cache(_Resource):
     def drop_mark(self) -> int | None:
         """A number that changes when the manager learns of a drop of any namespace.
 
-        It is 1 if the manager knows of none, and None if it is away or too old. It never waits.
+        It is 1 if the manager knows of none, and None if it is away. It never waits.
         """
         handle, reported = self._open_handle(), native.Capacity()
         if library().orbitkv_get_capacity(handle.pointer, reported, Failure()) != OK:
             return None
-        return int(reported.drop_mark) or None
+        return int(reported.drop_mark)
 
     def start_find(self, parts: Sequence[Keys]) -> SetOperation:
         """Finds which keys exist, on any tier or manager. It reserves and moves nothing."""
@@ -656,7 +656,7 @@ class Cache(_Resource):
         library().orbitkv_count_prefill(self._open_handle().pointer, own, ours, prompt - own - ours)
 
     def handoff_source(self) -> str | None:
-        """The manager's node id, or "" if it is standalone. None if it is away or too old."""
+        """The manager's node id, or "" if it is standalone. None if it is away."""
         handle = self._open_handle()
         node_id = ctypes.create_string_buffer(native.MAX_NODE_ID_BYTES + 1)
         if library().orbitkv_handoff_source(handle.pointer, node_id, Failure()) != OK:

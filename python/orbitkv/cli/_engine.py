@@ -161,7 +161,7 @@ class Engine:
         return +totals  # without the zeros
 
     def mode(self) -> Mode | None:
-        """The least of its engines. None if its adapter is older, or it has no metrics."""
+        """The least of its engines. None if it has no metrics."""
         series = r"^(?:vllm|sglang):orbitkv_mode\{(?:.*,)?mode=\"(\w+)\".*\} 1(?:\.0)?$"
         labels = re.findall(series, self._metrics(), re.M)
         return next((mode for mode in reversed(Mode) if mode.label in labels), None)

@@ -362,7 +362,7 @@ class _Check:
         if copies and not copies["gpu_batch"]:
             warnings.append("the manager has --disable-gpu-batch, so it has made no batch call")
         if self._args.manager and not copies:
-            cause = describe_manager(self._args).get("error", "it is of 0.2 or before")
+            cause = describe_manager(self._args).get("error", "it did not answer")
             warnings.append(f"the manager's status has no figures for copies: {cause}")
         self.report.update(sizing=sizing._asdict())
         print(*sizing.text, *(f"WARNING: {warning}" for warning in warnings), sep="\n")

@@ -76,7 +76,7 @@ def describe_gpu(gpu: Gpu) -> dict[str, Any]:
 
 
 def copies_of_manager(args: argparse.Namespace) -> dict[str, Any] | None:
-    """Its CPUs, threads and CPU time. None without --manager, or if it is of 0.2 or away."""
+    """Its CPUs, threads and CPU time. None without --manager, or if it is away."""
     from ._manager import Failure, Manager  # That package imports this module.
 
     try:

@@ -41,8 +41,6 @@ def _read(manager: Manager) -> dict[str, Any]:
     cluster = manager.status()["cluster"]
     if cluster is None:
         raise Failure(f"{manager.address} is not in a cluster")
-    if "placement" not in cluster:
-        raise Failure(f"{manager.address} is too old for this command; upgrade it first")
     return dict(cluster["placement"])
 
 

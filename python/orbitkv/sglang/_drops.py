@@ -57,7 +57,7 @@ class DropGuard:
                 self._asked_again.pop(page, None)
 
     def after_copy(self) -> None:
-        """A copy can succeed although the mark was unknown, as with an older manager."""
+        """A copy can succeed although the mark was unknown, if the manager has just started."""
         with self._lock:
             self._engine_has_pages = True
 
@@ -97,7 +97,7 @@ class DropGuard:
         return False
 
     def _refresh(self) -> bool:
-        """False if the manager is away, or too old to report its drops."""
+        """False if the manager is away."""
         mark = self._read_mark()
         if mark is None:
             return False

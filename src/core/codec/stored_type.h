@@ -1,6 +1,6 @@
 /* A record has a content type, but no field for HTTP's Content-Encoding. So the encoding is stored
  * as the type's last parameter: `text/html;ocache-encoding="gzip"`. That is still a media type,
- * which earlier releases store, replicate and serve like any other. */
+ * so it needs no new format. */
 #ifndef OC_CODEC_STORED_TYPE_H
 #define OC_CODEC_STORED_TYPE_H
 

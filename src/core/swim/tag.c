@@ -2,7 +2,7 @@
  * our gossip and would answer it. So every packet and state exchange carries a tag, in a form that
  * memberlist ignores. It names the sender's cluster: a random number on which members agree as they
  * meet. Only a seed request joins two clusters. Input without a tag is from another implementation
- * or an earlier release, and is accepted.
+ * and is accepted.
  *
  * Not even a seed request joins two established clusters, which the tag's `home` tells apart. A
  * node without a home takes that of its peers, or it would carry gossip from one cluster to the

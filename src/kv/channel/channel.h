@@ -14,22 +14,10 @@
 
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
-#define OC_KV_CHANNEL_VERSION 1u
-#define OC_KV_CHANNEL_FEATURES                                                                     \
-    (OC_KV_HAS_SETS | OC_KV_HAS_FINISH | OC_KV_HAS_HANDOFFS | OC_KV_HAS_REPORTS |                  \
-     OC_KV_HAS_CAPACITY | OC_KV_HAS_GPU_DESCRIPTORS | OC_KV_HAS_PREFILL_COUNTS)
-/* Of an engine: its memory is a struct oc_kv_set_channel. Of a manager: it has FIND and LEASE. */
-#define OC_KV_HAS_SETS UINT64_C(1)
-/* Both ends know FINISH. */
-#define OC_KV_HAS_FINISH UINT64_C(2)
-/* The manager has the operations for handoffs, and its Welcome has its node id. */
-#define OC_KV_HAS_HANDOFFS UINT64_C(4)
-/* The manager has RESUME_POINT and COUNT_PROMPT. */
-#define OC_KV_HAS_REPORTS UINT64_C(8)
-/* The manager's Welcome describes its pool and its tiers, and it sets `connections`. */
-#define OC_KV_HAS_CAPACITY UINT64_C(16)
-/* The manager takes GPU memory as a descriptor. */
-#define OC_KV_HAS_GPU_DESCRIPTORS UINT64_C(32)
+#define OC_KV_CHANNEL_VERSION  1u
+#define OC_KV_CHANNEL_FEATURES (OC_KV_REQUIRED_FEATURES | OC_KV_HAS_PREFILL_COUNTS)
+/* Each end refuses a peer that lacks one of these bits. Release 0.7.0 reads them one by one. */
+#define OC_KV_REQUIRED_FEATURES UINT64_C(0x3f)
 /* The manager has COUNT_PREFILL. */
 #define OC_KV_HAS_PREFILL_COUNTS UINT64_C(64)
 
@@ -133,7 +121,7 @@ struct oc_kv_header {
         struct {
             uint32_t engine_tokens, loaded_tokens;
         } cached; /* COUNT_PREFILL */
-        /* A RESTORE's place among a GPU's loads. Earlier engines send zeros. */
+        /* A RESTORE's place among a GPU's loads. */
         struct {
             uint32_t began_us;   /* of the whole operation, by the monotonic clock; it wraps */
             uint32_t later_keys; /* in its further requests */
@@ -200,7 +188,7 @@ struct oc_kv_channel {
     _Alignas(128) _Atomic uint32_t pulse;   /* changes while the manager works on requests */
     _Alignas(128) _Atomic uint32_t writers; /* threads that are writing to the engine's memory */
     _Alignas(128) _Atomic uint32_t drops;   /* how often the manager has dropped namespaces */
-    _Atomic uint32_t drop_mark;             /* oc_kv_epochs_mark; 0 from an earlier manager */
+    _Atomic uint32_t drop_mark;             /* oc_kv_epochs_mark */
     _Alignas(128) _Atomic uint32_t reading; /* restores that wait for the SSD or a peer */
     _Alignas(128) _Atomic uint32_t connections; /* of the tenant, with this one */
     _Alignas(4096) struct oc_kv_cell cells[OC_KV_CELLS];

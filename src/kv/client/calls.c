@@ -562,9 +562,8 @@ int orbitkv_handoff_start(struct orbitkv_client *c, enum orbitkv_handoff_step st
     return oc_kv_public_error(r, &err, ret_err);
 }
 
-/* With the lock. On success, c->link has the welcome of a manager with this feature. */
-static int require_feature(struct orbitkv_client *c, uint64_t feature, const char *what,
-                           struct oc_error *err) {
+/* With the lock. On success, c->link has the manager's welcome. */
+static int require_welcome(struct orbitkv_client *c, struct oc_error *err) {
     OC_CLEANUP(oc_kv_link_unref_ptr) struct oc_kv_link *l = NULL;
     int r = oc_kv_client_link(c, oc_mono_ns(), &l, err);
 
@@ -577,9 +576,6 @@ static int require_feature(struct orbitkv_client *c, uint64_t feature, const cha
     if (l != c->link || !l->welcomed) {
         return oc_error_set(err, OC_E_UNAVAILABLE, "the manager has not answered yet");
     }
-    if ((l->features & feature) == 0) {
-        return oc_error_set(err, OC_E_UNIMPLEMENTED, "the manager is too old %s", what);
-    }
     return 0;
 }
 
@@ -588,7 +584,7 @@ int orbitkv_handoff_source(struct orbitkv_client *c, char ret[ORBITKV_MAX_NODE_I
     struct oc_error err;
 
     oc_kv_client_lock(c);
-    int r = require_feature(c, OC_KV_HAS_HANDOFFS, "for handoffs", &err);
+    int r = require_welcome(c, &err);
     if (r == 0) {
         memcpy(ret, c->link->node_id, sizeof c->link->node_id);
     }
@@ -601,7 +597,7 @@ int orbitkv_get_capacity(struct orbitkv_client *c, struct orbitkv_capacity *ret,
     struct oc_error err;
 
     oc_kv_client_lock(c);
-    int r = require_feature(c, OC_KV_HAS_CAPACITY, "to report its capacity", &err);
+    int r = require_welcome(c, &err);
     if (r == 0) {
         *ret = c->link->capacity;
         ret->connections = atomic_load(&c->link->channel->connections);
@@ -641,7 +637,7 @@ int orbitkv_feed_find_start(struct orbitkv_feed *feed, const struct orbitkv_keys
 void orbitkv_count_prompt(struct orbitkv_client *c, uint32_t wanted_tokens,
                           uint32_t usable_tokens) {
     oc_kv_client_lock(c);
-    if (c->link != NULL && (c->link->features & OC_KV_HAS_REPORTS) != 0) {
+    if (c->link != NULL) {
         oc_kv_client_notify(c, c->link->serial,
                             (struct oc_kv_header){.op = OC_KV_OP_COUNT_PROMPT,
                                                   .wanted_tokens = wanted_tokens,

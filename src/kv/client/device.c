@@ -89,19 +89,6 @@ static void unlist(struct orbitkv_device_memory *m) {
     }
 }
 
-static int descriptor_for(const struct orbitkv_device_memory *m, const struct oc_kv_link *l,
-                          int *ret_fd, struct oc_error *err) {
-    if (!l->welcomed) {
-        return OC_AGAIN;
-    }
-    if ((l->features & OC_KV_HAS_GPU_DESCRIPTORS) == 0) {
-        return oc_error_set(err, OC_E_PRECONDITION,
-                            "the manager is too old to take GPU memory as a descriptor (upgrade it "
-                            "to 0.5 or newer)");
-    }
-    return oc_cuda_export_descriptor(&m->gpu, &m->range, ret_fd, err);
-}
-
 int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l,
                           struct oc_error *err) {
     int fd = -1, r;
@@ -117,7 +104,7 @@ int oc_kv_device_announce(struct orbitkv_device_memory *m, struct oc_kv_link *l,
     if (m->range.sharing == OC_CUDA_BY_IPC) {
         memory.ipc_handle =
             (ProtobufCBinaryData){sizeof m->range.handle, (uint8_t *)&m->range.handle};
-    } else if ((r = descriptor_for(m, l, &fd, err)) != 0) {
+    } else if ((r = oc_cuda_export_descriptor(&m->gpu, &m->range, &fd, err)) != 0) {
         return r;
     }
     control.register_memory = &memory;
@@ -148,7 +135,6 @@ static int choose_calls(struct orbitkv_device_memory *m, uint32_t flags, struct 
         return oc_error_set(err, OC_E_INVALID,
                             "ORBITKV_DISABLE_GPU_BATCH must be true or false, not '%.100s'", text);
     }
-    /* Managers before 0.5 do not ask the GPU themselves. */
     m->no_batch =
         disabled || (flags & ORBITKV_DEVICE_NO_BATCH) != 0 || !oc_cuda_gpu_takes_batches(&m->gpu);
     return 0;

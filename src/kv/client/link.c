@@ -127,6 +127,9 @@ int oc_kv_link_check(struct oc_kv_link *l, struct oc_error *err) {
                 err, OC_E_UNIMPLEMENTED,
                 "the manager chose channel version %u, which this library did not offer",
                 welcome->version);
+        } else if ((welcome->features & OC_KV_REQUIRED_FEATURES) != OC_KV_REQUIRED_FEATURES) {
+            r = oc_error_set(err, OC_E_UNIMPLEMENTED,
+                             "the manager is too old; install 0.7.0 or later");
         }
         l->welcomed = true;
         l->features = welcome->features;
@@ -262,5 +265,5 @@ int oc_kv_link_finish(struct oc_kv_link *l, const struct oc_kv_receipt *answer) 
     struct oc_kv_request rq = {
         .header = {.op = OC_KV_OP_FINISH, .cell = answer->cell, .tag = answer->tag}};
 
-    return (l->features & OC_KV_HAS_FINISH) != 0 ? write_request(l, &rq, 0) : OC_E_UNIMPLEMENTED;
+    return write_request(l, &rq, 0);
 }

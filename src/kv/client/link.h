@@ -67,7 +67,7 @@ int oc_kv_link_request(struct oc_kv_link *l, struct oc_kv_request *rq,
                        struct oc_kv_receipt *answer);
 /* A request that has no result. It may use room that the others leave free. */
 int oc_kv_link_notify(struct oc_kv_link *l, struct oc_kv_header header);
-/* Asks for the request's result now. OC_E_UNIMPLEMENTED if the manager cannot do that. */
+/* Asks for the request's result now. */
 int oc_kv_link_finish(struct oc_kv_link *l, const struct oc_kv_receipt *answer);
 
 /* Needs no lock. */

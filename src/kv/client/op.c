@@ -652,7 +652,6 @@ void oc_kv_op_finish(struct orbitkv_op *op) {
     }
     op->finishing = true;
     oc_kv_client_lock(c);
-    oc_kv_client_check(c, op->link); /* the welcome may be unread */
     if (part != NULL && op->link == c->link && !oc_kv_link_answered(op->link, &part->answer) &&
         oc_kv_link_finish(op->link, &part->answer) != 0) {
         op->stopped = op->ended = true; /* oc_kv_op_done abandons the request */

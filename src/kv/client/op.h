@@ -60,8 +60,7 @@ struct orbitkv_op {
 /* The progress of an operation on a set. It has one request under way at a time. */
 struct oc_kv_client_set {
     uint8_t *sources;         /* for each of the operation's keys */
-    size_t lease_count;       /* ids from op->lease on that hold blocks */
-    unsigned restarts;        /* of the current part, for a manager without sets */
+    bool holds_blocks;        /* under op->lease */
     struct oc_span retention; /* the name, if it retains or releases */
     enum oc_kv_op request;    /* 0, or what it sends in place of a FIND */
     uint32_t feed_id;         /* of a FEED_FIND, the only such request that reports keys */

@@ -1,20 +1,11 @@
 /* The requests of an operation on a set. Each takes as many of the unsent keys as fit, from any
- * number of parts. A manager without sets gets a lookup or a query for each part instead. */
+ * number of parts. */
 #include "kv/client/op.h"
-
-/* A manager without sets stops at a miss. It is asked for the rest of a part this many times. */
-#define RESTARTS_MAX 32u
-/* Such a manager needs a new lease for each query, and allows a connection 1,024. */
-#define LEASE_IDS 2048u
 
 static_assert((int)OC_KV_FROM_DRAM == ORBITKV_SOURCE_DRAM &&
                   (int)OC_KV_FROM_SSD == ORBITKV_SOURCE_SSD &&
                   (int)OC_KV_FROM_PEER == ORBITKV_SOURCE_PEER,
               "sources pass through unchanged");
-
-static bool has_sets(const struct orbitkv_op *op) {
-    return (op->link->features & OC_KV_HAS_SETS) != 0;
-}
 
 static size_t first_unsent(const struct orbitkv_op *op) {
     return op->keys.count - op->unsent.count;
@@ -55,7 +46,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
     size_t first = first_unsent(op), limit = first + fitting(op), at = first;
     uint32_t count = 0;
 
-    for (; at < limit && count < (has_sets(op) ? OC_KV_REQUEST_PARTS : 1); count++) {
+    for (; at < limit && count < OC_KV_REQUEST_PARTS; count++) {
         const struct oc_kv_client_part *p = &set->parts[set->current + count];
         size_t end = p->end < limit ? p->end : limit;
         int r = oc_kv_namespace_announce(p->ns, op->link);
@@ -75,8 +66,7 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
         at = end;
     }
     if (op->kind == OC_KV_OP_LEASE && op->lease == 0) {
-        op->lease = op->ns->client->last_lease + 1;
-        op->ns->client->last_lease += LEASE_IDS;
+        op->lease = ++op->ns->client->last_lease;
     }
     *part = (struct oc_kv_op_part){.first = first, .count = at - first};
     rq.keys = (struct oc_kv_keys){op->unsent.lengths, op->unsent.hashes, part->count};
@@ -98,42 +88,18 @@ int oc_kv_set_send(struct orbitkv_op *op, struct oc_kv_op_part *part) {
         rq.header.time_ms = set->ttl_ms;
         rq.name = set->retention;
     }
-    if (has_sets(op)) {
-        rq.header.part_count = count;
-        part->answer.sources = set->sources + first;
-        part->answer.source_count = set->request == 0 ? part->count : 0;
-    } else if (set->retention.len == 0 && set->request == 0) {
-        rq.header.op = op->kind == OC_KV_OP_LEASE ? OC_KV_OP_QUERY : OC_KV_OP_LOOKUP;
-        rq.header.id = set->parts[set->current].ns->id;
-        rq.header.lease += set->lease_count;
-    }
+    rq.header.part_count = count;
+    part->answer.sources = set->sources + first;
+    part->answer.source_count = set->request == 0 ? part->count : 0;
     if (set->request == OC_KV_OP_FEED_FIND) {
         rq.header.id = set->feed_id;
-        part->answer.sources = set->sources + first;
         part->answer.source_count = part->count;
     }
     return oc_kv_link_request(op->link, &rq, &part->answer);
 }
 
 bool oc_kv_set_is_last(const struct orbitkv_op *op, const struct oc_kv_op_part *part) {
-    return has_sets(op) && part->first + part->count == op->keys.count;
-}
-
-/* Returns the key at which a manager without sets is asked next. */
-static size_t take_prefix(struct orbitkv_op *op, const struct oc_kv_op_part *part, size_t blocks) {
-    struct oc_kv_client_set *set = op->set;
-    const struct oc_kv_client_part *p = &set->parts[set->current];
-
-    memset(set->sources + part->first, OC_KV_FROM_DRAM, blocks);
-    if (op->kind == OC_KV_OP_LEASE && blocks > 0) {
-        set->lease_count++;
-    }
-    if (blocks == part->count) {
-        return part->first + blocks;
-    }
-    return p->chain || (part->answer.flags & OC_KV_LIMITED) != 0 || set->restarts++ == RESTARTS_MAX
-               ? p->end
-               : part->first + blocks + 1;
+    return part->first + part->count == op->keys.count;
 }
 
 static void take_forecasts(struct oc_kv_client_set *set, const struct oc_kv_receipt *answer) {
@@ -157,18 +123,9 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *pa
     size_t blocks = answer->blocks < part->count ? answer->blocks : part->count;
     size_t next = part->first + part->count;
 
-    if (answer->code == OC_E_UNIMPLEMENTED && set->request == OC_KV_OP_FEED_FIND) {
-        op->stopped = true;
-        (void)oc_error_set(&op->error, answer->code,
-                           "the manager is too old for feeds; upgrade it");
-        return;
-    }
     if (answer->code != 0) {
         op->stopped = true;
-        (void)oc_error_set(&op->error, answer->code, "%.231s",
-                           answer->code == OC_E_UNIMPLEMENTED && set->retention.len > 0
-                               ? "the manager is too old to retain blocks; upgrade it"
-                               : answer->text);
+        (void)oc_error_set(&op->error, answer->code, "%.231s", answer->text);
         return;
     }
     if (part->count == 0) { /* it has released a retention, or only prolonged one */
@@ -182,35 +139,24 @@ void oc_kv_set_take_result(struct orbitkv_op *op, const struct oc_kv_op_part *pa
     if ((answer->flags & OC_KV_HAS_FORECASTS) != 0) {
         take_forecasts(set, answer);
     }
-    if (has_sets(op)) {
-        set->lease_count = op->blocks > 0 ? 1 : 0;
-        while (set->parts[set->current].end < next) {
-            set->current++;
-        }
-        if (set->parts[set->current].chain && set->sources[next - 1] == OC_KV_NOWHERE &&
-            set->retention.len == 0) {
-            next = set->parts[set->current].end;
-        }
-    } else {
-        next = take_prefix(op, part, blocks);
+    set->holds_blocks = op->blocks > 0;
+    while (set->parts[set->current].end < next) {
+        set->current++;
+    }
+    if (set->parts[set->current].chain && set->sources[next - 1] == OC_KV_NOWHERE &&
+        set->retention.len == 0) {
+        next = set->parts[set->current].end;
     }
     if (next == set->parts[set->current].end) {
         set->current++;
-        set->restarts = 0;
     }
     (void)oc_kv_keys_take(&op->unsent, next - part->first); /* these are done */
 }
 
 void oc_kv_set_release(struct orbitkv_op *op) {
-    size_t count = op->set->lease_count;
-
-    if (op->finished < op->sent) {
-        count++; /* the request that is under way may be filling one more */
-    }
     oc_list_remove(&op->set->link);
-    while (count-- > 0) {
-        oc_kv_client_notify(
-            op->ns->client, op->link->serial,
-            (struct oc_kv_header){.op = OC_KV_OP_RELEASE, .lease = op->lease + count});
+    if (op->set->holds_blocks || op->finished < op->sent) { /* a request may be filling it */
+        oc_kv_client_notify(op->ns->client, op->link->serial,
+                            (struct oc_kv_header){.op = OC_KV_OP_RELEASE, .lease = op->lease});
     }
 }

@@ -154,10 +154,7 @@ static void on_done(struct oc_kv_waiter *w, struct oc_kv_result result) {
         write_forecasts(cell, &result);
         flags |= OC_KV_HAS_FORECASTS;
     }
-    if (s->sets != NULL) {
-        oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources,
-                            result.source_count);
-    }
+    oc_kv_sources_write(s->sets, (size_t)(slot - s->slots), result.sources, result.source_count);
     oc_kv_cell_complete(cell, slot->tag, error != NULL ? error->code : 0, result.blocks, flags,
                         error != NULL ? error->msg : NULL);
     s->pending_bytes -= slot->bytes;
@@ -670,7 +667,7 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
         op->on_session(s, rq);
     } else if (op->on_namespace != NULL) {
         run_on_namespace(s, rq, op);
-    } else if (op->on_set != NULL && s->sets != NULL) {
+    } else if (op->on_set != NULL) {
         run_on_set(s, rq, op);
     } else {
         refuse_unknown(s, h);

@@ -59,7 +59,7 @@ struct oc_kv_session {
     uint32_t drops;    /* of any namespace, since it connected */
     struct oc_shm memory;
     struct oc_kv_channel *channel;  /* NULL before the greeting */
-    struct oc_kv_set_channel *sets; /* the same memory, or NULL if the engine has no sets */
+    struct oc_kv_set_channel *sets; /* the same memory */
     uint64_t tail;
     struct oc_map namespaces, regions, leases;
     struct oc_kv_budget budget, lease_entries;

@@ -41,8 +41,6 @@ static const struct row {
      "raise -max-connections, or the limit on open files"},
     {offsetof(struct oc_watch_figures, calls_rejected),
      "authentication failed in calls to other nodes", "use the same token file on all nodes"},
-    {STORE(format_changes), "the data directory now has format 3, for expiry in milliseconds",
-     "a rollback to 0.2.0 or earlier needs an empty directory"},
     {STORE(checkpoints), "checkpoints written", NULL},
     {STORE(syncs), "log fsyncs", NULL},
     {STORE(compactions), "segments compacted", NULL},

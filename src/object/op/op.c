@@ -101,11 +101,8 @@ struct oc_op_sender oc_op_sender_parse(struct oc_span text) {
 bool oc_op_copy_parse(struct oc_span text, struct oc_op_meta *meta) {
     uint64_t numbers[5];
 
-    if (!parse_numbers(text, numbers, 5)) {
-        numbers[4] = 0;
-        if (!parse_numbers(text, numbers, 4)) {
-            return false;
-        }
+    if (!parse_numbers(text, numbers, OC_ARRAY_LEN(numbers))) {
+        return false;
     }
     meta->stamp = numbers[0];
     meta->expires_at_ms = oc_expiry_ms((uint32_t)numbers[1], numbers[4]);

@@ -78,7 +78,7 @@ struct oc_op_meta {
     /* rewrite.c: a put without bytes that keeps the value file of `if_version`. Not forwarded. */
     bool same_value;
     /* Of a put: oc_op_finish brings the condition and the expiry, however large the value is. Then
-     * a Go node or an earlier release may refuse it. */
+     * a Go node may refuse it. */
     bool late;
     /* Empty: none. Only `put` reads it, not oc_op_finish; see oc_op_check_type. */
     struct oc_span content_type;
@@ -130,7 +130,7 @@ static inline int64_t oc_op_ttl_seconds(const struct oc_op_meta *meta) {
 #define OC_OP_LATE_HEADER "x-header-last"
 
 /* The request header of a put with a stamp: stamp, expiry second, pushed_at, pending and expiry
- * detail, with commas. Earlier releases omit and ignore the last. */
+ * detail, with commas. */
 #define OC_OP_COPY_HEADER "x-replica"
 #define OC_OP_COPY_BYTES  64u
 struct oc_span oc_op_copy_format(const struct oc_op_meta *meta, char dst[OC_OP_COPY_BYTES]);

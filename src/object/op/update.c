@@ -21,7 +21,7 @@
 #define BACKOFF_MS    2u                 /* at most, after those */
 #define BUSY_NS       (2 * OC_NS_PER_MS) /* see pause_ms */
 
-const char oc_update_aborted_text[] = "the key is too busy; nothing was changed: try again";
+static const char aborted_text[] = "the key is too busy; nothing was changed: try again";
 
 struct bucket {
     struct oc_list lanes;
@@ -585,7 +585,7 @@ static void attempt(struct oc_update_lane *l) {
     l->absence = 0;
     if (mono_ns(l) >= first->give_up_ns) {
         cut_batch(l, l->batch.next);
-        end_batch(l, failure(OC_E_ABORTED, oc_update_aborted_text));
+        end_batch(l, failure(OC_E_ABORTED, aborted_text));
     } else if (first->needs.blind && first->condition == OC_IF_ALWAYS) {
         start_applying(l, BASIS_NONE);
     } else if (peek(l)) {

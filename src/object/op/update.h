@@ -9,7 +9,6 @@
 #include "object/op/op.h"
 
 #define OC_UPDATE_GIVE_UP_NS (30 * OC_NS_PER_S)
-extern const char oc_update_aborted_text[];
 
 struct oc_update;
 

@@ -11,8 +11,8 @@
 
 enum { OC_WIRE_PUT_HEADER = 1, OC_WIRE_PUT_CHUNK }; /* PutRequest */
 enum { OC_WIRE_VERSION = 1 };                       /* WriteResponse */
-/* Between nodes, these fields follow an expiry in seconds and make it exact. Earlier releases skip
- * them. A StatResponse may have the first. */
+/* Between nodes, these fields follow an expiry in seconds and make it exact.
+ * A StatResponse may have the first. */
 enum { OC_WIRE_EXPIRY_DETAIL = 1000, OC_WIRE_TTL_MS };
 
 /* The most that oc_wire_put_meta writes. */

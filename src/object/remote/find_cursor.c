@@ -43,7 +43,7 @@ static void progress(struct oc_fan *fan) {
             oc_fan_end(fan, 0, OC_SPAN_EMPTY);
             return;
         }
-        /* Earlier releases and Go nodes do not have the method. */
+        /* Go nodes do not have the method. */
         if (leg->code != 0 && leg->code != OC_E_UNIMPLEMENTED) {
             failed = leg;
         }

@@ -34,7 +34,7 @@ struct forwarded_put {
     int64_t ttl_seconds; /* what the first message said */
     bool blocked, finished, succeeded;
     bool own; /* it goes to ocache.v1.Objects */
-    bool is_put, is_ttl_change;
+    bool is_put;
     uint64_t version;
     /* The first message, in `local` or `big`: the key's field, a gap, the value's first bytes. */
     uint8_t *first;
@@ -118,12 +118,8 @@ static void closed(void *user, int code, struct oc_span text) {
         (void)fail(op, OC_E_INTERNAL, "malformed response from the key's owner");
         return;
     }
-    if (code == 0 && op->is_ttl_change && op->version == 0) { /* so an earlier release gives up */
-        code = OC_E_ABORTED;
-        text = oc_span_str(oc_update_aborted_text);
-    }
     if (code == OC_E_UNIMPLEMENTED && op->own) {
-        text = OC_SPAN_LIT("the key's owner is a Go node or runs an earlier release: it has no "
+        text = OC_SPAN_LIT("the key's owner is a Go node: it has no "
                            "conditional writes, TTL changes or expiry other than a TTL");
     }
     end(op, &(struct oc_op_result){
@@ -475,7 +471,7 @@ void oc_forward_set_ttl(struct oc_op *caller, struct oc_span key, const struct o
     struct forwarded_put *op = put_new(caller, key, meta, &delete_driver);
 
     if (op != NULL) {
-        op->own = op->is_ttl_change = true;
+        op->own = true;
         (void)begin(op, "/ocache.v1.Objects/SetTtl", true, 0); /* a failure was reported */
     }
 }

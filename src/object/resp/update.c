@@ -131,20 +131,8 @@ static void on_updated(struct oc_update *u, const struct oc_op_result *result) {
 
 /* ---- EXPIRE without a condition: the owner makes the update, which saves a round trip ---- */
 
-static void on_ttl_set(struct oc_op *op, const struct oc_op_result *result) {
-    struct oc_resp_request *rq = oc_resp_request_of(op);
-
-    /* An owner of an earlier release gives up after a few attempts. */
-    if (result->code == OC_E_ABORTED &&
-        oc_resp_now_ns(rq->conn->w) - rq->began_ns < OC_UPDATE_GIVE_UP_NS) {
-        oc_update_start(&command_of(op)->update, rq->key);
-    } else {
-        oc_resp_write_end(op, result);
-    }
-}
-
 static void begin(struct update_task *cmd) {
-    static const struct oc_op_sink sink = {.end = on_ttl_set};
+    static const struct oc_op_sink sink = {.end = oc_resp_write_end};
     const struct oc_change *change = &cmd->asked.change;
     struct oc_resp_request *rq = cmd->task.rq;
 

@@ -293,7 +293,6 @@ int oc_store_format_allow_details(struct oc_objects *s) {
     rc = oc_vclock_set_detailed(&s->log);
     if (rc == 0) {
         s->format = OC_FORMAT_DETAILED;
-        oc_n_add(&s->format_changes, 1);
     }
     return rc;
 }

@@ -353,7 +353,6 @@ void oc_objects_stats(struct oc_objects *s, struct oc_objects_stats *ret) {
         .checkpoints = oc_n_get(&s->checkpoints),
         .checkpoint_bytes = oc_n_get(&s->checkpoint_bytes),
         .expired = oc_n_get(&s->expired),
-        .format_changes = oc_n_get(&s->format_changes),
         .unlink_queue = oc_valfile_doomed_count(log),
         .unlink_queue_bytes = oc_n_get(&log->doomed_bytes),
         .leaked_files = oc_n_get(&log->n.leaked_files),

@@ -397,8 +397,7 @@ void oc_scan_free(struct oc_scan *scan);
 /* ---- figures ---- */
 struct oc_objects_stats {
     uint64_t keys, markers, tombstones, value_bytes, key_bytes, index_bytes, index_limit_bytes;
-    uint64_t with_expiry;    /* keys and markers */
-    uint64_t format_changes; /* to format 3, since the start */
+    uint64_t with_expiry; /* keys and markers */
     uint64_t physical_bytes, cap_bytes, segments, value_files;
     uint64_t appended_bytes, appended_records, synced_bytes, syncs, sync_failures, write_failures;
     uint64_t corrupt_records, lost_entries, quarantined_segments;

@@ -80,7 +80,6 @@ struct oc_objects {
     _Atomic bool evicting; /* entries are gone from the index whose records are still on the disk */
     _Atomic uint64_t tombstones_waiting; /* in the lists of all shards, and lost ones */
     _Atomic uint64_t lost_entries, expired, checkpoints, checkpoint_bytes, recovery_ms;
-    _Atomic uint64_t format_changes;
     _Atomic uint64_t floor, floor_for_good; /* oc_objects_set_floor */
     _Atomic uint64_t fence;                 /* oc_objects_raise_fence */
     struct {

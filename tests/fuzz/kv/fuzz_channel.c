@@ -133,7 +133,7 @@ static void run_engine(struct oc_kv_session *s, struct engine *e, struct oc_span
     Orbitkv__V1__Control control = ORBITKV__V1__CONTROL__INIT;
 
     hello.version = OC_KV_CHANNEL_VERSION;
-    hello.features = in.len % 8 != 0 ? OC_KV_HAS_SETS : 0;
+    hello.features = OC_KV_CHANNEL_FEATURES;
     hello.instance = (ProtobufCBinaryData){1, (uint8_t *)"e"};
     control.hello = &hello;
     send_control(e, &in, &control, (int[]){e->channel.fd, e->doorbell}, 2);

@@ -1,4 +1,4 @@
-"""Real engines restore a prefix through a peer in stripes, and beside a manager of 0.6.0."""
+"""Real engines restore a prefix through a peer in stripes."""
 
 import kinds
 import pytest

@@ -8,7 +8,7 @@ import pytest
 from engines import DEADLINE_S, SUPPORT, TOOL, model, private_network
 from kvharness import ROOT
 
-RELEASE = "82e14b4"
+RELEASE = "d0ba52f7"
 RELEASES = ["vllm", "vllm-0.35.0", "vllm-0.34.0", "vllm-0.33.0"]
 
 
@@ -19,8 +19,6 @@ def check(tmp_path, monkeypatch):
     archive = subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE).stdout
     with tarfile.open(fileobj=io.BytesIO(archive)) as files:
         files.extractall(tmp_path)
-    # It imports the connector, which worked with only one version of vLLM.
-    (tmp_path / "released/vllm/__init__.py").write_text("")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
     for name in ("TMPDIR", "XDG_CACHE_HOME"):
         monkeypatch.setenv(name, str(tmp_path))

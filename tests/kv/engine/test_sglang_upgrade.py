@@ -19,18 +19,18 @@ from sglang_servers import (
 
 pytestmark = pytest.mark.alone
 
-RELEASE = "e8d8fe0"
+RELEASE = "d0ba52f7"
 HIT = 5 * 64
 
 
-def unpack_release(folder, release=RELEASE):
+def unpack_release(folder):
     """The package and its plug-in are both named `released`."""
     metadata = folder / "released-0.dist-info"
     metadata.mkdir(parents=True)
     (metadata / "METADATA").write_text("Name: released\nVersion: 0\n")
     entry_point = "[sglang.srt.plugins]\nreleased = released.sglang:install\n"
     (metadata / "entry_points.txt").write_text(entry_point)
-    command = ["git", "archive", "--prefix=released/", f"{release}:python/orbitkv"]
+    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
     archive = subprocess.check_output(command, cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
 
@@ -65,8 +65,8 @@ def test_stored_pages_still_hit(tmp_path):
     assert list(restored) == [{"cached": HIT, "tokens": result["tokens"]} for result in cold]
 
 
-def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
-    unpack_release(tmp_path / "python", "f60f168")
+def test_stored_pages_hit_with_the_recommended_flags(tmp_path):
+    unpack_release(tmp_path / "python")
     env = {"PYTHONPATH": str(tmp_path / "python")}
     with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
         manager, prompt = kv.manager(), tokens(1, 270)
@@ -84,8 +84,8 @@ def test_pages_of_0_5_0_hit_with_the_recommended_flags(tmp_path):
 
 
 @pytest.mark.parametrize("path", PATHS)
-def test_pages_of_0_6_0_hit(tmp_path, path):
-    unpack_release(tmp_path / "python", "126533ed")
+def test_stored_pages_hit_on_each_path(tmp_path, path):
+    unpack_release(tmp_path / "python")
     env = {"PYTHONPATH": str(tmp_path / "python")}
     models = [{}, {"tp_size": 2}, {"model_path": make_olmo3(tmp_path)}]
     if path == "linker":  # HiCache has no CPU kernel that copies MLA pages to the host.

@@ -1,4 +1,4 @@
-"""Real engines with other weights do not load each other's blocks, and those of 0.4 still hit."""
+"""Real engines with other weights do not load each other's blocks, and those of 0.7.0 still hit."""
 
 import shutil
 import subprocess
@@ -10,7 +10,7 @@ from kvharness import ROOT
 
 REQUEST = {"prompt": tokens(1, 100)}
 NAMED = {"orbitkv.model_fingerprint": "prod"}
-RELEASE = "70b0847"
+RELEASE = "d0ba52f7"
 
 
 @pytest.fixture

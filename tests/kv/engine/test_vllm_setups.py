@@ -1,17 +1,13 @@
 """The connector with images, in MultiConnector, on other releases, and where it must refuse."""
 
 import json
-import subprocess
 from pathlib import Path
 
 import kinds
 import pytest
 from engines import DEADLINE_S, Vllm, connector_config, private_network, tokens
-from kvharness import ROOT, Deployment
+from kvharness import Deployment
 from sharing import FETCHED, LOADED, two_managers
-
-# The last commit at which the connector served only full attention.
-RELEASED = "82e14b4"
 
 
 @pytest.fixture
@@ -92,31 +88,6 @@ def test_older_releases(kv, release, kind):
     assert f'"vllm {release}"' in engine.log()
     assert restored["cached"] >= 640 and manager.metric(LOADED) > 0
     assert restored["tokens"] == cold["tokens"]
-
-
-@pytest.mark.parametrize(
-    ("kind", "options"),
-    [
-        ("dense", {}),
-        ("dense", {"tensor_parallel_size": 2, "processes": True}),
-        ("gemma3", {"disable_hybrid_kv_cache_manager": True}),
-    ],
-    ids=["dense", "two_ranks", "flattened"],
-)
-def test_blocks_of_the_released_connector_still_hit(kv, kind, options):
-    archive = subprocess.check_output(["git", "archive", RELEASED, "python/orbitkv"], cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", kv.directory], input=archive, check=True)
-    (kv.directory / "python/orbitkv").rename(kv.directory / "python/released")
-    manager = kv.manager()
-    options = {**options, "environment": "vllm-0.35.0"}  # the newest that it supported
-    released = {"connector": ("released.vllm", "OrbitKVConnector")}
-    released["env"] = {"PYTHONPATH": str(kv.directory / "python")}
-    old = kinds.start(kv, kind, manager, "old", **released, **options)
-    new = kinds.start(kv, kind, manager, "new", **options)
-    prompt = tokens(1, 300)
-    (cold,) = old.generate(prompt)
-    (restored,) = new.generate(prompt)
-    assert (restored["cached"], restored["tokens"]) == (288, cold["tokens"])
 
 
 @pytest.mark.parametrize(

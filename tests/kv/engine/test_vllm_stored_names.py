@@ -1,8 +1,8 @@
 """Identities and block keys stay those of the releases, however the KV cache is allocated.
 
-The files in golden/ come from the connector of 0.5.0. A difference means that users lose their
-stored blocks when they upgrade. To record them for a new vLLM, set OC_RECORD_GOLDEN to one of
-RELEASES, or to "checkout" if none of those runs on it.
+The files in golden/ come from a released connector. A difference means that users lose their
+stored blocks when they upgrade. To record them for a new vLLM, set OC_RECORD_GOLDEN to
+"released", or to "checkout" if the last release does not run on it.
 """
 
 import json
@@ -19,7 +19,7 @@ from forked import applying, asking
 from kvharness import ROOT
 
 GOLDEN = Path(__file__).with_name("golden")
-RELEASES = {"0.4.0": "70b0847", "0.5.0": "f60f168"}
+RELEASE = "d0ba52f7"
 # CI does not install Triton, which the others need.
 WITHOUT_TRITON = [kind for kind, (_, own) in kinds.KINDS.items() if "speculative_config" not in own]
 WITH_LORA = ("dense", "gemma3", "mamba", "images")
@@ -39,9 +39,9 @@ def library(tmp_path_factory):
     return str(build_driver(tmp_path_factory.mktemp("driver")))
 
 
-def released(version, folder):
-    """The options of an engine with the Python package of that release."""
-    command = ["git", "archive", "--prefix=released/", f"{RELEASES[version]}:python/orbitkv"]
+def released(folder):
+    """The options of an engine with the Python package of the last release."""
+    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
     archive = subprocess.check_output(command, cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
     return {"package": "released", "python_path": [str(folder)]}
@@ -62,14 +62,14 @@ def test_identities_and_keys_are_the_golden_ones(in_turn, tmp_path, kind):
 
     path = GOLDEN / f"{kind}.json"
     if source := os.environ.get("OC_RECORD_GOLDEN"):
-        package = {} if source == "checkout" else released(source, tmp_path)
+        package = {} if source == "checkout" else released(tmp_path)
         entries = names(**package).items()
         lines = ",\n".join(f'  "{name}": {json.dumps(value)}' for name, value in entries)
         path.write_text(f"{{\n{lines}\n}}\n")
     found, golden = names(), json.loads(path.read_text())
     if found["environment"] != golden["environment"]:  # That changes the identity by design.
-        warnings.warn(f"{path} is for other versions; comparing with 0.5.0 instead", stacklevel=1)
-        golden = names(**released("0.5.0", tmp_path))
+        warnings.warn(f"{path} is for other versions; comparing with 0.7.0 instead", stacklevel=1)
+        golden = names(**released(tmp_path))
     assert found == golden
 
 
@@ -79,15 +79,14 @@ def test_cuda_ipc_descriptors_and_staging_share_their_blocks(in_turn, library, t
     assert in_turn(kind, engine) == [[["staging"]]]
 
 
-@pytest.mark.parametrize("version", RELEASES)
 @pytest.mark.parametrize(
     ("kind", "adapter"),
     [*((kind, "connector") for kind in WITHOUT_TRITON), ("dense", "tier"), ("mamba", "tier")],
 )
-def test_what_a_released_adapter_has_stored_hits(in_turn, tmp_path, version, kind, adapter):
+def test_what_a_released_adapter_has_stored_hits(in_turn, tmp_path, kind, adapter):
     requests = [{"prompt": tokens(1, 270)}, {"prompt": tokens(1, 270), "salt": "tenant"}]
-    if kind == "images" and version != "0.4.0":
+    if kind == "images":
         requests.append({"prompt": [*tokens(2, 20), kinds.IMAGE, *tokens(3, 186)], "image": 0})
-    writer = asking(*requests, **released(version, tmp_path))
+    writer = asking(*requests, **released(tmp_path))
     cold, warm = in_turn(kind, writer, asking(*requests), adapter=adapter)
     assert warm == [[256, reply] for _, reply in cold]

@@ -4,13 +4,12 @@ import contextlib
 import os
 import socket
 import struct
-import subprocess
 import uuid
 from ctypes import byref, c_int, c_size_t, c_uint64
 from pathlib import Path
 
 import pytest
-from kvharness import ROOT, hashes, payload, wait_for
+from kvharness import hashes, payload, wait_for
 from test_gpu import DIRECT, HANDLES, KIB, MIB, gpu_check, library  # noqa: F401
 from test_gpu import site as gpu_site
 from test_manager_limits import field, raw_engine, sealed_memory
@@ -165,19 +164,6 @@ def test_a_frozen_manager_costs_a_sleep_only_one_timeout(site):
         engine.unregister()
     manager.resume()
     wait_released(manager)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("lazy", [False, True])
-def test_a_manager_of_0_4_makes_the_engine_stage(site, lazy):
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.4"], check=True, timeout=3600)
-    manager = site.manager(start=False)
-    manager.command[0] = str(ROOT / ".deps/previous-kv-0.4/build/src/apps/orbitkv-cache-manager")
-    with contextlib.closing(Segments(manager.start(), 3, lazy=lazy)) as engine:
-        engine.round_trip(0)
-        assert "too old to take GPU memory" in engine.registrations[0].staging_reason
-        assert "too old to take GPU memory" in manager.get("/status")[1]
-        assert (manager.metric(DIRECT), references(manager.pid)) == (0, (0, 0))
 
 
 def error_of_a_raw_save(kv, manager, gpu, fds, nbytes):

@@ -506,12 +506,12 @@ def test_another_user_is_refused_even_if_the_socket_is_open_to_it(manager):
         assert engine.recv(1024) == b""
 
 
-def hello(version):
+def hello(version, features=0x7F):
     """Control{hello: {version, features: unknown bits, instance: "raw"}}, and an unknown field."""
-    return b"\x0a\x09\x08" + bytes([version]) + b"\x10\x7f\x1a\x03raw" + b"\x78\x01"
+    return b"\x0a\x09\x08" + bytes([version, 0x10, features]) + b"\x1a\x03raw" + b"\x78\x01"
 
 
-CHANNEL_BYTES = 4096 + 65536 + MIB
+RING_AT, CHANNEL_BYTES = 4096 + 65536, 4 * MIB
 
 
 @pytest.mark.parametrize(
@@ -520,11 +520,12 @@ CHANNEL_BYTES = 4096 + 65536 + MIB
         (b"\xff" * 100, sealed_memfd, None, b"cannot be decoded"),
         (b"\x12\x00", sealed_memfd, None, b"not a greeting"),
         (hello(2), sealed_memfd, None, b"version 2"),
+        (hello(1, 0x1F), sealed_memfd, None, b"too old; install 0.7.0 or later"),
         (hello(1), memfd, None, b"sealed against shrinking"),
         (hello(1), lambda _: sealed_memfd(4096), None, b"of a memfd of 4096"),
         (hello(1), sealed_memfd, payload(4096), b"request is malformed"),
     ],
-    ids=["garbage", "no hello", "version", "unsealed", "short", "ring"],
+    ids=["garbage", "no hello", "version", "old", "unsealed", "short", "ring"],
 )
 def test_a_broken_engine_gets_an_error_and_disturbs_nobody(manager, message, channel, ring, cause):
     blocks = manager.connect().namespace("model", KIB)
@@ -533,7 +534,7 @@ def test_a_broken_engine_gets_an_error_and_disturbs_nobody(manager, message, cha
     assert lease.wait() == 1
     fds = [channel(CHANNEL_BYTES), os.eventfd(0)]
     if ring:
-        os.pwrite(fds[0], ring, CHANNEL_BYTES - MIB)
+        os.pwrite(fds[0], ring, RING_AT)
         os.pwrite(fds[0], len(ring).to_bytes(8, "little"), 0)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as engine:
         engine.settimeout(60)

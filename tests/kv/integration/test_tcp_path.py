@@ -224,7 +224,7 @@ def test_only_transfer_connections_retransmit_early(kv):
 
 
 @pytest.mark.usefixtures("_short_timers")
-def test_the_delayed_acks_of_an_older_requester_cause_no_retransmission(kv):
+def test_the_delayed_acks_of_an_older_kernel_cause_no_retransmission(kv):
     a, _ = pair(kv)
     keys, data = new_chain(a, 1, KIB)
     peer = Requester(kv, kv.server, a)

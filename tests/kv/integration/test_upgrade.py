@@ -1,10 +1,11 @@
-"""Rolling upgrades: this build beside the last release, and on the data of earlier ones."""
+"""Rolling upgrades: this build beside the last release."""
 
 import itertools
 import os
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload
@@ -18,9 +19,11 @@ from kvpeers import (
 )
 from kvplacement import wait_settled
 from kvshared import Node, hits, shared, wait_written
-from kvssd import empty_pool, ssd, tiers
+from kvssd import empty_pool, ssd
 from memfds import sealed_memfd
 from test_cli import run
+
+import orbitkv
 
 OLDER = "orbitkv_membership_older_members"
 ENGINE = """
@@ -33,34 +36,9 @@ with orbitkv.connect(sys.argv[1], timeout=30) as cache:
 
 
 @pytest.fixture(scope="session")
-def released():
-    subprocess.run([ROOT / "tools/build-previous", "released"], check=True, timeout=3600)
-    return ROOT / ".deps/released"
-
-
-@pytest.fixture(scope="session")
-def first_shared():
-    """The first release with a shared tier."""
-    subprocess.run([ROOT / "tools/build-previous", "shared"], check=True, timeout=3600)
-    return ROOT / ".deps/previous-shared"
-
-
-@pytest.fixture(scope="session")
-def first_pooled():
-    """Release 0.3.0."""
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.3"], check=True, timeout=3600)
-    return ROOT / ".deps/previous-kv-0.3"
-
-
-@pytest.fixture(scope="session")
 def last_release():
-    subprocess.run([ROOT / "tools/build-previous", "kv-0.7"], check=True, timeout=3600)
+    subprocess.run([ROOT / "tools/build-previous", "kv"], check=True, timeout=3600)
     return ROOT / ".deps/previous-kv-0.7"
-
-
-@pytest.fixture
-def older(request):
-    return request.getfixturevalue(request.param)
 
 
 def older_binary(previous):
@@ -81,27 +59,10 @@ def run_engine(older, script, manager):
 
 
 @pytest.mark.long
-def test_an_ssd_directory_stays_whole_through_an_upgrade_and_a_rollback(kv, released):
-    manager, chains = kv.manager(*ssd(kv.directory / "ssd"), start=False), []
-    for binary in (older_binary(released), manager_binary(), older_binary(released)):
-        start_as(manager, binary)
-        with manager.connect() as client:
-            blocks = client.namespace("model", 16 * KIB)
-            for keys, data in chains:
-                assert restored(blocks, keys) == data
-            assert tiers(manager) == {"ram": 0, "ssd": 100 * len(chains), "remote": 0, "miss": 0}
-            for _ in range(20):
-                chains.append(([os.urandom(32) for _ in range(100)], os.urandom(1600 * KIB)))
-                assert blocks.save(*chains[-1]) == 100
-                empty_pool(manager)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("older", ["first_shared", "first_pooled"], indirect=True)
-def test_ssd_and_shared_blocks_still_hit_after_an_upgrade_and_a_rollback(kv, older):
+def test_ssd_and_shared_blocks_still_hit_after_an_upgrade_and_a_rollback(kv, last_release):
     node, chains = Node(kv, "ocache").start(), []
     manager = kv.manager(*shared(node), *ssd(kv.directory / "ssd"), start=False)
-    for binary in (older_binary(older), manager_binary(), older_binary(older)):
+    for binary in (older_binary(last_release), manager_binary(), older_binary(last_release)):
         start_as(manager, binary)
         diskless = kv.manager(*shared(node), start=False)
         start_as(diskless, binary)
@@ -114,28 +75,6 @@ def test_ssd_and_shared_blocks_still_hit_after_an_upgrade_and_a_rollback(kv, old
         wait_written(manager)
         manager.wait_metric("orbitkv_ssd_resident_blocks", 40 * len(chains))
         assert diskless.stop() == 0
-
-
-@pytest.mark.long
-def test_an_upgrade_drops_the_blocks_whose_drop_an_older_manager_may_have_lost(kv, first_shared):
-    """That release kept them, and wrote them to the tier when an engine saved them again."""
-    node = Node(kv, "ocache").start()
-    manager = kv.manager(*shared(node), *ssd(kv.directory / "ssd"), start=False)
-    start_as(manager, older_binary(first_shared))
-    keys, data = new_chain(manager, 8)
-    assert manager.stop() == 0
-    node.delete("orbitkv/root")
-    manager.start()
-    with manager.connect() as client:
-        blocks = client.namespace("model", KIB)
-        assert restored(blocks, keys) == data
-        manager.wait_metric("orbitkv_pool_pinned_bytes", 0)
-        assert blocks.save(keys, data) == 8
-    manager.wait_metric("orbitkv_shared_write_bytes_total", len(data))
-    start_as(manager, manager_binary())
-    assert restored(manager.connect().namespace("model", KIB), keys) == b""
-    assert manager.stop() == 0
-    assert restored(kv.manager(*shared(node)).connect().namespace("model", KIB), keys) == b""
 
 
 def test_engines_and_managers_of_both_releases_work_together(kv, last_release, manager):
@@ -180,7 +119,7 @@ def test_a_rolling_upgrade_keeps_the_ssds_and_ends_in_one_cluster(kv, last_relea
 
 @pytest.mark.parametrize(("oldest", "newest", "accepted"), [(1, 0, 1), (1, 5, 1), (2, 5, 0)])
 def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest, newest, accepted):
-    hello = bytes([1 << 3, oldest, 3 << 3 | 2, 1, ord("e"), 8 << 3, newest])
+    hello = bytes([1 << 3, oldest, 2 << 3, 0x3F, 3 << 3 | 2, 1, ord("e"), 8 << 3, newest])
     fds = [sealed_memfd(64 << 20), os.eventfd(0, os.EFD_NONBLOCK)]
     for fd in fds:
         kv.callback(os.close, fd)
@@ -189,4 +128,18 @@ def test_an_engine_is_answered_in_the_newest_common_version(kv, manager, oldest,
         engine.connect(manager.socket)
         socket.send_fds(engine, [bytes([1 << 3 | 2, len(hello)]) + hello], fds)
         welcome = engine.recv(KIB)
-    assert welcome == b"\x08\x01" if accepted else b"install matching releases" in welcome
+    assert welcome.startswith(b"\x08\x01\x10\x3f") == accepted
+    assert (b"install matching releases" in welcome) != accepted
+
+
+def test_an_engine_names_a_manager_that_is_too_old(kv):
+    """The welcome is that of a manager without the newest required feature."""
+    path = str(kv.sockets / "old")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as old, ThreadPoolExecutor() as pool:
+        old.bind(path)
+        old.listen()
+        connecting = pool.submit(orbitkv.connect, path, timeout=DEADLINE_S)
+        with old.accept()[0] as engine:
+            engine.send(b"\x08\x01\x10\x1f")
+            with pytest.raises(orbitkv.Error, match=r"too old; install 0\.7\.0 or later"):
+                connecting.result()

@@ -483,10 +483,10 @@ def test_a_fetch_hint_reads_the_prefix_before_the_request_is_scheduled(hybrid, d
     manager.wait_metric("orbitkv_prefetched_blocks_total", 19)
 
 
-@pytest.mark.parametrize("outcome", ["saved", "failed", "saved by an older engine"])
+@pytest.mark.parametrize("outcome", ["saved", "failed", "saved without a promise"])
 def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome):
-    older = "older" in outcome
-    a, b = join(kv, kv.etcd(), "ab", ["a" if older else "absent"], *PATIENT)
+    unpromised = "promise" in outcome
+    a, b = join(kv, kv.etcd(), "ab", ["a" if unpromised else "absent"], *PATIENT)
     prefill, decode = Hybrid(parts, [a]), Hybrid(parts, [b])
     for engine in prefill, decode:
         kv.callback(engine.side.close)
@@ -496,7 +496,7 @@ def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome)
     params = prefill.side.announce("r").to_params()
     prefill.side.remove("r")
     a.wait_metric("orbitkv_handoffs", 1)
-    if older:
+    if unpromised:
         del params["orbitkv"]["promise"]
     decode.side.add(decode.request, parts.announcement_in(params))
     assert not any(decode.poll() for _ in range(2000))
@@ -510,7 +510,7 @@ def test_a_decoder_waits_as_long_as_the_prefill_engine_saves(kv, parts, outcome)
     decode.side.allocated("r", SimpleNamespace(get_block_ids=lambda: tables), tokens)
     decode.side.update(SimpleNamespace(finished_recving={"r"}, kv_connector_worker_meta=None))
     decode.side.allocated("r", None, 0)  # Until it runs, a hybrid model may load again.
-    a.wait_metric("orbitkv_handoffs", int(older))
+    a.wait_metric("orbitkv_handoffs", int(unpromised))
 
 
 @pytest.mark.parametrize("promise", ["chat", "127.0.0.1:1/" + 32 * "0", "a/", 7, None])

@@ -17,7 +17,7 @@ class Announcement(NamedTuple):
     tokens: int
     name: str  # a digest of the engine's identity and of the key at `tokens`
     # "SOURCE/NAME" of Cache.start_handoff; only the name if the engine has several hosts; empty if
-    # the engine or its manager is older.
+    # its manager is away.
     promise: str = ""
     requests: int = 1  # At least so many prompts and samples share the handoff.
 

@@ -24,18 +24,15 @@ _MAX_OPEN = 8
 _REQUESTS_AHEAD = 64
 # All engines on one manager together read this part of its pool ahead.
 _READ_AHEAD_DIVISOR = 4
-# A manager of 0.3 does not report its pool. This suits eight engines on 8 GiB.
+# While the local manager is away and others serve. This suits eight engines on 8 GiB.
 _DEFAULT_READ_AHEAD_BYTES = 256 << 20
 
 
 def _read_ahead_bytes(managers: Managers) -> int:
     """This engine's limit for prefetches. It changes as managers and other engines come and go."""
-    cache = managers.local.cache
-    if cache.handoff_source() is None and not managers.are_several:
-        return 0  # It is away, or older than 0.3.
-    capacity = cache.capacity()
+    capacity = managers.local.cache.capacity()
     if capacity is None:
-        return _DEFAULT_READ_AHEAD_BYTES
+        return _DEFAULT_READ_AHEAD_BYTES if managers.are_several else 0
     own = 1 + len(managers.geometry.first_slots)  # connections, of the scheduler and each rank
     return capacity.pool_bytes // _READ_AHEAD_DIVISOR * own // max(capacity.connections, own)
 

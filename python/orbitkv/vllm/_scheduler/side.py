@@ -212,8 +212,7 @@ class Scheduler:
         self._loads.remove(request)
         prompt = request.prompt
         for report in junction(prompt), resume_point(prompt), *passed_partial_block(prompt):
-            # A manager that is too old for handoffs takes no such reports either.
-            if report and self._managers.local.cache.handoff_source() is not None:
+            if report:
                 self.saves.afterwards(functools.partial(self._managers.send, report))
         self.routers.publish(request.prompt)
 

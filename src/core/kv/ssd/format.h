@@ -12,7 +12,7 @@
  *        the hashes
  * links: a frame with the epoch 2^64 - 1 and no slots, just before the frame that it describes. Its
  *        hashes are those of parents, and in place of a checksum each has the position of its
- * child. Older releases write no links, and skip them as a frame of a dropped epoch.
+ * child. The first directories of format 1 have no links.
  * state: floor (8), then for each dropped namespace its name (32) and epoch (8) */
 #ifndef OC_CORE_KV_SSD_FORMAT_H
 #define OC_CORE_KV_SSD_FORMAT_H

@@ -1,5 +1,4 @@
-/* The manager itself gets zeros like any member that it has not read from. So a list of members
- * without these objects always comes from an older release. */
+/* The manager itself gets zeros, like any member that it has not read from. */
 #include "kv/manager/http/peer_reads.h"
 
 static json_t *rate_or_null(uint64_t bytes_per_s) {

@@ -11,7 +11,7 @@ import torch
 from sglang_pools import attach
 
 # isort: split
-from released import sglang as released
+from released.sglang._identity import engine_identity as released
 from sglang.srt.environ import EnvField, envs
 from sglang.srt.mem_cache.device_pool_info import MambaStateBufferInfo
 from sglang.srt.server_args import ServerArgs
@@ -25,7 +25,7 @@ def identities(env=None, **settings):
     with mock.patch.dict(os.environ, env or {}):
         backend = attach(**settings)
         given = backend._config, backend.mem_pool_host, backend._options
-        return [json.dumps(f(*given), default=str) for f in (engine_identity, released._identity)]
+        return [json.dumps(f(*given), default=str) for f in (engine_identity, released)]
 
 
 def eagle(name, weights=b"weights", config="{}", **settings):

@@ -50,15 +50,14 @@ LORA = {
 _ports = itertools.count(12000, 20)
 
 
-def own_options(manager, package):
-    """No verdict may depend on the machine's speed. Earlier releases load every hit anyway."""
-    every_hit = {"orbitkv.recompute_slow_hits": False} if package == "orbitkv" else {}
-    return adapter_options(manager.socket) | every_hit
+def own_options(manager):
+    """No verdict may depend on the machine's speed."""
+    return adapter_options(manager.socket) | {"orbitkv.recompute_slow_hits": False}
 
 
 def hicache_defaults(manager, package="orbitkv", **extra):
     backend = {"backend_name": "orbitkv", "module_path": f"{package}.sglang"}
-    backend |= {"class_name": "OrbitKVStorage", **own_options(manager, package)}
+    backend |= {"class_name": "OrbitKVStorage", **own_options(manager)}
     # No verdict may depend on the machine's speed.
     backend |= {"prefetch_timeout_base": 60, **extra}
     return {
@@ -89,7 +88,7 @@ def host_cache(manager, package="orbitkv", **extra):
 def linker(manager, policy="wait_complete", package="orbitkv", **extra):
     """The manual's flags have SGLang's policy, `timeout`, which depends on the machine's speed."""
     config = {"linker": "OrbitKVLinker", "linker_module_path": f"{package}.sglang"}
-    config |= {"linker_extra_config": own_options(manager, package) | extra}
+    config |= {"linker_extra_config": own_options(manager) | extra}
     config |= {"prefetch_policy": policy}
     return {
         "enable_unified_cache_external_linker": True,

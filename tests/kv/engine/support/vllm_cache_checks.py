@@ -14,18 +14,15 @@ from vllm.plugins import load_general_plugins
 from orbitkv._adapter.options import Options
 from orbitkv.vllm._start.identity import cache_identity, has_only_attention
 
-# The release served no other version.
-WITH_TIER = vllm.__version__.startswith("0.35.")
-
 
 def tier_identities(config, caches):
-    from released.vllm import tier as released
+    from released.vllm._tier import secondary as released
 
     from orbitkv.vllm._tier import secondary as tier
 
     config.kv_transfer_config = KVTransferConfig("OffloadingConnector", kv_role="kv_both")
     rest = build_offloading_config(config, caches), Options("test", {}, "test")
-    both = released._identity(config, *rest), tier._identity(config, caches, *rest)
+    both = released._identity(config, caches, *rest), tier._identity(config, caches, *rest)
     return [json.dumps(identity, default=str) for identity in both]
 
 
@@ -45,9 +42,8 @@ def describe(kind, env, arguments):
     (caches,) = llm.collective_rpc(lambda worker: worker.model_runner.kv_cache_config)
     core = llm.llm_engine.engine_core.engine_core
     assert has_only_attention(caches) == (kind != "nemotron_h")
-    if WITH_TIER:
-        released, current = tier_identities(core.vllm_config, core.scheduler.kv_cache_config)
-        assert (released == current) == (kind != "nemotron_h"), (released, current)
+    released, current = tier_identities(core.vllm_config, core.scheduler.kv_cache_config)
+    assert released == current, (released, current)
     return json.dumps(cache_identity(caches))
 
 

@@ -12,7 +12,7 @@ from unittest import TestCase, mock
 
 import transformers
 import vllm.config
-from released.vllm._config import model_identity as released_identity
+from released.vllm._start.identity import model_identity as released_identity
 from vllm import EngineArgs, envs
 from vllm.model_executor.layers.mamba.mamba_utils import get_conv_state_layout
 from vllm.v1 import kv_cache_interface
@@ -86,11 +86,9 @@ def check_distinct(*identities):
 
 def check_dense():
     plain = configure()
-    # The release fails on LoRA before vLLM 0.35.
-    lora = hasattr(vllm.config.LoRAConfig, "enable_embedding_modules")
     for config in (
         plain,
-        configure(dtype="bfloat16", block_size=32, enable_lora=lora),
+        configure(dtype="bfloat16", block_size=32, enable_lora=True),
         configure(seed=5, max_num_seqs=3, mamba_ssm_cache_dtype="float32"),
     ):
         released = json.dumps(released_identity(config, OPTIONS))
@@ -132,8 +130,6 @@ def check_state():
     plain = configure(model)
     assert identity(plain, {"VLLM_SSM_CONV_STATE_LAYOUT": "SD"}) == identity(plain)
     check_distinct(
-        # Engines with any of these settings stored their blocks under this one.
-        json.dumps(released_identity(plain, OPTIONS)),
         identity(plain),
         identity(plain, {"VLLM_SSM_CONV_STATE_LAYOUT": "DS"}),
         identity(configure(model, mamba_ssm_cache_dtype="float16")),
