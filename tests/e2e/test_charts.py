@@ -230,6 +230,7 @@ def test_the_managers_use_the_charts_etcd():
         ({"extraEnv": [{"name": "ORBITKV_ETCD_ENDPOINTS", "value": "http://a:1"}]}, True),
         ({"etcd": {"enabled": False}, "extraEnvFrom": USUAL["extraEnvFrom"]}, True),
         ({"etcd": {"enabled": False}}, False),
+        ({"etcd": {"enabled": False}, "config": {"ORBITKV_ETCD_ENDPOINTS": None}}, False),
     ],
 )
 def test_a_release_can_name_another_etcd_or_none(values, in_cluster):
@@ -323,6 +324,8 @@ def test_the_defaults_are_the_plain_manifests(chart):
         ("ocache", {"ports": {"gossip": 6379}, "resp": {"enabled": True}}, "must differ"),
         ("orbitkv", pool("40gb", limits="40Gi"), "(40gb) must be below"),
         ("orbitkv", pool("0.5 TiB", limits="40Gi"), "limits.memory (40Gi)"),
+        ("orbitkv", {"config": {"ORBITKV_POOL_SICE": "1gb"}}, "POOL_SICE is no option"),
+        ("orbitkv", {"config": {"ORBITKV_TRANSPORT": "udp"}}, "TRANSPORT (udp) must be one of"),
         ("orbitkv", pool("lots"), "ORBITKV_POOL_SIZE (lots)"),
         ("orbitkv", pool("50%"), "a share of resources.limits.memory"),
         ("orbitkv", {"config": {"ORBITKV_SSD_CACHE_CAPACITY": "100"}}, "CAPACITY (100)"),

@@ -6,7 +6,7 @@ https://{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc:2379
 keeps it. */}}
 {{- define "orbitkv.namedEtcd" -}}
 {{- $named := .Values.config.ORBITKV_ETCD_ENDPOINTS | default "" }}
-{{- if and (not $named) .Release.IsUpgrade (eq (dig "etcd" "enabled" "auto" .Values.AsMap | toString) "auto") }}
+{{- if and .Release.IsUpgrade (not (hasKey .Values.config "ORBITKV_ETCD_ENDPOINTS")) }}
 {{- $used := lookup "v1" "ConfigMap" .Release.Namespace .Release.Name | dig "data" "ORBITKV_ETCD_ENDPOINTS" "" }}
 {{- if eq $used "http://etcd:2379" }}
 {{- $named = $used }}
@@ -42,7 +42,13 @@ keeps it. */}}
 
 {{- /* The data of the ConfigMap. */}}
 {{- define "orbitkv.config" -}}
-{{- $config := merge (deepCopy .Values.config) (dict "ORBITKV_POOL_SIZE" "30gb") }}
+{{- $config := dict "ORBITKV_POOL_SIZE" "30gb" }}
+{{- range $name, $value := .Values.config }}
+{{- if kindIs "string" $value }}
+{{- $_ := set $config $name $value }}
+{{- end }}
+{{- end }}
+{{- $_ := set $config "ORBITKV_POOL_SIZE" ($config.ORBITKV_POOL_SIZE | default "30gb") }}
 {{- with include "orbitkv.namedEtcd" . }}
 {{- $_ := set $config "ORBITKV_ETCD_ENDPOINTS" . }}
 {{- end }}
@@ -75,6 +81,16 @@ keeps it. */}}
 {{- /* With each of these, the manager would exit at once. */}}
 {{- define "orbitkv.checkOptions" -}}
 {{- $options := include "orbitkv.options" . | fromJson }}
+{{- $known := .Files.Get "options.yaml" | fromYaml }}
+{{- range $name, $value := include "orbitkv.config" . | fromJson }}
+{{- if not (hasKey $known $name) }}
+{{- fail (printf "config.%s is no option of the manager (docs/reference/kv/options.md); other variables belong in extraEnv" $name) }}
+{{- end }}
+{{- $words := get $known $name }}
+{{- if and $value $words (not (has (lower (trim $value)) (splitList "|" $words))) }}
+{{- fail (printf "config.%s (%s) must be one of %s" $name $value $words) }}
+{{- end }}
+{{- end }}
 {{- $needs := list
   (list "SSD_(CACHE_CAPACITY|WRITE_.*|BACKEND|PREFETCH_.*|READ_.*)" "SSD_CACHE_PATH")
   (list "SHARED_CACHE_.*" "SHARED_CACHE")
