@@ -74,7 +74,6 @@ def _measure(engine: Engine, model: str, samples: list[_Sample], fillers: int, t
     def ask(prompt: list[int], salt: str | None = None) -> Completion:
         return engine.complete(model, prompt, salt, always_load=False)
 
-    engine.prefill(model, new_prompt(tokens))  # The first request of an engine is slow.
     for sample in with_progress(samples, "conversations and documents"):
         for prompt in sample.turns:
             engine.prefill(model, prompt)
@@ -109,7 +108,7 @@ def _row(samples: list[_Sample], workload: str, phase: str) -> _Row:
 
 
 def _compare_outputs(samples: list[_Sample]) -> tuple[float, float]:
-    """The largest difference after the overflow, and what rounding explains."""
+    """The largest difference after a hit of OrbitKV, and what rounding explains."""
     noise = 0.0
     for sample in samples:
         own = difference(sample.runs["soon"], sample.runs["cold soon"])
@@ -117,7 +116,8 @@ def _compare_outputs(samples: list[_Sample]) -> tuple[float, float]:
         noise = max(
             noise, own if sample.runs["soon"].orbitkv_hit == 0 else min(own, BFLOAT16_NOISE)
         )
-    largest = max(difference(sample.runs["late"], sample.runs["cold"]) for sample in samples)
+    served = [sample.runs for sample in samples if sample.runs["late"].orbitkv_hit != 0]
+    largest = max((difference(runs["late"], runs["cold"]) for runs in served), default=0)
     return largest, MIN_TOLERANCE + max(2 * noise, BFLOAT16_NOISE)
 
 
@@ -133,15 +133,16 @@ def _conclude(rows: list[_Row], is_right: bool, is_slow_source: bool) -> tuple[s
             "the cache and run `orbitkv gpu-check`."
         )
     if loaded := [row for row in late if row.orbitkv_hit_tokens]:
-        best = max(loaded, key=lambda row: cold[row.workload].first_token_ms / row.first_token_ms)
-        before_ms, after_ms = cold[best.workload].first_token_ms, best.first_token_ms
-        times = (
-            f"a {best.workload} that the engine has evicted gets its first token after "
-            f"{after_ms:.0f} ms instead of {before_ms:.0f} ms."
+        pairs = [(row, cold[row.workload].first_token_ms) for row in loaded]
+        times = ", and ".join(
+            f"a {row.workload} after {row.first_token_ms:.0f} ms instead of {cold_ms:.0f} ms"
+            for row, cold_ms in pairs
         )
-        if before_ms >= _CLEAR_GAIN * after_ms:
-            return "helps", f"OrbitKV helps here: {times}"
-        return "no_gain", f"OrbitKV saves prefill work here, but no time: {times}"
+        text = f"after an eviction, the first token comes for {times}."
+        gains = [cold_ms / row.first_token_ms for row, cold_ms in pairs]
+        if max(gains) >= _CLEAR_GAIN and min(gains) >= 1 / _CLEAR_GAIN:
+            return "helps", f"OrbitKV helps here: {text}"
+        return "no_gain", f"OrbitKV saves prefill work here, but does not clearly save time: {text}"
     if any(row.orbitkv_hit_tokens is None for row in late):
         return "unknown", (
             "It is unknown whose hits these were, because the server has other traffic or no "
@@ -182,9 +183,16 @@ def run(args: argparse.Namespace) -> int:
     total = cold_tokens * 3 // 2 + fillers * tokens
     print(f"prefilling {total} tokens, to overflow a cache of {cache_tokens}", file=sys.stderr)
 
-    declined = engine.declined_tokens()
+    first_prompt = new_prompt(tokens)  # An engine's first request is slow, so it is not timed.
+    engine.complete(model, first_prompt)
+    if not engine.has_adapter():
+        raise Failure(
+            f"{engine.url} does not show a working OrbitKV adapter; start it with `orbitkv run`, "
+            "and leave vLLM's /metrics on"
+        )
     _measure(engine, model, samples, fillers, tokens)
-    is_slow_source = ("load", "slow_source") in engine.declined_tokens() - declined
+    # This request loads its hit however slow the source is.
+    is_slow_source = bool(engine.complete(model, first_prompt).orbitkv_hit)
     rows = [
         _row(samples, name, phase) for name in ("conversation", "document") for phase in _PHASES
     ]

@@ -24,7 +24,11 @@ _REPLY_BYTES = 16 << 20
 _TOP_TOKENS = 20  # vLLM's default for --max-logprobs
 OUTPUT_TOKENS = 16
 _ASKED, _LOADED = "external_prefix_cache_queries", "external_prefix_cache_hits"
-_OWN_HITS, _PROMPTS = "prefix_cache_hits", "prompt_tokens"
+_OWN_HITS, _PROMPTS, _OUR_BYTES = "prefix_cache_hits", "prompt_tokens", "orbitkv_bytes"
+_SGLANG_ADAPTER_SETTINGS = (
+    "hicache_storage_backend_extra_config",
+    "unified_cache_external_linker_config",
+)
 # What a reply of another shape raises while it is read.
 _MALFORMED = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
 
@@ -77,8 +81,24 @@ class Engine:
         except (Failure, *_MALFORMED):
             return None
 
+    def has_adapter(self) -> bool:
+        """vLLM tells it only after its first request."""
+        mode = self.mode()
+        if mode is not None or not self.is_sglang:
+            return mode not in (None, Mode.OFF)
+        try:
+            info = self._server_info()
+            settings = [str(info.get(name)) for name in _SGLANG_ADAPTER_SETTINGS]
+        except _MALFORMED:
+            return False
+        # The server does not show the contents of a file.
+        return any("orbitkv.sglang" in text or text.startswith("@") for text in settings)
+
+    def _server_info(self) -> Any:
+        return json.loads(b"".join(self._lines("/server_info")))
+
     def _sglang_cache_tokens(self) -> int:
-        info = json.loads(b"".join(self._lines("/server_info")))
+        info = self._server_info()
         tokens = int(info["max_total_num_tokens"]) * int(info.get("dp_size") or 1)
         if info.get("enable_hierarchical_cache") and info["hicache_host_memory_mode"] == "cache":
             tokens += int(tokens * (info.get("hicache_ratio") or 2))
@@ -127,6 +147,8 @@ class Engine:
             result.asked_tokens, result.loaded_tokens = rise[_ASKED], rise[_LOADED]
         if rise.get(_PROMPTS) == len(prompt):
             result.engine_hit, result.orbitkv_hit = rise.get(_OWN_HITS), rise.get(_LOADED)
+            if not rise.get(_OUR_BYTES):  # Any external hit was another connector's.
+                result.orbitkv_hit = 0
         elif self.is_sglang or result.loaded_tokens == 0 or result.cached_tokens == 0:
             result.orbitkv_hit = (result.loaded_tokens or 0) if self.is_sglang else 0
             if result.cached_tokens is not None:
@@ -173,10 +195,11 @@ class Engine:
             return ""
 
     def _counters(self) -> dict[str, int]:
-        """Those of vLLM's counters of tokens that the server has."""
+        """Those of vLLM's counters that the server has."""
         text, totals = self._metrics(), {}
-        for name in (_ASKED, _LOADED, _OWN_HITS, _PROMPTS):
-            if values := re.findall(rf"^vllm:{name}_total(?:\{{.*\}})? (\S+)$", text, re.M):
+        for name in (_ASKED, _LOADED, _OWN_HITS, _PROMPTS, _OUR_BYTES):
+            labels = r'\{.*operation="load".*\}' if name == _OUR_BYTES else r"(?:\{.*\})?"
+            if values := re.findall(rf"^vllm:{name}_total{labels} (\S+)$", text, re.M):
                 with contextlib.suppress(*_MALFORMED):
                     totals[name] = int(sum(map(float, values)))
         return totals

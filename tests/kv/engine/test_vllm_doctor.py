@@ -1,4 +1,4 @@
-"""`orbitkv doctor --engine` against two real servers in bfloat16, as on a GPU."""
+"""`orbitkv doctor --engine` and `bench --engine` against real servers in bfloat16, as on a GPU."""
 
 import json
 import re
@@ -23,7 +23,11 @@ def servers(tmp_path_factory):
     with two_managers(folder) as (kv, a, b), pytest.MonkeyPatch.context() as patch:
         patch.setenv("ZEROED_LAYER", str(zeroed))
         patch.setenv("VLLM_API_KEY", KEY)
-        options = {**kinds.options_of("dense"), "dtype": "bfloat16"}
+        options = {
+            **kinds.options_of("dense"),
+            "dtype": "bfloat16",
+            "kv_cache_memory_bytes": 4 << 20,
+        }
         zeroing = {"kv_connector": "ZeroingConnector"}
         zeroing |= {"kv_connector_module_path": "zeroing_connector"}
         first = Server(kv, "first", connector_config(a.socket) | zeroing, **options)
@@ -87,6 +91,16 @@ def test_a_missing_or_wrong_key_is_named(site, capsys, monkeypatch, key, message
     code, text = doctor(capsys, site.first, site.second)
     assert code == 1, text
     assert message in text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("layer", ["", "1"])
+def test_the_benchmark_tells_rounding_from_wrong_blocks(site, capsys, layer):
+    site.zeroed.write_text(layer)
+    code = cli.main(["bench", "--engine", site.first, "--prompts=2", "--json"])
+    result = json.loads(capsys.readouterr().out)
+    print(result)
+    assert (code, result["verdict"] == "wrong_output") == (bool(layer), bool(layer))
 
 
 def test_no_hit_fails(site, capsys):

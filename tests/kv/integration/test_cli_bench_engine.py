@@ -18,6 +18,7 @@ class Server(http.server.HTTPServer):
     """It answers as SGLang does. A prompt stays in its own cache for `capacity` more tokens."""
 
     capacity, loads, error, heeds_salt = CAPACITY, True, 0.0, True
+    backend, is_slow = "orbitkv.sglang", False
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
@@ -28,7 +29,7 @@ class Server(http.server.HTTPServer):
         key, own, loaded = (salt or None, *prompt[:16]), 0, 0
         if key in self.seen and self.tokens - self.seen[key] <= self.capacity:
             own = len(prompt) - 32
-        elif key in self.seen and self.loads:
+        elif key in self.seen and self.loads and ("rid" in fields or not self.is_slow):
             loaded = len(prompt) - 32
         self.seen[key] = self.tokens = self.tokens + len(prompt)
         logprobs = {"tokens": ["a"], "top_logprobs": [{"a": -1 - (self.error if loaded else 0)}]}
@@ -39,7 +40,8 @@ class Server(http.server.HTTPServer):
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         model = {"id": "model", "owned_by": "sglang", "max_model_len": 4096}
-        self.reply(json.dumps({"data": [model], "max_total_num_tokens": CAPACITY}))
+        info = {"hicache_storage_backend_extra_config": self.server.backend}
+        self.reply(json.dumps({"data": [model], "max_total_num_tokens": CAPACITY, **info}))
 
     def do_POST(self):
         fields = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
@@ -58,8 +60,10 @@ class Handler(http.server.BaseHTTPRequestHandler):
 @pytest.mark.parametrize(
     ("faults", "code", "sentence"),
     [
-        ({"error": 0.06}, 0, "that the engine has evicted gets its first token"),
+        ({"error": 0.06}, 0, "the first token comes for a conversation after"),
         ({"error": 0.5}, 1, "differ by more than rounding explains"),
+        ({"is_slow": True}, 0, "slower than a prefill"),
+        ({"backend": "mooncake"}, 1, "does not show a working OrbitKV adapter"),
         ({"loads": False}, 1, "because it served nothing"),
         ({"capacity": 10 * CAPACITY}, 1, "raise --cache-tokens"),
         ({"heeds_salt": False}, 1, "remove cache_salt"),
@@ -77,6 +81,6 @@ def test_the_last_sentence_tells_what_happened(capsys, faults, code, sentence):
             server.shutdown()
             thread.join()
     out, progress = capsys.readouterr()
-    assert sentence in out.splitlines()[-1]
-    assert "2 of 2 returning prompts" in progress
+    assert sentence in (out or progress).splitlines()[-1]
+    assert ("2 of 2 returning prompts" in progress) == bool(out)
     assert server.paths == {"/v1/models", "/server_info", "/metrics", "/v1/completions"}
