@@ -109,7 +109,7 @@ class Layout(ctypes.Structure):
     )
 
 
-def _library_path() -> Path:
+def library_path() -> Path:
     package = Path(__file__).resolve().parents[1]
     if (package / _LIBRARY).exists():
         return package / _LIBRARY
@@ -133,7 +133,7 @@ def _library_path() -> Path:
 
 @functools.cache
 def library() -> ctypes.CDLL:
-    path = _library_path()
+    path = library_path()
     try:
         lib = ctypes.CDLL(os.path.abspath(path))
     except OSError as error:

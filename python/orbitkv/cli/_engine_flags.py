@@ -26,6 +26,7 @@ _BACKEND = {
     "class_name": "OrbitKVStorage",
     "prefetch_threshold": 64,
 }
+_DECODE_CACHE = "--disaggregation-decode-enable-radix-cache"
 _LINKER_CONFIG = "--unified-cache-external-linker-config"
 # Both engines accept abbreviations, but these are flags of their own.
 _PREFIXES_OF_OTHER_FLAGS = ("--hicache-storage-backend",)
@@ -40,7 +41,8 @@ class Command:
         self.names_socket = False
         engine, self._first_flag = _find_engine(self.words)
         self._file: dict[str, Any] = {}
-        if path := self._value("--config"):
+        if "--config" in self.words[self._first_flag :]:  # The engines read no other spelling.
+            path = self._value_at(self.words.index("--config", self._first_flag))
             self._file = _read_settings(path, "--config")
         if engine == "vllm":
             self._complete_vllm()
@@ -48,13 +50,8 @@ class Command:
             self._complete_sglang()
 
     def _positions(self, flag: str) -> list[int]:
-        found = []
-        for at in range(self._first_flag, len(self.words)):
-            name = self.words[at].partition("=")[0].replace("_", "-")
-            is_abbreviation = len(name) > len("--") and name not in _PREFIXES_OF_OTHER_FLAGS
-            if name == flag or (is_abbreviation and flag.startswith(name)):
-                found.append(at)
-        return found
+        places = range(self._first_flag, len(self.words))
+        return [at for at in places if _spells(self.words[at].partition("=")[0], flag)]
 
     def _value_at(self, at: int) -> str:
         _, equals, value = self.words[at].partition("=")
@@ -102,19 +99,19 @@ class Command:
         self.names_socket |= _SOCKET_OPTION in str(settings)
         return settings
 
-    def _dotted_settings(self, flag: str) -> dict[str, str]:
-        """vLLM's form --flag.key VALUE, which overrides the whole of --flag."""
-        settings = {}
+    def _dotted_settings(self, flag: str) -> tuple[str, dict[str, str]]:
+        """vLLM's form --flag.key VALUE, and its spelling. It overrides all other spellings."""
+        spelling, settings = flag, {}
         for at in range(self._first_flag, len(self.words)):
             name, _, key = self.words[at].partition("=")[0].partition(".")
-            if key and name.replace("_", "-") == flag:
-                settings[key] = self._value_at(at)
+            if key and _spells(name, flag):
+                spelling, settings[key] = name, self._value_at(at)
         self.names_socket |= _SOCKET_OPTION in str(settings)
-        return settings
+        return spelling, settings
 
     def _complete_vllm(self) -> None:
         self._refuse("--kv-offloading-size", "it makes vLLM replace the connector")
-        dotted = self._dotted_settings(_TRANSFER)
+        spelling, dotted = self._dotted_settings(_TRANSFER)
         given = dotted or self._settings(_TRANSFER)
         connector = given.get("kv_connector", _CONNECTOR["kv_connector"])
         if connector != _CONNECTOR["kv_connector"]:
@@ -125,7 +122,7 @@ class Command:
                 )
         elif dotted:
             for key in sorted(_CONNECTOR.keys() - dotted.keys()):
-                self._add(f"{_TRANSFER}.{key}", _CONNECTOR[key])
+                self._add(f"{spelling}.{key}", _CONNECTOR[key])
         elif _CONNECTOR.keys() - given.keys():
             self._replace(_TRANSFER, _CONNECTOR | given)
 
@@ -150,6 +147,11 @@ class Command:
         self._add_unless_given("--enable-hierarchical-cache")
         if self._value("--disaggregation-mode") != "decode":  # SGLang refuses buffer_only there.
             self._add_unless_given("--hicache-host-memory-mode", "buffer_only")
+        elif self._value(_DECODE_CACHE) is None:
+            raise Failure(
+                f"a decode engine has no prefix cache without {_DECODE_CACHE}; pass that, or "
+                "start this engine without `orbitkv run`"
+            )
         sizes = [self._value(f"--hicache-{name}") for name in ("size", "host-memory-fraction")]
         if self._value("--hicache-host-memory-mode") == "buffer_only" and not any(sizes):
             self._add_unless_given("--hicache-ratio", "0.25")
@@ -157,6 +159,12 @@ class Command:
         self._add_unless_given("--hicache-storage-backend", "dynamic")
         if _BACKEND.keys() - given.keys():
             self._replace(_BACKEND_CONFIG, _BACKEND | given)
+
+
+def _spells(name: str, flag: str) -> bool:
+    name = name.replace("_", "-")
+    may_abbreviate = len(name) > len("--") and name not in _PREFIXES_OF_OTHER_FLAGS
+    return name == flag or (may_abbreviate and flag.startswith(name))
 
 
 def _find_engine(words: list[str]) -> tuple[str, int]:

@@ -22,13 +22,19 @@ from pathlib import Path
 
 from .._client.cache import DEFAULT_SOCKET, connect
 from .._client.errors import UnavailableError
+from .._client.native import library_path
 from ._manager import DEFAULT_ADDRESS, Failure, printable, size
 
+UNUSED_FLAGS = "warning: the flags before -- take effect only when a manager starts"
 _PROGRAM = "orbitkv-cache-manager"
-_LOG = Path(DEFAULT_SOCKET).with_suffix(".log")
+_LOG = Path(DEFAULT_SOCKET).with_name(f"orbitkv-manager-{os.geteuid()}.log")
+_LOG_BYTES = 1 << 16
 _LINE_CHARACTERS = 2000
 _WARNING = re.compile(r'^(?:\S+ +WARN |.*"level":"warn").*', re.M | re.I)
+_ERROR = re.compile(rf'^(?:\S+ +ERROR |.*"level":"error"|.*{_PROGRAM}: ).*', re.M)
+_STOPPING = re.compile(r'INFO +stopping$|"msg":"stopping"', re.M)
 _WARNINGS_SHOWN = 10
+_JOIN_S = 10
 _START_S = 1200  # A pool of terabytes takes minutes.
 _SILENT_S = 20  # A manager first removes an old socket, and answers once it has made its own.
 _POLL_S = 0.05
@@ -53,9 +59,32 @@ def flag_value(flags: Sequence[str], name: str) -> str | None:
 
 def ensure(flags: Sequence[str]) -> None:
     """Returns once a manager answers, and otherwise raises Failure or OSError."""
+    started_pid, pool_bytes = _start_or_await(flags)
+    if started_pid is not None and flag_value(flags, "etcd-endpoints"):
+        _await_registration()
+    pid, arguments = _running()
+    if started_pid is not None and pid is None:
+        raise Failure(f"the manager did not start: {_last_error()}")
+    if started_pid is not None and pid == started_pid:
+        for line in _WARNING.findall(_read_log())[:_WARNINGS_SHOWN]:
+            say(f"the manager warns: {line[:_LINE_CHARACTERS]}")
+        say(f"the manager has a pool of {size(pool_bytes)} (--pool-size)")
+    else:
+        say(f"using this host's manager, which has a pool of {size(pool_bytes)}")
+        if flags and "\0".join(["", *flags, ""]) not in arguments:
+            say(UNUSED_FLAGS)
+    if pid is not None:
+        say(f"the manager outlives the engine; `kill {pid}` stops it")
+
+
+def _start_or_await(flags: Sequence[str]) -> tuple[int | None, int]:
+    """The process id of the manager that it has started, if any, and the size of the pool."""
     start_s = silent_since_s = time.monotonic()
     pid, has_waited = None, False
-    while (pool_bytes := _pool_bytes()) is None:
+    while True:
+        is_stopping = _is_stopping()  # It serves engines while it migrates its blocks.
+        if not is_stopping and (pool_bytes := _pool_bytes()) is not None:
+            return pid, pool_bytes
         _refuse_beside_service()
         with os.fdopen(_open_log(), "ab") as log:
             if _try_lock(log.fileno()):
@@ -66,22 +95,27 @@ def ensure(flags: Sequence[str]) -> None:
             elif pid is None and not has_waited:
                 has_waited = True
                 say(f"waiting for the manager that logs to {_LOG}")
-        if not os.path.exists(DEFAULT_SOCKET):
+        if is_stopping or not os.path.exists(DEFAULT_SOCKET):
             silent_since_s = time.monotonic()
         if time.monotonic() > min(start_s + _START_S, silent_since_s + _SILENT_S):
             raise Failure(f"the manager does not answer; see {_LOG}")
         time.sleep(_POLL_S)
-    if pid is not None:
-        for line in _WARNING.findall(_read_log())[:_WARNINGS_SHOWN]:
-            say(f"the manager warns: {line[:_LINE_CHARACTERS]}")
-        say(f"the manager has a pool of {size(pool_bytes)} (--pool-size)")
-    else:
-        pid, arguments = _running()
-        say(f"using this host's manager, which has a pool of {size(pool_bytes)}")
-        if flags and "\0".join(["", *flags, ""]) not in arguments:
-            say("warning: the flags before -- take effect only when a manager starts")
-    if pid is not None:
-        say(f"the manager outlives the engine; `kill {pid}` stops it")
+
+
+def _await_registration() -> None:
+    """A manager joins in the background, and exits if the cluster refuses it."""
+    deadline_s = time.monotonic() + _JOIN_S
+    while "registered in etcd" not in (log := _read_log()) and _running()[0] is not None:
+        if "cannot join the cluster" in log:
+            raise Failure(f"the manager did not start: {_last_error()}")
+        if time.monotonic() > deadline_s:
+            say("warning: the manager has not logged that it joined; check `orbitkv status`")
+            return
+        time.sleep(_POLL_S)
+
+
+def _is_stopping() -> bool:
+    return _running()[0] is not None and _STOPPING.search(_read_log(end=True)) is not None
 
 
 def _pool_bytes() -> int | None:
@@ -112,7 +146,7 @@ def _open_log() -> int:
     found = os.fstat(fd)
     if not stat.S_ISREG(found.st_mode) or found.st_uid != os.geteuid() or found.st_nlink != 1:
         os.close(fd)
-        raise Failure(f"{_LOG} belongs to another user; remove it if their manager has stopped")
+        raise Failure(f"{_LOG} belongs to another user")
     return fd
 
 
@@ -124,15 +158,17 @@ def _try_lock(fd: int) -> bool:
     return True
 
 
-def _read_log() -> str:
-    """Its beginning, which tells how the start went."""
+def _read_log(end: bool = False) -> str:
+    """Its beginning, which tells how the start went, or its end."""
     with os.fdopen(_open_log(), "rb") as log:
-        return log.read(1 << 16).decode(errors="replace")
+        if end:
+            log.seek(max(os.fstat(log.fileno()).st_size - _LOG_BYTES, 0))
+        return log.read(_LOG_BYTES).decode(errors="replace")
 
 
 def _last_error() -> str:
-    lines = [line for line in _read_log().splitlines() if not re.match("Run '|pid ", line)]
-    return lines[-1][:_LINE_CHARACTERS] if lines else "it was killed, perhaps for lack of memory"
+    errors = _ERROR.findall(_read_log())
+    return errors[-1][:_LINE_CHARACTERS] if errors else f"it has logged no cause in {_LOG}"
 
 
 def _running() -> tuple[int | None, str]:
@@ -146,6 +182,7 @@ def _running() -> tuple[int | None, str]:
 
 def _find_program() -> str:
     folders = [sysconfig.get_path("scripts"), os.path.dirname(sys.argv[0]), *os.get_exec_path()]
+    folders.append(str(library_path().parent / "../../apps"))  # in a build directory
     name = os.environ.get("ORBITKV_CACHE_MANAGER_BINARY") or _PROGRAM
     if program := shutil.which(name, path=os.pathsep.join(filter(None, folders))):
         return program

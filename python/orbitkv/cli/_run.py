@@ -43,6 +43,8 @@ def _provide_manager(flags: list[str], command: Command) -> None:
         os.environ["ORBITKV_BOOTSTRAP_SOCKET"] = socket
     if socket or command.names_socket:
         say("starting no manager, because the engine is given a socket")
+        if [flag for flag in flags if flag.startswith("-") and "bootstrap-socket" not in flag]:
+            say(_host_manager.UNUSED_FLAGS)
         return
     try:
         _host_manager.ensure(flags)
@@ -57,7 +59,7 @@ def main(words: list[str]) -> int:
         print(__doc__, end="")
         return 0
     if not engine:
-        print(__doc__, end="", file=sys.stderr)
+        print(f"{__doc__}\norbitkv run: put -- before the engine's command", file=sys.stderr)
         return 2
     try:
         command = Command(engine)

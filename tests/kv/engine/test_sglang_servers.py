@@ -154,7 +154,9 @@ def test_the_token_hit_rate_counts_misses(site):
     for length, wanted, usable in (330, 320, 0), (460, 448, 320):
         site.a.flush()
         before = [manager.metric(name) for name in names]
+        served = manager.metric("orbitkv_prompt_tokens_total", source="orbitkv")
         assert site.a.generate(history[:length]).loaded == usable
+        manager.wait_metric("orbitkv_prompt_tokens_total", served + usable, source="orbitkv")
         for name, earlier, added in zip(names, before, (wanted, usable), strict=True):
             manager.wait_metric(name, earlier + added)
 

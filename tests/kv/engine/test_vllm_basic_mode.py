@@ -88,6 +88,8 @@ def test_a_second_host_restores_a_prefix_through_a_peer(site, capsys):
     assert site.reader.log().count("OrbitKV is in basic mode") == 1
     assert lines(site.writer.log()) == [Line(260, "not_cached")]
     assert lines(site.reader.log()) == [Line(260, "complete", remote=256)]
+    site.a.wait_metric("orbitkv_prompt_tokens_total", 260, source="prefill")
+    site.b.wait_metric("orbitkv_prompt_tokens_total", 256, source="orbitkv")
 
     urls = [f"--engine=127.0.0.1:{each.port}" for each in (site.writer, site.reader)]
     assert cli.main(["doctor", *urls, "--prompt-tokens=200"]) == 0

@@ -16,6 +16,7 @@ from orbitkv.cli._manager import Failure
 
 VLLM, SGLANG = "vllm serve m", "python -m sglang.launch_server --model-path m"
 TRANSFER, BACKEND = "--kv-transfer-config", "--hicache-storage-backend-extra-config"
+DECODE_CACHE = "--disaggregation-decode-enable-radix-cache"
 ENGINE = """
 import json, os, signal, sys, orbitkv
 blocks = orbitkv.connect(lazy=True, timeout=30).namespace("model", 4)
@@ -54,6 +55,7 @@ def test_the_users_connector_settings_are_completed(flag):
 def test_dotted_settings_and_nested_connectors_are_kept():
     names = added(f"{VLLM} {TRANSFER}.kv_role kv_consumer")[::2]
     assert names == [f"{TRANSFER}.kv_connector", f"{TRANSFER}.kv_connector_module_path"]
+    assert added(f"{VLLM} --kv-transfer.kv_role=kv_consumer")[0] == "--kv-transfer.kv_connector"
     inner = {"connectors": [{"kv_connector": "OrbitKVConnector"}]}
     outer = {"kv_connector": "MultiConnector", "kv_connector_extra_config": inner}
     assert added(f"{VLLM} {TRANSFER} '{json.dumps(outer)}'") == []
@@ -65,7 +67,7 @@ def test_dotted_settings_and_nested_connectors_are_kept():
         ("--page-size=16", ["--page-size"]),
         ("--hicache-size 20", ["--hicache-ratio"]),
         ("--hicache-host-memory-mode cache", ["--hicache-ratio", "buffer_only"]),
-        ("--disaggregation-mode decode", ["--hicache-ratio", "buffer_only"]),
+        (f"--disaggregation-mode decode {DECODE_CACHE}", ["--hicache-ratio", "buffer_only"]),
         ("""--unified-cache-external-linker-config '{"linker": "OrbitKVLinker"}'""", [BACKEND]),
     ],
 )
@@ -83,6 +85,7 @@ def test_the_engines_files_count_like_flags(tmp_path):
     config.write_text("kv-transfer-config:\n  kv_connector: NixlConnector\n")
     with pytest.raises(Failure, match="NixlConnector"):
         added(f"{VLLM} --config {config}")
+    assert added(f"{VLLM} --config={config}") == added(VLLM), "vLLM does not read that file"
 
 
 @pytest.mark.parametrize(
@@ -97,9 +100,10 @@ def test_the_engines_files_count_like_flags(tmp_path):
         (f"-- {SGLANG} --hicache-storage-backend mooncake", "--hicache-storage-backend conflicts"),
         (f"""-- {SGLANG} {BACKEND} '{{"module_path": "other"}}'""", "another storage backend"),
         (f"-- {SGLANG} --disable-radix-cache", "--disable-radix-cache conflicts"),
+        (f"-- {SGLANG} --disaggregation-mode decode", DECODE_CACHE),
         ("-- sh -c 'vllm serve m'", "separate words"),
         ("-- /absent/vllm serve m", "cannot find '/absent/vllm'"),
-        (f"--pool-size 1gb {VLLM}", "usage: orbitkv run"),
+        (f"--pool-size 1gb {VLLM}", "put -- before the engine's command"),
     ],
 )
 def test_a_command_that_cannot_work_is_refused_by_name(capsys, line, cause):
@@ -152,6 +156,23 @@ def test_engines_share_one_manager_that_outlives_them(machine):
     assert "warning" not in machine.run(*larger)[1]
 
 
+@pytest.mark.long
+@pytest.mark.needs("network", "mounts")
+def test_a_manager_that_is_refused_or_stopping_does_not_count(kv, machine):
+    etcd = kv.etcd()
+    peer = kv.member(etcd, "taken", ["taken"], "--catalog-placement=auto")
+    joining = [f"--etcd-endpoints={etcd.endpoint}", "--drain-timeout-secs=8"]
+    log = machine.run(*line(*joining, "--node-id=taken"))[1]
+    assert re.search("did not start: .*already has a live registration", log), log
+    first = stop_command(machine.run(*line(*joining))[1])
+    peer.wait_metric("orbitkv_membership_members", 2)
+    peer.pause()  # The migration then takes its whole time.
+    machine.run("sh", "-c", first)
+    log = machine.run(*line(*joining))[1]
+    peer.resume()
+    assert "starting a manager" in log and stop_command(log) != first
+
+
 SERVICE = """mkdir -p /run/systemd/system /run/etc/systemd/system; mount --bind /run/etc /etc
 echo root:x:0:0::/:/bin/sh >/etc/passwd; touch /etc/systemd/system/orbitkv-cache-manager@.service"""
 
@@ -165,7 +186,11 @@ echo root:x:0:0::/:/bin/sh >/etc/passwd; touch /etc/systemd/system/orbitkv-cache
         ("", "--bootstrap-socket=/tmp/other", "starting no manager"),
         ("mkdir /run/orbitkv", "--pooling=on", "a manager's container"),
         (SERVICE, "--pooling=on", "systemctl enable --now orbitkv-cache-manager@"),
-        ("touch /tmp/a; ln /tmp/a /tmp/orbitkv-50055.log", "--pooling=on", "another user"),
+        (
+            "touch /tmp/a; ln /tmp/a /tmp/orbitkv-manager-$(id -u).log",
+            "--pooling=on",
+            "another user",
+        ),
     ],
     ids=["large", "misspelt", "socket", "container", "service", "linked log"],
 )

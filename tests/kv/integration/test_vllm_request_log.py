@@ -96,7 +96,7 @@ def test_a_manager_that_does_not_answer(kv, monkeypatch, caplog, fault, stop):
 
 @pytest.mark.parametrize("kept", [0, 2 * TOKENS])
 def test_a_failed_load_counts_what_vllm_keeps(kv, monkeypatch, caplog, kept):
-    side, _, request = with_options(kv, import_parts(monkeypatch))
+    side, manager, request = with_options(kv, import_parts(monkeypatch))
     assert admit(side, request) == 6 * TOKENS
     side.update(SimpleNamespace(finished_recving="r", kv_connector_worker_meta=None))
     request.num_computed_tokens = kept
@@ -107,6 +107,8 @@ def test_a_failed_load_counts_what_vllm_keeps(kv, monkeypatch, caplog, kept):
     side.remove("r")
     side.remove("r")
     assert lines(caplog.text) == [Line(145, "load_failed", ram=kept)]
+    manager.wait_metric("orbitkv_prompt_tokens_total", 145 - kept, source="prefill")
+    assert manager.metric("orbitkv_prompt_tokens_total") == 145
 
 
 def test_a_hybrid_model_without_a_state(kv, monkeypatch, caplog):
