@@ -135,6 +135,8 @@ def _bad_hash(items: Sequence[object]) -> Exception:
 
 def integer(value: Any, name: str, low: int, high: int = sys.maxsize) -> int:
     """Checks the range, because ctypes truncates silently."""
+    if isinstance(value, bool):  # An option of `true` would become a timeout of 1 ms.
+        raise TypeError(f"{name} must be an int, not bool")
     try:
         number = operator.index(value)
     except TypeError:

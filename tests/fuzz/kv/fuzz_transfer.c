@@ -1,6 +1,7 @@
 /* A real requester and a real source, with this file as their clock and network. The input decides
- * which message arrives next, and which is damaged, lost or late. No wrong block may be sealed, and
- * every hold and ticket must end. */
+ * which message arrives next, and which is damaged, lost or late. It also forges the ranges of TCP
+ * read requests. No wrong block may be sealed, the source may send only its blocks, and every hold
+ * and ticket must end. */
 #include <stdlib.h>
 
 #include "base/log.h"
@@ -321,6 +322,9 @@ int64_t oc_tcp_try_writev(struct oc_tcp *tcp, const struct iovec *iov, int iov_c
     OC_CHECK(iov_count > 0 && iov->iov_len > 0 && !tcp->closed);
     memcpy(tcp->sent + tcp->sent_len, iov->iov_base, n);
     tcp->sent_len += n;
+    if ((tcp - w.ends) % 2 == 1) { /* free memory has zeros, and no block has any */
+        OC_CHECK(memchr(iov->iov_base, 0, iov->iov_len) == NULL);
+    }
     return (int64_t)n;
 }
 
@@ -345,6 +349,16 @@ static void step_end(size_t i, struct oc_span *in, bool lost) {
     } else if (end->wants_write) {
         end->wants_write = false;
         end->events->drained(end->user);
+    }
+}
+
+/* Replaces all that follows the token of a read request that is on its way. */
+static void forge_read(struct oc_tcp *requester, struct oc_span *in) {
+    const size_t from = offsetof(struct oc_kv_read_request, first);
+    struct oc_span bytes = take_bytes(in, sizeof(struct oc_kv_read_request) - from);
+
+    if (requester->sent_len == sizeof(struct oc_kv_read_request) && bytes.len > 0) {
+        memcpy(requester->sent + from, bytes.p, bytes.len);
     }
 }
 
@@ -485,6 +499,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             oc_kv_fetch_replace(waiters[arg % BLOCKS].fetch);
         } else if (op == 7 && arg < 160 && w.ping_count > 0) {
             answer_ping(&w.pings[w.ping_count - 1 - arg % w.ping_count], take_byte(&in));
+        } else if (op == 7 && arg >= 224) {
+            forge_read(&w.ends[2 * (arg % MOST)], &in);
         } else if (op == 7) {
             pass_time(OC_PULSE_TICK_MS);
         }

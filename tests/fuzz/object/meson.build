@@ -9,3 +9,5 @@ fuzz_targets += [['object_copy_header', files('fuzz_copy_header.c'), [object_dep
 fuzz_targets += [['object_writes', files('fuzz_writes.c'), [object_dep]]]
 fuzz_targets += [['object_client_batch', files('fuzz_client_batch.c'), [client_dep]]]
 fuzz_targets += [['object_http_batch', files('fuzz_http_batch.c'), [object_dep, jansson_dep]]]
+fuzz_targets += [['object_list_token', files('fuzz_list_token.c'), [declare_dependency(link_with: list_merge_lib), codec_dep, jansson_dep]]]
+fuzz_targets += [['object_peer_headers', files('fuzz_peer_headers.c'), [object_dep]]]

@@ -6,3 +6,5 @@ fuzz_targets += [
 ]
 fuzz_targets += [['token_file', files('fuzz_token_file.c'), [rpc_dep]]]
 fuzz_targets += [['peer_proof', files('fuzz_peer_proof.c'), [rpc_dep]]]
+# It defines the loop and TCP itself, so the linker takes neither from their library.
+fuzz_targets += [['h2_client', files('fuzz_h2_client.c'), [rpc_client_dep]]]

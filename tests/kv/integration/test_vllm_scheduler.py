@@ -33,11 +33,8 @@ def import_parts(monkeypatch):
         monkeypatch.setitem(sys.modules, name, module)
     names = {}
     modules = ["_scheduler.side", "_start.geometry", "_scheduler.announcement", "_common.hosts"]
-    if not importlib.util.find_spec("orbitkv.vllm._start"):  # The upgrade tests pass releases.
-        modules = ["_scheduler", "_geometry", "_handoff", "_announcement", "_hosts"]
     for module in modules:
-        if importlib.util.find_spec(f"orbitkv.vllm.{module}"):
-            names |= vars(importlib.import_module(f"orbitkv.vllm.{module}"))
+        names |= vars(importlib.import_module(f"orbitkv.vllm.{module}"))
     return SimpleNamespace(**names)
 
 

@@ -105,7 +105,7 @@ class Rules:
 
     def hashed(self, request: Request) -> int:
         """The tokens whose blocks have a key. A draft token has none until it is accepted."""
-        known: int = (request.num_tokens - self.lookahead) // self.hash_tokens
+        known: int = max(request.num_tokens - self.lookahead, 0) // self.hash_tokens
         return min(len(request.block_hashes), known) * self.hash_tokens
 
     def keys(self, request: Request, group: int, blocks: range, suffix: bytes) -> list[bytes]:
