@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from .._adapter.startup import warn_of_misspelt_variables
 from .._client.cache import Namespace
 from .._client.errors import Error
 from . import _doctor_engines, _etcd, _identities, _peer_reads
@@ -58,6 +59,7 @@ def _restore(blocks: Namespace, key: bytes, data: bytes, missing: str) -> None:
 
 def _check_socket(manager: Manager, status: dict[str, Any], socket_path: str | None) -> str | None:
     """Connects as an engine in this environment would."""
+    warn_of_misspelt_variables()
     try:
         manager.connect_as_engine(socket_path, "orbitkv doctor").close()
     except Failure as failure:

@@ -139,14 +139,14 @@ def _refuse_beside_service() -> None:
         )
 
 
-def _open_log() -> int:
+def _open_log(path: Path = _LOG) -> int:
     """Any user can create files in that folder."""
     mode = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
-    fd = os.open(_LOG, mode, 0o600)
+    fd = os.open(path, mode, 0o600)
     found = os.fstat(fd)
     if not stat.S_ISREG(found.st_mode) or found.st_uid != os.geteuid() or found.st_nlink != 1:
         os.close(fd)
-        raise Failure(f"{_LOG} belongs to another user")
+        raise Failure(f"{path} belongs to another user")
     return fd
 
 
@@ -195,6 +195,10 @@ def _start(flags: Sequence[str], log: int) -> int:
     if not flag_value(flags, "http-addr") and not flag_value(flags, "etcd-endpoints"):
         command.append(f"--http-addr={DEFAULT_ADDRESS}")
     env = {name: value for name, value in os.environ.items() if name not in _ENGINE_VARIABLES}
+    if earlier := _read_log(end=True):  # It may tell why the last manager has ended.
+        with os.fdopen(_open_log(_LOG.with_suffix(".log.1")), "w", encoding="utf-8") as copy:
+            copy.truncate(0)
+            copy.write(earlier)
     os.ftruncate(log, 0)
     in_background = ["/bin/sh", "-c", '"$@" >&2 & echo "pid $!" >&2; echo $!', "sh", *command]
     pid = subprocess.check_output(

@@ -20,7 +20,8 @@ from .._client.errors import UnavailableError
 
 DEFAULT_ADDRESS = "127.0.0.1:9091"
 _DEFAULT_ADDRESS_ADVICE = (
-    "; start one and wait until it logs 'listening', or give its address with --manager"
+    "; start one and wait until it logs 'listening', or give its address with --manager. One from "
+    "`orbitkv run` logs to /tmp/orbitkv-manager-UID.log"
 )
 _REPLY_BYTES = 16 << 20
 

@@ -262,6 +262,7 @@ def test_the_doctor_connects_as_an_engine_would(kv, manager):
     for path in (f"{kv.sockets}/typo", kv.manager().socket, ""):
         code, line = socket_check(path)
         assert code == 1 and line.startswith("FAILED") and f"listens on {manager.socket}" in line
+    assert "did you mean" in run(manager, "doctor", env={"ORBITKV_BOOTSTRAP_SOKET": "a"}).stderr
     manager.connect()  # as an engine with orbitkv.bootstrap_socket
     code, line = socket_check("")
     assert code == 0 and line.startswith("WARNING")

@@ -153,6 +153,7 @@ def test_engines_share_one_manager_that_outlives_them(machine):
     output, log = machine.run(*larger, ORBITKV_POOLSIZE="1gb")
     assert json.loads(output)["found"] == 0
     assert "a pool of 32.0 MiB" in log and re.search("warns: .*ORBITKV_POOLSIZE", log)
+    assert "stopping" in machine.run("sh", "-c", "cat /tmp/orbitkv-manager-*.log.1")[0]
     assert "warning" not in machine.run(*larger)[1]
 
 
