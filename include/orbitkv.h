@@ -274,6 +274,10 @@ int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
  * the manager, or else ORBITKV_PENDING. Sending GPU saves in their order before waiting for any
  * lets them overlap. A staged copy runs to its end. orbitkv_op_wait reports the result. */
 int orbitkv_op_send(struct orbitkv_op *op, int timeout_ms);
+/* Waits only for the work that was queued on the engine's stream before a GPU copy, so that the
+ * caller can time the copy itself. Returns ORBITKV_PENDING, or ORBITKV_OK also for any other
+ * operation and after a failure, which orbitkv_op_wait reports. */
+int orbitkv_op_await_stream(struct orbitkv_op *op, int timeout_ms);
 /* Makes a query, lease or find end now, with the blocks that have arrived. orbitkv_op_wait then
  * reports them. It never waits, and does nothing for other operations. */
 void orbitkv_op_finish(struct orbitkv_op *op);

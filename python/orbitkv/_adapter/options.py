@@ -46,7 +46,7 @@ class Options:
             )
         values.update(given)
         self.socket = values["orbitkv.bootstrap_socket"]
-        self._timeout_s, self.query_timeout_s = (
+        self.timeout_s, self.query_timeout_s = (
             integer(values[name], name, 1, 86_400_000) / 1000
             for name in ("orbitkv.timeout_ms", "orbitkv.query_timeout_ms")
         )
@@ -87,5 +87,5 @@ class Options:
     def _connect(self, role: str, pinned: bool, lazy: bool) -> Cache:
         instance = f"{self._engine}-{role}"
         return connect(
-            self.socket, instance=instance, timeout=self._timeout_s, lazy=lazy, pinned=pinned
+            self.socket, instance=instance, timeout=self.timeout_s, lazy=lazy, pinned=pinned
         )

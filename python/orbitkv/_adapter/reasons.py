@@ -58,6 +58,10 @@ class Reason(enum.Enum):
         "a prefill was faster than a read from their SSD, peer or shared tier (use a faster link "
         "or disk; to load them anyway, set orbitkv.recompute_slow_hits to false)"
     )
+    SHORT_HIT = (
+        "their prefill was faster than the steps that a load would have waited (to load them "
+        "anyway, set orbitkv.recompute_slow_hits to false)"
+    )
     REQUEST_LIMIT = (
         "the request has limited them (leave max_load_tokens and max_offload_tokens out of its "
         "kv_transfer_params)"

@@ -136,13 +136,20 @@ class Operation(_Resource):
 
         A staged copy runs to its end. wait() reports the result.
         """
+        self._repeat(library().orbitkv_op_send)
+
+    def await_stream(self) -> None:
+        """Waits only for the work that was queued on the engine's stream before a GPU copy."""
+        self._repeat(library().orbitkv_op_await_stream)
+
+    def _repeat(self, function: Callable[..., int]) -> None:
         code = PENDING
         while code == PENDING:
             handle = self._own_handle()
             with self._lock:
                 if not handle.free.alive:
                     raise ClosedError("the operation is closed")
-                code = library().orbitkv_op_send(handle.pointer, math.ceil(_WAIT_SLICE_S * 1000))
+                code = function(handle.pointer, math.ceil(_WAIT_SLICE_S * 1000))
 
     def finish(self) -> None:
         """Makes a query, lease or find end now. wait() then returns what has arrived."""

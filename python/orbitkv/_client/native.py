@@ -200,6 +200,7 @@ def library() -> ctypes.CDLL:
         function.argtypes = [handle] * (2 if name == "memory_free" else 1)
         function.restype = None
     lib.orbitkv_op_send.argtypes = [handle, c_int]
+    lib.orbitkv_op_await_stream.argtypes = [handle, c_int]
     lib.orbitkv_op_sources.argtypes = lib.orbitkv_op_limited.argtypes = [handle]
     lib.orbitkv_op_sources.restype = c_void_p
     lib.orbitkv_op_forecasts.argtypes = [handle, ctypes.POINTER(ctypes.POINTER(Forecast))]

@@ -408,7 +408,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     ) -> tuple[int | None, bool]:
         stand_back = self._comes_from_another_connector(request, num_computed_tokens)
         tokens = self._scheduler.match(request, num_computed_tokens, stand_back)
-        return tokens, bool(tokens) and not self._options.layerwise_loads
+        return tokens, bool(tokens) and not self._scheduler.loads_in_step(request.request_id)
 
     def _comes_from_another_connector(self, request: Request, computed_tokens: int) -> bool:
         """MultiConnector waits for all of its children, and then takes the first with a hit."""
@@ -519,7 +519,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._bound_plan, self._step_watch = connector_metadata, StepWatch()
         # vLLM calls start_load_kv before the forward pass only for loads that this pass needs.
         # The others start here, so that they run during the pass.
-        if not self._options.layerwise_loads:
+        if not self._plan.has_step_loads:
             self._worker.start_loads(self._plan)
 
     def clear_connector_metadata(self) -> None:
@@ -532,7 +532,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._bound_plan
 
     def start_load_kv(self, forward_context: ForwardContext, **kwargs: Any) -> None:
-        if self._options.layerwise_loads:
+        if self._plan.has_step_loads:
             self._worker.start_loads(self._plan)
 
     def wait_for_layer_load(self, layer_name: str) -> None:

@@ -682,6 +682,10 @@ int orbitkv_op_send(struct orbitkv_op *op, int timeout_ms) {
     return oc_kv_op_send(op, deadline_after(timeout_ms)) ? ORBITKV_OK : ORBITKV_PENDING;
 }
 
+int orbitkv_op_await_stream(struct orbitkv_op *op, int timeout_ms) {
+    return oc_kv_op_await_stream(op, deadline_after(timeout_ms)) ? ORBITKV_OK : ORBITKV_PENDING;
+}
+
 int orbitkv_op_wait(struct orbitkv_op *op, int timeout_ms, size_t *ret_blocks,
                     struct orbitkv_error *err) {
     if (!oc_kv_op_advance(op, deadline_after(timeout_ms))) {

@@ -562,8 +562,7 @@ static void spin(const struct orbitkv_op *op, const struct oc_kv_op_part *part, 
     }
 }
 
-/* False while the engine's stream is still busy with earlier work. */
-static bool await_stream(struct orbitkv_op *op, uint64_t until_ns) {
+bool oc_kv_op_await_stream(struct orbitkv_op *op, uint64_t until_ns) {
     if (op->stopped || op->device == NULL || op->device->ready == NULL) {
         return true;
     }
@@ -600,7 +599,7 @@ static bool is_sent(struct orbitkv_op *op) {
 enum goal { GOAL_SENT, GOAL_ENDED };
 
 static bool advance(struct orbitkv_op *op, enum goal goal, uint64_t until_ns) {
-    if (!await_stream(op, until_ns)) {
+    if (!oc_kv_op_await_stream(op, until_ns)) {
         return false;
     }
     while (!op->ended) {

@@ -99,6 +99,8 @@ void oc_kv_op_begin(struct orbitkv_op *op);
 bool oc_kv_op_advance(struct orbitkv_op *op, uint64_t until_ns);
 /* The same, but only until the manager needs nothing more from us. Returns whether that is so. */
 bool oc_kv_op_send(struct orbitkv_op *op, uint64_t until_ns);
+/* False while the engine's stream is still busy with earlier work. */
+bool oc_kv_op_await_stream(struct orbitkv_op *op, uint64_t until_ns);
 /* See orbitkv_op_finish. */
 void oc_kv_op_finish(struct orbitkv_op *op);
 /* Stops it, waits for its copies, and releases its lease. */

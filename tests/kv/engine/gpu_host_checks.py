@@ -2,10 +2,11 @@
 
 import contextlib
 import os
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from engines import Server, connector_config, model, private_network, tiny_model, tokens
-from kvharness import Deployment
+from kvharness import Deployment, wait_for
 from privileges import has
 
 from orbitkv import cli
@@ -64,8 +65,30 @@ def test_two_engines_restore_each_others_blocks(kv):
     first, second = (f"--engine=http://127.0.0.1:{server.port}" for server in servers)
     for engines in (first, second), (second, first):
         assert cli.main(["doctor", *engines, "--prompt-tokens=400"]) == 0
+    for seed, (writer, reader) in enumerate([servers, servers[::-1]]):
+        check_short_hit(writer, reader, manager, seed)
     assert manager.metric("orbitkv_gpu_staging_engines") == 0
     assert manager.metric("orbitkv_gpu_copy_bytes_total") > 0
+
+
+def check_short_hit(writer, reader, manager, seed):
+    """It is copied in its first step, while the step of a decoding request is under way.
+
+    The model continues a repeated text, so the reply depends on the hit and not on rounding.
+    """
+    text, saved = tokens(seed, 200), manager.metric("orbitkv_save_bytes_total")
+    prompt = text + text[:57]
+    right = writer.complete(prompt, max_tokens=4)["tokens"]
+    assert right == text[57:61]
+    wait_for(lambda: manager.metric("orbitkv_save_bytes_total") > saved, "the save")
+    with ThreadPoolExecutor(1) as threads:
+        length = 40 if REHEARSAL else 900
+        decode = threads.submit(reader.complete, [seed + 3], max_tokens=length, ignore_eos=True)
+        wait_for(lambda: reader.metric("num_requests_running") or decode.done(), "the decode")
+        restored = reader.complete(prompt, max_tokens=4)
+        decode.result()
+    assert (restored["cached"], restored["tokens"]) == (256, right)
+    assert "loads short hits in their first step" in reader.log()
 
 
 def test_two_engines_restore_each_others_recurrent_state(kv):

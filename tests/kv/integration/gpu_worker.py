@@ -207,6 +207,7 @@ class Rank:
 
     def begin_load(self, keys, ids):
         self.loading = transfer(keys, ids)
+        self.loading.load_number = 0
         self.memory.start_write(bytes(self.memory.nbytes))
         self.worker.start_loads(Plan([self.geometry], loads={"r": self.loading}))
 

@@ -128,9 +128,9 @@ def test_a_full_query_budget(kv, monkeypatch, caplog):
     side, _, request = with_options(
         kv, import_parts(monkeypatch), flags, 1 << 20, layerwise_loads=True
     )
+    side._step_loads.add = lambda request: 0  # It would hold vLLM's blocks.
     request.num_computed_tokens = admit(side, request)
-    for _ in range(2):
-        side.plan(SimpleNamespace(preempted_req_ids=(), num_scheduled_tokens={}))
+    side._loads.end_load(side._requests["r"])
     side.remove("r")
     assert lines(caplog.text) == [Line(145, "budget", ram=4 * TOKENS)]
 

@@ -100,6 +100,8 @@ class Transfer:
     runs: list[tuple[int, int]] = field(default_factory=list)
     adapter: Adapter | None = None  # the one that the keys name
     awaits_reads: bool = False  # of a load: its blocks may not all be in the pool yet
+    # Of a load that is a part of its request's first step, or of the one that a save depends on.
+    load_number: int | None = None
 
     def __post_init__(self) -> None:
         if type(self.hashes) is not Chain:
@@ -166,9 +168,15 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     fresh: bool = False
     # Whether every request is waiting for a search or a load.
     idle: bool = False
+    # For how long the forward pass waits for its loads, after the GPU's earlier work.
+    patience_s: float = 0
     questions: dict[int, Question] = field(default_factory=dict)
     finishes: list[int] = field(default_factory=list)  # the questions to answer now
     releases: list[int] = field(default_factory=list)
+
+    @property
+    def has_step_loads(self) -> bool:
+        return any(load.load_number is not None for load in self.loads.values())
 
 
 @dataclass
@@ -184,6 +192,11 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
     answers: list[tuple[int, list[bytes]]] = field(default_factory=list)
     # From each rank, for each pending save: its number, and whether its step has succeeded.
     verdicts: list[tuple[int, bool]] = field(default_factory=list)
+    # The numbers of loads in steps. Each rank reports a failure with that step, and the end once
+    # nothing writes to the blocks any more. It repeats the failure then.
+    failed_loads: list[int] = field(default_factory=list)
+    ended_loads: list[int] = field(default_factory=list)
+    copies: list[tuple[int, float]] = field(default_factory=list)  # from the pool: blocks, seconds
 
     def aggregate(self, other: KVConnectorWorkerMetadata) -> EndedSaves:
         assert isinstance(other, EndedSaves)
@@ -192,4 +205,7 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
             self.stored_nothing or other.stored_nothing,
             self.answers + other.answers,
             self.verdicts + other.verdicts,
+            self.failed_loads + other.failed_loads,
+            self.ended_loads + other.ended_loads,
+            self.copies + other.copies,
         )

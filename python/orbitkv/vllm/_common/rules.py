@@ -47,6 +47,8 @@ class Rules:
     replay_tokens: int = 0
     # Whether a hit may go on from a multiple of `step` to a hash inside the next block.
     partial_blocks: bool = False
+    # Whether a load may be a part of its request's first step, even if steps overlap.
+    loads_in_step: bool = False
     # A hit ends at least so many tokens before a media item that has no keys.
     item_gap_tokens: int = 0
     # In the mode "engines": see Geometry.parts; a digest of the identity among vLLM engines.

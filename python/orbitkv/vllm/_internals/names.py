@@ -143,8 +143,8 @@ CONNECTOR = {
         finished_recving invalid_block_ids kv_connector_worker_meta
     """,
     "vllm.v1.request:Request": """
-        kv_hints kv_transfer_params lora_request mm_features num_prompt_tokens num_tokens priority
-        skip_reading_external_kv@34- skip_reading_prefix_cache@-33 status
+        kv_hints kv_transfer_params lora_request mm_features num_preemptions num_prompt_tokens
+        num_tokens priority skip_reading_external_kv@34- skip_reading_prefix_cache@-33 status
     """,
     "vllm.v1.request:RequestStatus": "PREEMPTED WAITING",
 }
@@ -350,6 +350,15 @@ SHORT_WALKS = Speedup(
     {"vllm.v1.core.sched.scheduler:Scheduler": "_next_waiting_queue@34-"},
     "each step may look up every queued prompt",
 )
+STEP_LOADS = Speedup(
+    {
+        "vllm.config:AuxOutputConfig": "enabled@36-",
+        "vllm.config:VllmConfig": "aux_output_config@36-",
+        f"{_CONNECTORS}.v1.base:KVConnectorBase_V1": "start_load_kv@36-",
+        "vllm.v1.core.sched.output:SchedulerOutput": "has_sync_kv_loads@36-",
+    },
+    "every load takes two more steps",
+)
 MEDIA_NAMES = Speedup(
     {
         "vllm.config:AuxOutputConfig": "enabled",
@@ -391,4 +400,13 @@ DESCRIPTORS = Speedup(
     "its extensible KV cache stays off",
 )
 # Those of every connector.
-SPEEDUPS = (LAYOUT, SHORT_WALKS, STEP_SIZE, OWN_HITS, FASTER_COPIES, REPEATED_HEADS, DESCRIPTORS)
+SPEEDUPS = (
+    LAYOUT,
+    SHORT_WALKS,
+    STEP_SIZE,
+    OWN_HITS,
+    FASTER_COPIES,
+    STEP_LOADS,
+    REPEATED_HEADS,
+    DESCRIPTORS,
+)

@@ -233,6 +233,15 @@ def primary_memory(tier: Any) -> memoryview:
     return view
 
 
+def drops_steps_of_failed_loads() -> bool:
+    """Whether vLLM preempts a running request whose load has failed, and drops its steps under way.
+
+    Earlier releases keep the result of the next step. Add a later one after you have read its
+    _handle_invalid_blocks(), and tests/kv/engine/test_vllm_step_loads.py has passed with it.
+    """
+    return _version() == (0, 36)
+
+
 def has_load_limit(scheduler_config: Any) -> bool:
     """The setting came with 0.34."""
     return bool(getattr(scheduler_config, "max_num_inflight_kv_loads", None))

@@ -68,6 +68,15 @@ def allow_another_load(request: Any) -> None:
     request.has_failed_kv_load = False
 
 
+def count_hit_again(request: Any) -> None:
+    """After a failed load, so that `cached_tokens` has only what the request's next try finds.
+
+    vLLM counts a hit only before a request's first preemption.
+    This needs no hook: vLLM should take back the tokens of a failed load.
+    """
+    request.num_preemptions = max(request.num_preemptions - 1, 0)
+
+
 def end_stale_reservations(scheduler: Any) -> None:
     """Makes vLLM stop reserving room for queued requests that have no blocks.
 

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ..._client.cache import Source
 from .batching import StepSize
 from .lookahead import Lookahead
 from .request import State, TrackedRequest
@@ -58,11 +57,11 @@ class Admission:
         self._loads.pop(request, None)
         if request.state in (State.QUEUED, State.SEARCHING, State.ANSWERED):
             self._waiting.add(request)
-        elif request.state is State.RUNNING:
+        elif request.is_in_batch:
             self._running.add(request)
         elif request.state is State.LOADING:
             rest = request.prompt.request.num_tokens - request.load.stop
-            self._loads[request] = _Load(self._step, rest, _is_in_pool(request))
+            self._loads[request] = _Load(self._step, rest, request.is_hit_in_pool)
 
     def end_step(self) -> None:
         self._reserved_places = 0
@@ -104,8 +103,8 @@ class Admission:
         if not is_slow:
             self._reserved_places += 1
 
-    def admit_miss(self, request: TrackedRequest) -> bool:
-        """Whether a request that loads nothing may run now. If not, it reserves the next place."""
+    def admit_to_batch(self, request: TrackedRequest, cached: int) -> bool:
+        """Whether a request that awaits no load may run now. If not, it reserves the next place."""
         if self._step_size is None:
             return True
         ahead = [
@@ -114,14 +113,16 @@ class Admission:
             if loader.rank < request.rank and not self._is_slow(load)
         ]
         has_place = self._open_places(self._step_size) > len(ahead)
-        if has_place and not self._gives_way(request, ahead, self._step_size):
+        if has_place and not self._gives_way(request, cached, ahead, self._step_size):
             return True
         self._hold_back(request, is_slow=False)
         return False
 
-    def _gives_way(self, miss: TrackedRequest, loads: list[_Load], size: StepSize) -> bool:
+    def _gives_way(
+        self, miss: TrackedRequest, cached: int, loads: list[_Load], size: StepSize
+    ) -> bool:
         """A long miss takes all tokens of each step, so an earlier hit would wait for its end."""
-        if miss.prompt.request.num_tokens - miss.own_hit <= size.tokens:
+        if miss.prompt.request.num_tokens - cached <= size.tokens:
             return False
         if not self._has_passed_over and not any(load.from_pool for load in loads):
             return False
@@ -133,7 +134,7 @@ class Admission:
         if self._step_size is None:
             return True
         ahead = list(self._loads.values())
-        if _is_in_pool(request):  # A slow disk or peer must not hold it up.
+        if request.is_hit_in_pool:  # A slow disk or peer must not hold it up.
             ahead = [load for load in ahead if load.from_pool or not self._is_slow(load)]
         if self._has_room_after(ahead, self._step_size):
             return True
@@ -158,8 +159,3 @@ class Admission:
 
     def _is_slow(self, load: _Load) -> bool:
         return self._step - load.first_step > _RESERVED_STEPS
-
-
-def _is_in_pool(request: TrackedRequest) -> bool:
-    assert request.hit is not None
-    return Source.SSD not in request.hit.sources and Source.PEER not in request.hit.sources

@@ -15,7 +15,7 @@ from .._internals.release import skips_reading
 from .._start.config import Options
 from .positions import Basis
 from .prompt import Prompt
-from .request import TrackedRequest
+from .request import Path, TrackedRequest
 
 # The others can surprise an operator, so they are warnings.
 _EXPECTED = (
@@ -25,6 +25,7 @@ _EXPECTED = (
     Reason.REQUEST_LIMIT,
     Reason.MIN_LOAD_TOKENS,
     Reason.SLOW_SOURCE,
+    Reason.SHORT_HIT,
 )
 
 
@@ -113,7 +114,9 @@ def declined_loads(
             end = allowed
         if request.hit:
             end = request.hit.tokens
-        if end - cached < options.min_load_tokens:
+        if request.path is Path.RECOMPUTED:
+            yield Reason.SHORT_HIT, end - cached
+        elif end - cached < options.min_load_tokens:
             yield Reason.MIN_LOAD_TOKENS, end - cached
 
 

@@ -1,8 +1,8 @@
 """Takes each request through its states: answers vLLM's question for a hit, and plans the load.
 
 A search brings the hit into the local pools and leases it until the workers have loaded it. It
-answers after its first read, and the rest is read during the load. By default a load is
-asynchronous, so vLLM learns of a failure before it computes from those blocks.
+answers after its first read, and the rest is read during the load. After an asynchronous
+load, vLLM learns of a failure before it computes from those blocks. step_loads.py has the others.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-from ..._client.cache import Source
 from ..._client.errors import Error, RateLimitedLog
 from .._common.messages import MARKS, Transfer
 from .._internals.release import skips_reading
@@ -26,11 +25,12 @@ from .own_hits import OwnHits
 from .prefetches import Prefetches
 from .prompt import Prompt
 from .rechecks import Rechecks
-from .request import State, TrackedRequest
+from .request import Path, State, TrackedRequest
 from .request_log import RequestLog
 from .routers import Routers
 from .search import NO_HANDOFF, Hit, Search
 from .shared_loads import SharedLoads
+from .short_hits import ShortHits
 from .slow_hits import SlowHits
 
 # Each takes some of the connection's requests. lookahead.py limits their size.
@@ -50,10 +50,12 @@ class Loads:
         handoffs: Handoffs,
         routers: Routers,
         slow_hits: SlowHits,
+        short_hits: ShortHits,
         record: Callable[[float, bool], None],
     ) -> None:
         self._options, self._managers, self._record = options, managers, record
         self._handoffs, self._routers, self._slow_hits = handoffs, routers, slow_hits
+        self._short_hits = short_hits
         self._open_searches: set[Search] = set()
         self._new_searchers: list[TrackedRequest] = []  # since the last step
         # A layerwise load runs at once, in its request's own place.
@@ -121,6 +123,11 @@ class Loads:
         hit = self._usable_hit(request)
         if self._leaves_out_partial_block(request, range(own_hit, hit.tokens)):
             hit = hit._replace(tokens=request.prompt.rules.floor(hit.tokens))
+        if hit.tokens > own_hit:
+            request.path = self._short_hits.path_of(request, range(own_hit, hit.tokens))
+        if request.path is Path.RECOMPUTED:
+            is_branch = hit.seen_tokens > hit.tokens
+            hit = Hit(own_hit, own_hit, hit.seen_tokens if is_branch else own_hit)
         if not self._is_its_turn(request, range(own_hit, hit.tokens)):
             return None
         if request.prompt.rules.sparse:
@@ -151,11 +158,17 @@ class Loads:
 
     def _is_its_turn(self, request: TrackedRequest, load: range) -> bool:
         if not load:
-            return self._admission.admit_miss(request)
+            return self._admission.admit_to_batch(request, request.own_hit)
         if self._shares_loads and self._shared_loads.should_wait(request, load):
             self._admission.pass_over(request)
             return False
+        if request.path is Path.IN_STEP:
+            return self._admission.admit_to_batch(request, load.stop)
         return self._admission.admit_load(request)
+
+    def pass_over(self, request: TrackedRequest) -> None:
+        """The answer is that vLLM must ask again, for a reason that ends within a few steps."""
+        self._admission.pass_over(request)
 
     def decline(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that nothing can be loaded, whatever the managers have."""
@@ -183,7 +196,7 @@ class Loads:
 
     def _update_state(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM asks only about a request without blocks. After a load, it has discarded them."""
-        request.own_hit = own_hit
+        request.own_hit, request.path = own_hit, Path.ASYNCHRONOUS
         self._requeue_waiters(request)
         if request.state in (State.LOADING, State.LOAD_DISCARDED):
             self._enter(request, State.LOAD_DISCARDED)  # Another try might fail for ever.
@@ -313,7 +326,9 @@ class Loads:
 
     # The other events.
 
-    def admit(self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range) -> None:
+    def admit(
+        self, request: TrackedRequest, tables: Sequence[list[int]], tokens: range
+    ) -> Transfer | None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
         request.prompt.lookup.found_tokens = range(0)
         if request.search and request.hit:
@@ -323,14 +338,16 @@ class Loads:
             self._managers.local.cache.count_prompt(wanted - request.skipped_tokens, usable)
         request.load = tokens
         self._request_log.admit(request)
+        self._short_hits.admit(request)
         if not tokens:
             self.run(request)
-            return
+            return None
         load = _transfer(request.prompt, tables, tokens)
         if request.hit and not self._options.layerwise_loads:
-            load.awaits_reads = max(request.hit.sources, default=Source.MISS) > Source.DRAM
+            load.awaits_reads = not request.is_hit_in_pool
         self._transfers[request.id] = load
         self._enter(request, State.LOADING)
+        return load
 
     def end_step(self) -> dict[str, Transfer]:
         """vLLM has asked its last question of this step. Returns the new loads."""
@@ -340,6 +357,7 @@ class Loads:
             if request.state is State.SEARCHING:  # Only a known answer can be rechecked.
                 self._poll(request)
         self._admission.end_step()
+        self._short_hits.end_step()
         self._adapter_slots.end_step()
         self._lookahead.end_step()
         self.poll()
@@ -355,7 +373,19 @@ class Loads:
             return
         if not _may_repeat_load(request):
             self._handoffs.release(request)
-        self._enter(request, State.RUNNING if self._options.layerwise_loads else State.LOAD_ENDED)
+        self._enter(request, State.RUNNING if request.is_in_batch else State.LOAD_ENDED)
+
+    def fail_in_step(self, request: TrackedRequest) -> None:
+        """vLLM has preempted the request. The copy may only have been late, so it loads again."""
+        if request.state is not State.LOADING:
+            return
+        if self._options.layerwise_loads:
+            self.end_load(request)
+            return
+        self._requeue_waiters(request)
+        allow_another_load(request.prompt.request)
+        request.repeats_load = True
+        self._enter(request, State.QUEUED)
 
     def run(self, request: TrackedRequest) -> None:
         has_loaded = request.state is State.LOAD_ENDED

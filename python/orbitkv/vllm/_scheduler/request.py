@@ -5,6 +5,8 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, field
 
+from ..._client.cache import Source
+from .._common.request_params import always_loads
 from .announcement import Announcement
 from .prompt import Prompt
 from .search import Handoff, Hit, Search
@@ -23,6 +25,14 @@ class State(enum.Enum):
     ENDED = enum.auto()
 
 
+class Path(enum.Enum):
+    """How a request gets the tokens of its hit; see short_hits.py."""
+
+    ASYNCHRONOUS = enum.auto()  # It runs after its load, if it has one.
+    IN_STEP = enum.auto()  # The load is a part of its first step; see step_loads.py.
+    RECOMPUTED = enum.auto()
+
+
 @dataclass(eq=False)
 class TrackedRequest:
     id: str
@@ -39,6 +49,7 @@ class TrackedRequest:
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
     is_counted: bool = False  # The manager knows what served its prompt.
+    path: Path = Path.ASYNCHRONOUS  # of the latest answer
     # These start over whenever it has run.
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated
@@ -47,6 +58,20 @@ class TrackedRequest:
     slow_steps: int = 0  # in which vLLM passed it over; see admission.py
     yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
+
+    @property
+    def always_loads(self) -> bool:
+        return self.announcement is not None or always_loads(self.prompt.request)
+
+    @property
+    def is_hit_in_pool(self) -> bool:
+        assert self.hit is not None
+        return Source.SSD not in self.hit.sources and Source.PEER not in self.hit.sources
+
+    @property
+    def is_in_batch(self) -> bool:
+        is_loading = self.state is State.LOADING
+        return self.state is State.RUNNING or (is_loading and self.path is Path.IN_STEP)
 
     @property
     def skipped_tokens(self) -> int:

@@ -10,7 +10,7 @@ from ..._adapter.reasons import Reason
 from ..._adapter.request_line import RequestLine, Stop, never_raises
 from .._start.config import Options
 from .declined import declined_loads
-from .request import State, TrackedRequest
+from .request import Path, State, TrackedRequest
 
 # Below vLLM's own logger, so that it has vLLM's level.
 _logger = logging.getLogger("vllm.orbitkv.requests")
@@ -20,6 +20,7 @@ _DECISIVE = (
     Reason.ROLE,
     Reason.REQUEST,
     Reason.UNALIGNED_HIT,
+    Reason.SHORT_HIT,
     Reason.SLOW_SOURCE,
     Reason.MIN_LOAD_TOKENS,
 )
@@ -64,7 +65,7 @@ class RequestLog:
             entry.line.sources = request.load_sources()
             entry.promised_tokens = max(entry.promised_tokens, request.load.stop)
             entry.stop = self._why_no_more(request, entry)
-            if not self._options.layerwise_loads:  # Those are a part of the first step.
+            if request.path is not Path.IN_STEP:
                 entry.waits_since_s = time.monotonic()
 
     @never_raises
@@ -84,9 +85,8 @@ class RequestLog:
         if entry:
             _end_wait(entry)
             entry.line.engine_hit = request.own_hit
-            # A request can end in the very step of its layerwise load.
-            is_in_step = self._options.layerwise_loads and request.state is State.LOADING
-            if is_in_step and request.prompt.request.status.name != "FINISHED_ABORTED":
+            # A request can end in the very step of its load.
+            if request.is_in_batch and request.prompt.request.status.name != "FINISHED_ABORTED":
                 self._conclude(request, entry)
         if line:
             line.log(_logger)

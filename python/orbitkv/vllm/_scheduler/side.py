@@ -22,23 +22,24 @@ from .._common.adapters import Adapters
 from .._common.messages import EndedSaves, Geometry, Plan
 from .._common.rules import Rules
 from .._internals.release import skips_reading
-from .._internals.scheduling import free_unread_blocks
+from .._internals.scheduling import count_hit_again, free_unread_blocks
 from .._start.config import Options
 from .announcement import Announcement
 from .batching import Batching
 from .declined import DeclinedTokens
 from .handoffs import Handoffs
-from .layerwise import LayerwiseLoads
 from .loads import Loads
 from .lost_prefixes import LostPrefixes
 from .managers import Managers
 from .prompt import Model, Prompt
-from .request import State, TrackedRequest
+from .request import Path, State, TrackedRequest
 from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
 from .save_planner import SavePlanner
 from .saves import Saves
+from .short_hits import ShortHits
 from .slow_hits import SlowHits
+from .step_loads import StepLoads
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -92,10 +93,20 @@ class Scheduler:
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
         self._slow_hits = SlowHits(options, self._batching, managers, self._requests)
+        self._times = self._slow_hits.times
+        self._short_hits = ShortHits(options, self._times, rules.step, rules.loads_in_step)
         self._loads = Loads(
-            options, self._batching, managers, self._handoffs, self.routers, self._slow_hits, record
+            options,
+            self._batching,
+            managers,
+            self._handoffs,
+            self.routers,
+            self._slow_hits,
+            self._short_hits,
+            record,
         )
-        self._layerwise = LayerwiseLoads(rules.step, blocks, self.saves)
+        self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
+        self._requeued: set[str] = set()  # whose preemption the next step will report
 
         events = getattr(vllm_config, "kv_events_config", None)
         if events and events.enable_kv_cache_events:
@@ -138,9 +149,11 @@ class Scheduler:
         With `stand_back` there are none, because another connector supplies the request.
         """
         self._follow_weights()
-        if self._layerwise.overlap(request, own_hit):
-            return None
         tracked = self._requests.get(request.request_id)
+        if self._step_loads.holds_back(request, own_hit):
+            if tracked:
+                self._loads.pass_over(tracked)
+            return None
         if tracked is None:
             return 0
         if tracked.state is State.LOAD_ENDED:
@@ -150,6 +163,10 @@ class Scheduler:
             self._loads.decline(tracked, own_hit)
             return 0
         return self._loads.answer(tracked, own_hit)
+
+    def loads_in_step(self, request_id: str) -> bool:
+        """For the tokens that match() has just returned."""
+        return self._requests[request_id].path is Path.IN_STEP
 
     def wants_questions(self) -> bool:
         """Whether vLLM should call match() for more of its queue in this step."""
@@ -176,9 +193,9 @@ class Scheduler:
             self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
         self.declined.admit(request, load.stop)
-        self._loads.admit(request, tables, load)
-        if load and self._options.layerwise_loads:
-            self._layerwise.add(request, tables[0])
+        transfer = self._loads.admit(request, tables, load)
+        if transfer and request.path is Path.IN_STEP:
+            transfer.load_number = self._step_loads.add(request)
 
     def sources(self, request_id: str, tokens: int) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
@@ -203,7 +220,7 @@ class Scheduler:
         request = self._requests.pop(request_id, None)
         if request is None:
             return
-        if self._writes and not self._layerwise.may_still_fail(request_id):
+        if self._writes and not self._step_loads.may_still_fail(request_id):
             self._planner.finish(request.prompt, self.weights.epoch)
         self.declined.finish(request)
         self._handoffs.finish(request_id)
@@ -221,13 +238,14 @@ class Scheduler:
     @property
     def needs_steps(self) -> bool:
         """Whether something must still go to the workers or come back from them."""
-        return bool(self.saves) or self._managers.need_steps or self.routers.need_steps
+        if self.saves or self._step_loads:
+            return True
+        return self._managers.need_steps or self.routers.need_steps
 
     def plan(self, step: SchedulerOutput) -> Plan:
         scheduled = step.num_scheduled_tokens
         if scheduled:
             self._follow_weights()
-        self._slow_hits.begin_step(step)
         self._lost_prefixes.poll()
         loads = self._loads.end_step()
         plan = self._managers.new_plan()
@@ -235,11 +253,14 @@ class Scheduler:
         plan.earlier_passes, plan.has_pass = self._passes, bool(scheduled)
         if plan.has_pass:
             self._passes += 1
-        for request in self._layerwise.take_succeeded(plan):
-            self._loads.end_load(request)
+        plan.patience_s = self._short_hits.patience_s
+        self._times.begin_step(step, plan.has_step_loads)
+        self._step_loads.note_step(scheduled)
         for request_id in step.preempted_req_ids or ():
-            if request_id in self._requests and request_id not in scheduled:
+            is_handled = request_id in scheduled or request_id in self._requeued
+            if request_id in self._requests and not is_handled:
                 self._preempt(self._requests[request_id])
+        self._requeued.clear()
         plan.idle = not scheduled and not self._loads.has_running_requests
         if self._writes:
             self._plan_saves(plan, step)
@@ -267,10 +288,10 @@ class Scheduler:
                 # Such a state is put in place after sampling, on early stages steps later.
                 offered = [o for o in offered if o[2] <= prompt.request.num_computed_tokens]
             tokens = scheduled.get(request_id, 0)
-            if self._layerwise.may_still_fail(request_id):  # It needs a save of its own.
+            if self._step_loads.may_still_fail(request_id):  # It needs a save of its own.
                 plan.saves.update(self.saves.take_new())
                 self._planner.step(prompt, self.weights.epoch, tokens, offered)
-                self._layerwise.postpone(request_id, self.saves.take_new())
+                plan.saves.update(self._step_loads.tie(request_id, self.saves.take_new()))
             else:
                 self._planner.step(prompt, self.weights.epoch, tokens, offered)
             if prompt.offered.saved_tokens > before:
@@ -295,16 +316,14 @@ class Scheduler:
 
     def plan_waiting_saves(self) -> Plan:
         """The saves that later steps would start, for a reset that cannot wait for those."""
-        saves = {**self.saves.take_last_saves(), **self.saves.unconfirmed()}
+        pending = self._step_loads.without_tied(self.saves.unconfirmed())
+        saves = {**self.saves.take_last_saves(), **pending}
         return Plan(self._managers.geometries, saves=saves, earlier_passes=self._passes)
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
             if request_id in self._requests:
                 self._loads.end_load(self._requests[request_id])
-        for request in self._layerwise.take_failed(output):
-            self._planner.start_over(request.prompt)
-            self._loads.end_load(request)
         ended = output.kv_connector_worker_meta
         for number in getattr(ended, "numbers", ()):
             self.saves.rank_ended(number)
@@ -314,10 +333,33 @@ class Scheduler:
             for number, succeeded in ended.verdicts:
                 self.saves.rank_computed(number, succeeded)
             self._managers.receive(ended.answers)
+            self._follow_copies(ended)
         self._loads.poll()
 
+    def _follow_copies(self, ended: EndedSaves) -> None:
+        for number in ended.failed_loads:
+            self._short_hits.pause()
+            request = self._step_loads.fail(number)
+            if request and request.state is not State.ENDED:
+                self._fail_in_step(request)
+        for number in ended.ended_loads:
+            if request := self._step_loads.rank_ended(number):
+                self._loads.end_load(request)
+        if ended.copies:
+            self._short_hits.note_copies(ended.copies)
+
+    def _fail_in_step(self, request: TrackedRequest) -> None:
+        if request.prompt.request.status.name != "PREEMPTED":  # a layerwise load before vLLM 0.36
+            self._planner.start_over(request.prompt)
+            self._loads.end_load(request)
+            return
+        count_hit_again(request.prompt.request)
+        self._loads.fail_in_step(request)
+        self._preempt(request)
+        self._requeued.add(request.id)
+
     def take_events(self) -> Sequence[Any]:
-        self._slow_hits.end_step()  # vLLM calls no other hook after every step.
+        self._times.end_step()  # vLLM calls no other hook after every step.
         return self.routers.take_events(busy=bool(self._requests))
 
     # Weights.

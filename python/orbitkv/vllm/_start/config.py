@@ -10,11 +10,14 @@ from ..._client.groups import Group
 from .._common.media_keys import item_gap_tokens, why_not_share
 from .._common.options import LAYERWISE_LOADS, ConnectorOptions, refuse
 from .._common.rules import DraftWindow, Rules
+from .._internals import names
+from .._internals.name_checks import is_available
 from .._internals.release import (
     KNOWN_KINDS,
     CacheGroup,
     block_tokens,
     cache_groups,
+    drops_steps_of_failed_loads,
     manager_config,
     replay_tokens,
     takes_hits_at,
@@ -39,7 +42,7 @@ class Options(ConnectorOptions):
         self.media_refusal: Reason | None = Reason.MEDIA
         if self.share_multimodal:
             self.media_refusal = why_not_share(vllm_config)
-        # The next step would already compute on a failed load, and vLLM would keep its result.
+        # Before 0.36, vLLM would keep the result of the step that follows a failed load.
         if self.layerwise_loads and (
             vllm_config.scheduler_config.async_scheduling
             or vllm_config.parallel_config.pipeline_parallel_size > 1
@@ -132,8 +135,21 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     replay = max(map(replay_tokens, kv_cache_config.kv_cache_groups))
     rules = Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
     rules.partial_blocks = _has_partial_blocks(vllm_config, kv_cache_config, rules)
+    rules.loads_in_step = _may_load_in_step(vllm_config, kv_cache_config, rules)
     rules.item_gap_tokens = item_gap_tokens(vllm_config)
     return rules
+
+
+def _may_load_in_step(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
+    """With several groups, vLLM cannot take back the step of a failed load."""
+    if not (drops_steps_of_failed_loads() and is_available(names.STEP_LOADS)):
+        return False
+    return (
+        fails_by_block(cache)
+        and rules.hash_tokens == rules.step
+        and vllm_config.parallel_config.pipeline_parallel_size == 1
+        and not vllm_config.aux_output_config.enabled  # That follows only asynchronous loads.
+    )
 
 
 def _has_partial_blocks(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:

@@ -6,6 +6,8 @@ on the model's stream: the kernels that fill a saved block, or that still use a 
 
 from __future__ import annotations
 
+import collections
+import contextlib
 import logging
 import threading
 import time
@@ -59,6 +61,28 @@ class _Copy(NamedTuple):
     blocks: int
     block_bytes: int  # 0 if the copy is left to other ranks
     parts: int = 1  # see Geometry
+
+
+def _begin(copies: list[_Copy]) -> float:
+    """Waits for the GPU's earlier work. Returns the time at which the manager could begin."""
+    operations = [operation for copy in copies for operation in copy.operations]
+    for operation in operations:
+        with contextlib.suppress(Error):  # The next wait for it raises that again.
+            operation.await_stream()
+    began_s = time.monotonic()
+    for operation in operations:
+        with contextlib.suppress(Error):
+            operation.poll()  # This sends it.
+    return began_s
+
+
+def _end_by(copies: list[_Copy], deadline_s: float) -> bool:
+    """Whether all have ended by then, with or without success."""
+    for operation in (operation for copy in copies for operation in copy.operations):
+        with contextlib.suppress(Error):  # The next wait for it raises that again.
+            if operation.wait(max(deadline_s - time.monotonic(), 0)) is None:
+                return False
+    return True
 
 
 class _StepSaves:
@@ -125,7 +149,12 @@ class Worker:
         self._last_released = -1
         self._loads_layers = options.layerwise_loads
         # The loads of this step that the model has not waited for, by slot.
-        self._layer_loads: dict[int, list[tuple[Future[int], list[int]]]] = {}
+        self._layer_loads: dict[int, list[tuple[Future[int], Transfer]]] = {}
+        self._late_loads: dict[int, Future[int]] = {}  # by number
+        self._failed_loads: list[int] = []
+        self._ended_loads: list[int] = []
+        self._last_failed_load = -1  # No save runs that depends on this one or an earlier one.
+        self._copy_times: collections.deque[tuple[int, float]] = collections.deque()
         self._fails_by_block = fails_by_block(kv_cache_config)
         self._failed_block_ids: set[int] = set()
         self._log = RateLimitedLog()
@@ -133,7 +162,8 @@ class Worker:
 
     def unregister(self) -> None:
         """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
-        wait([*self._saves.values(), *(done for done, _ in self._loads.values())])
+        loads = (done for done, _ in self._loads.values())
+        wait([*self._saves.values(), *loads, *self._late_loads.values()])
         self._slots.unregister()
 
     def reregister(self) -> None:
@@ -144,19 +174,68 @@ class Worker:
     def start_loads(self, plan: Plan) -> None:
         if plan.questions or plan.finishes or plan.releases:
             self._serve_scheduler(plan)
+        if self._loads_layers:
+            self._start_layer_loads(plan)
+            return
         every_slot = range(self._slots.count)
-        if not self._loads_layers:
-            for request_id, transfer in plan.loads.items():
+        if plan.has_step_loads:
+            self._load_before_pass(plan)
+        for request_id, transfer in plan.loads.items():
+            if transfer.load_number is None:
                 self._loads[request_id] = self._load(plan, transfer, every_slot)
-            if plan.idle and self._loads:
-                wait([done for done, _ in self._loads.values()], _IDLE_WAIT_S, FIRST_COMPLETED)
-        elif plan.loads:
-            for slot in every_slot:
-                slots = range(slot, slot + 1)
-                self._layer_loads[slot] = [self._load(plan, t, slots) for t in plan.loads.values()]
-            if not self._slots.has_hooks:
-                for slot in every_slot:
-                    self._await_slot(slot)
+        if plan.idle and self._loads:
+            wait([done for done, _ in self._loads.values()], _IDLE_WAIT_S, FIRST_COMPLETED)
+
+    def _start_layer_loads(self, plan: Plan) -> None:
+        if not plan.loads:
+            return
+        for slot in range(self._slots.count):
+            self._layer_loads[slot] = [
+                (self._load(plan, transfer, range(slot, slot + 1))[0], transfer)
+                for transfer in plan.loads.values()
+            ]
+        if not self._slots.has_hooks:
+            for slot in range(self._slots.count):
+                self._await_slot(slot)
+
+    def _load_before_pass(self, plan: Plan) -> None:
+        """A late copy counts as failed. It goes on, and the scheduler keeps its blocks from use."""
+        started_s, host, slots = time.monotonic(), self._open(plan), range(self._slots.count)
+        loads: list[tuple[int, Transfer, list[_Copy]]] = []
+        for transfer in plan.loads.values():
+            if transfer.load_number is None:
+                continue
+            copies = []
+            # While an earlier copy is late, the batch must not wait for that manager again.
+            if not self._late_loads and self._has_adapter_of(transfer, may_come_later=True):
+                copies = [self._copy("load", host, *part, slots) for part in transfer.parts()]
+            loads.append((transfer.load_number, transfer, copies))
+        began_s, blocks = _begin([copy for *_, copies in loads for copy in copies]), 0
+        for number, transfer, copies in loads:
+            done = 0
+            if _end_by(copies, began_s + plan.patience_s):
+                done = self._finish("load", copies, started_s)
+                self._ended_loads.append(number)
+            else:
+                self._log.warn("a load is repeated: %s", "the manager has not copied it in time")
+                ending = self._load_threads.submit(self._finish, "load", copies, started_s)
+                self._late_loads[number] = ending
+            self._fail_after(transfer, done)
+            blocks += done
+        if not self._late_loads:
+            self._note_copy(blocks, began_s)
+
+    def _fail_after(self, transfer: Transfer, blocks: int) -> None:
+        """For a load in this step, of which so many leading blocks are known to be right."""
+        assert transfer.load_number is not None
+        if blocks < len(transfer.block_ids):
+            self._failed_block_ids.update(transfer.block_ids[blocks:])
+            self._failed_loads.append(transfer.load_number)
+            self._last_failed_load = max(self._last_failed_load, transfer.load_number)
+
+    def _note_copy(self, blocks: int, began_s: float) -> None:
+        if blocks and (seconds := time.monotonic() - began_s) > 0:
+            self._copy_times.append((blocks, seconds))
 
     def _serve_scheduler(self, plan: Plan) -> None:
         host = self._open(plan)
@@ -201,12 +280,16 @@ class Worker:
         """A layer that ran without its hook may have read its blocks too early."""
         for slot, loads in list(self._layer_loads.items()):
             self._log.warn("a load is computed again: %s", "the model skips the hooks of layers")
-            self._failed_block_ids.update(block_id for _, ids in loads for block_id in ids)
+            for _, transfer in loads:
+                self._fail_after(transfer, 0)
             self._await_slot(slot)
 
     def _await_slot(self, slot: int) -> None:
-        for done, block_ids in self._layer_loads.pop(slot, ()):
-            self._failed_block_ids.update(block_ids[done.result() :])
+        loads = self._layer_loads.pop(slot, [])
+        for done, transfer in loads:
+            self._fail_after(transfer, done.result())
+        if not self._layer_loads:
+            self._ended_loads += [t.load_number for _, t in loads if t.load_number is not None]
 
     def take_ended_loads(self) -> tuple[set[str], set[str]]:
         """The requests whose loads have ended, and those among them that must start again."""
@@ -232,6 +315,8 @@ class Worker:
     def save_layer(self, plan: Plan, name: str) -> None:
         """The kernels that write this layer have been queued. The last slot is left for the end."""
         if not (plan.saves and plan.fresh and self._slots.has_hooks and self.is_sound(plan)):
+            return
+        if self._loads_layers and plan.loads:  # The load of a later layer may still fail.
             return
         step, layers = self._saves_of(plan), self._slots.layers
         step.written.add(name)
@@ -277,7 +362,9 @@ class Worker:
             saves = [
                 save
                 for number, save in plan.saves.items()
-                if number > self._last_released and self._has_adapter_of(save)
+                if number > self._last_released
+                and (save.load_number is None or save.load_number > self._last_failed_load)
+                and self._has_adapter_of(save)
             ]
             self._step = _StepSaves(plan, saves)
         return self._step
@@ -292,13 +379,21 @@ class Worker:
     def take_ended_saves(self) -> EndedSaves | None:
         ended = [number for number, done in self._saves.items() if done.done()]
         stored = [self._saves.pop(number).result() for number in ended]
-        if ended:
+        if ended or self._ended_loads:
             self._report_staging()
         answers, verdicts, self._verdicts = self._relay.take_answers(), self._verdicts, []
-        if not (ended or answers or verdicts):
+        late = [number for number, done in self._late_loads.items() if done.done()]
+        for number in late:
+            del self._late_loads[number]
+        failed_loads, self._failed_loads = self._failed_loads + late, []
+        ended_loads, self._ended_loads = self._ended_loads + late, []
+        copies = [self._copy_times.popleft() for _ in range(len(self._copy_times))]
+        if not (ended or answers or verdicts or failed_loads or ended_loads or copies):
             return None
         last_stored_nothing = bool(stored) and stored[-1] == 0
-        return EndedSaves(ended, last_stored_nothing, answers, verdicts)
+        return EndedSaves(
+            ended, last_stored_nothing, answers, verdicts, failed_loads, ended_loads, copies
+        )
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
@@ -331,11 +426,18 @@ class Worker:
         """The result is the number of leading blocks that need no more from this rank."""
         started_s, host = time.monotonic(), self._open(plan)
         copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
+        if kind == "load" and transfer.awaits_reads:
+            return self._slow_load_threads.submit(self._finish, kind, copies, started_s)
         if kind == "load":
-            threads = self._slow_load_threads if transfer.awaits_reads else self._load_threads
-            return threads.submit(self._finish, kind, copies, started_s)
+            return self._load_threads.submit(self._finish_from_pool, copies, started_s)
         sent = self._send_thread.submit(self._send, copies)
         return self._save_thread.submit(self._finish_save, sent, copies, started_s)
+
+    def _finish_from_pool(self, copies: list[_Copy], started_s: float) -> int:
+        began_s = _begin(copies)
+        blocks = self._finish("load", copies, started_s)
+        self._note_copy(blocks, began_s)
+        return blocks
 
     def _send(self, copies: list[_Copy]) -> None:
         self._save_permits.acquire()

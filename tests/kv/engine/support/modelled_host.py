@@ -75,6 +75,7 @@ class Host:
         self.scheduler = self._core.scheduler
         self.runner.requests = self.scheduler.requests
         self._coming, self._live = collections.deque(), {}
+        self.token_times_s = []  # of the steps that have given a token to any request
         self._names, self._random = itertools.count(), random.Random(1)
 
     def _start_managers(self, kv, speed):
@@ -128,6 +129,8 @@ class Host:
             self._live[new.request.request_id] = new
             self._core.add_request(new.request)
         outputs, has_computed = self._core.step_fn()
+        if outputs and any(output.new_token_ids for output in outputs[0].outputs):
+            self.token_times_s.append(time.monotonic())
         for output in outputs[0].outputs if outputs else ():
             if output.new_token_ids and (each := self._live.pop(output.request_id, None)):
                 each.first_token_s = time.monotonic() - each.at_s
@@ -138,7 +141,7 @@ class Host:
     def begin(self, stored, free_places=PLACES - 32):
         """Afterwards only the source has these prefixes, and the other places are decoding."""
         self._core.abort_requests(list(self.scheduler.requests))
-        self.runner.takes_time = False
+        self._set_clock(False)
         writers = [self.arrival([*prefix, 0]) for prefix in stored]
         self.serve(writers)
         while self.scheduler.has_requests() or self._core.batch_queue:
@@ -152,8 +155,19 @@ class Host:
             assert self._manager.post("/cache/memory/cleanup")[0] == 200
         lengths = (32 + n % BLOCK_TOKENS for n in range(PLACES - free_places))
         self.serve([self.arrival(self.tokens(length), 100000) for length in lengths])
-        self.runner.takes_time = True
+        self._set_clock(True)
         self.steps(5)
+
+    def _set_clock(self, takes_time):
+        """The connector must not measure steps that take no time."""
+        self.runner.takes_time = takes_time
+        if self.source not in ("offloading", "none"):
+            times = self.scheduler.connector._scheduler._times
+            if takes_time:
+                del times.begin_step
+            else:
+                times.begin_step = lambda *_: None
+                times._open_steps.clear()
 
     def _copy_to_peer(self, writers):
         self._manager.sync()

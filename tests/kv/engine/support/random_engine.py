@@ -50,6 +50,7 @@ class MarkingEngine(Driver):
             super().__init__({**options, "kv_transfer_config": connector})
         self.scheduler = self.engine.engine_core.engine_core.scheduler
         assert self.scheduler.scheduler_config.async_scheduling == plan.asynchronous
+        self._choose_paths(random.Random(plan.seed))
         (runner,) = self.llm.collective_rpc(lambda worker: worker.model_runner)
         self._model, self._caches = runner.get_model(), runner.kv_caches
         self._pool = self.scheduler.kv_cache_manager.block_pool
@@ -57,6 +58,13 @@ class MarkingEngine(Driver):
         self._mark_reused_blocks()
         self._mark_free_blocks()
         self._add_shortages(random.Random(plan.seed), plan.shortage_rate)
+
+    def _choose_paths(self, rng):
+        """By chance instead of by the clock: which hits load in their step, or are recomputed."""
+        short_hits = self.scheduler.connector._scheduler._short_hits
+        short_hits._copy_cost = lambda load: rng.choice([0.3, 0.3, 0.3, 2])
+        short_hits.pause = lambda: None
+        short_hits._prefill_cost = lambda load: rng.choice([0.3, 2, 2, 2])
 
     def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None, angles=()):
         """The runs with a salt are the reference, so their pictures have no identifier."""
@@ -94,10 +102,11 @@ class MarkingEngine(Driver):
     def loading(self):
         """The names of the requests whose loads are under way."""
         states = self.engine.output_processor.request_states
+        step_loads = self.scheduler.connector._scheduler._step_loads
         return [
             states[name].external_req_id
             for name, request in self.scheduler.requests.items()
-            if request.status.name == "WAITING_FOR_REMOTE_KVS"
+            if request.status.name == "WAITING_FOR_REMOTE_KVS" or step_loads.may_still_fail(name)
         ]
 
     def _describe(self):

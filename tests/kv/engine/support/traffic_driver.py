@@ -96,6 +96,10 @@ class Engine(Driver):
         requests = self.scheduler.requests.values()
         return [r for r in requests if r.status.name == "WAITING_FOR_REMOTE_KVS"]
 
+    def load_asynchronously(self):
+        """As a dense model does with hits that are too long for their step."""
+        self.side._short_hits._may_copy = False
+
     def loaded_bytes(self):
         return self.manager.metric("orbitkv_load_bytes_total")
 
@@ -138,6 +142,7 @@ class Engine(Driver):
 
     def burst(self, aborts=False):
         """Eight prompts continue one prefix by more than a block. Returns the copies of it."""
+        self.load_asynchronously()
         prompts = [PREFIX + tokens(10 + n, 40) for n in range(8)]
         for prompt in prompts:
             self.add(prompt, 4, salt="computed")
@@ -162,6 +167,7 @@ class Engine(Driver):
 
     def branches(self):
         """Four conversations with one system prompt have their states at their own ends."""
+        self.load_asynchronously()
         prompts = [PREFIX + tokens(10 + n, 65) for n in range(4)]
         self.leave_to_manager(prompts)
         for prompt in prompts:
@@ -199,6 +205,7 @@ class Engine(Driver):
 
     def failing_loads_in_full_cache(self, requests, failures):
         """vLLM's cache has little more room than the first loads take."""
+        self.load_asynchronously()
         prompts = [tokens(10 + n, 641) for n in range(requests)]
         right = [self.ask(prompt, 4)["tokens"] for prompt in prompts]
         self.forget()
@@ -220,6 +227,7 @@ class Engine(Driver):
 
     def urgent_arrival(self):
         """Returns how many queued hits ran before it, and the most that waited with blocks."""
+        self.load_asynchronously()
         prompts = [tokens(seed, 130) for seed in range(24)]
         self.leave_to_manager(prompts)
         for n, prompt in enumerate(prompts):

@@ -32,6 +32,26 @@ def clip(modality, seed):
     return {"multi_modal_data": {modality: [data]}}
 
 
+def halve_next_load(vllm_worker, hidden=False):
+    """On the last rank, or in this process. With `hidden`, the load reports all of its blocks."""
+    from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+    if vllm_worker and vllm_worker.rank < vllm_worker.parallel_config.world_size - 1:
+        return
+    worker = get_kv_transfer_group()._worker
+    start = worker._copy
+
+    def copy_half(kind, host, group, hashes, ids, slots):
+        if kind != "load":
+            return start(kind, host, group, hashes, ids, slots)
+        del worker._copy
+        half = len(ids) // 2
+        copy = start(kind, host, group, hashes.cut(0, half), ids[:half], slots)
+        return copy._replace(blocks=len(ids), block_bytes=0 if hidden else copy.block_bytes)
+
+    worker._copy = copy_half
+
+
 class Driver(Training):
     def __init__(self, options):
         from vllm import LLM
@@ -206,20 +226,30 @@ class Driver(Training):
         from vllm.distributed.kv_transfer import get_kv_transfer_group
 
         worker = get_kv_transfer_group()._worker
-        start = worker._load
+        start, finish, slots = worker._copy, worker._finish, range(worker._slots.count)
+        block_ids = []
 
-        def load_then_zero(plan, transfer, slots):
-            del worker._load
-            done, _ = load = start(plan, transfer, slots)
-            done.result()
-            (block_ids,) = (ids for number, _, ids in transfer.parts() if number == group)
-            layers = list(worker._slots._tensors.values())[worker._slots._span(group, slots)]
-            with torch.inference_mode():
-                for layer in layers:
-                    layer.unflatten(0, (worker._slots._cache_config.num_blocks, -1))[block_ids] = 0
-            return load
+        def note_blocks(kind, host, number, hashes, ids, slots):
+            if kind == "load" and number == group:
+                block_ids.extend(ids)
+            return start(kind, host, number, hashes, ids, slots)
 
-        worker._load = load_then_zero
+        def finish_then_zero(kind, *args):
+            done = finish(kind, *args)
+            if kind == "load":
+                del worker._copy, worker._finish
+                assert block_ids
+                layers = list(worker._slots._tensors.values())[worker._slots._span(group, slots)]
+                shape = (worker._slots._cache_config.num_blocks, -1)
+                with torch.inference_mode():
+                    for layer in layers:
+                        layer.unflatten(0, shape)[block_ids] = 0
+            return done
+
+        worker._copy, worker._finish = note_blocks, finish_then_zero
+
+    def halve_next_load_of_last_rank(self):
+        self.llm.collective_rpc(halve_next_load)
 
     def step_until_running(self):
         while not self.engine.engine_core.engine_core.scheduler.running:
@@ -290,8 +320,12 @@ class Driver(Training):
     def zero_kv_cache(self):
         import torch
 
-        with torch.inference_mode():
-            self.llm.collective_rpc(lambda w: [t.zero_().dim() for t in w.model_runner.kv_caches])
+        def zero(worker):
+            with torch.inference_mode():
+                for cache in worker.model_runner.kv_caches:
+                    cache.zero_()
+
+        self.llm.collective_rpc(zero)
 
     def block_digests(self):
         """A digest of each block of the KV cache, over all layers."""

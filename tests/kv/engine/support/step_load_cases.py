@@ -1,0 +1,174 @@
+"""Cases for traffic_driver.py in which a hit is loaded in its request's first step."""
+
+import os
+import signal
+import time
+from pathlib import Path
+from unittest import mock
+
+from engines import tokens
+from kvharness import wait_for
+from vllm.distributed.kv_transfer import get_kv_transfer_group
+from vllm_driver import halve_next_load
+
+PREFIX = tokens(1, 128)
+# The step after the one with the load is a prefill, a decode step, or none.
+SUFFIXES = {"prefill": (150, 40), "decode": (5, 40, 70), "none": (33,)}
+
+
+def replies(engine, prompts, max_tokens, **options):
+    for prompt in prompts:
+        engine.add(prompt, max_tokens, **options)
+    return [result["tokens"] for result in engine.finish()]
+
+
+def freeze(manager):
+    """It is not a child of this process."""
+    os.kill(manager.pid, signal.SIGSTOP)
+    status = Path(f"/proc/{manager.pid}/status")
+    wait_for(lambda: "T (stopped)" in status.read_text(), "the manager to stop")
+
+
+def allow_any_copy(engine):
+    """A loaded machine must not make a copy late, or too long for its step."""
+    short_hits = engine.side._short_hits
+    short_hits._copy_cost, short_hits._options.timeout_s = lambda load: 0, 1000
+
+
+def steps_of_a_hit(engine):
+    """Returns the steps that go by between the answer and the request's first one."""
+    allow_any_copy(engine)
+    engine.leave_to_manager([[*PREFIX, 5]])
+    right = replies(engine, [[*PREFIX, 6]], 4, salt="computed")
+    engine.add([*PREFIX, 6], 4)
+    engine.answer_together()
+    steps = 0
+    while engine.step() or not engine.scheduler.running:
+        steps += 1
+    (result,) = engine.finish()
+    assert [result["tokens"]] == right
+    return {"waited": steps > 0, "cached": result["cached"]}
+
+
+def burst(engine):
+    """Three copies fit the budget of a step. Returns how many hits take each path."""
+    allow_any_copy(engine)
+    prompts = [tokens(n, 65) for n in range(5)]
+    engine.leave_to_manager(prompts)
+    engine.side._short_hits._copy_cost = lambda load: 0.3
+    for prompt in prompts:
+        engine.add(prompt, 4)
+    engine.answer_together()
+    engine.step()
+    paths = {"in_step": len(engine.scheduler.running), "asynchronous": len(engine.loading())}
+    return {**paths, "cached": [result["cached"] for result in engine.finish()]}
+
+
+def failure(engine, fault, then, next_step, hidden=False):
+    """Returns the replies that differ: at once, from vLLM's cache, and from what was saved."""
+    allow_any_copy(engine)
+    max_tokens = 1 if next_step == "none" else 4
+    prompts = [PREFIX + tokens(10 + n, length) for n, length in enumerate(SUFFIXES[next_step])]
+    right = replies(engine, prompts, max_tokens, salt="computed")
+    engine.leave_to_manager([[*PREFIX, 5]])
+    first, *_ = [engine.add(prompt, max_tokens) for prompt in prompts]
+    engine.answer_together()
+    if fault == "half":
+        halve_next_load(None, hidden)
+    else:
+        engine.side._short_hits._options.timeout_s = 0
+        freeze(engine.manager)
+    schedule, steps = engine.scheduler.schedule, []
+
+    def schedule_and_disturb(*args):
+        """The last moment before vLLM learns of the failure."""
+        steps.append(schedule(*args))
+        if len(steps) == 2 and then == "abort":
+            engine.engine.engine_core.engine_core.aborts_queue.put([loader])
+        return steps[-1]
+
+    with mock.patch.object(engine.scheduler, "schedule", schedule_and_disturb):
+        engine.step()
+        (loader,) = (request.request_id for request in engine.scheduler.running)
+        assert steps[0].has_sync_kv_loads
+        if then == "preempt":
+            preempt_all(engine)
+        engine.step()
+    if then == "abort":
+        engine.abort(first)
+    if fault == "late":
+        assert len(get_kv_transfer_group()._worker._late_loads) == 1
+        let_others_take_free_blocks(engine)
+    got = [result["tokens"] for result in engine.finish()]
+    expected = right[then == "abort" :] + 2 * right
+    got += replies(engine, prompts, max_tokens)
+    engine.forget()
+    got += replies(engine, prompts, max_tokens)
+    engine.forget()
+    return {"wrong": sum(a != b for a, b in zip(got, expected, strict=True))}
+
+
+def preempt_all(engine):
+    """vLLM then fails to reset its cache, because a step holds blocks."""
+    try:
+        engine.llm.reset_prefix_cache(reset_running_requests=True)
+    except RuntimeError as error:
+        assert "Failed to reset KV cache" in str(error)
+
+
+def let_others_take_free_blocks(engine):
+    """The manager goes on only then, and must write to none of them."""
+    pool = engine.scheduler.kv_cache_manager.block_pool
+    (caches,) = engine.llm.collective_rpc(lambda worker: worker.model_runner.kv_caches)
+    caches = [cache.unflatten(0, (len(pool.blocks), -1)) for cache in caches]
+    taken = pool.get_new_blocks(pool.get_num_free_blocks())
+    ids = [block.block_id for block in taken]
+    before = [cache[ids] for cache in caches]
+    os.kill(engine.manager.pid, signal.SIGCONT)
+    (late,) = get_kv_transfer_group()._worker._late_loads.values()
+    assert late.result() > 0
+    assert all(cache[ids].equal(old) for cache, old in zip(caches, before, strict=True))
+    pool.free_blocks(taken)
+
+
+def stalled_manager(engine):
+    """Returns how many copies the batch has waited for in vain, of three that were answered."""
+    prompts = [tokens(n, 129) for n in range(3)]
+    engine.leave_to_manager(prompts)
+    engine.side._short_hits._copy_cost = lambda load: 1
+    for prompt in prompts:
+        engine.add(prompt, 2)
+    engine.answer_together()
+    engine.side._loads._admission.admit_load = lambda request: False  # One copy for each step.
+    engine.side._short_hits._options.timeout_s = 0
+    freeze(engine.manager)
+    for _ in range(6):
+        engine.step()
+    late = len(get_kv_transfer_group()._worker._late_loads)
+    del engine.side._loads._admission.admit_load
+    os.kill(engine.manager.pid, signal.SIGCONT)
+    return {"late": late, "cached": [result["cached"] for result in engine.finish()]}
+
+
+def short_hit_beside_a_decode(engine):
+    """Two decode steps take as long as a prefill of 200 tokens. Returns the hits."""
+    times, hits = engine.side._times, {}
+    prompts = {"short": tokens(1, 129), "long": tokens(2, 257), "always": tokens(3, 129)}
+    engine.leave_to_manager([*prompts.values(), PREFIX[::-1] + [5]])
+    times.end_step = lambda: None
+    times._decodes_s.clear()
+    times._decodes_s.append(0.01)
+    times.prefills.token_s = lambda position: 0.0001
+    hits["idle"] = engine.ask(PREFIX[::-1] + [5])["cached"]
+    engine.add([1, 2, 3], 500)
+    engine.step_until_running()
+    for name, prompt in prompts.items():
+        params = {"orbitkv.always_load": True} if name == "always" else None
+        result = engine.results[engine.add(prompt, 1, handoff=params)]
+        deadline_s = time.monotonic() + 60
+        while "cached" not in result:
+            assert time.monotonic() < deadline_s
+            engine.step()
+        hits[name] = result["cached"]
+    labels = {"operation": "load", "reason": "short_hit"}
+    return {**hits, "declined": engine.metric("orbitkv_declined_tokens", **labels)}
