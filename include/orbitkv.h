@@ -355,9 +355,10 @@ int orbitkv_lease_start_within(struct orbitkv_client *client, const struct orbit
                                struct orbitkv_op **ret, struct orbitkv_error *err);
 /* The same, but it declines to read if a source is known to deliver less than `min_bytes_per_s`,
  * counting the wait for reads that are under way. It then leases nothing and has 0 blocks, while
- * its sources and forecasts are those of a find. Only its misses are counted, so lease what is
- * worth reading, up to the last hit at most. It never declines if the rate is below 1,024, or the
- * set exceeds the limits of one query. */
+ * its sources and forecasts are those of a find. It also declines if its first reads prove that
+ * slow, and the blocks that have arrived are then found in the pool. Only its misses are counted,
+ * so lease what is worth reading, up to the last hit at most. It never declines if the rate is
+ * below 1,024, or the set exceeds the limits of one query. */
 int orbitkv_lease_start_unless_slow(struct orbitkv_client *client, const struct orbitkv_part *parts,
                                     size_t part_count, uint32_t flags, uint32_t limit_ms,
                                     uint64_t min_bytes_per_s, struct orbitkv_op **ret,

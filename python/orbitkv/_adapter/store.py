@@ -100,26 +100,40 @@ class Store:
         with self._copies.start_save(self._named(keys), layout, block_ids) as save:
             return save.wait() or 0
 
-    def restore(self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int]) -> int:
-        """At the query timeout it restores what has arrived. See Keys for unlinked keys."""
+    def restore(
+        self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int], min_rate: int = 0
+    ) -> int:
+        """At the query timeout it restores what has arrived. See Keys for unlinked keys.
+
+        So it does if a source proves to have less than `min_rate` bytes per second.
+        """
 
         def copy(names: Chain, ids: Sequence[int]) -> int:
             with self._copies.start_restore(names, layout, ids) as restore:
                 return restore.wait() or 0
 
-        return self._restore(keys, block_ids, copy)
+        return self._restore(keys, block_ids, copy, min_rate)
 
     def _restore(
         self,
         keys: Sequence[bytes],
         block_ids: Sequence[int],
         copy: Callable[[Chain, Sequence[int]], int],
+        min_rate: int = 0,
     ) -> int:
         names, done = self._named(keys), 0
         while done < len(names):
             asked = names.cut(done, done + _QUERY_BLOCKS)
-            with self._lease(Keys(self._queries, asked, prefix=True)) as lease:
+            with self._lease(Keys(self._queries, asked, prefix=True), min_rate) as lease:
                 leased = lease.wait() or 0
+                if forecasts := lease.forecasts[0]:  # It has declined.
+                    if not any(0 < each.bytes_per_s < min_rate for each in forecasts):
+                        min_rate = 0  # The source is only busy, which the caller has allowed for.
+                        continue
+                    count = len(asked) - len(lease.sources()[0].lstrip(bytes([Source.DRAM])))
+                    if count:
+                        done += copy(asked.cut(0, count), block_ids[done : done + count])
+                    break
                 # A manager without sliding leases can still copy local blocks without a lease.
                 count = leased or (self._queries.lookup(asked) if lease.limited else 0)
                 if count == 0:
@@ -130,10 +144,10 @@ class Store:
                 break
         return done
 
-    def _lease(self, part: Keys) -> SetOperation:
+    def _lease(self, part: Keys, min_rate: int = 0) -> SetOperation:
         """It has ended, or is about to. Its hits may still be arriving, so a copy can be short."""
         lease = self._cache.start_lease(
-            [part], sliding=True, within=self._query_timeout_s, overlap=True
+            [part], sliding=True, within=self._query_timeout_s, overlap=True, min_rate=min_rate
         )
         if lease.wait(self._query_timeout_s) is None:
             _log.warn("a query has not ended within %s", "orbitkv.query_timeout_ms")

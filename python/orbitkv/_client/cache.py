@@ -588,6 +588,7 @@ class Cache(_Resource):
         must be prefixes, or none.
 
         If a source has less than `min_rate` bytes per second, it leases nothing and has forecasts.
+        The manager may learn that from the first reads, whose blocks then stay in the pool.
         """
         if within is not None and not within > 0:
             raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")

@@ -262,6 +262,8 @@ class PageCache:
             limit = or_else(lambda: self._pages_worth_loading(keys, found, lookup), len(keys))
             if limit < whole.kv_hit_pages:
                 result = _restorable_by_all(found, limit)
+        elif self.slow_hits is not None:
+            self.slow_hits.take_min_rate(keys)
         self._count_lookup(request_id, len(keys), result.kv_hit_pages, whole.kv_hit_pages)
         if lookup is not None and lookup.trace is not None:
             pages = whole.kv_hit_pages, result.kv_hit_pages
@@ -327,7 +329,7 @@ class PageCache:
             located.append(
                 Located(group, self._host_bytes(each.name), each.sources, each.forecasts)
             )
-        choice = self.slow_hits.choose(located, range(start, start + len(keys) * page))
+        choice = self.slow_hits.choose(located, range(start, start + len(keys) * page), keys)
         pages = (choice.tokens - start) // page
         if choice.probe:
             # Otherwise a source that has become faster would never be measured again.
@@ -364,7 +366,11 @@ class PageCache:
             self.drops.before_load(keys)
         elif not self.drops.admit_save(keys):
             return len(keys)  # After a failure, SGLang would offer them at every hit.
-        done = self._pools[name].copy(keys, slots, load)
+        pool = self._pools[name]
+        if load and name == FIRST_POOL and self.slow_hits and isinstance(pool, ExactPool):
+            done = pool.copy(keys, slots, load, self.slow_hits.take_min_rate(keys))
+        else:
+            done = pool.copy(keys, slots, load)
         if done > 0:
             self.drops.after_copy()
         return done

@@ -380,6 +380,10 @@ static void start_read(struct oc_kv_fetch *f) {
         return;
     }
     oc_kv_peer_account(f->peer);
+    if (f->peer->history.reads == 0) {
+        oc_speed_note_latency(&f->peer->speed,
+                              oc_speed_read_latency_ns(f->grant_ns, f->peer->history.base_rtt_ns));
+    }
     oc_history_begin_read(&f->peer->history, f->peer->pulse.rtt_ns);
     f->peer->transport = f->transport;
     enter(f, OC_KV_READ);
@@ -546,6 +550,9 @@ static void on_window(void *arg, int code, const ProtobufCMessage *message) {
     }
     if (code == 0) {
         choose_transport(opener, reply);
+    }
+    if (opener->peer != NULL) {
+        oc_speed_note_latency(&opener->peer->speed, now_ns(opener) - opener->call_ns);
     }
     /* Ending one fetch can start others, so list them first. */
     oc_list_each (it, &opener->fetcher->fetches) {

@@ -107,6 +107,8 @@ void oc_kv_fetch_leave(struct oc_kv_fetcher *f, struct oc_kv_fetch_waiter *w);
 void oc_kv_fetch_replace(struct oc_kv_fetch *fetch);
 const struct oc_kv_uuid *oc_kv_fetch_owner(const struct oc_kv_fetch *fetch);
 struct oc_fetch_progress oc_kv_fetch_measure(const struct oc_kv_fetch *fetch);
+/* For the tier's operation of that name, but without its `bytes`. */
+struct oc_kv_progress oc_kv_fetch_connection(const struct oc_kv_fetch *fetch);
 /* The reason for a miss if a wait for it ends now. */
 enum oc_kv_miss oc_kv_fetch_timeout(const struct oc_kv_fetch *fetch);
 /* A number that changes whenever the fetch makes progress. */

@@ -32,6 +32,8 @@ struct oc_kv_fetch *oc_kv_fetch_find(const struct oc_kv_fetcher *fetcher,
 
 /* ---- measuring ---- */
 
+#define SLOW_GRANT_NS (20 * OC_NS_PER_MS)
+
 static uint64_t uncounted_bytes(const struct oc_kv_fetch *f) {
     return atomic_load_explicit(&f->read.received_bytes, memory_order_relaxed) - f->counted_bytes;
 }
@@ -93,6 +95,22 @@ struct oc_fetch_progress oc_kv_fetch_measure(const struct oc_kv_fetch *f) {
 
 uint64_t oc_kv_fetch_progress(const struct oc_kv_fetch *f) {
     return f->stage + atomic_load_explicit(&f->read.received_bytes, memory_order_relaxed);
+}
+
+struct oc_kv_progress oc_kv_fetch_connection(const struct oc_kv_fetch *f) {
+    struct oc_kv_progress progress = {0};
+
+    if (f->peer == NULL) {
+        return progress;
+    }
+    progress.rtt_ns = f->peer->history.base_rtt_ns;
+    if (f->stage == OC_KV_AUTHORIZATION) { /* A late grant waits for the peer's disk or budget. */
+        progress.is_open =
+            oc_kv_fetcher_now(f->fetcher) - f->stage_ns > 2 * progress.rtt_ns + SLOW_GRANT_NS;
+    } else if (f->stage == OC_KV_READ) {
+        progress.is_open = oc_kv_fetch_measure(f).received_bytes > 0;
+    }
+    return progress;
 }
 
 const struct oc_kv_uuid *oc_kv_fetch_owner(const struct oc_kv_fetch *f) {

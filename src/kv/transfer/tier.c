@@ -142,6 +142,41 @@ static bool read_blocks(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct
     return waits;
 }
 
+/* It counts the bytes of all peers, because a query may read from several. */
+static struct oc_kv_progress progress_of(struct oc_kv_tier *t, struct oc_kv_tier_waiter *w) {
+    const struct visit *v = w->state;
+    struct oc_kv_progress progress = {0};
+
+    if (v != NULL && v->reads) {
+        const struct oc_kv_part *awaited = v->remote.awaited;
+
+        oc_list_each (it, &v->remote.parts.list) {
+            oc_kv_fetcher_measure(fetcher_of(t), &OC_CONTAINER(it, struct oc_kv_part, link)->owner);
+        }
+        if (awaited != NULL && awaited->waiter.fetch != NULL) {
+            progress = oc_kv_fetch_connection(awaited->waiter.fetch);
+        }
+    }
+    progress.bytes = fetcher_of(t)->peers.received_bytes;
+    return progress;
+}
+
+static uint64_t bytes_per_s(struct oc_kv_tier *t, const struct oc_kv_namespace *ns,
+                            struct oc_span hash) {
+    struct oc_kv_candidate found[OC_KV_CANDIDATES_MAX];
+    bool listed;
+    size_t count = oc_kv_usable_candidates(fetcher_of(t), ns, hash, found, &listed);
+    uint64_t sum = 0;
+
+    for (size_t i = 0; i < count; i++) {
+        oc_kv_fetcher_measure(fetcher_of(t), &found[i].owner);
+        const struct oc_speed_holder holder = oc_kv_fetcher_holder(fetcher_of(t), &found[i].owner);
+
+        sum += oc_speed_bytes_per_s(&holder.speed);
+    }
+    return sum;
+}
+
 static void cancel(struct oc_kv_tier_waiter *w) {
     struct visit *v = OC_TAKE(w->state);
 
@@ -168,6 +203,8 @@ struct oc_kv_tier *oc_kv_peer_tier(struct oc_kv_fetcher *f) {
                                               .read = read_blocks,
                                               .waits_for_moves = true,
                                               .shares_holder = shares_holder,
+                                              .progress = progress_of,
+                                              .bytes_per_s = bytes_per_s,
                                               .cancel = cancel,
                                               .count_miss = count_miss};
 

@@ -5,18 +5,21 @@ vLLM, and the test gives it its prefill rate.
 """
 
 import logging
+import os
 import sys
 from types import SimpleNamespace
 from unittest import mock
 
 import kvssd
 import pytest
-from kvharness import ROOT, hashes
+from kvharness import ROOT, hashes, wait_for
 from kvhosts import Lan, limit
 from kvrequests import Line, lines
 from kvshared import Node, SlowLink, shared, wait_written
 
-from orbitkv import Group, Keys
+from orbitkv import Group, Keys, Layout, Piece
+from orbitkv._adapter.options import Options
+from orbitkv._adapter.store import Store
 
 sys.path.append(str(ROOT / "bench/kv"))
 import stand_in
@@ -76,9 +79,11 @@ def test_a_slow_peer_is_skipped_and_a_fast_one_is_not(kv, lan, model, caplog):
     caplog.set_level(logging.DEBUG, "vllm")
     reader = engine_on(kv, lan.own, model)
     slow, fast = stored(kv, lan.slow, model, 4), stored(kv, lan.fast, model, 3)
-    assert reader.serve(slow.pop(), 0).hits == BLOCKS
-    reader.serve(slow.pop(), 0)  # A rate needs two samples.
-    skipped(reader)
+    hits = reader.serve(slow.pop(), 0).hits  # The manager ends this read, and learns from it.
+    assert hits < BLOCKS / 2
+    assert hits + skipped(reader) == BLOCKS
+    wait_for(lambda: lan.own.metric("orbitkv_inflight_bytes") == 0, "the read to end")
+    slow.pop()
     names = FETCHED, MISSES, "orbitkv_prompt_wanted_tokens_total"
     before = [lan.own.metric(name) for name in names]
 
@@ -163,7 +168,8 @@ def test_a_lease_that_declines_holds_nothing_and_tells_the_sources_apart(kv, lan
 
 
 @pytest.mark.parametrize("tier", ["ssd", "shared"])
-def test_a_slow_ssd_or_shared_tier_is_skipped_too(kv, faults, tier):
+@pytest.mark.parametrize("is_measured", [True, False], ids=["measured", "watched"])
+def test_a_slow_ssd_or_shared_tier_is_skipped_too(kv, faults, tier, is_measured):
     rate = SLOW_MBIT * 125_000
     if tier == "ssd":
         env = {**faults.env, "SSD_READ_BYTES_PER_S": str(rate)}
@@ -175,9 +181,31 @@ def test_a_slow_ssd_or_shared_tier_is_skipped_too(kv, faults, tier):
         writer, manager = kv.manager(*shared(node)), kv.manager(*shared(SlowLink(kv, node, rate)))
         prompts = stored(kv, writer, DENSE, 3)
         wait_written(writer)
-    learn(manager, prompts)
+    if is_measured:
+        learn(manager, prompts)
     reader = engine_on(kv, manager)
-    assert (reader.serve(prompts.pop(), 0).hits, skipped(reader)) == (0, BLOCKS)
+    hits = reader.serve(prompts.pop(), 0).hits
+    assert hits + skipped(reader) == BLOCKS
+    assert hits <= (0 if is_measured else BLOCKS - 1)
+
+
+@pytest.mark.needs("network")
+def test_a_storage_adapter_keeps_the_blocks_that_arrived_before_its_read_proved_slow(kv, lan):
+    def store_on(manager):
+        options = Options("test", {"orbitkv.bootstrap_socket": manager.socket}, "test")
+        return Store(manager.connect(), options, {}, BLOCK_BYTES)
+
+    keys, ids, data = hashes(BLOCKS), range(BLOCKS), bytearray(os.urandom(BLOCKS * BLOCK_BYTES))
+    for manager, count in (lan.slow, BLOCKS), (lan.own, 4):
+        layout = Layout([Piece(data, BLOCK_BYTES)])
+        assert store_on(manager).save(keys[:count], layout, ids[:count]) == count
+        manager.sync()
+    reader, out = store_on(lan.own), bytearray(len(data))
+    layout = Layout([Piece(out, BLOCK_BYTES)])
+    count = reader.restore(keys, layout, ids, min_rate=PREFILL_BYTES_PER_S)
+    assert 4 <= count < BLOCKS / 2
+    assert out[: count * BLOCK_BYTES] == data[: count * BLOCK_BYTES]
+    assert (reader.restore(keys, layout, ids, min_rate=1024), out) == (BLOCKS, data)
 
 
 @MODELS

@@ -8,6 +8,7 @@
 
 #include "base/clock.h"
 #include "core/kv/request/rates.h"
+#include "core/kv/ticket/speed.h"
 
 #define MB UINT64_C(1000000)
 #define MS OC_NS_PER_MS
@@ -19,8 +20,9 @@ struct clocked {
 
 static const struct oc_kv_source_name ssd = {.tier = OC_KV_FROM_SSD};
 
-static struct oc_kv_source_name peer(unsigned number) {
-    struct oc_kv_source_name name = {.tier = OC_KV_FROM_PEER};
+/* The rates of peers are not in this table. */
+static struct oc_kv_source_name source(unsigned number) {
+    struct oc_kv_source_name name = {.tier = OC_KV_FROM_SHARED};
 
     memcpy(name.holder.bytes, &number, sizeof number);
     return name;
@@ -35,8 +37,14 @@ static void read_alone(struct clocked *c, struct oc_kv_source_name name, uint64_
     c->now_ns += 1000 * MS;
 }
 
+static struct oc_kv_forecast forecast(const struct clocked *c, struct oc_kv_source_name name,
+                                      uint64_t later_ms) {
+    return oc_kv_rates_forecast(&c->rates, &name, oc_kv_rates_bytes_per_s(&c->rates, &name),
+                                c->now_ns + later_ms * MS);
+}
+
 static uint64_t mb_per_s(const struct clocked *c, struct oc_kv_source_name name) {
-    return oc_kv_rates_forecast(&c->rates, &name, c->now_ns).bytes_per_s / MB;
+    return forecast(c, name, 0).bytes_per_s / MB;
 }
 
 static void test_the_faster_of_the_last_two_samples_counts(void **state) {
@@ -51,7 +59,7 @@ static void test_the_faster_of_the_last_two_samples_counts(void **state) {
     assert_int_equal(mb_per_s(&c, ssd), 1000);
     read_alone(&c, ssd, 10, 100);
     assert_int_equal(mb_per_s(&c, ssd), 200);
-    assert_int_equal(mb_per_s(&c, peer(1)), 0);
+    assert_int_equal(mb_per_s(&c, source(1)), 0);
 }
 
 static void test_a_short_read_can_only_raise_a_rate(void **state) {
@@ -59,16 +67,16 @@ static void test_a_short_read_can_only_raise_a_rate(void **state) {
 
     (void)state;
     for (int i = 0; i < 2; i++) {
-        read_alone(&c, peer(1), 1, 10);
-        read_alone(&c, peer(2), 100, 100);
+        read_alone(&c, source(1), 1, 10);
+        read_alone(&c, source(2), 100, 100);
     }
-    assert_int_equal(mb_per_s(&c, peer(1)), 0);
+    assert_int_equal(mb_per_s(&c, source(1)), 0);
     for (int i = 0; i < 2; i++) {
-        read_alone(&c, peer(2), 1, 10);
+        read_alone(&c, source(2), 1, 10);
     }
-    assert_int_equal(mb_per_s(&c, peer(2)), 1000);
-    read_alone(&c, peer(2), 50, 10);
-    assert_int_equal(mb_per_s(&c, peer(2)), 5000);
+    assert_int_equal(mb_per_s(&c, source(2)), 1000);
+    read_alone(&c, source(2), 50, 10);
+    assert_int_equal(mb_per_s(&c, source(2)), 5000);
 }
 
 static void test_concurrent_reads_share_their_time_and_make_a_queue(void **state) {
@@ -85,9 +93,9 @@ static void test_concurrent_reads_share_their_time_and_make_a_queue(void **state
         oc_kv_rate_leave(rate, 300 * MB, c.now_ns);
     }
     assert_int_equal(mb_per_s(&c, ssd), 1000);
-    assert_int_equal(oc_kv_rates_forecast(&c.rates, &ssd, c.now_ns).wait_ns, 600 * MS);
-    assert_int_equal(oc_kv_rates_forecast(&c.rates, &ssd, c.now_ns + 100 * MS).wait_ns, 500 * MS);
-    assert_int_equal(oc_kv_rates_forecast(&c.rates, &ssd, c.now_ns + 700 * MS).wait_ns, 0);
+    assert_int_equal(forecast(&c, ssd, 0).wait_ns, 600 * MS);
+    assert_int_equal(forecast(&c, ssd, 100).wait_ns, 500 * MS);
+    assert_int_equal(forecast(&c, ssd, 700).wait_ns, 0);
 }
 
 static void test_a_read_that_is_overdue_lowers_the_rate(void **state) {
@@ -121,23 +129,40 @@ static void test_the_time_of_a_failed_read_is_no_sample(void **state) {
 
 static void test_a_full_table_forgets_the_source_that_was_idle_the_longest(void **state) {
     static struct clocked c;
-    const struct oc_kv_source_name busy = peer(0);
+    const struct oc_kv_source_name busy = source(0);
 
     (void)state;
     assert_non_null(oc_kv_rate_enter(&c.rates, &busy, MB, c.now_ns));
     for (unsigned i = 0; i <= OC_KV_RATES_MAX; i++) {
-        read_alone(&c, peer(i), 100, 300);
-        read_alone(&c, peer(i), 100, 300);
+        read_alone(&c, source(i), 100, 300);
+        read_alone(&c, source(i), 100, 300);
     }
-    assert_int_equal(oc_kv_rates_forecast(&c.rates, &busy, c.now_ns).source, 1);
-    assert_int_equal(mb_per_s(&c, peer(1)), 0);
-    assert_int_equal(mb_per_s(&c, peer(2)), 333);
+    assert_int_equal(forecast(&c, busy, 0).source, 1);
+    assert_int_equal(mb_per_s(&c, source(1)), 0);
+    assert_int_equal(mb_per_s(&c, source(2)), 333);
     for (unsigned i = 2; i <= OC_KV_RATES_MAX; i++) {
-        const struct oc_kv_source_name name = peer(i);
+        const struct oc_kv_source_name name = source(i);
 
         assert_non_null(oc_kv_rate_enter(&c.rates, &name, MB, c.now_ns));
     }
     assert_null(oc_kv_rate_enter(&c.rates, &ssd, MB, c.now_ns));
+}
+
+static void test_the_rate_of_a_peer_leaves_out_its_latency(void **state) {
+    struct oc_speed speed = {0};
+
+    (void)state;
+    oc_speed_note_latency(&speed, 30 * MS); /* a connection opens */
+    oc_speed_add(&speed, 100 * MB, 130 * MS, MS, 0);
+    assert_int_equal(oc_speed_bytes_per_s(&speed) / MB, 1000);
+    /* Reads of one small block each take three round trips, and show nothing about the link. */
+    for (int i = 0; i < 1000; i++) {
+        oc_speed_note_latency(&speed, oc_speed_read_latency_ns(2 * MS, MS));
+        oc_speed_add(&speed, MB / 10, 3 * MS + MS / 10, MS, 0);
+    }
+    assert_int_equal(oc_speed_bytes_per_s(&speed), 0);
+    /* A grant that waits for the peer's disk is no latency. */
+    assert_int_equal(oc_speed_read_latency_ns(500 * MS, MS), 4 * MS);
 }
 
 int main(void) {
@@ -148,6 +173,7 @@ int main(void) {
         cmocka_unit_test(test_a_read_that_is_overdue_lowers_the_rate),
         cmocka_unit_test(test_the_time_of_a_failed_read_is_no_sample),
         cmocka_unit_test(test_a_full_table_forgets_the_source_that_was_idle_the_longest),
+        cmocka_unit_test(test_the_rate_of_a_peer_leaves_out_its_latency),
     };
 
     return cmocka_run_group_tests(tests, NULL, NULL);

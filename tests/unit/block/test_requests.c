@@ -28,6 +28,9 @@ static struct world {
     uint64_t now_ns, timer_ns, spent_ns;
     unsigned steps, answers, copies, wakes, locates;
     struct oc_kv_tally tally;
+    size_t leased, in_pool; /* of the last answer */
+    struct oc_kv_forecast forecast;
+    struct oc_kv_progress progress;
 
     struct oc_kv_tier tier;
     enum oc_kv_miss tier_state, counted_miss;
@@ -118,6 +121,12 @@ static void on_answer(struct oc_kv_waiter *waiter, struct oc_kv_result result) {
     (void)waiter;
     assert_null(result.error);
     w.answers++;
+    w.leased = result.blocks;
+    w.forecast = result.forecast_count > 0 ? result.forecasts[0] : (struct oc_kv_forecast){0};
+    w.in_pool = 0;
+    while (w.in_pool < result.source_count && result.sources[w.in_pool] == OC_KV_FROM_DRAM) {
+        w.in_pool++;
+    }
 }
 
 static int set_up(void **state) {
@@ -210,6 +219,80 @@ static void test_a_late_set_leases_the_blocks_behind_a_missing_one(void **state)
     assert_int_equal(w.tally.hits[OC_KV_FROM_DRAM], 2);
     assert_int_equal(w.tally.misses[OC_KV_DEADLINE], 2);
     complete_reads();
+}
+
+static void read_block_in(uint64_t ms) {
+    pass_ms(ms);
+    assert_true(oc_kv_arrival_seal(&w.arrival));
+    oc_kv_fill_end(&w.fill);
+    oc_kv_tier_wake(&w.readers, OC_KV_NO_MISS);
+}
+
+/* The engine computes a block in 10 ms, so the watch takes 20 ms. */
+static void start_watched_lease(void) {
+    w.waiter.min_bytes_per_s = 100 * BLOCK;
+    w.waiter.overlaps = true;
+    load(OC_KV_LOAD_SLIDING, 6);
+}
+
+static void test_a_lease_declines_when_its_reads_prove_slow_and_the_next_one_at_once(void **state) {
+    (void)state;
+    start_watched_lease();
+    read_block_in(15);
+    pass_ms(5); /* Its second block may be about to arrive. */
+    assert_int_equal(w.answers, 0);
+    pass_ms(5);
+    assert_int_equal(w.answers, 1);
+    assert_int_equal(w.leased, 0);
+    assert_int_equal(w.in_pool, 1);
+    assert_int_equal(w.forecast.bytes_per_s, 80 * BLOCK);
+    assert_int_equal(w.manager.used, 0);
+    complete_reads();
+    start_watched_lease();
+    assert_int_equal(w.answers, 2);
+    assert_int_equal(w.forecast.bytes_per_s, 80 * BLOCK);
+}
+
+static void test_a_lease_declines_when_its_first_read_is_overdue(void **state) {
+    (void)state;
+    start_watched_lease();
+    pass_ms(20);
+    assert_int_equal(w.answers, 1);
+    assert_int_equal(w.forecast.bytes_per_s, 50 * BLOCK);
+    complete_reads();
+}
+
+static void test_a_lease_whose_reads_keep_up_answers_early(void **state) {
+    (void)state;
+    start_watched_lease();
+    read_block_in(11);
+    assert_int_equal(w.leased, 6);
+    complete_reads();
+}
+
+static struct oc_kv_progress report_progress(struct oc_kv_tier *t,
+                                             struct oc_kv_tier_waiter *waiter) {
+    (void)t, (void)waiter;
+    return w.progress;
+}
+
+static void test_the_watch_waits_for_a_connection_to_open_and_to_gather_speed(void **state) {
+    static struct oc_kv_tier_ops ops;
+
+    (void)state;
+    ops = *w.tier.ops;
+    ops.progress = report_progress;
+    w.tier.ops = &ops;
+    start_watched_lease();
+    pass_ms(500);
+    w.progress = (struct oc_kv_progress){.rtt_ns = 10 * MS, .is_open = true};
+    for (unsigned round_trip = 0; round_trip < 14; round_trip++) {
+        w.progress.bytes += UINT64_C(8) << round_trip;
+        pass_ms(10);
+    }
+    assert_int_equal(w.answers, 0);
+    complete_reads();
+    assert_int_equal(w.leased, 6);
 }
 
 static void test_the_time_of_a_tier_does_not_restart_with_each_part(void **state) {
@@ -754,6 +837,10 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_a_stalled_tier_is_the_reason_for_every_kind_of_load),
         TEST(test_a_late_set_leases_the_blocks_behind_a_missing_one),
+        TEST(test_a_lease_declines_when_its_reads_prove_slow_and_the_next_one_at_once),
+        TEST(test_a_lease_declines_when_its_first_read_is_overdue),
+        TEST(test_a_lease_whose_reads_keep_up_answers_early),
+        TEST(test_the_watch_waits_for_a_connection_to_open_and_to_gather_speed),
         TEST(test_the_time_of_a_tier_does_not_restart_with_each_part),
         TEST(test_a_load_sleeps_until_a_block_is_unpinned),
         TEST(test_the_end_of_a_fill_wakes_a_load_that_lacks_room),

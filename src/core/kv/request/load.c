@@ -37,6 +37,16 @@ static void charge_wait(struct oc_kv_load *l) {
     }
 }
 
+static void measure(struct oc_kv_load *l, uint64_t received_bytes) {
+    oc_kv_load_measure(l, received_bytes);
+    uint64_t slow_bytes_per_s = oc_kv_watch_look(l, received_bytes > 0);
+
+    if (slow_bytes_per_s > 0) {
+        stop_waiting(l);
+        oc_kv_load_decline(l, slow_bytes_per_s);
+    }
+}
+
 void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
     static enum load_state (*const steps[LOAD_FINISH])(struct oc_kv_load *) = {
         [LOAD_SURVEY] = oc_kv_load_survey,
@@ -54,7 +64,7 @@ void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
         l->state = steps[l->state](l);
     }
     if (l->lease != NULL) {
-        oc_kv_load_measure(l, l->lease->time.read_bytes - earlier_bytes);
+        measure(l, l->lease->time.read_bytes - earlier_bytes);
     }
     if (l->state == LOAD_FINISH) {
         finish(l);
@@ -62,7 +72,8 @@ void oc_kv_load_advance(struct oc_kv_load *l, enum load_state state) {
     }
     OC_CHECK(l->ending == LOAD_UNINTERRUPTED);
     l->wait_began_ns = oc_kv_requests_now(l->requests);
-    if (l->state == LOAD_READING && l->kind == OC_KV_LOAD_SLIDING && l->waiter->overlaps) {
+    if (l->state == LOAD_READING && l->kind == OC_KV_LOAD_SLIDING && l->waiter->overlaps &&
+        l->watch.state == WATCH_OFF) {
         oc_kv_load_answer_early(l);
     }
 }
@@ -193,6 +204,7 @@ void oc_kv_load_start(struct oc_kv_requests *r, const struct oc_kv_set_part *par
     l->kind = w->kind;
     l->background = w->background;
     oc_kv_turn_init(l);
+    oc_kv_watch_init(l);
     l->queued.admitted = on_admitted;
     oc_kv_wait_init(&l->wait, on_room);
     l->tier_count = r->tier_count;

@@ -54,7 +54,7 @@ struct oc_kv_waiter {
     bool background; /* of a prefetch: it yields to other loads, and waits for earlier ones of its
                         connection */
     bool forecasts;  /* of a lookup */
-    uint64_t min_bytes_per_s; /* of a lease: it declines to read if a source is slower; 0: never */
+    uint64_t min_bytes_per_s; /* of a lease: it declines if a source is slower; 0: never */
     /* While the operation waits: what ends it now, for a reason. */
     void (*interrupt)(void *operation, enum oc_kv_reason why);
     void *operation;

@@ -75,6 +75,28 @@ struct load_read {
     bool has_failed;
 };
 
+enum watch_state {
+    WATCH_OFF,     /* it has no least rate, or its source has kept up */
+    WATCH_OPENING, /* no bytes are on their way yet */
+    WATCH_TIMING,
+};
+
+/* What a source had delivered at some time. */
+struct load_mark {
+    uint64_t at_ns, bytes;
+};
+
+/* See watch.c. */
+struct load_watch {
+    enum watch_state state;
+    struct oc_kv_wait tick;
+    uint64_t period_ns;   /* before which there is no verdict */
+    uint64_t locate_ns;   /* how long the survey has waited */
+    uint64_t asked_bytes; /* in the latest read of a tier without `progress` */
+    const struct oc_kv_rate *source;
+    struct load_mark first, marks[2]; /* of the last two ticks, the newer one first */
+};
+
 /* A load's dealings with one tier. */
 struct load_tier {
     struct oc_kv_tier *tier;
@@ -112,6 +134,7 @@ struct oc_kv_load {
     struct oc_kv_wait wait;
     struct load_run run;
     struct load_read read;
+    struct load_watch watch;
     struct oc_kv_forecast forecasts[OC_KV_FORECASTS_MAX];
     size_t forecast_count;
 
@@ -216,6 +239,21 @@ enum load_state oc_kv_load_review(struct oc_kv_load *l);
 void oc_kv_load_measure(struct oc_kv_load *l, uint64_t received_bytes);
 /* Fills l->forecasts after the survey. True if a source is below the waiter's least rate. */
 bool oc_kv_load_forecast(struct oc_kv_load *l);
+
+/* Ends a lease whose source delivers only so many bytes per second, as if its survey had known. It
+ * must have stopped its reads. What has arrived counts as found in the pool. */
+void oc_kv_load_decline(struct oc_kv_load *l, uint64_t bytes_per_s);
+
+/* ---- watch.c ---- */
+
+/* Every load calls the first, and a lease that may still decline the second. */
+void oc_kv_watch_init(struct oc_kv_load *l);
+void oc_kv_watch_begin(struct oc_kv_load *l);
+/* How many of these blocks the tier should read now. */
+uint64_t oc_kv_watch_limit(struct oc_kv_load *l, const struct oc_kv_tier *t, uint64_t max_blocks);
+/* Call it after oc_kv_load_measure. Returns the source's bytes per second if the lease should
+ * decline, or else 0. */
+uint64_t oc_kv_watch_look(struct oc_kv_load *l, bool has_received);
 
 /* ---- budget.c ---- */
 

@@ -57,6 +57,10 @@ static struct oc_kv_rate *replace_idle(struct oc_kv_rates *rates,
     return oldest;
 }
 
+static bool is_measured_here(const struct oc_kv_rate *rate) {
+    return rate->name.tier != OC_KV_FROM_PEER;
+}
+
 void oc_kv_rate_discard_sample(struct oc_kv_rate *rate, uint64_t now_ns) {
     rate->sample_began_ns = now_ns;
     rate->sample_bytes = 0;
@@ -106,6 +110,10 @@ void oc_kv_rate_deliver(struct oc_kv_rate *rate, uint64_t bytes, uint64_t now_ns
         return;
     }
     rate->progress_ns = now_ns;
+    rate->delivered_bytes += bytes;
+    if (!is_measured_here(rate)) {
+        return;
+    }
     rate->sample_bytes += bytes;
     if (now_ns - rate->sample_began_ns >= SAMPLE_NS) {
         end_sample(rate, now_ns);
@@ -121,15 +129,31 @@ void oc_kv_rate_leave(struct oc_kv_rate *rate, uint64_t queued_bytes, uint64_t n
     }
 }
 
-struct oc_kv_forecast oc_kv_rates_forecast(const struct oc_kv_rates *rates,
-                                           const struct oc_kv_source_name *name, uint64_t now_ns) {
+void oc_kv_rate_replace(struct oc_kv_rate *rate, uint64_t bytes_per_s) {
+    if (is_measured_here(rate)) {
+        rate->bytes_per_s[0] = rate->bytes_per_s[1] = bytes_per_s;
+    }
+}
+
+uint64_t oc_kv_rates_bytes_per_s(const struct oc_kv_rates *rates,
+                                 const struct oc_kv_source_name *name) {
     size_t place = place_of(rates, name);
 
     if (place == OC_KV_RATES_MAX || rates->sources[place].bytes_per_s[1] == 0) {
+        return 0;
+    }
+    return oc_max(rates->sources[place].bytes_per_s[0], rates->sources[place].bytes_per_s[1]);
+}
+
+struct oc_kv_forecast oc_kv_rates_forecast(const struct oc_kv_rates *rates,
+                                           const struct oc_kv_source_name *name,
+                                           uint64_t bytes_per_s, uint64_t now_ns) {
+    size_t place = place_of(rates, name);
+
+    if (place == OC_KV_RATES_MAX || bytes_per_s == 0) {
         return (struct oc_kv_forecast){0};
     }
     const struct oc_kv_rate *rate = &rates->sources[place];
-    uint64_t bytes_per_s = oc_max(rate->bytes_per_s[0], rate->bytes_per_s[1]);
     uint64_t silent_ns = now_ns - rate->progress_ns;
 
     /* A link that has slowed shows here, long before its reads end. */

@@ -1,4 +1,6 @@
-/* How fast each source of blocks has recently been read: the SSD, the shared tier and every peer.
+/* The queue of each source of blocks: the SSD, the shared tier and every peer. It also has the
+ * rates of the first two; a peer's is in core/kv/ticket/speed.h.
+ *
  * A source is busy while any load waits for it, and its rate is the bytes that loads received in
  * that time. Loads that share a read each count its bytes, so errors make a source look faster. */
 #ifndef OC_CORE_KV_REQUEST_RATES_H
@@ -17,8 +19,9 @@ struct oc_kv_source_name {
 struct oc_kv_rate {
     struct oc_kv_source_name name; /* its tier is OC_KV_NOWHERE while the entry is free */
     uint32_t readers;
-    uint64_t queued_bytes; /* that they have yet to receive */
-    uint64_t progress_ns;  /* when it last delivered, or its queue began */
+    uint64_t queued_bytes;    /* that they have yet to receive */
+    uint64_t progress_ns;     /* when it last delivered, or its queue began */
+    uint64_t delivered_bytes; /* ever */
     uint64_t sample_began_ns, sample_bytes;
     uint64_t bytes_per_s[2]; /* of the last two samples, the newer one first; 0: no sample */
 };
@@ -45,8 +48,14 @@ void oc_kv_rate_deliver(struct oc_kv_rate *rate, uint64_t bytes, uint64_t now_ns
 void oc_kv_rate_discard_sample(struct oc_kv_rate *rate, uint64_t now_ns);
 /* Ends a wait, with the `queued_bytes` of its start. A load that reads on enters again first. */
 void oc_kv_rate_leave(struct oc_kv_rate *rate, uint64_t queued_bytes, uint64_t now_ns);
-/* Its `end` is 0. */
+/* A watched read has shown this rate, so the earlier samples are outdated. */
+void oc_kv_rate_replace(struct oc_kv_rate *rate, uint64_t bytes_per_s);
+/* 0 if it is not measured here. */
+uint64_t oc_kv_rates_bytes_per_s(const struct oc_kv_rates *rates,
+                                 const struct oc_kv_source_name *name);
+/* For a source with this rate, which may be 0. Its `end` is 0. */
 struct oc_kv_forecast oc_kv_rates_forecast(const struct oc_kv_rates *rates,
-                                           const struct oc_kv_source_name *name, uint64_t now_ns);
+                                           const struct oc_kv_source_name *name,
+                                           uint64_t bytes_per_s, uint64_t now_ns);
 
 #endif

@@ -287,6 +287,7 @@ static enum load_state read_from(struct oc_kv_load *l, struct load_tier *t, uint
     }
     t->read.spent_ns = oc_kv_requests_now(l->requests) - l->reads_began_ns;
     t->read.no_wait = l->waiter->no_wait;
+    max_blocks = oc_kv_watch_limit(l, t->tier, max_blocks);
     if (ops->waits_for_moves && !oc_kv_loans_expected(l->requests->pooling)) {
         max_blocks = oc_min(max_blocks, paced_blocks(l, t->tier));
     }

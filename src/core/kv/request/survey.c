@@ -179,10 +179,14 @@ static void refresh(struct oc_kv_load *l) {
 static bool declines_reads(struct oc_kv_load *l) {
     bool is_new = l->lease->count == 0 && l->lease->slider == NULL;
 
-    if (is_new && l->waiter->min_bytes_per_s > 0 && oc_kv_load_forecast(l)) {
+    if (!is_new || l->waiter->min_bytes_per_s == 0) {
+        return false;
+    }
+    if (oc_kv_load_forecast(l)) {
         return true;
     }
     l->forecast_count = 0;
+    oc_kv_watch_begin(l);
     return false;
 }
 

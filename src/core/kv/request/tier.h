@@ -34,6 +34,13 @@ struct oc_kv_sought {
     struct oc_kv_keys keys;
 };
 
+/* How far the reads of a tier have come. */
+struct oc_kv_progress {
+    uint64_t bytes;  /* that it has ever received, also of blocks that are not complete */
+    uint64_t rtt_ns; /* to the source that the waiter waits for; 0: unknown */
+    bool is_open;    /* false while a connection to that source may be opening */
+};
+
 struct oc_kv_tier;
 
 /* `locate` and `read` return true if they wait. `wake` is then called later, never inside them, and
@@ -66,6 +73,13 @@ struct oc_kv_tier_ops {
      * key's holder. NULL if the tier is one holder. */
     bool (*shares_holder)(struct oc_kv_tier *t, const struct oc_kv_namespace *ns,
                           struct oc_span hash, struct oc_kv_uuid *holder);
+
+    /* For a waiter of `read`. NULL if bytes show only when their blocks are in the pool. */
+    struct oc_kv_progress (*progress)(struct oc_kv_tier *t, struct oc_kv_tier_waiter *w);
+    /* The bytes per second of a block's holders together, or 0 if they are not measured. NULL if
+     * the tier does not measure itself, so that rates.h does. */
+    uint64_t (*bytes_per_s)(struct oc_kv_tier *t, const struct oc_kv_namespace *ns,
+                            struct oc_span hash);
 
     /* Frees w->state, and seals the blocks that are verified. NULL if it never has any. */
     void (*cancel)(struct oc_kv_tier_waiter *w);

@@ -16,6 +16,8 @@
 #define FIRST_BYTES     (4 * MIB) /* of a fetch from a source that has not been measured */
 #define FIRST_RATE      0.125     /* 1 Gbit/s */
 #define RATE_MIN        1e-6
+#define RATE_MAX        4000.0              /* no link is faster */
+#define TELLING_NS      (20 * OC_NS_PER_MS) /* a shorter measurement shows mostly noise */
 #define TRIAL_NS        (250 * OC_NS_PER_MS)
 #define RIVAL_NS        (100 * OC_NS_PER_MS)
 #define OVERSIZED_NS    (500 * OC_NS_PER_MS)
@@ -70,6 +72,7 @@ void oc_speed_add(struct oc_speed *s, uint64_t bytes, uint64_t ns, uint64_t rtt_
 
     s->bytes = (uint64_t)(all_bytes / excess);
     s->ns = (uint64_t)(all_ns / excess);
+    s->latency_ns = (uint64_t)((double)s->latency_ns / excess);
     s->at_ns = now_ns;
     s->total_bytes += bytes;
 }
@@ -80,6 +83,7 @@ void oc_speed_fetched(struct oc_speed *s, uint64_t bytes, uint64_t ns, bool give
     if (given_up ? ratio < 1 : ratio > 2) {
         s->bytes = bytes;
         s->ns = ns;
+        s->latency_ns = 0;
     }
 }
 
@@ -89,6 +93,24 @@ void oc_speed_granted(struct oc_speed *s, uint64_t ns) {
     } else {
         s->grant_ns -= (s->grant_ns - ns) / 4;
     }
+}
+
+void oc_speed_note_latency(struct oc_speed *s, uint64_t ns) {
+    s->latency_ns += ns;
+}
+
+uint64_t oc_speed_read_latency_ns(uint64_t grant_ns, uint64_t rtt_ns) {
+    return oc_min(grant_ns, 2 * rtt_ns + LATE_GRANT_NS) + rtt_ns;
+}
+
+uint64_t oc_speed_bytes_per_s(const struct oc_speed *s) {
+    uint64_t ns = oc_excess(s->ns, s->latency_ns);
+
+    if (s->bytes == 0 || ns < s->latency_ns ||
+        (ns < TELLING_NS && (double)s->bytes < FETCH_BYTES_MAX)) {
+        return 0;
+    }
+    return (uint64_t)(least(rate_of(s->bytes, ns), RATE_MAX) * OC_NS_PER_S);
 }
 
 static double fetch_ns(const struct oc_speed_holder *h) {

@@ -1,4 +1,4 @@
-/* How fast each source is, and so who sends which part of a prefix.
+/* How fast each peer is, and so who sends which part of a prefix, and what engines can expect.
  *
  * A prefix is read in order, in fetches that each take about 50 ms. So shares follow speed, and
  * whatever has arrived at a deadline is nearly a prefix.
@@ -27,6 +27,7 @@
  * waits for its disk and its budget. It starts zeroed. */
 struct oc_speed {
     uint64_t bytes, ns;
+    uint64_t latency_ns;  /* the part of `ns` in which no link could have sent anything */
     uint64_t at_ns;       /* of the last measurement */
     uint64_t total_bytes; /* ever */
     uint64_t grant_ns;    /* how long its recent grants took */
@@ -40,6 +41,15 @@ void oc_speed_add(struct oc_speed *s, uint64_t bytes, uint64_t ns, uint64_t rtt_
 void oc_speed_fetched(struct oc_speed *s, uint64_t bytes, uint64_t ns, bool given_up);
 /* A request was granted after this time, which includes waits for the source's SSD. */
 void oc_speed_granted(struct oc_speed *s, uint64_t ns);
+
+/* So much of its time has gone into opening a connection, or into the round trips of a first read.
+ */
+void oc_speed_note_latency(struct oc_speed *s, uint64_t ns);
+/* The latter, for a read whose grant took `grant_ns`. */
+uint64_t oc_speed_read_latency_ns(uint64_t grant_ns, uint64_t rtt_ns);
+/* What a long read can expect, for an engine's choice between that and a prefill. It is 0 if the
+ * recent reads were too short to tell. */
+uint64_t oc_speed_bytes_per_s(const struct oc_speed *s);
 
 /* A source that has the next block of a query. */
 struct oc_speed_holder {
