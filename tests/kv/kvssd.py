@@ -85,3 +85,10 @@ class Faults:
 
     def wait_stalled(self):
         wait_for((self.directory / "stalled").exists, "a request to stall")
+
+
+def slow_manager(kv, bytes_per_s, *flags):
+    """Its SSD reads at that rate."""
+    faults = Faults(build_fault_library(kv.directory), kv.directory / "slow-faults")
+    env = {**faults.env, "SSD_READ_BYTES_PER_S": str(bytes_per_s)}
+    return kv.manager("--ssd-backend=threads", *ssd(kv.directory / "slow-ssd"), *flags, env=env)

@@ -119,11 +119,11 @@ class BreakEven:
         far = range(near_tokens, whole.tokens)
         if not far or math.isinf(far_s := self.prefills.seconds(far)):
             return Choice(whole.tokens)
-        is_fast = _FAST * _transfer_s(whole.reads) <= far_s
+        is_fast = _FAST * transfer_s(whole.reads) <= far_s
         backlog_s = backlog_tokens * far_s / len(far)
 
         def ttft_s(cut: Cut) -> float:
-            load_s = self._wait_s(cut.reads, now_s, is_fast) + _transfer_s(cut.reads)
+            load_s = self._wait_s(cut.reads, now_s, is_fast) + transfer_s(cut.reads)
             if cut.reads and not is_fast:
                 load_s += delay_s
             return max(load_s, backlog_s) + self.prefills.seconds(range(cut.tokens, whole.tokens))
@@ -134,7 +134,7 @@ class BreakEven:
                 best = cut
         for read in best.reads:
             begin_s = max(self._own_reads_end_s.get(read.source, now_s), now_s)
-            self._own_reads_end_s[read.source] = begin_s + _transfer_s([read])
+            self._own_reads_end_s[read.source] = begin_s + transfer_s([read])
         if best is whole:
             return Choice(whole.tokens)
         return Choice(best.tokens, self._probe(whole, best, now_s))
@@ -159,8 +159,8 @@ class BreakEven:
         if now_s < self._own_reads_end_s.get(source, -math.inf) + _PROBE_PAUSE_S:
             return 0
         self._own_reads_end_s[source] = now_s
-        return min(_PROBE_S / _transfer_s(skipped), 1)
+        return min(_PROBE_S / transfer_s(skipped), 1)
 
 
-def _transfer_s(reads: Sequence[Read]) -> float:
+def transfer_s(reads: Sequence[Read]) -> float:
     return sum(read.nbytes / read.bytes_per_s for read in reads)

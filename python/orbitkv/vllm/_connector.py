@@ -40,6 +40,7 @@ from ._internals.load_failures import recompute_failed_loads
 from ._internals.lora import wrap_adapter_loads
 from ._internals.media import named_tokens
 from ._internals.name_checks import check_names, is_available, warn_if_lost
+from ._internals.racing import PrefillControl
 from ._internals.scheduling import end_stale_reservations, end_walks_early, find_scheduler
 from ._modes import register
 from ._scheduler.announcement import announcement_in, asks_for_handoff
@@ -47,7 +48,7 @@ from ._scheduler.batching import batching_of
 from ._scheduler.encoders import Encoders, why_not_rename
 from ._scheduler.side import Scheduler
 from ._start.capacity import pool_warnings, repeated_heads_warning
-from ._start.config import Options, check_flags, check_supported, rules_of
+from ._start.config import Options, check_flags, check_supported, may_race, rules_of
 from ._start.geometry import geometries, portable_geometries
 from ._start.gpu_access import choose_access, uses_descriptors
 from ._start.identity import entries_of_hosts, model_identity
@@ -333,8 +334,12 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         weights = Weights(engine or UnseenEngine())
         may_save = engine is not None and engine.can_save()
         batching = batching_of(config, blocks, lambda: engine is None or engine.is_paused())
+        control = None
+        if self._vllm_scheduler and may_race(config, options, rules):
+            control = PrefillControl(self._vllm_scheduler, _SOURCES.__getitem__)
+        parts = (record, weights, may_save, batching, control)
         self._side = self._scheduler = Scheduler(
-            config, options, first, blocks, others, rules, record, weights, may_save, batching
+            config, options, first, blocks, others, rules, *parts
         )
         end_walks_early(self._vllm_scheduler, self._scheduler.wants_questions)
         if engine:

@@ -51,6 +51,7 @@ def test_the_copies_of_a_step_have_a_budget(case):
         ("half", "preempt", "prefill"),
         ("late", "", "decode"),
         ("late", "abort", "prefill"),
+        ("killed", "", "decode"),
     ],
 )
 def test_a_failed_copy_changes_no_reply(case, fault, then, next_step, real_model):
@@ -77,7 +78,9 @@ def test_a_hybrid_model_recomputes_a_hit_that_is_shorter_than_its_wait(case):
 def test_a_copy_that_fails_on_one_tensor_rank_changes_no_reply(tmp_path):
     with private_network(), Deployment(tmp_path) as kv:
         options = {"processes": True, "tensor_parallel_size": 2, **CHUNKS}
-        engine = kinds.start(kv, "dense", kv.manager(), env={"CPU_ASYNC_SCHEDULING": "1"}, **options)
+        engine = kinds.start(
+            kv, "dense", kv.manager(), env={"CPU_ASYNC_SCHEDULING": "1"}, **options
+        )
 
         def replies(*prompts, **arguments):
             return [each["tokens"] for each in engine.generate(*prompts, **arguments)]

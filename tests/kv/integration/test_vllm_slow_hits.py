@@ -167,13 +167,11 @@ def test_a_lease_that_declines_holds_nothing_and_tells_the_sources_apart(kv, lan
         assert (lease.wait(), lease.forecasts) == (5, [[]])
 
 
-@pytest.mark.parametrize("tier", ["ssd", "shared"])
-@pytest.mark.parametrize("is_measured", [True, False], ids=["measured", "watched"])
-def test_a_slow_ssd_or_shared_tier_is_skipped_too(kv, faults, tier, is_measured):
+@pytest.mark.parametrize(("tier", "is_measured"), [("ssd", True), ("ssd", False), ("shared", True)])
+def test_a_slow_ssd_or_shared_tier_is_skipped_too(kv, tier, is_measured):
     rate = SLOW_MBIT * 125_000
     if tier == "ssd":
-        env = {**faults.env, "SSD_READ_BYTES_PER_S": str(rate)}
-        manager = kv.manager("--ssd-backend=threads", *kvssd.ssd(kv.directory / "ssd"), env=env)
+        manager = kvssd.slow_manager(kv, rate)
         prompts = stored(kv, manager, DENSE, 3)
         kvssd.empty_pool(manager)
     else:

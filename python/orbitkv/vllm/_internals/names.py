@@ -359,6 +359,21 @@ STEP_LOADS = Speedup(
     },
     "every load takes two more steps",
 )
+RACES = Speedup(
+    {
+        "vllm.config:SchedulerConfig": "enable_chunked_prefill@36-",
+        "vllm.v1.core.sched.scheduler:Scheduler": """
+            _clip_prefill_chunk_end@36- _preempt_request@36- collect_stats@36-
+            connector_prefix_cache_stats@36- running@36- schedule@36-
+        """,
+        "vllm.v1.metrics.stats:PrefillStats": """
+            num_external_cached_tokens@36- num_local_cached_tokens@36- num_prompt_tokens@36- set@36-
+        """,
+        "vllm.v1.metrics.stats:PrefixCacheStats": "record@36- requests@36-",
+        "vllm.v1.request:Request": "prefill_stats@36-",
+    },
+    "a long hit on a slow source is either loaded or recomputed",
+)
 MEDIA_NAMES = Speedup(
     {
         "vllm.config:AuxOutputConfig": "enabled",
@@ -407,6 +422,7 @@ SPEEDUPS = (
     OWN_HITS,
     FASTER_COPIES,
     STEP_LOADS,
+    RACES,
     REPEATED_HEADS,
     DESCRIPTORS,
 )

@@ -36,13 +36,18 @@ class DeclinedTokens:
         self._counts: collections.Counter[tuple[str, Reason]] = collections.Counter()
         self._logged: set[Reason] = set()
 
-    def admit(self, request: TrackedRequest, cached: int) -> None:
+    def admit(self, request: TrackedRequest, cached: int, is_raced: bool) -> None:
         """`cached` is vLLM's own hit together with what is being loaded."""
         if request.id in self._to_compute:
             return
         self._to_compute[request.id] = range(cached, request.prompt.request.num_tokens)
         for reason, tokens in declined_loads(self._options, request, cached):
-            self._count("load", reason, tokens)
+            if not (is_raced and reason is Reason.SLOW_SOURCE):
+                self._count("load", reason, tokens)
+
+    def count_raced(self, tokens: int) -> None:
+        """The part of a raced hit that was computed is known only at the race's end."""
+        self._count("load", Reason.SLOW_SOURCE, tokens)
 
     def finish(self, request: TrackedRequest) -> None:
         computed = self._to_compute.pop(request.id, None)

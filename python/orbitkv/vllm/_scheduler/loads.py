@@ -331,12 +331,16 @@ class Loads:
     ) -> Transfer | None:
         """vLLM has given the request blocks, and expects these tokens to be loaded into them."""
         request.prompt.lookup.found_tokens = range(0)
+        is_tail = self._slow_hits.races.has_joined(request)  # Its other tokens have been counted.
         if request.search and request.hit:
             request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
             wanted = request.search.tokens.stop - request.own_hit
             usable = self._usable_hit(request).tokens - request.own_hit
-            self._managers.local.cache.count_prompt(wanted - request.skipped_tokens, usable)
+            wanted = usable if is_tail else wanted - request.skipped_tokens
+            self._managers.local.cache.count_prompt(wanted, usable)
         request.load = tokens
+        if is_tail:
+            self._request_log.add_tail(request)
         self._request_log.admit(request)
         self._short_hits.admit(request)
         if not tokens:
@@ -409,8 +413,8 @@ class Loads:
     def remove(self, request: TrackedRequest) -> None:
         """A load that is under way still ends and is reported: vLLM keeps its blocks until then."""
         self._request_log.finish(request)
-        if self._options.layerwise_loads and request.state is State.LOADING:
-            self._count_prefill(request)  # It has ended in the very step of its load.
+        if request.is_in_batch or request.before_race:  # It may end in the very step of its load.
+            self._count_prefill(request)
         if request.load:
             self._handoffs.release(request)
         else:  # The client's next try may still want the handoff.
@@ -421,8 +425,10 @@ class Loads:
         if not request.is_counted:
             request.is_counted = True
             prompt_tokens = request.prompt.request.num_prompt_tokens
-            cache = self._managers.local.cache
-            cache.count_prefill(prompt_tokens, request.own_hit, request.loaded_tokens)
+            own_hit, loaded = request.before_race or (request.own_hit, request.loaded_tokens)
+            if request.before_race and request.has_raced:
+                loaded += request.loaded_tokens
+            self._managers.local.cache.count_prefill(prompt_tokens, own_hit, loaded)
 
     def _enter(self, request: TrackedRequest, state: State) -> None:
         request.state = state
@@ -431,7 +437,10 @@ class Loads:
         if state is State.QUEUED:
             request.prompt.lookup.stored_tokens = 0
         if state is State.RUNNING:
-            self._count_prefill(request)
+            if request in self._slow_hits.races and not request.has_raced:
+                request.before_race = request.own_hit, request.loaded_tokens
+            else:
+                self._count_prefill(request)
             request.shrinks = request.slow_steps = request.yielded_steps = 0
             request.shared_load_deadline_s = None
             request.rechecked.clear()
@@ -442,6 +451,7 @@ class Loads:
         self._rechecks.follow(request)
         self._shared_loads.follow(request)
         self._prefetches.follow(request)
+        self._slow_hits.races.follow(request)
         self._request_log.follow(request)
         if (stored := self._own_hits.follow(request)) is not None:
             request.prompt.lookup.stored_tokens = stored

@@ -69,6 +69,13 @@ class RequestLog:
                 entry.waits_since_s = time.monotonic()
 
     @never_raises
+    def add_tail(self, request: TrackedRequest) -> None:
+        """It has computed the head of a raced hit, and `request.load` is the rest."""
+        if line := self._lines.get(request):
+            line.sources = line.sources[: line.loaded // line.block_tokens] + request.load_sources()
+            line.loaded += len(request.load)
+
+    @never_raises
     def follow(self, request: TrackedRequest) -> None:
         """The request has entered another state."""
         entry = self._before_first_step.get(request)

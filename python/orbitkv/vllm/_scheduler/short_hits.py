@@ -86,7 +86,7 @@ class ShortHits:
         return self._times.prefills.seconds(load) / self._budget_s
 
     def admit(self, request: TrackedRequest) -> None:
-        if request.path is Path.IN_STEP:
+        if request.path is Path.IN_STEP and request.load:
             self._spent += self._copy_cost(request.load)
             if not self._has_logged:
                 self._has_logged = True
@@ -107,3 +107,4 @@ class ShortHits:
     def pause(self) -> None:
         """A copy has failed, is late, or has ended late."""
         self._paused_until_s = time.monotonic() + _PAUSE_S
+        self._rates.clear()

@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ..._adapter.break_even import BreakEven
 from ..._adapter.hints import Retains
 from ..._client.errors import Error, RateLimitedLog
 from ..._client.groups import Group
@@ -21,6 +22,7 @@ from ..._identity.weights import UnseenEngine, Weights
 from .._common.adapters import Adapters
 from .._common.messages import EndedSaves, Geometry, Plan
 from .._common.rules import Rules
+from .._internals.racing import PrefillControl
 from .._internals.release import skips_reading
 from .._internals.scheduling import count_hit_again, free_unread_blocks
 from .._start.config import Options
@@ -32,6 +34,7 @@ from .loads import Loads
 from .lost_prefixes import LostPrefixes
 from .managers import Managers
 from .prompt import Model, Prompt
+from .races import Races
 from .request import Path, State, TrackedRequest
 from .resume import junction, passed_partial_block, resume_point, retention
 from .routers import Routers
@@ -40,6 +43,7 @@ from .saves import Saves
 from .short_hits import ShortHits
 from .slow_hits import SlowHits
 from .step_loads import StepLoads
+from .step_times import StepTimes
 
 if TYPE_CHECKING:
     from vllm.config import VllmConfig
@@ -53,7 +57,8 @@ class Scheduler:
     """`geometry` names the engine in handoffs and KV events; `others` are the other namespaces.
 
     Without `rules` the model has full attention only. `record` takes the time of each search and
-    whether it failed. Without `may_save` the engine only loads, whatever its role.
+    whether it failed. Without `may_save` the engine only loads, whatever its role. Without
+    `control` no hit is raced.
     """
 
     def __init__(
@@ -68,6 +73,7 @@ class Scheduler:
         weights: Weights | None = None,
         may_save: bool = True,
         batching: Batching | None = None,
+        control: PrefillControl | None = None,
     ) -> None:
         size = vllm_config.cache_config.block_size
         self._rules = rules = rules or Rules({0: Group(size)}, size, size)
@@ -92,19 +98,7 @@ class Scheduler:
         self._retains = Retains()
         self._handoffs = Handoffs(managers, self.saves, options)
         self.routers = Routers(managers, self.saves, rules.groups[geometry.group].block_tokens)
-        self._slow_hits = SlowHits(options, self._batching, managers, self._requests)
-        self._times = self._slow_hits.times
-        self._short_hits = ShortHits(options, self._times, rules.step, rules.loads_in_step)
-        self._loads = Loads(
-            options,
-            self._batching,
-            managers,
-            self._handoffs,
-            self.routers,
-            self._slow_hits,
-            self._short_hits,
-            record,
-        )
+        self._start_loads(record, control)
         self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
         self._requeued: set[str] = set()  # whose preemption the next step will report
 
@@ -114,6 +108,22 @@ class Scheduler:
             # A router should prefer this engine only for blocks that it would load.
             if options.is_consumer:
                 self.routers.join_vllms_stream(blocks.block_pool, self._generation)
+
+    def _start_loads(
+        self, record: Callable[[float, bool], None], control: PrefillControl | None
+    ) -> None:
+        options, batching, managers = self._options, self._batching, self._managers
+        rule, requests = BreakEven(), self._requests
+        self._times = times = StepTimes(batching, requests, rule.prefills)
+        self._races = Races(
+            control, managers, batching, times, requests, self.declined.count_raced, self._requeue
+        )
+        self._slow_hits = slow_hits = SlowHits(options, managers, rule, times, self._races)
+        self._short_hits = ShortHits(options, times, self._rules.step, self._rules.loads_in_step)
+        handoffs, routers = self._handoffs, self.routers
+        self._loads = Loads(
+            options, batching, managers, handoffs, routers, slow_hits, self._short_hits, record
+        )
 
     def close(self) -> None:
         self._managers.local.cache.close()
@@ -192,7 +202,9 @@ class Scheduler:
         else:
             self._planner.admit_without_saves(prompt, load)
         self.routers.admit(prompt)
-        self.declined.admit(request, load.stop)
+        self.declined.admit(request, load.stop, is_raced=request in self._races)
+        request.load = load
+        self._races.admit(request, functools.partial(self.sources, request_id, len(load)))
         transfer = self._loads.admit(request, tables, load)
         if transfer and request.path is Path.IN_STEP:
             transfer.load_number = self._step_loads.add(request)
@@ -274,6 +286,11 @@ class Scheduler:
         if self._writes:
             self._planner.preempt(request.prompt)
 
+    def _requeue(self, request: TrackedRequest) -> None:
+        """vLLM has preempted it between steps, and may admit it again before it reports that."""
+        self._preempt(request)
+        self._requeued.add(request.id)
+
     def _plan_saves(self, plan: Plan, step: SchedulerOutput) -> None:
         offers = {}
         if self._rules.states and step.kv_connector_block_state:
@@ -353,10 +370,10 @@ class Scheduler:
             self._planner.start_over(request.prompt)
             self._loads.end_load(request)
             return
-        count_hit_again(request.prompt.request)
+        if not request.has_raced:  # vLLM would count the head that it has computed as a hit.
+            count_hit_again(request.prompt.request)
         self._loads.fail_in_step(request)
-        self._preempt(request)
-        self._requeued.add(request.id)
+        self._requeue(request)
 
     def take_events(self) -> Sequence[Any]:
         self._times.end_step()  # vLLM calls no other hook after every step.

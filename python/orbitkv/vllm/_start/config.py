@@ -152,6 +152,18 @@ def _may_load_in_step(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rule
     )
 
 
+def may_race(vllm_config: VllmConfig, options: Options, rules: Rules) -> bool:
+    """The head of a raced hit is computed in chunks, and then found in vLLM's prefix cache."""
+    if not (options.recompute_slow_hits and rules.loads_in_step and is_available(names.RACES)):
+        return False
+    return (
+        vllm_config.cache_config.enable_prefix_caching
+        and vllm_config.scheduler_config.enable_chunked_prefill
+        and vllm_config.speculative_config is None
+        and not options.layerwise_loads
+    )
+
+
 def _has_partial_blocks(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
     """Only where vLLM's offloading loads them: states, and full attention of one block size."""
     if not rules.states or rules.tails != rules.states or rules.hash_tokens == rules.step:

@@ -428,12 +428,15 @@ class Worker:
         copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
         if kind == "load" and transfer.awaits_reads:
             return self._slow_load_threads.submit(self._finish, kind, copies, started_s)
+        if kind == "load" and self._fails_by_block and not self._loads_layers:
+            return self._load_threads.submit(self._finish_and_time, copies, started_s)
         if kind == "load":
-            return self._load_threads.submit(self._finish_from_pool, copies, started_s)
+            return self._load_threads.submit(self._finish, kind, copies, started_s)
         sent = self._send_thread.submit(self._send, copies)
         return self._save_thread.submit(self._finish_save, sent, copies, started_s)
 
-    def _finish_from_pool(self, copies: list[_Copy], started_s: float) -> int:
+    def _finish_and_time(self, copies: list[_Copy], started_s: float) -> int:
+        """The scheduler learns from it which hits are short enough for their step."""
         began_s = _begin(copies)
         blocks = self._finish("load", copies, started_s)
         self._note_copy(blocks, began_s)

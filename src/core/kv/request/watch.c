@@ -166,11 +166,11 @@ uint64_t oc_kv_watch_look(struct oc_kv_load *l, bool has_received) {
     const struct load_mark now = {oc_kv_requests_now(l->requests), progress.bytes};
     uint64_t period_ns = period_of(l, t->tier, progress.rtt_ns) * readers, slow = 0;
 
-    if (!oc_list_empty(&t->read.room.link)) {
-        w->state = WATCH_OPENING; /* It waits for room in the pool, and not for its source. */
-    } else if (w->state == WATCH_TIMING && w->source == rate) {
+    bool has_room = oc_list_empty(&t->read.room.link); /* or it waits for the pool instead */
+
+    if (has_room && w->state == WATCH_TIMING && w->source == rate) {
         slow = judge(l, now, unseen_bytes, period_ns);
-    } else if (progress.is_open || has_received) {
+    } else if (has_room && (progress.is_open || has_received)) {
         w->state = WATCH_TIMING;
         w->source = rate;
         w->first = w->marks[0] = w->marks[1] = now;

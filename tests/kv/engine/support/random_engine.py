@@ -139,6 +139,7 @@ class MarkingEngine(Driver):
             self.engine.reset_encoder_cache()
         with (
             mock.patch.object(self.scheduler.scheduler_config, "long_prefill_token_threshold", 0),
+            mock.patch.object(self.scheduler.connector._scheduler._slow_hits, "_is_on", False),
             mock.patch.object(self.scheduler, "max_num_scheduled_tokens", MAX_TOKENS),
             self._model.register_forward_hook(keep, with_kwargs=True),
         ):

@@ -72,6 +72,8 @@ class Plan:
             self.rounds.append(self._burst())
         if not self.speculates and rng.random() < 0.3:
             self.rounds.append(self._long_queue())
+        if not self.speculates and rng.random() < (0.6 if self.kind == "dense" else 0.15):
+            self.rounds.append(self._slow_disk())
         if self.kind == "images":
             self._add_pictures()
 
@@ -129,6 +131,19 @@ class Plan:
             events.append((rng.choice([0] * 15 + [3]), "add", [request]))
         for name in rng.choices([*DISTURBANCES, "abort_loader"], k=rng.randint(0, 3)):
             events.append((rng.randint(1, 6), name, [rng.random()]))
+        return Round(None, events)
+
+    def _slow_disk(self):
+        """The hits are on a slow SSD, so the manager ends reads, and a dense model races."""
+        rng, earlier = self._rng, [self._request(LONG), self._request(LONG)]
+        events = [(0, "add_slow_disk", []), *((0, "add", [each]) for each in earlier)]
+        events.append((0, "move_to_disk", [rng.choice([0.3, 1, 3])]))
+        for each in [*earlier, rng.choice(earlier)]:
+            prompt = (each.prompt + rng.choices(range(3, 1000), k=rng.choice([0, 5, 40])))[:300]
+            request = Request(prompt, rng.choice([1, 3]), rng.randrange(20), each.adapter)
+            events.append((rng.choice([0, 0, 1, 2]), "add", [request]))
+        for name in rng.choices([*DISTURBANCES, "abort_loader", "restart"], k=rng.randint(0, 2)):
+            events.append((rng.randint(0, 3), name, [rng.random()]))
         return Round(None, events)
 
     def _add_pictures(self):

@@ -9,6 +9,8 @@ import contextlib
 import math
 from unittest import mock
 
+import kvssd
+import race_cases
 import torch
 from random_engine import MarkingEngine
 from random_plan import ADAPTERS, PICTURES
@@ -38,6 +40,7 @@ class Run:
         self._adapter_versions = 0
         self._counts = {"saved_bytes": 0, "restored_tokens": 0, "deviation": 0}
         self._counts |= {"aborted_loads": 0, "dead_peers": 0, "restored_pictures": 0}
+        self._counts["raced_hits"] = 0
 
     def play(self):
         """Returns what was saved and restored, and the largest deviation."""
@@ -63,6 +66,8 @@ class Run:
         assert self._counts["restored_tokens"] > 0, "the run restored nothing"
         preemptions = self.engine.metric("num_preemptions")
         failed_loads = self.engine.metric("orbitkv_failures", operation="load")
+        step_loads = next(self.engine.scheduler.connector._scheduler._step_loads._numbers)
+        self._counts["step_loads"] = step_loads
         return {**self._counts, "preemptions": preemptions, "failed_loads": failed_loads}
 
     def _step(self):
@@ -141,6 +146,33 @@ class Run:
                 self._counts["dead_peers"] += 1
 
         self._patches.enter_context(mock.patch.object(Namespace, "start_restore", start_and_kill))
+
+    def add_slow_disk(self):
+        """The manager returns with an SSD that reads a long prompt in about 0.2 s."""
+        self.engine.forget()
+        assert self.manager.stop() == 0
+        side, socket = self.engine.scheduler.connector._scheduler, self.manager.socket
+        bytes_per_s = 5 * side._managers.bytes_of(side._rules, range(256))
+        self.manager = kvssd.slow_manager(self._kv, bytes_per_s, f"--bootstrap-socket={socket}")
+        self.manager.socket, self._saved_before = socket, 0
+
+    def move_to_disk(self, speed):
+        """The engine takes its prefill for so many times as fast as that disk."""
+        self.engine.forget()
+        kvssd.empty_pool(self.manager)
+        side, read_s = self.engine.scheduler.connector._scheduler, 0.2 / 256
+        for patch in race_cases.steer(side, read_s, read_s / speed):
+            self._patches.enter_context(patch)
+        count_load = side._races._control.count_load if side._races._control else None
+
+        def count_join(*args):
+            self._counts["raced_hits"] += 1
+            count_load(*args)
+
+        if count_load:
+            self._patches.enter_context(
+                mock.patch.object(side._races._control, "count_load", count_join)
+            )
 
     def stall(self, chance):
         """The manager stops for some steps, so transfers end late."""

@@ -99,13 +99,16 @@ def failure(engine, fault, then, next_step, hidden=False):
     if fault == "late":
         assert len(get_kv_transfer_group()._worker._late_loads) == 1
         let_others_take_free_blocks(engine)
+    elif fault == "killed":
+        os.kill(engine.manager.pid, signal.SIGKILL)
     got = [result["tokens"] for result in engine.finish()]
     expected = right[then == "abort" :] + 2 * right
     got += replies(engine, prompts, max_tokens)
     engine.forget()
     got += replies(engine, prompts, max_tokens)
     engine.forget()
-    return {"wrong": sum(a != b for a, b in zip(got, expected, strict=True))}
+    wrong = sum(a != b for a, b in zip(got, expected, strict=True))
+    return {"wrong": wrong, "has_killed_manager": fault == "killed"}
 
 
 def preempt_all(engine):
@@ -154,12 +157,12 @@ def short_hit_beside_a_decode(engine):
     """Two decode steps take as long as a prefill of 200 tokens. Returns the hits."""
     times, hits = engine.side._times, {}
     prompts = {"short": tokens(1, 129), "long": tokens(2, 257), "always": tokens(3, 129)}
-    engine.leave_to_manager([*prompts.values(), PREFIX[::-1] + [5]])
+    engine.leave_to_manager([*prompts.values(), [*PREFIX[::-1], 5]])
     times.end_step = lambda: None
     times._decodes_s.clear()
     times._decodes_s.append(0.01)
     times.prefills.token_s = lambda position: 0.0001
-    hits["idle"] = engine.ask(PREFIX[::-1] + [5])["cached"]
+    hits["idle"] = engine.ask([*PREFIX[::-1], 5])["cached"]
     engine.add([1, 2, 3], 500)
     engine.step_until_running()
     for name, prompt in prompts.items():

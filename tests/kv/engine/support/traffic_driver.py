@@ -13,6 +13,7 @@ import time
 from unittest import mock
 
 import kinds
+import kvssd
 import torch
 from driver import serve
 from engines import SUPPORT, connector_config, tokens
@@ -458,9 +459,11 @@ def in_engine(manager, options, case, transfer=None, **arguments):
 
 
 @contextlib.contextmanager
-def managers(count, joined=False):
+def managers(count, joined=False, disk_bytes_per_s=0):
     with tempfile.TemporaryDirectory() as folder, Deployment(folder, logs=False) as kv:
-        if joined:
+        if disk_bytes_per_s:
+            yield [kvssd.slow_manager(kv, disk_bytes_per_s, "--pool-size=256mb")]
+        elif joined:
             etcd, flags = kv.etcd(), ["--membership-ttl-secs=120", "--peer-stall-ms=30000"]
             yield [kv.member(etcd, str(n), ["0"], "--pool-size=64mb", *flags) for n in range(count)]
         else:
@@ -468,9 +471,12 @@ def managers(count, joined=False):
 
 
 class Cases(Seeds):
-    def run(self, case, options, **arguments):
-        with managers(1) as (manager,):
-            return in_engine(manager, options, case, **arguments)
+    def run(self, case, options, disk_bytes_per_s=0, **arguments):
+        with managers(1, disk_bytes_per_s=disk_bytes_per_s) as (manager,):
+            result = in_engine(manager, options, case, **arguments)
+            if result.pop("has_killed_manager", False) or "failure" in result:
+                manager.kill()
+            return result
 
     def in_turn(self, options, engines, through_peer):
         """Each engine has its `calls`, and may have an `adapter`, a `package` and more options."""
