@@ -49,3 +49,7 @@ def test_a_disturbed_race_changes_no_reply(case, phase, event, real_model):
 
 def test_a_request_that_always_loads_does_not_race(case):
     assert case("always_loads") == {"cached": 512}
+
+
+def test_a_race_ends_if_another_connector_loads_the_request(case):
+    assert case("sibling_loads") == {"races": 0}

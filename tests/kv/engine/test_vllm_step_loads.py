@@ -27,6 +27,7 @@ def case(run):
         ("dense", {}, False),
         long("dense", {"extra": {"orbitkv.share": "ranks"}}, False),
         long("mla", {}, False),
+        long("dense", {"outer_role": "kv_producer"}, False),
         long("dense", OLDER, True),
         long("gemma3", {}, True),
     ],

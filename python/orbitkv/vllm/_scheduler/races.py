@@ -151,7 +151,11 @@ class Races:
             # A paused engine would not admit the request again, although it should finish.
             if request.status.name == "PREEMPTED" or self._batching.is_paused():
                 self._end(race)
-            elif race.request.state is State.RUNNING and not request.num_in_flight_tokens:
+            elif race.request.state is not State.RUNNING:
+                continue
+            elif request.status.name != "RUNNING":  # Another connector is loading its own hit.
+                self._end(race)
+            elif not request.num_in_flight_tokens:
                 self._join_if_met(race, max(request.num_computed_tokens, race.tokens.start))
 
     def _join_if_met(self, race: Race, computed: int) -> None:

@@ -9,6 +9,7 @@ import kvssd
 import torch
 from engines import tokens
 from step_load_cases import allow_any_copy, freeze, preempt_all, replies
+from vllm.v1.request import RequestStatus
 from vllm_driver import halve_next_load
 
 from orbitkv.vllm._scheduler import races
@@ -130,3 +131,20 @@ def disturbed(engine, phase, event):
 def always_loads(engine):
     leave_to_disk(engine, PROMPT)
     return {"cached": engine.ask(PROMPT, handoff=ALWAYS_LOAD)["cached"]}
+
+
+def sibling_loads(engine):
+    """In a MultiConnector, another connector's shorter hit wins, and vLLM waits for its load."""
+    leave_to_disk(engine, PROMPT)
+    engine.add(PROMPT, 1)
+    engine.answer_together()
+    (race,) = engine.side._races._races.values()
+    request = race.request.prompt.request
+    while race.is_reading:
+        engine.side._races._poll()
+    engine.side.allocated(
+        request.request_id, engine.scheduler.kv_cache_manager.get_blocks(request.request_id), 0
+    )
+    with mock.patch.object(request, "status", RequestStatus.WAITING_FOR_REMOTE_KVS):
+        engine.side._races._before_step()
+    return {"races": len(engine.side._races._races)}

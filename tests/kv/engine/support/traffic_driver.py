@@ -73,6 +73,12 @@ class Engine(Driver):
         if options.get("async_scheduling") is False:
             os.environ["CPU_ASYNC_SCHEDULING"] = ""
         transfer = transfer or connector_config(manager.socket, **extra)
+        if role := options.pop("outer_role", None):
+            transfer = {
+                "kv_connector": "MultiConnector",
+                "kv_connector_extra_config": {"connectors": [transfer]},
+                "kv_role": role,
+            }
         super().__init__({**common, **options, "kv_transfer_config": transfer})
         self.has_logits = "additional_config" not in options  # tensor_ranks.py compares bytes.
         self.manager = manager
@@ -80,7 +86,8 @@ class Engine(Driver):
 
     @property
     def side(self):
-        return self.scheduler.connector._scheduler
+        connector = self.scheduler.connector
+        return getattr(connector, "sub_connectors", [connector])[-1]._scheduler
 
     def leave_to_manager(self, prompts):
         self.serve([[prompt, 1] for prompt in prompts])
