@@ -25,10 +25,7 @@ _TOP_TOKENS = 20  # vLLM's default for --max-logprobs
 OUTPUT_TOKENS = 16
 _ASKED, _LOADED = "external_prefix_cache_queries", "external_prefix_cache_hits"
 _OWN_HITS, _PROMPTS, _OUR_BYTES = "prefix_cache_hits", "prompt_tokens", "orbitkv_bytes"
-_SGLANG_ADAPTER_SETTINGS = (
-    "hicache_storage_backend_extra_config",
-    "unified_cache_external_linker_config",
-)
+_SGLANG_BACKENDS = ("hicache_storage_backend", "unified_cache_external_linker_backend")
 # What a reply of another shape raises while it is read.
 _MALFORMED = (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError)
 
@@ -46,6 +43,7 @@ class Completion:
     # The tokens of this very request from each cache. None if other requests hide them.
     engine_hit: int | None = None
     orbitkv_hit: int | None = None
+    storage_backend: str | None = None  # the class of SGLang's HiCache backend
 
 
 class Engine:
@@ -86,13 +84,11 @@ class Engine:
         mode = self.mode()
         if mode is not None or not self.is_sglang:
             return mode not in (None, Mode.OFF)
+        # SGLang hides a dynamic backend's settings. A reply with a hit names its class.
         try:
-            info = self._server_info()
-            settings = [str(info.get(name)) for name in _SGLANG_ADAPTER_SETTINGS]
+            return "dynamic" in map(self._server_info().get, _SGLANG_BACKENDS)
         except _MALFORMED:
             return False
-        # The server does not show the contents of a file.
-        return any("orbitkv.sglang" in text or text.startswith("@") for text in settings)
 
     def _server_info(self) -> Any:
         return json.loads(b"".join(self._lines("/server_info")))
@@ -153,6 +149,8 @@ class Engine:
             result.orbitkv_hit = (result.loaded_tokens or 0) if self.is_sglang else 0
             if result.cached_tokens is not None:
                 result.engine_hit = result.cached_tokens - result.orbitkv_hit
+            if result.storage_backend not in (None, "none", "OrbitKVStorage"):
+                result.orbitkv_hit = 0
         return result
 
     def _add_chunk(self, result: Completion, chunk: dict[str, Any]) -> None:
@@ -163,6 +161,7 @@ class Engine:
         if tiers := (chunk.get("sglext") or {}).get("cached_tokens_details"):
             result.loaded_tokens = int(tiers.get("storage", 0))
             result.cached_tokens = int(tiers["device"]) + int(tiers["host"]) + result.loaded_tokens
+            result.storage_backend = tiers.get("storage_backend")
         for choice in chunk["choices"]:
             logprobs = choice["logprobs"] or {"tokens": [], "top_logprobs": []}
             for token, best in zip(logprobs["tokens"], logprobs["top_logprobs"], strict=True):

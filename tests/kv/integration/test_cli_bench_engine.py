@@ -18,7 +18,7 @@ class Server(http.server.HTTPServer):
     """It answers as SGLang does. A prompt stays in its own cache for `capacity` more tokens."""
 
     capacity, loads, error, heeds_salt = CAPACITY, True, 0.0, True
-    backend, is_slow = "orbitkv.sglang", False
+    backend, backend_class, is_slow = "dynamic", "OrbitKVStorage", False
 
     def __init__(self):
         super().__init__(("127.0.0.1", 0), Handler)
@@ -34,13 +34,14 @@ class Server(http.server.HTTPServer):
         self.seen[key] = self.tokens = self.tokens + len(prompt)
         logprobs = {"tokens": ["a"], "top_logprobs": [{"a": -1 - (self.error if loaded else 0)}]}
         details = {"cached_tokens_details": {"device": own, "host": 0, "storage": loaded}}
+        details["cached_tokens_details"]["storage_backend"] = self.backend_class
         return "data: " + json.dumps({"choices": [{"logprobs": logprobs}], "sglext": details})
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         model = {"id": "model", "owned_by": "sglang", "max_model_len": 4096}
-        info = {"hicache_storage_backend_extra_config": self.server.backend}
+        info = {"hicache_storage_backend": self.server.backend}
         self.reply(json.dumps({"data": [model], "max_total_num_tokens": CAPACITY, **info}))
 
     def do_POST(self):
@@ -64,6 +65,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         ({"error": 0.5}, 1, "differ by more than rounding explains"),
         ({"is_slow": True}, 0, "slower than a prefill"),
         ({"backend": "mooncake"}, 1, "does not show a working OrbitKV adapter"),
+        ({"backend_class": "OtherStorage"}, 1, "because it served nothing"),
         ({"loads": False}, 1, "because it served nothing"),
         ({"capacity": 10 * CAPACITY}, 1, "raise --cache-tokens"),
         ({"heeds_salt": False}, 1, "remove cache_salt"),
