@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import functools
 import hashlib
 import json
 import logging
@@ -21,12 +22,26 @@ from .named_files import NamedFiles
 
 _MAX_LOGGED_FILES = 8
 _WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
+_ADDRESS = re.compile(" at 0x[0-9a-f]+")
 _IRRELEVANT_CONFIG_KEYS = ("_name_or_path", "_commit_hash", "transformers_version")
 
 
 def digest(value: object) -> str:
     """SHA-256 of a value that JSON can describe."""
-    return hashlib.sha256(json.dumps(value, sort_keys=True, default=str).encode()).hexdigest()
+    return hashlib.sha256(json.dumps(value, sort_keys=True, default=_text).encode()).hexdigest()
+
+
+def _text(value: object) -> str:
+    """Another process can have another object at the same address, above all after a fork."""
+    text = str(value)
+    if _ADDRESS.search(text):
+        return f"{text} in {_secret_of(os.getpid())}"
+    return text
+
+
+@functools.cache
+def _secret_of(_process: int) -> str:
+    return os.urandom(16).hex()
 
 
 def portable(value: Any) -> Any:
@@ -48,7 +63,7 @@ def portable(value: Any) -> Any:
         return sorted(map(portable, value), key=digest)
     if isinstance(value, (list, tuple)):
         return [portable(item) for item in value]
-    return str(value)
+    return _text(value)
 
 
 def fields_of(config: Any) -> Iterator[tuple[str, Any, Any]]:

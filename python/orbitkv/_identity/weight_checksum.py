@@ -55,8 +55,8 @@ def tensor_checksum(tensor: Any) -> bytes:
 
 
 def state_dict_checksum(model: Any) -> bytes:
-    """Covers what a layer exports without being a parameter or a buffer, as bitsandbytes does."""
-    entries = model.state_dict()
+    """Covers all buffers, and what a layer only exports, as bitsandbytes does."""
+    entries = {**dict(model.named_buffers()), **model.state_dict()}
     for name, entry in entries.items():
         if not isinstance(entry, torch.Tensor) or entry.is_meta or entry.is_quantized:
             raise Error(f"cannot identify the weights: {name} is offloaded, or no plain tensor")

@@ -6,32 +6,50 @@ miss a change of a few rows, so a write that is both needs a reset of the engine
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import itertools
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 import torch
+from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from .weight_checksum import plain_tensors
 
 # Of each tensor. A training step in bfloat16 may change only one number in a hundred.
 _SAMPLED_NUMBERS = 128
+_MAX_TRAINED_TENSORS = 1 << 20
+
+# A fused optimizer moves no version counter. This has its latest step for each storage's address.
+_optimizer_steps: dict[int, int] = {}
+_step_numbers = itertools.count(1)
 
 
 class Signs(NamedTuple):
-    versions: list[int]
-    sample: bytes
+    versions: list[tuple[int, int, int]]
+    samples: list[bytes]
 
 
-def tensors_of(models: Iterable[Any], persistent_buffers: bool = False) -> list[Any]:
-    """Those of checksum(), or of state_checksum(). torch's own walk takes ten times as long."""
-    found, modules = [], list(models)
-    for module in modules:
-        modules += [each for each in module._modules.values() if each is not None]
+def modules_of(models: Iterable[Any]) -> dict[str, Any]:
+    """Each module once, by its path. torch's own walk takes ten times as long."""
+    found = [(str(index), model) for index, model in enumerate(models)]
+    seen = {id(None), *(id(model) for _, model in found)}
+    for path, module in found:
+        for name, child in module._modules.items():
+            if id(child) not in seen:
+                seen.add(id(child))
+                found.append((f"{path}.{name}", child))
+    return dict(found)
+
+
+def tensors_of(models: Iterable[Any], all_buffers: bool = False) -> list[Any]:
+    """Those of checksum(), and perhaps the other buffers."""
+    found = []
+    for module in modules_of(models).values():
         found += module._parameters.values()
         for name, buffer in module._buffers.items():
-            is_persistent = persistent_buffers and name not in module._non_persistent_buffers_set
-            if is_persistent or name.endswith("scale"):
+            if all_buffers or name.endswith("scale"):
                 found.append(buffer)
     return plain(each for each in found if each is not None)
 
@@ -42,32 +60,60 @@ def plain(tensors: Iterable[Any]) -> list[Any]:
 
 def signs_of(tensors: Sequence[Any]) -> Signs:
     """The cost depends on the number of tensors, not on their sizes. It waits for their device."""
-    return Signs(versions_of(tensors), _sample(tensors))
+    return Signs(versions_of(tensors), _samples(tensors))
 
 
-def versions_of(tensors: Iterable[Any]) -> list[int]:
-    """Each tensor's address, and torch's count of its writes. It does not wait for a device."""
+def versions_of(tensors: Iterable[Any]) -> list[tuple[int, int, int]]:
+    """Each tensor's address, count of writes and last training step. It waits for no device."""
     versions = []
     with torch._C.DisableTorchFunctionSubclass():  # Engines' parameters intercept every call.
         for tensor in tensors:
-            versions.append(tensor.data_ptr())
+            writes = step = 0
             if not tensor.is_inference():
-                versions.append(tensor._version)
+                writes = tensor._version
+            if _optimizer_steps:
+                step = _optimizer_steps.get(tensor.untyped_storage().data_ptr(), 0)
+            versions.append((tensor.data_ptr(), writes, step))
     return versions
 
 
-def _sample(tensors: Iterable[Any]) -> bytes:
-    parts: dict[tuple[Any, Any], list[Any]] = {}
+def uncounted(tensors: Iterable[Any]) -> list[Any]:
+    """Those made in torch.inference_mode(). Only a checksum shows a sparse write to them."""
+    with torch._C.DisableTorchFunctionSubclass():
+        return [each for each in tensors if each.is_inference()]
+
+
+def _note_step(optimizer: Any, *_args: object) -> None:
+    if len(_optimizer_steps) > _MAX_TRAINED_TENSORS:
+        _optimizer_steps.clear()  # That is a sign too.
+    number = next(_step_numbers)
+    for group in optimizer.param_groups:
+        for tensor in plain(group["params"]):
+            with contextlib.suppress(RuntimeError):  # A tensor without storage is in no model.
+                _optimizer_steps[tensor.untyped_storage().data_ptr()] = number
+
+
+register_optimizer_step_post_hook(_note_step)
+
+
+def _samples(tensors: Sequence[Any]) -> list[bytes]:
+    parts: dict[tuple[Any, Any], dict[int, Any]] = {}
+    samples = [b""] * len(tensors)
     with torch.no_grad(), torch._C.DisableTorchFunctionSubclass():
-        for tensor in tensors:
+        for index, tensor in enumerate(tensors):
             if tensor.numel() == 0 or tensor.is_meta:
                 continue
             numbers = tensor.as_strided(*_spacing(tensor.shape, tensor.stride()))
             if numbers.element_size() == 1:  # Not every such type can be concatenated.
                 numbers = numbers.view(torch.uint8)
-            parts.setdefault((numbers.device, numbers.dtype), []).append(numbers)
-        joined = (torch.cat(each).contiguous().view(torch.uint8) for each in parts.values())
-        return b"".join(each.cpu().numpy().tobytes() for each in joined)
+            parts.setdefault((numbers.device, numbers.dtype), {})[index] = numbers
+        for part in parts.values():
+            joined = torch.cat(list(part.values())).contiguous().view(torch.uint8)
+            data, start = joined.cpu().numpy().tobytes(), 0
+            for index, numbers in part.items():
+                samples[index] = data[start : start + numbers.nbytes]
+                start += numbers.nbytes
+    return samples
 
 
 @functools.lru_cache(4096)

@@ -24,6 +24,7 @@ _logger = logging.getLogger("orbitkv")
 class Checksums(NamedTuple):
     ranks: tuple[bytes, ...]
     complete: bool  # if not, equal checksums do not prove that the weights are equal
+    has_foreign_code: bool = False  # such as a hook, which can do something else in each step
 
 
 class Engine(Protocol):
@@ -79,6 +80,11 @@ class Weights:
     def is_verified(self) -> bool:
         """Whether the properties below describe the weights as they are now."""
         return self._state in (_State.VERIFIED, _State.UPDATING)
+
+    @property
+    def has_foreign_code(self) -> bool:
+        """If so, no key describes a block, and nothing may be loaded or saved."""
+        return self._checksums is not None and self._checksums.has_foreign_code
 
     @property
     def checksums(self) -> Checksums | None:
@@ -179,7 +185,12 @@ class Weights:
             self._last_empty = self._calls
 
     def _log(self, version: str | None, found: Checksums) -> None:
-        if not found.complete:
+        if found.has_foreign_code:
+            _logger.warning(
+                "the model has gained a forward hook, or a replaced method or layer, so no block "
+                "is loaded or saved until that is undone"
+            )
+        elif not found.complete:
             _logger.warning(
                 "the weights may have changed, and the workers cannot compare them, so this "
                 "engine shares no blocks until it restarts"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import inspect
 import json
@@ -16,7 +17,7 @@ from .._adapter.options import Options
 from .._client.buffers import integer
 from .._client.cache import Cache, Namespace
 from .._client.errors import Error, InvalidArgumentError, RateLimitedLog
-from .._identity.model import digest, portable_config, rope_depends_on_length, with_fingerprint
+from .._identity.model import digest, with_fingerprint
 from .._portable.format import (
     BLOCK_TOKENS,
     ENGINES,
@@ -28,6 +29,7 @@ from .._portable.format import (
     keys_after,
 )
 from .._portable.tensors import states_in
+from ._limits import check_supported
 from ._portable import identity_of
 from ._state import ModelWatch, State, WatchedCache
 
@@ -35,9 +37,10 @@ from ._state import ModelWatch, State, WatchedCache
 class PrefixCache:
     """Saves and restores the DynamicCache of one unpadded text sequence, in whole blocks.
 
-    The identity covers the model's weights and its active PEFT adapters, and follows them when they
-    change. Each change of the weights takes one pass over them. `salt` separates users of the same
-    model, and must name anything else that changes its output, such as a hook's own settings.
+    The identity covers the model's weights, buffers, configuration and active PEFT adapters, and
+    follows them when they change. Each change of the weights takes one pass over them. `salt`
+    separates users of the same model. Nothing is cached while the model has a forward hook or a
+    replaced forward method of the program's own.
 
     With `share="engines"`, vLLM and SGLang use the same blocks, and `salt` is their cache salt.
     A block then has 64 tokens by default, and otherwise 128.
@@ -74,16 +77,16 @@ class PrefixCache:
 
     def _open(self, state: State) -> Namespace:
         model, options = self._model, self._options
-        config = portable_config(model.config.to_dict())
-        if rope_depends_on_length(config):
-            raise Error("models whose rotary embedding depends on the length are not supported")
-        probe = self._probe()
-        heads, _, head_size = probe.shape[1:]
-        self._dtype = probe.dtype
+        check_supported(model)
+        keys, values = self._probe()
+        heads, _, head_size = keys.shape[1:]
+        self._dtypes = keys.dtype, values.dtype  # They can differ under autocast.
+        self._dtype = torch.promote_types(*self._dtypes)
         self._shape = (len(self._new_past().layers), 2, heads, self._block_tokens, head_size)
-        block_bytes = torch.Size(self._shape).numel() * probe.element_size()
+        block_bytes = torch.Size(self._shape).numel() * self._dtype.itemsize
         # Other engines have the weights of the model's files.
-        self._is_portable = bool(self._common) and state == (self._first_state.weights, "", False)
+        plain = State(self._first_state.weights, self._first_state.settings)
+        self._is_portable = bool(self._common) and state == plain
         if self._is_portable:
             cells = cells_of(range(heads), range(self._shape[0]))
             form = Form(ENGINES, dict.fromkeys(cells, block_bytes // len(cells)))
@@ -94,7 +97,8 @@ class PrefixCache:
             "weights": with_fingerprint(state.weights, options.model_fingerprint),
             "adapters": state.adapters,
             "training": state.is_training,
-            "config": digest(config),
+            "autocast": state.autocast,
+            "config": state.settings,
             "attention": model.config._attn_implementation,
             "device": model.device.type,
             "dtype": str(self._dtype),
@@ -105,17 +109,24 @@ class PrefixCache:
         return options.label.open(self._cache, json.dumps(identity), block_bytes)
 
     def restore(self, input_ids: Any) -> Any:
-        """A DynamicCache with the longest cached prefix. It leaves one token or more to compute."""
+        """A DynamicCache with the longest cached prefix. It leaves one token or more to compute.
+
+        If the model then runs with other weights or adapters, it computes the prefix again.
+        """
         self._follow_model()
-        hashes = self._hashes(_tokens(input_ids)[:-1])
+        tokens = _tokens(input_ids)
+        hashes = self._hashes(tokens[:-1])
         blocks, halves = self._new_blocks(len(hashes))
         count = self._blocks.restore(hashes, blocks)
         past = WatchedCache(config=self._model.config)
         for layer in range(self._shape[0] if count else 0):
             # From (block, head, token, size) to (1, head, all tokens, size).
-            keys, values = (h[:count, layer].transpose(0, 1).flatten(1, 2)[None] for h in halves)
-            past.update(keys.to(self._model.device), values.to(self._model.device), layer)
-        past.state, past.is_still = self._state, self._watch.is_still
+            states = (h[:count, layer].transpose(0, 1).flatten(1, 2)[None] for h in halves)
+            pairs = zip(states, self._dtypes, strict=True)
+            keys, values = (each.to(self._model.device, dtype) for each, dtype in pairs)
+            past.update(keys, values, layer)
+        past.state, past.watch = self._state, self._watch
+        past.recompute = functools.partial(self._recompute, tokens)
         return past
 
     def save(self, input_ids: Any, past: Any) -> int:
@@ -162,24 +173,47 @@ class PrefixCache:
     def _new_past(self) -> Any:
         return DynamicCache(config=self._model.config)
 
-    def _probe(self) -> Any:
-        """The keys of one token in one layer, which show the shape and type of all."""
+    def _probe(self) -> tuple[Any, Any]:
+        """The keys and values of one token in one layer, which show the shape and type of all."""
         past = self._new_past()
         kinds = {type(layer).__name__ for layer in past.layers if type(layer) is not DynamicLayer}
         if kinds:
             raise Error(f"only full attention is supported; this model has {', '.join(kinds)}")
-        token = torch.zeros((1, 1), dtype=torch.long, device=self._model.device)
-        # The argument's name depends on the version of transformers, and a wrong one is ignored.
-        arguments = inspect.signature(self._model.forward).parameters
-        name = "cache" if "cache" in arguments else "past_key_values"
         with torch.no_grad():
-            self._model(token, use_cache=True, **{name: past})
+            self._compute([[0]], past)
+        if any(layer.get_seq_length() != 1 for layer in past.layers):
+            raise Error(
+                "models that do not cache one position for each token in each layer are not "
+                "supported, such as those with PEFT's prompt tuning or prefix tuning"
+            )
         states = [state for layer in past.layers for state in (layer.keys, layer.values)]
-        if len({(state.shape, state.dtype, state.device) for state in states}) != 1:
+        dtypes = {(layer.keys.dtype, layer.values.dtype) for layer in past.layers}
+        if len(dtypes) != 1 or len({(state.shape, state.device) for state in states}) != 1:
             raise Error("models whose layers differ in shape, type or device are not supported")
-        return states[0]
+        return states[0], states[1]
+
+    def _recompute(self, tokens: list[int], count: int, sequences: int) -> Any:
+        """It runs within the program's forward pass, so that pass's hooks and autocast apply."""
+        past = self._new_past()
+        self._compute([tokens[:count]] * sequences, past)
+        return past
+
+    def _compute(self, batch: list[list[int]], past: Any) -> None:
+        # The argument's name depends on the version of transformers, and a wrong one is ignored.
+        base = getattr(self._model, "get_base_model", lambda: self._model)()
+        arguments = inspect.signature(base.forward).parameters
+        given = {"cache" if "cache" in arguments else "past_key_values": past}
+        if "logits_to_keep" in arguments:
+            given["logits_to_keep"] = 1
+        self._model(torch.tensor(batch, device=self._model.device), use_cache=True, **given)
 
     def _hashes(self, tokens: list[int]) -> list[bytes]:
+        if self._state.has_foreign_code:
+            self._log.warn(
+                "PrefixCache caches nothing, because %s",
+                "no key can cover what the model's forward hooks or replaced forward methods do",
+            )
+            return []
         if self._is_portable:
             return keys_after(first_parent(self._salt), tokens, self._block_tokens)
         chain, size = [b""], self._block_tokens

@@ -1,16 +1,19 @@
-"""Follows a model's weights and PEFT adapters, which its owner can change at any time."""
+"""Follows what decides a model's keys and values, which its owner can change at any time."""
 
 from __future__ import annotations
 
-import os
+import dataclasses
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+import torch
+from transformers import PreTrainedModel
 from transformers.cache_utils import DynamicCache
 
-from .._identity.model import digest
-from .._identity.weight_checksum import state_dict_checksum
-from .._identity.weight_signs import Signs, signs_of, tensors_of, versions_of
+from .._identity.model import digest, portable, portable_config
+from .._identity.model_code import foreign_code
+from .._identity.weight_checksum import state_dict_checksum, tensor_checksum
+from .._identity.weight_signs import Signs, modules_of, signs_of, tensors_of, uncounted, versions_of
 
 # PEFT's models and layers keep in these which adapters they apply, and how strongly.
 _ADAPTER_SWITCHES = (
@@ -21,84 +24,133 @@ _ADAPTER_SWITCHES = (
     "merged_adapters",
     "scaling",
 )
-# The hooks of these packages only record outputs or ask for gradients.
-_HARMLESS_HOOKS = ("transformers", "peft")
+# These fields of an adapter's configuration say where it is from, or whether it gets gradients.
+_ADAPTER_ORIGIN = (
+    "auto_mapping",
+    "base_model_name_or_path",
+    "inference_mode",
+    "peft_version",
+    "revision",
+)
+# Their hooks and wrappers record outputs, ask for gradients, move tensors or choose kernels.
+_LIBRARIES = ("accelerate", "kernels", "peft", "torch", "transformers")
 
 
 class State(NamedTuple):
-    """What decides the keys and values of a prompt, beside the model's configuration."""
+    """What decides the keys and values of a prompt."""
 
-    weights: str
-    adapters: str  # and hooks; empty without any
-    is_training: bool  # with dropout, perhaps
+    weights: str  # and buffers
+    settings: str  # the configuration, and the classes and numbers of the layers
+    adapters: str = ""  # empty without any
+    is_training: bool = False  # with dropout, perhaps
+    autocast: str = ""  # the data type, or empty
+    has_foreign_code: bool = False  # such as a hook, which can do something else in each call
 
 
 class ModelWatch:
     def __init__(self, model: Any) -> None:
         self._model = model
         self._signs: Signs | None = None
-        self._checksum, self._secret = "", os.urandom(16).hex()
-        self._modules: list[Any] = []
-        self._layers: list[Any] = []  # those of PEFT
+        self._uncounted: list[bytes] = []
+        self._state = State("", "")
 
     def state(self) -> State:
         """It reads all weights only if there is a sign that they have changed."""
-        tensors = tensors_of([self._model], persistent_buffers=True)
-        signs = signs_of(tensors)
-        if signs != self._signs:
-            self._checksum, self._signs = state_dict_checksum(self._model).hex(), signs
-        names = {"_active_adapter", "active_adapter"}
-        self._modules = list(self._model.modules())
-        self._layers = [each for each in self._modules if names & vars(each).keys()]
-        adapters = self._adapters()
-        return State(self._checksum, adapters, self._model.training)
+        tensors, weights = tensors_of([self._model], all_buffers=True), self._state.weights
+        signs, sums = signs_of(tensors), list(map(tensor_checksum, uncounted(tensors)))
+        if (signs, sums) != (self._signs, self._uncounted):
+            weights = state_dict_checksum(self._model).hex()
+            self._signs, self._uncounted = signs, sums
+        modules = list(modules_of([self._model]).values())
+        self._state = State(weights, self._settings(modules), *self._switches(modules))
+        return self._state
 
-    def is_still(self, state: State, sampled: bool) -> bool:
-        """Whether this is the latest result of state(), and holds. A sample waits for a GPU."""
-        if self._signs is None or self._checksum != state.weights:
+    def is_still(self, state: State) -> bool:
+        """A check for each decode step, which does not wait for a GPU. It follows state()."""
+        if self._signs is None or self._state != state:
             return False
-        if self._model.training != state.is_training or self._adapters() != state.adapters:
+        switches = self._switches(list(modules_of([self._model]).values()))
+        if switches != (state.adapters, state.is_training, state.autocast, state.has_foreign_code):
             return False
-        tensors = tensors_of([self._model], persistent_buffers=True)
-        if sampled:
-            return signs_of(tensors) == self._signs
-        return versions_of(tensors) == self._signs.versions
+        return versions_of(tensors_of([self._model], all_buffers=True)) == self._signs.versions
 
-    def _adapters(self) -> str:
+    def _switches(self, modules: list[Any]) -> tuple[str, bool, str, bool]:
+        device, autocast = self._model.device.type, ""
+        if torch.is_autocast_enabled(device):
+            autocast = str(torch.get_autocast_dtype(device))
+        has_code = bool(foreign_code(modules, _LIBRARIES))
+        return self._adapters(modules), self._model.training, autocast, has_code
+
+    def _settings(self, modules: list[Any]) -> str:
+        config = self._model.config
+        adapters = [vars(each)["peft_config"] for each in modules if "peft_config" in vars(each)]
+        return digest(
+            [
+                portable_config(config.to_dict()),
+                config._attn_implementation,
+                [{name: _describe(each) for name, each in own.items()} for own in adapters],
+                [_numbers_of(each) for each in modules if not isinstance(each, PreTrainedModel)],
+            ]
+        )
+
+    def _adapters(self, modules: list[Any]) -> str:
         """PEFT implements the argument `adapter_names` with hooks that last for one call."""
         switches = [
             (*map(vars(each).get, _ADAPTER_SWITCHES), len(each._forward_pre_hooks))
-            for each in self._layers
+            for each in modules
+            if "_active_adapter" in vars(each) or "active_adapter" in vars(each)
         ]
-        hooks = [
-            number
-            for each in self._modules
-            for table in (each._forward_pre_hooks, each._forward_hooks)
-            for number, hook in table.items()
-            if _package_of(hook) not in _HARMLESS_HOOKS
-        ]
-        if hooks:  # Nothing shows what they do, so no other process shares.
-            return digest([repr(switches), hooks, self._secret])
         return digest(repr(switches)) if switches else ""
 
 
-def _package_of(hook: object) -> str:
-    return str(getattr(getattr(hook, "func", hook), "__module__", "")).partition(".")[0]
+def _describe(adapter: Any) -> object:
+    fields = (each.name for each in dataclasses.fields(adapter))
+    return {n: portable(getattr(adapter, n, None)) for n in fields if n not in _ADAPTER_ORIGIN}
+
+
+def _numbers_of(module: Any) -> list[object]:
+    """Libraries set private fields and most flags as a model runs. PEFT's numbers are in dicts."""
+    found: list[object] = [type(module).__qualname__, module.training]
+    for name, value in vars(module).items():
+        if name.startswith("_"):
+            continue
+        if type(value) in (int, float) or name == "is_causal":
+            found.append([name, value])
+        elif type(value) is dict:
+            found += [[name, key, each] for key, each in value.items() if type(each) is float]
+    return found
 
 
 class WatchedCache(DynamicCache):  # type: ignore[misc]
     """Knows in which state of the model its tokens were computed. A copy does not."""
 
     state: State | None = None  # None if there were several
-    is_still: Callable[[State, bool], bool]
+    watch: ModelWatch | None = None
+    # Until the first forward pass: computes so many restored tokens, for a batch of that size.
+    recompute: Callable[[int, int], Any] | None = None
 
     def update(self, keys: Any, values: Any, layer_idx: int, *args: Any, **kwargs: Any) -> Any:
-        if layer_idx == 0 and self.state is not None:
-            is_prefill = keys.shape[-2] > 1
-            if not self.is_still(self.state, is_prefill):
-                self.state = None
+        if layer_idx == 0 and self.state is not None and self.watch is not None:
+            self._follow(self.watch, self.state, keys)
         return super().update(keys, values, layer_idx, *args, **kwargs)
 
+    def _follow(self, watch: ModelWatch, state: State, keys: Any) -> None:
+        recompute, self.recompute = self.recompute, None
+        if recompute is None and keys.shape[-2] == 1:
+            is_unchanged = watch.is_still(state)
+        else:
+            is_unchanged = watch.state() == state
+        if is_unchanged:
+            return
+        self.state = None
+        # The caller has already left the restored tokens out of its input, so they cannot be cut.
+        if recompute is not None and self.get_seq_length() > 0:
+            self.layers[:] = recompute(self.get_seq_length(), len(keys)).layers
+
     def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
-        fields = {n: value for n, value in vars(self).items() if n not in ("state", "is_still")}
-        return DynamicCache, (), fields
+        own = "state", "watch", "recompute"
+        return (
+            DynamicCache,
+            (),
+            {name: each for name, each in vars(self).items() if name not in own},
+        )

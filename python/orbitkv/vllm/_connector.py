@@ -133,7 +133,7 @@ def _tolerating_the_release(
 
 def _watch_adapters() -> LoadedAdapters | None:
     adapters = LoadedAdapters()
-    if wrap_adapter_loads(adapters.load_and_identify):
+    if wrap_adapter_loads(adapters.load_and_identify, adapters.distrust):
         return adapters
     _logger.warning("LoRA adapters bypass OrbitKV, which cannot find vLLM's model runner")
     return None

@@ -2,13 +2,14 @@
 
 import contextlib
 import itertools
+import json
 import subprocess
 from types import SimpleNamespace
 
 import pytest
 from engines import DEADLINE_S, TOOL, tiny_model, tokens
 from kvharness import Deployment
-from sglang_servers import ADMIN, PAGE, Server, host_cache, linker
+from sglang_servers import ADMIN, PAGE, PATHS, Server, host_cache, linker
 from sharing import LOADED, SAVED
 
 pytestmark = pytest.mark.alone
@@ -219,3 +220,37 @@ def test_weights_that_one_rank_loses_in_a_release_are_not_shared(pair):
     with nothing_moves(pair.manager):
         compute(pair.a, prompt)
         compute(pair.a, new_prompt())
+
+
+@pytest.mark.parametrize("path", PATHS)
+def test_a_request_with_embedding_overrides_loads_and_saves_nothing(
+    sglang_launcher, tmp_path, path
+):
+    query = [*tokens(1, 100), *[2] * 40, *tokens(2, 200)]
+    request = {"model": "m", "query": query, "items": [[11]], "label_token_ids": [20, 21, 22]}
+    overrides = {"embed_override_token_id": 2, "query_embed_overrides": [[0.5, -0.5] * 64] * 40}
+    with Deployment(tmp_path) as kv:
+        manager = kv.manager("--pool-size=128mb")
+        engine = Server(sglang_launcher, kv, PATHS[path](manager) | ADMIN)
+
+        def score(**fields):
+            scores = json.loads(engine.post("/v1/score", **request, **fields))["scores"]
+            engine.flush()
+            return scores
+
+        cold = score(**overrides)
+        assert manager.metric(SAVED) == 0
+        compute(engine, query)
+        assert (score(**overrides), manager.metric(LOADED)) == (cold, 0)
+        assert score() != cold
+        assert engine.run(query)["cached"] == HIT
+
+
+def test_forward_hooks_turn_storage_off(sglang_launcher, tmp_path):
+    hooks = json.dumps([{"target_modules": ["no layer"], "hook_factory": "builtins:repr"}])
+    with Deployment(tmp_path) as kv:
+        manager = kv.manager("--pool-size=128mb")
+        engine = Server(sglang_launcher, kv, host_cache(manager) | ADMIN | {"forward_hooks": hooks})
+        compute(engine, new_prompt())
+        assert manager.metric(SAVED) == 0
+        assert "--forward-hooks" in engine.log()

@@ -251,6 +251,10 @@ def test_an_engine_whose_files_change_at_its_start_shares_nothing(site, tmp_path
     assert "has changed" not in sure.log()
 
 
+def without_resets(*prompts, **options):
+    return {"calls": [("ask", {"prompt": prompt}) for prompt in prompts], **options}
+
+
 def ci(*values):
     return pytest.param(*values, marks=pytest.mark.ci)
 
@@ -275,12 +279,9 @@ def test_a_write_in_the_engines_process_is_noticed_at_once(in_turn, mode, moment
     if mode != "basic":
         options = {"adapter": mode}
 
-    def original(*prompts):
-        return {"calls": [("ask", {"prompt": prompt}) for prompt in prompts]}
-
     trained = applying("weight_cases:train", moment=moment, write=write, prompts=[stored, new])
     _, (hits,), later = in_turn(
-        "dense", original(stored), trained, original(stored, new), **options
+        "dense", without_resets(stored), trained, without_resets(stored, new), **options
     )
     assert hits == [0, 0]
     assert [result["cached"] for result in later] == [HIT, 0]
@@ -300,3 +301,74 @@ def test_weights_that_are_in_place_for_one_request_save_nothing(in_turn, options
     scoring = applying("weight_cases:score_with_other_weights", **request)
     _, (later,) = in_turn("dense", scoring, {"calls": [("ask", request)]}, **options)
     assert later["cached"] == 0
+
+
+EDITS = ["hook", "forward", "buffer", "number", "parameter", "fused optimizer"]
+BASIC = {"before_start": "later_release:knowing_only_0_35"}
+
+
+@pytest.mark.parametrize("mode", [ci("connector"), "tier"])
+def test_an_edited_model_has_other_blocks_until_the_edit_is_undone(in_turn, mode):
+    stored, edits = tokens("stored", 300), [*EDITS, "one row of a buffer"]
+    editing = applying("weight_cases:edit_and_undo", kinds=edits, stored=stored)
+    _, (hits,) = in_turn("dense", without_resets(stored), editing, adapter=mode)
+    assert hits == {kind: [0, 0, HIT, 0] for kind in edits}
+
+
+@pytest.mark.parametrize("kind", EDITS)
+def test_an_edit_turns_basic_mode_off(in_turn, kind):
+    stored = tokens("stored", 300)
+    editing = applying("weight_cases:edit_and_undo", kinds=[kind], stored=stored, resets=False)
+    engines = without_resets(stored), editing, without_resets(stored, tokens(kind, 300))
+    _, (hits,), later = in_turn("dense", *engines, **BASIC)
+    assert hits == {kind: [0, 0]}
+    assert [result["cached"] for result in later] == [HIT, 0]
+
+
+def test_a_model_with_a_hook_caches_nothing(in_turn):
+    assert in_turn("dense", applying("weight_cases:hit_with_a_hook", prompt=tokens(1, 300))) == [
+        [0]
+    ]
+
+
+def test_a_hook_in_an_engine_with_its_own_process_is_noticed(site):
+    manager, prompt = site.kv.manager(), new_prompt()
+    env = {"VLLM_ALLOW_INSECURE_SERIALIZATION": "1"}
+    engine = kinds.start(site.kv, "dense", manager, "edited", processes=True, env=env)
+    run(site, engine, prompt)
+    for kind in ("hook", "buffer"):
+        hits = []
+        for undo in (False, True):
+            engine.call("edit_by_rpc", kind, undo)
+            hits.append(run(site, engine, prompt)[0])
+        assert hits == [0, HIT]
+    engine.kill()
+
+
+@pytest.mark.parametrize("start", ["with_scratch_buffers", "in_basic_mode_with_scratch_buffers"])
+def test_buffers_that_the_engine_changes_cost_no_hits(in_turn, start):
+    prompts = [tokens(seed, 300) for seed in range(3)]
+    first = without_resets(*prompts)
+    second = applying("weight_cases:hits_after_calls", prompts=prompts, resets="basic" not in start)
+    _, (hits,) = in_turn("dense", first, second, before_start=f"weight_cases:{start}")
+    assert hits == [HIT] * 3
+
+
+def test_an_adapter_that_is_changed_in_memory_bypasses_the_cache(in_turn, tmp_path):
+    editing = applying("weight_cases:edit_adapters", folder=str(tmp_path / "adapter"))
+    ((hits,),) = in_turn("dense", editing, enable_lora=True, max_cpu_loras=4)
+    assert hits.pop("none") == [HIT] * 4
+    assert hits == {name: [0, 0, HIT, HIT] for name in ("slot", "one number", "host")}
+
+
+@pytest.mark.parametrize("mode", ["connector", "tier"])
+def test_a_function_as_hf_overrides_is_identified_by_its_result(in_turn, mode):
+    engines = [
+        without_resets(tokens(1, 300), before_start=f"weight_cases:with_{size}_theta")
+        for size in ("small", "large", "small")
+    ]
+    assert [result["cached"] for (result,) in in_turn("dense", *engines, adapter=mode)] == [
+        0,
+        0,
+        HIT,
+    ]

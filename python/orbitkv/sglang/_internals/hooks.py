@@ -35,6 +35,7 @@ _OFFLOADER = "sglang.srt.disaggregation.decode_kvcache_offload_manager.DecodeKVC
 _CONTROLLER = "sglang.srt.mem_cache.hybrid_cache.hybrid_cache_controller.HybridCacheController"
 _HOST_POOLS = "sglang.srt.mem_cache.pool_host.common"
 _REQUEST = "sglang.srt.managers.req.Req"
+_EMBEDDINGS_KEY = "|orbitkv-embeddings"
 
 _logger = logging.getLogger("orbitkv")
 
@@ -71,7 +72,8 @@ def install() -> None:
         Hook(before, f"{_SCHEDULER}.flush_cache", _before_idle_check),
         Hook(before, f"{_UPDATER}.release_memory_occupation", _before_idle_check),
         Hook(before, f"{_SCHEDULER}.handle_pd_role_switch", _before_idle_check),
-        # A LoRA adapter's id does not cover its contents. An id that does would replace this.
+        # A LoRA adapter's id does not cover its contents. An id that does would replace this,
+        # with storage lookups that skip the requests that the radix tree skips.
         Hook(after, f"{_REQUEST}.__init__", _rekey),
     ]
     add_safeguards(safeguards)
@@ -137,6 +139,12 @@ def _after_start(_result: object, scheduler: Any, *_args: object, **_kwargs: obj
 def _rekey(_result: object, request: Any, *_args: object, **_kwargs: object) -> None:
     ADAPTERS.rekey(request)
     STALE.rekey(request)
+    # Its tokens do not decide its KV. SGLang keeps it out of the radix tree, so no page has this
+    # key, but would look it up in storage. input_embeds needs an engine without that tree.
+    if request.extra_key:
+        request.extra_key = request.extra_key.replace(_EMBEDDINGS_KEY, _EMBEDDINGS_KEY + "-")
+    if request.positional_embed_overrides is not None:
+        request.extra_key = f"{request.extra_key or ''}{_EMBEDDINGS_KEY}"
 
 
 def _after_lora_update(result: Any, scheduler: Any, _update: object, request: Any) -> None:

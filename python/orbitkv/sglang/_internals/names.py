@@ -23,8 +23,9 @@ PLUGIN = {
     f"{_MANAGERS}.scheduler:Scheduler.is_fully_idle": "for_health_check ignore_waiting",
     f"{_MANAGERS}.scheduler:Scheduler.record_weight_version_change": "new_version",
     f"{_MANAGERS}.req:Req": """
-        advance_cache_request_handle cache_request_handle extra_key lora_id prefix_len rid
-        storage_prefetch_last_match_len storage_prefetch_retry_attempts
+        advance_cache_request_handle cache_request_handle extra_key lora_id
+        positional_embed_overrides prefix_len rid storage_prefetch_last_match_len
+        storage_prefetch_retry_attempts
     """,
     f"{_MANAGERS}.io_struct:CheckWeightsReqInput": "action",
     f"{_MANAGERS}.io_struct:ClearHiCacheReqOutput": "success",

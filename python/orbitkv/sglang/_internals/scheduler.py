@@ -6,6 +6,8 @@ import operator
 import time
 from typing import Any
 
+from sglang.srt import runtime_context
+
 from .._advice import HiCacheSettings
 from .registry import lacks
 
@@ -43,7 +45,9 @@ class SchedulerView:
         return self.model_runner().lora_manager
 
     def why_unsupported(self) -> str | None:
-        """Returns why the methods below cannot work, if they cannot."""
+        """Returns why storage must stay off, as it must if the methods below cannot work."""
+        if runtime_context.get_context().config_leaf("forward_hooks"):
+            return "no cache key can cover what the functions of --forward-hooks do to the KV"
         missing = []
         for name in _NAMES:
             try:

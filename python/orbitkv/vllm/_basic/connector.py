@@ -246,7 +246,10 @@ class OrbitKVConnector(off.Idle):
             self._worker.start_loads(connector_metadata)
 
     def get_finished(self, finished_req_ids: set[str]) -> tuple[None, set[str] | None]:
-        return None, self._worker.take_ended_loads() if self._worker else None
+        if self._worker is None:
+            return None, None
+        self._worker.after_step()
+        return None, self._worker.take_ended_loads()
 
     def get_block_ids_with_load_errors(self) -> set[int]:
         return self._worker.take_failed_block_ids() if self._worker else set()

@@ -1,17 +1,20 @@
-"""Notices new weights, which no hook of vLLM reports."""
+"""Notices new weights and other edits of the model, which no hook of vLLM reports."""
 
 from __future__ import annotations
 
-import gc
 import multiprocessing
 import time
 import weakref
+from typing import Any
 
 import torch
+from torch.utils.hooks import RemovableHandle
 
 from ..._client.errors import Error
-from ..._identity.weight_checksum import tensor_checksum
-from ..._identity.weight_signs import plain, signs_of, versions_of
+from ..._identity.model_edits import ModelEdits, Writer
+from ..._identity.model_snapshot import Snapshot, find_models
+from ..._identity.weight_checksum import checksum
+from ..._identity.weight_signs import signs_of, versions_of
 
 # A sample waits for the GPU, so a busy server takes one only after this many times its duration.
 # An update that takes longer than that is always followed by one.
@@ -20,48 +23,88 @@ _MAX_SPACING_S = 1
 
 
 class Weights:
-    """Every parameter in this process, because a connector has no public way to the model."""
+    """Every model in this process, because a connector has no public way to vLLM's.
+
+    The program can free a model of its own, which counts as a change.
+    """
 
     def __init__(self) -> None:
-        gc.collect()  # A parameter that is freed later would count as changed.
-        was_frozen = gc.get_freeze_count() > 0  # vLLM hides its objects from the collector.
-        gc.unfreeze()
-        objects = gc.get_objects()
-        if was_frozen:
-            gc.freeze()
-        found = [each for each in objects if issubclass(type(each), torch.nn.Parameter)]
-        tensors = [each for each in plain(found) if not each.is_meta]
-        if not tensors:
+        models = find_models()
+        if not models:
             raise Error("basic mode cannot find the weights")
-        self._references = [weakref.ref(each) for each in tensors]
-        self._checksums = list(map(tensor_checksum, tensors))
-        self._signs = signs_of(tensors)
+        self._models = [weakref.ref(each, self._give_up) for each in models]
+        self._checksum, self._edits = checksum(models), ModelEdits(models)
         # vLLM's own processes are children. Any other can write to the model between two steps.
         self.is_exposed = multiprocessing.parent_process() is None
         self._next_sample_s = 0.0
         self._is_verified = False  # Before the first transfer, the scheduler cannot see a reset.
+        self._has_run = False  # Only a forward pass shows which buffers are scratch memory.
+        self._has_changed_buffers = False
         self.have_changed = False  # It stays true.
+        self._next_hook = RemovableHandle.next_id
+        self._snapshot: Snapshot | None = None
+        self._record(models)
+
+    @property
+    def are_original(self) -> bool:
+        return not self.have_changed and not self._has_changed_buffers
 
     def suspect(self) -> None:
         """The engine has been idle, which is when programs update it."""
         self._next_sample_s = 0
 
-    def check(self) -> None:
+    def check(self, starts_requests: bool = False) -> None:
         """Call it in each step that starts a request or a transfer, and in all if `is_exposed`."""
-        if self.have_changed:
+        models, snapshot = _alive(self._models), self._snapshot
+        if snapshot is None:
             return
-        tensors = [tensor for each in self._references if (tensor := each()) is not None]
-        if len(tensors) < len(self._references):
-            self.have_changed = True
-        elif not self._is_verified or self._have_signs(tensors):
-            self.have_changed = list(map(tensor_checksum, tensors)) != self._checksums
-            self._signs, self._is_verified = signs_of(tensors), True
+        if not self._is_verified or self._have_signs(models, snapshot, starts_requests):
+            self._verify(models)
 
-    def _have_signs(self, tensors: list[torch.Tensor]) -> bool:
+    def after_pass(self) -> None:
+        if self._has_run or self.have_changed:
+            return
+        self._has_run, models = True, _alive(self._models)
+        self._edits.note(models, Writer.ENGINE)
+        self._has_changed_buffers = False
+        self.have_changed = bool(self._edits.checksum(models))
+        self._record(models)
+
+    def _verify(self, models: list[Any]) -> None:
+        self.have_changed = checksum(models) != self._checksum
+        if not self._has_run:  # vLLM's warm-up may have changed them.
+            self._edits.note(models, Writer.UPDATE)
+            self._has_changed_buffers = bool(self._edits.differences(models))
+        elif self._edits.checksum(models):
+            self.have_changed = True
+        self._record(models)
+        self._is_verified = True
+
+    def _record(self, models: list[Any]) -> None:
+        self._snapshot = None
+        if not self.have_changed:
+            constants = self._edits.constants(models).values()
+            self._snapshot = Snapshot(models, [c for c in constants if torch.is_tensor(c)])
+
+    def _give_up(self, _model: object) -> None:
+        self.have_changed, self._snapshot = True, None
+
+    def _have_signs(self, models: list[Any], snapshot: Snapshot, starts_requests: bool) -> bool:
+        if snapshot.has_other_members() or (starts_requests and snapshot.lacks_counters):
+            return True
         start_s = time.monotonic()
-        if start_s < self._next_sample_s and not self.is_exposed:
-            return versions_of(tensors) != self._signs.versions
-        signs = signs_of(tensors)
+        is_due = start_s >= self._next_sample_s or (starts_requests and self.is_exposed)
+        # PyTorch numbers the hooks of the whole process.
+        if not is_due and RemovableHandle.next_id == self._next_hook:
+            if self.is_exposed:
+                return signs_of(snapshot.tensors) != snapshot.signs
+            return versions_of(snapshot.tensors) != snapshot.signs.versions
+        self._next_hook = RemovableHandle.next_id
+        has_signs = snapshot.has_other_samples() or self._edits.has_other_fields(models)
         spacing_s = (time.monotonic() - start_s) * _SAMPLE_SPACING
         self._next_sample_s = start_s + min(spacing_s, _MAX_SPACING_S)
-        return signs != self._signs
+        return has_signs
+
+
+def _alive(references: list[weakref.ref[Any]]) -> list[Any]:
+    return [found for each in references if (found := each()) is not None]

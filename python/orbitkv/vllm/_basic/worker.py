@@ -49,6 +49,7 @@ class Worker:
             kernel, view = portable(type(modules[name].impl)), views[-1]
             layers.append([name, kernel, view.shape[1:], view.stride()[1:], str(view.dtype)])
         self._weights = Weights()
+        self._computes = False  # Whether a step has started a request.
         self._rank = get_tp_group().rank_in_group
         self._cache, self._label = options.connect(f"worker-0-{self._rank}"), options.label
         self._memory = Memory(self._cache, views, blocks, [None] * len(views))
@@ -74,7 +75,8 @@ class Worker:
             plan.follows_idleness = False
         # Other weights may compute a prompt, and be gone before its save.
         if plan.saves or plan.starts_requests or self._weights.is_exposed:
-            self._weights.check()
+            self._weights.check(plan.starts_requests)
+            self._computes |= plan.starts_requests
             plan.starts_requests = False
         while plan.saves:
             number = next(iter(plan.saves))
@@ -93,7 +95,7 @@ class Worker:
     def _start(self, kind: str, plan: Plan, transfer: Transfer) -> Future[int]:
         threads = self._load_threads if kind == "load" else self._save_thread
         try:
-            if self._weights.have_changed:
+            if not self._weights.are_original:
                 raise Error("vLLM's weights have changed")
             if self._namespace is None:
                 self._namespace = self._label.open(self._cache, plan.identity, plan.slot_bytes)
@@ -116,6 +118,10 @@ class Worker:
         nbytes = done * self.description.block_bytes
         self.recorder.record(kind, nbytes, time.monotonic() - started_s, done < blocks)
         return done
+
+    def after_step(self) -> None:
+        if self._computes:
+            self._weights.after_pass()
 
     def take_ended_loads(self) -> set[str]:
         ended = {name for name, (load, _) in self._loads.items() if load.done()}

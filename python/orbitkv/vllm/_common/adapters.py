@@ -6,6 +6,7 @@ may read them again, so it copies such blocks only if it has loaded those very c
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -116,6 +117,16 @@ class LoadedAdapters:
             adapter.number,
         )
         return False
+
+    def distrust(self, numbers: Iterable[int]) -> None:
+        """A program may have written to the tensors of these adapters."""
+        for number in self._digests.by_id.keys() & numbers:
+            self._digests.by_id[number] = None
+            self._log.warn(
+                "the LoRA adapter with the id %d bypasses the cache: the loaded adapters were "
+                "changed in memory; load it again with a new id",
+                number,
+            )
 
     def load_and_identify(self, load: Load, lora: Any) -> Any:
         try:

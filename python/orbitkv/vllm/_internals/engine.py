@@ -16,16 +16,11 @@ from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller, outermost_call
 from ..._adapter.store import KEEPS_BLOCKS
-from ..._identity.weight_checksum import (
-    checksum,
-    covers_all_weights,
-    hidden_weight,
-    quantized_checksum,
-    state_checksum,
-)
-from ..._identity.weight_signs import Signs, signs_of, tensors_of
+from ..._identity.model_edits import Writer
+from ..._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
 from ..._identity.weights import Checksums, Weights
-from . import features, media
+from . import edits, features, media
+from .edits import models_of
 from .expert_ranks import ExpertRanks, from_expert_ranks
 from .name_checks import check_names
 
@@ -83,7 +78,11 @@ class Engine:
         self.ask_workers(_check_worker)
         # A program that has the engine in its own process can write to the model at any time.
         self._is_exposed = all(each.__name__ != "EngineCoreProc" for each in type(core).__mro__)
-        self._signs: list[Signs] = []  # at the latest checksum
+        # Who has the model between the calls that are wrapped here.
+        self._owner = Writer.PROGRAM if self._is_exposed else Writer.ENGINE
+        self._looks: list[edits.Look] = []  # at the latest checksum
+        self._has_new_requests = False  # since then
+        self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
         self._program_call: object = None  # The program has waited in it since the last comparison.
 
     @property
@@ -103,12 +102,13 @@ class Engine:
         return list(self._core.model_executor.collective_rpc(function, args=args))
 
     def checksums(self) -> Checksums | None:
-        if "weights" in self._core.model_executor.sleeping_tags:
+        if self._is_asleep():
             return None
+        self._hand_over(self._owner, self._owner)
         if self._is_exposed:
-            self._signs = self.ask_workers(_signs_in_worker)
-        sums, complete = zip(*self.ask_workers(_checksum_in_worker), strict=True)
-        return Checksums(sums, all(complete))
+            self._looks, self._has_new_requests = self.ask_workers(edits.look), False
+        sums, complete, code = zip(*self.ask_workers(edits.checksum_with_edits), strict=True)
+        return Checksums(sums, all(complete), any(code))
 
     def loaded_weights(self, quantized: bool, all_experts: bool) -> list[LoadedWeights]:
         """Of each rank, at the start. With `all_experts`, every data-parallel rank must call it."""
@@ -152,7 +152,17 @@ class Engine:
         """Reports the engine's calls to `weights`. `drop` serves a client's external reset."""
         experts = ExpertRanks(self._core, weights) if self._has_unseen_experts() else None
 
+        def before_rpc(method: object, *_args: object, **_kwargs: object) -> None:
+            if method not in _HARMLESS and not weights.is_updating:
+                self._hand_over(self._owner, _writer_of(method))
+
         def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
+            writer = Writer.UPDATE if weights.is_updating else _writer_of(method)
+            report_rpc(failed, method)
+            if method not in _HARMLESS and not weights.is_updating:
+                self._hand_over(writer, self._owner)
+
+        def report_rpc(failed: bool, method: object) -> None:
             if method in _BEGIN_UPDATE and failed:  # No update is open, unless an earlier one.
                 weights.replaced()
             elif method in _BEGIN_UPDATE:
@@ -180,27 +190,52 @@ class Engine:
                 weights.verify()
 
         def before_step() -> None:
-            if self._is_exposed:
+            if self._is_exposed and not weights.is_updating:
                 self._look_for_writes(weights)
             if experts:
                 experts.poll()
 
         def after_step(_failed: bool) -> None:
-            if self._program_call and not self.scheduler.get_num_unfinished_requests():
+            if self._program_call is None or weights.is_updating:
+                return
+            is_idle = not self.scheduler.get_num_unfinished_requests()
+            # The program's call may end with its first step, or else with its last request.
+            if is_idle or not self._is_in_call:
+                self._hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle)
+            if is_idle:
                 self._program_call = None  # It keeps the program's variables alive.
 
-        def begin_reset() -> None:
+        def after_abort(failed: bool, *_args: object, **_kwargs: object) -> None:
+            """A stop string ends a request after its step."""
+            if self._program_call is outermost_call("vllm", "orbitkv") and self._is_in_call:
+                after_step(failed)
+
+        def before_sleep_or_wake_up(*_args: object, **_kwargs: object) -> None:
+            self._hand_over(self._owner, self._owner)
+
+        def after_wake_up(*_args: object, **_kwargs: object) -> None:
+            """A deep sleep discards the weights."""
+            self._hand_over(Writer.UPDATE, self._owner)
+            weights.touched()
+
+        def note_request(*_args: object, **_kwargs: object) -> None:
+            self._has_new_requests = True
+
+        def begin_reset(*_args: object, **_kwargs: object) -> None:
             """A trainer in the engine's process writes to the model directly, and then resets."""
             before_reset()
             weights.touched()
 
-        self._wrap("collective_rpc", after_rpc)
+        self._wrap("collective_rpc", after_rpc, before_rpc)
         self._wrap("set_weight_version", after_naming)
         self._wrap("reset_prefix_cache", lambda *_args, **_kwargs: weights.verify(), begin_reset)
         if self._shares_media:
             self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
-        # A deep sleep discards the weights.
-        self._wrap("wake_up", lambda *_args, **_kwargs: weights.touched())
+        self._wrap("sleep", before=before_sleep_or_wake_up)
+        self._wrap("wake_up", after_wake_up, before_sleep_or_wake_up)
+        if self._is_exposed:
+            self._wrap("add_request", note_request)
+            self._wrap("abort_requests", after_abort)
         if drop:
             self._drop_when_asked(weights, drop)
         if self._is_exposed or experts:
@@ -239,14 +274,31 @@ class Engine:
     def _look_for_writes(self, weights: Weights) -> None:
         """Once for each call of the program, such as generate(), and not in each of its steps."""
         call = outermost_call("vllm", "orbitkv")
-        if call is self._program_call or not weights.is_verified or weights.is_updating:
+        if call is self._program_call:
+            if not self._is_in_call:
+                self._hand_over(Writer.ENGINE, Writer.ENGINE, is_idle=False)
+            self._is_in_call = True
             return
-        if "weights" in self._core.model_executor.sleeping_tags:
+        if self._is_asleep():
             return
-        self._program_call = call
-        if self.ask_workers(_signs_in_worker) != self._signs:
-            weights.replaced()
+        self._program_call, self._is_in_call = call, False
+        is_edited = self._hand_over(Writer.PROGRAM, Writer.ENGINE, is_idle=False)
+        if weights.is_verified:
+            if is_edited or self.ask_workers(edits.look) != self._looks:
+                weights.replaced()
+            elif self._has_new_requests and any(each.lacks_counters for each in self._looks):
+                weights.touched()
+        if not weights.is_verified:
             weights.verify()
+
+    def _hand_over(self, past: Writer, upcoming: Writer, is_idle: bool = True) -> bool:
+        """Tells the workers who has had the model. Returns whether a constant has changed."""
+        if self._is_asleep():
+            return False
+        return any(self.ask_workers(edits.hand_over, past, upcoming, is_idle))
+
+    def _is_asleep(self) -> bool:
+        return "weights" in self._core.model_executor.sleeping_tags
 
     def _end_update(self, weights: Weights) -> None:
         weights.end_update()
@@ -259,14 +311,17 @@ class Engine:
         return bool(parallel.is_moe_model and parallel.data_parallel_size > 1)
 
     def _wrap(
-        self, name: str, after: Callable[..., None], before: Callable[[], None] = lambda: None
+        self,
+        name: str,
+        after: Callable[..., None] = lambda *_args, **_kwargs: None,
+        before: Callable[..., None] = lambda *_args, **_kwargs: None,
     ) -> None:
-        """`after` gets whether the call has raised, and its arguments."""
+        """Both get the call's arguments. `after` first gets whether it has raised."""
         method = getattr(self._core, name)
 
         @functools.wraps(method)
         def wrapped(*args: Any, **kwargs: Any) -> Any:
-            before()
+            before(*args, **kwargs)
             try:
                 result = method(*args, **kwargs)
             except Exception:  # It may have done a part of its work.
@@ -282,23 +337,16 @@ def _check_worker(worker: Any) -> None:
     check_names(*features.of_worker(worker.vllm_config, has_connector=False))
 
 
-def _models(worker: Any) -> list[Any]:
-    return [model for model in (worker.get_model(), worker.get_draft_model()) if model is not None]
-
-
-def _checksum_in_worker(worker: Any) -> tuple[bytes, bool]:
-    models = _models(worker)
-    return checksum(models), covers_all_weights(models)
-
-
-def _signs_in_worker(worker: Any) -> Signs:
-    return signs_of(tensors_of(_models(worker)))
+def _writer_of(method: object) -> Writer:
+    if method in (*_BEGIN_UPDATE, *_END_UPDATE, *_WHOLE_UPDATE):
+        return Writer.UPDATE
+    return Writer.PROGRAM
 
 
 def _loaded_in_worker(
     worker: Any, quantized: bool, all_experts: bool
 ) -> list[tuple[str, str | None, bool]]:
-    models = _models(worker)
+    models = models_of(worker)
     found = quantized_checksum(models) if quantized else state_checksum(models)
     own = found.hex(), hidden_weight(models, quantized), len(models) > 1
     return from_expert_ranks(own) if all_experts else [own]
@@ -307,7 +355,7 @@ def _loaded_in_worker(
 def _repositories_in_worker(worker: Any) -> list[tuple[str, str | None, str, str]]:
     return [
         (source.model_or_path, source.revision, source.subfolder or "", source.prefix)
-        for model in _models(worker)
+        for model in models_of(worker)
         for source in getattr(model, "secondary_weights", ())
     ]
 

@@ -57,8 +57,9 @@ ANY = {
         current_step get_num_unfinished_requests kv_cache_manager
     """,
     "vllm.v1.engine.core:EngineCore": """
-        add_lora collective_rpc is_scheduler_paused model_executor remove_lora reset_prefix_cache
-        scheduler set_weight_version sleep step step_with_batch_queue vllm_config wake_up
+        abort_requests add_lora add_request collective_rpc is_scheduler_paused model_executor
+        remove_lora reset_prefix_cache scheduler set_weight_version sleep step
+        step_with_batch_queue vllm_config wake_up
     """,
     "vllm.v1.engine.core:EngineCore.reset_prefix_cache": "reset_connector",
     "vllm.v1.executor.abstract:Executor": "collective_rpc sleeping_tags",
@@ -217,8 +218,15 @@ LORA_FILES = {
     "vllm.lora.request:LoRARequest": "load_inplace lora_int_id lora_name lora_path",
 }
 LORA_WORKER = {
+    "vllm.lora.layers.base_linear:BaseLinearLayerWithLoRA": "lora_a_stacked lora_b_stacked",
+    "vllm.lora.lora_model:LoRAModel": "loras",
+    "vllm.lora.lora_weights:LoRALayerWeights": "lora_a lora_b",
+    "vllm.lora.model_manager:LoRAModelManager": """
+        _registered_adapters activate_adapter lora_index_to_id modules
+    """,
     "vllm.lora.utils": "get_adapter_absolute_path",
-    "vllm.lora.worker_manager:WorkerLoRAManager": "_load_adapter",
+    "vllm.lora.worker_manager:LRUCacheWorkerLoRAManager": "_adapter_manager _load_adapter",
+    "vllm.utils.cache:LRUCache": "cache",
     "vllm.v1.worker.lora_model_runner_mixin:LoRAModelRunnerMixin": "lora_manager",
 }
 MEDIA = {

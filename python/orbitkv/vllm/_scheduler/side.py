@@ -169,7 +169,7 @@ class Scheduler:
         if tracked.state is State.LOAD_ENDED:
             self._loads.requeue(tracked)
             return None
-        if stand_back or not self.weights.is_verified:
+        if stand_back or not self.weights.is_verified or self.weights.has_foreign_code:
             self._loads.decline(tracked, own_hit)
             return 0
         return self._loads.answer(tracked, own_hit)
@@ -413,4 +413,6 @@ class Scheduler:
 
     def _model(self, request: Request) -> Model:
         lora = request.lora_request
-        return Model(self.weights.epoch, lora.lora_int_id if lora else 0)
+        # Only requests of the weights' own epoch save their blocks.
+        epoch = -1 if self.weights.has_foreign_code else self.weights.epoch
+        return Model(epoch, lora.lora_int_id if lora else 0)

@@ -119,6 +119,13 @@ def stored_config(model: Any) -> Any:
     return portable_config(config.to_dict())
 
 
+def overrides_of(model: Any) -> object:
+    """A function is identified by its result. Another call of it could give another one."""
+    if callable(model.hf_overrides):
+        return portable_config(model.hf_config.to_dict())
+    return model.hf_overrides
+
+
 def entries_of_hosts(
     vllm_config: Any, options: Options, engine: Engine, identity: dict[str, Any]
 ) -> dict[str, Any]:
@@ -192,6 +199,8 @@ def _draft_entries(vllm_config: Any, options: Options, engine: Engine | None) ->
             draft.max_model_len if rope_depends_on_length(config) else None,
             speculation.draft_tensor_parallel_size,
         ]
+        if callable(target.model.hf_overrides):  # vLLM applies it to the draft too.
+            settings.append(portable_config(draft.hf_config.to_dict()))
         entries["draft_model"] = [source.identify(options, engine), digest(settings)]
     elif source.other_checkpoint() != target.other_checkpoint():
         entries["draft_checkpoint"] = source.other_checkpoint()

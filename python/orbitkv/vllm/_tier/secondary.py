@@ -41,7 +41,13 @@ from .._internals.release import (
     primary_memory,
 )
 from .._internals.scheduling import evict_uncomputed
-from .._start.identity import cache_identity, has_only_attention, model_identity, stored_config
+from .._start.identity import (
+    cache_identity,
+    has_only_attention,
+    model_identity,
+    overrides_of,
+    stored_config,
+)
 from .._start.launchers import TORCHRUN, has_scheduler_in_each_rank
 from .contents import ContentGuard
 from .requests import TierRequest
@@ -76,7 +82,7 @@ def _identity(
     identity = {
         **common,
         "interface": "secondary tier",
-        "config": digest([stored_config(model), model.hf_overrides]),
+        "config": digest([stored_config(model), overrides_of(model)]),
         "draft": draft and [draft.method, None if "draft_model" in common else draft.model],
         # These decide which attention kernel the workers choose, and it orders a block's bytes.
         "attention": digest(dataclasses.asdict(vllm_config.attention_config)),
@@ -281,6 +287,8 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def _has_current_keys(self) -> bool:
         """vLLM's keys do not tell the chunks of older weights from the others."""
+        if self._weights.has_foreign_code:
+            return False
         return self._suffix == self._weights.suffix and not self._weights.holds_older_kv
 
     def _evict_withdrawn(self, scheduler: Any, preempted: Iterable[str]) -> None:

@@ -16,6 +16,7 @@ from vllm import SamplingParams, _cpu_ops
 from vllm.platforms.cpu import CpuPlatform
 from vllm.v1.engine import core
 from vllm_driver import Driver, pictures
+from vllm_training import harmless
 
 # As a float32, and as each byte of one, this is far larger than any real key, value or state.
 MARKER = 66
@@ -89,7 +90,7 @@ class MarkingEngine(Driver):
     def compute_once(self):
         """Steps until the model has run. Steps that only wait for the manager do not count."""
         passes = []
-        with self._model.register_forward_hook(lambda *_: passes.append(None)):
+        with self._model.register_forward_hook(harmless(lambda *_: passes.append(None))):
             self.settle(until=lambda: passes)
 
     def settle(self, until=lambda: False):
@@ -141,7 +142,7 @@ class MarkingEngine(Driver):
             mock.patch.object(self.scheduler.scheduler_config, "long_prefill_token_threshold", 0),
             mock.patch.object(self.scheduler.connector._scheduler._slow_hits, "_is_on", False),
             mock.patch.object(self.scheduler, "max_num_scheduled_tokens", MAX_TOKENS),
-            self._model.register_forward_hook(keep, with_kwargs=True),
+            self._model.register_forward_hook(harmless(keep), with_kwargs=True),
         ):
             self.submit(f"alone-{self.count}", prompt, 1, lora, salt=salt, angles=angles)
             self.count += 1

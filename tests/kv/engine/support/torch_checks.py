@@ -1,12 +1,14 @@
 """Checks of numpy arrays, torch tensors and the transformers helper. The argument is a socket."""
 
 import copy
+import dataclasses
+import functools
 import sys
 import tempfile
 import warnings
 from pathlib import Path
 from types import SimpleNamespace
-from unittest import TestCase
+from unittest import TestCase, mock
 
 import numpy
 import torch
@@ -87,6 +89,11 @@ def check_transformers(cache):
         PrefixCache(cache, tiny_model(1, rope_parameters={"rope_type": "dynamic", "factor": 2.0}))
 
 
+@dataclasses.dataclass
+class AdapterConfig:
+    seed: int
+
+
 class Adapted(torch.nn.Module):
     """A layer with the switches of PEFT's LoRA layers."""
 
@@ -124,13 +131,24 @@ def check_changing_models(cache):
         model(ids, labels=ids).loss.backward()
         torch.optim.SGD(model.parameters(), lr=1).step()
 
+    def train_one_number():
+        table = model.model.embed_tokens.weight
+        table.grad = torch.zeros_like(table)
+        table.grad[3, 1] = 1
+        torch.optim.AdamW([table], lr=1, weight_decay=0, fused=True).step()
+
     compute(own := DynamicCache())
     assert prefixes.save(ids, own) == 24 == hit()
     for change in (
         write_one_number,
         train,
+        train_one_number,
         lambda: attention.v_proj.weight.data.mul_(2),
-        lambda: attention.k_proj.register_forward_hook(lambda _layer, _inputs, keys: keys * 2),
+        lambda: model.model.rotary_emb.inv_freq.div_(4),
+        lambda: setattr(attention, "scaling", 9.0),
+        lambda: setattr(model.config, "num_experts_per_tok", 3),
+        lambda: setattr(model, "peft_config", {"a": AdapterConfig(seed=1)}),
+        lambda: setattr(model, "peft_config", {"a": AdapterConfig(seed=2)}),
         lambda: setattr(attention, "v_proj", Adapted(attention.v_proj)),
         lambda: setattr(attention.v_proj, "_active_adapter", "b"),
         lambda: attention.v_proj.scaling.update(b=4.0),
@@ -141,6 +159,29 @@ def check_changing_models(cache):
         assert (hit(), hit()) == (0, 24)
     attention.v_proj._active_adapter, attention.v_proj.scaling["b"] = "a", 3.0
     assert hit() == 24
+
+    mlp = model.model.layers[0].mlp
+    for foreign_code in (
+        lambda: mlp.register_forward_hook(lambda _layer, _inputs, states: states * 2),
+        lambda: mock.patch.object(mlp, "forward", torch.neg),
+        lambda: mock.patch.object(mlp, "forward", functools.wraps(mlp.forward)(lambda x: x)),
+        lambda: mock.patch.object(type(mlp), "forward", lambda _self, states: states),
+    ):
+        before = prefixes.restore(ids)
+        with foreign_code():
+            torch.testing.assert_close(compute(before), compute(DynamicCache()))
+            past = prefixes.restore(ids)
+            assert past.get_seq_length() == 0
+            compute(past)
+            assert prefixes.save(ids, past) == 0
+        assert (prefixes.save(ids, past), prefixes.save(ids, before), hit()) == (0, 0, 24)
+
+    # The adapter is switched between the restore and the forward pass.
+    past = prefixes.restore(ids)
+    attention.v_proj._active_adapter = "b"
+    torch.testing.assert_close(compute(past), compute(DynamicCache()))
+    attention.v_proj._active_adapter = "a"
+    assert (prefixes.save(ids, past), hit()) == (0, 24)
 
     # The adapter is off only while the model runs.
     ids = ids + 1
@@ -158,6 +199,47 @@ def check_changing_models(cache):
     assert prefixes.save(ids, past) == hit() == 0
     assert type(copy.deepcopy(past)) is DynamicCache
     assert copy.deepcopy(past).get_seq_length() == 25
+
+
+def check_other_changes(cache):
+    ids = torch.arange(25)[None]
+
+    @torch.no_grad()
+    def hit(model):
+        prefixes = made.setdefault(model, PrefixCache(cache, model, block_tokens=8))
+        count = (past := prefixes.restore(ids)).get_seq_length()
+        model(ids[:, count:], past_key_values=past)
+        assert prefixes.save(ids, past) == 24
+        return count
+
+    made = {}
+    with torch.inference_mode():
+        model = tiny_model(5)
+        assert (hit(model), hit(model)) == (0, 24)
+        model.model.embed_tokens.weight[3, 1] += 1
+        assert hit(model) == 0
+    model = tiny_model(6)
+    with torch.autocast("cpu", torch.bfloat16):
+        assert (hit(model), hit(model)) == (0, 24)
+    assert hit(model) == 0
+
+    # A wrapper of PyTorch's, or the original method, is no foreign code.
+    other = tiny_model(6)
+    other.forward, other.model.forward = torch.no_grad()(other.forward), other.model.forward
+    assert hit(other) == 24
+    other.config.is_causal = False
+    with raises(orbitkv.Error, "bidirectional"):
+        made[other].restore(ids)
+    other.config.is_causal, other.config.vision_config = True, {"patch_size": 14}
+    with raises(orbitkv.Error, "encoder for images"):
+        made[other].restore(ids)
+
+    def add_virtual_token(_layer, _inputs, states):
+        return torch.cat([states, states], 1)
+
+    model.model.embed_tokens.register_forward_hook(add_virtual_token)
+    with raises(orbitkv.Error, "prompt tuning"):
+        PrefixCache(cache, model)
 
 
 def check_exported_weights(cache):
@@ -234,6 +316,7 @@ if __name__ == "__main__":
         check_buffers(connection)
         check_transformers(connection)
         check_changing_models(connection)
+        check_other_changes(connection)
         check_exported_weights(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)

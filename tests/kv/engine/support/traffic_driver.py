@@ -22,6 +22,7 @@ from random_driver import Seeds, import_as_child, in_child
 from safetensors.torch import load_file, save_file
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import Driver
+from vllm_training import harmless
 
 from orbitkv._client.errors import Error
 
@@ -277,7 +278,7 @@ class Engine(Driver):
             rows.update(zip(positions, states.clone(), strict=True))
 
         self.forget()
-        with model.register_forward_hook(keep, with_kwargs=True):
+        with model.register_forward_hook(harmless(keep), with_kwargs=True):
             cached = self.ask(prompt, **options)["cached"]
         if not self.has_logits:
             return cached, None

@@ -6,7 +6,7 @@ import os
 import time
 
 from driver import envelope, prompt, serve
-from vllm_training import Training
+from vllm_training import Training, harmless
 
 
 def pictures(angles, uuid=None):
@@ -195,7 +195,9 @@ class Driver(Training):
         while not any("tokens" in result for result in self.results.values()):
             self.step()
         (hook,) = self.llm.apply_model(
-            lambda model: model.register_forward_pre_hook(lambda *args: time.sleep(pass_s))
+            lambda model: model.register_forward_pre_hook(
+                harmless(lambda *args: time.sleep(pass_s))
+            )
         )
         self.add(prompt)
         first_step = scheduler.current_step
@@ -262,7 +264,9 @@ class Driver(Training):
         def fail(*args):
             raise RuntimeError("a planted failure")
 
-        self.llm.apply_model(lambda model: model.model.layers[-1].register_forward_pre_hook(fail))
+        self.llm.apply_model(
+            lambda model: model.model.layers[-1].register_forward_pre_hook(harmless(fail))
+        )
         try:
             self.finish()
         except RuntimeError as error:
@@ -279,7 +283,7 @@ class Driver(Training):
                 raise RuntimeError("a planted failure")
 
             if worker.rank == worker.parallel_config.world_size - 1:
-                hook = worker.get_model().model.layers[-1].register_forward_pre_hook(fail)
+                hook = worker.get_model().model.layers[-1].register_forward_pre_hook(harmless(fail))
 
         self.llm.collective_rpc(plant)
 

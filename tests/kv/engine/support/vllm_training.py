@@ -1,6 +1,7 @@
 """What a trainer does to a vLLM engine. These are methods of the engine's driver."""
 
 import functools
+import sys
 import tempfile
 
 
@@ -15,6 +16,44 @@ def weights_of(folder, seed):
         if seed and name.endswith(("k_proj.weight", "v_proj.weight")):
             weights[name] = weights[name] + torch.randn_like(weights[name]) * weights[name].std()
     return weights
+
+
+def edit(model, kind, undo=False):
+    """Each changes the keys and values of the later layers."""
+    import torch
+
+    layer = model.model.layers[0]
+    rotary, norm = layer.self_attn.rotary_emb, layer.input_layernorm
+    if undo:
+        model.undo()
+    elif kind == "hook":
+        model.undo = layer.mlp.register_forward_hook(lambda _layer, _inputs, out: out + 3).remove
+    elif kind == "forward":
+        layer.mlp.forward, model.undo = torch.neg, lambda: delattr(layer.mlp, "forward")
+    elif kind in ("buffer", "one row of a buffer"):
+        rows = rotary.cos_sin_cache if kind == "buffer" else rotary.cos_sin_cache.data[5, 1:3]
+        rows.neg_()
+        model.undo = rows.neg_
+    elif kind == "number":
+        old, norm.variance_epsilon = norm.variance_epsilon, 1.0
+        model.undo = lambda: setattr(norm, "variance_epsilon", old)
+    elif kind == "parameter":
+        old, norm.weight = norm.weight, torch.nn.Parameter(-norm.weight.detach(), False)
+        model.undo = lambda: setattr(norm, "weight", old)
+    else:
+        assert kind == "fused optimizer"
+        table = model.model.embed_tokens.weight
+        old, table.grad = table.data.clone(), torch.zeros_like(table)
+        table.grad[7, 1] = 1
+        torch.optim.AdamW([table], lr=1, weight_decay=0, fused=True).step()
+        model.undo = lambda: table.data.copy_(old)
+
+
+def harmless(hook):
+    """A hook that changes no block. Call it in the worker, which then takes it for vLLM's own."""
+    if edits := sys.modules.get("orbitkv._identity.model_edits"):
+        edits._LIBRARIES = {*edits._LIBRARIES, hook.__globals__["__name__"]}
+    return hook
 
 
 class Training:
@@ -51,6 +90,9 @@ class Training:
         """A trainer in the engine's process does this without any call of vLLM."""
         worker = self.engine.engine_core.engine_core.model_executor.driver_worker
         worker.get_model().load_weights(weights_of(self._first_folder, seed).items())
+
+    def edit_by_rpc(self, kind, undo):
+        self.llm.apply_model(functools.partial(edit, kind=kind, undo=undo))
 
     def name(self, version):
         self.llm.update_weight_version(version)

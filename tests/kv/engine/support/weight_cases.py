@@ -1,10 +1,12 @@
 """Cases of traffic_driver.py in which the program that has the engine writes to its model."""
 
+import itertools
 from unittest import mock
 
 import torch
 from engines import tokens
 from vllm import SamplingParams
+from vllm_training import edit
 
 
 def train(engine, moment, write, prompts):
@@ -35,7 +37,7 @@ def train(engine, moment, write, prompts):
 
 def count_samples(engine, prompt):
     """Those of each of two calls with many steps, and the first one's hit."""
-    from orbitkv.vllm._internals import engine as internals
+    from orbitkv.vllm._internals import edits as internals
 
     params, samples, hits = SamplingParams(max_tokens=20, ignore_eos=True), [], []
     for _ in range(2):
@@ -54,3 +56,149 @@ def score_with_other_weights(engine, prompt):
     engine.finish()
     engine.overwrite(0)
     engine.ask(tokens("later", 100))
+
+
+def _model(engine):
+    return engine.engine.engine_core.engine_core.model_executor.driver_worker.get_model()
+
+
+def edit_and_undo(engine, kinds, stored, resets=True):
+    """For each edit: the hits of the stored prompt and a new one, and again after the undo."""
+    hits = {}
+    if resets:
+        engine.sleep_and_wake()  # From here on, a reset of the connector drops nothing.
+    for kind in kinds:
+        prompts = [stored, tokens(kind, 300)]
+        engine.ask(tokens("earlier", 100))
+        assert not resets or engine.reset(connector=True)
+        edit(_model(engine), kind)
+        if kind == "one row of a buffer":  # No sign shows it.
+            assert engine.reset(connector=True)
+        hits[kind] = [engine.ask(each)["cached"] for each in prompts]
+        edit(_model(engine), kind, undo=True)
+        assert not resets or engine.reset(connector=True)
+        if resets:
+            hits[kind] += [engine.ask(each)["cached"] for each in prompts]
+    return hits
+
+
+def hit_with_a_hook(engine, prompt):
+    """What a hook does can change without any sign."""
+    edit(_model(engine), "hook")
+    assert engine.reset()
+    engine.ask(prompt)
+    assert engine.reset()
+    return engine.ask(prompt)["cached"]
+
+
+def with_scratch_buffers():
+    """Before the start: gives the model buffers and a field that its forward pass changes."""
+    from vllm.model_executor.models.qwen3 import Qwen3ForCausalLM as Model
+
+    init, forward = Model.__init__, Model.forward
+
+    def init_with_buffers(self, *, vllm_config, prefix=""):
+        init(self, vllm_config=vllm_config, prefix=prefix)
+        self.register_buffer("rows", torch.zeros(4096, 8))
+        self.register_buffer("growing", torch.zeros(1))
+        self.register_buffer("counts", torch.zeros(4096, dtype=torch.int32))
+        self.clock = 0.0
+
+    def forward_with_buffers(self, *args, **kwargs):
+        self.rows.data[0] += 1
+        self.growing = torch.zeros(len(self.growing) + 1)
+        self.counts.data[1] += 1
+        self.clock += 1
+        return forward(self, *args, **kwargs)
+
+    Model.__init__, Model.forward = init_with_buffers, forward_with_buffers
+
+
+def in_basic_mode_with_scratch_buffers():
+    from later_release import knowing_only_0_35
+
+    with_scratch_buffers()
+    knowing_only_0_35()
+
+
+def hits_after_calls(engine, prompts, resets):
+    """Each way in which a program's call can end comes before one prompt."""
+    params = SamplingParams(max_tokens=5, ignore_eos=True)
+    earlier = [{"prompt_token_ids": tokens("earlier", 20)}]
+    calls = [
+        lambda: engine.ask(tokens("earlier", 20)),
+        lambda: engine.llm.generate(earlier, params, use_tqdm=False),
+        lambda: engine.llm.apply_model(id) and (not resets or engine.reset()),
+    ]
+    hits = []
+    for call, prompt in zip(calls, prompts, strict=True):
+        call()
+        hits.append(engine.ask(prompt)["cached"])
+    return hits
+
+
+def edit_adapters(engine, folder):
+    """For each write: the hits of the edited adapter, of the files' one, and of the base model."""
+    engine.write_adapter(folder, 1)
+    numbers, hits = itertools.count(1), {}
+    manager = _model(engine).lora_manager
+    slots = _model(engine).model.layers[0].self_attn.qkv_proj.lora_b_stacked
+
+    def ask(prompt, number=None):
+        cached = engine.ask(prompt, lora=number and ["tuned", number, folder])["cached"]
+        assert engine.reset()
+        return cached
+
+    def on_the_host(number):
+        for layer in manager.get_adapter(number).loras.values():
+            for each in layer.lora_b if isinstance(layer.lora_b, list) else [layer.lora_b]:
+                if each is not None:
+                    each.neg_()
+        ask(tokens("evicts the slot", 20), next(numbers))
+
+    writes = {
+        "none": lambda number: engine.load_adapter("tuned", next(numbers), folder),
+        "slot": lambda number: [each.neg_() for each in slots],
+        "one number": lambda number: (slots[1].data[0, 0, 0, 1].add_(1), engine.reset()),
+        "host": on_the_host,
+    }
+    for name, write in writes.items():
+        number, old, new = next(numbers), tokens(f"old {name}", 300), tokens(f"new {name}", 300)
+        ask(old)
+        ask(old, number)
+        with torch.inference_mode():
+            write(number)
+        ask(new, number)
+        fresh = next(numbers)
+        hits[name] = [ask(old, number), ask(new, fresh), ask(old, fresh), ask(old)]
+    return hits
+
+
+THETA = [0.0]
+
+
+def _set_theta(config):
+    if getattr(config, "rope_parameters", None):
+        config.rope_parameters = {**config.rope_parameters, "rope_theta": THETA[0]}
+    return config
+
+
+def _with_theta(theta):
+    """Before the start. Every engine has the function at the same address."""
+    from vllm.engine.arg_utils import EngineArgs
+
+    THETA[0], create = theta, EngineArgs.create_model_config
+
+    def create_with_overrides(self):
+        self.hf_overrides = _set_theta
+        return create(self)
+
+    EngineArgs.create_model_config = create_with_overrides
+
+
+def with_small_theta():
+    _with_theta(500.0)
+
+
+def with_large_theta():
+    _with_theta(10000.0)

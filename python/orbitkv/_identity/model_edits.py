@@ -1,0 +1,122 @@
+"""What a program has changed in an engine's model, apart from its weights.
+
+Buffers hold constants, such as rotary tables, but also counters and scratch memory. No name tells
+them apart, so the time of a change decides: one during the engine's steps is the engine's own.
+"""
+
+from __future__ import annotations
+
+import enum
+import os
+from collections.abc import Sequence
+from typing import Any
+
+from .model import digest
+from .model_code import foreign_code
+from .weight_checksum import plain_tensors, tensor_checksum
+from .weight_signs import modules_of, signs_of
+
+_LIBRARIES = ("torch", "transformers", "vllm", "sglang")
+
+
+class Writer(enum.Enum):
+    """Who has had the model since it was last examined."""
+
+    ENGINE = enum.auto()  # in its steps
+    PROGRAM = enum.auto()
+    UPDATE = enum.auto()  # a call that may rewrite constants and scratch memory alike
+
+
+class ModelEdits:
+    """The model at the start is the original. Its constants are its buffers and float fields."""
+
+    def __init__(self, models: Sequence[Any]) -> None:
+        modules = modules_of(models)
+        self._classes = {path: type(module) for path, module in modules.items()}
+        self._code = foreign_code(modules.values(), _LIBRARIES)
+        constants = _constants_of(modules)
+        self._originals = {name: _contents(value) for name, value in constants.items()}
+        self._marks = _marks_of(constants)
+        self._of_engine: set[str] = set()
+        self._edited: set[str] = set()  # These count even if the engine changes them too.
+        self._secret = os.urandom(16).hex()
+
+    def note(self, models: Sequence[Any], writer: Writer) -> bool:
+        """Attributes the changes since the last call. Returns whether there is a sign of any."""
+        marks = _marks_of(_constants_of(modules_of(models)))
+        changed = {name for name, mark in self._marks.items() if marks.get(name) != mark}
+        self._marks = marks
+        if writer is Writer.ENGINE:
+            self._of_engine |= changed
+        elif writer is Writer.PROGRAM:
+            self._edited |= changed & self._originals.keys()
+        return bool(changed)
+
+    def has_foreign_code(self, models: Sequence[Any]) -> bool:
+        """Whether it has gained a hook, another forward method or a layer of another class."""
+        modules = modules_of(models)
+        for path, module in modules.items():
+            if self._classes.get(path) not in (None, type(module)):
+                return True
+        return any(each not in self._code for each in foreign_code(modules.values(), _LIBRARIES))
+
+    def constants(self, models: Sequence[Any]) -> dict[str, Any]:
+        """Those that decide the output. An unedited integer buffer may be a kernel's counter."""
+        found = _constants_of(modules_of(models))
+        return {
+            name: found.get(name)
+            for name in self._originals
+            if name in self._edited or (name not in self._of_engine and _is_real(found.get(name)))
+        }
+
+    def has_other_fields(self, models: Sequence[Any]) -> bool:
+        """Whether anything but a tensor has changed."""
+        fields = (item for item in self.constants(models).items() if not _is_tensor(item[1]))
+        if any(value != self._originals[name] for name, value in fields):
+            return True
+        return self.has_foreign_code(models)
+
+    def differences(self, models: Sequence[Any]) -> dict[str, object]:
+        """From the original. Call note() first."""
+        now = {name: _contents(value) for name, value in self.constants(models).items()}
+        found = {name: each for name, each in now.items() if each != self._originals[name]}
+        if self.has_foreign_code(models):
+            found["code"] = self._secret
+        return found
+
+    def checksum(self, models: Sequence[Any]) -> bytes:
+        """Of the differences, which count as edits from here on. Empty if there are none."""
+        found = self.differences(models)
+        self._edited |= found.keys()
+        return bytes.fromhex(digest(found)) if found else b""
+
+
+def _constants_of(modules: dict[str, Any]) -> dict[str, Any]:
+    """Buffers with scales are part of the weights."""
+    found: dict[str, Any] = {}
+    for path, module in modules.items():
+        for name, buffer in module._buffers.items():
+            if buffer is not None and not name.endswith("scale"):
+                found.update(plain_tensors(f"{path}.{name}", buffer))
+        for name, value in vars(module).items():
+            if type(value) is float:
+                found[f"{path}.{name}"] = repr(value)
+    return found
+
+
+def _is_tensor(value: object) -> bool:
+    return value is not None and not isinstance(value, str)
+
+
+def _is_real(value: Any) -> bool:
+    return not _is_tensor(value) or value.is_floating_point() or value.is_complex()
+
+
+def _contents(value: Any) -> object:
+    return tensor_checksum(value).hex() if _is_tensor(value) else value
+
+
+def _marks_of(constants: dict[str, Any]) -> dict[str, object]:
+    tensors = {name: value for name, value in constants.items() if _is_tensor(value)}
+    signs = zip(*signs_of(list(tensors.values())), strict=True)
+    return {**constants, **dict(zip(tensors, signs, strict=True))}

@@ -1,0 +1,50 @@
+"""Runs in a worker, and examines what a program has changed in its models and LoRA adapters."""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any, NamedTuple
+
+from ..._identity.model_edits import ModelEdits, Writer
+from ..._identity.weight_checksum import checksum, covers_all_weights
+from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
+from .lora import adapter_watches
+
+_edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
+
+
+class Look(NamedTuple):
+    signs: Signs
+    has_foreign_code: bool
+    lacks_counters: bool  # If so, equal signs say little.
+
+
+def models_of(worker: Any) -> list[Any]:
+    return [model for model in (worker.get_model(), worker.get_draft_model()) if model is not None]
+
+
+def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> bool:
+    """Returns whether there is a sign that `past` has changed a constant."""
+    for watch in adapter_watches(worker):
+        watch.hand_over(past, upcoming, is_idle)
+    return _edits_of(worker).note(models_of(worker), past)
+
+
+def look(worker: Any) -> Look:
+    models = models_of(worker)
+    tensors = tensors_of(models)
+    has_code = _edits_of(worker).has_foreign_code(models)
+    return Look(signs_of(tensors), has_code, bool(uncounted(tensors)))
+
+
+def checksum_with_edits(worker: Any) -> tuple[bytes, bool, bool]:
+    """Also whether it covers all weights, and whether the model has foreign code."""
+    models, edits = models_of(worker), _edits_of(worker)
+    found = checksum(models) + edits.checksum(models)
+    return found, covers_all_weights(models), edits.has_foreign_code(models)
+
+
+def _edits_of(worker: Any) -> ModelEdits:
+    if worker not in _edits:
+        _edits[worker] = ModelEdits(models_of(worker))
+    return _edits[worker]
