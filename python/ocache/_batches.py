@@ -74,11 +74,12 @@ class Keys:
             arguments.key_length(0)
         if len(self._joined) > arguments.KEY_BYTES:
             arguments.key_length(max(self._lengths))
-        self._sorted = (native.Key * len(encoded))()
+        # Room for their ocache_key array. ctypes would make a new class for each length.
+        self._sorted = array.array("B", bytes(len(encoded) * ctypes.sizeof(native.Key)))
 
     def split(self, session: Session, values: Sequence[bytes] | None = None) -> Iterator[Batch]:
         indexes, ends = self._lengths[:], self._lengths[:]  # only for their size
-        out = native.Batches(ctypes.addressof(self._sorted), address(indexes), address(ends))
+        out = native.Batches(address(self._sorted), address(indexes), address(ends))
         value_lengths = lengths(values or ())
         if session.invoke(
             "ocache_split_batches",

@@ -159,13 +159,19 @@ class Columns:
 
     def __init__(self, first: Any, count: int) -> None:
         self._kind = first._type_
-        self._bytes = ctypes.string_at(first, count * ctypes.sizeof(self._kind))
+        self._bytes = memoryview(ctypes.string_at(first, count * ctypes.sizeof(self._kind)))
 
     def column(self, name: str) -> list[int]:
-        field = getattr(self._kind, name)
-        numbers = memoryview(self._bytes).cast(dict(self._kind._fields_)[name]._type_)
-        step = ctypes.sizeof(self._kind) // field.size
-        return numbers[field.offset // field.size :: step].tolist()
+        code, places = _column_of(self._kind, name)
+        return self._bytes.cast(code)[places].tolist()
+
+
+@functools.cache
+def _column_of(kind: Any, name: str) -> tuple[Any, slice]:
+    """A field's type code, and its places among numbers of that type."""
+    field = getattr(kind, name)
+    places = slice(field.offset // field.size, None, ctypes.sizeof(kind) // field.size)
+    return dict(kind._fields_)[name]._type_, places
 
 
 def _library_path() -> Path:

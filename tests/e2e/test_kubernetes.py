@@ -169,7 +169,6 @@ def test_it_installs_with_every_value(api, chart):
 def test_it_upgrades_the_last_release_with_its_values(api, released, chart):
     before = api.apply("install", chart, released / chart, values=EVERYTHING[chart])
     if chart == "ocache":
-        before["containers"][0]["env"].append({"name": "OCACHE_SEEDS_COMPLETE", "value": "true"})
         with pytest.raises(AssertionError, match="scale statefulset cache --replicas=0"):
             api.apply("upgrade", chart, DEPLOY / "helm" / chart, "--reuse-values")
         scale = json.loads(api.ask("GET", SCALE)[1]) | {"spec": {"replicas": 0}}
