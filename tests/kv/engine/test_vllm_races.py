@@ -53,3 +53,7 @@ def test_a_request_that_always_loads_does_not_race(case):
 
 def test_a_race_ends_if_another_connector_loads_the_request(case):
     assert case("sibling_loads") == {"races": 0}
+
+
+def test_a_tail_that_does_not_arrive_does_not_count_as_cached(case):
+    assert case("lost_tail") == {"cached": 0, "killed": True}

@@ -65,12 +65,15 @@ class PrefillControl:
                 self._requeued.remove(request)
                 request.num_preemptions -= 1
 
-    def count_load(self, request: Any, tokens_by_source: Mapping[int, int]) -> None:
-        """Adds the load of a requeued request to its `cached_tokens`, and to vLLM's hits."""
-        tokens = sum(tokens_by_source.values())
+    def add_cached_tokens(self, request: Any, tokens: int) -> None:
+        """To those that its client is told, until its first token. They may be negative."""
         if stats := request.prefill_stats:
             external = stats.num_external_cached_tokens + tokens
             stats.set(stats.num_prompt_tokens, stats.num_local_cached_tokens, external)
+
+    def count_load(self, tokens_by_source: Mapping[int, int]) -> None:
+        """Adds the load of a requeued request to vLLM's hits."""
+        tokens = sum(tokens_by_source.values())
         if totals := self._scheduler.connector_prefix_cache_stats:
             by_source = {self._label(source): n for source, n in tokens_by_source.items()}
             totals.record(0, tokens, False, by_source)

@@ -102,7 +102,14 @@ class Races:
             self._count(max(race.uncached_tokens - len(loaded), 0))
             race.uncached_tokens = 0
             if request.load:
-                self._control.count_load(request.prompt.request, tokens_by_source())
+                self._control.count_load(tokens_by_source())
+            self.count_tail(request, len(request.load))
+
+    def count_tail(self, request: TrackedRequest, tokens: int) -> None:
+        """So many tokens after the head of a raced hit are loaded. A failure changes that."""
+        if self._control and request.has_raced:
+            self._control.add_cached_tokens(request.prompt.request, tokens - request.tail_tokens)
+            request.tail_tokens = tokens
 
     def has_joined(self, request: TrackedRequest) -> bool:
         race = self._races.get(request.id)

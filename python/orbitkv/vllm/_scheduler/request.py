@@ -52,6 +52,7 @@ class TrackedRequest:
     path: Path = Path.ASYNCHRONOUS  # of the latest answer
     has_raced: bool = False  # It has computed the head of its hit; see races.py.
     before_race: tuple[int, int] | None = None  # its own hit and its loaded tokens at that time
+    tail_tokens: int = 0  # loaded after that head, as far as its client will be told
     # These start over whenever it has run.
     shrinks: int = 0  # how often vLLM's own hit has shrunk below its search
     has_skipped_gap: bool = False  # a search has ended inside vLLM's own hit, and was repeated

@@ -186,6 +186,8 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None:
             return
+        if request.state is State.LOAD_ENDED:
+            self._races.count_tail(request, request.loaded_tokens)
         if request.state in (State.LOADING, State.LOAD_ENDED, State.RUNNING):
             self._loads.run(request)  # It goes on after a load, or after more input.
             return
@@ -204,6 +206,8 @@ class Scheduler:
         self.routers.admit(prompt)
         self.declined.admit(request, load.stop, is_raced=request in self._races)
         request.load = load
+        if request.repeats_load:
+            self._races.count_tail(request, len(load))
         self._races.admit(request, functools.partial(self.sources, request_id, len(load)))
         transfer = self._loads.admit(request, tables, load)
         if transfer and request.path is Path.IN_STEP:
@@ -370,7 +374,9 @@ class Scheduler:
             self._planner.start_over(request.prompt)
             self._loads.end_load(request)
             return
-        if not request.has_raced:  # vLLM would count the head that it has computed as a hit.
+        if request.has_raced:  # vLLM would count the head that it has computed as a hit.
+            self._races.count_tail(request, 0)
+        else:
             count_hit_again(request.prompt.request)
         self._loads.fail_in_step(request)
         self._requeue(request)

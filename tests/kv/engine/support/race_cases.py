@@ -9,8 +9,10 @@ import kvssd
 import torch
 from engines import tokens
 from step_load_cases import allow_any_copy, freeze, preempt_all, replies
+from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.v1.request import RequestStatus
 from vllm_driver import halve_next_load
+from vllm_training import harmless
 
 from orbitkv.vllm._scheduler import races
 from orbitkv.vllm._scheduler.race import Phase
@@ -81,7 +83,7 @@ def counts(engine, in_pool):
         assert computed.keys().isdisjoint(positions), "a token was computed twice"
         computed.update(zip(positions, output.clone(), strict=True))
 
-    with model.register_forward_hook(keep, with_kwargs=True):
+    with model.register_forward_hook(harmless(keep), with_kwargs=True):
         engine.add(PROMPT, 1)
         step_until(engine, Phase.JOINED)
         (result,) = engine.finish()
@@ -148,3 +150,24 @@ def sibling_loads(engine):
     with mock.patch.object(request, "status", RequestStatus.WAITING_FOR_REMOTE_KVS):
         engine.side._races._before_step()
     return {"races": len(engine.side._races._races)}
+
+
+def lost_tail(engine):
+    """The manager dies before the tail is copied in its step, so all of the hit is computed."""
+    leave_to_disk(engine, PROMPT)
+    worker = get_kv_transfer_group()._worker
+    load = worker._load_before_pass
+
+    def kill_and_load(plan):
+        if any(race.phase is Phase.JOINED for race in engine.side._races._races.values()):
+            os.kill(engine.manager.pid, signal.SIGKILL)
+            killed.append(True)
+        load(plan)
+
+    killed, worker._load_before_pass = [], kill_and_load
+    engine.add(PROMPT, 1)
+    race = step_until(engine, Phase.COMPUTING)
+    while race.is_reading:
+        engine.side._races._poll()
+    (result,) = engine.finish()
+    return {"cached": result["cached"], "killed": bool(killed), "has_killed_manager": True}
