@@ -238,7 +238,7 @@ def test_an_option_is_taken_as_given_or_refused_by_its_name(name, value):
     arguments = "test", {name: value}, "the test", {SWITCH: True, NUMBER: 5}
     if is_valid:
         options = Options(*arguments)
-        assert (options._switches | {TIMEOUT: round(options._timeout_s * 1000)})[name] == value
+        assert (options._switches | {TIMEOUT: round(options.timeout_s * 1000)})[name] == value
     else:
         with pytest.raises((TypeError, orbitkv.InvalidArgumentError), match=name):
             Options(*arguments)
