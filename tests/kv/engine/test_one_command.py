@@ -1,5 +1,6 @@
 """`orbitkv run` and `orbitkv bench --engine` from an installed wheel, with real servers."""
 
+import contextlib
 import json
 import os
 import re
@@ -77,7 +78,8 @@ class Server(Endpoint):
     def kill(self):
         """nsenter passes no signal on."""
         if self.process is not None:
-            os.killpg(self.pid, signal.SIGKILL)
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
             self.wait()
 
 
