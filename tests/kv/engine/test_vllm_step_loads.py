@@ -79,9 +79,9 @@ def test_a_hybrid_model_recomputes_a_hit_that_is_shorter_than_its_wait(case):
 def test_a_copy_that_fails_on_one_tensor_rank_changes_no_reply(tmp_path):
     with private_network(), Deployment(tmp_path) as kv:
         options = {"processes": True, "tensor_parallel_size": 2, **CHUNKS}
-        engine = kinds.start(
-            kv, "dense", kv.manager(), env={"CPU_ASYNC_SCHEDULING": "1"}, **options
-        )
+        # The test sends functions to the workers.
+        env = {"CPU_ASYNC_SCHEDULING": "1", "VLLM_ALLOW_INSECURE_SERIALIZATION": "1"}
+        engine = kinds.start(kv, "dense", kv.manager(), env=env, **options)
 
         def replies(*prompts, **arguments):
             return [each["tokens"] for each in engine.generate(*prompts, **arguments)]
