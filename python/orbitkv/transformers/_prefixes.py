@@ -29,6 +29,7 @@ from .._portable.format import (
     keys_after,
 )
 from .._portable.tensors import states_in
+from ._inputs import has_custom_inputs, mark_restored, watch_inputs
 from ._limits import check_supported
 from ._portable import identity_of
 from ._state import ModelWatch, State, WatchedCache
@@ -67,6 +68,7 @@ class PrefixCache:
         self._first_state = self._state = self._watch.state()
         self._has_changed = False
         self._blocks = self._open(self._state)
+        watch_inputs(model)
 
     def _follow_model(self) -> None:
         state = self._watch.state()
@@ -111,7 +113,8 @@ class PrefixCache:
     def restore(self, input_ids: Any) -> Any:
         """A DynamicCache with the longest cached prefix. It leaves one token or more to compute.
 
-        If the model then runs with other weights or adapters, it computes the prefix again.
+        If the model then runs with other weights or adapters, it computes the prefix again. With
+        padding, positions or embeddings of the program's own, it raises InvalidArgumentError.
         """
         self._follow_model()
         tokens = _tokens(input_ids)
@@ -125,6 +128,7 @@ class PrefixCache:
             pairs = zip(states, self._dtypes, strict=True)
             keys, values = (each.to(self._model.device, dtype) for each, dtype in pairs)
             past.update(keys, values, layer)
+        mark_restored(past)
         past.state, past.watch = self._state, self._watch
         past.recompute = functools.partial(self._recompute, tokens)
         return past
@@ -132,7 +136,8 @@ class PrefixCache:
     def save(self, input_ids: Any, past: Any) -> int:
         """Saves the whole blocks of `past`, computed from `input_ids`. Returns the tokens saved.
 
-        It saves nothing if other weights or adapters may have computed a part of `past`.
+        It saves nothing if other weights or adapters may have computed a part of `past`, or if the
+        model was given more than plain token ids.
         """
         self._follow_model()
         hashes = self._hashes(_tokens(input_ids)[: past.get_seq_length()])
@@ -144,6 +149,12 @@ class PrefixCache:
             self._log.warn(
                 "PrefixCache saves nothing, because %s (pass the model the result of restore())",
                 "other weights or adapters may have computed these tokens",
+            )
+            return 0
+        if has_custom_inputs(past):
+            self._log.warn(
+                "PrefixCache saves nothing, because %s",
+                "the model was given padding, positions, token types or embeddings of its own",
             )
             return 0
         if self._blocks.lookup(hashes) == len(hashes):

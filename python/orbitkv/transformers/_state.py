@@ -33,7 +33,7 @@ _ADAPTER_ORIGIN = (
     "revision",
 )
 # Their hooks and wrappers record outputs, ask for gradients, move tensors or choose kernels.
-_LIBRARIES = ("accelerate", "kernels", "peft", "torch", "transformers")
+_LIBRARIES = ("accelerate", "kernels", "orbitkv", "peft", "torch", "transformers")
 
 
 class State(NamedTuple):

@@ -242,6 +242,33 @@ def check_other_changes(cache):
         PrefixCache(cache, model)
 
 
+@torch.no_grad()
+def check_custom_inputs(cache):
+    model, ids = tiny_model(7), torch.arange(25)[None]
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+
+    def custom_inputs(start):
+        rest = ids[:, start:]
+        yield {"input_ids": rest, "attention_mask": (ids != 3).long()}
+        yield {"input_ids": rest, "position_ids": rest * 2}
+        yield {"inputs_embeds": -model.model.embed_tokens(rest)}
+
+    for inputs in custom_inputs(0):
+        for past in (prefixes.restore(ids), DynamicCache(config=model.config)):
+            model(**inputs, past_key_values=past)
+            assert (prefixes.save(ids, past), prefixes.save(ids, copy.deepcopy(past))) == (0, 0)
+    past = prefixes.restore(ids)
+    assert past.get_seq_length() == 0
+    model.generate(ids, attention_mask=torch.ones_like(ids), past_key_values=past, max_new_tokens=3)
+    assert prefixes.save(ids, past) == 24
+    for inputs in custom_inputs(24):
+        with raises(orbitkv.InvalidArgumentError, "only plain token ids"):
+            model(**inputs, past_key_values=prefixes.restore(ids))
+    past = prefixes.restore(ids)
+    model.generate(ids, attention_mask=torch.ones_like(ids), past_key_values=past, max_new_tokens=3)
+    assert prefixes.save(ids, past) == 24
+
+
 def check_exported_weights(cache):
     """Some quantized layers have weights that only state_dict() shows."""
 
@@ -317,6 +344,7 @@ if __name__ == "__main__":
         check_transformers(connection)
         check_changing_models(connection)
         check_other_changes(connection)
+        check_custom_inputs(connection)
         check_exported_weights(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
