@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import socket
+import time
 
 import h2raw
 import pytest
@@ -213,5 +214,22 @@ def test_slow_downloads_leave_wide_windows_for_fast_ones(route, transfer):
         assert c.get(key) == VALUE
     # Windows may grow until 11 MiB are reserved, and a wide one takes 0.75 MiB.
     assert entry.metrics()["ocache_cluster_forward_used_bytes"] < 10 << 20
+    for download in slow:
+        download.close()
+
+
+@pytest.mark.parametrize("route", ["direct"], indirect=True)
+@pytest.mark.parametrize("transfer", [http_download, resp_download])
+def test_slow_downloads_leave_buffers_for_fast_ones(route, transfer):
+    node, _, key, _ = route
+    assert put_typed(node, key) // 100 == 2
+    slow = [transfer(node, key) for _ in range(100)]
+    for download in slow:
+        next(download)
+    with node.client() as c:
+        assert c.get(key) == VALUE
+    time.sleep(1)  # The sockets fill.
+    # A fast download may take buffers until 58 of the 78 are pinned.
+    wait_for(lambda: node.metrics()[BULK] < 50 << 18, 20, "free buffers")
     for download in slow:
         download.close()

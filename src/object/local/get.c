@@ -130,7 +130,14 @@ static struct oc_block *buffer_unpin(struct buffer *b) {
 }
 
 static enum oc_svc_pin_limit pin_limit(struct oc_svc_get *op) {
-    return oc_pace_add(&op->pace, op->w->loop, 0) >= OC_CHUNK_BYTES ? OC_PIN_FAST : OC_PIN_SLOW;
+    if (oc_pace_add(&op->pace, op->w->loop, 0) < OC_CHUNK_BYTES) {
+        return OC_PIN_SLOW;
+    }
+    if (oc_svc_too_many_pinned(op->w->svc, OC_PIN_SLOW) &&
+        oc_pace_acknowledged(&op->pace, &op->caller->client) < OC_CHUNK_BYTES) {
+        return OC_PIN_SLOW;
+    }
+    return OC_PIN_FAST;
 }
 
 /* Nothing is sent from where the send queue lets go of memory, as that may be deep inside the

@@ -90,9 +90,8 @@ void oc_relay_pace(struct oc_relay *relay, const struct oc_op *op, size_t bytes)
     uint64_t sent = oc_pace_add(&relay->pace, op->w->loop, bytes);
     uint32_t window = window_for(sent);
 
-    /* Our socket takes hundreds of kilobytes at once, also from a slow client's download. */
-    if (window > relay->window && op->client.untaken != NULL) {
-        window = window_for(oc_excess(sent, op->client.untaken(op->client.conn)));
+    if (window > relay->window) {
+        window = window_for(oc_min(sent, oc_pace_acknowledged(&relay->pace, &op->client)));
         window = (uint32_t)oc_max(window, relay->window);
     }
     /* Without room, it keeps its window. */
