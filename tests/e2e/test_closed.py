@@ -125,13 +125,16 @@ def test_a_proof_for_another_member_is_not_looked_at(tmp_path, tokens):
     first, _ = nodes = members(tmp_path, own, own)
     token = tokens.read_text()
 
+    def tokens_by_node():
+        _, text = request(first.host, first.http_port, "GET", "/v1/topology", None, token=token)[:2]
+        owners = json.loads(text)["topology"]["ringConfig"]["nodeTokens"]
+        return {each["nodeId"]: each["tokens"] for each in owners}
+
     def is_misdirected(node_id):
         name = 0x811C9DC5
         for byte in node_id.encode():
             name = (name ^ byte) * 0x01000193 % 2**32
-        _, text = request(first.host, first.http_port, "GET", "/v1/topology", None, token=token)[:2]
-        owners = json.loads(text)["topology"]["ringConfig"]["nodeTokens"]
-        lowest = min(next(x["tokens"] for x in owners if x["nodeId"] == node_id))
+        lowest = min(tokens_by_node()[node_id])
         target = ("x-ocache-target", f"{name | 1:08x}{lowest:08x}{0:08x}")
         with h2raw.Peer(first.grpc_port) as peer:
             peer.call(1, "/ocache.v1.Peer/Prove", extra=[target])
@@ -139,6 +142,7 @@ def test_a_proof_for_another_member_is_not_looked_at(tmp_path, tokens):
 
     try:
         start_together(nodes)
+        wait_for(lambda: len(tokens_by_node()) == 2, 60, "gossip to show both nodes as ACTIVE")
         assert not is_misdirected("node0") and is_misdirected("node1")
     finally:
         close_all(nodes)

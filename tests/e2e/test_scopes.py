@@ -303,7 +303,7 @@ def test_only_admin_may_speak_as_a_node(server):
         for mark in marks:
             assert call(c, "writer", CACHE + "PutObject", request, [mark])[0] == expected
         if server.kind == "replicas":
-            copy = [*marks, ("x-replica", "99999999999,0,0,0")]
+            copy = [*marks, ("x-replica", "99999999999,0,0,0,0")]
             assert call(c, "writer", CACHE + "Put", request, copy)[0] == DENIED
         assert (state(c, "a/marked")[0] == OK) == (expected == OK)
 

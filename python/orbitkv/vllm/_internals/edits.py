@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from ..._identity.model_edits import ModelEdits, Writer
 from ..._identity.weight_checksum import checksum, covers_all_weights
 from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
-from .lora import adapter_watches
+from .lora_watch import adapter_watches
 
 _edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
 
