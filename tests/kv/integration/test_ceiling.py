@@ -243,6 +243,9 @@ def pair(kv):
     etcd, flags = kv.etcd(), ("--pooling=off", f"--pool-size={8 * PROMPT}", *PATIENT)
     b, a = (kv.member(etcd, node, "b", *flags) for node in "ba")
     for manager, prompts in (a, 128), (b, 64):
+        if manager is b:
+            # A peer's evictions seem earlier by the delay of the call that asks for them.
+            time.sleep(2)
         blocks = blocks_of(manager)
         assert sum(serve(blocks, prompt) for prompt in range(prompts)) == 0
         manager.sync()

@@ -92,7 +92,7 @@ def test_declined_tokens_are_summed_over_a_servers_engines(doctor):
     media, newer = (line for line in text.splitlines() if line.startswith("declined"))
     assert code == 0
     assert "did not save 640 prompt tokens" in media
-    assert "set orbitkv.share_multimodal" in media
+    assert "orbitkv.share_multimodal is false" in media
     assert newer.endswith("7 prompt tokens, because of 'newer'")
 
 

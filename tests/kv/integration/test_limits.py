@@ -65,7 +65,7 @@ def test_the_help_describes_a_cluster_with_two_flags():
     text = " ".join(subprocess.check_output([manager_binary(), "--help"], text=True).split())
     assert "(default auto, or fixed with --catalog-nodes; ORBITKV_CATALOG_PLACEMENT)" in text
     assert "(default 2 with automatic placement, otherwise 1; ORBITKV_CATALOG_REPLICAS)" in text
-    assert re.findall(r"--\S+", text.rpartition("$")[2]) == ["--addr", "--etcd-endpoints"]
+    assert re.findall(r"--\S+", text.rpartition("$")[2]) == ["--pool-size", "--etcd-endpoints"]
 
 
 def test_the_help_begins_with_the_flags_of_its_examples():

@@ -39,8 +39,8 @@ def test_the_socket_and_ports_are_checked_before_the_pool(kv, manager, flags, ca
 
 @pytest.mark.needs("network", "mounts")
 def test_denied_numa_interleaving_is_logged(kv):
-    # This endpoint ends the start after the pool is allocated.
-    flags = ["--pool-size=1mb", "--etcd-endpoints=unix:///etcd", "--node-id=a"]
+    # This directory ends the start after the pool is allocated.
+    flags = ["--pool-size=1mb", "--ssd-cache-path=/dev/null/ssd"]
     log = failed_start(kv, *flags, wrap=[*CONTAINER, "--"])
     (line,) = (line for line in log.splitlines() if DENIED in line)
     assert "Operation not permitted" in line
