@@ -44,6 +44,7 @@ def small(ns):
         "config": {
             "ORBITKV_POOL_SIZE": "128mb",
             "ORBITKV_SSD_CACHE_CAPACITY": "1gb",
+            "ORBITKV_SSD_MIN_FREE_PERCENT": "0",  # The nodes share this machine's disk.
             "ORBITKV_DEVICES": "none",
         },
     }
