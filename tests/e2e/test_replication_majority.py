@@ -104,7 +104,10 @@ def test_only_a_majority_serves_in_a_partition(tmp_path, cut, factor):
         for node in nodes:
             if node.ready():
                 wanted |= write(node, values(node.node_id, KEYS[40:80], deleting=True))
-                assert read(node, KEYS[:80]).items() <= wanted.items()
+                for key, value in read(node, KEYS[:80]).items():
+                    # A key's only owner can take a write just before it is put out.
+                    may_miss = factor == 1 and key in KEYS[:40]
+                    assert value == wanted[key] or (may_miss and value is None), key
                 continue
             cause = "cannot reach a majority" if cut is split else "cut off from some of the nodes"
             assert cause in probe_failure(node, "/ready/traffic")
