@@ -142,20 +142,34 @@ static bool read_blocks(struct oc_kv_tier *t, struct oc_kv_namespace *ns, struct
     return waits;
 }
 
+/* One open connection is enough: on a slow link, the others queue behind its bytes. */
+static struct oc_kv_progress awaited_source_of(const struct oc_kv_remote *r) {
+    struct oc_kv_progress progress = {0};
+
+    if (r->awaited == NULL) {
+        return progress;
+    }
+    oc_list_each (it, &r->parts.list) {
+        const struct oc_kv_part *part = OC_CONTAINER(it, struct oc_kv_part, link);
+
+        if (!progress.is_open && part->waiter.fetch != NULL &&
+            oc_kv_uuid_equal(&part->owner, &r->awaited->owner)) {
+            progress = oc_kv_fetch_connection(part->waiter.fetch);
+        }
+    }
+    return progress;
+}
+
 /* It counts the bytes of all peers, because a query may read from several. */
 static struct oc_kv_progress progress_of(struct oc_kv_tier *t, struct oc_kv_tier_waiter *w) {
     const struct visit *v = w->state;
     struct oc_kv_progress progress = {0};
 
     if (v != NULL && v->reads) {
-        const struct oc_kv_part *awaited = v->remote.awaited;
-
         oc_list_each (it, &v->remote.parts.list) {
             oc_kv_fetcher_measure(fetcher_of(t), &OC_CONTAINER(it, struct oc_kv_part, link)->owner);
         }
-        if (awaited != NULL && awaited->waiter.fetch != NULL) {
-            progress = oc_kv_fetch_connection(awaited->waiter.fetch);
-        }
+        progress = awaited_source_of(&v->remote);
     }
     progress.bytes = fetcher_of(t)->peers.received_bytes;
     return progress;

@@ -38,7 +38,7 @@ struct oc_kv_sought {
 struct oc_kv_progress {
     uint64_t bytes;  /* that it has ever received, also of blocks that are not complete */
     uint64_t rtt_ns; /* to the source that the waiter waits for; 0: unknown */
-    bool is_open;    /* false while a connection to that source may be opening */
+    bool is_open;    /* false while all connections to that source may be opening */
 };
 
 struct oc_kv_tier;

@@ -3,7 +3,7 @@
  * proved fast enough. A wrong forecast thus costs an eighth of the time that the engine would need
  * for the blocks by itself.
  *
- * Every error favours the read: the time begins when the connection is open, the bytes of other
+ * Every error favours the read: the time begins when a connection is open, the bytes of other
  * loads count too, and so do those that may have arrived unseen. */
 #include "base/clock.h"
 #include "base/minmax.h"
