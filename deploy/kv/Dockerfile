@@ -1,6 +1,6 @@
 # The KV cache manager, the orbitkv command, Mooncake, and etcd for the chart. From the top of the tree:
 #   docker build -f deploy/kv/Dockerfile -t orbitkv .
-#   docker run --network host --ipc host --cap-add SYS_NICE -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
+#   docker run --stop-timeout 60 --network host --ipc host --cap-add SYS_NICE -v /run/orbitkv:/run/orbitkv orbitkv --pool-size 8gb
 FROM debian:12-slim AS build
 WORKDIR /src
 COPY tools/deps tools/deps-apt tools/deps-system tools/

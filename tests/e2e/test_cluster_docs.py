@@ -50,7 +50,8 @@ def test_the_commands_of_the_guide(tmp_path):
         wait_for(lambda: len({n.epoch() for n in nodes}) == 1, 30, "one epoch")
         settled(nodes)
         env = clean_env(PATH=os.path.dirname(tool("ocachecli")) + ":" + os.environ["PATH"],
-                        **{f"NODE{i + 1}": f"127.0.0.1:{n.grpc_port}" for i, n in enumerate(nodes)})
+                        OCACHECLI_ADDR=f"127.0.0.1:{nodes[2].grpc_port}",  # the drain runs on node3's host
+                        **{f"NODE{i + 1}": f"127.0.0.1:{n.grpc_port}" for i, n in enumerate(nodes[:2])})
         steps = console_steps("guide/object-cache", "Start the nodes", "Add or remove a node")
         assert len(steps) >= 5
         for command, expected in steps:

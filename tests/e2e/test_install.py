@@ -161,6 +161,9 @@ def test_deployment_guide(installed):
     found = [options(b, "") for b in blocks if "OCACHE_" in b]
     program = os.path.join(installed.under("bindir"), "ocache")
     assert sum(map(len, found)) >= 5
+    with open(os.path.join(ROOT, "deploy", "debian", "ocache.default"), encoding="utf-8") as f:
+        local = {name for name, value in options(f.read(), "").items() if value.startswith(("127.", "localhost"))}
+    assert local and local <= set(found[0]), "the package's file would keep other hosts out"
     for variables in found:
         shown = run(program, "-print-config", env=dict(os.environ, **variables))
         assert shown.count("# environment OCACHE_") == len(variables), shown
