@@ -57,3 +57,8 @@ def test_a_race_ends_if_another_connector_loads_the_request(case):
 
 def test_a_tail_that_does_not_arrive_does_not_count_as_cached(case):
     assert case("lost_tail") == {"cached": 0, "killed": True}
+
+
+@pytest.mark.long
+def test_a_head_that_is_evicted_before_the_join_counts_at_most_the_prompt(case):
+    assert 512 <= case("lost_head")["cached"] < 517

@@ -66,9 +66,14 @@ class PrefillControl:
                 request.num_preemptions -= 1
 
     def add_cached_tokens(self, request: Any, tokens: int) -> None:
-        """To those that its client is told, until its first token. They may be negative."""
+        """To those that its client is told, until its first token. They may be negative.
+
+        A request that has lost its blocks loads tokens that were counted before. vLLM ends the
+        engine if a count is negative or exceeds the prompt, whose last token is always computed.
+        """
         if stats := request.prefill_stats:
-            external = stats.num_external_cached_tokens + tokens
+            most = stats.num_prompt_tokens - 1 - stats.num_local_cached_tokens
+            external = max(min(stats.num_external_cached_tokens + tokens, most), 0)
             stats.set(stats.num_prompt_tokens, stats.num_local_cached_tokens, external)
 
     def count_load(self, tokens_by_source: Mapping[int, int]) -> None:

@@ -171,3 +171,21 @@ def lost_tail(engine):
         engine.side._races._poll()
     (result,) = engine.finish()
     return {"cached": result["cached"], "killed": bool(killed), "has_killed_manager": True}
+
+
+def lost_head(engine):
+    """vLLM evicts the head before the join, so the request loads its first tokens a second time."""
+    leave_to_disk(engine, PROMPT, in_pool=128)
+    control, blocks = engine.side._races._control, engine.scheduler.kv_cache_manager
+    requeue = control.requeue
+
+    def requeue_and_evict(request):
+        (head,) = blocks.get_block_ids(request.request_id)
+        requeue(request)
+        blocks.evict_blocks(set(head))
+
+    engine.add(PROMPT, 1)
+    with mock.patch.object(control, "requeue", requeue_and_evict):
+        step_until(engine, Phase.JOINED)
+    (result,) = engine.finish()
+    return {"cached": result["cached"]}
