@@ -354,6 +354,15 @@ def test_buffers_that_the_engine_changes_cost_no_hits(in_turn, start):
     assert hits == [HIT] * 3
 
 
+@pytest.mark.long
+def test_basic_mode_with_such_buffers_stays_on_if_it_begins_with_a_load(in_turn):
+    prompts = [tokens(seed, 300) for seed in range(3)]
+    second = applying("weight_cases:hits_in_turn", prompts=prompts)
+    start = "weight_cases:in_basic_mode_with_scratch_buffers"
+    _, (hits,) = in_turn("dense", without_resets(*prompts), second, before_start=start)
+    assert hits[1:] == [HIT] * 2
+
+
 def test_an_adapter_that_is_changed_in_memory_bypasses_the_cache(in_turn, tmp_path):
     editing = applying("weight_cases:edit_adapters", folder=str(tmp_path / "adapter"))
     ((hits,),) = in_turn("dense", editing, enable_lora=True, max_cpu_loras=4)

@@ -31,7 +31,8 @@ class Plan(base.KVConnectorMetadata):  # type: ignore[misc]
     loads: dict[str, Transfer] = field(default_factory=dict)
     saves: dict[int, Transfer] = field(default_factory=dict)
     urgent_saves: list[int] = field(default_factory=list)  # This step overwrites their blocks.
-    starts_requests: bool = False
+    starts_requests: bool = False  # perhaps only their loads
+    starts_prefills: bool = False
     follows_idleness: bool = False  # A request has arrived while the engine had no other.
 
 

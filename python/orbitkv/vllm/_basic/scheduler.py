@@ -197,6 +197,7 @@ class Scheduler:
         self._plan.starts_requests = True
         self._request_log.admit(request, tokens)
         if not tokens:
+            self._plan.starts_prefills = True
             if (own_hit := self._uncounted.pop(name, None)) is not None:
                 loaded = max(request.num_computed_tokens - own_hit, 0)
                 self._cache.count_prefill(request.num_prompt_tokens, own_hit, loaded)

@@ -49,7 +49,7 @@ class Worker:
             kernel, view = portable(type(modules[name].impl)), views[-1]
             layers.append([name, kernel, view.shape[1:], view.stride()[1:], str(view.dtype)])
         self._weights = Weights()
-        self._computes = False  # Whether a step has started a request.
+        self._computes = False  # Whether a step has started a prefill.
         self._rank = get_tp_group().rank_in_group
         self._cache, self._label = options.connect(f"worker-0-{self._rank}"), options.label
         self._memory = Memory(self._cache, views, blocks, [None] * len(views))
@@ -76,7 +76,7 @@ class Worker:
         # Other weights may compute a prompt, and be gone before its save.
         if plan.saves or plan.starts_requests or self._weights.is_exposed:
             self._weights.check(plan.starts_requests)
-            self._computes |= plan.starts_requests
+            self._computes |= plan.starts_prefills
             plan.starts_requests = False
         while plan.saves:
             number = next(iter(plan.saves))

@@ -137,6 +137,10 @@ def hits_after_calls(engine, prompts, resets):
     return hits
 
 
+def hits_in_turn(engine, prompts):
+    return [engine.ask(prompt)["cached"] for prompt in prompts]
+
+
 def edit_adapters(engine, folder):
     """For each write: the hits of the edited adapter, of the files' one, and of the base model."""
     engine.write_adapter(folder, 1)
