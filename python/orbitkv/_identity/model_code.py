@@ -34,7 +34,8 @@ def foreign_code(modules: Iterable[Any], libraries: Collection[str]) -> list[obj
 
 def _is_own_forward(module: Any, forward: Any, libraries: Collection[str]) -> bool:
     """A library may wrap the method, to compile it or to move its inputs."""
-    if any(getattr(each, "__self__", module) is not module for each in _layers_of(forward)):
+    own = id(module), id(module._modules.get("_orig_mod", module))  # torch.compile(module)
+    if any(id(getattr(each, "__self__", module)) not in own for each in _layers_of(forward)):
         return False
     return _is_from(forward, {*libraries, *_packages_of(type(module))})
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from .model import digest
 from .model_code import foreign_code
-from .weight_checksum import plain_tensors, tensor_checksum
+from .weight_checksum import plain_tensors, tensor_checksums
 from .weight_signs import modules_of, signs_of
 
 _LIBRARIES = ("torch", "transformers", "vllm", "sglang")
@@ -35,7 +35,7 @@ class ModelEdits:
         self._classes = {path: type(module) for path, module in modules.items()}
         self._code = foreign_code(modules.values(), _LIBRARIES)
         constants = _constants_of(modules)
-        self._originals = {name: _contents(value) for name, value in constants.items()}
+        self._originals = _contents_of(constants)
         self._marks = _marks_of(constants)
         self._of_engine: set[str] = set()
         self._edited: set[str] = set()  # These count even if the engine changes them too.
@@ -78,7 +78,7 @@ class ModelEdits:
 
     def differences(self, models: Sequence[Any]) -> dict[str, object]:
         """From the original. Call note() first."""
-        now = {name: _contents(value) for name, value in self.constants(models).items()}
+        now = _contents_of(self.constants(models))
         found = {name: each for name, each in now.items() if each != self._originals[name]}
         if self.has_foreign_code(models):
             found["code"] = self._secret
@@ -112,8 +112,10 @@ def _is_real(value: Any) -> bool:
     return not _is_tensor(value) or value.is_floating_point() or value.is_complex()
 
 
-def _contents(value: Any) -> object:
-    return tensor_checksum(value).hex() if _is_tensor(value) else value
+def _contents_of(constants: dict[str, Any]) -> dict[str, object]:
+    tensors = {name: value for name, value in constants.items() if _is_tensor(value)}
+    sums = (each.hex() for each in tensor_checksums(tensors.values()))
+    return {**constants, **dict(zip(tensors, sums, strict=True))}
 
 
 def _marks_of(constants: dict[str, Any]) -> dict[str, object]:

@@ -50,8 +50,10 @@ def state_checksum(models: Iterable[Any]) -> bytes:
     return _checksum(entry for model in models for entry in _state(model))
 
 
-def tensor_checksum(tensor: Any) -> bytes:
-    return _checksum(plain_tensors("", tensor))
+def tensor_checksums(tensors: Iterable[Any]) -> list[bytes]:
+    """Pass all at once: each call first copies 8 MiB to the device."""
+    adders: dict[Any, _Adder] = {}
+    return [_checksum(plain_tensors("", each), adders) for each in tensors]
 
 
 def state_dict_checksum(model: Any) -> bytes:
@@ -78,9 +80,10 @@ def quantized_checksum(models: Sequence[Any]) -> bytes:
     return sha256.digest()
 
 
-def _checksum(tensors: Iterable[tuple[str, Any]]) -> bytes:
+def _checksum(tensors: Iterable[tuple[str, Any]], adders: dict[Any, _Adder] | None = None) -> bytes:
     sha256 = hashlib.sha256()
-    adders: dict[Any, _Adder] = {}
+    if adders is None:
+        adders = {}
     log_at_s = time.monotonic() + _SLOW_S
     with torch.inference_mode():
         for name, holder in tensors:

@@ -12,7 +12,7 @@ from transformers.cache_utils import DynamicCache
 
 from .._identity.model import digest, portable, portable_config
 from .._identity.model_code import foreign_code
-from .._identity.weight_checksum import state_dict_checksum, tensor_checksum
+from .._identity.weight_checksum import state_dict_checksum, tensor_checksums
 from .._identity.weight_signs import Signs, modules_of, signs_of, tensors_of, uncounted, versions_of
 
 # PEFT's models and layers keep in these which adapters they apply, and how strongly.
@@ -57,7 +57,7 @@ class ModelWatch:
     def state(self) -> State:
         """It reads all weights only if there is a sign that they have changed."""
         tensors, weights = tensors_of([self._model], all_buffers=True), self._state.weights
-        signs, sums = signs_of(tensors), list(map(tensor_checksum, uncounted(tensors)))
+        signs, sums = signs_of(tensors), tensor_checksums(uncounted(tensors))
         if (signs, sums) != (self._signs, self._uncounted):
             weights = state_dict_checksum(self._model).hex()
             self._signs, self._uncounted = signs, sums

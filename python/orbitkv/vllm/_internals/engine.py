@@ -34,6 +34,7 @@ _HARMLESS = (
     "get_model_inspection",
     "has_incomplete_weight_update",
     "init_weight_transfer_engine",
+    "release_late_interaction_query_cache",
     "set_kv_cache_reclaimable",
     "shutdown_weight_transfer_engine",
     "synchronize_device",

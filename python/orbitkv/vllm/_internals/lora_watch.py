@@ -10,7 +10,7 @@ from typing import Any
 import torch
 
 from ..._identity.model_edits import Writer
-from ..._identity.weight_checksum import tensor_checksum
+from ..._identity.weight_checksum import tensor_checksums
 from ..._identity.weight_signs import Signs, signs_of
 
 Distrust = Callable[[Iterable[int]], None]  # takes the ids of adapters
@@ -76,7 +76,7 @@ class AdapterWatch:
                 if adapter not in self._host_signs:
                     self._host_signs[adapter] = _signs_on_host(adapter)
         if thorough and self._checksums is None:
-            self._checksums = list(map(tensor_checksum, self._slots()))
+            self._checksums = tensor_checksums(self._slots())
 
     def _compare_slots(self, thorough: bool) -> None:
         if self._signs is None:
@@ -84,14 +84,34 @@ class AdapterWatch:
         slots = self._slots()
         is_edited = signs_of(slots) != self._signs
         if thorough and not is_edited and self._checksums is not None:
-            is_edited = list(map(tensor_checksum, slots)) != self._checksums
+            is_edited = tensor_checksums(slots) != self._checksums
         if is_edited:
             self._distrust(each for each in self._manager.lora_index_to_id if each is not None)
             self._signs = self._checksums = None
 
     def _slots(self) -> list[Any]:
-        fields = (item for layer in self._manager.modules.values() for item in vars(layer).items())
-        return list(_tensors_in([each for name, each in fields if name.endswith("_stacked")]))
+        fields = (each for layer in self._manager.modules.values() for each in _fields_of(layer))
+        return list(_tensors_in([each for each in fields if id(each) not in self._views]))
+
+    @functools.cached_property
+    def _views(self) -> dict[int, object]:
+        """The fields that only show the memory of earlier ones, by their ids.
+
+        An MoE layer lists six such tensors for each expert and slot, a million in a large model.
+        """
+        found: dict[int, object] = {}
+        for layer in self._manager.modules.values():
+            covered: set[int] = set()
+            for field in {id(each): each for each in _fields_of(layer)}.values():
+                storages = [(each, each.untyped_storage()) for each in _tensors_in(field)]
+                if storages and all(s.data_ptr() in covered for _, s in storages):
+                    found[id(field)] = field
+                covered |= {s.data_ptr() for each, s in storages if each.nbytes == s.nbytes()}
+        return found
+
+
+def _fields_of(layer: Any) -> list[object]:
+    return [each for name, each in vars(layer).items() if name.endswith("_stacked")]
 
 
 def _signs_on_host(adapter: Any) -> Signs:

@@ -13,11 +13,16 @@ from unittest import TestCase, mock
 import numpy
 import torch
 from transformers import AutoModelForCausalLM, DynamicCache, LlamaConfig, MistralConfig
+from vllm.config import LoRAConfig
+from vllm.lora.layers import FusedMoEWithLoRA
 
 import orbitkv
+from orbitkv._identity import weight_checksum
+from orbitkv._identity.model_edits import Writer
 from orbitkv._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
 from orbitkv.transformers import PrefixCache
 from orbitkv.vllm._common.adapters import Adapters
+from orbitkv.vllm._internals.lora_watch import AdapterWatch
 
 raises = TestCase().assertRaisesRegex
 
@@ -227,6 +232,11 @@ def check_other_changes(cache):
     other = tiny_model(6)
     other.forward, other.model.forward = torch.no_grad()(other.forward), other.model.forward
     assert hit(other) == 24
+    compiled = tiny_model(8)
+    layer = compiled.model.layers[0]
+    layer.mlp = torch.compile(layer.mlp, backend="eager")
+    with torch.compiler.set_stance("force_eager"):
+        assert (hit(compiled), hit(compiled)) == (0, 24)
     other.config.is_causal = False
     with raises(orbitkv.Error, "bidirectional"):
         made[other].restore(ids)
@@ -314,6 +324,32 @@ def check_adapters(folder):
     assert identities[0] == identities[2] != identities[1]
 
 
+def check_adapter_slots():
+    """vLLM's MoE layers also list a view for each expert and slot, which adds nothing to check."""
+    layer = object.__new__(FusedMoEWithLoRA)
+    torch.nn.Module.__init__(layer)
+    sizes = {"local_num_experts": 16, "hidden_size": 8, "intermediate_size_per_partition": 8}
+    fields = {"use_ep": False, "device": "cpu", "_w13_slices": 2, **sizes}
+    with mock.patch.multiple(FusedMoEWithLoRA, create=True, **fields):
+        layer.create_lora_weights(4, LoRAConfig(max_loras=4, lora_dtype=torch.float32))
+    manager = SimpleNamespace(
+        modules={"experts": layer},
+        lora_index_to_id=[7, None],
+        activate_adapter=id,
+        _registered_adapters=SimpleNamespace(cache={}),
+    )
+    distrusted = []
+    watch = AdapterWatch(manager, distrusted.extend)
+    with mock.patch.object(weight_checksum, "_Adder", wraps=weight_checksum._Adder) as adders:
+        watch.hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle=True)
+    assert (len(layer.lora_a_stacked), len(watch._slots()), adders.call_count) == (192, 6, 1)
+    watch.hand_over(Writer.PROGRAM, Writer.PROGRAM, is_idle=True)
+    assert distrusted == []
+    layer.lora_b_stacked[4].data[0, 1] += 1
+    watch.hand_over(Writer.PROGRAM, Writer.ENGINE, is_idle=True)
+    assert distrusted == [7]
+
+
 def check_weights_in_memory():
     def layers():
         return torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.Linear(4, 4))
@@ -348,6 +384,7 @@ if __name__ == "__main__":
         check_exported_weights(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
+    check_adapter_slots()
     check_weights_in_memory()
     check_quantized_weights()
     print("passed")
