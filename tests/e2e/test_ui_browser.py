@@ -130,7 +130,7 @@ def test_it_fits_and_follows_the_colour_scheme(ring, tmp_path, place, dark):
 def test_a_dead_replica_shows_before_the_heartbeat_timeout(tmp_path):
     gossip = free_ports(2)
     args = ("-replication-factor", "2", "-lease-duration", "4s", "-heartbeat-timeout", "10m", "-zone", "<i>z")
-    one, two = nodes = [Member(tmp_path / str(i), name, gossip[i], gossip, *args) for i, name in enumerate(["node-1", HOSTILE])]
+    one, two = nodes = [Member(tmp_path / str(i), name, gossip[i], gossip, *args) for i, name in enumerate(["1", HOSTILE])]  # "1" is the tie-breaker
     try:
         start_together(nodes)
         all_see(nodes, active=2)

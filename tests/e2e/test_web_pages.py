@@ -143,7 +143,7 @@ def test_a_rebound_name_reads_and_deletes_nothing(guarded, node):
         const wipe = await fetch('/v1/objects?prefix=rebound', {method: 'DELETE'});
         return `${read.status} ${wipe.status}`;"""
     for server, name, statuses in [
-        (node, "other.example", "200 200"),
+        (node, "other.example", "403 403"),
         (guarded, "cache.example", "200 200"),
         (guarded, "other.example", "403 403"),
     ]:

@@ -110,7 +110,9 @@ def config_of(adapter, manager, package="orbitkv", **options):
 
 
 def start(kv, kind, manager, name="engine", asynchronous=False, **options):
+    """It loads every hit, although a tiny model can prefill faster than a busy machine reads."""
     options = {**options_of(kind), **options}
+    options["extra"] = {"orbitkv.recompute_slow_hits": False, **options.get("extra", {})}
     if asynchronous:
         options["env"] = {"CPU_ASYNC_SCHEDULING": "1"}
         if kind in ON_GPU_RUNNER:
