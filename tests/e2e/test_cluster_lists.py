@@ -83,8 +83,35 @@ def test_every_kind_of_list_names_a_crashed_owner(cluster, tmp_path):
     assert (missing(a), keys(a)) == (None, KEYS)
 
 
-def test_a_stopped_owner_is_named_until_it_is_forgotten(cluster):
-    a, stopped = nodes = cluster(2)
+def test_a_handover_keeps_a_list_complete_while_the_others_stay(cluster):
+    a, b, stopped = nodes = cluster(3)
+    fill(nodes)
+    assert stopped.stop() == 0
+    only_up(a, b)
+    assert keys(a) == keys(b) == KEYS
+    stopped.start(wait_ready=False)
+    wait_for(lambda: keys(a) != KEYS or is_steady(a, 3), 90, "its return")
+    assert is_steady(a, 3)
+    settle(nodes)
+    assert b.stop() == stopped.stop() == 0
+    b.start()  # It stands in for keys that it was never given.
+    only_up(a, b)
+    wait_for(lambda: missing(a) == "node2", 60, "the other node to catch up")
+
+
+def test_a_stopped_owner_is_named_if_its_stand_in_is_full(cluster):
+    a, stopped = nodes = cluster(2, "-max-disk-usage", "64MiB")
+    settle(nodes)
+    with Conn(a.resp_port) as c:
+        for i in range(200):
+            assert c("SET", f"page/{i}", bytes(500_000)) == "OK"
+    assert stopped.stop() == 0
+    only_up(a)
+    assert keys(a) == REFUSAL + "node1"
+
+
+def test_an_owner_without_a_handover_is_named_until_it_is_forgotten(cluster):
+    a, stopped = nodes = cluster(2, "-handoff-timeout", "0s")
     fill(nodes)
     stopped.signal()
     assert stopped.wait() == 0

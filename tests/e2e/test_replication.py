@@ -53,8 +53,7 @@ class Replicas:
         with node.client() as c:
             wrong = [k for k, v in self.values.items() if c.find(k) != v]
             assert wrong == [], node.log()
-            # With one copy, no node can tell that a stopped one has handed all its keys over.
-            assert c.list_all("k/", limit=70, metadata=[("x-allow-partial", "true")]) == live
+            assert c.list_all("k/", limit=70) == live
             got = dict.fromkeys(self.values)
             keys = list(self.values)
             for m in objects(c).MultiGet(stubs().ocache_pb2.MultiGetRequest(keys=keys), timeout=60):

@@ -68,7 +68,7 @@ class Scenario:
         found = judge(self.load.ops, self.since)
         missed = len({op.key for op in found.missed})
         late = [op for op in found.errors if op.end > errors_until]
-        if self.factor == 1:  # No node can tell that a stopped one has handed all its keys over.
+        if self.factor == 1 and self.killed:  # Lists lack its keys until it has caught up.
             late = [op for op in late if not op.message.startswith("keys are missing until")]
         if not LONG:
             late = [op for op in late if op.start > errors_until]

@@ -76,6 +76,7 @@ struct oc_layout_member {
     bool voter;
     bool evicts;      /* as in enum oc_hello_flags; false for this node */
     bool replaces;    /* as in struct oc_row */
+    bool covered;     /* it is restarting, and its stand-ins have all its values */
     bool witness;     /* it was up throughout our absences, and has told us its hints */
     uint64_t session; /* changes when it comes in or restarts: connect anew */
     /* Of a member that is down: */

@@ -82,6 +82,7 @@ static const struct wire_field row_fields[] = {
     NUMBER(oc_row, out_epoch, OC_STAMP_MAX),
     NUMBER(oc_row, added, OC_STAMP_MAX),
     NUMBER(oc_row, seated, OC_STAMP_MAX),
+    NUMBER(oc_row, copied_in, OC_STAMP_MAX),
 };
 static const struct wire_field table_fields[] = {
     NUMBER(oc_table_head, cluster, UINT64_MAX),

@@ -101,7 +101,9 @@ struct oc_row {
     uint64_t lease_ms; /* the longest that it grants */
     uint64_t reset_at; /* as in struct oc_hello */
     uint64_t voter;
-    uint64_t handed;   /* STOPPED, and all its hints are with other members */
+    uint64_t handed; /* STOPPED, and all its hints are with other members */
+    /* The epoch in which its stop offered all its values, or 0. It lasts while it catches up. */
+    uint64_t copied_in;
     uint64_t replaces; /* FILLING, after a member of its zone was removed */
     /* These are not wished for: */
     uint64_t up;

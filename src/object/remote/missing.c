@@ -40,8 +40,7 @@ void oc_missing_add(struct oc_missing *m, struct oc_span ids) {
     }
 }
 
-/* An owner that has stopped gracefully counts too: no other node knows whether its handover was
- * complete, and it returns with the rest. */
+/* An owner whose handover was incomplete returns with the rest of its keys. */
 static void add_owners(struct oc_missing *m, const struct oc_layout *l,
                        const struct oc_plan *plan) {
     uint32_t missing = 0;
@@ -52,8 +51,10 @@ static void add_owners(struct oc_missing *m, const struct oc_layout *l,
         missing = plan->owners & ~plan->up;
     }
     for (uint32_t i = 0; i < plan->count; i++) {
-        if ((missing & 1u << i) != 0) {
-            oc_missing_add(m, l->members[plan->parties[i]].seat->id);
+        const struct oc_layout_member *owner = &l->members[plan->parties[i]];
+
+        if ((missing & 1u << i) != 0 && !owner->covered) {
+            oc_missing_add(m, owner->seat->id);
         }
     }
 }

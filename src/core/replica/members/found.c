@@ -103,7 +103,7 @@ static int add_founder(const struct oc_members *m, struct oc_table *t, const str
         t->head.factor = oc_min(t->head.factor, factor);
     }
     row.up = row.voter = true;
-    row.outs = row.out_epoch = row.handed = 0;
+    row.outs = row.out_epoch = row.handed = row.copied_in = 0;
     row.in_epoch = row.added = row.seated = t->head.epoch;
     return oc_has_stopped(&row) || oc_table_set(t, &row) != NULL ? 0 : OC_E_EXHAUSTED;
 }

@@ -76,6 +76,9 @@ static void grant_wish(struct table_draft *d, struct oc_member *member, const st
     if (row.reset_at != wish->reset_at) {
         note_lost_hints(d, &row);
     }
+    if (wish->presence != OC_PRESENCE_CATCHING_UP) {
+        row.copied_in = wish->copied_in;
+    }
     row.addr = wish->addr;
     row.zone = wish->zone;
     row.tokens = wish->tokens;
@@ -174,7 +177,7 @@ static struct oc_member *add_member(struct table_draft *d, const struct oc_row *
 
     row.role = OC_ROLE_JOINING;
     row.presence = OC_PRESENCE_STOPPED;
-    row.run = row.voter = row.handed = 0;
+    row.run = row.voter = row.handed = row.copied_in = 0;
     row.up = row.outs = row.in_epoch = row.out_epoch = 0;
     row.added = row.seated = d->t->head.epoch;
     struct oc_member *member = oc_table_set(d->t, &row);

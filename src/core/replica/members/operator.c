@@ -176,6 +176,7 @@ void oc_replica_set_writable(struct oc_replica *r, bool writable) {
 
 void oc_replica_expect_eviction(struct oc_replica *r) {
     oc_replica_lock(r);
+    r->members->layout_due = r->members->layout_due || !r->members->evicts;
     r->members->evicts = true;
     oc_replica_unlock(r);
 }

@@ -59,6 +59,7 @@ void oc_self_step(struct oc_members *m, enum oc_presence_event event) {
     }
     wish->presence = presence;
     wish->handed = false;
+    wish->copied_in = 0;
     wish->replaces = wish->replaces && presence != OC_PRESENCE_READY;
     oc_self_wish(m);
 }
@@ -177,8 +178,11 @@ static void leave_table(struct oc_members *m, bool handed_over) {
     struct oc_row *wish = oc_own_wish(m);
     bool has_no_hints =
         m->r->stats.hints == 0 || (handed_over && m->hand == OC_HAND_DONE && !m->has_later_hints);
+    bool has_copied = handed_over && m->copied_generation == m->r->layout->generation &&
+                      m->self->row->presence == OC_PRESENCE_STOPPING;
 
     oc_self_step(m, OC_SELF_STOP);
+    wish->copied_in = has_copied ? m->r->layout->epoch : 0;
     wish->handed = has_no_hints && oc_self_is_admitted(m) && oc_progress_is_compared(m);
     wish->voter = false;
     oc_self_wish(m);

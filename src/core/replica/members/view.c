@@ -67,6 +67,24 @@ static int compute_held(struct oc_members *m, struct holding *h, struct oc_layou
 
 /* ---- the layout ---- */
 
+/* A member that came in after the handover may stand in without its copies, and a full one declines
+ * or evicts them. Each node judges only its own disk. */
+static bool is_covered(const struct oc_members *m, const struct oc_row *row) {
+    if (row->copied_in == 0 || m->evicts) {
+        return false;
+    }
+    oc_table_each (member, m->table) {
+        const struct oc_row *other = &member->row;
+        bool has_stayed =
+            other->up && other->in_epoch <= row->copied_in && other->presence == OC_PRESENCE_READY;
+
+        if (other != row && other->role != OC_ROLE_REMOVED && !has_stayed) {
+            return false;
+        }
+    }
+    return true;
+}
+
 static void describe_member(const struct oc_members *m, const struct oc_member *member,
                             struct oc_layout_member *ret) {
     const struct peer *peer = oc_known_find(m, member->seat->key);
@@ -79,6 +97,7 @@ static void describe_member(const struct oc_members *m, const struct oc_member *
         .up = row->up != 0,
         .voter = row->voter != 0,
         .replaces = row->replaces != 0,
+        .covered = is_covered(m, row),
         .session = row->run + row->in_epoch,
         .evicts = (peer->heard.flags & OC_HELLO_EVICTS) != 0,
         .lease_ends_ns = row->up ? 0 : oc_lease_old_until(m, peer),
