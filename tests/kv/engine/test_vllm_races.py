@@ -60,5 +60,5 @@ def test_a_tail_that_does_not_arrive_does_not_count_as_cached(case):
 
 
 @pytest.mark.long
-def test_a_head_that_is_evicted_before_the_join_counts_at_most_the_prompt(case):
-    assert 512 <= case("lost_head")["cached"] < 517
+def test_a_head_that_is_evicted_before_the_join_counts_once(case):
+    assert case("lost_head")["cached"] == 512

@@ -68,8 +68,8 @@ class PrefillControl:
     def add_cached_tokens(self, request: Any, tokens: int) -> None:
         """To those that its client is told, until its first token. They may be negative.
 
-        A request that has lost its blocks loads tokens that were counted before. vLLM ends the
-        engine if a count is negative or exceeds the prompt, whose last token is always computed.
+        vLLM ends the engine if a count is negative or exceeds the prompt, whose last token is
+        always computed.
         """
         if stats := request.prefill_stats:
             most = stats.num_prompt_tokens - 1 - stats.num_local_cached_tokens

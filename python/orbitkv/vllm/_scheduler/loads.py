@@ -427,7 +427,7 @@ class Loads:
             prompt_tokens = request.prompt.request.num_prompt_tokens
             own_hit, loaded = request.before_race or (request.own_hit, request.loaded_tokens)
             if request.before_race and request.has_raced:
-                loaded += request.loaded_tokens
+                loaded += request.new_after_race(request.loaded_tokens)
             self._managers.local.cache.count_prefill(prompt_tokens, own_hit, loaded)
 
     def _enter(self, request: TrackedRequest, state: State) -> None:

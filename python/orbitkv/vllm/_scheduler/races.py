@@ -108,8 +108,9 @@ class Races:
     def count_tail(self, request: TrackedRequest, tokens: int) -> None:
         """So many tokens after the head of a raced hit are loaded. A failure changes that."""
         if self._control and request.has_raced:
-            self._control.add_cached_tokens(request.prompt.request, tokens - request.tail_tokens)
-            request.tail_tokens = tokens
+            tail = request.new_after_race(tokens)
+            self._control.add_cached_tokens(request.prompt.request, tail - request.tail_tokens)
+            request.tail_tokens = tail
 
     def has_joined(self, request: TrackedRequest) -> bool:
         race = self._races.get(request.id)

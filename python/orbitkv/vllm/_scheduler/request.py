@@ -62,6 +62,11 @@ class TrackedRequest:
     yielded_steps: int = 0  # in which it gave way to earlier hits, likewise
     shared_load_deadline_s: float | None = None  # for all its waits for the loads of others
 
+    def new_after_race(self, tokens: int) -> int:
+        """Of so many tokens of its latest load. If vLLM evicts the head, some are loaded twice."""
+        counted = sum(self.before_race or ())
+        return len(range(max(self.load.start, counted), self.load.start + tokens))
+
     @property
     def always_loads(self) -> bool:
         return self.announcement is not None or always_loads(self.prompt.request)
