@@ -1,16 +1,13 @@
 """Real engines with other weights do not load each other's blocks, and those of 0.7.0 still hit."""
 
 import shutil
-import subprocess
 
 import pytest
 from engines import tiny_model, tokens
-from forked import asking
-from kvharness import ROOT
+from forked import asking, released
 
 REQUEST = {"prompt": tokens(1, 100)}
 NAMED = {"orbitkv.model_fingerprint": "prod"}
-RELEASE = "d0ba52f7"
 
 
 @pytest.fixture
@@ -72,10 +69,7 @@ def test_a_fingerprint_only_separates_engines(in_turn, folder, options):
     ],
 )
 def test_the_blocks_of_the_last_release_hit(in_turn, tmp_path, kind, options, hit):
-    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
-    archive = subprocess.check_output(command, cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", tmp_path], input=archive, check=True)
     request = {"prompt": tokens(1, 300)}
-    released = asking(request, package="released", python_path=[str(tmp_path)])
-    (old,), (new,) = in_turn(kind, released, asking(request), **options)
+    writer = asking(request, **released(tmp_path))
+    (old,), (new,) = in_turn(kind, writer, asking(request), **options)
     assert (old[0], new) == (0, [hit, old[1]])

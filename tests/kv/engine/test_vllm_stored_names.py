@@ -7,7 +7,6 @@ stored blocks when they upgrade. To record them for a new vLLM, set OC_RECORD_GO
 
 import json
 import os
-import subprocess
 import warnings
 from pathlib import Path
 
@@ -15,11 +14,9 @@ import kinds
 import pytest
 from engines import tiny_models, tokens
 from fakegpu import build_driver
-from forked import applying, asking
-from kvharness import ROOT
+from forked import applying, asking, released
 
 GOLDEN = Path(__file__).with_name("golden")
-RELEASE = "d0ba52f7"
 # CI does not install Triton, which the others need.
 WITHOUT_TRITON = [kind for kind, (_, own) in kinds.KINDS.items() if "speculative_config" not in own]
 WITH_LORA = ("dense", "gemma3", "mamba", "images")
@@ -37,14 +34,6 @@ def models():
 @pytest.fixture(scope="module")
 def library(tmp_path_factory):
     return str(build_driver(tmp_path_factory.mktemp("driver")))
-
-
-def released(folder):
-    """The options of an engine with the Python package of the last release."""
-    command = ["git", "archive", "--prefix=released/", f"{RELEASE}:python/orbitkv"]
-    archive = subprocess.check_output(command, cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    return {"package": "released", "python_path": [str(folder)]}
 
 
 @pytest.mark.parametrize("kind", all_kinds(in_ci=WITHOUT_TRITON))

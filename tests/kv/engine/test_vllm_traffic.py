@@ -167,9 +167,10 @@ def test_every_byte_is_right_among_branches_and_preemptions(run, kind, retention
 
 
 @pytest.mark.parametrize(
-    ("kind", "loads"), [("context", 1), ("deepseek_v41", 1), ("draft_window", 2)]
+    ("kind", "loads"), [("context", 2), ("deepseek_v41", 1), ("draft_window", 2)]
 )
 def test_a_load_that_fails_on_one_rank_is_computed(run, kind, loads):
+    """A load in a step, or one of several groups, is tried once more."""
     assert run("failing_loads", kind, {}, failures=5)["loads"] == loads
 
 

@@ -1,7 +1,12 @@
 """Runs the cases of traffic_driver.py, which imports vLLM once and forks an engine for each."""
 
+import subprocess
+
 import kinds
 from engines import FORKING, Driven, private_network
+from kvharness import ROOT
+
+RELEASE = "d0ba52f7"
 
 
 class Forked:
@@ -45,3 +50,14 @@ def asking(*requests, **options):
 def applying(function, **arguments):
     """An engine for the fixture `in_turn` that runs one case, named as "module:function"."""
     return {"calls": [("apply", {"function": function, **arguments})]}
+
+
+def released(folder):
+    """The options of an engine with the Python package of the last release.
+
+    The driver must find nothing under the package's name, because it imports what its engines did.
+    """
+    command = ["git", "archive", "--prefix=last_release/", f"{RELEASE}:python/orbitkv"]
+    archive = subprocess.check_output(command, cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    return {"package": "last_release", "python_path": [str(folder)]}
