@@ -53,7 +53,7 @@ services:
     profiles: [metrics]
     image: prom/prometheus
     command: [--config.file=/etc/prometheus/prometheus-cluster.yml]
-    ports: ["9090:9090"]
+    ports: ["127.0.0.1:9090:9090"]
     volumes:
       - ./prometheus:/etc/prometheus:ro
 

@@ -338,7 +338,7 @@ def test_compose_passes_options_that_exist():
 def test_the_prometheus_of_a_compose_file_finds_the_nodes_and_can_be_reached(name):
     services = yaml.safe_load(read("deploy", name))["services"]
     prometheus = services.pop("prometheus")
-    assert prometheus["ports"][0].endswith("9090:9090")
+    assert prometheus["ports"] == ["127.0.0.1:9090:9090"]
     config = yaml.safe_load(read("deploy", "prometheus", os.path.basename(prometheus["command"][0])))
     for node in services.values():
         assert node["networks"]["default"]["aliases"] == config["scrape_configs"][0]["dns_sd_configs"][0]["names"]
