@@ -19,8 +19,9 @@ REFUSAL = "ERR UNAVAILABLE: keys are missing until these nodes return (see 'clus
 def cluster(tmp_path):
     nodes = []
 
-    def start(count, *args):
+    def start(count, *args, second=()):
         nodes.extend(replicas(tmp_path, count, *PORT, *LONG_LEASE, "-workers", "1", *args))
+        nodes[1].args += second
         start_together(nodes)
         return nodes
 
@@ -108,6 +109,42 @@ def test_a_stopped_owner_is_named_if_its_stand_in_is_full(cluster):
     assert stopped.stop() == 0
     only_up(a)
     assert keys(a) == REFUSAL + "node1"
+
+
+def stop_with_values_that_only_it_takes(stopped, other, size):
+    settle([stopped, other])
+    with Conn(stopped.resp_port) as c:
+        assert "OK" in [c("SET", key, bytes(size)) for key in KEYS[:8]]
+    assert stopped.stop() == 0
+    only_up(other)
+
+
+def test_a_stopped_owner_is_named_if_its_stand_in_refuses_a_value(cluster):
+    stopped, b = cluster(2, second=["-max-value-size", "80KiB"])
+    stop_with_values_that_only_it_takes(stopped, b, 100_000)
+    assert keys(b) == REFUSAL + "node0"
+
+
+@pytest.mark.long
+def test_a_stopped_owner_is_named_after_a_stand_in_that_declined_restarts(cluster):
+    stopped, b = cluster(2, second=["-max-disk-usage", "16MiB"])
+    stop_with_values_that_only_it_takes(stopped, b, 17 << 20)
+    assert b.stop() == 0
+    b.args += ["-join-timeout", "1s"]
+    b.start()
+    assert keys(b) == REFUSAL + "node0"
+
+
+@pytest.mark.long
+def test_a_stopped_owner_is_named_after_its_stand_in_is_forgotten(cluster):
+    a, b, stopped = nodes = cluster(3, second=["-handoff-timeout", "0s"])
+    fill(nodes)
+    assert stopped.stop() == b.stop() == 0
+    only_up(a)
+    wait_for(lambda: a.sees(active=1), 60, "the nodes to leave the ring")
+    assert Cli(f"{a.host}:{a.port}")("cluster", "forget", "node1").returncode == 0
+    wait_for(lambda: "a replica was removed" in a.log(), 60, "the removal")
+    assert keys(a) == REFUSAL + "node2"
 
 
 def test_an_owner_without_a_handover_is_named_until_it_is_forgotten(cluster):

@@ -115,20 +115,21 @@ static void on_pushed(struct oc_ask *ask) {
     struct oc_task *t = OC_CONTAINER(ask, struct oc_task, ask);
     struct oc_job_slice *s = t->slice;
     struct oc_replica *r = s->io->replica;
-    int code = ask->reply.answer == OC_ANSWER_DONE ? 0 : -(int)ask->reply.error;
+    bool stored = ask->reply.answer == OC_ANSWER_DONE;
+    /* A value that the member cannot store, or that we cannot read, is a miss there. */
+    bool lost = !stored && oc_is_lasting_refusal(-(int)ask->reply.error);
 
     s->pushes--;
     s->push_bytes -= t->len;
-    if (ask->reply.answer == OC_ANSWER_DONE) {
-        oc_replica_lock(r);
+    oc_replica_lock(r);
+    if (stored) {
         r->stats.values_pushed++;
         r->stats.bytes_pushed += t->len;
-        oc_replica_unlock(r);
+    } else if (lost) {
+        r->refused_generation = oc_max(r->refused_generation, s->layout->generation);
     }
-    /* A value that the member cannot store, or that we cannot read, is a miss there. */
-    bool lost = oc_is_lasting_refusal(code);
-
-    task_ended(t, ask->reply.answer == OC_ANSWER_DONE || lost ? OC_TASK_DONE : OC_TASK_TO_ASK);
+    oc_replica_unlock(r);
+    task_ended(t, stored || lost ? OC_TASK_DONE : OC_TASK_TO_ASK);
 }
 
 static void ask_task(struct oc_job_slice *s, struct oc_task *t) {

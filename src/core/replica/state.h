@@ -65,8 +65,9 @@ struct oc_replica {
     struct oc_members *members;
     struct oc_layout *layout; /* the last that `members` has published */
     uint64_t ticked_ns;
-    uint64_t fence;       /* for the values that are admitted now; see oc_self_fence */
-    uint64_t copies_from; /* copies that were sent before this clock reading are refused */
+    uint64_t fence;              /* for the values that are admitted now; see oc_self_fence */
+    uint64_t copies_from;        /* copies that were sent before this clock reading are refused */
+    uint64_t refused_generation; /* of the last layout in which a background push was refused */
     struct oc_open_writes open_writes;
 
     struct oc_map pending;       /* pending.c */

@@ -66,6 +66,7 @@ static void echo_row(struct oc_span in, struct oc_buf *out) {
     NUMBER(out_epoch);
     NUMBER(added);
     NUMBER(seated);
+    NUMBER(copied_in);
     BYTES(id);
     BYTES(addr);
     BYTES(zone);

@@ -177,7 +177,7 @@ static struct oc_member *add_member(struct table_draft *d, const struct oc_row *
 
     row.role = OC_ROLE_JOINING;
     row.presence = OC_PRESENCE_STOPPED;
-    row.run = row.voter = row.handed = row.copied_in = 0;
+    row.run = row.voter = row.handed = 0;
     row.up = row.outs = row.in_epoch = row.out_epoch = 0;
     row.added = row.seated = d->t->head.epoch;
     struct oc_member *member = oc_table_set(d->t, &row);
@@ -370,6 +370,12 @@ static struct oc_table *close_draft(struct table_draft *d) {
     if (d->failed || d->extent == DRAFT_SAME || !oc_table_has_majority_up(d->t)) {
         oc_table_free(d->t);
         return NULL;
+    }
+    /* Keys get other stand-ins, which a handover has not reached. */
+    if (d->extent >= DRAFT_CHANGED) {
+        oc_table_each (member, d->t) {
+            member->row.copied_in = 0;
+        }
     }
     if (oc_table_next_factor(d->t) != oc_table_next_factor(d->m->table)) {
         extend(d, DRAFT_CHANGED);

@@ -179,6 +179,7 @@ static void leave_table(struct oc_members *m, bool handed_over) {
     bool has_no_hints =
         m->r->stats.hints == 0 || (handed_over && m->hand == OC_HAND_DONE && !m->has_later_hints);
     bool has_copied = handed_over && m->copied_generation == m->r->layout->generation &&
+                      m->r->refused_generation != m->copied_generation &&
                       m->self->row->presence == OC_PRESENCE_STOPPING;
 
     oc_self_step(m, OC_SELF_STOP);

@@ -68,9 +68,11 @@ static int compute_held(struct oc_members *m, struct holding *h, struct oc_layou
 /* ---- the layout ---- */
 
 /* A member that came in after the handover may stand in without its copies, and a full one declines
- * or evicts them. Each node judges only its own disk. */
+ * or evicts them. Each stand-in judges only its own disk, of which it knows only this run. */
 static bool is_covered(const struct oc_members *m, const struct oc_row *row) {
-    if (row->copied_in == 0 || m->evicts) {
+    bool may_lack_copies = row != m->self->row && (m->evicts || m->admitted_epoch > row->copied_in);
+
+    if (row->copied_in == 0 || may_lack_copies) {
         return false;
     }
     oc_table_each (member, m->table) {
