@@ -81,7 +81,7 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
     struct oc_plan plan;
     uint64_t stamp;
 
-    if (l->factor == 1 || !is_lacking(io, key, oc_fnv1a32(key), &stamp)) {
+    if (l->factor == 1 || r->closed || !is_lacking(io, key, oc_fnv1a32(key), &stamp)) {
         return false;
     }
     oc_layout_plan(l, oc_fnv1a32(key), &plan);
@@ -89,7 +89,6 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
     bool wanted = lenders != 0 && oc_plan_bit(&plan, l->self) != 0 &&
                   atomic_load(&r->fetch_bytes) < FETCH_BYTES_MAX;
     struct fetch *f = wanted ? malloc(sizeof *f + key.len) : NULL;
-    struct oc_list running;
 
     if (f == NULL) {
         return false;
@@ -98,6 +97,7 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
     *f = (struct fetch){
         .ask = {.item = {.op = OC_ITEM_FETCH, .from = r->key, .view = l->view}, .done = on_reply},
         .timer.fire = ask_next,
+        .wait = wait,
         .io = io,
         .plan = plan,
         .generation = l->generation,
@@ -105,17 +105,13 @@ bool oc_replica_fetch(struct oc_replica_io *io, struct oc_span key, struct oc_fe
         .to_ask = lenders,
     };
     f->ask.item.key = oc_span(memcpy(f->key, key.p, key.len), key.len);
-    oc_list_init(&running);
+    f->ask.item.stamp = stamp;
     oc_list_init(&f->link);
-    oc_list_push_back(&running, &f->link);
-    ask_next(&f->timer);
-    struct oc_list *link = oc_list_pop_front(&running); /* NULL: it has ended already */
-
-    if (link != NULL && wait != NULL) {
-        OC_CONTAINER(link, struct fetch, link)->wait = wait;
-        oc_list_push_back(&wait->fetches, link);
+    if (wait != NULL) {
+        oc_list_push_back(&wait->fetches, &f->link);
     }
-    return link != NULL;
+    io->ask(io, &l->members[plan.parties[__builtin_ctz(lenders)]], &f->ask);
+    return true;
 }
 
 void oc_fetch_wait_cancel(struct oc_fetch_wait *wait) {

@@ -45,20 +45,10 @@ static void drop(struct oc_replica_job *job, struct oc_span key, const struct oc
     }
 }
 
-static uint64_t count_dropped(const struct oc_replica_job *job) {
-    uint64_t count = 0;
-
-    for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
-        count += t->state == OC_TASK_DONE && t->counted;
-    }
-    return count;
-}
-
 static void reap_offers(struct oc_replica_job *job) {
     for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
-        job->r->stats.keys_offered += t->member != OC_NO_MEMBER;
+        job->r->stats.keys_offered++;
     }
-    job->r->stats.leftovers_dropped += count_dropped(job);
     job->r->stats.pass_scanned = job->scanned;
 }
 
@@ -153,9 +143,9 @@ static void visit_leftover(void *arg, struct oc_span key, const struct oc_copy *
 }
 
 static void reap_leftovers(struct oc_replica_job *job) {
-    reap_offers(job);
     for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
         if (t->state == OC_TASK_DONE && t->counted) {
+            job->r->stats.leftovers_dropped++;
             oc_room_note_removal(job->r, t->ask.item.key.len + t->len);
         }
     }
@@ -312,7 +302,9 @@ static bool fill_purge(struct oc_replica_job *job) {
 }
 
 static void reap_purge(struct oc_replica_job *job) {
-    job->purge->deleted += count_dropped(job);
+    for (const struct oc_task *t = job->slice.tasks; t != NULL; t = t->next) {
+        job->purge->deleted += t->state == OC_TASK_DONE && t->counted;
+    }
 }
 
 static bool end_purge(struct oc_replica_job *job, bool complete) {

@@ -1,4 +1,4 @@
-/* The machine's life,  and the routing of clients' requests. */
+/* The machine's life, and the routing of clients' requests. */
 #include <stdlib.h>
 
 #include "base/hash.h"

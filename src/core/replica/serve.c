@@ -19,15 +19,6 @@ static void fail(struct oc_ask *ask, int code) {
     answer(ask, OC_ANSWER_FAILED);
 }
 
-void oc_ask_member(struct oc_replica_io *io, const struct oc_layout *l, uint32_t member,
-                   struct oc_ask *ask) {
-    if (member == l->self) {
-        oc_replica_serve(io, ask);
-    } else {
-        io->ask(io, &l->members[member], ask);
-    }
-}
-
 /* A ticket holds the phase in its lowest bit, and the generation above it. */
 unsigned oc_storing_begin(struct oc_replica *r, uint64_t generation) {
     unsigned phase = atomic_load(&r->phase);

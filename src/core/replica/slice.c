@@ -76,9 +76,6 @@ static bool take_reply(const struct oc_task *t) {
     const struct oc_layout *l = t->slice->layout;
     struct oc_replica *r = t->slice->io->replica;
 
-    if (t->member == l->self) {
-        return true;
-    }
     oc_replica_lock(r);
     bool counts = oc_progress_take_reply(r->members, l->members[t->member].seat->key, t->asked_ns,
                                          t->ask.reply.progress);
@@ -140,10 +137,11 @@ static void ask_task(struct oc_job_slice *s, struct oc_task *t) {
         s->io->store(s->io, &t->ask);
         return;
     }
+    OC_CHECK(t->member != s->layout->self);
     charge(s, t->ask.item.key.len + OFFER_COST);
     t->asked_ns = oc_replica_now_ns(s->io->replica);
     t->ask.done = on_reply;
-    oc_ask_member(s->io, s->layout, t->member, &t->ask);
+    s->io->ask(s->io, &s->layout->members[t->member], &t->ask);
 }
 
 /* Only a node with its leases knows that its values are current. */

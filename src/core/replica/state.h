@@ -167,9 +167,6 @@ uint64_t oc_clock_wall(const struct oc_replica *r);
 unsigned oc_storing_begin(struct oc_replica *r, uint64_t generation);
 /* As oc_replica_serve, for a write that the local store has already. */
 void oc_serve_stored_write(struct oc_replica_io *io, struct oc_ask *ask);
-/* Asks `member` of `l`, which may be this node. */
-void oc_ask_member(struct oc_replica_io *io, const struct oc_layout *l, uint32_t member,
-                   struct oc_ask *ask);
 
 /* write.c: replicates the local entry of w->item.key, whose coordinator has not committed it. */
 void oc_write_complete(struct oc_replica_io *io, struct oc_replica_write *w);

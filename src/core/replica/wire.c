@@ -8,10 +8,10 @@
 #include "core/seglog/format.h"
 
 #define TOKENS_MAX 4096u
-#define SKIPPED    SIZE_MAX /* as an offset */
 #define KEYS_MAX   (UINT64_C(8) * OC_MEMBERS_MAX)
 
-/* A field's number is its position plus one. `max` limits a number, or the length of bytes. */
+/* A field's number is its position plus one. `max` limits a number, or the length of bytes. It is 0
+ * in the gaps, which are skipped: OC_ROWS_FIELD, and fields that an earlier journal may have. */
 struct wire_field {
     size_t offset;
     bool bytes;
@@ -22,10 +22,6 @@ struct wire_field {
     { offsetof(struct type, name), false, max }
 #define BYTES(type, name, max)                                                                     \
     { offsetof(struct type, name), true, max }
-
-/* Rows, or a field that an earlier journal may have. */
-#define UNUSED                                                                                     \
-    { .offset = SKIPPED }
 
 static const struct wire_field item_fields[] = {
     NUMBER(oc_replica_item, op, OC_ITEM_LAST),
@@ -63,18 +59,11 @@ static const struct wire_field row_fields[] = {
     NUMBER(oc_row, presence, OC_PRESENCE_STOPPED),
     NUMBER(oc_row, wanted_factor, OC_FACTOR_MAX),
     NUMBER(oc_row, voter, 1),
-    UNUSED,
-    NUMBER(oc_row, handed, 1),
+    [12 - 1] = NUMBER(oc_row, handed, 1),
     NUMBER(oc_row, incomplete, 1),
     NUMBER(oc_row, replaces, 1),
-    UNUSED,
-    UNUSED,
-    UNUSED,
-    UNUSED,
-    UNUSED,
-    NUMBER(oc_row, run, UINT64_MAX),
-    UNUSED,
-    NUMBER(oc_row, lease_ms, OC_LEASE_MAX_MS),
+    [20 - 1] = NUMBER(oc_row, run, UINT64_MAX),
+    [22 - 1] = NUMBER(oc_row, lease_ms, OC_LEASE_MAX_MS),
     NUMBER(oc_row, reset_at, OC_STAMP_MAX),
     NUMBER(oc_row, up, 1),
     NUMBER(oc_row, outs, OC_STAMP_MAX),
@@ -102,8 +91,8 @@ static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, run, UINT64_MAX),
     NUMBER(oc_hello, clock, OC_STAMP_MAX),
     NUMBER(oc_hello, view, UINT64_MAX),
-    UNUSED, /* Without this field, a node of 0.7.0 rejects the hello as invalid. */
-    NUMBER(oc_hello, epoch, OC_STAMP_MAX),
+    /* Without field 6, a node of 0.7.0 rejects the hello as invalid. */
+    [7 - 1] = NUMBER(oc_hello, epoch, OC_STAMP_MAX),
     NUMBER(oc_hello, serial, UINT64_MAX),
     NUMBER(oc_hello, flags, UINT64_MAX),
     NUMBER(oc_hello, cluster, UINT64_MAX),
@@ -111,8 +100,7 @@ static const struct wire_field hello_fields[] = {
     NUMBER(oc_hello, to_birth, OC_STAMP_MAX),
     NUMBER(oc_hello, factor, OC_FACTOR_MAX),
     NUMBER(oc_hello, birth, OC_STAMP_MAX),
-    UNUSED, /* OC_ROWS_FIELD */
-    NUMBER(oc_hello, term, OC_STAMP_MAX),
+    [16 - 1] = NUMBER(oc_hello, term, OC_STAMP_MAX),
     NUMBER(oc_hello, progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, to_progress.stamp, OC_STAMP_MAX),
     NUMBER(oc_hello, reset_at, OC_STAMP_MAX),
@@ -133,32 +121,20 @@ static const struct wire_field hello_fields[] = {
 static const struct wire_field record_fields[] = {
     BYTES(oc_journal_record, held, UINT32_MAX),
     NUMBER(oc_journal_record, factor, OC_FACTOR_MAX),
-    UNUSED,
-    NUMBER(oc_journal_record, settled, OC_STAMP_MAX),
+    [4 - 1] = NUMBER(oc_journal_record, settled, OC_STAMP_MAX),
     NUMBER(oc_journal_record, hint_for, UINT64_MAX),
     BYTES(oc_journal_record, hint, OC_KEY_MAX),
     NUMBER(oc_journal_record, stamp, OC_STAMP_MAX),
     NUMBER(oc_journal_record, self, UINT64_MAX),
-    UNUSED,
-    UNUSED,
-    UNUSED,
-    UNUSED,
-    NUMBER(oc_journal_record, progress, OC_STAMP_MAX),
+    [13 - 1] = NUMBER(oc_journal_record, progress, OC_STAMP_MAX),
     NUMBER(oc_journal_record, reset_at, OC_STAMP_MAX),
-    UNUSED, /* OC_ROWS_FIELD */
-    BYTES(oc_journal_record, witnessed, UINT32_MAX),
+    [16 - 1] = BYTES(oc_journal_record, witnessed, UINT32_MAX),
     NUMBER(oc_journal_record, distrust_seq, UINT64_MAX),
-    UNUSED,
-    UNUSED,
-    UNUSED,
-    NUMBER(oc_journal_record, lead, OC_STAMP_MAX),
-    UNUSED,
-    NUMBER(oc_journal_record, update, 1),
-    UNUSED,
-    BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
+    [21 - 1] = NUMBER(oc_journal_record, lead, OC_STAMP_MAX),
+    [23 - 1] = NUMBER(oc_journal_record, update, 1),
+    [25 - 1] = BYTES(oc_journal_record, witnessed_seqs, UINT32_MAX),
     NUMBER(oc_journal_record, purged_stamp, OC_STAMP_MAX),
-    UNUSED,
-    BYTES(oc_journal_record, table, UINT32_MAX),
+    [28 - 1] = BYTES(oc_journal_record, table, UINT32_MAX),
     BYTES(oc_journal_record, doubts, UINT32_MAX),
     NUMBER(oc_journal_record, birth, OC_STAMP_MAX),
     NUMBER(oc_journal_record, absent_seq, UINT64_MAX),
@@ -189,7 +165,7 @@ static size_t put_fields(struct oc_pb_writer *w, enum oc_wire_type type, const v
     size_t size = 0;
 
     for (uint32_t i = 0; i < types[type].count; i++) {
-        if (types[type].fields[i].offset == SKIPPED) {
+        if (types[type].fields[i].max == 0) {
             continue;
         }
         const void *at = (const uint8_t *)message + types[type].fields[i].offset;
@@ -232,7 +208,7 @@ uint64_t oc_wire_hash(enum oc_wire_type type, const void *message, uint64_t seed
     for (uint32_t i = 0; i < types[type].count; i++) {
         const struct wire_field *field = &types[type].fields[i];
 
-        if (field->offset == SKIPPED) {
+        if (field->max == 0) {
             continue;
         }
         const void *at = (const uint8_t *)message + field->offset;
@@ -277,7 +253,7 @@ int oc_wire_get(struct oc_span bytes, enum oc_wire_type type, void *ret) {
 
     memset(ret, 0, types[type].size);
     while ((rc = oc_pb_next(&reader, &f)) > 0) {
-        if (f.number > types[type].count || types[type].fields[f.number - 1].offset == SKIPPED) {
+        if (f.number > types[type].count || types[type].fields[f.number - 1].max == 0) {
             continue;
         }
         const struct wire_field *known = &types[type].fields[f.number - 1];

@@ -373,10 +373,12 @@ static void send_item(struct oc_write_target *t) {
     item->hinted_at = t->hinted_at;
     item->primary = is_primary(w, t);
     t->ask.done = on_reply;
-    if (t->member == w->layout->self && w->generation == w->layout->generation) {
+    if (t->member != w->layout->self) {
+        w->io->ask(w->io, &w->layout->members[t->member], &t->ask);
+    } else if (w->generation == w->layout->generation) {
         oc_serve_stored_write(w->io, &t->ask);
     } else {
-        oc_ask_member(w->io, w->layout, t->member, &t->ask);
+        oc_replica_serve(w->io, &t->ask);
     }
 }
 
@@ -419,7 +421,7 @@ static void send_to(struct oc_write_target *t) {
     t->ask.item =
         (struct oc_replica_item){.op = OC_ITEM_OFFER, .key = w->item.key, .stamp = w->item.stamp};
     t->ask.done = on_pushed;
-    oc_ask_member(w->io, w->layout, t->member, &t->ask);
+    w->io->ask(w->io, &w->layout->members[t->member], &t->ask);
 }
 
 static void start_round(struct oc_replica_write *w) {

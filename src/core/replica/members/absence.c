@@ -11,7 +11,7 @@ static bool is_doubted(const struct peer *peer) {
     return peer->may_owe || peer->doubt_seq != 0;
 }
 
-bool oc_absence_has_doubts(const struct oc_members *m) {
+static bool has_doubts(const struct oc_members *m) {
     oc_known_each (peer, m) {
         if (is_doubted(peer)) {
             return true;
@@ -88,7 +88,7 @@ static bool has_lost_hints(const struct table_gap *g, const struct peer *peer) {
 }
 
 static void find_witnesses(const struct table_gap *g) {
-    bool had_doubts = oc_absence_has_doubts(g->m);
+    bool had_doubts = has_doubts(g->m);
     bool clock_kept = g->out_epoch == 0;
 
     oc_known_each (peer, g->m) {
@@ -206,7 +206,7 @@ static void drop_ranges(struct table_gap *g) {
     if ((!any_loss && g->out_epoch == 0 && !g->blind) || !oc_is_member(m->self)) {
         return;
     }
-    struct oc_layout *sketch = must_drop_all(g) ? NULL : oc_view_sketch(m);
+    struct oc_layout *sketch = must_drop_all(g) ? NULL : oc_view_sketch(m, NULL);
 
     if (sketch == NULL) {
         drop_all(m);

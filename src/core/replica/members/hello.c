@@ -215,7 +215,14 @@ void oc_hello_tick(struct oc_members *m, uint64_t now_ns, uint64_t step_ns) {
 
 /* ---- what a hello says ---- */
 
+static bool is_foreign(const struct oc_members *m, const struct oc_hello *h) {
+    return oc_has_table(m) && h->cluster != 0 && h->cluster != m->table->head.cluster;
+}
+
 static void hear_clock(struct oc_members *m, const struct oc_hello *h) {
+    if (is_foreign(m, h)) {
+        return;
+    }
     /* Our leases may not cover stamps from after the step. */
     if (h->clock >> 8 > (oc_clock_peek(m->r) >> 8) + CLOCK_STEP_US) {
         atomic_store(&m->r->fresh_ns, 0);
@@ -249,10 +256,6 @@ static void hear_table(struct oc_members *m, const struct oc_hello *h) {
     if (oc_adopt(m, t)) {
         oc_view_publish(m, now_ns);
     }
-}
-
-static bool is_foreign(const struct oc_members *m, const struct oc_hello *h) {
-    return oc_has_table(m) && h->cluster != 0 && h->cluster != m->table->head.cluster;
 }
 
 /* False: the hello has none. */
@@ -369,9 +372,7 @@ static int answer_hello(struct oc_members *m, const struct oc_hello *h, struct o
         reply.flags |= OC_HELLO_DUPLICATE;
         return put_hello(m, &reply, NULL, NULL, response);
     }
-    if (!is_foreign(m, h)) {
-        hear_clock(m, h);
-    }
+    hear_clock(m, h);
     hear_table(m, h);
     peer = is_foreign(m, h) ? NULL : find_sender(m, h, request);
     settle_after_hello(m, peer != NULL && hear(m, peer, h, request, false), now_ns);
@@ -490,9 +491,7 @@ static bool take_response(struct oc_members *m, struct peer *peer, int code,
         hello_refused_as_twin(m, peer);
         return true;
     }
-    if (!is_foreign(m, &h)) {
-        hear_clock(m, &h);
-    }
+    hear_clock(m, &h);
     hear_table(m, &h);
     if (is_foreign(m, &h)) {
         hello_foreign(m, peer, &h, now_ns);

@@ -8,7 +8,8 @@ static uint64_t hint_cost(struct oc_span hint) {
     return hint.len + 64;
 }
 
-struct oc_span oc_hint_make(struct oc_members *m, enum oc_hint_type type, struct oc_span key) {
+/* The result lasts until the next call. */
+static struct oc_span make_hint(struct oc_members *m, enum oc_hint_type type, struct oc_span key) {
     /* No room for the type byte: delete by the key's beginning instead. */
     if (key.len == OC_INDEX_KEY_MAX) {
         key.len--;
@@ -108,8 +109,8 @@ static int overflow(struct oc_members *m, uint64_t now) {
         const struct oc_purge *p = OC_CONTAINER(it, struct oc_purge, link);
 
         if (rc == 0 && oc_purge_is_recent(m->r, p)) {
-            rc = record(m, most, oc_hint_make(m, OC_HINT_PURGE, oc_span(p->prefix, p->len)),
-                        p->stamp, now);
+            rc = record(m, most, make_hint(m, OC_HINT_PURGE, oc_span(p->prefix, p->len)), p->stamp,
+                        now);
         }
     }
     return rc;
@@ -127,7 +128,7 @@ uint64_t oc_hints_record(struct oc_members *m, struct oc_span members, enum oc_h
         struct peer *peer = oc_known_find(m, oc_load64(members.p + at));
 
         if (peer != NULL && peer != m->self && oc_is_member(peer)) {
-            rc = record(m, peer, oc_hint_make(m, type, key), stamp, now);
+            rc = record(m, peer, make_hint(m, type, key), stamp, now);
         }
     }
     if (rc == 0 && m->r->stats.hint_bytes > m->r->cfg.hint_bytes) {

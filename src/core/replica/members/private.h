@@ -157,7 +157,7 @@ struct oc_members {
     bool has_later_hints;            /* than those, and no successor is sure to have them too */
     uint64_t hello_flags;            /* those that all peers get */
     struct oc_buf unreached, forget; /* as in struct oc_hello */
-    uint8_t hint[OC_INDEX_KEY_MAX];  /* for oc_hint_make */
+    uint8_t hint[OC_INDEX_KEY_MAX];  /* for make_hint */
 
     struct {
         enum oc_trouble trouble;
@@ -337,7 +337,6 @@ bool oc_adopt(struct oc_members *m, struct oc_table *t);
 bool oc_absence_enter_table(struct oc_members *m, const struct oc_table *t);
 /* The member has told us all its hints. */
 void oc_absence_take_lease(struct oc_members *m, struct peer *peer);
-bool oc_absence_has_doubts(const struct oc_members *m);
 /* Sets the doubts and the witnesses of a layout that has its members. */
 void oc_absence_describe(struct oc_members *m, struct oc_layout *l, uint64_t newest_seq);
 /* Sets `hides` in a finished layout, and logs what has changed since the published one. */
@@ -352,8 +351,8 @@ void oc_absence_load(struct oc_members *m, struct oc_span bytes);
 
 /* Publishes the layout if one is due, and the leases. */
 void oc_view_publish(struct oc_members *m, uint64_t now_ns);
-/* A layout of our table, without doubts and held ranges. NULL when out of memory. */
-struct oc_layout *oc_view_sketch(const struct oc_members *m);
+/* A layout of our table, without doubts and held ranges; see oc_layout_finish. NULL: no memory. */
+struct oc_layout *oc_view_sketch(const struct oc_members *m, const struct oc_layout *before);
 /* Replaces m->held, as oc_layout_hold says. OC_E_EXHAUSTED. */
 int oc_view_hold(struct oc_members *m, const struct oc_layout *l, oc_hold_fn *update, void *arg);
 
@@ -419,8 +418,6 @@ bool oc_pace_is_too_slow(const struct peer *peer);
 
 /* ---- hints.c ---- */
 
-/* The result lasts until the next call. */
-struct oc_span oc_hint_make(struct oc_members *m, enum oc_hint_type type, struct oc_span key);
 /* Memory only; `hint` starts with its type. */
 int oc_hints_add(struct oc_members *m, struct peer *peer, struct oc_span hint, uint64_t stamp);
 void oc_hints_clear(struct oc_members *m, struct peer *peer);

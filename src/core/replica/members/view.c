@@ -107,8 +107,7 @@ static void describe_member(const struct oc_members *m, const struct oc_member *
     oc_ref_get(&member->seat->ref);
 }
 
-static struct oc_layout *describe_table(const struct oc_members *m,
-                                        const struct oc_layout *before) {
+struct oc_layout *oc_view_sketch(const struct oc_members *m, const struct oc_layout *before) {
     struct oc_layout *l = oc_layout_new(m->table->count);
 
     if (l == NULL) {
@@ -134,12 +133,8 @@ static struct oc_layout *describe_table(const struct oc_members *m,
     return l;
 }
 
-struct oc_layout *oc_view_sketch(const struct oc_members *m) {
-    return describe_table(m, NULL);
-}
-
 static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
-    struct oc_layout *l = describe_table(m, m->r->layout);
+    struct oc_layout *l = oc_view_sketch(m, m->r->layout);
     struct holding h = {.m = m, .l = l, .newest_seq = m->r->env.newest_seq(m->r->env.ctx)};
 
     if (l == NULL) {
@@ -167,7 +162,7 @@ static struct oc_layout *build_layout(struct oc_members *m, bool *ret_gained) {
 
 /* Members with different factors keep the one in effect, which may be fewer copies than ours. */
 static bool factor_overruled(const struct oc_members *m, const struct oc_layout *l) {
-    return l != NULL && !l->fallback && l->steady && l->factor != m->r->cfg.factor;
+    return !l->fallback && l->steady && l->factor != m->r->cfg.factor;
 }
 
 /* Returns whether this node lacks copies because a member that was down has gone, or an owner joins
