@@ -165,7 +165,8 @@ static void step_aside_or_resume(struct oc_members *m, const struct poll *p) {
 
 static bool has_handed_over(const struct oc_members *m, const struct poll *p) {
     const struct oc_row *row = m->self->row;
-    bool copied = row->presence == OC_PRESENCE_STOPPING && (m->hello_flags & OC_HELLO_COPIED) != 0;
+    bool copied = row->presence == OC_PRESENCE_STOPPING && !m->layout_due &&
+                  m->copied_generation == m->r->layout->generation;
     /* At factor 1, a node that is filling may already have the only copy of what it received. */
     bool spare =
         row->presence == OC_PRESENCE_FILLING &&
@@ -178,8 +179,7 @@ static void leave_table(struct oc_members *m, bool handed_over) {
     struct oc_row *wish = oc_own_wish(m);
     bool has_no_hints =
         m->r->stats.hints == 0 || (handed_over && m->hand == OC_HAND_DONE && !m->has_later_hints);
-    bool has_copied = handed_over && m->copied_generation == m->r->layout->generation &&
-                      m->r->refused_generation != m->copied_generation &&
+    bool has_copied = handed_over && m->r->refused_generation != m->copied_generation &&
                       m->self->row->presence == OC_PRESENCE_STOPPING;
 
     oc_self_step(m, OC_SELF_STOP);
