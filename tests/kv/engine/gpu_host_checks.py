@@ -97,7 +97,8 @@ def test_two_engines_restore_each_others_recurrent_state(kv):
     manager, servers = start_engines(kv, **options)
     for seed, (writer, reader) in enumerate([servers, servers[::-1]]):
         prompt = tokens(seed, 900)
-        prefill = writer.complete(prompt, kv_transfer_params={"do_remote_decode": True})
+        asks_for_handoff = {"do_remote_decode": True}
+        prefill = writer.complete(prompt, max_tokens=1, kv_transfer_params=asks_for_handoff)
         del prefill["handoff"]["remote_prefill_cached_tokens"]  # `cached` then shows the load.
         # A hit in vLLM's own cache computes the same tokens as a restore, and so rounds alike.
         own = writer.complete(prompt, max_tokens=4)
