@@ -25,6 +25,8 @@ endforeach
 foreach case : [['planned changes at factor 2', '205'], ['outages during changes at factor 3', '212']]
   test('replication, ' + case[0], sim_replica, args: ['--first', case[1], '--seeds', '1'], suite: 'sim_asan', timeout: 600)
 endforeach
+test('replication, a repaired partition puts no serving member out', sim_replica,
+  args: ['--first', '10833', '--seeds', '1'], suite: 'sim', timeout: 600)
 test('replication, every script', sim_replica, args: ['--scripts', '--seeds', '1'], suite: 'sim', timeout: 600)
 
 # Pinned seeds: situation, script, seed. Each of these fails with a mutant in mutants.ini.
