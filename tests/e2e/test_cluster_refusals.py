@@ -218,6 +218,8 @@ def test_a_member_whose_only_seed_is_foreign_says_so(make):
     start_together([a, x])
     for node in (a, x):
         write(node, values("kept"))
+    files = [pathlib.Path(node.directory, "coordinator/identity") for node in (a, x)]
+    wait_for(lambda: all("\nhome " in each.read_text() for each in files), 60, "the clusters' ids")
     assert a.stop() == 0
     a.args += ["-seeds", f"127.0.0.1:{x.gossip}"]
     a.start(wait_ready=False)

@@ -209,6 +209,7 @@ void oc_join_follow_home(struct oc_membership *m) {
         j->home = home;
         j->changed = true;
         oc_swim_set_home(m->swim, home);
+        oc_join_save(m); /* A stop may come before the next tick, and saves nothing. */
     }
 }
 
