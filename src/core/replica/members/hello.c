@@ -6,7 +6,6 @@
 
 #define DISAGREE_MAX_NS (5 * OC_NS_PER_S)
 #define PROBE_NS        (500 * OC_NS_PER_MS)
-#define RECENT_NS       (3 * OC_NS_PER_S) /* more than a hello that times out, and a pause */
 #define POLL_NS         (100 * OC_NS_PER_MS)
 #define CLOCK_STEP_US   20000u
 #define HELLO_MAX_BYTES (32u << 20)
@@ -300,7 +299,7 @@ static void check_unreached(struct oc_members *m, const struct peer *reporter) {
 /* Returns whether the hello has more than the last one, besides a lease. */
 static bool hear(struct oc_members *m, struct peer *peer, const struct oc_hello *h,
                  struct oc_span bytes, bool is_response) {
-    peer->heard_until_ns = m->r->ticked_ns + RECENT_NS;
+    peer->heard_until_ns = m->r->ticked_ns + OC_RECENT_NS;
     oc_progress_hear(m, peer, h, is_response);
     oc_lease_hear(m, peer, h);
     if (h->run == peer->heard.run && h->serial < peer->heard.serial) {
@@ -444,7 +443,7 @@ static void hello_foreign(struct oc_members *m, struct peer *peer, const struct 
     /* If it is alone, our next hello shows it our table. */
     peer->heard =
         (struct oc_hello){.run = h->run, .cluster = h->cluster, .flags = h->flags & OC_HELLO_LONE};
-    peer->heard_until_ns = peer->in_ring || oc_is_member(peer) ? now_ns + RECENT_NS : 0;
+    peer->heard_until_ns = peer->in_ring || oc_is_member(peer) ? now_ns + OC_RECENT_NS : 0;
 }
 
 /* Returns whether there is news. */

@@ -2,9 +2,6 @@
  * Where links are broken, the leader chooses who gives way. */
 #include "core/replica/members/private.h"
 
-/* After a repair, a member reports its links as broken until its last hellos have timed out. */
-#define OBSTACLE_NS (3 * OC_NS_PER_S)
-
 static bool are_linked(const struct oc_members *m, const struct peer *a, const struct peer *b) {
     return !oc_cannot_call(m, a, b) && !oc_cannot_call(m, b, a);
 }
@@ -128,7 +125,8 @@ bool oc_links_are_known(struct oc_members *m, const struct oc_table *t, uint64_t
     if (m->vote.conflict_ns == 0) {
         m->vote.conflict_ns = now_ns;
     }
-    if (now_ns < m->vote.conflict_ns + OBSTACLE_NS && find_worst_linked(m, t) == NULL) {
+    /* After a repair, a member reports its links as broken until its last hellos have timed out. */
+    if (now_ns < m->vote.conflict_ns + OC_RECENT_NS && find_worst_linked(m, t) == NULL) {
         return false;
     }
     oc_table_each (member, t) {

@@ -8,6 +8,7 @@
 
 #define OC_PEERS_MAX (2 * OC_MEMBERS_MAX)
 #define OC_RETRY_NS  (10 * OC_NS_PER_MS) /* between two hellos that cannot wait */
+#define OC_RECENT_NS (3 * OC_NS_PER_S)   /* more than a hello that times out, and a pause */
 
 /* By our last hellos. Whether a member is *up* is for the table to say. */
 enum oc_link { OC_LINK_UNKNOWN, OC_LINK_WORKS, OC_LINK_BROKEN };
