@@ -138,7 +138,7 @@ spec:
             # Empty, which means no zone, unless Kubernetes copies the node's topology labels to its pods.
             - name: POD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-            # No pod starts a cluster of its own while DNS lags behind. An older image would refuse this as a flag.
+            # No pod starts a cluster of its own while DNS lags behind.
             - {name: OCACHE_SEEDS_COMPLETE, value: "true"}
           ports:
             - {name: grpc, containerPort: 9000}
