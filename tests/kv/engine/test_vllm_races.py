@@ -61,4 +61,4 @@ def test_a_tail_that_does_not_arrive_does_not_count_as_cached(case):
 
 @pytest.mark.long
 def test_a_head_that_is_evicted_before_the_join_counts_once(case):
-    assert case("lost_head")["cached"] == 512
+    assert case("lost_head") == {"cached": 512, "hits": 512, "logged": [512, 512]}

@@ -86,9 +86,12 @@ class Races:
     # Events of a request.
 
     def admit(
-        self, request: TrackedRequest, tokens_by_source: Callable[[], dict[int, int]]
+        self, request: TrackedRequest, tokens_by_source: Callable[[int], dict[int, int]]
     ) -> None:
-        """vLLM has given it blocks, and `request.load` is known."""
+        """vLLM has given it blocks, and `request.load` is known.
+
+        `tokens_by_source` takes the number of the load's first tokens to leave out.
+        """
         race, cached = self._races.get(request.id), request.load.stop
         if race is None:
             return
@@ -101,8 +104,8 @@ class Races:
             loaded = range(request.load.start, min(cached, race.tokens.stop))
             self._count(max(race.uncached_tokens - len(loaded), 0))
             race.uncached_tokens = 0
-            if request.load:
-                self._control.count_load(tokens_by_source())
+            if tail := request.new_after_race(len(request.load)):
+                self._control.count_load(tokens_by_source(len(request.load) - tail))
             self.count_tail(request, len(request.load))
 
     def count_tail(self, request: TrackedRequest, tokens: int) -> None:

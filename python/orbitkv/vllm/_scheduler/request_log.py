@@ -72,8 +72,10 @@ class RequestLog:
     def add_tail(self, request: TrackedRequest) -> None:
         """It has computed the head of a raced hit, and `request.load` is the rest."""
         if line := self._lines.get(request):
-            line.sources = line.sources[: line.loaded // line.block_tokens] + request.load_sources()
-            line.loaded += len(request.load)
+            tail = request.new_after_race(len(request.load))
+            sources = request.load_sources()[(len(request.load) - tail) // line.block_tokens :]
+            line.sources = line.sources[: line.loaded // line.block_tokens] + sources
+            line.loaded += tail
 
     @never_raises
     def follow(self, request: TrackedRequest) -> None:

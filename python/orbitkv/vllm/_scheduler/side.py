@@ -213,13 +213,13 @@ class Scheduler:
         if transfer and request.path is Path.IN_STEP:
             transfer.load_number = self._step_loads.add(request)
 
-    def sources(self, request_id: str, tokens: int) -> dict[int, int]:
+    def sources(self, request_id: str, tokens: int, skipped: int = 0) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
         request = self._requests.get(request_id)
         if request is None or request.hit is None:
             return {}
         size = request.source_block_tokens
-        sources = request.load_sources()[: -(-tokens // size)]
+        sources = request.load_sources()[skipped // size : -(-tokens // size)]
         counts = {source: sources.count(source) * size for source in set(sources)}
         if tokens % size:
             counts[sources[-1]] -= size - tokens % size

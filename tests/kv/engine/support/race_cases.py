@@ -1,9 +1,10 @@
 """Cases for traffic_driver.py in which a hit on a slow SSD is both computed and read."""
 
 import os
+import re
 import signal
 import time
-from unittest import mock
+from unittest import TestCase, mock
 
 import kvssd
 import torch
@@ -184,8 +185,15 @@ def lost_head(engine):
         requeue(request)
         blocks.evict_blocks(set(head))
 
-    engine.add(PROMPT, 1)
-    with mock.patch.object(control, "requeue", requeue_and_evict):
-        step_until(engine, Phase.JOINED)
-    (result,) = engine.finish()
-    return {"cached": result["cached"]}
+    earlier_hits = engine.metric("external_prefix_cache_hits")
+    with TestCase().assertLogs("vllm.orbitkv.requests", "DEBUG") as log:
+        engine.add(PROMPT, 1)
+        with mock.patch.object(control, "requeue", requeue_and_evict):
+            step_until(engine, Phase.JOINED)
+        (result,) = engine.finish()
+        engine.drain()
+    (line,) = log.output
+    tokens_of = {name: int(count) for name, count in re.findall(r"(\w+)=(\d+) ", line)}
+    logged = [tokens_of["loaded"], tokens_of["ram"] + tokens_of["ssd"]]
+    hits = engine.metric("external_prefix_cache_hits") - earlier_hits
+    return {"cached": result["cached"], "hits": hits, "logged": logged}
