@@ -22,7 +22,8 @@ def connector(kv, manager):
 
 
 def tier(kv, manager):
-    return on_vllm(start_with_tier(kv, manager, False), has_offload=True)
+    engine = start_with_tier(kv, manager, False, extra={"orbitkv.drop_on_reset": False})
+    return on_vllm(engine, has_offload=True)
 
 
 def on_vllm(engine, has_offload):

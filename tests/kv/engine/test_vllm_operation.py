@@ -5,7 +5,7 @@ import subprocess
 import pytest
 import tomllib
 from engines import DEADLINE_S, TOOL, private_network, tiny_model
-from forked import applying
+from forked import applying, asking
 from kvharness import ROOT
 
 NEVER = {"extra": {"orbitkv.drop_on_reset": False}}
@@ -18,6 +18,7 @@ NEVER = {"extra": {"orbitkv.drop_on_reset": False}}
         (None, {"adapter": "tier"}, 0),
         (None, {"adapter": "multi"}, 0),
         (None, NEVER, 288),
+        (None, {"adapter": "tier", **NEVER}, 288),
         ("pause", {}, 288),
         pytest.param("sleep_and_wake", {}, 288, marks=pytest.mark.ci),
         ("sleep_and_wake", {"adapter": "tier"}, 288),
@@ -28,6 +29,11 @@ NEVER = {"extra": {"orbitkv.drop_on_reset": False}}
 def test_an_external_reset_drops_unless_a_trainer_makes_it(in_turn, tmp_path, before, options, hit):
     engine = applying("operation_cases:external_reset", before=before, folder=str(tmp_path))
     assert in_turn("dense", engine, **options) == [[{"reset": True, "hits": [288, hit, 288]}]]
+
+
+def test_the_tier_refuses_to_drop_at_every_reset(in_turn):
+    with pytest.raises(AssertionError, match="drop_on_reset only as false"):
+        in_turn("dense", asking(), adapter="tier", extra={"orbitkv.drop_on_reset": True})
 
 
 def test_an_external_reset_fails_without_a_manager(in_turn, tmp_path):

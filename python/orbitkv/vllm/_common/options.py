@@ -17,7 +17,7 @@ LAYERWISE_LOADS = "orbitkv.layerwise_loads"
 FORCE_CUDA_IPC = "orbitkv.force_cuda_ipc"
 CHOSE_DESCRIPTORS = "orbitkv.chose_descriptors"  # not an option: gpu_access.py writes it
 _REPORT_PREFILL_HITS = "orbitkv.report_prefill_hits"
-_DROP_ON_RESET = "orbitkv.drop_on_reset"
+DROP_ON_RESET = "orbitkv.drop_on_reset"
 _SHARE_MULTIMODAL = "orbitkv.share_multimodal"
 _HANDOFF_TIMEOUT = "orbitkv.handoff_timeout_ms"
 _HANDOFF_TTL = "orbitkv.handoff_ttl_ms"
@@ -35,7 +35,7 @@ class ConnectorOptions(CommonOptions):
         switches = {
             LAYERWISE_LOADS: False,
             FORCE_CUDA_IPC: False,
-            _DROP_ON_RESET: False,
+            DROP_ON_RESET: False,
             _SHARE_MULTIMODAL: False,
             _HANDOFF_TIMEOUT: 5000,
             _HANDOFF_TTL: 60000,
@@ -52,8 +52,8 @@ class ConnectorOptions(CommonOptions):
         self.is_consumer: bool = config.is_kv_consumer
         self.is_producer: bool = config.is_kv_producer
         self.layerwise_loads: bool = self._switches[LAYERWISE_LOADS]
-        self.drop_on_reset: bool = self._switches[_DROP_ON_RESET]
-        self.drops_when_asked = given.get(_DROP_ON_RESET) is None
+        self.drop_on_reset: bool = self._switches[DROP_ON_RESET]
+        self.drops_when_asked = given.get(DROP_ON_RESET) is None
         self.share_multimodal: bool = self._switches[_SHARE_MULTIMODAL]
         self.renames_media = _SHARE_MULTIMODAL not in given  # where the engine allows it
         self.handoff_timeout_s: float = self._switches[_HANDOFF_TIMEOUT] / 1000

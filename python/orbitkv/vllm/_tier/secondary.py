@@ -28,6 +28,7 @@ from ..._client.errors import Error
 from ..._client.layout import Layout, Piece
 from ..._identity.model import digest
 from ..._identity.weights import Checksums, UnseenEngine, Weights
+from .._common.options import DROP_ON_RESET
 from .._internals import features
 from .._internals.callers import configs_of_tier
 from .._internals.engine import Engine, find_engine
@@ -120,7 +121,10 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         base = {name: given.pop(name) for name in _BASE_OPTIONS if name in given}
         super().__init__(offloading_spec, *args, **base)
         config = offloading_spec.config
-        options = Options(f"vllm-{config.engine_id:.64}", given, "secondary_tiers")
+        name, switches = f"vllm-{config.engine_id:.64}", {DROP_ON_RESET: False}
+        options = Options(name, given, "secondary_tiers", switches)
+        if given.get(DROP_ON_RESET):  # vLLM's hook for a reset cannot report a failed drop.
+            raise Error(f"OrbitKVTier takes {DROP_ON_RESET} only as false")
         vllm_config, kv_cache_config = configs_of_tier()
         if vllm_config is None:
             raise Error("OrbitKVTier must be created by vLLM's OffloadingConnector")
@@ -155,7 +159,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._saves = self._engine is not None and self._engine.can_save()
         self._suffix = self._weights.suffix
         if self._engine:
-            self._engine.watch(self._weights, self._drop)
+            self._engine.watch(self._weights, None if DROP_ON_RESET in given else self._drop)
         # Only a scheduler with priorities withdraws requests from a step.
         self._withdraws = vllm_config.scheduler_config.policy != "fcfs"
         self._processed: dict[str, int] = {}  # the tokens of each running request

@@ -316,8 +316,10 @@ class LmcacheServer(Process):
         return request("127.0.0.1", self.http_port, method, path)
 
 
-def start_with_tier(kv, manager, processes, module="orbitkv.vllm.tier", name="vllm", **options):
-    tier = {"type": "OrbitKVTier", "module_path": module}
+def start_with_tier(
+    kv, manager, processes, module="orbitkv.vllm.tier", name="vllm", extra=None, **options
+):
+    tier = {"type": "OrbitKVTier", "module_path": module, **(extra or {})}
     connector = {
         "kv_connector": "OffloadingConnector",
         "kv_connector_extra_config": {
