@@ -14,7 +14,10 @@ _MAX_WRAPPERS = 16
 
 
 def foreign_code(modules: Iterable[Any], libraries: Collection[str]) -> list[object]:
-    """The number of each hook, and each forward method, that these packages have not defined."""
+    """The number of each hook, and each forward method, that these packages have not defined.
+
+    A module's full name stands for that module alone.
+    """
     tables = [torch_module._global_forward_pre_hooks, torch_module._global_forward_hooks]
     found: list[object] = []
     classes: dict[type[Any], None] = {}
@@ -48,7 +51,7 @@ def _is_from(function: object, packages: Collection[str]) -> bool:
     """functools.wraps() copies `__module__`, so a function's globals say where it is from."""
     for each in _layers_of(function):
         name = getattr(each, "__globals__", {}).get("__name__") or type(each).__module__
-        if name != "functools" and name.partition(".")[0] not in packages:
+        if name not in ("functools", *packages) and name.partition(".")[0] not in packages:
             return False
     return True
 

@@ -1,56 +1,104 @@
-"""Notices forward passes whose keys and values do not follow from the token ids alone.
+"""Records the token ids of each forward pass, and whether its keys and values follow from them.
 
-Only the model sees its masks, positions and embeddings, so its decoder gets a forward hook. The
-hook leaves its findings on the pass's cache, and a copy of that cache has them too.
+Only the model sees its masks, positions and embeddings, so its decoder gets a forward pre-hook.
+The hook leaves its findings on the pass's cache, and a copy of that cache has them too.
+It also starts that cache's check of the model, where a graph break costs least.
 """
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
 
 import torch
-from transformers.cache_utils import DynamicCache
 
 from .._client.errors import InvalidArgumentError
+from ._state import WatchedCache
 
 _IS_CUSTOM = "_orbitkv_is_custom"  # a bool, or a tensor with one, so that no step waits for a GPU
-_IS_HIT = "_orbitkv_is_hit"  # until the first pass
+# A tensor with the ids of the cache's tokens. Until the first pass, it has the whole prompt.
+_IDS = "_orbitkv_ids"
+_OTHER_INPUTS = ("encoder_hidden_states", "inputs_embeds", "token_type_ids")
 
 
 def watch_inputs(model: Any) -> None:
     decoder = model.get_decoder()
-    if _after_pass not in decoder._forward_hooks.values():
-        decoder.register_forward_hook(_after_pass, with_kwargs=True)
+    if _before_pass not in decoder._forward_pre_hooks.values():
+        decoder.register_forward_pre_hook(_before_pass, with_kwargs=True)
 
 
-def mark_restored(past: Any) -> None:
-    setattr(past, _IS_HIT, past.get_seq_length() > 0)
+def mark_restored(past: WatchedCache, prompt: list[int]) -> None:
+    setattr(past, _IDS, torch.tensor(prompt, dtype=torch.long))
+
+
+def computed_from(past: WatchedCache, tokens: list[int]) -> list[int]:
+    """The first of these tokens, as far as they are those that the model was given."""
+    given = getattr(past, _IDS)[: past.get_seq_length()].tolist()
+    pairs = zip(tokens, given, strict=False)
+    return [token for token, _ in itertools.takewhile(lambda pair: pair[0] == pair[1], pairs)]
 
 
 def has_custom_inputs(past: Any) -> bool:
     return bool(getattr(past, _IS_CUSTOM, False))
 
 
-def _after_pass(_decoder: Any, args: tuple[Any, ...], kwargs: dict[str, Any], output: Any) -> None:
-    results = output.values() if isinstance(output, dict) else output
+def _before_pass(decoder: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
     # The name of the cache depends on the version of transformers.
-    caches = [each for each in (*kwargs.values(), *results) if isinstance(each, DynamicCache)]
-    if not caches:
-        return
-    past = caches[0]
-    ids = args[0] if args else kwargs.get("input_ids")
-    is_custom = ids is None or _is_custom(kwargs, past.get_seq_length() - ids.shape[-1], ids)
+    for each in (*args, *kwargs.values()):
+        if isinstance(each, WatchedCache):
+            _check_that_needs_a_graph_break(decoder, each, args[0] if args else None, kwargs)
+
+
+@torch.compiler.disable  # type: ignore[untyped-decorator]
+def _check_that_needs_a_graph_break(
+    decoder: Any, past: WatchedCache, first_argument: Any, kwargs: dict[str, Any]
+) -> None:
+    ids = kwargs.get("input_ids", first_argument)
+    if ids is not None and _starts_over(past, ids, kwargs):
+        past.crop(-past.get_seq_length())
+    start = past.get_seq_length()
+    is_custom = ids is None or _is_custom(kwargs, start, ids)
+    if start > 0 and past.recompute is not None:
+        _check_first_pass_of_hit(past, ids, is_custom)
     setattr(past, _IS_CUSTOM, is_custom | getattr(past, _IS_CUSTOM, False))
-    if vars(past).pop(_IS_HIT, False) and is_custom:
+    if ids is not None:
+        common = torch.where((ids == ids[0]).all(0), ids[0], -1)  # to all sequences of a batch
+        setattr(past, _IDS, torch.cat([getattr(past, _IDS)[:start].to(ids.device), common]))
+    past.begin_pass(decoder, is_one_token=ids is not None and ids.shape[-1] == 1)
+
+
+def _starts_over(past: WatchedCache, ids: Any, kwargs: dict[str, Any]) -> bool:
+    """generate() passes the cached tokens again with use_cache=False, and in assisted decoding."""
+    held, known = past.get_seq_length(), getattr(past, _IDS)
+    if not 0 < held < ids.shape[-1] or not _begins_with(ids, known):
+        return False
+    if (positions := kwargs.get("position_ids")) is not None:
+        return bool((positions[..., 0] == 0).all())
+    return kwargs.get("use_cache") is False or not _begins_with(ids, known[held:])
+
+
+def _begins_with(ids: Any, prefix: Any) -> bool:
+    count = len(prefix)
+    return count <= ids.shape[-1] and bool((ids[:, :count] == prefix.to(ids.device)).all())
+
+
+def _check_first_pass_of_hit(past: WatchedCache, ids: Any, is_custom: Any) -> None:
+    if is_custom:
         raise InvalidArgumentError(
             "the prefix from PrefixCache.restore() fits only plain token ids, but this call has "
-            "padding, positions, token types or embeddings of its own (run it without that cache)"
+            "padding, positions, token types or embeddings of its own (run it without that cache; "
+            "generate() takes pad tokens for padding unless it gets an attention_mask)"
+        )
+    if len(ids) != len(past.layers[0].keys):
+        raise InvalidArgumentError(
+            f"the prefix from PrefixCache.restore() has one sequence, and this call {len(ids)} "
+            f"(for beams or samples of that prompt, call past.batch_repeat_interleave({len(ids)}))"
         )
 
 
 def _is_custom(kwargs: dict[str, Any], start: int, ids: Any) -> Any:
     mask, positions = kwargs.get("attention_mask"), kwargs.get("position_ids")
-    if kwargs.get("inputs_embeds") is not None or kwargs.get("token_type_ids") is not None:
+    if any(kwargs.get(name) is not None for name in _OTHER_INPUTS):
         return True
     if mask is not None and (not isinstance(mask, torch.Tensor) or mask.dim() != 2):
         return True

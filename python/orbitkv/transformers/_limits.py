@@ -9,6 +9,8 @@ from .._client.errors import Error
 from .._identity.model import rope_depends_on_length
 
 _MEDIA_CONFIG = re.compile("(audio|image|speech|video|vision|visual).*_config")
+# Such a layer runs only with encoder_hidden_states, and then nothing is cached.
+_CROSS_ATTENTION = (".crossattention", ".encoder_attn")
 
 
 def check_supported(model: Any) -> None:
@@ -21,6 +23,7 @@ def check_supported(model: Any) -> None:
             "models with an encoder for images, audio or other input are not supported, because "
             "the cache keys cover only input_ids"
         )
-    flags = [config.get("is_causal"), *(vars(each).get("is_causal") for each in model.modules())]
+    layers = [each for name, each in model.named_modules() if not name.endswith(_CROSS_ATTENTION)]
+    flags = [config.get("is_causal"), *(vars(each).get("is_causal") for each in layers)]
     if any(each is False for each in flags) or config.get("use_bidirectional_attention"):
         raise Error("models with bidirectional attention are not supported")

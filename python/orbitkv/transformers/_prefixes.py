@@ -29,7 +29,7 @@ from .._portable.format import (
     keys_after,
 )
 from .._portable.tensors import states_in
-from ._inputs import has_custom_inputs, mark_restored, watch_inputs
+from ._inputs import computed_from, has_custom_inputs, mark_restored, watch_inputs
 from ._limits import check_supported
 from ._portable import identity_of
 from ._state import ModelWatch, State, WatchedCache
@@ -66,7 +66,6 @@ class PrefixCache:
         self._common = identity_of(model, options, self._block_tokens) if self._is_portable else {}
         self._watch, self._log = ModelWatch(model), RateLimitedLog()
         self._first_state = self._state = self._watch.state()
-        self._has_changed = False
         self._blocks = self._open(self._state)
         watch_inputs(model)
 
@@ -75,7 +74,7 @@ class PrefixCache:
         if state != self._state:
             blocks = self._open(state)
             self._blocks.close()
-            self._blocks, self._state, self._has_changed = blocks, state, True
+            self._blocks, self._state = blocks, state
 
     def _open(self, state: State) -> Namespace:
         model, options = self._model, self._options
@@ -128,24 +127,25 @@ class PrefixCache:
             pairs = zip(states, self._dtypes, strict=True)
             keys, values = (each.to(self._model.device, dtype) for each, dtype in pairs)
             past.update(keys, values, layer)
-        mark_restored(past)
+        mark_restored(past, tokens)
         past.state, past.watch = self._state, self._watch
         past.recompute = functools.partial(self._recompute, tokens)
         return past
 
     def save(self, input_ids: Any, past: Any) -> int:
-        """Saves the whole blocks of `past`, computed from `input_ids`. Returns the tokens saved.
+        """Saves the whole blocks that the model computed from `input_ids`. Returns their tokens.
 
-        It saves nothing if other weights or adapters may have computed a part of `past`, or if the
-        model was given more than plain token ids.
+        `past` is the result of restore(), or a deep copy of it. It saves nothing if other weights
+        or adapters may have computed a part of `past`, or if the model was given more than plain
+        token ids.
         """
         self._follow_model()
-        hashes = self._hashes(_tokens(input_ids)[: past.get_seq_length()])
-        if not hashes:
+        tokens = _tokens(input_ids)
+        if past.get_seq_length() == 0:
             return 0
         if len(past.layers) != self._shape[0] or past.layers[0].keys.shape[0] != 1:
             raise InvalidArgumentError("past must hold one sequence of this model")
-        if not self._is_of_current_state(past):
+        if not isinstance(past, WatchedCache) or past.state != self._state:
             self._log.warn(
                 "PrefixCache saves nothing, because %s (pass the model the result of restore())",
                 "other weights or adapters may have computed these tokens",
@@ -157,6 +157,9 @@ class PrefixCache:
                 "the model was given padding, positions, token types or embeddings of its own",
             )
             return 0
+        hashes = self._hashes(computed_from(past, tokens))
+        if not hashes:
+            return 0
         if self._blocks.lookup(hashes) == len(hashes):
             return len(hashes) * self._block_tokens
         blocks, halves = self._new_blocks(len(hashes))
@@ -165,12 +168,6 @@ class PrefixCache:
                 whole = states.detach()[0, :, : len(hashes) * self._block_tokens]
                 half[:, index] = whole.unflatten(1, (len(hashes), -1)).transpose(0, 1)
         return self._blocks.save(hashes, blocks) * self._block_tokens
-
-    def _is_of_current_state(self, past: Any) -> bool:
-        if isinstance(past, WatchedCache):
-            return past.state == self._state
-        # An adapter can be switched and back between two calls.
-        return not self._has_changed and not self._state.adapters
 
     def _new_blocks(self, count: int) -> tuple[Any, list[Any]]:
         """Memory for stored blocks, and views of its K and V: (block, layer, head, token, size)."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import dataclasses
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -33,7 +34,18 @@ _ADAPTER_ORIGIN = (
     "revision",
 )
 # Their hooks and wrappers record outputs, ask for gradients, move tensors or choose kernels.
-_LIBRARIES = ("accelerate", "kernels", "orbitkv", "peft", "torch", "transformers")
+# compressed-tensors also quantizes, as the fields below say. Its other modules can run any code.
+_LIBRARIES = (
+    "accelerate",
+    "compressed_tensors.offload.module",
+    "compressed_tensors.quantization.lifecycle.forward",
+    "kernels",
+    "orbitkv",
+    "peft",
+    "torch",
+    "transformers",
+)
+_QUANTIZATION = ("quantization_enabled", "quantization_scheme", "quantization_status")
 
 
 class State(NamedTuple):
@@ -49,7 +61,7 @@ class State(NamedTuple):
 
 class ModelWatch:
     def __init__(self, model: Any) -> None:
-        self._model = model
+        self._model, self.decoder = model, model.get_decoder()
         self._signs: Signs | None = None
         self._uncounted: list[bytes] = []
         self._state = State("", "")
@@ -116,41 +128,52 @@ def _numbers_of(module: Any) -> list[object]:
             continue
         if type(value) in (int, float) or name == "is_causal":
             found.append([name, value])
+        elif name in _QUANTIZATION:
+            found.append([name, repr(value)])
         elif type(value) is dict:
             found += [[name, key, each] for key, each in value.items() if type(each) is float]
     return found
 
 
 class WatchedCache(DynamicCache):  # type: ignore[misc]
-    """Knows in which state of the model its tokens were computed. A copy does not."""
+    """Knows in which state of the model its tokens were computed. A pickled one does not."""
 
-    state: State | None = None  # None if there were several
+    state: State | None = None  # None if there were several, and during a pass
+    _state_of_pass: State | None = None  # None unless begin_pass() has vouched for it
     watch: ModelWatch | None = None
     # Until the first forward pass: computes so many restored tokens, for a batch of that size.
     recompute: Callable[[int, int], Any] | None = None
 
-    def update(self, keys: Any, values: Any, layer_idx: int, *args: Any, **kwargs: Any) -> Any:
-        if layer_idx == 0 and self.state is not None and self.watch is not None:
-            self._follow(self.watch, self.state, keys)
-        return super().update(keys, values, layer_idx, *args, **kwargs)
-
-    def _follow(self, watch: ModelWatch, state: State, keys: Any) -> None:
-        recompute, self.recompute = self.recompute, None
-        if recompute is None and keys.shape[-2] == 1:
-            is_unchanged = watch.is_still(state)
-        else:
-            is_unchanged = watch.state() == state
-        if is_unchanged:
+    def begin_pass(self, decoder: Any, is_one_token: bool) -> None:
+        state, recompute, watch = self.state, self.recompute, self.watch
+        self._state_of_pass = None
+        if state is None or watch is None or decoder is not watch.decoder:
+            return
+        is_decode_step = recompute is None and is_one_token
+        if watch.is_still(state) if is_decode_step else watch.state() == state:
+            self._state_of_pass = state
             return
         self.state = None
         # The caller has already left the restored tokens out of its input, so they cannot be cut.
         if recompute is not None and self.get_seq_length() > 0:
-            self.layers[:] = recompute(self.get_seq_length(), len(keys)).layers
+            self.layers[:] = recompute(self.get_seq_length(), len(self.layers[0].keys)).layers
+
+    def update(self, keys: Any, values: Any, layer_idx: int, *args: Any, **kwargs: Any) -> Any:
+        """torch.compile() traces this."""
+        self.state = self.recompute = None
+        if layer_idx == len(self.layers) - 1:
+            self.state, self._state_of_pass = self._state_of_pass, None
+        return super().update(keys, values, layer_idx, *args, **kwargs)
+
+    def __deepcopy__(self, memo: dict[int, object]) -> WatchedCache:
+        """The copy follows the same model."""
+        copied = object.__new__(WatchedCache)
+        copied.__dict__.update(vars(self), **copy.deepcopy(self._contents(), memo))
+        return copied
 
     def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
-        own = "state", "watch", "recompute"
-        return (
-            DynamicCache,
-            (),
-            {name: each for name, each in vars(self).items() if name not in own},
-        )
+        return DynamicCache, (), self._contents()
+
+    def _contents(self) -> dict[str, Any]:
+        own = "state", "_state_of_pass", "watch", "recompute"
+        return {name: each for name, each in vars(self).items() if name not in own}

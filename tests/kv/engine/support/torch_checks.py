@@ -3,6 +3,8 @@
 import copy
 import dataclasses
 import functools
+import itertools
+import pickle
 import sys
 import tempfile
 import warnings
@@ -12,7 +14,21 @@ from unittest import TestCase, mock
 
 import numpy
 import torch
-from transformers import AutoModelForCausalLM, DynamicCache, LlamaConfig, MistralConfig
+from compressed_tensors import ModelCompressor
+from compressed_tensors.modeling import initialize_hooked_attention, register_query_hook
+from compressed_tensors.quantization import (
+    QuantizationConfig,
+    apply_quantization_config,
+    disable_quantization,
+)
+from transformers import (
+    AutoModelForCausalLM,
+    BartConfig,
+    BloomConfig,
+    DynamicCache,
+    LlamaConfig,
+    MistralConfig,
+)
 from vllm.config import LoRAConfig
 from vllm.lora.layers import FusedMoEWithLoRA
 
@@ -142,8 +158,7 @@ def check_changing_models(cache):
         table.grad[3, 1] = 1
         torch.optim.AdamW([table], lr=1, weight_decay=0, fused=True).step()
 
-    compute(own := DynamicCache())
-    assert prefixes.save(ids, own) == 24 == hit()
+    assert (hit(), hit()) == (0, 24)
     for change in (
         write_one_number,
         train,
@@ -160,7 +175,7 @@ def check_changing_models(cache):
     ):
         compute(before := prefixes.restore(ids))
         change()
-        assert prefixes.save(ids, before) == prefixes.save(ids, own) == 0
+        assert prefixes.save(ids, before) == prefixes.save(ids, copy.deepcopy(before)) == 0
         assert (hit(), hit()) == (0, 24)
     attention.v_proj._active_adapter, attention.v_proj.scaling["b"] = "a", 3.0
     assert hit() == 24
@@ -202,8 +217,101 @@ def check_changing_models(cache):
     compute(past)
     attention.k_proj.weight.data.neg_()
     assert prefixes.save(ids, past) == hit() == 0
-    assert type(copy.deepcopy(past)) is DynamicCache
-    assert copy.deepcopy(past).get_seq_length() == 25
+
+
+@torch.no_grad()
+def check_other_caches(cache):
+    """Caches that restore() did not return."""
+    model, ids = tiny_model(9), torch.arange(25)[None]
+    weight = model.model.layers[0].self_attn.k_proj.weight
+
+    def compute(past):
+        return model(ids[:, past.get_seq_length() :], past_key_values=past).logits[0, -1]
+
+    def compute_with_other_weights(past):
+        weight.neg_()
+        logits = compute(past)
+        weight.neg_()
+        return logits
+
+    expected = compute_with_other_weights(earlier := DynamicCache(config=model.config))
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+    with torch.autocast("cpu", torch.bfloat16):
+        compute(own := DynamicCache(config=model.config))
+    empty = prefixes.restore(ids)
+    compute_with_other_weights(copied := copy.deepcopy(empty))
+    # Another model, which has its own PrefixCache, computes all tokens or the first ones.
+    PrefixCache(cache, other := tiny_model(11), block_tokens=8)
+    other(ids, past_key_values=(of_other := prefixes.restore(ids)))
+    other(ids[:, :9], past_key_values=(of_both := prefixes.restore(ids)))
+    compute(of_both)
+    caches = earlier, own, copied, of_other, of_both
+    assert [prefixes.save(ids, past) for past in caches] == [0] * 5
+
+    compute(copied := copy.deepcopy(empty))
+    assert (empty.get_seq_length(), prefixes.save(ids, copied)) == (0, 24)
+    hit = prefixes.restore(ids)
+    torch.testing.assert_close(compute_with_other_weights(copy.deepcopy(hit)), expected)
+    torch.testing.assert_close(compute(copy.deepcopy(hit)), compute(DynamicCache()))
+    pickled = pickle.loads(pickle.dumps(hit))
+    assert (type(pickled), pickled.get_seq_length()) == (DynamicCache, 24)
+
+
+@torch.no_grad()
+def check_compiled_model(cache):
+    model, plain, ids = tiny_model(12), tiny_model(12), torch.arange(25)[None]
+    model.forward = torch.compile(model.forward, backend="eager")
+    prefixes, found = PrefixCache(cache, model, block_tokens=8), []
+    for is_changed in (False, False, True):
+        count = (past := prefixes.restore(ids)).get_seq_length()
+        for each in (model, plain) if is_changed else ():
+            each.model.layers[0].self_attn.k_proj.weight.neg_()
+        logits = model(ids[:, count:], past_key_values=past).logits
+        torch.testing.assert_close(logits[0, -1], plain(ids).logits[0, -1])
+        found.append((count, prefixes.save(ids, past)))
+    assert found == [(0, 24), (24, 24), (24, 0)]
+
+
+@torch.no_grad()
+def check_repeated_tokens(cache):
+    """generate() gives Llama positions, and Bloom none. BART has idle cross-attention."""
+    bart = {"decoder_layers": 2, "decoder_attention_heads": 4, "decoder_ffn_dim": 32}
+    models = tiny_model(13), tiny_model(13, BloomConfig), tiny_model(13, BartConfig, **bart)
+    modes = {}, {"use_cache": False}, {"prompt_lookup_num_tokens": 3}
+    for model, (number, mode) in itertools.product(models, enumerate(modes)):
+        prefixes = PrefixCache(cache, model, block_tokens=8)
+        ids = torch.arange(26)[None] % 11 + 3 + number
+        options = {"min_new_tokens": 8, "max_new_tokens": 8, "do_sample": False}
+        expected = model.generate(ids, **options)
+        for count in (0, 24):
+            past = prefixes.restore(ids)
+            assert past.get_seq_length() == count
+            output = model.generate(ids, past_key_values=past, **options, **mode)
+            assert (output.tolist(), prefixes.save(output, past)) == (expected.tolist(), 32)
+        past = prefixes.restore(expected)
+        assert past.get_seq_length() == 32
+        logits = model(expected[:, 32:], past_key_values=past).logits
+        torch.testing.assert_close(logits[0, -1], model(expected).logits[0, -1])
+
+    # The rest of this prompt begins as its cached prefix does.
+    model, ids = models[0], torch.arange(8).repeat(4)[None]
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+    model(ids[:, :9], past_key_values=(past := prefixes.restore(ids)))
+    assert prefixes.save(ids, past) == 8
+    logits = model(ids[:, 8:], past_key_values=(past := prefixes.restore(ids))).logits
+    torch.testing.assert_close(logits[0, -1], model(ids).logits[0, -1])
+    edited = ids.index_fill(1, torch.tensor(20), 50)
+    assert (prefixes.save(edited, past), prefixes.save(ids, past)) == (16, 32)
+
+    with raises(orbitkv.InvalidArgumentError, r"batch_repeat_interleave\(3\)"):
+        model.generate(ids, past_key_values=prefixes.restore(ids), num_beams=3, max_new_tokens=2)
+
+    # A pass fails before its first layer, and the weights then change.
+    with raises(IndexError, "out of range"):
+        model(ids[:, 24:] + 99, past_key_values=(past := prefixes.restore(ids)))
+    model.model.layers[0].self_attn.k_proj.weight.neg_()
+    logits = model(ids[:, 24:], past_key_values=past).logits
+    torch.testing.assert_close(logits[0, -1], model(ids).logits[0, -1])
 
 
 def check_other_changes(cache):
@@ -264,9 +372,8 @@ def check_custom_inputs(cache):
         yield {"inputs_embeds": -model.model.embed_tokens(rest)}
 
     for inputs in custom_inputs(0):
-        for past in (prefixes.restore(ids), DynamicCache(config=model.config)):
-            model(**inputs, past_key_values=past)
-            assert (prefixes.save(ids, past), prefixes.save(ids, copy.deepcopy(past))) == (0, 0)
+        model(**inputs, past_key_values=(past := prefixes.restore(ids)))
+        assert (prefixes.save(ids, past), prefixes.save(ids, copy.deepcopy(past))) == (0, 0)
     past = prefixes.restore(ids)
     assert past.get_seq_length() == 0
     model.generate(ids, attention_mask=torch.ones_like(ids), past_key_values=past, max_new_tokens=3)
@@ -277,6 +384,44 @@ def check_custom_inputs(cache):
     past = prefixes.restore(ids)
     model.generate(ids, attention_mask=torch.ones_like(ids), past_key_values=past, max_new_tokens=3)
     assert prefixes.save(ids, past) == 24
+
+
+@torch.no_grad()
+def check_compressed_tensors(cache, folder):
+    """That library replaces the forward method of each quantized layer."""
+    ids = torch.arange(25)[None]
+
+    def quantized(preset):
+        model, groups = tiny_model(10), {preset: ["Linear"]}
+        config = QuantizationConfig(config_groups=groups, ignore=["lm_head"])
+        apply_quantization_config(model, config)
+        for name, parameter in model.named_parameters():
+            if name.endswith("_scale"):
+                parameter.fill_(0.01)
+        (compressor := ModelCompressor.from_pretrained_model(model)).compress_model(model)
+        model.save_pretrained(folder)
+        compressor.update_config(folder)
+        return AutoModelForCausalLM.from_pretrained(folder)
+
+    def hit(model):
+        prefixes = PrefixCache(cache, model, block_tokens=8)
+        count = (past := prefixes.restore(ids)).get_seq_length()
+        logits = model(ids[:, count:], past_key_values=past).logits
+        torch.testing.assert_close(logits[0, -1], model(ids).logits[0, -1])
+        assert prefixes.save(ids, past) == 24
+        return count
+
+    assert [hit(quantized(preset)) for preset in ("W8A8", "FP8_DYNAMIC", "W8A8")] == [0, 0, 24]
+    assert hit(quantized("W8A8").apply(disable_quantization)) == 0
+
+    # The library wraps a program's hook in one of its own.
+    model = tiny_model(10)
+    for layer in model.model.layers:
+        initialize_hooked_attention(model, layer.self_attn)
+        register_query_hook(layer.self_attn, lambda _layer, queries: -queries)
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+    model(ids, past_key_values=(past := prefixes.restore(ids)))
+    assert prefixes.save(ids, past) == 0
 
 
 def check_exported_weights(cache):
@@ -379,8 +524,13 @@ if __name__ == "__main__":
         check_buffers(connection)
         check_transformers(connection)
         check_changing_models(connection)
+        check_other_caches(connection)
+        check_compiled_model(connection)
+        check_repeated_tokens(connection)
         check_other_changes(connection)
         check_custom_inputs(connection)
+        with tempfile.TemporaryDirectory() as checkpoint:
+            check_compressed_tensors(connection, checkpoint)
         check_exported_weights(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
