@@ -40,17 +40,18 @@ class ModelEdits:
         self._of_engine: set[str] = set()
         self._edited: set[str] = set()  # These count even if the engine changes them too.
         self._secret = os.urandom(16).hex()
+        self.writes = 0  # how often a program was found to have changed a constant
 
-    def note(self, models: Sequence[Any], writer: Writer) -> bool:
-        """Attributes the changes since the last call. Returns whether there is a sign of any."""
+    def note(self, models: Sequence[Any], writer: Writer) -> None:
+        """Attributes the changes since the last call."""
         marks = _marks_of(_constants_of(modules_of(models)))
         changed = {name for name, mark in self._marks.items() if marks.get(name) != mark}
         self._marks = marks
         if writer is Writer.ENGINE:
             self._of_engine |= changed
-        elif writer is Writer.PROGRAM:
+        elif writer is Writer.PROGRAM and changed:
             self._edited |= changed & self._originals.keys()
-        return bool(changed)
+            self.writes += 1
 
     def has_foreign_code(self, models: Sequence[Any]) -> bool:
         """Whether it has gained a hook, another forward method or a layer of another class."""

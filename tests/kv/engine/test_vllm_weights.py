@@ -1,12 +1,13 @@
 """Real vLLM engines whose weights change. Each test starts from weights of its own."""
 
 import itertools
+import mmap
 import shutil
 from types import SimpleNamespace
 
 import kinds
 import pytest
-from engines import tiny_model, tokens
+from engines import ROOT, Vllm, connector_config, tiny_model, tokens
 from forked import applying, asking
 from sharing import FETCHED, LOADED, two_managers
 
@@ -345,6 +346,74 @@ def test_a_hook_in_an_engine_with_its_own_process_is_noticed(site):
     engine.kill()
 
 
+def start_sharing(site, folder, *connectors):
+    """A server whose tensors `buffer` and `weight` any process can change with flip_signs()."""
+    multi = {"connectors": connectors}
+    multi = {"kv_connector": "MultiConnector", "kv_connector_extra_config": multi}
+    engine = Vllm(
+        folder / "engine.log",
+        multi if connectors[1:] else connectors[0],
+        processes=True,
+        env={"SHARED_TENSORS": str(folder), "PYTHONPATH": str(ROOT / "tests/kv")},
+        worker_extension_cls="shared_model.Extension",
+        **kinds.options_of("dense"),
+    )
+    site.kv.own(engine).call("call_core", "collective_rpc", "export_tensors")
+    return engine
+
+
+def connector_of(manager):
+    return connector_config(manager.socket, **{"orbitkv.recompute_slow_hits": False})
+
+
+def flip_signs(path):
+    with open(path, "r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[3::4] = bytes(each ^ 0x80 for each in memory[3::4])
+
+
+@pytest.mark.parametrize("tensor", ["buffer", "weight"])
+@pytest.mark.parametrize("moment", ["idle", "before a reset", "before a probe", "paused"])
+def test_a_write_by_another_process_is_noticed(site, tmp_path, tensor, moment):
+    engine, prompt = start_sharing(site, tmp_path, connector_of(site.managers[0])), new_prompt()
+    _, answer = run(site, engine, prompt)
+    engine.call("call_core", "check_health_generate")
+    assert run(site, engine, prompt) == (HIT, answer)
+    if moment == "paused":
+        running = engine.call("add", tokens(0, 5), max_tokens=1000)
+        engine.call("step")
+        engine.call("call_core", "pause_scheduler", "keep", False)
+        flip_signs(tmp_path / tensor)
+        engine.call("call_core", "resume_scheduler")
+        engine.call("abort", running)
+    else:
+        engine.generate(tokens(0, 5))
+        engine.call("call_core", "is_sleeping")  # The step that has sent the output has ended.
+        flip_signs(tmp_path / tensor)
+    if moment == "before a reset":
+        assert engine.call("reset")
+    elif moment == "before a probe":
+        engine.call("call_core", "check_health_generate")
+    assert run(site, engine, prompt)[0] == 0
+    flip_signs(tmp_path / tensor)
+    assert run(site, engine, prompt) == (HIT, answer)
+    engine.kill()
+
+
+def test_a_connector_and_a_tier_both_notice_a_write_to_a_buffer(site, tmp_path):
+    first, second = site.managers
+    engine = start_sharing(site, tmp_path, connector_of(first), kinds.config_of("tier", second))
+    engine.call("sleep_and_wake")  # From here on, a reset of the connector drops nothing.
+    prompt, hits = new_prompt(), []
+    for writes in (False, False, True):
+        if writes:
+            flip_signs(tmp_path / "buffer")
+        hits.append(run(site, engine, prompt)[0])
+        assert engine.call("reset", connector=True)  # It empties vLLM's own tier.
+    assert hits == [0, HIT, 0]
+    assert first.metric(RESIDENT) > 0 and second.metric(RESIDENT) > 0
+    engine.kill()
+
+
 @pytest.mark.parametrize("start", ["with_scratch_buffers", "in_basic_mode_with_scratch_buffers"])
 def test_buffers_that_the_engine_changes_cost_no_hits(in_turn, start):
     prompts = [tokens(seed, 300) for seed in range(3)]
@@ -361,6 +430,16 @@ def test_basic_mode_with_such_buffers_stays_on_if_it_begins_with_a_load(in_turn)
     start = "weight_cases:in_basic_mode_with_scratch_buffers"
     _, (hits,) = in_turn("dense", without_resets(*prompts), second, before_start=start)
     assert hits[1:] == [HIT] * 2
+
+
+@pytest.mark.long
+def test_basic_mode_notices_an_edit_between_its_first_load_and_its_first_prefill(in_turn):
+    stored = tokens("stored", 300)
+    longer = stored + tokens("more", 100)
+    editing = applying("weight_cases:edit_during_the_first_load", prompt=longer)
+    engines = without_resets(stored), editing, without_resets(longer)
+    _, (hit,), (later,) = in_turn("dense", *engines, **BASIC)
+    assert hit == later["cached"] == HIT
 
 
 def test_an_adapter_that_is_changed_in_memory_bypasses_the_cache(in_turn, tmp_path):

@@ -70,7 +70,8 @@ class Worker:
 
     def before_step(self, plan: Plan) -> None:
         """vLLM has not yet written to the blocks that this step uses again."""
-        if plan.follows_idleness:
+        # A buffer that is edited unseen before the first pass would count as scratch memory.
+        if plan.follows_idleness or (plan.starts_prefills and not self._computes):
             self._weights.suspect()
             plan.follows_idleness = False
         # Other weights may compute a prompt, and be gone before its save.

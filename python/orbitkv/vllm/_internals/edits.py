@@ -15,6 +15,7 @@ _edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
 
 class Look(NamedTuple):
     signs: Signs
+    writes_to_constants: int
     has_foreign_code: bool
     lacks_counters: bool  # If so, equal signs say little.
 
@@ -23,18 +24,16 @@ def models_of(worker: Any) -> list[Any]:
     return [model for model in (worker.get_model(), worker.get_draft_model()) if model is not None]
 
 
-def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> bool:
-    """Returns whether there is a sign that `past` has changed a constant."""
+def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> None:
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
-    return _edits_of(worker).note(models_of(worker), past)
+    _edits_of(worker).note(models_of(worker), past)
 
 
 def look(worker: Any) -> Look:
-    models = models_of(worker)
-    tensors = tensors_of(models)
-    has_code = _edits_of(worker).has_foreign_code(models)
-    return Look(signs_of(tensors), has_code, bool(uncounted(tensors)))
+    models, edits = models_of(worker), _edits_of(worker)
+    tensors, has_code = tensors_of(models), edits.has_foreign_code(models)
+    return Look(signs_of(tensors), edits.writes, has_code, bool(uncounted(tensors)))
 
 
 def checksum_with_edits(worker: Any) -> tuple[bytes, bool, bool]:

@@ -39,6 +39,14 @@ _HARMLESS = (
     "shutdown_weight_transfer_engine",
     "synchronize_device",
 )
+# These run only vLLM's own code, which gives no other process the model's memory.
+_UNSHARED = (
+    *_BEGIN_UPDATE,
+    *_END_UPDATE,
+    *_WHOLE_UPDATE,
+    "checkpoint_prepare",
+    "checkpoint_restore",
+)
 # The version of weights that nobody has named.
 _NO_VERSION = "default"
 
@@ -77,10 +85,10 @@ class Engine:
         self._core, self._shares_media = core, shares_media and has_media
         self._loaded_weights: dict[tuple[bool, bool], list[LoadedWeights]] = {}
         self.ask_workers(_check_worker)
-        # A program that has the engine in its own process can write to the model at any time.
-        self._is_exposed = all(each.__name__ != "EngineCoreProc" for each in type(core).__mro__)
-        # Who has the model between the calls that are wrapped here.
-        self._owner = Writer.PROGRAM if self._is_exposed else Writer.ENGINE
+        self._is_server = any(each.__name__ == "EngineCoreProc" for each in type(core).__mro__)
+        # A program that has the engine in its own process can write to the model at any time. So
+        # can one whose code has run in a server's workers, which may have shared their memory.
+        self._is_exposed = not self._is_server
         self._looks: list[edits.Look] = []  # at the latest checksum
         self._has_new_requests = False  # since then
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
@@ -90,6 +98,13 @@ class Engine:
     def scheduler(self) -> Any:
         """It exists once the engine has started."""
         return self._core.scheduler
+
+    @property
+    def _owner(self) -> Writer:
+        """Who has the model between the calls that are wrapped here."""
+        if self._is_server and (not self._is_exposed or self._program_call is not None):
+            return Writer.ENGINE
+        return Writer.PROGRAM
 
     def rename_media(self, encoder_of: Callable[[Any], str | None]) -> None:
         media.rename_media(self._core, encoder_of)
@@ -156,12 +171,17 @@ class Engine:
         def before_rpc(method: object, *_args: object, **_kwargs: object) -> None:
             if method not in _HARMLESS and not weights.is_updating:
                 self._hand_over(self._owner, _writer_of(method))
+                # A rank with experts is never idle for certain: it runs steps for the others.
+                if method not in _UNSHARED and not experts:
+                    self._is_exposed = True
 
         def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
             writer = Writer.UPDATE if weights.is_updating else _writer_of(method)
             report_rpc(failed, method)
             if method not in _HARMLESS and not weights.is_updating:
                 self._hand_over(writer, self._owner)
+                if self._is_server:  # Its last request may have ended during an update.
+                    after_step()
 
         def report_rpc(failed: bool, method: object) -> None:
             if method in _BEGIN_UPDATE and failed:  # No update is open, unless an earlier one.
@@ -190,13 +210,17 @@ class Engine:
                 weights.name(weight_version)
                 weights.verify()
 
-        def before_step() -> None:
+        def before_pass() -> None:
             if self._is_exposed and not weights.is_updating:
                 self._look_for_writes(weights)
+
+        def before_step() -> None:
+            if not self._is_server or self.scheduler.get_num_unfinished_requests():
+                before_pass()
             if experts:
                 experts.poll()
 
-        def after_step(_failed: bool) -> None:
+        def after_step(*_args: object, **_kwargs: object) -> None:
             if self._program_call is None or weights.is_updating:
                 return
             is_idle = not self.scheduler.get_num_unfinished_requests()
@@ -234,14 +258,17 @@ class Engine:
             self._wrap("reset_encoder_cache", lambda _failed: weights.verify())
         self._wrap("sleep", before=before_sleep_or_wake_up)
         self._wrap("wake_up", after_wake_up, before_sleep_or_wake_up)
-        if self._is_exposed:
+        if self._is_server:
+            self._wrap("pause_scheduler", after_step)  # No step need follow it.
+            if hasattr(self._core, "_probe_forward"):
+                self._wrap("_probe_forward", after_step, before_pass)
+        else:
             self._wrap("add_request", note_request)
             self._wrap("abort_requests", after_abort)
         if drop:
             self._drop_when_asked(weights, drop)
-        if self._is_exposed or experts:
-            self._wrap("step", after_step, before_step)
-            self._wrap("step_with_batch_queue", after_step, before_step)
+        self._wrap("step", after_step, before_step)
+        self._wrap("step_with_batch_queue", after_step, before_step)
 
     def _drop_when_asked(self, weights: Weights, drop: Callable[[], bool]) -> None:
         """A trainer makes the same call after each wake-up, when other engines use the blocks."""
@@ -273,8 +300,11 @@ class Engine:
         self._core.reset_prefix_cache = reset_and_drop
 
     def _look_for_writes(self, weights: Weights) -> None:
-        """Once for each call of the program, such as generate(), and not in each of its steps."""
-        call = outermost_call("vllm", "orbitkv")
+        """Once for each call of the program, such as generate(), and not in each of its steps.
+
+        In a server, a call lasts until the engine is idle or paused.
+        """
+        call = self._core if self._is_server else outermost_call("vllm", "orbitkv")
         if call is self._program_call:
             if not self._is_in_call:
                 self._hand_over(Writer.ENGINE, Writer.ENGINE, is_idle=False)
@@ -282,21 +312,20 @@ class Engine:
             return
         if self._is_asleep():
             return
-        self._program_call, self._is_in_call = call, False
-        is_edited = self._hand_over(Writer.PROGRAM, Writer.ENGINE, is_idle=False)
+        self._program_call, self._is_in_call = call, self._is_server
+        self._hand_over(Writer.PROGRAM, Writer.ENGINE, is_idle=False)
         if weights.is_verified:
-            if is_edited or self.ask_workers(edits.look) != self._looks:
+            if self.ask_workers(edits.look) != self._looks:
                 weights.replaced()
             elif self._has_new_requests and any(each.lacks_counters for each in self._looks):
                 weights.touched()
         if not weights.is_verified:
             weights.verify()
 
-    def _hand_over(self, past: Writer, upcoming: Writer, is_idle: bool = True) -> bool:
-        """Tells the workers who has had the model. Returns whether a constant has changed."""
-        if self._is_asleep():
-            return False
-        return any(self.ask_workers(edits.hand_over, past, upcoming, is_idle))
+    def _hand_over(self, past: Writer, upcoming: Writer, is_idle: bool = True) -> None:
+        """Tells the workers who has had the model."""
+        if not self._is_asleep():
+            self.ask_workers(edits.hand_over, past, upcoming, is_idle)
 
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags

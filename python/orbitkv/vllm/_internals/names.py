@@ -58,7 +58,7 @@ ANY = {
     """,
     "vllm.v1.engine.core:EngineCore": """
         abort_requests add_lora add_request collective_rpc is_scheduler_paused model_executor
-        remove_lora reset_prefix_cache scheduler set_weight_version sleep step
+        pause_scheduler remove_lora reset_prefix_cache scheduler set_weight_version sleep step
         step_with_batch_queue vllm_config wake_up
     """,
     "vllm.v1.engine.core:EngineCore.reset_prefix_cache": "reset_connector",
@@ -422,8 +422,13 @@ DESCRIPTORS = Speedup(
     },
     "its extensible KV cache stays off",
 )
+HEALTH_PROBES = Speedup(
+    {"vllm.v1.engine.core:EngineCoreProc": "_probe_forward@35-"},
+    "a health probe after a collective_rpc may end the sharing of blocks",
+)
 # Those of every connector.
 SPEEDUPS = (
+    HEALTH_PROBES,
     LAYOUT,
     SHORT_WALKS,
     STEP_SIZE,

@@ -94,6 +94,10 @@ class Training:
     def edit_by_rpc(self, kind, undo):
         self.llm.apply_model(functools.partial(edit, kind=kind, undo=undo))
 
+    def call_core(self, *arguments):
+        """For an engine in another process."""
+        self.engine.engine_core.call_utility(*arguments)
+
     def name(self, version):
         self.llm.update_weight_version(version)
 

@@ -1,6 +1,7 @@
 """Cases of traffic_driver.py in which the program that has the engine writes to its model."""
 
 import itertools
+import math
 from unittest import mock
 
 import torch
@@ -139,6 +140,24 @@ def hits_after_calls(engine, prompts, resets):
 
 def hits_in_turn(engine, prompts):
     return [engine.ask(prompt)["cached"] for prompt in prompts]
+
+
+def edit_during_the_first_load(engine, prompt):
+    """As in a worker of vLLM's own, whose next sample is not due. Returns the hit."""
+    from vllm.distributed.kv_transfer import get_kv_transfer_group
+
+    weights = get_kv_transfer_group()._worker._weights
+    weights.is_exposed = False
+    result = engine.results[engine.add(prompt, 1)]
+    while not weights._is_verified:
+        engine.step()
+    assert not weights._has_run
+    weights._next_sample_s = math.inf
+    model = engine.llm.collective_rpc(lambda worker: worker.get_model())[0]
+    model.model.layers[0].self_attn.rotary_emb.cos_sin_cache.data.mul_(0.5)
+    engine.finish()
+    engine.ask(tokens("later", 100))  # Basic mode saves in a later step.
+    return result["cached"]
 
 
 def edit_adapters(engine, folder):
