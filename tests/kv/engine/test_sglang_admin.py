@@ -125,7 +125,7 @@ def run_cases(sglang_launcher, tmp_path_factory):
         folders = itertools.cycle([second, first])
         for number, (moment, call) in enumerate(cases):
             folder = first if call in (flush, release) else next(folders)
-            tensors = [sglang_launcher.call("serialize_weights", folder)] * tp_size
+            tensors = [sglang_launcher.call("serialize_weights", folder)] * tp_size * pp_size
             weights = SimpleNamespace(folder=folder, tensors=tensors, version=str(number))
             results.append(run_case(server, moment, call, weights))
         server.stop()
@@ -206,9 +206,10 @@ def test_requests_that_a_pipeline_queues_during_an_update_use_the_new_weights(
     blockers = [tokens(n, 20) for n in range(OPTIONS["max_running_requests"])]
     with ThreadPoolExecutor(8) as threads:
         running = [threads.submit(server.generate, each, 300) for each in blockers]
-        wait_for(lambda: load_of(server) == len(blockers), "the running requests")
+        running_at_once = len(blockers) // options["pp_size"]
+        wait_for(lambda: load_of(server) == (running_at_once, 0), "the running requests")
         queued = [threads.submit(server.generate, prompt) for prompt in (stored, held)]
-        wait_for(lambda: load_of(server) == len(blockers) + 2, "the queued requests")
+        wait_for(lambda: load_of(server) == (running_at_once, 2), "the queued requests")
         server.post("/pause_generation", mode="retract")
         server.update(tuned, "tuned")
         server.post("/continue_generation")
@@ -222,5 +223,6 @@ def test_requests_that_a_pipeline_queues_during_an_update_use_the_new_weights(
 
 
 def load_of(server):
+    """The running requests of one micro-batch, and the waiting ones."""
     (load,) = json.loads(server.post("/v1/loads", method="GET"))["loads"]
-    return load["num_running_reqs"] + load["num_waiting_reqs"]
+    return load["num_running_reqs"], load["num_waiting_reqs"]

@@ -69,9 +69,10 @@ def test_stored_pages_hit_with_the_recommended_flags(tmp_path):
     unpack_release(tmp_path / "python")
     env = {"PYTHONPATH": str(tmp_path / "python")}
     with launching(tmp_path, env) as launcher, Deployment(tmp_path) as kv:
-        manager, prompt = kv.manager(), tokens(1, 270)
-        for options in {}, {"model_path": tiny_model("nemotron_h"), **MAMBA}, LORA:
-            replies = []
+        manager, hybrid = kv.manager(), {"model_path": tiny_model("nemotron_h"), **MAMBA}
+        for seed, options in enumerate([{}, hybrid, LORA]):
+            # Requests without an adapter share the base model's pages.
+            prompt, replies = tokens(seed, 270), []
             for package, flags in ("released", hicache_defaults), ("orbitkv", recommended):
                 backend = flags(manager, package=package)
                 server = Server(launcher, kv, backend | options, {"SGLANG_PLUGINS": package})

@@ -47,7 +47,9 @@ def test_the_other_host_gives_the_tokens_of_a_local_hit(sides):
 
     address = f"{a.manager.host}:{a.manager.http_port}"
     drain = [sys.executable, "-m", "orbitkv", "drain", "--manager", address]
-    subprocess.run(drain, check=True, timeout=DEADLINE_S)
+    done = subprocess.run(drain, capture_output=True, text=True, timeout=DEADLINE_S)
+    # The peer is full, so it refuses the coldest filler blocks.
+    assert done.returncode == 1 and "orbitkv: the peers have no room" in done.stderr, done.stderr
     a.manager.kill()
 
     for prompt, local in zip(prompts, expected, strict=True):

@@ -71,7 +71,7 @@ def test_blocks_that_never_come_are_computed_at_once_or_at_the_deadline(site, pr
     saved = site.a.metric("orbitkv_save_bytes_total")
     first = site.prefill.complete(prompt, max_tokens=1)
     site.a.wait_metric("orbitkv_save_bytes_total", saved + 96 * TOKEN_BYTES)
-    if not promised:  # As from an older engine.
+    if not promised:  # As when the prefill engine has no manager.
         del first["handoff"]["orbitkv"]["promise"]
     site.a.sync()
     assert site.a.post("/cache/drop?namespace=all")[0] == 200

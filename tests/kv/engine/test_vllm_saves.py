@@ -177,7 +177,7 @@ def test_several_ranks_under_torchrun_are_refused(engine_id, kv, adapter):
 
 
 def test_a_load_runs_during_the_forward_pass_of_its_step(kv):
-    transfer = config_of("connector", kv.manager())
+    transfer = config_of("connector", kv.manager(), **{"orbitkv.recompute_slow_hits": False})
     transfer["kv_connector_extra_config"]["orbitkv.scheduler_wait_ms"] = 10000
     engine, prompt = start_with(kv, transfer, env={"CPU_ASYNC_SCHEDULING": "1"}), tokens(1, 300)
     cold = run(engine, prompt)

@@ -56,23 +56,20 @@ def test_a_hit_that_cannot_be_loaded_is_computed(site):
     assert site.b.metric("orbitkv_cache_candidate_hits_total") > hits
 
 
-def test_a_reset_keeps_the_blocks_only_of_unchanged_weights(site):
+def test_a_trainers_reset_keeps_the_blocks_of_the_original_weights(site):
     prompt, tokens = compute_on_a(site, 3)
     loaded = site.a.metric(LOADED)
-    wait_for(lambda: site.engine_a.call("reset", True), "vLLM to be idle")
-    (again,) = site.engine_a.generate(prompt)
-    assert (again["cached"], again["tokens"]) == (PREFIX_TOKENS, tokens)
-    assert site.a.metric(LOADED) > loaded
 
     def after_training(seed):
         site.engine_a.call("drain")
         site.engine_a.call("overwrite", seed)
-        assert site.engine_a.call("reset", True)
+        wait_for(lambda: site.engine_a.call("reset", True), "vLLM to be idle")
         (result,) = site.engine_a.generate(prompt)
         return result["cached"], result["tokens"] == tokens
 
     assert after_training(1) == (0, False)
     assert after_training(0) == (PREFIX_TOKENS, True)
+    assert site.a.metric(LOADED) > loaded
 
 
 def test_a_dead_manager_is_a_miss_and_a_new_one_is_used(site):

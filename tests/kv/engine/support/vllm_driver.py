@@ -183,7 +183,7 @@ class Driver(Training):
     def steps_before_running(self, prompt, pass_s):
         """The steps that go by without a new request, beside one whose passes take that long.
 
-        A transfer takes a fifth of a pass.
+        A transfer takes a fifth of a pass, and is too long for the step of its request.
         """
         from vllm.distributed.kv_transfer import get_kv_transfer_group
 
@@ -191,6 +191,7 @@ class Driver(Training):
         wait = worker._wait
         worker._wait = lambda operation: time.sleep(pass_s / 5) or wait(operation)
         scheduler = self.engine.engine_core.engine_core.scheduler
+        scheduler.connector._scheduler._short_hits._may_copy = False
         self.add([1, 2, 3], 20)
         while not any("tokens" in result for result in self.results.values()):
             self.step()
