@@ -18,7 +18,22 @@ from ._state import WatchedCache
 _IS_CUSTOM = "_orbitkv_is_custom"  # a bool, or a tensor with one, so that no step waits for a GPU
 # A tensor with the ids of the cache's tokens. Until the first pass, it has the whole prompt.
 _IDS = "_orbitkv_ids"
-_OTHER_INPUTS = ("encoder_hidden_states", "inputs_embeds", "token_type_ids")
+_POSITIONS = ("cache_position", "position_ids")
+# Any other argument may change keys and values, as `is_causal` and `inputs_embeds` do.
+_PLAIN_ARGUMENTS = (
+    *_POSITIONS,
+    "attention_mask",
+    "input_ids",
+    "labels",
+    "logits_to_keep",
+    "num_items_in_batch",
+    "output_attentions",
+    "output_hidden_states",
+    "output_router_logits",
+    "return_dict",
+    "shift_labels",
+    "use_cache",
+)
 
 
 def watch_inputs(model: Any) -> None:
@@ -46,18 +61,19 @@ def _before_pass(decoder: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) ->
     # The name of the cache depends on the version of transformers.
     for each in (*args, *kwargs.values()):
         if isinstance(each, WatchedCache):
-            _check_that_needs_a_graph_break(decoder, each, args[0] if args else None, kwargs)
+            _check_that_needs_a_graph_break(decoder, each, args, kwargs)
 
 
 @torch.compiler.disable  # type: ignore[untyped-decorator]
 def _check_that_needs_a_graph_break(
-    decoder: Any, past: WatchedCache, first_argument: Any, kwargs: dict[str, Any]
+    decoder: Any, past: WatchedCache, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> None:
-    ids = kwargs.get("input_ids", first_argument)
+    ids = kwargs.get("input_ids", args[0] if args else None)
     if ids is not None and _starts_over(past, ids, kwargs):
         past.crop(-past.get_seq_length())
     start = past.get_seq_length()
-    is_custom = ids is None or _is_custom(kwargs, start, ids)
+    has_others = ids is None or _has_other_arguments(past, args, kwargs)
+    is_custom = has_others or _has_own_layout(kwargs, start, ids)
     if start > 0 and past.recompute is not None:
         _check_first_pass_of_hit(past, ids, is_custom)
     setattr(past, _IS_CUSTOM, is_custom | getattr(past, _IS_CUSTOM, False))
@@ -70,11 +86,21 @@ def _check_that_needs_a_graph_break(
 def _starts_over(past: WatchedCache, ids: Any, kwargs: dict[str, Any]) -> bool:
     """generate() passes the cached tokens again with use_cache=False, and in assisted decoding."""
     held, known = past.get_seq_length(), getattr(past, _IDS)
+    is_first_pass = past.recompute is not None
+    if not is_first_pass:
+        known = known[:held]  # The cache has lost the draft tokens that were rejected.
     if not 0 < held < ids.shape[-1] or not _begins_with(ids, known):
         return False
     if (positions := kwargs.get("position_ids")) is not None:
         return bool((positions[..., 0] == 0).all())
-    return kwargs.get("use_cache") is False or not _begins_with(ids, known[held:])
+    if kwargs.get("use_cache") is False:
+        return True
+    if is_first_pass and _begins_with(ids, known[held:]):
+        raise InvalidArgumentError(
+            "these input_ids begin both with the whole prompt and with the part that "
+            "PrefixCache.restore() left to compute (run this call without that cache)"
+        )
+    return is_first_pass
 
 
 def _begins_with(ids: Any, prefix: Any) -> bool:
@@ -86,7 +112,7 @@ def _check_first_pass_of_hit(past: WatchedCache, ids: Any, is_custom: Any) -> No
     if is_custom:
         raise InvalidArgumentError(
             "the prefix from PrefixCache.restore() fits only plain token ids, but this call has "
-            "padding, positions, token types or embeddings of its own (run it without that cache; "
+            "padding, positions, embeddings or other inputs (run it without that cache; "
             "generate() takes pad tokens for padding unless it gets an attention_mask)"
         )
     if len(ids) != len(past.layers[0].keys):
@@ -96,16 +122,21 @@ def _check_first_pass_of_hit(past: WatchedCache, ids: Any, is_custom: Any) -> No
         )
 
 
-def _is_custom(kwargs: dict[str, Any], start: int, ids: Any) -> Any:
-    mask, positions = kwargs.get("attention_mask"), kwargs.get("position_ids")
-    if any(kwargs.get(name) is not None for name in _OTHER_INPUTS):
-        return True
+def _has_other_arguments(past: WatchedCache, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
+    others = (each for name, each in kwargs.items() if name not in _PLAIN_ARGUMENTS)
+    return any(each is not None and each is not past for each in (*args[1:], *others))
+
+
+def _has_own_layout(kwargs: dict[str, Any], start: int, ids: Any) -> Any:
+    """Whether a mask or positions differ from those that the model would make."""
+    mask = kwargs.get("attention_mask")
     if mask is not None and (not isinstance(mask, torch.Tensor) or mask.dim() != 2):
         return True
     found: Any = False
     if mask is not None:
         found |= (mask == 0).any().to(ids.device)
-    if positions is not None:
-        plain = torch.arange(start, start + ids.shape[-1], device=ids.device)
-        found |= (positions.to(ids.device) != plain).any()
+    for positions in map(kwargs.get, _POSITIONS):
+        if positions is not None:
+            plain = torch.arange(start, start + ids.shape[-1], device=ids.device)
+            found |= (positions.to(ids.device) != plain).any()
     return found

@@ -113,7 +113,7 @@ class PrefixCache:
         """A DynamicCache with the longest cached prefix. It leaves one token or more to compute.
 
         If the model then runs with other weights or adapters, it computes the prefix again. With
-        padding, positions or embeddings of the program's own, it raises InvalidArgumentError.
+        padding, positions, embeddings or other inputs, it raises InvalidArgumentError.
         """
         self._follow_model()
         tokens = _tokens(input_ids)
@@ -154,7 +154,7 @@ class PrefixCache:
         if has_custom_inputs(past):
             self._log.warn(
                 "PrefixCache saves nothing, because %s",
-                "the model was given padding, positions, token types or embeddings of its own",
+                "the model was given padding, positions, embeddings or other inputs",
             )
             return 0
         hashes = self._hashes(computed_from(past, tokens))

@@ -293,6 +293,24 @@ def check_repeated_tokens(cache):
         logits = model(expected[:, 32:], past_key_values=past).logits
         torch.testing.assert_close(logits[0, -1], model(expected).logits[0, -1])
 
+    # A second turn passes all tokens again, after draft tokens were rejected.
+    model, ids = models[0], torch.arange(26)[None] % 5 + 40
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+    drafted = torch.cat([ids, ids[:, :3]], dim=1)
+    model(drafted, past_key_values=(past := prefixes.restore(ids)))
+    past.crop(-3)
+    ids = torch.cat([ids, torch.tensor([[9, 8]])], dim=1)
+    output = model.generate(ids, past_key_values=past, **options, **modes[2])
+    assert output.tolist() == model.generate(ids, **options).tolist()
+
+    # Without positions, nothing tells this whole prompt from its last token and a continuation.
+    model, ids = models[1], torch.arange(25)[None] % 12 + 20
+    prefixes = PrefixCache(cache, model, block_tokens=8)
+    model(ids, past_key_values=(past := prefixes.restore(ids)))
+    assert prefixes.save(ids, past) == 24
+    with raises(orbitkv.InvalidArgumentError, "both with the whole prompt"):
+        model.generate(ids, past_key_values=prefixes.restore(ids), **options, **modes[2])
+
     # The rest of this prompt begins as its cached prefix does.
     model, ids = models[0], torch.arange(8).repeat(4)[None]
     prefixes = PrefixCache(cache, model, block_tokens=8)
@@ -370,10 +388,15 @@ def check_custom_inputs(cache):
         yield {"input_ids": rest, "attention_mask": (ids != 3).long()}
         yield {"input_ids": rest, "position_ids": rest * 2}
         yield {"inputs_embeds": -model.model.embed_tokens(rest)}
+        yield {"input_ids": rest, "is_causal": False}
+        yield {"input_ids": rest, "cache_position": rest[0] * 2}
+        yield {"input_ids": rest, "cu_seq_lens_k": torch.tensor([0, 10, 25])}
 
     for inputs in custom_inputs(0):
         model(**inputs, past_key_values=(past := prefixes.restore(ids)))
         assert (prefixes.save(ids, past), prefixes.save(ids, copy.deepcopy(past))) == (0, 0)
+    model.model(ids, (ids != 3).long(), past_key_values=(past := prefixes.restore(ids)))
+    assert prefixes.save(ids, past) == 0
     past = prefixes.restore(ids)
     assert past.get_seq_length() == 0
     model.generate(ids, attention_mask=torch.ones_like(ids), past_key_values=past, max_new_tokens=3)
@@ -381,6 +404,9 @@ def check_custom_inputs(cache):
     for inputs in custom_inputs(24):
         with raises(orbitkv.InvalidArgumentError, "only plain token ids"):
             model(**inputs, past_key_values=prefixes.restore(ids))
+    outputs = {"output_hidden_states": True, "return_dict": True, "logits_to_keep": 1}
+    model(ids[:, 24:], past_key_values=(past := prefixes.restore(ids)), **outputs)
+    assert prefixes.save(ids, past) == 24
     past = prefixes.restore(ids)
     model.generate(ids, attention_mask=torch.ones_like(ids), past_key_values=past, max_new_tokens=3)
     assert prefixes.save(ids, past) == 24
