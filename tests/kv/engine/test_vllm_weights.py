@@ -346,7 +346,7 @@ def test_a_hook_in_an_engine_with_its_own_process_is_noticed(site):
     engine.kill()
 
 
-def start_sharing(site, folder, *connectors):
+def start_sharing(site, folder, *connectors, env=(), **options):
     """A server whose tensors `buffer` and `weight` any process can change with flip_signs()."""
     multi = {"connectors": connectors}
     multi = {"kv_connector": "MultiConnector", "kv_connector_extra_config": multi}
@@ -354,9 +354,9 @@ def start_sharing(site, folder, *connectors):
         folder / "engine.log",
         multi if connectors[1:] else connectors[0],
         processes=True,
-        env={"SHARED_TENSORS": str(folder), "PYTHONPATH": str(ROOT / "tests/kv")},
+        env={"SHARED_TENSORS": str(folder), "PYTHONPATH": str(ROOT / "tests/kv"), **dict(env)},
         worker_extension_cls="shared_model.Extension",
-        **kinds.options_of("dense"),
+        **kinds.options_of("dense") | options,
     )
     site.kv.own(engine).call("call_core", "collective_rpc", "export_tensors")
     return engine
@@ -397,6 +397,17 @@ def test_a_write_by_another_process_is_noticed(site, tmp_path, tensor, moment):
     flip_signs(tmp_path / tensor)
     assert run(site, engine, prompt) == (HIT, answer)
     engine.kill()
+
+
+@pytest.mark.long
+def test_a_probe_of_such_a_server_fails_if_its_worker_hangs(site, tmp_path):
+    options = {"distributed_executor_backend": "mp"}
+    options["env"] = {"VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS": "10"}
+    engine = start_sharing(site, tmp_path, connector_of(site.managers[0]), **options)
+    engine.call("call_core", "collective_rpc", "hang_in_probes")
+    with pytest.raises(RuntimeError, match="did not answer"):
+        engine.call("call_core", "check_health_generate")
+    assert "check_health_generate method failed" in engine.log()
 
 
 def test_a_connector_and_a_tier_both_notice_a_write_to_a_buffer(site, tmp_path):

@@ -113,9 +113,11 @@ class Engine:
         """Also during a sleep. It still queues requests."""
         return bool(self._core.is_scheduler_paused())
 
-    def ask_workers(self, function: Callable[..., Any], *args: Any) -> list[Any]:
+    def ask_workers(
+        self, function: Callable[..., Any], *args: Any, timeout: float | None = None
+    ) -> list[Any]:
         """Each worker calls the function with itself and `args`, after the steps that it has."""
-        return list(self._core.model_executor.collective_rpc(function, args=args))
+        return list(self._core.model_executor.collective_rpc(function, timeout, args))
 
     def checksums(self) -> Checksums | None:
         if self._is_asleep():
@@ -323,9 +325,12 @@ class Engine:
             weights.verify()
 
     def _hand_over(self, past: Writer, upcoming: Writer, is_idle: bool = True) -> None:
-        """Tells the workers who has had the model."""
+        """Tells the workers who has had the model. A stuck one fails it, as it does a step."""
+        from vllm.envs import environment_variables
+
         if not self._is_asleep():
-            self.ask_workers(edits.hand_over, past, upcoming, is_idle)
+            timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
+            self.ask_workers(edits.hand_over, past, upcoming, is_idle, timeout=timeout)
 
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags

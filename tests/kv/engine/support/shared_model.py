@@ -4,6 +4,7 @@ Two tensors are in files of the folder SHARED_TENSORS. The model has scratch buf
 """
 
 import os
+import threading
 
 import torch
 from vllm.model_executor.models.qwen3 import Qwen3ForCausalLM as Model
@@ -32,3 +33,6 @@ with_scratch_buffers()
 class Extension:
     def export_tensors(self):
         """On a GPU this would return the tensors' handles."""
+
+    def hang_in_probes(self):
+        self.probe_forward = threading.Event().wait
