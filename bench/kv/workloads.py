@@ -1,6 +1,7 @@
-"""The traffic of bench/kv/serving. Each function makes prompts that no cache has seen."""
+"""The traffic of bench/kv/serving and gpu. Each function makes prompts that no cache has seen."""
 
 import random
+from collections.abc import Iterator
 from typing import NamedTuple
 
 
@@ -32,8 +33,8 @@ def burst() -> Workload:
 def conversations() -> Workload:
     """Together they have about one and a half times the tokens of a dense model's cache."""
     talks = [_tokens(720) for _ in range(12)]
-    turns = [Request(talk[:length], 4) for length in (650, 720) for talk in talks]
-    return Workload([talk[:580] for talk in talks], turns, 4)
+    requests = [Request(talk[:length], 4) for length in (650, 720) for talk in talks]
+    return Workload([talk[:580] for talk in talks], requests, 4)
 
 
 def samples() -> Workload:
@@ -53,6 +54,18 @@ def queue() -> Workload:
 
 def unique() -> Workload:
     return Workload([], [Request(_tokens(100 + 5 * n), 8 + n % 9) for n in range(32)], 24)
+
+
+def misses(count: int, length: int, outputs: int, clients: int) -> Workload:
+    return Workload([], [Request(_tokens(length), outputs) for _ in range(count)], clients)
+
+
+def turns(count: int, first: int, growth: int, outputs: int, clients: int) -> Iterator[Workload]:
+    """Each workload has the next turn of every conversation, in a random order."""
+    talks = [_tokens(first) for _ in range(count)]
+    while True:
+        yield Workload([], [Request(talk, outputs) for talk in talks], clients)
+        talks = [talk + _tokens(growth) for talk in random.sample(talks, count)]
 
 
 ALL = {each.__name__: each for each in (burst, conversations, samples, queue, unique)}

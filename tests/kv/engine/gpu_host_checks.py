@@ -1,26 +1,53 @@
-"""`gpu-check` and two engines on this host's GPU. Only tools/check-gpu runs this file."""
+"""`gpu-check` and real engines on this host's GPU. Only tools/check-gpu runs this file.
 
-import contextlib
+The tests of the dense model share two servers and run in order; the last one kills them.
+OCACHE_GPU_TRAFFIC_S (180) is the length of the random traffic. OCACHE_GPU_OPTIONS is a JSON object
+with options for the connector.
+"""
+
+import json
 import os
+import random
+import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
 
+import ledger
 import pytest
-from engines import Server, connector_config, model, private_network, tiny_model, tokens
-from kvharness import Deployment, wait_for
-from privileges import has
+from engines import SUPPORT, tiny_model
+from gpu_servers import (
+    BLOCK_TOKENS,
+    ENVIRONMENT,
+    REHEARSAL,
+    GpuServer,
+    Model,
+    connector_config,
+    isolated,
+    new_tokens,
+    scaled,
+    whole_blocks,
+)
+from kvharness import Deployment, Manager, wait_for
+from kvssd import empty_pool, tiers
 
 from orbitkv import cli
 from orbitkv.cli._cuda import Gpu, why_no_descriptors
 
 pytestmark = [pytest.mark.any_driver, pytest.mark.timeout(3600)]
-REHEARSAL = bool(os.environ.get("OCACHE_GPU_REHEARSAL"))
-ENGINE_BYTES = 4 << 30
+OPTIONS = json.loads(os.environ.get("OCACHE_GPU_OPTIONS", "{}"))
+CACHE_TOKENS, LONGEST = 32768, 16384
+BOTH = pytest.mark.parametrize("way", ["ipc", "descriptors"])
+
+
+class Host(NamedTuple):
+    manager: Manager
+    server: GpuServer
 
 
 @pytest.fixture
 def kv(tmp_path):
-    network = private_network() if has("network") else contextlib.nullcontext()
-    with network, Deployment(tmp_path) as deployment:
+    with isolated(), Deployment(tmp_path) as deployment:
         yield deployment
 
 
@@ -32,71 +59,260 @@ def test_gpu_check(kv):
     assert cli.main(["gpu-check", "--report=-", *flags]) == 0
 
 
-def start_engine(kv, manager, name, descriptors, **model_options):
-    connector = connector_config(manager.socket, **{"orbitkv.force_cuda_ipc": not descriptors})
+def start_server(kv, manager, way, cache_bytes, other_bytes, audited, **options):
+    """With descriptors, vLLM measures the free memory, so nothing else may start meanwhile."""
+    descriptors = way == "descriptors" and why_no_descriptors(Gpu(0)) is None
+    connector = ("orbitkv.vllm", "OrbitKVConnector")
     if REHEARSAL:
-        connector["kv_connector_module_path"] = "fake_gpu_connector"
-        connector["kv_connector"] = "VirtualGpuConnector" if descriptors else "FakeGpuConnector"
-        options = {"kv_cache_memory_bytes": 128 << 20}
-    else:  # with vLLM's compiler and CUDA graphs
-        options = {
-            "environment": "gpu",
-            "env": {"TORCHDYNAMO_DISABLE": "0"},
-            "dtype": "auto",
-            "enforce_eager": False,
-            "enable_extensible_kv_cache": descriptors,
-            "gpu_memory_utilization": round(min(0.35, ENGINE_BYTES / Gpu(0).memory()[1]), 3),
-        }
-    server = Server(kv, name, connector, max_model_len=1024, **options, **model_options)
-    server.wait_ready()  # One at a time, because each measures the GPU's free memory.
+        name = "VirtualGpuConnector" if descriptors else "FakeGpuConnector"
+        connector = ("fake_gpu_connector", name)
+        if audited:
+            connector = ("audited_fake_gpu", f"Audited{name}")
+    elif audited:
+        connector = ("audited_connector", "AuditedConnector")
+    if not REHEARSAL:
+        share = (cache_bytes + other_bytes) / Gpu(0).memory()[1]
+        options |= {"gpu_memory_utilization": round(share, 3)}
+        options |= {"enable_extensible_kv_cache": descriptors, "enable_sleep_mode": descriptors}
+    if REHEARSAL or not descriptors:
+        options["kv_cache_memory_bytes"] = cache_bytes
+    config = connector_config(manager.socket, *connector, **OPTIONS)
+    env = {"OC_LEDGER": str(kv.directory / "ledger"), "PYTHONPATH": python_path()}
+    server = GpuServer(kv, way, config, env, **options)
+    server.wait_ready()
+    if not REHEARSAL:
+        chosen = "descriptors" if descriptors else "CUDA IPC"
+        assert f"OrbitKV shares GPU memory by {chosen}" in server.log()
     return server
 
 
-def start_engines(kv, **options):
-    manager, reason = kv.manager("--pool-size=1gb"), why_no_descriptors(Gpu(0))
-    print(f"Both engines use CUDA IPC: {reason}" if reason else "The second uses descriptors.")
-    first = start_engine(kv, manager, "first", descriptors=False, **options)
-    second = start_engine(kv, manager, "second", descriptors=reason is None, **options)
-    return manager, (first, second)
+def python_path():
+    return os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(SUPPORT)]))
 
 
-def test_two_engines_restore_each_others_blocks(kv):
-    manager, servers = start_engines(kv, model=model())
-    first, second = (f"--engine=http://127.0.0.1:{server.port}" for server in servers)
-    for engines in (first, second), (second, first):
-        assert cli.main(["doctor", *engines, "--prompt-tokens=400"]) == 0
-    for seed, (writer, reader) in enumerate([servers, servers[::-1]]):
-        check_short_hit(writer, reader, manager, seed)
-    assert manager.metric("orbitkv_gpu_staging_engines") == 0
-    assert manager.metric("orbitkv_gpu_copy_bytes_total") > 0
+class Pair:
+    """Two managers with SSDs in one cluster. Each has an engine, whose hits are audited."""
+
+    def __init__(self, kv):
+        self.model = Model("8b" if Gpu(0).memory()[1] >= 64 << 30 else "1b")
+        self._ledger = kv.directory / "ledger"
+        self._ledger.mkdir()
+        self.etcd, ways, self.hosts = kv.etcd(), ["ipc", "descriptors"], {}
+        pool_mib = max(2 * self.model.bytes_of(CACHE_TOKENS) >> 20, 8)
+        sizes = f"--pool-size={pool_mib}mb", f"--ssd-cache-capacity={max(pool_mib, 256)}mb"
+        for way in ways:
+            disk = f"--ssd-cache-path={kv.directory / way}"
+            manager = kv.member(self.etcd, way, ways, *sizes, disk)
+            memory = self.model.bytes_of(CACHE_TOKENS), self.model.weight_bytes + (3 << 30)
+            options = {"model": self.model.folder, "max_model_len": scaled(LONGEST) + 256}
+            self.hosts[way] = Host(
+                manager, start_server(kv, manager, way, *memory, True, **options)
+            )
+
+    def other(self, way):
+        return next(host for name, host in self.hosts.items() if name != way)
+
+    def audit(self):
+        for host in self.hosts.values():
+            host.server.run_steps()
+        verdict = ledger.audit(self._ledger)
+        print(
+            f"{verdict.right} blocks of hits are right; {verdict.discarded} passes were discarded"
+        )
+        assert verdict.right > 0
+        assert not verdict.wrong, f"{len(verdict.wrong)} wrong blocks: {verdict.wrong[:20]}"
+        for host in self.hosts.values():
+            assert host.manager.metric("orbitkv_gpu_staging_engines") == 0
+            assert host.manager.metric("orbitkv_gpu_copy_failures_total") == 0
+            assert host.manager.metric("orbitkv_cache_block_corruptions_total") == 0
 
 
-def check_short_hit(writer, reader, manager, seed):
-    """It is copied in its first step, while the step of a decoding request is under way.
+@pytest.fixture(scope="module")
+def pair(tmp_path_factory):
+    with isolated(), Deployment(tmp_path_factory.mktemp("dense")) as kv:
+        yield Pair(kv)
 
-    The model continues a repeated text, so the reply depends on the hit and not on rounding.
+
+def ask(server, prompt):
+    """It loads its hit from any source, however fast a prefill would be."""
+    always = {"orbitkv.always_load": True}
+    return server.ask(prompt, 8, logprobs=20, kv_transfer_params=always)
+
+
+def saved_prompt(server, tokens):
+    """A new prompt, and the reply after a hit in vLLM's own cache, which is then emptied.
+
+    A restore leaves the same tokens to compute in the same batch, so it must round alike.
     """
-    text, saved = tokens(seed, 200), manager.metric("orbitkv_save_bytes_total")
-    prompt = text + text[:57]
-    right = writer.complete(prompt, max_tokens=4)["tokens"]
-    assert right == text[57:61]
-    wait_for(lambda: manager.metric("orbitkv_save_bytes_total") > saved, "the save")
-    with ThreadPoolExecutor(1) as threads:
-        length = 40 if REHEARSAL else 900
-        decode = threads.submit(reader.complete, [seed + 3], max_tokens=length, ignore_eos=True)
-        wait_for(lambda: reader.metric("num_requests_running") or decode.done(), "the decode")
-        restored = reader.complete(prompt, max_tokens=4)
-        decode.result()
-    assert (restored["cached"], restored["tokens"]) == (256, right)
-    assert "loads short hits in their first step" in reader.log()
+    prompt = new_tokens(whole_blocks(tokens) + 20)
+    server.ask(prompt)
+    own = ask(server, prompt)
+    assert own.cached == len(prompt) - 20 and len(own.logprobs) == 8
+    server.empty_own_cache()
+    return prompt, own
 
 
-def test_two_engines_restore_each_others_recurrent_state(kv):
-    folder = tiny_model("nemotron_h", "vllm" if REHEARSAL else "gpu")
-    options = {"model": folder, "skip_tokenizer_init": True, "enable_prefix_caching": True}
-    manager, servers = start_engines(kv, **options)
-    for seed, (writer, reader) in enumerate([servers, servers[::-1]]):
-        prompt = tokens(seed, 900)
+def check_hit(host, prompt, own, tier):
+    before = tiers(host.manager)[tier], host.manager.metric("orbitkv_gpu_copy_bytes_total")
+    restored = ask(host.server, prompt)
+    assert (restored.cached, restored.logprobs) == (own.cached, own.logprobs)
+    assert tiers(host.manager)[tier] - before[0] >= own.cached // BLOCK_TOKENS
+    assert host.manager.metric("orbitkv_gpu_copy_bytes_total") > before[1]
+
+
+@BOTH
+@pytest.mark.parametrize("tokens", [256, 2048, 16000])
+def test_dense_hit_in_the_pool_equals_the_engines_own(pair, way, tokens):
+    host = pair.hosts[way]
+    check_hit(host, *saved_prompt(host.server, tokens), "ram")
+    assert "loads short hits in their first step" in host.server.log()
+    pair.audit()
+
+
+@BOTH
+def test_dense_hit_on_the_ssd_equals_the_engines_own(pair, way):
+    host = pair.hosts[way]
+    prompt, own = saved_prompt(host.server, 4096)
+    empty_pool(host.manager)
+    check_hit(host, prompt, own, "ssd")
+    pair.audit()
+
+
+@BOTH
+def test_dense_hit_on_a_peer_equals_the_engines_own(pair, way):
+    """The peer's engine has the blocks from this one, which may have compiled other kernels."""
+    host, peer = pair.hosts[way], pair.other(way)
+    prompt, _ = saved_prompt(peer.server, 4096)
+    peer.manager.sync()
+    before = tiers(host.manager)["remote"]
+    restored = ask(host.server, prompt)
+    assert tiers(host.manager)["remote"] - before >= whole_blocks(4096) // BLOCK_TOKENS
+    own = ask(host.server, prompt)
+    assert (restored.cached, restored.logprobs) == (whole_blocks(4096), own.logprobs)
+    pair.audit()
+
+
+@BOTH
+def test_dense_doctor(pair, way):
+    servers = pair.hosts[way].server, pair.other(way).server
+    assert cli.main(["doctor", *(f"--engine=http://127.0.0.1:{s.port}" for s in servers)]) == 0
+
+
+def test_dense_sleep_frees_the_memory_and_keeps_the_blocks(pair):
+    host = pair.hosts["descriptors"]
+    if REHEARSAL or why_no_descriptors(Gpu(0)):
+        pytest.skip("this needs a GPU that has descriptors")
+    prompt, own = saved_prompt(host.server, 4096)
+    free_bytes = Gpu(0).memory()[0]
+    host.server.post("/sleep?level=1")
+    assert host.manager.metric("orbitkv_gpu_open_handles") == 0
+    assert Gpu(0).memory()[0] - free_bytes > pair.model.weight_bytes + pair.model.bytes_of(LONGEST)
+    host.server.post("/wake_up")
+    check_hit(host, prompt, own, "ram")
+    pair.audit()
+
+
+def send_traffic(server, documents, number, start_s, end_s):
+    """One of 32 clients. Every few seconds, 2, 8 or all of them are active. Returns its aborts."""
+    rng, aborts = random.Random(f"{server.name} {number}"), 0
+    while (now_s := time.monotonic()) < end_s:
+        if number >= (2, 8, 32)[int(now_s - start_s) // 4 % 3]:
+            time.sleep(0.1)
+            continue
+        index = rng.randrange(len(documents))
+        if rng.random() < 0.03:
+            documents[index] = new_tokens(len(documents[index]), rng)
+        document = documents[index]
+        prompt = document[: rng.randint(len(document) // 2, len(document))]
+        prompt += new_tokens(scaled(rng.choice([0, 1, 30, 500])), rng)
+        call = server.start(prompt, rng.choice([1, 4, 20, 20, 150]))
+        if rng.random() < 0.15:
+            time.sleep(rng.uniform(0, 0.06))
+            call.close()
+            aborts += 1
+        else:
+            call.read()
+    return aborts
+
+
+def test_dense_random_traffic_reads_only_what_was_written(pair):
+    lengths = [200, 500, 1000, 2000, 4000, 12000] * 5
+    documents, start_s = [new_tokens(scaled(each) + 40) for each in lengths], time.monotonic()
+    times = start_s, start_s + float(os.environ.get("OCACHE_GPU_TRAFFIC_S", "180"))
+    with ThreadPoolExecutor(32 * len(pair.hosts)) as threads:
+        clients = [
+            threads.submit(send_traffic, host.server, documents, number, *times)
+            for host in pair.hosts.values()
+            for number in range(32)
+        ]
+        counts = {"aborts": sum(client.result() for client in clients)}
+    for name in "request_success_total", "num_preemptions_total":
+        counts[name] = sum(host.server.metric(name) for host in pair.hosts.values())
+    for way, (manager, server) in pair.hosts.items():
+        server.empty_own_cache()  # It succeeds only if no block is held.
+        manager.wait_metric("orbitkv_query_reserved_bytes", 0)
+        for name in "save_bytes_total", "load_bytes_total":
+            counts[f"{way} {name}"] = manager.metric(f"orbitkv_{name}")
+        print(way, tiers(manager))
+    print(counts)
+    pair.audit()
+    assert all(counts.values())
+
+
+def kill_during_load(host, pid):
+    """Returns the call. The manager's checksums show that it is copying."""
+    prompt, _ = saved_prompt(host.server, 16000)
+    wait_for(lambda: not host.manager.metric("orbitkv_ssd_write_queue_pending"), "the SSD")
+    wait_for(lambda: not host.manager.metric("orbitkv_ssd_write_inflight"), "the SSD")
+    cpu_s = host.manager.cpu_seconds() + (0 if REHEARSAL else 0.02)
+    call = host.server.start(prompt, 8)
+    wait_for(lambda: host.manager.cpu_seconds() > cpu_s, "the load", poll_s=0)
+    os.kill(pid, signal.SIGKILL)
+    return call
+
+
+def test_dense_engines_outlive_their_managers(pair):
+    for host in pair.hosts.values():
+        reply = kill_during_load(host, host.manager.pid).read()
+        host.manager.wait()
+        assert reply.token_times_s
+        assert REHEARSAL or "a transfer failed" in host.server.log()
+    wait_for(lambda: not pair.etcd.entries("/orbitkv/v1/orbitkv/members/"), "their leases to end")
+    for manager, server in pair.hosts.values():
+        manager.start()
+
+        def is_connected(manager=manager, server=server):
+            server.ask(new_tokens(2 * BLOCK_TOKENS))
+            return manager.metric("orbitkv_save_bytes_total")
+
+        wait_for(is_connected, "the engine to connect")
+        check_hit(Host(manager, server), *saved_prompt(server, 4096), "ram")
+    pair.audit()
+
+
+@BOTH
+def test_dense_manager_outlives_its_engine_and_frees_its_memory(pair, way):
+    host, free_bytes = pair.hosts[way], Gpu(0).memory()[0]
+    kill_during_load(host, -host.server.pid).close()
+    host.server.wait()
+    host.manager.wait_metric("orbitkv_gpu_open_handles", 0)
+    held_bytes = 0 if REHEARSAL else pair.model.weight_bytes + pair.model.bytes_of(CACHE_TOKENS)
+    wait_for(lambda: Gpu(0).memory()[0] - free_bytes >= held_bytes, "the GPU's memory")
+    flags = [f"--socket={host.manager.socket}", "--mib=2", "--rounds=1", "--piece-kib=256"]
+    assert cli.main(["gpu-check", f"--report={os.devnull}", *flags]) == 0
+    assert host.manager.get("/health")[0] == 200
+
+
+def test_hybrid_engines_restore_each_others_recurrent_state(kv):
+    options = {"model": tiny_model("nemotron_h", ENVIRONMENT), "max_model_len": 1024}
+    options |= {"skip_tokenizer_init": True, "enable_prefix_caching": True, "max_num_seqs": 4}
+    manager = kv.manager("--pool-size=1gb")
+    servers = [
+        start_server(kv, manager, way, 128 << 20, 4 << 30, False, **options)
+        for way in ("ipc", "descriptors")
+    ]
+    for writer, reader in servers, servers[::-1]:
+        prompt = new_tokens(900)
         asks_for_handoff = {"do_remote_decode": True}
         prefill = writer.complete(prompt, max_tokens=1, kv_transfer_params=asks_for_handoff)
         del prefill["handoff"]["remote_prefill_cached_tokens"]  # `cached` then shows the load.

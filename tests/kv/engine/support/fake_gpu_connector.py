@@ -25,6 +25,7 @@ class CudaTensor(torch.Tensor):
 
 class FakeGpuConnector(OrbitKVConnector):
     memory_class = GpuBuffer
+    checks_saves = True
 
     def register_kv_caches(self, kv_caches):
         gpu = Gpu(get_tp_group().rank_in_group)
@@ -44,7 +45,7 @@ class FakeGpuConnector(OrbitKVConnector):
         super().register_kv_caches({n: t.as_subclass(CudaTensor) for n, t in kv_caches.items()})
 
     def wait_for_save(self):
-        if self._plan.fresh and not self._cache_config.has_mamba_layers:
+        if self.checks_saves and self._plan.fresh and not self._cache_config.has_mamba_layers:
             step = self._worker._step
             assert step.next_slot + 1 == len(step.written) > 1
             print("saved layer by layer", flush=True)
