@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import functools
 import os
+import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from ctypes import byref, c_int, c_size_t, c_uint64, c_void_p
 from typing import Any
 
@@ -21,6 +23,11 @@ _LOCATION_DEVICE = 1
 _ACCESS_READ_WRITE = 3
 _GRANULARITY_MINIMUM = 0
 _NO_FLAGS = c_uint64(0)
+_NOT_READY = 600
+_SAME_ADDRESS_FOR_PINNED_MEMORY = 91
+_ACCESS_IN_STREAM_ORDER = 1
+_PREFER_OVERLAP_WITH_COMPUTE = 1
+_EVENT_TIMEOUT_S = 30
 
 
 class _AllocationProperties(ctypes.Structure):
@@ -42,15 +49,33 @@ class _Access(ctypes.Structure):
     _fields_ = (("location_type", c_int), ("location_id", c_int), ("flags", c_int))
 
 
-def _call(name: str, *arguments: object) -> None:
+class _CopyAttributes(ctypes.Structure):
+    """CUmemcpyAttributes."""
+
+    _fields_ = (("source_order", c_int), ("location_hints", c_int * 4), ("flags", c_int))
+
+
+@functools.cache
+def _driver() -> ctypes.CDLL:
     try:
-        driver = ctypes.CDLL("libcuda.so.1")
+        return ctypes.CDLL("libcuda.so.1")
     except OSError as error:
         raise Error(f"cannot load the NVIDIA driver: {error}") from None
-    if result := getattr(driver, name)(*arguments):
+
+
+def has_call(name: str) -> bool:
+    return hasattr(_driver(), name)
+
+
+def _check(name: str, result: int) -> None:
+    if result:
         text = ctypes.c_char_p()
-        driver.cuGetErrorName(result, byref(text))
+        _driver().cuGetErrorName(result, byref(text))
         raise Error(f"{name} failed: {(text.value or b'CUDA error').decode()} ({result})")
+
+
+def _call(name: str, *arguments: object) -> None:
+    _check(name, getattr(_driver(), name)(*arguments))
 
 
 def gpu_count() -> int:
@@ -76,7 +101,7 @@ class Gpu:
         if not 0 <= ordinal < (count := gpu_count()):
             raise Error(f"there is no GPU {ordinal} among the {count} visible GPUs")
         device, name = c_int(), ctypes.create_string_buffer(256)
-        self.ordinal = ordinal
+        self.ordinal, self._device = ordinal, device
         self._context, self.stream = c_void_p(), c_void_p()
         _call("cuDeviceGet", byref(device), ordinal)
         _call("cuDeviceGetName", name, len(name), device)
@@ -88,12 +113,41 @@ class Gpu:
         _call("cuDeviceGetUuid_v2", name, device)
         self.uuid = f"GPU-{uuid.UUID(bytes=name.raw[:16])}"
 
-    def call(self, name: str, *arguments: object) -> None:
+    @contextlib.contextmanager
+    def _current(self) -> Iterator[None]:
         _call("cuCtxPushCurrent_v2", self._context)
         try:
-            _call(name, *arguments)
+            yield
         finally:
             _call("cuCtxPopCurrent_v2", byref(c_void_p()))
+
+    def call(self, name: str, *arguments: object) -> None:
+        with self._current():
+            _call(name, *arguments)
+
+    def takes_batches(self) -> bool:
+        """The batch call faults where pinned memory has another address on the GPU, as in WSL2."""
+        same = c_int()
+        _call("cuDeviceGetAttribute", byref(same), _SAME_ADDRESS_FOR_PINNED_MEMORY, self._device)
+        return bool(same) and (has_call("cuMemcpyBatchAsync_v2") or has_call("cuMemcpyBatchAsync"))
+
+    @contextlib.contextmanager
+    def event(self) -> Iterator[c_void_p]:
+        event = c_void_p()
+        self.call("cuEventCreate", byref(event), 0)
+        try:
+            yield event
+        finally:
+            self.call("cuEventDestroy_v2", event)
+
+    def await_event(self, event: c_void_p, pause_s: float = 0) -> None:
+        deadline_s = time.monotonic() + _EVENT_TIMEOUT_S
+        with self._current():
+            while (result := _driver().cuEventQuery(event)) == _NOT_READY:
+                if time.monotonic() > deadline_s:
+                    raise Error(f"the GPU did not finish its work within {_EVENT_TIMEOUT_S} s")
+                time.sleep(pause_s)
+        _check("cuEventQuery", result)
 
     def memory(self) -> tuple[int, int]:
         """The free and the total bytes."""
@@ -115,6 +169,26 @@ class Gpu:
         finally:
             self.synchronize()
             self.call("cuMemHostUnregister", c_void_p(address))
+
+
+class Batch:
+    """Copies of one size, made by one batch call with the attributes that the manager uses."""
+
+    def __init__(self, gpu: Gpu, to: Sequence[int], sources: Sequence[int], nbytes: int) -> None:
+        self._gpu, count = gpu, len(to)
+        arrays = [(c_uint64 * count)(*each) for each in (to, sources, [nbytes] * count)]
+        how = _CopyAttributes(_ACCESS_IN_STREAM_ORDER, flags=_PREFER_OVERLAP_WITH_COMPUTE)
+        self._arguments = (*arrays, c_size_t(count), byref(how), byref(c_size_t(0)), c_size_t(1))
+
+    def run(self) -> None:
+        gpu = self._gpu
+        with gpu.event() as end:
+            if has_call("cuMemcpyBatchAsync_v2"):
+                gpu.call("cuMemcpyBatchAsync_v2", *self._arguments, gpu.stream)
+            else:  # CUDA 12 also returns the index of a copy that failed.
+                gpu.call("cuMemcpyBatchAsync", *self._arguments, byref(c_size_t()), gpu.stream)
+            gpu.call("cuEventRecord", end, gpu.stream)
+            gpu.await_event(end)
 
 
 class GpuBuffer:
@@ -150,11 +224,15 @@ class GpuBuffer:
         self.gpu.start_copy(self.address + offset, source, len(data))
 
     def read(self) -> bytes:
-        out = ctypes.create_string_buffer(self.nbytes)
-        self.gpu.start_copy(ctypes.addressof(out), self.address, self.nbytes)
+        out = bytearray(self.nbytes)
+        self.read_into(out)
+        return bytes(out)
+
+    def read_into(self, out: bytearray) -> None:
+        target = (ctypes.c_char * self.nbytes).from_buffer(out)
+        self.gpu.start_copy(ctypes.addressof(target), self.address, self.nbytes)
         self.gpu.synchronize()
         self._sources.clear()
-        return out.raw
 
     def close(self) -> None:
         self.gpu.synchronize()

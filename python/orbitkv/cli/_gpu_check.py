@@ -1,4 +1,4 @@
-"""Verify copies between each GPU and a running manager, and measure their throughput."""
+"""Verify copies between each GPU and a running manager, and measure their speed and cost."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import os
 import random
 import statistics
 import sys
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -21,11 +20,15 @@ from .._client.buffers import region_of
 from .._client.cache import Cache, Operation, connect
 from .._client.errors import Error
 from .._client.layout import Layout, Piece
-from ._cuda import Gpu, GpuBuffer, VirtualBuffer, gpu_count, why_no_descriptors
+from ._cuda import Batch, Gpu, GpuBuffer, VirtualBuffer, gpu_count, why_no_descriptors
+from ._gpu_graph import Copier, Graph, format_cost, seconds, slowdown_warnings
 from ._gpu_report import copies_of_manager, describe_gpu, describe_host, describe_manager
 from ._gpu_sizing import Restore, size, socket_warnings
 
 _MIB = 1 << 20
+# The limits of a copy beside the graph. Drivers have crashed on batches of 50,000 pieces.
+_GRAPH_COPY_BYTES, _GRAPH_COPY_PIECES = 1024 * _MIB, 32768
+_TRUE = ("1", "t", "true", "y", "yes", "on")  # as liborbitkv reads a variable
 _REPORT = "orbitkv-gpu-check.json"
 _IPC_ADVICE = 'CUDA IPC works, so give vLLM\'s connector the option "orbitkv.force_cuda_ipc": true'
 _BATCH_ADVICE = (
@@ -46,6 +49,10 @@ class _Shape(NamedTuple):
         """A block has at most 1 MiB."""
         return max(min(1024 // self.piece_kib, 80), 1)
 
+    @property
+    def contiguous_kib(self) -> int:
+        return self.piece_kib * (self.layers if self.blocks_outermost else 1)
+
 
 _USUAL = _Shape(64)
 _MODELS = [
@@ -62,10 +69,14 @@ class _Pattern:
     """Random bytes that all GPUs share. Each write starts at another byte, so its pieces differ."""
 
     _STARTS = 1024  # the smallest piece
+    _PERIOD = 10_000_019  # A prime, so that pieces begin at different places in it.
 
     def __init__(self, nbytes: int) -> None:
         self.data = mmap.mmap(-1, nbytes + self._STARTS)  # It shares no page with other memory.
-        self.data.write(os.urandom(len(self.data)))
+        period = os.urandom(min(len(self.data), self._PERIOD))
+        while left := len(self.data) - self.data.tell():
+            self.data.write(period[:left])
+        self.read_back = bytearray(nbytes)  # Fresh memory for each comparison would be slow.
         self._address, self._writes = region_of(self.data, "data").address, itertools.count()
 
     def pinned(self, gpu: Gpu) -> contextlib.AbstractContextManager[None]:
@@ -79,12 +90,6 @@ class _Pattern:
         return start
 
 
-def _seconds(action: Callable[[], object]) -> float:
-    start_s = time.perf_counter()
-    action()
-    return time.perf_counter() - start_s
-
-
 def _bus_rates(buffer: GpuBuffer, rounds: int) -> list[float]:
     """One plain copy of the whole buffer from and to the GPU, with pinned host memory."""
     gpu, host = buffer.gpu, region_of(bytearray(buffer.nbytes), "host")
@@ -94,7 +99,7 @@ def _bus_rates(buffer: GpuBuffer, rounds: int) -> list[float]:
             gpu.start_copy(to, source, buffer.nbytes)
             gpu.synchronize()
 
-        return buffer.nbytes / 1e9 / statistics.median(_seconds(run) for _ in range(rounds))
+        return buffer.nbytes / 1e9 / statistics.median(seconds(run) for _ in range(rounds))
 
     with gpu.pinned(host.address, host.nbytes):
         return [copy(host.address, buffer.address), copy(buffer.address, host.address)]
@@ -111,8 +116,8 @@ def _links_gb_s(buffers: Sequence[GpuBuffer], rounds: int) -> float:
             buffer.gpu.synchronize()
 
     with buffers[0].gpu.pinned(host.address, host.nbytes):
-        seconds = statistics.median(_seconds(run) for _ in range(rounds))
-    return len(buffers) * host.nbytes / 1e9 / seconds
+        median_s = statistics.median(seconds(run) for _ in range(rounds))
+    return len(buffers) * host.nbytes / 1e9 / median_s
 
 
 class _Trip:
@@ -125,7 +130,7 @@ class _Trip:
         block = shape.layers * piece
         count = nbytes // block
         stride, step = (block, piece) if shape.blocks_outermost else (piece, count * piece)
-        self.nbytes, self._buffer = count * block, buffer
+        self.nbytes, self._buffer, self._shape = count * block, buffer, shape
         self._pieces = [Piece(buffer, piece, stride, i * step) for i in range(shape.layers)]
         self._layout, self._stride = Layout(self._pieces), stride
         self._sources, self._targets = (random.sample(range(count), count) for _ in range(2))
@@ -144,13 +149,32 @@ class _Trip:
                 raise Error(f"only {done} of {len(self._keys)} blocks were {what} ({cause})")
 
     def new_keys(self) -> None:
-        self._keys = [os.urandom(16) for _ in self._sources]
+        self._keys = [random.randbytes(16) for _ in self._sources]
 
     def save(self) -> None:
         self._finish(self.blocks.start_save(self._keys, self._layout, self._sources), "saved")
 
     def restore(self) -> None:
         self._finish(self.blocks.start_restore(self._keys, self._layout, self._targets), "restored")
+
+    def by_manager(self) -> Copier:
+        def save() -> None:
+            self.new_keys()
+            self.save()
+
+        return Copier(self.nbytes, save, self.restore)
+
+    def by_batch_call(self, host_address: int) -> Copier:
+        """The same pieces, with whole blocks in pinned memory, as an engine's offloading has."""
+        gpu, base, nbytes = self._buffer.gpu, self._buffer.address, self._shape.contiguous_kib << 10
+        pieces = self._pieces[:1] if self._shape.blocks_outermost else self._pieces
+        sources, targets = (
+            [base + piece.offset + i * self._stride for i in ids for piece in pieces]
+            for ids in (self._sources, self._targets)
+        )
+        host = range(host_address, host_address + self.nbytes, nbytes)
+        save, restore = Batch(gpu, host, sources, nbytes), Batch(gpu, targets, host, nbytes)
+        return Copier(self.nbytes, save.run, restore.run)
 
     # The writes are not waited for: the copies must follow them by themselves.
 
@@ -163,10 +187,14 @@ class _Trip:
         self.restore()
 
     def compare(self) -> None:
-        restored, saved = self._buffer.read(), memoryview(self._pattern.data)[self._start :]
-        for index, target in enumerate(self._targets):
+        restored, saved = self._pattern.read_back, memoryview(self._pattern.data)[self._start :]
+        self._buffer.read_into(restored)
+        for source, target in zip(self._sources, self._targets, strict=True):
             for layer, piece in enumerate(self._pieces):
-                was, now = (piece.offset + i * self._stride for i in (self._sources[index], target))
+                was, now = (
+                    piece.offset + source * self._stride,
+                    piece.offset + target * self._stride,
+                )
                 if not restored.startswith(saved[was : was + piece.nbytes], now):
                     name = self._buffer.gpu.uuid
                     raise Error(f"WRONG BYTES in layer {layer} of block {target} on {name}")
@@ -185,12 +213,12 @@ def _rates(
     with ThreadPoolExecutor(len(trips)) as threads:
 
         def at_once(step: Callable[[_Trip], None]) -> float:
-            return _seconds(lambda: list(threads.map(step, trips)))
+            return seconds(lambda: list(threads.map(step, trips)))
 
         for _ in range(rounds):
             for step in (_Trip.new_keys, _Trip.write_and_save, _Trip.overwrite_and_restore):
                 at_once(step)
-            for trip in trips:  # One at a time, because each reads its buffer into host memory.
+            for trip in trips:  # One at a time, because they share the host memory.
                 trip.compare()
             at_once(_Trip.new_keys)
             save_s, before = at_once(_Trip.save), status()
@@ -222,6 +250,7 @@ class _Check:
         self._args, self._stack, self._nbytes = args, stack, args.mib * _MIB
         self._engines: dict[int, tuple[Cache, GpuBuffer]] = {}
         self._pattern = _Pattern(self._nbytes)
+        self._shapes = [_Shape(kib) for kib in args.piece_kib or ()] or _MODELS
         self._bus: dict[int, list[float]] = {}
         self._restores: list[Restore] = []
         self._copies = copies_of_manager(args)
@@ -331,7 +360,6 @@ class _Check:
 
     def check_shapes(self) -> None:
         """On the GPUs that have passed alone."""
-        shapes = [_Shape(kib) for kib in self._args.piece_kib or ()] or _MODELS
         passed = list(self._engines)
         for ordinals in [passed[:1], passed][: len(passed)]:
             which = f"GPU {passed[0]}" if len(ordinals) == 1 else f"{len(passed)} GPUs at once"
@@ -339,7 +367,7 @@ class _Check:
             mib = self._mib_that_fit(engines)
             which += f", {mib} MiB a copy"
             print(f"By the size of a layer's piece, {which}:", flush=True)
-            for shape in shapes:
+            for shape in self._shapes:
                 test = f"{shape.piece_kib} KiB"
                 try:
                     rates = self._measure(engines, shape, mib)
@@ -349,7 +377,7 @@ class _Check:
                     raise Error(f"{which}, pieces of {test}: {error}") from None
                 self._show(test, ordinals, mib, rates.gb_s, shape.example)
                 if ordinals == passed:
-                    kib = shape.piece_kib * (shape.layers if shape.blocks_outermost else 1)
+                    kib = shape.contiguous_kib
                     self._restores.append(Restore(kib, rates.gb_s[1], rates.core_gb_s))
 
     def advise(self) -> None:
@@ -366,6 +394,48 @@ class _Check:
             warnings.append(f"the manager's status has no figures for copies: {cause}")
         self.report.update(sizing=sizing._asdict())
         print(*sizing.text, *(f"WARNING: {warning}" for warning in warnings), sep="\n")
+
+    def check_graph(self) -> None:
+        """On the first GPU that has passed."""
+        if not self._engines:
+            return
+        ordinal, (cache, buffer) = next(iter(self._engines.items()))
+        with contextlib.ExitStack() as stack:
+            graph = Graph(ordinal, self._args.replays, stack)
+            self.report["graph"] = found = {**graph.describe(), "results": []}
+            print(
+                f"Beside a kernel graph of {graph.alone.median_ms:.2f} ms "
+                f"(p99 {graph.alone.p99_ms:.2f} ms) on GPU {ordinal}:",
+                flush=True,
+            )
+            host = region_of(mmap.mmap(-1, min(self._nbytes, _GRAPH_COPY_BYTES)), "host")
+            stack.enter_context(buffer.gpu.pinned(host.address, host.nbytes))
+            for shape in self._shapes:
+                nbytes = min(host.nbytes, _GRAPH_COPY_PIECES * shape.contiguous_kib << 10)
+                trip = _Trip(cache, buffer, self._pattern, shape, nbytes)
+                row: dict[str, Any] = {"test": f"{shape.piece_kib} KiB", "note": shape.example}
+                row.update(mib=round(trip.nbytes / _MIB), manager=None, in_process=None)
+                found["results"].append(row)
+                copiers = {"manager": trip.by_manager()}
+                if self._allows_batches(buffer.gpu):
+                    copiers["in_process"] = trip.by_batch_call(host.address)
+                with trip.blocks:
+                    self._measure_row(graph, row, copiers)
+                self._require_ipc(buffer, cache)
+
+    def _allows_batches(self, gpu: Gpu) -> bool:
+        if os.environ.get("ORBITKV_DISABLE_GPU_BATCH", "").lower() in _TRUE:
+            return False
+        return gpu.takes_batches() and (not self._copies or self._copies["gpu_batch"])
+
+    def _measure_row(self, graph: Graph, row: dict[str, Any], copiers: dict[str, Copier]) -> None:
+        print(f"  {row['test']}, {row['mib']} MiB a copy  {row['note']}".rstrip(), flush=True)
+        for name, copier in copiers.items():
+            row[name] = graph.measure(copier, self._args.rounds)
+            print(f"    {name.replace('_', ' '):<10}  {format_cost(row[name])}", flush=True)
+        for warning in slowdown_warnings(row):
+            print(f"WARNING: {warning}", flush=True)
+            self.report["warnings"].append(warning)
 
     def _mib_that_fit(self, engines: Sequence[tuple[Cache, GpuBuffer]]) -> int:
         """For each GPU. The size is chosen beforehand, so that any missing block is a failure.
@@ -385,12 +455,17 @@ def _positive(text: str) -> int:
     return int(text)
 
 
+def _count(text: str) -> int:
+    return 0 if text == "0" else _positive(text)
+
+
 def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="orbitkv gpu-check",
         description=__doc__,
         epilog="The test blocks evict others from the pool. The figure in parentheses is the speed "
-        "relative to the plain copy. The exit status is 1 on any failure.",
+        "relative to the plain copy. The figures after 'graph' are its median and p99 time "
+        "relative to the graph alone. The exit status is 1 on any failure.",
     )
     add = parser.add_argument
     add("--socket", help="connect to this socket (default: the one that engines use)")
@@ -408,6 +483,13 @@ def _parse(argv: Sequence[str] | None) -> argparse.Namespace:
         action="append",
         help="KiB per layer of a block, up to 1024; repeat the flag for several sizes "
         "(default: those of common models)",
+    )
+    add(
+        "--replays",
+        type=_count,
+        default=100,
+        help="replay a kernel graph of about 6 ms this often beside each kind of copy; 0 skips "
+        "that (default: 100)",
     )
     add(
         "--report",
@@ -446,6 +528,24 @@ def _write(report: dict[str, Any], name: str | None) -> bool:
     return True
 
 
+def _report(check: _Check, args: argparse.Namespace) -> dict[str, Any]:
+    manager = args.manager and describe_manager(args)
+    return {"arguments": vars(args), "host": describe_host(), "manager": manager, **check.report}
+
+
+def _check_graph(check: _Check, args: argparse.Namespace) -> None:
+    """The report is written first, because the driver's batch call may crash this process."""
+    if args.report != "-":
+        errors = [*check.report["errors"], "the kernel graph's check did not end"]
+        unfinished = {**_report(check, args), "errors": errors}
+        with contextlib.suppress(OSError):  # The final write reports it.
+            Path(args.report or _REPORT).write_text(json.dumps(unfinished, indent=2) + "\n")
+    try:
+        check.check_graph()
+    except Error as error:
+        check.fail(f"beside a kernel graph: {error}")
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     args = _parse(argv)
     progress = contextlib.redirect_stdout(sys.stderr if args.report == "-" else sys.stdout)
@@ -463,6 +563,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             check.advise()
         except Error as error:
             check.fail(error)
-        manager = args.manager and describe_manager(args)
-    report = {"arguments": vars(args), "host": describe_host(), "manager": manager, **check.report}
+        if args.replays:
+            _check_graph(check, args)
+        report = _report(check, args)
     return int(not _write(report, args.report) or bool(check.report["errors"]))

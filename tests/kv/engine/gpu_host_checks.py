@@ -55,7 +55,7 @@ def test_gpu_check(kv):
     manager = kv.manager("--devices=all", "--pool-size=2gb")
     flags = [f"--socket={manager.socket}", f"--manager={manager.host}:{manager.http_port}"]
     if REHEARSAL:
-        flags += ["--mib=2", "--rounds=1"]
+        flags += ["--mib=2", "--rounds=1", "--replays=3"]
     assert cli.main(["gpu-check", "--report=-", *flags]) == 0
 
 

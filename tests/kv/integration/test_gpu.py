@@ -819,7 +819,7 @@ def gpu_check(manager, *flags):
     """Returns the exit status and the report."""
     report = manager.driver.folder / "report.json"
     usual = ["--socket", manager.socket, "--mib=2", "--rounds=1", f"--report={report}"]
-    return cli.main(["gpu-check", *usual, *flags]), json.loads(report.read_text())
+    return cli.main(["gpu-check", *usual, "--replays=0", *flags]), json.loads(report.read_text())
 
 
 def test_gpu_check_verifies_both_paths_on_every_gpu(site, capsys):
