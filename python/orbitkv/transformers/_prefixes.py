@@ -15,7 +15,7 @@ from transformers.cache_utils import DynamicCache, DynamicLayer
 
 from .._adapter.options import Options
 from .._client.buffers import integer
-from .._client.cache import Cache, Namespace
+from .._client.cache import Cache
 from .._client.errors import Error, InvalidArgumentError, RateLimitedLog
 from .._identity.model import digest, with_fingerprint
 from .._portable.format import (
@@ -28,7 +28,7 @@ from .._portable.format import (
     first_parent,
     keys_after,
 )
-from .._portable.tensors import states_in
+from ._blocks import Blocks
 from ._inputs import computed_from, has_custom_inputs, mark_restored, watch_inputs
 from ._limits import check_supported
 from ._portable import identity_of
@@ -45,6 +45,9 @@ class PrefixCache:
 
     With `share="engines"`, vLLM and SGLang use the same blocks, and `salt` is their cache salt.
     A block then has 64 tokens by default, and otherwise 128.
+
+    From its first hit or save on, it keeps a buffer of up to 128 MiB on the model's GPU, or else in
+    host memory.
     """
 
     def __init__(
@@ -76,7 +79,7 @@ class PrefixCache:
             self._blocks.close()
             self._blocks, self._state = blocks, state
 
-    def _open(self, state: State) -> Namespace:
+    def _open(self, state: State) -> Blocks:
         model, options = self._model, self._options
         check_supported(model)
         keys, values = self._probe()
@@ -92,7 +95,8 @@ class PrefixCache:
             cells = cells_of(range(heads), range(self._shape[0]))
             form = Form(ENGINES, dict.fromkeys(cells, block_bytes // len(cells)))
             common = {**self._common, **form.identity, "scope": options.cache_scope}
-            return options.label.open(self._cache, json.dumps(common), form.slot_bytes)
+            namespace = options.label.open(self._cache, json.dumps(common), form.slot_bytes)
+            return Blocks(self._cache, namespace, self._shape, self._dtype, form.slot_bytes)
         identity = {
             "engine": f"transformers {transformers.__version__}",
             "weights": with_fingerprint(state.weights, options.model_fingerprint),
@@ -107,7 +111,8 @@ class PrefixCache:
             "salt": digest(self._salt),
             "scope": options.cache_scope,
         }
-        return options.label.open(self._cache, json.dumps(identity), block_bytes)
+        namespace = options.label.open(self._cache, json.dumps(identity), block_bytes)
+        return Blocks(self._cache, namespace, self._shape, self._dtype)
 
     def restore(self, input_ids: Any) -> Any:
         """A DynamicCache with the longest cached prefix. It leaves one token or more to compute.
@@ -117,16 +122,11 @@ class PrefixCache:
         """
         self._follow_model()
         tokens = _tokens(input_ids)
-        hashes = self._hashes(tokens[:-1])
-        blocks, halves = self._new_blocks(len(hashes))
-        count = self._blocks.restore(hashes, blocks)
+        states = self._blocks.restore(self._hashes(tokens[:-1]), self._dtypes, self._model.device)
         past = WatchedCache(config=self._model.config)
-        for layer in range(self._shape[0] if count else 0):
-            # From (block, head, token, size) to (1, head, all tokens, size).
-            states = (h[:count, layer].transpose(0, 1).flatten(1, 2)[None] for h in halves)
-            pairs = zip(states, self._dtypes, strict=True)
-            keys, values = (each.to(self._model.device, dtype) for each, dtype in pairs)
-            past.update(keys, values, layer)
+        for layer in range(len(states) // 2):
+            # update() copies the states, so each layer's are freed before the next.
+            past.update(states.pop(0), states.pop(0), layer)
         mark_restored(past, tokens)
         past.state, past.watch = self._state, self._watch
         past.recompute = functools.partial(self._recompute, tokens)
@@ -160,23 +160,8 @@ class PrefixCache:
         hashes = self._hashes(computed_from(past, tokens))
         if not hashes:
             return 0
-        if self._blocks.lookup(hashes) == len(hashes):
-            return len(hashes) * self._block_tokens
-        blocks, halves = self._new_blocks(len(hashes))
-        for index, layer in enumerate(past.layers):
-            for half, states in zip(halves, (layer.keys, layer.values), strict=True):
-                whole = states.detach()[0, :, : len(hashes) * self._block_tokens]
-                half[:, index] = whole.unflatten(1, (len(hashes), -1)).transpose(0, 1)
-        return self._blocks.save(hashes, blocks) * self._block_tokens
-
-    def _new_blocks(self, count: int) -> tuple[Any, list[Any]]:
-        """Memory for stored blocks, and views of its K and V: (block, layer, head, token, size)."""
-        if not self._is_portable:
-            blocks = torch.empty((count, *self._shape), dtype=self._dtype)
-            return blocks, [blocks[:, :, 0], blocks[:, :, 1]]
-        layers, _, heads, tokens, size = self._shape
-        blocks = torch.empty((count, heads, layers, tokens, 2 * size), dtype=self._dtype)
-        return blocks, [state.transpose(1, 2) for state in states_in(blocks)]
+        states = [state for layer in past.layers for state in (layer.keys, layer.values)]
+        return self._blocks.save(hashes, states) * self._block_tokens
 
     def _new_past(self) -> Any:
         return DynamicCache(config=self._model.config)

@@ -36,7 +36,7 @@ import orbitkv
 from orbitkv._identity import weight_checksum
 from orbitkv._identity.model_edits import Writer
 from orbitkv._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
-from orbitkv.transformers import PrefixCache
+from orbitkv.transformers import PrefixCache, _blocks
 from orbitkv.vllm._common.adapters import Adapters
 from orbitkv.vllm._internals.lora_watch import AdapterWatch
 
@@ -108,6 +108,42 @@ def check_transformers(cache):
         PrefixCache(cache, tiny_model(1, MistralConfig, sliding_window=4))
     with raises(orbitkv.Error, "rotary"):
         PrefixCache(cache, tiny_model(1, rope_parameters={"rope_type": "dynamic", "factor": 2.0}))
+
+
+def check_chunks(cache):
+    """Seven blocks of 768 bytes pass through a buffer for three."""
+    shape, cpu = (3, 2, 2, 4, 4), torch.device("cpu")
+    states, dtypes = list(torch.randn(6, 1, 2, 30, 4)), (torch.float32, torch.float32)
+    # (layer, K and V, head, block, token, size)
+    whole = torch.stack(states)[:, 0, :, :28].reshape(3, 2, 2, 7, 4, 4)
+    orders = {(): (3, 0, 1, 2, 4, 5), (128,) * 6: (3, 2, 0, 4, 1, 5)}
+    keys = [bytes([n]) for n in range(9)]
+
+    def restored_tokens(blocks):
+        found = blocks.restore(keys, dtypes, cpu)
+        for new, old in zip(found, states, strict=True):
+            assert torch.equal(new, old[:, :, : new.shape[2]])
+        return found[0].shape[2]
+
+    for slots, order in orders.items():
+        namespace = cache.namespace(f"chunks {slots}", slots or 768)
+        blocks, stored = (
+            _blocks.Blocks(cache, namespace, shape, dtypes[0], slots),
+            torch.empty(1344),
+        )
+        assert (blocks.restore(keys, dtypes, cpu), blocks._buffer) == ([], None)
+        with mock.patch.object(_blocks, "_BUFFER_BYTES", 3 * 768):
+            with torch.inference_mode():
+                assert (blocks.save(keys[:1], states), len(blocks._buffer.data)) == (1, 1)
+            assert restored_tokens(blocks) == 4
+            assert (blocks.save(keys[:7], states), len(blocks._buffer.data)) == (7, 3)
+            assert namespace.restore(keys[:7], stored) == 7
+            assert torch.equal(stored, whole.permute(order).flatten())
+            assert restored_tokens(blocks) == 28
+            # Blocks that a lease has reported can be lost before they are restored.
+            with mock.patch.object(orbitkv.SetOperation, "wait", return_value=9):
+                assert restored_tokens(blocks) == 28
+                assert blocks.restore(keys[::-1], dtypes, cpu) == []
 
 
 @dataclasses.dataclass
@@ -549,6 +585,7 @@ if __name__ == "__main__":
     with orbitkv.connect(sys.argv[1], timeout=30) as connection:
         check_buffers(connection)
         check_transformers(connection)
+        check_chunks(connection)
         check_changing_models(connection)
         check_other_caches(connection)
         check_compiled_model(connection)
