@@ -80,9 +80,6 @@ def start_server(kv, manager, way, cache_bytes, other_bytes, audited, **options)
     env = {"OC_LEDGER": str(kv.directory / "ledger"), "PYTHONPATH": python_path()}
     server = GpuServer(kv, way, config, env, **options)
     server.wait_ready()
-    if not REHEARSAL:
-        chosen = "descriptors" if descriptors else "CUDA IPC"
-        assert f"OrbitKV shares GPU memory by {chosen}" in server.log()
     return server
 
 
@@ -190,6 +187,13 @@ def test_dense_hit_on_a_peer_equals_the_engines_own(pair, way):
     own = ask(host.server, prompt)
     assert (restored.cached, restored.logprobs) == (whole_blocks(4096), own.logprobs)
     pair.audit()
+
+
+@pytest.mark.skipif(bool(REHEARSAL), reason="vLLM chooses only on a GPU")
+def test_dense_engines_share_their_memory_in_both_ways(pair):
+    second = "CUDA IPC" if why_no_descriptors(Gpu(0)) else "descriptors"
+    for host, way in zip(pair.hosts.values(), ("CUDA IPC", second), strict=True):
+        assert f"OrbitKV shares GPU memory by {way}" in host.server.log()
 
 
 @BOTH
@@ -309,7 +313,7 @@ def test_hybrid_engines_restore_each_others_recurrent_state(kv):
     manager = kv.manager("--pool-size=1gb")
     servers = [
         start_server(kv, manager, way, 128 << 20, 4 << 30, False, **options)
-        for way in ("ipc", "descriptors")
+        for way in ("descriptors", "ipc")
     ]
     for writer, reader in servers, servers[::-1]:
         prompt = new_tokens(900)
