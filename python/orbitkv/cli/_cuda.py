@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import functools
+import mmap
 import os
 import time
 import uuid
@@ -12,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from ctypes import byref, c_int, c_size_t, c_uint64, c_void_p
 from typing import Any
 
+from .._client.buffers import region_of
 from .._client.errors import OK, Error
 from .._client.native import Failure, library
 
@@ -28,6 +30,7 @@ _SAME_ADDRESS_FOR_PINNED_MEMORY = 91
 _ACCESS_IN_STREAM_ORDER = 1
 _PREFER_OVERLAP_WITH_COMPUTE = 1
 _EVENT_TIMEOUT_S = 30
+_PIN_BYTES = 1 << 30  # Some kernels refuse to pin more than 2 GiB in one call.
 
 
 class _AllocationProperties(ctypes.Structure):
@@ -169,6 +172,37 @@ class Gpu:
         finally:
             self.synchronize()
             self.call("cuMemHostUnregister", c_void_p(address))
+
+
+class HostMemory:
+    """Whole pages, which are pinned in parts. No copy may cross the border of two parts."""
+
+    def __init__(self, nbytes: int) -> None:
+        self.data = mmap.mmap(-1, nbytes, flags=mmap.MAP_PRIVATE)
+        self.address = region_of(self.data, "data").address
+
+    def _parts(self, start: int, nbytes: int) -> Iterator[tuple[int, int]]:
+        end = start + nbytes
+        while start < end:
+            length = min(_PIN_BYTES - start % _PIN_BYTES, end - start)
+            yield start, length
+            start += length
+
+    @contextlib.contextmanager
+    def pinned(self, gpu: Gpu) -> Iterator[None]:
+        """For all GPUs."""
+        with contextlib.ExitStack() as stack:
+            for start, length in self._parts(0, len(self.data)):
+                stack.enter_context(gpu.pinned(self.address + start, length))
+            yield
+
+    def start_upload(self, buffer: GpuBuffer, nbytes: int, start: int = 0) -> None:
+        for at, length in self._parts(start, nbytes):
+            buffer.gpu.start_copy(buffer.address + at - start, self.address + at, length)
+
+    def start_download(self, buffer: GpuBuffer, nbytes: int) -> None:
+        for at, length in self._parts(0, nbytes):
+            buffer.gpu.start_copy(self.address + at, buffer.address + at, length)
 
 
 class Batch:

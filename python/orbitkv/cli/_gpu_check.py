@@ -6,7 +6,6 @@ import argparse
 import contextlib
 import itertools
 import json
-import mmap
 import os
 import random
 import statistics
@@ -16,17 +15,17 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from .._client.buffers import region_of
 from .._client.cache import Cache, Operation, connect
 from .._client.errors import Error
 from .._client.layout import Layout, Piece
-from ._cuda import Batch, Gpu, GpuBuffer, VirtualBuffer, gpu_count, why_no_descriptors
+from ._cuda import Batch, Gpu, GpuBuffer, HostMemory, VirtualBuffer, gpu_count, why_no_descriptors
 from ._gpu_graph import Copier, Graph, format_cost, seconds, slowdown_warnings
 from ._gpu_report import copies_of_manager, describe_gpu, describe_host, describe_manager
 from ._gpu_sizing import Restore, size, socket_warnings
 
 _MIB = 1 << 20
-# The limits of a copy beside the graph. Drivers have crashed on batches of 50,000 pieces.
+# The limits of a copy beside the graph. It lies within one pinned part of host memory, and drivers
+# have crashed on batches of 50,000 pieces.
 _GRAPH_COPY_BYTES, _GRAPH_COPY_PIECES = 1024 * _MIB, 32768
 _TRUE = ("1", "t", "true", "y", "yes", "on")  # as liborbitkv reads a variable
 _REPORT = "orbitkv-gpu-check.json"
@@ -72,52 +71,51 @@ class _Pattern:
     _PERIOD = 10_000_019  # A prime, so that pieces begin at different places in it.
 
     def __init__(self, nbytes: int) -> None:
-        self.data = mmap.mmap(-1, nbytes + self._STARTS)  # It shares no page with other memory.
+        self._memory = HostMemory(nbytes + self._STARTS)
+        self.data = self._memory.data
         period = os.urandom(min(len(self.data), self._PERIOD))
         while left := len(self.data) - self.data.tell():
             self.data.write(period[:left])
         self.read_back = bytearray(nbytes)  # Fresh memory for each comparison would be slow.
-        self._address, self._writes = region_of(self.data, "data").address, itertools.count()
+        self._writes = itertools.count()
 
     def pinned(self, gpu: Gpu) -> contextlib.AbstractContextManager[None]:
         """For all GPUs. A write from pageable memory may end at once, and then tests no order."""
-        return gpu.pinned(self._address, len(self.data))
+        return self._memory.pinned(gpu)
 
     def start_write(self, buffer: GpuBuffer, nbytes: int) -> int:
         """Returns where in `data` the bytes begin."""
         start = next(self._writes) % self._STARTS
-        buffer.gpu.start_copy(buffer.address, self._address + start, nbytes)
+        self._memory.start_upload(buffer, nbytes, start)
         return start
 
 
-def _bus_rates(buffer: GpuBuffer, rounds: int) -> list[float]:
-    """One plain copy of the whole buffer from and to the GPU, with pinned host memory."""
-    gpu, host = buffer.gpu, region_of(bytearray(buffer.nbytes), "host")
+def _bus_rates(buffer: GpuBuffer, host: HostMemory, rounds: int) -> list[float]:
+    """A plain copy of the whole buffer from and to the GPU, with pinned host memory."""
 
-    def copy(to: int, source: int) -> float:
+    def rate(start_copy: Callable[[GpuBuffer, int], None]) -> float:
         def run() -> None:
-            gpu.start_copy(to, source, buffer.nbytes)
-            gpu.synchronize()
+            start_copy(buffer, buffer.nbytes)
+            buffer.gpu.synchronize()
 
         return buffer.nbytes / 1e9 / statistics.median(seconds(run) for _ in range(rounds))
 
-    with gpu.pinned(host.address, host.nbytes):
-        return [copy(host.address, buffer.address), copy(buffer.address, host.address)]
+    with host.pinned(buffer.gpu):
+        return [rate(host.start_download), rate(host.start_upload)]
 
 
-def _links_gb_s(buffers: Sequence[GpuBuffer], rounds: int) -> float:
+def _links_gb_s(buffers: Sequence[GpuBuffer], host: HostMemory, rounds: int) -> float:
     """Plain copies to all GPUs at once, because several can share a PCIe switch."""
-    host = region_of(bytearray(buffers[0].nbytes), "host")
 
     def run() -> None:
         for buffer in buffers:
-            buffer.gpu.start_copy(buffer.address, host.address, host.nbytes)
+            host.start_upload(buffer, buffer.nbytes)
         for buffer in buffers:
             buffer.gpu.synchronize()
 
-    with buffers[0].gpu.pinned(host.address, host.nbytes):
+    with host.pinned(buffers[0].gpu):
         median_s = statistics.median(seconds(run) for _ in range(rounds))
-    return len(buffers) * host.nbytes / 1e9 / median_s
+    return sum(buffer.nbytes for buffer in buffers) / 1e9 / median_s
 
 
 class _Trip:
@@ -249,7 +247,7 @@ class _Check:
     def __init__(self, args: argparse.Namespace, stack: contextlib.ExitStack) -> None:
         self._args, self._stack, self._nbytes = args, stack, args.mib * _MIB
         self._engines: dict[int, tuple[Cache, GpuBuffer]] = {}
-        self._pattern = _Pattern(self._nbytes)
+        self._pattern, self._host = _Pattern(self._nbytes), HostMemory(self._nbytes)
         self._shapes = [_Shape(kib) for kib in args.piece_kib or ()] or _MODELS
         self._bus: dict[int, list[float]] = {}
         self._restores: list[Restore] = []
@@ -302,7 +300,7 @@ class _Check:
         self.report["gpus"].append({"number": ordinal, **describe_gpu(gpu)})
         with contextlib.ExitStack() as stack:
             buffer = stack.enter_context(contextlib.closing(GpuBuffer(gpu, self._nbytes)))
-            self._bus[ordinal] = _bus_rates(buffer, self._args.rounds)
+            self._bus[ordinal] = _bus_rates(buffer, self._host, self._args.rounds)
             self._show("plain copy", [ordinal], mib, self._bus[ordinal])
             works_without_batches = self._check_single_calls(ordinal, buffer)
             try:
@@ -384,7 +382,8 @@ class _Check:
         if not self._restores:
             return
         buffers, copies = [buffer for _, buffer in self._engines.values()], self._copies
-        sizing = size(self._restores, _links_gb_s(buffers, self._args.rounds), len(buffers), copies)
+        links_gb_s = _links_gb_s(buffers, self._host, self._args.rounds)
+        sizing = size(self._restores, links_gb_s, len(buffers), copies)
         warnings = self.report["warnings"]
         warnings += socket_warnings(self.report["gpus"], copies["pool_nodes"] if copies else [])
         if copies and not copies["gpu_batch"]:
@@ -408,17 +407,17 @@ class _Check:
                 f"(p99 {graph.alone.p99_ms:.2f} ms) on GPU {ordinal}:",
                 flush=True,
             )
-            host = region_of(mmap.mmap(-1, min(self._nbytes, _GRAPH_COPY_BYTES)), "host")
-            stack.enter_context(buffer.gpu.pinned(host.address, host.nbytes))
+            stack.enter_context(self._host.pinned(buffer.gpu))
             for shape in self._shapes:
-                nbytes = min(host.nbytes, _GRAPH_COPY_PIECES * shape.contiguous_kib << 10)
+                most = _GRAPH_COPY_PIECES * (shape.contiguous_kib << 10)
+                nbytes = min(self._nbytes, _GRAPH_COPY_BYTES, most)
                 trip = _Trip(cache, buffer, self._pattern, shape, nbytes)
                 row: dict[str, Any] = {"test": f"{shape.piece_kib} KiB", "note": shape.example}
                 row.update(mib=round(trip.nbytes / _MIB), manager=None, in_process=None)
                 found["results"].append(row)
                 copiers = {"manager": trip.by_manager()}
                 if self._allows_batches(buffer.gpu):
-                    copiers["in_process"] = trip.by_batch_call(host.address)
+                    copiers["in_process"] = trip.by_batch_call(self._host.address)
                 with trip.blocks:
                     self._measure_row(graph, row, copiers)
                 self._require_ipc(buffer, cache)

@@ -107,6 +107,14 @@ def test_a_crash_keeps_the_other_results(site, monkeypatch):
     assert report["errors"] == ["the kernel graph's check did not end"]
 
 
+def test_large_host_memory_is_pinned_and_copied_in_parts(site, monkeypatch):
+    monkeypatch.setattr(_cuda, "_PIN_BYTES", 768 * KIB)
+    status, report = gpu_check(site.manager(), "--device=0", "--piece-kib=128")
+    assert (status, report["errors"]) == (0, [])
+    assert site.driver.count(f"{768 * KIB}-bytes") > 0
+    assert site.driver.count(f"{2048 * KIB}-bytes") == site.driver.count("pageable-copy")
+
+
 def test_a_wait_for_a_hung_gpu_ends(site, monkeypatch):
     monkeypatch.setattr(_cuda, "_EVENT_TIMEOUT_S", 0.05)
     gpu = _cuda.Gpu(0)
