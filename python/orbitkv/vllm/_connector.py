@@ -218,8 +218,14 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def has_unordered_loads(self) -> bool:
-        """Every copy waits for the work that is queued on the model's stream; see _worker."""
-        return False
+        """Makes vLLM keep a request's blocks until its steps have ended, in any MultiConnector.
+
+        It then preempts no request whose step has yet to report a failed load. A worker would wait
+        for a draft model's kernels too, which a load that follows the model's stream does not need.
+        """
+        if self._config.speculative_config and not self._is_scheduler:
+            return False
+        return bool(self._transfer_config.is_kv_consumer)
 
     @property
     def supports_transfer_polling(self) -> bool:

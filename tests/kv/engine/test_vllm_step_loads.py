@@ -61,6 +61,11 @@ def test_a_failed_copy_changes_no_reply(case, fault, then, next_step, real_model
     assert result == {"wrong": 0}
 
 
+@pytest.mark.parametrize("aborts", [False, True], ids=["preempted", "aborted"])
+def test_a_request_that_vllm_admits_beside_a_failed_copy_leaves_no_wrong_block(case, aborts):
+    assert case("ignored_answer", options={"block_size": 32}, aborts=aborts) == {"wrong": 0}
+
+
 def test_a_failure_that_is_not_reported_changes_replies(case):
     arguments = {"fault": "half", "then": "", "next_step": "decode", "hidden": True}
     assert case("failure", options=CHUNKS, **arguments)["wrong"] > 0

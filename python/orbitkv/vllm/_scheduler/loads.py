@@ -166,8 +166,9 @@ class Loads:
             return self._admission.admit_to_batch(request, load.stop)
         return self._admission.admit_load(request)
 
-    def pass_over(self, request: TrackedRequest) -> None:
+    def pass_over(self, request: TrackedRequest, own_hit: int) -> None:
         """The answer is that vLLM must ask again, for a reason that ends within a few steps."""
+        self._update_state(request, own_hit)
         self._admission.pass_over(request)
 
     def decline(self, request: TrackedRequest, own_hit: int) -> None:
@@ -178,12 +179,13 @@ class Loads:
         if request.state is not State.LOAD_DISCARDED:
             self._enter(request, State.ANSWERED)
 
-    def requeue(self, request: TrackedRequest) -> None:
+    def requeue(self, request: TrackedRequest, own_hit: int) -> None:
         """vLLM has discarded the request's load and blocks. The answer is that it must ask again.
 
         That returns the request to the ordinary queue. It would otherwise stay ahead of those that
         hold blocks, and could wait forever for their room.
         """
+        request.own_hit = own_hit
         self._requeue_waiters(request)
         allow_another_load(request.prompt.request)
         if _may_repeat_load(request):
@@ -399,9 +401,7 @@ class Loads:
         self._enter(request, State.RUNNING)
 
     def preempt(self, request: TrackedRequest) -> None:
-        """After a reset, vLLM reports this late, and may have asked about the request since."""
-        if request.state is State.RUNNING:
-            self._enter(request, State.QUEUED)
+        self._enter(request, State.QUEUED)
 
     def change_keys(self, request: TrackedRequest) -> None:
         """The weights have changed. A load that is under way keeps its lease."""
@@ -434,6 +434,7 @@ class Loads:
         request.state = state
         if state not in (State.SEARCHING, State.ANSWERED, State.LOADING):
             self._end_search(request)
+            request.load_number = None
         if state is State.QUEUED:
             request.prompt.lookup.stored_tokens = 0
         if state is State.RUNNING:

@@ -48,6 +48,7 @@ class TrackedRequest:
     handoff: Handoff | None = None  # the wait for the announced blocks, from the first search on
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
+    load_number: int | None = None  # while it is LOADING; see step_loads.py
     is_counted: bool = False  # The manager knows what served its prompt.
     path: Path = Path.ASYNCHRONOUS  # of the latest answer
     has_raced: bool = False  # It has computed the head of its hit; see races.py.

@@ -157,17 +157,19 @@ class Scheduler:
         """The tokens that can be loaded after vLLM's own hit, or None if it must ask again.
 
         With `stand_back` there are none, because another connector supplies the request.
+        vLLM may admit the request without a load, whatever the answer is.
         """
         self._follow_weights()
         tracked = self._requests.get(request.request_id)
-        if self._step_loads.holds_back(request, own_hit):
-            if tracked:
-                self._loads.pass_over(tracked)
-            return None
         if tracked is None:
             return 0
+        if tracked.is_in_batch:  # vLLM has preempted it, and has not reported that yet.
+            self._leave_batch(tracked)
         if tracked.state is State.LOAD_ENDED:
-            self._loads.requeue(tracked)
+            self._loads.requeue(tracked, own_hit)
+            return None
+        if self._step_loads.holds_back(request, own_hit):
+            self._loads.pass_over(tracked, own_hit)
             return None
         if stand_back or not self.weights.is_verified or self.weights.has_foreign_code:
             self._loads.decline(tracked, own_hit)
@@ -198,6 +200,8 @@ class Scheduler:
                 free_unread_blocks(self._block_manager, request_id, number, window.prompt_tokens)
             tables = self._block_manager.get_blocks(request_id).get_block_ids()
         prompt.model = self._model(prompt.request)
+        if self._step_loads:
+            self._step_loads.admit(request, tables[0])
         if self._writes:
             self._planner.admit(prompt, tables, load)
             self._handoffs.begin(prompt)
@@ -211,7 +215,7 @@ class Scheduler:
         self._races.admit(request, functools.partial(self.sources, request_id, len(load)))
         transfer = self._loads.admit(request, tables, load)
         if transfer and request.path is Path.IN_STEP:
-            transfer.load_number = self._step_loads.add(request)
+            transfer.load_number = request.load_number = self._step_loads.add(request)
 
     def sources(self, request_id: str, tokens: int, skipped: int = 0) -> dict[int, int]:
         """How many of the tokens that are being loaded each Source has supplied."""
@@ -238,6 +242,7 @@ class Scheduler:
             return
         if self._writes and not self._step_loads.may_still_fail(request_id):
             self._planner.finish(request.prompt, self.weights.epoch)
+        self._step_loads.leave(request_id)
         self.declined.finish(request)
         self._handoffs.finish(request_id)
         for hint in self._retains.end(request_id):
@@ -286,9 +291,14 @@ class Scheduler:
         return plan
 
     def _preempt(self, request: TrackedRequest) -> None:
-        self._loads.preempt(request)
+        if request.is_in_batch:  # After a reset, vLLM may have asked about it since.
+            self._leave_batch(request)
         if self._writes:
             self._planner.preempt(request.prompt)
+
+    def _leave_batch(self, request: TrackedRequest) -> None:
+        self._step_loads.leave(request.id)
+        self._loads.preempt(request)
 
     def _requeue(self, request: TrackedRequest) -> None:
         """vLLM has preempted it between steps, and may admit it again before it reports that."""
@@ -360,9 +370,8 @@ class Scheduler:
     def _follow_copies(self, ended: EndedSaves) -> None:
         for number in ended.failed_loads:
             self._short_hits.pause()
-            request = self._step_loads.fail(number)
-            if request and request.state is not State.ENDED:
-                self._fail_in_step(request)
+            for reader in self._step_loads.fail(number):
+                self._fail_in_step(reader)
         for number in ended.ended_loads:
             if request := self._step_loads.rank_ended(number):
                 self._loads.end_load(request)
@@ -371,6 +380,7 @@ class Scheduler:
 
     def _fail_in_step(self, request: TrackedRequest) -> None:
         if request.prompt.request.status.name != "PREEMPTED":  # a layerwise load before vLLM 0.36
+            self._step_loads.leave(request.id)
             self._planner.start_over(request.prompt)
             self._loads.end_load(request)
             return
@@ -378,6 +388,7 @@ class Scheduler:
             self._races.count_tail(request, 0)
         else:
             count_hit_again(request.prompt.request)
+        self._step_loads.leave(request.id)
         self._loads.fail_in_step(request)
         self._requeue(request)
 

@@ -1,18 +1,23 @@
-"""Loads that are a part of their request's first step: before its forward pass, or layer by layer.
+"""Loads that may still be under way, or have failed, when vLLM computes from their blocks.
 
-vLLM adds their blocks to its prefix cache at once, and may schedule further steps before it learns
-of a failure. So until every rank has confirmed such a load:
+vLLM adds such blocks to its prefix cache at once, and may schedule further steps before it learns
+of a failure. A *reader* of a load is a request whose blocks depend on it: the one that it loads
+for, and any that vLLM admits with a hit on a reader's blocks. Until every rank has confirmed it:
 
-1. No request is admitted whose hit in vLLM's cache has one of its blocks.
-2. The saves of what its request computes are tied to it.
+1. The saves of what its readers compute are tied to it.
+2. A failure removes its readers' blocks from vLLM's prefix cache.
 3. Its blocks are not reused, even after a failure, because a late copy may still write to them.
+
+holds_back() spares other requests that risk. Nothing depends on it, because vLLM ignores the
+connector's answer for some requests.
 """
 
 from __future__ import annotations
 
 import itertools
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from .._common.messages import Transfer
 from .request import TrackedRequest
@@ -24,20 +29,23 @@ if TYPE_CHECKING:
     from vllm.v1.request import Request
 
 
+class _Reader(NamedTuple):
+    request: TrackedRequest
+    first_block: int  # the place of the first that depends on the load
+
+
 @dataclass
 class _Load:
     number: int
     request: TrackedRequest
     first_block: int
     first_hash: bytes
-    block_ids: set[int] = field(default_factory=set)  # from the first loaded one on
-    saves: list[int] = field(default_factory=list)
-
-
-@dataclass
-class _Hold:
-    blocks: list[KVCacheBlock]
+    blocks: list[KVCacheBlock]  # that it writes to
     ranks_left: int
+    readers: dict[str, _Reader] = field(default_factory=dict)  # that still have their blocks
+    block_ids: set[int] = field(default_factory=set)  # that depend on it, also of former readers
+    saves: list[int] = field(default_factory=list)
+    has_failed: bool = False
 
 
 class StepLoads:
@@ -47,88 +55,114 @@ class StepLoads:
         self._block_tokens, self._block_manager = block_tokens, block_manager
         self._saves, self._ranks = saves, ranks
         self._numbers = itertools.count()
-        self._holds: dict[int, _Hold] = {}  # by the load's number
-        # Those that have neither failed nor been confirmed, by their number, and by request id.
-        self._open: dict[int, _Load] = {}
-        self._by_request: dict[str, _Load] = {}
+        # By number, until all ranks have ended it. One that has failed also outlasts its readers.
+        self._loads: dict[int, _Load] = {}
 
     def __bool__(self) -> bool:
-        return bool(self._holds)
+        return bool(self._loads)
 
     def add(self, request: TrackedRequest) -> int:
         """vLLM has given it blocks for its load. Returns the number by which the workers report."""
-        assert request.id not in self._by_request
         first, end = request.load.start // self._block_tokens, request.load.stop
-        table = self._block_manager.get_blocks(request.id).blocks[0]
-        blocks = list(table[first : -(-end // self._block_tokens)])
+        blocks = list(self._table(request.id)[first : -(-end // self._block_tokens)])
         self._block_manager.block_pool.touch(blocks)
-        number = next(self._numbers)
-        load = _Load(number, request, first, request.prompt.request.block_hashes[first])
-        self._holds[number] = _Hold(blocks, self._ranks)
-        self._open[number] = self._by_request[request.id] = load
-        self._note_blocks(load)
+        number, first_hash = next(self._numbers), request.prompt.request.block_hashes[first]
+        load = self._loads[number] = _Load(number, request, first, first_hash, blocks, self._ranks)
+        self._add_reader(load, _Reader(request, first))
         return number
 
     def holds_back(self, request: Request, own_hit: int) -> bool:
-        """Whether the request, or vLLM's own hit for it, depends on a load that may still fail."""
-        return request.request_id in self._by_request or any(
-            own_hit > load.first_block * self._block_tokens
+        """Whether vLLM's own hit for the request may depend on a load that is not confirmed."""
+        return any(
+            load.block_ids
+            and own_hit > load.first_block * self._block_tokens
             and request.block_hashes[load.first_block] == load.first_hash
-            for load in self._open.values()
+            for load in self._loads.values()
         )
 
+    def admit(self, request: TrackedRequest, block_ids: Sequence[int]) -> None:
+        """vLLM has given it these blocks, which begin with its own hit."""
+        hit = block_ids[: request.own_hit // self._block_tokens]
+        for load in self._loads.values():
+            if not load.block_ids.isdisjoint(hit):
+                first = next(place for place, each in enumerate(hit) if each in load.block_ids)
+                self._add_reader(load, _Reader(request, first))
+
+    def leave(self, request_id: str) -> None:
+        """vLLM has taken the request's blocks, which stay in its prefix cache."""
+        for load in self._read_by(request_id):
+            del load.readers[request_id]
+            if load.has_failed:
+                self._discard(load)
+
     def may_still_fail(self, request_id: str) -> bool:
-        return request_id in self._by_request
+        return bool(self._read_by(request_id))
 
-    def note_step(self, scheduled: dict[str, int]) -> None:
+    def _read_by(self, request_id: str) -> list[_Load]:
+        return [load for load in self._loads.values() if request_id in load.readers]
+
+    def note_step(self, scheduled: Mapping[str, int]) -> None:
         """A later step can add blocks, whose contents depend on the load too."""
-        for request_id, load in self._by_request.items():
-            if request_id in scheduled:
-                self._note_blocks(load)
+        for load in self._loads.values():
+            for request_id, reader in load.readers.items():
+                if request_id in scheduled:
+                    self._add_reader(load, reader)
 
-    def _note_blocks(self, load: _Load) -> None:
-        table = self._block_manager.get_blocks(load.request.id).blocks[0]
-        load.block_ids.update(block.block_id for block in table[load.first_block :])
+    def _add_reader(self, load: _Load, reader: _Reader) -> None:
+        load.readers[reader.request.id] = reader
+        table = self._table(reader.request.id)
+        load.block_ids.update(block.block_id for block in table[reader.first_block :])
+
+    def _table(self, request_id: str) -> Sequence[KVCacheBlock]:
+        table: Sequence[KVCacheBlock] = self._block_manager.get_blocks(request_id).blocks[0]
+        return table
 
     def tie(self, request_id: str, saves: dict[int, Transfer]) -> dict[int, Transfer]:
-        """These saves must not run if the request's load fails.
+        """These saves must not run if a load fails that the request reads.
 
         A single rank learns that in time, and skips them. With several, a save waits until all
         have reported its step, and fail() comes first.
         """
-        load = self._by_request[request_id]
-        load.saves += saves
+        loads = self._read_by(request_id)
+        for load in loads:
+            load.saves += saves
         for save in saves.values():
-            save.load_number = load.number
+            save.load_number = min(load.number for load in loads)
         return saves
 
     def without_tied(self, saves: dict[int, Transfer]) -> dict[int, Transfer]:
-        return {n: save for n, save in saves.items() if save.load_number not in self._open}
+        tied = {number for load in self._loads.values() for number in load.saves}
+        return {number: save for number, save in saves.items() if number not in tied}
 
-    def fail(self, number: int) -> TrackedRequest | None:
-        """A rank has failed or is late. Returns the request, unless another rank was first."""
-        load = self._close(number)
+    def fail(self, number: int) -> list[TrackedRequest]:
+        """A rank has failed or is late. Returns the readers."""
+        load = self._loads.get(number)
         if load is None:
-            return None
+            return []
+        load.has_failed = True
+        self._discard(load)
+        return [reader.request for reader in load.readers.values()]
+
+    def _discard(self, load: _Load) -> None:
         # vLLM evicts only the blocks of a request that is still running.
         self._block_manager.evict_blocks(load.block_ids)
-        for save in load.saves:
-            self._saves.end(save)
-        return load.request
+        while load.saves:
+            self._saves.end(load.saves.pop())
+        if not load.readers:
+            load.block_ids = set()
+            if load.ranks_left == 0:
+                del self._loads[load.number]
 
     def rank_ended(self, number: int) -> TrackedRequest | None:
-        """Call it after fail(). Returns the request if its load has succeeded on all ranks."""
-        hold = self._holds[number]
-        hold.ranks_left -= 1
-        if hold.ranks_left > 0:
+        """Call it after fail(). Returns the request if the load has succeeded, and is still its."""
+        load = self._loads[number]
+        load.ranks_left -= 1
+        if load.ranks_left > 0:
             return None
-        del self._holds[number]
-        self._block_manager.block_pool.free_blocks(reversed(hold.blocks))
-        load = self._close(number)
-        return load.request if load else None
-
-    def _close(self, number: int) -> _Load | None:
-        load = self._open.pop(number, None)
-        if load:
-            del self._by_request[load.request.id]
-        return load
+        self._block_manager.block_pool.free_blocks(reversed(load.blocks))
+        if load.has_failed:
+            self._discard(load)
+            return None
+        del self._loads[number]
+        is_loading = load.request.load_number == number
+        return load.request if is_loading else None

@@ -8,6 +8,7 @@ from unittest import mock
 
 from engines import tokens
 from kvharness import wait_for
+from vllm import SamplingParams
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import halve_next_load
 
@@ -109,6 +110,45 @@ def failure(engine, fault, then, next_step, hidden=False):
     engine.forget()
     wrong = sum(a != b for a, b in zip(got, expected, strict=True))
     return {"wrong": wrong, "has_killed_manager": fault == "killed"}
+
+
+def ignored_answer(engine, aborts):
+    """vLLM admits a request that scores its prompt's end, although the answer is to ask again.
+
+    It computes from the blocks of a copy that has failed. Returns the later replies that differ:
+    from vLLM's cache, and from what was saved.
+    """
+    allow_any_copy(engine)
+    first, second = PREFIX + tokens(2, 20), PREFIX + tokens(3, 200)
+    right = replies(engine, [second], 4, salt="computed")
+    engine.leave_to_manager([[*PREFIX, 5]])
+    engine.add(first, 2)
+    engine.answer_together()
+    halve_next_load(None)
+    engine.step()
+    scores = {"prompt_logprob_start": len(second) - 3, "prompt_logprob_token_ids": [[5, 6]] * 2}
+    params = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=False, **scores)
+    engine.results["scorer"] = {"start_s": 0}
+    engine.engine.add_request("scorer", {"prompt_token_ids": second}, params)
+    schedule = engine.scheduler.schedule
+
+    def schedule_and_check(*args):
+        step = schedule(*args)
+        _, scorer = engine.scheduler.running
+        assert scorer.num_computed_tokens > len(PREFIX)
+        if aborts:
+            engine.engine.engine_core.engine_core.aborts_queue.put([scorer.request_id])
+        return step
+
+    with mock.patch.object(engine.scheduler, "schedule", schedule_and_check):
+        engine.step()
+    if aborts:
+        engine.abort("scorer")
+    engine.finish()
+    got = replies(engine, [second], 4)
+    engine.forget()
+    got += replies(engine, [second], 4)
+    return {"wrong": sum(each != right[0] for each in got)}
 
 
 def preempt_all(engine):
