@@ -189,7 +189,9 @@ int orbitkv_device_status(struct orbitkv_device_memory *memory, struct orbitkv_e
  * operation may be using it. NULL is allowed. */
 void orbitkv_device_unregister(struct orbitkv_device_memory *memory);
 /* Sets the CUstream or cudaStream_t for the calling thread's later calls. NULL, the initial value,
- * is the legacy default stream. */
+ * is the legacy default stream. With ORBITKV_NO_STREAM a copy waits for no queued work, so the
+ * caller must know that none reads or writes its blocks. */
+#define ORBITKV_NO_STREAM ((void *)-1)
 void orbitkv_set_stream(void *stream);
 
 /* ---- blocking calls on whole blocks ---- */

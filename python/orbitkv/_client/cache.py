@@ -447,14 +447,24 @@ class Namespace(_Resource):
         return self._start(library().orbitkv_save_start, layout, keys, layout._native, ids)
 
     def start_restore(
-        self, hashes: Sequence[bytes], layout: Layout, block_ids: Sequence[int]
+        self,
+        hashes: Sequence[bytes],
+        layout: Layout,
+        block_ids: Sequence[int],
+        *,
+        at_once: bool = False,
     ) -> Operation:
-        """Restores from the local pool or a sliding lease. Run a query or a lease first."""
+        """Restores from the local pool or a sliding lease. Run a query or a lease first.
+
+        With `at_once`, a copy to a GPU does not wait for the work on the current stream. No queued
+        work may then read or write those blocks.
+        """
         if layout.readonly:
             raise InvalidArgumentError("the layout has a read-only buffer")
         keys = keys_of(hashes)
         ids = layout._block_ids(block_ids, keys.count)
-        return self._start(library().orbitkv_restore_start, layout, keys, layout._native, ids)
+        restore = library().orbitkv_restore_start
+        return self._start(restore, layout, keys, layout._native, ids, at_once=at_once)
 
     def _copy(
         self,
@@ -487,10 +497,14 @@ class Namespace(_Resource):
         return blocks.value
 
     def _start(
-        self, function: Callable[..., int], layout: Layout | None, *arguments: object
+        self,
+        function: Callable[..., int],
+        layout: Layout | None,
+        *arguments: object,
+        at_once: bool = False,
     ) -> Operation:
         handle = self._open_handle()
-        registrations = self._cache._prepare_gpu(layout._gpu_regions if layout else ())
+        registrations = self._cache._prepare_gpu(layout._gpu_regions if layout else (), at_once)
         owner = Handle(library().orbitkv_op_free, handle, layout, registrations)
         _create(owner, function, handle.pointer, *arguments)
         return Operation(owner, self)
@@ -752,11 +766,11 @@ class Cache(_Resource):
         _create(owner, library().orbitkv_device_register, *arguments)
         return owner
 
-    def _prepare_gpu(self, regions: Sequence[Region]) -> list[Handle]:
+    def _prepare_gpu(self, regions: Sequence[Region], at_once: bool = False) -> list[Handle]:
         """Sets this thread's stream, and returns a registration for each of these GPU regions."""
         if not regions or regions[0].stream is None:
             return []
-        library().orbitkv_set_stream(regions[0].stream())
+        library().orbitkv_set_stream(native.NO_STREAM if at_once else regions[0].stream())
         return [self._covering(r) or self._register(r, native.DEVICE_STAGED) for r in regions]
 
     def _covering(self, region: Region) -> Handle | None:

@@ -427,6 +427,9 @@ void oc_kv_device_op_abandon(const struct oc_kv_device_op *d, const struct oc_er
 }
 
 int oc_kv_device_op_order(struct oc_kv_device_op *d, uint64_t now_ns, struct oc_error *err) {
+    if (thread_stream == ORBITKV_NO_STREAM) {
+        return 0;
+    }
     d->deadline_ns = now_ns + STREAM_WAIT_S * OC_NS_PER_S;
     return oc_kv_stream_mark_new(&d->memories[0]->gpu, thread_stream, &d->ready, err);
 }
