@@ -55,7 +55,7 @@ class Engine:
             "_start.config", "_common.messages", "_common.rules", "_scheduler.side"
         )
         config = config_of(manager)
-        self._slides, self.short_loads = not options.Options(config).layerwise_loads, 0
+        self.short_loads = 0
         ids = range(longest + 1)
         table = [SimpleNamespace(block_id=i, is_null=False, block_hash=None) for i in ids]
         self._table = table
@@ -201,8 +201,6 @@ class Engine:
             count: int = restore.wait()
         if [bytes(head) for head in heads[:count]] != [key[:16] for key in keys[:count]]:
             sys.exit("a load has brought wrong bytes")
-        if count < len(keys) and not self._slides:
-            sys.exit("a load of pinned blocks has failed")
         return len(keys) - count
 
     def _save(self, group: int, keys: list[bytes], ids: list[int]) -> None:

@@ -71,6 +71,14 @@ class PrefillTimes:
             return 0
         return len(tokens) * self.token_s((tokens.start + tokens.stop) / 2)
 
+    def token_s_near(self, position: float) -> float | None:
+        """None unless it has measured within a factor of two. No single slow step decides it."""
+        is_near = any(position / 2 <= at <= 2 * position for at, _ in self._curve)
+        if not is_near or sum(map(len, self._measured.values())) < 2:
+            return None
+        at_most_s = min(token_s * max(position / at, 1) for at, token_s in self._curve)
+        return min(at_most_s, self.token_s(min(position, self._curve[-1][0])))
+
     def token_s(self, position: float) -> float:
         curve = self._curve
         if not curve:

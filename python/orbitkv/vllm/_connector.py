@@ -29,7 +29,7 @@ from ._common.adapters import LoadedAdapters
 from ._common.client_inputs import clean_request, is_transfer_of_another_connector
 from ._common.messages import EndedSaves, Geometry, Plan, Rank, RankId
 from ._common.metrics import Prometheus, Recorder, Stats
-from ._common.options import LAYERWISE_LOADS, refuse
+from ._common.options import refuse
 from ._common.rules import Rules
 from ._internals import features, frontend, names, release
 from ._internals.allocator import HostAllocator
@@ -107,7 +107,7 @@ def _checked_options(vllm_config: VllmConfig) -> Options:
     check_names(*features.of_connector(vllm_config))
     check_flags(vllm_config)
     options = Options(vllm_config)
-    check_names(*features.of_options(options.share, options.layerwise_loads))
+    check_names(*features.of_options(options.share))
     check_sharing(vllm_config, options)
     options.label.model = vllm_config.model_config.served_model_name
     return options
@@ -149,6 +149,16 @@ def _warn_of_unproven_backends(config: VllmConfig, layers: Iterable[str]) -> Non
             "compare the model's answers with and without the connector",
             name,
         )
+
+
+def _calls_hooks_of_layers() -> bool:
+    """For the forward pass that begins. A full CUDA graph calls none, and may have no context."""
+    from vllm.forward_context import get_forward_context, is_forward_context_available
+
+    if not is_forward_context_available():
+        return False
+    context = get_forward_context()
+    return context.attn_metadata is not None and context.cudagraph_runtime_mode.name != "FULL"
 
 
 def _is_sound_in_worker(_worker: object, place: int, plan: Plan) -> bool:
@@ -229,7 +239,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
 
     @property
     def supports_transfer_polling(self) -> bool:
-        return not self._options.layerwise_loads
+        return True
 
     @classmethod
     def kv_cache_access(cls, kv_transfer_config: KVTransferConfig) -> KVCacheAccess:
@@ -262,11 +272,6 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             if is_available(names.LAYOUT):
                 return preferred_layout(transfer.get_from_extra_config(SHARE, EXACT) != EXACT)
         return None
-
-    @classmethod
-    def requires_piecewise_for_cudagraph(cls, extra_config: dict[str, Any]) -> bool:
-        """A full graph skips the hooks of the layers."""
-        return bool(extra_config.get(LAYERWISE_LOADS))
 
     def get_kv_connector_stats(self) -> Stats | None:
         declined = self._side.declined.take() if isinstance(self._side, Scheduler) else []
@@ -321,6 +326,10 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         warn_if_lost(*names.SPEEDUPS)
         config, options, blocks = self._config, self._options, self._block_manager
         rules = rules_of(config, self._cache_config, options)
+        if not self._is_only_connector():  # Another's saves may precede reuse only on the stream.
+            rules.overlaps_loads = False
+        if rules.overlaps_loads:
+            rules.waits_for_layers = all(rank.waits_for_layers for rank in ranks.values())
         renames_media = self._choose_media_names()
         self._engine = engine = find_engine(options.share_multimodal or renames_media)
         hosts = len({rank.host for rank in ranks.values()})
@@ -412,7 +421,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._scheduler.add(request, announcement, stand_back)
 
     def may_load_async(self, request: Request) -> bool:
-        return self._transfer_config.is_kv_consumer and not self._options.layerwise_loads
+        return bool(self._transfer_config.is_kv_consumer)
 
     def get_num_new_matched_tokens(
         self, request: Request, num_computed_tokens: int
@@ -522,16 +531,19 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
     def get_handshake_metadata(self) -> Rank:
         return self._worker.description
 
+    def handle_preemptions(self, kv_connector_metadata: KVConnectorMetadata) -> None:
+        """The first hook of a step. vLLM prepares the inputs, and may zero blocks, after it."""
+        if isinstance(kv_connector_metadata, Plan) and kv_connector_metadata.starts_at_once:
+            self._worker.start_loads(kv_connector_metadata)
+
     def bind_connector_metadata(self, connector_metadata: KVConnectorMetadata) -> None:
         super().bind_connector_metadata(connector_metadata)
         if not isinstance(connector_metadata, Plan):
             self._turn_off("the scheduler's connector is off")
             return
         self._bound_plan, self._step_watch = connector_metadata, StepWatch()
-        # vLLM calls start_load_kv before the forward pass only for loads that this pass needs.
-        # The others start here, so that they run during the pass.
-        if not self._plan.has_step_loads:
-            self._worker.start_loads(self._plan)
+        may_overlap = bool(self._plan.awaited) and self._plan.starts_at_once
+        self._worker.begin_pass(self._plan, may_overlap and _calls_hooks_of_layers())
 
     def clear_connector_metadata(self) -> None:
         super().clear_connector_metadata()
@@ -543,8 +555,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         return self._bound_plan
 
     def start_load_kv(self, forward_context: ForwardContext, **kwargs: Any) -> None:
-        if self._plan.has_step_loads:
-            self._worker.start_loads(self._plan)
+        """The loads have started. vLLM may call this only after the forward pass."""
 
     def wait_for_layer_load(self, layer_name: str) -> None:
         self._worker.wait_for_layer(layer_name)
@@ -555,7 +566,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
         self._worker.save_layer(self._plan, layer_name)
 
     def wait_for_save(self) -> None:
-        self._worker.finish_layer_loads()
+        self._worker.end_pass()
         self._worker.start_saves(self._plan, self._step_watch.has_failed())
 
     def get_transfer_results(self, finished_req_ids: set[str]) -> KVConnectorTransferResults:

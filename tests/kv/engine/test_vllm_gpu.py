@@ -46,7 +46,6 @@ def test_tensor_ranks_save_and_restore(tmp_path, monkeypatch, ranks, layerwise):
             manager.socket,
             processes=True,
             extra={"orbitkv.layerwise_loads": layerwise},
-            **({"async_scheduling": False} if layerwise else {}),
             connector=("fake_gpu_connector", "FakeGpuConnector"),
             env=Driver(library, tmp_path / "engine-gpu", "host-access").env,
             model=small_model(tmp_path / "model"),

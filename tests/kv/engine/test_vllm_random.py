@@ -51,7 +51,7 @@ def test_random_seeds(run, pytestconfig):
     assert not failures, "\n\n".join(failures)
     if len(seeds) >= 100:
         assert events >= {"aborted_loads", "dead_peers", "failed_loads", "preemptions"}
-        assert events >= {"restored_pictures", "step_loads", "raced_hits"}
+        assert events >= {"restored_pictures", "step_loads", "raced_hits", "overlaps"}
 
 
 # To save time, seeds are skipped if their settings leave the planted code without effect.

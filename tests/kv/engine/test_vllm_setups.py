@@ -90,22 +90,10 @@ def test_older_releases(kv, release, kind):
     assert restored["tokens"] == cold["tokens"]
 
 
-@pytest.mark.parametrize(
-    ("kind", "options", "message"),
-    [
-        ("mamba", {"enable_prefix_caching": False}, "(add --enable-prefix-caching)"),
-        (
-            "gemma3",
-            {"extra": {"orbitkv.layerwise_loads": True}},
-            "not support orbitkv.layerwise_loads with layers other than full attention",
-        ),
-    ],
-    ids=["mamba", "layerwise"],
-)
-def test_what_is_not_served_is_refused_at_start(kv, kind, options, message):
-    engine = kinds.start(kv, kind, kv.manager(), **options)
+def test_what_is_not_served_is_refused_at_start(kv):
+    engine = kinds.start(kv, "mamba", kv.manager(), enable_prefix_caching=False)
     assert engine.process.wait(DEADLINE_S) != 0
-    assert message in engine.log()
+    assert "(add --enable-prefix-caching)" in engine.log()
 
 
 def test_a_state_is_saved_also_with_a_finer_prefix_match_unit(kv):

@@ -206,10 +206,6 @@ def test_engines_that_divide_the_context_differently_share_nothing(call, change)
 def test_what_is_not_proven_is_refused_by_name(call):
     refusals = {
         "layers of the kind FutureSpec": settings_of("context", model="unknown"),
-        "orbitkv.layerwise_loads with decode context": {
-            "extra": {"orbitkv.layerwise_loads": True},
-            "async_scheduling": False,
-        },
         "context parallelism": {"extra": {"orbitkv.share": "ranks"}},
     }
     for feature, options in refusals.items():

@@ -82,12 +82,14 @@ module("orbitkv.vllm", __path__=[str(ROOT / "python/orbitkv/vllm")])
 
 module("orbitkv.vllm._start.identity", cache_identity=lambda config: {})
 
-from orbitkv.vllm._common.messages import Geometry, Plan, Transfer  # noqa: E402
+from orbitkv.vllm._common.messages import Geometry, Overlap, Plan, Transfer  # noqa: E402
 from orbitkv.vllm._start.config import Options  # noqa: E402
+from orbitkv.vllm._worker import pass_loads  # noqa: E402
 from orbitkv.vllm._worker import side as _worker  # noqa: E402
 from orbitkv.vllm._worker.side import Worker, connect  # noqa: E402
 
 _worker._MIN_SAVE_BYTES = EXTRA.pop("min_save_bytes", 0)  # These pages are tiny.
+pass_loads._MIN_STAGE_BYTES = 1
 
 
 def page(key, layer):
@@ -139,6 +141,7 @@ class Rank:
         options, self.transfers = Options(config), []
         self.worker = Worker(connect(options), config, options, self.tensors, cache, self.record)
         self.plan = self.geometry = None
+        self.numbers = itertools.count()
 
     def record(self, operation, nbytes, seconds, failed):
         self.transfers.append([operation, nbytes, failed])
@@ -206,14 +209,19 @@ class Rank:
         self.worker.start_loads(Plan([self.geometry], loads={str(n): load for n in range(count)}))
 
     def begin_load(self, keys, ids):
-        self.loading = transfer(keys, ids)
-        self.loading.load_number = 0
+        """Its pass begins too. The first stage must not be held."""
+        self.loading = load = transfer(keys, ids)
+        load.load_number, load.is_in_step, load.overlap = next(self.numbers), True, Overlap(0, 0, 0)
         self.memory.start_write(bytes(self.memory.nbytes))
-        self.worker.start_loads(Plan([self.geometry], loads={"r": self.loading}))
+        plan = Plan([self.geometry], loads={"r": load}, patience_s=60)
+        plan.awaited = {load.load_number: ids[:1]}
+        self.worker.begin_pass(plan, calls_hooks=True)
 
     def attend(self, layer):
         """The ids that hold the right bytes when this layer runs."""
         self.worker.wait_for_layer(f"layer{layer}")
+        if layer == 1:
+            self.worker.wait_for_layer("sharing")
         data = self.memory.read()
         return [
             block
@@ -222,16 +230,17 @@ class Rank:
         ]
 
     def end_load(self):
-        self.worker.finish_layer_loads()
+        self.worker.end_pass()
         assert not any(self.worker.take_ended_loads())
         return sorted(self.worker.take_failed_block_ids())
 
     def hold_loads_after(self, count):
-        """Only that many more transfers run, until this is called with None."""
+        """Only that many more copies end, until this is called with None."""
         if count is None:
             self.gate.set()
             return
-        self.gate, wait, calls = threading.Event(), self.worker._wait, itertools.count()
+        self.gate, calls = threading.Event(), itertools.count()
+        wait = types.MethodType(Worker._wait, self.worker)
         self.worker._wait = lambda op: (next(calls) < count or self.gate.wait()) and wait(op)
 
     def sleep(self):

@@ -123,14 +123,13 @@ def test_a_hybrid_model_without_a_state(kv, monkeypatch, caplog):
 
 
 def test_a_full_query_budget(kv, monkeypatch, caplog):
-    """Layerwise loads lease all of their hit at once."""
+    """A lease that does not slide ends there."""
     flags = ["--pool-size=16mb", "--query-budget=4mb"]
-    side, _, request = with_options(
-        kv, import_parts(monkeypatch), flags, 1 << 20, layerwise_loads=True
-    )
-    side._step_loads.add = lambda request: 0  # It would hold vLLM's blocks.
+    side, _, request = with_options(kv, import_parts(monkeypatch), flags, 1 << 20)
+    ask = side._managers.ask_urgently
+    side._managers.ask_urgently = lambda each: ask(each._replace(sliding=False, overlap=False))
     request.num_computed_tokens = admit(side, request)
-    side._loads.end_load(side._requests["r"])
+    side._loads.run(side._requests["r"])
     side.remove("r")
     assert lines(caplog.text) == [Line(145, "budget", ram=4 * TOKENS)]
 

@@ -63,17 +63,6 @@ def test_a_dense_model_computes_what_a_dying_peer_has_not_sent(kv, parts, pair, 
     reader.wait_metric("orbitkv_query_reserved_bytes", 0)
 
 
-def test_a_layerwise_load_waits_for_all_its_blocks(kv, parts, pair):
-    reader, peer = pair
-    engine, request = dense_engine(kv, parts, reader, peer)
-    engine.side._options.layerwise_loads = True
-    with paused(peer):
-        assert engine.match(request, 0) is None
-        reader.wait_metric("orbitkv_ssd_prefetch_bytes_total", 6 * BLOCK_BYTES)
-        assert engine.match(request, 0) is None
-    assert wait_for(lambda: engine.match(request, 0), "the answer") == 20
-
-
 def hybrid_engine(kv, parts, reader, peer, *stops):
     """Its SSD has 16 tokens, and windows and states at the stops. The peer has all 32."""
     engine, other = Hybrid(parts, [reader]), Hybrid(parts, [peer])

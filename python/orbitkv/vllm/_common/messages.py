@@ -46,6 +46,7 @@ class Rank(KVConnectorHandshakeMetadata):  # type: ignore[misc]
     replicas: dict[int, int] = field(default_factory=dict)
     layers: list[Layer] = field(default_factory=list)  # only for portable blocks
     capacity: Capacity | None = None  # of its manager
+    waits_for_layers: bool = False  # whether its forward pass can begin during a load
 
 
 @dataclass
@@ -92,6 +93,14 @@ class Adapter(NamedTuple):
     from_hub: bool = False
 
 
+class Overlap(NamedTuple):
+    """The scheduler's estimates for a load that may go on during its request's first pass."""
+
+    copy_s: float  # if it has the link to itself
+    prefill_s: float  # that the request adds to that pass
+    step_s: float  # without a prefill
+
+
 @dataclass
 class Transfer:
     hashes: Chain = field(default_factory=Chain)
@@ -100,8 +109,11 @@ class Transfer:
     runs: list[tuple[int, int]] = field(default_factory=list)
     adapter: Adapter | None = None  # the one that the keys name
     awaits_reads: bool = False  # of a load: its blocks may not all be in the pool yet
-    # Of a load that is a part of its request's first step, or of the one that a save depends on.
+    # Of a load that may not have ended when its request runs; see _scheduler/step_loads.py.
     load_number: int | None = None
+    is_in_step: bool = False  # Its request runs in this very step, instead of when the ranks say.
+    overlap: Overlap | None = None  # Without it, the load ends before the pass begins.
+    depends_on: tuple[int, ...] = ()  # of a save: it must not run if one of these loads has failed
 
     def __post_init__(self) -> None:
         if type(self.hashes) is not Chain:
@@ -168,15 +180,17 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     fresh: bool = False
     # Whether every request is waiting for a search or a load.
     idle: bool = False
+    # Whether no queued kernel uses the blocks of its loads.
+    starts_at_once: bool = False
+    # The numbered loads that the forward pass reads. If one fails, vLLM discards the step of each
+    # request that has one of these blocks.
+    awaited: dict[int, list[int]] = field(default_factory=dict)
+    oldest_load: int = 0  # No later plan names a lower number.
     # For how long the forward pass waits for its loads, after the GPU's earlier work.
     patience_s: float = 0
     questions: dict[int, Question] = field(default_factory=dict)
     finishes: list[int] = field(default_factory=list)  # the questions to answer now
     releases: list[int] = field(default_factory=list)
-
-    @property
-    def has_step_loads(self) -> bool:
-        return any(load.load_number is not None for load in self.loads.values())
 
 
 @dataclass
@@ -192,8 +206,8 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
     answers: list[tuple[int, list[bytes]]] = field(default_factory=list)
     # From each rank, for each pending save: its number, and whether its step has succeeded.
     verdicts: list[tuple[int, bool]] = field(default_factory=list)
-    # The numbers of loads in steps. Each rank reports a failure with that step, and the end once
-    # nothing writes to the blocks any more. It repeats the failure then.
+    # Of numbered loads. A rank reports a failure with each step that reads the load, and the end
+    # once nothing writes to the blocks any more. It repeats the failure then.
     failed_loads: list[int] = field(default_factory=list)
     ended_loads: list[int] = field(default_factory=list)
     copies: list[tuple[int, float]] = field(default_factory=list)  # from the pool: blocks, seconds

@@ -15,7 +15,8 @@ from ..._adapter.modes import Mode
 from ..._adapter.reasons import Reason
 
 _CONNECTED, _DECLINED, _MODE = "connected", "declined", "mode"
-_OPERATIONS = ("query", "load", "save")
+# An overlap is a forward pass that began during a load: its waits, and the bytes that were to come.
+_OPERATIONS = ("query", "load", "save", "overlap")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
 # vLLM takes the samples after every step.
 _MAX_SAMPLES = 65536
@@ -104,7 +105,7 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
         families: list[Any] = [
             histogram(
                 name="vllm:orbitkv_operation_seconds",
-                documentation="Time from the start of a query, load or save to its end.",
+                documentation="Time of a query, load or save, or for which an overlap waited.",
                 buckets=_BUCKETS_S,
                 labelnames=labels,
             ),

@@ -41,13 +41,11 @@ def of_connector(config: Any) -> Iterator[Names]:
         yield names.TOKENS
 
 
-def of_options(share: str, layerwise_loads: bool) -> Iterator[Names]:
+def of_options(share: str) -> Iterator[Names]:
     if share != EXACT:
         yield names.PORTABLE
     if share == ENGINES:
         yield from (names.STORED_CONFIG, names.TOKENS)
-    if layerwise_loads:
-        yield names.LAYERWISE
 
 
 def of_layers(kv_cache_config: Any) -> Iterator[Names]:

@@ -299,12 +299,6 @@ PORTABLE = {
     f"{_GROUPS}:AttentionSpec": "head_size head_size_v num_kv_heads",
     "vllm.v1.worker.worker_base": "WorkerBase",
 }
-LAYERWISE = {
-    "vllm.config:SchedulerConfig": "async_scheduling",
-    f"{_CONNECTORS}.v1.base:KVConnectorBase_V1": """
-        requires_piecewise_for_cudagraph start_load_kv wait_for_layer_load
-    """,
-}
 MULTI_CONNECTOR = {
     "vllm.config:KVTransferConfig": "kv_connector",
     f"{_CONNECTORS}.v1.multi_connector:MultiConnector": "sub_connectors",
@@ -366,6 +360,17 @@ STEP_LOADS = Speedup(
         "vllm.v1.core.sched.output:SchedulerOutput": "has_sync_kv_loads@36-",
     },
     "every load takes two more steps",
+)
+OVERLAP = Speedup(
+    {
+        f"{_CONNECTORS}.v1.base:KVConnectorBase_V1": """
+            handle_preemptions@36- has_unordered_loads@36- wait_for_layer_load@36-
+        """,
+        f"{_GROUPS}:KVCacheConfig": "needs_kv_cache_zeroing@36-",
+        "vllm.forward_context": "get_forward_context@36- is_forward_context_available@36-",
+        "vllm.forward_context:ForwardContext": "attn_metadata@36- cudagraph_runtime_mode@36-",
+    },
+    "no load overlaps with its forward pass",
 )
 RACES = Speedup(
     {
@@ -435,6 +440,7 @@ SPEEDUPS = (
     OWN_HITS,
     FASTER_COPIES,
     STEP_LOADS,
+    OVERLAP,
     RACES,
     REPEATED_HEADS,
     DESCRIPTORS,

@@ -118,7 +118,7 @@ def declined_loads(
             yield Reason.REQUEST_LIMIT, end - max(allowed, cached)
             end = allowed
         if request.hit:
-            end = request.hit.tokens
+            end = min(request.hit.tokens, prompt.request.num_tokens - 1)
         if request.path is Path.RECOMPUTED:
             yield Reason.SHORT_HIT, end - cached
         elif end - cached < options.min_load_tokens:

@@ -58,13 +58,11 @@ class Loads:
         self._short_hits = short_hits
         self._open_searches: set[Search] = set()
         self._new_searchers: list[TrackedRequest] = []  # since the last step
-        # A layerwise load runs at once, in its request's own place.
-        step_size = None if options.layerwise_loads else batching.step_size
         self._lookahead = Lookahead(batching)
-        self._admission = Admission(step_size, self._lookahead)
+        self._admission = Admission(batching.step_size, self._lookahead)
         self._adapter_slots = AdapterSlots(batching.adapter_slots)
         self._rechecks = Rechecks(managers, options.query_timeout_s)
-        self._shares_loads = batching.caches_prefixes and not options.layerwise_loads
+        self._shares_loads = batching.caches_prefixes
         self._shared_loads = SharedLoads(options.query_timeout_s)
         self._prefetches = Prefetches(
             managers, batching, options.query_timeout_s, self._wanted_tokens
@@ -139,6 +137,8 @@ class Loads:
         own_hit, hit = request.own_hit, request.hit
         if request.search is None or hit is None:
             return _nothing_after(own_hit)
+        if hit.tokens >= request.prompt.request.num_tokens:
+            hit = _without_last_token(request, hit)
         if self._is_worth_loading(request, hit.tokens - own_hit):
             return hit
         return Hit(own_hit, own_hit, max(hit.seen_tokens, own_hit))
@@ -146,7 +146,7 @@ class Loads:
     def _leaves_out_partial_block(self, request: TrackedRequest, load: range) -> bool:
         prompt, rules = request.prompt, request.prompt.rules
         whole = rules.floor(load.stop)
-        if not load or whole == load.stop:
+        if not load or whole == load.stop or not rules.partial_blocks:
             return False
         if request.pins_blocks:
             return True
@@ -244,7 +244,7 @@ class Loads:
             cached = max(start, self._batching.own_hit_of(prompt.request))
         if not self._is_worth_loading(request, end - cached):
             return range(0)
-        return range(start, end)
+        return range(start, end + rules.step if _wants_last_block(request, start, end) else end)
 
     def _is_worth_loading(self, request: TrackedRequest, tokens: int) -> bool:
         """A handoff always is: the decode engine may lack the images to compute it from."""
@@ -269,16 +269,14 @@ class Loads:
             self._own_hits.ask(request)
         request.hit = None
         self._request_log.begin_search(request)
-        # A sliding lease pins a part of the hit at a time, so each layer would read it all again.
-        sliding = not self._options.layerwise_loads
         request.search = Search(
             self._managers.ask_urgently,
             request.prompt,
             tokens,
             self._options.query_timeout_s,
             request.handoff,
-            sliding,
-            overlap=sliding and not request.repeats_load,
+            sliding=True,
+            overlap=not request.repeats_load,
             judge=self._slow_hits.judge_of(request),
         )
         self._open_searches.add(request.search)
@@ -336,7 +334,8 @@ class Loads:
         is_tail = self._slow_hits.races.has_joined(request)  # Its other tokens have been counted.
         if request.search and request.hit:
             request.prompt.lookup.found_tokens = range(request.hit.start, request.hit.tokens)
-            wanted = request.search.tokens.stop - request.own_hit
+            end = min(request.search.tokens.stop, request.prompt.request.num_tokens - 1)
+            wanted = end - request.own_hit
             usable = self._usable_hit(request).tokens - request.own_hit
             wanted = usable if is_tail else wanted - request.skipped_tokens
             self._managers.local.cache.count_prompt(wanted, usable)
@@ -349,7 +348,7 @@ class Loads:
             self.run(request)
             return None
         load = _transfer(request.prompt, tables, tokens)
-        if request.hit and not self._options.layerwise_loads:
+        if request.hit:
             load.awaits_reads = not request.is_hit_in_pool
         self._transfers[request.id] = load
         self._enter(request, State.LOADING)
@@ -381,12 +380,15 @@ class Loads:
             self._handoffs.release(request)
         self._enter(request, State.RUNNING if request.is_in_batch else State.LOAD_ENDED)
 
+    def join_batch(self, request: TrackedRequest) -> None:
+        """vLLM runs it, while its load goes on and keeps its leases."""
+        request.path = Path.IN_STEP
+        self._admission.follow(request)
+        self._request_log.join_batch(request)
+
     def fail_in_step(self, request: TrackedRequest) -> None:
         """vLLM has preempted the request. The copy may only have been late, so it loads again."""
         if request.state is not State.LOADING:
-            return
-        if self._options.layerwise_loads:
-            self.end_load(request)
             return
         self._requeue_waiters(request)
         allow_another_load(request.prompt.request)
@@ -468,8 +470,10 @@ class Loads:
 
 
 def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Transfer:
-    load = Transfer(adapter=prompt.named_adapter())
-    for number, group in prompt.rules.groups.items():
+    load, rules = Transfer(adapter=prompt.named_adapter()), prompt.rules
+    if rules.overlaps_loads:  # The last block comes whole, and vLLM computes its last token again.
+        tokens = range(tokens.start, rules.floor(tokens.stop + 1))
+    for number, group in rules.groups.items():
         if number == MARKS:
             continue
         whole = group.blocks(tokens.stop, tokens.start)
@@ -477,6 +481,23 @@ def _transfer(prompt: Prompt, tables: Sequence[list[int]], tokens: range) -> Tra
         if tokens.stop % group.block_tokens:
             load.add(number, prompt.partial_keys([tokens.stop]), [tables[number][whole.stop]])
     return load
+
+
+def _wants_last_block(request: TrackedRequest, start: int, end: int) -> bool:
+    """For a prompt that ends with a block, and would otherwise load the tokens up to `end`."""
+    prompt, tokens = request.prompt, request.prompt.request.num_tokens
+    if not prompt.rules.overlaps_loads or request.announcement or prompt.request.mm_features:
+        return False
+    is_next = end + prompt.rules.step == tokens
+    return bool(is_next and tokens <= prompt.keyed() and tokens - start <= prompt.max_load_tokens)
+
+
+def _without_last_token(request: TrackedRequest, hit: Hit) -> Hit:
+    """vLLM must compute that one. The last block alone is not worth a load."""
+    tokens = request.prompt.request.num_tokens
+    before = request.prompt.rules.reusable(tokens)
+    end = tokens - 1 if request.own_hit < before else before
+    return hit._replace(tokens=end, seen_tokens=end)
 
 
 def _ends_inside_own_hit(request: TrackedRequest) -> bool:

@@ -30,6 +30,7 @@ class Path(enum.Enum):
 
     ASYNCHRONOUS = enum.auto()  # It runs after its load, if it has one.
     IN_STEP = enum.auto()  # The load is a part of its first step; see step_loads.py.
+    EARLY = enum.auto()  # It waits until the rest of its load fits that step, and is then IN_STEP.
     RECOMPUTED = enum.auto()
 
 

@@ -68,6 +68,10 @@ class RequestLog:
             if request.path is not Path.IN_STEP:
                 entry.waits_since_s = time.monotonic()
 
+    def join_batch(self, request: TrackedRequest) -> None:
+        if entry := self._before_first_step.get(request):
+            _end_wait(entry)
+
     @never_raises
     def add_tail(self, request: TrackedRequest) -> None:
         """It has computed the head of a raced hit, and `request.load` is the rest."""

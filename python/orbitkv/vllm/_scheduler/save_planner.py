@@ -117,6 +117,10 @@ class SavePlanner:
             self._lost_prefixes.check(prompt, inherited)
         if self._rules.partial_blocks:
             self._check_partial_block(prompt, loaded)
+        elif self._rules.overlaps_loads and progress.loaded_tokens % self._rules.step:
+            # It computes the last token of a block that was loaded whole.
+            progress.loaded_part_tokens = progress.loaded_tokens
+            progress.loaded_tokens += 1
         self._saves.begin_at(prompt, progress.loaded_tokens)
 
     def _check_partial_block(self, prompt: Prompt, loaded: dict[int, int]) -> None:

@@ -99,6 +99,7 @@ class Search:
         self._ask, self._rules, self._keys = ask, prompt.rules, prompt.keys
         self._partial_keys = prompt.partial_keys
         self._start, self._end = tokens.start, prompt.rules.floor(tokens.stop)
+        self._reusable = prompt.rules.reusable(prompt.request.num_tokens)
         self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
         self._judge = judge  # until it has chosen
         self._answers: list[Answer] = []
@@ -189,6 +190,12 @@ class Search:
         rules = self._rules
         found, forecasts = yield from self._lease_unless_slow(rules.chains, self._end)
         tokens = seen = self._longest(rules.chains, found)
+        if (
+            any(forecasts) and seen > self._reusable
+        ):  # A cut or a race must leave a token to compute.
+            self._release()
+            self._end = self._reusable
+            return (yield from self._lease_longest())
         if any(forecasts):
             return (yield from self._lease_worthwhile(seen, [*map(Found, found, forecasts)]))
         if rules.tails and tokens > self._start:

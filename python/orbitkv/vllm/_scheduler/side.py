@@ -119,7 +119,7 @@ class Scheduler:
             control, managers, batching, times, requests, self.declined.count_raced, self._requeue
         )
         self._slow_hits = slow_hits = SlowHits(options, managers, rule, times, self._races)
-        self._short_hits = ShortHits(options, times, self._rules.step, self._rules.loads_in_step)
+        self._short_hits = ShortHits(options, times, self._rules)
         handoffs, routers = self._handoffs, self.routers
         self._loads = Loads(
             options, batching, managers, handoffs, routers, slow_hits, self._short_hits, record
@@ -188,6 +188,9 @@ class Scheduler:
         request = self._requests.get(request_id)
         if request is None:
             return
+        if request.state is State.LOADING and request.path is Path.EARLY:
+            self._loads.join_batch(request)
+            return
         if request.state is State.LOAD_ENDED:
             self._races.count_tail(request, request.loaded_tokens)
         if request.state in (State.LOADING, State.LOAD_ENDED, State.RUNNING):
@@ -214,7 +217,9 @@ class Scheduler:
             self._races.count_tail(request, len(load))
         self._races.admit(request, functools.partial(self.sources, request_id, len(load)))
         transfer = self._loads.admit(request, tables, load)
-        if transfer and request.path is Path.IN_STEP:
+        if transfer and request.path in (Path.IN_STEP, Path.EARLY):
+            transfer.is_in_step = request.path is Path.IN_STEP
+            transfer.overlap = self._short_hits.overlap_of(request, load)
             transfer.load_number = request.load_number = self._step_loads.add(request)
 
     def sources(self, request_id: str, tokens: int, skipped: int = 0) -> dict[int, int]:
@@ -275,8 +280,9 @@ class Scheduler:
         if plan.has_pass:
             self._passes += 1
         plan.patience_s = self._short_hits.patience_s
-        self._times.begin_step(step, plan.has_step_loads)
-        self._step_loads.note_step(scheduled)
+        plan.starts_at_once = self._rules.overlaps_loads
+        self._step_loads.note_step(plan, scheduled)
+        self._times.begin_step(step, bool(plan.awaited))
         for request_id in step.preempted_req_ids or ():
             is_handled = request_id in scheduled or request_id in self._requeued
             if request_id in self._requests and not is_handled:
@@ -353,8 +359,9 @@ class Scheduler:
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
-            if request_id in self._requests:
-                self._loads.end_load(self._requests[request_id])
+            request = self._requests.get(request_id)
+            if request and request.load_number is None:  # Otherwise it may only run.
+                self._loads.end_load(request)
         ended = output.kv_connector_worker_meta
         for number in getattr(ended, "numbers", ()):
             self.saves.rank_ended(number)
@@ -371,7 +378,9 @@ class Scheduler:
         for number in ended.failed_loads:
             self._short_hits.pause()
             for reader in self._step_loads.fail(number):
-                self._fail_in_step(reader)
+                # vLLM discards the others with the first step in which they read the load.
+                if reader.is_in_batch and reader.prompt.request.status.name == "PREEMPTED":
+                    self._fail_in_step(reader)
         for number in ended.ended_loads:
             if request := self._step_loads.rank_ended(number):
                 self._loads.end_load(request)
@@ -379,11 +388,6 @@ class Scheduler:
             self._short_hits.note_copies(ended.copies)
 
     def _fail_in_step(self, request: TrackedRequest) -> None:
-        if request.prompt.request.status.name != "PREEMPTED":  # a layerwise load before vLLM 0.36
-            self._step_loads.leave(request.id)
-            self._planner.start_over(request.prompt)
-            self._loads.end_load(request)
-            return
         if request.has_raced:  # vLLM would count the head that it has computed as a hit.
             self._races.count_tail(request, 0)
         else:

@@ -4,9 +4,10 @@ vLLM adds such blocks to its prefix cache at once, and may schedule further step
 of a failure. A *reader* of a load is a request whose blocks depend on it: the one that it loads
 for, and any that vLLM admits with a hit on a reader's blocks. Until every rank has confirmed it:
 
-1. The saves of what its readers compute are tied to it.
-2. A failure removes its readers' blocks from vLLM's prefix cache.
-3. Its blocks are not reused, even after a failure, because a late copy may still write to them.
+1. Each step with a reader waits for it, and after a failure has vLLM discard that reader's result.
+2. The saves of what its readers compute are tied to it.
+3. A failure removes its readers' blocks from vLLM's prefix cache.
+4. Its blocks are not reused, even after a failure, because a late copy may still write to them.
 
 holds_back() spares other requests that risk. Nothing depends on it, because vLLM ignores the
 connector's answer for some requests.
@@ -14,12 +15,11 @@ connector's answer for some requests.
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, NamedTuple
 
-from .._common.messages import Transfer
+from .._common.messages import Plan, Transfer
 from .request import TrackedRequest
 from .saves import Saves
 
@@ -45,7 +45,15 @@ class _Load:
     readers: dict[str, _Reader] = field(default_factory=dict)  # that still have their blocks
     block_ids: set[int] = field(default_factory=set)  # that depend on it, also of former readers
     saves: list[int] = field(default_factory=list)
+    was_scheduled: bool = False
     has_failed: bool = False
+
+    @property
+    def may_be_cached(self) -> bool:
+        """vLLM hashes the blocks of a request that has waited just before it tries to run it."""
+        if self.was_scheduled:
+            return bool(self.block_ids)
+        return bool(self.block_ids) and self.blocks[0].block_hash is not None
 
 
 class StepLoads:
@@ -54,7 +62,7 @@ class StepLoads:
     ) -> None:
         self._block_tokens, self._block_manager = block_tokens, block_manager
         self._saves, self._ranks = saves, ranks
-        self._numbers = itertools.count()
+        self._count = 0
         # By number, until all ranks have ended it. One that has failed also outlasts its readers.
         self._loads: dict[int, _Load] = {}
 
@@ -66,7 +74,8 @@ class StepLoads:
         first, end = request.load.start // self._block_tokens, request.load.stop
         blocks = list(self._table(request.id)[first : -(-end // self._block_tokens)])
         self._block_manager.block_pool.touch(blocks)
-        number, first_hash = next(self._numbers), request.prompt.request.block_hashes[first]
+        number, first_hash = self._count, request.prompt.request.block_hashes[first]
+        self._count += 1
         load = self._loads[number] = _Load(number, request, first, first_hash, blocks, self._ranks)
         self._add_reader(load, _Reader(request, first))
         return number
@@ -74,7 +83,7 @@ class StepLoads:
     def holds_back(self, request: Request, own_hit: int) -> bool:
         """Whether vLLM's own hit for the request may depend on a load that is not confirmed."""
         return any(
-            load.block_ids
+            load.may_be_cached
             and own_hit > load.first_block * self._block_tokens
             and request.block_hashes[load.first_block] == load.first_hash
             for load in self._loads.values()
@@ -101,12 +110,16 @@ class StepLoads:
     def _read_by(self, request_id: str) -> list[_Load]:
         return [load for load in self._loads.values() if request_id in load.readers]
 
-    def note_step(self, scheduled: Mapping[str, int]) -> None:
-        """A later step can add blocks, whose contents depend on the load too."""
+    def note_step(self, plan: Plan, scheduled: Mapping[str, int]) -> None:
+        """Has the step wait for the loads that it reads. The blocks that it adds depend on them."""
+        plan.oldest_load = next(iter(self._loads), self._count)
         for load in self._loads.values():
             for request_id, reader in load.readers.items():
                 if request_id in scheduled:
                     self._add_reader(load, reader)
+                    first = self._table(request_id)[reader.first_block]
+                    plan.awaited.setdefault(load.number, []).append(first.block_id)
+                    load.was_scheduled = True
 
     def _add_reader(self, load: _Load, reader: _Reader) -> None:
         load.readers[reader.request.id] = reader
@@ -127,7 +140,7 @@ class StepLoads:
         for load in loads:
             load.saves += saves
         for save in saves.values():
-            save.load_number = min(load.number for load in loads)
+            save.depends_on = tuple(load.number for load in loads)
         return saves
 
     def without_tied(self, saves: dict[int, Transfer]) -> dict[int, Transfer]:

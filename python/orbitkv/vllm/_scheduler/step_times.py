@@ -19,6 +19,10 @@ if TYPE_CHECKING:
 
 # A step with fewer prefill tokens shows mostly its fixed cost, unless half its budget is less.
 _MIN_MEASURED_TOKENS = 1024
+# The same for the estimate of a single pass, which may be rougher.
+_MIN_PASS_TOKENS = 256
+# If vLLM's own limit is not known.
+_GUESSED_STEP_TOKENS = 2048
 # vLLM has a few steps under way. More than this means that it has dropped some without a result.
 _MAX_OPEN_STEPS = 64
 # The fastest of so many decode steps counts, so that one pause does not.
@@ -47,7 +51,9 @@ class StepTimes:
         self._requests = requests
         self.prefills = prefills  # without the fixed time of a step
         self.min_tokens = _MIN_MEASURED_TOKENS
+        self._passes, self._step_tokens = PrefillTimes(), _GUESSED_STEP_TOKENS
         if batching.step_size:
+            self._step_tokens = batching.step_size.tokens
             self.min_tokens = min(self.min_tokens, batching.step_size.tokens // 2 + 1)
         self.prefill_s = 0.0  # of the latest step whose prefill was measured
         self._decodes_s: collections.deque[float] = collections.deque(maxlen=_DECODE_SAMPLES)
@@ -58,6 +64,14 @@ class StepTimes:
     def decode_s(self) -> float:
         """Of a step without a prefill. It is 0 until one has ended."""
         return min(self._decodes_s, default=0)
+
+    def first_prefill_s(self, tokens: range) -> float | None:
+        """What these tokens add to their first step. None if such a step has yet to be measured."""
+        tokens = tokens[: self._step_tokens]
+        token_s = self._passes.token_s_near((tokens.start + tokens.stop) / 2)
+        if token_s is None:
+            return 0 if len(tokens) < _MIN_PASS_TOKENS else None
+        return len(tokens) * token_s
 
     def begin_step(self, step: SchedulerOutput, waits_for_loads: bool) -> None:
         scheduled = step.num_scheduled_tokens
@@ -89,8 +103,10 @@ class StepTimes:
         seconds, self._ended_s = now_s - max(step.planned_s, self._ended_s), now_s
         if not step.is_measured:
             return
+        fixed_s = min(self.decode_s, seconds / 2)
+        if step.prefill_tokens >= _MIN_PASS_TOKENS:
+            self._passes.note(step.prefill_tokens, step.position, seconds - fixed_s)
         if step.prefill_tokens >= self.min_tokens:
-            fixed_s = min(self.decode_s, seconds / 2)
             self.prefills.note(step.prefill_tokens, step.position, seconds - fixed_s)
             self.prefill_s = seconds
         elif not step.prefill_tokens:

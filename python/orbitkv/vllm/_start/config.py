@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from ..._adapter.reasons import Reason
 from ..._client.groups import Group
 from .._common.media_keys import item_gap_tokens, why_not_share
-from .._common.options import LAYERWISE_LOADS, ConnectorOptions, refuse
+from .._common.options import ConnectorOptions, refuse
 from .._common.rules import DraftWindow, Rules
 from .._internals import names
 from .._internals.name_checks import is_available
@@ -42,12 +42,6 @@ class Options(ConnectorOptions):
         self.media_refusal: Reason | None = Reason.MEDIA
         if self.share_multimodal:
             self.media_refusal = why_not_share(vllm_config)
-        # Before 0.36, vLLM would keep the result of the step that follows a failed load.
-        if self.layerwise_loads and (
-            vllm_config.scheduler_config.async_scheduling
-            or vllm_config.parallel_config.pipeline_parallel_size > 1
-        ):
-            refuse(f"{LAYERWISE_LOADS} with pipeline parallelism or without --no-async-scheduling")
 
 
 def check_platform() -> None:
@@ -116,11 +110,6 @@ def fails_by_block(kv_cache_config: KVCacheConfig) -> bool:
 def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: Options) -> Rules:
     if "PrefixLM" in str(vllm_config.scheduler_config.scheduler_cls):
         refuse("PrefixLM models")
-    if options.layerwise_loads and not fails_by_block(kv_cache_config):
-        refuse(f"{LAYERWISE_LOADS} with layers other than full attention (leave it out)")
-    # Only a GPU could show that the ranks exchange a layer's blocks after its hook.
-    if options.layerwise_loads and vllm_config.parallel_config.decode_context_parallel_size > 1:
-        refuse(f"{LAYERWISE_LOADS} with decode context parallelism (leave it out)")
     all_sizes = [block_tokens(vllm_config, group) for group in kv_cache_config.kv_cache_groups]
     groups = {n: _rule(group, all_sizes[n]) for n, group in cache_groups(kv_cache_config).items()}
     sizes = [group.block_tokens for group in groups.values()]
@@ -136,6 +125,8 @@ def rules_of(vllm_config: VllmConfig, kv_cache_config: KVCacheConfig, options: O
     rules = Rules(groups, hash_tokens, step, lookahead, hashed == lookahead, retention, replay)
     rules.partial_blocks = _has_partial_blocks(vllm_config, kv_cache_config, rules)
     rules.loads_in_step = _may_load_in_step(vllm_config, kv_cache_config, rules)
+    if options.layerwise_loads:
+        rules.overlaps_loads = _may_overlap_loads(vllm_config, kv_cache_config, rules)
     rules.item_gap_tokens = item_gap_tokens(vllm_config)
     return rules
 
@@ -152,6 +143,21 @@ def _may_load_in_step(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rule
     )
 
 
+def _may_overlap_loads(vllm_config: VllmConfig, cache: KVCacheConfig, rules: Rules) -> bool:
+    """vLLM hands out a block only after the steps that used it have ended, and saves hold theirs.
+
+    With one hash for each block it copies none. It may zero a new block, and a draft model's
+    kernels outlast their step. Context-parallel ranks may exchange blocks before a layer's hook.
+    """
+    if not (rules.loads_in_step and is_available(names.OVERLAP)):
+        return False
+    return (
+        not cache.needs_kv_cache_zeroing
+        and vllm_config.speculative_config is None
+        and vllm_config.parallel_config.decode_context_parallel_size == 1
+    )
+
+
 def may_race(vllm_config: VllmConfig, options: Options, rules: Rules) -> bool:
     """The head of a raced hit is computed in chunks, and then found in vLLM's prefix cache."""
     if not (options.recompute_slow_hits and rules.loads_in_step and is_available(names.RACES)):
@@ -160,7 +166,6 @@ def may_race(vllm_config: VllmConfig, options: Options, rules: Rules) -> bool:
         vllm_config.cache_config.enable_prefix_caching
         and vllm_config.scheduler_config.enable_chunked_prefill
         and vllm_config.speculative_config is None
-        and not options.layerwise_loads
     )
 
 

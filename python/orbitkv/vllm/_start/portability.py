@@ -14,7 +14,6 @@ from ..._portable.engines import (
     stored_config,
 )
 from ..._portable.format import BLOCK_TOKENS, ENGINES, EXACT, refuse
-from .._common.options import LAYERWISE_LOADS
 from .._internals.release import cache_groups
 from .config import Options
 from .settings import DRAFT_FREE_METHODS
@@ -47,8 +46,6 @@ def check_sharing(vllm_config: Any, options: Options) -> None:
         refuse(mode, "draft models")
     if vllm_config.parallel_config.decode_context_parallel_size > 1:
         refuse(mode, "context parallelism")
-    if options.layerwise_loads:
-        refuse(mode, LAYERWISE_LOADS, "leave it out")
     if mode != ENGINES:
         return
     check_model("vllm", model.architecture, model.hf_config.to_dict(), model.dtype)

@@ -2,18 +2,19 @@
 
 Every transfer starts on the model's thread, so on a GPU it follows the work that is already queued
 on the model's stream: the kernels that fill a saved block, or that still use a block to be loaded.
+A load skips that wait if the scheduler knows that no such work uses its blocks.
 """
 
 from __future__ import annotations
 
 import collections
-import contextlib
+import functools
 import logging
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any
 
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 
@@ -26,6 +27,8 @@ from .._common.hosts import Host, Relay
 from .._common.messages import EndedSaves, Geometry, Plan, RankId, Transfer
 from .._start.config import Options, fails_by_block
 from .cell_slots import CellSlots
+from .copies import Copy, begin
+from .pass_loads import PassLoad, PassLoads, Stage, in_order
 from .slots import Slots
 
 if TYPE_CHECKING:
@@ -54,35 +57,6 @@ def _own_rank() -> RankId:
 
 def connect(options: Options) -> Cache:
     return options.connect("worker-{}-{}".format(*_own_rank()))
-
-
-class _Copy(NamedTuple):
-    operations: list[Operation]  # none if it could not start
-    blocks: int
-    block_bytes: int  # 0 if the copy is left to other ranks
-    parts: int = 1  # see Geometry
-
-
-def _begin(copies: list[_Copy]) -> float:
-    """Waits for the GPU's earlier work. Returns the time at which the manager could begin."""
-    operations = [operation for copy in copies for operation in copy.operations]
-    for operation in operations:
-        with contextlib.suppress(Error):  # The next wait for it raises that again.
-            operation.await_stream()
-    began_s = time.monotonic()
-    for operation in operations:
-        with contextlib.suppress(Error):
-            operation.poll()  # This sends it.
-    return began_s
-
-
-def _end_by(copies: list[_Copy], deadline_s: float) -> bool:
-    """Whether all have ended by then, with or without success."""
-    for operation in (operation for copy in copies for operation in copy.operations):
-        with contextlib.suppress(Error):  # The next wait for it raises that again.
-            if operation.wait(max(deadline_s - time.monotonic(), 0)) is None:
-                return False
-    return True
 
 
 class _StepSaves:
@@ -132,8 +106,8 @@ class Worker:
         self._geometries: dict[int, Geometry] = {}
         self._host: Host | None = None
         self._relay = Relay()
-        threads = 1 if options.layerwise_loads else _LOAD_THREADS
-        self._load_threads = ThreadPoolExecutor(threads, "orbitkv-load")
+        self._load_threads = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-load")
+        self._step_load_thread = ThreadPoolExecutor(1, "orbitkv-step-load")
         # A copy to a GPU begins on its thread. Hits in the pool must not queue behind these.
         self._slow_load_threads = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-slow-load")
         # Saves are sent in their order, because a block without its parent may be refused.
@@ -147,13 +121,12 @@ class Worker:
         self._verdicts: list[tuple[int, bool]] = []
         # The scheduler no longer holds the blocks of saves up to this one.
         self._last_released = -1
-        self._loads_layers = options.layerwise_loads
-        # The loads of this step that the model has not waited for, by slot.
-        self._layer_loads: dict[int, list[tuple[Future[int], Transfer]]] = {}
-        self._late_loads: dict[int, Future[int]] = {}  # by number
-        self._failed_loads: list[int] = []
-        self._ended_loads: list[int] = []
-        self._last_failed_load = -1  # No save runs that depends on this one or an earlier one.
+        block_bytes = sum(self.description.slot_bytes)
+        self._pass_loads = PassLoads(self._slots, block_bytes, self._wait_for_stage, record)
+        self._pass_copies: list[Future[None]] = []
+        self._started_plan: Plan | None = None
+        # vLLM clears new memory on the model's stream, so loads follow that until one has ended.
+        self._is_memory_ready = self._skips_stream = False
         self._copy_times: collections.deque[tuple[int, float]] = collections.deque()
         self._fails_by_block = fails_by_block(kv_cache_config)
         self._failed_block_ids: set[int] = set()
@@ -163,8 +136,9 @@ class Worker:
     def unregister(self) -> None:
         """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
         loads = (done for done, _ in self._loads.values())
-        wait([*self._saves.values(), *loads, *self._late_loads.values()])
+        wait([*self._saves.values(), *loads, *self._pass_copies])
         self._slots.unregister()
+        self._is_memory_ready = False
 
     def reregister(self) -> None:
         self._slots.reregister()
@@ -172,70 +146,79 @@ class Worker:
     # Loads.
 
     def start_loads(self, plan: Plan) -> None:
+        """Further calls for the same plan do nothing."""
+        if plan is self._started_plan:
+            return
+        self._started_plan = plan
         if plan.questions or plan.finishes or plan.releases:
             self._serve_scheduler(plan)
-        if self._loads_layers:
-            self._start_layer_loads(plan)
-            return
-        every_slot = range(self._slots.count)
-        if plan.has_step_loads:
-            self._load_before_pass(plan)
-        for request_id, transfer in plan.loads.items():
-            if transfer.load_number is None:
-                self._loads[request_id] = self._load(plan, transfer, every_slot)
-        if plan.idle and self._loads:
-            wait([done for done, _ in self._loads.values()], _IDLE_WAIT_S, FIRST_COMPLETED)
-
-    def _start_layer_loads(self, plan: Plan) -> None:
         if not plan.loads:
             return
-        for slot in range(self._slots.count):
-            self._layer_loads[slot] = [
-                (self._load(plan, transfer, range(slot, slot + 1))[0], transfer)
-                for transfer in plan.loads.values()
-            ]
-        if not self._slots.has_hooks:
-            for slot in range(self._slots.count):
-                self._await_slot(slot)
-
-    def _load_before_pass(self, plan: Plan) -> None:
-        """A late copy counts as failed. It goes on, and the scheduler keeps its blocks from use."""
-        started_s, host, slots = time.monotonic(), self._open(plan), range(self._slots.count)
-        loads: list[tuple[int, Transfer, list[_Copy]]] = []
-        for transfer in plan.loads.values():
+        self._skips_stream = plan.starts_at_once and self._is_memory_ready
+        self._pass_copies = [each for each in self._pass_copies if not each.done()]
+        if in_step := [each for each in plan.loads.values() if each.is_in_step]:
+            self._start_pass_loads(plan, in_step, None)
+        for request_id, transfer in plan.loads.items():
             if transfer.load_number is None:
-                continue
-            copies = []
-            # While an earlier copy is late, the batch must not wait for that manager again.
-            if not self._late_loads and self._has_adapter_of(transfer, may_come_later=True):
-                copies = [self._copy("load", host, *part, slots) for part in transfer.parts()]
-            loads.append((transfer.load_number, transfer, copies))
-        began_s, blocks = _begin([copy for *_, copies in loads for copy in copies]), 0
-        for number, transfer, copies in loads:
-            done = 0
-            if _end_by(copies, began_s + plan.patience_s):
-                done = self._finish("load", copies, started_s)
-                self._ended_loads.append(number)
-            else:
-                self._log.warn("a load is repeated: %s", "the manager has not copied it in time")
-                ending = self._load_threads.submit(self._finish, "load", copies, started_s)
-                self._late_loads[number] = ending
-            self._fail_after(transfer, done)
-            blocks += done
-        if not self._late_loads:
-            self._note_copy(blocks, began_s)
+                self._loads[request_id] = self._load(plan, transfer)
+            elif not transfer.is_in_step:
+                self._start_pass_loads(plan, [transfer], request_id)
 
-    def _fail_after(self, transfer: Transfer, blocks: int) -> None:
-        """For a load in this step, of which so many leading blocks are known to be right."""
-        assert transfer.load_number is not None
-        if blocks < len(transfer.block_ids):
-            self._failed_block_ids.update(transfer.block_ids[blocks:])
-            self._failed_loads.append(transfer.load_number)
-            self._last_failed_load = max(self._last_failed_load, transfer.load_number)
+    def _start_pass_loads(
+        self, plan: Plan, transfers: list[Transfer], waiting_request: str | None
+    ) -> None:
+        """The manager serves operations in the order of their creation."""
+        started_s, host, is_in_step = time.monotonic(), self._open(plan), waiting_request is None
+        is_stalled = is_in_step and self._pass_loads.has_late_copy
+        loads, startable = [], {}
+        for transfer in transfers:
+            assert transfer.load_number is not None
+            loads.append(PassLoad(transfer.load_number, transfer.overlap, waiting_request))
+            if not is_stalled and self._has_adapter_of(transfer, may_come_later=True):
+                startable[loads[-1]] = transfer
+        # Another thread would first have to get Python's lock. A queued load must send nothing.
+        sends = self._skips_stream and (is_in_step or self._count_loads() < _LOAD_THREADS)
+        for load, slots, blocks in self._pass_loads.divide(startable):
+            transfer = startable[load]
+            ((group, _),) = transfer.runs
+            hashes = transfer.hashes.cut(blocks.start, blocks.stop)
+            copy = self._copy("load", host, group, hashes, transfer.block_ids[blocks], slots)
+            load.stages.append(Stage(slots, copy))
+            if sends:
+                begin([copy])
+        if is_in_step and not sends:  # The pass's patience begins after the GPU's earlier work.
+            begin(stage.copy for _, stage in in_order(loads))
+        for load in loads:
+            self._pass_loads.add(load)
+        threads = self._step_load_thread if is_in_step else self._load_threads
+        is_timed = is_in_step or self._count_loads() == 0
+        run = threads.submit(self._pass_loads.run, loads, started_s, sends, is_timed)
+        self._pass_copies.append(run)
 
-    def _note_copy(self, blocks: int, began_s: float) -> None:
-        if blocks and (seconds := time.monotonic() - began_s) > 0:
-            self._copy_times.append((blocks, seconds))
+    def _count_loads(self) -> int:
+        """Those under way. One that queues behind others does not show the link's speed."""
+        return len(self._loads) + len(self._pass_copies)
+
+    def _wait_for_stage(self, copy: Copy) -> int:
+        blocks = self._wait(copy)
+        if blocks:
+            self._is_memory_ready = True
+        return blocks
+
+    def begin_pass(self, plan: Plan, calls_hooks: bool = False) -> None:
+        """Call it in every step. With `calls_hooks`, wait_for_layer() follows for each layer."""
+        self.start_loads(plan)
+        self._pass_loads.begin_pass(plan, calls_hooks)
+        if plan.idle and (self._loads or self._pass_loads):
+            loads: list[Future[Any]] = [done for done, _ in self._loads.values()]
+            loads += [each for each in self._pass_copies if not each.done()]
+            wait(loads, _IDLE_WAIT_S, FIRST_COMPLETED)
+
+    def wait_for_layer(self, name: str) -> None:
+        self._pass_loads.wait_for_layer(name)
+
+    def end_pass(self) -> None:
+        self._pass_loads.end_pass()
 
     def _serve_scheduler(self, plan: Plan) -> None:
         host = self._open(plan)
@@ -259,10 +242,10 @@ class Worker:
             return str(error)
         return None
 
-    def _load(self, plan: Plan, transfer: Transfer, slots: range) -> tuple[Future[int], list[int]]:
+    def _load(self, plan: Plan, transfer: Transfer) -> tuple[Future[int], list[int]]:
         if not self._has_adapter_of(transfer, may_come_later=True):
             return self._load_threads.submit(lambda: 0), transfer.block_ids
-        return self._start("load", plan, transfer, slots), transfer.block_ids
+        return self._start("load", plan, transfer, range(self._slots.count)), transfer.block_ids
 
     def _has_adapter_of(self, transfer: Transfer, may_come_later: bool = False) -> bool:
         if transfer.adapter is None:
@@ -271,28 +254,8 @@ class Worker:
             transfer.adapter, may_come_later
         )
 
-    def wait_for_layer(self, name: str) -> None:
-        """The model is about to queue the kernels that read this layer."""
-        if self._layer_loads and name in self._slots.slot_of:
-            self._await_slot(self._slots.slot_of[name])
-
-    def finish_layer_loads(self) -> None:
-        """A layer that ran without its hook may have read its blocks too early."""
-        for slot, loads in list(self._layer_loads.items()):
-            self._log.warn("a load is computed again: %s", "the model skips the hooks of layers")
-            for _, transfer in loads:
-                self._fail_after(transfer, 0)
-            self._await_slot(slot)
-
-    def _await_slot(self, slot: int) -> None:
-        loads = self._layer_loads.pop(slot, [])
-        for done, transfer in loads:
-            self._fail_after(transfer, done.result())
-        if not self._layer_loads:
-            self._ended_loads += [t.load_number for _, t in loads if t.load_number is not None]
-
     def take_ended_loads(self) -> tuple[set[str], set[str]]:
-        """The requests whose loads have ended, and those among them that must start again."""
+        """The requests that may run now, and those among them that must start again."""
         ended = {request_id for request_id, (done, _) in self._loads.items() if done.done()}
         failed = set()
         for request_id in ended:
@@ -304,11 +267,11 @@ class Worker:
                 failed.add(request_id)
         if ended:
             self._report_staging()
-        return ended, failed
+        return ended | self._pass_loads.take_runnable_requests(), failed
 
     def take_failed_block_ids(self) -> set[int]:
         failed, self._failed_block_ids = self._failed_block_ids, set()
-        return failed
+        return failed | self._pass_loads.take_invalid_block_ids()
 
     # Saves.
 
@@ -316,7 +279,7 @@ class Worker:
         """The kernels that write this layer have been queued. The last slot is left for the end."""
         if not (plan.saves and plan.fresh and self._slots.has_hooks and self.is_sound(plan)):
             return
-        if self._loads_layers and plan.loads:  # The load of a later layer may still fail.
+        if self._pass_loads.is_in_doubt:  # The load of a later layer may still fail.
             return
         step, layers = self._saves_of(plan), self._slots.layers
         step.written.add(name)
@@ -363,7 +326,7 @@ class Worker:
                 save
                 for number, save in plan.saves.items()
                 if number > self._last_released
-                and (save.load_number is None or save.load_number > self._last_failed_load)
+                and not self._pass_loads.has_failed(save.depends_on)
                 and self._has_adapter_of(save)
             ]
             self._step = _StepSaves(plan, saves)
@@ -379,25 +342,19 @@ class Worker:
     def take_ended_saves(self) -> EndedSaves | None:
         ended = [number for number, done in self._saves.items() if done.done()]
         stored = [self._saves.pop(number).result() for number in ended]
-        if ended or self._ended_loads:
-            self._report_staging()
         answers, verdicts, self._verdicts = self._relay.take_answers(), self._verdicts, []
-        late = [number for number, done in self._late_loads.items() if done.done()]
-        for number in late:
-            del self._late_loads[number]
-        failed_loads, self._failed_loads = self._failed_loads + late, []
-        ended_loads, self._ended_loads = self._ended_loads + late, []
-        copies = [self._copy_times.popleft() for _ in range(len(self._copy_times))]
-        if not (ended or answers or verdicts or failed_loads or ended_loads or copies):
-            return None
-        last_stored_nothing = bool(stored) and stored[-1] == 0
-        return EndedSaves(
-            ended, last_stored_nothing, answers, verdicts, failed_loads, ended_loads, copies
-        )
+        report = EndedSaves(ended, bool(stored) and stored[-1] == 0, answers, verdicts)
+        report.copies = [self._copy_times.popleft() for _ in range(len(self._copy_times))]
+        self._pass_loads.report(report)
+        if ended or report.ended_loads:
+            self._report_staging()
+        has_loads = report.failed_loads or report.ended_loads or report.copies
+        return report if ended or answers or verdicts or has_loads else None
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
         self._load_threads.shutdown()
+        self._step_load_thread.shutdown()
         self._slow_load_threads.shutdown()
         self._send_thread.shutdown()
         self._save_thread.shutdown()
@@ -428,27 +385,29 @@ class Worker:
         copies = [self._copy(kind, host, *part, slots) for part in transfer.parts()]
         if kind == "load" and transfer.awaits_reads:
             return self._slow_load_threads.submit(self._finish, kind, copies, started_s)
-        if kind == "load" and self._fails_by_block and not self._loads_layers:
+        if kind == "load" and self._fails_by_block and self._count_loads() == 0:
             return self._load_threads.submit(self._finish_and_time, copies, started_s)
         if kind == "load":
             return self._load_threads.submit(self._finish, kind, copies, started_s)
         sent = self._send_thread.submit(self._send, copies)
         return self._save_thread.submit(self._finish_save, sent, copies, started_s)
 
-    def _finish_and_time(self, copies: list[_Copy], started_s: float) -> int:
+    def _finish_and_time(self, copies: list[Copy], started_s: float) -> int:
         """The scheduler learns from it which hits are short enough for their step."""
-        began_s = _begin(copies)
+        began_s = begin(copies)
         blocks = self._finish("load", copies, started_s)
-        self._note_copy(blocks, began_s)
+        if blocks and (seconds := time.monotonic() - began_s) > 0:
+            self._copy_times.append((blocks, seconds))
+            self._is_memory_ready = True
         return blocks
 
-    def _send(self, copies: list[_Copy]) -> None:
+    def _send(self, copies: list[Copy]) -> None:
         self._save_permits.acquire()
         for copy in copies:
             for operation in copy.operations:
                 operation.send()
 
-    def _finish_save(self, sent: Future[None], copies: list[_Copy], started_s: float) -> int:
+    def _finish_save(self, sent: Future[None], copies: list[Copy], started_s: float) -> int:
         try:
             wait([sent])  # If that has failed, so does the wait for the operation.
             return self._finish("save", copies, started_s)
@@ -463,7 +422,7 @@ class Worker:
         hashes: Chain,
         block_ids: list[int],
         slots: range,
-    ) -> _Copy:
+    ) -> Copy:
         geometry = self._geometries.get(group)
         if (
             geometry is None
@@ -471,12 +430,13 @@ class Worker:
             or (kind == "save" and not geometry.is_saved_by(self._rank))
             or slots.start >= len(geometry.slot_bytes)  # MARKS has only one slot.
         ):
-            return _Copy([], len(hashes), 0)
+            return Copy([], len(hashes), 0)
         operations: list[Operation] = []
         try:
             if host:
                 blocks = host.namespaces[group]
-                start = blocks.start_restore if kind == "load" else blocks.start_save
+                restore = functools.partial(blocks.start_restore, at_once=self._skips_stream)
+                start = restore if kind == "load" else blocks.start_save
                 keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
                 for layout in self._slots.layouts(geometry, self._rank, slots):
                     operations.append(start(keys, layout, ids))
@@ -484,9 +444,9 @@ class Worker:
             self._log.warn("cannot start a transfer: %s", error)
             while operations:
                 operations.pop().close()
-        return _Copy(operations, len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
+        return Copy(operations, len(hashes), geometry.bytes_of(self._rank, slots), geometry.parts)
 
-    def _finish(self, kind: str, copies: list[_Copy], started_s: float) -> int:
+    def _finish(self, kind: str, copies: list[Copy], started_s: float) -> int:
         leading, nbytes, whole = 0, 0, True
         for copy in copies:
             done = self._wait(copy) if copy.block_bytes else copy.blocks
@@ -499,7 +459,7 @@ class Worker:
             self._record(kind, nbytes, time.monotonic() - started_s, not whole)
         return leading
 
-    def _wait(self, copy: _Copy) -> int:
+    def _wait(self, copy: Copy) -> int:
         """The number of leading blocks that were copied."""
         try:
             if len(copy.operations) > 1:  # Otherwise a sliding lease would be read for each.

@@ -55,7 +55,7 @@ class Slots:
         self._memory: Memory | None = self._register()
         self._layouts: dict[tuple[int, range], Layout] = {}
 
-        divided = by_layer and single and self._memory.on_gpu
+        divided = by_layer and single and self._gains_from_layers()
         self.count = min(len(self._tensors), _MAX_GPU_SLOTS) if divided else 1
         self.layers = [
             set(list(self._tensors)[self._span(0, range(slot, slot + 1))])
@@ -79,6 +79,12 @@ class Slots:
             and vllm_config.speculative_config is None
             and all(hasattr(modules.get(name), "impl") for name in self._tensors)
         )
+        # Whether a load may arrive layer by layer during a pass. Small pieces arrive together.
+        self.waits_for_layers = self.has_hooks and bool(self.layers)
+
+    def _gains_from_layers(self) -> bool:
+        """On a CPU, a copy would only take cores from the pass beside it."""
+        return self._memory is not None and self._memory.on_gpu
 
     def _merge_into_large_copies(self) -> bool:
         """Whether a slot is a small copy, and a block's slots are neighbours."""
@@ -159,6 +165,7 @@ class Slots:
             [group for group, _ in slots],
             # Stored blocks of plain full attention have slots for every rank.
             {group: self._replicas(group) for group in self._groups if cache},
+            waits_for_layers=self.waits_for_layers,
         )
 
     def _describe_device(self) -> list[object]:

@@ -12,9 +12,10 @@ from vllm.distributed.parallel_state import get_tp_group
 
 from orbitkv.cli._cuda import Gpu, GpuBuffer, VirtualBuffer
 from orbitkv.vllm import OrbitKVConnector
+from orbitkv.vllm._worker import pass_loads
 from orbitkv.vllm._worker import side as _worker
 
-_worker._MIN_SAVE_BYTES = 0  # The model is tiny.
+_worker._MIN_SAVE_BYTES, pass_loads._MIN_STAGE_BYTES = 0, 1  # The model is tiny.
 
 
 class CudaTensor(torch.Tensor):
@@ -45,7 +46,8 @@ class FakeGpuConnector(OrbitKVConnector):
         super().register_kv_caches({n: t.as_subclass(CudaTensor) for n, t in kv_caches.items()})
 
     def wait_for_save(self):
-        if self.checks_saves and self._plan.fresh and not self._cache_config.has_mamba_layers:
+        is_layerwise = self._plan.fresh and not self._plan.awaited
+        if self.checks_saves and is_layerwise and not self._cache_config.has_mamba_layers:
             step = self._worker._step
             assert step.next_slot + 1 == len(step.written) > 1
             print("saved layer by layer", flush=True)

@@ -157,15 +157,15 @@ def lost_tail(engine):
     """The manager dies before the tail is copied in its step, so all of the hit is computed."""
     leave_to_disk(engine, PROMPT)
     worker = get_kv_transfer_group()._worker
-    load = worker._load_before_pass
+    load = worker._start_pass_loads
 
-    def kill_and_load(plan):
+    def kill_and_load(*args):
         if any(race.phase is Phase.JOINED for race in engine.side._races._races.values()):
             os.kill(engine.manager.pid, signal.SIGKILL)
             killed.append(True)
-        load(plan)
+        load(*args)
 
-    killed, worker._load_before_pass = [], kill_and_load
+    killed, worker._start_pass_loads = [], kill_and_load
     engine.add(PROMPT, 1)
     race = step_until(engine, Phase.COMPUTING)
     while race.is_reading:

@@ -8,6 +8,7 @@ from unittest import mock
 import cpu_kernels
 import gpu_order
 import kinds
+import layer_loads
 import random_models
 import torch
 from engines import connector_config
@@ -17,6 +18,8 @@ from vllm.platforms.cpu import CpuPlatform
 from vllm.v1.engine import core
 from vllm_driver import Driver, pictures
 from vllm_training import harmless
+
+from orbitkv.vllm._worker import pass_loads
 
 # As a float32, and as each byte of one, this is far larger than any real key, value or state.
 MARKER = 66
@@ -46,12 +49,18 @@ class MarkingEngine(Driver):
             cpu_kernels.schedule_asynchronously(CpuPlatform)
         for function in gpu_order.KERNELS if plan.share == "engines" else ():
             setattr(_cpu_ops, function.__name__, function)
-        connector = connector_config(socket, **{"orbitkv.share": plan.share})
+        extra = {"orbitkv.share": plan.share}
+        if plan.overlaps:
+            layer_loads.divide_layers()
+            extra |= layer_loads.OPTION
+        connector = connector_config(socket, **extra)
         with small_cache(plan.cache_requests):
             super().__init__({**options, "kv_transfer_config": connector})
         self.scheduler = self.engine.engine_core.engine_core.scheduler
         assert self.scheduler.scheduler_config.async_scheduling == plan.asynchronous
         self._choose_paths(random.Random(plan.seed))
+        if plan.overlaps:
+            self._disturb_layers(random.Random(plan.seed))
         (runner,) = self.llm.collective_rpc(lambda worker: worker.model_runner)
         self._model, self._caches = runner.get_model(), runner.kv_caches
         self._pool = self.scheduler.kv_cache_manager.block_pool
@@ -66,6 +75,20 @@ class MarkingEngine(Driver):
         short_hits._copy_cost = lambda load: rng.choice([0.3, 0.3, 0.3, 2])
         short_hits.pause = lambda: None
         short_hits._prefill_cost = lambda load: rng.choice([0.3, 2, 2, 2])
+
+    def _disturb_layers(self, rng):
+        """Requests run at any point of their loads, whose layers may be slow, late or lost."""
+        side = self.scheduler.connector._scheduler
+        side._short_hits._copy_cost = lambda load: rng.choice([0.3, 2, 2])
+        side._times.first_prefill_s = lambda tokens: 0
+        pass_loads.PassLoad.fits_under_its_pass = lambda load, now_s: rng.random() < 0.5
+
+        def delay_or_fail(slots):
+            late_s = 0.05 + side._short_hits.patience_s
+            time.sleep(rng.choices([0, 0.03, late_s], [10, 10, 1])[0])
+            return rng.random() > 0.05
+
+        layer_loads.defer_stages(delay_or_fail)
 
     def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None, angles=()):
         """The runs with a salt are the reference, so their pictures have no identifier."""

@@ -16,6 +16,7 @@ PICTURES = (range(20, 84), range(120, 184))
 WITH_ADAPTERS = ("dense", "only_windows", "gemma3")
 AMONG_ENGINES = ("dense",)
 AMONG_RANKS = ("mla", "gemma3", "gemma4", "gpt_oss", "only_windows", "chunked", "ngram")
+OVERLAPPING = ("dense", "mla", "images")  # The others ignore orbitkv.layerwise_loads.
 ADAPTERS = (None, "a", "b")
 # These can lose what the manager holds before it has been checked, so they are rarer.
 LOSSES = ("restart", "reset_connector")
@@ -76,9 +77,11 @@ class Plan:
             self.rounds.append(self._slow_disk())
         if self.kind == "images":
             self._add_pictures()
+        self.overlaps = rng.random() < (0.7 if self.kind in OVERLAPPING else 0.2)
 
     def __str__(self):
         names = ("kind", "share", "asynchronous", "has_adapters", "cache_requests", "shortage_rate")
+        names += ("overlaps",)
         settings = {name: getattr(self, name) for name in names} | self.scheduler
         return " ".join(f"{name}={value}" for name, value in settings.items())
 

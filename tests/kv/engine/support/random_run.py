@@ -66,8 +66,10 @@ class Run:
         assert self._counts["restored_tokens"] > 0, "the run restored nothing"
         preemptions = self.engine.metric("num_preemptions")
         failed_loads = self.engine.metric("orbitkv_failures", operation="load")
-        step_loads = next(self.engine.scheduler.connector._scheduler._step_loads._numbers)
-        self._counts["step_loads"] = step_loads
+        self._counts["step_loads"] = self.engine.scheduler.connector._scheduler._step_loads._count
+        self._counts["overlaps"] = self.engine.metric(
+            "orbitkv_operation_seconds", operation="overlap"
+        )
         return {**self._counts, "preemptions": preemptions, "failed_loads": failed_loads}
 
     def _step(self):
@@ -136,11 +138,11 @@ class Run:
         self.manager.sync()
         start_load = Namespace.start_restore
 
-        def start_and_kill(*args):
+        def start_and_kill(*args, **kwargs):
             self._patches.close()
             self._peer.pause()
             try:
-                return start_load(*args)
+                return start_load(*args, **kwargs)
             finally:
                 self._peer.kill()
                 self._counts["dead_peers"] += 1

@@ -30,6 +30,11 @@ def freeze(manager):
     wait_for(lambda: "T (stopped)" in status.read_text(), "the manager to stop")
 
 
+def late_loads():
+    loads = get_kv_transfer_group()._worker._pass_loads._loads.values()
+    return [load for load in loads if load.is_late]
+
+
 def allow_any_copy(engine):
     """A loaded machine must not make a copy late, or too long for its step."""
     short_hits = engine.side._short_hits
@@ -74,6 +79,7 @@ def failure(engine, fault, then, next_step, hidden=False):
     engine.leave_to_manager([[*PREFIX, 5]])
     first, *_ = [engine.add(prompt, max_tokens) for prompt in prompts]
     engine.answer_together()
+    loaded = engine.loaded_bytes()
     if fault == "half":
         halve_next_load(None, hidden)
     else:
@@ -98,8 +104,8 @@ def failure(engine, fault, then, next_step, hidden=False):
     if then == "abort":
         engine.abort(first)
     if fault == "late":
-        assert len(get_kv_transfer_group()._worker._late_loads) == 1
-        let_others_take_free_blocks(engine)
+        assert len(late_loads()) == 1
+        let_others_take_free_blocks(engine, loaded)
     elif fault == "killed":
         os.kill(engine.manager.pid, signal.SIGKILL)
     got = [result["tokens"] for result in engine.finish()]
@@ -159,7 +165,7 @@ def preempt_all(engine):
         assert "Failed to reset KV cache" in str(error)
 
 
-def let_others_take_free_blocks(engine):
+def let_others_take_free_blocks(engine, loaded):
     """The manager goes on only then, and must write to none of them."""
     pool = engine.scheduler.kv_cache_manager.block_pool
     (caches,) = engine.llm.collective_rpc(lambda worker: worker.model_runner.kv_caches)
@@ -168,8 +174,9 @@ def let_others_take_free_blocks(engine):
     ids = [block.block_id for block in taken]
     before = [cache[ids] for cache in caches]
     os.kill(engine.manager.pid, signal.SIGCONT)
-    (late,) = get_kv_transfer_group()._worker._late_loads.values()
-    assert late.result() > 0
+    (late,) = late_loads()
+    wait_for(lambda: late.has_ended, "the late copy")
+    assert engine.loaded_bytes() > loaded
     assert all(cache[ids].equal(old) for cache, old in zip(caches, before, strict=True))
     pool.free_blocks(taken)
 
@@ -187,7 +194,7 @@ def stalled_manager(engine):
     freeze(engine.manager)
     for _ in range(6):
         engine.step()
-    late = len(get_kv_transfer_group()._worker._late_loads)
+    late = len(late_loads())
     del engine.side._loads._admission.admit_load
     os.kill(engine.manager.pid, signal.SIGCONT)
     return {"late": late, "cached": [result["cached"] for result in engine.finish()]}

@@ -189,16 +189,22 @@ class Engine(Driver):
     def failing(self, failures):
         """So many loads report that they have copied nothing. Yields a list of all loads."""
         worker, loads = get_kv_transfer_group()._worker, []
-        finish = worker._finish
+        finish, wait_for_stage = worker._finish, worker._pass_loads._wait
 
-        def finish_or_fail(kind, *args):
-            blocks = finish(kind, *args)
-            if kind != "load":
-                return blocks
+        def count_or_fail(blocks):
             loads.append(blocks)
             return blocks if len(loads) > failures else 0
 
-        with mock.patch.object(worker, "_finish", finish_or_fail):
+        def finish_or_fail(kind, *args):
+            blocks = finish(kind, *args)
+            return count_or_fail(blocks) if kind == "load" else blocks
+
+        with (
+            mock.patch.object(worker, "_finish", finish_or_fail),
+            mock.patch.object(
+                worker._pass_loads, "_wait", lambda copy: count_or_fail(wait_for_stage(copy))
+            ),
+        ):
             yield loads
 
     def failing_loads(self, failures):

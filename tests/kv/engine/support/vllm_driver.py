@@ -229,27 +229,28 @@ class Driver(Training):
         from vllm.distributed.kv_transfer import get_kv_transfer_group
 
         worker = get_kv_transfer_group()._worker
-        start, finish, slots = worker._copy, worker._finish, range(worker._slots.count)
-        block_ids = []
+        start, wait, block_ids = worker._copy, worker._wait, {}
 
         def note_blocks(kind, host, number, hashes, ids, slots):
+            copy = start(kind, host, number, hashes, ids, slots)
             if kind == "load" and number == group:
-                block_ids.extend(ids)
-            return start(kind, host, number, hashes, ids, slots)
+                del worker._copy
+                block_ids[id(copy)] = ids, slots
+            return copy
 
-        def finish_then_zero(kind, *args):
-            done = finish(kind, *args)
-            if kind == "load":
-                del worker._copy, worker._finish
-                assert block_ids
+        def wait_then_zero(copy):
+            done = wait(copy)
+            if id(copy) in block_ids:
+                del worker._wait
+                ids, slots = block_ids.pop(id(copy))
                 layers = list(worker._slots._tensors.values())[worker._slots._span(group, slots)]
                 shape = (worker._slots._cache_config.num_blocks, -1)
                 with torch.inference_mode():
                     for layer in layers:
-                        layer.unflatten(0, shape)[block_ids] = 0
+                        layer.unflatten(0, shape)[ids] = 0
             return done
 
-        worker._copy, worker._finish = note_blocks, finish_then_zero
+        worker._copy, worker._wait = note_blocks, wait_then_zero
 
     def halve_next_load_of_last_rank(self):
         self.llm.collective_rpc(halve_next_load)

@@ -286,8 +286,6 @@ def check_early_refusals():
         start(connector(), runner="pooling")
     with raises(ValueError, "unknown option 'orbitkv.shar'"):
         start(connector(shar="ranks"))
-    with raises(Error, "orbitkv.layerwise_loads"):
-        start(connector(share="ranks", layerwise_loads=True))
 
 
 check_that_every_setting_is_classified()

@@ -1,0 +1,31 @@
+"""One rank's operations for some blocks of one group of layers."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from ..._client.cache import Operation
+from ..._client.errors import Error
+
+
+class Copy(NamedTuple):
+    operations: list[Operation]  # none if it could not start
+    blocks: int
+    block_bytes: int  # 0 if the copy is left to other ranks
+    parts: int = 1  # see Geometry
+
+
+def begin(copies: Iterable[Copy]) -> float:
+    """Waits for the GPU's earlier work. Returns the time at which the manager could begin."""
+    operations = [operation for copy in copies for operation in copy.operations]
+    for operation in operations:
+        with contextlib.suppress(Error):  # The next wait for it raises that again.
+            operation.await_stream()
+    began_s = time.monotonic()
+    for operation in operations:
+        with contextlib.suppress(Error):
+            operation.poll()  # This sends it.
+    return began_s

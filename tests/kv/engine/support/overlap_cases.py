@@ -1,0 +1,222 @@
+"""Cases for traffic_driver.py in which a load goes on during its request's first pass."""
+
+import os
+import signal
+import threading
+import time
+from unittest import mock
+
+import layer_loads
+import torch
+from engines import tokens
+from kvharness import wait_for
+from random_engine import MARKER
+from step_load_cases import PREFIX, allow_any_copy, freeze, late_loads, preempt_all, replies
+from vllm.distributed.kv_transfer import get_kv_transfer_group
+from vllm.forward_context import get_forward_context
+
+from orbitkv.vllm import _connector
+from orbitkv.vllm._worker import pass_loads
+
+DEADLINE_S = 60
+# The first needs several steps. The others hit its blocks in vLLM's cache.
+PROMPTS = [PREFIX + tokens(10 + n, length) for n, length in enumerate((150, 5, 40))]
+
+
+class Layers:
+    """The first layer of a load is copied at once, and each other only when a pass waits for it."""
+
+    def __init__(self, engine, admission, fault=lambda: True, faulty_slot=2):
+        self._fault, self._faulty_slot = fault, faulty_slot
+        self._loads = loads = get_kv_transfer_group()._worker._pass_loads
+        self._wanted = [threading.Event() for _ in range(loads._slots.count)]
+        self._wanted[0].set()
+        await_slot = loads._await
+
+        def want_and_await(slot):
+            for event in self._wanted[: slot + 1]:
+                event.set()
+            await_slot(slot)
+
+        loads._await = want_and_await
+        layer_loads.defer_stages(self._before)
+        allow_any_copy(engine)
+        engine.side._times.first_prefill_s = lambda tokens: 0
+        if admission == "early":
+            engine.side._short_hits._copy_cost = lambda load: 2
+            pass_loads.PassLoad.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
+
+    def _before(self, slots):
+        assert self._wanted[slots.start].wait(DEADLINE_S)
+        if slots.start != self._faulty_slot:
+            return True
+        self._faulty_slot = None
+        return self._fault()
+
+    def release(self):
+        for event in self._wanted:
+            event.set()
+
+
+def overlaps(engine):
+    return engine.metric("orbitkv_operation_seconds", operation="overlap")
+
+
+def step_until(engine, condition):
+    deadline_s = time.monotonic() + DEADLINE_S
+    while not condition():
+        assert time.monotonic() < deadline_s, "the engine is stuck"
+        engine.step()
+
+
+def prepare(engine, prompts):
+    """Returns the replies of a cold run. Afterwards only the manager has their prefix."""
+    right = replies(engine, prompts, 4, salt="computed")
+    engine.leave_to_manager([[*PREFIX, 5]])
+    (caches,) = engine.llm.collective_rpc(lambda worker: worker.model_runner.kv_caches)
+    with torch.inference_mode():
+        for cache in caches:  # Zeros in a few layers would hardly change a reply.
+            cache.fill_(MARKER)
+    return right
+
+
+def count_wrong(engine, right, aborted=0):
+    """The replies that differ: those under way, then from vLLM's cache, and from what was saved."""
+    got = [result["tokens"] for result in engine.finish()]
+    got += replies(engine, PROMPTS, 4)
+    engine.forget()
+    got += replies(engine, PROMPTS, 4)
+    engine.forget()
+    return sum(a != b for a, b in zip(got, right[aborted:] + 2 * right, strict=True))
+
+
+def hit(engine, admission, hooks="called"):
+    """`hooks` are "called", or skipped by a "full graph", by the "model" or by a "bug" of ours."""
+    (right,) = prepare(engine, PROMPTS[:1])
+    layers = Layers(engine, admission)
+    connector = get_kv_transfer_group()
+    if hooks != "called":
+        connector.wait_for_layer_load = lambda name: None
+    if hooks == "full graph":
+        calls_hooks = _connector._calls_hooks_of_layers
+
+        def in_full_graph():
+            context = get_forward_context()
+            full = type(context.cudagraph_runtime_mode).FULL
+            with mock.patch.object(context, "cudagraph_runtime_mode", full):
+                return calls_hooks()
+
+        _connector._calls_hooks_of_layers = in_full_graph
+    end_pass = connector._worker.end_pass
+
+    def end_and_release():
+        if connector._worker._pass_loads.is_in_doubt:
+            if hooks == "bug":
+                connector._worker._pass_loads._unhooked_layers.clear()
+            layers.release()
+        end_pass()
+
+    connector._worker.end_pass = end_and_release
+    result = engine.ask(PROMPTS[0], max_tokens=4)
+    return {
+        "cached": result["cached"],
+        "is_right": result["tokens"] == right,
+        "overlaps": overlaps(engine),
+        "preemptions": engine.metric("num_preemptions"),
+    }
+
+
+def failure(engine, admission, fault, then):
+    """The third layer is "lost", is "late", or finds its manager "killed"."""
+    right, pass_ended = prepare(engine, PROMPTS), threading.Event()
+
+    def kill():
+        os.kill(engine.manager.pid, signal.SIGKILL)
+        return True
+
+    faults = {"lost": lambda: False, "late": lambda: pass_ended.wait(DEADLINE_S), "killed": kill}
+    layers = Layers(engine, admission, faults[fault])
+    if fault == "late":
+        engine.side._short_hits._options.timeout_s = 20  # A pass waits for a twentieth of it.
+    first, *_ = [engine.add(prompt, 4) for prompt in PROMPTS]
+    engine.answer_together()
+    step_until(engine, lambda: engine.scheduler.running)
+    assert overlaps(engine) + len(engine.engine.engine_core.engine_core.batch_queue) > 0
+    assert len(late_loads()) == (fault == "late")
+    if then == "abort":
+        engine.abort(first)
+    elif then == "preempt":
+        preempt_all(engine)
+    engine.step()
+    pass_ended.set()
+    layers.release()
+    wrong = count_wrong(engine, right, aborted=then == "abort")
+    failed = engine.metric("orbitkv_failures", operation="overlap")
+    return {"wrong": wrong, "failed": failed, "has_killed_manager": fault == "killed"}
+
+
+def failure_before_the_step(engine, then):
+    """vLLM has hashed the blocks of a request that may run, but finds no room for its step."""
+    right = prepare(engine, PROMPTS)
+    layers = Layers(engine, "early", lambda: False)
+    first, *_ = [engine.add(prompt, 4) for prompt in PROMPTS]
+    engine.answer_together()
+    step_until(engine, engine.loading)
+    (loader,), manager = engine.loading(), engine.scheduler.kv_cache_manager
+    with mock.patch.object(manager, "allocate_slots", return_value=None):
+        step_until(engine, lambda: not engine.loading())
+        assert manager.get_blocks(loader.request_id).blocks[0][0].block_hash is not None
+        if then == "abort":
+            engine.abort(first)
+        layers.release()
+        step_until(engine, lambda: not get_kv_transfer_group()._worker._pass_loads)
+        engine.step()
+    return {"wrong": count_wrong(engine, right, aborted=then == "abort")}
+
+
+def abort_while_waiting(engine):
+    """Returns the blocks that are in use while the rest of the copy is still to come, and after."""
+    right, pool = prepare(engine, PROMPTS), engine.scheduler.kv_cache_manager.block_pool
+    layers, free = Layers(engine, "early"), pool.get_num_free_blocks()
+    name = engine.add(PROMPTS[0], 4)
+    step_until(engine, engine.loading)
+    engine.abort(name)
+    step_until(engine, lambda: not engine.scheduler.requests)
+    held = [free - pool.get_num_free_blocks()]
+    layers.release()
+    step_until(engine, lambda: not engine.scheduler.has_requests())
+    held.append(free - pool.get_num_free_blocks())
+    return {"held": held, "wrong": count_wrong(engine, right, aborted=len(right))}
+
+
+def stalled_manager(engine):
+    """A load whose first layer has not come stays out of the batch. Returns the others' tokens."""
+    (right,) = prepare(engine, PROMPTS[:1])
+    engine.side._short_hits._copy_cost = lambda load: 2
+    engine.side._times.first_prefill_s = lambda tokens: 1000
+    engine.add(PROMPTS[0], 4)
+    engine.answer_together()
+    freeze(engine.manager)
+    step_until(engine, engine.loading)
+    other = engine.results[engine.add([1, 2, 3], 5)]
+    step_until(engine, lambda: len(other.get("tokens", ())) == 5)
+    waiting = len(engine.loading())
+    os.kill(engine.manager.pid, signal.SIGCONT)
+    result, _ = engine.finish()
+    return {"waiting": waiting, "cached": result["cached"], "is_right": result["tokens"] == right}
+
+
+def last_block(engine, in_step):
+    """The prompt ends with a block. Returns its hit, and whether that block is saved again."""
+    (right,) = prepare(engine, [PREFIX])
+    allow_any_copy(engine)
+    if not in_step:
+        engine.load_asynchronously()
+    saves = engine.side.saves.count
+    result = engine.ask(PREFIX, max_tokens=4)
+    again = engine.ask([*PREFIX, 7], max_tokens=1)  # It builds on that block in vLLM's cache.
+    engine.forget()
+    wait_for(lambda: engine.manager.metric("orbitkv_query_reserved_bytes") == 0, "the release")
+    assert again["cached"] == len(PREFIX)
+    assert result["tokens"] == right
+    return {"cached": result["cached"], "saves": engine.side.saves.count - saves}
