@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import numpy
 import torch
+from vllm.forward_context import set_forward_context
 from vllm.v1.attention.backends.cpu_attn import CPUAttentionBackend
 from vllm.v1.kv_offload.cpu.engines.base import CopyBatch
 from vllm.v1.kv_offload.cpu.rows import TensorRows
@@ -23,9 +24,9 @@ from vllm.v1.worker.gpu.kv_connector import get_kv_connector
 
 from orbitkv.cli._cuda import Gpu, GpuBuffer
 from orbitkv.vllm._start import kv_layout
-from orbitkv.vllm._worker import side, slots
+from orbitkv.vllm._worker import pass_loads, side, slots
 
-LAYERS, BLOCK_TOKENS, BLOCK_BYTES, SCALE = 32, 16, 4096, 512
+LAYERS, BLOCK_TOKENS, BLOCK_BYTES, SCALE = 32, 64, 16384, 512
 # A prefill takes this for each token, and for each pair of a token and an earlier one.
 TOKEN_S, PAIR_S = 27e-6, 1e-9
 # The runner prepares a step's inputs before it launches the kernels.
@@ -100,11 +101,12 @@ class Runner:
         CPUWorker.execute_model, CPUWorker.sample_tokens = self._execute, self._sample
         standalone_model_runner.get_kv_connector = self._connect
         side._MIN_SAVE_BYTES //= SCALE
+        pass_loads._MIN_STAGE_BYTES //= SCALE
         slots.SMALL_COPY_BYTES //= SCALE
         kv_layout.SMALL_COPY_BYTES //= SCALE
 
     def _connect(self, config, caches):
-        self._layers = list(caches)
+        self._config, self._layers = config, list(caches)
         if self._driver:
             caches = self._move_to_device(caches)
         self._hooks = get_kv_connector(config, None, caches, None)
@@ -158,17 +160,22 @@ class Runner:
                 prefill_s += tokens * TOKEN_S + tokens * (end - tokens / 2) * PAIR_S
         if self.takes_time:
             time.sleep(PREPARE_S)
-        self._hooks.pre_forward(step)
-        if prefill_s == 0:  # A full CUDA graph calls no hooks of layers.
+        if prefill_s == 0:  # A full CUDA graph has no context, and calls no hooks of layers.
+            self._hooks.pre_forward(step)
             self._launch(self.step_s)
         else:
-            connector = getattr(self._hooks, "kv_connector", NO_CONNECTOR)
-            for layer in self._layers:
-                connector.wait_for_layer_load(layer)
-                self._launch((self.step_s + prefill_s) / LAYERS)
-                connector.save_kv_layer(layer, None, None)
+            with set_forward_context({}, self._config):
+                self._hooks.pre_forward(step)
+                self._run_layers(self.step_s + prefill_s)
         self._hooks.finish_forward()
         return None
+
+    def _run_layers(self, seconds):
+        connector = getattr(self._hooks, "kv_connector", NO_CONNECTOR)
+        for layer in self._layers:
+            connector.wait_for_layer_load(layer)
+            self._launch(seconds / LAYERS)
+            connector.save_kv_layer(layer, None, None)
 
     def _sample(self, _grammar):
         output = ModelRunnerOutput(list(self._step.num_scheduled_tokens), self._sampled)

@@ -19,7 +19,7 @@ from vllm.v1.request import Request
 
 from orbitkv import Keys
 
-PLACES, GPU_BLOCKS, HOST_BYTES, MAX_TOKENS = 128, 28000, 512 << 20, 131072
+PLACES, GPU_BLOCKS, HOST_BYTES, MAX_TOKENS = 128, 7000, 512 << 20, 131072
 
 
 @dataclass
@@ -166,8 +166,8 @@ class Host:
             if takes_time:
                 del times.begin_step
             else:
-                times.begin_step = lambda *_: None
-                times._open_steps.clear()
+                begin_step = type(times).begin_step
+                times.begin_step = lambda step, _: begin_step(times, step, waits_for_loads=True)
 
     def _copy_to_peer(self, writers):
         self._manager.sync()
