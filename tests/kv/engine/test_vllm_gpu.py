@@ -71,3 +71,44 @@ def test_tensor_ranks_save_and_restore(tmp_path, monkeypatch, ranks, layerwise):
         assert driver.open_handles() == ranks
         engine.kill()
         wait_for(lambda: driver.open_handles() == 0, "the handles to be closed")
+
+
+@pytest.mark.parametrize("ranks", [pytest.param(1, marks=pytest.mark.long), 2])
+def test_slow_lost_and_late_layers_of_one_rank_change_no_reply(tmp_path, monkeypatch, ranks):
+    """One rank has the real model."""
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    library = build_driver(tmp_path)
+    with private_network(), Deployment(tmp_path) as kv:
+        manager = kv.manager(env=Driver(library, tmp_path / "manager-gpu").env)
+        gpu = Driver(library, tmp_path / "engine-gpu", "host-access")
+        engine = Engine(
+            tmp_path / "engine.log",
+            manager.socket,
+            processes=True,
+            extra={"orbitkv.layerwise_loads": True},
+            connector=("fake_gpu_connector", "FaultyLayersConnector"),
+            env={**gpu.env, "CPU_ASYNC_SCHEDULING": "1"},
+            model=model() if ranks == 1 else small_model(tmp_path / "model"),
+            tensor_parallel_size=ranks,
+            block_size=BLOCK,
+            max_model_len=16 * BLOCK,
+            kv_cache_memory_bytes=64 << 20,
+            disable_log_stats=False,
+        )
+        kv.own(engine)
+
+        def ask_afresh(prompt, **options):
+            (result,) = engine.generate(prompt, **options)
+            wait_for(lambda: engine.call("reset"), "the saves to end")
+            return result["cached"], result["tokens"]
+
+        prompts = [engine.call("prompt", seed, 4 * BLOCK) for seed in range(3)]
+        right = [ask_afresh(prompt, salt=f"computed {n}")[1] for n, prompt in enumerate(prompts)]
+        for prompt in prompts:
+            ask_afresh(prompt[: 2 * BLOCK + 1], max_tokens=1)
+        assert [ask_afresh(prompt) for prompt in prompts] == [(2 * BLOCK, each) for each in right]
+        assert engine.call("metric", "num_preemptions") == 2
+        assert engine.call("metric", "orbitkv_failures", operation="overlap") == 2
+        assert "the manager has not copied it in time" in engine.log()
+        # These load what the requests above have saved.
+        assert [ask_afresh(prompt) for prompt in prompts] == [(4 * BLOCK, each) for each in right]

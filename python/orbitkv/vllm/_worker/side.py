@@ -135,8 +135,8 @@ class Worker:
 
     def unregister(self) -> None:
         """Lets vLLM free or remap GPU memory. Transfers miss until reregister()."""
-        loads = (done for done, _ in self._loads.values())
-        wait([*self._saves.values(), *loads, *self._pass_copies])
+        wait([*self._saves.values(), *(done for done, _ in self._loads.values())])
+        wait(self._pass_copies)
         self._slots.unregister()
         self._is_memory_ready = False
 

@@ -5,8 +5,11 @@ looks like CUDA tensors.
 """
 
 import ctypes
+import itertools
+import time
 from types import SimpleNamespace
 
+import layer_loads
 import torch
 from vllm.distributed.parallel_state import get_tp_group
 
@@ -16,6 +19,13 @@ from orbitkv.vllm._worker import pass_loads
 from orbitkv.vllm._worker import side as _worker
 
 _worker._MIN_SAVE_BYTES, pass_loads._MIN_STAGE_BYTES = 0, 1  # The model is tiny.
+
+
+def wait_for(condition, what):
+    deadline_s = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline_s, f"timed out waiting for {what}"
+        time.sleep(0.001)
 
 
 class CudaTensor(torch.Tensor):
@@ -52,6 +62,38 @@ class FakeGpuConnector(OrbitKVConnector):
             assert step.next_slot + 1 == len(step.written) > 1
             print("saved layer by layer", flush=True)
         super().wait_for_save()
+
+
+class FaultyLayersConnector(FakeGpuConnector):
+    """Every hit runs after its first layer. On the last rank the others are slow, and the third
+    layer of the second such load is lost, and that of the third is late."""
+
+    def set_xfer_handshake_metadata_pp_aware(self, metadata):
+        super().set_xfer_handshake_metadata_pp_aware(metadata)
+        short_hits = self._scheduler._short_hits
+        short_hits._copy_cost, short_hits.pause = lambda load: 2, lambda: None
+        self._scheduler._times.first_prefill_s = lambda tokens: 0
+        self._scheduler._times.end_step = lambda: None
+        short_hits._options.timeout_s = 60  # A pass waits for 3 s.
+
+    def register_kv_caches(self, kv_caches):
+        super().register_kv_caches(kv_caches)
+        pass_loads.PassLoad.fits_under_its_pass = lambda load, now_s: load.ended_stages > 0
+        loads, numbers = self._worker._pass_loads, itertools.count()
+
+        def disturb(slots):
+            if slots.start == 1:
+                wait_for(lambda: loads.is_in_doubt, "the pass")
+            if slots.start != 2:
+                return True
+            fault = next(numbers)
+            if fault == 2:
+                wait_for(lambda: loads.has_late_copy, "the end of the pass's patience")
+            time.sleep(0.1)
+            return fault != 1
+
+        if get_tp_group().is_last_rank:
+            layer_loads.defer_stages(disturb)
 
 
 class VirtualGpuConnector(FakeGpuConnector):

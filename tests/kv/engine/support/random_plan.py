@@ -78,6 +78,8 @@ class Plan:
         if self.kind == "images":
             self._add_pictures()
         self.overlaps = rng.random() < (0.7 if self.kind in OVERLAPPING else 0.2)
+        if self.overlaps and rng.random() < 0.6:  # Portable blocks arrive with all their layers.
+            self.share = "exact"
 
     def __str__(self):
         names = ("kind", "share", "asynchronous", "has_adapters", "cache_requests", "shortage_rate")
