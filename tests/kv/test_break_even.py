@@ -106,6 +106,23 @@ def test_the_time_of_a_token(steps, position, us):
     assert times.token_s(position) == pytest.approx(us / 1e6)
 
 
+@pytest.mark.parametrize(
+    ("steps", "position", "us"),
+    [
+        ([(1000, 24)], 1000, None),  # One step may have compiled a kernel.
+        ([(1000, 24), (2000, 25)], 5000, None),
+        ([(1000, 24), (2000, 25)], 4000, 25),
+        ([(1000, 24), (3000, 26)], 2000, 25),
+        ([(1000, 24), (2000, 900)], 2000, 48),  # Attention can at most double the time.
+    ],
+)
+def test_the_time_of_a_token_near_a_measurement(steps, position, us):
+    times = PrefillTimes()
+    for at, token_us in steps:
+        times.note(1000, at, token_us / 1000)
+    assert times.token_s_near(position) == (us and pytest.approx(us / 1e6))
+
+
 def located(group, text, block_bytes=10):
     """A letter for each block: d is the pool, - a miss, and a digit the number of a peer."""
     codes = {"d": Source.DRAM, "-": Source.MISS}

@@ -5,12 +5,15 @@ them. Each line of the input calls a method of Rank. Arguments: socket, rank, nu
 and the connector's options as JSON, which may also have `min_save_bytes`.
 """
 
+import concurrent.futures
 import itertools
 import json
 import logging
+import os
 import sys
 import threading
 import types
+from pathlib import Path
 from types import SimpleNamespace
 
 from kvharness import ROOT, payload, wait_for
@@ -197,6 +200,23 @@ class Rank:
             )
         ]
         return sorted(self.worker.take_failed_block_ids()), right
+
+    def hold_gpu(self, is_held):
+        """Meanwhile the fake driver runs nothing that this process has queued."""
+        switch = Path(os.environ["FAKE_CUDA_DIR"], "hold")
+        if is_held:
+            switch.touch()
+        else:
+            switch.unlink()
+
+    def begin_load_at_once(self, keys, ids):
+        self.memory.start_write(bytes(PAGE))  # An earlier step is still using block 0.
+        plan = Plan([self.geometry], loads={"r": transfer(keys, ids)}, starts_at_once=True)
+        self.worker.start_loads(plan)
+
+    def has_load_ended(self, timeout_s):
+        concurrent.futures.wait([done for done, _ in self.worker._loads.values()], timeout_s)
+        return bool(self.worker.take_ended_loads()[0]) and not self.worker.take_failed_block_ids()
 
     def halve_blocks(self):
         """From now on a block is two stored ones, as large portable blocks are."""

@@ -744,6 +744,23 @@ def test_small_layers_are_saved_together(site):
     assert engine.call("load", ["a", "b"], [5, 63]) == [[], [5, 63]]
 
 
+def test_a_load_starts_at_once_after_new_memory_has_been_cleared(site):
+    engine = Ranks(site, site.manager())
+    engine.step(4, [["a", "b"], [9, 3]])
+    for _ in range(2):
+        engine.call("hold_gpu", True)
+        engine.call("begin_load_at_once", ["a", "b"], [5, 63])
+        assert not engine.call("has_load_ended", 0.1)
+        engine.call("hold_gpu", False)
+        assert engine.call("has_load_ended", DEADLINE_S)
+        engine.call("hold_gpu", True)
+        engine.call("begin_load_at_once", ["a", "b"], [6, 7])
+        assert engine.call("has_load_ended", DEADLINE_S)
+        engine.call("hold_gpu", False)
+        engine.call("sleep")
+        engine.call("wake")
+
+
 @pytest.mark.any_driver
 def test_two_ranks_load_layer_by_layer(site):
     manager = site.manager()

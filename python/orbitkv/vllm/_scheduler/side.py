@@ -264,7 +264,7 @@ class Scheduler:
     @property
     def needs_steps(self) -> bool:
         """Whether something must still go to the workers or come back from them."""
-        if self.saves or self._step_loads:
+        if self.saves or self._step_loads.await_reports:
             return True
         return self._managers.need_steps or self.routers.need_steps
 

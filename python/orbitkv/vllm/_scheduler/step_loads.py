@@ -69,6 +69,11 @@ class StepLoads:
     def __bool__(self) -> bool:
         return bool(self._loads)
 
+    @property
+    def await_reports(self) -> bool:
+        """A failed load that only awaits its request's step must not keep a paused engine busy."""
+        return any(load.ranks_left for load in self._loads.values())
+
     def add(self, request: TrackedRequest) -> int:
         """vLLM has given it blocks for its load. Returns the number by which the workers report."""
         first, end = request.load.start // self._block_tokens, request.load.stop

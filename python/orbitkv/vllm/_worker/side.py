@@ -155,7 +155,9 @@ class Worker:
         if not plan.loads:
             return
         self._skips_stream = plan.starts_at_once and self._is_memory_ready
-        self._pass_copies = [each for each in self._pass_copies if not each.done()]
+        for ended in [each for each in self._pass_copies if each.done()]:
+            self._pass_copies.remove(ended)
+            ended.result()  # This raises what its thread has raised.
         if in_step := [each for each in plan.loads.values() if each.is_in_step]:
             self._start_pass_loads(plan, in_step, None)
         for request_id, transfer in plan.loads.items():

@@ -16,6 +16,7 @@ from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm.forward_context import get_forward_context
 
 from orbitkv.vllm import _connector
+from orbitkv.vllm._common.messages import Overlap
 from orbitkv.vllm._worker import pass_loads
 
 DEADLINE_S = 60
@@ -170,7 +171,7 @@ def failure_before_the_step(engine, then):
             engine.abort(first)
         layers.release()
         step_until(engine, lambda: not get_kv_transfer_group()._worker._pass_loads)
-        engine.step()
+        step_until(engine, lambda: not engine.side.needs_steps)  # A pause waits for that.
     return {"wrong": count_wrong(engine, right, aborted=then == "abort")}
 
 
@@ -204,6 +205,27 @@ def stalled_manager(engine):
     os.kill(engine.manager.pid, signal.SIGCONT)
     result, _ = engine.finish()
     return {"waiting": waiting, "cached": result["cached"], "is_right": result["tokens"] == right}
+
+
+def stages_before_the_step(engine):
+    """Eight stages take 10 ms each, and a step 4 ms. Returns after how many the request may run."""
+
+    def first_fit(prefill_s, stage_s=0.01, quiet_s=0.0):
+        stages = [pass_loads.Stage(range(n, n + 1), None) for n in range(8)]
+        load = pass_loads.PassLoad(0, Overlap(0.08, prefill_s, 0.004), "r", stages)
+        for ended in range(8):
+            load.ended_stages, load.busy_s = ended, ended * stage_s
+            if load.fits_under_its_pass(quiet_s):
+                return ended
+        return 8
+
+    return {
+        "no prefill": first_fit(0),
+        "prefill": first_fit(0.036),
+        "long prefill": first_fit(1),
+        "slow link": first_fit(0.036, stage_s=0.02),
+        "stalled": first_fit(1, quiet_s=0.03),
+    }
 
 
 def last_block(engine, in_step):
