@@ -11,12 +11,12 @@ import os
 from collections.abc import Sequence
 from typing import Any
 
+from .code_identity import LIBRARIES, describe_additions
+from .code_sources import Sources
 from .model import digest
 from .model_code import foreign_code
 from .weight_checksum import plain_tensors, tensor_checksums
 from .weight_signs import modules_of, signs_of
-
-_LIBRARIES = ("torch", "transformers", "vllm", "sglang")
 
 
 class Writer(enum.Enum):
@@ -33,7 +33,8 @@ class ModelEdits:
     def __init__(self, models: Sequence[Any]) -> None:
         modules = modules_of(models)
         self._classes = {path: type(module) for path, module in modules.items()}
-        self._code = foreign_code(modules.values(), _LIBRARIES)
+        self._code, self._sources = foreign_code(modules, LIBRARIES), Sources(LIBRARIES)
+        self._description = self._describe_code(modules)
         constants = _constants_of(modules)
         self._originals = _contents_of(constants)
         self._marks = _marks_of(constants)
@@ -54,12 +55,20 @@ class ModelEdits:
             self.writes += 1
 
     def has_foreign_code(self, models: Sequence[Any]) -> bool:
-        """Whether it has gained a hook, another forward method or a layer of another class."""
+        """Whether its hooks, forward methods or classes differ from those in the identity."""
         modules = modules_of(models)
         for path, module in modules.items():
             if self._classes.get(path) not in (None, type(module)):
                 return True
-        return any(each not in self._code for each in foreign_code(modules.values(), _LIBRARIES))
+        if foreign_code(modules, LIBRARIES) != self._code:
+            return True
+        return bool(self._code) and self._describe_code(modules) != self._description
+
+    def _describe_code(self, modules: dict[str, Any]) -> frozenset[str] | None:
+        try:
+            return describe_additions(modules, self._sources)
+        except Exception:  # At the start, describe_code() reports it and shares nothing.
+            return None
 
     def constants(self, models: Sequence[Any]) -> dict[str, Any]:
         """Those that decide the output. An unedited integer buffer may be a kernel's counter."""

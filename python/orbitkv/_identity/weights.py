@@ -187,8 +187,8 @@ class Weights:
     def _log(self, version: str | None, found: Checksums) -> None:
         if found.has_foreign_code:
             _logger.warning(
-                "the model has gained a forward hook, or a replaced method or layer, so no block "
-                "is loaded or saved until that is undone"
+                "the model's forward hooks, methods or layers have changed since the start, so no "
+                "block is loaded or saved until that is undone"
             )
         elif not found.complete:
             _logger.warning(

@@ -21,6 +21,7 @@ from sglang.srt.mem_cache.pool_host.mha import MHATokenToKVPoolHost
 from .._adapter.options import Options
 from .._client.errors import Error
 from .._identity.checkpoints import other_checkpoint
+from .._identity.code_identity import describe_code, identity_of_ranks
 from .._identity.label import Label
 from .._identity.model import (
     digest,
@@ -77,7 +78,13 @@ def engine_identity(
     }
     if changed := _changed_settings(files, known={}):
         identity["settings"] = changed
-    return identity
+    return identity | _code()
+
+
+def _code() -> dict[str, str]:
+    models = WEIGHTS.scheduler.target_models() if WEIGHTS.scheduler else []
+    is_built_in = not any(type(each).__module__.endswith(".transformers") for each in models)
+    return identity_of_ranks([describe_code(models, is_built_in)], 1)
 
 
 def settings_with_pools(identity: dict[str, Any], loaded_after_ns: int | None) -> dict[str, str]:
@@ -121,7 +128,7 @@ def loaded_files(identity: dict[str, Any]) -> list[object]:
     """The entries that name files. A rank's pages depend on those of all ranks."""
     settings = identity.get("settings", {})
     named = {name: value for name, value in settings.items() if name in ARGUMENTS.paths}
-    return [identity["weights"], identity["quantization"], named]
+    return [identity["weights"], identity["quantization"], named, identity.get("code")]
 
 
 def _layout(pool: Any) -> list[object]:

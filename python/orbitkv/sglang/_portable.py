@@ -180,6 +180,8 @@ def _common_identity(model: Any, pool: Any, exact: dict[str, Any]) -> dict[str, 
     (weights, version), settings = exact["weights"], dict(exact.get("settings", {}))
     if version != "default":
         settings["weight_version"] = version
+    if "code" in exact:
+        settings["code"] = exact["code"]
     return common_identity(
         weights=weights,
         stored=stored_config(args.model_path, args.revision, args.download_dir),

@@ -111,6 +111,8 @@ class PrefixCache:
             "salt": digest(self._salt),
             "scope": options.cache_scope,
         }
+        if state.code:
+            identity["code"] = state.code
         namespace = options.label.open(self._cache, json.dumps(identity), block_bytes)
         return Blocks(self._cache, namespace, self._shape, self._dtype)
 

@@ -11,6 +11,7 @@ import torch
 from transformers import PreTrainedModel
 from transformers.cache_utils import DynamicCache
 
+from .._identity.code_identity import describe_classes, unknown_code
 from .._identity.model import digest, portable, portable_config
 from .._identity.model_code import foreign_code
 from .._identity.weight_checksum import state_dict_checksum, tensor_checksums
@@ -53,6 +54,7 @@ class State(NamedTuple):
 
     weights: str  # and buffers
     settings: str  # the configuration, and the classes and numbers of the layers
+    code: str = ""  # empty if torch and transformers define all layers
     adapters: str = ""  # empty without any
     is_training: bool = False  # with dropout, perhaps
     autocast: str = ""  # the data type, or empty
@@ -65,6 +67,7 @@ class ModelWatch:
         self._signs: Signs | None = None
         self._uncounted: list[bytes] = []
         self._state = State("", "")
+        self._codes: dict[frozenset[type], str] = {}
 
     def state(self) -> State:
         """It reads all weights only if there is a sign that they have changed."""
@@ -73,25 +76,36 @@ class ModelWatch:
         if (signs, sums) != (self._signs, self._uncounted):
             weights = state_dict_checksum(self._model).hex()
             self._signs, self._uncounted = signs, sums
-        modules = list(modules_of([self._model]).values())
-        self._state = State(weights, self._settings(modules), *self._switches(modules))
+        modules = modules_of([self._model])
+        settings = self._settings(list(modules.values()))
+        self._state = State(weights, settings, self._code(modules), *self._switches(modules))
         return self._state
 
     def is_still(self, state: State) -> bool:
         """A check for each decode step, which does not wait for a GPU. It follows state()."""
         if self._signs is None or self._state != state:
             return False
-        switches = self._switches(list(modules_of([self._model]).values()))
+        switches = self._switches(modules_of([self._model]))
         if switches != (state.adapters, state.is_training, state.autocast, state.has_foreign_code):
             return False
         return versions_of(tensors_of([self._model], all_buffers=True)) == self._signs.versions
 
-    def _switches(self, modules: list[Any]) -> tuple[str, bool, str, bool]:
+    def _code(self, modules: dict[str, Any]) -> str:
+        classes = frozenset(map(type, modules.values()))
+        if classes not in self._codes:
+            try:
+                found = sorted(describe_classes(classes))
+            except Exception as error:  # It reads modules and files of any kind.
+                found = [unknown_code(error)]
+            self._codes[classes] = digest(found) if found else ""
+        return self._codes[classes]
+
+    def _switches(self, modules: dict[str, Any]) -> tuple[str, bool, str, bool]:
         device, autocast = self._model.device.type, ""
         if torch.is_autocast_enabled(device):
             autocast = str(torch.get_autocast_dtype(device))
         has_code = bool(foreign_code(modules, _LIBRARIES))
-        return self._adapters(modules), self._model.training, autocast, has_code
+        return self._adapters(list(modules.values())), self._model.training, autocast, has_code
 
     def _settings(self, modules: list[Any]) -> str:
         config = self._model.config

@@ -27,6 +27,10 @@ def test_tensors_arrays_and_the_transformers_helper(manager):
     assert run(SUPPORT / "torch_checks.py", manager.socket)[-1] == "passed"
 
 
+def test_the_description_of_a_models_code(tmp_path):
+    assert run(SUPPORT / "code_checks.py", tmp_path)[-1] == "passed"
+
+
 def test_an_index_cache_on_vllms_own_views(manager):
     script = SUPPORT / "index_cache_checks.py"
     assert run(script, tiny_model("deepseek_v3"), manager.socket)[-1] == "passed"

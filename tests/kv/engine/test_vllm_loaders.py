@@ -1,17 +1,31 @@
 """Real engines whose weights are not a plain folder. loader_driver.py has the cases."""
 
 import json
+import shutil
 
 import kinds
 import pytest
-from engines import FORKING, Driven, private_network
+from engines import FORKING, Driven, private_network, tiny_model
+
+OWN_MODEL = """
+import transformers
+
+from .constants import FACTOR
+
+
+class OwnModel(transformers.Qwen3Model):
+    def forward(self, input_ids=None, position_ids=None, inputs_embeds=None, **others):
+        states = self.embed_tokens(input_ids) if inputs_embeds is None else inputs_embeds
+        return super().forward(position_ids=position_ids, inputs_embeds=states * FACTOR, **others)
+"""
 
 
 @pytest.fixture(scope="module")
 def driver(tmp_path_factory):
     log = tmp_path_factory.mktemp("loaders") / "log"
+    env = {**FORKING, "HF_MODULES_CACHE": str(log.with_name("modules"))}
     with private_network():
-        driver = Driven(log, "vllm", "loader_driver.py", {"triton": False}, FORKING)
+        driver = Driven(log, "vllm", "loader_driver.py", {"triton": False}, env)
         yield driver
         driver.kill()
 
@@ -35,6 +49,27 @@ def test_weights_without_files_are_told_apart_in_memory(run, manager):
     assert same == {**first, "cached": 192}
     rows = json.loads(manager.get("/namespaces")[1])["namespaces"]
     assert [row["model"] for row in rows] == ["org/name"] * 2
+
+
+def test_a_hook_of_a_plug_in_is_told_apart_by_what_it_has_captured(run):
+    plain, first, other, same = (run("ask", {}, steering=each) for each in (None, 3, -3, 3))
+    assert (plain["cached"], first["cached"], other["cached"]) == (0, 0, 0)
+    assert same == {**first, "cached": 192}
+
+
+def test_a_models_own_code_is_told_apart_by_its_source(run, tmp_path):
+    def ask(name, factor):
+        folder = shutil.copytree(tiny_model("qwen3"), tmp_path / name)
+        own = {"architectures": ["OwnForCausalLM"], "auto_map": {"AutoModel": "own.OwnModel"}}
+        config = json.loads((folder / "config.json").read_text())
+        (folder / "config.json").write_text(json.dumps(config | own))
+        (folder / "own.py").write_text(OWN_MODEL)
+        (folder / "constants.py").write_text(f"FACTOR = {factor}")
+        return run("ask", {"model": str(folder), "trust_remote_code": True})
+
+    first, other, same = ask("first", 1), ask("corrected", 11), ask("copy", 1)
+    assert (first["cached"], other["cached"]) == (0, 0)
+    assert same == {**first, "cached": 192}
 
 
 def test_a_sharded_checkpoint_hits_after_a_restart(run, tmp_path):

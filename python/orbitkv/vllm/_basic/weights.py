@@ -11,6 +11,7 @@ import torch
 from torch.utils.hooks import RemovableHandle
 
 from ..._client.errors import Error
+from ..._identity.code_identity import describe_code, identity_of_ranks
 from ..._identity.model_edits import ModelEdits, Writer
 from ..._identity.model_snapshot import Snapshot, find_models
 from ..._identity.weight_checksum import checksum
@@ -28,10 +29,11 @@ class Weights:
     The program can free a model of its own, which counts as a change.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, is_built_in: bool) -> None:
         models = find_models()
         if not models:
             raise Error("basic mode cannot find the weights")
+        self.code = identity_of_ranks([describe_code(models, is_built_in)], 1)
         self._models = [weakref.ref(each, self._give_up) for each in models]
         self._checksum, self._edits = checksum(models), ModelEdits(models)
         # vLLM's own processes are children. Any other can write to the model between two steps.

@@ -19,6 +19,7 @@ from ..._client.layout import Layout
 from ..._identity.model import portable, portable_config
 from .._common.metrics import Recorder
 from .._common.options import ConnectorOptions
+from .._start.weight_sources import is_built_in
 from .._worker.memory import Memory
 from .checks import block_views, layer_specs
 from .messages import EndedSaves, Plan, Rank, Transfer
@@ -48,7 +49,8 @@ class Worker:
             views += block_views(tensor, specs[name], blocks)
             kernel, view = portable(type(modules[name].impl)), views[-1]
             layers.append([name, kernel, view.shape[1:], view.stride()[1:], str(view.dtype)])
-        self._weights = Weights()
+        self._weights = Weights(is_built_in(config))
+        layers += self._weights.code.items()
         self._computes = False  # Whether a step has started a prefill.
         self._rank = get_tp_group().rank_in_group
         self._cache, self._label = options.connect(f"worker-0-{self._rank}"), options.label

@@ -5,6 +5,7 @@ from __future__ import annotations
 import weakref
 from typing import Any, NamedTuple
 
+from ..._identity.code_identity import Code, describe_code
 from ..._identity.model_edits import ModelEdits, Writer
 from ..._identity.weight_checksum import checksum, covers_all_weights
 from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
@@ -22,6 +23,10 @@ class Look(NamedTuple):
 
 def models_of(worker: Any) -> list[Any]:
     return [model for model in (worker.get_model(), worker.get_draft_model()) if model is not None]
+
+
+def code(worker: Any, is_built_in: bool) -> Code:
+    return describe_code(models_of(worker), is_built_in)
 
 
 def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> None:

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from ..._adapter.frames import from_caller, outermost_call
 from ..._adapter.store import KEEPS_BLOCKS
+from ..._identity.code_identity import identity_of_ranks
 from ..._identity.model_edits import Writer
 from ..._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
 from ..._identity.weights import Checksums, Weights
@@ -135,6 +136,11 @@ class Engine:
             found = [LoadedWeights(*each) for answer in answers for each in answer]
             self._loaded_weights[quantized, all_experts] = found
         return self._loaded_weights[quantized, all_experts]
+
+    def code(self, is_built_in: bool) -> dict[str, str]:
+        """The entries of the identity for the code of the models, at the start."""
+        tensor_ranks = self._core.vllm_config.parallel_config.tensor_parallel_size
+        return identity_of_ranks(self.ask_workers(edits.code, is_built_in), tensor_ranks)
 
     @functools.cached_property
     def repositories(self) -> list[Repository]:

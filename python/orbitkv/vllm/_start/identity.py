@@ -18,7 +18,7 @@ from ..._identity.model import (
 from .._internals.release import has_lora_embeddings, is_full_attention, layer_specs, manager_config
 from .changed_settings import changed_settings, named_files
 from .settings import DRAFT_FREE_METHODS, SPECS, spec_fields
-from .weight_sources import has_separate_draft, weight_sources
+from .weight_sources import has_separate_draft, is_built_in, weight_sources
 
 if TYPE_CHECKING:
     from .._internals.engine import Engine, Repository
@@ -56,6 +56,8 @@ def model_identity(
         identity["conv_layout"] = _conv_layout()
     if settings := changed_settings(vllm_config, [kind for kind, on in conditions.items() if on]):
         identity["settings"] = settings
+    if engine:
+        identity.update(engine.code(is_built_in(vllm_config)))
     return identity
 
 

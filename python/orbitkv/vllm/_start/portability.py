@@ -70,8 +70,7 @@ def identity_among_engines(vllm_config: Any, own: Mapping[str, Any]) -> dict[str
     """`own` is the identity that the engine has among its own kind."""
     model, tokens = vllm_config.model_config, vllm_config.cache_config.block_size
     settings = dict(own.get("settings", {}))
-    if "weights_of_hosts" in own:
-        settings["weights_of_hosts"] = own["weights_of_hosts"]
+    settings |= {name: own[name] for name in ("code", "weights_of_hosts") if name in own}
     source, download_dir = model.hf_config_path or model.model, vllm_config.load_config.download_dir
     return common_identity(
         weights=own["weights"],

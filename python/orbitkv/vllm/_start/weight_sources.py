@@ -232,6 +232,11 @@ def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) ->
     return [target, WeightSource(vllm_config, model or target.model, load or target.load)]
 
 
+def is_built_in(vllm_config: Any) -> bool:
+    """Whether vLLM runs neither the target nor the draft through transformers."""
+    return not any(each.model.using_transformers_backend() for each in weight_sources(vllm_config))
+
+
 def has_separate_draft(vllm_config: Any) -> bool:
     """An MTP head is in the target's files, so the target's identity describes it."""
     target, *drafts = weight_sources(vllm_config)

@@ -21,4 +21,7 @@ def write(logits):
 
 def install():
     if os.environ.get("LAST_LOGITS"):
+        from orbitkv._identity.code_identity import LIBRARIES
+
+        LIBRARIES.add(__name__)  # The hook changes no block, so it stays out of the identity.
         torch.nn.modules.module.register_module_forward_hook(record)

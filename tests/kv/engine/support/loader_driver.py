@@ -64,13 +64,33 @@ def register_remote_loader(factor):
                 yield name, tensor * factor if "layers.0.self_attn.v_proj" in name else tensor
 
 
+def steer(factor):
+    """As a plug-in does, before the connector starts."""
+    from vllm.model_executor.model_loader import DefaultModelLoader
+
+    load = DefaultModelLoader.load_model
+
+    def load_and_hook(*args, **kwargs):
+        model = load(*args, **kwargs)
+        model.model.layers[0].mlp.register_forward_hook(lambda _layer, _inputs, out: out * factor)
+        return model
+
+    DefaultModelLoader.load_model = load_and_hook
+
+
 class Cases(Seeds):
-    def run(self, case, options, factor=1, **arguments):
+    def run(self, case, options, factor=1, steering=None, **arguments):
         import vllm.v1.worker.gpu_worker  # noqa: F401 (so that no case imports it again)
 
         register_remote_loader(factor)
         common = {"dtype": "float32", "enforce_eager": True, "use_tqdm_on_load": False}
-        return in_child(lambda: getattr(Engine({**common, **options}), case)(**arguments))
+
+        def run_case():
+            if steering:
+                steer(steering)
+            return getattr(Engine({**common, **options}), case)(**arguments)
+
+        return in_child(run_case)
 
 
 if __name__ == "__main__":

@@ -51,8 +51,8 @@ def edit(model, kind, undo=False):
 
 def harmless(hook):
     """A hook that changes no block. Call it in the worker, which then takes it for vLLM's own."""
-    if edits := sys.modules.get("orbitkv._identity.model_edits"):
-        edits._LIBRARIES = {*edits._LIBRARIES, hook.__globals__["__name__"]}
+    if code := sys.modules.get("orbitkv._identity.code_identity"):
+        code.LIBRARIES.add(hook.__globals__["__name__"])
     return hook
 
 
