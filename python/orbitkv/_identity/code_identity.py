@@ -24,7 +24,7 @@ from .._client.errors import Error
 from .code_sources import Sources, bytecode, of_folder
 from .model import digest
 from .model_code import Addition, foreign_code, is_from
-from .weight_checksum import tensor_checksums
+from .weight_checksum import is_readable, tensor_checksums
 from .weight_signs import modules_of
 
 # The engines' built-in models take some encoders from the first two.
@@ -145,6 +145,8 @@ class _Values:
 
     def _parts(self, value: Any) -> Iterable[object]:
         if isinstance(value, torch.Tensor):
+            if value.numel() > 0 and not is_readable(value):
+                raise Error(f"the {self._addition.place} refers to a tensor that is not in memory")
             return [*tensor_checksums([value]), value.stride()]
         if isinstance(value, numpy.ndarray) and not value.dtype.hasobject:
             return value.dtype, value.shape, value.tobytes()

@@ -46,7 +46,7 @@ def checksum(models: Iterable[Any]) -> bytes:
 
 
 def state_checksum(models: Iterable[Any]) -> bytes:
-    """Covers the persistent buffers too, which a checkpoint can also set."""
+    """Covers the persistent buffers too, and weights that a layer keeps in plain attributes."""
     return _checksum(entry for model in models for entry in _state(model))
 
 
@@ -60,7 +60,8 @@ def state_dict_checksum(model: Any) -> bytes:
     """Covers all buffers, and what a layer only exports, as bitsandbytes does."""
     entries = {**dict(model.named_buffers()), **model.state_dict()}
     for name, entry in entries.items():
-        if not isinstance(entry, torch.Tensor) or entry.is_meta or entry.is_quantized:
+        parts = [each for _, each in plain_tensors(name, entry)] if torch.is_tensor(entry) else []
+        if not parts or any(each.numel() > 0 and not is_readable(each) for each in parts):
             raise Error(f"cannot identify the weights: {name} is offloaded, or no plain tensor")
     return _checksum(each for item in entries.items() for each in plain_tensors(*item))
 
@@ -80,6 +81,16 @@ def quantized_checksum(models: Sequence[Any]) -> bytes:
     return sha256.digest()
 
 
+def loaded_checksum(models: Sequence[Any], quantized: bool) -> tuple[bytes, str | None]:
+    """One of the two for weights without files, or else what it may miss. It does not raise."""
+    try:
+        if (hidden := hidden_weight(models, quantized)) is not None:
+            return b"", hidden
+        return quantized_checksum(models) if quantized else state_checksum(models), None
+    except Exception as error:  # A model can have layers and tensors of any kind.
+        return b"", f"a tensor that cannot be read ({error})"
+
+
 def _checksum(tensors: Iterable[tuple[str, Any]], adders: dict[Any, _Adder] | None = None) -> bytes:
     sha256 = hashlib.sha256()
     if adders is None:
@@ -89,7 +100,7 @@ def _checksum(tensors: Iterable[tuple[str, Any]], adders: dict[Any, _Adder] | No
         for name, holder in tensors:
             tensor = holder.data
             sha256.update(f"{name} {tensor.dtype} {tuple(tensor.shape)}".encode())
-            if tensor.numel() == 0 or tensor.is_meta:
+            if not is_readable(tensor):
                 continue
             if tensor.device not in adders:
                 adders[tensor.device] = _Adder(tensor.device)
@@ -118,35 +129,48 @@ def hidden_weight(models: Iterable[Any], quantized: bool = False) -> str | None:
     This is stricter than covers_all_weights(), because no file stands behind such a checksum.
     """
     for model in models:
-        addresses = set()
+        places = set()
         for name, parameter in model.named_parameters():
             for _, tensor in plain_tensors(name, parameter):
                 # A quantized layer has empty indices or zero points if its format needs none.
                 if tensor.numel() == 0 and quantized and not name.endswith(("weight", "packed")):
                     continue
-                # Offloaded layers take turns in one buffer.
-                if tensor.numel() == 0 or tensor.data_ptr() in addresses:
+                if not is_readable(tensor):
                     return str(name)
-                addresses.add(tensor.data_ptr())
+                # Offloaded layers take turns in one buffer. A view of a weight has another name.
+                if (place := (re.sub(r"\d+", "", name), tensor.data_ptr())) in places:
+                    return str(name)
+                places.add(place)
         for name, module in model.named_modules():
-            if quantized and _is_quantized(module):
-                if not all(any(_reachable("", each, set())) for each in _weight_attributes(module)):
-                    return str(name)
-            elif next(module.parameters(), None) is None and _weight_attributes(module):
+            loose = _loose_weights(module, quantized and _is_quantized(module))
+            if not all(any(_reachable("", each, set())) for each in loose.values()):
                 return str(name)
         for name, tensor in _state(model):
-            if tensor.is_meta:
+            if tensor.numel() > 0 and not is_readable(tensor):
                 return name
     return None
 
 
-def _weight_attributes(module: Any) -> list[Any]:
-    """Some layers replace their parameters with a kernel's own form of them."""
-    return [
-        value
+def is_readable(tensor: Any) -> bool:
+    """Whether it has numbers, in ordinary memory. A kernel may have freed that after a copy."""
+    if tensor.numel() == 0 or tensor.is_meta or tensor.layout != torch.strided:
+        return False
+    return not tensor.is_quantized and tensor.untyped_storage().nbytes() > 0
+
+
+def _loose_weights(module: Any, despite_parameters: bool = False) -> dict[str, Any]:
+    """A layer may keep a constant, or a kernel's own form of its weights, in place of parameters.
+
+    Beside parameters, such attributes are lists of those or scratch memory.
+    """
+    found = {
+        name: value
         for name, value in vars(module).items()
         if name.endswith(("weight", "weights")) and not isinstance(value, (int, float, type(None)))
-    ]
+    }
+    if despite_parameters or next(module.parameters(), None) is None:
+        return found
+    return {"weight": found["weight"]} if torch.is_tensor(found.get("weight")) else {}
 
 
 def _is_quantized(module: Any) -> bool:
@@ -174,7 +198,7 @@ def _reachable(name: str, value: Any, seen: set[int], depth: int = 0) -> Iterato
 def covers_all_weights(models: Iterable[Any]) -> bool:
     """False if a kernel library has taken a layer's weights into memory of its own."""
     return not any(
-        tensor.is_meta or (name.endswith(".weight") and tensor.numel() == 0)
+        not is_readable(tensor) and (tensor.numel() > 0 or name.endswith(".weight"))
         for name, tensor in _weights(models)
     )
 
@@ -195,6 +219,7 @@ def _state(model: Any) -> Iterator[tuple[str, Any]]:
         for name, buffer in module.named_buffers(recurse=False):
             if name not in module._non_persistent_buffers_set:
                 yield from plain_tensors(f"{prefix}.{name}", buffer)
+        yield from _reachable(prefix, _loose_weights(module), set())
 
 
 def plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:
@@ -212,7 +237,7 @@ def plain_tensors(name: str, tensor: Any) -> Iterator[tuple[str, Any]]:
 def _chunks(tensor: Any) -> Iterator[Any]:
     """The tensor's bytes as integers, in the order of memory, so that a transpose needs no copy."""
     axes = sorted(range(tensor.dim()), key=tensor.stride, reverse=True)
-    data = tensor.permute(axes).contiguous().view(-1).view(torch.uint8)
+    data = tensor.permute(axes).contiguous().as_strided([tensor.numel()], [1]).view(torch.uint8)
     if len(data) % 4 == 0 and data.storage_offset() % 4 == 0:
         data = data.view(torch.int32)
     yield from data.split(_CHUNK_WORDS)

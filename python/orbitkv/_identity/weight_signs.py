@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import torch
 from torch.optim.optimizer import register_optimizer_step_post_hook
 
-from .weight_checksum import plain_tensors
+from .weight_checksum import is_readable, plain_tensors
 
 # Of each tensor. A training step in bfloat16 may change only one number in a hundred.
 _SAMPLED_NUMBERS = 128
@@ -101,7 +101,7 @@ def _samples(tensors: Sequence[Any]) -> list[bytes]:
     samples = [b""] * len(tensors)
     with torch.no_grad(), torch._C.DisableTorchFunctionSubclass():
         for index, tensor in enumerate(tensors):
-            if tensor.numel() == 0 or tensor.is_meta:
+            if not is_readable(tensor):
                 continue
             numbers = tensor.as_strided(*_spacing(tensor.shape, tensor.stride()))
             if numbers.element_size() == 1:  # Not every such type can be concatenated.

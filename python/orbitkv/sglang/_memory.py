@@ -7,7 +7,7 @@ from typing import Any
 import transformers
 from sglang.srt import runtime_context
 
-from .._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
+from .._identity import weight_checksum
 
 
 def is_quantized() -> bool:
@@ -17,14 +17,13 @@ def is_quantized() -> bool:
 
 def is_plain(models: list[Any]) -> bool:
     """Whether a checksum certainly covers all weights."""
-    return bool(models) and not is_quantized() and hidden_weight(models) is None
+    return bool(models) and not is_quantized() and weight_checksum.hidden_weight(models) is None
 
 
 def loaded_checksum(models: list[Any]) -> bytes | None:
     """None if it may miss a weight."""
-    if not models or hidden_weight(models, is_quantized()) is not None:
-        return None
-    return quantized_checksum(models) if is_quantized() else state_checksum(models)
+    found, hidden = weight_checksum.loaded_checksum(models, is_quantized())
+    return found if models and hidden is None else None
 
 
 def has_second_source(models: list[Any]) -> bool:

@@ -7,6 +7,7 @@ import kinds
 import pytest
 from engines import FORKING, Driven, private_network, tiny_model
 
+PLAIN_KINDS = [kind for kind, (_, own) in kinds.KINDS.items() if "speculative_config" not in own]
 OWN_MODEL = """
 import transformers
 
@@ -49,6 +50,20 @@ def test_weights_without_files_are_told_apart_in_memory(run, manager):
     assert same == {**first, "cached": 192}
     rows = json.loads(manager.get("/namespaces")[1])["namespaces"]
     assert [row["model"] for row in rows] == ["org/name"] * 2
+
+
+@pytest.mark.parametrize("load_format", ["auto", "remote"])
+@pytest.mark.parametrize("kind", PLAIN_KINDS)
+def test_each_kind_of_model_hits_after_a_restart(run, kind, load_format):
+    first, same = (run("ask", {"load_format": load_format}, kind) for _ in range(2))
+    assert (first["cached"], same) == (0, {**first, "cached": 192})
+
+
+@pytest.mark.parametrize("load_format", ["auto", "remote"])
+def test_a_model_that_vllm_runs_through_transformers_hits_after_a_restart(run, load_format):
+    options = {"model": tiny_model("llama3"), "load_format": load_format}
+    first, same = (run("ask", options) for _ in range(2))
+    assert (first["cached"], same) == (0, {**first, "cached": 192})
 
 
 def test_a_hook_of_a_plug_in_is_told_apart_by_what_it_has_captured(run):

@@ -332,6 +332,14 @@ def test_a_model_with_a_hook_caches_nothing(in_turn):
     ]
 
 
+def test_a_model_that_cannot_be_inspected_serves_without_the_cache(in_turn, call):
+    start, prompt = "weight_cases:with_an_unreadable_buffer", tokens(1, 300)
+    engines = asking({"prompt": prompt}), asking({"prompt": prompt}, before_start=start)
+    (first,), (second,) = in_turn("dense", *engines)
+    assert second == first
+    assert "cannot inspect the model" in call.log
+
+
 def test_a_hook_in_an_engine_with_its_own_process_is_noticed(site):
     manager, prompt = site.kv.manager(), new_prompt()
     env = {"VLLM_ALLOW_INSECURE_SERIALIZATION": "1"}

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
+import logging
 import multiprocessing
 import time
 import weakref
+from collections.abc import Iterator
 from typing import Any
 
 import torch
@@ -60,17 +63,27 @@ class Weights:
         models, snapshot = _alive(self._models), self._snapshot
         if snapshot is None:
             return
-        if not self._is_verified or self._have_signs(models, snapshot, starts_requests):
-            self._verify(models)
+        with self._giving_up_on_failure():
+            if not self._is_verified or self._have_signs(models, snapshot, starts_requests):
+                self._verify(models)
 
     def after_pass(self) -> None:
         if self._has_run or self.have_changed:
             return
         self._has_run, models = True, _alive(self._models)
-        self._edits.note(models, Writer.ENGINE)
-        self._has_changed_buffers = False
-        self.have_changed = bool(self._edits.checksum(models))
-        self._record(models)
+        with self._giving_up_on_failure():
+            self._edits.note(models, Writer.ENGINE)
+            self._has_changed_buffers = False
+            self.have_changed = bool(self._edits.checksum(models))
+            self._record(models)
+
+    @contextlib.contextmanager
+    def _giving_up_on_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:  # A model can have layers and tensors of any kind.
+            logging.getLogger("orbitkv").warning("OrbitKV cannot inspect the model", exc_info=True)
+            self._give_up(None)
 
     def _verify(self, models: list[Any]) -> None:
         self.have_changed = checksum(models) != self._checksum

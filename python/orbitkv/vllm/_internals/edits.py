@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import functools
+import logging
 import weakref
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..._identity.code_identity import Code, describe_code
@@ -12,6 +15,7 @@ from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
 from .lora_watch import adapter_watches
 
 _edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
+_unreadable: weakref.WeakSet[Any] = weakref.WeakSet()  # workers
 
 
 class Look(NamedTuple):
@@ -19,6 +23,27 @@ class Look(NamedTuple):
     writes_to_constants: int
     has_foreign_code: bool
     lacks_counters: bool  # If so, equal signs say little.
+
+
+def _or_else(answer: object) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+    """From a failure on, the worker gives answers with which nothing is loaded or saved."""
+
+    def decorate(inspect: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(inspect)
+        def guarded(worker: Any, *args: object) -> object:
+            try:
+                return answer if worker in _unreadable else inspect(worker, *args)
+            except Exception:  # A model can have layers and tensors of any kind.
+                _unreadable.add(worker)
+                logging.getLogger("orbitkv").warning(
+                    "OrbitKV cannot inspect the model, so it loads and saves no blocks",
+                    exc_info=True,
+                )
+                return answer
+
+        return guarded
+
+    return decorate
 
 
 def models_of(worker: Any) -> list[Any]:
@@ -29,18 +54,21 @@ def code(worker: Any, is_built_in: bool) -> Code:
     return describe_code(models_of(worker), is_built_in)
 
 
+@_or_else(None)
 def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> None:
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
     _edits_of(worker).note(models_of(worker), past)
 
 
+@_or_else(Look(Signs([], []), 0, has_foreign_code=True, lacks_counters=False))
 def look(worker: Any) -> Look:
     models, edits = models_of(worker), _edits_of(worker)
     tensors, has_code = tensors_of(models), edits.has_foreign_code(models)
     return Look(signs_of(tensors), edits.writes, has_code, bool(uncounted(tensors)))
 
 
+@_or_else((b"", False, True))
 def checksum_with_edits(worker: Any) -> tuple[bytes, bool, bool]:
     """Also whether it covers all weights, and whether the model has foreign code."""
     models, edits = models_of(worker), _edits_of(worker)

@@ -18,7 +18,7 @@ from ..._adapter.frames import from_caller, outermost_call
 from ..._adapter.store import KEEPS_BLOCKS
 from ..._identity.code_identity import identity_of_ranks
 from ..._identity.model_edits import Writer
-from ..._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
+from ..._identity.weight_checksum import loaded_checksum
 from ..._identity.weights import Checksums, Weights
 from . import edits, features, media
 from .edits import models_of
@@ -388,8 +388,8 @@ def _loaded_in_worker(
     worker: Any, quantized: bool, all_experts: bool
 ) -> list[tuple[str, str | None, bool]]:
     models = models_of(worker)
-    found = quantized_checksum(models) if quantized else state_checksum(models)
-    own = found.hex(), hidden_weight(models, quantized), len(models) > 1
+    found, hidden = loaded_checksum(models, quantized)
+    own = found.hex(), hidden, len(models) > 1
     return from_expert_ranks(own) if all_experts else [own]
 
 

@@ -34,8 +34,10 @@ from vllm.lora.layers import FusedMoEWithLoRA
 
 import orbitkv
 from orbitkv._identity import weight_checksum
-from orbitkv._identity.model_edits import Writer
+from orbitkv._identity.code_identity import describe_code
+from orbitkv._identity.model_edits import ModelEdits, Writer
 from orbitkv._identity.weight_checksum import hidden_weight, quantized_checksum, state_checksum
+from orbitkv._identity.weight_signs import signs_of
 from orbitkv.transformers import PrefixCache, _blocks
 from orbitkv.vllm._common.adapters import Adapters
 from orbitkv.vllm._internals.lora_watch import AdapterWatch
@@ -575,10 +577,35 @@ def check_weights_in_memory():
     emptied, offloaded, repacked = layers(), layers(), layers()
     emptied[1].bias.data = torch.empty(0)
     offloaded[1].weight.data = offloaded[0].weight.data
-    repacked[1].weights = [repacked[1].weight.data]
+    repacked[1].weights = [object()]  # a handle of a library
     del repacked[1].weight, repacked[1].bias
     found = [hidden_weight([model, each]) for each in (emptied, offloaded, repacked)]
     assert found == ["1.bias", "1.weight", "1"]
+
+    # A norm without a weight keeps a constant, and MLA has a second view of a weight.
+    model.append(torch.nn.Identity())[2].weight = torch.ones(4)
+    model[0].transposed = torch.nn.Parameter(model[0].weight.data.T)
+    assert hidden_weight([model]) is None
+    before = state_checksum([model])
+    model[2].weight += 1
+    assert state_checksum([model]) != before
+
+
+def check_unusual_tensors():
+    """vLLM's NVFP4 experts have the first two."""
+    model = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.jit.script(torch.nn.Linear(4, 4)))
+    model[0].column = torch.nn.Parameter(torch.ones(1, 2)[:, 0].contiguous())
+    before, hidden = weight_checksum.loaded_checksum([model], quantized=False)
+    assert hidden is None and weight_checksum.covers_all_weights([model])
+    model[0].column.data += 1
+    assert state_checksum([model]) != before
+    assert ModelEdits([model]).checksum([model]) == b""
+    assert describe_code([model], is_built_in=True) == (frozenset(), frozenset())
+
+    model[0].weight.untyped_storage().resize_(0)
+    assert hidden_weight([model]) == "0.weight"
+    assert not weight_checksum.covers_all_weights([model])
+    assert signs_of([model[0].weight]).samples == [b""]
 
 
 if __name__ == "__main__":
@@ -599,5 +626,6 @@ if __name__ == "__main__":
         check_adapters(adapter)
     check_adapter_slots()
     check_weights_in_memory()
+    check_unusual_tensors()
     check_quantized_weights()
     print("passed")

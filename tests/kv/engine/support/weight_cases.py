@@ -92,6 +92,20 @@ def hit_with_a_hook(engine, prompt):
     return engine.ask(prompt)["cached"]
 
 
+def with_an_unreadable_buffer():
+    """Before the start. A sparse tensor has no address."""
+    from vllm.model_executor.model_loader import DefaultModelLoader
+
+    load = DefaultModelLoader.load_model
+
+    def load_and_add(*args, **kwargs):
+        model = load(*args, **kwargs)
+        model.register_buffer("sparse", torch.eye(4).to_sparse())
+        return model
+
+    DefaultModelLoader.load_model = load_and_add
+
+
 def with_scratch_buffers():
     """Before the start: gives the model buffers and a field that its forward pass changes."""
     from vllm.model_executor.models.qwen3 import Qwen3ForCausalLM as Model
