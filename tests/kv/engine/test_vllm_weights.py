@@ -296,6 +296,20 @@ def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
     assert result == {"samples": [1, 1], "cached": HIT}
 
 
+def test_a_programs_loop_is_inspected_only_at_admission_and_when_a_block_fills(in_turn):
+    """The prompt has 27 tokens, so the sixth step computes the last token of a block of 32."""
+    ((samples,),) = in_turn("dense", applying("weight_cases:count_samples_in_a_loop"))
+    assert [step for step, count in enumerate(samples) if count] == [0, 5]
+
+
+@pytest.mark.parametrize(
+    ("kind", "hit"), [(None, 64), ("hook", 32), ("buffer", 32), ("fused optimizer", 32)]
+)
+def test_an_edit_for_a_few_decode_steps_keeps_the_reply_out(in_turn, kind, hit):
+    editing = applying("weight_cases:decode_with_an_edit", kind=kind, prompt=tokens(1, 35))
+    assert in_turn("dense", editing) == [[hit]]
+
+
 @pytest.mark.parametrize("options", [{}, {"before_start": "later_release:knowing_only_0_35"}])
 def test_weights_that_are_in_place_for_one_request_save_nothing(in_turn, options):
     request = {"prompt": tokens(1, 300)}

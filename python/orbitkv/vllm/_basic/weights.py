@@ -18,7 +18,7 @@ from ..._identity.code_identity import describe_code, identity_of_ranks
 from ..._identity.model_edits import ModelEdits, Writer
 from ..._identity.model_snapshot import Snapshot, find_models
 from ..._identity.weight_checksum import checksum
-from ..._identity.weight_signs import signs_of, versions_of
+from ..._identity.weight_signs import versions_of
 
 # A sample waits for the GPU, so a busy server takes one only after this many times its duration.
 # An update that takes longer than that is always followed by one.
@@ -58,11 +58,13 @@ class Weights:
         """The engine has been idle, which is when programs update it."""
         self._next_sample_s = 0
 
-    def check(self, starts_requests: bool = False) -> None:
+    def check(self, starts_requests: bool = False, starts_transfers: bool = True) -> None:
         """Call it in each step that starts a request or a transfer, and in all if `is_exposed`."""
         models, snapshot = _alive(self._models), self._snapshot
         if snapshot is None:
             return
+        if starts_transfers and self.is_exposed:
+            self.suspect()
         with self._giving_up_on_failure():
             if not self._is_verified or self._have_signs(models, snapshot, starts_requests):
                 self._verify(models)
@@ -111,8 +113,6 @@ class Weights:
         is_due = start_s >= self._next_sample_s or (starts_requests and self.is_exposed)
         # PyTorch numbers the hooks of the whole process.
         if not is_due and RemovableHandle.next_id == self._next_hook:
-            if self.is_exposed:
-                return signs_of(snapshot.tensors) != snapshot.signs
             return versions_of(snapshot.tensors) != snapshot.signs.versions
         self._next_hook = RemovableHandle.next_id
         has_signs = snapshot.has_other_samples() or self._edits.has_other_fields(models)

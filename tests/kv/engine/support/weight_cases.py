@@ -49,6 +49,38 @@ def count_samples(engine, prompt):
     return {"samples": samples, "cached": hits[0]}
 
 
+def count_samples_in_a_loop(engine):
+    """Those of each of some decode steps, after an earlier request."""
+    from orbitkv.vllm._internals import edits as internals
+
+    engine.ask(tokens("earlier", 20))
+    engine.add(tokens("loop", 27), 20)
+    samples = []
+    for _ in range(9):
+        with mock.patch.object(internals, "signs_of", wraps=internals.signs_of) as signs_of:
+            engine.step()
+        samples.append(signs_of.call_count)
+    return samples
+
+
+def decode_with_an_edit(engine, kind, prompt):
+    """The edit is in place for two decode steps within a block. Returns the reply's hit."""
+    engine.ask(tokens("earlier", 20))
+    result = engine.results[engine.add(prompt, 40)]
+    for _ in range(5):
+        engine.step()
+    if kind:
+        edit(_model(engine), kind)
+    engine.step()
+    engine.step()
+    if kind:
+        _model(engine).undo()
+    engine.finish()
+    engine.drain()
+    assert engine.reset()
+    return engine.ask(prompt + result["tokens"])["cached"]
+
+
 def score_with_other_weights(engine, prompt):
     """The original weights are back before the step in which basic mode would start the save."""
     engine.ask(tokens("earlier", 100))
