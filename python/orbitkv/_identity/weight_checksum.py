@@ -59,11 +59,21 @@ def tensor_checksums(tensors: Iterable[Any]) -> list[bytes]:
 def state_dict_checksum(model: Any) -> bytes:
     """Covers all buffers, and what a layer only exports, as bitsandbytes does."""
     entries = {**dict(model.named_buffers()), **model.state_dict()}
-    for name, entry in entries.items():
-        parts = [each for _, each in plain_tensors(name, entry)] if torch.is_tensor(entry) else []
-        if not parts or any(each.numel() > 0 and not is_readable(each) for each in parts):
-            raise Error(f"cannot identify the weights: {name} is offloaded, or no plain tensor")
-    return _checksum(each for item in entries.items() for each in plain_tensors(*item))
+    return _checksum(each for item in entries.items() for each in _stored(model, *item))
+
+
+def _stored(model: Any, name: str, entry: object) -> list[tuple[str, Any]]:
+    """A layer that `device_map` has offloaded, or one above it, gets its weights from a hook."""
+    path = name
+    while getattr(entry, "is_meta", False) and path:
+        path = path.rpartition(".")[0]
+        hook = getattr(model.get_submodule(path), "_hf_hook", None)
+        if (weights := getattr(hook, "weights_map", None)) is not None:
+            entry = weights[name.removeprefix(f"{path}.")]
+    parts = list(plain_tensors(name, entry)) if torch.is_tensor(entry) else []
+    if not parts or any(each.numel() > 0 and not is_readable(each) for _, each in parts):
+        raise Error(f"cannot identify the weights: {name} is offloaded, or no plain tensor")
+    return parts
 
 
 def quantized_checksum(models: Sequence[Any]) -> bytes:

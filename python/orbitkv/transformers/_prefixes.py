@@ -105,7 +105,7 @@ class PrefixCache:
             "autocast": state.autocast,
             "config": state.settings,
             "attention": model.config._attn_implementation,
-            "device": model.device.type,
+            "device": self._watch.device.type,
             "dtype": str(self._dtype),
             "shape": self._shape,
             "salt": digest(self._salt),
@@ -124,7 +124,7 @@ class PrefixCache:
         """
         self._follow_model()
         tokens = _tokens(input_ids)
-        states = self._blocks.restore(self._hashes(tokens[:-1]), self._dtypes, self._model.device)
+        states = self._blocks.restore(self._hashes(tokens[:-1]), self._dtypes, self._watch.device)
         past = WatchedCache(config=self._model.config)
         for layer in range(len(states) // 2):
             # update() copies the states, so each layer's are freed before the next.
@@ -200,7 +200,7 @@ class PrefixCache:
         given = {"cache" if "cache" in arguments else "past_key_values": past}
         if "logits_to_keep" in arguments:
             given["logits_to_keep"] = 1
-        self._model(torch.tensor(batch, device=self._model.device), use_cache=True, **given)
+        self._model(torch.tensor(batch, device=self._watch.device), use_cache=True, **given)
 
     def _hashes(self, tokens: list[int]) -> list[bytes]:
         if self._state.has_foreign_code:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import dataclasses
+import inspect
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -13,7 +14,7 @@ from transformers.cache_utils import DynamicCache
 
 from .._identity.code_identity import describe_classes, unknown_code
 from .._identity.model import digest, portable, portable_config
-from .._identity.model_code import foreign_code
+from .._identity.model_code import Addition, foreign_code, layers_of
 from .._identity.weight_checksum import state_dict_checksum, tensor_checksums
 from .._identity.weight_signs import Signs, modules_of, signs_of, tensors_of, uncounted, versions_of
 
@@ -67,45 +68,57 @@ class ModelWatch:
         self._signs: Signs | None = None
         self._uncounted: list[bytes] = []
         self._state = State("", "")
-        self._codes: dict[frozenset[type], str] = {}
+        self._codes: dict[object, str] = {}
 
-    def state(self) -> State:
-        """It reads all weights only if there is a sign that they have changed."""
+    @property
+    def device(self) -> Any:
+        """That of its inputs, also if `device_map` has offloaded the first layer."""
+        if self._model.device.type != "meta":
+            return self._model.device
+        return torch.device(self._model.get_input_embeddings()._hf_hook.execution_device)
+
+    def state(self, in_pass: bool = False) -> State:
+        """It reads all weights only if there is a sign of a change, or if some are offloaded."""
         tensors, weights = tensors_of([self._model], all_buffers=True), self._state.weights
         signs, sums = signs_of(tensors), tensor_checksums(uncounted(tensors))
-        if (signs, sums) != (self._signs, self._uncounted):
+        if (signs, sums) != (self._signs, self._uncounted) or any(t.is_meta for t in tensors):
             weights = state_dict_checksum(self._model).hex()
             self._signs, self._uncounted = signs, sums
         modules = modules_of([self._model])
         settings = self._settings(list(modules.values()))
-        self._state = State(weights, settings, self._code(modules), *self._switches(modules))
+        self._state = State(weights, settings, *self._switches(modules, in_pass))
         return self._state
 
     def is_still(self, state: State) -> bool:
         """A check for each decode step, which does not wait for a GPU. It follows state()."""
         if self._signs is None or self._state != state:
             return False
-        switches = self._switches(modules_of([self._model]))
-        if switches != (state.adapters, state.is_training, state.autocast, state.has_foreign_code):
+        switches = self._switches(modules_of([self._model]), in_pass=True)
+        if State(state.weights, state.settings, *switches) != state:
             return False
         return versions_of(tensors_of([self._model], all_buffers=True)) == self._signs.versions
 
-    def _code(self, modules: dict[str, Any]) -> str:
-        classes = frozenset(map(type, modules.values()))
-        if classes not in self._codes:
+    def _switches(self, modules: dict[str, Any], in_pass: bool) -> tuple[str, str, bool, str, bool]:
+        device, autocast = self.device.type, ""
+        if not in_pass and (own := _own_autocast(self._model, device)):
+            autocast = str(own.fast_dtype)
+        elif torch.is_autocast_enabled(device):
+            autocast = str(torch.get_autocast_dtype(device))
+        additions = {each.place: _kernel_class(each) for each in foreign_code(modules, _LIBRARIES)}
+        kernels = {place: cls for place, cls in additions.items() if cls}
+        code, adapters = self._code(modules, kernels), self._adapters(list(modules.values()))
+        return code, adapters, self._model.training, autocast, kernels != additions
+
+    def _code(self, modules: dict[str, Any], kernels: dict[str, type]) -> str:
+        classes = frozenset([*map(type, modules.values()), *kernels.values()])
+        if (key := (classes, *kernels.items())) not in self._codes:
             try:
                 found = sorted(describe_classes(classes))
             except Exception as error:  # It reads modules and files of any kind.
                 found = [unknown_code(error)]
-            self._codes[classes] = digest(found) if found else ""
-        return self._codes[classes]
-
-    def _switches(self, modules: dict[str, Any]) -> tuple[str, bool, str, bool]:
-        device, autocast = self._model.device.type, ""
-        if torch.is_autocast_enabled(device):
-            autocast = str(torch.get_autocast_dtype(device))
-        has_code = bool(foreign_code(modules, _LIBRARIES))
-        return self._adapters(list(modules.values())), self._model.training, autocast, has_code
+            found += [f"{place} {cls.__qualname__}" for place, cls in kernels.items()]
+            self._codes[key] = digest(found) if found else ""
+        return self._codes[key]
 
     def _settings(self, modules: list[Any]) -> str:
         config = self._model.config
@@ -127,6 +140,31 @@ class ModelWatch:
             if "_active_adapter" in vars(each) or "active_adapter" in vars(each)
         ]
         return digest(repr(switches)) if switches else ""
+
+
+def _kernel_class(addition: Addition) -> type | None:
+    """`kernels` gives a layer the forward method of another class, which counts as its own."""
+    method = addition.function
+    if not inspect.ismethod(method) or not addition.place.startswith("forward"):
+        return None
+    if method.__self__ is not addition.layer or not inspect.isfunction(method.__func__):
+        return None
+    cls = method.__func__.__globals__.get(method.__qualname__.removesuffix(".forward"))
+    if isinstance(cls, type) and issubclass(cls, torch.nn.Module):
+        return cls if vars(cls).get("forward") is method.__func__ else None
+    return None
+
+
+def _own_autocast(model: Any, device: str) -> Any:
+    """The one around its forward method, as accelerate leaves it after mixed-precision training."""
+    base = getattr(model, "get_base_model", lambda: model)()  # PEFT's generate() calls that one.
+    found = None
+    for layer in layers_of(vars(base).get("forward")):
+        if "autocast_instance" in getattr(getattr(layer, "__code__", None), "co_freevars", ()):
+            function: Any = getattr(layer, "__func__", layer)
+            each = inspect.getclosurevars(function).nonlocals["autocast_instance"]
+            found = each if each.device == device and each._enabled else found
+    return found
 
 
 def _describe(adapter: Any) -> object:
@@ -164,7 +202,7 @@ class WatchedCache(DynamicCache):  # type: ignore[misc]
         if state is None or watch is None or decoder is not watch.decoder:
             return
         is_decode_step = recompute is None and is_one_token
-        if watch.is_still(state) if is_decode_step else watch.state() == state:
+        if watch.is_still(state) if is_decode_step else watch.state(in_pass=True) == state:
             self._state_of_pass = state
             return
         self.state = None

@@ -9,7 +9,7 @@ import sys
 import tempfile
 import warnings
 from pathlib import Path
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 from unittest import TestCase, mock
 
 import numpy
@@ -488,6 +488,46 @@ def check_compressed_tensors(cache, folder):
     assert prefixes.save(ids, past) == 0
 
 
+class DoubledNorm(torch.nn.Module):
+    def forward(self, states):
+        return 2 * torch.nn.functional.rms_norm(states, self.weight.shape, self.weight)
+
+
+@torch.no_grad()
+def check_wrapped_models(cache):
+    """As Trainer(bf16=True), use_kernels=True and device_map leave a model."""
+    ids = torch.arange(25)[None]
+
+    def with_autocast(model):
+        model.forward = MethodType(
+            torch.autocast("cpu", torch.bfloat16)(type(model).forward), model
+        )
+
+    def with_kernel(model, layer=0):
+        norm = model.model.layers[layer].input_layernorm
+        norm.forward = MethodType(DoubledNorm.forward, norm)
+
+    def hit(change):
+        change(model := tiny_model(14))
+        prefixes = PrefixCache(cache, model, block_tokens=8)
+        count = (past := prefixes.restore(ids)).get_seq_length()
+        output = model.generate(ids, past_key_values=past, max_new_tokens=3)
+        assert output.tolist() == model.generate(ids, max_new_tokens=3).tolist()
+        assert prefixes.save(ids, past) == 24
+        return count
+
+    changes = id, with_autocast, with_kernel, functools.partial(with_kernel, layer=1)
+    assert [hit(change) for change in changes * 2] == [0] * 4 + [24] * 4
+
+    model = tiny_model(14)
+    resident, norm = weight_checksum.state_dict_checksum(model), model.model.norm
+    norm._hf_hook = SimpleNamespace(weights_map=norm.state_dict())  # accelerate is not installed.
+    norm.to("meta")
+    assert weight_checksum.state_dict_checksum(model) == resident
+    norm._hf_hook.weights_map["weight"][0] += 1
+    assert weight_checksum.state_dict_checksum(model) != resident
+
+
 def check_exported_weights(cache):
     """Some quantized layers have weights that only state_dict() shows."""
 
@@ -621,6 +661,7 @@ if __name__ == "__main__":
         check_custom_inputs(connection)
         with tempfile.TemporaryDirectory() as checkpoint:
             check_compressed_tensors(connection, checkpoint)
+        check_wrapped_models(connection)
         check_exported_weights(connection)
     with tempfile.TemporaryDirectory() as adapter:
         check_adapters(adapter)
