@@ -11,7 +11,7 @@ import hashlib
 import logging
 import re
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import torch
@@ -36,13 +36,13 @@ class _Adder:
         return self._products[:count].copy_(words).mul_(self._multipliers[:count]).sum()
 
 
-def checksum(models: Iterable[Any]) -> bytes:
+def checksum(models: Iterable[Any], covers: Callable[[str], object] = bool) -> bytes:
     """Covers the parameters of these torch modules, and the scales of a quantized KV cache.
 
     Each chunk gives the sum of its words times fixed random 64-bit numbers. A changed chunk keeps
-    its sum with a probability between 2^-64 and 2^-32.
+    its sum with a probability between 2^-64 and 2^-32. `covers` selects tensors by name.
     """
-    return _checksum(_weights(models))
+    return _checksum(each for each in named_weights(models) if covers(each[0]))
 
 
 def state_checksum(models: Iterable[Any]) -> bytes:
@@ -209,11 +209,11 @@ def covers_all_weights(models: Iterable[Any]) -> bool:
     """False if a kernel library has taken a layer's weights into memory of its own."""
     return not any(
         not is_readable(tensor) and (tensor.numel() > 0 or name.endswith(".weight"))
-        for name, tensor in _weights(models)
+        for name, tensor in named_weights(models)
     )
 
 
-def _weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:
+def named_weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:
     """Other buffers hold constants, counters or scratch memory."""
     for model in models:
         scales = [
@@ -224,7 +224,7 @@ def _weights(models: Iterable[Any]) -> Iterator[tuple[str, Any]]:
 
 
 def _state(model: Any) -> Iterator[tuple[str, Any]]:
-    yield from _weights([model])
+    yield from named_weights([model])
     for prefix, module in model.named_modules():
         for name, buffer in module.named_buffers(recurse=False):
             if name not in module._non_persistent_buffers_set:

@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import functools
 import logging
+import re
 import weakref
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from ..._identity.code_identity import Code, describe_code
 from ..._identity.model_edits import ModelEdits, Writer
+from ..._identity.moving_weights import EXPERTS, MovingWeights
 from ..._identity.weight_checksum import checksum, covers_all_weights
 from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
 from .lora_watch import adapter_watches
 
 _edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
+_moving: weakref.WeakKeyDictionary[Any, MovingWeights] = weakref.WeakKeyDictionary()
 _unreadable: weakref.WeakSet[Any] = weakref.WeakSet()  # workers
 
 
@@ -59,6 +62,8 @@ def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> Non
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
     _edits_of(worker).note(models_of(worker), past)
+    if worker in _moving:
+        _moving[worker].note(models_of(worker), past)
 
 
 @_or_else(Look(Signs([], []), 0, has_foreign_code=True, lacks_counters=False))
@@ -72,11 +77,24 @@ def look(worker: Any) -> Look:
 def checksum_with_edits(worker: Any) -> tuple[bytes, bool, bool]:
     """Also whether it covers all weights, and whether the model has foreign code."""
     models, edits = models_of(worker), _edits_of(worker)
-    found = checksum(models) + edits.checksum(models)
+    found = _moving[worker].checksum(models) if worker in _moving else checksum(models)
+    found += edits.checksum(models)
     return found, covers_all_weights(models), edits.has_foreign_code(models)
 
 
 def _edits_of(worker: Any) -> ModelEdits:
     if worker not in _edits:
         _edits[worker] = ModelEdits(models_of(worker))
+        if names := "|".join(_written_in_steps(worker.vllm_config)):
+            _moving[worker] = MovingWeights(models_of(worker), re.compile(names))
     return _edits[worker]
+
+
+def _written_in_steps(config: Any) -> list[str]:
+    """Patterns for the names of such weights."""
+    parallel, media, found = config.parallel_config, config.model_config.multimodal_config, []
+    if parallel.enable_eplb or parallel.enable_elastic_ep:
+        found.append(EXPERTS)
+    if media and media.mm_encoder_attn_dtype == "fp8" and not media.mm_encoder_fp8_scale_path:
+        found.append(r"\._fp8_[qkv]_scale$")  # An image encoder calibrates these as it runs.
+    return found

@@ -253,7 +253,8 @@ class Engine:
                 after_step(failed)
 
         def before_sleep_or_wake_up(*_args: object, **_kwargs: object) -> None:
-            self._hand_over(self._owner, self._owner)
+            owner = Writer.UPDATE if weights.is_updating else self._owner
+            self._hand_over(owner, owner)
 
         def after_wake_up(*_args: object, **_kwargs: object) -> None:
             """A deep sleep discards the weights."""

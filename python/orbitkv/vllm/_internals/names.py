@@ -74,6 +74,8 @@ ANY = {
 
 # Those with WORKER in their names are checked only there, because they import a model's modules.
 WORKER = {
+    "vllm.config:MultiModalConfig": "mm_encoder_attn_dtype mm_encoder_fp8_scale_path",
+    "vllm.config:ParallelConfig": "enable_elastic_ep enable_eplb",
     "vllm.model_executor.model_loader.default_loader": "~secondary_weights",
     "vllm.model_executor.model_loader.default_loader:DefaultModelLoader.Source": """
         model_or_path prefix revision subfolder

@@ -29,7 +29,7 @@ from transformers import (
     LlamaConfig,
     MistralConfig,
 )
-from vllm.config import LoRAConfig
+from vllm.config import LoRAConfig, ParallelConfig
 from vllm.lora.layers import FusedMoEWithLoRA
 
 import orbitkv
@@ -40,6 +40,7 @@ from orbitkv._identity.weight_checksum import hidden_weight, quantized_checksum,
 from orbitkv._identity.weight_signs import signs_of
 from orbitkv.transformers import PrefixCache, _blocks
 from orbitkv.vllm._common.adapters import Adapters
+from orbitkv.vllm._internals import edits
 from orbitkv.vllm._internals.lora_watch import AdapterWatch
 
 raises = TestCase().assertRaisesRegex
@@ -631,6 +632,45 @@ def check_weights_in_memory():
     assert state_checksum([model]) != before
 
 
+def check_moving_experts():
+    """vLLM balances experts only on GPUs, so this moves them in its place."""
+    model = torch.nn.ModuleDict({"mlp": torch.nn.ModuleDict(), "norm": torch.nn.Linear(4, 4)})
+    model.mlp["experts"] = torch.nn.Embedding(4096, 4)
+    experts, parallel = model.mlp.experts.weight.data, ParallelConfig()
+    parallel.enable_eplb = True
+
+    class Worker:
+        vllm_config = SimpleNamespace(
+            parallel_config=parallel,
+            model_config=SimpleNamespace(multimodal_config=None),
+            lora_config=None,
+        )
+        get_model, get_draft_model = staticmethod(lambda: model), staticmethod(lambda: None)
+
+    def after(writer, write):
+        write()
+        edits.hand_over(worker, writer, Writer.ENGINE, True)
+        found, is_complete, _ = edits.checksum_with_edits(worker)
+        assert is_complete
+        return found
+
+    def move():
+        experts.copy_(experts.roll(1, 0))
+
+    worker = Worker()
+    first = after(Writer.ENGINE, tuple)
+    assert after(Writer.ENGINE, move) == first
+    for writer, tensor in (
+        (Writer.UPDATE, experts),
+        (Writer.PROGRAM, experts),
+        (Writer.ENGINE, experts[1, 1:2]),  # No sign shows it, so it is no move.
+        (Writer.ENGINE, model.norm.weight.data),
+    ):
+        assert after(writer, tensor.neg_) != first == after(writer, tensor.neg_)
+    updated = after(Writer.UPDATE, experts.neg_)
+    assert after(Writer.ENGINE, move) == updated != first
+
+
 def check_unusual_tensors():
     """vLLM's NVFP4 experts have the first two."""
     model = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.jit.script(torch.nn.Linear(4, 4)))
@@ -668,5 +708,6 @@ if __name__ == "__main__":
     check_adapter_slots()
     check_weights_in_memory()
     check_unusual_tensors()
+    check_moving_experts()
     check_quantized_weights()
     print("passed")
