@@ -16,6 +16,7 @@ from kvharness import wait_for
 import orbitkv
 from orbitkv._identity import file_digests
 from orbitkv._identity.checkpoints import other_checkpoint
+from orbitkv._identity.file_changes import hold_folder
 from orbitkv._identity.file_digests import file_digest
 from orbitkv._identity.model import (
     Settings,
@@ -301,6 +302,7 @@ ROLLOUTS = {
     "link_and_back": lambda top: [relink(top / "current", name) for name in ("v2", "v1")],
     "folder": lambda top: swap(top / "v1/model", top / "v2/model"),
     "parent_folder": lambda top: swap(top / "v1", top / "v2"),
+    "parent_and_log": lambda top: [swap(top / "v1", top / "v2"), (top / "v1/log").touch()],
     "renamed_file": lambda top: (top / "v2/model/a.bin").rename(top / "v1/model/a.bin"),
     "rewritten_file": lambda top: (top / "v1/model/a.bin").write_bytes(b"2"),
     "target_of_a_file": lambda top: (top / "blob").write_bytes(b"2"),
@@ -317,6 +319,7 @@ def deployed(tmp_path):
     (tmp_path / "v1/model/b.bin").symlink_to("../../blob")
     (tmp_path / "current").symlink_to(tmp_path / "v1")
     start_ns = now_ns(tmp_path)
+    hold_folder(str(tmp_path / "current/model"), start_ns)
     return lambda: model_digest(str(tmp_path / "current/model"), None, None, start_ns)
 
 

@@ -1,12 +1,14 @@
 """Whether a path may have led to other bytes at some time since an engine began to read it.
 
-Engines call an adapter only after they have loaded the model, so there is no earlier state to
-compare with. The change times have to do: writing, replacing or renaming a file moves them, and no
-program can set them.
+An adapter learns which files those are only after the load, so there is no earlier
+state to compare with. The change times have to do: writing, replacing or renaming a file moves
+them, and no program can set them. They can miss the renaming of a folder above the model's, so
+that one is held open from before the load.
 """
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 from collections.abc import Iterable
@@ -15,12 +17,26 @@ from pathlib import Path
 # As in Linux.
 MAX_LINKS = 40
 
+# By the start's time and the path. The descriptor keeps a FUSE mount from renumbering the inode.
+_held_folders: dict[tuple[int, Path], int] = {}
+
+
+def hold_folder(name: str, since_ns: int) -> None:
+    """Call it before the load. first_change() then reports another folder under that name."""
+    path = Path(name).absolute()
+    with contextlib.suppress(OSError):  # It may be a name in a hub, or a bucket.
+        same = [fd for fd in _held_folders.values() if os.path.samestat(os.fstat(fd), path.stat())]
+        _held_folders[since_ns, path] = same[0] if same else os.open(path, os.O_PATH)
+
 
 def first_change(paths: Iterable[Path], since_ns: int) -> Path | None:
     """One of these files or folders that has changed, or a link or folder on the way to one."""
     for path in paths:
         if changed := _change_on_the_way(path, since_ns):
             return changed
+        held = _held_folders.get((since_ns, path.absolute()))
+        if held is not None and not os.path.samestat(os.fstat(held), path.stat()):
+            return path
     return None
 
 

@@ -8,6 +8,7 @@ another, so they have no checksums.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 import re
@@ -18,6 +19,7 @@ from sglang.srt import runtime_context
 
 from .._adapter.store import Store, or_else
 from .._client.errors import Error
+from .._identity.file_changes import hold_folder
 from .._identity.model import digest
 from .._identity.moving_weights import EXPERTS
 from .._identity.weight_checksum import checksum, covers_all_weights, named_weights
@@ -155,6 +157,12 @@ class WeightWatcher:
             self._publish()
 
     # For the hooks.
+
+    def before_loading(self) -> None:
+        """On a release that lacks these names, the backend turns itself off."""
+        assert self.scheduler is not None
+        with contextlib.suppress(AttributeError, ValueError):
+            hold_folder(runtime_context.get_model().model_path, self.scheduler.began_ns)
 
     def after_start(self) -> None:
         assert self.scheduler is not None

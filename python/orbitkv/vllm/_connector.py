@@ -59,6 +59,7 @@ from ._start.portability import (
     identity_among_engines,
     stored_parts,
 )
+from ._start.weight_sources import hold_folders
 from ._worker.side import Worker, connect
 
 if TYPE_CHECKING:
@@ -256,6 +257,7 @@ class OrbitKVConnector(KVConnectorBase_V1, SupportsHMA):  # type: ignore[misc]
             failures: list[str] = []
             with _tolerating_the_release(kv_transfer_config, failures.append):
                 _checked_options(own)
+                hold_folders(own)
                 if config.device_config.device_type == "cuda" and is_available(names.DESCRIPTORS):
                     choose_access(config, kv_transfer_config, cls)
             if failures:  # The connector will fail in the same way when it is made, and turn off.

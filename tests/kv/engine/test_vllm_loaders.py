@@ -87,6 +87,18 @@ def test_a_models_own_code_is_told_apart_by_its_source(run, tmp_path):
     assert same == {**first, "cached": 192}
 
 
+def test_an_engine_whose_parent_folder_is_swapped_at_its_start_shares_nothing(run, tmp_path):
+    folders = [str(tmp_path / name) for name in ("current", "next")]
+    for folder in folders:
+        shutil.copytree(tiny_model("qwen3"), f"{folder}/model")
+    options = {"model": f"{folders[0]}/model"}
+    assert [run("ask", options, swap=each)["cached"] for each in (folders, None, None)] == [
+        0,
+        0,
+        192,
+    ]
+
+
 def test_a_sharded_checkpoint_hits_after_a_restart(run, tmp_path):
     options = {"model": str(tmp_path / "shards"), "load_format": "sharded_state"}
     run("write_shards", {}, folder=options["model"])

@@ -117,6 +117,7 @@ def install() -> None:
 
 def _before_loading(scheduler: object, *_args: object, **_kwargs: object) -> None:
     WEIGHTS.scheduler = SchedulerView(scheduler)
+    WEIGHTS.before_loading()
 
 
 def _after_start(_result: object, scheduler: Any, *_args: object, **_kwargs: object) -> None:

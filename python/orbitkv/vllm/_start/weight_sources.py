@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ..._adapter.options import Options
 from ..._client.errors import Error
 from ..._identity.checkpoints import other_checkpoint
+from ..._identity.file_changes import hold_folder
 from ..._identity.label import Label
 from ..._identity.model import (
     digest,
@@ -230,6 +231,13 @@ def weight_sources(vllm_config: Any, repositories: Sequence[Repository] = ()) ->
         return [target]
     model, load = speculation.draft_model_config, speculation.draft_load_config
     return [target, WeightSource(vllm_config, model or target.model, load or target.load)]
+
+
+def hold_folders(vllm_config: Any) -> None:
+    """Call it before vLLM loads the models."""
+    if after_ns := configured_ns(vllm_config):
+        for source in weight_sources(vllm_config):
+            hold_folder(source.model.model, after_ns)
 
 
 def is_built_in(vllm_config: Any) -> bool:

@@ -78,8 +78,23 @@ def steer(factor):
     DefaultModelLoader.load_model = load_and_hook
 
 
+def swap_after_loading(first, second):
+    """A rollout. The new entry hides the renaming from the folder's times."""
+    from vllm.model_executor.model_loader import DefaultModelLoader
+
+    load = DefaultModelLoader.load_model
+
+    def load_and_swap(*args, **kwargs):
+        model = load(*args, **kwargs)
+        Path(first).rename(f"{first}.old")
+        Path(Path(second).rename(first), "log").touch()
+        return model
+
+    DefaultModelLoader.load_model = load_and_swap
+
+
 class Cases(Seeds):
-    def run(self, case, options, factor=1, steering=None, **arguments):
+    def run(self, case, options, factor=1, steering=None, swap=None, **arguments):
         import vllm.v1.worker.gpu_worker  # noqa: F401 (so that no case imports it again)
 
         register_remote_loader(factor)
@@ -88,6 +103,8 @@ class Cases(Seeds):
         def run_case():
             if steering:
                 steer(steering)
+            if swap:
+                swap_after_loading(*swap)
             return getattr(Engine({**common, **options}), case)(**arguments)
 
         return in_child(run_case)
