@@ -160,6 +160,13 @@ groups:
         annotations:
           summary: "The engine {{ $labels.instance }} cannot reach its manager, and caches nothing"
           description: "Its log has the socket and the cause. Run `orbitkv doctor` in the engine's environment."
+      - alert: OrbitkvEngineSharesNothing
+        expr: vllm:orbitkv_unshared > 0 or sglang:orbitkv_unshared > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The engine {{ $labels.instance }} shares no blocks, because OrbitKV cannot identify its {{ $labels.reason }}"
+          description: "Its log has a warning with the cause and the remedy. Fix that, and restart the engine."
       - alert: OrbitkvEngineNotInFullMode
         expr: vllm:orbitkv_mode{mode!="full"} > 0 or sglang:orbitkv_mode{mode!="full"} > 0
         for: 5m

@@ -214,6 +214,14 @@ tests:
         exp_samples: [{labels: '{instance="bad"}', value: 1}, {labels: '{instance="lost"}', value: 1}]
   - interval: 1m
     input_series:
+      - {series: 'vllm:orbitkv_unshared{reason="code", instance="bad"}', values: 1x40}
+      - {series: 'sglang:orbitkv_unshared{reason="weights", instance="other"}', values: 1x40}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="OrbitkvEngineSharesNothing", alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{instance="bad"}', value: 1}, {labels: '{instance="other"}', value: 1}]
+  - interval: 1m
+    input_series:
       - {series: 'vllm:orbitkv_mode{mode="basic", instance="bad"}', values: 1x40}
       - {series: 'vllm:orbitkv_mode{mode="basic", instance="good"}', values: 0x40}
       - {series: 'vllm:orbitkv_mode{mode="full", instance="good"}', values: 1x40}

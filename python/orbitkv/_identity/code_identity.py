@@ -24,6 +24,7 @@ from .._client.errors import Error
 from .code_sources import Sources, bytecode, of_folder
 from .model import digest
 from .model_code import Addition, foreign_code, is_from
+from .unknown import Unknown, unknown
 from .weight_checksum import is_readable, tensor_checksums
 from .weight_signs import modules_of
 
@@ -79,7 +80,7 @@ def unknown_code(error: Exception) -> str:
         "values and tensors)",
         error,
     )
-    return os.urandom(16).hex()
+    return unknown(Unknown.CODE)
 
 
 def describe_classes(classes: Iterable[type], sources: Sources | None = None) -> frozenset[str]:

@@ -19,6 +19,7 @@ from .file_changes import first_change
 from .file_digests import file_digests
 from .label import Label, without_shard_number
 from .named_files import NamedFiles
+from .unknown import Unknown, unknown
 
 _MAX_LOGGED_FILES = 8
 _WEIGHT_SUFFIXES = (".safetensors", ".bin", ".pt", ".pth", ".gguf")
@@ -213,7 +214,7 @@ def identify_weights(model: str, fingerprint: str | None, *ways: Callable[[], st
         model,
         "; ".join(reasons),
     )
-    return f"unknown {os.urandom(16).hex()}"
+    return unknown(Unknown.WEIGHTS)
 
 
 def with_fingerprint(contents: str, fingerprint: str | None) -> str:
@@ -233,7 +234,7 @@ def _unless_changed(contents: str, sources: list[Path], loaded_after_ns: int | N
         str(changed),
         cure,
     )
-    return f"unknown {os.urandom(16).hex()}"
+    return unknown(Unknown.WEIGHTS)
 
 
 def _log_unused(folder: Path, files: list[Path]) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from .file_changes import first_change
 from .file_digests import file_digest
+from .unknown import Unknown, unknown
 
 
 @dataclasses.dataclass(frozen=True)
@@ -68,4 +69,4 @@ def _unknown(name: str, reason: str) -> str:
         name,
         reason,
     )
-    return f"unknown {os.urandom(16).hex()}"
+    return unknown(Unknown.FILES)

@@ -11,6 +11,7 @@ from typing import Any
 
 from .._adapter.modes import Mode
 from .._adapter.reasons import Reason
+from .._identity.unknown import Unknown
 from ._engine import OUTPUT_TOKENS, Completion, Engine
 from ._identities import compare
 from ._manager import Failure, Manager, printable
@@ -100,6 +101,15 @@ def _why_no_hit(args: argparse.Namespace, target: Engine) -> str:
     return advice
 
 
+def _why_unshared(engine: Engine) -> str | None:
+    """A newer adapter may have other reasons."""
+    known = {each.label: each.value for each in Unknown}
+    if causes := [known.get(label, f"of '{label}'") for label in engine.unshared()]:
+        why = ", and ".join(causes)
+        return printable(f"{engine.url} shares no blocks, because {why}. Its log has the details.")
+    return None
+
+
 def _print_run(title: str, url: str, hit_tokens: int | None, run: Completion) -> None:
     hit = "?" if hit_tokens is None else hit_tokens
     line = f"{title:9}{url}: {hit} tokens hit, first token after {1000 * run.first_token_s:.0f} ms"
@@ -146,6 +156,8 @@ def run(args: argparse.Namespace) -> int:
     problem = None
     if off := [url for url, mode in modes.items() if mode is Mode.OFF]:
         problem = printable(_OFF.format(" and ".join(off)))
+    elif unshared := _why_unshared(source) or _why_unshared(target):
+        problem = unshared
     elif hits["cold"]:
         problem = "the cold run had a hit; does a proxy remove cache_salt from requests?"
     elif hits["second"] == 0:

@@ -187,6 +187,11 @@ class Engine:
         labels = re.findall(series, self._metrics(), re.M)
         return next((mode for mode in reversed(Mode) if mode.label in labels), None)
 
+    def unshared(self) -> list[str]:
+        """The labels of the reasons for which its engines cannot be identified."""
+        series = r"^(?:vllm|sglang):orbitkv_unshared\{(?:.*,)?reason=\"(\w{1,64})\".*\} 1(?:\.0)?$"
+        return sorted(set(re.findall(series, self._metrics(), re.M)))
+
     def _metrics(self) -> str:
         try:
             return b"".join(self._lines("/metrics")).decode(errors="replace")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from .._adapter.modes import Mode
 from .._adapter.reasons import Reason
+from .._identity.unknown import REPORTED
 
 if TYPE_CHECKING:
     from prometheus_client import Counter, Gauge
@@ -22,6 +23,11 @@ def set_mode(mode: Mode) -> None:
 def set_connected(is_connected: bool) -> None:
     if _is_enabled():
         _connected().set(int(is_connected))
+
+
+def set_unshared() -> None:
+    for reason in REPORTED if _is_enabled() else ():
+        _unshared().labels(reason.label).set(1)
 
 
 def count_skipped_tokens(tokens: int) -> None:
@@ -48,6 +54,14 @@ def _connected() -> Gauge:
 
     text = "1 if every rank is connected to its OrbitKV manager"
     return Gauge("sglang:orbitkv_connected", text, multiprocess_mode="livemin")
+
+
+@functools.cache
+def _unshared() -> Gauge:
+    from prometheus_client import Gauge
+
+    text = "1 for each reason for which OrbitKV cannot identify the engine"
+    return Gauge("sglang:orbitkv_unshared", text, ["reason"], multiprocess_mode="max")
 
 
 @functools.cache

@@ -22,6 +22,7 @@ from .._client.errors import Error
 from .._identity.file_changes import hold_folder
 from .._identity.model import digest
 from .._identity.moving_weights import EXPERTS
+from .._identity.unknown import REPORTED, Unknown
 from .._identity.weight_checksum import checksum, covers_all_weights, named_weights
 from .._identity.weight_signs import Signs, signs_of
 from .._identity.weights import Checksums, Weights
@@ -29,6 +30,7 @@ from ._internals import release
 from ._internals.registry import check_hooks
 from ._internals.scheduler import SchedulerView, from_all_ranks, from_control_group
 from ._memory import has_second_source, is_plain, loaded_checksum
+from ._metrics import set_unshared
 from ._mode import report_off
 from ._options import SGLangOptions
 
@@ -140,6 +142,7 @@ class WeightWatcher:
         """The identity may not name what was loaded."""
         if self._weights.is_original:
             _logger.warning("%s, so this engine keeps its pages to itself", reason)
+            REPORTED.add(Unknown.WEIGHTS)
             self._weights.make_private()
 
     def add(self, store: Store) -> None:
@@ -347,6 +350,7 @@ class WeightWatcher:
                 store.use_suffix(self._origin + self._weights.suffix)
             self.has_private_keys = not self._weights.is_named
         self.off_reason = reason
+        set_unshared()
 
 
 def _moves_experts() -> bool:

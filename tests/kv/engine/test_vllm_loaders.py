@@ -92,11 +92,9 @@ def test_an_engine_whose_parent_folder_is_swapped_at_its_start_shares_nothing(ru
     for folder in folders:
         shutil.copytree(tiny_model("qwen3"), f"{folder}/model")
     options = {"model": f"{folders[0]}/model"}
-    assert [run("ask", options, swap=each)["cached"] for each in (folders, None, None)] == [
-        0,
-        0,
-        192,
-    ]
+    logged = {**options, "disable_log_stats": False}
+    assert run("unshared", logged, swap=folders) == {"weights": 1}
+    assert [run("ask", options)["cached"], run("unshared", logged)] == [0, {}]
 
 
 def test_a_sharded_checkpoint_hits_after_a_restart(run, tmp_path):

@@ -42,7 +42,7 @@ def doctor(capsys, monkeypatch):
             pass
 
     def run(*completions, models=MODELS, metrics=""):
-        replies["/metrics"] = [metrics] * 12 if metrics else []
+        replies["/metrics"] = [metrics] * 14 if metrics else []
         replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
         code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
         return code, "".join(capsys.readouterr())
@@ -113,6 +113,13 @@ def test_the_least_mode_of_a_servers_engines_is_shown(doctor, modes, code, messa
     result, text = doctor(*[stream()] * 3, stream(cached=64), metrics=metrics)
     assert result == code, text
     assert message in text
+
+
+def test_an_engine_that_cannot_be_identified_fails_with_the_reason(doctor):
+    metrics = 'vllm:orbitkv_unshared{engine="0",model_name="m",reason="code"} 1.0\n'
+    code, text = doctor(*[stream()] * 4, metrics=metrics)
+    assert code == 1
+    assert "shares no blocks, because its model's code" in text
 
 
 @pytest.mark.parametrize("models", ["<html>", "[]", '{"data": []}', "[" * 5000], ids=range(4))

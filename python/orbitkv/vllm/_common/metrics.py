@@ -13,11 +13,13 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
 
 from ..._adapter.modes import Mode
 from ..._adapter.reasons import Reason
+from ..._identity.unknown import REPORTED, Unknown
 
 _CONNECTED, _DECLINED, _MODE = "connected", "declined", "mode"
 # An overlap is a forward pass that began during a load: its waits, and the bytes that were to come.
 _OPERATIONS = ("query", "load", "save", "overlap")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
+_UNSHARED = "unshared"
 # vLLM takes the samples after every step.
 _MAX_SAMPLES = 65536
 
@@ -27,7 +29,7 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
 
     Under "declined" it has a list of [operation, reason, tokens], and under "mode" the labels of
     the modes that the engine has entered. "connected" has each new state of the scheduler's
-    connection to its manager.
+    connection to its manager, and "unshared" each new reason for which it shares nothing.
     """
 
     data: dict[str, Any]
@@ -71,6 +73,7 @@ class Recorder:
             maxlen=_MAX_SAMPLES
         )
         self._states: collections.deque[bool] = collections.deque(maxlen=1)
+        self._unshared: set[Unknown] = set()
 
     def note_connection(self, is_connected: bool) -> None:
         self._states.append(is_connected)
@@ -82,6 +85,9 @@ class Recorder:
         data: dict[str, Any] = {_DECLINED: declined} if declined else {}
         if mode:
             data[_MODE] = [mode.label]
+        if new := REPORTED - self._unshared:
+            self._unshared |= new
+            data[_UNSHARED] = [each.label for each in new]
         if self._states:
             data[_CONNECTED] = [self._states.pop()]
         while self._samples:
@@ -137,6 +143,12 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
             for reason in Reason
         }
         self._label_values = per_engine_labelvalues
+        self._unshared = metric_types[Gauge](
+            name="vllm:orbitkv_unshared",
+            documentation="1 for each reason for which the engine cannot be identified.",
+            labelnames=[*labelnames, "reason"],
+            multiprocess_mode="mostrecent",
+        )
         self._mode = metric_types[Gauge](
             name="vllm:orbitkv_mode",
             documentation="1 for the mode of the connector, from the engine's first step on.",
@@ -153,6 +165,8 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
     def observe(self, transfer_stats_data: dict[str, Any], engine_idx: int = 0) -> None:
         for is_connected in transfer_stats_data.get(_CONNECTED, ()):
             self._connected.labels(*self._label_values[engine_idx]).set(int(is_connected))
+        for label in transfer_stats_data.get(_UNSHARED, ()):
+            self._unshared.labels(*self._label_values[engine_idx], label).set(1)
         for label in transfer_stats_data.get(_MODE, ()):
             for mode in Mode:
                 series = self._mode.labels(*self._label_values[engine_idx], mode.label)

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from ..._identity.code_identity import Code, describe_code
 from ..._identity.model_edits import ModelEdits, Writer
 from ..._identity.moving_weights import EXPERTS, MovingWeights
+from ..._identity.unknown import REPORTED, Unknown
 from ..._identity.weight_checksum import checksum, covers_all_weights
 from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
 from .lora_watch import adapter_watches
@@ -38,6 +39,7 @@ def _or_else(answer: object) -> Callable[[Callable[..., Any]], Callable[..., Any
                 return answer if worker in _unreadable else inspect(worker, *args)
             except Exception:  # A model can have layers and tensors of any kind.
                 _unreadable.add(worker)
+                REPORTED.add(Unknown.MODEL)
                 logging.getLogger("orbitkv").warning(
                     "OrbitKV cannot inspect the model, so it loads and saves no blocks",
                     exc_info=True,

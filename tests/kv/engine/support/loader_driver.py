@@ -21,6 +21,11 @@ class Engine(Driver):
         name = "orbitkv_declined_tokens"
         return {each: self.metric(name, operation=each, reason=reason) for each in ("load", "save")}
 
+    def unshared(self):
+        self.ask()
+        series = (each for each in self.llm.get_metrics() if each.name == "vllm:orbitkv_unshared")
+        return {each.labels["reason"]: each.value for each in series}
+
     def write_shards(self, folder):
         Path(folder).mkdir()
         shutil.copy(Path(self.engine.model_config.model, "config.json"), folder)
