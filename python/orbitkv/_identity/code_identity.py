@@ -194,14 +194,15 @@ class _Values:
         return [*found, bytecode(value.__code__), self.describe(self._referents(value))]
 
     def _referents(self, function: FunctionType) -> list[object]:
-        """A class's method is part of that class, whose module's variables do not count either."""
         cells = [cell.cell_contents for cell in function.__closure__ or ()]
         found: list[Any] = [*cells, *(function.__defaults__ or ())]
         found += function.__kwdefaults__, vars(function)
-        if self._addition.layer is None and self._addition.place.startswith("forward"):
-            return found
         names = sorted(set(_names_in(function.__code__)))
-        found += [function.__globals__[name] for name in names if name in function.__globals__]
+        used = [function.__globals__[name] for name in names if name in function.__globals__]
+        # Platform plug-ins replace the methods of whole classes, and have registries and caches.
+        if self._addition.layer is None and self._addition.place.startswith("forward"):
+            used = [each for each in used if isinstance(each, (*_PLAIN, torch.Tensor))]
+        found += used
         tables: list[Mapping[str, object]] = [os.environ]
         # The fields of a layer or a module can be set from outside, so no source shows them.
         for each in (self._addition.layer, *found):

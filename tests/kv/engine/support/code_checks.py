@@ -25,6 +25,7 @@ class Layer(torch.nn.Module):
         return states * FACTOR
 """
 SETTINGS = types.SimpleNamespace(strength=1)
+STRENGTH = 1
 sys.dont_write_bytecode = True
 
 
@@ -138,6 +139,13 @@ def check_captured_values():
     ):
         assert described(change, 1) == described(change, 1) != described(change, 2)
         assert described(change, 1) != described(change, 1, index=1)
+
+    def with_class_method(n):
+        patch = mock.patch.object(torch.nn.Identity, "forward", lambda _self, x: x * STRENGTH)
+        with patch, mock.patch.dict(globals(), STRENGTH=n):
+            return identity(layers())
+
+    assert with_class_method(1) == with_class_method(1) != with_class_method(2)
 
     def unreadable(layer, _n):
         layer.register_forward_hook(Steering(threading.Lock()).hook)
