@@ -266,7 +266,7 @@ def test_a_failed_layerwise_load_reaches_no_request_and_no_cache(layerwise, abor
     if abort:
         engine.call("abort", first)
     assert [result["tokens"] for result in engine.call("finish")] == [cold["tokens"]] * (2 - abort)
-    assert lines(engine.log())[-2] == Line(len(prompt), "load_failed")
+    assert lines(engine.log())[-2] == Line(len(prompt), "cancelled" if abort else "load_failed")
     forget(engine)
     warm = run(engine, prompt)
     assert (warm["cached"], warm["tokens"]) == (4 * BLOCK, cold["tokens"])

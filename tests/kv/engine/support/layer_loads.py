@@ -37,14 +37,14 @@ class _Deferred:
     await_stream = close = poll
 
 
-def defer_stages(before):
-    """`before` takes the slots of a stage, on the thread that waits for it."""
+def defer_stages(before, chooses=lambda: True):
+    """`before` takes the slots of each chosen stage, on the thread that waits for it."""
     worker = get_kv_transfer_group()._worker
     start = functools.partial(type(worker)._copy, worker)
 
     def defer(kind, host, group, hashes, ids, slots):
         copy = functools.partial(start, kind, host, group, hashes, ids, slots)
-        if kind != "load" or len(slots) == worker._slots.count:
+        if kind != "load" or len(slots) == worker._slots.count or not chooses():
             return copy()
         deferred = _Deferred(functools.partial(before, slots), copy)
         return pass_loads.Copy([deferred], len(ids), 1)

@@ -88,7 +88,7 @@ class MarkingEngine(Driver):
             time.sleep(rng.choices([0, 0.03, late_s], [10, 10, 1])[0])
             return rng.random() > 0.05
 
-        layer_loads.defer_stages(delay_or_fail)
+        layer_loads.defer_stages(delay_or_fail, lambda: rng.random() < 0.7)
 
     def submit(self, name, prompt, max_tokens, lora, priority=0, salt=None, angles=()):
         """The runs with a salt are the reference, so their pictures have no identifier."""

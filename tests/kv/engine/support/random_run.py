@@ -7,6 +7,7 @@ and the tokens that the request got during the round must be the best ones.
 
 import contextlib
 import math
+import threading
 from unittest import mock
 
 import kvssd
@@ -25,6 +26,11 @@ TOLERANCE = 0.002
 
 class WrongResult(Exception):
     pass
+
+
+def is_deferred():
+    """layer_loads.py starts some copies on another thread, which must not cause an event."""
+    return threading.current_thread() is not threading.main_thread()
 
 
 class Run:
@@ -139,6 +145,8 @@ class Run:
         start_load = Namespace.start_restore
 
         def start_and_kill(*args, **kwargs):
+            if is_deferred():
+                return start_load(*args, **kwargs)
             self._patches.close()
             self._peer.pause()
             try:
@@ -197,6 +205,8 @@ class Run:
         start_load = Namespace.start_restore
 
         def start_and_restart(*args, **kwargs):
+            if is_deferred():
+                return start_load(*args, **kwargs)
             self._patches.close()
             if not self._stall_steps:
                 self.manager.pause()
