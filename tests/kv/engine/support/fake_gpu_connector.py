@@ -65,8 +65,11 @@ class FakeGpuConnector(OrbitKVConnector):
 
 
 class FaultyLayersConnector(FakeGpuConnector):
-    """Every hit runs after its first layer. On the last rank the others are slow, and the third
-    layer of the second such load is lost, and that of the third is late."""
+    """Every hit runs after its first layer.
+
+    On the last rank, the last layer of the first such load is slow, that of the second is lost, and
+    that of the third is late.
+    """
 
     def set_xfer_handshake_metadata_pp_aware(self, metadata):
         super().set_xfer_handshake_metadata_pp_aware(metadata)
@@ -82,10 +85,9 @@ class FaultyLayersConnector(FakeGpuConnector):
         loads, numbers = self._worker._pass_loads, itertools.count()
 
         def disturb(slots):
-            if slots.start == 1:
-                wait_for(lambda: loads.is_in_doubt, "the pass")
-            if slots.start != 2:
+            if slots.stop < self._worker._slots.count:
                 return True
+            wait_for(lambda: loads.is_in_doubt, "the pass")
             fault = next(numbers)
             if fault == 2:
                 wait_for(lambda: loads.has_late_copy, "the end of the pass's patience")
