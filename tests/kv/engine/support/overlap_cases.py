@@ -27,9 +27,9 @@ PROMPTS = [PREFIX + tokens(10 + n, length) for n, length in enumerate((150, 5, 4
 class Layers:
     """The first layer of a load is copied at once, and each other only when a pass waits for it."""
 
-    def __init__(self, engine, admission, fault=lambda: True, faulty_slot=2):
-        self._fault, self._faulty_slot = fault, faulty_slot
-        self._loads = loads = get_kv_transfer_group()._worker._pass_loads
+    def __init__(self, engine, admission, fault=lambda: True):
+        loads = get_kv_transfer_group()._worker._pass_loads
+        self._fault, self._faulty_slot = fault, loads._slots.count // 2
         self._wanted = [threading.Event() for _ in range(loads._slots.count)]
         self._wanted[0].set()
         await_slot = loads._await
@@ -49,7 +49,7 @@ class Layers:
 
     def _before(self, slots):
         assert self._wanted[slots.start].wait(DEADLINE_S)
-        if slots.start != self._faulty_slot:
+        if self._faulty_slot not in slots:
             return True
         self._faulty_slot = None
         return self._fault()
@@ -128,7 +128,7 @@ def hit(engine, admission, hooks="called"):
 
 
 def failure(engine, admission, fault, then):
-    """The third layer is "lost", is "late", or finds its manager "killed"."""
+    """The middle layer is "lost", is "late", or finds its manager "killed"."""
     right, pass_ended = prepare(engine, PROMPTS), threading.Event()
 
     def kill():
