@@ -500,16 +500,17 @@ bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts 
                                  m->cfg.node_id, oc_mono_ns(), ret);
 }
 
-bool oc_kv_members_drops(const struct oc_kv_members *m, struct oc_span *ret) {
-    *ret = oc_buf_span(&m->machine.drops.value);
+bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_keys **ret) {
+    *ret = &m->machine.drops;
     return oc_kv_membership_follows_drops(&m->machine);
 }
 
-void oc_kv_members_write_drops(struct oc_kv_members *m, struct oc_span value) {
-    if (m->stopped == NULL) {
-        oc_kv_membership_write_drops(&m->machine, value);
-        set_timer(m, 0);
+struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m) {
+    if (m->stopped != NULL) {
+        return NULL;
     }
+    set_timer(m, 0);
+    return oc_kv_membership_write_drops(&m->machine);
 }
 
 uint64_t oc_kv_members_departure_ns(const struct oc_kv_members *m) {

@@ -5,6 +5,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
+#include "core/kv/member/drop_keys.h"
 #include "core/kv/member/hosts.h"
 #include "io/loop.h"
 
@@ -98,9 +99,9 @@ bool oc_kv_members_excuses(const struct oc_kv_members *m, const struct oc_kv_mem
 bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts *ret);
 
 /* etcd's record of drops as last seen, until control returns to the loop. True if it is current. */
-bool oc_kv_members_drops(const struct oc_kv_members *m, struct oc_span *ret);
-/* Starts one attempt to replace that value. Success shows as a change. */
-void oc_kv_members_write_drops(struct oc_kv_members *m, struct oc_span value);
+bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_keys **ret);
+/* As oc_kv_membership_write_drops. Success shows as a change. */
+struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m);
 /* When a member last left the view, or 0. */
 uint64_t oc_kv_members_departure_ns(const struct oc_kv_members *m);
 /* While we wait for a crashed predecessor's lease: by when it should have expired. Otherwise 0. */

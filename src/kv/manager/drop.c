@@ -180,10 +180,21 @@ static bool may_have_model(const Orbitkv__V1__Epochs *message, const struct oc_k
     return message->has_other_models || lists_model(message, oc_load64(model->bytes));
 }
 
+static bool outgrows_older_members(const struct oc_kv_dropper *d) {
+    return oc_kv_drop_record_is_limited(&d->record) &&
+           oc_kv_store_epochs(store_of(d))->count > OC_KV_OLDER_NAMES_MAX;
+}
+
 static void epochs_changed(void *dropper) {
     struct oc_kv_dropper *d = dropper;
+    struct oc_kv_epochs *epochs = oc_kv_store_edit_epochs(store_of(d));
 
     each_label(d, follow_model, d);
+    if (outgrows_older_members(d)) {
+        oc_log(OC_LOG_WARN, "managers of 0.8.0 cannot list more dropped namespaces, so all "
+                            "namespaces are dropped; upgrade those managers");
+        OC_CHECK(oc_kv_epochs_raise(epochs, NULL, oc_kv_epochs_get(epochs, NULL)));
+    }
     const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
     oc_kv_store_apply_epochs(store_of(d));
     oc_kv_shared_epochs_changed(shared_of(d));
@@ -213,7 +224,7 @@ static void learn(struct oc_kv_dropper *d, const struct oc_kv_epochs *theirs) {
 /* Returns whether the record needs another look. */
 static bool write_record(struct oc_kv_dropper *d, uint64_t now_ns) {
     const struct oc_kv_epochs *ours = oc_kv_store_epochs(store_of(d));
-    uint8_t value[OC_KV_DROP_RECORD_BYTES_MAX];
+    const struct oc_kv_drop_keys *keys;
 
     if (!oc_kv_drop_record_is_behind(&d->record, ours, now_ns)) {
         d->write_ns = 0;
@@ -223,8 +234,11 @@ static bool write_record(struct oc_kv_dropper *d, uint64_t now_ns) {
         d->write_ns = now_ns + (RETRY_MS + oc_random_seed() % SPREAD_MS) * OC_NS_PER_MS;
     }
     if (now_ns >= d->write_ns) {
-        oc_kv_members_write_drops(
-            d->members, oc_span(value, oc_kv_drop_record_encode(&d->record, ours, now_ns, value)));
+        struct oc_kv_drop_write *write = oc_kv_members_write_drops(d->members);
+
+        if (write != NULL && oc_kv_members_drops(d->members, &keys)) {
+            oc_kv_drop_record_encode(&d->record, keys, ours, now_ns, write);
+        }
         d->write_ns = d->drop_count > 0 ? now_ns + RETRY_MS * OC_NS_PER_MS : 0;
     }
     return true;
@@ -267,7 +281,7 @@ const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d) {
 /* ---- exchanges ---- */
 
 static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
-    struct oc_kv_epochs theirs;
+    OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs theirs = {0};
     int r = oc_kv_state_parse(oc_kv_field_span(message->state), &theirs);
 
     if (r == 0) {
@@ -276,12 +290,19 @@ static int merge(struct oc_kv_dropper *d, const Orbitkv__V1__Epochs *message) {
     return r;
 }
 
+/* Without memory it is empty, which the other side refuses. */
+static ProtobufCBinaryData encode_epochs(const struct oc_kv_dropper *d, struct oc_buf *ret) {
+    oc_buf_init(ret, OC_KV_STATE_BYTES_MAX);
+    (void)oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), ret); /* see above */
+    return oc_kv_field(ret->data, ret->len);
+}
+
 static void serve(struct oc_call *call, const struct oc_kv_services *services,
                   const ProtobufCMessage *message) {
     const Orbitkv__V1__Epochs *request = (const void *)message;
     struct oc_kv_dropper *d = &services->manager->dropper;
     Orbitkv__V1__Epochs reply = ORBITKV__V1__EPOCHS__INIT;
-    uint8_t state[OC_KV_STATE_BYTES_MAX];
+    OC_CLEANUP(oc_buf_done) struct oc_buf state = {0};
     uint64_t models[MODELS_MAX];
 
     if (d->stopped) {
@@ -289,8 +310,7 @@ static void serve(struct oc_call *call, const struct oc_kv_services *services,
     } else if (merge(d, request) != 0) {
         oc_kv_refuse(call, OC_E_INVALID, "the epochs are damaged or of another version");
     } else {
-        reply.state =
-            oc_kv_field(state, oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), state));
+        reply.state = encode_epochs(d, &state);
         reply.durable = unrecorded(d, oc_kv_store_epochs_version(store_of(d))) == NULL &&
                         (request->has_shared_tier ||
                          !oc_kv_epochs_dropped(oc_kv_store_epochs(store_of(d)), NULL, 0) ||
@@ -338,9 +358,9 @@ static void exchange(struct drop_peer *p, const struct oc_kv_member *member) {
     struct oc_kv_dropper *d = p->dropper;
     const struct oc_kv_member *self = oc_kv_members_self(d->members);
     Orbitkv__V1__Epochs request = ORBITKV__V1__EPOCHS__INIT;
-    uint8_t state[OC_KV_STATE_BYTES_MAX];
+    OC_CLEANUP(oc_buf_done) struct oc_buf state = {0};
 
-    request.state = oc_kv_field(state, oc_kv_state_encode(oc_kv_store_epochs(store_of(d)), state));
+    request.state = encode_epochs(d, &state);
     request.requester = oc_kv_field(&self->incarnation, sizeof(struct oc_kv_uuid));
     request.has_shared_tier = oc_kv_shared_on(shared_of(d));
     p->retries = p->sent == oc_kv_store_epochs_version(store_of(d)) ? p->retries : 0;
@@ -582,11 +602,15 @@ static void on_timer(struct oc_timer *timer) {
     }
 }
 
-/* A name that does not fit the table of epochs drops the blocks of every tenant. */
 static int admit(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
                  struct oc_error *err) {
-    if (tenant != 0 && !oc_kv_epochs_admit(oc_kv_store_epochs(store_of(d)), name, tag_of(d, tenant),
-                                           d->engines->tenants.others)) {
+    const struct oc_kv_epochs *epochs = oc_kv_store_epochs(store_of(d));
+    size_t limit =
+        oc_kv_drop_record_is_limited(&d->record) ? OC_KV_OLDER_NAMES_MAX : OC_KV_DROPPED_NAMES_MAX;
+
+    if (tenant == 0 ? !oc_kv_epochs_have_room(epochs, name)
+                    : !oc_kv_epochs_admit(epochs, name, tag_of(d, tenant),
+                                          d->engines->tenants.others, limit)) {
         return oc_error_set(
             err, OC_E_EXHAUSTED,
             "too many namespaces have been dropped; the operator must run `orbitkv drop all`");
@@ -690,12 +714,28 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     wake_in(d, 0);
 }
 
-void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
-    struct oc_span value;
+static enum oc_kv_drop_readers readers_of(const struct oc_kv_dropper *d) {
+    const struct oc_kv_member *member;
 
-    bool is_current = oc_kv_members_drops(d->members, &value);
-    oc_kv_drop_record_observe(&d->record, value, is_current, oc_mono_ns());
-    learn(d, &d->record.epochs);
+    for (size_t at = 0; (member = next_member(d, &at)) != NULL;) {
+        if ((member->features & OC_KV_FEATURE_SPLIT_DROPS) == 0) {
+            return OC_KV_READERS_OLDER;
+        }
+    }
+    return oc_kv_members_count(d->members) > 0 ? OC_KV_READERS_CURRENT : OC_KV_READERS_UNKNOWN;
+}
+
+void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
+    const struct oc_kv_drop_keys *keys;
+
+    bool is_current = oc_kv_members_drops(d->members, &keys);
+    oc_kv_drop_record_observe(&d->record, keys, is_current, oc_mono_ns());
+    d->record.readers = readers_of(d);
+    learn(d, &d->record.head);
+    learn(d, &d->record.parts);
+    if (outgrows_older_members(d)) {
+        epochs_changed(d);
+    }
     release_withheld(d);
     oc_list_each_safe (it, tmp, &d->peers) {
         struct drop_peer *p = OC_CONTAINER(it, struct drop_peer, link);
@@ -720,4 +760,8 @@ void oc_kv_dropper_stop(struct oc_kv_dropper *d) {
         peer_free(OC_CONTAINER(it, struct drop_peer, link));
     }
     oc_map_done(&d->by_incarnation);
+}
+
+void oc_kv_dropper_done(struct oc_kv_dropper *d) {
+    oc_kv_drop_record_done(&d->record);
 }

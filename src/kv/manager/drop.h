@@ -35,8 +35,9 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
                         struct oc_kv_drop_file *file);
 /* Applies etcd's record, so it precedes whatever serves peers. */
 void oc_kv_dropper_members_changed(struct oc_kv_dropper *d);
-/* Ends the waiting drops with an error, and frees everything. */
+/* Ends the waiting drops with an error. It goes on learning of the others' drops. */
 void oc_kv_dropper_stop(struct oc_kv_dropper *d);
+void oc_kv_dropper_done(struct oc_kv_dropper *d); /* also if it is zeroed */
 /* What it waits for before it serves the withheld blocks, or NULL. */
 const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d);
 /* The same as a reason not to be ready. A shared tier that is down counts only at first. */

@@ -28,21 +28,31 @@ static void choose_path(struct oc_kv_drop_file *f, const char *socket_path) {
     }
 }
 
-int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path,
+int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path, bool has_ssd,
                          struct oc_kv_epochs *epochs, struct oc_error *err) {
-    struct oc_kv_epochs found;
+    OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs found = {0};
 
     choose_path(f, socket_path);
     if (access(f->path, F_OK) != 0) {
-        return 0; /* nor can a drop have been confirmed through it */
+        if (errno == ENOENT || errno == ENOTDIR || !has_ssd) {
+            return 0; /* no drop was confirmed through it, or no old block can return */
+        }
+        return oc_error_errno(err, errno,
+                              "cannot look for the record of drops '%.150s' (set XDG_STATE_HOME to "
+                              "a writable directory)",
+                              f->path);
     }
     FILE *file = fopen(f->path, "re");
     if (file == NULL) {
         return oc_error_errno(err, errno, "cannot read the record of drops '%.200s'", f->path);
     }
-    size_t len = fread(f->bytes, 1, sizeof f->bytes, file);
+    OC_CLEANUP(oc_free_ptr) uint8_t *bytes = malloc(OC_KV_STATE_BYTES_MAX);
+    size_t len = bytes != NULL ? fread(bytes, 1, OC_KV_STATE_BYTES_MAX, file) : 0;
     (void)fclose(file); /* only read */
-    if (oc_kv_state_parse(oc_span(f->bytes, len), &found) != 0) {
+    if (bytes == NULL) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
+    if (oc_kv_state_parse(oc_span(bytes, len), &found) != 0) {
         return oc_error_set(err, OC_E_DATA_LOSS,
                             "the record of drops '%.200s' is damaged or of a newer release; delete "
                             "it, and run `orbitkv drop all` after the start",
@@ -95,8 +105,8 @@ static int replace(const struct oc_kv_drop_file *f) {
         return errnum;
     }
     int fd = open(staged, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0600);
-    ssize_t written = fd < 0 ? -1 : write(fd, f->bytes, f->len);
-    if (written != (ssize_t)f->len) {
+    ssize_t written = fd < 0 ? -1 : write(fd, f->bytes.data, f->bytes.len);
+    if (written != (ssize_t)f->bytes.len) {
         errnum = written < 0 ? errno : ENOSPC;
         (void)sync_and_close(fd); /* it has failed already */
         return errnum;
@@ -111,6 +121,7 @@ static void write_file(struct oc_job *job) {
     struct oc_kv_drop_file *f = OC_CONTAINER(job, struct oc_kv_drop_file, job);
 
     f->errnum = replace(f);
+    oc_buf_done(&f->bytes);
 }
 
 static void on_written(struct oc_job *job) {
@@ -130,12 +141,16 @@ int oc_kv_drop_file_save(struct oc_kv_drop_file *f, struct oc_movers *threads,
         return f->errnum == 0 ? 0
                               : oc_error_errno(err, f->errnum, "cannot write '%.150s'", f->path);
     }
-    f->len = oc_kv_state_encode(epochs, f->bytes);
+    oc_buf_init(&f->bytes, OC_KV_STATE_BYTES_MAX);
+    if (oc_kv_state_encode(epochs, &f->bytes) != 0) {
+        return oc_error_set(err, OC_E_EXHAUSTED, "out of memory");
+    }
     f->job = (struct oc_job){.run = write_file, .done = on_written};
     atomic_store(&f->is_writing, true);
     if (oc_movers_submit(threads, NULL, &f->job) == 0) {
         f->version = newest;
     } else {
+        oc_buf_done(&f->bytes);
         atomic_store(&f->is_writing, false);
     }
     return OC_AGAIN;

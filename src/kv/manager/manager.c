@@ -371,7 +371,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
         return no_memory(err);
     }
     if (m->cfg.members.etcd_endpoint_count == 0 &&
-        (r = oc_kv_drop_file_open(&m->drop_file, m->cfg.socket_path,
+        (r = oc_kv_drop_file_open(&m->drop_file, m->cfg.socket_path, m->cfg.ssd.path_count > 0,
                                   oc_kv_store_edit_epochs(c->store), err)) != 0) {
         return r;
     }
@@ -714,6 +714,7 @@ bool oc_kv_manager_stop(struct oc_kv_manager *m) {
         oc_kv_demand_done(&m->cache.demand);
         oc_kv_store_free(m->cache.store);
     }
+    oc_kv_dropper_done(&m->dropper);
     oc_metrics_free(m->transfer.metrics);
     oc_metrics_free(m->cache.metrics);
     oc_kv_gpus_done(&m->cache.gpus);

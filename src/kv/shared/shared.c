@@ -15,8 +15,7 @@ struct root_poll {
     struct oc_kv_shared_call call;
     bool found;
     uint64_t version;
-    size_t len;
-    uint8_t value[OC_KV_ROOT_BYTES_MAX], put[OC_KV_ROOT_BYTES_MAX];
+    struct oc_buf value, put;
 };
 
 static void wake_in(struct oc_kv_shared *s, uint64_t timeout_ms) {
@@ -80,6 +79,8 @@ void oc_kv_shared_connected(struct oc_kv_shared *s, const struct oc_error *err) 
 
 static void poll_end(struct oc_kv_shared *s, struct root_poll *p) {
     s->polling = false;
+    oc_buf_done(&p->value);
+    oc_buf_done(&p->put);
     free(p);
     oc_kv_shared_wake(s);
 }
@@ -111,7 +112,7 @@ static void put_root(struct oc_kv_shared *s, struct root_poll *p, size_t len) {
                                          .version = p->version,
                                          .key = key.text,
                                          .key_len = key.len,
-                                         .value = p->put,
+                                         .value = p->put.data,
                                          .value_len = len,
                                          .ttl_s = OCACHE_TTL_NEVER};
     const struct ocache_options opt = {.deadline_ms = s->cfg.timeout_ms};
@@ -165,8 +166,8 @@ static void on_root_read(struct oc_kv_shared_call *call) {
         note_absence(s, &call->error);
     } else if (s->phase != OC_KV_SHARED_CLOSING) {
         step = oc_kv_root_read(
-            &s->root, s->store, oc_span(p->value, p->len), call->began_ns, oc_mono_ns(),
-            oc_kv_generation(oc_loop_now(s->loop).wall_ns, oc_random_seed()), p->put);
+            &s->root, s->store, oc_buf_span(&p->value), call->began_ns, oc_mono_ns(),
+            oc_kv_generation(oc_loop_now(s->loop).wall_ns, oc_random_seed()), &p->put);
         apply(s, step);
     }
     if (step.to_put > 0) {
@@ -182,13 +183,15 @@ static void copy_root(void *call, const struct ocache_result *result) {
     struct root_poll *p = OC_CONTAINER(call, struct root_poll, call);
 
     p->found = result->code == OCACHE_OK && result->items[0].code == OCACHE_OK;
-    if (p->found && result->items[0].len > sizeof p->value) {
+    if (p->found && result->items[0].len > OC_KV_ROOT_BYTES_MAX) {
         (void)oc_error_set(&p->call.error, OC_E_UNIMPLEMENTED, /* it returns the code */
                            "the root of the shared tier is too large for this release");
     } else if (p->found) {
         p->version = result->items[0].version;
-        p->len = result->items[0].len;
-        memcpy(p->value, p->len > 0 ? result->items[0].data : "", p->len);
+        if (result->items[0].len > 0 &&
+            oc_buf_append(&p->value, result->items[0].data, result->items[0].len) != 0) {
+            (void)oc_error_set(&p->call.error, OC_E_EXHAUSTED, "out of memory"); /* likewise */
+        }
     }
     oc_kv_shared_call_end(call, result);
 }
@@ -202,6 +205,8 @@ static void read_root(struct oc_kv_shared *s, uint64_t now_ns) {
     s->poll_ns = now_ns + OC_KV_ROOT_POLL_NS;
     if (p != NULL) {
         s->polling = true;
+        oc_buf_init(&p->value, OC_KV_ROOT_BYTES_MAX);
+        oc_buf_init(&p->put, OC_KV_ROOT_BYTES_MAX);
         oc_kv_root_key(s->cfg.prefix, &key);
         oc_kv_shared_call_begin(s, &p->call, OC_KV_SHARED_ROOT, on_root_read);
         oc_kv_shared_call_sent(&p->call,

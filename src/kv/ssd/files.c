@@ -109,7 +109,7 @@ static int unusable(struct oc_kv_files *f, int errnum, const char *action, struc
 
 static int load_state(struct oc_kv_files *f, struct oc_kv_epochs *epochs, struct oc_error *err) {
     OC_CLEANUP(oc_free_ptr) uint8_t *bytes = NULL;
-    struct oc_kv_epochs found;
+    OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs found = {0};
     size_t len;
     int errnum = read_file(f, STATE, &bytes, &len);
 

@@ -48,9 +48,8 @@ struct oc_kv_path {
     uint8_t *move_buffer; /* for compaction */
     size_t move_buffer_bytes;
     uint64_t start_ns, state_version;
-    size_t state_bytes;
-    uint8_t state[OC_KV_STATE_BYTES_MAX]; /* of that version */
-    bool state_due;                       /* the file has an older one */
+    struct oc_buf state; /* of that version; empty without memory */
+    bool state_due;      /* the file has an older one */
     int error;
     bool probes;
     uint64_t room_bytes;      /* the free space, after a probe or a failure */

@@ -128,7 +128,8 @@ static void run_write(struct oc_job *job) {
     }
     /* Cleaners delete old files, and without this one the next start would keep no block. */
     if (p->state_due || oc_kv_files_lack_state(&p->files)) {
-        p->error = oc_kv_files_save_state(&p->files, oc_span(p->state, p->state_bytes));
+        p->error =
+            p->state.len > 0 ? oc_kv_files_save_state(&p->files, oc_buf_span(&p->state)) : ENOMEM;
         p->state_saved = p->error == 0;
         /* Without a state the next start keeps no block, so that also makes a drop last. */
         p->state_deleted = p->error != 0 && oc_kv_files_delete_state(&p->files) == 0;
@@ -216,9 +217,10 @@ static void start_write(struct oc_kv_path *p, uint64_t now_ns) {
     p->state_version = oc_kv_store_epochs_version(store);
     p->state_due = p->saved_version != p->state_version;
     if (p->state_due) {
-        p->state_bytes = oc_kv_state_encode(oc_kv_store_epochs(store), p->state);
+        oc_buf_done(&p->state);
+        oc_buf_init(&p->state, OC_KV_STATE_BYTES_MAX);
+        (void)oc_kv_state_encode(oc_kv_store_epochs(store), &p->state); /* or the write fails */
     }
-    OC_CHECK(p->state_bytes > 0); /* each start saves the state */
     if (planned || p->state_due || p->probes || now_ns >= p->check_ns) {
         p->check_ns = p->ssd->stop_ns == 0 ? now_ns + CHECK_MS * OC_NS_PER_MS : UINT64_MAX;
         p->writing = true;
@@ -526,6 +528,7 @@ void oc_kv_ssd_close(struct oc_kv_ssd *ssd) {
         }
         free(p->readers);
         free(p->move_buffer);
+        oc_buf_done(&p->state);
         oc_kv_ring_free(p->ring);
         oc_kv_volume_done(&ssd->index, &p->volume);
         oc_kv_files_close(&p->files);

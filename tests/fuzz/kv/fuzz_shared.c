@@ -38,15 +38,16 @@ static void read_layout(struct oc_span bytes) {
 
 /* Whatever was there, a manager is content with what it has put in its place. */
 static void read_root(struct oc_span bytes) {
-    static uint8_t put[OC_KV_ROOT_BYTES_MAX], again[OC_KV_ROOT_BYTES_MAX];
+    static struct oc_buf put = {.max_bytes = OC_KV_ROOT_BYTES_MAX};
+    static struct oc_buf again = {.max_bytes = OC_KV_ROOT_BYTES_MAX};
     static struct oc_kv_store store;
     struct oc_kv_root root = {0};
 
     store.epochs.count = store.epochs.floor = 0;
     OC_CHECK(oc_kv_epochs_raise(&store.epochs, &(struct oc_kv_digest){{1}}, 1000));
-    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, bytes, 1, 1, 2, put);
+    struct oc_kv_root_step step = oc_kv_root_read(&root, &store, bytes, 1, 1, 2, &put);
     if (step.to_put > 0) {
-        step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 1, 2, again);
+        step = oc_kv_root_read(&root, &store, oc_buf_span(&put), 1, 1, 2, &again);
     }
     OC_CHECK(step.to_put == 0 && oc_kv_root_usable(&root, 1) == !step.foreign);
 }

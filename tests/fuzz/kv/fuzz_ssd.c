@@ -18,11 +18,12 @@ static void repair(uint8_t *at, size_t left) {
 
 static void parse_state(struct oc_span bytes) {
     static struct oc_kv_epochs first, second;
-    static uint8_t encoded[OC_KV_STATE_BYTES_MAX];
+    static struct oc_buf encoded = {.max_bytes = OC_KV_STATE_BYTES_MAX};
 
     if (oc_kv_state_parse(bytes, &first) == 0) {
-        OC_CHECK(
-            oc_kv_state_parse(oc_span(encoded, oc_kv_state_encode(&first, encoded)), &second) == 0);
+        encoded.len = 0;
+        OC_CHECK(oc_kv_state_encode(&first, &encoded) == 0);
+        OC_CHECK(oc_kv_state_parse(oc_buf_span(&encoded), &second) == 0);
         OC_CHECK(!oc_kv_epochs_merge(&first, &second) && !oc_kv_epochs_merge(&second, &first));
     }
 }

@@ -406,3 +406,37 @@ def test_a_standalone_manager_with_an_ssd_needs_its_record_of_drops(kv, disk):
     path.write_bytes(path.read_bytes()[:-1])
     manager.spawn()
     assert manager.wait() == 1 and f"'{path}' is damaged" in manager.log()
+
+
+def test_a_record_that_cannot_be_looked_for_stops_only_a_manager_with_an_ssd(kv, disk):
+    (kv.directory / "loop").symlink_to("loop")
+    env = {"XDG_STATE_HOME": str(kv.directory / "loop")}
+    assert model(kv.manager(env=env)).save(KEYS, OLD) == 8
+    manager = kv.manager(*ssd(disk), env=env, start=False)
+    manager.spawn()
+    assert manager.wait() == 1 and "cannot look for the record of drops" in manager.log()
+
+
+def test_many_dropped_namespaces_cost_no_other_model_its_blocks(kv, disk):
+    etcd, flags = kv.etcd(), [*PATIENT, "--drain-timeout-secs=0"]
+    a = kv.member(etcd, "a", "a", *flags)
+    away = kv.member(etcd, "b", "a", *ssd(disk), *flags)
+    assert model(away).save(KEYS, OLD) == model(away, "other").save(KEYS, OLD) == 8
+    wait_idle(away)
+    assert away.stop() == 0
+    a.wait_metric("orbitkv_membership_members", 1)
+    assert a.post("/cache/drop?model=trial")[0] == 200
+    for start in range(22):
+        with a.connect() as cache:
+            for group in range(50):
+                cache.namespace(f"{start} {group}", 1, model="trial").lookup(KEYS)
+    model(a, "first").drop()
+    before = etcd.entries(DROPS_KEY)
+    model(a).drop()
+    written = [v["value"] for k, v in etcd.entries(DROPS_KEY).items() if v != before.get(k)]
+    assert 0 < sum(map(len, written)) <= 2048
+
+    # Only etcd has these drops now.
+    assert a.stop() == 0
+    assert is_absent(model(away.start()))
+    assert restored(model(away, "other"), KEYS) == OLD

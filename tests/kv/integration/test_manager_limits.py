@@ -15,6 +15,7 @@ from kvevents import ON, Subscriber, chains, frame, open_socket, port_of, raw_ro
 from kvharness import DEADLINE_S, hashes, wait_for
 from kvhosts import Host
 from kvpeers import KIB, MIB, digest
+from kvssd import record, ssd
 from memfds import sealed_memfd
 from privileges import require
 from test_routing import describe_all
@@ -347,8 +348,17 @@ def count_until_refused(attempt, cause):
 
 
 @as_root
-def test_each_tenant_can_drop_whatever_another_has_dropped(kv):
-    manager = kv.manager(*TENANTS)
+def test_each_tenant_can_drop_whatever_another_has_dropped(kv, disk):
+    # The table has 65,536 names. These leave 10 of the half that is for anyone, and the first
+    # tenant has used up its part of the rest.
+    manager = kv.manager(*TENANTS, *ssd(disk))
+    client(manager, 4001).namespace("tag", KIB).drop()
+    assert manager.stop() == 0
+    epoch = (disk / "orbitkv.state").read_bytes()[-8:]
+    names = b"".join(i.to_bytes(32, "big") + epoch for i in range(32768 - 11))
+    entry = (disk / "orbitkv.state").read_bytes()[-40:]
+    (disk / "orbitkv.state").write_bytes(record(b"OKVS", 1, bytes(8) + names + entry))
+    manager.start()
 
     def drops(uid, stem):
         cache = client(manager, uid)
@@ -358,7 +368,9 @@ def test_each_tenant_can_drop_whatever_another_has_dropped(kv):
 
     own = engine(manager, 0, KIB)
     assert own.save(hashes(1), bytes(KIB)) == 1
-    assert (drops(4001, "first"), drops(4002, "first")) == (512, 224)
+    assert drops(4001, "first") == 10
+    for i in range(10):
+        client(manager, 4002).namespace(f"first {i}", KIB).drop()
     client(manager, 4001).namespace("first 0", KIB).drop()
     assert own.lookup(hashes(1)) == 1
 

@@ -8,7 +8,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from kvharness import DEADLINE_S, ROOT, hashes, manager_binary, payload
+from kvharness import DEADLINE_S, DROPS_KEY, ROOT, hashes, manager_binary, payload
 from kvpeers import (
     KIB,
     PATIENT,
@@ -143,3 +143,55 @@ def test_an_engine_names_a_manager_that_is_too_old(kv):
             engine.send(b"\x08\x01\x10\x1f")
             with pytest.raises(orbitkv.Error, match=r"too old; install 0\.7\.0 or later"):
                 connecting.result()
+
+
+@pytest.mark.long
+def test_managers_of_0_8_share_blocks_and_drops_with_these(kv):
+    subprocess.run([ROOT / "tools/build-previous", "kv", "0.8"], check=True, timeout=3600)
+    older, etcd = older_binary(ROOT / ".deps/previous-kv-0.8"), kv.etcd()
+    flags = [*PATIENT, "--drain-timeout-secs=0"]
+    a, b = (kv.member(etcd, n, "a", *flags, *ssd(kv.directory / n), start=False) for n in "ab")
+    keys, data = hashes(4), payload(4 * KIB)
+
+    def blocks(manager, name):
+        return manager.connect().namespace(name, KIB)
+
+    def check_both_ways(name):
+        wait_members(a, b)
+        for dropper, holder in ((a, b), (b, a)):
+            assert blocks(holder, name).save(keys, data) == 4
+            holder.sync()
+            assert restored(blocks(dropper, name), keys) == data
+            blocks(dropper, name).drop()
+            assert restored(blocks(holder, name), keys) == b""
+
+    def drop_names(stem, count):
+        with a.connect() as cache:
+            for i in range(count):
+                cache.namespace(f"{stem} {i}", KIB).drop()
+
+    start_as(a, manager_binary())
+    start_as(b, older)
+    check_both_ways("few names")
+    drop_names("mixed", 40)
+    check_both_ways("more names than a head has")
+
+    # An older manager that was away returns to a record that has been split meanwhile.
+    assert blocks(b, "kept").save(keys, data) == blocks(b, "missed").save(keys, data) == 4
+    empty_pool(b)
+    start_as(b, manager_binary())
+    assert b.stop() == 0
+    a.wait_metric("orbitkv_membership_members", 1)
+    blocks(a, "missed").drop()
+    assert len(etcd.entries(DROPS_KEY)) > 1
+    b.command[0] = older
+    assert restored(blocks(b.start(), "missed"), keys) == b""
+    assert restored(blocks(b, "kept"), keys) == data
+    check_both_ways("after a rollback")
+
+    # Its table is shorter, and what does not fit is dropped with everything else.
+    drop_names("long", 1000)
+    assert "all namespaces are dropped" in a.log()
+    check_both_ways("after the overflow")
+    start_as(b, manager_binary())
+    check_both_ways("upgraded")

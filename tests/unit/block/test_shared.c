@@ -19,7 +19,8 @@ static const struct oc_kv_locator somewhere = {.pack = 1};
 static struct oc_kv_store store;
 static struct oc_kv_namespace *ns;
 static struct oc_kv_backlog backlog;
-static uint8_t root_bytes[OC_KV_ROOT_BYTES_MAX], put[OC_KV_ROOT_BYTES_MAX];
+static struct oc_buf root_bytes = {.max_bytes = OC_KV_ROOT_BYTES_MAX};
+static struct oc_buf put = {.max_bytes = OC_KV_ROOT_BYTES_MAX};
 
 static int set_up(void **state) {
     (void)state;
@@ -276,20 +277,21 @@ static struct oc_span root_of(uint64_t generation, uint64_t floor) {
     static struct oc_kv_epochs epochs;
 
     epochs.floor = floor;
-    return oc_span(root_bytes, oc_kv_root_encode(generation, &epochs, root_bytes));
+    assert_true(oc_kv_root_encode(generation, &epochs, &root_bytes) > 0);
+    return oc_buf_span(&root_bytes);
 }
 
 /* A new generation would be 9. */
 static struct oc_kv_root_step read_root(struct oc_kv_root *root, struct oc_span value,
                                         uint64_t now_ns) {
-    return oc_kv_root_read(root, &store, value, now_ns, now_ns, 9, put);
+    return oc_kv_root_read(root, &store, value, now_ns, now_ns, 9, &put);
 }
 
 static uint64_t generation_put(struct oc_kv_root_step step) {
     static struct oc_kv_epochs epochs;
     uint64_t generation = 0;
 
-    assert_int_equal(oc_kv_root_parse(oc_span(put, step.to_put), &generation, &epochs), 0);
+    assert_int_equal(oc_kv_root_parse(oc_span(put.data, step.to_put), &generation, &epochs), 0);
     assert_int_equal(epochs.floor, store.epochs.floor);
     assert_int_equal(oc_kv_epochs_get(&epochs, &name), oc_kv_epochs_get(&store.epochs, &name));
     assert_int_equal(epochs.count, oc_kv_epochs_get(&epochs, &name) > epochs.floor); /* no marks */
@@ -414,10 +416,11 @@ static void members_with_different_roots_drop_once_each(void **state) {
 
 /* It leaves the epochs as they are. */
 static bool would_drop_all(uint64_t second) {
-    static struct oc_kv_epochs before;
+    struct oc_kv_epochs before = {0};
 
-    before = store.epochs;
+    (void)oc_kv_epochs_merge(&before, &store.epochs); /* a copy */
     bool drops = drops_all(&(struct oc_kv_root){0}, second, 0);
+    oc_kv_epochs_done(&store.epochs);
     store.epochs = before;
     return drops;
 }
@@ -452,7 +455,7 @@ static void a_drop_is_covered_once_it_has_been_read_back(void **state) {
     struct oc_kv_root_step step = read_root(&root, root_of(7, 10), 1);
     assert_int_equal(generation_put(step), 7);
     assert_false(oc_kv_root_covers(&root, &store, store.epochs_version));
-    step = oc_kv_root_read(&root, &store, oc_span(put, step.to_put), 1, 1, 9, root_bytes);
+    step = oc_kv_root_read(&root, &store, oc_span(put.data, step.to_put), 1, 1, 9, &root_bytes);
     assert_true(step.to_put == 0 && oc_kv_root_covers(&root, &store, store.epochs_version));
 }
 

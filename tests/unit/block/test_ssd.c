@@ -206,9 +206,10 @@ static void drop(void) {
 }
 
 static void restart(bool dropped) {
-    struct oc_kv_epochs epochs = world.store.epochs;
+    struct oc_kv_epochs epochs = {0};
     bool had[KEYS];
 
+    (void)oc_kv_epochs_merge(&epochs, &world.store.epochs); /* a copy for the next store */
     for (uint32_t key = 0; key < KEYS; key++) {
         had[key] = entry(key) != NULL;
     }
@@ -428,8 +429,8 @@ static void test_any_damage_to_a_frame_is_found(void **state) {
 
 static void test_epochs_never_fall_and_tables_converge(void **state) {
     static struct oc_kv_epochs tables[2], parsed;
-    static uint8_t bytes[OC_KV_STATE_BYTES_MAX];
-    uint64_t least[3 * OC_KV_EPOCHS_MAX] = {0};
+    static struct oc_buf bytes = {.max_bytes = OC_KV_STATE_BYTES_MAX};
+    uint64_t least[3072] = {0};
     struct oc_kv_digest other = {{0}};
     struct oc_rng rng;
 
@@ -445,11 +446,11 @@ static void test_epochs_never_fall_and_tables_converge(void **state) {
     while (oc_kv_epochs_merge(&tables[0], &tables[1]) ||
            oc_kv_epochs_merge(&tables[1], &tables[0])) {
     }
-    assert_int_equal(
-        oc_kv_state_parse(oc_span(bytes, oc_kv_state_encode(&tables[1], bytes)), &parsed), 0);
+    assert_int_equal(oc_kv_state_encode(&tables[1], &bytes), 0);
+    assert_int_equal(oc_kv_state_parse(oc_buf_span(&bytes), &parsed), 0);
     for (uint32_t i = 0; i < OC_ARRAY_LEN(least); i++) {
         oc_store32(other.bytes, i);
-        assert_true(oc_kv_epochs_get(&tables[0], &other) >= least[i]);
+        assert_int_equal(oc_kv_epochs_get(&tables[0], &other), least[i]);
         assert_int_equal(oc_kv_epochs_get(&tables[0], &other), oc_kv_epochs_get(&parsed, &other));
     }
 }

@@ -365,14 +365,14 @@ static void test_a_tenants_drops_count_on_every_manager(void **state) {
     struct oc_kv_digest name = {0};
 
     (void)state;
-    for (uint64_t i = 1; oc_kv_epochs_admit(&here, &name, a, 2); i++) {
+    for (uint64_t i = 1; oc_kv_epochs_admit(&here, &name, a, 2, 1024); i++) {
         assert_true(oc_kv_epochs_raise(&here, &name, oc_kv_epochs_next(&here, a, 1000)));
         oc_store64(name.bytes, i);
     }
     assert_true(oc_kv_epochs_merge(&there, &here));
-    assert_int_equal(there.count, OC_KV_EPOCHS_MAX / 2);
-    assert_false(oc_kv_epochs_admit(&there, &name, a, 2));
-    assert_true(oc_kv_epochs_admit(&there, &name, b, 2));
+    assert_int_equal(there.count, 512);
+    assert_false(oc_kv_epochs_admit(&there, &name, a, 2, 1024));
+    assert_true(oc_kv_epochs_admit(&there, &name, b, 2, 1024));
 }
 
 static void test_an_old_pool_follows_a_new_workload_within_a_turnover(void **state) {

@@ -1,10 +1,33 @@
 /* The table of epochs: a sorted array, since it changes rarely. */
 #include "core/kv/block/epochs.h"
 
+#include <stdlib.h>
+
 #include "base/hash.h"
+#include "base/minmax.h"
 
 /* Left free by tenants, for the drops that other managers admit at the same time. */
 #define SPARE_NAMES 64u
+
+void oc_kv_epochs_done(struct oc_kv_epochs *t) {
+    free(t->items);
+    *t = (struct oc_kv_epochs){0};
+}
+
+static bool make_room(struct oc_kv_epochs *t) {
+    if (t->count < t->capacity) {
+        return true;
+    }
+    size_t capacity = oc_min(2 * t->capacity + 8, OC_KV_EPOCHS_MAX);
+    struct oc_kv_epoch *items =
+        capacity > t->count ? realloc(t->items, capacity * sizeof *items) : NULL;
+    if (items == NULL) {
+        return false;
+    }
+    t->items = items;
+    t->capacity = capacity;
+    return true;
+}
 
 /* The first item that is not before `name`. */
 static size_t position(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
@@ -83,7 +106,7 @@ bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name,
     }
     size_t at = position(t, name);
     if (!is_at(t, at, name)) {
-        if (t->count == OC_KV_EPOCHS_MAX) {
+        if (!make_room(t)) {
             uint64_t highest = oc_kv_epochs_get(t, NULL);
 
             return raise_floor(t, epoch > highest ? epoch : highest);
@@ -117,10 +140,10 @@ uint64_t oc_kv_epochs_next(const struct oc_kv_epochs *t, uint16_t tag, uint64_t 
 }
 
 bool oc_kv_epochs_admit(const struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint16_t tag,
-                        size_t tenant_count) {
+                        size_t tenant_count, size_t limit) {
     size_t own = 0;
 
-    if (t->count < OC_KV_EPOCHS_MAX / 2 || is_at(t, position(t, name), name)) {
+    if (t->count < limit / 2 || is_at(t, position(t, name), name)) {
         return true;
     }
     for (size_t i = 0; i < t->count; i++) {
@@ -128,8 +151,11 @@ bool oc_kv_epochs_admit(const struct oc_kv_epochs *t, const struct oc_kv_digest 
             own++;
         }
     }
-    return t->count < OC_KV_EPOCHS_MAX - SPARE_NAMES &&
-           own < (OC_KV_EPOCHS_MAX / 2 - SPARE_NAMES) / tenant_count;
+    return t->count < limit - SPARE_NAMES && own < (limit / 2 - SPARE_NAMES) / tenant_count;
+}
+
+bool oc_kv_epochs_have_room(const struct oc_kv_epochs *t, const struct oc_kv_digest *name) {
+    return name == NULL || t->count < OC_KV_DROPPED_NAMES_MAX || is_at(t, position(t, name), name);
 }
 
 struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch) {

@@ -6,7 +6,11 @@
 
 #include "core/kv/block/key.h"
 
-#define OC_KV_EPOCHS_MAX 1024u
+/* No further name is admitted to a table of this size. */
+#define OC_KV_DROPPED_NAMES_MAX 65536u
+/* The rest is for the names that other managers admit at the same time. A full table still fits a
+ * message between managers. */
+#define OC_KV_EPOCHS_MAX 98304u
 
 struct oc_kv_epoch {
     struct oc_kv_digest name;
@@ -16,14 +20,18 @@ struct oc_kv_epoch {
 /* Zeroed, nothing has been dropped. */
 struct oc_kv_epochs {
     uint64_t floor; /* the epoch of every name that is not listed */
-    size_t count;
-    struct oc_kv_epoch items[OC_KV_EPOCHS_MAX]; /* sorted by name; each is above the floor */
+    size_t count, capacity;
+    struct oc_kv_epoch *items; /* sorted by name; each is above the floor */
 };
+
+/* Leaves it zeroed. */
+void oc_kv_epochs_done(struct oc_kv_epochs *t);
 
 /* Of one name, or with NULL the highest of all. */
 uint64_t oc_kv_epochs_get(const struct oc_kv_epochs *t, const struct oc_kv_digest *name);
-/* Raises one name, or with NULL all of them, to at least `epoch`. A name that does not fit the
- * table raises all. Returns whether anything changed. */
+/* Raises one name, or with NULL all of them, to at least `epoch`. A drop must not be lost, so
+ * without memory, or beyond OC_KV_EPOCHS_MAX, a new name raises all. Returns whether anything
+ * changed. */
 bool oc_kv_epochs_raise(struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint64_t epoch);
 bool oc_kv_epochs_merge(struct oc_kv_epochs *t, const struct oc_kv_epochs *other);
 /* A hash of the drops. It is 1 if nothing was ever dropped, and otherwise higher. */
@@ -43,10 +51,13 @@ static inline bool oc_kv_epochs_dropped(const struct oc_kv_epochs *t,
 uint16_t oc_kv_epoch_tag(const char *tenant);
 /* An epoch with this tag that is above all in the table, and not before the wall clock. */
 uint64_t oc_kv_epochs_next(const struct oc_kv_epochs *t, uint16_t tag, uint64_t wall_ns);
-/* Whether one of `tenant_count` tenants may drop this name. The first half of the table is for
- * anyone, and most of the rest is reserved in equal parts. No tenant can make it overflow. */
+/* Whether one of `tenant_count` tenants may drop this name, if the table should stay within `limit`
+ * names. The first half is for anyone, and most of the rest is reserved in equal parts. No tenant
+ * can make it overflow. */
 bool oc_kv_epochs_admit(const struct oc_kv_epochs *t, const struct oc_kv_digest *name, uint16_t tag,
-                        size_t tenant_count);
+                        size_t tenant_count, size_t limit);
+/* Whether the operator may drop this name, or with NULL all. */
+bool oc_kv_epochs_have_room(const struct oc_kv_epochs *t, const struct oc_kv_digest *name);
 
 /* The digest of a name's blocks. In epoch 0 it is the name itself. */
 struct oc_kv_digest oc_kv_epoch_digest(const struct oc_kv_digest *name, uint64_t epoch);

@@ -198,22 +198,37 @@ static void view_interrupted(const struct step *s, int code) {
     repair_view(s, "the member view is incomplete; reading it again from etcd");
 }
 
-/* False without memory. */
-static bool note_drops(const struct step *s, const struct oc_etcd_kv *kv) {
-    struct oc_kv_membership *m = s->m;
-    struct oc_span value = kv->deleted ? OC_SPAN_EMPTY : kv->value;
+static void note_no_drops(const struct step *s) {
+    const struct oc_etcd_kv none = {.key = oc_span_str(s->m->drops.key)};
 
-    m->drops.revision = kv->deleted ? 0 : kv->mod_revision;
-    if (oc_span_equal(value, oc_buf_span(&m->drops.value))) {
-        return true;
-    }
-    s->fx->changed = true;
-    m->drops.value.len = 0;
-    return value.len == 0 || oc_buf_append(&m->drops.value, value.p, value.len) == 0;
+    (void)oc_kv_drop_keys_note(&s->m->drops, &none, &s->fx->changed); /* it needs no memory */
 }
 
-static bool is_drops(const struct oc_kv_membership *m, const struct oc_etcd_kv *kv) {
-    return oc_span_equal(kv->key, oc_span_str(m->drops.key));
+/* Applies the drops of a READ. False without memory. */
+static bool read_drops(const struct step *s, const struct oc_etcd_reply *reply) {
+    struct oc_kv_membership *m = s->m;
+    int64_t revision = 0;
+
+    for (size_t i = 0; i < reply->kv_count; i++) {
+        if (oc_kv_drop_keys_is_head(&m->drops, reply->kvs[i].key)) {
+            revision = reply->kvs[i].mod_revision;
+        }
+    }
+    if (m->predecessor.skips_parts) {
+        m->predecessor.skips_parts = revision == m->drops.revision;
+        return true;
+    }
+    oc_kv_drop_keys_forget_parts(&m->drops);
+    if (revision == 0) {
+        note_no_drops(s);
+    }
+    for (size_t i = 0; i < reply->kv_count; i++) {
+        if (!oc_kv_drop_keys_note(&m->drops, &reply->kvs[i], &s->fx->changed)) {
+            return false;
+        }
+    }
+    m->predecessor.skips_parts = m->drops.part_count > 0;
+    return true;
 }
 
 /* ---- registration ---- */
@@ -315,13 +330,12 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_etcd_kv found[OC_KV_KEY_COUNT + 1] = {0};
     const struct oc_etcd_kv *member = &found[OC_KV_KEY_MEMBER];
     const struct oc_etcd_kv *counter = &found[OC_KV_KEY_EPOCH];
-    const struct oc_etcd_kv *drops = &found[OC_KV_KEY_COUNT]; /* the only other key */
     uint64_t epoch = 0;
 
     for (size_t i = 0; i < reply->kv_count; i++) {
         found[classify(m, reply->kvs[i].key)] = reply->kvs[i];
     }
-    if (!note_drops(s, drops)) {
+    if (!read_drops(s, reply)) {
         back_off(s, &m->work);
         return;
     }
@@ -506,11 +520,11 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
             fence(s, OC_KV_FENCE_KEY_CHANGED);
             return false;
         }
-        if (is_drops(m, kv) && !note_drops(s, kv)) {
+        if (!oc_kv_drop_keys_note(&m->drops, kv, &s->fx->changed)) {
             view_interrupted(s, OC_E_EXHAUSTED);
             return false;
         }
-        m->keys_seen |= is_drops(m, kv) ? DROPS_SEEN : 1u << key;
+        m->keys_seen |= oc_kv_drop_keys_is_head(&m->drops, kv->key) ? DROPS_SEEN : 1u << key;
         apply_drain(s, view, kv);
         if (!apply_member(s, view, kv)) {
             return false;
@@ -530,7 +544,7 @@ static void finish_snapshot(const struct step *s) {
         fence(s, OC_KV_FENCE_CONFIGURATION);
     } else {
         if ((m->keys_seen & DROPS_SEEN) == 0) {
-            (void)note_drops(s, &(struct oc_etcd_kv){0}); /* it needs no memory */
+            note_no_drops(s);
         }
         m->view = m->staged;
         m->staged = old;
@@ -563,6 +577,7 @@ static void on_page(const struct step *s, const struct oc_etcd_reply *reply) {
     }
     if (m->revision == 0) {
         m->revision = reply->revision;
+        oc_kv_drop_keys_forget_parts(&m->drops);
     }
     if (apply_keys(s, &m->staged, reply) && !reply->more) {
         finish_snapshot(s);
@@ -623,7 +638,7 @@ static void send_next(const struct step *s) {
     } else if (m->proposal.len > 0 && !m->request.open) {
         oc_kv_membership_build_proposal(m, r);
         errand = OC_KV_WRITES_PLACEMENT;
-    } else if (m->drops.proposal.len > 0 && !m->request.open) {
+    } else if (m->drops.write.head.len > 0 && !m->request.open) {
         oc_kv_membership_build_drops(m, r);
         errand = OC_KV_WRITES_DROPS;
     } else if (drain_due_ns(m) <= s->now_ns) {
@@ -662,7 +677,7 @@ static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     } else if (m->request.errand == OC_KV_WRITES_PLACEMENT) {
         m->proposal.len = 0; /* the Watch brings the result */
     } else if (m->request.errand == OC_KV_WRITES_DROPS) {
-        m->drops.proposal.len = 0; /* likewise, or the next READ */
+        m->drops.write.head.len = 0; /* likewise, or the next READ */
     } else if (m->request.errand == OC_KV_READS_LISTED && reply->code != 0) {
         back_off(s, &m->listed_retry);
     } else if (m->request.errand == OC_KV_READS_LISTED) {
@@ -730,7 +745,10 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
         ret->stopped = true;
     }
     if (!oc_kv_membership_follows_drops(m)) {
-        m->drops.proposal.len = 0;
+        m->drops.write.head.len = 0;
+    }
+    if (!m->predecessor.is_registered) {
+        m->predecessor.skips_parts = false;
     }
     send_next(&s);
     if (admitted != (m->phase == OC_KV_PHASE_WATCH) ||
@@ -741,35 +759,6 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
                           oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
                                  m->deadline_ns != 0 ? m->deadline_ns : NEVER));
     ret->wake_ns = oc_min(ret->wake_ns, oc_min(drain_due_ns(m), listed_due_ns(m)));
-}
-
-void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained) {
-    m->drain.wanted = drained;
-    m->drain.retry = (struct oc_kv_retry){0};
-}
-
-int oc_kv_membership_propose(struct oc_kv_membership *m,
-                             const struct oc_kv_placement_record *record, struct oc_error *err) {
-    if (m->phase != OC_KV_PHASE_WATCH) {
-        return oc_error_set(err, OC_E_UNAVAILABLE, "%s", m->problem);
-    }
-    if (m->proposal.len > 0) {
-        return oc_error_set(err, OC_E_ABORTED, "another placement is being written; try again");
-    }
-    oc_kv_placement_encode(record, m->cfg.cluster_name, &m->proposal);
-    m->proposal_revision = m->revisions[OC_KV_KEY_PLACEMENT];
-    return 0;
-}
-
-bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m) {
-    return m->phase == OC_KV_PHASE_WATCH || m->predecessor.is_registered;
-}
-
-void oc_kv_membership_write_drops(struct oc_kv_membership *m, struct oc_span value) {
-    if (m->drops.proposal.len == 0) {
-        m->drops.proposal_revision = m->drops.revision;
-        (void)oc_buf_append(&m->drops.proposal, value.p, value.len); /* the caller repeats it */
-    }
 }
 
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns) {

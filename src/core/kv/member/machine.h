@@ -5,6 +5,7 @@
 
 #include "base/mem.h"
 #include "base/rng.h"
+#include "core/kv/member/drop_keys.h"
 #include "core/kv/member/etcd_ops.h"
 #include "core/kv/member/listed.h"
 #include "core/kv/member/record.h"
@@ -102,14 +103,8 @@ struct oc_kv_membership {
     struct oc_kv_placement_record placement; /* from the flags until etcd has a newer one */
     struct oc_kv_membership_stats stats;
     struct oc_kv_listed_nodes listed;
-    struct {
-        char key[OC_KV_NODE_ID_MAX + 32];
-        struct oc_buf value; /* as last seen; see core/kv/drops/record.h. Empty: there was none */
-        int64_t revision;
-        struct oc_buf proposal; /* a value to write; empty: none */
-        int64_t proposal_revision;
-    } drops;
-    uint64_t departure_ns; /* when a member last left the view; 0: never */
+    struct oc_kv_drop_keys drops; /* as last seen */
+    uint64_t departure_ns;        /* when a member last left the view; 0: never */
 
     struct oc_kv_membership_config cfg;
     struct oc_kv_placement_record configured; /* the flags */
@@ -124,7 +119,8 @@ struct oc_kv_membership {
         uint64_t until_ns;  /* 0, or when we stop waiting for its lease to expire */
         uint64_t expiry_ns; /* by when its lease should have expired */
         bool is_registered; /* the last READ found its key */
-    } predecessor;          /* a dead process that had our node id and address */
+        bool skips_parts; /* of the drops: the next READ only looks whether the head has changed */
+    } predecessor;        /* a dead process that had our node id and address */
 
     struct {
         bool open;
@@ -179,8 +175,9 @@ void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained);
 
 /* Whether `drops` is up to date: we admit, or we poll while a predecessor's key remains. */
 bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m);
-/* Makes the next step try once to replace `drops.value`, if that is still what etcd has. */
-void oc_kv_membership_write_drops(struct oc_kv_membership *m, struct oc_span value);
+/* NULL while a write of the drops is in progress. Otherwise the caller may fill in this one. The
+ * next step then tries it once, and it takes effect if etcd still has `drops`. */
+struct oc_kv_drop_write *oc_kv_membership_write_drops(struct oc_kv_membership *m);
 
 /* NULL if new remote work is allowed, otherwise a constant text. It does not rely on the timer. */
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns);

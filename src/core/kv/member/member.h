@@ -14,6 +14,8 @@
  * versions leave each other out. Unknown feature bits and fields are ignored. */
 #define OC_KV_PEER_VERSION  3u
 #define OC_KV_PEER_FEATURES UINT64_C(0)
+/* Only in a registration: it reads a split record of drops; see core/kv/drops/record.h. */
+#define OC_KV_FEATURE_SPLIT_DROPS UINT64_C(1)
 
 struct oc_kv_member {
     char node_id[OC_KV_NODE_ID_MAX + 1];

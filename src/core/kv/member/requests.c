@@ -9,7 +9,9 @@ static void build_read(const struct oc_kv_membership *m, struct oc_etcd_request 
     for (enum oc_kv_membership_key key = 0; key < OC_KV_KEY_COUNT; key++) {
         r->ranges[r->range_count++].key = oc_span_str(m->keys[key]);
     }
-    r->ranges[r->range_count++].key = oc_span_str(m->drops.key);
+    r->ranges[r->range_count++] = (struct oc_etcd_range){
+        .key = oc_span_str(m->drops.key),
+        .end = m->predecessor.skips_parts ? OC_SPAN_EMPTY : oc_span_str(m->drops.end)};
 }
 
 static void build_claim(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
@@ -79,12 +81,9 @@ void oc_kv_membership_build_drain(const struct oc_kv_membership *m, struct oc_et
 }
 
 /* Revisions start again in an etcd that has lost its data, which the second guard reveals. */
-void oc_kv_membership_build_drops(const struct oc_kv_membership *m, struct oc_etcd_request *r) {
+void oc_kv_membership_build_drops(struct oc_kv_membership *m, struct oc_etcd_request *r) {
     r->method = OC_ETCD_TXN;
-    r->guards[r->guard_count++] = r->puts[r->put_count++] =
-        (struct oc_etcd_kv){.key = oc_span_str(m->drops.key),
-                            .value = oc_buf_span(&m->drops.proposal),
-                            .mod_revision = m->drops.proposal_revision};
+    oc_kv_drop_keys_build_write(&m->drops, r);
     r->guards[r->guard_count++] = (struct oc_etcd_kv){
         .key = oc_span_str(m->keys[OC_KV_KEY_MEMBER]),
         .mod_revision =

@@ -9,6 +9,6 @@
 void oc_kv_membership_build_phase(struct oc_kv_membership *m, struct oc_etcd_request *r);
 void oc_kv_membership_build_proposal(const struct oc_kv_membership *m, struct oc_etcd_request *r);
 void oc_kv_membership_build_drain(const struct oc_kv_membership *m, struct oc_etcd_request *r);
-void oc_kv_membership_build_drops(const struct oc_kv_membership *m, struct oc_etcd_request *r);
+void oc_kv_membership_build_drops(struct oc_kv_membership *m, struct oc_etcd_request *r);
 
 #endif

@@ -75,7 +75,7 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
     *m = (struct oc_kv_membership){.cfg = *cfg, .problem = "not registered in etcd yet"};
     memcpy(m->self.node_id, cfg->node_id, strlen(cfg->node_id) + 1);
     memcpy(m->self.endpoint, cfg->endpoint, strlen(cfg->endpoint) + 1);
-    m->self.features = OC_KV_PEER_FEATURES;
+    m->self.features = OC_KV_PEER_FEATURES | OC_KV_FEATURE_SPLIT_DROPS;
     memcpy(m->self.key, cfg->key, sizeof m->self.key);
     m->self.http_port = cfg->http_port;
     for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
@@ -87,10 +87,7 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
     }
     (void)snprintf(m->drain.key, sizeof m->drain.key, "/orbitkv/v1/%s/outgoing/%s",
                    cfg->cluster_name, cfg->node_id); /* both are labels, so it fits */
-    (void)snprintf(m->drops.key, sizeof m->drops.key, "/orbitkv/v1/%s/invalidations",
-                   cfg->cluster_name); /* likewise */
-    oc_buf_init(&m->drops.value, KEY_MAX_BYTES);
-    oc_buf_init(&m->drops.proposal, KEY_MAX_BYTES);
+    oc_kv_drop_keys_init(&m->drops, cfg->cluster_name);
     oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
     m->listed = (struct oc_kv_listed_nodes){.cluster_name = cfg->cluster_name,
                                             .nodes = cfg->catalog_nodes,
@@ -108,6 +105,5 @@ void oc_kv_membership_done(struct oc_kv_membership *m) {
     oc_kv_member_view_clear(&m->view);
     oc_kv_member_view_clear(&m->staged);
     oc_buf_done(&m->cursor);
-    oc_buf_done(&m->drops.value);
-    oc_buf_done(&m->drops.proposal);
+    oc_kv_drop_keys_done(&m->drops);
 }

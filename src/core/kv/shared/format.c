@@ -123,12 +123,17 @@ size_t oc_kv_layout_parse(struct oc_span bytes, struct oc_span key,
     return count;
 }
 
-size_t oc_kv_root_encode(uint64_t generation, const struct oc_kv_epochs *epochs, uint8_t *dst) {
-    size_t len = HEADER_BYTES + 8 + oc_kv_state_encode(epochs, dst + HEADER_BYTES + 8);
+size_t oc_kv_root_encode(uint64_t generation, const struct oc_kv_epochs *epochs,
+                         struct oc_buf *out) {
+    uint8_t start[HEADER_BYTES + 8] = {0};
 
-    oc_store64(dst + HEADER_BYTES, generation);
-    seal(dst, len, ROOT_MAGIC, OC_SPAN_EMPTY);
-    return len;
+    oc_store64(start + HEADER_BYTES, generation);
+    out->len = 0;
+    if (oc_buf_append(out, start, sizeof start) != 0 || oc_kv_state_encode(epochs, out) != 0) {
+        return 0;
+    }
+    seal(out->data, out->len, ROOT_MAGIC, OC_SPAN_EMPTY);
+    return out->len;
 }
 
 int oc_kv_root_parse(struct oc_span bytes, uint64_t *ret_generation, struct oc_kv_epochs *ret) {

@@ -49,8 +49,9 @@ void oc_kv_layout_encode(const struct oc_kv_namespace *ns, struct oc_span key, u
 size_t oc_kv_layout_parse(struct oc_span bytes, struct oc_span key,
                           uint64_t ret[OC_KV_FRAME_SLOTS_MAX]);
 
-/* Returns the length, at most OC_KV_ROOT_BYTES_MAX. The generation is not 0. */
-size_t oc_kv_root_encode(uint64_t generation, const struct oc_kv_epochs *epochs, uint8_t *dst);
+/* Replaces what `out` has, and returns the length; 0 without memory. The generation is not 0. */
+size_t oc_kv_root_encode(uint64_t generation, const struct oc_kv_epochs *epochs,
+                         struct oc_buf *out);
 /* OC_E_UNIMPLEMENTED: it is intact, but of another version. OC_E_DATA_LOSS: it is damaged. */
 int oc_kv_root_parse(struct oc_span bytes, uint64_t *ret_generation, struct oc_kv_epochs *ret);
 

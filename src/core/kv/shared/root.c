@@ -81,9 +81,11 @@ static struct root_mark decode_mark(const struct oc_kv_epoch *e) {
 static void copy_drops(struct oc_kv_epochs *to, const struct oc_kv_epochs *from) {
     to->floor = from->floor;
     to->count = 0;
-    for (const struct oc_kv_epoch *e = from->items; e < from->items + from->count; e++) {
+    for (size_t i = 0; i < from->count; i++) {
+        const struct oc_kv_epoch *e = &from->items[i];
+
         if (!is_mark(e)) {
-            to->items[to->count++] = *e;
+            (void)oc_kv_epochs_raise(to, &e->name, e->epoch); /* each is new */
         }
     }
 }
@@ -97,7 +99,9 @@ static struct other_marks marks_other_than(const struct oc_kv_epochs *t, struct 
     const struct oc_kv_digest own_name = encode_mark(own);
     struct other_marks others = {.earliest_ms = UINT64_MAX};
 
-    for (const struct oc_kv_epoch *e = t->items; e < t->items + t->count; e++) {
+    for (size_t i = 0; i < t->count; i++) {
+        const struct oc_kv_epoch *e = &t->items[i];
+
         if (!is_mark(e) || memcmp(&e->name, &own_name, sizeof own_name) == 0) {
             continue;
         }
@@ -244,9 +248,10 @@ static struct oc_kv_root_step adopt(struct oc_kv_root *r, struct oc_kv_epochs *t
 
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
-                                       uint64_t fresh, uint8_t *put) {
+                                       uint64_t fresh, struct oc_buf *put) {
     struct oc_kv_root_step step = {0};
-    struct oc_kv_epochs stored, drops;
+    OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs stored = {0};
+    OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs drops = {0};
     uint64_t generation = 0;
     int code = oc_kv_root_parse(value, &generation, &stored);
 

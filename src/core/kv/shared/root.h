@@ -78,10 +78,10 @@ struct oc_kv_root_step {
 };
 
 /* `value` is empty if there is no root. `began_ns` is when the read was sent. `fresh` is for a new
- * generation, and gives the wall time. `put` has room for OC_KV_ROOT_BYTES_MAX. */
+ * generation, and gives the wall time. `put` gets the bytes to put. */
 struct oc_kv_root_step oc_kv_root_read(struct oc_kv_root *r, struct oc_kv_store *store,
                                        struct oc_span value, uint64_t began_ns, uint64_t now_ns,
-                                       uint64_t fresh, uint8_t *put);
+                                       uint64_t fresh, struct oc_buf *put);
 /* Call it after each failure, and after the first block. Returns what `raised` does. */
 bool oc_kv_root_await(struct oc_kv_root *r, struct oc_kv_store *store, bool outage,
                       uint64_t wall_ns);

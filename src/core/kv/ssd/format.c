@@ -1,11 +1,12 @@
 /* Encodes and parses the records of the SSD tier. */
 #include "core/kv/ssd/format.h"
 
-#define FRAME_MAGIC  0x49564b4fu /* "OKVI" */
-#define STATE_MAGIC  0x53564b4fu /* "OKVS" */
-#define HEADER_BYTES 16u
-#define FRAME_FIXED  64u
-#define EPOCH_BYTES  40u
+#define FRAME_MAGIC   0x49564b4fu /* "OKVI" */
+#define FLOOR_VERSION 1001u
+#define STATE_MAGIC   0x53564b4fu /* "OKVS" */
+#define HEADER_BYTES  16u
+#define FRAME_FIXED   64u
+#define EPOCH_BYTES   40u
 /* Offsets and epochs stay far from overflowing. */
 #define NUMBER_MAX ((uint64_t)INT64_MAX)
 
@@ -20,25 +21,26 @@ static uint8_t *put_bytes(uint8_t *at, const void *data, size_t len) {
     return (uint8_t *)memcpy(at, data, len) + len;
 }
 
-static size_t seal_record(uint8_t *record, const uint8_t *end, uint32_t magic) {
+static size_t seal_record(uint8_t *record, const uint8_t *end, uint32_t magic, uint32_t version) {
     size_t len = (size_t)(end - record);
 
     oc_store32(record, magic);
     oc_store32(record + 8, (uint32_t)len);
-    oc_store32(record + 12, OC_KV_SSD_VERSION);
+    oc_store32(record + 12, version);
     oc_store32(record + 4, oc_crc32c(0, record + 8, len - 8));
     return len;
 }
 
 /* Removes the first record from `bytes`. */
-static int take_record(struct oc_span *bytes, uint32_t magic, struct oc_span *ret_body) {
+static int take_record(struct oc_span *bytes, uint32_t magic, uint32_t version,
+                       struct oc_span *ret_body) {
     size_t len = bytes->len >= HEADER_BYTES ? oc_load32(bytes->p + 8) : 0;
 
     if (len < HEADER_BYTES || len > bytes->len || oc_load32(bytes->p) != magic ||
         oc_load32(bytes->p + 4) != oc_crc32c(0, bytes->p + 8, len - 8)) {
         return OC_E_DATA_LOSS;
     }
-    if (oc_load32(bytes->p + 12) != OC_KV_SSD_VERSION) {
+    if (oc_load32(bytes->p + 12) != version) {
         return OC_E_UNIMPLEMENTED;
     }
     *ret_body = oc_span_part(*bytes, HEADER_BYTES, len - HEADER_BYTES);
@@ -86,7 +88,7 @@ static void add_frame(struct oc_kv_write *w, uint64_t epoch, size_t slot_count,
     for (size_t i = 0; i < rows->count; i++) {
         at = put_bytes(at, rows->hashes[i].p, rows->hashes[i].len);
     }
-    w->index_bytes += seal_record(dst, at, FRAME_MAGIC);
+    w->index_bytes += seal_record(dst, at, FRAME_MAGIC, OC_KV_SSD_VERSION);
 }
 
 void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents) {
@@ -113,7 +115,7 @@ void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents) {
 int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_frame *ret) {
     struct oc_span body;
 
-    if (take_record(bytes, FRAME_MAGIC, &body) != 0 || body.len < FRAME_FIXED ||
+    if (take_record(bytes, FRAME_MAGIC, OC_KV_SSD_VERSION, &body) != 0 || body.len < FRAME_FIXED ||
         oc_load64(body.p) != segment_id) {
         return OC_E_DATA_LOSS;
     }
@@ -138,19 +140,46 @@ int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_f
 
 /* ---- the state ---- */
 
-size_t oc_kv_state_encode(const struct oc_kv_epochs *epochs, uint8_t *dst) {
+static int encode_state(const struct oc_kv_epochs *epochs, uint32_t version, struct oc_buf *out) {
+    if (oc_buf_reserve(out, OC_KV_STATE_BYTES(epochs->count)) != 0) {
+        return OC_E_EXHAUSTED;
+    }
+    uint8_t *dst = out->data + out->len;
     uint8_t *at = put64(dst + HEADER_BYTES, epochs->floor);
 
     for (size_t i = 0; i < epochs->count; i++) {
         at = put_bytes(at, &epochs->items[i].name, sizeof epochs->items[i].name);
         at = put64(at, epochs->items[i].epoch);
     }
-    return seal_record(dst, at, STATE_MAGIC);
+    out->len += seal_record(dst, at, STATE_MAGIC, version);
+    return 0;
+}
+
+int oc_kv_state_encode(const struct oc_kv_epochs *epochs, struct oc_buf *out) {
+    return encode_state(epochs, OC_KV_SSD_VERSION, out);
+}
+
+int oc_kv_floor_encode(uint64_t floor, struct oc_buf *out) {
+    return encode_state(&(struct oc_kv_epochs){.floor = floor}, FLOOR_VERSION, out);
+}
+
+int oc_kv_floor_parse(struct oc_span bytes, uint64_t *ret) {
+    struct oc_span body;
+    int r = take_record(&bytes, STATE_MAGIC, FLOOR_VERSION, &body);
+
+    if (r != 0) {
+        return r;
+    }
+    if (bytes.len > 0 || body.len != 8 || oc_load64(body.p) > NUMBER_MAX) {
+        return OC_E_DATA_LOSS;
+    }
+    *ret = oc_load64(body.p);
+    return 0;
 }
 
 int oc_kv_state_parse(struct oc_span bytes, struct oc_kv_epochs *ret) {
     struct oc_span body;
-    int r = take_record(&bytes, STATE_MAGIC, &body);
+    int r = take_record(&bytes, STATE_MAGIC, OC_KV_SSD_VERSION, &body);
 
     if (r != 0) {
         return r;

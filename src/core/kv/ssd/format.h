@@ -17,12 +17,14 @@
 #ifndef OC_CORE_KV_SSD_FORMAT_H
 #define OC_CORE_KV_SSD_FORMAT_H
 
+#include "base/mem.h"
 #include "core/kv/ssd/index.h"
 
-#define OC_KV_SSD_VERSION     1u
-#define OC_KV_LINKS_EPOCH     UINT64_MAX
-#define OC_KV_FRAME_SLOTS_MAX 2048u
-#define OC_KV_STATE_BYTES_MAX (24u + 40u * OC_KV_EPOCHS_MAX)
+#define OC_KV_SSD_VERSION        1u
+#define OC_KV_LINKS_EPOCH        UINT64_MAX
+#define OC_KV_FRAME_SLOTS_MAX    2048u
+#define OC_KV_STATE_BYTES(names) (24u + 40u * (size_t)(names))
+#define OC_KV_STATE_BYTES_MAX    OC_KV_STATE_BYTES(OC_KV_EPOCHS_MAX)
 
 /* `checksums` and `keys` point into the parsed bytes. */
 struct oc_kv_frame {
@@ -40,9 +42,15 @@ void oc_kv_frame_encode(struct oc_kv_write *w, const struct oc_span *parents);
 /* Removes the first frame from `bytes`. OC_E_DATA_LOSS if it is not a frame of this segment. */
 int oc_kv_frame_parse(struct oc_span *bytes, uint64_t segment_id, struct oc_kv_frame *ret);
 
-/* Returns the length, at most OC_KV_STATE_BYTES_MAX. */
-size_t oc_kv_state_encode(const struct oc_kv_epochs *epochs, uint8_t *dst);
-/* OC_E_UNIMPLEMENTED: it is intact, but of another version. OC_E_DATA_LOSS: it is damaged. */
+/* Appends it. OC_E_EXHAUSTED without memory. */
+int oc_kv_state_encode(const struct oc_kv_epochs *epochs, struct oc_buf *out);
+/* Replaces what `ret` has. OC_E_UNIMPLEMENTED: it is intact, but of another version.
+ * OC_E_DATA_LOSS: it is damaged. */
 int oc_kv_state_parse(struct oc_span bytes, struct oc_kv_epochs *ret);
+
+/* The same for a state whose names are kept elsewhere. It has only the floor, and a version of its
+ * own, so that no reader of states takes it for the whole table. */
+int oc_kv_floor_encode(uint64_t floor, struct oc_buf *out);
+int oc_kv_floor_parse(struct oc_span bytes, uint64_t *ret);
 
 #endif
