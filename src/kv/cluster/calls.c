@@ -42,6 +42,7 @@ struct oc_kv_call {
     const ProtobufCMessageDescriptor *reply_type;
     ProtobufCMessage *reply;
     unsigned messages;
+    bool missed_member;
     oc_kv_reply_fn fn;
     void *arg;
 };
@@ -173,10 +174,23 @@ static void on_message(void *user, struct oc_span message) {
     }
 }
 
+static bool mentions(struct oc_span text, const char *words) {
+    return text.len > 0 && memmem(text.p, text.len, words, strlen(words)) != NULL;
+}
+
+bool oc_kv_call_missed_member(const struct oc_kv_call *call) {
+    return call->missed_member;
+}
+
 static void on_closed(void *user, int code, struct oc_span text) {
     struct oc_kv_call *call = user;
 
-    if (code == OC_E_PERMISSION || (text.len > 0 && memmem(text.p, text.len, "TLS", 3) != NULL)) {
+    /* A channel reports the cause only as text. Any other text counts as no answer. */
+    call->missed_member =
+        code == OC_E_UNAVAILABLE &&
+        (mentions(text, "onnection refused") || mentions(text, "does not have the expected key") ||
+         mentions(text, "ostname mismatch"));
+    if (code == OC_E_PERMISSION || mentions(text, "TLS")) {
         oc_log_limited(OC_LOG_WARN, "cannot authenticate with a peer", OC_F_SPAN("reason", text));
     }
     if (code == OC_OK && (call->reply == NULL || call->messages != 1)) {

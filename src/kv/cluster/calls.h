@@ -51,6 +51,8 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
                      const ProtobufCMessage *request, const ProtobufCMessageDescriptor *reply_type,
                      oc_kv_reply_fn fn, void *arg, struct oc_kv_call **ret);
 void oc_kv_call_drop(struct oc_kv_call *call);
+/* Inside `fn`: whether the connection was refused, or reached a process that is not the member. */
+bool oc_kv_call_missed_member(const struct oc_kv_call *call);
 
 /* A ping connects to a member's port, sends nothing but the end of the stream, and waits for the
  * member to close. Only a running process does that, of any version and with or without TLS.

@@ -513,8 +513,12 @@ struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m) {
     return oc_kv_membership_write_drops(&m->machine);
 }
 
-uint64_t oc_kv_members_departure_ns(const struct oc_kv_members *m) {
-    return m->machine.departure_ns;
+const struct oc_kv_departed *oc_kv_members_departed(const struct oc_kv_members *m) {
+    return &m->machine.departed;
+}
+
+void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member) {
+    oc_kv_departed_note_report(&m->machine.departed, &m->machine.view, member);
 }
 
 uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m) {

@@ -5,6 +5,7 @@
 
 #include "base/err.h"
 #include "base/mem.h"
+#include "core/kv/member/departed.h"
 #include "core/kv/member/drop_keys.h"
 #include "core/kv/member/hosts.h"
 #include "io/loop.h"
@@ -40,7 +41,8 @@ struct oc_kv_members_config {
 /* Starts registering. OC_E_INVALID names an etcd endpoint that cannot be used. */
 int oc_kv_members_new(const struct oc_kv_members_config *cfg, struct oc_kv_members **ret,
                       struct oc_error *err);
-/* Stops admitting, revokes the lease (waiting at most 3 s) and closes its connections. */
+/* Stops admitting, says goodbye, revokes the lease (waiting at most 3 s) and closes its
+ * connections. */
 void oc_kv_members_stop(struct oc_kv_members *m, void (*stopped)(void *arg), void *arg);
 void oc_kv_members_free(struct oc_kv_members *m); /* after `stopped` */
 
@@ -102,8 +104,9 @@ bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts 
 bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_keys **ret);
 /* As oc_kv_membership_write_drops. Success shows as a change. */
 struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m);
-/* When a member last left the view, or 0. */
-uint64_t oc_kv_members_departure_ns(const struct oc_kv_members *m);
+/* The managers that have left without a goodbye, and another manager's report of one. */
+const struct oc_kv_departed *oc_kv_members_departed(const struct oc_kv_members *m);
+void oc_kv_members_note_departed(struct oc_kv_members *m, const struct oc_kv_member *member);
 /* While we wait for a crashed predecessor's lease: by when it should have expired. Otherwise 0. */
 uint64_t oc_kv_members_predecessor_ns(const struct oc_kv_members *m);
 unsigned oc_kv_members_ttl_s(const struct oc_kv_members *m);

@@ -45,14 +45,17 @@ const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d);
 
 extern const struct oc_method oc_kv_drop_method;
 
-/* With `err` NULL, etcd, all members and their disks have confirmed. Otherwise its code is
- * OC_E_PRECONDITION. `is_unknown`: it was of a model, which no member lists. */
+/* With `err` NULL, etcd, all managers that may be running and their disks have confirmed. Otherwise
+ * its code is OC_E_PRECONDITION. `is_unknown`: it was of a model, which no member lists. */
 typedef void (*oc_kv_drop_fn)(void *arg, const struct oc_error *err, bool is_unknown);
 
 /* Drops a name, or with NULL all of them, on this manager before it returns. `fn` is called later.
  * If this fails, nothing was dropped. The operator is tenant 0. `ret` may be NULL. */
 int oc_kv_drop_start(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
                      oc_kv_drop_fn fn, void *arg, struct oc_kv_drop **ret, struct oc_error *err);
+/* The same for an engine. A manager that has left etcd and is silent does not make it fail. */
+int oc_kv_drop_reset(struct oc_kv_dropper *d, const struct oc_kv_digest *name, uint8_t tenant,
+                     oc_kv_drop_fn fn, void *arg, struct oc_error *err);
 /* The same for an operator's drop of every namespace that has this label, or gets it later. `ret`
  * is required. */
 int oc_kv_drop_model(struct oc_kv_dropper *d, struct oc_span model, oc_kv_drop_fn fn, void *arg,

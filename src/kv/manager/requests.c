@@ -445,7 +445,7 @@ static void drop(struct oc_kv_session *s, const struct oc_kv_request *rq,
         return;
     }
     struct oc_kv_waiter *w = &occupy(s, &rq->header)->waiter;
-    if (oc_kv_drop_start(dropper, &handle->ns->name, s->tenant, on_dropped, w, NULL, &err) != 0) {
+    if (oc_kv_drop_reset(dropper, &handle->ns->name, s->tenant, on_dropped, w, &err) != 0) {
         on_dropped(w, &err, false);
     }
 }

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import socket
 import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -440,3 +441,46 @@ def test_many_dropped_namespaces_cost_no_other_model_its_blocks(kv, disk):
     assert a.stop() == 0
     assert is_absent(model(away.start()))
     assert restored(model(away, "other"), KEYS) == OLD
+
+
+def lose_lease(etcd, manager, node, witness):
+    """Leaves the manager paused."""
+    key = f"/orbitkv/v1/orbitkv/members/{node}"
+    manager.pause()
+    etcd.call("lease/revoke", ID=etcd.entries(key)[key]["lease"])
+    wait_for(lambda: f'"node_id":"{node}"' not in witness.get("/status")[1], "the departure")
+
+
+def test_a_silent_manager_that_has_left_etcd_is_named_but_fails_no_reset(kv):
+    etcd = kv.etcd()
+    a, b = join(kv, etcd, "ab", "a", NO_STALLS, LONG_LEASE)
+    lose_lease(etcd, b, "b", a)
+    later = kv.member(etcd, "c", "a", NO_STALLS, LONG_LEASE)  # It hears of b only from a.
+    wait_members(a, later)
+    result = run(later, "drop", "all")
+    assert result.returncode == 1 and result.stderr.endswith("if they still run: b\n")
+    model(later).drop()
+
+    b.kill()
+    assert run(a, "drop", "all").returncode == 0
+
+
+def test_no_drop_asks_a_manager_that_has_said_goodbye(kv):
+    etcd, port = kv.etcd(), kv.reserve_port()
+    a = kv.member(etcd, "a", "a")
+    b = kv.member(etcd, "b", "a", f"--addr=127.0.0.1:{port}", "--drain-timeout-secs=0")
+    wait_members(a, b)
+    assert b.stop() == 0
+    with socket.create_server(("127.0.0.1", port)):  # It never answers, like a host that is off.
+        a.wait_metric("orbitkv_membership_members", 1)
+        assert run(a, "drop", "all").returncode == 0
+
+
+def test_another_key_at_its_address_shows_that_a_manager_is_gone(kv):
+    etcd, address = kv.etcd(), f"--addr=127.0.0.1:{kv.reserve_port()}"
+    a, b = kv.member(etcd, "a", "a"), kv.member(etcd, "b", "a", address)
+    wait_members(a, b)
+    lose_lease(etcd, b, "b", a)
+    b.kill()
+    kv.member(kv.etcd(), "other", ["other"], address)
+    assert run(a, "drop", "all").returncode == 0

@@ -26,8 +26,8 @@ static void check_miss(const struct sim_request *r) {
     }
 }
 
-/* A running manager that is cut off cannot know, but it must once it admits peers. If etcd has
- * lost its data too, that is only when the record is complete again. */
+/* A running manager that is cut off from all is named and cannot know, but it must once it admits
+ * peers. If etcd has lost its data too, that is only when the record is complete again. */
 static void ask_for_dropped(size_t host) {
     struct sim_manager *m = sim.managers[host];
 
@@ -57,14 +57,20 @@ static void run_ms(uint64_t ms) {
 }
 
 static void on_dropped(void *arg, const struct oc_error *err, bool is_unknown) {
+    const char *named = err != NULL ? strstr(err->msg, "if they still run:") : "";
+
     (void)arg, (void)is_unknown;
     scene.is_waiting = false;
-    if (err == NULL) {
-        scene.confirmed_ns = sim_world.now_ns;
+    if (named == NULL) {
+        return;
+    }
+    scene.confirmed_ns = sim_world.now_ns;
+    for (size_t host = 0; host < sim.count; host++) {
+        scene.is_cut_off[host] = strstr(named, sim.node_ids[host]) != NULL;
     }
 }
 
-/* As an operator does who repeats the command. */
+/* As an operator does who repeats the command until it names only silent hosts. */
 static void drop_until_confirmed(size_t host) {
     struct sim_manager *m = sim.managers[host];
 
@@ -92,8 +98,8 @@ static void crash(size_t host, uint64_t down_ms) {
 /* It returns before its lease expires, while the drop is repeated, or some time after that. */
 static void go_away(size_t host) {
     if (sim_chance(0.3)) {
-        scene.is_cut_off[host] = sim.cut_from_etcd[host] = true;
-        sim_world.hosts[host].group = 1 + (uint32_t)host;
+        sim.cut_from_etcd[host] = true;
+        sim_world.hosts[host].group = sim_chance(0.5) ? 1 + (uint32_t)host : 0;
     } else {
         crash(host, sim_below(UINT64_C(1000) * sim.ttl_s + 6000));
     }
@@ -127,6 +133,19 @@ static void check_kept(size_t host) {
     }
 }
 
+/* So many names that the record in etcd is split. */
+static void drop_other_names(size_t host) {
+    for (size_t i = sim_below(50); i > 0; i--) {
+        const struct oc_kv_digest name = {{0, (uint8_t)sim_below(100)}};
+
+        sim_host_enter(&sim_world.hosts[host]);
+        OC_CHECK(oc_kv_drop_start(&sim.managers[host]->kv.dropper, &name, 0, NULL, NULL, NULL,
+                                  NULL) == 0);
+        sim_host_leave();
+        sim_world_run(sim_below(20));
+    }
+}
+
 static void run_round(void) {
     size_t witness = sim_below(sim.count);
 
@@ -138,6 +157,7 @@ static void run_round(void) {
         sim_engine_save(sim.managers[host], chain_of(host, true), 0, LENGTH);
         sim_host_leave();
     }
+    drop_other_names(sim_below(sim.count));
     sim_world_run(3000);
     for (size_t host = 0; host < sim.count; host++) {
         if (host != witness && sim_chance(0.7)) {

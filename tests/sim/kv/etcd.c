@@ -6,7 +6,7 @@
 #include "etcd/client.h"
 #include "sim.h"
 
-#define KEYS_MAX   (3 * SIM_MANAGERS_MAX + 2)
+#define KEYS_MAX   (4 * SIM_MANAGERS_MAX + 128)
 #define PAGE_MAX   128u
 #define EVENTS_MAX 32768u
 #define LEASES_MAX 16384u

@@ -31,7 +31,7 @@ test('KV simulator, the chunks of a prompt get room in their order', sim_kv,
 test('KV simulator, a chunk that follows an evicted one takes little room', sim_kv,
   args: ['--first', '225398826', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
 test('KV simulator, a short failover delay waits for peers after an outage of etcd', sim_kv,
-  args: ['--first', '744188926', '--seeds', '1', '--outages'], suite: ['sim', 'kv'], timeout: 120)
+  args: ['--first', '744188974', '--seeds', '1', '--outages'], suite: ['sim', 'kv'], timeout: 120)
 test('KV simulator, a failed first attempt does not cut a prefix', sim_kv,
   args: ['--first', '744188971', '--seeds', '1', '--load'], suite: ['sim', 'kv'], timeout: 120)
 test('KV simulator, a spared state that became surplus is superseded on its keeper', sim_kv,

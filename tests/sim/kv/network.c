@@ -21,6 +21,7 @@ struct oc_kv_call {
     oc_kv_reply_fn fn; /* NULL once it has ended */
     void *arg;
     uint32_t host, life;
+    bool was_refused;
 };
 
 struct oc_call {
@@ -229,6 +230,7 @@ static void on_request(struct sim_host *at, const struct sim_event *e) {
     at->in.packets++;
     at->in.bytes += e->len;
     if (sim.managers[at->index] == NULL) {
+        call->caller->was_refused = true;
         answer(call, OC_E_UNAVAILABLE, NULL);
         free(call);
     } else {
@@ -260,7 +262,7 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
     bool slow = self->index == sim.count - 1 && strcmp(path, OC_KV_SYNC_PATH) == 0;
 
     (void)c;
-    *call = (struct oc_kv_call){NULL, path, reply_type, fn, arg, self->index, self->life};
+    *call = (struct oc_kv_call){NULL, path, reply_type, fn, arg, self->index, self->life, false};
     if (sim.streams) {
         call->channel = channel_to(sim_host_of(to->endpoint));
         trace(call, "begins, of bytes:", (int)protobuf_c_message_get_packed_size(request));
@@ -283,6 +285,10 @@ int oc_kv_call_start(struct oc_kv_calls *c, const struct oc_kv_member *to, const
 
 void oc_kv_call_drop(struct oc_kv_call *call) {
     call->fn = NULL;
+}
+
+bool oc_kv_call_missed_member(const struct oc_kv_call *call) {
+    return call->was_refused;
 }
 
 /* ---- pings ---- */

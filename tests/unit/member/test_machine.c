@@ -20,7 +20,7 @@
 #define KEY            "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
 #define CLAIM_REVISION 10
 
-enum sent { NOTHING, READ, GRANT, CLAIM, PAGE, WATCH, RENEW, REVOKE };
+enum sent { NOTHING, READ, GRANT, CLAIM, PAGE, WATCH, RENEW, REVOKE, GOODBYE };
 enum action { END, WAKE, ANSWER, EVENTS, STOP };
 
 /* A step, and what must hold after it. */
@@ -134,6 +134,10 @@ static enum sent observe_request(void) {
     case OC_ETCD_TXN:
         if (r->put_count == 0) {
             return r->range_count == 1 ? PAGE : READ;
+        }
+        if (oc_span_equal(r->puts[0].key, OC_SPAN_LIT(PREFIX "parting/a"))) {
+            assert_int_equal(r->puts[0].lease, granted_lease);
+            return GOODBYE;
         }
         record_claim(r);
         return CLAIM;
@@ -381,8 +385,8 @@ static struct script scripts[] = {
      {ROW(WAKE, READ), ROW(STOP, NOTHING, .stopped = true)}},
     {"stop retries for three seconds",
      JOINED,
-     {ROW(STOP, REVOKE, .changed = true), ROW(ANSWER, NOTHING, .code = OC_E_UNAVAILABLE),
-      ROW(WAKE, REVOKE),
+     {ROW(STOP, GOODBYE, .changed = true), ROW(ANSWER, REVOKE, .code = OC_E_EXHAUSTED),
+      ROW(ANSWER, NOTHING, .code = OC_E_UNAVAILABLE), ROW(WAKE, REVOKE),
       ROW(WAKE, NOTHING, .at_ms = 3000, .stopped = true, .notice = "cannot revoke")}},
 };
 
@@ -409,6 +413,19 @@ static void test_script(void **state) {
     if (machine.phase == OC_KV_PHASE_FENCED || machine.phase == OC_KV_PHASE_STOPPED) {
         assert_true(fx.wake_ns == UINT64_MAX || machine.old_lease != 0);
     }
+}
+
+static void test_a_silent_manager_is_written_off_until_it_answers(void **state) {
+    struct oc_kv_departed_member e = {0};
+
+    (void)state;
+    oc_kv_departed_note_call(&e, OC_KV_DEPARTED_SILENT, 2 * OC_KV_SILENCE_NS);
+    oc_kv_departed_note_call(&e, OC_KV_DEPARTED_SILENT, 3 * OC_KV_SILENCE_NS - 1);
+    assert_true(oc_kv_departed_may_run(&e));
+    oc_kv_departed_note_call(&e, OC_KV_DEPARTED_SILENT, 3 * OC_KV_SILENCE_NS);
+    assert_false(oc_kv_departed_may_run(&e));
+    oc_kv_departed_note_call(&e, OC_KV_DEPARTED_RUNNING, 4 * OC_KV_SILENCE_NS);
+    assert_true(oc_kv_departed_may_run(&e));
 }
 
 static void test_admission_ends_without_a_step(void **state) {
@@ -493,6 +510,7 @@ int main(void) {
         TEST(test_pages_and_watch_share_one_revision),
         TEST(test_retried_claim_writes_the_same_record),
         TEST(test_backoff_settles_between_1500_ms_and_3_s),
+        TEST(test_a_silent_manager_is_written_off_until_it_answers),
         TEST(test_invalid_settings),
     };
     struct CMUnitTest scripted[OC_ARRAY_LEN(scripts)];

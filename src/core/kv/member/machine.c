@@ -425,6 +425,9 @@ static int add_member(struct oc_kv_membership *m, struct oc_kv_member_view *view
     if (rv == OC_E_UNIMPLEMENTED) {
         return oc_kv_member_view_add_incompatible(view, &member) == 0 ? rv : OC_E_EXHAUSTED;
     }
+    if (view == &m->view) {
+        oc_kv_departed_note_registered(&m->departed, &member);
+    }
     return oc_kv_member_view_add(view, &member);
 }
 
@@ -439,11 +442,12 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
         return true;
     }
     struct oc_span node_id = oc_span_part(kv->key, prefix.len, kv->key.len - prefix.len);
+    const struct oc_kv_member *old = oc_kv_member_view_by_node(view, node_id);
     if (view == &m->view) {
         s->fx->changed = true;
     }
-    if (kv->deleted) {
-        m->departure_ns = s->now_ns;
+    if (view == &m->view && old != NULL) {
+        oc_kv_departed_note_left(&m->departed, old, s->now_ns);
     }
     oc_kv_member_view_remove(view, node_id);
 
@@ -470,20 +474,28 @@ static bool apply_member(const struct step *s, struct oc_kv_member_view *view,
     return true;
 }
 
-/* Applies a key under outgoing/ and ignores any other. It sorts after its member's key, is written
- * after it, and has the same lease. */
-static void apply_drain(const struct step *s, struct oc_kv_member_view *view,
-                        const struct oc_etcd_kv *kv) {
-    struct oc_span prefix = oc_span_str(s->m->drain.key);
+/* The member for which `key` is what `own` is for us, or NULL. */
+static struct oc_kv_member *owner_of(const struct oc_kv_membership *m,
+                                     const struct oc_kv_member_view *view, const char *own,
+                                     struct oc_span key) {
+    size_t len = strlen(own) - strlen(m->self.node_id);
 
-    prefix.len -= strlen(s->m->self.node_id);
-    if (!oc_span_starts_with(kv->key, prefix)) {
-        return;
+    if (!oc_span_starts_with(key, oc_span(own, len))) {
+        return NULL;
     }
-    struct oc_kv_member *member =
-        oc_map_find(&view->by_node, oc_span_part(kv->key, prefix.len, kv->key.len - prefix.len));
+    return oc_map_find(&view->by_node, oc_span_part(key, len, key.len - len));
+}
+
+/* Applies a key under outgoing/ or parting/ and ignores any other. It sorts after its member's key,
+ * is written after it, and has the same lease. */
+static void apply_flags(const struct oc_kv_membership *m, struct oc_kv_member_view *view,
+                        const struct oc_etcd_kv *kv) {
+    struct oc_kv_member *member = owner_of(m, view, m->drain.key, kv->key);
+
     if (member != NULL) {
         member->drained = !kv->deleted && oc_span_equal(kv->value, OC_SPAN_LIT("1"));
+    } else if (!kv->deleted && (member = owner_of(m, view, m->goodbye.key, kv->key)) != NULL) {
+        member->said_goodbye = true;
     }
 }
 
@@ -525,7 +537,7 @@ static bool apply_keys(const struct step *s, struct oc_kv_member_view *view,
             return false;
         }
         m->keys_seen |= oc_kv_drop_keys_is_head(&m->drops, kv->key) ? DROPS_SEEN : 1u << key;
-        apply_drain(s, view, kv);
+        apply_flags(m, view, kv);
         if (!apply_member(s, view, kv)) {
             return false;
         }
@@ -546,6 +558,7 @@ static void finish_snapshot(const struct step *s) {
         if ((m->keys_seen & DROPS_SEEN) == 0) {
             note_no_drops(s);
         }
+        oc_kv_departed_note_view(&m->departed, &m->view, &m->staged, s->now_ns);
         m->view = m->staged;
         m->staged = old;
         oc_kv_member_view_clear(&m->staged);
@@ -596,77 +609,6 @@ static void on_watch(const struct step *s, const struct oc_etcd_reply *reply) {
     }
 }
 
-/* ---- requests ---- */
-
-/* The write is repeated until the Watch shows it, which also corrects one that arrives late. */
-static uint64_t drain_due_ns(const struct oc_kv_membership *m) {
-    const struct oc_kv_member *seen =
-        oc_kv_member_view_by_incarnation(&m->view, &m->self.incarnation);
-
-    if (m->phase != OC_KV_PHASE_WATCH || m->request.open || seen == NULL ||
-        seen->drained == m->drain.wanted) {
-        return NEVER;
-    }
-    return m->drain.retry.due_ns;
-}
-
-static uint64_t listed_due_ns(const struct oc_kv_membership *m) {
-    if (m->phase != OC_KV_PHASE_WATCH || m->request.open || !oc_kv_listed_read_is_due(&m->listed)) {
-        return NEVER;
-    }
-    return m->listed_retry.due_ns;
-}
-
-static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
-    return m->lease != 0 && !m->request.open ? m->keep_alive.due_ns : NEVER;
-}
-
-static uint64_t work_due_ns(const struct oc_kv_membership *m) {
-    bool has_work = m->old_lease != 0 || (m->phase < OC_KV_PHASE_WATCH && m->deadline_ns == 0);
-
-    return has_work && !m->request.open ? m->work.due_ns : NEVER;
-}
-
-static void send_next(const struct step *s) {
-    struct oc_kv_membership *m = s->m;
-    struct oc_etcd_request *r = &s->fx->request;
-    enum oc_kv_membership_errand errand = OC_KV_NO_ERRAND;
-
-    if (keep_alive_due_ns(m) <= s->now_ns) {
-        r->method = OC_ETCD_KEEP_ALIVE;
-        r->lease = m->lease;
-    } else if (m->proposal.len > 0 && !m->request.open) {
-        oc_kv_membership_build_proposal(m, r);
-        errand = OC_KV_WRITES_PLACEMENT;
-    } else if (m->drops.write.head.len > 0 && !m->request.open) {
-        oc_kv_membership_build_drops(m, r);
-        errand = OC_KV_WRITES_DROPS;
-    } else if (drain_due_ns(m) <= s->now_ns) {
-        oc_kv_membership_build_drain(m, r);
-        errand = OC_KV_WRITES_DRAIN;
-    } else if (listed_due_ns(m) <= s->now_ns) {
-        oc_kv_listed_build_read(&m->listed, r);
-        errand = OC_KV_READS_LISTED;
-    } else if (work_due_ns(m) > s->now_ns) {
-        return;
-    } else if (m->old_lease != 0) {
-        r->method = OC_ETCD_REVOKE;
-        r->lease = m->old_lease;
-    } else {
-        oc_kv_membership_build_phase(m, r);
-    }
-    s->fx->send = true;
-    if (r->method == OC_ETCD_WATCH) {
-        m->deadline_ns = s->now_ns + TIMEOUT_NS;
-        return;
-    }
-    m->request.open = true;
-    m->request.errand = errand;
-    m->request.method = r->method;
-    m->request.lease = r->lease;
-    m->request.sent_ns = s->now_ns;
-}
-
 /* ---- the step ---- */
 
 static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
@@ -678,6 +620,8 @@ static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
         m->proposal.len = 0; /* the Watch brings the result */
     } else if (m->request.errand == OC_KV_WRITES_DROPS) {
         m->drops.write.head.len = 0; /* likewise, or the next READ */
+    } else if (m->request.errand == OC_KV_WRITES_GOODBYE) {
+        m->goodbye.is_due = false; /* without it, the next drop finds our port closed */
     } else if (m->request.errand == OC_KV_READS_LISTED && reply->code != 0) {
         back_off(s, &m->listed_retry);
     } else if (m->request.errand == OC_KV_READS_LISTED) {
@@ -704,6 +648,7 @@ static void on_event(const struct step *s, enum oc_kv_membership_event event,
 
     if (event == OC_KV_MEMBERSHIP_STOP) {
         OC_CHECK(m->phase < OC_KV_PHASE_STOPPING);
+        m->goodbye.is_due = is_registered(m);
         abandon(s, OC_KV_PHASE_STOPPING, "shutting down");
         m->work = (struct oc_kv_retry){0};
         m->deadline_ns = s->now_ns + TIMEOUT_NS;
@@ -750,15 +695,14 @@ void oc_kv_membership_step(struct oc_kv_membership *m, enum oc_kv_membership_eve
     if (!m->predecessor.is_registered) {
         m->predecessor.skips_parts = false;
     }
-    send_next(&s);
+    oc_kv_membership_send_next(m, now_ns, ret);
     if (admitted != (m->phase == OC_KV_PHASE_WATCH) ||
         followed != oc_kv_membership_follows_drops(m)) {
         ret->changed = true;
     }
-    ret->wake_ns = oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
+    ret->wake_ns = oc_min(oc_kv_membership_next_due_ns(m),
                           oc_min(m->lease != 0 ? m->valid_until_ns : NEVER,
                                  m->deadline_ns != 0 ? m->deadline_ns : NEVER));
-    ret->wake_ns = oc_min(ret->wake_ns, oc_min(drain_due_ns(m), listed_due_ns(m)));
 }
 
 const char *oc_kv_membership_problem(const struct oc_kv_membership *m, uint64_t now_ns) {

@@ -5,6 +5,7 @@
 
 #include "base/mem.h"
 #include "base/rng.h"
+#include "core/kv/member/departed.h"
 #include "core/kv/member/drop_keys.h"
 #include "core/kv/member/etcd_ops.h"
 #include "core/kv/member/listed.h"
@@ -92,6 +93,7 @@ enum oc_kv_membership_errand {
     OC_KV_WRITES_PLACEMENT,
     OC_KV_WRITES_DRAIN,
     OC_KV_WRITES_DROPS,
+    OC_KV_WRITES_GOODBYE,
     OC_KV_READS_LISTED,
 };
 
@@ -103,8 +105,8 @@ struct oc_kv_membership {
     struct oc_kv_placement_record placement; /* from the flags until etcd has a newer one */
     struct oc_kv_membership_stats stats;
     struct oc_kv_listed_nodes listed;
-    struct oc_kv_drop_keys drops; /* as last seen */
-    uint64_t departure_ns;        /* when a member last left the view; 0: never */
+    struct oc_kv_drop_keys drops;   /* as last seen */
+    struct oc_kv_departed departed; /* its owner notes the calls and the reports */
 
     struct oc_kv_membership_config cfg;
     struct oc_kv_placement_record configured; /* the flags */
@@ -143,6 +145,10 @@ struct oc_kv_membership {
         bool wanted;
         struct oc_kv_retry retry;
     } drain;
+    struct {
+        char key[2 * OC_KV_NODE_ID_MAX + 32];
+        bool is_due; /* once, before a stop revokes the lease */
+    } goodbye;
 
     int64_t lease;           /* 0: none */
     int64_t old_lease;       /* to revoke before anything else; 0: none */

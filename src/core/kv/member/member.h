@@ -26,6 +26,7 @@ struct oc_kv_member {
     uint64_t features;
     uint16_t http_port; /* at the same IP address, for operators; 0: unknown */
     bool drained;       /* it asks not to host the catalog; this has its own key in etcd */
+    bool said_goodbye;  /* it is stopping, and serves no engine any more; likewise */
     /* What this manager has noted for contact.h; not in etcd. */
     bool heard;
     uint32_t silent_s;

@@ -87,6 +87,8 @@ int oc_kv_membership_init(struct oc_kv_membership *m, const struct oc_kv_members
     }
     (void)snprintf(m->drain.key, sizeof m->drain.key, "/orbitkv/v1/%s/outgoing/%s",
                    cfg->cluster_name, cfg->node_id); /* both are labels, so it fits */
+    (void)snprintf(m->goodbye.key, sizeof m->goodbye.key, "/orbitkv/v1/%s/parting/%s",
+                   cfg->cluster_name, cfg->node_id); /* likewise */
     oc_kv_drop_keys_init(&m->drops, cfg->cluster_name);
     oc_kv_format_encode(&m->values[OC_KV_KEY_FORMAT]);
     m->listed = (struct oc_kv_listed_nodes){.cluster_name = cfg->cluster_name,
@@ -105,5 +107,6 @@ void oc_kv_membership_done(struct oc_kv_membership *m) {
     oc_kv_member_view_clear(&m->view);
     oc_kv_member_view_clear(&m->staged);
     oc_buf_done(&m->cursor);
+    oc_kv_departed_done(&m->departed);
     oc_kv_drop_keys_done(&m->drops);
 }

@@ -1,0 +1,56 @@
+/* What the files of the dropper share. */
+#ifndef OC_KV_MANAGER_DROP_PRIVATE_H
+#define OC_KV_MANAGER_DROP_PRIVATE_H
+
+#include "kv/manager/drop.h"
+#include "proto/orbitkv_drop.pb-c.h"
+
+#define RETRY_MS         50u  /* doubles up to 64 times */
+#define OC_KV_MODELS_MAX 256u /* in a reply */
+
+struct oc_kv_drop {
+    struct oc_list link;
+    const struct oc_kv_digest *name; /* NULL, or `name_bytes` */
+    struct oc_kv_digest name_bytes;
+    uint64_t epoch, version, deadline_ns;
+    uint8_t tenant;
+    bool repeated, is_model;
+    bool is_known; /* a member lists the model */
+    bool is_reset; /* an engine has asked for it */
+    oc_kv_drop_fn fn;
+    void *arg;
+};
+
+static inline struct oc_kv_store *store_of(const struct oc_kv_dropper *d) {
+    return d->engines->cache->store;
+}
+
+static inline struct oc_kv_shared *shared_of(const struct oc_kv_dropper *d) {
+    return &d->engines->cache->shared;
+}
+
+/* ---- drop.c ---- */
+/* Which lower tier has yet to record this version of the epochs, or NULL. */
+const char *oc_kv_dropper_unrecorded(const struct oc_kv_dropper *d, uint64_t version);
+void oc_kv_dropper_wake_in(struct oc_kv_dropper *d, uint64_t timeout_ms);
+void oc_kv_dropper_learn(struct oc_kv_dropper *d, const struct oc_kv_epochs *theirs);
+
+/* ---- drop_peers.c ---- */
+/* Calls the managers that have yet to confirm a waiting drop. */
+void oc_kv_drop_peers_ask(struct oc_kv_dropper *d, uint64_t now_ns);
+/* 0, OC_AGAIN unless `is_late`, or an error that names who has not confirmed. */
+int oc_kv_drop_peers_check(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, bool is_late,
+                           struct oc_error *err);
+enum oc_kv_drop_readers oc_kv_drop_peers_readers(const struct oc_kv_dropper *d);
+/* Forgets those that are neither members nor departed. */
+void oc_kv_drop_peers_prune(struct oc_kv_dropper *d);
+void oc_kv_drop_peers_done(struct oc_kv_dropper *d);
+
+/* ---- drop_models.c ---- */
+/* Raises the epoch of each labelled namespace to its model's. The caller applies the epochs. */
+void oc_kv_models_follow_drops(struct oc_kv_dropper *d);
+/* `ret->models` has room for OC_KV_MODELS_MAX. */
+void oc_kv_models_list(const struct oc_kv_dropper *d, Orbitkv__V1__Epochs *ret);
+bool oc_kv_models_may_include(const Orbitkv__V1__Epochs *message, const struct oc_kv_digest *model);
+
+#endif
