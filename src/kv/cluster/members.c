@@ -505,6 +505,10 @@ bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_
     return oc_kv_membership_follows_drops(&m->machine);
 }
 
+bool oc_kv_members_has_only_read_drops(const struct oc_kv_members *m) {
+    return oc_kv_membership_has_only_read_drops(&m->machine);
+}
+
 struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m) {
     if (m->stopped != NULL) {
         return NULL;

@@ -102,6 +102,8 @@ bool oc_kv_members_successors(const struct oc_kv_members *m, struct oc_kv_hosts 
 
 /* etcd's record of drops as last seen, until control returns to the loop. True if it is current. */
 bool oc_kv_members_drops(const struct oc_kv_members *m, const struct oc_kv_drop_keys **ret);
+/* See oc_kv_membership_has_only_read_drops. */
+bool oc_kv_members_has_only_read_drops(const struct oc_kv_members *m);
 /* As oc_kv_membership_write_drops. Success shows as a change. */
 struct oc_kv_drop_write *oc_kv_members_write_drops(struct oc_kv_members *m);
 /* The managers that have left without a goodbye, and another manager's report of one. */

@@ -401,6 +401,9 @@ void oc_kv_dropper_members_changed(struct oc_kv_dropper *d) {
     const struct oc_kv_drop_keys *keys;
 
     bool is_current = oc_kv_members_drops(d->members, &keys);
+    if (!is_current && oc_kv_members_has_only_read_drops(d->members)) {
+        oc_kv_drop_record_observe(&d->record, keys, true, oc_mono_ns()); /* for this moment */
+    }
     oc_kv_drop_record_observe(&d->record, keys, is_current, oc_mono_ns());
     d->record.readers = oc_kv_drop_peers_readers(d);
     oc_kv_dropper_learn(d, &d->record.head);

@@ -28,8 +28,8 @@ struct oc_kv_dropper {
     bool stopped;
 };
 
-/* It withholds the blocks on SSD and in the shared tier until it has read the drops. `file` is open
- * if there are no `members`. */
+/* It withholds the SSD's recovered blocks and the shared tier until it has read the drops. `file`
+ * is open if there are no `members`. */
 void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
                         struct oc_kv_members *members, struct oc_kv_calls *calls,
                         struct oc_kv_drop_file *file);

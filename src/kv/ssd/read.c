@@ -448,7 +448,8 @@ static struct read_run *start_run(struct oc_kv_ssd *ssd, struct oc_kv_namespace 
             continue; /* a key may occur twice */
         }
         struct oc_kv_entry *e = oc_kv_entry_find(ssd->store, ns, hash);
-        if (e != NULL && !add_read(run, &run->arrivals[i], e, &w->effort)) {
+        if (e != NULL && !oc_kv_entry_is_withheld(e) &&
+            !add_read(run, &run->arrivals[i], e, &w->effort)) {
             break;
         }
     }

@@ -282,7 +282,7 @@ static enum oc_kv_miss find(struct oc_kv_tier *tier, const struct oc_kv_namespac
     const struct oc_kv_store *store = OC_CONTAINER(tier, struct oc_kv_ssd, tier)->store;
     const struct oc_kv_entry *e = oc_kv_entry_find(store, ns, hash);
 
-    if (e == NULL || oc_kv_store_withholds_entries(store)) {
+    if (e == NULL || oc_kv_entry_is_withheld(e)) {
         return OC_KV_MISS_NOT_FOUND;
     }
     return oc_kv_entry_segment(e)->volume->stalled ? OC_KV_MISS_TRANSFER_TIMEOUT : OC_KV_NO_MISS;

@@ -484,3 +484,33 @@ def test_another_key_at_its_address_shows_that_a_manager_is_gone(kv):
     b.kill()
     kv.member(kv.etcd(), "other", ["other"], address)
     assert run(a, "drop", "all").returncode == 0
+
+
+def fill_up(etcd):
+    """From now on it refuses writes and leases, as at its quota."""
+    member = etcd.call("maintenance/status")["header"]["member_id"]
+    etcd.call("maintenance/alarm", action="ACTIVATE", alarm="NOSPACE", memberID=member)
+
+
+def test_a_start_without_etcd_withholds_only_recovered_blocks_until_it_can_read(kv, disk):
+    etcd = kv.etcd()
+    a = kv.member(etcd, "a", "a", *ssd(disk), "--drain-timeout-secs=0")
+    for name in ("model", "saved again"):
+        assert model(a, name).save(KEYS, OLD) == 8
+    wait_idle(a)
+    assert a.stop() == 0
+    fill_up(etcd)
+    etcd.pause()
+    a.start(ready=False)
+    assert model(a, "new").save(KEYS, NEW) == 8
+    assert model(a, "saved again").save(KEYS[:4], OLD[: 4 * BLOCK]) == 4
+    empty_pool(a)
+    assert restored(model(a, "new"), KEYS) == NEW
+    assert restored(model(a, "saved again"), KEYS) == OLD[: 4 * BLOCK]
+    assert is_absent(model(a))
+
+    etcd.resume()
+    blocks = model(a)
+    wait_for(lambda: blocks.lookup(KEYS), "a to read the drops")
+    assert restored(blocks, KEYS) == OLD
+    assert a.metric("orbitkv_membership_registrations_total") == 0

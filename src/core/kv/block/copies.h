@@ -69,7 +69,7 @@ static inline bool oc_kv_copies_readable(struct oc_kv_copies c) {
         return !c.block->ns->dropped;
     }
     return c.entry != NULL && !c.entry->ns->dropped && !*c.entry->group->stalled &&
-           !oc_kv_store_withholds_entries(c.entry->ns->store);
+           !oc_kv_entry_is_withheld(c.entry);
 }
 
 #endif

@@ -20,6 +20,10 @@ bool oc_kv_store_withholds_entries(const struct oc_kv_store *s) {
     return s->ssd.withheld;
 }
 
+bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e) {
+    return e->recovered && e->ns->store->ssd.withheld;
+}
+
 void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s) {
     s->ssd.spares_surplus = true;
 }
@@ -247,6 +251,7 @@ void oc_kv_entry_follow_namespace(struct oc_kv_store *s, struct oc_kv_entry *e) 
 /* ---- recovery ---- */
 
 void oc_kv_entry_mark_recovered(struct oc_kv_entry *e) {
+    e->recovered = true;
     if (e->node.lost) {
         e->ns->store->ssd.tree.lost_bytes -= oc_kv_entry_bytes(e);
         e->node.lost = false;

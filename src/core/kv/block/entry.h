@@ -29,8 +29,9 @@ struct oc_kv_entry {
     struct oc_kv_namespace *ns;
     struct oc_kv_entry_group *group; /* NULL while it is first written: only its children see it */
     uint64_t sequence, checksum;
-    uint32_t page; /* in the group's file */
-    bool junction; /* as in a block */
+    uint32_t page;  /* in the group's file */
+    bool junction;  /* as in a block */
+    bool recovered; /* found in a file at the start, and not saved again since */
     uint8_t hash_len;
     uint8_t hash[];
 };
@@ -51,9 +52,10 @@ static inline struct oc_span oc_kv_entry_hash(const struct oc_kv_entry *e) {
  * scan runs. To remove an empty group, remove its link. */
 void oc_kv_store_append_group(struct oc_kv_store *s, struct oc_kv_entry_group *g);
 void oc_kv_store_set_ssd_capacity(struct oc_kv_store *s, uint64_t bytes);
-/* While they are withheld, no entry may be read. */
+/* While they are withheld, no recovered entry may be read. */
 void oc_kv_store_withhold_entries(struct oc_kv_store *s, bool withheld);
 bool oc_kv_store_withholds_entries(const struct oc_kv_store *s);
+bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e);
 /* From now on, surplus entries are evicted by their age, and not first. */
 void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s);
 

@@ -103,6 +103,9 @@ static void mark_sealed(struct oc_kv_store *s, struct oc_kv_block *b) {
     if (e != NULL && e->checksum != oc_kv_block_checksum(b)) {
         oc_kv_entry_remove(s, OC_TAKE(e));
     }
+    if (e != NULL) {
+        e->recovered = false; /* it has the bytes of a block that may be served */
+    }
     b->state = OC_KV_SEALED;
     oc_kv_block_set_backed(b, e != NULL);
     b->ns->blocks++;
@@ -241,7 +244,7 @@ bool oc_kv_store_has(const struct oc_kv_store *s, const struct oc_kv_namespace *
         return true;
     }
     const struct oc_kv_entry *e = oc_kv_entry_find(s, ns, hash);
-    return e != NULL && !*e->group->stalled && !s->ssd.withheld;
+    return e != NULL && !*e->group->stalled && !oc_kv_entry_is_withheld(e);
 }
 
 struct oc_kv_block *oc_kv_store_find_code(const struct oc_kv_store *s, uint64_t code) {

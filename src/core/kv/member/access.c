@@ -23,6 +23,10 @@ bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m) {
     return m->phase == OC_KV_PHASE_WATCH || m->predecessor.is_registered;
 }
 
+bool oc_kv_membership_has_only_read_drops(const struct oc_kv_membership *m) {
+    return m->claim == OC_KV_CLAIM_RETRIED;
+}
+
 struct oc_kv_drop_write *oc_kv_membership_write_drops(struct oc_kv_membership *m) {
     if (m->drops.write.head.len > 0) {
         return NULL;

@@ -238,6 +238,7 @@ static void become_member(const struct step *s, int64_t revision) {
 
     m->self = m->candidate;
     m->claim_revision = revision;
+    m->claim = OC_KV_CLAIM_UNHINDERED;
     m->phase = OC_KV_PHASE_SNAPSHOT;
     m->problem = "reading the members from etcd";
     m->stats.registrations++;
@@ -339,6 +340,10 @@ static void on_read(const struct step *s, const struct oc_etcd_reply *reply) {
         back_off(s, &m->work);
         return;
     }
+    if (m->claim == OC_KV_CLAIM_FAILED && m->self.epoch == 0 && m->drops.head.len > 0) {
+        m->claim = OC_KV_CLAIM_RETRIED;
+        s->fx->changed = true;
+    }
     for (size_t key = 0; key < OC_KV_KEY_COUNT; key++) {
         m->revisions[key] = found[key].mod_revision;
     }
@@ -376,6 +381,9 @@ static void on_registration_reply(const struct step *s, const struct oc_etcd_rep
     struct oc_kv_membership *m = s->m;
 
     m->predecessor.is_registered = false;
+    if (m->claim == OC_KV_CLAIM_RETRIED || (reply->code != 0 && m->phase != OC_KV_PHASE_READ)) {
+        m->claim = OC_KV_CLAIM_FAILED;
+    }
     if (reply->code == 0 && m->phase == OC_KV_PHASE_READ) {
         on_read(s, reply);
     } else if (reply->code == 0 && m->phase == OC_KV_PHASE_GRANT && reply->ttl_s > 0) {

@@ -135,6 +135,11 @@ struct oc_kv_membership {
         uint64_t due_ns;
         unsigned failures;
     } work, keep_alive, listed_retry;
+    enum {
+        OC_KV_CLAIM_UNHINDERED,
+        OC_KV_CLAIM_FAILED,  /* etcd has not granted the lease or taken the claim */
+        OC_KV_CLAIM_RETRIED, /* and the last reply was that of a further READ */
+    } claim;
     uint64_t deadline_ns; /* of OPEN_WATCH once it is sent, and of STOPPING; otherwise 0 */
 
     struct oc_kv_value proposal; /* a placement to write; empty: none */
@@ -181,6 +186,9 @@ void oc_kv_membership_set_drained(struct oc_kv_membership *m, bool drained);
 
 /* Whether `drops` is up to date: we admit, or we poll while a predecessor's key remains. */
 bool oc_kv_membership_follows_drops(const struct oc_kv_membership *m);
+/* Whether `drops` is what etcd has just answered, although it does not let us register. Otherwise
+ * the snapshot follows at once, and no drop is confirmed without us in between. */
+bool oc_kv_membership_has_only_read_drops(const struct oc_kv_membership *m);
 /* NULL while a write of the drops is in progress. Otherwise the caller may fill in this one. The
  * next step then tries it once, and it takes effect if etcd still has `drops`. */
 struct oc_kv_drop_write *oc_kv_membership_write_drops(struct oc_kv_membership *m);

@@ -141,7 +141,8 @@ static json_t *ssd_problems(const struct oc_kv_manager *m) {
     json_t *problems = json_array();
 
     if (oc_kv_store_withholds_entries(m->cache.store)) {
-        add_problem(problems, "its blocks are not served yet", oc_kv_dropper_awaits(&m->dropper));
+        add_problem(problems, "its blocks from before the start are not served yet",
+                    oc_kv_dropper_awaits(&m->dropper));
     }
     for (size_t i = 0; i < ssd->path_count; i++) {
         struct oc_error why;
