@@ -240,10 +240,21 @@ static void set_deadline(const struct oc_etcd *e, struct call_slot *slot) {
     slot->deadline_ns = oc_loop_now(e->cfg.loop).mono_ns + timeout_ms * OC_NS_PER_MS;
 }
 
+/* etcd has answered, but will not do this, as at its quota. Only an open Watch shows that a refusal
+ * for another reason is not due to this endpoint's configuration. */
+static bool is_refusal(const struct oc_etcd *e, enum oc_etcd_method method, int code) {
+    if (method == OC_ETCD_WATCH || method == OC_ETCD_KEEP_ALIVE) {
+        return false;
+    }
+    return code == OC_E_EXHAUSTED ||
+           (e->slots[OC_ETCD_SLOT_WATCH].call != NULL &&
+            (code == OC_E_INVALID || code == OC_E_PERMISSION || code == OC_E_PRECONDITION));
+}
+
 static void deliver(struct oc_etcd *e, const struct call_slot *slot,
                     const struct oc_etcd_reply *reply) {
-    bool endpoint_works =
-        reply->code == 0 || reply->code == OC_E_NOT_FOUND || reply->code == OC_E_RANGE;
+    bool endpoint_works = reply->code == 0 || reply->code == OC_E_NOT_FOUND ||
+                          reply->code == OC_E_RANGE || is_refusal(e, slot->method, reply->code);
 
     if (slot->method == OC_ETCD_KEEP_ALIVE && !slot->orphaned) {
         bool electing = reply->code == OC_E_UNAVAILABLE &&

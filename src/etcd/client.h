@@ -1,7 +1,8 @@
 /* An etcd v3 client with one request and one Watch open at a time. Both use one connection to one
  * endpoint, so a successful request also shows that the Watch is connected. When either fails
- * because of the endpoint, the other fails too, and the next call goes to the next endpoint. The
- * caller paces the retries. Everything runs on one loop, and no callback runs inside a call. */
+ * because of the endpoint, the other fails too, and the next call goes to the next endpoint. A
+ * request that etcd refuses fails alone. The caller paces the retries. Everything runs on one loop,
+ * and no callback runs inside a call. */
 #ifndef OC_ETCD_CLIENT_H
 #define OC_ETCD_CLIENT_H
 

@@ -9,7 +9,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from kvharness import DROPS_KEY, hashes, payload, wait_for
-from kvpeers import LONG_LEASE, NO_RETRIES, NO_STALLS, PATIENT, join, restored, wait_members
+from kvpeers import (
+    LONG_LEASE,
+    NO_RETRIES,
+    NO_STALLS,
+    PATIENT,
+    join,
+    read_new_chain,
+    restored,
+    wait_members,
+)
 from kvssd import empty_pool, record, ssd, wait_idle
 from test_cli import run
 
@@ -514,3 +523,20 @@ def test_a_start_without_etcd_withholds_only_recovered_blocks_until_it_can_read(
     wait_for(lambda: blocks.lookup(KEYS), "a to read the drops")
     assert restored(blocks, KEYS) == OLD
     assert a.metric("orbitkv_membership_registrations_total") == 0
+
+
+def test_a_drop_that_a_full_etcd_refuses_does_not_disturb_the_members(kv):
+    etcd, errors = kv.etcd(), "orbitkv_membership_etcd_errors_total"
+    a, b = join(kv, etcd, "ab", "a")
+    snapshots = a.metric("orbitkv_membership_snapshots_total")
+    fill_up(etcd)
+    with ThreadPoolExecutor() as pool:
+        began = time.monotonic()
+        reply = pool.submit(a.post, f"/cache/drop?namespace={'1' * 64}")
+        wait_for(lambda: a.metric(errors) >= 7, "seven attempts")
+        assert time.monotonic() - began > 1.5  # The pauses double from at least 25 ms.
+        read_new_chain(a, b)
+        assert a.metric("orbitkv_membership_snapshots_total") == snapshots
+        (alarm,) = etcd.call("maintenance/alarm", action="GET")["alarms"]
+        etcd.call("maintenance/alarm", action="DEACTIVATE", **alarm)
+        assert reply.result()[0] == 200

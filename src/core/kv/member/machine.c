@@ -619,6 +619,14 @@ static void on_watch(const struct step *s, const struct oc_etcd_reply *reply) {
 
 /* ---- the step ---- */
 
+static void pace_writes(const struct step *s, const struct oc_etcd_reply *reply) {
+    if (reply->code != 0) {
+        back_off(s, &s->m->write_retry);
+    } else {
+        s->m->write_retry = (struct oc_kv_retry){0};
+    }
+}
+
 static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
     struct oc_kv_membership *m = s->m;
 
@@ -626,8 +634,10 @@ static void on_reply(const struct step *s, const struct oc_etcd_reply *reply) {
         back_off(s, &m->drain.retry);
     } else if (m->request.errand == OC_KV_WRITES_PLACEMENT) {
         m->proposal.len = 0; /* the Watch brings the result */
+        pace_writes(s, reply);
     } else if (m->request.errand == OC_KV_WRITES_DROPS) {
         m->drops.write.head.len = 0; /* likewise, or the next READ */
+        pace_writes(s, reply);
     } else if (m->request.errand == OC_KV_WRITES_GOODBYE) {
         m->goodbye.is_due = false; /* without it, the next drop finds our port closed */
     } else if (m->request.errand == OC_KV_READS_LISTED && reply->code != 0) {

@@ -134,7 +134,7 @@ struct oc_kv_membership {
     struct oc_kv_retry {
         uint64_t due_ns;
         unsigned failures;
-    } work, keep_alive, listed_retry;
+    } work, keep_alive, listed_retry, write_retry; /* the last: of placements and drops */
     enum {
         OC_KV_CLAIM_UNHINDERED,
         OC_KV_CLAIM_FAILED,  /* etcd has not granted the lease or taken the claim */

@@ -120,6 +120,12 @@ static uint64_t listed_due_ns(const struct oc_kv_membership *m) {
     return m->listed_retry.due_ns;
 }
 
+static uint64_t write_due_ns(const struct oc_kv_membership *m) {
+    bool has_write = m->proposal.len > 0 || m->drops.write.head.len > 0;
+
+    return has_write && !m->request.open ? m->write_retry.due_ns : NEVER;
+}
+
 static uint64_t keep_alive_due_ns(const struct oc_kv_membership *m) {
     return m->lease != 0 && !m->request.open ? m->keep_alive.due_ns : NEVER;
 }
@@ -132,7 +138,7 @@ static uint64_t work_due_ns(const struct oc_kv_membership *m) {
 
 uint64_t oc_kv_membership_next_due_ns(const struct oc_kv_membership *m) {
     return oc_min(oc_min(keep_alive_due_ns(m), work_due_ns(m)),
-                  oc_min(drain_due_ns(m), listed_due_ns(m)));
+                  oc_min(write_due_ns(m), oc_min(drain_due_ns(m), listed_due_ns(m))));
 }
 
 void oc_kv_membership_send_next(struct oc_kv_membership *m, uint64_t now_ns,
@@ -143,10 +149,10 @@ void oc_kv_membership_send_next(struct oc_kv_membership *m, uint64_t now_ns,
     if (keep_alive_due_ns(m) <= now_ns) {
         r->method = OC_ETCD_KEEP_ALIVE;
         r->lease = m->lease;
-    } else if (m->proposal.len > 0 && !m->request.open) {
+    } else if (write_due_ns(m) <= now_ns && m->proposal.len > 0) {
         build_proposal(m, r);
         errand = OC_KV_WRITES_PLACEMENT;
-    } else if (m->drops.write.head.len > 0 && !m->request.open) {
+    } else if (write_due_ns(m) <= now_ns) {
         build_drops(m, r);
         errand = OC_KV_WRITES_DROPS;
     } else if (drain_due_ns(m) <= now_ns) {
