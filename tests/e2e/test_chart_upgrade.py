@@ -1,9 +1,10 @@
-"""The chart refuses a rolling update from a release with another replication protocol."""
+"""What the charts do in an upgrade, depending on what is running."""
 
+import re
 import shutil
 
 import pytest
-from test_charts import DEPLOY, helm, render
+from test_charts import DEPLOY, by_name, helm, render
 
 
 def upgrade_over(live, tmp_path, replicas=3):
@@ -32,3 +33,32 @@ def test_old_nodes_must_stop_first(tmp_path, wanted, running, replicas, refused)
 def test_this_release_is_updated_in_place(tmp_path):
     done = upgrade_over(render("ocache")["StatefulSet/ocache"], tmp_path)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("available", "revision", "values", "expected"),
+    [
+        (1, "1", {}, "orbitkv:old"),
+        (0, "1", {}, "orbitkv:new"),
+        (1, "0", {}, "orbitkv:new"),
+        (1, "1", {"etcd": {"imageTag": "pinned"}}, "orbitkv:pinned"),
+        (1, "1", {"image": {"repository": "other", "tag": "new"}}, "other:new"),
+    ],
+)
+def test_an_upgrade_leaves_a_working_etcd_alone(tmp_path, available, revision, values, expected):
+    name = "Deployment/orbitkv-etcd"
+    live = render("orbitkv", {"image": {"tag": "old"}})[name]
+    live["status"] = {"availableReplicas": available}
+    live["metadata"]["annotations"]["orbitkv/etcd-revision"] = revision
+    chart = shutil.copytree(DEPLOY / "helm" / "orbitkv", tmp_path / "chart")
+    (chart / "values.schema.json").unlink()
+    template = chart / "templates" / "etcd.yaml"
+    template.write_text(re.sub(r"\(lookup .*\)\)", ".Values.live", template.read_text()))
+    values = {"image": {"tag": "new"}, "live": live, **values}
+    done = helm("template", "orbitkv", chart, values=values)
+    assert done.returncode == 0, done.stderr
+    pod = by_name(done.stdout)[name]["spec"]["template"]
+    assert {pod["spec"][kind][0]["image"] for kind in ("initContainers", "containers")} == {
+        expected
+    }
+    assert (pod == live["spec"]["template"]) == (expected == "orbitkv:old")

@@ -153,7 +153,9 @@ class Manager(Process):
         return self
 
     def is_ready(self):
-        return self.get("/ready")[0] == 200
+        """Whether it is ready and, in a cluster, registered."""
+        status, text = self.get("/ready")
+        return status == 200 and "warning" not in text
 
     def get(self, path):
         return request(self.host, self.http_port, "GET", path, **self.credentials)

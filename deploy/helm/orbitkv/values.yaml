@@ -39,6 +39,10 @@ etcd:
   # "auto" is true unless ORBITKV_ETCD_ENDPOINTS is set. With false and no endpoints, nodes share nothing.
   # With extraEnvFrom, set false if that has the endpoints, and otherwise true.
   enabled: auto
+  # The tag of the managers' image that etcd's pod uses. If empty, `helm upgrade` keeps the tag of a
+  # running pod, so that etcd is not restarted; keep that image in the registry. `helm template` and
+  # Argo CD cannot see the pod, so set it there.
+  imageTag: ""
   # If empty, these two are the managers'.
   image: ""
   nodeSelector: {}

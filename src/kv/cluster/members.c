@@ -66,6 +66,7 @@ struct oc_kv_members {
     struct oc_timer failover_timer;
     struct oc_kv_contact contact;
     bool drained; /* by an operator, or for a stop */
+    bool has_joined;
     struct {
         struct oc_timer timer;
         uint64_t deadline_ns;
@@ -136,6 +137,7 @@ static int step(struct oc_kv_members *m, enum oc_kv_membership_event event,
     oc_kv_membership_step(&m->machine, event, reply, oc_mono_ns(), fx);
     log_effects(m, fx);
     if (fx->changed) {
+        m->has_joined = m->has_joined || oc_kv_members_admits(m);
         oc_kv_outage_observe(&m->outage, oc_kv_members_admits(m), oc_kv_members_count(m) > 1,
                              oc_mono_ns());
         oc_kv_failover_observe(&m->failover, &m->machine.placement,
@@ -377,6 +379,10 @@ bool oc_kv_members_in_outage(const struct oc_kv_members *m) {
 
 const char *oc_kv_members_problem(const struct oc_kv_members *m) {
     return oc_kv_membership_problem(&m->machine, oc_mono_ns());
+}
+
+bool oc_kv_members_has_joined(const struct oc_kv_members *m) {
+    return m->has_joined;
 }
 
 bool oc_kv_members_is_stray(const struct oc_kv_members *m) {

@@ -53,8 +53,10 @@ bool oc_kv_members_admits(const struct oc_kv_members *m);
 bool oc_kv_members_admits_peer(const struct oc_kv_members *m, struct oc_span incarnation);
 /* Whether etcd is away, or peers may still be returning from that; see core/kv/member/outage.h. */
 bool oc_kv_members_in_outage(const struct oc_kv_members *m);
-/* NULL while we admit; otherwise a short constant text for /ready that says why not. */
+/* NULL while we admit; otherwise a short constant text for /status that says why not. */
 const char *oc_kv_members_problem(const struct oc_kv_members *m);
+/* Whether we have ever admitted. */
+bool oc_kv_members_has_joined(const struct oc_kv_members *m);
 /* Whether none of the listed catalog nodes has ever joined; see core/kv/member/listed.h. */
 bool oc_kv_members_is_stray(const struct oc_kv_members *m);
 /* Why the last etcd call failed; empty if it did not. */

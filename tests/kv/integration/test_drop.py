@@ -273,6 +273,7 @@ def test_a_drop_without_etcd_is_local_until_etcd_returns(kv):
     assert model(a).save(KEYS, OLD) == model(b).save(KEYS, OLD) == 8
     etcd.kill()
     wait_for(lambda: not a.is_ready(), "a to notice")
+    assert a.get("/ready")[0] == 200
     status, text = a.post("/cache/drop?namespace=all")
     assert (status, "not registered" in text) == (503, True)
     assert is_absent(model(a))

@@ -4,6 +4,20 @@ write their drops back. */}}
 {{- $etcd := .Values.etcd }}
 {{- $labels := dict "app.kubernetes.io/name" "orbitkv-etcd" "app.kubernetes.io/instance" .Release.Name }}
 {{- $account := .Values.serviceAccountName | default (printf "%s-etcd" .Release.Name) }}
+{{- /* A restart empties etcd, so an upgrade keeps the images of a pod that works. Raise the revision
+when the manager's image has another etcd, or etcd_credentials.py needs a newer image. */}}
+{{- $revision := "1" }}
+{{- $image := include "orbitkv.image" . }}
+{{- $live := (lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-etcd" .Release.Name)) | default dict }}
+{{- if and (dig "status" "availableReplicas" 0 $live) (eq (dig "metadata" "annotations" "orbitkv/etcd-revision" "1" $live) $revision) }}
+{{- $running := (first $live.spec.template.spec.initContainers).image }}
+{{- if hasPrefix (printf "%s:" .Values.image.repository) $running }}
+{{- $image = $running }}
+{{- end }}
+{{- end }}
+{{- with $etcd.imageTag }}
+{{- $image = printf "%s:%s" $.Values.image.repository . }}
+{{- end }}
 # etcd's first pod fills it. A key that Helm made would change with every `helm template`.
 apiVersion: v1
 kind: Secret
@@ -47,6 +61,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: {{ .Release.Name }}-etcd
+  annotations: {orbitkv/etcd-revision: {{ quote $revision }} }
 spec:
   # Two pods would split the managers into two clusters.
   replicas: 1
@@ -85,7 +100,7 @@ spec:
       enableServiceLinks: false
       initContainers:
         - name: credentials
-          image: {{ include "orbitkv.image" . | quote }}
+          image: {{ quote $image }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [python3, -c, {{ .Files.Get "etcd_credentials.py" | toJson }}]
           args: [{{ quote .Release.Namespace }}, {{ .Release.Name }}-etcd]
@@ -102,7 +117,7 @@ spec:
             - {name: api, mountPath: /api, readOnly: true}
       containers:
         - name: etcd
-          image: {{ $etcd.image | default (include "orbitkv.image" .) | quote }}
+          image: {{ $etcd.image | default $image | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command:
             - etcd

@@ -56,11 +56,11 @@ static void health(struct oc_http *req, void *service) {
 }
 
 static void ready(struct oc_http *req, void *service) {
-    const char *problem = oc_kv_manager_problem(service);
+    bool is_ready = oc_kv_manager_unready(service) == NULL;
 
-    reply_page(req, problem == NULL ? 200 : 503,
-               json_pack("{s:s,s:s*}", "status", problem == NULL ? "ready" : "not_ready", "reason",
-                         problem));
+    reply_page(req, is_ready ? 200 : 503,
+               json_pack("{s:s,s:s*}", "status", is_ready ? "ready" : "not_ready",
+                         is_ready ? "warning" : "reason", oc_kv_manager_problem(service)));
 }
 
 static void status(struct oc_http *req, void *service) {

@@ -23,10 +23,13 @@ void oc_kv_ui_script(struct oc_http *req, void *service) {
     oc_ui_reply(req, "text/javascript; charset=utf-8", oc_span(oc_kv_ui_js, oc_kv_ui_js_bytes));
 }
 
-const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
-    const char *problem =
-        m->transfer.members != NULL ? oc_kv_members_problem(m->transfer.members) : NULL;
+const char *oc_kv_manager_unready(const struct oc_kv_manager *m) {
+    const struct oc_kv_members *members = m->transfer.members;
+    const char *problem = NULL;
 
+    if (members != NULL && !oc_kv_members_has_joined(members)) {
+        problem = oc_kv_members_problem(members);
+    }
     if (problem == NULL && oc_kv_shared_on(&m->cache.shared) && !m->cache.shared.settled) {
         problem = "connecting to the shared tier";
     }
@@ -40,6 +43,15 @@ const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
         problem = OC_WATCHDOG_STUCK;
     }
     return m->stopping ? "shutting down" : problem;
+}
+
+const char *oc_kv_manager_problem(const struct oc_kv_manager *m) {
+    const char *problem = oc_kv_manager_unready(m);
+
+    if (problem == NULL && m->transfer.members != NULL) {
+        problem = oc_kv_members_problem(m->transfer.members);
+    }
+    return problem;
 }
 
 /* Why this manager cannot share with a member, or NULL. */

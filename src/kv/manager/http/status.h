@@ -6,7 +6,10 @@
 
 #include "kv/manager/manager.h"
 
-/* NULL if the manager is ready, otherwise a constant text. */
+/* Why the manager is not ready, or NULL. Once it has joined, etcd is no reason: a DaemonSet that is
+ * being upgraded replaces all unready pods at once. */
+const char *oc_kv_manager_unready(const struct oc_kv_manager *m);
+/* The same, or else why it does not share with its peers. */
 const char *oc_kv_manager_problem(const struct oc_kv_manager *m);
 /* The body of /status; NULL without memory. */
 json_t *oc_kv_manager_status(const struct oc_kv_manager *m);
