@@ -50,6 +50,31 @@ static void test_a_lease_whose_reads_keep_up_answers_early(void **state) {
     complete_reads();
 }
 
+/* The engine would need 8 s for these blocks. */
+static void test_a_long_hit_waits_for_a_twentieth_of_its_prefill(void **state) {
+    (void)state;
+    w.waiter.min_bytes_per_s = 6 * BLOCK / 8;
+    load(OC_KV_LOAD_SLIDING, 6);
+    pass_ms(390);
+    assert_int_equal(w.answers, 0);
+    complete_reads();
+    assert_int_equal(w.leased, 6);
+}
+
+static void test_only_a_second_slow_read_replaces_a_measured_rate(void **state) {
+    static struct oc_kv_rates rates;
+    const struct oc_kv_source_name ssd = {.tier = OC_KV_FROM_SSD};
+    struct oc_kv_rate *rate = oc_kv_rate_enter(&rates, &ssd, 0, 0);
+
+    (void)state;
+    oc_kv_rate_deliver(rate, 1000, 1000 * MS);
+    oc_kv_rate_deliver(rate, 1000, 2000 * MS);
+    oc_kv_rate_note_slow(rate, 10);
+    assert_int_equal(oc_kv_rates_bytes_per_s(&rates, &ssd), 1000);
+    oc_kv_rate_note_slow(rate, 10);
+    assert_int_equal(oc_kv_rates_bytes_per_s(&rates, &ssd), 10);
+}
+
 static struct oc_kv_progress report_progress(struct oc_kv_tier *t,
                                              struct oc_kv_tier_waiter *waiter) {
     (void)t, (void)waiter;
@@ -81,6 +106,8 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_a_lease_declines_when_its_reads_prove_slow_and_the_next_one_at_once),
         TEST(test_a_lease_declines_when_its_first_read_is_overdue),
+        TEST(test_a_long_hit_waits_for_a_twentieth_of_its_prefill),
+        TEST(test_only_a_second_slow_read_replaces_a_measured_rate),
         TEST(test_a_lease_whose_reads_keep_up_answers_early),
         TEST(test_the_watch_waits_for_a_connection_to_open_and_to_gather_speed),
     };

@@ -179,8 +179,9 @@ void oc_kv_load_decline(struct oc_kv_load *l, uint64_t bytes_per_s) {
     OC_CHECK(l->state == LOAD_READING && rate != NULL && l->lease->slider == NULL);
     l->state = LOAD_FINISH;
     l->current = parts_end(l);
+    oc_kv_rate_discard_sample(rate, oc_kv_requests_now(l->requests)); /* or it would count twice */
     oc_kv_load_measure(l, 0);
-    oc_kv_rate_replace(rate, bytes_per_s);
+    oc_kv_rate_note_slow(rate, bytes_per_s);
     take_back_hits(l);
     forecast_keys(l, stretches);
     for (size_t i = 0; i < l->forecast_count; i++) {

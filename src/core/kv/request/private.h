@@ -91,6 +91,7 @@ struct load_watch {
     enum watch_state state;
     struct oc_kv_wait tick;
     uint64_t period_ns;   /* before which there is no verdict */
+    uint64_t patience_ns; /* before which no read is too slow */
     uint64_t locate_ns;   /* how long the survey has waited */
     uint64_t asked_bytes; /* in the latest read of a tier without `progress` */
     const struct oc_kv_rate *source;

@@ -129,9 +129,10 @@ void oc_kv_rate_leave(struct oc_kv_rate *rate, uint64_t queued_bytes, uint64_t n
     }
 }
 
-void oc_kv_rate_replace(struct oc_kv_rate *rate, uint64_t bytes_per_s) {
+void oc_kv_rate_note_slow(struct oc_kv_rate *rate, uint64_t bytes_per_s) {
     if (is_measured_here(rate)) {
-        rate->bytes_per_s[0] = rate->bytes_per_s[1] = bytes_per_s;
+        rate->bytes_per_s[1] = rate->bytes_per_s[0] > 0 ? rate->bytes_per_s[0] : bytes_per_s;
+        rate->bytes_per_s[0] = bytes_per_s;
     }
 }
 

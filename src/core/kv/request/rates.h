@@ -48,8 +48,9 @@ void oc_kv_rate_deliver(struct oc_kv_rate *rate, uint64_t bytes, uint64_t now_ns
 void oc_kv_rate_discard_sample(struct oc_kv_rate *rate, uint64_t now_ns);
 /* Ends a wait, with the `queued_bytes` of its start. A load that reads on enters again first. */
 void oc_kv_rate_leave(struct oc_kv_rate *rate, uint64_t queued_bytes, uint64_t now_ns);
-/* A watched read has shown this rate, so the earlier samples are outdated. */
-void oc_kv_rate_replace(struct oc_kv_rate *rate, uint64_t bytes_per_s);
+/* A watched read was given up at this rate. That is one sample, since it may have met a pause, but
+ * enough for a source that has no other. */
+void oc_kv_rate_note_slow(struct oc_kv_rate *rate, uint64_t bytes_per_s);
 /* 0 if it is not measured here. */
 uint64_t oc_kv_rates_bytes_per_s(const struct oc_kv_rates *rates,
                                  const struct oc_kv_source_name *name);

@@ -1,7 +1,7 @@
 /* Watches the first reads of a lease that has a least rate, because its source may be unmeasured or
  * have slowed. The lease declines if they are too slow, and does not answer early before they have
- * proved fast enough. A wrong forecast thus costs an eighth of the time that the engine would need
- * for the blocks by itself.
+ * proved fast enough. A wrong forecast thus costs between a twentieth and an eighth of the time
+ * that the engine would need for the blocks by itself.
  *
  * Every error favours the read: the time begins when a connection is open, the bytes of other
  * loads count too, and so do those that may have arrived unseen. */
@@ -13,6 +13,10 @@
 /* A shorter period would mistake a pause of the scheduler for a slow source. */
 #define PERIOD_MIN_NS (20 * OC_NS_PER_MS)
 #define PERIOD_MAX_NS (100 * OC_NS_PER_MS)
+/* A read can prove fast in one period, but is given up only after this share of the prefill. */
+#define PATIENCE_DIVISOR 20.0
+#define PATIENCE_MAX_NS                                                                            \
+    (600 * OC_NS_PER_S) /* as long as a lease; it keeps the conversion in range */
 /* TCP's slow start ends within so many round trips, whatever that makes of the period. */
 #define PERIOD_ROUND_TRIPS 10u
 /* The watch looks so often in a period. A tier without `progress` reads as many parts. */
@@ -56,13 +60,18 @@ void oc_kv_watch_init(struct oc_kv_load *l) {
 }
 
 void oc_kv_watch_begin(struct oc_kv_load *l) {
-    double ns = (double)unread_bytes(l) / due_bytes(l, 1) / PERIOD_DIVISOR;
+    double prefill_ns = (double)unread_bytes(l) / due_bytes(l, 1);
+    double ns = prefill_ns / PERIOD_DIVISOR;
 
     OC_CHECK(l->waiter->min_bytes_per_s > 0);
     l->watch.state = WATCH_OPENING;
     l->watch.period_ns = PERIOD_MAX_NS;
     if (ns < (double)PERIOD_MAX_NS) {
         l->watch.period_ns = oc_max((uint64_t)ns, PERIOD_MIN_NS);
+    }
+    l->watch.patience_ns = PATIENCE_MAX_NS;
+    if (prefill_ns / PATIENCE_DIVISOR < (double)PATIENCE_MAX_NS) {
+        l->watch.patience_ns = (uint64_t)(prefill_ns / PATIENCE_DIVISOR);
     }
     l->watch.locate_ns = l->lease->time.spent_ns;
 }
@@ -127,7 +136,7 @@ static uint64_t judge(struct oc_kv_load *l, struct load_mark now, uint64_t unsee
         return 0;
     }
     bool gathers_speed = keeps_up(l, now.bytes - recent.bytes, now.at_ns - recent.at_ns);
-    if (gathers_speed || keeps_up(l, bytes + unseen_bytes, ns)) {
+    if (ns < w->patience_ns || gathers_speed || keeps_up(l, bytes + unseen_bytes, ns)) {
         return 0;
     }
     double rate = (double)(bytes + unseen_bytes) / (double)ns;
