@@ -136,7 +136,8 @@ void orbitkv_namespace_close(struct orbitkv_namespace *ns);
  * that began earlier store nothing more. The namespace stays open. It waits up to 10 seconds.
  *
  * ORBITKV_FAILED_PRECONDITION: this host's manager has dropped them, but another manager or a disk
- * has not confirmed yet. After any other failure they may still be cached. */
+ * has not confirmed yet. A manager that has left etcd and is silent does not count. After any other
+ * failure they may still be cached. */
 int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *err);
 
 /* ---- registered memory ---- */
@@ -204,7 +205,7 @@ struct orbitkv_keys {
     const uint8_t *lengths; /* NULL, or the length of each hash */
 };
 
-/* These three always write *ret_blocks, also on failure: the prefix that was completed. */
+/* These always write *ret_blocks, also on failure: the prefix that was completed. */
 
 /* The longest prefix that is cached on this or another manager. It reserves nothing, so a later
  * restore may find less. */
@@ -220,6 +221,13 @@ int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, 
 int orbitkv_save_linked(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                         const struct orbitkv_keys *parents, const void *data, size_t *ret_blocks,
                         struct orbitkv_error *err);
+/* A save of blocks that a request has computed from cached ones. `drop_mark` is what
+ * orbitkv_get_capacity reported before that request's lookup, in any process of the cluster; 0 is
+ * no stamp. It stores nothing if the namespace has been dropped since. With NULL for `parents`,
+ * each block continues the one before it. */
+int orbitkv_save_stamped(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                         const struct orbitkv_keys *parents, uint32_t drop_mark, const void *data,
+                         size_t *ret_blocks, struct orbitkv_error *err);
 /* Fills the first *ret_blocks blocks of `out`, fetching from other managers as needed. It copies
  * while later blocks arrive, and a source that fails shortens the prefix. The rest of `out` is not
  * written, unless a block fails its checksum or the call fails. */
@@ -260,6 +268,11 @@ int orbitkv_save_linked_start(struct orbitkv_namespace *ns, const struct orbitkv
                               const struct orbitkv_keys *parents,
                               const struct orbitkv_layout *layout, const uint32_t *block_ids,
                               struct orbitkv_op **ret, struct orbitkv_error *err);
+/* See orbitkv_save_stamped. */
+int orbitkv_save_stamped_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                               const struct orbitkv_keys *parents, uint32_t drop_mark,
+                               const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                               struct orbitkv_op **ret, struct orbitkv_error *err);
 /* Restores the blocks that are in the local pool or in a sliding lease. Run a query first to read
  * from the SSD and from other managers. */
 int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,

@@ -348,17 +348,19 @@ class Namespace(_Resource):
     def block_bytes(self) -> int:
         return self._block_bytes
 
-    def save(self, hashes: Sequence[bytes], data: object) -> int:
+    def save(self, hashes: Sequence[bytes], data: object, *, drop_mark: int | None = None) -> int:
         """Stores the blocks that lie one after another in `data`.
 
         Returns the number of leading blocks that this manager now has, which is less than
         len(hashes) if its pool has no room. A block that is already cached keeps its bytes.
         Pass a Chain if the first block continues one that was saved earlier.
+
+        `drop_mark` is Cache.drop_mark() from before the lookup of the request that computed the
+        blocks. Nothing is stored if this namespace has been dropped since.
         """
-        if isinstance(hashes, Chain):
-            save = library().orbitkv_save_linked
-            return self._copy(save, hashes, data, "data", parents_of(hashes))
-        return self._copy(library().orbitkv_save, hashes, data, "data")
+        parents = parents_of(hashes) if isinstance(hashes, Chain) else None
+        save = library().orbitkv_save_stamped
+        return self._copy(save, hashes, data, "data", parents, drop_mark or 0)
 
     def lookup(self, hashes: Sequence[bytes]) -> int:
         """The length of the longest prefix cached on any manager. A restore may find less."""
@@ -436,15 +438,19 @@ class Namespace(_Resource):
         return self._start(library().orbitkv_query_start, None, keys_of(hashes))
 
     def start_save(
-        self, hashes: Sequence[bytes], layout: Layout, block_ids: Sequence[int]
+        self,
+        hashes: Sequence[bytes],
+        layout: Layout,
+        block_ids: Sequence[int],
+        *,
+        drop_mark: int | None = None,
     ) -> Operation:
         """Saves the layout's slots of the given blocks. Do not change them until it ends."""
         keys = keys_of(hashes)
         ids = layout._block_ids(block_ids, keys.count)
-        if isinstance(hashes, Chain):
-            save = library().orbitkv_save_linked_start
-            return self._start(save, layout, keys, parents_of(hashes), layout._native, ids)
-        return self._start(library().orbitkv_save_start, layout, keys, layout._native, ids)
+        parents = parents_of(hashes) if isinstance(hashes, Chain) else None
+        save = library().orbitkv_save_stamped_start
+        return self._start(save, layout, keys, parents, drop_mark or 0, layout._native, ids)
 
     def start_restore(
         self,
@@ -472,7 +478,7 @@ class Namespace(_Resource):
         hashes: Sequence[bytes],
         buffer: object,
         name: str,
-        *parents: native.Keys,
+        *options: object,
     ) -> int:
         keys = keys_of(hashes)
         region = region_of(buffer, name)
@@ -486,7 +492,7 @@ class Namespace(_Resource):
             )
         on_gpu = [region] if region.stream and region.nbytes else []
         _registrations = self._cache._prepare_gpu(on_gpu)  # They must outlive the call.
-        return self._call(function, keys, *parents, region.address)
+        return self._call(function, keys, *options, region.address)
 
     def _call(self, function: Callable[..., int], keys: native.Keys, *arguments: object) -> int:
         handle = self._open_handle()

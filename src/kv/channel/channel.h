@@ -14,12 +14,15 @@
 
 /* The engine's greeting names a range of versions, and the manager's answer the newest that both
  * speak. This build has one. Both ends ignore unknown feature bits, flags and fields. */
-#define OC_KV_CHANNEL_VERSION  1u
-#define OC_KV_CHANNEL_FEATURES (OC_KV_REQUIRED_FEATURES | OC_KV_HAS_PREFILL_COUNTS)
+#define OC_KV_CHANNEL_VERSION 1u
+#define OC_KV_CHANNEL_FEATURES                                                                     \
+    (OC_KV_REQUIRED_FEATURES | OC_KV_HAS_PREFILL_COUNTS | OC_KV_HAS_STAMPS)
 /* Each end refuses a peer that lacks one of these bits. Release 0.7.0 reads them one by one. */
 #define OC_KV_REQUIRED_FEATURES UINT64_C(0x3f)
 /* The manager has COUNT_PREFILL. */
 #define OC_KV_HAS_PREFILL_COUNTS UINT64_C(64)
+/* The manager has OC_KV_STAMPED. */
+#define OC_KV_HAS_STAMPS UINT64_C(128)
 
 #define OC_KV_CELLS         256u
 #define OC_KV_RING_BYTES    (1u << 20)
@@ -93,6 +96,8 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_UNFINISHED 512u
 /* Flag of a FIND: its result has forecasts. Flag of a LEASE: it has `min_kib_per_s`. */
 #define OC_KV_FORECAST 1024u
+/* Flag of a SAVE, in place of OC_KV_HAS_DROPS: `drops` is the drop mark of its request's lookup. */
+#define OC_KV_STAMPED 2048u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 /* Result flag: the cell has `forecasts`. */

@@ -72,8 +72,8 @@ static int read_parents(const struct orbitkv_keys *in, struct oc_kv_keys keys, u
 
 /* Saves or restores whole blocks that lie one after another, and adds their number to *blocks. */
 static int copy_contiguous(struct orbitkv_namespace *ns, enum oc_kv_op kind, struct oc_kv_keys keys,
-                           struct oc_kv_keys parents, uint8_t *data, size_t *blocks,
-                           struct oc_error *err) {
+                           struct oc_kv_keys parents, uint32_t drop_mark, uint8_t *data,
+                           size_t *blocks, struct oc_error *err) {
     OC_CLEANUP(oc_free_ptr)
     struct orbitkv_piece *pieces =
         malloc(ns->slot_count * sizeof *pieces + keys.count * sizeof(uint32_t));
@@ -92,6 +92,7 @@ static int copy_contiguous(struct orbitkv_namespace *ns, enum oc_kv_op kind, str
                             .ns = ns,
                             .keys = keys,
                             .parents = parents,
+                            .drop_mark = drop_mark,
                             .layout = {pieces, ns->slot_count, 0},
                             .block_ids = ids};
     int r = oc_kv_op_run(&op, err);
@@ -123,7 +124,7 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
         } else if (count > 0) {
             rest = keys;
             r = copy_contiguous(ns, OC_KV_OP_RESTORE, oc_kv_keys_take(&rest, count),
-                                (struct oc_kv_keys){0}, out + before * ns->block_bytes, blocks,
+                                (struct oc_kv_keys){0}, 0, out + before * ns->block_bytes, blocks,
                                 err);
         }
         oc_kv_op_done(&query);
@@ -140,8 +141,8 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
 }
 
 static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
-               const struct orbitkv_keys *in_parents, void *data, size_t *ret_blocks,
-               struct orbitkv_error *ret_err) {
+               const struct orbitkv_keys *in_parents, uint32_t drop_mark, void *data,
+               size_t *ret_blocks, struct orbitkv_error *ret_err) {
     OC_CLEANUP(oc_free_ptr) uint8_t *allocated = NULL;
     uint8_t inline_lengths[2 * INLINE_KEYS];
     struct oc_kv_keys keys, parents;
@@ -165,7 +166,7 @@ static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct or
     } else if (data == NULL) {
         r = oc_error_set(&err, OC_E_INVALID, "the buffer is NULL");
     } else if (kind == OC_KV_OP_SAVE) {
-        r = copy_contiguous(ns, kind, keys, parents, data, ret_blocks, &err);
+        r = copy_contiguous(ns, kind, keys, parents, drop_mark, data, ret_blocks, &err);
     } else {
         r = restore(ns, keys, data, ret_blocks, &err);
     }
@@ -174,7 +175,7 @@ static int run(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct or
 
 int orbitkv_lookup(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
                    size_t *ret_blocks, struct orbitkv_error *err) {
-    return run(ns, OC_KV_OP_LOOKUP, keys, NULL, NULL, ret_blocks, err);
+    return run(ns, OC_KV_OP_LOOKUP, keys, NULL, 0, NULL, ret_blocks, err);
 }
 
 int orbitkv_save(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, const void *data,
@@ -186,12 +187,19 @@ int orbitkv_save_linked(struct orbitkv_namespace *ns, const struct orbitkv_keys 
                         const struct orbitkv_keys *parents, const void *data, size_t *ret_blocks,
                         struct orbitkv_error *err) {
     /* A save only reads the data. */
-    return run(ns, OC_KV_OP_SAVE, keys, parents, (void *)data, ret_blocks, err);
+    return run(ns, OC_KV_OP_SAVE, keys, parents, 0, (void *)data, ret_blocks, err);
+}
+
+int orbitkv_save_stamped(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                         const struct orbitkv_keys *parents, uint32_t drop_mark, const void *data,
+                         size_t *ret_blocks, struct orbitkv_error *err) {
+    return run(ns, OC_KV_OP_SAVE, keys, parents != NULL ? parents : &chained, drop_mark,
+               (void *)data, ret_blocks, err);
 }
 
 int orbitkv_restore(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys, void *out,
                     size_t *ret_blocks, struct orbitkv_error *err) {
-    return run(ns, OC_KV_OP_RESTORE, keys, NULL, out, ret_blocks, err);
+    return run(ns, OC_KV_OP_RESTORE, keys, NULL, 0, out, ret_blocks, err);
 }
 
 int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *ret_err) {
@@ -239,8 +247,9 @@ static void *append(uint8_t **at, const void *data, size_t len) {
 
 /* One allocation holds the operation and copies of its arguments. */
 static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct orbitkv_keys *in,
-                 const struct orbitkv_keys *in_parents, const struct orbitkv_layout *layout,
-                 const uint32_t *block_ids, struct orbitkv_op **ret, struct oc_error *err) {
+                 const struct orbitkv_keys *in_parents, uint32_t drop_mark,
+                 const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                 struct orbitkv_op **ret, struct oc_error *err) {
     int r = check_count(in, err);
 
     if (r != 0 || (layout != NULL && (r = check_layout(ns, layout, err)) != 0)) {
@@ -267,7 +276,7 @@ static int start(struct orbitkv_namespace *ns, enum oc_kv_op kind, const struct 
         return no_memory(err);
     }
     uint8_t *at = (uint8_t *)(op + 1);
-    *op = (struct orbitkv_op){.kind = kind, .ns = ns, .keys = keys};
+    *op = (struct orbitkv_op){.kind = kind, .ns = ns, .keys = keys, .drop_mark = drop_mark};
     if (layout != NULL) {
         op->layout = *layout;
         op->layout.pieces = append(&at, layout->pieces, pieces_bytes);
@@ -284,7 +293,7 @@ int orbitkv_query_start(struct orbitkv_namespace *ns, const struct orbitkv_keys 
                         struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
     struct oc_error err;
 
-    return oc_kv_public_error(start(ns, OC_KV_OP_QUERY, keys, NULL, NULL, NULL, ret, &err), &err,
+    return oc_kv_public_error(start(ns, OC_KV_OP_QUERY, keys, NULL, 0, NULL, NULL, ret, &err), &err,
                               ret_err);
 }
 
@@ -301,8 +310,20 @@ int orbitkv_save_linked_start(struct orbitkv_namespace *ns, const struct orbitkv
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
-    return oc_kv_public_error(start(ns, OC_KV_OP_SAVE, keys, parents, layout, block_ids, ret, &err),
-                              &err, ret_err);
+    return oc_kv_public_error(
+        start(ns, OC_KV_OP_SAVE, keys, parents, 0, layout, block_ids, ret, &err), &err, ret_err);
+}
+
+int orbitkv_save_stamped_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
+                               const struct orbitkv_keys *parents, uint32_t drop_mark,
+                               const struct orbitkv_layout *layout, const uint32_t *block_ids,
+                               struct orbitkv_op **ret, struct orbitkv_error *ret_err) {
+    struct oc_error err;
+
+    OC_CHECK(layout != NULL);
+    int r = start(ns, OC_KV_OP_SAVE, keys, parents != NULL ? parents : &chained, drop_mark, layout,
+                  block_ids, ret, &err);
+    return oc_kv_public_error(r, &err, ret_err);
 }
 
 int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_keys *keys,
@@ -311,8 +332,8 @@ int orbitkv_restore_start(struct orbitkv_namespace *ns, const struct orbitkv_key
     struct oc_error err;
 
     OC_CHECK(layout != NULL);
-    return oc_kv_public_error(start(ns, OC_KV_OP_RESTORE, keys, NULL, layout, block_ids, ret, &err),
-                              &err, ret_err);
+    return oc_kv_public_error(
+        start(ns, OC_KV_OP_RESTORE, keys, NULL, 0, layout, block_ids, ret, &err), &err, ret_err);
 }
 
 /* Adds up the keys of the parts and their bytes. */

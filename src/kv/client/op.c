@@ -275,16 +275,21 @@ static bool send_set(struct orbitkv_op *op) {
     return sent;
 }
 
+/* Before the welcome the features are unknown. An older manager then ignores the flag. */
+static bool is_stamped(const struct orbitkv_op *op) {
+    return op->drop_mark != 0 && !op->lacks_stamps;
+}
+
 static bool send_keys(struct orbitkv_op *op) {
     uint32_t in_order[OC_KV_PART_KEYS];
     struct oc_kv_keys rest = op->unsent;
     size_t first = op->keys.count - rest.count;
     struct oc_kv_request rq = {
         .header = {.op = (uint16_t)op->kind,
-                   .flags = op->flags | OC_KV_HAS_DROPS,
+                   .flags = op->flags | (is_stamped(op) ? OC_KV_STAMPED : OC_KV_HAS_DROPS),
                    .id = op->ns->id,
                    .lease = op->lease,
-                   .drops = op->drops},
+                   .drops = is_stamped(op) ? op->drop_mark : op->drops},
         .keys = oc_kv_keys_take(&rest, op->probing ? OC_KV_PART_KEYS : op->part_blocks)};
 
     if (is_copy(op) && !op->probing) {
@@ -515,6 +520,11 @@ void oc_kv_op_begin(struct orbitkv_op *op) {
     }
     if (r == 0 && is_copy(op)) {
         op->drops = atomic_load(&op->link->channel->drops);
+        op->lacks_stamps = op->link->welcomed && (op->link->features & OC_KV_HAS_STAMPS) == 0;
+        /* A manager without stamps then takes it for older than every drop of the session. */
+        if (op->drop_mark != 0 && op->drop_mark != atomic_load(&op->link->channel->drop_mark)) {
+            op->drops = 0;
+        }
         r = plan_copy(op, &op->error);
     }
     plan_lease(op);

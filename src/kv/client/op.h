@@ -25,6 +25,7 @@ struct orbitkv_op {
     const uint32_t *block_ids;
     struct oc_kv_keys parents;    /* of a save: one for each key, or none */
     uint16_t flags;               /* of its requests */
+    uint32_t drop_mark;           /* of a save: its request's stamp, or 0 */
     struct oc_kv_client_set *set; /* of a FIND or LEASE; only the client of `ns` is then used */
 
     /* The result. */
@@ -36,6 +37,7 @@ struct orbitkv_op {
     uint64_t lease;
     uint32_t began_us; /* see struct oc_kv_header */
     uint32_t drops;    /* the channel's, at the beginning */
+    bool lacks_stamps; /* the manager */
     struct oc_kv_keys unsent;
     bool has_gap;   /* a part was cut short, so later ones do not add to `blocks` */
     bool stopped;   /* no more parts will be sent */

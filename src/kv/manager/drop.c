@@ -52,6 +52,7 @@ static void epochs_changed(void *dropper) {
         OC_CHECK(oc_kv_epochs_raise(epochs, NULL, oc_kv_epochs_get(epochs, NULL)));
     }
     const uint32_t mark = oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d)));
+    oc_kv_marks_add(&d->marks, mark);
     oc_kv_store_apply_epochs(store_of(d));
     oc_kv_shared_epochs_changed(shared_of(d));
     oc_list_each (it, &d->engines->sessions) {
@@ -387,6 +388,7 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     }
     oc_map_init(&d->by_incarnation, 2 * (size_t)OC_KV_MEMBERS_MAX, oc_random_seed());
     oc_kv_ration_init(&d->waiting, DROPS_MAX, engines->tenants.others + 1);
+    oc_kv_marks_add(&d->marks, oc_kv_epochs_mark(oc_kv_store_epochs(store_of(d))));
     oc_list_init(&d->peers);
     oc_list_init(&d->drops);
     oc_timer_init(&d->timer, engines->loop, on_timer);

@@ -4,6 +4,7 @@
 #ifndef OC_KV_MANAGER_DROP_H
 #define OC_KV_MANAGER_DROP_H
 
+#include "core/kv/drops/marks.h"
 #include "core/kv/drops/record.h"
 #include "kv/cluster/calls.h"
 #include "kv/manager/drop_file.h"
@@ -21,6 +22,7 @@ struct oc_kv_dropper {
     struct oc_kv_ration waiting; /* the drops */
     struct oc_timer timer;
     struct oc_kv_drop_record record;
+    struct oc_kv_marks marks;
     uint64_t write_ns; /* 0, or when the record that is behind will be written */
     struct oc_kv_drop_file *file;
     uint64_t dropped_models[4]; /* the last ones that had namespaces here, as in a reply */

@@ -373,6 +373,16 @@ static bool counts_as_use(const struct oc_kv_target *target) {
     return target->first_slot == 0;
 }
 
+/* Whether the engine began this save, or its request, before the namespace was dropped. */
+static bool is_from_before_drop(const struct oc_kv_session *s, const struct oc_kv_header *h,
+                                const struct oc_kv_handle *handle) {
+    if ((h->flags & OC_KV_STAMPED) != 0 && handle->ns->epoch != 0) {
+        return !oc_kv_marks_is_within(&s->engines->dropper->marks, h->drops,
+                                      s->drops - handle->drops);
+    }
+    return (h->flags & OC_KV_HAS_DROPS) != 0 && h->drops < handle->drops;
+}
+
 static void save(struct oc_kv_session *s, const struct oc_kv_request *rq,
                  const struct oc_kv_handle *handle) {
     const struct oc_kv_header *h = &rq->header;
@@ -390,8 +400,7 @@ static void save(struct oc_kv_session *s, const struct oc_kv_request *rq,
     if (counts_as_use(&target)) {
         note_use(cache, handle->ns, rq->keys, rq->parents);
     }
-    if ((h->flags & OC_KV_HAS_DROPS) != 0 && h->drops < handle->drops) {
-        /* The engine began this save before the namespace was dropped. */
+    if (is_from_before_drop(s, h, handle)) {
         oc_kv_count(cache->metrics, OC_KV_M_SAVE_BLOCKS, OC_KV_ABORTED, (int64_t)rq->keys.count);
         on_done(w, (struct oc_kv_result){0});
     } else {

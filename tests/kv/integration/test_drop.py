@@ -541,3 +541,21 @@ def test_a_drop_that_a_full_etcd_refuses_does_not_disturb_the_members(kv):
         (alarm,) = etcd.call("maintenance/alarm", action="GET")["alarms"]
         etcd.call("maintenance/alarm", action="DEACTIVATE", **alarm)
         assert reply.result()[0] == 200
+
+
+def test_a_request_that_looked_up_before_a_drop_saves_nothing_in_that_namespace(manager):
+    scheduler, blocks, other = manager.connect(), model(manager), model(manager, "other")
+    other.drop()
+    assert other.lookup(KEYS) == 0
+    running = scheduler.drop_mark()
+    blocks.drop()
+    layout = orbitkv.Layout([orbitkv.Piece(OLD, BLOCK)])
+    for worker in (blocks, model(manager)):  # The second has connected after the drop.
+        assert worker.save(KEYS, OLD, drop_mark=running) == 0
+        assert worker.start_save(KEYS, layout, range(8), drop_mark=running).wait() == 0
+    assert is_absent(blocks)
+    assert other.save(KEYS, OLD, drop_mark=running) == 8
+
+    later = scheduler.drop_mark()
+    other.drop()
+    assert blocks.save(KEYS, NEW, drop_mark=later) == 8
