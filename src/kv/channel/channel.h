@@ -98,6 +98,8 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_FORECAST 1024u
 /* Flag of a SAVE, in place of OC_KV_HAS_DROPS: `drops` is the drop mark of its request's lookup. */
 #define OC_KV_STAMPED 2048u
+/* Flag of a QUERY: its caller will not ask again for this request. */
+#define OC_KV_WHOLE_REQUEST 4096u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 /* Result flag: the cell has `forecasts`. */

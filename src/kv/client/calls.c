@@ -110,7 +110,7 @@ static int restore(struct orbitkv_namespace *ns, struct oc_kv_keys keys, uint8_t
     while (r == 0 && more && keys.count > 0) {
         struct oc_kv_keys rest = keys;
         struct orbitkv_op query = {.kind = OC_KV_OP_QUERY,
-                                   .flags = OC_KV_SLIDING | OC_KV_OVERLAP,
+                                   .flags = OC_KV_SLIDING | OC_KV_OVERLAP | OC_KV_WHOLE_REQUEST,
                                    .ns = ns,
                                    .keys = oc_kv_keys_take(&rest, OC_KV_PART_KEYS)};
         size_t before = *blocks;

@@ -344,6 +344,8 @@ static void lookup(struct oc_kv_session *s, const struct oc_kv_request *rq,
                    const struct oc_kv_handle *handle) {
     struct oc_kv_waiter *w = occupy_for_load(s, &rq->header, OC_KV_LOAD_LOOKUP, NULL);
 
+    /* No lease has followed its earlier lookups, so none will count these hits. */
+    w->is_whole_request = s->uses_chains && !s->does_more_than_look_up && s->identity == NULL;
     w->demands = demand_of_prefix(s, rq->keys);
     note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, NULL, w);
@@ -362,6 +364,7 @@ static void query(struct oc_kv_session *s, const struct oc_kv_request *rq,
     }
     struct oc_kv_waiter *w = occupy_for_load(s, h, lease_kind(h), lease);
     w->overlaps = (h->flags & OC_KV_OVERLAP) != 0;
+    w->is_whole_request = (h->flags & OC_KV_WHOLE_REQUEST) != 0;
     w->demands = demand_of_prefix(s, rq->keys);
     note_use(s->engines->cache, handle->ns, rq->keys, rq->parents);
     oc_kv_load_prefix(&s->engines->cache->requests, handle->ns, rq->keys, &lease->lease, w);
@@ -671,6 +674,9 @@ int oc_kv_session_execute(struct oc_kv_session *s, const struct oc_kv_request *r
     }
     if (s->slots[h->cell].session != NULL) {
         return oc_error_set(err, OC_E_INVALID, "a request uses a result cell that is still in use");
+    }
+    if (h->op != OC_KV_OP_LOOKUP) {
+        s->does_more_than_look_up = true;
     }
     if (op->on_session != NULL) {
         op->on_session(s, rq);

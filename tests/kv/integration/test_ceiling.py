@@ -87,6 +87,23 @@ def test_a_polled_query_counts_once(manager, asks):
     assert outcomes(manager) == [10, 0, 6, 0]
 
 
+def test_a_reader_that_repeats_prompts_counts_its_misses_as_often_as_its_hits(manager):
+    blocks_of(manager).save(hashes(LENGTH), bytes(LENGTH * BLOCK))
+    reader = blocks_of(manager)
+    for keys in 5 * [hashes(LENGTH), hashes(LENGTH, "unsaved")]:
+        reader.restore(keys, bytearray(LENGTH * BLOCK))
+    assert outcomes(manager) == [5 * LENGTH, 0, 5 * LENGTH, 0]
+
+
+def test_a_program_that_only_looks_up_has_its_hits_counted(manager):
+    blocks_of(manager).save(hashes(LENGTH), bytes(LENGTH * BLOCK))
+    reader = blocks_of(manager)
+    for i in range(5):
+        assert reader.lookup(hashes(LENGTH, f"unsaved {i}")) == 0
+        assert reader.lookup(hashes(LENGTH)) == LENGTH
+    assert outcomes(manager) == [5 * LENGTH, 0, 5 * LENGTH, 0]
+
+
 def test_prefetches_and_an_engines_own_checks_are_no_demand(manager):
     cache = manager.connect()
     blocks = cache.namespace("model", BLOCK)

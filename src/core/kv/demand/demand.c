@@ -339,7 +339,7 @@ void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome
                         uint64_t now_ms) {
     OC_CHECK(q->hits + q->absent <= q->keys.count);
     if (!is_on(d) || q->keys.count == 0 ||
-        (q->kind == OC_KV_QUERY_LOOKUP && q->hits == q->keys.count)) {
+        (q->kind == OC_KV_QUERY_LOOKUP && !q->is_whole_request && q->hits == q->keys.count)) {
         return;
     }
     uint64_t absent = q->absent, failed = q->keys.count - q->hits - q->absent;
@@ -352,7 +352,7 @@ void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome
     struct oc_kv_demand_minute *minute = &d->minutes[open->minute % MINUTES];
     struct oc_kv_demand_counts *counts = &minute->counts;
     uint64_t evicted = oc_min(open->evicted, absent);
-    uint64_t hits = is_lease(q) ? q->hits : oc_min(q->hits, open->hits);
+    uint64_t hits = is_lease(q) || q->is_whole_request ? q->hits : oc_min(q->hits, open->hits);
 
     OC_CHECK(minute->number == open->minute);
     if (open->absent == 0 && absent > 0) {
@@ -363,6 +363,9 @@ void oc_kv_demand_count(struct oc_kv_demand *d, const struct oc_kv_query_outcome
     replace_count(&counts->absent, &d->totals.absent, &open->absent, absent);
     replace_count(&counts->evicted, &d->totals.evicted, &open->evicted, evicted);
     replace_count(&counts->failed, &d->totals.failed, &open->failed, failed);
+    if (q->is_whole_request && failed == 0) {
+        close_query(d, last_fingerprint(q->ns, q->keys));
+    }
 }
 
 void oc_kv_demand_count_tokens(struct oc_kv_demand *d, uint64_t wanted, uint64_t usable,

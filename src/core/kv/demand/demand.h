@@ -4,7 +4,7 @@
  * counts its misses and leaves its hits to the lease. A query stays open until its last key is
  * saved or restored, or it has not been repeated for a minute. Until then, another with the same
  * last key from the same connection replaces its outcome. Ranks that each ask all count, which
- * keeps the shares.
+ * keeps the shares. A query that is known to be a whole request counts its hits and ends at once.
  *
  * An engine may also recompute a hit whose source is slow. What it has found counts as skipped
  * until a lease of that namespace takes as many blocks. */
@@ -58,9 +58,10 @@ struct oc_kv_query_outcome {
     const struct oc_kv_namespace *ns;
     struct oc_kv_keys keys;
     enum oc_kv_query_kind kind;
-    uint8_t asker;       /* tells connections apart, modulo 64 */
-    size_t hits, absent; /* the other keys have failed */
-    uint32_t beyond;     /* further keys of a prefix; they miss as its last key does, if it does */
+    bool is_whole_request; /* so another with the same keys is no retry, unless this one fails */
+    uint8_t asker;         /* tells connections apart, modulo 64 */
+    size_t hits, absent;   /* the other keys have failed */
+    uint32_t beyond; /* further keys of a prefix; they miss as its last key does, if it does */
     /* For each key. NULL if the keys are a prefix, whose absent keys are the last ones. */
     const bool *is_absent;
 };

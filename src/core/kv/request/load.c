@@ -230,6 +230,7 @@ static void count_prefix(struct oc_kv_requests *r, const struct oc_kv_set_part *
         .ns = part->ns,
         .keys = part->keys,
         .kind = w->kind == OC_KV_LOAD_LOOKUP ? OC_KV_QUERY_LOOKUP : OC_KV_QUERY_LEASE,
+        .is_whole_request = w->is_whole_request,
         .asker = w->asker,
         .hits = hits,
         .absent = (size_t)tally->misses[OC_KV_NOT_CACHED]};

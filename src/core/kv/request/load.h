@@ -48,9 +48,10 @@ struct oc_kv_waiter {
     void (*done)(struct oc_kv_waiter *w, struct oc_kv_result result);
     enum oc_kv_load_kind kind; /* of a load */
     enum oc_kv_demanded demands;
-    uint8_t asker;   /* see struct oc_kv_query_outcome */
-    bool no_wait;    /* see ORBITKV_LEASE_NO_WAIT */
-    bool overlaps;   /* of a sliding lease: it may be answered before its reads end */
+    uint8_t asker;         /* see struct oc_kv_query_outcome */
+    bool is_whole_request; /* likewise */
+    bool no_wait;          /* see ORBITKV_LEASE_NO_WAIT */
+    bool overlaps;         /* of a sliding lease: it may be answered before its reads end */
     bool background; /* of a prefetch: it yields to other loads, and waits for earlier ones of its
                         connection */
     bool forecasts;  /* of a lookup */

@@ -195,6 +195,7 @@ static void count_part_demand(struct oc_kv_load *l, const struct load_part *p,
     struct oc_kv_query_outcome outcome = {.ns = p->given.ns,
                                           .keys = p->given.keys,
                                           .kind = query_kind(l, p),
+                                          .is_whole_request = l->waiter->is_whole_request,
                                           .asker = l->waiter->asker,
                                           .hits = hits};
 
