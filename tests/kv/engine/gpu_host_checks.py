@@ -1,11 +1,9 @@
 """`gpu-check` and real engines on this host's GPU. Only tools/check-gpu runs this file.
 
 The tests of the dense model share two servers and run in order; the last one kills them.
-OCACHE_GPU_TRAFFIC_S (180) is the length of the random traffic. OCACHE_GPU_OPTIONS is a JSON object
-with options for the connector.
+OCACHE_GPU_TRAFFIC_S (180) is the length of the random traffic.
 """
 
-import json
 import os
 import random
 import signal
@@ -35,7 +33,6 @@ from orbitkv import cli
 from orbitkv.cli._cuda import Gpu, why_no_descriptors
 
 pytestmark = [pytest.mark.any_driver, pytest.mark.timeout(3600)]
-OPTIONS = json.loads(os.environ.get("OCACHE_GPU_OPTIONS", "{}"))
 CACHE_TOKENS, LONGEST = 32768, 16384
 BOTH = pytest.mark.parametrize("way", ["ipc", "descriptors"])
 
@@ -76,7 +73,8 @@ def start_server(kv, manager, way, cache_bytes, other_bytes, audited, **options)
         options |= {"enable_extensible_kv_cache": descriptors, "enable_sleep_mode": descriptors}
     if REHEARSAL or not descriptors:
         options["kv_cache_memory_bytes"] = cache_bytes
-    config = connector_config(manager.socket, *connector, **OPTIONS)
+    overlap = {"orbitkv.layerwise_loads": way == "descriptors"}
+    config = connector_config(manager.socket, *connector, **overlap)
     env = {"OC_LEDGER": str(kv.directory / "ledger"), "PYTHONPATH": python_path()}
     server = GpuServer(kv, way, config, env, **options)
     server.wait_ready()
@@ -261,6 +259,7 @@ def test_dense_random_traffic_reads_only_what_was_written(pair):
     print(counts)
     pair.audit()
     assert all(counts.values())
+    assert REHEARSAL or "overlaps loads" in pair.hosts["descriptors"].server.log()
 
 
 def kill_during_load(host, pid):
