@@ -127,6 +127,14 @@ const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d) {
     return "asking etcd for dropped namespaces";
 }
 
+const char *oc_kv_dropper_doubt(const struct oc_kv_dropper *d) {
+    if (d->file->doubt.code == 0 || d->engines->cache->ssd.path_count == 0) {
+        return NULL;
+    }
+    return "the record of drops is out of reach; set XDG_STATE_HOME to a writable directory, and "
+           "restart the manager";
+}
+
 const char *oc_kv_dropper_problem(const struct oc_kv_dropper *d) {
     if ((d->members == NULL || d->record.was_complete) &&
         oc_mono_ns() > d->started_ns + DEADLINE_NS) {
@@ -166,8 +174,8 @@ static int check_file(struct oc_kv_dropper *d, const struct oc_kv_drop *drop, bo
         return 0;
     }
     return oc_error_set(err, OC_E_PRECONDITION,
-                        "dropped, but an SSD that is absent now could undo that: %.220s (set "
-                        "XDG_STATE_HOME to a writable directory)",
+                        "dropped, but an SSD that is absent now could undo that (set "
+                        "XDG_STATE_HOME to a writable directory): %.220s",
                         why.msg);
 }
 
@@ -396,6 +404,11 @@ void oc_kv_dropper_init(struct oc_kv_dropper *d, struct oc_kv_engines *engines,
     shared_of(d)->on_dropped_arg = d;
     oc_kv_store_withhold_entries(store_of(d), (members != NULL || oc_kv_shared_on(shared_of(d))) &&
                                                   oc_kv_store_stats(store_of(d))->entries > 0);
+    if (oc_kv_dropper_doubt(d) != NULL) {
+        oc_kv_store_doubt_entries(store_of(d));
+        oc_log(OC_LOG_WARN, "the SSD's blocks from before the start are not served",
+               OC_F_STR("reason", file->doubt.msg), OC_F_STR("advice", oc_kv_dropper_doubt(d)));
+    }
     oc_kv_dropper_wake_in(d, 0);
 }
 

@@ -28,19 +28,17 @@ static void choose_path(struct oc_kv_drop_file *f, const char *socket_path) {
     }
 }
 
-int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path, bool has_ssd,
+int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path,
                          struct oc_kv_epochs *epochs, struct oc_error *err) {
     OC_CLEANUP(oc_kv_epochs_done) struct oc_kv_epochs found = {0};
 
     choose_path(f, socket_path);
     if (access(f->path, F_OK) != 0) {
-        if (errno == ENOENT || errno == ENOTDIR || !has_ssd) {
-            return 0; /* no drop was confirmed through it, or no old block can return */
+        if (errno != ENOENT && errno != ENOTDIR) {
+            oc_error_errno(&f->doubt, errno, "cannot look for the record of drops '%.150s'",
+                           f->path);
         }
-        return oc_error_errno(err, errno,
-                              "cannot look for the record of drops '%.150s' (set XDG_STATE_HOME to "
-                              "a writable directory)",
-                              f->path);
+        return 0;
     }
     FILE *file = fopen(f->path, "re");
     if (file == NULL) {
@@ -133,6 +131,10 @@ int oc_kv_drop_file_save(struct oc_kv_drop_file *f, struct oc_movers *threads,
                          struct oc_error *err) {
     if (f->path[0] == '\0') {
         return oc_error_set(err, OC_E_PRECONDITION, "neither XDG_STATE_HOME nor HOME is set");
+    }
+    if (f->doubt.code != 0) {
+        *err = f->doubt;
+        return err->code;
     }
     if (atomic_load(&f->is_writing)) {
         return OC_AGAIN;

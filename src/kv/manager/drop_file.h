@@ -12,6 +12,9 @@
 
 struct oc_kv_drop_file {
     char path[PATH_MAX]; /* empty if the user has no home directory */
+    /* Why it is unknown whether the file exists; code 0 if it is known. It is then never written,
+     * because that could erase drops. */
+    struct oc_error doubt;
     struct oc_job job;
     _Atomic bool is_writing; /* the rest then belongs to the job */
     uint64_t version;        /* of the last epochs that were written */
@@ -19,9 +22,9 @@ struct oc_kv_drop_file {
     struct oc_buf bytes;     /* only during a write */
 };
 
-/* Merges the recorded drops into `epochs`. Fails if there is a record that cannot be read, or if
- * a manager that `has_ssd` cannot tell whether there is one. `f` is zeroed. */
-int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path, bool has_ssd,
+/* Merges the recorded drops into `epochs`. Fails if there is a record that cannot be read. `f` is
+ * zeroed. */
+int oc_kv_drop_file_open(struct oc_kv_drop_file *f, const char *socket_path,
                          struct oc_kv_epochs *epochs, struct oc_error *err);
 /* Writes `epochs`, which are of `newest`, unless the file has `wanted`. Call it again while it
  * returns OC_AGAIN. `f` must outlive the threads. */

@@ -371,7 +371,7 @@ static int open_cache(struct oc_kv_manager *m, unsigned cpus, struct oc_error *e
         return no_memory(err);
     }
     if (m->cfg.members.etcd_endpoint_count == 0 &&
-        (r = oc_kv_drop_file_open(&m->drop_file, m->cfg.socket_path, m->cfg.ssd.path_count > 0,
+        (r = oc_kv_drop_file_open(&m->drop_file, m->cfg.socket_path,
                                   oc_kv_store_edit_epochs(c->store), err)) != 0) {
         return r;
     }

@@ -419,13 +419,33 @@ def test_a_standalone_manager_with_an_ssd_needs_its_record_of_drops(kv, disk):
     assert manager.wait() == 1 and f"'{path}' is damaged" in manager.log()
 
 
-def test_a_record_that_cannot_be_looked_for_stops_only_a_manager_with_an_ssd(kv, disk):
-    (kv.directory / "loop").symlink_to("loop")
-    env = {"XDG_STATE_HOME": str(kv.directory / "loop")}
-    assert model(kv.manager(env=env)).save(KEYS, OLD) == 8
-    manager = kv.manager(*ssd(disk), env=env, start=False)
-    manager.spawn()
-    assert manager.wait() == 1 and "cannot look for the record of drops" in manager.log()
+def test_a_record_that_is_out_of_reach_costs_only_the_recovered_blocks(kv, disk):
+    state, manager = kv.directory / "state", kv.manager(*ssd(disk))
+    assert model(manager).save(KEYS, OLD) == model(manager, "other").save(KEYS, OLD) == 8
+    wait_idle(manager)
+    assert manager.stop() == 0
+    unmounted = disk.rename(disk.with_name("unmounted"))
+    model(manager.start()).drop()
+    assert manager.stop() == 0
+    shutil.rmtree(disk)
+    unmounted.rename(disk)
+
+    hidden = state.rename(kv.directory / "hidden")
+    state.symlink_to("state")  # Unlike a mode, a loop stops root too.
+    assert is_absent(model(manager.start()))
+    assert "cannot look for the record of drops" in manager.log()
+    assert "set XDG_STATE_HOME" in manager.get("/status")[1]
+    assert model(manager, "new").save(KEYS, NEW) == 8
+    empty_pool(manager)
+    assert restored(model(manager, "new"), KEYS) == NEW
+
+    state.unlink()
+    hidden.rename(state)
+    with pytest.raises(orbitkv.Error, match="set XDG_STATE_HOME"):
+        model(manager, "third").drop()  # It must not replace a record that it has not read.
+    assert manager.stop() == 0
+    assert is_absent(model(manager.start()))
+    assert restored(model(manager, "other"), KEYS) == OLD
 
 
 def test_many_dropped_namespaces_cost_no_other_model_its_blocks(kv, disk):

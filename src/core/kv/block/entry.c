@@ -20,8 +20,12 @@ bool oc_kv_store_withholds_entries(const struct oc_kv_store *s) {
     return s->ssd.withheld;
 }
 
+void oc_kv_store_doubt_entries(struct oc_kv_store *s) {
+    s->ssd.doubted = true;
+}
+
 bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e) {
-    return e->recovered && e->ns->store->ssd.withheld;
+    return e->recovered && (e->ns->store->ssd.withheld || e->ns->store->ssd.doubted);
 }
 
 void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s) {

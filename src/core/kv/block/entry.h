@@ -55,6 +55,8 @@ void oc_kv_store_set_ssd_capacity(struct oc_kv_store *s, uint64_t bytes);
 /* While they are withheld, no recovered entry may be read. */
 void oc_kv_store_withhold_entries(struct oc_kv_store *s, bool withheld);
 bool oc_kv_store_withholds_entries(const struct oc_kv_store *s);
+/* The same for good, so nothing waits for them. They keep their place, for a later start. */
+void oc_kv_store_doubt_entries(struct oc_kv_store *s);
 bool oc_kv_entry_is_withheld(const struct oc_kv_entry *e);
 /* From now on, surplus entries are evicted by their age, and not first. */
 void oc_kv_store_spare_surplus_entries(struct oc_kv_store *s);

@@ -50,7 +50,7 @@ struct oc_kv_store {
         struct oc_kv_order orders[OC_KV_SHARES_MAX]; /* only resume.h makes entries reused */
         struct oc_list groups;
         uint64_t capacity_bytes; /* as configured, or 0 */
-        bool withheld;
+        bool withheld, doubted;
         bool spares_surplus;
     } ssd;
     uint64_t epochs_version; /* counts the changes of `epochs` */

@@ -152,7 +152,10 @@ static json_t *ssd_problems(const struct oc_kv_manager *m) {
     const struct oc_kv_ssd *ssd = &m->cache.ssd;
     json_t *problems = json_array();
 
-    if (oc_kv_store_withholds_entries(m->cache.store)) {
+    if (oc_kv_dropper_doubt(&m->dropper) != NULL) {
+        add_problem(problems, "its blocks from before the start are not served",
+                    oc_kv_dropper_doubt(&m->dropper));
+    } else if (oc_kv_store_withholds_entries(m->cache.store)) {
         add_problem(problems, "its blocks from before the start are not served yet",
                     oc_kv_dropper_awaits(&m->dropper));
     }
