@@ -13,6 +13,13 @@ void oc_kv_departed_done(struct oc_kv_departed *d) {
     *d = (struct oc_kv_departed){0};
 }
 
+/* A manager of 0.8.0 says no goodbye, so its node's next registration stands in for one. */
+static bool is_replaced_by(const struct oc_kv_member *old, const struct oc_kv_member *member) {
+    return strcmp(old->endpoint, member->endpoint) == 0 ||
+           ((old->features & OC_KV_FEATURE_SPLIT_DROPS) == 0 &&
+            strcmp(old->node_id, member->node_id) == 0);
+}
+
 /* `d->count` if there is none. */
 static size_t position(const struct oc_kv_departed *d, const char *endpoint) {
     size_t at = 0;
@@ -63,7 +70,11 @@ static void append(struct oc_kv_departed *d, const struct oc_kv_member *member) 
 }
 
 void oc_kv_departed_note_registered(struct oc_kv_departed *d, const struct oc_kv_member *member) {
-    remove_at(d, position(d, member->endpoint));
+    for (size_t at = d->count; at-- > 0;) {
+        if (is_replaced_by(&d->items[at].member, member)) {
+            remove_at(d, at);
+        }
+    }
 }
 
 void oc_kv_departed_note_left(struct oc_kv_departed *d, const struct oc_kv_member *member,
@@ -101,7 +112,7 @@ void oc_kv_departed_note_report(struct oc_kv_departed *d, const struct oc_kv_mem
         return;
     }
     for (size_t at = 0; oc_map_next(&view->by_node, &at, &node_id, &value);) {
-        if (strcmp(((const struct oc_kv_member *)value)->endpoint, member->endpoint) == 0) {
+        if (is_replaced_by(member, value)) {
             return;
         }
     }

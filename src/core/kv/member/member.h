@@ -14,7 +14,8 @@
  * versions leave each other out. Unknown feature bits and fields are ignored. */
 #define OC_KV_PEER_VERSION  3u
 #define OC_KV_PEER_FEATURES UINT64_C(0)
-/* Only in a registration: it reads a split record of drops; see core/kv/drops/record.h. */
+/* Only in a registration: it reads a split record of drops (core/kv/drops/record.h), and says
+ * goodbye. */
 #define OC_KV_FEATURE_SPLIT_DROPS UINT64_C(1)
 
 struct oc_kv_member {
