@@ -296,18 +296,15 @@ def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
     assert result == {"samples": [1, 1], "cached": HIT}
 
 
-def test_a_programs_loop_is_inspected_only_at_admission_and_when_a_block_fills(in_turn):
-    """The prompt has 27 tokens, so the sixth step computes the last token of a block of 32."""
-    ((samples,),) = in_turn("dense", applying("weight_cases:count_samples_in_a_loop"))
-    assert [step for step, count in enumerate(samples) if count] == [0, 5]
-
-
 @pytest.mark.parametrize(
-    ("kind", "hit"), [(None, 64), ("hook", 32), ("buffer", 32), ("fused optimizer", 32)]
+    "kind", [None, "hook", "forward", "buffer", "number", "parameter", "fused optimizer"]
 )
-def test_an_edit_for_a_few_decode_steps_keeps_the_reply_out(in_turn, kind, hit):
-    editing = applying("weight_cases:decode_with_an_edit", kind=kind, prompt=tokens(1, 35))
-    assert in_turn("dense", editing) == [[hit]]
+@pytest.mark.parametrize("options", [{}, {"before_start": "later_release:knowing_only_0_35"}])
+def test_an_edit_for_a_few_decode_steps_keeps_the_reply_out(in_turn, tmp_path, kind, options):
+    chat = str(tmp_path / "chat")
+    editing = applying("weight_cases:decode_with_an_edit", kind=kind, chat=chat)
+    _, (hit,) = in_turn("dense", editing, applying("weight_cases:hit_of", chat=chat), **options)
+    assert hit == (32 if kind else 64)
 
 
 @pytest.mark.parametrize("options", [{}, {"before_start": "later_release:knowing_only_0_35"}])

@@ -58,13 +58,11 @@ class Weights:
         """The engine has been idle, which is when programs update it."""
         self._next_sample_s = 0
 
-    def check(self, starts_requests: bool = False, starts_transfers: bool = True) -> None:
+    def check(self, starts_requests: bool = False) -> None:
         """Call it in each step that starts a request or a transfer, and in all if `is_exposed`."""
         models, snapshot = _alive(self._models), self._snapshot
         if snapshot is None:
             return
-        if starts_transfers and self.is_exposed:
-            self.suspect()
         with self._giving_up_on_failure():
             if not self._is_verified or self._have_signs(models, snapshot, starts_requests):
                 self._verify(models)
@@ -110,7 +108,7 @@ class Weights:
         if snapshot.has_other_members() or (starts_requests and snapshot.lacks_counters):
             return True
         start_s = time.monotonic()
-        is_due = start_s >= self._next_sample_s or (starts_requests and self.is_exposed)
+        is_due = start_s >= self._next_sample_s or self.is_exposed
         # PyTorch numbers the hooks of the whole process.
         if not is_due and RemovableHandle.next_id == self._next_hook:
             return versions_of(snapshot.tensors) != snapshot.signs.versions

@@ -78,7 +78,7 @@ class Worker:
             plan.follows_idleness = False
         # Other weights may compute a prompt, and be gone before its save.
         if plan.saves or plan.starts_requests or self._weights.is_exposed:
-            self._weights.check(plan.starts_requests, bool(plan.saves))
+            self._weights.check(plan.starts_requests)
             self._computes |= plan.starts_prefills
             plan.starts_requests = False
         while plan.saves:

@@ -14,8 +14,6 @@ import logging
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from torch.utils.hooks import RemovableHandle
-
 from ..._adapter.frames import from_caller, outermost_call
 from ..._adapter.store import KEEPS_BLOCKS
 from ..._identity.code_identity import identity_of_ranks
@@ -96,9 +94,6 @@ class Engine:
         self._has_new_requests = False  # since then
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
         self._program_call: object = None  # The program has waited in it since the last comparison.
-        self._has_seen_decode = False  # Such a step may write scratch memory that no prefill does.
-        self._next_hook = 0  # PyTorch numbers the hooks of the whole process.
-        self._unwatched: Weights | None = None  # It has run steps without a comparison since.
 
     @property
     def scheduler(self) -> Any:
@@ -228,9 +223,7 @@ class Engine:
                 self._look_for_writes(weights)
 
         def before_step() -> None:
-            if not self._is_server:
-                self._before_programs_step(weights)
-            elif self.scheduler.get_num_unfinished_requests():
+            if not self._is_server or self.scheduler.get_num_unfinished_requests():
                 before_pass()
             if experts:
                 experts.poll()
@@ -239,8 +232,6 @@ class Engine:
             if self._program_call is None or weights.is_updating:
                 return
             is_idle = not self.scheduler.get_num_unfinished_requests()
-            if self._unwatched and not is_idle:
-                return
             # The program's call may end with its first step, or else with its last request.
             if is_idle or not self._is_in_call:
                 self._hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle)
@@ -317,34 +308,6 @@ class Engine:
         self._wrap("add_lora", note_adapter)
         self._core.reset_prefix_cache = reset_and_drop
 
-    def _before_programs_step(self, weights: Weights) -> None:
-        """A program's own loop is watched only in steps that admit a request or fill a block."""
-        if weights.is_updating:
-            return
-        call, scheduler = outermost_call("vllm", "orbitkv"), self.scheduler
-        if call is not self._program_call and weights.is_verified and self._only_decodes():
-            if not scheduler.running:
-                if self._program_call is None:  # The workers know that the engine is idle.
-                    return
-            elif self._has_seen_decode and self._next_hook == RemovableHandle.next_id:
-                self._unwatched = weights
-                return
-            else:
-                self._has_seen_decode = True
-        self._next_hook = RemovableHandle.next_id
-        self._look_for_writes(weights)
-
-    def _only_decodes(self) -> bool:
-        """Whether the next step adds one token to each request, and completes no block."""
-        scheduler, running = self.scheduler, self.scheduler.running
-        if self._core.vllm_config.speculative_config is not None:
-            return False
-        return scheduler.get_num_unfinished_requests() == len(running) and all(
-            each.num_computed_tokens >= each.num_tokens - 1
-            and (each.num_computed_tokens + 1) % scheduler.hash_block_size
-            for each in running
-        )
-
     def _look_for_writes(self, weights: Weights) -> None:
         """Once for each call of the program, such as generate(), and not in each of its steps.
 
@@ -372,16 +335,9 @@ class Engine:
         """Tells the workers who has had the model. A stuck one fails it, as it does a step."""
         from vllm.envs import environment_variables
 
-        if self._is_asleep():
-            return
-        timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
-        weights, self._unwatched = self._unwatched, None
-        past = Writer.BOTH if weights else past
-        self.ask_workers(edits.hand_over, past, upcoming, is_idle, timeout=timeout)
-        # Those steps may have run with other weights, even if the checksums are the same again.
-        if weights and self.ask_workers(edits.look) != self._looks:
-            weights.begin_update()
-            weights.end_update()
+        if not self._is_asleep():
+            timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
+            self.ask_workers(edits.hand_over, past, upcoming, is_idle, timeout=timeout)
 
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags

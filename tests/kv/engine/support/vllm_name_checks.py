@@ -216,7 +216,6 @@ def check_that_the_lists_are_complete():
         threading.Semaphore,
     ]
     others += [torch.Tensor, torch.UntypedStorage, torch.device, transformers.PretrainedConfig]
-    others.append(torch.utils.hooks.RemovableHandle)
     known |= {name for other in others for name in dir(other)}
     known |= {"inc", "labels", "__version__"}  # Prometheus's, and every package's
     known.add("cpu_attn_reshape_and_cache")  # Only a CPU needs it, and reads it at its start.

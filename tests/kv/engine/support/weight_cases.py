@@ -1,7 +1,9 @@
 """Cases of traffic_driver.py in which the program that has the engine writes to its model."""
 
 import itertools
+import json
 import math
+from pathlib import Path
 from unittest import mock
 
 import torch
@@ -49,22 +51,9 @@ def count_samples(engine, prompt):
     return {"samples": samples, "cached": hits[0]}
 
 
-def count_samples_in_a_loop(engine):
-    """Those of each of some decode steps, after an earlier request."""
-    from orbitkv.vllm._internals import edits as internals
-
-    engine.ask(tokens("earlier", 20))
-    engine.add(tokens("loop", 27), 20)
-    samples = []
-    for _ in range(9):
-        with mock.patch.object(internals, "signs_of", wraps=internals.signs_of) as signs_of:
-            engine.step()
-        samples.append(signs_of.call_count)
-    return samples
-
-
-def decode_with_an_edit(engine, kind, prompt):
-    """The edit is in place for two decode steps within a block. Returns the reply's hit."""
+def decode_with_an_edit(engine, kind, chat):
+    """The edit is in place for two decode steps within a block. The file gets all tokens."""
+    prompt = tokens(1, 35)
     engine.ask(tokens("earlier", 20))
     result = engine.results[engine.add(prompt, 40)]
     for _ in range(5):
@@ -76,9 +65,12 @@ def decode_with_an_edit(engine, kind, prompt):
     if kind:
         _model(engine).undo()
     engine.finish()
-    engine.drain()
-    assert engine.reset()
-    return engine.ask(prompt + result["tokens"])["cached"]
+    engine.ask(tokens("later", 100))  # Basic mode saves in a later step.
+    Path(chat).write_text(json.dumps(prompt + result["tokens"]))
+
+
+def hit_of(engine, chat):
+    return engine.ask(json.loads(Path(chat).read_text()))["cached"]
 
 
 def score_with_other_weights(engine, prompt):
