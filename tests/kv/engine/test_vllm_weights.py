@@ -418,6 +418,21 @@ def test_a_write_by_another_process_is_noticed(site, tmp_path, tensor, moment):
     engine.kill()
 
 
+def test_a_write_by_another_process_is_not_taken_for_a_move_of_experts(site, tmp_path):
+    connector, prompt = connector_of(site.managers[0]), new_prompt()
+    engine = start_sharing(site, tmp_path, connector, env={"WEIGHT_MOVES": "1"})
+    _, answer = run(site, engine, prompt)
+    running = engine.call("add", tokens(0, 5), max_tokens=1000)
+    engine.call("step")
+    flip_signs(tmp_path / "weight")
+    engine.call("abort", running)
+    assert engine.call("reset")
+    assert run(site, engine, prompt)[0] == 0
+    flip_signs(tmp_path / "weight")
+    assert run(site, engine, prompt) == (HIT, answer)
+    engine.kill()
+
+
 @pytest.mark.long
 def test_a_probe_of_such_a_server_fails_if_its_worker_hangs(site, tmp_path):
     options = {"distributed_executor_backend": "mp"}

@@ -60,12 +60,14 @@ def code(worker: Any, is_built_in: bool) -> Code:
 
 
 @_or_else(None)
-def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool) -> None:
+def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool, is_shared: bool) -> None:
+    """If `is_shared`, a program may have written to the weights even during the engine's steps."""
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
     _edits_of(worker).note(models_of(worker), past)
     if worker in _moving:
-        _moving[worker].note(models_of(worker), past)
+        writer = Writer.PROGRAM if is_shared and past is Writer.ENGINE else past
+        _moving[worker].note(models_of(worker), writer)
 
 
 @_or_else(Look(Signs([], []), 0, has_foreign_code=True, lacks_counters=False))

@@ -90,6 +90,7 @@ class Engine:
         # A program that has the engine in its own process can write to the model at any time. So
         # can one whose code has run in a server's workers, which may have shared their memory.
         self._is_exposed = not self._is_server
+        self._may_share_memory = self._is_exposed  # also where it does not look for writes
         self._looks: list[edits.Look] = []  # at the latest checksum
         self._has_new_requests = False  # since then
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
@@ -182,6 +183,7 @@ class Engine:
                 # A rank with experts is never idle for certain: it runs steps for the others.
                 if method not in _UNSHARED and not experts:
                     self._is_exposed = True
+            self._may_share_memory |= method not in (*_HARMLESS, *_UNSHARED)
 
         def after_rpc(failed: bool, method: object, *_args: object, **_kwargs: object) -> None:
             writer = Writer.UPDATE if weights.is_updating else _writer_of(method)
@@ -337,7 +339,8 @@ class Engine:
 
         if not self._is_asleep():
             timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
-            self.ask_workers(edits.hand_over, past, upcoming, is_idle, timeout=timeout)
+            arguments = past, upcoming, is_idle, self._may_share_memory
+            self.ask_workers(edits.hand_over, *arguments, timeout=timeout)
 
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags

@@ -10,6 +10,8 @@ import torch
 from vllm.model_executor.models.qwen3 import Qwen3ForCausalLM as Model
 from weight_cases import with_scratch_buffers
 
+from orbitkv.vllm._internals import edits
+
 _load_weights = Model.load_weights
 
 
@@ -28,6 +30,8 @@ def _load_into_files(model, weights):
 
 Model.load_weights = _load_into_files
 with_scratch_buffers()
+if os.environ.get("WEIGHT_MOVES"):  # vLLM balances experts only on GPUs.
+    edits._written_in_steps = lambda _config: ["input_layernorm"]
 
 
 class Extension:
