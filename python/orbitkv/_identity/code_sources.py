@@ -82,12 +82,12 @@ class Sources:
 
 
 def of_folder(folder: Path, without: str = "") -> str:
-    """Of the Python files below it, except for those in its subfolder `without`."""
+    """Of the Python files below it, except for its subfolder `without` and editors' hidden ones."""
     tops = [each for each in folder.iterdir() if each.name != without]
-    files = sorted(file for top in tops for file in [top, *top.rglob("*.py")])
-    files = [each for each in files if each.suffix == ".py"]
-    hashes = [hashlib.sha256(each.read_bytes()).hexdigest() for each in files]
-    return digest([[str(each.relative_to(folder)) for each in files], hashes])
+    files = sorted(file.relative_to(folder) for top in tops for file in [top, *top.rglob("*.py")])
+    files = [each for each in files if each.suffix == ".py" and "/." not in f"/{each}"]
+    hashes = [hashlib.sha256((folder / each).read_bytes()).hexdigest() for each in files]
+    return digest([list(map(str, files)), hashes])
 
 
 def bytecode(code: CodeType) -> str:
@@ -104,7 +104,9 @@ def _constant(value: object) -> object:
 
 def _defined_in(namespace: Mapping[str, Any]) -> Iterator[CodeType]:
     """Its functions and methods. An engine replaces constructors when it compiles a model."""
-    for value in list(namespace.values()):
+    for name, value in list(namespace.items()):
+        if name.startswith("__resume_at"):  # torch.compile() adds these as the model runs.
+            continue
         for each in vars(value).values() if issubclass(type(value), type) else [value]:
             function = inspect.unwrap(each) if inspect.isfunction(each) else None
             if not inspect.isfunction(function) or function.__name__ == "__init__":

@@ -51,13 +51,30 @@ def check_sources():
     def module(factor):
         return installed({"own.py": LAYER.format("other"), "other.py": f"FACTOR = {factor}"}, "own")
 
-    def package(factor):
+    def package(factor, *others):
         files = {"own/__init__.py": "", "own/layer.py": LAYER.format("own.deep.other")}
+        files |= dict.fromkeys(others, "")
         return installed(files | {"own/deep/other.py": f"FACTOR = {factor}"}, "own.layer")
 
     assert identity(layers()) == {}
     for each in module, package:
         assert each(1) == each(1) != each(2)
+    assert package(1) == package(1, "own/.ipynb_checkpoints/layer.py", "own/deep/.#other.py")
+
+
+def check_compilation():
+    """After a break of its graph, torch.compile() adds functions to the layer's module."""
+    source = LAYER.replace("from {} import FACTOR", "FACTOR = 2; torch._dynamo.graph_break()")
+    (FOLDER / "compiled.py").write_text(source)
+    importlib.invalidate_caches()
+    with mock.patch.object(sys, "path", [str(FOLDER), *sys.path]):
+        module = importlib.import_module("compiled")
+    layer, names = module.Layer(), set(vars(module))
+    before = identity(layer)
+    with mock.patch.dict(os.environ, TORCHDYNAMO_DISABLE="0"):
+        torch.compile(layer, backend="eager")(torch.ones(1))
+    assert any(callable(vars(module)[name]) for name in vars(module).keys() - names)
+    assert identity(layer) == before
 
 
 def check_files_that_change_after_the_import():
@@ -172,6 +189,7 @@ def check_ranks():
 
 
 check_sources()
+check_compilation()
 check_files_that_change_after_the_import()
 check_transformers()
 check_captured_values()
