@@ -91,7 +91,8 @@ def describe_classes(classes: Iterable[type], sources: Sources | None = None) ->
         if cls.__module__ not in sys.modules:
             raise Error(f"the module of {cls.__qualname__} has no source file")
         current = vars(sys.modules[cls.__module__]).get(cls.__qualname__)
-        if isinstance(current, type) and not issubclass(cls, current):
+        # A decorator can give the name to a subclass.
+        if isinstance(current, type) and not (issubclass(cls, current) or issubclass(current, cls)):
             raise Error(f"{cls.__qualname__} has been defined again since the model was made")
         names.add(cls.__module__)
     return frozenset(sources.of_module(vars(sys.modules[name])) for name in names)

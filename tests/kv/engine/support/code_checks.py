@@ -56,8 +56,12 @@ def check_sources():
         files |= dict.fromkeys(others, "")
         return installed(files | {"own/deep/other.py": f"FACTOR = {factor}"}, "own.layer")
 
+    def subclass(factor):
+        source = LAYER.format("math") + f"class Layer(Layer): factor = {factor}"
+        return installed({"own.py": source}, "own")
+
     assert identity(layers()) == {}
-    for each in module, package:
+    for each in module, package, subclass:
         assert each(1) == each(1) != each(2)
     assert package(1) == package(1, "own/.ipynb_checkpoints/layer.py", "own/deep/.#other.py")
 
