@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
-import re
 import weakref
 from typing import Any
 
@@ -21,10 +20,9 @@ from .._adapter.store import Store, or_else
 from .._client.errors import Error
 from .._identity.file_changes import hold_folder
 from .._identity.model import digest
-from .._identity.moving_weights import EXPERTS
 from .._identity.unknown import REPORTED, Unknown
-from .._identity.weight_checksum import checksum, covers_all_weights, named_weights
-from .._identity.weight_signs import Signs, signs_of
+from .._identity.weight_checksum import checksum, covers_all_weights
+from .._identity.weight_signs import Signs, signs_of, tensors_of
 from .._identity.weights import Checksums, Weights
 from ._internals import release
 from ._internals.registry import check_hooks
@@ -277,8 +275,10 @@ class WeightWatcher:
         """Each rank looks on its own, because they need not flush in the same step."""
         if self._own_state is None or self._weights.is_updating or not self._weights.is_verified:
             return False
+        if runtime_context.get_exec().moe.enable_eplb:
+            return False  # It moves experts between the ranks, which changes no page.
         if isinstance(self._own_state, Signs):
-            return or_else(lambda: _signs(scheduler.models()), None) != self._own_state
+            return signs_of(tensors_of(scheduler.models())) != self._own_state
         return or_else(lambda: _full_checksum(scheduler.models()), None) != self._own_state
 
     def _verify(self) -> None:
@@ -313,9 +313,7 @@ class WeightWatcher:
         own = None
         if self._can_compare:
             own = or_else(lambda: _full_checksum(scheduler.models()), None)
-        self._own_state = own
-        if own is None or _moves_experts():
-            self._own_state = or_else(lambda: _signs(scheduler.models()), None)
+        self._own_state = own or or_else(lambda: signs_of(tensors_of(scheduler.models())), None)
         if not self._can_compare:
             return _NO_CHECKSUMS, self._pending_version
         checksums, versions = zip(*from_control_group((own, self._pending_version)), strict=True)
@@ -351,20 +349,6 @@ class WeightWatcher:
             self.has_private_keys = not self._weights.is_named
         self.off_reason = reason
         set_unshared()
-
-
-def _moves_experts() -> bool:
-    """Between the ranks, or between the host and the GPU. That changes no page."""
-    moe = runtime_context.get_exec().moe
-    return bool(moe.enable_eplb or moe.enable_paged_experts)
-
-
-def _signs(models: list[Any]) -> Signs:
-    """Of the weights that SGLang's steps leave alone."""
-    weights = list(named_weights(models))
-    if _moves_experts():
-        weights = [each for each in weights if not re.search(EXPERTS, each[0])]
-    return signs_of([tensor for _, tensor in weights])
 
 
 def _full_checksum(models: list[Any]) -> bytes | None:

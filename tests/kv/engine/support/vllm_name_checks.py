@@ -213,6 +213,7 @@ def check_that_the_lists_are_complete():
         collections.OrderedDict,
         dataclasses.Field,
         re.Pattern,
+        threading.Condition,
         threading.Semaphore,
     ]
     others += [torch.Tensor, torch.UntypedStorage, torch.device, transformers.PretrainedConfig]
