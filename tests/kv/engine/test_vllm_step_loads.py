@@ -66,6 +66,15 @@ def test_a_request_that_vllm_admits_beside_a_failed_copy_leaves_no_wrong_block(c
     assert case("ignored_answer", options={"block_size": 32}, aborts=aborts) == {"wrong": 0}
 
 
+def test_a_request_that_vllm_admits_without_asking_leaves_no_wrong_block(case):
+    options = {"block_size": 32, "outer_role": "kv_both"}
+    assert case("ignored_answer", options=options, aborts=True, is_asked=False) == {"wrong": 0}
+
+
+def test_a_hit_on_the_newest_blocks_of_a_loading_request_depends_on_its_load(case):
+    assert case("hit_on_newest_blocks") == {"is_reader": True}
+
+
 def test_a_failure_that_is_not_reported_changes_replies(case):
     arguments = {"fault": "half", "then": "", "next_step": "decode", "hidden": True}
     assert case("failure", options=CHUNKS, **arguments)["wrong"] > 0

@@ -95,11 +95,14 @@ class StepLoads:
         )
 
     def admit(self, request: TrackedRequest, block_ids: Sequence[int]) -> None:
-        """vLLM has given it these blocks, which begin with its own hit."""
-        hit = block_ids[: request.own_hit // self._block_tokens]
+        """vLLM has given it these blocks. A MultiConnector may not have told us of its own hit."""
+        hashes = request.prompt.request.block_hashes
         for load in self._loads.values():
-            if not load.block_ids.isdisjoint(hit):
-                first = next(place for place, each in enumerate(hit) if each in load.block_ids)
+            if load.first_hash in hashes[load.first_block : load.first_block + 1]:
+                for reader in load.readers.values():  # They may have got blocks in this very step.
+                    self._add_reader(load, reader)
+            if not load.block_ids.isdisjoint(block_ids):
+                first = next(at for at, each in enumerate(block_ids) if each in load.block_ids)
                 self._add_reader(load, _Reader(request, first))
 
     def leave(self, request_id: str) -> None:

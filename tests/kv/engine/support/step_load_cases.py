@@ -4,6 +4,7 @@ import os
 import signal
 import time
 from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
 from engines import tokens
@@ -11,6 +12,8 @@ from kvharness import wait_for
 from vllm import SamplingParams
 from vllm.distributed.kv_transfer import get_kv_transfer_group
 from vllm_driver import halve_next_load
+
+from orbitkv.vllm._scheduler.step_loads import StepLoads
 
 PREFIX = tokens(1, 128)
 # The step after the one with the load is a prefill, a decode step, or none.
@@ -118,11 +121,12 @@ def failure(engine, fault, then, next_step, hidden=False):
     return {"wrong": wrong, "has_killed_manager": fault == "killed"}
 
 
-def ignored_answer(engine, aborts):
+def ignored_answer(engine, aborts, is_asked=True):
     """vLLM admits a request that scores its prompt's end, although the answer is to ask again.
 
     It computes from the blocks of a copy that has failed. Returns the later replies that differ:
-    from vLLM's cache, and from what was saved.
+    from vLLM's cache, and from what was saved. A MultiConnector does not ask at all if an earlier
+    connector wants to be asked again.
     """
     allow_any_copy(engine)
     first, second = PREFIX + tokens(2, 20), PREFIX + tokens(3, 200)
@@ -135,6 +139,9 @@ def ignored_answer(engine, aborts):
     scores = {"prompt_logprob_start": len(second) - 3, "prompt_logprob_token_ids": [[5, 6]] * 2}
     params = SamplingParams(temperature=0, max_tokens=1, skip_reading_prefix_cache=False, **scores)
     engine.results["scorer"] = {"start_s": 0}
+    if not is_asked:
+        engine.side._loads._admission.may_search_on_arrival = lambda: False  # as in a long queue
+        engine.side.match = lambda *args: None
     engine.engine.add_request("scorer", {"prompt_token_ids": second}, params)
     schedule = engine.scheduler.schedule
 
@@ -148,13 +155,35 @@ def ignored_answer(engine, aborts):
 
     with mock.patch.object(engine.scheduler, "schedule", schedule_and_check):
         engine.step()
+    vars(engine.side).pop("match", None)
     if aborts:
         engine.abort("scorer")
     engine.finish()
-    got = replies(engine, [second], 4)
+    engine.ask(first)  # A hit reaches the later blocks only once vLLM has the prefix again.
+    again = engine.ask(second, 4)
+    assert not aborts or again["cached"] == len(PREFIX), "the aborted request's blocks were kept"
     engine.forget()
-    got += replies(engine, [second], 4)
+    got = [again["tokens"], *replies(engine, [second], 4)]
     return {"wrong": sum(each != right[0] for each in got)}
+
+
+def hit_on_newest_blocks(engine):
+    """vLLM finds a prefix in other blocks than the load's, and goes on in those of its request.
+
+    It has allocated those in the same step.
+    """
+    manager, size = engine.scheduler.kv_cache_manager, engine.side._rules.step
+    tables = {"loader": manager.block_pool.get_new_blocks(2)}
+    loads = StepLoads(size, manager, engine.side.saves, ranks=1)
+    loads._table = tables.__getitem__
+    prompt = SimpleNamespace(request=SimpleNamespace(block_hashes=[b"1", b"2", b"3"]))
+    loads.add(SimpleNamespace(id="loader", load=range(2 * size), prompt=prompt))
+    *copies, newest, own = manager.block_pool.get_new_blocks(4)
+    tables["loader"].append(newest)
+    tables["scorer"] = [*copies, newest, own]
+    scorer = SimpleNamespace(id="scorer", own_hit=3 * size, prompt=prompt)
+    loads.admit(scorer, [block.block_id for block in tables["scorer"]])
+    return {"is_reader": loads.may_still_fail("scorer")}
 
 
 def preempt_all(engine):

@@ -38,7 +38,8 @@ def halve_next_load(vllm_worker, hidden=False):
 
     if vllm_worker and vllm_worker.rank < vllm_worker.parallel_config.world_size - 1:
         return
-    worker = get_kv_transfer_group()._worker
+    connector = get_kv_transfer_group()
+    worker = getattr(connector, "sub_connectors", [connector])[-1]._worker
     start = worker._copy
 
     def copy_half(kind, host, group, hashes, ids, slots):
