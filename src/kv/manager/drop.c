@@ -128,7 +128,7 @@ const char *oc_kv_dropper_awaits(const struct oc_kv_dropper *d) {
 }
 
 const char *oc_kv_dropper_doubt(const struct oc_kv_dropper *d) {
-    if (d->file->doubt.code == 0 || d->engines->cache->ssd.path_count == 0) {
+    if (d->members != NULL || d->file->doubt.code == 0 || d->engines->cache->ssd.path_count == 0) {
         return NULL;
     }
     return "the record of drops is out of reach; set XDG_STATE_HOME to a writable directory, and "
