@@ -190,7 +190,7 @@ class Peers(ManagerListener):
         ("Transfer/OpenTransferWindow", 128 * KIB),
         ("Transfer/AuthorizeTransfer", 128 * KIB),
         ("Transfer/CloseTransfer", 128 * KIB),
-        ("Drops/ExchangeEpochs", 41 * KIB + 24),
+        ("Drops/ExchangeEpochs", 98304 * 40 + KIB + 24),  # a full table of drops
         ("Pooling/Offer", MIB),
         ("Retentions/Notify", 128 * KIB),
         ("Retentions/FindHandoff", 68 * KIB),
