@@ -96,8 +96,15 @@ class Store:
     def lookup(self, keys: Sequence[bytes]) -> int:
         return self._queries.lookup(self._named(keys))
 
-    def save(self, keys: Sequence[bytes], layout: Layout, block_ids: Sequence[int]) -> int:
-        with self._copies.start_save(self._named(keys), layout, block_ids) as save:
+    def save(
+        self,
+        keys: Sequence[bytes],
+        layout: Layout,
+        block_ids: Sequence[int],
+        drop_mark: int | None = None,
+    ) -> int:
+        names = self._named(keys)
+        with self._copies.start_save(names, layout, block_ids, drop_mark=drop_mark) as save:
             return save.wait() or 0
 
     def restore(
@@ -211,6 +218,9 @@ class Store:
     def drop(self) -> None:
         """Under every suffix. Raises unless all managers and tiers confirm it."""
         self._queries.drop()
+
+    def last_drop(self) -> int:
+        return self._queries.last_drop()
 
     def close(self) -> None:
         self._queries.close()

@@ -389,6 +389,17 @@ class Namespace(_Resource):
         if code != OK:
             raise error_for(code, str(failure))
 
+    def last_drop(self) -> int:
+        """A number that rises with each drop of this namespace, or 0 if the manager knows of none.
+
+        It waits for the manager and raises like drop(), so ask only if Cache.drop_mark() changes.
+        """
+        handle, epoch, failure = self._open_handle(), ctypes.c_uint64(), Failure()
+        code = library().orbitkv_namespace_last_drop(handle.pointer, epoch, failure)
+        if code != OK:
+            raise error_for(code, str(failure))
+        return epoch.value
+
     def describe(
         self,
         hashes: Sequence[bytes],

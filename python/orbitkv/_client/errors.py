@@ -28,7 +28,7 @@ class InvalidArgumentError(Error, ValueError):
 
 
 class UnavailableError(Error, ConnectionError):
-    """No manager answers. Only connect(), drop() and feeds raise this; other calls miss."""
+    """No manager answers. Only connect(), drops and feeds raise this; other calls miss."""
 
     code = UNAVAILABLE
 

@@ -155,6 +155,7 @@ def library() -> ctypes.CDLL:
         "get_capacity": [handle, ctypes.POINTER(Capacity)],
         "namespace_open_labeled": [handle, c_char_p, c_size_t, sizes, c_size_t, label, ret],
         "namespace_drop": [handle],
+        "namespace_last_drop": [handle, ctypes.POINTER(c_uint64)],
         "memory_alloc": [handle, c_size_t, ret],
         "device_check": [],
         "device_register": [handle, c_void_p, c_size_t, c_uint32, ret],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
@@ -68,13 +69,16 @@ class StagedStore(Store):
         self._saves = _Staging(cache, form, cells, states)
         self._loads = _Staging(cache, form, cells, states)
 
-    def save_pages(self, keys: Sequence[bytes], pages: Sequence[int]) -> int:
+    def save_pages(
+        self, keys: Sequence[bytes], pages: Sequence[int], drop_mark: int | None = None
+    ) -> int:
         names, staging, done = self._named(keys), self._saves, 0
+        start = functools.partial(self._copies.start_save, drop_mark=drop_mark)
         while batch := names.cut(done, done + staging.capacity):
             with staging.lock, torch.inference_mode():
                 for place, page in enumerate(pages[done : done + len(batch)]):
                     gather(staging.pages[place], [state[page] for state in self._states])
-                saved = staging.transfer(self._copies.start_save, batch)
+                saved = staging.transfer(start, batch)
             done += saved
             if saved < len(batch):
                 break

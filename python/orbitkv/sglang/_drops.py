@@ -1,25 +1,26 @@
-"""Keeps pages from before a drop out of the cache when SGLang is asked to save them again.
+"""Keeps pages from before a drop out of the cache, and those that SGLang computes from them.
 
-A lookup cannot tell a dropped page from an evicted one. The manager's drop mark can, though not for
-which namespace the drop was.
+SGLang keeps its own pages after a drop. Each rank learns of the drop at another time, and the
+ranks' trees must stay equal, so no rank may evict them.
 """
 
 from __future__ import annotations
 
 import collections
 import threading
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
+from .._adapter.drops import Drops, DropWatch
+from .._client.chains import Chain
 from .._client.errors import RateLimitedLog
 
-_NO_DROPS = 1  # Also the mark of a manager that has forgotten its drops in a restart.
 _MAX_PAGES = 1 << 18
 
 
-class _RecentPages(collections.OrderedDict[bytes, None]):
-    def add(self, pages: Iterable[bytes]) -> None:
+class _RecentPages(collections.OrderedDict[bytes, int]):
+    def add(self, pages: Iterable[bytes], value: int = 0) -> None:
         for page in pages:
-            self[page] = None
+            self[page] = value
             self.move_to_end(page)
         while len(self) > _MAX_PAGES:
             self.popitem(last=False)
@@ -28,21 +29,23 @@ class _RecentPages(collections.OrderedDict[bytes, None]):
 class DropGuard:
     """One for each rank. Any thread may call it."""
 
-    def __init__(self, read_mark: Callable[[], int | None]) -> None:
-        self._read_mark = read_mark
+    def __init__(self, watch: DropWatch) -> None:
+        self._watch = watch
         self._lock = threading.Lock()
         self._log = RateLimitedLog()
-        self._mark = _NO_DROPS
         # A backend that is attached to a running engine cannot know the age of that engine's pages.
         self._engine_has_pages = True
         self._asked_again = _RecentPages()
         # The pages that are newer than the last drop. None if all of the engine's pages are.
         self._newer: _RecentPages | None = None
+        # Loaded pages and those that follow them, each with the last drop before that load.
+        self._from_loads = _RecentPages()
 
     def engine_is_empty(self) -> None:
         with self._lock:
             self._engine_has_pages = False
             self._asked_again.clear()
+            self._from_loads.clear()
             self._newer = None
 
     def ask_again(self, pages: Sequence[bytes]) -> None:
@@ -55,54 +58,66 @@ class DropGuard:
         with self._lock:
             for page in pages:
                 self._asked_again.pop(page, None)
+                self._from_loads.pop(page, None)
 
-    def after_copy(self) -> None:
-        """A copy can succeed although the mark was unknown, if the manager has just started."""
+    def link(self, pages: Chain) -> None:
+        """Call it before a save of any pool, with the page that SGLang has computed these from."""
+        with self._lock:
+            if pages and (parent := pages.parents[0]) in self._from_loads:
+                self._from_loads.add([parent, *pages], self._from_loads[parent])
+
+    def after_copy(self, loaded: Sequence[bytes], admitted: Drops) -> None:
+        """A copy can succeed although the drops were unknown, if the manager has just started."""
         with self._lock:
             self._engine_has_pages = True
+            for page in loaded:  # A window can be loaded for a page that SGLang has had for longer.
+                self._from_loads.add([page], self._from_loads.get(page, admitted.last))
 
     def may_save_again(self, pages: Sequence[bytes]) -> bool:
         with self._lock:
-            return self._are_newer(pages)
+            return self._refresh() and self._are_newer(pages)
 
-    def before_load(self, pages: Sequence[bytes]) -> None:
+    def admit_load(self, pages: Sequence[bytes]) -> Drops:
         with self._lock:
-            self._note_new(pages)
+            self._note_new(pages, self._refresh())
+            return self._watch.known
 
-    def admit_save(self, pages: Sequence[bytes]) -> bool:
-        """Each rank decides again here, since a drop can follow the ranks' agreement."""
+    def admit_save(self, pages: Sequence[bytes]) -> Drops | None:
+        """None refuses it. Each rank decides here, since a drop can follow the ranks' agreement."""
         with self._lock:
+            is_current, known = self._refresh(), self._watch.known
             again = [page for page in pages if page in self._asked_again]
-            if again and not self._are_newer(again):
-                return False
-            self._note_new([page for page in pages if page not in self._asked_again])
-            return True
+            if again and not (is_current and self._are_newer(again)):
+                return None
+            if any(self._from_loads.get(page, known.last) < known.last for page in pages):
+                self._warn()
+                return None
+            self._note_new([page for page in pages if page not in self._asked_again], is_current)
+            return known
 
-    def _note_new(self, pages: Sequence[bytes]) -> None:
-        if self._refresh():  # A page that no manager has had cannot be dropped.
+    def _note_new(self, pages: Sequence[bytes], has_manager: bool) -> None:
+        if has_manager:  # A page that no manager has had cannot be dropped.
             self._engine_has_pages = True
         if self._newer is not None:
             self._newer.add(pages)
 
     def _are_newer(self, pages: Sequence[bytes]) -> bool:
-        if not self._refresh():
-            return False
         if self._newer is None or all(page in self._newer for page in pages):
             return True
+        self._warn()
+        return False
+
+    def _warn(self) -> None:
         self._log.warn(
-            "a lost prefix is not saved again, because SGLang has held it since before a drop "
+            "pages are not saved, because SGLang has held them or their prefix since before a drop "
             "(%s removes such pages)",
             "POST /flush_cache",
         )
-        return False
 
     def _refresh(self) -> bool:
         """False if the manager is away."""
-        mark = self._read_mark()
-        if mark is None:
-            return False
-        if mark not in (self._mark, _NO_DROPS):
-            self._mark = mark
-            if self._engine_has_pages:
-                self._newer = _RecentPages()
-        return True
+        before = self._watch.known.last
+        is_current = self._watch.follow()
+        if self._watch.known.last > before and self._engine_has_pages:
+            self._newer = _RecentPages()
+        return is_current

@@ -110,12 +110,19 @@ class ExactPool(Store):
         super().__init__(cache, options, identity, self.page_bytes, copier)
         self._layout, self._span = Layout(pieces), span
 
-    def copy(self, keys: list[bytes], slots: Any, load: bool, min_rate: int = 0) -> int:
+    def copy(
+        self,
+        keys: list[bytes],
+        slots: Any,
+        load: bool,
+        drop_mark: int | None = None,
+        min_rate: int = 0,
+    ) -> int:
         """Returns how many pages were copied. `slots` has the pool's index of each token."""
         pages = (slots[:: self._span] // self._span).tolist()
         if load:
             return self.restore(keys, self._layout, pages, min_rate)
-        return self.save(keys, self._layout, pages)
+        return self.save(keys, self._layout, pages, drop_mark)
 
 
 def exact_host_pool(

@@ -145,9 +145,10 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
     def offload(self, transfers: Sequence[Any], session_id: str | None = None) -> bool:
         copies = [_pages_of(each, self._parent) for each in self._for_all_pools(transfers)]
-        ready = self.record_transfer_ready()
+        ready, parent = self.record_transfer_ready(), self._parent
 
         def save() -> None:
+            self.drops.link(Chain((key for _, keys, _ in copies for key in keys), parent))
             for each in copies:
                 self._copy_when(ready, *each, load=False)
 

@@ -21,6 +21,7 @@ from sglang.srt import runtime_context
 from sglang.srt.mem_cache.hicache_storage import PoolHitPolicy, PoolTransferResult
 
 from .._adapter.cuts import Located
+from .._adapter.drops import DropWatch
 from .._adapter.hints import read_hints
 from .._adapter.reasons import Reason
 from .._adapter.request_line import Stop, never_raises
@@ -138,7 +139,7 @@ class PageCache:
         self._counted_lock = threading.Lock()
         self._is_first_rank = config.tp_rank == config.pp_rank == config.attn_cp_rank == 0
         self.request_log = RequestLog(self._is_first_rank)
-        self.drops = DropGuard(self._cache.drop_mark)
+        self.drops = DropGuard(DropWatch(self._cache, self._pools.values()))
         # By request id. The plug-in keeps each alive as long as its request.
         self.lookups: weakref.WeakValueDictionary[object, Lookup] = weakref.WeakValueDictionary()
         self.slow_hits: SlowHits | None = None
@@ -362,17 +363,16 @@ class PageCache:
         return intact
 
     def _guarded_copy(self, name: str, keys: Chain, slots: Any, load: bool) -> int:
-        if load:
-            self.drops.before_load(keys)
-        elif not self.drops.admit_save(keys):
+        drops = self.drops.admit_load(keys) if load else self.drops.admit_save(keys)
+        if drops is None:
             return len(keys)  # After a failure, SGLang would offer them at every hit.
         pool = self._pools[name]
         if load and name == FIRST_POOL and self.slow_hits and isinstance(pool, ExactPool):
-            done = pool.copy(keys, slots, load, self.slow_hits.take_min_rate(keys))
+            done = pool.copy(keys, slots, load, min_rate=self.slow_hits.take_min_rate(keys))
         else:
-            done = pool.copy(keys, slots, load)
+            done = pool.copy(keys, slots, load, drops.mark)
         if done > 0:
-            self.drops.after_copy()
+            self.drops.after_copy(keys[:done] if load else (), drops)
         return done
 
     def _copy(self, name: str, keys: Chain, slots: Any, load: bool) -> list[bool]:

@@ -82,12 +82,12 @@ class PortablePool(StagedStore):
         super().__init__(cache, options, identity, form, cells_of(heads, list(attention)), states)
         self._page_tokens = pool.page_size
 
-    def copy(self, keys: list[bytes], slots: Any, load: bool) -> int:
+    def copy(self, keys: list[bytes], slots: Any, load: bool, drop_mark: int | None = None) -> int:
         """Returns how many pages were copied. `slots` has the pool's index of each token."""
         pages = (slots[:: self._page_tokens] // self._page_tokens).tolist()
         if load:
             return self.restore_pages(keys, pages)
-        return self.save_pages(keys, pages)
+        return self.save_pages(keys, pages, drop_mark)
 
     def _named(self, keys: Sequence[bytes]) -> Chain:
         """SGLang's hashes are in hex."""

@@ -120,7 +120,9 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
     def batch_set_v1(
         self, keys: Sequence[str], host_indices: Any, extra_info: object = None
     ) -> list[bool]:
-        return self._copy(FIRST_POOL, _chain(keys, extra_info), host_indices, load=False)
+        chain = _chain(keys, extra_info)
+        self.drops.link(chain)
+        return self._copy(FIRST_POOL, chain, host_indices, load=False)
 
     def batch_get_v2(self, transfers: Any, extra_info: object = None) -> dict[str, list[bool]]:
         return self._copy_pools(transfers, extra_info, load=True)
@@ -170,6 +172,8 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
         results: dict[str, list[bool]] = {}
         for transfer in transfers:
             keys = _chain(transfer.keys or [], extra_info)
+            if not load:
+                self.drops.link(keys)
             if transfer.hit_policy != PoolHitPolicy.ALL_PAGES:
                 keys = Chain.unlinked(keys)  # These are useful without the pages before them.
             copied = []

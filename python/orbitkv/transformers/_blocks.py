@@ -13,6 +13,7 @@ from typing import Any
 
 import torch
 
+from .._adapter.drops import DropWatch
 from .._client.cache import Cache, Keys, Namespace
 from .._client.chains import Chain
 from .._client.layout import Layout, Piece
@@ -66,12 +67,18 @@ class Blocks:
         self.shape, self.dtype, self.is_portable = shape, dtype, bool(portable_slot_bytes)
         self.slot_bytes = portable_slot_bytes or [namespace.block_bytes]
         self._cache, self._namespace, self._block_tokens = cache, namespace, shape[3]
+        self._drops = DropWatch(cache, [namespace])
         self._buffer: _Buffer | None = None
         self._lock = threading.Lock()
 
     def close(self) -> None:
         self._namespace.close()
         self._buffer = None
+
+    def drop_mark(self) -> int | None:
+        """The manager applies an earlier drop of the model when it first sees the namespace."""
+        self._drops.follow()
+        return self._cache.drop_mark()
 
     def restore(self, hashes: list[bytes], dtypes: tuple[Any, Any], device: Any) -> list[Any]:
         """The states of the longest cached prefix. A miss allocates nothing, and returns none."""
@@ -104,7 +111,7 @@ class Blocks:
         buffer.await_kernels()
         return done
 
-    def save(self, hashes: list[bytes], states: Sequence[Any]) -> int:
+    def save(self, hashes: list[bytes], states: Sequence[Any], drop_mark: int | None = None) -> int:
         """Returns the number of leading blocks that are now cached."""
         if self._namespace.lookup(hashes) == len(hashes):
             return len(hashes)
@@ -116,7 +123,8 @@ class Blocks:
                 for state, stored in zip(blocks, buffer.states, strict=True):
                     stored[:, : len(chunk)] = state[:, done : done + len(chunk)]
                 chain = Chain(chunk, hashes[done - 1] if done else b"")
-                with self._namespace.start_save(chain, buffer.layout, range(len(chunk))) as copy:
+                blocks_of_chunk = chain, buffer.layout, range(len(chunk))
+                with self._namespace.start_save(*blocks_of_chunk, drop_mark=drop_mark) as copy:
                     count = copy.wait() or 0
                 done += count
                 if count < len(chunk):

@@ -124,13 +124,14 @@ class PrefixCache:
         """
         self._follow_model()
         tokens = _tokens(input_ids)
+        drop_mark = self._blocks.drop_mark()
         states = self._blocks.restore(self._hashes(tokens[:-1]), self._dtypes, self._watch.device)
         past = WatchedCache(config=self._model.config)
         for layer in range(len(states) // 2):
             # update() copies the states, so each layer's are freed before the next.
             past.update(states.pop(0), states.pop(0), layer)
         mark_restored(past, tokens)
-        past.state, past.watch = self._state, self._watch
+        past.state, past.watch, past.drop_mark = self._state, self._watch, drop_mark
         past.recompute = functools.partial(self._recompute, tokens)
         return past
 
@@ -138,8 +139,8 @@ class PrefixCache:
         """Saves the whole blocks that the model computed from `input_ids`. Returns their tokens.
 
         `past` is the result of restore(), or a deep copy of it. It saves nothing if other weights
-        or adapters may have computed a part of `past`, or if the model was given more than plain
-        token ids.
+        or adapters may have computed a part of `past`, if the model was given more than plain token
+        ids, or if its blocks have been dropped since that restore().
         """
         self._follow_model()
         tokens = _tokens(input_ids)
@@ -163,7 +164,7 @@ class PrefixCache:
         if not hashes:
             return 0
         states = [state for layer in past.layers for state in (layer.keys, layer.values)]
-        return self._blocks.save(hashes, states) * self._block_tokens
+        return self._blocks.save(hashes, states, past.drop_mark) * self._block_tokens
 
     def _new_past(self) -> Any:
         return DynamicCache(config=self._model.config)

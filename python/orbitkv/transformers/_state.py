@@ -193,6 +193,7 @@ class WatchedCache(DynamicCache):  # type: ignore[misc]
     state: State | None = None  # None if there were several, and during a pass
     _state_of_pass: State | None = None  # None unless begin_pass() has vouched for it
     watch: ModelWatch | None = None
+    drop_mark: int | None = None  # from before its restore
     # Until the first forward pass: computes so many restored tokens, for a batch of that size.
     recompute: Callable[[int, int], Any] | None = None
 

@@ -69,6 +69,7 @@ enum oc_kv_op {
     OC_KV_OP_FEED_FIND,
     /* It reports where a prompt's tokens came from, and uses no cell. */
     OC_KV_OP_COUNT_PREFILL,
+    OC_KV_OP_LAST_DROP, /* Its result's `blocks` is the namespace's epoch. */
 };
 
 static inline bool oc_kv_op_is_handoff(unsigned op) {

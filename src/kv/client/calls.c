@@ -209,6 +209,16 @@ int orbitkv_namespace_drop(struct orbitkv_namespace *ns, struct orbitkv_error *r
     return oc_kv_public_error(oc_kv_op_run(&op, &err), &err, ret_err);
 }
 
+int orbitkv_namespace_last_drop(struct orbitkv_namespace *ns, uint64_t *ret,
+                                struct orbitkv_error *ret_err) {
+    struct orbitkv_op op = {.kind = OC_KV_OP_LAST_DROP, .ns = ns};
+    struct oc_error err;
+    int r = oc_kv_op_run(&op, &err);
+
+    *ret = r == 0 ? op.parts[0].answer.blocks : 0;
+    return oc_kv_public_error(r == OC_E_UNIMPLEMENTED ? 0 : r, &err, ret_err);
+}
+
 /* ---- asynchronous operations ---- */
 
 static int check_layout(const struct orbitkv_namespace *ns, const struct orbitkv_layout *layout,

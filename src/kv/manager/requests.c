@@ -447,6 +447,11 @@ static void on_dropped(void *waiter, const struct oc_error *err, bool is_unknown
     on_done(waiter, (struct oc_kv_result){.error = err});
 }
 
+static void last_drop(struct oc_kv_session *s, const struct oc_kv_request *rq,
+                      const struct oc_kv_handle *handle) {
+    answer(s, &rq->header, handle->ns->epoch);
+}
+
 static void drop(struct oc_kv_session *s, const struct oc_kv_request *rq,
                  const struct oc_kv_handle *handle) {
     struct oc_kv_dropper *dropper = s->engines->dropper;
@@ -628,6 +633,7 @@ static const struct op_handler operations[] = {
     [OC_KV_OP_SAVE] = {.on_namespace = save},
     [OC_KV_OP_RESTORE] = {.on_namespace = restore},
     [OC_KV_OP_DROP] = {.on_namespace = drop},
+    [OC_KV_OP_LAST_DROP] = {.on_namespace = last_drop},
     [OC_KV_OP_FIND] = {.on_set = find_set},
     [OC_KV_OP_LEASE] = {.on_set = lease_set},
     [OC_KV_OP_RETAIN] = {.on_set = retain},

@@ -187,11 +187,12 @@ def test_an_evicted_prefix_is_saved_again_but_a_dropped_one_is_not(site):
     assert restored.matches(cold)
 
     assert manager.post("/cache/drop?namespace=all")[0] == 200
-    for server, own in zip((site.a, site.b), site.managers, strict=True):
+    # Only b has loaded the prefix, so nothing that it computes from it is saved.
+    for server, own, saved in zip((site.a, site.b), site.managers, (64, 0), strict=True):
         before = own.metric(SAVED)
         assert server.generate(prompt + tokens(own.name, 64)).cached == 320
         server.flush()
-        assert own.metric(SAVED) - before == 64 * TOKEN_BYTES
+        assert own.metric(SAVED) - before == saved * TOKEN_BYTES
 
 
 def test_the_linker_on_device_pools_and_the_fake_gpu(sglang_launcher, kv, tmp_path):

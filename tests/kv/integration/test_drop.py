@@ -23,6 +23,7 @@ from kvssd import empty_pool, record, ssd, wait_idle
 from test_cli import run
 
 import orbitkv
+from orbitkv._adapter.drops import DropWatch
 
 BLOCK = 64 << 10
 KEYS, OLD, NEW = hashes(8), payload(8 * BLOCK, "old"), payload(8 * BLOCK, "new")
@@ -84,6 +85,26 @@ def test_the_endpoint_drops_one_namespace_or_all(kv, disk):
     assert manager.post("/cache/drop?namespace=all")[0] == 200
     for gauge in ("ssd_used_bytes", "ssd_resident_bytes", "pool_used_bytes"):
         manager.wait_metric(f"orbitkv_{gauge}", 0)
+
+
+def test_an_engine_notices_only_its_own_drops_also_across_a_restart(kv, disk):
+    manager = kv.manager(*ssd(disk))
+    cache = manager.connect()
+    watch = DropWatch(cache, [cache.namespace("own", BLOCK)])
+
+    def last_after_drop(name):
+        model(manager, name).drop()
+        wait_for(watch.follow, "the connection")
+        return watch.known.last
+
+    assert last_after_drop("other") == 0
+    first = last_after_drop("own")
+    assert first > 0
+    for name in "other", "own":
+        manager.kill()
+        wait_for(lambda: not watch.follow(), "the end of the connection")
+        manager.start()
+        assert (last_after_drop(name) > first) == (name == "own")
 
 
 def test_the_drop_mark_changes_with_drops_and_survives_a_restart(kv, disk):

@@ -119,7 +119,7 @@ class OrbitKVConnector(off.Idle):
             identity, size = self._identity(own), self._config.cache_config.block_size
             self._note_hashes()
             slots = [rank.block_bytes for rank in own]
-            self._scheduler = Scheduler(self._options, identity, slots, size)
+            self._scheduler = Scheduler(self._options, identity, slots, size, self._pool)
             self.enter_mode(Mode.BASIC, f"{self.why_not_full}. Its identity is {identity}")
 
     def _identity(self, ranks: list[Rank]) -> str:
@@ -161,6 +161,8 @@ class OrbitKVConnector(off.Idle):
                 raise Error("vLLM has made no handshake")
             if scheduler := self._active():
                 self._check_for_reset()
+                scheduler.follow_drops()
+                self._note_hashes()
                 scheduler.add(request)
 
     def may_load_async(self, request: Request) -> bool:
@@ -215,7 +217,9 @@ class OrbitKVConnector(off.Idle):
     def request_finished(self, request: Request, block_ids: list[int]) -> tuple[bool, None]:
         with self._off_on_failure():
             if scheduler := self._active():
+                self._check_for_reset()
                 scheduler.remove(request, [self._pool.blocks[each] for each in block_ids])
+                self._note_hashes()
         return False, None
 
     def request_finished_all_groups(

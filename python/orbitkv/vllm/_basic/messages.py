@@ -30,6 +30,7 @@ class Plan(base.KVConnectorMetadata):  # type: ignore[misc]
     slot_bytes: list[int]  # of each rank
     loads: dict[str, Transfer] = field(default_factory=dict)
     saves: dict[int, Transfer] = field(default_factory=dict)
+    drop_mark: int | None = None  # of those saves
     urgent_saves: list[int] = field(default_factory=list)  # This step overwrites their blocks.
     starts_requests: bool = False  # perhaps only their loads
     starts_prefills: bool = False

@@ -10,11 +10,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from ..._adapter.drops import DropWatch
 from ..._adapter.reasons import Reason
 from ..._adapter.request_line import Stop, never_raises
 from ..._client.cache import Keys, SetOperation
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
+from .._common.eviction import evict_all
 from .._common.options import ConnectorOptions
 from .._common.request_params import max_load_tokens, max_offload_tokens
 from .checks import PlainRequests
@@ -22,6 +24,7 @@ from .messages import Plan, Transfer
 from .request_log import RequestLog
 
 if TYPE_CHECKING:
+    from vllm.v1.core.block_pool import BlockPool
     from vllm.v1.core.kv_cache_utils import KVCacheBlock
     from vllm.v1.request import Request
 
@@ -51,11 +54,20 @@ class _Save:
 
 class Scheduler:
     def __init__(
-        self, options: ConnectorOptions, identity: str, slot_bytes: list[int], block_tokens: int
+        self,
+        options: ConnectorOptions,
+        identity: str,
+        slot_bytes: list[int],
+        block_tokens: int,
+        pool: BlockPool,
     ) -> None:
         self._options, self._size, self._plain = options, block_tokens, PlainRequests()
         self._cache = options.connect_and_watch("scheduler", options.report_connection)
         self._namespace = options.label.open(self._cache, identity, slot_bytes)
+        self._pool, self._drops = pool, DropWatch(self._cache, [self._namespace])
+        # vLLM's own lists, which grow with the requests.
+        self._tables: dict[str, Sequence[KVCacheBlock]] = {}
+        self._older_than_drop: set[str] = set()  # Such a request's blocks may not be saved.
         self._plan, self._log = Plan(identity, slot_bytes), RateLimitedLog()
         self._requests: dict[str, _Tracked] = {}  # only the plain ones
         # All requests without blocks, in vLLM's order. Each has the last step that we deferred it.
@@ -194,6 +206,7 @@ class Scheduler:
         name = request.request_id
         self._waiting.pop(name, None)
         self._admitted[name] = request
+        self._note_table(name, table)
         self._plan.starts_requests = True
         self._request_log.admit(request, tokens)
         if not tokens:
@@ -211,6 +224,29 @@ class Scheduler:
         ids = [table[index].block_id for index in blocks]
         self._plan.loads[name] = Transfer(self._keys(tracked, blocks), ids)
         self._unrun.add(name)
+
+    # Drops.
+
+    def follow_drops(self) -> None:
+        """Any block in vLLM's cache may have been computed from a dropped one."""
+        before = self._drops.known.last
+        if self._drops.follow() and self._drops.known.last > before:
+            self._older_than_drop = set(self._tables)
+            self._cancel_new_saves()
+            evict_all(self._pool)
+
+    def _note_table(self, name: str, table: Sequence[KVCacheBlock]) -> None:
+        """vLLM goes on caching the blocks of older requests, so this one may have got some."""
+        older = {block.block_id for each in self._older_than_drop for block in self._tables[each]}
+        if shared := older.intersection(block.block_id for block in table):
+            self._pool.evict_blocks(shared)
+            self._older_than_drop.add(name)
+        self._evict_if_older(name)  # It may have had other blocks before a preemption.
+        self._tables[name] = table
+
+    def _evict_if_older(self, name: str) -> None:
+        if name in self._older_than_drop:
+            self._pool.evict_blocks({block.block_id for block in self._tables.get(name, ())})
 
     def end_loads(self, names: set[str], has_failure: bool) -> None:
         self._has_failure |= has_failure
@@ -236,7 +272,8 @@ class Scheduler:
             if block.block_hash is None or not block.block_hash.startswith(wanted):
                 break
             blocks.append((block, block.block_hash))
-        if blocks and self._options.is_producer and len(self.saves) < _MAX_SAVES:
+        may_save = self._options.is_producer and request.request_id not in self._older_than_drop
+        if blocks and may_save and len(self.saves) < _MAX_SAVES:
             number, tracked.saved_blocks = next(self._numbers), first + len(blocks)
             keys = self._keys(tracked, range(first, tracked.saved_blocks))
             self._plan.saves[number] = Transfer(keys, [block.block_id for block, _ in blocks])
@@ -257,6 +294,9 @@ class Scheduler:
         self._unrun.discard(name)
         self._request_log.finish(name)
         self._uncounted.pop(name, None)
+        self._evict_if_older(name)
+        self._older_than_drop.discard(name)
+        self._tables.pop(name, None)
         for requests in self._requests, self._waiting, self._admitted, self._prefilling:
             requests.pop(name, None)
 
@@ -264,14 +304,18 @@ class Scheduler:
         """It starts no more transfers. Those that the workers have still end."""
         for name in list(self._leases):
             self._release(name)
-        for number in self._plan.saves:
-            del self.saves[number]
-        self._plan.saves.clear()
+        self._cancel_new_saves()
         self._requests.clear()
         self._prefilling.clear()
 
+    def _cancel_new_saves(self) -> None:
+        for number in self._plan.saves:
+            del self.saves[number]
+        self._plan.saves.clear()
+
     def take_plan(self) -> Plan:
         plan, self._plan = self._plan, Plan(self._plan.identity, self._plan.slot_bytes)
+        plan.drop_mark = self._drops.known.mark
         self._step += 1
         for number, save in self.saves.items():
             if any(block.block_hash is not before for block, before in save.blocks):

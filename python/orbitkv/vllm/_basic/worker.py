@@ -5,7 +5,6 @@ from __future__ import annotations
 import platform
 import socket
 import time
-from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -102,10 +101,11 @@ class Worker:
                 raise Error("vLLM's weights have changed")
             if self._namespace is None:
                 self._namespace = self._label.open(self._cache, plan.identity, plan.slot_bytes)
-            start: Callable[..., Operation] = self._namespace.start_save
+            blocks = transfer.keys, self._layout, transfer.block_ids
             if kind == "load":
-                start = self._namespace.start_restore
-            operation = start(transfer.keys, self._layout, transfer.block_ids)
+                operation = self._namespace.start_restore(*blocks)
+            else:
+                operation = self._namespace.start_save(*blocks, drop_mark=plan.drop_mark)
         except Error as error:
             self._log.warn("cannot start a transfer: %s", error)
             return threads.submit(lambda: 0)

@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Protocol
 
 from ... import Cache, Error, Keys, Source
+from ..._adapter.drops import DropWatch
 from ..._client.errors import RateLimitedLog
 from ..._client.forecasts import Forecast
 from ..._identity.label import Label
@@ -55,6 +56,7 @@ class Host:
         self.vain_waits = 0  # since the last answer
         self.geometries = {geometry.group: geometry for geometry in geometries}
         self.namespaces = {g.group: label.open(cache, g.identity, g.slot_bytes) for g in geometries}
+        self.drops = DropWatch(cache, self.namespaces.values())
 
     def ask(self, question: Question) -> Answer:
         return _LocalAnswer(self, question)

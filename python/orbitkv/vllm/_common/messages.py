@@ -12,6 +12,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.base import (
     KVConnectorWorkerMetadata,
 )
 
+from ..._adapter.drops import Drops
 from ..._adapter.hints import Hint
 from ..._client.cache import Capacity
 from ..._client.chains import Chain
@@ -171,6 +172,7 @@ class Plan(KVConnectorMetadata):  # type: ignore[misc]
     geometries: list[Geometry] = field(default_factory=list)
     loads: dict[str, Transfer] = field(default_factory=dict)
     saves: dict[int, Transfer] = field(default_factory=dict)
+    drop_marks: dict[str, int | None] = field(default_factory=dict)  # of those saves, by host
     # Saves that wait for this step. Each rank says whether it has computed the step.
     pending_saves: list[int] = field(default_factory=list)
     # How many plans before this one had a forward pass, and whether this one has.
@@ -211,6 +213,7 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
     failed_loads: list[int] = field(default_factory=list)
     ended_loads: list[int] = field(default_factory=list)
     copies: list[tuple[int, float]] = field(default_factory=list)  # from the pool: blocks, seconds
+    drops: dict[str, Drops] = field(default_factory=dict)  # by host, when they have changed
 
     def aggregate(self, other: KVConnectorWorkerMetadata) -> EndedSaves:
         assert isinstance(other, EndedSaves)
@@ -222,4 +225,5 @@ class EndedSaves(KVConnectorWorkerMetadata):  # type: ignore[misc]
             self.failed_loads + other.failed_loads,
             self.ended_loads + other.ended_loads,
             self.copies + other.copies,
+            self.drops | other.drops,
         )

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
+from ..._adapter.drops import Drops
 from ..._adapter.hints import Hint, Sender
 from ..._client.chains import Chain
 from .._common.hosts import Answer, Host, Hosts
-from .._common.messages import Geometry, Plan, Question
+from .._common.messages import EndedSaves, Geometry, Plan, Question
 from .._common.rules import Rules
 from .._start.config import Options
 
@@ -24,6 +23,7 @@ class Managers:
         host_count = len({each.host for each in geometries})
         self._relay = Hosts(host_count) if host_count > 1 else None
         self._sender = Sender()
+        self._drops: dict[str, Drops] = {}  # by host
 
     @property
     def are_several(self) -> bool:
@@ -67,6 +67,16 @@ class Managers:
         """Only the namespaces of this host."""
         self.local.drop()
 
+    def last_drop(self) -> int:
+        """It rises with each drop of the engine's namespaces. Other hosts report with a step."""
+        self.local.drops.follow()
+        self._drops[self.geometry.host] = self.local.drops.known
+        return max(each.last for each in self._drops.values())
+
+    def drop_marks(self) -> dict[str, int | None]:
+        """For saves of blocks that are newer than the latest result of last_drop()."""
+        return {host: each.mark for host, each in self._drops.items()}
+
     def new_plan(self) -> Plan:
         """Call it once in each step. The plan has the questions that the workers must pass on."""
         self.local.patience_s = self._wait_s
@@ -74,6 +84,8 @@ class Managers:
             self._sender.poll()
         return self._relay.take_plan() if self._relay else Plan()
 
-    def receive(self, answers: Sequence[tuple[int, list[bytes]]]) -> None:
+    def receive(self, report: EndedSaves) -> None:
+        """Call last_drop() next if it has drops."""
+        self._drops.update(report.drops)
         if self._relay:
-            self._relay.receive(answers)
+            self._relay.receive(report.answers)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 class SavePlanner:
-    """`epoch` is that of the engine's weights now."""
+    """`epoch` is the engine's now. It rises with new weights, and with a drop."""
 
     def __init__(
         self, rules: Rules, block_manager: KVCacheManager, saves: Saves, lost_prefixes: LostPrefixes

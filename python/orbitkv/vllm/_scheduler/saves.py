@@ -235,6 +235,12 @@ class Saves:
             self._block_manager.block_pool.free_blocks(reversed(save.blocks))
             self._run_actions()
 
+    def end_unsent(self) -> None:
+        """Gives up the saves that no worker has been told to start."""
+        last, self._last_saves = self._last_saves, {}
+        for number in [*last, *self._unconfirmed]:
+            self.end(number)
+
     def end_all(self) -> None:
         """Call it only when no worker will read these blocks any more."""
         self._last_saves.clear()

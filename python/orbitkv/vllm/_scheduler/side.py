@@ -20,6 +20,7 @@ from ..._client.errors import Error, RateLimitedLog
 from ..._client.groups import Group
 from ..._identity.weights import UnseenEngine, Weights
 from .._common.adapters import Adapters
+from .._common.eviction import evict_all
 from .._common.messages import EndedSaves, Geometry, Plan
 from .._common.rules import Rules
 from .._internals.racing import PrefillControl
@@ -101,6 +102,8 @@ class Scheduler:
         self._start_loads(record, control)
         self._step_loads = StepLoads(rules.step, blocks, self.saves, len(ranks))
         self._requeued: set[str] = set()  # whose preemption the next step will report
+        self._last_drop = self._drop_count = 0
+        self._older_than_drop: set[str] = set()  # the requests that had blocks at a drop
 
         events = getattr(vllm_config, "kv_events_config", None)
         if events and events.enable_kv_cache_events:
@@ -135,6 +138,7 @@ class Scheduler:
         self, request: Request, announcement: Announcement | None = None, stand_back: bool = False
     ) -> None:
         """`stand_back` is as for match()."""
+        self._follow_drops()
         adapter = self.adapters.identify(request.lora_request) if request.lora_request else None
         media, model = self._options.media_refusal is None, self._model(request)
         rules = self._rules.of_request(request)
@@ -246,7 +250,10 @@ class Scheduler:
         if request is None:
             return
         if self._writes and not self._step_loads.may_still_fail(request_id):
-            self._planner.finish(request.prompt, self.weights.epoch)
+            self._planner.finish(request.prompt, self._epoch)
+        if request_id in self._older_than_drop:  # vLLM has cached the blocks that it added since.
+            self._older_than_drop.remove(request_id)
+            self._block_manager.evict_blocks(self._blocks_of(request_id))
         self._step_loads.leave(request_id)
         self.declined.finish(request)
         self._handoffs.finish(request_id)
@@ -272,6 +279,7 @@ class Scheduler:
         scheduled = step.num_scheduled_tokens
         if scheduled:
             self._follow_weights()
+            self._follow_drops()
         self._lost_prefixes.poll()
         loads = self._loads.end_step()
         plan = self._managers.new_plan()
@@ -294,6 +302,7 @@ class Scheduler:
         self.routers.step(scheduled)
         if plan.loads or plan.saves or plan.questions:
             plan.geometries = self._managers.geometries
+            plan.drop_marks = self._managers.drop_marks()
         return plan
 
     def _preempt(self, request: TrackedRequest) -> None:
@@ -327,10 +336,10 @@ class Scheduler:
             tokens = scheduled.get(request_id, 0)
             if self._step_loads.may_still_fail(request_id):  # It needs a save of its own.
                 plan.saves.update(self.saves.take_new())
-                self._planner.step(prompt, self.weights.epoch, tokens, offered)
+                self._planner.step(prompt, self._epoch, tokens, offered)
                 plan.saves.update(self._step_loads.tie(request_id, self.saves.take_new()))
             else:
-                self._planner.step(prompt, self.weights.epoch, tokens, offered)
+                self._planner.step(prompt, self._epoch, tokens, offered)
             if prompt.offered.saved_tokens > before:
                 first = max(before, prompt.progress.loaded_tokens, prompt.lookup.stored_tokens)
                 saved_tokens += max(prompt.offered.saved_tokens - first, 0)
@@ -355,7 +364,9 @@ class Scheduler:
         """The saves that later steps would start, for a reset that cannot wait for those."""
         pending = self._step_loads.without_tied(self.saves.unconfirmed())
         saves = {**self.saves.take_last_saves(), **pending}
-        return Plan(self._managers.geometries, saves=saves, earlier_passes=self._passes)
+        plan = Plan(self._managers.geometries, saves=saves, earlier_passes=self._passes)
+        plan.drop_marks = self._managers.drop_marks()
+        return plan
 
     def update(self, output: KVConnectorOutput) -> None:
         for request_id in output.finished_recving or ():
@@ -370,7 +381,9 @@ class Scheduler:
                 self.saves.are_failing = ended.stored_nothing
             for number, succeeded in ended.verdicts:
                 self.saves.rank_computed(number, succeeded)
-            self._managers.receive(ended.answers)
+            self._managers.receive(ended)
+            if ended.drops:
+                self._follow_drops()
             self._follow_copies(ended)
         self._loads.poll()
 
@@ -432,8 +445,25 @@ class Scheduler:
                 self.saves.change_keys(request.prompt)
                 self._loads.change_keys(request)
 
+    def _follow_drops(self) -> None:
+        """Any block in vLLM's cache may have been computed from a dropped one."""
+        last_drop = self._managers.last_drop()
+        if last_drop > self._last_drop:
+            self._last_drop = last_drop
+            self._drop_count += 1
+            self.saves.end_unsent()
+            self._older_than_drop = set(filter(self._blocks_of, self._requests))
+            evict_all(self._block_manager.block_pool)
+
+    def _blocks_of(self, request_id: str) -> set[int]:
+        return set(itertools.chain(*self._block_manager.get_blocks(request_id).get_block_ids()))
+
+    @property
+    def _epoch(self) -> int:
+        """It rises with new weights and with a drop. Only requests of this epoch save blocks."""
+        return self.weights.epoch + self._drop_count
+
     def _model(self, request: Request) -> Model:
         lora = request.lora_request
-        # Only requests of the weights' own epoch save their blocks.
-        epoch = -1 if self.weights.has_foreign_code else self.weights.epoch
+        epoch = -1 if self.weights.has_foreign_code else self._epoch
         return Model(epoch, lora.lora_int_id if lora else 0)

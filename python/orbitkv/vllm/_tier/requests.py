@@ -16,6 +16,7 @@ from .._internals.release import chunk_ends
 class TierRequest:
     answers: dict[bytes, Any] = field(default_factory=dict)  # what vLLM was told about each key
     copied: set[bytes] = field(default_factory=set)  # stored or loaded, if the request has hints
+    is_older_than_drop: bool | None = None  # None until its first store
     _keys: dict[tuple[int, int], bytes] = field(default_factory=dict)  # by group and end token
     _chunk_tokens: dict[int, int] = field(default_factory=dict)  # by group
 

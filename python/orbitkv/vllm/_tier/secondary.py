@@ -19,6 +19,7 @@ from vllm.platforms import current_platform
 from vllm.v1.kv_offload.base import LookupResult, Medium, OffloadKey, get_offload_group_idx
 from vllm.v1.kv_offload.tiering.base import JobResult, SecondaryTierManager
 
+from ..._adapter.drops import DropWatch
 from ..._adapter.hints import Hint, Retains, Sender
 from ..._adapter.options import Options
 from ..._adapter.store import Jobs, Lane, Store, find
@@ -154,7 +155,9 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
         self._lookups: Jobs[tuple[dict[bytes, Any], dict[bytes, bool]]] = Jobs("lookup")
         self._transfers: Jobs[tuple[Any, int, float]] = Jobs("load", "store")
         # Loaded chunks are not stored again, or they would return after a drop. The newest is last.
-        self._loaded: collections.OrderedDict[bytes, None] = collections.OrderedDict()
+        # Each has the last drop before its load.
+        self._loaded: collections.OrderedDict[bytes, int] = collections.OrderedDict()
+        self._drops = DropWatch(self._cache, [self._store])
         self._skipped: list[Any] = []  # the results of jobs that copy nothing
         self._saves = self._engine is not None and self._engine.can_save()
         self._suffix = self._weights.suffix
@@ -167,6 +170,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
 
     def on_new_request(self, req_context: Any) -> Any:
         """A prefetch needs nothing: vLLM gives no keys before it looks them up and loads them."""
+        self._follow_drops()
         self._requests[req_context.req_id] = TierRequest()
         self._contents.add(req_context.req_id)
         for hint in self._retains.arrive(req_context.req_id, req_context.kv_hints):
@@ -224,10 +228,27 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 answers.update(dict.fromkeys(misses, LookupResult.MISS))
 
     def submit_store(self, job: Any) -> None:
-        if self._saves and self._has_current_keys() and not self._taint.is_tainted:
-            self._submit("store", self._store.save, job)
+        may_save = self._saves and self._has_current_keys() and not self._taint.is_tainted
+        if may_save and not self._builds_on_dropped_chunks(job):
+            save = functools.partial(self._store.save, drop_mark=self._drops.known.mark)
+            self._submit("store", save, job)
         else:
             self._skipped.append(JobResult(job.job_id, True))
+
+    def _follow_drops(self) -> None:
+        before = self._drops.known.last
+        if self._drops.follow() and self._drops.known.last > before:
+            for request in self._requests.values():
+                request.is_older_than_drop = True
+
+    def _builds_on_dropped_chunks(self, job: Any) -> bool:
+        """vLLM's caches keep the chunks that were loaded before a drop."""
+        self._follow_drops()
+        request, last = self._request_of(job), self._drops.known.last
+        if last and request.is_older_than_drop is None:
+            drops = (self._loaded.get(key, last) for key in chunk_ends(job.req_context))
+            request.is_older_than_drop = min(drops, default=last) < last
+        return bool(request.is_older_than_drop)
 
     def submit_load(self, job: Any) -> None:
         if not allocate_chunks(job):
@@ -245,7 +266,7 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
             result.transfer_time, result.transfer_bytes = seconds, done * self.block_size_bytes
             answers = self._request_of(job).answers
             if job.is_promotion:  # a load
-                self._note_loaded(keys[:done])
+                self._note_loaded(keys[:done], self._request_of(job))
             else:
                 # A preempted request asks again for chunks that were missing when it arrived.
                 # A store skips the loaded chunks, so it proves nothing about those.
@@ -316,9 +337,9 @@ class OrbitKVTier(SecondaryTierManager):  # type: ignore[misc]
                 if not hit:  # vLLM asks only for chunks that it lacks, and now computes this one.
                     self._loaded.pop(key, None)
 
-    def _note_loaded(self, keys: Iterable[bytes]) -> None:
+    def _note_loaded(self, keys: Iterable[bytes], request: TierRequest) -> None:
         for key in keys:
-            self._loaded[key] = None
+            self._loaded[key] = 0 if request.is_older_than_drop else self._drops.known.last
             self._loaded.move_to_end(key)
         while len(self._loaded) > _MAX_LOADED_KEYS:
             self._loaded.popitem(last=False)

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from vllm.distributed.parallel_state import get_pp_group, get_tp_group
 
+from ..._adapter.drops import Drops
 from ..._client.cache import Cache, Operation
 from ..._client.chains import Chain
 from ..._client.errors import Error, RateLimitedLog
@@ -106,6 +107,8 @@ class Worker:
         self._geometries: dict[int, Geometry] = {}
         self._host: Host | None = None
         self._relay = Relay()
+        self._reported_drops: Drops | None = None  # None unless this rank reports its host's
+        self._drop_mark: int | None = None  # of the saves that are being started
         self._load_threads = ThreadPoolExecutor(_LOAD_THREADS, "orbitkv-load")
         self._step_load_thread = ThreadPoolExecutor(1, "orbitkv-step-load")
         # A copy to a GPU begins on its thread. Hits in the pool must not queue behind these.
@@ -332,6 +335,7 @@ class Worker:
                 and self._has_adapter_of(save)
             ]
             self._step = _StepSaves(plan, saves)
+            self._drop_mark = plan.drop_marks.get(self.description.host)
         return self._step
 
     def finish_saves(self, plan: Plan, last: int) -> None:
@@ -351,7 +355,17 @@ class Worker:
         if ended or report.ended_loads:
             self._report_staging()
         has_loads = report.failed_loads or report.ended_loads or report.copies
-        return report if ended or answers or verdicts or has_loads else None
+        report.drops = self._take_drops()
+        return report if ended or answers or verdicts or has_loads or report.drops else None
+
+    def _take_drops(self) -> dict[str, Drops]:
+        if self._host is None or self._reported_drops is None:
+            return {}
+        self._host.drops.follow()
+        if self._host.drops.known == self._reported_drops:
+            return {}
+        self._reported_drops = self._host.drops.known
+        return {self.description.host: self._reported_drops}
 
     def close(self) -> None:
         """Finishes the transfers that have started."""
@@ -375,6 +389,8 @@ class Worker:
         if self._host is None and plan.geometries:
             own = [g for g in plan.geometries if g.host == self.description.host]
             self._geometries = {geometry.group: geometry for geometry in own}
+            if self.description.host != plan.geometries[0].host and self._is_first_on_host():
+                self._reported_drops = Drops()
             try:
                 self._host = Host(self._cache, own, self._label)
             except Error as error:
@@ -438,7 +454,8 @@ class Worker:
             if host:
                 blocks = host.namespaces[group]
                 restore = functools.partial(blocks.start_restore, at_once=self._skips_stream)
-                start = restore if kind == "load" else blocks.start_save
+                save = functools.partial(blocks.start_save, drop_mark=self._drop_mark)
+                start = restore if kind == "load" else save
                 keys, ids = geometry.stored_keys(hashes), self._slots.stored_ids(block_ids)
                 for layout in self._slots.layouts(geometry, self._rank, slots):
                     operations.append(start(keys, layout, ids))

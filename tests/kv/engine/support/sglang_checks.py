@@ -19,6 +19,7 @@ from sglang.srt.plugins.hook_registry import HookRegistry
 from sglang.srt.sampling.sampling_params import SamplingParams
 from sglang_scheduler import starting_scheduler
 
+from orbitkv._adapter.drops import DropWatch
 from orbitkv.sglang._advice import HiCacheSettings, advice
 from orbitkv.sglang._drops import DropGuard
 from orbitkv.sglang._internals import registry
@@ -199,8 +200,30 @@ def check_a_drop_after_the_ranks_have_agreed():
     assert saves(backend) and backend.exists("saved")
 
 
+def check_nothing_is_saved_that_follows_a_dropped_page():
+    backend = attach(extra={"orbitkv.cache_scope": "descendants"})
+    other = attach(extra={"orbitkv.cache_scope": "unrelated"})
+
+    def stores(key, parent):
+        backend.batch_set_v1([key], slots(0), mock.Mock(extra_info=None, prefix_keys=[parent]))
+        return backend.exists(key)
+
+    assert saves(backend, "loaded") and saves(backend, "computed")
+    assert backend.batch_get_v1(["loaded"], slots(0)) == [True]
+    other.drop()
+    backend.batch_set_v1(["child"], slots(0), mock.Mock(extra_info=None, prefix_keys=["loaded"]))
+    assert backend._pools["kv"].lookup([b"child"]) == 1
+    backend._pools["kv"].drop()
+    assert not stores("grandchild", "child")
+    assert stores("unrelated", "computed")
+    assert not backend.exists("loaded")  # After that lookup, SGLang recomputes the page.
+    assert stores("new child", "loaded")
+
+
 def check_an_old_drop_is_harmless_if_the_engine_started_first():
-    guard = DropGuard(iter([None, 7]).__next__)
+    cache, namespace = mock.Mock(), mock.Mock()
+    cache.drop_mark.side_effect, namespace.last_drop.return_value = [None, 7], 5
+    guard = DropGuard(DropWatch(cache, [namespace]))
     guard.engine_is_empty()
     assert guard.admit_save([b"page"])
     assert guard.may_save_again([b"page"])

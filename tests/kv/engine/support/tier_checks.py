@@ -4,6 +4,7 @@ import dataclasses
 import sys
 import threading
 import time
+from unittest import mock
 
 import numpy
 from vllm import EngineArgs
@@ -102,6 +103,15 @@ assert transfer(loader, keys, [0, 1]).success
 assert lookup(loader, keys, ReqContext("computed")) == [HIT, HIT]
 assert transfer(loader, keys, [4, 5], load=True).success
 assert (held[[4, 5]] == held[[0, 1]]).all(), "a store that skips a key has taken another chunk"
+
+# Nor is what a request computes from a chunk that was loaded before a drop.
+loader._store._queries.drop()
+heir, unrelated = ReqContext("heir"), ReqContext("unrelated")
+chunks = {"heir": [keys[0], full[7]], "unrelated": [full[4]]}
+with mock.patch("orbitkv.vllm._tier.secondary.chunk_ends", lambda request: chunks[request.req_id]):
+    assert transfer(loader, full[7:], [2], request=heir).success
+    assert transfer(loader, full[4:5], [2], request=unrelated).success
+assert [lookup(loader, [full[n]], ReqContext(str(n))) for n in (7, 4)] == [[MISS], [HIT]]
 
 request = ReqContext("a load that fails")
 assert lookup(reader, full[:1], request) == [HIT]

@@ -113,6 +113,19 @@ def check_transformers(cache):
         PrefixCache(cache, tiny_model(1, rope_parameters={"rope_type": "dynamic", "factor": 2.0}))
 
 
+def check_a_drop_between_restore_and_save(cache):
+    model, ids = tiny_model(1), torch.arange(24)[None]
+    prefixes, other = (PrefixCache(cache, model, block_tokens=8, salt=salt) for salt in "ab")
+
+    def saved_after(drop):
+        past = prefixes.restore(ids)
+        model.generate(ids, past_key_values=past, max_new_tokens=1)
+        drop._blocks._namespace.drop()
+        return prefixes.save(ids, past)
+
+    assert [saved_after(each) for each in (other, prefixes, other)] == [24, 0, 24]
+
+
 def check_chunks(cache):
     """Seven blocks of 768 bytes pass through a buffer for three."""
     shape, cpu = (3, 2, 2, 4, 4), torch.device("cpu")
@@ -692,6 +705,7 @@ if __name__ == "__main__":
     with orbitkv.connect(sys.argv[1], timeout=30) as connection:
         check_buffers(connection)
         check_transformers(connection)
+        check_a_drop_between_restore_and_save(connection)
         check_chunks(connection)
         check_changing_models(connection)
         check_other_caches(connection)

@@ -1,0 +1,29 @@
+"""After a drop, vLLM saves nothing that it has computed from older blocks, and starts afresh."""
+
+import pytest
+from forked import applying
+
+SMALL = {"max_model_len": 320, "num_gpu_blocks_override": 21, "max_num_batched_tokens": 32}
+MODES = {
+    "full": SMALL,
+    "overlap": {**SMALL, "extra": {"orbitkv.layerwise_loads": True}},
+    "basic": {**SMALL, "before_start": "later_release:knowing_only_0_35"},
+}
+
+
+@pytest.mark.parametrize("mode", [pytest.param("full", marks=pytest.mark.ci), "overlap", "basic"])
+def test_a_running_request_saves_nothing_and_the_next_one_saves(in_turn, mode):
+    engine = applying("drop_cases:request_during_a_drop")
+    assert in_turn("dense", engine, **MODES[mode]) == [[[0, 256]]]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_its_later_blocks_reach_no_save_through_another_request(in_turn, mode):
+    engine = applying("drop_cases:requests_beside_an_older_one")
+    assert in_turn("dense", engine, **MODES[mode]) == [[256]]
+
+
+@pytest.mark.parametrize("mode", ["full", "basic"])
+def test_a_drop_of_another_namespace_costs_nothing(in_turn, mode):
+    engine = applying("drop_cases:drop_of_another_namespace")
+    assert in_turn("dense", engine, **MODES[mode]) == [[[256, 256]]]
