@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import itertools
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -23,7 +22,7 @@ _MAX_TRAINED_TENSORS = 1 << 20
 
 # A fused optimizer moves no version counter. This has its latest step for each storage's address.
 _optimizer_steps: dict[int, int] = {}
-_step_numbers = itertools.count(1)
+_last_step = 0
 
 
 class Signs(NamedTuple):
@@ -83,14 +82,20 @@ def uncounted(tensors: Iterable[Any]) -> list[Any]:
         return [each for each in tensors if each.is_inference()]
 
 
+def last_optimizer_step() -> int:
+    """It changes with each step of any optimizer in this process."""
+    return _last_step
+
+
 def _note_step(optimizer: Any, *_args: object) -> None:
+    global _last_step
     if len(_optimizer_steps) > _MAX_TRAINED_TENSORS:
         _optimizer_steps.clear()  # That is a sign too.
-    number = next(_step_numbers)
+    _last_step += 1
     for group in optimizer.param_groups:
         for tensor in plain(group["params"]):
             with contextlib.suppress(RuntimeError):  # A tensor without storage is in no model.
-                _optimizer_steps[tensor.untyped_storage().data_ptr()] = number
+                _optimizer_steps[tensor.untyped_storage().data_ptr()] = _last_step
 
 
 register_optimizer_step_post_hook(_note_step)
