@@ -6,12 +6,14 @@ import enum
 
 # If true, an engine fails at startup instead of running in another mode than FULL.
 OPTION = "orbitkv.require_full_mode"
+# What this process does without, in full mode, because of the engine's release.
+LOSSES: set[str] = set()
 
 
 class Mode(enum.Enum):
     """Each value says what it means for a user."""
 
-    FULL = "all features are on"
+    FULL = "it caches every supported model"
     BASIC = "it caches only text requests of models with full attention or MLA"
     OFF = "the engine serves without a cache"
 

@@ -172,18 +172,22 @@ def run(args: argparse.Namespace) -> int:
         problem = _UNKNOWN_HIT
 
     declined = _declined([source, target])
+    features_off = {each.url: each.features_off() for each in (source, target)}
     if args.json:
         result = {"prompt_tokens": length, "difference": error, "tolerance": tolerance}
         times = {title: round(1000 * each.first_token_s, 1) for title, (_, each) in runs.items()}
         more = {"hit_tokens": hits, "first_token_ms": times, "problem": problem}
         labels = {url: mode.label if mode else None for url, mode in modes.items()}
-        print(json.dumps({**result, **more, "declined": declined, "modes": labels}, indent=2))
+        states = {"declined": declined, "modes": labels, "features_off": features_off}
+        print(json.dumps({**result, **more, **states}, indent=2))
     else:
         for title, (engine, each) in runs.items():
             _print_run(title, engine.url, hits[title], each)
         for url, mode in modes.items():
             if mode:
                 print(printable(f"mode     {url}: {mode.label}, so {mode.value}"))
+            for effect in features_off[url]:
+                print(printable(f"warning  {url}: a feature is off on this vLLM, so {effect}"))
         for row in declined:
             _print_declined(**row)
         print(f"log probabilities differ by {error:.4f} (tolerance {tolerance:.4f})")

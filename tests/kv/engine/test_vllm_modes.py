@@ -76,6 +76,15 @@ def test_what_still_fails_at_startup(call, change, options, message):
     assert message in result["failure"]
 
 
+def test_a_later_release_names_the_features_that_are_off(call, in_turn):
+    engine = applying("mode_cases:features_off")
+    later = {**engine, "before_start": "later_release:with_every_name"}
+    (known,), (effects,) = in_turn("dense", engine, later, **STATS)
+    assert known == [] and len(effects) == 3 and "every load takes two more steps" in effects
+    (line,) = (line for line in call.log.splitlines() if "features are off" in line)
+    assert all(effect in line for effect in effects)
+
+
 def test_basic_mode_has_its_own_identity(in_turn):
     engine = applying("mode_cases:mode_and_hit")
     results = in_turn("dense", engine, {**engine, "before_start": BASIC}, engine, **STATS)

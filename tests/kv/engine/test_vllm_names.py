@@ -36,4 +36,4 @@ def test_only_the_names_of_its_features_are_checked(in_turn, kind, options, list
 
 def test_without_the_names_for_speed_an_engine_warns_and_hits(call, in_turn):
     names_of(in_turn, "dense", {}, lost=True)
-    assert "vLLM lacks a name, so queued hits may fill the engine" in call.log
+    assert "may be read ahead (vLLM lacks a name); loads and saves may take longer" in call.log

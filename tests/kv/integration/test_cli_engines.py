@@ -99,7 +99,7 @@ def test_declined_tokens_are_summed_over_a_servers_engines(doctor):
 @pytest.mark.parametrize(
     ("modes", "code", "message"),
     [
-        (["full"], 0, ": full, so all features are on"),
+        (["full"], 0, ": full, so it caches every supported model"),
         (["full", "basic"], 0, ": basic, so it caches only text requests"),
         (["full", "off"], 1, "FAILED   OrbitKV is off in 127.0.0.1"),
     ],
@@ -113,6 +113,13 @@ def test_the_least_mode_of_a_servers_engines_is_shown(doctor, modes, code, messa
     result, text = doctor(*[stream()] * 3, stream(cached=64), metrics=metrics)
     assert result == code, text
     assert message in text
+
+
+def test_a_feature_that_is_off_is_named(doctor):
+    metrics = 'vllm:orbitkv_feature_off{effect="loads take longer",engine="0"} 1.0\n'
+    code, text = doctor(*[stream()] * 3, stream(cached=64), metrics=metrics)
+    assert code == 0
+    assert "a feature is off on this vLLM, so loads take longer" in text
 
 
 def test_an_engine_that_cannot_be_identified_fails_with_the_reason(doctor):

@@ -11,7 +11,7 @@ from vllm.distributed.kv_transfer.kv_connector.v1.metrics import (
     KVConnectorStats,
 )
 
-from ..._adapter.modes import Mode
+from ..._adapter.modes import LOSSES, Mode
 from ..._adapter.reasons import Reason
 from ..._identity.unknown import REPORTED, Unknown
 
@@ -19,7 +19,7 @@ _CONNECTED, _DECLINED, _MODE = "connected", "declined", "mode"
 # An overlap is a forward pass that began during a load: its waits, and the bytes that were to come.
 _OPERATIONS = ("query", "load", "save", "overlap")
 _BUCKETS_S = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10]
-_UNSHARED = "unshared"
+_UNSHARED, _LOSSES = "unshared", "losses"
 # vLLM takes the samples after every step.
 _MAX_SAMPLES = 65536
 
@@ -30,6 +30,7 @@ class Stats(KVConnectorStats):  # type: ignore[misc]
     Under "declined" it has a list of [operation, reason, tokens], and under "mode" the labels of
     the modes that the engine has entered. "connected" has each new state of the scheduler's
     connection to its manager, and "unshared" each new reason for which it shares nothing.
+    "losses" comes with the mode, and has the effect of each feature that is off.
     """
 
     data: dict[str, Any]
@@ -85,6 +86,8 @@ class Recorder:
         data: dict[str, Any] = {_DECLINED: declined} if declined else {}
         if mode:
             data[_MODE] = [mode.label]
+            if LOSSES:
+                data[_LOSSES] = sorted(LOSSES)
         if new := REPORTED - self._unshared:
             self._unshared |= new
             data[_UNSHARED] = [each.label for each in new]
@@ -149,6 +152,12 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
             labelnames=[*labelnames, "reason"],
             multiprocess_mode="mostrecent",
         )
+        self._feature_off = metric_types[Gauge](
+            name="vllm:orbitkv_feature_off",
+            documentation="1 for the effect of each feature that this release of vLLM turns off.",
+            labelnames=[*labelnames, "effect"],
+            multiprocess_mode="mostrecent",
+        )
         self._mode = metric_types[Gauge](
             name="vllm:orbitkv_mode",
             documentation="1 for the mode of the connector, from the engine's first step on.",
@@ -167,6 +176,8 @@ class Prometheus(KVConnectorPromMetrics):  # type: ignore[misc]
             self._connected.labels(*self._label_values[engine_idx]).set(int(is_connected))
         for label in transfer_stats_data.get(_UNSHARED, ()):
             self._unshared.labels(*self._label_values[engine_idx], label).set(1)
+        for label in transfer_stats_data.get(_LOSSES, ()):
+            self._feature_off.labels(*self._label_values[engine_idx], label).set(1)
         for label in transfer_stats_data.get(_MODE, ()):
             for mode in Mode:
                 series = self._mode.labels(*self._label_values[engine_idx], mode.label)

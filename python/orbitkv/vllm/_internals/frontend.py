@@ -11,6 +11,7 @@ from __future__ import annotations
 import copy
 import functools
 import importlib
+import inspect
 from types import SimpleNamespace
 from typing import Any
 
@@ -20,7 +21,8 @@ from .._common.client_inputs import has_other_consumer, has_own_connector, other
 from . import release
 from .callers import transfer_configs
 
-_RENDERER, _READS_PROMPT = "vllm.renderers.online_renderer", "_reused_prompt_token_ids"
+_RENDERER = "vllm.renderers.online_renderer"
+_PROMPT_FIELD = {"kv_transfer_params", "prompt_token_ids"}
 _RESOLVER = "_resolve_mm_embedding_inputs"
 _ORIGINAL = "orbitkv_original"  # an attribute of our wrappers, so that none wraps another
 # Our attribute of vLLM's MultiModalConfig: whether the operator has asked for embeddings. vLLM
@@ -35,7 +37,8 @@ def close_inputs() -> None:
         return
     _wrap_resolver(config_class)
     if not _is_in_engine():
-        _wrap_prompt_reader()
+        for name, reader in _prompt_readers().items():
+            _wrap_prompt_reader(name, reader)
     for owner in of_callers("self"):
         if isinstance(owner, config_class):
             _note_wish(owner)
@@ -159,11 +162,17 @@ class _RendererWithoutUs:
         return getattr(self._renderer, name)
 
 
-def _wrap_prompt_reader() -> None:
-    module = _module(_RENDERER)
-    found = getattr(module, _READS_PROMPT, None)
-    if found is None:
-        return
+def _prompt_readers() -> dict[str, Any]:
+    """The functions that take a prompt from kv_transfer_params. Their names are private."""
+    functions = inspect.getmembers(_module(_RENDERER), inspect.isfunction)
+    return {
+        name: function
+        for name, function in functions
+        if _PROMPT_FIELD <= set(getattr(function, _ORIGINAL, function).__code__.co_consts)
+    }
+
+
+def _wrap_prompt_reader(name: str, found: Any) -> None:
     read = getattr(found, _ORIGINAL, found)
 
     def without_us(argument: Any) -> Any:
@@ -175,7 +184,7 @@ def _wrap_prompt_reader() -> None:
         return read(*map(without_us, args), **{n: without_us(v) for n, v in kwargs.items()})
 
     setattr(read_without_us, _ORIGINAL, read)
-    setattr(module, _READS_PROMPT, read_without_us)
+    setattr(_module(_RENDERER), name, read_without_us)
 
 
 def _check_prompts(config: Any) -> None:
@@ -195,10 +204,12 @@ def _ignores_prompts(config: Any) -> bool:
     """Tries one. On a release that we know, the tests have, and vLLM's warning would mislead."""
     if release.is_supported():
         return True
-    module = _module(_RENDERER)
-    request = SimpleNamespace(kv_transfer_params={"prompt_token_ids": [1]})
     renderer = SimpleNamespace(config=config, validate_token_ids=lambda *_args, **_kwargs: None)
     try:
-        return getattr(module, _READS_PROMPT)(request, renderer) is None
+        prompts = [
+            read(SimpleNamespace(kv_transfer_params={"prompt_token_ids": [1]}), renderer)
+            for read in _prompt_readers().values()
+        ]
     except (AttributeError, TypeError):
         return False
+    return bool(prompts) and all(prompt is None for prompt in prompts)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import logging
 
 from ..._adapter.names import missing_from
+from ..._adapter.modes import LOSSES
 from .names import Names, Speedup
-from .release import ReleaseError, is_within, supported_releases
+from .release import ReleaseError, is_reviewed, is_within, supported_releases
 
 
 def check_names(*tables: Names) -> None:
@@ -19,15 +20,22 @@ def is_available(speedup: Speedup) -> bool:
 
 
 def warn_if_lost(*speedups: Speedup) -> bool:
-    """Whether any is."""
-    is_lost = False
+    """Whether any is. One line names them all, and the metrics get them from LOSSES."""
+    found = []
     for speedup in speedups:
         if missing := ", ".join(_missing_from(speedup.names)):
-            is_lost = True
-            logging.getLogger("orbitkv").warning(
-                "vLLM lacks %s, so %s; %s", missing, speedup.loss, supported_releases()
-            )
-    return is_lost
+            cause = f"vLLM lacks {missing}"
+        elif speedup.needs_review and not is_reviewed():
+            cause = "it is untested with this vLLM"
+        else:
+            continue
+        LOSSES.add(speedup.loss)
+        found.append(f"{speedup.loss} ({cause})")
+    if found:
+        logging.getLogger("orbitkv").warning(
+            "features are off, so %s. %s", "; ".join(found), supported_releases()
+        )
+    return bool(found)
 
 
 def of_this_release(table: Names) -> dict[str, list[str]]:

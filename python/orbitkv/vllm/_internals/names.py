@@ -15,7 +15,8 @@ Names = dict[str, str]
 
 class Speedup(NamedTuple):
     names: Names
-    loss: str  # what happens without them
+    loss: str  # what happens without them. It is also a metric's label.
+    needs_review: bool = False  # It relies on behavior that no name shows; see is_reviewed().
 
 
 _CONNECTORS = "vllm.distributed.kv_transfer.kv_connector"
@@ -362,6 +363,7 @@ STEP_LOADS = Speedup(
         "vllm.v1.core.sched.output:SchedulerOutput": "has_sync_kv_loads@36-",
     },
     "every load takes two more steps",
+    needs_review=True,
 )
 OVERLAP = Speedup(
     {
@@ -373,6 +375,7 @@ OVERLAP = Speedup(
         "vllm.forward_context:ForwardContext": "attn_metadata@36- cudagraph_runtime_mode@36-",
     },
     "no load overlaps with its forward pass",
+    needs_review=True,
 )
 RACES = Speedup(
     {
@@ -388,6 +391,7 @@ RACES = Speedup(
         "vllm.v1.request:Request": "prefill_stats@36-",
     },
     "a long hit on a slow source is either loaded or recomputed",
+    needs_review=True,
 )
 MEDIA_NAMES = Speedup(
     {

@@ -242,6 +242,11 @@ def drops_steps_of_failed_loads() -> bool:
     return _version() == (0, 36)
 
 
+def is_reviewed() -> bool:
+    """Whether the answer above is known to be true of this release, and is not just caution."""
+    return (0, 1) < _version() <= (0, 36)
+
+
 def has_load_limit(scheduler_config: Any) -> bool:
     """The setting came with 0.34."""
     return bool(getattr(scheduler_config, "max_num_inflight_kv_loads", None))

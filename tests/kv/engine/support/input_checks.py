@@ -74,6 +74,11 @@ def check_unknown_releases(model):
             config = configure(model, OURS)
         with raises(InvalidArgumentError, "accepts embeddings"):
             frontend.check_engine(config)
+        with mock.patch.dict(vars(online_renderer)) as names:
+            reader = names.pop("_reused_prompt_token_ids")
+            names["_renamed"] = reader.orbitkv_original
+            frontend.close_inputs()
+            serve(model, enable_prompt_token_ids=False)
         with mock.patch.object(online_renderer, "_reused_prompt_token_ids", lambda *_: [1]):
             serve(model, enable_prompt_token_ids=True)
             with raises(ValueError, "replace a chat's messages"):

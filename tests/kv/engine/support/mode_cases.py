@@ -14,6 +14,12 @@ def mode_and_hit(engine, prompt_tokens=260):
     return [[each.labels["mode"] for each in series], result["cached"], result["tokens"]]
 
 
+def features_off(engine):
+    engine.ask(tokens(1, 40))
+    series = (m for m in engine.llm.get_metrics() if m.name == "vllm:orbitkv_feature_off")
+    return sorted(each.labels["effect"] for each in series)
+
+
 def evict_everything(engine):
     """A reset would turn basic mode off."""
     for n in range(2):
