@@ -361,6 +361,9 @@ int orbitkv_lease_start(struct orbitkv_client *client, const struct orbitkv_part
  * The set must have at most 256 parts and fit the limits of one query. Unlinked parts are read
  * before the report, so put them first. */
 #define ORBITKV_LEASE_OVERLAP 4u
+/* For the hit rate: this is a request's first lease. Otherwise a lease counts as a retry of one
+ * with the same last key, until that key is saved or restored, or a minute has passed. */
+#define ORBITKV_LEASE_NEW_REQUEST 8u
 
 /* As orbitkv_lease_start, with ORBITKV_LEASE_* flags. A manager that lacks them ignores them. */
 int orbitkv_lease_start_with(struct orbitkv_client *client, const struct orbitkv_part *parts,

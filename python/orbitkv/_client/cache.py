@@ -602,6 +602,7 @@ class Cache(_Resource):
         within: float | None = None,
         overlap: bool = False,
         min_rate: int = 0,
+        new_request: bool = False,
     ) -> SetOperation:
         """Brings the keys that exist into the local pool, and pins them until it is closed.
 
@@ -620,6 +621,8 @@ class Cache(_Resource):
 
         If a source has less than `min_rate` bytes per second, it leases nothing and has forecasts.
         The manager may learn that from the first reads, whose blocks then stay in the pool.
+
+        With `new_request`, the hit rate does not count it as a retry of a recent, equal lease.
         """
         if within is not None and not within > 0:
             raise InvalidArgumentError(f"within must be above 0 seconds, not {within}")
@@ -627,6 +630,8 @@ class Cache(_Resource):
         flags = (native.LEASE_SLIDING if sliding else 0) | (0 if wait else native.LEASE_NO_WAIT)
         if overlap:
             flags |= native.LEASE_OVERLAP
+        if new_request:
+            flags |= native.LEASE_NEW_REQUEST
         start, rate = library().orbitkv_lease_start_unless_slow, integer(min_rate, "min_rate", 0)
         return self._start_set(start, parts, flags, limit_ms, rate)
 

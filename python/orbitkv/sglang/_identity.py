@@ -214,7 +214,8 @@ def _changed_settings(files: NamedFiles, known: dict[str, str], *conditions: str
 
 def _arguments(conditions: tuple[str, ...]) -> Iterator[tuple[str, Any, Any]]:
     """The values are those that SGLang has resolved."""
-    defaults = type(runtime_context.get_server_args())(model_path="")
+    kind: Any = type(runtime_context.get_server_args())
+    defaults = kind(model_path="")
     for name in defaults.__struct_fields__:
         if ARGUMENTS.matters(name, conditions):
             yield name, runtime_context.get_context().config_leaf(name), getattr(defaults, name)

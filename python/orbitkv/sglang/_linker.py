@@ -77,7 +77,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
             self._start(params, components, options)
 
     def _start(self, params: Any, components: set[Any], options: SGLangOptions) -> None:
-        self.pools = device_pools(params, components)
+        self.pools: dict[Any, Any] = device_pools(params, components)
         first = self.pools[FIRST_POOL]
         super().__init__(rank_config(first), options)
         # A GPU copy can block its connection, which must not delay lookups and hints.
@@ -124,7 +124,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
 
     def submit_lookup(
         self, rid: str, transfers: Sequence[Any], peer_hint: str | None = None
-    ) -> Future[list[int]]:
+    ) -> Future[Any]:
         return self._lookups.submit(self.lookup, rid, list(transfers))
 
     def prefetch(self, transfers: Sequence[Any]) -> Future[bool]:
@@ -195,7 +195,7 @@ class OrbitKVLinker(PageCache, UnifiedCacheLinker):  # type: ignore[misc]
     def finish_layer_wise_loading(self, counter_index: int) -> bool:
         return True
 
-    def draft_layer_counter(self) -> None:
+    def draft_layer_counter(self) -> Any:
         return None
 
     # Start and end.

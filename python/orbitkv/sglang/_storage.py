@@ -34,7 +34,7 @@ def _metadata(extra_info: object) -> dict[str, Any]:
     return getattr(extra_info, "extra_info", None) or {}
 
 
-class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
+class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc, override, unused-ignore]
     """SGLang makes one for each rank, and calls the batch methods from threads of its own."""
 
     # Otherwise only the first rank of an MLA model would save its part of the draft's pages.
@@ -145,7 +145,7 @@ class OrbitKVStorage(PageCache, HiCacheStorage):  # type: ignore[misc]
     def get(self, *_args: object, **_kwargs: object) -> None:
         return None
 
-    def batch_get(self, keys: Sequence[str], *_args: object, **_kwargs: object) -> list[None]:
+    def batch_get(self, keys: Sequence[str], *_args: object, **_kwargs: object) -> list[Any]:
         return [None] * len(keys)
 
     def set(self, *_args: object, **_kwargs: object) -> bool:

@@ -101,6 +101,8 @@ static inline bool oc_kv_op_is_handoff(unsigned op) {
 #define OC_KV_STAMPED 2048u
 /* Flag of a QUERY: its caller will not ask again for this request. */
 #define OC_KV_WHOLE_REQUEST 4096u
+/* Flag of a LEASE: see ORBITKV_LEASE_NEW_REQUEST. */
+#define OC_KV_NEW_REQUEST 8192u
 /* Result flag: a budget or the pool cut the prefix short. */
 #define OC_KV_LIMITED 1u
 /* Result flag: the cell has `forecasts`. */

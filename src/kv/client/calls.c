@@ -477,7 +477,10 @@ int orbitkv_lease_start_with(struct orbitkv_client *c, const struct orbitkv_part
 }
 
 static int read_lease_flags(uint32_t flags, uint16_t *wire, struct oc_error *err) {
-    if ((flags & ~(ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT | ORBITKV_LEASE_OVERLAP)) != 0) {
+    const uint32_t known = ORBITKV_LEASE_SLIDING | ORBITKV_LEASE_NO_WAIT | ORBITKV_LEASE_OVERLAP |
+                           ORBITKV_LEASE_NEW_REQUEST;
+
+    if ((flags & ~known) != 0) {
         return oc_error_set(err, OC_E_INVALID, "the lease has an unknown flag");
     }
     if ((flags & ORBITKV_LEASE_SLIDING) != 0) {
@@ -490,6 +493,9 @@ static int read_lease_flags(uint32_t flags, uint16_t *wire, struct oc_error *err
     }
     if ((flags & ORBITKV_LEASE_OVERLAP) != 0) {
         *wire |= OC_KV_OVERLAP;
+    }
+    if ((flags & ORBITKV_LEASE_NEW_REQUEST) != 0) {
+        *wire |= OC_KV_NEW_REQUEST;
     }
     return 0;
 }

@@ -436,7 +436,7 @@ static void restore(struct oc_kv_session *s, const struct oc_kv_request *rq,
     target.later_blocks = h->load.later_keys;
     oc_kv_cache_restore(s->engines->cache, handle->ns, rq->keys, &target, rq->block_ids,
                         &s->channel->reading, w);
-    oc_kv_demand_note_restore(&s->engines->cache->demand, handle->ns, rq->keys);
+    oc_kv_demand_end_query(&s->engines->cache->demand, handle->ns, rq->keys);
     if (counts_as_use(&target)) {
         predict(s, OC_KV_USE_RESTORE, handle->ns, rq->keys, rq->parents, true);
     }
@@ -515,6 +515,9 @@ static void lease_set(struct oc_kv_session *s, const struct oc_kv_request *rq,
     w->demands = demand_of_set(s, parts, h->part_count, kind);
     if ((h->flags & OC_KV_FORECAST) != 0) {
         w->min_bytes_per_s = (uint64_t)h->min_kib_per_s * 1024;
+    }
+    for (size_t i = 0; (h->flags & OC_KV_NEW_REQUEST) != 0 && i < h->part_count; i++) {
+        oc_kv_demand_end_query(&s->engines->cache->demand, parts[i].ns, parts[i].keys);
     }
     note_set_use(s->engines->cache, parts, h->part_count);
     oc_kv_load_start(&s->engines->cache->requests, parts, h->part_count, &lease->lease, w);

@@ -4,7 +4,16 @@ import json
 from collections import Counter
 
 import pytest
-from engines import Engine, LmcacheServer, lmcache_plugin, private_network, start_with_tier, tokens
+from engines import (
+    Engine,
+    LmcacheServer,
+    Vllm,
+    connector_config,
+    lmcache_plugin,
+    private_network,
+    start_with_tier,
+    tokens,
+)
 from kvharness import Deployment, wait_for
 from sglang_servers import PATHS, Server, launcher_of
 from sharing import SAVED
@@ -13,11 +22,11 @@ from orbitkv import cli
 
 # Multiples of every adapter's block. One more token follows, because engines compute the last.
 FIRST, SECOND = 256, 768
+EVERY_HIT = {"orbitkv.recompute_slow_hits": False}
 
 
 def connector(kv, manager):
-    every_hit = {"orbitkv.recompute_slow_hits": False}
-    engine = kv.own(Engine(kv.directory / "vllm.log", manager.socket, extra=every_hit))
+    engine = kv.own(Engine(kv.directory / "vllm.log", manager.socket, extra=EVERY_HIT))
     return on_vllm(engine, has_offload=False)
 
 
@@ -65,6 +74,22 @@ def figures(manager, capsys):
     asked, tiers = member["queried_blocks"], member["blocks_by_tier"]
     assert (ceiling["blocks"], ceiling["hit_blocks"]) == (asked, tiers["ram"])
     return Counter(asked=asked, **tiers, **member["missed_blocks"])
+
+
+def test_an_engine_that_only_loads_counts_each_repeated_prompt(tmp_path, capsys):
+    with private_network(), Deployment(tmp_path) as kv:
+        manager, known = kv.manager("--pool-size=256mb"), tokens("known", FIRST + 1)
+        cached, _ = connector(kv, manager)
+        assert cached(known) == 0
+        transfer = connector_config(manager.socket, "kv_consumer", **EVERY_HIT)
+        reader = kv.own(Vllm(kv.directory / "reader.log", transfer, False))
+        cached, forget = on_vllm(reader, has_offload=False)
+        before = figures(manager, capsys)
+        for prompt, hit in [(known, FIRST), (tokens("unknown", FIRST + 1), 0)] * 3:
+            assert cached(prompt) == hit
+            forget()
+        added = figures(manager, capsys) - before
+        assert added["ram"] == added["miss"] == added["asked"] / 2 > 0
 
 
 @pytest.mark.parametrize("adapter", ADAPTERS)

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from engines import DEADLINE_S, SUPPORT, TOOL, model, private_network, tiny_model
+from engines import DEADLINE_S, SUPPORT, TOOL, check_types, model, private_network, tiny_model
 from fakegpu import Driver, build_driver
 from forked import passed
 from kvharness import ROOT, Deployment
@@ -61,13 +61,9 @@ def test_the_worker_copies_vllms_extensible_cache(fake_driver, tmp_path, monkeyp
     assert run(SUPPORT / "extensible_cache_checks.py", model(), tmp_path)[-1] == "passed"
 
 
+@pytest.mark.ci
 def test_the_connector_agrees_with_vllms_types():
-    python = subprocess.check_output([TOOL, "run", "-c", "import sys; print(sys.executable)"])
-    config = SUPPORT / "mypy.ini"
-    command = [ROOT / ".venv/bin/mypy", "--config-file", config, "-p", "orbitkv.vllm"]
-    command += ["--python-executable", python.strip()]
-    done = subprocess.run(command, cwd=ROOT / "python", capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout + done.stderr
+    check_types("vllm")
 
 
 def test_the_transformers_example_restores_from_a_peer(kv):

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from types import SimpleNamespace
 
 import pytest
-from engines import tiny_model, tokens
+from engines import check_types, tiny_model, tokens
 from kvharness import Deployment, wait_for
 from sglang_servers import Server, hicache_defaults, linker, recommended
 from sharing import LOADED
@@ -226,3 +226,7 @@ def load_of(server):
     """The running requests of one micro-batch, and the waiting ones."""
     (load,) = json.loads(server.post("/v1/loads", method="GET"))["loads"]
     return load["num_running_reqs"], load["num_waiting_reqs"]
+
+
+def test_the_adapter_agrees_with_sglangs_types():
+    check_types("sglang")

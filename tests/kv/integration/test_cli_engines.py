@@ -42,7 +42,7 @@ def doctor(capsys, monkeypatch):
             pass
 
     def run(*completions, models=MODELS, metrics=""):
-        replies["/metrics"] = [metrics] * 14 if metrics else []
+        replies["/metrics"] = [metrics] * 16 if metrics else []
         replies.update({"/v1/models": [models] * 2, "/v1/completions": list(completions)})
         code = cli.main(["doctor", *[f"--engine=127.0.0.1:{server.server_port}"] * 2])
         return code, "".join(capsys.readouterr())

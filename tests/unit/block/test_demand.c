@@ -69,7 +69,7 @@ static void ask(struct oc_kv_demand *d, uint64_t prompt, size_t length, size_t h
 /* A lease, and the restore and the save that follow it. */
 static void serve(struct oc_kv_demand *d, uint64_t prompt, size_t length, size_t hits) {
     ask(d, prompt, length, hits, OC_KV_QUERY_LEASE);
-    oc_kv_demand_note_restore(d, &model, keys_of(prompt, 0, hits));
+    oc_kv_demand_end_query(d, &model, keys_of(prompt, 0, hits));
     oc_kv_demand_note_save(d, &model, keys_of(prompt, hits, length));
 }
 
@@ -229,7 +229,7 @@ static void test_ranks_that_each_ask_keep_the_shares(void **state) {
     for (asker = 0; asker < 8; asker++) { /* Some leases overlap, and some follow a restore. */
         ask(a, 1, 8, 8, OC_KV_QUERY_LEASE);
         if (asker % 3 == 0) {
-            oc_kv_demand_note_restore(a, &model, keys_of(1, 0, 8));
+            oc_kv_demand_end_query(a, &model, keys_of(1, 0, 8));
         }
     }
     assert_blocks(64, 0, 64, 0);

@@ -176,7 +176,9 @@ class Scheduler:
         timeout_s = self._options.query_timeout_s
         if tracked.lease is None:
             part = Keys(self._namespace, self._keys(tracked, blocks), prefix=True)
-            tracked.lease = self._cache.start_lease([part], sliding=True, within=timeout_s)
+            tracked.lease = self._cache.start_lease(
+                [part], sliding=True, within=timeout_s, new_request=tracked.deadline_s == 0
+            )
             tracked.leased, tracked.deadline_s = blocks, time.monotonic() + timeout_s
             tracked.found, tracked.has_timed_out = None, False
             self._leases.add(tracked.request.request_id)

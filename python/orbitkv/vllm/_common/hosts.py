@@ -122,6 +122,7 @@ class _LocalAnswer:
                 within=question.within_s,
                 overlap=question.overlap,
                 min_rate=question.min_rate,
+                new_request=question.new_request,
             )
         else:
             self._operation = host.cache.start_find(parts)

@@ -159,6 +159,7 @@ class Question(NamedTuple):
     overlap: bool = False  # see Cache.start_lease
     turn: Turn | None = None  # of a hint that retains
     min_rate: int = 0  # see Cache.start_lease
+    new_request: bool = False  # likewise
 
 
 @dataclass

@@ -168,7 +168,7 @@ def _prompt_readers() -> dict[str, Any]:
     return {
         name: function
         for name, function in functions
-        if _PROMPT_FIELD <= set(getattr(function, _ORIGINAL, function).__code__.co_consts)
+        if set(getattr(function, _ORIGINAL, function).__code__.co_consts) >= _PROMPT_FIELD
     }
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from ..._adapter.names import missing_from
 from ..._adapter.modes import LOSSES
+from ..._adapter.names import missing_from
 from .names import Names, Speedup
 from .release import ReleaseError, is_reviewed, is_within, supported_releases
 

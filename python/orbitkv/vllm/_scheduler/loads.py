@@ -278,7 +278,9 @@ class Loads:
             sliding=True,
             overlap=not request.repeats_load,
             judge=self._slow_hits.judge_of(request),
+            is_first=not request.has_searched,
         )
+        request.has_searched = True
         self._open_searches.add(request.search)
         self._poll(request)  # This sends the question, before the new state ends the prefetch.
         if request.hit is None:

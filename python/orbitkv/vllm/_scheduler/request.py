@@ -50,6 +50,7 @@ class TrackedRequest:
     prefetched: Hit | None = None  # what was read into the pools while it was queued
     load: range = range(0)  # the tokens of its latest load
     load_number: int | None = None  # while it is LOADING; see step_loads.py
+    has_searched: bool = False
     is_counted: bool = False  # The manager knows what served its prompt.
     path: Path = Path.ASYNCHRONOUS  # of the latest answer
     has_raced: bool = False  # It has computed the head of its hit; see races.py.

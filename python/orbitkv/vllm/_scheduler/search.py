@@ -90,6 +90,7 @@ class Search:
         sliding: bool,
         overlap: bool = False,
         judge: Judge | None = None,
+        is_first: bool = False,
     ) -> None:
         self.tokens = tokens
         self.expected_tokens = tokens.start  # where the hit will probably end, as far as is known
@@ -102,6 +103,7 @@ class Search:
         self._reusable = prompt.rules.reusable(prompt.request.num_tokens)
         self._timeout_s, self._sliding, self._overlap = timeout_s, sliding, overlap
         self._judge = judge  # until it has chosen
+        self._is_new_request = is_first  # until its first lease
         self._answers: list[Answer] = []
         self._steps = self._run(handoff)
 
@@ -280,6 +282,8 @@ class Search:
         # Leases that held a part of the budget and waited for more could block each other.
         wait = not self._answers
         question = Question(keys, lease, self._sliding, wait, within_s=self._timeout_s)
+        if lease and self._is_new_request:
+            question, self._is_new_request = question._replace(new_request=True), False
         answer = self._ask(question._replace(overlap=overlap, min_rate=min_rate))
         self._answers.append(answer)
         if (sources := (yield from self._await(answer))) is None:

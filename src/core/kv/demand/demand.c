@@ -144,8 +144,8 @@ void oc_kv_demand_note_save(struct oc_kv_demand *d, const struct oc_kv_namespace
     }
 }
 
-void oc_kv_demand_note_restore(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
-                               struct oc_kv_keys keys) {
+void oc_kv_demand_end_query(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
+                            struct oc_kv_keys keys) {
     if (is_on(d) && keys.count > 0) {
         close_query(d, last_fingerprint(ns, keys));
     }

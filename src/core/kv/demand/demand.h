@@ -100,9 +100,9 @@ void oc_kv_demand_count_tokens(struct oc_kv_demand *d, uint64_t wanted, uint64_t
 /* An engine saves these keys, which ends the queries for them. */
 void oc_kv_demand_note_save(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
                             struct oc_kv_keys keys);
-/* The same for a restore, of which only the last key matters. */
-void oc_kv_demand_note_restore(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
-                               struct oc_kv_keys keys);
+/* The same for a restore or a new request, of which only the last key matters. */
+void oc_kv_demand_end_query(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
+                            struct oc_kv_keys keys);
 /* A block has left this host for lack of room, or a save has found none for it. */
 void oc_kv_demand_note_eviction(struct oc_kv_demand *d, const struct oc_kv_namespace *ns,
                                 struct oc_span hash, uint64_t now_ms);
