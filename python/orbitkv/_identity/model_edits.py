@@ -24,7 +24,6 @@ class Writer(enum.Enum):
 
     ENGINE = enum.auto()  # in its steps
     PROGRAM = enum.auto()
-    BOTH = enum.auto()  # in turns, in a program's loop of decode steps
     UPDATE = enum.auto()  # a call that may rewrite constants and scratch memory alike
 
 
@@ -46,15 +45,12 @@ class ModelEdits:
 
     def note(self, models: Sequence[Any], writer: Writer) -> None:
         """Attributes the changes since the last call."""
-        constants = _constants_of(modules_of(models))
-        marks = _marks_of(constants)
+        marks = _marks_of(_constants_of(modules_of(models)))
         changed = {name for name, mark in self._marks.items() if marks.get(name) != mark}
         self._marks = marks
-        if writer is Writer.BOTH:  # Earlier steps have shown which real numbers the engine writes.
-            changed = {name for name in changed - self._of_engine if _is_real(constants.get(name))}
         if writer is Writer.ENGINE:
             self._of_engine |= changed
-        elif writer is not Writer.UPDATE and changed:
+        elif writer is Writer.PROGRAM and changed:
             self._edited |= changed & self._originals.keys()
             self.writes += 1
 

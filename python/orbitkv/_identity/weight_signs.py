@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -22,7 +23,7 @@ _MAX_TRAINED_TENSORS = 1 << 20
 
 # A fused optimizer moves no version counter. This has its latest step for each storage's address.
 _optimizer_steps: dict[int, int] = {}
-_last_step = 0
+_step_numbers = itertools.count(1)
 
 
 class Signs(NamedTuple):
@@ -82,20 +83,14 @@ def uncounted(tensors: Iterable[Any]) -> list[Any]:
         return [each for each in tensors if each.is_inference()]
 
 
-def last_optimizer_step() -> int:
-    """It changes with each step of any optimizer in this process."""
-    return _last_step
-
-
 def _note_step(optimizer: Any, *_args: object) -> None:
-    global _last_step
     if len(_optimizer_steps) > _MAX_TRAINED_TENSORS:
         _optimizer_steps.clear()  # That is a sign too.
-    _last_step += 1
+    number = next(_step_numbers)
     for group in optimizer.param_groups:
         for tensor in plain(group["params"]):
             with contextlib.suppress(RuntimeError):  # A tensor without storage is in no model.
-                _optimizer_steps[tensor.untyped_storage().data_ptr()] = _last_step
+                _optimizer_steps[tensor.untyped_storage().data_ptr()] = number
 
 
 register_optimizer_step_post_hook(_note_step)

@@ -296,12 +296,6 @@ def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
     assert result == {"samples": [1, 1], "cached": HIT}
 
 
-def test_a_programs_loop_is_inspected_only_at_its_start_and_when_a_block_fills(in_turn):
-    """The prompt has 27 tokens, so the sixth step computes the last token of a block of 32."""
-    ((samples,),) = in_turn("dense", applying("weight_cases:count_samples_in_a_loop"))
-    assert [step for step, count in enumerate(samples) if count] == [0, 1, 5]
-
-
 @pytest.mark.parametrize(
     "kind", [None, "hook", "forward", "buffer", "number", "parameter", "fused optimizer"]
 )

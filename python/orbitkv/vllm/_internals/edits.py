@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 from ..._identity.code_identity import Code, describe_code
 from ..._identity.model_edits import ModelEdits, Writer
 from ..._identity.moving_weights import EXPERTS, MovingWeights
-from ..._identity.stillness import Stillness
 from ..._identity.unknown import REPORTED, Unknown
 from ..._identity.weight_checksum import checksum, covers_all_weights
 from ..._identity.weight_signs import Signs, signs_of, tensors_of, uncounted
@@ -20,7 +19,6 @@ from .lora_watch import adapter_watches
 
 _edits: weakref.WeakKeyDictionary[Any, ModelEdits] = weakref.WeakKeyDictionary()
 _moving: weakref.WeakKeyDictionary[Any, MovingWeights] = weakref.WeakKeyDictionary()
-_stillness: weakref.WeakKeyDictionary[Any, Stillness] = weakref.WeakKeyDictionary()
 _unreadable: weakref.WeakSet[Any] = weakref.WeakSet()  # workers
 
 
@@ -64,8 +62,6 @@ def code(worker: Any, is_built_in: bool) -> Code:
 @_or_else(None)
 def hand_over(worker: Any, past: Writer, upcoming: Writer, is_idle: bool, is_shared: bool) -> None:
     """If `is_shared`, a program may have written to the weights even during the engine's steps."""
-    if is_idle:
-        _stillness.pop(worker, None)
     for watch in adapter_watches(worker):
         watch.hand_over(past, upcoming, is_idle)
     _edits_of(worker).note(models_of(worker), past)
@@ -79,18 +75,6 @@ def look(worker: Any) -> Look:
     models, edits = models_of(worker), _edits_of(worker)
     tensors, has_code = tensors_of(models), edits.has_foreign_code(models)
     return Look(signs_of(tensors), edits.writes, has_code, bool(uncounted(tensors)))
-
-
-@_or_else(None)
-def begin_stillness(worker: Any) -> None:
-    """Call it after look(). It lasts until the engine is idle."""
-    _stillness[worker] = Stillness(models_of(worker))
-
-
-@_or_else(False)
-def is_still(worker: Any) -> bool:
-    """The slots of adapters are not in the model's tables."""
-    return worker in _stillness and not adapter_watches(worker) and _stillness[worker].holds()
 
 
 @_or_else((b"", False, True))

@@ -95,7 +95,6 @@ class Engine:
         self._has_new_requests = False  # since then
         self._is_in_call = False  # Whether the workers know that the engine goes on stepping.
         self._program_call: object = None  # The program has waited in it since the last comparison.
-        self._unwatched: Weights | None = None  # It has run steps without a comparison since.
 
     @property
     def scheduler(self) -> Any:
@@ -226,9 +225,7 @@ class Engine:
                 self._look_for_writes(weights)
 
         def before_step() -> None:
-            if not self._is_server:
-                self._before_programs_step(weights)
-            elif self.scheduler.get_num_unfinished_requests():
+            if not self._is_server or self.scheduler.get_num_unfinished_requests():
                 before_pass()
             if experts:
                 experts.poll()
@@ -237,8 +234,6 @@ class Engine:
             if self._program_call is None or weights.is_updating:
                 return
             is_idle = not self.scheduler.get_num_unfinished_requests()
-            if self._unwatched and not is_idle:
-                return
             # The program's call may end with its first step, or else with its last request.
             if is_idle or not self._is_in_call:
                 self._hand_over(Writer.ENGINE, Writer.PROGRAM, is_idle)
@@ -315,30 +310,6 @@ class Engine:
         self._wrap("add_lora", note_adapter)
         self._core.reset_prefix_cache = reset_and_drop
 
-    def _before_programs_step(self, weights: Weights) -> None:
-        """A program's own loop skips the inspection in decode steps of an untouched model."""
-        if weights.is_updating:
-            return
-        is_new_call = outermost_call("vllm", "orbitkv") is not self._program_call
-        if not (is_new_call and weights.is_verified and self._only_decodes()):
-            self._look_for_writes(weights)
-        elif all(self.ask_workers(edits.is_still)):
-            self._unwatched = weights
-        else:
-            self._look_for_writes(weights)
-            self.ask_workers(edits.begin_stillness)
-
-    def _only_decodes(self) -> bool:
-        """Whether the next step adds one token to each request, and completes no block."""
-        scheduler, running = self.scheduler, self.scheduler.running
-        if not running or self._core.vllm_config.speculative_config is not None:
-            return False
-        return scheduler.get_num_unfinished_requests() == len(running) and all(
-            each.num_computed_tokens >= each.num_tokens - 1
-            and (each.num_computed_tokens + 1) % scheduler.hash_block_size
-            for each in running
-        )
-
     def _look_for_writes(self, weights: Weights) -> None:
         """Once for each call of the program, such as generate(), and not in each of its steps.
 
@@ -366,16 +337,10 @@ class Engine:
         """Tells the workers who has had the model. A stuck one fails it, as it does a step."""
         from vllm.envs import environment_variables
 
-        if self._is_asleep():
-            return
-        timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
-        weights, self._unwatched = self._unwatched, None
-        arguments = Writer.BOTH if weights else past, upcoming, is_idle, self._may_share_memory
-        self.ask_workers(edits.hand_over, *arguments, timeout=timeout)
-        # Those steps may have run with other weights, even if the checksums are the same again.
-        if weights and self.ask_workers(edits.look) != self._looks:
-            weights.begin_update()
-            weights.end_update()
+        if not self._is_asleep():
+            timeout = environment_variables["VLLM_EXECUTE_MODEL_TIMEOUT_SECONDS"]()
+            arguments = past, upcoming, is_idle, self._may_share_memory
+            self.ask_workers(edits.hand_over, *arguments, timeout=timeout)
 
     def _is_asleep(self) -> bool:
         return "weights" in self._core.model_executor.sleeping_tags

@@ -48,7 +48,7 @@ class AdapterWatch:
         """Only an idle engine spends the time for checksums."""
         if past is Writer.UPDATE:
             self._signs = self._checksums = None
-        elif past is not Writer.ENGINE:
+        elif past is Writer.PROGRAM:
             self._compare_slots(is_idle)
         self._is_with_program = upcoming is Writer.PROGRAM
         if self._is_with_program:

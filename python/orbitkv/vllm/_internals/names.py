@@ -49,13 +49,13 @@ ANY = {
     "vllm.envs": "environment_variables",
     "vllm.logger": "init_logger",
     "vllm.sampling_params:SamplingParams": "extra_args",
-    "vllm.v1.request:Request": "num_computed_tokens num_tokens resumable sampling_params",
+    "vllm.v1.request:Request": "resumable sampling_params",
     "vllm.v1.core.block_pool:BlockPool": """
         cached_block_hash_to_block get_num_free_blocks num_gpu_blocks
     """,
     "vllm.v1.core.kv_cache_manager:KVCacheManager": "block_pool",
     "vllm.v1.core.sched.scheduler:Scheduler": """
-        current_step get_num_unfinished_requests hash_block_size kv_cache_manager running
+        current_step get_num_unfinished_requests kv_cache_manager
     """,
     "vllm.v1.engine.core:EngineCore": """
         abort_requests add_lora add_request collective_rpc is_scheduler_paused model_executor
@@ -163,7 +163,7 @@ TIER = {
     "vllm.platforms": "current_platform",
     "vllm.platforms.interface:Platform": "get_device_name is_cpu",
     "vllm.v1.request:Request": "lora_request mm_features",
-    "vllm.v1.core.sched.scheduler:Scheduler": "requests",
+    "vllm.v1.core.sched.scheduler:Scheduler": "hash_block_size requests running",
     f"{_OFFLOADING}.base": "OffloadKey get_offload_group_idx",
     f"{_OFFLOADING}.base:LookupResult": "HIT MISS RETRY",
     f"{_OFFLOADING}.base:Medium": "STORAGE",

@@ -51,20 +51,6 @@ def count_samples(engine, prompt):
     return {"samples": samples, "cached": hits[0]}
 
 
-def count_samples_in_a_loop(engine):
-    """Those of each of some decode steps, after an earlier request."""
-    from orbitkv.vllm._internals import edits as internals
-
-    engine.ask(tokens("earlier", 20))
-    engine.add(tokens("loop", 27), 20)
-    samples = []
-    for _ in range(9):
-        with mock.patch.object(internals, "signs_of", wraps=internals.signs_of) as signs_of:
-            engine.step()
-        samples.append(signs_of.call_count)
-    return samples
-
-
 def decode_with_an_edit(engine, kind, chat):
     """The edit is in place for two decode steps within a block. The file gets all tokens."""
     prompt = tokens(1, 35)
