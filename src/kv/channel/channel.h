@@ -21,7 +21,7 @@
 #define OC_KV_REQUIRED_FEATURES UINT64_C(0x3f)
 /* The manager has COUNT_PREFILL. */
 #define OC_KV_HAS_PREFILL_COUNTS UINT64_C(64)
-/* The manager has OC_KV_STAMPED. */
+/* The manager has OC_KV_STAMPED and LAST_DROP. */
 #define OC_KV_HAS_STAMPS UINT64_C(128)
 
 #define OC_KV_CELLS         256u

@@ -23,6 +23,10 @@ def test_its_later_blocks_reach_no_save_through_another_request(in_turn, mode):
     assert in_turn("dense", engine, **MODES[mode]) == [[256]]
 
 
+def test_a_conversation_that_began_on_its_blocks_saves_again(in_turn):
+    assert in_turn("dense", applying("drop_cases:turns_after_an_heir"), **SMALL) == [[True]]
+
+
 @pytest.mark.parametrize("mode", ["full", "basic"])
 def test_a_drop_of_another_namespace_costs_nothing(in_turn, mode):
     engine = applying("drop_cases:drop_of_another_namespace")

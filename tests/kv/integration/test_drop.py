@@ -90,6 +90,7 @@ def test_the_endpoint_drops_one_namespace_or_all(kv, disk):
 def test_an_engine_notices_only_its_own_drops_also_across_a_restart(kv, disk):
     manager = kv.manager(*ssd(disk))
     cache = manager.connect()
+    model(manager, "own").drop()  # before the engine's time
     watch = DropWatch(cache, [cache.namespace("own", BLOCK)])
 
     def last_after_drop(name):

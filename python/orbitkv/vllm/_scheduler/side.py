@@ -207,6 +207,8 @@ class Scheduler:
                 free_unread_blocks(self._block_manager, request_id, number, window.prompt_tokens)
             tables = self._block_manager.get_blocks(request_id).get_block_ids()
         prompt.model = self._model(prompt.request)
+        if self._older_than_drop and self._continues_an_older_request(request):
+            self._older_than_drop.add(request_id)
         if self._step_loads:
             self._step_loads.admit(request, tables[0])
         if self._writes:
@@ -454,6 +456,14 @@ class Scheduler:
             self.saves.end_unsent()
             self._older_than_drop = set(filter(self._blocks_of, self._requests))
             evict_all(self._block_manager.block_pool)
+
+    def _continues_an_older_request(self, request: TrackedRequest) -> bool:
+        """Its blocks would keep every later turn from saving, for as long as vLLM has them."""
+        group = next(iter(self._rules.groups))
+        last = request.own_hit // self._rules.groups[group].block_tokens - 1
+        names = request.id, *(self._older_than_drop - {request.id})
+        own, *tables = (self._block_manager.get_blocks(name).blocks[group] for name in names)
+        return last >= 0 and any(len(each) > last and each[last] is own[last] for each in tables)
 
     def _blocks_of(self, request_id: str) -> set[int]:
         return set(itertools.chain(*self._block_manager.get_blocks(request_id).get_block_ids()))

@@ -46,22 +46,42 @@ def request_during_a_drop(engine):
     return [result["cached"] for result in results]
 
 
+def drop_and_recompute_head(engine):
+    """Afterwards a hit can go on from new blocks into those that the older request has added."""
+    drop(engine)
+    head = engine.results[engine.add(PROMPT[:230], 1)]
+    while "tokens" not in head:
+        engine.step()
+
+
 def requests_beside_an_older_one(engine):
     """It goes on filling vLLM's cache, where they may find its blocks. Returns the last hit."""
     right = start_on_bad_prefix(engine)
-    drop(engine)
-    engine.add(PREFIX, 1)
-    for _ in range(8):
-        engine.step()
-    engine.add(PROMPT, 4)
+    drop_and_recompute_head(engine)
+    heir = engine.results[engine.add(PROMPT, 4)]
     engine.finish()
     engine.drain()
+    assert heir["cached"] == 256
     evict_from_vllm(engine)
     engine.ask(PROMPT, 4)
     evict_from_vllm(engine)
     result = engine.ask(PROMPT, 4)
     assert result["tokens"] == right
     return result["cached"]
+
+
+def turns_after_an_heir(engine):
+    """A request has continued the blocks of an older one. Whether its next turn saves."""
+    start_on_bad_prefix(engine)
+    drop_and_recompute_head(engine)
+    history = PROMPT[:256] + tokens("heir", 33)
+    heir = engine.results[engine.add(history, 1)]
+    engine.finish()
+    engine.drain()
+    assert heir["cached"] == 256
+    before = engine.manager.metric("orbitkv_save_bytes_total")
+    assert engine.ask(history + tokens("turn", 20))["cached"] < 256
+    return engine.manager.metric("orbitkv_save_bytes_total") > before
 
 
 def drop_of_another_namespace(engine):
