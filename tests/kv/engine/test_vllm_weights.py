@@ -297,7 +297,7 @@ def test_generate_looks_for_writes_once_and_keeps_sharing(in_turn):
 
 
 @pytest.mark.parametrize(
-    "kind", [None, "hook", "forward", "buffer", "number", "parameter", "fused optimizer"]
+    "kind", [None, "hook", "forward", "buffer", "merge", "number", "parameter", "fused optimizer"]
 )
 @pytest.mark.parametrize("options", [{}, {"before_start": "later_release:knowing_only_0_35"}])
 def test_an_edit_for_a_few_decode_steps_keeps_the_reply_out(in_turn, tmp_path, kind, options):

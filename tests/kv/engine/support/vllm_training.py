@@ -34,6 +34,9 @@ def edit(model, kind, undo=False):
         rows = rotary.cos_sin_cache if kind == "buffer" else rotary.cos_sin_cache.data[5, 1:3]
         rows.neg_()
         model.undo = rows.neg_
+    elif kind == "merge":  # As PEFT does it, this moves no counter.
+        model.undo = norm.weight.data.neg_
+        norm.weight.data.neg_()
     elif kind == "number":
         old, norm.variance_epsilon = norm.variance_epsilon, 1.0
         model.undo = lambda: setattr(norm, "variance_epsilon", old)
